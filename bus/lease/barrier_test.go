@@ -137,7 +137,7 @@ func TestBarrierWriterFailsOver(t *testing.T) {
 	if got := w.leaseHolders(); !slices.Equal(got, []int{2}) {
 		t.Errorf("%v hold a lease, want only the one that reads", got)
 	}
-	if b := w.views[1].barriers; b.writtenToken == "" {
+	if b := w.views[1].barriers; b.servedRenewToken == "" {
 		t.Error("a service that never hears its own token has not written it itself, and cannot know that its feed is at fault")
 	}
 }

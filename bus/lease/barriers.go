@@ -108,16 +108,16 @@ type barrierTracker struct {
 	wakeCh          chan struct{} // wakes keepLease
 	inbox           string        // acknowledgements arrive at <inbox>.<token>
 
-	renewToken       string                // token of the last request for a renewal
-	renewRequestedAt time.Time             // time of the last renewal request
-	waitingSince     time.Time             // time of the first pending request that this boot may serve itself; write delays count from it
-	lastWriter       string                // instance that wrote the newest shared record; "": unknown
-	writtenToken     string                // token of the last request for which this boot has written a record
-	requests         map[string]timedClaim // pending renewal requests by boot, including ours, until the feed delivers the token
-	writtenClaims    map[string]timedClaim // boot -> the last claim that this boot has written for it
-	storedBarriers   []storedBarrier       // acknowledged by JetStream, but not read back yet; oldest first
-	unansweredSince  time.Time             // time of the last barrier that the stream has not answered yet
-	lastPeerContact  time.Time             // time of the last message from a service of another node
+	renewToken          string                // token of the last request for a renewal
+	renewRequestedAt    time.Time             // time of the last renewal request
+	waitingToWriteSince time.Time             // time of the first pending request that this boot may serve itself; write delays count from it
+	lastWriter          string                // instance that wrote the newest shared record; "": unknown
+	servedRenewToken    string                // token of the last request for which this boot has written a record
+	requests            map[string]timedClaim // pending renewal requests by boot, including ours, until the feed delivers the token
+	writtenClaims       map[string]timedClaim // boot -> the last claim that this boot has written for it
+	unreadBarriers      []storedBarrier       // acknowledged by JetStream, but not read back yet; oldest first
+	unansweredSince     time.Time             // time of the last barrier that the stream has not answered yet
+	lastPeerContact     time.Time             // time of the last message from a service of another node
 }
 
 // barrierStart records when a barrier started.
@@ -156,8 +156,8 @@ func (b *barrierTracker) wakeLoop() {
 // reset forgets all completed and in-flight barriers, so that none of them can grant a lease.
 func (b *barrierTracker) reset() {
 	b.confirmedAt = time.Time{}
-	b.storedBarriers = nil
-	b.waitingSince = time.Time{}
+	b.unreadBarriers = nil
+	b.waitingToWriteSince = time.Time{}
 	clear(b.inflight)
 }
 
@@ -178,30 +178,32 @@ type renewStep struct {
 	wait           time.Duration // do nothing, and check again after this time
 }
 
-// nextStep returns the next action of the lease renewal loop, or how long to wait. A lease is renewed by a barrier: a
-// token that is written to the stream and read back.
+// nextStep decides what the lease renewal loop does next, or how long it sleeps.
 //
-// An on-demand barrier is one for a caller who needs a current View right now, as when an unknown client logs in. Only
-// one is in flight at a time. It confirms nothing for callers that arrive after it started, so those callers share the
-// next one. Otherwise many unknown clients on a busy host could queue up barriers and slow everyone down.
-//
-// All services renew their leases with one shared record. Each sends its request to the service that wrote the last
-// shared record, and that service writes the next. A service whose token doesn't arrive sends its request to all
-// services. Then the first service by name writes the record, and if that doesn't help, the second does.
+// A service may make access decisions only while it has a lease. It renews the lease with a barrier: a token that is
+// written to the stream and read back, which shows that its View is current. There are three possible actions, in order
+// of priority:
+//   - Write an on-demand barrier, for a caller that needs a current View right now, as when an unknown client logs in.
+//   - Request a regular renewal. The services share one barrier record for this. Each sends its token to the service
+//     that wrote the last record, or to all services if that doesn't work.
+//   - Write that shared record, if it is this service's turn.
 func (b *barrierTracker) nextStep(now time.Time) renewStep {
-	sleep := renewInterval
-	wakeWithin := func(d time.Duration) { sleep = min(sleep, max(d, time.Millisecond)) }
+	// Each action that isn't due yet calls wakeWithin, so that the loop wakes up for the earliest of them.
+	nextWake := renewInterval
+	wakeWithin := func(d time.Duration) { nextWake = min(nextWake, max(d, time.Millisecond)) }
 
-	// Start an on-demand barrier if a caller is waiting for one.
+	// Action 1: an on-demand barrier. Only one is in flight at a time, or many unknown clients could queue up barriers
+	// and slow everyone down. A barrier confirms nothing for callers that arrive after it started, so those share the
+	// next one.
 	if b.demandPending {
 		sinceDemand := now.Sub(b.demandStartedAt)
 		_, inFlight := b.inflight[b.demandToken]
 		switch {
-		case inFlight && sinceDemand < barrierTimeout: // after the timeout, the previous barrier counts as lost
+		case inFlight && sinceDemand < barrierTimeout: // wait for the previous barrier, until it counts as lost
 			wakeWithin(barrierTimeout - sinceDemand)
 		case sinceDemand < minBarrierInterval:
 			wakeWithin(minBarrierInterval - sinceDemand)
-		case b.backoffLeft(now) > 0:
+		case b.backoffLeft(now) > 0: // the stream hasn't responded to the last write
 			wakeWithin(b.backoffLeft(now))
 		default:
 			return renewStep{startOnDemand: true}
@@ -209,57 +211,64 @@ func (b *barrierTracker) nextStep(now time.Time) renewStep {
 	}
 
 	if b.self.Lease == 0 {
-		return renewStep{wait: sleep} // no lease to renew
+		return renewStep{wait: nextWake} // no lease to renew
 	}
 
-	// Request a renewal when it is due, or earlier if other services are waiting.
-	interval := min(renewInterval, b.self.Lease/4)
-	peerRequests := b.countRequestsBefore(now, "" /* from all other services */)
+	// Action 2: a renewal request.
+	renewEvery := min(renewInterval, b.self.Lease/4)
+	waitingPeers := b.countRequestsBefore(now, "" /* from all other services */)
 	leaseAge := now.Sub(b.confirmedAt)
-	untilRetry := min(renewRetryInterval, interval) - now.Sub(b.renewRequestedAt)
-	// Renew at a tick that all services share. A clock that is up to a quarter of an interval behind the others doesn't
-	// cause a second renewal.
-	switch renewAfter := interval/4 + bus.UntilNextTick(b.confirmedAt.Add(interval/4), interval); {
-	case leaseAge < renewAfter && (peerRequests == 0 || now.Sub(b.renewRequestedAt) < interval/2): // not due yet, and no other service has been waiting for long
+	untilRetry := min(renewRetryInterval, renewEvery) - now.Sub(b.renewRequestedAt)
+	// All services renew at the same wall-clock ticks, say at each full second. A renewal is due at the first tick that
+	// is at least a quarter of an interval after the last renewal. So a renewal at 11.9 s, by a slow clock, is followed
+	// by one at 13 s and not at 12 s. renewAfter is the lease's age at that tick.
+	switch renewAfter := renewEvery/4 + bus.UntilNextTick(b.confirmedAt.Add(renewEvery/4), renewEvery); {
+	// The renewal isn't due, so wait. If peers are waiting, join them early, but no sooner than half an interval after
+	// this service's last request.
+	case leaseAge < renewAfter && (waitingPeers == 0 || now.Sub(b.renewRequestedAt) < renewEvery/2):
 		wakeWithin(renewAfter - leaseAge)
-		if peerRequests > 0 { // other services are waiting for this one to write
-			wakeWithin(interval/2 - now.Sub(b.renewRequestedAt))
+		if waitingPeers > 0 {
+			wakeWithin(renewEvery/2 - now.Sub(b.renewRequestedAt))
 		}
-	case untilRetry > 0: // due, but a request was sent a moment ago
+	case untilRetry > 0: // a request was sent a moment ago
 		wakeWithin(untilRetry)
 	default:
 		return renewStep{requestRenewal: true}
 	}
 
-	// Write the shared record when this service's turn comes, if its own request is still unanswered, it is a possible
-	// writer (waitingSince is set), and it hasn't written a record for that request yet.
-	if _, inFlight := b.inflight[b.renewToken]; inFlight && !b.waitingSince.IsZero() && b.writtenToken != b.renewToken {
-		wait := max(b.writeTime(now, interval).Sub(now), b.backoffLeft(now))
+	// Action 3: the shared record. This service writes it when its turn comes, provided that all of the following hold.
+	if _, inFlight := b.inflight[b.renewToken]; inFlight && // its own request is still unanswered
+		!b.waitingToWriteSince.IsZero() && // it sent that request to itself or to all, so it is a possible writer
+		b.servedRenewToken != b.renewToken { // it hasn't written a record for that request yet
+		wait := max(b.writeTime(now, renewEvery).Sub(now), b.backoffLeft(now))
 		if wait <= 0 {
 			return renewStep{writeShared: true}
 		}
 		wakeWithin(wait)
 	}
-	return renewStep{wait: sleep}
+	return renewStep{wait: nextWake}
 }
 
-// writeTime returns when this service should write the shared record that renews all requested leases, unless another
-// service has written one by then. Services take turns in name order, so that normally only one writes. interval is the
-// renewal interval.
+// writeTime returns when this service should write the shared record that renews all services' leases. Several services
+// may be ready to write it, so they take turns, and normally only the first has to. The service that wrote the last
+// record goes first, and the others follow in name order, nextWriterDelay apart. interval is the time between renewals.
 func (b *barrierTracker) writeTime(now time.Time, interval time.Duration) time.Time {
-	turn := b.waitingSince.Add(firstWriterDelay)
+	// The first in line waits only briefly, to collect the others' requests. This is the result if no case below
+	// applies: this service wrote the last record, and expects no more requests.
+	turn := b.waitingToWriteSince.Add(firstWriterDelay)
 	switch {
-	// Wait one more delay for each requesting service whose name sorts earlier. The service that wrote the last record
-	// goes first.
-	case b.lastWriter == "": // the last writer is unknown
+	// The last writer is unknown, so wait one turn for each requesting service whose name sorts before this one's.
+	case b.lastWriter == "":
 		turn = turn.Add(time.Duration(b.countRequestsBefore(now, b.self.Instance)) * nextWriterDelay)
-	case b.lastWriter != b.self.Instance: // the last writer may be writing right now, so let it go first
+	// Another service wrote the last record. Wait in the same way, but also leave it time to go first.
+	case b.lastWriter != b.self.Instance:
 		turn = turn.Add(firstWriterDelay + time.Duration(b.countRequestsBefore(now, b.self.Instance))*nextWriterDelay)
-	case b.expectsRequest(now, 2*interval): // this service is the usual writer; give a late request time to arrive
-		turn = b.waitingSince.Add(interval / 4)
+	// This service goes first, but a peer that it renewed recently hasn't asked yet. Give that request time to arrive.
+	case b.expectsRequest(now, 2*interval):
+		turn = b.waitingToWriteSince.Add(interval / 4)
 	}
 
-	// Always leave some time to collect requests after this service's own.
+	// In any case, collect requests for a moment after this service's own latest request.
 	if earliest := b.renewRequestedAt.Add(firstWriterDelay); turn.Before(earliest) {
 		turn = earliest
 	}
@@ -325,8 +334,8 @@ func (b *barrierTracker) startRenewal(token string, now time.Time) (claim leaseC
 	// If this service may have to write the record itself, start the clock for its turn.
 	b.renewToken = token
 	b.renewRequestedAt = now
-	if b.waitingSince.IsZero() && (recipient == allInstances || recipient == b.self.Instance) {
-		b.waitingSince = now
+	if b.waitingToWriteSince.IsZero() && (recipient == allInstances || recipient == b.self.Instance) {
+		b.waitingToWriteSince = now
 	}
 
 	claim = b.trackToken(token, now)
@@ -350,7 +359,7 @@ func (b *barrierTracker) trackToken(token string, now time.Time) leaseClaim {
 // leases of all. It remembers the claims as written. There is one for each unexpired renewal request, by boot (one run
 // of a service process).
 func (b *barrierTracker) sharedClaims(now time.Time) (claims []leaseClaim) {
-	b.writtenToken = b.renewToken // this service's own request is served by this record
+	b.servedRenewToken = b.renewToken // this service's own request is served by this record
 	for boot, claim := range b.requests {
 		if now.Sub(claim.at) > renewRequestTTL {
 			continue
@@ -403,7 +412,7 @@ func (b *barrierTracker) removeBoot(c leaseClaim) {
 // markStored records JetStream's publish acknowledgement of a barrier.
 func (b *barrierTracker) markStored(token string, now time.Time) {
 	if start, ok := b.inflight[token]; ok && b.confirmedAt.Before(start.at) {
-		b.storedBarriers = append(b.storedBarriers, storedBarrier{start.at, now})
+		b.unreadBarriers = append(b.unreadBarriers, storedBarrier{start.at, now})
 	}
 }
 
@@ -414,34 +423,40 @@ func (b *barrierTracker) isSeqReused(token string, seq uint64) bool {
 	return ok && seq <= s.minSeq
 }
 
-// markDelivered records that a barrier, a token that this process had written to the stream, has been read back.
-// storedAt is its timestamp in the stream. It reports whether the token is one that this process is waiting for, which
-// confirms that its View is current. It returns an error if the stream's clock and the local clock differ too much.
+// markDelivered is called when this process reads back one of its barriers: a token that it wrote to the stream. That
+// confirms that its View is current as of the barrier's start, and renews its lease. storedAt is the barrier's
+// timestamp in the stream.
+//
+// isConfirmed is false if this process isn't waiting for token. markDelivered returns an error if the stream's clock
+// and the local clock differ too much.
 func (b *barrierTracker) markDelivered(token string, storedAt, now time.Time) (isConfirmed bool, err error) {
 	barrier, ok := b.inflight[token]
 	if !ok {
 		return false, nil
 	}
 
-	// The barrier must have been stored between its start and now.
+	// If the clocks agree, the barrier was stored between its start and now.
 	start := barrier.at
 	if storedAt.Before(start.Add(-stream.ClockTolerance)) || storedAt.After(now.Add(stream.ClockTolerance)) {
 		return false, fmt.Errorf("%w: clock: stream %s says %s, this machine %s", errUntrusted,
 			usersStream, storedAt.Format(time.RFC3339Nano), now.UTC().Format(time.RFC3339Nano))
 	}
 
-	// Renew the lease from the barrier's start, and stop waiting for this barrier and older ones.
+	// The lease runs from confirmedAt, so this renews it.
 	if b.confirmedAt.Before(start) {
 		b.confirmedAt = start
 	}
-	b.storedBarriers = slices.DeleteFunc(b.storedBarriers, func(s storedBarrier) bool { return !b.confirmedAt.Before(s.start) })
+
+	// Stop waiting for this barrier. Of those that are stored but not read back yet, keep only the ones that started
+	// after confirmedAt.
+	b.unreadBarriers = slices.DeleteFunc(b.unreadBarriers, func(s storedBarrier) bool { return !b.confirmedAt.Before(s.start) })
 	delete(b.inflight, token)
 
-	// waitingSince is the start of this service's wait to write the shared record that renews all services' leases. A
-	// renewal that began since then ends the wait. An on-demand barrier doesn't, because it renews no other service's
-	// lease.
-	if !start.Before(b.waitingSince) && token != b.demandToken {
-		b.waitingSince = time.Time{}
+	// This service may be waiting for its turn to write the shared record that renews all services' leases. That write
+	// is no longer needed if the barrier meets both conditions below.
+	if !start.Before(b.waitingToWriteSince) && // it started during the wait
+		token != b.demandToken { // it is a shared record; an on-demand barrier renews only this service
+		b.waitingToWriteSince = time.Time{}
 	}
 	b.wakeLoop()
 	return true, nil

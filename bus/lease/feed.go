@@ -41,47 +41,57 @@ func (v *View) Run(ctx context.Context) {
 	done.Wait()
 }
 
-// followStream consumes the users stream to keep the View up to date, until ctx is canceled. After each failure it
-// reloads the whole stream into a new table, possibly from another replica.
+// followStream keeps the View, an in-memory copy of the access records, up to date until ctx is canceled. Each
+// iteration runs one feed: a consumer that loads the whole users stream from one replica, and then follows it. When the
+// feed fails, followStream pauses and starts another, possibly on another replica.
 func (v *View) followStream(ctx context.Context) {
 	backoff := minReloadBackoff
-	var lastWorkedAt time.Time // when the last working consumer stopped
-	var picker replicaPicker
+	var lastWorkedAt time.Time // when the last working feed stopped
+	var picker replicaPicker   // remembers which replicas have failed, and chooses the next
+
+	// Close any consumer that was opened for a next feed that never starts.
 	defer func() {
 		if r := picker.takeLocalReader(); r != nil {
 			r.Close()
 		}
 	}()
 
-	for nextTimeout := urgentRequestTimeout; ctx.Err() == nil; {
-		// While the lease is running out, use short timeouts so that there is time to retry.
+	for growingTimeout := urgentRequestTimeout; ctx.Err() == nil; {
+		// Choose the request timeout. Just after a working feed has stopped, the lease is still valid but running out.
+		// That is urgent, so keep the timeout short, to leave time for retries. Otherwise, as at startup, double it
+		// with each attempt.
 		isUrgent := v.cfg.Now().Sub(lastWorkedAt) < v.cfg.Lease
 		reqTimeout := urgentRequestTimeout
-		if !isUrgent { // at startup there may be no leader yet, so the timeout grows only after a failure
-			reqTimeout = nextTimeout
-			nextTimeout = min(2*nextTimeout, stream.APITimeout)
+		if !isUrgent {
+			reqTimeout = growingTimeout
+			growingTimeout = min(2*growingTimeout, stream.APITimeout)
 		}
 
-		node, err := v.runFeed(ctx, reqTimeout, isUrgent, &picker)
+		node, err := v.runFeed(ctx, reqTimeout, isUrgent, &picker) // blocks until the feed fails; node is "" if it got no consumer
 		if ctx.Err() != nil {
 			return
 		}
 
-		// The consumer has failed. Note which replica it read, and mark the View as not loaded (live). If it had been
-		// working on another node, and was stopped to switch to the local one or because it stalled, retry at once.
+		// The feed has stopped. isFeedLive still tells whether it had finished loading. No pause is needed if it had
+		// been working on another node, and either stalled or was stopped in favor of the local replica.
 		v.mu.Lock()
 		incompleteBefore := len(picker.incomplete)
-		wasRemote := v.live && node != v.feed.server
-		retryNow := wasRemote && (errors.Is(err, errRemoteConsumer) || errors.Is(err, errFeedStalled))
+		wasRemote := v.isFeedLive && node != v.feed.localNode
+		shouldRetryAtOnce := wasRemote && (errors.Is(err, errRemoteConsumer) || errors.Is(err, errFeedStalled))
+
+		// Tell the picker how this replica did.
 		if node != "" {
-			picker.recordFeedEnd(node, v.feed.server, v.live, v.live && v.feed.deliveredBarrier, err)
+			picker.recordFeedEnd(node, v.feed.localNode, v.isFeedLive, /* hadLoaded */
+				v.isFeedLive && v.feed.deliveredBarrier /* had also renewed the lease */, err)
 		}
-		if v.live { // the consumer worked until now, so reset the backoff and the timeout
+		if v.isFeedLive { // the feed worked until now, so reset the backoff and the timeout
 			backoff = minReloadBackoff
 			lastWorkedAt = v.cfg.Now()
-			nextTimeout = urgentRequestTimeout
+			growingTimeout = urgentRequestTimeout
 		}
-		v.live = false
+
+		// Mark the View as having no feed.
+		v.isFeedLive = false
 		v.progress.loaded = 0
 		v.progress.total = 0
 
@@ -102,7 +112,7 @@ func (v *View) followStream(ctx context.Context) {
 			v.log.Warn("feed lost; reloading", "stream", usersStream, "err", err)
 		}
 
-		if retryNow {
+		if shouldRetryAtOnce {
 			continue
 		}
 		select {
@@ -110,10 +120,9 @@ func (v *View) followStream(ctx context.Context) {
 		case <-time.After(backoff/2 + mrand.N(backoff)): // a random pause, so that not all Views reload at once
 		}
 
-		// Back off further, with two exceptions. One is an urgent attempt that never got a consumer: retrying a request
-		// is cheap for the cluster, but retrying a load is not. The other is an attempt that has just found a replica
-		// to be incomplete.
-		if (node != "" || !isUrgent) && len(picker.incomplete) == incompleteBefore {
+		// Double the backoff if this attempt meets both conditions below.
+		if (node != "" || !isUrgent) && // it began a load, which is costly for the cluster, or there is no hurry
+			len(picker.incomplete) == incompleteBefore { // it made no progress by ruling out a replica
 			backoff = min(2*backoff, maxReloadBackoff)
 		}
 	}
@@ -126,13 +135,13 @@ var errUntrusted = errors.New("untrusted")
 
 // activeFeed is the state of the consumer that currently feeds the View. View.mu guards it.
 type activeFeed struct {
-	reader             *stream.Reader
-	stop               context.CancelCauseFunc
-	server             string    // the node to which this process was connected when the feed began
-	lastRecordAt       time.Time // time of the last record
-	incompleteReplicas int       // see replicaPicker.countIncomplete
-	onlySuspected      bool      // the incomplete replicas are only suspected, not confirmed
-	deliveredBarrier   bool      // the feed has delivered one of this View's barriers
+	reader              *stream.Reader
+	stop                context.CancelCauseFunc
+	localNode           string    // the node to which this process was connected when the feed began
+	lastRecordAt        time.Time // time of the last record
+	incompleteReplicas  int       // see replicaPicker.countIncomplete
+	isLossOnlySuspected bool      // the incomplete replicas are only suspected, not confirmed
+	deliveredBarrier    bool      // the feed has delivered one of this View's barriers
 }
 
 // feedHeartbeat is the heartbeat interval of the View's consumer. It is long because the barrier records that arrive each
@@ -147,25 +156,28 @@ var (
 	errReplicaBehind = errors.New("the replica is older than the data of this process")
 	errServerChanged = errors.New("this process has connected to another node")
 	errRecordsLost   = errors.New("the replica has lost records: unibusctl cluster check --deep")
-	// errReplicaOutdated wraps errRecordsLost for a loss that is certain and not only suspected. Without a stream leader, a
+	// errConfirmedLoss wraps errRecordsLost for a loss that is certain and not only suspected. Without a stream leader, a
 	// replica that merely lags also appears to have lost records.
-	errReplicaOutdated  = fmt.Errorf("%w", errRecordsLost)
+	errConfirmedLoss    = fmt.Errorf("%w", errRecordsLost)
 	errUnreadableRecord = errors.New("no node can read the record")
 	errRemoteConsumer   = errors.New("the consumer is not on the node that this process is connected to")
 	errLossAccepted     = errors.New("an operator has accepted a loss, so only what the servers have counts")
 )
 
-// runFeed opens a consumer on the users stream, which holds the access records, and keeps the View's copy of them up to
-// date until an error occurs. reqTimeout applies to its requests, and isUrgent is true while a lease is running out.
-// picker chooses the replica to read. It returns the node whose replica it read, or "" if it got no consumer.
+// runFeed runs one feed for the View, an in-memory copy of the access records. It checks the users stream, opens a
+// consumer on the replica that picker chooses, and then loads and follows the stream until an error occurs. It returns
+// that error and the replica's node, or "" if it got no consumer.
+//
+// reqTimeout applies to each request. isUrgent is true while the View's lease is running out.
 func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, isUrgent bool, picker *replicaPicker) (node string, err error) {
-	reader := picker.takeLocalReader() // opened by the previous call, or nil
+	reader := picker.takeLocalReader() // a consumer that the previous feed has opened for this one, or nil
 	defer func() {
 		if reader != nil {
 			reader.Close()
 		}
 	}()
 
+	// Look up the stream.
 	reqCtx, cancel := context.WithTimeout(ctx, reqTimeout)
 	defer cancel()
 	if v.streamHandle == nil { // caching the stream saves a request while the lease is running out
@@ -177,7 +189,8 @@ func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, isUrgent b
 		}
 	}
 	usersHandle := v.streamHandle
-	// Count the keys and barriers before the load, so that missing records can be detected: see viewData.lacksRecords.
+	// Get the stream's info, with the number of its keys. The load is later checked against that number, to detect
+	// missing records.
 	info, err := countKeys(reqCtx, usersHandle)
 	if errors.Is(err, jetstream.ErrStreamNotFound) { // the next attempt calls Find, which confirms whether the stream is really gone
 		v.streamHandle = nil
@@ -199,45 +212,51 @@ func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, isUrgent b
 		return "", err
 	}
 
-	// Choose a replica and open a consumer on it.
+	// Choose a replica and open a consumer on it, unless there already is one.
 	localNode := v.cfg.Conn.ConnectedServerName()
-	preferredNode := picker.chooseNode(info.Cluster, localNode, v.cfg.Brief) // Brief marks a short-lived process, for which any node will do
-	incompleteReplicas := picker.countIncomplete(info.Cluster)
+	preferredNode := picker.chooseNode(info.Cluster, localNode, v.cfg.Brief) // Brief marks a short-lived process
+	incompleteReplicas := picker.countIncomplete(info.Cluster)               // the number of replicas already found to lack records
 	if reader == nil {
-		timeout := reqTimeout + time.Duration(info.State.NumSubjects)*openTimePerKey
-		if !isUrgent && preferredNode != "" { // getting the preferred node is worth a longer wait than an unresponsive leader is
-			timeout += stream.APITimeout
+		// Opening takes longer the more keys there are. Without a hurry, allow extra time to reach the preferred node.
+		openTimeout := reqTimeout + time.Duration(info.State.NumSubjects)*openTimePerKey
+		if !isUrgent && preferredNode != "" {
+			openTimeout += stream.APITimeout
 		}
+
+		// The stream has answered, so give the load as a whole a deadline: the extra time allowed above, plus one API
+		// timeout. Do so only once. A leader without a quorum answers too, and would otherwise prolong the deadline
+		// forever.
 		v.mu.Lock()
-		if v.progress.deadline.IsZero() { // extend the deadline for loading only once, because a leader without a quorum answers too and would prolong it forever
-			v.progress.extend(timeout - reqTimeout + stream.APITimeout)
+		if v.progress.deadline.IsZero() {
+			v.progress.extend(openTimeout - reqTimeout + stream.APITimeout)
 		}
 		v.mu.Unlock()
 
-		openCtx, cancel := context.WithTimeout(ctx, timeout)
+		openCtx, cancel := context.WithTimeout(ctx, openTimeout)
 		defer cancel()
 		if reader, err = stream.Open(openCtx, v.cfg.Conn, usersStream, preferredNode, feedConsumer()); err != nil {
 			return "", fmt.Errorf("stream %s: %w", usersStream, err)
 		}
 	}
 
-	// If the consumer is on another node, keep trying to open a local one in the background. On success, stop this
-	// feed, and the next call takes over the local consumer. A View without a lease doesn't bother.
+	// A service with a lease prefers its local replica. If the consumer is on another node, try to open a local one in
+	// the background. On success, stop this feed, and leave the local consumer in picker for the next.
 	var localOpener sync.WaitGroup
 	defer localOpener.Wait()
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	if v.cfg.Lease != 0 && reader.Node != localNode && hasReplica(info.Cluster, localNode) {
-		wait := localFeedDelay
+		// How soon to try depends on why the consumer isn't local.
+		switchDelay := localFeedDelay
 		switch {
-		case preferredNode == localNode: // the consumer landed on another node by chance
-		case picker.outdated: // a replica is known to have lost a record
-			wait = localFeedRepairDelay
-		default:
-			wait = localFeedRetryDelay
+		case preferredNode == localNode: // it landed on another node by chance, so try soon
+		case picker.hasConfirmedLoss: // a replica has lost a record, so allow time for a repair
+			switchDelay = localFeedRepairDelay
+		default: // an earlier attempt failed
+			switchDelay = localFeedRetryDelay
 		}
 		localOpener.Go(func() {
-			picker.localReader = v.openLocal(ctx, localNode, wait)
+			picker.localReader = v.openLocal(ctx, localNode, switchDelay)
 			if picker.localReader != nil {
 				stop(errRemoteConsumer)
 			}
@@ -245,8 +264,8 @@ func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, isUrgent b
 	}
 
 	return reader.Node, v.consume(ctx, activeFeed{
-		reader: reader, stop: stop, server: localNode, incompleteReplicas: incompleteReplicas,
-		onlySuspected: !picker.outdated,
+		reader: reader, stop: stop, localNode: localNode, incompleteReplicas: incompleteReplicas,
+		isLossOnlySuspected: !picker.hasConfirmedLoss,
 	}, usersHandle, info, reqTimeout)
 }
 
@@ -270,45 +289,54 @@ func (v *View) checkIdentity(created time.Time) error {
 	return fmt.Errorf("%w: stream %s was made again at %s", errUntrusted, usersStream, created.Format(time.RFC3339Nano))
 }
 
-// consume reads the users stream from feed's consumer until an error occurs or ctx is canceled. It first loads all
-// existing records into a new table, checks that none is missing, and installs the table in the View. It then applies
-// each new record as it arrives. timeout is the shortest time to wait for a record during the load.
-func (v *View) consume(ctx context.Context, feed activeFeed, usersHandle jetstream.Stream, infoBeforeLoad *jetstream.StreamInfo, timeout time.Duration) error {
+// consume fills the View, an in-memory copy of the access records, from feed's consumer of the users stream. It runs
+// until an error occurs or ctx is canceled, in two phases:
+//   - Loading: it reads all existing records into a new table, checks that none is missing, and installs the table in
+//     the View. If records are missing, it normally fails, so that the caller tries another replica.
+//   - Following: it applies each new record as it arrives.
+//
+// infoBeforeLoad is the stream's state before the consumer was opened. minLoadTimeout is the least time to wait for a
+// record while loading.
+func (v *View) consume(ctx context.Context, feed activeFeed, usersHandle jetstream.Stream, infoBeforeLoad *jetstream.StreamInfo, minLoadTimeout time.Duration) error {
 	data := viewData{Table: access.NewTable(v.cfg.Keep), created: infoBeforeLoad.Created}
 
-	// While loading, give up sooner on a consumer that sends nothing. Silence is the reader's idle timeout.
-	idleTimeout := feed.reader.Silence
+	// reader.Silence is how long the reader waits for a record before it fails. Shorten that while loading.
+	normalIdleTimeout := feed.reader.Silence
 	feed.reader.Silence = loadIdleTimeout
 
 	// Give up even sooner on the local replica, or in a short-lived process (Brief). The server may stop at a corrupt
 	// record that another node still has.
-	if feed.reader.Node == feed.server || v.cfg.Brief {
+	if feed.reader.Node == feed.localNode || v.cfg.Brief {
 		feed.reader.Silence = urgentRequestTimeout
 	}
-	feed.reader.Silence = max(feed.reader.Silence, timeout) // timeout grows with each failure; otherwise the load might never finish on a busy cluster
+
+	// The caller raises minLoadTimeout after each failure, so that the load can finish even on a busy cluster.
+	feed.reader.Silence = max(feed.reader.Silence, minLoadTimeout)
 
 	loaded := uint64(0)
 	v.updateProgress(0, feed.reader.Pending)
 	loading := true
-	isCatchingUp := false
-	behindSince := time.Time{}
+	isCatchingUp := false      // the replica lacks records, but may only be lagging
+	behindSince := time.Time{} // when the replica was first found to be behind
 
 	missingRecordsError := func() error {
-		if data.isOutdated() {
-			return fmt.Errorf("%s: %w", feed.reader.Node, errReplicaOutdated)
+		if data.lacksKnownRevision() {
+			return fmt.Errorf("%s: %w", feed.reader.Node, errConfirmedLoss)
 		}
 		return fmt.Errorf("%s: %w", feed.reader.Node, errRecordsLost)
 	}
 
-	// tryFinishLoad is called whenever the consumer has no more pending records. If the data are complete, it installs
-	// them and clears loading. If the replica is only behind, the load continues for a short while.
+	// tryFinishLoad is called whenever the load has read all that the replica has. It has three outcomes:
+	//   - The data are good. It installs them, sets loading to false and returns nil.
+	//   - The replica is behind, but may catch up. It leaves loading true and returns nil.
+	//   - The replica is unusable. It returns an error.
 	tryFinishLoad := func() error {
-		// Look for lost records, by comparing with the View's previous data and with the saved checkpoint.
+		// Look for lost records. The evidence is the View's previous data, the saved checkpoint, and the stream's key
+		// count.
 		data.findRegressions(&v.data) // only this goroutine changes v.data, so no lock is needed
 		v.mu.RLock()
 		data.applyCheckpoint(v.lossDetector.Checkpoint)
 		v.mu.RUnlock()
-		// Confirm a suspected loss against the stream's current state.
 		hasLostRecords := data.confirmLoss(infoBeforeLoad.State, func() (jetstream.StreamState, error) {
 			reqCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 			defer cancel()
@@ -318,24 +346,29 @@ func (v *View) consume(ctx context.Context, feed activeFeed, usersHandle jetstre
 			}
 			return info.State, nil
 		})
-		// A replica that has just rejoined is still catching up. Treating it as corrupt would keep this process on
-		// another node for minutes, and make it depend on two nodes.
+		// A replica that hasn't reached the stream's last sequence has probably just rejoined. Treating it as corrupt
+		// would keep this process on another node for minutes, and make it depend on two nodes.
 		isCatchingUp = hasLostRecords && feed.incompleteReplicas == 0 && data.lastSeq < infoBeforeLoad.State.LastSeq
 
-		// If another replica may have the lost records, fail so that it is tried. Otherwise deny access for the missing
-		// keys and go on, and installData decides the rest.
+		// Records are really lost. Fail if another replica is worth trying. If none is, go on without those records:
+		// mark their keys as unreadable, which denies the access that depends on them. Also fail if that can't be done.
 		if hasLostRecords && !isCatchingUp {
-			anotherMayBeComplete := feed.incompleteReplicas < stream.Replicas || (feed.onlySuspected && data.isOutdated())
+			anotherMayBeComplete := feed.incompleteReplicas < stream.Replicas || // not all replicas have been ruled out
+				(feed.isLossOnlySuspected && data.lacksKnownRevision()) // this loss is certain, but the others were only suspected
 			if anotherMayBeComplete || !data.denyMissingKeys(ctx, v.cfg.Conn) {
 				return missingRecordsError()
 			}
 		}
 
-		// Also require the newest record that this process has seen before, unless no replica has it.
-		lacksRememberedRecord := feed.incompleteReplicas < stream.Replicas && data.lacksRecordAt(v.PersistedState().Record)
-		loading = isCatchingUp || lacksRememberedRecord || !v.installData(data, feed)
+		// The data must also include the newest record that this process remembers, unless all replicas have been ruled
+		// out.
+		shouldAwaitRememberedRecord := feed.incompleteReplicas < stream.Replicas && data.lacksRecordAt(v.PersistedState().Record)
+
+		// Install the data if nothing stands in the way. installData returns false if they are older than the View's
+		// current data.
+		loading = isCatchingUp || shouldAwaitRememberedRecord || !v.installData(data, feed)
 		if !loading {
-			feed.reader.Silence = idleTimeout // watchFeed notices a stalled consumer before this timeout
+			feed.reader.Silence = normalIdleTimeout // the load is done
 			return nil
 		}
 
@@ -347,12 +380,13 @@ func (v *View) consume(ctx context.Context, feed activeFeed, usersHandle jetstre
 		switch {
 		case v.cfg.Now().Sub(behindSince) <= loadIdleTimeout:
 			return nil
-		case lacksRememberedRecord:
+		case shouldAwaitRememberedRecord:
 			return missingRecordsError()
 		}
 		return errReplicaBehind
 	}
 
+	// With nothing to read, the loop below wouldn't get to finish the load.
 	if feed.reader.Pending == 0 {
 		_ = tryFinishLoad() // a replica that is behind gets more time in the loop below
 	}
@@ -369,6 +403,8 @@ func (v *View) consume(ctx context.Context, feed activeFeed, usersHandle jetstre
 		}
 
 		r := m.Record(prefix)
+
+		// Phase 1: loading.
 		if loading {
 			if err := v.loadRecord(&data, r); err != nil {
 				return err
@@ -383,10 +419,11 @@ func (v *View) consume(ctx context.Context, feed activeFeed, usersHandle jetstre
 			continue
 		}
 
+		// Phase 2: following.
 		if err := v.applyRecord(r, m.Header.Get(WriterHeader)); err != nil {
 			return err
 		}
-		if v.data.staleAfterAcceptedLoss {
+		if v.data.staleAfterAcceptedLoss { // an operator has accepted a data loss, so the table must be reloaded
 			return errLossAccepted
 		}
 		v.refreshStreamLevel(ctx)

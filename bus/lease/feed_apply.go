@@ -15,15 +15,17 @@ func (d *viewData) advance(r stream.Record) {
 	d.lastTime = r.At
 }
 
-// loadRecord adds r to data, a copy of the access records that is being loaded from the stream and isn't in use yet.
-// The stream also contains barriers, the markers with which services renew their leases. Those update the list of lease
-// holders instead. It returns an error if a recent barrier is in a storage format that this build can't read.
+// loadRecord processes r, one entry of the users stream, during a load. An access record is added to data, the copy
+// that is being built. The stream also contains barriers, the entries with which services renew their leases. Those
+// update the View's list of lease holders.
+//
+// It returns an error only for a recent barrier that this build can't read.
 func (v *View) loadRecord(data *viewData, r stream.Record) error {
 	data.advance(r)
 
-	// Barriers whose timestamp lay in the future were set aside as undated. They precede r in the stream and so can't
-	// be newer, so give them r's time.
-	if len(v.dater.undated) > 0 && !isFromFuture(r, v.cfg.Now()) { // only this goroutine changes the dater, so it can read it without the lock
+	// A lease runs from its barrier's timestamp. Earlier barriers whose timestamp lay in the future were set aside as
+	// undated. They can't be newer than r, so if r's time is plausible, use it for them.
+	if len(v.dater.undated) > 0 && !isFromFuture(r, v.cfg.Now()) { // only this goroutine changes v.dater, so reading needs no lock
 		v.mu.Lock()
 		v.dateLoadedBarriers(v.dater.localTime(r, v.cfg.Now()))
 		v.mu.Unlock()
@@ -41,65 +43,77 @@ func (v *View) loadRecord(data *viewData, r stream.Record) error {
 		return nil
 	}
 
-	barrier, err := v.recordHolders(r, true /* loading */)
+	// r is a barrier. Note the leases in it. If it is unreadable, barrier is empty.
+	barrier, formatErr := v.recordHolders(r, true /* loading */)
 
 	// A barrier carries the sum of the record revisions that its writer had seen, which reveals records missing from
 	// data.
 	data.applyBarrierSum(barrier)
+
+	// An unreadable barrier, such as one from a newer release, matters only while its writer's lease could still be
+	// valid.
 	if v.cfg.Now().Sub(r.At) > MaxLease+stream.ClockTolerance {
-		return nil // the writer's lease has expired, so it doesn't matter if it uses a later storage format
+		return nil
 	}
-	return err
+	return formatErr
 }
 
-// installData replaces the View's copy of the access records with newly loaded data, which feed keeps up to date from
-// now on. It acknowledges every record that has changed, because its writer may be waiting.
+// installData finishes a load. It replaces the View's copy of the access records with data, which feed keeps up to date
+// from now on. It also acknowledges each record that differs from the previous copy, because its writer may be waiting
+// for that.
 //
-// If data is older than the View's current data and the lease is still valid, installData keeps the current data and
-// returns false, because the lease was granted for the newer data. Without a lease it accepts data, which may be
-// correct because records expire.
-//
-// A barrier is a marker that a service writes to the stream and reads back, to confirm that its copy is current.
+// It returns false and changes nothing if data is older than the current copy, and the View still holds a lease for
+// that copy. (A lease is the permission to make access decisions. It is earned with a barrier: a marker that the View
+// writes to the stream and reads back.)
 func (v *View) installData(data viewData, feed activeFeed) bool {
 	v.mu.Lock()
+
+	// Without a lease, accept data even if it ends at a lower sequence. That can be correct, because the stream's last
+	// entries may have expired since. But forget the barriers, which confirm only the previous copy.
 	if data.lastSeq < v.data.lastSeq {
 		if _, held := v.leaseLocked(); held {
 			v.mu.Unlock()
 			return false
 		}
 		v.barriers.confirmedAt = time.Time{}
-		clear(v.barriers.inflight) // these barriers were started for the previous data
+		clear(v.barriers.inflight)
 	}
-	if data.isOutdated() { // a record that some service has seen is missing, so drop the lease before anybody decides without it
+
+	if data.lacksKnownRevision() { // a record that some service has seen is missing, so drop the lease before anybody decides without it
 		v.stopForLostRecords(&data)
 	}
 
-	// Switch to the new feed, and reset the state of the load and of the barriers that weren't read back yet.
+	// Switch to the new feed. Leases from the load that had no usable timestamp count as renewed now.
 	feed.lastRecordAt = v.cfg.Now()
-	v.loadedAt = feed.lastRecordAt
+	v.lastTrustedTimestampAt = feed.lastRecordAt
 	v.dateLoadedBarriers(feed.lastRecordAt)
 	v.progress.loaded = 0
 	v.progress.total = 0
 	v.feed = feed
-	v.barriers.storedBarriers = nil
+	v.barriers.unreadBarriers = nil // stop waiting for the old feed to deliver these
 
+	// Find the records that have changed.
 	var changes []access.Change
 	if !v.data.created.IsZero() { // on the first load nobody waits for this process, because it has written no barrier yet
 		changes = data.Since(v.data.Table)
 	}
 
+	// Put the data into use.
 	v.data = data
-	v.live = true
+	v.isFeedLive = true
 
 	// Tell the detector of lost records how far the stream has got.
 	v.lossDetector.trackNewestRecord(&v.data)
-	v.lossDetector.observePosition(StreamPosition{data.created, data.lastSeq, data.lastTime, v.cfg.Node, ""})
+	v.lossDetector.observePosition(StreamPosition{data.created, data.lastSeq, data.lastTime, v.cfg.Node, "" /* Key */})
+
+	// Drop what was derived from the previous copy: the cached permissions, and the reason given for having no lease.
 	clear(v.accessCache)
 	if v.fault == faultLoading || v.fault == faultAbsent { // the data is there, but no barrier has confirmed it yet
 		v.fault = "no barrier yet"
 	}
 
-	acks := v.holds.pendingFor(changes, data.created, "")
+	// Prepare an acknowledgement for each change, and wake whoever waits for the data.
+	acks := v.holds.pendingFor(changes, data.created, "" /* send to all services */)
 	v.wake()
 	v.barriers.wakeLoop()
 	v.mu.Unlock()

@@ -16,34 +16,33 @@ func countKeys(ctx context.Context, s jetstream.Stream) (*jetstream.StreamInfo, 
 }
 
 // confirmLoss reports whether the replica from which d was loaded has lost records. before is the stream's state before
-// the load, and fetchState gets the current one. If fetchState fails, a suspected loss counts as confirmed.
+// the load. If the only evidence is that state's key count, confirmLoss calls fetchState and checks again. If that call
+// fails, it assumes a loss.
 func (d *viewData) confirmLoss(before jetstream.StreamState, fetchState func() (jetstream.StreamState, error)) bool {
-	// No second check is needed if nothing is missing, or if d lacks a revision that another service has seen, which is
-	// proof.
-	if !d.lacksRecords(before) || d.isOutdated() {
+	// Two cases are clear at once. In both, lacksRecords gives the answer.
+	if !d.lacksRecords(before) || // nothing is missing, so return false
+		d.lacksKnownRevision() { // d lacks a revision that a service has seen, so return true
 		return d.lacksRecords(before)
 	}
 
-	// Only the key count suggests a loss, so check again with a fresh state. The count includes barriers, which are
-	// short-lived keys that aren't records. The leader counts the keys a moment before it lists the barriers, so a
-	// barrier that expires in between looks like a lost record.
+	// The key count can raise a false alarm. It includes barriers, which are short-lived keys that aren't records. The
+	// leader counts the keys a moment before it lists the barriers, so a barrier that expires in between looks like a
+	// lost record.
 	state, err := fetchState()
 	return err != nil || d.lacksRecords(state)
 }
 
-// lacksRecords reports whether records are missing from the newly loaded d, which means that the replica has lost them.
-// before is the stream's state before the load. Its Subjects must list only the barriers: short-lived keys that
-// services write to confirm that they are up to date.
+// lacksRecords reports whether records are missing from the newly loaded d. A server silently skips a record that is
+// corrupt on its disk, but still counts its key. before is the stream's state before the load, requested with a subject
+// filter for barriers (short-lived keys that aren't records).
 //
-// The server counts keys in memory, but doesn't deliver a record that is corrupt on its disk. A record's key never
-// disappears, so the loaded records plus the barriers must reach the server's count. The barriers are taken from the
-// server's list and not from the load, because a server that was killed brings back old barriers that newer ones had
-// replaced, and never expires them again.
-//
-// If only the newest record of a key is lost, an older one reappears, such as the one from before a revocation. The
-// count doesn't show that, but isOutdated does.
+// For example, if the server counts 100 keys and lists 3 barriers, d must have at least 97 records, since a record's
+// key never disappears.
 func (d *viewData) lacksRecords(before jetstream.StreamState) bool {
-	return uint64(d.Len()+len(before.Subjects)) < before.NumSubjects || d.isOutdated()
+	// The barriers are counted from the server's list, and not from the load. After a crash, a server brings back old
+	// barriers that had been replaced, and never expires them.
+	return uint64(d.Len()+len(before.Subjects) /* barriers only */) < before.NumSubjects /* all keys */ ||
+		d.lacksKnownRevision() // if just a key's newest record is lost, an older one reappears and the count still matches
 }
 
 // denyMissingKeys marks as unreadable the keys that the stream leader lists but that d lacks, because no replica

@@ -7,7 +7,7 @@ import "time"
 // The caller holds mu.
 func (v *View) watchFeed(now time.Time, server string) {
 	feed := &v.feed
-	if !v.live || feed.stop == nil {
+	if !v.isFeedLive || feed.stop == nil {
 		return
 	}
 
@@ -15,7 +15,7 @@ func (v *View) watchFeed(now time.Time, server string) {
 	switch {
 	case v.isFeedStalled(now):
 		cause = errFeedStalled
-	case server != "" && feed.server != server:
+	case server != "" && feed.localNode != server:
 		cause = errServerChanged
 	default:
 		return
@@ -24,31 +24,38 @@ func (v *View) watchFeed(now time.Time, server string) {
 	feed.stop = nil
 }
 
-// isFeedStalled reports whether the View's consumer is overdue in delivering a barrier, a record that the View has
-// written to confirm that it is current, and that JetStream has stored. The caller holds mu.
+// isFeedStalled reports whether the View's consumer has stopped delivering. The View regularly writes a marker record,
+// called a barrier, to the stream. Once JetStream has acknowledged a barrier, the consumer should deliver it promptly.
+// The caller holds mu.
 func (v *View) isFeedStalled(now time.Time) bool {
-	stored := v.barriers.storedBarriers
+	unread := v.barriers.unreadBarriers
 	feed := &v.feed
+
+	// Notice a stall before half of this service's lease has passed.
 	timeout := feedStallTimeout
 	if v.cfg.Lease != 0 {
 		timeout = min(feedStallTimeout, v.cfg.Lease/2)
 	}
 
-	if len(stored) == 0 || feed.reader.Buffered() > 0 {
+	if len(unread) == 0 || feed.reader.Buffered() > 0 {
 		return false // nothing is outstanding, or this process is merely reading too slowly
 	}
 	if feed.isRemoteIdle(now) { // the consumer is on another node, and has been silent for a while
 		timeout = min(timeout, remoteFeedStallTimeout)
 	}
 
-	// Check the oldest barrier, because a new one is written every second. A consumer that still delivers other records
-	// counts as slow rather than stalled, for as long as the lease allows.
-	overdue := now.Sub(stored[0].ackedAt)
-	return overdue > timeout && (now.Sub(feed.lastRecordAt) > timeout || overdue > MaxLease/2)
+	// Measure from the oldest unread barrier, because a new one is written every second.
+	waited := now.Sub(unread[0].ackedAt)
+
+	// The barrier must be late. In addition, either nothing else arrives, or the delay is too long even for a consumer
+	// that is merely slow.
+	return waited > timeout &&
+		(now.Sub(feed.lastRecordAt) > timeout || // no other record has arrived either
+			waited > MaxLease/2) // half of the longest lease that any service may have
 }
 
 // isRemoteIdle reports whether the consumer is on another node and has delivered nothing for more than three renewal
 // intervals.
 func (f *activeFeed) isRemoteIdle(now time.Time) bool {
-	return f.reader != nil && f.reader.Node != f.server && now.Sub(f.lastRecordAt) > 3*renewInterval
+	return f.reader != nil && f.reader.Node != f.localNode && now.Sub(f.lastRecordAt) > 3*renewInterval
 }

@@ -30,10 +30,10 @@ type holderSet map[string]*holderState
 // holderState is the lease state of one run of a service process, as derived from its barrier records in the stream.
 type holderState struct {
 	leaseClaim
-	releasedAt    time.Time // zero: it has not released its lease
-	firstSeq      uint64    // sequence of the first barrier seen
-	firstAt       time.Time // time of the first barrier seen: see barrierDater
-	lastBarrierAt time.Time // time of the newest barrier
+	releasedAt      time.Time // zero: it has not released its lease
+	firstRenewalSeq uint64    // sequence of the first barrier seen
+	firstRenewalAt  time.Time // time of the first barrier seen: see barrierDater
+	lastBarrierAt   time.Time // time of the newest barrier
 }
 
 // leaseLeftAt returns an upper bound on the remaining duration of h's lease at time at. The lease began no later than h's
@@ -57,14 +57,15 @@ func (hs holderSet) filter(keep func(*holderState) bool) (holders []Holder) {
 	return holders
 }
 
-// activeAt returns the lease holders that may still be using the state from before a change. seq is the change's
-// sequence number, and at is the time at which the View had applied it.
+// activeAt returns the service processes that may still be using the state from before a change, each with the time
+// left on its lease. seq is the change's sequence number in the stream, and at is the time at which the View had
+// applied it.
 func (hs holderSet) activeAt(seq uint64, at time.Time) []Holder {
 	holders := hs.filter(func(h *holderState) bool {
-		// Leave out a process whose lease has expired, or that first renewed its lease after the change and so has
-		// loaded it. "After" must hold for both the sequence and the time, because a process from before the stream was
-		// recreated may have a higher sequence.
-		return (h.firstSeq <= seq || h.firstAt.Before(at)) && h.leaseLeftAt(at) > 0
+		// Keep a process that took its lease before the change, and still has it. (One that started later has loaded
+		// the change.) Either the sequence or the time may show "before", because sequences start over if the stream is
+		// recreated.
+		return (h.firstRenewalSeq <= seq || h.firstRenewalAt.Before(at)) && h.leaseLeftAt(at) > 0
 	})
 
 	for i := range holders {
@@ -83,41 +84,46 @@ func (hs holderSet) addBarrier(b barrierRecord, r stream.Record, loading bool) {
 	}
 }
 
-// addClaim updates the lease state of the service process that made the claim c. r is the barrier record, the record
-// that renews leases, which contains the claim. released says that the process has given up its lease, and loading is
-// true while the stream is being loaded.
-func (hs holderSet) addClaim(c leaseClaim, r stream.Record, released, loading bool) {
-	h := hs[c.Boot] // Boot identifies one run of a process
+// addClaim notes that a service process has renewed its lease. claim is that process's entry in r, a renewal record
+// (barrier) from the stream. released says that the process has given up its lease instead. loading is true if r was
+// already in the stream when the View began to read it.
+func (hs holderSet) addClaim(claim leaseClaim, r stream.Record, released, loading bool) {
+	h := hs[claim.Boot] // Boot identifies one run of a process
 	if h == nil {
 		h = &holderState{}
-		hs[c.Boot] = h
+		hs[claim.Boot] = h
 
-		// Take the opportunity to forget processes whose records have expired.
-		maps.DeleteFunc(hs, func(_ string, h *holderState) bool {
-			return !h.lastBarrierAt.IsZero() && r.At.Sub(h.lastBarrierAt) > barrierTTL
+		// Take the opportunity to forget processes that haven't renewed for a long time. The entry just added has no
+		// renewal time yet, and so stays.
+		maps.DeleteFunc(hs, func(_ string, other *holderState) bool {
+			return !other.lastBarrierAt.IsZero() && r.At.Sub(other.lastBarrierAt) > barrierTTL
 		})
 	}
 
-	h.leaseClaim = c
+	h.leaseClaim = claim
 	if released && h.releasedAt.IsZero() {
 		h.releasedAt = r.At
 	}
 
-	// Track the process's first and last barrier. If the claim was copied from an earlier record, Age says how much
-	// earlier.
-	barrierAt := r.At.Add(-c.Age)
+	// A renewal record overwrites the previous one, so it repeats earlier claims that are still valid. For those, Age
+	// is the time since the real renewal. Otherwise it is 0.
+	renewedAt := r.At.Add(-claim.Age)
+
+	// Track the process's first renewal. Writers don't wait for a process that started after their change.
 	seq := r.Revision
 	if loading {
 		seq = 1 // a loaded record may have overwritten older ones, so the process may have started at any time
 	}
-	if h.firstSeq == 0 || seq < h.firstSeq {
-		h.firstSeq = seq
+	if h.firstRenewalSeq == 0 || seq < h.firstRenewalSeq {
+		h.firstRenewalSeq = seq
 	}
-	if h.firstAt.IsZero() || barrierAt.Before(h.firstAt) {
-		h.firstAt = barrierAt
+	if h.firstRenewalAt.IsZero() || renewedAt.Before(h.firstRenewalAt) {
+		h.firstRenewalAt = renewedAt
 	}
-	if barrierAt.After(h.lastBarrierAt) {
-		h.lastBarrierAt = barrierAt
+
+	// Track the last renewal, from which the lease runs.
+	if renewedAt.After(h.lastBarrierAt) {
+		h.lastBarrierAt = renewedAt
 	}
 }
 
@@ -129,21 +135,24 @@ func (v *View) Holders() []Holder {
 	return v.holders.filter(func(h *holderState) bool { return h.leaseLeftAt(now) > 0 })
 }
 
-// recordHolders decodes r, a record with which services renew their leases (a barrier). It updates the lease state of
-// the processes that r lists, and returns the decoded record. It returns an error if the record is malformed, or comes
-// from a running service with an unsupported storage format. loading is true while the stream is being loaded. The
-// caller holds mu.
-func (v *View) recordHolders(r stream.Record, loading bool) (barrier barrierRecord, err error) {
-	err = json.Unmarshal(r.Value, &barrier)
+// recordHolders processes r, a barrier: a record with which services renew their leases. It notes who holds a lease, at
+// which storage format level the services write, and who wrote r. It returns the decoded record.
+//
+// It returns an error if r is malformed, or comes from a running service whose format this build doesn't support.
+// loading is true while the stream's existing records are being read. The caller holds mu.
+func (v *View) recordHolders(r stream.Record, loading bool) (barrier barrierRecord, decodeErr error) {
+	// barrier.V is the writer's storage format level. Look at it before the decoding error, because a record in an
+	// unknown format may decode only in part.
+	decodeErr = json.Unmarshal(r.Value, &barrier)
 	if barrier.V == 0 { // not a barrier, but another kind of marker, such as a write test
 		return barrierRecord{}, nil
 	}
 
 	isSupported := stream.FirstLevel <= barrier.V && barrier.V <= stream.NewestLevel
-	if !isSupported && barrier.Released { // that service has stopped
+	if !isSupported && barrier.Released { // that service has stopped, so its format doesn't matter
 		return barrierRecord{}, nil
 	}
-	if !isSupported || err != nil {
+	if !isSupported || decodeErr != nil { // a record that doesn't decode is treated as an unknown format too
 		return barrierRecord{}, fmt.Errorf("%w: %s writes at level %d, and this build knows %d to %d: install the release that the other nodes run",
 			errUntrusted,
 			strings.TrimPrefix(r.Key, stream.BarrierPrefix), barrier.V, stream.FirstLevel, stream.NewestLevel)
@@ -153,6 +162,8 @@ func (v *View) recordHolders(r stream.Record, loading bool) (barrier barrierReco
 	// left over from an aborted upgrade.
 	if !loading {
 		oldLevel := v.levels.confirmedLevel
+
+		// observe may raise confirmedLevel, the level that the cluster is known to use.
 		if v.levels.observe(barrier.V); v.levels.confirmedLevel != oldLevel {
 			clear(v.accessCache) // a new level can add permissions
 			v.wake()
@@ -160,11 +171,12 @@ func (v *View) recordHolders(r stream.Record, loading bool) (barrier barrierReco
 	}
 	v.addClaims(barrier, r, loading)
 
-	// A shared record renews the leases of several services at once. Remember who wrote the last one, because renewal
-	// requests go to that service. The key ends in "<boot ID>-<n>".
-	writer, isShared := strings.CutPrefix(r.Key, sharedPrefix)
-	writer, _, _ = strings.Cut(writer, "-")
-	if h := v.holders[writer]; isShared && h != nil {
+	// Most barriers are shared, and renew several services' leases at once. Remember who wrote the last such record,
+	// because renewal requests go to that service. Its key is sharedPrefix + "<boot ID>-<n>", where the boot ID
+	// identifies the writing process.
+	writerBoot, isShared := strings.CutPrefix(r.Key, sharedPrefix)
+	writerBoot, _, _ = strings.Cut(writerBoot, "-")
+	if h := v.holders[writerBoot]; isShared && h != nil {
 		v.barriers.lastWriter = h.Instance
 	}
 	return barrier, nil

@@ -184,8 +184,9 @@ func (v *View) dispatchChanges(acks []*pendingAck) {
 	}
 }
 
-// acknowledge tells the writers of access changes that this View has applied them. Losing an acknowledgement is safe,
-// because the writer then waits until this View's lease expires.
+// acknowledge publishes the messages that writers of access changes wait for. Each element of acks says either "this
+// View has applied your change" or "this process has released its lease, so don't wait for it". Losing one is safe,
+// because the writer then waits until the lease expires.
 func (v *View) acknowledge(acks []*pendingAck) {
 	if len(acks) == 0 {
 		return
@@ -197,11 +198,14 @@ func (v *View) acknowledge(acks []*pendingAck) {
 	v.mu.RUnlock()
 
 	for _, ack := range acks {
-		if ack.releasedBoot != "" { // not a change: that run of the process has released its lease
+		if ack.releasedBoot != "" { // a release of the lease
 			announceRelease(v, ack.releasedBoot)
 			continue
 		}
-		if v.cfg.Lease == 0 || ack.change.Revision == 0 { // nobody waits for this process, or the key no longer exists
+
+		// Skip an acknowledgement that nobody waits for.
+		if v.cfg.Lease == 0 || // writers wait only for processes that hold a lease
+			ack.change.Revision == 0 {
 			continue
 		}
 

@@ -28,9 +28,9 @@ func (c Checkpoint) replaces(old Checkpoint) bool {
 	return c.Accepted > old.Accepted || (c.Accepted == old.Accepted && c.Sum > old.Sum)
 }
 
-// isComparable reports whether other Views may use d as a reference to detect lost records. It is false once a loss has been
+// isValidReference reports whether other Views may use d as a reference to detect lost records. It is false once a loss has been
 // reported, so that a loss that an operator accepts does not stop the services again.
-func (d *viewData) isComparable() bool {
+func (d *viewData) isValidReference() bool {
 	return !d.staleAfterAcceptedLoss && (d.rollback.revision == 0 || d.rollback.Accepted)
 }
 
@@ -55,22 +55,26 @@ func (d *viewData) applyBarrierSum(b barrierRecord) {
 	}
 }
 
-// findRegressions detects lost records. It sets d.regressedKeys to the keys for which old, the previous data, has a
-// newer record than the newly loaded d. The other check for losses compares the sum of all revisions, in which later
-// writes can hide a loss.
+// findRegressions detects lost records by comparing the newly loaded d with old, the View's previous data. For example,
+// if old has revision 12 of a key and d has only revision 7, the replica has lost revision 12. It stores such keys in
+// d.regressedKeys.
+//
+// This complements the check of the sum of all revisions, in which later writes can make up for a loss.
 func (d *viewData) findRegressions(old *viewData) {
 	d.regressedKeys = nil
 
-	// The comparison means nothing once a loss has been reported in old. It also requires that d has been read at least
-	// as far as old.
-	if !old.isComparable() || !d.hasReached(Checkpoint{
+	// Skip the comparison if old is affected by a loss that was already reported, because that loss would be found
+	// again. Also skip it unless d has reached old's position: the same stream, read at least as far, with no loss
+	// accepted by an operator in between.
+	if !old.isValidReference() || !d.hasReached(Checkpoint{
 		Place:    StreamPosition{Created: old.created, Seq: old.lastSeq},
 		Accepted: old.rollback.revision,
 	}) {
 		return
 	}
 
-	// Since lists the records that are newer in old than in d.
+	// old.Since(d) lists the records that are newer in old. That is backwards from the usual direction, because
+	// normally there should be none.
 	for _, c := range old.Since(d.Table) {
 		if c.Revision != 0 { // revision 0 means that the key exists only in d
 			d.regressedKeys = append(d.regressedKeys, c.Key)
@@ -78,9 +82,9 @@ func (d *viewData) findRegressions(old *viewData) {
 	}
 }
 
-// isOutdated reports whether d is missing a record revision that some service has seen. The stream is ordered, so a complete
+// lacksKnownRevision reports whether d is missing a record revision that some service has seen. The stream is ordered, so a complete
 // replica delivers a revision before any barrier whose revision sum includes it. The result is meaningless while d is loading.
-func (d *viewData) isOutdated() bool {
+func (d *viewData) lacksKnownRevision() bool {
 	return d.RevisionSum() < d.barrierSum || len(d.regressedKeys) > 0
 }
 
@@ -88,7 +92,7 @@ func (d *viewData) isOutdated() bool {
 func (l *lossDetector) updateCheckpoint(d *viewData) {
 	key, revision, at := d.Newest()
 	c := Checkpoint{StreamPosition{d.created, revision, at, l.node, key}, d.RevisionSum(), d.rollback.revision}
-	if d.isComparable() && (!l.Checkpoint.Place.Created.Equal(d.created) || c.replaces(l.Checkpoint)) {
+	if d.isValidReference() && (!l.Checkpoint.Place.Created.Equal(d.created) || c.replaces(l.Checkpoint)) {
 		l.Checkpoint = c
 	}
 }
@@ -102,26 +106,29 @@ func (l *lossDetector) mergeCheckpoint(c Checkpoint) {
 	}
 }
 
-// stopForLostRecords drops the lease until an operator accepts the data loss. It is called when d, the loaded data,
-// lacks records and no replica has them. The caller holds mu.
-func (v *View) stopForLostRecords(d *viewData) {
+// stopForLostRecords handles the worst case: the loaded data lack access records, and no replica has them. It drops the
+// lease, so that this service makes no access decisions until an operator accepts the loss. It also prepares a report
+// of what kind of loss it is. The caller holds mu.
+func (v *View) stopForLostRecords(loaded *viewData) {
 	if v.lossDetector.rollback != nil {
 		return // already stopped
 	}
 
-	if len(d.regressedKeys) > 0 {
-		v.log.Error("no replica has the newest record of these keys", "count", len(d.regressedKeys), "keys",
-			d.regressedKeys[:min(len(d.regressedKeys), 50)])
+	if len(loaded.regressedKeys) > 0 {
+		v.log.Error("no replica has the newest record of these keys", "count", len(loaded.regressedKeys), "keys",
+			loaded.regressedKeys[:min(len(loaded.regressedKeys), 50)])
 	}
 
-	// The checkpoint says where the newest access record was seen. It counts unless an operator has accepted a loss
-	// since. If its record is missing, the end of the stream is gone, as after a rollback. Otherwise records in the
-	// middle are lost, which Damage reports.
-	if checkpoint := v.lossDetector.Checkpoint; checkpoint.Accepted >= d.rollback.revision && d.lacksRecordAt(checkpoint.Place) {
+	// First kind: the end of the stream is gone, as after a rollback. The checkpoint remembers the position (Place) of
+	// the newest record that this service has seen, so report that position.
+	if checkpoint := v.lossDetector.Checkpoint; checkpoint.Accepted >= loaded.rollback.revision && // no loss was accepted since the checkpoint
+		loaded.lacksRecordAt(checkpoint.Place) {
 		v.stopForRollback(rollbackRecord{Seen: checkpoint.Place})
 		return
 	}
-	v.stopForRollback(rollbackRecord{Seen: StreamPosition{d.created, d.lastSeq, d.lastTime, v.cfg.Node, ""}, Damage: true})
+
+	// Second kind (Damage): the stream has its end, but records in the middle are lost. Report how far it reaches.
+	v.stopForRollback(rollbackRecord{Seen: StreamPosition{loaded.created, loaded.lastSeq, loaded.lastTime, v.cfg.Node, "" /* Key */}, Damage: true})
 }
 
 // describeDamage returns the message that tells an operator that records in the middle of the stream are lost.

@@ -37,11 +37,11 @@ const (
 // replicaPicker chooses the stream replica that a View reads next, based on the failures since its last healthy consumer. Only
 // followStream uses it.
 type replicaPicker struct {
-	replicaIndex   int            // whose replica to read: 0 is our own node (see also Config.Brief), 1 and 2 are the others
-	incomplete     []string       // nodes whose replica lacks a record
-	outdated       bool           // incomplete lists only confirmed losses: see errReplicaOutdated
-	failedAttempts int            // failed attempts since a majority of the replicas was found to be incomplete
-	localReader    *stream.Reader // a consumer on our own node for the next attempt; may be nil
+	replicaIndex     int            // whose replica to read: 0 is our own node (see also Config.Brief), 1 and 2 are the others
+	incomplete       []string       // nodes whose replica lacks a record
+	hasConfirmedLoss bool           // incomplete lists only confirmed losses: see errConfirmedLoss
+	failedAttempts   int            // failed attempts since a majority of the replicas was found to be incomplete
+	localReader      *stream.Reader // a consumer on our own node for the next attempt; may be nil
 }
 
 // countIncomplete returns the number of replicas found to be missing a record. It returns stream.Replicas only if no replica
@@ -93,18 +93,18 @@ func (p *replicaPicker) recordFeedEnd(node, localNode string, hadLoaded, deliver
 	if deliveredBarrier { // the replica worked, so forget earlier failures
 		p.incomplete = nil
 		p.failedAttempts = 0
-		p.outdated = false
+		p.hasConfirmedLoss = false
 	}
 
-	// errRecordsLost means that a loss is only suspected, and errReplicaOutdated that it is certain. From the first
+	// errRecordsLost means that a loss is only suspected, and errConfirmedLoss that it is certain. From the first
 	// certain loss on (p.outdated), count only those, so that suspicions can't make it look as if all replicas had lost
 	// records.
-	if errors.Is(err, errReplicaOutdated) && !p.outdated {
+	if errors.Is(err, errConfirmedLoss) && !p.hasConfirmedLoss {
 		p.incomplete = nil
 		p.failedAttempts = 0
-		p.outdated = true
+		p.hasConfirmedLoss = true
 	}
-	isIncomplete := errors.Is(err, errReplicaOutdated) || (errors.Is(err, errRecordsLost) && !p.outdated)
+	isIncomplete := errors.Is(err, errConfirmedLoss) || (errors.Is(err, errRecordsLost) && !p.hasConfirmedLoss)
 
 	// Choose the replica to try next. Index 0 is the local one. Move on if loading failed, try a peer if the local
 	// replica stalled, and otherwise go back to the local one.
@@ -172,7 +172,7 @@ func (v *View) openLocal(ctx context.Context, localNode string, wait time.Durati
 		// Try only while the current consumer works and the lease was renewed recently.
 		v.mu.RLock()
 		_, held := v.leaseLocked()
-		isHealthy := v.live && held && v.cfg.Now().Sub(v.barriers.confirmedAt) < 2*renewInterval
+		isHealthy := v.isFeedLive && held && v.cfg.Now().Sub(v.barriers.confirmedAt) < 2*renewInterval
 		v.mu.RUnlock()
 		if !isHealthy {
 			wait = localFeedDelay

@@ -59,7 +59,7 @@ func TestSuspectedReplicasAreNotDataLoss(t *testing.T) {
 		p.recordFeedEnd(node, "n1", false, false, errRecordsLost)
 	}
 	v, clock := newTestView(t)
-	v.feed = activeFeed{incompleteReplicas: p.countIncomplete(c), onlySuspected: !p.outdated}
+	v.feed = activeFeed{incompleteReplicas: p.countIncomplete(c), isLossOnlySuspected: !p.hasConfirmedLoss}
 	more := barrierRecord{V: stream.FirstLevel, Created: v.data.created, Sum: 8}
 	_, err := v.handleBarrier(stream.Record{Key: sharedPrefix + "other-0", Revision: 9, At: clock.t, Value: encode(t, more)})
 	p.recordFeedEnd("n1", "n1", true, false, err)
@@ -83,7 +83,7 @@ func TestAFeedPrefersItsOwnNode(t *testing.T) {
 func TestIdleRemoteFeedTimesOutEarly(t *testing.T) {
 	for node, want := range map[string]bool{"n1": false, "n2": true} {
 		v, c := newTestView(t)
-		v.feed = activeFeed{reader: &stream.Reader{Node: node}, server: "n1", lastRecordAt: c.t}
+		v.feed = activeFeed{reader: &stream.Reader{Node: node}, localNode: "n1", lastRecordAt: c.t}
 		c.t = c.t.Add(7 * time.Second)
 		v.barriers.startRenewal("mine", c.t)
 		v.barriers.markStored("mine", c.t)

@@ -50,7 +50,7 @@ func (c leaseClaim) ownKey() string { return stream.BarrierPrefix + c.Instance +
 func (v *View) newBarrierRecord(claims ...leaseClaim) barrierRecord {
 	data := &v.data
 	b := barrierRecord{V: v.levels.inMetadata, Claims: claims, Created: data.created} // V is the storage format level
-	if data.isComparable() {
+	if data.isValidReference() {
 		// Pass on a larger sum from an earlier barrier, because evidence of a loss must outlast the barrier that
 		// revealed it.
 		b.Sum = max(data.RevisionSum(), data.barrierSum)
@@ -154,10 +154,10 @@ func (v *View) keepLease(ctx context.Context) {
 		now := v.cfg.Now()
 		v.watchFeed(now, server)               // check that the consumer is still delivering
 		step := renewStep{wait: renewInterval} // nothing to do until the data are loaded; installData then wakes this loop
-		if v.live {
+		if v.isFeedLive {
 			step = v.barriers.nextStep(now)
 		}
-		if len(v.barriers.storedBarriers) > 0 && v.feed.isRemoteIdle(now) { // check more often whether the remote consumer has stalled
+		if len(v.barriers.unreadBarriers) > 0 && v.feed.isRemoteIdle(now) { // check more often whether the remote consumer has stalled
 			step.wait = min(step.wait, remoteFeedStallTimeout/4)
 		}
 		unreportedLoss := v.unreportedRollback()
@@ -308,7 +308,7 @@ func (v *View) handleBarrierAck(m *nats.Msg) {
 	case json.Unmarshal(m.Data, &ack) != nil: // ignore a malformed acknowledgement
 	case ack.Error != nil:
 		v.fault = "barrier refused: " + ack.Error.Description
-	case v.live: // the View's records are loaded and its consumer works
+	case v.isFeedLive: // the View's records are loaded and its consumer works
 		// The last token of the reply subject is the barrier's token.
 		v.barriers.markStored(m.Subject[strings.LastIndex(m.Subject, ".")+1:], v.cfg.Now())
 	}
@@ -328,10 +328,10 @@ func (v *View) handleBarrier(r stream.Record) (isConfirmed bool, err error) {
 	v.data.applyBarrierSum(barrier)
 	v.data.applyCheckpoint(v.lossDetector.Checkpoint)
 	switch {
-	case !v.data.isOutdated(): // nothing is missing
-	case v.feed.incompleteReplicas < stream.Replicas || v.feed.onlySuspected: // another replica may be complete, so reload
+	case !v.data.lacksKnownRevision(): // nothing is missing
+	case v.feed.incompleteReplicas < stream.Replicas || v.feed.isLossOnlySuspected: // another replica may be complete, so reload
 		v.dropLease(errRecordsLost.Error())
-		return false, errReplicaOutdated
+		return false, errConfirmedLoss
 	default: // no replica is complete
 		v.stopForLostRecords(&v.data)
 	}
@@ -365,11 +365,11 @@ func (v *View) handleBarrier(r stream.Record) (isConfirmed bool, err error) {
 
 		wasInFlight, err := v.barriers.markDelivered(claim.Token, r.At, now)
 		if err != nil { // the stream's clock and the local clock differ too much
-			v.dater.isSkewed = true
+			v.dater.isStreamClockWrong = true
 			return false, err
 		}
 		if wasInFlight {
-			v.dater = barrierDater{confirmedSeq: r.Revision, confirmedAt: v.barriers.confirmedAt} // the reference point for dating later barriers
+			v.dater = barrierDater{ownBarrierSeq: r.Revision, ownBarrierAt: v.barriers.confirmedAt} // the reference point for dating later barriers
 			v.feed.deliveredBarrier = true
 			isConfirmed = true
 			v.fault = "no barrier within the lease" // the reason to report if this lease runs out

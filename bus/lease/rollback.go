@@ -151,7 +151,7 @@ func (l *lossDetector) unreportedRollback(inStream rollbackRecord) *rollbackReco
 // unreportedRollback returns a record of the data loss that this View has detected but not yet reported in the stream, or nil.
 // The caller holds mu.
 func (v *View) unreportedRollback() *rollbackRecord {
-	if !v.live || v.levels.confirmedLevel < rollbackMinLevel { // the data aren't loaded yet, or the storage format has no rollback records
+	if !v.isFeedLive || v.levels.confirmedLevel < rollbackMinLevel { // the data aren't loaded yet, or the storage format has no rollback records
 		return nil
 	}
 

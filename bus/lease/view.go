@@ -61,21 +61,21 @@ type View struct {
 	log *slog.Logger
 	js  jetstream.JetStream
 
-	mu            sync.RWMutex
-	levels        levelState
-	outOfService  string    // see SetOutOfService
-	releasedUntil time.Time // leases that expire at this time or earlier have been given up
-	data          viewData
-	accessCache   map[bus.UserKey]*access.Access // computed from the data, and deleted when its records change
-	cachedAt      time.Time                      // the latest wall-clock time at which an entry was computed
-	fault         string                         // human-readable reason why there is no lease
-	live          bool                           // the data are loaded and their feed works
-	streamHandle  jetstream.Stream               // only followStream uses it
-	changedCh     chan struct{}                  // closed and replaced at each change for which somebody may wait
-	holders       holderSet
-	dater         barrierDater
-	loadedAt      time.Time // when the View last had to rely on timestamps to tell which leases are running
-	lossDetector  lossDetector
+	mu                     sync.RWMutex
+	levels                 levelState
+	outOfService           string    // see SetOutOfService
+	releasedUntil          time.Time // leases that expire at this time or earlier have been given up
+	data                   viewData
+	accessCache            map[bus.UserKey]*access.Access // computed from the data, and deleted when its records change
+	cachedAt               time.Time                      // the latest wall-clock time at which an entry was computed
+	fault                  string                         // human-readable reason why there is no lease
+	isFeedLive             bool                           // the data are loaded and their feed works
+	streamHandle           jetstream.Stream               // only followStream uses it
+	changedCh              chan struct{}                  // closed and replaced at each change for which somebody may wait
+	holders                holderSet
+	dater                  barrierDater
+	lastTrustedTimestampAt time.Time // when the View last had to rely on timestamps to tell which leases are running
+	lossDetector           lossDetector
 
 	feed     activeFeed
 	progress loadProgress
@@ -92,7 +92,7 @@ type viewData struct {
 	created                time.Time // creation time of the stream, which identifies it
 	lastSeq                uint64
 	lastTime               time.Time
-	barrierSum             uint64         // largest sum in a barrier or Checkpoint of this stream: see isOutdated
+	barrierSum             uint64         // largest sum in a barrier or Checkpoint of this stream: see lacksKnownRevision
 	regressedKeys          []string       // keys of which the previous table had a newer record
 	staleAfterAcceptedLoss bool           // an operator has accepted a loss since the load, so the table may hold more than the servers
 	rollback               rollbackRecord // the newest record under rollbackKey
@@ -199,7 +199,7 @@ func (v *View) Access(k bus.UserKey) (*access.Access, error) {
 func (v *View) IsLoaded() bool {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	return v.live
+	return v.isFeedLive
 }
 
 // WaitLease blocks until the View holds a lease or ctx is canceled.

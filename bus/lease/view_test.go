@@ -26,7 +26,7 @@ func newTestView(t *testing.T) (*View, *fakeClock) {
 	c := &fakeClock{time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC)}
 	v := newView(Config{Service: "authcallout", Node: "n1", Lease: MaxLease, Now: c.now, Log: slog.New(slog.DiscardHandler)})
 	v.barriers.self.Boot = "b00t"
-	v.data.created, v.live = c.t.Add(-time.Hour), true
+	v.data.created, v.isFeedLive = c.t.Add(-time.Hour), true
 	return v, c
 }
 

@@ -14,53 +14,64 @@ import (
 // drop what follows.
 const LaterGrantsLevel = stream.Level10
 
-// Grant returns u with the permissions, connection limit and expiry that request specifies for an application account.
-// If u already has these, it returns u itself. It returns an error if the result would give anything that wasn't
-// requested.
+// Grant carries out an admin's request to give u access to an application account, or to change that access. It returns
+// u with the requested permissions, connection limit and expiry, or u itself if nothing changes. It returns an error if
+// the user would gain anything that wasn't requested.
 //
-// Keeping an expiry from widening access can take fields that the cluster can store only from LaterGrantsLevel on.
-// Grant sets them even at a lower storage format level, and the caller must then reject the result.
+// The result may use features that the cluster can't store below storage format level LaterGrantsLevel, such as a
+// second grant that keeps a limit in place after the first expires. The caller must check for that, and reject such a
+// result.
 func (c Change) Grant(u bus.User, account bus.AppAccount, request bus.GrantChange) (bus.User, error) {
-	s := c.grantsOf(u, account)
+	grants := c.grantsOf(u, account)
 
-	// A temporary exception needs an expiry, and a storage format that can record what follows it.
+	// Temporary means "until the expiry, then back to the previous grant". Ignore that flag if there is no expiry, or
+	// if the storage format can't record the previous grant.
 	request.Temporary = request.Temporary && request.ExpiresAt != nil && c.Level >= LaterGrantsLevel
 
 	// Replace the {handle} placeholder in the permissions with the username, but keep a private inbox that the user
 	// already has. It may date from before a rename, and applications still use it.
 	if requested := request.Rights; requested != nil {
 		request.Rights = new(requested.For(u.Handle))
-		if s.hasInbox(requested.Inbox) {
+		if grants.hasInbox(requested.Inbox) {
 			request.Rights.Inbox = requested.Inbox
 		}
 	}
 
-	// Apply the request. As a safeguard, then check with separate code that the user gains nothing beyond its scope.
-	next := c.applyGrant(u, s, request)
-	scope := c.scopeOf(s, request)
-	if gain := findUnrequestedGain(u, next, account, c.At, scope); gain != nil {
-		return u, unrequestedGainError(u.Handle, s, scope, *gain)
+	// Apply the request. As a safeguard, separate code then works out the most that the request asks for, and checks
+	// the result against that.
+	next := c.applyGrant(u, grants, request)
+	requestedScope := c.scopeOf(grants, request)
+	if gain := findUnrequestedGain(u, next, account, c.At, requestedScope); gain != nil {
+		return u, unrequestedGainError(u.Handle, grants, requestedScope, *gain)
 	}
 	return next, nil
 }
 
-// applyGrant returns u with request applied. s describes u's current grants for the account. It doesn't check whether
-// the result gives access that wasn't requested; Grant does that.
+// applyGrant returns u with an admin's grant request applied. s describes u's current grants for the account. The
+// outcome is stored in one of two forms:
+//   - A limit, if u has access through single sign-on groups and the request only narrows it. A limit gives nothing by
+//     itself, so u still loses the account on leaving the groups.
+//   - Otherwise a direct grant, which doesn't depend on any group.
+//
+// The caller must check that the result gives no more than was requested.
 func (c Change) applyGrant(u bus.User, s grantState, request bus.GrantChange) bus.User {
+	// Work out the access that u should have: their current access (or else their former access, or full access), with
+	// request applied.
 	next := c.applyRequest(s.startingGrant(), request)
 
-	// If the access comes from single sign-on groups, s.direct holds the limits that an admin has put on it. Their deny
-	// rules may not show in the effective grant, so include them when amending it.
+	// For access through groups, validDirect is an existing limit. The effective grant, which is the intersection of
+	// the two, may not list all of that limit's deny rules. An amendment must keep them, so redo it with those rules
+	// added.
 	if isAmendment(request) && s.isByGroup() && s.validDirect != nil {
 		next.AccountRights = amendRights(s.effective.AccountRights, withDeniesOf(s.validDirect.AccountRights, *request.Rights))
 	}
 
-	// If the user has access through a group and the request stays within it, store only a limit, so that the access
-	// still depends on the group.
-	keepsTerm := !request.Expires || request.Temporary // the request sets no expiry, or only one for a temporary exception
-	if s.isByGroup() && keepsTerm && isWithin(next.AccountRights, s.fromGroups.AccountRights) {
+	// Store a limit if next stays within what the groups give. A request with an expiry of its own asks for a direct
+	// grant instead, unless that expiry only ends a temporary change.
+	keepsLongTermExpiry := !request.Expires || request.Temporary
+	if s.isByGroup() && keepsLongTermExpiry && isWithin(next.AccountRights, s.fromGroups.AccountRights) {
 		if c.Level >= LaterGrantsLevel {
-			return c.limitGroup(u, s, request)
+			return c.storeGroupLimit(u, s, request) // builds the limit from request, so next isn't needed
 		}
 
 		// The cluster's storage format is too old for limits. If the request takes nothing away, change nothing rather
@@ -70,37 +81,42 @@ func (c Change) applyGrant(u bus.User, s grantState, request bus.GrantChange) bu
 		}
 	}
 
-	return s.store(u, c.withAfterwards(s, next, request))
+	// Store a direct grant, along with whatever is to follow its expiry.
+	return s.store(u, c.withSuccessor(s, next, request))
 }
 
-// limitGroup returns u with request stored as a cap on what u's single sign-on groups give. Unlike a direct grant, a
-// cap gives nothing by itself, so u still loses the account on leaving the groups. It contains only what admins have
-// specified, and everything else keeps following the groups.
-func (c Change) limitGroup(u bus.User, s grantState, request bus.GrantChange) bus.User {
-	// Start from the existing cap, or else from one that allows everything.
-	limits := fullGrant(s.account)
+// storeGroupLimit returns u with request stored as a limit on what u's single sign-on groups give. The user gets what
+// both the groups and the limit allow, and so still loses the account on leaving the groups.
+//
+// A limit has the form of a grant with LimitsGroup set. It holds only what admins have specified, such as "deny
+// orders.eu.>", so that everything else keeps following the groups.
+func (c Change) storeGroupLimit(u bus.User, s grantState, request bus.GrantChange) bus.User {
+	// Apply request to the existing limit, or else to one that allows everything.
+	oldLimit := fullGrant(s.account)
 	if s.validDirect != nil {
-		limits = *s.validDirect
+		oldLimit = *s.validDirect
 	}
 
-	next := c.applyRequest(limits, request)
+	limit := c.applyRequest(oldLimit, request)
 
-	// A cap that holds only the specified parts can drop permissions that nobody mentioned, such as presets. In that
-	// case, store the user's complete permissions with request applied.
-	if wanted := c.applyRequest(*s.effective, request); request.Rights != nil && removesUnmentioned(next.AccountRights, wanted.AccountRights) {
-		next.AccountRights = wanted.AccountRights
+	// That can restrict too much, because presets (named sets of permissions) count as part of the allow list. If the
+	// groups give a preset and request allows only "orders.>", the limit would exclude the preset, which nobody asked
+	// for. In that case, spell out the user's complete access in the limit.
+	if wantedAccess := c.applyRequest(*s.effective, request); request.Rights != nil && removesUnmentioned(limit.AccountRights, wantedAccess.AccountRights) {
+		limit.AccountRights = wantedAccess.AccountRights
 	}
-	next.LimitsGroup = true
-	next = c.withAfterwards(s, next, request)
 
-	// Don't store a cap that has no effect, and remove any earlier one.
-	switch restrictsNothing := allowsAllOf(next, fullGrant(s.account)) && next.Afterwards == nil; {
+	limit.LimitsGroup = true
+	limit = c.withSuccessor(s, limit, request) // add what is to follow if the limit expires
+
+	// Don't store a limit that restricts nothing, and remove any earlier one.
+	switch restrictsNothing := allowsAllOf(limit, fullGrant(s.account)) && limit.Afterwards == nil; {
 	case restrictsNothing && s.validDirect == nil:
 		return u
 	case restrictsNothing:
 		return withoutDirectGrant(u, s.account)
 	}
-	return s.store(u, next)
+	return s.store(u, limit)
 }
 
 // applyRequest returns a new grant with the permissions, connection limit and expiry that request specifies. Whatever
@@ -127,111 +143,129 @@ func (c Change) applyRequest(base bus.AccountGrant, request bus.GrantChange) bus
 	return g
 }
 
-// withAfterwards returns next with Afterwards set to the grant that applies once next expires. That grant is chosen so
-// that the expiry lifts no revocation and no limit. s holds the user's grants before request.
-func (c Change) withAfterwards(s grantState, next bus.AccountGrant, request bus.GrantChange) bus.AccountGrant {
+// withSuccessor decides what happens when next, a user's new grant, expires. It returns next with Afterwards set to the
+// grant that then takes over, if any. The aim is that an expiry never lifts a revocation or a limit. request is the
+// command that produced next, and s holds the user's grants before it.
+func (c Change) withSuccessor(s grantState, next bus.AccountGrant, request bus.GrantChange) bus.AccountGrant {
 	if next.ExpiresAt == nil {
 		return next
 	}
 
-	canStoreLater := c.Level >= LaterGrantsLevel // the storage format supports Afterwards
+	canStoreSuccessor := c.Level >= LaterGrantsLevel
 
-	// If next overrides an earlier revocation, keep RevokedBy, so that the revocation applies again at the expiry.
-	// Without it, the user's single sign-on groups could then give the account back. At older storage format levels, it
-	// is therefore kept only for single sign-on users.
-	if canStoreLater || s.usesSSO {
+	// If next gives a revoked user access for a while, carry over the revocation, so that it applies again at the
+	// expiry. Older storage formats do this only for single sign-on users, whose groups would otherwise give the
+	// account back.
+	if canStoreSuccessor || s.usesSSO {
 		next.RevokedBy = s.revokedBy
 	}
 
 	setsOnlyExpiry := !setsRightsOrLimit(request)
 
-	// An exception is a temporary grant after which the previous one applies again.
-	switch isException := request.Temporary || (setsOnlyExpiry && canStoreLater); {
-	case request.Expires: // the request sets a new expiry
+	// An exception overrides the user's usual grant only for a while, whereas any other request replaces it. A request
+	// that sets only an expiry names no replacement permissions, so it counts as an exception too.
+	switch isException := request.Temporary || (setsOnlyExpiry && canStoreSuccessor); {
+	case request.Expires: // the request sets a new expiry, so work out what is left of the old grant by then
 		next.Afterwards = s.remainderOf(s.validDirect, next, isException)
 		if isException {
-			// Keep a later grant from taking the exception's permissions as its starting point.
+			// Later commands start from the last grant in the record. Make sure that this is the usual grant, and not
+			// the exception.
 			next = c.preserveBaseline(s, next)
 		}
-	case canStoreLater: // the expiry is unchanged, so keep what follows it, within the requested limits
+	// next has inherited its expiry from the user's direct grant, so validDirect is set. Keep that grant's successor,
+	// but apply the request's restrictions to it too.
+	case canStoreSuccessor:
 		next.Afterwards = c.limitLaterGrants(s, s.validDirect.Afterwards, request)
 	}
 	return next
 }
 
-// remainderOf returns the part of the user's old grant g that applies again once the new temporary grant, next, has
-// expired. It treats the grants chained to g through Afterwards in the same way, and returns nil if nothing is left.
-// isException is true if next only overrides g for a while, and false if next replaces g.
+// remainderOf works out what is left of a user's old grant once next, a new grant with an expiry, has expired. It
+// returns nil if nothing is left. The grants that follow old (Afterwards) are treated in the same way.
 //
-// A "limit" (LimitsGroup) is a grant that gives nothing, and only caps what the user's single sign-on groups give.
-func (s grantState) remainderOf(g *bus.AccountGrant, next bus.AccountGrant, isException bool) *bus.AccountGrant {
-	if hasLapsed(g) { // ended without a revocation; preserveBaseline decides again what to keep
+// isException is true if next only overrides old for a while, and false if it replaces old. For example, if old is
+// read-only and next is an exception of full access until Friday, read-only access returns on Friday.
+//
+// old may also be a limit (LimitsGroup), which gives nothing itself and only caps what single sign-on groups give.
+func (s grantState) remainderOf(old *bus.AccountGrant, next bus.AccountGrant, isException bool) *bus.AccountGrant {
+	// A grant that has simply run out is dropped. One that was revoked stays, so that the revocation applies again.
+	if hasLapsed(old) {
 		return nil
 	}
-	if g == nil || g.EndedAt != nil { // any other ended grant is a revocation, which stays
-		return g
+	if old == nil || old.EndedAt != nil {
+		return old
 	}
 
-	remainder := *g
-	remainder.Afterwards = s.remainderOf(g.Afterwards, next, isException)
-	returnsToDirect := remainder.Afterwards != nil && !remainder.Afterwards.LimitsGroup // g is followed by a grant that isn't just a limit
+	remainder := *old
+	remainder.Afterwards = s.remainderOf(old.Afterwards, next, isException)
+	isFollowedByRealGrant := remainder.Afterwards != nil && !remainder.Afterwards.LimitsGroup
 	switch {
-	// g expires no later than next, so nothing of it is left.
-	case !isLater(g.ExpiresAt, next.ExpiresAt):
+	// old would have expired by then anyway.
+	case !isLater(old.ExpiresAt, next.ExpiresAt):
 		return remainder.Afterwards
-	// A limit stays. So does a grant if next is an exception that allows something more.
-	case g.LimitsGroup, isException && !allowsAllOf(*g, next):
+	// A limit always returns. A real grant returns only after an exception that gave something extra. If next gave
+	// nothing beyond old, bringing old back would make next's expiry prolong or widen the access instead of ending it.
+	case old.LimitsGroup, isException && !allowsAllOf(*old, next):
 		return &remainder
-	// Any other grant ends. But if the user would then fall back to groups that give more than g did, g stays as a
-	// limit on them.
-	case !returnsToDirect && s.groupExceeds(*g):
+	// Otherwise old ends with next. But if the user would then fall back to groups that give more than old did, keep
+	// old as a limit on them.
+	case !isFollowedByRealGrant && s.groupExceeds(*old):
 		remainder.LimitsGroup = true
 		return &remainder
 	}
 	return remainder.Afterwards
 }
 
-// limitLaterGrants narrows the grants that apply after the user's current one expires, so that the expiry doesn't lift
-// the restrictions in request. g is the first of these grants, and the others are chained to it through Afterwards. A
-// nil g stands for what the user's single sign-on groups give. It returns g's replacement. Restrictions for which
-// request specifies no expiry are permanent.
-func (c Change) limitLaterGrants(s grantState, g *bus.AccountGrant, request bus.GrantChange) *bus.AccountGrant {
-	if hasLapsed(g) && s.fromGroups != nil { // the user has joined a group since g ended
-		g = c.noLimits(s.account)
+// limitLaterGrants keeps a new restriction in force after the user's current grant expires. For example, a user has
+// full access until Friday and read-only access after that, and request denies "orders.>". The read-only grant must
+// then deny "orders.>" too.
+//
+// successor is the grant that takes over at the expiry, or nil if only the user's single sign-on groups would decide
+// from then on. limitLaterGrants returns a narrowed replacement for it, or nil if none is needed.
+func (c Change) limitLaterGrants(s grantState, successor *bus.AccountGrant, request bus.GrantChange) *bus.AccountGrant {
+	// A successor that is marked as ended only records the user's former permissions. If the user has a group, that
+	// group would decide after the expiry. So start from an empty limit: a grant that gives nothing itself, and lets
+	// through all that the groups give.
+	if hasLapsed(successor) && s.fromGroups != nil {
+		successor = c.noLimits(s.account)
 	}
 
-	// Express the restrictions as a grant: full access, with request applied. That can drop permissions that request
-	// doesn't mention, such as presets. In that case, apply request to the permissions that g would give instead.
-	limits := c.applyRequest(fullGrant(s.account), request)
-	base := g
-	if g == nil || g.FollowsGroups() {
-		base = s.fromGroups
+	// Express the restrictions as a grant: full access with request applied.
+	restrictions := c.applyRequest(fullGrant(s.account), request)
+
+	// That can restrict too much. For example, an allow list excludes the successor's presets (named sets of
+	// permissions), although request doesn't mention them. In that case, use the successor's actual access with request
+	// applied.
+	successorAccess := successor
+	if successor == nil || successor.FollowsGroups() { // no successor, or an empty limit
+		successorAccess = s.fromGroups
 	}
-	if base != nil && request.Rights != nil {
-		if wanted := c.applyRequest(*base, request); removesUnmentioned(limits.AccountRights, wanted.AccountRights) {
-			limits.AccountRights = wanted.AccountRights
+	if successorAccess != nil && request.Rights != nil {
+		if wanted := c.applyRequest(*successorAccess, request); removesUnmentioned(restrictions.AccountRights, wanted.AccountRights) {
+			restrictions.AccountRights = wanted.AccountRights
 		}
 	}
 
-	// If only the groups' grant follows, cap it with the restrictions, unless the groups give no more anyway.
-	if g == nil {
-		if !s.groupExceeds(limits) {
+	// Without a successor, add one that caps the groups' access, unless the groups stay within the restrictions anyway.
+	if successor == nil {
+		if !s.groupExceeds(restrictions) {
 			return nil
 		}
-		limits.LimitsGroup = true
-		return &limits
+		restrictions.LimitsGroup = true
+		return &restrictions
 	}
 
-	// Otherwise narrow g and its successors.
-	limited := *g
-	limited.AccountRights = g.Intersect(limits.AccountRights)
-	if !limits.MaxConnections.Includes(g.MaxConnections) {
-		limited.MaxConnections = limits.MaxConnections
+	// Otherwise narrow the successor's permissions and connection limit. If it expires too, do the same for what
+	// follows it.
+	narrowed := *successor
+	narrowed.AccountRights = successor.Intersect(restrictions.AccountRights)
+	if !restrictions.MaxConnections.Includes(successor.MaxConnections) {
+		narrowed.MaxConnections = restrictions.MaxConnections
 	}
-	if g.ExpiresAt != nil {
-		limited.Afterwards = c.limitLaterGrants(s, g.Afterwards, request)
+	if successor.ExpiresAt != nil {
+		narrowed.Afterwards = c.limitLaterGrants(s, successor.Afterwards, request)
 	}
-	return &limited
+	return &narrowed
 }
 
 // RevokeGrant manually revokes a user's access to an application account, so that no single sign-on group or invite

@@ -13,31 +13,37 @@ const LimitedGroupLevel = stream.Level9
 // IsByGroup reports whether m is a present membership whose permanent role follows the user's single sign-on groups.
 func IsByGroup(m bus.Membership) bool { return m.Status == bus.Present && m.AddedBy == bus.SSOActor }
 
-// FollowGroups updates the room membership m to role, which is what the user's single sign-on groups grant, or empty if
-// they grant nothing. c.By must be bus.SSOActor. isChanged is false if m already matches, or was decided manually.
+// FollowGroups brings the room membership m in line with the user's single sign-on groups. role is what the groups
+// grant, or empty if they grant nothing. Manual decisions take precedence over the groups. isChanged is false if m
+// stays as it is. c.By must be bus.SSOActor.
 func (c Change) FollowGroups(m bus.Membership, role bus.RoomRole) (next bus.Membership, isChanged bool) {
-	isLimited := m.Topics != nil
-	if isLimited && role == bus.Owner { // an owner can't be limited to topics, and a group never lifts limits
+	hasTopicLimits := m.Topics != nil
+	if hasTopicLimits && role == bus.Owner { // an owner can't be limited to topics, and a group never lifts limits
 		role = bus.Writer
 	}
 
-	// The user isn't a member. Add them, unless they were removed manually, or have topic limits that the cluster's
-	// storage format level can't keep for a group's member.
+	// The user isn't a member, so add them if the groups grant a role.
 	if m.Status != bus.Present {
-		cannotKeepLimits := isLimited && c.Level < LimitedGroupLevel
-		if role == "" || m.RemovedBy != "" || cannotKeepLimits {
+		// Below this storage format level, a service might drop the topic limits of a member who was added by a group.
+		limitsWouldBeLost := hasTopicLimits && c.Level < LimitedGroupLevel
+		if role == "" ||
+			m.RemovedBy != "" || // only a manual removal records who did it
+			limitsWouldBeLost {
 			return m, false
 		}
 		return c.Add(m, role, nil), true
 	}
 
+	// The user is a member. Groups control only the permanent role, and only if a group added the member.
 	switch {
-	case !IsByGroup(m), m.PermanentRole() == role: // a manual membership, or nothing to change
+	case !IsByGroup(m), m.PermanentRole() == role: // added manually, or already has the role
 		return m, false
-	case m.ExpiresAt != nil && m.Role.Rank() > role.Rank(): // a manually granted temporary role stays, so change only the role that follows it
+	// Someone has given the member a higher role for a while, on top of the group's. Keep it, and change only the role
+	// that the member returns to.
+	case m.ExpiresAt != nil && m.Role.Rank() > role.Rank():
 		m.Afterwards = role
 		return m, true
-	case role == "":
+	case role == "": // the groups no longer grant any role
 		return c.markRemoved(m), true
 	}
 	return c.SetPermanentRole(m, role), true

@@ -8,11 +8,14 @@ type Records interface {
 	Membership(bus.RoomID, bus.UserKey) (bus.Membership, uint64, bool)
 }
 
-// Last returns user k's membership in room id, in any status. If k has none, it returns that of the user's most recent
-// former key that has one.
+// Last returns a user's membership in room id, in any status. When a user's key is replaced, an old membership may
+// still be stored under a former key. So Last tries k, then the key that k replaced, and so on. It returns false if
+// none of them has a membership.
 func Last(records Records, id bus.RoomID, k bus.UserKey) (bus.Membership, bool) {
+	// The loop ends when k is a key that was already tried. Normally that is the user's first key, which replaced no
+	// other and so leaves k unchanged. The same test stops a cycle in damaged records.
 	for seen := map[bus.UserKey]bool{}; !seen[k]; {
-		seen[k] = true // damaged records may form a cycle
+		seen[k] = true
 		if m, _, ok := records.Membership(id, k); ok {
 			return m, true
 		}

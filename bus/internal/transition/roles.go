@@ -37,7 +37,7 @@ func (c Change) SetTemporaryRole(m bus.Membership, role bus.RoomRole, until time
 	m.Afterwards = m.PermanentRole()
 	m.ExpiresAt = &until
 	m.Through = ""
-	return c.markAssigned(c.SetRole(m, role), true /* isShift */)
+	return c.markIfOnCallShift(c.SetRole(m, role), true /* isShift */)
 }
 
 // Adopt makes the author of the change responsible for a membership. No group takes its role away afterwards.
@@ -51,7 +51,7 @@ func (c Change) Adopt(m bus.Membership) bus.Membership {
 func (c Change) Approve(old, m bus.Membership, requestedAt time.Time) bus.Membership {
 	wasOnCall := old.Status == bus.Present && old.ExpiresAt != nil && !old.IsByRequest()
 	m.Answers = &requestedAt
-	return c.markAssigned(m, wasOnCall)
+	return c.markIfOnCallShift(m, wasOnCall)
 }
 
 // DependOn makes a temporary role end when its user leaves the room with the ID trusted. If trusted is empty, the
@@ -61,9 +61,9 @@ func (Change) DependOn(m bus.Membership, trusted bus.RoomID) bus.Membership {
 	return m
 }
 
-// markAssigned stores whether a temporary role is an on-call shift. A role without Answers always counts as a
+// markIfOnCallShift stores whether a temporary role is an on-call shift. A role without Answers always counts as a
 // shift, and needs no mark.
-func (c Change) markAssigned(m bus.Membership, isShift bool) bus.Membership {
+func (c Change) markIfOnCallShift(m bus.Membership, isShift bool) bus.Membership {
 	m.Assigned = isShift && m.ExpiresAt != nil && m.Answers != nil && c.Level >= stream.Level8
 	return m
 }

@@ -21,21 +21,26 @@ func New(by string, now time.Time, level stream.Level) Change {
 	return Change{By: by, At: now.UTC().Truncate(time.Millisecond), Level: level}
 }
 
-// Add starts a room membership, which is permanent if until is nil. former is the record that it replaces. Whatever
-// must outlast a membership, such as its topic limits, is carried over from there.
+// Add returns the record of a user who becomes a member of a room, with role. The membership lasts until the given
+// time, or permanently if until is nil. former is the user's previous record for the room, and has an empty Status if
+// there was none. Its topic limits and some history are carried over.
 func (c Change) Add(former bus.Membership, role bus.RoomRole, until *time.Time) bus.Membership {
-	former = c.fitTopics(former, role)
+	former = c.fitTopics(former, role) // drop the topics for publishing if role may not publish
 	m := bus.Membership{
 		V: bus.MembershipVersion, Room: former.Room, User: former.User,
 		Role: role, Status: bus.Present, ExpiresAt: until,
 		AddedAt: c.At, AddedBy: c.By,
-		Answers: former.Answers, // the access request that was last approved, which would otherwise be pending again
-		Adds:    former.Adds,    // the recent additions by non-admins
-		Topics:  former.Topics, TopicsChangedAt: former.TopicsChangedAt,
+		// The time of the user's last approved access request. Without it, that old request would show up as pending
+		// again.
+		Answers: former.Answers,
+
+		// The log of who has recently added this user to the room.
+		Adds:   former.Adds,
+		Topics: former.Topics, TopicsChangedAt: former.TopicsChangedAt,
 	}
 
-	// Mark the topic limits as changed. The removal that ended former may not have reached all nodes, so the user may
-	// still have consumers for more topics.
+	// A returning member may still have consumers from their earlier membership, if its removal didn't reach all nodes.
+	// Those may cover more topics than are allowed now, so record this as a change of the topic limits.
 	if m.Topics != nil && former.Status != "" {
 		m.TopicsChangedAt = &c.At
 	}
@@ -45,17 +50,26 @@ func (c Change) Add(former bus.Membership, role bus.RoomRole, until *time.Time) 
 	if until != nil {
 		m.RemovedBy = c.lastingRemoval(former)
 	}
-	return c.markAssigned(m, true /* isShift */) // a temporary role counts as an on-call shift
+
+	// A temporary role that is assigned directly, like this one, counts as an on-call shift. The call has no effect on
+	// a permanent role.
+	return c.markIfOnCallShift(m, true /* isShift */)
 }
 
-// Invite is like Add, but the membership begins only with Accept. at is the time of the invitation. It is stored in
-// AddedAt, because the invitation stays valid only if the inviter has kept their permission to invite since then.
-func (c Change) Invite(former bus.Membership, role bus.RoomRole, until *time.Time, at time.Time) bus.Membership {
+// Invite returns the record of a user who is invited to a room, and becomes a member only by accepting. role and until
+// describe that future membership, and former is the user's previous record for the room.
+//
+// invitedAt is normally the current time. An invitation is void if the inviter's permissions changed after it, so the
+// caller passes a later time if a node with a fast clock has dated such a change in the future.
+func (c Change) Invite(former bus.Membership, role bus.RoomRole, until *time.Time, invitedAt time.Time) bus.Membership {
 	m := c.Add(former, role, until)
 	m.Status = bus.Invited
-	m.AddedAt = at
+	m.AddedAt = invitedAt
+
+	// The user hasn't joined yet, so keep the facts of any earlier removal. A manual removal must still apply if the
+	// invitation lapses, or a single sign-on group could add the user back.
 	m.RemovedAt = former.RemovedAt
-	m.RemovedBy = c.lastingRemoval(former) // an earlier manual removal still applies if the invitation lapses
+	m.RemovedBy = c.lastingRemoval(former)
 	return m
 }
 
