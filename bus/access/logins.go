@@ -63,7 +63,7 @@ func (a *Access) ForLogin(login Login, now time.Time) (scoped *Access, reason st
 		if !ok || token.Account != login.Account || a.User.TokenEnd(token, now) != "" {
 			return nil, "token_ended"
 		}
-		if token.Leaf && !a.User.MayBeLeaf(login.Account, now) { // a token for a leaf node requires sufficient permissions
+		if token.Leaf && !a.User.MayBeLeaf(login.Account, now) { // a leaf node needs an active machine user with full access
 			return nil, "leaf_rights"
 		}
 		scoped.limitExpiry(token.ExpiresAt)
