@@ -120,15 +120,15 @@ func EnrolledUsers(s State, id string) iter.Seq[UserRevision] {
 	}
 }
 
-// indexEnrollment adds the record of a user to the indexes of reusable invites.
-func (t *Table) indexEnrollment(e *entry) {
+// indexReusableInviteUse adds the record of a user to the indexes of reusable invites.
+func (t *Table) indexReusableInviteUse(e *entry) {
 	if e.user.Enrollment != nil {
 		t.enrolled.Set(e.user.Enrollment.Invite+" "+e.key, e)
 		t.countUse(e.user, 1)
 	}
 }
 
-// unindexEnrollment undoes indexEnrollment.
+// unindexEnrollment undoes indexReusableInviteUse.
 func (t *Table) unindexEnrollment(e *entry) {
 	if e.user.Enrollment != nil {
 		t.enrolled.Delete(e.user.Enrollment.Invite + " " + e.key)

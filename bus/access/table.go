@@ -154,39 +154,46 @@ func (t *Table) HasRevision(key string, revision uint64) bool {
 // the one with the smaller sum is older.
 func (t *Table) RevisionSum() uint64 { return t.revisionSum }
 
-// Put decodes r and stores it as the newest record of its key. A record that is unreadable, or is stored under the
-// wrong key, denies access for that key.
+// Put decodes r, a record from the users bucket, and stores it as the newest record of its key. A record that is
+// unreadable, or is stored under the wrong key, denies access for that key.
 func (t *Table) Put(r stream.Record) {
+	// Start an entry. To keep entries small, the fields that users and memberships don't need (room, sso, invite,
+	// issuer, err and raw) live in the embedded rareFields.
 	e := &entry{key: r.Key, revision: r.Revision, storedAt: r.At, rareFields: &rareFields{}}
 	if t.retain.Raw {
 		e.raw = &r
 	}
 
-	// Several kinds of record share the users bucket. The key's prefix says which logical bucket a record belongs to.
-	logical := r
+	// Rooms and memberships share the users bucket, under key prefixes. Split turns the key room.ops into the logical
+	// bucket Rooms and the key ops. The decoders expect a record with that shorter key, which the switch assigns before
+	// it branches on the bucket.
+	unprefixed := r
 	bucket, key := stream.Split(stream.Users, r.Key)
-	switch logical.Key = key; bucket {
+	switch unprefixed.Key = key; bucket {
 	case stream.Rooms:
-		e.room, e.err = DecodeRoom(logical)
+		e.room, e.err = DecodeRoom(unprefixed)
 	case stream.Members:
 		var m *bus.Membership
-		if m, e.err = decodeMember(logical, t.hasValidatedKey); m != nil {
+		if m, e.err = decodeMember(unprefixed, t.hasValidatedKey); m != nil {
 			e.member, e.addedAt = t.sharedFields.pack(*m) // a compact form that shares equal fields between memberships
 		}
 	default:
+		// The remaining kinds are told apart by their key. Each break leaves the switch.
 		if key == SSOKey {
-			e.sso, e.err = DecodeSSO(logical)
+			e.sso, e.err = DecodeSSO(unprefixed)
 			break
 		}
 		if IsInviteKey(key) {
-			e.invite, e.err = DecodeInvite(logical)
+			e.invite, e.err = DecodeInvite(unprefixed)
 			break
 		}
 		if IsIssuerRecord(key) {
-			e.issuer, e.err = DecodeIssuer(logical)
+			e.issuer, e.err = DecodeIssuer(unprefixed)
 			break
 		}
-		if e.user, e.err = DecodeUser(logical); e.user != nil && !t.retain.EncryptionKeys {
+
+		// Anything else is a user.
+		if e.user, e.err = DecodeUser(unprefixed); e.user != nil && !t.retain.EncryptionKeys {
 			e.user.EncryptionKey = nil // drop the key to save memory
 		}
 	}
@@ -201,32 +208,35 @@ func (t *Table) Put(r stream.Record) {
 	if *e.rareFields == *noRareFields {
 		e.rareFields = noRareFields
 	}
-	t.put(e)
+	t.storeAndIndex(e)
 }
 
 // Deny marks key as unreadable because of err, which denies access for that key. It is for a record whose content is
 // unavailable.
 func (t *Table) Deny(key string, err error) {
-	t.put(&entry{key: key, rareFields: &rareFields{err: err}})
+	t.storeAndIndex(&entry{key: key, rareFields: &rareFields{err: err}})
 }
 
-// put stores e as the newest entry for its key, and updates all indexes.
-func (t *Table) put(e *entry) {
-	// Build e's key for the secondary index: "<user> <room>" for a membership, or "<username> <key>" for a user. It
-	// overlaps with e.key, so both are sliced from one string to save memory. A membership's e.key ends in "<user>", so
-	// appending " <room>" yields a string that contains both.
+// storeAndIndex stores e as the newest entry for its key, and updates all indexes.
+func (t *Table) storeAndIndex(e *entry) {
+	// Memberships and users are also indexed under a second key, indexKey. To save memory, build one string, and slice
+	// both keys from it.
 	var indexKey string
 	room, user, isMember := splitMemberKey(e.key)
 	if isMember {
+		// The key of a membership ends in "<room>.<user>", and its indexKey is "<user> <room>". In the string
+		// "...<room>.<user> <room>", the key is the start and indexKey is the end.
 		combined := e.key + " " + room
 		e.key = combined[:len(e.key)]
 		indexKey = combined[len(e.key)-len(user):]
 	} else if e.user != nil {
+		// A user's indexKey is "<username> <key>". The username is its start, and the key is its end.
 		indexKey = string(e.user.Handle) + " " + e.key
 		e.key = indexKey[len(indexKey)-len(e.key):]
 		e.user.Handle = bus.Handle(indexKey[:len(e.user.Handle)])
 	}
 
+	// Replace the previous entry, and update the statistics about revisions.
 	if old, _ := t.records.Set(e.key, e); old != nil {
 		t.revisionSum -= old.revision
 		t.removeFromIndexes(old)
@@ -235,10 +245,11 @@ func (t *Table) put(e *entry) {
 	if e.revision > t.newest.revision {
 		t.newest = e
 	}
-	if !strings.Contains(e.key, ".") { // room and membership keys contain a dot
+	if !strings.Contains(e.key, ".") { // users are stored under their bare hex key, which has no dot
 		t.newestUserSeq = max(t.newestUserSeq, e.revision)
 	}
 
+	// Add e to the indexes for its kind.
 	if isMember {
 		t.memberships.Set(indexKey, e)
 	}
@@ -250,8 +261,8 @@ func (t *Table) put(e *entry) {
 	case e.user != nil:
 		t.usersByHandle.Set(indexKey, e)
 		t.indexUser(e, true /* add */)
-		t.indexEnrollment(e)
-		if h := e.user.Hook; h != nil {
+		t.indexReusableInviteUse(e)
+		if h := e.user.Hook; h != nil { // a webhook or read token is also looked up by room and by secret
 			t.hooks.Set(string(h.Room)+" "+e.key, e)
 			for _, s := range h.Secrets {
 				t.secrets.Set(s.SHA256, e.user.Key)

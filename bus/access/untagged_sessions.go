@@ -28,13 +28,16 @@ func (s Session) StartedEarlier(by time.Duration) Session {
 	return s
 }
 
-// WithAssumedRights fills in the permissions of a session whose credential doesn't list them. It assumes those in
-// before, the user's access before the last change. The client is then notified of new permissions, possibly twice,
-// because the service that authorized it sends a notice too.
+// WithAssumedRights returns the session with a best guess at its permissions, if they are unknown. Normally they are
+// read from tags in the connection's credential, and s is returned unchanged. Without such tags, the guess is before,
+// the user's access before the latest change.
+//
+// The guess lets the caller notify the client of permissions that the change has added. At worst the client is told
+// twice, because the service that authorized it sends a notice too.
 func (s Session) WithAssumedRights(before *Access) Session {
-	if s.Revision == 0 && before != nil { // Revision is 0 if the credential has no readable list of permissions
+	if s.Revision == 0 && before != nil { // a session without tags has no revision
 		s.Rooms = before.Rooms
-		s.Ends = before.CredentialExpiry()
+		s.Ends = before.CredentialExpiry() // when the connection's credential expires
 	}
 	return s
 }

@@ -24,64 +24,69 @@ func UserAccess(s State, u bus.User) bus.UserAccess {
 	return out
 }
 
-// SeenBy returns the machine users' keys, login tokens and webhooks whose secret user k may know, because they created
-// or saw it with this key or an earlier one. It also returns the workload logins that the user created, and the issuers
-// that they were the last to change. It lists no invites, because most of them aren't part of the State.
+// SeenBy answers the question "which secrets could user k still use after being revoked?". It returns other users'
+// credentials that k has created or seen, and that still work: machine users' keys, login tokens and webhooks. It also
+// returns the workload logins that k created, and the token issuers that k was the last to change.
+//
+// It lists no invites, because most of them aren't part of the State.
 func SeenBy(s State, k bus.UserKey) (seen bus.Credentials) {
-	// Collect k and the keys that it replaced.
-	ownKeys := map[string]bool{}
+	// Collect k and the user's earlier keys, by following Rotates from each key to the one that it replaced.
+	userKeys := map[string]bool{}
 
-	// Rotates is the key that u's key replaced. The loop ends when it meets a key again, which happens at the oldest
-	// key, or if damaged records form a cycle.
-	for u, _, ok := s.User(k); ok && !ownKeys[u.Key.NKey()]; {
-		ownKeys[u.Key.NKey()] = true
+	// At the oldest key, u stays the same. The loop then ends because that key is already in the set, which also guards
+	// against a cycle in damaged records.
+	for u, _, ok := s.User(k); ok && !userKeys[u.Key.NKey()]; {
+		userKeys[u.Key.NKey()] = true
 		if u.Rotates != nil {
 			u, _, ok = s.User(*u.Rotates)
 		}
 	}
 
-	// The user may have kept the key of any machine user that they added, so count whatever was created or seen with
-	// such a key too.
-	person := s.Person(k)
-	heldKeys := maps.Clone(ownKeys)
-	machines := s.machinesAddedBy(person, ownKeys)
+	// The user may have kept the key of any machine user that they added. So whatever was created or seen with such a
+	// key counts too.
+	person := s.Person(k) // recognizes all of the user's own keys, even those newer than k
+	userAndMachineKeys := maps.Clone(userKeys)
+	machines := s.machinesAddedBy(person, userKeys)
 	for _, u := range machines {
-		heldKeys[u.Key.NKey()] = true
+		userAndMachineKeys[u.Key.NKey()] = true
 		if u.Status != bus.Revoked && !u.KeyDisabled {
 			seen.Keys = append(seen.Keys, s.UserInfo(u))
 		}
 	}
 	slices.SortStableFunc(seen.Keys, func(a, b bus.UserInfo) int { return cmp.Compare(a.Handle, b.Handle) })
 
-	// Other users' login tokens that still work.
+	// Find other users' login tokens that were created with those keys. An empty end reason, here and for workload
+	// logins, means that the credential still works.
 	for _, u := range s.UsersWithLogins() {
 		for _, t := range u.LoginTokens() {
-			if heldKeys[t.CreatedBy] && !person.HasKey(u.Key) && u.TokenEnd(t, s.Now) == "" {
+			if userAndMachineKeys[t.CreatedBy] && !person.HasKey(u.Key) && u.TokenEnd(t, s.Now) == "" {
 				seen.Tokens = append(seen.Tokens, TokenInfo(u, t, s.Now))
 			}
 		}
 	}
 
 	for _, workload := range s.WorkloadLogins() {
-		if heldKeys[workload.CreatedBy] && workload.Ended == "" {
+		if userAndMachineKeys[workload.CreatedBy] && workload.Ended == "" {
 			seen.Workloads = append(seen.Workloads, workload)
 		}
 	}
 	for _, issuer := range s.Issuers() {
-		if heldKeys[issuer.ChangedBy] && !issuer.Removed {
+		if userAndMachineKeys[issuer.ChangedBy] && !issuer.Removed {
 			seen.Issuers = append(seen.Issuers, issuer.Name)
 		}
 	}
 
-	// Webhooks in active rooms. SeenThrough names the machine user if the secret is known only through its key.
+	// Find the webhooks in active rooms that have a secret which was shown to one of those keys.
 	hooks, _ := s.Hooks(bus.HookQuery{}) // only an unknown user causes an error
 	for _, hook := range hooks {
 		room, _, _ := s.Room(hook.Room)
-		i := slices.IndexFunc(hook.Secrets, func(secret bus.HookSecretInfo) bool { return heldKeys[secret.SeenBy] })
+		i := slices.IndexFunc(hook.Secrets, func(secret bus.HookSecretInfo) bool { return userAndMachineKeys[secret.SeenBy] })
 		if i < 0 || room.Status != bus.RoomActive {
 			continue
 		}
-		if !slices.ContainsFunc(hook.Secrets, func(secret bus.HookSecretInfo) bool { return ownKeys[secret.SeenBy] }) {
+
+		// If it was shown only to a machine user, say which.
+		if !slices.ContainsFunc(hook.Secrets, func(secret bus.HookSecretInfo) bool { return userKeys[secret.SeenBy] }) {
 			hook.SeenThrough = hook.Secrets[i].Handle
 		}
 		seen.Hooks = append(seen.Hooks, hook)

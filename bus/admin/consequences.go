@@ -31,25 +31,28 @@ func (l *Live) UserAccess(ctx context.Context, user string) (bus.UserAccess, err
 // actionsWithConsequences lists the actions whose result has bus.Change.Consequences.
 var actionsWithConsequences = []string{UserSet, UserSuspend, UserRevoke, UserRotate, AccountGrant, AccountRevoke, TokenRevoke}
 
-// recordChange calls do to make a change, and writes audit entries before and after it. For one of
-// actionsWithConsequences, it also works out what the user has gained and lost, and adds that to the result and to the
-// second audit entry. account is empty unless the change concerns one application account.
+// recordChange calls do to make a change, and writes audit entries before and after it. account is empty unless the
+// change concerns one application account.
+//
+// If the action changes a user's access, recordChange also works out what the user has gained and lost, and adds that
+// to the result and to the second audit entry.
 func (l *Live) recordChange(
 	ctx context.Context, action string, entry bus.AuditEntry, account bus.AppAccount, do func() (change.Result, error),
 ) (bus.Change, error) {
+	// l.record writes the two audit entries around this callback. The second one picks up changes to entry.Detail.
 	return l.record(ctx, action, &entry, func() (bus.Change, error) {
 		stateBefore := l.View.State()
-		res, err := do()
-		result, err := l.toChange(res, err)
+		storeResult, err := do()
+		result, err := l.toChange(storeResult, err) // the API's form of the result
 		if err != nil || !slices.Contains(actionsWithConsequences, action) {
 			return result, err
 		}
 
-		// Compare the user's access before and after, at the same instant. Time spent waiting for a dead node isn't
-		// part of the change.
+		// Evaluate both states at the same instant. do can take a while if a node is down, and whatever expires in the
+		// meantime isn't a consequence of this change.
 		stateAfter := l.View.State()
 		stateAfter.Now = stateBefore.Now
-		oldUser, newUser, ok := changedRecords(stateBefore, stateAfter, entry, res)
+		oldUser, newUser, ok := userBeforeAndAfter(stateBefore, stateAfter, entry, storeResult)
 		if !ok {
 			return result, nil
 		}
@@ -61,8 +64,9 @@ func (l *Live) recordChange(
 			before.Seen = l.credentialsSeenBy(ctx, stateBefore, oldUser.Key, account)
 		}
 
-		// Already means that the change had been made before. In a repeated key rotation, the old key is already
-		// revoked, so the new one would seem to gain everything. Give both the same status to prevent that.
+		// Already means that the same change had been made before, so the user's status can't really have changed. It
+		// can seem to have, in a repeated key rotation: the old key is revoked by now, so the new one would appear to
+		// gain everything.
 		if result.Already {
 			before.User.Status = after.User.Status
 		}
@@ -76,9 +80,9 @@ func (l *Live) recordChange(
 	})
 }
 
-// changedRecords returns the record of the audit entry's user before and after a change. ok is false if they can't be
+// userBeforeAndAfter returns the record of the audit entry's user before and after a change. ok is false if they can't be
 // determined.
-func changedRecords(stateBefore, stateAfter access.State, entry bus.AuditEntry, res change.Result) (oldUser, newUser bus.User, ok bool) {
+func userBeforeAndAfter(stateBefore, stateAfter access.State, entry bus.AuditEntry, res change.Result) (oldUser, newUser bus.User, ok bool) {
 	// Prefer the records in res, because the two states may also differ by another admin's change.
 	if res.NewUser.Handle != "" {
 		return res.OldUser, res.NewUser, true
@@ -95,19 +99,24 @@ func changedRecords(stateBefore, stateAfter access.State, entry bus.AuditEntry, 
 	return oldUser, newUser, ok
 }
 
-// shouldListSeenCredentials reports whether the result of a change should list the credentials of others that the
-// changed user has created or seen, and that may need replacing if the user loses access. That list describes other
-// users, so a member who changes their own record does not get it. isRepeated says that the change had been made
-// before.
+// shouldListSeenCredentials reports whether the result of a change should list the secrets of others that the changed
+// user has created or seen. An admin needs that list when the user may have lost access, because those secrets may have
+// to be replaced. isRepeated says that the same change had been made before.
 func (l *Live) shouldListSeenCredentials(action string, oldUser, newUser bus.User, isRepeated bool) bool {
 	switch action {
-	case UserSet: // only if the role or expiry changed; a repeat can't tell any more
+	// An edit matters only if it changed the role or the expiry. For a repeated edit, the two records are equal and
+	// don't show what it changed the first time, so assume that it mattered.
+	case UserSet:
 		oldExpiry, newExpiry := access.FixedExpiry(oldUser), access.FixedExpiry(newUser)
 		return isRepeated || oldUser.Role != newUser.Role || describeExpiry(oldExpiry) != describeExpiry(newExpiry)
-	case UserRotate: // unless an ordinary member rotates their own key
+	// The list describes other users, so an ordinary member who replaces their own key doesn't get it.
+	case UserRotate:
 		return oldUser.Key != l.caller.Key || oldUser.Role.MayInspect()
 	}
-	return action != AccountGrant && action != TokenRevoke // so for suspensions and revocations of a user or grant
+
+	// The other possible actions are UserSuspend, UserRevoke and AccountRevoke, which get the list, and these two,
+	// which don't.
+	return action != AccountGrant && action != TokenRevoke
 }
 
 // credentialsSeenBy returns the credentials whose secrets user k may know, because they created or saw them. If account
@@ -137,25 +146,27 @@ func (l *Live) credentialsSeenBy(ctx context.Context, state access.State, k bus.
 	}
 }
 
-// describeGrant returns the audit detail for a changed grant, as in "account shop, full, until TIME; wider". after is
-// the user's access after the change, and consequences says how it differs from before.
+// describeGrant returns the audit log's description of a changed account grant, such as "account shop, full, until
+// TIME; wider". Its parts are the account, the permissions, any other terms, and a comparison with the previous grant.
+// after is the user's access after the change, and consequences says how it differs from before.
 func describeGrant(after bus.UserAccess, account bus.AppAccount, consequences bus.Consequences, now time.Time) string {
-	words := []string{"account " + string(account), "no access"} // frozen text
+	parts := []string{"account " + string(account), "no access"} // frozen text
 	for _, grant := range after.Grants {
 		if grant.Account != account {
 			continue
 		}
-		words[1] = grant.String()
-		// Add the grant's other terms, such as its expiry. ConsequencesOf lists them as what the grant adds to having
-		// no access at all. Its list would also repeat each pattern, so the patterns are removed first.
+		parts[1] = grant.String()
+		// Add the other terms, such as the expiry. To get their wording, compare the grant with no access at all: each
+		// term then appears in the diff as an addition. So would each subject pattern, which parts[1] already
+		// describes, so remove the patterns from this copy first.
 		grant.AccountRights = bus.AccountRights{Mode: bus.AccountPatterns}
 		for _, diff := range bus.ConsequencesOf(bus.UserAccess{}, bus.UserAccess{Grants: []bus.GrantInfo{grant}}, now).Grants {
-			words = append(words, diff.Added...)
+			parts = append(parts, diff.Added...)
 		}
 	}
 
 	// Say how the grant compares with the previous one. A first grant doesn't count as wider.
-	text := strings.Join(words, ", ")
+	text := strings.Join(parts, ", ")
 	for _, diff := range consequences.Grants {
 		if diff.Before != nil && diff.Widens {
 			text += "; wider"
@@ -192,29 +203,31 @@ func withEndedTokens(detail string, tokens []bus.LoginTokenInfo) string {
 	return strings.TrimPrefix(detail+"; ended tokens "+strings.Join(ids, " "), "; ")
 }
 
-// describeExpiredGrants returns the audit detail for the expiry of u's grants for these application accounts. It says
-// what access u still has there at now, and which login tokens and workload logins the expiry has invalidated.
+// describeExpiredGrants returns the audit log's description of the expiry of u's grants for these application accounts.
+// It says what access u still has there at now, and which login tokens and workload logins the expiry has invalidated.
 func describeExpiredGrants(u bus.User, accounts []bus.AppAccount, now time.Time) string {
-	text := "account " + strings.Trim(fmt.Sprint(accounts), "[]") // frozen text, such as "account shop stats"
-	var ended bus.Credentials
+	text := "account " + strings.Trim(fmt.Sprint(accounts), "[]") // frozen text
+	var endedLogins bus.Credentials
 
 	for _, account := range accounts {
+		// Another grant may have taken over.
 		if g, ok := u.GrantFor(account, now); ok {
 			text += fmt.Sprintf("; now in %s: %s", account, g.AccountRights)
 			continue
 		}
 
-		// No access is left, so the user's logins for this account have stopped working.
+		// No access is left, so the user's logins for this account stop working. List them, except for those that had
+		// already ended or expired for a reason of their own.
 		for _, t := range u.LoginTokens() {
-			if wasValid := t.Ended == "" && (t.ExpiresAt == nil || t.ExpiresAt.After(now)); wasValid && t.Account == account {
-				ended.Tokens = append(ended.Tokens, bus.LoginTokenInfo{ID: t.ID})
+			if wouldStillWork := t.Ended == "" && (t.ExpiresAt == nil || t.ExpiresAt.After(now)); wouldStillWork && t.Account == account {
+				endedLogins.Tokens = append(endedLogins.Tokens, bus.LoginTokenInfo{ID: t.ID})
 			}
 		}
 		for _, w := range u.WorkloadLogins() {
 			if w.Ended == "" && w.Account == account {
-				ended.Workloads = append(ended.Workloads, u.WorkloadInfo(w, now))
+				endedLogins.Workloads = append(endedLogins.Workloads, u.WorkloadInfo(w, now))
 			}
 		}
 	}
-	return withEndedLogins(text, ended)
+	return withEndedLogins(text, endedLogins)
 }

@@ -108,10 +108,12 @@ type OpenOptions struct {
 	Raised func(stream string, from, to int64)
 }
 
-// Open returns a Live for a CLI command that runs with the operator's credentials (the ops seed). It needs a JetStream quorum,
-// but no unibus service. It starts its own View, and returns once the View contains everything that was committed before the
-// call. The Live works until Close, even after ctx is done: an interrupted command still has to confirm its change and record
-// the outcome.
+// Open returns a Live, the API for reading and changing access, for a CLI command that runs with the operator's
+// credentials. It needs a JetStream quorum, but no unibus service.
+//
+// Open starts a View (an in-memory copy of the access records), and returns once the View has everything that was
+// committed before the call. The Live works until Close, even after ctx is done, because an interrupted command still
+// has to confirm its change and record the outcome.
 func Open(ctx context.Context, opts OpenOptions) (live *Live, err error) {
 	defer func() {
 		if err != nil {
@@ -119,6 +121,7 @@ func Open(ctx context.Context, opts OpenOptions) (live *Live, err error) {
 		}
 	}()
 
+	// Build the parts: the View, the store that writes changes, and the audit writer.
 	view, err := lease.New(lease.Config{
 		Conn: opts.Conn, Service: "unibusctl", Node: Direct,
 		Keep: access.Keep{EncryptionKeys: true, Raw: opts.Raw}, Brief: true, // Brief marks a short-lived process
@@ -132,8 +135,8 @@ func Open(ctx context.Context, opts OpenOptions) (live *Live, err error) {
 	}
 	auditWriter := audit.NewWriter(audit.Config{Conn: opts.Conn, Instance: view.Instance(), Now: opts.Now})
 	live = New(Config{
-		Conn: opts.Conn, View: view, Store: store, Audit: auditWriter, Now: opts.Now, Patience: opts.Patience,
-		Contents: opts.Contents, Unrecorded: opts.Unrecorded,
+		Conn: opts.Conn, View: view, Store: store, Audit: auditWriter, Now: opts.Now, Patience: opts.Patience, // Patience: the timeout for an audit entry
+		Contents: opts.Contents, Unrecorded: opts.Unrecorded, // Unrecorded: called if an audit entry can't be written
 	})
 
 	// Run the View and the audit writer until Close.
@@ -143,20 +146,21 @@ func Open(ctx context.Context, opts OpenOptions) (live *Live, err error) {
 	running.Go(func() { auditWriter.Run(runCtx) })
 	live.close = func() { stop(); running.Wait(); opts.Conn.Close() }
 
-	// Wait until the deadline opts.By for a barrier, a marker that is written to the stream and read back. Its arrival
-	// shows that the View is complete.
-	barrierCtx, cancel := context.WithDeadline(ctx, opts.By)
+	// The rest waits for the View to load. view.Barrier does that, by writing a marker to the stream and waiting to
+	// read it back. The caller's deadline for this is opts.By.
+	deadlineCtx, cancel := context.WithDeadline(ctx, opts.By)
 	defer cancel()
-	// A full stream rejects the barrier's write, which is repeated until it succeeds. So if the caller permits it by
-	// setting opts.Raised, raise the size limits of full streams meanwhile.
+	// A full stream rejects the marker, and Barrier keeps retrying. To unblock it, raise the size limits of full
+	// streams in the background. The caller opts in by setting opts.Raised, a callback that is told about each raise.
 	var raiseDone sync.WaitGroup
 	var raiseErr error
 	if opts.Raised != nil {
-		raiseDone.Go(func() { raiseErr = stream.RaiseLimits(barrierCtx, opts.Conn, opts.Raised) })
+		raiseDone.Go(func() { raiseErr = stream.RaiseLimits(deadlineCtx, opts.Conn, opts.Raised) })
 	}
 
-	// If the caller follows the progress, keep waiting past the deadline while records are arriving.
-	loadCtx := barrierCtx
+	// A large View may need longer to load. If the caller has set the progress callback opts.Loading, extend the
+	// deadline for as long as records keep arriving.
+	loadCtx := deadlineCtx
 	if opts.Loading != nil {
 		var cancel context.CancelFunc
 		loadCtx, cancel = view.WithLoadDeadline(ctx, opts.By, func() { opts.Loading(view.LoadProgress()) })
@@ -281,29 +285,33 @@ func auditResult(c bus.Change, err error) string {
 }
 
 // Change calls do, which makes one change through the Store, and writes an audit entry before and after it. If the
-// change is committed but not confirmed, the error is nil and Verified is false.
+// change is committed but not confirmed by all nodes, the error is nil and the result's Verified is false.
 //
-// If entry names a user, Change adds to the result what an admin may need to follow up on:
-//   - Hooks: the webhooks through which that user can still post. They are left out if the caller changes their own
-//     record without removing access.
-//   - Remains: the invites, invitations and rooms that the user's loss of access or ownership affects.
-//   - Tokens: the login tokens that a leaving or former admin has created.
+// If entry names a user, the result also lists the loose ends that an admin may need to deal with after that user has
+// lost access.
 func (l *Live) Change(
 	ctx context.Context, action string, entry bus.AuditEntry, do func() (change.Result, error),
 ) (bus.Change, error) {
 	userKey, parseErr := bus.ParseUserKey(entry.User)
-	oldUser, _, known := l.View.State().User(userKey)
+	oldUser, _, userExisted := l.View.State().User(userKey)
 	result, err := l.recordChange(ctx, action, entry, "" /* no account */, do)
 	if err != nil || parseErr != nil { // without a user in the entry, there is nothing to add
 		return result, err
 	}
 
+	// List the webhooks whose secret the user knows, and through which they could still post. Callers who change their
+	// own record get this list only if the change takes access away.
 	if userKey != l.caller.Key || slices.Contains(accessRemovingActions, action) {
 		result.Hooks = l.View.State().HooksWithKnownSecret(userKey, entry.Room)
 	}
-	if known {
+
+	// List the invites, invitations and rooms that are affected by the user's loss of access or ownership.
+	if userExisted {
 		result.Remains = l.Store.AccessLossImpact(ctx, oldUser, entry.Room)
 	}
+
+	// List the login tokens that the user created for others, and that still work. recordChange has already found them
+	// (Left means left behind).
 	if result.Consequences != nil {
 		result.Tokens = result.Consequences.Left.Tokens
 	}

@@ -15,10 +15,11 @@ const (
 	MaxConcurrentStreamChanges = 4
 )
 
-// RunConcurrently calls do for each index below n, with at most limit calls running concurrently. Indexes with the same
-// groupKey run sequentially. It passes each result to report, one at a time and in index order.
+// RunConcurrently calls do(0) to do(n-1), with at most limit calls running at a time. Calls whose indexes have the same
+// groupKey run one after another. However the calls finish, their results are passed to report one at a time and in
+// index order.
 //
-// After an error from do or report it starts no more calls. It returns the first error once report has been called for
+// After an error from do or report, it starts no more calls. It returns the first error once report has been called for
 // every call that was started.
 func RunConcurrently[T any](n, limit int, groupKey func(int) string, do func(int) (T, error), report func(int, T) error) error {
 	// Group the indexes by key.
@@ -44,17 +45,19 @@ func RunConcurrently[T any](n, limit int, groupKey func(int) string, do func(int
 		}
 	}
 
-	// Each worker takes the next unclaimed group, and runs its calls in order.
+	// Start the workers. They send each result to the loop at the end.
 	type result struct {
 		index int
 		value T
 	}
 	results := make(chan result)
-	var nextGroup atomic.Int64
+	var claimedGroups atomic.Int64
 	var workers sync.WaitGroup
 	for range min(limit, len(groups)) {
 		workers.Go(func() {
-			for group := int(nextGroup.Add(1)) - 1; group < len(groups); group = int(nextGroup.Add(1)) - 1 {
+			// Claim one group after another. Add returns how many groups have been claimed including this one, so this
+			// group's index is one less.
+			for group := int(claimedGroups.Add(1)) - 1; group < len(groups); group = int(claimedGroups.Add(1)) - 1 {
 				for _, i := range groups[group] {
 					if stopped.Load() {
 						return
@@ -72,24 +75,26 @@ func RunConcurrently[T any](n, limit int, groupKey func(int) string, do func(int
 		close(results)
 	}()
 
-	// Report the results in index order.
-	buffered := map[int]T{} // results that arrived before one with a lower index
+	// Results arrive in any order, so each waits until all earlier ones have been reported. For example, if 1 and 2
+	// arrive before 0, all three are reported when 0 arrives.
+	waiting := map[int]T{} // by index
 	nextToReport := 0
 	for r := range results {
-		for buffered[r.index] = r.value; ; nextToReport++ {
-			value, exists := buffered[nextToReport]
+		// First store the new result (in the loop's init statement). Then report results until the next one is missing.
+		for waiting[r.index] = r.value; ; nextToReport++ {
+			value, exists := waiting[nextToReport]
 			if !exists {
 				break
 			}
-			delete(buffered, nextToReport)
+			delete(waiting, nextToReport)
 			stopOnError(report(nextToReport, value))
 		}
 	}
 
 	// After an error, some indexes were never started. Skip them, and report the results that remain.
-	for ; len(buffered) > 0; nextToReport++ {
-		if value, exists := buffered[nextToReport]; exists {
-			delete(buffered, nextToReport)
+	for ; len(waiting) > 0; nextToReport++ {
+		if value, exists := waiting[nextToReport]; exists {
+			delete(waiting, nextToReport)
 			stopOnError(report(nextToReport, value))
 		}
 	}

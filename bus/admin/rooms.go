@@ -186,53 +186,62 @@ func (l *Live) ImportRoom(ctx context.Context, room change.ImportedRoom) (bus.Ch
 	})
 }
 
-// PatchRoom changes the settings of a room, such as its description or retention. If the patch affects the room's
-// stream, it raises the stream's limits before it updates the record, and lowers them only afterwards.
+// PatchRoom changes the settings of a room, such as its description or retention.
+//
+// A durable room has both a record and a JetStream stream, and the record must never promise more than the stream can
+// hold. So a change of retention takes three steps: raise the stream's limits, write the record, and then set the
+// stream's final limits, which may be lower.
 func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, patch bus.RoomPatch) (bus.Change, error) {
 	return l.Record(ctx, RoomSet, bus.AuditEntry{Room: id}, func() (bus.Change, error) {
-		room, _, _ := l.View.State().Room(id)
-		patched, err := patch.Apply(room)
-		becomesDurable := patched.Durable && !room.Durable
-		err = cmp.Or(err, change.CheckMakeDurable(l.View.State(), room, patch))
+		// Work out what the room would look like after the patch.
+		current, _, _ := l.View.State().Room(id)
+		target, err := patch.Apply(current)
+		becomesDurable := target.Durable && !current.Durable
+		err = cmp.Or(err, change.CheckMakeDurable(l.View.State(), current, patch))
 		changesStream := patch.Retention != nil || becomesDurable
 
-		// Leave everything to the Store if it is going to reject the patch, if the stream isn't affected, or if this
-		// process doesn't manage streams (l.Contents is nil).
-		if err != nil || !l.supportsRetention(patched.Retention) || !changesStream || room.Status != bus.RoomActive || l.Contents == nil {
+		// In these cases the stream is left alone, and the Store handles the patch by itself.
+		if err != nil || !l.supportsRetention(target.Retention) || // the Store will reject the patch
+			!changesStream || current.Status != bus.RoomActive ||
+			l.Contents == nil { // this process doesn't manage streams
 			return l.toChange(l.Store.PatchRoom(ctx, id, patch))
 		}
 
-		// Enlarge the stream first, because the servers may lack the space, or a node may be down. If the record
-		// promised more than the stream can have, a service that starts later would not store the room's messages.
-		raised := withHigherLimits(room.Retention, patched.Retention)
-		if patched.ReservedBytes() > room.ReservedBytes() || (room.Durable && raised != room.Retention) {
-			room.Retention = raised
+		// Step 1: enlarge or create the stream if the room needs more space, or if any limit of its existing stream
+		// goes up. This comes first because it can fail, if the servers lack the space or a node is down. With a record
+		// that promised too much, a service that starts later would not store the room's messages.
+		higherLimits := withHigherLimits(current.Retention, target.Retention) // for each limit, the higher of the old and new values
+		if target.ReservedBytes() > current.ReservedBytes() || (current.Durable && higherLimits != current.Retention) {
+			// current is a local copy. Its Retention is reused for the stream's interim settings.
+			current.Retention = higherLimits
 			if becomesDurable {
-				room.Retention = patched.Retention
+				current.Retention = target.Retention
 
-				// Don't make the stream that of a job room yet. That can't be undone, and the write of the record may
-				// still fail.
-				room.Retention.Jobs = false
+				// Even if this is to be a job room, create an ordinary stream for now. Conversion to a job stream can't
+				// be undone, and step 2 may still fail.
+				current.Retention.Jobs = false
 			}
-			if _, err := l.ensureStream(ctx, id, room.Retention, room.Hidden); err != nil {
+			if _, err := l.ensureStream(ctx, id, current.Retention, current.Hidden); err != nil {
 				return bus.Change{}, err
 			}
 		}
 
+		// Step 2: write the record.
 		result, err := l.toChange(l.Store.PatchRoom(ctx, id, patch))
 		if bus.CodeOf(err) == bus.Unavailable {
 			// The write may have succeeded although the view doesn't show it yet. Lowering the limits could then delete messages.
 			return result, err
 		}
 
-		// Give the stream its final limits. If the patch failed, those are the ones in the stored record.
+		// Step 3: make the stream match the record. If step 2 failed, the target is the record as it is stored, which
+		// undoes step 1.
 		if err != nil {
-			patched, _, _ = l.View.State().Room(id)
-			if !patched.Durable { // the room didn't become durable; keep any new stream for the next attempt
+			target, _, _ = l.View.State().Room(id)
+			if !target.Durable { // the room didn't become durable; keep any new stream for the next attempt
 				return result, err
 			}
 		}
-		if _, streamErr := l.ensureStream(ctx, id, patched.Retention, patched.Hidden); err == nil {
+		if _, streamErr := l.ensureStream(ctx, id, target.Retention, target.Hidden); err == nil {
 			err = streamErr
 		}
 		return result, err

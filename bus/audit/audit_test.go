@@ -593,7 +593,7 @@ func TestBlocksAreBounded(t *testing.T) {
 		}
 		a.markStored(f, f.n)
 	}
-	if next != maxQueued || dropped != 5 || a.timeUntilWork() <= 0 {
+	if next != maxQueued || dropped != 5 || a.sweepAndChooseDelay() <= 0 {
 		t.Errorf("%d entries, %d dropped", next, dropped)
 	}
 }

@@ -43,7 +43,7 @@ func (w *Writer) runCheckpoints(ctx context.Context) {
 // prepareCheckpoint schedules a signed checkpoint as the Writer's next block. It does nothing if checkpoints signed with
 // the Writer's key already cover the newest block of every chain.
 func (w *Writer) prepareCheckpoint(ctx context.Context) {
-	heads, isDue, err := w.readHeads(ctx)
+	heads, isDue, err := w.refreshHeads(ctx)
 	if err != nil {
 		if ctx.Err() == nil {
 			w.log.Warn("the audit gets no checkpoint now", "err", err)
@@ -60,22 +60,24 @@ func (w *Writer) prepareCheckpoint(ctx context.Context) {
 	w.wakeWriter()
 }
 
-// readHeads asks the stream's leader for the head (newest block) of every writer's chain, keyed by instance name. isDue
-// reports whether a checkpoint is needed, because some head isn't covered by one signed with this Writer's key.
+// refreshHeads collects what the next checkpoint should sign, and reports whether one is due. Each writer of the audit
+// log has a hash chain of blocks, and a checkpoint is a signed block that lists the newest block (head) of every chain.
 //
-// If a known head disappears other than through the stream's size limit, readHeads keeps returning it, so that the
-// Writer's signature never confirms a rewritten stream.
-func (w *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, isDue bool, err error) {
+// heads is keyed by the writer's instance name, and is read from the stream's leader. isDue is true if this Writer's
+// key hasn't signed one of the heads yet, or if a head has vanished. The Writer remembers what it has read, for
+// comparison in the next call.
+func (w *Writer) refreshHeads(ctx context.Context) (heads map[string]blockRef, isDue bool, err error) {
 	requestCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
 	s, err := w.js.Stream(requestCtx, w.stream.stream)
 	if err != nil {
 		return nil, false, fmt.Errorf("stream %s: %w", w.stream.stream, err)
 	}
-	// Reading each head makes the server load megabytes of old blocks, so skip this if the stream has not changed.
+	// Stop if the stream looks just as it did the last time that no checkpoint was due. That is worth checking, because
+	// reading each head makes the server load megabytes of old blocks.
 	cachedInfo := s.CachedInfo()
 	extent := stream.Extent{Messages: cachedInfo.State.Msgs, FirstSeq: cachedInfo.State.FirstSeq, LastSeq: cachedInfo.State.LastSeq}
-	if extent == w.coveredExtent && cachedInfo.State.LastTime.Equal(w.coveredAt) {
+	if extent == w.idleExtent && cachedInfo.State.LastTime.Equal(w.idleLastTime) {
 		return nil, false, nil
 	}
 	info, err := s.Info(requestCtx, jetstream.WithSubjectFilter(w.stream.chainFilter()))
@@ -83,9 +85,9 @@ func (w *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, isDu
 		return nil, false, fmt.Errorf("stream %s: %w", w.stream.stream, err)
 	}
 
-	// Read the last message of each chain. covered collects, for each chain, the newest block that a checkpoint with
-	// this Writer's key covers.
-	covered := map[string]uint64{}
+	// Read the last message of each chain. Along the way, note in signedInStream the number of each chain's newest
+	// block that this Writer's key has signed.
+	signedUpTo := map[string]uint64{}
 	heads = map[string]blockRef{}
 	checkpointSize := 1 << 10 // reserve space for the checkpoint's other fields
 	for _, subject := range slices.Sorted(maps.Keys(info.State.Subjects)) {
@@ -113,39 +115,46 @@ func (w *Writer) readHeads(ctx context.Context) (heads map[string]blockRef, isDu
 		}
 		heads[name] = blockRef{b.N, m.Sequence, hashOf(m.Data)}
 
-		// If the head is itself a checkpoint with this Writer's key, it covers itself and the heads that it lists.
+		// If the head is itself a checkpoint with this Writer's key, its signature covers that block and the heads that
+		// it lists.
 		if sig != nil && b.Signer == w.signerKey && hasValidSignature(m.Data, b.Signer, sig) {
-			covered[name] = max(covered[name], b.N)
+			signedUpTo[name] = max(signedUpTo[name], b.N)
 			for other, ref := range b.Heads {
-				covered[other] = max(covered[other], ref.N)
+				signedUpTo[other] = max(signedUpTo[other], ref.N)
 			}
 		}
 	}
 
-	// Compare the heads with those read earlier, to detect a rewritten stream. N is a block's number in its chain. A
-	// head before the stream's first sequence was removed by the size limit.
-	for name, known := range w.knownHeads {
+	// Detect a rewritten stream: a head from the previous call is gone or has changed, although the size limit hasn't
+	// removed it. (N is a block's number in its chain, and Seq is its stream sequence.)
+	for name, previous := range w.previousHeads {
 		head, exists := heads[name]
-		removed := !exists || head.N < known.N
-		replaced := head.N == known.N && head.Hash != known.Hash
-		if known.Seq >= info.State.FirstSeq && (removed || replaced) {
-			w.log.Error("somebody rewrote the audit: a block is missing", "instance", name, "n", known.N, "seq", known.Seq)
-			heads[name] = known
+		removed := !exists || head.N < previous.N
+		replaced := head.N == previous.N && head.Hash != previous.Hash
+		if previous.Seq >= info.State.FirstSeq && (removed || replaced) {
+			w.log.Error("somebody rewrote the audit: a block is missing", "instance", name, "n", previous.N, "seq", previous.Seq)
+
+			// Sign the old head rather than what is there now. Verifiers then see that the stream contradicts the
+			// checkpoint, instead of a signature that approves the tampering.
+			heads[name] = previous
 			isDue = true
 		}
 	}
-	w.knownHeads = maps.Clone(heads)
+	w.previousHeads = maps.Clone(heads)
 
+	// Merge the signatures that were found into the Writer's running record. A checkpoint is due if any head is newer
+	// than that.
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for name, ref := range heads {
-		w.covered[name] = max(w.covered[name], covered[name])
+		w.covered[name] = max(w.covered[name], signedUpTo[name])
 		isDue = isDue || ref.N > w.covered[name]
 	}
 
+	// Enable the shortcut at the top until the stream changes.
 	if !isDue {
-		w.coveredExtent = extent
-		w.coveredAt = cachedInfo.State.LastTime
+		w.idleExtent = extent
+		w.idleLastTime = cachedInfo.State.LastTime
 	}
 	return heads, isDue, nil
 }

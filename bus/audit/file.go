@@ -118,22 +118,30 @@ func parseLines(text []byte) (m bus.AuditBlock, err error) {
 	return bus.AuditBlock{Seq: lastLine.Seq, Subject: mainStream.prefix + b.Instance, Data: data}, err
 }
 
-// LastCompleteMessage finds the last complete message in tail, the final bytes of an audit export file. It returns the
-// message's sequence number and the number of bytes that follow it. If there is no complete message, it returns 0 and
-// len(tail). A message is exported as a line for each entry, followed by a block line with the rest.
+// LastCompleteMessage finds where an interrupted export can resume. tail is the final bytes of an audit export file. In
+// that file, each stream message is written as a line for each entry, followed by a "block line" that completes it.
+//
+// It returns the sequence number in the last block line, and the number of bytes after that line. If there is no
+// complete block line, it returns 0 and len(tail).
 func LastCompleteMessage(tail []byte) (seq uint64, trailingBytes int) {
-	// Scan backwards, line by line, for the block line that ends a message.
+	// Go through the lines from last to first. trailingBytes counts the bytes at the end of tail that have been ruled
+	// out.
 	for trailingBytes = 0; trailingBytes < len(tail); {
+		// Find the last newline in the rest.
 		lineEnd := bytes.LastIndexByte(tail[:len(tail)-trailingBytes], '\n')
 		if lineEnd < 0 {
 			break
 		}
 
+		// Rule out anything after that newline, such as a half-written line. If the line before it is a block line,
+		// this count is the result.
 		trailingBytes = len(tail) - lineEnd - 1
 		lineStart := bytes.LastIndexByte(tail[:lineEnd], '\n') + 1
 		if line, isBlockLine := parseBlockLine(tail[lineStart:lineEnd]); isBlockLine {
 			return line.Seq, trailingBytes
 		}
+
+		// It isn't, so rule out that whole line too.
 		trailingBytes = len(tail) - lineStart
 	}
 	return 0, len(tail)
@@ -305,12 +313,15 @@ func (v *verifier) checkFileMessage(m bus.AuditBlock) {
 	v.checkMessage(m.Seq, m.Subject, m.Data)
 }
 
-// checkUncovered checks the first block of the named hash chain that no signed checkpoint covers. If later checkpoints
-// should have covered the block, it is reported as forged. Otherwise it may just be recent, and only v.firstUncovered
-// is updated.
+// checkUncovered looks for forged blocks at the end of c, the hash chain of the writer called name. A block is
+// "covered" once a signed checkpoint lists it or a later block of its chain. It is normal for the newest blocks not to
+// be covered yet, but an old block that no checkpoint covers must have been added afterwards.
+//
+// An old block is reported as a finding. Otherwise the block is only noted in v.firstUncovered, the start of the part
+// of the log that can't be verified yet.
 func (v *verifier) checkUncovered(name string, c *chain) {
-	// Find the block after the newest covered one.
-	i, found := c.findBlock(c.covered)
+	// Find the first block that isn't covered.
+	i, found := c.findBlock(c.lastCoveredBlock)
 	if found {
 		i++
 	}
@@ -320,12 +331,13 @@ func (v *verifier) checkUncovered(name string, c *chain) {
 
 	uncovered := c.blocks[i]
 
-	// Checkpoints should cover every block before v.coveredBelow. A chain that a checkpoint contradicts has already
-	// been reported.
-	if uncovered.Seq < v.coveredBelow && !c.contradicted {
+	// Seq is the block's position in the stream, and N is its number in the chain. If a checkpoint contradicts the
+	// chain, that has been reported already. Don't add a second finding, and just note the block as unverified.
+	if uncovered.Seq < v.mustBeCoveredBelowSeq && !c.contradicted {
 		v.addFinding(uncovered.Seq, name, uncovered.N, "no checkpoint covers block %d, and later ones should: somebody added it", uncovered.N)
 		return
 	}
+
 	if v.firstUncovered == 0 || uncovered.Seq < v.firstUncovered {
 		v.firstUncovered = uncovered.Seq
 	}

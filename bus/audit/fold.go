@@ -92,11 +92,16 @@ func (t *tokenBucket) refill(quota entryQuota, now time.Time) {
 	t.updatedAt = now
 }
 
-// suppressLocked reports whether the audit entry e should only be counted instead of written, because it repeats
-// earlier entries or exceeds its actor's quota. The count is written later in a summary entry: after a minute for
-// repeats, or after an hour for the quota. The caller must hold w.mu.
+// suppressLocked keeps floods out of the audit log. It reports whether the entry e should only be counted, instead of
+// written. There are two limits:
+//
+//   - Repeats: of the equal entries within a minute, only the first few are written.
+//   - Quota: each actor may write only so many entries of any kind.
+//
+// A summary entry reports the count later: after a minute for repeats, or after an hour for the quota. The caller must
+// hold w.mu.
 func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
-	// Decide whether repeats of e are limited, and which fields make another entry a repeat.
+	// Step 1: decide whether the repeat limit applies to e, and build the key that equal entries share.
 	key := repeatKey{kind: e.Kind, action: e.Action, actor: e.Actor, user: e.User, room: e.Room, result: e.Result, code: e.Code}
 	limitRepeats := false
 	switch {
@@ -114,9 +119,10 @@ func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 			key.detail = e.Detail
 		}
 
-		// Changes that took effect are always written to the main log. They are also copied to a second stream, which
-		// nobody may be able to fill, so its Writer (the one whose accessWriter is nil) limits them too.
-		limitRepeats = e.Result == "already" || e.Result == "refused" || w.accessWriter == nil
+		// The main log gets every change that took effect, so it limits only outcomes that changed nothing. Changes of
+		// access are also copied to a separate stream, which must be protected from filling up. Its Writer limits all
+		// outcomes.
+		limitRepeats = e.Result == "already" || e.Result == "refused" || w.accessWriter == nil // accessWriter is nil only in the separate stream's Writer
 	case e.Kind == bus.AuditConnect && e.Result == "allow": // logins to one account must not hide those to another
 		key.detail = e.Detail
 		limitRepeats = true
@@ -124,7 +130,8 @@ func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 		limitRepeats = true
 	}
 
-	// Write the first few repeats, and the first from each new address. Count the rest.
+	// Step 2: apply the repeat limit. Write the first few repeats, and the first from each of a few client addresses.
+	// Count the rest.
 	if limitRepeats {
 		counter := w.counterLocked(key, now)
 		if counter == nil {
@@ -148,7 +155,7 @@ func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 		counter.written++
 	}
 
-	// Charge the actor's quota. The entries over the quota share one counter for each actor.
+	// Step 3: apply the quota. All of an actor's entries over the quota share one counter.
 	if w.isQuotaExempt(key.actor) || w.takeQuotaLocked(key.actor, now) {
 		return false
 	}

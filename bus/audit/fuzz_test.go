@@ -31,7 +31,7 @@ func FuzzCursor(f *testing.F) {
 		if s != "" && (c.String() != s || c.Seq == 0 || c.Index < 0) {
 			t.Errorf("%q reads as %+v", s, c)
 		}
-		q := query{after: c}
+		q := query{cursor: c}
 		start := q.consumerConfig()
 		if _, err := json.Marshal(start); err != nil || (start.OptStartSeq != c.Seq) {
 			t.Errorf("%q starts at %+v: %v", s, start, err)

@@ -13,54 +13,62 @@ import (
 // initialBatchBlocks is the number of audit blocks in the first batch that readNewest reads. Most queries need no more.
 const initialBatchBlocks = 32
 
-// readNewest returns a page of the newest audit entries that match q, oldest first, and the cursor for the page before
-// it. The cursor is empty if there are no earlier entries. If q.after is set, the page contains only entries before
-// that cursor. Like Read, it returns what it has found after about 1 s.
+// readNewest pages backwards through the audit log. It returns the newest entries that match q and come before q's
+// cursor, if it has one. They are sorted oldest first. next is the cursor for the page before this one, or "" if there
+// is none. After about 1 s, it returns what it has found so far.
+//
+// Each stream message is a block of several entries, and a cursor is a block's sequence and an index into that block.
 func readNewest(ctx context.Context, nc *nats.Conn, q query) (records []bus.AuditRecord, next string, err error) {
 	info, err := streamInfo(ctx, nc, q.stream)
 	if err != nil {
 		return nil, "", err
 	}
 
-	// When paging backwards, the cursor is an upper bound. Clear it in q, which would treat it as a lower bound.
-	lastSeq := info.State.LastSeq
-	before := q.after
+	// The cursor is an upper bound here. Take it out of q, whose filter would treat it as a lower bound.
+	batchEnd := info.State.LastSeq
+	before := q.cursor
 	if before.Seq > 0 {
-		lastSeq = min(lastSeq, before.Seq)
+		batchEnd = min(batchEnd, before.Seq)
 	}
-	q.after = cursor{}
+	q.cursor = cursor{}
 
-	// A consumer can only read forwards, so step backwards through the log in growing batches. Each stream message is a
-	// block of several entries, and a cursor is a block's sequence and an index into it.
+	// A consumer can only read forwards, so step backwards in batches that grow fourfold, and read each batch forwards.
+	// With a first batch of 10 and 100 blocks, those would be 91 to 100, then 51 to 90, then 1 to 50.
 	records = []bus.AuditRecord{}
 	started := time.Now()
-	reachedStart := false
-	for batchSize := uint64(initialBatchBlocks); !reachedStart; batchSize *= 4 {
-		firstSeq := max(info.State.FirstSeq, lastSeq-min(lastSeq, batchSize)+1)
-		reachedStart = firstSeq <= info.State.FirstSeq
+	isLastBatch := false
+	for batchSize := uint64(initialBatchBlocks); !isLastBatch; batchSize *= 4 {
+		batchStart := max(info.State.FirstSeq, batchEnd-min(batchEnd, batchSize)+1) // the min keeps the unsigned subtraction from wrapping around
+		isLastBatch = batchStart <= info.State.FirstSeq
 		batchRecords := []bus.AuditRecord{}
 		timedOut := false
 
 		config := nats.ConsumerConfig{
-			DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: firstSeq,
+			DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: batchStart,
 			FilterSubject: q.stream.chainFilter(),
 		}
+
+		// Collect the batch's matching entries. The callback returns false to stop reading.
 		err := readMessages(ctx, nc, q.stream, config, false /* tail */, func(m stream.Message) bool {
 			// The first batch is exempt from the time limit.
 			timedOut = batchSize > initialBatchBlocks && time.Since(started) > maxPageTime
-			if timedOut || m.Sequence > lastSeq {
+			if timedOut || m.Sequence > batchEnd {
 				return false
 			}
 
-			// A block is stored after its entries were created, so blocks older than this one can't match q.Since.
-			reachedStart = reachedStart || m.At.Before(q.Since.Add(-2*stream.ClockTolerance))
+			// Entries are older than the block that stores them. So once a block predates q.Since, earlier batches
+			// can't match.
+			isLastBatch = isLastBatch || m.At.Before(q.Since.Add(-2*stream.ClockTolerance))
+
+			// Keep the entries before the cursor: all those of earlier blocks, and in the cursor's own block, those
+			// with a lower index.
 			q.forEachRecord(m, func(r bus.AuditRecord) bool {
-				if before.Seq == 0 || r.Seq < before.Seq || r.Index < before.Index { // only the cursor's own block can have entries at or after the cursor
+				if before.Seq == 0 || r.Seq < before.Seq || r.Index < before.Index {
 					batchRecords = append(batchRecords, r)
 				}
 				return true
 			})
-			return m.Sequence < lastSeq
+			return m.Sequence < batchEnd
 		})
 		if err != nil {
 			return nil, "", err
@@ -68,15 +76,16 @@ func readNewest(ctx context.Context, nc *nats.Conn, q query) (records []bus.Audi
 
 		if timedOut {
 			// Discard the unfinished batch. The next page reads it again, starting with a small batch.
-			return records, cursor{lastSeq + 1, 0}.String(), nil
+			return records, cursor{batchEnd + 1, 0}.String(), nil
 		}
 
+		// Put the batch in front of the newer entries. If that fills the page, keep the newest ones.
 		records = append(batchRecords, records...)
 		if len(records) >= q.Limit {
 			records = records[len(records)-q.Limit:]
 			return records, cursor{records[0].Seq, records[0].Index}.String(), nil
 		}
-		lastSeq = firstSeq - 1
+		batchEnd = batchStart - 1
 	}
 	return records, "", nil
 }

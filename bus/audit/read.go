@@ -65,7 +65,7 @@ type KeyResolver func(user string) ([]string, error)
 type query struct {
 	bus.AuditQuery
 	users, actors []string // nkeys; nil: anybody
-	after         cursor   // exclusive
+	cursor        cursor   // exclusive
 	stream        auditStream
 }
 
@@ -81,7 +81,7 @@ func newQuery(request bus.AuditQuery, resolveKeys KeyResolver) (q query, err err
 		resolveKeys = func(user string) ([]string, error) { return []string{user}, nil }
 	}
 
-	if q.after, err = parseCursor(q.After); err != nil {
+	if q.cursor, err = parseCursor(q.After); err != nil {
 		return q, err
 	}
 
@@ -128,9 +128,9 @@ func isOfKind(e *bus.AuditEntry, kind bus.AuditKind) bool {
 // at the beginning of the log.
 func (q *query) consumerConfig() nats.ConsumerConfig {
 	switch {
-	case q.after.Seq > 0:
+	case q.cursor.Seq > 0:
 		return nats.ConsumerConfig{
-			DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: q.after.Seq,
+			DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: q.cursor.Seq,
 			FilterSubject: q.stream.chainFilter(),
 		}
 	case !q.Since.IsZero():
@@ -151,7 +151,7 @@ func (q *query) forEachRecord(m stream.Message, visit func(bus.AuditRecord) bool
 	}
 
 	for i := range b.Entries {
-		isAfterCursor := m.Sequence > q.after.Seq || (m.Sequence == q.after.Seq && i > q.after.Index)
+		isAfterCursor := m.Sequence > q.cursor.Seq || (m.Sequence == q.cursor.Seq && i > q.cursor.Index)
 		if !isAfterCursor || !q.matches(&b.Entries[i]) {
 			continue
 		}
@@ -192,36 +192,41 @@ func Read(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, keys KeyRes
 		return readNewest(ctx, nc, q)
 	}
 
+	// Read blocks until the stream ends, or until there is a reason to stop early. The callback returns true to get the
+	// next block.
 	records = []bus.AuditRecord{}
 	started := time.Now()
 	blocksRead := 0
-	position := q.after
-	hasMore := false
+	resumeAfter := q.cursor // the cursor for the next page
+	stoppedEarly := false
 	err = readMessages(ctx, nc, q.stream, q.consumerConfig(), false /* tail */, func(m stream.Message) bool {
-		hasMore = !q.forEachRecord(m, func(r bus.AuditRecord) bool {
+		// Add the block's matching entries. The first reason to stop is an entry that doesn't fit on the page. The
+		// inner callback then returns false, and so does forEachRecord.
+		stoppedEarly = !q.forEachRecord(m, func(r bus.AuditRecord) bool {
 			if len(records) == q.Limit {
-				return false // the page is full, and another entry matches
+				return false
 			}
 			records = append(records, r)
-			position = cursor{r.Seq, r.Index}
+			resumeAfter = cursor{r.Seq, r.Index}
 			return true
 		})
-		if hasMore {
+		if stoppedEarly {
 			return false
 		}
 
-		// The block is finished, so move the position past all its entries.
-		position = cursor{m.Sequence, maxBlockEntries}
+		// The block is finished, so the next page can start after its highest possible index.
+		resumeAfter = cursor{m.Sequence, maxBlockEntries}
 		blocksRead++
-		hasMore = m.Pending > 0 && (blocksRead == maxPageBlocks || time.Since(started) > maxPageTime)
-		return !hasMore
+		// The second reason is that more blocks are pending, but this call has used up its blocks or its time.
+		stoppedEarly = m.Pending > 0 && (blocksRead == maxPageBlocks || time.Since(started) > maxPageTime)
+		return !stoppedEarly
 	})
 	if err != nil {
 		return nil, "", err
 	}
 
-	if hasMore {
-		next = position.String()
+	if stoppedEarly {
+		next = resumeAfter.String()
 	}
 	return records, next, nil
 }
@@ -269,7 +274,7 @@ func Tail(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, each func(b
 	}
 
 	config := q.consumerConfig()
-	if q.after.Seq == 0 && q.Since.IsZero() {
+	if q.cursor.Seq == 0 && q.Since.IsZero() {
 		info, err := streamInfo(ctx, nc, q.stream)
 		if err != nil {
 			return err

@@ -116,24 +116,24 @@ type verifier struct {
 	omittedFindings int // findings beyond maxFindings
 
 	// The following fields are only used for an export file, which keeps blocks that the stream has long dropped.
-	isFile           bool
-	lastCheckpointAt time.Time // time of the newest checkpoint
-	coveredBelow     uint64    // checkpoints should cover every block stored before this sequence
-	firstUncovered   uint64    // sequence of the first block that is not covered yet; 0: none
+	isFile                bool
+	lastCheckpointAt      time.Time // time of the newest checkpoint
+	mustBeCoveredBelowSeq uint64    // checkpoints should cover every block stored before this sequence
+	firstUncovered        uint64    // sequence of the first block that is not covered yet; 0: none
 }
 
 // chain is the verifier's state for one writer's hash-linked sequence of audit blocks.
 type chain struct {
-	head            blockRef
-	lastBlockAt     time.Time
-	blocks          []blockRef // every block, by number
-	missing         []missingBlocks
-	covered         uint64              // newest block that a checkpoint confirms
-	checkpointHeads map[string]blockRef // the heads listed in this chain's newest checkpoint
-	contradicted    bool                // a checkpoint contradicts it, which is reported once
-	resequenced     bool                // its blocks have other sequences than when they were written, which is reported once
-	restartSeq      uint64              // sequence number of block 1, if the chain has restarted
-	checkpointSeqs  []uint64            // sequences of its last checkpoints
+	head                 blockRef
+	lastBlockAt          time.Time
+	blocks               []blockRef // every block, by number
+	missing              []missingBlocks
+	lastCoveredBlock     uint64              // newest block that a checkpoint confirms
+	lastListedHeads      map[string]blockRef // the heads listed in this chain's newest checkpoint
+	contradicted         bool                // a checkpoint contradicts it, which is reported once
+	reportedMovedBlocks  bool                // its blocks have other sequences than when they were written, which is reported once
+	restartSeq           uint64              // sequence number of block 1, if the chain has restarted
+	recentCheckpointSeqs []uint64            // sequences of its last checkpoints
 }
 
 // missingBlocks is a range of missing block numbers. beforeSeq is the stream sequence of the next stored block.
@@ -238,56 +238,61 @@ func (v *verifier) chain(name string) *chain {
 	return v.chains[name]
 }
 
-// linkBlock adds block b, which is stored at ref, to its writer's hash chain c. It reports findings if b does not
-// follow the previous block. It returns false for a duplicate or out-of-order block, whose content the caller must then
-// ignore.
+// linkBlock checks that block b, which is stored at ref, continues its writer's hash chain c, and adds it to the chain.
+// Blocks are numbered from 1 (N), and each names its predecessor's hash (Prev) and stream sequence (PrevSeq). Anything
+// that doesn't fit is recorded as a finding or as a gap.
+//
+// It returns false for a duplicate or out-of-order block, whose content the caller must then ignore.
 func (v *verifier) linkBlock(c *chain, b block[bus.AuditEntry], ref blockRef) bool {
-	// In an export file, a chain can begin again at block 1, after the stream has dropped all its blocks.
+	// A chain can legitimately start again at block 1, after the stream has dropped all its blocks. Only an export file
+	// shows both runs. Finish checking the old run, for blocks that no checkpoint has signed, and start afresh.
 	if v.isFile && b.N == 1 && c.head.N > 0 && ref.Seq > c.head.Seq {
 		v.checkUncovered(b.Instance, c)
 		*c = chain{restartSeq: ref.Seq}
 	}
 
-	// c.head is the chain's newest block so far, and its N is 0 if there is none. Blocks are numbered from 1, and each
-	// names its predecessor's hash (Prev) and stream sequence (PrevSeq). v.firstSeq is where the stream or export file
-	// begins.
+	// c.head is the chain's newest block so far, and its N is 0 if there is none. v.firstSeq is where the stream or
+	// export file begins. The first matching case applies, and none matches for a block that simply continues the
+	// chain.
 	i, isDuplicate := c.findBlock(b.N)
-	isRestart := false
+	isSecondBlockOne := false
 	switch {
 	case v.isFile && c.head.N == 0 && b.N > 1 && b.PrevSeq >= v.firstSeq:
-		// This is the chain's first block in the file, but its predecessor should be in the file too.
+		// A gap: this is the chain's first block in the file, but its predecessor should be in the file too.
 		c.missing = append(c.missing, missingBlocks{b.N - 1, b.N - 1, ref.Seq})
-	case isDuplicate && c.blocks[i].Hash == ref.Hash:
+	case isDuplicate && c.blocks[i].Hash == ref.Hash: // an exact copy
 		v.addFinding(ref.Seq, b.Instance, b.N, "block %d is stored again, as a copy of sequence %d", b.N, c.blocks[i].Seq)
 		return false
-	case isDuplicate:
+	case isDuplicate: // the same number with different content
 		v.addFinding(ref.Seq, b.Instance, b.N, "there is a second block %d: the first one has sequence %d", b.N, c.blocks[i].Seq)
 
-		// A second block 1 is treated as the start of a new chain.
-		isRestart = b.N == 1
-		if !isRestart {
+		// A second block 1 has been reported, but still becomes the head, so that the blocks after it are checked
+		// against it.
+		isSecondBlockOne = b.N == 1
+		if !isSecondBlockOne {
 			return false
 		}
-	case b.N < c.head.N:
+	case b.N < c.head.N: // it arrived late, and fills a gap
 		v.addFinding(ref.Seq, b.Instance, b.N, "out of order: block %d comes after block %d", b.N, c.head.N)
 		c.removeMissing(b.N)
 		c.blocks = slices.Insert(c.blocks, i, ref)
 		return false
 	case c.head.N == 0 && b.N > 1 && v.firstSeq > 1:
-		// This is the chain's first block in the stream, which may have dropped the earlier ones.
-	case b.N > c.head.N+1:
+		// Not a problem: this is the first block seen of its chain, and the stream may have dropped the earlier ones.
+	case b.N > c.head.N+1: // a gap
 		c.missing = append(c.missing, missingBlocks{c.head.N + 1, b.N - 1, ref.Seq})
-	case b.Prev != c.head.Hash:
+	case b.Prev != c.head.Hash: // the number fits, but the hash doesn't
 		v.addFinding(c.head.Seq, b.Instance, c.head.N,
 			"block %d does not match the hash in block %d (sequence %d): somebody altered one of the two", c.head.N, b.N,
 			ref.Seq)
-	case b.PrevSeq != c.head.Seq && !c.resequenced:
-		c.resequenced = true // the rest of the chain may have moved too
+	case b.PrevSeq != c.head.Seq && !c.reportedMovedBlocks: // the predecessor is intact, but has moved in the stream
+		c.reportedMovedBlocks = true // report this once, as the rest of the chain may have moved too
 		v.addFinding(c.head.Seq, b.Instance, c.head.N,
 			"block %d had sequence %d when block %d was written: somebody rewrote the stream", c.head.N, b.PrevSeq, b.N)
 	}
 
-	if !isRestart {
+	// c.blocks has one entry for each number, and keeps the original block 1.
+	if !isSecondBlockOne {
 		c.blocks = slices.Insert(c.blocks, i, ref)
 	}
 	c.head = ref
@@ -324,9 +329,11 @@ func (c *chain) removeMissing(n uint64) {
 }
 
 // checkCheckpoint verifies the checkpoint b, a signed block that lists the newest block (head) of every writer's hash
-// chain. b belongs to ownChain and is stored at checkpointRef, and sig is its signature of data. The signature must be
-// valid and trusted, each listed head must be in its chain unchanged, and no head may go back or disappear since the
-// writer's previous checkpoint.
+// chain. Through the hashes, the signature covers all earlier blocks of those chains too. b belongs to ownChain and is
+// stored at checkpointRef, and sig is its signature of data.
+//
+// The signature must be valid and trusted, each listed head must match its chain, and no head may go back or disappear
+// since the same writer's previous checkpoint.
 func (v *verifier) checkCheckpoint(ownChain *chain, b block[bus.AuditEntry], checkpointRef blockRef, data, sig []byte) {
 	if !hasValidSignature(data, b.Signer, sig) {
 		v.addFinding(checkpointRef.Seq, b.Instance, b.N,
@@ -342,22 +349,26 @@ func (v *verifier) checkCheckpoint(ownChain *chain, b block[bus.AuditEntry], che
 	if !slices.Contains(v.report.Signers, b.Signer) {
 		v.report.Signers = append(v.report.Signers, b.Signer)
 	}
-	ownChain.covered = max(ownChain.covered, b.N) // the newest block that a checkpoint confirms
+	ownChain.lastCoveredBlock = max(ownChain.lastCoveredBlock, b.N) // a checkpoint also covers its own chain, up to itself
 	v.lastCheckpointAt = b.At
 
-	// It can take up to checkpointsToCover checkpoints of one writer until a block is confirmed by one. So remember
-	// that many, and require that every block stored before the oldest of them is confirmed.
-	ownChain.checkpointSeqs = append(ownChain.checkpointSeqs, checkpointRef.Seq)
-	if n := len(ownChain.checkpointSeqs); n > checkpointsToCover {
-		ownChain.checkpointSeqs = ownChain.checkpointSeqs[n-checkpointsToCover:]
-		v.coveredBelow = max(v.coveredBelow, ownChain.checkpointSeqs[0])
+	// Update the bound that is used later to find forged blocks. A checkpoint can lag behind the stream, but a genuine
+	// block is covered within checkpointsToCover checkpoints of any one writer. So keep the sequences of that many.
+	// Every block stored before the oldest of them should be covered by now.
+	ownChain.recentCheckpointSeqs = append(ownChain.recentCheckpointSeqs, checkpointRef.Seq)
+	if n := len(ownChain.recentCheckpointSeqs); n > checkpointsToCover {
+		ownChain.recentCheckpointSeqs = ownChain.recentCheckpointSeqs[n-checkpointsToCover:]
+		v.mustBeCoveredBelowSeq = max(v.mustBeCoveredBelowSeq, ownChain.recentCheckpointSeqs[0])
 	}
 
-	// Check each listed head against the previous checkpoint and against its chain. The comparison with the previous
-	// checkpoint is skipped for an export file, and for blocks that the stream has dropped.
+	// Check that no head has gone back, and that each matches its chain.
+	//
+	// A chain may restart or disappear once the stream has dropped its blocks, that is, once they are before
+	// v.firstSeq. An export file keeps those blocks and doesn't show when the stream dropped them. So for a file, both
+	// comparisons with the previous checkpoint are skipped.
 	for _, name := range slices.Sorted(maps.Keys(b.Heads)) {
 		head := b.Heads[name]
-		previousHead := ownChain.checkpointHeads[name]
+		previousHead := ownChain.lastListedHeads[name]
 		if head.N < previousHead.N && previousHead.Seq >= v.firstSeq && !v.isFile {
 			v.addFinding(checkpointRef.Seq, b.Instance, b.N,
 				"the checkpoint names block %d of %s, but the previous checkpoint names block %d", head.N, name, previousHead.N)
@@ -368,13 +379,13 @@ func (v *verifier) checkCheckpoint(ownChain *chain, b block[bus.AuditEntry], che
 		v.checkHead(name, head, checkpointRef.Seq)
 	}
 
-	// A chain may disappear from the checkpoints only after the stream has dropped its head.
-	for _, name := range slices.Sorted(maps.Keys(ownChain.checkpointHeads)) {
-		if _, isListed := b.Heads[name]; !isListed && ownChain.checkpointHeads[name].Seq >= v.firstSeq && !v.isFile {
+	// Check that no chain has disappeared.
+	for _, name := range slices.Sorted(maps.Keys(ownChain.lastListedHeads)) {
+		if _, isListed := b.Heads[name]; !isListed && ownChain.lastListedHeads[name].Seq >= v.firstSeq && !v.isFile {
 			v.addFinding(checkpointRef.Seq, b.Instance, b.N, "the checkpoint omits %s, which the previous checkpoint names", name)
 		}
 	}
-	ownChain.checkpointHeads = b.Heads
+	ownChain.lastListedHeads = b.Heads
 }
 
 // checkHead checks that the named writer's hash chain contains, unchanged, the block ref that a checkpoint lists as
@@ -396,14 +407,14 @@ func (v *verifier) checkHead(name string, ref blockRef, checkpointSeq uint64) {
 	case c.blocks[i].Hash != ref.Hash:
 		v.addFinding(c.blocks[i].Seq, name, ref.N,
 			"block %d does not match the checkpoint at sequence %d: somebody altered a block from %d to %d", ref.N, checkpointSeq,
-			c.covered+1, ref.N)
+			c.lastCoveredBlock+1, ref.N)
 	case c.blocks[i].Seq != ref.Seq:
 		v.addFinding(c.blocks[i].Seq, name, ref.N,
 			"block %d had sequence %d when the checkpoint at sequence %d was made: somebody rewrote the stream", ref.N,
 			ref.Seq, checkpointSeq)
 	default:
 		c.contradicted = false
-		c.covered = max(c.covered, ref.N)
+		c.lastCoveredBlock = max(c.lastCoveredBlock, ref.N)
 	}
 }
 
@@ -425,7 +436,7 @@ func (v *verifier) finish() bus.AuditReport {
 
 		// Count the blocks after c.covered, the newest one that a signed checkpoint confirms. i becomes the index of
 		// the first of them.
-		i, found := c.findBlock(c.covered)
+		i, found := c.findBlock(c.lastCoveredBlock)
 		if found {
 			i++
 		}

@@ -70,15 +70,15 @@ type Writer struct {
 	covered           map[string]uint64   // newest block of each chain that a checkpoint with signerKey covers
 
 	// Only Run uses the following fields.
-	head       blockRef // the newest known block of the chain
-	lastSeq    uint64   // sequence of the newest message on the Writer's subject
-	headLoaded bool     // head and lastSeq have been read from the stream
-	inflight   *inflightBlock
-	knownHeads map[string]blockRef // newest head ever read of each chain; runCheckpoints uses it until it ends
-	// coveredExtent and coveredAt describe the stream when checkpoints last covered all of it. Only runCheckpoints uses
+	head          blockRef // the newest known block of the chain
+	lastSeq       uint64   // sequence of the newest message on the Writer's subject
+	headLoaded    bool     // head and lastSeq have been read from the stream
+	inflight      *inflightBlock
+	previousHeads map[string]blockRef // newest head ever read of each chain; runCheckpoints uses it until it ends
+	// idleExtent and idleLastTime describe the stream when checkpoints last covered all of it. Only runCheckpoints uses
 	// them.
-	coveredExtent stream.Extent
-	coveredAt     time.Time
+	idleExtent   stream.Extent
+	idleLastTime time.Time
 }
 
 // queuedEntry is an audit entry that is waiting to be written in a block.
@@ -119,7 +119,7 @@ func newWriter(cfg Config, target auditStream) *Writer {
 	w := &Writer{
 		cfg: cfg, log: cfg.Log, stream: target, subject: target.prefix + cfg.Instance, wake: make(chan struct{}, 1),
 		repeatCounters: map[repeatKey]*repeatCounter{}, quotas: map[string]*tokenBucket{}, covered: map[string]uint64{},
-		knownHeads: map[string]blockRef{},
+		previousHeads: map[string]blockRef{},
 	}
 
 	if w.cfg.Now == nil {
@@ -295,7 +295,7 @@ func (w *Writer) Run(ctx context.Context) {
 	background.Go(func() { w.runCheckpoints(ctx) })
 
 	for ctx.Err() == nil {
-		idleTime := w.timeUntilWork()
+		idleTime := w.sweepAndChooseDelay()
 		if idleTime <= 0 {
 			w.writeBlock(ctx)
 			continue
@@ -337,15 +337,21 @@ func (w *Writer) Run(ctx context.Context) {
 	}
 }
 
-// timeUntilWork returns how long the write loop may sleep before it must write a block or sweep again. If it has no
-// urgent work, it also sweeps the counters of repeated entries when that is due.
-func (w *Writer) timeUntilWork() time.Duration {
+// sweepAndChooseDelay is called by the write loop before it sleeps. It returns how long the loop may sleep, which is
+// zero or less if a block must be written now.
+//
+// If nothing is urgent, it also does the periodic sweep, which turns the counts of suppressed, repeated entries into
+// summary entries.
+func (w *Writer) sweepAndChooseDelay() time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := w.cfg.Now()
 
-	// Retries, synchronous entries, full blocks and checkpoints don't wait.
-	if w.inflight != nil || w.queuedSync > 0 || w.queuedAsync >= maxBlockEntries || w.pendingHeads != nil { // pendingHeads is set when a checkpoint is due
+	// These can't wait.
+	if w.inflight != nil || // a block must be retried
+		w.queuedSync > 0 || // a caller is waiting for its entry
+		w.queuedAsync >= maxBlockEntries || // there is enough for a full block
+		w.pendingHeads != nil { // a checkpoint is due
 		return 0
 	}
 
@@ -353,10 +359,13 @@ func (w *Writer) timeUntilWork() time.Duration {
 		w.sweepCountersLocked(now, false /* flushAll */)
 	}
 
-	// Asynchronous entries wait briefly, so that several share a block.
+	// With nothing to write, sleep until the next sweep.
 	if w.asyncPendingSince.IsZero() {
 		return sweepInterval
 	}
+
+	// Entries that no caller waits for are held for asyncBatchDelay, so that several share a block. Return what is left
+	// of that time. The min matters only if the clock has gone back.
 	return min(asyncBatchDelay, asyncBatchDelay-now.Sub(w.asyncPendingSince))
 }
 
@@ -450,9 +459,12 @@ func (w *Writer) dequeueBlock() *inflightBlock {
 	return block
 }
 
-// tryPublish makes one attempt to publish a block of the audit log, and reports whether the stream has stored it. Each
-// block links to the previous one on the Writer's subject, the chain's head. If another message got onto that subject
-// first, it reloads the head and returns false without an error, so that the caller tries again.
+// tryPublish makes one attempt to append a block to the Writer's hash chain, which is one subject of the audit stream.
+// Each block links to the previous one, the chain's head. The results are:
+//
+//   - true, nil: the block is stored, by this attempt or an earlier one.
+//   - false, nil: the subject had changed. The Writer has caught up with it, and the caller should try again.
+//   - false and an error: the attempt failed.
 func (w *Writer) tryPublish(ctx context.Context, block *inflightBlock) (bool, error) {
 	if !w.headLoaded {
 		m, err := w.lastMessage(ctx, w.subject)
@@ -472,37 +484,43 @@ func (w *Writer) tryPublish(ctx context.Context, block *inflightBlock) (bool, er
 	// The expected sequence makes this a compare-and-set, so the chain can't fork. The message ID prevents duplicates.
 	m := &nats.Msg{Subject: w.subject, Data: block.data, Header: nats.Header{}}
 	publishCtx, cancel := context.WithTimeout(ctx, attemptTimeout)
-	ack, err := w.js.PublishMsg(publishCtx, m, jetstream.WithExpectStream(w.stream.stream), jetstream.WithRetryAttempts(0),
+	ack, publishErr := w.js.PublishMsg(publishCtx, m, jetstream.WithExpectStream(w.stream.stream), jetstream.WithRetryAttempts(0),
 		jetstream.WithExpectLastSequencePerSubject(w.lastSeq),
 		jetstream.WithMsgID(fmt.Sprintf("%s:%d:%s", w.cfg.Instance, block.n, block.hash[:msgIDDigits])))
 	cancel()
-	if err == nil {
+	if publishErr == nil {
 		w.markStored(block, ack.Sequence)
 		return true, nil
 	}
-	// An earlier attempt may have succeeded in spite of its error. To find out, read the first message on the subject
-	// after the one on which this block was built.
-	nextMsg, readErr := w.getMessage(ctx, messageRequest{Seq: w.lastSeq + 1, NextFor: w.subject})
+	// The publish failed, but the block may be stored anyway, if only an acknowledgement was lost. To find out, read
+	// the message that follows the expected sequence on the subject.
+	inOurSlot, readErr := w.getMessage(ctx, messageRequest{Seq: w.lastSeq + 1, NextFor: w.subject})
 	switch {
 	case readErr != nil:
-		return false, errors.Join(err, readErr)
-	case nextMsg != nil && hashOf(nextMsg.Data) == block.hash:
-		w.markStored(block, nextMsg.Sequence)
+		return false, errors.Join(publishErr, readErr)
+	case inOurSlot != nil && hashOf(inOurSlot.Data) == block.hash: // it is this block
+		w.markStored(block, inOurSlot.Sequence)
 		return true, nil
 	}
-	if nextMsg == nil && !stream.IsConflict(err) {
-		return false, err // not stored so far; the next attempt sends the same bytes
+
+	// No other message is there, and the error wasn't a failed compare-and-set. So this is an ordinary failure, such as
+	// a timeout.
+	if inOurSlot == nil && !stream.IsConflict(publishErr) {
+		return false, publishErr // the next attempt sends the same bytes
 	}
 
-	// The subject has changed since the block was built, so catch up with it.
-	newest, readErr := w.lastMessage(ctx, w.subject)
+	// Somebody else has changed the subject. Reload the head and the sequence to expect.
+	lastOnSubject, readErr := w.lastMessage(ctx, w.subject)
 	if readErr != nil {
-		return false, errors.Join(err, readErr)
+		return false, errors.Join(publishErr, readErr)
 	}
 	previousHead := w.head
-	w.updateHead(newest)
+	w.updateHead(lastOnSubject)
+
+	// If the head has advanced, this block's number is taken, and it must be rebuilt on the new head. Otherwise its
+	// bytes are still right, and only the expected sequence was out of date.
 	if w.head.N != previousHead.N {
-		block.data = nil // another process has written this block number, so the block must be rebuilt
+		block.data = nil
 	}
 	return false, nil
 }
@@ -535,9 +553,9 @@ func (w *Writer) updateHead(m *stream.Message) {
 // errCannotSign indicates that signing a checkpoint failed. The Writer then skips that checkpoint.
 var errCannotSign = errors.New("cannot be signed")
 
-// buildBlock encodes inflight as the next block of the Writer's hash chain, and sets its number, bytes and hash. If
-// inflight lists the newest block (head) of every chain, it is a checkpoint and is signed. Any error wraps
-// errCannotSign.
+// buildBlock encodes inflight as the next block of the Writer's hash chain, and stores the block's number, bytes and
+// hash in inflight. If inflight.heads is set, the block is a checkpoint: it lists the newest block (head) of every
+// chain, and is signed.
 func (w *Writer) buildBlock(inflight *inflightBlock) (err error) {
 	b := block[json.RawMessage]{
 		V: formatVersion, Instance: w.cfg.Instance, N: w.head.N + 1, Prev: w.head.Hash, PrevSeq: w.head.Seq,
@@ -551,13 +569,15 @@ func (w *Writer) buildBlock(inflight *inflightBlock) (err error) {
 		b.Signer = w.signerKey
 		b.Heads = inflight.heads
 
-		// The checkpoint must list the current head of the Writer's own chain, which may be newer than when the heads
-		// were collected.
+		// The Writer may have added blocks since the heads were collected, so update the entry for its own chain.
+		// b.Heads is the same map, and gets the update too.
 		if w.head.N > 0 {
 			inflight.heads[w.cfg.Instance] = w.head
 		}
 	}
 
+	// The entries are already valid JSON, so the step that can fail here is signing. errCannotSign makes the caller
+	// skip the checkpoint instead of retrying it.
 	data, err := encodeBlock(b, signer)
 	if err != nil {
 		return fmt.Errorf("%w: %w", errCannotSign, err)

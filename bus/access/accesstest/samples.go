@@ -30,8 +30,11 @@ func (s Samples) All() []any {
 	return all
 }
 
-// NewSamples returns sample records with newly generated keys. Their usernames and room IDs begin with prefix. A
-// running cluster does not modify them for an hour after now. ca is a PEM-encoded certificate.
+// NewSamples returns a consistent set of records in which every stored field is set at least once, so that a test can
+// check that no field gets lost. The values are arbitrary, as long as they are valid. Nothing in the records falls due
+// within an hour of now, so a running cluster leaves them unchanged for that long.
+//
+// The keys are newly generated, and the usernames and room IDs begin with prefix. ca is a PEM-encoded certificate.
 func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	t.Helper()
 	now = now.UTC().Truncate(time.Second)
@@ -51,24 +54,34 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	guest := user("guest")
 	invited := user("invited")
 	staff := user("staff")
+
+	// An admin.
 	owner.Role = bus.Admin
 	owner.AdminSince = &past
+
+	// A suspended machine user, who also carries most of the optional fields.
 	paused.Status = bus.Suspended
 	paused.InterruptedAt = &past
 	paused.ExpiresAt = &future
-	paused.Budget = 3
+	paused.Budget = 3 // quota multiplier
 	paused.Machine = true
 	paused.Enrollment = &bus.Enrollment{Invite: "9f86d081884c7d65", Handle: paused.Handle, ExpiredAt: &past, Until: &future}
 	paused.Consent = &bus.Consent{Users: []bus.UserKey{owner.Key}, Rooms: []bus.RoomID{id("ops")}}
 	paused.EncryptionKey = &bus.EncryptionKey{N: 1, Public: []byte("public"), CreatedAt: past, Signature: []byte("signature")}
+
+	// A user with a request for access to a room.
 	guest.Asks = &[]bus.AccessRequest{{Room: id("ops"), Role: bus.Writer, Seconds: 360000, At: now}}
+
+	// A single sign-on user, whose newest token (at LacksAt) had none of the required groups.
 	staff.ExpiresAt = &future
 	staff.Account = &bus.Account{
 		Issuer: "https://id.example.org", Client: "unibus", Subject: prefix + "subject", Groups: []string{"oncall"},
 		SignedInAt: past, SeenAt: past, LacksAt: &now, Until: &future,
 	}
 
-	// Three keys of one user, whose first key rotation is finished and whose second is in progress.
+	// Three keys of one user. The rotation from oldKey to newKey is finished, and the one to nextKey is in progress.
+	// Rotates names a key's predecessor, RotatedTo its successor, and Becomes the status that it gets when the rotation
+	// finishes.
 	oldKey := user("rotated")
 	newKey := user("rotated")
 	nextKey := user("rotated")
@@ -80,7 +93,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	nextKey.Rotates = &newKey.Key
 	nextKey.Becomes = bus.Active
 
-	// Webhooks.
+	// A webhook (sender) and a read token (reader). Both are stored as users.
 	hook := func(h bus.Hook) bus.User {
 		u := user("")
 		secret := bus.NewHookSecret()
@@ -108,6 +121,8 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	oncall := room("oncall")
 	vault := room("vault")
 	purged := room("purged")
+
+	// A room that was converted to durable, and that automatically approves requests from the members of oncall.
 	ops.Durable = true
 	ops.Description = "the machines"
 	ops.GrantTo = oncall.ID
@@ -121,6 +136,8 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	ops.RestrictQueues = true
 	ops.GrantToBy = owner.Key.NKey()
 	ops.GrantToAt = &now
+
+	// An encrypted room, a state room and a job room.
 	vault.Encrypted = true
 	fleet := room("fleet")
 	fleet.Durable = true
@@ -128,18 +145,18 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	builds := room("builds")
 	builds.Durable = true
 	builds.Retention = bus.Retention{MinAgeSeconds: bus.DefaultMinAge, MaxBytes: 1 << 20, Jobs: true}
+
+	// An archived room whose messages were purged.
 	purged.Status = bus.RoomArchived
 	purged.ArchivedAt = &past
 	purged.Durable = true
 
-	// The remaining fields mark a purged room that is being restored (Returns), whose stream was shrunk (Holds), and
-	// whose deleted message 7 may still be on the disk of node n9 (Unerased).
-	purged.Begun = true
+	purged.Begun = true // its stream was created before its record
 	purged.Purged = true
-	purged.Returns = true
-	purged.Holds = 1 << 20
-	purged.Hidden = "7"
-	purged.Unerased = &bus.UnerasedMessages{"n9": "7"}
+	purged.Returns = true                              // it is being restored
+	purged.Holds = 1 << 20                             // its stream was shrunk
+	purged.Hidden = "7"                                // message 7 was deleted
+	purged.Unerased = &bus.UnerasedMessages{"n9": "7"} // but may still be on the disk of node n9
 
 	// Memberships.
 	member := func(r bus.Room, u bus.User, role bus.RoomRole) bus.Membership {
@@ -152,24 +169,31 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	autoApproved := member(ops, guest, bus.Writer)
 	invitation := member(ops, invited,
 		bus.Reader)
+
+	// A temporary writer, who will be a reader afterwards.
 	temporary.ExpiresAt = &future
 	temporary.Afterwards = bus.Reader
 	temporary.OwnerSince = &past
-	temporary.Answers = &past
-	temporary.Assigned = true
+	temporary.Answers = &past // the time of their last approved access request
+	temporary.Assigned = true // but the current role was given without a request
+
+	// guest's access request, approved because guest is in oncall.
 	autoApproved.ExpiresAt = &future
 	autoApproved.Answers = &now
 	autoApproved.Through = oncall.ID
+
+	// A pending invitation.
 	invitation.Status = bus.Invited
 	invitation.AddedAt = now
 	invitation.AddedBy = owner.Key.NKey()
-	invitation.Adds = []bus.MemberAdd{{By: owner.Key, At: now}}
+	invitation.Adds = []bus.MemberAdd{{By: owner.Key, At: now}} // the log of who added the user
 
+	// A temporary member with no role afterwards.
 	visitor := user("visitor")
 	visit := member(ops, visitor, bus.Reader)
 	visit.ExpiresAt = &future
 
-	// Users with access to an application account.
+	// A user with read-only access to an application account, and with only some topics of a room.
 	agent := user("agent")
 	agent.Grants = &[]bus.AccountGrant{{
 		AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: bus.ReadOnlyRights().For(agent.Handle)}, GrantedAt: past, GrantedBy: "direct",
@@ -178,6 +202,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	limited.Topics = &bus.TopicPermissions{Subscribe: []string{"cmd.{handle}.>", "cmd.all.>"}, Publish: []string{"status.{handle}.>"}}
 	limited.TopicsChangedAt = &past
 
+	// A machine user with detailed permissions in an account, a revoked login token and a revoked workload login.
 	application := user("program")
 	application.Machine = true
 	application.KeyDisabled = true
@@ -204,13 +229,14 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 		WorkloadRule: bus.WorkloadRule{Issuer: "prod", Account: "shop", Claims: []bus.Claim{{Name: "sub", Value: "program"}}},
 	}}
 
+	// A membership that comes from a single sign-on group, and one that was removed from the encrypted room.
 	byGroup := member(ops, staff, bus.Reader)
 	removed := member(vault, guest, bus.Reader)
 	byGroup.AddedBy = bus.SSOActor
 	removed.Status = bus.Removed
 	removed.RemovedAt = &past
 	removed.RemovedBy = "direct"
-	removed.Admission = []byte("admission")
+	removed.Admission = []byte("admission") // an owner's signed permission to receive the room's key
 
 	return Samples{
 		Users: []bus.User{owner, paused, guest, invited, staff, visitor, oldKey, newKey, nextKey, sender, reader, agent, application},
@@ -225,7 +251,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 			Groups: []bus.SSOGroup{{Group: "oncall", Rooms: []bus.InvitedRoom{{Room: ops.ID, Role: bus.Reader}}}},
 			Claim:  "roles", Scopes: "openid roles", Params: "prompt=consent", Redirect: "http://localhost/",
 			ClientSecret: "public", CA: ca, NoReplace: true, Userinfo: new(true),
-			Previous: []bus.SSOProvider{{Issuer: "https://id.example.org/auth", Client: "unibus", Same: true}},
+			Previous: []bus.SSOProvider{{Issuer: "https://id.example.org/auth", Client: "unibus", Same: true}}, // Same: its users keep their identities
 		}},
 	}
 }
