@@ -84,7 +84,7 @@ func (v *View) addClaims(b barrierRecord, r stream.Record, loading bool) {
 	if !loading && !v.dater.ownBarrierAt.IsZero() {
 		r.At = now
 	} else {
-		v.lastTrustedTimestampAt = now
+		v.reliedOnTimestampsAt = now
 	}
 	v.holders.addBarrier(b, r, loading)
 }
@@ -107,7 +107,7 @@ func (v *View) dateLoadedBarriers(at time.Time) {
 // So nothing is hidden if every server's clock agrees with this View's.
 func (v *View) HiddenLeasesEnd(lists sys.ConnectionLists) (end time.Time, mayExist bool) {
 	v.mu.RLock()
-	loadedAt := v.lastTrustedTimestampAt
+	loadedAt := v.reliedOnTimestampsAt
 	v.mu.RUnlock()
 
 	// Any lease from before the load expires by end, which includes a safety margin. If the servers were queried

@@ -85,7 +85,7 @@ func (v *View) installData(data viewData, feed activeFeed) bool {
 
 	// Switch to the new feed. Leases from the load that had no usable timestamp count as renewed now.
 	feed.lastRecordAt = v.cfg.Now()
-	v.lastTrustedTimestampAt = feed.lastRecordAt
+	v.reliedOnTimestampsAt = feed.lastRecordAt
 	v.dateLoadedBarriers(feed.lastRecordAt)
 	v.progress.loaded = 0
 	v.progress.total = 0

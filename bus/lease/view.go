@@ -61,21 +61,21 @@ type View struct {
 	log *slog.Logger
 	js  jetstream.JetStream
 
-	mu                     sync.RWMutex
-	levels                 levelState
-	outOfService           string    // see SetOutOfService
-	releasedUntil          time.Time // leases that expire at this time or earlier have been given up
-	data                   viewData
-	accessCache            map[bus.UserKey]*access.Access // computed from the data, and deleted when its records change
-	cachedAt               time.Time                      // the latest wall-clock time at which an entry was computed
-	fault                  string                         // human-readable reason why there is no lease
-	isFeedLive             bool                           // the data are loaded and their feed works
-	streamHandle           jetstream.Stream               // only followStream uses it
-	changedCh              chan struct{}                  // closed and replaced at each change for which somebody may wait
-	holders                holderSet
-	dater                  barrierDater
-	lastTrustedTimestampAt time.Time // when the View last had to rely on timestamps to tell which leases are running
-	lossDetector           lossDetector
+	mu                   sync.RWMutex
+	levels               levelState
+	outOfService         string    // see SetOutOfService
+	releasedUntil        time.Time // leases that expire at this time or earlier have been given up
+	data                 viewData
+	accessCache          map[bus.UserKey]*access.Access // computed from the data, and deleted when its records change
+	cachedAt             time.Time                      // the latest wall-clock time at which an entry was computed
+	fault                string                         // human-readable reason why there is no lease
+	isFeedLive           bool                           // the data are loaded and their feed works
+	streamHandle         jetstream.Stream               // only followStream uses it
+	changedCh            chan struct{}                  // closed and replaced at each change for which somebody may wait
+	holders              holderSet
+	dater                barrierDater
+	reliedOnTimestampsAt time.Time // when the View last had to rely on timestamps to tell which leases are running
+	lossDetector         lossDetector
 
 	feed     activeFeed
 	progress loadProgress
