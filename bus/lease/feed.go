@@ -75,7 +75,7 @@ func (v *View) followStream(ctx context.Context) {
 		// The feed has stopped. isFeedLive still tells whether it had finished loading. No pause is needed if it had
 		// been working on another node, and either stalled or was stopped in favor of the local replica.
 		v.mu.Lock()
-		incompleteBefore := len(picker.incomplete)
+		incompleteBefore := len(picker.incompleteNodes)
 		wasRemote := v.isFeedLive && node != v.feed.localNode
 		shouldRetryAtOnce := wasRemote && (errors.Is(err, errRemoteConsumer) || errors.Is(err, errFeedStalled))
 
@@ -122,7 +122,7 @@ func (v *View) followStream(ctx context.Context) {
 
 		// Double the backoff if this attempt meets both conditions below.
 		if (node != "" || !isUrgent) && // it began a load, which is costly for the cluster, or there is no hurry
-			len(picker.incomplete) == incompleteBefore { // it made no progress by ruling out a replica
+			len(picker.incompleteNodes) == incompleteBefore { // it made no progress by ruling out a replica
 			backoff = min(2*backoff, maxReloadBackoff)
 		}
 	}

@@ -59,13 +59,13 @@ type holdSet struct {
 }
 
 // pendingAck is the acknowledgement of a change, waiting to be sent when remaining reaches zero. remaining starts at one,
-// which markEnforced subtracts, plus one for each affected access decision in progress.
+// which markReady subtracts, plus one for each affected access decision in progress.
 type pendingAck struct {
 	change    access.Change
 	writer    string // the instance that gets the acknowledgement; "": everybody
 	created   time.Time
 	remaining int
-	enforced  bool // markEnforced was called; guarded by holds.mu
+	enforced  bool // markReady was called; guarded by holds.mu
 	outcome   EnforcementResult
 
 	releasedBoot string // if set, announce that this boot has released its lease instead of acknowledging a change
@@ -108,11 +108,11 @@ func (h *hold) release() {
 		}
 		holds.mu.Unlock()
 
-		h.view.acknowledge(ready)
+		h.view.sendToWriters(ready)
 	})
 }
 
-// pendingFor creates a pending acknowledgement for each change. Each one waits for markEnforced, and for the access
+// pendingFor creates a pending acknowledgement for each change. Each one waits for markReady, and for the access
 // decisions in progress (holds) that the change affects. created is the creation time of the stream with the changes,
 // which identifies that stream. writer is the instance that gets the acknowledgements, or "" for all.
 //
@@ -123,7 +123,7 @@ func (s *holdSet) pendingFor(changes []access.Change, created time.Time, writer 
 
 	acks := make([]*pendingAck, 0, len(changes))
 	for _, change := range changes {
-		// remaining starts at 1, which markEnforced subtracts.
+		// remaining starts at 1, which markReady subtracts.
 		ack := &pendingAck{change: change, writer: writer, created: created, remaining: 1}
 		waitFor := func(holds map[*hold]struct{}) {
 			for h := range holds {
@@ -144,9 +144,9 @@ func (s *holdSet) pendingFor(changes []access.Change, created time.Time, writer 
 	return acks
 }
 
-// markEnforced records that the changes of acks have been enforced. It returns the acknowledgements that are ready to
+// markReady records that the changes of acks have been enforced. It returns the acknowledgements that are ready to
 // send, because no access decision in progress is holding them back.
-func (s *holdSet) markEnforced(acks ...*pendingAck) (ready []*pendingAck) {
+func (s *holdSet) markReady(acks ...*pendingAck) (ready []*pendingAck) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
@@ -162,32 +162,32 @@ func (s *holdSet) markEnforced(acks ...*pendingAck) (ready []*pendingAck) {
 	return ready
 }
 
-// markEnforcedWith is like markEnforced, but also stores the result e in p. Later results for the same p are ignored.
+// markEnforcedWith is like markReady, but also stores the result e in p. Later results for the same p are ignored.
 func (s *holdSet) markEnforcedWith(p *pendingAck, e EnforcementResult) []*pendingAck {
 	s.mu.Lock()
 	if !p.enforced {
 		p.outcome = e
 	}
 	s.mu.Unlock()
-	return s.markEnforced(p)
+	return s.markReady(p)
 }
 
 // dispatchChanges calls Config.OnChange, if set, for each change in stream order. Each change is acknowledged once
 // OnChange has reported it enforced and the affected decisions in progress have finished.
 func (v *View) dispatchChanges(acks []*pendingAck) {
 	if v.cfg.OnChange == nil {
-		v.acknowledge(v.holds.markEnforced(acks...))
+		v.sendToWriters(v.holds.markReady(acks...))
 		return
 	}
 	for _, ack := range acks {
-		v.cfg.OnChange(ack.change, func(result EnforcementResult) { v.acknowledge(v.holds.markEnforcedWith(ack, result)) })
+		v.cfg.OnChange(ack.change, func(result EnforcementResult) { v.sendToWriters(v.holds.markEnforcedWith(ack, result)) })
 	}
 }
 
-// acknowledge publishes the messages that writers of access changes wait for. Each element of acks says either "this
+// sendToWriters publishes the messages that writers of access changes wait for. Each element of acks says either "this
 // View has applied your change" or "this process has released its lease, so don't wait for it". Losing one is safe,
 // because the writer then waits until the lease expires.
-func (v *View) acknowledge(acks []*pendingAck) {
+func (v *View) sendToWriters(acks []*pendingAck) {
 	if len(acks) == 0 {
 		return
 	}

@@ -42,7 +42,7 @@ func (d *viewData) hasReached(c Checkpoint) bool {
 // applyCheckpoint raises the revision sum that d is expected to have to c.Sum, if d has been read up to c's position.
 func (d *viewData) applyCheckpoint(c Checkpoint) {
 	if d.hasReached(c) {
-		d.barrierSum = max(d.barrierSum, c.Sum)
+		d.expectedSum = max(d.expectedSum, c.Sum)
 	}
 }
 
@@ -51,7 +51,7 @@ func (d *viewData) applyCheckpoint(c Checkpoint) {
 func (d *viewData) applyBarrierSum(b barrierRecord) {
 	missedRollback := b.V >= stream.Level8 && b.Accepted < d.rollback.revision // the writer had not yet read the rollback record
 	if b.Created.Equal(d.created) && !missedRollback {                         // the writer may not know yet that the stream was recreated
-		d.barrierSum = max(d.barrierSum, b.Sum)
+		d.expectedSum = max(d.expectedSum, b.Sum)
 	}
 }
 
@@ -85,7 +85,7 @@ func (d *viewData) findRegressions(old *viewData) {
 // lacksKnownRevision reports whether d is missing a record revision that some service has seen. The stream is ordered, so a complete
 // replica delivers a revision before any barrier whose revision sum includes it. The result is meaningless while d is loading.
 func (d *viewData) lacksKnownRevision() bool {
-	return d.RevisionSum() < d.barrierSum || len(d.regressedKeys) > 0
+	return d.RevisionSum() < d.expectedSum || len(d.regressedKeys) > 0
 }
 
 // updateCheckpoint advances l.Checkpoint to the newest record and revision sum of d, which must be fully loaded.

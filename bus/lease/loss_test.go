@@ -132,8 +132,8 @@ func TestLostRecordsEndTheLease(t *testing.T) {
 			continue
 		}
 		if why := v.Fault(); !strings.Contains(why, "access records are lost") ||
-			!strings.HasSuffix(why, AcceptCommand) || v.unreportedRollback() == nil {
-			t.Errorf("%s: it says %q, and states %v", name, why, v.unreportedRollback())
+			!strings.HasSuffix(why, AcceptCommand) || v.unreportedLoss() == nil {
+			t.Errorf("%s: it says %q, and states %v", name, why, v.unreportedLoss())
 		}
 	}
 }
@@ -146,7 +146,7 @@ func TestALossLastsUntilItIsAccepted(t *testing.T) {
 	s.load(complete, s.records)
 	late, memory := s.barrierRecordFrom(complete, 13), complete.PersistedState()
 	s.load(finder, s.withoutRevoke(s.barrierRecordFrom(complete, 10)))
-	loss := *finder.unreportedRollback()
+	loss := *finder.unreportedLoss()
 	restarted := s.newView(8, PersistedState{})
 	if s.load(restarted, s.withoutRevoke(s.newRollbackRecord(11, loss))); s.getsLease(restarted) ||
 		!strings.Contains(restarted.Fault(), "access records are lost") {
@@ -177,7 +177,7 @@ func TestALossIsStoredInTheFormatOfTheLevel(t *testing.T) {
 		complete, v := s.newView(level, PersistedState{}), s.newView(level, PersistedState{})
 		s.load(complete, s.records)
 		s.load(v, s.withoutRevoke(s.barrierRecordFrom(complete, 10)))
-		stated := v.unreportedRollback()
+		stated := v.unreportedLoss()
 		if s.getsLease(v) || (stated != nil) != (level == 7) || (stated != nil && stated.Damage) ||
 			v.newBarrierRecord().Sum != 17 || complete.PersistedState().Checkpoint != (Checkpoint{}) {
 			t.Errorf("level %d: %q, states %+v, writes %+v, keeps %+v", level, v.Fault(), stated, v.newBarrierRecord(), complete.PersistedState())

@@ -38,7 +38,7 @@ const (
 // followStream uses it.
 type replicaPicker struct {
 	replicaIndex     int            // whose replica to read: 0 is our own node (see also Config.Brief), 1 and 2 are the others
-	incomplete       []string       // nodes whose replica lacks a record
+	incompleteNodes  []string       // nodes whose replica lacks a record
 	hasConfirmedLoss bool           // incomplete lists only confirmed losses: see errConfirmedLoss
 	failedAttempts   int            // failed attempts since a majority of the replicas was found to be incomplete
 	localReader      *stream.Reader // a consumer on our own node for the next attempt; may be nil
@@ -47,10 +47,10 @@ type replicaPicker struct {
 // countIncomplete returns the number of replicas found to be missing a record. It returns stream.Replicas only if no replica
 // is left to try. A single bad disk never gives that result, however often its replica is read.
 func (p *replicaPicker) countIncomplete(c *jetstream.ClusterInfo) int {
-	if len(p.incomplete) > stream.Replicas/2 && (len(p.candidateNodes(c)) == 0 || p.failedAttempts >= maxFailedAttempts) {
+	if len(p.incompleteNodes) > stream.Replicas/2 && (len(p.candidateNodes(c)) == 0 || p.failedAttempts >= maxFailedAttempts) {
 		return stream.Replicas
 	}
-	return min(len(p.incomplete), stream.Replicas-1)
+	return min(len(p.incompleteNodes), stream.Replicas-1)
 }
 
 // candidateNodes returns the online nodes whose replica of the stream hasn't been found to be missing records, the
@@ -66,61 +66,71 @@ func (p *replicaPicker) candidateNodes(c *jetstream.ClusterInfo) (names []string
 			names = append(names, r.Name)
 		}
 	}
-	return slices.DeleteFunc(names, func(n string) bool { return n == "" || slices.Contains(p.incomplete, n) }) // the leader's name is "" during an election
+	return slices.DeleteFunc(names, func(n string) bool { return n == "" || slices.Contains(p.incompleteNodes, n) }) // the leader's name is "" during an election
 }
 
 // chooseNode returns the node whose replica of the users stream the View should read next, or "" if any node will do.
-// It prefers localNode, unless a replica has failed or the process is short-lived.
+// It prefers localNode, but avoids replicas that have just failed or are known to lack records.
+//
+// p.replicaIndex cycles through the attempts: 0 normally, then 1 and 2 after failures.
 func (p *replicaPicker) chooseNode(cluster *jetstream.ClusterInfo, localNode string, isShortLived bool) string {
-	candidates := p.candidateNodes(cluster)
-	peers := otherNodes(cluster, localNode)
+	maybeComplete := p.candidateNodes(cluster) // online nodes that aren't in p.incompleteNodes
+	peers := otherNodes(cluster, localNode)    // all nodes with a replica, other than localNode
+
 	switch {
-	// Some replicas are missing records, but not all, so try one that may be complete.
-	case len(p.incomplete) > 0 && len(candidates) > 0 && p.countIncomplete(cluster) < stream.Replicas:
-		return candidates[p.replicaIndex%len(candidates)]
-	case p.replicaIndex > 0 && len(peers) > 0: // the last attempt failed, so try the next peer
+	// Some replica lacks records, so cycle through those that may be complete. countIncomplete returns stream.Replicas
+	// once the picker has given up on finding one.
+	case len(p.incompleteNodes) > 0 && len(maybeComplete) > 0 && p.countIncomplete(cluster) < stream.Replicas:
+		return maybeComplete[p.replicaIndex%len(maybeComplete)]
+	// The last attempt failed. Index 0 stands for localNode, so 1 is the first peer and 2 the second.
+	case p.replicaIndex > 0 && len(peers) > 0:
 		return peers[(p.replicaIndex-1)%len(peers)]
+	// Getting a consumer on a particular node can take several tries. That isn't worth it for a short-lived process,
+	// and impossible if localNode has no replica.
 	case isShortLived || !hasReplica(cluster, localNode):
 		return ""
 	}
 	return localNode
 }
 
-// recordFeedEnd updates p, which picks the replica that the View reads next, after a consumer of node's replica has
+// recordFeedEnd tells p, which picks the replica that the View reads next, that a consumer of node's replica has
 // stopped with err. hadLoaded is true if the consumer had loaded all records. deliveredBarrier is true if it had also
 // delivered a barrier, a write with which this View confirms that it is current.
+//
+// p tracks which replicas lack records. Such a loss is either certain (errConfirmedLoss) or only suspected (a plain
+// errRecordsLost), since a replica that merely lags can look the same.
 func (p *replicaPicker) recordFeedEnd(node, localNode string, hadLoaded, deliveredBarrier bool, err error) {
 	if deliveredBarrier { // the replica worked, so forget earlier failures
-		p.incomplete = nil
+		p.incompleteNodes = nil
 		p.failedAttempts = 0
 		p.hasConfirmedLoss = false
 	}
 
-	// errRecordsLost means that a loss is only suspected, and errConfirmedLoss that it is certain. From the first
-	// certain loss on (p.outdated), count only those, so that suspicions can't make it look as if all replicas had lost
-	// records.
+	// Suspicions must not add up with a certain loss to make all replicas look incomplete. So at the first certain
+	// loss, start the list over, and from then on ignore suspicions.
 	if errors.Is(err, errConfirmedLoss) && !p.hasConfirmedLoss {
-		p.incomplete = nil
+		p.incompleteNodes = nil
 		p.failedAttempts = 0
 		p.hasConfirmedLoss = true
 	}
 	isIncomplete := errors.Is(err, errConfirmedLoss) || (errors.Is(err, errRecordsLost) && !p.hasConfirmedLoss)
 
-	// Choose the replica to try next. Index 0 is the local one. Move on if loading failed, try a peer if the local
-	// replica stalled, and otherwise go back to the local one.
+	// Choose the replica to try next. Index 0 is the local one, and 1 and 2 are the peers.
 	switch {
-	case !hadLoaded:
+	case !hadLoaded: // loading failed, so move on to the next
 		p.replicaIndex = (p.replicaIndex + 1) % stream.Replicas
-	case errors.Is(err, errFeedStalled) && node == localNode:
+	case errors.Is(err, errFeedStalled) && node == localNode: // the local replica stalled, so try a peer
 		p.replicaIndex = 1
-	default:
+	default: // go back to the local replica
 		p.replicaIndex = 0
 	}
 
+	// Add an incomplete replica to the list. Once most replicas are listed, count every other failure, so that the
+	// picker eventually gives up on the remaining replica too.
 	switch {
-	case isIncomplete && !slices.Contains(p.incomplete, node):
-		p.incomplete = append(p.incomplete, node)
-	case len(p.incomplete) > stream.Replicas/2: // a majority is incomplete, so count the tries of the remaining replica
+	case isIncomplete && !slices.Contains(p.incompleteNodes, node):
+		p.incompleteNodes = append(p.incompleteNodes, node)
+	case len(p.incompleteNodes) > stream.Replicas/2:
 		p.failedAttempts++
 	}
 }

@@ -131,24 +131,33 @@ func (p *changeProof) Wait(ctx context.Context, rev uint64, committed time.Time,
 	return res, err
 }
 
-// wait blocks until every service that may hold a lease on the old state has acknowledged the change at revision, has
-// released its lease, or has had its lease expire. committed is when the change was written. onWait is called once for
-// each service that is slow, with the time left. If ctx is canceled first, wait returns an *Unproven error.
-func (p *changeProof) wait(ctx context.Context, revision uint64, committed time.Time, onWait func(Holder, time.Duration)) (Proven, error) {
+// wait blocks until no service can still make access decisions from the state before a change. revision is the change's
+// revision, and committedAt when it was written.
+//
+// A service may decide only while it holds a lease. So each lease holder must acknowledge the change, release its
+// lease, or let the lease expire. The result lists the first two kinds as Acked, and the last as Expired.
+//
+// onWait is called once for each slow service, with the longest remaining wait. If ctx is canceled first, wait returns
+// an *Unproven error.
+func (p *changeProof) wait(ctx context.Context, revision uint64, committedAt time.Time, onWait func(Holder, time.Duration)) (Proven, error) {
 	v := p.owner.view
 
-	// Once the View has applied the change, it has seen every earlier barrier, and so knows the lease holders.
+	// Leases are recorded in the same stream as the change. So once the View has applied the change, it knows who held
+	// one before.
 	if err := v.WaitSeen(ctx, revision); err != nil {
 		return Proven{}, &Unproven{Waiting: []Holder{{Instance: v.Instance()}}}
 	}
 
-	// Work out the latest time at which each lease can expire. In a new stream, unknown services may hold leases until
-	// unknownUntil.
-	holders, unknownUntil := v.holdersBefore(revision)
-	for i, startedAt := 0, v.cfg.Now(); i < len(holders); i++ {
+	// If the stream was created only moments ago, services that it has never seen may still hold leases, until
+	// unknownLeasesEnd. Normally that time is long past.
+	holders, unknownLeasesEnd := v.holdersBefore(revision)
+
+	// Work out when each known lease expires at the latest. There are two upper bounds, so use the earlier: a full
+	// lease after the change, or the lease's remaining time counted from now.
+	for i, waitStart := 0, v.cfg.Now(); i < len(holders); i++ {
 		h := &holders[i]
-		h.leaseExpiry = committed.Add(h.Lease)
-		if expiry := startedAt.Add(h.leaseLeft); expiry.Before(h.leaseExpiry) {
+		h.leaseExpiry = committedAt.Add(h.Lease)
+		if expiry := waitStart.Add(h.leaseLeft); expiry.Before(h.leaseExpiry) {
 			h.leaseExpiry = expiry
 		}
 	}
@@ -156,14 +165,17 @@ func (p *changeProof) wait(ctx context.Context, revision uint64, committed time.
 	result := Proven{Holders: len(holders)}
 	reported := map[string]bool{}
 	for {
-		pending, deadline := p.pendingHolders(revision, holders, committed)
+		// Finish if everyone has responded. deadline is when the last pending lease expires.
+		pending, deadline := p.pendingHolders(revision, holders, committedAt)
 		now := v.cfg.Now()
-		if len(pending) == 0 && !now.Before(unknownUntil) {
+		if len(pending) == 0 && !now.Before(unknownLeasesEnd) {
 			result.Acked = holders
 			return result, nil
 		}
-		if unknownUntil.After(deadline) {
-			deadline = unknownUntil
+
+		// Also finish if all outstanding leases, known or not, have expired.
+		if unknownLeasesEnd.After(deadline) {
+			deadline = unknownLeasesEnd
 		}
 		if !now.Before(deadline) {
 			result.Expired = pending
@@ -171,11 +183,12 @@ func (p *changeProof) wait(ctx context.Context, revision uint64, committed time.
 			return result, nil
 		}
 
+		// Wait for an acknowledgement, or check again shortly.
 		tick := time.After(min(deadline.Sub(now), 250*time.Millisecond))
 		select {
 		case <-ctx.Done():
 			if len(pending) == 0 {
-				pending = []Holder{unknownHolders}
+				pending = []Holder{unknownHolders} // a placeholder for the services never seen
 			}
 			return result, &Unproven{Waiting: pending}
 		case <-p.ackCh:
@@ -183,9 +196,10 @@ func (p *changeProof) wait(ctx context.Context, revision uint64, committed time.
 		case <-tick:
 		}
 
-		// Report each slow holder once.
-		pending, _ = p.pendingHolders(revision, holders, committed)
-		if left := unknownUntil.Sub(v.cfg.Now()); len(pending) == 0 && left > 0 && !reported[unknownHolders.Boot] {
+		// Time has passed without an acknowledgement, so report each slow holder, once. Boot identifies a holder's
+		// process.
+		pending, _ = p.pendingHolders(revision, holders, committedAt)
+		if left := unknownLeasesEnd.Sub(v.cfg.Now()); len(pending) == 0 && left > 0 && !reported[unknownHolders.Boot] {
 			reported[unknownHolders.Boot] = true
 			onWait(unknownHolders, left)
 		}

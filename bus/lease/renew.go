@@ -44,18 +44,28 @@ type barrierRecord struct {
 // ownKey returns the key of the barrier records that the claim's process writes only for itself.
 func (c leaseClaim) ownKey() string { return stream.BarrierPrefix + c.Instance + "." + c.Boot }
 
-// newBarrierRecord returns a barrier (a record that the View writes and reads back to confirm that it is current) with
-// the given lease claims. It includes the sum of the revisions of the View's records, so that a View with a smaller sum
-// can tell that it is missing records. The sum is left out once a loss has been reported. The caller holds mu.
+// newBarrierRecord builds a barrier: the record that a View writes to the stream and reads back, to confirm that it is
+// current and to renew the leases in claims.
+//
+// A barrier also helps other Views to detect lost data. It carries the sum of the revisions of all access records, and
+// a View with a smaller sum must be missing a record. The caller holds mu.
 func (v *View) newBarrierRecord(claims ...leaseClaim) barrierRecord {
 	data := &v.data
-	b := barrierRecord{V: v.levels.inMetadata, Claims: claims, Created: data.created} // V is the storage format level
+
+	// V is the storage format level. Created is the stream's creation time, which tells it from a recreated stream.
+	b := barrierRecord{V: v.levels.inMetadata, Claims: claims, Created: data.created}
+
+	// Leave out the sum if this View's data are affected by a reported loss. It would stop the services again after an
+	// operator has accepted that loss.
 	if data.isValidReference() {
-		// Pass on a larger sum from an earlier barrier, because evidence of a loss must outlast the barrier that
-		// revealed it.
-		b.Sum = max(data.RevisionSum(), data.barrierSum)
+		// expectedSum is the largest sum seen in earlier barriers. If it exceeds this View's own, pass it on, so that
+		// the evidence of a loss doesn't expire with those barriers.
+		b.Sum = max(data.RevisionSum(), data.expectedSum)
+
+		// Say after which accepted data loss the sum was computed, so that readers can ignore a sum from before a later
+		// one. The value is the revision of the operator's acceptance, or 0 if there was none.
 		if b.V >= stream.Level8 {
-			b.Accepted = data.rollback.revision // the revision at which an operator last accepted a data loss
+			b.Accepted = data.rollback.revision
 		}
 	}
 	return b
@@ -114,9 +124,16 @@ func (v *View) Snapshot(ctx context.Context) (Snapshot, error) {
 	return Snapshot{v.data.At(v.cfg.Now(), v.levels.confirmedLevel), v.data.created, v.data.lastSeq}, nil
 }
 
-// keepLease runs the lease renewal loop, and calls Config.OnLease when the lease is gained or lost. When ctx is
-// canceled, it releases the lease, so that writers don't wait for this process.
+// keepLease is the loop that keeps this service's lease, its permission to make access decisions. The lease is renewed
+// with barriers: records that are written to the stream and read back through the View's consumer. Besides renewing,
+// each iteration:
+//   - checks that the consumer is still delivering
+//   - calls Config.OnLease if the lease was gained or lost
+//   - reports any data loss that the View has detected
+//
+// When ctx is canceled, keepLease releases the lease, so that writers don't wait for this process.
 func (v *View) keepLease(ctx context.Context) {
+	// Subscribe to JetStream's acknowledgements of this process's barriers.
 	handlers := map[string]nats.MsgHandler{v.barriers.inbox + ".*": v.handleBarrierAck}
 
 	// A View that takes a lease also receives other services' renewal requests and stream positions.
@@ -148,19 +165,24 @@ func (v *View) keepLease(ctx context.Context) {
 		case <-timer.C:
 		}
 
-		// Decide on the next step, and how long to sleep.
+		// Under the lock, look at the View's state, and decide on the next step. A step is either an action or a time
+		// to sleep.
 		server := v.cfg.Conn.ConnectedServerName() // called without mu, because it waits for a running dial
 		v.mu.Lock()
 		now := v.cfg.Now()
-		v.watchFeed(now, server)               // check that the consumer is still delivering
-		step := renewStep{wait: renewInterval} // nothing to do until the data are loaded; installData then wakes this loop
+		v.watchFeed(now, server)               // restarts the consumer if it has stalled
+		step := renewStep{wait: renewInterval} // just sleep until the records are loaded
 		if v.isFeedLive {
 			step = v.barriers.nextStep(now)
 		}
-		if len(v.barriers.unreadBarriers) > 0 && v.feed.isRemoteIdle(now) { // check more often whether the remote consumer has stalled
+
+		// Wake up sooner if a consumer on another node seems to be stalling: it is silent although a barrier is waiting
+		// to be read.
+		if len(v.barriers.unreadBarriers) > 0 && v.feed.isRemoteIdle(now) {
 			step.wait = min(step.wait, remoteFeedStallTimeout/4)
 		}
-		unreportedLoss := v.unreportedRollback()
+
+		unreportedLoss := v.unreportedLoss()
 		leaseExpiry, hasLease := v.leaseLocked()
 		if hasLease {
 			step.wait = min(step.wait, leaseExpiry.Sub(now)+time.Millisecond) // wake up when the lease expires
@@ -169,6 +191,7 @@ func (v *View) keepLease(ctx context.Context) {
 		}
 		v.mu.Unlock()
 
+		// Report a change of the lease.
 		if hasLease != hadLease {
 			hadLease = hasLease
 			v.log.Info("lease", "held", hadLease, "why", v.Fault())
@@ -177,12 +200,14 @@ func (v *View) keepLease(ctx context.Context) {
 			}
 		}
 
-		// Without a lease, announce the newest known stream position, so that other services can detect a rollback.
+		// Without a lease, tell the other services how far this View has seen the stream get. If their stream ends
+		// earlier, it has been rolled back.
 		if !hasLease && now.Sub(lastPublished) >= renewRetryInterval {
 			lastPublished = now
 			publishPosition(v)
 		}
 
+		// Perform the step, and write any detected loss to the stream so that all services learn of it.
 		err := v.runStep(step)
 		if unreportedLoss != nil {
 			err = errors.Join(err, writeRollbackRecord(v.cfg.Conn, *unreportedLoss))
@@ -195,15 +220,19 @@ func (v *View) keepLease(ctx context.Context) {
 	}
 }
 
-// runStep performs one step of the lease renewal loop. A lease is renewed by writing a record (a barrier) and reading
-// it back. The step either writes a barrier that a caller is waiting for, asks the responsible service for a renewal,
-// or writes the shared barrier that renews all requested leases. The caller must not hold mu.
+// runStep performs the action that the lease renewal loop has chosen. A lease is renewed with a barrier: a record with
+// a token, which is written to the stream and read back. The three actions are:
+//   - startOnDemand: write a barrier for this process alone, because a caller is waiting for a current View.
+//   - requestRenewal: send a new token to the service that writes the next shared barrier.
+//   - writeShared: write that shared barrier, with the tokens of all services that have asked.
+//
+// The caller must not hold mu.
 func (v *View) runStep(step renewStep) error {
-	if step.wait > 0 {
+	if step.wait > 0 { // the step is only a pause
 		return nil
 	}
 
-	token := randomHex(8) // identifies the barrier when it is read back
+	token := randomHex(8) // a new token, for the first two actions
 	v.mu.Lock()
 	tracker := &v.barriers
 	now := v.cfg.Now()
@@ -211,10 +240,11 @@ func (v *View) runStep(step renewStep) error {
 	// The barrier must be stored after every sequence number seen so far, or else the stream has been rolled back.
 	tracker.minSeq = v.lossDetector.minBarrierSeq(v.data.created)
 
+	// Each case updates the tracker, and releases the lock before it sends anything.
 	switch {
 	case step.startOnDemand:
 		claim := tracker.startOnDemand(token, now)
-		tracker.unansweredSince = now
+		tracker.unansweredSince = now // until JetStream acknowledges the write
 		record := v.newBarrierRecord(claim)
 		v.mu.Unlock()
 		return writeBarrier(v.cfg.Conn, claim.ownKey(), v.barriers.inbox+"."+token, record)
@@ -222,17 +252,17 @@ func (v *View) runStep(step renewStep) error {
 		claim, recipient := tracker.startRenewal(token, now)
 		v.mu.Unlock()
 		if recipient == v.Instance() {
-			return nil // this service writes the shared record itself
+			return nil // no need to send it to itself; a later writeShared step serves the request
 		}
 		return publishClaim(v.cfg.Conn, claim, recipient)
 	default: // step.writeShared
 		record := v.newBarrierRecord(tracker.sharedClaims(now)...)
-		renewToken := tracker.renewToken
-		boot := tracker.self.Boot // identifies this run of the process
+		renewToken := tracker.renewToken // from this service's earlier requestRenewal step
+		boot := tracker.self.Boot        // identifies this run of the process
 		tracker.unansweredSince = now
 		v.mu.Unlock()
-		// Each connection uses its own key. A late record of the previous connection
-		// would otherwise replace a newer one.
+		// Use a new key after each reconnect. Otherwise a delayed write from the previous connection could replace a
+		// newer record.
 		key := fmt.Sprintf("%s%s-%d", sharedPrefix, boot, v.cfg.Conn.Stats().Reconnects)
 		return writeBarrier(v.cfg.Conn, key, v.barriers.inbox+"."+renewToken, record)
 	}
@@ -314,25 +344,31 @@ func (v *View) handleBarrierAck(m *nats.Msg) {
 	}
 }
 
-// handleBarrier processes a barrier (a record that a service writes and reads back to renew its lease) that the View's
-// consumer has delivered. If it is this process's own barrier, the View has applied all records from before the barrier
-// was started, provided that the stream's clock and the local clock agree. isConfirmed reports whether that is the
-// case, so that the caller wakes waiters only then. The caller holds mu.
+// handleBarrier processes a newly delivered barrier: a record that services write to the stream and read back, to renew
+// their leases. It notes the leases of other services, checks for lost data, and renews this process's lease if the
+// barrier has its token.
+//
+// isConfirmed is true if the barrier had a token that this process was waiting for. The View then contains every change
+// from before that token was issued. An error means that the consumer must be replaced. The caller holds mu.
 func (v *View) handleBarrier(r stream.Record) (isConfirmed bool, err error) {
 	barrier, err := v.recordHolders(r, false /* loading */)
 	if err != nil {
 		return false, err
 	}
 
-	// Check that this View has every record that the barrier's writer had.
+	// Check for lost records. The View's record revisions must add up to at least the sum in the barrier, and the sum
+	// that this service has saved as a checkpoint.
 	v.data.applyBarrierSum(barrier)
 	v.data.applyCheckpoint(v.lossDetector.Checkpoint)
 	switch {
 	case !v.data.lacksKnownRevision(): // nothing is missing
-	case v.feed.incompleteReplicas < stream.Replicas || v.feed.isLossOnlySuspected: // another replica may be complete, so reload
+	// Fail so that another replica is loaded, unless all replicas are known for certain to be incomplete.
+	case v.feed.incompleteReplicas < stream.Replicas || v.feed.isLossOnlySuspected:
 		v.dropLease(errRecordsLost.Error())
 		return false, errConfirmedLoss
-	default: // no replica is complete
+	// No replica has the records. Stop making access decisions, but keep reading the stream, where an operator's
+	// acceptance of the loss will arrive.
+	default:
 		v.stopForLostRecords(&v.data)
 	}
 
@@ -353,26 +389,32 @@ func (v *View) handleBarrier(r stream.Record) (isConfirmed bool, err error) {
 			continue
 		}
 
-		// This is our own barrier. Before it renews the lease, check that the stream hasn't been rolled back.
+		// This claim is our own. First check that the stream hasn't been rolled back. If it has, stopForRollback blocks
+		// the lease until an operator accepts the loss, even though the barrier is processed below. Seen is the
+		// position that has vanished.
 		if v.cfg.Lease != 0 && v.levels.confirmedLevel >= rollbackMinLevel {
 			switch {
 			case v.barriers.isSeqReused(claim.Token, r.Revision): // the barrier got a sequence number that was already used
-				v.stopForRollback(rollbackRecord{Seen: v.lossDetector.Newest})
-			case v.lossDetector.recordMissing: // a record that this View saw earlier is gone
+				v.stopForRollback(rollbackRecord{Seen: v.lossDetector.Newest}) // the furthest position seen in the stream
+			case v.lossDetector.recordMissing: // the newest access record that this service has seen is gone
 				v.stopForRollback(rollbackRecord{Seen: v.lossDetector.Record})
 			}
 		}
 
-		wasInFlight, err := v.barriers.markDelivered(claim.Token, r.At, now)
+		// Renew the lease.
+		wasAwaited, err := v.barriers.markDelivered(claim.Token, r.At, now)
 		if err != nil { // the stream's clock and the local clock differ too much
 			v.dater.isStreamClockWrong = true
 			return false, err
 		}
-		if wasInFlight {
-			v.dater = barrierDater{ownBarrierSeq: r.Revision, ownBarrierAt: v.barriers.confirmedAt} // the reference point for dating later barriers
+		if wasAwaited {
+			// Use this barrier as the reference for checking the timestamps of later ones.
+			v.dater = barrierDater{ownBarrierSeq: r.Revision, ownBarrierAt: v.barriers.confirmedAt}
 			v.feed.deliveredBarrier = true
 			isConfirmed = true
-			v.fault = "no barrier within the lease" // the reason to report if this lease runs out
+
+			// Prepare the explanation for the next outage. fault is reported only while there is no lease.
+			v.fault = "no barrier within the lease"
 		}
 	}
 	return isConfirmed, nil

@@ -112,58 +112,71 @@ func (l *lossDetector) minBarrierSeq(created time.Time) uint64 {
 	return l.Newest.Seq
 }
 
-// acceptRollback records that an operator has accepted a data loss. It forgets the stream positions that were seen
-// before then, because the stream no longer reaches them. stored is the acceptance as stored in the stream, and
-// acceptance is its decoded value. It reports whether this lets a stopped service make decisions again.
-func (l *lossDetector) acceptRollback(acceptance rollbackRecord, stored stream.Record) (canResume bool) {
-	l.acceptedAt = stored.At
+// acceptRollback applies an operator's decision to accept a data loss in the stream. acceptance is the decoded
+// decision, and storedAcceptance the stream record that holds it. It reports whether a service that stopped for the
+// loss may make access decisions again.
+//
+// The detector finds losses by remembering stream positions that it has seen. Those seen up to the time of the
+// acceptance may be gone for good, so they are forgotten. Anything seen later still counts.
+func (l *lossDetector) acceptRollback(acceptance rollbackRecord, storedAcceptance stream.Record) (canResume bool) {
+	l.acceptedAt = storedAcceptance.At
 
-	// The acceptance itself becomes the newest known position.
-	if !l.Newest.At.After(stored.At) {
-		l.Newest = StreamPosition{acceptance.Seen.Created, stored.Revision, stored.At, l.node, ""}
+	// Newest is the furthest position seen, of any kind of entry. Unless it was seen later, reset it to the position of
+	// the acceptance itself.
+	if !l.Newest.At.After(storedAcceptance.At) {
+		l.Newest = StreamPosition{acceptance.Seen.Created, storedAcceptance.Revision, storedAcceptance.At, l.node, "" /* Key */}
 	}
 
-	// Record is the position of the newest record seen, whose absence would count as a loss.
-	if !l.Record.At.After(stored.At) {
+	// Record is the position of the last access record seen, which must be present after every reload. Unless it was
+	// seen later, forget it.
+	if !l.Record.At.After(storedAcceptance.At) {
 		l.Record = StreamPosition{}
 		l.recordMissing = false
 	}
 
-	// The acceptance doesn't cover a position that was seen after it.
-	canResume = l.rollback != nil && !l.rollback.Seen.At.After(stored.At)
+	// l.rollback is the loss for which this service has stopped, if any. Clear it, unless it concerns a position that
+	// was seen later.
+	canResume = l.rollback != nil && !l.rollback.Seen.At.After(storedAcceptance.At)
 	if canResume {
 		l.rollback = nil
 	}
 	return canResume
 }
 
-// unreportedRollback returns a detected rollback that isn't yet recorded in the stream, or nil. inStream is the
-// stream's current rollback record, whose revision the result carries for a compare-and-set.
-func (l *lossDetector) unreportedRollback(inStream rollbackRecord) *rollbackRecord {
-	if l.rollback == nil || (inStream.revision != 0 && !inStream.Accepted) { // a revision other than 0 means that there is a record; unless accepted, it is already a report
+// lossToReport returns the data loss that this service has detected and should now report in the stream, or nil. The
+// stream holds one report at a time. lastReport is that report, and has revision 0 if there is none.
+func (l *lossDetector) lossToReport(lastReport rollbackRecord) *rollbackRecord {
+	if l.rollback == nil || // no loss was detected
+		(lastReport.revision != 0 && !lastReport.Accepted) {
 		return nil
 	}
+
+	// The new report replaces the last one with a compare-and-set, which needs that one's revision.
 	record := *l.rollback
-	record.revision = inStream.revision
+	record.revision = lastReport.revision
 	return &record
 }
 
-// unreportedRollback returns a record of the data loss that this View has detected but not yet reported in the stream, or nil.
-// The caller holds mu.
-func (v *View) unreportedRollback() *rollbackRecord {
-	if !v.isFeedLive || v.levels.confirmedLevel < rollbackMinLevel { // the data aren't loaded yet, or the storage format has no rollback records
+// unreportedLoss returns a report of the data loss that this View has detected, for the caller to write to the stream.
+// It returns nil if there is nothing to write. The caller holds mu.
+//
+// There are two kinds of loss. In a rollback, the end of the stream is gone. If Damage is set, the end is intact but
+// earlier records are missing.
+func (v *View) unreportedLoss() *rollbackRecord {
+	if !v.isFeedLive || v.levels.confirmedLevel < rollbackMinLevel { // the data aren't loaded yet, or the storage format has no loss reports
 		return nil
 	}
 
-	record := v.lossDetector.unreportedRollback(v.data.rollback)
+	record := v.lossDetector.lossToReport(v.data.rollback)
 	switch {
-	case record == nil: // nothing to report
-	// A CLI command (Lease is 0) reports only Damage, which means that earlier records are missing. A report that the
-	// stream's end was rolled back must name the node that saw more, and a CLI command is not a node.
+	case record == nil: // no loss, or it is already reported
+	// A process without a lease is a CLI command. It doesn't report a rollback, because such a report must name the
+	// node that saw the missing end.
 	case v.cfg.Lease == 0 && !record.Damage:
 		return nil
+	// Older storage formats have no Damage field, so report the loss without it.
 	case v.levels.confirmedLevel < stream.Level8:
-		record.Damage = false // older storage formats don't have this field
+		record.Damage = false
 	}
 	return record
 }
@@ -246,18 +259,19 @@ func (v *View) applyRollbackRecord(d *viewData, r stream.Record) {
 	}
 
 	d.rollback = record
-	// Forget the evidence of lost records that was gathered before this record. barrierSum comes from barriers (the
-	// writes with which services confirm that they are current), whose writers may still have remembered the lost
-	// records.
-	d.barrierSum = 0
-	d.regressedKeys = nil
+	// Whichever it is, the loss is now known. Discard the evidence gathered so far, or the same loss would be detected
+	// again.
+	d.expectedSum = 0     // the revision sum that other services had, possibly including the lost records
+	d.regressedKeys = nil // the keys that fell back to an older revision
 
 	switch {
-	case !record.Accepted:
+	case !record.Accepted: // a report
 		v.stopForRollback(record)
+	// An acceptance. acceptRollback applies it, and returns true if that lets this stopped service resume. The service
+	// then needs a new lease, which it gets by writing a marker (a barrier) and reading it back.
 	case v.lossDetector.acceptRollback(record, r):
-		v.fault = "no barrier yet" // the reason for having no lease until the next barrier
-		v.barriers.reset()         // barriers in flight started while the lost position still counted
+		v.fault = "no barrier yet" // the reason for having no lease until then
+		v.barriers.reset()         // discard the barriers that were started before the acceptance
 		v.log.Warn("an operator has accepted what the servers have", "stream", usersStream)
 		v.wake()
 		v.barriers.wakeLoop()
@@ -294,7 +308,7 @@ func (v *View) DetectedRollback() (what, node string) {
 func (v *View) AcceptRollback(ctx context.Context) error {
 	// If this View detected the loss itself, wait until it has reported the loss in the stream. A report that arrived
 	// later would override the acceptance.
-	if err := v.waitUntil(ctx, func() bool { return v.unreportedRollback() == nil }); err != nil {
+	if err := v.waitUntil(ctx, func() bool { return v.unreportedLoss() == nil }); err != nil {
 		return err
 	}
 

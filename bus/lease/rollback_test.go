@@ -70,7 +70,7 @@ func TestRollbackEndsLease(t *testing.T) {
 		v.lossDetector.observePosition(StreamPosition{of, x.meanwhile, c.t, "n2", ""})
 		barrier(x.stored)
 		if _, held := v.Lease(); held == x.lost || x.lost != strings.Contains(v.Fault(), "n3 remembers") ||
-			x.lost != (v.lossDetector.unreportedRollback(v.data.rollback) != nil) {
+			x.lost != (v.lossDetector.lossToReport(v.data.rollback) != nil) {
 			t.Errorf("%s: lease %v, %q", x.name, held, v.Fault())
 		}
 		if !x.lost || v.lossDetector.rollback == nil {
@@ -78,8 +78,8 @@ func TestRollbackEndsLease(t *testing.T) {
 		}
 		begin()
 		barrier(200) // the old data have grown beyond what was seen
-		applyRollback(201, *v.lossDetector.unreportedRollback(v.data.rollback))
-		if _, held := v.Lease(); held || v.lossDetector.unreportedRollback(v.data.rollback) != nil {
+		applyRollback(201, *v.lossDetector.lossToReport(v.data.rollback))
+		if _, held := v.Lease(); held || v.lossDetector.lossToReport(v.data.rollback) != nil {
 			t.Errorf("%s: a lease although nobody has accepted the loss, or stated twice", x.name)
 		}
 		v.lossDetector.Newest.Seq = 300 // so much was lost

@@ -69,55 +69,64 @@ func (v *View) dropLease(why string) {
 	v.fault = why
 }
 
-// SetOutOfService releases the lease because this node is leaving service for the given reason. The View takes no new
-// lease until SetOutOfService is called with "". Writers of access changes, who wait for every lease holder, then no
-// longer wait for this service, even if its server is stopped next.
+// SetOutOfService takes this service out of service for the given reason, or puts it back if reason is "". It may be
+// called repeatedly.
 //
-// Other services are notified once all access decisions in progress have finished, and later decisions find no lease.
-// SetOutOfService doesn't wait for the notification. It may be called repeatedly.
+// Writers of access changes wait for every service that holds a lease. So on leaving, the View releases its lease and
+// takes no new one. Writers then don't wait for this service, even if its server is stopped next. The release is
+// announced once all access decisions in progress have finished, and SetOutOfService doesn't wait for that.
 func (v *View) SetOutOfService(reason string) {
 	v.mu.Lock()
-	if (v.outOfService == "") == (reason == "") { // neither leaving nor returning
+
+	// If the old and the new reason are both empty or both set, the state stays the same.
+	if (v.outOfService == "") == (reason == "") {
 		v.outOfService = reason
 		v.mu.Unlock()
 		return
 	}
 
+	// The service is leaving or returning. Either way it has no lease now. The text is the reason that is reported
+	// after a return, until a renewal (a barrier) succeeds.
 	v.outOfService = reason
 	v.dropLease("no barrier yet")
-	// Continue under a new boot ID, which identifies one run of this process. The old ID can't be used for another
-	// lease: writers no longer wait for an ID that has released its lease, or whose barriers (the records that renew a
-	// lease) claimed none while it was out of service.
+	// Continue under a new boot ID, the name by which writers know this process. The old ID can't get another lease,
+	// because writers stop waiting for an ID for good once it has released its lease or claimed none.
 	oldBoot := v.barriers.self.Boot
 	leaseLength := v.cfg.Lease
-	var announcement []*pendingAck
-	if reason != "" {
+	var release []*pendingAck
+	if reason != "" { // leaving
 		leaseLength = 0
-		announcement = v.pendingRelease(oldBoot)
+		release = v.pendingRelease(oldBoot)
 	}
 	v.barriers.switchBoot(newBootID(), leaseLength)
 	v.wake()
 	v.barriers.wakeLoop()
 	v.mu.Unlock()
 
-	// Announce the release now, unless decisions are in progress. Then it is announced when they finish.
-	v.acknowledge(v.holds.markEnforced(announcement...))
+	// If leaving, announce the release. markReady returns it if no access decision is in progress. Otherwise it is sent
+	// when the last of them finishes.
+	v.sendToWriters(v.holds.markReady(release...))
 }
 
-// stop releases the lease permanently, and announces that to the writers of access changes. If a decision is still in
-// progress, such as the last write of a canceled request, the announcement waits for it to finish. Writers that get no
-// announcement wait for the lease to expire.
+// stop gives up the lease for good, because the process is shutting down. It also announces that, so that writers of
+// access changes needn't wait for the lease to expire.
+//
+// An access decision that began under the lease, such as a login, may still be running. The announcement must not go
+// out before all such decisions have finished.
 func (v *View) stop() {
 	v.mu.Lock()
 	v.dropLease("stopping")
 	v.wake()
-	announcement := v.pendingRelease(v.barriers.self.Boot)
+	release := v.pendingRelease(v.barriers.self.Boot) // the announcement, not sent yet
 	v.mu.Unlock()
-	v.acknowledge(v.holds.markEnforced(announcement...)) // sends the announcement, unless a decision holds it back
+
+	// markReady returns the announcement if no decision is running, and it is sent at once. Otherwise it is sent when
+	// the last decision finishes.
+	v.sendToWriters(v.holds.markReady(release...))
 }
 
 // pendingRelease prepares the announcement that the process run with the ID boot has released its lease. The
-// announcement is sent after markEnforced is called and all decisions in progress have finished. The caller holds mu.
+// announcement is sent after markReady is called and all decisions in progress have finished. The caller holds mu.
 func (v *View) pendingRelease(boot string) []*pendingAck {
 	// An empty change concerns no particular user, so it waits for all decisions.
 	announcement := v.holds.pendingFor([]access.Change{{}}, time.Time{}, "")

@@ -92,7 +92,7 @@ type viewData struct {
 	created                time.Time // creation time of the stream, which identifies it
 	lastSeq                uint64
 	lastTime               time.Time
-	barrierSum             uint64         // largest sum in a barrier or Checkpoint of this stream: see lacksKnownRevision
+	expectedSum            uint64         // largest sum in a barrier or Checkpoint of this stream: see lacksKnownRevision
 	regressedKeys          []string       // keys of which the previous table had a newer record
 	staleAfterAcceptedLoss bool           // an operator has accepted a loss since the load, so the table may hold more than the servers
 	rollback               rollbackRecord // the newest record under rollbackKey
@@ -213,7 +213,8 @@ func (v *View) WaitSeen(ctx context.Context, seq uint64) error {
 }
 
 // waitUntil blocks until cond returns true. It calls cond with mu held, and again whenever the View changes. If ctx is
-// canceled first, it returns a bus.Unavailable error that explains what the View is waiting for.
+// canceled first, it returns a bus.Unavailable error that names one of three causes: a slow load, a missing stream, or
+// else a cluster without a quorum.
 func (v *View) waitUntil(ctx context.Context, cond func() bool) error {
 	for {
 		v.mu.Lock()
@@ -228,20 +229,22 @@ func (v *View) waitUntil(ctx context.Context, cond func() bool) error {
 		case <-changed:
 		case <-ctx.Done():
 			v.mu.RLock()
-			fault := cmp.Or(v.fault, "no answer in time")
+			fault := cmp.Or(v.fault, "no answer in time") // why the View isn't current
 			load := v.progress
 			v.mu.RUnlock()
 
-			if load.loaded < load.total { // the load has begun, so the cause isn't a lack of quorum
+			if load.loaded < load.total { // a slow load
 				return bus.E(bus.Unavailable, "still loading, %d of %d records: %s", load.loaded, load.total, fault).
 					WithHint("repeat the command, with a longer --timeout or none")
 			}
 
-			// A missing stream isn't a lack of quorum either, and waiting doesn't help. faultAbsent has the form
-			// "problem: command".
+			// A missing stream. In that case fault is the constant faultAbsent, "<problem>: <command that fixes it>".
+			// Its two halves become the message and the hint.
 			if problem, fixCommand, _ := strings.Cut(faultAbsent, ": "); fault == faultAbsent {
 				return bus.E(bus.Unavailable, "%s", problem).WithHint("%s", bus.ShellLiteral(fixCommand))
 			}
+
+			// Otherwise the cluster isn't responding, which points to a lack of quorum.
 			return bus.E(bus.Unavailable, "%s: %s", quorum.TimedOut, fault).
 				WithHint("unibusctl cluster status")
 		}

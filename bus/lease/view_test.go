@@ -39,7 +39,7 @@ func putRecord(t *testing.T, v *View, rev uint64, key string, value []byte) []*p
 	r := stream.Record{Key: key, Revision: rev, At: v.cfg.Now(), Value: value}
 	v.data.advance(r)
 	v.data.Put(r)
-	return v.holds.markEnforced(v.holds.pendingFor([]access.Change{access.ChangeOf(key, rev)}, v.data.created, "")...)
+	return v.holds.markReady(v.holds.pendingFor([]access.Change{access.ChangeOf(key, rev)}, v.data.created, "")...)
 }
 
 func encodeBarrier(t *testing.T, v *View, boot, token string, released bool) []byte {

@@ -131,7 +131,7 @@ func (r countRange) overlaps(o countRange) bool { return r.low <= o.high && o.lo
 type replicaSummary struct {
 	reports                                   int        // number of reports that contain the stream
 	ignoreCounts                              bool       // only the existence of the stream counts
-	lastSeq, messages, absent                 countRange // absent: the gaps between the first and last message
+	lastSeq, messages, gaps                   countRange // absent: the gaps between the first and last message
 	firstSeq                                  countRange
 	isStateRoom, expires, isOverdue, isBehind bool // true if so in any report
 }
@@ -161,7 +161,7 @@ func summarize(reports []Report, name string) (s replicaSummary) {
 		s.isOverdue = s.isOverdue || state.IsOverdue
 		s.isBehind = s.isBehind || state.IsBehind
 		s.messages.include(state.Messages, isFirst)
-		s.absent.include(absent, isFirst)
+		s.gaps.include(absent, isFirst)
 		s.reports++
 	}
 	return s
@@ -176,75 +176,94 @@ const (
 	relationDifferent
 )
 
-// compareSummaries decides whether two replicas of a stream have the same content, judging by their counts over several
-// reports. It returns relationUnknown if a harmless cause could explain a difference.
+// compareSummaries decides whether two replicas of a stream have the same content. It returns relationUnknown if a
+// temporary cause could explain a difference.
+//
+// Nodes report their counts at different moments, so each summary covers a node's last ReportsPerNode reports. Each
+// count is a range, from its lowest to its highest value. Two counts match if their ranges overlap, as 100-105 and
+// 103-108 do. The field reports says in how many of those reports the stream appeared.
 func compareSummaries(a, b replicaSummary) relation {
 	switch {
 	case a.reports == 0 && b.reports == 0: // neither node has the stream
 		return relationSame
-	case a.reports == 0 && b.reports == ReportsPerNode, b.reports == 0 && a.reports == ReportsPerNode: // only one has it
+	// One node has the stream in every report, and the other in none.
+	case a.reports == 0 && b.reports == ReportsPerNode, b.reports == 0 && a.reports == ReportsPerNode:
 		return relationDifferent
+	// The stream is just being created or deleted, or one replica hasn't reached the other's last sequence.
 	case a.reports < ReportsPerNode || b.reports < ReportsPerNode || !a.lastSeq.overlaps(b.lastSeq):
-		return relationUnknown // the stream is being created or deleted, or one replica lags
-	case a.ignoreCounts, a.messages.overlaps(b.messages) && a.absent.overlaps(b.absent): // the counts match, or aren't compared for this stream
-		return relationSame
-	case a.expiresInStepWith(b):
-		return relationSame
-	case a.isBehind, b.isBehind: // a replica that is behind may have missed a removal, or dropped messages that it will replay
 		return relationUnknown
-	case a.hasYetToExpire(b), b.hasYetToExpire(a):
+	// Only the stream's existence matters, or both the messages and the gaps between them match in number.
+	case a.ignoreCounts, a.messages.overlaps(b.messages) && a.gaps.overlaps(b.gaps):
+		return relationSame
+	// Both replicas are steadily dropping expired messages, and have the same first sequence and gaps. Only their
+	// timers differ.
+	case a.differsOnlyInExpiryTiming(b):
+		return relationSame
+	// A replica that is behind may have missed a removal, or dropped messages that it will replay.
+	case a.isBehind, b.isBehind:
+		return relationUnknown
+	// One replica still has old messages that are overdue to expire. That could explain the difference, or hide a real
+	// one.
+	case a.mayOnlyHoldOverdueMessages(b), b.mayOnlyHoldOverdueMessages(a):
 		return relationUnknown
 	}
 	return relationDifferent
 }
 
-// expiresInStepWith reports whether both replicas keep dropping their oldest messages, have reached the same position,
+// differsOnlyInExpiryTiming reports whether both replicas keep dropping their oldest messages, have reached the same position,
 // and have the same gaps. Their counts then differ only because their timers run at different moments.
-func (s replicaSummary) expiresInStepWith(o replicaSummary) bool {
+func (s replicaSummary) differsOnlyInExpiryTiming(o replicaSummary) bool {
 	bothDrop := s.firstSeq.low < s.firstSeq.high && o.firstSeq.low < o.firstSeq.high
-	return bothDrop && s.expires && !s.isStateRoom && s.firstSeq.overlaps(o.firstSeq) && s.absent.overlaps(o.absent)
+	return bothDrop && s.expires && !s.isStateRoom && s.firstSeq.overlaps(o.firstSeq) && s.gaps.overlaps(o.gaps)
 }
 
-// hasYetToExpire reports whether s may differ from o only by expired messages, which o has removed and s has not yet.
-func (s replicaSummary) hasYetToExpire(o replicaSummary) bool {
+// mayOnlyHoldOverdueMessages reports whether s may differ from o only by expired messages, which o has removed and s has not yet.
+func (s replicaSummary) mayOnlyHoldOverdueMessages(o replicaSummary) bool {
 	if s.messages.high < o.messages.low { // s is the one that is missing something
 		return false
 	}
 	// Expiry removes only the oldest messages, and so explains no gap that o alone has.
-	return s.isOverdue && s.firstSeq.low < o.firstSeq.low && o.absent.low <= s.absent.high
+	return s.isOverdue && s.firstSeq.low < o.firstSeq.low && o.gaps.low <= s.gaps.high
 }
 
-// findDifference compares every pair of a stream's replicas, and reports whether any two differ. summaries[i] belongs
-// to nodes[i]. The result blames a node only if the other replicas agree with each other and have more than it does.
-func findDifference(nodes []string, summaries []replicaSummary) (difference Difference, found bool) {
-	differs := make([]int, len(nodes))
-	agrees := make([]int, len(nodes))
+// findDifference compares the replicas of a stream, and reports whether any two differ. summaries[i] describes the
+// replica on nodes[i].
+//
+// difference.Found then describes all replicas in words. difference.Node names the faulty node, but only if that is
+// beyond doubt. With 100, 100 and 90 messages, it is the third. With 90, 90 and 100, nobody is blamed, because the
+// third may have the last copy of some messages.
+func findDifference(nodes []string, summaries []replicaSummary) (difference Difference, anyDiffer bool) {
+	// For each replica, count how many others it differs from and agrees with. An inconclusive comparison counts as
+	// neither.
+	differsFrom := make([]int, len(nodes))
+	agreesWith := make([]int, len(nodes))
 	for i := range nodes {
 		for j := range nodes {
 			switch {
 			case i == j:
 			case compareSummaries(summaries[i], summaries[j]) == relationDifferent:
-				differs[i]++
-				found = true
+				differsFrom[i]++
+				anyDiffer = true
 			case compareSummaries(summaries[i], summaries[j]) == relationSame:
-				agrees[i]++
+				agreesWith[i]++
 			}
 		}
 	}
 
-	if !found {
+	if !anyDiffer {
 		return difference, false
 	}
 
-	// Describe every replica, and look for the odd one out: one that differs from at least two others while those
-	// agree, and that has less than they do. Comparing with the next replica is enough for that.
+	// Build the description, and look for the faulty node.
 	for i, node := range nodes {
 		if difference.Found != "" {
 			difference.Found += ", "
 		}
 		difference.Found += node + " holds " + summaries[i].String()
-		if agrees[i] == 0 && differs[i] > 1 && slices.Max(agrees) > 0 &&
-			summaries[i].hasLessThan(summaries[(i+1)%len(summaries)]) {
+
+		if agreesWith[i] == 0 && differsFrom[i] > 1 && // this replica differs from both others
+			slices.Max(agreesWith) > 0 && // those two agree with each other
+			summaries[i].hasLessThan(summaries[(i+1)%len(summaries)]) { // and it has less, so either of them will do for comparison
 			difference.Node = node
 		}
 	}
@@ -257,7 +276,7 @@ func (s replicaSummary) hasLessThan(o replicaSummary) bool {
 	if s.reports == 0 || o.reports == 0 {
 		return s.reports == 0
 	}
-	return s.messages.high < o.messages.low || s.absent.low > o.absent.high
+	return s.messages.high < o.messages.low || s.gaps.low > o.gaps.high
 }
 
 func (s replicaSummary) String() string {

@@ -45,16 +45,16 @@ func (r *replicaReader) refreshLagging(ctx context.Context) {
 // haven't received it yet, or those with it haven't removed it yet. A replica that already has a later message has lost
 // this one, even if it lags.
 func (r *replicaReader) isExplainedByLag(seq uint64, withMessage, withoutMessage []*replicaSource) bool {
-	isCurrent := func(src *replicaSource) bool { return !slices.Contains(r.lagging, src.node) }
+	isCurrent := func(src *replicaSource) bool { return !slices.Contains(r.lagging, src.faultyNode) }
 	hasLost := func(src *replicaSource) bool { return isCurrent(src) || src.head.Sequence > seq }
 	return !slices.ContainsFunc(withoutMessage, hasLost) || !slices.ContainsFunc(withMessage, isCurrent)
 }
 
 func (r *replicaReader) markUnexplained(f finding) {
-	if r.unexplained == nil {
-		r.unexplained = map[finding]bool{}
+	if r.notDueToLag == nil {
+		r.notDueToLag = map[finding]bool{}
 	}
-	r.unexplained[f] = true
+	r.notDueToLag[f] = true
 }
 
 // isPastRetention reports whether a message is older than the stream's maximum age, by the leader's clock. Each replica

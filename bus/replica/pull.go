@@ -81,12 +81,15 @@ func (p *puller) subject(verb string) string {
 // anyway.
 func (p *puller) deleteConsumer() { _ = p.nc.PublishRequest(p.subject("DELETE"), p.nc.NewInbox(), nil) }
 
-// startSource returns a replicaSource that yields the consumer's messages. A goroutine pulls one batch ahead of the
-// reader until the source is stopped.
+// startSource starts reading a replica through p's pull consumer, and returns the messages as an iterator with next and
+// stop functions. A goroutine fetches one batch ahead of the caller, until stop is called.
 func (p *puller) startSource(ctx context.Context) *replicaSource {
 	ctx, cancel := context.WithCancel(ctx)
-	src := &replicaSource{node: p.node(), headersOnly: p.consumer.Config.HeadersOnly}
-	src.head.Pending = p.pending // the number of messages that are left to read
+	src := &replicaSource{faultyNode: p.node(), headersOnly: p.consumer.Config.HeadersOnly}
+
+	// The caller learns how many messages remain from the Pending count of src.head, the message read last. None has
+	// been read yet, so supply the consumer's initial count.
+	src.head.Pending = p.pending
 
 	batches := make(chan []stream.Message)
 	var finalErr error // set before batches is closed
@@ -97,16 +100,20 @@ func (p *puller) startSource(ctx context.Context) *replicaSource {
 
 	src.stop = func() {
 		cancel()
-		for range batches { // drain until the goroutine has unsubscribed and exited, because a login may have only a few subscriptions
+
+		// Wait until the goroutine has unsubscribed and exited. The server limits this connection's subscriptions, so a
+		// leftover one could block the next read.
+		for range batches {
 		}
 		p.deleteConsumer()
 	}
 
-	// The last result of next is always true, because the end of the replica is reported as an error.
+	// next has the signature of iter.Pull2: a message, an error, and whether those two are valid. Here they always are,
+	// because even the end of the replica is reported as an error.
 	var batch []stream.Message
 	src.next = func() (stream.Message, error, bool) {
 		if len(batch) == 0 {
-			if batch = <-batches; batch == nil {
+			if batch = <-batches; batch == nil { // the channel is closed
 				return stream.Message{}, finalErr, true
 			}
 		}

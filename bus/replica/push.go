@@ -18,18 +18,22 @@ import (
 // overrun both the client and the server's limit for its connection. So a comparison reads only the first window of
 // each consumer, and then creates the next one.
 
-// openPushed tries to open a push consumer on each of the given nodes' replicas, starting at sequence from, and adds
-// them to r.sources. A consumer may land on a different node, and is closed if that replica is already open.
-func (r *replicaReader) openPushed(ctx context.Context, from uint64, nodes []string) error {
+// openPushed opens a push consumer for the replica on each of nodes, starting at fromSeq, and adds them to r.sources.
+// If some fail, it adds the rest and returns the error.
+//
+// The server decides where a consumer is placed, so two may land on the same node. The second is then closed.
+func (r *replicaReader) openPushed(ctx context.Context, fromSeq uint64, nodes []string) error {
 	readers, err := openConcurrently(ctx, len(nodes), func(ctx context.Context, i int) (*stream.Reader, error) {
-		return stream.Open(ctx, r.nc, r.name, nodes[i], r.consumerConfig(from))
+		return stream.Open(ctx, r.nc, r.name, nodes[i], r.consumerConfig(fromSeq))
 	})
 
 	for _, reader := range readers {
 		if r.sources[reader.Node] == nil {
-			// Without a callback, only headers are read. A larger flow-control window of those would overrun the
-			// connection, so the reader stops after the first window, and is then reopened.
-			reader.EndsWithWindow = r.callback == nil
+			// If nobody wants the messages (onMessage is nil), the replicas are only compared, and the consumer
+			// delivers just headers. Flow control normally lets the server send ever larger bursts, up to 32 MiB. That
+			// many tiny messages would overrun the connection. So make the reader end after the first burst of 2 MiB.
+			// It is then reopened where it stopped.
+			reader.EndsWithWindow = r.onMessage == nil
 			r.sources[reader.Node] = newPushedSource(ctx, reader)
 		} else {
 			reader.Close()
@@ -42,7 +46,7 @@ func (r *replicaReader) openPushed(ctx context.Context, from uint64, nodes []str
 // messages.
 func newPushedSource(ctx context.Context, reader *stream.Reader) *replicaSource {
 	next, stop := iter.Pull2(reader.Messages(ctx))
-	src := &replicaSource{node: reader.Node, next: next, stop: func() { stop(); reader.Close() }}
+	src := &replicaSource{faultyNode: reader.Node, next: next, stop: func() { stop(); reader.Close() }}
 	src.head.Pending = reader.Pending // before the first message is read, this shows whether the replica has any
 
 	reader.Idle = func(waited time.Duration) error {

@@ -65,22 +65,24 @@ type seqRange struct {
 	to   uint64 // 0 means the end of the stream
 }
 
-// Read calls each with the messages of a stream, oldest first, up to the newest one at the time of the call. It compares
-// the replicas message by message, and takes a message that one replica has lost from another. Messages that expire
-// meanwhile may be missing. The size of the stream does not affect the memory that Read needs.
+// Read reads the named stream from all its replicas at once, and returns how they differ. It calls visit for each
+// message, oldest first, up to the newest one at the time of the call. A message that one replica has lost is taken
+// from another. Messages that expire meanwhile may be missing. Memory use does not depend on the size of the stream.
 //
-// If each is nil, Read only compares, and no payload leaves the nodes. Still it finds damaged payloads, because a server
-// reads every record from its disk and omits one with a wrong checksum. Sequence, time, subject, headers and size reveal
-// other differences. The replicas of a room are always compared in that way, and only one of them sends payloads while that suffices.
+// If visit is nil, Read only compares, and no payload leaves the nodes. It compares each message's sequence, time,
+// subject, headers and size. That finds corrupt payloads too, because a server omits a message with a wrong checksum.
 //
-// Read reports only differences that last for five seconds, because writes, limits and expiry reach the replicas at
-// different moments. It does not compare expired messages, and marks a difference with Lags if a replica that is not current
-// explains it. It returns a bus.Unavailable error if fewer than two replicas respond, and a bus.NotFound error if
-// the stream is confirmed not to exist. If each returns an error, Read stops and returns it unchanged.
-func Read(ctx context.Context, nc *nats.Conn, name string, each func(stream.Message) error) (Comparison, error) {
-	isRoomCopy := each != nil && strings.HasPrefix(name, bus.RoomStream("")) // a room's messages are being read, not just compared
+// Writes, limits and expiry reach the replicas at different moments. So Read reports only differences that last for
+// five seconds, and ignores expired messages. It marks a difference with Lags if a replica that is behind explains it.
+//
+// Read returns a bus.Unavailable error if fewer than two replicas respond, and a bus.NotFound error if the stream is
+// confirmed not to exist. If visit returns an error, Read stops and returns it unchanged.
+func Read(ctx context.Context, nc *nats.Conn, name string, visit func(stream.Message) error) (Comparison, error) {
+	// Reading a chat room's messages is optimized. It may use pull consumers, and fetches the payloads from just one
+	// replica for as long as that one has every message. The other replicas send only headers.
+	readsRoomMessages := visit != nil && strings.HasPrefix(name, bus.RoomStream(""))
 	r := &replicaReader{
-		nc: nc, name: name, callback: each, compareAll: true, mayPull: isRoomCopy, sharesPayloads: isRoomCopy,
+		nc: nc, name: name, onMessage: visit, compareAll: true, mayUsePullConsumers: readsRoomMessages, payloadsFromOneReplica: readsRoomMessages,
 	}
 	return r.compare(ctx, seqRange{})
 }
@@ -114,53 +116,61 @@ func Recheck(ctx context.Context, nc *nats.Conn, first Comparison, o CheckOption
 }
 
 func newChecker(nc *nats.Conn, name string, o CheckOptions) *replicaReader {
-	return &replicaReader{nc: nc, name: name, compareAll: true, mayPull: o.MayPull, onProgress: o.OnProgress}
+	return &replicaReader{nc: nc, name: name, compareAll: true, mayUsePullConsumers: o.MayPull, onProgress: o.OnProgress}
 }
 
-// compare reads the given range from all replicas, passing the messages to r.callback if there is one, and returns how
-// the replicas differ. It reads any differing range again, and reports only the differences that persist.
+// compare reads the range within from all replicas, and returns how they differ. It passes the messages to r.onMessage,
+// if that is set. A range whose end is 0 runs to the end of the stream.
+//
+// Replicas of a busy stream often differ for a moment. So the first pass only yields suspected differences, and further
+// passes keep those that persist.
 func (r *replicaReader) compare(ctx context.Context, within seqRange) (Comparison, error) {
 	result := Comparison{Stream: r.name, Nodes: []string{}, Missing: []string{}, Differences: []Difference{}}
 	if err := r.loadStreamInfo(ctx); err != nil {
 		return result, err
 	}
 
+	// First pass. r collects statistics as it reads. Copy them before checking err, so that even a failed read reports
+	// how far it got.
 	result.LastSeq = r.lastSeq
-	findings, err := r.readAll(ctx, max(within.from, 1), within.to)
+	suspects, err := r.readAll(ctx, max(within.from, 1), within.to)
 	result.Messages = r.messages
 	result.FirstSeq = r.firstSeq
 	result.LastSeq = max(result.LastSeq, r.newestSeq)
 	if result.Messages == 0 {
-		result.FirstSeq = result.LastSeq + 1
+		result.FirstSeq = result.LastSeq + 1 // as in JetStream, an empty stream starts after its last sequence
 	}
-	r.addGapBefore(result.LastSeq + 1)
+	r.addGapBefore(result.LastSeq + 1) // count any sequences missing at the very end
 	result.Gaps = r.gaps
+
+	// List as Nodes those replicas that were read in full, and the others as Missing.
 	result.Nodes = slices.Sorted(slices.Values(slices.Concat(r.nodes, r.offline)))
-	result.keepNodes(r.endPass()) // moves the nodes that weren't read in full to Missing
+	result.keepNodes(r.endPass())
 	if err != nil {
 		return result, err
 	}
 
-	// The remaining passes only compare, so they need no payloads.
-	r.callback = nil
-	r.sharesPayloads = false
-	for len(findings) > 0 {
-		// Each finding records only a limited number of sequences, so there may be more differences from unrecorded
-		// onwards. 0 means that none were left out.
-		unrecorded := firstUnrecorded(findings)
-		if err := r.confirm(ctx, findings, &result); err != nil || unrecorded == 0 {
+	// Further passes: confirm the suspects. This needs no payloads.
+	r.onMessage = nil
+	r.payloadsFromOneReplica = false
+	for len(suspects) > 0 {
+		// A pass records only a limited number of differing sequences. uncheckedFrom is where it had to stop recording,
+		// or 0 if it recorded them all. In that usual case, confirming them completes the job.
+		uncheckedFrom := firstUnrecorded(suspects)
+		if err := r.confirm(ctx, suspects, &result); err != nil || uncheckedFrom == 0 {
 			return result, err
 		}
 
-		// A difference is confirmed. Extend the range that Recheck will read to the end of the stream (a to of 0), to
-		// cover the unrecorded part.
+		// The list was cut short, and has a lasting difference. That is enough to report. But a later recheck must also
+		// cover the unchecked part, so leave the differing range open-ended.
 		if len(result.Differences) > 0 {
-			result.differing = seqRange{from: min(result.differing.from, unrecorded)}
+			result.differing = seqRange{from: min(result.differing.from, uncheckedFrom)}
 			return result, nil
 		}
 
-		// The recorded differences were temporary, but they may have crowded out a lasting one. Read the rest again.
-		findings, err = r.readPass(ctx, unrecorded, cmp.Or(within.to, result.LastSeq))
+		// The list was cut short, and all of it was temporary. A lasting difference may lie beyond, so read the
+		// unchecked part again.
+		suspects, err = r.readPass(ctx, uncheckedFrom, cmp.Or(within.to, result.LastSeq))
 		result.keepNodes(r.endPass())
 		if err != nil {
 			return result, err
@@ -192,30 +202,39 @@ func (r *replicaReader) endPass() []string {
 	return readNodes
 }
 
-// confirm separates lasting differences between replicas from temporary ones. It reads the range that contains the
-// findings again and again for confirmPeriod, and stores those that appear every time in result. If the replicas can't
-// all be read again within stallTimeout, the unreadable nodes are moved to result.Missing.
+// confirm separates lasting differences between replicas from temporary ones. findings are the suspected differences,
+// each with its sequence numbers. confirm rereads those sequences again and again, and stores in result the differences
+// that show up every time.
+//
+// Only a full pass counts, meaning one that read all of result.Nodes. If there is none within stallTimeout, the
+// unreadable nodes are moved to result.Missing.
 func (r *replicaReader) confirm(ctx context.Context, findings map[finding][]uint64, result *Comparison) error {
-	// Until a pass confirms them, all findings are put down to lag, because healthy replicas of a busy stream differ in
-	// a single pass.
-	var unexplained map[finding]bool
+	// notDueToLag is the set of findings that a lagging replica can't explain. It stays empty until a full pass, so
+	// unconfirmed findings are reported as mere lag.
+	var notDueToLag map[finding]bool
 	var readNodes []string
-	period, isConfirmed := stallTimeout, false // period becomes confirmPeriod after the first pass over all replicas
 
-	for begun := time.Now(); time.Since(begun) < period; {
+	// Keep trying for up to stallTimeout to get a full pass. After one, the shorter confirmPeriod applies, also counted
+	// from the start.
+	timeLimit, hadFullPass := stallTimeout, false
+
+	for begun := time.Now(); time.Since(begun) < timeLimit; {
+		// Reread. As a side effect, readPass fills r.notDueToLag.
 		from, to := findingRange(findings)
 		r.refreshLagging(ctx)
-		r.unexplained = nil
+		r.notDueToLag = nil
 		newFindings, err := r.readPass(ctx, from, to)
 		readNodes = r.endPass()
 		if err != nil {
 			return err
 		}
 
-		if len(readNodes) >= len(result.Nodes) { // with fewer replicas, a pass can't show which one is wrong
+		// After a full pass, keep only the findings that appeared again. With fewer replicas, a pass can't show which
+		// one is wrong.
+		if len(readNodes) >= len(result.Nodes) {
 			findings = commonFindings(findings, newFindings)
-			unexplained = r.unexplained
-			period, isConfirmed = confirmPeriod, true
+			notDueToLag = r.notDueToLag
+			timeLimit, hadFullPass = confirmPeriod, true
 		}
 
 		if len(findings) == 0 {
@@ -226,10 +245,10 @@ func (r *replicaReader) confirm(ctx context.Context, findings map[finding][]uint
 		}
 	}
 
-	if !isConfirmed {
+	if !hadFullPass {
 		result.keepNodes(readNodes)
 	}
-	result.Differences = toDifferences(r.name, findings, unexplained)
+	result.Differences = toDifferences(r.name, findings, notDueToLag)
 	result.differing.from, result.differing.to = findingRange(findings)
 	return nil
 }
@@ -239,13 +258,13 @@ func (r *replicaReader) confirm(ctx context.Context, findings map[finding][]uint
 // message of the same subject may come first. It reports no differences. Its
 // errors are those of Read.
 func ReadLastPerSubject(ctx context.Context, nc *nats.Conn, name, filter string, each func(stream.Message) error) error {
-	return collect(ctx, &replicaReader{nc: nc, name: name, filter: filter, callback: each}, 1, 0 /* to the end */)
+	return deliverMessages(ctx, &replicaReader{nc: nc, name: name, filter: filter, onMessage: each}, 1, 0 /* to the end */)
 }
 
 // ReadRange calls each for the messages with sequence numbers in [from, to], oldest first. It takes each message from any
 // replica that has it. It reports no differences. Its errors are those of Read.
 func ReadRange(ctx context.Context, nc *nats.Conn, name string, from, to uint64, each func(stream.Message) error) error {
-	return collect(ctx, &replicaReader{nc: nc, name: name, callback: each}, from, to)
+	return deliverMessages(ctx, &replicaReader{nc: nc, name: name, onMessage: each}, from, to)
 }
 
 // Last returns the newest message whose subject matches filter, from any replica, or nil if there is none. Use it to
@@ -283,32 +302,32 @@ func Last(ctx context.Context, nc *nats.Conn, name, filter string) (*stream.Mess
 // ReadLeaderless calls each for the messages of a stream that has no leader, merging the replicas. last maps each
 // responding node to its newest sequence number. Differences between replicas are not reported.
 func ReadLeaderless(ctx context.Context, nc *nats.Conn, name string, last map[string]uint64, each func(stream.Message) error) error {
-	r := &replicaReader{nc: nc, name: name, callback: each, startedAt: time.Now(), leaderless: true}
+	r := &replicaReader{nc: nc, name: name, onMessage: each, startedAt: time.Now(), leaderless: true}
 	r.nodes = slices.SortedFunc(maps.Keys(last), func(a, b string) int { return cmp.Compare(last[b], last[a]) })
 	r.lastSeq = last[r.nodes[0]]
-	return collect(ctx, r, 1, 0 /* to the end */)
+	return deliverMessages(ctx, r, 1, 0 /* to the end */)
 }
 
-// collect reads the sequence numbers in [from, to] with r, and ignores any differences between the replicas. A to of 0
-// means the end of the stream.
-func collect(ctx context.Context, r *replicaReader, from, to uint64) error {
+// deliverMessages reads the messages with sequence numbers in [from, to] from a stream's replicas, passes each to the
+// callback r.onMessage, and closes r. If to is 0, it reads to the end of the stream.
+func deliverMessages(ctx context.Context, r *replicaReader, from, to uint64) error {
 	defer r.close()
 	if err := r.loadStreamInfo(ctx); err != nil {
 		return err
 	}
-	_, err := r.readAll(ctx, from, to)
+	_, err := r.readAll(ctx, from, to) // the differences between the replicas are of no interest here
 	return err
 }
 
 // replicaReader is the state of one read across all replicas of a stream: a call of Read, ReadLastPerSubject or ReadRange.
 type replicaReader struct {
-	nc       *nats.Conn
-	name     string
-	filter   string // read only the newest message of each matching subject; "": read everything
-	callback func(stream.Message) error
+	nc        *nats.Conn
+	name      string
+	filter    string // read only the newest message of each matching subject; "": read everything
+	onMessage func(stream.Message) error
 
-	mayPull    bool // the login may use pull consumers
-	onProgress func(messages int)
+	mayUsePullConsumers bool // the login may use pull consumers
+	onProgress          func(messages int)
 
 	compareAll     bool // all replicas are compared, so a failed one is reopened
 	leaderless     bool
@@ -320,15 +339,15 @@ type replicaReader struct {
 	maxAge         time.Duration // of the stream's messages; 0: they do not expire
 	lagging        []string      // nodes that the leader has reported as not current in each of its responses
 
-	consumerLimits jetstream.StreamConsumerLimits
-	sharesPayloads bool // only one replica sends the payloads
+	consumerLimits         jetstream.StreamConsumerLimits
+	payloadsFromOneReplica bool // only one replica sends the payloads
 
-	unexplained      map[finding]bool // the findings that lag does not explain
+	notDueToLag      map[finding]bool // the findings that lag does not explain
 	hasSeenUnexpired bool
 
 	sources                       map[string]*replicaSource // open replicas by node
 	skipped                       map[string]bool           // nodes whose replica was not open when a message was merged
-	reopened                      int                       // number of times that failed replicas were reopened since the last message
+	reopenAttempts                int                       // number of times that failed replicas were reopened since the last message
 	firstReopenedAt               time.Time                 // time of the first of them
 	messages, firstSeq, newestSeq uint64                    // statistics of the messages passed to the callback
 	gaps                          [][2]uint64
@@ -392,19 +411,25 @@ func (r *replicaReader) loadStreamInfo(ctx context.Context) error {
 	}
 }
 
-// peekNextMessage reads the replica's next message into src.head, unless one is already waiting there. It sets src.done
-// at the end of the replica, or after sequence number to, unless to is 0.
-func (r *replicaReader) peekNextMessage(src *replicaSource, to uint64) error {
+// advanceSource makes sure that src, the reader of one replica, is ready for the next step of a merge. Afterwards
+// either src.hasHead is true and src.head is its next message, or src.done is true. A replica is done at its end, or
+// after sequence to, unless to is 0.
+func (r *replicaReader) advanceSource(src *replicaSource, to uint64) error {
 	if src.hasHead || src.done {
 		return nil
 	}
 
-	// src.head is now the message read last, and Pending says how many follow it. The message with the newest sequence
-	// number may have been removed. The leader's replica (r.nodes[0]) ends with the newest existing message, so lower
-	// the target r.lastSeq when it has no more.
-	if src.head.Pending == 0 && src.node == r.nodes[0] {
+	// src.head still holds the message that was consumed last. Its Pending field says how many messages follow it on
+	// this replica.
+	//
+	// The read aims for r.lastSeq, the stream's last sequence at the start. But that message may have been deleted: the
+	// last sequence may be 100 while the newest message is 98. The leader (r.nodes[0]) reveals this by running out of
+	// messages. Lower the target then, so that no replica waits for 100.
+	if src.head.Pending == 0 && src.faultyNode == r.nodes[0] {
 		r.lastSeq = min(r.lastSeq, src.head.Sequence)
 	}
+
+	// Stop if the last message was the final one to read.
 	atEnd := src.head.Pending == 0 && src.head.Sequence >= r.lastSeq
 	atLimit := to > 0 && src.head.Sequence >= to
 	if atEnd || atLimit {
@@ -412,6 +437,7 @@ func (r *replicaReader) peekNextMessage(src *replicaSource, to uint64) error {
 		return nil
 	}
 
+	// Fetch the next message. A replica that has gone idle has no more.
 	m, err, ok := src.next()
 	switch {
 	case errors.Is(err, errIdle) || !ok:
@@ -421,9 +447,10 @@ func (r *replicaReader) peekNextMessage(src *replicaSource, to uint64) error {
 		return err
 	}
 
-	// A replica may have a message that is newer than the leader's newest. If it was stored before the read began, the
-	// leader has lost it, so include it. If it was stored later, stop, unless only the last message of each subject is
-	// being read. In that case it stands in for the message that it replaced.
+	// Decide whether m belongs to this read. A sequence beyond r.lastSeq can mean two things:
+	//   - m was written after the read began. Stop before it. The exception is a read of each subject's last message
+	//     (r.filter), where m stands in for the message that it replaced.
+	//   - m was written earlier, and the leader has lost it. Include it.
 	storedLater := r.filter == "" && m.Sequence > r.lastSeq && m.At.After(r.startedAt)
 	beyondLimit := to > 0 && m.Sequence > to
 	src.done = storedLater || beyondLimit
@@ -433,10 +460,10 @@ func (r *replicaReader) peekNextMessage(src *replicaSource, to uint64) error {
 }
 
 // finding is one kind of difference between replicas. node and holder have the same meaning as in Difference.
-type finding struct{ node, holder, description string }
+type finding struct{ faultyNode, lastCopyNode, description string }
 
-// maxLeaderRetries is how many successive leader failures one read tolerates.
-const maxLeaderRetries = 3
+// maxSuccessiveRetries is how many successive leader failures one read tolerates.
+const maxSuccessiveRetries = 3
 
 // readAll reads the sequence numbers in [from, to] from all replicas, and returns the differences, each with the
 // sequence numbers that it affects. A to of 0 means the end of the stream.
@@ -458,7 +485,7 @@ func (r *replicaReader) readAll(ctx context.Context, from, to uint64) (map[findi
 		switch {
 		case err != nil || r.sources[r.nodes[0]] != nil || r.newestSeq >= last: // done, unless the leader (r.nodes[0]) was dropped before the newest message was read
 			return findings, err
-		case try == maxLeaderRetries:
+		case try == maxSuccessiveRetries:
 			return findings, r.unavailableError(fmt.Errorf("node %s has the newest message and does not answer", r.nodes[0]))
 		}
 
@@ -492,8 +519,8 @@ func (r *replicaReader) readPass(ctx context.Context, from, to uint64) (map[find
 
 		// To save bandwidth, one replica may send the payloads while the others send only headers. If that replica
 		// lacks this message or the headers don't match, reopen them all so that each sends its own.
-		if r.sharesPayloads && !r.sharePayload(seq) {
-			r.sharesPayloads = false
+		if r.payloadsFromOneReplica && !r.sharePayload(seq) {
+			r.payloadsFromOneReplica = false
 			r.close()
 			r.sources = map[string]*replicaSource{}
 			if err := r.openSources(ctx, from); err != nil {
@@ -506,14 +533,14 @@ func (r *replicaReader) readPass(ctx context.Context, from, to uint64) (map[find
 		r.markSkipped(r.nodes)
 		r.markSkipped(r.offline)
 		m := r.mergeAt(seq, findings)
-		if r.callback != nil {
-			if err := r.callback(m); err != nil {
+		if r.onMessage != nil {
+			if err := r.onMessage(m); err != nil {
 				return nil, err
 			}
 		}
 
 		r.countMessage(m)
-		r.reopened = 0 // progress resets the count of reopenings
+		r.reopenAttempts = 0 // progress resets the count of reopenings
 		from = seq + 1
 	}
 }
@@ -532,10 +559,15 @@ func (r *replicaReader) markSkipped(nodes []string) {
 	}
 }
 
-// nextSeq returns the lowest unread sequence number on any replica, or 0 if all are exhausted. A replica that fails or
-// stalls is dropped. It is reopened, at sequence from, if all replicas must be compared or if fewer than two remain.
+// nextSeq returns the next sequence number to merge: the lowest unread one on any replica, or 0 if all are exhausted.
+// from and to are the range that remains to be read.
+//
+// A replica that fails or stalls is dropped, and nextSeq tries again. The read needs at least two replicas, so below
+// that it keeps reopening them, for up to reopenTimeout. If all replicas are to be compared, it also makes a few
+// attempts to get the third back.
 func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, error) {
 	for {
+		// Look at the next message of each open replica. One that fails is removed from r.sources.
 		lowest := uint64(0)
 		replicaErr := error(nil)
 		for _, node := range r.nodes {
@@ -556,16 +588,19 @@ func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, e
 			return 0, r.unavailableError(ctx.Err())
 		case r.nc.IsClosed():
 			return 0, r.unavailableError(nats.ErrConnectionClosed)
-		case r.reopened > 0 && len(r.sources) < 2 && time.Since(r.firstReopenedAt) > reopenTimeout: // reopening has made no progress for too long
+		// There are still too few replicas, although reopening began long ago.
+		case r.reopenAttempts > 0 && len(r.sources) < 2 && time.Since(r.firstReopenedAt) > reopenTimeout:
 			return 0, r.unavailableError(fmt.Errorf("no progress at sequence %d: %w", from, replicaErr))
-		case len(r.sources) < 2, r.compareAll && r.reopened < maxLeaderRetries:
-			if r.reopened++; r.reopened == 1 {
+		// Reopen the dropped replicas if too few remain, or if all are wanted and there are attempts left.
+		case len(r.sources) < 2, r.compareAll && r.reopenAttempts < maxSuccessiveRetries:
+			if r.reopenAttempts++; r.reopenAttempts == 1 {
 				r.firstReopenedAt = time.Now()
 			}
 			if err := r.openSources(ctx, from); err != nil {
 				return 0, fmt.Errorf("%w; before that: %w", err, replicaErr)
 			}
 		}
+		// Look again. If no case applied, the read goes on with the two remaining replicas.
 	}
 }
 
@@ -575,7 +610,7 @@ func (r *replicaReader) nextSeq(ctx context.Context, from, to uint64) (uint64, e
 func (r *replicaReader) peekOrDrop(ctx context.Context, node string, from, to uint64) (*replicaSource, error) {
 	for {
 		src := r.sources[node]
-		err := r.peekNextMessage(src, to)
+		err := r.advanceSource(src, to)
 		if err == nil {
 			return src, nil
 		}
@@ -618,9 +653,14 @@ func (r *replicaReader) countMessage(m stream.Message) {
 // dropped.
 var barrierSubjectPrefix = stream.Subject(stream.Users, stream.BarrierPrefix)
 
-// mergeAt consumes the message with sequence number seq from the replicas, and returns the version that most of them
-// have. If some replicas are missing it or have different content, it adds that to findings.
+// mergeAt merges the replicas of a stream at one sequence number. It consumes the message seq from each replica that
+// has it, of which there is at least one, and returns the version that most of them have.
+//
+// It adds two kinds of difference to findings: replicas that lack the message, and replicas with other content. A
+// finding may name a faultyNode, which is outvoted and can be repaired from the others. Or it may name a lastCopyNode,
+// which has a message that no other has, and so must not be overwritten.
 func (r *replicaReader) mergeAt(seq uint64, findings map[finding][]uint64) stream.Message {
+	// Sort the replicas into those that have the message and those that don't.
 	var withMessage, withoutMessage []*replicaSource
 	for _, node := range slices.Sorted(maps.Keys(r.sources)) {
 		if src := r.sources[node]; src.isAt(seq) {
@@ -631,8 +671,8 @@ func (r *replicaReader) mergeAt(seq uint64, findings map[finding][]uint64) strea
 		}
 	}
 
-	// record adds seq to a finding. isLag is true if a lagging replica explains the difference.
-	record := func(f finding, isLag bool) {
+	// addFinding notes that f applies to seq. isLag is true if a replica that is merely behind explains the difference.
+	addFinding := func(f finding, isLag bool) {
 		if len(findings[f]) < maxSequences {
 			findings[f] = append(findings[f], seq)
 		}
@@ -641,24 +681,25 @@ func (r *replicaReader) mergeAt(seq uint64, findings map[finding][]uint64) strea
 		}
 	}
 
-	// Record the replicas that are missing the message.
+	// First kind: some replicas lack the message.
 	switch {
-	// Replicas remove expired messages at different times, and a restarted server may bring back old barriers
-	// (synchronization messages). Neither is a difference.
+	// No difference: all have it, or it has expired, and replicas remove expired messages at different times.
 	case len(withoutMessage) == 0 || r.isPastTTL(withMessage[0].head) || r.isPastRetention(withMessage[0].head):
+	// No difference either: a leftover barrier. Barriers are short-lived synchronization messages, which a restarted
+	// server may bring back.
 	case len(withMessage) <= len(withoutMessage) && strings.HasPrefix(withMessage[0].head.Subject, barrierSubjectPrefix):
-	case len(withMessage) > len(withoutMessage):
-		record(finding{node: withoutMessage[0].node, description: withoutMessage[0].node + " lacks messages that the others hold"},
+	case len(withMessage) > len(withoutMessage): // two have it, one doesn't
+		addFinding(finding{faultyNode: withoutMessage[0].faultyNode, description: withoutMessage[0].faultyNode + " lacks messages that the others hold"},
 			r.isExplainedByLag(seq, withMessage, withoutMessage))
-	case len(withMessage) < len(withoutMessage): // this may be the last copy, so its node must not be resynced
-		what := withoutMessage[0].node + " and " + withoutMessage[1].node + " lack messages that " + withMessage[0].node + " holds"
-		record(finding{holder: withMessage[0].node, description: what}, r.isExplainedByLag(seq, withMessage, withoutMessage))
-	default: // one against one
-		what := withoutMessage[0].node + " lacks messages that " + withMessage[0].node + " holds"
-		record(finding{holder: withMessage[0].node, description: what}, r.isExplainedByLag(seq, withMessage, withoutMessage))
+	case len(withMessage) < len(withoutMessage): // one has it, two don't
+		what := withoutMessage[0].faultyNode + " and " + withoutMessage[1].faultyNode + " lack messages that " + withMessage[0].faultyNode + " holds"
+		addFinding(finding{lastCopyNode: withMessage[0].faultyNode, description: what}, r.isExplainedByLag(seq, withMessage, withoutMessage))
+	default: // one has it, one doesn't, and the third isn't being read
+		what := withoutMessage[0].faultyNode + " lacks messages that " + withMessage[0].faultyNode + " holds"
+		addFinding(finding{lastCopyNode: withMessage[0].faultyNode, description: what}, r.isExplainedByLag(seq, withMessage, withoutMessage))
 	}
 
-	// Find the most common content, and record the replicas that differ from it.
+	// Second kind: the content differs. Hold a vote, by counting for each replica how many have the same message.
 	majority := withMessage[0]
 	majoritySize := 0
 	for _, src := range withMessage {
@@ -673,13 +714,14 @@ func (r *replicaReader) mergeAt(seq uint64, findings map[finding][]uint64) strea
 		}
 	}
 
+	// Unless the vote was unanimous, record the outvoted replica, or that there is no majority.
 	if majoritySize < len(withMessage) {
 		for _, src := range withMessage {
 			switch {
 			case majoritySize == 1:
-				record(finding{description: "no two nodes hold the same message"}, false /* isLag */)
+				addFinding(finding{description: "no two nodes hold the same message"}, false /* isLag */)
 			case !sameMessage(src.head, majority.head):
-				record(finding{node: src.node, description: src.node + " holds other messages than the others"}, false /* isLag */)
+				addFinding(finding{faultyNode: src.faultyNode, description: src.faultyNode + " holds other messages than the others"}, false /* isLag */)
 			}
 		}
 	}
@@ -744,7 +786,7 @@ func toDifferences(name string, findings map[finding][]uint64, unexplained map[f
 
 		// For example: "n2 lacks messages that the others hold: 3 in all, the first at 7 8 9".
 		differences = append(differences, Difference{
-			Stream: name, Node: f.node, Holder: f.holder, Lags: !unexplained[f],
+			Stream: name, Node: f.faultyNode, Holder: f.lastCopyNode, Lags: !unexplained[f],
 			Found: fmt.Sprintf("%s: %s in all, the first at %s", f.description, count, strings.Trim(firstSeqs, "[]")),
 		})
 	}

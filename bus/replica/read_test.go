@@ -62,12 +62,12 @@ func TestMergeFindsDamagedReplica(t *testing.T) {
 	} {
 		r, found := replicaReader{sources: map[string]*replicaSource{}}, map[finding][]uint64{}
 		for node, next := range c.sources {
-			r.sources[node] = &replicaSource{node: node, head: next, hasHead: true}
+			r.sources[node] = &replicaSource{faultyNode: node, head: next, hasHead: true}
 		}
 		if got := r.mergeAt(7, found); string(got.Data) != c.data || got.Sequence != 7 {
 			t.Errorf("%s: handed out %+v", c.name, got)
 		}
-		got := toDifferences("s", found, r.unexplained)
+		got := toDifferences("s", found, r.notDueToLag)
 		if c.node == "none" && len(got) == 0 {
 			continue
 		}
@@ -79,7 +79,7 @@ func TestMergeFindsDamagedReplica(t *testing.T) {
 
 // TestDifferenceMustPersist: a difference that is found only once accuses no replica.
 func TestDifferenceMustPersist(t *testing.T) {
-	n2, n3 := finding{node: "n2", description: "lacks"}, finding{node: "n3", description: "lacks"}
+	n2, n3 := finding{faultyNode: "n2", description: "lacks"}, finding{faultyNode: "n3", description: "lacks"}
 	first := map[finding][]uint64{n2: {3, 5, 9}, n3: {4}}
 	if from, to := findingRange(first); from != 3 || to != 9 {
 		t.Errorf("the second look is from %d to %d", from, to)
@@ -97,11 +97,11 @@ func TestMessagesStoredAfterReadStarts(t *testing.T) {
 	asked := time.Unix(1_700_000_000, 0)
 	for filter, handedOut := range map[string]bool{"": false, "s": true} {
 		r := replicaReader{nodes: []string{"n1"}, lastSeq: 10, startedAt: asked, filter: filter}
-		l := &replicaSource{node: "n1", next: func() (stream.Message, error, bool) {
+		l := &replicaSource{faultyNode: "n1", next: func() (stream.Message, error, bool) {
 			return stream.Message{Sequence: 12, At: asked.Add(time.Millisecond)}, nil, true
 		}}
 		l.head.Pending = 1
-		if err := r.peekNextMessage(l, 0); err != nil || l.hasHead != handedOut {
+		if err := r.advanceSource(l, 0); err != nil || l.hasHead != handedOut {
 			t.Errorf("filter %q: handed out %v, %v", filter, l.hasHead, err)
 		}
 	}
@@ -129,12 +129,12 @@ func TestFullListOfDifferencesIsContinued(t *testing.T) {
 		}
 		return seqs
 	}
-	found := map[finding][]uint64{{node: "n1"}: {3, 4}}
+	found := map[finding][]uint64{{faultyNode: "n1"}: {3, 4}}
 	if got := firstUnrecorded(found); got != 0 {
 		t.Errorf("a short list is continued at %d", got)
 	}
-	found[finding{node: "n2"}] = full(501)
-	found[finding{node: "n3"}] = full(11)
+	found[finding{faultyNode: "n2"}] = full(501)
+	found[finding{faultyNode: "n3"}] = full(11)
 	if got := firstUnrecorded(found); got != 100_011 {
 		t.Errorf("the lists are continued at %d", got)
 	}

@@ -23,12 +23,12 @@ const (
 
 // replicaSource reads one node's replica.
 type replicaSource struct {
-	node    string
-	next    func() (stream.Message, error, bool)
-	stop    func()
-	head    stream.Message // the next message
-	hasHead bool           // head is set
-	done    bool           // the replica has no more messages
+	faultyNode string
+	next       func() (stream.Message, error, bool)
+	stop       func()
+	head       stream.Message // the next message
+	hasHead    bool           // head is set
+	done       bool           // the replica has no more messages
 
 	headersOnly bool // another replica sends the payloads
 }
@@ -41,7 +41,7 @@ func (s *replicaSource) isAt(seq uint64) bool { return s.hasHead && s.head.Seque
 func (r *replicaReader) openSources(ctx context.Context, from uint64) error {
 	for began := time.Now(); ; {
 		var err error
-		if r.mayPull {
+		if r.mayUsePullConsumers {
 			err = r.openPulled(ctx, from)
 		} else {
 			err = r.openPushed(ctx, from, r.missingNodes())
@@ -85,16 +85,21 @@ func openConcurrently[T any](ctx context.Context, n int, open func(ctx context.C
 	return slices.DeleteFunc(opened, func(t *T) bool { return t == nil }), cmp.Or(errs...)
 }
 
-// consumerConfig returns the settings for a pull or push consumer that reads a replica from sequence from, or reads
-// each subject's last message if r has a filter.
+// consumerConfig returns the settings for a temporary consumer that reads one replica of r's stream.
 func (r *replicaReader) consumerConfig(from uint64) nats.ConsumerConfig {
-	config := nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: from, HeadersOnly: r.callback == nil} // without a callback, nobody needs the payloads
+	// Normally, read from the sequence from. If nobody wants the messages (onMessage is nil), they are only compared,
+	// and headers are enough.
+	config := nats.ConsumerConfig{DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: from, HeadersOnly: r.onMessage == nil}
+
+	// With a subject filter, use other settings altogether: the last message of each matching subject, with its
+	// payload.
 	if r.filter != "" {
 		config = nats.ConsumerConfig{DeliverPolicy: nats.DeliverLastPerSubjectPolicy, FilterSubject: r.filter}
 	}
 
-	// Stay within the stream's limit for the inactive threshold. If the stream has no limit, the result is 0, and the
-	// caller chooses a value.
+	// The stream may set a maximum for the inactive threshold. If so, use stallTimeout, capped at that maximum. If not,
+	// the maximum is 0, so this leaves the threshold unset, and the code that creates the consumer fills in its
+	// default.
 	config.InactiveThreshold = min(r.consumerLimits.InactiveThreshold, stallTimeout)
 
 	// Turn off MaxAckPending explicitly. Otherwise the server would apply the stream's limit, and then reject the
@@ -116,7 +121,7 @@ func (r *replicaReader) openPulled(ctx context.Context, from uint64) error {
 
 			// If only one replica needs to send payloads, the others send just headers. The first new consumer asks for
 			// payloads, unless an open one already delivers them.
-			if r.sharesPayloads {
+			if r.payloadsFromOneReplica {
 				config.HeadersOnly = !needsPayloadSource || i > 0
 			}
 			return newPuller(ctx, r.nc, r.name, config)

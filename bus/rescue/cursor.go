@@ -186,23 +186,25 @@ func earlierTime(a, b time.Time) time.Time {
 	return a
 }
 
-// OldestChange returns the time of the oldest change that isn't backed up, or the zero time if there is none. w is the
-// result of WritesAfter. state must be read after w, and must include encryption keys.
+// OldestChange returns the time of the oldest change that the last backup (c) doesn't contain, or the zero time if the
+// backup is up to date.
 //
-// Routine writes that leave access.Digest unchanged don't count as changes. If one precedes a real change, its time is
-// returned, so the result may be too early but never too late.
-func (c StateCursor) OldestChange(w Writes, state access.State) time.Time {
-	// PendingSince is set while a backup has been started but hasn't succeeded, and holds the time of the oldest
-	// change.
+// firstWrites holds two times: the first write after the backup to the access records (Records), and to the rooms'
+// encryption keys (RoomKeys). Each is zero if there was none. state is the current state, including encryption keys. It
+// must be read after firstWrites, so that it reflects those writes.
+func (c StateCursor) OldestChange(firstWrites Writes, state access.State) time.Time {
+	// A backup was started but hasn't succeeded. It has noted the time of the oldest change.
 	if !c.PendingSince.IsZero() {
 		return c.PendingSince
 	}
 
-	// Writes to the users stream count only if they have changed the digest. Writes to the room keys always count.
-	if !w.Records.IsZero() && access.Digest(state) != c.Digest {
-		return earlierTime(w.Records, w.RoomKeys)
+	// Some writes to the records are routine, and change nothing worth backing up. So count them only if the state's
+	// digest differs from the backup's. The first write may have been a routine one even then, so the result can be too
+	// early, but never too late.
+	if !firstWrites.Records.IsZero() && access.Digest(state) != c.Digest {
+		return earlierTime(firstWrites.Records, firstWrites.RoomKeys)
 	}
-	return w.RoomKeys
+	return firstWrites.RoomKeys // writes to the room keys always count
 }
 
 // Cursor returns the StateCursor that describes a backup of this snapshot. The backup's file name is left empty.

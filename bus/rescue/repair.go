@@ -103,9 +103,12 @@ func StateOf(ctx context.Context, nc *nats.Conn, name string) (StreamState, erro
 // recentRestartWindow is how recently a server must have restarted to count as an attempt to fix a frozen stream.
 const recentRestartWindow = time.Hour
 
-// NodeToRestart returns the node whose nats-server must be restarted, as a first remedy, before a frozen (unwritable)
-// stream may be deleted. It returns "" if a restart was already tried or cannot help. system is a connection to the system
-// account.
+// NodeToRestart returns the node whose nats-server should be restarted to try to fix the named stream, which no longer
+// accepts writes. A restart must be tried before such a stream may be deleted. It returns "" if a restart was already
+// tried or cannot help. system is a connection to the system account.
+//
+// The node to restart is the stream's leader, or any node if there is no leader. Its uptime shows whether it was
+// already restarted.
 func NodeToRestart(ctx context.Context, nc, system *nats.Conn, name string) (string, error) {
 	uptimes, err := sys.Uptimes(ctx, system, stream.Replicas)
 	if err != nil {
@@ -115,27 +118,30 @@ func NodeToRestart(ctx context.Context, nc, system *nats.Conn, name string) (str
 	infoCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 	defer cancel()
 	s, err := stream.JetStream(nc).Stream(infoCtx, name)
-	if err != nil { // without a leader, no server responds
-		return pickNodeToRestart("", uptimes, recentRestartWindow), nil
+	// The stream has no leader to respond. Pick any node that hasn't been restarted recently.
+	if err != nil {
+		return pickNodeWithUptime("" /* leader */, uptimes, recentRestartWindow), nil
 	}
 
 	info := s.CachedInfo()
 	if info.Config.Sealed {
 		return "", nil // a sealed stream rejects writes even after a restart
 	}
+
 	leader := ""
 	if info.Cluster != nil {
 		leader = info.Cluster.Leader
 	}
 
-	// A restart counts as tried if it was recent, and came after the stream's last write. So the minimum uptime is the
-	// shorter of the window and the time since that write.
-	return pickNodeToRestart(leader, uptimes, min(recentRestartWindow, info.TimeStamp.Sub(info.State.LastTime))), nil
+	// Pick the leader, unless it was restarted both recently and after the stream's last write. For example, if the
+	// last write was 10 minutes ago, an uptime of 5 minutes means that a restart was tried and didn't help. An uptime
+	// of 20 minutes means that the stream still worked after that restart, so the node is returned.
+	return pickNodeWithUptime(leader, uptimes, min(recentRestartWindow, info.TimeStamp.Sub(info.State.LastTime))), nil
 }
 
-// pickNodeToRestart returns a node whose server has been running for at least minUptime, or "" if there is none. If the
+// pickNodeWithUptime returns a node whose server has been running for at least minUptime, or "" if there is none. If the
 // stream has a leader, only that node qualifies. A server with a shorter uptime counts as already restarted.
-func pickNodeToRestart(leader string, uptimes map[string]time.Duration, minUptime time.Duration) string {
+func pickNodeWithUptime(leader string, uptimes map[string]time.Duration, minUptime time.Duration) string {
 	for _, node := range slices.Sorted(maps.Keys(uptimes)) {
 		if (leader == "" || node == leader) && uptimes[node] >= minUptime {
 			return node
@@ -515,9 +521,9 @@ type ReplicaResult struct {
 	Written          bool   `json:"written"` // the stream accepted a write afterwards
 }
 
-// RaiseReplicas gives each of the control-plane streams three replicas, and returns when all of them are current and
-// accept writes. If a stream differs from its definition in any other setting, it returns an error and changes no
-// stream. It calls progress with a message for each stream that it changes.
+// RaiseReplicas gives each of the streams that store users, rooms and permissions three replicas. It returns when all
+// of them are current and accept writes. If a stream differs from its definition in any other setting, it returns an
+// error and changes no stream. It calls progress with a message for each stream that it changes.
 func RaiseReplicas(ctx context.Context, nc *nats.Conn, progress func(string)) ([]ReplicaResult, error) {
 	js := stream.JetStream(nc)
 	results := []ReplicaResult{}
@@ -538,34 +544,37 @@ func RaiseReplicas(ctx context.Context, nc *nats.Conn, progress func(string)) ([
 		configs[name] = config
 	}
 
+	// Update the streams that had (Was) another number of replicas.
 	for i := range results {
-		r := &results[i]
-		if r.Was != stream.Replicas {
-			progress(fmt.Sprintf("%s: %d replicas become %d", r.Stream, r.Was, stream.Replicas))
-			if _, err := js.UpdateStream(ctx, configs[r.Stream]); err != nil {
-				return results, bus.E(bus.Unavailable, "stream %s cannot get more replicas: %w", r.Stream,
+		result := &results[i]
+		if result.Was != stream.Replicas {
+			progress(fmt.Sprintf("%s: %d replicas become %d", result.Stream, result.Was, stream.Replicas))
+			if _, err := js.UpdateStream(ctx, configs[result.Stream]); err != nil {
+				return results, bus.E(bus.Unavailable, "stream %s cannot get more replicas: %w", result.Stream,
 					err).WithHint("unibusctl cluster wait")
 			}
 		}
 	}
 
-	// Wait until each stream's replicas are current and it accepts a test write.
+	// For each stream, poll until it has a leader, all followers are current, and a test write succeeds (Written).
 	for i := range results {
-		r := &results[i]
-		for !r.Written {
-			h := stream.HealthOf(ctx, nc, r.Stream)
-			r.Replicas = h.Replicas
-			r.Leader = h.Leader
-			r.FollowersCurrent = h.FollowersCurrent
-			if h.Err == nil && h.Leader != "" && h.FollowersCurrent == stream.Replicas-1 {
-				r.Written = stream.Probe(ctx, nc, r.Stream) == nil
+		result := &results[i]
+		for !result.Written {
+			health := stream.HealthOf(ctx, nc, result.Stream)
+			result.Replicas = health.Replicas
+			result.Leader = health.Leader
+			result.FollowersCurrent = health.FollowersCurrent
+			if health.Err == nil && health.Leader != "" && health.FollowersCurrent == stream.Replicas-1 {
+				result.Written = stream.Probe(ctx, nc, result.Stream) == nil
 			}
-			if r.Written {
-				continue
+			if result.Written {
+				continue // this stream is done, so the inner loop ends without a pause
 			}
+
+			// Pause before the next poll. That fails once ctx is canceled or times out.
 			if stream.Pause(ctx, healthPollInterval) != nil {
 				return results, bus.E(bus.Unavailable, "stream %s: leader=%s followers_current=%d/%d: not confirmed in time",
-					r.Stream, h.Leader, h.FollowersCurrent, stream.Replicas-1).
+					result.Stream, health.Leader, health.FollowersCurrent, stream.Replicas-1).
 					WithHint("run the command again to confirm that they are all revoked")
 			}
 		}

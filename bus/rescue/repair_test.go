@@ -88,7 +88,7 @@ func TestRestartFirst(t *testing.T) {
 		"no leader: all have to be tried":   {"", up(time.Minute, day, day), time.Hour, "n2"},
 		"no leader, and all were restarted": {"", up(time.Minute, time.Minute, time.Minute), time.Hour, ""},
 	} {
-		if got := pickNodeToRestart(c.leader, c.up, c.since); got != c.want {
+		if got := pickNodeWithUptime(c.leader, c.up, c.since); got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}
