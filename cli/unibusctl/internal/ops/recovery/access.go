@@ -197,7 +197,6 @@ func (s *accessSearch) isNewer(b *Candidate, records *backup.Restorable) (bool, 
 	// The records are identical, but the configuration files in the backups can still differ. The dates are unreliable,
 	// so try the audit logs first.
 	case bIncludesBest && bestIncludesB && isMisdated:
-		// The records are the same, but the configuration files can still differ, so find the real order.
 		if order := records.CompareAuditLog(s.bestRecords); order != 0 {
 			return order > 0, nil
 		}
