@@ -225,7 +225,7 @@ func (l *commandLine) findFlag(flagText string) (depth int, flag cli.Flag) {
 	return 0, nil
 }
 
-// validate checks the fully parsed line for a missing subcommand, missing required flags and extra arguments.
+// validate checks a parsed command line for a missing subcommand, missing required flags and extra arguments.
 func (l *commandLine) validate() error {
 	command := l.selectedCommand()
 	if len(command.Subcommands) > 0 {
@@ -238,17 +238,21 @@ func (l *commandLine) validate() error {
 		}
 	}
 
-	// The command takes no arguments, but got some. Don't say "flags only" if some of its flags can be given as
-	// arguments.
+	// The command declares no arguments, but got some. Explain that with a stray character from copy and paste if there
+	// is one, or else with "takes flags only".
 	if command.ArgsUsage == "" && len(l.args) > 0 {
-		hint := ": " + l.name() + " takes flags only"
-		if l.syntax.PositionalFlags[l.syntaxKey()] != nil {
-			hint = ""
+		flagsOnlyHint := ": " + l.name() + " takes flags only"
+
+		// That would be untrue for a command like "user add", which accepts `user add alice` for `user add --handle
+		// alice`. PositionalFlags lists such commands.
+		if l.syntax.PositionalFlags[l.commandPath()] != nil {
+			flagsOnlyHint = ""
 		}
-		return &UsageError{Problem: "unexpected argument " + wording.Quote(l.args[0]) + cmp.Or(l.pasteErrorHint(l.args...), hint), Kind: ExtraArgument}
+		return &UsageError{Problem: "unexpected argument " + wording.Quote(l.args[0]) + cmp.Or(l.pasteErrorHint(l.args...), flagsOnlyHint), Kind: ExtraArgument}
 	}
 
-	// ArgsUsage has one word per argument, and "..." allows any number.
+	// The command got more arguments than it declares. ArgsUsage has one word for each, as in "ROOM TEXT". With "...",
+	// any number is allowed.
 	if maxArgs := len(strings.Fields(command.ArgsUsage)); len(l.args) > maxArgs && !strings.Contains(command.ArgsUsage, "...") {
 		kind := ExtraArgument
 		hint := l.pasteErrorHint(l.args...)

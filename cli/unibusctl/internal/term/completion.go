@@ -149,26 +149,29 @@ func (l *commandLine) nextPlaceholder(flag cli.Flag) string {
 	return strings.Trim(placeholders[index], "[].")
 }
 
-// completeValues returns the completions for a usage placeholder. A choice such as "reader|writer" yields its
-// alternatives. For an upper-case name such as USER, Console.CompleteArg supplies the values.
+// completeValues returns the shell completions for a placeholder from a command's usage line. For example,
+// "reader|writer" yields those two words. For an upper-case name such as USER, c.CompleteArg looks up the values.
+// before is the hook that runs ahead of every command.
 func completeValues(ctx context.Context, c *Console, line *commandLine, placeholder string, before cli.BeforeFunc) (words []string) {
 	choices := strings.Split(placeholder, "|")
 	for _, choice := range choices {
-		noun, _, _ := strings.Cut(strings.TrimRight(choice, "]"), "[") // USER[:ROLE] is completed as USER
-		noun, _, _ = strings.Cut(noun, ":")
+		// Strip any suffix, so that USER[:ROLE] and USER:ROLE both become USER.
+		name, _, _ := strings.Cut(strings.TrimRight(choice, "]"), "[")
+		name, _, _ = strings.Cut(name, ":")
 
 		switch {
-		case noun == "":
-		case noun != strings.ToUpper(noun): // a literal word, which is offered only as part of a choice
+		case name == "":
+		case name != strings.ToUpper(name): // a literal word, which is offered only as part of a choice
 			if len(choices) > 1 {
-				words = append(words, noun)
+				words = append(words, name)
 			}
 		case c.CompleteArg != nil:
-			// Run the lookup as the root command's action, so that the global flags and the before hook are applied
-			// first.
+			// The lookup needs the global flags to be applied and the before hook to have run, which happens only when
+			// a command runs. So run just the root command, with its own (global) flags, and with the lookup as its
+			// action. The root comes first in both line.path and line.flags.
 			rootOnly := commandLine{path: line.path[:1], flags: line.flags[:1]}
-			rootOnly.path[0].Action = func(*cli.Context) error {
-				words = append(words, c.CompleteArg(ctx, line.name(), noun, line.args)...)
+			rootOnly.path[0].Action = func(*cli.Context) error { // replaces the action of the real root command
+				words = append(words, c.CompleteArg(ctx, line.name(), name, line.args)...)
 				return nil
 			}
 			_ = runCommand(ctx, c, &rootOnly, before) // if the global flags are wrong, there are no candidates
@@ -204,9 +207,9 @@ func (l *commandLine) candidates(partial string) []candidate {
 	}
 
 	// Also offer the aliases that the help lists.
-	for _, g := range l.syntax.Groups[l.syntaxKey()] {
+	for _, g := range l.syntax.Groups[l.commandPath()] {
 		for _, name := range g.Commands {
-			if target := l.syntax.listedAlias(l.syntaxKey(name)); target != "" {
+			if target := l.syntax.aliasTarget(l.commandPath(name)); target != "" {
 				out = append(out, candidate{name, lookupCommand(l.path[0], target).Usage})
 			}
 		}

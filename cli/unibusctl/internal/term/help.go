@@ -47,8 +47,8 @@ func guideFor(c *Console, root *cli.Command, argv []string) (text string, ok boo
 	return c.Guide(argv[1], c.helpWidth())
 }
 
-// writeHelp writes the selected command's full help: its summary, usage line, subcommands, description, flags and
-// examples.
+// writeHelp writes the full help of the command that l selects: its summary, usage line, subcommands, description,
+// flags and examples. l.path is that command and its parents, so a length of 1 means unibusctl itself.
 func writeHelp(h *helpWriter, l *commandLine) {
 	command := l.selectedCommand()
 	about, examples := splitExamples(command.Description)
@@ -65,11 +65,13 @@ func writeHelp(h *helpWriter, l *commandLine) {
 	if len(command.Flags) > 0 {
 		var flags [][2]string
 		for _, f := range command.Flags {
+			// The second argument says whether the flag's value may also be given as a plain argument, as in `user add
+			// alice` for `user add --handle alice`. PositionalFlags lists those flags for each command.
 			flags = append(flags, flagHelpEntry(f,
-				slices.Contains(l.syntax.PositionalFlags[l.syntaxKey()], f.Names()[0])))
+				slices.Contains(l.syntax.PositionalFlags[l.commandPath()], f.Names()[0])))
 		}
 
-		// The root command's flags are the global ones.
+		// The map picks the title: "Global flags" for unibusctl itself, and "Flags" for a subcommand.
 		h.writeList(map[bool]string{true: "Global flags", false: "Flags"}[len(l.path) == 1], flags, widestTerm(flags))
 	}
 
@@ -83,32 +85,36 @@ func writeHelp(h *helpWriter, l *commandLine) {
 	}
 }
 
-// listedAlias returns the command that an alias in the help's list of commands stands for, or "" if key isn't an alias.
-func (s Syntax) listedAlias(key string) string { return cmp.Or(s.BareAliases[key], s.Aliases[key]) }
+// aliasTarget returns the command that an alias in the help's list of commands stands for, or "" if key isn't an alias.
+func (s Syntax) aliasTarget(key string) string { return cmp.Or(s.BareAliases[key], s.Aliases[key]) }
 
-// writeCommands writes the help's list of subcommands, grouped as in Syntax.Groups. Ungrouped commands come last.
+// writeCommands writes the part of the help that lists a command's subcommands. They appear in titled groups, one row
+// per subcommand, with its name and summary. Those that Syntax.Groups doesn't assign to a group come last.
 func writeCommands(h *helpWriter, l *commandLine) {
-	groups := slices.Clone(l.syntax.Groups[l.syntaxKey()])
+	// commandPath() is the selected command, such as "room". commandPath("create") is "room create".
+	groups := slices.Clone(l.syntax.Groups[l.commandPath()])
 	ungrouped := slices.DeleteFunc(commandNames(l.selectedCommand()), func(name string) bool {
 		return slices.ContainsFunc(groups, func(g Group) bool { return slices.Contains(g.Commands, name) })
 	})
 	if len(ungrouped) > 0 {
-		// The title is "Commands" if there are no groups, and otherwise "Other commands".
+		// Put them in a final group. The map picks its title: "Commands" if it is the only group, or else "Other
+		// commands".
 		groups = append(groups, Group{map[bool]string{true: "Commands", false: "Other commands"}[len(groups) == 0], ungrouped})
 	}
 
-	entries := make([][][2]string, len(groups))
+	rowsByGroup := make([][][2]string, len(groups)) // each row is {name, summary}
 	for i, g := range groups {
 		for _, name := range g.Commands {
-			// A group may list an alias, which gets the summary of the command that it stands for.
-			command := lookupCommand(l.path[0], cmp.Or(l.syntax.listedAlias(l.syntaxKey(name)), l.syntaxKey(name)))
-			entries[i] = append(entries[i], [2]string{name, command.Usage})
+			// Look up the subcommand from the root command, l.path[0]. If the name is an alias, look up its target
+			// instead.
+			command := lookupCommand(l.path[0], cmp.Or(l.syntax.aliasTarget(l.commandPath(name)), l.commandPath(name)))
+			rowsByGroup[i] = append(rowsByGroup[i], [2]string{name, command.Usage})
 		}
 	}
 
 	// Use the same column width for all groups.
 	for i, g := range groups {
-		h.writeList(g.Title, entries[i], widestTerm(slices.Concat(entries...)))
+		h.writeList(g.Title, rowsByGroup[i], widestTerm(slices.Concat(rowsByGroup...)))
 	}
 }
 
@@ -125,7 +131,7 @@ func usageLine(l *commandLine) string {
 	line := strings.TrimSpace(l.name() + " [flags] " + c.ArgsUsage)
 
 	// Append the flags whose values may also be given as arguments.
-	for _, name := range l.syntax.PositionalFlags[l.syntaxKey()] {
+	for _, name := range l.syntax.PositionalFlags[l.commandPath()] {
 		_, flag := l.findFlag("--" + name)
 		placeholder := cmp.Or(l.nextPlaceholder(flag), "FILE") // the name of the flag's value
 		if !isRequired(flag) {
@@ -241,8 +247,10 @@ var (
 	lineContinuationPattern = regexp.MustCompile(`\\\n\s*`)
 )
 
-// writeDescription writes a command's description, rewrapping its paragraphs. Indented lines are example commands: they
-// are kept as they are if they fit, and are otherwise split with shell line continuations.
+// writeDescription writes a command's description, fitted to the terminal's width. The text has three kinds of line:
+//   - Unindented lines are prose. Consecutive ones form a paragraph, which is rewrapped.
+//   - Empty lines end a paragraph, and are kept.
+//   - Indented lines are example commands. They are kept if they fit, and otherwise split with shell backslashes.
 func (h *helpWriter) writeDescription(text string) {
 	var paragraph []string
 	flush := func() {
@@ -252,23 +260,25 @@ func (h *helpWriter) writeDescription(text string) {
 		paragraph = nil
 	}
 
-	// Join any lines that were already continued, so that they can be split for this width.
+	// The regexp first removes each backslash-newline, so that every example is one line that can be split afresh.
 	for line := range strings.SplitSeq(lineContinuationPattern.ReplaceAllString(text, ""), "\n") {
-		if line != "" && !strings.HasPrefix(line, continuationIndent) {
+		if line != "" && !strings.HasPrefix(line, continuationIndent) { // prose: continuationIndent is two spaces
 			paragraph = append(paragraph, line)
 			continue
 		}
 
+		// This is an empty line or an example.
 		flush()
 		if strings.HasPrefix(line, "   ") {
-			line = line[1:] // reduce an indent of three spaces to two
+			line = line[1:] // some examples are indented by three spaces, so reduce that to the usual two
 		}
 		if displayWidth(line) < h.width {
 			h.WriteString(line + "\n")
 			continue
 		}
 
-		// The example is too long. Move a trailing comment above it, and split the command.
+		// The example is too long. Move a trailing shell comment above it. Then split the command, indenting its first
+		// line by two spaces and the others by six.
 		command, comment, commented := strings.Cut(line, " # ")
 		if commented {
 			h.writeWrapped(continuationIndent+"# ", continuationIndent+"# ", comment)

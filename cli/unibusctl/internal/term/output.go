@@ -43,9 +43,10 @@ func (c *Console) ReportCheck(v any, code int, line string) error {
 	return c.ReportCheckResult(v, CheckResult{Code: code, Line: line})
 }
 
-// ReportCheckResult reports the result of a monitoring check. With --json it prints v. It returns result as an error,
-// from which ReportError takes the exit code and, without --json, the status line. Unlike with ReportCheck, that line
-// may have both a released and a current wording.
+// ReportCheckResult finishes a monitoring command, such as "cluster check". With --json, it prints v.
+//
+// It returns result as an error even if the check has passed, because that is how a command sets its exit code. The
+// top-level error handler exits with result's code, and prints result's status line unless --json is set.
 func (c *Console) ReportCheckResult(v any, result CheckResult) error {
 	if c.JSON {
 		if err := c.Print(v, nil); err != nil {

@@ -75,22 +75,29 @@ func wrapMessage(line string, width int) string {
 	return b.String()
 }
 
-// PrintFields prints name-value pairs in two columns. At a terminal, long values wrap within their column.
+// PrintFields prints name-value pairs in two columns. At a terminal, long values wrap within their column:
+//
+//	Name:     ops
+//	Purpose:  a long text that
+//	          continues here
 func (c *Console) PrintFields(fields [][2]string) error {
 	width, isTerminal := c.Out.size()
 	if !isTerminal {
 		width = math.MaxInt32 // don't wrap
 	}
 
-	indent := strings.Repeat(" ", widestTerm(fields)+len(":  "))
+	valueIndent := strings.Repeat(" ", widestTerm(fields)+len(":  ")) // the longest name, a colon and two spaces
 	var b strings.Builder
 	for _, field := range fields {
-		// wrapLine indents by continuationIndent, so allow for that and then replace it with the value column's indent.
+		// wrapLine always indents continuation lines by two spaces (continuationIndent). So wrap the value as if its
+		// column began two spaces from the margin, and ended that much further right.
 		var value strings.Builder
-		wrapLine(&value, OneLine(field[1]), len(continuationIndent),
-			max(width-len(indent), minWrapWidth)+len(continuationIndent))
-		fmt.Fprintf(&b, "%-*s%s\n", len(indent), field[0]+":",
-			strings.ReplaceAll(value.String(), "\n"+continuationIndent, "\n"+indent))
+		wrapLine(&value, OneLine(field[1]), len(continuationIndent), // start column
+			max(width-len(valueIndent), minWrapWidth)+len(continuationIndent)) // end column
+
+		// Then swap those two spaces for the real indent.
+		fmt.Fprintf(&b, "%-*s%s\n", len(valueIndent), field[0]+":",
+			strings.ReplaceAll(value.String(), "\n"+continuationIndent, "\n"+valueIndent))
 	}
 	return c.Out.print(b.String())
 }

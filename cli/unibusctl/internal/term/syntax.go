@@ -51,50 +51,55 @@ var synonyms = map[string][]string{
 	"upload": {"put"}, "download": {"get"}, "acknowledge": {"ack"}, "reject": {"deny"},
 }
 
-// syntaxKey returns the lookup key in the Syntax maps for the current command followed by words.
-func (l *commandLine) syntaxKey(words ...string) string {
+// commandPath returns the lookup key in the Syntax maps for the current command followed by words.
+func (l *commandLine) commandPath(words ...string) string {
 	return strings.Join(append(strings.Fields(l.name())[1:], words...), " ")
 }
 
-// expandAlias tries to resolve a word that isn't a subcommand as an alias, a plural or a synonym. It returns the
-// arguments to parse in place of word and rest, or ok == false if nothing matches. For an alias, it also resets l to
-// the root command.
+// expandAlias makes the command line forgiving. If word stands where a subcommand should, but isn't one, expandAlias
+// tries to work out what the user meant. rest are the arguments after word. It returns the arguments to parse in place
+// of both, or ok == false if nothing fits.
+//
+// The tables in l.syntax are keyed by command path. After "room", commandPath() is "room", and commandPath("ls") is
+// "room ls".
 func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok bool) {
 	current := l.selectedCommand()
 	if len(current.Subcommands) == 0 || isFlag(word) || current.Command(word) != nil {
 		return nil, false
 	}
 
-	// Below the top level, a word that has a hint gets that hint as an error, and isn't reinterpreted.
-	if _, hasHint := l.syntax.Hints[l.syntaxKey(word)]; hasHint && len(l.path) > 1 {
+	// Some wrong subcommands have a prepared error message (a hint). Let the user see that, instead of guessing.
+	if _, hasHint := l.syntax.Hints[l.commandPath(word)]; hasHint && len(l.path) > 1 {
 		return nil, false
 	}
 
-	// A path in place of a subcommand, as in "migrate ./nats.conf", selects the default verb.
-	if verb := l.syntax.FileVerbs[l.syntaxKey()]; verb != "" && strings.ContainsAny(word, "./") {
+	//  1. A file name: "migrate ./nats.conf" means "migrate plan ./nats.conf".
+	if verb := l.syntax.FileVerbs[l.commandPath()]; verb != "" && strings.ContainsAny(word, "./") {
 		return append([]string{verb, word}, rest...), true
 	}
 
-	// Aliases and deprecated names, which may have two words, as in "get nodes".
-	if len(rest) > 0 && l.syntax.Aliases[l.syntaxKey(word, rest[0])] != "" {
+	//  2. An alias or a deprecated name: "room admit" means "room approve". An alias can have two words, as in "get
+	//     nodes". A bare alias applies only if nothing but flags follows it.
+	if len(rest) > 0 && l.syntax.Aliases[l.commandPath(word, rest[0])] != "" {
 		word = word + " " + rest[0]
 		rest = rest[1:]
 	}
-	if target := cmp.Or(l.bareAlias(word, rest), l.syntax.Aliases[l.syntaxKey(word)],
-		l.syntax.Deprecated[l.syntaxKey(word)]); target != "" {
+	if target := cmp.Or(l.bareAlias(word, rest), l.syntax.Aliases[l.commandPath(word)],
+		l.syntax.Deprecated[l.commandPath(word)]); target != "" {
+		// target is a complete command path, so restart at the root command. Keep the root's flags, which are the
+		// global ones. The command groups in between have none.
 		l.path = l.path[:1]
-		l.flags = l.flags[:1] // only the root and the last command have flags
+		l.flags = l.flags[:1]
 		return append(strings.Fields(target), rest...), true
 	}
 
-	// Within a command group, try synonyms, as in "room ls".
+	//  3. Below the top level, a synonym: "room ls" means "room list".
 	if len(l.path) > 1 {
 		verb := resolveVerb(current, word, rest)
 		return append([]string{verb}, rest...), verb != ""
 	}
 
-	// At the top level, accept plurals. "users" alone means "user list", and "rooms create ops" means "room create
-	// ops".
+	//  4. At the top level, a plural: "users" means "user list", and "rooms create ops" means "room create ops".
 	if noun := findNoun(current, word); noun != nil {
 		if (len(rest) == 0 || isFlag(rest[0])) && noun.Command("list") != nil {
 			return append([]string{noun.Name, "list"}, rest...), true
@@ -102,7 +107,7 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 		return append([]string{noun.Name}, rest...), true
 	}
 
-	// Finally, the verb may come first, as in kubectl: "get users", "create room ops".
+	//  5. The verb first, as in kubectl: "create room ops" means "room create ops".
 	if len(rest) == 0 {
 		return nil, false
 	}
@@ -111,8 +116,11 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 		return nil, false
 	}
 	verb := resolveVerb(noun, word, rest[1:])
-	if verb == "" && (noun.Command(word) != nil || suggestedVerbs[word] != nil) { // let the parser run it, or suggest a similar command
-		verb = word // let the parser run it, or suggest a similar command
+
+	// If word is no synonym, pass it on as it is in two cases: it is a real subcommand of noun, or the parser can
+	// suggest a similar one in its error.
+	if verb == "" && (noun.Command(word) != nil || suggestedVerbs[word] != nil) {
+		verb = word
 	}
 	return append([]string{noun.Name, verb}, rest[1:]...), verb != ""
 }
@@ -120,7 +128,7 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 // bareAlias returns the command that Syntax.BareAliases maps word to, provided that rest consists only of valid flags
 // for that command. Otherwise it returns "". A flag that has a hint counts as valid, so that the user gets that hint.
 func (l *commandLine) bareAlias(word string, rest []string) string {
-	target := l.syntax.BareAliases[l.syntaxKey(word)]
+	target := l.syntax.BareAliases[l.commandPath(word)]
 	if target == "" {
 		return ""
 	}
@@ -179,7 +187,7 @@ func resolveVerb(noun *cli.Command, verb string, rest []string) string {
 // the command, as if the user had typed --name=ARGUMENT.
 func (l *commandLine) movePositionalFlags() {
 	firstExtra := len(strings.Fields(l.selectedCommand().ArgsUsage)) // ArgsUsage has one word for each regular argument
-	for _, name := range l.syntax.PositionalFlags[l.syntaxKey()] {
+	for _, name := range l.syntax.PositionalFlags[l.commandPath()] {
 		depth, flag := l.findFlag("--" + name) // depth is the position in l.path of the command that has the flag
 		if len(l.args) <= firstExtra || l.seenFlags[flag] || l.pasteErrorHint(l.args[firstExtra]) != "" {
 			continue // no extra argument, the flag was already given, or the argument looks like a paste error
@@ -196,7 +204,7 @@ func (l *commandLine) unknownCommand(word string) error {
 	problem := "unknown command " + wording.Quote(word)
 	names := commandNames(l.selectedCommand())
 
-	if hint, ok := l.syntax.Hints[l.syntaxKey(word)]; ok {
+	if hint, ok := l.syntax.Hints[l.commandPath(word)]; ok {
 		return &UsageError{Problem: problem + ": " + hint.Problem, Next: hint.Next}
 	}
 
@@ -216,7 +224,7 @@ func (l *commandLine) unknownCommand(word string) error {
 
 	// Otherwise, assume a typo in the name of a subcommand or alias.
 	for alias := range l.syntax.Aliases {
-		if parent, name := splitCommand(alias); parent == l.syntaxKey() {
+		if parent, name := splitCommand(alias); parent == l.commandPath() {
 			names = append(names, name)
 		}
 	}
@@ -250,7 +258,7 @@ func (l *commandLine) unknownFlag(flagText string) error {
 	problem := "unknown flag " + wording.Quote(flagText)
 
 	// A hint for the flag on this command takes precedence over a general hint for the flag.
-	for _, key := range []string{l.syntaxKey(flagText), flagText} {
+	for _, key := range []string{l.commandPath(flagText), flagText} {
 		if hint, ok := l.syntax.Hints[key]; ok {
 			return &UsageError{Problem: problem + ": " + hint.Problem, Next: hint.Next}
 		}

@@ -125,18 +125,21 @@ func (t *Table) renderPlain(width int) string {
 // minWrapWidth is the minimum width of a wrapped column. Below it, printing rows as labelled values is easier to read.
 const minWrapWidth = 20
 
-// wrapLastColumn fits a table into width by wrapping the text of its last column within that column. lines are the
-// header and rows of the unwrapped table. ok is false if the other columns leave too little space.
+// wrapLastColumn fits a table into width by wrapping the text of its last column within that column. lines is the table
+// as rendered without wrapping, header first. ok is false if the table still doesn't fit, or can't be wrapped this way.
 func (t *Table) wrapLastColumn(lines []string, width int) (wrapped []string, ok bool) {
 	// The last column starts where its upper-case header does.
 	lastColumn := len(t.header) - 1
 	lastColumnStart := strings.LastIndex(lines[0], strings.ToUpper(fmt.Sprint(t.header[lastColumn])))
-	if lastColumnStart <= 0 || width-lastColumnStart <= minWrapWidth || len(lines) != len(t.rows)+1 {
+	if lastColumnStart <= 0 || // the header wasn't found, or is the only column
+		width-lastColumnStart <= minWrapWidth || // too little space is left
+		len(lines) != len(t.rows)+1 { // the loop below needs exactly one line per row, plus the header
 		return nil, false
 	}
 
 	wrapped = lines[:1:1] // the header; the capacity limit keeps append from overwriting lines
 	for i, row := range t.rows {
+		// Cut the last cell's text off the rendered line.
 		line := lines[i+1]
 		cell := ""
 		if len(row) > lastColumn {
@@ -147,9 +150,10 @@ func (t *Table) wrapLastColumn(lines []string, width int) (wrapped []string, ok 
 			return nil, false
 		}
 
-		// wrapLine indents by continuationIndent, so allow for that and then replace it with the column's indent.
+		// wrapLine always indents continuation lines by two spaces (continuationIndent). So wrap the cell as if its
+		// column began two spaces from the margin, and then swap those spaces for the real indent.
 		var b strings.Builder
-		wrapLine(&b, cell, len(continuationIndent), width-lastColumnStart+len(continuationIndent))
+		wrapLine(&b, cell, len(continuationIndent) /* start column */, width-lastColumnStart+len(continuationIndent) /* end column */)
 		wrapped = append(wrapped, otherCells+strings.ReplaceAll(b.String(), "\n"+continuationIndent, "\n"+strings.Repeat(" ", lastColumnStart)))
 	}
 	return wrapped, longestLine(strings.Join(wrapped, "\n")) < width

@@ -31,27 +31,28 @@ func (c *Console) WatchFlag() cli.Flag {
 	}
 }
 
-// Watch calls show once or, with --watch, repeatedly until ctx is canceled. A terminal is cleared for each refresh,
-// while a pipe gets one output after another.
+// Watch implements the --watch flag. Without the flag, it calls show once. With it, it calls show repeatedly until ctx
+// is canceled. A terminal is cleared for each refresh, while a pipe gets one output after another.
 //
-// An outage or a failed check is reported but doesn't stop the loop, because that is when people watch. Any other error
-// does.
+// Two kinds of error from show are printed and don't stop the loop, because that is when people watch: an unavailable
+// cluster, and a *CheckResult, the error through which a monitoring check returns its status. Any other error ends the
+// loop.
 func (c *Console) Watch(ctx context.Context, show func() error) error {
-	if c.Out.isStale == nil { // WatchFlag sets isStale only for --watch
+	if c.Out.isStale == nil { // only --watch allocates this field, so the flag wasn't given
 		return show()
 	}
 
 	for {
-		// On a capable terminal, mark the screen as stale, which makes the next print clear it.
+		// Have the screen cleared when show prints its first line, if the terminal can do that.
 		c.Out.isStale.Store(c.IsPretty() && c.Getenv("TERM") != "dumb")
 		err := show()
-		switch isOutage := ExitCode(err) == ExitUnavailable || errors.As(err, new(*CheckResult)); {
+		switch isWorthWatching := ExitCode(err) == ExitUnavailable || errors.As(err, new(*CheckResult)); {
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
-		case err != nil && !isOutage:
+		case err != nil && !isWorthWatching:
 			return err
 		}
-		c.ReportError(err)
+		c.ReportError(err) // does nothing if err is nil
 
 		select {
 		case <-ctx.Done():

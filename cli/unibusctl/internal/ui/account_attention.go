@@ -86,19 +86,23 @@ type accountsOverview struct {
 	Worst *bus.AppStreamList `json:"worst"`
 }
 
-// loadAccountAttention returns the overview page's section about application accounts: their problems, and the streams
-// in the worst condition.
+// loadAccountAttention loads the overview page's section about application accounts: the problems that need attention,
+// and the streams in the worst condition. On error, it also returns whatever it could load.
 func (s *server) loadAccountAttention(ctx context.Context) (any, error) {
-	if !s.manager.hasAccounts() { // no accounts to show, but the user's own access can still expire
+	// The user can't see any accounts, but there may still be a problem to show: their own access can be about to
+	// expire.
+	if !s.manager.hasAccounts() {
 		problems, err := s.loadAttention(ctx)
 		return accountsOverview{attention: accountAttention(nil, problems)}, err
 	}
 
-	// problems is nil if the node is too old to report any. Otherwise load the worst streams too, with problems from
-	// the same revision of the statistics.
+	// problems is nil if loading failed, or if the node is too old to report any. The streams are skipped then, and err
+	// is returned as it is.
 	page, problems, err := s.loadAccounts(ctx)
 	var worst *bus.AppStreamList
 	if problems != nil {
+		// The streams and the problems must come from the same revision of the statistics. The call reuses the problems
+		// that we pass in if their revision matches, and otherwise returns fresh ones.
 		worst, problems, err = s.loadStreamsAndAttention(ctx, bus.AppFiguresQuery{Limit: overviewStreams}, problems)
 	}
 	return accountsOverview{accountAttention(page.Accounts, problems), worst}, err

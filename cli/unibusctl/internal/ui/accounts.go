@@ -47,12 +47,18 @@ func worstAccountProblem(a bus.AppAccountInfo) finding {
 	return finding{}
 }
 
-// fullestLimit returns the resource for which an account is closest to its limit, and the percentage used.
+// fullestLimit returns the resource for which an application account is closest to its limit, and the percentage used.
+// For example, with 18 of 20 streams and half of its disk in use, it returns "streams" and 90.
 func fullestLimit(a bus.AppAccountInfo) (resource string, percent int64) {
+	// applimit.Of lists the account's kinds of limit. a.Limits and a.Usage have the same fields, and limit.Get picks
+	// the one for this kind.
 	for _, limit := range applimit.Of(a.Limits) {
 		allowed := limit.Get(a.Limits)
-		if r, ok := limit.Reservation(a.Reservations); ok && r.IsBounded(allowed) {
-			continue // streams that discard their old messages are meant to be full
+
+		// Skip disk or memory if the streams' own max_bytes keep the account below its limit. Streams that discard
+		// their old messages are meant to be full, so high usage is no warning sign then.
+		if reserved, ok := limit.Reservation(a.Reservations); ok && reserved.IsBounded(allowed) {
+			continue
 		}
 		if used := limit.Get(a.Usage); allowed > 0 && 100*used/allowed > percent {
 			resource = limit.Key

@@ -124,13 +124,15 @@ func groupByName(roomAlerts []alerts.Alert) (groups []alertGroup) {
 	return groups
 }
 
-// newAlertGroup summarizes alerts that have the same name and severity for display. group must not be empty.
+// newAlertGroup merges alerts that have the same name and severity into one entry for the web UI, such as one
+// "DiskFull" for three hosts. group must not be empty.
 func newAlertGroup(group []alerts.Alert) alertGroup {
 	first := group[0]
 	summary := alertGroup{
 		ID: first.GroupID(), Name: term.Printable(first.Name), Text: term.Printable(cmp.Or(first.Summary, first.Text)),
 		Description: term.Printable(first.Description), Where: term.Printable(describeHosts(group)),
-		Rank: int(alerts.SeverityCritical - first.Level()), Count: len(group), Seq: first.Seq, // 0 is the most severe
+		Rank:  int(alerts.SeverityCritical - first.Level()), // 0 is the most severe
+		Count: len(group), Seq: first.Seq,
 		Selection: alerts.Selection{IDs: []string{first.GroupID()}, AsOf: group[len(group)-1].Seq}.String(), // identifies these alerts when the user responds
 	}
 	if first.Summary == "" && summary.Where != "" { // without a summary, the text only repeats the labels, which Where shows
@@ -141,15 +143,19 @@ func newAlertGroup(group []alerts.Alert) alertGroup {
 	commonLabels := maps.Clone(first.Labels)
 	for _, alert := range group {
 		maps.DeleteFunc(commonLabels, func(k, v string) bool { return alert.Labels[k] != v }) // keep only the labels that all alerts share
+
+		// An alert began when its source says (Since), or else when its first message was stored (At).
 		since := alert.At
 		if !alert.Since.IsZero() {
 			since = alert.Since
 		}
 		summary.Since = earliest(summary.Since, since)
 		summary.LastSeen = latest(summary.LastSeen, alert.LastSeen)
-		summary.Until = latest(summary.Until, alert.Until)
-		summary.QuietUntil = earliest(summary.QuietUntil, cmp.Or(alert.AckedUntil, alert.SnoozedUntil))
+		summary.Until = latest(summary.Until, alert.Until)                                              // the end time that the source gives
+		summary.QuietUntil = earliest(summary.QuietUntil, cmp.Or(alert.AckedUntil, alert.SnoozedUntil)) // when the first acknowledgement or snooze runs out
 
+		// Count the alerts that nobody has responded to. For the others, list each responder once, under the kind of
+		// their response.
 		switch responder := term.Printable(cmp.Or(alert.AckedBy, alert.SnoozedBy)); {
 		case responder == "":
 			summary.Unacked++
@@ -167,6 +173,7 @@ func newAlertGroup(group []alerts.Alert) alertGroup {
 		}
 	}
 
+	// List the first few alerts individually, each with only the labels that set it apart.
 	summary.CommonLabels = formatLabels(commonLabels, nil)
 	for _, alert := range group[:min(len(group), maxGroupAlerts)] {
 		summary.Alerts = append(summary.Alerts, alertItem{
@@ -286,8 +293,8 @@ func (rm *roomManager) processPending(ctx context.Context) {
 // alertReplay marks a room whose older history must still be replayed, because its alert state covers only the recent messages
 // read at startup.
 type alertReplay struct {
-	mayHaveAlerts bool             // even if the room has no webhook
-	applied       []client.Message // messages after room.appliedSeq, which the new state needs too
+	isWorthReplaying bool             // even if the room has no webhook
+	applied          []client.Message // messages after room.appliedSeq, which the new state needs too
 }
 
 // replayOlderAlerts replays each room's older history, one room at a time, to find open alerts that predate its recent
@@ -315,10 +322,13 @@ func (rm *roomManager) replayOlderAlerts(ctx context.Context) {
 	}
 }
 
-// replayRoom rebuilds a room's alert state from its stored history, to include open alerts that predate the messages
-// read at startup. On success it clears r.replay.
+// replayRoom finds a room's open alerts that are older than the messages read at startup. To do so, it rebuilds the
+// alert state from the room's whole history. That is expensive, so it skips large rooms that show no sign of having
+// alerts. On success it clears r.replay, which marks the work as pending.
 func (rm *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
-	shouldReplay := r.replay.mayHaveAlerts // set if the room is short, or its recent messages have alert topics; only this goroutine changes r.replay
+	// isWorthReplaying is already set if recent messages have alert topics, or if the room has so few messages that a
+	// replay is cheap. Reading it needs no lock, because only this goroutine changes r.replay.
+	shouldReplay := r.replay.isWorthReplaying
 	if !shouldReplay {
 		reqCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
@@ -326,8 +336,8 @@ func (rm *roomManager) replayRoom(ctx context.Context, r *room) (err error) {
 		if err != nil {
 			return err
 		}
-		// The recent messages show no sign of alerts. Replay anyway, unless the room can be larger than the default and
-		// has no webhook.
+		// Also replay if the room's size limit is at most the default, which bounds the cost. And replay any room with
+		// a webhook, because webhooks send alerts.
 		shouldReplay = detail.Retention == nil || detail.Retention.WithDefaults().MaxBytes <= bus.DefaultRoomBytes ||
 			slices.ContainsFunc(detail.Members, func(m bus.MemberInfo) bool { return m.Kind().IsHook() })
 	}

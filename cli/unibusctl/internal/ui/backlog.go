@@ -62,7 +62,7 @@ func (rm *roomManager) loadBacklog(ctx context.Context, r *room) error {
 	// If the backlog doesn't reach back to the room's first message, older messages may have open alerts, which
 	// replayOlderAlerts looks for later. A short room is searched even without any sign of alerts.
 	if b.first > 1 && !r.IsState() {
-		r.replay = &alertReplay{mayHaveAlerts: b.hasAlertTopics || b.last <= maxQuietRoomMessages}
+		r.replay = &alertReplay{isWorthReplaying: b.hasAlertTopics || b.last <= maxQuietRoomMessages}
 	}
 
 	// Add the unread messages that the subscription has delivered in the meantime.

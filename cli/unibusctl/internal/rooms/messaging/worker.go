@@ -167,8 +167,10 @@ func hasLostAccess(ctx context.Context) bool {
 	return code == bus.Unauthenticated || code == bus.Forbidden
 }
 
-// handle runs the command for one job, and reports the result to the queue. ctx is canceled when the worker is told to
-// stop, but the job's own context stays alive for the grace period.
+// handle runs the command for one job, and reports the result to the queue.
+//
+// ctx is canceled when the worker is told to stop. The job may still finish then: the client library cancels
+// job.Context() only after the grace period (--grace).
 func (w *worker) handle(ctx context.Context, job *client.Job) {
 	w.running.Add(1)
 	defer w.running.Add(-1)
@@ -176,13 +178,14 @@ func (w *worker) handle(ctx context.Context, job *client.Job) {
 	jobCtx, cancel := context.WithCancel(job.Context())
 	defer cancel()
 
-	// When the worker is told to stop, decide how long this job may continue.
+	// When the worker is told to stop, there are two exceptions to that grace period.
 	defer context.AfterFunc(ctx, func() {
-		// A user who was revoked or removed from the room loses the job to another worker. So cancel the job after a
-		// short fixed delay, instead of the full grace period.
+		// Less time: a user who was revoked or removed from the room loses the job to another worker anyway, so cancel
+		// it after a short fixed delay.
 		if hasLostAccess(ctx) {
 			time.AfterFunc(forward.DefaultGrace, cancel)
 		} else if isLast, _ := job.IsLastDelivery(jobCtx); isLast {
+			// More time: the client library lets a job finish its last delivery attempt. Just tell the user.
 			w.Infof("job %d is in its last delivery, and may finish even after --grace has passed. Another signal would stop it and "+
 				"make it a dead letter", job.Seq)
 		}
@@ -200,28 +203,34 @@ func (w *worker) handle(ctx context.Context, job *client.Job) {
 		err = w.reportFailure(ctx, jobCtx, job, failure)
 	}
 
-	// err says whether the result (ack or failure) reached the queue. If not, warn the user.
+	// Warn if the result (ack or failure) didn't reach the queue.
 	switch code := bus.CodeOf(err); {
 	case err == nil:
 	case code == bus.Conflict: // the result came too late, because the worker had lost contact
 		w.Infof("WARNING: %v", err)
 	case code != bus.Unavailable: // a permanent error
 		w.warnUnreported(job, err)
-	case jobCtx.Err() == nil: // Consume retries. With jobCtx canceled, nothing was sent yet, so don't warn
+	// The cluster is unavailable, and the client library will send the result again. If jobCtx is canceled, the error
+	// comes from that cancellation and not from an attempt to send, so it needs no warning.
+	case jobCtx.Err() == nil:
 		w.Infof("WARNING: the result of job %d is not confirmed yet, so this worker will send it again: %v", job.Seq, err)
 	}
 }
 
-// runJob runs the command for a job, and returns its error. In a job's last delivery attempt, it repeats a run that may
-// have failed through no fault of the job, because the job would otherwise become a dead letter. ctx is canceled when
-// the worker is told to stop, and jobCtx when the job must stop.
+// runJob runs the command for a job, and returns its error. ctx is canceled when the worker is told to stop, and jobCtx
+// when the job must stop.
+//
+// Normally the command runs once. It runs again only if both of these are true:
+//   - The failure may not be the job's fault: the command couldn't start, or the signal that stops the worker may have
+//     hit it too.
+//   - This is the job's last delivery attempt, so reporting the failure would make it a dead letter.
 func (w *worker) runJob(ctx, jobCtx context.Context, job *client.Job) error {
 	m := job.Message
 	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data) // for a webhook message, drop the original document after the text
 	sender := w.senderName(jobCtx, m.Sender, w.names.findName)
 
 	for {
-		wasStopping := ctx.Err() != nil
+		startedAfterStop := ctx.Err() != nil
 		failure := w.Command.RunUntil(jobCtx, m, sender, text, w.environment(job)...)
 		w.health.record(job.Seq, failure)
 
@@ -232,16 +241,18 @@ func (w *worker) runJob(ctx, jobCtx context.Context, job *client.Job) error {
 			_ = stream.Pause(ctx, signalDelay)
 		}
 
-		// The job isn't to blame if the command couldn't start, or was perhaps interrupted by the signal that stops the
-		// worker.
+		// exitBadJob is how the command itself rejects a job, so that code is no interruption.
 		failedToStart := errors.As(failure, new(*supervisor.StartError))
 		mayBeInterrupted := code > 0 && code != exitBadJob && ctx.Err() != nil
-		isJobResult := !failedToStart && !mayBeInterrupted
+		outcomeIsJobsOwn := !failedToStart && !mayBeInterrupted
 
-		// Don't repeat a run that began after the worker was told to stop, so that the loop ends.
-		if wasStopping || jobCtx.Err() != nil || isJobResult {
+		// Check the first condition. A run that started after the stop signal can't have been hit by it. Such a run is
+		// always the last, so that the worker can exit.
+		if startedAfterStop || jobCtx.Err() != nil || outcomeIsJobsOwn {
 			return failure
 		}
+
+		// Check the second condition.
 		if isLast, _ := job.IsLastDelivery(jobCtx); !isLast {
 			return failure
 		}

@@ -171,7 +171,7 @@ func (p *pager) handlePress(pressed ntfy.ButtonPress) {
 	}
 	p.mu.Unlock()
 
-	wake(p.pressQueued)
+	wake(p.buttonPressQueued)
 	if isNewlyConfirmed {
 		p.Infof("the phone of %s is confirmed to receive pages", pressed.By)
 		p.handleRosterChange()

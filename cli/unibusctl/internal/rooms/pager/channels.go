@@ -21,14 +21,14 @@ const quotaPeriod = 24 * time.Hour
 // channels sends notifications through the pager's two delivery channels: ntfy and a shell command. It is safe for concurrent
 // use.
 type channels struct {
-	ntfy     *ntfy.Server       // nil: there is only the command
-	command  *forward.Forwarder // its Command may be empty
-	execFrom int                // see Options.ExecFrom
-	quota    int
-	now      func() time.Time
-	status   *status
-	// sender returns the room (as a message) and the user to pass to the shell command in its environment.
-	sender func() (client.Message, bus.Handle)
+	ntfy            *ntfy.Server       // nil: there is only the command
+	command         *forward.Forwarder // its Command may be empty
+	commandFromStep int                // see Options.ExecFrom
+	quota           int
+	now             func() time.Time
+	status          *status
+	// commandIdentity returns the room (as a message) and the user to pass to the shell command in its environment.
+	commandIdentity func() (client.Message, bus.Handle)
 
 	mu   sync.Mutex
 	sent []time.Time // when ntfy has accepted a message, within quotaPeriod
@@ -46,9 +46,9 @@ type delivery struct {
 	unackedCount int // number of alerts that need a response, passed to the command as UNIBUS_OPEN
 }
 
-// routeAt returns the delivery channels to use at the given escalation step.
-func (c *channels) routeAt(step int) route {
-	isCommandDue := c.ntfy == nil || step >= c.execFrom
+// channelsForStep returns the delivery channels to use at the given escalation step.
+func (c *channels) channelsForStep(step int) route {
+	isCommandDue := c.ntfy == nil || step >= c.commandFromStep
 	return route{ntfy: c.ntfy != nil, exec: c.command.Command != "" && isCommandDue}
 }
 
@@ -105,7 +105,7 @@ func (c *channels) sendAll(ctx context.Context, deliveries []delivery) []route {
 }
 
 func (c *channels) runCommand(ctx context.Context, d delivery) error {
-	m, handle := c.sender()
+	m, handle := c.commandIdentity()
 	m.Topic = "alert"
 	m.Data = []byte(d.Text)
 	return c.command.RunOnce(ctx, m, string(handle),

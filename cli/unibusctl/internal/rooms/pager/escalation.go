@@ -27,9 +27,9 @@ type timingPolicy struct {
 
 // dueSummary describes a non-empty set of unacknowledged alerts, for deciding when the next page is due.
 type dueSummary struct {
-	hasPaged bool // a page was already sent for at least one of the alerts
-	hasNew   bool // at least one of the alerts has not been paged for
-	isUrgent bool // a new alert must not wait: it is more severe than the others, or no notification shows any of them
+	hasAlreadyPaged bool // a page was already sent for at least one of the alerts
+	hasNew          bool // at least one of the alerts has not been paged for
+	isUrgent        bool // a new alert must not wait: it is more severe than the others, or no notification shows any of them
 }
 
 // duration returns how long the given escalation step lasts before the next page. The configured steps last p.wait
@@ -48,42 +48,48 @@ func (p timingPolicy) duration(step int) time.Duration {
 	return min(d, limit)
 }
 
-// next returns the time at which the next page is due, and the escalation state that results if that page is sent now.
-// pending describes the unacknowledged alerts.
-func (e escalation) next(pending dueSummary, policy timingPolicy, now time.Time) (due time.Time, after escalation) {
-	// If all the alerts are new, start a new escalation immediately.
-	if !pending.hasPaged {
+// next returns when the next page is due, and the state that the escalation has if that page is sent now. alerts
+// summarizes the alerts that nobody has acknowledged.
+//
+// An escalation pages more people step by step. For example, with two steps of 5 minutes, it pages step 1 at 10:00 and
+// step 2 at 10:05. It then repeats the last step at growing intervals, and counts the repeats as steps 3, 4 and so on.
+// A new alert at 10:02 gets an extra page at once, and step 2 still follows at 10:05.
+func (e escalation) next(alerts dueSummary, policy timingPolicy, now time.Time) (due time.Time, newState escalation) {
+	// Nobody has been paged for any of these alerts, so start at step 1, immediately.
+	if !alerts.hasAlreadyPaged {
 		return now, escalation{step: 1, since: now, lastPage: now}
 	}
 
-	due = e.since.Add(policy.duration(e.step))
-	after = e
-	after.lastPage = now
+	due = e.since.Add(policy.duration(e.step)) // the end of the current step
+	newState = e
+	newState.lastPage = now
 
-	// A new alert gets an extra page before the next step, without delaying that step. After maxExtraPages, an alert
-	// that isn't urgent must wait for policy.wait since the last page.
-	if pending.hasNew && now.Before(due) {
+	// Decide between an extra page and the next step.
+	if alerts.hasNew && now.Before(due) {
+		// A new alert has arrived during the step, so send an extra page now. But after maxExtraPages of those, an
+		// alert that isn't urgent must wait for policy.wait since the last page, or for the end of the step.
 		extraPageAt := now
-		if !pending.isUrgent && e.extraPages >= maxExtraPages {
+		if !alerts.isUrgent && e.extraPages >= maxExtraPages {
 			extraPageAt = e.lastPage.Add(policy.wait)
 		}
 		if extraPageAt.Before(due) {
 			due = extraPageAt
 		}
-		after.extraPages++
+		newState.extraPages++
 	} else {
-		after.step = e.step + 1
-		after.since = now
+		// Move on to the next step.
+		newState.step = e.step + 1
+		newState.since = now
 	}
 
-	// Repeats of the last step become less frequent because their alerts are being ignored. A new alert hasn't been
-	// ignored, so go back to the last step's normal interval.
-	if pending.hasNew && after.step > policy.steps {
-		after.step = policy.steps
-		after.since = now
+	// The repeats have slowed down because their alerts are being ignored. A new alert hasn't been ignored, so go back
+	// to the last step's normal interval.
+	if alerts.hasNew && newState.step > policy.steps {
+		newState.step = policy.steps
+		newState.since = now
 	}
-	after.step = max(1, after.step)
-	return due, after
+	newState.step = max(1, newState.step) // steps count from 1, but a zero escalation has 0
+	return due, newState
 }
 
 // afterFailedPage returns the escalation state to use after a page has reached nobody. The next step begins at the

@@ -68,9 +68,9 @@ type outgoingPage struct {
 
 // pageResult says whom a page has reached.
 type pageResult struct {
-	reached   []bus.Handle
-	byCommand []bus.Handle          // the people reached for whom the command has run
-	replaced  map[bus.Handle]string // the IDs of the notifications that the page supersedes
+	reached          []bus.Handle
+	reachedByCommand []bus.Handle          // the people reached for whom the command has run
+	replaced         map[bus.Handle]string // the IDs of the notifications that the page supersedes
 }
 
 // recordDeliveries updates the paging state l with the outcome of sending page, and returns whom it reached.
@@ -87,7 +87,7 @@ func (l *lane) recordDeliveries(page outgoingPage, recipients []bus.Handle, acce
 
 		result.reached = append(result.reached, user)
 		if accepted[i].exec {
-			result.byCommand = append(result.byCommand, user)
+			result.reachedByCommand = append(result.reachedByCommand, user)
 		}
 		if replacedID := l.recordPageTo(user, page.id, accepted[i], page.due); replacedID != "" {
 			result.replaced[user] = replacedID
@@ -97,29 +97,33 @@ func (l *lane) recordDeliveries(page outgoingPage, recipients []bus.Handle, acce
 	return result
 }
 
-// recordPageTo records that user was paged for the due alerts, with notification id and through the channels in via:
-// ntfy push notifications, a shell command (exec), or both. It returns the ID of the user's previous ntfy notification
-// if the new one supersedes it.
+// recordPageTo notes that user has been paged for the due alerts, so that the notification can be updated when they
+// change. id identifies the notification. via says how it was sent: as a push notification (ntfy), through the
+// operator's shell command (exec), or both.
+//
+// A user should have only one push notification of each kind. If the new one supersedes an earlier one, recordPageTo
+// returns the earlier ID, for the caller to delete.
 func (l *lane) recordPageTo(user bus.Handle, id string, via route, due []*trackedAlert) (replacedID string) {
-	phone := l.phoneOf(user) // what the user has been notified of so far
+	shown := l.notificationOf(user) // our record of what the user has been sent
 
-	// Once all earlier alerts have ended, it no longer matters that the command ran for them.
-	if !slices.ContainsFunc(phone.alerts, (*trackedAlert).isOpen) {
-		phone.via.exec = false
+	// Updates go through every channel that carried a page for the alerts. If all the earlier alerts have ended, the
+	// command needs no more updates about them. The push channel stays, because its notification is still on the phone.
+	if !slices.ContainsFunc(shown.alerts, (*trackedAlert).isOpen) {
+		shown.via.exec = false
 	}
 
-	phone.add(due)
-	phone.via = route{ntfy: phone.via.ntfy || via.ntfy, exec: phone.via.exec || via.exec} // accumulates the channels used
-	phone.text = ""
+	shown.add(due)
+	shown.via = route{ntfy: shown.via.ntfy || via.ntfy, exec: shown.via.exec || via.exec}
+	shown.text = "" // differs from any real text, so the next update is always sent
 
-	if via.ntfy && phone.id != id {
-		replacedID = phone.id
-		phone.id = id
+	if via.ntfy && shown.id != id {
+		replacedID = shown.id
+		shown.id = id
 	}
 	return replacedID
 }
 
-func (l *lane) phoneOf(user bus.Handle) *phoneNotification {
+func (l *lane) notificationOf(user bus.Handle) *phoneNotification {
 	if l.phones[user] == nil {
 		l.phones[user] = &phoneNotification{}
 	}

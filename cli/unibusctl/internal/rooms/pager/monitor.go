@@ -99,7 +99,7 @@ func (p *pager) handleRosterChange() {
 	p.printedUnconfirmed = unconfirmed
 
 	// Unconfirmed phones are no problem if the first page (step 1) also goes through the shell command.
-	if p.channels.routeAt(1).exec {
+	if p.channels.channelsForStep(1).exec {
 		unconfirmed = nil
 	}
 	p.status.set(checkRecipients, checkSchedule(members, plan, unconfirmed))
@@ -239,19 +239,21 @@ func (p *pager) probe(ctx context.Context) error {
 	return nil
 }
 
-// syncClock requests the pager's lease record, and uses the response's timestamp to update the offset between the
-// cluster's clock and the local one. It returns the request's error.
+// syncClock measures how far the cluster's clock is ahead of the local one, and stores that in p.clockOffset. It
+// returns an error if the cluster doesn't respond.
 func (p *pager) syncClock(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 
 	start := p.Now()
+
+	// Fetch the pager's own forwarder record, just for the server time that comes with the response.
 	_, serverTime, err := p.api.Forwarder(ctx, p.opts.Room, p.opts.Name)
 
-	// The request should have timed out by then, so a slower response was read after the process had been frozen, and
-	// its timestamp is stale.
+	// A request ends within requestTimeout. If it seems to have taken twice that, this process was frozen meanwhile,
+	// and serverTime is stale.
 	if end := p.Now(); err == nil && end.Sub(start) < 2*requestTimeout {
-		p.clockOffset.Store(int64(serverTime.Sub(end.Round(0))))
+		p.clockOffset.Store(int64(serverTime.Sub(end.Round(0)))) // Round(0) drops the monotonic reading, leaving the wall clock
 	}
 	return err
 }
@@ -337,7 +339,7 @@ func (p *pager) announceRosterNotes(ctx context.Context) {
 
 	var deliveries []delivery
 	for user, lines := range linesByUser {
-		deliveries = append(deliveries, delivery{via: p.channels.routeAt(1), Notification: ntfy.Notification{
+		deliveries = append(deliveries, delivery{via: p.channels.channelsForStep(1), Notification: ntfy.Notification{
 			To: user, ID: newNotificationID(p.opts.Room, kindNote, p.now()), Title: string(p.opts.Room) + ": who is paged",
 			Text: strings.Join(lines, "\n"),
 		}})

@@ -29,40 +29,42 @@ const (
 // outage tracks a period in which every probe of the cluster has failed. Its times come from the local clock. The zero value
 // means no outage.
 type outage struct {
-	since    time.Time
-	notified []bus.Handle // users notified since the last repeat, by any pager process
-	retryAt  time.Time
-	repeatAt time.Time
-	interval time.Duration                     // current time between repeats
-	phones   map[bus.Handle]*phoneNotification // the notices that this process has sent
+	since          time.Time
+	notified       []bus.Handle // users notified since the last repeat, by any pager process
+	nextAttemptAt  time.Time
+	pageAllAgainAt time.Time
+	interval       time.Duration                     // current time between repeats
+	sentNotices    map[bus.Handle]*phoneNotification // the notices that this process has sent
 }
 
-// reportOutage is called after each failed probe of the cluster. Once the cluster has been unreachable for
-// outageTimeout, it pages the people last known to be on call, and repeats that at growing intervals.
+// reportOutage tells the people on call that the pager can't reach the cluster, so alerts may be going unnoticed. It is
+// called after each failed probe, and o holds its state between calls. The first notice goes out after outageTimeout,
+// and is repeated at growing intervals. Between repeats, it only retries the people who haven't got the notice.
 //
 // The notice contains no alert text and no button, because the recipients' access cannot be checked. Nobody can
 // acknowledge it, so it does not escalate.
 func (p *pager) reportOutage(ctx context.Context, o *outage, cause error) {
-	now := time.Now()
+	// o's timers use the local clock. p.now() is the estimated time of the cluster, for on-call shifts and for display.
+	localNow := time.Now()
 	if o.since.IsZero() {
-		*o = outage{since: now, phones: map[bus.Handle]*phoneNotification{}}
+		*o = outage{since: localNow, sentNotices: map[bus.Handle]*phoneNotification{}} // this is the first failed probe
 	}
 
 	timeout := outageTimeout
 	if !p.status.isActive() {
-		timeout += standbyDelay // so that the active pager reports first
+		timeout += standbyDelay // this process is a standby, so let the active pager report first
 	}
-	if now.Sub(o.since) < timeout || now.Before(o.retryAt) {
+	if localNow.Sub(o.since) < timeout || localNow.Before(o.nextAttemptAt) {
 		return
 	}
 
 	p.status.set(checkCluster, fmt.Errorf("the pager has lost the cluster: %w", cause))
 
 	// When a repeat is due, forget who has been notified, so that everyone is paged again.
-	if !now.Before(o.repeatAt) {
+	if !localNow.Before(o.pageAllAgainAt) {
 		o.interval = min(max(2*o.interval, firstOutageRepeat), maxRepeatInterval)
 		o.notified = nil
-		o.repeatAt = now.Add(o.interval)
+		o.pageAllAgainAt = localNow.Add(o.interval)
 	}
 	// Page those on the first escalation step who haven't been notified yet. Look up who is on call each time, because
 	// a shift can end during the outage.
@@ -76,21 +78,24 @@ func (p *pager) reportOutage(ctx context.Context, o *outage, cause error) {
 		problem = "has been refused by the cluster"
 	}
 	id := newNotificationID(p.opts.Room, kindOutage, p.now())
-	notified, sent := p.sendNotice(ctx, recipients, kindOutage, ntfy.Notification{
+
+	// haveNotice includes the users whom another pager process has already notified. sentByUs has only those that this
+	// call reached, with the channels used.
+	haveNotice, sentByUs := p.sendNotice(ctx, recipients, kindOutage, ntfy.Notification{
 		ID: id, Title: string(p.opts.Room) + ": the pager has lost the cluster",
 		Text: fmt.Sprintf("%s %s since %s. New alerts may page nobody. Check your monitoring, and run: unibusctl cluster status",
-			p.describeSelf(), problem, p.now().Add(-now.Sub(o.since)).UTC().Format("15:04 UTC")),
+			p.describeSelf(), problem, p.now().Add(-localNow.Sub(o.since)).UTC().Format("15:04 UTC")), // the outage's start, in cluster time
 	})
-	o.notified = append(o.notified, notified...)
-	o.retryAt = time.Now().Add(minRetryInterval)
+	o.notified = append(o.notified, haveNotice...)
+	o.nextAttemptAt = time.Now().Add(minRetryInterval)
 
-	// Remove the earlier outage notices that the new ones supersede.
+	// Delete the push notification (ntfy) that each of those users got last time, so that the notices don't pile up.
 	replaced := map[bus.Handle]string{}
-	for user, via := range sent {
-		if old := o.phones[user]; old != nil && old.via.ntfy && via.ntfy {
+	for user, via := range sentByUs {
+		if old := o.sentNotices[user]; old != nil && old.via.ntfy && via.ntfy {
 			replaced[user] = old.id
 		}
-		o.phones[user] = &phoneNotification{id: id, via: via}
+		o.sentNotices[user] = &phoneNotification{id: id, via: via}
 	}
 	p.channels.deleteAll(ctx, replaced)
 }
@@ -101,7 +106,7 @@ func (p *pager) reportRecovery(ctx context.Context, o *outage) {
 
 	var deliveries []delivery
 	for _, user := range p.cachedRoster().pageable(p.now()) {
-		if notice := o.phones[user]; notice != nil {
+		if notice := o.sentNotices[user]; notice != nil {
 			deliveries = append(deliveries, delivery{via: notice.via, Notification: ntfy.Notification{
 				To: user, ID: notice.id, Title: string(p.opts.Room) + ": the pager has the cluster again",
 				Text: fmt.Sprintf("%s reaches the cluster again, after %s.", p.describeSelf(),
@@ -165,7 +170,7 @@ func (p *pager) sendNotice(
 		}
 		n.To = user
 		n.Urgent = true
-		deliveries = append(deliveries, delivery{Notification: n, via: p.channels.routeAt(1)}) // the channels of the first escalation step
+		deliveries = append(deliveries, delivery{Notification: n, via: p.channels.channelsForStep(1)}) // the channels of the first escalation step
 	}
 
 	sent = map[bus.Handle]route{}

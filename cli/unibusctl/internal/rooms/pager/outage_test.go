@@ -25,7 +25,7 @@ func TestOutageNoticeHonoursExpiries(t *testing.T) {
 	p.status.setActive(func(error) {})
 	var o outage
 	fail := func(after time.Duration) {
-		s.clock, o.retryAt = testStart.Add(after), time.Time{}
+		s.clock, o.nextAttemptAt = testStart.Add(after), time.Time{}
 		p.reportOutage(t.Context(), &o, errors.New("no quorum"))
 	}
 	fail(0)

@@ -60,9 +60,9 @@ type pager struct {
 	hasListened     atomic.Bool  // ntfy has accepted a subscription to the buttons
 	hasCheckedLogin atomic.Bool  // the login to ntfy has been checked
 
-	pressQueued      chan struct{} // a press was added to presses
-	listenersChanged chan struct{} // the people who can be paged have changed
-	notes            chan string   // for the active worker to publish
+	buttonPressQueued chan struct{} // a press was added to presses
+	listenersChanged  chan struct{} // the people who can be paged have changed
+	notes             chan string   // for the active worker to publish
 
 	probedRosterAt time.Time // only watchCluster uses it
 
@@ -126,18 +126,23 @@ func Run(ctx context.Context, session *messaging.Session, o Options) error {
 	return err
 }
 
-// newPager returns a pager that hasn't connected or loaded its saved state yet.
+// newPager returns a pager, which notifies the people on call about a room's alerts. It hasn't connected or loaded its
+// saved state yet.
 func newPager(c *term.Console, api *client.Client, o Options) *pager {
 	p := &pager{
 		Console: c, opts: o, api: api, status: &status{Console: c}, persistent: newPersistentState(),
-		pressQueued: make(chan struct{}, 1), listenersChanged: make(chan struct{}, 1), notes: make(chan string, maxQueuedNotes),
+		buttonPressQueued: make(chan struct{}, 1), // signals that someone has pressed a notification's button
+		listenersChanged:  make(chan struct{}, 1),
+		notes:             make(chan string, maxQueuedNotes), // texts to publish in the room
 	}
 
+	// Pages go out through the ntfy push service, a shell command, or both. o.Forwarder runs that command. With both,
+	// the command joins in from escalation step o.ExecFrom.
 	p.channels = &channels{
-		ntfy: o.Ntfy, command: o.Forwarder, execFrom: o.ExecFrom, quota: o.Quota, now: p.now, status: p.status,
-		// sender supplies the room and sender for the environment of the notification command. The sender is the
-		// pager's own user.
-		sender: func() (client.Message, bus.Handle) {
+		ntfy: o.Ntfy, command: o.Forwarder, commandFromStep: o.ExecFrom, quota: o.Quota, now: p.now, status: p.status,
+		// The command is normally run for a room message, whose room and sender it gets in its environment. A page has
+		// no such message, so supply a stand-in from the pager's own user, and that user's name.
+		commandIdentity: func() (client.Message, bus.Handle) {
 			members := p.cachedRoster()
 			self, _ := members.member(members.Pager)
 			return client.Message{Room: o.Room, Sender: members.Pager}, self.Handle

@@ -47,37 +47,46 @@ func (s *scheduler) parseRecord(m client.Message) (r pageRecord, ok bool) {
 	return r, true
 }
 
-// publishRecord logs that a page was sent, and publishes a record of it in the alert room, so that a standby pager can
-// continue the escalation. l holds that escalation. The record's text is for people, as in "paged alice, bob. No
-// confirmed phone: bob". Its topic and headers are for the standby.
-func (s *scheduler) publishRecord(ctx context.Context, l *lane, page outgoingPage, result pageResult) {
+// publishRecord logs that a page was sent, and publishes a record of it in the alert room. The record has two
+// audiences. People read its text, such as "paged alice, bob. No confirmed phone: bob". A standby pager reads its topic
+// and headers, so that it can continue the escalation after a failover.
+//
+// paging holds the current escalation step and when it began.
+func (s *scheduler) publishRecord(ctx context.Context, paging *lane, page outgoingPage, result pageResult) {
 	text := "paged " + joinHandles(result.reached, ", ")
-	byPhoneOnly := filter(result.reached, func(h bus.Handle) bool { return !slices.Contains(result.byCommand, h) })
-	if unconfirmed := s.cluster.unconfirmed(byPhoneOnly); unconfirmed != nil { // users who never confirmed that their phone receives pages
+
+	// A user is reached by a push notification to their phone, by the operator's shell command, or both. Point out
+	// those who got only the push, and never confirmed that their phone receives pages.
+	byPhoneOnly := filter(result.reached, func(h bus.Handle) bool { return !slices.Contains(result.reachedByCommand, h) })
+	if unconfirmed := s.cluster.unconfirmed(byPhoneOnly); unconfirmed != nil {
 		text += ". No confirmed phone: " + joinHandles(unconfirmed, ", ")
 	}
-	if len(page.skipped) > 0 {
+	if len(page.skipped) > 0 { // people who should have been paged, but can't be
 		text += ". " + formatSkipped(page.skipped)
 	}
 	s.Infof("%s", text)
 
 	header := nats.Header{
-		alerts.PagedHeader: {joinHandles(result.reached, ",")}, sinceHeader: {l.since.UTC().Format(time.RFC3339Nano)}, idHeader: {page.id},
+		alerts.PagedHeader: {joinHandles(result.reached, ",")}, sinceHeader: {paging.since.UTC().Format(time.RFC3339Nano)}, idHeader: {page.id},
 	}
-	if len(result.byCommand) > 0 {
-		header.Set(execHeader, joinHandles(result.byCommand, ","))
+	if len(result.reachedByCommand) > 0 {
+		header.Set(execHeader, joinHandles(result.reachedByCommand, ","))
 	}
 
-	// Remember the ID, so that applyRecord ignores this record when it comes back from the room.
+	// This process will read the record back from the room. Remember its ID, so that it is ignored then.
 	s.pendingRecordIDs[page.id] = true
+
+	// The topic is call.SEQ.STEP.PAGER, such as call.42.2.main. SEQ is the message of the newest alert that the page
+	// was for (page.due). STEP is the escalation step, counting from 1.
 	lastSeq := slices.MaxFunc(page.due, compareSeq).Seq
 	s.cluster.publishAsync(ctx, client.OutgoingMessage{
-		Topic: fmt.Sprintf("%s.%d.%d.%s", pageTopic, lastSeq, max(1, l.step), s.opts.Name), Data: []byte(text), Header: header, // call.<newest alert paged for>.<escalation step>.<pager name>
+		Topic: fmt.Sprintf("%s.%d.%d.%s", pageTopic, lastSeq, max(1, paging.step), s.opts.Name), Data: []byte(text), Header: header,
 	})
 }
 
-// applyRecord updates the escalation state from m, the room's record of a page sent by another pager process. record is
-// m's parsed topic. It ignores this process's own records.
+// applyRecord catches up with a page that another pager process has sent, so that this process can continue the
+// escalation instead of starting over. Pagers publish a record of each page in the alert room. m is such a record, and
+// record is its parsed topic. This process's own records are ignored.
 func (s *scheduler) applyRecord(m client.Message, record pageRecord) {
 	id := m.Header.Get(idHeader)
 	if s.pendingRecordIDs[id] {
@@ -85,37 +94,40 @@ func (s *scheduler) applyRecord(m client.Message, record pageRecord) {
 		return
 	}
 
+	// Work out the sender's escalation state. If the header doesn't say when the step began, use the time of the
+	// record.
 	recorded := escalation{step: record.step, since: m.Time, lastPage: m.Time}
 	if since, err := time.Parse(time.RFC3339, m.Header.Get(sinceHeader)); err == nil {
 		recorded.since = since
 	}
 
-	// A record without an ID comes from an earlier release. Those use the room's name as the ID of every notification,
-	// and count each repeat as a further step. Cap the step at the schedule's last, or repeats would be slowed down as
-	// if many had passed.
-	isEarlierRelease := id == ""
-	if isEarlierRelease {
+	// Older releases send no ID, because they use the room's name for every notification. Their step number also keeps
+	// growing with each repeat. Here a high number means a long pause, because each step beyond the schedule doubles
+	// the interval. So take step 9 of a two-step schedule as step 2.
+	isFromOlderRelease := id == ""
+	if isFromOlderRelease {
 		id = string(s.opts.Room)
 		recorded.step = min(recorded.step, max(1, len(s.cluster.cachedRoster().scheduleAt(m.Time).steps)))
 	}
 
-	// Treat the alerts that the page covered as paged. Alerts and access requests escalate separately, each in its own
-	// lane.
+	// Alerts and access requests escalate separately, each in its own lane. The ID's prefix shows which lane the page
+	// was for. Adopt the state there, and mark the alerts that the page covered as paged.
 	s.syncOpenAlerts()
 	for _, l := range []*lane{s.lanes[kindPage], s.lanes[kindRequest]} {
 		due := filter(s.dueAlerts(l, m.Time), func(t *trackedAlert) bool { return t.Seq <= record.lastSeq })
-		belongsToLane := isEarlierRelease || strings.HasPrefix(id, notificationPrefix(s.opts.Room, l.kind))
+		belongsToLane := isFromOlderRelease || strings.HasPrefix(id, notificationPrefix(s.opts.Room, l.kind))
 		if len(due) == 0 || !belongsToLane {
 			continue
 		}
 
+		// The record doesn't say which alerts the page's text had room for, so assume all of them.
 		markPaged(due, due /* shown */)
 		l.escalation = recorded
 		byCommand := strings.Split(m.Header.Get(execHeader), ",")
 		for user := range strings.SplitSeq(m.Header.Get(alerts.PagedHeader), ",") {
-			// Note how each user was reached, so that later updates use the same channels. Assume those of the first
-			// step, plus the command if the record says that it ran.
-			via := s.channels.routeAt(1)
+			// Later updates must go through the same channels as the page. The record lists only the users for whom the
+			// shell command ran (exec). Beyond that, assume the channels of escalation step 1.
+			via := s.channels.channelsForStep(1)
 			via.exec = via.exec || (s.channels.command.Command != "" && slices.Contains(byCommand, user))
 			l.recordPageTo(bus.Handle(user), id, via, due)
 		}

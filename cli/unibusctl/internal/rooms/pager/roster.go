@@ -120,9 +120,15 @@ func (r roster) pageable(now time.Time) (out []bus.Handle) {
 	return sortHandles(out)
 }
 
-// scheduleAt returns the escalation steps at the given time: first the members of each --first room, then the alert
-// room's on-call shift, then everybody. A shift consists of a room's temporary members. Users who are in a room only
-// through an access request are paged only if nobody else can be.
+// scheduleAt works out whom to page at each escalation step, at the given time. The steps are:
+//  1. for each room given with --first: its shift, or else all its members
+//  2. the shift of the alert room
+//  3. everybody
+//
+// A room's shift is its temporary members, who are the people on call. Someone who is there only through an access
+// request isn't on call, and is paged only if nobody else can be.
+//
+// The result also lists, in s.skipped, the people who belong in a step but can't be paged.
 func (r roster) scheduleAt(now time.Time) (s schedule) {
 	pageable := r.pageable(now)
 
@@ -135,46 +141,49 @@ func (r roster) scheduleAt(now time.Time) (s schedule) {
 		return sortHandles(out)
 	}
 
-	// recordSkipped adds the members who cannot be paged to s.skipped. isOnCall gets the reason why one can't, and
-	// reports whether that is a problem, because the team relies on that person.
-	recordSkipped := func(members []bus.MemberInfo, isOnCall func(reason string) bool) {
+	// noteUnpageable adds to s.skipped those of members who can't be paged. isProblem gets the reason, such as a
+	// suspension, and says whether that leaves a gap in the on-call cover.
+	noteUnpageable := func(members []bus.MemberInfo, isProblem func(reason string) bool) {
 		for _, m := range members {
 			if !slices.Contains(pageable, m.Handle) {
-				s.addSkip(skippedUser{m.Handle, skipReason(m), isOnCall(skipReason(m))})
+				s.addSkip(skippedUser{m.Handle, skipReason(m), isProblem(skipReason(m))})
 			}
 		}
 	}
-	always := func(string) bool { return true }
+	alwaysAProblem := func(string) bool { return true }
 
-	// Each --first room is one step: its on-call shift if anyone on it can be paged, and otherwise all its members.
+	//  1. The --first rooms.
 	for _, room := range r.First {
-		// Leave out those who are in the room only through an access request. Afterwards is the role that outlasts it.
+		// Afterwards is the role that a member keeps when the requested access ends. Leave out those who then have
+		// none.
 		members := slices.DeleteFunc(r.activePeople(room.Members, now), func(m bus.MemberInfo) bool { return isByRequest(m) && m.Afterwards == "" })
 		shift := filter(members, isOnShift)
-		recordSkipped(shift, always)
+		noteUnpageable(shift, alwaysAProblem)
 		if people := pageableAmong(shift); people != nil {
 			s.addStep("on call in room "+string(room.Room), people)
 			continue
 		}
-		// Nobody on the shift can be paged, so use the whole room. A member who can't write in the alert room isn't a
+		// Nobody on the shift can be paged, so use the whole room. A member who can't write in the alert room is no
 		// problem here, because a room's owner often only manages it.
-		recordSkipped(members, func(reason string) bool { return reason != notWriter })
+		noteUnpageable(members, func(reason string) bool { return reason != notWriter })
 		s.addStep("room "+string(room.Room), pageableAmong(members))
 	}
 
-	// The next step is the alert room's own on-call shift.
+	//  2. The alert room's shift. team is the members who may write there, except those who may only because of an
+	//     access request.
 	team := slices.DeleteFunc(r.writers(now), func(m bus.MemberInfo) bool { return isByRequest(m) && !m.Afterwards.MayPublish() })
 	shift := filter(team, isOnShift)
-	recordSkipped(shift, always)
+	noteUnpageable(shift, alwaysAProblem)
 	s.addStep("on call", pageableAmong(shift))
-	// If there are no steps so far, the whole team is on call. A skipped member is then a problem only if their access
-	// has expired, because a suspension is deliberate.
-	recordSkipped(team, func(reason string) bool { return s.steps == nil && reason == accessExpired })
+	// Members outside the shift matter only if there is no step yet, because then the whole team is on call. Even so,
+	// only expired access is a problem. A suspension is deliberate.
+	noteUnpageable(team, func(reason string) bool { return s.steps == nil && reason == accessExpired })
 
-	// The last step is everybody. It replaces the previous step if that has the same people.
+	//  3. Everybody: the team, and the people of all earlier steps. This replaces the previous step if that has the
+	//     same people.
 	everybody := sortHandles(append(pageableAmong(team), s.peopleUpTo(len(s.steps))...))
 	if everybody == nil {
-		everybody = pageable
+		everybody = pageable // last resort: those who are there through an access request
 	}
 	if n := len(s.steps); n > 0 && slices.Equal(s.steps[n-1].people, everybody) {
 		s.steps = s.steps[:n-1]

@@ -178,7 +178,7 @@ func summarizeDue(due []*trackedAlert) (summary dueSummary) {
 	isAnyShown := false
 	for _, t := range due {
 		if t.isPaged() {
-			summary.hasPaged = true
+			summary.hasAlreadyPaged = true
 			worstPaged = max(worstPaged, t.Level())
 			isAnyShown = isAnyShown || t.shownInLastPage
 		} else {
@@ -247,15 +247,18 @@ func (s *scheduler) runOnce(ctx context.Context) time.Duration {
 	return max(0, min(wait, s.sendUpdates(ctx, now)))
 }
 
-// sendPage sends a page for l's due alerts to the users of the next escalation step. If isRetry is set, it pages only
-// the users whom the previous page failed to reach. It does nothing if another pager process has taken over.
+// sendPage notifies people about the alerts that still need a response. l is the paging state for one kind of
+// notification (alerts or access requests): the escalation step, and whom the last page failed to reach.
+//
+// A normal page advances the escalation, and goes to the people of the resulting step. With isRetry, the page goes only
+// to those whom the last page failed to reach. sendPage does nothing if another pager process has taken over.
 func (s *scheduler) sendPage(ctx context.Context, l *lane, isRetry bool) {
 	if !s.cluster.isStillActive(ctx) {
 		return
 	}
 
 	members := s.cluster.currentRoster(ctx)
-	due := s.dropDeleted(ctx, l)
+	due := s.dueAlertsExceptDeleted(ctx, l)
 	if isRetry { // newer alerts must go to everyone in the step, so leave them out of a retry
 		due = filter(due, (*trackedAlert).isPaged)
 	}
@@ -266,26 +269,28 @@ func (s *scheduler) sendPage(ctx context.Context, l *lane, isRetry bool) {
 	// Choose the recipients: those missed last time and, unless this is a retry, those of the next step.
 	now := s.now()
 	summary := summarizeDue(due)
-	plan := members.scheduleAt(now)
-	policy := s.policyFor(l, plan)
+	onCall := members.scheduleAt(now)
+	policy := s.policyFor(l, onCall)
 	recipients := slices.Clone(l.unreached)
 	if !isRetry {
-		_, l.escalation = l.next(summary, policy, now)
+		_, l.escalation = l.next(summary, policy, now) // updates l.step; the due time is of no interest any more
 		recipients = append(recipients, s.recipients(ctx, l, due, members, summary.hasNew)...)
 	}
 	pageable := members.pageable(now)
 	recipients = filter(sortHandles(recipients), func(h bus.Handle) bool { return slices.Contains(pageable, h) })
 
-	// Compose the page, and send it to each recipient. plan.skipped lists the users that the on-call schedule has
-	// passed over.
+	// Compose the page, and send it to each recipient. It also names the people who are on call but can't be paged
+	// (onCall.skipped).
 	page := outgoingPage{
-		id: newNotificationID(s.opts.Room, l.kind, now), due: due, content: composePage(s.opts.Room, due, plan.skipped),
-		skipped: plan.skipped,
+		id: newNotificationID(s.opts.Room, l.kind, now), due: due, content: composePage(s.opts.Room, due, onCall.skipped),
+		skipped: onCall.skipped,
 	}
+
+	// The text has room for only some of the alerts. page.shown lists those, in groups.
 	markPaged(due, slices.Concat(page.shown...))
 	deliveries := make([]delivery, len(recipients))
 	for i, user := range recipients {
-		deliveries[i] = delivery{Notification: s.buildNotification(user, page.id, page.content, now), via: s.channels.routeAt(l.step), unackedCount: len(due)}
+		deliveries[i] = delivery{Notification: s.buildNotification(user, page.id, page.content, now), via: s.channels.channelsForStep(l.step), unackedCount: len(due)}
 		deliveries[i].Urgent = true
 	}
 	accepted := s.channels.sendAll(ctx, deliveries)
@@ -296,8 +301,8 @@ func (s *scheduler) sendPage(ctx context.Context, l *lane, isRetry bool) {
 	result := l.recordDeliveries(page, recipients, accepted)
 	reachedSomeone := len(result.reached) > 0
 
-	// If a page reaches nobody, scheduleRetry moves on to the next escalation step. Prevent that after a retry, because
-	// the step has already reached someone.
+	// Schedule a retry for anyone who was missed. The last argument says whether this step has reached anyone, since
+	// otherwise it is skipped. Before a retry, the original page already has.
 	s.scheduleRetry(l, policy, reachedSomeone || isRetry)
 
 	// Record the page in the room, so that a standby pager can continue the escalation.
@@ -322,9 +327,9 @@ func markPaged(due, shown []*trackedAlert) {
 	}
 }
 
-// dropDeleted returns l's due alerts, without those whose message has been deleted. Before a repeated page, it asks the
+// dueAlertsExceptDeleted returns l's due alerts, without those whose message has been deleted. Before a repeated page, it asks the
 // cluster about the messages that the page would show, because the subscription misses deletions while disconnected.
-func (s *scheduler) dropDeleted(ctx context.Context, l *lane) []*trackedAlert {
+func (s *scheduler) dueAlertsExceptDeleted(ctx context.Context, l *lane) []*trackedAlert {
 	due := s.dueAlerts(l, s.now())
 	if len(due) == 0 || summarizeDue(due).hasNew {
 		return due

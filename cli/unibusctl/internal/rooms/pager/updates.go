@@ -21,12 +21,17 @@ const (
 	infoShare, lowQuotaShare = 0.25, 0.5
 )
 
-// queueInfoNotifications queues silent notifications about new alerts that aren't severe enough to page anyone, for the
-// users of the first escalation step. Notices of automatically granted access go to the owners of the affected room
-// instead. sendUpdates later sends them.
+// queueInfoNotifications announces new alerts that aren't severe enough to page anyone. They go silently to the people
+// of the first escalation step. A notice that access to a room was granted automatically goes to that room's owners
+// instead.
+//
+// Nothing is sent here. The alerts are only added to our record of what each user's phone should show, and sendUpdates
+// sends the changes later.
 func (s *scheduler) queueInfoNotifications(ctx context.Context, now time.Time) {
-	l := s.lanes[kindInfo] // a lane holds the users' notifications of one kind
+	infoState := s.lanes[kindInfo] // the users' informational notifications
 	members := s.cluster.cachedRoster()
+
+	// These alerts never page, so their pagedDueAt serves as a flag: zero means not announced yet.
 	unannounced := filter(s.open, func(t *trackedAlert) bool {
 		isReportable := t.AutoGranted || t.isFiring(now)
 		return isReportable && t.pagedDueAt.IsZero() && s.kindOf(t) == kindInfo
@@ -39,7 +44,7 @@ func (s *scheduler) queueInfoNotifications(ctx context.Context, now time.Time) {
 	byPerson := map[bus.Handle][]*trackedAlert{}
 	for _, t := range unannounced {
 		recipients := onCall
-		t.pagedDueAt = now // marks the alert as announced
+		t.pagedDueAt = now // announced
 		if t.AutoGranted {
 			recipients = s.pageableOwners(ctx, t.Room, members)
 		}
@@ -48,12 +53,13 @@ func (s *scheduler) queueInfoNotifications(ctx context.Context, now time.Time) {
 		}
 	}
 
-	// Add the alerts to each user's notification, which goes through the channels of the first step.
+	// Each user has one informational notification. It has a fixed ID, so each version replaces the last. It goes
+	// through the channels (push, shell command) of the first step.
 	for user, userAlerts := range byPerson {
-		phone := l.phoneOf(user)
+		phone := infoState.notificationOf(user)
 		phone.add(userAlerts)
 		phone.id = notificationPrefix(s.opts.Room, kindInfo)
-		phone.via = s.channels.routeAt(1)
+		phone.via = s.channels.channelsForStep(1)
 	}
 }
 
@@ -63,40 +69,42 @@ type pendingUpdate struct {
 	lane  *lane
 	phone *phoneNotification
 	content
-	hasDeleted bool // the outdated notification shows a deleted message
+	showsDeletedText bool // the outdated notification shows a deleted message
 }
 
-// findOutdated returns a silent update for each notification on a user's phone whose content is out of date. For the
-// other notifications, it forgets the alerts that need no further update.
-func (s *scheduler) findOutdated(now time.Time) (updates []pendingUpdate) {
-	for _, l := range s.lanes {
+// collectUpdates keeps the notifications on users' phones up to date. For example, once an alert is acknowledged, its
+// page should say so. It composes the text that each notification should have now, and returns a silent update wherever
+// that differs from the text last sent.
+//
+// As a side effect, a notification that is already up to date stops tracking the alerts that can't change it again.
+func (s *scheduler) collectUpdates(now time.Time) (updates []pendingUpdate) {
+	for _, l := range s.lanes { // one for each kind of notification
 		for user, phone := range l.phones {
-			// kept are the notification's alerts whose messages haven't been deleted. due are those that still page the
-			// user.
-			kept := phone.undeletedAlerts()
-			due := filter(kept, func(t *trackedAlert) bool { return l.kind != kindInfo && t.isFiring(now) })
-			update := pendingUpdate{to: user, lane: l, phone: phone, hasDeleted: len(kept) < len(phone.alerts)}
+			// An alert counts as deleted if its room message was. Informational alerts never page.
+			undeleted := phone.undeletedAlerts()
+			stillPaging := filter(undeleted, func(t *trackedAlert) bool { return l.kind != kindInfo && t.isFiring(now) })
+			update := pendingUpdate{to: user, lane: l, phone: phone, showsDeletedText: len(undeleted) < len(phone.alerts)}
 
 			switch {
-			case len(phone.alerts) == 0, len(due) > 0 && !update.hasDeleted:
-				// Leave a page alone while any of its alerts is unacknowledged, unless it shows deleted text. An
-				// offline phone receives only the last version of a notification, so a silent update would keep it from
-				// ringing.
+			case len(phone.alerts) == 0, len(stillPaging) > 0 && !update.showsDeletedText:
+				// There is either nothing to show, or a page that still needs a response. Leave such a page alone,
+				// unless it shows deleted text. An offline phone gets only the last version of a notification, so a
+				// silent update would keep it from ringing.
 				continue
-			case len(due) > 0: // repeat the page without the deleted text
-				update.content = composePage(s.opts.Room, due, nil)
-			default:
-				update.content = composeUpdate(s.opts.Room, kept)
+			case len(stillPaging) > 0: // repeat the page without the deleted text
+				update.content = composePage(s.opts.Room, stillPaging, nil)
+			default: // nothing pages any more, so describe the alerts' current state
+				update.content = composeUpdate(s.opts.Room, undeleted)
 			}
 
-			if update.text != phone.text {
+			if update.text != phone.text { // update.text is part of update.content
 				updates = append(updates, update)
 				continue
 			}
 
-			// The notification is current.
-			phone.alerts = kept
-			if !slices.ContainsFunc(kept, (*trackedAlert).isOpen) {
+			// The notification is up to date.
+			phone.alerts = undeleted
+			if !slices.ContainsFunc(undeleted, (*trackedAlert).isOpen) {
 				phone.alerts = nil // the user has been told how all of them ended
 			}
 		}
@@ -104,10 +112,13 @@ func (s *scheduler) findOutdated(now time.Time) (updates []pendingUpdate) {
 	return updates
 }
 
-// sendUpdates silently replaces outdated notifications, and returns the time until it must run again. It paces the
-// updates, to leave ntfy's rate limit for pages.
+// sendUpdates silently replaces the outdated notifications on users' phones, as after an acknowledgement. It returns
+// how long the caller may sleep, where 0 means to run again at once.
+//
+// Updates share the push service's (ntfy's) rate limit with pages, so they are paced: no round starts before
+// s.nextUpdateAt. That is updateInterval later for each update sent, or updateRetryInterval later after a failure.
 func (s *scheduler) sendUpdates(ctx context.Context, now time.Time) time.Duration {
-	updates := s.findOutdated(now)
+	updates := s.collectUpdates(now)
 	s.hasUpdates = len(updates) > 0
 	if !s.hasUpdates {
 		return idleInterval
@@ -115,11 +126,12 @@ func (s *scheduler) sendUpdates(ctx context.Context, now time.Time) time.Duratio
 	if left := s.nextUpdateAt.Sub(now); left > 0 {
 		return left
 	}
-	if !s.cluster.isStillActive(ctx) { // another pager has taken over
-		return 0
+	if !s.cluster.isStillActive(ctx) {
+		return 0 // another pager has taken over, so leave the updates to it
 	}
 
-	// Users who have lost access must learn nothing more, so forget their notifications.
+	// Users who have lost access must learn nothing more. Drop their updates, and also our record of their
+	// notifications.
 	pageable := s.cluster.currentRoster(ctx).pageable(now)
 	updates = slices.DeleteFunc(updates, func(u pendingUpdate) bool {
 		if slices.Contains(pageable, u.to) {
@@ -129,13 +141,16 @@ func (s *scheduler) sendUpdates(ctx context.Context, now time.Time) time.Duratio
 		return true
 	})
 
-	// Each update that is sent delays the next round by updateInterval.
+	// Prepare the deliveries.
 	deliveries := make([]delivery, len(updates))
-	unackedCount := len(s.dueAlerts(s.lanes[kindPage], now)) + len(s.dueAlerts(s.lanes[kindRequest], now))
+	unackedCount := len(s.dueAlerts(s.lanes[kindPage], now)) + len(s.dueAlerts(s.lanes[kindRequest], now)) // tells the shell command how many alerts need a response
 	s.nextUpdateAt = now
 	for i, u := range updates {
 		d := delivery{Notification: s.buildNotification(u.to, u.phone.id, u.content, now), via: u.phone.via, unackedCount: unackedCount}
-		if d.via.ntfy && !u.hasDeleted { // deleted text must leave the phone, even beyond the quota
+
+		// Skip the push if the daily quota doesn't allow it. But deleted text must leave the phone, even beyond the
+		// quota.
+		if d.via.ntfy && !u.showsDeletedText {
 			d.via.ntfy = s.isWithinQuota(u.lane.kind, now)
 		}
 		if !d.via.isEmpty() {
@@ -144,7 +159,8 @@ func (s *scheduler) sendUpdates(ctx context.Context, now time.Time) time.Duratio
 		deliveries[i] = d
 	}
 
-	for i, accepted := range s.channels.sendAll(ctx, deliveries) { // accepted has the channels that took the notification
+	// Send them, and record what each phone shows now. accepted has the channels that took the notification.
+	for i, accepted := range s.channels.sendAll(ctx, deliveries) {
 		if accepted.isEmpty() && !deliveries[i].via.isEmpty() {
 			s.nextUpdateAt = now.Add(updateRetryInterval) // sending failed, so try again later
 			continue

@@ -76,11 +76,12 @@ func (p *pager) work(ctx context.Context, room *client.Room, next uint64, at tim
 	return w.run(ctx, next, at)
 }
 
-// run is the active pager's main loop. It replays the alert room from the cursor, where next is the next message's
-// sequence number and at is the time of the message before it. It then handles messages, deletions, access requests and
-// button presses, and sends the pages that are due, until ctx is canceled.
+// run is the main loop of the active pager, the one process that notifies people of a room's alerts. It first replays
+// the room from the saved cursor, to rebuild the open alerts. next is the sequence number to start at, and at is the
+// time of the message before it. Until ctx is canceled, it then waits for events, sends the pages that are due, and
+// saves a new cursor.
 func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
-	backlogEnd, _, err := w.room.Cursor(ctx, client.FromNow())
+	endOfBacklog, _, err := w.room.Cursor(ctx, client.FromNow())
 	if err != nil {
 		return err
 	}
@@ -91,10 +92,10 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 	sub, err := w.room.Subscribe(ctx, client.SubscribeOptions{
 		From: client.FromCursor(next, at), OnStall: func(why error) { w.status.set(checkSubscription, why) },
 		OnGap: func(g client.Gap) { w.WarnAlways("%v", g.Err()) },
-		OnHidden: func(seq uint64) {
+		OnHidden: func(seq uint64) { // a message was deleted
 			select {
 			case deletions <- seq:
-			default: // the queue is full, but dropDeleted will find the deletion before the next repeated page
+			default: // the queue is full, but dueAlertsExceptDeleted will find the deletion before the next repeated page
 			}
 		},
 	}, func(m client.Message) {
@@ -110,17 +111,18 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 	go w.pollRequests(ctx, requests)
 
 	// Read the backlog before acting, because a later message may acknowledge an alert or already announce a request.
-	for next < backlogEnd {
+	for next < endOfBacklog {
 		select {
 		case m := <-incoming:
 			next, at = w.apply(ctx, m)
 		case <-time.After(catchUpTimeout): // the last messages may be deleted, or not meant for subscribers
-			backlogEnd = 0 // stop waiting for the backlog
+			endOfBacklog = 0 // stop waiting for the backlog
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 
+	// Wait for an event, or until the scheduler has work to do.
 	for wait := time.Duration(0); ; {
 		select {
 		case m := <-incoming:
@@ -129,7 +131,7 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 			w.scheduler.remove(seq)
 		case current := <-requests:
 			w.publishRequests(ctx, current)
-		case <-w.pressQueued:
+		case <-w.buttonPressQueued:
 			w.retryPressesAt = time.Time{} // handle the new button press at once
 		case text := <-w.notes:
 			w.publishAsync(ctx, client.OutgoingMessage{Topic: noteTopic, Data: []byte(text)})
@@ -145,17 +147,20 @@ func (w *worker) run(ctx context.Context, next uint64, at time.Time) error {
 			return ctx.Err()
 		}
 
+		// Act on pressed buttons, and send what is due. runOnce returns 0 if it may have more to send right away.
 		w.handlePresses(ctx)
 		wait = w.scheduler.runOnce(ctx)
 		if !w.retryPressesAt.IsZero() {
 			wait = min(wait, time.Until(w.retryPressesAt))
 		}
 
-		// Save the cursor from which a standby would replay the room. state.Cursor moves it back far enough to rebuild
-		// the open alerts. If none is open but the phones don't show that yet, keep the old cursor, so that a standby
-		// would replay those alerts too.
-		arePhonesCurrent := wait > 0 && !w.scheduler.hasUpdates
-		if len(w.scheduler.open) > 0 || arePhonesCurrent {
+		// Save the cursor in the lease that elects the active pager, so that a standby can take over from there.
+		// state.Cursor moves it back far enough to rebuild the open alerts.
+		//
+		// Don't save it just after the last alert has ended, while the notifications that say so are still unsent. The
+		// cursor would move past that alert, and a standby would never update the phones.
+		isAllSent := wait > 0 && !w.scheduler.hasUpdates
+		if len(w.scheduler.open) > 0 || isAllSent {
 			w.opts.Forwarder.Lease.Advance(w.scheduler.state.Cursor(next, at))
 		}
 	}
