@@ -28,7 +28,7 @@ type Limit struct {
 	Block      string   // the nats-server configuration block that contains Setting
 	Setting    string   // the name that unibus writes
 	Aliases    []string // the other names that nats-server accepts
-	Claim      string   // its name in an account JWT
+	JWTClaim   string   // its name in an account JWT
 	TiersAddUp bool     // the limit is the sum of a JWT's tiers, rather than the highest tier
 
 	IsMeasured   bool   // the services count its usage
@@ -40,11 +40,11 @@ type Limit struct {
 	count func(*bus.AppAccountLimits) *int
 
 	// The rest is optional.
-	label          string                     // see Label
-	initial        int64                      // see ForNewAccount
-	backstop       func(declared int64) int64 // see ServerValue
-	reservation    func(*bus.AppReservations) bus.AppReservation
-	jetStreamValue func(jsapi.AccountLimits) int64
+	label           string                     // see Label
+	newAccountValue int64                      // see ForNewAccount
+	raiseForServer  func(declared int64) int64 // see ServerValue
+	reservation     func(*bus.AppReservations) bus.AppReservation
+	jetStreamValue  func(jsapi.AccountLimits) int64
 }
 
 // Label returns the name of the limit in tables and sentences.
@@ -100,10 +100,10 @@ func (l Limit) SettingNames() []string { return slices.Concat(l.Aliases, []strin
 // ServerValue returns the value to configure in nats-server for a declared limit. It is higher than declared if unibus
 // enforces the limit itself.
 func (l Limit) ServerValue(declared int64) int64 {
-	if l.backstop == nil {
+	if l.raiseForServer == nil {
 		return declared
 	}
-	return l.backstop(declared)
+	return l.raiseForServer(declared)
 }
 
 // Reservation returns how much of this limit streams have reserved. ok is false if the limit can't be reserved, or if
@@ -141,7 +141,7 @@ func BySetting(block, name string) (Limit, bool) {
 
 // ByClaim finds a limit by its name in a JWT.
 func ByClaim(claim string) (Limit, bool) {
-	return find(func(l Limit) bool { return l.Claim == claim })
+	return find(func(l Limit) bool { return l.JWTClaim == claim })
 }
 
 func find(matches func(Limit) bool) (Limit, bool) {
@@ -165,7 +165,7 @@ func Defaults() (values bus.AppAccountLimits) {
 // the defaults, because the command also reserves the space for them.
 func ForNewAccount() (values bus.AppAccountLimits) {
 	for _, l := range All() {
-		l.Set(&values, cmp.Or(l.initial, l.Default))
+		l.Set(&values, cmp.Or(l.newAccountValue, l.Default))
 	}
 	return values
 }

@@ -5,12 +5,22 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// All returns the limits in the order in which they are printed. Scripts depend on that order, so add new limits at the
-// end.
+// All returns the table of the limits that an application account can have. The less obvious fields are:
+//   - Default applies if the inventory doesn't set the limit. newAccountValue, if set, is used instead for a newly
+//     created account.
+//   - Block and Setting say where the limit goes in nats-server's configuration. Aliases are other names that the
+//     server accepts.
+//   - The JWT fields say how to read the limit from a NATS account JWT: its name there, and whether the JWT's JetStream
+//     tiers add up.
+//   - WhenExceeded tells the operator what happens if the limit is lowered below the account's usage.
+//   - raiseForServer gives nats-server a higher value, for a limit that unibus enforces itself.
 //
-// Never raise the defaults for disk and memory: an inventory that reserves just enough for its accounts would become
-// invalid. The default streams times consumers must fit on the smallest node, even with three replicas per consumer
-// (see BenchmarkFullAccount).
+// When you change the table:
+//   - Add new limits at the end, because scripts depend on the order in which they are printed.
+//   - Never raise the defaults for disk and memory. An inventory that reserves just enough for its accounts would
+//     become invalid.
+//   - The smallest node must cope with an account at its defaults: 20 streams with 250 consumers each, even at three
+//     replicas per consumer. BenchmarkFullAccount measures that.
 func All() []Limit {
 	return []Limit{
 		{
@@ -20,7 +30,7 @@ func All() []Limit {
 			Block:          JetStreamBlock,
 			Setting:        "max_file",
 			Aliases:        []string{"max_store", "max_disk", "store", "disk"},
-			Claim:          "disk_storage",
+			JWTClaim:       "disk_storage",
 			TiersAddUp:     true,
 			IsMeasured:     true,
 			WhenExceeded:   "its file streams take no more messages",
@@ -29,20 +39,20 @@ func All() []Limit {
 			jetStreamValue: func(l jsapi.AccountLimits) int64 { return l.Disk },
 		},
 		{
-			Key:            "memory",
-			Help:           "`SIZE` of its memory streams, with all replicas",
-			Default:        32 << 20,
-			Block:          JetStreamBlock,
-			Setting:        "max_mem",
-			Aliases:        []string{"max_memory", "mem", "memory"},
-			Claim:          "mem_storage",
-			TiersAddUp:     true,
-			IsMeasured:     true,
-			WhenExceeded:   "its memory streams take no more messages",
-			initial:        128 << 20,
-			size:           func(l *bus.AppAccountLimits) *int64 { return &l.Memory },
-			reservation:    func(r *bus.AppReservations) bus.AppReservation { return r.Memory },
-			jetStreamValue: func(l jsapi.AccountLimits) int64 { return l.Memory },
+			Key:             "memory",
+			Help:            "`SIZE` of its memory streams, with all replicas",
+			Default:         32 << 20,
+			Block:           JetStreamBlock,
+			Setting:         "max_mem",
+			Aliases:         []string{"max_memory", "mem", "memory"},
+			JWTClaim:        "mem_storage",
+			TiersAddUp:      true,
+			IsMeasured:      true,
+			WhenExceeded:    "its memory streams take no more messages",
+			newAccountValue: 128 << 20,
+			size:            func(l *bus.AppAccountLimits) *int64 { return &l.Memory },
+			reservation:     func(r *bus.AppReservations) bus.AppReservation { return r.Memory },
+			jetStreamValue:  func(l jsapi.AccountLimits) int64 { return l.Memory },
 		},
 		{
 			Key:            "streams",
@@ -51,7 +61,7 @@ func All() []Limit {
 			Block:          JetStreamBlock,
 			Setting:        "max_streams",
 			Aliases:        []string{"streams"},
-			Claim:          "streams",
+			JWTClaim:       "streams",
 			TiersAddUp:     true,
 			IsMeasured:     true,
 			WhenExceeded:   "it can add none",
@@ -65,7 +75,7 @@ func All() []Limit {
 			Block:          JetStreamBlock,
 			Setting:        "max_consumers",
 			Aliases:        []string{"consumers"},
-			Claim:          "consumer",
+			JWTClaim:       "consumer",
 			IsMeasured:     true,
 			WhenExceeded:   "that stream can get no more",
 			label:          "consumers of one stream",
@@ -73,17 +83,17 @@ func All() []Limit {
 			jetStreamValue: func(l jsapi.AccountLimits) int64 { return l.Consumers },
 		},
 		{
-			Key:          "connections",
-			Help:         "`N` connections",
-			Default:      500,
-			Block:        LimitsBlock,
-			Setting:      "max_connections",
-			Aliases:      []string{"max_conn"},
-			Claim:        "conn",
-			IsMeasured:   true,
-			WhenExceeded: "new ones are refused, and some may be closed",
-			count:        func(l *bus.AppAccountLimits) *int { return &l.Connections },
-			backstop:     connectionBackstop,
+			Key:            "connections",
+			Help:           "`N` connections",
+			Default:        500,
+			Block:          LimitsBlock,
+			Setting:        "max_connections",
+			Aliases:        []string{"max_conn"},
+			JWTClaim:       "conn",
+			IsMeasured:     true,
+			WhenExceeded:   "new ones are refused, and some may be closed",
+			count:          func(l *bus.AppAccountLimits) *int { return &l.Connections },
+			raiseForServer: connectionBackstop,
 		},
 	}
 }

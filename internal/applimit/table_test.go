@@ -26,7 +26,7 @@ func TestEachLimitIsComplete(t *testing.T) {
 		if sys.AppAccountsIn(map[string]string{sys.AppAccountsKey: entry})["shop"] != set {
 			t.Errorf("%s is lost in the metadata %q: add it to listedLimits in package sys", l.Key, entry)
 		}
-		if l.Help == "" || l.Block == "" || l.Setting == "" || l.Claim == "" {
+		if l.Help == "" || l.Block == "" || l.Setting == "" || l.JWTClaim == "" {
 			t.Errorf("%s needs Help, Block, Setting and Claim", l.Key)
 		}
 		if l.IsMeasured && l.WhenExceeded == "" {

@@ -51,7 +51,7 @@ func TestIdleReplicaIsNotTheOnlyOne(t *testing.T) {
 	for group, isSingle := range map[string]bool{"S-R1F-a": true, "S-R1M-a": true, "S-R3F-a": false, "S-R3M-a": false, "": false} {
 		d := streamDetail{Group: group}
 		d.Cluster.Leader = "n3"
-		if r := d.replica("shop"); r.SingleReplica != isSingle || r.IsIdle == isSingle || (r.Leader == "n3") != isSingle {
+		if r := d.replica("shop"); r.SingleReplica != isSingle || r.IsRaftStopped == isSingle || (r.Leader == "n3") != isSingle {
 			t.Errorf("group %q: %+v", group, r)
 		}
 	}

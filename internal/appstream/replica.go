@@ -29,10 +29,10 @@ type Replica struct {
 	OldestAt time.Time
 	// Replicas is the number of servers that should hold the stream.
 	Replicas int
-	// IsIdle is set if the replica's Raft group isn't running, for example while its server starts or stops. The server
+	// IsRaftStopped is set if the replica's Raft group isn't running, for example while its server starts or stops. The server
 	// then knows neither the leader nor the number of replicas, so Leader, Replicas and SingleReplica have their zero
 	// values.
-	IsIdle bool
+	IsRaftStopped bool
 }
 
 // jsz is a server's JSZ response for one application account. Of the functions that use it, only Retentions requests
@@ -94,10 +94,13 @@ func (d streamDetail) replica(account bus.AppAccount) Replica {
 		},
 		State: d.State.ReplicaState, Created: d.Created, Group: d.Group, OldestAt: d.State.OldestAt,
 	}
-	// d.Cluster.Group is empty for a stream with a single replica. But it is also empty while a replica's Raft group
-	// isn't running (IsIdle): the server then describes it as the only replica, with itself as the leader. Only the
-	// group's name, d.Group, tells the two cases apart.
-	if r.IsIdle = d.Cluster.Group == "" && !singleGroupPattern.MatchString(d.Group); r.IsIdle {
+	// The entry names the stream's Raft group twice. d.Group is always set, and shows the replica count: a name like
+	// S-R1F-... means a single replica. d.Cluster.Group is set only while a Raft group is running, which a single
+	// replica never has.
+	//
+	// So if a stream with several replicas lacks d.Cluster.Group, its Raft group is stopped on this server. The server
+	// then wrongly describes itself as the only replica and the leader, so leave those fields unset.
+	if r.IsRaftStopped = d.Cluster.Group == "" && !singleGroupPattern.MatchString(d.Group); r.IsRaftStopped {
 		return r
 	}
 

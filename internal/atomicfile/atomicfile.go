@@ -23,7 +23,11 @@ const (
 	SyncFileAndDir
 )
 
-// Write creates or replaces the file at path. The file gets exactly the given mode, regardless of the umask.
+// Write atomically creates or replaces the file at path: a reader sees either the old content or the new, never a part.
+// It writes path.tmp, and renames that to path. The file gets the given mode, regardless of the umask.
+//
+// sync says what is flushed to disk. With SyncNothing, a power cut may leave an empty file. With SyncFile, it leaves
+// the old or the new content. With SyncFileAndDir, the new content survives once Write has returned.
 func Write(path string, data []byte, mode fs.FileMode, sync Sync) error {
 	f, err := os.OpenFile(path+".tmp", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, mode)
 	if err != nil {
@@ -31,7 +35,10 @@ func Write(path string, data []byte, mode fs.FileMode, sync Sync) error {
 	}
 
 	_, err = f.Write(data)
-	if err == nil && mode != 0o600 { // a umask removes only other users' permissions
+
+	// The umask may have removed bits from mode, so put them back. 0o600 needs no repair, because it has only the
+	// owner's bits, which a normal umask leaves alone.
+	if err == nil && mode != 0o600 {
 		err = f.Chmod(mode)
 	}
 	if err == nil && sync != SyncNothing {

@@ -76,17 +76,19 @@ type OriginInfo struct {
 	Error   *Error        `json:"error"`
 }
 
-// NextOf returns the sequence number at which the stream can resume reading from its source o without skipping a
-// message. It ignores sources in other accounts. It returns 0 if the stream reports no position beyond the source's
-// configured start.
+// NextOf returns the sequence number in the source stream o from which stream s would continue copying. For example, if
+// s has copied o up to 41, it returns 42. It returns 0 if s hasn't got beyond the start that is configured in o.
+// Sources in other accounts (External) are ignored.
 func (s StreamInfo) NextOf(o Origin) (next uint64) {
-	// Sources are matched by name and subject filter (Describe). If several match, use the lowest position.
+	// Find o among the reported sources, by name and subject filter (Describe). source.Seq is the last sequence copied.
+	// If several match, take the lowest, so that no message is skipped. next is 0 until the first match.
 	for _, source := range s.Sources {
 		if source.External == nil && source.Describe() == o.Describe() && (next == 0 || source.Seq < next) {
 			next = source.Seq + 1
 		}
 	}
 
+	// Without a configured start (StartSeq 0), copying starts at 1.
 	if next <= max(o.StartSeq, 1) {
 		return 0
 	}

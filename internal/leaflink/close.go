@@ -40,21 +40,25 @@ func sharesOf(account bus.AppAccount, metadata map[string]string) []bus.AppShare
 
 // Selection specifies which leaf node connections to close on one node.
 type Selection struct {
-	Node     string
-	Accounts []bus.AppAccount // accounts whose leaf nodes must reconnect
-	Allowed  []bus.AppAccount // accounts that currently allow leaf nodes; those of any other account are closed too
-	Before   time.Time        // if set, connections to Accounts that started later stay open
+	Node          string
+	Accounts      []bus.AppAccount // accounts whose leaf nodes must reconnect
+	Allowed       []bus.AppAccount // accounts that currently allow leaf nodes; those of any other account are closed too
+	StartedBefore time.Time        // if set, connections to Accounts that started later stay open
 }
 
-// reasonToClose returns a code that tells the operator why c must be closed, or "" if it can stay open.
+// reasonToClose decides whether c is a leaf node connection that must be closed after a configuration change. It
+// returns the reason as a code for the operator, or "" if c can stay open.
 func (s Selection) reasonToClose(c sys.Connection) string {
-	account, _ := bus.AppAccountOf(string(c.Account)) // empty, and so not allowed, unless it is an application account
+	account, _ := bus.AppAccountOf(string(c.Account)) // "" unless it is an application account
 	switch {
 	case !c.IsLeaf:
 		return ""
+	// The account doesn't allow leaf nodes (any more).
 	case !slices.Contains(s.Allowed, account):
 		return "no_leaves"
-	case slices.Contains(s.Accounts, account) && (s.Before.IsZero() || c.Start.Before(s.Before)): // s.Accounts must reconnect, unless the connection started after s.Before
+	// What the account shares with other accounts has changed, which a leaf node learns only by reconnecting. If a
+	// cutoff time is set, connections that started after it are already up to date.
+	case slices.Contains(s.Accounts, account) && (s.StartedBefore.IsZero() || c.Start.Before(s.StartedBefore)):
 		return "shares_changed"
 	}
 	return ""

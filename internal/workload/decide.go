@@ -59,9 +59,12 @@ type Verdict struct {
 	Login       access.Login // set only if IsFromOwner is set
 }
 
-// Decide checks a JWT that a platform issued to a pod or CI job against the workload logins in state, at state.Now. It
-// has no side effects. If the verdict's Reason is empty, the token is valid and access.Access.ForLogin decides the
-// rest, as for any login.
+// Decide checks the JWT with which a workload, such as a Kubernetes pod or a CI job, tries to log in. The token must
+// match a workload login in state: a rule that lets certain tokens of a trusted issuer act as a machine user. Decide
+// has no side effects, and takes the time from state.Now.
+//
+// If the verdict's Reason is empty, the token is valid. The caller must still check the user's access, as for any
+// login.
 func Decide(state access.State, jwt string) (v Verdict) {
 	t, err := parseToken(jwt)
 	if err != nil {
@@ -78,6 +81,7 @@ func Decide(state access.State, jwt string) (v Verdict) {
 		return v.fail(NoLogin, "no workload login has the audience %.200q", t.audiences[0])
 	}
 
+	// The token must come from that login's issuer.
 	issuer, isRegistered := state.Issuer(v.Workload.Issuer)
 	if !isRegistered {
 		return v.fail(Issuer, "issuer %s is removed, or its record cannot be read", v.Workload.Issuer)
@@ -89,11 +93,15 @@ func Decide(state access.State, jwt string) (v Verdict) {
 		return v.fail(Issuer, "the token is from %.200q, and issuer %s is %s", t.issuer, issuer.Name, issuer.URL)
 	}
 
-	// endReason says why the workload login was disabled, and is empty if it wasn't. That is permanent, except for
-	// TokenRestored: the login comes from a backup, and the operator may still revive it.
-	endReason := v.Machine.WorkloadEnd(v.Workload, state.Now)
-	if v = v.checkSignature(t, issuer); v.Reason == UnknownKey && endReason != "" && endReason != bus.TokenRestored {
-		// UnknownKey counts as temporary, but fetching the issuer's keys wouldn't help a disabled login.
+	// Find out whether the login has been disabled ("" if not). That is reported only at the end, once the token has
+	// proved genuine. Disabling is permanent, with one exception: after a restore from a backup (TokenRestored), the
+	// operator can enable the login again.
+	disabledReason := v.Machine.WorkloadEnd(v.Workload, state.Now)
+
+	// Check the signature.
+	if v = v.checkSignature(t, issuer); v.Reason == UnknownKey && disabledReason != "" && disabledReason != bus.TokenRestored {
+		// UnknownKey would make the node fetch the issuer's keys again, in case there is a new one. That is pointless
+		// for a login that is disabled for good, so report a plain bad signature instead.
 		return v.fail(Signature, "%s, and the workload login has ended", v.Detail)
 	}
 	if v.Reason != "" {
@@ -104,13 +112,14 @@ func Decide(state access.State, jwt string) (v Verdict) {
 		return v
 	}
 
-	switch endReason {
+	// The token is genuine and matches. Accept it if the login is enabled and the token hasn't expired.
+	switch disabledReason {
 	case "":
 		return v.checkTimes(t, state.Now)
 	case bus.TokenRestored:
 		return v.fail(Restored, "the workload login has ended with a restore")
 	}
-	return v.fail(Ended, "the workload login has ended: %s", endReason)
+	return v.fail(Ended, "the workload login has ended: %s", disabledReason)
 }
 
 func (v Verdict) fail(reason, format string, args ...any) Verdict {

@@ -91,7 +91,7 @@ func (c *appCollector) refresh(ctx context.Context, now time.Time) {
 // hasOnlyCopyInMemory reports whether a restart of the server would destroy the only copy of a message.
 func (c *appCollector) hasOnlyCopyInMemory() bool {
 	return slices.ContainsFunc(c.replicas, func(r appstream.Replica) bool {
-		mayBeSingle := r.SingleReplica || r.IsIdle
+		mayBeSingle := r.SingleReplica || r.IsRaftStopped
 		return r.Memory && mayBeSingle && r.Messages > 0
 	})
 }

@@ -39,7 +39,7 @@ type auditEvent struct {
 	Hint   string    `json:"next"` // a command that may help
 
 	mergeKey     string     // equal for events that can be merged; empty: never merge
-	user         string     // who was denied; empty for an unknown key
+	deniedUser   string     // who was denied; empty for an unknown key
 	notFoundRoom bus.RoomID // the room for which the API returned "not found"
 }
 
@@ -157,29 +157,32 @@ func (s *server) parseAuditFilter(filter string) (period func() timeRange, query
 	return func() timeRange { return timeRange{begin: s.now().Add(-time.Duration(hours) * time.Hour)} }, query, err
 }
 
-// loadAuditPage returns the audit events in period, filtered by q's user, room and account. Users other than admins and
-// auditors see only the changes in rooms that they own.
+// loadAuditPage loads the web UI's audit log page: the events in period, filtered by q's user, room and account. If
+// there are too many, it returns the newest and sets Truncated. The page also has a separate list of deletions and
+// purges.
 func (s *server) loadAuditPage(ctx context.Context, period timeRange, q bus.AuditQuery) (any, error) {
-	// A period that reaches the present is queried without an upper limit.
+	// The period's end is needed in two forms: shownUntil for display, and queryUntil for the query. If the period
+	// reaches the present, the page shows "until now", but the query has no upper limit.
 	begin := period.begin.UTC().Truncate(time.Millisecond)
-	end := period.end
+	queryUntil := period.end
 	shownUntil := s.now().UTC().Truncate(time.Millisecond)
-	if !end.IsZero() && end.Before(shownUntil) {
-		shownUntil = end.UTC()
+	if !queryUntil.IsZero() && queryUntil.Before(shownUntil) {
+		shownUntil = queryUntil.UTC()
 	} else {
-		end = time.Time{}
+		queryUntil = time.Time{} // no upper limit
 	}
 	q.Since = begin
-	q.Until = end
+	q.Until = queryUntil
 	q.Limit = auditPageSize
 
+	// Ordinary users see only the changes in the rooms that they own.
 	if !s.manager.isAdminOrAuditor() {
 		records, names, truncated, err := s.auditOfOwnedRooms(ctx, q)
 		if err != nil {
 			return nil, err
 		}
 		out := auditPage{Headline: "Changes in your rooms", Since: begin, Until: shownUntil, Events: toAuditEvents(records, names), Truncated: truncated}
-		out.Deletions, err = s.loadDeletions(ctx, q, records, names)
+		out.Deletions, err = s.loadDeletionEvents(ctx, q, records, names)
 		return out, err
 	}
 
@@ -198,7 +201,8 @@ func (s *server) loadAuditPage(ctx context.Context, period timeRange, q bus.Audi
 		}
 	}
 
-	records, oldest, err := readNewestAudit(ctx, s.API.Audit, q, shownUntil)
+	// Reading goes backwards in time, and may stop before it gets to begin.
+	records, completeSince, err := readNewestAudit(ctx, s.API.Audit, q, shownUntil)
 	if err != nil {
 		return nil, err
 	}
@@ -206,18 +210,19 @@ func (s *server) loadAuditPage(ctx context.Context, period timeRange, q bus.Audi
 		records = slices.DeleteFunc(records, func(r bus.AuditRecord) bool { return selftest.IsRoutine(r.AuditEntry, names[r.User]) })
 	}
 
-	out := auditPage{Since: oldest, Until: shownUntil, Events: toAuditEvents(records, names), Truncated: oldest.After(begin)}
+	out := auditPage{Since: completeSince, Until: shownUntil, Events: toAuditEvents(records, names), Truncated: completeSince.After(begin)}
 	if len(out.Events) > maxAuditEvents {
 		out.Events = out.Events[:maxAuditEvents]
 		out.Truncated = true
 		out.Since = out.Events[maxAuditEvents-1].At
 	}
 
-	if err := s.markMistypedRooms(ctx, out.Events); err != nil {
+	// A request for a room that doesn't exist is shown as a typo, not as a denial.
+	if err := s.relabelRoomTypos(ctx, out.Events); err != nil {
 		return nil, err
 	}
 	out.Headline = auditHeadline(out.Events)
-	out.Deletions, err = s.loadDeletions(ctx, q, records, names)
+	out.Deletions, err = s.loadDeletionEvents(ctx, q, records, names)
 	return out, err
 }
 
@@ -263,12 +268,15 @@ func (s *server) auditOfOwnedRooms(
 	}), names, truncated, nil
 }
 
-// readNewestAudit reads the audit log backwards from q.Until, or from now, until it reaches q.Since or has read about
-// maxAuditPages pages. The result is complete from the time oldest on. If q.User is set, records with that user as the
-// actor are included too.
+// readNewestAudit reads the newest audit records that match q, in no particular order. The result has all records from
+// completeSince on. That is q.Since, unless there were too many to read. now is the end of the period. If q.User is
+// set, the result has both what that user did and what was done to them.
+//
+// The API only pages forwards, from old to new. So this reads ever longer spans of time, working backwards: the last 15
+// minutes, then the 30 before those, then the 60 before those, and so on. Each span is read in full.
 func readNewestAudit(
 	ctx context.Context, read func(context.Context, bus.AuditQuery) ([]bus.AuditRecord, string, error), q bus.AuditQuery,
-	now time.Time) (records []bus.AuditRecord, oldest time.Time, err error,
+	now time.Time) (records []bus.AuditRecord, completeSince time.Time, err error,
 ) {
 	queries := []bus.AuditQuery{q}
 	if q.User != "" {
@@ -286,28 +294,29 @@ func readNewestAudit(
 	}
 	seen := map[position]bool{}
 
-	// Each page lists its oldest records first. To get the newest ones, query successively earlier time spans, each
-	// twice as long as the last.
-	oldest = now
-	end := q.Until
-	pages := 0
-	for span := firstAuditSpan; oldest.After(q.Since) && pages < maxAuditPages; span *= 2 {
-		until := oldest
-		if until.Equal(now) { // the first span
-			until = end // q.Until may be zero, for no upper limit, because the nodes' clocks may be ahead
+	completeSince = now
+	requestedUntil := q.Until
+	extraPages := 0 // the cost limit counts only pages after the first of each query, so quiet spans are free
+	for span := firstAuditSpan; completeSince.After(q.Since) && extraPages < maxAuditPages; span *= 2 {
+		// This span ends where the previous one began. The very first ends at q.Until instead of now. That may be zero,
+		// for no limit, because the nodes' clocks may be ahead.
+		spanEnd := completeSince
+		if spanEnd.Equal(now) {
+			spanEnd = requestedUntil
 		}
-		oldest = oldest.Add(-span)
-		if oldest.Before(q.Since) {
-			oldest = q.Since
+		completeSince = completeSince.Add(-span)
+		if completeSince.Before(q.Since) {
+			completeSince = q.Since
 		}
 
-		for _, q := range queries {
-			q.Since = oldest
-			q.Until = until
-			for ; ; pages++ {
-				page, next, err := read(ctx, q)
+		// Read every page of every query for this span.
+		for _, spanQuery := range queries {
+			spanQuery.Since = completeSince
+			spanQuery.Until = spanEnd
+			for ; ; extraPages++ {
+				page, next, err := read(ctx, spanQuery)
 				if err != nil {
-					return nil, oldest, err
+					return nil, completeSince, err
 				}
 				for _, r := range page {
 					if key := (position{r.Instance, r.Seq, r.Index}); !seen[key] {
@@ -318,11 +327,11 @@ func readNewestAudit(
 				if next == "" {
 					break
 				}
-				q.After = next
+				spanQuery.After = next
 			}
 		}
 	}
-	return records, oldest, nil
+	return records, completeSince, nil
 }
 
 // toAuditEvents converts audit records to events, newest first, and merges repeats that are less than mergeWindow
@@ -386,14 +395,21 @@ func fillPhrase(phrase string, names map[byte]string) (words []string) {
 	return words
 }
 
-// newAuditEvent describes an audit record as a sentence for the audit log page. names maps nkeys to usernames. It
-// returns false if the record shouldn't be shown.
+// newAuditEvent turns an audit record into a sentence for the web UI, such as "alice added bob to ops". names maps
+// nkeys to usernames. It returns false if the record shouldn't be shown.
+//
+// The main fields of the event are:
+//   - Words: the sentence, alternating between plain text and names, as in {"", "n2", " failed"}
+//   - Kind: its style. That is "change", "connect", "no" (a denial), "down" (a node failed) or "node" (other node
+//     events).
+//   - mergeKey: events with the same key are shown as one, with a count
+//   - deniedUser: who was denied, if Kind is "no"
 func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool) {
 	nameOf := func(nkey string) string { return cmp.Or(names[nkey], nkey[:min(len(nkey), auditKeyLength)]) }
 	userName := nameOf(cmp.Or(r.User, r.Actor))
 	e := auditEvent{
 		At: r.At, First: r.At, Count: 1, Kind: "change", Detail: term.Printable(r.Detail), From: sourceAddresses(r),
-		user: names[cmp.Or(r.User, r.Actor)],
+		deniedUser: names[cmp.Or(r.User, r.Actor)],
 	}
 
 	// In a phrase, %a stands for the actor, %u for the affected user and %r for the room.
@@ -401,30 +417,30 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		e.Words = fillPhrase(phrase, map[byte]string{'a': nameOf(r.Actor), 'u': userName, 'r': string(r.Room)})
 	}
 
-	// The audit log itself merges some repeats into one record.
+	// The audit log itself merges some repeats into one record, with a detail such as "7 more like this".
 	repeats := 0
 	if _, err := fmt.Sscanf(r.Detail, "%d more like this", &repeats); err == nil {
 		e.Count = repeats
 		e.Detail = ""
 	}
 
-	// Each action has a phrase for success (index 0) and one for failure (index 1). Make them up for unknown actions.
-	phrases, known := auditPhrases[r.Action]
+	// Each action has two phrases: one for success, such as "%a revoked %u", and one that completes "%a could not ...",
+	// such as "revoke %u". For an action that isn't in the table, make them up.
+	successAndFailure, known := auditPhrases[r.Action]
 	if !known {
 		action := strings.ReplaceAll(r.Action, "%", "")
-		phrases = [2]string{"%a: " + action, "do " + action}
+		successAndFailure = [2]string{"%a: " + action, "do " + action}
 		if r.Room != "" {
-			phrases[1] = "see %r"
+			successAndFailure[1] = "see %r" // "alice could not see ops"
 		}
 	}
 
-	// Kind selects the event's style ("no" is a denial), Words alternates between plain text and names, and events with
-	// the same mergeKey are shown as one.
 	switch {
-	case streamRequests[r.Action] != "":
+	case streamRequests[r.Action] != "": // the deletion or purge of an application's stream
 		e.describeStreamRequest(r, userName)
 	case r.Kind == bus.AuditAttempt, r.Action == "user.encryption_key" && r.Result == "ok":
 		return e, false // an attempt's outcome is shown instead, and every new user publishes a key
+	// Something happened to a node. The detail has the form "NODE: REASON".
 	case r.Kind == bus.AuditNode:
 		node, reason, _ := strings.Cut(term.Printable(r.Detail), ": ")
 		e.Kind = "node"
@@ -439,9 +455,10 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 			e.Words = []string{"", node, " restarted its server"}
 		case "node.emptied":
 			e.Words = []string{"", node, " lost any messages in its single-replica memory streams"}
-		default:
+		default: // the node did fail, so keep the sentence above
 			e.Kind = "down"
 		}
+	// Logins: an accepted one, then three kinds of rejected ones.
 	case r.Kind == bus.AuditConnect && r.Result == "allow":
 		e.Kind = "connect"
 		e.Detail = ""
@@ -462,6 +479,7 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 		e.mergeKey = "deny " + r.User
 		setPhrase("%u was denied access")
 		e.explainRefusal(userName)
+	// Denied or failed requests.
 	case r.Kind == bus.AuditDenial && r.Action == "api":
 		e.Kind = "no"
 		e.mergeKey = "api " + r.User
@@ -469,22 +487,23 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 	case r.Kind == bus.AuditDenial || r.Result == "refused" || r.Result == "failed":
 		e.Kind = "no"
 		e.mergeKey = strings.Join([]string{r.Action, r.Actor, r.User, string(r.Room)}, " ")
-		e.user = names[r.Actor]
+		e.deniedUser = names[r.Actor] // it was the actor who was denied, not the user they tried to change
 		if r.Actor == admin.Direct {
-			e.user = "an operator"
+			e.deniedUser = "an operator"
 		}
-		setPhrase("%a could not " + phrases[1])
-		if r.Code == bus.NotFound && e.user != "" {
-			e.notFoundRoom = r.Room
+		setPhrase("%a could not " + successAndFailure[1])
+		if r.Code == bus.NotFound && e.deniedUser != "" {
+			e.notFoundRoom = r.Room // the caller checks whether this was just a typo
 		}
 		e.Detail = cmp.Or(strings.ReplaceAll(string(r.Code), "_", " "), e.Detail)
+	// A change that succeeded.
 	default:
-		setPhrase(phrases[0])
+		setPhrase(successAndFailure[0])
 		switch r.Action {
 		case "room.rekey", admin.HookCreate, admin.HookRenew, admin.HookRevoke:
 			e.Detail = "" // Detail is a hash, or repeats the sentence
 		case admin.MemberSet, admin.UserAdd, admin.UserSet, admin.InviteCreate:
-			e.Detail = strings.NewReplacer("role ", "as ", " handle ", ", called ").Replace(e.Detail)
+			e.Detail = strings.NewReplacer("role ", "as ", " handle ", ", called ").Replace(e.Detail) // "role admin" becomes "as admin", and "handle bob" becomes "called bob"
 		}
 		if r.Action == admin.MemberRemove && r.Actor == r.User {
 			setPhrase("%u left %r")
@@ -501,7 +520,7 @@ func auditHeadline(events []auditEvent) string {
 	denied := map[string]bool{}
 	for _, e := range events {
 		if e.Kind == "no" { // a denial
-			denied[e.user] = true
+			denied[e.deniedUser] = true
 		}
 	}
 

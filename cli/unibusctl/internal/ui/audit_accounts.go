@@ -17,10 +17,10 @@ var streamRequests = map[string]string{bus.AuditStreamDelete: "delete", bus.Audi
 // roomDeletions are the actions that delete data of a room.
 var roomDeletions = []string{admin.RoomPurge, admin.RoomHide, "room.blob.delete", "queue.delete", "queue.purge", "queue.discard"}
 
-// loadDeletions returns the events about deletions and purges for the audit log page. Deletions in rooms are picked
+// loadDeletionEvents returns the events about deletions and purges for the audit log page. Deletions in rooms are picked
 // from loaded, the records already read. Deletions of application streams need a query of their own over q's whole
 // period, because in a busy audit log the loaded records wouldn't reach back to them.
-func (s *server) loadDeletions(ctx context.Context, q bus.AuditQuery, loaded []bus.AuditRecord, names map[string]string) ([]auditEvent, error) {
+func (s *server) loadDeletionEvents(ctx context.Context, q bus.AuditQuery, loaded []bus.AuditRecord, names map[string]string) ([]auditEvent, error) {
 	records := slices.DeleteFunc(slices.Clone(loaded), func(r bus.AuditRecord) bool { return !slices.Contains(roomDeletions, r.Action) })
 	if q.Room == "" && s.manager.isAdminOrAuditor() {
 		streamRecords, _, err := s.API.Audit(ctx, bus.AuditQuery{
@@ -52,31 +52,34 @@ func (e *auditEvent) describeStreamRequest(r bus.AuditRecord, who string) {
 	}
 }
 
-// explainRefusal replaces the reason code of a rejected login with an explanation, and suggests a command. On entry,
-// e.Detail has the form "REASON, account NAME, token ID".
+// explainRefusal makes the audit event of a rejected login readable. On entry, e.Detail has the form "REASON, account
+// NAME, token ID", where REASON is a code and the rest is optional. It replaces the code with an explanation, and sets
+// e.Hint to a command that may help.
 func (e *auditEvent) explainRefusal(username string) {
 	reason, login, _ := strings.Cut(e.Detail, ", ")
-	if reason == "" { // the entry only counts repetitions
-		return
+	if reason == "" {
+		return // no detail to explain: the event only says how often an earlier one was repeated
 	}
 
-	refusal := bus.ConnectionEvent{Kind: bus.Refusal, Reason: reason, Handle: bus.Handle(username)}
+	rejection := bus.ConnectionEvent{Kind: bus.Refusal, Reason: reason, Handle: bus.Handle(username)}
 	for part := range strings.SplitSeq(login, ", ") {
 		switch name, value, _ := strings.Cut(part, " "); name {
 		case "account":
-			refusal.Account = bus.AppAccount(value)
+			rejection.Account = bus.AppAccount(value)
 		case "token":
-			refusal.Token = value
+			rejection.Token = value
 		}
 	}
 
-	explanation := refusal.Explain()
+	explanation := rejection.Explain()
 	e.Detail = explanation.Summary
 	e.Hint = explanation.Next
-	hasWrongSecret := reason == "token" && refusal.Token != "" // the token's ID is known, so it was the secret that didn't match
+
+	// For three reasons, the standard hint is to create a new login token: a known token with the wrong secret, a token
+	// that has ended, and a malformed one. But that command creates a client's token, and the rejected one may have
+	// been a leaf node's. The entry doesn't say which, so suggest looking at the user instead.
+	hasWrongSecret := reason == "token" && rejection.Token != ""
 	if hasWrongSecret || reason == "token_ended" || reason == "malformed_token" {
-		// The usual hint suggests creating a client's token, which would be wrong for a leaf node. The entry doesn't
-		// say which kind this token was, so suggest a neutral command.
 		e.Hint = bus.Command("unibusctl user show %s", username)
 	}
 
@@ -85,9 +88,9 @@ func (e *auditEvent) explainRefusal(username string) {
 	}
 }
 
-// markMistypedRooms marks requests for nonexistent rooms as typos, so that they don't count as denials. The API also
+// relabelRoomTypos marks requests for nonexistent rooms as typos, so that they don't count as denials. The API also
 // returns "not found" for a room that the caller may not see, and such a request remains a denial.
-func (s *server) markMistypedRooms(ctx context.Context, events []auditEvent) error {
+func (s *server) relabelRoomTypos(ctx context.Context, events []auditEvent) error {
 	if !slices.ContainsFunc(events, func(e auditEvent) bool { return e.notFoundRoom != "" }) {
 		return nil
 	}
@@ -103,7 +106,7 @@ func (s *server) markMistypedRooms(ctx context.Context, events []auditEvent) err
 			e.Kind = "typo"
 
 			// Words alternates between plain text and names, starting with text.
-			e.Words = []string{"", e.user, " asked for the room ", string(e.notFoundRoom), ", which does not exist"}
+			e.Words = []string{"", e.deniedUser, " asked for the room ", string(e.notFoundRoom), ", which does not exist"}
 			e.Detail = ""
 		}
 	}

@@ -154,9 +154,9 @@ func (a *authenticator) hasValidOrigin(r *http.Request) bool {
 	return len(origins) == 1 && origins[0] == "http://"+r.Host
 }
 
-// hasValidSession reports whether a request carries the bearer token of a live session. If so, it resets the session's idle
+// checkAndRenewSession reports whether a request carries the bearer token of a live session. If so, it resets the session's idle
 // timeout.
-func (a *authenticator) hasValidSession(r *http.Request) bool {
+func (a *authenticator) checkAndRenewSession(r *http.Request) bool {
 	secret, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	if !ok {
 		return false

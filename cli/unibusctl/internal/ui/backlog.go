@@ -71,15 +71,16 @@ func (rm *roomManager) loadBacklog(ctx context.Context, r *room) error {
 	return nil
 }
 
-// locateBacklog finds the range of a room's stored messages to read on subscribing: those that are unread, or recent
-// enough to matter for alerts, up to maxBacklog. It also sets the room's cursors.
+// locateBacklog decides which of a room's stored messages the web UI reads when it subscribes. It needs the unread ones
+// to count them, and the recent ones to find open alerts. The result is a range of sequence numbers that ends at the
+// newest message, and has at most maxBacklog messages.
 func (rm *roomManager) locateBacklog(ctx context.Context, r *room) (*backlog, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	api := rm.server.API
 	id := r.ID()
 
-	newest, last, err := api.Messages(ctx, id, client.MessageQuery{Newest: true, Limit: 1})
+	newest, newestSeq, err := api.Messages(ctx, id, client.MessageQuery{Newest: true, Limit: 1})
 	if err != nil {
 		return nil, err
 	}
@@ -88,29 +89,31 @@ func (rm *roomManager) locateBacklog(ctx context.Context, r *room) (*backlog, er
 		lastAt = newest[0].Time
 	}
 
-	lastRead, err := rm.readCursor(ctx, id, last, lastAt)
+	lastRead, err := rm.readCursor(ctx, id, newestSeq, lastAt)
 	if err != nil {
 		return nil, err
 	}
-	r.readCursor = lastRead
-	r.appliedSeq = last
+	r.readCursor = lastRead  // the newest message that the user has read
+	r.appliedSeq = newestSeq // the backlog supplies the alerts up to here, so the live subscription skips those messages
 
-	// Start at the first unread message, or at the first one that is recent enough for alerts if that is earlier.
-	recent, _, err := api.Messages(ctx, id, client.MessageQuery{Since: rm.server.now().Add(-alerts.MaxAge), Limit: 1})
+	// Start at the first unread message, or at the first message within alerts.MaxAge if that comes earlier.
+	firstRecent, _, err := api.Messages(ctx, id, client.MessageQuery{Since: rm.server.now().Add(-alerts.MaxAge), Limit: 1})
 	if err != nil {
 		return nil, err
 	}
-	first := min(last, lastRead) + 1
-	if len(recent) > 0 {
-		first = min(recent[0].Seq, lastRead+1)
+	firstToRead := min(newestSeq, lastRead) + 1 // if everything has been read, this is past the end and the range is empty
+	if len(firstRecent) > 0 {
+		firstToRead = min(firstRecent[0].Seq, lastRead+1)
 	}
 
-	// If there are too many, read only the newest maxBacklog. The unread messages before those are just counted.
-	if last >= first+maxBacklog {
-		first = last - maxBacklog + 1
-		r.untrackedUnread = int(first - min(first, lastRead+1))
+	// If the range is too long, keep its newest part, and just count the unread messages that are cut off. For example,
+	// if the user has read up to 10 and the range now starts at 101, that is 90 messages. The min makes it 0 if none is
+	// cut off.
+	if newestSeq >= firstToRead+maxBacklog {
+		firstToRead = newestSeq - maxBacklog + 1
+		r.untrackedUnread = int(firstToRead - min(firstToRead, lastRead+1))
 	}
-	return &backlog{first: first, last: last, readCursor: lastRead}, nil
+	return &backlog{first: firstToRead, last: newestSeq, readCursor: lastRead}, nil
 }
 
 // readBacklogPage reads one page of a room's stored messages, starting at sequence from. It records gaps in which the

@@ -16,9 +16,11 @@ import (
 var redirectPage = template.Must(template.New("").Parse(`<!doctype html><meta charset="utf-8"><meta name="referrer" content="no-referrer">` +
 	`<meta http-equiv="refresh" content="0;url={{.}}"><title>unibus</title><a href="{{.}}">unibus</a>`))
 
-// openBrowser opens the login link in the user's browser. It passes the link in a file that only the user can read,
-// because process arguments are visible to everyone. It deletes the file and returns when the link expires or ctx is
-// canceled.
+// openBrowser opens the login link in the user's browser. The link is a secret, and process arguments are visible to
+// everyone. So it writes a private HTML file that redirects to the link, and opens that.
+//
+// It blocks until the link expires or ctx is canceled, and then deletes the file. On failure, it prints a message and
+// returns early.
 func (s *server) openBrowser(ctx context.Context, link string) {
 	opener := map[string][]string{"darwin": {"open"}, "windows": {"rundll32", "url.dll,FileProtocolHandler"}}[runtime.GOOS]
 	if opener == nil {
@@ -44,25 +46,29 @@ func (s *server) openBrowser(ctx context.Context, link string) {
 		err = f.Close()
 	}
 
-	exited := make(chan error, 1)
+	// Start the opener in the background.
+	openerExited := make(chan error, 1)
 	if err == nil {
 		browser := exec.CommandContext(context.WithoutCancel(ctx), opener[0], append(opener[1:], f.Name())...)
 		// Ctrl-C must not reach the browser, which may be showing other pages too.
 		term.SetProcessGroup(browser)
 		if err = browser.Start(); err == nil {
-			go func() { exited <- browser.Wait() }()
+			go func() { openerExited <- browser.Wait() }()
 		}
 	}
 
-	// Keep the file until the link expires, unless there is an error.
+	// The browser may read the file long after the opener has exited. So a successful exit doesn't end the wait: err
+	// stays nil, and the loop goes round again. Only an error leaves the loop, or skips it.
 	for expired := time.After(loginLinkTTL); err == nil; {
 		select {
-		case err = <-exited: // nil if the opener succeeded, and the loop then keeps waiting
+		case err = <-openerExited:
 		case <-expired:
 			return
 		case <-ctx.Done():
 			return
 		}
 	}
+
+	// Writing the file, starting the opener or the opener itself has failed.
 	s.console.Infof("cannot open a browser automatically: %s", term.OneLine(fmt.Sprint(err)))
 }

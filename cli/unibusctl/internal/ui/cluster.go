@@ -234,8 +234,9 @@ func nameFromURL(url string) string {
 	return ":" + port
 }
 
-// mergeQuorumLoss replaces the problems of individual nodes with a single problem that describes the loss of quorum. downCount
-// is the number of nodes that are down.
+// mergeQuorumLoss is for a cluster that has lost its quorum. Every node then has a problem, but there is only one thing
+// to fix. So it replaces v.Problems with a single problem, which lists the nodes to fix and all their commands.
+// downCount is the number of nodes that are down.
 func (v *clusterView) mergeQuorumLoss(downCount int) {
 	merged := problem{
 		Nodes: []string{}, Commands: []string{},
@@ -246,11 +247,13 @@ func (v *clusterView) mergeQuorumLoss(downCount int) {
 	}
 
 	for _, p := range v.Problems {
-		if p.Warn && downCount > 0 { // a warning comes from a node that is up, and only waits for a quorum
+		// If some nodes are down, they are the cause, so list only those. The nodes that are up (Warn) recover by
+		// themselves once there is a quorum. If none is down, list them all.
+		if p.Warn && downCount > 0 {
 			continue
 		}
 		merged.Nodes = append(merged.Nodes, p.Nodes...)
-		merged.RunOn = p.RunOn
+		merged.RunOn = p.RunOn // where to run the commands; right as long as there is just one node
 		for _, command := range p.Commands {
 			if !slices.Contains(merged.Commands, command) {
 				merged.Commands = append(merged.Commands, command)
@@ -258,6 +261,7 @@ func (v *clusterView) mergeQuorumLoss(downCount int) {
 		}
 	}
 
+	// With several nodes, the commands must be run on each, as in "n2 and n3".
 	if len(merged.Nodes) > 1 {
 		merged.RunOn = strings.Join(merged.Nodes, " and ")
 	}
@@ -306,35 +310,38 @@ func listNodeFacts(n nodes.NodeVerdict) (facts []string) {
 	return facts
 }
 
-// describeFailure describes p, the problem that keeps node n from serving or should do so, with its impact and a
-// command that may help.
+// describeFailure turns p, node n's main problem, into an entry for the web UI: a title, the impact, and a command that
+// may help. p is serious enough to take a node out of service.
 func describeFailure(n nodes.NodeVerdict, p nodes.Problem) problem {
-	withCommand := func(title, impact, command string) problem {
+	// problemWithFix builds an entry from scratch, for the cases in which we know a better title and command than p
+	// has. It is shown as an error if the node is down, and as a mere warning if the node is still up.
+	problemWithFix := func(title, impact, command string) problem {
 		return problem{
 			Nodes: []string{n.Name}, Code: p.Code, Warn: n.State != nodes.Down,
 			Title: title, Impact: impact, RunOn: n.Name, Commands: []string{command},
 		}
 	}
 
-	shown := describeWarning(n.Name, p)
+	// The other cases use p's own text and command, and only adjust the impact.
+	generic := describeWarning(n.Name, p)
 	switch {
 	case p.IsRefusedDisk(): // the node keeps its server stopped because it doesn't trust its disk
-		shown.Warn = false
-		shown.Impact = oneNodeDownImpact
+		generic.Warn = false // show it as an error
+		generic.Impact = oneNodeDownImpact
 	case p.Kind == nodes.ProblemNoServer:
-		return withCommand("The server on "+n.Name+" does not answer", oneNodeDownImpact, "sudo systemctl start unibus-nats")
+		return problemWithFix("The server on "+n.Name+" does not answer", oneNodeDownImpact, "sudo systemctl start unibus-nats")
 	case n.State == nodes.Down:
-		return withCommand(n.Name+" does not answer", oneNodeDownImpact, "sudo systemctl start unibus.target")
+		return problemWithFix(n.Name+" does not answer", oneNodeDownImpact, "sudo systemctl start unibus.target")
 	case p.Kind == nodes.ProblemSilent: // the node doesn't answer this host
-		shown.Impact = "The other nodes can still reach it."
+		generic.Impact = "The other nodes can still reach it."
 	case p.Kind == nodes.ProblemNotReady && p.Next == "":
-		return withCommand(n.Name+" is not ready", term.Printable(p.What), "journalctl -u unibus-membership -n 50")
+		return problemWithFix(n.Name+" is not ready", term.Printable(p.What), "journalctl -u unibus-membership -n 50")
 	case p.Kind == nodes.ProblemFault && n.State == nodes.Serving: // a fault normally takes a node out of service
-		shown.Impact = "The node stays in service, because the cluster can't run without it."
+		generic.Impact = "The node stays in service, because the cluster can't run without it."
 	case p.Kind == nodes.ProblemFault:
-		shown.Impact = "The node has left service, and will return automatically once the problem is fixed."
+		generic.Impact = "The node has left service, and will return automatically once the problem is fixed."
 	}
-	return shown
+	return generic
 }
 
 // describeWarning describes a problem in the node's own words. The command in p.Next ends with ", on NODE" unless it

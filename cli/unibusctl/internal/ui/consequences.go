@@ -14,8 +14,8 @@ type explainedChange struct {
 	Notes []consequence.Note `json:"notes"`
 }
 
-// accessChangeWithNotes wraps an action that changes one user's access. It is like accessChange, but adds notes that
-// explain the consequences, such as which credentials still work.
+// accessChangeWithNotes wraps a web UI action that changes one user's access. It adds notes to the result that explain
+// the consequences, such as "this login token that the user created still works".
 func accessChangeWithNotes(action func(context.Context, *server, actionRequest) (bus.Change, error)) actionFunc {
 	return accessChange(func(ctx context.Context, s *server, in actionRequest) (explainedChange, error) {
 		change, err := action(ctx, s, in)
@@ -25,11 +25,13 @@ func accessChangeWithNotes(action func(context.Context, *server, actionRequest) 
 			consequences = *change.Consequences
 		}
 
-		// Left lists the credentials that still work, and Ended those that the change has ended.
-		consequences.Left.Tokens = change.Tokens // older nodes send the tokens, but no Consequences
+		// consequences.Left lists the credentials that the user knows and that still work. Take its tokens from
+		// change.Tokens, because nodes of every release fill that in, while older ones send no Consequences.
+		consequences.Left.Tokens = change.Tokens
 
-		// The page shows the webhooks in change.Hooks separately, so drop them from the notes. Keep only the webhooks
-		// whose secret the user knows through a machine user's key (SeenThrough), because change.Hooks omits those.
+		// Avoid mentioning webhooks twice. change.Hooks lists the webhooks whose secret the user has seen, and the page
+		// gives those a section of their own. So the notes keep only what that section lacks: working webhooks whose
+		// secret the user may know indirectly, through a machine user (SeenThrough).
 		if len(change.Hooks) > 0 {
 			consequences.Left.Hooks = slices.DeleteFunc(consequences.Left.Hooks, func(h bus.HookInfo) bool { return h.SeenThrough == "" })
 			consequences.Ended.Hooks = nil

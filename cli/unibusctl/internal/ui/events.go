@@ -34,11 +34,11 @@ type event struct {
 // HTTP handler's goroutine writes to the connection.
 type eventStream struct {
 	*server
-	ctx     context.Context // the context of the request
-	cancel  context.CancelFunc
-	evicted bool // set before cancel, if a newer tab has replaced this one
-	lines   chan []byte
-	workers sync.WaitGroup
+	ctx                  context.Context // the context of the request
+	cancel               context.CancelFunc
+	isReplacedByNewerTab bool // set before cancel, if a newer tab has replaced this one
+	lines                chan []byte
+	workers              sync.WaitGroup
 }
 
 // handleEvents serves GET /events, which streams page updates as one JSON object per line until the browser
@@ -69,18 +69,20 @@ func (s *server) handleEvents(w http.ResponseWriter, r *http.Request) {
 		case line = <-stream.lines:
 		case <-heartbeat.C:
 			line = []byte("{\"is\":\"beat\"}\n")
-			s.hasValidSession(r) // renews the session's idle timeout
+			s.checkAndRenewSession(r) // an open page keeps its session alive; the result isn't needed
 		case <-ctx.Done():
-			// Tell the page why the stream ends: "rest" if a newer tab has replaced it, or "end" if the web UI is
-			// shutting down.
+			// The stream ends for one of three reasons. In the first two, tell the page:
+			//   - "rest": a newer tab has replaced this one. This is the default.
+			//   - "end": the web UI is shutting down.
+			//   - The connection broke. There is nobody to tell, and the page will reconnect.
 			final := event{Kind: "rest"}
 			switch {
-			case s.runCtx.Err() != nil:
+			case s.runCtx.Err() != nil: // shutting down
 				final.Kind = "end"
 				if cause := context.Cause(s.runCtx); bus.CodeOf(cause) == bus.Unauthenticated {
 					final.Error = newErrorResponse(cause)
 				}
-			case !stream.evicted: // the connection broke, and the page will reconnect
+			case !stream.isReplacedByNewerTab: // the connection broke
 				return
 			}
 			write(encodeEvent(final))
@@ -215,7 +217,7 @@ func (s *server) addStream(st *eventStream) {
 	defer s.mu.Unlock()
 	s.streams = append(s.streams, st)
 	if len(s.streams) > maxStreams {
-		s.streams[0].evicted = true
+		s.streams[0].isReplacedByNewerTab = true
 		s.streams[0].cancel()
 		s.streams = s.streams[1:]
 	}

@@ -13,16 +13,16 @@ import (
 
 // headerData is the data shown on every page of the web UI: the user, the connection status and the list of rooms.
 type headerData struct {
-	Me         string               `json:"me"`
-	NKey       string               `json:"nkey"`
-	Admin      bool                 `json:"admin"`
-	Inspects   bool                 `json:"inspects"` // the user may read what an admin reads
-	Accounts   bool                 `json:"accounts"` // the user may see application accounts
-	ConnStatus string               `json:"link"`     // status of the connection to the bus
-	APIError   string               `json:"why"`      // why the API does not answer
-	Shortcuts  string               `json:"keys"`
-	Rooms      []roomSummary        `json:"rooms"`
-	Invited    []bus.RoomInvitation `json:"invited"`
+	Me              string               `json:"me"`
+	NKey            string               `json:"nkey"`
+	Admin           bool                 `json:"admin"`
+	CanViewAsAdmin  bool                 `json:"inspects"` // the user may read what an admin reads
+	CanViewAccounts bool                 `json:"accounts"` // the user may see application accounts
+	ConnStatus      string               `json:"link"`     // status of the connection to the bus
+	APIError        string               `json:"why"`      // why the API does not answer
+	Shortcuts       string               `json:"keys"`
+	Rooms           []roomSummary        `json:"rooms"`
+	Invited         []bus.RoomInvitation `json:"invited"`
 
 	ClusterProblem string   `json:"short"` // the cluster's problem in two words
 	IsStale        bool     `json:"stale"` // new messages cannot arrive
@@ -91,9 +91,10 @@ func (s *server) loadHeader(context.Context) (any, error) {
 	header.Admin = manager.me.Role == bus.Admin
 	header.Invited = append(header.Invited, manager.me.Invitations...)
 
-	// Inspects lets the user read what an admin reads. Accounts lets them see application accounts.
-	header.Inspects = manager.me.Role.MayInspect()
-	header.Accounts = header.Inspects || len(manager.me.Grants) > 0
+	// Admins and auditors may view everything. Other users see the application accounts only if they have a grant for
+	// one.
+	header.CanViewAsAdmin = manager.me.Role.MayInspect()
+	header.CanViewAccounts = header.CanViewAsAdmin || len(manager.me.Grants) > 0
 
 	for _, g := range manager.me.Rooms {
 		r := roomSummary{RoomGrant: g, Notify: s.prefs.notifyEnabled(g.Room)}

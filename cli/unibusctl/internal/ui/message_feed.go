@@ -37,9 +37,9 @@ type messageFeed struct {
 	id       bus.RoomID
 	position uint64 // of the message at which the room opens; 0: the first unread one
 
-	room             *room  // nil: the next batch replaces all that the page has
+	subscription     *room  // nil: the next batch replaces all that the page has
 	newestIndex      uint64 // message.Index of the newest message that the page has
-	deletedCount     int    // number of deletions already sent
+	deletionsSent    int    // number of deletions already sent
 	lastMissedReason string
 	hasMessages      bool // the page has received messages, even if only cached ones
 }
@@ -54,7 +54,7 @@ func (st *eventStream) streamMessages(id bus.RoomID, position uint64) {
 		isStreamOpen := true
 		switch batch, err := feed.nextBatch(); {
 		case err != nil:
-			feed.room = nil                                                           // makes the next batch a full reload
+			feed.subscription = nil                                                   // makes the next batch a full reload
 			isStreamOpen = st.send(event{Kind: "said", Error: newErrorResponse(err)}) // "said" is the event kind for a room's messages
 			retry = time.After(messageRetryInterval)
 		case batch.hasNews():
@@ -80,46 +80,51 @@ func (b messageBatch) hasNews() bool {
 	return b.Reset || len(b.Messages) > 0 || len(b.Deleted) > 0 || b.MissedReason != ""
 }
 
-// nextBatch returns the messages and deletions that the browser hasn't received yet. If it can't continue from what the
-// browser has, it returns a batch with Reset set, which replaces everything.
+// nextBatch returns the next update for a browser tab that shows a room. Usually the batch has just the messages and
+// deletions that the tab hasn't received yet. If the feed can't continue from what the tab has, the batch has Reset
+// set, and replaces everything.
 func (f *messageFeed) nextBatch() (messageBatch, error) {
 	r, err := f.manager.findRoom(f.id)
 	if err != nil {
 		return messageBatch{}, err
 	}
 
+	// Each subscription to a room has its own *room. So if the pointer is the same as last time, we can continue.
 	var batch messageBatch
-	if r == f.room {
-		batch = f.newMessages()
+	if r == f.subscription {
+		batch = f.newMessages() // sets Reset if some of the new messages were missed
 	} else {
-		// This is the first batch, or the last one failed, or the room was resubscribed.
-		_, _, f.lastMissedReason = f.manager.messagesSince(r, 0) // only the reason why messages were missed is needed
+		// This is the first batch, or the last one failed, or the room was resubscribed. Request a reset, which is
+		// carried out below. All that it needs is the latest reason why messages were missed, if any, to show to the
+		// user.
+		_, _, f.lastMissedReason = f.manager.messagesSince(r, 0)
 		batch = messageBatch{Reset: true, MissedReason: f.lastMissedReason}
 	}
 	if batch.Reset {
 		if batch, err = f.reload(r, batch.MissedReason); err != nil {
 			return messageBatch{}, err
 		}
-		f.deletedCount = 0
+		f.deletionsSent = 0 // send all deletions again
 	}
-	f.room = r
+	f.subscription = r
 
 	if len(batch.Messages) > 0 {
 		f.manager.setSenderNames(f.ctx, r, batch.Messages)
 		f.newestIndex = max(f.newestIndex, batch.Messages[len(batch.Messages)-1].Index)
 	}
 
-	batch.Deleted = f.manager.deletedSince(r, f.deletedCount)
-	f.deletedCount += len(batch.Deleted)
+	// The room keeps an append-only list of deletions. Send the part that the tab hasn't had.
+	batch.Deleted = f.manager.deletedSince(r, f.deletionsSent)
+	f.deletionsSent += len(batch.Deleted)
 	return batch, nil
 }
 
 // newMessages returns the cached messages that the browser hasn't received. It sets Reset if some have already left the
 // cache.
 func (f *messageFeed) newMessages() messageBatch {
-	messages, hasGap, missedReason := f.manager.messagesSince(f.room, f.newestIndex)
+	messages, hasGap, missedReason := f.manager.messagesSince(f.subscription, f.newestIndex)
 	batch := messageBatch{Messages: messages, Reset: hasGap}
-	if hasGap && !f.room.Durable() {
+	if hasGap && !f.subscription.Durable() {
 		batch.MissedReason = "messages came faster than this page could show them"
 	}
 	if missedReason != f.lastMissedReason {
@@ -137,7 +142,7 @@ func (f *messageFeed) reload(r *room, missedReason string) (batch messageBatch, 
 	}
 
 	// If the feed is already showing r, this is a reload after missed messages, which jumps to the newest ones.
-	batch, f.newestIndex, err = f.initialBatch(r, missedReason, f.position, r == f.room /* reloaded */)
+	batch, f.newestIndex, err = f.initialBatch(r, missedReason, f.position, r == f.subscription /* reloaded */)
 	switch {
 	case err == nil:
 		f.hasMessages = true
@@ -169,30 +174,36 @@ func (st *eventStream) sendBatch(batch messageBatch) bool {
 	return st.send(event{Kind: "said", Data: batch})
 }
 
-// initialBatch returns the messages to show when a room is opened: those around position, or else around the first
-// unread message, or else the newest. If reloaded is set, it always returns the newest. received is the number of
-// messages that this process had received in the room before the call.
+// initialBatch returns the page of messages with which a browser tab opens a room. The page is placed around targetSeq
+// if that is set, or else around the first unread message, or else at the newest. isReload means that the tab already
+// shows the room but has missed messages, and always gets the newest.
+//
+// receivedCount is how many live messages this process had received in the room before the page was read. The caller
+// continues with the live messages after those, so that none is missed.
 func (st *eventStream) initialBatch(
-	r *room, missedReason string, position uint64, reloaded bool) (batch messageBatch, received uint64, err error,
+	r *room, missedReason string, targetSeq uint64, isReload bool) (batch messageBatch, receivedCount uint64, err error,
 ) {
 	ctx, cancel := context.WithTimeout(st.ctx, requestTimeout)
 	defer cancel()
 
-	received, read, firstUnread := st.manager.readState(r) // read is the user's read cursor
-	batch = messageBatch{Reset: true, Reloaded: reloaded, Read: read, MissedReason: missedReason, Draft: st.prefs.draft(r.ID())}
-	if !reloaded {
-		batch.ScrollTo = cmp.Or(position, firstUnread)
+	receivedCount, lastReadSeq, firstUnread := st.manager.readState(r)
+	batch = messageBatch{Reset: true, Reloaded: isReload, Read: lastReadSeq, MissedReason: missedReason, Draft: st.prefs.draft(r.ID())}
+	if !isReload {
+		batch.ScrollTo = cmp.Or(targetSeq, firstUnread)
 		batch.FirstUnread = firstUnread
 	}
 
 	// A room that isn't durable has no history. Show the messages that this process has cached.
 	if !r.Durable() {
 		batch.Messages, _, _ = st.manager.messagesSince(r, 0)
-		return batch, received, nil
+		return batch, receivedCount, nil
 	}
 
 	if batch.ScrollTo != 0 {
 		batch.Messages, batch.HasNewer, err = st.manager.loadAround(ctx, r, batch.ScrollTo, messagesBeforeTarget)
+
+		// The page starts messagesBeforeTarget sequence numbers before the target. Sequence numbers start at 1, so
+		// there may be older messages only if the target is higher than that.
 		batch.HasOlder = batch.ScrollTo > messagesBeforeTarget
 	}
 
@@ -200,7 +211,7 @@ func (st *eventStream) initialBatch(
 	if len(batch.Messages) == 0 && err == nil {
 		batch.ScrollTo = 0
 		batch.HasNewer = false
-		batch.Messages, batch.HasOlder, err = st.manager.loadHistory(ctx, r, 0)
+		batch.Messages, batch.HasOlder, err = st.manager.loadHistory(ctx, r, 0 /* newest page */)
 	}
 
 	// Cache the page, to show while the cluster is unavailable.
@@ -209,5 +220,5 @@ func (st *eventStream) initialBatch(
 		r.lastPage = slices.Clone(batch.Messages)
 		st.manager.mu.Unlock()
 	}
-	return batch, received, err
+	return batch, receivedCount, err
 }

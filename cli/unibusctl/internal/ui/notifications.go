@@ -60,23 +60,28 @@ type pendingMessage struct {
 	mentionsUser bool // the text mentions the user
 }
 
-// applyPending applies a queued message, whose sender has now been resolved, to the room's alert state. It records a
-// desktop notification if the message fires an urgent alert or mentions the user.
+// applyPending finishes handling a live message that had to wait until its sender was looked up. It updates the room's
+// alert state with the message. If the message fires an urgent alert or mentions the user, it also sets the room's
+// desktop notification.
 func (r *room) applyPending(m pendingMessage) {
-	isAlert := false
+	firesUrgentAlert := false
 
-	// Skip messages that alertState already includes. State rooms, which keep only the newest message per sender and
-	// topic, aren't checked for alerts.
+	// The messages up to r.appliedSeq were read from storage at startup, and are already in the alert state. State
+	// rooms, which keep only the newest message per sender and topic, aren't checked for alerts.
 	if m.Seq > r.appliedSeq && !r.IsState() {
-		isAlert = slices.ContainsFunc(r.alertState.Apply(m.Message, r.members[m.Sender]), func(e alerts.Event) bool {
+		// Apply changes the alert state, and returns the resulting events. Look for an urgent new alert among them.
+		firesUrgentAlert = slices.ContainsFunc(r.alertState.Apply(m.Message, r.members[m.Sender]), func(e alerts.Event) bool {
 			return e.Kind == alerts.Fired && e.Alert.ShouldPage(alerts.DefaultThreshold)
 		})
-		if r.replay != nil { // older alerts are still being loaded, and that replay must include this message too
+
+		// A background replay may be building a new alert state from the room's older history. That will replace
+		// r.alertState, so save the message for it to apply too.
+		if r.replay != nil {
 			r.replay.applied = append(r.replay.applied, m.Message)
 		}
 	}
 
-	if isAlert || m.mentionsUser {
-		r.notification = newNotification(r, m.Message, m.position, isAlert)
+	if firesUrgentAlert || m.mentionsUser {
+		r.notification = newNotification(r, m.Message, m.position, firesUrgentAlert)
 	}
 }

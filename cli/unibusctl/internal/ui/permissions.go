@@ -94,12 +94,15 @@ func previewPermissions(_ context.Context, _ *server, in actionRequest) (any, er
 		return nil, err
 	}
 
-	// Fill in the username placeholders, if a username has been entered yet. For also derives the inbox from the
-	// username. Undo that unless the form has the inbox placeholder, because a renamed user keeps their earlier inbox.
+	// Permissions can contain the placeholder {handle}. If a valid username has been entered, fill it in.
 	if username, err := bus.ParseHandle(in.User); err == nil {
-		inbox := permissions.Inbox
-		if permissions = permissions.For(username); inbox != bus.PrivateInbox {
-			permissions.Inbox = inbox
+		inboxInForm := permissions.Inbox
+
+		// permissions.For fills in the placeholders, but it also renames any inbox after the user. That is right only
+		// if the form asks for the placeholder inbox (bus.PrivateInbox). Otherwise put the form's inbox back: a user
+		// who was renamed from bob to rob still has bob's.
+		if permissions = permissions.For(username); inboxInForm != bus.PrivateInbox {
+			permissions.Inbox = inboxInForm
 		}
 	}
 	return describePermissions(permissions), nil

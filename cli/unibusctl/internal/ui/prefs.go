@@ -132,18 +132,20 @@ func (p *prefsStore) draft(id bus.RoomID) string {
 	return cmp.Or(p.memoryDrafts[id], p.Drafts[id])
 }
 
-// setDraft stores a room's unsent message. It is kept only in memory unless persist is true and it fits in
-// maxDraftBytes.
+// setDraft stores a room's unsent message. A draft lives in one of two maps: p.Drafts, which is saved to disk, or
+// p.memoryDrafts, which isn't. It goes to disk only if persist is true and it fits in maxDraftBytes.
 func (p *prefsStore) setDraft(id bus.RoomID, text string, persist bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
+	// First update the memory map.
 	delete(p.memoryDrafts, id)
 	if !persist || len(text) > maxDraftBytes {
 		p.memoryDrafts[id] = text
-		text = "" // remove any draft that is on disk
+		text = "" // the disk must have no draft for this room
 	}
 
+	// Then update the disk map. From here on, text is what the disk should have, and "" means no entry.
 	if p.Drafts[id] == text {
 		return
 	}
@@ -151,6 +153,8 @@ func (p *prefsStore) setDraft(id bus.RoomID, text string, persist bool) {
 	if text == "" {
 		delete(p.Drafts, id)
 	}
+
+	// Mark the change for the next save.
 	p.dirtyDrafts[id] = true
 	p.saved = false
 }
@@ -170,16 +174,16 @@ func (p *prefsStore) setNotify(id bus.RoomID, on bool) {
 	p.saved = false
 }
 
-// readSeq returns the sequence number of the newest message that the user has read in a room. known is false on the web UI's
+// lastReadSeq returns the sequence number of the newest message that the user has read in a room. known is false on the web UI's
 // first run, when all existing messages should be treated as read.
-func (p *prefsStore) readSeq(id bus.RoomID) (seq uint64, known bool) {
+func (p *prefsStore) lastReadSeq(id bus.RoomID) (seq uint64, known bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	seq, hasCursor := p.Read[id]
 	return seq, hasCursor || p.fileExisted
 }
 
-func (p *prefsStore) readTime(id bus.RoomID) time.Time {
+func (p *prefsStore) lastReadTime(id bus.RoomID) time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.ReadAt[id]

@@ -41,7 +41,7 @@ func TestPrefsMergeAcrossProcesses(t *testing.T) {
 	both.Wait()
 	three := open()
 	for room, want := range map[bus.RoomID]uint64{"one": 30, "two": 30, "ops": 32, "dev": 7} {
-		if got, known := three.readSeq(room); got != want || !known {
+		if got, known := three.lastReadSeq(room); got != want || !known {
 			t.Errorf("room %s is read up to %d, want %d", room, got, want)
 		}
 	}

@@ -34,8 +34,10 @@ type finding struct {
 	weight int    // for sorting; higher is worse
 }
 
-// worstQueueProblem returns a queue's most serious problem, or the zero value. A finding consists of a label, a text,
-// whether it is an error rather than a warning, and a weight for sorting.
+// worstQueueProblem returns the problem to show for a queue, or the zero value if it has none. The first case that
+// applies wins.
+//
+// The weight is only for sorting different queues against each other, with the highest first.
 func worstQueueProblem(q bus.QueueStatus, now time.Time) finding {
 	var oldestJobAge time.Duration
 	if q.OldestAt != nil {
@@ -45,15 +47,17 @@ func worstQueueProblem(q bus.QueueStatus, now time.Time) finding {
 
 	switch {
 	case q.LostAt != nil && now.Sub(*q.LostAt) < lostJobsPeriod:
-		return finding{"lost jobs", fmt.Sprintf("has lost %d of its jobs to the retention of its room", q.LostJobs), true, 5}
+		return finding{"lost jobs", fmt.Sprintf("has lost %d of its jobs to the retention of its room", q.LostJobs), true /* is an error */, 5 /* weight */}
 	case q.DeadLetters > 0:
-		return finding{"failed jobs", "has " + plural(q.DeadLetters, "dead letter"), true, 4}
+		return finding{"failed jobs", "has " + plural(q.DeadLetters, "dead letter"), true /* is an error */, 4 /* weight */}
+	// A pause is deliberate, so it weighs least. It is still checked before the next two cases, because it would
+	// explain them.
 	case q.Paused:
-		return finding{"paused", "is paused, with " + waiting, false, 1}
+		return finding{"paused", "is paused, with " + waiting, false /* only a warning */, 1 /* weight */}
 	case needsWorker(q, now):
-		return finding{"no worker", "has " + waiting + ", and no worker", false, 3}
+		return finding{"no worker", "has " + waiting + ", and no worker", false /* only a warning */, 3 /* weight */}
 	case oldestJobAge >= behindAfter:
-		return finding{"behind", "is behind, with " + waiting, false, 2}
+		return finding{"behind", "is behind, with " + waiting, false /* only a warning */, 2 /* weight */}
 	}
 	return finding{}
 }

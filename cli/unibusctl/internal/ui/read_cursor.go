@@ -42,28 +42,32 @@ func (r *room) observeTimeLocked(at time.Time) {
 	}
 }
 
-// readCursor returns the sequence number of the newest message that the user has read in a durable room. last and lastAt
-// describe the room's newest message. If the room was restored from a backup, the cursor is moved back to before the messages
-// that have arrived since.
-func (rm *roomManager) readCursor(ctx context.Context, id bus.RoomID, last uint64, lastAt time.Time) (uint64, error) {
+// readCursor returns the sequence number of the newest message that the user has read in a durable room. newestSeq and
+// newestAt describe the room's newest message.
+//
+// The saved position needs correcting if the room was restored from a backup. For example, the user has read up to 100,
+// and the room is restored to 80. New messages then get the numbers 81, 82 and so on. They are unread, so the position
+// goes back to 80.
+func (rm *roomManager) readCursor(ctx context.Context, id bus.RoomID, newestSeq uint64, newestAt time.Time) (uint64, error) {
 	prefs := rm.server.prefs
-	lastRead, known := prefs.readSeq(id)
+	lastRead, known := prefs.lastReadSeq(id)
 	if !known { // on the first run, everything counts as read
-		prefs.advance(id, last, lastAt)
-		return last, nil
+		prefs.advance(id, newestSeq, newestAt)
+		return newestSeq, nil
 	}
 
-	// RewindCursor takes and returns the next sequence to read. It moves that back if a restore has caused sequence
-	// numbers to be reused.
-	next, err := rm.server.API.RewindCursor(ctx, id, min(lastRead, last)+1, prefs.readTime(id))
+	// Find the first unread message. Normally it follows the last one read, or the end of the room if that is lower.
+	// RewindCursor returns an earlier one if it was stored after the last message that the user read, which shows that
+	// its number was reused.
+	firstUnread, err := rm.server.API.RewindCursor(ctx, id, min(lastRead, newestSeq)+1, prefs.lastReadTime(id))
 	if err != nil {
 		return 0, err
 	}
 
-	cursor := next - 1
-	if cursor < lastRead {
-		prefs.rewind(id, cursor)
+	corrected := firstUnread - 1
+	if corrected < lastRead {
+		prefs.rewind(id, corrected)
 		rm.recordMissed(id, bus.E(bus.Conflict, "an older state of room %s was restored: newer messages are lost", id))
 	}
-	return cursor, nil
+	return corrected, nil
 }

@@ -516,27 +516,34 @@ func (rm *roomManager) cachedHistory(r *room) []message {
 	return all
 }
 
-// loadHistory reads one page of a durable room's messages that precede sequence number before, or the newest page if before is
-// 0. more is true if there may be older messages. Each sender's messages are in the order in which they were sent.
-func (rm *roomManager) loadHistory(ctx context.Context, r *room, before uint64) (page []message, more bool, err error) {
+// loadHistory reads one page of a durable room's messages: those before sequence number beforeSeq, or the newest if
+// beforeSeq is 0. more is true if there may be older messages. Each sender's messages are in the order in which they
+// were sent.
+func (rm *roomManager) loadHistory(ctx context.Context, r *room, beforeSeq uint64) (page []message, more bool, err error) {
 	var stored []client.Message
-	if before == 0 {
+
+	// For the newest page, a single query is usually enough.
+	if beforeSeq == 0 {
 		stored, err = r.History(ctx, client.MessageQuery{Newest: true, Limit: pageSize})
 		more = len(stored) > 0 && stored[0].Seq > 1
 
-		// An empty page has two causes. If the newest messages were all deleted, search backwards from the end of the
-		// room. If Cursor returns a time, the newest message exists but can't be decrypted. Neither can older ones, so
-		// set before to 0 to skip the search.
+		// If that finds nothing readable, the newest messages may all have been deleted. Then set beforeSeq to the end
+		// of the room, which starts the backward search below.
 		if err == nil && len(stored) == 0 {
 			var newestAt time.Time
-			if before, newestAt, err = r.Cursor(ctx, client.FromNow()); !newestAt.IsZero() {
-				before = 0
+
+			// Cursor returns the end of the room, and the time of the newest message if that still exists. If it does
+			// exist, the query omitted it because we can't decrypt it. Older messages can't be decrypted either, so
+			// call off the search.
+			if beforeSeq, newestAt, err = r.Cursor(ctx, client.FromNow()); !newestAt.IsZero() {
+				beforeSeq = 0
 			}
 		}
 	}
 
-	if err == nil && before != 0 {
-		stored, more, err = readBefore(ctx, r.Room, before)
+	// Search backwards from beforeSeq.
+	if err == nil && beforeSeq != 0 {
+		stored, more, err = readBefore(ctx, r.Room, beforeSeq)
 	}
 	if err != nil {
 		return nil, false, err
@@ -550,23 +557,25 @@ func (rm *roomManager) loadHistory(ctx context.Context, r *room, before uint64) 
 	return page, more, nil
 }
 
-// loadAround reads one page of a durable room's messages around sequence number position. The page begins after
-// sequence number position-before. hasNewer is true if there may be newer messages.
-func (rm *roomManager) loadAround(ctx context.Context, r *room, position, before uint64) (page []message, hasNewer bool, err error) {
-	after := position - min(position, before)
+// loadAround reads one page of a durable room's messages that includes targetSeq, with about lead older messages for
+// context. For example, with targetSeq 100 and lead 20, the page starts at 81. hasNewer is true if there may be
+// messages after the page.
+func (rm *roomManager) loadAround(ctx context.Context, r *room, targetSeq, lead uint64) (page []message, hasNewer bool, err error) {
+	after := targetSeq - min(targetSeq, lead) // targetSeq - lead, but not below 0
 	stored, err := r.History(ctx, client.MessageQuery{After: after, Limit: pageSize})
 	if err != nil {
 		return nil, false, err
 	}
 
+	// Put each sender's messages into the order in which they were sent, which can differ from the stored order.
 	page = []message{}
 	for _, m := range client.Ordered(stored) {
 		page = append(page, rm.convertMessage(m))
 	}
 	rm.setSenderNames(ctx, r, page)
 
-	// A short page doesn't mean that there are no more messages. Pages also have a size limit, and omit what can't be
-	// decrypted.
+	// After a full page, assume that there are newer messages. A short page proves nothing, because pages also have a
+	// limit in bytes, and omit what can't be decrypted. So ask for one more message to find out.
 	if n := len(stored); n > 0 && n < pageSize {
 		stored, err = r.History(ctx, client.MessageQuery{After: stored[n-1].Seq, Limit: 1})
 	}

@@ -220,7 +220,7 @@ func (s *server) handler() http.Handler {
 
 	for _, path := range []string{"/events", "/do/", "/rooms/"} {
 		mux.HandleFunc(path, func(w http.ResponseWriter, r *http.Request) {
-			if !s.hasValidSession(r) {
+			if !s.checkAndRenewSession(r) {
 				writeJSON(w, nil, bus.E(bus.Unauthenticated, "your web UI session has ended").WithHint("unibusctl ui"))
 				return
 			}
@@ -236,7 +236,7 @@ func (s *server) handler() http.Handler {
 
 	// Apply the security headers and the origin check to every request.
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !s.hasValidSession(r) { // only without a session, because a deadline would break the event stream
+		if !s.checkAndRenewSession(r) { // only without a session, because a deadline would break the event stream
 			_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(unauthenticatedReadTimeout))
 		}
 		h := w.Header()

@@ -140,44 +140,52 @@ func (r *streamReader) findEnd(ctx context.Context, filter string, knownMatch ui
 	}
 }
 
-// readBackwards fills a page with the newest messages that match filter in the sequence range [first, end). The server
-// can only search forwards, so this reads successive spans of sequences, working backwards from end. It widens the
-// spans where matches are rare, and narrows them where a span has too many.
+// readBackwards fills a page with the newest messages that match filter in the sequence range [first, end), newest
+// first.
+//
+// JetStream can only search forwards. So this moves a window backwards from end, and reads each window forwards: for
+// example [96, 100), then [88, 96). After each window, it adapts the width to the number of matches. A window with more
+// than a page of matches is abandoned, because reading it forwards yields the oldest, and is retried narrower.
 func (r *streamReader) readBackwards(ctx context.Context, filter string, first, end uint64) (messagePage, error) {
 	page := messagePage{Messages: []*storedMessage{}}
-	span := uint64(4)  // small, because nothing is known yet about the size of the messages
-	overflowSeq := end // the last match read from a span that had too many; end if there was none
+	width := uint64(4) // small, because nothing is known yet about the size of the messages
+	crowdedUpTo := end // where the last abandoned read stopped; end if there was none
 
 	for end > first && len(page.Messages) < storedPageSize {
-		// A span that reaches back to overflowSeq may have too many matches again, so go only half way there.
-		if overflowSeq < end {
-			span = min(span, (end-overflowSeq+1)/2)
+		// There are many matches up to crowdedUpTo, so reach only half way back to it. This is what narrows a retry.
+		if crowdedUpTo < end {
+			width = min(width, (end-crowdedUpTo+1)/2)
 		}
 
-		begin := end - min(span, end-first)
+		begin := end - min(width, end-first) // the window is [begin, end)
 		matches, isComplete, err := r.readSpan(ctx, filter, begin, end)
 		switch {
 		case err != nil:
 			return page, err
 		case !isComplete:
-			overflowSeq = matches[len(matches)-1].Seq // too many matches, so retry with a narrower span
+			crowdedUpTo = matches[len(matches)-1].Seq // too many matches: keep end, and retry
 		case len(matches) == 0:
 			end = begin
-			span = min(span, end/4+1) * 4 // no matches, so quadruple the span; min prevents an overflow
+
+			// No matches, so quadruple the width. The min stops it from growing much beyond end, and so from
+			// overflowing.
+			width = min(width, end/4+1) * 4
 		default:
 			end = begin
 			slices.Reverse(matches)
 			page.Messages = append(page.Messages, matches...)
 
-			// Size the next span to fill the page at the same density, but at most double it.
+			// width/len(matches) is the average distance between matches. Size the next window to hold the matches
+			// still needed, but at most double it.
 			needed := uint64(max(1, storedPageSize-len(page.Messages)))
-			span = max(1, min(2*span, span/uint64(len(matches))*needed))
+			width = max(1, min(2*width, width/uint64(len(matches))*needed))
 		}
 		if r.Received > maxBytesPerPage { // the page has used up its byte budget
 			break
 		}
 	}
 
+	// If the last window overfilled the page, cut off the oldest messages, and leave them for the next page.
 	if len(page.Messages) > storedPageSize {
 		page.Messages = page.Messages[:storedPageSize]
 		end = page.Messages[storedPageSize-1].Seq

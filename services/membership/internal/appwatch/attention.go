@@ -11,13 +11,16 @@ import (
 	"unibus.internal/internal/applimit"
 )
 
-// Attention returns the problems in the accounts that the caller may see (v), and how complete the statistics behind
-// them are. Problems of remote sites come first, then stream and consumer problems from the worst down, then account
-// limits. Consumers of one stream that have the same problem share one item.
-func (w *Watcher) Attention(v Visibility) ([]bus.AttentionItem, bus.AppCoverage) {
+// Attention lists the problems in the application accounts that the caller may see. It also returns how complete the
+// statistics behind them are. The list is ordered:
+//  1. problems of remote sites (leaf nodes)
+//  2. problems of streams and consumers, the worst condition first
+//  3. problems with account limits
+func (w *Watcher) Attention(visibility Visibility) ([]bus.AttentionItem, bus.AppCoverage) {
 	stats := w.currentStats()
-	visible, _ := stats.visibleAccounts(v, bus.AppFiguresQuery{}) // fails only if the query names an account
+	visible, _ := stats.visibleAccounts(visibility, bus.AppFiguresQuery{}) // fails only if the query names an account
 
+	// Consumers of one stream that have the same problem will share one item, so group them.
 	type problemKey struct {
 		streamKey
 		condition bus.AppCondition
@@ -31,6 +34,7 @@ func (w *Watcher) Attention(v Visibility) ([]bus.AttentionItem, bus.AppCoverage)
 		consumersByProblem[key] = append(consumersByProblem[key], c)
 	}
 
+	//  1. Remote sites.
 	var items []bus.AttentionItem
 	for _, s := range stats.sites {
 		if visible[s.Account] {
@@ -38,28 +42,31 @@ func (w *Watcher) Attention(v Visibility) ([]bus.AttentionItem, bus.AppCoverage)
 		}
 	}
 
+	//  2. Streams and consumers. conditionOrder runs from worst to best, so making it the outer loop sorts the items.
 	for _, condition := range conditionOrder {
 		for _, s := range stats.streams {
 			if !visible[s.Account] || !condition.NeedsAttention() {
 				continue
 			}
 
-			// A stream is "silent" if it hears nothing from a stream that it copies. That gets no item if the only
-			// cause is that remote sites are disconnected.
-			if isExpected := condition == bus.AppSilent && isSilentOnlyForAwaySites(s); slices.Contains(s.Faults, condition) && !isExpected {
+			// Add an item if the stream has this condition. One case is left out: a stream that hears nothing from its
+			// sources ("silent") only because remote sites are disconnected. The sites' own status shows that.
+			if isShownBySite := condition == bus.AppSilent && isSilentOnlyForAwaySites(s); slices.Contains(s.Faults, condition) && !isShownBySite {
 				items = append(items, streamItem(s, condition))
 			}
-			// An unavailable consumer gets no item, because the node health checks already report the cause.
+			// Add an item if some of its consumers have this condition. Unavailable consumers are left out, because the
+			// node health checks already report the cause.
 			if consumers := consumersByProblem[problemKey{streamKey{s.Account, s.Name}, condition}]; len(consumers) > 0 && condition != bus.AppUnavailable {
 				items = append(items, consumersItem(consumers))
 			}
 		}
 	}
 
+	//  3. Account limits.
 	for _, name := range slices.Sorted(maps.Keys(visible)) {
 		items = append(items, accountItems(name, stats.accounts[name], w.cfg.Reservations(name))...)
 	}
-	return items, stats.coverage(v, visible)
+	return items, stats.coverage(visibility, visible)
 }
 
 func fullName(account bus.AppAccount, stream string) string { return string(account) + "/" + stream }

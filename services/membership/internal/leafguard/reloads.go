@@ -73,7 +73,7 @@ func (w *reloadWatch) check(ctx context.Context, serverID string) error {
 	// that doesn't allow leaf nodes.
 	toClose := leaflink.Selection{
 		Node: w.Node, Accounts: leaflink.Outdated(w.appliedMetadata, varz.Metadata), Allowed: sys.LeafAccountsIn(varz.Metadata),
-		Before: varz.ConfigLoadTime,
+		StartedBefore: varz.ConfigLoadTime,
 	}
 
 	// At the first check, the previous configuration is unknown, so any connection from before the last reload may be
