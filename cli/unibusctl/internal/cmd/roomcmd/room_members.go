@@ -103,51 +103,69 @@ func warnIfPermanent(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id 
 	}
 }
 
-// describeRemovedExpiry says when membership m would have ended, if grant makes it permanent. Otherwise it returns "".
-// The result completes the warning "the membership no longer ends ...", because someone who lowers a role does not
-// expect the membership to last longer.
-func describeRemovedExpiry(m bus.MemberInfo, grant bus.MemberGrant) string {
+// describeRemovedExpiry supports a warning of `room add`. A grant without an expiry makes a temporary membership
+// permanent, which someone who only wanted to change the role may not expect.
+//
+// If grant does that to the current membership, the result completes the sentence "the membership no longer ends ...",
+// for example with "at 2030-01-31T12:00:00Z". Otherwise the result is "".
+func describeRemovedExpiry(current bus.MemberInfo, grant bus.MemberGrant) string {
 	changesTopics := grant.Topics != nil || grant.AllTopics
-	permanentRole := m.Role
-	if m.ExpiresAt != nil {
-		permanentRole = m.Afterwards // the role that remains after a temporary one; empty if there is none
+
+	// permanentRole is the role that the member has without a time limit, or "" if they leave the room at the expiry.
+	permanentRole := current.Role
+	if current.ExpiresAt != nil {
+		permanentRole = current.Afterwards
 	}
 
+	// A membership can end in three ways: with a single sign-on group, with the membership in another room, or at a set
+	// time.
 	switch {
-	case m.Status != bus.Present, grant.ExpiresAt != nil: // there was no membership, or the new one is temporary too
+	case current.Status != bus.Present, grant.ExpiresAt != nil: // there is no membership yet, or the grant has an expiry itself
 		return ""
-	case m.ByGroup && changesTopics && grant.Role == permanentRole: // only the topics change, so it still depends on the single sign-on group
+	case current.ByGroup && changesTopics && grant.Role == permanentRole: // the cluster keeps the tie to the group if only the topics change
 		return ""
-	case m.ByGroup:
+	case current.ByGroup: // any other grant cuts that tie
 		return "with their single sign-on group"
-	case permanentRole != "": // it was permanent already
+	case permanentRole != "": // the member would have stayed in the room anyway
 		return ""
-	case m.Through != "":
-		return fmt.Sprintf("when they leave room %s", m.Through)
+	case current.Through != "": // Through names the other room
+		return fmt.Sprintf("when they leave room %s", current.Through)
 	}
-	return "at " + m.ExpiresAt.UTC().Format(time.RFC3339)
+
+	// The member has no permanent role, so ExpiresAt is set.
+	return "at " + current.ExpiresAt.UTC().Format(time.RFC3339)
 }
 
-// buildMemberGrant returns the role and expiry that `room add` requests for a user, filling in omitted flags from the
-// user's current membership. It also returns that membership or invitation, which is zero if there is none or it wasn't
-// needed. It asks for confirmation before demoting the last owner.
+// buildMemberGrant works out the role and expiry that `room add` requests for a user. What the flags omit comes from
+// the user's current membership:
+//   - --role and --expires: both are used as given.
+//   - Only --expires: a temporary member keeps their role, and anyone else gets the default role.
+//   - Only --role: the role is permanent.
+//   - Neither: a member keeps their role and expiry, and a new member gets the default role.
+//
+// It also returns the current membership or invitation, which is zero if there is none or it wasn't looked up.
 func buildMemberGrant(
 	ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string, o roomAddOptions,
 ) (grant bus.MemberGrant, current bus.MemberInfo, err error) {
-	grant.Role = o.role
+	grant.Role = o.role // the value of --role, or the default role
 	if o.expires != nil {
+		// Stop here if the expiry is invalid, or if both flags were given, which leaves nothing to fill in.
 		if grant.ExpiresAt, err = o.expires.ResolveTime(ctx, a, b); err != nil || o.roleIsSet {
-			return grant, current, err // with both --role and --expires, there is nothing to fill in
+			return grant, current, err
 		}
 	}
 
+	// Look up the current membership, and the room's owners.
 	members, err := cmdutil.OwnersAndUser(ctx, b, o.room, user, true /* include former members */)
 	if err != nil {
 		isRejected := slices.Contains([]bus.Code{bus.NotFound, bus.Forbidden, bus.Invalid}, bus.CodeOf(err))
+
+		// A failed lookup can be ignored if the role is known, or if the cluster will reject the change too, with a
+		// better error. Otherwise, falling back on the default role could turn a reader into a permanent writer.
 		if o.roleIsSet || isRejected {
-			return grant, current, nil // the change itself returns a better error
+			return grant, current, nil
 		}
-		return grant, current, err // continuing with the default role could turn a reader into a permanent writer
+		return grant, current, err
 	}
 	if err := o.checkTopicOnlyChange(members, user, grant.ExpiresAt); err != nil {
 		return grant, current, err
@@ -155,13 +173,14 @@ func buildMemberGrant(
 
 	current = cmdutil.FindMember(members, user)
 	switch {
-	case o.expires != nil:
-		if current.ExpiresAt != nil { // a temporary member keeps their role; anybody else gets the default role until the expiry
+	case o.expires != nil: // only --expires
+		if current.ExpiresAt != nil { // a temporary member
 			grant.Role = current.Role
 		}
-	case current.Role != "" && !o.roleIsSet: // without either flag, keep the current role and expiry
+	case current.Role != "" && !o.roleIsSet: // neither flag, and the user is a member
 		grant = bus.MemberGrant{Role: current.Role, ExpiresAt: current.ExpiresAt}
-	case o.role != bus.Owner:
+	case o.role != bus.Owner: // a permanent role below owner
+		// This is the only case that can demote a permanent owner. A temporary role leaves the permanent one in place.
 		err = confirmIfLastOwner(a, members, o.room, user)
 	}
 	return grant, current, err

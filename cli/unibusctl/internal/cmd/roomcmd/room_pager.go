@@ -122,27 +122,35 @@ func roomPagerCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// configure reads each pager setting from its flag, or else from the --env-file. If --env-file is given, the environment is a
-// last fallback, because a systemd unit keeps its defaults there.
+// configure reads and validates the settings of the pager, which forwards a room's alerts to an ntfy server or to a
+// command. Each setting comes from the first of these that has it:
+//   - its flag;
+//   - its variable in the --env-file;
+//   - its variable in the environment, but only if there is an --env-file (a systemd unit keeps its defaults there);
+//   - its default.
 func (p *pagerCommand) configure(a *cmdutil.App, c *cli.Context) error {
 	file, err := readPagerFile(a, p.envFile)
 	if err != nil {
 		return err
 	}
 
-	lookup := func(name string) string {
-		if line, ok := file[name]; ok || p.envFile == "" {
+	getVariable := func(name string) string {
+		if line, isInFile := file[name]; isInFile || p.envFile == "" { // without an --env-file, the value is always ""
 			return line.Value
 		}
-		return strings.TrimRight(a.Getenv(name), "\r\n") // a Kubernetes Secret keeps the line feed of its file
+
+		// The --env-file lacks the variable, so try the environment. A Kubernetes Secret keeps the line feed of its
+		// file.
+		return strings.TrimRight(a.Getenv(name), "\r\n")
 	}
 
+	// Parse each setting into its field of p. If a bad value came from a variable, the error names that variable.
 	for _, spec := range p.settings() {
 		value := c.String(spec.flag)
 		sourceVariable := "" // empty unless the value comes from a variable
 		hasFlag := c.IsSet(spec.flag) && value != ""
-		if !hasFlag && lookup(spec.variable) != "" {
-			value = lookup(spec.variable)
+		if !hasFlag && getVariable(spec.variable) != "" {
+			value = getVariable(spec.variable)
 			sourceVariable = spec.variable
 		}
 
@@ -155,18 +163,20 @@ func (p *pagerCommand) configure(a *cmdutil.App, c *cli.Context) error {
 		}
 	}
 
-	if p.Room == "" && lookup("ROOM") != "" {
-		if p.Room, err = bus.ParseRoomID(lookup("ROOM")); err != nil {
+	if p.Room == "" && getVariable("ROOM") != "" {
+		if p.Room, err = bus.ParseRoomID(getVariable("ROOM")); err != nil {
 			return file.invalidValueError("ROOM", err)
 		}
 	}
 
 	p.warnUnknownVariables(a, file) // first, because a misspelled name may cause one of the errors below
 
-	// Check the combination of settings, and add the ntfy credentials to the server's URL.
-	user := lookup("NTFY_USER")
-	password := lookup("NTFY_PASSWORD")
-	token := lookup("NTFY_TOKEN")
+	user := getVariable("NTFY_USER")
+	password := getVariable("NTFY_PASSWORD")
+	token := getVariable("NTFY_TOKEN")
+
+	// The first five cases reject invalid combinations of settings. The last three deal with the login to the ntfy
+	// server.
 	switch {
 	case p.Room == "":
 		return term.Usagef("ROOM is missing")
@@ -176,11 +186,12 @@ func (p *pagerCommand) configure(a *cmdutil.App, c *cli.Context) error {
 		return term.Usagef("--link needs --ntfy URL")
 	case p.ExecFrom > 1 && (p.server == nil || p.Forwarder.Command == ""):
 		return term.Usagef("--exec-from needs both --ntfy URL and --exec COMMAND")
-	case (user == "") != (password == ""), token != "" && user != "":
+	case (user == "") != (password == ""), token != "" && user != "": // half a login, or two kinds of login
 		return term.Usagef("to log in to ntfy, set either NTFY_TOKEN, or NTFY_USER and NTFY_PASSWORD")
-	case p.server == nil: // ntfy isn't used
-	case token+user != "":
-		p.server.User = url.UserPassword(user, cmp.Or(token, password)) // ntfy takes a token as the password of an empty username
+	case p.server == nil: // ntfy isn't used, so it needs no login
+	case token+user != "": // a token or a username is set
+		// Put the login into the server's URL. ntfy takes a token as the password of an empty username.
+		p.server.User = url.UserPassword(user, cmp.Or(token, password))
 	case p.server.User != nil && c.String("ntfy") != "": // the URL on the command line contains credentials
 		a.Infof("WARNING: all users of this machine can read the password in --ntfy: set NTFY_USER and NTFY_PASSWORD in the --env-file instead")
 	}

@@ -20,16 +20,20 @@ func unfinishedJobs(q bus.QueueStatus) uint64 {
 	return q.Waiting + uint64(q.Running+q.Delayed)
 }
 
-// printJobs prints a queue's unfinished jobs, followed by notes on its state. limit is the number of jobs that were
-// requested.
+// printJobs prints a queue's unfinished jobs. limit is the number of jobs that were requested. The output has these
+// parts, as far as they apply:
+//   - the table of jobs and their totals, or a line saying that there are none;
+//   - why some jobs aren't listed;
+//   - how to see the failed jobs (dead letters);
+//   - that the queue has reached its limit of pending jobs, or is paused.
 func printJobs(a *cmdutil.App, list bus.JobList, limit int) error {
 	if a.JSON {
 		return a.Print(list, nil)
 	}
 
-	// The notes are deferred so that they follow the table. They appear in reverse order.
-	defer notePause(a, list.Paused, list.Room, list.Name)
-	defer noteMaxPending(a, list.AtMaxPending, list.Room, list.Name)
+	// Deferred calls run last to first, so this function lists the parts from the bottom up.
+	defer noteIfPaused(a, list.Paused, list.Room, list.Name)
+	defer noteIfAtMaxPending(a, list.AtMaxPending, list.Room, list.Name)
 	if list.DeadLetters > 0 {
 		defer a.Infof("To see the %s: %s", wording.Pluralize(list.DeadLetters, "failed job"),
 			bus.Command("unibusctl queue dead %s %s", list.Room, list.Name))
@@ -39,7 +43,7 @@ func printJobs(a *cmdutil.App, list bus.JobList, limit int) error {
 		return nil
 	}
 
-	// The list is shorter than both the limit and the count of unfinished jobs, so explain why some are absent.
+	// Some jobs are left out although the limit had room for them.
 	if len(list.Jobs) < limit && uint64(len(list.Jobs)) < unfinishedJobs(list.QueueStatus) {
 		defer a.Infof("Not listed: jobs that a worker has taken but hasn't reported progress on yet.")
 	}
@@ -49,13 +53,13 @@ func printJobs(a *cmdutil.App, list bus.JobList, limit int) error {
 	})
 }
 
-func notePause(a *cmdutil.App, isPaused bool, room bus.RoomID, name string) {
+func noteIfPaused(a *cmdutil.App, isPaused bool, room bus.RoomID, name string) {
 	if isPaused {
 		a.Infof("Queue %s is paused. To resume it: %s", name, bus.Command("unibusctl queue resume %s %s", room, name))
 	}
 }
 
-func noteMaxPending(a *cmdutil.App, isReached bool, room bus.RoomID, name string) {
+func noteIfAtMaxPending(a *cmdutil.App, isReached bool, room bus.RoomID, name string) {
 	if isReached {
 		a.Infof("New jobs are waiting because the queue has reached its limit of running and delayed jobs. To raise the limit: %s",
 			bus.Command("unibusctl queue set %s %s --max-pending N", room, name))

@@ -44,7 +44,7 @@ func printQueues(a *cmdutil.App, queues []client.QueueInfo) error {
 		})
 
 	for _, q := range queues {
-		notePause(a, q.Paused, q.Room, q.Name)
+		noteIfPaused(a, q.Paused, q.Room, q.Name)
 		warnOfLostJobs(a, q)
 	}
 	if i := slices.IndexFunc(queues, func(q client.QueueInfo) bool { return q.DeadLetters > 0 }); i >= 0 && a.IsPretty() {
@@ -58,13 +58,13 @@ func printQueue(a *cmdutil.App, q client.QueueInfo) error {
 	// The notes are deferred so that they follow the queue's details in both output formats. They print in reverse
 	// order.
 	defer warnOfLostJobs(a, q)
-	defer notePause(a, q.Paused, q.Room, q.Name)
+	defer noteIfPaused(a, q.Paused, q.Room, q.Name)
 	if a.JSON {
 		return a.Print(q, nil)
 	}
 
 	// Add a note if jobs are waiting because the limit on unacknowledged jobs has been reached.
-	defer noteMaxPending(a, q.Waiting > 0 && q.MaxAckPending > 0 && q.InProgress >= q.MaxAckPending, q.Room, q.Name)
+	defer noteIfAtMaxPending(a, q.Waiting > 0 && q.MaxAckPending > 0 && q.InProgress >= q.MaxAckPending, q.Room, q.Name)
 	waiting := fmt.Sprint(q.Waiting)
 	deliveryLimit := "none"
 	if q.OldestAt != nil {

@@ -24,8 +24,8 @@ func fetchStreamHealth(ctx context.Context, reach nodes.Reach) ([]nodes.StreamHe
 }
 
 type clusterCheckOptions struct {
-	deepResult bool
-	busSeed    string
+	isDeep  bool
+	busSeed string
 }
 
 // ClusterCheckCommand returns `unibusctl cluster check`, which reports the cluster's health to monitoring systems.
@@ -49,7 +49,7 @@ func ClusterCheckCommand(a *cmdutil.App) *cli.Command {
 		Flags: []cli.Flag{
 			&cli.BoolFlag{
 				Name: "deep", Usage: "compare the contents of all replicas; requires the key files ops.nk and membership-bus.nk",
-				Destination: &o.deepResult,
+				Destination: &o.isDeep,
 			},
 			cmdutil.BusSeedFlag(&o.busSeed),
 		},
@@ -57,55 +57,64 @@ func ClusterCheckCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// runClusterCheck assesses the cluster's health, and reports it as one line with a Nagios exit code.
+// runClusterCheck implements `cluster check`. It assesses the cluster's health, and reports it as one line with a
+// Nagios exit code. With --deep, it also compares the contents of the replicas.
 func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions) error {
-	reach := a.Endpoints()
+	endpoints := a.Endpoints()
 	health, err := fetchHealth(ctx, a)
 	if err != nil {
 		return &term.CheckResult{Code: int(term.Unknown), Line: "UNKNOWN: " + err.Error()}
 	}
 
-	// Monitoring runs this every minute, so make the signed request for the cluster report only if it is needed.
-	evidence := nodes.Evidence{Health: health, IsDeep: o.deepResult}
+	// Gather the evidence. Monitoring runs this every minute, so fetch the detailed cluster report only if the nodes'
+	// health responses aren't enough.
+	evidence := nodes.Evidence{Health: health, IsDeep: o.isDeep}
 	if evidence.NeedsReport(a.Now()) {
 		evidence.Report = cmdutil.FetchReports(ctx, a, false /* withAttention */).Cluster
-		health = followMovedNodes(ctx, a, health)
+		health = switchToNewAddresses(ctx, a, health) // ask again if a node's address has changed
 		evidence.Health = health
 	}
 
-	if a.Settings.Direct || o.deepResult {
-		if evidence.Streams, err = fetchStreamHealth(ctx, reach); err != nil {
+	// With direct access to NATS, also check the streams, and try writing to them.
+	if a.Settings.Direct || o.isDeep {
+		if evidence.Streams, err = fetchStreamHealth(ctx, endpoints); err != nil {
 			return &term.CheckResult{Code: 2, Line: "CRITICAL: " + err.Error()} // Nagios's code for CRITICAL
 		}
-		evidence.Writes = reach.ProbeWrites(ctx)
+		evidence.Writes = endpoints.ProbeWrites(ctx)
 	}
 
 	verdict := nodes.Assess(evidence, a.Now())
 	result := verdict.Check()
-	doc := map[string]any{"nodes": health, "streams": evidence.Streams, "verdict": verdict}
+	jsonDoc := map[string]any{"nodes": health, "streams": evidence.Streams, "verdict": verdict}
 
-	// With --deep, also compare the replicas. Their result replaces the one above if the cluster is otherwise healthy,
-	// if it is worse than a result below CRITICAL, or if it is equally bad and says more than a warning or a lost room
-	// does.
-	if o.deepResult {
-		deep := checkDeep(ctx, a, reach, o.busSeed, doc)
-		isWorse := result.Code < int(term.Critical) && deep.Code > result.Code
+	// The comparison of the replicas has its own result, but only one line can be reported. Use the comparison's in
+	// these cases:
+	//   - The check above found nothing wrong.
+	//   - The comparison is more severe, and the result above isn't CRITICAL already.
+	//   - Both are equally severe, and the result above is just a warning or a lost room, about which the comparison
+	//     says more.
+	if o.isDeep {
+		deepResult := checkDeep(ctx, a, endpoints, o.busSeed, jsonDoc)
+		deepIsWorse := result.Code < int(term.Critical) && deepResult.Code > result.Code
 		hasLostRoom := verdict.State == nodes.StreamsFail && verdict.Has(condition.RoomLost)
-		isMoreSpecific := (verdict.State == nodes.HasWarnings || hasLostRoom) && deep.Code == result.Code
-		if verdict.State == nodes.Healthy || isWorse || isMoreSpecific {
-			result = deep
+		deepSaysMore := (verdict.State == nodes.HasWarnings || hasLostRoom) && deepResult.Code == result.Code
+		if verdict.State == nodes.Healthy || deepIsWorse || deepSaysMore {
+			result = deepResult
 		}
 	}
 
-	// Adapt the suggested commands to the cluster in use, in both wordings of the line: Line for scripts, and Reworded
-	// for terminals.
+	// A cluster on this machine needs other commands than a deployed one, so adapt those that the line suggests. The
+	// line has two wordings: Line for scripts, and Reworded for terminals.
 	rewriteHints := cmdutil.NewHintRewriter(a)
-	result.Line = rewriteHints("", result.Line)
-	result.Reworded = rewriteHints("", result.Reworded)
-	if o.deepResult && !a.JSON { // the comparison's line may replace the one that lists these warnings
+	result.Line = rewriteHints("" /* no particular node */, result.Line)
+	result.Reworded = rewriteHints("" /* no particular node */, result.Reworded)
+
+	// The comparison's line may have replaced the one with the cluster's warnings, so print those afterwards.
+	if o.isDeep && !a.JSON {
 		defer cmdutil.WarnOfProblems(a, verdict.Advisories)
 	}
-	doc["code"] = result.Code
-	doc["line"] = result.Line
-	return a.ReportCheckResult(doc, result)
+
+	jsonDoc["code"] = result.Code
+	jsonDoc["line"] = result.Line
+	return a.ReportCheckResult(jsonDoc, result)
 }

@@ -74,23 +74,29 @@ func printDifferences(a *cmdutil.App, compared []replica.Comparison) {
 	}
 }
 
-// printAppDifferences prints how the replicas of application accounts' streams differ, and why any couldn't be fully
-// compared.
+// printAppDifferences prints the findings from comparing the replicas of streams in application accounts. apps has one
+// result per stream.
 func printAppDifferences(a *cmdutil.App, apps []compare.AppComparison) {
 	for _, result := range apps {
 		for _, diff := range result.Differences {
-			a.Infof("%s: %s", diff.Stream, diff.Found)
+			a.Infof("%s: %s", diff.Stream, diff.Found) // Found describes the difference
 
-			// Say how to rescue messages that only one node (Holder) has. That doesn't apply if two replicas agree that
-			// another (Node) is at fault, if a replica only lags, or if the stream isn't fully replicated.
-			if diff.Holder != "" && diff.Node == "" && !diff.Lags && result.Replicas >= stream.Replicas {
+			// Explain how to rescue messages that exist on just one node, which the four conditions establish.
+			if diff.Holder != "" &&
+				diff.Node == "" &&
+				!diff.Lags &&
+				result.Replicas >= stream.Replicas {
 				a.Infof("%s", compare.DescribeRescue(diff))
 			}
 		}
 
+		// SplitIdentity is set if the replicas have different creation times, so that nats-server takes them for
+		// different streams.
 		if result.SplitIdentity != nil {
 			a.Infof("%s", compare.DescribeSplitIdentity(*result.SplitIdentity))
 		}
+
+		// Why is set if the comparison was incomplete. Compared says how far it got: "messages", "counts" or "nothing".
 		if result.Why != "" {
 			a.Infof("%s: compared %s: %s", result.Stream, result.Compared, result.Why)
 		}

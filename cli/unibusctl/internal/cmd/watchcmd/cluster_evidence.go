@@ -24,17 +24,19 @@ func fetchHealth(ctx context.Context, a *cmdutil.App) ([]nodes.Health, error) {
 	return health, err
 }
 
-// fetchStatus makes all requests of `cluster status` concurrently, and warns about those that fail. It returns the
-// evidence for assessing the cluster, and the list of things that need attention, which may be nil.
+// fetchStatus collects what `cluster status` shows, with concurrent requests. It returns the evidence about the nodes
+// and streams, and the list of problems in application accounts and upcoming expiries (attention), which may be nil.
+// Only a failure to ask the nodes for their health is an error. Other failures are printed as warnings.
 func fetchStatus(ctx context.Context, a *cmdutil.App) (nodes.Evidence, *bus.Attention, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
+	// Start the slower requests in the background, and meanwhile ask each node for its health.
 	evidence := nodes.Evidence{Streams: []nodes.StreamHealth{}}
-	var signed cmdutil.SignedReports
-	var err, streamsErr error
+	var reports cmdutil.SignedReports // the cluster report and the attention list, which need a login
+	var healthErr, streamsErr error
 	var requests sync.WaitGroup
-	requests.Go(func() { signed = cmdutil.FetchReports(ctx, a, true /* withAttention */) })
+	requests.Go(func() { reports = cmdutil.FetchReports(ctx, a, true /* withAttention */) })
 	if a.Settings.Direct {
 		requests.Go(func() { evidence.Streams, streamsErr = fetchStreamHealth(ctx, a.Endpoints()) })
 	}
@@ -42,36 +44,39 @@ func fetchStatus(ctx context.Context, a *cmdutil.App) (nodes.Evidence, *bus.Atte
 		requests.Go(func() { evidence.ClosedPorts = a.Endpoints().TryClientPorts(ctx) })
 	}
 
-	evidence.Health, err = fetchHealth(ctx, a)
+	evidence.Health, healthErr = fetchHealth(ctx, a)
 	isAnyReady := nodes.CountReady(evidence.Health) > 0
 
-	// If no node is ready, the other requests will probably fail. Cut them short, because a long --timeout would only
-	// delay the verdict.
+	// If no node is ready, the background requests will probably fail. Start a timer that cancels them after
+	// ReportTimeout, so that a long --timeout doesn't delay the output.
 	if !isAnyReady {
-		defer time.AfterFunc(cmdutil.ReportTimeout, cancel).Stop()
+		defer time.AfterFunc(cmdutil.ReportTimeout, cancel).Stop() // only Stop is deferred; the timer starts now
 	}
 	requests.Wait()
-	if err != nil {
-		return evidence, nil, err
+	if healthErr != nil {
+		return evidence, nil, healthErr
 	}
 
-	// The requests may have updated the profile with the address of a replaced node.
+	// The requests may have revealed that a node was replaced. If so, switchToNewAddresses changes a.Settings.APIURL
+	// and fetches the health again. The check of the client ports was then made against the old node, so discard it.
 	urlsBefore := a.Settings.APIURL
-	evidence.Health = followMovedNodes(ctx, a, evidence.Health)
-	if a.Settings.APIURL != urlsBefore { // the old node's client port is expected to be closed
+	evidence.Health = switchToNewAddresses(ctx, a, evidence.Health)
+	if a.Settings.APIURL != urlsBefore {
 		evidence.ClosedPorts = nil
 	}
 
 	if streamsErr != nil {
 		a.Infof("WARNING: cannot check the streams: %v", streamsErr)
 	}
-	signed.WarnOfFailure(a, isAnyReady)
+	reports.WarnOfFailure(a, isAnyReady)
 
-	if evidence.Report = signed.Cluster; evidence.Report != nil {
-		nodes.IdentifyUnreachable(evidence.Health, evidence.Report.Nodes) // name the unreachable nodes from the cluster's report
+	// Use the cluster report to name the nodes that didn't respond. If it lags behind the nodes' own responses, wait
+	// briefly for a newer one.
+	if evidence.Report = reports.Cluster; evidence.Report != nil {
+		nodes.IdentifyUnreachable(evidence.Health, evidence.Report.Nodes)
 		evidence.Report = awaitCurrentReport(ctx, a, evidence)
 	}
-	return evidence, signed.Attention, nil
+	return evidence, reports.Attention, nil
 }
 
 const (
@@ -102,11 +107,11 @@ func isReportOutdated(n nodes.NodeVerdict) bool {
 	return n.Health != nil && n.Report != nil && n.Health.Ready != (n.Report.Status == bus.NodeServing)
 }
 
-// followMovedNodes handles nodes whose address has changed. The API client saves new addresses in the profile when it
-// learns of them. If that has just removed an address, followMovedNodes switches a's settings to the new ones and
+// switchToNewAddresses handles nodes whose address has changed. The API client saves new addresses in the profile when it
+// learns of them. If that has just removed an address, switchToNewAddresses switches a's settings to the new ones and
 // fetches the nodes' health again, because the old address would count as a node that is down. Otherwise it returns
 // health unchanged.
-func followMovedNodes(ctx context.Context, a *cmdutil.App, health []nodes.Health) []nodes.Health {
+func switchToNewAddresses(ctx context.Context, a *cmdutil.App, health []nodes.Health) []nodes.Health {
 	before := a.Settings.Profile
 	if before.Dir == "" || !strings.HasPrefix(a.SettingSource("api-url"), "profile ") { // the addresses don't come from a profile
 		return health

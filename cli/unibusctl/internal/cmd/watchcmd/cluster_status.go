@@ -37,10 +37,16 @@ func ClusterStatusCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// runClusterStatus prints the state of the cluster once. It returns an error if a node isn't serving or the cluster is
-// in a critical state.
+// runClusterStatus prints the state of the cluster once, in one of three formats: for a terminal, as plain tables for a
+// pipe, or as JSON. It returns an error if a node isn't serving or the cluster is in a critical state.
+//
+// Every deferred call prints a footnote below the main output. The one that is deferred first ends up at the very
+// bottom.
 func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
-	defer noteUnfinished(a)
+	defer noteInterruptedCommands(a)
+
+	// evidence is what the nodes have reported. attention lists problems in application accounts, and upcoming
+	// expiries.
 	evidence, attention, err := fetchStatus(ctx, a)
 	if err != nil {
 		return err
@@ -49,12 +55,12 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 	health := evidence.Health
 	streams := evidence.Streams
 	clusterReport := evidence.Report
-	verdict := nodes.Assess(evidence, a.Now())
-	closedPorts := verdict.ClosedAtServingNodes(evidence.ClosedPorts)
+	verdict := nodes.Assess(evidence, a.Now())                        // the overall diagnosis
+	closedPorts := verdict.ClosedAtServingNodes(evidence.ClosedPorts) // NATS ports that we can't reach, although their nodes are serving
 
-	// These notes are deferred so that they follow the main output. They appear in reverse order.
+	// Add the footnotes that don't depend on the main output.
 	defer noteClosedPorts(a, closedPorts)
-	defer noteUnchecked(a, verdict, attention)
+	defer noteUnchecked(a, verdict, attention) // what couldn't be checked
 	if !a.JSON && !a.IsPretty() {
 		defer cmdutil.WarnOfProblems(a, verdict.Advisories)
 	}
@@ -62,19 +68,22 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 		defer noteAllExpiries(a, attention)
 	}
 
+	// The format for a terminal.
 	if a.IsPretty() {
-		nameFromInventory(a, health)
+		nameUnreachableNodes(a, health)
 		defer noteViolationLogs(a, clusterReport, attention)
 		defer printClusterNotes(a, health, clusterReport)
 		return showClusterStatus(a, health, clusterReport, streams, attention)
 	}
 
-	// The rest is the output for pipes and --json.
+	// The other two formats. With --json, PrintRows prints all of jsonDoc, and nothing below adds to it. For a pipe, it
+	// prints the first table, with one row per node.
 	rewriteHints := cmdutil.NewHintRewriter(a)
-	doc := map[string]any{"nodes": health, "streams": streams, "cluster": clusterReport, "attention": attention, "verdict": verdict}
-	doc["closed_client_ports"] = closedPorts
-	err = term.PrintRows(&a.Console, doc, health, table.Row{"node", "status", "version", "url", "why"}, func(n nodes.Health) table.Row {
-		// The table doesn't suggest the command that is running, and adapts other commands to a local cluster.
+	jsonDoc := map[string]any{"nodes": health, "streams": streams, "cluster": clusterReport, "attention": attention, "verdict": verdict}
+	jsonDoc["closed_client_ports"] = closedPorts
+	err = term.PrintRows(&a.Console, jsonDoc, health, table.Row{"node", "status", "version", "url", "why"}, func(n nodes.Health) table.Row {
+		// Drop the advice to run `status`, since this is that command. Adapt other commands if the cluster runs on this
+		// machine.
 		why := strings.TrimSuffix(n.Problem(a.Now()), ": "+nodes.StatusCommand)
 		return table.Row{n.Node, n.Status, n.Version, n.URL, rewriteHints(n.Node, why)}
 	})
@@ -82,6 +91,8 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 		return err
 	}
 
+	// For a pipe, continue with the cluster report, the problems and the streams. Skip the rest of these if printing
+	// fails.
 	if !a.JSON && clusterReport != nil {
 		err = printCluster(a, clusterReport)
 		noteLateReports(a, verdict, clusterReport.Node)
@@ -105,7 +116,7 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 		noteSites(a, attention)
 		noteAttention(a, attention)
 	}
-	return cmp.Or(err, checkAllServing(a, verdict, health))
+	return cmp.Or(err, reportIfNotServing(a, verdict, health))
 }
 
 // printClusterNotes prints informational notes, such as an unfinished upgrade. clusterReport may be nil.

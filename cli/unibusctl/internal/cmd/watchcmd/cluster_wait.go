@@ -29,66 +29,72 @@ func ClusterWaitCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// runClusterWait polls the nodes until minReady of them (0: all) are ready and have finished copying or repairing
-// replicas. It prints its progress, and returns an error if the time runs out.
-func runClusterWait(parent context.Context, a *cmdutil.App, minReady int) error {
+// runClusterWait implements `cluster wait`. It polls the nodes until the required number of them (0 means all) are
+// ready, and aren't busy copying or repairing replicas. It prints its progress, and returns an error if the time runs
+// out.
+func runClusterWait(parent context.Context, a *cmdutil.App, required int) error {
 	ctx, cancel := a.WithTimeout(parent, 120*time.Second)
 	defer cancel()
 
-	if addressCount := len(a.Endpoints().API); addressCount < stream.Replicas && minReady <= 0 {
+	if addressCount := len(a.Endpoints().API); addressCount < stream.Replicas && required <= 0 {
 		a.Infof("Note: this command checks only %d of the %d nodes. To check them all, list their addresses in --api-url.", addressCount, stream.Replicas)
 	}
 
 	lastStatus := ""
-	var log rollout.WaitLog
+	var waitLog rollout.WaitLog
 
-	rewriteHints := cmdutil.NewHintRewriter(a)
+	rewriteHints := cmdutil.NewHintRewriter(a) // adapts suggested commands to a cluster on this machine
 	for {
 		health, err := a.Endpoints().Health(ctx)
 		if err != nil {
 			return err
 		}
 		rewriteHints.ApplyToHealth(health)
-		if minReady <= 0 || minReady > len(health) {
-			minReady = len(health)
+		if required <= 0 || required > len(health) {
+			required = len(health)
 		}
 
-		// A node can be ready while it is still copying, comparing or repairing replicas.
-		ready := nodes.CountReady(health)
-		var incomplete []string
+		// A node can be ready while it is still copying, comparing or repairing replicas. Collect one reason per such
+		// node.
+		readyCount := nodes.CountReady(health)
+		var busyReasons []string
 		for _, h := range health {
 			if why := h.DescribeIncomplete(); h.Ready && why != "" {
-				incomplete = append(incomplete, rewriteHints("", why))
+				busyReasons = append(busyReasons, rewriteHints("" /* no particular node */, why))
 			}
 		}
 
-		// Stop if enough nodes are ready and complete. Otherwise choose the status to show while waiting.
-		readySummary := fmt.Sprintf("%d of %d nodes are ready", ready, len(health))
+		// The first two cases are success, on a terminal and for scripts. The others choose the status to show while
+		// waiting.
+		readySummary := fmt.Sprintf("%d of %d nodes are ready", readyCount, len(health))
 		switch {
-		case ready-len(incomplete) >= minReady && a.IsPretty():
+		case readyCount-len(busyReasons) >= required && a.IsPretty():
 			a.Printf("%s.", readySummary)
 			return nil
-		case ready-len(incomplete) >= minReady:
-			a.Printf("%s", nodes.EvaluateHealth(health, nil, nil).Line)
+		case readyCount-len(busyReasons) >= required:
+			a.Printf("%s", nodes.EvaluateHealth(health, nil /* streams */, nil /* writes */).Line)
 			return nil
 		case nodes.IsDoneOrExpired(ctx) && lastStatus != "": // the timeout cut this poll short, so keep the previous status
-		case ready >= minReady: // enough nodes are ready, but some are still incomplete
-			lastStatus = incomplete[0]
+		case readyCount >= required: // enough nodes are ready, so at least one of them must be busy
+			lastStatus = busyReasons[0]
 		case a.IsStderrBrief():
 			lastStatus = readySummary
 		default:
-			lastStatus = nodes.DescribeWait(health, nil, nil)
+			lastStatus = nodes.DescribeWait(health, nil /* streams */, nil /* writes */)
 		}
 
-		if log.IsDue(lastStatus, a.Now()) { // avoids repeating the same status
+		if waitLog.IsDue(lastStatus, a.Now()) { // avoids repeating the same status
 			a.Infof("waiting: %s", lastStatus)
 		}
 		if err := stream.Pause(ctx, 500*time.Millisecond); err != nil {
 			if parent.Err() != nil {
 				return err // interrupted, rather than timed out
 			}
-			hint := nextStep(a, health, true /* waited */)
-			if ready >= minReady {
+
+			// The time is up. Suggest how to get the nodes ready or, if they are only busy, the command that shows
+			// their state.
+			hint := hintForUnreadyNodes(a, health, true /* waited */)
+			if readyCount >= required {
 				hint = nodes.StatusCommand
 			}
 			return bus.E(bus.Unavailable, "the cluster was not ready in time: %s", lastStatus).WithHint("%s", bus.ShellLiteral(hint))

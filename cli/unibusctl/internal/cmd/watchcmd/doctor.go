@@ -71,10 +71,13 @@ func DoctorCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// runDoctor runs all diagnostic checks on the cluster and prints the results. inventoryPath is the value of
-// --inventory, or empty. If a check didn't pass, the returned error carries the exit code.
+// runDoctor implements `doctor`. It validates and completes the options, runs all diagnostic checks on the cluster, and
+// prints the results. inventoryPath is the value of --inventory, or empty. If a check didn't pass, the returned error
+// carries the exit code.
 func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryPath string) (err error) {
 	started := a.Now()
+
+	// Validate the options.
 	switch {
 	case o.Reach.OpsSeed == "":
 		return &term.UsageError{
@@ -83,13 +86,14 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 		}
 	case o.Reach.CA == "":
 		return cmdutil.MissingCAError()
-	case (o.Etc == "") != (o.Node == ""):
+	case (o.Etc == "") != (o.Node == ""): // --etc is the configuration directory of the node that --node names
 		return term.Usagef("--etc and --node must be set together")
 	}
 	if _, err := sys.TLSConfig(o.Reach.CA); err != nil {
 		return &term.CheckResult{Code: int(term.Unknown), Line: "DOCTOR UNKNOWN - " + err.Error()}
 	}
 
+	// Load the inventory that the user named. Otherwise use the default one, if it matches this cluster.
 	if inventoryPath != "" {
 		if o.Inventory, err = inventory.Read(inventoryPath); err != nil {
 			return err
@@ -110,6 +114,7 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 		}
 	}
 
+	// --timeout overrides the doctor's own time limit.
 	withTimeout := o.WithTimeout
 	if a.Timeout != 0 {
 		withTimeout = func(ctx context.Context) (context.Context, context.CancelFunc) { return a.WithTimeout(ctx, a.Timeout) }
@@ -117,44 +122,47 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 	ctx, cancel := withTimeout(ctx)
 	defer cancel()
 
-	// doctor.Run calls o.Backups, which fetches the nodes' reports. Keep those for the notes below. They stay empty
-	// without a quorum, when no node would answer.
-	var reports cmdutil.SignedReports
+	// The backup check gets its data through this callback, which has to fetch the nodes' reports for that. Save them
+	// in nodeReports, because the output needs them too. Without a quorum, nodeReports stays empty.
+	var nodeReports cmdutil.SignedReports
 	o.Backups = func(ctx context.Context) *bus.BackupStatus {
-		reports = cmdutil.FetchReports(ctx, a, true /* withAttention */)
-		return reports.BackupStatus()
+		nodeReports = cmdutil.FetchReports(ctx, a, true /* withAttention */)
+		return nodeReports.BackupStatus()
 	}
 
-	report := doctor.Run(ctx, o)
-	conditions := nodes.Assess(nodes.Evidence{Health: report.Health, Report: reports.Cluster}, a.Now()).Conditions()
+	// Run the checks. conditions are the problems that the nodes report themselves.
+	diagnosis := doctor.Run(ctx, o)
+	conditions := nodes.Assess(nodes.Evidence{Health: diagnosis.Health, Report: nodeReports.Cluster}, a.Now()).Conditions()
 
-	// These notes are deferred, so that they follow the report.
+	// Print three footnotes after the results: the conditions, then problems at remote sites, then upcoming expiries.
 	if !a.JSON {
-		defer noteDoctorExpiries(a, reports.Attention)
-		defer noteSiteProblems(a, reports.Attention)
-		defer noteConditions(a, conditions, reports.Cluster)
+		defer noteDoctorExpiries(a, nodeReports.Attention)
+		defer noteSiteProblems(a, nodeReports.Attention)
+		defer noteConditions(a, conditions, nodeReports.Cluster)
 	}
 
-	// Adapt the suggested commands to the cluster in use.
+	// A cluster on this machine needs other commands than a deployed one, so adapt those that the checks suggest.
+	// Reworded is the terminal's version of Detail.
 	rewriteHints := cmdutil.NewHintRewriter(a)
-	for i, c := range report.Checks {
-		report.Checks[i].Detail = rewriteHints(c.Node, c.Detail)
-		report.Checks[i].Reworded = rewriteHints(c.Node, c.Reworded)
-		report.Checks[i].Hint = rewriteHints(c.Node, c.Hint)
+	for i, c := range diagnosis.Checks {
+		diagnosis.Checks[i].Detail = rewriteHints(c.Node, c.Detail)
+		diagnosis.Checks[i].Reworded = rewriteHints(c.Node, c.Reworded)
+		diagnosis.Checks[i].Hint = rewriteHints(c.Node, c.Hint)
 	}
-	if note := nodes.ExtraNodesNote(report.Nodes); note != "" && !a.JSON {
+	if note := nodes.ExtraNodesNote(diagnosis.Nodes); note != "" && !a.JSON {
 		a.Infof("%s", note)
 	}
 
+	// Print every check for scripts and --verbose, and otherwise a summary that names the nodes that didn't respond.
 	took := a.Now().Sub(started)
 	if !a.IsBrief() {
-		return printDoctorReport(a, report, conditions, expiriesOf(reports.Attention), took)
+		return printAllDoctorChecks(a, diagnosis, conditions, expiriesOf(nodeReports.Attention), took)
 	}
 	var names map[string]string
-	if report.Worst() != term.OK {
+	if diagnosis.Worst() != term.OK {
 		names = nodeNamesByAddress(context.WithoutCancel(ctx), a) // a dead node may have used up ctx's timeout
 	}
-	return showDoctor(a, report, took, names)
+	return showDoctorSummary(a, diagnosis, took, names)
 }
 
 // findMatchingInventory returns the default inventory (nodes.env) if it lists exactly the addresses that the command is
@@ -173,8 +181,8 @@ func findMatchingInventory(a *cmdutil.App) *inventory.Inventory {
 	return inv
 }
 
-// printDoctorReport prints the result of every check. The returned error carries the exit code of the worst result.
-func printDoctorReport(a *cmdutil.App, report doctor.Report, conditions []nodes.Problem, expiries []bus.UpcomingExpiry, took time.Duration) error {
+// printAllDoctorChecks prints the result of every check. The returned error carries the exit code of the worst result.
+func printAllDoctorChecks(a *cmdutil.App, report doctor.Report, conditions []nodes.Problem, expiries []bus.UpcomingExpiry, took time.Duration) error {
 	worst := report.Worst()
 	failedChecks := report.Failed()
 

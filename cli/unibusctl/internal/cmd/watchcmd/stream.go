@@ -126,28 +126,34 @@ func explainOlderNode(err error) error {
 	return err
 }
 
-// fetchPages calls fetch for successive pages, and returns up to q.Limit entries, or all if that is 0. The order may
-// change between two pages, so it drops repeated entries, which it identifies with nameOf.
-func fetchPages[T any](q bus.AppFiguresQuery, nameOf func(T) string, fetch func(bus.AppFiguresQuery) ([]T, error)) ([]T, error) {
+// fetchPages reads a list page by page, by calling fetch. It returns up to query.Limit entries, or all if that is 0.
+// For example, with a maximum page size of 100, a limit of 250 is read as 100 entries at offset 0, 100 at offset 100,
+// and 50 at offset 200.
+//
+// The list may be reordered between two pages, so an entry can come twice. nameOf identifies entries, and repeats are
+// dropped.
+func fetchPages[T any](query bus.AppFiguresQuery, nameOf func(T) string, fetch func(bus.AppFiguresQuery) ([]T, error)) ([]T, error) {
 	all := []T{}
-	isListed := map[string]bool{}
+	isSeen := map[string]bool{}
 
-	// From here on, q.Limit is the size of the current page.
-	for wanted := q.Limit; ; q.Offset += q.Limit {
-		q.Limit = bus.MaxAppFigures
-		if wanted > 0 {
-			q.Limit = min(q.Limit, wanted-q.Offset)
+	// Save the caller's limit in totalLimit, because the loop reuses query.Limit for the size of each page.
+	for totalLimit := query.Limit; ; query.Offset += query.Limit {
+		query.Limit = bus.MaxAppFigures // the maximum page size
+		if totalLimit > 0 {
+			query.Limit = min(query.Limit, totalLimit-query.Offset)
 		}
 
-		page, err := fetch(q)
+		page, err := fetch(query)
 		for _, entry := range page {
-			if name := nameOf(entry); !isListed[name] {
-				isListed[name] = true
+			if name := nameOf(entry); !isSeen[name] {
+				isSeen[name] = true
 				all = append(all, entry)
 			}
 		}
 
-		if err != nil || len(page) < q.Limit || q.Offset+q.Limit == wanted {
+		// Stop after an error, after a short page, which is the last, or when this page reaches totalLimit. A
+		// totalLimit of 0 is never reached.
+		if err != nil || len(page) < query.Limit || query.Offset+query.Limit == totalLimit {
 			return all, err
 		}
 	}

@@ -38,9 +38,10 @@ func noteBackups(a *cmdutil.App, clusterReport *bus.Cluster) {
 	}
 }
 
-// describeRecoveryFile returns a warning if the operator's recovery file, which holds the cluster's keys and
-// configuration, is outdated or hasn't been checked against the cluster.
+// describeRecoveryFile returns the lines of a warning about the operator's recovery file, which is a saved copy of the
+// cluster's keys and configuration. It warns if that file is outdated, or may be. Otherwise it returns nil.
 func describeRecoveryFile(inventoryPath string, now time.Time) []string {
+	// Read the current keys and configuration from the cluster directory.
 	dir := filepath.Dir(inventoryPath)
 	secrets := filepath.Join(dir, "secrets")
 	current, err := recovery.Collect(inventoryPath, secrets, pki.Dir(filepath.Join(dir, "pki")), now)
@@ -48,15 +49,18 @@ func describeRecoveryFile(inventoryPath string, now time.Time) []string {
 		return nil // without the cluster's keys, this user couldn't create a recovery file anyway
 	}
 
-	// Outdated compares the current files with what was recorded when the recovery file was made. It fails if nothing
-	// was recorded. That is worth a note only for a deployed cluster that this directory has been in sync with.
-	switch changed, err := current.Outdated(secrets); {
+	// Creating or checking a recovery file leaves a record of its contents in the secrets directory. Outdated lists
+	// what has changed since, and fails if there is no such record.
+	switch changed, compareErr := current.Outdated(secrets); {
 	case len(changed) > 0:
+		// Name the first four changes, followed by "and N more".
 		return []string{
 			"WARNING: your recovery file is outdated: it is missing the current " + wording.JoinFirst(changed, 4, len(changed)),
 			"Next: unibusctl recovery create --out FILE; or, if another operator has a newer file: unibusctl recovery use FILE",
 		}
-	case err != nil && localfile.Exists(applied.SeenPath(inventoryPath)) && !local.IsInventory(inventoryPath):
+	case compareErr != nil && localfile.Exists(applied.SeenPath(inventoryPath)) && !local.IsInventory(inventoryPath):
+		// There is no record. That matters only if the inventory has been deployed, which leaves a .seen file, and
+		// isn't that of a cluster on this machine.
 		return []string{"Your recovery file hasn't been checked against this cluster, so it may be outdated. To check it: " +
 			"unibusctl recovery verify FILE"}
 	}

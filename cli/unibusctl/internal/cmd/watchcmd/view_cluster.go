@@ -48,9 +48,9 @@ func nodeStatusWord(n nodes.NodeVerdict) string {
 	return "healthy"
 }
 
-// nextStep returns the command to suggest when some nodes are not ready. waited is true if `cluster wait` has already
+// hintForUnreadyNodes returns the command to suggest when some nodes are not ready. waited is true if `cluster wait` has already
 // timed out.
-func nextStep(a *cmdutil.App, health []nodes.Health, waited bool) string {
+func hintForUnreadyNodes(a *cmdutil.App, health []nodes.Health, waited bool) string {
 	next := nodes.NextCommand(health)
 	unreachable := slices.DeleteFunc(slices.Clone(health), func(h nodes.Health) bool { return h.Reached })
 	switch {
@@ -73,10 +73,10 @@ func startNodesHint(a *cmdutil.App, names string) string {
 	return "start " + names + ". If the host is up, find out why unibus has stopped there: systemctl status 'unibus-*'"
 }
 
-// checkAllServing returns nil if all nodes are ready and users notice no outage, and otherwise the error that `cluster
-// status` reports.
-func checkAllServing(a *cmdutil.App, verdict nodes.Verdict, health []nodes.Health) error {
-	if len(verdict.Missing()) == 0 {
+// reportIfNotServing decides how `cluster status` ends. It returns an error if a node isn't serving, or if the cluster
+// is in a critical state. Otherwise it returns nil, after printing a warning if a link between nodes is failing.
+func reportIfNotServing(a *cmdutil.App, verdict nodes.Verdict, health []nodes.Health) error {
+	if len(verdict.Missing()) == 0 { // every node is serving
 		if verdict.State.Severity() == term.Critical {
 			return bus.E(bus.Unavailable, "%s", verdict.Headline()).WithHint(troubleshootingCommand)
 		}
@@ -89,21 +89,26 @@ func checkAllServing(a *cmdutil.App, verdict nodes.Verdict, health []nodes.Healt
 		return nil
 	}
 
-	// Some nodes aren't serving. The error says how many are ready, followed by detail.
-	detail := verdict.QuorumHint()
+	// Some nodes aren't serving. The error says how many are ready, followed by detail, which includes its own leading
+	// punctuation. By default, the detail and hint are those for nodes that report that they aren't ready.
+	detail := verdict.QuorumHint() // "", or advice in parentheses
 	if verdict.State == nodes.NoQuorum {
 		detail = "; " + verdict.Headline()
 	}
-	next := nextStep(a, health, false /* waited */)
+	hint := hintForUnreadyNodes(a, health, false /* waited */)
 
-	// In these cases, the nodes' own responses don't explain the problem, so use the verdict's headline and advice.
+	// The nodes' own responses don't always explain the problem. Then use the overall diagnosis instead.
 	allQueriedAreReady := nodes.CountReady(health) == len(health)
 	isRepair := slices.ContainsFunc(verdict.Missing(), nodes.NodeVerdict.IsRepairing)
-	if allQueriedAreReady || isRepair || next == nodes.StatusCommand || verdict.State == nodes.LinkFails || len(verdict.NodesIn(nodes.Unreachable)) > 0 {
+	if allQueriedAreReady ||
+		isRepair ||
+		hint == nodes.StatusCommand ||
+		verdict.State == nodes.LinkFails ||
+		len(verdict.NodesIn(nodes.Unreachable)) > 0 {
 		detail = "; " + verdict.Headline()
-		next = nextSteps(a, verdict, health)[0]
+		hint = suggestCommands(a, verdict, health)[0]
 	}
-	return bus.E(bus.Unavailable, "%w%s", verdict.DescribeReady().Err(), detail).WithHint("%s", bus.ShellLiteral(next))
+	return bus.E(bus.Unavailable, "%w%s", verdict.DescribeReady().Err(), detail).WithHint("%s", bus.ShellLiteral(hint))
 }
 
 // clusterSummary says in a sentence or two what the verdict means for users. attention may be nil.
@@ -150,24 +155,26 @@ func showClusterStatus(a *cmdutil.App, health []nodes.Health, clusterReport *bus
 	for _, p := range verdict.Conditions() {
 		err = errors.Join(err, a.PrintWrapped("%s", p.String()))
 	}
-	for _, step := range nextSteps(a, verdict, health) {
+	for _, step := range suggestCommands(a, verdict, health) {
 		err = errors.Join(err, a.PrintWrapped("Next: %s", step))
 	}
 
 	err = errors.Join(err, showSites(a, attention), showAttention(a, attention))
-	if err == nil && checkAllServing(a, verdict, health) != nil {
+	if err == nil && reportIfNotServing(a, verdict, health) != nil {
 		return &term.CheckResult{Code: term.ExitUnavailable} // the reason is printed already, so only set the exit code
 	}
 	return err
 }
 
-// nextSteps returns the suggested commands without duplicates, and at least one unless all is well. Starting stopped nodes comes first.
-func nextSteps(a *cmdutil.App, verdict nodes.Verdict, health []nodes.Health) (steps []string) {
-	// Starting a node doesn't help if it rejects its disk.
+// suggestCommands returns the commands that `status` advises the operator to run, without duplicates. There is at least
+// one unless the cluster is healthy.
+func suggestCommands(a *cmdutil.App, verdict nodes.Verdict, health []nodes.Health) (steps []string) {
+	// First, advise starting the nodes that are down. Leave out those that reject their disk, because starting them
+	// doesn't help.
 	hasRejectedDisk := func(n nodes.NodeVerdict) bool { return slices.ContainsFunc(n.Problems, nodes.Problem.IsRefusedDisk) }
 	switch down := slices.DeleteFunc(verdict.NodesIn(nodes.Down), hasRejectedDisk); {
 	case verdict.State == nodes.NoAnswer && len(down) == len(verdict.Nodes): // no node responds, so the addresses may be wrong
-		steps = append(steps, nextStep(a, health, false /* waited */))
+		steps = append(steps, hintForUnreadyNodes(a, health, false /* waited */))
 	case len(down) > 0:
 		steps = append(steps, startNodesHint(a, cmdutil.JoinEach(down, func(n nodes.NodeVerdict) string { return n.Name })))
 	}
@@ -176,10 +183,12 @@ func nextSteps(a *cmdutil.App, verdict nodes.Verdict, health []nodes.Health) (st
 		steps = append(steps, nodes.WaitCommand)
 	}
 
+	// Add the fix for each reported problem. Adapt its command if the cluster runs on this machine. Fixes that come
+	// from a node are adapted already, but those for certificates aren't.
 	rewriteHints := cmdutil.NewHintRewriter(a)
 	for _, p := range verdict.Conditions() {
-		p.Next = rewriteHints("", p.Next) // a certificate's hint doesn't come from a node, so it isn't adapted to this cluster yet
-		// Nodes suggest the status command in their logs and on /healthz, but it is the command that is running.
+		p.Next = rewriteHints("" /* no particular node */, p.Next)
+		// Skip the advice to run `status`, because the operator is reading its output.
 		if p.Next != "" && p.Next != nodes.StatusCommand && !slices.Contains(steps, p.Next) {
 			steps = append(steps, p.Next)
 		}
@@ -242,8 +251,8 @@ func showStreams(a *cmdutil.App, streams []nodes.StreamHealth) error {
 		})
 }
 
-// nameFromInventory fills in the names of the unreachable nodes in health, if an inventory file lists their addresses.
-func nameFromInventory(a *cmdutil.App, health []nodes.Health) {
+// nameUnreachableNodes fills in the names of the unreachable nodes in health, if an inventory file lists their addresses.
+func nameUnreachableNodes(a *cmdutil.App, health []nodes.Health) {
 	inv := target.InventoryInUse(&a.Console, a.TargetSettings())
 	if inv == nil {
 		return
@@ -272,7 +281,7 @@ func nodeNamesByAddress(ctx context.Context, a *cmdutil.App) map[string]string {
 			nodes.IdentifyUnreachable(health, clusterReport.Nodes)
 		}
 	}
-	nameFromInventory(a, health)
+	nameUnreachableNodes(a, health)
 
 	for i, h := range health {
 		names[strings.TrimPrefix(reach.NATS[i], "tls://")] = h.Node

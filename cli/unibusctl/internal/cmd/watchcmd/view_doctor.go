@@ -13,9 +13,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// showDoctor prints a summary of doctor's report for a terminal, and the checks that have not passed. names maps the
+// showDoctorSummary prints a summary of doctor's report for a terminal, and the checks that have not passed. names maps the
 // address of a node that does not answer to its name. If a check didn't pass, the returned error carries the exit code.
-func showDoctor(a *cmdutil.App, report doctor.Report, took time.Duration, names map[string]string) error {
+func showDoctorSummary(a *cmdutil.App, report doctor.Report, took time.Duration, names map[string]string) error {
 	failed := slices.DeleteFunc(slices.Clone(report.Checks), func(c doctor.Check) bool { return c.Status == term.OK })
 	if len(failed) == 0 {
 		err := a.PrintWrapped("OK: all %d checks passed on %d nodes in %s.", len(report.Checks), report.Nodes, took.Round(100*time.Millisecond))

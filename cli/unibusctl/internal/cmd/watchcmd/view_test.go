@@ -59,11 +59,11 @@ func TestNextStepIsNotCircular(t *testing.T) {
 		{starting, false, "unibusctl cluster wait"},
 		{starting, true, troubleshootingCommand},
 	} {
-		if got := nextStep(a, c.health, c.waited); !strings.HasPrefix(got, c.want) {
+		if got := hintForUnreadyNodes(a, c.health, c.waited); !strings.HasPrefix(got, c.want) {
 			t.Errorf("got %q, want %q", got, c.want)
 		}
 	}
-	steps := nextSteps(a, nodes.Verdict{Problems: []nodes.Problem{{Next: "unibusctl cluster status"}}}, oneDown)
+	steps := suggestCommands(a, nodes.Verdict{Problems: []nodes.Problem{{Next: "unibusctl cluster status"}}}, oneDown)
 	if slices.Contains(steps, "unibusctl cluster status") {
 		t.Errorf("cluster status proposes itself: %q", steps)
 	}
@@ -115,7 +115,7 @@ func TestTerminalScreens(t *testing.T) {
 		}
 		if down < 3 {
 			all["doctor"+state] = func(a *cmdutil.App) error {
-				return showDoctor(a, fixtureDoctorReport(down), 900*time.Millisecond,
+				return showDoctorSummary(a, fixtureDoctorReport(down), 900*time.Millisecond,
 					map[string]string{"n3.example.org:4250": "n3", "n2.example.org:4250": "n2"})
 			}
 		}

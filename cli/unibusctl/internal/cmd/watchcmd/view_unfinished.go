@@ -10,9 +10,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
-// noteUnfinished warns about interrupted operations, and tells the operator which commands to run again. It reads only
+// noteInterruptedCommands warns about interrupted operations, and tells the operator which commands to run again. It reads only
 // the cluster directory, so it also works while the cluster is down, and before an installation has saved a profile.
-func noteUnfinished(a *cmdutil.App) {
+func noteInterruptedCommands(a *cmdutil.App) {
 	// Prefer the inventory in the working directory. If there is none, use that of the cluster in use.
 	inventoryPath := inventory.FileName
 	if inv := target.InventoryInUse(&a.Console, a.TargetSettings()); inv != nil && !localfile.Exists(inventoryPath) {

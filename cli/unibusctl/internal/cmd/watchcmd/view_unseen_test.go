@@ -37,7 +37,7 @@ func TestStatusDuringARepair(t *testing.T) {
 		report.Nodes[2].Faults = []bus.NodeFault{{What: restart, Next: nodes.StatusCommand}} // as an earlier release has it
 		v := nodes.Assess(nodes.Evidence{Health: health, Report: report}, cmdtest.Now)
 		a, out, _ := cmdtest.NewApp()
-		if next := nextSteps(a, v, health)[0]; !strings.Contains(v.Headline(), c.headline) || !strings.HasPrefix(next, c.next) {
+		if next := suggestCommands(a, v, health)[0]; !strings.Contains(v.Headline(), c.headline) || !strings.HasPrefix(next, c.next) {
 			t.Errorf("%q and %q, want %q and %q", v.Headline(), next, c.headline, c.next)
 		}
 		if err := printClusterProblems(a, v); err != nil || strings.Contains(out.String(), nodes.StatusCommand) {

@@ -107,7 +107,7 @@ func Run(ctx context.Context, con *term.Console, live *admin.Live, docs *Documen
 	report.DryRun = !o.Write || noAdmin || isBlocked
 	var writeErr error
 	if !report.DryRun {
-		writeErr = report.write(ctx, con, live, o.Timeout)
+		writeErr = report.applyChanges(ctx, con, live, o.Timeout)
 	}
 
 	conflicts := report.countConflicts() // a write can add conflicts
@@ -167,14 +167,17 @@ type writeResult struct {
 	err error
 }
 
-// write applies the planned changes and waits until the services confirm each one. It revokes users first, then creates
-// users, rooms and members. An item whose record has changed since planning is marked as a conflict. An error that
-// leaves the outcome unknown ends the run.
-func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live, timeout time.Duration) error {
-	// Sort the items into stages. The changes within a stage run concurrently.
+// applyChanges writes the import's planned changes to the cluster, and waits until each is confirmed. It works in four
+// stages, with the changes of a stage running concurrently: revoke users, create users, create rooms, and add members.
+//
+// If the cluster rejects a change, its item is marked as a conflict, and the import continues. If the outcome of a
+// change is unknown, the import stops.
+func (r *Report) applyChanges(ctx context.Context, con *term.Console, live *admin.Live, timeout time.Duration) error {
+	// Sort the items into stages. Stage 0 has the revocations. Stages 1 to 3 have the items to create, in the order of
+	// kinds: users, rooms, members.
 	const (
 		stageRevokes = iota
-		stageUsers   // the other kinds follow, in order
+		stageUsers
 	)
 	stages := make([][]*Item, stageUsers+len(kinds))
 	var total, done int
@@ -184,7 +187,7 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 		switch item.Outcome {
 		case Revoke:
 			stage = stageRevokes
-		case Create:
+		case Create: // keeps the stage of its kind
 		default:
 			continue // nothing to write
 		}
@@ -192,36 +195,38 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 		total++
 	}
 
-	var unconfirmed []string
+	var unconfirmedRevokes []string
 	lastProgress := con.Now()
 	for stage, items := range stages {
 		concurrency := admin.MaxConcurrentChanges
-		if stage <= stageUsers {
+		if stage <= stageUsers { // the two stages that change users
 			concurrency = admin.MaxConcurrentUserChanges
 		}
 
-		// For each item, RunConcurrently calls the first function to get its group, within which items are written one
-		// at a time. The second function writes the item, and the third gets the results, one at a time and in order.
-		// Unavailable and Internal errors leave the outcome unknown, and stop the run.
-		err := admin.RunConcurrently(len(items), concurrency, func(n int) string { return items[n].conflictKey(n) },
+		// RunConcurrently takes three functions. The first puts items into groups, whose items are written one at a
+		// time.
+		err := admin.RunConcurrently(len(items), concurrency, func(n int) string { return items[n].serialGroup(n) },
 			func(n int) (writeResult, error) {
+				// The second function writes one item. Any error goes into the result, for the third function to
+				// handle. An error that leaves the outcome unknown is also returned, which stops the import.
 				if err := ctx.Err(); err != nil {
 					err = bus.E(bus.Unavailable, "interrupted: %w", err)
 					return writeResult{err: err}, err
 				}
 
 				// An interrupt doesn't cancel a change that has begun.
-				change, err := items[n].write(context.WithoutCancel(ctx), live, timeout)
+				change, err := items[n].apply(context.WithoutCancel(ctx), live, timeout)
 				if code := bus.CodeOf(err); code == bus.Unavailable || code == bus.Internal {
 					return writeResult{change, err}, err
 				}
 				return writeResult{change, err}, nil
 			}, func(n int, result writeResult) error {
+				// The third function handles the results, one at a time and in order.
 				item := items[n]
 				switch code := bus.CodeOf(result.err); {
-				case code == bus.Unavailable || code == bus.Internal:
-					return nil // RunConcurrently returns this error
-				case result.err != nil:
+				case code == bus.Unavailable || code == bus.Internal: // the second function has already stopped the import
+					return nil
+				case result.err != nil: // the cluster rejected the change
 					item.Outcome = Conflict
 					item.Detail = result.err.Error()
 					return nil
@@ -234,14 +239,15 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 					con.Infof("importing: %d of %d done", done, total)
 				}
 
-				// Verified means that all services have confirmed the change, and Waiting lists those that didn't
-				// respond in time.
+				// The change is stored. Check whether it is confirmed too.
 				switch {
-				case result.Verified:
+				case result.Verified: // it is fully confirmed
 				case item.Outcome == Revoke && len(result.Waiting) == 0:
-					// Continue after an unconfirmed revocation, because later revocations only remove access.
-					unconfirmed = append(unconfirmed, item.Name)
-				default:
+					// Every service has confirmed the revocation, but some NATS server hasn't confirmed closing the
+					// user's connections. Continue, because further revocations only remove access, and report this one
+					// at the end.
+					unconfirmedRevokes = append(unconfirmedRevokes, item.Name)
+				default: // the services in Waiting didn't respond in time
 					return bus.E(bus.Unavailable, "%s: %w: still waiting for %s",
 						result.What, term.ErrNotConfirmed, strings.Join(result.Waiting, ", "))
 				}
@@ -252,26 +258,26 @@ func (r *Report) write(ctx context.Context, con *term.Console, live *admin.Live,
 		}
 	}
 
-	if len(unconfirmed) > 0 {
+	if len(unconfirmedRevokes) > 0 {
 		return bus.E(bus.Unavailable, "the import finished, but these revocations are not confirmed on every node: %s",
-			strings.Join(unconfirmed, ", ")).
-			WithHint("repeat the revocation for each of these users, starting with: unibusctl user revoke %s --yes", unconfirmed[0])
+			strings.Join(unconfirmedRevokes, ", ")).
+			WithHint("repeat the revocation for each of these users, starting with: unibusctl user revoke %s --yes", unconfirmedRevokes[0])
 	}
 	return nil
 }
 
-// conflictKey returns the group of the item at index n. Items in the same group aren't written concurrently. This
+// serialGroup returns the group of the item at index n. Items in the same group aren't written concurrently. This
 // limits how many durable rooms are created at a time, because each needs a stream.
-func (i *Item) conflictKey(n int) string {
+func (i *Item) serialGroup(n int) string {
 	if i.room != nil && i.room.Durable && !i.room.Archived {
 		return fmt.Sprint("stream ", n%admin.MaxConcurrentStreamChanges)
 	}
 	return fmt.Sprint(n)
 }
 
-// write makes the item's change and records it in the audit log. Depending on which of the item's fields is set, it
-// creates a user, room or membership, or revokes a user.
-func (i *Item) write(ctx context.Context, live *admin.Live, timeout time.Duration) (bus.Change, error) {
+// apply makes the item's change and records it in the audit log. Exactly one of the item's user, room, member and
+// revoke fields is set, and says what to do. The result tells whether the change was confirmed.
+func (i *Item) apply(ctx context.Context, live *admin.Live, timeout time.Duration) (bus.Change, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 
@@ -279,6 +285,8 @@ func (i *Item) write(ctx context.Context, live *admin.Live, timeout time.Duratio
 	case i.user != nil:
 		entry := bus.AuditEntry{User: i.user.Key.NKey(), Detail: fmt.Sprintf("handle %s role %s status %s", i.user.Handle,
 			i.user.Role, i.user.Status)}
+
+		// live.Change runs the function, and writes the audit entry before and after it.
 		return live.Change(ctx, "user.import", entry, func() (change.Result, error) { return live.Store.ImportUser(ctx, *i.user) })
 	case i.room != nil:
 		return live.ImportRoom(ctx, *i.room)
@@ -289,6 +297,7 @@ func (i *Item) write(ctx context.Context, live *admin.Live, timeout time.Duratio
 		})
 	}
 
+	// The item is a revocation.
 	entry := bus.AuditEntry{User: i.revoke.NKey(), Detail: "revoked in the system that is imported"}
 	return live.Change(ctx, admin.UserRevoke, entry,
 		func() (change.Result, error) { return live.Store.RevokePerson(ctx, i.revoke.Hex()) })

@@ -8,7 +8,7 @@ import (
 	"unibus.internal/internal/applimit"
 )
 
-const otherAccountJetStreamSettings = `max_bytes_required max_stream_bytes max_bytes mem_max_stream_bytes memory_max_stream_bytes
+const unmigratedJetStreamKeys = `max_bytes_required max_stream_bytes max_bytes mem_max_stream_bytes memory_max_stream_bytes
 	disk_max_stream_bytes store_max_stream_bytes max_ack_pending`
 
 // readAccounts reads the "accounts" setting, which is either a list of names or a block with a block for each account.
@@ -37,43 +37,46 @@ func (r *reader) addAccount(v value, name string) *Account {
 	return a
 }
 
-// readAccount fills in a from the account's block in the configuration file.
-func (r *reader) readAccount(a *Account, v value) {
+// readAccount fills in account from its block in the nats-server configuration file. Settings that can't be migrated
+// are flagged, so that the migration plan reports them.
+func (r *reader) readAccount(account *Account, block value) {
 	var users value
 	var defaults *Permissions
 	forbidsConnections := false
-	for _, field := range r.fields(v) {
+	for _, field := range r.fields(block) {
 		switch field.lowerKey() {
 		case "users":
 			users = field
 		case "default_permissions":
-			defaults = new(r.readPermissions(field, a.ID))
+			defaults = new(r.readPermissions(field, account.ID))
 		case "jetstream":
-			r.readAccountJetStream(a, field)
+			r.readAccountJetStream(account, field)
 		case "limits":
-			forbidsConnections = r.readAccountLimits(a, field)
+			forbidsConnections = r.readAccountLimits(account, field)
 		case "mappings", "maps":
-			r.readMappings(a, field)
+			r.readMappings(account, field)
 		case "exports":
 			for _, item := range r.items(field) {
-				a.Exports = append(a.Exports, r.readExport(a, item))
+				account.Exports = append(account.Exports, r.readExport(account, item))
 			}
 		case "imports":
 			for _, item := range r.items(field) {
-				a.Imports = append(a.Imports, r.readImport(a, item))
+				account.Imports = append(account.Imports, r.readImport(account, item))
 			}
 		case "msg_trace", "trace_dest":
-			r.recordSetting(field, "tracing", a.ID)
+			r.flagKnownSetting(field, "tracing", account.ID) // flagged under the name "tracing"
 		default:
-			r.recordOtherSetting(field, "accounts.", "nkey", a.ID)
+			// Flag any other key, as accounts.KEY. "nkey" is a valid setting that isn't migrated, and the rest are
+			// flagged as unknown.
+			r.flagUnhandledSetting(field, "accounts." /* prefix */, "nkey" /* known keys */, account.ID)
 		}
 	}
 
 	// Read the users last, because the default permissions and the limits may come after them in the block.
-	a.Users = r.readUsers(users, defaults, a.ID)
-	for i := range a.Users {
+	account.Users = r.readUsers(users, defaults, account.ID)
+	for i := range account.Users {
 		if forbidsConnections {
-			a.Users[i].RejectReason = reasonNoConnections
+			account.Users[i].RejectReason = reasonNoConnections
 		}
 	}
 }
@@ -89,20 +92,24 @@ func (r *reader) accountLimit(limit applimit.Limit, v value) int64 {
 	return int64(r.countLimit(v))
 }
 
-// readAccountJetStream reads an account's "jetstream" setting, which is either an on/off value or a block of limits.
-func (r *reader) readAccountJetStream(a *Account, v value) {
-	if a.HasJetStream = v.isBlock() || r.isEnabled(v); !v.isBlock() {
+// readAccountJetStream reads an account's "jetstream" setting into account. The setting is either a plain value such as
+// "enabled", or a block of limits. Settings that can't be migrated are flagged, so that the migration plan reports
+// them.
+func (r *reader) readAccountJetStream(account *Account, v value) {
+	// A block always turns JetStream on, and a plain value says whether it is on. Only a block has more to read.
+	if account.HasJetStream = v.isBlock() || r.isEnabled(v); !v.isBlock() {
 		return
 	}
 
 	for _, field := range r.fields(v) {
 		switch limit, isLimit := applimit.BySetting(applimit.JetStreamBlock, field.lowerKey()); {
-		case isLimit:
-			limit.Set(&a.Limits, r.accountLimit(limit, field))
-		case field.lowerKey() == "cluster_traffic":
-			r.recordSetting(field, "accounts.cluster_traffic", a.ID)
+		case isLimit: // a limit that unibus has too
+			limit.Set(&account.Limits, r.accountLimit(limit, field))
+		case field.lowerKey() == "cluster_traffic": // valid, but not migrated
+			r.flagKnownSetting(field, "accounts.cluster_traffic", account.ID)
 		default:
-			r.recordOtherSetting(field, "limits.", otherAccountJetStreamSettings, a.ID)
+			// Flag any other key, as limits.KEY. It counts as unknown unless it is one of unmigratedJetStreamKeys.
+			r.flagUnhandledSetting(field, "limits.", unmigratedJetStreamKeys, account.ID)
 		}
 	}
 }
@@ -113,7 +120,9 @@ func (r *reader) readAccountLimits(a *Account, v value) (forbidsConnections bool
 	for _, field := range r.fields(v) {
 		limit, isLimit := applimit.BySetting(applimit.LimitsBlock, field.lowerKey())
 		if !isLimit {
-			r.recordOtherSetting(field, "limits.", "max_subscriptions max_subs max_payload max_pay max_leafnodes max_leafs", a.ID)
+			// unibus has no such limit, so flag it as limits.KEY for the migration plan to report. The string lists the
+			// keys that are valid in nats-server. Any other key is flagged as unknown.
+			r.flagUnhandledSetting(field, "limits.", "max_subscriptions max_subs max_payload max_pay max_leafnodes max_leafs", a.ID)
 			continue
 		}
 
@@ -125,8 +134,9 @@ func (r *reader) readAccountLimits(a *Account, v value) (forbidsConnections bool
 	return forbidsConnections
 }
 
-// readMappings adds the subject mappings in v, which comes from a configuration file or a JWT, to the account.
-func (r *reader) readMappings(a *Account, v value) {
+// readMappings adds the subject mappings in v, which comes from a configuration file or a JWT, to the account. It marks
+// a mapping as weighted if one of its destinations gets only some of the messages.
+func (r *reader) readMappings(account *Account, v value) {
 	for _, field := range r.fields(v) {
 		mapping := Mapping{At: field.location(), Source: field.key}
 		for _, item := range r.items(field) {
@@ -140,17 +150,19 @@ func (r *reader) readMappings(a *Account, v value) {
 				case "dest", "destination", "subject":
 					mapping.Destinations = append(mapping.Destinations, r.text(part))
 				case "weight", "cluster":
-					// A mapping counts as weighted unless each destination gets 100% of the messages. A cluster's name
-					// isn't a full weight either, so a destination that is limited to one cluster counts too.
-					text, _ := part.raw.(string)
-					isFullWeight := text == "100%" || text == "100" || (text == "" && r.number(part) == 100)
+					// A destination gets all messages if its weight is 100, written as "100%", "100" or a number. It
+					// gets only some if it has another weight, or is limited to a cluster. One test covers both keys,
+					// because a cluster's name isn't 100.
+					str, _ := part.raw.(string) // "" if the value is a number
+					isFullWeight := str == "100%" || str == "100" || (str == "" && r.number(part) == 100)
 					mapping.IsWeighted = mapping.IsWeighted || !isFullWeight
 				default:
-					r.recordOtherSetting(part, "mappings.", "", a.ID)
+					// Flag the key as unknown, for the migration plan to report.
+					r.flagUnhandledSetting(part, "mappings." /* prefix */, "" /* no known keys */, account.ID)
 				}
 			}
 		}
-		a.Mappings = append(a.Mappings, mapping)
+		account.Mappings = append(account.Mappings, mapping)
 	}
 }
 
@@ -170,11 +182,11 @@ func (r *reader) readExport(a *Account, v value) (export Export) {
 		case "response", "response_type":
 			export.HasManyResponses = !strings.HasPrefix(strings.ToLower(r.text(field)), "single")
 		case "threshold", "response_threshold", "response_max_time", "response_time":
-			r.recordSetting(field, "exports.response_threshold", a.ID)
+			r.flagKnownSetting(field, "exports.response_threshold", a.ID)
 		case "latency", "allow_trace":
-			r.recordSetting(field, "tracing", a.ID)
+			r.flagKnownSetting(field, "tracing", a.ID)
 		default:
-			r.recordOtherSetting(field, "exports.", "", a.ID)
+			r.flagUnhandledSetting(field, "exports.", "", a.ID)
 		}
 	}
 
@@ -184,8 +196,9 @@ func (r *reader) readExport(a *Account, v value) (export Export) {
 	return export
 }
 
-// readImport parses one entry of the "imports" list in account a's configuration.
-func (r *reader) readImport(a *Account, v value) (imp Import) {
+// readImport parses one entry of the account's "imports" list, such as {stream: {account: A, subject: "x.>"}, prefix:
+// a}. Settings that can't be migrated are flagged, so that the migration plan reports them.
+func (r *reader) readImport(account *Account, v value) (imp Import) {
 	prefix := ""
 	for _, field := range r.fields(v) {
 		switch field.lowerKey() {
@@ -199,7 +212,7 @@ func (r *reader) readImport(a *Account, v value) (imp Import) {
 				case "subject":
 					imp.Subject = r.text(part)
 				default:
-					r.recordOtherSetting(part, "imports.", "", a.ID)
+					r.flagUnhandledSetting(part, "imports." /* prefix */, "" /* no known keys */, account.ID)
 				}
 			}
 		case "prefix":
@@ -207,9 +220,11 @@ func (r *reader) readImport(a *Account, v value) (imp Import) {
 		case "to":
 			imp.As = r.text(field)
 		case "allow_trace":
-			r.recordSetting(field, "tracing", a.ID)
+			r.flagKnownSetting(field, "tracing", account.ID) // flagged under the name "tracing"
 		default:
-			r.recordOtherSetting(field, "imports.", "share", a.ID)
+			// Flag any other key, as imports.KEY. "share" is a valid setting that isn't migrated, and the rest are
+			// flagged as unknown.
+			r.flagUnhandledSetting(field, "imports." /* prefix */, "share" /* known keys */, account.ID)
 		}
 	}
 

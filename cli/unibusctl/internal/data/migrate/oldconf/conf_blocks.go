@@ -12,10 +12,10 @@ const (
 	fullAuthSettings   = simpleAuthSettings + "users default_permission default_permissions permissions auth_callout auth_hook proxy_required"
 )
 
-// blockSettings lists the settings that nats-server accepts inside the blocks whose values aren't migrated. The key is
+// validKeysByBlock lists the settings that nats-server accepts inside the blocks whose values aren't migrated. The key is
 // the block's path, or just its name if the block is the same wherever it appears. A block with free-form keys, such as
 // server_metadata, has no entry.
-var blockSettings = map[string]string{
+var validKeysByBlock = map[string]string{
 	"websocket": listenerSettings + `advertise no_tls same_origin allowed_origins allowed_origin allow_origins allow_origin origins origin
 		handshake_timeout compress compression authentication jwt_cookie user_cookie pass_cookie token_cookie no_auth_user headers ping_interval`,
 	"mqtt": listenerSettings + `authentication no_auth_user ack_wait ackwait js_api_timeout api_timeout max_ack_pending max_pending
@@ -63,13 +63,15 @@ const allTLSSettings = otherTLSSettings + " verify verify_and_map handshake_firs
 // maxNestedValues limits the time spent on nested lists, which a few variables can make huge.
 const maxNestedValues = 1 << 20
 
-// recordUnknownNested searches a block whose values aren't migrated, and the blocks nested in it, for settings that
-// this package doesn't know, and records them so that the plan can report them. v is a block or a list of blocks, and
-// path is its dotted name, such as "leafnodes.remotes".
-func (r *reader) recordUnknownNested(v value, path, account string) {
-	knownNames, isListed := blockSettings[path]
+// flagUnknownKeysIn looks for unknown keys in a part of the configuration that isn't migrated, including its nested
+// blocks. It flags them, so that the migration plan reports them. v is a block or a list of blocks, and path is its
+// dotted name, such as "leafnodes.remotes".
+func (r *reader) flagUnknownKeysIn(v value, path, account string) {
+	// Get the block's valid keys, as a space-separated list. Most blocks are listed by path. A block that is the same
+	// wherever it appears, such as "tls", is listed by its name alone.
+	validKeys, isListed := validKeysByBlock[path]
 	if !isListed {
-		knownNames, isListed = blockSettings[v.lowerKey()]
+		validKeys, isListed = validKeysByBlock[v.lowerKey()]
 	}
 	if !isListed {
 		return // the block's keys are free-form, or v is a plain value
@@ -78,7 +80,7 @@ func (r *reader) recordUnknownNested(v value, path, account string) {
 	for _, block := range r.items(v) {
 		fields, isBlock := block.raw.(map[string]any)
 
-		// Limit the total number of values that are searched.
+		// Guard against a huge configuration by limiting the total number of values that are searched.
 		if r.nestedValueCount += 1 + len(fields); r.nestedValueCount > maxNestedValues {
 			r.fail(v, "the server configuration is too large: its blocks have more than %d settings", maxNestedValues)
 			return
@@ -89,12 +91,12 @@ func (r *reader) recordUnknownNested(v value, path, account string) {
 
 		for _, field := range r.fields(block) {
 			switch fieldPath := path + "." + field.lowerKey(); {
-			case fieldPath == "websocket.no_auth_user": // known, but the plan reports it separately
-				r.recordSetting(field, fieldPath, account)
-			case slices.Contains(strings.Fields(knownNames), field.lowerKey()):
-				r.recordUnknownNested(field, fieldPath, account)
-			default:
-				r.recordOtherSetting(field, path+".", "", account)
+			case fieldPath == "websocket.no_auth_user": // valid, but the plan has a finding of its own for it
+				r.flagKnownSetting(field, fieldPath, account)
+			case slices.Contains(strings.Fields(validKeys), field.lowerKey()): // valid, so look inside it
+				r.flagUnknownKeysIn(field, fieldPath, account)
+			default: // unknown
+				r.flagUnhandledSetting(field, path+"." /* prefix */, "" /* no known keys */, account)
 			}
 		}
 	}

@@ -63,19 +63,19 @@ func (r *reader) readServerSetting(v value) {
 		r.readTLS(v)
 	case "allow_non_tls":
 		server.AllowsPlain = v.raw != false // v.raw can have any type, and only the value false turns this off
-		r.recordSetting(v, name, "")
+		r.flagKnownSetting(v, name, "")
 	case "listen", "host", "net":
 		r.listenHost = cmp.Or(hostOf(v), r.listenHost)
-		r.recordSetting(v, name, "")
+		r.flagKnownSetting(v, name, "")
 	case "http", "https", "http_port", "https_port", "monitor_port":
 		if v.raw != int64(0) { // port 0 turns monitoring off
 			r.monitorHosts = append(r.monitorHosts, hostOf(v))
 		}
-		r.recordSetting(v, "http_port", "")
+		r.flagKnownSetting(v, "http_port", "")
 	case "cluster":
 		server.IsCluster = true
 		for _, field := range r.fields(v) {
-			r.recordOtherSetting(field, "cluster.", otherClusterSettings, "")
+			r.flagUnhandledSetting(field, "cluster.", otherClusterSettings, "")
 		}
 	case "max_payload":
 		server.MaxPayload = r.limit(v)
@@ -95,9 +95,9 @@ func (r *reader) readServerSetting(v value) {
 		server.PingMax = r.limit(v)
 	default:
 		if canonical, ok := serverAliases[name]; ok {
-			r.recordSetting(v, canonical, "")
+			r.flagKnownSetting(v, canonical, "")
 		} else {
-			r.recordOtherSetting(v, "", otherServerSettings, "")
+			r.flagUnhandledSetting(v, "", otherServerSettings, "")
 		}
 	}
 }
@@ -130,10 +130,10 @@ func (r *reader) readJetStream(v value) {
 		case "max_file_store", "max_file":
 			r.Server.Disk = r.limit(field)
 		case "key", "ek", "encryption_key", "tpm":
-			r.recordSetting(field, "jetstream.key", "")
+			r.flagKnownSetting(field, "jetstream.key", "")
 		default:
 			// Report any other field in the plan. It counts as unknown unless it is in otherJetStreamSettings.
-			r.recordOtherSetting(field, "jetstream.", otherJetStreamSettings, "")
+			r.flagUnhandledSetting(field, "jetstream.", otherJetStreamSettings, "")
 		}
 	}
 }
@@ -145,15 +145,15 @@ func (r *reader) readTLS(v value) {
 		switch field.lowerKey() {
 		case "verify":
 			r.Server.VerifiesClients = r.Server.VerifiesClients || field.raw != false // anything but the value false turns it on
-			r.recordSetting(field, "tls.verify", "")
+			r.flagKnownSetting(field, "tls.verify", "")
 		case "verify_and_map":
 			r.hasVerifyAndMap = r.isEnabled(field)
 			r.Server.VerifiesClients = r.Server.VerifiesClients || r.hasVerifyAndMap
-			r.recordSetting(field, "tls.verify_and_map", "")
+			r.flagKnownSetting(field, "tls.verify_and_map", "")
 		case "handshake_first", "first", "immediate":
-			r.recordSetting(field, "tls.handshake_first", "")
+			r.flagKnownSetting(field, "tls.handshake_first", "")
 		default:
-			r.recordOtherSetting(field, "tls.", otherTLSSettings, "")
+			r.flagUnhandledSetting(field, "tls.", otherTLSSettings, "")
 		}
 	}
 }
@@ -177,12 +177,12 @@ func (r *reader) readOperators(v value) {
 // resolver.
 func (r *reader) readResolver(v value) {
 	if !v.isBlock() {
-		r.recordSetting(v, "resolver", "")
+		r.flagKnownSetting(v, "resolver", "")
 		return
 	}
 	for _, field := range r.fields(v) {
 		if field.lowerKey() != "dir" {
-			r.recordOtherSetting(field, "resolver.", otherResolverSettings, "")
+			r.flagUnhandledSetting(field, "resolver.", otherResolverSettings, "")
 			continue
 		}
 

@@ -21,7 +21,8 @@ func (r *reader) globalAccount(v value) *Account {
 }
 
 // readAuthorization reads the top-level "authorization" block, and adds its users to the global account. The block can
-// have a list of users, a single user, or a token.
+// have a list of users, a single user, or a token. Settings that can't be migrated are flagged, so that the migration
+// plan reports them.
 func (r *reader) readAuthorization(v value) {
 	r.hasAuthBlock = true
 	var userList value
@@ -45,10 +46,11 @@ func (r *reader) readAuthorization(v value) {
 			defaults = new(r.readPermissions(field, GlobalAccount))
 			defaultsField = field
 		case "auth_callout", "auth_hook":
-			r.recordSetting(field, "auth_callout", "")
+			r.flagKnownSetting(field, "auth_callout", "" /* no account */)
 		default:
-			// Report any other field in the plan. Those other than timeout and proxy_required are reported as unknown.
-			r.recordOtherSetting(field, "authorization.", "timeout proxy_required", "")
+			// Flag any other key, as authorization.KEY. The two known keys are valid settings that aren't migrated, and
+			// the rest are flagged as unknown.
+			r.flagUnhandledSetting(field, "authorization.", "timeout proxy_required" /* known keys */, "" /* no account */)
 		}
 	}
 
@@ -56,9 +58,10 @@ func (r *reader) readAuthorization(v value) {
 	if singleUser.Name != "" || singleUser.Login == LoginToken {
 		users = append(users, singleUser)
 
-		// The server applies default permissions only to a list of users, so the plan reports them for a single user.
+		// nats-server silently ignores permissions that are written beside a single user or token. Flag them, so that
+		// the plan explains why this user gets full access.
 		if defaults != nil {
-			r.recordSetting(defaultsField, "authorization.permissions", GlobalAccount)
+			r.flagKnownSetting(defaultsField, "authorization.permissions", GlobalAccount)
 		}
 	}
 
@@ -97,7 +100,7 @@ func (r *reader) readUsers(list value, defaults *Permissions, account string) (u
 					user.Restrictions = append(user.Restrictions, restrictionProxyOnly)
 				}
 			default:
-				r.recordOtherSetting(field, "users.", "", account)
+				r.flagUnhandledSetting(field, "users.", "", account)
 			}
 		}
 
@@ -148,7 +151,7 @@ func (r *reader) readPermissions(v value, account string) (p Permissions) {
 			r.failIfRepeated(field, &hasResponses)
 			p.Responses = r.readResponses(field, account)
 		default:
-			r.recordOtherSetting(field, "permissions.", "", account)
+			r.flagUnhandledSetting(field, "permissions.", "", account)
 		}
 	}
 	return p
@@ -160,7 +163,7 @@ func (r *reader) readPatterns(v value, account string) (p bus.SubjectPatterns) {
 	readAllow := func(list value) {
 		// In nats-server, an empty allow list allows everything. That is surprising, so the plan points it out.
 		if p.Allow = r.texts(list); len(p.Allow) == 0 {
-			r.recordSetting(list, "permissions.empty", account)
+			r.flagKnownSetting(list, "permissions.empty", account)
 		}
 	}
 
@@ -179,7 +182,7 @@ func (r *reader) readPatterns(v value, account string) (p bus.SubjectPatterns) {
 			r.failIfRepeated(field, &hasDeny)
 			p.Deny = r.texts(field)
 		default:
-			r.recordOtherSetting(field, "permissions."+v.lowerKey()+".", "", account)
+			r.flagUnhandledSetting(field, "permissions."+v.lowerKey()+".", "", account)
 		}
 	}
 	return p
@@ -203,7 +206,7 @@ func (r *reader) readResponses(v value, account string) *Responses {
 		case "expires", "expiration", "ttl":
 			responses.Expires = r.duration(field)
 		default:
-			r.recordOtherSetting(field, "allow_responses.", "", account)
+			r.flagUnhandledSetting(field, "allow_responses.", "", account)
 		}
 	}
 	return responses

@@ -131,10 +131,10 @@ func (r *reader) readAccountJWT(jwt claims) *Account {
 			}
 		case "authorization":
 			if len(r.items(field.get("auth_users"))) > 0 {
-				r.recordSetting(field, "auth_callout", a.ID)
+				r.flagKnownSetting(field, "auth_callout", a.ID)
 			}
 		case "trace":
-			r.recordSetting(field, "tracing", a.ID)
+			r.flagKnownSetting(field, "tracing", a.ID)
 		case "imports", "signing_keys", "strict_signing_key_usage", "revocations", "default_permissions": // read elsewhere, with the imports and users
 		default:
 			r.recordOtherClaim(field, "accounts.", "cluster_traffic", a.ID)
@@ -143,10 +143,10 @@ func (r *reader) readAccountJWT(jwt claims) *Account {
 	return a
 }
 
-// recordOtherClaim records a JWT field as recordOtherSetting does, unless the field is one of the ignoredClaims.
+// recordOtherClaim records a JWT field as flagUnhandledSetting does, unless the field is one of the ignoredClaims.
 func (r *reader) recordOtherClaim(v value, prefix, known, account string) {
 	if !isOneOf(v.key, ignoredClaims) {
-		r.recordOtherSetting(v, prefix, known, account)
+		r.flagUnhandledSetting(v, prefix, known, account)
 	}
 }
 
@@ -167,13 +167,13 @@ func (r *reader) readLimitClaims(a *Account, v value) {
 			}
 		case "imports", "exports", "wildcards", "leaf", "disallow_bearer": // these limit only what the JWTs may say
 		case "max_bytes_required":
-			r.recordSetting(field, "limits."+field.key, a.ID)
+			r.flagKnownSetting(field, "limits."+field.key, a.ID)
 		case "subs", "data", "payload", "max_ack_pending", "mem_max_stream_bytes", "disk_max_stream_bytes":
 			if r.isEffectiveLimit(field) {
-				r.recordSetting(field, "limits."+field.key, a.ID)
+				r.flagKnownSetting(field, "limits."+field.key, a.ID)
 			}
 		default:
-			r.recordOtherSetting(field, "limits.", "", a.ID)
+			r.flagUnhandledSetting(field, "limits.", "", a.ID)
 		}
 	}
 }
@@ -217,9 +217,9 @@ func (r *reader) readExportClaim(a *Account, v value) Export {
 		case "response_type":
 			export.HasManyResponses = r.text(field) != "Singleton"
 		case "response_threshold":
-			r.recordSetting(field, "exports.response_threshold", a.ID)
+			r.flagKnownSetting(field, "exports.response_threshold", a.ID)
 		case "service_latency", "allow_trace":
-			r.recordSetting(field, "tracing", a.ID)
+			r.flagKnownSetting(field, "tracing", a.ID)
 		case "revocations", "advertise": // isImportAuthorized reads the revocations; advertising doesn't affect access
 		default:
 			r.recordOtherClaim(field, "exports.", "", a.ID)
@@ -246,7 +246,7 @@ func (r *reader) readImportClaim(a *Account, v value) {
 		case "type":
 			imp.IsService = r.text(field) == "service"
 		case "allow_trace":
-			r.recordSetting(field, "tracing", a.ID)
+			r.flagKnownSetting(field, "tracing", a.ID)
 		case "token": // the activation token is checked below
 		default:
 			r.recordOtherClaim(field, "imports.", "share", a.ID)
@@ -268,7 +268,7 @@ func (r *reader) readImportClaim(a *Account, v value) {
 	if r.isImportAuthorized(a, imp, v.get("token")) {
 		a.Imports = append(a.Imports, imp)
 	} else {
-		r.recordSetting(v, "imports.inactive", a.ID)
+		r.flagKnownSetting(v, "imports.inactive", a.ID)
 	}
 }
 
@@ -298,7 +298,7 @@ func (r *reader) isImportAuthorized(importer *Account, imp Import, token value) 
 		case isTokenValid && !r.isRevoked(exportClaim.get("revocations"), activation):
 			export.Importers = append(export.Importers, importer.ID)
 			if activation.expiresAt != 0 {
-				r.recordSetting(token, "imports.expires", importer.ID)
+				r.flagKnownSetting(token, "imports.expires", importer.ID)
 			}
 			return true
 		default:

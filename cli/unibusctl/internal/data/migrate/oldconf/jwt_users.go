@@ -13,70 +13,80 @@ import (
 // maxTemplatePatterns limits how many patterns one permission template of a scoped signing key can expand to.
 const maxTemplatePatterns = 4096
 
-// readUserJWT adds the user that jwt describes to its account, with the permissions that nats-server would give it. If
-// the servers would reject the user, RejectReason says why. operators are the trusted operators' JWTs, if known.
-func (r *reader) readUserJWT(jwt claims, operators []claims) {
-	account, isKnown := r.accountJWT(r.issuerAccount(jwt))
+// readUserJWT adds the user that userJWT describes to its account, with the permissions that nats-server would give it.
+// If the servers would reject the user, the user's RejectReason says why. operators are the trusted operators' JWTs, if
+// known.
+//
+// The permissions come from the user's own JWT, from the template of a scoped signing key, or else from the account's
+// defaults.
+func (r *reader) readUserJWT(userJWT claims, operators []claims) {
+	accountJWT, isKnown := r.accountJWT(r.issuerAccount(userJWT))
 	if !isKnown {
-		r.recordSetting(jwt.nats, "users.without_account", "")
+		// The account's JWT is missing. Leave the user out, and have the plan report that.
+		r.flagKnownSetting(userJWT.nats, "users.without_account", "")
 		return
 	}
 
-	a := r.Account(account.subject)
-	user := User{Name: jwt.name, NKey: jwt.subject, At: jwt.nats.location(), Login: LoginCreds}
-	r.readUserClaims(&user, jwt.nats, a.ID)
+	// Start with the permissions in the user's own JWT.
+	account := r.Account(accountJWT.subject)
+	user := User{Name: userJWT.name, NKey: userJWT.subject, At: userJWT.nats.location(), Login: LoginCreds}
+	r.readUserClaims(&user, userJWT.nats, account.ID)
 
-	// If a scoped signing key signed the JWT, the key's template supplies the permissions and limits.
-	scope, isSigned := r.findSigningKey(account, jwt.issuer)
+	// Find the key that signed the JWT among the account's keys. A plain signing key is listed as a string. A scoped
+	// one is a block, whose template supplies the user's permissions and limits.
+	signingKey, isAccountKey := r.findSigningKey(accountJWT, userJWT.issuer)
+
+	// A user with a scoped key must have no permissions of their own. Note whether there are any before the template is
+	// read into user.
 	hasOwnPermissions := !user.Permissions.isZero() || len(user.Restrictions)+len(user.ConnectionTypes) > 0 || user.Login == LoginBearer
-	effectiveClaims := jwt.nats
-	if scope.isBlock() {
-		effectiveClaims = scope.get("template")
-		r.readUserClaims(&user, effectiveClaims, a.ID)
-		r.expandTemplates(&user, jwt, account)
+	effectiveClaims := userJWT.nats
+	if signingKey.isBlock() { // a scoped signing key
+		effectiveClaims = signingKey.get("template")
+		r.readUserClaims(&user, effectiveClaims, account.ID)
+		r.expandTemplates(&user, userJWT, accountJWT)
 	}
 
 	// A JWT omits a limit of 0, so a missing subscription limit allows none.
-	if r.number(effectiveClaims.get("subs")) == 0 || r.number(account.nats.get("limits").get("subs")) == 0 {
+	if r.number(effectiveClaims.get("subs")) == 0 || r.number(accountJWT.nats.get("limits").get("subs")) == 0 {
 		user.Restrictions = append(user.Restrictions, "only without subscriptions")
 	}
 	if user.Permissions.isZero() { // a user without permissions gets the account's defaults
-		r.readUserClaims(&user, account.nats.get("default_permissions"), a.ID)
+		r.readUserClaims(&user, accountJWT.nats.get("default_permissions"), account.ID)
 	}
 
 	// Find out whether the servers would reject this user.
 	isTrusted := func(operator claims) bool {
-		_, ok := r.findSigningKey(operator, account.issuer)
+		_, ok := r.findSigningKey(operator, accountJWT.issuer)
 		return ok
 	}
 	switch {
 	case len(operators) > 0 && !slices.ContainsFunc(operators, isTrusted):
 		user.RejectReason = "the operator has not signed the JWT of their account"
-	case !r.isCurrent(account):
+	case !r.isCurrent(accountJWT):
 		user.RejectReason = "the JWT of their account has expired, or is not valid yet"
-	case r.number(account.nats.get("limits").get("conn")) == 0:
+	case r.number(accountJWT.nats.get("limits").get("conn")) == 0:
 		user.RejectReason = reasonNoConnections
-	case !r.isCurrent(jwt):
+	case !r.isCurrent(userJWT):
 		user.RejectReason = "their JWT has expired, or is not valid yet"
-	case !isSigned:
+	case !isAccountKey:
 		user.RejectReason = "the key that has signed their JWT is no signing key of the account"
-	case jwt.issuer == account.subject && r.isEnabled(account.nats.get("strict_signing_key_usage")):
+	case userJWT.issuer == accountJWT.subject && r.isEnabled(accountJWT.nats.get("strict_signing_key_usage")):
 		user.RejectReason = "their account accepts only JWTs of its signing keys"
-	case r.isRevoked(account.nats.get("revocations"), jwt):
+	case r.isRevoked(accountJWT.nats.get("revocations"), userJWT):
 		user.RejectReason = "their JWT is revoked"
-	case scope.isBlock() && hasOwnPermissions:
+	case signingKey.isBlock() && hasOwnPermissions:
 		user.RejectReason = "their JWT has rights of its own, although a scoped key has signed it"
-	case user.Login == LoginBearer && r.isEnabled(account.nats.get("limits").get("disallow_bearer")):
+	case user.Login == LoginBearer && r.isEnabled(accountJWT.nats.get("limits").get("disallow_bearer")):
 		user.RejectReason = "their account allows no bearer JWT"
 	}
 
 	// The user expires with whichever JWT expires first: the user's or the account's.
-	for _, expires := range []int64{jwt.expiresAt, account.expiresAt} {
+	for _, expires := range []int64{userJWT.expiresAt, accountJWT.expiresAt} {
 		if expiry := time.Unix(expires, 0).UTC(); expires != 0 && (user.ExpiresAt == nil || expiry.Before(*user.ExpiresAt)) {
 			user.ExpiresAt = &expiry
 		}
 	}
-	a.Users = append(a.Users, user)
+	account.Users = append(account.Users, user)
 }
 
 // readUserClaims reads permissions and login restrictions into u. v is a user's JWT, the template of a scoped signing

@@ -74,7 +74,7 @@ type reader struct {
 	jwtIndex       map[jwtKey]int    // index in jwts
 	olderJWTs      []claims          // superseded JWTs
 
-	nestedValueCount int // how many values recordUnknownNested has visited
+	nestedValueCount int // how many values flagUnknownKeysIn has visited
 
 	systemAccountID string // the ID of the system account
 	isOperatorMode  bool
@@ -222,22 +222,22 @@ func (r *reader) isEnabled(v value) bool {
 	return word == "enable"
 }
 
-// recordSetting records a setting for which Installation has no field, so that the plan can report it. It skips a
+// flagKnownSetting records a setting for which Installation has no field, so that the plan can report it. It skips a
 // setting whose value is false. account is the ID of the account that the setting belongs to, or "".
-func (r *reader) recordSetting(v value, name, account string) {
+func (r *reader) flagKnownSetting(v value, name, account string) {
 	if v.raw != false {
 		r.Settings = append(r.Settings, Setting{Name: name, At: v.location(), Account: account})
-		r.recordUnknownNested(v, name, account)
+		r.flagUnknownKeysIn(v, name, account)
 	}
 }
 
-// recordOtherSetting records a field that the caller doesn't handle, under the name prefix+key, so that the plan can
+// flagUnhandledSetting records a field that the caller doesn't handle, under the name prefix+key, so that the plan can
 // report it. The field is marked as unknown unless it is in the space-separated knownNames. An unknown field is skipped
 // if another setting refers to it as a $variable, because it then just defines that variable.
-func (r *reader) recordOtherSetting(v value, prefix, knownNames, account string) {
+func (r *reader) flagUnhandledSetting(v value, prefix, knownNames, account string) {
 	switch {
 	case slices.Contains(strings.Fields(knownNames), v.lowerKey()):
-		r.recordSetting(v, prefix+v.lowerKey(), account)
+		r.flagKnownSetting(v, prefix+v.lowerKey(), account)
 	case !v.isVariable:
 		r.Settings = append(r.Settings, Setting{Name: prefix + bus.RedactSecrets(v.key), At: v.location(), Account: account, Unknown: true})
 	}

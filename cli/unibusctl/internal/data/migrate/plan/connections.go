@@ -11,12 +11,12 @@ import (
 
 const proxyGuide = "unibusctl help sidecar"
 
-// planConnections decides which of the account's applications need a proxy, which adds TLS and a login on their behalf,
-// and reports what will change for each. An application gets a proxy unless it is known to handle both itself.
+// planConnections decides which of the account's applications get a proxy, and reports what will change for each.
+// unibus requires TLS and a login. A proxy adds those on behalf of an application that lacks them.
 func (p *planner) planConnections(a *Account) {
 	tlsByUser := a.tlsUseByUser()
-	for _, program := range a.programs {
-		user := program.old
+	for _, app := range a.programs {
+		user := app.old
 
 		// If the user isn't connected at the moment, assume TLS only if the old servers required it.
 		hasTLS, isConnected := tlsByUser[cmp.Or(user.NKey, user.Name)]
@@ -24,13 +24,17 @@ func (p *planner) planConnections(a *Account) {
 			hasTLS = p.old.Server.HasTLS && !p.old.Server.AllowsPlain
 		}
 
-		// An application gets a proxy if it lacks TLS or a login, with two exceptions. A proxy doesn't serve WebSocket.
-		// And an application with an nkey already has security settings, so it should manage TLS itself.
-		hasLogin := user.Login != oldconf.LoginNone && user.Login != oldconf.LoginCertificate
+		// There are two reasons for a proxy, and neither applies to a WebSocket-only application, which a proxy can't
+		// serve:
+		//   - The application lacks TLS. But one with an nkey has security settings already, so it should turn on TLS
+		//     itself.
+		//   - The application sends no login. A client certificate doesn't count as one.
+		sendsLogin := user.Login != oldconf.LoginNone && user.Login != oldconf.LoginCertificate
 		isOnlyWebSocket := len(user.ConnectionTypes) > 0 && !slices.Contains(user.ConnectionTypes, "STANDARD")
-		canUseProxy := user.NKey == "" && !isOnlyWebSocket
-		program.UsesProxy = (canUseProxy && !hasTLS) || (!hasLogin && !isOnlyWebSocket)
-		p.reportConnectionChanges(program, hasTLS, hasLogin)
+		proxyMayAddTLS := user.NKey == "" && !isOnlyWebSocket
+		app.UsesProxy = (proxyMayAddTLS && !hasTLS) ||
+			(!sendsLogin && !isOnlyWebSocket)
+		p.reportConnectionChanges(app, hasTLS, sendsLogin)
 	}
 }
 
@@ -47,36 +51,45 @@ func (a *Account) tlsUseByUser() map[string]bool {
 	return hasTLS
 }
 
-// reportConnectionChanges adds findings about how an application's way of connecting changes. hasTLS says whether it is
-// known to use TLS, and hasLogin whether it sends a password, token or key.
-func (p *planner) reportConnectionChanges(program *Program, hasTLS, hasLogin bool) {
-	report := func(kind Kind, what, instead string) {
-		p.addFinding(Finding{Kind: kind, What: what, Instead: instead, Who: []string{string(program.Handle)}})
+// reportConnectionChanges adds findings to the migration plan about how an application must connect in the future. Each
+// finding has a problem and advice. Their texts are in the plural, because one finding can list several applications.
+//
+// hasTLS says whether the application is known to use TLS, and hasLogin whether it sends a password, token or key.
+func (p *planner) reportConnectionChanges(app *Program, hasTLS, hasLogin bool) {
+	report := func(kind Kind, problem, advice string) {
+		p.addFinding(Finding{Kind: kind, What: problem, Instead: advice, Who: []string{string(app.Handle)}})
 	}
 
+	// Report what has to be set up for TLS. This depends on whether the plan puts a proxy in front of the application.
 	const lacksTLS = "The nodes demand TLS, and these programs are not known to use it."
 	switch {
-	case !hasTLS && program.UsesProxy:
+	case !hasTLS && app.UsesProxy:
+		// A proxy is planned, but the application can do without it if it has settings for a CA and a token.
 		report(Change, lacksTLS, "Give each the CA and its token if it has such settings. Otherwise run a separate proxy beside each: "+proxyGuide)
 	case !hasTLS:
+		// No proxy is planned. If the application can't be given the CA, it needs a proxy after all. It must then
+		// switch to a login token, because a proxy doesn't verify an nkey.
 		report(Change, lacksTLS, "Give each the CA. One that cannot take it needs a login token and its own proxy, which checks no key: "+proxyGuide)
-	case program.UsesProxy && p.old.Server.VerifiesClients:
+	case app.UsesProxy && p.old.Server.VerifiesClients:
+		// The application uses TLS with a client certificate, which only its proxy can still verify.
 		report(Change, "A client certificate is no login in unibus.", "Give each a proxy that checks it, with --client-ca and --client-name: "+proxyGuide)
-	case program.UsesProxy:
+	case app.UsesProxy:
+		// The application uses TLS, so its proxy needs a server certificate.
 		report(Change, "These programs expect TLS of their proxy too.", "Give it --tls-cert and --tls-key: "+proxyGuide)
 	}
 
-	if program.OldLogin == oldconf.LoginNone {
+	if app.OldLogin == oldconf.LoginNone {
 		report(Change, "Connections without a login: in unibus each belongs to a user.",
 			"These programs share one login token, which a proxy adds for them. To tell them apart, give each an entry in access.yaml.")
 	}
 
-	// Report the checks that the old servers made, but that won't be made any more.
+	// Report the checks that the old servers made, but that won't be made any more. MoreRights marks a change that
+	// gives more access than before.
 	switch {
-	case program.UsesProxy && hasLogin:
+	case app.UsesProxy && hasLogin:
 		report(MoreRights, "Behind a proxy, the old password or token is no longer checked: whoever reaches the proxy's port has that user's rights.",
 			"Keep each proxy on the loopback interface of its program, or change the program's settings instead.")
-	case program.OldLogin == oldconf.LoginCertificate:
+	case app.OldLogin == oldconf.LoginCertificate:
 		report(MoreRights, "A client certificate is no longer checked, unless the proxy has --client-ca. No proxy checks whether it is revoked.",
 			"List only the name of its own user at each proxy.")
 	}

@@ -17,7 +17,7 @@ const (
 	clusterReplicas = 3
 
 	// These maximums keep the sums over all accounts valid in an inventory.
-	maxAccountDisk   = 10_000 * gigabyte
+	maxStorageLimit  = 10_000 * gigabyte
 	maxAccountMemory = 9 * gigabyte
 	maxAccountCount  = 1_000_000
 
@@ -35,28 +35,32 @@ const (
 	plainPingInterval = 2 * time.Minute
 )
 
-// planLimits sets the account's limits in unibus, and reports how they differ from the old ones. The limits are sized
-// to fit the account's real usage if that is known, and otherwise follow the old limits.
+// planLimits chooses the account's limits in unibus, stores them in a.Limits, and reports how they differ from the old
+// ones. Storage is sized to fit the account's streams if those are known, and otherwise follows the old limits.
 func (p *planner) planLimits(a *Account) {
-	old := a.old.Limits
-	if len(p.Accounts) == 1 { // the only account could use all of the servers' storage
-		old.Disk = cmp.Or(old.Disk, p.old.Server.Disk)
-		old.Memory = cmp.Or(old.Memory, p.old.Server.Memory)
+	// Find the limits that were in effect. If this was the only account and had no storage limits, the servers'
+	// applied.
+	oldEffective := a.old.Limits
+	if len(p.Accounts) == 1 {
+		oldEffective.Disk = cmp.Or(oldEffective.Disk, p.old.Server.Disk)
+		oldEffective.Memory = cmp.Or(oldEffective.Memory, p.old.Server.Memory)
 	}
 
-	// Choose the storage limits.
-	limits := applimit.ForNewAccount()
+	// base starts as the defaults for a new account. Adjust its storage limits.
+	base := applimit.ForNewAccount()
 	switch {
-	case len(a.streams) > 0:
-		limits.Disk = max(limits.Disk, p.storageLimit(a, "file"))
-		limits.Memory = max(applimit.Defaults().Memory, p.storageLimit(a, "memory"))
+	case len(a.streams) > 0: // the streams are known
+		base.Disk = max(base.Disk, p.storageLimit(a, "file"))
+		base.Memory = max(applimit.Defaults().Memory, p.storageLimit(a, "memory"))
 	case !a.old.HasJetStream && a.OldName != oldconf.GlobalAccount: // the global account may have JetStream through the -js flag
 		// The account has no JetStream, so give it minimal limits.
-		limits = bus.AppAccountLimits{Disk: 8 * megabyte, Memory: 8 * megabyte, Streams: 1, Consumers: 1}
+		base = bus.AppAccountLimits{Disk: 8 * megabyte, Memory: 8 * megabyte, Streams: 1, Consumers: 1}
 	case a.Usage == nil: // the streams weren't read
-		// The old limit is scaled for three replicas. If there was none, keep the default.
-		limits.Disk = cmp.Or(p.scaleForReplicas(old.Disk, a.old.Limits.Disk), limits.Disk)
-		limits.Memory = cmp.Or(p.scaleForReplicas(old.Memory, a.old.Limits.Memory), limits.Memory)
+		// Convert the old limits, and keep the defaults where there were none. The second argument tells whether the
+		// limit was the account's own. In a cluster, such a limit already counts all replicas, and any other is
+		// tripled.
+		base.Disk = cmp.Or(p.toThreeReplicaSize(oldEffective.Disk, a.old.Limits.Disk), base.Disk)
+		base.Memory = cmp.Or(p.toThreeReplicaSize(oldEffective.Memory, a.old.Limits.Memory), base.Memory)
 	}
 
 	// The consumer limit applies to each stream.
@@ -64,19 +68,21 @@ func (p *planner) planLimits(a *Account) {
 	for _, s := range a.streams {
 		maxConsumers = max(maxConsumers, s.State.Consumers)
 	}
-	// Choose the default number of connections. All accounts together may have half of a server's.
-	connections := min(applimit.Defaults().Connections, defaultMaxConnections/2/len(p.Accounts))
-	connections = countLimit(len(a.programs), 0, connections) // allow for applications that aren't connected at the moment
+	// All accounts together may have half of a server's connections. Raise the account's share to at least twice its
+	// number of applications, to allow for those that aren't connected at the moment.
+	defaultConnections := min(applimit.Defaults().Connections, defaultMaxConnections/2/len(p.Accounts))
+	defaultConnections = chooseCountLimit(len(a.programs), 0 /* no old limit */, defaultConnections)
 
-	// countLimit takes the number in use, the old limit, and the default.
+	// chooseCountLimit(inUse, oldLimit, default) keeps an old limit, raised to the number in use if necessary. Without
+	// one, it takes the default or twice the number in use, whichever is higher.
 	a.Limits = bus.AppAccountLimits{
-		Disk: min(limits.Disk, maxAccountDisk), Memory: min(limits.Memory, maxAccountMemory),
-		Streams:     countLimit(len(a.streams), old.Streams, limits.Streams),
-		Consumers:   countLimit(maxConsumers, old.Consumers, limits.Consumers),
-		Connections: countLimit(len(a.connections), old.Connections, connections),
+		Disk: min(base.Disk, maxStorageLimit), Memory: min(base.Memory, maxAccountMemory),
+		Streams:     chooseCountLimit(len(a.streams), oldEffective.Streams, base.Streams),
+		Consumers:   chooseCountLimit(maxConsumers, oldEffective.Consumers, base.Consumers),
+		Connections: chooseCountLimit(len(a.connections), oldEffective.Connections, defaultConnections),
 	}
 	keepOptionalLimits(a)
-	p.reportJetStreamLimits(a, limits)
+	p.reportJetStreamLimits(a, base)
 	p.reportLoweredLimits(a)
 }
 
@@ -94,33 +100,38 @@ func keepOptionalLimits(a *Account) {
 	}
 }
 
-// storageLimit returns the account's limit for one type of storage, "file" or "memory", counting all replicas. Streams
-// without max_bytes can double in size and still leave a fifth of the limit free, so that no alert fires.
+// storageLimit returns the account's limit for one type of storage, "file" or "memory". The limit lets each stream grow
+// to its max_bytes, or else to twice its present size, on all three replicas. A fifth of the limit is then still free,
+// so that no alert fires.
+//
+// For example, a 2 GB stream without max_bytes may grow to 4 GB, which is 12 GB on three replicas. The limit is 12 *
+// 5/4 = 15 GB, plus a little headroom, rounded up.
 func (p *planner) storageLimit(a *Account, storage string) int64 {
-	var size int64
+	var oneReplicaSize int64
 	for _, s := range a.streams {
 		switch {
 		case s.Config.Storage != storage: // counts toward the other limit
 		case s.Config.MaxBytes > 0:
-			size += min(s.Config.MaxBytes, maxAccountDisk)
+			oneReplicaSize += min(s.Config.MaxBytes, maxStorageLimit)
 		default:
-			size += 2 * s.State.Bytes
+			oneReplicaSize += 2 * s.State.Bytes
 		}
 	}
 
-	// A full stream needs room for a few more messages before it can discard old ones.
+	// A full stream needs room for a few more messages before it can discard old ones. Allow for four, but at most a
+	// gigabyte.
 	headroom := 4 * max(p.old.Server.MaxPayload, defaultMaxPayload)
-	return roundSize(min(size, maxAccountDisk)*clusterReplicas*5/4 + min(headroom, gigabyte)) // dividing by 4/5 leaves a fifth free
+	return roundSize(min(oneReplicaSize, maxStorageLimit)*clusterReplicas*5/4 + min(headroom, gigabyte))
 }
 
-// scaleForReplicas scales an old storage limit for streams with three replicas. limit comes from either the account or
+// toThreeReplicaSize scales an old storage limit for streams with three replicas. limit comes from either the account or
 // the server, and accountLimit is the account's own, or 0. In a cluster, an account's limit already counts all
 // replicas.
-func (p *planner) scaleForReplicas(limit, accountLimit int64) int64 {
+func (p *planner) toThreeReplicaSize(limit, accountLimit int64) int64 {
 	if p.old.Server.IsCluster && accountLimit != 0 {
-		return roundSize(min(limit, maxAccountDisk))
+		return roundSize(min(limit, maxStorageLimit))
 	}
-	return roundSize(min(limit, maxAccountDisk) * clusterReplicas)
+	return roundSize(min(limit, maxStorageLimit) * clusterReplicas)
 }
 
 // roundSize rounds size up coarsely, so that planning again gives the same limits even if the streams have grown a
@@ -133,9 +144,9 @@ func roundSize(size int64) int64 {
 	return (size + unit - 1) / unit * unit
 }
 
-// countLimit returns the new limit for a count, such as the number of streams. It keeps oldLimit if that is set and
+// chooseCountLimit returns the new limit for a count, such as the number of streams. It keeps oldLimit if that is set and
 // large enough. Without an old limit, it returns defaultLimit or twice the number in use, whichever is higher.
-func countLimit(used, oldLimit, defaultLimit int) int {
+func chooseCountLimit(used, oldLimit, defaultLimit int) int {
 	const unit = 10 // round up to a multiple of this
 	if oldLimit != 0 {
 		return min(max(oldLimit, used), maxAccountCount)

@@ -13,8 +13,9 @@ import (
 
 // This file reports each limit that is lower than before, including limits that the old servers didn't set at all.
 
-// reportLoweredLimits adds a finding that lists the account's limits that are lower than in the old cluster. Where the
-// old account had no limit of its own, the comparison is with the old servers' limit.
+// reportLoweredLimits adds a finding that lists the account's limits that are lower than in the old cluster, such as
+// "streams=10 (was 50)". Where the old account had no limit of its own, the old servers' limit was in effect, and is
+// compared instead.
 func (p *planner) reportLoweredLimits(a *Account) {
 	server := p.old.Server
 	serverLimits := bus.AppAccountLimits{Disk: server.Disk, Memory: server.Memory, Connections: int(server.MaxConnections)}
@@ -22,25 +23,27 @@ func (p *planner) reportLoweredLimits(a *Account) {
 		serverLimits.Connections *= clusterReplicas // assume the usual three servers
 	}
 
+	// The global account may have had JetStream through the server's -js flag, which the configuration doesn't show.
 	hadJetStream := a.old.HasJetStream || len(a.streams) > 0 || a.OldName == oldconf.GlobalAccount
 	var lowered []string
 	for _, limit := range applimit.Of(a.Limits) {
 		planned := limit.Get(a.Limits)
-		oldAccountLimit := limit.Get(a.old.Limits)
+		oldOwn := limit.Get(a.old.Limits) // 0 if the old account didn't set this limit
 		text := limit.Key + "=" + limit.Format(planned)
 
-		// A limit of 0 means that none was set. A lowered limit is listed as KEY=NEW (was OLD).
-		switch old := cmp.Or(oldAccountLimit, limit.Get(serverLimits)); {
+		switch oldEffective := cmp.Or(oldOwn, limit.Get(serverLimits)); {
 		case limit.Block == applimit.JetStreamBlock && !hadJetStream: // the account didn't use JetStream, so it loses nothing
-		case old == 0:
+		case oldEffective == 0: // there was no limit, so any limit is lower
 			lowered = append(lowered, text+" (was not set)")
 		case limit.IsStorage():
-			// Planned sizes count all three replicas, so convert the old size to the same basis before comparing.
-			if p.scaleForReplicas(old, oldAccountLimit) > planned {
-				lowered = append(lowered, text+" (was "+wording.FormatSize(old)+")")
+			// Planned sizes count all three replicas, so triple the old size before comparing. That is skipped if the
+			// old size was an account's own limit in a cluster, which counted all replicas already. Passing oldOwn
+			// tells the two apart.
+			if p.toThreeReplicaSize(oldEffective, oldOwn) > planned {
+				lowered = append(lowered, text+" (was "+wording.FormatSize(oldEffective)+")")
 			}
-		case old > planned:
-			lowered = append(lowered, text+" (was "+limit.Format(old)+")")
+		case oldEffective > planned:
+			lowered = append(lowered, text+" (was "+limit.Format(oldEffective)+")")
 		}
 	}
 

@@ -133,19 +133,22 @@ func assignNames(requests []nameRequest, isAllowed func(string) bool) ([]string,
 	return names, nil
 }
 
-// candidate returns the name that the request tries in the given round of assignNames. It tries the listed candidates
-// first. The next round appends a hash of the request's identity to the first of them. If even that fails, the hash
-// also covers the round and position (the request's index), so that the name becomes unique.
-func (r nameRequest) candidate(round, position int) string {
+// candidate returns the name to try for an account or user in the given round. Each round that ends in a name conflict
+// is followed by another. For the candidates "web" and "shop-web":
+//   - Rounds 0 and 1 try "web" and "shop-web".
+//   - Round 2 tries "web-" plus six hex digits, a hash of the request's identity.
+//   - Later rounds try "old-web-" plus a hash that also covers the round and requestIndex, so that it is new each time.
+func (r nameRequest) candidate(round, requestIndex int) string {
 	if round < len(r.candidates) {
 		return r.candidates[round]
 	}
 
 	base := r.candidates[0]
 	input := []byte(r.identity)
-	if round > len(r.candidates) {
-		base = "old-" + base // the name's prefix may be reserved
-		input = fmt.Appendf(input, "/%d/%d", round, position)
+	if round > len(r.candidates) { // even the name with a hash was rejected
+		// A name can be reserved because of how it begins, which no suffix fixes.
+		base = "old-" + base
+		input = fmt.Appendf(input, "/%d/%d", round, requestIndex)
 	}
 	digest := sha256.Sum256(input)
 	return withSuffix(base, hex.EncodeToString(digest[:3]))

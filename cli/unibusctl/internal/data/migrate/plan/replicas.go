@@ -7,12 +7,15 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
 )
 
-// reportSingleReplicaCost warns about streams with one replica, which is the default in client libraries and is slow in
-// unibus. It skips accounts without JetStream, and accounts whose streams all have several replicas.
+// reportSingleReplicaCost warns that streams with one replica, the default in client libraries, are slow in unibus. The
+// warning advises having the applications ask for three replicas. It is added in two cases:
+//   - The account has a stream with one replica.
+//   - The account may use JetStream, but no streams are known, perhaps because they weren't read.
 func (p *planner) reportSingleReplicaCost(a *Account) {
+	// The global account may have had JetStream through the server's -js flag, which the configuration doesn't show.
 	mayHaveStreams := a.old.HasJetStream || a.OldName == oldconf.GlobalAccount
 	areStreamsUnknown := mayHaveStreams && len(a.streams) == 0
-	if !areStreamsUnknown && !slices.ContainsFunc(a.streams, func(s oldcluster.Stream) bool { return s.Config.Replicas <= 1 }) {
+	if !areStreamsUnknown && !slices.ContainsFunc(a.streams, func(s oldcluster.Stream) bool { return s.Config.Replicas <= 1 }) { // neither case applies
 		return
 	}
 
