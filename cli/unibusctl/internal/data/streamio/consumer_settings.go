@@ -27,16 +27,17 @@ const (
 // settings.
 func (w *Writer) pausesConsumers() bool { return len(w.interimSettings()) > 0 }
 
-// interimConsumerConfig returns the configuration with which c is uploaded: its original configuration, plus the
-// changes that it needs while the stream is being written.
+// interimConsumerConfig returns the configuration with which consumer c is uploaded when its stream is restored. That
+// is its original configuration, with the changes that it needs during the restore.
 func (w *Writer) interimConsumerConfig(c Consumer, isPaused bool) json.RawMessage {
 	original := c.settings()
 	changes := jsapi.Fields{"name": c.Name} // the configuration lacks the name if the server chose it
 
-	// With num_replicas 0, the consumer has as many replicas as its stream. Use that while the stream has a temporary
-	// number of replicas for the upload, or if the servers would reject the original number.
-	inheritsReplicas := w.usesTwoReplicas || (w.startsWithOneReplica() && original.Replicas > 1)
-	if inheritsReplicas || !hasValidReplicas(original, w.finalConfig()) {
+	// During the restore, the stream may have another number of replicas than in the end: two for a fast upload, and
+	// then one for a while. A consumer's own count may not fit that, or may be invalid anyway. num_replicas 0 makes the
+	// consumer follow its stream.
+	hasTemporaryReplicaCount := w.isPairUpload || (w.hasSingleReplicaPhase() && original.Replicas > 1)
+	if hasTemporaryReplicaCount || !hasValidReplicas(original, w.finalConfig()) {
 		changes["num_replicas"] = 0
 	}
 
@@ -44,16 +45,16 @@ func (w *Writer) interimConsumerConfig(c Consumer, isPaused bool) json.RawMessag
 		changes["pause_until"] = time.Now().Add(holdTime).UTC() // holdTime is over a century, so this lasts until resumeConsumers runs
 	}
 
-	// A durable consumer with Sourcing set feeds another stream, which may still be listening on the old deliver
-	// subject. That stream would mistake the restored stream for the original, and acknowledge new messages below its
-	// old position without copying them. A different subject forces it to request the consumer again, which reveals the
+	// Sourcing marks a consumer that feeds another stream's mirror or source. That stream may still be listening on the
+	// old deliver subject. If deliveries simply resumed there, it would discard new messages whose sequences it had
+	// seen before the restore. With another subject, it has to request the consumer again, and then notices the
 	// restore.
 	if original.Sourcing && original.Durable != "" {
 		changes["deliver_subject"] = "$JS.S.restored." + c.Name
 	}
 
-	// Extend the inactive threshold so that the consumer can't expire. ReleaseConsumers undoes this.
-	if w.permissions.canUpdateConsumers && needsHold(original.InactiveThreshold) {
+	// Extend a short inactive threshold, so that the consumer survives the restore. ReleaseConsumers undoes this.
+	if w.permissions.canUpdateConsumers && couldExpireDuringRestore(original.InactiveThreshold) {
 		changes["inactive_threshold"] = original.InactiveThreshold + holdTime
 	}
 	return jsapi.WithFields(c.Config, changes)

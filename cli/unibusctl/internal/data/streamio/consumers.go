@@ -27,24 +27,28 @@ type Consumer struct {
 	Redelivered    int                `json:"redelivered,omitempty"`
 }
 
-// SelectConsumers picks the consumers to restore along with the stream's messages up to lastSeq. It leaves out
-// transient consumers, which client libraries recreate themselves. unknown has the names of the consumers whose
-// position couldn't be read.
+// SelectConsumers picks the consumers to restore with a stream whose last restored message is lastSeq, and works out
+// their positions. It leaves out transient consumers, which client libraries recreate themselves.
+//
+// A consumer whose nodes are down has no known position. unknown lists the names of such consumers, unless all of them
+// are transient.
 func SelectConsumers(list Listing, lastSeq uint64) (kept []Consumer, unknown []string) {
-	// list.Missing names the consumers whose state is unknown. Remove the transient ones from that list, or count them
-	// if they have no name to look for.
+	// Such a consumer can appear twice in list: by name in list.Missing, and in list.Consumers with an empty c.Name and
+	// only its configuration. Start with all missing names, and discount those that the configuration shows to be
+	// transient.
 	unknown = slices.Clone(list.Missing)
-	unnamedTransients := 0
+	unmatchedTransients := 0
 	for _, c := range list.Consumers {
 		settings := jsapi.ConsumerConfigOf(c.Config)
-		isDown := c.Name == "" // a consumer whose nodes are down is listed with only its configuration
+		isDown := c.Name == ""
 		switch {
 		case settings.IsTransient() && isDown && settings.Name == "":
-			// This consumer is in unknown too, but under a server-chosen name that can't be matched.
-			unnamedTransients++
-		case settings.IsTransient():
+			// The server chose this consumer's name, so the configuration doesn't say which entry of unknown to remove.
+			// Count it instead.
+			unmatchedTransients++
+		case settings.IsTransient(): // the configuration has its name, so remove that
 			unknown = slices.DeleteFunc(unknown, func(name string) bool { return name == settings.Name })
-		case isDown: // already in unknown
+		case isDown: // its name stays in unknown
 		case slices.ContainsFunc(kept, func(other Consumer) bool { return other.Name == c.Name }): // listed twice
 		default:
 			state := c.Position
@@ -64,8 +68,9 @@ func SelectConsumers(list Listing, lastSeq uint64) (kept []Consumer, unknown []s
 		}
 	}
 
-	// If only the unnamed transient consumers are left in unknown, no position is missing.
-	if len(unknown) == unnamedTransients {
+	// Each unmatched transient consumer accounts for one name. If they account for all, then no position that matters
+	// is missing.
+	if len(unknown) == unmatchedTransients {
 		return kept, nil
 	}
 	slices.Sort(unknown)
@@ -74,39 +79,43 @@ func SelectConsumers(list Listing, lastSeq uint64) (kept []Consumer, unknown []s
 
 func (c Consumer) settings() jsapi.ConsumerConfig { return jsapi.ConsumerConfigOf(c.Config) }
 
-// PlanConsumerStates decides where each consumer resumes, and adds a note if it may get messages again. Call it before
-// Upload. exactStates has the full states, by consumer name, that the original stream's server has reported, if any.
-// read is called only if the stream's messages are needed.
+// PlanConsumerStates decides where each consumer resumes after the restore, and adds a note if it may get messages
+// twice. Call it before Upload.
+//
+// A consumer gets one of two states. The exact state, from exactStates, is what the original server reported, including
+// each unacknowledged message. Otherwise a state is derived from the saved position, which is rewound to just before
+// the first unacknowledged message. read is called only if deriving a state needs the stream's messages.
 func (w *Writer) PlanConsumerStates(exactStates map[string]jsapi.ConsumerState, read ReadFunc) error {
-	// Each search describes one consumer, and has worked out from the messages where that consumer originally started.
-	searches, err := searchStarts(&w.Stream, read)
+	// Find the message at which each consumer originally started.
+	consumers, err := searchStarts(&w.Stream, read)
 	if err != nil {
 		return err
 	}
 
 	w.plannedStates = map[string]jsapi.ConsumerState{}
-	for _, search := range searches {
-		state, warning := search.state()
+	for _, consumer := range consumers {
+		derived, warning := consumer.state()
 
-		// Prefer the exact state. The exception is a derived state with pending messages: it uses them to skip replaced
-		// values, which the server's state can't express.
-		exact, hasExact := exactStates[search.Name]
-		skipsReplacedValues := len(state.Pending) > 0
-		if hasExact && search.canUseExactState(exact) && !skipsReplacedValues {
-			maps.DeleteFunc(exact.Redelivered, func(seq, _ uint64) bool { return seq > search.Reached.Stream }) // drop redeliveries beyond the last reported delivery
-			w.plannedStates[search.Name] = exact
+		// Prefer the exact state, with one exception. A last_per_subject consumer may still be owed some of its initial
+		// messages, and the exact state doesn't say which. The derived state does, by listing them as pending, so that
+		// the server redelivers just those.
+		exact, hasExact := exactStates[consumer.Name]
+		derivedIsBetter := len(derived.Pending) > 0
+		if hasExact && consumer.canUseExactState(exact) && !derivedIsBetter {
+			maps.DeleteFunc(exact.Redelivered, func(seq, _ uint64) bool { return seq > consumer.Reached.Stream }) // drop redeliveries beyond the last reported delivery
+			w.plannedStates[consumer.Name] = exact
 			continue
 		}
 
 		// Use the derived state. markStarted keeps it from being all zero, which the servers would treat as no state.
-		w.plannedStates[search.Name] = search.markStarted(state)
+		w.plannedStates[consumer.Name] = consumer.markStarted(derived)
 		if warning != "" {
-			w.addNote("consumer %s %s", search.Name, warning)
+			w.addNote("consumer %s %s", consumer.Name, warning)
 		}
 
-		// A mirror or source discards messages that it already has, so a rewind is harmless there.
-		if search.Unacknowledged > 0 && !search.feedsMirrorOrSource() {
-			w.addNote("consumer %s %s", search.Name, search.describeRewind(w.Config))
+		// Warn that the rewind repeats messages. A mirror or source discards repeats, so it needs no warning.
+		if consumer.Unacknowledged > 0 && !consumer.feedsMirrorOrSource() {
+			w.addNote("consumer %s %s", consumer.Name, consumer.describeRewind(w.Config))
 		}
 	}
 

@@ -17,10 +17,10 @@ import (
 const (
 	// CopyStallTimeout is how long to wait for replicas that make no progress in catching up with their leader.
 	CopyStallTimeout = 5 * time.Minute
-	// copyStartDelay is how long a leader may report a new follower as current before that follower asks for the
+	// minCopyStartWait is how long a leader may report a new follower as current before that follower asks for the
 	// messages.
-	copyStartDelay = 300 * time.Millisecond
-	// lateCopyDelay replaces copyStartDelay if the follower's request may have been lost because the leader wasn't
+	minCopyStartWait = 300 * time.Millisecond
+	// lateCopyDelay replaces minCopyStartWait if the follower's request may have been lost because the leader wasn't
 	// listening yet. The follower repeats the request every 5 s.
 	lateCopyDelay = 12 * time.Second
 	// Replicating more than maxUnseenBytes shows up as a lag above maxLogLag. A smaller stream can be replicated
@@ -31,13 +31,16 @@ const (
 	minPollInterval = 50 * time.Millisecond
 )
 
-var errCopyStalled = wording.Reworded("the stream's new replicas have stopped copying messages from the leader",
+var errCopyUnfinished = wording.Reworded("the stream's new replicas have stopped copying messages from the leader",
 	"its other replicas have stopped copying it").Err()
 
-// pollLeaderUntil polls the stream's leader until check accepts the stream's info, and returns that info. It gives up
-// with check's last error if the followers make no progress for CopyStallTimeout.
+// pollLeaderUntil waits for a condition while followers copy the stream. It polls the stream's leader until check
+// accepts the stream's info, and returns that info. If the followers make no progress for CopyStallTimeout, it gives up
+// with check's last error.
 func (w *Writer) pollLeaderUntil(ctx context.Context, check func(jsapi.StreamInfo) error) (jsapi.StreamInfo, error) {
 	began := time.Now()
+
+	// stallCtx is canceled if no progress is reported on it for that long.
 	stallCtx, cancel := longwork.WithLimit(ctx, CopyStallTimeout)
 	defer cancel()
 
@@ -48,19 +51,21 @@ func (w *Writer) pollLeaderUntil(ctx context.Context, check func(jsapi.StreamInf
 			return info, err
 		}
 
-		// A shrinking lag counts as progress, but only while the followers are still copying the uploaded messages (up
-		// to w.LastSeq) rather than newer ones. Report restarts the stall timer.
-		lag := sumLags(info)
-		if lag < lastLag && info.State.LastSeq-min(lag, info.State.LastSeq) < w.LastSeq {
+		// The followers are making progress if their lag has shrunk, and they haven't reached the last uploaded message
+		// (w.LastSeq) yet. Their position is taken as the leader's last sequence minus the lag, with min stopping it at
+		// zero. Catching up with newer messages doesn't count.
+		totalLag := sumLags(info)
+		if totalLag < lastLag && info.State.LastSeq-min(totalLag, info.State.LastSeq) < w.LastSeq {
+			// Restart the timer of stallCtx, and log a progress line if one is due.
 			longwork.Report(stallCtx, func() string {
-				return fmt.Sprintf("stream %s: its other replicas have %s left to copy", w.name(), wording.Pluralize(lag, "message"))
+				return fmt.Sprintf("stream %s: its other replicas have %s left to copy", w.name(), wording.Pluralize(totalLag, "message"))
 			})
 		}
-		lastLag = lag
-		w.sawFollowerCopying = w.sawFollowerCopying || lag > maxLogLag // a small lag is normal replication
+		lastLag = totalLag
+		w.sawFollowerCopying = w.sawFollowerCopying || totalLag > maxLogLag // a small lag is normal replication
 
 		if err = check(info); err == nil {
-			longwork.Advance(ctx)
+			longwork.Advance(ctx) // the wait is over, which is progress for the caller's own stall timer
 			return info, nil
 		}
 
@@ -78,23 +83,25 @@ func sumLags(info jsapi.StreamInfo) (sum uint64) {
 	return sum
 }
 
-// waitForCopies waits until no follower is copying the stream from its leader any more, ignoring followers that are
-// down. If no copying has been seen, it first waits startDelay for that to begin.
+// waitForCopies waits until the followers have finished copying the stream from its leader, and returns the stream's
+// info. It ignores followers that are down. If it sees no copying at all, it allows maxStartWait for that to begin.
 //
-// It only picks a good time for the next step, and doesn't prove that the replicas are complete. That is left to
-// checkFollower, [Writer.CompareReplicas] and [Client.WaitForFollowers].
-func (w *Writer) waitForCopies(ctx context.Context, startDelay time.Duration) (jsapi.StreamInfo, error) {
+// This only picks a good time for the next step. It doesn't prove that the replicas are complete.
+func (w *Writer) waitForCopies(ctx context.Context, maxStartWait time.Duration) (jsapi.StreamInfo, error) {
 	began := time.Now()
 	return w.pollLeaderUntil(ctx, func(info jsapi.StreamInfo) error {
+		// Find out whether any follower is up, but behind.
 		followers := followerSummary{waited: time.Since(began)}
 		followers.add(info, true /* isAwaited */)
 
-		// Right after a follower is added, the leader may report it as current before it has begun to copy. So always
-		// wait copyStartDelay, and up to startDelay unless some copying was seen. Also wait until the leader has all
-		// uploaded messages.
-		mayYetBegin := followers.waited < copyStartDelay || (followers.waited < startDelay && !w.sawFollowerCopying)
-		if followers.isBehind || mayYetBegin || info.State.LastSeq < w.LastSeq {
-			return errCopyStalled // keep polling; returned only if the wait times out
+		// A new follower may be reported as current before it has even begun to copy. So distrust the report for
+		// minCopyStartWait in any case, and for maxStartWait if no copying has been seen.
+		isTooEarly := followers.waited < minCopyStartWait || (followers.waited < maxStartWait && !w.sawFollowerCopying)
+
+		// Keep polling while a follower is behind, the report can't be trusted, or the leader itself lacks uploaded
+		// messages.
+		if followers.isBehind || isTooEarly || info.State.LastSeq < w.LastSeq {
+			return errCopyUnfinished
 		}
 		return nil
 	})

@@ -13,7 +13,7 @@ import (
 // each message to disk.
 //
 // The replica that received the upload (the uploader) must then be dropped. It has a different creation time (see
-// startsWithOneReplica), and its server would hang if the stream were later scaled down to it and up again. So the
+// hasSingleReplicaPhase), and its server would hang if the stream were later scaled down to it and up again. So the
 // uploader hands the stream over to its follower, which remains as the only replica.
 
 const (
@@ -86,11 +86,11 @@ func (w *Writer) logSlowUpload(why string) {
 func (w *Writer) fallBackToOneReplica(err error) bool {
 	isRejected := errors.As(err, new(*jsapi.Error)) && !jsapi.HasErrCode(err, jsapi.CodeStreamExists)
 	isAboutMaxMsgSize := jsapi.HasErrCode(err, jsapi.CodeMirrorSizeTooSmall) || jsapi.HasErrCode(err, jsapi.CodeSourceSizeTooSmall) // these errors have nothing to do with the number of replicas
-	if !w.usesTwoReplicas || !isRejected || isAboutMaxMsgSize {
+	if !w.isPairUpload || !isRejected || isAboutMaxMsgSize {
 		return false
 	}
 
-	w.usesTwoReplicas = false
+	w.isPairUpload = false
 	w.logSlowUpload(fmt.Sprintf("the servers refuse a second replica: %v", err))
 	return true
 }
@@ -166,7 +166,7 @@ func (w *Writer) moveLeaderFrom(ctx context.Context, uploader string) (jsapi.Str
 		// small stream.
 		startDelay := lateCopyDelay
 		if attempt == 0 && w.Bytes <= maxUnseenBytes {
-			startDelay = copyStartDelay
+			startDelay = minCopyStartWait
 		}
 		info, err := w.waitForCopies(ctx, startDelay)
 		if err != nil || info.Cluster.Leader != uploader {

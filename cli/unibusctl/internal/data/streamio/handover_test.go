@@ -35,7 +35,7 @@ func TestManyMessagesGoToAPair(t *testing.T) {
 		if c.edit != nil {
 			c.edit(w)
 		}
-		w.usesTwoReplicas = w.shouldUploadToPair()
+		w.isPairUpload = w.shouldUploadToPair()
 		s := w.finalConfig().With(w.interimSettings())
 		if got := fmt.Sprintf("%d %s %s %s", s.Replicas, s.Retention, s.Subjects, s.Metadata); got != c.want || isTold != c.isTold {
 			t.Errorf("%s: %s, told: %t", name, got, isTold)
@@ -84,7 +84,7 @@ func TestShortFollowerIsNotKept(t *testing.T) {
 		"rolled up":              {config: sourcing + `,"allow_rollup_hdrs":true`, lacks: []uint64{2, 4}, added: 1},
 	} {
 		w := testWriter(t, c.config, `{"filter_subject":"s.0"}`)
-		w.usesTwoReplicas = true
+		w.isPairUpload = true
 		w.plannedStates = map[string]jsapi.ConsumerState{"c": {Position: jsapi.Position{Delivered: jsapi.SequencePair{Stream: 4}}}}
 		began := time.Now()
 		w.required = w.newRequiredMessages(began)
@@ -110,7 +110,7 @@ func TestShortFollowerIsNotKept(t *testing.T) {
 func TestWaitLastsWhileReplicasGrow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		err := WaitWhileGrowing(t.Context(), func() (int64, error) { return int64(min(time.Since(began), time.Hour)), errCopyStalled })
+		err := WaitWhileGrowing(t.Context(), func() (int64, error) { return int64(min(time.Since(began), time.Hour)), errCopyUnfinished })
 		if took := time.Since(began); err == nil || took != 65*time.Minute {
 			t.Errorf("after %s: %v", took, err)
 		}

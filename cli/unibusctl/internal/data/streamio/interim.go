@@ -29,14 +29,14 @@ func (m Mark) AddTo(c jsapi.StreamConfig) jsapi.Fields {
 	return jsapi.Fields{"metadata": metadata}
 }
 
-// startsWithOneReplica reports whether the stream is deliberately left with a single replica after its upload, and gets
+// hasSingleReplicaPhase reports whether the stream is deliberately left with a single replica after its upload, and gets
 // any others later. That includes a large stream that is uploaded to two replicas and then scaled down to one.
 //
 // Uploading straight to several replicas would leave the receiving one with a different creation time. That time
 // identifies the stream, so a stream that sources it would mistake each new leader for a new stream, and copy
 // everything again.
-func (w *Writer) startsWithOneReplica() bool {
-	if w.usesTwoReplicas {
+func (w *Writer) hasSingleReplicaPhase() bool {
+	if w.isPairUpload {
 		return true
 	}
 	return w.finalConfig().Replicas > 1 && w.permissions.canUpdateStreams // adding replicas is a stream update
@@ -49,7 +49,7 @@ func (w *Writer) startsWithOneReplica() bool {
 // The result is false if a mirror or source already reads the stream, because with limits retention that reader would
 // not return to its own consumer.
 func (w *Writer) mayDropNeededMessages() bool {
-	return w.finalConfig().Retention == "interest" && w.startsWithOneReplica() && !w.HasEarlyReader
+	return w.finalConfig().Retention == "interest" && w.hasSingleReplicaPhase() && !w.HasEarlyReader
 }
 
 // interimSettings returns the temporary configuration changes with which the stream is uploaded. Without them, the
@@ -75,13 +75,13 @@ func (w *Writer) interimSettings() jsapi.Fields {
 	if w.mayDropNeededMessages() {
 		changes["retention"] = "limits"
 	}
-	if w.startsWithOneReplica() {
+	if w.hasSingleReplicaPhase() {
 		changes["num_replicas"] = 1
 	}
 
 	// Keep publishers out for now, because a single replica must not acknowledge messages. This doesn't apply to a
 	// self-driven stream, which gets its messages from a mirror, a source or a schedule.
-	if w.startsWithOneReplica() && !final.IsSelfDriven() {
+	if w.hasSingleReplicaPhase() && !final.IsSelfDriven() {
 		maps.Copy(changes, ClosedSettings(final.Name))
 	}
 
@@ -94,7 +94,7 @@ func (w *Writer) interimSettings() jsapi.Fields {
 
 	// A large stream is first uploaded to two replicas. Add an empty metadata entry, in which handOver later records
 	// the node that received the upload.
-	if w.usesTwoReplicas {
+	if w.isPairUpload {
 		changes["num_replicas"] = 2
 		maps.Copy(changes, Mark{Key: uploaderKey}.AddTo(final.With(changes)))
 	}

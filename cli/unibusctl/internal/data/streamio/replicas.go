@@ -56,9 +56,9 @@ func (w *Writer) Replicate(ctx context.Context) (err error) {
 	}
 
 	// Wait for the followers of a large stream, or of an interest stream whose retention is temporarily changed.
-	if err == nil && (w.usesTwoReplicas ||
+	if err == nil && (w.isPairUpload ||
 		w.Bytes > MaxSmallStream || w.mayDropNeededMessages()) {
-		_, err = w.waitForCopies(ctx, copyStartDelay)
+		_, err = w.waitForCopies(ctx, minCopyStartWait)
 	}
 	if err != nil {
 		return fmt.Errorf("it has its messages, but not yet its %d replicas: %w", replicas, err)
@@ -154,7 +154,7 @@ func (w *Writer) isReplicaComplete(replica appstream.Holding, all []appstream.Ho
 
 	// The creation time identifies the stream. If the stream began with one replica in this upload, all others were
 	// copied from that one, and must have the same time.
-	hasLaterCreationTime := (w.mayHaveCreatedStream || w.usesTwoReplicas) && w.startsWithOneReplica() &&
+	hasLaterCreationTime := (w.mayHaveCreatedStream || w.isPairUpload) && w.hasSingleReplicaPhase() &&
 		slices.ContainsFunc(all, isOlder)
 
 	return replica.State.LastSeq >= w.LastSeq && !slices.ContainsFunc(all, hasMore) &&

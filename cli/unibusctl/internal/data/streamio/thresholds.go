@@ -24,13 +24,15 @@ const (
 	deferredKey = "unibus.deferred-settings"
 )
 
-// needsHold reports whether a consumer with this inactive threshold could expire before a restore or migration ends.
-func needsHold(threshold time.Duration) bool { return threshold > 0 && threshold <= maxHeldThreshold }
+// couldExpireDuringRestore reports whether a consumer with this inactive threshold could expire before a restore or migration ends.
+func couldExpireDuringRestore(threshold time.Duration) bool {
+	return threshold > 0 && threshold <= maxHeldThreshold
+}
 
 // CanExpire reports whether the stream has a consumer whose inactive threshold a Writer extends, and which therefore
 // needs [Client.ReleaseConsumers].
 func (s Stream) CanExpire() bool {
-	return slices.ContainsFunc(s.Consumers, func(c Consumer) bool { return needsHold(c.settings().InactiveThreshold) })
+	return slices.ContainsFunc(s.Consumers, func(c Consumer) bool { return couldExpireDuringRestore(c.settings().InactiveThreshold) })
 }
 
 // DescribeThresholds returns a warning for each consumer that will expire for inactivity unless an application uses it
@@ -44,7 +46,7 @@ func (s Stream) DescribeThresholds() (notes []string) {
 	for _, c := range s.Consumers {
 		// Skip thresholds that are too long to matter, and the consumers that the server creates for mirrors and
 		// sources.
-		if threshold := c.settings().InactiveThreshold; needsHold(threshold) && !c.settings().Sourcing {
+		if threshold := c.settings().InactiveThreshold; couldExpireDuringRestore(threshold) && !c.settings().Sourcing {
 			notes = append(notes, fmt.Sprintf("consumer %s has inactive_threshold %s: unless a program uses it within that time from now, it expires%s",
 				c.Name, threshold, consequence))
 		}
@@ -99,5 +101,5 @@ func (c *Client) ReleaseConsumers(ctx context.Context, name string) (hasChanged 
 
 // IsHeld reports whether a consumer still has the extended inactive_threshold that a Writer gave it.
 func IsHeld(c jsapi.ConsumerInfo) bool {
-	return needsHold(jsapi.ConsumerConfigOf(c.Config).InactiveThreshold - holdTime)
+	return couldExpireDuringRestore(jsapi.ConsumerConfigOf(c.Config).InactiveThreshold - holdTime)
 }

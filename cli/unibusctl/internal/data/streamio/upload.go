@@ -57,13 +57,13 @@ func (w *Writer) Upload(ctx context.Context, read ReadFunc) error {
 	// disk.
 	w.setSourceStarts()
 	w.noteMissingPermissions()
-	w.usesTwoReplicas = w.shouldUploadToPair()
+	w.isPairUpload = w.shouldUploadToPair()
 
 	u := &upload{client: w.Client}
 	if u.subject, err = w.requestRestore(ctx); err != nil {
 		return err
 	}
-	u.syncsEachMessage = !w.usesTwoReplicas
+	u.syncsEachMessage = !w.isPairUpload
 	defer u.close()
 
 	if err := w.sendArchive(ctx, u, int(nc.MaxPayload()), read); err != nil {
@@ -72,7 +72,7 @@ func (w *Writer) Upload(ctx context.Context, read ReadFunc) error {
 	}
 
 	// After an upload to two replicas, move leadership to the follower and scale the stream down to it.
-	if err := w.waitUntilSettled(ctx); err != nil || !w.usesTwoReplicas {
+	if err := w.waitUntilSettled(ctx); err != nil || !w.isPairUpload {
 		return err
 	}
 	return w.handOver(ctx)

@@ -43,7 +43,7 @@ func (c *Client) WaitForFollowers(ctx context.Context, names []string) (down []s
 			return 0, err
 		}
 		if followers.isBehind || account.Disk+account.Memory < expectedBytes {
-			return min(account.Disk+account.Memory, expectedBytes), errCopyStalled // WaitWhileGrowing retries as long as the returned size grows
+			return min(account.Disk+account.Memory, expectedBytes), errCopyUnfinished // WaitWhileGrowing retries as long as the returned size grows
 		}
 		return expectedBytes, nil
 	})

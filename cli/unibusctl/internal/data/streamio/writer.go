@@ -62,7 +62,7 @@ type Writer struct {
 	required             *requiredMessages // the uploaded messages that the stream must still have
 	mayHaveCreatedStream bool              // this writer's restore request wasn't rejected
 	sawFollowerCopying   bool              // since the leader last stepped down
-	usesTwoReplicas      bool              // the stream is, or was, uploaded to two replicas; see handover.go
+	isPairUpload         bool              // the stream is, or was, uploaded to two replicas; see handover.go
 }
 
 // finalConfig returns the configuration that the stream has once it is opened.
@@ -121,8 +121,8 @@ func (w *Writer) Adopt(ctx context.Context, read ReadFunc) error {
 	// A stream is uploaded to two replicas, and then handed over: scaled down to the replica that didn't receive the
 	// upload. uploaderKey stays in the metadata until then. The handover needs to know which messages the stream must
 	// have.
-	_, w.usesTwoReplicas = info.Config.Metadata[uploaderKey]
-	if err := w.waitUntilSettled(ctx); err != nil || !w.usesTwoReplicas {
+	_, w.isPairUpload = info.Config.Metadata[uploaderKey]
+	if err := w.waitUntilSettled(ctx); err != nil || !w.isPairUpload {
 		return err
 	}
 

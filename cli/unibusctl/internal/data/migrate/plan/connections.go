@@ -108,7 +108,7 @@ func (p *planner) reportSessionRules() {
 // reportProxyLimits adds findings for what a proxy can't do for the account's applications: serve WebSocket to those
 // without a login, and follow the nodes' ping_max setting.
 func (p *planner) reportProxyLimits(a *Account) {
-	withoutLogin := a.handles(func(program *Program) bool {
+	withoutLogin := a.usernamesWhere(func(program *Program) bool {
 		u := program.old
 		mayUseWebSocket := len(u.ConnectionTypes) == 0 || slices.Contains(u.ConnectionTypes, "WEBSOCKET")
 		return mayUseWebSocket && (u.Login == oldconf.LoginNone || u.Login == oldconf.LoginCertificate)
@@ -124,7 +124,7 @@ func (p *planner) reportProxyLimits(a *Account) {
 		}
 	}
 
-	proxied := a.handles(func(program *Program) bool { return program.UsesProxy })
+	proxied := a.usernamesWhere(func(program *Program) bool { return program.UsesProxy })
 	for _, s := range p.ServerSettings {
 		if s.Name == "ping_max" && len(proxied) > 0 {
 			p.addFinding(Finding{

@@ -268,7 +268,7 @@ func withoutRepeats(list []string) (distinct []string) {
 }
 
 // usernamesWhere returns the new usernames of the account's applications for which keep returns true.
-func (a *Account) handles(keep func(*Program) bool) (usernames []string) {
+func (a *Account) usernamesWhere(keep func(*Program) bool) (usernames []string) {
 	for _, program := range a.programs {
 		if keep(program) {
 			usernames = append(usernames, string(program.Handle))

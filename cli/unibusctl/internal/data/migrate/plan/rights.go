@@ -46,12 +46,13 @@ func (p *planner) planRights(a *Account, program *Program) bool {
 	return true
 }
 
-// convertPatterns converts an application's old publish or subscribe permissions, as direction says, for a unibus
-// grant. If a grant can't express a pattern, the result allows less than before, and a finding reports that.
-func (p *planner) convertPatterns(program *Program, old bus.SubjectPatterns, direction string) (converted bus.SubjectPatterns) {
+// convertPatterns converts an application's old NATS permissions into the patterns of a unibus grant. direction is
+// "publish" or "subscribe". A grant can't express every pattern, such as a very long one. The result then allows less
+// than before, never more, and a finding reports that.
+func (p *planner) convertPatterns(app *Program, old bus.SubjectPatterns, direction string) (converted bus.SubjectPatterns) {
 	report := func(subjects, format string, args ...any) {
 		p.addFinding(Finding{
-			Kind: FewerRights, At: []string{program.old.At}, Who: []string{string(program.Handle)}, Subjects: []string{subjects},
+			Kind: FewerRights, At: []string{app.old.At}, Who: []string{string(app.Handle)}, Subjects: []string{subjects},
 			What:    fmt.Sprintf(format, args...),
 			Instead: "A grant's pattern has up to 128 characters of ASCII, and * only as a whole token. Write one that fits into access.yaml.",
 		})
@@ -68,7 +69,9 @@ func (p *planner) convertPatterns(program *Program, old bus.SubjectPatterns, dir
 
 		report(widenToFit(subject), "A grant cannot allow to %s %q, so that pattern is left out.", direction, pattern)
 
-		// The dropped pattern kept other queue groups out of this subject. So deny all queue groups there: "SUBJECT >".
+		// A pattern with a queue group also restricts. With the allow list "orders.>" and "orders.new workers", workers
+		// is the only queue group that may subscribe to orders.new. Dropping the second pattern would admit all groups.
+		// So deny them all instead, with "orders.new >", in which ">" stands for any group.
 		if queue != "" && direction == "subscribe" {
 			converted.Deny = append(converted.Deny, widenToFit(subject)+" >")
 		}
@@ -169,22 +172,25 @@ func (p *planner) reportTrailingStars(a *Account, program *Program) {
 	}
 }
 
-// reportStricterDenies adds a finding for the application's denied subscribe patterns that older servers didn't fully
-// enforce. nats-server 2.9 still delivers their subjects to a subscription that overlaps the pattern only in part, and
-// to a wildcard subscription in a denied queue group.
+// reportStricterDenies warns that an application may stop receiving messages that it was never meant to get. Old
+// servers didn't fully enforce denied subscribe patterns. For example, with "a.*" denied, nats-server 2.9 still
+// delivers a.b to a subscription to "*.b". It also delivers to a wildcard subscription in a denied queue group. unibus
+// does neither.
 func (p *planner) reportStricterDenies(program *Program) {
 	if p.isOldServerAtLeast(2, 15, 0) {
 		return
 	}
 
-	// allowed has only the application's allow list, to test which subjects it could reach without its denies.
-	allowed := bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: program.Rights.Subscribe.Allow}}
+	// allowOnly is the application's permissions without the denies.
+	allowOnly := bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: program.Rights.Subscribe.Allow}}
 	for _, deny := range program.old.Permissions.Subscribe.Deny {
 		subject, _, _ := strings.Cut(normalizePattern(deny), " ")
 
-		// Only patterns with a wildcard or a queue group are affected, and only if the allow list covers some of their
-		// subjects.
-		if deny != ">" && strings.ContainsAny(deny, "*> \t") && mayUse(allowed, false /* subscribe */, subject) {
+		// Report a deny if all of these hold:
+		//   - It isn't ">", which leaves no subscription that could get around it.
+		//   - It has a wildcard (* or >), or a queue group, which follows a space or tab.
+		//   - The allow list covers some of its subjects, so that the deny makes a difference.
+		if deny != ">" && strings.ContainsAny(deny, "*> \t") && mayUse(allowOnly, false /* subscribe */, subject) {
 			p.addFinding(Finding{
 				Kind: FewerRights, At: []string{program.old.At}, Who: []string{string(program.Handle)}, Subjects: []string{subject},
 				What: "Older servers, such as 2.9, deliver some subjects that a pattern with wildcards or a queue group denies. " +

@@ -133,14 +133,18 @@ func (a *Account) connectionsOf(u oldconf.User) []oldcluster.Connection {
 	})
 }
 
-// connectedAs describes the old cluster's current connections of one kind, such as mqtt or Leafnode, for a finding's
-// "Who" list. For each account, it gives the usernames and then the number of connections, such as "3 connections to
-// shop now".
-func (p *planner) connectedAs(kind string) (who []string) {
-	isOfKind := func(c oldcluster.Connection) bool { return c.Kind == kind || c.Type == kind } // the server reports a leaf node in Kind, and MQTT or WebSocket in Type
+// describeConnectionsOfKind says who is connected to the old cluster in one way, such as "mqtt" or "Leafnode", for
+// display in the plan. For each account with such connections, it lists the usernames and then a count. For example:
+// "sensor", "meter", "3 connections to shop now".
+func (p *planner) describeConnectionsOfKind(kind string) (who []string) {
+	// The server reports a leaf node in Kind, and MQTT or WebSocket in Type.
+	isOfKind := func(conn oldcluster.Connection) bool { return conn.Kind == kind || conn.Type == kind }
+
 	for _, a := range p.Accounts {
+		// Count the account's connections of this kind, by deleting all others from a copy of the list.
 		if count := len(slices.DeleteFunc(slices.Clone(a.connections), func(c oldcluster.Connection) bool { return !isOfKind(c) })); count > 0 {
-			who = append(who, a.handles(func(program *Program) bool { return slices.ContainsFunc(a.connectionsOf(program.old), isOfKind) })...)
+			// List the applications whose user in the old cluster has at least one of them.
+			who = append(who, a.usernamesWhere(func(program *Program) bool { return slices.ContainsFunc(a.connectionsOf(program.old), isOfKind) })...)
 			who = append(who, fmt.Sprintf("%s to %s now", wording.Pluralize(count, "connection"), a.Name))
 		}
 	}

@@ -125,33 +125,35 @@ func (s Sides) compare(ctx context.Context, c *Comparison, isListedInUnibus bool
 	return s.compareFirstAndLast(ctx, c, p)
 }
 
-// compareStates compares the overall state of both sides, and records a problem if the copy isn't active, is behind, or
-// the old stream has been used since the copy. It also fills in c.New.
-func (c *Comparison) compareStates(p streamPair) {
-	oldState, unibusState := p.old.State, p.unibus.State
+// compareStates is part of checking a migrated stream. It compares the stream in the old cluster with its copy in
+// unibus, fills in the counts in c, and records each reason why applications can't switch to the copy yet.
+func (c *Comparison) compareStates(pair streamPair) {
+	oldState, unibusState := pair.old.State, pair.unibus.State
 	c.New = &Extent{Messages: unibusState.Messages, LastSeq: unibusState.LastSeq}
 
-	if p.unibus.isInactiveCopy() {
+	// A rehearsal leaves the copy inactive ("inert"): it accepts no messages until the final run of the migration.
+	if pair.unibus.isInactiveCopy() {
 		c.addProblem("its copy is inert, until a final run has finished")
 	}
-	if p.unibus.Created.Equal(p.old.Created) { // a copy never has the same creation time
+	if pair.unibus.Created.Equal(pair.old.Created) { // a real copy has a later creation time
 		c.addProblem("both logins lead to the same stream")
 	}
 
-	// Unplaced lists the shared consumers in other accounts that the copy reads from, and that haven't been positioned
-	// yet.
-	if p.record != nil && len(p.record.Unplaced) > 0 {
+	// If the copy mirrors or sources a stream in another account, it must be told where to resume. That stays pending
+	// until the other account is migrated, and this one is run again.
+	if pair.record != nil && len(pair.record.PendingPositions) > 0 {
 		c.addProblem("it gets nothing from another account, until a final run has followed that account's")
 	}
 
-	// Count the messages that each side has stored since the copy, whose last sequence is in the ledger's record.
-	if p.record != nil {
-		copiedSeq := p.record.Old.LastSeq
+	// pair.record describes the old stream at the time of the copy. Count the messages that each side has stored since
+	// then. min keeps the subtractions from going below zero.
+	if pair.record != nil {
+		copiedSeq := pair.record.Old.LastSeq
 		c.Old.StoredSince = new(oldState.LastSeq - min(oldState.LastSeq, copiedSeq))
 		c.New.StoredSince = new(unibusState.LastSeq - min(unibusState.LastSeq, copiedSeq))
-		if activity := describeActivity(p.record.Old, p.old); activity != "" {
+		if activity := describeActivity(pair.record.Old, pair.old); activity != "" {
 			c.addProblem("since the copy, %s in the old cluster", activity)
-			return
+			return // this already explains any difference in the last sequences
 		}
 	}
 

@@ -16,20 +16,24 @@ import (
 
 var errStopReading = errors.New("the rest of the snapshot is not needed")
 
-// planConsumerPositions tells the writer where each copied consumer resumes.
-//
-// Consumer info doesn't say which messages are unacknowledged, or how long their redelivery is delayed. If a snapshot
-// provides that, the consumer's exact state is copied.
-func (j *job) planConsumerPositions(ctx context.Context, r *reader) error {
+// planConsumerPositions works out where each consumer of the stream will resume after the migration, and stores that in
+// j.writer.
+func (j *job) planConsumerPositions(ctx context.Context, oldReader *reader) error {
 	var exactStates map[string]jsapi.ConsumerState
-	if slices.ContainsFunc(j.old.consumers, func(c jsapi.ConsumerInfo) bool { return c.Unacknowledged > 0 }) {
-		exactStates = j.readExactStates(ctx, r)
 
-		// An application may yet delay the redelivery of an unacknowledged message, and that wouldn't be detected as a
-		// change to the stream. So if this is a rehearsal, the final run must copy the stream again.
+	// Consumer info says only how many messages are unacknowledged. If there are any, try to get the exact states from
+	// a snapshot. Those say which messages they are, and how long their redelivery is delayed.
+	if slices.ContainsFunc(j.old.consumers, func(c jsapi.ConsumerInfo) bool { return c.Unacknowledged > 0 }) {
+		exactStates = j.readExactStates(ctx, oldReader)
+
+		// The final run may reuse a rehearsal's copy if the stream hasn't changed. But an application could delay one
+		// of these messages without a visible change. So in a rehearsal (Final is false), mark the copy as not
+		// reusable.
 		j.isReusableByFinalRun = j.isReusableByFinalRun && j.run.Final
 	}
-	return j.writer.PlanConsumerStates(exactStates, r.readFunc(ctx))
+
+	// The writer may need to read the messages, to find out where a consumer without a saved position started.
+	return j.writer.PlanConsumerStates(exactStates, oldReader.readFunc(ctx))
 }
 
 // readExactStates returns the full state of the old stream's consumers, by name, from a snapshot. The result is
@@ -63,20 +67,23 @@ func (j *job) readExactStates(ctx context.Context, r *reader) map[string]jsapi.C
 	return states
 }
 
-// releaseConsumers lets the copied consumers of the job's stream expire again. Their inactive thresholds were extended
-// for the migration, possibly by an earlier, interrupted run, and this restores them. It acts only after a successful
-// final copy. If it changed anything, it returns notes for the user about the thresholds.
+// releaseConsumers is the last step of migrating a stream. While the stream is copied, its consumers get a huge
+// inactive threshold, so that they can't expire. This restores their real thresholds, even if an interrupted run
+// extended them. If it changed any, it returns warnings for the user about the consumers that can now expire.
 func (j *job) releaseConsumers(ctx context.Context) (notes []string, err error) {
-	oldStream := j.streamToWrite()
-	if !j.run.Final || !j.hasSucceeded() || !oldStream.CanExpire() {
+	original := j.describeOldStream()
+
+	// Do this only after a successful final copy, and only if some consumer has a threshold that was extended
+	// (CanExpire).
+	if !j.run.Final || !j.hasSucceeded() || !original.CanExpire() {
 		return nil, nil
 	}
 
-	hasChanged, err := j.run.New.ReleaseConsumers(ctx, j.name())
+	hasChanged, err := j.run.New.ReleaseConsumers(ctx, j.name()) // New is the client for the unibus cluster
 	if err != nil || !hasChanged {
 		return nil, err
 	}
 
 	// Record the new settings, so that this change isn't later mistaken for an application's.
-	return oldStream.DescribeThresholds(), j.recordSettings(ctx)
+	return original.DescribeThresholds(), j.recordSettings(ctx)
 }

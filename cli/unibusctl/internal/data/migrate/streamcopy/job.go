@@ -105,30 +105,33 @@ func (j *job) report(ctx context.Context) {
 	j.run.Done(j.result)
 }
 
-// checkOriginsCopied checks, in a final run, that each stream in the same account that this stream mirrors or sources
-// (its origins) has an active, up-to-date copy in unibus. Otherwise, this stream could be ahead of the origin's copy,
-// and would skip the new messages that get those sequences. It also fills in j.originLastSeqs. wave holds the jobs that
-// run together with this one.
-func (j *job) checkOriginsCopied(ctx context.Context, wave []*job) error {
+// checkOriginsCopied makes sure that a mirror or source is migrated only after the streams that it reads (its origins).
+// In a final run, each origin in the same account must have an active, up-to-date copy in unibus.
+//
+// Suppose that a mirror has read its origin up to sequence 100, but the origin's copy ends at 90. The next ten messages
+// in unibus would get the sequences 91 to 100, and the mirror would skip them.
+//
+// It also saves each origin's last sequence in j.originLastSeqs.
+func (j *job) checkOriginsCopied(ctx context.Context, concurrentJobs []*job) error {
 	if !j.run.Final {
 		return nil
 	}
 
 	j.originLastSeqs = map[string]uint64{}
 	for _, origin := range j.old.Config.Origins() {
-		if origin.External != nil {
+		if origin.External != nil { // in another account or domain
 			continue
 		}
 
-		old, err := fetchState(ctx, j.run.Old, origin.Name, nil)
-		if jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
+		oldOrigin, err := fetchState(ctx, j.run.Old, origin.Name, nil)
+		if jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) { // the origin no longer exists, so there is nothing to copy
 			continue
 		}
 		if err != nil {
 			return j.run.wrapOldError(ctx, err)
 		}
-		j.originLastSeqs[origin.Name] = old.State.LastSeq
-		if slices.Contains(wave, j.run.job(origin.Name)) { // they source each other, so neither can be copied first
+		j.originLastSeqs[origin.Name] = oldOrigin.State.LastSeq
+		if slices.Contains(concurrentJobs, j.run.job(origin.Name)) { // they source each other, so neither can be copied first
 			continue
 		}
 
@@ -136,14 +139,17 @@ func (j *job) checkOriginsCopied(ctx context.Context, wave []*job) error {
 		if err != nil && !jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
 			return err
 		}
+
+		// The ledger records what has been copied. A copy is active once the ledger says so, and the stream itself is
+		// no longer marked as inactive.
 		record, _ := j.run.Ledger.find(originCopy)
 		hasActiveCopy := record.IsActive && !originCopy.isInactiveCopy()
 		switch {
-		case !hasActiveCopy && j.run.job(origin.Name) == nil:
+		case !hasActiveCopy && j.run.job(origin.Name) == nil: // the origin isn't part of this run, so a retry can't help
 			return &permanentError{Refused, fmt.Sprintf("its origin %s must be copied with it", origin.Name)}
-		case !hasActiveCopy:
+		case !hasActiveCopy: // it is part of this run, but its copy hasn't succeeded
 			return fmt.Errorf("its origin %s has not been copied", origin.Name)
-		case record.Old.LastSeq != old.State.LastSeq:
+		case record.Old.LastSeq != oldOrigin.State.LastSeq: // the copy is out of date
 			return &permanentError{InUse, fmt.Sprintf("its origin %s has stored messages since it was copied", origin.Name)}
 		}
 	}
@@ -228,10 +234,10 @@ func (j *job) collectWriterNotes() {
 
 func (j *job) isLarge() bool { return j.old.State.Bytes > largeStreamBytes }
 
-// transfer replaces any earlier stream in unibus with a fresh copy of the old stream, and reads it back to verify it.
-// It returns once one replica has all messages.
+// transfer copies one stream from the old cluster to unibus. It replaces any earlier copy, uploads the messages and
+// consumers, and reads the result back to verify it. It returns once one replica has all messages.
 func (j *job) transfer(ctx context.Context) error {
-	// Wait for a transfer slot.
+	// Wait for a free transfer slot. Only one large stream is transferred at a time.
 	if j.isLarge() {
 		j.run.largeTransfer.Lock()
 		defer j.run.largeTransfer.Unlock()
@@ -239,29 +245,37 @@ func (j *job) transfer(ctx context.Context) error {
 	j.run.transfers <- struct{}{}
 	defer func() { <-j.run.transfers }()
 
+	// Start timing, and reset what an earlier attempt left behind.
 	began := time.Now()
 	defer func() { j.took.Transfer = time.Since(began) }()
 	j.reportedBytes = 0
 	j.result.Notes = nil
 
-	// Let a mirror or source catch up, and then fetch the old stream's current state.
+	// In the final run, let a mirror or source catch up with the streams that it reads (its origins). The callback
+	// tells which origins exist in the old cluster.
 	if j.run.Final && len(j.old.Config.Origins()) > 0 {
 		j.waitForOrigins(ctx, j.run.Old, func(name string) bool { _, exists := j.originLastSeqs[name]; return exists })
 	}
+
+	// Take the old stream's current state as the basis for the copy.
 	old, err := fetchStream(ctx, j.run.Old, j.name())
 	if err != nil {
 		return j.run.wrapOldError(ctx, err)
 	}
 	j.old = old
-	j.isReusableByFinalRun = j.run.Final || !old.Config.IsSelfDriven() // the server keeps adding to a mirror, source or schedule, so a rehearsal's copy won't do
-	j.writer = j.newWriter(j.chooseChanges())
 
-	// Prepare the consumers' positions and the sources' positions.
+	// A final run's copy is final anyway. A rehearsal's copy can be reused later, unless the server itself keeps adding
+	// messages to the stream, from a mirror, source or schedule.
+	j.isReusableByFinalRun = j.run.Final || !old.Config.IsSelfDriven()
+	j.writer = j.newWriter(j.chooseSettingChanges())
+
+	// Work out where the stream's consumers and sources will resume. That may need reading the old stream, which uses a
+	// snapshot unless that has been ruled out.
 	oldReader, err := newReader(ctx, j.run.Old, old)
 	if err != nil {
 		return j.run.wrapOldError(ctx, err)
 	}
-	oldReader.isOneByOne = oldReader.isOneByOne || j.mustReadOneByOne
+	oldReader.avoidsSnapshot = oldReader.avoidsSnapshot || j.mustReadOneByOne
 	if err := j.planConsumerPositions(ctx, oldReader); err != nil {
 		return j.run.wrapOldError(ctx, err)
 	}
@@ -274,18 +288,25 @@ func (j *job) transfer(ctx context.Context) error {
 		return j.run.wrapOldError(ctx, err)
 	}
 
+	// Check that the origins have stored nothing since they were copied, and then delete any earlier copy of this
+	// stream.
 	if err := j.checkOriginsUnused(ctx); err != nil {
 		return err
 	}
 	if err := j.removeExisting(ctx); err != nil {
 		return err
 	}
-	j.collectSharedPositions()
-	if err := j.positionSharedConsumers(ctx); err != nil && !errors.Is(err, errOriginMissing) { // positionRemainingConsumers retries later
+
+	// An origin in another account is read through a consumer that this account shares. Move each such consumer to
+	// where the old stream stopped reading. If that origin isn't migrated yet, this is retried at the end of the run.
+	j.collectCrossAccountPositions()
+	if err := j.positionSharedConsumers(ctx); err != nil && !errors.Is(err, errOriginMissing) {
 		return err
 	}
 
-	j.isListedWithoutReplica = true // from now on unibus may list the stream, even if the upload fails
+	// Upload and verify. Even a failed upload can leave the stream listed in unibus without any replica, so note that
+	// first.
+	j.isListedWithoutReplica = true
 	if err := j.writer.Upload(ctx, func(add func(streamio.Message) error) error { return j.send(ctx, oldReader, add) }); err != nil {
 		return err
 	}
@@ -315,7 +336,7 @@ func (j *job) send(ctx context.Context, r *reader, add func(streamio.Message) er
 		uploadErr = add(m)
 		return uploadErr
 	})
-	j.mustReadOneByOne = r.isOneByOne // a retry shouldn't try a failed snapshot again
+	j.mustReadOneByOne = r.avoidsSnapshot // a retry shouldn't try a failed snapshot again
 
 	switch {
 	case uploadErr != nil:
@@ -417,7 +438,7 @@ func (j *job) recordCopy(ctx context.Context) error {
 
 	j.record = &record{
 		Old: j.old.fingerprint(), Copy: copied.fingerprint(), CanBeFinal: j.isReusableByFinalRun, Notes: j.result.Notes,
-		Changes: maps.Clone(j.writer.Changes), KeepsReplicas: j.keepsReplicas(), Took: j.took, Unplaced: j.pendingPositions,
+		Changes: maps.Clone(j.writer.Changes), KeepsReplicas: j.wantsOldReplicaCount(), Took: j.took, PendingPositions: j.pendingPositions,
 	}
 
 	// If the last message sent is also the copy's last, record its time.
@@ -427,18 +448,25 @@ func (j *job) recordCopy(ctx context.Context) error {
 	return j.run.Ledger.put(j.name(), *j.record)
 }
 
-// checkMissingMessages is called when the copy that was read back differs from what was sent. It accepts the copy, with
-// a note, only if it has fewer messages and its own limits or retention policy can explain that.
+// checkMissingMessages decides whether a copy is acceptable although reading it back gave something other than what was
+// sent. It is acceptable, with a note, if it has fewer messages and the stream's own settings can have removed them.
 func (j *job) checkMissingMessages(storedCount, sentCount uint64) error {
 	config := j.old.Config
-	mayExceedLimits := config.IsSelfDriven() && config.HasLimits() // a mirror, source or schedule keeps adding messages
-	// A rehearsal reads a live stream, so over the time of the copy it may read more than the stream's limits allow.
-	mayRemove := config.Expires() || config.RemovesConsumed() || mayExceedLimits || (!j.run.Final && config.RemovesMessages())
-	if storedCount >= sentCount || !mayRemove {
+
+	// A copy can lose messages legitimately in these ways:
+	//   - They expire, through max_age, a TTL or a schedule.
+	//   - They are removed when consumed, with work-queue or interest retention.
+	//   - A mirror, source or schedule adds new messages, which push old ones out at a size limit.
+	//   - In a rehearsal, the old stream is still in use, so more may be read from it than fits at one time. Then any
+	//     setting that removes messages can explain the loss.
+	mayOverflow := config.IsSelfDriven() && config.HasLimits()
+	canExplainLoss := config.Expires() || config.RemovesConsumed() || mayOverflow || (!j.run.Final && config.RemovesMessages())
+	if storedCount >= sentCount || !canExplainLoss {
 		return fmt.Errorf("the copy differs from what was sent: it has %d of %s", storedCount, wording.Pluralize(sentCount, "message"))
 	}
 
-	// Unless the messages may simply have expired, the final run can't reuse a rehearsal's copy.
+	// In a rehearsal (Final is false), mark this copy as not reusable, so that the final run makes a new one. That
+	// isn't needed if the messages may simply have expired.
 	if !config.Expires() {
 		j.isReusableByFinalRun = j.isReusableByFinalRun && j.run.Final
 	}
@@ -478,8 +506,9 @@ func (j *job) removeExisting(ctx context.Context) error {
 	return j.run.Ledger.remove(j.name())
 }
 
-// closeExisting prepares the existing stream in unibus for deletion. It checks that the stream has no data that would
-// be lost, and stops it from accepting new messages from applications.
+// closeExisting prepares for replacing a stream that already exists in unibus. It checks that deleting the stream would
+// lose no data, and then closes it, so that applications can't add any. If a message slips in meanwhile, it reopens the
+// stream and returns an error.
 func (j *job) closeExisting(ctx context.Context) error {
 	if obstacle := j.whyNotReplaceable(); obstacle != "" {
 		return &permanentError{Refused, "in unibus " + obstacle}
@@ -488,54 +517,69 @@ func (j *job) closeExisting(ctx context.Context) error {
 		return err
 	}
 
-	if j.unibus == nil || len(j.unibus.Config.Subjects) == 0 || slices.Equal(j.unibus.Config.Subjects, []string{streamio.UnusedSubject(j.name())}) { // it already accepts no messages
+	// There is nothing to close if the stream doesn't exist, has no subjects, or has only the placeholder subject of a
+	// closed stream.
+	if j.unibus == nil || len(j.unibus.Config.Subjects) == 0 ||
+		slices.Equal(j.unibus.Config.Subjects, []string{streamio.UnusedSubject(j.name())}) {
 		return nil
 	}
 
-	// Close the stream, and mark it as an inactive copy that ends at its present last sequence.
+	// Close the stream by replacing its subjects with the placeholder. In the same update, add a metadata entry that
+	// marks it as an inactive copy, which ends at its present last sequence.
 	before := j.unibus
-	changes := streamio.ClosedSettings(j.name())
-	maps.Copy(changes, inactiveCopyMark(before.State.LastSeq).AddTo(before.Config))
-	if err := j.run.New.UpdateStream(ctx, before.Config.With(changes)); err != nil {
+	closedConfig := streamio.ClosedSettings(j.name())
+	maps.Copy(closedConfig, inactiveCopyMark(before.State.LastSeq).AddTo(before.Config))
+	if err := j.run.New.UpdateStream(ctx, before.Config.With(closedConfig)); err != nil {
 		return err
 	}
+
+	// If the last sequence is still the same, no message has slipped in.
 	after, err := fetchState(ctx, j.run.New, j.name(), nil)
 	if err == nil && after.State.LastSeq == before.State.LastSeq {
 		return nil
 	}
 
-	// A message arrived before the stream was closed, or that can't be ruled out. Reopen the stream, even if ctx is
-	// canceled.
+	// A message has arrived, or we couldn't check. Undo the update, even if ctx is canceled.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), settleTimeout)
 	defer cancel()
-	return cmp.Or[error](j.run.New.UpdateStream(ctx, before.Config), err, &permanentError{Refused, "a program has just written to it in unibus"})
+
+	// UpdateStream reopens the stream. Return the first of these: its error, the error from the check, or the
+	// rejection.
+	return cmp.Or[error](j.run.New.UpdateStream(ctx, before.Config),
+		err, &permanentError{Refused, "a program has just written to it in unibus"})
 }
 
-// checkNoMessagesConsumed guards the replacement of the stream's existing copy in unibus. That copy may mirror or
-// source a stream (an origin) that removes what it has delivered, such as a work queue. If the origin has fewer
-// messages than when it was copied, they may now exist only here, so this returns an error.
+// checkNoMessagesConsumed returns an error if replacing the stream's existing copy in unibus could lose messages.
+//
+// That can happen if the copy mirrors or sources a stream (its origin) that deletes delivered messages, such as a work
+// queue. Whatever the copy has taken from that origin now exists only in the copy.
 func (j *job) checkNoMessagesConsumed(ctx context.Context) error {
 	if j.unibus == nil {
 		return nil
 	}
 
 	for _, origin := range j.unibus.Config.Origins() {
-		// Find the account that has the origin.
+		// Find the client and ledger for the account that has the origin. If no share leads to the origin, share is
+		// zero and the lookup finds nothing.
 		share, _ := j.shareForOrigin(origin)
-		account, isShared := j.run.exporters[share.From]
+		originAccount, isInOtherAccount := j.run.exporters[share.From]
 		switch {
-		case isShared: // account is the exporter
-		case origin.External != nil, j.run.isAboutToCopy(origin.Name): // the origin is unreachable, or will itself be copied again
+		case isInOtherAccount: // originAccount is set already
+		case origin.External != nil, j.run.isAboutToCopy(origin.Name): // we can't reach the origin, or it is about to be copied again with all of its messages
 			continue
-		default:
-			account = Exporter{j.run.New, j.run.Ledger}
+		default: // the origin is in the stream's own account
+			originAccount = Exporter{j.run.New, j.run.Ledger} // an Exporter is just a client and a ledger
 		}
 
-		originCopy, err := fetchState(ctx, account.Client, origin.Name, nil)
+		originCopy, err := fetchState(ctx, originAccount.Client, origin.Name, nil)
 		if err != nil && !jsapi.HasErrCode(err, jsapi.CodeStreamNotFound) {
 			return err
 		}
-		if record, ok := account.Ledger.find(originCopy); ok && originCopy.Config.RemovesConsumed() && originCopy.State.Messages < record.Copy.Messages {
+
+		// The ledger says how many messages the origin had when it was copied. If it deletes consumed messages and has
+		// fewer now, this stream may have taken them.
+		if record, ok := originAccount.Ledger.find(originCopy); ok && originCopy.Config.RemovesConsumed() &&
+			originCopy.State.Messages < record.Copy.Messages {
 			return &permanentError{Refused, fmt.Sprintf("in unibus it may have taken messages from %s: delete both there, to copy them anew", origin.Name)}
 		}
 	}

@@ -18,22 +18,26 @@ const clockTolerance = time.Minute
 // longer has.
 type missingMessages struct {
 	streamPair
-	newestMissing *streamio.Message // the last old message before the copy's first, if there is one
+	lastBeforeCopyStart *streamio.Message // the last old message before the copy's first, if there is one
 }
 
 func (m missingMessages) storedSinceCopy() uint64 {
 	return m.unibus.State.LastSeq - m.old.State.LastSeq
 }
 
-// minCount returns a lower bound for the number of old messages that the copy no longer has.
+// minCount returns a lower bound for how many of the old stream's messages its copy in unibus no longer has.
+//
+// For example, the old stream has 100 messages and ends at sequence 100, and the copy now starts at 31. At most 70 old
+// messages (31 to 100) can still be there, so at least 30 are missing.
 func (m missingMessages) minCount() uint64 {
-	oldState, unibusState := m.old.State, m.unibus.State
+	oldState, copyState := m.old.State, m.unibus.State
 
-	// The copy can have no more old messages than it has messages in all, or than there are sequences from its first to
-	// the old stream's last. The subtractions use min to stop at zero.
-	maxStillPresent := min(unibusState.Messages, oldState.LastSeq+1-min(oldState.LastSeq+1, unibusState.FirstSeq))
+	// The copy has at most the old messages from its own FirstSeq to the old LastSeq, and no more than its total. Here,
+	// x-min(x, y) is x-y, or 0 if that would be negative.
+	maxStillPresent := min(copyState.Messages, oldState.LastSeq+1-min(oldState.LastSeq+1, copyState.FirstSeq))
 	missing := oldState.Messages - min(oldState.Messages, maxStillPresent)
-	if m.newestMissing != nil { // an old message before the copy's first is known to be missing
+
+	if m.lastBeforeCopyStart != nil { // an old message before the copy's first is known to be missing
 		return max(missing, 1)
 	}
 	return missing
@@ -44,41 +48,50 @@ func (m missingMessages) isCopyComplete() bool {
 	return m.old.State.Messages == 0 || (m.minCount() == 0 && m.unibus.State.Messages >= m.old.State.Messages+m.storedSinceCopy())
 }
 
-// likelyCause names the setting or activity that can explain why the copy no longer has some of the old stream's
-// messages. It returns "" if nothing explains it.
+// likelyCause explains why a migrated stream's copy in unibus (m.unibus) no longer has some of the old stream's
+// messages. It returns the setting or activity that can have removed them, or "" if there is none.
 func (m missingMessages) likelyCause() string {
-	config, state := m.unibus.Config, m.unibus.State
+	copyConfig, copyState := m.unibus.Config, m.unibus.State
 	switch {
-	case config.RemovesConsumed() && m.mayBeConsumed():
+	case copyConfig.RemovesConsumed() && m.mayBeConsumed(): // work-queue or interest retention
 		return "its consumers"
-	case config.MaxPerSubject > 0 && m.storedSinceCopy() >= m.minCount(), config.AllowRollup && m.storedSinceCopy() > 0: // a new message can replace one old one, or with a rollup any number
+	case copyConfig.MaxPerSubject > 0 && m.storedSinceCopy() >= m.minCount(), copyConfig.AllowRollup && m.storedSinceCopy() > 0:
+		// There are two ways. With a limit per subject, each new message can replace one old one, so there must be
+		// enough new ones. With rollups, a single new message can replace any number.
 		return "newer messages of the same subjects"
-	case m.newestMissing == nil: // the remaining causes remove only the oldest messages
+	case m.lastBeforeCopyStart == nil:
+		// No message is missing from the front of the stream. That rules out the limits below, which remove the oldest
+		// first.
 		return ""
-	case m.newestMissing.IsExpired(config, m.unibus.Now.Add(clockTolerance)):
+	case m.lastBeforeCopyStart.IsExpired(copyConfig, m.unibus.Now.Add(clockTolerance)):
 		return "their age"
-	case config.MaxMsgs > 0 && int64(state.Messages) >= config.MaxMsgs:
+	case copyConfig.MaxMsgs > 0 && int64(copyState.Messages) >= copyConfig.MaxMsgs:
 		return "max_msgs"
-	case config.MaxBytes > 0 && state.Bytes+m.newestMissing.StoredBytes() > config.MaxBytes: // the newest missing message would not fit
+	case copyConfig.MaxBytes > 0 && copyState.Bytes+m.lastBeforeCopyStart.StoredBytes() > copyConfig.MaxBytes: // even the newest of the removed messages wouldn't fit back in
 		return "max_bytes"
 	}
 	return ""
 }
 
-// mayBeConsumed reports whether the consumers in unibus have had enough deliveries since the copy to account for the
-// missing messages. It counts deliveries instead of positions, because a purge moves the positions too.
+// mayBeConsumed reports whether consumers can have used up the messages that a migrated stream no longer has. That
+// requires at least as many deliveries since the migration as there are missing messages.
+//
+// A consumer's delivery count (Delivered.Consumer) carries over from the old cluster. If it had acknowledged 40
+// deliveries there, and its count is now 55, it has had up to 15 since. Stream sequences wouldn't do for this, because
+// a purge advances them too.
 func (m missingMessages) mayBeConsumed() bool {
 	var deliveries uint64
-	for _, copied := range m.unibus.consumers {
-		// This consumer has received nothing, although its delivery count may be 1 as a side effect of the copy.
-		if copied.Delivered.Stream == 0 {
+	for _, consumer := range m.unibus.consumers {
+		// Skip a consumer that has never received a message. The migration may have set its count to 1, only so that
+		// nats-server doesn't take its state for empty.
+		if consumer.Delivered.Stream == 0 {
 			continue
 		}
-		old, _ := m.old.consumer(copied.Name)
-		deliveries += copied.Delivered.Consumer - min(copied.Delivered.Consumer, old.AckFloor.Consumer) // deliveries beyond what had been acknowledged in the old cluster
+		old, _ := m.old.consumer(consumer.Name)
+		deliveries += consumer.Delivered.Consumer - min(consumer.Delivered.Consumer, old.AckFloor.Consumer) // min stops the difference at zero
 	}
 
-	// The deliveries to transient consumers are unknown, so they may explain any number.
+	// Transient (ephemeral) consumers aren't listed, so they may have had any number of deliveries.
 	return deliveries >= m.minCount() || m.unibus.hasTransientConsumers
 }
 
@@ -89,7 +102,7 @@ func (s Sides) compareMessages(ctx context.Context, c *Comparison, p streamPair)
 
 	// The old stream's messages before the copy's first one are certainly missing from the copy. Find the newest of
 	// them.
-	if missing.newestMissing, err = s.findLastOldMessageBefore(ctx, p.old, p.unibus.State.FirstSeq); err != nil {
+	if missing.lastBeforeCopyStart, err = s.findLastOldMessageBefore(ctx, p.old, p.unibus.State.FirstSeq); err != nil {
 		return s.wrapOldError(ctx, err)
 	}
 

@@ -34,7 +34,7 @@ func TestWhatExplainsLackingMessages(t *testing.T) {
 		s.unibus.State = jsapi.StreamState{Messages: c.messages, Bytes: 500, FirstSeq: c.first, LastSeq: c.last}
 		s.unibus.consumers[0].Delivered.Consumer += c.deliveries
 		if c.first > 1 {
-			s.newestMissing = &streamio.Message{Nanos: copyCreated.Add(-time.Hour).UnixNano()}
+			s.lastBeforeCopyStart = &streamio.Message{Nanos: copyCreated.Add(-time.Hour).UnixNano()}
 		}
 		if got := fmt.Sprint(s.minCount(), " ", s.likelyCause()); got != c.want || s.isCopyComplete() != (name == "unchanged") {
 			t.Errorf("%s: %q, want %q", name, got, c.want)

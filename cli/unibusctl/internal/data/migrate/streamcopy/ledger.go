@@ -41,9 +41,9 @@ type record struct {
 	Changes       jsapi.Fields `json:"changes"`
 	KeepsReplicas bool         `json:"keeps_replicas,omitempty"`
 	Took          copyTime     `json:"took,omitzero"`
-	// Unplaced holds, by share name, the positions for shared consumers in other accounts that couldn't be set yet,
+	// PendingPositions holds, by share name, the positions for shared consumers in other accounts that couldn't be set yet,
 	// because their streams haven't been copied.
-	Unplaced map[string]sharedPosition `json:"unplaced,omitempty"`
+	PendingPositions map[string]sharedPosition `json:"unplaced,omitempty"`
 }
 
 // describes reports whether s is the recorded copy, and not a later stream of its name.

@@ -259,9 +259,10 @@ func (s *storageUsage) add(info *streamInfo, replicas int) {
 	}
 }
 
-// checkLimits returns a bus.Conflict error, before anything is written, if the unibus account's limits are too low for
-// the streams. Otherwise, it decides which streams can use the faster upload to two replicas at once.
-func (r *run) checkLimits(ctx context.Context) error {
+// checkLimitsAndPlanUploads makes sure, before anything is written, that the streams fit into the unibus account. If
+// they don't, it returns a bus.Conflict error that says which limits to raise. If they do, it shares out the disk space
+// that is left over, to speed up the uploads.
+func (r *run) checkLimitsAndPlanUploads(ctx context.Context) error {
 	var account jsapi.AccountInfo
 	if err := r.New.Query(ctx, "INFO", nil, &account); err != nil {
 		return r.wrapUnibusError(err)
@@ -289,31 +290,34 @@ func (r *run) checkLimits(ctx context.Context) error {
 		maxConsumers = max(maxConsumers, int64(len(j.old.consumers)))
 	}
 
-	// Compare the totals with the account's limits. Storage must cover both what the streams store and what they
-	// reserve with max_bytes. If a limit is too low, advise a value that also leaves headroom.
-	needed := jsapi.AccountLimits{
+	// The minimum limits cover what the streams store now, and what they reserve with max_bytes.
+	minimum := jsapi.AccountLimits{
 		Disk:      max(disk.stored, disk.Reserved),
 		Memory:    max(memory.stored, memory.Reserved),
 		Streams:   streams,
 		Consumers: maxConsumers,
 	}
-	advised := needed
+
+	// If a limit is below the minimum, advise more: the storage that the streams need to fill up and still accept
+	// messages.
+	advised := minimum
 	advised.Disk = disk.Needed()
 	advised.Memory = memory.Needed()
 	limits := account.Limits
-	shortfalls := applimit.Lacking(limits, needed, advised) // settings such as "disk=300MB"
+	shortfalls := applimit.Lacking(limits, minimum, advised) // settings such as "disk=300MB"
 	if len(shortfalls) > 0 && len(copies) > 0 {
 		return bus.E(bus.Conflict, "account %s is too small for these streams with their replicas: it needs at least %s", r.Account, strings.Join(shortfalls, " ")).
 			WithHint("an operator runs: unibusctl account set %s --%s", r.Account, bus.ShellLiteral(strings.Join(shortfalls, " --")))
 	}
 
-	// Uploading to two replicas needs spare disk space. The other streams are uploaded to a single replica first.
-	spare := streamio.SpareDisk{Limit: limits.Disk, Needed: needed.Disk}
+	// Uploading to two replicas at once is faster, but needs spare disk space. Reserve that stream by stream. A stream
+	// that can't be uploaded this way gets a singleReplicaReason.
+	spare := streamio.SpareDisk{Limit: limits.Disk, Needed: minimum.Disk}
 	for _, j := range copies {
 		switch {
-		case j.mayHaveImporter():
+		case j.mayFeedOtherAccount():
 			j.singleReplicaReason = "another account may already read its shared consumer"
-		case !spare.ReservePair(j.streamToWrite(), j.targetReplicas()):
+		case !spare.ReservePair(j.describeOldStream(), j.targetReplicas()):
 			j.singleReplicaReason = streamio.NoSpaceForPair
 		}
 	}

@@ -60,11 +60,11 @@ func (v version) canSnapshot(s jsapi.StreamConfig) bool {
 
 // reader reads the messages that an old stream had when its state was fetched, except those that it has since removed.
 type reader struct {
-	client     *streamio.Client
-	stream     *streamInfo
-	version    version
-	maxPayload int64
-	isOneByOne bool // request each message separately, instead of taking a snapshot
+	client         *streamio.Client
+	stream         *streamInfo
+	version        version
+	maxPayload     int64
+	avoidsSnapshot bool // request each message separately, instead of taking a snapshot
 }
 
 // newReader returns a reader for the old stream s. It uses a snapshot if the server can take one without side effects,
@@ -80,7 +80,7 @@ func newReader(ctx context.Context, c *streamio.Client, s *streamInfo) (*reader,
 	v := parseVersion(nc.ConnectedServerVersion())
 	hasManyDeletions := v < versionSnapshotsMessages && s.State.NumDeleted > maxListedDeletions
 	isOneByOne := !v.canSnapshot(s.Config) || !v.isSnapshotHarmless(s.Config) || hasManyDeletions
-	return &reader{client: c, stream: s, version: v, maxPayload: nc.MaxPayload(), isOneByOne: isOneByOne}, nil
+	return &reader{client: c, stream: s, version: v, maxPayload: nc.MaxPayload(), avoidsSnapshot: isOneByOne}, nil
 }
 
 func (r *reader) readFunc(ctx context.Context) streamio.ReadFunc {
@@ -107,14 +107,14 @@ func (r *reader) read(ctx context.Context, each func(streamio.Message) error) er
 		return callbackErr
 	}
 
-	if !r.isOneByOne {
+	if !r.avoidsSnapshot {
 		err := r.readSnapshot(ctx, accept)
 
 		// Fall back only if the snapshot itself failed, rather than the callback or ctx.
 		if err == nil || callbackErr != nil || ctx.Err() != nil {
 			return err
 		}
-		r.isOneByOne = true
+		r.avoidsSnapshot = true
 	}
 	return r.readOneByOne(ctx, nextSeq, accept)
 }

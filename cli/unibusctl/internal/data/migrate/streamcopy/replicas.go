@@ -16,13 +16,13 @@ const (
 	AllStreams = "all"
 )
 
-func (j *job) keepsReplicas() bool {
+func (j *job) wantsOldReplicaCount() bool {
 	return slices.Contains(j.run.KeepReplicas, j.name()) || slices.Contains(j.run.KeepReplicas, AllStreams)
 }
 
 // targetReplicas returns the number of replicas that the stream gets in unibus.
 func (j *job) targetReplicas() int {
-	if j.keepsReplicas() {
+	if j.wantsOldReplicaCount() {
 		return min(max(j.old.Config.Replicas, 1), clusterReplicas)
 	}
 	return clusterReplicas
@@ -40,25 +40,30 @@ func (r *run) checkKeepReplicas(context.Context) error {
 	return nil
 }
 
-// reviewEarlierCopy reconsiders a copy from an earlier run that would otherwise be kept. An inactive copy is made again
-// if --keep-replicas has changed, or if a rehearsal needs its timing to estimate the downtime. For an active copy with
-// a different number of replicas than --keep-replicas asks for, it adds a note on how to change that.
+// reviewEarlierCopy takes a second look at a stream that an earlier run has copied, and that this run plans to keep. It
+// deals with --keep-replicas, which gives the copy the old stream's number of replicas instead of three.
+//
+// A copy that is still inactive is made again if necessary. An active copy is in use, so the user only gets a note on
+// how to change its replicas.
 func (j *job) reviewEarlierCopy() {
-	if j.step != stepActivate && j.result.Action != Unchanged { // only these two outcomes keep the earlier copy
+	// The plan keeps an earlier copy in two ways: by activating it, or by leaving it unchanged. Skip all other jobs.
+	if j.step != stepActivate && j.result.Action != Unchanged {
 		return
 	}
 
-	hasChoiceChanged := j.record.KeepsReplicas != j.keepsReplicas()
-	lacksTiming := !j.run.Final && j.record.Took == (copyTime{})
+	hasFlagChanged := j.record.KeepsReplicas != j.wantsOldReplicaCount() // j.record describes the earlier run
+	needsTiming := !j.run.Final && j.record.Took == (copyTime{})         // a rehearsal estimates the downtime from how long the copy took
 	switch current := j.unibus.Config.Replicas; {
-	case j.unibus.isInactiveCopy() && (hasChoiceChanged || lacksTiming):
+	case j.unibus.isInactiveCopy() && (hasFlagChanged || needsTiming):
+		// Copy the stream again, and clear the result that was planned for it.
 		j.step = stepCopy
 		j.result.Action = ""
-	case j.keepsReplicas() && current < j.targetReplicas() && j.unibus.Config.Retention == "interest":
+	case j.wantsOldReplicaCount() && current < j.targetReplicas() && j.unibus.Config.Retention == "interest":
 		// Scaling up a stream with interest retention directly loses messages.
 		j.note("it is already active with %s. To scale it up safely: %s", wording.Pluralize(current, "replica"),
 			bus.Command("nats stream edit %s --retention limits --replicas %d; nats stream edit %[1]s --retention interest", j.name(), j.targetReplicas()))
-	case j.keepsReplicas() && current != j.targetReplicas():
+	case j.wantsOldReplicaCount() && current != j.targetReplicas():
+		// The note advises running the command once the application itself declares the stream with that many replicas.
 		j.note("it is active with %s already: %s, once its program asks for that number", wording.Pluralize(current, "replica"),
 			bus.Command("nats stream edit %s --replicas %d", j.name(), j.targetReplicas()))
 	}

@@ -145,7 +145,7 @@ func Copy(ctx context.Context, o Options) (Report, error) {
 
 	// Plan the jobs and check the preconditions. The last step connects to other accounts whose streams are mirrored or
 	// sourced.
-	for _, prepare := range []func(context.Context) error{r.plan, r.checkKeepReplicas, r.checkLimits, r.checkLeafLink, r.openExporters} {
+	for _, prepare := range []func(context.Context) error{r.plan, r.checkKeepReplicas, r.checkLimitsAndPlanUploads, r.checkLeafLink, r.openExporters} {
 		if err := prepare(ctx); err != nil {
 			return Report{}, err
 		}
@@ -219,9 +219,9 @@ func (r *run) execute(ctx context.Context) {
 
 func (j *job) readsFrom(origin *job) bool { return j.old.Config.Follows(origin.name()) }
 
-// failLate marks a job that had already succeeded as failed, and reports it again. It does nothing if err is nil or ctx
+// failIfError marks a job that had already succeeded as failed, and reports it again. It does nothing if err is nil or ctx
 // is canceled.
-func (j *job) failLate(ctx context.Context, err error) {
+func (j *job) failIfError(ctx context.Context, err error) {
 	if err != nil && ctx.Err() == nil {
 		j.result.Action = ""
 		j.fail(err)
@@ -247,9 +247,9 @@ func (r *run) waitForReplicas(ctx context.Context) {
 		r.notes = append(r.notes, fmt.Sprintf("%s is down, and gets its replicas when it is back: keep the old cluster until then", node))
 	}
 
-	// An error fails all of these jobs, although they had succeeded. failLate ignores nil.
+	// An error fails all of these jobs, although they had succeeded. failIfError ignores nil.
 	for _, name := range names {
-		r.job(name).failLate(ctx, err)
+		r.job(name).failIfError(ctx, err)
 	}
 }
 
@@ -265,7 +265,7 @@ func (r *run) releaseConsumers(ctx context.Context) {
 	streamio.ForEach(r.jobs, maxConcurrentQueries, func(i int, j *job) {
 		var err error
 		notes[i], err = j.releaseConsumers(ctx)
-		j.failLate(ctx, err)
+		j.failIfError(ctx, err)
 	})
 
 	for i, j := range r.jobs {

@@ -29,8 +29,8 @@ func (s *streamInfo) isInactiveCopy() bool {
 	return isInactive
 }
 
-// streamToWrite describes the old stream and its consumers in the form that a streamio.Writer needs to recreate them.
-func (j *job) streamToWrite() streamio.Stream {
+// describeOldStream describes the old stream and its consumers in the form that a streamio.Writer needs to recreate them.
+func (j *job) describeOldStream() streamio.Stream {
 	state := j.old.State
 	extent := stream.Extent{Messages: state.Messages, FirstSeq: state.FirstSeq, LastSeq: state.LastSeq}
 
@@ -46,7 +46,7 @@ func (j *job) streamToWrite() streamio.Stream {
 	consumers, _ := streamio.SelectConsumers(streamio.Listing{Consumers: j.old.consumers}, state.LastSeq)
 	for i, c := range consumers {
 		consumerReplicas := jsapi.ConsumerConfigOf(c.Config).Replicas
-		isKept := consumerReplicas == clusterReplicas || (j.keepsReplicas() && consumerReplicas < clusterReplicas)
+		isKept := consumerReplicas == clusterReplicas || (j.wantsOldReplicaCount() && consumerReplicas < clusterReplicas)
 		if !isKept {
 			consumers[i].Config = jsapi.WithFields(c.Config, jsapi.Fields{"num_replicas": 0}) // 0 means the same as the stream
 		}
@@ -60,14 +60,14 @@ func (j *job) streamToWrite() streamio.Stream {
 
 func (j *job) newWriter(changes jsapi.Fields) *streamio.Writer {
 	return &streamio.Writer{
-		Client: j.run.New, Stream: j.streamToWrite(), Mark: inactiveCopyMark(j.old.State.LastSeq),
+		Client: j.run.New, Stream: j.describeOldStream(), Mark: inactiveCopyMark(j.old.State.LastSeq),
 		Changes: changes, Interim: j.inactiveSettings(), HasEarlyReader: j.hasEarlyReader, SingleReplicaReason: j.singleReplicaReason, Log: j.log,
 	}
 }
 
-// chooseChanges returns the settings that the finished copy gets in place of the old stream's: its replica count, no
+// chooseSettingChanges returns the settings that the finished copy gets in place of the old stream's: its replica count, no
 // placement, no server-generated metadata, and mirrors or sources that read other accounts through shares.
-func (j *job) chooseChanges() jsapi.Fields {
+func (j *job) chooseSettingChanges() jsapi.Fields {
 	config := j.old.Config
 	changes := jsapi.Fields{"num_replicas": j.targetReplicas(), "placement": nil, "metadata": withoutServerMetadata(config.Metadata)}
 
@@ -80,17 +80,19 @@ func (j *job) chooseChanges() jsapi.Fields {
 	return changes
 }
 
-// inactiveSettings returns the temporary settings that keep a copy from receiving or generating messages until it is
-// activated.
+// inactiveSettings returns the temporary settings that keep a stream's copy from changing until the migration activates
+// it. It returns nil in the one case in which that isn't possible: the final copy of a stream with a mirror, sources or
+// schedules.
 func (j *job) inactiveSettings() jsapi.Fields {
-	// The server itself adds messages to a stream with a mirror, sources or schedules. Mirrors and schedules can be set
-	// only when a stream is created, so the final copy of such a stream gets messages immediately, and must treat them
-	// as the old stream would.
+	// The server itself adds messages to such a self-driven stream. A mirror or schedules can't be turned on after a
+	// stream is created, so the final copy must have its real settings from the start. A rehearsal's copy can go
+	// without them, because the final run replaces it.
 	if j.run.Final && j.old.Config.IsSelfDriven() {
 		return nil
 	}
 
-	// Keep applications' messages out, and turn off everything with which the server would add its own.
+	// Keep applications' messages out, and turn off everything with which the server would add its own. nil removes a
+	// setting.
 	changes := streamio.ClosedSettings(j.name())
 	maps.Copy(changes, jsapi.Fields{"mirror": nil, "mirror_direct": false, "sources": nil, "allow_msg_schedules": false, "subject_delete_marker_ttl": 0})
 	return changes

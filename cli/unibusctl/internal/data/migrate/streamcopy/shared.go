@@ -58,15 +58,19 @@ func (j *job) isSharedOrigin(info jsapi.OriginInfo) bool {
 	})
 }
 
-// mayHaveImporter reports whether another account may start to mirror or source the job's stream as soon as it is
-// copied. That is so if the old stream already has a shared consumer for that purpose, because the consumer is copied
-// with the stream, and the other account may have been migrated already. Other shared consumers are created only once
-// the copy is active.
-func (j *job) mayHaveImporter() bool {
-	return slices.ContainsFunc(j.run.Shares, func(s bus.AppShare) bool {
-		c, exists := j.old.consumer(s.Consumer)
-		feedsStream := exists && jsapi.ConsumerConfigOf(c.Config).AckPolicy == "flow_control" // the ack policy of a consumer that feeds a mirror or source
-		return s.From == j.run.Account && s.Stream == j.name() && feedsStream
+// mayFeedOtherAccount reports whether another account could start reading the job's stream while it is still being
+// uploaded.
+//
+// Another account mirrors or sources a stream through a consumer that is shared with it. Usually that consumer is
+// created after the migration has activated the stream. But if the old stream has it already, it is uploaded with the
+// stream, and can be read at once.
+func (j *job) mayFeedOtherAccount() bool {
+	return slices.ContainsFunc(j.run.Shares, func(share bus.AppShare) bool {
+		c, exists := j.old.consumer(share.Consumer)
+
+		// A consumer that feeds a mirror or source has the ack policy flow_control.
+		feedsStream := exists && jsapi.ConsumerConfigOf(c.Config).AckPolicy == "flow_control"
+		return share.From == j.run.Account && share.Stream == j.name() && feedsStream
 	})
 }
 
@@ -145,13 +149,15 @@ func (j *job) addOriginChanges(changes jsapi.Fields) {
 	}
 }
 
-// collectSharedPositions records in j.pendingPositions how far the old stream has read each stream that it mirrors or
-// sources through a share, so that the shared consumers can be moved there. It also points the writer's sources at
-// those consumers. In a rehearsal, it only empties the map.
-func (j *job) collectSharedPositions() {
+// collectCrossAccountPositions handles a stream that mirrors or sources streams of other accounts (its origins). In
+// unibus, it reads each of those through a shared consumer, which must resume where the old stream stopped.
+//
+// This stores those positions in j.pendingPositions, by share name, and points the writer's sources at the shared
+// consumers. Only the final run needs that, so in a rehearsal the map stays empty.
+func (j *job) collectCrossAccountPositions() {
 	j.pendingPositions = map[string]sharedPosition{}
-	for i, o := range j.old.Config.Origins() {
-		share, hasShare := j.shareForOrigin(o)
+	for i, origin := range j.old.Config.Origins() {
+		share, hasShare := j.shareForOrigin(origin)
 		if !hasShare || !j.run.Final {
 			continue
 		}
@@ -159,13 +165,17 @@ func (j *job) collectSharedPositions() {
 		// A mirror has the same sequences as its origin, so its position is its own last sequence.
 		position := sharedPosition{Reached: j.old.State.LastSeq}
 		if j.old.Config.Mirror == nil {
-			// For a source, findSources has looked for the position in the stream's messages. That isn't exact if they
-			// have been removed, but a stream that was caught up can then resume at the origin's end.
+			// A source's position was read from the header of the last message that it copied. Without a mirror, the
+			// origins are the sources, so they have the same index.
 			source := &j.writer.Sources[i]
-			source.Origin = j.originViaShare(o)
-			position = sharedPosition{Reached: source.Reached, IsAtEnd: !source.IsExact && j.old.isCaughtUpWith(o.Name)}
+			source.Origin = j.originViaShare(origin)
+
+			// If later messages have been removed, that position may be too early (not IsExact). A stream that was
+			// caught up can then resume at the origin's end. Otherwise, warn that it may get the removed messages a
+			// second time.
+			position = sharedPosition{Reached: source.Reached, IsAtEnd: !source.IsExact && j.old.isCaughtUpWith(origin.Name)}
 			if !source.IsExact && !position.IsAtEnd {
-				j.note("it may get messages of %s again that it has removed, because it was not known to have all of them", o.Name)
+				j.note("it may get messages of %s again that it has removed, because it was not known to have all of them", origin.Name)
 			}
 		}
 		j.pendingPositions[share.Name()] = position
@@ -199,21 +209,24 @@ func (j *job) positionSharedConsumers(ctx context.Context) (missingErr error) {
 	return missingErr
 }
 
-// positionRemainingConsumers finishes, in a final run, the streams that were copied before a stream that they mirror or
-// source in another account. That order is unavoidable if two streams source each other. It sets the positions of the
-// shared consumers that feed them, and fails the jobs for which that is still impossible.
+// positionRemainingConsumers is the last step of a final run, for streams that mirror or source a stream in another
+// account. Such a stream reads through a shared consumer, which must be moved to where the old stream stopped.
+//
+// That is impossible until the other stream is migrated, and two streams that source each other can't both go first. So
+// this tries again for each stream that still has pending positions, and fails its job if some remain.
 func (r *run) positionRemainingConsumers(ctx context.Context) {
 	for _, j := range r.jobs {
-		if !r.Final || !j.hasSucceeded() || j.record == nil || len(j.record.Unplaced) == 0 {
+		if !r.Final || !j.hasSucceeded() || j.record == nil || len(j.record.PendingPositions) == 0 {
 			continue
 		}
 
-		// Unplaced holds the positions that couldn't be set earlier. Save those that still remain in the ledger, for
-		// the next run.
-		j.pendingPositions = maps.Clone(j.record.Unplaced)
+		// positionSharedConsumers deletes each position that it manages to set from j.pendingPositions.
+		j.pendingPositions = maps.Clone(j.record.PendingPositions)
 		err := j.positionSharedConsumers(ctx)
-		j.record.Unplaced = j.pendingPositions
-		j.failLate(ctx, errors.Join(err, r.Ledger.put(j.name(), *j.record)))
+
+		// Save those that are left in the ledger, for the next run.
+		j.record.PendingPositions = j.pendingPositions
+		j.failIfError(ctx, errors.Join(err, r.Ledger.put(j.name(), *j.record)))
 	}
 }
 
@@ -224,9 +237,9 @@ type sharedConsumer struct {
 	origin jsapi.Origin // the mirror or source setting of the old stream
 }
 
-// moveTo makes the shared consumer deliver the messages after position, and creates it if needed. The consumer feeds a
-// stream in another account, the reader, which mirrors or sources this one. If readerExists, the reader is already
-// active, and a consumer that is delivering to it is left alone.
+// moveTo prepares the shared consumer through which a stream in another account (the reader) mirrors or sources this
+// one. It makes the consumer deliver the messages after position, and creates the consumer if needed. readerExists is
+// true if the reader is already active in unibus.
 func (c sharedConsumer) moveTo(ctx context.Context, position sharedPosition, readerExists bool) error {
 	nextSeq, err := c.findNextSeq(ctx, position)
 	if err != nil {
@@ -236,7 +249,8 @@ func (c sharedConsumer) moveTo(ctx context.Context, position sharedPosition, rea
 	var info jsapi.ConsumerInfo
 	err = c.query(ctx, "INFO", nil, &info)
 
-	// Create a missing consumer, unless the reader's setting named its own consumer, which is copied with the stream.
+	// Create the consumer if it is missing. But if the old mirror or source configuration names a consumer
+	// (origin.Consumer), that one should have been copied with the stream, so its absence is an error.
 	if jsapi.HasErrCode(err, jsapi.CodeConsumerNotFound) && c.origin.Consumer == nil {
 		info, err = c.createOrUpdate(ctx, c.newConfig(nextSeq))
 	}
@@ -244,16 +258,19 @@ func (c sharedConsumer) moveTo(ctx context.Context, position sharedPosition, rea
 		return err
 	}
 
+	// The deliver subject is set last, below. So if it is set already, an earlier run has started the delivery. Don't
+	// disturb an active reader.
 	config := jsapi.ConsumerConfigOf(info.Config)
-	isDelivering := config.DeliverSubject == c.share.DeliverSubject()
-	if readerExists && isDelivering {
+	hasDelivered := config.DeliverSubject == c.share.DeliverSubject()
+	if readerExists && hasDelivered {
 		return nil
 	}
-	// Reset the consumer if it is behind, or has been delivering to an earlier copy of the reader. If it is ahead
-	// without having delivered, it has skipped nothing that the reader needs. A consumer that starts at a point in time
-	// isn't reset.
-	isPositioned := !isDelivering && info.AckFloor.Stream+1 >= nextSeq
-	if !isPositioned && !c.startsByTime(nextSeq) {
+	// Reset the consumer to nextSeq, with two exceptions:
+	//   - It hasn't delivered to the reader yet, and is already at or past nextSeq. It has then skipped nothing that
+	//     the reader needs.
+	//   - It is meant to start at a point in time, rather than at a sequence.
+	isReady := !hasDelivered && info.AckFloor.Stream+1 >= nextSeq
+	if !isReady && !c.startsByTime(nextSeq) {
 		if err := c.query(ctx, "RESET", jsapi.Fields{"seq": max(nextSeq, config.StartSeq)}, nil); err != nil {
 			return err
 		}

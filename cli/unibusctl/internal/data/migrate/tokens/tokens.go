@@ -150,57 +150,67 @@ func fileName(f access.File, l Login) string {
 	return string(l.Handle) + ".token"
 }
 
-// checkApplied returns an error unless the cluster has the machine user of l and its grant. That also keeps an
-// unrelated user with the same username from getting a token that was meant for the machine user.
-func (i *issuer) checkApplied(f access.File, l Login) error {
-	// The user must have the right kind of key: its own, or else one that unibus generated. A namesake is a user of the
-	// same name who doesn't belong to the migrated installation.
+// checkApplied returns an error unless the migration's access file has been applied for login: its machine user and
+// that user's grant must exist in the cluster. An unrelated user who happens to have the same username doesn't count,
+// and so can't get the token.
+func (i *issuer) checkApplied(file access.File, login Login) error {
 	exists := slices.ContainsFunc(i.users, func(u bus.UserInfo) bool {
-		isCandidate := u.Handle == l.Handle && u.Status != bus.Revoked && u.Machine
-		return isCandidate && (l.NKey != "" || access.IsGeneratedKey(u.SignPub)) && !f.IsNamesake(u)
+		isActiveMachine := u.Handle == login.Handle && u.Status != bus.Revoked && u.Machine
+
+		// A login that brings its own nkey gets no token, so its key isn't checked. Any other user must have a key that
+		// unibus generated. Such a key shows which migrated installation it was made for, and IsNamesake is true if
+		// that was another one.
+		return isActiveMachine && (login.NKey != "" || access.IsGeneratedKey(u.SignPub)) && !file.IsNamesake(u)
 	})
-	if !exists || !slices.ContainsFunc(i.grants, func(g bus.GrantInfo) bool { return g.Handle == l.Handle && g.Account == l.Account }) {
+
+	if !exists || !slices.ContainsFunc(i.grants, func(g bus.GrantInfo) bool { return g.Handle == login.Handle && g.Account == login.Account }) {
 		return bus.E(bus.Conflict, "no token was created: the access file has not been fully applied. Its machine user %s, "+
-			"or that user's grant for account %s, doesn't exist in the cluster yet", l.Handle, l.Account).
+			"or that user's grant for account %s, doesn't exist in the cluster yet", login.Handle, login.Account).
 			WithHint("unibusctl apply FILE --yes")
 	}
 	return nil
 }
 
-// findToken fills in l with the token from an earlier run, or marks l as new if it needs one. path is the token's file.
-// It returns an error if that file exists but doesn't hold a valid token for l.
-func (i *issuer) findToken(l *Login, path string) error {
+// findToken works out whether login already has a token from an earlier run, and fills in its fields accordingly. path
+// is where its token file belongs.
+//   - No file, and no valid token from an earlier run: login is marked as needing a new token.
+//   - No file, but such a token exists: login gets that token's details, and no file.
+//   - The file holds a valid token for login: that token is kept.
+//   - The file holds anything else: findToken returns an error.
+func (i *issuer) findToken(login *Login, path string) error {
+	// Of all the cluster's tokens (i.tokens), select this login's valid ones. Ended is empty for a valid token, and
+	// otherwise says why it is no longer valid.
 	validTokens := slices.DeleteFunc(slices.Clone(i.tokens), func(t bus.LoginTokenInfo) bool {
-		// Ended says why a token is no longer valid, and is empty for a valid one.
-		return t.Handle != l.Handle || t.Account != l.Account || t.Ended != ""
+		return t.Handle != login.Handle || t.Account != login.Account || t.Ended != ""
 	})
 
-	text, err := bus.ReadText(path)
+	// Look for the file's token among all of the login's tokens, valid or not. The switch below handles readErr.
+	text, readErr := bus.ReadText(path)
 	fileTokenID, _ := bus.LoginTokenID(strings.TrimSpace(string(text))) // empty if the file is missing or has no token
 	fileTokenIndex := slices.IndexFunc(i.tokens, func(t bus.LoginTokenInfo) bool {
-		return t.ID == fileTokenID && t.Handle == l.Handle && t.Account == l.Account
+		return t.ID == fileTokenID && t.Handle == login.Handle && t.Account == login.Account
 	})
 
-	// Decide by whether the file exists, and which token it has. Tokens from this command are recognized by their name.
-	switch earlierIndex := slices.IndexFunc(validTokens, func(t bus.LoginTokenInfo) bool { return t.Name == tokenName }); {
-	case errors.Is(err, fs.ErrNotExist) && earlierIndex >= 0: // an earlier run created a token, but its file isn't here
-		l.TokenID = validTokens[earlierIndex].ID
-		l.ExpiresAt = validTokens[earlierIndex].ExpiresAt
-	case errors.Is(err, fs.ErrNotExist):
-		l.File = path
-		l.IsNew = true
-	case err != nil:
-		return bus.E(bus.Invalid, "no token was created: %w", err)
+	// The tokens that this command creates are all named tokenName, which identifies one from an earlier run.
+	switch earlierValidIndex := slices.IndexFunc(validTokens, func(t bus.LoginTokenInfo) bool { return t.Name == tokenName }); {
+	case errors.Is(readErr, fs.ErrNotExist) && earlierValidIndex >= 0: // the token's file is elsewhere, so login.File stays empty
+		login.TokenID = validTokens[earlierValidIndex].ID
+		login.ExpiresAt = validTokens[earlierValidIndex].ExpiresAt
+	case errors.Is(readErr, fs.ErrNotExist):
+		login.File = path
+		login.IsNew = true
+	case readErr != nil:
+		return bus.E(bus.Invalid, "no token was created: %w", readErr)
 	case fileTokenIndex >= 0 && i.tokens[fileTokenIndex].Ended == "": // the file's token is still valid
-		l.File = path
-		l.TokenID = fileTokenID
-		l.ExpiresAt = i.tokens[fileTokenIndex].ExpiresAt
-	case fileTokenIndex >= 0:
+		login.File = path
+		login.TokenID = fileTokenID
+		login.ExpiresAt = i.tokens[fileTokenIndex].ExpiresAt
+	case fileTokenIndex >= 0: // the file's token has ended
 		return bus.E(bus.Conflict, "no token was created: file %s already exists, and contains a token that is no longer valid (%s)",
 			path, i.tokens[fileTokenIndex].Ended).
 			WithHint("for a new token, remove the file, or choose another --out")
 	default:
-		return bus.E(bus.Conflict, "no token was created: file %s exists, but has no valid token for user %s in this cluster", path, l.Handle).
+		return bus.E(bus.Conflict, "no token was created: file %s exists, but has no valid token for user %s in this cluster", path, login.Handle).
 			WithHint("move the file elsewhere, or choose another --out")
 	}
 	return nil
