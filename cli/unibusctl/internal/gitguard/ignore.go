@@ -20,8 +20,8 @@ const (
 	ignoreFile = ".gitignore"
 	ignoreAll  = "/*"
 
-	allowHeader = "# Git takes only the files that are named here, so that it gets no secret.\n# To share another one, add a line such as !/notes.md"
-	denyHeader  = "# The keys of unibus stay out of Git."
+	allowListHeader = "# Git takes only the files that are named here, so that it gets no secret.\n# To share another one, add a line such as !/notes.md"
+	denyListHeader  = "# The keys of unibus stay out of Git."
 )
 
 // allowList is the .gitignore for a directory that unibus sets up: it ignores everything except these files. Protect
@@ -41,8 +41,8 @@ var allowList = []string{
 	"!/nats.conf",
 }
 
-// leftovers are the patterns for the other files that unibus creates in a cluster directory.
-var leftovers = []string{"*.before-fetch*", ".unfinished-*"}
+// tempFilePatterns are the patterns for the other files that unibus creates in a cluster directory.
+var tempFilePatterns = []string{"*.before-fetch*", ".unfinished-*"}
 
 var patternEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`, ` `, `\ `)
 
@@ -52,11 +52,13 @@ type Secrets struct {
 	Given []string // supplied by the operator
 }
 
-// Protect keeps a cluster's secrets out of Git. It creates the directory of the inventory file (nodes.env) if
-// necessary, and appends any missing patterns to its .gitignore.
+// Protect keeps a cluster's secrets out of Git, by adding patterns to the .gitignore next to the inventory file
+// (nodes.env). It creates the directory if necessary. secrets.Made are the paths of the secrets that unibus creates,
+// and secrets.Given are those that the operator supplied.
 //
-// If the directory holds only unibus's files, the .gitignore ignores everything except the files that a team shares.
-// Otherwise it ignores only the secrets and temporary files that unibus creates.
+// The .gitignore takes one of two forms. A directory with only unibus's files gets an allow list, which ignores
+// everything except the files that a team shares. Any other gets a deny list, which ignores only the secrets and
+// temporary files that unibus creates.
 func Protect(inventory string, secrets Secrets) error {
 	dir := filepath.Dir(inventory)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -70,19 +72,23 @@ func Protect(inventory string, secrets Secrets) error {
 	}
 	lines := strings.Split(string(bus.NormalizeText(text)), "\n")
 
-	// Choose the patterns. The default is to ignore only what unibus creates.
+	// Choose the patterns, and the comment line to put above them. Start with the deny list.
 	sharedFiles := []string{inventory, inventory + ".seen"} // the inventory, and the record of what it last saw on the nodes
-	header := denyHeader
-	patterns := append(ignorePatterns(dir, "/", secrets.Made), leftovers...)
+	header := denyListHeader
+	patterns := append(ignorePatterns(dir, "/", secrets.Made), tempFilePatterns...)
 	switch {
-	case bytes.Contains(bus.NormalizeText(text), []byte(allowHeader)) && slices.Contains(lines, ignoreAll): // the file is already an allow list
+	case bytes.Contains(bus.NormalizeText(text), []byte(allowListHeader)) && slices.Contains(lines, ignoreAll):
+		// The file is an allow list already, written for another inventory in this directory. Just allow this
+		// inventory's files too.
 		header = "# Another inventory."
 		patterns = ignorePatterns(dir, "!/", sharedFiles)
 	case containsOnly(dir, slices.Concat(sharedFiles, secrets.Made, secrets.Given)):
-		header = allowHeader
+		// The directory has nothing else in it, so start an allow list.
+		header = allowListHeader
 		patterns = slices.Concat(allowList, ignorePatterns(dir, "!/", sharedFiles))
 	}
 
+	// Leave out the patterns that the file already has.
 	patterns = slices.DeleteFunc(patterns, func(pattern string) bool { return slices.Contains(lines, pattern) })
 	if len(patterns) == 0 {
 		return nil

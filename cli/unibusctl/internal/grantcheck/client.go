@@ -47,24 +47,28 @@ func widenFinalWildcard(pattern string) string {
 	return pattern
 }
 
-// sampleSubjects returns a few literal subjects that match filter and p's allow list, so that a caller can test these
-// instead of every subject. If p allows any subject in filter, then it allows at least one of the samples.
-func sampleSubjects(p bus.SubjectPatterns, filter string) (samples []string) {
+// sampleSubjects helps to answer "do these permissions allow any subject that matches filter?" without trying every
+// subject. It returns a few literal subjects to test. If any matching subject is allowed, then so is one of these.
+//
+// For example, with "orders.>" allowed and "orders.*" denied, the filter ">" gives orders.{any} and orders.{any}.{any}.
+// {any} is anyToken, a token that no permission mentions.
+func sampleSubjects(permissions bus.SubjectPatterns, filter string) (samples []string) {
 	longestDeny := 0
-	for _, pattern := range p.Deny {
+	for _, pattern := range permissions.Deny {
 		longestDeny = max(longestDeny, strings.Count(pattern, ".")+1)
 	}
 
-	for _, pattern := range allowedSubjects(p) {
-		// Find the subjects that match both this allow pattern and filter. A final * counts as >, because it matches >
-		// wherever the server compares a client's wildcards as text.
+	for _, pattern := range allowedSubjects(permissions) {
+		// Find the subjects that match both this allow pattern and filter. Treat "a.*" as "a.>", because a client can
+		// get more out of it than it seems: a server that takes the client's ">" for an ordinary token lets it use
+		// "a.>".
 		overlap, ok := wildcard.Intersect(widenFinalWildcard(pattern), filter)
 		if !ok {
 			continue
 		}
 
-		// Replace the wildcards with a token that no permission mentions. This gives the subject that is least likely
-		// to be denied: a deny rule can match that token only with a wildcard, which would match every other token too.
+		// Replace the wildcards with anyToken. That gives the subject that is least likely to be denied, because only a
+		// wildcard can match anyToken, and it would match every other token too.
 		tokens := strings.Split(overlap, ".")
 		matchesAnyLength := tokens[len(tokens)-1] == ">"
 		for i, token := range tokens {
@@ -105,16 +109,20 @@ func (c client) canCallAPI(endpoints ...string) (v Verdict) {
 	return v
 }
 
-// canCallAPIWithFilter reports whether the client can call a JetStream API endpoint that ends in a subject filter, with
-// a filter that covers subject.
+// canCallAPIWithFilter reports whether the client can get at the messages on subject through a JetStream API call that
+// takes a subject filter at the end of its own subject, such as DIRECT.GET.ORDERS.orders.new. endpoint is the part
+// before the filter.
 func (c client) canCallAPIWithFilter(endpoint, subject string) Verdict {
 	if c.canCallAPI(endpoint+"."+subject) == Yes {
 		return Yes
 	}
 
-	// A client that may not ask for subject itself may still be able to ask for a wildcard that includes it. For
-	// verdicts, min means "and", so the result is Possibly if both conditions hold, and otherwise No.
+	// The client may not ask for orders.new itself. But it might ask for a wildcard that includes it, such as orders.*,
+	// which a deny for orders.new doesn't block. That takes two things: its allow list covers the request, leaving the
+	// denies aside, and it may call the endpoint with some filter at all.
 	overlapsAllowList := len(sampleSubjects(c.Publish, apiPrefix+endpoint+"."+subject)) > 0
+
+	// Verdicts are ordered No < Possibly < Yes. So this is Possibly if both conditions hold, and otherwise No.
 	return min(Possibly, yesIf(overlapsAllowList), c.canCallAPI(endpoint+".>"))
 }
 
@@ -174,16 +182,22 @@ func (c client) canGetReplies() Verdict {
 	return min(Possibly, c.canReceive(">"))
 }
 
-// canOverhearReplies reports whether the client can receive the replies to other clients, which contain the messages
-// they fetch.
+// canOverhearReplies reports whether the client can subscribe to the replies that are sent to other clients. Those
+// contain the messages that the others fetch from streams.
 func (c client) canOverhearReplies() Verdict {
-	const replySuffix = "." + anyToken + "." + anyToken // the two tokens that follow the inbox prefix in a reply subject
+	// A standard reply subject is _INBOX followed by two random tokens. anyToken is a literal token that no permission
+	// mentions, so it stands for a random one. A client that can receive such a subject can overhear for certain.
+	const replySuffix = "." + anyToken + "." + anyToken
 	if c.canReceive("_INBOX"+replySuffix) == Yes {
 		return Yes
 	}
 
-	// Otherwise the answer is at most Possibly. That is the case if the client can receive any _INBOX subject outside
-	// its own inbox, or replies under another inbox prefix. For verdicts, max means "or", and min caps the result.
+	// Otherwise it depends on which inboxes the others use. The answer is Possibly if either of these holds, and No if
+	// neither does:
+	//   - The client can receive some _INBOX subject, even when its own inbox is excluded (withDenied).
+	//   - The client can receive replies under an arbitrary custom prefix.
+	//
+	// Verdicts are ordered No < Possibly < Yes, so max picks the better of the two, and min caps that at Possibly.
 	return min(Possibly, max(c.withDenied(c.ownInbox).canReceive("_INBOX.>"), c.canReceive(anyToken+replySuffix)))
 }
 

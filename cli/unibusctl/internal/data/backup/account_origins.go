@@ -96,7 +96,7 @@ func (r *accountRestorer) planOrigins(ctx context.Context) (err error) {
 				site.planSource(report, &report.sources[i], r.backup.CreatedAt)
 				continue
 			}
-			report.sources[i].IsOtherOrigin = !r.isRestoredOrigin(report.Account, p) &&
+			report.sources[i].IsOriginUnverified = !r.isRestoredOrigin(report.Account, p) &&
 				!r.hasExistingOrigin(ctx, report.Account, p)
 		}
 	}

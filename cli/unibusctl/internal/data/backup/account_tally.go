@@ -77,7 +77,7 @@ func (t *tally) add(m streamio.Message) error {
 	// with sources adds. The if only saves the work of removing that header.
 	t.sizes.stored = max(t.sizes.stored, m.Size())
 	if m.Size() > t.sizes.published {
-		t.sizes.published = max(t.sizes.published, streamio.WithoutSource(m).Size())
+		t.sizes.published = max(t.sizes.published, streamio.WithoutSourceHeader(m).Size())
 	}
 
 	// Hash the message without the last word of its source header, which identifies the origin stream, because a

@@ -11,7 +11,7 @@ import (
 // buffers its messages in memory until it is its turn to write.
 
 // maxBufferedBytes is the size above which a stream waits for its turn instead of buffering.
-const maxBufferedBytes = streamio.MaxSmallStream
+const maxBufferedBytes = streamio.MaxSmallStreamBytes
 
 // streamSaver copies one stream.
 type streamSaver struct {

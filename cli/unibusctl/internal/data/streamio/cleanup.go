@@ -54,7 +54,7 @@ func (w *Writer) hasOnlyUploadedMessages(info jsapi.StreamInfo, infoErr error, m
 func (w *Writer) RemoveStranded(ctx context.Context) bool {
 	// Give up if the writer created no stream, or if the stream gets messages from a mirror, source or schedule, which
 	// a placeholder subject doesn't stop.
-	if !w.mayHaveCreatedStream || w.finalConfig().With(w.Interim).IsSelfDriven() {
+	if !w.mayHaveUploaded || w.finalConfig().With(w.Interim).IsSelfDriven() {
 		return false
 	}
 

@@ -94,7 +94,7 @@ func (w *Writer) PlanConsumerStates(exactStates map[string]jsapi.ConsumerState, 
 
 	w.plannedStates = map[string]jsapi.ConsumerState{}
 	for _, consumer := range consumers {
-		derived, warning := consumer.state()
+		derived, warning := consumer.deriveState()
 
 		// Prefer the exact state, with one exception. A last_per_subject consumer may still be owed some of its initial
 		// messages, and the exact state doesn't say which. The derived state does, by listing them as pending, so that
@@ -152,7 +152,7 @@ func (c Consumer) describeRewind(streamConfig jsapi.StreamConfig) string {
 	return text + "; delayed messages come at once, and deliveries count from 1"
 }
 
-func (w *Writer) hasPendingMessages() bool {
+func (w *Writer) hasUnackedMessages() bool {
 	return slices.ContainsFunc(w.Consumers, func(c Consumer) bool { return len(w.plannedStates[c.Name].Pending) > 0 })
 }
 

@@ -20,13 +20,13 @@ const (
 	// minCopyStartWait is how long a leader may report a new follower as current before that follower asks for the
 	// messages.
 	minCopyStartWait = 300 * time.Millisecond
-	// lateCopyDelay replaces minCopyStartWait if the follower's request may have been lost because the leader wasn't
+	// longCopyStartWait replaces minCopyStartWait if the follower's request may have been lost because the leader wasn't
 	// listening yet. The follower repeats the request every 5 s.
-	lateCopyDelay = 12 * time.Second
-	// Replicating more than maxUnseenBytes shows up as a lag above maxLogLag. A smaller stream can be replicated
+	longCopyStartWait = 12 * time.Second
+	// Replicating more than maxBytesCopiedUnnoticed shows up as a lag above maxLogLag. A smaller stream can be replicated
 	// between two polls, unnoticed.
-	maxUnseenBytes = 16 << 20
-	maxLogLag      = 10
+	maxBytesCopiedUnnoticed = 16 << 20
+	maxLogLag               = 10
 	// minPollInterval is used at the start of a wait. The servers scale a stream in a few steps of 50 ms.
 	minPollInterval = 50 * time.Millisecond
 )
@@ -62,7 +62,7 @@ func (w *Writer) pollLeaderUntil(ctx context.Context, check func(jsapi.StreamInf
 			})
 		}
 		lastLag = totalLag
-		w.sawFollowerCopying = w.sawFollowerCopying || totalLag > maxLogLag // a small lag is normal replication
+		w.sawCopyingSinceElection = w.sawCopyingSinceElection || totalLag > maxLogLag // a small lag is normal replication
 
 		if err = check(info); err == nil {
 			longwork.Advance(ctx) // the wait is over, which is progress for the caller's own stall timer
@@ -96,7 +96,7 @@ func (w *Writer) waitForCopies(ctx context.Context, maxStartWait time.Duration) 
 
 		// A new follower may be reported as current before it has even begun to copy. So distrust the report for
 		// minCopyStartWait in any case, and for maxStartWait if no copying has been seen.
-		isTooEarly := followers.waited < minCopyStartWait || (followers.waited < maxStartWait && !w.sawFollowerCopying)
+		isTooEarly := followers.waited < minCopyStartWait || (followers.waited < maxStartWait && !w.sawCopyingSinceElection)
 
 		// Keep polling while a follower is behind, the report can't be trusted, or the leader itself lacks uploaded
 		// messages.

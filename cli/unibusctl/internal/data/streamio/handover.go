@@ -103,17 +103,22 @@ func IsAbandonedPair(info jsapi.StreamInfo) bool {
 	return isPair && uploader == "" && info.Cluster.Leader == "" && !mayHaveOtherMessages
 }
 
-// handOver finishes the upload of a single-replica stream that was temporarily given two replicas for speed. It moves
-// leadership from the node that received the upload to its follower, and then scales the stream down to that follower.
-// It works from the servers' current state, so a later run can repeat it.
+// handOver finishes a fast upload, for which a stream temporarily has two replicas. The replica that received the
+// upload (the uploader) has the wrong creation time, and must be dropped. So handOver makes the other replica the
+// leader, verifies it, and scales the stream down to that one.
+//
+// It keeps its progress in the stream's metadata, so a later run can repeat it.
 func (w *Writer) handOver(ctx context.Context) error {
 	info, err := w.Client.WaitForLeader(ctx, w.name())
-	uploader, isPair := info.Config.Metadata[uploaderKey] // the key marks a stream that hasn't been handed over yet
-	if err != nil || !isPair {
+
+	// The metadata entry uploaderKey is empty right after the upload, then holds the uploader's name, and is deleted
+	// when the handover is done. After an error, info is zero and has no such entry.
+	uploader, needsHandover := info.Config.Metadata[uploaderKey]
+	if err != nil || !needsHandover {
 		return err
 	}
 
-	// Record which node received the upload before leadership moves.
+	// At first, the uploader is the leader. Save its name in the metadata before that changes.
 	if uploader == "" {
 		uploader = info.Cluster.Leader
 		if err := w.Client.UpdateStream(ctx, info.Config.With(Mark{uploaderKey, uploader}.AddTo(info.Config))); err != nil {
@@ -121,21 +126,22 @@ func (w *Writer) handOver(ctx context.Context) error {
 		}
 	}
 
-	// Prefer the uploader's view of what was stored, because it has applied the stream's limits.
-	uploaded := w.uploadState()
+	// Find out what the follower should have. The uploader's actual state is best, because the stream's limits may have
+	// removed messages. If the uploader is no longer the leader, fall back on the counts of the original stream.
+	expected := w.announcedState()
 	if info.Cluster.Leader == uploader {
-		uploaded = info.State
+		expected = info.State
 	}
 
 	follower, err := w.moveLeaderFrom(ctx, uploader)
 	if err != nil {
 		return err
 	}
-	if err := w.checkFollower(ctx, uploaded, follower); err != nil {
+	if err := w.checkFollower(ctx, expected, follower); err != nil {
 		return err
 	}
 
-	// Scaling down keeps the leader's replica.
+	// Scale down, which keeps the leader's replica, and mark the handover as done.
 	delete(info.Config.Metadata, uploaderKey)
 	if err := w.Client.UpdateStream(ctx,
 		info.Config.With(jsapi.Fields{"num_replicas": 1, "metadata": info.Config.Metadata})); err != nil {
@@ -157,25 +163,29 @@ func (w *Writer) handOver(ctx context.Context) error {
 
 // moveLeaderFrom moves a two-replica stream's leadership from uploader, the node that received the upload, to the
 // follower. It waits for the follower to copy the stream, and then makes uploader step down, retrying if needed. It
-// returns the stream's info once the follower is the leader and has reached the last uploaded message.
+// returns the stream's info once the follower is the leader.
 func (w *Writer) moveLeaderFrom(ctx context.Context, uploader string) (jsapi.StreamInfo, error) {
 	const maxStepDowns = 5
 	for attempt := range maxStepDowns {
-		// A follower can't copy during an election, so repeatedly stepping down too early would keep it empty.
-		// startDelay is how long to wait for the copy to begin. Use the short delay only for the first attempt on a
-		// small stream.
-		startDelay := lateCopyDelay
-		if attempt == 0 && w.Bytes <= maxUnseenBytes {
-			startDelay = minCopyStartWait
+		// A follower can't copy during an election, so stepping down too early, again and again, would keep it empty.
+		// So normally allow a long time for the copy to begin. But a small stream can be copied between two polls
+		// without our noticing, so for that, try a short wait first.
+		startWait := longCopyStartWait
+		if attempt == 0 && w.Bytes <= maxBytesCopiedUnnoticed {
+			startWait = minCopyStartWait
 		}
-		info, err := w.waitForCopies(ctx, startDelay)
-		if err != nil || info.Cluster.Leader != uploader {
+		info, err := w.waitForCopies(ctx, startWait)
+		if err != nil || info.Cluster.Leader != uploader { // failed, or the follower is the leader already
 			return info, err
 		}
 
-		w.sawFollowerCopying = false                                         // waitForCopies must look for a new copy after the election
-		_ = w.Client.Call(ctx, "STREAM.LEADER.STEPDOWN."+w.name(), nil, nil) // the result is checked below
+		// Call an election. waitForCopies sets this flag when it sees copying, and what it saw before the election no
+		// longer counts. The request's error is ignored, because the outcome is checked next.
+		w.sawCopyingSinceElection = false
+		_ = w.Client.Call(ctx, "STREAM.LEADER.STEPDOWN."+w.name(), nil, nil)
 		info, err = w.Client.WaitForLeader(ctx, w.name())
+
+		// Succeed if the follower has won, and has the last uploaded message. Otherwise try again.
 		if err != nil || (info.Cluster.Leader != uploader && info.State.LastSeq >= w.LastSeq) {
 			return info, err
 		}
@@ -183,21 +193,26 @@ func (w *Writer) moveLeaderFrom(ctx context.Context, uploader string) (jsapi.Str
 	return jsapi.StreamInfo{}, errNotHandedOver
 }
 
-// checkFollower verifies the former follower, which is now the leader, against the state of the stream as uploaded. It
-// returns ErrIncompleteFollower if messages are missing that the stream's settings can't have removed.
+// checkFollower verifies that no messages were lost when an uploaded stream was copied to its second replica. That
+// replica, the former follower, is now the leader. uploaded is the stream's state after the upload. It returns
+// ErrIncompleteFollower if messages are missing that the stream's settings can't have removed.
 func (w *Writer) checkFollower(ctx context.Context, uploaded jsapi.StreamState, follower jsapi.StreamInfo) error {
-	// Skip reading the stream if the follower has removed no more messages than the uploader had. New messages don't
-	// affect that count.
-	countRemoved := func(s jsapi.StreamState) uint64 { return s.LastSeq - s.Messages }
-	if countRemoved(follower.State) <= countRemoved(uploaded) {
+	// A stream with last sequence 100 and 90 messages has 10 gaps, and new messages don't change that number. If the
+	// follower has no more gaps than the upload had, then it has lost nothing, and needn't be read.
+	countGaps := func(s jsapi.StreamState) uint64 { return s.LastSeq - s.Messages }
+	if countGaps(follower.State) <= countGaps(uploaded) {
 		return nil
 	}
 
-	// Read the follower's messages, and make sure that it was still the leader at the end.
-	present := w.newRequiredMessages(w.required.began) // collects those of the follower's messages that the stream must keep
-	if _, err := w.Client.Snapshot(ctx, w.name(), w.Bytes, LargeChunkBytes, present.collect); err != nil {
+	// The extra gaps may be harmless, such as expired messages. w.mustKeep lists the uploaded messages that the stream
+	// has to keep until they expire. Build the same kind of list from the follower's messages, with the same base for
+	// expiry times.
+	found := w.newMustKeepSet(w.mustKeep.expiryBase)
+	if _, err := w.Client.Snapshot(ctx, w.name(), w.Bytes, LargeChunkBytes, found.collect); err != nil {
 		return fmt.Errorf("%w: %w", errNotHandedOver, err)
 	}
+
+	// The snapshot comes from the leader, so make sure that this was still the follower.
 	afterRead, err := w.Client.WaitForLeader(ctx, w.name())
 	if err != nil {
 		return err
@@ -206,7 +221,8 @@ func (w *Writer) checkFollower(ctx context.Context, uploaded jsapi.StreamState, 
 		return errNotHandedOver
 	}
 
-	if lost := w.countLost(present, uploaded.FirstSeq, afterRead); lost > 0 {
+	// Compare the two lists from the first uploaded sequence on, leaving out what had expired by the end of the read.
+	if lost := w.countLost(found, uploaded.FirstSeq, afterRead); lost > 0 {
 		return fmt.Errorf("%w: %s lacks %d of its messages", ErrIncompleteFollower, follower.Cluster.Leader, lost)
 	}
 	return nil

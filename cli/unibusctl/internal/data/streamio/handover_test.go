@@ -87,14 +87,14 @@ func TestShortFollowerIsNotKept(t *testing.T) {
 		w.isPairUpload = true
 		w.plannedStates = map[string]jsapi.ConsumerState{"c": {Position: jsapi.Position{Delivered: jsapi.SequencePair{Stream: 4}}}}
 		began := time.Now()
-		w.required = w.newRequiredMessages(began)
-		read := w.newRequiredMessages(began)
+		w.mustKeep = w.newMustKeepSet(began)
+		read := w.newMustKeepSet(began)
 		after := jsapi.StreamInfo{Now: began.Add(c.took), State: jsapi.StreamState{LastSeq: 10 + c.added}}
 		for seq := uint64(1); seq <= after.State.LastSeq; seq++ {
 			stored := began.Add((time.Duration(seq) - 10) * time.Hour)
 			m := Message{Seq: seq, Subject: fmt.Sprint("s.", seq%2), Nanos: stored.UnixNano(), Header: []byte(headers[seq])}
 			if seq <= w.LastSeq {
-				w.required.add(m)
+				w.mustKeep.add(m)
 			}
 			if !slices.Contains(c.lacks, seq) {
 				read.add(m)

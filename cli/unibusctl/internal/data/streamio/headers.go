@@ -64,8 +64,8 @@ func WithoutSourceIdentity(m Message) Message {
 	return m
 }
 
-// WithoutSource returns m without its Nats-Stream-Source header, as it was in the stream that it was copied from.
-func WithoutSource(m Message) Message {
+// WithoutSourceHeader returns m without its Nats-Stream-Source header, as it was in the stream that it was copied from.
+func WithoutSourceHeader(m Message) Message {
 	before, rest, isSourced := bytes.Cut(m.Header, []byte(sourceHeader))
 	end := bytes.Index(rest, []byte("\r\n"))
 	if !isSourced || end < 0 {
@@ -89,8 +89,8 @@ const (
 	ttlMargin = 5 * time.Hour
 )
 
-// withPastTTL returns m with its Nats-TTL header renamed, so that the servers ignore it.
-func withPastTTL(m Message) Message {
+// withTTLHeaderRenamed returns m with its Nats-TTL header renamed, so that the servers ignore it.
+func withTTLHeaderRenamed(m Message) Message {
 	if bytes.Contains(m.Header, []byte(ttlHeader)) {
 		m.Header = bytes.ReplaceAll(m.Header, []byte(ttlHeader), []byte(pastTTLHeader))
 	}
@@ -134,24 +134,28 @@ func (m Message) lifetime(config jsapi.StreamConfig) (age time.Duration, expires
 // messageFitter edits headers that would make the servers drop or reject a message, regardless of the stream's
 // settings.
 type messageFitter struct {
-	maxPayload   int
-	keepsExpired bool // the stream ignores TTL headers, although it may have some (a mirror copies them from its origin)
-	now          time.Time
+	maxPayload       int
+	streamIgnoresTTL bool // the stream ignores TTL headers, although it may have some (a mirror copies them from its origin)
+	now              time.Time
 
 	expired, oversized int // how many messages fit has edited for each reason
 }
 
-// fit returns m with any header changes that the servers need to store it, and counts those changes. It renames a TTL
-// header that is about to expire, and removes the source header from a message that exceeds max_payload.
+// fit prepares message m for upload. It edits the headers that would make the servers drop or reject the message, and
+// counts those edits.
 func (f *messageFitter) fit(m Message) Message {
-	// keepsExpired is set if the stream ignores TTL headers, so that it can hold messages whose TTL has passed.
-	if f.keepsExpired && m.expiresBefore(f.now.Add(ttlMargin)) {
+	// A stream that ignores TTLs can still hold messages with a Nats-TTL header, for example as a mirror. But in an
+	// upload, the servers drop an expired message whatever the stream's settings are. So if the TTL is over, or nearly,
+	// rename the header.
+	if f.streamIgnoresTTL && m.expiresBefore(f.now.Add(ttlMargin)) {
 		f.expired++
-		m = withPastTTL(m)
+		m = withTTLHeaderRenamed(m)
 	}
+
+	// The server adds a Nats-Stream-Source header to a message that it copies, which can take it over max_payload.
 	if m.Size() > f.maxPayload {
 		f.oversized++
-		m = WithoutSource(m)
+		m = WithoutSourceHeader(m)
 	}
 	return m
 }
@@ -178,7 +182,7 @@ func IsRestoredAs(want, got Message) bool {
 	if bytes.Equal(want.Header, got.Header) {
 		return true
 	}
-	return bytes.Equal(withPastTTL(WithoutSource(want)).Header, withPastTTL(WithoutSource(got)).Header)
+	return bytes.Equal(withTTLHeaderRenamed(WithoutSourceHeader(want)).Header, withTTLHeaderRenamed(WithoutSourceHeader(got)).Header)
 }
 
 // IsExpired reports whether the message is too old, at the given time, to stay in a stream with this configuration.

@@ -14,7 +14,7 @@ func TestOnlyKnownChangesPassForRestored(t *testing.T) {
 		edit(&e)
 		return e
 	}
-	for _, e := range []Message{want, withPastTTL(want), WithoutSource(want), WithoutSourceIdentity(want)} {
+	for _, e := range []Message{want, withTTLHeaderRenamed(want), WithoutSourceHeader(want), WithoutSourceIdentity(want)} {
 		if !IsRestoredAs(want, e) {
 			t.Errorf("%q is refused", e.Header)
 		}

@@ -29,32 +29,34 @@ func (m Mark) AddTo(c jsapi.StreamConfig) jsapi.Fields {
 	return jsapi.Fields{"metadata": metadata}
 }
 
-// hasSingleReplicaPhase reports whether the stream is deliberately left with a single replica after its upload, and gets
-// any others later. That includes a large stream that is uploaded to two replicas and then scaled down to one.
+// hasSingleReplicaPhase reports whether the restore reduces the stream to one replica as an intermediate step, from
+// which any other replicas are then copied. That gives all replicas the same creation time.
 //
-// Uploading straight to several replicas would leave the receiving one with a different creation time. That time
-// identifies the stream, so a stream that sources it would mistake each new leader for a new stream, and copy
-// everything again.
+// After an upload straight to several replicas, the receiving one would have a different time. That time identifies the
+// stream, so a stream that sources it would mistake each new leader for a new stream, and copy everything again.
 func (w *Writer) hasSingleReplicaPhase() bool {
 	if w.isPairUpload {
-		return true
+		return true // a fast upload goes to two replicas, and then drops one
 	}
-	return w.finalConfig().Replicas > 1 && w.permissions.canUpdateStreams // adding replicas is a stream update
+
+	// A stream that ends up with one replica needs no such step. Nor is it possible without permission to add replicas
+	// later.
+	return w.finalConfig().Replicas > 1 && w.permissions.canUpdateStreams
 }
 
-// mayDropNeededMessages reports whether a new replica of an interest stream could remove messages that a consumer still
+// suspendsInterestRetention reports whether a new replica of an interest stream could remove messages that a consumer still
 // needs. The replica gets the messages first and then the consumers one by one, and removes whatever the consumers so
 // far aren't interested in. Such a stream is given limits retention until it is opened.
 //
 // The result is false if a mirror or source already reads the stream, because with limits retention that reader would
 // not return to its own consumer.
-func (w *Writer) mayDropNeededMessages() bool {
+func (w *Writer) suspendsInterestRetention() bool {
 	return w.finalConfig().Retention == "interest" && w.hasSingleReplicaPhase() && !w.HasEarlyReader
 }
 
 // interimSettings returns the temporary configuration changes with which the stream is uploaded. Without them, the
-// servers would reject or alter some of its messages or consumers. If any work remains after the upload, the changes
-// also mark the stream as unfinished.
+// servers would reject or alter some of its messages or consumers. The final settings are applied at the end of the
+// restore.
 func (w *Writer) interimSettings() jsapi.Fields {
 	final := w.finalConfig()
 	changes := w.settingsForConsumers(final)
@@ -70,13 +72,13 @@ func (w *Writer) interimSettings() jsapi.Fields {
 		changes["max_consumers"] = -1
 	}
 
-	// Prepare for adding replicas later. With interest retention, a new replica could remove messages before it knows
-	// all consumers.
-	if w.mayDropNeededMessages() {
+	// A stream that gets its other replicas later can't have interest retention yet. A new replica would remove
+	// messages before it knows all consumers.
+	if w.suspendsInterestRetention() {
 		changes["retention"] = "limits"
 	}
 	if w.hasSingleReplicaPhase() {
-		changes["num_replicas"] = 1
+		changes["num_replicas"] = 1 // a pair upload overrides this below
 	}
 
 	// Keep publishers out for now, because a single replica must not acknowledge messages. This doesn't apply to a
@@ -85,15 +87,18 @@ func (w *Writer) interimSettings() jsapi.Fields {
 		maps.Copy(changes, ClosedSettings(final.Name))
 	}
 
-	// Add the caller's temporary settings. Mark is the metadata entry that tells a later run that the stream is
-	// unfinished.
+	// Add the caller's temporary settings.
 	maps.Copy(changes, w.Interim)
-	if len(changes) > 0 || w.hasPendingMessages() {
+
+	// If settings remain to be undone, or consumers have unacknowledged messages, work is left after the upload. Add
+	// w.Mark to the metadata, which tells a later run that the stream is unfinished.
+	if len(changes) > 0 || w.hasUnackedMessages() {
 		maps.Copy(changes, w.Mark.AddTo(final))
 	}
 
-	// A large stream is first uploaded to two replicas. Add an empty metadata entry, in which handOver later records
-	// the node that received the upload.
+	// For speed, a large stream is uploaded to a pair of replicas, and only then scaled down to one. Add an empty
+	// metadata entry, which will hold the name of the node that received the upload. final.With(changes) preserves the
+	// mark from above.
 	if w.isPairUpload {
 		changes["num_replicas"] = 2
 		maps.Copy(changes, Mark{Key: uploaderKey}.AddTo(final.With(changes)))
@@ -101,22 +106,25 @@ func (w *Writer) interimSettings() jsapi.Fields {
 	return changes
 }
 
-// settingsForConsumers returns the changes to the stream's final configuration that its consumers need while they are
-// uploaded or updated. Without them, the servers would reject or alter a consumer.
+// settingsForConsumers returns temporary changes to a stream's final configuration, which let its consumers be restored
+// as they were. Without them, the servers would reject or alter a consumer.
 func (w *Writer) settingsForConsumers(final jsapi.StreamConfig) jsapi.Fields {
 	changes := jsapi.Fields{}
 	for _, c := range w.Consumers {
 		consumer := c.settings()
 
-		// The stream's consumer limits are also defaults, so lift them if they would change a consumer. An inactive
-		// threshold would make a durable consumer expire, and a consumer whose own threshold is temporarily extended
-		// would exceed it. MaxAckPending would apply to a consumer that sets none.
-		wouldBeLimited := final.ConsumerLimits.MaxAckPending > 0 && consumer.MaxAckPending == 0
-		if final.ConsumerLimits.InactiveThreshold > 0 || wouldBeLimited {
+		// The stream's consumer_limits are both maximums and defaults for its consumers. Remove them if either would
+		// interfere:
+		//   - A consumer without MaxAckPending would inherit the stream's.
+		//   - A consumer without an inactive threshold would inherit one, and could expire. A consumer with a threshold
+		//     gets a huge one to survive the restore, and that would exceed the maximum.
+		wouldInheritMaxAckPending := final.ConsumerLimits.MaxAckPending > 0 && consumer.MaxAckPending == 0
+		if final.ConsumerLimits.InactiveThreshold > 0 || wouldInheritMaxAckPending {
 			changes["consumer_limits"] = jsapi.Fields{}
 		}
 
-		// The servers reject a consumer that delivers to one of its own stream's subjects.
+		// The servers reject a consumer that delivers to one of its own stream's subjects. Use a placeholder subject
+		// for the stream.
 		matchesDeliverSubject := func(subject string) bool { return wildcard.Matches(subject, consumer.DeliverSubject) }
 		if consumer.DeliverSubject != "" && slices.ContainsFunc(final.Subjects, matchesDeliverSubject) {
 			changes["subjects"] = []string{UnusedSubject(final.Name)}

@@ -24,7 +24,7 @@ const (
 type requiredMessages struct {
 	config            jsapi.StreamConfig
 	removingConsumers []consumerProgress // empty unless acknowledgements remove messages
-	began             time.Time
+	expiryBase        time.Time
 	byTimeLeft        map[time.Duration]*SequenceSet // keyed by the time from began until the messages expire
 }
 
@@ -33,10 +33,10 @@ type consumerProgress struct {
 	delivered uint64 // stream sequence of the last delivery
 }
 
-// newRequiredMessages returns an empty record of the messages that the stream must keep, given its temporary
+// newMustKeepSet returns an empty record of the messages that the stream must keep, given its temporary
 // configuration during the upload. Expiry times are measured from began.
-func (w *Writer) newRequiredMessages(began time.Time) *requiredMessages {
-	required := &requiredMessages{config: w.finalConfig().With(w.interimSettings()), began: began, byTimeLeft: map[time.Duration]*SequenceSet{}}
+func (w *Writer) newMustKeepSet(began time.Time) *requiredMessages {
+	required := &requiredMessages{config: w.finalConfig().With(w.interimSettings()), expiryBase: began, byTimeLeft: map[time.Duration]*SequenceSet{}}
 
 	// If acknowledgements remove messages, note how far each consumer has got, because those messages may be gone.
 	if required.config.RemovesConsumed() {
@@ -64,7 +64,7 @@ func (r *requiredMessages) add(m Message) {
 	// Group the messages by the time from the start of the upload until they expire, rounded down to expiryStep.
 	timeLeft := backuplogin.MaxSession // no upload outlasts its login
 	if lifetime, expires := m.lifetime(r.config); expires {
-		timeLeft = min(timeLeft, time.Unix(0, m.Nanos).Add(lifetime).Sub(r.began)).Truncate(expiryStep)
+		timeLeft = min(timeLeft, time.Unix(0, m.Nanos).Add(lifetime).Sub(r.expiryBase)).Truncate(expiryStep)
 	}
 	if timeLeft <= 0 {
 		return // already expired, or about to
@@ -85,7 +85,7 @@ func (r *requiredMessages) collect(m Message) error {
 // count returns how many of the messages in [from, to] cannot have expired yet.
 func (r *requiredMessages) count(from, to uint64, now time.Time) (count uint64) {
 	for timeLeft, set := range r.byTimeLeft {
-		if timeLeft > now.Sub(r.began)+expiryStep {
+		if timeLeft > now.Sub(r.expiryBase)+expiryStep {
 			count += set.CountIn(from, to)
 		}
 	}
@@ -96,7 +96,7 @@ func (r *requiredMessages) count(from, to uint64, now time.Time) (count uint64) 
 // removed them. present has the messages that were read back from the stream, and after is the stream's info at the end
 // of that read.
 func (w *Writer) countLost(present *requiredMessages, from uint64, after jsapi.StreamInfo) uint64 {
-	config := w.required.config
+	config := w.mustKeep.config
 
 	// A mirror, source or schedule may have added messages that pushed out uploaded ones.
 	var replaced uint64
@@ -115,6 +115,6 @@ func (w *Writer) countLost(present *requiredMessages, from uint64, after jsapi.S
 	}
 
 	// Compare how many unexpired messages the stream must have with how many it has, allowing for the replaced ones.
-	return subOrZero(w.required.count(from, w.LastSeq, after.Now),
+	return subOrZero(w.mustKeep.count(from, w.LastSeq, after.Now),
 		present.count(from, w.LastSeq, after.Now)+replaced)
 }

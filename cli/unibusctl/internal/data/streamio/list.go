@@ -45,24 +45,28 @@ func (c *Client) ListOnce(ctx context.Context, endpoint string) (all Listing, er
 	}
 }
 
-// fillFrom returns l with its missing items filled in from an earlier listing. An item stays missing only if both
-// listings miss it. Applications create, scale and delete streams and consumers all the time, so no single listing may
-// ever be complete.
+// fillFrom combines two listings of streams or consumers, because a single one may never be complete while applications
+// keep changing them. A listing's Missing field names the items whose servers didn't report their state. fillFrom
+// returns l with those items taken from the earlier listing, where possible.
 func (l Listing) fillFrom(earlier Listing) Listing {
+	// A missing stream can still have a stub entry, with its configuration but no state. So don't copy a stub from
+	// earlier, and remove l's stub when adding the real entry.
 	for _, s := range earlier.Streams {
 		if slices.Contains(l.Missing, s.Config.Name) && !slices.Contains(earlier.Missing, s.Config.Name) {
-			// Replace any entry that has only the configuration.
 			l.Streams = slices.DeleteFunc(l.Streams, func(other jsapi.StreamInfo) bool { return other.Config.Name == s.Config.Name })
 			l.Streams = append(l.Streams, s)
 		}
 	}
 
+	// A consumer's stub has an empty Name, so it never matches here, and needs no such care.
 	for _, c := range earlier.Consumers {
 		if slices.Contains(l.Missing, c.Name) {
 			l.Consumers = append(l.Consumers, c)
 		}
 	}
 
+	// An item stays missing only if it was missing earlier too. Otherwise it was either filled in above, or didn't
+	// exist at the time of the earlier listing.
 	l.Missing = slices.DeleteFunc(l.Missing, func(name string) bool { return !slices.Contains(earlier.Missing, name) })
 	return l
 }

@@ -24,9 +24,8 @@ var errUnsettled = wording.Reworded("the servers have not finished adding the st
 var ErrConsumerDropped = wording.Reworded("a server deleted the consumer, which can happen shortly after a server starts",
 	"the servers have dropped it, as one does that has just started").Err()
 
-// Replicate scales the uploaded stream and its consumers to their final numbers of replicas. For a large or interest
-// stream, it also waits until the leader reports that the followers have caught up. Otherwise, they may still be
-// copying when it returns.
+// Replicate scales the uploaded stream and its consumers to their final numbers of replicas. The new replicas may still
+// be copying when it returns, except for a large stream or one with interest retention, for which it waits.
 func (w *Writer) Replicate(ctx context.Context) (err error) {
 	replicas := w.finalConfig().Replicas
 	if w.permissions, err = w.Client.fetchPermissions(ctx); err != nil {
@@ -37,8 +36,11 @@ func (w *Writer) Replicate(ctx context.Context) (err error) {
 		return w.scaleConsumers(ctx)
 	}
 
-	// Scale the stream unless an earlier run has. The loop repeats only if the servers reject a setting that
-	// dropRejectedSetting can remove.
+	// Scale the stream, unless there is no leader or an earlier run has done it.
+	//
+	// The loop normally runs once. If the servers reject the update because of placement or max_msg_size,
+	// dropRejectedSetting unsets that setting in w.Changes and returns true, and the update is tried again. err keeps
+	// the last result.
 	info, err := w.Client.WaitForLeader(ctx, w.name())
 	for isDone := err != nil || info.Config.Replicas == replicas; !isDone; isDone = !w.dropRejectedSetting(err) {
 		changes := jsapi.Fields{"num_replicas": replicas, "placement": w.finalConfig().Placement}
@@ -48,6 +50,7 @@ func (w *Writer) Replicate(ctx context.Context) (err error) {
 		err = w.Client.UpdateStream(ctx, info.Config.With(changes))
 	}
 
+	// Each of the remaining steps runs only if all earlier ones have succeeded.
 	if err == nil {
 		err = w.waitUntilSettled(ctx)
 	}
@@ -55,9 +58,10 @@ func (w *Writer) Replicate(ctx context.Context) (err error) {
 		err = w.scaleConsumers(ctx)
 	}
 
-	// Wait for the followers of a large stream, or of an interest stream whose retention is temporarily changed.
+	// Wait for the followers in three cases: the stream has so many messages that it was uploaded to a pair of
+	// replicas, it has many bytes, or its interest retention is turned off until the replicas are complete.
 	if err == nil && (w.isPairUpload ||
-		w.Bytes > MaxSmallStream || w.mayDropNeededMessages()) {
+		w.Bytes > MaxSmallStreamBytes || w.suspendsInterestRetention()) {
 		_, err = w.waitForCopies(ctx, minCopyStartWait)
 	}
 	if err != nil {
@@ -97,7 +101,7 @@ func (w *Writer) waitUntilSettled(ctx context.Context) error {
 // mayHaveExpired reports whether c may have been deleted for inactivity. That can't happen if this writer uploaded c
 // with an extended inactive threshold.
 func (w *Writer) mayHaveExpired(c Consumer) bool {
-	isHeld := w.mayHaveCreatedStream && w.permissions.canUpdateConsumers
+	isHeld := w.mayHaveUploaded && w.permissions.canUpdateConsumers
 	return c.settings().InactiveThreshold > 0 && !isHeld
 }
 
@@ -141,23 +145,28 @@ func (w *Writer) CompareReplicas(byNode map[string]map[string]appstream.Holding)
 	return nil
 }
 
-// isReplicaComplete reports whether replica has all uploaded messages, its consumers are at their planned positions,
-// and it has the same creation time as the others. all has every reported replica of the stream.
+// isReplicaComplete reports whether one replica of a restored stream is ready. all has every reported replica of the
+// stream. The replica must:
+//   - have reached the last uploaded message;
+//   - lack no messages that another replica has;
+//   - have the same creation time as the others;
+//   - have its consumers at their planned positions.
 func (w *Writer) isReplicaComplete(replica appstream.Holding, all []appstream.Holding) bool {
-	// hasMore reports whether other has more messages than its newer sequence numbers explain, so that replica must
-	// lack some.
-	hasMore := func(other appstream.Holding) bool {
+	// Another replica may have more messages just because it is ahead. Being 2 sequences ahead explains 2 more
+	// messages. But if it has 5 more, then replica has lost some.
+	provesLoss := func(other appstream.Holding) bool {
 		return other.State.Messages > replica.State.Messages+subOrZero(other.State.LastSeq, replica.State.LastSeq)
 	}
 	isOlder := func(other appstream.Holding) bool { return other.Created.Before(replica.Created) }
 	isMisplaced := func(c jsapi.ConsumerInfo) bool { return !w.isAtPlannedPosition(c.Name, c.Position) }
 
-	// The creation time identifies the stream. If the stream began with one replica in this upload, all others were
-	// copied from that one, and must have the same time.
-	hasLaterCreationTime := (w.mayHaveCreatedStream || w.isPairUpload) && w.hasSingleReplicaPhase() &&
+	// If the replicas were all copied from a single one, their creation times must match. That is expected only if this
+	// writer did the upload, or finished an earlier run's upload to a pair of replicas, and then went through a single
+	// replica.
+	hasLaterCreationTime := (w.mayHaveUploaded || w.isPairUpload) && w.hasSingleReplicaPhase() &&
 		slices.ContainsFunc(all, isOlder)
 
-	return replica.State.LastSeq >= w.LastSeq && !slices.ContainsFunc(all, hasMore) &&
+	return replica.State.LastSeq >= w.LastSeq && !slices.ContainsFunc(all, provesLoss) &&
 		!hasLaterCreationTime && !slices.ContainsFunc(replica.Consumers, isMisplaced)
 }
 

@@ -20,27 +20,29 @@ const (
 	NewOrigin                        // a stream with none of the messages that the source has read, or no stream
 )
 
-// carrierMargin is how long the message that holds a source's position must remain unexpired to be relied on. The
+// positionMsgMargin is how long the message that holds a source's position must remain unexpired to be relied on. The
 // restore has to finish in that time.
-const carrierMargin = time.Hour
+const positionMsgMargin = time.Hour
 
-// SetSite records that the source copies from a stream at a remote site. found says whether the site still has the
-// stream that the source has read. config belongs to the stream that has the source. SetSite sets IsOtherOrigin, and
-// notes whether messages may be copied twice.
-func (p *SourcePosition) SetSite(site bus.Handle, found FoundOrigin, config jsapi.StreamConfig) {
-	// carrierMsg is the copied message whose header holds the source's position. A complete header also identifies the
-	// site's stream, and can be relied on unless the message expires during the restore. A restore never replaces a
-	// site's stream, so such a header is kept, and the servers compare the identity themselves whenever the site
-	// connects.
-	words, _ := sourceWords(p.carrierMsg.Header)
-	headerHasIdentity := len(words) == sourceHeaderWords && !p.carrierMsg.IsExpired(config, time.Now().Add(carrierMargin))
+// SetSite prepares the restore of a source that copies from a stream (its origin) at a remote site. The site may have
+// recreated that stream since the backup, and then the saved position is meaningless. atSite says whether the site
+// still has the same stream, as far as is known. config belongs to the stream that is being restored.
+func (p *SourcePosition) SetSite(site bus.Handle, atSite FoundOrigin, config jsapi.StreamConfig) {
+	// The position is saved in the Nats-Stream-Source header of the last copied message. A complete header also holds
+	// the origin's identity. That is of use only if the message doesn't expire during the restore.
+	words, _ := sourceWords(p.positionMsg.Header)
+	headerHasIdentity := len(words) == sourceHeaderWords && !p.positionMsg.IsExpired(config, time.Now().Add(positionMsgMargin))
 
 	p.site = site
-	p.IsOtherOrigin = headerHasIdentity || found != SameOrigin
 
-	// Messages may repeat if some were already copied, and neither the header nor the site confirms that the stream is
-	// the same. A source with its own consumer is safe, because it takes its position from that consumer.
-	p.mayRepeat = !headerHasIdentity && found == UnknownOrigin && p.Reached > 0 && p.Consumer == nil
+	// With IsOriginUnverified, the restore doesn't vouch for the position: it leaves the identity in the header, or
+	// else reads the origin from its start. So set it if the site hasn't confirmed the stream. Also set it if the
+	// header has the identity, because the servers can then check it themselves each time the site connects.
+	p.IsOriginUnverified = headerHasIdentity || atSite != SameOrigin
+
+	// Messages may be copied twice if some were copied already, and neither the header nor the site can tell whether
+	// the stream is the same. A source with its own consumer is safe, because it takes its position from that consumer.
+	p.mayRepeat = !headerHasIdentity && atSite == UnknownOrigin && p.Reached > 0 && p.Consumer == nil
 }
 
 // describe returns the name of the source's origin, with its site if it has one.
@@ -56,7 +58,7 @@ func (p SourcePosition) siteWarning() string {
 	switch {
 	case !p.mayRepeat:
 		return ""
-	case p.carrierSeq > 0: // a message holds the position, so the server would ignore opt_start_seq
+	case p.positionMsgSeq > 0: // a message holds the position, so the server would ignore opt_start_seq
 		return fmt.Sprintf("it may get the messages of %s up to %d again, because the site couldn't confirm that it still has the same stream",
 			p.describe(), p.Reached)
 	}

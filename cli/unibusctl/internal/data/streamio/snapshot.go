@@ -24,8 +24,8 @@ const (
 	// SnapshotWindow is how many bytes of a snapshot may be in flight. It is small, because the connection's pings
 	// wait behind these bytes.
 	SnapshotWindow = 1 << 20
-	// MaxSmallStream is the stream size up to which the round trips around a transfer take as long as its bytes do.
-	MaxSmallStream = 4 << 20
+	// MaxSmallStreamBytes is the stream size up to which the round trips around a transfer take as long as its bytes do.
+	MaxSmallStreamBytes = 4 << 20
 
 	// The server abandons a snapshot after 5 s without an acknowledgement, and can't resume it. So while the backup's
 	// output is blocked, one small chunk is still accepted every keepAliveInterval. maxBufferedChunks of them take 64
@@ -39,7 +39,7 @@ const (
 
 // WindowFor returns how many bytes may be in flight for a stream of this size. A small stream leaves room for others.
 func WindowFor(streamBytes int64) int64 {
-	if streamBytes <= MaxSmallStream {
+	if streamBytes <= MaxSmallStreamBytes {
 		return SnapshotWindow / 2
 	}
 	return SnapshotWindow

@@ -66,15 +66,15 @@ type SourcePosition struct {
 	jsapi.Origin
 	Reached uint64 // the last sequence read from the origin
 	IsExact bool   // if false, the stream may have read and then removed later messages
-	// IsOtherOrigin is set by the caller if the origin may not be the same stream any more, so that it may have
+	// IsOriginUnverified is set by the caller if the origin may not be the same stream any more, so that it may have
 	// different messages up to Reached.
-	IsOtherOrigin bool
+	IsOriginUnverified bool
 
-	headerWords []string // the origin's name, filter and transform, as they appear in a sourceHeader
-	latestSeq   uint64   // the stream's last message from the origin
-	carrierSeq  uint64   // the last such message that isn't too large to keep its sourceHeader, or 0
-	carrierMsg  Message  // only the time and header of the message at carrierSeq
-	hasGap      bool     // messages after latestSeq have been removed
+	nameFilterTransform []string // the origin's name, filter and transform, as they appear in a sourceHeader
+	lastCopiedSeq       uint64   // the stream's last message from the origin
+	positionMsgSeq      uint64   // the last such message that isn't too large to keep its sourceHeader, or 0
+	positionMsg         Message  // only the time and header of the message at positionMsgSeq
+	hasRemovalsAfter    bool     // messages after lastCopiedSeq have been removed
 
 	site      bus.Handle // see SetSite
 	mayRepeat bool       // the site's messages up to Reached may be copied again
@@ -101,9 +101,9 @@ func headerWordsOf(s jsapi.Selection) []string {
 
 // newSourcePosition returns an empty position for the source o.
 func newSourcePosition(o jsapi.Origin) SourcePosition {
-	p := SourcePosition{Origin: o, headerWords: headerWordsOf(o.Selection)}
+	p := SourcePosition{Origin: o, nameFilterTransform: headerWordsOf(o.Selection)}
 	if o.Consumer != nil {
-		p.headerWords[0] += ":C=" + sys.PeerID(o.Consumer.Name)
+		p.nameFilterTransform[0] += ":C=" + sys.PeerID(o.Consumer.Name)
 	}
 	return p
 }
@@ -111,11 +111,14 @@ func newSourcePosition(o jsapi.Origin) SourcePosition {
 // matchesHeader reports whether a Nats-Stream-Source header with these words belongs to this source. Headers from
 // nats-server 2.9 have only the name and the sequence.
 func (p SourcePosition) matchesHeader(words []string) bool {
-	return len(words) > 0 && words[0] == p.headerWords[0] && (len(words) < 4 || slices.Equal(words[2:4], p.headerWords[1:]))
+	return len(words) > 0 && words[0] == p.nameFilterTransform[0] && (len(words) < 4 || slices.Equal(words[2:4], p.nameFilterTransform[1:]))
 }
 
-// FindSources works out how far the stream has read each of its sources, from its messages and from the positions that
-// its server reported. reported is nil if there is no such report.
+// FindSources works out how far the stream has read each stream that it sources (an origin), so that a restored copy
+// can resume there. The result's Reached field is that position, as a sequence in the origin.
+//
+// There are two kinds of evidence. Each copied message has a header with its sequence in the origin, but the newest
+// such messages may have been removed. And the server may have reported the positions, or else reported is nil.
 func (s Stream) FindSources(reported *SourcePositions, read ReadFunc) ([]SourcePosition, error) {
 	if len(s.Config.Sources) == 0 {
 		return nil, nil
@@ -126,10 +129,10 @@ func (s Stream) FindSources(reported *SourcePositions, read ReadFunc) ([]SourceP
 		positions = append(positions, newSourcePosition(o))
 	}
 
-	// Find the latest message from each source, whose header has the position in that source.
-	messagesAfter := make([]uint64, len(positions)) // for each source, the number of messages after its latest one
+	// Read all messages, and remember the last one from each source.
+	messagesAfter := make([]uint64, len(positions)) // for each source, how many messages follow its last one
 	err := read(func(m Message) error {
-		words, seq := sourceWords(m.Header)
+		words, originSeq := sourceWords(m.Header)
 		for i := range positions {
 			messagesAfter[i]++
 			p := &positions[i]
@@ -138,26 +141,36 @@ func (s Stream) FindSources(reported *SourcePositions, read ReadFunc) ([]SourceP
 			}
 
 			messagesAfter[i] = 0
-			p.latestSeq = m.Seq
-			p.Reached = seq
-			if s.keepsSourceHeader(m) { // a message that is too large would lose its header
-				p.carrierSeq = m.Seq
-				p.carrierMsg = Message{Nanos: m.Nanos, Header: append(p.carrierMsg.Header[:0], m.Header...)}
+			p.lastCopiedSeq = m.Seq // a sequence in this stream
+			p.Reached = originSeq   // a sequence in the origin
+
+			// Also remember the message as the one that will hold the position after a restore, unless it is so large
+			// that it would lose its header.
+			if s.keepsSourceHeader(m) {
+				p.positionMsgSeq = m.Seq
+				p.positionMsg = Message{Nanos: m.Nanos, Header: append(p.positionMsg.Header[:0], m.Header...)}
 			}
 		}
 		return nil
 	})
 
-	// Prefer the reported position, unless a message from that source arrived after the report.
 	for i := range positions {
 		p := &positions[i]
-		p.hasGap = s.LastSeq-p.latestSeq > messagesAfter[i] // messages after the source's latest one have been removed
+
+		// Say that a source's last message is 90, and the stream ends at 100. If fewer than 10 messages follow it, some
+		// were removed, and those may have come from this source.
+		p.hasRemovalsAfter = s.LastSeq-p.lastCopiedSeq > messagesAfter[i]
+
+		// Prefer the reported position, unless a message from the source arrived after the report.
 		reportedSeq, isReported := reported.lookup(p.Origin)
-		if reportedSeq > 0 && p.latestSeq <= reported.LastSeq {
+		if reportedSeq > 0 && p.lastCopiedSeq <= reported.LastSeq {
 			p.Reached = reportedSeq
 		}
-		isAtConfiguredStart := isReported && p.latestSeq == 0 && p.StartSeq > 0
-		p.IsExact = !p.hasGap || reportedSeq > 0 || isAtConfiguredStart // nothing was removed, or the position is known anyway
+
+		// The position is exact if nothing was removed, or if the server reported it. A report of 0 counts too if the
+		// source has copied nothing, and is still waiting at its configured start.
+		isAtConfiguredStart := isReported && p.lastCopiedSeq == 0 && p.StartSeq > 0
+		p.IsExact = !p.hasRemovalsAfter || reportedSeq > 0 || isAtConfiguredStart
 	}
 	return positions, err
 }
@@ -172,7 +185,7 @@ func (s Stream) keepsSourceHeader(m Message) bool {
 // large.
 func (w *Writer) noteLostPosition(m Message) {
 	for i := range w.Sources {
-		if p := &w.Sources[i]; p.carrierSeq == m.Seq && !bytes.Contains(m.Header, []byte(sourceHeader)) {
+		if p := &w.Sources[i]; p.positionMsgSeq == m.Seq && !bytes.Contains(m.Header, []byte(sourceHeader)) {
 			w.addNote("it may get messages of %s again, because its message %d is too large to hold that position", p.Name, m.Seq)
 		}
 	}
@@ -187,58 +200,81 @@ func (p *SourcePosition) CatchUp(end uint64) {
 }
 
 // requiredStartSeq returns the opt_start_seq that a restored stream's source needs in order to resume at the right
-// message, or 0 if it needs none. The server normally finds the position in the Nats-Stream-Source header of a stored
-// message (the carrier). The setting is needed when there is no such message. carrierExpires is true if that message
-// will expire too soon to be relied on.
-func (p SourcePosition) requiredStartSeq(carrierExpires bool) uint64 {
-	hasCarrier := p.carrierSeq > 0 && !carrierExpires
-	isUntouched := p.latestSeq == 0 && !p.hasGap // there is no sign that the source ever delivered a message
+// message, or 0 if it needs none.
+//
+// The server normally finds where to resume in the header of the last message that it copied from the origin. The
+// setting is needed only if no such message will be there. positionMsgExpires is true if there is one, but it expires
+// too soon.
+func (p SourcePosition) requiredStartSeq(positionMsgExpires bool) uint64 {
+	hasPositionMsg := p.positionMsgSeq > 0 && !positionMsgExpires
 
+	// The source never delivered anything if the stream has no message from it, and none can have been removed.
+	isUntouched := p.lastCopiedSeq == 0 && !p.hasRemovalsAfter
+
+	// Resume after the last sequence that was read. But if the origin may have been replaced, read it from its start.
 	next := p.Reached + 1
-	if p.IsOtherOrigin { // the origin may have been replaced, so read it from its start
+	if p.IsOriginUnverified {
 		next = 1
 	}
 
-	// The configured start may already be late enough. And a source with its own consumer takes its position from that
-	// consumer.
+	// The source's own start setting is enough if it is at or after next. A start time is enough too when reading from
+	// the start, because opt_start_seq 1 would add nothing to it.
 	hasSufficientStart := p.StartSeq >= next || (p.StartTime != nil && next == 1)
-	if p.Consumer != nil || hasCarrier || isUntouched || hasSufficientStart {
+
+	// The setting is also unnecessary for a source with its own consumer, because that consumer holds the position.
+	if p.Consumer != nil || hasPositionMsg || isUntouched || hasSufficientStart {
 		return 0
 	}
 	return next
 }
 
-// DuplicatesWarning explains to the user why the new stream may copy messages from this source a second time. It
-// returns "" if there is no such risk.
+// DuplicatesWarning returns a warning for the user if a restored stream may copy messages from this source a second
+// time, and otherwise "". In the texts, "it" is the restored stream, and p.describe() names the origin, the stream that
+// it copies from.
 func (p SourcePosition) DuplicatesWarning() string {
 	switch {
-	case p.site != "" && p.IsOtherOrigin && p.IsExact: // the origin is at a remote site
+	case p.site != "" && p.IsOriginUnverified && p.IsExact:
+		// The position is known, but the origin is at a remote site, which may have recreated it. Sites have their own
+		// advice.
 		return p.siteWarning()
-	case p.IsOtherOrigin && p.Reached > 0: // the origin may have been replaced by another stream
+	case p.IsOriginUnverified && p.Reached > 0:
+		// The origin may have been replaced by another stream, and would then be read from its start. That repeats the
+		// messages up to Reached.
 		return fmt.Sprintf("it may get all messages of %s again, because that is not known to be the stream which it has read up to %d",
 			p.describe(), p.Reached)
-	case !p.IsExact && p.Consumer == nil: // the stream may have read, and then removed, messages beyond the known position
+	case !p.IsExact && p.Consumer == nil:
+		// The saved position may be too early, because the newest copied messages, which would show it, may have been
+		// removed. Those would be copied again. A source with its own consumer isn't affected, because that consumer
+		// holds the position.
 		return fmt.Sprintf("it may get messages of %s again that it has removed, because it was not known to have all of them",
 			p.describe())
 	}
 	return ""
 }
 
-// setSourceStarts sets opt_start_seq for each source whose position isn't held by the header of a stored message. It
-// also adds notes about these changes, and about possible duplicates.
+// setSourceStarts makes sure that each source of the restored stream resumes where it stopped. The server normally
+// finds that position in the header of the last message that it copied (positionMsg). Where that message is gone, or
+// will expire, this sets the source's opt_start_seq instead. It adds notes for the user about that, and about possible
+// duplicates.
 func (w *Writer) setSourceStarts() {
-	// A stored message holds a position only if it doesn't expire before every replica has received it.
-	replicatedBy := time.Now().Add(2 * TransferTimeout(w.Bytes))
-	configs := make([]json.RawMessage, len(w.Sources))
+	// Estimate the time by which every replica will have the messages. positionMsg must last until then.
+	restoreDoneBy := time.Now().Add(2 * TransferTimeout(w.Bytes))
+	configs := make([]json.RawMessage, len(w.Sources)) // the JSON configuration of each source
 	for i, p := range w.Sources {
 		configs[i] = p.Raw
 		if warning := p.DuplicatesWarning(); warning != "" {
 			w.addNote("%s", warning)
 		}
 
-		if start := p.requiredStartSeq(p.carrierMsg.IsExpired(w.Config, replicatedBy)); start > 0 {
+		if start := p.requiredStartSeq(p.positionMsg.IsExpired(w.Config, restoreDoneBy)); start > 0 {
 			configs[i] = jsapi.WithFields(p.Raw, jsapi.Fields{"opt_start_seq": start, "opt_start_time": nil})
+
+			// Override the stream's sources only if one has changed. This stores the slice itself, so the entries that
+			// the loop has yet to fill in will be included.
 			w.Changes["sources"] = configs
+
+			// The first note tells the user to keep the setting until a new message has come from the origin. For an
+			// origin at a remote site, the second says what to do then.
 			w.noteSourceStart(p.describe(), start)
 			if p.site != "" && start > 1 {
 				w.addNote("after that, set opt_start_seq back to 1, or the source will skip messages if site %s replaces its disk", p.site)
@@ -253,9 +289,12 @@ func (w *Writer) noteSourceStart(origin string, start uint64) {
 		"its programs must keep that setting until a new message has come from there", origin, start)
 }
 
-// withSourcePositions returns m with its Nats-Stream-Source header adjusted for the new stream. The last usable message
-// from each source (its carrier) gets the position at which the source resumes. The origin's identity is normally
-// removed, because the server would not trust the position if the origin was restored too.
+// withSourcePositions adjusts a message for upload, if the stream copied it from a source. Such a message has a
+// Nats-Stream-Source header with a position (its sequence in the origin stream), and usually the origin's identity.
+//
+// The server resumes a source from that header in the source's last message (positionMsgSeq), so that message gets the
+// position at which to resume. If the header's identity doesn't match the origin, the server ignores the position and
+// starts over. Without an identity, it trusts the position.
 func withSourcePositions(m Message, positions []SourcePosition) Message {
 	if len(positions) == 0 {
 		return m
@@ -267,33 +306,40 @@ func withSourcePositions(m Message, positions []SourcePosition) Message {
 		return m
 	}
 
-	p := positions[i]
+	source := positions[i]
 	switch {
-	case p.IsOtherOrigin && len(words) == sourceHeaderWords: // the header is complete, so it includes the origin's identity
-		// The origin may be a different stream, so keep its identity for the server to compare.
-		if p.site != "" && p.carrierSeq == m.Seq { // a source at a remote site also gets its position
-			m.Header = p.withPosition(m.Header, p.Reached)
+	case source.IsOriginUnverified && len(words) == sourceHeaderWords:
+		// The origin may have been replaced, and the header has an identity. Keep it, so that the server can find out.
+		if source.site != "" && source.positionMsgSeq == m.Seq { // for an origin at a remote site, also update the position
+			m.Header = source.withPosition(m.Header, source.Reached)
 		}
 		return m
-	case p.IsOtherOrigin && p.carrierSeq == m.Seq:
-		// An earlier restore or migration removed the identity, and trusting the position could skip messages.
+	case source.IsOriginUnverified && source.positionMsgSeq == m.Seq:
+		// The origin may have been replaced, but an earlier restore removed the identity. Trusting the position could
+		// skip messages, so add an identity that matches nothing.
 		m.Header = withUnknownIdentity(m.Header)
 		return m
-	case p.carrierSeq == m.Seq:
-		m.Header = p.withPosition(m.Header, p.Reached)
+	case source.positionMsgSeq == m.Seq:
+		// The origin is known to have the same messages, so set the position.
+		m.Header = source.withPosition(m.Header, source.Reached)
 	}
+
+	// Remove the identity. If the origin was restored too, it has a new one, and the server would needlessly start
+	// over.
 	return WithoutSourceIdentity(m)
 }
 
-// withPosition returns a message header in which the sequence of Nats-Stream-Source is seq. That value's words are
-// ORIGIN SEQUENCE FILTER TRANSFORM SUBJECT IDENTITY. If it has the short form that nats-server 2.9 wrote, the filter
-// and transform are added.
+// withPosition returns a message header whose Nats-Stream-Source value has seq as its sequence. That value consists of
+// the words ORIGIN SEQUENCE FILTER TRANSFORM SUBJECT IDENTITY. For example, with seq 9, "orders 7 > >" becomes "orders
+// 9 > >".
 func (p SourcePosition) withPosition(header []byte, seq uint64) []byte {
 	return editSourceWords(header, func(words []string) []string {
+		// nats-server 2.9 wrote a short form, without FILTER and TRANSFORM. Keep its ORIGIN and SEQUENCE, and add those
+		// two from the source's configuration.
 		if len(words) < 4 {
-			words = append(words[:2], p.headerWords[1:]...)
+			words = append(words[:2], p.nameFilterTransform[1:]...)
 		}
-		words[1] = strconv.FormatUint(seq, 10)
+		words[1] = strconv.FormatUint(seq, 10) // SEQUENCE
 		return words
 	})
 }

@@ -81,7 +81,7 @@ func TestSourceGoesOnWhereItWas(t *testing.T) {
 			}
 			return nil
 		})
-		if w.Sources[0].IsOtherOrigin = c.isOtherOrigin; c.isCaughtUp {
+		if w.Sources[0].IsOriginUnverified = c.isOtherOrigin; c.isCaughtUp {
 			w.Sources[0].CatchUp(50)
 		}
 		w.setSourceStarts()
@@ -111,7 +111,7 @@ func TestLargeMessageCarriesNoPosition(t *testing.T) {
 		})
 		w.setSourceStarts()
 		p := w.Sources[0]
-		if got := fmt.Sprintf("carrier %d, reached %d, start %d", p.carrierSeq, p.Reached, w.finalConfig().Sources[0].StartSeq); got != want || !p.IsExact {
+		if got := fmt.Sprintf("carrier %d, reached %d, start %d", p.positionMsgSeq, p.Reached, w.finalConfig().Sources[0].StartSeq); got != want || !p.IsExact {
 			t.Errorf("%s, want %s", got, want)
 		}
 	}

@@ -51,37 +51,37 @@ type startSearch struct {
 	settings jsapi.ConsumerConfig
 	stream   *Stream
 
-	previousSeq         uint64      // the last message seen so far
-	delivered           SequenceSet // messages that match the consumer's filter, up to its last delivery
-	lastBeforeStartTime uint64
-	lastBeforeCreation  Message           // without its contents
-	preexisting         SequenceSet       // messages that match the filter and are older than the consumer
-	lastBySubject       map[string]uint64 // the last preexisting message of each subject; nil if not needed, or if there are too many
+	previousSeq            uint64      // the last message seen so far
+	delivered              SequenceSet // messages that match the consumer's filter, up to its last delivery
+	lastSeqBeforeStartTime uint64
+	lastBeforeCreation     Message           // without its contents
+	preexisting            SequenceSet       // messages that match the filter and are older than the consumer
+	lastBySubject          map[string]uint64 // the last preexisting message of each subject; nil if not needed, or if there are too many
 }
 
 func newStartSearch(c Consumer, original *Stream) *startSearch {
 	s := &startSearch{Consumer: c, settings: jsapi.ConsumerConfigOf(c.Config), stream: original}
-	if s.skipsReplacedValues() {
+	if s.isLastPerSubject() {
 		s.lastBySubject = map[string]uint64{}
 	}
 	return s
 }
 
-// skipsReplacedValues reports whether the consumer started with the last message of each subject, and so skipped older
+// isLastPerSubject reports whether the consumer started with the last message of each subject, and so skipped older
 // ones. It also requires the consumer's creation time, from which the skipped messages are worked out.
-func (s *startSearch) skipsReplacedValues() bool {
+func (s *startSearch) isLastPerSubject() bool {
 	return s.settings.DeliverPolicy == "last_per_subject" && s.stream.Config.MaxPerSubject != 1 && !s.Created.IsZero()
 }
 
-// hasLostStart reports whether the consumer's start is unknown: its saved position is 0, possibly only because its
+// isStartUnknown reports whether the consumer's start is unknown: its saved position is 0, possibly only because its
 // first message is unacknowledged.
-func (s *startSearch) hasLostStart() bool {
+func (s *startSearch) isStartUnknown() bool {
 	isKnownToBeUnread := !s.Created.IsZero() && s.Unacknowledged == 0
 	return s.State.Delivered.Stream == 0 && !isKnownToBeUnread
 }
 
 func (s *startSearch) needsMessages() bool {
-	return s.lastBySubject != nil || (s.hasLostStart() && !s.hasFixedStart())
+	return s.lastBySubject != nil || (s.isStartUnknown() && !s.hasFixedStart())
 }
 
 // hasFixedStart reports whether the consumer's start follows from its settings alone.
@@ -108,14 +108,15 @@ func matchesFilter(c jsapi.ConsumerConfig, subject string) bool {
 	return slices.ContainsFunc(c.Filters, func(filter string) bool { return wildcard.Matches(filter, subject) })
 }
 
-// add updates the search with the stream's next message.
+// add feeds the stream's next message to the search for where a consumer started. The search collects the messages that
+// are older than the consumer, and those that were delivered to it.
 func (s *startSearch) add(m Message) {
 	storedAt := time.Unix(0, m.Nanos)
-	// Timestamps may go backwards after a leader change. So lastBeforeStartTime and lastBeforeCreation advance only
-	// while they still point at the previous message, that is, while every message so far was before the time in
-	// question.
-	if storedAt.Before(s.settings.StartTime) && s.lastBeforeStartTime == s.previousSeq {
-		s.lastBeforeStartTime = m.Seq
+	// Track the last message before the consumer's start time, and the last before its creation. Timestamps may go
+	// backwards after a leader change, so each marker must stop for good at the first message that is too new. With the
+	// times 1, 2, 6, 4 and a limit of 5, it stops at the time 2. A marker has stopped once it differs from previousSeq.
+	if storedAt.Before(s.settings.StartTime) && s.lastSeqBeforeStartTime == s.previousSeq {
+		s.lastSeqBeforeStartTime = m.Seq
 	}
 
 	isPreexisting := storedAt.Before(s.Created) && s.lastBeforeCreation.Seq == s.previousSeq
@@ -124,8 +125,8 @@ func (s *startSearch) add(m Message) {
 		s.lastBeforeCreation = Message{Seq: m.Seq, Nanos: m.Nanos}
 	}
 
-	// Of the messages that match the consumer's filter, record those that it has been delivered, and those that predate
-	// it.
+	// Of the messages that match the consumer's filter, record those that were delivered to it, and those that are
+	// older than it. Reached is the consumer's last delivery.
 	isDelivered := m.Seq <= s.Reached.Stream
 	isRelevant := isPreexisting || isDelivered
 	if !isRelevant || !matchesFilter(s.settings, m.Subject) {
@@ -139,6 +140,8 @@ func (s *startSearch) add(m Message) {
 		return
 	}
 	s.preexisting.Add(m.Seq)
+
+	// For a last_per_subject consumer, also track each subject's last message. The map is nil for other consumers.
 	if s.lastBySubject != nil {
 		s.lastBySubject[m.Subject] = m.Seq
 	}
@@ -155,96 +158,114 @@ func (s *startSearch) canLocateCreation() bool {
 	return !s.Created.IsZero() && s.stream.Config.Mirror == nil && !wasRestored
 }
 
-// state returns the delivery state with which to restore the consumer. warning is set if the consumer may get messages
-// from before its original start.
-func (s *startSearch) state() (restoredState jsapi.ConsumerState, warning string) {
-	restoredState.Position = s.State
-	position := s.State.Delivered.Stream
-	if s.hasLostStart() { // the saved position is 0, which may only mean that its first message is unacknowledged
-		position, warning = s.findStart()
+// deriveState returns the delivery state with which to restore the consumer, based on its saved position (s.State).
+// warning is set if the consumer may get messages from before its original start.
+func (s *startSearch) deriveState() (restored jsapi.ConsumerState, warning string) {
+	// Start from the saved position, and work out the stream sequence after which the consumer resumes.
+	restored.Position = s.State
+	resumeAfter := s.State.Delivered.Stream
+
+	// A saved position is rewound to the ack floor. So a consumer that started at message 500, and has acknowledged
+	// nothing, is saved as 0. Find its real start, or it would get messages 1 to 499.
+	if s.isStartUnknown() {
+		resumeAfter, warning = s.findStart()
 	}
 
 	// Honor opt_start_seq, even if the stream hasn't reached that sequence.
-	position = max(position, subOrZero(s.settings.StartSeq, 1))
-	if s.State.Delivered.Consumer == 0 && s.settings.DeliverPolicy != "all" {
-		restoredState.AckFloor.Stream = position // nothing was delivered yet; let the next backup know the start
-	}
-	restoredState.Delivered.Stream = position
+	resumeAfter = max(resumeAfter, subOrZero(s.settings.StartSeq, 1))
 
-	// A last_per_subject consumer may not have received all of its initial values (the last message of each subject at
-	// its creation) yet.
-	switch {
-	case !s.skipsReplacedValues() || position >= s.preexisting.last: // another policy, or it has received them all
-		return restoredState, warning
-	case s.lastBySubject != nil && s.canLocateCreation(): // the initial values are known
-		return s.skipReplacedValues(restoredState)
+	// If nothing was delivered yet, also put the start into the ack floor, so that the next backup saves it.
+	if s.State.Delivered.Consumer == 0 && s.settings.DeliverPolicy != "all" {
+		restored.AckFloor.Stream = resumeAfter
 	}
-	return restoredState, replacedValuesWarning
+	restored.Delivered.Stream = resumeAfter
+
+	// A last_per_subject consumer begins with its initial values: the last message of each subject at the time of its
+	// creation. If it hasn't received them all, it should get the rest, but not the older messages that they replaced.
+	switch {
+	case !s.isLastPerSubject() || resumeAfter >= s.preexisting.last: // another policy, or it has received them all
+		return restored, warning
+	case s.lastBySubject != nil && s.canLocateCreation(): // we know which messages they are
+		return s.withRemainingInitialValues(restored)
+	}
+	return restored, replacedValuesWarning
 }
 
 const replacedValuesWarning = "may also get values that had been replaced when it was made"
 
-// findStart works out where a consumer started when its saved state doesn't say. It returns the last sequence before
-// that start, which is 0 for the beginning of the stream. warning is set if the start can't be determined.
+// findStart works out where a consumer started, when its saved position doesn't say. It returns the sequence just
+// before the consumer's first message, or 0 for the beginning of the stream. warning is set if the start can't be
+// determined.
+//
+// It relies mainly on the deliver policy and the messages' timestamps, and checks the result against the delivery
+// counts.
 func (s *startSearch) findStart() (position uint64, warning string) {
 	policy := s.settings.DeliverPolicy
-	// If the start time was still in the future at creation, nats-server began with the next message instead.
+	// A start time counts only if it was in the past at the consumer's creation. Otherwise nats-server began with the
+	// next message.
 	startsInPast := policy == "by_start_time" && (s.Created.IsZero() || s.settings.StartTime.Before(s.Created))
 
-	// Counting back from the last delivery gives bounds for the start. The consumer's first message is at most its
-	// number of first deliveries (Reached.Consumer minus redeliveries) back, and at least its number of unacknowledged
-	// messages. Both bounds are the sequence just before that message.
-	earliest := subOrZero(s.delivered.nthLast(subOrZero(s.Reached.Consumer, uint64(s.Redelivered))), 1)
-	latest := subOrZero(s.delivered.nthLast(uint64(s.Unacknowledged)), 1)
+	// Count back from the last delivered message to find bounds for the start. Say that this was message 100, after 12
+	// deliveries (Reached.Consumer), of which 2 were repeats, and that 4 messages are unacknowledged. The consumer has
+	// then received at most 10 messages and at least 4, so it began between 91 and 97. nthLast(n) finds those, and
+	// subtracting 1 gives the positions 90 and 96.
+	earliestPossible := subOrZero(s.delivered.nthLast(subOrZero(s.Reached.Consumer, uint64(s.Redelivered))), 1)
+	latestPossible := subOrZero(s.delivered.nthLast(uint64(s.Unacknowledged)), 1)
 
 	switch {
 	case policy == "all", policy == "by_start_sequence", s.stream.Messages == 0:
 		return 0, "" // the settings are enough, or there is nothing to skip
 	case startsInPast:
-		return s.lastBeforeStartTime, ""
+		return s.lastSeqBeforeStartTime, ""
 	case s.Created.IsZero():
 		return 0, "begins with the first message of the stream, because this backup does not say where it had begun"
 	case policy == "last_per_subject":
-		return 0, "" // skipReplacedValues adjusts this
+		return 0, "" // the caller works out the initial messages for this policy
 	case !s.canLocateCreation(): // the timestamps don't show which messages predate the consumer
-		return earliest, ""
-	case policy == "last" && earliest < s.preexisting.last:
-		position = s.preexisting.last - 1 // it started with the last message that existed at its creation
+		return earliestPossible, ""
+	case policy == "last" && earliestPossible < s.preexisting.last:
+		// It started with the last matching message that existed at its creation. The counts must allow for that
+		// message having been delivered.
+		position = s.preexisting.last - 1
 	default:
 		position = s.lastBeforeCreation.Seq // it started with the first message after its creation
 	}
 
 	// If the timestamps contradict the counts, the servers' clocks differ. Prefer duplicates to skipped messages.
-	if position > latest {
-		return earliest, ""
+	if position > latestPossible {
+		return earliestPossible, ""
 	}
 	return position, ""
 }
 
-// skipReplacedValues adjusts the state with which a last_per_subject consumer is restored. Such a consumer starts with
-// initial values: the last message of each subject when it was created. It should get only those that it hasn't
-// received yet, and not the older messages that they replaced. The result includes a warning if it may get replaced
-// values too.
-func (s *startSearch) skipReplacedValues(state jsapi.ConsumerState) (jsapi.ConsumerState, string) {
-	undelivered := slices.DeleteFunc(slices.Sorted(maps.Values(s.lastBySubject)),
+// withRemainingInitialValues adjusts the state for restoring a last_per_subject consumer. Such a consumer begins with
+// its initial values: the last message of each subject at its creation. It should get those that it hasn't received
+// yet, but not older messages of the same subjects. The string is a warning if that can't be arranged.
+//
+// The caller ensures that at least one initial value remains.
+func (s *startSearch) withRemainingInitialValues(state jsapi.ConsumerState) (jsapi.ConsumerState, string) {
+	// Find the sequences of the remaining initial values, in order.
+	remaining := slices.DeleteFunc(slices.Sorted(maps.Values(s.lastBySubject)),
 		func(seq uint64) bool { return seq <= state.Delivered.Stream })
 
-	// Move the consumer to just before the first undelivered value. That is enough if no replaced value lies among the
-	// rest.
-	state.Delivered.Stream = undelivered[0] - 1
-	state.AckFloor.Stream = undelivered[0] - 1
-	if s.preexisting.CountIn(undelivered[0], s.preexisting.last) == uint64(len(undelivered)) {
+	// Move the consumer to just before the first of them.
+	state.Delivered.Stream = remaining[0] - 1
+	state.AckFloor.Stream = remaining[0] - 1
+
+	// That is enough if no other matching messages lie between them. For example, if 5, 6 and 8 remain, count the
+	// messages from 5 to 8. If there are four, then 7 is an outdated value, which must be skipped.
+	if s.preexisting.CountIn(remaining[0], s.preexisting.last) == uint64(len(remaining)) {
 		return state, ""
 	}
 
-	// nats-server keeps the list of initial values only in memory, and can't restore it. So restore them as delivered
-	// and long overdue, which makes the server redeliver exactly those messages. That only works if the consumer allows
-	// redelivery.
+	// nats-server keeps the list of initial values only in memory, so it can't be restored. Instead, mark the remaining
+	// values as delivered long ago and never acknowledged. The server then redelivers exactly those. This needs a
+	// consumer that allows redelivery.
 	if s.settings.AckPolicy == "none" || s.settings.MaxDeliver == 1 {
 		return state, replacedValuesWarning
 	}
 	state.Pending = map[uint64]jsapi.PendingMessage{}
-	for _, seq := range undelivered {
+	for _, seq := range remaining {
 		state.Delivered = jsapi.SequencePair{Consumer: state.Delivered.Consumer + 1, Stream: seq}
 		state.Pending[seq] = jsapi.PendingMessage{Sequence: state.Delivered.Consumer, Timestamp: int64(time.Second)} // one second after the Unix epoch
 	}

@@ -76,7 +76,7 @@ func TestConsumersBeginWhereTheyBegan(t *testing.T) {
 				search.add(Message{Subject: string(subject), Seq: uint64(i + 1), Nanos: at(float64(i + 1)).UnixNano()})
 			}
 		}
-		state, doubt := search.state()
+		state, doubt := search.deriveState()
 		got := fmt.Sprint(state.Delivered.Stream, slices.Sorted(maps.Keys(state.Pending)))
 		if got != c.want || (doubt != "") != c.isInDoubt || state.AckFloor.Stream > state.Delivered.Stream {
 			t.Errorf("%s: %s (%+v, %q), want %s", name, got, state, doubt, c.want)

@@ -54,16 +54,21 @@ func (s Stream) DescribeThresholds() (notes []string) {
 	return notes
 }
 
-// configUntilRelease returns the stream configuration to use after the upload, while consumers still have their
-// temporarily extended inactive thresholds. If final would reject or alter those consumers, the conflicting settings
-// are deferred: they are saved in the metadata for ReleaseConsumers to apply.
+// configUntilRelease returns the stream's configuration for the last phase of a restore. In that phase, consumers still
+// have a huge inactive threshold that keeps them from expiring, until ReleaseConsumers restores their real one.
+//
+// The result is normally final. But if final's settings would make the servers reject or alter a consumer, they stay
+// overridden, and their real values are saved for ReleaseConsumers to apply.
 func (w *Writer) configUntilRelease(final jsapi.StreamConfig) jsapi.StreamConfig {
-	changes := w.settingsForConsumers(final)
-	if !w.CanExpire() || len(changes) == 0 {
+	overrides := w.settingsForConsumers(final) // can affect only consumer_limits and subjects
+	if !w.CanExpire() || len(overrides) == 0 { // no threshold was extended, or nothing conflicts
 		return final
 	}
-	deferred := jsapi.WithFields(nil, jsapi.Fields{"consumer_limits": final.ConsumerLimits, "subjects": final.Subjects})
-	return final.With(changes).With(Mark{deferredKey, string(deferred)}.AddTo(final))
+
+	// Encode the real values of those two settings as JSON (WithFields adds them to an empty object). Then apply the
+	// overrides, and store the JSON in the stream's metadata under deferredKey.
+	savedJSON := jsapi.WithFields(nil, jsapi.Fields{"consumer_limits": final.ConsumerLimits, "subjects": final.Subjects})
+	return final.With(overrides).With(Mark{deferredKey, string(savedJSON)}.AddTo(final))
 }
 
 // ReleaseConsumers is the last step of writing the named stream. It restores the original inactive thresholds of

@@ -106,9 +106,9 @@ func (w *Writer) requestRestore(ctx context.Context) (subject string, err error)
 			Subject string `json:"deliver_subject"`
 		}
 		request := jsapi.WithFields(nil,
-			jsapi.Fields{"config": w.finalConfig().With(w.interimSettings()).Raw, "state": w.uploadState()})
+			jsapi.Fields{"config": w.finalConfig().With(w.interimSettings()).Raw, "state": w.announcedState()})
 		err := w.Client.send(requestCtx, "$JS.API.STREAM.RESTORE."+w.name(), request, &response, uploadTimeout)
-		w.mayHaveCreatedStream = !errors.As(err, new(*jsapi.Error)) // only an API error proves that nothing was created
+		w.mayHaveUploaded = !errors.As(err, new(*jsapi.Error)) // only an API error proves that nothing was created
 		if !w.fallBackToOneReplica(err) && !w.dropRejectedSetting(err) {
 			return response.Subject, err
 		}
@@ -116,16 +116,16 @@ func (w *Writer) requestRestore(ctx context.Context) (subject string, err error)
 	return "", ctx.Err()
 }
 
-// uploadState returns the stream state that is announced to the server. It omits the size, because the server would
+// announcedState returns the stream state that is announced to the server. It omits the size, because the server would
 // count that as a reservation, and reject streams that did fit into the account together.
-func (w *Writer) uploadState() jsapi.StreamState {
+func (w *Writer) announcedState() jsapi.StreamState {
 	return jsapi.StreamState{Messages: w.Messages, FirstSeq: w.FirstSeq, LastSeq: w.LastSeq, Consumers: len(w.Consumers)}
 }
 
-// sendArchive sends the stream's state, consumers and messages to the server. It records the messages in a checksum and
-// in w.required, so that the stored stream can be verified later.
+// sendArchive uploads the stream in the form of a snapshot: first its state, then its consumers, and then the messages
+// that read yields. It keeps notes on what it sent, so that the stored stream can be verified later.
 func (w *Writer) sendArchive(ctx context.Context, u *upload, maxPayload int, read ReadFunc) error {
-	if err := u.start(ctx, w.uploadState()); err != nil {
+	if err := u.start(ctx, w.announcedState()); err != nil {
 		return err
 	}
 
@@ -137,10 +137,14 @@ func (w *Writer) sendArchive(ctx context.Context, u *upload, maxPayload int, rea
 		}
 	}
 
-	// The fitter edits headers that would make the server drop or reject a message.
-	fitter := messageFitter{maxPayload: maxPayload, keepsExpired: !w.finalConfig().AllowTTL}
+	// The fitter edits headers that would make the server drop or reject a message, such as an expired TTL in a stream
+	// that ignores TTLs.
+	fitter := messageFitter{maxPayload: maxPayload, streamIgnoresTTL: !w.finalConfig().AllowTTL}
+
+	// For the verification, keep a checksum of all messages, and a list of those that the stream must keep until they
+	// expire.
 	w.sentChecksum = checksum{seed: maphash.MakeSeed()}
-	w.required = w.newRequiredMessages(time.Now())
+	w.mustKeep = w.newMustKeepSet(time.Now())
 	progress := longwork.Counter{What: "stream " + w.name() + ": sent", Total: w.Bytes}
 	err := read(func(m Message) error {
 		// Only messages with headers can have a TTL, so skip reading the clock for the others.
@@ -148,14 +152,16 @@ func (w *Writer) sendArchive(ctx context.Context, u *upload, maxPayload int, rea
 			fitter.now = time.Now()
 		}
 
-		// In a stream with sources, some messages carry a header with the position at which their source resumes.
+		// Adjust the message in two steps. withSourcePositions updates the header that says where a source resumes, if
+		// there is one. fit then edits the headers that the server would object to. Fail if the result is still too
+		// large.
 		if m = fitter.fit(withSourcePositions(m, w.Sources)); m.Size() > maxPayload {
 			return &TooLargeError{m.Seq, m.Size()}
 		}
 
-		w.noteLostPosition(m) // warns if that header had to be dropped
+		w.noteLostPosition(m) // warns if fit had to drop the source's header
 		w.sentChecksum.add(m)
-		w.required.add(m)
+		w.mustKeep.add(m)
 		progress.Add(ctx, m.StoredBytes())
 		return u.add(ctx, m)
 	})

@@ -56,13 +56,13 @@ type Writer struct {
 	// Notes tell the user how the new stream differs from the original.
 	Notes []string
 
-	permissions          permissions
-	plannedStates        map[string]jsapi.ConsumerState // by consumer name
-	sentChecksum         checksum
-	required             *requiredMessages // the uploaded messages that the stream must still have
-	mayHaveCreatedStream bool              // this writer's restore request wasn't rejected
-	sawFollowerCopying   bool              // since the leader last stepped down
-	isPairUpload         bool              // the stream is, or was, uploaded to two replicas; see handover.go
+	permissions             permissions
+	plannedStates           map[string]jsapi.ConsumerState // by consumer name
+	sentChecksum            checksum
+	mustKeep                *requiredMessages // the uploaded messages that the stream must still have
+	mayHaveUploaded         bool              // this writer's restore request wasn't rejected
+	sawCopyingSinceElection bool              // since the leader last stepped down
+	isPairUpload            bool              // the stream is, or was, uploaded to two replicas; see handover.go
 }
 
 // finalConfig returns the configuration that the stream has once it is opened.
@@ -96,45 +96,50 @@ func (w *Writer) ReadBack(ctx context.Context) (messages uint64, isSame bool, er
 	return messages, err == nil && readChecksum == w.sentChecksum, err
 }
 
-// Adopt continues with a stream that an earlier, interrupted run has already uploaded, and is called in place of
-// Upload. It records in w.Changes how that run changed the stream's placement and sources, and completes the upload if
-// necessary. read yields the original messages.
+// Adopt takes over a stream that an earlier, interrupted run has already uploaded. Call it in place of Upload. read
+// yields the original messages.
+//
+// w.Changes holds the settings in which the finished stream will differ from the original. The earlier run's changes
+// are lost, so Adopt first recovers them from the uploaded stream. It then finishes the upload if necessary.
 func (w *Writer) Adopt(ctx context.Context, read ReadFunc) error {
 	info, err := w.Client.WaitForLeader(ctx, w.name())
 	if err != nil {
 		return err
 	}
 
-	if info.Config.Placement == nil { // the earlier run left the placement out
-		w.Changes["placement"] = nil
+	if info.Config.Placement == nil { // the earlier run may have had to drop it
+		w.Changes["placement"] = nil // a nil value removes the setting
 	}
 
+	// Keep the sources as uploaded, and tell the user about those that were given a new start.
 	var sources []json.RawMessage
-	for i, o := range info.Config.Sources {
-		sources = append(sources, o.Raw)
-		if i < len(w.Config.Sources) && o.StartSeq != w.Config.Sources[i].StartSeq {
-			w.noteSourceStart(o.Name, o.StartSeq)
+	for i, source := range info.Config.Sources {
+		sources = append(sources, source.Raw)
+		if i < len(w.Config.Sources) && source.StartSeq != w.Config.Sources[i].StartSeq {
+			w.noteSourceStart(source.Name, source.StartSeq)
 		}
 	}
 	w.Changes["sources"] = sources
 
-	// A stream is uploaded to two replicas, and then handed over: scaled down to the replica that didn't receive the
-	// upload. uploaderKey stays in the metadata until then. The handover needs to know which messages the stream must
-	// have.
+	// A fast upload goes to a pair of replicas, one of which must then be dropped (the handover). Until that is done,
+	// the metadata has the key uploaderKey. Without the key, nothing is left to do once the stream has settled.
 	_, w.isPairUpload = info.Config.Metadata[uploaderKey]
 	if err := w.waitUntilSettled(ctx); err != nil || !w.isPairUpload {
 		return err
 	}
 
-	w.required = w.newRequiredMessages(time.Now())
-	if err := read(w.required.collect); err != nil {
+	// The handover verifies the remaining replica, against a list of the messages that the stream must keep. Rebuild
+	// that list from the original messages.
+	w.mustKeep = w.newMustKeepSet(time.Now())
+	if err := read(w.mustKeep.collect); err != nil {
 		return err
 	}
 	return w.handOver(ctx)
 }
 
-// Open finishes the stream: it resumes the consumers, and replaces the temporary settings with the final ones. It does
-// nothing if the stream isn't marked as unfinished.
+// Open puts a restored stream into service. During the restore, the stream has temporary settings that can keep
+// publishers out, and its consumers may be paused. Open resumes the consumers, and applies the final settings. It does
+// nothing unless the stream's metadata marks it as unfinished.
 func (w *Writer) Open(ctx context.Context) error {
 	info, err := w.Client.WaitForLeader(ctx, w.name())
 	if err != nil || !w.isMarkedUnfinished(info.Config) {
@@ -145,11 +150,14 @@ func (w *Writer) Open(ctx context.Context) error {
 		return err
 	}
 
-	// The settings come last, because they remove the "unfinished" mark. Those that conflict with the consumers'
-	// temporary settings are deferred until ReleaseConsumers. If the servers reject a setting that can be dropped,
-	// retry without it.
+	// Apply the settings last, because that also removes the mark.
 	for {
+		// configUntilRelease is the final configuration, except for settings that must wait until the consumers have
+		// their real inactive thresholds again.
 		err = w.Client.UpdateStream(ctx, w.configUntilRelease(w.finalConfig()))
+
+		// If the servers rejected the placement or max_msg_size, dropRejectedSetting removes it from the final
+		// configuration and returns true, so try again. It returns false for success and for any other error.
 		if !w.dropRejectedSetting(err) {
 			break
 		}

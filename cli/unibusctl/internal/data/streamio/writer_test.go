@@ -14,7 +14,7 @@ import (
 // testWriter has all rights, and a stream with three replicas that ends with message 10.
 func testWriter(t *testing.T, config string, consumers ...string) *Writer {
 	t.Helper()
-	w := &Writer{Mark: Mark{"mark", "1"}, Changes: jsapi.Fields{}, permissions: permissions{true, true}, mayHaveCreatedStream: true}
+	w := &Writer{Mark: Mark{"mark", "1"}, Changes: jsapi.Fields{}, permissions: permissions{true, true}, mayHaveUploaded: true}
 	w.LastSeq = 10
 	if err := json.Unmarshal([]byte(`{"name":"S","subjects":["s"],"retention":"limits","num_replicas":3`+config+`}`), &w.Config); err != nil {
 		t.Fatal(err)
