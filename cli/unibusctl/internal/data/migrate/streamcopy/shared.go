@@ -261,15 +261,15 @@ func (c sharedConsumer) moveTo(ctx context.Context, position sharedPosition, rea
 	// The deliver subject is set last, below. So if it is set already, an earlier run has started the delivery. Don't
 	// disturb an active reader.
 	config := jsapi.ConsumerConfigOf(info.Config)
-	hasDelivered := config.DeliverSubject == c.share.DeliverSubject()
-	if readerExists && hasDelivered {
+	deliversToReader := config.DeliverSubject == c.share.DeliverSubject()
+	if readerExists && deliversToReader {
 		return nil
 	}
 	// Reset the consumer to nextSeq, with two exceptions:
 	//   - It hasn't delivered to the reader yet, and is already at or past nextSeq. It has then skipped nothing that
 	//     the reader needs.
 	//   - It is meant to start at a point in time, rather than at a sequence.
-	isReady := !hasDelivered && info.AckFloor.Stream+1 >= nextSeq
+	isReady := !deliversToReader && info.AckFloor.Stream+1 >= nextSeq
 	if !isReady && !c.startsByTime(nextSeq) {
 		if err := c.query(ctx, "RESET", jsapi.Fields{"seq": max(nextSeq, config.StartSeq)}, nil); err != nil {
 			return err
