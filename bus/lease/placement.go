@@ -39,7 +39,7 @@ const (
 type replicaPicker struct {
 	replicaIndex     int            // whose replica to read: 0 is our own node (see also Config.Brief), 1 and 2 are the others
 	incompleteNodes  []string       // nodes whose replica lacks a record
-	hasConfirmedLoss bool           // incomplete lists only confirmed losses: see errConfirmedLoss
+	hasConfirmedLoss bool           // incompleteNodes lists only confirmed losses: see errConfirmedLoss
 	failedAttempts   int            // failed attempts since a majority of the replicas was found to be incomplete
 	localReader      *stream.Reader // a consumer on our own node for the next attempt; may be nil
 }

@@ -131,7 +131,7 @@ func (r countRange) overlaps(o countRange) bool { return r.low <= o.high && o.lo
 type replicaSummary struct {
 	reports                                   int        // number of reports that contain the stream
 	ignoreCounts                              bool       // only the existence of the stream counts
-	lastSeq, messages, gaps                   countRange // absent: the gaps between the first and last message
+	lastSeq, messages, gaps                   countRange // gaps: those between the first and last message
 	firstSeq                                  countRange
 	isStateRoom, expires, isOverdue, isBehind bool // true if so in any report
 }

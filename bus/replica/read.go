@@ -459,10 +459,12 @@ func (r *replicaReader) advanceSource(src *replicaSource, to uint64) error {
 	return nil
 }
 
-// finding is one kind of difference between replicas. node and holder have the same meaning as in Difference.
+// finding is one kind of difference between replicas. faultyNode and lastCopyNode become Difference.Node and
+// Difference.Holder.
 type finding struct{ faultyNode, lastCopyNode, description string }
 
-// maxSuccessiveRetries is how many successive leader failures one read tolerates.
+// maxSuccessiveRetries is how many successive failures of the leader, or of a replica that is being compared, one read
+// retries.
 const maxSuccessiveRetries = 3
 
 // readAll reads the sequence numbers in [from, to] from all replicas, and returns the differences, each with the
