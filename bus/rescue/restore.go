@@ -258,7 +258,7 @@ func planRestore(snap *Snapshot, live recordSet, o RestoreOptions, now time.Time
 	for _, k := range o.Revoked {
 		revokedKeys[k.Hex()] = true
 	}
-	plan.hooks = snap.restoredHooks(o.Revoked, live, now)
+	plan.hooks = snap.hooksToRestore(o.Revoked, live, now)
 	for _, h := range plan.hooks {
 		if h.KnownTo != "" {
 			revokedKeys[h.Key.Hex()] = true
@@ -285,31 +285,35 @@ func planRestore(snap *Snapshot, live recordSet, o RestoreOptions, now time.Time
 	return plan, nil
 }
 
-// restoredHooks returns the snapshot's webhooks that a restore makes usable again. It also returns those that must be
-// revoked because one of the users in revoked may know their secret, with KnownTo set to that user. live holds the
-// cluster's current records.
-func (s *Snapshot) restoredHooks(revoked []bus.UserKey, live recordSet, now time.Time) (restored []RestoredHook) {
+// hooksToRestore lists the backup's webhooks that a restore has to report. live holds the cluster's current records,
+// and revoked the users that the operator wants revoked. There are two kinds of entry:
+//   - KnownTo is empty: the cluster doesn't have the hook, and the restore makes its secret work again.
+//   - KnownTo names a revoked user who may know the secret: the caller restores the hook as revoked. Such a hook is
+//     listed even if the cluster has it as revoked already, as it does when the restore is repeated.
+func (s *Snapshot) hooksToRestore(revoked []bus.UserKey, live recordSet, now time.Time) (hooksToReport []RestoredHook) {
 	savedUsers := s.Users()
 	savedUsers.Now = now
 	revokedUsers := findRevokedPeople(savedUsers, revoked)
 	hooks, _ := savedUsers.Hooks(bus.HookQuery{}) // only an unknown user causes an error
 
 	for _, hook := range hooks {
-		// A webhook is stored as a user.
-		liveRecord, exists := live[PartUsers][hook.SignPub.Hex()]
+		// A webhook is stored as a user record. Look for that record in the cluster.
+		liveRecord, isInCluster := live[PartUsers][hook.SignPub.Hex()]
 		liveUser, err := valueOrZero(access.DecodeUser(liveRecord))
-		isRevoked := err == nil && liveUser.Status == bus.Revoked
-		if (exists && !isRevoked) || len(hook.Secrets) == 0 {
-			continue // the cluster keeps its own record, or the hook has no secret
+		isRevokedInCluster := err == nil && liveUser.Status == bus.Revoked
+
+		// The restore leaves alone a hook that is alive in the cluster. A hook without a secret can't be used anyway.
+		if (isInCluster && !isRevokedInCluster) || len(hook.Secrets) == 0 {
+			continue
 		}
 
 		entry := RestoredHook{Room: hook.Room, Name: hook.Name, Key: hook.SignPub}
 		entry.KnownTo, _ = revokedUsers.whoKnowsHook(hook)
-		if entry.KnownTo != "" || !exists { // a hook that is already revoked in the cluster isn't made usable
-			restored = append(restored, entry)
+		if entry.KnownTo != "" || !isInCluster { // the second kind, or else the first
+			hooksToReport = append(hooksToReport, entry)
 		}
 	}
-	return restored
+	return hooksToReport
 }
 
 // checkNoOtherRecords returns a bus.Conflict error if the cluster has a record that is missing from the snapshot, or
@@ -348,18 +352,25 @@ func checkNoOtherRecords(snap *Snapshot, live recordSet, revokedKeys map[string]
 	return nil
 }
 
-// planUsers decides which of the snapshot's user records to write or skip, and which existing users to revoke. It
-// enforces two invariants: a user who is revoked in the cluster, in the snapshot or in revokedKeys ends up revoked, and
-// a username keeps its current owner.
+// planUsers plans the restore of user records from the backup snap into a cluster that has the records live. For each
+// record it decides to write it, to skip it, or to revoke the existing user. It enforces two rules:
+//   - A user who is revoked in the cluster, in the backup or in revokedKeys ends up revoked.
+//   - A username stays with its current owner in the cluster.
+//
+// Users are identified by their keys. When a user replaces their key, both keys have a record with the same username.
+// The old record points to the new key with RotatedTo, and the new one points back with Rotates.
 func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[string]bool, now time.Time) {
-	// Find out which key owns each username in the cluster.
+	// Find out which key owns each username in the cluster. A key that was replaced owns none.
 	ownerByUsername := map[bus.Handle]string{}
 	for key, r := range live[PartUsers] {
-		if u, err := valueOrZero(access.DecodeUser(r)); err == nil && u.RotatedTo == nil { // a key that was replaced (RotatedTo) no longer owns the name
+		if u, err := valueOrZero(access.DecodeUser(r)); err == nil && u.RotatedTo == nil {
 			ownerByUsername[u.Handle] = key
 		}
 	}
-	for name, r := range live[PartHandles] { // a reserved username can only go back to its previous owner
+
+	// A name without an owner may still be reserved for its previous one. That counts as ownership if the cluster has a
+	// record for that key.
+	for name, r := range live[PartHandles] {
 		if reservation, err := change.DecodeReservation(r); err == nil && reservation.User != "" &&
 			ownerByUsername[bus.Handle(name)] == "" {
 			if _, known := live[PartUsers][reservation.User]; known {
@@ -368,7 +379,7 @@ func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[
 		}
 	}
 
-	// Mark the keys that the operator wants revoked.
+	// In a copy of the backup's records, revoke the users that the operator wants revoked.
 	savedRecords := slices.Clone(snap.Part(PartUsers).Records)
 	for i, r := range savedRecords {
 		if u, err := valueOrZero(access.DecodeUser(r)); err == nil && revokedKeys[r.Key] && u.Status != bus.Revoked {
@@ -376,48 +387,53 @@ func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[
 		}
 	}
 
-	p.compare(PartUsers, savedRecords, live, func(r stream.Record) {
-		// The cluster doesn't have this record. Write it, unless another key owns its username. The old and new keys of
-		// a key rotation may share a username.
-		savedUser, savedErr := valueOrZero(access.DecodeUser(r))
-		isRotatedFrom := func(owner string) bool { return savedUser.Rotates != nil && savedUser.Rotates.Hex() == owner }
+	// Compare each record with the cluster's. Identical ones need nothing. The two callbacks handle the other cases.
+	p.classifyRecords(PartUsers, savedRecords, live, func(savedRecord stream.Record) {
+		// Case 1: the cluster doesn't have this record. Write it, unless its username belongs to someone else.
+		savedUser, savedErr := valueOrZero(access.DecodeUser(savedRecord))
+		isOwnPreviousKey := func(owner string) bool { return savedUser.Rotates != nil && savedUser.Rotates.Hex() == owner }
+
+		// A taken name is no conflict if this is a replaced key, which doesn't claim the name, or if the owner is this
+		// user's own previous key.
 		if owner, taken := ownerByUsername[savedUser.Handle]; taken && savedErr == nil &&
-			savedUser.RotatedTo == nil && !isRotatedFrom(owner) { // Rotates is the key that savedUser replaces, and RotatedTo its own replacement
-			p.skippedUsers[r.Key] = true
-			p.skip(PartUsers, r.Key, fmt.Sprintf("the handle %s is that of %s here; this key stays unknown, which is denied", savedUser.Handle, owner))
+			savedUser.RotatedTo == nil && !isOwnPreviousKey(owner) {
+			p.skippedUsers[savedRecord.Key] = true
+			p.skip(PartUsers, savedRecord.Key, fmt.Sprintf("the handle %s is that of %s here; this key stays unknown, which is denied", savedUser.Handle, owner))
 			return
 		}
-		p.writes[PartUsers][r.Key] = r
-	}, func(r, liveRecord stream.Record) {
-		// The cluster has a different record. Keep that, but revoke the user if the snapshot does. This part also holds
-		// the single sign-on settings, reusable invites and token issuers.
-		savedUser, savedErr := valueOrZero(access.DecodeUser(r))
+		p.writes[PartUsers][savedRecord.Key] = savedRecord
+	}, func(savedRecord, liveRecord stream.Record) {
+		// Case 2: the cluster has a different version. The cluster's version wins, except that a revocation in the
+		// backup is carried over.
+		savedUser, savedErr := valueOrZero(access.DecodeUser(savedRecord))
 		liveUser, liveErr := valueOrZero(access.DecodeUser(liveRecord))
 		switch {
-		case r.Key == access.SSOKey:
-			p.skip(PartUsers, r.Key, "the provider of accounts is set here, and stays as it is")
-		case access.IsInviteKey(r.Key):
-			p.skip(PartUsers, r.Key, "the invite is here, and stays as it is")
-		case access.IsIssuerRecord(r.Key):
-			p.skip(PartUsers, r.Key, "the issuer is here, and stays as it is")
-		case revokedKeys[r.Key] && liveErr == nil && liveUser.Status == bus.Revoked:
+		// The first three cases aren't users, but other records that share their bucket: the single sign-on settings,
+		// reusable invites and token issuers.
+		case savedRecord.Key == access.SSOKey:
+			p.skip(PartUsers, savedRecord.Key, "the provider of accounts is set here, and stays as it is")
+		case access.IsInviteKey(savedRecord.Key):
+			p.skip(PartUsers, savedRecord.Key, "the invite is here, and stays as it is")
+		case access.IsIssuerRecord(savedRecord.Key):
+			p.skip(PartUsers, savedRecord.Key, "the issuer is here, and stays as it is")
+		case revokedKeys[savedRecord.Key] && liveErr == nil && liveUser.Status == bus.Revoked:
 			p.parts[PartUsers].Same++ // an earlier run of this restore has revoked the user
 		case liveErr != nil:
-			p.skip(PartUsers, r.Key, "the record here cannot be read, and denies its key")
+			p.skip(PartUsers, savedRecord.Key, "the record here cannot be read, and denies its key")
 		case liveUser.Status == bus.Revoked:
-			p.skip(PartUsers, r.Key, fmt.Sprintf("%s is revoked here, which is final", liveUser.Handle))
+			p.skip(PartUsers, savedRecord.Key, fmt.Sprintf("%s is revoked here, which is final", liveUser.Handle))
 		case savedErr == nil && savedUser.Status == bus.Revoked:
 			p.toRevoke = append(p.toRevoke, liveUser.Key)
 		default:
-			p.skip(PartUsers, r.Key, fmt.Sprintf("%s is here, and stays as it is", liveUser.Handle))
+			p.skip(PartUsers, savedRecord.Key, fmt.Sprintf("%s is here, and stays as it is", liveUser.Handle))
 		}
 	})
 }
 
-// compare sorts the snapshot's records of one part by how they relate to the cluster's records in live. It calls
+// classifyRecords sorts the snapshot's records of one part by how they relate to the cluster's records in live. It calls
 // onMissing for a record that the cluster doesn't have, and onDiffers for one whose content differs. Equivalent records
 // are recorded as unchanged.
-func (p *restorePlan) compare(
+func (p *restorePlan) classifyRecords(
 	part string, records []stream.Record, live recordSet, onMissing func(r stream.Record), onDiffers func(r, liveRecord stream.Record),
 ) {
 	for _, r := range records {
@@ -462,7 +478,7 @@ func revokedRecord(r stream.Record, u *bus.User, now time.Time) stream.Record {
 // and keys must not be restored into those rooms.
 func (p *restorePlan) planRooms(snap *Snapshot, live recordSet) (conflictingRooms map[string]string) {
 	conflictingRooms = map[string]string{}
-	p.compare(PartRooms, snap.Part(PartRooms).Records, live, func(r stream.Record) {
+	p.classifyRecords(PartRooms, snap.Part(PartRooms).Records, live, func(r stream.Record) {
 		// The cluster doesn't have this room. A nil value is a deletion, which needn't be restored.
 		if r.Value != nil {
 			p.writes[PartRooms][r.Key] = r
@@ -546,7 +562,7 @@ func (p *restorePlan) planMembers(snap *Snapshot, live recordSet, conflictingRoo
 		}
 	}
 
-	p.compare(PartMembers, snap.Part(PartMembers).Records, live, func(r stream.Record) {
+	p.classifyRecords(PartMembers, snap.Part(PartMembers).Records, live, func(r stream.Record) {
 		room, user, _ := strings.Cut(r.Key, ".")
 		m, err := valueOrZero(access.DecodeMember(r))
 		switch {
@@ -569,7 +585,7 @@ func (p *restorePlan) planMembers(snap *Snapshot, live recordSet, conflictingRoo
 // planHandles decides which of the snapshot's username reservations to write. The first callback handles those that the
 // cluster lacks, and skips the reservations of users who aren't restored. Existing reservations stay as they are.
 func (p *restorePlan) planHandles(snap *Snapshot, live recordSet) {
-	p.compare(PartHandles, snap.Part(PartHandles).Records, live, func(r stream.Record) {
+	p.classifyRecords(PartHandles, snap.Part(PartHandles).Records, live, func(r stream.Record) {
 		reservation, err := change.DecodeReservation(r)
 		switch {
 		case r.Value == nil || (err == nil && reservation.User == ""): // an unreserved username needs no record
@@ -584,7 +600,7 @@ func (p *restorePlan) planHandles(snap *Snapshot, live recordSet) {
 // planRoomKeys decides which of the snapshot's room keys to write. It skips those of conflicting rooms (see planRooms).
 // Existing keys stay as they are.
 func (p *restorePlan) planRoomKeys(snap *Snapshot, live recordSet, conflictingRooms map[string]string) {
-	p.compare(PartRoomKeys, snap.Part(PartRoomKeys).Records, live, func(r stream.Record) {
+	p.classifyRecords(PartRoomKeys, snap.Part(PartRoomKeys).Records, live, func(r stream.Record) {
 		room, _, _ := strings.Cut(r.Key, ".")
 		switch {
 		case conflictingRooms[room] != "":

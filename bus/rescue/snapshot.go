@@ -103,11 +103,16 @@ func TakeSnapshot(ctx context.Context, v *lease.View) (*Snapshot, error) {
 	return snap, nil
 }
 
-// snapshotRecords builds a Snapshot, without the audit part, from the records that a lease.View has cached. The View
-// has only users, rooms and members, so snapshotRecords reads the usernames and room keys from their own streams. It
-// completes every part with any records that only some replicas have.
+// snapshotRecords builds a backup of the cluster's records, without the audit log. It has five parts, from three
+// streams:
+//   - Users, rooms and members share one stream. They start from viewSnapshot, a service's in-memory copy of that
+//     stream.
+//   - Usernames and room keys each have a stream of their own, which is read in full.
+//
+// All replicas of each stream are read, so that a record that one replica has lost is still included. The snapshot
+// lists any differences between the replicas.
 func snapshotRecords(ctx context.Context, nc *nats.Conn, viewSnapshot lease.Snapshot) (*Snapshot, error) {
-	// Split the View's records, which share one stream, into their parts.
+	// Split the in-memory records into the first three parts.
 	records := map[string][]stream.Record{} // by bucket
 	for r := range viewSnapshot.Raw() {
 		bucket, key := stream.Split(stream.Users, r.Key)
@@ -123,20 +128,23 @@ func snapshotRecords(ctx context.Context, nc *nats.Conn, viewSnapshot lease.Snap
 		})
 	}
 
-	// Read the three streams concurrently: the View's, the usernames' and the room keys'. The View's parts are
-	// completed only up to the View's last sequence, so that they reflect a single moment. The other two start empty
-	// and are read in full.
+	// Add the other two parts, and read the three streams concurrently. fillFromReplicas takes the parts of one stream,
+	// and adds records to them in place. Each goroutine stores its results at the index of its first part.
 	viewPartCount := len(parts)
 	parts = append(parts, Part{Name: PartHandles}, Part{Name: PartRoomKeys})
 	differences := make([][]replica.Difference, len(parts))
 	errs := make([]error, len(parts))
 	var wg sync.WaitGroup
+
+	// The shared stream. Read only as far as viewSnapshot goes, so that the three parts reflect a single moment.
 	wg.Go(func() {
 		differences[0], errs[0] = fillFromReplicas(ctx, nc, viewSnapshot.LastSeq, parts[:viewPartCount])
 	})
+
+	// The usernames and the room keys, each as a slice of one part, up to the end of the stream.
 	for i := viewPartCount; i < len(parts); i++ {
 		wg.Go(func() {
-			if parts[i], errs[i] = syncedPart(ctx, nc, parts[i].Name); errs[i] == nil {
+			if parts[i], errs[i] = newEmptyPart(ctx, nc, parts[i].Name); errs[i] == nil {
 				differences[i], errs[i] = fillFromReplicas(ctx, nc, math.MaxUint64, parts[i:i+1])
 			}
 		})
@@ -206,13 +214,13 @@ func sortRecords(rs []stream.Record) {
 	slices.SortFunc(rs, func(a, b stream.Record) int { return cmp.Compare(a.Key, b.Key) })
 }
 
-// syncKeyPrefix is the key prefix of the markers that syncedPart writes. It starts with stream.BarrierPrefix, so that no
+// syncKeyPrefix is the key prefix of the markers that newEmptyPart writes. It starts with stream.BarrierPrefix, so that no
 // reader mistakes them for records.
 const syncKeyPrefix = stream.BarrierPrefix + "backup."
 
-// syncedPart returns a Part without records for a bucket that isn't cached in a lease.View. It first writes a marker to
+// newEmptyPart returns a Part without records for a bucket that isn't cached in a lease.View. It first writes a marker to
 // the bucket, which ensures that later reads from the leader are at least that recent.
-func syncedPart(ctx context.Context, nc *nats.Conn, part string) (Part, error) {
+func newEmptyPart(ctx context.Context, nc *nats.Conn, part string) (Part, error) {
 	bucket := bucketByPart[part]
 	fail := func(err error) (Part, error) {
 		return Part{}, bus.E(bus.Unavailable, "read %s: %w", bucket, err).WithHint("unibusctl cluster status")

@@ -98,25 +98,31 @@ func withAllRevived(u bus.User) bus.User {
 	return u.WithLoginTokens(tokens)
 }
 
-// planTokens withholds (disables) the login tokens in the user records that the plan writes, except those that o
-// selects to be revived. For users who already exist, it finds the tokens that an earlier restore has withheld. It
-// returns a bus.NotFound error if o selects a token that can't be revived.
-func (p *restorePlan) planTokens(snap *Snapshot, live recordSet, o RestoreOptions) error {
+// planTokens decides what a restore does with the backup's login tokens. A token may have been revoked since the
+// backup, so by default the restore withholds (disables) them all. The operator can select some to be revived, in opts.
+//
+// It lists the tokens in p.tokens, for the report. It returns a bus.NotFound error if opts selects a token that can't
+// be revived.
+func (p *restorePlan) planTokens(snap *Snapshot, live recordSet, opts RestoreOptions) error {
 	users := snap.Users()
-	revoked := findRevokedPeople(users, o.Revoked)
+	revoked := findRevokedPeople(users, opts.Revoked)
 
 	for _, saved := range snap.Part(PartUsers).Records {
 		if planned, isWritten := p.writes[PartUsers][saved.Key]; isWritten {
-			var tokens []RestoredToken
-			p.writes[PartUsers][saved.Key], tokens = withholdTokens(planned, o.ReviveTokens, revoked, p.now)
-			p.tokens = append(p.tokens, tokens...)
+			// This restore writes the user. Replace the planned record with one in which the tokens are withheld.
+			var validTokens []RestoredToken
+			p.writes[PartUsers][saved.Key], validTokens = withholdTokens(planned, opts.ReviveTokens, revoked, p.now)
+			p.tokens = append(p.tokens, validTokens...)
 		} else if liveRecord, exists := live[PartUsers][saved.Key]; exists {
-			_, tokens := withholdTokens(saved, o.ReviveTokens, revoked, p.now)
-			p.planWithheldTokens(saved, liveRecord, tokens, o.ReviveTokens)
+			// The cluster keeps its own record of the user, in which an earlier restore may have withheld tokens. So
+			// the modified record isn't needed here, only the list of tokens that are valid in the backup.
+			_, validTokens := withholdTokens(saved, opts.ReviveTokens, revoked, p.now)
+			p.planWithheldTokens(saved, liveRecord, validTokens, opts.ReviveTokens)
 		}
 	}
 
-	for _, id := range o.ReviveTokens.IDs {
+	// Every token that the operator named must have been found.
+	for _, id := range opts.ReviveTokens.IDs {
 		if !slices.ContainsFunc(p.tokens, func(t RestoredToken) bool { return t.ID == id }) {
 			return bus.E(bus.NotFound, "login token %.16s is not in the backup, or has ended there or here", id).
 				WithHint("to list the tokens that can be restored, run the command again with --dry-run and without that token")
@@ -131,36 +137,40 @@ type revival struct {
 	id   string
 }
 
-// planWithheldTokens handles the login tokens of a user who already exists in the cluster. A restore withholds
-// (disables) tokens unless the operator selects them to be revived. tokens are those that are valid in the snapshot.
-// This function adds the ones that an earlier restore has withheld to the plan's report, and schedules the revival of
-// the selected ones.
-func (p *restorePlan) planWithheldTokens(savedRecord, liveRecord stream.Record, tokens []RestoredToken, revive TokenChoice) {
-	saved, err1 := valueOrZero(access.DecodeUser(savedRecord))
-	live, err2 := valueOrZero(access.DecodeUser(liveRecord))
-	if err1 != nil || err2 != nil {
+// planWithheldTokens lets a repeated restore revive login tokens that an earlier restore has withheld (disabled). It
+// handles one user, who has savedRecord in the backup and liveRecord in the cluster.
+//
+// savedTokens are the user's valid tokens in the backup. Their Revived field says whether the operator has selected
+// them. Each token that could be revived is added to the report (p.tokens), and the selected ones also to p.toRevive.
+func (p *restorePlan) planWithheldTokens(savedRecord, liveRecord stream.Record, savedTokens []RestoredToken, revive TokenChoice) {
+	saved, savedErr := valueOrZero(access.DecodeUser(savedRecord))
+	live, liveErr := valueOrZero(access.DecodeUser(liveRecord))
+	if savedErr != nil || liveErr != nil {
 		return
 	}
 
-	for _, token := range tokens {
-		liveToken, exists := live.LoginToken(token.ID)
+	for _, savedToken := range savedTokens {
+		// Look up the token in the cluster. If it is withheld, remove that mark from this local copy, so that TokenEnd
+		// below reports only other reasons why it wouldn't work.
+		liveToken, exists := live.LoginToken(savedToken.ID)
 		isWithheld := liveToken.Ended == bus.TokenRestored
 		if isWithheld {
-			liveToken.Ended = "" // to check below whether it would work if revived
+			liveToken.Ended = ""
 		}
-		// If the user's grant for the account has ended since the snapshot, its tokens have ended with it. A withheld
-		// token doesn't show that, so compare the grants.
-		savedGrant, _ := saved.GrantFor(token.Account, p.now)
-		liveGrant, _ := live.GrantFor(token.Account, p.now)
+
+		savedGrant, _ := saved.GrantFor(savedToken.Account, p.now)
+		liveGrant, _ := live.GrantFor(savedToken.Account, p.now)
 
 		switch {
-		case !exists || live.TokenEnd(liveToken, p.now) != "": // gone, or ended for another reason
-		case !isWithheld && slices.Contains(revive.IDs, token.ID): // it works already, but list it because the operator named it
-			p.tokens = append(p.tokens, token)
-		case isWithheld && savedGrant.GrantedAt.Equal(liveGrant.GrantedAt): // still the same grant
-			p.tokens = append(p.tokens, token)
-			if token.Revived {
-				p.toRevive = append(p.toRevive, revival{live.Key, token.ID})
+		case !exists || live.TokenEnd(liveToken, p.now) != "": // gone, expired or ended for another reason
+		case !isWithheld && slices.Contains(revive.IDs, savedToken.ID): // it works already, but list it because the operator named it
+			p.tokens = append(p.tokens, savedToken)
+		// A withheld token can be revived only if the user still has the same grant for its account. If that grant has
+		// ended since the backup, the token has ended with it, even though its record says only "withheld".
+		case isWithheld && savedGrant.GrantedAt.Equal(liveGrant.GrantedAt):
+			p.tokens = append(p.tokens, savedToken)
+			if savedToken.Revived {
+				p.toRevive = append(p.toRevive, revival{live.Key, savedToken.ID})
 			}
 		}
 	}

@@ -36,16 +36,22 @@ func withWorkloadsEnded(u bus.User) bus.User {
 	return u.WithWorkloadLogins(logins)
 }
 
-// listEndedWorkloads returns the workload logins that this restore disables. The plan marks all workload logins as
-// ended in each user record that it writes, so these are the logins of those users that still worked in the snapshot.
-// It leaves out revoked users.
+// listEndedWorkloads returns the workload logins (an application's logins with a token from its platform) that stop
+// working because of this restore. A restore disables all workload logins of each user that it writes.
 func (p *restorePlan) listEndedWorkloads(snap *Snapshot) []bus.WorkloadInfo {
 	saved := snap.Users() // a State with only the snapshot's users
 	saved.Now = p.now
-	return slices.DeleteFunc(saved.WorkloadLogins(), func(w bus.WorkloadInfo) bool {
-		userKey, _ := bus.ParseUserKey(w.NKey)                                             // can't fail: NKey was formatted from a key
-		written, err := valueOrZero(access.DecodeUser(p.writes[PartUsers][userKey.Hex()])) // err is set if the plan doesn't write this user
-		return w.Ended != "" || err != nil || written.Status == bus.Revoked
+
+	// Start with all logins in the backup, and remove those that the restore makes no difference to.
+	return slices.DeleteFunc(saved.WorkloadLogins(), func(login bus.WorkloadInfo) bool {
+		userKey, _ := bus.ParseUserKey(login.NKey) // can't fail: NKey was formatted from a key
+
+		// Decode the record that the plan writes for the login's user. If there is none, decoding the empty record
+		// fails.
+		plannedUser, notPlannedErr := valueOrZero(access.DecodeUser(p.writes[PartUsers][userKey.Hex()]))
+		return login.Ended != "" || // it had already ended before the backup
+			notPlannedErr != nil || // the restore doesn't write this user
+			plannedUser.Status == bus.Revoked // the user can't log in anyway
 	})
 }
 

@@ -40,13 +40,13 @@ const (
 	maxPageBytes = 1 << 20
 )
 
-// Read returns a page of an encrypted room's key data for user. For up to limit epochs (key generations) following
-// after, it contains the signed member list and the room key encrypted for recipient. It also gives the reasons why the
-// room needs a new key.
+// Read returns the key data that user needs for an encrypted room, one page at a time. The room's key has numbered
+// generations, called epochs. For up to limit epochs following afterEpoch, the page has the signed member list
+// (roster), and the key encrypted for recipient (the envelope). It also says whether and why the room needs a new key.
 //
 // recipient is the user's current key or an earlier one. A client that still has the old key after a rotation can thus
 // decrypt the room keys and store them again for the new key.
-func Read(ctx context.Context, reader recordReader, room bus.RoomID, user, recipient bus.UserKey, after uint64, limit int) (bus.RoomKeys, error) {
+func Read(ctx context.Context, reader recordReader, room bus.RoomID, user, recipient bus.UserKey, afterEpoch uint64, limit int) (bus.RoomKeys, error) {
 	state := reader.State()
 	if recipient != user && !state.Replaced(recipient, user) {
 		return bus.RoomKeys{}, bus.E(bus.Forbidden, "%s is not one of your previous keys", recipient)
@@ -70,22 +70,24 @@ func Read(ctx context.Context, reader recordReader, room bus.RoomID, user, recip
 		return page, err
 	}
 
+	// Compare the newest roster with the room's members, to see who is waiting for the key and whether a new one is
+	// needed.
 	page.Why, page.Waiting = compareRoster(state, room, newest)
 	page.RekeyRequired = len(page.Why) > 0
 
-	// An interrupted epoch may never get its keys. Until an owner creates the next one, it is hidden from the other
-	// members, who keep writing with the previous key. Admins do see it while somebody is waiting to become an owner,
-	// because an appointment refers to the newest epoch.
+	// An epoch is incomplete if its creation was interrupted before all envelopes were stored. Ordinary members don't
+	// see such an epoch, and keep using the previous key. Owners do see it, because they create the next one. So does
+	// an admin while someone is waiting to become an owner, because appointing that owner refers to the newest epoch.
 	membership, _, _ := state.Membership(room, user)
 	userRecord, _, _ := state.User(user)
-	mayAppointOwner := userRecord.Role == bus.Admin && slices.ContainsFunc(page.Waiting, func(w bus.WaitingMember) bool {
+	isAppointingAdmin := userRecord.Role == bus.Admin && slices.ContainsFunc(page.Waiting, func(w bus.WaitingMember) bool {
 		return w.Role == bus.Owner
 	})
 
-	// Skip incomplete epochs, unless the client's cursor (after) is just before one. Such a client has already seen
-	// that epoch, perhaps as an owner, and without it would mistake the response for stale state.
-	if membership.Role != bus.Owner && !mayAppointOwner {
-		for newest != nil && !newest.Complete && (after == 0 || newest.Epoch != after+1) {
+	if membership.Role != bus.Owner && !isAppointingAdmin {
+		// Step back to the last complete epoch. But stop at one that the client evidently knows: a client that asks for
+		// what follows epoch 6 has seen epoch 7, perhaps as an owner. It would reject an answer without 7 as outdated.
+		for newest != nil && !newest.Complete && (afterEpoch == 0 || newest.Epoch != afterEpoch+1) {
 			if newest, err = epochs.getEpoch(ctx, newest.Epoch-1); err != nil {
 				return page, err
 			}
@@ -97,12 +99,13 @@ func Read(ctx context.Context, reader recordReader, room bus.RoomID, user, recip
 	}
 	page.Epoch = newest.Epoch
 
-	// Ordinary is an epoch up to which no roster has an owner appointed by an admin, so a new client may start
-	// verifying there.
+	// Tell a new client at which epoch it may start verifying the chain of rosters. That is any point up to which no
+	// admin has appointed an owner.
 	page.Begin = newest.Ordinary
 
+	// Add epochs until the page is full. Next is then the cursor for the following page.
 	pageBytes := 0
-	for epoch := after + 1; epoch <= newest.Epoch; epoch++ {
+	for epoch := afterEpoch + 1; epoch <= newest.Epoch; epoch++ {
 		if len(page.Epochs) == limit || pageBytes > maxPageBytes {
 			page.Next = epoch - 1
 			break
@@ -177,24 +180,25 @@ func compareRoster(state access.State, room bus.RoomID, newest *epochRecord) (re
 	return reasons, waiting
 }
 
-// rekeyReasonFor returns why the room needs a new key because of one member, or "" if it doesn't. It compares entry,
-// that member's entry in the signed member list of epoch, with their current membership and user record.
+// rekeyReasonFor returns why an encrypted room needs a new key because of one member, or "" if it doesn't. epoch is the
+// current generation of the key, and entry describes the member as they were when it was created. The function looks
+// for what has changed since.
 func rekeyReasonFor(state access.State, room bus.RoomID, epoch *epochRecord, entry seal.Member) bus.RekeyCause {
 	membership, revision, hasMembership := state.Membership(room, entry.User)
 	user, _, hasUser := state.User(entry.User)
-	epochStart := epoch.CreatedAt.Add(-maxClockSkew)
+	epochStart := epoch.CreatedAt.Add(-maxClockSkew) // a little early, in case the nodes' clocks differ
 
 	switch {
-	case !hasMembership || membership.Status != bus.Present || !hasUser || !user.ActiveAt(state.Now):
+	case !hasMembership || membership.Status != bus.Present || !hasUser || !user.ActiveAt(state.Now): // no longer an active member
 		return bus.RekeyDeparted
-	// A member who has regained access since the epoch began must not read the messages sent in their absence.
-	// epoch.Members is the revision of the room's memberships at that time.
-	case revision > epoch.Members && membership.AddedAt.After(epochStart),
-		user.InterruptedAt != nil && user.InterruptedAt.After(epochStart): // for example by a suspension
+	// The member lost access and has regained it. They still have the key, but must not read the messages sent in their
+	// absence.
+	case revision > epoch.Members && membership.AddedAt.After(epochStart), // removed and added again
+		user.InterruptedAt != nil && user.InterruptedAt.After(epochStart): // suspended or otherwise locked out, and then restored
 		return bus.RekeyReturned
 	case membership.Role.Rank() < entry.Role.Rank():
 		return bus.RekeyDemoted
-	// The roster names the member's encryption key by its number (N) and its hash.
+	// The member has replaced their encryption key. entry identifies the old one by its number (N) and its hash.
 	case user.EncryptionKey == nil || user.EncryptionKey.N != entry.N ||
 		seal.HashOf(user.EncryptionKey.Public) != entry.Key:
 		return bus.RekeyNewKey
@@ -202,13 +206,15 @@ func rekeyReasonFor(state access.State, room bus.RoomID, epoch *epochRecord, ent
 	return ""
 }
 
-// NewEpoch stores the next key generation (epoch) of an encrypted room: its signed member list, and the room key encrypted
-// for each member (envelopes). It first creates the epoch record, which fails if that number is taken and so settles any
-// race. It then writes the envelopes, and finally marks the epoch complete.
+// NewEpoch stores the next generation (epoch) of an encrypted room's key. roster is its signed member list, and
+// envelopes has the key encrypted for each member. There are three writes:
+//   - The epoch record, with the roster. This fails if the epoch's number is taken, which settles any race.
+//   - The envelopes.
+//   - The epoch record again, now marked complete.
 //
-// If NewEpoch is interrupted, nobody gets the epoch's key, and Read reports the epoch as incomplete. Calling it again with
-// the same roster finishes the work. It returns a bus.Conflict error if somebody else created the epoch first, or if a
-// member's record has changed since the roster was made.
+// If NewEpoch is interrupted, nobody gets the epoch's key. Calling it again with the same roster finishes the work. It
+// returns a bus.Conflict error if somebody else created the epoch first, or if a member's record has changed since the
+// roster was made.
 func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, envelopes [][]byte) (change.Result, error) {
 	room := roster.Room
 	attempt, err := store.Begin(ctx, "epoch "+string(room))
@@ -224,7 +230,8 @@ func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, env
 		return change.Result{}, err
 	}
 
-	// A retry reuses the stored record. Otherwise the roster must be a valid successor of the newest one.
+	// Get the epoch record. If the newest stored one has this very roster, this call is a retry, and continues with
+	// that record. Otherwise check that the roster may follow the newest one, and build a new record.
 	record := newest
 	isRetry := newest != nil && bytes.Equal(newest.roster.Bytes(), roster.Bytes())
 	if !isRetry {
@@ -236,10 +243,12 @@ func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, env
 		}
 	}
 
+	// Already means that an earlier call has done everything.
 	result := change.Result{What: fmt.Sprintf("room %s has epoch %d, of %d members", room, roster.Epoch,
 		len(roster.Members)), Revision: record.rev, Already: isRetry && record.Complete}
 
-	// Check the roster against the room's current members, and remember the revision of their memberships.
+	// Check the roster and envelopes against the room's current members. Also note the newest revision of their
+	// memberships in the record, so that later changes can be detected.
 	if record.Members, err = checkEpoch(state, attempt.Caller().Key, roster, envelopes, result.Already); err != nil {
 		return change.Result{}, err
 	}
@@ -249,7 +258,8 @@ func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, env
 		return result, nil
 	}
 
-	// Charge the quota for the whole epoch in advance: the envelopes, and the epoch record, which is written twice.
+	// Charge the quota for all writes in advance: the envelopes, and twice the epoch record. That record holds the
+	// roster in base64, either in full (Roster) or as a difference from an earlier one (Delta).
 	entries := record.envelopeEntries(envelopes)
 	totalBytes := 2 * base64.StdEncoding.EncodedLen(len(record.Roster)+len(record.Delta))
 	for _, e := range entries {
@@ -259,7 +269,7 @@ func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, env
 		return change.Result{}, err
 	}
 
-	// Create the epoch record. Expecting revision 0 makes this fail if somebody else was first.
+	// Write 1: the epoch record. Expecting revision 0 makes this fail if somebody else was first.
 	if !isRetry {
 		if record.rev, err = attempt.Write(ctx, stream.RoomKeys, epochKey(room, roster.Epoch), record, 0); err != nil {
 			if bus.CodeOf(err) == bus.Conflict {
@@ -269,10 +279,12 @@ func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, env
 		}
 	}
 
+	// Write 2: the envelopes.
 	if err := writeEnvelopes(ctx, attempt, roster, entries); err != nil {
 		return change.Result{}, err
 	}
 
+	// Write 3: mark the epoch complete.
 	record.Complete = true
 	result.Revision, err = attempt.Write(ctx, stream.RoomKeys, epochKey(room, roster.Epoch), record, record.rev)
 	result.Elapsed = attempt.State().Now.Sub(state.Now)
@@ -317,7 +329,7 @@ func checkSuccessor(state access.State, r *seal.Roster, newest *epochRecord) err
 				reason).
 				WithHint("another admin runs: unibusctl room appoint %s USER", r.Room)
 		}
-		if reason := change.AdminLostReason(state, appointment.Admin.NKey(), earliestAppointmentTime(state, r, newest)); reason != "" {
+		if reason := change.AdminLostReason(state, appointment.Admin.NKey(), adminRequiredSince(state, r, newest)); reason != "" {
 			return bus.E(bus.Forbidden, "this appointment of a room owner may be void: %s", reason).
 				WithHint("if it is wanted, an admin runs unibusctl room remove %s %s, and adds them as owner again",
 					r.Room, state.NameOf(r.Signer))
@@ -331,19 +343,25 @@ func checkSuccessor(state access.State, r *seal.Roster, newest *epochRecord) err
 	})
 }
 
-// earliestAppointmentTime returns the time since which the admin who appointed the roster's signer as an owner must
-// have been an admin. The appointment itself has no date. But it must be newer than the admin's key and the epoch that
-// it refers to, and it was confirmed when the appointee became an owner. The result is the latest of these times.
-func earliestAppointmentTime(state access.State, r *seal.Roster, newest *epochRecord) time.Time {
-	admin, _, _ := state.User(r.Appointed.Admin)
-	membership, _, _ := state.Membership(r.Room, r.Signer)
+// adminRequiredSince helps to validate an appointment: an admin's signed statement that makes a user the owner of an
+// encrypted room that has lost its owners. The appointee is the signer of roster, the room's new member list. The
+// appointment counts only if the admin has kept that role without interruption. This function returns since when.
+//
+// The appointment has no date, so the result is the latest of the events that it can be tied to.
+func adminRequiredSince(state access.State, roster *seal.Roster, previousEpoch *epochRecord) time.Time {
+	admin, _, _ := state.User(roster.Appointed.Admin)
+	membership, _, _ := state.Membership(roster.Room, roster.Signer)
 
+	// The admin's key existed before it signed. And adding the appointee to the room, or promoting them to owner,
+	// confirmed the appointment.
 	times := []time.Time{admin.CreatedAt, membership.AddedAt}
 	if membership.OwnerSince != nil {
 		times = append(times, *membership.OwnerSince)
 	}
-	if newest != nil {
-		times = append(times, newest.CreatedAt)
+
+	// The appointment refers to the room's previous key generation, so it is newer than that.
+	if previousEpoch != nil {
+		times = append(times, previousEpoch.CreatedAt)
 	}
 	return slices.MaxFunc(times, time.Time.Compare)
 }

@@ -225,18 +225,22 @@ func (s *epochStore) decode(ctx context.Context, m *stream.Message) (_ *epochRec
 	return record, nil
 }
 
-// newestEpoch returns the record of the room's newest epoch (key generation), or nil if the room has no key yet.
+// newestEpoch returns the record of the room's newest epoch (key generation), or nil if the room has no key yet. Epochs
+// are numbered 1, 2, 3 and so on, without gaps.
 func (s *epochStore) newestEpoch(ctx context.Context) (*epochRecord, error) {
-	newest, err := s.lastRecord(ctx, string(s.room)+".*")
+	// Start from the epoch record that was written last, and take its number from its subject. That is usually the
+	// newest epoch, but not always: an older record may have been rewritten to mark it complete, and a restore writes
+	// them in any order.
+	newest, parseErr := s.lastRecord(ctx, string(s.room)+".*")
 	if newest == nil {
-		return nil, err
+		return nil, parseErr
 	}
 
-	// The last record written may belong to an earlier epoch, because each record is written twice, and a restore
-	// writes them in any order. So search forward from its epoch number for the last epoch that exists: double the step
-	// until an epoch is missing, and then halve the step down to 0.
-	epoch, err := strconv.ParseUint(strings.TrimPrefix(newest.Subject, stream.Subject(stream.RoomKeys, string(s.room)+".")), 10, 63)
-	for step, isGrowing := uint64(1), true; err == nil && step > 0; {
+	epoch, parseErr := strconv.ParseUint(strings.TrimPrefix(newest.Subject, stream.Subject(stream.RoomKeys, string(s.room)+".")), 10, 63)
+
+	// Search forward for the last epoch that exists. Double the step until an epoch is missing, and from then on halve
+	// it. For example, starting from 5 when the newest is 9, this tries 6, 8, 12 (missing), 10 (missing) and 9.
+	for step, isDoubling := uint64(1), true; parseErr == nil && step > 0; {
 		next, err := s.lastRecord(ctx, epochKey(s.room, epoch+step))
 		if err != nil {
 			return nil, err
@@ -246,14 +250,14 @@ func (s *epochStore) newestEpoch(ctx context.Context) (*epochRecord, error) {
 			epoch += step
 		}
 
-		isGrowing = isGrowing && next != nil
-		if isGrowing {
+		isDoubling = isDoubling && next != nil
+		if isDoubling {
 			step *= 2
 		} else {
 			step /= 2
 		}
 	}
-	return s.decode(ctx, newest) // if the key has no valid epoch number, decode rejects the record
+	return s.decode(ctx, newest) // if parsing the number failed, decode rejects the record
 }
 
 // getEnvelope returns the room key of epoch e as encrypted for user (an envelope), or nil if none is stored.
@@ -290,10 +294,12 @@ func (s *epochStore) getEnvelope(ctx context.Context, e *epochRecord, user bus.U
 // Epochs from earlier storage levels need this scan, and scanning all of them could exceed the request timeout.
 const maxAppointmentScan = 64
 
-// newEpochRecord builds the record for a new epoch (key generation) with the given signed member list. newest is the
-// preceding epoch, or nil for the first. From storage level 7 on, the list is usually stored as a delta against an
-// earlier one.
-func (s *epochStore) newEpochRecord(ctx context.Context, roster *seal.Roster, newest *epochRecord) (*epochRecord, error) {
+// newEpochRecord builds the record for a new epoch (generation) of an encrypted room's key. roster is its signed member
+// list, and previous is the preceding epoch, or nil for the first.
+//
+// From storage format level 7 on, the record has two optimizations: it tells new clients how many old rosters they may
+// skip, and it usually stores the roster as a delta against an earlier one.
+func (s *epochStore) newEpochRecord(ctx context.Context, roster *seal.Roster, previous *epochRecord) (*epochRecord, error) {
 	state := s.reader.State()
 	record := &epochRecord{
 		V: versionPlain, Room: s.room, Epoch: roster.Epoch, Roster: roster.Bytes(),
@@ -306,26 +312,31 @@ func (s *epochStore) newEpochRecord(ctx context.Context, roster *seal.Roster, ne
 
 	record.V = versionCompact
 
-	// Set record.Ordinary, the epoch up to which no member list has an owner appointed by an admin. New clients may
-	// start verifying the lists there. Continue from the previous record's value, and advance it until such a list or
-	// this epoch is reached, scanning a limited number of epochs.
-	if newest != nil {
-		record.Ordinary = newest.Ordinary
+	// Clients verify the chain of rosters, but may skip a beginning in which no admin has appointed an owner.
+	// NoAppointmentThrough is the last epoch of that beginning. If the first appointment is in epoch 5, it stays 4
+	// forever. With none, it is this epoch.
+	//
+	// Start from the previous record's value.
+	if previous != nil {
+		record.Ordinary = previous.Ordinary
 	}
+
+	// Advance it one epoch at a time, as long as the following epoch has no appointment. That is normally one step.
+	// Records from older levels lack the value, so catch up on a limited number of them.
 	for scanEnd := min(record.Ordinary+maxAppointmentScan, record.Epoch); record.Ordinary < scanEnd; record.Ordinary++ {
-		next := record
+		following := record // the following epoch is the new one, or else a stored one
 		if record.Ordinary+1 < record.Epoch {
 			var err error
-			if next, err = s.requireEpoch(ctx, record.Ordinary+1); err != nil {
+			if following, err = s.requireEpoch(ctx, record.Ordinary+1); err != nil {
 				return nil, err
 			}
 		}
-		if next.roster.Appointed != nil {
+		if following.roster.Appointed != nil {
 			break
 		}
 	}
 
-	// Some rosters have no base, and are stored in full.
+	// Store the roster as a delta, except in the epochs that regularly store it in full, which have no base epoch.
 	if deltaBaseEpoch(record.Epoch) == 0 {
 		return record, nil
 	}

@@ -31,10 +31,11 @@ type Admission struct {
 //	epoch (8 bytes) | roster hash | time (Unix milliseconds, 8 bytes) | signer's key |
 //	signature over all preceding bytes (64 bytes)
 func (a Admission) Sign(s sig.Signer) ([]byte, error) {
-	body := append(appendRoom([]byte(domainAdmission), a.Room), a.User[:]...)
-	body = append(appendU64(append(body, byte(a.Role.Rank())), a.Epoch), a.Roster[:]...)
-	owner := s.Key()
-	body = append(appendU64(body, uint64(a.At.UnixMilli())), owner[:]...)
+	// Each line appends several fields, starting with the innermost call.
+	body := append(appendRoom([]byte(domainAdmission), a.Room), a.User[:]...)            // prefix, room, user
+	body = append(appendU64(append(body, byte(a.Role.Rank())), a.Epoch), a.Roster[:]...) // role, epoch, roster hash
+	signerKey := s.Key()
+	body = append(appendU64(body, uint64(a.At.UnixMilli())), signerKey[:]...) // time, signer's key
 
 	signature, err := s.Sign(body)
 	if err != nil {

@@ -10,21 +10,21 @@ const prefix = "UNIBUS_"
 
 // The names of the variables, without their prefix.
 const (
-	ofBothServices = "NODE NATS_URL CA CREDS_DIR ADMIN_LISTEN LEASE LOG_FORMAT STATE_DIR "
-	ofAuthcallout  = ofBothServices + "ISSUER SERVICE_KEYS BACKUP_KEYS RESTORE_KEYS USER_TTL MACHINE_SESSIONS USER_CONNECTIONS USER_CONNECTS " +
+	ofBothServices      = "NODE NATS_URL CA CREDS_DIR ADMIN_LISTEN LEASE LOG_FORMAT STATE_DIR "
+	authcalloutSettings = ofBothServices + "ISSUER SERVICE_KEYS BACKUP_KEYS RESTORE_KEYS USER_TTL MACHINE_SESSIONS USER_CONNECTIONS USER_CONNECTS " +
 		"CONNECTION_PACING"
-	ofMembership = ofBothServices + "LISTEN API_CERT API_KEY DRAIN_DELAY AUTHORITIES TRUSTED_PROXIES RATE_KEY RATE_ADDRESS RATE_ROOM " +
+	membershipSettings = ofBothServices + "LISTEN API_CERT API_KEY DRAIN_DELAY AUTHORITIES TRUSTED_PROXIES RATE_KEY RATE_ADDRESS RATE_ROOM " +
 		"RATE_SENDER MAX_REQUESTS MAX_CONNECTIONS MAX_WEBSOCKETS BROWSER_ORIGINS MEMBER_LIMITS CONSUMER_LIMITS BLOB_LIMITS " +
 		"FILE_STORAGE STOP_SERVER MONITOR_URL STORE_REPORT"
-	ofUnibusctl = "PROFILE CREDENTIAL API_URL NATS_URL CA TIMEOUT IDENTITY TRUST OPS_SEED SYS_SEED BUS_SEED EXEC_TIMEOUT BACKUP_RECIPIENTS " +
+	unibusctlSettings = "PROFILE CREDENTIAL API_URL NATS_URL CA TIMEOUT IDENTITY TRUST OPS_SEED SYS_SEED BUS_SEED EXEC_TIMEOUT BACKUP_RECIPIENTS " +
 		"BACKUP_SIGNER RUN_DIR LOCAL LOCAL_HOST LOCAL_LISTEN PORT_OFFSET PORT_BASE INVENTORY INVITE"
 
-	// forOthers are set by unibus for scripts and for the commands that it runs, which may start a unibus binary again.
-	forOthers = "CLUSTER INBOX_PREFIX JS_PREFIX ROOM TOPIC SENDER SENDER_KEY SEQ TIME CUT QUEUE DELIVERIES " +
+	// setForChildProcesses are set by unibus for scripts and for the commands that it runs, which may start a unibus binary again.
+	setForChildProcesses = "CLUSTER INBOX_PREFIX JS_PREFIX ROOM TOPIC SENDER SENDER_KEY SEQ TIME CUT QUEUE DELIVERIES " +
 		"DEAD_REASON DEAD_TOPIC TO OPEN RINGS BACKUP_NAME BACKUP_BYTES"
-	// givenToAuthcallout are variables that unibusctl puts into the auth service's environment although that service
+	// ignoredByAuthcallout are variables that unibusctl puts into the auth service's environment although that service
 	// doesn't read them.
-	givenToAuthcallout = "MONITOR_URL DRAIN_DELAY"
+	ignoredByAuthcallout = "MONITOR_URL DRAIN_DELAY"
 )
 
 const (
@@ -35,7 +35,7 @@ const (
 
 // Names returns the variables that a program reads.
 func Names(program string) []string {
-	return withPrefix(map[string]string{unibusctl: ofUnibusctl, authcallout: ofAuthcallout, membership: ofMembership}[program])
+	return withPrefix(map[string]string{unibusctl: unibusctlSettings, authcallout: authcalloutSettings, membership: membershipSettings}[program])
 }
 
 func withPrefix(list string) (names []string) {
@@ -77,24 +77,31 @@ func Check(program, name string) *Mistake {
 // kubernetesPattern matches the variables that Kubernetes sets for a Service whose name begins with unibus.
 var kubernetesPattern = regexp.MustCompile(`_(SERVICE_HOST|SERVICE_PORT(_.*)?|PORT|PORT_\d+_(TCP|UDP).*)$`)
 
-// CheckEnviron returns the misspelled or misplaced UNIBUS_ variables in the environment of program, a unibus binary.
-// environ has lines as from os.Environ. It accepts the variables of unibusctl in a service and the reverse, because one
-// shell may run both.
+// CheckEnviron looks for mistakes among the UNIBUS_ variables in the environment of program, a unibus binary. environ
+// has lines as from os.Environ. There are two kinds of mistake: a name that no unibus binary knows, such as a typo, and
+// a setting of one service that was given to the other.
+//
+// unibusctl's variables are accepted in a service and the reverse, because one shell may run both.
 func CheckEnviron(program string, environ []string) (mistakes []Mistake) {
 	isKubernetes := slices.ContainsFunc(environ, func(line string) bool { return strings.HasPrefix(line, "KUBERNETES_SERVICE_HOST=") })
 
 	for _, line := range slices.Sorted(slices.Values(environ)) {
 		name, _, _ := strings.Cut(line, "=")
 		var mistake *Mistake
-		switch isServiceSetting := isListed(ofAuthcallout, name) || isListed(ofMembership, name); {
-		case !hasPrefix(name), isListed(ofUnibusctl, name), isListed(forOthers, name): // unrelated to unibus, or accepted in every binary
-		case isKubernetes && kubernetesPattern.MatchString(name): // set by Kubernetes
-		case !isServiceSetting:
+
+		// The first matching case decides. An empty case means that the variable is fine.
+		switch isServiceSetting := isListed(authcalloutSettings, name) || isListed(membershipSettings, name); {
+		case !hasUnibusPrefix(name), // not a UNIBUS_ variable
+			isListed(unibusctlSettings, name),
+			isListed(setForChildProcesses, name):
+		case isKubernetes && kubernetesPattern.MatchString(name): // Kubernetes generates such variables for a Service
+		case !isServiceSetting: // an unknown name
 			mistake = checkUnknown(program, name)
-		case program == unibusctl: // a service's setting is fine in unibusctl
-		case program == authcallout && isListed(givenToAuthcallout, name): // unused, but put there by unibusctl
+		// From here on, name is a valid setting of one of the two services.
+		case program == unibusctl:
+		case program == authcallout && isListed(ignoredByAuthcallout, name): // unibusctl puts it there, although it isn't read
 		default:
-			mistake = Check(program, name) // a service's setting, which may belong to the other service
+			mistake = Check(program, name) // nil if the setting is program's own
 		}
 		if mistake != nil {
 			mistakes = append(mistakes, *mistake)
@@ -103,13 +110,13 @@ func CheckEnviron(program string, environ []string) (mistakes []Mistake) {
 	return mistakes
 }
 
-func hasPrefix(name string) bool { return strings.HasPrefix(strings.ToUpper(name), prefix) }
+func hasUnibusPrefix(name string) bool { return strings.HasPrefix(strings.ToUpper(name), prefix) }
 
 // checkUnknown returns the Mistake for a variable name that no unibus binary reads, with a suggestion if it resembles a
 // setting of program. It returns nil if the name isn't meant for unibus.
 func checkUnknown(program, name string) *Mistake {
 	settings := Names(program)
-	if hasPrefix(name) {
+	if hasUnibusPrefix(name) {
 		if suggestion := closest(strings.ToUpper(name)[len(prefix):], settings); suggestion != "" {
 			return typo(program, name, suggestion)
 		}

@@ -189,9 +189,12 @@ func Verify(r *http.Request, body []byte, authorities []string, now time.Time) (
 	return verified, err
 }
 
-// VerifyStream checks the signature of a request whose body hasn't been read yet, and returns its signer and the signed
-// digest of the body. It is otherwise like Verify. Before the caller acts on the request, it must read the whole body,
-// compare its digest with the returned one, and check that no trailers came.
+// VerifyStream checks the signature of an HTTP request without reading its body, so that a large body can be streamed.
+// authorities are this server's host names, one of which the request must be addressed to. It returns the signer, and
+// the digest that the signer claims for the body.
+//
+// Before the caller acts on the request, it must read the whole body, compare its digest with the returned one, and
+// check that no trailers came.
 func VerifyStream(r *http.Request, authorities []string, now time.Time) (Verified, Digest, error) {
 	values, signature, reason := parseHeaders(r)
 	if reason == "" && !isKnownAuthority(values.authority, authorities) {
@@ -205,15 +208,19 @@ func VerifyStream(r *http.Request, authorities []string, now time.Time) (Verifie
 		return Verified{}, Digest{}, unauthenticatedError("wrong signature of " + values.key.NKey())
 	}
 	digest, _ := ParseDigest(values.digest) // parseHeaders has checked the form
-	// The window is checked last, so that only a genuine request gets ErrSkew.
+	// Check the request's age last, so that only a genuine request gets ErrSkew. Return the digest with that error, so
+	// that the caller can also check that the body is genuine before it blames a clock.
 	created := time.Unix(values.created, 0)
 	if age := now.Sub(created); age > Window || age < -Window {
 		return Verified{}, digest, bus.E(bus.Unauthenticated, "request of %s refused: %w by %s", values.key, ErrSkew,
 			(age.Abs() - Window).Round(time.Millisecond))
 	}
 
-	processID, _, _ := cutProcessID(values.nonce)                                                        // parseHeaders has checked the form
-	return Verified{Key: values.key, Run: processID, Nonce: values.nonce, Created: created}, digest, nil // Run is the only server process that may accept the request, or ""
+	// A client can tie a request to one server process, so that no other accepts it, by sending the nonce as "<process
+	// ID>.<nonce>". Pass that ID on as Run, which is empty for a plain nonce. parseHeaders has already checked the
+	// form.
+	processID, _, _ := cutProcessID(values.nonce)
+	return Verified{Key: values.key, Run: processID, Nonce: values.nonce, Created: created}, digest, nil
 }
 
 func unauthenticatedError(reason string) error {

@@ -180,8 +180,8 @@ func (s AppSurvey) fetchUsage(ctx context.Context, info *bus.AppAccountInfo, nod
 	return answered, err
 }
 
-// mergeJsz fills in the streams and storage usage of an application account in info, by combining the servers' JSZ
-// responses.
+// mergeJsz fills in the streams and storage usage of an application account in info. Each server's JSZ response
+// describes only the replicas on that server, so it merges them into one description per stream.
 func mergeJsz(info *bus.AppAccountInfo, jszByNode map[string]appJsz) {
 	streams := map[string]bus.AppStream{}
 	seenConsumers := map[[2]string]bool{} // a consumer may have fewer replicas than its stream, so no server knows them all
@@ -191,21 +191,25 @@ func mergeJsz(info *bus.AppAccountInfo, jszByNode map[string]appJsz) {
 				continue
 			}
 
-			info.Usage.Disk = max(info.Usage.Disk, account.Disk)
+			info.Usage.Disk = max(info.Usage.Disk, account.Disk) // the most that any one server uses
 			info.Usage.Memory = max(info.Usage.Memory, account.Memory)
 			for _, replica := range account.Streams {
-				earlier, isKnown := streams[replica.Name]
-				merged := earlier
-				// Prefer the leader's description of the stream. But a server that is starting or stopping has no Raft
-				// group, and wrongly calls its replica the only one and itself the leader. So any replica that is in a
-				// group overrides such a description.
+				soFar, isKnown := streams[replica.Name]
+				merged := soFar
+				// A server that is starting or stopping has no Raft group, and wrongly calls its replica the only one
+				// (SingleReplica) and itself the leader.
 				isInGroup := replica.Cluster.Group != ""
-				if !isKnown || (isInGroup && (replica.Cluster.Leader == node || earlier.SingleReplica)) {
+
+				// Use this replica's description of the stream if it is the first, or better than the one so far.
+				if !isKnown ||
+					(isInGroup && (replica.Cluster.Leader == node || // it comes from the real leader
+						soFar.SingleReplica)) { // the one so far came from a server without a group
 					merged = replica.stream(info.Name)
-					merged.Consumers = earlier.Consumers
+					merged.Consumers = soFar.Consumers
 				}
 
-				merged.Nodes = append(earlier.Nodes, node)
+				// Whichever description is used, the nodes and the distinct consumers accumulate over all replicas.
+				merged.Nodes = append(soFar.Nodes, node)
 				for _, c := range replica.Consumers {
 					if key := [2]string{replica.Name, c.Name}; !seenConsumers[key] {
 						seenConsumers[key] = true
@@ -217,6 +221,8 @@ func mergeJsz(info *bus.AppAccountInfo, jszByNode map[string]appJsz) {
 		}
 	}
 
+	// nats-server limits consumers per stream, so the usage to compare with that limit is the highest count, not the
+	// sum.
 	for _, s := range streams {
 		info.Streams = append(info.Streams, s)
 		info.Usage.Consumers = max(info.Usage.Consumers, s.Consumers)

@@ -114,22 +114,27 @@ func cutValue(data []byte) (value, rest []byte, ok bool) {
 	return data[:n], data[n:], n > 0
 }
 
-// quotedLen returns the length, including quotes, of the JSON string at the start of data, or -1 if the string is
-// unterminated.
+// quotedLen returns the length, including both quotes, of the JSON string at the start of data, or -1 if the string is
+// unterminated. data[0] must be the opening quote.
 func quotedLen(data []byte) int {
-	for i := 1; ; {
-		n := bytes.IndexByte(data[i:], '"')
-		if n < 0 {
+	for end := 1; ; {
+		// Move end to just after the next quote, so that the quote is data[end-1].
+		offset := bytes.IndexByte(data[end:], '"')
+		if offset < 0 {
 			return -1
 		}
-		i += n + 1
+		end += offset + 1
 
-		escapes := 0
-		for data[i-2-escapes] == '\\' { // stops at the opening quote at the latest
-			escapes++
+		// Count the backslashes directly before that quote, from data[end-2] backwards.
+		backslashes := 0
+		for data[end-2-backslashes] == '\\' { // stops at the opening quote at the latest
+			backslashes++
 		}
-		if escapes%2 == 0 {
-			return i
+
+		// Backslashes escape each other in pairs. In \\" the quote ends the string, but in \" it is escaped, so the
+		// search goes on.
+		if backslashes%2 == 0 {
+			return end
 		}
 	}
 }

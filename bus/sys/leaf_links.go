@@ -50,8 +50,11 @@ func (l LeafLink) Kick(ctx context.Context, nc *nats.Conn) Outcome {
 	}
 }
 
-// ListWithLinks is like [List], but also includes leaf node connections to the given accounts that aren't fully
-// registered yet. Those appear only in each account's own connection list.
+// ListWithLinks lists the connections of user on the given nodes, like [List], and makes sure that links (connections
+// from leaf nodes) to the given accounts are included.
+//
+// A server adds a new leaf node to its account a moment before it adds the connection to its server-wide list. So
+// ListWithLinks also fetches each account's own list, concurrently, and merges in the leaf connections from there.
 func ListWithLinks(
 	ctx context.Context, nc *nats.Conn, nodes []string, user string, accounts []bus.AppAccount, now func() time.Time,
 ) ConnectionLists {
@@ -59,7 +62,8 @@ func ListWithLinks(
 	var wg sync.WaitGroup
 	for i, account := range accounts {
 		wg.Go(func() {
-			byAccount[i] = listConnections(ctx, nc, nodes, listRequest{User: user, Account: account.NATSAccount()}, now, func() {})
+			byAccount[i] = listConnections(ctx, nc, nodes, listRequest{User: user, Account: account.NATSAccount()}, now,
+				func() {} /* no callback for each page of results */)
 		})
 	}
 

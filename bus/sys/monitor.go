@@ -210,8 +210,9 @@ func (m *Monitor) Streams(ctx context.Context, account string) ([]json.RawMessag
 	return j.Accounts[0].Streams, nil
 }
 
-// UnmarshalJSON decodes an account from a JSZ response. From each stream's configuration, it also derives
-// [ReplicaState.IsStateRoom] and when the oldest message expires.
+// UnmarshalJSON decodes an account from a JSZ response. It also derives two facts from each stream's configuration:
+// when its oldest message expires, and whether it belongs to a room that deletes messages from the middle of its stream
+// ([ReplicaState.IsStateRoom]).
 func (a *JszAccount) UnmarshalJSON(data []byte) error {
 	type withoutMethods JszAccount // avoids calling this method recursively
 	if err := json.Unmarshal(data, (*withoutMethods)(a)); err != nil || len(a.Streams) == 0 {
@@ -220,7 +221,7 @@ func (a *JszAccount) UnmarshalJSON(data []byte) error {
 
 	// Decode the extra fields separately. Streams can't get new fields, because its unnamed struct type is part of the
 	// released API.
-	var limits struct {
+	var extra struct {
 		Streams []struct {
 			Config struct {
 				MaxPerSubject int64         `json:"max_msgs_per_subject"`
@@ -232,20 +233,22 @@ func (a *JszAccount) UnmarshalJSON(data []byte) error {
 			} `json:"state"`
 		} `json:"stream_detail"`
 	}
-	if err := json.Unmarshal(data, &limits); err != nil {
+	if err := json.Unmarshal(data, &extra); err != nil {
 		return err
 	}
 
 	a.expiries = map[string]time.Time{}
-	for i, s := range limits.Streams {
+	for i, s := range extra.Streams { // the same JSON list as a.Streams, so the indexes match
 		if s.Config.MaxAge > 0 && a.Streams[i].State.Messages > 0 {
 			a.expiries[a.Streams[i].Name] = s.State.Oldest.Add(s.Config.MaxAge)
 		}
 
-		// A state room keeps one message per subject, and a job room rejects new messages when full. Both remove
-		// messages from the middle of the stream, and IsStateRoom is set for both.
-		isSparse := s.Config.MaxPerSubject == 1 || s.Config.Discard == "new"
-		a.Streams[i].State.IsStateRoom = isSparse && strings.HasPrefix(a.Streams[i].Name, bus.RoomStream(""))
+		// Two kinds of room delete from the middle, and IsStateRoom covers both despite its name. Each is recognized by
+		// a setting that ordinary rooms don't have:
+		//   - A state room replaces the previous message on a subject. It has MaxPerSubject 1.
+		//   - A job room deletes each job when it is done. It has the discard policy "new".
+		isStateOrJobConfig := s.Config.MaxPerSubject == 1 || s.Config.Discard == "new"
+		a.Streams[i].State.IsStateRoom = isStateOrJobConfig && strings.HasPrefix(a.Streams[i].Name, bus.RoomStream(""))
 	}
 	return nil
 }

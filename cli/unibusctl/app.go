@@ -134,8 +134,9 @@ func newRootCommand(a *cmdutil.App, commands []*cli.Command) *cli.Command {
 	}
 }
 
-// completeHint adapts the hint in err to this command line, for example by adding --direct or the profile to the
-// command that it suggests. It also adds a hint to authentication errors and timeouts.
+// completeHint improves the hint in err, the advice that is printed below an error message. It supplies a hint for a
+// rejected key or a timeout, and makes any suggested command fit the way that unibusctl was invoked. Usage errors, and
+// errors that aren't a bus.Error, are returned unchanged.
 func completeHint(a *cmdutil.App, err error) error {
 	var usage *term.UsageError
 	var busErr *bus.Error
@@ -143,15 +144,19 @@ func completeHint(a *cmdutil.App, err error) error {
 		return err
 	}
 
-	// The API never says why it rejects a key, so suggest the likely cause for the kind of key in use.
+	// The API never says why it rejects a key. Suggest the likely cause, which depends on where the key came from.
 	hint := busErr.Hint
 	if busErr.Code == bus.Unauthenticated && hint == "" && !a.Settings.Direct {
+		// By default, from an identity file.
 		hint = bus.Command("unibusctl identity show %s: is this the key of an active user?", a.Settings.Identity)
-		if a.UsesCredentialKey() { // the key comes from a credential, not from an identity file
+
+		// From a credential, which an admin issues.
+		if a.UsesCredentialKey() {
 			hint = bus.Command("an admin runs unibusctl user show %s: has the credential expired, or been replaced?", a.Settings.CredentialKey.Key().NKey())
 		}
 
-		// The key is the profile's own, and the profile has a single sign-on refresh token.
+		// From single sign-on: the profile has a file with a sign-in token, and the identity setting came from that
+		// profile, not from a flag or variable.
 		if localfile.Exists(a.Settings.Profile.SignIn()) && a.SettingSource("identity") == "profile "+a.Settings.Profile.Name {
 			hint = "unibusctl join: your single sign-on session has expired"
 		}
@@ -162,12 +167,13 @@ func completeHint(a *cmdutil.App, err error) error {
 		hint = term.Program + " --direct " + rest
 	}
 
-	// Adapt the suggested command to the cluster in use: a local cluster needs different commands, and --profile must
-	// be repeated. Hints about files don't depend on the cluster.
+	// Adapt the suggested command to the cluster in use, unless this command works only on files. The rewriter
+	// substitutes the equivalent commands for a local development cluster, and WithProfile repeats any --profile flag.
 	if hint != "" && !isAboutFiles(a.Command) {
 		hint = a.WithProfile(cmdutil.NewHintRewriter(a)("", hint))
 	}
 
+	// After a timeout, add advice for slow connections, unless the hint already mentions --timeout.
 	if busErr.Code == bus.Unavailable && nodes.IsTimeout(err) && !strings.Contains(hint, "--timeout") {
 		hint = strings.TrimPrefix(hint+"; "+nodes.SlowLinkHint, "; ") // TrimPrefix drops the separator if hint was empty
 	}

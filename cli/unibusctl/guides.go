@@ -97,7 +97,9 @@ func listGuides() string {
 	pages, _ := guide.Pages(docs.Guides) // a test checks that the embedded guides load
 	names := make([]string, len(pages))
 	for i, p := range pages {
-		names[i] = cmp.Or(append(slices.Clone(guideTopics[p.Name]), p.Name)...) // the first alias, or else the file name
+		// List a guide under its first alias, or under its file name if it has none. The slice is the aliases followed
+		// by the file name, and cmp.Or picks the first of them.
+		names[i] = cmp.Or(append(slices.Clone(guideTopics[p.Name]), p.Name)...)
 	}
 	slices.Sort(names)
 	return strings.Join(names, ", ")

@@ -99,52 +99,55 @@ func (g Grant) permissions() (bus.AccountRights, error) {
 	return g.permissionsFor(bus.HandlePlaceholder)
 }
 
-// permissionsFor validates the grant entry, and returns the permissions that it gives to a user. A missing or empty
-// field never means full access.
-func (g Grant) permissionsFor(username bus.Handle) (r bus.AccountRights, err error) {
-	// Determine the mode. "extended", which can't be granted, is left for Validate to reject.
+// permissionsFor validates g, a grant entry from an access file, and returns the permissions that it gives to a user. A
+// missing or empty field never means full access.
+func (g Grant) permissionsFor(username bus.Handle) (permissions bus.AccountRights, err error) {
+	// Determine the mode, which is the entry's `access` field. It may be left out if the entry lists individual
+	// permissions.
 	hasPatterns := g.Publish != nil || g.Subscribe != nil || g.Presets != nil || g.Responses != "" || g.PrivateInbox
 	switch {
 	case g.Access == "" && !hasPatterns:
-		return r, errors.New("the entry needs access settings: add `access: full`, `access: read-only`, `access: subscribe-only`, " +
+		return permissions, errors.New("the entry needs access settings: add `access: full`, `access: read-only`, `access: subscribe-only`, " +
 			"`presets`, or patterns under `publish` or `subscribe`")
 	case g.Presets != nil && len(g.Presets) == 0:
-		return r, errors.New("`presets` is an empty list, which wouldn't restrict anything: list a preset or remove the field")
+		return permissions, errors.New("`presets` is an empty list, which wouldn't restrict anything: list a preset or remove the field")
 	case g.Access == "":
-		r.Mode = bus.AccountPatterns
+		permissions.Mode = bus.AccountPatterns
+	// Reject a mode that isn't one of these four. "extended" is invalid too, but Validate has a better message for it:
+	// an outdated unibusctl exports that word in place of permissions that it can't read.
 	case g.Access != bus.AccountExtended && !slices.Contains([]bus.AccountMode{
 		bus.AccountFull, readOnlyAccess, bus.AccountSubscribeOnly, bus.AccountPatterns,
 	}, g.Access):
-		return r, bus.E(bus.Invalid, "invalid permission mode %.40q: it must be full, read-only, subscribe-only or patterns", g.Access)
+		return permissions, bus.E(bus.Invalid, "invalid permission mode %.40q: it must be full, read-only, subscribe-only or patterns", g.Access)
 	default:
-		r.Mode = g.Access
+		permissions.Mode = g.Access
 	}
 
 	// Copy the individual permissions.
-	if r.Publish, err = g.Publish.patterns(); err != nil {
-		return r, err
+	if permissions.Publish, err = g.Publish.patterns(); err != nil {
+		return permissions, err
 	}
-	if r.Subscribe, err = g.Subscribe.patterns(); err != nil {
-		return r, err
+	if permissions.Subscribe, err = g.Subscribe.patterns(); err != nil {
+		return permissions, err
 	}
-	r.Presets = g.Presets
+	permissions.Presets = g.Presets
 	if g.PrivateInbox {
-		r.Inbox = bus.PrivateInbox
+		permissions.Inbox = bus.PrivateInbox
 	}
 	if g.Responses != "" {
-		if r.Responses, err = bus.ParseResponses(g.Responses); err != nil {
-			return r, err
+		if permissions.Responses, err = bus.ParseResponses(g.Responses); err != nil {
+			return permissions, err
 		}
 	}
 
 	// The cluster has no read-only mode, so expand it into the permissions that it stands for.
 	if g.Access == readOnlyAccess {
-		if r, err = bus.ReadOnlyRightsWith(r); err != nil {
-			return r, err
+		if permissions, err = bus.ReadOnlyRightsWith(permissions); err != nil {
+			return permissions, err
 		}
 	}
-	r = r.For(username) // fill in the {handle} placeholder
-	return r, r.Validate()
+	permissions = permissions.For(username) // fill in the {handle} placeholder
+	return permissions, permissions.Validate()
 }
 
 // connectionLimit returns the entry's max_connections. It returns 0 (no limit) if the field is missing, but rejects an

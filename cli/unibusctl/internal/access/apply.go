@@ -161,21 +161,22 @@ func Apply(ctx context.Context, con *term.Console, cluster Cluster, f File, o Ap
 	return a.reportSuccess(ctx)
 }
 
-// converge applies plan, and then plans and applies again until the cluster matches the file. It retries temporary
-// failures, and gives up after maxApplyAttempts rounds.
+// converge makes the cluster match the access file. It applies plan, makes a new plan to see whether anything is left
+// to do, and repeats until nothing is. It retries temporary failures, and gives up after maxApplyAttempts rounds.
 func (a *applier) converge(ctx context.Context, plan Plan) error {
 	for attempt := 1; ; attempt++ {
 		err := a.applyPlan(ctx, plan)
-		// Skip the final comparison if the caller is no longer an admin, or if the run fails anyway because a change is
-		// unconfirmed or part of the state couldn't be read. The state may not show an unconfirmed change yet.
-		cannotCompare := plan.ResignsCaller || a.unconfirmedError() != nil || a.incomplete != nil
+		// In three cases, there is no point in checking the result.
+		cannotCompare := plan.ResignsCaller || // the caller gave up the admin role, and may be unable to read the state
+			a.unconfirmedError() != nil || // the run fails anyway, and the state may not show the unconfirmed change yet
+			a.incomplete != nil // the run fails anyway, because part of the state couldn't be read
 
 		switch {
-		case err == nil && (len(a.result.Steps) == 0 || cannotCompare):
+		case err == nil && (len(a.result.Steps) == 0 || cannotCompare): // applied, and there is nothing to check
 			return nil
 		case err == nil:
-			// Check that nothing is left to do.
-			if plan, err = a.compareAgain(ctx); err != nil || len(plan.Steps) == 0 {
+			// Applied. Plan what is left, which is normally nothing. Otherwise that becomes the next round's plan.
+			if plan, err = a.planRemainingSteps(ctx); err != nil || len(plan.Steps) == 0 {
 				a.incomplete = plan.Incomplete
 				return err
 			}
@@ -184,12 +185,14 @@ func (a *applier) converge(ctx context.Context, plan Plan) error {
 					"doesn't match the file").WithHint("unibusctl audit list")
 			}
 			a.Infof("after comparing the state with the file again, apply found more to do: %s", wording.Pluralize(len(plan.Steps), "change"))
-		case !isWorthRetrying(err), attempt >= maxApplyAttempts, ctx.Err() != nil:
+		case !isWorthRetrying(err), attempt >= maxApplyAttempts, ctx.Err() != nil: // failed for good
 			return err
-		default: // the next plan shows whether the last step was made
+		default:
+			// Failed, but perhaps only temporarily. The failed step may have taken effect, so make a fresh plan for the
+			// next round.
 			a.Infof("WARNING: %v; comparing the state with the file again", err)
 			_ = stream.Pause(ctx, time.Second) // if ctx is canceled, the next plan fails
-			if plan, err = a.planAgain(ctx); err != nil {
+			if plan, err = a.replan(ctx); err != nil {
 				return err
 			}
 		}
@@ -349,7 +352,7 @@ func appendNew(list *[]string, texts []string) []string {
 //   - --check finds differences.
 func (a *applier) printPlan(p Plan) error {
 	for _, s := range p.Steps {
-		if err := a.recordStep(s); err != nil {
+		if err := a.appendAndPrintStep(s); err != nil {
 			return err
 		}
 	}
@@ -409,7 +412,7 @@ func (a *applier) printNoChanges() error {
 	}
 
 	// The cluster may have things that the file doesn't list. Don't mention that if scripts rely on the older output.
-	if hasMore := len(a.result.LeftAlone)+len(a.result.Unnamed) > 0; hasMore && !a.isOutputFrozen() {
+	if hasMore := len(a.result.LeftAlone)+len(a.result.Unnamed) > 0; hasMore && !a.needsLegacyStdout() {
 		return a.printLine("nothing to change, but the cluster has more than the file names")
 	}
 	return a.printLine("nothing to change: the state matches the file")
@@ -481,9 +484,12 @@ func (a *applier) applyStage(parent context.Context, steps []Step) error {
 		})
 }
 
-// reportStep records and prints a completed step, including secrets that are shown only once.
+// reportStep reports a step of "unibusctl apply" that has been carried out. It prints the step, adds it to a.result for
+// the JSON output, and then does the same for whatever the step produced. That includes secrets that are shown only
+// once.
 func (a *applier) reportStep(s Step, outcome StepResult) error {
-	if err := a.recordStep(s); err != nil {
+	// This appends the step to a.result.Steps. The code below adds to that last entry.
+	if err := a.appendAndPrintStep(s); err != nil {
 		return err
 	}
 
@@ -495,25 +501,28 @@ func (a *applier) reportStep(s Step, outcome StepResult) error {
 		a.lastProgressAt = now
 	}
 
+	// The step created a webhook, so show its secret.
 	if outcome.Hook != nil {
 		if err := a.reportHook(outcome.Hook); err != nil {
 			return err
 		}
 	}
 
-	// If the step affected a user, record the webhook secrets and other credentials that the user knows and that stay
-	// valid.
+	// Taking access from a user doesn't invalidate the secrets that they have seen. Report those that still work:
+	// webhook secrets (Hooks), and other credentials such as tokens (Left).
 	a.result.Steps[len(a.result.Steps)-1].Hooks = outcome.Change.Hooks
 	if c := outcome.Change.Consequences; c != nil {
 		a.result.Steps[len(a.result.Steps)-1].Left = c.Left
 	}
 	a.PrintExposedHooks(outcome.Change)
 
-	// For a workload login, print the audience that the workload's tokens must carry.
+	// The step set up a workload login. Print the audience that the workload's tokens must carry.
 	if w := outcome.Change.Workload; w != nil {
 		a.result.Steps[len(a.result.Steps)-1].Audience = w.Audience
 		return a.printLine("%saudience %s", detailIndent, w.Audience)
 	}
+
+	// The step returned an invite. Note whether this run created it, and show it.
 	if outcome.Invite != nil {
 		a.isInviteFromThisRun[outcome.Invite.ID] = !a.isPreexistingInvite[outcome.Invite.ID]
 		return a.reportInvite(outcome.Invite)

@@ -21,14 +21,14 @@ import (
 // maxComparisons gives a queue's replicas time to show a change, and another run time to withdraw its invites.
 const maxComparisons = 3
 
-// compareAgain plans again after a plan was applied, and returns the steps that are still needed. For example, an
+// planRemainingSteps plans again after a plan was applied, and returns the steps that are still needed. For example, an
 // invite must be replaced if it became invalid when its creator lost the admin role. It also withdraws invites that
 // duplicate those of a concurrent run.
 //
 // It returns an error if the new steps suggest that somebody else is changing the cluster.
-func (a *applier) compareAgain(ctx context.Context) (Plan, error) {
+func (a *applier) planRemainingSteps(ctx context.Context) (Plan, error) {
 	for attempt := 1; ; attempt++ {
-		plan, err := a.planAgain(ctx)
+		plan, err := a.replan(ctx)
 		if err == nil {
 			if err := a.withdrawDuplicateInvites(ctx, plan.state); err != nil {
 				return plan, err
@@ -43,8 +43,8 @@ func (a *applier) compareAgain(ctx context.Context) (Plan, error) {
 	}
 }
 
-// planAgain is like makePlan, for a run that may have made changes already. A blocked plan counts as an error.
-func (a *applier) planAgain(ctx context.Context) (Plan, error) {
+// replan is like makePlan, for a run that may have made changes already. A blocked plan counts as an error.
+func (a *applier) replan(ctx context.Context) (Plan, error) {
 	plan, err := a.makePlan(ctx)
 	if err == nil && plan.Obstacle != nil { // the steps may be shown but not applied, as for a missing permission
 		err = plan.Obstacle

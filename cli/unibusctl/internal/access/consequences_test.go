@@ -579,7 +579,7 @@ func TestPipeKeepsItsLines(t *testing.T) {
 		var out, errw bytes.Buffer
 		a := applier{Console: &term.Console{Out: term.NewScreen(&out), Err: term.NewScreen(&errw), Verbose: isVerbose}, file: File{Version: fileVersion3}}
 		for _, step := range p.Steps {
-			if err := a.recordStep(step); err != nil {
+			if err := a.appendAndPrintStep(step); err != nil {
 				t.Fatal(err)
 			}
 		}

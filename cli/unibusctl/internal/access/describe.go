@@ -24,30 +24,34 @@ const (
 	maxListedUsers = 20
 )
 
-// recordStep adds a step to the result, and prints it. A terminal gets the full form. A pipe gets the short form that
-// scripts rely on, and anything more goes to stderr.
-func (a *applier) recordStep(s Step) error {
+// appendAndPrintStep adds a step to a.result, and prints it. A step has a short form, which scripts parse, and a full
+// form, which adds its effects on users and warnings. What is printed depends on the output:
+//   - A terminal gets the full form.
+//   - A pipe gets the short form. The full form goes to stderr, if it says more or with --verbose.
+//   - With --json, nothing goes to stdout here. The full form goes to stderr only with --verbose.
+func (a *applier) appendAndPrintStep(s Step) error {
 	a.result.Steps = append(a.result.Steps, appliedStep{
 		What: s.Description, RevokesAccess: s.Revokes, Widens: s.Widens, Details: s.Details,
 		Changes: s.Changes, Irreversible: s.Irreversible, Remarks: s.Remarks, Effects: s.Effects,
 	})
 
 	effectLines := s.describeEffects(a.Verbose)
-	if a.IsPretty() {
+	if a.IsPretty() { // a terminal
 		return a.printLines(s.fullForm(effectLines))
 	}
 
+	// The short form, on stdout. For an access file of an old version, it is only the description, exactly as earlier
+	// releases printed it.
 	if !a.JSON {
-		if err := a.printLines(s.pipeForm(a.isOutputFrozen())); err != nil {
+		if err := a.printLines(s.pipeForm(a.needsLegacyStdout())); err != nil {
 			return err
 		}
 	}
 
-	// On stderr, print the full form with --verbose, or if it says more than the short one. Otherwise print just the
-	// parts that were left out of stdout to keep it as in earlier releases.
-	hasMore := len(effectLines) > 0 || s.Irreversible
+	// The rest, on stderr.
+	fullFormSaysMore := len(effectLines) > 0 || s.Irreversible
 	switch {
-	case a.Verbose, hasMore && !a.JSON:
+	case a.Verbose, fullFormSaysMore && !a.JSON:
 		for _, line := range s.fullForm(effectLines) {
 			// Infof drops the indent, so mark a detail line with a bar. Otherwise "- PATTERN" would look like a step.
 			if rest, isDetail := strings.CutPrefix(line, detailIndent); isDetail {
@@ -55,7 +59,7 @@ func (a *applier) recordStep(s Step) error {
 			}
 			a.Infof("%s", line)
 		}
-	case !a.JSON && a.isOutputFrozen():
+	case !a.JSON && a.needsLegacyStdout(): // add the details that the legacy short form left out
 		a.printStepExtras(s)
 	}
 	return nil
@@ -65,12 +69,12 @@ func (a *applier) printLines(lines []string) error {
 	return a.PrintText(strings.Join(lines, "\n") + "\n")
 }
 
-// isOutputFrozen reports whether stdout must look exactly as in the releases before fileVersion3. That is the case if stdout is a
+// needsLegacyStdout reports whether stdout must look exactly as in the releases before fileVersion3. That is the case if stdout is a
 // pipe, and the file has a version that those releases can read.
-func (a *applier) isOutputFrozen() bool { return !a.IsPretty() && a.file.Version < fileVersion3 }
+func (a *applier) needsLegacyStdout() bool { return !a.IsPretty() && a.file.Version < fileVersion3 }
 
 // printStepExtras prints on stderr whether a step widens access, and its details. It is used when stdout must omit
-// them, to look as in earlier releases: see isOutputFrozen.
+// them, to look as in earlier releases: see needsLegacyStdout.
 func (a *applier) printStepExtras(s Step) {
 	if s.Widens {
 		a.Infof("%s %s", wideningMark, s.Description)
@@ -163,31 +167,35 @@ func (s Step) describeEffects(listAllUsers bool) []string {
 
 // These are the values of a step's subject if the step is about the user, and not about one of the user's rooms or accounts.
 const (
-	subjectLogin   = "login"
-	subjectRole    = "role"
-	subjectDefault = "default account"
+	subjectLogin          = "login"
+	subjectRole           = "role"
+	subjectDefaultAccount = "default account"
 )
 
-// describePermissionChanges returns a line for each role, room or account that e gives to, changes for, or takes from
-// the named user or group. stepSubject, such as "room ops", is what the step's description mentions already, so it
-// isn't repeated.
-func describePermissionChanges(name string, e Effect, stepSubject string) (lines []string) {
-	// describe adds the lines for one room or account. before and after are empty if there is no access at that time.
+// describePermissionChanges describes the effect of one step of a plan on the named user or group, with lines such as
+// "bob loses room ops: writer".
+//
+// The lines appear below the step's own description, and don't repeat it. stepSubject says what that description
+// covers. It is either a room or account, such as "room ops", or a constant for a step that changes the user's role
+// (subjectRole), ability to log in (subjectLogin) or default account (subjectDefaultAccount).
+func describePermissionChanges(name string, effect Effect, stepSubject string) (lines []string) {
+	// describe adds the lines for one room or account. before and after describe the access, and are empty if there is
+	// none. added and removed list the individual permissions that differ.
 	describe := func(target, before, after string, added, removed []string) {
-		var terms []string
+		var diffs []string
 		for _, text := range removed {
-			terms = append(terms, "- "+text)
+			diffs = append(diffs, "- "+text)
 		}
 		for _, text := range added {
-			terms = append(terms, "+ "+text)
+			diffs = append(diffs, "+ "+text)
 		}
 
 		switch isChanged := before != "" && after != ""; {
-		case target == stepSubject && isChanged:
-			lines = append(lines, terms...)
-		case target == stepSubject, stepSubject == subjectDefault: // the step's description says enough
+		case target == stepSubject && isChanged: // the step names the target already, so list only the differences
+			lines = append(lines, diffs...)
+		case target == stepSubject, stepSubject == subjectDefaultAccount: // the step's own description says it all
 		case isChanged:
-			lines = append(lines, fmt.Sprintf("%s in %s: %s", name, target, strings.Join(terms, ", ")))
+			lines = append(lines, fmt.Sprintf("%s in %s: %s", name, target, strings.Join(diffs, ", ")))
 		case after == "":
 			lines = append(lines, fmt.Sprintf("%s loses %s: %s", name, target, before))
 		default:
@@ -195,19 +203,20 @@ func describePermissionChanges(name string, e Effect, stepSubject string) (lines
 		}
 	}
 
-	if e.Role != nil && stepSubject != subjectRole {
-		lines = append(lines, fmt.Sprintf("%s gets the role %s instead of %s", name, e.Role.After, e.Role.Before))
+	if effect.Role != nil && stepSubject != subjectRole {
+		lines = append(lines, fmt.Sprintf("%s gets the role %s instead of %s", name, effect.Role.After, effect.Role.Before))
 	}
-	for _, d := range e.Rooms {
+	for _, d := range effect.Rooms {
 		describe("room "+string(d.Room), d.Before, d.After, d.Added, d.Removed)
 	}
-	for _, d := range e.Grants {
+	for _, d := range effect.Grants {
 		describe("account "+string(d.Account), describeGrant(d.Before), describeGrant(d.After), d.Added, d.Removed)
 	}
 
+	// Add a last line if the user loses all access.
 	switch {
-	case !e.LosesAccess, stepSubject == subjectLogin: // access remains, or the step's description already says that it ends
-	case e.keepsLogin: // the user can still log in
+	case !effect.LosesAccess, stepSubject == subjectLogin: // they don't, or the step's own description says so
+	case effect.keepsLogin: // the user can still log in
 		lines = append(lines, name+" is left without any room or account")
 	default:
 		lines = append(lines, "the access of "+name+" ends at once")

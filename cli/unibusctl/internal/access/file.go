@@ -278,13 +278,16 @@ func fixErrorLine(err error) error {
 	return fmt.Errorf("yaml: line %d: %s", n+1, m[2])
 }
 
-// checkValues returns an error if the YAML tree at n contains an empty name or value, as an unset template variable
-// produces. The YAML parser would skip an entry without a name, and treat an empty value as absent. It also rejects
-// numbers that the parser would change. path is the list of keys that leads to n.
+// checkValues looks through the YAML tree at n for mistakes that the parser would silently accept. path is the list of
+// keys that leads to n. It returns an error for:
+//   - A missing name, value or list item, as an unset template variable produces. The parser would skip it or use the
+//     default.
+//   - A number that the parser would alter, as it turns 1.5 into 1 and 010 into 8.
 func checkValues(n *yaml.Node, path []string) error {
+	// For anything but a mapping, check the children. List items don't add to the path.
 	if n.Kind != yaml.MappingNode {
 		for _, child := range n.Content {
-			// The parser would silently drop a list item without a value.
+			// Reject an empty list item. Lists in the sso section are exempt from this check.
 			if n.Kind == yaml.SequenceNode && len(path) > 0 && path[0] != "sso" && child.ShortTag() == "!!null" {
 				return fmt.Errorf("line %d: an item of %s has no value", child.Line, path[len(path)-1])
 			}
@@ -299,6 +302,8 @@ func checkValues(n *yaml.Node, path []string) error {
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		name := n.Content[i]
 		value := n.Content[i+1]
+
+		// Check the name, following a YAML alias (*name) if it is one.
 		if name.Kind == yaml.AliasNode {
 			name = name.Alias
 		}
@@ -307,16 +312,17 @@ func checkValues(n *yaml.Node, path []string) error {
 		}
 
 		valuePath := append(slices.Clip(path), name.Value)
-		if name.ShortTag() == "!!merge" { // its values belong to this mapping
+		if name.ShortTag() == "!!merge" { // "<<: *other" merges its values into this mapping
 			valuePath = path
 		}
 
+		// Check the value. A setting must have one, although "" is valid for a few. A section may be empty.
 		if value.Kind == yaml.AliasNode {
 			value = value.Alias
 		}
 		isBlank := value.Kind == yaml.ScalarNode && value.Value == "" && !slices.Contains(blankableSettings, name.Value)
-		if (value.ShortTag() == "!!null" || isBlank) && isScalarSetting(valuePath) {
-			return fmt.Errorf("line %d: %s has no value%s", name.Line, name.Value, explainSplitValue(n, name))
+		if (value.ShortTag() == "!!null" || isBlank) && requiresValue(valuePath) {
+			return fmt.Errorf("line %d: %s has no value%s", name.Line, name.Value, strayCommaHint(n, name))
 		}
 
 		if err := checkWholeNumber(valuePath, value); err != nil {
@@ -336,35 +342,50 @@ var blankableSettings = []string{
 	"client_secret", "ca",
 }
 
-// isScalarSetting reports whether path, a list of keys in an access file, leads to a setting that must have a value.
-// All other paths lead to a section of named entries, which may be empty. The comments show the paths that match.
-func isScalarSetting(path []string) bool {
-	if len(path) > 1 && path[0] == "sso" { // sso issuer, sso groups NAME ROOM
+// requiresValue reports whether path, a list of keys in an access file, leads to a setting that must have a value, such
+// as users.bob.role. Other paths lead to a section that may be empty, such as users or users.bob. The depth of a path
+// mostly tells which it is. List indexes aren't part of a path.
+func requiresValue(path []string) bool {
+	// Settings: sso.SETTING, and the role at sso.groups.GROUP.ROOM. Sections: sso.groups and sso.previous.
+	if len(path) > 1 && path[0] == "sso" {
 		isSetting := len(path) == 2 && path[1] != "groups" && path[1] != "previous"
 		return isSetting || len(path) == 4
 	}
-	if len(path) > 1 && path[0] == "accounts" { // accounts NAME users NAME, and all below it
-		return len(path) >= 4
-	}
-	if len(path) > 1 && path[0] == "invites" { // list indexes aren't part of a path
-		return true
-	}
-	if len(path) > 2 && path[0] == "rooms" && path[2] == "queues" { // rooms NAME queues NAME topics
-		return len(path) == 5
-	}
-	if len(path) > 2 && path[0] == "users" && path[2] == "workload_logins" { // users NAME workload_logins NAME, and all below it
+
+	// Settings: the grant at accounts.ACCOUNT.users.USER (or groups.GROUP), and everything below it.
+	if len(path) > 1 && path[0] == "accounts" {
 		return len(path) >= 4
 	}
 
+	// invites is a list, and every field of its items is a setting.
+	if len(path) > 1 && path[0] == "invites" {
+		return true
+	}
+
+	// Settings: rooms.ROOM.queues.QUEUE.SETTING.
+	if len(path) > 2 && path[0] == "rooms" && path[2] == "queues" {
+		return len(path) == 5
+	}
+
+	// Settings: users.USER.workload_logins.LOGIN, and everything below it.
+	if len(path) > 2 && path[0] == "users" && path[2] == "workload_logins" {
+		return len(path) >= 4
+	}
+
+	// All other paths. Those of length 2 are always sections, such as rooms.ROOM or issuers.ISSUER.
 	switch len(path) {
 	case 1:
 		return path[0] == "version"
-	case 3: // users NAME status, rooms NAME description
+	// Settings, such as users.USER.status, rooms.ROOM.description and issuers.ISSUER.url. The exceptions are the
+	// sections rooms.ROOM.members and rooms.ROOM.hooks.
+	case 3:
 		return path[0] == "users" || (path[2] != "members" && path[2] != "hooks")
-	case 4: // rooms NAME members NAME, rooms NAME retention max_age
+	// Settings, such as rooms.ROOM.members.USER and rooms.ROOM.retention.max_age. The exception is the section
+	// rooms.ROOM.hooks.HOOK.
+	case 4:
 		return path[2] != "hooks"
 	}
-	return len(path) == 5 // rooms NAME hooks NAME expires
+	return len(path) == 5 // settings such as rooms.ROOM.hooks.HOOK.expires
 }
 
 // Bytes returns the file as YAML. Parse reads the same values from it.

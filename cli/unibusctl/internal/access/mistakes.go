@@ -144,8 +144,8 @@ func describeType(goType string) string {
 	return "a mapping of NAME: VALUE"
 }
 
-// explainSplitValue returns the end of the error about a name without a value, if it is probably the rest of another value.
-func explainSplitValue(mapping, name *yaml.Node) string {
+// strayCommaHint returns the end of the error about a name without a value, if it is probably the rest of another value.
+func strayCommaHint(mapping, name *yaml.Node) string {
 	if mapping.Style&yaml.FlowStyle == 0 || !strings.Contains(name.Value, " ") {
 		return ""
 	}

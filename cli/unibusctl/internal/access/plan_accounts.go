@@ -194,7 +194,7 @@ func (p *planner) planDefaultAccount(username bus.Handle, want bus.AppAccount) {
 				return a.PatchUser(ctx, u.SignPub.NKey(), bus.UserPatch{NoDefaultAccount: true})
 			})
 		p.lastStep().Changes = true // shown as a change (~) in a terminal; piped output keeps the + that scripts expect
-		p.recordEffectOn(username, subjectDefault, func(u *userSnapshot) { u.setDefaultAccount("") })
+		p.recordEffectOn(username, subjectDefaultAccount, func(u *userSnapshot) { u.setDefaultAccount("") })
 	// This isn't an error, because a default account outlasts its grant, so an exported file can look like this.
 	case want != u.DefaultAccount && !isGranted:
 		p.addManualFix("%s does not get their default_account %.40s until they are among the users of that account%s", username, want,

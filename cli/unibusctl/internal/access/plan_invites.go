@@ -184,7 +184,7 @@ func (p *planner) recordInviteDelegation(invite bus.NewInvite, expires string) {
 
 // predictReplacedInvites handles the invites that the file still needs, but that become invalid because a step ends
 // their creator's admin access. The plan has no step that replaces them, because a second plan does that after this one
-// is applied (see compareAgain). So this function only adds a remark to the step that is the cause, and blocks the plan
+// is applied (see planRemainingSteps). So this function only adds a remark to the step that is the cause, and blocks the plan
 // if the caller may not create a replacement.
 func (p *planner) predictReplacedInvites() {
 	// Find the invites that the steps invalidate.
