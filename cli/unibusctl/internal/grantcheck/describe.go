@@ -165,25 +165,28 @@ func (c client) readableStreams() StreamSet {
 	return c.streamsFor(getMessage, getDirectly, createConsumer, takeSnapshot, readSome)
 }
 
-// streamsFor returns the streams on which the client may request any of the operations.
+// streamsFor returns the streams on which the client may request any of the operations, going by its permissions alone.
+// The result is either a list of streams, or "all streams" with a list of exceptions.
 func (c client) streamsFor(operations ...operation) StreamSet {
-	// JetStream API subjects have the stream's name as their fifth or sixth token, so only the streams that a
-	// permission names there can differ from the rest.
+	// Collect the stream names that the permissions mention. In a JetStream API subject, the name is the fifth token
+	// ($JS.API.STREAM.INFO.orders) or the sixth ($JS.API.STREAM.MSG.GET.orders). Take both, since a token that isn't a
+	// stream's name is dropped below.
 	var names []string
 	for _, pattern := range slices.Concat(c.Publish.Allow, c.Publish.Deny) {
 		if tokens := strings.Split(pattern, "."); len(tokens) > 4 {
-			names = append(names, tokens[4:min(len(tokens), 6)]...)
+			names = append(names, tokens[4:min(len(tokens), 6)]...) // the fifth token, and the sixth if there is one
 		}
 	}
 	slices.Sort(names)
 
-	// Keep only the names whose verdict differs from that of a stream that no permission mentions.
-	defaultVerdict := c.canPerform(anyToken, operations...)
+	// All other streams get the same answer. Find it with anyToken, a name that no permission mentions. Then keep only
+	// the names that get a different answer.
+	verdictForOthers := c.canPerform(anyToken, operations...)
 	names = slices.DeleteFunc(slices.Compact(names), func(name string) bool {
-		return name == "*" || name == ">" || c.canPerform(name, operations...) == defaultVerdict
+		return name == "*" || name == ">" || c.canPerform(name, operations...) == verdictForOthers
 	})
 
-	if defaultVerdict == Yes {
+	if verdictForOthers == Yes {
 		return StreamSet{All: true, Except: names}
 	}
 	return StreamSet{Only: names}
@@ -219,20 +222,23 @@ func OpenDirection(permissions bus.AccountRights) (direction, warning string) {
 	return "", ""
 }
 
-// WiderVerb is for a user who asks whether a grant allows a plain subscribe or publish (use). It returns the broader
-// question to ask: Read for a subscribe, or Write for a publish. ok is true if the grant may let the client read or
-// write those messages through JetStream, even if the server rejects use itself.
-func WiderVerb(permissions bus.AccountRights, use bus.SubjectUse) (verb Verb, ok bool) {
-	c := newClient(permissions, bus.HandlePlaceholder, true /* strictWildcards */)
+// WiderVerb tells whether the answer to a narrow question about permissions could mislead. A user who may not subscribe
+// to "orders.new" might still read those messages from a stream, for example.
+//
+// use is the plain subscribe or publish that was asked about. verb is the broader action to check as well: Read for a
+// subscribe, and Write for a publish. isWorthAsking is true if the permissions may offer such a way through JetStream.
+func WiderVerb(permissions bus.AccountRights, use bus.SubjectUse) (verb Verb, isWorthAsking bool) {
+	c := newClient(permissions, bus.HandlePlaceholder /* any user */, true /* strictWildcards */)
 	switch {
-	case use.Queue != "", strings.HasPrefix(use.Subject, "$JS."), strings.HasPrefix(use.Subject, "_INBOX"): // queue subscriptions, API calls and replies have no broader question
+	case use.Queue != "", strings.HasPrefix(use.Subject, "$JS."), strings.HasPrefix(use.Subject, "_INBOX"):
+		// There is no broader question for queue subscriptions, API calls and replies.
 		return "", false
-	case use.Publish: // a stream could capture or republish messages on the client's behalf
-		return Write, c.canRedirect() != No
+	case use.Publish: // the client's own stream could republish messages to the subject
+		return Write, c.canSetUpCapturingStream() != No
 	}
 
-	// The client may be able to read if it can read a stream, see the replies to other clients, or both set up a stream
-	// that captures the subject and receive replies. Verdicts are ordered from No to Yes, so min means "and".
-	return Read, c.readableStreams().String() != "" || c.canOverhearReplies() == Yes ||
-		min(c.canRedirect(), c.canGetReplies()) != No
+	// There are three indirect ways to read. A Verdict is No, Possibly or Yes, and min returns the weaker of two.
+	return Read, c.readableStreams().String() != "" || // it can read some stream
+		c.canOverhearReplies() == Yes || // it can see the messages that other clients fetch
+		min(c.canSetUpCapturingStream(), c.canGetReplies()) != No // it may be able to capture the subject in a stream, and fetch from that
 }

@@ -34,8 +34,8 @@ func (c client) canPerform(stream string, operations ...operation) (v Verdict) {
 	return v
 }
 
-// canRedirect reports whether the client could set up a stream that captures, copies or republishes subjects of its
+// canSetUpCapturingStream reports whether the client could set up a stream that captures, copies or republishes subjects of its
 // choice.
-func (c client) canRedirect() Verdict {
+func (c client) canSetUpCapturingStream() Verdict {
 	return min(Possibly, c.canPerform(anyName, createStream, updateStream))
 }

@@ -24,8 +24,8 @@ const (
 	stored                 // in a stream, after its subject transform
 )
 
-// node is a point in the graph of message flows. The zero value stands for the core NATS subjects.
-type node struct {
+// vertex is a point in the graph of message flows. The zero value stands for the core NATS subjects.
+type vertex struct {
 	stage     stage
 	stream    string
 	apiPrefix string // of an external stream
@@ -33,14 +33,14 @@ type node struct {
 
 // location is a set of subjects at one node.
 type location struct {
-	node
+	vertex
 	subject   string
 	certainty Verdict // how certain it is that the messages in question are there
 }
 
 // link copies messages from one node to another.
 type link struct {
-	from, to  node
+	from, to  vertex
 	src, dest template
 	except    string // subjects that take another link instead
 	certainty Verdict
@@ -119,7 +119,7 @@ func (t template) mapTo(dest template, subject string) (mapped string, ok bool) 
 
 // newLink returns a link that applies the subject transform t. An empty t.From matches every subject, and an empty t.To
 // leaves subjects unchanged.
-func newLink(from, to node, t jsapi.Transform) link {
+func newLink(from, to vertex, t jsapi.Transform) link {
 	src := sourceTemplate(cmp.Or(t.From, ">"))
 	l := link{from: from, to: to, src: src, dest: src, certainty: Yes}
 	if t.To != "" {
@@ -128,7 +128,7 @@ func newLink(from, to node, t jsapi.Transform) link {
 	return l
 }
 
-func (s stream) node() node { return node{stage: stored, stream: s.Name} }
+func (s stream) node() vertex { return vertex{stage: stored, stream: s.Name} }
 
 // links returns the stream's edges in the graph of message flows: the ways in which new messages enter it, and its
 // republishing. A sealed stream has none.
@@ -139,9 +139,9 @@ func (s stream) links() (links flow) {
 
 	// The stream captures the messages that are published on its subjects. The zero node stands for core NATS, entrance
 	// for the stream before its subject transform, and s.node() for its stored messages.
-	entrance := node{stage: arriving, stream: s.Name}
+	entrance := vertex{stage: arriving, stream: s.Name}
 	for _, subject := range s.Subjects {
-		links = append(links, newLink(node{}, entrance, jsapi.Transform{From: subject}))
+		links = append(links, newLink(vertex{}, entrance, jsapi.Transform{From: subject}))
 		if s.AllowSchedules { // a scheduled message can target any other subject of the stream
 			links = append(links, link{from: s.node(), to: s.node(), src: template{pattern: ">"}, dest: template{pattern: subject}, certainty: Possibly})
 		}
@@ -149,9 +149,9 @@ func (s stream) links() (links flow) {
 
 	// It also copies messages from the streams that it mirrors or sources.
 	for _, origin := range (jsapi.StreamConfig{Mirror: s.Mirror, Sources: s.Sources}).Origins() {
-		from := node{stage: stored, stream: origin.Name}
+		from := vertex{stage: stored, stream: origin.Name}
 		if origin.External != nil {
-			from = node{external, origin.Name, origin.External.APIPrefix}
+			from = vertex{external, origin.Name, origin.External.APIPrefix}
 		}
 		if len(origin.Transforms) == 0 {
 			links = append(links, newLink(from, entrance, jsapi.Transform{From: origin.Filter}))
@@ -169,7 +169,7 @@ func (s stream) links() (links flow) {
 	}
 
 	if s.Republish != nil {
-		republishLink := newLink(s.node(), node{}, s.Republish.Transform)
+		republishLink := newLink(s.node(), vertex{}, s.Republish.Transform)
 
 		// If only the headers are republished, the flow counts as possible rather than certain.
 		republishLink.certainty = min(republishLink.certainty, yesOrPossibly(!s.Republish.HeadersOnly))
@@ -206,7 +206,7 @@ func (f flow) reachableFrom(start ...location) []location {
 		current := reached[i]
 		for linkIndex, edge := range f {
 			// Skip a link that starts elsewhere, or that excludes these subjects.
-			if edge.from != current.node || (edge.except != "" && wildcard.Covers(edge.except, current.subject)) {
+			if edge.from != current.vertex || (edge.except != "" && wildcard.Covers(edge.except, current.subject)) {
 				continue
 			}
 			subject, ok := edge.src.mapTo(edge.dest, current.subject)

@@ -131,7 +131,7 @@ func NewInquiry(account bus.AppAccountInfo, streams Streams, q Question) (*Inqui
 			part := streamPart{stream: byName[loc.stream], subject: loc.subject, certainty: loc.certainty}
 			if q.Verb == Delete {
 				part.entryPoints = in.flow.entryPoints(loc)
-				part.streamEntryPoints = in.flow.entryPoints(location{loc.node, ">", Yes})
+				part.streamEntryPoints = in.flow.entryPoints(location{loc.vertex, ">", Yes})
 			}
 			in.streamParts = append(in.streamParts, part)
 		}
@@ -144,7 +144,7 @@ func NewInquiry(account bus.AppAccountInfo, streams Streams, q Question) (*Inqui
 // messages come from.
 func (in *Inquiry) locate(streams []stream) (locations []location) {
 	if in.Stream != "" {
-		wholeStream := location{node{stage: stored, stream: in.Stream}, ">", Yes}
+		wholeStream := location{vertex{stage: stored, stream: in.Stream}, ">", Yes}
 		in.entryPoints = in.flow.entryPoints(wholeStream)
 		if in.Verb != Read {
 			return []location{wholeStream}

@@ -57,7 +57,7 @@ func (in *Inquiry) answerForOrigin(share bus.AppShare) (a Answer) {
 	considerEntryPoints := func(entryPoints []location, maxVerdict Verdict) {
 		a.keepBest(how, Possibly, maxVerdict, yesIf(in.hasUnknownStream))
 		for _, l := range entryPoints {
-			a.keepBest(how, maxVerdict, l.certainty, yesIf(l.node == node{external, share.Stream, share.APIPrefix()}))
+			a.keepBest(how, maxVerdict, l.certainty, yesIf(l.vertex == vertex{external, share.Stream, share.APIPrefix()}))
 		}
 	}
 

@@ -39,7 +39,7 @@ func (in *Inquiry) answerRead(c client) (a Answer) {
 		}
 	}
 
-	a.keepBest("setting up a stream that collects the messages", c.canRedirect(), getsReplies)
+	a.keepBest("setting up a stream that collects the messages", c.canSetUpCapturingStream(), getsReplies)
 	if in.hasUnknownStream {
 		a.keepBest("subscribing, depending on stream settings", Possibly, c.onDataSubjects().canReceive(">"))
 	}
@@ -166,7 +166,7 @@ func (in *Inquiry) answerPublish(c client, entryPoints []location) (a Answer) {
 	if in.hasUnknownStream {
 		a.keepBest("publishing, depending on stream settings", Possibly, c.onDataSubjects().canPublish(">"))
 	}
-	a.keepBest("setting up a stream that republishes", c.canRedirect())
+	a.keepBest("setting up a stream that republishes", c.canSetUpCapturingStream())
 	a.keepBest("replying to a subject that a caller chooses", c.canRespond())
 	return a
 }
@@ -218,7 +218,7 @@ func (in *Inquiry) answerDeleteFrom(c client, part streamPart) (a Answer) {
 				max(canRemove, min(canReceive, c.canRespond())))
 		}
 		a.keepBest("adding or changing consumers of "+name, Possibly,
-			max(c.canPerform(part.Name, changeConsumer), c.canRedirect()))
+			max(c.canPerform(part.Name, changeConsumer), c.canSetUpCapturingStream()))
 		if !part.isKnown {
 			a.keepBest("subscribing, depending on stream settings", Possibly, c.onDataSubjects().canReceive(">"))
 		}
