@@ -99,8 +99,8 @@ func Read(ctx context.Context, reader recordReader, room bus.RoomID, user, recip
 	}
 	page.Epoch = newest.Epoch
 
-	// Tell a new client at which epoch it may start verifying the chain of rosters. That is any point up to which no
-	// admin has appointed an owner.
+	// Tell a new client at which epoch it may start verifying the chain of rosters. Ordinary is an epoch up to which no
+	// admin has appointed an owner, so the earlier rosters may be skipped.
 	page.Begin = newest.Ordinary
 
 	// Add epochs until the page is full. Next is then the cursor for the following page.
@@ -192,7 +192,7 @@ func rekeyReasonFor(state access.State, room bus.RoomID, epoch *epochRecord, ent
 	case !hasMembership || membership.Status != bus.Present || !hasUser || !user.ActiveAt(state.Now): // no longer an active member
 		return bus.RekeyDeparted
 	// The member lost access and has regained it. They still have the key, but must not read the messages sent in their
-	// absence.
+	// absence. (epoch.Members is a number: the newest revision of the room's memberships when the epoch was created.)
 	case revision > epoch.Members && membership.AddedAt.After(epochStart), // removed and added again
 		user.InterruptedAt != nil && user.InterruptedAt.After(epochStart): // suspended or otherwise locked out, and then restored
 		return bus.RekeyReturned

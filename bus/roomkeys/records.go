@@ -313,8 +313,8 @@ func (s *epochStore) newEpochRecord(ctx context.Context, roster *seal.Roster, pr
 	record.V = versionCompact
 
 	// Clients verify the chain of rosters, but may skip a beginning in which no admin has appointed an owner.
-	// NoAppointmentThrough is the last epoch of that beginning. If the first appointment is in epoch 5, it stays 4
-	// forever. With none, it is this epoch.
+	// record.Ordinary is the last epoch of that beginning. If the first appointment is in epoch 5, it stays 4 forever.
+	// With none, it is this epoch.
 	//
 	// Start from the previous record's value.
 	if previous != nil {
