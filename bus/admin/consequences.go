@@ -150,7 +150,8 @@ func (l *Live) credentialsSeenBy(ctx context.Context, state access.State, k bus.
 // TIME; wider". Its parts are the account, the permissions, any other terms, and a comparison with the previous grant.
 // after is the user's access after the change, and consequences says how it differs from before.
 func describeGrant(after bus.UserAccess, account bus.AppAccount, consequences bus.Consequences, now time.Time) string {
-	parts := []string{"account " + string(account), "no access"} // frozen text
+	// The permissions are "no access", unless the loop finds a grant.
+	parts := []string{"account " + string(account), "no access"} // frozen text: other releases match this wording
 	for _, grant := range after.Grants {
 		if grant.Account != account {
 			continue
@@ -206,7 +207,8 @@ func withEndedTokens(detail string, tokens []bus.LoginTokenInfo) string {
 // describeExpiredGrants returns the audit log's description of the expiry of u's grants for these application accounts.
 // It says what access u still has there at now, and which login tokens and workload logins the expiry has invalidated.
 func describeExpiredGrants(u bus.User, accounts []bus.AppAccount, now time.Time) string {
-	text := "account " + strings.Trim(fmt.Sprint(accounts), "[]") // frozen text
+	// Start with the names, as in "account shop stats". Sprint gives "[shop stats]", and Trim removes the brackets.
+	text := "account " + strings.Trim(fmt.Sprint(accounts), "[]") // frozen text: other releases match this wording
 	var endedLogins bus.Credentials
 
 	for _, account := range accounts {
