@@ -11,13 +11,14 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// RequestAccess records a user's request for temporary access to a room. It behaves the same whether or not the room
-// exists. It grants nothing: a request is approved by calling AdmitMember with bus.MemberGrant.Asked set.
+// RequestAccess stores a user's request for temporary access to a room, in the user's own record. It behaves the same
+// whether or not the room exists. It grants nothing: an owner approves the request later, through AdmitMember.
 func RequestAccess(ctx context.Context, s *Store, userKey bus.UserKey, request bus.AccessRequest) (Result, error) {
 	if err := request.Validate(); err != nil {
 		return Result{}, err
 	}
 
+	// The callback edits the user's record, and returns whether it has changed anything.
 	res, err := s.updateUser(ctx, userKey, "asked", func(state access.State, user *bus.User) (bool, error) {
 		if err := requireLevel(state, stream.Level7, "requests for access need"); err != nil {
 			return false, err
@@ -31,18 +32,20 @@ func RequestAccess(ctx context.Context, s *Store, userKey bus.UserKey, request b
 			return state.Now.Sub(old.At) >= bus.AccessRequestTTL
 		})
 
-		// The timestamp is normally the current time, but never earlier than the user's own permissions. "" means no
-		// particular room.
-		request.At = access.GrantTimestamp(state, userKey, "")
+		// Date the request. A request is void if it predates a change to the user's access, such as a suspension. So if
+		// a node with a faster clock has dated such a change in the future, GrantTimestamp returns that time instead of
+		// now.
+		request.At = access.GrantTimestamp(state, userKey, "" /* no room */)
 
-		// A client repeats its request after a lost response. Such a retry equals the last request except for its time,
-		// and isn't stored again. It is stored after all if the first request is no longer valid, or if the user has
-		// since joined a room, which may get the new request approved automatically.
+		// A client sends its request again if the response is lost. Don't store it twice.
 		if len(requests) > 0 {
 			last := requests[len(requests)-1]
-			repeated := request
-			repeated.At = last.At
-			isRetry := repeated == last && state.Now.Sub(last.At) < requestRetryWindow
+			sameButForTime := request
+			sameButForTime.At = last.At
+			isRetry := sameButForTime == last && state.Now.Sub(last.At) < requestRetryWindow
+
+			// Even a retry is stored if it could fare better than the original. That is so if the user has since joined
+			// a room, which may qualify them for automatic approval, or if the original has become void.
 			if isRetry && !joinedRoomSince(state, userKey, last) && access.IsRequestValid(state, userKey, last) {
 				return false, nil
 			}
@@ -54,7 +57,7 @@ func RequestAccess(ctx context.Context, s *Store, userKey bus.UserKey, request b
 		}
 
 		requests = append(requests, request)
-		user.Asks = &requests
+		user.Asks = &requests // Asks stores the user's requests
 		return true, nil
 	})
 
@@ -99,13 +102,14 @@ func DenyAccess(ctx context.Context, s *Store, id bus.RoomID, userKey bus.UserKe
 	return res, err
 }
 
-// withGrantTo validates newRoom.GrantTo, the room whose members' access requests are approved automatically. It returns
-// newRoom with the caller recorded as the user responsible for that setting.
+// withGrantTo handles a request to set a room's GrantTo, which names another room whose members have their access
+// requests approved automatically. newRoom is a copy of oldRoom with the requested value. withGrantTo checks that the
+// caller may set that value, and returns newRoom with the caller recorded as the setting's author.
 func withGrantTo(state access.State, caller Caller, oldRoom, newRoom bus.Room) (bus.Room, error) {
-	// Keep the record as it is if the same caller repeats a setting that is still in effect. access.GrantTo returns the
-	// room only while the setting is in effect.
-	if trustedRoom, _, _ := access.GrantTo(state, oldRoom); trustedRoom == newRoom.GrantTo && oldRoom.GrantTo == newRoom.GrantTo &&
-		oldRoom.GrantToBy == caller.Name {
+	// If the caller merely repeats their own setting, keep the author and time that newRoom has copied from oldRoom.
+	if roomInEffect, _, _ := access.GrantTo(state, oldRoom); roomInEffect == newRoom.GrantTo && // the setting hasn't become void
+		oldRoom.GrantTo == newRoom.GrantTo && // the value is the same
+		oldRoom.GrantToBy == caller.Name { // and so is the author
 		return newRoom, nil
 	}
 
@@ -135,9 +139,10 @@ func checkGrantTo(state access.State, caller Caller, roomID, trustedRoom bus.Roo
 		return err
 	}
 
-	// Check that the caller may grant this much. The setting doesn't expire, so the caller's own permission must be
-	// permanent.
-	if err := access.MayDelegate(state, caller.Name, access.Delegation{Room: roomID, Control: true}); err != nil { // Control: the caller could use it to regain lost access
+	// The setting hands out access for ever (the Delegation has no Until), so the caller must be an owner or admin
+	// whose own access doesn't expire. Control asks for the strictest check, because the setting could be a back door:
+	// a caller who is later removed from the room could get back in through trustedRoom.
+	if err := access.MayDelegate(state, caller.Name, access.Delegation{Room: roomID, Control: true}); err != nil {
 		return err
 	}
 

@@ -38,7 +38,8 @@ func grantAccount(state access.State, grantor string, user bus.User, account bus
 		return returnToGroups(state, grantor, user, account)
 	}
 
-	// Older services don't understand some kinds of permissions.
+	// Services of older releases don't understand some kinds of permissions, so those need a high enough storage format
+	// level.
 	if request.Rights != nil && request.Rights.HasReadStreamPreset() {
 		if err := requireLevel(state, stream.Level12, readStreamErrorPrefix); err != nil {
 			return user, err
@@ -50,6 +51,7 @@ func grantAccount(state access.State, grantor string, user bus.User, account bus
 		}
 	}
 
+	// Apply the request to a copy of the user.
 	request.ExpiresAt = truncateTime(request.ExpiresAt)
 	updated, err := transition.New(grantor, state.Now, state.Level).Grant(user, account, request)
 	if err != nil {
@@ -73,15 +75,16 @@ func grantAccount(state access.State, grantor string, user bus.User, account bus
 		}
 	}
 
-	// If the grants have changed, they must still fit into the user's record.
+	// Grants is a pointer, which stays the same if no grant has changed. There is then nothing more to check.
 	if updated.Grants == user.Grants {
 		return updated, nil
 	}
 
-	// A new expiry may lengthen the chain of grants that take over from each other. Entries that neither give nor
-	// withhold anything (IsOnlyHistory) don't count.
-	directGrant, _ := updated.OwnGrant(account, state.Now)
-	if request.Expires && len(slices.DeleteFunc(transition.Sequence(directGrant), transition.IsOnlyHistory)) > maxGrantsInSequence {
+	// Otherwise, check the size limits. A temporary grant is followed by the grant that takes over when it expires, so
+	// setting an expiry can lengthen that chain (Sequence). Count its entries, except those that are kept only as a
+	// record, and neither give nor withhold access (IsOnlyHistory).
+	firstGrant, _ := updated.OwnGrant(account, state.Now)
+	if request.Expires && len(slices.DeleteFunc(transition.Sequence(firstGrant), transition.IsOnlyHistory)) > maxGrantsInSequence {
 		return user, bus.E(bus.Conflict,
 			"%s would have more than %d consecutive grants for account %s, each taking over when the previous one expires",
 			user.Handle, maxGrantsInSequence, account).
@@ -91,18 +94,20 @@ func grantAccount(state access.State, grantor string, user bus.User, account bus
 }
 
 // checkGrantLevel returns an error if user's direct grant for account (the one that isn't from a single sign-on group)
-// needs a newer storage format level than the cluster has. An older service would read more access into the grant than
-// it gives.
+// uses a feature that the cluster's storage format level doesn't support yet. Services of an older release would ignore
+// that feature, and so give more access than intended.
 func checkGrantLevel(state access.State, user bus.User, account bus.AppAccount) error {
 	directGrant, _ := user.OwnGrant(account, state.Now)
 
-	// requireLevel completes the phrases below, as in "a grant's limit of connections needs a cluster of level 10, and
-	// this one has level 9".
+	// requireLevel completes each phrase below with "a cluster of level 10, and this one has level 9".
 	switch {
-	case !directGrant.IsValidAt(state.Now): // a grant that isn't in effect gives nothing
+	case !directGrant.IsValidAt(state.Now): // a grant that isn't in effect gives nothing, so no check is needed
 	case directGrant.MaxConnections != 0:
 		return requireLevel(state, stream.Level10, "a grant's limit of connections needs")
-	case directGrant.RevokedBy != "", directGrant.Afterwards != nil: // a revocation or another grant applies again when this grant expires
+	case directGrant.RevokedBy != "", directGrant.Afterwards != nil:
+		// The grant is a temporary exception. When it expires, a revocation (RevokedBy) or another grant, such as a
+		// limit (Afterwards), must apply again. An older service would instead fall back on whatever the user's groups
+		// give.
 		what := fmt.Sprintf("at that expiry the groups of %s would undo a revoke or a limit; to keep it needs", user.Handle)
 		return requireLevel(state, transition.LaterGrantsLevel, what)
 	}
@@ -187,12 +192,15 @@ func syncGroupGrants(state access.State, user bus.User, actor string) bus.User {
 	return transitions.SetGroupGrants(user, sso.AccountsOf(user.Account.Groups))
 }
 
-// checkGrantsFit returns an error if one of user's application account grants is invalid, or if together they have too
-// many grants or subject patterns for one record. Grants from single sign-on groups don't count, because they have a
-// limit of their own.
+// checkGrantsFit returns an error if one of user's application account grants is invalid, or if together they are too
+// large for the user's record. Grants from single sign-on groups don't count, because they have a limit of their own.
+//
+// The size check, bus.ValidateAccountAccess, takes one set of permissions for each account. But a stored grant also
+// contains the follow-up grants that take over after it expires. So each grant is flattened into a stand-in of about
+// the same size, which is only measured, and never stored or used for access.
 func checkGrantsFit(user bus.User) error {
 	const maxPlaceholderLength = 128 // of the dummy pattern that represents a preset
-	var directGrants []bus.AccountAccess
+	var sizeProxies []bus.AccountAccess
 
 	for _, grant := range user.AccountGrants() {
 		if grant.IsByGroup() {
@@ -205,28 +213,29 @@ func checkGrantsFit(user bus.User) error {
 				WithHint("add --full, and specify the complete set of permissions again")
 		}
 
-		// The grants that take over after this one expires take space too. To have them counted, build a copy that is
-		// validated but never stored. Its deny list gets their patterns, and a dummy pattern of the same length for
-		// each preset (a named set of permissions).
-		combined := grant.AccountAccess
-		for _, later := range transition.Sequence(grant)[1:] {
-			if err := later.Validate(); err != nil {
+		// Build the stand-in. Start with the grant's own permissions, and pad its deny list, as any list would do, with
+		// the contents of the follow-ups.
+		sizeProxy := grant.AccountAccess
+		for _, followUp := range transition.Sequence(grant)[1:] {
+			if err := followUp.Validate(); err != nil {
 				return bus.E(bus.Conflict, "%s cannot have this grant after its expiry: %w", user.Handle, err)
 			}
-			for _, p := range later.Presets {
-				combined.Subscribe.Deny = append(slices.Clip(combined.Subscribe.Deny),
+
+			// A preset's name isn't a valid pattern, so pad with as many x's instead.
+			for _, p := range followUp.Presets {
+				sizeProxy.Subscribe.Deny = append(slices.Clip(sizeProxy.Subscribe.Deny),
 					strings.Repeat("x", min(len(p), maxPlaceholderLength)))
 			}
-			combined.Subscribe.Deny = slices.Concat(combined.Subscribe.Deny,
-				later.Publish.Allow, later.Publish.Deny, later.Subscribe.Allow, later.Subscribe.Deny)
+			sizeProxy.Subscribe.Deny = slices.Concat(sizeProxy.Subscribe.Deny,
+				followUp.Publish.Allow, followUp.Publish.Deny, followUp.Subscribe.Allow, followUp.Subscribe.Deny)
 		}
-		if len(combined.Subscribe.Deny) > 0 { // only this mode may have patterns
-			combined.Mode = bus.AccountPatterns
+		if len(sizeProxy.Subscribe.Deny) > 0 { // the stand-in must be valid, and only this mode may have patterns
+			sizeProxy.Mode = bus.AccountPatterns
 		}
-		directGrants = append(directGrants, combined)
+		sizeProxies = append(sizeProxies, sizeProxy)
 	}
 
-	if err := bus.ValidateAccountAccess(directGrants); err != nil {
+	if err := bus.ValidateAccountAccess(sizeProxies); err != nil {
 		return bus.E(bus.Conflict, "%s cannot have this grant: %w (grants that are no longer active also count)", user.Handle, err)
 	}
 	return nil

@@ -21,17 +21,20 @@ func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, userKe
 	}
 
 	return s.updateLogins(ctx, userKey, func(state access.State, user bus.User) (loginChange, error) {
-		// A user can have access through a direct grant, or through a single sign-on group. OwnGrant returns only the
-		// former, and GrantFor whichever is in effect.
+		// Note what the user has now: whether they have a grant of their own, and which grant is in effect, which may
+		// come from a single sign-on group.
 		_, hadDirectGrant := user.OwnGrant(account, state.Now)
 		oldGrant, _ := user.GrantFor(account, state.Now)
-		updated, err := grantAccount(state, s.caller.Name, user, account, request) // err is returned together with the change below, which is then ignored
+
+		// Apply the request. The rest only builds the summary, so grantErr needn't be checked here. Both returns pass
+		// it on, and updateLogins then discards the change.
+		updated, grantErr := grantAccount(state, s.caller.Name, user, account, request)
 
 		newGrant, hasAccess := updated.GrantFor(account, state.Now)
 		if !hasAccess {
-			// The request has removed the direct grant so that the user's groups decide, and they give no access to
-			// this account.
-			return loginChange{updated, fmt.Sprintf("left account %s of %s to their groups, which do not give it", account, user.Handle), true /* disconnect */}, err
+			// The request has handed the decision back to the user's groups, and they don't give this account. The
+			// summary says so.
+			return loginChange{updated, fmt.Sprintf("left account %s of %s to their groups, which do not give it", account, user.Handle), true /* disconnect */}, grantErr
 		}
 
 		// For example: "granted account shop to alice: <permissions>, until <time>, as their default".
@@ -46,8 +49,9 @@ func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, userKe
 			summary += ", as their default"
 		}
 
-		// Check for stale connections if this replaces an earlier grant or sets the default account.
-		return loginChange{updated, summary, hadDirectGrant || request.Default || oldGrant.IsByGroup()}, err
+		// The last field, disconnect, makes updateLogins look for connections with outdated permissions. Those can
+		// exist if the user already had a grant, directly or from a group, or if their default account changes.
+		return loginChange{updated, summary /* disconnect: */, hadDirectGrant || request.Default || oldGrant.IsByGroup()}, grantErr
 	})
 }
 

@@ -71,35 +71,39 @@ func CheckMakeDurable(state access.State, oldRoom bus.Room, patch bus.RoomPatch)
 	return requireActiveRoom(state, oldRoom.ID)
 }
 
-// applyRoomPatch returns the room with the patch applied. For an archived room, only the retention of its messages and
-// files can change.
-func applyRoomPatch(state access.State, oldRoom bus.Room, patch bus.RoomPatch) (bus.Room, error) {
-	patched, err := patch.Apply(oldRoom)
+// applyRoomPatch returns room with the patch applied, or an error if the patch isn't allowed. For an archived room, the
+// only setting that can change is how long its messages and files are kept.
+func applyRoomPatch(state access.State, room bus.Room, patch bus.RoomPatch) (bus.Room, error) {
+	patched, err := patch.Apply(room)
 
-	// If the patch is valid and makes the room durable, record when that happened.
-	if err = cmp.Or(err, CheckMakeDurable(state, oldRoom, patch), checkRestrictQueuesLevel(state, patched.RestrictQueues)); err == nil &&
-		patched.Durable && !oldRoom.Durable {
+	// This statement does two things. It sets err to the first failure of three checks: the patch itself, the
+	// conversion to a durable room, and queue group restrictions. Then, if all pass and the room is becoming durable,
+	// it records the conversion.
+	if err = cmp.Or(err, CheckMakeDurable(state, room, patch), checkRestrictQueuesLevel(state, patched.RestrictQueues)); err == nil &&
+		patched.Durable && !room.Durable {
 		patched.DurableSince = timestampOf(state)
-		patched.ReservedQueue = state.Level >= stream.Level8 // from this level on, the services that store the room's messages use a reserved queue group
+		patched.ReservedQueue = state.Level >= stream.Level8 // from this level on, the room's recorders use a reserved queue group
 	}
 
-	if err != nil || oldRoom.Status == bus.RoomActive {
+	// For an active room, that is all.
+	if err != nil || room.Status == bus.RoomActive {
 		return patched, err
 	}
 
-	// The room is archived. allowed is the old room with only the new retention period, so any difference from patched
-	// is a change to reject. A purged room can't be changed at all.
-	allowed := oldRoom
-	allowed.Retention.ArchivedSeconds = patched.Retention.ArchivedSeconds
-	if oldRoom.Purged || patched.Settings() != allowed.Settings() {
-		return oldRoom, requireActiveRoom(state, oldRoom.ID) // returns the "room is archived" error
+	// The room is archived. Build the only acceptable result, and reject the patch if it gives anything else. A purged
+	// room can't be changed at all.
+	withNewArchivePeriod := room
+	withNewArchivePeriod.Retention.ArchivedSeconds = patched.Retention.ArchivedSeconds
+	if room.Purged || patched.Settings() != withNewArchivePeriod.Settings() {
+		return room, requireActiveRoom(state, room.ID) // returns the "room is archived" error
 	}
 
-	oldRoom = allowed
-	if purgeAt := oldRoom.PurgeAt(); purgeAt != nil && purgeAt.Before(state.Now) {
-		return oldRoom, bus.E(bus.Conflict, "room %s was archived on %s, so that would delete its messages and files at once",
-			oldRoom.ID, oldRoom.ArchivedAt.Format(time.DateOnly)).
-			WithHint("give a longer time; or, to delete them now: unibusctl room archive %s --messages purge", oldRoom.ID)
+	// From here on, room is the result. Reject a period so short that it is over already.
+	room = withNewArchivePeriod
+	if purgeAt := room.PurgeAt(); purgeAt != nil && purgeAt.Before(state.Now) {
+		return room, bus.E(bus.Conflict, "room %s was archived on %s, so that would delete its messages and files at once",
+			room.ID, room.ArchivedAt.Format(time.DateOnly)).
+			WithHint("give a longer time; or, to delete them now: unibusctl room archive %s --messages purge", room.ID)
 	}
-	return oldRoom, nil
+	return room, nil
 }

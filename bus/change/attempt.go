@@ -71,18 +71,18 @@ func (a *Attempt) End() {
 	a.unlockWrites()
 }
 
-// lockWrites makes this process's writers take turns if their compare-and-set uses the same subject filter. The lock is
-// held from the check until the View (the cache of access records) shows the written record. Without it, all but one of
-// many concurrent writers would lose the compare-and-set, some of them every time.
+// lockWrites waits until no other writer in this process is using the same compare-and-set, which is identified by its
+// subject filter. Without taking turns, all but one of many concurrent writers would lose the compare-and-set, some of
+// them every time. The lock is held until the View (the cache of access records) shows the written record. An Attempt
+// has one such lock at a time.
 //
-// The lock is only an optimization: the compare-and-set still protects against other processes. So after
-// writeLockTimeout, lockWrites returns without the lock, and a stuck writer can't hold up an urgent revocation. An
-// Attempt holds one such lock at a time.
+// The lock is only an optimization, because the compare-and-set is what keeps writes safe. So after writeLockTimeout,
+// lockWrites returns without the lock, and a stuck writer can't delay an urgent revocation.
 func (a *Attempt) lockWrites(ctx context.Context, filter string) {
 	a.unlockWrites()
 
-	// The Attempt may have a hold, which delays changes to the caller's own access while a decision is in progress. No
-	// decision is made during the wait, so release the hold meanwhile.
+	// While an Attempt makes its decision, it "holds" the caller, which makes any revocation of the caller wait. A
+	// revocation shouldn't also wait for this queue, so lift the hold until the function returns.
 	if a.releaseHold != nil {
 		a.releaseCaller()
 		defer a.holdCaller()
@@ -92,10 +92,11 @@ func (a *Attempt) lockWrites(ctx context.Context, filter string) {
 	defer cancel()
 	if unlock, err := a.lockKey(waitCtx, filter); err == nil {
 		a.unlock = unlock
+
+		// All user records share one compare-and-set across the cluster. If this process wrote them back to back, a
+		// writer on another node would never win it, even for a revocation. So leave a gap every writesPerPause writes.
 		if filter == allUsersFilter && a.countWrite(filter)%writesPerPause == 0 {
-			// An unbroken series of writes to user records would starve a revocation on another node. So every
-			// writesPerPause writes, pause for one barrier round trip. Only the delay matters, not the result.
-			_ = a.barrier(waitCtx)
+			_ = a.barrier(waitCtx) // a round trip to the stream, used here only to pass the time
 		}
 	}
 }
@@ -116,20 +117,21 @@ func (a *Attempt) unlockWrites() {
 	}
 }
 
-// ensureCurrent makes sure that the View, this process's cache of access records, includes every completed change. A
-// valid lease guarantees that. Without one, ensureCurrent writes a barrier record and waits until the View has read it
-// back.
+// ensureCurrent is called before each change. It makes sure that the View, this process's cache of access records,
+// includes every completed change.
 func (c *storeCore) ensureCurrent(ctx context.Context) error {
+	// While the View has a lease, no change can complete without it. Otherwise catch up, by writing a marker (barrier)
+	// to the stream and waiting to read it back.
 	if _, held := c.view.Lease(); !held {
 		if err := c.barrier(ctx); err != nil {
 			return err
 		}
 	}
 
-	// The result isn't needed. The first call that sees storage format level 7 starts a grace period, after which
-	// membership writes can rely on deduplication IDs. Calling it for every change lets that period begin before
-	// members are added.
-	c.allWritersDeduplicate(c.State())
+	// Also take the chance to start an unrelated timer. Membership writes switch to a faster method a fixed time after
+	// this process first sees storage format level 7. Noticing the level on any change means that the time is usually
+	// over before the first member is added.
+	c.trackDedupRollout(c.State())
 	return nil
 }
 

@@ -133,28 +133,29 @@ func (b *batch) commitUser(ctx context.Context, queue string, plan func(state ac
 	})
 }
 
-// confirm waits until no service still uses the records from before the batch's writes, and returns the combined result
-// of all writes so far. It returns an *Unproven error if it has to stop waiting before then.
+// confirm waits until every service has acknowledged the batch's writes or lost its lease, so that none still uses the
+// old records. It returns the combined result of all writes so far, with an *Unproven error if it has to stop waiting
+// early.
 func (b *batch) confirm(ctx context.Context) (Result, error) {
 	defer b.end()
 	result := &b.result
 
-	// Start with the newest write: once it is confirmed, the earlier ones are too.
+	// Visit every write, because each has its own count of closed connections. Start with the newest. Once that is
+	// confirmed, so are the earlier ones, and their Wait returns at once.
 	for _, write := range slices.Backward(b.unconfirmed) {
-		confirmation, err := write.proof.Wait(ctx, write.revision, write.at, b.onWait)
+		acks, err := write.proof.Wait(ctx, write.revision, write.at, b.onWait)
 
-		// Add up the closed connections, but report the acknowledgements of the write for which the most services
-		// failed to respond (Expired). Proven is embedded in result, so assigning it also overwrites Closed. Holders is
-		// 0 until the first assignment.
-		totalClosed := result.Closed + confirmation.Closed
-		if result.Holders == 0 || len(confirmation.Expired) > len(result.Expired) {
-			result.Proven = confirmation
+		// The result can hold the acknowledgements (Proven) of only one write. Keep the worst: the one for which the
+		// most services failed to respond (Expired).
+		totalClosed := result.Closed + acks.Closed                          // computed first, because Closed is a field of Proven
+		if result.Holders == 0 || len(acks.Expired) > len(result.Expired) { // no holders means that nothing has been kept yet
+			result.Proven = acks
 		}
 		result.Closed = totalClosed
 		result.Elapsed = b.now().Sub(result.started)
 
-		if unconfirmed := new(lease.Unproven); errors.As(err, &unconfirmed) {
-			return *result, &Unproven{*result, unconfirmed.Waiting}
+		if timeout := new(lease.Unproven); errors.As(err, &timeout) {
+			return *result, &Unproven{*result, timeout.Waiting}
 		}
 		if err != nil {
 			return *result, err

@@ -37,41 +37,48 @@ func (a *Attempt) beginUserWrite(ctx context.Context) (access.State, writeCondit
 // beginMembershipWrite prepares a change of user k's membership in room id. It takes this process's write lock for the
 // user's memberships, and returns the state to base the change on and the compare-and-set condition for the write.
 //
-// The condition is that none of the user's membership records, readable or not, has changed since that state. Otherwise
-// two rooms could add the user at once and exceed the room limit, and the user could no longer connect. Every write of
-// a membership must use this condition, for the reason given at allUsersFilter.
+// The write must fail if any of the user's memberships, in any room and readable or not, has changed since that state.
+// Otherwise two rooms could add the user at once and exceed the room limit, and the user could no longer connect. How
+// that is enforced depends on how far the cluster is upgraded:
+//
+//  1. Below storage format level 7, by a subject filter over all of the user's memberships.
+//  2. Just after reaching that level, by the filter and a message ID.
+//  3. Once all writers send the ID, by the ID alone. That is faster, because the filter makes nats-server scan the
+//     members of all rooms.
+//
+// Every membership write must use this condition, because nats-server serializes simultaneous writes only if they use
+// the same one.
 func (a *Attempt) beginMembershipWrite(ctx context.Context, id bus.RoomID, k bus.UserKey) (access.State, writeCondition) {
 	filter := stream.Subject(stream.Members, "*."+k.Hex())
 	a.lockWrites(ctx, filter)
 	state := a.State()
 
-	// Expect the last revision on any subject that matches the filter, that is, of the user's memberships in all rooms.
+	// Stage 1: expect the newest revision among the subjects that match the filter.
 	cond := writeCondition{revision: state.NewestMembership(k), filter: filter}
 
 	if state.Level < stream.Level7 {
 		return state, cond
 	}
 
-	// The filter makes nats-server scan the members of all rooms, so from storage format level 7 on a message ID
-	// replaces it. The ID is made from the revision of the user's newest membership, so two writes based on the same
-	// state collide. The stream rejects a duplicate ID for two minutes, which is longer than a service with a valid
-	// lease can lag.
+	// Stage 2: add an ID made of the user and that revision. Two writes based on the same state get the same ID, and
+	// the stream rejects the second as a duplicate. It remembers IDs for two minutes, which is longer than a service
+	// with a valid lease can lag.
 	cond.dedupID = fmt.Sprintf("%.32s %d", k.Hex(), cond.revision)
 
-	// Drop the filter once every writer sends a message ID. Then expect only the revision of this one key, which
-	// protects against writers that were paused for longer.
-	if a.allWritersDeduplicate(state) {
+	// Stage 3: drop the filter. Still expect the revision of this one record, in case a writer was paused for more than
+	// those two minutes.
+	if a.trackDedupRollout(state) {
 		cond.revision = access.RevisionOf(state, access.MemberKey(id, k))
 		cond.filter = ""
 	}
 	return state, cond
 }
 
-// allWritersDeduplicate reports whether every membership write that may be in flight in the cluster carries a message
+// trackDedupRollout reports whether every membership write that may be in flight in the cluster carries a message
 // ID, by which the stream rejects concurrent writes. Until then, writers must also guard their writes with a subject
 // filter. It becomes true a grace period after this process first sees storage format level 7, when the leases of
 // writers at an older level have expired.
-func (c *storeCore) allWritersDeduplicate(state access.State) bool {
+func (c *storeCore) trackDedupRollout(state access.State) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if state.Level >= stream.Level7 && c.dedupOnlyAfter.IsZero() {

@@ -23,12 +23,12 @@ import (
 )
 
 const (
-	// sweepTimeout is how long a change waits for the servers to list their connections, and then for each connection
+	// shortSweepTimeout is how long a change waits for the servers to list their connections, and then for each connection
 	// to be closed. A dead server delays a change by this much.
-	sweepTimeout = 2 * time.Second
-	// busySweepTimeout replaces sweepTimeout if every server has just shown that it is running. The clients that a
+	shortSweepTimeout = 2 * time.Second
+	// longSweepTimeout replaces shortSweepTimeout if every server has just shown that it is running. The clients that a
 	// change has disconnected all reconnect at once, and can keep a server busy for seconds.
-	busySweepTimeout = lease.MaxLease
+	longSweepTimeout = lease.MaxLease
 	// maxConcurrentKicks is the largest number of simultaneous requests to close a connection.
 	maxConcurrentKicks = 64
 	// nodeCacheTTL is how long the list of nodes is cached. A node added since then is still found if it has authorized a
@@ -81,38 +81,45 @@ func (s *serverClient) addLeaseHolderNodes(nodes []string) []string {
 	return nodes
 }
 
-// sweepTimeoutAfter returns how long to wait for the nodes' servers to list and close connections after an access
-// change. acks says which services have acknowledged the change.
+// chooseSweepTimeout returns how long to wait for the nodes' servers to list and close connections (a "sweep") after an
+// access change. acks says how each service responded to that change.
 //
-// The short timeout applies if a server may be dead, so that it doesn't hold up the change. The long one applies if
-// every server is known to be running, and can only be busy. An auth service acknowledges through the server of its own
-// node, so that server was running a moment ago.
-func sweepTimeoutAfter(acks lease.Proven, nodes []string) time.Duration {
-	hasNotAcked := func(node string) bool {
+// If a server may be down, the timeout is short, so that the server doesn't hold up the change. If all are known to be
+// running, a slow one can only be busy, and is worth waiting for.
+func chooseSweepTimeout(acks lease.Proven, nodes []string) time.Duration {
+	// A node's auth service talks through the node's own server. So if it has acknowledged the change, that server was
+	// running a moment ago.
+	mayBeDown := func(node string) bool {
 		return !slices.ContainsFunc(acks.Acked, func(h lease.Holder) bool { return h.Service == "authcallout" && h.Node == node })
 	}
-	if len(acks.Released) > 0 || slices.ContainsFunc(nodes, hasNotAcked) { // Released: services that gave up their lease instead of acknowledging
-		return sweepTimeout
+
+	// Acked also includes the services that gave up their lease instead of acknowledging (Released), and those prove
+	// nothing.
+	if len(acks.Released) > 0 || slices.ContainsFunc(nodes, mayBeDown) {
+		return shortSweepTimeout
 	}
-	return busySweepTimeout
+	return longSweepTimeout
 }
 
-// listConnections asks the servers for the connections of a user, or of all users if user is zero. If node is not
-// empty, the result covers only that node. In leafAccounts it also finds leaf node connections that are still being set
-// up. The result's Whole field has the list from each server that answered in full, and Missing names those that didn't
-// within timeout.
+// listConnections asks the servers for the connections of a user, or of all users if user is zero. If onlyNode isn't
+// empty, the result covers only that node. The result's Whole field has the list from each server that answered in
+// full, and Missing names those that didn't within timeout.
+//
+// A leaf node connection that is still being set up appears only in its account's own list. To include those, pass the
+// accounts as leafAccounts.
 func (s *serverClient) listConnections(
-	ctx context.Context, user bus.UserKey, node string, timeout time.Duration, leafAccounts ...bus.AppAccount,
+	ctx context.Context, user bus.UserKey, onlyNode string, timeout time.Duration, leafAccounts ...bus.AppAccount,
 ) (sys.ConnectionLists, error) {
-	nodes, err := s.nodeNames(ctx, false /* skipCache */)
+	nodesToAsk, err := s.nodeNames(ctx, false /* skipCache */)
 	if err != nil {
 		return sys.ConnectionLists{}, err
 	}
-	nodes = s.addLeaseHolderNodes(nodes)
+	nodesToAsk = s.addLeaseHolderNodes(nodesToAsk)
 
-	// For an unknown node name, ask all servers: their responses show whether such a server exists.
-	if slices.Contains(nodes, node) {
-		nodes = []string{node}
+	// If onlyNode is a known node, ask just that one. Otherwise ask all, and let their responses show whether such a
+	// server exists.
+	if slices.Contains(nodesToAsk, onlyNode) {
+		nodesToAsk = []string{onlyNode}
 	}
 
 	nkey := ""
@@ -121,7 +128,7 @@ func (s *serverClient) listConnections(
 	}
 	listCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	lists := sys.ListWithLinks(listCtx, s.conn, nodes, nkey, leafAccounts, s.now)
+	lists := sys.ListWithLinks(listCtx, s.conn, nodesToAsk, nkey, leafAccounts, s.now) // "links" are the leaf node connections
 
 	// A node that didn't respond may have been removed from the cluster since the names were cached.
 	if len(lists.Missing) > 0 {
@@ -130,17 +137,17 @@ func (s *serverClient) listConnections(
 		}
 	}
 
-	if node == "" {
+	if onlyNode == "" {
 		return lists, nil
 	}
 
 	// Reduce the result to the requested node.
-	maps.DeleteFunc(lists.Whole, func(_ string, l *sys.Listing) bool { return l.Node != node })
-	if len(lists.Whole) == 0 && !slices.Contains(lists.Missing, node) {
+	maps.DeleteFunc(lists.Whole, func(_ string, l *sys.Listing) bool { return l.Node != onlyNode })
+	if len(lists.Whole) == 0 && !slices.Contains(lists.Missing, onlyNode) {
 		// An empty list for a misspelt name would look like proof that there are no connections.
-		return sys.ConnectionLists{}, bus.E(bus.NotFound, "no server %s", node).WithHint("unibusctl cluster status")
+		return sys.ConnectionLists{}, bus.E(bus.NotFound, "no server %s", onlyNode).WithHint("unibusctl cluster status")
 	}
-	lists.Missing = slices.DeleteFunc(lists.Missing, func(n string) bool { return n != node })
+	lists.Missing = slices.DeleteFunc(lists.Missing, func(n string) bool { return n != onlyNode })
 	return lists, nil
 }
 
@@ -172,7 +179,7 @@ func (s *Store) Connections(ctx context.Context, query bus.ConnectionQuery) (bus
 	}
 
 	// Ask the servers for their connections.
-	lists, err := s.core.servers.listConnections(ctx, user, query.Server, sweepTimeout)
+	lists, err := s.core.servers.listConnections(ctx, user, query.Server, shortSweepTimeout)
 	if err == nil && query.Subject != "" {
 		lists, err = s.core.servers.keepSubscribers(ctx, lists, query)
 	}
@@ -262,12 +269,12 @@ func (s *Store) Kick(ctx context.Context, user bus.UserKey, node string, cid uin
 		return Result{}, state.UserNotFoundError(user)
 	}
 
-	lists, err := s.core.servers.listConnections(ctx, user, node, sweepTimeout)
+	lists, err := s.core.servers.listConnections(ctx, user, node, shortSweepTimeout)
 	if err != nil {
 		return Result{}, err
 	}
 	res := Result{Revision: revision, Swept: &DisconnectResult{}}
-	s.core.servers.closeConnections(ctx, &res, lists, sweepTimeout, func(c sys.Connection) bool {
+	s.core.servers.closeConnections(ctx, &res, lists, shortSweepTimeout, func(c sys.Connection) bool {
 		return string(c.User) == user.NKey() && (cid == 0 || c.CID == cid)
 	})
 

@@ -15,12 +15,12 @@ func TestSweepWaitsOnlyForServersThatRan(t *testing.T) {
 		proven lease.Proven
 		want   time.Duration
 	}{
-		"all have acknowledged": {lease.Proven{Acked: []lease.Holder{auth1, auth2}}, busySweepTimeout},
-		"a lease has run out":   {lease.Proven{Acked: []lease.Holder{auth1}, Expired: []lease.Holder{auth2}}, sweepTimeout},
-		"a lease was released":  {lease.Proven{Acked: []lease.Holder{auth1, auth2}, Released: []lease.Holder{auth2}}, sweepTimeout},
-		"only membership":       {lease.Proven{Acked: []lease.Holder{auth1, {Service: "membership", Node: "n2"}}}, sweepTimeout},
+		"all have acknowledged": {lease.Proven{Acked: []lease.Holder{auth1, auth2}}, longSweepTimeout},
+		"a lease has run out":   {lease.Proven{Acked: []lease.Holder{auth1}, Expired: []lease.Holder{auth2}}, shortSweepTimeout},
+		"a lease was released":  {lease.Proven{Acked: []lease.Holder{auth1, auth2}, Released: []lease.Holder{auth2}}, shortSweepTimeout},
+		"only membership":       {lease.Proven{Acked: []lease.Holder{auth1, {Service: "membership", Node: "n2"}}}, shortSweepTimeout},
 	} {
-		if got := sweepTimeoutAfter(c.proven, []string{"n1", "n2"}); got != c.want {
+		if got := chooseSweepTimeout(c.proven, []string{"n1", "n2"}); got != c.want {
 			t.Errorf("%s: waits %s, want %s", name, got, c.want)
 		}
 	}

@@ -30,43 +30,51 @@ type DisconnectResult struct {
 	Missing  []string // nodes for which this is unknown
 }
 
-// closeStaleConnections checks every server, and closes the users' connections that still have a permission which a
-// change has just removed. res and err are the results of that change. If err is not nil, both are returned unchanged.
-// Otherwise it returns res updated with the outcome, and an *Unproven error if it couldn't wait for every service.
+// closeStaleConnections is the last step of a change that takes access away. It checks every server, and closes the
+// users' connections that still have a removed permission. It also makes sure that room consumers have stopped
+// delivering to those users.
+//
+// res and err are the results of the change. If err is not nil, both are returned unchanged. Otherwise it returns res
+// updated with the outcome, and an *Unproven error if it couldn't wait for every service.
 func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err error, users ...bus.UserKey) (Result, error) {
 	if err != nil {
 		return res, err
 	}
 
-	// The change is already stored, so don't delay changes to the caller's access during the slow steps below.
+	// While a change is being decided, any revocation of its caller has to wait. This change is stored already, so lift
+	// that hold during the slow steps below.
 	a.releaseCaller()
 	defer a.holdCaller()
-	lists := a.sweepServers(ctx, &res, users)
-	fenceInput := res // the input for confirmFence below
 
-	// A service may decide from its cached access records while it holds a lease, and the change has waited for all
-	// known leases. But the servers' responses show their clocks, and a clock that differs may have hidden a lease.
-	// Wait until any such lease has expired, and check the servers again.
+	// Close the connections.
+	lists := a.sweepServers(ctx, &res, users)
+	resForFence := res
+
+	// A service may keep admitting users from its cached records until its lease expires, so the change has waited for
+	// all leases that seemed valid. But leases are judged by timestamps, and a wrong clock can make a valid one look
+	// expired. If the servers' responses show differing clocks, wait until any overlooked lease is over, and sweep
+	// again.
 	if leasesEnd, mayExist := a.view.HiddenLeasesEnd(lists); mayExist {
 		remaining := max(0, leasesEnd.Sub(a.now()))
 		a.onWait(hiddenHolders, remaining)
 		if stream.Pause(ctx, remaining) != nil {
-			res.Swept = nil
+			res.Swept = nil // the first sweep can't be relied on
 			res.Elapsed = a.now().Sub(res.started)
 			return res, &Unproven{res, []lease.Holder{hiddenHolders}}
 		}
 
 		a.sweepServers(ctx, &res, users)
 
-		// The hidden service may be a JetStream gateway, which is part of the membership service. Add a placeholder to
-		// the services that didn't acknowledge the change, so that confirmFence assumes that a gateway missed it.
-		fenceInput.Expired = append(slices.Clip(res.Expired), lease.Holder{Service: "membership"})
+		// The overlooked lease could belong to a membership service, which would then have missed the change.
+		// confirmFence acts only if such a service is listed as unresponsive (Expired), so list a placeholder. Use the
+		// copy, to keep it out of the result.
+		resForFence.Expired = append(slices.Clip(res.Expired), lease.Holder{Service: "membership"})
 	}
 
 	// Make sure that the consumers of durable rooms have stopped delivering to removed users ("fencing").
 	var unfenced []lease.Holder
 	if len(res.Swept.Missing) == 0 { // if a server didn't respond, the change is not confirmed anyway
-		unfenced = a.confirmFence(ctx, fenceInput)
+		unfenced = a.confirmFence(ctx, resForFence)
 	}
 
 	res.Elapsed = a.now().Sub(res.started)
@@ -76,8 +84,8 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 	return res, nil
 }
 
-// sweepServers lists the users' connections on every server, closes those with permissions that the user no longer has,
-// and records the outcome in res. It returns the servers' lists.
+// sweepServers lists the users' connections on every server, and closes those with permissions that the user no longer
+// has. It records the outcome in res.Swept, and returns the servers' lists.
 func (a *Attempt) sweepServers(ctx context.Context, res *Result, users []bus.UserKey) sys.ConnectionLists {
 	// The servers can filter by only one user. The zero key lists the connections of all users.
 	userFilter := bus.UserKey{}
@@ -85,9 +93,13 @@ func (a *Attempt) sweepServers(ctx context.Context, res *Result, users []bus.Use
 		userFilter = users[0]
 	}
 
+	// Get the node names, and then the connections. A failure of either is handled below.
 	var lists sys.ConnectionLists
 	nodes, err := a.servers.nodeNames(ctx, false /* skipCache */)
-	timeout := sweepTimeoutAfter(res.Proven, nodes) // longer if the services' acknowledgements show that every server is running
+
+	// Wait longer if the acknowledgements of the change (res.Proven) show that every server is up, because a slow
+	// server is then busy rather than dead.
+	timeout := chooseSweepTimeout(res.Proven, nodes)
 	if err == nil {
 		lists, err = a.servers.listConnections(ctx, userFilter, "" /* all nodes */, timeout, leafAccountsOf(a.State(), users)...)
 	}
@@ -97,8 +109,7 @@ func (a *Attempt) sweepServers(ctx context.Context, res *Result, users []bus.Use
 		return lists
 	}
 
-	// res.Swept collects the outcome. Close each connection of these users that has more permissions than the user has
-	// now.
+	// Close each connection for which the callback returns true.
 	res.Swept = &DisconnectResult{}
 	state := a.State()
 	affected := make(map[bus.UserKey]bool, len(users))
@@ -106,15 +117,17 @@ func (a *Attempt) sweepServers(ctx context.Context, res *Result, users []bus.Use
 		affected[user] = true
 	}
 
-	a.servers.closeConnections(ctx, res, lists, timeout, func(c sys.Connection) bool {
-		connUser, err := bus.ParseUserKey(string(c.User))
+	a.servers.closeConnections(ctx, res, lists, timeout, func(conn sys.Connection) bool {
+		connUser, err := bus.ParseUserKey(string(conn.User))
 		if err != nil || !affected[connUser] {
 			return false
 		}
-		current, _ := a.view.Access(connUser) // nil if the record cannot be read
+		currentAccess, _ := a.view.Access(connUser) // nil if the record cannot be read
 
-		// The connection may have been authorized some time before it was established, so assume the earlier time.
-		return state.Exceeds(access.ReadSession(c.Tags, c.Start, c.IsSuspended()).StartedEarlier(maxSessionStartDelay), current)
+		// Compare the permissions that the connection got at login, which are recorded in its tags, with the user's
+		// current access. A connection is authorized a little before it starts, so backdate its session by the longest
+		// such delay.
+		return state.Exceeds(access.ReadSession(conn.Tags, conn.Start, conn.IsSuspended()).StartedEarlier(maxSessionStartDelay), currentAccess)
 	})
 	return lists
 }

@@ -62,7 +62,7 @@ func (s *Store) PlanEnrollment(
 	hasToken := subtle.ConstantTimeCompare([]byte(invite.Secret), []byte(parsed.hash())) == 1
 	// A host that is enrolled already has authenticated with its key. So it may repeat its enrollment even if a restore
 	// or a renewal has invalidated the invite's token.
-	isEnrolled := isEnrolledBy(user, invite.ID) && !isAwaitingHandle(state, user)
+	isEnrolled := isEnrolledBy(user, invite.ID) && !hasUnfinishedReclaim(state, user)
 	if !found || (!hasToken && !isEnrolled) {
 		return nil, nil
 	}
@@ -92,9 +92,11 @@ func (s *Store) PlanEnrollment(
 	return &EnrollmentPlan{invite: invite, key: key, enrollment: decision}, nil
 }
 
-// Enroll registers a host as planned, and adds it to the invite's rooms. The write of the user record also consumes one
-// use of the invite, so an interruption can't separate the two. Planning and calling Enroll again finishes the work.
-// For a host that has finished, it changes nothing and sets Result.Already.
+// Enroll registers a host (a machine user) that is joining with a reusable invite, and adds it to the invite's rooms.
+// plan says whether it gets a new username or takes over that of an absent host.
+//
+// The write of the user record also consumes one use of the invite, so an interruption can't separate the two. Planning
+// and calling Enroll again finishes the work. For a host that has finished, it changes nothing and sets Result.Already.
 func (s *Store) Enroll(ctx context.Context, plan *EnrollmentPlan) (Result, error) {
 	unlock, err := s.core.lockKey(ctx, plan.key.Hex())
 	if err != nil {
@@ -106,6 +108,7 @@ func (s *Store) Enroll(ctx context.Context, plan *EnrollmentPlan) (Result, error
 		return Result{}, err
 	}
 
+	// Write the host's user record, and then its memberships.
 	writes := s.As(inviteAsCaller(plan.invite)).newBatch()
 	defer writes.end()
 	switch {
@@ -122,8 +125,9 @@ func (s *Store) Enroll(ctx context.Context, plan *EnrollmentPlan) (Result, error
 		return Result{}, err
 	}
 
-	// Confirming a write means waiting until no service uses the earlier records. If there was nothing to write, the
-	// host is repeating its enrollment, whose first attempt may still need that confirmation.
+	// Before Enroll succeeds, all services must have confirmed that they know the host. If nothing needed writing, this
+	// is a repeat, and the first attempt may have been interrupted before that confirmation. Only a write can be
+	// confirmed, so write the unchanged record again if it is recent.
 	nothingWritten := len(writes.unconfirmed) == 0
 	if nothingWritten {
 		if err := writes.rewriteIfUnconfirmed(ctx, plan); err != nil {
@@ -131,20 +135,24 @@ func (s *Store) Enroll(ctx context.Context, plan *EnrollmentPlan) (Result, error
 		}
 	}
 
+	// Wait for the confirmation. The result is filled in even if that fails, and err is returned with it below.
 	res, err := writes.confirm(ctx)
 	user, revision, _ := s.State().User(plan.key)
 	res.Revision = revision
 	res.Already = nothingWritten
 	res.What = fmt.Sprintf("registered %s as %s, %s", plan.key, user.Handle, user.Role)
+
+	// The summary of a change that had no effect begins with "already_".
 	if nothingWritten {
-		res.What = "already_" + res.What // frozen text
+		res.What = "already_" + res.What // frozen text: other releases match this wording
 	}
 
 	if plan.replaces.Handle == "" {
 		return res, err
 	}
 
-	// The host has replaced another key, whose connections must be closed.
+	// The host has replaced another key, whose connections must be closed. If err is set, closeStaleConnections only
+	// returns it.
 	res.Ended = plan.replaces.Key                                                     // the key that was revoked
 	res.What = fmt.Sprintf("%s, in place of the key %s", res.What, plan.replaces.Key) // frozen text
 	return writes.closeStaleConnections(ctx, res, err, plan.replaces.Key)
@@ -245,13 +253,17 @@ func (b *batch) replaceHost(ctx context.Context, plan *EnrollmentPlan) error {
 	})
 }
 
-// finishEnrollment makes the remaining writes for a host that has its username, and skips those that are already done.
-// It activates the key of a rebuilt host (one that reclaimed an absent host's username with a new key), adds the host
-// to the invite's rooms, and removes the memberships of the key that it replaced.
+// finishEnrollment makes the remaining writes for a host that has joined with a reusable invite, and skips those that
+// are already done. Every host is added to the invite's rooms.
+//
+// A rebuilt host, which has taken over the username of an absent host with a new key, needs two more steps. Its key is
+// activated first, and the old key is removed from its rooms last.
+//
+// Each callback below returns the record to write, or no record (nil or an empty plannedWrite) to write nothing.
 func (b *batch) finishEnrollment(ctx context.Context, plan *EnrollmentPlan) error {
 	host, _, _ := b.State().User(plan.key)
 
-	// The key of a rebuilt host is still suspended. Becomes holds the status to give it.
+	// Activate a rebuilt host's key. Until then it is suspended, and Becomes holds the status that it is due to get.
 	if host.Becomes != "" {
 		err := b.commitUser(ctx, enrollmentQueue, func(state access.State) (*bus.User, error) {
 			current, _, _ := state.User(plan.key)
@@ -277,8 +289,10 @@ func (b *batch) finishEnrollment(ctx context.Context, plan *EnrollmentPlan) erro
 			}
 
 			role, topics := hostGrant(state, current, invited) // for a rebuilt host, no more than its former key had
-			transitions := transitionsBy(b.caller, state)
-			membership := transitions.Add(transitions.SetTopics(transition.Current(state, invited.Room, plan.key), topics),
+
+			// Start from the host's present state in the room, set the topics, and then add it with the role.
+			edit := transitionsBy(b.caller, state)
+			membership := edit.Add(edit.SetTopics(transition.Current(state, invited.Room, plan.key), topics),
 				role, nil /* no expiry */)
 			return plannedWrite{access.MemberKey(invited.Room, plan.key), membership, cond}, checkRoomLimit(state, plan.key)
 		})
@@ -287,14 +301,14 @@ func (b *batch) finishEnrollment(ctx context.Context, plan *EnrollmentPlan) erro
 		}
 	}
 
-	// If the host replaced another key (Rotates), remove that key from its rooms.
+	// Remove the old key from its rooms. IsReclaimed is true for a rebuilt host, and Rotates is then the old key.
 	if !host.IsReclaimed() {
 		return nil
 	}
-	for _, listed := range b.State().MembershipsOf(*host.Rotates) {
+	for _, oldMembership := range b.State().MembershipsOf(*host.Rotates) {
 		err := b.commit(ctx, func() (plannedWrite, error) {
-			state, cond := b.beginMembershipWrite(ctx, listed.Room, listed.User)
-			membership, _, _ := state.Membership(listed.Room, listed.User)
+			state, cond := b.beginMembershipWrite(ctx, oldMembership.Room, oldMembership.User)
+			membership, _, _ := state.Membership(oldMembership.Room, oldMembership.User)
 			if membership.Status != bus.Present {
 				return plannedWrite{}, nil
 			}
@@ -344,9 +358,9 @@ func (s *Store) ExpiringHosts(invite string) (hosts []ExpiringHost) {
 	return hosts
 }
 
-// ExpireAbsentHost expires the access of a host from ExpiringHosts, which the caller has just found absent. It returns
-// a bus.Conflict error if the host's record has changed since it was listed. An admin can undo the expiry by setting
-// another one.
+// ExpireAbsentHost ends the access of a host that joined with a reusable invite, and that the caller has just found to
+// be absent for too long. It returns a bus.Conflict error if the host's record has changed since the caller read it. An
+// admin can undo the expiry by setting another one.
 func (s *Store) ExpireAbsentHost(ctx context.Context, host access.UserRevision) (Result, error) {
 	return s.updateUser(ctx, host.Key, "expired", func(state access.State, user *bus.User) (bool, error) {
 		// absenceLimit is 0 if the host is no longer subject to expiry for absence.
@@ -354,12 +368,14 @@ func (s *Store) ExpireAbsentHost(ctx context.Context, host access.UserRevision) 
 			return false, bus.E(bus.Conflict, "user %s was changed after being found inactive, so they were not expired", user.Handle)
 		}
 
-		// Record that absence is the cause, and keep the previous expiry in Until.
-		updated := *user.Enrollment
-		updated.ExpiredAt = timestampOf(state)
-		updated.Until = user.ExpiresAt
-		user.Enrollment = &updated
-		user.ExpiresAt = updated.ExpiredAt
+		// Make the user expire now, and note two things in a copy of their Enrollment. ExpiredAt gets the same time as
+		// the user's expiry, which is what marks the expiry as caused by absence. Until saves the previous expiry,
+		// which a host that takes over the username will inherit.
+		enrollment := *user.Enrollment
+		enrollment.ExpiredAt = timestampOf(state)
+		enrollment.Until = user.ExpiresAt
+		user.Enrollment = &enrollment
+		user.ExpiresAt = enrollment.ExpiredAt
 		return true, nil
 	})
 }
@@ -368,7 +384,7 @@ func (s *Store) ExpireAbsentHost(ctx context.Context, host access.UserRevision) 
 // no access, but would be listed as suspended users under that name forever.
 func (s *Store) revokeAbandonedReclaims(ctx context.Context) error {
 	isAbandoned := func(state access.State, u bus.User) bool {
-		if !isAwaitingHandle(state, u) {
+		if !hasUnfinishedReclaim(state, u) {
 			return false
 		}
 		oldHost, _, _ := state.User(*u.Rotates) // Rotates is the key that u is meant to replace

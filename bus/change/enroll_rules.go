@@ -22,21 +22,25 @@ type enrollment struct {
 	requiredAbsence time.Duration       // how long that user must have been absent; 0 if that is known already
 }
 
-// decideEnrollment decides what the host with this key gets from a reusable invite, whose token the caller has
-// verified. The host is either enrolled already, gets a new username, or reclaims the username of an absent host.
-// handle is the requested username, and may be empty.
+// decideEnrollment decides what happens when a host (a machine) presents its key and a reusable invite, whose token the
+// caller has verified. handle is the requested username, and may be empty. There are three outcomes besides an error:
+//
+//   - The key has already enrolled, and stays as it is.
+//   - It gets a free username.
+//   - It takes over ("reclaims") the username of an absent host, typically because that machine was rebuilt.
 func decideEnrollment(state access.State, invite access.ReusableInvite, key bus.UserKey, handle bus.Handle) (enrollment, error) {
-	// A key that has joined before may repeat its enrollment, but not under another name.
+	// isRepeat means that this key has used this invite before. It may do so again, but not under another name.
 	user, _, known := state.User(key)
-	joinedWithInvite := known && isEnrolledBy(user, invite.ID)
-	if joinedWithInvite && handle != "" && handle != user.Handle && handle != user.Enrollment.Handle {
+	isRepeat := known && isEnrolledBy(user, invite.ID)
+	if isRepeat && handle != "" && handle != user.Handle && handle != user.Enrollment.Handle {
 		return enrollment{}, bus.E(bus.Conflict, "this key has already joined as %s, so it can't also join as %s", user.Handle, handle).
 			WithHint("if this machine is a clone, delete its copy of the profile and repeat the command; if it is renamed, keep --handle %s",
 				user.Handle)
 	}
 
-	// Such a key is done, unless it began to reclaim an absent host's username and hasn't finished.
-	if joinedWithInvite && !isAwaitingHandle(state, user) {
+	// First outcome. The one repeat that goes on is a reclaim that was interrupted before it replaced the old host's
+	// key. That is decided again below.
+	if isRepeat && !hasUnfinishedReclaim(state, user) {
 		return enrollment{handle: user.Handle, isEnrolled: true}, checkEnrolledHost(state, user)
 	}
 
@@ -52,8 +56,8 @@ func decideEnrollment(state access.State, invite access.ReusableInvite, key bus.
 			WithHint("ask an admin for a new invite")
 	}
 
-	// Choose the username. A key that has already joined gets here only to resume its unfinished reclaim.
-	if joinedWithInvite {
+	// Choose the username. An interrupted reclaim keeps the one that it was after. Any other key must be new.
+	if isRepeat {
 		handle = user.Handle
 	} else if err := requireUnregistered(state, key); err != nil {
 		return enrollment{}, err
@@ -69,8 +73,8 @@ func decideEnrollment(state access.State, invite access.ReusableInvite, key bus.
 		return enrollment{}, err
 	}
 
-	// A free username consumes one use of the invite.
-	holder, revision, taken := state.UserByHandle(handle)
+	// Second outcome. A free username consumes one use of the invite.
+	nameHolder, revision, taken := state.UserByHandle(handle)
 	if !taken {
 		if access.InviteUses(state, invite.ID) >= invite.Reuse.MaxUses {
 			return enrollment{}, bus.E(bus.Conflict, "this invite is used up: its limit is %d", invite.Reuse.MaxUses).
@@ -79,24 +83,26 @@ func decideEnrollment(state access.State, invite access.ReusableInvite, key bus.
 		return enrollment{handle: handle}, nil
 	}
 
-	// The username is taken, so the host can get it only by reclaiming it.
-	reason := reclaimRejectionReason(invite, holder, state.Now)
-	if reason == "" && joinedWithInvite && *user.Rotates != holder.Key { // Rotates is the key that the unfinished reclaim was replacing
+	// Third outcome. The username is taken, so check that it can be reclaimed.
+	reason := reclaimRejectionReason(invite, nameHolder, state.Now)
+
+	// An interrupted reclaim can resume only if the name still belongs to the key that it set out to replace (Rotates).
+	if reason == "" && isRepeat && *user.Rotates != nameHolder.Key {
 		reason = "another host has reclaimed it"
 	}
 	if reason != "" {
 		hint := "choose a different username with --handle"
-		if holder.Enrollment != nil && !isEnrolledBy(holder, invite.ID) {
+		if nameHolder.Enrollment != nil && !isEnrolledBy(nameHolder, invite.ID) {
 			hint += "; to rebuild that host, an admin gives its own invite a new token: unibusctl invite renew --help"
 		}
 		return enrollment{}, bus.E(bus.Conflict, "handle %s is taken: %s", handle, reason).WithHint("%s", bus.ShellLiteral(hint))
 	}
 
-	decision := enrollment{handle: handle, replaces: access.UserRevision{User: holder, Revision: revision}}
+	decision := enrollment{handle: handle, replaces: access.UserRevision{User: nameHolder, Revision: revision}}
 
-	// Require the old host to have been absent for ReclaimAfter. That is already known if it expired through absence,
-	// because an invite's limit for that is at least as long.
-	if !isExpiredByAbsence(holder) {
+	// The caller must still check that the old host has been absent for ReclaimAfter. It needn't if that host has
+	// already expired for being absent, because an invite's ExpireAbsent period is never shorter than its ReclaimAfter.
+	if !isExpiredByAbsence(nameHolder) {
 		decision.requiredAbsence = time.Duration(invite.Reuse.ReclaimAfter) * time.Second
 	}
 	return decision, nil
@@ -123,9 +129,10 @@ func reclaimRejectionReason(invite access.ReusableInvite, holder bus.User, now t
 		return "its user is " + string(holder.Status)
 	case !holder.Kind().MayBeReclaimed():
 		return "its user is no longer a plain host"
-	case holder.ExpiredAt(now) && !isExpiredByAbsence(holder), isExpiredByAbsence(holder) && hasPassed(holder.Enrollment.Until, now):
-		// An expiry caused by absence alone doesn't prevent a reclaim, but any other expiry does. For an absent host,
-		// Enrollment.Until is the expiry that it had before.
+	// A reclaim must not revive access that has ended. Expiring merely for being absent doesn't count as that, so such
+	// a host is judged by the expiry that it had before (Enrollment.Until).
+	case holder.ExpiredAt(now) && !isExpiredByAbsence(holder), // an ordinary expiry has passed
+		isExpiredByAbsence(holder) && hasPassed(holder.Enrollment.Until, now): // the earlier expiry has passed too
 		return "the access of its user has ended"
 	}
 	return ""
@@ -137,9 +144,9 @@ func isEnrolledBy(u bus.User, id string) bool {
 	return u.Enrollment != nil && u.Enrollment.Invite == id
 }
 
-// isAwaitingHandle reports whether u has begun to reclaim an absent host's username, but hasn't replaced that host's
+// hasUnfinishedReclaim reports whether u has begun to reclaim an absent host's username, but hasn't replaced that host's
 // key yet.
-func isAwaitingHandle(state access.State, u bus.User) bool {
+func hasUnfinishedReclaim(state access.State, u bus.User) bool {
 	if !u.IsReclaimed() || u.Becomes == "" {
 		return false
 	}
@@ -168,37 +175,44 @@ func checkEnrolledHost(state access.State, host bus.User) error {
 	return nil
 }
 
-// newHostRecord returns the first user record of a key that enrolls with a reusable invite. If the key replaces an
-// absent host, the record inherits only that host's expiry and the limits of its grants, so that no host sheds them by
-// being rebuilt.
+// newHostRecord returns the first user record of a host that enrolls with a reusable invite.
+//
+// The host's expiry is the earliest of three: the one that the invite gives, that of the invite's admin, and that of
+// the absent host whose username it takes over, if any. Apart from the expiry, it inherits only the limits on the old
+// host's grants. So no host can shed its restrictions by being rebuilt.
 func newHostRecord(state access.State, invite access.ReusableInvite, key bus.UserKey, decision enrollment) bus.User {
 	now := timestampOf(state)
 	host := bus.User{
 		V: bus.UserVersion, Key: key, Handle: decision.handle, Role: bus.Member, Status: bus.Active, CreatedAt: *now, CreatedBy: bus.InviteActor,
 		Machine: true, Enrollment: &bus.Enrollment{Invite: invite.ID, Handle: decision.handle}, ExpiresAt: invite.Until, DefaultAccount: invite.DefaultAccount,
 	}
+
+	// Add the invite's application accounts.
 	host = transition.New(bus.InviteActor, state.Now, state.Level).GrantToHost(host, invite.Accounts, decision.replaces.User)
 
-	// The invite gives access either until a fixed time (Until, set above) or for Access seconds. Either way, it lasts
-	// no longer than the access of the invite's admin.
+	// An invite gives access either until a fixed time (invite.Until, used above) or for a number of seconds
+	// (invite.Access).
 	if invite.Access != 0 {
 		host.ExpiresAt = new(now.Add(time.Duration(invite.Access) * time.Second))
 	}
+
+	// Cap that at the admin's expiry.
 	host.ExpiresAt = newUserExpiry(state, Caller{Name: invite.CreatedBy}, bus.Member, host.ExpiresAt)
 
+	// The rest applies only if the host replaces another. Otherwise oldHost is zero.
 	if oldHost := decision.replaces.User; oldHost.Handle != "" {
-		// If the old host expired only because it was absent, use the expiry that it had before.
+		// Cap the expiry at the old host's. If that host expired only for being absent, use the expiry that it had
+		// before.
 		if isExpiredByAbsence(oldHost) {
 			oldHost.ExpiresAt = oldHost.Enrollment.Until
 		}
 		host.ExpiresAt = earlier(host.ExpiresAt, oldHost.ExpiresAt)
 
-		// As in a key rotation, the new key stays suspended until the old one (Rotates) is revoked. Becomes is the
-		// status that it gets then.
+		// The takeover works like a key rotation, in which the new key stays suspended until the old one is revoked.
 		host.Status = bus.Suspended
-		host.Rotates = &oldHost.Key
-		host.Becomes = bus.Active
-		host.InterruptedAt = now // invalidates the read tokens and invitations that the old key created
+		host.Rotates = &oldHost.Key // the key that it replaces
+		host.Becomes = bus.Active   // its status afterwards
+		host.InterruptedAt = now    // invalidates the read tokens and invitations that the old key created
 	}
 	return host
 }

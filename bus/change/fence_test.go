@@ -27,7 +27,7 @@ func TestGatewaysToRequest(t *testing.T) {
 		"all have expired":           {lease.Proven{Acked: holders{auth}, Expired: holders{a, b}}, holders{a, auth}, nil},
 		"one has started since":      {lease.Proven{Expired: holders{a, b}}, holders{restarted}, holders{restarted}},
 	} {
-		if got := gatewaysToRequest(tt.proven, tt.current); !slices.Equal(got, tt.want) {
+		if got := gatewaysToFenceAgain(tt.proven, tt.current); !slices.Equal(got, tt.want) {
 			t.Errorf("%s: %v, want %v", name, got, tt.want)
 		}
 	}

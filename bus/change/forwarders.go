@@ -17,9 +17,9 @@ func forwardKey(f bus.Forward) string {
 	return string(f.Room) + "." + f.User.Hex() + "." + string(f.Name)
 }
 
-// SaveForwarder stores the state of a forwarder, a worker that delivers a room's messages elsewhere. The write succeeds only
-// if the stored record is still at revision, which is 0 for a new forwarder. It does not wait for other services to apply the
-// record, because no access decision depends on it.
+// SaveForwarder stores the state of a forwarder, a worker that delivers a room's messages elsewhere. The write succeeds
+// only if the stored record is still at revision, which is 0 for a new forwarder. It doesn't wait for other services to
+// apply the record, because no access decision depends on it.
 func SaveForwarder(ctx context.Context, s *Store, forwarder bus.Forward, revision uint64) (bus.ForwardInfo, error) {
 	if err := forwarder.Validate(); err != nil {
 		return bus.ForwardInfo{}, err
@@ -29,13 +29,15 @@ func SaveForwarder(ctx context.Context, s *Store, forwarder bus.Forward, revisio
 		return bus.ForwardInfo{}, err
 	}
 
-	// After a key rotation, revision may belong to the record under the user's former key. The forwarder then moves to
-	// a new record under the current key.
-	inherited, err := inheritedForwarder(ctx, s, forwarder, revision)
+	// A record is stored under its user's key. If the user has a new key since the last save, the forwarder has to
+	// move: this call creates a record under the new key, and retires oldKeyRecord.
+	oldKeyRecord, err := inheritedForwarder(ctx, s, forwarder, revision)
 	if err != nil {
 		return bus.ForwardInfo{}, err
 	}
-	if revision == 0 || inherited != nil {
+
+	// A new forwarder and a move both add a record, so both count against the limits.
+	if revision == 0 || oldKeyRecord != nil {
 		if err := checkForwarderLimits(ctx, s, forwarder); err != nil {
 			return bus.ForwardInfo{}, err
 		}
@@ -43,15 +45,18 @@ func SaveForwarder(ctx context.Context, s *Store, forwarder bus.Forward, revisio
 
 	a := s.newAttempt()
 	defer a.End()
-	if inherited != nil {
-		revision = 0
-	} // create the new record
+
+	// Write the record. revision goes in as the revision to expect, and comes out as the new one.
+	if oldKeyRecord != nil {
+		revision = 0 // expect no record under the new key
+	}
 	revision, err = a.Write(ctx, stream.Forwards, forwardKey(forwarder), forwarder, revision)
 
-	// Mark the old record as removed. If that fails, lists still omit it while the new one is in use.
-	if inherited != nil && err == nil {
-		inherited.Ended = true
-		_, _ = a.Write(ctx, stream.Forwards, forwardKey(inherited.Forward), inherited.Forward, inherited.Revision)
+	// Finish a move by marking the old record as removed. If that fails, lists still omit it while the new one is in
+	// use.
+	if oldKeyRecord != nil && err == nil {
+		oldKeyRecord.Ended = true
+		_, _ = a.Write(ctx, stream.Forwards, forwardKey(oldKeyRecord.Forward), oldKeyRecord.Forward, oldKeyRecord.Revision)
 	}
 	return forwardInfo(s, forwarder, stream.Message{Sequence: revision, At: a.now()}), err
 }

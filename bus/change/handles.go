@@ -97,30 +97,35 @@ func (a *Attempt) reserveForInvite(ctx context.Context, h bus.Handle, id string)
 }
 
 // writeReservation reserves the username claim.handle by compare-and-set. ownerKey is the owner's key in hex, or "" for
-// a reservation without an owner. It returns what is needed to undo the reservation, or an error if the name is not
-// available to claim.key.
+// a reservation without an owner. It returns an error if the name isn't available to claim.key.
+//
+// The result is what the caller needs to undo the reservation: the record to put back, and the revision that was
+// written.
 func (a *Attempt) writeReservation(ctx context.Context, claim handleClaim, ownerKey string) (reservedHandle, error) {
 	if err := checkHandleAvailable(a.State(), a.caller, &claim); err != nil {
 		return reservedHandle{}, err
 	}
 
-	// Most usernames are new, so first try to create the record: the zero writeCondition requires that none exists.
-	// previous is what an undo would write, and starts as a reservation without an owner.
 	reservation := Reservation{V: 1, User: ownerKey, Handle: claim.handle}
-	previous := Reservation{V: 1, Handle: claim.handle}
-	if a.State().Level >= stream.Level8 { // older storage formats don't record which invites name the username
+	previous := Reservation{V: 1, Handle: claim.handle} // the record to put back; for a new name, one without an owner
+	if a.State().Level >= stream.Level8 {               // older storage formats don't record which invites name the username
 		reservation.Invites = claim.inviteID
 	}
-	rev, err := a.write(ctx, stream.Handles, string(claim.handle), reservation, writeCondition{})
 
-	// A conflict means that the name already has a reservation. Replace that if the claim allows it, and try once more
-	// if another writer gets in between.
+	// Most usernames are new, so first try to create the record. The zero writeCondition requires that none exists.
+	writtenRev, err := a.write(ctx, stream.Handles, string(claim.handle), reservation, writeCondition{})
+
+	// In this loop, err is the result of the latest write. A conflict means that the name has a reservation already.
+	// Read that, check that it may be replaced, and overwrite it. Try once more if another writer gets in between.
 	for try := 0; bus.CodeOf(err) == bus.Conflict && try < 2; try++ {
 		var previousRev uint64
 		if previous, previousRev, err = a.readReservation(ctx, claim.handle); err != nil {
 			return reservedHandle{}, err
 		}
-		if previousRev == 0 { // another writer's reservation is not stored yet
+
+		// The write conflicted, yet there is nothing to read. So another writer's reservation is still on its way into
+		// the stream.
+		if previousRev == 0 {
 			return reservedHandle{}, fmt.Errorf("%w: %w", errRaced,
 				bus.E(bus.Unavailable, "the username %s is still being reserved by another request; try again shortly", claim.handle).
 					WithHint("repeat the command"))
@@ -136,13 +141,14 @@ func (a *Attempt) writeReservation(ctx context.Context, claim handleClaim, owner
 		if reservation.Invites, err = a.updatedInviteList(ctx, previous, claim.inviteID); err != nil {
 			return reservedHandle{}, err
 		}
-		rev, err = a.write(ctx, stream.Handles, string(claim.handle), reservation, writeCondition{revision: previousRev})
+		writtenRev, err = a.write(ctx, stream.Handles, string(claim.handle), reservation, writeCondition{revision: previousRev})
 	}
 
+	// Both attempts to overwrite have lost a race.
 	if bus.CodeOf(err) == bus.Conflict {
 		err = bus.E(bus.Conflict, "someone else is currently registering the username %s", claim.handle)
 	}
-	return reservedHandle{previous, rev}, err
+	return reservedHandle{previous, writtenRev}, err
 }
 
 // checkHandleAvailable returns an error if claim.handle is a reserved name that caller may not use, or belongs to

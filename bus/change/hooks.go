@@ -29,8 +29,9 @@ func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, 
 			return Result{}, err
 		}
 
-		// Each of these features needs a newer storage format level, but only if it is requested. Expect is the
-		// interval at which the hook expects messages.
+		// Some features need a newer storage format level. Each statement tests the level first, but fails only if the
+		// request uses that feature: verifying signatures (Signed), reading (Reads), or alerting when no message
+		// arrives within an interval (Expect).
 		if err := requireLevel(state, stream.Level7, "hooks that verify signatures need"); request.Signed && err != nil {
 			return Result{}, err
 		}
@@ -47,12 +48,14 @@ func (s *Store) CreateHook(ctx context.Context, id bus.RoomID, key bus.UserKey, 
 				id)
 		}
 
-		// A hook is stored as a special kind of user.
+		// A hook is stored as a special kind of user. Fill in the settings for a webhook.
 		hookUser := a.newUser(key, bus.HookHandle(key), bus.Member)
 		hookUser.Hook = &bus.Hook{
 			Room: id, Name: request.Name, Topic: cmp.Or(request.Topic, string(request.Name)), Template: request.Template,
 			Signed: request.Signed, ExpectSeconds: int64(request.Expect / time.Second),
 		}
+
+		// A read token has none of those settings, so start over.
 		if request.Reads {
 			hookUser.Hook = &bus.Hook{Room: id, Name: request.Name, Reads: true}
 		}
@@ -78,58 +81,69 @@ func capExpiry(creator bus.User, requested *time.Time) *time.Time {
 	return requested
 }
 
-// addHookSecret adds a new secret to hookUser, the user record of a webhook or read token, and resets the hook's
-// expiry. The secret is valid for ttl (0 means no expiry), but expires with the caller's access at the latest. It
-// returns an error if the caller may not grant that access.
+// addHookSecret gives a webhook or read token a new secret, when it is created or renewed. hookUser is its record,
+// because hooks are stored as users. The hook then lasts for ttl (0 means for ever), but no longer than the caller's
+// own access. It returns an error if the caller may not grant that much.
 func addHookSecret(state access.State, caller Caller, hookUser *bus.User, secret string, ttl time.Duration) error {
 	now := *timestampOf(state)
 	newSecret := bus.HookSecret{SHA256: bus.HashHookSecret(secret), MadeAt: now, SeenBy: caller.Name}
-	if hookUser.Hook.Reads { // a read token
+
+	// Only an owner of the room may be given a read token.
+	if hookUser.Hook.Reads {
 		if err := requireOwnerMembership(state, caller, hookUser.Hook.Room); err != nil {
 			return err
 		}
-		callerKey, _ := bus.ParseUserKey(caller.Name)                                  // a member has a key
-		newSecret.MadeAt = access.GrantTimestamp(state, callerKey, hookUser.Hook.Room) // now, unless another node's clock has dated the caller's membership later
+
+		// The token is void if it predates the owner's membership, which a node with a faster clock may have dated in
+		// the future. GrantTimestamp returns now, or that later time.
+		callerKey, _ := bus.ParseUserKey(caller.Name) // can't fail, because the caller is a member
+		newSecret.MadeAt = access.GrantTimestamp(state, callerKey, hookUser.Hook.Room)
 	}
 	if hookUser.Hook.Signed {
 		newSecret.Signing = bus.HookSigningKey(secret)
 	}
 
-	// Older secrets stay valid for an overlap period, unless the hook has expired.
-	hook := hookUser.Hook.WithSecret(newSecret, !hookUser.ActiveAt(now))
-	for i := range hook.Secrets[1:] {
-		limitSecretOverlap(state, *hookUser, &hook.Secrets[i+1])
+	// Put the new secret first. The older ones stay valid for an overlap period, unless the hook has expired.
+	hook := hookUser.Hook.WithSecret(newSecret, !hookUser.ActiveAt(now) /* expired */)
+	for i := range hook.Secrets[1:] { // the older secrets, which start at index 1
+		limitOldSecret(state, *hookUser, &hook.Secrets[i+1])
 	}
 	hookUser.Hook = &hook
 
+	// Set the hook's expiry.
 	hookUser.ExpiresAt = nil
 	if ttl != 0 {
 		until := now.Add(ttl)
 		hookUser.ExpiresAt = &until
 	}
-	if callerKey, err := bus.ParseUserKey(caller.Name); err == nil { // the caller is a user, not an operator
+	if callerKey, err := bus.ParseUserKey(caller.Name); err == nil { // only a user has an expiry; an operator's name isn't a key
 		creator, _, _ := state.User(callerKey)
 		hookUser.ExpiresAt = capExpiry(creator, hookUser.ExpiresAt)
 	}
 	return access.MayDelegate(state, caller.Name, access.Delegation{Room: hook.Room, Until: hookUser.ExpiresAt})
 }
 
-// limitSecretOverlap shortens the overlap in which a renewed webhook's old secret stays valid. The user who was shown
-// that secret must not keep access through it for longer than they could grant themselves. If they would,
-// oldSecret.Until is reset to the hook's previous expiry. hook is the record before the renewal.
-func limitSecretOverlap(state access.State, hook bus.User, oldSecret *bus.HookSecret) {
-	seenBy, err := bus.ParseUserKey(oldSecret.SeenBy)
+// limitOldSecret keeps the renewal of a webhook from extending somebody's access by accident. After a renewal, the old
+// secret stays valid for an overlap period, until oldSecret.Until.
+//
+// Suppose that a temporary owner was shown that secret, and the hook was due to expire together with their role on
+// Friday. An overlap until Saturday would let them post for a day longer. In such a case the old secret ends at the
+// hook's previous expiry instead.
+func limitOldSecret(state access.State, beforeRenewal bus.User, oldSecret *bus.HookSecret) {
+	viewerKey, err := bus.ParseUserKey(oldSecret.SeenBy)
 
 	// There is nothing to limit if an operator saw the secret (SeenBy is then not a key), or if the overlap doesn't
 	// outlast the previous expiry.
-	if err != nil || hook.ExpiresAt == nil || !hook.ExpiresAt.Before(*oldSecret.Until) {
+	if err != nil || beforeRenewal.ExpiresAt == nil || !beforeRenewal.ExpiresAt.Before(*oldSecret.Until) {
 		return
 	}
 
-	creator := state.Person(seenBy).User
-	if !creator.ActiveAt(state.Now) || access.MayDelegate(state, creator.Key.NKey(),
-		access.Delegation{Room: hook.Hook.Room, Until: oldSecret.Until}) != nil {
-		oldSecret.Until = hook.ExpiresAt
+	// The overlap stands only if the user who saw the secret could grant that access themselves.
+	viewer := state.Person(viewerKey).User
+	if !viewer.ActiveAt(state.Now) ||
+		access.MayDelegate(state, viewer.Key.NKey(),
+			access.Delegation{Room: beforeRenewal.Hook.Room, Until: oldSecret.Until}) != nil {
+		oldSecret.Until = beforeRenewal.ExpiresAt
 	}
 }
 

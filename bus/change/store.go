@@ -53,7 +53,7 @@ type storeCore struct {
 	mu             sync.Mutex
 	keyLocks       map[string]*keyLock
 	bucketUsage    map[string]usageSample // last measurement of each stream
-	dedupOnlyAfter time.Time              // when the grace period of allWritersDeduplicate ends
+	dedupOnlyAfter time.Time              // when the grace period of trackDedupRollout ends
 }
 
 // stateView is the part of lease.View that a Store uses.

@@ -26,7 +26,7 @@ func (s *serverClient) keepSubscribers(ctx context.Context, lists sys.Connection
 		nodes = append(nodes, listing.Node)
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
+	ctx, cancel := context.WithTimeout(ctx, shortSweepTimeout)
 	defer cancel()
 	subscribers := sys.ListSubscribers(ctx, s.conn, nodes, q.Account.NATSAccount(), q.Subject)
 	maps.DeleteFunc(subscribers.Whole, func(_ string, l *sys.Listing) bool { return !slices.Contains(nodes, l.Node) })
