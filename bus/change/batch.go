@@ -15,8 +15,8 @@ import (
 // The queues in which the batches of one process wait for their turn to write a user record. Revocations have their own
 // queue, so that they never wait behind a crowd of joining hosts.
 const (
-	enrollmentQueue = "the enrollments"
-	revokeQueue     = "the revokes"
+	enrollmentQueue      = "the enrollments"
+	revocationWriteQueue = "the revokes"
 )
 
 // writesPerPause is the number of queued writes after which a process pauses for one barrier. A writer on another node needs a

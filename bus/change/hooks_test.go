@@ -84,7 +84,7 @@ func TestHookCanOnlyWriteToItsRoom(t *testing.T) {
 	}
 	for what, refusal := range map[string]error{
 		"changed":  checkUserMutable(a.User),
-		"a member": requireActiveUser(v.State(), k),
+		"a member": requireUserCanJoinRooms(v.State(), k),
 	} {
 		if bus.CodeOf(refusal) != bus.Conflict || !strings.Contains(refusal.Error(), "cron of room alerts") {
 			t.Errorf("a hook is %s: %v", what, refusal)

@@ -129,7 +129,7 @@ func (s *Store) ImportRoom(ctx context.Context, imported ImportedRoom) (Result, 
 func (s *Store) ImportMember(ctx context.Context, id bus.RoomID, userKey bus.UserKey, role bus.RoomRole) (Result, error) {
 	return s.withRetry(ctx, access.MemberKey(id, userKey), func(a *Attempt) (Result, error) {
 		state, cond := a.beginMembershipWrite(ctx, id, userKey)
-		if err := cmp.Or(requireActiveRoom(state, id), requireActiveUser(state, userKey),
+		if err := cmp.Or(requireActiveRoom(state, id), requireUserCanJoinRooms(state, userKey),
 			state.Unreadable(access.MemberKey(id, userKey))); err != nil {
 			return Result{}, err
 		}
@@ -139,10 +139,15 @@ func (s *Store) ImportMember(ctx context.Context, id bus.RoomID, userKey bus.Use
 				WithHint("unibusctl room members %s --all", id)
 		}
 
+		// Build the membership. It doesn't start from nothing, because any topic limits that the user had in this room
+		// under a former key carry over.
 		grant := grantCommand{MemberGrant: bus.MemberGrant{Role: role}, caller: a.caller, room: id, user: userKey}
-		former := transition.Current(state, id, userKey) // the user's present state in the room, including topic limits from their former keys
-		membership := transitionsBy(a.caller, state).Add(former, role, nil /* no expiry */)
-		if err := cmp.Or(checkGrantedTopics(state, grant, former, membership), checkWidening(state, grant, former, membership),
+		startingPoint := transition.Current(state, id, userKey)
+		membership := transitionsBy(a.caller, state).Add(startingPoint, role, nil /* no expiry */)
+
+		// Check it like any other grant: the topics must be acceptable, the caller must be entitled to give this role
+		// permanently, and the user must have room for another membership.
+		if err := cmp.Or(checkGrantedTopics(state, grant, startingPoint, membership), checkMayGrantIncrease(state, grant, startingPoint, membership),
 			checkRoomLimit(state, userKey)); err != nil {
 			return Result{}, err
 		}

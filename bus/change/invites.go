@@ -77,12 +77,17 @@ func (i invite) validate() error {
 
 // CreateInvite creates an invite with which one new user can register, or many if req.Reusable is set. The token is not
 // stored; it appears only in the result.
+//
+// An invite has two separate lifetimes:
+//
+//   - How long the token can be redeemed: req.TTL, which is stored as ExpiresAt.
+//   - How long the new user then has access: either until the time Until, or for the duration Access after joining.
 func (s *Store) CreateInvite(ctx context.Context, req bus.NewInvite) (bus.InviteCreated, error) {
 	if err := req.Validate(); err != nil {
 		return bus.InviteCreated{}, err
 	}
 
-	// Until is when the new user's access ends. Validate it like any user's expiry.
+	// Validate Until like any user's expiry.
 	if err := (bus.UserPatch{Expires: true, ExpiresAt: req.Until}).Validate(s.core.now()); err != nil {
 		return bus.InviteCreated{}, err
 	}
@@ -116,11 +121,12 @@ func (s *Store) CreateInvite(ctx context.Context, req bus.NewInvite) (bus.Invite
 		CreatedAt: access.GrantTimestamp(state, a.caller.Key, "" /* no room */), Accounts: req.Accounts, DefaultAccount: req.DefaultAccount,
 	}
 
-	// If the request sets no expiry, a new user who isn't an admin inherits the caller's. The invite's token never
-	// outlasts the access that it gives.
+	// If the request doesn't limit the user's access, a new user who isn't an admin inherits the caller's expiry.
 	if req.Until == nil && req.Access == 0 {
 		req.Until = newUserExpiry(state, a.caller, req.Role, nil)
 	}
+
+	// The token must not be redeemable after the access that it gives has ended.
 	if req.Until != nil {
 		inv.Until = truncateTime(req.Until)
 		if inv.Until.Before(inv.ExpiresAt) {
@@ -135,14 +141,16 @@ func (s *Store) CreateInvite(ctx context.Context, req bus.NewInvite) (bus.Invite
 		return bus.InviteCreated{}, err
 	}
 
-	// The caller may not give more than they have. Access is how many seconds the user has after joining, so assume
-	// that the invite is redeemed at the last moment. Control marks a grant with which the caller could regain lost
-	// access.
+	// Nobody may give access for longer than they have it. So work out the latest possible expiry of the new user, in
+	// invitee.ExpiresAt. With Access, that comes from redeeming the token at the last moment.
 	invitee := bus.User{Role: inv.Role, ExpiresAt: inv.Until}
 	if inv.Access != 0 {
 		latestExpiry := inv.ExpiresAt.Add(time.Duration(inv.Access) * time.Second)
 		invitee.ExpiresAt = &latestExpiry
 	}
+
+	// An invite for an admin gets a stricter check (Control), because the caller could redeem it to get back in after
+	// losing their own access.
 	if err := access.MayDelegate(state, a.caller.Name,
 		access.Delegation{Until: invitee.ExpiresAt, Control: inv.Role == bus.Admin}); err != nil {
 		return bus.InviteCreated{}, err
@@ -363,15 +371,18 @@ func InvalidInviterReason(state access.State, createdBy string) string {
 	return cannotInviteReason(u, state.Now)
 }
 
-// AdminLostReason returns why createdBy has not been an active admin continuously since the given time, or "" if they have
-// been or are an operator. Unlike InvalidInviterReason, it also detects an admin role that was lost and later regained.
+// AdminLostReason checks that the creator of an invite has been an active admin without interruption since the given
+// time. It returns the reason if not, and "" if so. An operator always passes.
 func AdminLostReason(state access.State, createdBy string, since time.Time) string {
-	creatorKey, err := bus.ParseUserKey(createdBy)
+	creatorKey, notUserErr := bus.ParseUserKey(createdBy) // fails for an operator, whose name isn't a key
 
-	// createdBy is not a user key if an operator made the invite. An operator has no history to check.
-	if reason := InvalidInviterReason(state, createdBy); reason != "" || err != nil {
+	// First check the present: the creator must be an active admin now. An operator gets no reason here and has no
+	// history to check, so return "" for them at once.
+	if reason := InvalidInviterReason(state, createdBy); reason != "" || notUserErr != nil {
 		return reason
 	}
+
+	// Then check the past, which catches an admin role that was lost and regained.
 	if held, reason := access.HeldSince(state, creatorKey, access.Right{Admin: true}, since); !held {
 		return fmt.Sprintf("%s, who made it, %s", state.NameOf(creatorKey), reason)
 	}

@@ -52,16 +52,18 @@ func withIssuerSettings(state access.State, changedBy string, name bus.IssuerNam
 		ChangedAt: *timestampOf(state), ChangedBy: changedBy,
 	}
 
-	// All issuers share one random cluster ID, which is part of their tokens' audience. Only the first issuer keeps the
-	// ID generated above. The loop copies each existing issuer's ID in turn, and stops at this issuer's own record if
-	// there is one.
-	for _, other := range state.Issuers() {
-		if updated.Cluster = other.Cluster; other.Name == name {
+	// Cluster is a random ID for this unibus cluster, which is part of the audience of every issuer's tokens. The new
+	// ID from above is used only for the very first issuer. Otherwise the loop overwrites it with that of an existing
+	// issuer.
+	for _, existing := range state.Issuers() {
+		// Take this record's ID. If it is the issuer's own record, stop, so that an issuer never changes its ID even if
+		// the records disagree.
+		if updated.Cluster = existing.Cluster; existing.Name == name {
 			break
 		}
 	}
 
-	// Keep the keys, so that applications can log in until the next fetch.
+	// If the URL is the same, keep the signing keys, so that applications can log in until the next fetch.
 	if old, _ := state.Issuer(name); old.URL == settings.URL {
 		updated.Keys = old.Keys
 	}

@@ -72,45 +72,48 @@ func checkRestoresNoEndedAccess(state access.State, user bus.User, setup bus.Mac
 	return nil
 }
 
-// planMachineUser returns the record that a machine user would have after setup, with its role and expiry, and the
-// error with which the Store would reject that record. It writes nothing.
+// planMachineUser is a dry run of setting up a machine user. The real setup has two steps: register a key, and then
+// patch the user with the machine flag, role and expiry. It returns the record after both steps, and the error that
+// either would produce. It writes nothing.
 func planMachineUser(state access.State, caller Caller, setup bus.MachineSetup) (bus.User, error) {
-	// A new user gets a placeholder key.
-	registered := bus.User{
+	// Step 1, for a new user. A random key stands in for the real one.
+	afterRegistration := bus.User{
 		V: bus.UserVersion, Key: bus.RandomPublicKey(), Handle: setup.Handle, Role: bus.Member, Status: bus.Active,
 		CreatedAt: state.Now, CreatedBy: caller.Name, ExpiresAt: newUserExpiry(state, caller, bus.Member, nil),
 	}
 
-	// Replace means that the machine exists and gets a new key. Simulate the record that a finished key rotation would
-	// leave. It keeps the old key here, so that the user's memberships apply without being copied.
+	// Step 1 with Replace is a key rotation of an existing user instead.
 	if setup.Replace {
 		old, _, err := state.Find(string(setup.Handle))
 		if err != nil {
 			return old, err
 		}
-		registered = successorRecord(old, old.Key, caller.Name, state.Now)
 
-		// A successor's record starts out as a rotation in progress, with its future status in Becomes. Finish that
-		// rotation.
-		registered.Status = registered.Becomes
-		registered.Becomes = ""
-		registered.Rotates = nil
+		// Build the record that the new key would get. Let the old key stand in for the new one, so that later checks
+		// find the user's memberships, which a real rotation would copy.
+		afterRegistration = successorRecord(old, old.Key, caller.Name, state.Now)
+
+		// That record describes a rotation in progress: it is suspended, with its final status in Becomes and the old
+		// key in Rotates. Skip ahead to the finished state.
+		afterRegistration.Status = afterRegistration.Becomes
+		afterRegistration.Becomes = ""
+		afterRegistration.Rotates = nil
 	}
 
-	// Apply the role and expiry, and make the checks for both registering and changing the user.
+	// Step 2.
 	patch := bus.UserPatch{Machine: new(true), Expires: setup.Expires, ExpiresAt: setup.ExpiresAt}
 	if setup.Role != "" {
 		patch.Role = &setup.Role
 	}
-	patched := applyUserPatch(registered, patch, state)
+	afterPatch := applyUserPatch(afterRegistration, patch, state)
 
-	return patched, cmp.Or(
+	return afterPatch, cmp.Or(
 		patch.Validate(state.Now),
 		requireLevel(state, stream.Level8, "machines need"),
-		mayChangeUser(state, caller, bus.User{}, registered),
-		checkRoleTakesEffect(state, registered, patch),
-		checkLastAdmin(state, registered, patched),
-		mayChangeUser(state, caller, registered, patched),
+		mayChangeUser(state, caller, bus.User{}, afterRegistration), // step 1: from no user to the registered one
+		checkRoleTakesEffect(state, afterRegistration, patch),
+		checkLastAdmin(state, afterRegistration, afterPatch),
+		mayChangeUser(state, caller, afterRegistration, afterPatch), // step 2
 	)
 }
 
@@ -160,7 +163,7 @@ func (d *draft) copyRoom(id bus.RoomID) {
 func (d *draft) admit(grant grantCommand) error {
 	d.copyRoom(grant.room)
 	state := d.state()
-	if err := cmp.Or(grant.Validate(state.Now), requireActiveRoom(state, grant.room), requireActiveUser(state, grant.user)); err != nil {
+	if err := cmp.Or(grant.Validate(state.Now), requireActiveRoom(state, grant.room), requireUserCanJoinRooms(state, grant.user)); err != nil {
 		return err
 	}
 

@@ -30,22 +30,25 @@ type approvedRequest struct {
 // specifiesTopics reports whether g sets the member's topics, rather than keeping them.
 func (g grantCommand) specifiesTopics() bool { return g.Topics != nil || g.AllTopics }
 
-// decideGrant returns the room membership or invitation that results from a grant, or an error if the caller may not
-// make it. isRepeated is true if the user has this invitation already, so that nothing needs to be written. The room
-// and the user must be active.
+// decideGrant works out what happens when a caller adds a user to a room or changes their role. It returns the new
+// membership or invitation, or an error if the caller may not make the change. isRepeated is true if the user has this
+// invitation already, so that nothing needs to be written. The room and the user must be active.
 func decideGrant(state access.State, grant grantCommand) (next bus.Membership, isRepeated bool, err error) {
-	// A caller who needs the user's consent, and doesn't have it in advance, can only invite them.
+	// An ordinary user needs somebody's consent to add them to a room. Admins and operators don't.
 	callerKey, needsConsent := callerNeedingConsent(state, grant.caller, grant.user)
-	needsConsent = needsConsent && !grant.Asked // approving the user's access request needs no further consent
+	needsConsent = needsConsent && !grant.Asked // Asked: the user requested access, and so has agreed
 	old := transition.Current(state, grant.room, grant.user)
 	user, _, _ := state.User(grant.user)
-	inviteOnly := needsConsent && !state.Person(callerKey).CoveredBy(user.Consent, grant.room) // user.Consent says who may add the user without asking
-	next = applyGrant(state, grant, old, inviteOnly)
+
+	// The user can consent in advance, by listing people or rooms in user.Consent. If that doesn't include this caller
+	// or room, the user only gets an invitation.
+	mustInvite := needsConsent && !state.Person(callerKey).CoveredBy(user.Consent, grant.room)
+	next = applyGrant(state, grant, old, mustInvite)
 
 	if err := checkGrantedTopics(state, grant, old, next); err != nil {
 		return next, false, err
 	}
-	if err := checkWidening(state, grant, old, next); err != nil {
+	if err := checkMayGrantIncrease(state, grant, old, next); err != nil {
 		return next, false, err
 	}
 
@@ -53,8 +56,9 @@ func decideGrant(state access.State, grant grantCommand) (next bus.Membership, i
 		next = transitionsBy(grant.caller, state).Adopt(next) // the caller becomes the membership's grantor
 	}
 
-	// Limit how often a caller who needs consent adds the user or raises their role, because each time may force the
-	// user to reconnect. Adds records the recent times.
+	// A connection's permissions are fixed at login, so each new room or higher role may force the user to reconnect.
+	// To prevent harassment, limit how often an ordinary caller can cause that. Adds is the membership's log of such
+	// events.
 	next.Adds = recentAdds(old.Adds, state.Now)
 	raisesRole := old.Status != bus.Present || next.Role.Rank() > old.Role.Rank()
 	if needsConsent && raisesRole {
@@ -80,41 +84,49 @@ func transitionsBy(c Caller, state access.State) transition.Change {
 
 // applyGrant returns the membership old as changed by grant. It doesn't check whether the caller may make the change.
 // If inviteOnly is true, a user who is not in the room gets an invitation instead of a membership.
+//
+// A membership can depend on two outside things. One that came from a single sign-on group ends when the user leaves
+// the group. A temporary role that was approved automatically ends when the user leaves the "trusted" room that
+// qualified them.
 func applyGrant(state access.State, grant grantCommand, old bus.Membership, inviteOnly bool) bus.Membership {
-	transitions := transitionsBy(grant.caller, state)
+	edit := transitionsBy(grant.caller, state)
 	next := old
 	if grant.specifiesTopics() {
-		next = transitions.SetTopics(next, grant.Topics)
+		next = edit.SetTopics(next, grant.Topics)
 	}
 
 	switch {
+	// The user isn't in the room yet, and is either invited or added.
 	case old.Status != bus.Present && inviteOnly:
 		inviter, _ := bus.ParseUserKey(grant.caller.Name) // only users need consent, so the caller is a user
-		next = transitions.Invite(next, grant.Role, grant.ExpiresAt, access.GrantTimestamp(state, inviter, grant.room))
+		next = edit.Invite(next, grant.Role, grant.ExpiresAt, access.GrantTimestamp(state, inviter, grant.room) /* invited at */)
 		next.Admission = grant.Admission // for an encrypted room, the owner's signed approval
 	case old.Status != bus.Present:
-		// An automatically approved member stays only while they are in the trusted room.
-		next = transitions.DependOn(transitions.Add(next, grant.Role, grant.ExpiresAt), grant.request.trustedRoom)
+		next = edit.DependOn(edit.Add(next, grant.Role, grant.ExpiresAt), grant.request.trustedRoom) // trustedRoom is empty unless the approval is automatic
 		next.Admission = grant.Admission
+	// The user is a member, and the grant is permanent.
 	case grant.onlyLimitsGroupMemberTopics(old):
-		// Only the topics change, so the membership still ends with its single sign-on group.
-		next = transitions.SetPermanentRole(next, grant.Role)
+		// It repeats the role from the user's group, just to change the topics. So set that role again, and keep the
+		// dependence on the group.
+		next = edit.SetPermanentRole(next, grant.Role)
 	case grant.ExpiresAt == nil && transition.IsByGroup(old):
-		// A permanent grant detaches the membership from its single sign-on group.
-		next = transitions.Adopt(transitions.SetPermanentRole(next, grant.Role))
+		// Any other permanent grant ends the dependence on the group: Adopt makes the caller the grantor instead.
+		next = edit.Adopt(edit.SetPermanentRole(next, grant.Role))
 	case grant.ExpiresAt == nil:
-		next = transitions.SetPermanentRole(next, grant.Role)
-	case grant.isCoveredBy(old): // a temporary grant never reduces a role that outlasts it
+		next = edit.SetPermanentRole(next, grant.Role)
+	// The user is a member, and the grant is temporary.
+	case grant.keepsExistingRole(old): // they have as much already, so the role stays as it is
 	case grant.repeatsExpiry(old):
 		// The expiry stays the same, and so does any dependence on a group or another room.
-		next = transitions.SetRole(next, grant.Role)
+		next = edit.SetRole(next, grant.Role)
 	default:
-		next = transitions.DependOn(transitions.SetTemporaryRole(next, grant.Role, *grant.ExpiresAt), grant.request.trustedRoom)
+		// Give a temporary role with a new expiry.
+		next = edit.DependOn(edit.SetTemporaryRole(next, grant.Role, *grant.ExpiresAt), grant.request.trustedRoom)
 	}
 
-	// Record which access request the grant approves.
+	// If the grant approves an access request (Asked), record which one.
 	if grant.Asked {
-		next = transitions.Approve(old, next, grant.request.at)
+		next = edit.Approve(old, next, grant.request.at)
 	}
 	return next
 }
@@ -134,36 +146,44 @@ func (g grantCommand) repeatsExpiry(old bus.Membership) bool {
 	return !g.Asked && sameTime(g.ExpiresAt, old.ExpiresAt) && g.Role.Rank() <= old.Role.Rank()
 }
 
-// isCoveredBy reports whether the user's existing membership (old) makes the temporary grant g unnecessary, so that
-// they keep their role. That is so if old's role is at least as high, and lasts at least as long.
-func (g grantCommand) isCoveredBy(old bus.Membership) bool {
+// keepsExistingRole reports whether a member keeps the role in old, instead of getting the temporary role that g
+// grants. There are two such cases:
+//
+//   - Their permanent role is at least as high.
+//   - g approves an access request (g.Asked), and their temporary role is at least as high and lasts longer.
+//
+// The second case is limited to requests, because asking for an hour shouldn't cut short a role that lasts a day. An
+// owner who grants an hour directly does mean to change the expiry.
+func (g grantCommand) keepsExistingRole(old bus.Membership) bool {
 	if old.PermanentRole().Rank() >= g.Role.Rank() {
 		return true
 	}
 
-	// A temporary role that outlasts g is kept only if g approves an access request (Asked), because any other grant is
-	// meant to change the expiry. A role that ends with another room (Through) doesn't count as outlasting g.
+	// A role that depends on membership of another room (Through) could end at any time, so it doesn't count as lasting
+	// longer.
 	lastsLonger := old.Through == "" && old.ExpiresAt != nil && old.ExpiresAt.After(*g.ExpiresAt)
 	return g.Asked && lastsLonger && old.Role.Rank() >= g.Role.Rank()
 }
 
-// checkWidening returns an error if the membership next gives more access than old, and grant's caller may not give
-// that.
-func checkWidening(state access.State, grant grantCommand, old, next bus.Membership) error {
-	widening := transition.Compare(old, next)
+// checkMayGrantIncrease enforces that nobody gives more access than they have. If the membership next gives more than
+// old, it returns an error unless grant's caller may give the difference.
+func checkMayGrantIncrease(state access.State, grant grantCommand, old, next bus.Membership) error {
+	increase := transition.Compare(old, next) // a flag for each way in which next gives more
 
-	// In an automatic approval through a trusted room, whoever set the room's grant_to has already allowed the
-	// temporary role. So check only the other ways in which access grows.
+	// trustedRoom is set if an access request is approved automatically. The caller is then the requester, and the
+	// temporary role was authorized by whoever turned on automatic approval. So check only the other increases.
 	if grant.request.trustedRoom != "" {
-		widening.TemporaryRole = false
+		increase.TemporaryRole = false
 	}
 
-	if widening == (transition.Widening{}) {
+	if increase == (transition.Widening{}) {
 		return nil
 	}
 
-	// The last argument marks access with which the caller could get back in after losing their own.
-	return mayGrantUntil(state, grant, widening.Until(next), widening.LeavesGroup || next.Role == bus.Owner)
+	// The caller's own access must last until the increase expires. Two increases get a stricter check, because the
+	// caller could use them as a back door after losing their own access: the owner role, and a membership that no
+	// longer ends when the user leaves a single sign-on group.
+	return mayGrantUntil(state, grant, increase.Until(next), increase.LeavesGroup || next.Role == bus.Owner /* givesControl */)
 }
 
 // mayGrantUntil returns an error if g's caller may not give access to g's room until the given time (nil means
@@ -174,10 +194,12 @@ func mayGrantUntil(state access.State, g grantCommand, until *time.Time, givesCo
 	return access.MayDelegate(state, g.caller.Name, access.Delegation{Room: g.room, To: recipient, Until: until, Control: givesControl})
 }
 
-// takesResponsibility reports whether the caller of grant becomes the grantor of an existing membership. That happens
-// if they grant the whole membership again, and are allowed to. It lets an owner confirm a membership that
-// access.Violations reports as outlasting its original grantor's permissions. old and next are the membership before
-// and after the grant.
+// takesResponsibility reports whether the caller of grant should replace the recorded grantor of an existing
+// membership. That is so if they grant the whole membership again, and are entitled to. old and next are the membership
+// before and after the grant.
+//
+// This gives owners a way to vouch for a member. Suppose that a temporary owner once added a permanent member, which is
+// now reported as a violation. A permanent owner repeats the grant and becomes the grantor, and the report goes away.
 func takesResponsibility(state access.State, grant grantCommand, old, next bus.Membership) bool {
 	// This doesn't apply to new members, to memberships from a single sign-on group, or to the caller's own membership.
 	if old.Status != bus.Present || transition.IsByGroup(old) || grant.caller.Name == grant.user.NKey() {
@@ -186,14 +208,15 @@ func takesResponsibility(state access.State, grant grantCommand, old, next bus.M
 
 	// Nor does it apply if the grant leaves the role as it is: a temporary grant that the existing role already covers,
 	// or one that only sets topics.
-	isCovered := grant.ExpiresAt != nil && grant.isCoveredBy(old)
+	isCovered := grant.ExpiresAt != nil && grant.keepsExistingRole(old)
 	onlySetsTopics := grant.specifiesTopics() && next.Role == old.Role && sameTime(next.ExpiresAt, old.ExpiresAt)
 	if isCovered || onlySetsTopics {
 		return false
 	}
 
-	// If a permanent role remains behind a temporary one (Afterwards), the grant covers only a part of the membership.
-	return next.Afterwards == "" && mayGrantUntil(state, grant, grant.ExpiresAt, grant.Role == bus.Owner) == nil
+	// Afterwards is the permanent role that the member returns to when a temporary one expires. If there is one, this
+	// grant gives only the temporary part, and so can't vouch for the whole.
+	return next.Afterwards == "" && mayGrantUntil(state, grant, grant.ExpiresAt, grant.Role == bus.Owner /* givesControl */) == nil
 }
 
 // isSameInvitation reports whether old is a valid invitation to the membership that next describes.

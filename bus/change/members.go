@@ -40,10 +40,12 @@ func (s *Store) SetMember(ctx context.Context, id bus.RoomID, k bus.UserKey, rol
 // If the caller is a non-admin user, the new member is only invited, unless they have consented in advance.
 // Result.Invited is then true, and the user joins with AcceptRoom.
 //
-// A temporary grant never reduces access: a member who has the same permissions permanently keeps them. Repeating a
-// temporary grant updates its expiry. A permanent grant replaces a role that came from a single sign-on group, and no
-// group can remove it afterwards, unless the grant only repeats that role to change the topics. A present or former
-// member keeps their topic permissions unless the grant specifies others.
+// For an existing member:
+//
+//   - A temporary grant never reduces a permanent role. Repeating it updates its expiry.
+//   - A permanent grant replaces a role that came from a single sign-on group, so leaving the group no longer removes
+//     it. The exception is a grant that repeats that role only to change the topics.
+//   - Topic limits stay as they are unless the grant specifies others. That goes for former members too.
 func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, userKey bus.UserKey, grant bus.MemberGrant) (Result, error) {
 	if err := grant.Validate(s.core.now()); err != nil {
 		return Result{}, err
@@ -53,17 +55,20 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, userKey bus.User
 	return s.withRetry(ctx, access.MemberKey(id, userKey), func(a *Attempt) (Result, error) {
 		state, cond := a.beginMembershipWrite(ctx, id, userKey)
 		command := grantCommand{MemberGrant: grant, caller: a.caller, room: id, user: userKey}
-		if err := cmp.Or(requireActiveRoom(state, id), requireActiveUser(state, userKey)); err != nil {
+		if err := cmp.Or(requireActiveRoom(state, id), requireUserCanJoinRooms(state, userKey)); err != nil {
 			return Result{}, err
 		}
 
-		// Asked means that the grant approves the user's access request, so it may give no more than was requested. The
-		// request must stay valid until the membership is written, and putMembership then calls releaseHolds.
+		// If the grant approves an access request (Asked), it may give no more than was requested.
 		releaseHolds := func() {}
 		if command.Asked {
+			// Make any change that would invalidate the request wait until the membership is written. putMembership
+			// calls releaseHolds right after the write, and the defer covers the early returns.
 			releaseHolds = a.holdRequest(state, id, userKey)
 			defer releaseHolds()
 			var err error
+
+			// Read the state again, because only a state from after the hold is sure to stay valid.
 			if command, err = limitGrantToRequest(a.State(), command); err != nil {
 				return Result{}, err
 			}
@@ -81,6 +86,8 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, userKey bus.User
 			return Result{Already: true, Invited: true, Revision: revision, What: what}, nil
 		}
 
+		// Write the membership. The grant had no effect (Already) if the permissions are the same, and so is whether
+		// they depend on a single sign-on group.
 		res, err := a.putMembership(ctx, next, cond, releaseHolds)
 		res.Invited = next.Status == bus.Invited
 		res.Already = old.Status == bus.Present && hasSamePermissions(old, next) && transition.IsByGroup(old) == transition.IsByGroup(next)
@@ -167,31 +174,37 @@ func (s *Store) RemoveMember(ctx context.Context, id bus.RoomID, userKey bus.Use
 	})
 }
 
-// ExpireMembership records and confirms the expiry of a temporary membership or role. The expiry itself takes effect in
-// every service without a write: see bus.Membership.At. Like a removal, ExpireMembership writes the updated record and
-// closes the connections that have lost a permission. It is idempotent. If the user has a new temporary role by now, it
-// does nothing and sets Result.Already.
+// ExpireMembership cleans up after a temporary membership or role has expired. Every service already treats it as
+// expired, without any write. ExpireMembership stores that outcome, waits until the services have confirmed it, and
+// closes the connections that have lost a permission.
+//
+// It can be repeated. Result.Already is set if there is nothing to expire, or if an earlier call has stored the
+// outcome.
 func (s *Store) ExpireMembership(ctx context.Context, expired access.ExpiredMembership) (Result, error) {
 	return s.withRetry(ctx, access.MemberKey(expired.Room, expired.User), func(a *Attempt) (Result, error) {
 		state, cond := a.beginMembershipWrite(ctx, expired.Room, expired.User)
 
-		// The state returns the membership with the expiry already applied, so any remaining expiry hasn't passed yet.
-		m, rev, ok := state.Membership(expired.Room, expired.User)
-		if !ok || m.ExpiresAt != nil {
+		// The state applies expiries as it reads. So current is the outcome, a removed membership or the permanent
+		// role, and has no expiry any more. If it does have one, the user has been given a new temporary role since,
+		// which must be left alone.
+		current, rev, ok := state.Membership(expired.Room, expired.User)
+		if !ok || current.ExpiresAt != nil {
 			return Result{
 				Already: true, Revision: rev,
 				What: fmt.Sprintf("already_so: %s in room %s", state.NameOf(expired.User), expired.Room),
 			}, nil
 		}
 
-		// Unlike writeMembership, this also works if the user's key has been replaced.
-		res, err := a.writeAndConfirm(ctx, access.MemberKey(expired.Room, expired.User), m, cond)
-		err = retryOnConflict(err)
-		res.Already = !state.IsExpiryPending(expired) // an earlier call has recorded the expiry
+		// Write the record directly, because writeMembership doesn't work for a key that has been replaced.
+		res, err := a.writeAndConfirm(ctx, access.MemberKey(expired.Room, expired.User), current, cond)
+		err = retryOnConflict(err)                    // marks a lost compare-and-set, so that withRetry tries again
+		res.Already = !state.IsExpiryPending(expired) // an earlier call has stored it, and this one only confirms it
+
+		// "Shift" is the message's word for a temporary membership.
 		res.What = fmt.Sprintf("the shift of %s in room %s has ended",
 			state.NameOf(expired.User), expired.Room)
 
-		if m.Status == bus.Declined { // the user never accepted the invitation
+		if current.Status == bus.Declined { // the user never accepted the invitation
 			return res, err
 		}
 		return a.closeStaleConnections(ctx, res, err, expired.User)

@@ -30,10 +30,13 @@ func HasRewound(ctx context.Context, s *Store, hook bus.UserKey, streamCreated t
 	return msg != nil && json.Unmarshal(msg.Data, &record) == nil && record.Stream.Equal(streamCreated), nil
 }
 
-// Rewound records that the reader of a read token has moved its cursor back after the token's room was restored from a
-// backup. hook is the token's key. From then on, the reader's sequence numbers refer to the restored stream, which was
-// created at streamCreated.
-func Rewound(ctx context.Context, s *Store, hook bus.UserKey, streamCreated time.Time) error {
+// Rewound stores a note that a read token's client has rewound its cursor. (A read token lets an application read one
+// room. It is a kind of hook, which is what the error messages call it.)
+//
+// When a room is restored from a backup, its stream is recreated, and the client must move its cursor back. The note
+// says that it has done so, and that its sequence numbers now refer to the stream that was created at streamCreated.
+func Rewound(ctx context.Context, s *Store, readToken bus.UserKey, streamCreated time.Time) error {
+	// The error reads "cursors of read hooks need a cluster of level 8, ...".
 	if err := requireLevel(s.State(), stream.Level8, "cursors of read hooks need"); err != nil {
 		return err
 	}
@@ -45,7 +48,7 @@ func Rewound(ctx context.Context, s *Store, hook bus.UserKey, streamCreated time
 
 	a := s.newAttempt()
 	defer a.End()
-	if err := a.Put(ctx, stream.Rewinds, hook.Hex(), value); err != nil {
+	if err := a.Put(ctx, stream.Rewinds, readToken.Hex(), value); err != nil {
 		return bus.E(bus.Unavailable, "can't save the read token's position: %w", err)
 	}
 	return nil

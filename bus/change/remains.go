@@ -8,11 +8,15 @@ import (
 	"unibus.internal/bus/access"
 )
 
-// AccessLossImpact reports the side effects of a user's loss of access: invalidated invites, room invitations and
-// automatic approval (GrantTo) settings, and rooms left without an owner. It returns nil if there are none. oldUser is
-// the user's record before the change. room is empty if the change concerns all of the user's access. The result is
-// informational: no decision depends on it.
-func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, room bus.RoomID) *bus.AccessLossImpact {
+// AccessLossImpact tells an admin what else is affected after a user has lost access, to one room (onlyRoom) or to
+// everything (onlyRoom is empty). oldUser is the user's record before the change. The result is only informational, and
+// is nil if it would be empty. It lists:
+//
+//   - Invites: the tokens for registering new users that this user created, and that no longer work.
+//   - Invitations: the offers to join a room that this user made, and that have lapsed.
+//   - Rooms: those that are left without an owner.
+//   - GrantTo: the automatic approval settings that this user made, and that are now void.
+func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, onlyRoom bus.RoomID) *bus.AccessLossImpact {
 	state := s.core.State()
 	user, _, ok := state.User(oldUser.Key)
 	if !ok || !user.Kind().MayJoinRooms() {
@@ -23,7 +27,7 @@ func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, room bus
 	now := state.Now
 
 	// If the user was an admin and may no longer invite, list the open, unexpired invites that they created.
-	if room == "" && oldUser.Role == bus.Admin && cannotInviteReason(user, now) != "" {
+	if onlyRoom == "" && oldUser.Role == bus.Admin && cannotInviteReason(user, now) != "" {
 		all, err := s.core.listInvites(ctx)
 		if err != nil {
 			s.core.log.Warn("whether a user has left invites is not known", "user", user.Handle, "err", err)
@@ -32,16 +36,18 @@ func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, room bus
 			return i.Status != bus.InviteOpen || i.CreatedBy != user.Key.NKey() || !now.Before(i.ExpiresAt)
 		})
 	}
-	// Find the rooms that the user has lost. An expiry in the future counts too, because it leaves the same rooms
-	// without an owner later.
-	accessEnds := !user.ActiveAt(now) || (user.ExpiresAt != nil && !sameTime(user.ExpiresAt, oldUser.ExpiresAt))
+	// A newly set expiry counts as losing all rooms even if it is in the future, because it will leave the same rooms
+	// without an owner.
+	losesAllRooms := !user.ActiveAt(now) || (user.ExpiresAt != nil && !sameTime(user.ExpiresAt, oldUser.ExpiresAt))
 	for _, m := range state.MembershipsOf(user.Key) {
 		memberRoom, _, _ := state.Room(m.Room)
+
+		// Skip the rooms that the user hasn't lost. The two empty cases are the lost ones, and go on to the code below.
 		switch {
-		case user.RotatedTo != nil, memberRoom.Status != bus.RoomActive: // a new key takes over the rooms of the old one
+		case user.RotatedTo != nil, memberRoom.Status != bus.RoomActive: // a new key takes over the rooms; an archived room doesn't matter
 			continue
-		case room == "" && accessEnds: // the user loses all their rooms
-		case room == m.Room && m.Status == bus.Removed && m.Role == bus.Owner: // the user was removed as an owner of this room
+		case onlyRoom == "" && losesAllRooms: // lost, along with all others
+		case onlyRoom == m.Room && m.Status == bus.Removed && m.Role == bus.Owner: // lost by being removed as its owner
 		default:
 			continue
 		}
@@ -55,8 +61,9 @@ func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, room bus
 			}
 		}
 
-		// List the room if the user was an owner, and it has no other permanent owner.
-		if m.Role == bus.Owner && !slices.ContainsFunc(access.SelectMembers(state, m.Room, false /* all */, "", true /* owners */),
+		// If the user was an owner, go through the room's owners. List the room unless somebody else is a permanent
+		// one.
+		if m.Role == bus.Owner && !slices.ContainsFunc(access.SelectMembers(state, m.Room, false /* includeAbsent */, "" /* no user */, true /* includeOwners */),
 			func(member bus.MemberInfo) bool {
 				return member.SignPub != user.Key && member.IsPermanentOwner()
 			}) {
@@ -64,7 +71,7 @@ func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, room bus
 		}
 	}
 
-	impact.GrantTo = invalidatedGrantTo(state, user.Key, room)
+	impact.GrantTo = invalidatedGrantTo(state, user.Key, onlyRoom)
 	if len(impact.Invites)+len(impact.Invitations)+len(impact.Rooms)+len(impact.GrantTo) == 0 {
 		return nil
 	}

@@ -13,8 +13,9 @@ import (
 // token stops working. The invite keeps its ID, and so its enrolled hosts, which can't be rebuilt with any other
 // invite.
 //
-// An invite that is no longer valid, for whatever reason, can be renewed too: the caller makes a fresh decision, as for
-// a new invite, and nobody else has the new token.
+// An invite that has expired, was withdrawn or has lost its admin can be renewed too, because the caller makes a fresh
+// decision and nobody else has the new token. Renewal is rejected if the invite's users are being revoked, if it has
+// nothing left to give, or if it gives more than the caller may.
 func (s *Store) RenewInvite(ctx context.Context, id string, renewal bus.InviteRenewal) (bus.InviteCreated, error) {
 	token := newInviteToken()
 	token.id = id
@@ -30,13 +31,13 @@ func (s *Store) RenewInvite(ctx context.Context, id string, renewal bus.InviteRe
 			return false, err
 		}
 
-		// The invite stays valid only while the admin in CreatedBy has been an admin ever since HeldSince. Make that
-		// the caller, from now on.
+		// An invite works only while the user in CreatedBy has been an admin ever since the time in HeldSince. Make
+		// that the caller, starting now.
 		if invite.CreatedBy != s.caller.Name {
 			invite.TakenOverFrom = invite.CreatedBy
 		}
 		invite.CreatedBy = s.caller.Name
-		invite.HeldSince = access.GrantTimestamp(state, s.caller.Key, "")
+		invite.HeldSince = access.GrantTimestamp(state, s.caller.Key, "" /* no room */) // the current time, adjusted for differing clocks
 
 		invite.Status = bus.InviteOpen
 		invite.Secret = token.hash()
@@ -44,13 +45,14 @@ func (s *Store) RenewInvite(ctx context.Context, id string, renewal bus.InviteRe
 			invite.SeenBy = []string{s.caller.Name} // the admins who may know the token
 		}
 
-		// The invite never outlasts the access that it gives (Until).
+		// The token expires after the requested TTL, or when the access that it gives ends (Until) if that is sooner.
 		invite.ExpiresAt = *earlier(new(timestampOf(state).Add(cmp.Or(renewal.TTL, bus.DefaultInviteTTL))), invite.Until)
 		return true, nil
 	})
 
-	// A join with the old token may still be in flight. Write a barrier, a marker in the stream that keeps such a join
-	// from being stored after this call returns: see commitInvite.
+	// A join with the old token may have been accepted at the same moment, and not be stored yet. Flush it out by
+	// writing a marker (barrier) to the stream and waiting to read it back. No such join can then appear after this
+	// call returns.
 	if err == nil {
 		err = s.core.barrier(ctx)
 	}

@@ -25,18 +25,20 @@ func BeginUnpurge(ctx context.Context, s *Store, id bus.RoomID) (Result, error) 
 	})
 }
 
-// FinishUnpurge marks a purged room as restored, so that its last members can read its messages and files again. The room
-// stays archived. It returns a bus.Conflict error if the room was purged again after BeginUnpurge.
+// FinishUnpurge is the last step of restoring a purged room, whose messages and files had been deleted. It clears the
+// room's purge marks, so that its last members can read them again. The room stays archived. It returns a bus.Conflict
+// error if the room was purged again during the restore.
 func FinishUnpurge(ctx context.Context, s *Store, id bus.RoomID) (Result, error) {
 	return updatePurgedRoom(ctx, s, id, func(r *bus.Room) error {
-		// BeginUnpurge set Returns, which suspends the purge. If MustPurge is true again, a new purge has cleared it.
+		// During a restore, the room has two flags: Purged, and Returns, which pauses the deletion. A second purge
+		// clears Returns, and MustPurge then reports that the deletion is on again.
 		if r.MustPurge() {
 			return bus.E(bus.Conflict, "someone purged room %s again during the restore", id)
 		}
-		if r.Purged {
+		if r.Purged { // false if an earlier call has finished the restore
 			r.Purged = false
 			r.Returns = false
-			r.Holds = 0 // Holds is the size that the old stream reserved, which doesn't apply to the new one
+			r.Holds = 0 // the space that the old stream reserved, which doesn't apply to the new one
 		}
 		return nil
 	})

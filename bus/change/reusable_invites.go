@@ -83,8 +83,9 @@ func (s *Store) createReusableInvite(ctx context.Context, req bus.NewInvite) (bu
 	return bus.InviteCreated{InviteInfo: info, Token: token.String()}, nil
 }
 
-// checkNewReusableInvite returns an error if the caller can't create the requested reusable invite: the cluster isn't
-// ready for it, it can't grant one of the accounts or rooms, or it gives access for longer than the caller may.
+// checkNewReusableInvite returns an error if the caller can't create the requested reusable invite, with which many
+// hosts (machine users) can register themselves. The possible causes are that the cluster isn't ready for it, that one
+// of the accounts or rooms can't be granted, or that it gives access for longer than the caller may.
 func (s *Store) checkNewReusableInvite(state access.State, req bus.NewInvite) error {
 	if err := requireLevel(state, stream.Level8, "reusable invites need"); err != nil {
 		return err
@@ -95,7 +96,8 @@ func (s *Store) checkNewReusableInvite(state access.State, req bus.NewInvite) er
 		}
 	}
 
-	// A host must not be the first user, because Bootstrap creates the first admin only while no user record exists.
+	// Bootstrap creates the first admin only while there are no users at all. A host that registered first would make
+	// that impossible.
 	if state.LastUserSequence() == 0 {
 		return bus.E(bus.Conflict, "this cluster has no admin yet").WithHint("unibusctl --direct bootstrap --handle NAME --sign-pub KEY")
 	}
@@ -110,8 +112,9 @@ func (s *Store) checkNewReusableInvite(state access.State, req bus.NewInvite) er
 				room.ID)
 		}
 	}
-	// Each host's expiry is capped at that of the invite's admin when it joins, so only an explicit expiry (req.Until)
-	// can be too late. Without one, the check uses the caller's own expiry.
+	// The hosts must not outlast the caller. If the invite has an explicit end (req.Until), check that. Otherwise the
+	// hosts will inherit the caller's own expiry, so pass that: the time is then acceptable, and MayDelegate still
+	// checks that the caller is an admin.
 	return access.MayDelegate(state, s.caller.Name,
 		access.Delegation{Until: cmp.Or(req.Until, newUserExpiry(state, s.caller, bus.Member, nil))})
 }
@@ -291,10 +294,14 @@ func (s *Store) RevokeInviteUsers(ctx context.Context, id string) (res Result, r
 // another admin has vouched for them, and they may be the last one.
 func mustRevokeWithInvite(u bus.User) bool { return u.Status != bus.Revoked && u.Role != bus.Admin }
 
-// revokeEnrolledUsers revokes the users of a withdrawn invite, except admins, until none is left. It returns the keys
-// that it revoked. It takes more than one round if hosts rotate their keys meanwhile.
+// revokeEnrolledUsers revokes every user who joined with the withdrawn invite id, except admins. It returns the keys
+// that it revoked.
+//
+// A user can dodge one pass by getting a new key while it runs. So passes are repeated until one finds nobody to
+// revoke.
 func (b *batch) revokeEnrolledUsers(ctx context.Context, id string) (revoked []bus.UserKey, err error) {
-	// Repeat until a round revokes nobody. Setting the count to -1 forces another round.
+	// Go on while the last pass has added to revoked. countBeforeRound is -1, which never equals a length, when a pass
+	// is needed regardless: at the start, and after a user has dodged.
 	for countBeforeRound := -1; countBeforeRound != len(revoked); {
 		countBeforeRound = len(revoked)
 		if err := b.barrier(ctx); err != nil { // catch up with all stored records
@@ -306,12 +313,16 @@ func (b *batch) revokeEnrolledUsers(ctx context.Context, id string) (revoked []b
 				continue
 			}
 
-			changed := false
-			err := b.commitUser(ctx, revokeQueue, func(state access.State) (*bus.User, error) {
+			// Revoke the user. The callback returns the record to write, or nil to write nothing.
+			didRevoke := false
+			err := b.commitUser(ctx, revocationWriteQueue, func(state access.State) (*bus.User, error) {
 				u, _, known := state.User(listed.Key)
-				changed = known && mustRevokeWithInvite(u) && markRevoked(state, &u)
-				if !changed {
-					// A rotation may have revoked this key, in favor of one that this round has not listed.
+
+				// Check again with the latest record. If the user still qualifies, markRevoked changes u.
+				didRevoke = known && mustRevokeWithInvite(u) && markRevoked(state, &u)
+				if !didRevoke {
+					// Somebody has changed the record since it was listed. That may have been a key rotation, whose new
+					// key isn't in this pass's list.
 					countBeforeRound = -1
 					return nil, nil
 				}
@@ -321,9 +332,11 @@ func (b *batch) revokeEnrolledUsers(ctx context.Context, id string) (revoked []b
 				return revoked, err
 			}
 
-			if changed {
+			if didRevoke {
 				revoked = append(revoked, listed.Key)
 			}
+
+			// Don't let too many revocations pile up before the services have confirmed them.
 			if len(b.unconfirmed) >= maxUnconfirmedRevokes {
 				if _, err := b.confirm(ctx); err != nil {
 					return revoked, err

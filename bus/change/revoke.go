@@ -95,18 +95,19 @@ func markRevoked(state access.State, u *bus.User) bool {
 	return true
 }
 
-// checkSelfRotationLimit returns an error if user u has already replaced their own key maxSelfRotations times within
-// selfRotationWindow.
+// checkSelfRotationLimit returns an error if user u has already replaced their own key maxSelfRotations times in a row
+// within selfRotationWindow.
 func checkSelfRotationLimit(state access.State, u bus.User) error {
 	rotations := 0
 	windowStart := state.Now.Add(-selfRotationWindow)
 	handle := u.Handle
 
-	// Walk back through the former keys, for as long as the user created each one themselves within the window. Rotates
-	// is the key that u's key replaced.
-	for ok := true; ok && access.IsSelfRotated(u) && u.CreatedAt.After(windowStart) &&
+	// Each key has a user record of its own. Step u back from key to key, and count the steps.
+	for ok := true; ok && // the key's record exists
+		access.IsSelfRotated(u) && // the user created this key themselves
+		u.CreatedAt.After(windowStart) && // and did so recently
 		rotations < maxSelfRotations; rotations++ {
-		u, _, ok = state.User(*u.Rotates)
+		u, _, ok = state.User(*u.Rotates) // the key that this one replaced
 	}
 
 	if rotations < maxSelfRotations {

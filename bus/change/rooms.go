@@ -75,7 +75,7 @@ func (s *Store) MayOwnRoom(owner bus.UserKey) error {
 // checkRoomOwner returns an error if owner can't be added to another room, or if the caller's share of the users bucket
 // is full.
 func (a *Attempt) checkRoomOwner(state access.State, owner bus.UserKey) error {
-	if err := cmp.Or(requireActiveUser(state, owner), checkRoomLimit(state, owner)); err != nil {
+	if err := cmp.Or(requireUserCanJoinRooms(state, owner), checkRoomLimit(state, owner)); err != nil {
 		return err
 	}
 	return a.chargeQuota(a.caller.Key, stream.Users, false /* exempt */, 0 /* records */, 0 /* size */)
@@ -153,8 +153,9 @@ func (s *Store) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (Res
 	})
 }
 
-// HideMessage marks message seq of a durable room as deleted. The room may be archived. To save space, it also drops
-// the deletion marks of messages before oldestSeq, which no node stores any more.
+// HideMessage deletes message seq of a durable room, which may be archived. It does so by adding seq to room.Hidden,
+// the set of deleted sequence numbers in the room's record. To save space, it also drops the entries before oldestSeq,
+// whose messages no node stores any more.
 func (s *Store) HideMessage(ctx context.Context, id bus.RoomID, seq, oldestSeq uint64) (Result, error) {
 	return s.withRetry(ctx, string(id), func(a *Attempt) (Result, error) {
 		state := a.State()
@@ -166,21 +167,25 @@ func (s *Store) HideMessage(ctx context.Context, id bus.RoomID, seq, oldestSeq u
 			return Result{}, NotDurableError(id)
 		}
 
-		// The list of deletions (Hidden) has a size limit. Ordinary members may use only half of it. Otherwise one
-		// member could fill the list, and nobody could delete a leaked password.
-		limit := bus.MaxSequences
+		// The encoded set has a size limit, which is higher from storage format level 7 on.
+		maxBytes := bus.MaxSequences // in bytes too, despite its name
 		if state.Level >= stream.Level7 {
-			limit = bus.MaxDeletedSetBytes
+			maxBytes = bus.MaxDeletedSetBytes
 		}
+
+		// Ordinary members may fill only half of the set. Otherwise one member could use it up, and nobody could delete
+		// a leaked password. Owners, admins and operators (who have no key) may use all of it.
 		callerUser, _, _ := state.User(a.caller.Key)
 		callerMembership, _, _ := state.Membership(id, a.caller.Key)
-		if a.caller.Key != (bus.UserKey{}) && callerUser.Role != bus.Admin && callerMembership.Role != bus.Owner { // an operator has no key, and gets the full limit too
-			limit /= 2
+		if a.caller.Key != (bus.UserKey{}) && callerUser.Role != bus.Admin && callerMembership.Role != bus.Owner {
+			maxBytes /= 2
 		}
 
 		wasDeleted := room.Hidden.Has(seq)
 		var err error
-		if room.Hidden, err = room.Hidden.From(oldestSeq).With(seq, limit); err != nil {
+
+		// Drop the entries before oldestSeq (From), and add seq (With).
+		if room.Hidden, err = room.Hidden.From(oldestSeq).With(seq, maxBytes); err != nil {
 			return Result{}, err
 		}
 
@@ -313,9 +318,9 @@ func requireActiveRoom(state access.State, id bus.RoomID) error {
 	return nil
 }
 
-// requireActiveUser returns an error if user k can't be added to rooms: the user is unknown, revoked or a webhook, or k
-// is the new key of a rotation that hasn't replaced the old key yet. Suspended and expired users are accepted.
-func requireActiveUser(state access.State, k bus.UserKey) error {
+// requireUserCanJoinRooms returns an error if user k can't be added to rooms: the user is unknown, revoked or a
+// webhook, or k is a new key that hasn't taken over yet. Suspended and expired users are accepted.
+func requireUserCanJoinRooms(state access.State, k bus.UserKey) error {
 	user, _, ok := state.User(k)
 	if !ok {
 		return state.UserNotFoundError(k)
@@ -327,11 +332,12 @@ func requireActiveUser(state access.State, k bus.UserKey) error {
 		return bus.E(bus.Conflict, "%s is revoked", user.Handle).WithHint("unibusctl user show %s", user.Handle)
 	}
 
-	// k is the new key of an unfinished rotation (Becomes is set). Until the old key is marked as replaced, only the
-	// rotation may add k to rooms, by copying the old key's memberships.
+	// In an unfinished key rotation, the new key has Becomes set, and names the old key in Rotates. It takes over when
+	// the old key's record points back to it (RotatedTo). Until then, only the rotation itself may add k to rooms, by
+	// copying the old key's memberships.
 	if user.Becomes != "" {
-		if old, _, _ := state.User(*user.Rotates); old.RotatedTo == nil {
-			return checkUserMutable(user) // returns the "rotation is not finished" error
+		if oldKeyRecord, _, _ := state.User(*user.Rotates); oldKeyRecord.RotatedTo == nil {
+			return checkUserMutable(user) // always fails here, with "a rotation ... is not finished"
 		}
 	}
 	return nil

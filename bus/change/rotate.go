@@ -84,8 +84,12 @@ func (a *Attempt) unfinishedRotationError(oldKey bus.UserKey, err error) error {
 		WithHint("repeat the command")
 }
 
-// registerNewKey starts a key rotation by writing a suspended user record for newKey (step 1 of RotateUser). already
-// reports whether the rotation had been completed before.
+// registerNewKey is the first step of replacing a user's key. It writes a suspended user record for newKey. It can be
+// repeated, and already reports whether the whole rotation had been completed before.
+//
+// Three fields track a rotation. The new key's record has Rotates, which names the old key, and until the rotation is
+// complete it has Becomes, its future status. The old key's record gets RotatedTo, which names the new key, when the
+// old key is revoked.
 func (a *Attempt) registerNewKey(ctx context.Context, oldKey, newKey bus.UserKey) (already bool, err error) {
 	state, cond := a.beginUserWrite(ctx)
 	oldUser, _, ok := state.User(oldKey)
@@ -97,34 +101,34 @@ func (a *Attempt) registerNewKey(ctx context.Context, oldKey, newKey bus.UserKey
 			WithHint("unibusctl user rotate %s --sign-pub KEY", *oldUser.RotatedTo)
 	}
 
-	// The new key must be unused, unless an earlier call for this rotation has registered it. A new key's Rotates names
-	// the key that it replaces, and an old key's RotatedTo names its successor.
-	if existing, _, ok := state.User(newKey); ok && existing.Rotates != nil && *existing.Rotates == oldKey {
-		if existing.Status == bus.Revoked {
+	// The new key must be unused, unless an earlier attempt at this same rotation has registered it.
+	if earlierAttempt, _, ok := state.User(newKey); ok && earlierAttempt.Rotates != nil && *earlierAttempt.Rotates == oldKey {
+		if earlierAttempt.Status == bus.Revoked {
 			return false, successorRevokedError(newKey)
 		}
 
-		// Keep the record if the rotation is complete, or has already revoked the old key. Becomes is the status that
-		// the new key will get, and is empty once it has.
-		if existing.Becomes == "" || oldUser.RotatedTo != nil {
-			return existing.Becomes == "", nil
+		// If that attempt got as far as revoking the old key, or finished, leave its record alone. Otherwise go on, and
+		// rewrite the record from the old key's current one.
+		if earlierAttempt.Becomes == "" || oldUser.RotatedTo != nil {
+			return earlierAttempt.Becomes == "", nil
 		}
 	} else if state.Unreadable(newKey.Hex()) != nil {
-		return false, state.UserNotFoundError(newKey) // this reports that the record is unreadable
+		return false, state.UserNotFoundError(newKey) // for an unreadable record, this returns an error that says so
 	} else if err := requireUnregistered(state, newKey); err != nil {
 		return false, err
 	}
 
-	// A webhook's key can't be rotated, nor can the new key of an unfinished rotation. checkUserMutable supplies the
-	// error.
+	// A webhook's key can't be rotated, nor can a key that is itself still waiting for a rotation to finish.
 	if oldUser.Becomes != "" || !oldUser.Kind().MayBeChanged() {
-		return false, checkUserMutable(oldUser)
+		return false, checkUserMutable(oldUser) // returns the error for whichever of the two applies
 	}
 
 	newUser := successorRecord(oldUser, newKey, a.caller.Name, a.timestamp())
 	if a.caller.Key == oldKey {
 		err = checkSelfRotationLimit(state, oldUser)
-	} else { // another caller may hold the new key, and so must be allowed to grant all that the user has
+	} else {
+		// Another caller may keep a copy of the new key. So check them as if they were creating this user from nothing
+		// (the zero User), with all of its access.
 		err = mayChangeUser(state, a.caller, bus.User{}, newUser)
 	}
 	if err != nil {
@@ -138,7 +142,10 @@ func (a *Attempt) registerNewKey(ctx context.Context, oldKey, newKey bus.UserKey
 // successorRecord returns the initial user record for newKey, which replaces oldUser's key in a rotation. It copies all
 // of oldUser, so that fields added in the future carry over unless they are cleared here.
 func successorRecord(oldUser bus.User, newKey bus.UserKey, createdBy string, now time.Time) bus.User {
-	next := markEndedWorkloads(oldUser, oldUser, now) // the new key must not revive workload logins that ended under the old key
+	// Start with a copy of oldUser in which the workload logins that have stopped working are marked as ended, so that
+	// the new key doesn't revive them. The function compares a record before and after a change, and here both are the
+	// same.
+	next := markEndedWorkloads(oldUser, oldUser, now)
 	next.Key = newKey
 	next.CreatedAt = now
 	next.CreatedBy = createdBy
@@ -147,8 +154,8 @@ func successorRecord(oldUser bus.User, newKey bus.UserKey, createdBy string, now
 	next.RotatedTo = nil
 	next.Tokens = nil // a thief of the old key may have created them
 
-	// If someone else rotates the key, the new one is usable for logins. If the user does, a disabled key stays
-	// disabled, so that its holder can't get a working one.
+	// KeyDisabled forbids logging in with the key. A user must not escape that by rotating their own key, so it is
+	// lifted only if somebody else makes the rotation.
 	if createdBy != oldUser.Key.NKey() {
 		next.KeyDisabled = false
 	}
@@ -160,8 +167,9 @@ func successorRecord(oldUser bus.User, newKey bus.UserKey, createdBy string, now
 	if oldUser.Status == bus.Suspended {
 		next.Becomes = bus.Suspended // a suspended user stays suspended with the new key
 	}
-	// If the old key is already revoked, make sure that the new one is dated after that, even if clocks differ. Only
-	// the order of these two times shows that the revocation came first.
+	// A key that was revoked before its replacement may have been stolen, so the invitations and tokens made with it
+	// stay void. That case is recognized by RevokedAt being before the new key's CreatedAt. Make sure that it is, even
+	// if clocks differ.
 	if oldUser.RevokedAt != nil && !oldUser.RevokedAt.Before(now) {
 		next.CreatedAt = oldUser.RevokedAt.Add(time.Millisecond)
 	}
@@ -176,34 +184,35 @@ func movedMembership(m bus.Membership, newKey bus.UserKey, admission []byte) bus
 	return m
 }
 
-// copyMemberships copies a user's memberships from oldKey to newKey (step 2 of RotateUser), and returns the number of
-// records that it wrote. admissions has the new key's admissions to encrypted rooms.
-//
-// Once the old key is revoked, changes made directly to the new key's memberships are preserved. Until the new key is
-// active, later changes to the old key's memberships are still copied, because revokeOldKey may have missed them.
+// copyMemberships is the step of a key rotation that makes newKey's room memberships match oldKey's. It can be
+// repeated, and returns the number of records that it wrote. admissions has, for each encrypted room, an owner's signed
+// permission to give the new key the room's encryption key.
 func (a *Attempt) copyMemberships(
 	ctx context.Context, oldKey, newKey bus.UserKey, admissions map[bus.RoomID][]byte,
 ) (written int, err error) {
 	if u, _, _ := a.State().User(newKey); u.IsReclaimed() { // a rebuilt host gets only the rooms of its invite
 		return 0, nil
 	}
-	// mustKeepTarget reports whether the new key's membership (the target) must not be overwritten from the old key's
-	// (the source). It can be only once the old key is revoked. Then the target stays if it is newer than the source,
-	// or if the rotation has finished (Becomes is empty). A concurrent call may have finished it, and its last step
-	// removes the old key's memberships.
-	mustKeepTarget := func(state access.State, sourceRev, targetRev uint64) bool {
+	// newKeyWins reports whether the new key's membership of a room must be left as it is, given the revisions of the
+	// two keys' records for that room. It depends on how far the rotation has got:
+	//
+	//   - The old key isn't revoked yet (no RotatedTo): always copy.
+	//   - It is revoked: either membership can have been changed since the last copy, so the newer one wins.
+	//   - The rotation has finished (no Becomes), perhaps in a concurrent call: never copy, because its last step
+	//     removes the old key's memberships.
+	newKeyWins := func(state access.State, oldRev, newRev uint64) bool {
 		oldUser, _, _ := state.User(oldKey)
 		newUser, _, _ := state.User(newKey)
-		return oldUser.RotatedTo != nil && (newUser.Becomes == "" || targetRev > sourceRev)
+		return oldUser.RotatedTo != nil && (newUser.Becomes == "" || newRev > oldRev)
 	}
 	isLive := func(m bus.Membership) bool { return m.Status == bus.Present || m.Status == bus.Invited }
 
-	// Remove the new key from the rooms that the old key has lost since an earlier attempt.
+	// First, remove the new key from the rooms that the old key has lost since an earlier copy.
 	for _, m := range a.State().MembershipsOf(newKey) {
 		state, cond := a.beginMembershipWrite(ctx, m.Room, newKey)
-		target, targetRev, _ := state.Membership(m.Room, newKey)
-		source, sourceRev, _ := state.Membership(m.Room, oldKey)
-		if !isLive(target) || isLive(source) || mustKeepTarget(state, sourceRev, targetRev) {
+		onNewKey, newRev, _ := state.Membership(m.Room, newKey)
+		onOldKey, oldRev, _ := state.Membership(m.Room, oldKey)
+		if !isLive(onNewKey) || isLive(onOldKey) || newKeyWins(state, oldRev, newRev) {
 			continue
 		}
 		if err := a.endMembership(ctx, state, m.Room, newKey, cond); err != nil {
@@ -212,10 +221,10 @@ func (a *Attempt) copyMemberships(
 		written++
 	}
 
-	// Copy the old key's memberships and invitations.
+	// Second, copy the old key's memberships and invitations.
 	for _, m := range a.State().MembershipsOf(oldKey) {
-		// Access that was approved automatically through another room must be requested again, so take the membership
-		// as it will be after its expiry.
+		// A temporary role that was approved automatically (Through names the room that qualified the user) must be
+		// requested again. So copy only what would be left after its expiry.
 		if m.Through != "" && m.ExpiresAt != nil {
 			m.Membership = m.At(*m.ExpiresAt)
 		}
@@ -225,17 +234,19 @@ func (a *Attempt) copyMemberships(
 		}
 
 		state, cond := a.beginMembershipWrite(ctx, m.Room, newKey)
-		target, targetRev, ok := state.Membership(m.Room, newKey)
-		updated := movedMembership(m.Membership, newKey, admissions[m.Room])
-		if updated.Admission == nil && isLive(target) { // keep a stored admission, because Reconcile passes none
-			updated.Admission = target.Admission
+		onNewKey, newRev, ok := state.Membership(m.Room, newKey)
+		copied := movedMembership(m.Membership, newKey, admissions[m.Room])
+		if copied.Admission == nil && isLive(onNewKey) { // keep a stored admission, because a rotation that is resumed in the background has none to pass
+			copied.Admission = onNewKey.Admission
 		}
-		if mustKeepTarget(state, m.Revision, targetRev) || (ok && reflect.DeepEqual(target, updated)) {
+
+		// Skip the write if the new key's record wins, or is already the same.
+		if newKeyWins(state, m.Revision, newRev) || (ok && reflect.DeepEqual(onNewKey, copied)) {
 			continue
 		}
 
 		// The limit on topic patterns isn't checked, because a copy adds no patterns.
-		if _, err := a.writeMembership(ctx, updated, cond); err != nil {
+		if _, err := a.writeMembership(ctx, copied, cond); err != nil {
 			return written, err
 		}
 		written++

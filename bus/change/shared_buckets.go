@@ -24,27 +24,31 @@ const (
 	maxForwardBytes = 800
 )
 
-// mayUseSharedBucket returns a bus.Forbidden error if bucket is too full for a new record of this kind. usedFraction is
-// how full the bucket is, from 0 to 1. Each kind may fill only a part of the bucket. isUpdate says that record replaces
-// an existing one, which is always allowed. For invites, that is derived from the record itself.
+// mayUseSharedBucket keeps new records from filling a bucket completely, because other writes to it, such as
+// revocations, must keep working. It returns a bus.Forbidden error if record is new, and the bucket is fuller than the
+// limit for its kind. usedFraction is how full the bucket is, from 0 to 1.
+//
+// Updates of existing records are always allowed. The caller passes isUpdate for users, rooms and memberships. For
+// invites the argument is ignored, and the answer is derived from the record.
 func mayUseSharedBucket(record any, isUpdate bool, bucket string, usedFraction float64) error {
 	var limit float64
-	var kind, reservedFor string
+	var kind, restIsFor string // for the error message: what was rejected, and what the free space is kept for
 	switch r := record.(type) {
 	case invite:
-		isUpdate = r.Status != bus.InviteOpen // an open invite counts as a new one
+		isUpdate = r.Status != bus.InviteOpen // an invite is created open, so any other status is an update
 		limit = maxInviteFill
 		kind = "invites"
-		reservedFor = "cursors; invites leave it after 31 days"
+		restIsFor = "cursors; invites leave it after 31 days" // readers' cursors share this bucket; old invites free their space
 	case bus.User, bus.Room, bus.Membership:
 		limit = maxRecordFill
 		kind = "users, rooms and members"
-		reservedFor = "logins and revokes"
+		restIsFor = "logins and revokes"
 	case access.ReusableInvite:
+		// Likewise, and an invite that another admin has taken over must have existed before.
 		isUpdate = r.Status != bus.InviteOpen || r.TakenOverFrom != ""
 		limit = maxRecordFill
 		kind = "reusable invites"
-		reservedFor = "logins and revokes"
+		restIsFor = "logins and revokes"
 	default:
 		return nil
 	}
@@ -53,7 +57,7 @@ func mayUseSharedBucket(record any, isUpdate bool, bucket string, usedFraction f
 		return nil
 	}
 	return bus.E(bus.Forbidden, "internal bucket %s is %.0f %% full, and new %s may fill %.0f %% of it: the rest is for %s",
-		stream.Name(bucket), 100*usedFraction, kind, 100*limit, reservedFor).
+		stream.Name(bucket), 100*usedFraction, kind, 100*limit, restIsFor).
 		WithHint("ask an admin to raise the bucket's size limit: nats --context unibus-ops stream edit %s --max-bytes SIZE",
 			stream.Name(bucket))
 }

@@ -36,12 +36,18 @@ func newSSOWriter(s *Store) ssoWriter {
 	return ssoWriter{s.As(Caller{Name: bus.SSOActor, Check: func(access.State) error { return nil }})}
 }
 
-// SignIn registers the user whom the OIDC token identifies, or refreshes their access. handle is the username for a new
-// user, and may be empty. If replace is true, key replaces the key that the user has on another host, and that key is
-// revoked.
+// SignIn handles a single sign-on. It registers the user whom the OIDC token identifies, or brings their access in line
+// with the groups in the token. handle is the username for a new user, and may be empty. If replace is true, key
+// replaces the key that the user has on another host, and that key is revoked.
 //
-// SignIn first removes the permissions that the user's groups no longer grant, then writes the user record, and then
-// adds new permissions. After an interruption, a call with the same token resumes.
+// For an existing user, access is taken away before any is added:
+//
+//  1. Remove the rooms that their groups no longer grant.
+//  2. Write the user record.
+//  3. Remove rooms again, according to the record as it is stored.
+//  4. Add the rooms that their groups grant.
+//
+// After an interruption, a call with the same token resumes.
 func SignIn(ctx context.Context, s *Store, token access.Token, key bus.UserKey, handle bus.Handle, replace bool) (Result, error) {
 	writer := newSSOWriter(s)
 	s = writer.store
@@ -49,7 +55,7 @@ func SignIn(ctx context.Context, s *Store, token access.Token, key bus.UserKey, 
 		return Result{}, err
 	}
 
-	// Decide the sign-in. If the key replaces another one, rotate to it first and decide again.
+	// Admit decides the sign-in without writing anything. If it calls for a key replacement, make that and ask again.
 	admission, err := access.Admit(s.core.State(), token, key, replace)
 	replacedKey := admission.Replaces
 	if err == nil && admission.Replaces != (bus.UserKey{}) {
@@ -66,45 +72,46 @@ func SignIn(ctx context.Context, s *Store, token access.Token, key bus.UserKey, 
 		return writer.registerUser(ctx, token, key, cmp.Or(handle, bus.HandleFrom(token.Name)))
 	}
 
-	// Remove the rooms that the user's groups no longer grant. A token without a groups claim is handled only after the
-	// user record is written: whether it removes memberships depends on the other users, and only that write serializes
-	// the decision.
+	// Step 1. Skip it if the token has no groups claim. Whether that means "no groups" or a broken provider depends on
+	// how many other users have just had the same. That count is reliable only in step 2, whose compare-and-set covers
+	// all user records.
 	if token.Groups != nil {
 		if err := writer.reconcileRooms(ctx, key, admission.User.Account, true /* reduce */); err != nil {
 			return Result{}, err
 		}
 	}
 
-	// Write the user record, deciding again on the latest state. A user who lacks the required group is still updated,
-	// and gets the error afterwards.
-	var missingGroupErr error
+	// Step 2. The callback runs on the latest state, so it decides once more. It passes two facts out through these
+	// variables.
+	var missingGroupErr error // the user is in no group that gives access; returned only after step 3
 	groupsChanged := false
 	res, err := s.updateUser(ctx, key, "signed_in", func(state access.State, user *bus.User) (bool, error) {
-		latest, err := access.Admit(state, token, key, false /* replace */)
+		decision, err := access.Admit(state, token, key, false /* replace */)
 
 		// If the key no longer counts as this user's, it has been revoked or replaced meanwhile. checkUserMutable says
 		// which.
-		if err == nil && (latest.New || latest.Replaces != (bus.UserKey{})) {
+		if err == nil && (decision.New || decision.Replaces != (bus.UserKey{})) {
 			err = checkUserMutable(*user)
 		}
 		if err != nil {
 			return false, err
 		}
 
-		latest.User = syncGroupGrants(state, latest.User, bus.SSOActor)
-		changed := !reflect.DeepEqual(*user, latest.User)
-		groupsChanged = groupsChanged || user.Account == nil || !slices.Equal(user.Account.Groups, latest.User.Account.Groups)
-		*user = latest.User
-		missingGroupErr = latest.Lacks
+		decision.User = syncGroupGrants(state, decision.User, bus.SSOActor)
+		changed := !reflect.DeepEqual(*user, decision.User)
+		groupsChanged = groupsChanged || user.Account == nil || !slices.Equal(user.Account.Groups, decision.User.Account.Groups)
+		*user = decision.User
+		missingGroupErr = decision.Lacks // Lacks is an error, or nil
 		return changed, nil
 	})
 
-	// A sign-in with an older token may have just added a membership, so catch up and remove rooms once more.
+	// Step 3. This covers a token without a groups claim, and a concurrent sign-in with an older token that has just
+	// added a membership. The barrier waits until such writes are visible here.
 	if err == nil && groupsChanged {
 		err = s.core.barrier(ctx)
 	}
 	if err == nil {
-		err = writer.reconcileRooms(ctx, key, nil, true /* reduce */)
+		err = writer.reconcileRooms(ctx, key, nil /* use the stored groups */, true /* reduce */)
 	}
 
 	res.Ended = replacedKey // the key that this sign-in has revoked, if any
@@ -112,8 +119,8 @@ func SignIn(ctx context.Context, s *Store, token access.Token, key bus.UserKey, 
 		return res, err
 	}
 
-	// Add the rooms that the groups grant.
-	return res, writer.reconcileRooms(ctx, key, nil, false /* reduce */)
+	// Step 4.
+	return res, writer.reconcileRooms(ctx, key, nil /* use the stored groups */, false /* reduce */)
 }
 
 // registerUser registers the key of a user who signs in for the first time, under the username handle, and adds them to
@@ -181,19 +188,23 @@ func userWithIdentity(state access.State, k bus.UserKey, pending *bus.Account) b
 	return u
 }
 
-// reconcileRoom makes the change, if any, that user k's single sign-on groups call for in room id. If reduce is true,
-// it makes only a change that removes a permission, and closes the connections that still have it; otherwise it makes
-// only other changes. pending is the SSO identity that is about to be stored for the user, or nil to use the stored
-// one.
+// reconcileRoom brings user k's membership of room id in line with their single sign-on groups. If reduce is true, it
+// makes only a change that removes a permission, and closes the connections that still have it. Otherwise it makes only
+// other changes. pending is the user's identity and groups as they are about to be stored, or nil to use the stored
+// ones.
 func (w ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bus.Account, id bus.RoomID, reduce bool) error {
 	_, err := w.store.withRetry(ctx, access.MemberKey(id, k), func(a *Attempt) (Result, error) {
 		_, cond := a.beginMembershipWrite(ctx, id, k)
-		release := a.view.Hold(k) // a newer token that removes the group waits for this decision
-		defer release()
+
+		// Hold makes any concurrent change to this user, such as a sign-in that removes the group, wait for this
+		// decision. Only a state that is read after it is protected, which is why the one from above is discarded.
+		releaseHold := a.view.Hold(k)
+		defer releaseHold() // for the early returns; putMembership calls it right after its write
 		state := a.State()
 		user := userWithIdentity(state, k, pending)
 
-		// Reject the write if the SSO settings change before it is made.
+		// The decision also depends on the single sign-on settings. The Attempt calls caller.Check just before it
+		// writes, so use that to abort if they have changed.
 		_, ssoRevision := access.SSO(state)
 		a.caller.Check = func(state access.State) error {
 			if _, revision := access.SSO(state); revision != ssoRevision {
@@ -218,7 +229,7 @@ func (w ssoWriter) reconcileRoom(ctx context.Context, k bus.UserKey, pending *bu
 			}
 		}
 
-		res, err := a.putMembership(ctx, changes[i], cond, release)
+		res, err := a.putMembership(ctx, changes[i], cond, releaseHold)
 		if !reduce {
 			return res, err
 		}

@@ -279,8 +279,9 @@ func (u *Unproven) Error() string {
 // maxRaceRetries is how often withRetry repeats a change that has lost a race.
 const maxRaceRetries = 64
 
-// withRetry locks key and calls try with up-to-date records. It calls try again, up to maxRaceRetries times, if try
-// returns errRaced because another writer changed the record first.
+// withRetry runs one change of the record under key. It locks the key within this process, and calls try with
+// up-to-date records. If try returns errRaced, because another writer changed the record first, it calls try again, up
+// to maxRaceRetries times.
 func (s *Store) withRetry(ctx context.Context, key string, try func(a *Attempt) (Result, error)) (Result, error) {
 	unlock, err := s.core.lockKey(ctx, key)
 	if err != nil {
@@ -291,19 +292,23 @@ func (s *Store) withRetry(ctx context.Context, key string, try func(a *Attempt) 
 	a := s.newAttempt()
 	defer a.End()
 	for retries := 0; ; retries++ {
-		// The first attempt uses the in-memory View as it is, provided that its lease guarantees that it has every
-		// confirmed change. The competing change need not be confirmed yet, so a retry forces the View to catch up, by
-		// writing a barrier record and reading it back.
-		catchUp := a.ensureCurrent
+		// Bring the View, the in-memory copy of the records, up to date. The first time, it is enough that it has every
+		// confirmed change, which normally takes no work.
+		refreshView := a.ensureCurrent
+
+		// A retry must also see the write that won the race, which may not be confirmed yet. A barrier ensures that, by
+		// writing a marker to the stream and reading it back.
 		if retries > 0 {
-			a.End() // releases the previous attempt's hold and write lock
-			catchUp = a.barrier
+			a.End() // releases what the last try had locked; a stays usable
+			refreshView = a.barrier
 		}
-		if err := catchUp(ctx); err != nil {
+		if err := refreshView(ctx); err != nil {
 			return Result{}, err
 		}
 
-		a.holdCaller() // a revocation of the caller must wait for this attempt
+		// Make any revocation of the caller wait until this try is over, so that the caller can't act after being
+		// revoked.
+		a.holdCaller()
 		res, err := try(a)
 		if !errors.Is(err, errRaced) || retries == maxRaceRetries {
 			return res, err
@@ -313,27 +318,30 @@ func (s *Store) withRetry(ctx context.Context, key string, try func(a *Attempt) 
 
 // keyLock is the lock of one key. It exists while somebody holds it or waits for it.
 type keyLock struct {
-	held     chan struct{} // has an element while the lock is held
+	slot     chan struct{} // has an element while the lock is held
 	refCount int           // counts the holder and the waiters; guarded by storeCore.mu
 	writes   int           // writes since the lock was last free; guarded by storeCore.mu
 }
 
-// lockKey serializes changes of one key in this process, and returns the unlock function. Without the lock, a second
-// change could return before the first is confirmed.
+// lockKey takes this process's lock for key, and returns the function that unlocks it. It returns an error if ctx is
+// canceled first. The lock makes changes of one record take turns, so that a second change can't return before the
+// first is confirmed.
 //
-// Callers get the lock in the order of their arrival. Otherwise some would reach writeLockTimeout while the queue moves, write
-// without the lock, and make its holders lose their compare-and-set.
+// The lock is a channel with room for one value: sending locks it, and receiving unlocks it. That serves waiters in the
+// order of their arrival, so that none of them times out while later ones get through.
 func (c *storeCore) lockKey(ctx context.Context, key string) (func(), error) {
+	// Find the key's lock. If there is none, create it already locked.
 	c.mu.Lock()
 	lock, isTaken := c.keyLocks[key]
 	if !isTaken {
-		lock = &keyLock{held: make(chan struct{}, 1)}
-		lock.held <- struct{}{}
+		lock = &keyLock{slot: make(chan struct{}, 1)}
+		lock.slot <- struct{}{}
 		c.keyLocks[key] = lock
 	}
 	lock.refCount++
 	c.mu.Unlock()
 
+	// refCount counts the holder and the waiters. The last one to leave deletes the lock.
 	dropRef := func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -344,7 +352,7 @@ func (c *storeCore) lockKey(ctx context.Context, key string) (func(), error) {
 
 	if isTaken {
 		select {
-		case lock.held <- struct{}{}:
+		case lock.slot <- struct{}{}:
 		case <-ctx.Done():
 			dropRef()
 			return nil, bus.E(bus.Unavailable, "another change of %s is still being confirmed", key)
@@ -352,7 +360,7 @@ func (c *storeCore) lockKey(ctx context.Context, key string) (func(), error) {
 	}
 
 	return func() {
-		<-lock.held
+		<-lock.slot
 		dropRef()
 	}, nil
 }

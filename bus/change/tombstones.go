@@ -25,25 +25,32 @@ const (
 	listTimeout        = 10 * time.Second
 )
 
-// Keys returns the sorted keys in bucket that match filter, for use with WriteTombstones. It returns no keys if the bucket
-// keeps more than one revision per key, because an earlier revision would reappear when a tombstone expires.
+// Keys lists the candidates for [WriteTombstones], which deletes records by overwriting them with markers that expire.
+// It returns the sorted keys in bucket that match filter.
+//
+// It returns no keys, and no error, if that kind of deletion is unsafe in the bucket. That is so if the bucket keeps
+// more than one revision per key, because an earlier revision would reappear when the marker expires.
 func Keys(ctx context.Context, s *Store, bucket, filter string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	name := stream.Name(bucket)
+
+	// Look up the bucket's stream, to check that it keeps one revision. An error is handled below.
 	bucketStream, err := s.core.js.Stream(ctx, name)
 	if err == nil && bucketStream.CachedInfo().Config.MaxMsgsPerSubject != 1 {
 		return nil, nil
 	}
 
+	// List the subjects, unless the lookup has failed.
 	var keys []string
 	if err == nil {
 		keys, err = stream.Subjects(ctx, s.core.conn, name, stream.Subject(bucket, filter))
 	}
-	if err != nil {
+	if err != nil { // from either call
 		return nil, bus.E(bus.Unavailable, "the keys of bucket %s cannot be listed: %w", bucket, err)
 	}
 
+	// Turn the subjects into keys.
 	for i, k := range keys {
 		keys[i] = strings.TrimPrefix(k, stream.Subject(bucket, ""))
 	}
