@@ -243,8 +243,7 @@ func newNodeConfig(inv *inventory.Inventory, n inventory.Node, s *secrets, etc, 
 		RouteListen: hostPort(routeListenHost(inv, n), n.Ports.Route),
 		APIListen:   hostPort(listenHost(n.Public), n.Ports.API),
 		Advertise:   n.NATSAddress(), Ports: n.Ports,
-		// Both has each user's accepted public keys: two while a key is replaced, and otherwise one. RouteDemands makes
-		// the servers require the route password.
+		// Credentials.
 
 		Key:           s.publicKeys,         // each nkey's current public key, by name
 		Both:          s.acceptedPublicKeys, // each nkey's accepted public keys: two during a rotation, otherwise one
