@@ -23,7 +23,7 @@ type consumerRecord struct {
 	AckFloor        uint64 `json:"ack_floor,omitzero"` // as a consumer sequence, comparable with Deliveries
 	Position        uint64 `json:"position,omitzero"`  // stream sequence of the newest delivery
 
-	RepeatTally    *bus.AppRepeats `json:"tally,omitempty"`     // redeliveries that don't amount to a problem yet
+	OngoingTally   *bus.AppRepeats `json:"tally,omitempty"`     // redeliveries that don't amount to a problem yet
 	InitialBacklog *uint64         `json:"inherited,omitempty"` // see initialBacklogOf
 
 	AheadSince time.Time `json:"ahead_since,omitzero"` // see updateAheadSince
@@ -35,7 +35,7 @@ type consumerRecord struct {
 	Oldest          *oldestUnacked   `json:"oldest,omitempty"`
 	KnownGiveUps    *knownGiveUps    `json:"abandoned,omitempty"`
 	ClearedSeq      uint64           `json:"cleared,omitzero"`    // the consumer needs no work queue message up to this sequence
-	MayFinish       bool             `json:"may_finish,omitzero"` // the application may finish the backlog before the next poll
+	MayFinishSoon   bool             `json:"may_finish,omitzero"` // the application may finish the backlog before the next poll
 
 	// nextSeq is the stream sequence of the next message to deliver, or 0 unless the consumer receives every sequence.
 	// It isn't sent to other nodes, because even idle consumers have one. A new leader does without it for one poll.
@@ -49,32 +49,44 @@ func clampToUint(count int) uint64 { return uint64(max(count, 0)) }
 // subOrZero returns a-b, or 0 if b is larger.
 func subOrZero(a, b uint64) uint64 { return a - min(a, b) }
 
-// evaluateConsumer builds the record for consumer c of stream s, and detects its problems by comparing it with last,
-// the record from the previous poll. c must come from the consumer's leader. last may come from any node, or be nil.
-func evaluateConsumer(account bus.AppAccount, s *serverStream, c *serverConsumer, last *consumerRecord, now time.Time) *consumerRecord {
+// evaluateConsumer turns one poll of consumer c of stream s into a record, and detects the consumer's problems by
+// comparing it with previous, the record from the poll before. c must come from the consumer's leader. previous may
+// come from any node, or be nil.
+//
+// Only durable consumers are checked for problems over time.
+func evaluateConsumer(account bus.AppAccount, s *serverStream, c *serverConsumer, previous *consumerRecord, now time.Time) *consumerRecord {
 	record := newConsumerRecord(account, s, c, now)
-	if last == nil || !last.CreatedAt.Equal(record.CreatedAt) {
-		last = &consumerRecord{} // a new or recreated consumer has no history
+	if previous == nil || !previous.CreatedAt.Equal(record.CreatedAt) {
+		previous = &consumerRecord{} // a new or recreated consumer has no history
 	}
 
-	record.ClearedSeq = clearedSeq(s, c) // in a work queue, the consumer needs no message up to this sequence
+	// In a work queue, note up to which sequence this consumer needs no more messages. That later reveals jobs that no
+	// consumer takes.
+	record.ClearedSeq = clearedSeq(s, c)
+
+	// Count the messages that the consumer has lost. Also note how many earlier messages it started with, which shows
+	// whether a recreated consumer has skipped its predecessor's backlog.
 	if record.Durable {
-		record.countLosses(s, c, last)
-		record.InitialBacklog = initialBacklogOf(c, last)
+		record.countLosses(s, c, previous)
+		record.InitialBacklog = initialBacklogOf(c, previous)
 	}
 
+	// If there is work to do, check whether the consumer is stuck or falling behind.
 	if record.Durable && !record.Paused && record.backlog() > 0 {
-		if now.Sub(last.MeasuredAt) > maxHistoryGap {
-			last = &consumerRecord{} // the history from before an outage isn't comparable
+		if now.Sub(previous.MeasuredAt) > maxHistoryGap {
+			// The previous poll is too old, as after an outage. That didn't matter for losses, but this check and all
+			// those below must start afresh.
+			previous = &consumerRecord{}
 		}
-		record.updateStall(c, last)
-		record.Growth = last.Growth.afterPoll(record.Pending, now)
-		record.MayFinish = record.mayFinishSoon(c, last) // the application may finish the backlog before the next poll
+		record.updateStall(c, previous)
+		record.Growth = previous.Growth.afterPoll(record.Pending, now)
+		record.MayFinishSoon = record.mayFinishSoon(c, previous) // if so, it's no surprise if the application then deletes the consumer
 	}
 
+	// Check for messages that are processed many times, and for a position beyond the end of the stream.
 	if record.Durable {
-		record.updateRepeats(c, last)
-		record.updateAheadSince(s, last) // detects a position beyond the end of the stream
+		record.updateRepeats(c, previous)
+		record.updateAheadSince(s, previous)
 	}
 
 	record.Condition = record.condition()
@@ -104,7 +116,7 @@ func (r *consumerRecord) condition() bus.AppCondition {
 		return bus.AppPaused
 	case !r.StalledSince.IsZero():
 		return bus.AppStalled
-	case r.Growth.isBehind(r.Pending, r.MeasuredAt, gracePeriodOf(r.AppIntent)):
+	case r.Growth.isBehind(r.Pending, r.MeasuredAt, declaredGracePeriod(r.AppIntent)):
 		return bus.AppBehind
 	case r.Repeats != nil:
 		return bus.AppRepeating

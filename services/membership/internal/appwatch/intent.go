@@ -44,8 +44,8 @@ func (m metadata) intent() (intent bus.AppIntent) {
 	return intent
 }
 
-// gracePeriodOf returns how long messages may wait before that is reported as a problem.
-func gracePeriodOf(intent bus.AppIntent) time.Duration {
+// declaredGracePeriod returns how long messages may wait before that is reported as a problem.
+func declaredGracePeriod(intent bus.AppIntent) time.Duration {
 	return max(minGracePeriod, time.Duration(intent.MaxRestSeconds)*time.Second)
 }
 

@@ -82,17 +82,21 @@ func isOnPage(q bus.AppFiguresQuery, index int) bool {
 	return index >= q.Offset && index-q.Offset < min(cmp.Or(q.Limit, defaultLimit), bus.MaxAppFigures)
 }
 
-// Streams returns one page of the streams that match q, from the accounts that v allows. For graphs, it includes the
-// last hour's samples of the stream or account that q names.
+// Streams returns one page of the streams that match q, from the accounts that the caller may see (v). For graphs, it
+// includes the last hour's samples of the stream or account that q names.
+//
+// If q names an account that doesn't exist or isn't visible, it returns a bus.NotFound error along with an empty list.
 func (w *Watcher) Streams(q bus.AppFiguresQuery, v Visibility) (bus.AppStreamList, error) {
 	stats := w.currentStats()
-	visible, err := stats.visibleAccounts(v, q)
+	visible, err := stats.visibleAccounts(v, q) // on error, visible is empty, so nothing is listed below
 	list := bus.AppStreamList{Streams: []bus.AppStreamInfo{}, AppCoverage: stats.coverage(v, visible)}
 	if q.Stream == "" && visible[q.Account] { // q names an account, and no stream
 		list.History = w.samples.Load().upToNow(q.Account, stats)
 	}
 
 	for _, s := range stats.streams {
+		// The query can select an exact stream, and search for part of an item's name. Here the item is the stream
+		// itself, so both apply to s.Name.
 		if !visible[s.Account] || !matchesQuery(q, s.Name, s.Name) {
 			continue
 		}

@@ -15,15 +15,22 @@ import (
 const lossReportPeriod = 15 * time.Minute
 
 // countLosses adds the messages that consumer c of stream s has lost since the previous poll (last) to r's running
-// totals. It also stores in r what the next poll needs to do the same.
+// totals. A consumer can lose a message in three ways:
+//   - undelivered: the stream's limits removed it before it was delivered
+//   - expired: the limits removed it after delivery, but before it was acknowledged
+//   - given up: it reached max_deliver
+//
+// Each count method also saves in r what it needs at the next poll.
 func (r *consumerRecord) countLosses(s *serverStream, c *serverConsumer, last *consumerRecord) {
 	baseline := last
 	if wasReset := r.Deliveries < last.Deliveries; wasReset {
 		baseline = &consumerRecord{} // keep the totals, but don't compare positions across a consumer reset
 	}
 
-	// These two methods can detect the same losses, so take the larger result.
-	undelivered := max(r.countLostPending(s, c, baseline), r.countSkipped(s, c, baseline))
+	// There are two estimates of undelivered losses. One checks what became of the messages that were pending at an
+	// earlier poll. The other looks for a jump in the consumer's position. They can see the same loss, so take the
+	// larger instead of the sum.
+	undelivered := max(r.countLostFromSnapshot(s, c, baseline), r.countSkipped(s, c, baseline))
 	expired := r.countExpired(s, c, baseline)
 	r.Expired = last.Expired + expired
 	givenUp := r.countGivenUp(s, c, baseline)
@@ -36,9 +43,9 @@ func (r *consumerRecord) countLosses(s *serverStream, c *serverConsumer, last *c
 	}
 }
 
-// hasAppliedRetention reports whether a stream limit can have removed messages since an earlier poll, at which the
+// mayHaveHitLimit reports whether a stream limit can have removed messages since an earlier poll, at which the
 // oldest message dated from firstAt. If not, any missing messages were purged, deleted or replaced on purpose.
-func (s *serverStream) hasAppliedRetention(firstAt, now time.Time) bool {
+func (s *serverStream) mayHaveHitLimit(firstAt, now time.Time) bool {
 	answeredBy := now.Add(pollInterval) // now is the time of the request, and the response can be later
 	return s.hasAppliedMaxAge(firstAt, answeredBy) || s.isEvicting()
 }
@@ -50,7 +57,7 @@ func (s *serverStream) hasAppliedMaxAge(firstAt, now time.Time) bool {
 	if isBucket || s.Config.MaxAge <= 0 || now.Sub(firstAt) < s.Config.MaxAge {
 		return false
 	}
-	return !s.replacesPerSubject() || s.isAboutToExpire(s.removedPublishedBy(), now)
+	return !s.replacesPerSubject() || s.isAboutToExpire(s.latestRemovedPublishTime(), now)
 }
 
 // isEvicting reports whether the stream is nearly full and discards its oldest messages to make room.
@@ -65,8 +72,8 @@ func (s *serverStream) replacesPerSubject() bool {
 	return s.Config.MaxPerSubject > 0 && !s.Config.RefusesPerSubject
 }
 
-// removedPublishedBy returns a time by which all the messages before the stream's first one had been published.
-func (s *serverStream) removedPublishedBy() time.Time {
+// latestRemovedPublishTime returns a time by which all the messages before the stream's first one had been published.
+func (s *serverStream) latestRemovedPublishTime() time.Time {
 	if s.State.Messages == 0 {
 		return s.State.LastTime
 	}

@@ -114,28 +114,31 @@ func (m *mergedStats) eachPoll(reports []nodeReport, visit func(node string, r *
 	}
 }
 
-// mergeStreams picks one record for each stream: the leader's if possible, or else another replica's. current holds the
-// recent reports, and outdated the last reports of the nodes that have stopped reporting.
+// mergeStreams picks one record for each stream, out of those that the nodes report for their replicas. current holds
+// the recent reports, and outdated the last reports of the nodes that have stopped reporting.
 func (m *mergedStats) mergeStreams(current, outdated []nodeReport) map[streamKey]*streamRecord {
 	streams := map[streamKey]*streamRecord{}
 	ranks := map[streamKey]int{}
+
+	// Prefer the leader's record (rank 3), then that of a replica that knows the leader (2), then any other (1). Among
+	// equals, the newest wins.
 	m.eachPoll(current, func(node string, r *accountPoll) {
 		for _, s := range r.Streams {
 			key := streamKey{s.Account, s.Name}
 			rank := replicaRank(s.Leader, node)
-			isNewer := rank == ranks[key] && s.MeasuredAt.After(streams[key].MeasuredAt)
-			if rank > ranks[key] || isNewer {
+			winsTie := rank == ranks[key] && s.MeasuredAt.After(streams[key].MeasuredAt) // with no record yet, ranks[key] is 0, so there is no tie
+			if rank > ranks[key] || winsTie {
 				streams[key], ranks[key] = &s, rank
 			}
 		}
 	})
 
-	// A stream that appears only in outdated reports is unavailable. But if a current node should have a replica too,
-	// the stream was deleted.
-	isCurrent := func(node string) bool { return !slices.Contains(m.missingNodes, node) }
+	// Now add the streams that only the silent nodes had, as unavailable. Leave out a stream that was also placed on a
+	// node that still reports. That node would list it, so it must have been deleted.
+	isStillReporting := func(node string) bool { return !slices.Contains(m.missingNodes, node) }
 	m.eachPoll(outdated, func(_ string, r *accountPoll) {
 		for _, s := range r.Streams {
-			if key := (streamKey{s.Account, s.Name}); streams[key] == nil && !slices.ContainsFunc(s.Nodes, isCurrent) {
+			if key := (streamKey{s.Account, s.Name}); streams[key] == nil && !slices.ContainsFunc(s.Nodes, isStillReporting) {
 				s.Condition = bus.AppUnavailable
 				s.Leader = ""
 				s.CurrentReplicas = 0

@@ -141,26 +141,30 @@ func (e exporter) streams(name bus.AppAccount, worstFirst []*bus.AppStreamInfo) 
 	}
 }
 
-// exportConsumers exports the metrics of an account's durable consumers, up to maxExportedConsumers. It sorts durable
-// in place.
-func (e exporter) exportConsumers(name bus.AppAccount, durable []*consumerRecord) {
+// exportConsumers exports the metrics of an account's durable consumers. If there are more than maxExportedConsumers,
+// it exports the most interesting ones. It sorts consumers in place.
+func (e exporter) exportConsumers(name bus.AppAccount, consumers []*consumerRecord) {
 	account := string(name)
 
-	// Sort consumers with a problem first, then those with a backlog, then by name. All healthy conditions rank the
-	// same.
-	rank := func(c *consumerRecord) int { return min(conditionRank(c.Condition), conditionRank(bus.AppOK)) } // lower is worse; conditions better than AppOK count as AppOK
-	slices.SortFunc(durable, func(a, b *consumerRecord) int {
+	// A lower rank is a worse condition. The min gives all healthy conditions (OK, paused, idle) the same rank.
+	rank := func(c *consumerRecord) int { return min(conditionRank(c.Condition), conditionRank(bus.AppOK)) }
+	slices.SortFunc(consumers, func(a, b *consumerRecord) int {
+		// First, the worse condition. Equal conditions have equal ranks, so they need no lookup.
 		if a.Condition != b.Condition && rank(a) != rank(b) {
 			return cmp.Compare(rank(a), rank(b))
 		}
+
+		// Then, a consumer with a backlog before one without. The size of the backlog doesn't matter.
 		if hasBacklog := a.backlog() > 0; hasBacklog != (b.backlog() > 0) {
 			return cmp.Compare(b.backlog(), a.backlog())
 		}
+
+		// Then by name.
 		return compareNames(a, b)
 	})
 
-	exported := durable[:min(len(durable), maxExportedConsumers)]
-	e.gauge(omittedDesc, float64(len(durable)-len(exported)), account, "consumers")
+	exported := consumers[:min(len(consumers), maxExportedConsumers)]
+	e.gauge(omittedDesc, float64(len(consumers)-len(exported)), account, "consumers")
 
 	for _, c := range exported {
 		labels := []string{account, labelOf(c.Stream), labelOf(c.Name)}

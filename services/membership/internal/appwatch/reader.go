@@ -49,14 +49,15 @@ type accountPoller struct {
 	maxQueueLengths map[string]int // by stream, since the last poll
 }
 
-// pollIfDue polls the account and compares the result with h, the history of earlier polls. It returns nil if the
-// previous poll is still valid.
+// pollIfDue asks the local server for the account's statistics, and evaluates them against h, the history of earlier
+// polls. It returns nil if the caller should keep using the previous poll: either no new one is due, or the request
+// failed and the previous one is recent enough.
 //
-// It fails only if the server has JetStream disabled. The node must then send no report, so that its streams are
-// treated like those of a node that is down.
+// It returns an error only if the server has JetStream disabled. The node must then send no report, so that its streams
+// are treated like those of a node that is down.
 func (a *accountPoller) pollIfDue(ctx context.Context, h *history) (*accountPoll, error) {
-	began := a.now()
-	if began.Before(a.dueAt) {
+	startedAt := a.now()
+	if startedAt.Before(a.dueAt) {
 		return nil, nil
 	}
 
@@ -64,21 +65,23 @@ func (a *accountPoller) pollIfDue(ctx context.Context, h *history) (*accountPoll
 	if errors.Is(err, errNoJetStream) {
 		return nil, err
 	}
-	// The longer this poll took, the later the next one is due. Polls are started in rounds, every pollInterval, so
-	// subtract half an interval to make sure that the nearest round finds the account due.
-	a.dueAt = began.Add(min(pollPauseFactor*a.now().Sub(began), maxPollInterval) - pollInterval/2)
+	// Poll expensive accounts less often, to spend at most 1/50 of the time on each (pollPauseFactor). A poll that took
+	// 0.6 s is next due after 30 s. The longest pause is maxPollInterval.
+	//
+	// This function is only called every pollInterval, so subtract half of that to round to the nearest call.
+	a.dueAt = startedAt.Add(min(pollPauseFactor*a.now().Sub(startedAt), maxPollInterval) - pollInterval/2)
 
 	switch {
 	case err == nil:
-		a.lastPoll = a.buildPoll(account, h, began)
+		a.lastPoll = a.buildPoll(account, h, startedAt)
 		a.lastPoll.IsIncomplete = a.lastPoll.IsIncomplete || !isComplete
-		clear(a.maxQueueLengths)
-	case a.lastPoll != nil && began.Sub(a.lastPoll.At) < maxHistoryGap:
+		clear(a.maxQueueLengths) // these are the peak queue lengths since the last poll, so start over
+	case a.lastPoll != nil && startedAt.Sub(a.lastPoll.At) < maxHistoryGap:
 		// The request failed. Keep the previous poll, whose timestamp shows its age.
 		return nil, nil
 	default:
 		// The request failed, and there is no recent poll to fall back on.
-		a.lastPoll = &accountPoll{At: began, IsIncomplete: true}
+		a.lastPoll = &accountPoll{At: startedAt, IsIncomplete: true}
 		clear(a.maxQueueLengths)
 	}
 	return a.lastPoll, nil

@@ -22,38 +22,42 @@ const (
 	maxTallyWaits = 5
 )
 
-// updateRepeats detects a consumer that processes the same messages many times over. It keeps a tally of deliveries and
-// of distinct messages in r.RepeatTally, continuing from the previous poll (last). Once the tally amounts to a problem,
-// it is reported in r.Repeats.
+// updateRepeats detects a consumer that processes the same messages many times over, such as 1000 deliveries for 50
+// messages. It adds up both numbers across polls, in a tally. It sets two fields of r:
+//   - OngoingTally is the tally to continue at the next poll.
+//   - Repeats is a tally that was bad enough to report.
+//
+// r is a new record, in which both start as nil. So returning without setting OngoingTally discards the tally of the
+// previous poll (last).
 func (r *consumerRecord) updateRepeats(c *serverConsumer, last *consumerRecord) {
 	// An application that has declared that its messages may wait a long time may be postponing jobs on purpose.
-	if mayDelayJobs := r.MaxRestSeconds > 0; mayDelayJobs {
+	if mayPostponeJobs := r.MaxRestSeconds > 0; mayPostponeJobs {
 		return
 	}
 
-	// Keep reporting a recent problem.
+	// Keep reporting a recent problem for lossReportPeriod.
 	if last.Repeats != nil && r.MeasuredAt.Sub(last.Repeats.Until) < lossReportPeriod {
 		r.Repeats = last.Repeats
 	}
 
-	// Drop the tally if the consumer is stalled or has lost messages, or if its position can't be compared with the
+	// Discard the tally if the consumer is stalled or has lost messages, or if its position can't be compared with the
 	// last one.
 	hasOtherProblem := !r.StalledSince.IsZero() || r.Lost > last.Lost
 	if hasOtherProblem || !r.isComparableWith(last) {
 		return
 	}
 
-	// Only a first delivery advances the position. Don't start a tally until there is a redelivery.
+	// A redelivery doesn't advance the position in the stream. Don't start a tally until there is one.
 	deliveries := r.Deliveries - last.Deliveries
 	firstDeliveries := min(r.Position-last.Position, deliveries)
-	if last.RepeatTally == nil && deliveries == firstDeliveries {
+	if last.OngoingTally == nil && deliveries == firstDeliveries {
 		return
 	}
 
 	// A new tally begins with the messages that were unacknowledged at the previous poll.
 	tally := bus.AppRepeats{Messages: clampToUint(last.Unacked), Since: last.MeasuredAt}
-	if last.RepeatTally != nil {
-		tally = *last.RepeatTally
+	if last.OngoingTally != nil {
+		tally = *last.OngoingTally
 	}
 	tally.Deliveries += deliveries
 	tally.Messages += firstDeliveries
@@ -62,10 +66,10 @@ func (r *consumerRecord) updateRepeats(c *serverConsumer, last *consumerRecord) 
 	switch {
 	case isRepeating(tally, r.Unacked):
 		r.Repeats = &tally
-	// Keep the tally for up to maxTallyWaits ack waits, or as many minutes if that is longer. An older one is dropped,
-	// so that earlier good work can't hide new repeats.
+	// Nothing to report yet. Continue the tally while its age is below maxTallyWaits (5) times the ack wait, taken as
+	// at least a minute. After that, start afresh, so that earlier good work can't hide new repeats.
 	case tally.Until.Sub(tally.Since)/maxTallyWaits < max(time.Minute, c.Config.AckWait):
-		r.RepeatTally = &tally
+		r.OngoingTally = &tally
 	}
 }
 

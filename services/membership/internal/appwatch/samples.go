@@ -80,12 +80,16 @@ func (s *samples) withSample(stats *mergedStats, now time.Time) *samples {
 	return next
 }
 
-// extendAccounts returns each account's samples, extended by a new sample that sums up the account's streams.
+// extendAccounts adds one point to the graph of each account, by summing up its streams. It returns each account's
+// samples including the new one.
+//
+// An account has no sequence numbers, so its samples use LastSeq as a counter of all messages stored since its first
+// sample. It rises just like a stream's LastSeq, and so gives the message rate.
 func (s *samples) extendAccounts(streams []*bus.AppStreamInfo) map[bus.AppAccount][]bus.AppStreamSample {
 	accounts := map[bus.AppAccount][]bus.AppStreamSample{}
 	for _, info := range streams {
-		// When the loop reaches an account's first stream, append the account's new sample. It starts from the previous
-		// LastSeq.
+		// At an account's first stream, append its new sample. The sums start at zero, and the counter at its previous
+		// value.
 		if accounts[info.Account] == nil {
 			var initial bus.AppStreamSample
 			if earlier := s.accounts[info.Account]; len(earlier) > 0 {
@@ -94,18 +98,19 @@ func (s *samples) extendAccounts(streams []*bus.AppStreamInfo) map[bus.AppAccoun
 			accounts[info.Account] = appendSample(s.accounts[info.Account], initial)
 		}
 
-		sum := &accounts[info.Account][len(accounts[info.Account])-1]
-		if info.MeasuredAt.After(sum.At) {
-			sum.At = info.MeasuredAt
+		// Add this stream to that sample, which is the last in the list.
+		newSample := &accounts[info.Account][len(accounts[info.Account])-1]
+		if info.MeasuredAt.After(newSample.At) {
+			newSample.At = info.MeasuredAt
 		}
-		sum.Messages += info.Messages
-		sum.Bytes += info.Bytes
-		sum.MaxPending = max(sum.MaxPending, info.MaxPending)
+		newSample.Messages += info.Messages
+		newSample.Bytes += info.Bytes
+		newSample.MaxPending = max(newSample.MaxPending, info.MaxPending)
 
-		// An account's LastSeq counts the messages stored since its first sample. Add only each stream's increase, so
-		// that it doesn't jump when a stream is created or deleted.
+		// Add only the stream's increase since its previous sample, or 0 if its sequence went back. That way the
+		// counter doesn't jump when a stream is created or deleted.
 		if earlier := s.streams[streamKey{info.Account, info.Name}]; len(earlier) > 0 {
-			sum.LastSeq += info.LastSeq - min(info.LastSeq, earlier[len(earlier)-1].LastSeq)
+			newSample.LastSeq += info.LastSeq - min(info.LastSeq, earlier[len(earlier)-1].LastSeq)
 		}
 	}
 	return accounts

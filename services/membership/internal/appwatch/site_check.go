@@ -51,11 +51,11 @@ type siteStream struct {
 	LastAt   int64  `json:"last_at,omitzero"`
 	IsMirror bool   `json:"mirror,omitzero"` // of one of the cluster's streams
 
-	// AheadPosition is the position of the stream that copies, while that is beyond the end of its origin, and
+	// PositionWhenAhead is the position of the stream that copies, while that is beyond the end of its origin, and
 	// otherwise 0. The two are read at different times, so this counts as skipping only if the next check sees it too.
-	AheadPosition uint64    `json:"awaited,omitzero"`
-	IsSkipping    bool      `json:"skipping,omitzero"`
-	SkippedAt     time.Time `json:"skipped_at,omitzero"` // when it was found to have reused sequence numbers
+	PositionWhenAhead uint64    `json:"awaited,omitzero"`
+	IsSkipping        bool      `json:"skipping,omitzero"`
+	SkippedAt         time.Time `json:"skipped_at,omitzero"` // when it was found to have reused sequence numbers
 }
 
 func (s siteStream) hasProblem(now time.Time) bool {
@@ -69,10 +69,13 @@ func (c *siteCheck) next() *siteCheck {
 	return &next
 }
 
-// update queries a remote site for the streams that are copied to or from the cluster, and records in c whether
-// messages are being skipped because a stream reuses sequence numbers. It compares the response with the previous
-// check, which c holds on entry, and with the cluster's streams in stats. If the site doesn't respond, it increments
-// c.Failures.
+// update checks a remote site (a leaf node with its own JetStream) for a silent kind of message loss. Suppose the
+// cluster has copied a site's stream up to message 100, and the site's disk is then restored from an image that ends at
+// 80. The site reuses the numbers 81 to 100, and the cluster skips those new messages. The same can happen in the other
+// direction.
+//
+// c holds the previous check on entry, and this one on return. stats has the cluster's side. If the site doesn't
+// respond, update only counts that in c.Failures.
 func (c *siteCheck) update(ctx context.Context, server siteServer, site *site, stats *mergedStats, now time.Time) {
 	last := *c
 	c.Version = site.Version
@@ -89,7 +92,7 @@ func (c *siteCheck) update(ctx context.Context, server siteServer, site *site, s
 	c.Streams = nil
 
 	for _, info := range response.List {
-		position, isReadByCluster := site.positionIn(info.Config.Name, last.At) // how far the cluster has read this stream; nil if unknown
+		clusterPosition, isReadByCluster := site.positionIn(info.Config.Name, last.At) // how far the cluster has read this stream; nil if unknown
 		readsCluster := slices.ContainsFunc(info.Config.Origins(),
 			func(o jsapi.Origin) bool { return sites.IsInCluster(o.Selection) })
 
@@ -105,31 +108,37 @@ func (c *siteCheck) update(ctx context.Context, server siteServer, site *site, s
 		record.LastAt = unixNanos(info.State.LastTime)
 		record.IsMirror = readsCluster && info.Config.Mirror != nil
 		if record.IsMirror {
-			// Use the mirror's position from the previous check, or the current one if that is lower. The cluster's
-			// stream must have been polled after that check.
+			// The site mirrors a stream of the cluster. Check that the mirror isn't ahead of that origin.
+			//
+			// The mirror's position must be older than the origin's, or new messages would make it seem ahead. So use
+			// the position from the previous check, and an origin that was polled after it. If the mirror has gone back
+			// since, its lower position counts.
 			origin := stats.streamsByKey[streamKey{site.Account, info.Config.Mirror.Name}]
 			if origin != nil && origin.isReliableSince(last.At) && !last.At.IsZero() {
 				record.comparePositions(min(previous.LastSeq, record.LastSeq), origin.LastSeq, now)
 			}
 		} else {
-			// Check that the cluster hasn't read beyond the end of the site's stream.
-			if position != nil {
-				record.comparePositions(*position, record.LastSeq, now)
+			// Otherwise the cluster copies from the site. Check that the cluster isn't ahead of the site's stream.
+			if clusterPosition != nil {
+				record.comparePositions(*clusterPosition, record.LastSeq, now)
 			}
 
-			// Check that the site's stream hasn't gone back in time.
-			isRewound := record.LastSeq < previous.LastSeq
-			if !isRewound && !site.Since.Equal(last.LinkStart) { // a disk can only be swapped while the link is down
-				isRewound, err = isRewritten(ctx, server, info, previous)
+			// Also check whether the site's stream has gone back. If it has already grown past its old end, the only
+			// sign is a different message at the old last sequence. Fetch that only if the site has reconnected since
+			// the previous check, because restoring a disk interrupts the connection.
+			hasGoneBack := record.LastSeq < previous.LastSeq
+			if !hasGoneBack && !site.Since.Equal(last.LinkStart) {
+				hasGoneBack, err = isLastMessageReplaced(ctx, server, info, previous)
 			}
 			if errors.Is(err, sites.ErrNoAnswer) && last.Failures < maxComparisonRetries {
-				// A backlog may have congested the link. Discard this check, so that the next one repeats the
-				// comparison.
+				// That fetch got no response, perhaps because a backlog has congested the link. Discard this whole
+				// check, so that the next one tries again. After any other error, or too many tries, assume that the
+				// message is unchanged.
 				*c = last
 				c.Failures++
 				return
 			}
-			if isRewound {
+			if hasGoneBack {
 				record.SkippedAt = now
 			}
 		}
@@ -154,26 +163,32 @@ func (c *siteCheck) find(info jsapi.StreamInfo) siteStream {
 	return siteStream{Name: info.Config.Name, Created: unixNanos(info.Created)}
 }
 
-// comparePositions detects a mirror or source that is skipping messages. That happens if its position is beyond its
-// origin's last sequence, as after the origin has lost messages. To count, this must be seen in two consecutive checks,
-// so s.AheadPosition keeps the position from the previous check if it was ahead. originLastSeq must have been read
-// after position.
+// comparePositions detects a mirror or source that skips messages because its origin has lost some. position is how far
+// it has copied, and originLastSeq, which must have been read later, is where the origin ends.
+//
+// For example, the mirror is at 100, and the origin has been restored to 80:
+//  1. The first check only notes the position, because the two numbers were read at different times.
+//  2. If the mirror is still ahead at the next check, IsSkipping is set. The origin's new messages 81 to 100 are being
+//     skipped.
+//  3. Once the origin reaches 100, IsSkipping is cleared, and SkippedAt records that messages were skipped.
 func (s *siteStream) comparePositions(position, originLastSeq uint64, now time.Time) {
-	if s.IsSkipping && originLastSeq >= s.AheadPosition {
-		s.SkippedAt = now // the origin has caught up by reusing the skipped sequence numbers
+	if s.IsSkipping && originLastSeq >= s.PositionWhenAhead {
+		s.SkippedAt = now // step 3
 	}
 
-	s.IsSkipping = position > originLastSeq && s.AheadPosition > 0
-	s.AheadPosition = 0
+	s.IsSkipping = position > originLastSeq && s.PositionWhenAhead > 0 // ahead now, and at the previous check too
+
+	// Note for the next check whether it is ahead now. 0 means that it isn't.
+	s.PositionWhenAhead = 0
 	if position > originLastSeq {
-		s.AheadPosition = position
+		s.PositionWhenAhead = position
 	}
 }
 
-// isRewritten reports whether a different message now has the sequence number at which a site's stream ended at the
+// isLastMessageReplaced reports whether a different message now has the sequence number at which a site's stream ended at the
 // previous check. That detects a site that was restored from an image and has already written past its old position. It
 // returns false if the message can't be compared, because it is gone or may be too large to fetch.
-func isRewritten(ctx context.Context, server siteServer, info jsapi.StreamInfo, previous siteStream) (bool, error) {
+func isLastMessageReplaced(ctx context.Context, server siteServer, info jsapi.StreamInfo, previous siteStream) (bool, error) {
 	state := info.State
 	isUnchanged := state.LastSeq == previous.LastSeq && unixNanos(state.LastTime) == previous.LastAt
 	isGone := state.Messages == 0 || state.FirstSeq > previous.LastSeq

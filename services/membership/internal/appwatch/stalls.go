@@ -17,18 +17,23 @@ type retryPeriod struct {
 	LastAt time.Time `json:"last_at"`
 }
 
-// updateStall sets r.StalledSince if a consumer with a backlog is stuck. That is the case if, for a whole grace period,
-// no application has shown any activity (tracked in r.Wait), or the consumer has only redelivered messages (tracked in
-// r.Retries). c is the consumer as the server reports it, and last is its record from the previous poll.
+// updateStall sets r.StalledSince if the consumer is stuck. The caller has checked that it has a backlog. c is the
+// consumer as the server reports it, and last is its record from the previous poll.
+//
+// A consumer is stuck if one of these has lasted for a whole grace period:
+//   - No application shows any activity. r.Inactivity tracks that.
+//   - Messages are redelivered again and again, but none is finished. r.Retries tracks that.
 func (r *consumerRecord) updateStall(c *serverConsumer, last *consumerRecord) {
 	// Restart the inactivity period at any sign of an application. A consumer without history counts as progressing.
 	hasProgressed := last.Wait.Since.IsZero() || r.hasFinishedSince(last)
 	r.Wait = last.Wait
-	if hasProgressed || r.Deliveries != last.Deliveries || r.hasRespondedSince(last) || r.isWaitingForServer() {
+	if hasProgressed || r.Deliveries != last.Deliveries || r.hasSentProgressOrNakSince(last) || r.isAskingForMoreInVain() {
 		r.Wait = inactivity{r.MeasuredAt, r.Deliveries}
 	}
 
-	gracePeriod := gracePeriodOf(r.AppIntent)
+	// The application can declare in the consumer's metadata (AppIntent) how long messages may wait. If it holds a
+	// message, also allow it the full ack wait.
+	gracePeriod := declaredGracePeriod(r.AppIntent)
 	if r.Unacked > 0 {
 		gracePeriod = max(gracePeriod, c.Config.AckWait) // with a backoff, the server sets AckWait to its first step
 	}
@@ -44,33 +49,38 @@ func (r *consumerRecord) updateStall(c *serverConsumer, last *consumerRecord) {
 	}
 }
 
-// isWaitingForServer reports whether an application is asking for messages, but the server has none to deliver yet.
-func (r *consumerRecord) isWaitingForServer() bool {
+// isAskingForMoreInVain reports whether an application is asking for messages, but the server has none to deliver yet.
+func (r *consumerRecord) isAskingForMoreInVain() bool {
 	isAtUnackedLimit := r.MaxUnacked > 0 && r.Unacked >= r.MaxUnacked
 	return r.Connected && (r.Pending == 0 || isAtUnackedLimit)
 }
 
-// nextRetryPeriod returns the period during which the consumer has only been redelivering messages, or nil if there is
-// none. It assumes that no message has been finished since the previous poll (last).
+// nextRetryPeriod tracks a streak of fruitless redeliveries, as when an application crashes on the same message again
+// and again. The caller has checked that no message was finished since the previous poll (last). The result is the
+// updated streak, or nil if there is none.
 func (r *consumerRecord) nextRetryPeriod(last *consumerRecord, gracePeriod time.Duration) *retryPeriod {
-	period := last.Retries
+	streak := last.Retries
 
-	// A pause of more than two grace periods since the last redelivery means that the application postponed the
-	// messages, so the period is over.
-	if period != nil && r.MeasuredAt.Sub(period.LastAt)/2 > gracePeriod {
-		period = nil
+	// The streak ends if the last redelivery was more than twice gracePeriod ago. The application has then postponed
+	// the messages.
+	if streak != nil && r.MeasuredAt.Sub(streak.LastAt)/2 > gracePeriod {
+		streak = nil
 	}
-	// Since nothing was finished, each first delivery has added an unacknowledged message. The rest were redeliveries.
+	// Find out whether there was a redelivery since the previous poll. Deliveries counts all attempts. Nothing was
+	// finished, so each first attempt has raised Unacked by one, and the rest were repeats. For example, 5 more
+	// deliveries and 2 more unacknowledged messages mean 3 repeats. As a cross-check, the server must list some message
+	// as redelivered.
 	firstDeliveries := clampToUint(r.Unacked - last.Unacked)
 	hasRedelivered := r.Redelivered > 0 && subOrZero(r.Deliveries, last.Deliveries) > firstDeliveries
 	switch {
 	case !hasRedelivered:
-		return period
-	case period == nil:
-		// Backdate by only one interval, so that a single redelivery after a long gap between polls isn't a stall.
+		return streak // the streak neither grows nor ends, because the next attempt may just not be due yet
+	case streak == nil:
+		// Start a streak. Date it back by one regular poll interval, even if the previous poll was longer ago, so that
+		// a single redelivery can't count as a stall.
 		return &retryPeriod{Since: r.MeasuredAt.Add(-pollInterval), LastAt: r.MeasuredAt}
 	}
-	return &retryPeriod{Since: period.Since, LastAt: r.MeasuredAt}
+	return &retryPeriod{Since: streak.Since, LastAt: r.MeasuredAt}
 }
 
 // hasFinishedSince reports whether an application has acknowledged a message since the previous poll (last).
@@ -82,9 +92,9 @@ func (r *consumerRecord) hasFinishedSince(last *consumerRecord) bool {
 	return !isAckByServer && (r.AckFloor > last.AckFloor || hasNewAck)
 }
 
-// hasRespondedSince reports whether an application has sent an in-progress ack or a delayed nak since the previous
+// hasSentProgressOrNakSince reports whether an application has sent an in-progress ack or a delayed nak since the previous
 // poll. For both, the server only updates the last delivery time. They show that an application is alive, but don't end
 // a retry period.
-func (r *consumerRecord) hasRespondedSince(last *consumerRecord) bool {
+func (r *consumerRecord) hasSentProgressOrNakSince(last *consumerRecord) bool {
 	return r.Leader == last.Leader && r.LastDeliveryAt.After(last.LastDeliveryAt) && r.GivenUp == last.GivenUp
 }

@@ -26,9 +26,12 @@ func clearedSeq(s *serverStream, c *serverConsumer) uint64 {
 	return s.State.LastSeq // nothing is pending
 }
 
-// updateUnmatched sets r.Unmatched to the number of jobs in work queue s that no consumer's filter matches, and which
-// nobody will therefore process. It adds those that retention has removed since the previous poll to r.Lost. s must
+// updateUnmatched finds jobs in work queue s that no consumer's filter matches, so that nobody will process them. It
+// sets r.Unmatched to their number, and adds to r.Lost those that retention has removed since the previous poll. s must
 // come from the stream's leader. last and consumers are the previous poll's records.
+//
+// A work queue removes each finished job. So if every consumer has got past sequence 90, any job still stored up to 90
+// was either taken by nobody, or reached max_deliver.
 func (r *streamRecord) updateUnmatched(s *serverStream, last *streamRecord, consumers map[consumerKey]*consumerRecord) {
 	isEveryConsumerRead := len(s.Consumers) >= s.State.Consumers
 	if s.Config.Retention != "workqueue" || !isEveryConsumerRead {
@@ -36,9 +39,9 @@ func (r *streamRecord) updateUnmatched(s *serverStream, last *streamRecord, cons
 	}
 
 	// Find the sequence that every consumer has passed.
-	clearedByAll := s.State.LastSeq
+	passedByAll := s.State.LastSeq
 	givenUp := uint64(0) // jobs that may have reached a consumer's max_deliver
-	mayBeTaken := false  // a new consumer, or one with a new filter, may have taken the jobs
+	mayMatchNow := false // a consumer is new or has no filter, so it may match the jobs that were unmatched before
 	for i := range s.Consumers {
 		c := &s.Consumers[i]
 		// Only a consumer's leader knows what is pending, so use its record. That is one poll old, which gives finished
@@ -47,43 +50,49 @@ func (r *streamRecord) updateUnmatched(s *serverStream, last *streamRecord, cons
 		if previous == nil {
 			return
 		}
-		clearedByAll = min(clearedByAll, previous.ClearedSeq, clearedSeq(s, c))
-		mayBeTaken = mayBeTaken || !c.isFiltered() || c.Created.After(last.MeasuredAt)
+		passedByAll = min(passedByAll, previous.ClearedSeq, clearedSeq(s, c))
+		mayMatchNow = mayMatchNow || !c.isFiltered() || c.Created.After(last.MeasuredAt)
 		if c.hasMaxDeliver() {
 			givenUp += max(clampToUint(c.Redelivered), clampToUint(previous.Redelivered))
 		}
 	}
 
-	// If the previous poll found unmatched jobs too, continue that period.
+	// If the previous poll found unmatched jobs too, keep the time since when they have been waiting, and count those
+	// that retention has removed.
 	since := r.MeasuredAt
-	if last.UnmatchedPeriod != nil && !mayBeTaken {
+	if last.UnmatchedPeriod != nil && !mayMatchNow {
 		since = last.UnmatchedPeriod.Since
 		r.countLostJobs(s, last)
 	}
 
-	// Jobs that remain although every consumer has passed them are unmatched, unless they reached max_deliver.
-	if s.State.Messages == 0 || s.State.FirstSeq > clearedByAll {
-		return
-	}
-	leftBehind := max(1, subOrZero(s.State.Messages, s.State.LastSeq-clearedByAll)) // all messages, minus the most that can lie beyond clearedByAll
-	if r.Unmatched = subOrZero(leftBehind, givenUp); r.Unmatched == 0 {
+	// Count the jobs that are still stored up to passedByAll.
+	if s.State.Messages == 0 || s.State.FirstSeq > passedByAll {
 		return
 	}
 
-	if s.State.FirstTime.After(since) && r.Lost == last.Lost { // the earlier jobs were consumed after all
+	// For example, the stream has 15 messages and ends at 100, and passedByAll is 90. At most 10 lie beyond 90, so at
+	// least 5 are left behind. The first message always is.
+	minLeftBehind := max(1, subOrZero(s.State.Messages, s.State.LastSeq-passedByAll))
+	if r.Unmatched = subOrZero(minLeftBehind, givenUp); r.Unmatched == 0 {
+		return
+	}
+
+	// If even the oldest job is newer than since, the jobs that were waiting then are gone. Unless they were lost, they
+	// were consumed after all, so the wait starts with the oldest remaining job.
+	if s.State.FirstTime.After(since) && r.Lost == last.Lost {
 		since = s.State.FirstTime
 	}
-	r.UnmatchedPeriod = &unmatchedPeriod{Since: since, LastSeq: clearedByAll}
+	r.UnmatchedPeriod = &unmatchedPeriod{Since: since, LastSeq: passedByAll}
 }
 
 // countLostJobs adds to r.Lost the unmatched jobs that the stream's limits have removed since the previous poll.
 func (r *streamRecord) countLostJobs(s *serverStream, last *streamRecord) {
-	if s.State.FirstSeq > last.FirstSeq && s.hasAppliedRetention(last.FirstAt, r.MeasuredAt) {
+	if s.State.FirstSeq > last.FirstSeq && s.mayHaveHitLimit(last.FirstAt, r.MeasuredAt) {
 		r.Lost += max(1, subOrZero(last.Unmatched, s.maxStoredUpTo(last.UnmatchedPeriod.LastSeq)))
 		r.LostAt = r.MeasuredAt
 	}
 }
 
 func (r *streamRecord) hasUnmatchedJobs() bool {
-	return r.UnmatchedPeriod != nil && !r.LossesIntended && r.MeasuredAt.Sub(r.UnmatchedPeriod.Since) >= gracePeriodOf(r.AppIntent)
+	return r.UnmatchedPeriod != nil && !r.LossesIntended && r.MeasuredAt.Sub(r.UnmatchedPeriod.Since) >= declaredGracePeriod(r.AppIntent)
 }

@@ -47,7 +47,7 @@ func (r *consumerRecord) mayFinishSoon(c *serverConsumer, last *consumerRecord) 
 }
 
 func (r *consumerRecord) wouldLeaveBacklog() bool {
-	return r.Durable && r.backlog() > 0 && !r.MayFinish && !r.LossesIntended
+	return r.Durable && r.backlog() > 0 && !r.MayFinishSoon && !r.LossesIntended
 }
 
 // updateAbsences updates h.absences, the consumers that had a backlog in an earlier round but are missing from stats.
@@ -83,10 +83,11 @@ func (m *mergedStats) isReadInFull(account bus.AppAccount, node string) bool {
 	return a != nil && !a.isIncomplete && !slices.Contains(a.nodesWithoutPoll, node)
 }
 
-// listNotices returns the account's notices about consumers that disappeared with a backlog. It repeats the unexpired
-// notices, and adds new ones for the streams that this node leads.
+// listNotices returns the notices, for this node's next report, about the account's consumers that disappeared while
+// they had a backlog. Notices aren't stored anywhere, and survive only by being repeated in every report. h is the
+// merged result of all nodes' previous reports, from which the expired notices have already been dropped.
 func (a *accountPoller) listNotices(account serverAccount, h *history, now time.Time) (notices []vanishNotice) {
-	// Repeat the notices in h, which holds the statistics merged from all nodes.
+	// Repeat the existing notices.
 	for key, s := range h.streams {
 		if key.account != a.account {
 			continue
@@ -96,12 +97,13 @@ func (a *accountPoller) listNotices(account serverAccount, h *history, now time.
 		}
 	}
 
-	// After an outage, the merged statistics are empty, so also take the notices from this node's own last poll.
+	// The merge ignores reports older than maxReportAge. If this node's last poll is that old, as after an outage, its
+	// notices may be missing from h. So take them from that poll directly.
 	if a.lastPoll != nil && now.Sub(a.lastPoll.At) >= maxReportAge {
-		notices = append(notices, a.listUnmergedNotices(h, now)...)
+		notices = append(notices, a.unexpiredNoticesMissingFrom(h, now)...)
 	}
 
-	// Collect the consumers that have been missing for at least vanishTimeout.
+	// Find candidates for new notices: the consumers that no node has reported for at least vanishTimeout.
 	absent := map[string]map[string]*consumerRecord{} // by stream and consumer name
 	for key, gone := range h.absences {
 		if key.account != a.account || now.Sub(gone.since) < vanishTimeout {
@@ -113,24 +115,26 @@ func (a *accountPoller) listNotices(account serverAccount, h *history, now time.
 		absent[key.stream][key.consumer] = gone.last
 	}
 
+	// The stream's leader has the last word. It adds a notice for each candidate that its own server doesn't have
+	// either.
 	for i := range account.Streams {
 		if s := &account.Streams[i]; s.Group.Leader == a.node && len(absent[s.Name]) > 0 {
-			notices = append(notices, confirmAbsences(s, absent[s.Name])...)
+			notices = append(notices, noticesForReallyGone(s, absent[s.Name])...)
 		}
 	}
 	return notices
 }
 
-// listUnmergedNotices returns the unexpired notices from this node's last poll whose streams are missing from h.
-func (a *accountPoller) listUnmergedNotices(h *history, now time.Time) []vanishNotice {
+// unexpiredNoticesMissingFrom returns the unexpired notices from this node's last poll whose streams are missing from h.
+func (a *accountPoller) unexpiredNoticesMissingFrom(h *history, now time.Time) []vanishNotice {
 	return slices.DeleteFunc(slices.Clone(a.lastPoll.Notices), func(n vanishNotice) bool {
 		return h.streams[streamKey{a.account, n.Stream}] != nil || now.Sub(n.LastSeenAt) >= noticeTTL
 	})
 }
 
-// confirmAbsences returns a notice for each consumer in absent that is really gone from s, a stream on the local
+// noticesForReallyGone returns a notice for each consumer in absent that is really gone from s, a stream on the local
 // server. absent holds the last records of consumers that no node reports any more, by name.
-func confirmAbsences(s *serverStream, absent map[string]*consumerRecord) (notices []vanishNotice) {
+func noticesForReallyGone(s *serverStream, absent map[string]*consumerRecord) (notices []vanishNotice) {
 	// Remove from absent the consumers that the local server still has: they are unreported only because their leader's
 	// node is silent. One that was created after the last record is a different consumer with the same name.
 	for i := range s.Consumers {
