@@ -48,8 +48,9 @@ func NewMonitor(view *lease.View, declarationPath string) *Monitor {
 	return &Monitor{view: view, declarationPath: declarationPath}
 }
 
-// Refresh reloads the status of full backups and of state backups (users and permissions). If a lookup fails, its
-// previous result is kept, so the reported ages keep growing. Calls must not overlap.
+// Refresh reloads the data behind the alerts about overdue backups. It covers full backups, and state backups, which
+// hold only the users and permissions. If a lookup fails, its previous result is kept, so the reported ages keep
+// growing. Calls must not overlap.
 func (m *Monitor) Refresh(ctx context.Context) {
 	if _, held := m.view.Lease(); !held || m.view.Level() < backups.MinLevel {
 		return
@@ -58,17 +59,18 @@ func (m *Monitor) Refresh(ctx context.Context) {
 	nc := m.view.Config().Conn
 	snapshot := m.lastSnapshot()
 	snapshot.declaration, snapshot.declarationErr = backups.ReadDeclaration(m.declarationPath) // the backup schedule that the operator has configured
-	// The empty update keeps the record from expiring, which would clear the alert about a backup timer that stopped
-	// long ago.
+	// Read the record of the full backups. Use Update with no change instead of a plain read, because Update also
+	// rewrites a record that is about to expire. If backups stopped long ago, nobody else does that, and the alert
+	// would vanish with the record.
 	if record, err := backups.Update(ctx, nc, m.now(), func(*backups.Record) {}); err == nil {
 		snapshot.record = record
 		snapshot.isKnown = true
 	}
 
-	// State backups come in two series: those that the operator runs, and scheduled ones. Each has a cursor, which
-	// marks the last change that was backed up.
+	// State backups come in two series: those that the operator runs, and scheduled ones. Each series has a cursor,
+	// which marks the last change that was backed up.
 	if cursor, err := rescue.LoadStateCursor(ctx, nc); err == nil {
-		snapshot.operatorRun = m.loadProgress(ctx, snapshot.operatorRun, cursor)
+		snapshot.operatorRun = m.findBackupLag(ctx, snapshot.operatorRun, cursor)
 	}
 
 	// Scheduled state backups are expected only with an upload command, and once there are users to back up.
@@ -76,11 +78,14 @@ func (m *Monitor) Refresh(ctx context.Context) {
 	if !expectsScheduled {
 		snapshot.scheduled = stateProgress{}
 	} else if cursor, err := (backups.StateCursor{Conn: nc, Declaration: snapshot.declaration}).Load(ctx); err == nil {
-		if !cursor.Enabled() { // no timer has run yet
+		// No scheduled backup has run yet, so there is no cursor. Use a stand-in that says that a backup is pending as
+		// of now. V, the format version, must be set for it to count as enabled.
+		if !cursor.Enabled() {
 			cursor = rescue.StateCursor{V: 1, PendingSince: m.now()}
 		}
-		snapshot.scheduled = m.loadProgress(ctx, snapshot.scheduled, cursor)
-		// A backup command that is configured again reuses its old cursor. Don't count the time before that.
+		snapshot.scheduled = m.findBackupLag(ctx, snapshot.scheduled, cursor)
+		// A backup can't be overdue since before it was scheduled. That could appear so if the operator removes the
+		// schedule, and restores it a month later: the old cursor is still there.
 		if pending := snapshot.scheduled.oldestPending; !pending.IsZero() && pending.Before(snapshot.declaration.WrittenAt) {
 			snapshot.scheduled.oldestPending = snapshot.declaration.WrittenAt
 		}
@@ -91,11 +96,12 @@ func (m *Monitor) Refresh(ctx context.Context) {
 	m.last = snapshot
 }
 
-// loadProgress finds the oldest change to users or permissions that a series of state backups hasn't covered yet, given
-// the series' cursor. It returns previous if the lookup fails.
-func (m *Monitor) loadProgress(ctx context.Context, previous stateProgress, cursor rescue.StateCursor) stateProgress {
+// findBackupLag finds out how far the backups of users and permissions are behind. cursor describes the newest such
+// backup: its file name (Name), and the last change that it includes. The result has the time of the oldest change that
+// isn't backed up yet, which is zero if there is none. If the lookup fails, it returns previousResult.
+func (m *Monitor) findBackupLag(ctx context.Context, previousResult stateProgress, cursor rescue.StateCursor) stateProgress {
 	if !cursor.Enabled() {
-		return stateProgress{}
+		return stateProgress{} // the operator hasn't set up these backups, so none is expected
 	}
 
 	// If the cursor already records a pending change, there is no need to search the stream.
@@ -103,15 +109,16 @@ func (m *Monitor) loadProgress(ctx context.Context, previous stateProgress, curs
 	if cursor.PendingSince.IsZero() {
 		var err error
 		if writes, err = cursor.WritesAfter(ctx, m.view.Config().Conn); err != nil {
-			return previous
+			return previousResult
 		}
 	}
 
 	oldest := cursor.OldestChange(writes, m.view.State())
-	// The stream keeps only a key's latest revisions, so the oldest write may have been dropped. Unless there has been
-	// a backup since, keep the earlier time.
-	if cursor.Name == previous.newestBackup && !previous.oldestPending.IsZero() && oldest.After(previous.oldestPending) {
-		oldest = previous.oldestPending
+	// Without a new backup, the oldest pending change can't get newer. But it can seem to, because the stream keeps
+	// only a key's latest revisions. For example, Monday's change disappears if the same user is changed often enough
+	// afterwards. So keep the earlier time.
+	if cursor.Name == previousResult.newestBackup && !previousResult.oldestPending.IsZero() && oldest.After(previousResult.oldestPending) {
+		oldest = previousResult.oldestPending
 	}
 	return stateProgress{isExpected: true, newestBackup: cursor.Name, oldestPending: oldest}
 }

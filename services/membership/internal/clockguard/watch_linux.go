@@ -23,9 +23,11 @@ const (
 	recordTimeout = time.Second
 )
 
-// Watch guards the nats-server process pid until ctx is canceled or it has killed the server. When the clock jumps, it
-// freezes the server and asks the other nodes for the time. It then kills the server if the new time is wrong, and
-// otherwise resumes it.
+// Watch protects the nats-server process pid from running with a wrong clock. When the clock jumps, it freezes the
+// server and asks the other nodes for the time. It kills the server if they contradict the new time, and otherwise
+// resumes it. It returns when it has killed the server, or ctx is canceled.
+//
+// A clock is "confirmed" once another node has agreed with it.
 func (g Guard) Watch(ctx context.Context, pid int, log *slog.Logger) error {
 	server, err := os.FindProcess(pid)
 	if err != nil {
@@ -39,7 +41,7 @@ func (g Guard) Watch(ctx context.Context, pid int, log *slog.Logger) error {
 	}
 	defer resume()
 
-	baseline := g.Now()
+	baseline := g.Now() // jumps are measured from this reading
 	lock, err := g.markRunning()
 	if err != nil {
 		log.Warn("cannot record that the clock guard is running", "err", err)
@@ -49,29 +51,34 @@ func (g Guard) Watch(ctx context.Context, pid int, log *slog.Logger) error {
 		log.Warn("cannot compare the clock with the other nodes", "err", err)
 	}
 
-	// Each round waits for a clock problem, freezes the server, checks the clock, and then resumes or kills the server.
-	for result := (verdict{}); !result.isWrong; {
-		wasConfirmed := g.waitForClockProblem(ctx, baseline, result.isConfirmed)
+	// Each round handles one clock problem. Only a wrong clock ends the loop.
+	for lastVerdict := (verdict{}); !lastVerdict.isWrong; {
+		// Wait for a jump, or for the peers to contradict an unconfirmed clock. Meanwhile the peers may confirm the
+		// clock.
+		wasConfirmedBefore := g.waitForClockProblem(ctx, baseline, lastVerdict.isConfirmed)
 		if ctx.Err() != nil {
 			break
 		}
 
+		// Freeze the server.
 		jump := jumpBetween(baseline, g.Now())
 		_ = server.Signal(unix.SIGSTOP) // it only fails if the server has exited
 
-		// Repeat the check if the clock jumps again while it runs.
+		// Ask the peers, starting from a fresh baseline. If the clock jumps again meanwhile, the answer is useless, so
+		// ask again.
 		for baseline = g.Now(); ; baseline = g.Now() {
-			if result = g.check(ctx); !hasJumped(baseline, g.Now()) {
+			if lastVerdict = g.check(ctx); !hasJumped(baseline, g.Now()) {
 				break
 			}
 		}
 
-		// If the clock is confirmed for the first time, the jump was a correction, and the server has been running with
-		// a wrong clock until now. Record by how much it was off.
-		if result.isConfirmed && !wasConfirmed {
-			result.Skew = Skew{At: result.At.Add(-jump), Ahead: -jump}
+		// The clock is right now, but was never confirmed before the jump. So the jump was a correction, and the server
+		// has been running with a wrong clock. Record the error, which is the opposite of the jump: a jump of +5 s
+		// means that the clock was 5 s behind.
+		if lastVerdict.isConfirmed && !wasConfirmedBefore {
+			lastVerdict.Skew = Skew{At: lastVerdict.At.Add(-jump), Ahead: -jump}
 		}
-		g.applyVerdict(result, server, log)
+		g.applyVerdict(lastVerdict, server, log) // kills or resumes the server
 	}
 	return nil
 }

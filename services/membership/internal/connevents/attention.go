@@ -38,11 +38,16 @@ type Trouble struct {
 // IsRepeated reports whether the trouble has happened again and again.
 func (t Trouble) IsRepeated() bool { return t.RunCount >= minRunCount }
 
-// Troubles returns the events that need attention, newest first: applications whose logins are being rejected, recently
-// dropped slow consumers, and leaf node connections that keep failing.
+// Troubles returns the connection events that need attention, newest first. There are three kinds:
+//   - slow consumers that the server dropped recently
+//   - leaf node connections that keep failing
+//   - applications whose logins are being rejected
 func (t *Tracker) Troubles(state access.State) (troubles []Trouble) {
 	now := t.cfg.Now()
-	events, _ := t.events.find(now, func(e event) bool {
+
+	// Find the disconnects of the first two kinds, and all rejected logins that are still relevant and won't stop by
+	// themselves.
+	candidates, _ := t.events.find(now, func(e event) bool {
 		if e.Kind == bus.Disconnect {
 			hasLostMessages := e.Reason == reasonSlowConsumer && now.Sub(e.Last) < AttentionWindow // even if it reconnected immediately
 			return hasLostMessages || (isFailingLink(e) && e.isCurrent(now))
@@ -50,13 +55,15 @@ func (t *Tracker) Troubles(state access.State) (troubles []Trouble) {
 		return needsUserAction(e) && (e.isCurrent(now) || isLockedOut(state, e, now))
 	})
 
-	// Every disconnect that was found counts. A rejection counts only if it comes from an application, or from an
-	// unknown client that keeps being rejected. needsUserAction lets an unknown client through only if it sent a token.
-	for _, e := range events {
-		trouble := Trouble{describe(state, e), e.RunStart, e.RunCount, isLockedOut(state, e, now), isLeafEvent(state, e)}
-		isApplication := trouble.Machine || e.Token != ""
-		keepsSendingToken := e.User == "" && trouble.IsRepeated()
-		if e.Kind == bus.Disconnect || isApplication || keepsSendingToken {
+	// Narrow the rejected logins down to applications, because a person sees the error anyway.
+	for _, e := range candidates {
+		trouble := Trouble{describe(state, e), e.RunStart, e.RunCount /* the current series of repeats */, isLockedOut(state, e, now), isLeafEvent(state, e)}
+		isApplication := trouble.Machine || e.Token != "" // a machine user, or a known login token
+
+		// A candidate without a user has sent a token that we don't recognize. If it keeps trying, it is probably an
+		// application too.
+		isRepeatedBadToken := e.User == "" && trouble.IsRepeated()
+		if e.Kind == bus.Disconnect || isApplication || isRepeatedBadToken {
 			troubles = append(troubles, trouble)
 		}
 	}

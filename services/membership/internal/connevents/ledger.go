@@ -68,18 +68,18 @@ func (e event) isCurrent(now time.Time) bool {
 
 // userHistory holds one user's events and logins.
 type userHistory struct {
-	events      []event
-	connectedAt map[bus.AppAccount]time.Time // the last login to each account; "" stands for the rooms
-	lastLogin   time.Time
-	changedAt   time.Time
+	events             []event
+	lastLoginByAccount map[bus.AppAccount]time.Time // the last login to each account; "" stands for the rooms
+	lastLoginAnywhere  time.Time
+	changedAt          time.Time
 }
 
 // withRecovery returns e with LastLogin and Recovered filled in from the user's logins.
 func (h *userHistory) withRecovery(e event) event {
-	e.LastLogin = h.connectedAt[e.Account]
+	e.LastLogin = h.lastLoginByAccount[e.Account]
 	e.Recovered = e.LastLogin.After(e.Last)
 	if e.LastLogin.IsZero() { // the application may have asked for the wrong account
-		e.LastLogin = h.lastLogin
+		e.LastLogin = h.lastLoginAnywhere
 	}
 	return e
 }
@@ -100,7 +100,7 @@ func (l *eventLog) historyLocked(nkey string, now time.Time) *userHistory {
 	h := l.users[nkey]
 	if h == nil {
 		l.evictIfFullLocked()
-		h = &userHistory{connectedAt: map[bus.AppAccount]time.Time{}}
+		h = &userHistory{lastLoginByAccount: map[bus.AppAccount]time.Time{}}
 		l.users[nkey] = h
 	}
 	if now.After(h.changedAt) {
@@ -141,8 +141,8 @@ func (l *eventLog) recordLogin(nkey string, account bus.AppAccount, now time.Tim
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	h := l.historyLocked(nkey, now)
-	h.connectedAt[account] = now
-	h.lastLogin = now
+	h.lastLoginByAccount[account] = now
+	h.lastLoginAnywhere = now
 }
 
 // add records e.Count occurrences of an event at time e.Last. If the user already has a matching event (see isSameAs),
@@ -197,8 +197,11 @@ func (h *userHistory) insert(e event) {
 	h.events = slices.DeleteFunc(h.events, leastUseful.isSameAs)
 }
 
-// merge adds the events that another node has recorded, along with the successful logins that they imply. knownSince is
-// when that node's records begin. If it is earlier than the start of this log, the log now reaches back that far.
+// merge adds the failed logins and disconnects that another node has recorded. knownSince is when that node's records
+// begin. If that is earlier than the start of this log, the log now reaches back that far.
+//
+// The log also tracks each user's successful logins, to tell whether a problem is over. Those aren't sent separately,
+// so merge infers them from two fields of each event. e.Last is when the event last occurred.
 func (l *eventLog) merge(events []event, knownSince time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -208,29 +211,30 @@ func (l *eventLog) merge(events []event, knownSince time.Time) {
 	}
 
 	for _, e := range events {
-		h := l.historyLocked(e.User, e.Last)
+		user := l.historyLocked(e.User, e.Last)
 
-		// Successful logins aren't sent separately, so reconstruct them. Recovered means that the user connected to the
-		// event's account after the event.
-		if e.Recovered && !h.connectedAt[e.Account].After(e.Last) {
-			h.connectedAt[e.Account] = e.Last.Add(time.Millisecond)
+		// e.Recovered says that the user has logged in to the event's account since. Record a login just after the
+		// event, which is enough to give the same answer here.
+		if e.Recovered && !user.lastLoginByAccount[e.Account].After(e.Last) {
+			user.lastLoginByAccount[e.Account] = e.Last.Add(time.Millisecond)
 		}
 
-		// LastLogin is the last login to this account or, if there was none, to any account. One from after the event
-		// is kept as a login to any account, and one from before it as a login to this account.
+		// e.LastLogin is the user's last login to the event's account or, if there was none, to any account. We can't
+		// tell which, so file it where it can't fake a recovery.
 		switch {
-		case e.LastLogin.After(e.Last) && e.LastLogin.After(h.lastLogin):
-			h.lastLogin = e.LastLogin
-		case e.LastLogin.Before(e.Last) && e.LastLogin.After(h.connectedAt[e.Account]):
-			h.connectedAt[e.Account] = e.LastLogin
+		case e.LastLogin.After(e.Last) && e.LastLogin.After(user.lastLoginAnywhere): // after the event: don't claim that it was to this account
+			user.lastLoginAnywhere = e.LastLogin
+		case e.LastLogin.Before(e.Last) && e.LastLogin.After(user.lastLoginByAccount[e.Account]): // before the event: harmless under this account
+			user.lastLoginByAccount[e.Account] = e.LastLogin
 		}
 
+		// Store the event, or combine it with our own record of it.
 		e.Recovered = false // recomputed when the event is read
-		if i := slices.IndexFunc(h.events, e.isSameAs); i >= 0 {
-			h.events[i] = combine(h.events[i], e)
+		if i := slices.IndexFunc(user.events, e.isSameAs); i >= 0 {
+			user.events[i] = combine(user.events[i], e)
 			continue
 		}
-		h.insert(e)
+		user.insert(e)
 	}
 }
 

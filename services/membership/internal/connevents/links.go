@@ -75,15 +75,21 @@ func needsNewToken(e bus.ConnectionEvent) bool {
 	return false
 }
 
-// isLeafEvent reports whether e concerns a leaf node, which is recognized by its login token.
+// isLeafEvent reports whether the connection in e came from a leaf node. Leaf nodes log in with a special kind of
+// token, so it looks up the token that was used.
 func isLeafEvent(state access.State, e event) bool {
 	key, err := bus.ParseUserKey(e.User)
 	if err != nil {
 		return false
 	}
+
+	// An unknown user or token yields a zero value, whose Leaf is false.
 	u, _, _ := state.User(key)
 	token, _ := u.LoginToken(e.Token)
-	return token.Leaf && e.Reason != "leaf_token" // that reason means that an ordinary client used the token
+
+	// The exception is the rejection "leaf_token", which means "this is a leaf node's token, but you are an ordinary
+	// client".
+	return token.Leaf && e.Reason != "leaf_token"
 }
 
 // isFailingLink reports whether disconnect e shows a leaf node connection that fails repeatedly. The count alone isn't

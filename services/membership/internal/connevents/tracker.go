@@ -73,34 +73,38 @@ func New(cfg Config) (*Tracker, error) {
 	return t, nil
 }
 
-// Run does the Tracker's background work until ctx is canceled. It records each connection that was closed by force
-// (kicked), once the auth service's reason for that is known. At startup and after each outage, it also exchanges
-// events with the other nodes.
+// Run does the Tracker's background work until ctx is canceled. It has two jobs:
+//   - It records each connection that was closed by force (kicked), once the auth service's reason for that is known.
+//   - At startup and after each outage, it exchanges events with the other nodes, because either side may have missed
+//     some.
 func (t *Tracker) Run(ctx context.Context) {
-	isCaughtUp := false
-	var shareAt time.Time
-	reconnects := uint64(0)
+	hasRequestedEvents := false // since the last outage
+	var sendOursAt time.Time    // zero if nothing is to be sent
+	knownReconnects := uint64(0)
 
 	for stream.Pause(ctx, connreport.Interval) == nil {
 		for _, e := range t.kicks.takeResolved(t.cfg.Now()) {
 			t.events.add(e)
 		}
 
-		// Without a lease (a recent confirmation from a quorum), or across a reconnect, this node may have missed
-		// events.
+		// Detect an outage: this node has no lease (a recent confirmation from a quorum), or its connection has broken.
 		_, hasLease := t.cfg.View.Lease()
-		if n := t.cfg.Conn.Stats().Reconnects; !hasLease || n != reconnects {
-			reconnects = n
-			isCaughtUp = false
+		if n := t.cfg.Conn.Stats().Reconnects; !hasLease || n != knownReconnects {
+			knownReconnects = n
+			hasRequestedEvents = false
 		}
 
-		// A lease shows that a peer is reachable. Request the peers' events first, and send ours a little later.
-		if hasLease && !isCaughtUp {
-			isCaughtUp = t.cfg.Conn.Publish(requestPrefix+t.cfg.Node, nil) == nil
-			shareAt = t.cfg.Now().Add(shareDelay)
+		// With a lease, the outage is over. Request the peers' events now. If publishing fails, the next round tries
+		// again.
+		if hasLease && !hasRequestedEvents {
+			hasRequestedEvents = t.cfg.Conn.Publish(requestPrefix+t.cfg.Node, nil) == nil
+			sendOursAt = t.cfg.Now().Add(shareDelay)
 		}
-		if hasLease && !shareAt.IsZero() && t.cfg.Now().After(shareAt) {
-			shareAt = time.Time{}
+
+		// Send our own events a little later. A lease needs only one peer, and by then this node has routes to all of
+		// them.
+		if hasLease && !sendOursAt.IsZero() && t.cfg.Now().After(sendOursAt) {
+			sendOursAt = time.Time{}
 			t.sendEventsToAll()
 		}
 	}

@@ -12,8 +12,8 @@ import (
 // only another minute.
 var doctorPattern = regexp.MustCompile(`^doctor-[0-9a-f]{8}-(in|out)$`)
 
-// addUser lists the upcoming expiries of an active user: login tokens, the user itself, account grants and room
-// memberships.
+// addUser adds to the list of upcoming expiries everything of u's that will expire: login tokens, the user itself,
+// account grants and room memberships. It skips users who are inactive or can't connect.
 func (l *lister) addUser(u bus.User) {
 	if !u.Kind().MayConnect() || !u.ActiveAt(l.state.Now) || doctorPattern.MatchString(string(u.Handle)) { // doctorPattern matches the test users of "unibusctl doctor"
 		return
@@ -21,7 +21,8 @@ func (l *lister) addUser(u bus.User) {
 	l.addTokens(u)
 
 	lastSeen := l.presence.LastSeen(u.Key)
-	// Hosts in a fleet disappear all the time, and their users are meant to expire afterwards.
+	// Don't warn about a fleet host that hasn't been seen for a week (minNotice). Hosts are retired all the time, and
+	// expiry is how their users get cleaned up.
 	if u.Kind().IsHost() && l.state.Now.Sub(lastSeen) > minNotice {
 		return
 	}
@@ -109,17 +110,21 @@ func grantHeldSince(u bus.User, g bus.AccountGrant, now time.Time) time.Time {
 	return since
 }
 
-// addMemberships lists u's memberships of active rooms that have an expiry.
+// addMemberships adds u's expiring room memberships to the list of upcoming expiries. use says whether the user has
+// been seen lately.
 func (l *lister) addMemberships(u bus.User, use usage) {
 	for _, m := range l.state.MembershipsOf(u.Key) {
 		if m.Status != bus.Present || m.ExpiresAt == nil || !l.isActiveRoom(m.Room) {
 			continue
 		}
 
-		period := validity{m.AddedAt, *m.ExpiresAt, use}
-		// If the user has a permanent role too (Afterwards), this is a temporary promotion, and no record says when it
-		// began. For a person, it is usually an on-call shift. Give it a length of zero, because short-lived access
-		// gets no warning.
+		period := validity{m.AddedAt /* from */, *m.ExpiresAt /* until */, use}
+		// l.add decides from the length of the period whether to warn: access that was meant to be brief gets no
+		// warning.
+		//
+		// A person with a role to fall back on (Afterwards) has only been promoted for a while, usually for an on-call
+		// shift. That should count as brief, but AddedAt is when they joined the room, and no record says when the
+		// shift began. So make the period empty.
 		if m.Afterwards != "" && !u.Kind().IsMachine() {
 			period.from = period.until
 		}

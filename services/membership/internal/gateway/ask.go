@@ -216,47 +216,54 @@ func (g *Gateway) handleLiveResponse(m *nats.Msg) {
 	g.live.metrics.responses[liveResultOf(g.relayResponse(m))].Inc()
 }
 
-// relayResponse authorizes a response to a live (request-reply) request and forwards it to the requester's inbox. The
-// response arrives on reply.<origin>._answer.<node>.<ticket>, where origin is a room or a user's nkey, and the ticket
-// is the encrypted record of who asked. The server has already checked that the publisher is a writer in that room, or
-// is that user.
+// relayResponse passes the response to a request in a room on to the requester's inbox, after checking that both sides
+// still have access. The response's subject is:
+//
+//	reply.<origin>._answer.<node>.<ticket>
+//
+// origin is the responder's nkey, or the room's name for an anonymous response. The server has already checked that the
+// publisher is that user, or a writer in that room. The ticket is an encrypted record of the request: who asked, where,
+// and their inbox.
 func (g *Gateway) relayResponse(m *nats.Msg) error {
 	now := g.cfg.Now()
-	origin, _, _ := strings.Cut(strings.TrimPrefix(m.Subject, "reply."), ".")
-	t, ok := g.live.tickets.open(m.Subject[strings.LastIndexByte(m.Subject, '.')+1:], now)
+	origin, _, _ := strings.Cut(strings.TrimPrefix(m.Subject, "reply."), ".")                    // the second token
+	request, ok := g.live.tickets.open(m.Subject[strings.LastIndexByte(m.Subject, '.')+1:], now) // the last token
 	if !ok {
 		return errUnknownTicket
 	}
 
-	// A responder either identifies itself with its nkey, or responds anonymously under the room's name.
-	isNamed := origin != string(t.room)
-	if isNamed {
+	// If origin isn't the request's room, it must be the nkey of a user who may read the request.
+	hasResponderKey := origin != string(request.room)
+	if hasResponderKey {
 		responder, err := g.senders.Key(origin)
 		if err != nil {
-			return bus.E(bus.Forbidden, "the response must be sent in the same room as the request")
+			return bus.E(bus.Forbidden, "the response must be sent in the same room as the request") // not an nkey, so it is another room's name
 		}
-		if topics, err := g.checkWriter(responder, t.room); err != nil || !topics.MaySubscribe(t.topic) {
-			return cmp.Or(err, error(errTopicForbidden))
+		if topics, err := g.checkWriter(responder, request.room); err != nil || !topics.MaySubscribe(request.topic) {
+			return cmp.Or(err, error(errTopicForbidden)) // err if the user is no writer, or else the topic is the problem
 		}
 	}
 
 	// The requester may have lost access since sending the request.
-	if topics, err := g.checkWriter(t.requester, t.room); err != nil || !topics.MayPublish(t.topic) {
+	if topics, err := g.checkWriter(request.requester, request.room); err != nil || !topics.MayPublish(request.topic) {
 		return cmp.Or(err, error(errTopicForbidden))
 	}
-	if !g.live.allowResponse(t, origin, m.Size(), now) {
+	if !g.live.allowResponse(request, origin, m.Size(), now) {
 		return errTooManyRequests
 	}
-	if isNoRespondersStatus(m, isNamed) {
-		g.rejectRequest(t, errNoResponders)
+
+	// If nobody subscribes to the request, nats-server itself responds with status 503. It never has a key, so a
+	// responder with one can't fake that.
+	if isServerNoRespondersReport(m, hasResponderKey) {
+		g.rejectRequest(request, errNoResponders)
 		return errNoResponders
 	}
 
 	send := func(header nats.Header, data []byte) error {
-		if isNamed {
+		if hasResponderKey {
 			header = withHeader(header, bus.ResponderHeader, origin)
 		}
-		return g.publishLive(&nats.Msg{Subject: t.inbox, Header: header, Data: data})
+		return g.publishLive(&nats.Msg{Subject: request.inbox, Header: header, Data: data})
 	}
 	header, err := relayedHeaders(m.Header)
 	if err == nil {
@@ -283,10 +290,10 @@ func (l *liveRequests) allowResponse(t ticket, origin string, size int, now time
 	return l.responseLimit.allow(origin, size, now)
 }
 
-// isNoRespondersStatus reports whether m is the server's report that nobody subscribes to a request. isNamed says that
+// isServerNoRespondersReport reports whether m is the server's report that nobody subscribes to a request. isNamed says that
 // the responder identified itself. The server never does that, so a named responder can't use these headers to cut
 // short a request that went to many hosts.
-func isNoRespondersStatus(m *nats.Msg, isNamed bool) bool {
+func isServerNoRespondersReport(m *nats.Msg, isNamed bool) bool {
 	return !isNamed && len(m.Data) == 0 && m.Header.Get("Status") == "503" && m.Header.Get("Nats-Subject") != ""
 }
 

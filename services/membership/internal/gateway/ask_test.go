@@ -163,7 +163,7 @@ func TestLiveRequestsAreRateLimited(t *testing.T) {
 // A named response that looks like the server's "no responders" is an ordinary one, and loses the header that clients trust.
 func TestNamedResponseIsNeverNoResponders(t *testing.T) {
 	m := &nats.Msg{Header: nats.Header{"Status": {"503"}, "Nats-Subject": {"ask.ops.U.ping"}}}
-	if isNoRespondersStatus(m, true) || !isNoRespondersStatus(m, false) {
+	if isServerNoRespondersReport(m, true) || !isServerNoRespondersReport(m, false) {
 		t.Error("only an unnamed response may mean that nobody subscribes")
 	}
 	if relayed, err := relayedHeaders(m.Header); err != nil || len(relayed) != 0 {

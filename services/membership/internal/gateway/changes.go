@@ -44,8 +44,11 @@ func (g *Gateway) HandleLease(held bool) {
 	notify(g.leaseCh)
 }
 
-// HandleChange enforces a change that the View has applied, and calls done when it has finished. It stops deliveries to
-// users who lost access to a room, and moves consumers after a key rotation. It does not block.
+// HandleChange enforces a change to users or rooms on the rooms' JetStream consumers. It does not block. It calls done
+// exactly once, when the work is finished, which lets this node acknowledge the change.
+//
+// The work is to "fence" rooms: to go through a room's consumers, and stop those that could deliver to someone without
+// access. There are three cases: somebody may have lost access, a user has a new key, or there is nothing to do.
 func (g *Gateway) HandleChange(change access.Change, done func(lease.EnforcementResult)) {
 	state := g.cfg.View.State()
 	before := g.fences.previousState
@@ -54,18 +57,20 @@ func (g *Gateway) HandleChange(change access.Change, done func(lease.Enforcement
 	isRepeat := g.fences.repeats.isRepeat(state, change) // the change rewrites a membership without altering it
 
 	switch rooms := roomsToFence(before, state, change); {
-	case len(rooms) > 0: // fence the rooms: stop their deliveries to users who lost access
-		// The writer of the change waits for this node at most until the current lease expires. After that, the change
-		// may count as confirmed, so from then on (blockAt) the room stores no messages until the fence is done.
-		// Without a lease, that time has already come.
-		deadline, held := g.cfg.View.Lease()
-		if !held {
+	case len(rooms) > 0: // somebody may have lost access to these rooms
+		// The writer of the change waits for this node only until the node's lease expires. After that deadline, the
+		// removal may be reported as confirmed. So if the fence isn't done by then, the room must stop storing
+		// messages, which could otherwise reach the removed user. Without a lease, the deadline has already passed.
+		deadline, hasLease := g.cfg.View.Lease()
+		if !hasLease {
 			deadline = state.Now
 		}
 
 		var results []<-chan error
 		for _, room := range rooms {
-			results = append(results, g.fences.add(room, fenceRequest{cancelPulls: !isRepeat, blockAt: deadline, isLate: !held}))
+			// The user may have pull requests waiting at shared consumers, so cancel those. A repeated change can skip
+			// that, because the original did it.
+			results = append(results, g.fences.add(room, fenceRequest{cancelPulls: !isRepeat, stopStoringAt: deadline, mayBeConfirmed: !hasLease}))
 		}
 
 		go func() {
@@ -74,7 +79,8 @@ func (g *Gateway) HandleChange(change access.Change, done func(lease.Enforcement
 			done(lease.EnforcementResult{Unproven: err != nil})
 		}()
 		return
-	case state.Level >= stream.Level8 && change.Room == "" && user.RotatedTo != nil: // a key rotation: a fence also moves consumers to the new key
+	// A user has a new key. Consumers are named after their owner's key, and a fence also moves them to the new name.
+	case state.Level >= stream.Level8 && change.Room == "" && user.RotatedTo != nil:
 		var results []<-chan error
 		for _, m := range state.MembershipsOf(*user.RotatedTo) {
 			if hasConsumers(state, m.Room) {
@@ -82,13 +88,14 @@ func (g *Gateway) HandleChange(change access.Change, done func(lease.Enforcement
 			}
 		}
 		go func() {
-			// A failure is harmless, because the old key cannot connect.
+			// Wait only briefly, and well within the lease period that the writer allows us. A failure is harmless,
+			// because the old key cannot connect.
 			_ = g.waitForFences(state.Now.Add(min(moveTimeout, g.cfg.View.Config().Lease/2)), results...)
 			done(lease.EnforcementResult{})
 		}()
 		return
 	}
-	done(lease.EnforcementResult{})
+	done(lease.EnforcementResult{}) // nothing to do
 }
 
 // hasConsumers reports whether a room may have user consumers: it is durable and not encrypted. A room whose record is
@@ -118,19 +125,23 @@ func roomsToFence(before *access.State, state access.State, c access.Change) []b
 	return slices.DeleteFunc(rooms, func(room bus.RoomID) bool { return !hasConsumers(state, room) })
 }
 
-// needsFence reports whether change c may have taken away somebody's permission to receive deliveries in c.Room, so
-// that the room's consumers must be checked (fenced). before is the state at the previous change, or nil if unknown.
+// needsFence reports whether change c may have taken away somebody's permission to receive messages in c.Room. If so,
+// the room must be "fenced": its consumers are checked, and stopped where necessary. state includes the change. before
+// is the state at the previous change, or nil if unknown.
 func needsFence(before *access.State, state access.State, c access.Change) bool {
+	// A change to a user needs no fence. A user who is revoked or suspended loses the whole connection.
 	if c.Room == "" {
-		return false // the change is to a user, not a room; one who may not connect can't receive anything
+		return false
 	}
-	if c.User == (bus.UserKey{}) { // a change to the room itself
+
+	// A change to the room itself matters if the room is no longer active.
+	if c.User == (bus.UserKey{}) {
 		room, _, _ := state.Room(c.Room)
 		return room.Status != bus.RoomActive
 	}
 
-	// The change is to a membership. A writer without topic limits may receive everything, and a revoked user can't
-	// connect.
+	// The change is to a membership. Nothing was lost if the user may now receive everything, as a writer without topic
+	// limits. A revoked user can't connect at all.
 	role := roleIn(state, c.Room, c.User)
 	membership, _, _ := state.Membership(c.Room, c.User)
 	user, _, _ := state.User(c.User)
@@ -139,15 +150,17 @@ func needsFence(before *access.State, state access.State, c access.Change) bool 
 		return false
 	}
 
-	// Otherwise the user may have lost something if they were a member before, or their topic limits have changed.
+	// The user now has limited access or none. That may be a loss if they were a member before. TopicsChangedAt shows
+	// the same from the record alone: an earlier membership had other topics.
 	mayHaveBeenMember := before == nil || roleIn(*before, c.Room, c.User) != ""
 	hasChangedTopics := role != "" && membership.Topics != nil && membership.TopicsChangedAt != nil
 	if mayHaveBeenMember || hasChangedTopics {
 		return true
 	}
 
-	// The user wasn't a member before. Fence anyway if the record is a removal, because writing a removal again is how
-	// it is confirmed after a failure.
+	// The user wasn't a member before either. But if confirming a removal fails, the writer stores the same removal
+	// again, and expects a fence for it. A record without a role is a removal, unless it is an open or declined
+	// invitation.
 	return role == "" && membership.Status != bus.Invited && membership.Status != bus.Declined
 }
 
@@ -189,27 +202,34 @@ func (g *Gateway) handleFenceRequest(ctx context.Context, room bus.RoomID) error
 	return g.waitForFences(g.cfg.Now().Add(fenceRequestTimeout), g.fences.add(room, fenceRequest{cancelPulls: true}))
 }
 
-// fenceBeforeExpiries stops deliveries to users whose temporary membership is about to expire. For each affected room,
-// it queues a check of the consumers (a "fence") expiryMargin before the expiry. It runs until ctx is canceled.
+// fenceBeforeExpiries makes sure that a temporary member receives nothing after their membership expires. An expiry
+// writes no change to react to, so it acts ahead of time. expiryMargin (2 s) before each expiry, it queues a "fence" of
+// the room, which stops the consumers of users without access. It runs until ctx is canceled.
 func (g *Gateway) fenceBeforeExpiries(ctx context.Context) {
 	const interval = time.Second
-	scheduled := map[access.ExpiredMembership]bool{}
+	scheduled := map[access.ExpiredMembership]bool{} // the memberships that already have a timer
 	for {
-		// Look ahead by expiryMargin plus two intervals, and start one timer for each membership that will have expired
-		// by then. scheduled holds those that already have a timer.
-		state := g.stateAfterMargin()
+		// Find the upcoming expiries by setting the clock of a copy of the state forward, and asking which memberships
+		// have expired. stateInExpiryMargin is already expiryMargin ahead. Add two intervals, so that each timer is
+		// started before it is due.
+		state := g.stateInExpiryMargin()
 		state.Now = state.Now.Add(2 * interval)
 		upcoming := map[access.ExpiredMembership]bool{}
-		for _, expiry := range state.ExpiredMemberships() {
-			upcoming[expiry] = true
-			if scheduled[expiry] {
+		for _, membership := range state.ExpiredMemberships() {
+			upcoming[membership] = true
+			if scheduled[membership] {
 				continue
 			}
-			time.AfterFunc(expiry.At.Sub(g.cfg.Now())-expiryMargin+time.Millisecond, func() {
-				// The membership may have been extended since the timer was started.
-				if state := g.stateAfterMargin(); state.IsExpiryPending(expiry) {
-					for _, room := range roomsToFence(nil, state, access.Change{Room: expiry.Room, User: expiry.User}) {
-						g.fences.add(room, fenceRequest{cancelPulls: true, blockAt: expiry.At}) // if the fence isn't done by the expiry, the room stores no messages until it is
+
+			// Fire expiryMargin before the expiry. The extra millisecond makes sure that the membership then counts as
+			// expired in stateInExpiryMargin.
+			time.AfterFunc(membership.At.Sub(g.cfg.Now())-expiryMargin+time.Millisecond, func() {
+				// Check that it still expires, because it may have been extended since the timer was started.
+				if state := g.stateInExpiryMargin(); state.IsExpiryPending(membership) {
+					for _, room := range roomsToFence(nil, state, access.Change{Room: membership.Room, User: membership.User}) {
+						// Also cancel the pull requests that the user may have waiting. If the fence isn't done by the
+						// expiry, the room stores no messages until it is.
+						g.fences.add(room, fenceRequest{cancelPulls: true, stopStoringAt: membership.At})
 					}
 				}
 			})

@@ -18,35 +18,38 @@ import (
 // messages in the room, so the consumer that it has kept receives nothing new from it.
 var errClockUnconfirmed = errors.New("a membership has expired by this node's clock, but no other node agrees about the time")
 
-// withoutUnconfirmedExpiries protects consumers from a fast clock. It removes from names those that would be deleted
-// only because a membership has expired by this node's clock, unless another node agrees about the time. isPostponed
-// reports whether it removed any.
+// withoutUnconfirmedExpiries keeps a node with a fast clock from deleting consumers too early. toDelete lists the
+// consumers whose owners have no access according to state. Where the only reason is that a membership has expired,
+// another node must agree about the time. Otherwise those consumers are left out of the result, and isPostponed is
+// true.
 func (g *Gateway) withoutUnconfirmedExpiries(
-	ctx context.Context, state access.State, room bus.RoomID, names []consumerName,
-) (rest []consumerName, isPostponed bool) {
-	rest = slices.DeleteFunc(slices.Clone(names), func(name consumerName) bool { return isDroppedByClock(state, room, name) })
-	if len(rest) == len(names) {
-		return names, false
+	ctx context.Context, state access.State, room bus.RoomID, toDelete []consumerName,
+) (safeToDelete []consumerName, isPostponed bool) {
+	safeToDelete = slices.DeleteFunc(slices.Clone(toDelete), func(name consumerName) bool { return isDroppedByClock(state, room, name) })
+	if len(safeToDelete) == len(toDelete) {
+		return toDelete, false // no deletion depends on the clock
 	}
-	// Delete them after all if another node agrees with this node's clock. That agreement is about the clock as it is
-	// now, so it doesn't apply to state.Now if the clock has been set back since then. Round(0) makes the comparison
-	// use the wall clock.
-	if g.isClockConfirmed(ctx) && !g.stateAfterMargin().Now.Before(state.Now.Round(0)) {
-		return names, false
+	// All of them may go if another node agrees with our clock, and the clock hasn't been set back since state was
+	// taken. It might have been fast then, and been corrected since.
+	//
+	// state.Now is deliberately expiryMargin ahead, so compare it with a fresh state that is too. Round(0) makes that a
+	// comparison of wall clocks.
+	if g.isClockConfirmed(ctx) && !g.stateInExpiryMargin().Now.Before(state.Now.Round(0)) {
+		return toDelete, false
 	}
-	return rest, true
+	return safeToDelete, true
 }
 
 // isDroppedByClock reports whether a consumer is due to be deleted only because a membership has expired by this node's
 // clock. That is the case if it would be kept when expiries are ignored.
 func isDroppedByClock(state access.State, room bus.RoomID, name consumerName) bool {
-	if action, _ := chooseFenceAction(state, room, name); action != dropConsumer {
+	if action, _ := decideConsumerFate(state, room, name); action != dropConsumer {
 		return false
 	}
 
 	// Decide again at the zero time, when no membership has expired yet.
 	state.Now = time.Time{}
-	action, _ := chooseFenceAction(state, room, name)
+	action, _ := decideConsumerFate(state, room, name)
 	return action != dropConsumer
 }
 

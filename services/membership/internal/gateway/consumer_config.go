@@ -255,7 +255,7 @@ func (info *consumerInfo) forClient() *consumerInfo {
 		_, *name, _ = strings.Cut(*name, "~") // the server's name is "<owner>~<name>"
 	}
 	out.Config.startPosition = info.Config.originalStart()
-	out.Config.setFilters(info.Config.creatorFilters(info.Name)) // hide the filters that unibus added
+	out.Config.setFilters(info.Config.filtersWithoutRetries(info.Name)) // hide the filters that unibus added
 	out.Config.Metadata = maps.Clone(out.Config.Metadata)
 	delete(out.Config.Metadata, startMetadata)
 	return &out

@@ -93,9 +93,12 @@ func (g *Gateway) attemptCreation(ctx context.Context, user bus.UserKey, call *a
 	return info.forClient(), nil
 }
 
-// findOrAllowNew returns the existing consumer with the given name. If there is none, it checks that a new one may be
-// created: it returns nil, nil if so, and an error if a quota or rate limit forbids it. inFlight lists the other
-// consumers that this node is creating in the room, which count toward the quotas.
+// findOrAllowNew prepares a user's request to create a consumer. There are three outcomes:
+//   - The consumer exists: it returns its info.
+//   - It doesn't exist, and may be created: it returns nil, nil.
+//   - A quota or rate limit forbids a new one: it returns an error.
+//
+// inFlight lists the other consumers that this node is creating in the room, which count toward the quotas.
 func (g *Gateway) findOrAllowNew(
 	ctx context.Context, user bus.UserKey, call *apiCall, name consumerName, inFlight []consumerName,
 ) (*consumerInfo, error) {
@@ -106,12 +109,12 @@ func (g *Gateway) findOrAllowNew(
 
 	exists := slices.Contains(names, name)
 
-	// A consumer's name includes its owner's key, so after a key rotation the consumer is moved to a new name. If a
-	// move to this name is still due, do it now, or the consumer's position would be lost. chooseFenceAction decides
-	// whether a consumer is kept, deleted or moved.
-	for _, old := range names {
-		if action, successor := chooseFenceAction(g.stateAfterMargin(), call.room, old); action == moveConsumer && successor == name {
-			if err := g.moveConsumer(ctx, call.room, old, successor); err != nil {
+	// The consumer may still exist under an old name. A name includes its owner's key, so after a key rotation the
+	// consumer is moved to a new one. If that move is still due, do it now, because a new consumer would lose the
+	// position. (The state's clock runs expiryMargin ahead, as for all of the gateway's access decisions.)
+	for _, other := range names {
+		if action, successor := decideConsumerFate(g.stateInExpiryMargin(), call.room, other); action == moveConsumer && successor == name {
+			if err := g.moveConsumer(ctx, call.room, other, successor); err != nil {
 				return nil, err
 			}
 			exists = true
@@ -119,11 +122,14 @@ func (g *Gateway) findOrAllowNew(
 	}
 
 	if exists {
+		// Return the info, or the error from fetching it. If the consumer turns out to have been deleted just now,
+		// treat it as new.
 		if info, err := g.consumerInfo(ctx, call.room, name); !isGone(err) {
 			return info, err
 		}
 	}
 
+	// The consumer is new, so apply the limits.
 	if !g.limits.creations.allow(user, g.cfg.Now()) {
 		return nil, errRateLimit
 	}

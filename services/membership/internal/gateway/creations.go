@@ -57,9 +57,9 @@ type sentCreation struct {
 // mayAppear reports whether the consumer may still be created.
 func (c unlistedConsumer) mayAppear() bool { return len(c.unanswered) > 0 }
 
-// asOf returns c without the creations that can no longer take effect. Each creation has its own deadline, so that a
+// withoutExpiredRequests returns c without the creations that can no longer take effect. Each creation has its own deadline, so that a
 // later request does not prolong an earlier one.
-func (c unlistedConsumer) asOf(now time.Time) unlistedConsumer {
+func (c unlistedConsumer) withoutExpiredRequests(now time.Time) unlistedConsumer {
 	c.unanswered = slices.DeleteFunc(slices.Clone(c.unanswered), func(s sentCreation) bool { return now.After(s.until) })
 	return c
 }
@@ -73,7 +73,7 @@ func (t *creationTracker) lockOwner(ctx context.Context, room bus.RoomID, owner 
 		released, isLocked := t.owners[key]
 		if !isLocked {
 			released = make(chan struct{})
-			setEntry(&t.owners, key, released)
+			setInLazyMap(&t.owners, key, released)
 			t.mu.Unlock()
 			return func() {
 				t.mu.Lock()
@@ -96,9 +96,9 @@ func (t *creationTracker) lockOwner(ctx context.Context, room bus.RoomID, owner 
 type creationOutcome int
 
 const (
-	notSent    creationOutcome = iota // the gateway itself rejected the request
-	answered                          // the consumer may exist, although the server does not list it yet
-	unanswered                        // the consumer may still appear later
+	notSent     creationOutcome = iota // the gateway itself rejected the request
+	gotResponse                        // the consumer may exist, although the server does not list it yet
+	noResponse                         // the consumer may still appear later
 )
 
 // outcomeOf classifies a consumer CREATE request that ended with err: it was never sent, it got no response and so may
@@ -108,14 +108,17 @@ func outcomeOf(err error) creationOutcome {
 	case errors.Is(err, errUnencodable):
 		return notSent
 	case err != nil && !isRejected:
-		return unanswered
+		return noResponse
 	}
-	return answered
+	return gotResponse
 }
 
-// begin registers that this node is creating a consumer, and returns the other consumers that it is creating in the
-// room. The caller must call finish afterwards, which remembers for listingDelay that the consumer may exist although
-// the server doesn't list it.
+// begin registers that this node is about to ask the server to create a consumer. That matters when a user is removed
+// from the room: all of their consumers must be stopped, but the server's list can lack a new one for up to
+// listingDelay.
+//
+// It returns the other consumers that this node is creating in the room. The caller must call finish with the time and
+// the outcome of its request.
 func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []consumerName, finish func(time.Time, sentCreation)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -126,17 +129,20 @@ func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []co
 	}
 
 	creation := &pendingCreation{room, name, make(chan struct{})}
-	setEntry(&t.inFlight, creation, struct{}{})
+	setInLazyMap(&t.inFlight, creation, struct{}{})
 
 	return others, func(now time.Time, sent sentCreation) {
 		sent.until = now.Add(listingDelay)
 		switch sent.outcome {
-		case answered:
-			t.remember(room, name, now, unlistedConsumer{until: sent.until})
-		case unanswered:
-			t.remember(room, name, now, unlistedConsumer{sent.until, []sentCreation{sent}}) // the request is kept too, because it may still create the consumer
+		case gotResponse: // the consumer may exist, although the server doesn't list it yet
+			t.rememberUnlisted(room, name, now, unlistedConsumer{until: sent.until})
+		case noResponse:
+			// The request may still create the consumer later, so keep the request too.
+			t.rememberUnlisted(room, name, now, unlistedConsumer{sent.until, []sentCreation{sent} /* requests without a response */})
 		case notSent:
-			// Remember nothing, or a member could slow down their own removal with thousands of rejected requests.
+			// The gateway rejected the request itself, so no consumer can exist. Every remembered name has to be
+			// checked during a removal, so remembering these would let a member delay theirs with thousands of bad
+			// requests.
 		}
 
 		t.mu.Lock()
@@ -146,17 +152,20 @@ func (t *creationTracker) begin(room bus.RoomID, name consumerName) (others []co
 	}
 }
 
-// remember records that a consumer may exist until c.until even if the server does not list it, so that it is still
-// checked when a user is removed from the room.
-func (t *creationTracker) remember(room bus.RoomID, name consumerName, now time.Time, c unlistedConsumer) {
+// rememberUnlisted records that a consumer may exist until entry.until, even if the server does not list it. It is then
+// still checked when a user is removed from the room.
+func (t *creationTracker) rememberUnlisted(room bus.RoomID, name consumerName, now time.Time, entry unlistedConsumer) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	names := t.unlisted[room]
+	roomEntries := t.unlisted[room] // by consumer name; nil if the room has none yet
 
-	// Keep the consumer's earlier requests that got no response and may still create it.
-	c.unanswered = append(names[name].asOf(now).unanswered, c.unanswered...)
-	setEntry(&names, name, c)
-	setEntry(&t.unlisted, room, names)
+	// entry replaces any earlier one for this consumer. Carry over the earlier creation requests that got no response
+	// and can still take effect.
+	entry.unanswered = append(roomEntries[name].withoutExpiredRequests(now).unanswered, entry.unanswered...)
+
+	// Both maps are created on first use, so store the inner one again in case it is new.
+	setInLazyMap(&roomEntries, name, entry)
+	setInLazyMap(&t.unlisted, room, roomEntries)
 }
 
 // forget records that a consumer is gone.
@@ -201,14 +210,14 @@ func (t *creationTracker) await(ctx context.Context, room bus.RoomID, now time.T
 	unlisted := map[consumerName]unlistedConsumer{}
 	for name, c := range t.unlisted[room] {
 		if !now.After(c.until) {
-			unlisted[name] = c.asOf(now)
+			unlisted[name] = c.withoutExpiredRequests(now)
 		}
 	}
 	return unlisted, nil
 }
 
-// setEntry sets an entry of a map, and makes the map if it is nil.
-func setEntry[K comparable, V any](m *map[K]V, key K, value V) {
+// setInLazyMap sets an entry of a map, and makes the map if it is nil.
+func setInLazyMap[K comparable, V any](m *map[K]V, key K, value V) {
 	if *m == nil {
 		*m = map[K]V{}
 	}

@@ -9,7 +9,7 @@ import (
 func TestOnlySentCreationsAreRemembered(t *testing.T) {
 	var tracker creationTracker
 	now := time.Now()
-	for name, outcome := range map[string]creationOutcome{"refused": notSent, "made": answered, "late": unanswered} {
+	for name, outcome := range map[string]creationOutcome{"refused": notSent, "made": gotResponse, "late": noResponse} {
 		_, finish := tracker.begin("ops", consumerName{"U", name})
 		finish(now, sentCreation{outcome: outcome})
 	}
@@ -24,7 +24,7 @@ func TestOnlySentCreationsAreRemembered(t *testing.T) {
 func TestUnansweredCreationsExpire(t *testing.T) {
 	var tracker creationTracker
 	name, began := consumerName{"U", "a"}, time.Now()
-	for i, outcome := range []creationOutcome{unanswered, answered, answered} {
+	for i, outcome := range []creationOutcome{noResponse, gotResponse, gotResponse} {
 		now := began.Add(time.Duration(i) * 6 * time.Second)
 		_, finish := tracker.begin("ops", name)
 		finish(now, sentCreation{outcome: outcome})

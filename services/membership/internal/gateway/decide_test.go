@@ -136,7 +136,7 @@ func TestJudgeConsumer(t *testing.T) {
 	next := accesstest.Key(t)
 	want := func(when string, name consumerName, want fenceAction) {
 		t.Helper()
-		got, heir := chooseFenceAction(r.State(), "ops", name)
+		got, heir := decideConsumerFate(r.State(), "ops", name)
 		if got != want || (want == moveConsumer && heir != (consumerName{next.NKey(), "x"})) {
 			t.Errorf("%s %s: %d to %s, want %d", name, when, got, heir, want)
 		}
@@ -193,7 +193,7 @@ func TestFenceQueue(t *testing.T) {
 	now := time.Now()
 	for _, isLate := range []bool{false, true} {
 		q := newFenceQueue()
-		result := q.add("ops", fenceRequest{cancelPulls: true, blockAt: now, isLate: isLate})
+		result := q.add("ops", fenceRequest{cancelPulls: true, stopStoringAt: now, mayBeConfirmed: isLate})
 		if q.finish("ops", q.pending["ops"], errConsumerMayAppear) || q.countBlocked(now) != 1 || q.countBlocked(now.Add(-time.Second)) != 0 {
 			t.Fatalf("after a failure: %+v", q.pending)
 		}

@@ -47,12 +47,12 @@ const (
 	moveConsumer // to the key that has replaced its owner's
 )
 
-// chooseFenceAction decides whether an existing consumer must be kept, deleted, or moved to its owner's new key after a
+// decideConsumerFate decides whether an existing consumer must be kept, deleted, or moved to its owner's new key after a
 // key rotation. For a move, successor is the consumer's new name. It is a pure function.
 //
 // A suspended or expired user keeps their consumers. Such a user has no connection in the NATS account that holds the
 // rooms (BUS), so nothing reaches them, and they continue from their position when their access is restored.
-func chooseFenceAction(state access.State, room bus.RoomID, name consumerName) (action fenceAction, successor consumerName) {
+func decideConsumerFate(state access.State, room bus.RoomID, name consumerName) (action fenceAction, successor consumerName) {
 	record, _, known := state.Room(room)
 	if name.isShared() {
 		// A shared consumer belongs to the room. Keep it if the room's record is missing or unreadable, because the
@@ -147,9 +147,9 @@ func withStepTimeout[T any](ctx context.Context, step func(context.Context) (T, 
 // another node may have created the consumer for a new member.
 func (g *Gateway) stateForFence(ctx context.Context, room bus.RoomID, names []consumerName) (access.State, error) {
 	// This state is slightly in the future, so that deliveries stop before a membership expires.
-	state := g.stateAfterMargin()
+	state := g.stateInExpiryMargin()
 	needsAction := func(name consumerName) bool {
-		action, _ := chooseFenceAction(state, room, name)
+		action, _ := decideConsumerFate(state, room, name)
 		return action != keepConsumer
 	}
 	if !slices.ContainsFunc(names, needsAction) {
@@ -158,7 +158,7 @@ func (g *Gateway) stateForFence(ctx context.Context, room bus.RoomID, names []co
 
 	return withStepTimeout(ctx, func(ctx context.Context) (access.State, error) {
 		err := g.cfg.View.Barrier(ctx)
-		return g.stateAfterMargin(), err
+		return g.stateInExpiryMargin(), err
 	})
 }
 
@@ -169,7 +169,7 @@ func (g *Gateway) stateForFence(ctx context.Context, room bus.RoomID, names []co
 func (g *Gateway) fenceConsumer(
 	ctx context.Context, state access.State, room bus.RoomID, name consumerName, cancelPulls bool, unlisted unlistedConsumer,
 ) error {
-	switch action, successor := chooseFenceAction(state, room, name); {
+	switch action, successor := decideConsumerFate(state, room, name); {
 	case action == dropConsumer:
 		return g.dropConsumer(ctx, room, name, unlisted.mayAppear())
 	case action == moveConsumer:
@@ -185,16 +185,18 @@ func (g *Gateway) fenceConsumer(
 	return nil
 }
 
-// dropConsumer deletes a consumer, and waits until its leader has stopped. The response to the deletion does not prove
-// that, because the gateways of all nodes send the deletion at the same time, and only one of them gets the leader's
-// response.
+// dropConsumer deletes a consumer, and waits until its leader has stopped delivering. The response to the deletion does
+// not prove that, because the gateways of all nodes send the deletion at the same time, and only one of them gets the
+// leader's response.
 //
-// mayAppear is true if an unanswered request may still create the consumer. If the server then has no such consumer to
-// delete, the result is errConsumerMayAppear.
+// mayAppear is true if a request to create the consumer got no response, and can still take effect. If there is no such
+// consumer to delete yet, the result is errConsumerMayAppear.
 func (g *Gateway) dropConsumer(ctx context.Context, room bus.RoomID, name consumerName, mayAppear bool) error {
+	// Once deleted, the consumer is gone from the server's list, although its leader may still be delivering. So put it
+	// on our own list of unlisted consumers, which later checks also go through, for up to lingerTimeout. A consumer
+	// that may appear is on that list already.
 	if !mayAppear {
-		// Keep checking this consumer until it is seen to stop, although the server will no longer list it.
-		g.creations.remember(room, name, g.cfg.Now(), unlistedConsumer{until: g.cfg.Now().Add(lingerTimeout)})
+		g.creations.rememberUnlisted(room, name, g.cfg.Now(), unlistedConsumer{until: g.cfg.Now().Add(lingerTimeout)})
 	}
 
 	_, err := withStepTimeout(ctx, func(ctx context.Context) (any, error) {
@@ -208,6 +210,8 @@ func (g *Gateway) dropConsumer(ctx context.Context, room bus.RoomID, name consum
 	case mayAppear:
 		return errConsumerMayAppear
 	}
+
+	// Either we deleted it, or it was already gone.
 	return g.awaitStopped(ctx, room, name)
 }
 
@@ -315,21 +319,23 @@ func (g *Gateway) moveConsumer(ctx context.Context, room bus.RoomID, old, succes
 	return err
 }
 
-// createSuccessor recreates the durable consumer info under the name successor, for its owner's new key, at the same
-// position. It does nothing if the successor already exists, or if the owner may no longer read the consumer's topics.
+// createSuccessor copies a durable consumer to a new name after its owner's key has been rotated, because consumer
+// names include that key. info describes the old consumer, and the copy starts at the same position. It does nothing if
+// the successor already exists, or if the owner may no longer read the consumer's topics.
 func (g *Gateway) createSuccessor(ctx context.Context, room bus.RoomID, info *consumerInfo, successor consumerName) error {
-	// Register the creation before authorizing it, so that a concurrent check for lost access finds the new consumer.
+	// Announce the creation before checking access. If the owner is removed meanwhile, the removal then finds the new
+	// consumer and stops it. On return, finish records whether a request was sent, and its outcome.
 	_, finish := g.creations.begin(room, successor)
 	var sent sentCreation
 	defer func() { finish(g.cfg.Now(), sent) }()
 
-	// The new key must still be allowed the consumer, and this node must hold its lease, without which its copy of the
-	// access records may be stale.
+	// Check that the new key may have this consumer. The lease guarantees that our copy of the access records is
+	// current. It must cover the whole check, so it is fetched before and validated after.
 	leaseExpiry, _ := g.cfg.View.Lease()
-	if action, _ := chooseFenceAction(g.stateAfterMargin(), room, successor); action != keepConsumer || !g.cfg.View.IsLeaseValid(leaseExpiry) {
-		return errNoLease
+	if action, _ := decideConsumerFate(g.stateInExpiryMargin(), room, successor); action != keepConsumer || !g.cfg.View.IsLeaseValid(leaseExpiry) {
+		return errNoLease // a general "cannot decide now; try again", also if access has just changed
 	}
-	if !mayKeepFilters(g.stateAfterMargin(), room, successor, &info.Config) {
+	if !mayKeepFilters(g.stateInExpiryMargin(), room, successor, &info.Config) {
 		return nil
 	}
 

@@ -24,12 +24,12 @@ const (
 // fenceRequest is a request to fence a room, that is, to stop its deliveries to users who have lost access. Only a
 // fence that starts after the request was made satisfies it.
 type fenceRequest struct {
-	cancelPulls bool      // also cancel the pulls that are waiting at shared consumers
-	blockAt     time.Time // from then on the recorder stores nothing in the room until the fence is done; zero: never
-	// isLate means that the user's removal may already have been confirmed. The recorder then stays blocked from
+	cancelPulls   bool      // also cancel the pulls that are waiting at shared consumers
+	stopStoringAt time.Time // from then on the recorder stores nothing in the room until the fence is done; zero: never
+	// mayBeConfirmed means that the user's removal may already have been confirmed. The recorder then stays blocked from
 	// storing in the room even if the fence fails because a consumer's leader does not respond.
-	isLate bool
-	done   chan error // gets one result
+	mayBeConfirmed bool
+	done           chan error // gets one result
 }
 
 // fenceQueue holds, for each room, the outstanding requests to stop deliveries to users who have lost access (to fence
@@ -74,7 +74,7 @@ func notify(ch chan struct{}) {
 
 // blocksRecorder reports whether any of the requests forbids storing messages in its room at this time.
 func blocksRecorder(requests []fenceRequest, now time.Time) bool {
-	return slices.ContainsFunc(requests, func(r fenceRequest) bool { return !r.blockAt.IsZero() && !now.Before(r.blockAt) })
+	return slices.ContainsFunc(requests, func(r fenceRequest) bool { return !r.stopStoringAt.IsZero() && !now.Before(r.stopStoringAt) })
 }
 
 // countBlocked returns the number of rooms in which storing messages is paused until deliveries to removed users have
@@ -90,26 +90,32 @@ func (q *fenceQueue) countBlocked(now time.Time) (rooms int) {
 	return rooms
 }
 
-// IsFenced reports whether the recorder, the service that stores messages, may store one in a room. It may if no
-// consumer of the room can deliver to a user whose removal may already have been confirmed. The result is valid only
-// while the View holds its lease.
+// IsFenced reports whether it is safe to store a new message in a room. "Fenced" means that removed users are shut out:
+// the room's consumers have been checked, and none can deliver to a user whose removal may have been reported as
+// complete. The result is valid only while this node holds its lease, the guarantee that its access records are
+// current.
 func (g *Gateway) IsFenced(room bus.RoomID) bool {
 	q := &g.fences
 	q.mu.Lock()
 	defer q.mu.Unlock()
 
-	// After the View has acquired its lease, every room must be checked once. This call queues those checks if
-	// necessary, and sets allRoomsQueued. The room is then safe unless one of its pending checks blocks the recorder.
+	// A node that has just got its lease may have missed removals, so it must check every room once. Queue those checks
+	// now, if nobody has yet.
 	g.requestAllFencesLocked()
+
+	// A pending check blocks storing only once its deadline has passed. Until then, the removal is still waiting for
+	// this node.
 	requests := q.pending[room]
 	return q.allRoomsQueued && (len(requests) == 0 || !blocksRecorder(requests, g.cfg.Now()))
 }
 
-// requestAllFencesLocked queues a check of every room's consumers, once each time the View acquires its lease. While
-// this node had no lease, removals were confirmed without it, and possibly without any gateway stopping the deliveries.
+// requestAllFencesLocked queues a "fence" for every room: a check that stops the consumers of users who have lost
+// access. That is needed each time this node gets its lease back. Without a lease, it wasn't waited for when users were
+// removed, and it can't assume that another node stopped their consumers.
+//
 // The caller must hold g.fences.mu.
 func (g *Gateway) requestAllFencesLocked() {
-	if g.fences.allRoomsQueued {
+	if g.fences.allRoomsQueued { // already done for this lease; the flag is cleared when the lease is lost
 		return
 	}
 	if _, held := g.cfg.View.Lease(); !held {
@@ -122,12 +128,11 @@ func (g *Gateway) requestAllFencesLocked() {
 		return
 	}
 
-	// Block storing in each room at once (blockAt), and keep it blocked until its check succeeds (isLate), because a
-	// removal may already have been confirmed. The check also cancels the pull requests that are waiting at shared
-	// consumers.
+	// A removal may already have been confirmed, so each room stops storing messages right now, until its fence has
+	// succeeded. The fence also cancels the pull requests that a removed user may have waiting at shared consumers.
 	for _, room := range state.DurableRooms() {
 		if room.Status == bus.RoomActive && !room.Encrypted {
-			g.fences.addLocked(room.ID, fenceRequest{cancelPulls: true, blockAt: state.Now, isLate: true})
+			g.fences.addLocked(room.ID, fenceRequest{cancelPulls: true, stopStoringAt: state.Now, mayBeConfirmed: true})
 		}
 	}
 }
@@ -204,11 +209,14 @@ func (g *Gateway) fenceUntilDone(ctx context.Context, room bus.RoomID, slots cha
 	}
 }
 
-// finish reports err, the result of one attempt to fence a room (to stop its deliveries to removed users), to the
-// requests that the attempt covered, and removes them from the queue. It returns true if the room has no requests left.
-//
-// If a consumer's leader didn't respond (errLeaderSilent), it also queues a retry, so that the room is fenced once that
-// leader responds again. After any other error it leaves the requests queued and reports nothing.
+// finish handles the result of one attempt to fence a room, that is, to stop its deliveries to removed users. requests
+// are the queued requests that the attempt covered. It returns true if the room has no requests left. What happens
+// depends on err:
+//   - nil: the requests are told of the success, and removed.
+//   - errLeaderSilent: the leader of a consumer doesn't respond, which can last. The requests are told of the failure
+//     at once, so that their removals fail instead of blocking the room. One new request replaces them, to fence the
+//     room when the leader is back.
+//   - anything else: the requests stay queued for the next attempt.
 func (q *fenceQueue) finish(room bus.RoomID, requests []fenceRequest, err error) (isIdle bool) {
 	if err != nil && !errors.Is(err, errLeaderSilent) {
 		return false
@@ -220,9 +228,12 @@ func (q *fenceQueue) finish(room bus.RoomID, requests []fenceRequest, err error)
 	for _, r := range requests {
 		r.done <- err
 		retry.cancelPulls = retry.cancelPulls || r.cancelPulls
-		if r.isLate { // the removal may be confirmed already, so store no messages during the retry
-			retry.blockAt = r.blockAt
-			retry.isLate = true
+
+		// Normally the retry doesn't stop the room from storing messages. But this removal may have been reported as
+		// complete despite the failure, so the room must stay blocked.
+		if r.mayBeConfirmed {
+			retry.stopStoringAt = r.stopStoringAt
+			retry.mayBeConfirmed = true
 		}
 	}
 

@@ -80,7 +80,7 @@ func (s *callSlots) acquire(user bus.UserKey) bool {
 	if s.closed || s.total >= maxCalls || s.byUser[user] >= maxCallsPerUser {
 		return false
 	}
-	setEntry(&s.byUser, user, s.byUser[user]+1)
+	setInLazyMap(&s.byUser, user, s.byUser[user]+1)
 	s.total++
 	s.running.Add(1)
 	return true

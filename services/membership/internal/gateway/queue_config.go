@@ -24,8 +24,8 @@ func (c *consumerConfig) setFilters(f queues.Filters) {
 	c.Metadata = f.Metadata
 }
 
-// creatorFilters returns the filters of a consumer as its creator has set them. fullName is its name on the servers.
-func (c *consumerConfig) creatorFilters(fullName string) queues.Filters {
+// filtersWithoutRetries returns the filters of a consumer as its creator has set them. fullName is its name on the servers.
+func (c *consumerConfig) filtersWithoutRetries(fullName string) queues.Filters {
 	room, queue, isQueue := strings.Cut(fullName, "~"+bus.SharedConsumerPrefix)
 	if !isQueue {
 		return c.filters()
@@ -34,8 +34,11 @@ func (c *consumerConfig) creatorFilters(fullName string) queues.Filters {
 }
 
 // completeQueueConfig adds unibus's own settings to c, the requested configuration of a queue (a shared consumer), and
-// returns the result to send to the server. It adds the filter for retried jobs, and replaces a new queue's deliver
-// policy "new" with a start sequence. existing is nil for a new queue.
+// returns the result to send to the server. existing is nil for a new queue. There are four cases:
+//  1. An update with the same filters keeps the stored ones.
+//  2. An ordinary new queue gets an extra filter, through which it receives retried jobs.
+//  3. An update with other filters gets that filter too, and a note of when they changed.
+//  4. A new queue with the deliver policy "new" gets that filter too, and a start sequence.
 func (g *Gateway) completeQueueConfig(
 	ctx context.Context, room bus.RoomID, name consumerName, c consumerConfig, existing *consumerInfo,
 ) (consumerConfig, error) {
@@ -43,37 +46,39 @@ func (g *Gateway) completeQueueConfig(
 		c.PauseUntil = existing.Config.PauseUntil
 	}
 
-	keepsFilters := existing != nil && c.filters().SelectsSame(existing.Config.creatorFilters(name.String()))
-	if keepsFilters { // keep the order of the filters, or the server would see a change
+	// Case 1. Reuse the stored filters as they are, because the server would see even another order as a change.
+	keepsFilters := existing != nil && c.filters().SelectsSame(existing.Config.filtersWithoutRetries(name.String()))
+	if keepsFilters {
 		c.FilterSubject = existing.Config.FilterSubject
 		c.FilterSubjects = existing.Config.FilterSubjects
 		return c, nil
 	}
 
-	// Retry filters require storage format level 9.
+	// Add the retry filter, which requires storage format level 9.
 	if g.cfg.View.Level() < stream.Level9 {
 		return c, nil
 	}
 	c.setFilters(c.filters().WithRetries(room, strings.TrimPrefix(name.name, bus.SharedConsumerPrefix)))
 
-	// A new queue needs nothing more, unless its deliver policy is "new".
+	// Case 2.
 	if existing == nil && c.DeliverPolicy != "new" {
 		return c, nil
 	}
 
-	// The remaining cases need the stream's current last sequence number.
+	// Cases 3 and 4 need the stream's current last sequence number.
 	var info jsapi.StreamInfo
 	if err := g.callAPI(ctx, "STREAM.INFO."+bus.RoomStream(room), nil, &info); err != nil {
 		return c, err
 	}
 	if existing != nil {
-		// Record where in the stream the filters changed.
+		// Case 3. The messages up to here were selected by the old filters, so the new ones don't tell which of them
+		// were this queue's jobs.
 		c.setFilters(c.filters().ChangedAfter(info.State.LastSeq))
 		return c, nil
 	}
 
-	// The server can neither purge nor rewind a consumer whose deliver policy is "new". So start it at a sequence
-	// number instead, and keep the requested start position in the metadata, to show it to clients.
+	// Case 4. The server can neither purge nor rewind a consumer whose deliver policy is "new". So start it at the
+	// equivalent sequence number instead. Keep the requested start position in the metadata, to show it to clients.
 	original, err := json.Marshal(c.startPosition)
 	c.Metadata = cloneWithEntry(c.Metadata, startMetadata, string(original))
 	c.startPosition = startPosition{DeliverPolicy: "by_start_sequence", OptStartSeq: info.State.LastSeq + 1}

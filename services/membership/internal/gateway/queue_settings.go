@@ -54,8 +54,8 @@ func (g *Gateway) SetQueue(ctx context.Context, change QueueChange) (unchanged b
 	}
 }
 
-// configureQueue creates or updates the shared consumer for an admin's queue change. unchanged reports that the queue
-// already had these settings.
+// configureQueue creates a queue or changes its settings, as an admin has requested. A queue is a JetStream consumer
+// that a room's members share. unchanged reports that it already had these settings.
 func (g *Gateway) configureQueue(ctx context.Context, change QueueChange) (unchanged bool, err error) {
 	name := resolveConsumer("", change.Room, bus.SharedConsumerPrefix+change.Name) // a shared consumer belongs to the room, so no user key is needed
 
@@ -66,26 +66,33 @@ func (g *Gateway) configureQueue(ctx context.Context, change QueueChange) (uncha
 	}
 	defer unlock()
 
-	// Register this creation, because the server may not list the new consumer at once. finish records what was sent,
-	// if anything, so that later quota checks count the consumer.
+	// Announce the creation, because the server may not list a new consumer at once, and later quota checks must count
+	// it. sent stays zero ("not sent") if we return early, and is filled in after the request at the end.
 	otherCreations, finish := g.creations.begin(change.Room, name)
 	var sent sentCreation
 	defer func() { finish(g.cfg.Now(), sent) }()
 
+	// Look up the queue. existing is nil if it is new and within the quota.
 	existing, err := g.findOrAllowNewQueue(ctx, change, name, otherCreations)
 	if err != nil {
 		return false, err
 	}
+
+	// Turn the admin's settings into a consumer configuration, and validate it like one from any NATS client.
 	config, err := checkConsumerConfig(change.requestedConfig(existing), change.Room, name)
 	if err != nil {
 		return false, err
 	}
 
-	action := "create" // "create" fails if the lookup missed the queue, whereas "update" would overwrite its settings
+	// Always name the action. If the lookup missed a queue that was just created, "create" then fails instead of
+	// overwriting its settings.
+	action := "create"
 	if existing != nil {
 		action = "update"
-		config = config.asUpdateOf(&existing.Config)
+		config = config.asUpdateOf(&existing.Config) // carries over the queue's start position and unibus's metadata
 	}
+
+	// Add unibus's own settings, such as the filter for retried jobs.
 	if config, err = g.completeQueueConfig(ctx, change.Room, name, config, existing); err != nil {
 		return false, err
 	}
@@ -98,6 +105,8 @@ func (g *Gateway) configureQueue(ctx context.Context, change QueueChange) (uncha
 	defer release()
 
 	info := new(consumerInfo)
+
+	// The CREATE API handles updates too.
 	err = g.callConsumer(ctx, "CREATE", change.Room, name, createRequest{Stream: bus.RoomStream(change.Room), Config: config, Action: action}, info)
 	sent = sentCreation{outcome: outcomeOf(err), config: &config}
 	if jsapi.HasErrCode(err, jsapi.CodeConsumerExists) {

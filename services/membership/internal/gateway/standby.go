@@ -28,15 +28,20 @@ const (
 	queueGroup    = "gateway"
 )
 
-// With a lease (confirmed access data), the gateway serves its own node, and every node whose gateway has gone silent.
-// Without a lease it can only reject requests, so it leaves its own node to the other gateways. If they are all silent
-// too, it serves its own node after all, because an error is better than no response.
+// nodesToServe decides whose clients this node's gateway serves. The result is true for each such node. lastHeard has
+// the time of the last heartbeat from each other node's gateway. hasLease says whether this node's access data is
+// confirmed as current.
+//
+//   - With a lease, it serves its own node, and stands in for every gateway that has gone silent.
+//   - Without a lease it could only reject requests, so it serves nobody, and the others stand in for it.
+//   - Without a lease and with all the others silent, it serves its own node after all, because an error is better than
+//     no response.
 func nodesToServe(localNode string, hasLease bool, lastHeard map[string]time.Time, now time.Time) map[string]bool {
 	serve := map[string]bool{localNode: true}
 	for node, heardAt := range lastHeard {
 		isSilent := now.Sub(heardAt) > silenceTimeout
 		serve[node] = hasLease && isSilent
-		serve[localNode] = serve[localNode] && (hasLease || isSilent)
+		serve[localNode] = serve[localNode] && (hasLease || isSilent) // becomes false if we have no lease and this peer is alive
 	}
 	return serve
 }

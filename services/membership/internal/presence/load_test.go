@@ -41,7 +41,7 @@ func TestCostlySurveyIsReused(t *testing.T) {
 		{sys.ConnectionLists{Missing: []string{"n1"}}, true},
 		{sys.ConnectionLists{Whole: map[string]*sys.Listing{"S": {}}}, false},
 	} {
-		s := survey{ended: start, connections: tracker.countConnections(c.lists)}
+		s := survey{ended: start, connections: tracker.updateConnectionCount(c.lists)}
 		if got := s.isFresh(start.Add(10 * time.Second)); got != c.isFresh {
 			t.Errorf("survey %d is reused after 10 s: %v", i, got)
 		}

@@ -27,7 +27,7 @@ type survey struct {
 	began, ended time.Time
 	connected    map[string]bool // by nkey, and by login token: see tokenPrefix
 	unresponsive []string        // nodes whose server or membership service didn't respond
-	connections  int64           // see countConnections
+	connections  int64           // see updateConnectionCount
 	// continuityID changes whenever a user may have been missed or was unable to connect. It is empty if that is the
 	// case now.
 	continuityID string
@@ -87,28 +87,32 @@ func (t *Tracker) currentSurvey(ctx context.Context) (*survey, error) {
 	return s, nil
 }
 
-// recordSurvey updates the ledger from s, a survey of all connected users. It marks those users as seen. If nobody can
-// have been missed since the previous survey, it also marks the time in between as observed, so that it counts toward
-// absences. The caller must hold the survey lock.
+// recordSurvey updates the history of who was seen when from s, a survey of all connected users. The caller must hold
+// the survey lock.
+//
+// The history also has "observed" periods, in which any connection would have been noticed. Only those count when we
+// measure how long a user has been absent. Otherwise a week-long outage would make everybody look absent for a week.
 func (t *Tracker) recordSurvey(s *survey) {
 	previous := t.last
 	t.last = s
 	for nkey := range s.connected {
-		t.ledger.markSeen(nkey, s.ended)
+		t.history.markSeen(nkey, s.ended)
 	}
 
 	switch {
-	case isContinuous(previous, s):
+	case isContinuous(previous, s): // nobody can have been missed since the previous survey, so that time was observed
 		// A user who was connected at the previous survey should have been seen since, at least by a disconnect event.
 		// If that event is late or lost, assume that they stayed until now.
 		for nkey := range previous.connected {
-			if !t.ledger.lastSeen(nkey).After(previous.ended) {
-				t.ledger.markSeen(nkey, s.ended)
+			if !t.history.lastSeen(nkey).After(previous.ended) {
+				t.history.markSeen(nkey, s.ended)
 			}
 		}
-		t.ledger.addObservedPeriod(previous.began, s.began)
-	case s.continuityID != "" && t.ledger.firstObserved().IsZero(): // the first complete survey starts the observation
-		t.ledger.addObservedPeriod(s.began, s.began)
+		t.history.addObservedPeriod(previous.began, s.began)
+	// Nothing has been observed yet, and s is complete (an incomplete survey has no continuityID). Add an empty period,
+	// just to mark when observation began.
+	case s.continuityID != "" && t.history.firstObserved().IsZero():
+		t.history.addObservedPeriod(s.began, s.began)
 	}
 }
 
@@ -153,7 +157,7 @@ func (t *Tracker) queryNodes(ctx context.Context, user *bus.UserKey) *survey {
 	running.Wait()
 
 	if user == nil {
-		s.connections = t.countConnections(lists)
+		s.connections = t.updateConnectionCount(lists)
 	}
 
 	var serverIDs []string
@@ -180,13 +184,16 @@ func (t *Tracker) queryNodes(ctx context.Context, user *bus.UserKey) *survey {
 	return s
 }
 
-// countConnections estimates how many connections the servers had to scan to produce lists. It stores and returns the
-// estimate, which determines how often surveys run. A server whose list is missing may have done the work anyway. In
-// that case the result is at least the previous estimate, which connect and disconnect events keep up to date.
-func (t *Tracker) countConnections(lists sys.ConnectionLists) (n int64) {
-	for _, list := range lists.Whole {
+// updateConnectionCount sets t.connections to the number of connections in the cluster, and returns it. lists are the
+// servers' responses to a survey. The number measures what a survey costs the servers: the higher it is, the less often
+// surveys run.
+func (t *Tracker) updateConnectionCount(lists sys.ConnectionLists) (n int64) {
+	for _, list := range lists.Whole { // the lists that arrived completely
 		n += int64(len(list.Rows))
 	}
+
+	// If a server's list is missing, n is too low, although that server may have done all the work. So don't go below
+	// the previous number, which connect and disconnect events keep up to date.
 	if len(lists.Missing) > 0 {
 		n = max(n, t.connections.Load())
 	}

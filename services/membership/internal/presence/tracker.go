@@ -44,11 +44,11 @@ type Config struct {
 type Tracker struct {
 	cfg         Config
 	processID   string // random; see cursor.Boot
-	ledger      ledger
+	history     ledger
 	events      *nats.Subscription
 	appEvents   atomic.Pointer[nats.Subscription] // nil before storage format level 9
 	leaseLosses atomic.Uint64
-	connections atomic.Int64 // an estimate: see countConnections
+	connections atomic.Int64 // an estimate: see updateConnectionCount
 
 	surveying chan struct{} // the survey lock, which guards the following fields
 	last      *survey
@@ -61,7 +61,7 @@ type Tracker struct {
 func New(cfg Config) (*Tracker, error) {
 	t := &Tracker{cfg: cfg, processID: rand.Text(), surveying: make(chan struct{}, 1), last: &survey{}, cursors: map[string]cursor{}}
 	if cfg.StateDir != "" {
-		if err := t.ledger.load(cfg.StateDir); err != nil {
+		if err := t.history.load(cfg.StateDir); err != nil {
 			cfg.Log.Warn("cannot read the saved presence; asking the other nodes", "err", err)
 		}
 	}
@@ -95,9 +95,9 @@ func (t *Tracker) handleEvent(m *nats.Msg) {
 	}
 
 	// The ledger records when each user and each token was last seen.
-	t.ledger.markSeen(string(e.User), t.cfg.Now())
+	t.history.markSeen(string(e.User), t.cfg.Now())
 	if token, ok := tokenOf(e.Connection); ok {
-		t.ledger.markSeen(token, t.cfg.Now())
+		t.history.markSeen(token, t.cfg.Now())
 	}
 }
 
@@ -120,7 +120,7 @@ func (t *Tracker) watchApps(ctx context.Context) {
 // HandleRequest records an authenticated API request of a user. t may be nil.
 func (t *Tracker) HandleRequest(user bus.UserKey) {
 	if t != nil {
-		t.ledger.markSeen(user.NKey(), t.cfg.Now())
+		t.history.markSeen(user.NKey(), t.cfg.Now())
 	}
 }
 
@@ -164,17 +164,22 @@ func (t *Tracker) Run(ctx context.Context) {
 	}
 }
 
-// waitForSurvey waits until the next survey is due: for at least wait, and with many connections for up to
-// surveyInterval. Surveys tend to fail and be repeated just when the servers are busy with reconnecting clients, so
-// clients that connect during the wait prolong it.
-func (t *Tracker) waitForSurvey(ctx context.Context, wait time.Duration) error {
-	// After each pause, recompute the total wait from the current number of connections, and pause for any remainder.
-	for waited := time.Duration(0); waited < wait; {
-		if err := stream.Pause(ctx, wait-waited); err != nil {
+// waitForSurvey pauses before the next survey of all connections. It waits for at least the given totalWait. Surveys
+// are expensive, so it waits longer if there are many connections: waitPerConnection (20 ms) for each, up to
+// surveyInterval in all. For example, with 3000 connections, a wait of 10 s becomes 60 s.
+//
+// Clients that connect during the wait extend it further. That keeps failed surveys from being repeated just when the
+// servers are busy with reconnecting clients.
+func (t *Tracker) waitForSurvey(ctx context.Context, totalWait time.Duration) error {
+	for waited := time.Duration(0); waited < totalWait; {
+		if err := stream.Pause(ctx, totalWait-waited); err != nil {
 			return err
 		}
-		waited = wait
-		wait = min(time.Duration(t.connections.Load())*waitPerConnection, surveyInterval)
+		waited = totalWait
+
+		// Work out the total that the current number of connections calls for. If we have already waited that long, the
+		// loop ends.
+		totalWait = min(time.Duration(t.connections.Load())*waitPerConnection, surveyInterval)
 	}
 	return nil
 }
@@ -184,7 +189,7 @@ func (t *Tracker) save() {
 	if t.cfg.StateDir == "" || t.cfg.View.Level() < stream.Level8 {
 		return
 	}
-	if err := t.ledger.save(t.cfg.StateDir); err != nil {
+	if err := t.history.save(t.cfg.StateDir); err != nil {
 		t.cfg.Log.Warn("this node cannot save when users were last seen", "err", err)
 	}
 }
@@ -198,7 +203,7 @@ func (t *Tracker) Report(ctx context.Context, state access.State, room bus.RoomI
 	}
 
 	out := bus.RoomPresence{
-		Room: room, At: s.ended.UTC().Truncate(time.Millisecond), Since: optionalTime(t.ledger.firstObserved()),
+		Room: room, At: s.ended.UTC().Truncate(time.Millisecond), Since: optionalTime(t.history.firstObserved()),
 		Silent: append([]string{}, s.unresponsive...), Members: []bus.MemberPresence{},
 	}
 
@@ -209,7 +214,7 @@ func (t *Tracker) Report(ctx context.Context, state access.State, room bus.RoomI
 		}
 		nkey := m.User.NKey()
 		out.Members = append(out.Members, bus.MemberPresence{
-			NKey: nkey, Handle: u.Handle, State: s.stateOf(nkey), LastSeen: optionalTime(t.ledger.lastSeen(nkey)),
+			NKey: nkey, Handle: u.Handle, State: s.stateOf(nkey), LastSeen: optionalTime(t.history.lastSeen(nkey)),
 		})
 	}
 	return out, nil
@@ -234,7 +239,7 @@ func optionalTime(t time.Time) *time.Time {
 }
 
 // LastSeen returns roughly when this node last knew of a connection or a request of the user, or zero. It does no I/O.
-func (t *Tracker) LastSeen(user bus.UserKey) time.Time { return t.ledger.lastSeen(user.NKey()) }
+func (t *Tracker) LastSeen(user bus.UserKey) time.Time { return t.history.lastSeen(user.NKey()) }
 
 // IsAbsent reports whether a user is known to have been absent for at least minAbsence: they have no connection now,
 // and have had neither a connection nor a signed API request for that long. Only observed time counts, during which the
@@ -253,7 +258,7 @@ func (t *Tracker) IsAbsent(ctx context.Context, user bus.UserKey, minAbsence tim
 	// The absence begins no earlier than the last write of the user's record, because a user who was just created,
 	// resumed, renewed or restored could not connect before.
 	absentSince := func() time.Time {
-		if seen := t.ledger.lastSeen(nkey); seen.After(recordWrittenAt) {
+		if seen := t.history.lastSeen(nkey); seen.After(recordWrittenAt) {
 			return seen
 		}
 		return recordWrittenAt
@@ -264,7 +269,7 @@ func (t *Tracker) IsAbsent(ctx context.Context, user bus.UserKey, minAbsence tim
 
 	// Count only the time since then during which connections were being observed.
 	isAbsentIn := func(s *survey) (bool, error) {
-		return decideAbsence(s, nkey, t.ledger.observedAfter(absentSince()), minAbsence)
+		return decideAbsence(s, nkey, t.history.observedAfter(absentSince()), minAbsence)
 	}
 	s, err := t.currentSurvey(ctx)
 	if err != nil {
@@ -282,19 +287,21 @@ func (t *Tracker) IsAbsent(ctx context.Context, user bus.UserKey, minAbsence tim
 	return isAbsentIn(t.queryNodes(ctx, &user))
 }
 
-// decideAbsence reports whether a user has been absent for minAbsence. s is a survey of the current connections.
-// observed is how much of the time since the user was last seen was fully monitored, so that a connection would have
-// been noticed. It returns an error if the survey is inconclusive.
-func decideAbsence(s *survey, nkey string, observed, minAbsence time.Duration) (bool, error) {
+// decideAbsence reports whether a user has been absent for at least minAbsence. s is a survey of the current
+// connections. absentFor is the time since the user was last seen, not counting periods in which we might have missed
+// them. It returns an error if the survey is inconclusive.
+func decideAbsence(s *survey, nkey string, absentFor, minAbsence time.Duration) (bool, error) {
 	switch {
 	case s.connected[nkey]:
 		return false, nil
 	case len(s.unresponsive) > 0:
 		return false, bus.E(bus.Unavailable, "cannot determine who is connected to %s", strings.Join(s.unresponsive, " and ")).
 			WithHint("unibusctl cluster status")
-	case s.continuityID == "": // the survey may have missed a user who couldn't connect
+	// A survey has no continuityID if users may have been missed or can't log in. Unresponsive nodes were handled
+	// above, which leaves logins. The user may be trying to connect right now.
+	case s.continuityID == "":
 		return false, bus.E(bus.Unavailable, "cannot tell which users are absent, because users cannot log in at the moment").
 			WithHint("unibusctl cluster status")
 	}
-	return observed >= minAbsence && observed > 0, nil
+	return absentFor >= minAbsence && absentFor > 0, nil // even if minAbsence is 0, some absence must have been observed
 }
