@@ -90,7 +90,7 @@ func (t *burstTrend) isRising(now time.Time, gracePeriod time.Duration) bool {
 		return false
 	}
 
-	duration := t.At.Sub(t.Since)
+	duration := t.At.Sub(t.Since) // t.At is the time of the latest burst
 	averageGap := duration / time.Duration(t.LaterBursts)
 	return duration >= gracePeriod && // it has gone on for long enough
 		t.LastBaseline >= t.FirstBaseline+minBacklogGrowth && // the baseline has risen significantly

@@ -21,7 +21,7 @@ type retryPeriod struct {
 // consumer as the server reports it, and last is its record from the previous poll.
 //
 // A consumer is stuck if one of these has lasted for a whole grace period:
-//   - No application shows any activity. r.Inactivity tracks that.
+//   - No application shows any activity. r.Wait tracks that period of inactivity.
 //   - Messages are redelivered again and again, but none is finished. r.Retries tracks that.
 func (r *consumerRecord) updateStall(c *serverConsumer, last *consumerRecord) {
 	// Restart the inactivity period at any sign of an application. A consumer without history counts as progressing.
