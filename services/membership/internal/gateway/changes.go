@@ -210,9 +210,9 @@ func (g *Gateway) fenceBeforeExpiries(ctx context.Context) {
 	scheduled := map[access.ExpiredMembership]bool{} // the memberships that already have a timer
 	for {
 		// Find the upcoming expiries by setting the clock of a copy of the state forward, and asking which memberships
-		// have expired. stateInExpiryMargin is already expiryMargin ahead. Add two intervals, so that each timer is
+		// have expired. stateAheadByExpiryMargin is already expiryMargin ahead. Add two intervals, so that each timer is
 		// started before it is due.
-		state := g.stateInExpiryMargin()
+		state := g.stateAheadByExpiryMargin()
 		state.Now = state.Now.Add(2 * interval)
 		upcoming := map[access.ExpiredMembership]bool{}
 		for _, membership := range state.ExpiredMemberships() {
@@ -222,10 +222,10 @@ func (g *Gateway) fenceBeforeExpiries(ctx context.Context) {
 			}
 
 			// Fire expiryMargin before the expiry. The extra millisecond makes sure that the membership then counts as
-			// expired in stateInExpiryMargin.
+			// expired in stateAheadByExpiryMargin.
 			time.AfterFunc(membership.At.Sub(g.cfg.Now())-expiryMargin+time.Millisecond, func() {
 				// Check that it still expires, because it may have been extended since the timer was started.
-				if state := g.stateInExpiryMargin(); state.IsExpiryPending(membership) {
+				if state := g.stateAheadByExpiryMargin(); state.IsExpiryPending(membership) {
 					for _, room := range roomsToFence(nil, state, access.Change{Room: membership.Room, User: membership.User}) {
 						// Also cancel the pull requests that the user may have waiting. If the fence isn't done by the
 						// expiry, the room stores no messages until it is.

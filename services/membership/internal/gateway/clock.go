@@ -34,7 +34,7 @@ func (g *Gateway) withoutUnconfirmedExpiries(
 	//
 	// state.Now is deliberately expiryMargin ahead, so compare it with a fresh state that is too. Round(0) makes that a
 	// comparison of wall clocks.
-	if g.isClockConfirmed(ctx) && !g.stateInExpiryMargin().Now.Before(state.Now.Round(0)) {
+	if g.isClockConfirmed(ctx) && !g.stateAheadByExpiryMargin().Now.Before(state.Now.Round(0)) {
 		return toDelete, false
 	}
 	return safeToDelete, true

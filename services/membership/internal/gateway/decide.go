@@ -124,13 +124,13 @@ func (g *Gateway) grantOf(user bus.UserKey, room bus.RoomID) access.Grant {
 func (g *Gateway) accessOf(user bus.UserKey, now time.Time) *access.Access {
 	a, _ := g.cfg.View.Access(user) // nil if the record is unreadable
 	if a != nil && !a.IsCurrent(now.Add(expiryMargin)) {
-		a, _ = g.stateInExpiryMargin().Access(user)
+		a, _ = g.stateAheadByExpiryMargin().Access(user)
 	}
 	return a
 }
 
-// stateInExpiryMargin returns the records as they will be after expiryMargin, if nobody changes them.
-func (g *Gateway) stateInExpiryMargin() access.State {
+// stateAheadByExpiryMargin returns the records as they will be after expiryMargin, if nobody changes them.
+func (g *Gateway) stateAheadByExpiryMargin() access.State {
 	state := g.cfg.View.State()
 	state.Now = state.Now.Add(expiryMargin)
 	return state

@@ -147,7 +147,7 @@ func withStepTimeout[T any](ctx context.Context, step func(context.Context) (T, 
 // another node may have created the consumer for a new member.
 func (g *Gateway) stateForFence(ctx context.Context, room bus.RoomID, names []consumerName) (access.State, error) {
 	// This state is slightly in the future, so that deliveries stop before a membership expires.
-	state := g.stateInExpiryMargin()
+	state := g.stateAheadByExpiryMargin()
 	needsAction := func(name consumerName) bool {
 		action, _ := decideConsumerFate(state, room, name)
 		return action != keepConsumer
@@ -158,7 +158,7 @@ func (g *Gateway) stateForFence(ctx context.Context, room bus.RoomID, names []co
 
 	return withStepTimeout(ctx, func(ctx context.Context) (access.State, error) {
 		err := g.cfg.View.Barrier(ctx)
-		return g.stateInExpiryMargin(), err
+		return g.stateAheadByExpiryMargin(), err
 	})
 }
 
@@ -332,10 +332,10 @@ func (g *Gateway) createSuccessor(ctx context.Context, room bus.RoomID, info *co
 	// Check that the new key may have this consumer. The lease guarantees that our copy of the access records is
 	// current. It must cover the whole check, so it is fetched before and validated after.
 	leaseExpiry, _ := g.cfg.View.Lease()
-	if action, _ := decideConsumerFate(g.stateInExpiryMargin(), room, successor); action != keepConsumer || !g.cfg.View.IsLeaseValid(leaseExpiry) {
+	if action, _ := decideConsumerFate(g.stateAheadByExpiryMargin(), room, successor); action != keepConsumer || !g.cfg.View.IsLeaseValid(leaseExpiry) {
 		return errNoLease // a general "cannot decide now; try again", also if access has just changed
 	}
-	if !mayKeepFilters(g.stateInExpiryMargin(), room, successor, &info.Config) {
+	if !mayKeepFilters(g.stateAheadByExpiryMargin(), room, successor, &info.Config) {
 		return nil
 	}
 

@@ -102,7 +102,7 @@ func (g *Gateway) fenceTopics(ctx context.Context, state access.State, room bus.
 	if _, err := withStepTimeout(ctx, func(ctx context.Context) (any, error) { return nil, g.cfg.View.Barrier(ctx) }); err != nil {
 		return err
 	}
-	if mayKeepFilters(g.stateInExpiryMargin(), room, name, &info.Config) {
+	if mayKeepFilters(g.stateAheadByExpiryMargin(), room, name, &info.Config) {
 		return nil
 	}
 	return g.dropConsumer(ctx, room, name, mayAppear)

@@ -67,7 +67,7 @@ func (t *Tracker) pagesAfter(c cursor) (pages []ledgerPage) {
 	if c.Boot != t.processID { // Boot identifies the process whose versions the cursor counts
 		c.Version = 0 // this node has restarted since, so send everything
 	}
-	changes, version := t.history.changesAfter(c.Version)
+	changes, version := t.ledger.changesAfter(c.Version)
 
 	seen := map[string]int64{}
 	for nkey, at := range changes.Seen {
@@ -110,7 +110,7 @@ func (t *Tracker) fetchLedgers(ctx context.Context, nodes []string) (pending []s
 			}
 
 			nextPageIndex[page.Node]++
-			t.history.merge(page.snapshot)
+			t.ledger.merge(page.snapshot)
 			if page.Cursor != nil { // the last page
 				t.cursors[page.Node] = *page.Cursor
 				pending = slices.DeleteFunc(pending, func(n string) bool { return n == page.Node })

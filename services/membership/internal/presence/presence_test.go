@@ -42,7 +42,7 @@ func TestAbsenceCountsOnlyObservedTime(t *testing.T) {
 		for _, s := range c.surveys {
 			tracker.recordSurvey(s)
 		}
-		if got := tracker.history.observedAfter(tracker.history.lastSeen("host")); got != time.Duration(c.minutes)*time.Minute {
+		if got := tracker.ledger.observedAfter(tracker.ledger.lastSeen("host")); got != time.Duration(c.minutes)*time.Minute {
 			t.Errorf("%s: absent for %s, want %d minutes", name, got, c.minutes)
 		}
 	}
@@ -77,9 +77,9 @@ func TestPeersFetchOnlyChanges(t *testing.T) {
 	from, to := &Tracker{processID: "first"}, &ledger{}
 	nkey := func(i int) string { return fmt.Sprintf("U%055d", i) }
 	for i := range 20_000 {
-		from.history.markSeen(nkey(i), minute(1))
+		from.ledger.markSeen(nkey(i), minute(1))
 	}
-	from.history.addObservedPeriod(minute(0), minute(3))
+	from.ledger.addObservedPeriod(minute(0), minute(3))
 	to.addObservedPeriod(minute(2), minute(4))
 	fetch := func(c cursor) (sightings int, next cursor) {
 		for _, page := range from.pagesAfter(c) {
@@ -99,8 +99,8 @@ func TestPeersFetchOnlyChanges(t *testing.T) {
 		return sightings, next
 	}
 	all, c := fetch(cursor{})
-	from.history.markSeen(nkey(7), minute(2))
-	from.history.markSeen(nkey(8), minute(0))
+	from.ledger.markSeen(nkey(7), minute(2))
+	from.ledger.markSeen(nkey(8), minute(0))
 	changed, c := fetch(c)
 	from.processID = "second"
 	again, _ := fetch(c)

@@ -87,16 +87,16 @@ func (t *Tracker) currentSurvey(ctx context.Context) (*survey, error) {
 	return s, nil
 }
 
-// recordSurvey updates the history of who was seen when from s, a survey of all connected users. The caller must hold
-// the survey lock.
+// recordSurvey updates the ledger, our record of when each user was last seen, from s, a survey of all connected users.
+// The caller must hold the survey lock.
 //
-// The history also has "observed" periods, in which any connection would have been noticed. Only those count when we
+// The ledger also has "observed" periods, in which any connection would have been noticed. Only those count when we
 // measure how long a user has been absent. Otherwise a week-long outage would make everybody look absent for a week.
 func (t *Tracker) recordSurvey(s *survey) {
 	previous := t.last
 	t.last = s
 	for nkey := range s.connected {
-		t.history.markSeen(nkey, s.ended)
+		t.ledger.markSeen(nkey, s.ended)
 	}
 
 	switch {
@@ -104,15 +104,15 @@ func (t *Tracker) recordSurvey(s *survey) {
 		// A user who was connected at the previous survey should have been seen since, at least by a disconnect event.
 		// If that event is late or lost, assume that they stayed until now.
 		for nkey := range previous.connected {
-			if !t.history.lastSeen(nkey).After(previous.ended) {
-				t.history.markSeen(nkey, s.ended)
+			if !t.ledger.lastSeen(nkey).After(previous.ended) {
+				t.ledger.markSeen(nkey, s.ended)
 			}
 		}
-		t.history.addObservedPeriod(previous.began, s.began)
+		t.ledger.addObservedPeriod(previous.began, s.began)
 	// Nothing has been observed yet, and s is complete (an incomplete survey has no continuityID). Add an empty period,
 	// just to mark when observation began.
-	case s.continuityID != "" && t.history.firstObserved().IsZero():
-		t.history.addObservedPeriod(s.began, s.began)
+	case s.continuityID != "" && t.ledger.firstObserved().IsZero():
+		t.ledger.addObservedPeriod(s.began, s.began)
 	}
 }
 

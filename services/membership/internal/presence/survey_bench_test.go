@@ -23,10 +23,10 @@ func BenchmarkSurvey(b *testing.B) {
 				if body, _ := json.Marshal(page); json.Unmarshal(body, &received) != nil {
 					b.Fatal("a page is unreadable")
 				}
-				tracker.history.merge(received.snapshot)
+				tracker.ledger.merge(received.snapshot)
 			}
 		}
-		if err := tracker.history.save(dir); err != nil {
+		if err := tracker.ledger.save(dir); err != nil {
 			b.Fatal(err)
 		}
 	}

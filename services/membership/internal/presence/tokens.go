@@ -25,7 +25,7 @@ func tokenOf(c sys.Connection) (name string, ok bool) {
 
 // TokenLastSeen returns roughly when the login token with this ID was last in use, or zero. Each survey renews the time
 // while a connection has the token.
-func (t *Tracker) TokenLastSeen(id string) time.Time { return t.history.lastSeen(tokenPrefix + id) }
+func (t *Tracker) TokenLastSeen(id string) time.Time { return t.ledger.lastSeen(tokenPrefix + id) }
 
 // FillLastUse sets LastUsed of each token that the nodes have seen in use. While a node is unresponsive, that time may
 // be too early. t may be nil.

@@ -44,7 +44,7 @@ type Config struct {
 type Tracker struct {
 	cfg         Config
 	processID   string // random; see cursor.Boot
-	history     ledger
+	ledger      ledger
 	events      *nats.Subscription
 	appEvents   atomic.Pointer[nats.Subscription] // nil before storage format level 9
 	leaseLosses atomic.Uint64
@@ -61,7 +61,7 @@ type Tracker struct {
 func New(cfg Config) (*Tracker, error) {
 	t := &Tracker{cfg: cfg, processID: rand.Text(), surveying: make(chan struct{}, 1), last: &survey{}, cursors: map[string]cursor{}}
 	if cfg.StateDir != "" {
-		if err := t.history.load(cfg.StateDir); err != nil {
+		if err := t.ledger.load(cfg.StateDir); err != nil {
 			cfg.Log.Warn("cannot read the saved presence; asking the other nodes", "err", err)
 		}
 	}
@@ -95,9 +95,9 @@ func (t *Tracker) handleEvent(m *nats.Msg) {
 	}
 
 	// The ledger records when each user and each token was last seen.
-	t.history.markSeen(string(e.User), t.cfg.Now())
+	t.ledger.markSeen(string(e.User), t.cfg.Now())
 	if token, ok := tokenOf(e.Connection); ok {
-		t.history.markSeen(token, t.cfg.Now())
+		t.ledger.markSeen(token, t.cfg.Now())
 	}
 }
 
@@ -120,7 +120,7 @@ func (t *Tracker) watchApps(ctx context.Context) {
 // HandleRequest records an authenticated API request of a user. t may be nil.
 func (t *Tracker) HandleRequest(user bus.UserKey) {
 	if t != nil {
-		t.history.markSeen(user.NKey(), t.cfg.Now())
+		t.ledger.markSeen(user.NKey(), t.cfg.Now())
 	}
 }
 
@@ -189,7 +189,7 @@ func (t *Tracker) save() {
 	if t.cfg.StateDir == "" || t.cfg.View.Level() < stream.Level8 {
 		return
 	}
-	if err := t.history.save(t.cfg.StateDir); err != nil {
+	if err := t.ledger.save(t.cfg.StateDir); err != nil {
 		t.cfg.Log.Warn("this node cannot save when users were last seen", "err", err)
 	}
 }
@@ -203,7 +203,7 @@ func (t *Tracker) Report(ctx context.Context, state access.State, room bus.RoomI
 	}
 
 	out := bus.RoomPresence{
-		Room: room, At: s.ended.UTC().Truncate(time.Millisecond), Since: optionalTime(t.history.firstObserved()),
+		Room: room, At: s.ended.UTC().Truncate(time.Millisecond), Since: optionalTime(t.ledger.firstObserved()),
 		Silent: append([]string{}, s.unresponsive...), Members: []bus.MemberPresence{},
 	}
 
@@ -214,7 +214,7 @@ func (t *Tracker) Report(ctx context.Context, state access.State, room bus.RoomI
 		}
 		nkey := m.User.NKey()
 		out.Members = append(out.Members, bus.MemberPresence{
-			NKey: nkey, Handle: u.Handle, State: s.stateOf(nkey), LastSeen: optionalTime(t.history.lastSeen(nkey)),
+			NKey: nkey, Handle: u.Handle, State: s.stateOf(nkey), LastSeen: optionalTime(t.ledger.lastSeen(nkey)),
 		})
 	}
 	return out, nil
@@ -239,7 +239,7 @@ func optionalTime(t time.Time) *time.Time {
 }
 
 // LastSeen returns roughly when this node last knew of a connection or a request of the user, or zero. It does no I/O.
-func (t *Tracker) LastSeen(user bus.UserKey) time.Time { return t.history.lastSeen(user.NKey()) }
+func (t *Tracker) LastSeen(user bus.UserKey) time.Time { return t.ledger.lastSeen(user.NKey()) }
 
 // IsAbsent reports whether a user is known to have been absent for at least minAbsence: they have no connection now,
 // and have had neither a connection nor a signed API request for that long. Only observed time counts, during which the
@@ -258,7 +258,7 @@ func (t *Tracker) IsAbsent(ctx context.Context, user bus.UserKey, minAbsence tim
 	// The absence begins no earlier than the last write of the user's record, because a user who was just created,
 	// resumed, renewed or restored could not connect before.
 	absentSince := func() time.Time {
-		if seen := t.history.lastSeen(nkey); seen.After(recordWrittenAt) {
+		if seen := t.ledger.lastSeen(nkey); seen.After(recordWrittenAt) {
 			return seen
 		}
 		return recordWrittenAt
@@ -269,7 +269,7 @@ func (t *Tracker) IsAbsent(ctx context.Context, user bus.UserKey, minAbsence tim
 
 	// Count only the time since then during which connections were being observed.
 	isAbsentIn := func(s *survey) (bool, error) {
-		return decideAbsence(s, nkey, t.history.observedAfter(absentSince()), minAbsence)
+		return decideAbsence(s, nkey, t.ledger.observedAfter(absentSince()), minAbsence)
 	}
 	s, err := t.currentSurvey(ctx)
 	if err != nil {
