@@ -326,7 +326,7 @@ func (s *State) readDeclaredAccounts(ctx context.Context, from Grants, f File) {
 		return
 	}
 
-	s.hasAllNodes = len(list.Missing) == 0 // if a node didn't respond, an account may be declared although it isn't listed
+	s.didAllNodesAnswer = len(list.Missing) == 0 // if a node didn't respond, an account may be declared although it isn't listed
 	s.DeclaredAccounts = map[bus.AppAccount]bus.AppAccountInfo{}
 	for _, a := range list.Accounts {
 		if a.Declared {

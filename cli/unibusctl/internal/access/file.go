@@ -434,7 +434,7 @@ func Export(s State) File {
 func exportUsers(f *File, s State) {
 	omittedHosts := s.hostsToOmit()
 	for _, u := range s.Users {
-		if u.Status == bus.Revoked || isServiceHandle(u.Handle) || u.Kind().UsesSSO() || omittedHosts[u.SignPub] {
+		if u.Status == bus.Revoked || isReservedForService(u.Handle) || u.Kind().UsesSSO() || omittedHosts[u.SignPub] {
 			continue
 		}
 

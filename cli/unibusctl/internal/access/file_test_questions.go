@@ -39,23 +39,26 @@ func (t Test) parseQuestion(user string, words []string) (Test, error) {
 	return t, errors.Join(userErr, accountErr, subjectErr)
 }
 
-// readTestedStreams fills s.Streams with the stream settings that the file's read, write and delete tests depend on. It
-// connects only to the accounts that have such a test.
+// readTestedStreams loads what is needed to evaluate the tests in an access file that ask whether a user can read,
+// write or delete stored messages. The answers depend on the account's streams, so it fetches those with read, and
+// stores them in s.Streams. It connects only to the accounts that have such a test.
 func (s *State) readTestedStreams(ctx context.Context, read StreamReader, tests Tests) {
-	subjects := map[bus.AppAccount][]string{}
+	// Collect the accounts, and the subjects that are asked about in each. A test that names a stream has an empty
+	// Subject, but appending that still adds its account to the map.
+	subjectsByAccount := map[bus.AppAccount][]string{}
 	for _, t := range tests {
 		if t.Verb != "" { // publish and subscribe tests have no Verb, and don't depend on streams
-			subjects[t.Account] = append(subjects[t.Account], t.Subject)
+			subjectsByAccount[t.Account] = append(subjectsByAccount[t.Account], t.Subject)
 		}
 	}
 
 	s.Streams = map[bus.AppAccount]grantcheck.Streams{}
-	for name := range subjects {
+	for name := range subjectsByAccount {
 		account, isDeclared := s.DeclaredAccounts[name]
-		account.Name = name
+		account.Name = name // in case the cluster doesn't list the account
 
-		// The third argument says whether every node has contributed to the account's declaration.
-		s.Streams[name] = read(ctx, account, isDeclared && s.hasAllNodes, subjects[name]...)
+		// Tell read whether it can rely on account being complete. That needs an answer from every node.
+		s.Streams[name] = read(ctx, account, isDeclared && s.didAllNodesAnswer, subjectsByAccount[name]...)
 	}
 }
 

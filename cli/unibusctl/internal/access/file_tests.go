@@ -235,7 +235,7 @@ func (p *planner) addTestProblem(t Test, what string) {
 
 func (p *planner) knowsUser(username bus.Handle) bool {
 	_, isInFile := p.file.Users[username]
-	_, isInvited := p.hasKeptInvite[username]
+	_, isInvited := p.keepsOpenInvite[username]
 	return isInFile || isInvited || p.users[username].Handle != ""
 }
 
@@ -249,7 +249,7 @@ func (p *planner) knowsAccount(name bus.AppAccount) bool {
 // isLockedOut reports whether a user has no access at all once the file is applied.
 func (p *planner) isLockedOut(username bus.Handle) bool {
 	status := p.file.Users[username].Status
-	return p.noAccess[username] || status == bus.Suspended || status == bus.Revoked
+	return p.lacksAccess[username] || status == bus.Suspended || status == bus.Revoked
 }
 
 // plannedPermissions returns the permissions that a user has in an account once the file is applied. hasGrant is false

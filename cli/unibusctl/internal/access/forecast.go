@@ -138,8 +138,9 @@ func (p *planner) initialSnapshot(username bus.Handle) userSnapshot {
 	return userSnapshot{}
 }
 
-// buildInitialSnapshots returns the access that each existing user has before the plan: their rooms, grants and tokens,
-// and the credentials of others that they created or have seen.
+// buildInitialSnapshots describes each existing user's access before the plan, as the starting point for simulating its
+// steps. A snapshot has the user's own rooms, grants and tokens. Under Seen, it also lists other credentials that the
+// user has created or seen, and so could still use after losing their own access.
 func (p *planner) buildInitialSnapshots() map[bus.Handle]*userSnapshot {
 	snapshots := map[bus.Handle]*userSnapshot{}
 	for username, u := range p.existingUsers {
@@ -147,72 +148,79 @@ func (p *planner) buildInitialSnapshots() map[bus.Handle]*userSnapshot {
 	}
 
 	// These lookups return a throwaway snapshot for a revoked user or an operator, so that callers needn't check.
-	byUsername := func(username bus.Handle) *userSnapshot {
+	snapshotOf := func(username bus.Handle) *userSnapshot {
 		if snapshots[username] == nil {
 			return &userSnapshot{memberships: map[bus.RoomID]activeMembership{}}
 		}
 		return snapshots[username]
 	}
-	byNKey := func(nkey string) *userSnapshot {
+	snapshotOfNKey := func(nkey string) *userSnapshot {
 		k, err := bus.ParseUserKey(nkey)
 		if err != nil {
-			return byUsername("")
+			return snapshotOf("")
 		}
-		return byUsername(p.handlesByKey[k])
+		return snapshotOf(p.handlesByKey[k])
 	}
 
-	// addUnreadRoom adds a membership in a room whose members weren't read. No step changes such a room, so any role
-	// will do.
-	addUnreadRoom := func(snapshot *userSnapshot, id bus.RoomID) {
+	// To save requests, the member lists of rooms that the plan can't affect weren't loaded. addPlaceholderMembership
+	// notes that a user is in such a room. The role is unknown, but no step changes it, so any role will do.
+	addPlaceholderMembership := func(snapshot *userSnapshot, id bus.RoomID) {
 		if _, isKnown := snapshot.memberships[id]; !isKnown {
 			snapshot.memberships[id] = activeMembership{membership: membership{role: bus.Reader}}
 		}
 	}
 
-	// Add the memberships.
+	// Add the memberships from the member lists that were loaded. Those of rooms that the file affects only indirectly
+	// are in RelatedMembers.
 	for _, r := range p.Rooms {
 		for _, m := range slices.Concat(r.Members, p.RelatedMembers[r.Room]) {
 			if m.Status == bus.Present && !m.Kind().IsHook() && m.UserStatus != bus.Revoked {
-				byUsername(m.Handle).memberships[r.Room] = activeMembershipOf(m)
+				snapshotOf(m.Handle).memberships[r.Room] = activeMembershipOf(m)
 			}
 		}
 	}
+
+	// For some users, the IDs of their remaining rooms were looked up separately.
 	for username, ids := range p.OtherRooms {
 		for _, id := range ids {
-			addUnreadRoom(byUsername(username), id)
+			addPlaceholderMembership(snapshotOf(username), id)
 		}
 	}
 
 	// Add the grants and credentials. Whoever created a credential for somebody else has seen it.
 	for _, g := range p.Grants {
-		byUsername(g.Handle).Grants = append(byUsername(g.Handle).Grants, g)
+		snapshotOf(g.Handle).Grants = append(snapshotOf(g.Handle).Grants, g)
 	}
 	for _, t := range p.Tokens {
-		holder, creator := byNKey(t.NKey), byNKey(t.CreatedBy)
+		holder, creator := snapshotOfNKey(t.NKey), snapshotOfNKey(t.CreatedBy)
 		holder.Tokens = append(holder.Tokens, t)
 		if creator != holder {
 			creator.Seen.Tokens = append(creator.Seen.Tokens, t)
 		}
 	}
-	p.indexWorkloads(byNKey)
+	p.indexWorkloads(snapshotOfNKey)
 	for _, i := range p.Invites {
-		creator := byNKey(i.CreatedBy)
+		creator := snapshotOfNKey(i.CreatedBy)
 		creator.Seen.Invites = append(creator.Seen.Invites, i)
 	}
+
 	for _, hook := range p.Hooks {
 		if len(hook.Secrets) == 0 {
 			continue
 		}
-		creator := byNKey(hook.Secrets[0].SeenBy) // the newest secret; an older one ends within the hour
+		creator := snapshotOfNKey(hook.Secrets[0].SeenBy) // the newest secret; an older one ends within the hour
 		creator.Seen.Hooks = append(creator.Seen.Hooks, hook)
-		if hook.Reads && !hook.Stopped { // a read token works only while its creator is in the room
-			addUnreadRoom(creator, hook.Room)
+
+		// A hook with Reads is a read token for its room, and stops when its creator leaves that room. So if it still
+		// works, its creator must be a member.
+		if hook.Reads && !hook.Stopped {
+			addPlaceholderMembership(creator, hook.Room)
 		}
 	}
 
 	for username, snapshot := range snapshots {
 		snapshot.Rooms = snapshot.roomGrants()
-		snapshot.Seen.Keys = p.SeenKeys[username]
+		snapshot.Seen.Keys = p.SeenKeys[username] // the users whose keys this admin has generated
 	}
 	return snapshots
 }
@@ -244,8 +252,9 @@ func (p *planner) currentSnapshot(username bus.Handle) userSnapshot {
 	return p.initialSnapshot(username)
 }
 
-// computeStepEffects simulates the steps, which must be in their final order. It records what each step does to each
-// user, and checks that the caller may perform the step.
+// computeStepEffects simulates the plan's steps in order, on snapshots of the users' access. It records what each step
+// does to each user, for display, and checks that the caller may perform the step. The steps must be in their final
+// order.
 func (p *planner) computeStepEffects() {
 	for i := range p.steps {
 		step := &p.steps[i]
@@ -256,22 +265,25 @@ func (p *planner) computeStepEffects() {
 
 		for _, username := range step.users {
 			before := p.currentSnapshot(username)
-			after := before.edited(step.edit)
+			after := before.edited(step.edit) // step.edit simulates the step, here on a copy
 			checker.check(step, before, after)
 			effect := effectOf(before, after, p.Now)
 
-			// keepsLogin: the user is neither suspended, revoked nor expired afterwards. Left: the credentials of
-			// others that the user knows, and that stay valid.
+			// Note whether the user can still log in. Left lists secrets that the user has seen, such as a webhook's,
+			// and that keep working. Reduce it to those that are worth a warning at this step.
 			effect.keepsLogin = p.hasAccess(after.User)
-			effect.Left = knownCredentialsToShow(before, after, effect)
+			effect.Left = exposedCredentialsToShow(before, after, effect)
+
+			// Carry the result over to the next step, and remember whether any step has taken something from the user.
 			p.changedSnapshots[username] = withoutEnded(after, effect.Ended)
-			p.isNarrowed[username] = p.isNarrowed[username] || effect.Narrows
+			p.losesSomeAccess[username] = p.losesSomeAccess[username] || effect.Narrows
 			step.addEffect(effect)
 		}
 	}
 
-	// A user who moves to another room lacks access only between two steps. So report the loss of a user's last room or
-	// grant only if it still holds at the end of the plan.
+	// Remove false alarms. A user who moves from their only room to another seems to lose all access at the first step,
+	// but regains it at the second. So if the user can still log in, let the plan's overall effect decide. A step that
+	// ends the login is always reported.
 	for _, step := range p.steps {
 		for i, e := range step.Effects {
 			if e.LosesAccess && e.keepsLogin {
@@ -347,24 +359,26 @@ func diffLists(before, after []string) (added, removed []string) {
 	return without(after, before), without(before, after)
 }
 
-// knownCredentialsToShow picks the credentials to show with a step. e is the step's effect on a user, and e.Left has
-// the credentials of others that this user knows and that stay valid. That describes a state rather than a change, so
-// in full it would be repeated with each of the user's steps. It is shown in full only if the user loses their login or
-// admin role, or expires sooner.
-func knownCredentialsToShow(before, after userSnapshot, e Effect) bus.Credentials {
+// exposedCredentialsToShow picks the secrets to warn about when a step takes access from a user. effect.Left lists all
+// secrets that the user has created or seen and that still work, such as a webhook's secret or a machine's token.
+// before and after are the user's access around the step.
+//
+// That list is much the same after each of the user's steps, so repeating it every time would be noise. A major loss
+// shows all of it, and a minor one only the relevant part.
+func exposedCredentialsToShow(before, after userSnapshot, effect Effect) bus.Credentials {
 	losesAdminRole := before.User.Role == bus.Admin && after.User.Role != bus.Admin
-	expiresSooner := expiresBefore(after.User.FixedExpiry(), before.User.FixedExpiry())
+	expiresSooner := expiresBefore(after.User.FixedExpiry(), before.User.FixedExpiry()) // FixedExpiry ignores the expiry that each single sign-on extends
 	switch {
-	case !e.Narrows:
+	case !effect.Narrows: // the step takes nothing away
 		return bus.Credentials{}
-	case !e.keepsLogin, losesAdminRole, expiresSooner:
-		return e.Left
+	case !effect.keepsLogin, losesAdminRole, expiresSooner: // a major loss
+		return effect.Left
 	}
 
-	// For any smaller loss of access, show only the hooks in the rooms that it changes.
+	// A minor loss: show only the webhooks of the rooms in which the user's membership changes.
 	var shown bus.Credentials
-	for _, hook := range e.Left.Hooks {
-		if slices.ContainsFunc(e.Rooms, func(d RoomDiff) bool { return d.Room == hook.Room }) {
+	for _, hook := range effect.Left.Hooks {
+		if slices.ContainsFunc(effect.Rooms, func(d RoomDiff) bool { return d.Room == hook.Room }) {
 			shown.Hooks = append(shown.Hooks, hook)
 		}
 	}
@@ -390,19 +404,23 @@ func withoutEnded(snapshot userSnapshot, ended bus.Credentials) userSnapshot {
 	return snapshot
 }
 
-// addEffect adds e, what the step does to one user, to the step's effects, unless e changes nothing. It also sets
-// s.Irreversible if e ends a credential, and s.Changes if e alters a membership that exists both before and after, in
-// the room that the step is about.
-func (s *Step) addEffect(e Effect) {
-	endsCredentials := countCredentials(e.Ended) > 0
-	hasDiff := e.Role != nil || len(e.Rooms)+len(e.Grants) > 0
-	if endsCredentials || hasDiff || e.Widens || e.Narrows {
-		s.Effects = append(s.Effects, e)
+// addEffect records what the step does to one user, and updates two flags that control how the step is displayed. An
+// effect that changes nothing is left out.
+func (s *Step) addEffect(effect Effect) {
+	endsCredentials := countCredentials(effect.Ended) > 0
+	hasDiff := effect.Role != nil || len(effect.Rooms)+len(effect.Grants) > 0
+	if endsCredentials || hasDiff || effect.Widens || effect.Narrows {
+		s.Effects = append(s.Effects, effect)
 	}
 
+	// A token or other credential that has ended can't be brought back.
 	s.Irreversible = s.Irreversible || endsCredentials
-	changesRoom := func(d RoomDiff) bool { return s.subject == "room "+string(d.Room) && d.Before != "" && d.After != "" }
-	s.Changes = s.Changes || slices.ContainsFunc(e.Rooms, changesRoom)
+
+	// Changes displays the step as a modification ("~"), rather than as an addition or removal. That applies if the
+	// user is in the step's own room both before and after, as when a reader becomes a writer. s.subject names what the
+	// step is about, such as "room ops".
+	modifiesMembership := func(d RoomDiff) bool { return s.subject == "room "+string(d.Room) && d.Before != "" && d.After != "" }
+	s.Changes = s.Changes || slices.ContainsFunc(effect.Rooms, modifiesMembership)
 }
 
 func countCredentials(c bus.Credentials) int {

@@ -73,20 +73,21 @@ func applyGroupRole(u *bus.UserInfo, settings bus.SSOSettings) {
 	}
 }
 
-// applyGroupRooms updates a user's snapshot with roles, the room roles that their single sign-on groups give. It does
-// not change memberships that were given manually.
-func (p *planner) applyGroupRooms(snapshot *userSnapshot, roles map[bus.RoomID]bus.RoomRole) {
-	// Add an empty role for each room that the groups no longer give, so that the next loop ends that membership. The
-	// assignment only creates the map key.
+// applyGroupRooms simulates the effect of single sign-on groups on a user's room memberships, in snapshot. groupRoles
+// has the role that the groups now give in each room. Manual decisions take precedence over the groups. It modifies
+// groupRoles.
+func (p *planner) applyGroupRooms(snapshot *userSnapshot, groupRoles map[bus.RoomID]bus.RoomRole) {
+	// The loop below visits only the rooms in groupRoles. So add the rooms that a group used to give and no longer
+	// does, with an empty role. The assignment looks redundant, but creates the missing key.
 	for roomID, existing := range snapshot.memberships {
-		if existing.isByGroup && roles[roomID] == "" {
-			roles[roomID] = ""
+		if existing.isByGroup && groupRoles[roomID] == "" {
+			groupRoles[roomID] = ""
 		}
 	}
 
-	for roomID, role := range roles {
+	for roomID, role := range groupRoles {
 		current, isMember := snapshot.memberships[roomID]
-		if !isMember {
+		if !isMember { // start a membership, with any topic limits from an earlier one
 			current = activeMembership{membership{topics: p.formerTopics(roomID, snapshot.User.Handle)}, true /* isByGroup */}
 		}
 		if current.topics != nil && role == bus.Owner { // an owner cannot be limited
@@ -94,12 +95,14 @@ func (p *planner) applyGroupRooms(snapshot *userSnapshot, roles map[bus.RoomID]b
 		}
 
 		switch {
-		case !current.isByGroup, !isMember && !p.mayJoinByGroup(snapshot.User, roomID): // added or removed manually, or otherwise unable to join
+		case !current.isByGroup, // leave a member who was added manually
+			!isMember && !p.mayJoinByGroup(snapshot.User, roomID):
 		case current.until != nil && current.role.Rank() > role.Rank():
-			// A higher temporary role stays until it expires.
+			// A higher temporary role stays until it expires, and the groups' role follows it.
 			current.afterwards = role
 			snapshot.setMembership(roomID, current)
 		default:
+			// Set the groups' role. An empty role ends the membership.
 			snapshot.setMembership(roomID, activeMembership{membership{role: role, topics: current.topics}, true /* isByGroup */})
 		}
 	}
@@ -119,9 +122,9 @@ func (p *planner) mayJoinByGroup(u bus.UserInfo, roomID bus.RoomID) bool {
 	return u.DefaultAccount == "" && !wasRemoved
 }
 
-// applyGroupAccounts updates a user's snapshot with the account grants that their single sign-on groups give under the
-// new settings, want. It does not change grants that were given or revoked manually.
-func (p *planner) applyGroupAccounts(snapshot *userSnapshot, want bus.SSOSettings) {
+// applyGroupAccounts simulates how new single sign-on settings change a user's grants for application accounts, in
+// snapshot. It does not change grants that were given or revoked manually.
+func (p *planner) applyGroupAccounts(snapshot *userSnapshot, newSettings bus.SSOSettings) {
 	oldGrants := map[bus.AppAccount]bus.GrantInfo{}
 	for _, g := range snapshot.Grants {
 		oldGrants[g.Account] = g
@@ -129,28 +132,30 @@ func (p *planner) applyGroupAccounts(snapshot *userSnapshot, want bus.SSOSetting
 
 	// Remove all grants that came from groups, and add them again from the new settings.
 	snapshot.Grants = slices.DeleteFunc(snapshot.Grants, func(g bus.GrantInfo) bool { return g.GrantedBy == bus.SSOActor })
-	for _, granted := range want.AccountsOf(snapshot.User.Account.Groups) {
-		granted.AccountRights = granted.For(snapshot.User.Handle) // fills in the username placeholder
-		grant, hasGrant := oldGrants[granted.Account]
-		oldGroupPermissions, wasGivenByGroup := groupPermissions(p.SSO, snapshot.User, granted.Account)
+	for _, fromGroups := range newSettings.AccountsOf(snapshot.User.Account.Groups) {
+		fromGroups.AccountRights = fromGroups.For(snapshot.User.Handle) // fills in the username placeholder
+		userGrant, hasGrant := oldGrants[fromGroups.Account]            // zero if the user had none
+		oldGroupPermissions, wasGivenByGroup := groupPermissions(p.SSO, snapshot.User, fromGroups.Account)
 
 		switch {
-		// Leave a grant that was given manually. If the old settings gave the account but the user lacks it, it was
-		// revoked manually, and stays so.
-		case hasGrant && grant.GrantedBy != bus.SSOActor, !hasGrant && wasGivenByGroup:
+		// Leave manual decisions alone.
+		case hasGrant && userGrant.GrantedBy != bus.SSOActor, // granted manually
+			!hasGrant && wasGivenByGroup: // the old settings gave it, so it must have been revoked manually
 			continue
-		case grant.Limited && oldGroupPermissions.Includes(granted.AccountRights):
-			// An admin has limited this user's grant, and the groups give nothing new. So the user gets what both the
-			// old grant and the groups allow. WithOverlaps keeps Intersect from dropping patterns that overlap only in
-			// part.
-			grant.AccountRights = granted.Intersect(grant.WithOverlaps(granted.AccountRights))
-		default: // the API doesn't show which new permissions the user's limits exclude, so assume none
-			grant.AccountAccess = granted
+		case userGrant.Limited && oldGroupPermissions.Includes(fromGroups.AccountRights):
+			// An admin has limited this user's grant, and the groups give nothing new. So the user gets what both their
+			// old grant and the groups allow. Intersect alone would drop patterns that overlap only in part, such as
+			// a.*.c and a.b.>, so WithOverlaps first adds their common part.
+			userGrant.AccountRights = fromGroups.Intersect(userGrant.WithOverlaps(fromGroups.AccountRights))
+		default:
+			// The user gets all that the groups give. For a limited user that may be too much, but the API doesn't show
+			// how the limits would apply to new permissions.
+			userGrant.AccountAccess = fromGroups
 		}
 
-		grant.GrantedBy = bus.SSOActor
-		grant.Default = snapshot.User.DefaultAccount == granted.Account
-		snapshot.setGrant(grant)
+		userGrant.GrantedBy = bus.SSOActor
+		userGrant.Default = snapshot.User.DefaultAccount == fromGroups.Account
+		snapshot.setGrant(userGrant)
 	}
 }
 
@@ -210,28 +215,33 @@ func snapshotOfGroup(g bus.SSOGroup) userSnapshot {
 	})
 }
 
-// relatedRooms returns the rooms whose members haven't been read from the cluster yet, but in which the access file f
-// can change a membership indirectly. These are the rooms that single sign-on groups give, and those that automatically
-// admit (with grant_to) the members of such a room or of a room in f.
+// relatedRooms returns the additional rooms whose member lists must be loaded to plan the access file f. The file
+// doesn't name their members, but can still change them, in two ways:
+//   - A single sign-on group gives the room, and the file changes the groups.
+//   - The room automatically admits the members of another room, its GrantTo, whose members may change. For example, if
+//     "prod" has GrantTo "oncall", a user who is removed from "oncall" also loses a role in "prod" that they got that
+//     way.
 func (s State) relatedRooms(f File) []bus.RoomID {
-	isGivenByGroup := map[bus.RoomID]bool{}
+	// Collect the rooms that groups give, now or according to the file. A file without an sso section leaves the groups
+	// as they are, so then there are none to consider.
+	isGroupRoom := map[bus.RoomID]bool{}
 	if f.SSO != nil {
 		for _, g := range s.SSO.Groups {
 			for _, r := range g.Rooms {
-				isGivenByGroup[r.Room] = true
+				isGroupRoom[r.Room] = true
 			}
 		}
 		for _, rooms := range f.SSO.Groups {
 			for id := range rooms {
-				isGivenByGroup[id] = true
+				isGroupRoom[id] = true
 			}
 		}
 	}
 
 	related := map[bus.RoomID]bool{}
 	for _, r := range s.Rooms {
-		_, admitsFromRoomInFile := f.Rooms[r.GrantTo]
-		if isUnread(r) && (isGivenByGroup[r.Room] || isGivenByGroup[r.GrantTo] || admitsFromRoomInFile) {
+		_, trustsRoomInFile := f.Rooms[r.GrantTo]
+		if hasUnloadedMembers(r) && (isGroupRoom[r.Room] || isGroupRoom[r.GrantTo] || trustsRoomInFile) {
 			related[r.Room] = true
 		}
 	}

@@ -83,23 +83,27 @@ func (p *planner) planInstallations() {
 	p.checkUsernameClashes()
 }
 
-// findMigratedUsers returns the existing machine users that are known to come from a migrated NATS installation,
-// judging by their keys.
+// findMigratedUsers returns the existing machine users that came from one migrated NATS installation, judging by their
+// keys. "unibusctl migrate plan" turns such an installation into an access file. It either keeps a user's original key
+// or generates a new one.
+//
+// It also records a problem if a key that must no longer work would stay in use.
 func (p *planner) findMigratedUsers(installationID string) map[bus.Handle]bool {
 	migrated := map[bus.Handle]bool{}
 
 	// Find the users whose original key the file keeps, or whose key was generated for this installation.
 	for username, u := range p.existingUsers {
 		entry := p.file.Users[username]
-		hasKeptKey := !entry.GenerateKey && entry.Key == u.SignPub.NKey() && slices.Contains(p.file.installationsOf(username), installationID)
-		if u.Machine && (hasKeptKey || isGeneratedFor(installationID, u.SignPub)) {
+		keepsOriginalKey := !entry.GenerateKey && entry.Key == u.SignPub.NKey() && slices.Contains(p.file.installationsOf(username), installationID)
+		if u.Machine && (keepsOriginalKey || isGeneratedFor(installationID, u.SignPub)) {
 			migrated[username] = true
 		}
 	}
 
-	// Add the users with a key that the file leaves out, but that an earlier migration plan may have kept.
-	for _, text := range p.file.Installations[installationID].LeftOut {
-		key, err := bus.ParseUserKey(text)
+	// LeftOut lists keys of the installation that must not log in any more. An earlier version of the migration may
+	// still have created a user with such a key. That user comes from the installation too.
+	for _, leftOutKey := range p.file.Installations[installationID].LeftOut {
+		key, err := bus.ParseUserKey(leftOutKey)
 		if err != nil {
 			p.addProblem("left_out: %v", err)
 			continue
@@ -109,6 +113,9 @@ func (p *planner) findMigratedUsers(installationID string) map[bus.Handle]bool {
 			continue
 		}
 		migrated[username] = true
+
+		// The file asks for a generated key in place of the old one. But the user exists already and would keep working
+		// with the old key, so they need another username.
 		if p.file.Users[username].GenerateKey {
 			p.addProblem("%s still logs in with a key that must not work any more: choose a new username with the --rename flag of "+
 				"`unibusctl migrate plan`. Applying that plan suspends the old user", username)
@@ -120,46 +127,52 @@ func (p *planner) findMigratedUsers(installationID string) map[bus.Handle]bool {
 // defaultMigratedAccount is what migrate plan calls the account of every server that has none.
 const defaultMigratedAccount bus.AppAccount = "app"
 
-// checkAccountSharing checks whether an account of a migrated NATS installation is already used by outsiders: users who
-// are neither in migratedUsers nor listed for the account in the file. It records a problem if the file would add users
-// to an account that another migrated installation seems to use. Otherwise, it at most adds a note.
+// checkAccountSharing guards against mixing two NATS installations in one account by accident, as when both are
+// migrated into an account of the same name. migratedUsers are the existing users from the installation that is being
+// migrated.
+//
+// It looks for outsiders: users who have a grant for the account, but are neither migratedUsers nor listed for it in
+// the file. Depending on who they are, it records a problem that blocks the plan, or only a note.
 func (p *planner) checkAccountSharing(account bus.AppAccount, migratedUsers map[bus.Handle]bool) {
-	isAlreadyMigrated := slices.ContainsFunc(p.Grants, func(g bus.GrantInfo) bool { return g.Account == account && migratedUsers[g.Handle] })
-	newUsers := maps.Clone(p.file.Accounts[account].Users) // after the loop: the file's users who have no grant yet
+	hasMigrationBegun := slices.ContainsFunc(p.Grants, func(g bus.GrantInfo) bool { return g.Account == account && migratedUsers[g.Handle] })
+	usersToAdd := maps.Clone(p.file.Accounts[account].Users) // the loop removes those who have a grant already
 	var outsiders []string
-	hasMigratedOutsider := false
+	isUsedByOtherMigration := false
 
 	for _, g := range p.Grants {
 		if g.Account != account {
 			continue
 		}
-		delete(newUsers, g.Handle)
+		delete(usersToAdd, g.Handle)
 		u, exists := p.existingUsers[g.Handle]
 
-		// Machine users always count as outsiders. Admins don't, because they need access to copy the streams. Other
-		// people count only until the installation has been migrated.
-		isRelevant := u.Machine || (u.Role != bus.Admin && !isAlreadyMigrated)
-		if exists && isRelevant && !migratedUsers[g.Handle] && !p.file.hasGrant(account, g.Handle) {
+		// Decide who could count as an outsider. Machine users always do. Admins don't, because they need access to
+		// copy the streams. Other people count only before the first migrated user has got the account.
+		mayBeOutsider := u.Machine || (u.Role != bus.Admin && !hasMigrationBegun)
+		if exists && mayBeOutsider && !migratedUsers[g.Handle] && !p.file.hasGrant(account, g.Handle) {
 			outsiders = append(outsiders, string(g.Handle))
 
 			// An outsider seems to come from another migration if its key was generated by one, or if it is a machine
 			// user in the account that migrations use by default.
-			hasMigratedOutsider = hasMigratedOutsider || IsGeneratedKey(u.SignPub) || (u.Machine && account == defaultMigratedAccount)
+			isUsedByOtherMigration = isUsedByOtherMigration || IsGeneratedKey(u.SignPub) || (u.Machine && account == defaultMigratedAccount)
 		}
 	}
 
 	slices.Sort(outsiders)
 	switch {
-	case len(outsiders) == 0:
-	case len(newUsers) > 0 && !hasMigratedOutsider:
-		// Only warn: a migrated key that was kept looks like one that was added manually, and migrating into an account
-		// that an admin has prepared must work.
+	case len(outsiders) == 0: // nobody else uses the account
+	// The file adds users, and there is no sign of another migration. Only warn, because an admin may have prepared the
+	// account on purpose. There is no way to be sure: a migrated user who kept their key looks like any other.
+	case len(usersToAdd) > 0 && !isUsedByOtherMigration:
 		p.addNote("the new users share account %s with %s, whom this installation lacks; to keep them apart, repeat migrate plan with "+
 			"--rename OLD=NEW", account, formatNameList(outsiders))
-	case len(newUsers) > 0:
+	// The file adds users to what seems to be another installation's account. Block the plan.
+	case len(usersToAdd) > 0:
 		p.addProblem("account %s is in use by %s from outside the NATS installation being migrated. To use a separate account, run "+
 			"`unibusctl migrate plan` again with --rename OLD=NEW (OLD is '$G' if it had no accounts). To share the account, "+
 			"list those users under it in the file", account, formatNameList(outsiders))
+	// The file adds nobody. The outsiders may be left over from an earlier run of this migration, so mention them,
+	// unless --prune removes their grants anyway.
 	case !p.opts.Prune:
 		p.addNote("account %s is also in use by %s; for one whom the old cluster no longer has: unibusctl user suspend USER",
 			account, formatNameList(outsiders))
@@ -192,7 +205,7 @@ func (p *planner) planDroppedMigratedUsers(installation Installation, migratedUs
 	// Suspend the users that are missing from the file. Revoking them couldn't be undone, and their creds file may only
 	// have been forgotten.
 	for _, username := range slices.Sorted(maps.Keys(migratedUsers)) {
-		if _, isInFile := p.file.Users[username]; !isInFile && !p.noAccess[username] {
+		if _, isInFile := p.file.Users[username]; !isInFile && !p.lacksAccess[username] {
 			p.planSuspend(username)
 			p.addRemarks("the plan of its installation no longer has it")
 

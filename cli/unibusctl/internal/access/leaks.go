@@ -9,26 +9,31 @@ import (
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
 )
 
-// warnOfRiskyPermissions adds a note for each grant in the file whose patterns deliver more than they seem to, or whose
-// deny rules break a preset. It does so even if the cluster has the grant already. These notes never make --check fail.
+// warnOfRiskyPermissions adds a warning to the plan for each grant in the access file that may not do what its author
+// expects. It checks the grants of users, groups and invites. These warnings never make --check fail.
 func (p *planner) warnOfRiskyPermissions() {
 	currentPermissions := p.permissionsByHolder()
-	checkGrant := func(g Grant, holder grantHolder) {
+	checkGrant := func(g Grant, holder grantHolder) { // the permissions that the cluster has now
 		label := fmt.Sprintf("account %s, %s %s", holder.account, holder.kind, holder.name)
 		permissions, err := g.permissions()
 		if err != nil { // the step that plans this entry reports the error
 			return
 		}
+
+		// First, patterns that deliver more than they seem to, and deny rules that break a preset. These are reported
+		// even if the cluster has the grant already.
 		for _, warning := range permissions.Warnings() {
 			p.addNote("WARNING: %s: %s", label, warning)
 		}
 
-		// A user's permissions are stored with their username filled in, so do the same before comparing.
+		// Second, a grant that restricts publishing but leaves subscribing wide open, or the reverse. This is reported
+		// only if the grant is new or changed. For that comparison, fill in a user's name, as it is in the stored
+		// permissions.
 		if holder.kind == "user" {
 			permissions = permissions.For(bus.Handle(holder.name))
 		}
-		if direction, warning := grantcheck.OpenDirection(permissions); direction != "" && !permissions.Equal(currentPermissions[holder]) {
-			p.addNote(`WARNING: %s: %s. If you intend that, add %s: {allow: [">"]}`, label, warning, direction)
+		if unrestrictedDirection, warning := grantcheck.OpenDirection(permissions); unrestrictedDirection != "" && !permissions.Equal(currentPermissions[holder]) {
+			p.addNote(`WARNING: %s: %s. If you intend that, add %s: {allow: [">"]}`, label, warning, unrestrictedDirection)
 		}
 	}
 

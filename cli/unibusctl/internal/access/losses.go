@@ -12,29 +12,34 @@ import (
 
 // This file limits how many users one plan may leave without access.
 
-// findLosses finds the users whom the plan leaves without access, now or within a day. It adds each to p.losingAccess,
-// which counts towards the limit on how many users one plan may lock out, or to p.leftWithNothing, which only causes a
-// warning.
+// findLosses finds the users whom the plan leaves without any access, now or within a day. It sorts them into two
+// lists:
+//   - p.lockedOut: serious losses, of which one plan may cause only a limited number.
+//   - p.leftWithLoginOnly: users who can still log in but have no room or account left, which only causes a warning.
 func (p *planner) findLosses() {
 	tomorrow := p.Now.Add(imminentExpiry)
 	for _, username := range slices.Sorted(maps.Keys(p.changedSnapshots)) {
 		before, after := p.initialSnapshot(username), p.changedSnapshots[username]
+
+		// Compare the user's access without and with the plan, both now and tomorrow.
 		changeNow := bus.ConsequencesOf(before.accessAt(p.Now), after.accessAt(p.Now), p.Now)
 		changeTomorrow := bus.ConsequencesOf(before.accessAt(tomorrow), after.accessAt(tomorrow), tomorrow)
-		losesLogin := after.User.Status != bus.Active || isExpiredAt(after.User.FixedExpiry(), tomorrow)
+		cannotLogInTomorrow := after.User.Status != bus.Active || isExpiredAt(after.User.FixedExpiry(), tomorrow)
 		losesGrant := slices.ContainsFunc(slices.Concat(changeNow.Grants, changeTomorrow.Grants),
 			func(d bus.GrantDiff) bool { return d.After == nil })
 
 		switch {
-		case !changeNow.LosesAccess && !changeTomorrow.LosesAccess, !p.hasAccess(p.existingUsers[username]): // loses nothing, or had no access before
-		// The loss counts if the user can no longer log in, or loses a grant under --prune. In strict mode every loss
-		// counts.
-		case losesLogin, losesGrant && p.opts.Prune, p.opts.Strict:
-			p.losingAccess = append(p.losingAccess, string(username))
+		// Skip the users who lose nothing.
+		case !changeNow.LosesAccess && !changeTomorrow.LosesAccess, // some access remains
+			!p.hasAccess(p.existingUsers[username]):
+		case cannotLogInTomorrow,
+			losesGrant && p.opts.Prune, // loses an account in a run with --prune
+			p.opts.Strict:              // with --strict, every loss is serious
+			p.lockedOut = append(p.lockedOut, string(username))
 		default:
-			// The user can still log in and ask for a room. This doesn't count as a loss, so that files which earlier
-			// releases applied without any flag keep working.
-			p.leftWithNothing = append(p.leftWithNothing, string(username))
+			// The user can still log in and ask for a room. Earlier releases applied such files without any flag, and
+			// they must keep working.
+			p.leftWithLoginOnly = append(p.leftWithLoginOnly, string(username))
 		}
 	}
 }
@@ -57,9 +62,11 @@ func (u userSnapshot) accessAt(t time.Time) bus.UserAccess {
 	return u.UserAccess
 }
 
-// checkLossOfAccess records a problem if the caller, or more than a tenth of all userCount users, would lose all
-// access, unless --prune=N allows that many. It only warns about users who can still log in but are left without any
-// room or account.
+// checkLossOfAccess stops a plan that would lock out too many of the userCount users, as a truncated file might. It
+// records a problem if the locked-out users are more than a tenth of all, or include the caller. --prune=N
+// (MaxLosingAccess) overrides that for up to N users.
+//
+// A milder case only gets a warning: users who can still log in, but are left without any room or account.
 func (p *planner) checkLossOfAccess(userCount int) {
 	const maxListed = 10
 	exceedsLimit := func(usernames []string) bool {
@@ -67,16 +74,17 @@ func (p *planner) checkLossOfAccess(userCount int) {
 		return isDrastic && len(usernames) > p.opts.MaxLosingAccess
 	}
 
-	// For the warning, count both groups together.
-	if len(p.leftWithNothing) > 0 && exceedsLimit(slices.Concat(p.losingAccess, p.leftWithNothing)) {
+	// Warn if the milder cases and the locked-out users together exceed the limit. The warning names only the milder
+	// cases, since the plan reports the others separately.
+	if len(p.leftWithLoginOnly) > 0 && exceedsLimit(slices.Concat(p.lockedOut, p.leftWithLoginOnly)) {
 		p.warnings = append(p.warnings, fmt.Sprintf("%d of %d people would be left without any room or account: %s",
-			len(p.leftWithNothing), userCount, formatNameList(p.leftWithNothing)))
+			len(p.leftWithLoginOnly), userCount, formatNameList(p.leftWithLoginOnly)))
 	}
 
-	if !exceedsLimit(p.losingAccess) {
+	if !exceedsLimit(p.lockedOut) {
 		return
 	}
-	lossCount := len(p.losingAccess)
+	lossCount := len(p.lockedOut)
 
 	// The message recommends --prune=N, so mention what else that flag does, unless it is already set.
 	pruneCaveat := ""
@@ -84,19 +92,24 @@ func (p *planner) checkLossOfAccess(userCount int) {
 		pruneCaveat = ", and also suspends users and removes members and hooks that the file does not name"
 	}
 	p.addProblem("%d of %d people would lose all their access, now or within a day (%s): --prune=%d allows it%s",
-		lossCount, userCount, strings.Join(p.losingAccess[:min(lossCount, maxListed)], ", "), lossCount, pruneCaveat)
+		lossCount, userCount, strings.Join(p.lockedOut[:min(lossCount, maxListed)], ", "), lossCount, pruneCaveat)
 }
 
-// usersDependingOnUnreadRooms returns the users whose room memberships the plan needs to know, because it hasn't read
-// the members of every room. There are two kinds: users who lose some access and seem to be left without a room, and
-// users who get a default account, which a member of a room can't have.
+// usersDependingOnUnreadRooms returns the users whose full list of rooms must be fetched before the plan can be
+// trusted. The planner has loaded the members of only some rooms, so a user may be in others that it doesn't know of.
+// That matters in two cases:
+//   - The plan seems to leave the user without any room, which could be a false alarm.
+//   - The plan gives the user a default account, which is allowed only for a user who is in no room.
 func (p *planner) usersDependingOnUnreadRooms() (users []bus.UserInfo) {
 	for _, username := range slices.Sorted(maps.Keys(p.changedSnapshots)) {
 		after := p.changedSnapshots[username]
 		u, exists := p.existingUsers[username]
-		mayHaveRooms := exists && u.DefaultAccount == ""
-		seemsToLoseAllRooms := len(after.memberships) == 0 && p.hasAccess(after.User) && p.isNarrowed[username]
-		if mayHaveRooms && (seemsToLoseAllRooms || p.newDefaults[username]) {
+		mayHaveRooms := exists && u.DefaultAccount == "" // a new user, or one with a default account, has none
+
+		// Only a user who can still log in is of interest here. A suspended or expired one loses all access, whatever
+		// their rooms.
+		seemsLeftWithoutRooms := len(after.memberships) == 0 && p.hasAccess(after.User) && p.losesSomeAccess[username]
+		if mayHaveRooms && (seemsLeftWithoutRooms || p.getsDefaultAccount[username]) {
 			users = append(users, u)
 		}
 	}

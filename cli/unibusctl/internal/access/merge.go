@@ -89,25 +89,26 @@ func commonKeys[M ~map[K]V, K cmp.Ordered, V any](a, b M) (keys []K) {
 	return keys
 }
 
-// add adds the entries of part to f. It modifies part.
-func (f *File) add(part File) {
-	f.SSO = cmp.Or(f.SSO, part.SSO)
-	f.Users = union(f.Users, part.Users)
-	f.Issuers = union(f.Issuers, part.Issuers)
-	f.Installations = union(f.Installations, part.Installations)
-	f.Rooms = union(f.Rooms, part.Rooms)
+// add merges the entries of other, a further access file, into f. It modifies other.
+func (f *File) add(other File) {
+	f.SSO = cmp.Or(f.SSO, other.SSO)
+	f.Users = union(f.Users, other.Users)
+	f.Issuers = union(f.Issuers, other.Issuers)
+	f.Installations = union(f.Installations, other.Installations)
+	f.Rooms = union(f.Rooms, other.Rooms)
 
 	// Combine the users and groups of the accounts that both files have.
-	for name, account := range part.Accounts {
+	for name, account := range other.Accounts {
 		existing := f.Accounts[name]
-		part.Accounts[name] = Account{Users: union(existing.Users, account.Users), Groups: union(existing.Groups, account.Groups)}
+		other.Accounts[name] = Account{Users: union(existing.Users, account.Users), Groups: union(existing.Groups, account.Groups)}
 	}
-	f.Accounts = union(f.Accounts, part.Accounts)
-	f.Invites = append(f.Invites, part.Invites...)
+	f.Accounts = union(f.Accounts, other.Accounts)
+	f.Invites = append(f.Invites, other.Invites...)
 
-	// The merged document numbers part's lines after f's, so shift the line numbers of its tests too.
-	offset := f.source.add(part.source)
-	for _, t := range part.Tests {
+	// Merge the YAML documents too, which are used to locate errors. That shifts other's line numbers by offset, so
+	// shift those of its tests to match.
+	offset := f.source.add(other.source)
+	for _, t := range other.Tests {
 		t.line += offset
 		f.Tests = append(f.Tests, t)
 	}
@@ -122,15 +123,20 @@ func union[M ~map[K]V, K comparable, V any](a, b M) M {
 	return a
 }
 
-// add appends the YAML document of part to s. The lines of part are renumbered to follow those of s, and offset is the
-// amount by which they were shifted.
+// add merges part, the YAML document of another file, into s. Each line number in the result must identify one file, so
+// that errors can be located. So part's lines are renumbered to follow those of s: if s ends at line 40, part's line 3
+// becomes 43. add returns that offset.
 func (s *source) add(part *source) (offset int) {
+	// Find the last line number in use. Merging drops a key that is already present, so the last lines of the previous
+	// file may be missing from the tree. They are still taken.
 	offset = lastLine(s.root)
-	if n := len(s.later); n > 0 {
-		offset = max(offset, s.later[n-1].end)
+	if n := len(s.mergedFiles); n > 0 {
+		offset = max(offset, s.mergedFiles[n-1].end)
 	}
+
+	// Renumber, and remember which range of lines belongs to part.
 	shiftLines(part.root, offset)
-	s.later = append(s.later, laterSource{part.name, offset, lastLine(part.root)}) // remember which lines belong to which file
+	s.mergedFiles = append(s.mergedFiles, mergedFile{part.name, offset, lastLine(part.root) /* end */})
 	mergeNodes(s.root.Content[0], part.root.Content[0])
 	return offset
 }

@@ -97,9 +97,9 @@ func (p *planner) recordDelegation(room bus.RoomID, until *time.Time) {
 	p.lastStep().delegation = &rules.Delegation{Room: room, Until: until}
 }
 
-// recordOpenDelegation is like recordDelegation, for a step whose recipients are not known yet. No recipient's own
+// requireCallerAccessUntil is like recordDelegation, for a step whose recipients are not known yet. No recipient's own
 // expiry can then be counted on to end the access.
-func (p *planner) recordOpenDelegation(delegation rules.Delegation) {
+func (p *planner) requireCallerAccessUntil(delegation rules.Delegation) {
 	p.lastStep().delegation = &delegation
 	p.lastStep().hasUnknownRecipient = true
 }
@@ -108,8 +108,8 @@ func (p *planner) recordOpenDelegation(delegation rules.Delegation) {
 // hooks that the caller creates without an expiry.
 func (p *planner) callerExpiry() *time.Time { return p.existingUsers[p.Caller].FixedExpiry() }
 
-// remarkCallerExpiry adds a remark if what the last step creates will end together with the caller's access.
-func (p *planner) remarkCallerExpiry() {
+// remarkEndsWithCaller adds a remark if what the last step creates will end together with the caller's access.
+func (p *planner) remarkEndsWithCaller() {
 	if end := p.callerExpiry(); end != nil {
 		p.addRemarks("this access ends with your own, at " + end.UTC().Format(time.RFC3339))
 	}

@@ -45,10 +45,10 @@ type State struct {
 	Queues       map[bus.RoomID][]bus.ConfiguredQueue
 	UnreadQueues map[bus.RoomID]error
 
-	Level            stream.Level                          // 0: unknown
-	DeclaredAccounts map[bus.AppAccount]bus.AppAccountInfo // nil: unknown
-	hasAllNodes      bool                                  // every node contributed to DeclaredAccounts
-	Streams          map[bus.AppAccount]grantcheck.Streams // see readTestedStreams
+	Level             stream.Level                          // 0: unknown
+	DeclaredAccounts  map[bus.AppAccount]bus.AppAccountInfo // nil: unknown
+	didAllNodesAnswer bool                                  // every node contributed to DeclaredAccounts
+	Streams           map[bus.AppAccount]grantcheck.Streams // see readTestedStreams
 
 	// FormerMembers has the ended memberships of the rooms in Rooms. Their limits apply again when the user returns.
 	FormerMembers map[bus.RoomID][]bus.MemberInfo
@@ -184,14 +184,14 @@ type planner struct {
 	invitedRooms     hostInvites
 	rooms            map[bus.RoomID]bus.RoomDetail
 	roles            map[bus.RoomID]map[bus.Handle]bus.RoomRole
-	noAccess         map[bus.Handle]bool // users without access
+	lacksAccess      map[bus.Handle]bool // users without access
 	isAdmin          map[bus.Handle]bool // admins
 	hasExpiry        map[bus.Handle]bool // users whose access expires
-	// hasKeptInvite has an entry for the username of each open personal invite. It is true if the plan keeps the
+	// keepsOpenInvite has an entry for the username of each open personal invite. It is true if the plan keeps the
 	// invite, and false if the plan withdraws it.
-	hasKeptInvite   map[bus.Handle]bool
+	keepsOpenInvite map[bus.Handle]bool
 	steps           []phasedStep
-	losingAccess    []string
+	lockedOut       []string
 	notes           []string
 	reworded        map[string]string
 	problems        []string
@@ -210,18 +210,18 @@ type planner struct {
 	memberIndex map[bus.RoomID]map[bus.Handle]int // see findMember
 	topics      map[string]*bus.TopicPermissions  // by membershipKey, as they are after the plan
 
-	lastMembers  map[bus.RoomID]map[bus.Handle]bus.MemberInfo // see formerTopics
-	keyCreatedAt map[bus.UserKey]time.Time
-	newDefaults  map[bus.Handle]bool // users whom the plan gives a default account
+	lastMembers        map[bus.RoomID]map[bus.Handle]bus.MemberInfo // see formerTopics
+	keyCreatedAt       map[bus.UserKey]time.Time
+	getsDefaultAccount map[bus.Handle]bool // users whom the plan gives a default account
 
-	plannedSSO       bus.SSOSettings              // as they are after the plan
-	initialSnapshots map[bus.Handle]*userSnapshot // see initialSnapshot
-	changedSnapshots map[bus.Handle]userSnapshot  // see currentSnapshot
-	isNarrowed       map[bus.Handle]bool          // users from whom a step takes some access
-	leftWithNothing  []string                     // see findLosses
-	forbiddenSteps   []string                     // with the reason for each
-	obstacle         *bus.Error
-	warnings         []string
+	plannedSSO        bus.SSOSettings              // as they are after the plan
+	initialSnapshots  map[bus.Handle]*userSnapshot // see initialSnapshot
+	changedSnapshots  map[bus.Handle]userSnapshot  // see currentSnapshot
+	losesSomeAccess   map[bus.Handle]bool          // users from whom a step takes some access
+	leftWithLoginOnly []string                     // see findLosses
+	forbiddenSteps    []string                     // with the reason for each
+	obstacle          *bus.Error
+	warnings          []string
 }
 
 // phasedStep is a Step together with what the planner needs to order, simulate and check it.
@@ -273,31 +273,42 @@ func (ph phase) concurrency() int {
 	}
 }
 
-// MakePlan returns the steps that bring the cluster from state s to the state that f describes. The error lists every problem
-// with the file, including tests in it that would fail. If there is an error, the caller must not apply any step.
+// MakePlan returns the steps that bring the cluster from state s to the state that the access file f describes. The
+// error lists every problem with the file, including tests in it that would fail. If there is an error, the caller must
+// not apply any step.
+//
+// A valid file can still yield a plan that may be shown but not applied. Plan.Refusal or Plan.Obstacle then says why.
 func MakePlan(f File, s State, o Options) (Plan, error) {
 	p := runPlanner(f, s, o)
 	if len(p.problems) > 0 {
 		return Plan{}, bus.E(bus.Invalid, "%w%s", errFileProblem, strings.Join(p.problems, "; "))
 	}
 
-	// Predict which invites the plan replaces, and list the rooms and accounts that exist but aren't in the file.
+	// The file is valid. Two more checks can add warnings or block the plan. First, a step may invalidate an open
+	// invite, which then has to be replaced.
 	p.predictReplacedInvites()
-	missing := p.missingFromFile()
-	p.checkMissingFromFile(missing)
 
-	// Refusal and Obstacle say why the plan may be shown but not applied. LeftAlone lists what only pruning would
-	// change.
+	// Second, the cluster may have rooms and accounts that the file doesn't mention, which --strict forbids.
+	notInFile := p.missingFromFile()
+	p.checkMissingFromFile(notInFile)
+
+	// Assemble the plan. Some of the less obvious fields are:
+	//   - Refusal: the file breaks a safety rule, such as that of --strict.
+	//   - Obstacle: something else is in the way, such as a permission that the caller lacks.
+	//   - LeftAlone: the further steps that --prune would take.
+	//   - reworded: the texts that a terminal shows in place of some notes.
 	plan := Plan{
-		Notes: p.notes, LosingAccess: p.losingAccess, AwaitsInvitee: p.awaitsInvitee, ManualFixes: p.manualFixes, Refusal: p.refusal,
-		LeftAlone: p.stepsPruneWouldAdd(), Unnamed: missing, Obstacle: p.obstacle, Warnings: p.warnings, state: s, reworded: p.reworded,
+		Notes: p.notes, LosingAccess: p.lockedOut, AwaitsInvitee: p.awaitsInvitee, ManualFixes: p.manualFixes, Refusal: p.refusal,
+		LeftAlone: p.stepsPruneWouldAdd(), Unnamed: notInFile, Obstacle: p.obstacle, Warnings: p.warnings, state: s, reworded: p.reworded,
 	}
 
+	// If some rooms' queues couldn't be read, say so. The steps can be applied, but may not be all that is needed.
 	if note, failure := s.DescribeUnreadQueues(); note != "" {
 		plan.Notes = append(plan.Notes, note)
 		plan.Incomplete = failure
 	}
 
+	// Export the steps. Those of one phase form a stage, and may run concurrently.
 	for _, step := range p.steps {
 		step.Stage = int(step.phase)
 		step.Concurrency = step.concurrency()
@@ -310,32 +321,32 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 // newPlanner returns a planner that has indexed the users and rooms in s, and has planned nothing yet.
 func newPlanner(f File, s State, o Options) *planner {
 	p := &planner{
-		reworded:          map[string]string{},
-		State:             s,
-		file:              f,
-		opts:              o,
-		plannedSSO:        s.SSO,
-		users:             map[bus.Handle]bus.UserInfo{},
-		existingUsers:     map[bus.Handle]bus.UserInfo{},
-		handlesByKey:      map[bus.UserKey]bus.Handle{},
-		choseOwnUsername:  map[bus.Handle]bool{},
-		wasInvited:        map[bus.Handle]bool{},
-		changedSnapshots:  map[bus.Handle]userSnapshot{},
-		isNarrowed:        map[bus.Handle]bool{},
-		invitedRooms:      s.hostInvites(),
-		rooms:             map[bus.RoomID]bus.RoomDetail{},
-		roles:             map[bus.RoomID]map[bus.Handle]bus.RoomRole{},
-		noAccess:          map[bus.Handle]bool{},
-		isAdmin:           map[bus.Handle]bool{},
-		hasExpiry:         map[bus.Handle]bool{},
-		hasKeptInvite:     map[bus.Handle]bool{},
-		checkedAccounts:   map[bus.AppAccount]bool{},
-		ownershipReported: map[bus.Handle]bool{},
-		memberIndex:       map[bus.RoomID]map[bus.Handle]int{},
-		topics:            map[string]*bus.TopicPermissions{},
-		lastMembers:       map[bus.RoomID]map[bus.Handle]bus.MemberInfo{},
-		keyCreatedAt:      map[bus.UserKey]time.Time{},
-		newDefaults:       map[bus.Handle]bool{},
+		reworded:           map[string]string{},
+		State:              s,
+		file:               f,
+		opts:               o,
+		plannedSSO:         s.SSO,
+		users:              map[bus.Handle]bus.UserInfo{},
+		existingUsers:      map[bus.Handle]bus.UserInfo{},
+		handlesByKey:       map[bus.UserKey]bus.Handle{},
+		choseOwnUsername:   map[bus.Handle]bool{},
+		wasInvited:         map[bus.Handle]bool{},
+		changedSnapshots:   map[bus.Handle]userSnapshot{},
+		losesSomeAccess:    map[bus.Handle]bool{},
+		invitedRooms:       s.hostInvites(),
+		rooms:              map[bus.RoomID]bus.RoomDetail{},
+		roles:              map[bus.RoomID]map[bus.Handle]bus.RoomRole{},
+		lacksAccess:        map[bus.Handle]bool{},
+		isAdmin:            map[bus.Handle]bool{},
+		hasExpiry:          map[bus.Handle]bool{},
+		keepsOpenInvite:    map[bus.Handle]bool{},
+		checkedAccounts:    map[bus.AppAccount]bool{},
+		ownershipReported:  map[bus.Handle]bool{},
+		memberIndex:        map[bus.RoomID]map[bus.Handle]int{},
+		topics:             map[string]*bus.TopicPermissions{},
+		lastMembers:        map[bus.RoomID]map[bus.Handle]bus.MemberInfo{},
+		keyCreatedAt:       map[bus.UserKey]time.Time{},
+		getsDefaultAccount: map[bus.Handle]bool{},
 	}
 
 	// A revoked user's name can be reused, so prefer the user who isn't revoked.
@@ -351,7 +362,7 @@ func newPlanner(f File, s State, o Options) *planner {
 	}
 
 	for username, u := range p.users {
-		p.noAccess[username] = !s.hasAccess(u)
+		p.lacksAccess[username] = !s.hasAccess(u)
 		p.isAdmin[username] = u.Role == bus.Admin
 		p.hasExpiry[username] = u.ExpiresAt != nil
 	}
@@ -442,7 +453,7 @@ func (p *planner) countPeople() (n int) {
 	for username, u := range p.users {
 		_, isInFile := p.file.Users[username]
 		isUnnamedHost := u.Kind().IsHost() && !isInFile
-		if !p.noAccess[username] && !isServiceHandle(username) && !isUnnamedHost {
+		if !p.lacksAccess[username] && !isReservedForService(username) && !isUnnamedHost {
 			n++
 		}
 	}
@@ -453,15 +464,15 @@ func (p *planner) countPeople() (n int) {
 func (p *planner) pruneUsers() {
 	for _, username := range slices.Sorted(maps.Keys(p.users)) {
 		u := p.users[username]
-		if _, isInFile := p.file.Users[username]; !isInFile && u.Status == bus.Active && !isServiceHandle(username) && u.Kind().MayBePruned() {
+		if _, isInFile := p.file.Users[username]; !isInFile && u.Status == bus.Active && !isReservedForService(username) && u.Kind().MayBePruned() {
 			p.planSuspend(username)
 		}
 	}
 }
 
-// isServiceHandle reports whether a username is reserved for a service account. Files do not list such users, because
+// isReservedForService reports whether a username is reserved for a service account. Files do not list such users, because
 // unibus manages them in other ways.
-func isServiceHandle(username bus.Handle) bool {
+func isReservedForService(username bus.Handle) bool {
 	return bus.CheckReservedHandle(username, false /* byOps */) != nil
 }
 
@@ -547,8 +558,8 @@ func (p *planner) addRemarks(lines ...string) {
 	p.lastStep().Remarks = append(p.lastStep().Remarks, lines...)
 }
 
-// markWidening records whether the last step widens access.
-func (p *planner) markWidening(widens bool) { p.steps[len(p.steps)-1].Widens = widens }
+// setLastStepWidens records whether the last step widens access.
+func (p *planner) setLastStepWidens(widens bool) { p.steps[len(p.steps)-1].Widens = widens }
 
 // addDetails adds lines to the last step.
 func (p *planner) addDetails(lines ...string) {
@@ -579,7 +590,7 @@ func (p *planner) resignPhaseFor(username bus.Handle) phase {
 
 func (p *planner) countAdmins() (n int) {
 	for username, isAdmin := range p.isAdmin {
-		if isAdmin && !p.noAccess[username] {
+		if isAdmin && !p.lacksAccess[username] {
 			n++
 		}
 	}
@@ -606,7 +617,7 @@ func (p *planner) checkLockout(userCount, adminsBefore int) {
 // permanentAdmins returns the users who are admins without an expiry after the plan.
 func (p *planner) permanentAdmins() (admins []bus.Handle) {
 	for username := range p.users {
-		if p.isAdmin[username] && !p.noAccess[username] && !p.hasExpiry[username] {
+		if p.isAdmin[username] && !p.lacksAccess[username] && !p.hasExpiry[username] {
 			admins = append(admins, username)
 		}
 	}

@@ -106,23 +106,25 @@ func isExpiredAt(expiry *time.Time, t time.Time) bool { return expiry != nil && 
 
 func isSameTime(a, b *time.Time) bool { return !expiresBefore(a, b) && !expiresBefore(b, a) }
 
-// canHaveGrant reports whether a step can give the user in key their grant, which requires that the user exists or is
-// added by an earlier step. If not, it records a problem or a note where that is needed.
-func (p *planner) canHaveGrant(key grantKey) bool {
+// checkGrantee checks the user to whom the access file grants an account. It returns true if the grant can be planned
+// now, because the user exists or is added by an earlier step. Otherwise it returns false, and adds a problem or a note
+// to the plan where one is called for.
+func (p *planner) checkGrantee(key grantKey) bool {
 	u, exists := p.users[key.user]
 	entry, isInFile := p.file.Users[key.user]
 
 	switch {
-	// In the first case nothing is recorded: the user is being revoked, or their access expired before they joined.
-	case entry.Status == bus.Revoked, !exists && p.noAccess[key.user]:
-	case u.Status == bus.Revoked:
+	// The user isn't meant to have access, so skip the grant silently.
+	case entry.Status == bus.Revoked, // the file revokes them
+		!exists && p.lacksAccess[key.user]: // their access expired before they joined
+	case u.Status == bus.Revoked: // revoked in the cluster, but not in the file
 		p.addProblem("account %s lists user %s, who is revoked; to record that, write %s: {status: revoked} under users",
 			key.account, key.user, key.user)
 	case exists:
 		return true
-	case p.isGrantedByInvite(key): // the user gets the grant by joining
-	case isInFile || p.hasKeptInvite[key.user]: // the user has yet to join with an invite
-		p.awaitsInvitee = true
+	case p.isGrantedByInvite(key): // the user's invite includes the grant, so no step is needed
+	case isInFile || p.keepsOpenInvite[key.user]: // the user has yet to accept an invite
+		p.awaitsInvitee = true // the file must be applied again later
 		p.addNote("%s gets account %s when you apply the file after they have joined", key.user, key.account)
 	default:
 		p.addProblem("account %s lists %.40s, who is not a user%s", key.account, key.user, p.suggestUser(key.user))
@@ -168,13 +170,15 @@ func (p *planner) pruneGrants() {
 // them, and a revoke would also overrule the user's groups.
 func (p *planner) isPrunable(g bus.GrantInfo) bool {
 	u := p.users[g.Handle]
-	isManagedElsewhere := u.Kind().UsesSSO() || p.inviteGives(u, g) || isServiceHandle(g.Handle)
+	isManagedElsewhere := u.Kind().UsesSSO() || p.inviteGives(u, g) || isReservedForService(g.Handle)
 	return g.GrantedBy != bus.SSOActor && !isManagedElsewhere
 }
 
-// planDefaultAccount plans to remove a user's default account if want is empty. Setting one needs no step here, because
-// planGrant does that together with the grant. So for any other want, it only checks the name, and adds a note if the
-// user won't get that account.
+// planDefaultAccount handles a user's default_account setting in the access file. want is its value. It runs after the
+// user's grants were planned.
+//
+// Removing a default account (want is empty) takes a step, which is added here. Setting one is part of the step that
+// grants the account. So for that, this function only explains why it won't happen, if it won't.
 func (p *planner) planDefaultAccount(username bus.Handle, want bus.AppAccount) {
 	if _, err := bus.ParseAppAccount(string(want)); want != "" && err != nil {
 		p.addProblem("default_account of %s: %v", username, err)
@@ -186,20 +190,22 @@ func (p *planner) planDefaultAccount(username bus.Handle, want bus.AppAccount) {
 		return
 	}
 
-	_, isGranted := p.file.Accounts[want].Users[username]
+	_, fileGrantsAccount := p.file.Accounts[want].Users[username]
 	switch {
-	case want == "" && u.DefaultAccount != "":
+	case want == "" && u.DefaultAccount != "": // remove the default account
 		p.addStep(phaseUsers, username, fmt.Sprintf("remove the default account %s of %s", u.DefaultAccount, username), "",
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 				return a.PatchUser(ctx, u.SignPub.NKey(), bus.UserPatch{NoDefaultAccount: true})
 			})
 		p.lastStep().Changes = true // shown as a change (~) in a terminal; piped output keeps the + that scripts expect
 		p.recordEffectOn(username, subjectDefaultAccount, func(u *userSnapshot) { u.setDefaultAccount("") })
-	// This isn't an error, because a default account outlasts its grant, so an exported file can look like this.
-	case want != u.DefaultAccount && !isGranted:
+	// The file names a default account without granting it to the user. That isn't an error, because an exported file
+	// can look like this: revoking a grant leaves the user's default_account in place.
+	case want != u.DefaultAccount && !fileGrantsAccount:
 		p.addManualFix("%s does not get their default_account %.40s until they are among the users of that account%s", username, want,
 			suggestName(want, p.file.Accounts))
-	case want != u.DefaultAccount && !p.newDefaults[username]: // planGrant hasn't set it
+	// The file grants the account, but no step makes it the default. That happens when the file's grant has expired.
+	case want != u.DefaultAccount && !p.getsDefaultAccount[username]:
 		p.addNote("%s does not get the default account %s: their grant has ended", username, want)
 	}
 }
@@ -207,7 +213,7 @@ func (p *planner) planDefaultAccount(username bus.Handle, want bus.AppAccount) {
 // checkDefaultAccounts records a problem for each user who would have both rooms and a default account after the plan.
 func (p *planner) checkDefaultAccounts() {
 	// Check the new default accounts against the user's rooms whose member lists the plan hasn't loaded.
-	for _, username := range slices.Sorted(maps.Keys(p.newDefaults)) {
+	for _, username := range slices.Sorted(maps.Keys(p.getsDefaultAccount)) {
 		if rooms := p.OtherRooms[username]; len(rooms) > 0 {
 			p.setErrorLocation("users", username, "default_account")
 			p.addProblem("%s is in room %s and would have the default account %s, but a user cannot have both", username, rooms[0],
@@ -224,7 +230,7 @@ func (p *planner) checkDefaultAccounts() {
 			}
 
 			_, isListed := p.file.Rooms[roomID].Members[username]
-			isCausedByFile := isListed || p.newDefaults[username]
+			isCausedByFile := isListed || p.getsDefaultAccount[username]
 			if account != "" && isCausedByFile && p.rooms[roomID].Status == bus.RoomActive {
 				p.setErrorLocation("rooms", roomID, "members", username)
 				p.addProblem("%s would be in room %s and have the default account %s, but a user cannot have both", username, roomID, account)

@@ -102,8 +102,8 @@ func isSameNextGrant(a, b *bus.NextGrant) bool {
 		isSameNextGrant(a.Afterwards, b.Afterwards)
 }
 
-// planGrant plans the step that makes a user's grant for an account match its entry in the file. current is the user's
-// existing grant, or zero.
+// planGrant plans the step that makes a user's grant for an application account match its entry in the access file,
+// unless it matches already. key names the user and the account. current is the user's existing grant, or zero.
 func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
 	username := key.user
 	want, hasExpired, err := entry.grantAt(username, p.Now)
@@ -111,11 +111,12 @@ func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
 		p.addProblem("account %s, user %s: %v", key.account, username, err)
 		return
 	}
-	if !p.canHaveGrant(key) {
+	if !p.checkGrantee(key) {
 		return
 	}
 
-	// An expired entry gives no grant, so revoke the user's own. Leave a grant from a single sign-on group alone.
+	// An expired entry gives no grant, so revoke the user's own. A grant from a single sign-on group (GrantedBy is
+	// SSOActor) isn't governed by this entry, so it stays.
 	hasOwnGrant := current.Account != "" && current.GrantedBy != bus.SSOActor
 	if hasExpired {
 		if hasOwnGrant {
@@ -124,54 +125,61 @@ func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
 		return
 	}
 	if want.ExpiresAt != nil {
-		p.recordDateOnlyExpiry(entry.Expires)
+		p.noteIfExpiryLacksTime(entry.Expires) // a bare date is easily misread, so the plan explains it
 	}
 
+	// Stop if there is nothing to change.
 	becomesDefault := p.file.Users[username].DefaultAccount == key.account && p.users[username].DefaultAccount != key.account
-	keepInboxPrefixes(&want, current)
+	keepInboxPrefixes(&want, current) // the file can't state them, so they are no difference
 	if isSameGrant(current, want) && !becomesDefault {
 		return
 	}
 
-	// Work out whether the change widens or narrows the user's access, by applying it to a snapshot of the user. An
-	// entry that only narrows a group's grant is stored as that grant with limits, rather than as the user's own.
+	// Describe want as the cluster will report it. An entry that only narrows a group's grant shows up as that group's
+	// grant, with Limited set.
 	want.Account = key.account
 	if p.onlyLimitsGroupGrant(username, current, want) {
 		want.GrantedBy = bus.SSOActor
 		want.Limited = true
 	}
-	edit := func(u *userSnapshot) {
-		u.setGrant(withGroupFallback(want, current))
+
+	// Find out whether the change widens or narrows the user's access, by simulating it on a snapshot of the user.
+	simulate := func(u *userSnapshot) {
+		u.setGrant(withGroupFallback(want, current)) // once want expires, any grant from a group applies again
 		if becomesDefault {
 			u.User.DefaultAccount = key.account
 		}
-		u.setDefaultAccount(u.User.DefaultAccount)
+		u.setDefaultAccount(u.User.DefaultAccount) // refreshes the Default flag of each grant, including the new one
 	}
-	diff := p.grantDiff(username, key.account, edit)
+	diff := p.grantDiff(username, key.account, simulate)
 
 	// Before widening access, make sure that the username belongs to the person whom the file means.
 	if diff.Widens && !p.verifyUserIdentity(username) {
 		return
 	}
+
+	// Record a problem if the cluster can't use the account, or can't store the grant.
 	if !hasOwnGrant {
 		p.checkAccountUsable(key.account)
 	}
 	p.checkGrantStorable(key, want)
 
+	// Choose when the step runs. A step that narrows access runs early, with the revocations. But a step that sets the
+	// default account must wait until the user has left their rooms.
 	stepPhase := phaseMembers
-	// A step that narrows access runs early, with the revocations. But a step that sets the default account must wait
-	// until the user has left their rooms.
 	if isSetForUser := hasOwnGrant || want.Limited; isSetForUser && diff.Narrows && !becomesDefault {
 		stepPhase = p.revokePhaseFor(username)
 	}
 	if becomesDefault {
-		p.newDefaults[username] = true
+		p.getsDefaultAccount[username] = true
 	}
 
+	// Add the step. Then attach what later passes need to know: its effect on the user, whether it widens access, and
+	// for how long, which must not outlast the caller's own access.
 	p.addGrantStep(stepPhase, key, current, want, becomesDefault)
-	p.recordEffectOn(username, "account "+string(key.account), edit)
-	p.markWidening(diff.Widens)
-	p.recordGrantDelegation(current, want, diff.Widens)
+	p.recordEffectOn(username, "account "+string(key.account), simulate)
+	p.setLastStepWidens(diff.Widens)
+	p.recordHowLongGrantAdds(current, want, diff.Widens)
 }
 
 // withGroupFallback models what a user has after their own grant expires. Grants form a chain: Afterwards is the grant
@@ -210,18 +218,28 @@ func (p *planner) grantDiff(username bus.Handle, account bus.AppAccount, edit fu
 	return bus.GrantDiff{}
 }
 
-// onlyLimitsGroupGrant reports whether want, a user's grant in the file, only narrows the grant that the user's single
-// sign-on groups give both before and after the plan. The user's access to the account then still ends when they leave
-// the group. Any other entry gives the user a grant of their own.
+// onlyLimitsGroupGrant predicts how the cluster will store want, a user's grant from the access file. It returns true
+// if want becomes a mere limit on what the user's single sign-on groups give, so that the access still ends when the
+// user leaves the group. It returns false if want becomes an independent grant.
+//
+// For example, if a group gives full access and want is read-only, that is a limit. current is the user's existing
+// grant.
 func (p *planner) onlyLimitsGroupGrant(username bus.Handle, current, want bus.GrantInfo) bool {
-	before, _ := groupPermissions(p.SSO, p.users[username], want.Account)
-	after, isGiven := groupPermissions(p.plannedSSO, p.users[username], want.Account)
+	// Look up what the groups give, under the current and the planned single sign-on settings.
+	groupsGiveNow, _ := groupPermissions(p.SSO, p.users[username], want.Account)
+	groupsWillGive, willBeGiven := groupPermissions(p.plannedSSO, p.users[username], want.Account)
 
-	// before and after are what the groups give under the current and the planned single sign-on settings.
-	isWithinGroupGrant := isGiven && before.Includes(want.AccountRights) && after.Includes(want.AccountRights)
-	isNarrower := !want.Includes(after) || want.MaxConnections != 0
-	hasNoExpiry := want.ExpiresAt == nil && current.ExpiresAt == nil // with an expiry, the user would get a grant of their own
-	return p.Level >= stream.Level10 && current.GrantedBy == bus.SSOActor &&
+	// A limit must stay within what the groups give, at both times.
+	isWithinGroupGrant := willBeGiven && groupsGiveNow.Includes(want.AccountRights) && groupsWillGive.Includes(want.AccountRights)
+
+	// It must also take something away: some permissions, or else connections, which groups never limit.
+	isNarrower := !want.Includes(groupsWillGive) || want.MaxConnections != 0
+
+	// An expiry asks for an independent grant.
+	hasNoExpiry := want.ExpiresAt == nil && current.ExpiresAt == nil
+
+	return p.Level >= stream.Level10 && // older storage formats can't hold limits
+		current.GrantedBy == bus.SSOActor && // the user has the account through a group now
 		isWithinGroupGrant && isNarrower && hasNoExpiry
 }
 
@@ -268,25 +286,28 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, current, want bus.
 		description += ", until " + want.ExpiresAt.Format(time.RFC3339)
 	}
 
-	// Expires says whether the request sets the expiry. It must not if want only narrows the grant of a single sign-on
-	// group (Limited), because the user would then get an independent grant.
-	change := bus.GrantChange{Rights: &want.AccountRights, Expires: !want.Limited, ExpiresAt: want.ExpiresAt, Default: becomesDefault}
+	// Build the API request. With Expires set, it replaces the expiry with ExpiresAt, where nil means never. But
+	// setting any expiry, even "never", makes a grant independent of single sign-on groups. So leave it unset if want
+	// only limits a group's grant (Limited).
+	request := bus.GrantChange{Rights: &want.AccountRights, Expires: !want.Limited, ExpiresAt: want.ExpiresAt, Default: becomesDefault}
+
 	// Send the connection limit even if it is 0 (none), or the limit of an ended grant would apply again. Below storage
 	// format level 10 no grant has a limit, and an older service rejects the field.
 	if want.MaxConnections != 0 || current.MaxConnections != 0 || p.Level >= stream.Level10 {
-		change.MaxConnections = &want.MaxConnections
+		request.MaxConnections = &want.MaxConnections
 	}
 
-	changes := []bus.GrantChange{change}
+	// Normally the step sends just that request.
+	requests := []bus.GrantChange{request}
 
-	// A grant with a successor takes two requests. The first sets the successor, and the second sets want as a
-	// temporary exception to it.
-	if next := want.Afterwards; next != nil {
-		description += ", then " + next.String()
-		change.Temporary = true
-		change.MaxConnections = &want.MaxConnections
-		changes = []bus.GrantChange{
-			{Rights: &next.AccountRights, Expires: true, ExpiresAt: next.ExpiresAt, MaxConnections: &next.MaxConnections}, change,
+	// If want has a successor, a grant that takes over when want expires, it sends two instead. The first sets the
+	// successor as the user's grant. The second puts want on top of it, as a temporary exception.
+	if successor := want.Afterwards; successor != nil {
+		description += ", then " + successor.String()
+		request.Temporary = true
+		request.MaxConnections = &want.MaxConnections
+		requests = []bus.GrantChange{
+			{Rights: &successor.AccountRights, Expires: true, ExpiresAt: successor.ExpiresAt, MaxConnections: &successor.MaxConnections}, request,
 		}
 	}
 	if becomesDefault {
@@ -296,14 +317,16 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, current, want bus.
 	nkey := p.users[key.user].SignPub.NKey()
 	p.addStep(stepPhase, key.user, description, bus.Command("unibusctl account grant %s %s", key.account, key.user),
 		func(ctx context.Context, _ admin.Admin) (done bus.Change, err error) {
-			for _, c := range changes {
-				if done, err = p.opts.Grants.GrantAccount(ctx, key.account, nkey, c); err != nil {
+			for _, r := range requests {
+				if done, err = p.opts.Grants.GrantAccount(ctx, key.account, nkey, r); err != nil {
 					break
 				}
 			}
 			return done, err
 		})
 
+	// This phase runs many steps at once, which suits memberships but is too many for grants. Steps with the same
+	// ConflictKey run one at a time, so spread the grants over a few keys.
 	if stepPhase == phaseMembers {
 		p.lastStep().ConflictKey = p.grantConflictKey(key.user)
 	}
@@ -329,17 +352,22 @@ func (p *planner) grantConflictKey(username bus.Handle) string {
 	return fmt.Sprint("grants ", bucket)
 }
 
-// recordGrantDelegation records until when the step just added gives a user additional access, by changing their grant
-// from current to want. widens says whether the change adds any access. The planner later checks that the caller
-// doesn't grant access that outlasts their own.
-func (p *planner) recordGrantDelegation(current, want bus.GrantInfo, widens bool) {
-	next := want.Afterwards // the grant that takes over when want expires
+// recordHowLongGrantAdds records until when the step just added gives a user more access, by changing their grant from
+// current to want. The planner later checks that this doesn't outlast the caller's own access. widens says whether the
+// change adds any permissions or time.
+//
+// want may have a successor, as in "full access until Friday, then read-only". Such a step is always recorded, whatever
+// widens says.
+func (p *planner) recordHowLongGrantAdds(current, want bus.GrantInfo, widens bool) {
+	successor := want.Afterwards // the grant that takes over when want expires
 	switch {
-	case next == nil && !widens: // nothing is added
-	// There is no successor, or the user already has it, so the additional access ends with want.
-	case next == nil, isSameNextGrant(ownNextGrant(current), next) && current.Includes(next.AccountRights):
+	case successor == nil && !widens: // nothing is added, so there is nothing to record
+	// The added access ends when want expires.
+	case successor == nil,
+		// The successor adds nothing: the user has the same one scheduled, and has its permissions already.
+		isSameNextGrant(ownNextGrant(current), successor) && current.Includes(successor.AccountRights):
 		p.recordDelegation("" /* no room */, want.ExpiresAt)
-	default:
-		p.recordDelegation("" /* no room */, next.ExpiresAt)
+	default: // the successor is new access too, so its expiry counts
+		p.recordDelegation("" /* no room */, successor.ExpiresAt)
 	}
 }

@@ -16,9 +16,11 @@ import (
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
-// planHooks plans to create the webhooks that a room's entry lists and the cluster lacks, and with --prune to revoke
-// the others. Differences in existing webhooks are only noted: even a new expiry replaces the secret, which every
-// sender must then be given.
+// planHooks plans the webhooks of one room, from the room's entry want in the access file. It creates those that the
+// cluster lacks, and with --prune revokes those that the file lacks.
+//
+// If an existing webhook differs from the file, that is only noted. Even a new expiry would replace its secret, which
+// every sender must then be given.
 func (p *planner) planHooks(roomID bus.RoomID, want Room) {
 	p.setErrorLocation("rooms", roomID, "hooks")
 	if len(want.Hooks) > 0 && (!want.Durable || want.Encrypted) {
@@ -43,8 +45,8 @@ func (p *planner) planHooks(roomID bus.RoomID, want Room) {
 			continue
 		}
 
-		// Skip the hooks that need no step. An existing hook needs one only if its secret was lost in an earlier
-		// attempt.
+		// Skip the hooks that need no step. An existing hook needs one only if an earlier attempt created it but the
+		// response was lost, so that nobody knows its secret.
 		existingIndex := slices.IndexFunc(p.Hooks, func(h bus.HookInfo) bool { return h.Room == roomID && h.Name == name })
 		isSecretLost := existingIndex >= 0 && slices.Contains(p.opts.LostSecrets, hookLabel(roomID, name))
 		switch {
@@ -61,18 +63,25 @@ func (p *planner) planHooks(roomID bus.RoomID, want Room) {
 			continue
 		}
 
+		// Check the room's limit. A hook that only gets a new secret is counted here too, although it is among the
+		// existing ones.
 		hookCount++
 		if hookCount > bus.HooksPerRoom {
 			p.addProblem("room %s would have %d hooks, but the limit is %d", roomID, hookCount, bus.HooksPerRoom)
 		}
+
+		// Add the step, which creates the hook or gives the existing one a new secret.
 		if expiry != nil {
-			p.recordDateOnlyExpiry(entry.Expires)
+			p.noteIfExpiryLacksTime(entry.Expires)
 		}
-		p.planHookSecret(roomID, newHook, expiry, isSecretLost)
-		if entry.Expires == "" { // the hook then ends with the caller's access, if that expires
-			p.remarkCallerExpiry()
-		} else { // check that the caller's access lasts as long, or the cluster would silently shorten the expiry
-			p.recordOpenDelegation(rules.Delegation{Room: roomID, Until: expiry})
+		p.planHookSecret(roomID, newHook, expiry, isSecretLost /* the hook exists, so only renew it */)
+
+		// A hook can't outlast the access of whoever creates it. Without an expiry, the plan says that it ends with the
+		// caller's access. With one, the caller's access must last as long, or the cluster would silently shorten it.
+		if entry.Expires == "" {
+			p.remarkEndsWithCaller()
+		} else {
+			p.requireCallerAccessUntil(rules.Delegation{Room: roomID, Until: expiry})
 		}
 	}
 

@@ -36,7 +36,7 @@ func (p *planner) planOpenInvite(invite bus.InviteInfo) {
 	}
 
 	isKept := !p.inviteContradictsFile(invite)
-	p.hasKeptInvite[username] = p.hasKeptInvite[username] || isKept
+	p.keepsOpenInvite[username] = p.keepsOpenInvite[username] || isKept
 	if !isKept {
 		p.planWithdrawal(invite.ID, inviteLabel(username))
 
@@ -67,46 +67,52 @@ func (p *planner) planWithdrawal(id, label string) {
 
 func inviteLabel(username bus.Handle) string { return "the invite of " + string(username) }
 
-// inviteContradictsFile reports whether an open personal invite must be withdrawn. That is the case if it grants
-// something other than what the file says, --prune would remove part of it, its token was lost, or its creator is no
-// longer an admin with the same key. An invite that merely lacks a room or account from the file is kept, because a
-// later run adds that.
+// inviteContradictsFile reports whether an open personal invite must be withdrawn, because it is unusable or would give
+// something other than what the access file says. An invite that merely lacks a room or account from the file is kept,
+// because a later run adds that.
 func (p *planner) inviteContradictsFile(invite bus.InviteInfo) bool {
-	want, isInFile := p.file.Users[invite.Handle]
+	// Check the invitee's entry in the file.
+	entry, isInFile := p.file.Users[invite.Handle]
 	switch {
-	case want.Status == bus.Revoked:
+	case entry.Status == bus.Revoked: // the file revokes the user
 		return true
-	case p.users[invite.Handle].Handle != "": // the username is taken, so nobody can use the invite
+	case p.users[invite.Handle].Handle != "": // the username is already taken, so the invite can't be used and does no harm
 		return false
-	case !isInFile:
-		return p.opts.Prune && !isServiceHandle(invite.Handle)
-	case want.Key != "": // the invite would block the username for that key
+	case !isInFile: // only --prune removes what the file doesn't name, and never a service's invite
+		return p.opts.Prune && !isReservedForService(invite.Handle)
+	case entry.Key != "": // the file adds the user with a key, and the invite would block the username
 		return true
-	case want.Status == bus.Suspended || invite.Role != p.file.roleOf(want, invite.Role) || p.isInviteInvalidated(invite) ||
-		slices.Contains(p.opts.LostSecrets, inviteLabel(invite.Handle)):
+	case entry.Status == bus.Suspended ||
+		invite.Role != p.file.roleOf(entry, invite.Role) || // another role; an old file without one accepts an invited auditor
+		p.isInviteInvalidated(invite) || // its creator is no longer an admin with the same key
+		slices.Contains(p.opts.LostSecrets, inviteLabel(invite.Handle)): // an earlier attempt lost its token
 		return true
 	}
 
-	// Compare how long the access lasts, and the accounts. An invite has either a duration after joining (Access) or a
-	// fixed end (Until). planUser reports any parse errors.
-	if accessDuration, _ := accessAfterJoin(want); accessDuration != 0 &&
+	// Compare how long the access lasts, where the file specifies that. Parse errors are reported elsewhere. One form
+	// is a duration after joining, which the invite stores in Access, in seconds.
+	if accessDuration, _ := accessAfterJoin(entry); accessDuration != 0 &&
 		accessDuration != time.Duration(invite.Access)*time.Second {
 		return true
 	}
-	expiry, err := parseExpiry(want.Expires)
+
+	// The other form is a fixed end. The invite must then have that end (Until), and no duration. Also compare the
+	// accounts.
+	expiry, err := parseExpiry(entry.Expires)
 	hasSameExpiry := err == nil && invite.Access == 0 && sameExpiry(invite.Until, expiry)
-	if (want.Expires != "" && !hasSameExpiry) || p.invitedAccountsContradictFile(invite) {
+	if (entry.Expires != "" && !hasSameExpiry) || p.invitedAccountsContradictFile(invite) {
 		return true
 	}
 
-	// Compare the rooms.
+	// Compare each of the invite's rooms. If the file lists the user there, the role and any topics must match. If it
+	// has the room without the user, --prune would remove them.
 	return slices.ContainsFunc(invite.Rooms, func(r bus.InvitedRoom) bool {
 		room, isRoomInFile := p.file.Rooms[r.Room]
-		entry, isListed := room.Members[invite.Handle]
+		memberEntry, isListed := room.Members[invite.Handle]
 		if !isListed {
 			return isRoomInFile && p.opts.Prune
 		}
-		m, _ := parseMembership(entry) // planRoom reports the error
+		m, _ := parseMembership(memberEntry) // planRoom reports the error
 		return m.permanentRole() != r.Role || (m.specifiesTopics() && !m.topics.Equal(r.Topics))
 	})
 }
@@ -115,8 +121,8 @@ func (p *planner) inviteContradictsFile(invite bus.InviteInfo) bool {
 // invite.
 func (p *planner) needsInvite(username bus.Handle) bool {
 	want, isInFile := p.file.Users[username]
-	isActive := want.Status != bus.Suspended && want.Status != bus.Revoked && !p.noAccess[username]
-	return isInFile && isActive && want.Key == "" && !p.hasKeptInvite[username] && p.users[username].Handle == ""
+	isActive := want.Status != bus.Suspended && want.Status != bus.Revoked && !p.lacksAccess[username]
+	return isInFile && isActive && want.Key == "" && !p.keepsOpenInvite[username] && p.users[username].Handle == ""
 }
 
 // planInvite plans a personal invite for a user in the file, if they need one. The invite includes only permanent roles
@@ -128,7 +134,7 @@ func (p *planner) planInvite(username bus.Handle, want User) {
 		return // planUser reports the error
 	}
 	if expiry != nil {
-		p.recordDateOnlyExpiry(want.Expires)
+		p.noteIfExpiryLacksTime(want.Expires)
 	}
 
 	invite := bus.NewInvite{Role: cmp.Or(want.Role, bus.Member), Handle: username, TTL: inviteTTL, Until: expiry}
@@ -175,54 +181,60 @@ func (p *planner) recordInviteDelegation(invite bus.NewInvite, expires string) {
 		until = new(p.Now.Add(invite.TTL + invite.Access)) // the user may join at the last moment
 	case expires == "" && invite.Role != bus.Admin:
 		until = p.callerExpiry() // the cluster gives such an invite the caller's expiry
-		p.remarkCallerExpiry()
+		p.remarkEndsWithCaller()
 	}
 
 	// Control marks the admin role, with which the invitee could give the caller's access back after it has expired.
-	p.recordOpenDelegation(rules.Delegation{Until: until, Control: invite.Role == bus.Admin})
+	p.requireCallerAccessUntil(rules.Delegation{Until: until, Control: invite.Role == bus.Admin})
 }
 
-// predictReplacedInvites handles the invites that the file still needs, but that become invalid because a step ends
-// their creator's admin access. The plan has no step that replaces them, because a second plan does that after this one
-// is applied (see planRemainingSteps). So this function only adds a remark to the step that is the cause, and blocks the plan
-// if the caller may not create a replacement.
+// predictReplacedInvites warns about a side effect of the plan. When a step takes the admin role from Alice, her open
+// invite for Bob becomes invalid. If the file still lists Bob, a second plan, made after this one is applied, creates a
+// new invite for him.
+//
+// This function predicts those replacements, and mentions each in a remark on the step that causes it. It blocks the
+// plan if the caller wouldn't be allowed to create one.
 func (p *planner) predictReplacedInvites() {
-	// Find the invites that the steps invalidate.
-	stepByEndedInvite := map[string]*phasedStep{}
+	// Find the invites that become invalid, and the step that causes each.
+	causeByInviteID := map[string]*phasedStep{}
 	for n, step := range p.steps {
-		if step.phase == phaseResign { // the caller resigns, so the run doesn't compare again
+		if step.phase == phaseResign { // the caller gives up the admin role, so there is no second plan
 			return
 		}
 		for _, effect := range step.Effects {
 			for _, invite := range effect.Ended.Invites {
-				stepByEndedInvite[invite.ID] = &p.steps[n]
+				causeByInviteID[invite.ID] = &p.steps[n]
 			}
 		}
 	}
-	if len(stepByEndedInvite) == 0 {
+	if len(causeByInviteID) == 0 {
 		return
 	}
 
-	// Build a state in which those invites are invalid.
+	// Build the state that the second plan will see. First, give the caller the expiry that this plan leaves them with,
+	// because that decides which invites they may create.
 	laterState := p.State
 	laterState.Invites = slices.Clone(p.Invites)
 	laterState.Users = slices.Clone(p.Users)
 	for n, u := range laterState.Users {
-		if u.SignPub == p.existingUsers[p.Caller].SignPub { // the file may have given the caller an expiry by then
+		if u.SignPub == p.existingUsers[p.Caller].SignPub {
 			laterState.Users[n] = p.currentSnapshot(p.Caller).User
 		}
 	}
-	causeBySecret := map[string]*phasedStep{} // keyed by the invite's label, which is the Secret field of the step that replaces it
+
+	// Second, mark the invites that the file still needs as invalid. Remember the cause under the invite's label, a
+	// text that names the invitee, since the replacement will have another ID.
+	causeByInviteLabel := map[string]*phasedStep{}
 	for n, invite := range laterState.Invites {
-		if cause := stepByEndedInvite[invite.ID]; cause != nil && p.hasKeptInvite[invite.Handle] {
+		if cause := causeByInviteID[invite.ID]; cause != nil && p.keepsOpenInvite[invite.Handle] {
 			laterState.Invites[n].Dead = "its admin's rights end" // any reason marks the invite as invalid
-			causeBySecret[inviteLabel(invite.Handle)] = cause
+			causeByInviteLabel[inviteLabel(invite.Handle)] = cause
 		}
 	}
 
-	// Plan from that state, to see which replacements would be created.
+	// Make the second plan. A step that creates an invite has that invite's label in its Secret field.
 	for _, replacement := range runPlanner(p.file, laterState, p.opts).steps {
-		cause := causeBySecret[replacement.Secret]
+		cause := causeByInviteLabel[replacement.Secret]
 		if cause == nil {
 			continue
 		}

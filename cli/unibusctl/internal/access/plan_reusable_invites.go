@@ -90,9 +90,11 @@ func (p *planner) parseInvites() map[int]bus.NewInvite {
 	return wanted
 }
 
-// planReusableInvite plans the entry at entryIndex in the file's invites section. existing is the invite that grants
-// the same as want, or zero. The step creates the invite, or renews existing if that is withdrawn or its token was
-// lost.
+// planReusableInvite plans a reusable invite, a token with which many hosts can join. want is the entry at entryIndex
+// in the access file's invites section. existing is the cluster's invite that grants the same, or zero.
+//
+// An open invite needs no step. Otherwise the step creates the invite, or renews existing if that is withdrawn or its
+// token was lost.
 func (p *planner) planReusableInvite(entryIndex int, want bus.NewInvite, existing bus.InviteInfo) {
 	label := "the reusable invite for " + want.Reusable.Handles
 
@@ -104,6 +106,7 @@ func (p *planner) planReusableInvite(entryIndex int, want bus.NewInvite, existin
 		return
 	}
 
+	// Check that the invite can be created.
 	if want.Until != nil && !want.Until.After(p.Now) {
 		p.addNote("%s is not created: the access of its hosts ended at %s", label, want.Until.Format(time.RFC3339))
 		return
@@ -115,6 +118,7 @@ func (p *planner) planReusableInvite(entryIndex int, want bus.NewInvite, existin
 		p.requireLevelForPermissions(granted.AccountRights, label)
 	}
 
+	// Build the step.
 	step := Step{Description: "create " + label, ConflictKey: want.Reusable.Handles, Secret: secretName}
 	createOrRenew := func(ctx context.Context, a admin.Admin) (bus.InviteCreated, error) { return a.CreateInvite(ctx, want) }
 	if existing.ID != "" {
@@ -125,19 +129,24 @@ func (p *planner) planReusableInvite(entryIndex int, want bus.NewInvite, existin
 	}
 	step.Do = func(ctx context.Context, a admin.Admin) (StepResult, error) {
 		created, err := createOrRenew(ctx, a)
+
+		// Verified keeps the caller from treating the step as unconfirmed. The response for an invite has no such flag
+		// of its own.
 		return StepResult{Change: bus.Change{Revision: created.Revision, Verified: true}, Invite: &created}, err
 	}
 
+	// Add the step. The calls that follow all annotate this last step.
 	p.steps = append(p.steps, phasedStep{phase: phaseInvites, Step: step})
-	p.markWidening(true) // an invite always gives more access
+	p.setLastStepWidens(true) // an invite always gives more access
 	p.addDetails(describeInvite(want)...)
 
-	// Access that has no end of its own ends with the caller's, so say so in the plan. For an explicit end, record it,
-	// so that the caller's permission to grant access for that long is checked later.
+	// Nobody can give access that outlasts their own. If the invite sets no end, its hosts' access ends when the
+	// caller's does, so say that in the plan. If it sets one, have the planner check later that the caller's access
+	// lasts as long.
 	if want.Until == nil {
-		p.remarkCallerExpiry()
+		p.remarkEndsWithCaller()
 	} else {
-		p.recordOpenDelegation(rules.Delegation{Until: want.Until})
+		p.requireCallerAccessUntil(rules.Delegation{Until: want.Until})
 	}
 }
 

@@ -87,7 +87,7 @@ func (p *planner) pruneMembers(roomID bus.RoomID, members []bus.MemberInfo, want
 	for _, m := range members {
 		u := p.users[m.Handle]
 		_, isInFile := want.Members[m.Handle]
-		isManagedElsewhere := isServiceHandle(m.Handle) || u.Kind().UsesSSO() || p.invitedRooms.gives(u, roomID, m)
+		isManagedElsewhere := isReservedForService(m.Handle) || u.Kind().UsesSSO() || p.invitedRooms.gives(u, roomID, m)
 		if isInFile || m.UserStatus == bus.Revoked || isManagedElsewhere {
 			continue
 		}
@@ -133,7 +133,7 @@ func (p *planner) parseMembers(roomID bus.RoomID, want Room) (members map[bus.Ha
 		// An entry of the form "invited as ROLE" or "ROLE through ROOM" grants nothing itself. Skip it, unless it is an
 		// invitation that the user has accepted.
 		if m.invited || m.through != "" {
-			if !p.isInvitationAccepted(roomID, username, m) {
+			if !p.checkDescriptiveEntry(roomID, username, m) {
 				continue
 			}
 			m.invited = false
@@ -152,11 +152,16 @@ func (p *planner) parseMembers(roomID bus.RoomID, want Room) (members map[bus.Ha
 	return members, owner, hasOwner
 }
 
-// isInvitationAccepted handles a member entry of the access file that only describes access and grants nothing itself:
-// "invited as ROLE", or "ROLE through ROOM" for a user who was admitted as a member of another room. It returns true if
-// the entry is an invitation that the user has accepted, so that it counts as an ordinary membership. Otherwise, it
-// adds a note to the plan if the cluster differs from the file.
-func (p *planner) isInvitationAccepted(roomID bus.RoomID, username bus.Handle, want membership) bool {
+// checkDescriptiveEntry handles an entry in a room's member list that only describes a state, and can't be brought
+// about by a step. An exported access file has two such forms:
+//   - "invited as writer": the user has been invited, and hasn't accepted yet.
+//   - "writer through oncall": the user was admitted automatically, as a member of the room oncall.
+//
+// It returns true if the entry is an invitation that the user has accepted since. The caller then plans it as an
+// ordinary membership. False means that there is nothing to plan. If the cluster differs from the entry, a note in the
+// plan then says so.
+func (p *planner) checkDescriptiveEntry(roomID bus.RoomID, username bus.Handle, want membership) bool {
+	// Find the user's membership in the cluster.
 	var current bus.MemberInfo
 	for _, m := range p.rooms[roomID].Members {
 		if m.Handle == username && m.UserStatus != bus.Revoked {
@@ -165,11 +170,11 @@ func (p *planner) isInvitationAccepted(roomID bus.RoomID, username bus.Handle, w
 	}
 
 	switch {
-	case want.invited && current.Status == bus.Present && current.Through == "":
+	case want.invited && current.Status == bus.Present && current.Through == "": // accepted, and not admitted automatically
 		return true
-	case current.Status == "":
+	case current.Status == "": // the user has no membership
 		p.addNote("%s is not in room %s, and %q adds nobody: write only the role to add them", username, roomID, want)
-	case exportMembership(current) != want.String(): // compares them in the file's syntax
+	case exportMembership(current) != want.String(): // the membership, written in the file's syntax, differs from the entry
 		p.addManualFix("%s is %s in room %s, and the file says %s: %s", username, exportMembership(current), roomID, want,
 			bus.Command("unibusctl room remove %s %s", roomID, username))
 	}
@@ -257,17 +262,21 @@ func membershipKey(roomID bus.RoomID, username bus.Handle) string {
 	return fmt.Sprintf("%s/%s", roomID, username)
 }
 
-// planMember plans the steps that give a user the membership want in a room: first its permanent role, and then its
-// temporary one. For a difference that no step may fix, such as a temporary role that is missing from the access file,
-// it adds a note to the plan instead.
+// planMember plans the steps that give a user the membership want, from the access file, in a room. A membership can
+// have a permanent role, a higher temporary role, or both, as in "writer until Friday, then reader". It can also be
+// limited to some topics.
+//
+// There are up to two steps: first the permanent role, then the temporary one. For a difference that no step may fix,
+// such as a temporary role that the file doesn't mention, it adds a note to the plan instead.
 func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, want membership) {
-	// Find the current membership. A former member's topic limits apply again when they return.
+	// Find the user's membership in the cluster. current is the same in the file's terms, so that it can be compared
+	// with want. A former member has no role, but their topic limits apply again when they return.
 	var current membership
 	nkey := p.users[username].SignPub.NKey()
-	member, isMember := p.findMember(room, username)
+	clusterMember, isMember := p.findMember(room, username)
 	if isMember {
-		current = membershipOf(member)
-		if member.Status == bus.Invited && current.String() == want.String() {
+		current = membershipOf(clusterMember)
+		if clusterMember.Status == bus.Invited && current.String() == want.String() {
 			p.addNote("%s is invited to room %s, and has not accepted yet", username, room.Room)
 		}
 	} else {
@@ -275,22 +284,25 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, want memb
 		p.topics[membershipKey(room.Room, username)] = current.topics
 	}
 
-	effectiveBefore := current
-	if member.Status == bus.Invited {
-		effectiveBefore = membership{} // an invitation gives no access yet
+	// accessBefore is what the user can do before any step.
+	accessBefore := current
+	if clusterMember.Status == bus.Invited {
+		accessBefore = membership{} // an invitation gives no access yet
 	}
 	topicsDiffer := p.planTopics(room.RoomInfo, username, current, want)
 
-	// planRole adds the step that gives the user a role until the given time, or permanently if until is nil.
-	planRole := func(role bus.RoomRole, until *time.Time) {
+	// addRoleStep adds a step that gives the user a role until the given time, or permanently if until is nil. It reads
+	// current and topicsDiffer, which are updated after the first step, so that the second builds on it.
+	addRoleStep := func(role bus.RoomRole, until *time.Time) {
 		stepPhase := phaseMembers
 
-		// AllTopics lifts topic limits. A user who isn't listed may still have limits, because the member list may show
-		// their former key under another username.
+		// Build the request. AllTopics removes any topic limits, if the file says "all topics". Send it if the user has
+		// limits. Also send it for a new member, who may have limits from a former key that the planner can't see.
 		mayLiftLimits := topicsDiffer || !isMember
 		grant := bus.MemberGrant{Role: role, ExpiresAt: until, Topics: want.topics, AllTopics: want.allTopics && mayLiftLimits}
 
-		// A step that only narrows a permanent role runs early, with the revocations.
+		// A step that only narrows a permanent role runs early, with the revocations. Any other step may add access, so
+		// first make sure that the username belongs to the person whom the file means.
 		widens := topicsDiffer && !current.topics.Includes(want.topics)
 		lostRanks := current.permanentRole().Rank() - role.Rank()
 		narrows := lostRanks > 0 || (lostRanks == 0 && topicsDiffer)
@@ -312,48 +324,57 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, want memb
 			confirmCommand = bus.Command("unibusctl room add %s %s --role %s --expires %s",
 				room.Room, username, want.role, want.until.Format(time.RFC3339))
 		}
-		if member.ByGroup && until == nil && role == current.permanentRole() {
+		if clusterMember.ByGroup && until == nil && role == current.permanentRole() {
 			confirmCommand = setTopicsCommand(room.Room, username, want.topics) // room add would make the group's membership permanent
-		} else if member.ByGroup && until == nil {
+		} else if clusterMember.ByGroup && until == nil {
 			p.addNote("%s has room %s through a single sign-on group; the role in the file is permanent, and outlasts the group", username, room.Room)
 		}
 
+		// Add the step, and attach what later passes need: whether it widens access, its effect, and how long any gain
+		// lasts.
 		p.addStep(stepPhase, membershipKey(room.Room, username),
 			fmt.Sprintf("make %s %s of room %s%s", username, newRole, room.Room, topicsText), confirmCommand,
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 				return a.AdmitMember(ctx, room.Room, nkey, grant)
 			})
-		p.markWidening(widens || !effectiveBefore.covers(role, until))
+		p.setLastStepWidens(widens || !accessBefore.covers(role, until))
 		p.recordMemberEffect(room.Room, username, grant, current.topics)
-		p.recordMemberDelegation(room.Room, member, grant, widens)
+		p.recordHowLongRoleAdds(room.Room, clusterMember, grant, widens)
 		if room.Encrypted && role.Rank() > current.role.Rank() {
 			p.addNote("an owner of room %s%s gives %s its key: %s", room.Room, formatOwners(room), username,
 				bus.Command("unibusctl room rekey %s --admit %s", room.Room, username))
 		}
 	}
 
-	// Plan the permanent role.
+	// Step 1: the permanent role, if it or the topics differ. The step sets the topics too, so they no longer differ
+	// afterwards.
 	permanentRole := want.permanentRole()
 	if permanentRole != "" && (permanentRole != current.permanentRole() || topicsDiffer) {
-		planRole(permanentRole, nil)
+		addRoleStep(permanentRole, nil)
 		current = membership{role: permanentRole}
 		topicsDiffer = false
 		p.roles[room.Room][username] = permanentRole
 	}
 
-	// Note the roles that the user keeps although the file doesn't list them.
+	// Add notes for roles that the user keeps although the file doesn't list them. First, a permanent role, if the file
+	// gives only a temporary one.
 	if permanentRole == "" && current.permanentRole().Rank() < want.role.Rank() {
-		p.noteRemainingRole(room.Room, member)
+		p.noteRemainingRole(room.Room, clusterMember)
 	}
-	isOutranked := current.permanentRole().Rank() >= want.role.Rank()
-	if keepsTemporaryRole := current.until != nil && (want.until == nil || isOutranked); keepsTemporaryRole && member.Through == "" {
+
+	// Second, a temporary role that step 2 won't replace, unless the user got it automatically as a member of another
+	// room (Through).
+	permanentRoleSuffices := current.permanentRole().Rank() >= want.role.Rank()
+	if keepsTemporaryRole := current.until != nil && (want.until == nil || permanentRoleSuffices); keepsTemporaryRole && clusterMember.Through == "" {
 		p.addNote("%s is %s of room %s until %s, which the file does not say", username, current.role, room.Room, current.until.Format(time.RFC3339))
 	}
 
-	// Plan the temporary role.
+	// Step 2: the temporary role.
 	switch {
-	case want.until == nil: // there is none
-	case isOutranked:
+	case want.until == nil: // the file has none
+	// The user permanently has this role or a higher one, and a temporary role can't take that away. Reworded takes the
+	// message for terminals, and then its older wording, which scripts rely on.
+	case permanentRoleSuffices:
 		p.addManualFix("%s: %s", wording.Reworded(
 			"%s is a permanent %s of room %s, which an expiry in the file does not change",
 			"%s is %s of room %s for good, which an end in the file does not change", username, current.permanentRole(), room.Room),
@@ -362,11 +383,12 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, want memb
 			p.topics[membershipKey(room.Room, username)] = current.topics
 			p.addManualFix("%s keeps their topics in room %s (%s), because a temporary role cannot change them", username, room.Room, current.topics)
 		}
-	case topicsDiffer && member.Status == bus.Present && (current.permanentRole() != "" || member.ByGroup):
+	// The temporary role would have other topics than the permanent one, but a membership has only one set of topics.
+	case topicsDiffer && clusterMember.Status == bus.Present && (current.permanentRole() != "" || clusterMember.ByGroup):
 		p.addProblem("user %s has a permanent role in room %s, so a temporary one cannot have other topics: omit the topics, or first run %s",
 			username, room.Room, bus.Command("unibusctl room remove %s %s", room.Room, username))
-	case current.role != want.role || current.until == nil || !current.until.Equal(*want.until) || topicsDiffer:
-		planRole(want.role, want.until)
+	case current.role != want.role || current.until == nil || !current.until.Equal(*want.until) || topicsDiffer: // the role, its expiry or the topics differ
+		addRoleStep(want.role, want.until)
 		p.roles[room.Room][username] = want.role
 	}
 }
@@ -384,50 +406,58 @@ func (p *planner) noteRemainingRole(roomID bus.RoomID, m bus.MemberInfo) {
 	}
 }
 
-// recordMemberEffect records how the most recently added step, which applies grant, changes a user's membership in a
-// room. The planner uses that to forecast the user's access. formerTopics are the topic limits from a membership that
-// has ended, which apply again unless grant sets others.
+// recordMemberEffect tells the planner's simulation what the step just added does: it applies grant to a user's
+// membership in a room. formerTopics are the topic limits from an earlier membership that has ended, if any.
 func (p *planner) recordMemberEffect(roomID bus.RoomID, username bus.Handle, grant bus.MemberGrant, formerTopics *bus.TopicPermissions) {
 	p.recordEffectOn(username, "room "+string(roomID), func(snapshot *userSnapshot) {
 		old, isMember := snapshot.memberships[roomID]
-		next := activeMembership{membership{role: grant.Role, until: grant.ExpiresAt, topics: formerTopics}, old.isByGroup}
+
+		// The topic limits are those that grant sets. Failing that, a member keeps their present ones, and a returning
+		// user gets formerTopics. The assignments go from the last choice to the first.
+		updated := activeMembership{membership{role: grant.Role, until: grant.ExpiresAt, topics: formerTopics}, old.isByGroup}
 		if isMember {
-			next.topics = old.topics
+			updated.topics = old.topics
 		}
 
 		setsTopics := grant.Topics != nil || grant.AllTopics
 		if setsTopics {
-			next.topics = grant.Topics
+			updated.topics = grant.Topics
 		}
 
-		// A temporary role reverts to the old permanent one afterwards. A permanent role detaches the membership from
-		// the single sign-on group that gave it, unless the grant keeps the role and only sets topics.
+		// Decide what becomes of the old permanent role.
 		if grant.ExpiresAt != nil {
-			next.afterwards = old.permanentRole()
+			updated.afterwards = old.permanentRole() // a temporary role is followed by it
 		} else if !setsTopics || grant.Role != old.permanentRole() {
-			next.isByGroup = false
+			// A permanent role that is set by hand no longer depends on a single sign-on group. (If the grant keeps the
+			// role and only sets topics, the membership stays with the group.)
+			updated.isByGroup = false
 		}
-		snapshot.setMembership(roomID, next)
+		snapshot.setMembership(roomID, updated)
 	})
 }
 
-// recordMemberDelegation records until when the most recently added step, which applies grant, gives a user additional
-// access to a room. The planner later checks that this doesn't outlast the access of whoever applies the plan. m is the
-// user's current membership, or zero. widensTopics is true if the step allows more topics.
-func (p *planner) recordMemberDelegation(roomID bus.RoomID, m bus.MemberInfo, grant bus.MemberGrant, widensTopics bool) {
-	permanentRole := membershipOf(m).permanentRole()
-	isPresent := m.Status == bus.Present // a member, and not just invited
+// recordHowLongRoleAdds records until when the step just added, which applies grant, gives a user more access to a
+// room. The planner later checks that this doesn't outlast the caller's own access. If the step adds nothing, nothing
+// is recorded.
+//
+// current is the user's membership before the step, or zero. widensTopics is true if the step allows more topics.
+func (p *planner) recordHowLongRoleAdds(roomID bus.RoomID, current bus.MemberInfo, grant bus.MemberGrant, widensTopics bool) {
+	permanentRole := membershipOf(current).permanentRole()
+	isPresent := current.Status == bus.Present // a member, and not just invited
 
-	// A different permanent role replaces the one from a single sign-on group, so the access no longer ends with that
-	// group.
-	leavesGroup := m.ByGroup && grant.ExpiresAt == nil && grant.Role != permanentRole
+	// A different permanent role makes the membership independent of the single sign-on group that gave it.
+	leavesGroup := current.ByGroup && grant.ExpiresAt == nil && grant.Role != permanentRole
 
 	switch {
-	case leavesGroup, widensTopics && isPresent && permanentRole != "": // more topics also widen the permanent role that the user already has
-		p.recordDelegation(roomID, nil) // the gain is permanent
-	// Otherwise the gain lasts as long as the grant. A temporary role counts as a gain if it replaces one that would
-	// have ended with the user's membership in another room (Through).
-	case p.lastStep().Widens, m.Through != "" && grant.ExpiresAt != nil:
+	// The gain is permanent.
+	case leavesGroup,
+		// A membership has one set of topics. So even with a temporary role, the new topics stay with the permanent one.
+		widensTopics && isPresent && permanentRole != "":
+		p.recordDelegation(roomID, nil /* no end */)
+	// The gain lasts until grant expires.
+	case p.lastStep().Widens,
+		// The old role would have ended as soon as the user left another room (Through). The new one won't.
+		current.Through != "" && grant.ExpiresAt != nil:
 		p.recordDelegation(roomID, grant.ExpiresAt)
 	}
 }

@@ -21,7 +21,7 @@ import (
 func (p *planner) planEndAccess(
 	username bus.Handle, verb string, status bus.Status, do func(a admin.Admin, ctx context.Context, user string) (bus.Change, error),
 ) {
-	p.noAccess[username] = true
+	p.lacksAccess[username] = true
 	p.addStep(p.resignPhaseFor(username), username, verb+" "+string(username), bus.Command("unibusctl user %s %s", verb, username),
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return do(a, ctx, string(username)) })
 
@@ -173,7 +173,7 @@ func (p *planner) planUser(username bus.Handle, want User) {
 				return a.PatchUser(ctx, nkey, bus.UserPatch{Role: &want.Role})
 			})
 		p.lastStep().Headline = description.Reworded
-		p.markWidening(!ownRole(current).Includes(want.Role))
+		p.setLastStepWidens(!ownRole(current).Includes(want.Role))
 		p.recordEffectOn(username, subjectRole, func(u *userSnapshot) {
 			u.User.Role = want.Role
 			u.User.RoleGroup = ""
@@ -196,11 +196,11 @@ func (p *planner) planUser(username bus.Handle, want User) {
 		if !p.verifyUserIdentity(username) {
 			return
 		}
-		p.noAccess[username] = false
+		p.lacksAccess[username] = false
 		p.addStep(phaseUsers, username, "resume "+string(username), "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.ResumeUser(ctx, nkey)
 		})
-		p.markWidening(true)
+		p.setLastStepWidens(true)
 		p.recordEffectOn(username, subjectLogin, func(u *userSnapshot) { u.User.Status = bus.Active })
 	case want.Status == "" && current.Status == bus.Suspended:
 		p.addNote("%s is suspended, and stays so unless the file says status: active", username)
@@ -211,7 +211,7 @@ func (p *planner) planUser(username bus.Handle, want User) {
 // If the username is misspelt, the intended user keeps their access. It is only a note, because the file may be meant
 // for a new cluster too.
 func (p *planner) noteUnknownUser(username bus.Handle, want User) {
-	_, isInvited := p.hasKeptInvite[username]
+	_, isInvited := p.keepsOpenInvite[username]
 
 	// An entry with a key creates the user, so suspending it is no mistake.
 	endsAccess := want.Status == bus.Revoked || (want.Status == bus.Suspended && want.Key == "")
@@ -331,7 +331,7 @@ func (p *planner) planNewUser(username bus.Handle, key bus.UserKey, want User, e
 	// Caller is empty for an operator with --direct, who may use reserved usernames.
 	switch err := bus.CheckReservedHandle(username, p.Caller == ""); {
 	case expiry != nil && !expiry.After(p.Now):
-		p.noAccess[username] = true // the access expired before the user joined
+		p.lacksAccess[username] = true // the access expired before the user joined
 		p.addNote("%s", wording.Reworded(
 			"%s is not added: their access expired at %s",
 			"%s is not let in: their access ended at %s", username, expiry.Format(time.RFC3339)))
@@ -355,7 +355,7 @@ func (p *planner) planNewUser(username bus.Handle, key bus.UserKey, want User, e
 				return a.AddUser(ctx, key, username, want.Role)
 			})
 		p.lastStep().Headline = description.Reworded
-		p.markWidening(true)
+		p.setLastStepWidens(true)
 
 		// The cluster gives a new user the caller's own expiry, unless the user is an admin.
 		added := bus.UserInfo{SignPub: key, Handle: username, Role: want.Role, Status: bus.Active}
@@ -363,7 +363,7 @@ func (p *planner) planNewUser(username bus.Handle, key bus.UserKey, want User, e
 			added.ExpiresAt = p.callerExpiry()
 		}
 		if added.ExpiresAt != nil && want.Expires == "" {
-			p.remarkCallerExpiry()
+			p.remarkEndsWithCaller()
 		}
 		p.recordEffectOn(username, subjectLogin, func(u *userSnapshot) { u.User = added })
 
@@ -371,7 +371,7 @@ func (p *planner) planNewUser(username bus.Handle, key bus.UserKey, want User, e
 		p.users[username] = added
 		p.handlesByKey[key] = username
 		p.isAdmin[username] = want.Role == bus.Admin
-		p.noAccess[username] = false
+		p.lacksAccess[username] = false
 		return true
 	}
 	return false
@@ -416,7 +416,7 @@ func (p *planner) planExpiry(username bus.Handle, current bus.UserInfo, want Use
 	nkey := current.SignPub.NKey()
 	if expiry != nil {
 		expiryText = expiry.Format(time.RFC3339)
-		p.recordDateOnlyExpiry(want.Expires) // to point out later that a bare date doesn't include that day
+		p.noteIfExpiryLacksTime(want.Expires) // to point out later that a bare date doesn't include that day
 	}
 
 	// An earlier expiry takes access away, so it runs with the revocations. Otherwise the username must provably belong
@@ -430,7 +430,7 @@ func (p *planner) planExpiry(username bus.Handle, current bus.UserInfo, want Use
 
 	// Record the outcome for the rest of the plan, and add the step.
 	updated := p.withExpiry(current, expiry)
-	p.noAccess[username] = !p.hasAccess(updated) // a later expiry can restore an expired user's access
+	p.lacksAccess[username] = !p.hasAccess(updated) // a later expiry can restore an expired user's access
 	p.hasExpiry[username] = updated.ExpiresAt != nil
 	p.addStep(stepPhase, username, fmt.Sprintf("end the access of %s: %s", username, expiryText),
 		confirmCommand, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
@@ -441,7 +441,7 @@ func (p *planner) planExpiry(username bus.Handle, current bus.UserInfo, want Use
 	} else {
 		p.setHeadline("set the expiry of %s to %s", username, expiryText)
 	}
-	p.markWidening(isLater)
+	p.setLastStepWidens(isLater)
 	p.recordEffectOn(username, subjectLogin, func(u *userSnapshot) { u.User = p.withExpiry(u.User, expiry) })
 	return true
 }
@@ -466,8 +466,8 @@ func (p *planner) withExpiry(u bus.UserInfo, expiry *time.Time) bus.UserInfo {
 	return u
 }
 
-// recordDateOnlyExpiry records an expiry that is a date without a time, because people may expect that day to be included.
-func (p *planner) recordDateOnlyExpiry(s string) {
+// noteIfExpiryLacksTime records an expiry that is a date without a time, because people may expect that day to be included.
+func (p *planner) noteIfExpiryLacksTime(s string) {
 	if !strings.Contains(s, ":") && p.firstDateOnlyExpiry == "" {
 		p.firstDateOnlyExpiry = s
 	}

@@ -118,10 +118,10 @@ func (p *planner) planIssuer(name bus.IssuerName, want bus.IssuerSettings) {
 
 	// Record the access that this step grants, so that the caller's permission to grant it is checked later. The empty
 	// Delegation means permanent access to the bus, because an issuer has no expiry.
-	p.recordOpenDelegation(rules.Delegation{})
+	p.requireCallerAccessUntil(rules.Delegation{})
 
 	// If logins already use the issuer, the step widens access: whoever holds a new key of the issuer can log in.
-	p.markWidening(current.Logins > 0)
+	p.setLastStepWidens(current.Logins > 0)
 
 	if !exists {
 		p.addDetails(describeIssuerSettings(want)...)
@@ -223,13 +223,13 @@ func (p *planner) planWorkloadLogin(username bus.Handle, name string, entry Work
 	p.recordDelegation("" /* no room */, nil /* no expiry */)
 
 	if isActive {
-		p.markWidening(admitsMore(want, current.WorkloadRule))
+		p.setLastStepWidens(admitsMore(want, current.WorkloadRule))
 		p.addDiffDetails(current.Terms(), want.Terms())
 		p.addRemarks("its connections are closed, and reconnect if the new rule admits them")
 		return
 	}
 
-	p.markWidening(true)
+	p.setLastStepWidens(true)
 	p.addDetails(want.Terms()...)
 	if current.Ended != "" {
 		p.addRemarks(fmt.Sprintf("it has ended before (%s), and tokens from then stay refused", current.Ended))
@@ -286,7 +286,7 @@ func (p *planner) canHaveWorkloadLogin(username bus.Handle, label string, accoun
 	switch {
 	// In the first case the login is skipped without a message: the user is being revoked, or their access expired
 	// before they joined.
-	case p.file.Users[username].Status == bus.Revoked, !exists && p.noAccess[username]:
+	case p.file.Users[username].Status == bus.Revoked, !exists && p.lacksAccess[username]:
 	case !exists:
 		p.addProblem("%s needs a user with a key: add `key` or `generate_key` to the user's entry", label)
 	case !planned.User.Machine:

@@ -243,8 +243,8 @@ func freeRoomBytes(cluster bus.Cluster) (free int64) {
 	return free
 }
 
-// isUnread reports whether r has members that were not loaded.
-func isUnread(r bus.RoomDetail) bool { return r.Status == bus.RoomActive && r.Members == nil }
+// hasUnloadedMembers reports whether r has members that were not loaded.
+func hasUnloadedMembers(r bus.RoomDetail) bool { return r.Status == bus.RoomActive && r.Members == nil }
 
 // readRoomsOutsideFile reads what the plan of f needs to know about the rooms whose members haven't been read, because
 // a small file for a large cluster must not read every room. It sets s.RelatedMembers to the members of the rooms that
@@ -252,7 +252,7 @@ func isUnread(r bus.RoomDetail) bool { return r.Status == bus.RoomActive && r.Me
 func (s *State) readRoomsOutsideFile(ctx context.Context, cluster Cluster, f File, o Options) error {
 	unread := map[bus.RoomID]bool{}
 	for _, r := range s.Rooms {
-		if isUnread(r) {
+		if hasUnloadedMembers(r) {
 			unread[r.Room] = true
 		}
 	}

@@ -279,7 +279,7 @@ func (p *planner) planRestrictQueues(room bus.RoomInfo, want *bool) {
 			bus.Command("unibusctl room set %s --restrict-queues", roomID), patch)
 	default:
 		p.addRoomPatchStep(phaseMembers, roomID, fmt.Sprintf("let the readers of room %s join any queue group", roomID), "", patch)
-		p.markWidening(true)
+		p.setLastStepWidens(true)
 	}
 }
 
@@ -319,8 +319,8 @@ func (p *planner) planGrantTo() {
 			p.addRoomPatchStep(phaseMembers, roomID, fmt.Sprintf("let the members of room %s into room %s when they ask", want, roomID),
 				"", bus.RoomPatch{GrantTo: &want})
 			p.setHeadline("approve requests for room %s from members of %s", roomID, want)
-			p.markWidening(true)
-			p.recordOpenDelegation(rules.Delegation{Room: roomID, Control: true}) // the caller must be allowed to grant lasting access to anybody in that room
+			p.setLastStepWidens(true)
+			p.requireCallerAccessUntil(rules.Delegation{Room: roomID, Control: true}) // the caller must be allowed to grant lasting access to anybody in that room
 		}
 	}
 }

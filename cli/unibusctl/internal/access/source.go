@@ -23,11 +23,11 @@ type source struct {
 	name string
 	root *yaml.Node
 
-	later []laterSource // the files that Merge has added to root
+	mergedFiles []mergedFile // the files that Merge has added to root
 }
 
-// laterSource is a file that Merge has added. In the merged document, its lines are numbered from offset+1 to end.
-type laterSource struct {
+// mergedFile is a file that Merge has added. In the merged document, its lines are numbered from offset+1 to end.
+type mergedFile struct {
 	name        string
 	offset, end int
 }
@@ -94,7 +94,7 @@ func (s *source) atLine(line int) string {
 	}
 
 	// s.later lists the files that were merged into the first one. Their lines are numbered from offset+1 to end.
-	for _, part := range s.later {
+	for _, part := range s.mergedFiles {
 		if part.offset < line && line <= part.end {
 			return fmt.Sprintf("%s:%d: ", part.name, line-part.offset)
 		}

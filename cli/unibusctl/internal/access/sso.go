@@ -314,7 +314,7 @@ func (p *planner) planSSO() {
 		func(ctx context.Context, _ admin.Admin) (bus.Change, error) { return p.opts.Accounts.SetSSO(ctx, want) })
 	p.lastStep().Headline = description.Reworded
 	gains := describeSSOGains(current, want)
-	p.markWidening(len(gains) > 0)
+	p.setLastStepWidens(len(gains) > 0)
 	p.addDetails(gains...)
 	p.addRemarks(p.describeGroupChanges(current, planned)...)
 	p.lastStep().Changes = current.Issuer != "" && want.Issuer != "" // the step edits settings, rather than turning them on or off
@@ -323,7 +323,7 @@ func (p *planner) planSSO() {
 	p.plannedSSO = planned
 	p.warnOfGroupLosses(current, planned)
 	if want.Issuer != "" { // the caller must be allowed to give access without an end date
-		p.recordOpenDelegation(rules.Delegation{})
+		p.requireCallerAccessUntil(rules.Delegation{})
 	}
 }
 
