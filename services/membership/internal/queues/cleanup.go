@@ -192,39 +192,44 @@ func (c *roomCleaner) run(ctx context.Context, wake chan struct{}) {
 	}
 }
 
-// runPass removes finished jobs from the room, oldest first. isDone is true if the room is then small enough or has no
-// finished jobs left, and false if maxPassTime ran out first. If no finished jobs are left, it tells the other nodes,
-// so that they stop asking for a cleanup.
+// runPass frees space in a room that serves as a job queue, by removing finished jobs, oldest first. A room can have
+// several queues, and a job is removed only when all that receive it have finished it.
+//
+// isDone is true if the room is then small enough or has no finished jobs left, and false if maxPassTime ran out first.
+// If no finished jobs are left, it tells the other nodes, so that they stop asking for a cleanup.
 func (c *roomCleaner) runPass(ctx context.Context, room bus.Room) (isDone bool, err error) {
 	state, err := c.api.streamState(ctx, c.id)
 	if err != nil {
 		return false, err
 	}
 
-	excess := int64(state.Bytes) - recorder.FinishedJobsLimit(room.Retention.WithDefaults().MaxBytes)
-	if excess <= 0 {
+	bytesToFree := int64(state.Bytes) - recorder.FinishedJobsLimit(room.Retention.WithDefaults().MaxBytes)
+	if bytesToFree <= 0 {
 		return true, nil
 	}
 
-	queues, err := c.readQueues(ctx)
+	queues, err := c.reloadQueues(ctx)
 	if err != nil {
 		return false, err
 	}
-	// Consider the jobs that some queue has finished and no earlier pass has examined. The newest message stays,
-	// because a subscriber that knows its sequence number would otherwise wait for it.
+	// The candidates are the jobs that some queue has finished and no earlier pass has examined, as sorted ranges of
+	// sequence numbers. The room's newest message always stays, because a subscriber that knows its sequence number
+	// would otherwise wait for it.
 	candidates := c.unexamined(queues).within(state.FirstSeq, subtract(state.LastSeq, 1))
 
-	// next is the first sequence number that this pass hasn't dealt with. Record the progress on return, so that the
-	// next pass skips those jobs.
-	next := state.FirstSeq
-	defer func() { c.markExamined(queues, next) }()
+	// resumeAt is the first sequence number that this pass hasn't dealt with. However the pass ends, save that
+	// progress, so that the next one needn't read those jobs again.
+	resumeAt := state.FirstSeq
+	defer func() { c.markExamined(queues, resumeAt) }()
 
-	// Read the candidates in batches, and remove those that every queue has finished.
-	for deadline := c.cfg.Now().Add(maxPassTime); len(candidates) > 0; candidates = candidates.within(next, state.LastSeq) {
-		if excess <= 0 || c.cfg.Now().After(deadline) {
-			return excess <= 0, nil
+	// Each round reads one batch, removes its finished jobs, and drops what it has read from the candidates.
+	for deadline := c.cfg.Now().Add(maxPassTime); len(candidates) > 0; candidates = candidates.within(resumeAt, state.LastSeq) {
+		if bytesToFree <= 0 || c.cfg.Now().After(deadline) {
+			return bytesToFree <= 0, nil
 		}
 
+		// Read from the first candidate, asking for enough messages to reach the last. For the ranges 5-7 and 20-24,
+		// that is 20 messages from 5 on. The response may be shorter.
 		messages, err := c.api.readBatch(ctx, c.id, bus.StoreSubscribe(c.id), candidates[0].first, candidates[len(candidates)-1].last-candidates[0].first+1)
 		if err != nil {
 			return false, err
@@ -239,9 +244,9 @@ func (c *roomCleaner) runPass(ctx context.Context, room bus.Room) (isDone bool, 
 			lastRead = m.Sequence
 			if candidates.has(m.Sequence) && isRemovable(c.id, m.Subject, m.Sequence, queues) {
 				finished = append(finished, m)
-				excess -= storedSize(m)
+				bytesToFree -= storedSize(m)
 			}
-			if excess <= 0 {
+			if bytesToFree <= 0 {
 				break
 			}
 		}
@@ -249,24 +254,26 @@ func (c *roomCleaner) runPass(ctx context.Context, room bus.Room) (isDone bool, 
 		if err := c.remove(ctx, finished); err != nil {
 			return false, err
 		}
-		next = min(lastRead+1, state.LastSeq)
+		resumeAt = min(lastRead+1, state.LastSeq) // never past the newest message, which wasn't examined and can be removed later
 	}
 
 	c.broadcast(c.api, bulletin{Room: c.id, IsClean: true})
 	return true, nil
 }
 
-// readQueues returns the filters and finished jobs of every queue in the room. It fails if any queue can't be read,
-// because a job could then wrongly seem finished.
-func (c *roomCleaner) readQueues(ctx context.Context) (queues []queueCoverage, err error) {
+// reloadQueues prepares a cleanup pass. It returns the filters and finished jobs of every queue in the room. It fails
+// if any queue can't be read, because a job could then wrongly seem finished.
+//
+// It may also reset c.examined, the list of jobs that earlier passes have looked at and that later ones skip.
+func (c *roomCleaner) reloadQueues(ctx context.Context) (queues []queueCoverage, err error) {
 	ids, err := c.api.queueIDs(ctx, c.id)
 	if err != nil {
 		return nil, err
 	}
 
-	var fingerprint strings.Builder
+	var fingerprint strings.Builder // changes if a queue is added, removed, recreated or given other filters
 	for _, id := range ids {
-		info, err := c.observe(ctx, c.api, id)
+		info, err := c.fetchInfoAndConfirmReports(ctx, c.api, id)
 		if err != nil {
 			// Don't wrap err, because isGone would take it to mean that the room is gone.
 			return nil, fmt.Errorf("queue %s: %s", id.name, err.Error())
@@ -275,7 +282,8 @@ func (c *roomCleaner) readQueues(ctx context.Context) (queues []queueCoverage, e
 		fmt.Fprintln(&fingerprint, id.name, info.Created.UnixNano(), filtersOf(info.Config))
 	}
 
-	// Examine all jobs again if the queues have changed, and from time to time.
+	// A job that had to stay may be removable once the queues have changed. So examine all jobs again then, and also
+	// from time to time.
 	if now := c.cfg.Now(); fingerprint.String() != c.queues || now.Sub(c.examinedAt) >= reexamineInterval {
 		c.examined = map[string]seqSet{}
 		c.examinedAt = now

@@ -35,13 +35,13 @@ func (s *Service) CopiesOf(ctx context.Context, room bus.RoomID, seq uint64) (Co
 		}
 		if msg != nil {
 			if job, isCopy := originOfCopy(room, msg.decode()); isCopy {
-				copies.Job = job.seq
+				copies.Job = job.jobSeq
 			}
 		}
 
 		// Copies are system messages that were stored after the job. The wildcards match any kind, queue and job.
 		err = api.scan(ctx, room, systemSubject(room, systemTopic("*", "*", "*")), copies.Job+1, func(m stream.Message) (more bool, err error) {
-			if job, isCopy := originOfCopy(room, m); isCopy && job.seq == copies.Job {
+			if job, isCopy := originOfCopy(room, m); isCopy && job.jobSeq == copies.Job {
 				copies.Seqs = append(copies.Seqs, m.Sequence)
 				copies.Sender = job.sender
 			}

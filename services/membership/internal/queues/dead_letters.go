@@ -121,9 +121,11 @@ func (s *Service) retryTermination(ctx context.Context, api serverAPI, t termina
 	}
 }
 
-// terminate stores the dead letter for a job that a worker has terminated, and then forwards the +TERM to the server.
-// It first checks that the sequence is that of a delivered, unfinished job, because the worker supplies it. Otherwise a
-// worker could have any message in the room republished as a dead letter under the system's identity.
+// terminate handles a worker's +TERM, which says that a job has failed for good. It stores a dead letter, the record of
+// the failure, and only then forwards the +TERM to the server.
+//
+// The worker supplies the job's sequence number, so terminate first checks that this job is really in progress.
+// Otherwise a worker could have any message in the room republished as a dead letter under the system's identity.
 func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) error {
 	info, err := api.consumerInfo(ctx, t.queueID)
 	if err != nil {
@@ -135,9 +137,11 @@ func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) e
 		return nil
 	}
 
-	// The job isn't in progress: it is already finished, or was never delivered. Forward the +TERM only if the dead
-	// letter already exists. Otherwise the server would forget a job that reached the delivery limit, which would then
-	// never get a dead letter.
+	// According to the server, the job isn't in progress: it is over, or was never delivered. Store nothing.
+	//
+	// "Over" includes a job that ran out of delivery attempts and is still waiting for its dead letter. A +TERM would
+	// erase the server's last trace of that job, and it would never get one. So forward the +TERM only if the dead
+	// letter exists.
 	if t.seq <= finishedThrough(info) || t.seq > info.Delivered.Stream {
 		stored, err := hasDeadLetter(ctx, api, t.queueID, t.seq)
 		if stored {
@@ -146,11 +150,13 @@ func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) e
 		return err
 	}
 
+	// The job is in progress. isRemoved means that the room's retention limits have deleted it meanwhile, so it gets no
+	// dead letter.
 	isRemoved, err := s.storeDeadLetter(ctx, api, t.queueID, filtersOf(info.Config), t.jobFailure)
 	if err != nil {
 		return err
 	}
-	if !isRemoved { // a job that retention has removed must count as lost instead
+	if !isRemoved { // a removed job must count as lost, not as finished
 		s.report(t.queueID, jobReport{Seq: t.seq, Kind: reportFinished})
 	}
 	t.forward()
@@ -160,12 +166,12 @@ func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) e
 // finishExhausted stores the dead letters of q's jobs that have reached the delivery limit, and then acknowledges those
 // jobs. It stops at the first error, and leaves the rest to the next periodic sweep.
 func (s *Service) finishExhausted(ctx context.Context, api serverAPI, q *queue) {
-	if len(q.exhausted) == 0 {
+	if len(q.outOfAttempts) == 0 {
 		return
 	}
 
 	info, err := api.consumerInfo(ctx, q.queueID)
-	for _, seq := range slices.Sorted(maps.Keys(q.exhausted)) {
+	for _, seq := range slices.Sorted(maps.Keys(q.outOfAttempts)) {
 		if err != nil {
 			break
 		}
@@ -174,25 +180,28 @@ func (s *Service) finishExhausted(ctx context.Context, api serverAPI, q *queue) 
 			err = api.ackJob(ctx, q.queueID, seq)
 		}
 		if err == nil {
-			delete(q.exhausted, seq)
+			delete(q.outOfAttempts, seq)
 		}
 		if isRemoved { // the job is no longer in the stream, so it may count as lost
-			q.removed[seq] = true
+			q.maybeRemoved[seq] = true
 		}
 	}
 
 	if err != nil && ctx.Err() == nil {
-		s.cfg.Log.Warn("dead letters are not stored yet", "room", q.room, "queue", q.name, "jobs", len(q.exhausted), "err", err)
+		s.cfg.Log.Warn("dead letters are not stored yet", "room", q.room, "queue", q.name, "jobs", len(q.outOfAttempts), "err", err)
 	}
 }
 
-// storeOverdue is the fallback for dead letters that the primary node should have stored. It stores those that are
-// still missing once the server's max-deliveries advisory is overdueAfter old, and reports whether it has to run again.
-// Every node runs it, because the primary can miss advisories during a restart without losing its role, and its own
-// search for missed jobs works only in an idle queue.
+// storeOverdue is a safety net for dead letters, the records of jobs that ran out of delivery attempts. Every node gets
+// the server's advisory about such a job, but only the primary node stores the dead letter. If the primary is
+// restarting, it can miss the advisory, and finds the job only once the queue is idle. So every node checks after
+// overdueAfter, and stores the dead letter if it is missing.
 //
-// storeOverdue does not acknowledge the jobs. That would lower the queue's count of redeliveries, which the primary's
-// search would attribute to another job.
+// It returns true if there are jobs left to check, in q.awaitingFallback.
+//
+// Unlike the primary, it does not acknowledge the jobs. The primary finds missed jobs by acknowledging one job at a
+// time and watching the queue's count of redeliveries. An ack from here could lower that count, and get the wrong job
+// blamed.
 func (s *Service) storeOverdue(ctx context.Context, api serverAPI) (again bool) {
 	_, hasLease := s.cfg.View.Lease()
 	now := s.cfg.Now()
@@ -201,7 +210,7 @@ func (s *Service) storeOverdue(ctx context.Context, api serverAPI) (again bool) 
 	hasTime := func() bool { return s.cfg.Now().Sub(now) < overdueAfter }
 
 	for _, q := range s.queues {
-		due, expired := q.overdueJobs(now)
+		due, expired := q.overdueJobs(now) // expired counts the jobs that this node has given up checking
 		if expired > 0 {
 			s.cfg.Log.Warn("dead letters are left to the primary node", "room", q.room, "queue", q.name, "jobs", expired)
 		}
@@ -209,16 +218,18 @@ func (s *Service) storeOverdue(ctx context.Context, api serverAPI) (again bool) 
 		if len(due) > 0 && hasLease && hasTime() {
 			info, err := api.consumerInfo(ctx, q.queueID)
 			for ; err == nil && len(due) > 0 && hasTime(); due = due[1:] {
-				if info.NumRedelivered > 0 { // otherwise the primary has finished the job, or a worker has
+				// A job that ran out of attempts counts as redelivered until it is acknowledged. If the count is 0, all
+				// such jobs have been dealt with, by the primary or by a worker.
+				if info.NumRedelivered > 0 {
 					_, err = s.storeExhausted(ctx, api, q.queueID, info, due[0])
 				}
 				if err == nil {
-					delete(q.unchecked, due[0]) // this job needs no further attempt
+					delete(q.awaitingFallback, due[0]) // this job needs no further attempt
 				}
 			}
 		}
 
-		again = again || len(q.unchecked) > 0
+		again = again || len(q.awaitingFallback) > 0
 	}
 	return again
 }
@@ -227,12 +238,12 @@ func (s *Service) storeOverdue(ctx context.Context, api serverAPI) (again bool) 
 // overdueAfter old. It removes the jobs that are finished from q.unchecked. It also removes those whose advisory is
 // older than standbyRetention, and returns their number as expired.
 func (q *queue) overdueJobs(now time.Time) (due []uint64, expired int) {
-	for seq := range q.unchecked {
-		switch advisedAt, isExhausted := q.exhausted[seq]; {
+	for seq := range q.awaitingFallback {
+		switch advisedAt, isExhausted := q.outOfAttempts[seq]; {
 		case !isExhausted:
-			delete(q.unchecked, seq)
+			delete(q.awaitingFallback, seq)
 		case now.Sub(advisedAt) > standbyRetention:
-			delete(q.unchecked, seq)
+			delete(q.awaitingFallback, seq)
 			expired++
 		case now.Sub(advisedAt) >= overdueAfter:
 			due = append(due, seq)
@@ -324,8 +335,8 @@ func deadLetterVersions(queue string, job *storedMessage, f jobFailure) []record
 		bus.DeadLetterDeliveriesHeader: {strconv.FormatUint(f.deliveries, 10)},
 		bus.DeadLetterReasonHeader:     {f.reason},
 	}
-	if original.seq != job.Seq { // the failed message was itself a retry
-		deadLetterHeaders.Set(bus.DeadLetterSeqHeader, strconv.FormatUint(original.seq, 10))
+	if original.jobSeq != job.Seq { // the failed message was itself a retry
+		deadLetterHeaders.Set(bus.DeadLetterSeqHeader, strconv.FormatUint(original.jobSeq, 10))
 	}
 
 	newLetter := func(data []byte, header nats.Header) recorder.Message {

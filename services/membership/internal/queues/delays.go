@@ -13,23 +13,27 @@ import (
 
 // This file makes delayed jobs due before their time.
 
-// cancelDelays makes each selected job that is waiting out a nak delay run now, and adds its number to
-// r.result.Undelayed. It leaves a running job alone, which would otherwise run twice at once.
+// cancelDelays makes the selected jobs run now if they are waiting because a worker has sent a nak with a delay. It
+// adds them to r.result.Undelayed. It leaves a running job alone, which would otherwise run twice at once.
+//
+// A job is identified by the sequence number of its original message. A retry is a new message, so job 7 may now be
+// waiting as message 52.
 func (r *deadLetterRequest) cancelDelays(ctx context.Context, api serverAPI, info *jetstream.ConsumerInfo) error {
 	// Leave out the jobs that this request has already retried or released from their delay.
-	remaining := slices.DeleteFunc(slices.Clone(r.selection.Jobs), func(job uint64) bool {
+	jobsLeft := slices.DeleteFunc(slices.Clone(r.selection.Jobs), func(job uint64) bool {
 		return slices.Contains(r.result.Done, job) || slices.Contains(r.result.Undelayed, job)
 	})
 
-	// Go through the messages that workers have reported as delayed. A job's number is the sequence number of its
-	// original message. A retry is stored later, so a message below the lowest remaining number can't belong to a
-	// selected job.
+	// Go through the messages that workers have reported as delayed, and read each to see which job it is.
 	states := r.classify(r.id, info).reported
 	for _, seq := range slices.Sorted(maps.Keys(states)) {
-		if len(remaining) == 0 {
+		if len(jobsLeft) == 0 {
 			break
 		}
-		if states[seq] != bus.JobDelayed || seq < slices.Min(remaining) {
+
+		// A job's messages never have a lower sequence than the job's number, so those below all selected jobs needn't
+		// be read.
+		if states[seq] != bus.JobDelayed || seq < slices.Min(jobsLeft) {
 			continue
 		}
 
@@ -40,24 +44,25 @@ func (r *deadLetterRequest) cancelDelays(ctx context.Context, api serverAPI, inf
 		if m == nil {
 			continue // the message is gone
 		}
-		job := originOf(r.id.room, m.decode()).seq // the job's number, whether m is the original or a retry
-		if !slices.Contains(remaining, job) {
+		job := originOf(r.id.room, m.decode()).jobSeq // the job's number, whether m is the original or a retry
+		if !slices.Contains(jobsLeft, job) {
 			continue
 		}
 
-		// The guard checks the caller's permission again just before the nak.
-		if err := r.guard.run(func() error { return api.handBack(ctx, r.id, info, seq) }); err != nil {
+		// A nak without a delay has the job redelivered at once. r.guard.run checks the caller's permission again just
+		// before.
+		if err := r.guard.run(func() error { return api.nakWithoutDelay(ctx, r.id, info, seq) }); err != nil {
 			return err
 		}
 		r.report(r.id, jobReport{Seq: seq, Kind: reportHandedBack})
 		r.result.Undelayed = append(r.result.Undelayed, job)
-		remaining = slices.DeleteFunc(remaining, func(other uint64) bool { return other == job })
+		jobsLeft = slices.DeleteFunc(jobsLeft, func(other uint64) bool { return other == job })
 	}
 	return nil
 }
 
-// handBack sends a nak without a delay for an unfinished job, so that it is redelivered at once.
-func (a serverAPI) handBack(ctx context.Context, id queueID, info *jetstream.ConsumerInfo, seq uint64) error {
+// nakWithoutDelay sends a nak without a delay for an unfinished job, so that it is redelivered at once.
+func (a serverAPI) nakWithoutDelay(ctx context.Context, id queueID, info *jetstream.ConsumerInfo, seq uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 

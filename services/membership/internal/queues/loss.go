@@ -52,36 +52,46 @@ func hasRetentionPassed(before, now queueSample) bool {
 	return droppedOldestJob || droppedNewMessage
 }
 
-// countLost estimates how many jobs retention removed between two samples before any worker had received them. retained
-// counts the queue's jobs that are still stored: all of them, and the new ones that arrived between the samples.
-func countLost(before, now queueSample, retained retainedJobs) uint64 {
-	// The jobs that were waiting before, minus the earlier jobs that are still stored.
-	removedWaiting := subtract(before.waiting, subtract(retained.all, retained.new))
+// countLost estimates how many jobs the room's retention limits removed, between two samples of a queue, before any
+// worker had received them. retained counts the queue's jobs that are stored now: all of them, and those that are new
+// since the first sample. subtract never goes below 0.
+//
+// The estimate is the jobs that were removed, minus those of them that were delivered first. For example:
+//  1. 100 jobs were waiting. Now 90 are stored, of which 30 are new. So 60 old ones are left, and 40 were removed.
+//  2. Of the 90 stored jobs, 85 are waiting, so 5 were delivered. There were 15 deliveries, so 10 were of removed jobs.
+//  3. That leaves 30 lost.
+func countLost(before, after queueSample, retained retainedJobs) uint64 {
+	// Step 1.
+	removed := subtract(before.waiting, subtract(retained.all, retained.new))
 
-	// In a room with a message limit, some messages may both arrive and be removed between the samples. Count those as
-	// jobs if the room contains nothing but jobs, or if the queue has a backlog and no workers.
-	hasOnlyJobs := retained.all > 0 && retained.all >= now.messages
-	isAbandoned := now.waiting > 0 && now.deliveries == before.deliveries && !now.hasWorkers
+	// Messages can also arrive and be removed between the samples, and we can't tell whether those were jobs of this
+	// queue. Assume so in two cases: the room contains nothing but its jobs, or jobs are piling up with no worker to
+	// take them.
+	hasOnlyJobs := retained.all > 0 && retained.all >= after.messages
+	isAbandoned := after.waiting > 0 && after.deliveries == before.deliveries && !after.hasWorkers
 	if hasOnlyJobs || isAbandoned {
-		removedWaiting += subtract(now.firstSeq, before.lastSeq+1)
+		removed += subtract(after.firstSeq, before.lastSeq+1)
 	}
 
-	// Removed jobs that a worker received in the meantime aren't lost.
-	deliveredAndRetained := subtract(retained.all, now.waiting)
-	newDeliveries := subtract(now.deliveries, before.deliveries)
+	// Steps 2 and 3.
+	deliveredAndRetained := subtract(retained.all, after.waiting)
+	newDeliveries := subtract(after.deliveries, before.deliveries)
 	deliveredAndRemoved := subtract(newDeliveries, deliveredAndRetained)
-	return subtract(removedWaiting, deliveredAndRemoved)
+	return subtract(removed, deliveredAndRemoved)
 }
 
-// refresh takes a new sample of a queue's state, and adds to q.lost the unfinished jobs that the room's retention
-// limits have removed since the previous sample. Its JetStream requests are not atomic. They are ordered so that, for a
-// busy queue, any error is an undercount.
+// refresh takes a new sample of a queue's state, and stores it in q.sample. By comparing it with the previous sample,
+// it counts the jobs that the room's retention limits removed before they were finished, and adds them to q.lost.
+//
+// The sample takes several JetStream requests. They are ordered so that, in a busy queue, the count errs on the low
+// side.
 func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
+	//  1. Take the sample.
 	state, err := api.streamState(ctx, q.room)
 	if err != nil {
 		return err
 	}
-	info, err := s.observe(ctx, api, q.queueID)
+	info, err := s.fetchInfoAndConfirmReports(ctx, api, q.queueID)
 	if err != nil {
 		return err
 	}
@@ -93,7 +103,8 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 		inProgress: info.NumAckPending, redelivered: info.NumRedelivered, hasWorkers: info.NumWaiting > 0,
 	}
 
-	// Find the oldest waiting job.
+	// Find the oldest waiting job. Read the end of the stream again first, so that sample.lastSeq covers all the jobs
+	// that info counts as waiting.
 	if sample.waiting > 0 {
 		if state, err = api.streamState(ctx, q.room); err != nil {
 			return err
@@ -113,62 +124,69 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 	}
 	sample.isUnserved = isUnserved(sample.status, sample.deliveries != q.sample.deliveries)
 
-	// Compare with the previous sample. Clearing before means that the two can't be compared.
+	//  2. Count the jobs that were removed before any worker got them. Only the last case does that. The others rule it
+	//     out.
 	room, _, _ := s.cfg.View.State().Room(q.room)
 	finished := s.progress.finishedJobs(q.queueID, info)
-	before := q.sample
+	previous := q.sample // set to zero below if step 3 must not compare with it either
 	switch {
-	case before.created.IsZero(): // this is the first sample
-	case !before.created.Equal(sample.created): // the queue was recreated under the same name
+	case previous.created.IsZero(): // this is the first sample
+	case !previous.created.Equal(sample.created): // the queue was recreated under the same name, so forget everything about the old one
 		q.search = missedJobSearch{}
 		q.lost = 0
-		q.counted = nil
-		clear(q.exhausted)
-		before = queueSample{}
+		q.countedAsLost = nil
+		clear(q.outOfAttempts)
+		previous = queueSample{}
 	case room.Retention.Jobs: // a room of this kind removes only finished jobs, so none is lost
 	// If the delivery count has fallen, or a waiting job was finished without any delivery, the queue was rewound or
 	// purged.
-	case sample.deliveries < before.deliveries, finished.has(before.oldestWaitingSeq) && sample.deliveries == before.deliveries:
-		before = queueSample{}
-	case hasRetentionPassed(before, sample): // retention may have removed undelivered jobs
+	case sample.deliveries < previous.deliveries, finished.has(previous.oldestWaitingSeq) && sample.deliveries == previous.deliveries:
+		previous = queueSample{}
+	case hasRetentionPassed(previous, sample): // retention may have removed undelivered jobs
 		// Count the stored jobs: those that have arrived since the previous sample, and all of them.
 		var retained retainedJobs
-		if retained.new, err = api.countJobs(ctx, q.room, filters, before.lastSeq+1); err == nil {
+		if retained.new, err = api.countJobs(ctx, q.room, filters, previous.lastSeq+1); err == nil {
 			retained.all, err = api.countJobs(ctx, q.room, filters, sample.firstSeq)
 		}
 		if err != nil {
 			return err
 		}
-		deleted := room.Hidden.Between(before.finishedSeq+1, sample.firstSeq-1, math.MaxInt) // Hidden lists the messages that were deleted on purpose, which aren't lost
-		q.lost += subtract(countLost(before, sample, retained), uint64(len(deleted)))
+
+		// Messages that somebody deleted on purpose (Hidden) aren't lost.
+		deleted := room.Hidden.Between(previous.finishedSeq+1, sample.firstSeq-1, math.MaxInt)
+		q.lost += subtract(countLost(previous, sample, retained), uint64(len(deleted)))
 	}
 
-	if s.cfg.View.Level() < stream.Level9 { // nodes before level 9 do not report which jobs their workers finish
-		before = queueSample{}
+	//  3. Count the jobs that were removed while a worker had them. Comparing samples for that needs to know which jobs
+	//     the workers finished, which nodes report only from storage format level 9 on.
+	if s.cfg.View.Level() < stream.Level9 {
+		previous = queueSample{}
 	}
 
-	// Also count the jobs that were removed while a worker had them.
 	if !room.Retention.Jobs {
-		// Add the jobs that workers have reported on as candidates. countLostInProgress checks which of them are gone.
+		// q.maybeRemoved has the jobs that the server has announced as removed. Add all jobs that workers have reported
+		// on. countLostInProgress checks which of them are really gone.
 		for seq := range s.progress.attemptsOf(q.queueID, info) {
-			q.removed[seq] = true
+			q.maybeRemoved[seq] = true
 		}
-		q.lost += q.countLostInProgress(before, sample, finished, room.Hidden)
+		q.lost += q.countLostInProgress(previous, sample, finished, room.Hidden)
 	}
 
-	clear(q.removed)
+	clear(q.maybeRemoved)
 	q.sample = sample
 	return nil
 }
 
-// observe fetches and returns a queue's consumer info. It also uses the info to confirm which of the jobs that workers
-// reported as finished were really delivered.
-func (s *Service) observe(ctx context.Context, api serverAPI, id queueID) (*jetstream.ConsumerInfo, error) {
-	// Take the workers' reports first, so that the info is at least as new as they are.
-	claims := s.progress.claims(id)
+// fetchInfoAndConfirmReports returns a queue's consumer info. It also uses the info to verify the workers' reports of
+// finished jobs. A worker can name any sequence number, even of a future job, which the cleanup would then remove
+// unprocessed. So a report counts only once the info shows that the job was delivered.
+func (s *Service) fetchInfoAndConfirmReports(ctx context.Context, api serverAPI, id queueID) (*jetstream.ConsumerInfo, error) {
+	// Collect the unverified reports before fetching the info. A report that arrived afterwards could be about a
+	// delivery that the info doesn't show yet.
+	unconfirmedFinished := s.progress.claims(id)
 	info, err := api.consumerInfo(ctx, id)
 	if err == nil {
-		s.progress.observe(id, claims, info, s.cfg.Now())
+		s.progress.updateFromInfo(id, unconfirmedFinished, info, s.cfg.Now())
 	}
 	return info, err
 }
@@ -179,34 +197,38 @@ func isUnserved(q bus.QueueStatus, hasDelivered bool) bool {
 	return q.Waiting > 0 && !hasWorkers && !q.Paused
 }
 
-// countLostInProgress returns how many jobs retention removed between two samples after they were delivered but before
-// they were finished. finished and deleted hold the jobs that aren't lost. It records the lost jobs in q.counted, so
-// that each is counted once.
-func (q *queue) countLostInProgress(before, now queueSample, finished seqSet, deleted bus.Sequences) (lost uint64) {
-	accountedFor := finished.union(q.counted)
+// countLostInProgress returns how many jobs the room's retention limits removed, between two samples, while a worker
+// had them. Jobs in finished, or deleted on purpose, aren't lost. It adds the lost jobs to q.countedAsLost, so that
+// each is counted once.
+//
+// It makes two estimates. The second covers the same jobs as the first, so the result is the larger one and not the
+// sum.
+func (q *queue) countLostInProgress(before, after queueSample, finished seqSet, deleted bus.Sequences) (lost uint64) {
+	accountedFor := finished.union(q.countedAsLost)
 
-	// Count the jobs that are known individually (q.removed), from the server's advisories or the workers' reports.
-	// Such a job is lost if it was delivered and is no longer stored.
-	for seq := range q.removed {
-		if seq < now.firstSeq && seq <= now.deliveredSeq && !deleted.Has(seq) && !accountedFor.has(seq) {
-			q.counted.add(seq, seq)
+	// First estimate: go through the individual jobs that the server's advisories or the workers' reports have
+	// mentioned. Such a job is lost if it was delivered and is no longer stored.
+	for seq := range q.maybeRemoved {
+		if seq < after.firstSeq && seq <= after.deliveredSeq && !deleted.Has(seq) && !accountedFor.has(seq) {
+			q.countedAsLost.add(seq, seq)
 			lost++
 		}
 	}
 
-	// The server sends no advisory if it removes a whole block. But once retention has passed all the jobs that were in
-	// progress at the earlier sample, every one of them is lost unless it was finished, deleted or already counted.
-	if before.inProgress > 0 && now.firstSeq > before.deliveredSeq {
+	// Second estimate, for when the server removes a whole block of messages and sends no advisories. It applies once
+	// the stream starts beyond all the jobs that were in progress at the earlier sample. If there were 5, and 2 of them
+	// were finished, deleted or already counted, then 3 are lost.
+	if before.inProgress > 0 && after.firstSeq > before.deliveredSeq {
 		notLost := accountedFor.within(before.finishedSeq+1, before.deliveredSeq).count()
 		notLost += uint64(len(deleted.Between(before.finishedSeq+1, before.deliveredSeq, math.MaxInt)))
 		// Cap the server's count at the number of delivered, unfinished sequences. The server counts a job as in
 		// progress slightly before it includes the job in deliveredSeq.
 		inProgress := min(uint64(before.inProgress), subtract(before.deliveredSeq, before.finishedSeq))
 		lost = max(lost, subtract(inProgress, notLost))
-		q.counted.add(1, before.deliveredSeq)
+		q.countedAsLost.add(1, before.deliveredSeq) // we don't know which jobs those were, so mark the whole range as counted
 	}
 
-	q.counted = q.counted.newest(maxBacklog) // limit the memory use
+	q.countedAsLost = q.countedAsLost.newest(maxBacklog) // limit the memory use
 	return lost
 }
 

@@ -48,9 +48,9 @@ type queueProgress struct {
 
 	lastFinishedThrough uint64 // the result of finishedThrough at the last observation
 
-	settled       uint64 // no job up to this one is unfinished or lacks its dead letter
-	settling      uint64 // becomes the value of settled after settleTime
-	settlingSince time.Time
+	certainlyFinishedThrough uint64 // no job up to this one is unfinished or lacks its dead letter
+	candidateThrough         uint64 // becomes the value of settled after settleTime
+	candidateSince           time.Time
 }
 
 // progress has the queueProgress of all queues. It is safe for concurrent use.
@@ -133,31 +133,35 @@ func (p *progress) claims(id queueID) seqSet {
 	return nil
 }
 
-// observe updates what is known about a queue from its current consumer info. claims holds the jobs that workers had
-// reported as finished before info was fetched. A worker could report any sequence, so only the claims that the queue
-// has really delivered become finished, and the rest are dropped.
-func (p *progress) observe(id queueID, claims seqSet, info *jetstream.ConsumerInfo, now time.Time) {
+// updateFromInfo updates our record of which of a queue's jobs are finished, from its current consumer info.
+//
+// Workers report the jobs that they finish, but could name any sequence number. So a report first waits in
+// q.unconfirmed. reported holds those that were waiting before info was fetched. They move to q.finished if the queue
+// has really delivered them, and are dropped otherwise.
+func (p *progress) updateFromInfo(id queueID, reported seqSet, info *jetstream.ConsumerInfo, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
 	q := p.entryFor(id)
 	if q.isSameQueue(info) {
-		q.claimed = q.claimed.without(claims)
-		q.finished = q.finished.union(claims.within(1, info.Delivered.Stream))
+		q.claimed = q.claimed.without(reported)
+		q.finished = q.finished.union(reported.within(1, info.Delivered.Stream))
 	} else { // the queue was recreated, so start afresh
 		*q = queueProgress{attempts: map[uint64]attempt{}}
 	}
 	q.created = info.Created
 	q.touchedAt = now
-	// Forget the latest attempt of each job that has ended. Wait one more observation for that, so that the job can
-	// still be counted as lost.
+	// q.attempts has the workers' last report on each unfinished job. Forget the jobs that the server shows as over
+	// both now and at the previous call. A job that has ended only just now may have been removed by retention, and the
+	// count of lost jobs still needs its entry.
 	maps.DeleteFunc(q.attempts, func(seq uint64, _ attempt) bool { return seq <= min(q.lastFinishedThrough, finishedThrough(info)) })
 	q.lastFinishedThrough = finishedThrough(info)
 
 	q.settle(info, now)
 
-	// Save memory: don't list the jobs that count as finished anyway, and keep only the newest ranges.
-	q.finished = q.finished.without(q.implicitlyFinished(info)).newest(maxRanges)
+	// Save memory. Old jobs count as finished without a report, so they needn't be listed. Of the rest, keep only the
+	// newest ranges.
+	q.finished = q.finished.without(q.finishedWithoutReport(info)).newest(maxRanges)
 }
 
 // isSameQueue reports whether q describes the same queue as info, and not an earlier queue with the same name.
@@ -165,28 +169,30 @@ func (q *queueProgress) isSameQueue(info *jetstream.ConsumerInfo) bool {
 	return q.created.IsZero() || q.created.Equal(info.Created)
 }
 
-// settle advances q.settled, the sequence number up to which jobs count as finished without a worker's report. It takes
-// two steps: the position up to which the server shows all jobs as finished is first noted in q.settling, and becomes
-// q.settled at least settleTime later.
+// settle advances q.certainlyFinishedThrough, up to which all jobs count as finished even if we missed a worker's
+// report.
+//
+// The server's own position, q.lastFinishedThrough, can't be trusted for that. It also passes jobs that ran out of
+// delivery attempts and still need their dead letter. The server counts those as redelivered, so its position is right
+// if that count is 0. But a new leader briefly reports 0 in any case. So a position first becomes a candidate, and is
+// accepted only when the count is 0 again, at least settleTime later.
 func (q *queueProgress) settle(info *jetstream.ConsumerInfo, now time.Time) {
-	q.settled = min(q.settled, q.lastFinishedThrough) // the queue may have been rewound
-	q.settling = min(q.settling, q.lastFinishedThrough)
+	q.certainlyFinishedThrough = min(q.certainlyFinishedThrough, q.lastFinishedThrough) // the queue may have been rewound
+	q.candidateThrough = min(q.candidateThrough, q.lastFinishedThrough)
 
-	// The server counts a job at the delivery limit as redelivered until it has its dead letter. A new leader briefly
-	// reports no redelivered jobs, so a single observation isn't enough.
-	if info.NumRedelivered == 0 && now.Sub(q.settlingSince) >= settleTime {
-		q.settled = max(q.settled, q.settling)
-		q.settling = q.lastFinishedThrough
-		q.settlingSince = now
+	if info.NumRedelivered == 0 && now.Sub(q.candidateSince) >= settleTime {
+		q.certainlyFinishedThrough = max(q.certainlyFinishedThrough, q.candidateThrough) // accept the previous candidate
+		q.candidateThrough = q.lastFinishedThrough
+		q.candidateSince = now
 	}
 }
 
-// implicitlyFinished returns the jobs that count as finished even without a worker's report: those that are settled or
+// finishedWithoutReport returns the jobs that count as finished even without a worker's report: those that are settled or
 // before the consumer's start. It excludes jobs from before the queue's topics last changed, which the queue may never
 // have received.
-func (q *queueProgress) implicitlyFinished(info *jetstream.ConsumerInfo) seqSet {
+func (q *queueProgress) finishedWithoutReport(info *jetstream.ConsumerInfo) seqSet {
 	topicsSince, _ := strconv.ParseUint(info.Config.Metadata[topicsSinceKey], 10, 63) // absent if they have never changed
-	return rangeOf(topicsSince+1, max(q.settled, subtract(info.Config.OptStartSeq, 1)))
+	return rangeOf(topicsSince+1, max(q.certainlyFinishedThrough, subtract(info.Config.OptStartSeq, 1)))
 }
 
 // withProgress calls read, with p.mu held, on what workers have reported about a queue's jobs. info is the queue's
@@ -211,7 +217,7 @@ func (p *progress) isReportedFinished(id queueID, info *jetstream.ConsumerInfo, 
 // finishedJobs returns the jobs that a queue has certainly finished. The set may also include messages
 // that are not jobs of this queue.
 func (p *progress) finishedJobs(id queueID, info *jetstream.ConsumerInfo) (jobs seqSet) {
-	p.withProgress(id, info, func(q *queueProgress) { jobs = q.finished.union(q.implicitlyFinished(info)) })
+	p.withProgress(id, info, func(q *queueProgress) { jobs = q.finished.union(q.finishedWithoutReport(info)) })
 	return jobs
 }
 

@@ -32,7 +32,7 @@ func (p *progress) finish(seqs ...uint64) {
 
 func (p *progress) wantFinished(t *testing.T, info *jetstream.ConsumerInfo, after time.Duration, want string) {
 	t.Helper()
-	p.observe(someJob, p.claims(someJob), info, noon.Add(after))
+	p.updateFromInfo(someJob, p.claims(someJob), info, noon.Add(after))
 	if got := fmt.Sprint(p.finishedJobs(someJob, info)); got != want {
 		t.Errorf("after %s the finished jobs are %s, want %s", after, got, want)
 	}
@@ -148,7 +148,7 @@ func TestCountLostInProgress(t *testing.T) {
 		"one was deleted":      {map[uint64]bool{11: true}, nil, "11", 40, 4},
 		"only two are removed": {map[uint64]bool{11: true, 12: true, 14: true}, nil, "", 13, 2},
 	} {
-		q := &queue{removed: c.removed}
+		q := &queue{maybeRemoved: c.removed}
 		now.firstSeq = c.firstSeq
 		got := q.countLostInProgress(before, now, c.finished, c.deleted)
 		again := q.countLostInProgress(before, now, c.finished, c.deleted)

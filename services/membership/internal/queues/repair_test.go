@@ -59,7 +59,7 @@ func TestJudgeRetry(t *testing.T) {
 		"without its payload": {1, "payload", bus.Active, "its payload was too large for a dead letter|"},
 		"a deleted job":       {7, "", bus.Active, "somebody has deleted it|"},
 	} {
-		l := deadLetter{stream.Message{Header: nats.Header{bus.DeadLetterOmittedHeader: {c.omitted}}}, origin{seq: c.seq}, 9}
+		l := deadLetter{stream.Message{Header: nats.Header{bus.DeadLetterOmittedHeader: {c.omitted}}}, origin{jobSeq: c.seq}, 9}
 		if refusal, doubt := checkRetry(room, l, bus.User{Handle: "ann", Status: c.status}); refusal+"|"+doubt != c.want {
 			t.Errorf("%s: got %q and %q", name, refusal, doubt)
 		}

@@ -151,8 +151,8 @@ func (s *Service) report(id queueID, r jobReport) {
 	s.outbox.add(id, r)
 }
 
-// sendBulletins broadcasts the job reports in the outbox to all nodes, at most once per bulletinInterval, until ctx is
-// canceled.
+// sendBulletins tells the other nodes what this node's workers have reported about their jobs. It sends the reports
+// that have collected in the outbox, at most once per bulletinInterval, until ctx is canceled.
 func (s *Service) sendBulletins(ctx context.Context, api serverAPI) {
 	for {
 		select {
@@ -163,9 +163,14 @@ func (s *Service) sendBulletins(ctx context.Context, api serverAPI) {
 
 		for id, reports := range s.outbox.take() {
 			b := bulletin{Room: id.room, Queue: id.name}
-			if len(reports) == 0 { // a request for the room's cleanup
+
+			// An entry without reports is how this node asks for a room's finished jobs to be removed. Send it as an
+			// empty bulletin, which the loop below wouldn't.
+			if len(reports) == 0 {
 				s.broadcast(api, b)
 			}
+
+			// Send the reports in chunks. The range clause assigns each chunk directly to b.Reports.
 			for b.Reports = range slices.Chunk(reports, maxBulletinReports) {
 				s.broadcast(api, b)
 			}

@@ -113,21 +113,24 @@ func (s *Service) DeadLetters(ctx context.Context, room bus.RoomID, name string,
 	})
 }
 
-// checkRetry decides whether the job in a dead letter (the record of a permanent failure) may run again. rejection says
-// why it may not, and warning says why it needs the caller's confirmation. Both are empty if the retry is fine. sender
-// is the current record of the user who sent the job, or zero if there is none. It is the record of an old key only if
-// that key was revoked before it was replaced, as after a theft. It is a pure function.
+// checkRetry decides whether a job that has failed permanently may run again. letter is its dead letter, the stored
+// record of the failure. rejection says why the job may not run, and warning says why it needs the caller's
+// confirmation. Both are empty if the retry is fine.
+//
+// sender is the user who sent the job, or zero if there is no such user. If the user has a new key, the caller passes
+// the new key's record, unless the old key was revoked before it was replaced.
 func checkRetry(room bus.Room, letter deadLetter, sender bus.User) (rejection, warning string) {
 	omitted := letter.Header.Get(bus.DeadLetterOmittedHeader) // the part of the job that didn't fit into the dead letter
 	switch {
 	case omitted == "payload":
 		return "its payload was too large for a dead letter", ""
-	case room.Hidden.Has(letter.seq), room.Hidden.Has(letter.failedSeq): // the original job, or the attempt that failed, was deleted
+	// The job's original message was deleted, or the message that failed, which is a different one after a retry.
+	case room.Hidden.Has(letter.jobSeq), room.Hidden.Has(letter.failedSeq):
 		return "somebody has deleted it", ""
 	case letter.sender == bus.SystemKey(): // the cluster sent it, so there is no user to check
 	case sender.Status == "":
 		return "", "its sender is unknown"
-	case sender.RotatedTo != nil:
+	case sender.RotatedTo != nil: // an old key, so it was revoked and then replaced, as after a theft
 		return "", fmt.Sprintf("it comes from a key of %s that was revoked, and may have been stolen", sender.Handle)
 	case sender.Status == bus.Revoked:
 		return "", fmt.Sprintf("its sender %s is revoked", sender.Handle)
@@ -159,8 +162,11 @@ func (s *Service) Discard(ctx context.Context, room bus.RoomID, name string, whi
 	return (&deadLetterRequest{Service: s, id: queueID{room, name}, kind: kindDiscarded, selection: which, guard: guard}).run(ctx)
 }
 
-// run retries or discards the selected dead letters, oldest first. If it runs out of time, the result's After field
-// says where the next request must continue. After is 0 once all are done.
+// run carries out a request to retry or discard a queue's dead letters, the records of permanently failed jobs. It
+// scans them oldest first, and handles those that r.selection names.
+//
+// A long scan takes several requests. If time runs out, the result's After field is the last dead letter scanned, and
+// the client passes it back in selection.After. When everything is done, After is 0.
 func (r *deadLetterRequest) run(ctx context.Context) (bus.DeadLetterResult, error) {
 	if err := requireLevel(r.cfg.View.Level(), stream.Level9, "retries and discards"); err != nil {
 		return r.result, err
@@ -170,8 +176,8 @@ func (r *deadLetterRequest) run(ctx context.Context) (bus.DeadLetterResult, erro
 		Done: []uint64{}, Unconfirmed: []bus.SkippedJob{}, Refused: []bus.SkippedJob{}, After: r.selection.After, Through: r.selection.Through,
 	}
 
-	// The selection's job numbers are sequence numbers, and a dead letter is stored after its job. So start the scan at
-	// the lowest one.
+	// Skip ahead if only some jobs are selected. A job's number is the sequence of its message, and its dead letter is
+	// stored later in the same stream. So the dead letter of job 500 can only come after sequence 500.
 	if !r.selection.All {
 		r.result.After = max(r.result.After, slices.Min(r.selection.Jobs))
 	}
@@ -184,15 +190,17 @@ func (r *deadLetterRequest) run(ctx context.Context) (bus.DeadLetterResult, erro
 
 		isOutOfTime := false
 		_, err := r.eachOpenLetter(ctx, api, r.id, r.result.After, func(letter deadLetter) (more bool, err error) {
-			if letter.Sequence > r.result.Through { // a job that fails again must not keep the request going
+			// Through is where the room ended when the scan began. Stop there, or a retried job that fails again would
+			// keep the request going.
+			if letter.Sequence > r.result.Through {
 				return false, nil
 			}
-			if r.selection.All || slices.Contains(r.selection.Jobs, letter.seq) { // seq is the original job's, and Sequence the dead letter's own
+			if r.selection.All || slices.Contains(r.selection.Jobs, letter.jobSeq) {
 				if err := r.closeLetter(ctx, letter); err != nil {
 					return false, err
 				}
 			}
-			r.result.After = letter.Sequence
+			r.result.After = letter.Sequence // this dead letter has been scanned
 			isOutOfTime = r.cfg.Now().After(deadline)
 			return !isOutOfTime, nil
 		})
@@ -200,13 +208,14 @@ func (r *deadLetterRequest) run(ctx context.Context) (bus.DeadLetterResult, erro
 			return r.result, err
 		}
 
-		// A retry also makes selected jobs run now that haven't failed permanently, but are waiting out a delay.
+		// A selected job may not be a dead letter at all, but just be waiting after a nak with a delay. To retry such a
+		// job means to run it now.
 		if r.kind == kindRetry {
 			if err := r.cancelDelays(ctx, api, info); err != nil {
 				return r.result, err
 			}
 		}
-		r.result.After = 0
+		r.result.After = 0 // done
 		return r.result, nil
 	})
 }
@@ -280,42 +289,46 @@ func (r *deadLetterRequest) addRetryFilter(ctx context.Context, api serverAPI, i
 	return err
 }
 
-// closeLetter retries or discards one dead letter (the record of a permanently failed job), and records the outcome in
-// r.result. It skips a retry that isn't allowed, or that needs a confirmation the caller didn't give.
+// closeLetter retries or discards one dead letter, the record of a permanently failed job. It lists the job in r.result
+// as done, refused, or in need of a confirmation that the caller didn't give.
+//
+// A dead letter is closed by storing a retry or discard message in the room. In a job room (Retention.Jobs), which
+// keeps only what is still needed, the dead letter is then deleted too.
 func (r *deadLetterRequest) closeLetter(ctx context.Context, letter deadLetter) error {
 	state := r.cfg.View.State()
 	room, _, _ := state.Room(r.id.room)
 	if r.kind == kindRetry {
 		switch rejection, warning := checkRetry(room, letter, access.SuccessorOf(state, letter.sender)); {
 		case rejection != "":
-			r.result.Refused = append(r.result.Refused, bus.SkippedJob{Job: letter.seq, Why: rejection})
+			r.result.Refused = append(r.result.Refused, bus.SkippedJob{Job: letter.jobSeq, Why: rejection})
 			return nil
 		case warning != "" && !r.selection.Confirm:
-			r.result.Unconfirmed = append(r.result.Unconfirmed, bus.SkippedJob{Job: letter.seq, Why: warning})
+			r.result.Unconfirmed = append(r.result.Unconfirmed, bus.SkippedJob{Job: letter.jobSeq, Why: warning})
 			return nil
 		}
 	}
 
+	// r.guard.run checks the caller's permission again just before the writes.
 	return r.guard.run(func() error {
-		// A full job room may have no space for a discard message, so just delete the dead letter. The exception is a
-		// dead letter that may be the room's newest message, which must stay because subscribers would wait for it.
-		// Through is the room's last sequence number when the request began.
+		// A full job room may have no space for a discard message, so skip that and just delete the dead letter. This
+		// works only if a newer message follows it (Through is where the room ended when the request began). A room's
+		// newest message must stay, because a subscriber that knows its sequence number would wait for it forever.
 		if r.kind == kindDiscarded && room.Retention.Jobs && letter.Sequence < r.result.Through {
-			return r.markDone(letter, r.cfg.Remove(ctx, r.id.room, []uint64{letter.Sequence}))
+			return r.recordDoneUnlessErr(letter, r.cfg.Remove(ctx, r.id.room, []uint64{letter.Sequence}))
 		}
 
-		// Store the retry or the discard. In a job room, then delete the dead letter.
-		if err := r.markDone(letter, r.publish(ctx, letter)); err != nil || !room.Retention.Jobs {
+		// The normal way: store the message, and in a job room delete the dead letter afterwards.
+		if err := r.recordDoneUnlessErr(letter, r.publish(ctx, letter)); err != nil || !room.Retention.Jobs {
 			return err
 		}
 		return r.cfg.Remove(ctx, r.id.room, []uint64{letter.Sequence})
 	})
 }
 
-// markDone adds the dead letter's job to the result if err is nil. It returns err.
-func (r *deadLetterRequest) markDone(l deadLetter, err error) error {
+// recordDoneUnlessErr adds the dead letter's job to the result if err is nil. It returns err.
+func (r *deadLetterRequest) recordDoneUnlessErr(l deadLetter, err error) error {
 	if err == nil {
-		r.result.Done = append(r.result.Done, l.seq)
+		r.result.Done = append(r.result.Done, l.jobSeq)
 	}
 	return err
 }
@@ -324,17 +337,23 @@ func (r *deadLetterRequest) markDone(l deadLetter, err error) error {
 func (r *deadLetterRequest) publish(ctx context.Context, l deadLetter) error {
 	switch stored := r.cfg.Publish(ctx, r.id.room, r.closingMessage(l)); {
 	case stored.Code == bus.Unavailable: // a plain error, so that the caller tries again
-		return fmt.Errorf("job %d: %s", l.seq, stored.Detail)
+		return fmt.Errorf("job %d: %s", l.jobSeq, stored.Detail)
 	case stored.Seq == 0:
-		return bus.E(stored.Code, "could not retry job %d, so its dead letter was kept: %s", l.seq, stored.Detail)
+		return bus.E(stored.Code, "could not retry job %d, so its dead letter was kept: %s", l.jobSeq, stored.Detail)
 	}
 	return nil
 }
 
-// closingMessage returns the message that closes a dead letter: either its retry or its discard.
+// closingMessage builds the message that closes a dead letter, the record of a failed job. That is either a retry,
+// which carries the job again, or a discard, which is just a marker.
+//
+// Three sequence numbers are involved. Suppose job 7 was retried as message 52, which failed too and got the dead
+// letter 60. Then letter.jobSeq is 7, letter.failedSeq is 52, and letter.Sequence is 60.
 func (r *deadLetterRequest) closingMessage(letter deadLetter) recorder.Message {
 	m := recorder.Message{
-		RateKey: bus.UserKey{'r', 'e', 't', 'r', 'y'}, Priority: recorder.PriorityRetry, // a made-up key, so that retries have a rate limit of their own
+		// Both kinds are charged to a made-up sender key, so that they have a rate limit of their own. Both may use the
+		// space that a job room reserves for retries.
+		RateKey: bus.UserKey{'r', 'e', 't', 'r', 'y'}, Priority: recorder.PriorityRetry,
 		Topic: systemTopic(r.kind, r.id.name, strconv.FormatUint(letter.failedSeq, 10)), Header: nats.Header{},
 	}
 	if r.kind == kindRetry {
@@ -342,7 +361,7 @@ func (r *deadLetterRequest) closingMessage(letter deadLetter) recorder.Message {
 		m.Header = jobHeaders(letter.Header)
 		m.Header.Set(bus.DeadLetterTopicHeader, letter.topic)
 		m.Header.Set(bus.DeadLetterSenderHeader, letter.sender.NKey())
-		m.Header.Set(bus.DeadLetterSeqHeader, strconv.FormatUint(letter.seq, 10))
+		m.Header.Set(bus.DeadLetterSeqHeader, strconv.FormatUint(letter.jobSeq, 10))
 	}
 
 	// A retry and a discard get the same ID, so that only one of two concurrent requests stores its message.

@@ -30,27 +30,31 @@ const (
 // missedJobSearch tracks one queue's search for jobs that reached the delivery limit without any node receiving the
 // advisory. Sequences up to floor, and those in (next, top], have been searched.
 type missedJobSearch struct {
-	floor, next, top uint64
-	nextFloor        uint64 // becomes the floor when a second sample has no redelivered job either
-	isSuspected      bool   // the previous sweep has seen unexplained jobs too
+	searchedThrough, next, roundStart uint64
+	searchedThroughNext               uint64 // becomes the floor when a second sample has no redelivered job either
+	isSuspected                       bool   // the previous sweep has seen unexplained jobs too
 }
 
-// searchMissed looks for jobs in q that reached the delivery limit without this node receiving the advisory, and stores
-// their dead letters. Such jobs show only in the consumer's count of redelivered messages. It runs only while no worker
-// has a job, pauses the queue meanwhile, and resumes where the previous call stopped.
+// searchMissed looks for jobs that ran out of delivery attempts without this node getting the server's advisory, and
+// stores their dead letters. The only trace of such a job is that the consumer's count of redelivered messages stays
+// above 0 while no job is in progress. The search pauses the queue, and tests the jobs one by one.
+//
+// A search can take several calls. It runs backwards from q.search.roundStart, has reached cursor, and ends at
+// searchedThrough.
 func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
 	if q.sample.redelivered == 0 { // no job was missed
-		// The finished jobs needn't ever be searched, so raise the floor, below which the search doesn't look. Do that
-		// one sample late, through nextFloor, because a new leader reports zero until it has loaded the consumer's
-		// state.
-		q.search = missedJobSearch{floor: q.search.nextFloor, nextFloor: q.sample.finishedSeq}
+		// So the jobs that are finished now never need searching. But a new leader reports 0 until it has loaded the
+		// consumer's state. So only note the position for now, and accept the one that the previous sample noted.
+		q.search = missedJobSearch{searchedThrough: q.search.searchedThroughNext, searchedThroughNext: q.sample.finishedSeq}
 		return
 	}
 
-	if q.sample.inProgress > 0 || len(q.exhausted) > 0 { // a worker has a job, or a dead letter is still to be stored
+	if q.sample.inProgress > 0 || len(q.outOfAttempts) > 0 { // a worker has a job, or a dead letter is still to be stored
 		return
 	}
-	if q.search.next <= q.search.floor && q.search.top == q.sample.finishedSeq { // nothing is left to search
+
+	// The last search has ended, and no job has finished since it began, so there is nothing new to test.
+	if q.search.next <= q.search.searchedThrough && q.search.roundStart == q.sample.finishedSeq {
 		return
 	}
 	if !q.search.isSuspected { // wait one sweep, because the advisory may still be on its way
@@ -58,6 +62,7 @@ func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
 		return
 	}
 
+	// Check again with fresh info, and pause the queue for the search.
 	info, err := api.consumerInfo(ctx, q.queueID)
 	if err != nil || info.NumAckPending > 0 || info.NumRedelivered == 0 {
 		return
@@ -83,9 +88,11 @@ func endSearchPause(ctx context.Context, api serverAPI, id queueID) {
 	}
 }
 
-// probeJobs tests the jobs of a paused queue, newest first, to find those that have reached the delivery limit
-// unnoticed. The consumer's count of redelivered messages says how many are left. It stops when it has found them all,
-// when the pause is about to end, when a worker has a job, or when a dead letter is still to be stored (q.exhausted).
+// probeJobs tests the jobs of a paused queue one by one, newest first, to find those that ran out of delivery attempts
+// unnoticed. The consumer's count of redelivered messages says how many are still to be found.
+//
+// A round of the search can take several calls, and q.search keeps its place. For example, with searchedThrough 100,
+// cursor 150 and roundStart 200, the jobs up to 100 and from 151 to 200 are done. The next to test is 150.
 func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error {
 	deadline := s.cfg.Now().Add(searchPause - time.Second)
 	info, err := awaitInfo(ctx, api, q.queueID, func(info *jetstream.ConsumerInfo) bool { return info.Paused })
@@ -93,24 +100,28 @@ func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error 
 		return err
 	}
 
+	// canProbe always sees the latest info, which the loop below replaces after each test.
 	canProbe := func() bool {
-		return info.Paused && info.NumAckPending == 0 && info.NumRedelivered > 0 && len(q.exhausted) == 0 && s.cfg.Now().Before(deadline)
+		return info.Paused &&
+			info.NumAckPending == 0 && // no worker has a job
+			info.NumRedelivered > 0 && // there is still one to find
+			len(q.outOfAttempts) == 0 && // the dead letter of the last one found has been stored
+			s.cfg.Now().Before(deadline) // the pause isn't about to end
 	}
 
-	// The search resumes across calls. Sequences up to floor, and those above next up to top, have been searched.
 	search := &q.search
 
-	// If the last round has reached the floor or the stream's first message, start a new one for the jobs delivered
-	// since.
-	if search.next <= max(search.floor, subtract(q.sample.firstSeq, 1)) {
-		search.floor = max(search.floor, search.top, subtract(q.sample.firstSeq, 1))
+	// If the round has reached the bottom, then everything up to its start is done, as is everything that has left the
+	// stream. Begin a new round at the newest delivered job.
+	if search.next <= max(search.searchedThrough, subtract(q.sample.firstSeq, 1)) {
+		search.searchedThrough = max(search.searchedThrough, search.roundStart, subtract(q.sample.firstSeq, 1))
 		search.next = info.Delivered.Stream
-		search.top = info.Delivered.Stream
+		search.roundStart = info.Delivered.Stream
 	}
 
 	// Work backwards, one window of sequence numbers at a time.
-	for search.next > search.floor && canProbe() {
-		low := max(search.floor, subtract(search.next, searchWindow))
+	for search.next > search.searchedThrough && canProbe() {
+		low := max(search.searchedThrough, subtract(search.next, searchWindow))
 		jobs, err := listJobs(ctx, api, q.queueID, info, low+1, search.next)
 		if err != nil {
 			return err
@@ -129,21 +140,28 @@ func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error 
 	return nil
 }
 
-// probeJob tests whether the job at seq has reached the delivery limit unnoticed, and stores its dead letter if so. It
-// acknowledges the job, which changes nothing for a finished job, but lowers the consumer's count of redelivered
-// messages for a failed one. before and after are the consumer's info around that acknowledgement.
+// probeJob tests whether the job at seq ran out of delivery attempts unnoticed, and stores its dead letter if so.
+//
+// The test is to acknowledge the job. The server has forgotten a finished job, so nothing changes. But it still counts
+// a failed job as redelivered, and the acknowledgement lowers that count. before and after are the consumer's info from
+// before and after the acknowledgement.
 func (s *Service) probeJob(
 	ctx context.Context, api serverAPI, q *queue, seq uint64, before *jetstream.ConsumerInfo,
 ) (after *jetstream.ConsumerInfo, err error) {
 	// The acknowledgement may take effect although its response is lost, so only the count decides.
 	ackErr := api.ackJob(ctx, q.queueID, seq)
 
-	// Retry for long enough to outlast a leader election.
+	// Read the count again, with enough attempts to outlast a leader election. stream.Pause sleeps, and fails if ctx is
+	// canceled.
 	for range maxInfoAttempts {
 		after, err = api.consumerInfo(ctx, q.queueID)
+
+		// A new leader's first count may be a false 0, so wait a moment and ask again.
 		if err == nil && after.Cluster.Leader != before.Cluster.Leader && stream.Pause(ctx, retryInterval) == nil {
-			after, err = api.consumerInfo(ctx, q.queueID) // the first count of a new leader may be zero
+			after, err = api.consumerInfo(ctx, q.queueID)
 		}
+
+		// Stop on success, or if the queue is gone. Otherwise sleep before the next attempt.
 		if err == nil || isGone(err) || stream.Pause(ctx, requestTimeout) != nil {
 			break
 		}
@@ -153,11 +171,13 @@ func (s *Service) probeJob(
 	}
 
 	if after.NumRedelivered >= before.NumRedelivered {
-		return after, ackErr
+		return after, ackErr // the count hasn't fallen, so this is not a failed job
 	}
 
 	s.cfg.Log.Info("found a failed job whose advisory was missed", "room", q.room, "queue", q.name, "seq", seq)
-	q.exhausted[seq] = s.cfg.Now() // the jobs at the delivery limit that still need a dead letter
+
+	// Add the job to those that need a dead letter, and store that now.
+	q.outOfAttempts[seq] = s.cfg.Now()
 	s.finishExhausted(ctx, api, q)
 	return after, nil
 }

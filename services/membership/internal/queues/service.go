@@ -94,14 +94,14 @@ func parseQueueID(stream, consumer string) (queueID, bool) {
 // queue is what this node remembers about a queue.
 type queue struct {
 	queueID
-	sample    queueSample          // the newest one; zero before the first
-	exhausted map[uint64]time.Time // jobs at the delivery limit that may lack a dead letter, with the time of the advisory
-	unchecked map[uint64]bool      // those exhausted jobs that storeOverdue has not dealt with yet
-	removed   map[uint64]bool      // jobs that the server has removed while a worker had them
-	lost      uint64               // lost jobs that are not recorded in the consumer yet
-	counted   seqSet               // delivered jobs that are counted as lost already
-	search    missedJobSearch
-	isStalled bool // the log has reported the backlog
+	sample           queueSample          // the newest one; zero before the first
+	outOfAttempts    map[uint64]time.Time // jobs at the delivery limit that may lack a dead letter, with the time of the advisory
+	awaitingFallback map[uint64]bool      // those exhausted jobs that storeOverdue has not dealt with yet
+	maybeRemoved     map[uint64]bool      // jobs that the server has removed while a worker had them
+	lost             uint64               // lost jobs that are not recorded in the consumer yet
+	countedAsLost    seqSet               // delivered jobs that are counted as lost already
+	search           missedJobSearch
+	isStalled        bool // the log has reported the backlog
 
 	wasUnserved, hadDeadLetters bool // when logChanges last looked
 }
@@ -187,8 +187,9 @@ func (s *Service) Run(ctx context.Context, nc *nats.Conn) {
 	}
 }
 
-// handleAdvisory processes a JetStream advisory about a queue: it was created, one of its jobs was terminated, or a job
-// reached the delivery limit. In the last case, the primary node stores the job's dead letter.
+// handleAdvisory processes a JetStream advisory about a queue. This service subscribes to three kinds: a consumer was
+// created, a job was terminated, or a job ran out of delivery attempts. In the last case, the primary node stores the
+// job's dead letter, the record of its failure.
 func (s *Service) handleAdvisory(ctx context.Context, api serverAPI, m *nats.Msg) {
 	var advisory struct {
 		Stream   string `json:"stream"`
@@ -205,19 +206,23 @@ func (s *Service) handleAdvisory(ctx context.Context, api serverAPI, m *nats.Msg
 	}
 
 	switch q := s.track(id); {
-	case strings.HasPrefix(m.Subject, advisoryCreated):
+	case strings.HasPrefix(m.Subject, advisoryCreated): // a queue was created
 		_ = s.refresh(ctx, api, q) // take a first sample for measuring losses; on error, the next sweep does
-	// Remember a job that the server terminated because its message was deleted or expired while a worker had it.
-	case strings.HasPrefix(m.Subject, advisoryTerminated):
-		if isRemoved := advisory.Reason == reasonRemoved || advisory.Reason == reasonExpired; isRemoved && len(q.removed) < maxBacklog {
-			q.removed[advisory.Seq] = true
+	case strings.HasPrefix(m.Subject, advisoryTerminated): // a job was terminated
+		// Only terminations by the server matter: the message was deleted or expired while a worker had it, so the job
+		// may be lost.
+		if isRemoved := advisory.Reason == reasonRemoved || advisory.Reason == reasonExpired; isRemoved && len(q.maybeRemoved) < maxBacklog {
+			q.maybeRemoved[advisory.Seq] = true
 		}
-	// The job has reached the delivery limit. Remember it until its dead letter is stored. If the backlog is full,
-	// searchMissed finds the job later.
-	case len(q.exhausted) < maxBacklog:
-		q.exhausted[advisory.Seq] = s.cfg.Now()
-		q.unchecked[advisory.Seq] = true                // for storeOverdue, which checks that the dead letter was stored
-		if len(q.exhausted) == 1 && s.cfg.IsPrimary() { // if earlier jobs are waiting, storing has failed, so leave it to the sweep
+	// What remains is a job that ran out of attempts. If too many of those are waiting already, ignore it. searchMissed
+	// finds it later.
+	case len(q.outOfAttempts) < maxBacklog:
+		q.outOfAttempts[advisory.Seq] = s.cfg.Now() // stays listed until its dead letter is stored
+		q.awaitingFallback[advisory.Seq] = true     // in case the primary fails to store it, every node checks later
+
+		// Store it at once, unless earlier jobs are still listed. Then storing is failing, and the periodic sweep keeps
+		// trying.
+		if len(q.outOfAttempts) == 1 && s.cfg.IsPrimary() {
 			s.finishExhausted(ctx, api, q)
 		}
 	}
@@ -226,14 +231,14 @@ func (s *Service) handleAdvisory(ctx context.Context, api serverAPI, m *nats.Msg
 // track returns the queue with this id, and adds it if it is new.
 func (s *Service) track(id queueID) *queue {
 	if s.queues[id] == nil {
-		s.queues[id] = &queue{queueID: id, exhausted: map[uint64]time.Time{}, unchecked: map[uint64]bool{}, removed: map[uint64]bool{}}
+		s.queues[id] = &queue{queueID: id, outOfAttempts: map[uint64]time.Time{}, awaitingFallback: map[uint64]bool{}, maybeRemoved: map[uint64]bool{}}
 	}
 	return s.queues[id]
 }
 
-// sweep samples the state of every queue and updates the metrics. On the primary node, which does the work that only
-// one node should do, it also stores outstanding dead letters and records lost jobs. It does nothing without a lease,
-// because the room records may then be stale.
+// sweep is the periodic check of all queues. It samples their state and updates the metrics. One node, the primary,
+// also does the work that must happen only once: it stores outstanding dead letters, records lost jobs and schedules
+// cleanups. sweep does nothing without a lease, because this node's copy of the room records may then be stale.
 func (s *Service) sweep(ctx context.Context, api serverAPI) {
 	if _, held := s.cfg.View.Lease(); !held {
 		return
@@ -248,13 +253,17 @@ func (s *Service) sweep(ctx context.Context, api serverAPI) {
 	var deadLetters, unserved int
 	var oldest time.Duration
 	for id, q := range s.queues {
-		// Treat the queue of an inactive room as gone.
+		// Sample the queue. If its room is no longer active, skip that, and leave err as if the stream had been
+		// deleted.
 		var err error = jetstream.ErrStreamNotFound
 		if room, _, _ := s.cfg.View.State().Room(id.room); room.Status == bus.RoomActive {
 			err = s.refresh(ctx, api, q)
 		}
+
+		// Forget a queue that is gone. But a server that is just starting can wrongly say so. To be safe, keep the
+		// queue while it has failed jobs whose dead letters we have yet to verify.
 		if isGone(err) {
-			if len(q.unchecked) == 0 { // keep a queue whose failed jobs may lack dead letters, because a starting server may wrongly deny that it exists
+			if len(q.awaitingFallback) == 0 {
 				delete(s.queues, id)
 			}
 			continue
@@ -263,13 +272,13 @@ func (s *Service) sweep(ctx context.Context, api serverAPI) {
 		if !s.cfg.IsPrimary() {
 			q.leaveToPrimary(s.cfg.Now())
 		} else if err == nil {
-			// Store dead letters for the jobs that are known to have reached the delivery limit (exhausted), and look
-			// for others whose advisory was missed.
+			// Store dead letters for the jobs that are known to have run out of delivery attempts, and search for
+			// others.
 			s.finishExhausted(ctx, api, q)
 			s.searchMissed(ctx, api, q)
 			s.recordLoss(ctx, api, q)
 			s.scheduleCleanup(id.room)
-			delayed += uint64(len(q.exhausted)) // dead letters that couldn't be stored yet
+			delayed += uint64(len(q.outOfAttempts)) // dead letters that couldn't be stored yet
 		}
 
 		waiting += q.sample.status.Waiting
@@ -297,9 +306,9 @@ const standbyRetention = 2 * time.Minute
 // reached their delivery limit (exhausted) more than standbyRetention ago.
 func (q *queue) leaveToPrimary(now time.Time) {
 	q.lost = 0
-	for seq, at := range q.exhausted {
+	for seq, at := range q.outOfAttempts {
 		if now.Sub(at) > standbyRetention {
-			delete(q.exhausted, seq)
+			delete(q.outOfAttempts, seq)
 		}
 	}
 }

@@ -69,9 +69,13 @@ func (s *Service) Settings(ctx context.Context, room bus.RoomID) ([]bus.Configur
 }
 
 // Delete deletes a queue. Unless force is set, it returns a bus.Conflict error for a queue that has unfinished jobs.
-// guard checks the caller's permission again just before the deletion. alreadyGone reports that there was no such
-// queue.
+// guard checks the caller's permission again just before the deletion.
+//
+// Deleting a queue that doesn't exist is no error, and returns alreadyGone. That result has no meaning if err is
+// non-nil.
 func (s *Service) Delete(ctx context.Context, room bus.RoomID, name string, force bool, guard Guard) (alreadyGone bool, err error) {
+	// withQueue calls the function only if it finds the queue, and returns bus.NotFound otherwise. So assume that the
+	// queue is gone until we get as far as deleting it.
 	alreadyGone = true
 	_, err = withQueue(ctx, s, queueID{room, name}, func(api serverAPI, id queueID, info *jetstream.ConsumerInfo) (struct{}, error) {
 		if unfinished := countUnfinished(info); unfinished > 0 && !force {

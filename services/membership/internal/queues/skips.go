@@ -124,34 +124,41 @@ func leaderSince(info *jetstream.ConsumerInfo) time.Time {
 	return *info.Cluster.LeaderSince
 }
 
-// possiblySkipped returns the ranges of lost messages that a consumer has moved past while the node with the corrupt
-// replica may have been its leader. d.Exposure says which messages are lost, and where each consumer was before that.
+// possiblySkipped returns the ranges of messages that a consumer may have missed because of a corrupt replica on
+// d.Node. A consumer reads from the replica on its leader, and silently passes over messages that this replica has
+// lost. For example, if messages 40 to 60 are lost, and the consumer has moved from 45 to 80 since it was last known to
+// be safe, the result is 46 to 60.
 func (d *Damage) possiblySkipped(info *jetstream.ConsumerInfo) (skipped []storecheck.SeqRange) {
-	// The cursor says that the consumer skipped nothing up to After, and read the later messages after the time Since.
-	// Use the position recorded with the damage, or else the consumer's start. A previous check replaces both.
-	cursor, known := d.Exposure.Consumers[info.Name]
+	// Find the last point at which the consumer was known to be safe: a sequence (After) and a time (Since). The damage
+	// report lists that for each consumer. For one that was created later, use the sequence before its start.
+	lastSafe, known := d.Exposure.Consumers[info.Name]
 	if !known {
-		cursor = storecheck.Cursor{After: subtract(info.Config.OptStartSeq, 1), Since: d.Exposure.Since}
+		lastSafe = storecheck.Cursor{After: subtract(info.Config.OptStartSeq, 1), Since: d.Exposure.Since}
 	}
+
+	// Find out whether its current leader was already in office at that time.
 	leaderStart := leaderSince(info)
-	hasKeptLeader := leaderStart.Add(stream.ClockTolerance).Before(cursor.Since)
+	hasSameLeaderSince := leaderStart.Add(stream.ClockTolerance).Before(lastSafe.Since)
+
+	// If we have checked this consumer before, then that check is the last safe point. It noted when the leader took
+	// office, so we can compare exactly.
 	if checked, wasChecked := d.consumers[info.Name]; wasChecked {
-		cursor.After = checked.after
-		hasKeptLeader = leaderStart.Equal(checked.leaderSince)
+		lastSafe.After = checked.after
+		hasSameLeaderSince = leaderStart.Equal(checked.leaderSince)
 	}
 
 	// Nothing was skipped if a good node has led the consumer ever since.
-	if hasKeptLeader && !leaderStart.IsZero() && info.Cluster.Leader != d.Node {
+	if hasSameLeaderSince && !leaderStart.IsZero() && info.Cluster.Leader != d.Node {
 		return nil
 	}
 
-	// Intersect the lost ranges with the part of the stream that the consumer has covered since.
+	// Intersect the lost ranges with the part of the stream that the consumer has passed since.
 	until := info.Delivered.Stream
-	if reached, known := d.Exposure.Reached[info.Name]; known { // where the consumer was when the damaged server stopped
+	if reached, known := d.Exposure.Reached[info.Name]; known { // the damaged server has stopped, and the consumer had only got this far by then
 		until = min(until, reached)
 	}
 	for _, lost := range d.Exposure.Lost {
-		r := storecheck.SeqRange{First: max(lost.First, cursor.After+1), Last: min(lost.Last, until)}
+		r := storecheck.SeqRange{First: max(lost.First, lastSafe.After+1), Last: min(lost.Last, until)}
 		if r.First <= r.Last {
 			skipped = append(skipped, r)
 		}
@@ -160,11 +167,15 @@ func (d *Damage) possiblySkipped(info *jetstream.ConsumerInfo) (skipped []storec
 }
 
 // recoverSkipped makes up for the messages in skipped, which a consumer may have missed because of a corrupt replica.
-// It rewinds the consumer if possible. Otherwise a queue's jobs become dead letters, and any other consumer is recorded
-// in d.skipped. It returns the sequence number up to which the consumer needs no further check.
+// It uses the first remedy that applies:
+//  1. If the consumer can be rewound, it goes back to the first of those messages.
+//  2. If it is a queue, each of those jobs gets a dead letter, so that somebody can retry it.
+//  3. Otherwise the loss is only logged, and recorded in d.skipped.
+//
+// It returns the sequence number up to which the consumer needs no further check.
 func (s *Service) recoverSkipped(
 	ctx context.Context, api serverAPI, d *Damage, info *jetstream.ConsumerInfo, skipped []storecheck.SeqRange,
-) (after uint64, err error) {
+) (safeThrough uint64, err error) {
 	var streamInfo jetstream.StreamInfo
 	if err := api.call(ctx, "STREAM.INFO."+bus.RoomStream(d.Room), nil, &streamInfo); err != nil {
 		return 0, err
@@ -175,41 +186,43 @@ func (s *Service) recoverSkipped(
 		return 0, errDamagedLeader // a leader with the corrupt files would not find the lost messages either
 	}
 
-	// Find the first affected message. If this is a queue that can't be rewound, store a dead letter for every affected
-	// job.
+	// Go through the skipped messages that match the consumer's filters. All three remedies need the first of them.
+	// Remedy 2 needs every one, and is carried out right here.
 	id, isQueue := parseQueueID(info.Stream, info.Name)
 	firstSkipped := uint64(0)
-	err = eachMessage(ctx, api, d.Room, info, skipped, func(seq uint64) (more bool, err error) {
+	err = eachMessageInRanges(ctx, api, d.Room, info, skipped, func(seq uint64) (more bool, err error) {
 		if firstSkipped == 0 || seq < firstSkipped {
 			firstSkipped = seq
 		}
 		if canRewind(info) || !isQueue {
-			return false, nil // the first message of each range is enough
+			return false, nil // remedy 1 or 3, so go on to the next range
 		}
 		_, err = s.storeDeadLetter(ctx, api, id, filtersOf(info.Config), jobFailure{seq: seq, reason: reasonSkipped})
 		return true, err
 	})
-	after = finishedThrough(info)
+	safeThrough = finishedThrough(info) // the consumer has finished everything up to here
+
+	// If firstSkipped is 0, none of the messages was meant for this consumer.
 	if err != nil || firstSkipped == 0 {
-		return after, err
+		return safeThrough, err
 	}
 
 	log := s.cfg.Log.With("room", d.Room, "consumer", info.Name, "seq", firstSkipped)
 	switch {
 	case canRewind(info):
-		// Go back to the first skipped message, or to the first unfinished one if that is earlier, because a rewind
-		// forgets which messages are in progress.
-		after = min(after, firstSkipped-1)
-		if err = rewind(ctx, api, d.Room, info, after+1); err == nil {
-			log.Warn("a consumer goes back to a message that a damaged replica may have skipped", "repeats", info.Delivered.Stream-after)
+		// Remedy 1. A rewind forgets which messages are in progress, so go back to the first unfinished one if that is
+		// earlier.
+		safeThrough = min(safeThrough, firstSkipped-1)
+		if err = rewind(ctx, api, d.Room, info, safeThrough+1); err == nil {
+			log.Warn("a consumer goes back to a message that a damaged replica may have skipped", "repeats", info.Delivered.Stream-safeThrough)
 		}
-	case isQueue:
+	case isQueue: // remedy 2, done above
 		log.Error("jobs that a damaged replica may have skipped have become dead letters")
-	default:
+	default: // remedy 3
 		d.skipped[info.Name] = firstSkipped
 		log.Error("a damaged replica may have skipped messages of a consumer that cannot go back")
 	}
-	return after, err
+	return safeThrough, err
 }
 
 // rewind makes a consumer continue at message seq, or at its configured start if that is later, because the server
@@ -245,9 +258,9 @@ func startTime(info *jetstream.ConsumerInfo) time.Time {
 	return time.Time{}
 }
 
-// eachMessage calls do for each stored message in ranges that is meant for the consumer info, going by its filters and
+// eachMessageInRanges calls do for each stored message in ranges that is meant for the consumer info, going by its filters and
 // start time. If do returns false, it skips the rest of that range.
-func eachMessage(
+func eachMessageInRanges(
 	ctx context.Context, api serverAPI, room bus.RoomID, info *jetstream.ConsumerInfo, ranges []storecheck.SeqRange,
 	do func(seq uint64) (more bool, err error),
 ) error {

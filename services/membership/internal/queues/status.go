@@ -22,38 +22,47 @@ type deliveredJobs struct {
 	counts   map[bus.JobState]int    // the number of all delivered jobs in each state
 }
 
-// classifyJobs works out which of a queue's delivered but unfinished jobs are running, delayed or waiting for
-// redelivery. The server doesn't say, so it relies on attempts, the workers' last report on each job. hasAllReports is
-// false while some nodes may not pass reports on. It is a pure function.
-func classifyJobs(info *jetstream.ConsumerInfo, attempts map[uint64]attempt, hasAllReports bool, now time.Time) deliveredJobs {
+// classifyJobs works out, for a status display, which of a queue's delivered but unfinished jobs are:
+//   - running: a worker has the job
+//   - delayed: a worker has sent a nak with a delay, which hasn't run out
+//   - waiting: the job is due for redelivery, but no worker has taken it
+//
+// The server gives only their total. So this relies on lastReports, the workers' last report on each job, and makes one
+// guess for all the jobs without a usable report. hasAllReports is false while some nodes may not pass reports on.
+func classifyJobs(info *jetstream.ConsumerInfo, lastReports map[uint64]attempt, hasAllReports bool, now time.Time) deliveredJobs {
 	ackWait := slices.Max(append(slices.Clip(info.Config.BackOff), info.Config.AckWait)) // the longest that the server waits for an ack
+
+	// A new leader doesn't know the time of the last delivery. Use the time at which it took over instead.
 	lastDelivery := *cmp.Or(info.Delivered.Last, new(leaderSince(info)))
 	hasIdleWorker := info.NumWaiting > 0 && !info.Paused // an idle worker would have got any job that is due
 
-	// Guess the state of the jobs that have no usable report. They may be running if reports may be missing, or if the
-	// last delivery was within the ack wait. Otherwise they are delayed if a worker is idle, and else waiting.
-	unreported := bus.JobWaiting
+	//  1. Make the guess. The jobs may be running if reports may be missing, or if there was a delivery within the ack
+	//     wait. Otherwise, if a worker is idle, they can't be due, so they are delayed. If none is idle, they are
+	//     waiting.
+	guessedState := bus.JobWaiting
 	switch {
 	case !hasAllReports, now.Sub(lastDelivery) <= ackWait:
-		unreported = bus.JobRunning
+		guessedState = bus.JobRunning
 	case hasIdleWorker:
-		unreported = bus.JobDelayed
+		guessedState = bus.JobDelayed
 	}
-	// The server also updates the time of the last delivery when it gets a nak with a delay, so rule that out.
-	isRealDelivery := !slices.ContainsFunc(slices.Collect(maps.Values(attempts)), func(a attempt) bool {
+	// Step 2 uses lastDelivery to spot outdated reports. But the server also sets that time when it gets a nak with a
+	// delay. So it is unreliable if such a nak came within a second of it.
+	isLastDeliveryReliable := !slices.ContainsFunc(slices.Collect(maps.Values(lastReports)), func(a attempt) bool {
 		return a.delay > 0 && lastDelivery.Sub(a.at).Abs() < time.Second
 	})
 
 	jobs := deliveredJobs{reported: map[uint64]bus.JobState{}, counts: map[bus.JobState]int{}}
-	// If a job's final ack was missed, there are more attempts than unfinished jobs. Prefer the newest, because the
-	// oldest are the likeliest to be over.
-	newestFirst := slices.SortedFunc(maps.Keys(attempts), func(a, b uint64) int { return attempts[b].at.Compare(attempts[a].at) })
+	//  2. Classify the jobs that have a report. If a job's final ack was missed, there are more reports than unfinished
+	//     jobs. Go newest first, because the oldest are the likeliest to be over.
+	newestFirst := slices.SortedFunc(maps.Keys(lastReports), func(a, b uint64) int { return lastReports[b].at.Compare(lastReports[a].at) })
 	for _, seq := range newestFirst {
 		if seq <= finishedThrough(info) || seq > info.Delivered.Stream || len(jobs.reported) == info.NumAckPending {
-			continue
+			continue // the job is over, was never delivered, or all unfinished jobs are accounted for
 		}
 
-		lastReport := attempts[seq]
+		// What does the report say, and when does the job become due for redelivery?
+		lastReport := lastReports[seq]
 		state := bus.JobRunning
 		dueAt := lastReport.at.Add(ackWait)
 		if lastReport.isHandedBack { // the worker sent a nak, possibly with a delay
@@ -63,18 +72,19 @@ func classifyJobs(info *jetstream.ConsumerInfo, attempts map[uint64]attempt, has
 
 		switch {
 		case now.Before(dueAt): // still running or delayed, as reported
-		// The job was due. It has been delivered again since if a worker is idle or there was a later delivery, because
-		// due jobs go out first. The report is then out of date.
-		case hasIdleWorker, isRealDelivery && lastDelivery.After(dueAt):
-			state = unreported
-		default:
+		// The job has become due, and must have been delivered again: a worker is idle, or there was a later delivery,
+		// and due jobs go out first. So the report is outdated, and only the guess is left.
+		case hasIdleWorker, isLastDeliveryReliable && lastDelivery.After(dueAt):
+			state = guessedState
+		default: // due, and not delivered again yet
 			state = bus.JobWaiting
 		}
 		jobs.reported[seq] = state
 		jobs.counts[state]++
 	}
 
-	jobs.counts[unreported] += info.NumAckPending - len(jobs.reported)
+	//  3. The remaining jobs have no report.
+	jobs.counts[guessedState] += info.NumAckPending - len(jobs.reported)
 	return jobs
 }
 
@@ -226,14 +236,14 @@ func (s *Service) describeJob(room bus.RoomID, m stream.Message) bus.JobInfo {
 }
 
 func (s *Service) describe(o origin, m stream.Message) bus.JobInfo {
-	info := bus.JobInfo{Job: o.seq, Topic: o.topic, NKey: o.sender.NKey(), Size: len(m.Data), Time: m.At.UTC(), Seq: m.Sequence}
+	info := bus.JobInfo{Job: o.jobSeq, Topic: o.topic, NKey: o.sender.NKey(), Size: len(m.Data), Time: m.At.UTC(), Seq: m.Sequence}
 	info.Handle = s.cfg.View.State().Person(o.sender).Handle
 	return info
 }
 
 // origin identifies a job as its sender published it, before any retries.
 type origin struct {
-	seq    uint64
+	jobSeq uint64
 	topic  string
 	sender bus.UserKey
 }

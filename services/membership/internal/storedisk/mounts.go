@@ -66,23 +66,28 @@ func ReadMounts(r io.Reader) (Mounts, error) {
 	return table, nil
 }
 
-// leadingTo returns the mounts that the kernel passes through to reach path, starting at the root. It leaves out mounts
-// that a later one has covered, and automount placeholders.
+// leadingTo returns the mounts that the kernel passes through to reach path, starting at the root. For /data/store/x,
+// that could be /, /data and /data/store.
+//
+// Not every mount above path is passed through. If /data/store was mounted first, and /data later, then /data hides it.
+// Both are then children of /. So this follows the parent links, and at each step takes the child with the shortest
+// mount point, which hides the others. Automount placeholders are left out of the result.
 func (m Mounts) leadingTo(path string) (chain []mount) {
-	// Consider the mounts at path or above it, outermost first.
+	// Consider the mounts at path or above it, shortest mount point first.
 	candidates := slices.DeleteFunc(slices.Clone(m.all), func(other mount) bool { return !isWithin(path, other.point) })
 	slices.SortStableFunc(candidates, func(a, b mount) int { return len(a.point) - len(b.point) })
 
-	// The chain starts with a mount that has no parent among the candidates, and continues with a child of the last
-	// link.
-	isNext := func(next mount) bool {
+	// The first link is the root, which has no parent other than itself. Each further link is a child of the last one
+	// so far.
+	continuesChain := func(next mount) bool {
 		if len(chain) > 0 {
 			return next.parent == chain[len(chain)-1].id
 		}
 		return !slices.ContainsFunc(candidates, func(other mount) bool { return other.id == next.parent && other.id != next.id })
 	}
 
-	for i := slices.IndexFunc(candidates, isNext); i >= 0; i = slices.IndexFunc(candidates, isNext) {
+	// Keep moving the first candidate that fits over to the chain. Hidden mounts never get their turn.
+	for i := slices.IndexFunc(candidates, continuesChain); i >= 0; i = slices.IndexFunc(candidates, continuesChain) {
 		chain = append(chain, candidates[i])
 		candidates = slices.Delete(candidates, i, i+1)
 	}

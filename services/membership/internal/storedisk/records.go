@@ -33,9 +33,11 @@ type storeLocation struct {
 	IsOwnDevice bool `json:"own_device,omitempty"`
 }
 
-// locationOf returns the mount that holds the store at path, which must have no symbolic links. It returns the zero
-// value if there is no mount to watch: it is unknown, or the Records directory needs it too, so that the store can't go
-// missing alone.
+// locationOf returns where the store at path is mounted, so that a later start can notice if that disk is missing. r is
+// the directory, outside the store, in which the result will be saved. path must have no symbolic links.
+//
+// It returns the zero value if there is nothing to watch. Either the mount is unknown, or r depends on the same mount,
+// as when everything is on one disk. If that disk were missing, the saved result would be too.
 func (r Records) locationOf(path string, mounts Mounts) storeLocation {
 	recordsDir := resolveSymlinks(string(r))
 	m := mounts.containing(path)
@@ -43,7 +45,9 @@ func (r Records) locationOf(path string, mounts Mounts) storeLocation {
 		return storeLocation{}
 	}
 
-	// IsOwnDevice tells the real disk from a bind mount of the empty directory on which the disk should be mounted.
+	// The mount point alone can deceive. If the disk fails to mount, a bind mount can still put the empty directory
+	// underneath it in the store's place. That directory is on another device, typically the same as r. So also note
+	// whether the store has its own device.
 	return storeLocation{Mount: m.point, IsOwnDevice: m.device != mounts.containing(recordsDir).device}
 }
 

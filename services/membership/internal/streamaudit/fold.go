@@ -47,27 +47,27 @@ func (k groupKey) id() string {
 
 // group is a request and its repeats within one foldWindow.
 type group struct {
-	id               string
-	first, last      request
-	firstAt, lastAt  time.Time
-	repetitions      int
-	waitingSince     time.Time // start of the wait for another node to write the entry
-	hasWriter        bool      // this node has begun to write the entry, or has heard that another node has
-	isWrittenLocally bool      // this node writes the group's entries
+	id              string
+	first, last     request
+	firstAt, lastAt time.Time
+	repetitions     int
+	waitingSince    time.Time // start of the wait for another node to write the entry
+	isClaimed       bool      // this node has begun to write the entry, or has heard that another node has
+	isClaimedByUs   bool      // this node writes the group's entries
 }
 
 // requestGrouper combines repeated requests, and decides which audit entries this node writes. It does no I/O, and is
 // safe for concurrent use.
 type requestGrouper struct {
-	mu              sync.Mutex
-	groups          map[groupKey]*group
-	nameLimiters    map[groupKey]*rate.Limiter // keyed without stream, token and node
-	peerWritesUntil map[string]time.Time       // by group ID, for groups that another node writes
-	finished        []*group                   // closed groups that takeDue hasn't processed yet
+	mu                 sync.Mutex
+	groups             map[groupKey]*group
+	nameLimiters       map[groupKey]*rate.Limiter // keyed without stream, token and node
+	claimedByPeerUntil map[string]time.Time       // by group ID, for groups that another node writes
+	finished           []*group                   // closed groups that takeDue hasn't processed yet
 }
 
 func newRequestGrouper() *requestGrouper {
-	return &requestGrouper{groups: map[groupKey]*group{}, nameLimiters: map[groupKey]*rate.Limiter{}, peerWritesUntil: map[string]time.Time{}}
+	return &requestGrouper{groups: map[groupKey]*group{}, nameLimiters: map[groupKey]*rate.Limiter{}, claimedByPeerUntil: map[string]time.Time{}}
 }
 
 // add records a stream delete or purge request, either as the start of a new group or as a repeat within an open one.
@@ -107,7 +107,7 @@ func (rg *requestGrouper) openGroupLocked(key groupKey, now time.Time) *group {
 
 // hasEnded reports whether g accepts no more repeats. During an outage, a group stays open until a node takes on its
 // first entry, so that groups don't pile up.
-func (g *group) hasEnded(now time.Time) bool { return g.hasWriter && now.Sub(g.firstAt) >= foldWindow }
+func (g *group) hasEnded(now time.Time) bool { return g.isClaimed && now.Sub(g.firstAt) >= foldWindow }
 
 // allowStreamNameLocked reports whether the audit log may name one more stream for r's user, and counts it against the
 // user's rate limit. Deletes and each kind of purge have separate limits, because an object store constantly purges
@@ -124,7 +124,7 @@ func (rg *requestGrouper) allowStreamNameLocked(r request, now time.Time) bool {
 func (rg *requestGrouper) markWrittenByPeer(id string, now time.Time) {
 	rg.mu.Lock()
 	defer rg.mu.Unlock()
-	rg.peerWritesUntil[id] = now.Add(foldWindow)
+	rg.claimedByPeerUntil[id] = now.Add(foldWindow)
 }
 
 // postpone keeps all current groups from becoming due before until.
@@ -143,12 +143,14 @@ type firstEntry struct {
 	isPartial bool
 }
 
-// takeDue returns the audit entries that this node must write now. A group is a request and its repeats. Every node
-// sees it, but only one needs to write it.
+// takeDue returns the audit entries that this node must write now, for requests to delete or purge a stream.
 //
-// firsts has an entry for the first request of each group, oldest first. summaries has the number of repeats in groups
-// that have ended. If isStopping is set, all groups end. delay returns how long to wait for a peer to write the entry,
-// given the node that received the request.
+// A request and its repeats within a minute (foldWindow) form a group. A group gets one entry for its first request
+// (firsts, oldest first) and, when it ends, one with the number of repeats (summaries). If isStopping is set, all
+// groups end.
+//
+// Several nodes see each request, but only one should write it. So they take turns: each waits for its own delay, and
+// then claims the group unless a peer has. delay returns that wait, given the node that received the request.
 func (rg *requestGrouper) takeDue(
 	now time.Time, isStopping bool, delay func(node string) time.Duration,
 ) (firsts []firstEntry, summaries []bus.AuditEntry) {
@@ -157,15 +159,15 @@ func (rg *requestGrouper) takeDue(
 
 	for key, g := range rg.groups {
 		switch {
-		case g.hasWriter: // a node has already taken on the first entry
-		case rg.peerWritesUntil[g.id].After(g.firstAt):
-			// A peer has announced that it writes this group. Record that now: the announcement expires, and a node
-			// whose access records aren't confirmed as current may wait longer than that.
-			g.hasWriter = true
+		case g.isClaimed: // by this node or a peer
+		case rg.claimedByPeerUntil[g.id].After(g.firstAt):
+			// A peer has announced that it writes this group. Mark the group now, because the announcement expires, and
+			// our own wait can be longer than that.
+			g.isClaimed = true
 		case now.Sub(g.waitingSince) >= delay(g.first.node):
 			// No peer has written it in time, so this node does.
-			g.hasWriter = true
-			g.isWrittenLocally = true
+			g.isClaimed = true
+			g.isClaimedByUs = true
 			firsts = append(firsts, firstEntry{g.id, g.first.entry(g.firstAt, 0 /* repetitions */), g.first.isPartial})
 		}
 		if isStopping || g.hasEnded(now) {
@@ -174,15 +176,16 @@ func (rg *requestGrouper) takeDue(
 		}
 	}
 
+	// Whoever wrote a group's first entry also writes its summary.
 	for _, g := range rg.finished {
-		if g.isWrittenLocally && g.repetitions > 0 {
+		if g.isClaimedByUs && g.repetitions > 0 {
 			summaries = append(summaries, g.last.entry(g.lastAt, g.repetitions))
 		}
 	}
 	rg.finished = nil
 
-	// Drop expired state, including rate limiters that have fully recovered.
-	maps.DeleteFunc(rg.peerWritesUntil, func(_ string, until time.Time) bool { return now.Sub(until) > foldWindow })
+	// Drop old announcements, and the rate limiters that have fully recovered.
+	maps.DeleteFunc(rg.claimedByPeerUntil, func(_ string, until time.Time) bool { return now.Sub(until) > foldWindow })
 	maps.DeleteFunc(rg.nameLimiters, func(_ groupKey, b *rate.Limiter) bool { return b.TokensAt(now) >= namedBurst })
 
 	slices.SortFunc(firsts, func(a, b firstEntry) int { return a.entry.At.Compare(b.entry.At) })

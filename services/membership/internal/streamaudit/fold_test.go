@@ -77,8 +77,8 @@ func TestRequestIsWrittenOnce(t *testing.T) {
 	n.pass(5 * time.Minute)
 	n.wantLog(t, "n1: account shop, stream A", "n1: account shop, 999 more within 1m0s, stream A", "n1: account shop, stream A")
 	for _, f := range n.folders {
-		if len(f.groups)+len(f.peerWritesUntil)+len(f.nameLimiters) > 0 {
-			t.Errorf("%d groups, %d IDs and %d budgets are left", len(f.groups), len(f.peerWritesUntil), len(f.nameLimiters))
+		if len(f.groups)+len(f.claimedByPeerUntil)+len(f.nameLimiters) > 0 {
+			t.Errorf("%d groups, %d IDs and %d budgets are left", len(f.groups), len(f.claimedByPeerUntil), len(f.nameLimiters))
 		}
 	}
 }

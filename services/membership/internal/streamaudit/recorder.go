@@ -108,13 +108,16 @@ func (r *Recorder) Run(ctx context.Context) {
 }
 
 // writeDelay returns how long the node named self waits before it writes the audit entry for a request to delete or
-// purge a stream. Nodes whose names sort earlier get to write it first. holders lists the running services. receiver is
-// the node that the client is connected to. It doesn't count, because a server passes on to its own node only the
-// requests that came from other servers.
-func writeDelay(holders []lease.Holder, self, receiver string) time.Duration {
+// purge a stream. Only one node should write it, so they take turns in name order, takeoverDelay apart. services lists
+// the running services of all nodes.
+//
+// clientsNode, the node that the client is connected to, gets no turn because it never sees the request. nats-server
+// only shows us copies of the requests that reach it from another server. For example, if the client is on n1, then n2
+// writes at once, and n3 after one takeoverDelay.
+func writeDelay(services []lease.Holder, self, clientsNode string) time.Duration {
 	earlierNodes := map[string]bool{}
-	for _, h := range holders {
-		if h.Service == "membership" && h.Node < self && h.Node != receiver {
+	for _, h := range services {
+		if h.Service == "membership" && h.Node < self && h.Node != clientsNode {
 			earlierNodes[h.Node] = true
 		}
 	}

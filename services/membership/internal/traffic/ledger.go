@@ -18,10 +18,10 @@ const Interval = 10 * time.Second
 // Every node keeps the same ledger, and the first node by name reports the result.
 type ledger struct {
 	periods map[int64]*period // by the Unix time of their end
-	// uncounted is the number of messages that users have sent, and that were neither delivered to a service nor
+	// balance is the number of messages that users have sent, and that were neither delivered to a service nor
 	// counted as plain yet. The servers are not read at the same instant, so until the next period it is off by the
 	// messages in between.
-	uncounted int64
+	balance int64
 }
 
 // period is the sum of the flows that all nodes reported for one interval.
@@ -63,21 +63,26 @@ func (l *ledger) settle(node string, now time.Time) (messages int64) {
 	return messages
 }
 
-// countPlain takes one period's cluster-wide flow, and returns how many more messages are now certain to have gone to
-// plain (non-durable) rooms. Those are the messages that users sent but no unibus service received. The uncertain
-// remainder is carried over to the next period in l.uncounted.
+// countPlain estimates how many messages went to plain (non-durable) rooms in one period. No service sees those
+// messages, so it subtracts: of all the messages that users sent, those that weren't delivered to a unibus service were
+// plain.
+//
+// The servers aren't read at the same instant, so a message can count as sent in one period, and as delivered in the
+// next. l.balance carries that difference over. The result includes only the messages that are certainly plain. For
+// example, with 1000 sent and 10 delivered, the surplus is 990. Up to 30 of those are held back, and the result is 960.
 func (l *ledger) countPlain(flow Flow) int64 {
 	surplus := flow.Sent - flow.Delivered
-	previousDeficit := min(0, l.uncounted)
-	l.uncounted += surplus
-	// The servers aren't read at the same instant, so hold back the part of the surplus that may have reached a service
-	// just after its server was read. About one in stream.Replicas such messages goes to the sender's own node, which
-	// has counted it as delivered. So the deliveries times the number of nodes is an upper bound.
+	oldDeficit := min(0, l.balance)
+	l.balance += surplus
+	// Hold back the messages that may only just have reached a service. Those are spread evenly over the nodes
+	// (stream.Replicas), and the share that went to the sender's own node is already in flow.Delivered. So there are at
+	// most that many times flow.Delivered.
 	maybeInFlight := min(max(0, surplus), stream.Replicas*flow.Delivered)
-	count := max(0, l.uncounted-maybeInFlight)
-	// A negative remainder comes from deliveries whose sender wasn't counted, such as a service or a user on an
-	// unresponsive node. This deficit must not hide plain messages for long, so it halves in each period, and never
-	// exceeds the period's deliveries.
-	l.uncounted = max(l.uncounted-count, min(0, surplus)+previousDeficit/2, -flow.Delivered)
+	count := max(0, l.balance-maybeInFlight)
+	// Carry over the rest. It can be negative, if we saw deliveries but missed their sender, such as a service or a
+	// user on an unresponsive node. Such a deficit would hide later plain messages, so two floors limit it.
+	l.balance = max(l.balance-count, // the actual remainder
+		min(0, surplus)+oldDeficit/2, // floor 1: this period's deficit, plus only half of the older one
+		-flow.Delivered)              // floor 2: no more than this period's deliveries
 	return count
 }
