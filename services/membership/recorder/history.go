@@ -189,62 +189,63 @@ func hasGap(page []bus.StoredMessage, next, last uint64, hidden bus.Sequences) b
 	return false
 }
 
-// fillGaps completes a page that was read from a single replica, by fetching the messages it lacks from the other
-// replicas. first is the sequence at which the page should begin, or 0 if unknown.
+// fillGaps makes sure that a page of a room's history lacks no messages. The page was read from a single replica, which
+// may be lagging or damaged. first is the sequence at which the page should begin, or 0 if unknown.
 //
-// Apart from explicitly deleted messages, a room drops only its oldest ones, so a page with no other gap is complete.
-// Messages that no replica has are reported as lost.
-func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, limit int, original Page) (Page, error) {
+// A room drops only its oldest messages, apart from those deleted on purpose. So any other gap, as in 5, 6, 9, is
+// suspicious. The range is then read again from all replicas, and what none of them has is reported as lost.
+func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, limit int, page Page) (Page, error) {
 	record, _, _ := r.cfg.View.State().Room(room)
 	if record.Retention.IsSparse() { // nearly every gap is a replaced value or a finished job
-		return original, nil
+		return page, nil
 	}
 
-	messages := original.Messages
-	hasMore := original.hasMore
-	hidden := record.Hidden
+	messages := page.Messages
+	hasMore := page.hasMore
+	deleted := record.Hidden
 	count := len(messages)
 	if count > 0 && first == 0 {
 		first = messages[0].Seq
 	}
 
-	// Look for gaps within the page and before its first message. A full page without either needs no further check. A
-	// page that isn't full may also lack the newest messages. An empty page that was requested by time has no range to
-	// check.
-	isContiguous := count == 0 || !hasGap(messages, messages[0].Seq, messages[count-1].Seq, hidden)
-	startsLate := count > 0 && hasGap(messages, first, messages[0].Seq, hidden)
-	isComplete := isContiguous && hasMore && count > 0 && !startsLate
-	if first == 0 || isComplete {
-		return original, nil
+	//  1. Messages can be missing in three places: before the page's first message, inside the page, or after its last.
+	//     The first two show in the page itself. The third matters only if the page isn't full (hasMore is false).
+	isContiguous := count == 0 || !hasGap(messages, messages[0].Seq, messages[count-1].Seq, deleted)
+	startsLate := count > 0 && hasGap(messages, first, messages[0].Seq, deleted)
+	isFullAndGapless := isContiguous && hasMore && count > 0 && !startsLate
+
+	// If first is still 0, the page is empty and was requested by time, so there is no range to check.
+	if first == 0 || isFullAndGapless {
+		return page, nil
 	}
 
+	//  2. Ask the stream's leader where the stream begins and ends.
 	s, err := r.js.Stream(ctx, bus.RoomStream(room))
-	maySkipMessages := !isContiguous || (first > 1 && startsLate)
+	readerCouldSkip := !isContiguous || (first > 1 && startsLate) // a late start doesn't count when reading from the very beginning, where old messages have normally expired
 	switch {
-	case err != nil && !maySkipMessages:
-		// The stream has no leader to say where it ends. The page can lack only the newest messages, which the reader
-		// gets with its next request, so return it. A page that may skip messages fails instead, because the reader
-		// would never return to them.
-		return original, nil
-	case err != nil:
+	case err != nil && !readerCouldSkip:
+		// There is no leader to ask. At worst the page lacks the newest messages, which the reader gets with its next
+		// request, so return it.
+		return page, nil
+	case err != nil: // the reader would never come back for the gap, so fail
 		return Page{}, historyUnavailable(room, err)
 	}
 
-	// Narrow the range to what the stream should still contain, and check it for gaps.
+	//  3. Narrow the range to what the stream should still contain. If the page covers that, it is fine.
 	state := s.CachedInfo().State
 	if count == 0 {
-		original.ExpiredTo = expiredTo(s.CachedInfo(), first)
+		page.ExpiredTo = expiredTo(s.CachedInfo(), first) // if all the messages have expired, tell the reader how far they went
 	}
 	last := state.LastSeq
 	if hasMore && count > 0 {
 		last = messages[count-1].Seq
 	}
 	first = max(first, state.FirstSeq)
-	if state.Msgs == 0 || !hasGap(messages, first, last, hidden) {
-		return original, nil
+	if state.Msgs == 0 || !hasGap(messages, first, last, deleted) {
+		return page, nil
 	}
 
-	// Read the range again, this time from all replicas.
+	//  4. Read the range again, this time from all replicas. The callback stops the read with errPageFull.
 	merged := []bus.StoredMessage{}
 	size := 0
 	err = replica.ReadRange(ctx, r.cfg.Conn, bus.RoomStream(room), first, last, func(m stream.Message) error {
@@ -265,7 +266,7 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 	if !isContiguous && len(merged) > count {
 		r.cfg.Log.Warn("a node has lost messages of a room: unibusctl cluster check --deep", "room", room)
 	}
-	if err != nil { // the page is full
+	if err != nil { // errPageFull, the only error that gets here
 		hasMore = true
 		last = merged[len(merged)-1].Seq
 	}

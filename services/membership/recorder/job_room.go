@@ -76,9 +76,9 @@ func estimateJobSpace(measured, inFlight, size, limit int64) jobSpace {
 	return spaceFree
 }
 
-// checkJobSpace checks whether a message of size bytes fits into a job room (a room used as a job queue). It returns
-// the rejection for the sender, or nil if it fits. If the room is filling up, it also requests the removal of finished
-// jobs. The caller must hold mu.
+// checkJobSpace checks whether a message of size bytes fits into a job room, a room that keeps each message until its
+// job is finished. It returns the rejection for the sender, or nil if it fits. If the room is filling up, it also
+// requests the removal of finished jobs. The caller must hold mu.
 func (r *Recorder) checkJobSpace(room *room, m Message, size int64) *bus.Recorded {
 	roomBytes := room.retention.WithDefaults().MaxBytes
 	maxJobSize := min(roomBytes/jobSizeDivisor, r.cfg.Conn.MaxPayload()-deadLetterOverhead)
@@ -88,14 +88,19 @@ func (r *Recorder) checkJobSpace(room *room, m Message, size int64) *bus.Recorde
 				"headers, so that its dead letter fits if it fails", maxJobSize))
 	}
 
-	// Estimate the room's size from its last measurement and what this node has sent since. Above FinishedJobsLimit,
-	// ask for a cleanup. RequestCleanup reports whether there may be finished jobs to remove.
+	// The room's last measured size (usage.bytes) may lack two overlapping groups of our messages: those sent since the
+	// measurement, and those still awaiting their ack, which may be older. Use the larger.
 	inFlight := max(room.usage.bytesSince, int64(room.pendingBytes))
-	mayShrink := room.usage.bytes+inFlight+size > FinishedJobsLimit(roomBytes) && r.cfg.RequestCleanup(room.id)
+
+	// Once the room exceeds the size at which cleanups start (FinishedJobsLimit), request one. RequestCleanup returns
+	// false if the room is known to have no finished jobs.
+	isCleanupUnderWay := room.usage.bytes+inFlight+size > FinishedJobsLimit(roomBytes) && r.cfg.RequestCleanup(room.id)
+
+	// Decide. The limit depends on the priority, to leave space for dead letters and retries.
 	switch space := estimateJobSpace(room.usage.bytes, inFlight, size, m.Priority.limit(roomBytes)); {
 	case space == spaceFree:
 		return nil
-	case space == spaceUnknown, mayShrink:
+	case space == spaceUnknown, isCleanupUnderWay: // spaceUnknown: it depends on what the other nodes have sent
 		return r.reject("unavailable", bus.Unavailable, "the job room is nearly full, but space may be freed soon; try again")
 	}
 	return r.rejectFullJobRoom(room.id)

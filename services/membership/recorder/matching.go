@@ -62,6 +62,9 @@ func hasUnexplainedGaps(room bus.Room, state jetstream.StreamState) bool {
 // selectMatchingOnLeader returns a page of the messages that match filters, starting after the sequence number after
 // (or at since, if set) and ending at last. It requests them from the stream's leader one at a time, so its cost
 // doesn't depend on the traffic of other topics.
+//
+// It merges the filters' messages like sorted lists. For example, if two filters' next matches are 7 and 12, it takes
+// 7, fetches the first filter's next match, and compares again.
 func (r *Recorder) selectMatchingOnLeader(
 	ctx context.Context, room bus.RoomID, filters []string, after uint64, since time.Time, limit int, last uint64,
 ) (Page, error) {
@@ -72,25 +75,26 @@ func (r *Recorder) selectMatchingOnLeader(
 	record, _, _ := r.cfg.View.State().Room(room)
 	page := Page{Messages: []bus.StoredMessage{}, Through: last}
 	size := 0
-	next := make([]*stream.Message, len(filters)) // the next message of each filter, or nil if it has no more
+	nextMatch := make([]*stream.Message, len(filters)) // the next message of each filter, or nil if it has no more
 
-	// Merge the filters' messages in sequence order. Each round refills the entries of next that were used, and takes
-	// the oldest.
-	for isFirst := true; ; isFirst = false {
+	// Each round takes one message, and moves after up to it.
+	for isFirstRound := true; ; isFirstRound = false {
 		var oldest *stream.Message
 		for i, filter := range filters {
-			if isFirst || (next[i] != nil && next[i].Sequence <= after) {
+			// Fetch this filter's next match if we have none yet, or if the last round took it.
+			if isFirstRound || (nextMatch[i] != nil && nextMatch[i].Sequence <= after) {
 				query := map[string]any{"next_by_subj": bus.StoreTopic(room, filter), "seq": after + 1}
-				if isFirst && !since.IsZero() {
+				if isFirstRound && !since.IsZero() {
 					query = map[string]any{"next_by_subj": bus.StoreTopic(room, filter), "start_time": since}
 				}
 				var err error
-				if next[i], err = r.getFromLeader(ctx, room, query); err != nil {
+				if nextMatch[i], err = r.getFromLeader(ctx, room, query); err != nil {
 					return Page{}, historyUnavailable(room, err)
 				}
 			}
-			// Ignore messages beyond last, because a filter that found nothing earlier may have a match there by now.
-			m := next[i]
+			// Ignore messages beyond last, which arrived during this call. A filter that has run out isn't asked again,
+			// so we could miss its new messages while returning those of another.
+			m := nextMatch[i]
 			isInRange := m != nil && m.Sequence <= last
 			if isInRange && (oldest == nil || m.Sequence < oldest.Sequence) {
 				oldest = m
@@ -102,7 +106,7 @@ func (r *Recorder) selectMatchingOnLeader(
 
 		after = oldest.Sequence
 		if record.Hidden.Has(after) {
-			continue
+			continue // the message was deleted
 		}
 		m, err := r.toStoredMessage(room, *oldest)
 		if err != nil {
@@ -157,6 +161,9 @@ func (r *Recorder) scanMatching(
 
 // LatestMatching returns up to limit of a room's newest messages whose topic matches one of filters, and fewer if they
 // are large.
+//
+// A stream can only be read forwards. So it finds a point that is far enough back, reads from there to the end, and
+// keeps only the newest messages.
 func (r *Recorder) LatestMatching(ctx context.Context, room bus.RoomID, filters []string, limit int) (Page, error) {
 	last, err := r.lastSequence(ctx, room)
 	if err != nil {
@@ -169,7 +176,7 @@ func (r *Recorder) LatestMatching(ctx context.Context, room bus.RoomID, filters 
 
 	// Read forward from start, dropping the oldest messages whenever the result exceeds a page.
 	result := Page{Messages: []bus.StoredMessage{}, Last: last, Through: last}
-	for after, size := start, 0; after < last; {
+	for after, resultBytes := start, 0; after < last; {
 		page, err := r.Matching(ctx, room, filters, after, time.Time{}, MaxMessages)
 		if err != nil {
 			return Page{}, err
@@ -177,10 +184,13 @@ func (r *Recorder) LatestMatching(ctx context.Context, room bus.RoomID, filters 
 		for _, m := range page.Messages {
 			if m.Seq <= last {
 				result.Messages = append(result.Messages, m)
-				size += len(m.Data)
+				resultBytes += len(m.Data)
 			}
-			for len(result.Messages) > limit || isFullWithoutOldest(result.Messages, size) {
-				size -= len(result.Messages[0].Data)
+
+			// Drop the oldest while there are too many, or while the rest would fill a page (maxPageBytes) by
+			// themselves.
+			for len(result.Messages) > limit || canSpareOldest(result.Messages, resultBytes) {
+				resultBytes -= len(result.Messages[0].Data)
 				result.Messages = result.Messages[1:]
 			}
 		}
@@ -190,28 +200,35 @@ func (r *Recorder) LatestMatching(ctx context.Context, room bus.RoomID, filters 
 		}
 		after = page.Through
 	}
+
+	// Some messages may have been deleted while we were reading. Remove those, and list the deletions for the page as a
+	// whole.
 	return r.withoutHidden(room, result, start, time.Time{}), nil
 }
 
-// isFullWithoutOldest reports whether messages, whose payloads have size bytes, fill a page even without the first.
-func isFullWithoutOldest(messages []bus.StoredMessage, size int) bool {
+// canSpareOldest reports whether messages, whose payloads have size bytes, fill a page even without the first.
+func canSpareOldest(messages []bus.StoredMessage, size int) bool {
 	return len(messages) > 1 && size-len(messages[0].Data) >= maxPageBytes
 }
 
-// startOfNewestMatching returns a sequence number from which to read forward to get a room's newest limit messages that
-// match filters. The read may include some older matches too. last is the room's newest sequence number.
+// startOfNewestMatching returns a sequence number after which to read to get a room's newest limit messages that match
+// filters. The read may include some older matches too. last is the room's newest sequence number.
+//
+// For example, if the matches are 3, 20, 41 and 57, and limit is 2, then anything from 20 to 40 is a perfect answer.
 func (r *Recorder) startOfNewestMatching(ctx context.Context, room bus.RoomID, filters []string, last uint64, limit int) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
 
-	// For each filter, do a binary search for the latest position that is followed by at least limit matches. Filters
-	// may overlap, so their counts can't be added up. low carries over from one filter to the next, because the latest
-	// such position of any filter is enough.
-	low := uint64(0)
+	// Filters may overlap, so their counts can't be added up. Instead, find for each filter the latest position that is
+	// still followed by limit matches. The latest of those is good for all filters together, so start only ever moves
+	// forward.
+	start := uint64(0)
 	for _, filter := range filters {
-		for after, high := low, last; low < high; after = high - (high-low)/2 {
-			// Fetch one match, whose header tells how many more follow it.
-			request := map[string]any{"seq": after + 1, "batch": 1, "next_by_subj": bus.StoreTopic(room, filter)}
+		// Binary search between start and maxStart. The first probe is start itself, which rules out most filters at
+		// once. Each later probe is the midpoint, rounded up.
+		for probe, maxStart := start, last; start < maxStart; probe = maxStart - (maxStart-start)/2 {
+			// Count the matches after probe: fetch the first, whose header tells how many more follow it.
+			request := map[string]any{"seq": probe + 1, "batch": 1, "next_by_subj": bus.StoreTopic(room, filter)}
 			firstMatch, _, err := r.directGet(ctx, room, request)
 			if err != nil {
 				return 0, historyUnavailable(room, err)
@@ -223,15 +240,15 @@ func (r *Recorder) startOfNewestMatching(ctx context.Context, room bus.RoomID, f
 			}
 
 			switch {
-			case count < limit:
-				high = max(after, 1) - 1
-			case count == limit:
-				low = after
-				high = after
-			default:
-				low = after
+			case count < limit: // too few, so the position is before probe
+				maxStart = max(probe, 1) - 1 // probe-1, but not below 0
+			case count == limit: // exactly right, so end the search
+				start = probe
+				maxStart = probe
+			default: // more than enough, so try later positions
+				start = probe
 			}
 		}
 	}
-	return low, nil
+	return start, nil
 }

@@ -24,7 +24,7 @@ const unrecordedGrace = 2 * time.Minute
 type messageLoss struct {
 	streamLost bool      // there is no stream, and the room takes no messages until somebody restores it
 	resetAt    time.Time // when a sequence reset was detected; zero: never
-	probedAt   time.Time // when isClosedByLoss last looked for the stream
+	probedAt   time.Time // when isStreamStillLost last looked for the stream
 }
 
 const (
@@ -35,10 +35,10 @@ const (
 	minProbeInterval = 50 * time.Millisecond
 )
 
-// isClosedByLoss reports whether a room rejects messages because its stream is missing. It checks whether the stream
+// isStreamStillLost reports whether a room rejects messages because its stream is missing. It checks whether the stream
 // has been restored, and reopens the room at once if so. Polling is necessary because a restore changes no record and
 // so causes no notification.
-func (r *Recorder) isClosedByLoss(room *room) bool {
+func (r *Recorder) isStreamStillLost(room *room) bool {
 	r.mu.Lock()
 	lost := room.loss.streamLost
 	shouldProbe := lost && r.cfg.Now().Sub(room.loss.probedAt) >= minProbeInterval
@@ -86,7 +86,7 @@ func (r *Recorder) watchLostRooms(ctx context.Context) {
 
 		for _, room := range lost {
 			if ctx.Err() == nil {
-				r.isClosedByLoss(room) // reopens the room if its stream is back
+				r.isStreamStillLost(room) // reopens the room if its stream is back
 			}
 		}
 	}

@@ -142,16 +142,18 @@ func (s *PublishStreams) exceedsAccess(state access.State, c *streamConn) bool {
 	return state.Exceeds(c.session, a)
 }
 
-// Changed closes the publish streams of users who lost a permission in a change. Call it after the View
-// has applied the change, and before the change is acknowledged.
+// Changed closes the publish streams of users who lost a permission in a change. A publish stream is a sender's direct
+// connection to this service, which bypasses nats-server. Call Changed after the View has applied the change, and
+// before the change is acknowledged.
 func (s *PublishStreams) Changed(change access.Change) {
 	state := s.r.cfg.View.State()
 
-	// Rate limits are waived for publish streams while there is no other traffic. Act as if there were some, so that
-	// the limits apply again and a flood of messages can't delay the change.
+	// A publish stream may exceed the rate limits as long as all recent messages came from one sender and went to one
+	// room. Such a flood could slow down the change, which needs JetStream too. So pretend that another sender and room
+	// have just had a message, which turns the limits back on for a while.
 	s.r.mu.Lock()
-	s.r.contention.otherRoomAt = state.Now
-	s.r.contention.otherSenderAt = state.Now
+	s.r.contention.roomSwitchedAt = state.Now
+	s.r.contention.senderSwitchedAt = state.Now
 	s.r.mu.Unlock()
 
 	s.closeMatching(func(c *streamConn) bool {
@@ -269,20 +271,20 @@ func (q *queuedMessage) sendAck(result bus.Recorded) {
 // one group is in flight to JetStream, new messages wait. They are sent together when the last message in flight is
 // acked or times out. A batch is guarded by Recorder.mu.
 type batch struct {
-	last     *pendingMessage // nil if nothing is in flight
-	waiting  []*queuedMessage
-	flushing bool // flushBatch is running
+	lastInFlight *pendingMessage // nil if nothing is in flight
+	waiting      []*queuedMessage
+	flushing     bool // flushBatch is running
 }
 
 // complete is called when message p, which a publish stream sent to JetStream, is acked or times out. If p was the
 // batch's last message in flight and others are waiting, complete marks the batch as flushing and returns true. The
 // caller must then run flushBatch to send those.
 func (b *batch) complete(p *pendingMessage) bool {
-	if p != b.last {
+	if p != b.lastInFlight {
 		return false
 	}
 
-	b.last = nil
+	b.lastInFlight = nil
 	if b.flushing || len(b.waiting) == 0 {
 		return false
 	}
@@ -290,17 +292,22 @@ func (b *batch) complete(p *pendingMessage) bool {
 	return true
 }
 
-// enqueue handles a message that arrived on a publish stream. It sends the message to JetStream at once if the room has
-// no batch in flight, and otherwise adds it to the room's next batch. It rejects the message if too much is queued, or
-// if this node can't accept it for the room.
+// enqueue handles a message that arrived on a publish stream, a sender's direct connection to this service. Each room
+// sends such messages to JetStream in batches, one batch at a time. So there are four outcomes:
+//   - No batch is in flight: the message is sent at once.
+//   - A batch is in flight: the message waits for the next one.
+//   - Too much is waiting already: it is rejected.
+//   - This node can't take messages for the room: it is rejected.
 func (s *PublishStreams) enqueue(q *queuedMessage, id bus.RoomID) {
 	r := s.r
 	r.mu.Lock()
 	room := r.rooms[id]
-	if room != nil && room.wasConverted {
-		room = nil // a formerly plain room has subscribers that publish streams would bypass
+	if room != nil && room.wasOncePlain {
+		// The room began as a plain (non-durable) room. Its old subscribers still listen on the NATS subjects, and
+		// would miss messages that bypass those. Treat it as unavailable.
+		room = nil
 	}
-	mustWait := room != nil && (room.batch.last != nil || room.batch.flushing) // a batch is in flight, or is being sent
+	mustWait := room != nil && (room.batch.lastInFlight != nil || room.batch.flushing) // a batch is in flight, or is being sent
 	isQueueFull := mustWait && s.queuedBytes+q.size() > maxPendingBytes
 	if mustWait && !isQueueFull {
 		room.batch.waiting = append(room.batch.waiting, q)
@@ -308,32 +315,40 @@ func (s *PublishStreams) enqueue(q *queuedMessage, id bus.RoomID) {
 	}
 	r.mu.Unlock()
 
+	// A waiting message is dealt with later. In the other cases, deal with it now, and free its slot in the sender's
+	// window.
 	switch {
 	case room == nil:
-		s.finishMessage(q, func() {
+		s.runThenFreeSlot(q, func() {
 			q.sendAck(bus.Recorded{Code: bus.Unavailable, Detail: "this node cannot take messages for the room on a publish stream now"})
 		})
 	case isQueueFull:
-		s.finishMessage(q, func() { q.sendAck(*r.rejectFor(reasonRateLimited, "quota", bus.Unavailable, roomOverloadText)) })
-	// The message is not part of a queue, so it has no earlier wait and no messages behind it.
+		s.runThenFreeSlot(q, func() { q.sendAck(*r.rejectWithReason(reasonRateLimited, "quota", bus.Unavailable, roomOverloadText)) })
 	case !mustWait:
-		s.finishMessage(q, func() { s.sendQueued(room, q, new(time.Time), func() bool { return false }) })
+		s.runThenFreeSlot(q, func() {
+			s.sendQueued(room, q, new(time.Time) /* hasn't waited yet */, func() bool { return false } /* no more follow */)
+		})
 	}
 }
 
-// finishMessage calls do, which sends or rejects q, and then frees q's slot in its publish stream's queue.
-func (s *PublishStreams) finishMessage(q *queuedMessage, do func()) {
+// runThenFreeSlot calls do, which sends or rejects q, and then frees q's slot in its publish stream's queue.
+func (s *PublishStreams) runThenFreeSlot(q *queuedMessage, do func()) {
 	do()
 	<-q.conn.slots
 	q.conn.queuedWG.Done()
 }
 
-// flushBatch sends the messages that are waiting in a room's batch to JetStream. It repeats if more are waiting and
-// none is in flight, because no ack would then trigger the next flush.
+// flushBatch sends all of a room's waiting messages to JetStream, as one batch. More messages can arrive meanwhile.
+// They normally wait for the ack of the batch's last message, which triggers the next flush. If no such ack is
+// outstanding, flushBatch sends them itself.
 func (s *PublishStreams) flushBatch(room *room) {
 	r := s.r
-	var blockedSince time.Time // see waitForCapacity
+
+	// blockedSince is when the first of these messages had to wait for capacity, or zero. They share it, so that they
+	// share one time limit.
+	var blockedSince time.Time
 	for again := true; again; {
+		// Take the waiting messages.
 		r.mu.Lock()
 		messages := room.batch.waiting
 		room.batch.waiting = nil
@@ -342,21 +357,26 @@ func (s *PublishStreams) flushBatch(room *room) {
 		}
 		r.mu.Unlock()
 
-		// Send each message and free its queue slot. The inner function tells sendQueued whether more messages follow.
+		// Send each message, and then free its slot in the sender's window.
 		for i, q := range messages {
-			s.finishMessage(q, func() { s.sendQueued(room, q, &blockedSince, func() bool { return i < len(messages)-1 }) })
+			s.runThenFreeSlot(q, func() {
+				s.sendQueued(room, q, &blockedSince, func() bool { return i < len(messages)-1 } /* more follow */)
+			})
 		}
 
+		// Go round again if more are waiting and no ack is outstanding.
 		r.mu.Lock()
-		again = room.batch.last == nil && len(room.batch.waiting) > 0
+		again = room.batch.lastInFlight == nil && len(room.batch.waiting) > 0
 		room.batch.flushing = again
 		r.mu.Unlock()
 	}
 }
 
-// sendQueued sends a message to JetStream if its publish stream is still open, or else drops it. The sender is
-// authorized here rather than on receipt, so that access changes never wait for queued messages. blockedSince and
-// hasMore describe the message's queue, for waitForCapacity.
+// sendQueued stores one message from a publish stream (a sender's direct connection), and sends the sender the result.
+// If the connection has been closed meanwhile, it drops the message.
+//
+// That check is what enforces access: a sender who loses a permission has their connection closed. Doing it here rather
+// than on receipt means that access changes never wait for queued messages.
 func (s *PublishStreams) sendQueued(room *room, q *queuedMessage, blockedSince *time.Time, hasMore func() bool) {
 	r := s.r
 	select {
@@ -370,9 +390,11 @@ func (s *PublishStreams) sendQueued(room *room, q *queuedMessage, blockedSince *
 		return
 	}
 
+	// Wait while too many messages are in flight. The wait has one time limit for a whole batch: *blockedSince is when
+	// the batch began to wait, and hasMore reports whether more of its messages follow.
 	r.waitForCapacity(room, q.size(), blockedSince, hasMore)
 	if r.cfg.Now().Sub(q.receivedAt) > maxQueueWait { // the sender has already retried it
-		q.sendAck(*r.rejectFor(reasonRateLimited, "quota", bus.Unavailable, roomOverloadText))
+		q.sendAck(*r.rejectWithReason(reasonRateLimited, "quota", bus.Unavailable, roomOverloadText))
 		return
 	}
 	r.storeMessage(room, q.Message, q.sendAck)

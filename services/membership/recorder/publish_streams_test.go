@@ -18,7 +18,7 @@ func TestPublishStreamRejectsConvertedRoom(t *testing.T) {
 	node, client := net.Pipe()
 	defer line.ForceClose(client)
 	busy := batch{flushing: true} // so that an accepted message waits
-	r := &Recorder{rooms: map[bus.RoomID]*room{"born": {batch: busy}, "grown": {batch: busy, wasConverted: true}}}
+	r := &Recorder{rooms: map[bus.RoomID]*room{"born": {batch: busy}, "grown": {batch: busy, wasOncePlain: true}}}
 	lines := newPublishStreams(r)
 	o := &streamConn{out: line.NewOutbox(node, maxUnreadAckBytes), slots: make(chan struct{}, 2)}
 	for n, id := range []bus.RoomID{"born", "grown"} {

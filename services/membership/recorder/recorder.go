@@ -108,8 +108,8 @@ type room struct {
 	id               bus.RoomID
 	retention        bus.Retention
 	level            stream.Level // storage format level whose settings the stream has
-	durableDeadline  time.Time    // until then the room's record may still become durable; see Ensure
-	wasConverted     bool         // once a plain room: old subscribers use subjects that publish streams bypass
+	convertingUntil  time.Time    // until then the room's record may still become durable; see Ensure
+	wasOncePlain     bool         // once a plain room: old subscribers use subjects that publish streams bypass
 	needsStreamCheck bool         // the stream may be missing, so syncRooms checks it again
 	// encrypted is set for an end-to-end encrypted room. The recorder then rejects messages that are not in the
 	// encrypted format.
@@ -222,8 +222,9 @@ func (r *Recorder) waitForPending() {
 	}
 }
 
-// syncRooms subscribes to all active durable rooms and unsubscribes from the others, then finishes interrupted purges
-// and deletions. If the View has no lease, and so may be stale, it unsubscribes from every room.
+// syncRooms brings this node's subscriptions in line with the list of rooms, so that it stores the messages of exactly
+// the active durable rooms. It then finishes interrupted purges and deletions. If the View has no lease, and so may be
+// stale, it unsubscribes from every room.
 func (r *Recorder) syncRooms(parent context.Context) {
 	if _, held := r.cfg.View.Lease(); !held {
 		r.unsubscribeAll()
@@ -239,27 +240,29 @@ func (r *Recorder) syncRooms(parent context.Context) {
 		}
 	}
 
-	// Stop recording the rooms that are no longer active, or whose queue group has changed.
+	// Go through the rooms that we are subscribed to.
 	r.mu.Lock()
 	for id, room := range r.rooms {
 		switch record, isActive := activeRooms[id]; {
+		// The subscription is right. If the room was being converted from plain to durable, that is now complete.
 		case isActive && room.sub.Queue == bus.RecorderQueue(record):
-			room.durableDeadline = time.Time{} // the room's record is durable, so there is no conversion to wait for
-		// The queue group has changed, because a restore replaced the room's record or the storage format level rose
-		// while the room became durable. recordAll subscribes again below.
+			room.convertingUntil = time.Time{}
+		// The subscription is in the wrong queue group, so drop it. recordAll subscribes again below. The group is a
+		// setting in the room's record. It can change through a restore, or turn out differently than expected at the
+		// end of a conversion, if the storage format level rose meanwhile.
 		case isActive:
 			r.drainRoom(room)
-		case !r.cfg.Now().Before(room.durableDeadline): // inactive, and not in the middle of becoming durable
+		// The room isn't an active durable one, so drop it. The exception is a conversion in progress: we subscribe
+		// before the record says "durable", and wait for that until convertingUntil.
+		case !r.cfg.Now().Before(room.convertingUntil):
 			r.drainRoom(room)
 		}
 	}
 	r.mu.Unlock()
 
-	unrecorded := r.recordAll(ctx, activeRooms)
+	unrecorded := r.recordAll(ctx, activeRooms) // the number of rooms that we failed to record
 
-	// refreshStorageLimit also reports whether there are fewer streams than expected.
-	if r.refreshStorageLimit(ctx) {
-		// A stream has disappeared, and all rooms are now marked to be checked again.
+	if r.refreshLimitAndDetectLoss(ctx) {
 		unrecorded = r.recordAll(ctx, activeRooms)
 	}
 
@@ -336,8 +339,10 @@ func (r *Recorder) purgeOnce(ctx context.Context, id bus.RoomID) {
 	}
 }
 
-// recordRoom creates or updates a room's stream and subscribes to the room's messages. It reports whether this node can
-// now store them. If the room's stream has been lost it still subscribes, so that senders get an error.
+// recordRoom makes this node store a room's messages. It creates or updates the room's stream, and subscribes to the
+// room unless it already has. It reports whether this node can now store the messages.
+//
+// record is normally a durable room. If it isn't, the room is in the middle of being converted from plain to durable.
 func (r *Recorder) recordRoom(ctx context.Context, record bus.Room) bool {
 	id := record.ID
 	retention := record.Retention
@@ -350,10 +355,13 @@ func (r *Recorder) recordRoom(ctx context.Context, record bus.Room) bool {
 		return true
 	}
 
+	// Create or update the stream. We carry on after two kinds of error:
+	//   - The stream has been lost. Subscribe anyway, so that senders get an error instead of no response.
+	//   - Higher limits aren't confirmed on all nodes yet. The next sync tries again.
 	err := ensureStream(ctx, r, id, retention, record.Hidden)
 	isLost := errors.Is(err, history.ErrLost)
-	limitsUnconfirmed := errors.Is(err, history.ErrLimitsWait)
-	if limitsUnconfirmed { // the next sync tries again
+	mustRetryLimits := errors.Is(err, history.ErrLimitsWait)
+	if mustRetryLimits {
 		r.cfg.Log.Warn("a durable room's higher limits are not confirmed on all nodes yet", "room", id, "err", err)
 	} else if err != nil {
 		r.metrics.streamErrors.Inc()
@@ -370,8 +378,8 @@ func (r *Recorder) recordRoom(ctx context.Context, record bus.Room) bool {
 		existing.retention = retention
 		existing.level = level
 		existing.isJobRoom.Store(retention.Jobs)
-		r.setStreamLostLocked(existing, isLost)
-		existing.needsStreamCheck = existing.needsStreamCheck || limitsUnconfirmed // so that the next sync tries again
+		r.setStreamLostLocked(existing, isLost)                                  // also sets needsStreamCheck to isLost
+		existing.needsStreamCheck = existing.needsStreamCheck || mustRetryLimits // so that the next sync tries again
 		if recreatedEmpty {
 			r.recordSequenceReset(existing, 0)
 		}
@@ -379,22 +387,25 @@ func (r *Recorder) recordRoom(ctx context.Context, record bus.Room) bool {
 		return !isLost
 	}
 
-	// Wait until no consumer can deliver to a former member. The other nodes store the room's messages meanwhile.
+	// Don't start storing until it is certain that no consumer can deliver to a former member. The other nodes store
+	// the room's messages meanwhile.
 	if !r.cfg.IsFenced(id) {
 		return false
 	}
 
 	newRoom := &room{
 		id: id, retention: retention, level: level, encrypted: record.Encrypted, isStateRoom: retention.State,
-		// Publish streams need to know whether the room was once a plain room, because they bypass the subjects that
-		// its old subscribers use.
-		wasConverted: !record.Durable || record.DurableSince != nil,
+		// The room began as a plain one if it is being converted now, or has a time of conversion.
+		wasOncePlain: !record.Durable || record.DurableSince != nil,
 		limiter:      rate.NewLimiter(clusterSize*r.cfg.Rate, clusterSize*r.cfg.Burst),
 	}
 	newRoom.isJobRoom.Store(retention.Jobs)
-	if !record.Durable { // Ensure is converting the room to a durable one
-		newRoom.durableDeadline = r.cfg.Now().Add(durableRecordTimeout)
-		record.ReservedQueue = level >= stream.Level8 // the record will have this value once it is durable, and it selects the queue group
+
+	// During a conversion, keep the subscription for a while although the record isn't durable yet. Join the queue
+	// group that the record will specify afterwards (ReservedQueue), because all nodes must use the same one.
+	if !record.Durable {
+		newRoom.convertingUntil = r.cfg.Now().Add(durableRecordTimeout)
+		record.ReservedQueue = level >= stream.Level8
 	}
 
 	sub, err := r.cfg.Conn.QueueSubscribe(bus.RoomSubscribe(id), bus.RecorderQueue(record), func(m *nats.Msg) { r.handleMsg(newRoom, m) })
@@ -414,13 +425,13 @@ func (r *Recorder) recordRoom(ctx context.Context, record bus.Room) bool {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.rooms[id] != nil { // Ensure and syncRooms can race
+	if r.rooms[id] != nil { // a concurrent call has subscribed first
 		_ = sub.Drain()
 		return true
 	}
 	r.rooms[id] = newRoom
-	r.setStreamLostLocked(newRoom, isLost)
-	newRoom.needsStreamCheck = newRoom.needsStreamCheck || limitsUnconfirmed
+	r.setStreamLostLocked(newRoom, isLost) // also sets needsStreamCheck to isLost
+	newRoom.needsStreamCheck = newRoom.needsStreamCheck || mustRetryLimits
 	return !isLost
 }
 

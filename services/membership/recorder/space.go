@@ -58,11 +58,12 @@ func storedSizeOf(m *nats.Msg) int64 { return int64(m.Size()) + recordOverhead }
 func (u roomUsage) projectedSize(size int64) int64 { return u.bytes + clusterSize*u.bytesSince + size }
 
 // isStale reports whether the room's size must be measured again before storing a message of the given size. limit is
-// the room's maximum size.
+// the room's maximum size. The closer the room could get to its limit, the fresher the measurement must be.
 func (u roomUsage) isStale(limit, size int64, now time.Time) bool {
 	age := now.Sub(u.measuredAt)
 	switch {
-	case age < 0: // the leader did not respond, and usageRetryDelay has not passed
+	// After a failed measurement, measuredAt is set to a moment in the future, to put off the next attempt until then.
+	case age < 0:
 		return false
 	case isLargeMessage(limit, size): // large relative to the room's limit
 		return true
@@ -88,13 +89,17 @@ func evictsRetained(retention bus.Retention, usage roomUsage, size int64, now ti
 	return usage.projectedSize(size) > retention.MaxBytes && now.Sub(usage.oldest) < time.Duration(retention.MinAgeSeconds)*time.Second
 }
 
-// checkLimits checks a message against the room's space limit and the sender's rate limit. size is the message's size
-// in the stream. It returns the rejection for the sender, or else adds size to the room's usage and returns nil.
+// checkLimits decides whether a room can take a message, given its free space and the sender's rate limit. size is the
+// message's size in the stream. It returns the rejection to send to the sender. If there is none, it adds size to the
+// room's usage and returns nil.
+//
+// The string passed to each reject call, such as "lost", is a label for the metrics.
 func (r *Recorder) checkLimits(room *room, m Message, size int64) *bus.Recorded {
-	if r.isClosedByLoss(room) {
+	if r.isStreamStillLost(room) {
 		return r.reject("lost", bus.Conflict, streamLostText)
 	}
 
+	// Measure the room's size again if necessary. That is a request, so it happens without the lock.
 	now := r.cfg.Now()
 	r.mu.Lock()
 	limit := room.retention.WithDefaults().MaxBytes
@@ -108,7 +113,8 @@ func (r *Recorder) checkLimits(room *room, m Message, size int64) *bus.Recorded 
 	defer r.mu.Unlock()
 	usage := &room.usage
 
-	// A measurement time in the future means that the leader didn't respond to the last request.
+	// If that measurement failed, measuredAt holds the future time of the next attempt. Small messages may go ahead on
+	// the old size, but a large one is too risky.
 	if usage.measuredAt.After(r.cfg.Now()) && isLargeMessage(limit, size) {
 		return r.reject("unavailable", bus.Unavailable, usageUnknownText)
 	}
@@ -123,10 +129,11 @@ func (r *Recorder) checkLimits(room *room, m Message, size int64) *bus.Recorded 
 		}
 	}
 
-	// On a publish stream, a sender that has this node to itself is exempt from the rate limit.
-	isUncontended := m.viaStream && now.Sub(r.contention.otherSenderAt) > uncontendedAfter
-	if !isUncontended && !r.limiterFor(m.RateKey).allows(int(size), m.rateTokens(), now) {
-		return r.rejectFor(reasonRateLimited, "rate", bus.Unavailable, senderRateText)
+	// The sender's rate limit is there to protect other senders. So waive it for a direct connection (a publish stream)
+	// if this node has seen no other sender for a while. m.RateKey is the user whose limit applies.
+	isUncontended := m.viaStream && now.Sub(r.contention.senderSwitchedAt) > uncontendedAfter
+	if !isUncontended && !r.limiterFor(m.RateKey).allows(int(size), m.rateLimitCost(), now) {
+		return r.rejectWithReason(reasonRateLimited, "rate", bus.Unavailable, senderRateText)
 	}
 	usage.bytesSince += size
 	return nil
@@ -179,10 +186,10 @@ func (s *senderUsage) refund(size int64, reservedAt time.Time) {
 	*counter = max(0, *counter-size) // it is 0 if the reservation was two periods ago
 }
 
-// shareFor returns the tracker of how much of the room a sender has recently filled, creating it if necessary. All keys
+// shareOfPerson returns the tracker of how much of the room a sender has recently filled, creating it if necessary. All keys
 // of a person share one tracker, which is stored under the person's first key, as returned by firstKey. The caller must
 // hold Recorder.mu.
-func (r *room) shareFor(sender bus.UserKey, firstKey func(bus.UserKey) bus.UserKey) *senderUsage {
+func (r *room) shareOfPerson(sender bus.UserKey, firstKey func(bus.UserKey) bus.UserKey) *senderUsage {
 	s := r.senderUsage[sender]
 	if s != nil {
 		return s
@@ -212,21 +219,24 @@ const uncontendedAfter = time.Second
 // Rate limits exist only to protect other traffic, so a sender that has the node to itself may exceed them on a publish
 // stream.
 type contentionTracker struct {
-	room                       *room
-	sender                     bus.UserKey
-	otherRoomAt, otherSenderAt time.Time // when another room, or another sender, had a message
+	room                             *room
+	sender                           bus.UserKey
+	roomSwitchedAt, senderSwitchedAt time.Time // when another room, or another sender, had a message
 }
 
-// observe records a message from sender to room. If either differs from that of the previous message, it notes the
-// time, because this node then has competing traffic and rate limits apply to publish streams.
-func (c *contentionTracker) observe(room *room, sender bus.UserKey, now time.Time) {
-	if c.room != room {
-		c.room = room
-		c.otherRoomAt = now
+// noteMessage keeps track of whether different rooms or senders are competing for this node. It is called for each
+// message, and records when the room or the sender last differed from that of the message before.
+//
+// If those times are long ago, one sender has the node to itself. Its rate limits then protect nobody, and can be
+// waived.
+func (c *contentionTracker) noteMessage(lastRoom *room, lastSender bus.UserKey, now time.Time) {
+	if c.room != lastRoom {
+		c.room = lastRoom
+		c.roomSwitchedAt = now
 	}
-	if c.sender != sender {
-		c.sender = sender
-		c.otherSenderAt = now
+	if c.sender != lastSender {
+		c.sender = lastSender
+		c.senderSwitchedAt = now
 	}
 }
 
@@ -235,13 +245,14 @@ func (c *contentionTracker) observe(room *room, sender bus.UserKey, now time.Tim
 type senderLimiter struct{ bytes, messages *rate.Limiter }
 
 // allows reports whether the sender may store a message of size bytes now, and charges it to both limits if so. tokens
-// is the message's weight: see Message.rateTokens.
+// is the message's weight: see Message.rateLimitCost.
 func (l senderLimiter) allows(size, tokens int, now time.Time) bool {
 	size *= tokens
 	return l.bytes.TokensAt(now) >= float64(size) && l.messages.AllowN(now, tokens) && l.bytes.AllowN(now, size)
 }
 
-// limiterFor returns a sender's rate limiters, creating them if necessary. The caller must hold mu.
+// limiterFor returns a sender's two rate limiters, for bytes and for messages, creating them if necessary. The caller
+// must hold mu.
 func (r *Recorder) limiterFor(sender bus.UserKey) senderLimiter {
 	l, known := r.senderLimiters[sender]
 	if !known {
@@ -249,11 +260,13 @@ func (r *Recorder) limiterFor(sender bus.UserKey) senderLimiter {
 			clear(r.senderLimiters) // bounds the memory, at the cost of resetting all limits
 		}
 
-		// The first limiter is for bytes. The second is for messages, and allows half of a room's rate. The limits are
-		// in tokens, and a message that arrives over NATS costs clusterSize tokens.
+		// The configured rates are per node, and assume that NATS spreads a sender's messages over all clusterSize
+		// nodes. But messages on a direct connection (a publish stream) all arrive at one node, which must then allow
+		// clusterSize times as many. To serve both with one limiter, its rate is multiplied by clusterSize, and so is
+		// the cost of each message that comes over NATS.
 		l = senderLimiter{
-			rate.NewLimiter(clusterSize*r.cfg.SenderRate, clusterSize*r.cfg.SenderBurst),
-			rate.NewLimiter(clusterSize*r.cfg.Rate/2, clusterSize*r.cfg.Burst/2),
+			rate.NewLimiter(clusterSize*r.cfg.SenderRate, clusterSize*r.cfg.SenderBurst), // bytes
+			rate.NewLimiter(clusterSize*r.cfg.Rate/2, clusterSize*r.cfg.Burst/2),         // messages: half of a room's rate, to leave the rest for others
 		}
 		r.senderLimiters[sender] = l
 	}
@@ -266,7 +279,7 @@ func (r *Recorder) Space(ctx context.Context) (reserved, capacity int64) {
 	if reserved, capacity = r.knownSpace(); capacity != 0 {
 		return reserved, capacity
 	}
-	r.refreshStorageLimit(ctx) // the node has just started
+	r.refreshLimitAndDetectLoss(ctx) // the node has just started
 	return r.knownSpace()
 }
 
@@ -279,10 +292,10 @@ func (r *Recorder) knownSpace() (reserved, capacity int64) {
 	return reserved + r.fileBytes, r.storageLimit
 }
 
-// refreshStorageLimit updates the cached storage limit of one node, the space reserved for files, and the related
+// refreshLimitAndDetectLoss updates the cached storage limit of one node, the space reserved for files, and the related
 // metrics. It reports whether the account has fewer streams than expected, which means that a room may have lost its
 // stream.
-func (r *Recorder) refreshStorageLimit(ctx context.Context) (isStreamMissing bool) {
+func (r *Recorder) refreshLimitAndDetectLoss(ctx context.Context) (isStreamMissing bool) {
 	info, err := r.js.AccountInfo(ctx)
 	if err != nil {
 		return false // keep the previous value
@@ -342,7 +355,7 @@ func (r *Recorder) refreshRoomUsage(room *room) {
 
 	state := s.CachedInfo().State
 	room.usage = roomUsage{measuredAt: requestedAt, bytes: int64(state.Bytes), oldest: state.FirstTime}
-	if cluster := s.CachedInfo().Cluster; cluster != nil && !room.wasConverted { // a room that was once plain can't use publish streams
+	if cluster := s.CachedInfo().Cluster; cluster != nil && !room.wasOncePlain { // a room that was once plain can't use publish streams
 		// Senders are told the leader, so that they can open a publish stream to it.
 		room.usage.leader = cluster.Leader
 	}

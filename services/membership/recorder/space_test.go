@@ -71,7 +71,7 @@ func TestSenderShareLimit(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	n, retention := &room{}, bus.Retention{MaxBytes: 400, MinAgeSeconds: 60}
 	sent := func(who byte) (messages int) {
-		for n.shareFor(bus.UserKey{who}, func(k bus.UserKey) bus.UserKey { return k }).reserve(10, retention, now) && messages < 100 {
+		for n.shareOfPerson(bus.UserKey{who}, func(k bus.UserKey) bus.UserKey { return k }).reserve(10, retention, now) && messages < 100 {
 			messages++
 		}
 		return messages
@@ -133,7 +133,7 @@ func TestHeadersTakeSpace(t *testing.T) {
 		t.Errorf("a message takes %d bytes, want %d", n.usage.bytesSince, want)
 	}
 	r.addPending(&pendingMessage{room: n, size: 2, storedSize: 300, sentAt: time.Now()}, Message{RateKey: sender})
-	if got := n.shareFor(sender, r.firstKeyOf).current; got != 300 {
+	if got := n.shareOfPerson(sender, r.firstKeyOf).current; got != 300 {
 		t.Errorf("%d bytes of the sender's share, want 300", got)
 	}
 }
@@ -142,7 +142,7 @@ func TestHeadersTakeSpace(t *testing.T) {
 // it. Without a response it may be stored.
 func TestFailedPublishRefundsShare(t *testing.T) {
 	r, n, sender := newRecorder(t), newRoom(), newKey(t)
-	used := n.shareFor(sender, r.firstKeyOf)
+	used := n.shareOfPerson(sender, r.firstKeyOf)
 	attempt := func() (token string) {
 		token, rejection := r.addPending(&pendingMessage{
 			room: n, release: r.cfg.View.Hold(sender),
@@ -228,13 +228,13 @@ func TestShareFollowsThePerson(t *testing.T) {
 	n, now := newRoom(), time.Now()
 	retention := bus.Retention{MaxBytes: 1000 * senderShareDivisor, MinAgeSeconds: 3600}
 	firstKey := func(k bus.UserKey) bus.UserKey { return bus.UserKey{k[0]} }
-	if !n.shareFor(bus.UserKey{1, 1}, firstKey).reserve(1000, retention, now) {
+	if !n.shareOfPerson(bus.UserKey{1, 1}, firstKey).reserve(1000, retention, now) {
 		t.Fatal("the share is not free")
 	}
-	if n.shareFor(bus.UserKey{1, 2}, firstKey).reserve(1, retention, now) {
+	if n.shareOfPerson(bus.UserKey{1, 2}, firstKey).reserve(1, retention, now) {
 		t.Error("a new key has a new share")
 	}
-	if !n.shareFor(bus.UserKey{2}, firstKey).reserve(1000, retention, now) {
+	if !n.shareOfPerson(bus.UserKey{2}, firstKey).reserve(1000, retention, now) {
 		t.Error("another person has no share")
 	}
 }

@@ -57,40 +57,45 @@ func fitsStateRoom(c valueChange, used, limit int64) bool {
 }
 
 // checkStateSpace checks whether value fits into a state room, which keeps the newest message of each sender and topic.
-// It returns the rejection for the sender, or nil if it fits. The check need not be exact, because the server enforces
-// the limit itself. checkLimits must already have added the message to the room's usage.
+// It returns the rejection to send to the sender, or nil if it fits. The check need not be exact, because the server
+// enforces the limit itself. checkLimits must already have added the message to the room's usage.
+//
+// How full the room may get depends on the kind of write. A new topic is rejected first, then a value that grows, and
+// last a write by a sender who uses little space. A value that doesn't grow always fits. Finding out the kind costs
+// requests, so this starts with the worst case, and asks only as long as the value doesn't fit.
 func (r *Recorder) checkStateSpace(room *room, sender bus.UserKey, value *nats.Msg) *bus.Recorded {
 	r.mu.Lock()
 	limit := room.retention.WithDefaults().MaxBytes
-	used := room.usage.bytes + room.usage.bytesSince
-	r.mu.Unlock() // the last measured size, plus what this node has recorded since
+	used := room.usage.bytes + room.usage.bytesSince // the last measured size, plus what this node has stored since
+	r.mu.Unlock()
 
-	// Assume the worst case first, which needs no request.
-	change := valueChange{isNewTopic: true, grows: true}
-	if fitsStateRoom(change, used, limit) {
+	//  1. Assume the worst case.
+	kind := valueChange{isNewTopic: true, grows: true}
+	if fitsStateRoom(kind, used, limit) {
 		return nil
 	}
 
-	// The room is nearly full. Find out whether value replaces an existing one, and by how much it grows.
+	//  2. Find out whether value replaces an existing one, and by how much it grows.
 	ctx, cancel := context.WithTimeout(context.Background(), usageTimeout) //nolint:forbidigo // a message has no context
 	defer cancel()
 	growth := storedSizeOf(value)
-	old, err := r.lastBySubject(ctx, room.id, value.Subject)
-	if old != nil {
-		growth -= sizeInStream(*old)
-		change = valueChange{grows: growth > 0}
+	replaced, err := r.lastBySubject(ctx, room.id, value.Subject)
+	if replaced != nil {
+		growth -= sizeInStream(*replaced)
+		kind = valueChange{grows: growth > 0} // not a new topic after all
 	}
 
-	// Senders that use little space get a higher limit, so that one sender can't fill the room for everyone. Check
-	// whether this sender stays that small even after the growth.
-	if err == nil && !fitsStateRoom(change, used, limit) {
-		change.bySmallSender, err = r.senderUsesAtMost(ctx, room.id, sender, min(limit/smallSenderDivisor, maxSmallSenderBytes)-growth)
+	//  3. Find out whether the sender is a small one. Those may use a reserve, so that one large sender can't lock
+	//     everyone out. The sender must still be small after this write: with an allowance of 1000 bytes and a growth
+	//     of 200, they may now use up to 800.
+	if err == nil && !fitsStateRoom(kind, used, limit) {
+		kind.bySmallSender, err = r.senderUsesAtMost(ctx, room.id, sender, min(limit/smallSenderDivisor, maxSmallSenderBytes)-growth)
 	}
 
 	switch {
 	case err != nil:
 		return r.reject("unavailable", bus.Unavailable, usageUnknownText)
-	case !fitsStateRoom(change, used, limit):
+	case !fitsStateRoom(kind, used, limit):
 		return r.rejectFullState(room.id)
 	}
 	return nil

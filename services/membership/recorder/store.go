@@ -73,7 +73,7 @@ func mayUseCondition(state access.State, id bus.RoomID, m Message) bool {
 // a single node, which may therefore accept as many as the whole cluster.
 const clusterSize = 3
 
-func (m Message) rateTokens() int {
+func (m Message) rateLimitCost() int {
 	if m.viaStream {
 		return 1
 	}
@@ -109,7 +109,7 @@ func (r *Recorder) publishToStream(room *room, m Message, onResult func(bus.Reco
 		err = nil
 	}
 	if errors.Is(err, errWrongStream) {
-		return r.rejectFor(reasonWrongStream, "malformed", bus.Invalid, err.Error())
+		return r.rejectWithReason(reasonWrongStream, "malformed", bus.Invalid, err.Error())
 	}
 	if err != nil {
 		return r.reject("malformed", bus.Invalid, err.Error())
@@ -185,8 +185,8 @@ func (r *Recorder) reject(why string, code bus.Code, detail string) *bus.Recorde
 	return &bus.Recorded{Code: code, Detail: detail}
 }
 
-// rejectFor is like reject, but also sets a machine-readable reason, for callers that act on it.
-func (r *Recorder) rejectFor(reason bus.ErrorReason, why string, code bus.Code, detail string) *bus.Recorded {
+// rejectWithReason is like reject, but also sets a machine-readable reason, for callers that act on it.
+func (r *Recorder) rejectWithReason(reason bus.ErrorReason, why string, code bus.Code, detail string) *bus.Recorded {
 	result := r.reject(why, code, detail)
 	result.Reason = reason
 	return result
@@ -207,18 +207,22 @@ var errNotFenced = errors.New("the room is not accepting messages yet, because a
 // errWriteForbidden is the rejection of a sender without permission to write.
 var errWriteForbidden = bus.E(bus.Forbidden, "not allowed to write into this room")
 
-// waitForCapacity blocks while too many messages are awaiting JetStream acks to admit another of the given size.
-// Rejecting the message at once would be worse: its sender would retry it after later messages, and subscribers would
+// waitForCapacity blocks until a message of the given size can be sent to JetStream, that is, until enough earlier
+// messages have been acknowledged. It gives up after maxQueueWait. Either way it just returns: the next step of storing
+// checks the capacity again, and rejects the message if there is none.
+//
+// Waiting is better than rejecting at once. The sender would retry the message after later ones, and subscribers would
 // have to wait for it to restore the order.
 //
-// Blocking also delays the messages queued behind this one, so maxQueueWait applies to the queue as a whole. It runs
-// from *blockedSince, the time when the first message had to wait. Once it has passed, queued messages that do not fit
-// are rejected without waiting. Otherwise the recorder would only store messages that their senders have already given
-// up on. hasMore reports whether further messages are queued; if none are, *blockedSince is reset.
-func (r *Recorder) waitForCapacity(room *room, size int, blockedSince *time.Time, hasMore func() bool) {
+// Messages arrive in a queue, and the whole queue shares the time limit. Otherwise ten queued messages could wait ten
+// times as long, and be stored after their senders had given up. *blockedSince is the queue's state: when its first
+// message had to wait, or zero.
+func (r *Recorder) waitForCapacity(room *room, size int, blockedSince *time.Time, hasMoreQueued func() bool) {
 	for {
 		r.mu.Lock()
 		fits := r.hasCapacity(room, size)
+
+		// slotFreed is closed when an acknowledgement frees capacity.
 		if !fits && r.slotFreed == nil {
 			r.slotFreed = make(chan struct{})
 		}
@@ -244,7 +248,8 @@ func (r *Recorder) waitForCapacity(room *room, size int, blockedSince *time.Time
 		timeout.Stop()
 	}
 
-	if !hasMore() {
+	// Once the queue is empty, the next message gets a fresh time limit.
+	if !hasMoreQueued() {
 		*blockedSince = time.Time{}
 	}
 }
@@ -256,25 +261,28 @@ func (r *Recorder) hasCapacity(room *room, size int) bool {
 		r.pendingMsgs < maxPendingMsgs && r.pendingBytes+size <= maxPendingBytes
 }
 
-// addPending registers a message as awaiting its JetStream ack, and returns the token for the ack's reply subject. It
-// returns a rejection instead if a limit is exceeded. Only an accepted message is charged to the sender's share of the
-// room, because senders retry rejected ones.
+// addPending is the last check before a message is sent to JetStream. It registers the message as awaiting its ack, and
+// returns the token for the ack's reply subject. If a limit is exceeded, it returns the rejection for the sender
+// instead.
 func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejection *bus.Recorded) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	room := p.room
 
-	// A publish stream is a direct connection from the sender. Its messages are exempt from the room's rate limit if no
-	// other room has used this node recently.
-	r.contention.observe(room, m.RateKey, p.sentAt)
-	isUncontended := m.viaStream && p.sentAt.Sub(r.contention.otherRoomAt) > uncontendedAfter
-	if !r.hasCapacity(room, p.size) || (!isUncontended && !room.limiter.AllowN(p.sentAt, m.rateTokens())) {
-		return "", r.rejectFor(reasonRateLimited, "quota", bus.Unavailable, roomOverloadText)
+	// Check the number of messages in flight, and the room's rate limit. That limit is there to protect other rooms. So
+	// waive it for a direct connection (a publish stream) if this node has had no message for another room for a while.
+	r.contention.noteMessage(room, m.RateKey, p.sentAt)
+	isUncontended := m.viaStream && p.sentAt.Sub(r.contention.roomSwitchedAt) > uncontendedAfter
+	if !r.hasCapacity(room, p.size) || (!isUncontended && !room.limiter.AllowN(p.sentAt, m.rateLimitCost())) {
+		return "", r.rejectWithReason(reasonRateLimited, "quota", bus.Unavailable, roomOverloadText)
 	}
 
-	// Each sender may fill only a share of the room's storage.
-	p.senderShare = room.shareFor(m.RateKey, r.firstKeyOf)
-	// Shares do not apply to state rooms and job rooms, where a replaced value or a finished job frees its space again.
+	// Each sender may fill only a share of the room's storage. r.firstKeyOf identifies the person behind a key, so that
+	// a new key doesn't get a new share. This check comes last because it charges the share, and senders retry rejected
+	// messages.
+	p.senderShare = room.shareOfPerson(m.RateKey, r.firstKeyOf)
+	// State rooms and job rooms (IsSparse) have no shares, because a replaced value or a finished job frees its space
+	// again.
 	if !room.retention.IsSparse() && !p.senderShare.reserve(p.storedSize, room.retention.WithDefaults(), p.sentAt) {
 		return "", r.reject("share", bus.Conflict, shareExceededText(room.id, room.retention.WithDefaults(), p.storedSize))
 	}
@@ -289,7 +297,7 @@ func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejec
 	token = strconv.FormatUint(r.lastToken, 36)
 	r.pending[token] = p
 	if m.viaStream {
-		room.batch.last = p
+		room.batch.lastInFlight = p // publish streams send in batches, and the ack of a batch's last message starts the next
 	}
 	r.wakeTimerLoop()
 	return token, nil
@@ -371,10 +379,10 @@ func (r *Recorder) handlePubAck(m *nats.Msg) {
 		r.mu.Unlock()
 	case err == nil && ack.Error != nil && ack.Error.ErrorCode == errCodeWrongSequence:
 		r.refundShare(p)
-		p.onResult(*r.rejectFor(reasonWrongSequence, "condition", bus.Conflict, ack.Error.Description)) // the SDK reads the server's text
+		p.onResult(*r.rejectWithReason(reasonWrongSequence, "condition", bus.Conflict, ack.Error.Description)) // the SDK reads the server's text
 	case err == nil && ack.Error != nil && ack.Error.ErrorCode == errCodeSubjectInFlight:
 		r.refundShare(p)
-		p.onResult(*r.rejectFor(reasonSubjectInFlight, "condition", bus.Unavailable, subjectInFlightText))
+		p.onResult(*r.rejectWithReason(reasonSubjectInFlight, "condition", bus.Unavailable, subjectInFlightText))
 	case err == nil && ack.Error != nil && p.room.isStateRoom && stream.IsFull(ack.Error):
 		p.onResult(*r.rejectFullState(p.room.id))
 	case err == nil && ack.Error != nil && p.room.isJobRoom.Load() && stream.IsFull(ack.Error):

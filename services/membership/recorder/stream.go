@@ -8,8 +8,12 @@ import (
 	"unibus.internal/bus/history"
 )
 
-// Ensure creates the stream of a new durable room, or updates the limits of an existing one. hidden lists the room's
-// deleted messages. It returns the errors of history.EnsureUnlessLost.
+// Ensure prepares a room for storing messages, before its record is written. It creates the room's stream, or updates
+// the limits of an existing one. hidden lists the room's deleted messages. It returns the errors of
+// history.EnsureUnlessLost.
+//
+// If a plain room is being made durable, Ensure also subscribes to the room at once. People are already publishing
+// there, and their messages must be stored from the moment that the record changes.
 func (r *Recorder) Ensure(ctx context.Context, room bus.RoomID, retention bus.Retention, hidden bus.Sequences) error {
 	if err := ensureStream(ctx, r, room, retention, hidden); err != nil {
 		return err
@@ -17,10 +21,11 @@ func (r *Recorder) Ensure(ctx context.Context, room bus.RoomID, retention bus.Re
 
 	record, _, exists := r.cfg.View.State().Room(room)
 	if !exists || record.Durable {
-		return nil
+		return nil // a new room, or one that is durable already
 	}
 
-	// The stored record doesn't have the new retention yet. The flush makes sure that the server has the subscription.
+	// The room is being made durable. Subscribe, using the new retention, which the stored record doesn't have yet.
+	// Then flush, to be sure that the server has the subscription.
 	record.Retention = retention
 	if r.recordRoom(ctx, record) && r.cfg.Conn.FlushTimeout(streamTimeout) == nil {
 		return nil

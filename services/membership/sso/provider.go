@@ -65,14 +65,17 @@ func (v *Verifier) loadProvider(ctx context.Context, settings bus.SSOSettings, r
 	return fetched, nil
 }
 
-// discover fetches the identity provider's OpenID configuration, and returns clients for its signing keys and its
-// userinfo endpoint.
+// discover fetches an OpenID Connect provider's configuration. It returns the two clients that a login needs: one for
+// the provider's signing keys, and one for its userinfo endpoint.
 func discover(ctx context.Context, settings bus.SSOSettings) (provider, error) {
 	transport, err := newProviderTransport(settings)
 	if err != nil {
 		return provider{}, err
 	}
 
+	// The HTTP client for the configuration and the keys is rate limited, so that forged tokens can't make us flood the
+	// provider. After a burst, it allows one request every 5 s (providerTimeout). dropUnusableKeys is applied to each
+	// response body.
 	ctx = oidc.ClientContext(ctx, &http.Client{
 		Timeout:   providerTimeout,
 		Transport: &limitedTransport{transport, rate.NewLimiter(rate.Every(providerTimeout), providerBurst), dropUnusableKeys},
@@ -90,10 +93,14 @@ func discover(ctx context.Context, settings bus.SSOSettings) (provider, error) {
 		return provider{}, errors.New("the provider's OpenID configuration has no https URL for its signing keys")
 	}
 
-	// Userinfo requests are rate limited per user instead of by the transport, and their responses aren't filtered.
+	// The result has two parts. The first is the client for the keys, which uses the HTTP client in ctx. The second is
+	// the userinfo client.
 	return provider{oidc.NewRemoteKeySet(ctx, doc.Keys), &userinfoClient{
+		// Userinfo requests are rate limited per user, in limiters.
 		provider: oidcProvider, isEndpointAllowed: config.AllowsEndpoint(oidcProvider.UserInfoEndpoint()), limiters: map[string]*rate.Limiter{},
 		http: &http.Client{
+			// So this transport only limits the size of responses. It has no rate limit, and its filter (bytes.Clone)
+			// changes nothing.
 			Timeout: providerTimeout, Transport: &limitedTransport{transport, rate.NewLimiter(rate.Inf, 0), bytes.Clone},
 			// An access token must never go to the target of a redirect.
 			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },

@@ -66,21 +66,28 @@ type Measurement struct {
 	Flow  Flow           // for AddFlow
 }
 
-// Measure returns this node's message rates since the previous call, and adds the messages to the totals. Rates are
-// given for plain (non-durable) rooms, durable rooms and application accounts. The result also has the server's flow
-// statistics. rooms holds the current state of the local replicas of durable rooms. The first call returns no rates.
-// After an error, the next call covers both periods.
+// Measure returns this node's message rates since the previous call, and adds the messages to the running totals. Rates
+// are given for plain (non-durable) rooms, durable rooms and application accounts. rooms holds the current state of the
+// local replicas of durable rooms.
+//
+// The first call returns no rates. After an error, the next call covers both periods.
 func (m *Meter) Measure(ctx context.Context, rooms map[bus.RoomID]RoomStream, now time.Time) (Measurement, error) {
 	accountTotals, err := readAccounts(ctx, m.monitor)
 	if err != nil {
 		return Measurement{}, err
 	}
+
+	// flow is how many messages this server's users sent, and how many its services received. The nodes exchange these
+	// numbers.
 	flow, err := m.flows.read(ctx, m.monitor)
 	if err != nil {
 		return Measurement{}, err
 	}
 
-	added := counts{plain: m.settlePlain(now), accounts: receivedSince(m.accounts, accountTotals)}
+	// Count the new messages. Accounts and durable rooms have counters, which we compare with their previous values.
+	// Plain rooms have none, because nothing stores their messages. Their count is estimated from the flows that all
+	// nodes have reported.
+	added := counts{plain: m.takeNewPlainCount(now), accounts: receivedSince(m.accounts, accountTotals)}
 	storedByRoom := storedSince(m.rooms, rooms)
 	for _, n := range storedByRoom {
 		added.durable += n
@@ -110,7 +117,7 @@ func (m *Meter) AddFlow(node string, flow Flow, now time.Time) {
 	m.plain.add(node, flow, now)
 }
 
-func (m *Meter) settlePlain(now time.Time) int64 {
+func (m *Meter) takeNewPlainCount(now time.Time) int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.plain.settle(m.node, now)

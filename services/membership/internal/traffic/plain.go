@@ -109,21 +109,23 @@ func (r *flowReader) update(list connectionList, delivered map[subscriptionID]in
 	return flow
 }
 
-// updateSenders stores the message counters of the user connections in list, and returns how many messages they have
-// sent since the last reading.
+// updateSenders returns how many messages the users' connections have sent since the last reading. list is the server's
+// list of open and recently closed connections, each with its total so far. Those totals are saved in r.senders for the
+// next reading.
 func (r *flowReader) updateSenders(list connectionList) (sent int64) {
 	for _, c := range list.Connections {
 		if !c.isUser() {
 			continue
 		}
 
-		// Count a connection that has a baseline: either an earlier reading, or zero because it opened after tracking
-		// began. A connection that closed before the previous reading was counted then, and may have been forgotten
-		// since.
-		previous, isKnown := r.senders[c.CID]
+		// For a connection that we have seen before, count the increase. For an unknown one, previous.sent is 0, so its
+		// whole total would count. That is right unless:
+		//   - It was open before our very first reading, so its total includes older messages.
+		//   - It closed before the last reading, so it was counted then, and we have forgotten it since.
+		previous, wasSeenBefore := r.senders[c.CID]
 		wasAlreadyClosed := c.Stop != nil && !c.Stop.After(r.lastReadAt)
-		isNew := c.Start.After(r.firstReadAt) && !wasAlreadyClosed
-		if isKnown || isNew {
+		startsFromZero := c.Start.After(r.firstReadAt) && !wasAlreadyClosed
+		if wasSeenBefore || startsFromZero {
 			sent += max(0, c.Sent-previous.sent)
 		}
 		r.senders[c.CID] = sender{sent: c.Sent, seenAt: list.Now, isClosed: c.Stop != nil}

@@ -71,10 +71,10 @@ func TestLedgerCountsOnlyPlainMessages(t *testing.T) {
 				for node, flow := range period {
 					m.AddFlow(node, flow, tick.Add(-time.Millisecond)) // the others' clocks are ahead
 				}
-				if n := m.settlePlain(tick); n != 0 {
+				if n := m.takeNewPlainCount(tick); n != 0 {
 					t.Errorf("%s: %d messages of a period whose flows are still arriving", name, n)
 				}
-				if n := m.settlePlain(tick.Add(Interval)); n != 0 {
+				if n := m.takeNewPlainCount(tick.Add(Interval)); n != 0 {
 					got += fmt.Sprintf("%d:%s=%d ", i, m.node, n)
 				}
 			}
