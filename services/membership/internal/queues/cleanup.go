@@ -284,7 +284,7 @@ func (c *roomCleaner) reloadQueues(ctx context.Context) (queues []queueCoverage,
 
 	// A job that had to stay may be removable once the queues have changed. So examine all jobs again then, and also
 	// from time to time.
-	if now := c.cfg.Now(); fingerprint.String() != c.queues || now.Sub(c.examinedAt) >= reexamineInterval {
+	if now := c.cfg.Now(); fingerprint.String() != c.queues || now.Sub(c.examinedAt) >= reexamineInterval { // c.queues is the previous fingerprint
 		c.examined = map[string]seqSet{}
 		c.examinedAt = now
 		c.queues = fingerprint.String()

@@ -135,9 +135,9 @@ func (p *progress) claims(id queueID) seqSet {
 
 // updateFromInfo updates our record of which of a queue's jobs are finished, from its current consumer info.
 //
-// Workers report the jobs that they finish, but could name any sequence number. So a report first waits in
-// q.unconfirmed. reported holds those that were waiting before info was fetched. They move to q.finished if the queue
-// has really delivered them, and are dropped otherwise.
+// Workers report the jobs that they finish, but could name any sequence number. So a report first waits in q.claimed.
+// reported holds those that were waiting before info was fetched. They move to q.finished if the queue has really
+// delivered them, and are dropped otherwise.
 func (p *progress) updateFromInfo(id queueID, reported seqSet, info *jetstream.ConsumerInfo, now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -39,8 +39,8 @@ type missedJobSearch struct {
 // stores their dead letters. The only trace of such a job is that the consumer's count of redelivered messages stays
 // above 0 while no job is in progress. The search pauses the queue, and tests the jobs one by one.
 //
-// A search can take several calls. It runs backwards from q.search.roundStart, has reached cursor, and ends at
-// searchedThrough.
+// A search can take several calls. It runs backwards from q.search.roundStart, will test q.search.next next, and ends
+// at searchedThrough.
 func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
 	if q.sample.redelivered == 0 { // no job was missed
 		// So the jobs that are finished now never need searching. But a new leader reports 0 until it has loaded the
@@ -92,7 +92,7 @@ func endSearchPause(ctx context.Context, api serverAPI, id queueID) {
 // unnoticed. The consumer's count of redelivered messages says how many are still to be found.
 //
 // A round of the search can take several calls, and q.search keeps its place. For example, with searchedThrough 100,
-// cursor 150 and roundStart 200, the jobs up to 100 and from 151 to 200 are done. The next to test is 150.
+// next 150 and roundStart 200, the jobs up to 100 and from 151 to 200 are done. The next to test is 150.
 func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error {
 	deadline := s.cfg.Now().Add(searchPause - time.Second)
 	info, err := awaitInfo(ctx, api, q.queueID, func(info *jetstream.ConsumerInfo) bool { return info.Paused })
