@@ -224,8 +224,8 @@ func (r *Recorder) startOfNewestMatching(ctx context.Context, room bus.RoomID, f
 	// forward.
 	start := uint64(0)
 	for _, filter := range filters {
-		// Binary search between start and maxStart. The first probe is start itself, which rules out most filters at
-		// once. Each later probe is the midpoint, rounded up.
+		// Binary search between start and maxStart. The first probe is start itself, which ends the search at once if
+		// this filter can't improve on it. Each later probe is the midpoint, rounded up.
 		for probe, maxStart := start, last; start < maxStart; probe = maxStart - (maxStart-start)/2 {
 			// Count the matches after probe: fetch the first, whose header tells how many more follow it.
 			request := map[string]any{"seq": probe + 1, "batch": 1, "next_by_subj": bus.StoreTopic(room, filter)}

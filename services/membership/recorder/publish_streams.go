@@ -149,8 +149,8 @@ func (s *PublishStreams) Changed(change access.Change) {
 	state := s.r.cfg.View.State()
 
 	// A publish stream may exceed the rate limits as long as all recent messages came from one sender and went to one
-	// room. Such a flood could slow down the change, which needs JetStream too. So pretend that another sender and room
-	// have just had a message, which turns the limits back on for a while.
+	// room. Such a flood could slow down the change. So pretend that another sender and room have just had a message,
+	// which turns the limits back on for a while.
 	s.r.mu.Lock()
 	s.r.contention.roomSwitchedAt = state.Now
 	s.r.contention.senderSwitchedAt = state.Now
@@ -315,8 +315,8 @@ func (s *PublishStreams) enqueue(q *queuedMessage, id bus.RoomID) {
 	}
 	r.mu.Unlock()
 
-	// A waiting message is dealt with later. In the other cases, deal with it now, and free its slot in the sender's
-	// window.
+	// A waiting message is dealt with later. In the other cases, deal with it now, and free its slot in the
+	// connection's queue.
 	switch {
 	case room == nil:
 		s.runThenFreeSlot(q, func() {
@@ -357,7 +357,7 @@ func (s *PublishStreams) flushBatch(room *room) {
 		}
 		r.mu.Unlock()
 
-		// Send each message, and then free its slot in the sender's window.
+		// Send each message, and then free its slot in the connection's queue.
 		for i, q := range messages {
 			s.runThenFreeSlot(q, func() {
 				s.sendQueued(room, q, &blockedSince, func() bool { return i < len(messages)-1 } /* more follow */)
@@ -375,8 +375,8 @@ func (s *PublishStreams) flushBatch(room *room) {
 // sendQueued stores one message from a publish stream (a sender's direct connection), and sends the sender the result.
 // If the connection has been closed meanwhile, it drops the message.
 //
-// That check is what enforces access: a sender who loses a permission has their connection closed. Doing it here rather
-// than on receipt means that access changes never wait for queued messages.
+// The sender's permission is checked in the last step, by storeMessage. Checking that late, rather than on receipt,
+// means that access changes never wait for queued messages.
 func (s *PublishStreams) sendQueued(room *room, q *queuedMessage, blockedSince *time.Time, hasMore func() bool) {
 	r := s.r
 	select {
