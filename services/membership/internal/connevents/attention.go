@@ -55,7 +55,7 @@ func (t *Tracker) Troubles(state access.State) (troubles []Trouble) {
 		return needsUserAction(e) && (e.isCurrent(now) || isLockedOut(state, e, now))
 	})
 
-	// Narrow the rejected logins down to applications, because a person sees the error anyway.
+	// Narrow the rejected logins down to those of applications. Every disconnect that was found counts.
 	for _, e := range candidates {
 		trouble := Trouble{describe(state, e), e.RunStart, e.RunCount /* the current series of repeats */, isLockedOut(state, e, now), isLeafEvent(state, e)}
 		isApplication := trouble.Machine || e.Token != "" // a machine user, or a known login token
