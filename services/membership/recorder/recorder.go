@@ -262,6 +262,8 @@ func (r *Recorder) syncRooms(parent context.Context) {
 
 	unrecorded := r.recordAll(ctx, activeRooms) // the number of rooms that we failed to record
 
+	// Reading the account's storage limit also yields its number of streams. If one has disappeared, all rooms are
+	// marked to be checked again, so do that now.
 	if r.refreshLimitAndDetectLoss(ctx) {
 		unrecorded = r.recordAll(ctx, activeRooms)
 	}
@@ -395,7 +397,8 @@ func (r *Recorder) recordRoom(ctx context.Context, record bus.Room) bool {
 
 	newRoom := &room{
 		id: id, retention: retention, level: level, encrypted: record.Encrypted, isStateRoom: retention.State,
-		// The room began as a plain one if it is being converted now, or has a time of conversion.
+		// The room began as a plain one if it is being converted now, or has a time of conversion. It then can't use
+		// publish streams, which bypass the subjects that its old subscribers use.
 		wasOncePlain: !record.Durable || record.DurableSince != nil,
 		limiter:      rate.NewLimiter(clusterSize*r.cfg.Rate, clusterSize*r.cfg.Burst),
 	}
