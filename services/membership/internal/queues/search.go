@@ -39,8 +39,8 @@ type missedJobSearch struct {
 // stores their dead letters. The only trace of such a job is that the consumer's count of redelivered messages stays
 // above 0 while no job is in progress. The search pauses the queue, and tests the jobs one by one.
 //
-// A search can take several calls. It runs backwards from q.search.roundStart, will test q.search.next next, and ends
-// at searchedThrough.
+// A search can take several calls. It runs backwards from q.search.roundStart, is now at q.search.next, and ends at
+// q.search.searchedThrough.
 func (s *Service) searchMissed(ctx context.Context, api serverAPI, q *queue) {
 	if q.sample.redelivered == 0 { // no job was missed
 		// So the jobs that are finished now never need searching. But a new leader reports 0 until it has loaded the
