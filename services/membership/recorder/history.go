@@ -208,8 +208,8 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 		first = messages[0].Seq
 	}
 
-	//  1. Messages can be missing in three places: before the page's first message, inside the page, or after its last.
-	//     The first two show in the page itself. The third matters only if the page isn't full (hasMore is false).
+	// Step 1: Messages can be missing in three places: before the page's first message, inside the page, or after its
+	// last. The first two show in the page itself. The third matters only if the page isn't full (hasMore is false).
 	isContiguous := count == 0 || !hasGap(messages, messages[0].Seq, messages[count-1].Seq, deleted)
 	startsLate := count > 0 && hasGap(messages, first, messages[0].Seq, deleted)
 	isFullAndGapless := isContiguous && hasMore && count > 0 && !startsLate
@@ -219,7 +219,7 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 		return page, nil
 	}
 
-	//  2. Ask the stream's leader where the stream begins and ends.
+	// Step 2: Ask the stream's leader where the stream begins and ends.
 	s, err := r.js.Stream(ctx, bus.RoomStream(room))
 	readerCouldSkip := !isContiguous || (first > 1 && startsLate) // a late start doesn't count when reading from the very beginning, where old messages have normally expired
 	switch {
@@ -231,7 +231,7 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 		return Page{}, historyUnavailable(room, err)
 	}
 
-	//  3. Narrow the range to what the stream should still contain. If the page covers that, it is fine.
+	// Step 3: Narrow the range to what the stream should still contain. If the page covers that, it is fine.
 	state := s.CachedInfo().State
 	if count == 0 {
 		page.ExpiredTo = expiredTo(s.CachedInfo(), first) // if all the messages have expired, tell the reader how far they went
@@ -245,7 +245,7 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 		return page, nil
 	}
 
-	//  4. Read the range again, this time from all replicas. The callback stops the read with errPageFull.
+	// Step 4: Read the range again, this time from all replicas. The callback stops the read with errPageFull.
 	merged := []bus.StoredMessage{}
 	size := 0
 	err = replica.ReadRange(ctx, r.cfg.Conn, bus.RoomStream(room), first, last, func(m stream.Message) error {

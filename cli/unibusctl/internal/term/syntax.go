@@ -73,13 +73,13 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 		return nil, false
 	}
 
-	//  1. A file name: "migrate ./nats.conf" means "migrate plan ./nats.conf".
+	// Step 1: A file name: "migrate ./nats.conf" means "migrate plan ./nats.conf".
 	if verb := l.syntax.FileVerbs[l.commandPath()]; verb != "" && strings.ContainsAny(word, "./") {
 		return append([]string{verb, word}, rest...), true
 	}
 
-	//  2. An alias or a deprecated name: "room admit" means "room approve". An alias can have two words, as in "get
-	//     nodes". A bare alias applies only if nothing but flags follows it.
+	// Step 2: An alias or a deprecated name: "room admit" means "room approve". An alias can have two words, as in "get
+	// nodes". A bare alias applies only if nothing but flags follows it.
 	if len(rest) > 0 && l.syntax.Aliases[l.commandPath(word, rest[0])] != "" {
 		word = word + " " + rest[0]
 		rest = rest[1:]
@@ -93,13 +93,13 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 		return append(strings.Fields(target), rest...), true
 	}
 
-	//  3. Below the top level, a synonym: "room ls" means "room list".
+	// Step 3: Below the top level, a synonym: "room ls" means "room list".
 	if len(l.path) > 1 {
 		verb := resolveVerb(current, word, rest)
 		return append([]string{verb}, rest...), verb != ""
 	}
 
-	//  4. At the top level, a plural: "users" means "user list", and "rooms create ops" means "room create ops".
+	// Step 4: At the top level, a plural: "users" means "user list", and "rooms create ops" means "room create ops".
 	if noun := findNoun(current, word); noun != nil {
 		if (len(rest) == 0 || isFlag(rest[0])) && noun.Command("list") != nil {
 			return append([]string{noun.Name, "list"}, rest...), true
@@ -107,7 +107,7 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 		return append([]string{noun.Name}, rest...), true
 	}
 
-	//  5. The verb first, as in kubectl: "create room ops" means "room create ops".
+	// Step 5: The verb first, as in kubectl: "create room ops" means "room create ops".
 	if len(rest) == 0 {
 		return nil, false
 	}

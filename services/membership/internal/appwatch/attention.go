@@ -34,7 +34,7 @@ func (w *Watcher) Attention(visibility Visibility) ([]bus.AttentionItem, bus.App
 		consumersByProblem[key] = append(consumersByProblem[key], c)
 	}
 
-	//  1. Remote sites.
+	// Step 1: Remote sites.
 	var items []bus.AttentionItem
 	for _, s := range stats.sites {
 		if visible[s.Account] {
@@ -42,7 +42,8 @@ func (w *Watcher) Attention(visibility Visibility) ([]bus.AttentionItem, bus.App
 		}
 	}
 
-	//  2. Streams and consumers. conditionOrder runs from worst to best, so making it the outer loop sorts the items.
+	// Step 2: Streams and consumers. conditionOrder runs from worst to best, so making it the outer loop sorts the
+	// items.
 	for _, condition := range conditionOrder {
 		for _, s := range stats.streams {
 			if !visible[s.Account] || !condition.NeedsAttention() {
@@ -62,7 +63,7 @@ func (w *Watcher) Attention(visibility Visibility) ([]bus.AttentionItem, bus.App
 		}
 	}
 
-	//  3. Account limits.
+	// Step 3: Account limits.
 	for _, name := range slices.Sorted(maps.Keys(visible)) {
 		items = append(items, accountItems(name, stats.accounts[name], w.cfg.Reservations(name))...)
 	}

@@ -71,8 +71,8 @@ func (r *consumerRecord) countExpired(s *serverStream, c *serverConsumer, last *
 // The fields of c.AckFloor and c.Delivered used here are stream sequences. r.AckFloor and Deliveries are consumer
 // sequences, which count deliveries.
 func (r *consumerRecord) locateOldestUnacked(s *serverStream, c *serverConsumer, last *consumerRecord) *oldestUnacked {
-	//  1. Start with the widest range. For example, the ack floor is 90, the last delivery 100, and 3 messages are
-	//     unacknowledged. The oldest is at least 91, and at most 98, because two more must follow it.
+	// Step 1: Start with the widest range. For example, the ack floor is 90, the last delivery 100, and 3 messages are
+	// unacknowledged. The oldest is at least 91, and at most 98, because two more must follow it.
 	oldest := &oldestUnacked{
 		MinSeq:           max(c.AckFloor.StreamSeq+1, s.State.FirstSeq),
 		MaxSeq:           subOrZero(c.Delivered.StreamSeq+1, clampToUint(r.Unacked)),
@@ -82,8 +82,8 @@ func (r *consumerRecord) locateOldestUnacked(s *serverStream, c *serverConsumer,
 		StreamFirstAt:    s.State.FirstTime,
 	}
 
-	//  2. Compare with the previous poll. If the message had been delivered by then, it is either the same one that was
-	//     oldest then (the floor hasn't moved), or a later one. For the same one, the earlier bounds still hold.
+	// Step 2: Compare with the previous poll. If the message had been delivered by then, it is either the same one that
+	// was oldest then (the floor hasn't moved), or a later one. For the same one, the earlier bounds still hold.
 	previous := last.Oldest
 	wasDeliveredByLastPoll := previous != nil && r.AckFloor < last.Deliveries
 	isSameMessage := wasDeliveredByLastPoll && r.AckFloor == last.AckFloor && previous.MaxSeq >= oldest.StreamFirstSeq
@@ -92,7 +92,7 @@ func (r *consumerRecord) locateOldestUnacked(s *serverStream, c *serverConsumer,
 		oldest.MaxSeq = min(oldest.MaxSeq, previous.MaxSeq)
 		oldest.PublishedBy = previous.PublishedBy
 	}
-	//  3. In three cases, the message is known to be the very first of the range:
+	// Step 3: In three cases, the message is known to be the very first of the range:
 	//   - With explicit acks, the floor jumps to just below the next unacknowledged message (nats-server filestore.go,
 	//     UpdateAcks).
 	//   - Without a filter, the consumer skips nothing, so the message follows directly on a floor that has moved.
@@ -104,7 +104,7 @@ func (r *consumerRecord) locateOldestUnacked(s *serverStream, c *serverConsumer,
 		oldest.MaxSeq = oldest.MinSeq
 	}
 
-	//  4. The message is overdue if it has been waiting since the previous poll.
+	// Step 4: The message is overdue if it has been waiting since the previous poll.
 	oldest.IsOverdue = isSameMessage || isLaterMessage
 	if oldest.isFirstInStream() {
 		oldest.PublishedBy = oldest.StreamFirstAt

@@ -86,7 +86,7 @@ func countLost(before, after queueSample, retained retainedJobs) uint64 {
 // The sample takes several JetStream requests. They are ordered so that, in a busy queue, the count errs on the low
 // side.
 func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
-	//  1. Take the sample.
+	// Step 1: Take the sample.
 	state, err := api.streamState(ctx, q.room)
 	if err != nil {
 		return err
@@ -124,8 +124,8 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 	}
 	sample.isUnserved = isUnserved(sample.status, sample.deliveries != q.sample.deliveries)
 
-	//  2. Count the jobs that were removed before any worker got them. Only the last case does that. The others rule it
-	//     out.
+	// Step 2: Count the jobs that were removed before any worker got them. Only the last case does that. The others
+	// rule it out.
 	room, _, _ := s.cfg.View.State().Room(q.room)
 	finished := s.progress.finishedJobs(q.queueID, info)
 	previous := q.sample // set to zero below if step 3 must not compare with it either
@@ -157,8 +157,8 @@ func (s *Service) refresh(ctx context.Context, api serverAPI, q *queue) error {
 		q.lost += subtract(countLost(previous, sample, retained), uint64(len(deleted)))
 	}
 
-	//  3. Count the jobs that were removed while a worker had them. Comparing samples for that needs to know which jobs
-	//     the workers finished, which nodes report only from storage format level 9 on.
+	// Step 3: Count the jobs that were removed while a worker had them. Comparing samples for that needs to know which
+	// jobs the workers finished, which nodes report only from storage format level 9 on.
 	if s.cfg.View.Level() < stream.Level9 {
 		previous = queueSample{}
 	}

@@ -36,9 +36,9 @@ func classifyJobs(info *jetstream.ConsumerInfo, lastReports map[uint64]attempt, 
 	lastDelivery := *cmp.Or(info.Delivered.Last, new(leaderSince(info)))
 	hasIdleWorker := info.NumWaiting > 0 && !info.Paused // an idle worker would have got any job that is due
 
-	//  1. Make the guess. The jobs may be running if reports may be missing, or if there was a delivery within the ack
-	//     wait. Otherwise, if a worker is idle, they can't be due, so they are delayed. If none is idle, they are
-	//     waiting.
+	// Step 1: Make the guess. The jobs may be running if reports may be missing, or if there was a delivery within the
+	// ack wait. Otherwise, if a worker is idle, they can't be due, so they are delayed. If none is idle, they are
+	// waiting.
 	guessedState := bus.JobWaiting
 	switch {
 	case !hasAllReports, now.Sub(lastDelivery) <= ackWait:
@@ -53,8 +53,8 @@ func classifyJobs(info *jetstream.ConsumerInfo, lastReports map[uint64]attempt, 
 	})
 
 	jobs := deliveredJobs{reported: map[uint64]bus.JobState{}, counts: map[bus.JobState]int{}}
-	//  2. Classify the jobs that have a report. If a job's final ack was missed, there are more reports than unfinished
-	//     jobs. Go newest first, because the oldest are the likeliest to be over.
+	// Step 2: Classify the jobs that have a report. If a job's final ack was missed, there are more reports than
+	// unfinished jobs. Go newest first, because the oldest are the likeliest to be over.
 	newestFirst := slices.SortedFunc(maps.Keys(lastReports), func(a, b uint64) int { return lastReports[b].at.Compare(lastReports[a].at) })
 	for _, seq := range newestFirst {
 		if seq <= finishedThrough(info) || seq > info.Delivered.Stream || len(jobs.reported) == info.NumAckPending {
@@ -83,7 +83,7 @@ func classifyJobs(info *jetstream.ConsumerInfo, lastReports map[uint64]attempt, 
 		jobs.counts[state]++
 	}
 
-	//  3. The remaining jobs have no report.
+	// Step 3: The remaining jobs have no report.
 	jobs.counts[guessedState] += info.NumAckPending - len(jobs.reported)
 	return jobs
 }

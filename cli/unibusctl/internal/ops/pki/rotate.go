@@ -291,17 +291,17 @@ func (d Dir) addNextCA(issuer Issuer, rotation Rotation) (err error) {
 			return err
 		}
 	}
-	//  1. Reduce the certificate file to the old CA. An abandoned rotation may have left another new CA in it, whose
-	//     key step 2 overwrites. Without its key, that CA would later be mistaken for the old one.
+	// Step 1: Reduce the certificate file to the old CA. An abandoned rotation may have left another new CA in it,
+	// whose key step 2 overwrites. Without its key, that CA would later be mistaken for the old one.
 	if err := localfile.Replace(d.CACert(rotation.Role), encodeCerts(rotation.old), 0o644); err != nil {
 		return err
 	}
-	//  2. Write the new key. It comes before its certificate, because a CA whose key is lost is useless.
+	// Step 2: Write the new key. It comes before its certificate, because a CA whose key is lost is useless.
 	if err := next.writeKey(d.nextKeyPath(rotation.Role), true /* force */); err != nil {
 		return err
 	}
 
-	//  3. Add the new certificate.
+	// Step 3: Add the new certificate.
 	return localfile.Replace(d.CACert(rotation.Role), encodeCerts(rotation.old, next.Cert), 0o644)
 }
 

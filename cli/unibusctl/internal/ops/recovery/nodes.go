@@ -83,14 +83,14 @@ func (f *File) CheckCurrent(byNode NodeFiles) error {
 //
 // While a secret such as route.pass is being rotated, it has a second version, named route-next.pass or route-old.pass.
 func (f *File) differencesFrom(files map[string][]byte) (names []string) {
-	//  1. The CA certificates must be the same. With an empty directory, CACert returns just the file's name.
+	// Step 1: The CA certificates must be the same. With an empty directory, CACert returns just the file's name.
 	for _, role := range pki.CAs() {
 		if name := pki.Dir("").CACert(role); !isSameText(f.CAs[name], files["tls/"+name]) {
 			names = append(names, name)
 		}
 	}
 
-	//  2. The secrets that both sides have must be the same.
+	// Step 2: The secrets that both sides have must be the same.
 	nodeSecrets := nodeconf.ParseNodeSecrets(files)
 	for name, onNode := range nodeSecrets {
 		// The recovery file has no derived keys, so those are nil. Second versions are left to steps 3 and 4, because
@@ -100,8 +100,8 @@ func (f *File) differencesFrom(files map[string][]byte) (names []string) {
 		}
 	}
 
-	//  3. The node must know every version of every nkey in the recovery file. Either the public key is listed in the
-	//     server's configuration, or the seed is in NextFile, where a node keeps its second version.
+	// Step 3: The node must know every version of every nkey in the recovery file. Either the public key is listed in
+	// the server's configuration, or the seed is in NextFile, where a node keeps its second version.
 	for _, key := range nodeconf.Keys() {
 		for _, name := range generations(key.File()) {
 			seed := bus.NormalizeText(f.Secrets[name])
@@ -113,8 +113,8 @@ func (f *File) differencesFrom(files map[string][]byte) (names []string) {
 		}
 	}
 
-	//  4. If the recovery file was made while the route password was being rotated, the node must still be in that
-	//     rotation. The node has no second password to compare: its "route-old.pass" only marks the rotation.
+	// Step 4: If the recovery file was made while the route password was being rotated, the node must still be in that
+	// rotation. The node has no second password to compare: its "route-old.pass" only marks the rotation.
 	fileIsMidRotation := f.Secrets["route-next.pass"] != nil || f.Secrets["route-old.pass"] != nil
 	if fileIsMidRotation && nodeSecrets["route-old.pass"] == nil {
 		names = append(names, "route.pass")

@@ -152,7 +152,7 @@ func (r roster) scheduleAt(now time.Time) (s schedule) {
 	}
 	alwaysAProblem := func(string) bool { return true }
 
-	//  1. The --first rooms.
+	// Step 1: The --first rooms.
 	for _, room := range r.First {
 		// Afterwards is the role that a member keeps when the requested access ends. Leave out those who then have
 		// none.
@@ -169,8 +169,8 @@ func (r roster) scheduleAt(now time.Time) (s schedule) {
 		s.addStep("room "+string(room.Room), pageableAmong(members))
 	}
 
-	//  2. The alert room's shift. team is the members who may write there, except those who may only because of an
-	//     access request.
+	// Step 2: The alert room's shift. team is the members who may write there, except those who may only because of an
+	// access request.
 	team := slices.DeleteFunc(r.writers(now), func(m bus.MemberInfo) bool { return isByRequest(m) && !m.Afterwards.MayPublish() })
 	shift := filter(team, isOnShift)
 	noteUnpageable(shift, alwaysAProblem)
@@ -179,8 +179,8 @@ func (r roster) scheduleAt(now time.Time) (s schedule) {
 	// only expired access is a problem. A suspension is deliberate.
 	noteUnpageable(team, func(reason string) bool { return s.steps == nil && reason == accessExpired })
 
-	//  3. Everybody: the team, and the people of all earlier steps. This replaces the previous step if that has the
-	//     same people.
+	// Step 3: Everybody: the team, and the people of all earlier steps. This replaces the previous step if that has the
+	// same people.
 	everybody := sortHandles(append(pageableAmong(team), s.peopleUpTo(len(s.steps))...))
 	if everybody == nil {
 		everybody = pageable // last resort: those who are there through an access request
