@@ -154,8 +154,8 @@ func (c client) withDenied(patterns ...string) client {
 	return c
 }
 
-// onDataSubjects returns a copy of c without access to replies and API calls, which streams don't ordinarily store.
-func (c client) onDataSubjects() client {
+// withoutAPIOrInboxes returns a copy of c without access to replies and API calls, which streams don't ordinarily store.
+func (c client) withoutAPIOrInboxes() client {
 	return c.withDenied("$JS.>", "$SRV.>", "_INBOX.>", bus.ShareReplies)
 }
 

@@ -145,7 +145,7 @@ func (c client) describeStreams() (string, map[string]StreamSet) {
 		}
 
 		// Streams store ordinary subjects, so leave replies and API calls out of the question.
-		if c.onDataSubjects().canPublish(">") == Yes {
+		if c.withoutAPIOrInboxes().canPublish(">") == Yes {
 			clauses = append(clauses, "can write to streams by publishing")
 		}
 	}

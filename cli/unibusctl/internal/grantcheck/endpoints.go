@@ -24,7 +24,7 @@ const (
 	readSome operation = "DIRECT.GET.%.> CONSUMER.CREATE.%.*.> CONSUMER.MSG.NEXT.%.*"
 )
 
-// canPerform reports whether the client may request any of the operations on a stream, which can be anyName.
+// canPerform reports whether the client may request any of the operations on a stream, which can be wildcardName.
 func (c client) canPerform(stream string, operations ...operation) (v Verdict) {
 	for _, o := range operations {
 		for endpoint := range strings.SplitSeq(string(o), " ") {
@@ -37,5 +37,5 @@ func (c client) canPerform(stream string, operations ...operation) (v Verdict) {
 // canSetUpCapturingStream reports whether the client could set up a stream that captures, copies or republishes subjects of its
 // choice.
 func (c client) canSetUpCapturingStream() Verdict {
-	return min(Possibly, c.canPerform(anyName, createStream, updateStream))
+	return min(Possibly, c.canPerform(wildcardName, createStream, updateStream))
 }

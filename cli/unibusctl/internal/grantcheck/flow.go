@@ -128,50 +128,55 @@ func newLink(from, to vertex, t jsapi.Transform) link {
 	return l
 }
 
-func (s stream) node() vertex { return vertex{stage: stored, stream: s.Name} }
+func (s stream) storedVertex() vertex { return vertex{stage: stored, stream: s.Name} }
 
-// links returns the stream's edges in the graph of message flows: the ways in which new messages enter it, and its
-// republishing. A sealed stream has none.
+// links describes how messages flow through the stream, as edges of a graph. The graph has one vertex for core NATS,
+// which is vertex{}, and two for each stream: its inlet, and its stored messages. A typical path is core NATS -> inlet
+// -> stored -> core NATS.
+//
+// Each link says which subjects take it, how they are renamed, and whether that is certain or only possible. A sealed
+// stream has no links.
 func (s stream) links() (links flow) {
 	if s.Sealed {
 		return nil
 	}
 
-	// The stream captures the messages that are published on its subjects. The zero node stands for core NATS, entrance
-	// for the stream before its subject transform, and s.node() for its stored messages.
-	entrance := vertex{stage: arriving, stream: s.Name}
+	// Core NATS -> inlet, for each subject that the stream captures.
+	inlet := vertex{stage: arriving, stream: s.Name}
 	for _, subject := range s.Subjects {
-		links = append(links, newLink(vertex{}, entrance, jsapi.Transform{From: subject}))
-		if s.AllowSchedules { // a scheduled message can target any other subject of the stream
-			links = append(links, link{from: s.node(), to: s.node(), src: template{pattern: ">"}, dest: template{pattern: subject}, certainty: Possibly})
+		links = append(links, newLink(vertex{}, inlet, jsapi.Transform{From: subject}))
+		if s.AllowSchedules {
+			// Stored -> stored: any stored message may be a schedule, which produces messages on this subject.
+			links = append(links, link{from: s.storedVertex(), to: s.storedVertex(), src: template{pattern: ">"}, dest: template{pattern: subject}, certainty: Possibly})
 		}
 	}
 
-	// It also copies messages from the streams that it mirrors or sources.
+	// Origin -> inlet, for each stream that this one mirrors or sources.
 	for _, origin := range (jsapi.StreamConfig{Mirror: s.Mirror, Sources: s.Sources}).Origins() {
 		from := vertex{stage: stored, stream: origin.Name}
 		if origin.External != nil {
-			from = vertex{external, origin.Name, origin.External.APIPrefix}
+			from = vertex{external, origin.Name, origin.External.APIPrefix} // {stage, stream, API prefix}: in another account or domain
 		}
 		if len(origin.Transforms) == 0 {
-			links = append(links, newLink(from, entrance, jsapi.Transform{From: origin.Filter}))
+			links = append(links, newLink(from, inlet, jsapi.Transform{From: origin.Filter}))
 		}
 		for _, t := range origin.Transforms {
-			links = append(links, newLink(from, entrance, t))
+			links = append(links, newLink(from, inlet, t))
 		}
 	}
 
-	// Arriving messages are stored unchanged, except those that match the stream's subject transform.
-	unchanged := newLink(entrance, s.node(), jsapi.Transform{})
+	// Inlet -> stored. Messages that match the stream's subject transform are renamed, and all others pass unchanged.
+	unchanged := newLink(inlet, s.storedVertex(), jsapi.Transform{})
 	if s.Transform != nil {
 		unchanged.except = cmp.Or(s.Transform.From, ">")
-		links = append(links, newLink(entrance, s.node(), *s.Transform))
+		links = append(links, newLink(inlet, s.storedVertex(), *s.Transform))
 	}
 
+	// Stored -> core NATS, if the stream republishes its messages.
 	if s.Republish != nil {
-		republishLink := newLink(s.node(), vertex{}, s.Republish.Transform)
+		republishLink := newLink(s.storedVertex(), vertex{}, s.Republish.Transform)
 
-		// If only the headers are republished, the flow counts as possible rather than certain.
+		// If only the headers are republished, lower the certainty to Possibly.
 		republishLink.certainty = min(republishLink.certainty, yesOrPossibly(!s.Republish.HeadersOnly))
 		links = append(links, republishLink)
 	}

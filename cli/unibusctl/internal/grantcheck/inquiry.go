@@ -80,7 +80,7 @@ type Inquiry struct {
 
 	entryPoints      []location   // where the messages in question are published, or enter the account
 	subjects         []location   // the core NATS subjects that carry them
-	streamParts      []streamPart // the streams that hold them
+	holdingStreams   []streamPart // the streams that hold them
 	hasUnknownStream bool         // a stream with unknown settings could copy them from or to anywhere
 }
 
@@ -92,7 +92,7 @@ type streamPart struct {
 
 	// Where the messages on subject come from, and where those of the whole stream come from. Both are set only for
 	// Delete.
-	entryPoints, streamEntryPoints []location
+	subjectEntryPoints, streamEntryPoints []location
 }
 
 // NewInquiry finds the subjects and streams that carry the messages that q asks about, so that q can be answered for
@@ -108,7 +108,7 @@ func NewInquiry(account bus.AppAccountInfo, streams Streams, q Question) (*Inqui
 		allStreams = append(allStreams, unknownStream(q.Stream))
 	}
 	if !streams.isComplete {
-		allStreams = append(allStreams, unknownStream(anyName))
+		allStreams = append(allStreams, unknownStream(wildcardName))
 	}
 
 	// Build the graph of how messages flow between subjects and streams.
@@ -130,10 +130,10 @@ func NewInquiry(account bus.AppAccountInfo, streams Streams, q Question) (*Inqui
 		case loc.stage == stored:
 			part := streamPart{stream: byName[loc.stream], subject: loc.subject, certainty: loc.certainty}
 			if q.Verb == Delete {
-				part.entryPoints = in.flow.entryPoints(loc)
+				part.subjectEntryPoints = in.flow.entryPoints(loc)
 				part.streamEntryPoints = in.flow.entryPoints(location{loc.vertex, ">", Yes})
 			}
-			in.streamParts = append(in.streamParts, part)
+			in.holdingStreams = append(in.holdingStreams, part)
 		}
 		seen[loc] = true
 	}
@@ -159,48 +159,52 @@ func (in *Inquiry) locate(streams []stream) (locations []location) {
 	// A stream with unknown settings could hold the messages too.
 	for _, s := range streams {
 		if !s.isKnown {
-			locations = append(locations, location{s.node(), ">", Possibly})
+			locations = append(locations, location{s.storedVertex(), ">", Possibly})
 		}
 	}
 	return locations
 }
 
-// locateSubject returns every location (a core NATS subject or a part of a stream) where the messages on in.Subject can
-// be found. It also sets in.entryPoints to where they are first published or enter the account.
+// locateSubject returns every place where the messages on in.Subject can be found. A location is a subject on core NATS
+// or in a stream, with how certain we are of it. It also sets in.entryPoints to where those messages originate.
+//
+// Transforms can rename messages on their way. Say that a stream captures "raw.a" and stores it as "clean.a". Asked
+// about "clean.a", this must also find "raw.a", where a subscriber sees the same messages.
 func (in *Inquiry) locateSubject(streams []stream) []location {
-	// Start with wherever messages go after they are published on the subject.
-	targets := []location{{subject: in.Subject, certainty: Yes}}
-	locations := in.flow.reachableFrom(targets...)
+	// First, follow the messages that are published on the subject itself, on core NATS.
+	underSubject := []location{{subject: in.Subject, certainty: Yes}}
+	found := in.flow.reachableFrom(underSubject...)
 
-	// A stream may also store messages under that subject.
+	// Second, add the streams that already store messages under the subject, and those that copy from them.
 	for _, s := range streams {
-		inStream := location{s.node(), in.Subject, Yes}
-		targets = append(targets, inStream)
+		inStream := location{s.storedVertex(), in.Subject, Yes}
+		underSubject = append(underSubject, inStream)
 		if slices.Contains(s.storedSubjects, in.Subject) {
-			locations = append(locations, in.flow.copiesOf(inStream)...)
+			found = append(found, in.flow.copiesOf(inStream)...)
 		}
 	}
 
-	// Trace the messages back to where they enter the account.
-	in.entryPoints = in.flow.entryPoints(targets...)
+	// Third, go backward to where messages that end up under the subject originate, such as "raw.a".
+	in.entryPoints = in.flow.entryPoints(underSubject...)
 	for i, l := range in.entryPoints {
 		if l.stage == external { // a stream of another account or domain, whose subjects we can't see
 			in.entryPoints[i].certainty = Possibly
 		}
 	}
 
-	// Trace them forward again, to find them under any subject that they had before a transform.
+	// Finally, go forward from there, to find those messages under all of their other names.
 	for _, l := range in.flow.reachableFrom(in.entryPoints...) {
-		// Reading a message under its former subject reveals it, but deleting it there leaves the copy.
+		// Another name matters only for reading. For example, deleting "raw.a" from one stream leaves "clean.a" in the
+		// other.
 		if in.Verb == Read || wildcard.Overlaps(l.subject, in.Subject) {
-			locations = append(locations, l)
+			found = append(found, l)
 		}
 	}
-	return locations
+	return found
 }
 
 // IsStored reports whether any stream may hold the messages in question.
-func (in *Inquiry) IsStored() bool { return len(in.streamParts) > 0 }
+func (in *Inquiry) IsStored() bool { return len(in.holdingStreams) > 0 }
 
 // Answer answers the question for a user with these permissions.
 func (in *Inquiry) Answer(user bus.Handle, permissions bus.AccountRights) Answer {

@@ -194,7 +194,7 @@ func (in *Inquiry) usernamesToTry(permissions bus.AccountRights) (users []bus.Ha
 	// Collect the subjects, stream names and consumer names that matter for the question.
 	var names []string
 	locations := slices.Concat(in.subjects, in.entryPoints)
-	for _, s := range in.streamParts {
+	for _, s := range in.holdingStreams {
 		names = append(names, s.Name, s.subject)
 		locations = append(locations, s.streamEntryPoints...)
 		for _, consumer := range s.consumers {

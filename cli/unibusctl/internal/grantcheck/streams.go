@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// anyName is the name of a placeholder for the streams or consumers that couldn't be listed.
-	anyName = "*"
+	// wildcardName is the name of a placeholder for the streams or consumers that couldn't be listed.
+	wildcardName = "*"
 
 	requestTimeout        = 5 * time.Second
 	maxConcurrentRequests = 8
@@ -73,11 +73,11 @@ type consumer struct {
 }
 
 func unknownStream(name string) stream {
-	return stream{Name: name, consumers: []consumer{{Name: anyName}}}
+	return stream{Name: name, consumers: []consumer{{Name: wildcardName}}}
 }
 
-// hasSetting turns a condition on the stream's settings into a verdict, which is Possibly if the settings are unknown.
-func (s stream) hasSetting(condition bool) Verdict {
+// ifSetting turns a condition on the stream's settings into a verdict, which is Possibly if the settings are unknown.
+func (s stream) ifSetting(condition bool) Verdict {
 	if !s.isKnown {
 		return Possibly
 	}
@@ -85,7 +85,7 @@ func (s stream) hasSetting(condition bool) Verdict {
 }
 
 func (s stream) String() string {
-	if s.Name == anyName {
+	if s.Name == wildcardName {
 		return "a stream"
 	}
 	return "stream " + s.Name
@@ -201,21 +201,25 @@ func (r settingsReader) listStreams(ctx context.Context) (list []stream, err err
 	}
 }
 
-// readStream reads a stream's settings and consumers, and which of subjects it stores messages on. Even with an error,
-// it returns as much as it could read.
+// readStream fetches a stream's settings and consumers, and finds out on which of the given subjects it has messages.
+// Even with an error, it returns as much as it could read.
 func (r settingsReader) readStream(ctx context.Context, name string, subjects []string) (s stream, err error) {
+	// The settings come with each response about a subject. If there are no subjects, make one request without a
+	// filter.
 	if len(subjects) == 0 {
-		subjects = []string{""} // one request is still needed for the settings
+		subjects = []string{""}
 	}
 
 	var storedSubjects []string
 	for _, subject := range slices.Compact(slices.Sorted(slices.Values(subjects))) {
-		// With an offset past the end, the server counts the matching subjects without sending them.
+		// With an offset past the end, the server counts the matching subjects (Total) without listing them.
 		info, err := r.request(ctx, "STREAM.INFO."+name, apiRequest{Offset: math.MaxInt32, Filter: subject})
 		if err != nil {
 			return unknownStream(name), err
 		}
-		if s = info.Config; info.Total > 0 { // Total is the number of matching subjects
+
+		// Take the settings from the response, and note whether the subject has messages.
+		if s = info.Config; info.Total > 0 {
 			storedSubjects = append(storedSubjects, subject)
 		}
 	}
@@ -229,8 +233,8 @@ func (r settingsReader) readStream(ctx context.Context, name string, subjects []
 			err = fmt.Errorf("consumer %s/%s didn't respond", name, page.Missing[0])
 		}
 		if err != nil {
-			// Add a placeholder for the consumers that couldn't be listed.
-			s.consumers = append(s.consumers, consumer{Name: anyName})
+			// The stream may have consumers that we couldn't see. Add one named "*" to stand for them.
+			s.consumers = append(s.consumers, consumer{Name: wildcardName})
 			return s, err
 		}
 		if len(s.consumers) >= page.Total || len(page.Consumers) == 0 {

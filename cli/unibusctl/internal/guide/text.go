@@ -19,16 +19,22 @@ func (p Page) Text(width int) string {
 	w.writeHeading(p.Title, "=")
 
 	lines := strings.Split(p.text, "\n")
+
+	// Each round handles one line, except for code blocks and tables. Those cases advance i to their own last line.
 	for i := 0; i < len(lines); i++ {
 		line := lines[i]
 		trimmed := strings.TrimSpace(line)
 		switch {
-		case strings.HasPrefix(trimmed, "```"): // a code block, which is indented and otherwise unchanged
+		case strings.HasPrefix(trimmed, "```"): // a code block
 			w.flushParagraph()
 			fenceIndent := len(line) - len(strings.TrimLeft(line, " "))
+
+			// Write the lines up to the closing fence, indented by four more spaces.
 			for i++; i < len(lines) && !strings.HasPrefix(strings.TrimSpace(lines[i]), "```"); i++ {
 				w.writeLine(strings.TrimRight("    "+lines[i], " "))
 			}
+
+			// The block may be inside a list item, whose text continues afterwards. So indent that text like the fence.
 			w.indent = fenceIndent
 		case trimmed == "":
 			w.flushParagraph()
@@ -41,16 +47,17 @@ func (p Page) Text(width int) string {
 			w.writeHeading(strings.TrimLeft(line, "# "), "-")
 		case strings.HasPrefix(trimmed, "|"): // a table
 			w.flushParagraph()
-			header := splitCells(trimmed)
+			firstRow := splitCells(trimmed)
 
-			// The first row is a header if a separator row follows, and otherwise it is data.
+			// If a separator (|---) follows, the first row is a header. It isn't printed, but labels the cells of the
+			// other rows. Otherwise the first row is printed as data, and still serves as the labels.
 			if i+1 < len(lines) && strings.HasPrefix(strings.TrimSpace(lines[i+1]), "|-") {
-				i++
+				i++ // skip the separator
 			} else {
-				w.writeTableRow(header, nil)
+				w.writeTableRow(firstRow, nil)
 			}
 			for ; i+1 < len(lines) && strings.HasPrefix(strings.TrimSpace(lines[i+1]), "|"); i++ {
-				w.writeTableRow(splitCells(strings.TrimSpace(lines[i+1])), header)
+				w.writeTableRow(splitCells(strings.TrimSpace(lines[i+1])), firstRow)
 			}
 		default: // paragraph text, which may start a list item
 			if marker := listItemPattern.FindString(line); marker != "" {
@@ -59,7 +66,9 @@ func (p Page) Text(width int) string {
 				w.indent = len(marker)
 				trimmed = line[len(marker):]
 			}
-			w.words = append(w.words, trimmed)
+
+			// Collect the line. flushParagraph joins and wraps the lines when the paragraph ends.
+			w.paragraphLines = append(w.paragraphLines, trimmed)
 		}
 	}
 	w.flushParagraph()
@@ -97,7 +106,7 @@ func splitCells(row string) (cells []string) {
 type textWriter struct {
 	b               strings.Builder
 	width           int
-	words           []string // text of the current paragraph
+	paragraphLines  []string // text of the current paragraph
 	firstLinePrefix string   // prefix of the paragraph's first line, such as a list marker
 	indent          int      // indentation of the following lines
 }
@@ -113,11 +122,11 @@ func (w *textWriter) writeHeading(title, underline string) {
 
 // flushParagraph wraps and writes the collected paragraph, if there is one, and starts a new one.
 func (w *textWriter) flushParagraph() {
-	if len(w.words) > 0 {
+	if len(w.paragraphLines) > 0 {
 		// Strip the Markdown after joining the lines, because a link may span two of them.
-		w.writeWrapped(w.firstLinePrefix, w.indent, stripMarkdown(strings.Join(w.words, " ")))
+		w.writeWrapped(w.firstLinePrefix, w.indent, stripMarkdown(strings.Join(w.paragraphLines, " ")))
 	}
-	w.words = nil
+	w.paragraphLines = nil
 	w.firstLinePrefix = ""
 	w.indent = 0
 }

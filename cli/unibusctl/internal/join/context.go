@@ -28,20 +28,23 @@ type NATSContext struct {
 	APIPrefix   string `json:"jetstream_api_prefix,omitempty"` // empty for the keys of operators, which need no gateway
 }
 
-// SetUser sets the inbox prefix and the JetStream API prefix that a client needs to connect as the user with the given key.
-func (n *NATSContext) SetUser(key bus.UserKey) {
+// SetRoomPrefixes sets the inbox prefix and the JetStream API prefix that a client needs to connect as the user with the given key.
+func (n *NATSContext) SetRoomPrefixes(key bus.UserKey) {
 	n.InboxPrefix = bus.InboxPrefix(key)
 	n.APIPrefix = bus.JetStreamPrefix(key)
 }
 
-// SetUserUnlessInAccount sets the inbox and JetStream prefixes that a client needs to connect as user u. A user without
-// a default account connects to the rooms, and needs prefixes that are derived from their key. A user with a default
-// application account keeps the standard NATS prefixes, unless their grant for that account is among grants and names a
-// private inbox.
+// SetPrefixesFor sets the inbox and JetStream API prefixes that a client needs to connect as user u. They depend on
+// where the user's connections go: to the rooms, or to the user's default application account. grants are the user's
+// permissions in application accounts.
 func (n *NATSContext) SetUserUnlessInAccount(u bus.UserInfo, grants ...bus.GrantInfo) {
+	// Without a default account, the user connects to the rooms, whose prefixes are derived from the user's key.
 	if u.DefaultAccount == "" {
-		n.SetUser(u.SignPub)
+		n.SetRoomPrefixes(u.SignPub)
 	}
+
+	// Otherwise, the standard prefixes apply, unless the grant for the default account names a private inbox. Every
+	// grant has an account, so none matches for a user of the rooms.
 	for _, g := range grants {
 		if g.Account == u.DefaultAccount {
 			n.InboxPrefix = g.Inbox
@@ -83,20 +86,25 @@ func RotateContexts(con *term.Console, oldKey, newKey bus.UserKey) (names []stri
 	return names, nil
 }
 
-// Write saves n as a nats CLI context, with absolute file paths, and returns its name and path. If name is empty, it
-// uses unibus-<label>, with a server address appended if a context of another cluster already has that name. The
-// context becomes the CLI's default if makeDefault is set, or if there is no default yet.
-func (n NATSContext) Write(con *term.Console, label, name string, makeDefault bool) (contextName, path string, err error) {
-	n.Description = "unibus: " + label
-	for _, p := range []*string{&n.NKey, &n.CA} {
-		if p == &n.CA && n.CA == bus.SystemCA { // the nats CLI uses the system's CAs by default
+// Write saves n as a context of the nats CLI, and returns the context's name and path.
+//
+// owner says whom the context is for, such as "alice". If name is empty, the context is named "unibus-alice", with a
+// server address appended if another cluster's context has that name. It becomes the CLI's default if makeDefault is
+// set, or if there is no default yet.
+func (n NATSContext) Write(con *term.Console, owner, name string, makeDefault bool) (contextName, path string, err error) {
+	n.Description = "unibus: " + owner
+
+	// Make the paths of the key file and the CA file absolute, so that the context works from any directory.
+	for _, filePath := range []*string{&n.NKey, &n.CA} {
+		// The CA can also be a keyword for the system's CAs, which the nats CLI uses if the field is empty.
+		if filePath == &n.CA && n.CA == bus.SystemCA {
 			n.CA = ""
 			continue
 		}
-		if con.IsStdin(*p) {
+		if con.IsStdin(*filePath) {
 			return "", "", term.Usagef("a nats context stores file names, so its key and CA can't be read from stdin (-)")
 		}
-		if *p, err = filepath.Abs(*p); err != nil {
+		if *filePath, err = filepath.Abs(*filePath); err != nil {
 			return "", "", err
 		}
 	}
@@ -106,7 +114,7 @@ func (n NATSContext) Write(con *term.Console, label, name string, makeDefault bo
 		return "", "", err
 	}
 	if name == "" {
-		name = "unibus-" + label
+		name = "unibus-" + owner
 		if existing, ok := readContext(dir, name); ok && !n.sharesServerWith(existing) {
 			name = withServerSuffix(name, n.URL)
 		}

@@ -143,15 +143,19 @@ func (s *Session) hasNeverConnected(p client.Profile) bool {
 	return p.Invite != "" && len(p.Nodes) == 0 && sharesURL(p.APIURLs, nodes.SplitURLs(s.URLs))
 }
 
-// CheckCA validates the CA file or CA fingerprint that the user gave. Afterwards, s.CAFingerprint is set only if the CA
-// must still be fetched from a node.
+// ResolveCA validates how the user has identified the cluster's CA: by a file (s.CA, from --ca), by a fingerprint
+// (s.CAFingerprint, from --ca-pin), or both. If both are given, they must match.
+//
+// Afterwards, s.CAFingerprint says what is left to do. It holds the fingerprint, in plain hex, only if the CA must
+// still be downloaded from a node.
 func (s *Session) CheckCA() error {
 	// Normalize the fingerprint to plain hex. For example, openssl prints "sha256 Fingerprint=5F:2C:...".
-	pin := s.CAFingerprint[strings.LastIndexByte(s.CAFingerprint, '=')+1:]
-	pin = strings.NewReplacer(":", "", " ", "").Replace(strings.TrimPrefix(strings.ToLower(pin), "sha256:"))
-	s.CAFingerprint = ""
+	fingerprint := s.CAFingerprint[strings.LastIndexByte(s.CAFingerprint, '=')+1:]
+	fingerprint = strings.NewReplacer(":", "", " ", "").Replace(strings.TrimPrefix(strings.ToLower(fingerprint), "sha256:"))
+	s.CAFingerprint = "" // set again at the end, if a download is needed
 
-	if pin == "" {
+	// Without a fingerprint, a valid CA file is required.
+	if fingerprint == "" {
 		if s.CA == "" {
 			return &term.UsageError{
 				Problem: "no CA certificate is configured, so the server can't be verified: set --ca FILE, or --ca-pin HEX with the " +
@@ -160,6 +164,9 @@ func (s *Session) CheckCA() error {
 				Kind: term.MissingProfile,
 			}
 		}
+
+		// The keyword for the system's CAs isn't a file that could be copied into the profile, so store the keyword
+		// itself.
 		if s.CA == bus.SystemCA {
 			s.Profile.CA = s.CA
 		}
@@ -167,15 +174,18 @@ func (s *Session) CheckCA() error {
 		return err
 	}
 
-	if raw, err := hex.DecodeString(pin); err != nil || len(raw) != sha256.Size {
+	// A fingerprint was given. Any CA file must match it.
+	if raw, err := hex.DecodeString(fingerprint); err != nil || len(raw) != sha256.Size {
 		return term.Usagef("--ca-pin is not a SHA-256 fingerprint in hex")
 	}
-	if s.CA != "" && !containsOnlyCert(s.CA, pin) {
+	if s.CA != "" && !containsOnlyCert(s.CA, fingerprint) {
 		return bus.E(bus.Invalid, "file %s is not the CA with the fingerprint %s, or contains other certificates too",
-			s.CA, pin).WithHint("the same command without --ca")
+			s.CA, fingerprint).WithHint("the same command without --ca")
 	}
-	if s.CA == "" && !containsOnlyCert(s.Profile.CA, pin) { // the profile doesn't have this CA yet
-		s.CAFingerprint = pin
+
+	// Without a file, the CA has to be downloaded, unless the profile already has it.
+	if s.CA == "" && !containsOnlyCert(s.Profile.CA, fingerprint) {
+		s.CAFingerprint = fingerprint
 	}
 	return nil
 }
@@ -276,8 +286,9 @@ func (s *Session) makeProfileDir() error {
 // handshakeTimeout is how long a node has to present its certificates. It is short, because another node may respond.
 const handshakeTimeout = 2500 * time.Millisecond
 
-// fetchPinnedCA does a TLS handshake with the node at apiURL, and returns the CA certificate in its chain that has the
-// fingerprint pin, provided that this CA has signed the node's certificate.
+// fetchPinnedCA downloads the cluster's CA certificate, of which only the fingerprint (pin) is known. It takes the CA
+// from the chain that the node at apiURL presents in a TLS handshake, and checks that it has signed the node's
+// certificate.
 func fetchPinnedCA(ctx context.Context, apiURL, pin string, now time.Time) (*x509.Certificate, error) {
 	u, err := url.Parse(apiURL)
 	if err != nil {
@@ -287,9 +298,10 @@ func fetchPinnedCA(ctx context.Context, apiURL, pin string, now time.Time) (*x50
 	if u.Port() == "" {
 		addr = net.JoinHostPort(u.Hostname(), "443")
 	}
-	// Only the certificates are read from this connection, and findPinnedCA verifies them. DialTLS falls back on the
-	// HTTP proxy only if the handshake fails. So verify during the handshake, in case a firewall responds in place of
-	// the node.
+	// The standard verification is off because we have no CA yet. findPinnedCA takes its place.
+	//
+	// It has to run during the handshake, because DialTLS tries the HTTP proxy only if a direct handshake fails. A
+	// firewall that answers in place of the node must cause such a failure.
 	conn, err := client.DialTLS(ctx, addr, &tls.Config{
 		InsecureSkipVerify: true, MinVersion: tls.VersionTLS12, ServerName: u.Hostname(),
 		VerifyConnection: func(state tls.ConnectionState) error {
@@ -297,11 +309,13 @@ func fetchPinnedCA(ctx context.Context, apiURL, pin string, now time.Time) (*x50
 			return err
 		},
 	})
+
+	// Return an error from findPinnedCA as it is.
 	if verifyErr := new(bus.Error); errors.As(err, &verifyErr) {
 		return nil, verifyErr
 	}
 
-	// Unwrap a network error, because its text repeats the address.
+	// A network error repeats the address, so keep only its cause.
 	if opErr, ok := err.(*net.OpError); ok { //nolint:errorlint // its text repeats the address; a wrapped one is a part of the text
 		err = opErr.Err
 	}
@@ -310,6 +324,7 @@ func fetchPinnedCA(ctx context.Context, apiURL, pin string, now time.Time) (*x50
 	}
 	defer conn.Close() //nolint:errcheck // nothing was written
 
+	// The handshake has accepted the chain. Run the search once more, this time for its result.
 	return findPinnedCA(conn.ConnectionState().PeerCertificates, u, pin, now)
 }
 
@@ -394,21 +409,26 @@ func (s *Session) Redeem(ctx context.Context, api *client.Client) (r Result, err
 	return r, err
 }
 
-// Connect makes a trial connection as the new user, and writes nats CLI contexts for that user, even if the connection
-// fails. It records the server and the contexts in r, and returns an error if the connection failed.
+// Connect is the last step of joining. It makes a trial connection as the new user, and writes contexts for the nats
+// CLI. It records the server and the contexts in r, and returns an error if the connection failed.
 func (s *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err error) {
+	// The contexts are written even if the connection fails, so connectErr is handled afterwards.
 	server, urls, connectErr := s.connectOnce(ctx, id)
 
+	// Build the user's normal context.
 	natsContext := NATSContext{URL: urls, NKey: r.Identity, CA: r.CA}
 	natsContext.SetUserUnlessInAccount(r.User.UserInfo, r.User.Grants...)
+
+	// Someone who was invited to just one application account gets an extra context for that account. If so, that
+	// context is the one to make the default, instead of the normal one.
 	r.AccountContext = s.writeAccountContext(natsContext, r.User)
-	shouldSelect := s.SelectContext && r.AccountContext == ""
-	// A failure is only a warning, because unibusctl and Go applications don't need a context.
-	if r.Context, r.ContextFile, err = natsContext.Write(s.Console, string(r.User.Handle), s.Context, shouldSelect); err != nil {
+	makeDefault := s.SelectContext && r.AccountContext == ""
+	// Write the normal context. A failure is only a warning, because unibusctl and Go applications don't need it.
+	if r.Context, r.ContextFile, err = natsContext.Write(s.Console, string(r.User.Handle), s.Context, makeDefault); err != nil {
 		s.Infof("WARNING: the nats CLI gets no context, because it couldn't be written: %v", err)
 	}
 
-	// If the user has a default account but no grant for it, that explains the failure.
+	// Report a failed connection. If the user has a default account but no grant for it, that is the reason.
 	isDefault := func(g bus.GrantInfo) bool { return g.Default }
 	if account := r.User.DefaultAccount; connectErr != nil && account != "" && !slices.ContainsFunc(r.User.Grants, isDefault) {
 		return bus.E(bus.Forbidden, "user %s is registered, but can't connect because they no longer have access to their "+
@@ -416,40 +436,46 @@ func (s *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err er
 			r.User.Handle, account).
 			WithHint("ask an admin to run: unibusctl account grant %s %s", account, r.User.Handle)
 	}
-	if err := connectErr; err != nil {
-		return bus.E(bus.Unavailable, "user %s is registered, but cannot connect to NATS yet: %w", r.User.Handle, err).
+	if cause := connectErr; cause != nil {
+		return bus.E(bus.Unavailable, "user %s is registered, but cannot connect to NATS yet: %w", r.User.Handle, cause).
 			WithHint("repeat the command. If it fails again, ask the person who invited you whether a firewall blocks %s, or for the right --nats-url", nodes.WithoutUserinfo(s.NATSURL))
 	}
 	r.Server = server
 	return nil
 }
 
-// writeAccountContext writes a nats CLI context for the application account of a person who was invited to just that
-// account and to no room, and returns its name. It returns "" for anyone else, or if the context can't be written. Call
-// it before writing the user's context for rooms, so that this one becomes the default: the other would show that
-// person no streams.
+// writeAccountContext helps a person who was invited only to one application account. Their normal nats CLI context
+// leads to the rooms, where they would see no streams. So this writes a second context that leads to the account, and
+// returns its name. It returns "" for anyone else, or if writing fails.
+//
+// Call it before writing the normal context, because the first context that is written becomes the CLI's default.
 func (s *Session) writeAccountContext(base NATSContext, u bus.UserDetail) string {
 	isPersonalInvite := s.Token != "" && u.Invite == "" // u.Invite is set for a reusable invite
 
-	// Also skip it if the user has named the context, or if the account is their default, to which the normal context
-	// leads.
-	if !isPersonalInvite || s.Context != "" || len(u.Rooms) > 0 || len(u.Grants) != 1 || u.DefaultAccount != "" {
+	if !isPersonalInvite || // joined by single sign-on, or with a reusable invite
+		s.Context != "" || // asked for one context with a specific name
+		len(u.Rooms) > 0 || // uses rooms
+		len(u.Grants) != 1 || // has no account, or several
+		u.DefaultAccount != "" { // the normal context already leads to the account
 		return ""
 	}
 
-	c, label := base.ForAccount(s.Console, u.Handle, u.Grants[0])
-	name, _, _ := c.Write(s.Console, label, "", s.SelectContext) // the caller reports the same failure for the next context
+	accountContext, label := base.ForAccount(s.Console, u.Handle, u.Grants[0])
+
+	// Ignore an error here. The caller runs into the same one with the normal context, and reports it.
+	name, _, _ := accountContext.Write(s.Console, label, "" /* default name */, s.SelectContext)
 	return name
 }
 
-// renameAndSelectProfile renames a temporary profile after the user. If that name is taken, it appends a server
-// address, and then a number.
+// renameAndSelectProfile gives the new profile its final name, and makes it the one that unibusctl uses by default.
 //
-// It then makes the profile the selected one. The exception is when another profile is already selected and the user
-// chose the location of this profile or its key, since it may then be meant for a service.
+// If the user chose where the profile or its key is stored, it may be meant for a service. It then doesn't displace
+// another selected profile.
 func (s *Session) renameAndSelectProfile(username string) error {
-	isManaged := s.hasTemporaryProfile() // join chose the profile's location
-	if isManaged {
+	// A profile that join has placed itself has a temporary name so far. Rename it to "alice" or, if that is taken, to
+	// "alice-SERVER", "alice-SERVER-2" and so on.
+	isChosenByJoin := s.hasTemporaryProfile()
+	if isChosenByJoin {
 		name := username
 		dir := filepath.Dir(s.Profile.Dir)
 		for n := 1; localfile.Exists(filepath.Join(dir, name)); n++ {
@@ -469,9 +495,12 @@ func (s *Session) renameAndSelectProfile(username string) error {
 		s.Profile = p
 	}
 
-	isManaged = isManaged && strings.HasPrefix(s.Profile.Identity, s.Profile.Dir) // and the key's location too
-	maySelect := isManaged || client.SelectedProfile(s.Getenv) == ""
-	if filepath.Dir(s.Profile.Dir) != client.ProfilesDir(s.Getenv) || !maySelect { // a profile outside the standard directory is never selected
+	// Select the profile if join has chosen the location of its key as well, or if no profile is selected yet.
+	isChosenByJoin = isChosenByJoin && strings.HasPrefix(s.Profile.Identity, s.Profile.Dir)
+	maySelect := isChosenByJoin || client.SelectedProfile(s.Getenv) == ""
+
+	// Only a profile in the standard directory can be selected.
+	if filepath.Dir(s.Profile.Dir) != client.ProfilesDir(s.Getenv) || !maySelect {
 		return nil
 	}
 	return client.SelectProfile(s.Getenv, s.Profile.Name)

@@ -48,7 +48,7 @@ type SSOFinding struct {
 	Fix      string        `json:"fix"`
 }
 
-func (r *SSOReport) addFinding(severity term.Severity, fix, format string, args ...any) {
+func (r *SSOReport) addFixAndProblem(severity term.Severity, fix, format string, args ...any) {
 	r.Findings = append(r.Findings, SSOFinding{severity, fmt.Sprintf(format, args...), fix})
 }
 
@@ -107,7 +107,7 @@ func (s *Session) inspectOnAllNodes(
 		result, nodeErr := s.inspect(ctx, node, settings, tokens, nonce)
 		if nodeErr != nil {
 			err = cmp.Or(err, nodeErr)
-			report.addFinding(term.Warning, "repeat the test when unibusctl status shows that all nodes are healthy and upgraded",
+			report.addFixAndProblem(term.Warning, "repeat the test when unibusctl status shows that all nodes are healthy and upgraded",
 				"%s was not tested: %v", node.URL, nodeErr)
 			continue
 		}
@@ -128,37 +128,40 @@ func (s *Session) inspectOnAllNodes(
 		return best, bestNode, err
 	}
 	for _, rejection := range distinctRejections {
-		report.addFinding(term.Critical, fixForRejection(rejection), "%s: %s", strings.Join(rejectedBy[rejection.Rejected], ", "), rejection.Rejected)
+		report.addFixAndProblem(term.Critical, fixForRejection(rejection), "%s: %s", strings.Join(rejectedBy[rejection.Rejected], ", "), rejection.Rejected)
 	}
 	return best, bestNode, nil
 }
 
-// checkRefresh uses the refresh token once, as a client would after a third of the time in the "lasts" setting, and
-// adds a finding to report if the new tokens don't work. original is what the node read from the tokens before the
-// refresh.
-func (s *Session) checkRefresh(ctx context.Context, report *SSOReport, node Node, settings bus.SSOSettings, auth Authorization, original inspection) {
+// checkRefresh tests whether single sign-on users can stay signed in. Their access ends after the time in the setting
+// named "lasts", unless their client gets new tokens with a refresh token.
+//
+// It does one such refresh right away, and has a node inspect the new tokens. If they don't work, it adds a finding to
+// report, with the fix and then the problem. beforeRefresh is what the node read from the original tokens.
+func (s *Session) checkRefresh(ctx context.Context, report *SSOReport, node Node, settings bus.SSOSettings, auth Authorization, beforeRefresh inspection) {
 	const disableRefreshAdvice = "take lasts out of the section sso, so that access lasts until the next sign-in"
 	if auth.tokens.Refresh == "" {
-		report.addFinding(term.Critical, "allow the scope offline_access and refresh tokens for the client; some providers also need "+
+		report.addFixAndProblem(term.Critical, "allow the scope offline_access and refresh tokens for the client; some providers also need "+
 			"params: prompt=consent. Or "+disableRefreshAdvice, "the provider gives no refresh token, so access would end after lasts")
 		return
 	}
 
+	// Get new tokens from the provider, and let the node inspect them.
 	refreshed, err := auth.provider.Exchange(ctx, url.Values{"grant_type": {"refresh_token"}, "refresh_token": {auth.tokens.Refresh}})
-	var result inspection
+	var afterRefresh inspection
 	if err == nil {
-		result, err = s.inspect(ctx, node, settings, refreshed, "" /* no nonce */)
+		afterRefresh, err = s.inspect(ctx, node, settings, refreshed, "" /* no nonce */)
 	}
 
 	switch {
 	case bus.CodeOf(err) == bus.Unavailable:
-		report.addFinding(term.Critical, "repeat the test", "the refresh was not tested: %v", err)
+		report.addFixAndProblem(term.Critical, "repeat the test", "the refresh was not tested: %v", err)
 	case err != nil:
-		report.addFinding(term.Critical, "allow the refresh token grant for the client, or "+disableRefreshAdvice, "a refresh fails: %v", err)
-	case result.Rejected != "":
-		report.addFinding(term.Critical, disableRefreshAdvice, "a refreshed token is rejected: %s", result.Rejected)
-	case original.HasGroups && !result.HasGroups:
-		report.addFinding(term.Critical, "set userinfo: true, or "+disableRefreshAdvice,
+		report.addFixAndProblem(term.Critical, "allow the refresh token grant for the client, or "+disableRefreshAdvice, "a refresh fails: %v", err)
+	case afterRefresh.Rejected != "":
+		report.addFixAndProblem(term.Critical, disableRefreshAdvice, "a refreshed token is rejected: %s", afterRefresh.Rejected)
+	case beforeRefresh.HasGroups && !afterRefresh.HasGroups:
+		report.addFixAndProblem(term.Critical, "set userinfo: true, or "+disableRefreshAdvice,
 			"a refreshed token has no groups, so users would lose their rooms")
 	default:
 		report.Refresh = true

@@ -15,55 +15,59 @@ import (
 
 // This file turns what a node has read from a token into the findings of unibusctl sso test. It does no I/O.
 
-// diagnose fills in the report from result, which is what a node read from the user's tokens under settings, and adds
-// findings for missing groups or a missing name. withUserinfo is what the node would read with "userinfo: true", or
-// zero if that wasn't tried.
-func (r *SSOReport) diagnose(settings bus.SSOSettings, result, withUserinfo inspection) {
-	decodeClaims(result.Claims, &r.Claims)
-	decodeClaims(cmp.Or(result.Userinfo, withUserinfo.Userinfo), &r.Userinfo)
-	r.Handle = result.Handle // the username
-	r.Groups = append([]string{}, result.Groups...)
-	r.Rooms = grantedRooms(settings, result.Groups)
-	if result.Rejected != "" { // the rejection already has a finding
+// diagnose fills in the report of a test sign-in, and explains why the user's groups or name are missing, if they are.
+// Each finding gives the fix first, and then the problem.
+//
+// actual is what a node read from the user's tokens with the current settings. ifUserinfoOn is what it would read if it
+// also asked the provider's userinfo endpoint ("userinfo: true"), or zero if that wasn't tried.
+func (r *SSOReport) diagnose(settings bus.SSOSettings, actual, ifUserinfoOn inspection) {
+	decodeClaims(actual.Claims, &r.Claims)
+	decodeClaims(cmp.Or(actual.Userinfo, ifUserinfoOn.Userinfo), &r.Userinfo)
+	r.Handle = actual.Handle // the username
+	r.Groups = append([]string{}, actual.Groups...)
+	r.Rooms = grantedRooms(settings, actual.Groups)
+	if actual.Rejected != "" { // the rejection already has a finding
 		return
 	}
 
 	// Check that the user is in a configured group. If not, find the most likely reason.
 	claim := cmp.Or(settings.Claim, bus.SSOClaim)
-	isUserInGroup := func(g bus.SSOGroup) bool { return slices.Contains(result.Groups, g.Group) }
+	isUserInGroup := func(g bus.SSOGroup) bool { return slices.Contains(actual.Groups, g.Group) }
 	switch {
 	case slices.ContainsFunc(settings.Groups, isUserInGroup): // the groups are fine
-	case result.HasGroups:
-		r.addFinding(term.Critical, r.fixForUnlistedGroups(settings), "none of your groups is listed under groups, so you could not sign in")
-	case withUserinfo.HasGroups:
-		r.addFinding(term.Critical, "set userinfo: true", "the claim %q is at the userinfo endpoint, and not in the ID token", claim)
-	case result.GroupsUnreadable && (r.Claims["_claim_names"] != nil || r.Claims["hasgroups"] != nil): // these claims signal that the provider left the groups out
-		r.addFinding(term.Critical, "let the provider send only the groups that are assigned to the client, or app roles with claim: roles",
+	case actual.HasGroups: // the provider sends groups, but not the configured ones
+		r.addFixAndProblem(term.Critical, r.fixForUnlistedGroups(settings), "none of your groups is listed under groups, so you could not sign in")
+	case ifUserinfoOn.HasGroups: // it sends them only at the userinfo endpoint
+		r.addFixAndProblem(term.Critical, "set userinfo: true", "the claim %q is at the userinfo endpoint, and not in the ID token", claim)
+	case actual.GroupsUnreadable && (r.Claims["_claim_names"] != nil || r.Claims["hasgroups"] != nil): // these claims say that the provider left the groups out
+		r.addFixAndProblem(term.Critical, "let the provider send only the groups that are assigned to the client, or app roles with claim: roles",
 			"you are in too many groups for the provider to list them in a token")
-	case result.GroupsUnreadable:
-		r.addFinding(term.Critical, cmp.Or(r.suggestClaim(settings), "set claim to a list of names, one name, or a map with names as keys"),
+	case actual.GroupsUnreadable: // the claim is there, but can't be parsed
+		r.addFixAndProblem(term.Critical, cmp.Or(r.suggestClaim(settings), "set claim to a list of names, one name, or a map with names as keys"),
 			"the claim %q has an unknown form", claim)
 	default:
-		r.addFinding(term.Critical, cmp.Or(r.suggestClaim(settings),
+		r.addFixAndProblem(term.Critical, cmp.Or(r.suggestClaim(settings),
 			"test with an account that is in a group. If yours is, add the claim at the provider (a mapper or a scope), or set claim"),
 			"the provider sends no claim %q", claim)
 	}
 
-	// at_hash ties the access token, with which the userinfo is fetched, to the ID token.
-	if result.Userinfo != "" && result.HasGroups && r.Claims["at_hash"] == nil {
-		r.addFinding(term.Warning, "put the groups into the ID token, or make sure that all clients of the provider get the same groups",
+	// Groups from the userinfo endpoint are fetched with the access token. Without at_hash, nothing ties that token to
+	// the ID token.
+	if actual.Userinfo != "" && actual.HasGroups && r.Claims["at_hash"] == nil {
+		r.addFixAndProblem(term.Warning, "put the groups into the ID token, or make sure that all clients of the provider get the same groups",
 			"the ID token has no at_hash, so a user may be able to present the groups of another client's access token")
 	}
 
 	// Check that a username can be derived from the claims.
 	switch {
-	case result.Handle != "":
-	case withUserinfo.Handle != "":
-		if !withUserinfo.HasGroups || result.HasGroups { // otherwise, the same fix was already suggested above
-			r.addFinding(term.Warning, "set userinfo: true", "your name is at the userinfo endpoint, and not in the ID token")
+	case actual.Handle != "": // it can
+	case ifUserinfoOn.Handle != "":
+		// If the groups are only at the userinfo endpoint too, this fix was suggested above, so don't repeat it.
+		if !ifUserinfoOn.HasGroups || actual.HasGroups {
+			r.addFixAndProblem(term.Warning, "set userinfo: true", "your name is at the userinfo endpoint, and not in the ID token")
 		}
 	default:
-		r.addFinding(term.Warning, "add profile or email to scopes, or let users run join with --handle NAME",
+		r.addFixAndProblem(term.Warning, "add profile or email to scopes, or let users run join with --handle NAME",
 			"the provider sends no name from which a handle can be made")
 	}
 }
@@ -83,9 +87,9 @@ func (r *SSOReport) checkTokenAge(settings bus.SSOSettings, now time.Time) {
 	fix := fmt.Sprintf("add %s to lasts, or correct the clock of the provider or of this machine", bus.BriefDuration(age))
 	switch {
 	case age >= accessDuration:
-		r.addFinding(term.Critical, fix, problem+"nobody could sign in", bus.BriefDuration(age))
+		r.addFixAndProblem(term.Critical, fix, problem+"nobody could sign in", bus.BriefDuration(age))
 	case age > max(time.Minute, accessDuration/4):
-		r.addFinding(term.Warning, fix, problem+"access would last %s", bus.BriefDuration(age), bus.BriefDuration(accessDuration-age))
+		r.addFixAndProblem(term.Warning, fix, problem+"access would last %s", bus.BriefDuration(age), bus.BriefDuration(accessDuration-age))
 	}
 }
 

@@ -96,7 +96,7 @@ func TestUndone(t *testing.T) {
 		"an unseen rollback":      {rolledBack, rolledBack.Complete(current), SeenOf(current), "", "undo the rollback"},
 		"a seen rollback":         {rolledBack, rolledBack.Complete(current), SeenOf(rolledBack.Items), "", ""},
 	} {
-		got := strings.Join(Texts(c.record.Undone(c.wanted, c.seen, c.chosen)), "; ")
+		got := strings.Join(Texts(c.record.WouldUndo(c.wanted, c.seen, c.chosen)), "; ")
 		if (got == "") != (c.want == "") || !strings.HasPrefix(got, c.want) {
 			t.Errorf("%s: undoes %q, want %q", name, got, c.want)
 		}
@@ -152,7 +152,7 @@ func FuzzParse(f *testing.F) {
 			}
 			return
 		}
-		r.LastChangeOf(r.Undone(r.Complete(nil), seen))
+		r.LastChangeOf(r.WouldUndo(r.Complete(nil), seen))
 		r.Next(r.Files, r.Items, Revision{})
 	})
 }

@@ -139,37 +139,40 @@ func (r *Record) Next(files Files, items Items, revision Revision) *Record {
 
 func lastOf[T any](list []T, n int) []T { return list[max(0, len(list)-n):] }
 
-// Undone returns the changes that installing wanted would make by accident, because the operator's files are out of
-// date. seen holds the digest of each item as of the last time that those files were in sync with the nodes, and is nil
-// if that is unknown.
+// WouldUndo protects a cluster from an operator whose files are out of date. r is what the cluster has now, and wanted
+// is what the operator would install. It returns the differences that would undo somebody's change by accident.
 //
-// A change counts if the operator hasn't seen the item's recorded value, or if it brings back one of the item's former
-// values. A former value is allowed for the kinds in chosen, which the operator has selected explicitly.
-func (r *Record) Undone(wanted Items, seen Seen, chosen ...Kind) (undone []Change) {
+// That is the case for an item, such as an account or a key, in either of two situations:
+//   - It has changed since the operator's files were last in sync. seen has each item's digest from that time, or is
+//     nil if unknown.
+//   - The operator has one of its earlier values, such as a replaced key. That is allowed for the kinds in chosen,
+//     which the operator selected on purpose.
+func (r *Record) WouldUndo(wanted Items, seen Seen, chosen ...Kind) (accidental []Change) {
 	if r == nil {
 		return nil
 	}
 
-	// The record has an item that names the last rollback, if there was one. Leave it out of wanted, so that it shows
-	// up as a difference: installing anything may undo a rollback.
+	// After a rollback, the record has a marker item. Installing anything could undo that rollback, so the marker must
+	// always be examined. Removing it from wanted ensures that it appears as a difference.
 	for _, c := range Diff(r.Items, wanted.Without(Rollback)) {
 		kind := c.Item.Kind()
 		isUnseen := seen == nil || seen[c.Item] != Digest([]byte(r.Items[c.Item]))
-		isOutdated := slices.Contains(r.Former[c.Item], wanted[c.Item]) && !slices.Contains(chosen, kind)
+		isFormerValue := slices.Contains(r.Former[c.Item], wanted[c.Item]) && !slices.Contains(chosen, kind)
 
-		// A key, CA or binary that was never recorded can't be undone.
+		// If a key, CA or binary was never recorded, installing one undoes nothing. That doesn't hold for the items
+		// that are declared in nodes.env or nats.conf, which somebody may have removed.
 		isUnrecorded := !kind.IsDeclared() && r.Items[c.Item] == ""
-		if (isUnseen || isOutdated) && !isUnrecorded {
-			undone = append(undone, c)
+		if (isUnseen || isFormerValue) && !isUnrecorded {
+			accidental = append(accidental, c)
 		}
 	}
-	return undone
+	return accidental
 }
 
-// UndoneNames is [Record.Undone] restricted to the changes that affect the names in the nodes' certificates. declared
+// UndoneNames is [Record.WouldUndo] restricted to the changes that affect the names in the nodes' certificates. declared
 // holds the items from the operator's nodes.env and nats.conf.
 func (r *Record) UndoneNames(declared Items, seen Seen) []Change {
-	return slices.DeleteFunc(r.Undone(r.Complete(declared), seen), func(c Change) bool {
+	return slices.DeleteFunc(r.WouldUndo(r.Complete(declared), seen), func(c Change) bool {
 		return c.Item.Kind() != Node && c.Item != Setting.Item("API_AUTHORITIES")
 	})
 }

@@ -53,8 +53,8 @@ func (s replicaSet) describeCounts() string {
 	return strings.Join(parts, ", ")
 }
 
-// removedCount returns how many of the messages up to r's last sequence r has removed or never stored.
-func removedCount(r appstream.Replica) uint64 {
+// absentCount returns how many of the messages up to r's last sequence r has removed or never stored.
+func absentCount(r appstream.Replica) uint64 {
 	return r.State.LastSeq - min(r.State.Messages, r.State.LastSeq)
 }
 
@@ -248,40 +248,44 @@ func incompleteNodes(samples []replicaSet) (incomplete []string) {
 	return incomplete
 }
 
-// countDifferences looks for replicas of the named stream that were missing messages in all samples (polls of the
-// replicas' message counts). It returns one Difference that summarizes them, or an empty slice. Lags is set in the
-// Difference if something harmless may explain it, and is false if it is certain to be corruption. All samples must
-// have the same nodes.
+// countDifferences looks for replicas of the named stream that have lost messages, judging by several polls (samples)
+// of their message counts. All samples must have the same nodes.
+//
+// It returns one Difference that sums up what it found, or an empty slice. The Difference's Lags field means
+// "uncertain": something harmless, such as lag, may explain it. Otherwise it is certain to be corruption.
 func countDifferences(name string, samples []replicaSet, caveats countCaveats) []replica.Difference {
 	newest := samples[len(samples)-1]
 	nodes := newest.nodes()
 	diff := replica.Difference{Stream: name}
 
-	missingMessages, holdingMessages := map[string]bool{}, map[string]bool{}
+	// Compare each replica with each other one.
+	nodesMissing, nodesHolding := map[string]bool{}, map[string]bool{}
 	differingPairs := 0
 	for _, node := range nodes {
 		for _, peer := range nodes {
 			if isMissing, isCertain := isMissingMessagesOf(node, peer, samples, caveats); isMissing {
 				differingPairs++
-				missingMessages[node] = true
-				holdingMessages[peer] = true
+				nodesMissing[node] = true
+				nodesHolding[peer] = true
 				diff.Lags = diff.Lags || !isCertain
 			}
 		}
 	}
 
-	// Identify the odd one out: the only node that has the messages (Holder), or the only node that is missing them
-	// (Node). Such a node differs from each of its peers.
+	// Look for an odd one out, which differs from all of its peers: the only node that has the messages (Holder), or
+	// the only one that is missing them (Node).
 	diff.Found = newest.describeCounts()
 	switch peerCount := len(nodes) - 1; {
 	case differingPairs == 0:
 		return []replica.Difference{}
-	case differingPairs < peerCount: // a third replica agrees with both, so the difference is too small to be sure of
+	case differingPairs < peerCount:
+		// There is no odd one out. For example, n1 differs from n2, but n3 can't be told apart from either. So the
+		// difference is too small to be sure of.
 		diff.Lags = true
-	case len(holdingMessages) == 1:
-		diff.Holder = slices.Collect(maps.Keys(holdingMessages))[0]
-	case len(missingMessages) == 1:
-		diff.Node = slices.Collect(maps.Keys(missingMessages))[0]
+	case len(nodesHolding) == 1:
+		diff.Holder = slices.Collect(maps.Keys(nodesHolding))[0]
+	case len(nodesMissing) == 1:
+		diff.Node = slices.Collect(maps.Keys(nodesMissing))[0]
 	}
 
 	// With interest retention, a server that was killed may keep unwanted messages. So the difference is certain only
@@ -290,34 +294,36 @@ func countDifferences(name string, samples []replicaSet, caveats countCaveats) [
 	return []replica.Difference{diff}
 }
 
-// isMissingMessagesOf reports whether, throughout the samples (oldest first), node's replica was missing messages that
-// peer's replica has. isCertain is true if neither lag nor message expiry can explain that.
+// isMissingMessagesOf reports whether node's replica of a stream is missing messages that peer's replica has. isCertain
+// is true if neither lag nor expiry can explain that.
 //
-// Healthy replicas of a busy stream hardly ever have the same counts. But they store and remove the same messages in
-// the same order, so whatever one replica has stored or removed by the first sample, the other has also stored or
-// removed by the last.
+// Replicas of a busy stream are polled at slightly different moments, so their counts hardly ever match. That is why
+// this takes several samples, oldest first. A healthy replica should by the last sample have done what its peer had
+// done by the first.
 func isMissingMessagesOf(node, peer string, samples []replicaSet, caveats countCaveats) (isMissing, isCertain bool) {
 	oldest, newest := samples[0], samples[len(samples)-1]
-	bothCurrent := slices.Contains(caveats.currentNodes, node) && slices.Contains(caveats.currentNodes, peer)
+	areBothCurrent := slices.Contains(caveats.currentNodes, node) && slices.Contains(caveats.currentNodes, peer)
 
-	// Is node stuck at a sequence that peer had already passed in the first sample?
+	// Case 1: messages are missing at the end. node hasn't moved at all, and peer was already further at the start.
 	if lastSeq := oldest[node].State.LastSeq; newest[node].State.LastSeq == lastSeq && lastSeq < oldest[peer].State.LastSeq {
-		return true, bothCurrent
+		return true, areBothCurrent
 	}
 
-	// Otherwise compare how many messages each has removed. node is missing messages if its lowest count exceeds peer's
-	// highest. That proves nothing if peer is still behind the last sequence that node had in the first sample.
-	minRemovedByNode, maxRemovedByPeer := removedCount(oldest[node]), uint64(0)
+	// Case 2: messages are missing further back. A replica with last sequence 100 and 90 messages has 10 absent.
+	// Healthy replicas remove the same messages, so node has lost some if it always has more absent than peer ever has.
+	minAbsentOnNode, maxAbsentOnPeer := absentCount(oldest[node]), uint64(0)
 	for _, s := range samples {
-		minRemovedByNode = min(minRemovedByNode, removedCount(s[node]))
-		maxRemovedByPeer = max(maxRemovedByPeer, removedCount(s[peer]))
+		minAbsentOnNode = min(minAbsentOnNode, absentCount(s[node]))
+		maxAbsentOnPeer = max(maxAbsentOnPeer, absentCount(s[peer]))
 	}
-	if minRemovedByNode <= maxRemovedByPeer || newest[peer].State.LastSeq < oldest[node].State.LastSeq {
+
+	// That says nothing if peer is so far behind that it still hasn't reached where node was at the start.
+	if minAbsentOnNode <= maxAbsentOnPeer || newest[peer].State.LastSeq < oldest[node].State.LastSeq {
 		return false, false
 	}
-	// The extra messages on peer may simply have expired. A maximum age removes only the oldest messages, and a
-	// replica's expiry timer can be a whole period late.
+	// peer's extra messages may have expired without being removed yet, because a replica's expiry timer can be a whole
+	// period late. With TTLs, that can be any message. With a maximum age, it can only be the oldest ones.
 	peerHasOlder := newest[peer].State.FirstSeq < oldest[node].State.FirstSeq
 	mayHoldExpired := caveats.hasTTL || (peerHasOlder && newest[peer].OldestAt.Before(caveats.expiredUntil))
-	return true, bothCurrent && !mayHoldExpired
+	return true, areBothCurrent && !mayHoldExpired
 }

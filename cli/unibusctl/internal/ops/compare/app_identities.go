@@ -35,10 +35,10 @@ func DescribeSplitIdentity(s appstream.SplitIdentity) string {
 		s.Stream, nodes.NameFirst(startSeqSettings, len(startSeqSettings)), splitIdentityHelp) // lists all the settings
 }
 
-// addSplitIdentities finds the account's streams whose replicas have different creation times, and sets SplitIdentity
+// markCreationTimeMismatches finds the account's streams whose replicas have different creation times, and sets SplitIdentity
 // in their entries of compared. nats-server identifies a stream by that time, so another stream that sources it may
 // copy its messages twice.
-func (c appComparer) addSplitIdentities(ctx context.Context, account bus.AppAccount, compared []AppComparison) {
+func (c appComparer) markCreationTimeMismatches(ctx context.Context, account bus.AppAccount, compared []AppComparison) {
 	splits, _ := appstream.SplitIdentities(ctx, c.survey, account) // the error is dropped, because the comparison itself reports an unresponsive server
 	for _, s := range splits {
 		if i := slices.IndexFunc(compared, func(a AppComparison) bool { return a.Stream == s.Stream }); i >= 0 {

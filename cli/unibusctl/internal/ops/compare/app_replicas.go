@@ -95,10 +95,10 @@ func compareApps(ctx context.Context, reach nodes.Reach, filter bus.AppStream) [
 	defer opsConn.Close()
 
 	c := appComparer{reach: reach, onlyStream: filter.Name, readSlots: make(chan struct{}, maxConcurrentCompares)}
-	if c.level, err = stream.ClusterLevel(ctx, stream.JetStream(opsConn)); err != nil {
+	if c.storageLevel, err = stream.ClusterLevel(ctx, stream.JetStream(opsConn)); err != nil {
 		return listingFailed(err)
 	}
-	if c.level < stream.Level9 { // application accounts can't be used below this storage format level
+	if c.storageLevel < stream.Level9 { // application accounts can't be used below this storage format level
 		return []AppComparison{}
 	}
 
@@ -136,11 +136,11 @@ func serverNames(ctx context.Context, ops *nats.Conn) ([]string, error) {
 
 // appComparer holds the state that the comparisons of all application accounts share.
 type appComparer struct {
-	reach      nodes.Reach
-	survey     sys.AppSurvey
-	level      stream.Level
-	onlyStream string        // the name of the one stream to compare, or ""
-	readSlots  chan struct{} // a semaphore that limits how many streams are read at once
+	reach        nodes.Reach
+	survey       sys.AppSurvey
+	storageLevel stream.Level
+	onlyStream   string        // the name of the one stream to compare, or ""
+	readSlots    chan struct{} // a semaphore that limits how many streams are read at once
 }
 
 // compareAccount compares the replicas of an account's streams, and returns the results sorted by stream name. An entry
@@ -167,6 +167,8 @@ func (c appComparer) compareAccount(ctx context.Context, account bus.AppAccountI
 		}
 	}
 
+	// Compare the streams, which fills in each one's result. Retry those without a clear result, unless a server is
+	// left out, as it would be from the retry too.
 	c.compareStreams(ctx, account.Name, streams)
 	if len(unresponsive) == 0 {
 		c.retryInconclusive(ctx, account, streams)
@@ -178,27 +180,31 @@ func (c appComparer) compareAccount(ctx context.Context, account bus.AppAccountI
 		}
 	}
 
-	// Also report streams whose replicas have different creation times.
-	if slices.ContainsFunc(results, func(c AppComparison) bool { return c.Replicas > 1 }) {
-		c.addSplitIdentities(ctx, account.Name, results)
+	// The replicas of a stream must also have the same creation time, by which nats-server identifies the stream. Mark
+	// the entries of results for which they don't.
+	if slices.ContainsFunc(results, func(result AppComparison) bool { return result.Replicas > 1 }) {
+		c.markCreationTimeMismatches(ctx, account.Name, results)
 	}
 
 	slices.SortFunc(results, func(x, y AppComparison) int { return cmp.Compare(x.Stream, y.Stream) })
 	return results
 }
 
-// retryInconclusive repeats the comparison of the streams that couldn't be read or had a lagging replica, and updates
-// them in place. Applications scale and recreate their streams, leaders change, and the login expires after some hours.
-// None of that should leave a healthy stream's state unknown. It gives up if a server stops responding.
+// retryInconclusive compares again the streams that couldn't be read, or had a lagging replica. The cause is often
+// temporary: a leader changed, our login expired, or an application scaled or recreated the stream.
+//
+// It updates the streams through their pointers, so the caller sees the new results. It gives up if a server stops
+// responding.
 func (c appComparer) retryInconclusive(ctx context.Context, account bus.AppAccountInfo, streams []*appStream) {
 	deadline := time.Now().Add(compareRetryTimeout)
 	for range maxCompareRetries {
-		streams = slices.DeleteFunc(slices.Clone(streams), (*appStream).isConclusive)
+		// Narrow the list down, on a copy, so that the caller's slice keeps all streams.
+		streams = slices.DeleteFunc(slices.Clone(streams), (*appStream).needsNoRetry)
 		if len(streams) == 0 || ctx.Err() != nil || time.Now().After(deadline) {
 			return
 		}
 
-		// List the replicas again, to see which streams have been deleted or recreated.
+		// List the replicas again, to see what has become of each stream.
 		replicasByNode, err := c.listReplicas(ctx, account.Name)
 		if err != nil || len(replicasByNode) < len(c.survey.Nodes) {
 			return
@@ -210,11 +216,14 @@ func (c appComparer) retryInconclusive(ctx context.Context, account bus.AppAccou
 			switch set := sets[s.name]; {
 			case len(set) == 0:
 				s.isDeleted = true
-			case set.replaces(s.listedReplicas): // the stream was deleted and recreated, so don't compare it again
+			case set.replaces(s.listedReplicas):
+				// The stream was deleted and recreated, which explains the failure. There is nothing left to compare,
+				// and wasReplaced keeps that from being reported as a problem.
 				*s = *newAppStream(account, s.name, set)
 				s.result.Why = "it was replaced meanwhile"
 				s.result.wasReplaced = true
 			default:
+				// Reset the stream's result, and start over with its current replicas.
 				*s = *newAppStream(account, s.name, set)
 				toRetry = append(toRetry, s)
 			}
@@ -247,9 +256,9 @@ type appStream struct {
 	isDeleted      bool // since it was listed
 }
 
-// isConclusive reports whether comparing s again would add nothing. A finding of corruption is final, because a retry
+// needsNoRetry reports whether comparing s again would add nothing. A finding of corruption is final, because a retry
 // that failed to read the stream would hide it.
-func (s *appStream) isConclusive() bool {
+func (s *appStream) needsNoRetry() bool {
 	return s.isDeleted || len(s.result.Damage()) > 0 || (!s.result.IsUnread() && !s.result.lags())
 }
 
@@ -301,14 +310,15 @@ func (c appComparer) compareStreams(ctx context.Context, account bus.AppAccount,
 		slices.DeleteFunc(streams, func(s *appStream) bool { return s.result.Compared == ByMessages }))
 }
 
-// logIn connects to an application account with the login that backups use. The result holds the connection or the
-// error.
+// logIn connects to an application account, to read its streams for a comparison. It uses the same login as backups.
+// The result holds either the connection or the error, so that the caller can pass both on.
 func (c appComparer) logIn(ctx context.Context, account bus.AppAccount) (login accountLogin) {
 	options := []nats.Option{nats.PingInterval(comparePingInterval)}
 
-	// Use the inbox prefix that is meant for comparisons. An older auth service rejects it, but below that level no
-	// stream is read anyway.
-	if c.level >= stream.Level10 {
+	// Receive the streams' messages under a special inbox prefix outside _INBOX, where a client that subscribes to
+	// _INBOX.> can't see them. Before storage format level 10, the auth service may reject that prefix, but then no
+	// messages are read anyway.
+	if c.storageLevel >= stream.Level10 {
 		options = append(options, nats.CustomInboxPrefix(bus.CheckInboxPrefix))
 	}
 	login.nc, login.err = dialToCompare(ctx, c.reach, func(r nodes.Reach, ctx context.Context) (*nats.Conn, error) {
@@ -334,7 +344,7 @@ func (c appComparer) compareMessages(ctx context.Context, login accountLogin, s 
 	if s.info, err = login.streamInfo(ctx, s.name); err != nil {
 		return err
 	}
-	if s.result.Why = reasonNotToRead(s.info.Config, s.consumers, s.consumerLimit, c.level); s.result.Why != "" {
+	if s.result.Why = reasonNotToRead(s.info.Config, s.consumers, s.consumerLimit, c.storageLevel); s.result.Why != "" {
 		return nil
 	}
 

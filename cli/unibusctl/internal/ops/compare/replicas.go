@@ -56,21 +56,22 @@ func checkUnibusStream(ctx context.Context, r nodes.Reach, nc *nats.Conn, name s
 	return replica.Check(ctx, nc, name, replica.CheckOptions{MayPull: true, OnProgress: r.OnCompared})
 }
 
-// Replicas compares the replicas of each of unibus's own streams, message by message. It reads the KV buckets and the
-// audit log with r.OpsSeed. It reads the messages and files of rooms with busSeed, the seed file of the membership
-// service's key for account BUS.
+// Replicas compares the replicas of each of unibus's own streams, message by message, and returns one result per
+// stream. It also marks the rooms that have lost messages on all nodes, which a comparison alone wouldn't show.
 //
-// It stops at the first stream that it can't read, and returns that error. The streams that it didn't finish are then
-// returned with an empty Nodes list. If a node times out on one stream but responded for others, that stream is
-// retried.
-func Replicas(ctx context.Context, r nodes.Reach, busSeed string) ([]replica.Comparison, error) {
-	opsConn, err := dialToCompare(ctx, r, nodes.Reach.DialOps)
+// It reads the KV buckets and the audit log with endpoints.OpsSeed. It reads the messages and files of rooms with
+// busSeed, the membership service's key file for the account BUS.
+//
+// It stops at the first stream that it can't read, and returns that error. Streams that it didn't finish then have an
+// empty Nodes list.
+func Replicas(ctx context.Context, endpoints nodes.Reach, busSeed string) ([]replica.Comparison, error) {
+	opsConn, err := dialToCompare(ctx, endpoints, nodes.Reach.DialOps)
 	if err != nil {
 		return nil, err
 	}
 	defer opsConn.Close()
 
-	roomsConn, err := dialRoomsToCompare(ctx, r, busSeed)
+	roomsConn, err := dialRoomsToCompare(ctx, endpoints, busSeed)
 	if err != nil {
 		return nil, err
 	}
@@ -105,12 +106,15 @@ func Replicas(ctx context.Context, r nodes.Reach, busSeed string) ([]replica.Com
 		slots <- struct{}{}
 		defer func() { <-slots }()
 
-		comparison, err := checkUnibusStream(ctx, r, j.nc, j.name)
+		comparison, err := checkUnibusStream(ctx, endpoints, j.nc, j.name)
 		if err != nil {
-			// If the stream's room was purged in the meantime, the result stays empty and is dropped below.
+			// A room that was purged in the meantime is no error. It gets a zero result, without a stream name, which
+			// is dropped below.
 			comparison = replica.Comparison{}
 			if err = ignoreIfPurged(err, j.name,
 				func() ([]bus.Room, error) { return rescue.UnpurgedRooms(ctx, opsConn) }); err != nil {
+				// Any other failure stops the run. The stream gets a result with its name, but no nodes, which shows it
+				// as unfinished.
 				if bus.CodeOf(err) == bus.NotFound {
 					err = bus.E(bus.NotFound, "%w", err).WithHint("%s", bus.ShellLiteral(lostStreamHint(j.name)))
 				}
@@ -121,21 +125,23 @@ func Replicas(ctx context.Context, r nodes.Reach, busSeed string) ([]replica.Com
 		return comparison, nil
 	})
 
-	// Retry streams one at a time if a running node timed out on them. A failed retry leaves the first result in place.
+	// If a node timed out on a stream but responded for others, it may just have been busy. Retry such streams one at a
+	// time. A failed retry leaves the first result in place.
 	retryDeadline := time.Now().Add(compareRetryTimeout)
 	for _, i := range comparisonsToRetry(results) {
 		for try := 0; try < maxCompareRetries && len(results[i].Missing) > 0 && time.Now().Before(retryDeadline); try++ {
-			if retried, err := checkUnibusStream(ctx, r, jobs[i].nc, jobs[i].name); err == nil {
+			if retried, err := checkUnibusStream(ctx, endpoints, jobs[i].nc, jobs[i].name); err == nil {
 				results[i] = retried
 			}
 		}
 	}
 
+	// Drop the results of purged rooms.
 	results = slices.DeleteFunc(results, func(c replica.Comparison) bool { return c.Stream == "" })
 	if ctx.Err() != nil {
 		return results, context.Cause(ctx)
 	}
-	return results, findLosses(ctx, opsConn, roomsConn, results)
+	return results, markMessagesLostEverywhere(ctx, opsConn, roomsConn, results)
 }
 
 // Stream compares the replicas of one of unibus's own streams, message by message. busSeed is the seed file of the key
@@ -204,33 +210,37 @@ func lostStreamHint(name string) string {
 // allSameLine is the status line for a comparison that covered every stream and found no difference.
 const allSameLine = "OK: all nodes have the same data in %d streams"
 
-// EvaluateReplicas summarizes the results and the error from Replicas as a Nagios exit code and status line, which
-// reports the most serious finding. err is critical only if it shows that a stream is lost. A node that merely timed
-// out isn't treated as corrupt: WithUnread reports the streams that weren't read.
+// EvaluateReplicas turns the results and the error from Replicas into a Nagios exit code and status line, which reports
+// the most serious finding. A node that merely timed out isn't treated as corrupt.
 func EvaluateReplicas(comparisons []replica.Comparison, err error) term.CheckResult {
+	// Sort the findings into three kinds. Damage means that replicas really differ. A loss is messages that no replica
+	// has. A lag is a difference that may just be a slow replica.
 	damageByNode := map[string]int{}
 	unattributedDamage := "" // a difference for which it isn't clear which replica is wrong
 	var losses []string
 	var lags []replica.Difference
-	for _, c := range comparisons {
-		if c.Lost != "" {
-			losses = append(losses, c.Lost)
+	for _, comparison := range comparisons {
+		if comparison.Lost != "" {
+			losses = append(losses, comparison.Lost)
 		}
-		for _, d := range c.Differences {
-			if d.Lags {
-				lags = append(lags, d)
+		for _, diff := range comparison.Differences {
+			if diff.Lags {
+				lags = append(lags, diff)
 				continue
 			}
-			if d.Node == "" {
-				unattributedDamage = c.Stream + ": " + d.Found
+			if diff.Node == "" {
+				unattributedDamage = comparison.Stream + ": " + diff.Found
 			}
-			damageByNode[d.Node]++
+			damageByNode[diff.Node]++
 		}
 	}
 
+	// Report the most serious kind first.
 	firstNode := func(byNode map[string]int) string { return slices.Sorted(maps.Keys(byNode))[0] }
 	switch {
 	case unattributedDamage != "":
+		// We can't tell which replica is right. This message has been reworded: a terminal gets the first text, and
+		// scripts keep the second.
 		return term.NewCheckResult(term.Critical, wording.Reworded(
 			"CRITICAL: do not empty any node, because it may have the last copy; make a backup now: %s",
 			"CRITICAL: empty no node, because it may have the last copy; make a backup now: %s", unattributedDamage))
@@ -241,14 +251,15 @@ func EvaluateReplicas(comparisons []replica.Comparison, err error) term.CheckRes
 				strings.Join(slices.Sorted(maps.Keys(damageByNode)), " and ")),
 		}
 	case len(damageByNode) == 1:
+		// bus.Command quotes the node's name, because the line ends in a command to paste.
 		return term.CheckResult{
 			Code: int(term.Critical),
 			Line: bus.Command("CRITICAL: %s is damaged; fix: unibusctl cluster refill %[1]s", firstNode(damageByNode)),
 		}
-	case len(losses) > 0:
+	case len(losses) > 0: // messages are lost on all nodes; show the first three losses
 		return term.CheckResult{Code: int(term.Critical), Line: "CRITICAL: " + strings.Join(losses[:min(len(losses), 3)],
 			"; ") + "; keep the backups from before: only they have these messages"}
-	case bus.CodeOf(err) == bus.NotFound:
+	case bus.CodeOf(err) == bus.NotFound: // a whole stream no longer exists
 		line := "CRITICAL: " + err.Error()
 		if e := new(bus.Error); errors.As(err, &e) && e.Hint != "" {
 			line += "; next: " + e.Hint

@@ -104,7 +104,7 @@ func soleHolder(samples []replicaSet) string {
 		// keptAsMuch reports whether another node, in either sample, had removed no more messages than the holder has
 		// now.
 		keptAsMuch := func(node string) bool {
-			return node != holder && min(removedCount(oldest[node]), removedCount(newest[node])) <= removedCount(holderReplica)
+			return node != holder && min(absentCount(oldest[node]), absentCount(newest[node])) <= absentCount(holderReplica)
 		}
 		if holderReplica.State.Messages > 0 && !slices.ContainsFunc(newest.nodes(), keptAsMuch) {
 			return holder
@@ -136,7 +136,7 @@ func mayBeRightlyRemoved(set replicaSet, holder string, rules appstream.Removal)
 			// The peer is complete if the only extra messages are older than its first message, as after a purge.
 			// Retention is empty if no server reported the stream's rules.
 			olderMessages := peer.State.FirstSeq - min(holderReplica.State.FirstSeq, peer.State.FirstSeq)
-			peerMayBeComplete = rules.Retention != "" && removedCount(peer) <= removedCount(holderReplica)+olderMessages
+			peerMayBeComplete = rules.Retention != "" && absentCount(peer) <= absentCount(holderReplica)+olderMessages
 		}
 
 		if peerMayBeComplete {

@@ -77,7 +77,7 @@ func (d *deployment) checkCAsAreCurrent(dir pki.Dir) error {
 	// Undone finds the changes that an outdated directory would undo. The stages of a CA rotation check their own
 	// order, so treat every recorded item as seen. That leaves only a return to a former CA to reject.
 	d.seen = applied.SeenOf(d.record.Items)
-	if undone := d.record.Undone(wanted, d.seen); len(undone) > 0 {
+	if undone := d.record.WouldUndo(wanted, d.seen); len(undone) > 0 {
 		return d.undoError(undone)
 	}
 	return nil

@@ -108,7 +108,7 @@ func (d *deployment) checkNoUnseenChanges(sources Sources) error {
 	if sources.Bin != "" { // --bin was given
 		explicitKinds = append(explicitKinds, applied.Program)
 	}
-	if undone := d.record.Undone(d.wantedItems, d.seen, explicitKinds...); len(undone) > 0 {
+	if undone := d.record.WouldUndo(d.wantedItems, d.seen, explicitKinds...); len(undone) > 0 {
 		return d.undoError(undone)
 	}
 
