@@ -173,20 +173,20 @@ type Plan struct {
 // planner builds a Plan. Its maps hold the state that the cluster will have after the steps planned so far.
 type planner struct {
 	State
-	file             File
-	opts             Options
-	users            map[bus.Handle]bus.UserInfo // users by username; for a reused username, its current owner
-	existingUsers    map[bus.Handle]bus.UserInfo // users who existed before this run, excluding revoked ones
-	handlesByKey     map[bus.UserKey]bus.Handle  // usernames of all users, including revoked ones
-	choseOwnUsername map[bus.Handle]bool         // users who chose their username themselves, with any of their keys
-	wasInvited       map[bus.Handle]bool         // users who joined with an invite made for their username
-	keptInvites      []bus.InviteInfo            // the open personal invites that the plan doesn't withdraw
-	invitedRooms     hostInvites
-	rooms            map[bus.RoomID]bus.RoomDetail
-	roles            map[bus.RoomID]map[bus.Handle]bus.RoomRole
-	lacksAccess      map[bus.Handle]bool // users without access
-	isAdmin          map[bus.Handle]bool // admins
-	hasExpiry        map[bus.Handle]bool // users whose access expires
+	file                    File
+	opts                    Options
+	users                   map[bus.Handle]bus.UserInfo // users by username; for a reused username, its current owner
+	existingUsers           map[bus.Handle]bus.UserInfo // users who existed before this run, excluding revoked ones
+	handlesByKey            map[bus.UserKey]bus.Handle  // usernames of all users, including revoked ones
+	choseNameWithOpenInvite map[bus.Handle]bool         // users who chose their username themselves, with any of their keys
+	wasInvited              map[bus.Handle]bool         // users who joined with an invite made for their username
+	keptInvites             []bus.InviteInfo            // the open personal invites that the plan doesn't withdraw
+	invitedRooms            hostInvites
+	rooms                   map[bus.RoomID]bus.RoomDetail
+	roles                   map[bus.RoomID]map[bus.Handle]bus.RoomRole
+	lacksAccess             map[bus.Handle]bool // users without access
+	isAdmin                 map[bus.Handle]bool // admins
+	hasExpiry               map[bus.Handle]bool // users whose access expires
 	// keepsOpenInvite has an entry for the username of each open personal invite. It is true if the plan keeps the
 	// invite, and false if the plan withdraws it.
 	keepsOpenInvite map[bus.Handle]bool
@@ -246,7 +246,7 @@ const (
 	phaseUsers
 	phaseRooms
 	phaseMembers
-	phaseHooks
+	phaseAttachments
 	phaseInvites
 	phaseRevokeSelf // the caller needs their permissions for all other steps
 	phaseResign     // the caller needs the admin role for the steps of phaseRevokeSelf
@@ -321,32 +321,32 @@ func MakePlan(f File, s State, o Options) (Plan, error) {
 // newPlanner returns a planner that has indexed the users and rooms in s, and has planned nothing yet.
 func newPlanner(f File, s State, o Options) *planner {
 	p := &planner{
-		reworded:           map[string]string{},
-		State:              s,
-		file:               f,
-		opts:               o,
-		plannedSSO:         s.SSO,
-		users:              map[bus.Handle]bus.UserInfo{},
-		existingUsers:      map[bus.Handle]bus.UserInfo{},
-		handlesByKey:       map[bus.UserKey]bus.Handle{},
-		choseOwnUsername:   map[bus.Handle]bool{},
-		wasInvited:         map[bus.Handle]bool{},
-		changedSnapshots:   map[bus.Handle]userSnapshot{},
-		losesSomeAccess:    map[bus.Handle]bool{},
-		invitedRooms:       s.hostInvites(),
-		rooms:              map[bus.RoomID]bus.RoomDetail{},
-		roles:              map[bus.RoomID]map[bus.Handle]bus.RoomRole{},
-		lacksAccess:        map[bus.Handle]bool{},
-		isAdmin:            map[bus.Handle]bool{},
-		hasExpiry:          map[bus.Handle]bool{},
-		keepsOpenInvite:    map[bus.Handle]bool{},
-		checkedAccounts:    map[bus.AppAccount]bool{},
-		ownershipReported:  map[bus.Handle]bool{},
-		memberIndex:        map[bus.RoomID]map[bus.Handle]int{},
-		topics:             map[string]*bus.TopicPermissions{},
-		lastMembers:        map[bus.RoomID]map[bus.Handle]bus.MemberInfo{},
-		keyCreatedAt:       map[bus.UserKey]time.Time{},
-		getsDefaultAccount: map[bus.Handle]bool{},
+		reworded:                map[string]string{},
+		State:                   s,
+		file:                    f,
+		opts:                    o,
+		plannedSSO:              s.SSO,
+		users:                   map[bus.Handle]bus.UserInfo{},
+		existingUsers:           map[bus.Handle]bus.UserInfo{},
+		handlesByKey:            map[bus.UserKey]bus.Handle{},
+		choseNameWithOpenInvite: map[bus.Handle]bool{},
+		wasInvited:              map[bus.Handle]bool{},
+		changedSnapshots:        map[bus.Handle]userSnapshot{},
+		losesSomeAccess:         map[bus.Handle]bool{},
+		invitedRooms:            s.hostInvites(),
+		rooms:                   map[bus.RoomID]bus.RoomDetail{},
+		roles:                   map[bus.RoomID]map[bus.Handle]bus.RoomRole{},
+		lacksAccess:             map[bus.Handle]bool{},
+		isAdmin:                 map[bus.Handle]bool{},
+		hasExpiry:               map[bus.Handle]bool{},
+		keepsOpenInvite:         map[bus.Handle]bool{},
+		checkedAccounts:         map[bus.AppAccount]bool{},
+		ownershipReported:       map[bus.Handle]bool{},
+		memberIndex:             map[bus.RoomID]map[bus.Handle]int{},
+		topics:                  map[string]*bus.TopicPermissions{},
+		lastMembers:             map[bus.RoomID]map[bus.Handle]bus.MemberInfo{},
+		keyCreatedAt:            map[bus.UserKey]time.Time{},
+		getsDefaultAccount:      map[bus.Handle]bool{},
 	}
 
 	// A revoked user's name can be reused, so prefer the user who isn't revoked.
@@ -393,7 +393,7 @@ func runPlanner(f File, s State, o Options) *planner {
 		switch {
 		case invite.UsedBy == nil: // not used yet
 		case invite.Handle == "":
-			p.choseOwnUsername[p.handlesByKey[*invite.UsedBy]] = true
+			p.choseNameWithOpenInvite[p.handlesByKey[*invite.UsedBy]] = true
 		default:
 			p.wasInvited[p.handlesByKey[*invite.UsedBy]] = true
 		}
@@ -500,9 +500,9 @@ func (p *planner) blockApply(why *bus.Error) {
 	}
 }
 
-// requireStorageLevel records a problem, and returns false, if the cluster's storage format level is known to be below
+// checkStorageLevel records a problem, and returns false, if the cluster's storage format level is known to be below
 // required. feature says what needs that level.
-func (p *planner) requireStorageLevel(required stream.Level, feature string) bool {
+func (p *planner) checkStorageLevel(required stream.Level, feature string) bool {
 	if p.Level == 0 || p.Level >= required {
 		return true
 	}
@@ -580,8 +580,8 @@ func (p *planner) revokePhaseFor(username bus.Handle) phase {
 	return phaseRevoke
 }
 
-// resignPhaseFor is like revokePhaseFor, for a step after which the user is no longer an active admin.
-func (p *planner) resignPhaseFor(username bus.Handle) phase {
+// demotionPhaseFor is like revokePhaseFor, for a step after which the user is no longer an active admin.
+func (p *planner) demotionPhaseFor(username bus.Handle) phase {
 	if ph := p.revokePhaseFor(username); ph != phaseRevokeSelf {
 		return ph
 	}

@@ -249,14 +249,14 @@ func (p *planner) onlyLimitsGroupGrant(username bus.Handle, current, want bus.Gr
 func (p *planner) checkGrantStorable(key grantKey, want bus.GrantInfo) {
 	p.requireLevelForPermissions(want.AccountRights, string(key.user))
 	if want.MaxConnections != 0 {
-		p.requireStorageLevel(stream.Level10, "max_connections of "+string(key.user))
+		p.checkStorageLevel(stream.Level10, "max_connections of "+string(key.user))
 	}
 
 	next := want.Afterwards
 	if next == nil {
 		return
 	}
-	if p.requireStorageLevel(stream.Level10, "then in the grant of "+string(key.user)) {
+	if p.checkStorageLevel(stream.Level10, "then in the grant of "+string(key.user)) {
 		p.requireLevelForPermissions(next.AccountRights, string(key.user))
 	}
 	if next.Includes(want.AccountRights) && next.MaxConnections.Includes(want.MaxConnections) {
@@ -269,9 +269,9 @@ func (p *planner) checkGrantStorable(key grantKey, want bus.GrantInfo) {
 func (p *planner) requireLevelForPermissions(permissions bus.AccountRights, holder string) {
 	switch {
 	case permissions.HasReadStreamPreset():
-		p.requireStorageLevel(stream.Level12, "read-only access or the read-stream preset in the grant of "+holder)
+		p.checkStorageLevel(stream.Level12, "read-only access or the read-stream preset in the grant of "+holder)
 	case permissions.IsExtended():
-		p.requireStorageLevel(stream.Level10, "a preset, responses, a private inbox, a queue group or {handle} in the grant of "+holder)
+		p.checkStorageLevel(stream.Level10, "a preset, responses, a private inbox, a queue group or {handle} in the grant of "+holder)
 	}
 }
 

@@ -14,8 +14,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
-// accessAfterJoin returns how long an invited user's access lasts after joining, or 0 if u does not set expires_after.
-func accessAfterJoin(u User) (time.Duration, error) {
+// parseExpiresAfter returns how long an invited user's access lasts after joining, or 0 if u does not set expires_after.
+func parseExpiresAfter(u User) (time.Duration, error) {
 	switch {
 	case u.ExpiresAfter == "":
 		return 0, nil
@@ -91,7 +91,7 @@ func (p *planner) inviteContradictsFile(invite bus.InviteInfo) bool {
 
 	// Compare how long the access lasts, where the file specifies that. Parse errors are reported elsewhere. One form
 	// is a duration after joining, which the invite stores in Access, in seconds.
-	if accessDuration, _ := accessAfterJoin(entry); accessDuration != 0 &&
+	if accessDuration, _ := parseExpiresAfter(entry); accessDuration != 0 &&
 		accessDuration != time.Duration(invite.Access)*time.Second {
 		return true
 	}
@@ -138,7 +138,7 @@ func (p *planner) planInvite(username bus.Handle, want User) {
 	}
 
 	invite := bus.NewInvite{Role: cmp.Or(want.Role, bus.Member), Handle: username, TTL: inviteTTL, Until: expiry}
-	invite.Access, _ = accessAfterJoin(want) // planUser reports the error
+	invite.Access, _ = parseExpiresAfter(want) // planUser reports the error
 	for _, id := range slices.Sorted(maps.Keys(p.file.Rooms)) {
 		m, err := parseMembership(p.file.Rooms[id].Members[username])
 		if _, exists := p.rooms[id]; err == nil && exists && m.permanentRole() != "" && len(invite.Rooms) < bus.MaxInvitedRooms {

@@ -111,7 +111,7 @@ func (p *planner) planReusableInvite(entryIndex int, want bus.NewInvite, existin
 		p.addNote("%s is not created: the access of its hosts ended at %s", label, want.Until.Format(time.RFC3339))
 		return
 	}
-	if !p.requireStorageLevel(stream.Level8, label) || !p.checkInviteTargets(entryIndex, label, want) {
+	if !p.checkStorageLevel(stream.Level8, label) || !p.checkInviteTargets(entryIndex, label, want) {
 		return
 	}
 	for _, granted := range want.Accounts {

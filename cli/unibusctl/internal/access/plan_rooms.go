@@ -202,7 +202,7 @@ func (p *planner) planNewRoom(roomID bus.RoomID, owner bus.Handle, want Room) bu
 	// are created at once.
 	conflictKey := string(roomID)
 	if want.Durable {
-		conflictKey = p.nextStreamKey()
+		conflictKey = p.nextThrottleKey()
 	}
 	p.addStep(phaseRooms, conflictKey, fmt.Sprintf("make room %s, owned by %s", roomID, owner), "",
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.CreateRoom(ctx, request) })
@@ -227,8 +227,8 @@ func (p *planner) planNewRoom(roomID bus.RoomID, owner bus.Handle, want Room) bu
 	return room
 }
 
-// nextStreamKey returns a Step.ConflictKey for a new stream, so that only a few streams are created at a time.
-func (p *planner) nextStreamKey() string {
+// nextThrottleKey returns a Step.ConflictKey for a new stream, so that only a few streams are created at a time.
+func (p *planner) nextThrottleKey() string {
 	p.newStreams++
 	return fmt.Sprint("stream ", p.newStreams%admin.MaxConcurrentStreamChanges)
 }
@@ -244,8 +244,8 @@ func (p *planner) planMakeDurable(room bus.RoomDetail, want Room) bus.RoomDetail
 	}
 	p.reservedBytes += retention.WithDefaults().MaxBytes // the disk space that the plan's new streams need on each node
 
-	// nextStreamKey limits how many streams are created at a time.
-	p.addStep(phaseRooms, p.nextStreamKey(), fmt.Sprintf("make room %s durable, for good", roomID), "",
+	// nextThrottleKey limits how many streams are created at a time.
+	p.addStep(phaseRooms, p.nextThrottleKey(), fmt.Sprintf("make room %s durable, for good", roomID), "",
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.PatchRoom(ctx, roomID, patch)
 		})

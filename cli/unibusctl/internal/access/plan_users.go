@@ -22,7 +22,7 @@ func (p *planner) planEndAccess(
 	username bus.Handle, verb string, status bus.Status, do func(a admin.Admin, ctx context.Context, user string) (bus.Change, error),
 ) {
 	p.lacksAccess[username] = true
-	p.addStep(p.resignPhaseFor(username), username, verb+" "+string(username), bus.Command("unibusctl user %s %s", verb, username),
+	p.addStep(p.demotionPhaseFor(username), username, verb+" "+string(username), bus.Command("unibusctl user %s %s", verb, username),
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return do(a, ctx, string(username)) })
 
 	// Simulate the step, so that the plan can show its side effects.
@@ -33,20 +33,25 @@ func (p *planner) planSuspend(username bus.Handle) {
 	p.planEndAccess(username, "suspend", bus.Suspended, admin.Admin.SuspendUser)
 }
 
-// verifyUserIdentity reports whether the file may grant permissions to the user who currently has this username. If
-// not, it records a problem, once for each user.
+// verifyUserIdentity reports whether the access file may give permissions to the user who currently has this username.
+// If not, it records a problem, once for each user.
 //
-// Anyone could join first under the name of an expected user, with an open invite or by signing in. So the file must
-// list the key of a user who chose their own name.
+// The risk is that the file means Alice, but a stranger has joined first and picked the name "alice". So for a user who
+// chose their own name, the file must also list their key.
 func (p *planner) verifyUserIdentity(username bus.Handle) bool {
 	want, isInFile := p.file.Users[username]
 	existing, exists := p.existingUsers[username]
-	choseAtSignIn := existing.Kind().UsesSSO() && !p.wasInvited[username]
-	choseUsername := p.choseOwnUsername[username] || choseAtSignIn
 
-	// existing.Invite is set for a host that joined with a reusable invite. Such a host needs its key in the file even
-	// if only a room lists it, because anybody with the invite's token could get that username.
-	needsKey := existing.Invite != "" || (isInFile && choseUsername)
+	// A user can choose their name at a first single sign-on, or with an invite that names nobody.
+	choseNameAtSignIn := existing.Kind().UsesSSO() && !p.wasInvited[username]
+	isSelfChosenName := p.choseNameWithOpenInvite[username] || choseNameAtSignIn
+
+	// Such a user needs a key if the file has an entry for them. A host that joined with a reusable invite
+	// (existing.Invite) needs one even if only a room lists it, because anybody with the invite's token could get that
+	// username.
+	needsKey := existing.Invite != "" || (isInFile && isSelfChosenName)
+
+	// It is enough that the file has a key. Whether that key matches is checked when the user's entry is planned.
 	if !exists || !needsKey || want.Key != "" {
 		return true
 	}
@@ -58,7 +63,7 @@ func (p *planner) verifyUserIdentity(username bus.Handle) bool {
 			remedy = fmt.Sprintf("write %s: {key: KEY, machine: true} under users", username)
 		}
 		reason := "chose this username themselves when joining"
-		if choseAtSignIn {
+		if choseNameAtSignIn {
 			reason = "uses single sign-on, where anybody can choose an unused username"
 		}
 		p.addProblem("%s %s, and the file has no key to verify the user: %s (%s)",
@@ -67,22 +72,26 @@ func (p *planner) verifyUserIdentity(username bus.Handle) bool {
 	return false
 }
 
-// planUser plans the steps that make a user match their entry in the file: creating or revoking the user, and changing
-// their role, quota, expiry and status. Invites are planned separately.
+// planUser plans the steps that make a user match their entry in the access file: creating or revoking the user, and
+// changing their role, quota, expiry and status. Invites are planned separately.
+//
+// A mistake in the entry is recorded as a problem, which blocks the whole plan. planUser goes on after most of them, so
+// that one run reports as many as possible. It returns early only if the rest would make no sense.
 func (p *planner) planUser(username bus.Handle, want User) {
-	// Validate the entry.
+	// Validate the entry: first the username, role and status.
 	if _, err := bus.ParseHandle(string(username)); err != nil {
 		p.addProblem("%v", err)
 		return
 	}
 
-	// ownRole is the role in the user's own record, ignoring one that a single sign-on group gives.
+	// Fill in the default role. ownRole is the role in the user's own record, ignoring one that a single sign-on group
+	// gives.
 	want.Role = p.wantedRole(username, want, ownRole(p.users[username]))
 	if _, err := bus.ParseRole(string(want.Role)); err != nil {
 		p.addProblem("%s: %v", username, err)
 	}
 	if want.Role == bus.Auditor {
-		p.requireStorageLevel(stream.Level9, "the auditor "+string(username))
+		p.checkStorageLevel(stream.Level9, "the auditor "+string(username))
 	}
 	switch want.Status {
 	case "", bus.Active, bus.Suspended, bus.Revoked:
@@ -90,6 +99,8 @@ func (p *planner) planUser(username bus.Handle, want User) {
 		p.addProblem("%s: status must be active, suspended or revoked, not %.40q", username, want.Status)
 	}
 
+	// Validate the expiry and the quota. expires_after is a duration that counts from joining, and only an invite uses
+	// its value.
 	expiry, err := parseExpiry(want.Expires)
 	if err != nil {
 		p.addProblem("%s: %v", username, err)
@@ -97,7 +108,7 @@ func (p *planner) planUser(username bus.Handle, want User) {
 	}
 
 	current, exists := p.users[username]
-	if _, err := accessAfterJoin(want); err != nil {
+	if _, err := parseExpiresAfter(want); err != nil {
 		p.addProblem("%s: %v", username, err)
 	} else if want.ExpiresAfter != "" && want.Key != "" && !exists {
 		p.addProblem("%s: expires_after is for an invite only; for a user with a key, write expires: TIME", username)
@@ -119,7 +130,7 @@ func (p *planner) planUser(username bus.Handle, want User) {
 		return
 	}
 
-	// Check that the entry and the cluster mean the same person, or create the user.
+	// Parse the entry's key, if it has one.
 	var key bus.UserKey
 	if want.Key != "" {
 		if key, err = bus.ParseUserKey(want.Key); err != nil {
@@ -127,6 +138,8 @@ func (p *planner) planUser(username bus.Handle, want User) {
 			return
 		}
 	}
+
+	// For an existing user, check that the entry means the same person. Otherwise add the step that creates the user.
 	switch {
 	case exists && current.Status == bus.Revoked:
 		p.addProblem("%s is revoked permanently; to record that, write %s: {status: revoked}", username, username)
@@ -145,7 +158,7 @@ func (p *planner) planUser(username bus.Handle, want User) {
 		return
 	case !exists:
 		if !p.planNewUser(username, key, want, expiry) {
-			return
+			return // invalid, or the user has yet to join with an invite
 		}
 		current = p.users[username]
 	}
@@ -153,12 +166,12 @@ func (p *planner) planUser(username bus.Handle, want User) {
 	// Refer to the user by key. The services find a key faster than a username, and it stays with its user.
 	nkey := current.SignPub.NKey()
 
-	// Plan the role.
+	// Plan the role. A demotion runs early, with the revocations, unless it is the caller's own, which must come last.
 	if want.Role != ownRole(current) {
 		stepPhase := phaseUsers
 		switch {
 		case ownRole(current).Includes(want.Role): // a demotion
-			stepPhase = p.resignPhaseFor(username)
+			stepPhase = p.demotionPhaseFor(username)
 		case want.Key == "": // a promotion needs the key, to be sure who gets it
 			p.addProblem("%s exists already, and a name makes nobody an %s without a matching public key: add their key to the entry (%s)",
 				username, want.Role,
@@ -172,19 +185,23 @@ func (p *planner) planUser(username bus.Handle, want User) {
 			func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 				return a.PatchUser(ctx, nkey, bus.UserPatch{Role: &want.Role})
 			})
-		p.lastStep().Headline = description.Reworded
-		p.setLastStepWidens(!ownRole(current).Includes(want.Role))
-		p.recordEffectOn(username, subjectRole, func(u *userSnapshot) {
-			u.User.Role = want.Role
-			u.User.RoleGroup = ""
-			applyGroupRole(&u.User, *cmp.Or(u.newSSO, &p.SSO))
+		p.lastStep().Headline = description.Reworded               // for a terminal; scripts get description.Released
+		p.setLastStepWidens(!ownRole(current).Includes(want.Role)) // a promotion widens access
+
+		// Simulate the step. The user may still get a role from a group, under the single sign-on settings that apply
+		// by then: those from an earlier step (newSSO), or else the present ones.
+		p.recordEffectOn(username, subjectRole, func(snapshot *userSnapshot) {
+			snapshot.User.Role = want.Role
+			snapshot.User.RoleGroup = ""
+			applyGroupRole(&snapshot.User, *cmp.Or(snapshot.newSSO, &p.SSO))
 		})
 	}
 
+	// Plan the other settings.
 	p.planQuota(current, want)
 	p.planMachine(current, want)
 	p.planDisabledKey(current, want)
-	if want.Expires != "" && !p.planExpiry(username, current, want, expiry) {
+	if want.Expires != "" && !p.planExpiry(username, current, want, expiry) { // false means that the status is settled too, or can't be planned
 		return
 	}
 
@@ -257,11 +274,13 @@ func (p *planner) planQuota(current bus.UserInfo, want User) {
 	p.setHeadline("set the quota multiplier of %s to %d", username, budget) // the wording for terminals
 }
 
-// planMachine adds a step that marks a user as a machine or as a person, if that differs from the file.
+// planMachine adds a step that marks a user as a machine or as a person, if the access file differs from the cluster in
+// that.
 func (p *planner) planMachine(current bus.UserInfo, want User) {
-	// stated is false if the file's format is too old to mention the setting, which then stays unchanged.
-	isMachine, stated := settingOrDefault(p.file, want.Machine, false)
-	if !stated || isMachine == current.Machine {
+	// In the oldest file format, leaving the setting out means "unchanged", and isStated is false. In later ones it
+	// means "person".
+	isMachine, isStated := settingOrDefault(p.file, want.Machine, false)
+	if !isStated || isMachine == current.Machine {
 		return
 	}
 
@@ -270,14 +289,16 @@ func (p *planner) planMachine(current bus.UserInfo, want User) {
 		description = fmt.Sprintf("mark %s as a machine", current.Handle)
 	}
 
-	// A person can't keep the login tokens that an admin has created. If any end, the step counts as a revocation.
+	// A person can't keep the login tokens that an admin has created. So if marking the user as a person ends any, the
+	// step counts as a revocation and runs early.
 	edit := func(u *userSnapshot) { u.User.Machine = isMachine }
 	stepPhase := phaseUsers
 	if countCredentials(p.consequencesOf(current.Handle, edit).Ended) > 0 {
 		stepPhase = p.revokePhaseFor(current.Handle)
 	}
 
-	// The command confirms a revocation, so it is only needed for the change to a person.
+	// The command is shown only if a revocation isn't confirmed by all nodes, for the admin to repeat it. Only the
+	// change to a person can be a revocation, so it always says --machine=false.
 	p.addStep(stepPhase, current.Handle, description, bus.Command("unibusctl user set %s --machine=false", current.Handle),
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.PatchUser(ctx, current.SignPub.NKey(), bus.UserPatch{Machine: &isMachine})
@@ -285,8 +306,9 @@ func (p *planner) planMachine(current bus.UserInfo, want User) {
 	p.recordEffectOn(current.Handle, subjectLogin, edit)
 }
 
-// planDisabledKey adds a step that disables a machine user's key, if the file asks for that. It records a problem if
-// the key can't be disabled, or if the file tries to enable it again, which is impossible.
+// planDisabledKey handles key_disabled in a user's entry in the access file. A machine user with a disabled key can no
+// longer log in with that key, only with tokens. Disabling is permanent. The function adds the step that does it, or
+// records why the entry is invalid.
 func (p *planner) planDisabledKey(current bus.UserInfo, want User) {
 	username := current.Handle
 	wantsDisabled := want.KeyDisabled != nil && *want.KeyDisabled
@@ -297,20 +319,24 @@ func (p *planner) planDisabledKey(current bus.UserInfo, want User) {
 		isMachine = current.Machine
 	}
 
+	// Every case but the last adds no step.
 	switch {
-	case (wantsDisabled || current.KeyDisabled) && want.Role == bus.Admin:
+	case (wantsDisabled || current.KeyDisabled) && want.Role == bus.Admin: // an admin's key is, or would be, disabled
 		p.addProblem("%s can't be an admin and have a disabled key, because an admin needs a key to use the API", username)
-	case current.KeyDisabled && want.KeyDisabled != nil && !wantsDisabled:
+	case current.KeyDisabled && want.KeyDisabled != nil && !wantsDisabled: // the file explicitly says "key_disabled: false"
 		p.addProblem("the key of %s is disabled permanently; remove key_disabled: false, or give the user a new key: %s", username,
 			bus.Command("unibusctl credential create %s --replace", username))
-	case current.KeyDisabled || !wantsDisabled: // nothing to change
+	case current.KeyDisabled || !wantsDisabled: // already disabled, or not asked for
+	// From here on, the file asks to disable a working key.
 	case !isMachine || current.Kind().UsesSSO():
 		p.addProblem("%s: key_disabled is only for a user with machine: true who doesn't use single sign-on", username)
 	case username == p.Caller:
 		p.addProblem("%s: you can't disable the key with which you are applying this file; ask another admin to apply it", username)
-	case p.requireStorageLevel(stream.Level12, "key_disabled of "+string(username)): // otherwise it has recorded a problem
-		stepPhase := phaseUsers // a new machine's key must be disabled before the machine gets any access
-		if _, exists := p.existingUsers[username]; exists {
+	// Disable the key, provided that the cluster's storage format supports that. If it doesn't, checkStorageLevel
+	// records the problem.
+	case p.checkStorageLevel(stream.Level12, "key_disabled of "+string(username)):
+		stepPhase := phaseUsers                             // a new machine's key must be disabled before the machine gets any access
+		if _, exists := p.existingUsers[username]; exists { // for an existing user, this takes access away
 			stepPhase = p.revokePhaseFor(username)
 		}
 		p.addStep(stepPhase, username, "disable the key of "+string(username), bus.Command("unibusctl user set %s --no-key", username),
@@ -322,30 +348,35 @@ func (p *planner) planDisabledKey(current bus.UserInfo, want User) {
 	}
 }
 
-// planNewUser adds the step that creates a user with the given key and expiry, and records the user in the planner. It
-// returns false if the user cannot be added, or will be added by an invite instead.
+// planNewUser adds the step that creates a user with the given key, and returns true. It returns false if the user
+// cannot be added, or has no key in the access file and so gets an invite instead. expiry is the parsed expiry from the
+// user's entry, want.
 func (p *planner) planNewUser(username bus.Handle, key bus.UserKey, want User, expiry *time.Time) bool {
 	formerNameIndex := slices.IndexFunc(p.FormerNames, func(f bus.FormerName) bool { return f.Handle == username })
 	keyOwner, isKeyTaken := p.handlesByKey[key]
 
-	// Caller is empty for an operator with --direct, who may use reserved usernames.
-	switch err := bus.CheckReservedHandle(username, p.Caller == ""); {
+	// Every case but the default is a reason to add no step. An empty Caller is an operator with --direct, who may use
+	// reserved usernames.
+	switch reservedNameErr := bus.CheckReservedHandle(username, p.Caller == ""); {
 	case expiry != nil && !expiry.After(p.Now):
 		p.lacksAccess[username] = true // the access expired before the user joined
+
+		// Reworded takes a message for terminals, and then its older wording, which scripts rely on.
 		p.addNote("%s", wording.Reworded(
 			"%s is not added: their access expired at %s",
 			"%s is not let in: their access ended at %s", username, expiry.Format(time.RFC3339)))
-	case err != nil:
-		p.addProblem("%v", err)
-	case formerNameIndex >= 0:
+	case reservedNameErr != nil:
+		p.addProblem("%v", reservedNameErr)
+	case formerNameIndex >= 0: // a renamed user had this name, and is now called FormerNames[i].Now
 		p.addProblem("%s is a former name of %s, and is reserved for that user; to refer to them, use "+
 			"their current username", username, p.FormerNames[formerNameIndex].Now)
-	case want.Key == "": // handled by planInvite
+	case want.Key == "": // the user gets an invite, which is planned elsewhere
 	case isKeyTaken:
 		p.addProblem("the key given for %s already belongs to %s (%s)%s", username, keyOwner, cmp.Or(p.users[keyOwner].Status, bus.Revoked),
 			p.suggestRename(keyOwner, username, key))
 	default:
-		// The description has two wordings: one for terminals, and the released one that scripts rely on.
+		// Add the step. Scripts get the older wording (Released) as its description, and a terminal the current one
+		// (Reworded).
 		description := wording.Reworded("add user %s as %s", "add %s, %s", username, want.Role)
 		if want.GenerateKey {
 			description = wording.Textf("%s, with a key that nobody holds", description)
@@ -355,9 +386,10 @@ func (p *planner) planNewUser(username bus.Handle, key bus.UserKey, want User, e
 				return a.AddUser(ctx, key, username, want.Role)
 			})
 		p.lastStep().Headline = description.Reworded
-		p.setLastStepWidens(true)
+		p.setLastStepWidens(true) // a new user is new access
 
-		// The cluster gives a new user the caller's own expiry, unless the user is an admin.
+		// Predict the new user's record. Unless the user is an admin, the cluster gives them the caller's own expiry.
+		// Point that out if the file sets no other.
 		added := bus.UserInfo{SignPub: key, Handle: username, Role: want.Role, Status: bus.Active}
 		if want.Role != bus.Admin {
 			added.ExpiresAt = p.callerExpiry()
@@ -387,17 +419,22 @@ func (p *planner) suggestRename(oldName, newName bus.Handle, key bus.UserKey) st
 	return "; apply can't rename users. To rename this one, first run: " + bus.Command("unibusctl user set %s --handle %s", oldName, newName)
 }
 
-// planExpiry adds a step that sets a user's expiry (nil means never), if it differs from the file. It returns false if
-// the caller should not go on to plan the user's status, because the user is being suspended or a problem was recorded.
+// planExpiry adds a step that sets a user's expiry to the one in the access file, if it differs. A nil expiry means
+// never. want is the user's entry, and current their record in the cluster.
+//
+// The result tells the caller whether to go on and plan the user's status. It is false if this function has suspended
+// the user, or recorded a problem.
 func (p *planner) planExpiry(username bus.Handle, current bus.UserInfo, want User, expiry *time.Time) bool {
-	// Handle an expiry that has already passed. FixedExpiry is the stored expiry, ignoring that of single sign-on.
+	// The cluster can't store an expiry that has already passed, so that needs special handling. FixedExpiry is the
+	// user's stored expiry, ignoring the one that each single sign-on extends.
 	if expiry != nil && !expiry.After(p.Now) {
 		switch {
-		case isExpiredAt(current.FixedExpiry(), p.Now), current.Status != bus.Active && want.Status != bus.Active:
-			return true // access has already ended
+		case isExpiredAt(current.FixedExpiry(), p.Now), // already expired in the cluster
+			current.Status != bus.Active && want.Status != bus.Active: // suspended, and stays so
+			return true // the user has no access, as the file wants
 		case want.Status == bus.Active:
 			p.addProblem("%s: status: active contradicts expires, which ended their access at %s", username, expiry.Format(time.RFC3339))
-		default: // a record cannot have an expiry in the past, so suspend the user instead
+		default: // end the access by suspending the user instead
 			p.planSuspend(username)
 			p.addNote("the access of %s ended at %s, by the file", username, expiry.Format(time.RFC3339))
 		}
@@ -411,16 +448,16 @@ func (p *planner) planExpiry(username bus.Handle, current bus.UserInfo, want Use
 	}
 
 	stepPhase := phaseUsers
-	confirmCommand := ""
+	confirmCommand := "" // what to run again if some nodes don't confirm a revocation
 	expiryText := "never"
 	nkey := current.SignPub.NKey()
 	if expiry != nil {
 		expiryText = expiry.Format(time.RFC3339)
-		p.noteIfExpiryLacksTime(want.Expires) // to point out later that a bare date doesn't include that day
+		p.noteIfExpiryLacksTime(want.Expires) // a bare date doesn't include that day, so the plan points that out
 	}
 
-	// An earlier expiry takes access away, so it runs with the revocations. Otherwise the username must provably belong
-	// to the intended user.
+	// An earlier expiry takes access away, so it runs early, with the revocations. A later one gives access, so first
+	// make sure that the username belongs to the person whom the file means.
 	if _, exists := p.existingUsers[username]; exists && isEarlier {
 		stepPhase = p.revokePhaseFor(username)
 		confirmCommand = bus.Command("unibusctl user set %s --expires %s", username, expiryText)
@@ -428,10 +465,13 @@ func (p *planner) planExpiry(username bus.Handle, current bus.UserInfo, want Use
 		return false
 	}
 
-	// Record the outcome for the rest of the plan, and add the step.
+	// Record the outcome for the rest of the plan.
 	updated := p.withExpiry(current, expiry)
 	p.lacksAccess[username] = !p.hasAccess(updated) // a later expiry can restore an expired user's access
 	p.hasExpiry[username] = updated.ExpiresAt != nil
+
+	// Add the step. Scripts rely on the wording of its description, so a clearer one is set as the headline, which only
+	// a terminal shows.
 	p.addStep(stepPhase, username, fmt.Sprintf("end the access of %s: %s", username, expiryText),
 		confirmCommand, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.PatchUser(ctx, nkey, bus.UserPatch{Expires: true, ExpiresAt: expiry})
@@ -441,7 +481,7 @@ func (p *planner) planExpiry(username bus.Handle, current bus.UserInfo, want Use
 	} else {
 		p.setHeadline("set the expiry of %s to %s", username, expiryText)
 	}
-	p.setLastStepWidens(isLater)
+	p.setLastStepWidens(isLater) // a later expiry is more access
 	p.recordEffectOn(username, subjectLogin, func(u *userSnapshot) { u.User = p.withExpiry(u.User, expiry) })
 	return true
 }

@@ -101,7 +101,7 @@ func (p *planner) planIssuer(name bus.IssuerName, want bus.IssuerSettings) {
 			p.warnings = append(p.warnings, fmt.Sprintf("the nodes cannot fetch the keys of issuer %s: %s", name, current.FetchError))
 		}
 		return
-	case !p.requireStorageLevel(stream.Level10, "issuer "+string(name)): // this has recorded the problem
+	case !p.checkStorageLevel(stream.Level10, "issuer "+string(name)): // this has recorded the problem
 		return
 	case current.URL != want.URL && current.Logins > 0:
 		p.addProblem("issuer %s has workload logins, so its URL must stay %s: add the new URL as an issuer with another name", name, current.URL)
@@ -168,9 +168,11 @@ func (p *planner) addDiffDetails(before, after []string) {
 	}
 }
 
-// planWorkloadLogin adds a step that creates or changes one workload login of a user, if it differs from the file.
-// issuerURLs has the URL of each issuer as it will be after the plan.
+// planWorkloadLogin adds a step that creates or changes one workload login of a user, if it differs from its entry in
+// the access file. A workload login lets an application log in with a token from its platform, the issuer, if that
+// token matches a rule. issuerURLs has the URL of each issuer as it will be after the plan.
 func (p *planner) planWorkloadLogin(username bus.Handle, name string, entry WorkloadLogin, issuerURLs map[bus.IssuerName]string) {
+	// Validate the entry.
 	label := fmt.Sprintf("workload login %.32s of %.32s", name, username)
 	want, err := entry.rule()
 	url, isRegistered := issuerURLs[want.Issuer] // an unknown issuer is reported below
@@ -195,9 +197,10 @@ func (p *planner) planWorkloadLogin(username bus.Handle, name string, entry Work
 	current := p.findWorkload(username, name)
 	isActive := current.ID != "" && current.Ended == ""
 
-	// Add no step if the login is unchanged, if the cluster's storage format is too old for workload logins, or if the
-	// username may belong to someone other than the file intends. The last two checks record a problem.
-	if (isActive && current.Equal(want)) || !p.requireStorageLevel(stream.Level10, label) || !p.verifyUserIdentity(username) {
+	// Add no step in three cases. The last two checks record a problem when they fail.
+	if (isActive && current.Equal(want)) || // unchanged
+		!p.checkStorageLevel(stream.Level10, label) || // the cluster's storage format is too old
+		!p.verifyUserIdentity(username) { // the username may belong to someone other than the file means
 		return
 	}
 	for _, warning := range want.WarningsFor(url) {
@@ -209,19 +212,21 @@ func (p *planner) planWorkloadLogin(username bus.Handle, name string, entry Work
 		description = "change " + label
 	}
 
-	// Use phaseHooks, which runs after the users and their grants are in place.
+	// This phase runs after the users and their grants are in place.
 	nkey := p.users[username].SignPub.NKey()
-	p.addStep(phaseHooks, username, description, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
+	p.addStep(phaseAttachments, username, description, "" /* confirmCommand */, func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
 		return p.opts.Workloads.SetWorkloadLogin(ctx, nkey, name, want, isActive /* replace */)
 	})
 
-	// Drop the old login from the forecast of the user's access, so that no later step is reported as ending the new
-	// one.
+	// The planner simulates the steps, to tell which credentials each one ends. This step replaces any login of that
+	// name, so remove that from the simulation. Otherwise a later step could be reported as ending it, although the new
+	// one works.
 	p.recordEffectOn(username, label, func(u *userSnapshot) { u.removeWorkload(name) })
 
-	// Record that the step grants access, so that the caller's permission to grant it is checked later.
+	// The login has no expiry of its own. Have the planner check that the caller may give such lasting access.
 	p.recordDelegation("" /* no room */, nil /* no expiry */)
 
+	// Describe the step: what changes for an existing login, or else the whole rule.
 	if isActive {
 		p.setLastStepWidens(admitsMore(want, current.WorkloadRule))
 		p.addDiffDetails(current.Terms(), want.Terms())

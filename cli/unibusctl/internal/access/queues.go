@@ -161,29 +161,33 @@ func (s *State) ReadQueues(ctx context.Context, source Queues) error {
 		})
 }
 
-// DescribeUnreadQueues returns a note that lists the rooms whose queues could not be read, or "" if there are none.
-// failure is set only if the cluster itself failed to respond properly.
+// DescribeUnreadQueues returns a note that lists the rooms whose work queues could not be read, with one error as the
+// cause. It returns "" if there are none.
+//
+// Two errors are expected: Invalid with --direct, and NotFound from a node of an earlier release. Any other means that
+// the cluster is failing. In that case the note is also returned as an error, failure.
 func (s State) DescribeUnreadQueues() (note string, failure error) {
 	var names []string
-	var cause error
+	var reportedErr error
 	for _, id := range slices.Sorted(maps.Keys(s.UnreadQueues)) {
 		names = append(names, string(id))
 
-		// Report the first real failure as the cause, or the last expected error if there is none.
+		// Until an unexpected error turns up, report the latest one. The first unexpected error is then kept, because
+		// it sets failure.
 		if failure == nil {
-			cause = s.UnreadQueues[id]
+			reportedErr = s.UnreadQueues[id]
 		}
 
-		// Invalid and NotFound are expected: they mean --direct, or a node of an earlier release.
-		if code := bus.CodeOf(cause); code != bus.Invalid && code != bus.NotFound {
-			failure = cause
+		if code := bus.CodeOf(reportedErr); code != bus.Invalid && code != bus.NotFound {
+			failure = reportedErr
 		}
 	}
-	if cause == nil {
+	if reportedErr == nil {
 		return "", nil
 	}
 
-	note = fmt.Sprintf("the queues of these rooms are unknown: %s (%v)", formatNameList(names), cause)
+	// If there was an unexpected error, replace it with one that has the whole note.
+	note = fmt.Sprintf("the queues of these rooms are unknown: %s (%v)", formatNameList(names), reportedErr)
 	if failure != nil {
 		failure = bus.E(bus.Unavailable, "%s", note).WithHint("unibusctl cluster status")
 	}
@@ -240,23 +244,26 @@ func (p *planner) checkQueueQuota(roomID bus.RoomID, kept map[string]bus.Configu
 	}
 }
 
-// planQueue adds a step that creates or changes one work queue of a room, if it differs from its entry in the file.
-// current is zero if the queue doesn't exist.
+// planQueue adds a step that creates or changes one work queue of a room, if it differs from its entry in the access
+// file. current is zero if the queue doesn't exist.
 func (p *planner) planQueue(roomID bus.RoomID, name string, entry Queue, current bus.ConfiguredQueue) {
 	want, err := entry.settings(name)
 	label := fmt.Sprintf("queue %s of room %s", name, roomID)
+
+	// Return early if there is nothing to do, or it can't be done.
 	switch {
 	case err != nil:
 		p.addProblem("%s: %v", label, err)
 		return
-	case p.opts.Queues == nil && p.Caller == "": // --direct
+	case p.opts.Queues == nil && p.Caller == "": // with --direct, there is no API for queues
 		p.addManualFix("%s is neither compared nor changed: %v", label, errQueuesNeedAPI)
 		return
-	case p.UnreadQueues[roomID] != nil:
+	case p.UnreadQueues[roomID] != nil: // the room's queues couldn't be read
 		p.addManualFix("%s is neither compared nor changed: %v", label, p.UnreadQueues[roomID])
 		return
-	case current.Name != "" && current.Equal(want), !p.requireStorageLevel(stream.Level8, label):
-		return // nothing to change, or the problem is already recorded
+	case current.Name != "" && current.Equal(want), // unchanged
+		!p.checkStorageLevel(stream.Level8, label): // the storage format is too old; the call records that problem
+		return
 	case current.Custom:
 		p.addManualFix("%s differs from the file, and has settings of another NATS client, such as a backoff: change it there", label)
 		return
@@ -268,20 +275,24 @@ func (p *planner) planQueue(roomID bus.RoomID, name string, entry Queue, current
 		description = "change " + label
 	}
 
-	// Queues are created in the same phase as hooks. The key limits how many such steps run at a time.
-	p.addStep(phaseHooks, p.nextStreamKey(), description, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
+	// Add the step. Steps with the same conflict key run one at a time, and nextThrottleKey cycles through a few keys,
+	// so that only a few run at once.
+	p.addStep(phaseAttachments, p.nextThrottleKey(), description, "" /* confirmCommand */, func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
 		already, err := p.opts.Queues.SetQueue(ctx, roomID, name, want, fromNow)
-		return bus.Change{Already: already, Verified: true}, err
+		return bus.Change{Already: already, Verified: true}, err // a queue change has no confirmation to wait for
 	})
-	p.lastStep().Changes = current.Name != ""
+	p.lastStep().Changes = current.Name != "" // display it as a modification, not an addition
 	p.addDetails(describeQueueChange(current, want))
 
-	// Warn of jobs that would be dropped, or run unexpectedly.
+	// Warn if unfinished jobs would be stranded by dropping their topic.
 	losesTopic := slices.ContainsFunc(current.Topics, func(topic string) bool { return !slices.Contains(want.Topics, topic) })
 	if losesTopic && current.Unfinished > 0 {
 		p.addDetails(fmt.Sprintf("unfinished jobs: %d; no worker gets those that the new topics do not match", current.Unfinished))
 	}
-	if _, storesMessages := p.Queues[roomID]; storesMessages && current.Name == "" && !fromNow { // only a room that exists and can store jobs has an entry
+
+	// Warn if a new queue would run old jobs. p.Queues has an entry only for a room that exists already and can store
+	// jobs.
+	if _, roomHasStoredJobs := p.Queues[roomID]; roomHasStoredJobs && current.Name == "" && !fromNow {
 		p.addDetails("it also takes the jobs that the room has stored, unless it has from: now")
 		p.checkRenamedQueue(roomID, name, entry, want)
 	}
@@ -332,12 +343,18 @@ func describeQueueChange(current bus.ConfiguredQueue, want bus.QueueSettings) st
 	return strings.Join(parts, ", ")
 }
 
-// planDeleteQueue plans to delete a queue. A queue with unfinished jobs needs Options.PruneQueues. The node checks that again, in
-// case a job has arrived since the plan.
+// planDeleteQueue adds a step that deletes a room's work queue. If the queue has unfinished jobs, it rejects the plan
+// unless --prune-queues was given. The node checks that again, in case a job has arrived since the plan.
 func (p *planner) planDeleteQueue(roomID bus.RoomID, q bus.ConfiguredQueue) {
 	label := fmt.Sprintf("queue %s of room %s", q.Name, roomID)
-	p.addStep(phaseRevoke, p.nextStreamKey(), "delete "+label, "", func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
+
+	// Steps with the same conflict key run one at a time. nextThrottleKey cycles through a few keys, so that only a few
+	// run at once.
+	p.addStep(phaseRevoke, p.nextThrottleKey(), "delete "+label, "" /* confirmCommand */, func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
 		already, err := p.opts.Queues.RemoveQueue(ctx, roomID, q.Name, p.opts.PruneQueues)
+
+		// Unlike a change of access, this has no confirmation from the nodes to wait for, so it counts as Verified at
+		// once.
 		return bus.Change{Already: already, Verified: true}, err
 	})
 	p.markIrreversible()

@@ -122,8 +122,9 @@ func isMoreCurrent(a, b bus.UserInfo) bool {
 	return a.Status == bus.Active || a.CreatedAt.Before(b.CreatedAt)
 }
 
-// readLimits reads what the planner needs to check the cluster's limits: each user's rooms, topic patterns and ended
-// grants, the storage format level, and the free storage. It queries only what the file f could exceed.
+// readLimits loads into s what the planner needs to tell whether the access file f would exceed one of the cluster's
+// limits. That is each user's rooms, topic patterns and ended grants, the storage format level, and the free storage.
+// It queries only what f could exceed.
 func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
 	if err := s.readOtherRoomCounts(ctx, cluster, f); err != nil {
 		return err
@@ -135,22 +136,28 @@ func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
 		return err
 	}
 
-	// Not every implementation of Cluster can report the cluster's status.
-	reporter, ok := cluster.(interface {
+	// The rest comes from the cluster's status, which not every implementation of Cluster can report.
+	reporter, canReportStatus := cluster.(interface {
 		Cluster(ctx context.Context) (bus.Cluster, error)
 	})
+
+	// The status is needed for the free storage, if f may reserve some, and for the storage format level, if f uses
+	// newer features.
 	needsStorage := s.mayReserveStorage(f)
 
-	// The status is needed for the free storage, and for the storage format level if the file uses newer features.
-	if needsCluster := needsStorage || f.Version >= fileVersion3 || f.mentionsDisabledKeys(); !needsCluster || !ok {
+	if needsStatus := needsStorage || f.Version >= fileVersion3 || f.mentionsDisabledKeys(); !needsStatus || !canReportStatus {
 		return nil
 	}
 
+	// If the request fails, status is zero, and the planner takes these zero values to mean "unknown".
 	status, err := reporter.Cluster(ctx)
 	s.FreeBytes = freeRoomBytes(status)
 	s.MaxQueues = status.MaxQueuesPerRoom
 	s.Level = stream.Level(status.Level)
-	if !needsStorage { // the level only serves early checks, so a failed read must not block a revocation
+
+	// A failure matters only if the free storage is needed. The level merely gives earlier error messages, and not
+	// knowing it must not block a plan that revokes access.
+	if !needsStorage {
 		return nil
 	}
 	return err
@@ -246,23 +253,27 @@ func freeRoomBytes(cluster bus.Cluster) (free int64) {
 // hasUnloadedMembers reports whether r has members that were not loaded.
 func hasUnloadedMembers(r bus.RoomDetail) bool { return r.Status == bus.RoomActive && r.Members == nil }
 
-// readRoomsOutsideFile reads what the plan of f needs to know about the rooms whose members haven't been read, because
-// a small file for a large cluster must not read every room. It sets s.RelatedMembers to the members of the rooms that
-// f can change indirectly. It sets s.OtherRooms to the unread rooms of each user for whom those matter.
+// readRoomsOutsideFile loads what planning the access file f needs to know about other rooms. So far, s has no member
+// lists for the rooms that f doesn't name, because a small file for a large cluster must not read every room. This
+// function fills the two gaps that can matter: s.RelatedMembers and s.OtherRooms.
 func (s *State) readRoomsOutsideFile(ctx context.Context, cluster Cluster, f File, o Options) error {
-	unread := map[bus.RoomID]bool{}
+	isUnloaded := map[bus.RoomID]bool{}
 	for _, r := range s.Rooms {
 		if hasUnloadedMembers(r) {
-			unread[r.Room] = true
+			isUnloaded[r.Room] = true
 		}
 	}
-	if len(unread) == 0 {
+	if len(isUnloaded) == 0 {
 		return nil
 	}
 
-	// Read the members of the rooms that f can change indirectly.
+	// First, the members of rooms that f can change without naming them: through single sign-on groups, or because the
+	// room automatically admits the members of another room.
 	related := s.relatedRooms(f)
 	s.RelatedMembers = map[bus.RoomID][]bus.MemberInfo{}
+
+	// RunConcurrently takes three functions: a key (calls with equal keys run one at a time, and here all differ), the
+	// request, and a handler for its result. The handlers run one at a time, so they need no lock.
 	err := admin.RunConcurrently(len(related), admin.MaxConcurrentChanges, func(i int) string { return string(related[i]) },
 		func(i int) ([]bus.MemberInfo, error) {
 			return cluster.Members(ctx, related[i], true /* includeFormer */)
@@ -275,14 +286,15 @@ func (s *State) readRoomsOutsideFile(ctx context.Context, cluster Cluster, f Fil
 		return err
 	}
 
-	// Make a trial plan, and read the rooms of the users for whom the outcome depends on the unread rooms.
+	// Second, the rooms of certain users, such as one who seems to lose their last room but may be in an unloaded one.
+	// A trial plan shows who they are.
 	users := runPlanner(f, *s, o).usersDependingOnUnreadRooms()
 	s.OtherRooms = map[bus.Handle][]bus.RoomID{}
 	return admin.RunConcurrently(len(users), admin.MaxConcurrentChanges, func(i int) string { return string(users[i].Handle) },
 		func(i int) (bus.UserDetail, error) { return cluster.User(ctx, users[i].SignPub.NKey()) },
 		func(i int, detail bus.UserDetail) error {
 			for _, r := range detail.Rooms {
-				if unread[r.Room] {
+				if isUnloaded[r.Room] {
 					s.OtherRooms[users[i].Handle] = append(s.OtherRooms[users[i].Handle], r.Room)
 				}
 			}

@@ -53,7 +53,7 @@ func (invite Invite) request() (req bus.NewInvite, err error) {
 	if req.Until, err = parseExpiry(invite.Expires); err != nil {
 		return req, fmt.Errorf("invalid `expires`, which sets when the hosts lose access (use `token_lasts` for how long they have to join): %w", err)
 	}
-	if req.Access, err = accessAfterJoin(User{Expires: invite.Expires, ExpiresAfter: invite.ExpiresAfter}); err != nil {
+	if req.Access, err = parseExpiresAfter(User{Expires: invite.Expires, ExpiresAfter: invite.ExpiresAfter}); err != nil {
 		return req, err
 	}
 	if invite.TokenLasts != "" {

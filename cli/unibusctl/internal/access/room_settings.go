@@ -219,15 +219,15 @@ func (p *planner) desiredRetention(room bus.RoomInfo, want Room) bus.Retention {
 		p.addProblem("room %s is a job room (it stores jobs for queues), so its retention limits cannot shrink", room.Room)
 	case next.Jobs && room.Encrypted:
 		p.addProblem("room %s is encrypted, and cannot be a job room", room.Room)
-	case next.Jobs && !current.Jobs && !p.requireStorageLevel(stream.Level9, "job room "+string(room.Room)): // the problem is already recorded
+	case next.Jobs && !current.Jobs && !p.checkStorageLevel(stream.Level9, "job room "+string(room.Room)): // the problem is already recorded
 	default:
 		return next
 	}
 	return current
 }
 
-// planRoomSettings plans the changes to a room's description, queue group restriction and retention. The room must
-// exist or be created by an earlier step.
+// planRoomSettings plans the changes to a room's description, queue group restriction and retention, from the room's
+// entry in the access file, want. The room must exist or be created by an earlier step.
 func (p *planner) planRoomSettings(room bus.RoomInfo, want Room) {
 	roomID := room.Room
 	if want.Description != nil && string(*want.Description) != room.Description {
@@ -235,31 +235,39 @@ func (p *planner) planRoomSettings(room bus.RoomInfo, want Room) {
 		if err != nil {
 			p.addProblem("room %s: %v", roomID, err)
 		}
-		p.addRoomPatchStep(phaseRooms, roomID, fmt.Sprintf("describe room %s", roomID), "", bus.RoomPatch{Description: &description})
-		p.setHeadline("set the description of room %s", roomID)
+		p.addRoomPatchStep(phaseRooms, roomID, fmt.Sprintf("describe room %s", roomID),
+			"" /* confirmCommand */, bus.RoomPatch{Description: &description})
+		p.setHeadline("set the description of room %s", roomID) // for a terminal; scripts rely on the older wording above
 	}
 
 	p.planRestrictQueues(room, want.RestrictQueues)
+
+	// The rest is about the retention: how many messages the room stores, and for how long.
 	if room.Retention == nil {
-		return // not durable, or an earlier step sets its retention
+		return // the room stores nothing, or an earlier step sets its retention
 	}
-	next := p.desiredRetention(room, want)
-	changes, deletes := RetentionChanges(*room.Retention, next)
+	wantRetention := p.desiredRetention(room, want)
+	changes, deletesMessages := RetentionChanges(*room.Retention, wantRetention)
 	if len(changes) == 0 {
 		return
 	}
 
 	description := fmt.Sprintf("change the retention of room %s: %s", roomID, strings.Join(changes, ", "))
-	if deletes {
+	if deletesMessages {
 		description += "; this deletes the messages beyond the new limit"
 	}
 
-	p.reservedBytes += max(0, next.WithDefaults().MaxBytes-room.Retention.WithDefaults().MaxBytes) // a higher max_bytes reserves more disk on each node
-	p.addStep(phaseRooms, p.nextStreamKey(), description, "", func(ctx context.Context, a admin.Admin) (bus.Change, error) {
-		return a.PatchRoom(ctx, roomID, bus.RoomPatch{Retention: &next})
+	p.reservedBytes += max(0, wantRetention.WithDefaults().MaxBytes-room.Retention.WithDefaults().MaxBytes) // a higher max_bytes reserves more disk on each node
+
+	// Steps with the same conflict key run one at a time. nextThrottleKey cycles through a few keys, so that only a few
+	// streams change at once.
+	p.addStep(phaseRooms, p.nextThrottleKey(), description, "" /* confirmCommand */, func(ctx context.Context, a admin.Admin) (bus.Change, error) {
+		return a.PatchRoom(ctx, roomID, bus.RoomPatch{Retention: &wantRetention})
 	})
 	p.lastStep().Changes = true // the step modifies something, rather than adding or removing it
-	if deletes || next.Jobs != room.Retention.Jobs {
+
+	// Deleted messages are gone, and a room that has become a job queue (Jobs) can't be converted back.
+	if deletesMessages || wantRetention.Jobs != room.Retention.Jobs {
 		p.markIrreversible()
 	}
 }
@@ -274,10 +282,13 @@ func (p *planner) planRestrictQueues(room bus.RoomInfo, want *bool) {
 		p.addNote("room %s restricts its queue groups, which the file does not say: write restrict_queues: true", roomID)
 	case want == nil, *want == room.RestrictQueues: // nothing to change
 	case *want:
-		// Restricting takes a permission away, so it runs early with the revocations.
+		// Restricting takes a permission away, so it runs early with the revocations. The command is what the admin
+		// should repeat if some nodes don't confirm a revocation.
 		p.addRoomPatchStep(phaseRevoke, roomID, fmt.Sprintf("restrict the queue groups of room %s; its readers reconnect", roomID),
 			bus.Command("unibusctl room set %s --restrict-queues", roomID), patch)
 	default:
+		// Lifting the restriction gives a permission. It isn't a revocation, so it needs no such command, but the plan
+		// marks it as widening access.
 		p.addRoomPatchStep(phaseMembers, roomID, fmt.Sprintf("let the readers of room %s join any queue group", roomID), "", patch)
 		p.setLastStepWidens(true)
 	}
@@ -289,8 +300,9 @@ func (p *planner) addRoomPatchStep(stepPhase phase, roomID bus.RoomID, descripti
 	})
 }
 
-// planGrantTo plans the changes to each room's grant_to setting, which automatically approves the access requests of
-// another room's members. It runs after all rooms are planned, because the setting refers to another room.
+// planGrantTo plans the changes to each room's grant_to setting. If room "prod" has "grant_to: oncall", the members of
+// "oncall" get their access requests for "prod" approved automatically. It runs after all rooms are planned, because
+// the setting refers to another room.
 func (p *planner) planGrantTo() {
 	for _, roomID := range slices.Sorted(maps.Keys(p.file.Rooms)) {
 		room, exists := p.rooms[roomID]
@@ -300,16 +312,20 @@ func (p *planner) planGrantTo() {
 
 		p.setErrorLocation("rooms", roomID, "grant_to")
 		current := p.grantTo(room.RoomInfo)
-		want, stated := settingOrDefault(p.file, p.file.Rooms[roomID].GrantTo, "")
-		if !stated && current != "" {
+
+		// In the oldest file format, leaving the setting out means "unchanged", and isStated is false. In later ones it
+		// means "none".
+		want, isStated := settingOrDefault(p.file, p.file.Rooms[roomID].GrantTo, "")
+		if !isStated && current != "" {
 			p.addNote("room %s lets the members of room %s in, which the file does not say: write grant_to: %s, or grant_to: \"\"",
 				roomID, current, current)
 		}
-		if !stated || want == current {
+		if !isStated || want == current {
 			continue
 		}
 
-		// Clear the old setting early, with the revocations, and set the new one later.
+		// Clear the old setting early, with the revocations, and set the new one later. Each step has two texts: a
+		// description whose wording scripts rely on, and a clearer headline for a terminal.
 		if current != "" {
 			p.addRoomPatchStep(phaseRevoke, roomID, fmt.Sprintf("stop letting the members of room %s into room %s", current, roomID),
 				bus.Command("unibusctl room set %s --grant-to ''", roomID), bus.RoomPatch{GrantTo: new(bus.RoomID(""))})
@@ -317,10 +333,13 @@ func (p *planner) planGrantTo() {
 		}
 		if want != "" && p.mayGrantTo(room, want) {
 			p.addRoomPatchStep(phaseMembers, roomID, fmt.Sprintf("let the members of room %s into room %s when they ask", want, roomID),
-				"", bus.RoomPatch{GrantTo: &want})
+				"" /* confirmCommand */, bus.RoomPatch{GrantTo: &want})
 			p.setHeadline("approve requests for room %s from members of %s", roomID, want)
 			p.setLastStepWidens(true)
-			p.requireCallerAccessUntil(rules.Delegation{Room: roomID, Control: true}) // the caller must be allowed to grant lasting access to anybody in that room
+
+			// Have the planner check that the caller may give permanent access to the room. Control marks a setting
+			// with which the caller could get back in after losing their own access.
+			p.requireCallerAccessUntil(rules.Delegation{Room: roomID, Control: true})
 		}
 	}
 }

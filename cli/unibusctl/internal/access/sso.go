@@ -205,14 +205,15 @@ func (s *State) ReadSSO(ctx context.Context, from admin.Accounts) error {
 	return err
 }
 
-// planSSO adds a step that changes the single sign-on settings, if they differ from the file's sso section.
+// planSSO adds a step that changes the single sign-on settings, if they differ from the access file's sso section. The
+// settings name the identity provider, and say which rooms, accounts and roles each of its groups gives.
 func (p *planner) planSSO() {
 	if p.file.SSO == nil {
 		return
 	}
 
 	p.setErrorLocation("sso")
-	want, err := p.file.SSOSettings(p.SSO)
+	request, err := p.file.SSOSettings(p.SSO) // the file's settings, in the form that is sent to the API
 	if err != nil {
 		p.addProblem("sso: %v", err)
 		return
@@ -220,24 +221,26 @@ func (p *planner) planSSO() {
 
 	// Check that the cluster's storage format level supports the settings.
 	if len(p.file.SSO.Auditors) > 0 {
-		p.requireStorageLevel(stream.Level9, "a group of auditors")
+		p.checkStorageLevel(stream.Level9, "a group of auditors")
 	}
-	for _, g := range want.Groups {
+	for _, g := range request.Groups {
 		for _, granted := range g.Accounts {
 			p.requireLevelForPermissions(granted.AccountRights, "group "+g.Group)
 		}
 	}
 
-	// The groups' rooms must exist when the step runs, because the cluster rejects unknown rooms, and a rejected step
-	// would be retried repeatedly.
+	// Check the groups' rooms. They must exist when the step runs, because the cluster rejects unknown rooms, and a
+	// rejected step would be retried repeatedly.
 	needsNewRoom := false
-	for _, g := range want.Groups {
+	for _, g := range request.Groups {
 		for _, r := range g.Rooms {
 			p.setErrorLocation("sso", "groups", g.Group, r.Room)
-			room, exists := p.rooms[r.Room]
+			room, exists := p.rooms[r.Room] // includes the rooms that earlier steps create
 			_, isInFile := p.file.Rooms[r.Room]
 			switch {
-			case !exists && isInFile: // the file has the room, but the plan can't create it yet
+			// The file has the room, but it can't be created until its invited owner has joined. Leave single sign-on
+			// for a later run.
+			case !exists && isInFile:
 				p.awaitsInvitee = true
 				p.addNote("%s", wording.Reworded(
 					"single sign-on is unchanged until room %s exists",
@@ -250,56 +253,63 @@ func (p *planner) planSSO() {
 			case room.Encrypted:
 				p.addProblem("sso: group %s grants room %s, which is encrypted: only its owners can admit people", g.Group, r.Room)
 			}
-			needsNewRoom = needsNewRoom || !slices.ContainsFunc(p.Rooms, func(existing bus.RoomDetail) bool { return existing.Room == r.Room }) // the room doesn't exist until this plan creates it
+
+			// p.Rooms, unlike p.rooms, has only the rooms that exist before the plan.
+			needsNewRoom = needsNewRoom || !slices.ContainsFunc(p.Rooms, func(existing bus.RoomDetail) bool { return existing.Room == r.Room })
 		}
 	}
 
+	// Stop if nothing changes.
 	current := p.normalizedSSO()
-	isNewProvider := current.Issuer != want.Issuer || current.Client != want.Client
-	if isSameSSO(current, want) {
+	isNewProvider := current.Issuer != request.Issuer || current.Client != request.Client
+	if isSameSSO(current, request) {
 		return
 	}
 
-	// If the request omits Userinfo, Previous, or a group's Role or Accounts, the API keeps the stored value. So to
-	// clear one, the request (want) needs an explicit empty value. planned is a copy without those values, as the
-	// settings will be stored.
-	planned := want
-	planned.Groups = slices.Clone(want.Groups)
-	if want.Userinfo == nil && current.Userinfo != nil {
-		want.Userinfo = new(false) // nil would keep the setting
+	// The API keeps the stored value of any optional field that a request omits. So to clear such a field, the request
+	// needs an explicit empty value, which is filled in below. First keep a copy without those values, for the
+	// simulation.
+	willBeStored := request
+	willBeStored.Groups = slices.Clone(request.Groups)
+	if request.Userinfo == nil && current.Userinfo != nil {
+		request.Userinfo = new(false) // nil would keep the setting
 	}
 	hasAccounts := func(g bus.SSOGroup) bool { return g.Accounts != nil }
 	hasRole := func(g bus.SSOGroup) bool { return g.Role != "" }
-	for i, g := range want.Groups {
+	for i, g := range request.Groups {
 		if g.Role == "" && slices.ContainsFunc(current.Groups, hasRole) {
-			want.Groups[i].Role = bus.Member // "" would keep the role
+			request.Groups[i].Role = bus.Member // "" would keep the role
 		}
 		if g.Accounts == nil && slices.ContainsFunc(current.Groups, hasAccounts) {
-			want.Groups[i].Accounts = []bus.AccountAccess{} // nil would keep the list
+			request.Groups[i].Accounts = []bus.AccountAccess{} // nil would keep the list
 		}
 	}
-	p.checkProviderChange(current, want)
-	if want.Previous == nil && current.Previous != nil {
-		want.Previous = []bus.SSOProvider{} // nil would keep the list
+
+	// If the provider changes, explain what that means for existing users, or reject it. This compares the lists of
+	// previous providers, so it comes before the last empty value is filled in.
+	p.checkEffectOfProviderChange(current, request)
+
+	if request.Previous == nil && current.Previous != nil {
+		request.Previous = []bus.SSOProvider{} // nil would keep the list
 	}
 
-	// Each description has two wordings: one for terminals, and the released one that scripts rely on.
+	// Describe the step. Each description has two wordings: one for terminals, and an older one that scripts rely on.
 	description := wording.Reworded(
 		"enable single sign-on with %s",
-		"let people in by their accounts at %s", want.Issuer)
-	switch want.Issuer {
+		"let people in by their accounts at %s", request.Issuer)
+	switch request.Issuer {
 	case "":
 		description = wording.Reworded(
 			"disable single sign-on",
 			"let nobody in by a company account any more")
-	case current.Issuer:
+	case current.Issuer: // the same issuer
 		description = wording.Reworded(
 			"update the single sign-on settings",
 			"change what company accounts open, and for how long")
-		if isNewProvider {
+		if isNewProvider { // but another client
 			description = wording.Reworded(
 				"enable single sign-on with %s, as client %s",
-				"let people in by their accounts at %s, as client %s", want.Issuer, want.Client)
+				"let people in by their accounts at %s, as client %s", request.Issuer, request.Client)
 		}
 	}
 
@@ -310,19 +320,23 @@ func (p *planner) planSSO() {
 		stepPhase = phaseMembers
 	}
 
+	// Add the step, and annotate it with what it gives and changes.
 	p.addStep(stepPhase, "sso", description.Released, "",
-		func(ctx context.Context, _ admin.Admin) (bus.Change, error) { return p.opts.Accounts.SetSSO(ctx, want) })
+		func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
+			return p.opts.Accounts.SetSSO(ctx, request)
+		})
 	p.lastStep().Headline = description.Reworded
-	gains := describeSSOGains(current, want)
+	gains := describeSSOGains(current, request)
 	p.setLastStepWidens(len(gains) > 0)
 	p.addDetails(gains...)
-	p.addRemarks(p.describeGroupChanges(current, planned)...)
-	p.lastStep().Changes = current.Issuer != "" && want.Issuer != "" // the step edits settings, rather than turning them on or off
+	p.addRemarks(p.describeGroupChanges(current, willBeStored)...)
+	p.lastStep().Changes = current.Issuer != "" && request.Issuer != "" // the step edits settings, rather than turning them on or off
 
-	p.recordEffect(func(u *userSnapshot) { p.simulateSSOChange(u, planned) }, p.ssoUsers()...)
-	p.plannedSSO = planned
-	p.warnOfGroupLosses(current, planned)
-	if want.Issuer != "" { // the caller must be allowed to give access without an end date
+	// Tell the simulation what the step does to each single sign-on user, and warn of what they would lose.
+	p.recordEffect(func(u *userSnapshot) { p.simulateSSOChange(u, willBeStored) }, p.ssoUsers()...)
+	p.plannedSSO = willBeStored
+	p.warnOfGroupLosses(current, willBeStored)
+	if request.Issuer != "" { // groups give access without an end date, so the caller must be allowed to do that
 		p.requireCallerAccessUntil(rules.Delegation{})
 	}
 }

@@ -17,10 +17,10 @@ type PreviousProvider struct {
 	Same   *bool  `yaml:"same_provider" json:"same_provider"` // required, because neither value is a safe default
 }
 
-// checkProviderChange adds notes about the users affected by a change of the OIDC issuer or client. It rejects the plan
+// checkEffectOfProviderChange adds notes about the users affected by a change of the OIDC issuer or client. It rejects the plan
 // if the known state shows that the cluster would reject the change. The cluster's own check, MayChangeProvider in
 // package bus/access, also knows who was removed from a room.
-func (p *planner) checkProviderChange(current, want bus.SSOSettings) {
+func (p *planner) checkEffectOfProviderChange(current, want bus.SSOSettings) {
 	if current.Issuer == want.Issuer && current.Client == want.Client && slices.Equal(current.Previous, want.Previous) {
 		return
 	}
@@ -44,10 +44,15 @@ func (p *planner) checkProviderChange(current, want bus.SSOSettings) {
 	}
 }
 
-// noteAffectedUsers adds notes that explain how a change of OIDC provider affects users. All of them must have signed
-// in with the same earlier issuer and client. It rejects the plan if restricted users (revoked, suspended or with an
-// end date) could sign in again under a new name, and the file doesn't say whether the provider is the same.
+// noteAffectedUsers explains in the plan what a change of the single sign-on provider means for existing users. users
+// is a non-empty list of users who signed in with one and the same earlier issuer and client. current and want are the
+// settings before and after the plan.
+//
+// The new settings may be the same provider at a new address, whose users stay the same, or another provider, where
+// everyone counts as new. The file says which in its `previous` list. In the second case, a revoked or suspended user
+// could sign in again under a new name. So if there are such users and the file doesn't say, the plan is rejected.
 func (p *planner) noteAffectedUsers(users []bus.UserInfo, current, want bus.SSOSettings) {
+	// Separate the users with full access from those whom an admin has restricted.
 	var active, restricted []string
 	for _, u := range users {
 		status := cmp.Or(p.file.Users[u.Handle].Status, u.Status) // the status that the user will have once the file is applied
@@ -63,37 +68,37 @@ func (p *planner) noteAffectedUsers(users []bus.UserInfo, current, want bus.SSOS
 		}
 	}
 
-	identity := *users[0].Account // Account is the user's single sign-on identity
-	provider := fmt.Sprintf("issuer %s, client %s", identity.Issuer, identity.Client)
-	_, isListedAsPrevious := want.PreviousOf(identity)
+	oldIdentity := *users[0].Account // any user's identity will do, since all have the same issuer and client
+	oldProvider := fmt.Sprintf("issuer %s, client %s", oldIdentity.Issuer, oldIdentity.Client)
+	_, fileSaysIfSame := want.PreviousOf(oldIdentity) // whether `previous` has an entry for the old provider
 	switch {
 	case want.Issuer == "": // single sign-on is being turned off
-		if len(active) > 0 && identity.BelongsTo(current) {
+		if len(active) > 0 && oldIdentity.BelongsTo(current) { // only the users of the current provider are newly affected
 			p.addNote("these people keep their access until it ends, and cannot renew it: %s", formatNameList(active))
 		}
 		return
-	case identity.BelongsTo(want): // the file marks the old provider as the same one
-		p.addNote("same provider as %s: these people keep their accounts, and whoever is out stays out: %s", provider,
+	case oldIdentity.BelongsTo(want): // `previous` says that it is the same provider, so users and their restrictions carry over
+		p.addNote("same provider as %s: these people keep their accounts, and whoever is out stays out: %s", oldProvider,
 			formatNameList(append(restricted, active...)))
 		return
 	}
 
-	// The old identities stop counting.
+	// Otherwise the new provider doesn't recognize these users.
 	if len(active) > 0 {
 		p.addNote("the accounts of %s no longer count. The access of these people runs out unless they run %s on their machine: %s",
-			provider, "unibusctl join", formatNameList(active))
+			oldProvider, "unibusctl join", formatNameList(active))
 	}
 	if len(restricted) > 0 {
-		p.addNote("WARNING: these people of %s could sign in under a new name, unless the provider refuses them: %s", provider,
+		p.addNote("WARNING: these people of %s could sign in under a new name, unless the provider refuses them: %s", oldProvider,
 			formatNameList(restricted))
 	}
 
-	// Unless the file's `previous` list says whether the provider is the same, ask for that.
-	if isListedAsPrevious {
+	// If the file says that it is another provider, that is intended. If it says nothing, ask.
+	if fileSaysIfSame {
 		return
 	}
 	p.addNote("if it is the same provider, and people keep their subjects, add this to the section sso; for another one, write false:")
-	p.addNote("  previous: [{issuer: %q, client: %q, same_provider: true}]", identity.Issuer, identity.Client)
+	p.addNote("  previous: [{issuer: %q, client: %q, same_provider: true}]", oldIdentity.Issuer, oldIdentity.Client)
 	if len(restricted) > 0 {
 		p.refusal = bus.E(bus.Invalid,
 			"nothing was changed: the file changes the identity provider's issuer or client, but does not say whether the provider is "+

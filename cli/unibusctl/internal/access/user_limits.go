@@ -17,8 +17,9 @@ type unplannedUse struct {
 	patterns    map[bus.Handle]int             // in the rooms whose members are not read
 }
 
-// readEndedGrants reads the expired and revoked grants of each user into s, because they stay in the user's record and
-// count against its limits. It does nothing unless f has accounts.
+// readEndedGrants loads each user's expired and revoked grants into s. They give no access, but stay in the user's
+// record, and so count against its size limit. They are needed only if the access file f has accounts, and so may add
+// grants.
 func (s *State) readEndedGrants(ctx context.Context, cluster Cluster, f File) error {
 	source, hasGrants := cluster.(Grants)
 	if !hasGrants || len(f.Accounts) == 0 {
@@ -26,13 +27,15 @@ func (s *State) readEndedGrants(ctx context.Context, cluster Cluster, f File) er
 	}
 
 	all, err := source.Grants(ctx, bus.GrantQuery{All: true})
-	if bus.CodeOf(err) == bus.NotFound { // an older release
+	if bus.CodeOf(err) == bus.NotFound { // a node of an older release has no such API
 		return nil
 	}
 
+	// Keep the ended grants, but skip users who are themselves revoked (g.Status), since the plan gives them nothing.
+	// After any other error, all is empty and the error is returned below.
 	s.unplanned.endedGrants = map[bus.Handle][]bus.GrantInfo{}
 	for _, g := range all {
-		if g.Ended && g.Status != bus.Revoked { // Status is the user's status, not the grant's
+		if g.Ended && g.Status != bus.Revoked {
 			s.unplanned.endedGrants[g.Handle] = append(s.unplanned.endedGrants[g.Handle], g)
 		}
 	}
@@ -125,20 +128,22 @@ func (p *planner) countPatternsInLoadedRooms(snapshot userSnapshot) (n int) {
 }
 
 // checkGrantsFit returns an error if a user's record would be invalid, for example too large, once the planned grants
-// are added to the stored ones. It ignores grants from single sign-on groups, which have a limit of their own, and
-// returns nil if no grant changes.
+// are added to the stored ones. It ignores grants from single sign-on groups (GrantedBy is SSOActor), which have a
+// limit of their own. It returns nil if no grant changes.
 func checkGrantsFit(stored, planned []bus.GrantInfo) error {
-	userGrants := map[bus.AppAccount]bus.AccountAccess{}
+	// An AccountAccess is an account's name, with its permissions (AccountRights) embedded.
+	byAccount := map[bus.AppAccount]bus.AccountAccess{}
 	for _, g := range stored {
 		if g.GrantedBy != bus.SSOActor {
-			userGrants[g.Account] = g.AccountAccess
+			byAccount[g.Account] = g.AccountAccess
 		}
 	}
 
+	// Overlay the planned grants. The map key is the account, so only the embedded permissions need comparing.
 	isChanged := false
 	for _, g := range planned {
-		if g.GrantedBy != bus.SSOActor && !userGrants[g.Account].Equal(g.AccountRights) {
-			userGrants[g.Account] = g.AccountAccess
+		if g.GrantedBy != bus.SSOActor && !byAccount[g.Account].Equal(g.AccountRights) {
+			byAccount[g.Account] = g.AccountAccess
 			isChanged = true
 		}
 	}
@@ -146,5 +151,5 @@ func checkGrantsFit(stored, planned []bus.GrantInfo) error {
 		return nil
 	}
 
-	return bus.ValidateAccountAccess(slices.Collect(maps.Values(userGrants)))
+	return bus.ValidateAccountAccess(slices.Collect(maps.Values(byAccount)))
 }

@@ -139,22 +139,28 @@ func (e *Exporter) resume(warn func(format string, args ...any)) error {
 // rotatedSuffix matches what logrotate appends to a name: .1, or -20261224.
 var rotatedSuffix = regexp.MustCompile(`^[.-][0-9][0-9._-]*$`)
 
-// newestRotatedTail returns the tail of the most recently written file that logrotate has rotated from path. It modifies
-// nothing. It skips files that are unreadable or hold no complete message, such as a hand-made extract.
+// newestRotatedTail finds where the export had got to before logrotate moved its file away. It returns the tail (the
+// last complete message) of the most recently written rotated copy of path, such as audit.log.1.
+//
+// It returns the zero fileTail if there is none. It skips files that are unreadable or hold no complete message, and
+// modifies nothing.
 func newestRotatedTail(path string) (newest fileTail) {
-	entries, _ := os.ReadDir(filepath.Dir(path)) // on error, fall back to the cursor
+	entries, _ := os.ReadDir(filepath.Dir(path)) // an unreadable directory counts as empty
 	for _, entry := range entries {
 		suffix, hasPrefix := strings.CutPrefix(entry.Name(), filepath.Base(path))
 		if !hasPrefix || !rotatedSuffix.MatchString(suffix) || !entry.Type().IsRegular() {
 			continue
 		}
+
+		// Don't bother reading a file that is older than the best one so far.
 		if info, err := entry.Info(); err != nil || info.ModTime().Before(newest.modified) {
 			continue
 		}
 
+		// So this file is either newer or equally old. In a tie, the higher sequence wins.
 		tail, err := readTail(path + suffix)
 		isNewer := tail.modified.After(newest.modified) || tail.seq > newest.seq
-		if err == nil && tail.seq > 0 && isNewer {
+		if err == nil && tail.seq > 0 && isNewer { // seq is 0 without a complete message
 			newest = tail
 		}
 	}
@@ -203,39 +209,50 @@ func readTail(name string) (fileTail, error) {
 	return fileTail{name, info.ModTime(), seq, fingerprint(tail[:cut]), info.Size() - int64(trailingBytes), tail[cut:]}, nil
 }
 
-// hasTornWrite reports whether the file ends with a partial message left by a killed run, which the next run will
-// rewrite. A message is a block of JSON lines, one for each audit entry. Any other trailing data was written by someone
-// else and must be kept. cursor is the last sequence known to be written.
+// hasTornWrite reports whether the bytes after an export file's last complete message (f.trailing) are what a killed
+// run has left of its next message. Those can be discarded, because the next run writes the message again. Anything
+// else was added by someone else, and must be kept.
+//
+// A message is a block of JSON lines that share a sequence and are numbered from 0, so a torn one looks like:
+//   - {"seq":42,"index":0,...}
+//   - {"seq":42,"index":1,"ti
+//
+// f.seq is the sequence of the last complete message, or 0 if none was found. cursor is the last sequence known to be
+// exported, or 0 if that is unknown.
 func (f fileTail) hasTornWrite(cursor uint64) bool {
+	// Only the end of the file was searched. If no message was found there and more data precede it (completeSize), the
+	// trailing bytes are too long to be one message.
 	if len(f.trailing) == 0 || (f.seq == 0 && f.completeSize > 0) {
-		return false // nothing is left over, or a long file has no message near its end
+		return false
 	}
 
-	rest := bytes.TrimRight(f.trailing, "\x00")                         // a power failure can leave zeros
-	rest, restarted := bytes.CutPrefix(rest, []byte(audit.RestartLine)) // a new audit log begins, whose sequences start again
+	// Ignore the zeros that a power failure can leave, and the marker line with which a new audit log begins.
+	rest := bytes.TrimRight(f.trailing, "\x00")
+	rest, startsNewLog := bytes.CutPrefix(rest, []byte(audit.RestartLine))
 
-	// The lines of a partial message all begin with the same sequence, followed by an index that counts from 0.
+	// Check that the remaining lines are the beginning of one message.
 	const opening = `{"seq":`
 	var seq uint64
 	index := 0
 	for line := range bytes.Lines(rest) {
+		// A line that was cut off must begin like any other, or be cut off within that opening.
 		if !bytes.HasSuffix(line, []byte("\n")) {
-			return bytes.HasPrefix(line, []byte(opening)) || strings.HasPrefix(opening, string(line)) // the last line was cut off
+			return bytes.HasPrefix(line, []byte(opening)) || strings.HasPrefix(opening, string(line))
 		}
 
 		if index == 0 {
 			_, _ = fmt.Sscanf(string(line), opening+"%d,", &seq) // on error, the prefix check below fails
 		}
 
-		// A hand-made extract of entries looks the same, but has sequences that were already exported. If the file has
-		// no complete message, compare with the cursor. Without a cursor either, only a cut-off last line shows a torn
-		// write.
-		isNew := seq > f.seq
+		// Someone may have copied old entries into the file, which look the same. So the sequence must be one that
+		// isn't exported yet: beyond the file's last message, or if it has none, beyond the cursor. If the cursor is
+		// unknown too, the only sign of a torn write is a last line that is cut off.
+		isNotExportedYet := seq > f.seq
 		if f.seq == 0 {
-			isNew = seq > cursor && (cursor > 0 || !bytes.HasSuffix(rest, []byte("\n")))
+			isNotExportedYet = seq > cursor && (cursor > 0 || !bytes.HasSuffix(rest, []byte("\n")))
 		}
 
-		mayFollow := isNew || restarted
+		mayFollow := isNotExportedYet || startsNewLog // a new log starts its sequences again
 		if !mayFollow || !bytes.HasPrefix(line, fmt.Appendf(nil, `%s%d,"index":%d,`, opening, seq, index)) {
 			return false
 		}

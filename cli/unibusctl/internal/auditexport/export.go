@@ -41,10 +41,10 @@ type Exporter struct {
 	lastFingerprint string    // fingerprint of that message; empty if an earlier release exported it
 	lastWrittenAt   time.Time // upper bound on when that message was written
 
-	restarted        bool              // the audit log was replaced during this run
+	sawLogReplaced   bool              // the audit log was replaced during this run
 	needsRestartLine bool              // the next lines begin with audit.RestartLine
-	resumedAtSeq     uint64            // value of lastSeq at the start of this run, or after the latest gap
-	lastSeqByWriter  map[string]uint64 // sequence of each audit writer's newest block since resumedAtSeq
+	gapCheckFromSeq  uint64            // value of lastSeq at the start of this run, or after the latest gap
+	lastSeqByWriter  map[string]uint64 // sequence of each audit writer's newest block since gapCheckFromSeq
 }
 
 // Open opens or creates an export file. It blocks while another process is writing the file.
@@ -65,7 +65,7 @@ func Open(ctx context.Context, c *term.Console, path string) (*Exporter, error) 
 		return nil, writeError(path, err)
 	}
 
-	e.resumedAtSeq = e.lastSeq
+	e.gapCheckFromSeq = e.lastSeq
 	return e, nil
 }
 
@@ -78,7 +78,7 @@ func OpenStream(ctx context.Context, c *term.Console, out io.Writer, cursor stri
 			return nil, err
 		}
 	}
-	e.resumedAtSeq = e.lastSeq
+	e.gapCheckFromSeq = e.lastSeq
 	return e, nil
 }
 
@@ -235,7 +235,7 @@ func (e *Exporter) Follow(ctx context.Context, c *term.Console, fetch Source, on
 		}
 
 		// The export has caught up.
-		if once && e.restarted {
+		if once && e.sawLogReplaced {
 			return bus.E(bus.Conflict, "the cluster's audit log was replaced since the last export; entries from the new log were appended to %s",
 				e.path).
 				WithHint("unibusctl audit list --action cluster.restore; the next run continues normally")
@@ -249,49 +249,52 @@ func (e *Exporter) Follow(ctx context.Context, c *term.Console, fetch Source, on
 	}
 }
 
-// exportBatch fetches and writes the next audit messages, and reports whether more may follow. It warns about gaps, and
-// starts again from the beginning if the cluster's audit log was replaced.
+// exportBatch fetches the audit log's next messages (blocks) after e.lastSeq, and appends them to the export. It
+// reports whether more may follow. It warns about gaps, and starts again from the beginning if the cluster's audit log
+// was replaced.
 func (e *Exporter) exportBatch(ctx context.Context, c *term.Console, fetch Source) (more bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
 	defer cancel()
 
 	batch, err := fetch(ctx, e.lastSeq)
 
-	// Stop on an error, or if there is nothing new. batch.Last is the newest sequence of the whole log.
+	// Stop on an error, or if there is nothing new. batch.Last is the newest sequence of the whole log. So an empty
+	// batch gets past this point only if the log is shorter than the export, and the second or third case below then
+	// returns.
 	if err != nil || (batch.Last >= e.lastSeq && len(batch.Blocks) == 0) {
 		return false, err
 	}
 
-	// Make sure that the batch continues the export.
+	// Unless this is the very first batch, make sure that it continues the export.
 	if e.lastSeq > 0 {
-		// Re-read the last exported message. Do this after fetching the batch: if the audit log hasn't been replaced by
-		// now, the batch is from the same log.
+		// Fetch the part of the log that was exported last, to see whether it is still the same log. Do this after
+		// fetching the batch: if the log hasn't been replaced by now, the batch is from the same log.
 		overlap, err := fetch(ctx, e.overlapStartSeq(batch))
 		switch {
 		case err != nil:
 			return false, err
-		case e.wasLogReplaced(overlap):
+		case e.wasLogReplaced(overlap): // start over with the new log
 			c.WarnAlways("the cluster's audit log was replaced (such as after a restore). %s contains the old log up to sequence %d, and "+
 				"any later entries in that log are lost. The export starts again with the oldest entry of the new log", e.path, e.lastSeq)
 			e.lastSeq = 0
 			e.lastFingerprint = ""
-			e.resumedAtSeq = 0
+			e.gapCheckFromSeq = 0
 			e.lastSeqByWriter = nil
-			e.restarted = true
-			e.needsRestartLine = true
+			e.sawLogReplaced = true   // for the result of this run
+			e.needsRestartLine = true // to mark the break in the export file
 			return true, nil
-		case min(batch.Last, overlap.Last) < e.lastSeq:
+		case min(batch.Last, overlap.Last) < e.lastSeq: // the same log, but shorter than the export
 			return false, bus.E(bus.Conflict,
 				"the audit log ends with sequence %d, but export file %s already goes up to %d. Either the cluster has lost a part of its audit log, or "+
 					"a node is lagging. The export will continue once newer entries are available", batch.Last, e.path, e.lastSeq).
 				WithHint("unibusctl audit verify")
-		case overlap.First > e.lastSeq+1 && batch.Blocks[0].Seq > e.lastSeq+1:
+		case overlap.First > e.lastSeq+1 && batch.Blocks[0].Seq > e.lastSeq+1: // the log has already dropped the entries that come next
 			c.WarnAlways("audit entries after sequence %d were dropped before they could be exported, so file %s has a gap before %d", e.lastSeq,
 				e.path, batch.Blocks[0].Seq)
-			e.resumedAtSeq = batch.Blocks[0].Seq
+			e.gapCheckFromSeq = batch.Blocks[0].Seq // don't report this gap a second time
 		}
 	} else {
-		e.resumedAtSeq = batch.Blocks[0].Seq // this is the start of the export
+		e.gapCheckFromSeq = batch.Blocks[0].Seq // entries from before the export began aren't a gap
 	}
 
 	if err := e.write(batch.Blocks); err != nil {
@@ -301,11 +304,13 @@ func (e *Exporter) exportBatch(ctx context.Context, c *term.Console, fetch Sourc
 	return true, nil
 }
 
-// overlapStartSeq returns the sequence after which to fetch in order to re-read the last exported message. If the log
-// is now shorter than the export, it selects the log's newest messages instead. It then goes back several sequences,
-// because the newest ones may be write probes of health checks instead of audit entries.
+// overlapStartSeq returns the sequence after which to fetch the audit log, in order to compare it with what was already
+// exported. Normally that fetches the last exported message again.
 func (e *Exporter) overlapStartSeq(batch bus.AuditBlocks) uint64 {
 	const lookBack = 16
+
+	// The whole log now ends (batch.Last) before that message, so look at the log's newest messages instead. Go back
+	// several sequences, because the very last ones may be test writes by health checks and not audit entries.
 	if batch.Last < e.lastSeq {
 		return batch.Last - min(batch.Last, lookBack)
 	}
@@ -316,25 +321,32 @@ func (e *Exporter) overlapStartSeq(batch bus.AuditBlocks) uint64 {
 const clockTolerance = 10 * time.Second
 
 // wasLogReplaced reports whether the cluster's audit log is a different one from the log that was exported, as after a
-// restore. overlap has the log's messages from around the last exported sequence. A shorter log alone doesn't prove a
-// replacement, because a lagging replica looks the same.
+// restore. overlap has the log's messages from around e.lastSeq, the last exported sequence. Any of three signs shows a
+// replacement:
+//   - The message at e.lastSeq has other content than the exported one.
+//   - A message at or before e.lastSeq was written after the export had passed it.
+//   - The log spans e.lastSeq, but has no message there.
+//
+// A shorter log is no such sign, because a lagging replica looks the same.
 func (e *Exporter) wasLogReplaced(overlap bus.AuditBlocks) bool {
-	hasLastExported := false
+	hasMessageAtLastSeq := false
 	for _, b := range overlap.Blocks {
 		switch {
 		case b.Seq > e.lastSeq: // not exported yet, so there is nothing to compare
-		case b.Seq == e.lastSeq && e.lastFingerprint != "": // the same sequence must still have the same content
+		// The first sign settles the matter either way. But it needs a fingerprint, which exports by earlier releases
+		// didn't save.
+		case b.Seq == e.lastSeq && e.lastFingerprint != "":
 			return fingerprint(audit.ExportLines(b)) != e.lastFingerprint
-		// A message that was written after we exported its sequence must belong to another log.
+		// The second sign.
 		case parseBlockHeader(b).At.After(e.lastWrittenAt.Add(clockTolerance)):
 			return true
-		case b.Seq == e.lastSeq:
-			hasLastExported = true
+		case b.Seq == e.lastSeq: // no fingerprint to compare, but the message exists and its time is plausible
+			hasMessageAtLastSeq = true
 		}
 	}
 
-	// The log was also replaced if it covers the last exported sequence, but has no message there.
-	return !hasLastExported && overlap.First <= e.lastSeq && e.lastSeq <= overlap.Last
+	// The third sign.
+	return !hasMessageAtLastSeq && overlap.First <= e.lastSeq && e.lastSeq <= overlap.Last
 }
 
 // warnOfChainGaps warns if the responding server omitted audit blocks, for example because its disk is corrupt. Gaps in
@@ -349,7 +361,7 @@ func (e *Exporter) warnOfChainGaps(c *term.Console, blocks []bus.AuditBlock) {
 
 		// Each audit writer has its own chain. A block's predecessor must be the last block exported from that writer,
 		// or date from before this run of the export began. Anything newer was skipped.
-		if header.PrevSeq > max(e.lastSeqByWriter[b.Subject], e.resumedAtSeq) {
+		if header.PrevSeq > max(e.lastSeqByWriter[b.Subject], e.gapCheckFromSeq) {
 			c.WarnAlways("the cluster did not deliver sequence %d of the audit log, so export file %s has a gap before %d. Check the replicas with: "+
 				"unibusctl cluster check --deep",
 				header.PrevSeq, e.path, b.Seq)

@@ -102,29 +102,34 @@ func (f *permissionFlagSet) commandLine() (line string) {
 	return line
 }
 
-// permissions returns the account permissions that the flags specify, or nil if no flag was given. It rejects flags
-// that can't be combined.
+// permissions returns the account permissions that the command-line flags specify, or nil if no flag was given. The
+// flags choose one of four kinds of access:
+//   - Exactly what the detail flags allow: subject patterns, --preset, --allow-responses and --private-inbox.
+//   - --read-only, to which the detail flags can add.
+//   - --full. If there are detail flags too, those determine the result, and --full only tells the caller to replace
+//     the user's permissions instead of amending them.
+//   - --subscribe-only, which can't be combined with any other.
 func (f *permissionFlagSet) permissions() (*bus.AccountRights, error) {
 	var candidates []bus.AccountRights
-	restricted := bus.AccountRights{Mode: bus.AccountPatterns, Publish: f.publish, Subscribe: f.subscribe, Presets: f.presets, Responses: f.responses}
+	fromDetailFlags := bus.AccountRights{Mode: bus.AccountPatterns, Publish: f.publish, Subscribe: f.subscribe, Presets: f.presets, Responses: f.responses}
 	if f.privateInbox {
-		restricted.Inbox = bus.PrivateInbox
+		fromDetailFlags.Inbox = bus.PrivateInbox
 	}
 
 	if f.readOnly {
-		return f.readOnlyPermissions(restricted)
+		return f.readOnlyPermissions(fromDetailFlags)
 	}
 
-	// Collect each kind of access that the flags ask for. There must be at most one.
-	hasPatterns := !f.publish.IsZero() || !f.subscribe.IsZero() || restricted.IsExtended() // IsExtended covers presets, responses and a private inbox
-	if f.full && !hasPatterns {                                                            // together with patterns, --full only drops the earlier patterns
+	// Collect the kinds that the flags ask for. There can be two only if --subscribe-only is one of them.
+	hasDetailFlags := !f.publish.IsZero() || !f.subscribe.IsZero() || fromDetailFlags.IsExtended() // IsExtended covers presets, responses and a private inbox
+	if f.full && !hasDetailFlags {
 		candidates = append(candidates, bus.AccountRights{Mode: bus.AccountFull})
 	}
 	if f.subscribeOnly {
 		candidates = append(candidates, bus.AccountRights{Mode: bus.AccountSubscribeOnly})
 	}
-	if hasPatterns {
-		candidates = append(candidates, restricted)
+	if hasDetailFlags {
+		candidates = append(candidates, fromDetailFlags)
 	}
 
 	switch len(candidates) {

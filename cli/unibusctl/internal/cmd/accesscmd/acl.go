@@ -111,11 +111,13 @@ func printAccess(a *cmdutil.App, info bus.AccessInfo, shares []bus.AppShareInfo)
 	})
 }
 
-// grantRules returns the rows of "acl explain" (verb, subject, reason) for a user's application accounts.
+// grantRules returns the rows that "acl explain" prints for a user's application accounts. Each row has a verb, a
+// subject pattern, and the reason why the rule applies, as in: "not publish", "orders.>", and the grant that denies it.
 func grantRules(grants []bus.GrantInfo) (rows []table.Row) {
 	for _, g := range grants {
-		addRows := func(verb string, patterns bus.SubjectPatterns) {
-			// An empty allow list allows everything.
+		addRuleRows := func(verb string, patterns bus.SubjectPatterns) {
+			// In NATS, an empty allow list allows everything, so show it as ">". But don't if everything is denied too,
+			// because that row would only mislead.
 			if len(patterns.Allow) == 0 && !slices.Contains(patterns.Deny, ">") {
 				patterns.Allow = []string{">"}
 			}
@@ -128,15 +130,18 @@ func grantRules(grants []bus.GrantInfo) (rows []table.Row) {
 		}
 
 		permissions := g.CredentialPermissions()
-		addRows("publish", permissions.Publish)
+		addRuleRows("publish", permissions.Publish)
 
-		// With allow_responses, the user may respond on any reply subject, even one that a deny rule covers.
+		// With allow_responses, the user may reply to a request on any subject. The row's text points out that this
+		// includes a subject that is otherwise denied.
 		if !g.Responses.IsZero() {
 			rows = append(rows, table.Row{"respond", ">", fmt.Sprintf("account %s: %s, also a denied one", g.Account, g.Responses)})
 		}
-		addRows("subscribe", permissions.Subscribe)
+		addRuleRows("subscribe", permissions.Subscribe)
 
-		// Some patterns let a wildcard subscription receive more than the allow list says.
+		// nats-server 2.15.3 delivers more than some patterns say. For example, allowing orders.* lets a client
+		// subscribe to orders.> and receive orders.a.b. Add a "receive" row for each such extra subject, naming the
+		// subscription that gets it and the affected version.
 		for _, leak := range permissions.Leaks() {
 			reason := fmt.Sprintf("account %s: a subscription to %s, on nats-server 2.15.3", g.Account, leak.Subscription)
 			for _, subject := range leak.Subjects {
@@ -155,10 +160,11 @@ func grantReason(g bus.GrantInfo) string {
 	return fmt.Sprintf("account %s: %s", g.Account, describeGrant(g))
 }
 
-// presetReason explains where a pattern that the permissions allow for verb ("publish" or "subscribe") comes from. It
-// returns a clause such as "; preset read-bucket:carts" or "; private inbox", or "" if neither a preset nor the inbox
-// adds it.
+// presetReason explains why a grant allows pattern for verb ("publish" or "subscribe"), if the admin didn't list the
+// pattern explicitly. It may come from a preset, which is a named set of permissions, or be the user's inbox for
+// replies. The result is a clause such as "; preset read-bucket:carts" or "; private inbox", or "" if neither applies.
 func presetReason(permissions bus.AccountRights, verb, pattern string) string {
+	// Inboxes returns the one pattern for all of the user's reply subjects, such as "_INBOX.>".
 	if verb == "subscribe" && pattern == permissions.Inboxes() {
 		switch {
 		case permissions.UsesDefaultInbox():
@@ -168,21 +174,27 @@ func presetReason(permissions bus.AccountRights, verb, pattern string) string {
 		}
 	}
 
-	var names []string
+	// Find the presets that include the pattern.
+	var presetNames []string
 	for _, preset := range permissions.Presets {
 		publish, subscribe := preset.Subjects(permissions.Inboxes())
+
+		// A preset that reads a stream also allows the request with which older clients look up a stream's name.
+		// Subjects leaves that one out.
 		if preset.ReadsStream() {
 			publish = append(publish, bus.StreamLookupSubject)
 		}
-		if slices.Contains(map[string][]string{"publish": publish, "subscribe": subscribe}[verb], pattern) { // the preset's patterns for verb
-			names = append(names, string(preset))
+
+		// The map literal picks the publish or the subscribe list, according to verb.
+		if slices.Contains(map[string][]string{"publish": publish, "subscribe": subscribe}[verb], pattern) {
+			presetNames = append(presetNames, string(preset))
 		}
 	}
 
-	if len(names) == 0 {
+	if len(presetNames) == 0 {
 		return ""
 	}
-	return "; preset " + strings.Join(names, " ")
+	return "; preset " + strings.Join(presetNames, " ")
 }
 
 func readAccess(ctx context.Context, a *cmdutil.App, user string) (bus.AccessInfo, error) {
@@ -272,8 +284,9 @@ func aclCanICommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// runACLCanI answers whether a user may publish or subscribe to a subject. It checks in an application account if one
-// was given or the user has a default account, and otherwise in the user's rooms.
+// runACLCanI implements "acl can-i", which answers whether a user may publish or subscribe to a subject, and why. The
+// question is about an application account if one was given or the user has a default account. Otherwise it is about
+// the user's rooms.
 func runACLCanI(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 	if err := validateCanIArgs(o.verb, o.subject); err != nil {
 		return err
@@ -283,26 +296,30 @@ func runACLCanI(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 		return err
 	}
 
+	// A question about an account.
 	if o.account != "" || info.User.DefaultAccount != "" {
 		answer := decideWithServers(ctx, a, info, o)
 		if !answer.Allowed {
-			noteAccessThroughStreams(a, info, o)
+			noteAccessThroughStreams(a, info, o) // mention if JetStream gives access to the messages anyway
 		}
 		return reportCanI(a, answer)
 	}
 
+	// A question about rooms.
 	if o.queue != "" {
 		return term.Usagef("--queue only applies to application accounts: add --account ACCOUNT")
 	}
 
-	rules := info.Subscribe
-	use := o.subjectUse()
-	if use.Publish {
-		rules = info.Publish
-		use.Subject = mapPublishSubject(use.Subject)
+	// Choose the rules to check. The server rewrites some published subjects before it checks permissions, so do the
+	// same.
+	roomRules := info.Subscribe
+	question := o.subjectUse()
+	if question.Publish {
+		roomRules = info.Publish
+		question.Subject = mapPublishSubject(question.Subject)
 	}
 
-	// The answer is no, unless one of the user's rules for rooms allows the subject.
+	// Start with "no", and the most fitting reason for it.
 	answer := canIAnswer{Reason: fmt.Sprintf("%s has no right to %s this", info.User.Handle, o.verb)}
 	if len(info.Grants) > 0 {
 		answer.Reason += " in rooms; --account asks about an account"
@@ -310,11 +327,13 @@ func runACLCanI(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 	if !info.Admitted { // the user can't log in at all
 		answer.Reason = fmt.Sprintf("%s is not admitted: %s", info.User.Handle, info.Reason)
 	}
-	for _, rule := range rules {
+
+	// Change that to "yes" if one of the rules matches.
+	for _, rule := range roomRules {
 		// Wrap the rule in a permission set, to reuse its subject matching. No deny list is needed, because a
 		// credential for rooms denies nothing but queue groups.
 		rulePatterns := bus.SubjectPatterns{Allow: []string{rule.Subject}}
-		if (bus.SubjectPermissions{Publish: rulePatterns, Subscribe: rulePatterns}).Decide(use).Allowed {
+		if (bus.SubjectPermissions{Publish: rulePatterns, Subscribe: rulePatterns}).Decide(question).Allowed {
 			answer.Allowed = true
 			answer.Reason = ruleReason(rule)
 			answer.Rule = &rule
@@ -322,7 +341,8 @@ func runACLCanI(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 		}
 	}
 
-	// For a request in a room, the membership service also checks the user's topic permissions.
+	// Change it back to "no" for a request on a topic that the user may not publish to. NATS would let it through, but
+	// the membership service then checks the user's topic limits.
 	if room, topic, ok := parseRequestSubject(o.subject); ok && answer.Allowed && o.verb == "publish" {
 		if i := slices.IndexFunc(info.Rooms, func(g bus.RoomGrant) bool { return g.Room == room && !g.Topics.MayPublish(topic) }); i >= 0 {
 			answer.Allowed = false
@@ -331,6 +351,8 @@ func runACLCanI(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 		}
 	}
 
+	// After a "no", give hints in case the question was wrong: the wrong kind of subject, or one that the user may use
+	// in an account.
 	if !answer.Allowed && info.Admitted {
 		suggestOtherSubject(a, info, o)
 		noteAccessInAccounts(a, info, o)
@@ -448,16 +470,20 @@ func decideInRoom(info bus.AccessInfo, verb string, room bus.RoomID, topic strin
 	return answer
 }
 
-// findUsableGrant returns the user's grant for the requested account, or for their default account if requested is
-// empty. If they can't log in there, rejection says why.
+// findUsableGrant returns the user's grant for the requested application account, or for their default account if
+// requested is empty. If they can't log in there, rejection says why.
 func findUsableGrant(info bus.AccessInfo, requested bus.AppAccount) (g bus.GrantInfo, rejection string) {
 	account := cmp.Or(requested, info.User.DefaultAccount)
 	g, hasGrant := cmdutil.FindGrant(info.Grants, account)
-	// info.Admitted and info.Reason describe a login that names no account. Two reasons for rejecting such a login
-	// don't apply to a login that names one, so ignore them: "no_grant", and having both rooms and a default account.
-	isAmbiguousKey := info.Reason == "rooms_and_default_account" && requested != ""
+	// info.Admitted says whether a login that names no account would succeed, and info.Reason why not. Most reasons,
+	// such as a suspension, rule out every login, but two don't. The first is that the server can't choose between the
+	// user's rooms and their default account.
+	isSolvedByNamingAccount := info.Reason == "rooms_and_default_account" && requested != ""
+
 	switch {
-	case !info.Admitted && info.Reason != "no_grant" && !isAmbiguousKey:
+	// The user can't log in at all. The second exception is "no_grant", which is about the default account only. The
+	// next case checks the grant of the right account instead.
+	case !info.Admitted && info.Reason != "no_grant" && !isSolvedByNamingAccount:
 		return g, fmt.Sprintf("%s is not admitted: %s", info.User.Handle, info.Reason)
 	case !hasGrant:
 		return g, fmt.Sprintf("%s has no grant for account %s", info.User.Handle, account)

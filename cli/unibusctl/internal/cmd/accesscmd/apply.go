@@ -62,6 +62,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 		},
 		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&files, cmdutil.ParseString)),
 		Action: func(c *cli.Context) error {
+			// Check the flags.
 			o.Prune = prune.enabled
 			o.MaxLosingAccess = prune.maxUsers
 			o.Direct = a.Settings.Direct
@@ -80,19 +81,27 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			// Tell package access how to print secrets, notes and commands.
 			o.ShowTokens = secretsOut == "-"
 			o.CompleteCommands = a.WithProfile
-			o.HostRetry = fleetRetry // the --retry in the join command for hosts
+			o.HostRetry = fleetRetry // how long the join command that is printed for hosts keeps retrying
+
+			// After a step that takes access from a user, warn of what still works: webhooks whose secret they know,
+			// other credentials that they have seen (Left), and accounts in which things they set up keep running
+			// (LeftIn). The plan has already shown the step's other consequences.
 			o.PrintExposedHooks = func(c bus.Change) {
 				cmdutil.PrintExposedHooks(a, c)
-				if all := c.Consequences; all != nil { // the plan has already shown all but the credentials and accounts that the user leaves behind
+				if all := c.Consequences; all != nil {
 					c.Consequences = &bus.Consequences{Left: all.Left, LeftIn: all.LeftIn}
 				}
 				cmdutil.PrintConsequences(a, c)
 			}
+
+			// Join prepares a function that turns an invite's token into a "unibusctl join" command, with the
+			// fingerprint of the cluster's CA.
 			o.Join = func(ctx context.Context) (func(string) string, error) {
 				pin, err := cmdutil.CAPin(ctx, a)
 				return func(token string) string { return cmdutil.FormatJoinCommand(a, token, pin) }, err
 			}
 
+			// Read the access files.
 			accessFile, err := cmdutil.ReadAccessFiles(a, files)
 			if err != nil && slices.ContainsFunc(files, isClusterFile) {
 				return cmdutil.SuggestInstead(err, "'apply' reads an access file of users and rooms; to apply nodes.env or nats.conf, use "+
@@ -102,6 +111,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 
+			// Open the file for new secrets, if this run can create any.
 			if makesChanges := a.Yes && !o.Check; makesChanges && secretsOut != "" && !o.ShowTokens {
 				out, err := openSecretsFile(secretsOut)
 				if err != nil {
@@ -118,7 +128,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 			defer b.Close()
-			o.Accounts = ssoAdminOf(b) // the single sign-on settings
+			o.Accounts = ssoAdminOf(b) // reads and changes the single sign-on settings
 			o.Grants = b
 			o.Workloads = b
 			o.Invites = b
