@@ -52,33 +52,36 @@ func SoleCopies(ctx context.Context, servers sys.AppSurvey, account bus.AppAccou
 	return soleCopies, nil
 }
 
-// sampleSoleCopies polls the message counts of an account's replicas. It returns the samples, by stream name, of the
-// streams in which one of the nodes in holders has had messages that both other replicas are missing, throughout
-// countPeriod. It returns early once no stream qualifies.
-func sampleSoleCopies(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount, holders []string) (map[string][]replicaSet, error) {
+// sampleSoleCopies finds the streams of an account in which one of nodesOfInterest is the only node that has some
+// messages. One look at the message counts can mislead, so it polls them for countPeriod, and keeps only the streams
+// for which this holds in every poll. It returns those streams' samples, by stream name.
+func sampleSoleCopies(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount, nodesOfInterest []string) (map[string][]replicaSet, error) {
 	ctx, cancel := context.WithTimeout(ctx, soleCopyTimeout)
 	defer cancel()
 
 	candidates := map[string][]replicaSet{}
 	var began time.Time
 	for sampleCount := 0; ; {
-		// A poll counts only if every server responded.
+		// Take a sample. If a server doesn't respond, ignore this poll and try again.
 		if replicasByNode, err := appstream.ReplicasByNode(ctx, servers, account); err == nil && len(replicasByNode) == len(servers.Nodes) {
+			// Count the sample, and start the clock with the first.
 			if sampleCount++; sampleCount == 1 {
 				began = time.Now()
 			}
 
-			// A stream remains a candidate only if it has qualified in every sample so far. One that dropped out
-			// earlier has too few samples.
+			// Rebuild candidates from the streams that still qualify.
 			previous := candidates
 			candidates = map[string][]replicaSet{}
 			for name, set := range groupByStream(replicasByNode) {
+				// Add this sample to the stream's earlier ones. A stream that failed once has lost its earlier samples,
+				// so it has fewer than sampleCount, and stays out.
 				if samples := append(previous[name], set); len(samples) == sampleCount &&
-					slices.Contains(holders, soleHolder(samples)) {
+					slices.Contains(nodesOfInterest, soleHolder(samples)) {
 					candidates[name] = samples
 				}
 			}
 
+			// Stop after enough samples and time, or as soon as no stream qualifies.
 			if sampledLongEnough := sampleCount >= minSamples && time.Since(began) >= countPeriod; sampledLongEnough || len(candidates) == 0 {
 				return candidates, nil
 			}
@@ -90,10 +93,12 @@ func sampleSoleCopies(ctx context.Context, servers sys.AppSurvey, account bus.Ap
 	}
 }
 
-// soleHolder returns the node that, in the newest sample, still has messages that all other replicas had already
-// dropped in the oldest sample. Each sample holds the counts of one stream's replicas at one time. It returns "" if
-// there is no such node. Lag in the other replicas can't cause this, because a lagging follower has dropped fewer
-// messages than its leader, never more.
+// soleHolder returns the one node whose replica of a stream has messages that all others lack, or "" if there is none.
+// samples are polls of the replicas' message counts, oldest first.
+//
+// It compares how many messages are absent from each replica, up to its last sequence. If the last sequence is 100 and
+// the replicas have 100, 90 and 90 messages, then 0, 10 and 10 are absent, and the first is the sole holder. Lag in the
+// others can't cause that, because a lagging replica has removed fewer messages, never more.
 func soleHolder(samples []replicaSet) string {
 	oldest, newest := samples[0], samples[len(samples)-1]
 	if len(newest) < stream.Replicas || !newest.isSameStreamAs(oldest) {
@@ -101,45 +106,48 @@ func soleHolder(samples []replicaSet) string {
 	}
 
 	for holder, holderReplica := range newest {
-		// keptAsMuch reports whether another node, in either sample, had removed no more messages than the holder has
-		// now.
-		keptAsMuch := func(node string) bool {
+		// Try each node as the holder. Another node rules that out if, in the first or the last sample, it had no more
+		// absent messages than the holder has now.
+		rulesOut := func(node string) bool {
 			return node != holder && min(absentCount(oldest[node]), absentCount(newest[node])) <= absentCount(holderReplica)
 		}
-		if holderReplica.State.Messages > 0 && !slices.ContainsFunc(newest.nodes(), keptAsMuch) {
+		if holderReplica.State.Messages > 0 && !slices.ContainsFunc(newest.nodes(), rulesOut) {
 			return holder
 		}
 	}
 	return ""
 }
 
-// mayBeRightlyRemoved reports whether at least one other replica may have been right to remove the extra messages that
-// holder's replica has. After a crash, a server can keep expired, purged or acknowledged messages for a long time.
+// mayBeRightlyRemoved is called when holder's replica of a stream has more messages than the others. That needn't mean
+// that the others have lost any, because after a crash a server can keep expired, purged or acknowledged messages for a
+// long time. It reports whether the stream's rules could explain what at least one peer is lacking.
 func mayBeRightlyRemoved(set replicaSet, holder string, rules appstream.Removal) bool {
 	holderReplica := set[holder]
 	for node, peer := range set {
-		var peerMayBeComplete bool
+		var peerMayBeRight bool
 		switch {
 		case node == holder:
 			continue
 		case peer.State.FirstSeq > holderReplica.State.FirstSeq && holderReplica.OldestAt.Before(rules.ExpiredUntil):
-			// The holder's oldest messages may have exceeded the stream's maximum age.
-			peerMayBeComplete = true
+			// The holder's extra messages are at the front, and were stored before ExpiredUntil, so they may be past
+			// the maximum age.
+			peerMayBeRight = true
 		case rules.Retention == interestRetention:
-			// An interest stream must keep the messages above the consumers' ack floor, so the peer is complete if it
-			// has that many. TTLs are no excuse here, because an interest stream would delete whatever its consumers
-			// skip.
-			peerMayBeComplete = peer.State.Messages >= peer.State.LastSeq-min(rules.AckFloor, peer.State.LastSeq)
+			// An interest stream needs only the messages above its consumers' ack floor. With last sequence 100 and an
+			// ack floor of 80, a peer with 20 messages has them all. This test applies even if TTLs are allowed,
+			// because a mistake is costly here: the stream would delete whatever its consumers skip.
+			peerMayBeRight = peer.State.Messages >= peer.State.LastSeq-min(rules.AckFloor, peer.State.LastSeq)
 		case rules.AllowsTTL:
-			peerMayBeComplete = true // any message may have expired
+			peerMayBeRight = true // any message may have expired
 		default:
-			// The peer is complete if the only extra messages are older than its first message, as after a purge.
-			// Retention is empty if no server reported the stream's rules.
-			olderMessages := peer.State.FirstSeq - min(holderReplica.State.FirstSeq, peer.State.FirstSeq)
-			peerMayBeComplete = rules.Retention != "" && absentCount(peer) <= absentCount(holderReplica)+olderMessages
+			// A purge removes messages from the front. If the holder starts at sequence 1 and the peer at 31, that
+			// explains up to 30 more absent messages on the peer. Don't assume this if Retention is empty, which means
+			// that no server reported the rules.
+			extraAtFront := peer.State.FirstSeq - min(holderReplica.State.FirstSeq, peer.State.FirstSeq)
+			peerMayBeRight = rules.Retention != "" && absentCount(peer) <= absentCount(holderReplica)+extraAtFront
 		}
 
-		if peerMayBeComplete {
+		if peerMayBeRight {
 			return true
 		}
 	}

@@ -65,20 +65,24 @@ func (d *deployment) prepareCertificates(ctx context.Context, dir pki.Dir) error
 	return d.adoptCertificates(dir)
 }
 
-// checkCAsAreCurrent returns an error if dir holds a CA that the cluster has since replaced.
+// checkCAsAreCurrent returns an error if dir holds a CA that the cluster has since replaced. Issuing certificates from
+// it would undo the replacement.
 func (d *deployment) checkCAsAreCurrent(dir pki.Dir) error {
 	if d.record == nil {
 		return nil
 	}
+
+	// wanted is the cluster's recorded configuration, with the CAs from dir.
 	wanted, err := withCAs(d.record.Items, dir)
 	if err != nil {
 		return nil // the certificate command itself explains better what is missing
 	}
-	// Undone finds the changes that an outdated directory would undo. The stages of a CA rotation check their own
-	// order, so treat every recorded item as seen. That leaves only a return to a former CA to reject.
+	// The comparison below objects to two things: changing an item whose recorded value the operator hasn't seen, and
+	// returning to an earlier value. Only the second matters here, because a CA rotation checks the order of its own
+	// stages. So declare every recorded item as seen, which also holds for the rest of this run.
 	d.seen = applied.SeenOf(d.record.Items)
-	if undone := d.record.WouldUndo(wanted, d.seen); len(undone) > 0 {
-		return d.undoError(undone)
+	if outdated := d.record.WouldUndo(wanted, d.seen); len(outdated) > 0 {
+		return d.undoError(outdated)
 	}
 	return nil
 }

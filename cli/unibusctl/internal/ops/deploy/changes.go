@@ -72,52 +72,62 @@ func (d *deployment) backupChanges(record *applied.Record) (changes []applied.Ch
 	return changes
 }
 
-// changesOn lists how node h differs from the wanted configuration, in its files and in its running server. loaded is
-// that server's metadata, which lists the accounts and shares that it has loaded, or nil.
-func (d *deployment) changesOn(h *host, loaded map[string]string) []applied.Change {
+// changesOn lists what applying the wanted configuration would change on node h. It describes changes as the operator
+// thinks of them, such as a new account, and names files only if nothing else explains why they differ.
+//
+// runningMetadata comes from the node's running server, and lists the accounts and shares that it has loaded. It may be
+// nil.
+func (d *deployment) changesOn(h *host, runningMetadata map[string]string) []applied.Change {
 	if !h.isDeployed() || h.isJoining {
 		return []applied.Change{{Item: applied.Node.Item(h.Name), Effect: applied.Adds, Text: "install unibus on " + h.Name}}
 	}
 
-	// Reconstruct the node's current configuration. Start from the record of applied changes, preferably the node's
-	// own. Without a record, start from the wanted configuration, so that only real evidence shows up as a change. Then
-	// take nats.conf, the accounts and the shares from the node's actual files.
+	// Work out what the node has on disk. The record of applied changes says so, preferably the node's own copy.
+	// Without a record, assume that it has the wanted configuration.
 	current := d.wantedItems
 	record := cmp.Or(h.record, d.record)
 	if record != nil {
 		current = record.Items
 	}
+
+	// Then correct that from the node's actual files: the text of nats.conf, and the accounts and shares, which
+	// node.conf lists as metadata.
 	current = current.WithNATSConf(string(h.installedFiles[nodeconf.CommonConf]))
 	changes := d.diffToWanted(current.WithMetadata(nodeconf.DeclaredMetadata(h.installedFiles[nodeconf.NodeConf])))
 	changes = append(changes, d.backupChanges(record)...)
 
-	// Generated files differ if either the settings or the templates have changed. If the templates are the same, the
-	// changes above are taken to explain those files, which then aren't listed separately.
+	// A changed setting also changes the generated files, which needn't be listed again. But if the templates have
+	// changed too, the settings may not explain everything.
 	templates := applied.Templates.Item("")
 	changesExplainFiles := len(changes) > 0 && record != nil && current[templates] == d.wantedItems[templates]
 
-	// The running server may not have loaded the files that are on its disk.
-	if loaded != nil {
-		changes = append(changes, d.diffToWanted(current.WithMetadata(loaded))...)
+	// The server may not have loaded what is on its disk, so also compare the accounts and shares that it runs with.
+	if runningMetadata != nil {
+		changes = append(changes, d.diffToWanted(current.WithMetadata(runningMetadata))...)
 	}
 
-	// Classify the files that differ.
+	// Go through the files that differ. Binaries, units and certificates are changes of their own.
 	var changedFiles []string
 	for _, c := range h.probe.Changes {
 		switch {
 		case path.IsAbs(c.Name): // a binary or systemd unit
-			changes = append(changes, applied.Diff(nil, applied.Items{programItem(c.Name): c.Action})...)
+			// A diff against nothing yields one change, for this file's item.
+			changes = append(changes, applied.Diff(nil, applied.Items{itemForBinaryOrUnit(c.Name): c.Action})...)
 		case slices.Contains(pki.LeafFiles(), c.Name):
 			changes = append(changes, certificatesChange(h.Host))
-		default:
+		default: // a generated configuration file
 			changedFiles = append(changedFiles, path.Base(c.Name))
 		}
 	}
 
-	if record == nil && len(changes) > 0 { // without a record, assume that the changes above explain these files
+	// Without a record, the templates are unknown. Assume that the changes so far explain just the files that hold
+	// settings.
+	if record == nil && len(changes) > 0 {
 		explainedFiles := []string{"accounts.conf", "node.conf", "jetstream.conf", "common.conf"}
 		changedFiles = slices.DeleteFunc(changedFiles, func(name string) bool { return slices.Contains(explainedFiles, name) })
 	}
+
+	// List the generated files that are still unexplained.
 	if len(changedFiles) > 0 && !changesExplainFiles {
 		text := "update the generated files " + nodes.NameFirst(changedFiles, len(changedFiles))
 		changes = append(changes, applied.Change{Item: templates, Effect: applied.Alters, Text: text})

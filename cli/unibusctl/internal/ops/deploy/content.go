@@ -53,9 +53,9 @@ const stateBackupDropinDir = "/usr/lib/systemd/system/unibus-backup-state.servic
 // have.
 const declaredBackupDropinDir = "/usr/lib/systemd/system/unibus-backup@.service.d"
 
-// unitFiles maps glob patterns under Sources.Units to the directories on a node in which the matching systemd files are
+// unitFileKinds maps glob patterns under Sources.Units to the directories on a node in which the matching systemd files are
 // installed.
-var unitFiles = []struct{ pattern, dir string }{
+var unitFileKinds = []struct{ pattern, dir string }{
 	{"*.service", "/usr/lib/systemd/system"},
 	{"unibus-authcallout.service.d/*.conf", "/usr/lib/systemd/system/unibus-authcallout.service.d"},
 	{"unibus-membership.service.d/*.conf", "/usr/lib/systemd/system/unibus-membership.service.d"},
@@ -136,23 +136,26 @@ func (s Sources) findUnits(bin string) (units fs.FS, dir string) {
 	return systemd.Units, DefaultUnitsDir
 }
 
-// readUnits reads the systemd files to deploy, named by their paths on a node. It returns an error if a required kind
-// of file is missing.
-func (s Sources) readUnits(bin string) (files []remote.File, err error) {
-	units, dir := s.findUnits(bin)
-	for _, group := range unitFiles {
-		names, err := fs.Glob(units, group.pattern)
+// readUnits reads the systemd files of the release to deploy, and names each by its path on a node. binDir holds the
+// release's binaries, next to which the files may be found. It returns an error if a required kind of file is missing.
+func (s Sources) readUnits(binDir string) (files []remote.File, err error) {
+	units, dir := s.findUnits(binDir)
+
+	// Each kind has a glob pattern, such as "*.service", and the directory on the node in which its files belong.
+	for _, kind := range unitFileKinds {
+		names, err := fs.Glob(units, kind.pattern)
 		if err != nil {
 			return nil, fmt.Errorf("cannot find the systemd unit files: %w", err)
 		}
 
-		// Older releases lack two of the backup units. So the drop-in files of those units are required only if the
-		// unit itself was found, in an earlier round of this loop.
-		isParentUnit := func(f remote.File) bool { return f.Name+".d" == group.dir }
-		isOptional := (group.dir == stateBackupDropinDir || group.dir == declaredBackupDropinDir) && !slices.ContainsFunc(files, isParentUnit)
+		// Every kind is required, with one exception. Older releases lack two of the backup services, and so their
+		// drop-in directories too. Those drop-ins are optional unless their service was found: x.service owns
+		// x.service.d. Services are read first, so it would be in files by now.
+		ownsThisDir := func(f remote.File) bool { return f.Name+".d" == kind.dir }
+		isOptional := (kind.dir == stateBackupDropinDir || kind.dir == declaredBackupDropinDir) && !slices.ContainsFunc(files, ownsThisDir)
 		if len(names) == 0 && !isOptional {
 			return nil, bus.E(bus.NotFound, "cannot find the systemd unit files: there is no %s",
-				filepath.Join(dir, group.pattern)).WithHint("set --units DIR to the " +
+				filepath.Join(dir, kind.pattern)).WithHint("set --units DIR to the " +
 				"deploy/systemd directory of a release")
 		}
 
@@ -161,7 +164,7 @@ func (s Sources) readUnits(bin string) (files []remote.File, err error) {
 			if err != nil {
 				return nil, fmt.Errorf("cannot read a systemd unit file in %s: %w", dir, err)
 			}
-			files = append(files, remote.File{Name: path.Join(group.dir, path.Base(name)), Mode: 0o644, Data: data})
+			files = append(files, remote.File{Name: path.Join(kind.dir, path.Base(name)), Mode: 0o644, Data: data})
 		}
 	}
 	return files, nil

@@ -43,13 +43,13 @@ type deployment struct {
 	workDir   string         // private temporary directory on this host
 	arch      string         // CPU architecture of the binaries
 
-	options        Options
-	allNodes       []*host        // allHosts, with their state
-	isApply        bool           // the caller activates the files, and tolerates nodes that don't respond
-	programs       []remote.File  // the binaries and systemd units; nil if the nodes keep theirs
-	withheldShares []bus.AppShare // shares that the next install leaves out
-	draftPKI       pki.Dir        // temporary PKI directory, used while a node joins or changes its addresses
-	runID          string         // names the backups, so that one rollback undoes all installs of a run
+	options         Options
+	allNodes        []*host        // allHosts, with their state
+	isApply         bool           // the caller activates the files, and tolerates nodes that don't respond
+	programs        []remote.File  // the binaries and systemd units; nil if the nodes keep theirs
+	postponedShares []bus.AppShare // shares that the next install leaves out
+	pendingPKI      pki.Dir        // temporary PKI directory, used while a node joins or changes its addresses
+	runID           string         // names the backups, so that one rollback undoes all installs of a run
 
 	serverVersion string // of the nats-server in programs
 
@@ -68,15 +68,15 @@ type host struct {
 	backupID string // id of the backup with the replaced files
 
 	installation
-	isJoining    bool // the host is about to become a node of a running cluster
-	hasNewNames  bool // its addresses in the inventory differ from those in its certificates
-	trial        Trial
-	keptPrograms programLevels // the binaries that the run doesn't replace
-	versions     programVersions
+	isJoining       bool // the host is about to become a node of a running cluster
+	hasNewAddresses bool // its addresses in the inventory differ from those in its certificates
+	trial           Trial
+	keptPrograms    programLevels // the binaries that the run doesn't replace
+	versions        programVersions
 
-	heldSettings *string           // the text that files uses instead of nats.conf; nil unless an edit is held back
-	editedFiles  []remote.File     // the files with that edit
-	writtenFiles map[string]string // see newWrittenFiles
+	previousNATSConf *string           // the text that files uses instead of nats.conf; nil unless an edit is held back
+	filesWithEdit    []remote.File     // the files with that edit
+	writtenFiles     map[string]string // see newWrittenFiles
 }
 
 // ReadFiles returns the inventory to apply: o.Draft, an edited inventory that isn't saved yet, or else the inventory
@@ -161,29 +161,31 @@ func stage(ctx context.Context, c *term.Console, o Options, sources Sources, app
 	return d.printPlan(ctx, apply, nextCommand)
 }
 
-// planStage compares the nodes with the operator's files, prints the changes, and returns a plan that installs them. It
-// fails if the nodes couldn't run with the files. With apply, it also fails if installing would undo another operator's
-// change.
-func (d *deployment) planStage(ctx context.Context, sources Sources, apply bool) (operation.Plan, error) {
-	inventory.WarnOfIndirectShares(d.Console, nil /* present */, d.inventory.Shares)
+// planStage prepares `deploy stage`, which installs the operator's files on the nodes. It prints the changes, and
+// returns a plan that installs them. willInstall is false for a dry run.
+//
+// It fails if the nodes couldn't run with the files, or if installing them would undo another operator's change.
+func (d *deployment) planStage(ctx context.Context, sources Sources, willInstall bool) (operation.Plan, error) {
+	inventory.WarnOfIndirectShares(d.Console, nil /* treat all shares as new */, d.inventory.Shares)
 	if err := d.prepare(ctx, sources); err != nil {
 		return operation.Plan{}, err
 	}
 	d.warnOfUntestedServer()
 
-	changes := d.Changes(nil)
+	changes := d.Changes(nil /* compare only with the files, not the running servers */)
 	for _, change := range changes {
 		d.Infof("- %s", change.Text)
 	}
 
-	// The "seen file" records what the operator's directory last saw on the nodes. A change since then may be another
-	// operator's.
+	// Check whether the cluster has changed since the operator's directory was last in sync with it, according to
+	// d.seen.
 	if err := d.checkNoUnseenChanges(sources); err != nil {
-		if apply && d.seen != nil {
+		// That is fatal only for a real run whose directory keeps track of this.
+		if willInstall && d.seen != nil {
 			return operation.Plan{}, err
 		}
 
-		// Only warn in a dry run, or if the directory has no seen file, as with scripts that predate those files.
+		// A dry run gets a warning. So does a directory that doesn't keep track (d.seen is nil), as with older scripts.
 		d.WarnAlways("%v", err)
 	}
 
@@ -199,20 +201,26 @@ func (d *deployment) planStage(ctx context.Context, sources Sources, apply bool)
 		}
 		return d.MarkCurrent(ctx, lock)
 	}
+
+	// The last check is whether the nodes could run with the files. If not, the plan comes with an error.
 	return operation.Plan{Changes: d.auditedTexts(changes...), Act: install}, d.checkNodesCanRun(ctx, sources)
 }
 
-// buildFiles sets h.files to the files to install on node h: sharedFiles, which are the same on all nodes, and the
-// node's generated configuration. It checks that configuration as `config check` does, and returns an error if it
-// wouldn't work.
+// buildFiles generates node h's configuration, checks it as `config check` does, and returns an error if it wouldn't
+// work. It sets h.files to everything to install there: that configuration, and sharedFiles, which are the same on all
+// nodes.
 func (d *deployment) buildFiles(ctx context.Context, h *host, sharedFiles []remote.File, sources Sources) error {
-	// Keep the node's current storage limits, because a reload can't lower them. Leave out the shares that this install
-	// must not apply yet.
+	// Adjust the inventory. Keep the node's current storage limits, because a reload can't lower them.
 	inv := nodeconf.KeepSpace(d.inventory, h.installedFiles[nodeconf.JetStreamConf])
-	inv.Shares = inventory.SharesNotIn(d.withheldShares, inv.Shares)
+
+	// Remove the shares that are postponed to a later step from inv.Shares.
+	inv.Shares = inventory.SharesNotIn(d.postponedShares, inv.Shares)
+
+	// Generate the files. Certificates come from pendingPKI if this run has issued new ones. Common overrides the
+	// operator's nats.conf, if an edit of that file is being held back.
 	files, err := nodeconf.Node{
-		Inventory: inv, Name: h.Name, Secrets: sources.Secrets, PKI: cmp.Or(d.draftPKI, pki.Dir(sources.PKI)),
-		Etc: h.EtcDir, State: h.State, Common: h.heldSettings,
+		Inventory: inv, Name: h.Name, Secrets: sources.Secrets, PKI: cmp.Or(d.pendingPKI, pki.Dir(sources.PKI)),
+		Etc: h.EtcDir, State: h.State, Common: h.previousNATSConf,
 	}.Files()
 	if err != nil {
 		return err
@@ -220,9 +228,9 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, sharedFiles []remo
 	h.files = slices.Concat(sharedFiles, files)
 	slices.SortFunc(h.files, func(x, y remote.File) int { return strings.Compare(x.Target().Path, y.Target().Path) })
 
-	// If heldSettings is set, the files use that earlier text instead of the edited nats.conf. Skip the checks then.
-	// The wanted files have already passed them, and a finding in the old nats.conf must not block its removal.
-	if h.heldSettings != nil {
+	// The checks ran earlier, on the files with the edited nats.conf. Don't run them on the previous one, because a
+	// problem there must not block the edit that fixes it.
+	if h.previousNATSConf != nil {
 		return nil
 	}
 
@@ -231,6 +239,8 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, sharedFiles []remo
 	if _, err := remote.Install(files, checkDir, false /* dryRun */); err != nil {
 		return err
 	}
+
+	// Use the release's own nats-server for the check, if it runs on this machine.
 	server, err := filepath.Abs(filepath.Join(sources.Bin, "nats-server"))
 	if err != nil || sources.Bin == "" || exec.CommandContext(ctx, server, "--version").Run() != nil {
 		server = "" // it may be built for another system; lint.Check then looks for one that runs here
@@ -241,14 +251,15 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, sharedFiles []remo
 		return bus.E(bus.Invalid, "nats.conf: %s", encryptionFindings[0].Problem).WithHint("remove that key, and encrypt the disks instead")
 	}
 
-	for _, f := range lint.Check(ctx, lint.Options{Dir: checkDir, Inventory: inv, Server: server, Now: d.Now(), IsKeyInUse: d.mayUseEncryption()}) {
-		switch f.Severity {
-		case term.Unknown: // not fatal: the node checks its configuration before a restart
-			if !sources.KeepsPrograms { // otherwise the node's own nats-server tests the configuration
-				d.Infof("WARNING: the configuration of node %s could not be fully checked: %s", h.Name, f.Problem)
+	for _, finding := range lint.Check(ctx, lint.Options{Dir: checkDir, Inventory: inv, Server: server, Now: d.Now(), IsKeyInUse: d.mayUseEncryption()}) {
+		switch finding.Severity {
+		case term.Unknown: // a check couldn't be run, which isn't fatal, because the node checks again before a restart
+			if !sources.KeepsPrograms { // if the node keeps its binaries, its own nats-server tests the files beforehand
+				d.Infof("WARNING: the configuration of node %s could not be fully checked: %s", h.Name, finding.Problem)
 			}
 		case term.Critical:
-			return bus.E(bus.Invalid, "the configuration of node %s would not work: %s", h.Name, f.Text().Current()).
+			// Current is the finding's wording for people.
+			return bus.E(bus.Invalid, "the configuration of node %s would not work: %s", h.Name, finding.Text().Current()).
 				WithHint("correct it, then: unibusctl config render ... --node %s and config check", h.Name)
 		}
 	}
@@ -319,7 +330,7 @@ func (d *deployment) installAll(ctx context.Context, lock remote.Lock) error {
 			continue
 		}
 
-		if err := d.installOn(ctx, lock, h, h.requiredRestarts()); err != nil {
+		if err := d.installOn(ctx, lock, h, h.restartsNotCoveredByReload()); err != nil {
 			return err
 		}
 		d.Infof("%s: installed %s; the replaced ones are kept for a rollback, as backup %s",

@@ -50,7 +50,7 @@ func (d *deployment) readOperatorFiles(sources Sources, programs []remote.File) 
 
 	// All systemd units share one item, so their digests are chained. They come in a fixed order.
 	for _, f := range programs {
-		item := programItem(f.Name)
+		item := itemForBinaryOrUnit(f.Name)
 		items[item] = applied.Digest([]byte(items[item] + applied.Digest(f.Data)))
 	}
 
@@ -59,8 +59,8 @@ func (d *deployment) readOperatorFiles(sources Sources, programs []remote.File) 
 	return err
 }
 
-// programItem returns the configuration item that covers the binary or systemd file at the given path on a node.
-func programItem(file string) applied.Item {
+// itemForBinaryOrUnit returns the configuration item that covers the binary or systemd file at the given path on a node.
+func itemForBinaryOrUnit(file string) applied.Item {
 	if name := path.Base(file); programPaths[name] == file {
 		return applied.Program.Item(name)
 	}
@@ -165,21 +165,25 @@ func (d *deployment) undoError(undone []applied.Change) error {
 		WithHint("%s. If you mean to undo it: unibusctl cluster apply --overwrite", bus.ShellLiteral(strings.Join(remedies, ", and ")))
 }
 
-// externallyChangedFiles returns the paths of the files that the run would overwrite, although something else has
-// changed them since they were last installed. It leaves out those that are safe to overwrite. areProgramsChosen means
-// that the operator selected the binaries explicitly.
-func (h *host) externallyChangedFiles(areProgramsChosen bool) (paths []string) {
+// externallyChangedFiles returns the paths of the files on the node that this run would overwrite, although something
+// else has changed them since they were installed. Overwriting those might undo another operator's work.
+// areBinariesChosen means that the operator selected the binaries explicitly.
+func (h *host) externallyChangedFiles(areBinariesChosen bool) (paths []string) {
 	if h.probe == nil {
 		return nil
 	}
 	for _, c := range h.probe.Changes {
-		_, isGenerated := nodeconf.Edited(c.Data)                        // the new version is a generated file
-		isEdited, hasHeader := nodeconf.Edited(h.installedFiles[c.Name]) // about the version on the node
+		// Edited returns whether a file was edited by hand, and whether it has the header of a generated file. Ask that
+		// about the new version and the one on the node.
+		_, isNewGenerated := nodeconf.Edited(c.Data)
+		isOldEdited, isOldGenerated := nodeconf.Edited(h.installedFiles[c.Name])
+
+		// The first four cases are the files that are safe to overwrite.
 		switch {
 		case c.Action != "replace" || !slices.Contains(h.drifted, c.Target.Path): // not being replaced, or not changed by anything else
-		case isGenerated && (isEdited || !hasHeader): // edited by hand, although its header warns that edits are overwritten
-		case slices.Contains(pki.LeafFiles(), c.Name): // a newer certificate has already been copied into the PKI directory
-		case path.IsAbs(c.Name) && areProgramsChosen: // only binaries and units have absolute names, and the operator asked for these
+		case isNewGenerated && (isOldEdited || !isOldGenerated): // a manual edit isn't protected, because the header warns that edits are overwritten
+		case slices.Contains(pki.LeafFiles(), c.Name): // a node certificate; if it was newer, we have already adopted it
+		case path.IsAbs(c.Name) && areBinariesChosen: // a binary or unit (only those have absolute names) that the operator asked for
 		default:
 			paths = append(paths, c.Target.Path)
 		}

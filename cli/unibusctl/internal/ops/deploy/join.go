@@ -16,38 +16,41 @@ import (
 
 // This file provides a host that joins a running cluster with its certificates and binaries.
 
-// findJoining marks the hosts that are joining a running cluster, and the nodes whose addresses have changed. If the
-// set of nodes or their addresses changes, it issues new certificates into a temporary directory, d.draftPKI. They stay
-// out of the operator's PKI directory until SaveFiles, because they wouldn't match the inventory if the change were
-// rejected.
-func (d *deployment) findJoining(dir pki.Dir) error {
+// prepareNodeChanges handles a `cluster apply` that adds, removes or replaces nodes, or changes their addresses. It
+// marks the affected hosts, and issues certificates for the new set of nodes.
+//
+// The certificates go into a temporary directory, d.pendingPKI, rather than the operator's (dir). If the change is
+// rejected, they wouldn't match the inventory.
+func (d *deployment) prepareNodeChanges(dir pki.Dir) error {
 	// Only "cluster apply" adds nodes, and only to a cluster that already has a deployed node.
 	if !d.isApply || !slices.ContainsFunc(d.selected, func(h *host) bool { return h.isDeployed() }) {
 		return nil
 	}
 
-	// The certificates must change if a node was removed from the inventory, if one joins, or if a node's addresses
-	// differ from the names in its certificates.
-	changesNodes := d.lacksRecordedNode()
+	needsNewCerts := d.wasNodeRemoved()
 	for _, h := range d.reachableNodes() {
-		// A host joins if it isn't deployed yet, or if it replaces another node's host.
+		// A host joins if it has no node yet, if an interrupted run has marked it as a replacement (join.Replaces), or
+		// if this run names it as one (Successor).
 		h.isJoining = !h.isDeployed() || h.join.Replaces != "" || h.Name == d.options.Successor
 
-		// The API certificate lists only this node's addresses, while the server certificate may list other nodes too.
-		h.hasNewNames = dir.HasOtherNames(h.Node, pki.APILeaf)
-		changesNodes = changesNodes || h.isJoining || h.hasNewNames || dir.HasOtherNames(h.Node, pki.ServerLeaf)
+		// A node's API certificate lists only its own addresses, so a mismatch there means that those have changed.
+		h.hasNewAddresses = dir.HasOtherNames(h.Node, pki.APILeaf)
+
+		// Its server certificate may list other nodes too. A mismatch there needs new certificates, but says nothing
+		// about this node.
+		needsNewCerts = needsNewCerts || h.isJoining || h.hasNewAddresses || dir.HasOtherNames(h.Node, pki.ServerLeaf)
 	}
-	if !changesNodes {
+	if !needsNewCerts {
 		return nil
 	}
 
-	d.draftPKI = pki.Dir(filepath.Join(d.workDir, "_pki")) // can't collide with a node's directory
-	return dir.Draft(pki.Issuer{Now: d.Now(), Rand: rand.Reader}, d.inventory, d.draftPKI)
+	d.pendingPKI = pki.Dir(filepath.Join(d.workDir, "_pki")) // can't collide with a node's directory
+	return dir.Draft(pki.Issuer{Now: d.Now(), Rand: rand.Reader}, d.inventory, d.pendingPKI)
 }
 
-// lacksRecordedNode reports whether a node was removed from the inventory since the last recorded change. The other
+// wasNodeRemoved reports whether a node was removed from the inventory since the last recorded change. The other
 // nodes' certificates may still list its name.
-func (d *deployment) lacksRecordedNode() bool {
+func (d *deployment) wasNodeRemoved() bool {
 	return d.record != nil && slices.ContainsFunc(recordedHosts(d.record, remote.Access{}), func(h *remote.Host) bool {
 		_, err := d.inventory.Node(h.Name)
 		return err != nil
@@ -60,7 +63,7 @@ func (h *host) isEmpty() bool { return !h.isDeployed() || (h.isJoining && !h.joi
 // SaveFiles writes the edited inventory and the newly issued certificates to the operator's directory. It does nothing
 // unless the run changes the set of nodes or their addresses.
 func (s *Staging) SaveFiles() error {
-	if s.draftPKI == "" { // no certificates were issued, so the nodes and addresses are unchanged
+	if s.pendingPKI == "" { // no certificates were issued, so the nodes and addresses are unchanged
 		return nil
 	}
 	if s.options.Draft != nil {
@@ -68,7 +71,7 @@ func (s *Staging) SaveFiles() error {
 			return err
 		}
 	}
-	return pki.Dir(s.sources.PKI).Accept(s.inventory, s.draftPKI)
+	return pki.Dir(s.sources.PKI).Accept(s.inventory, s.pendingPKI)
 }
 
 // ClusterPrograms lists the binaries and systemd units that the cluster's nodes have, and a node to copy them from.
@@ -108,7 +111,7 @@ func (s *Staging) FindPrograms(ctx context.Context, joining *remote.Machine) (Cl
 // programPatterns returns glob patterns for the paths of all unibus binaries and systemd files on a node.
 func programPatterns() []string {
 	patterns := slices.Sorted(maps.Values(programPaths))
-	for _, u := range unitFiles {
+	for _, u := range unitFileKinds {
 		pattern := path.Base(u.pattern)
 		if !strings.Contains(u.dir, "unibus") { // this directory is shared with other packages
 			pattern = strings.Replace(pattern, "*", "unibus*", 1)

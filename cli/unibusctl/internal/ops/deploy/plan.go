@@ -96,7 +96,7 @@ func (d *deployment) nextCommand() string {
 	needsStart, needsAccountsFirst := false, false
 	for _, h := range d.selected {
 		needsStart = needsStart || h.level == 0 // the node has no data yet
-		if len(h.requiredRestarts()) > 0 {
+		if len(h.restartsNotCoveredByReload()) > 0 {
 			needRestart = append(needRestart, h.newReport(h.fileChanges(), true /* running */))
 		}
 
@@ -123,19 +123,20 @@ func (d *deployment) nextCommand() string {
 	return activate
 }
 
-// printPlan prints the result of `deploy plan` or `deploy stage`: the files that differ on each node, and the units
-// that need a restart. done is true if the files were installed (`deploy stage`). It then suggests nextCommand instead
-// of showing diffs.
-func (d *deployment) printPlan(ctx context.Context, done bool, nextCommand string) error {
+// printPlan prints, for each node, the files that differ and the systemd units that need a restart. For `deploy plan`,
+// it shows the diffs. For `deploy stage`, isInstalled is true, and it suggests nextCommand instead.
+func (d *deployment) printPlan(ctx context.Context, isInstalled bool, nextCommand string) error {
 	reports := []nodeReport{}
 	changeCount := 0
 	for _, h := range d.selected {
 		changes := h.fileChanges()
 		changeCount += len(changes)
-		reports = append(reports, h.newReport(changes, h.probe.Name != "")) // Name is empty on a node that never got any files, so nothing runs there
+
+		// The bool says whether anything can be running there. probe.Name is empty on a host that never got any files.
+		reports = append(reports, h.newReport(changes, h.probe.Name != ""))
 	}
 	if d.JSON {
-		return d.Print(map[string]any{"done": done, "nodes": reports}, nil)
+		return d.Print(map[string]any{"done": isInstalled, "nodes": reports}, nil)
 	}
 
 	for i, h := range d.selected {
@@ -143,16 +144,17 @@ func (d *deployment) printPlan(ctx context.Context, done bool, nextCommand strin
 			d.Printf("%s: nothing differs", h.Name)
 			continue
 		}
-		if !done {
+		if !isInstalled {
 			if err := d.printDiff(ctx, h); err != nil {
 				return err
 			}
 		}
 
-		// Mention a unit only if a reload wouldn't be enough. requiredRestarts lists unit names, and possibly a marker
-		// for a nats-server configuration that can't be reloaded, which the prefix match attributes to its unit.
+		// reports[i].Restart lists every unit that uses a changed file. Mention only those for which a reload isn't
+		// enough. Match by prefix, because a nats-server configuration that can't be reloaded is listed as the unit's
+		// name plus a suffix.
 		for _, unit := range reports[i].Restart {
-			if slices.ContainsFunc(h.requiredRestarts(), func(mark string) bool { return strings.HasPrefix(mark, unit) }) {
+			if slices.ContainsFunc(h.restartsNotCoveredByReload(), func(restart string) bool { return strings.HasPrefix(restart, unit) }) {
 				d.Infof("%s: %s runs with the new files after its next restart", h.Name, unit)
 			}
 		}
@@ -160,7 +162,7 @@ func (d *deployment) printPlan(ctx context.Context, done bool, nextCommand strin
 
 	switch {
 	case changeCount == 0: // no advice is needed
-	case done:
+	case isInstalled:
 		d.Infof("Next: %s", nextCommand)
 	default:
 		d.Infof("Nothing was changed. Next: unibusctl deploy stage ... --yes")

@@ -32,8 +32,8 @@ const ConfigMark = "unibus-nats.config"
 // Staging is a deployment whose steps the caller runs one by one, so that it can activate the files in between.
 type Staging struct {
 	*deployment
-	sources      Sources
-	formerRecord *applied.Record // the record from before Install; set by HoldSettings
+	sources             Sources
+	recordBeforeInstall *applied.Record // the record from before Install; set by HoldBackNATSConf
 }
 
 // Trial is the result of testing the new configuration with a node's own nats-server and local.conf.
@@ -55,7 +55,7 @@ type NodeState struct {
 	Revision   int      // the last revision that the node has fully applied; 0 if unknown
 	Version    string   // of the unibus binaries on its disk
 	Files      []string // the files to install, named as in remote.File
-	Marks      []string // the restarts that these files need
+	Restarts   []string // the restarts that these files need
 	Drifted    []string // paths of files that something else has changed
 	Streams    []bus.AppStream
 	Trial      Trial
@@ -64,7 +64,7 @@ type NodeState struct {
 
 	HasOlderPrograms bool // the binaries that it keeps support fewer storage format levels than this build
 	HasOtherSettings bool // the nats.conf on its disk differs from the operator's
-	HasNewNames      bool // the run issues certificates for its new addresses
+	HasNewAddresses  bool // the run issues certificates for its new addresses
 }
 
 // Prepare compares the nodes with the operator's files, without changing any node. Unlike Stage, it tolerates nodes
@@ -108,7 +108,8 @@ func (s *Staging) Check(ctx context.Context) error {
 	return s.checkNodesCanRun(ctx, s.sources)
 }
 
-// Nodes returns the state of each selected node, in inventory order.
+// Nodes returns a snapshot of each selected node, in inventory order, from which `cluster apply` plans its reloads and
+// restarts. A node that couldn't be reached has only its Host and Err set.
 func (s *Staging) Nodes() (all []NodeState) {
 	for _, h := range s.selected {
 		if h.err != nil {
@@ -116,14 +117,18 @@ func (s *Staging) Nodes() (all []NodeState) {
 			continue
 		}
 
-		// Marks are the restarts that the changed files need, and Drifted the files that something else has changed.
-		// HasOlderPrograms is set if a binary that stays can't read the newest storage format level; the text of that
-		// error isn't needed.
+		// HasOlderPrograms reuses a check. It is true if checkLevel objects that a binary which stays on the node can't
+		// read the newest storage format. The empty strings would only go into the error's text.
 		all = append(all, NodeState{
+			// What is installed on the node, and the files that would change.
 			Host: h.Host, IsDeployed: h.isDeployed(), Revision: h.revision, Version: h.versions.unibus, Files: remote.Names(h.probe.Changes),
-			Marks: h.requiredRestarts(), Drifted: h.drifted, Streams: h.probe.AppStreams, Trial: h.trial, Joins: h.isJoining, Join: h.join,
+			// The restarts that those files need, the files that something else has modified, and the node's
+			// application streams. Trial is its server's verdict on the new configuration. Joins says that the host is
+			// about to become a node, and Join is how far it has got.
+			Restarts: h.restartsNotCoveredByReload(), Drifted: h.drifted, Streams: h.probe.AppStreams, Trial: h.trial, Joins: h.isJoining, Join: h.join,
+			// Whether its nats.conf differs from the operator's, and its nats-server version before and after.
 			HasOtherSettings: s.hasOtherSettings(h), ServerVersion: h.versions.server, NextServerVersion: s.nextServerVersion(h),
-			HasOlderPrograms: checkLevel(stream.NewestLevel, h.keptPrograms, "", "") != nil, HasNewNames: h.hasNewNames,
+			HasOlderPrograms: checkLevel(stream.NewestLevel, h.keptPrograms, "", "") != nil, HasNewAddresses: h.hasNewAddresses,
 		})
 	}
 	return all
@@ -132,8 +137,8 @@ func (s *Staging) Nodes() (all []NodeState) {
 // Withhold makes the next Install leave the given shares out of the nodes' files. The record of applied changes still
 // includes them.
 func (s *Staging) Withhold(ctx context.Context, shares []bus.AppShare) error {
-	s.withheldShares = shares
-	return s.compareWithNodes(ctx, s.sources)
+	s.postponedShares = shares
+	return s.buildAndCompareFiles(ctx, s.sources)
 }
 
 // Close removes the temporary files.
@@ -152,9 +157,8 @@ func (d *deployment) runOperation(ctx context.Context, action string, apply bool
 	return operation.Run(ctx, d.Console, operation.Operation{Action: action, Hosts: d.allHosts, Log: d.options.Log, OnlyPlans: !apply, Plan: plan})
 }
 
-// prepare gathers everything needed to plan a deployment: the binaries, the nodes' current state, the files that differ
-// on each node, and the operator's wanted configuration. It changes no node, but may copy newer node certificates into
-// the operator's PKI directory.
+// prepare gathers everything that is needed to plan a deployment: the binaries, the nodes' current state, the files
+// that differ on each node, and the operator's wanted configuration. It changes no node.
 func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
 	if d.workDir, err = os.MkdirTemp("", "unibus-deploy-"); err != nil {
 		return fmt.Errorf("cannot create a working directory: %w", err)
@@ -170,21 +174,26 @@ func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
 	if err := d.readNodes(ctx); err != nil {
 		return err
 	}
+
+	// If a node has newer certificates than the operator's PKI directory, copy them there.
 	if err := d.adoptCertificates(pki.Dir(sources.PKI)); err != nil {
 		return err
 	}
 
-	// Find the hosts that are joining the cluster or changing their addresses, which need new certificates, and then
-	// compare the files.
-	if err = d.findJoining(pki.Dir(sources.PKI)); err == nil {
-		err = d.compareWithNodes(ctx, sources)
+	// Issue certificates if the set of nodes changes, and then generate each node's files and compare them with the
+	// installed ones.
+	if err = d.prepareNodeChanges(pki.Dir(sources.PKI)); err == nil {
+		err = d.buildAndCompareFiles(ctx, sources)
 	}
 	if err != nil {
-		// The error may come from an outdated inventory, whose addresses don't match the nodes' certificates. Report
-		// that instead, because the original advice to issue new certificates would do harm. This applies in cluster
-		// apply, or if the operator's directory has a record of what it last saw on the nodes (d.seen).
-		if outdated := d.checkNoUnseenAddressChanges(); outdated != nil && (d.isApply || d.seen != nil) {
-			return outdated
+		// One cause of failure is a certificate that doesn't match the inventory's addresses, for which err advises
+		// issuing a new one. That is harmful if the real problem is an outdated inventory, so check for that, and
+		// report it instead.
+		//
+		// `cluster apply` always does so. Other commands do only if the directory records when it was last in sync
+		// (d.seen).
+		if outdatedErr := d.checkNoUnseenAddressChanges(); outdatedErr != nil && (d.isApply || d.seen != nil) {
+			return outdatedErr
 		}
 		return err
 	}
@@ -192,8 +201,8 @@ func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
 	return d.readOperatorFiles(sources, d.programs)
 }
 
-// compareWithNodes generates the files for each selected node, and inspects the nodes to find out which files differ.
-func (d *deployment) compareWithNodes(ctx context.Context, sources Sources) error {
+// buildAndCompareFiles generates the files for each selected node, and inspects the nodes to find out which files differ.
+func (d *deployment) buildAndCompareFiles(ctx context.Context, sources Sources) error {
 	for _, h := range d.selected {
 		if err := d.buildFiles(ctx, h, d.programs, sources); err != nil {
 			return err
@@ -304,10 +313,10 @@ func (d *deployment) testConfigOnNode(ctx context.Context, h *host) error {
 	return err
 }
 
-// requiredRestarts returns the systemd units that must restart for the node's changed files to take effect. If
+// restartsNotCoveredByReload returns the systemd units that must restart for the node's changed files to take effect. If
 // nats-server can't reload its new configuration, the result also includes ConfigMark, a pseudo-unit that stands for
 // that restart.
-func (h *host) requiredRestarts() []string {
+func (h *host) restartsNotCoveredByReload() []string {
 	if h.isEmpty() { // no node runs on this host yet
 		return nil
 	}

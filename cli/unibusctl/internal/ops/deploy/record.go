@@ -155,26 +155,29 @@ func (d *deployment) saveSeen(seen applied.Seen) {
 	d.seen = seen
 }
 
-// amendRecord adds a revision to the nodes' record of applied changes, for a change that doesn't come from nodes.env or
-// nats.conf. items is the whole new configuration. In the operator's directory, only the amended items are marked as
-// seen, so other operators' changes still count as unseen.
+// amendRecord updates the nodes' record of the applied configuration, after a change that doesn't come from nodes.env
+// or nats.conf, such as a rollback. items is the whole new configuration, and historyEntries describe the change for
+// the record's history.
 //
 // d.record must not be nil. Callers don't create a record for a cluster without one, because nothing shows that the
 // cluster runs the operator's files.
-func (d *deployment) amendRecord(ctx context.Context, lock remote.Lock, items applied.Items, changes []applied.Change) error {
-	amended := applied.Diff(d.record.Items, items)
-	d.record = d.record.Next(d.record.Files, items, d.newRevision(changes))
-	err := d.saveRecord(ctx, lock)
+func (d *deployment) amendRecord(ctx context.Context, lock remote.Lock, items applied.Items, historyEntries []applied.Change) error {
+	changedItems := applied.Diff(d.record.Items, items)
+	d.record = d.record.Next(d.record.Files, items, d.newRevision(historyEntries))
+	saveErr := d.saveRecord(ctx, lock)
 
+	// d.seen has a digest of each item as the operator's directory last knew it, to detect outdated files. Update only
+	// the items that we changed, so that other operators' changes still count as unknown. This also happens after
+	// saveErr, when some nodes may have the new record.
 	if d.seen != nil {
 		seen := maps.Clone(d.seen)
-		for _, c := range amended {
+		for _, c := range changedItems {
 			seen[c.Item] = applied.Digest([]byte(items[c.Item]))
 		}
-		maps.DeleteFunc(seen, func(_ applied.Item, digest string) bool { return digest == "" }) // a removed item has an empty digest
+		maps.DeleteFunc(seen, func(_ applied.Item, digest string) bool { return digest == "" }) // the digest of a removed item is ""
 		d.saveSeen(seen)
 	}
-	return err
+	return saveErr
 }
 
 // FetchRecord returns the newest record of applied changes on the nodes of an inventory, or nil if they have none. At

@@ -48,25 +48,28 @@ type rollback struct {
 	uninstall    bool
 
 	reports []nodeReport
-	// refusal is the reason to reject the rollback, or nil. It concerns the first node that would lose its
+	// unsafeErr is the reason to reject the rollback, or nil. It concerns the first node that would lose its
 	// configuration or an account, or couldn't read its data.
-	refusal error
+	unsafeErr error
 }
 
-// plan asks each selected node which files a rollback would restore or remove, and returns a plan that performs the
-// rollback. It fills in r.reports, and sets r.refusal if the rollback is unsafe.
+// plan prepares a rollback of the selected nodes, without changing them. Each deployment leaves a backup of the files
+// that it replaced, and a rollback puts those back.
+//
+// It stores each node's file changes in r.reports, and the reason why the rollback is unsafe, if any, in r.unsafeErr.
 func (r *rollback) plan(ctx context.Context) (operation.Plan, error) {
 	if err := r.readNodes(ctx); err != nil {
 		return operation.Plan{}, err
 	}
 
-	// A backup lists each file as "kept" (it has a copy) or "absent" (the file didn't exist).
-	actionByState := map[string]string{"kept": "restore", "absent": "remove"}
+	// A backup lists each file as "kept" (it has a copy) or "absent" (the file didn't exist before).
+	actionByFileState := map[string]string{"kept": "restore", "absent": "remove"}
 	r.reports = []nodeReport{}
 	nodeBackups := []string{}
 	backupsDiffer := false
-	for _, h := range r.selected { // query all nodes before changing any
-		response, err := h.Run(ctx, "entries", r.targetBackup) // the node script lists the backup's files
+	for _, h := range r.selected {
+		// Ask the node for its backup's ID and files.
+		response, err := h.Run(ctx, "entries", r.targetBackup)
 		if err != nil {
 			return operation.Plan{}, err
 		}
@@ -74,34 +77,38 @@ func (r *rollback) plan(ctx context.Context) (operation.Plan, error) {
 		nodeBackups = append(nodeBackups, h.Name+" "+h.backupID)
 		backupsDiffer = backupsDiffer || h.backupID != r.selected[0].backupID
 
+		// Turn the lines "STATE PATH" into the changes to report.
 		changes := []fileChange{}
 		for _, line := range response {
-			if state, path, _ := strings.Cut(line, " "); actionByState[state] != "" {
-				changes = append(changes, fileChange{path, actionByState[state]})
+			if state, path, _ := strings.Cut(line, " "); actionByFileState[state] != "" {
+				changes = append(changes, fileChange{path, actionByFileState[state]})
 			}
 		}
-		r.reports = append(r.reports, h.newReport(changes, true /* running */))
+		r.reports = append(r.reports, h.newReport(changes, true /* running */)) // assume so, in order to list the units that need a restart
 
-		if r.refusal == nil && !r.uninstall {
-			r.refusal = cmp.Or(h.checkKeepsConfig(response.Get("runs"), changes), checkKeepsAccounts(response)) // "runs" names a running unit, if any
+		// Keep the first objection. Unless the operator is uninstalling, a running node must keep its configuration,
+		// and accounts with streams must stay. In any case, the old binaries must be able to read the data.
+		if r.unsafeErr == nil && !r.uninstall {
+			r.unsafeErr = cmp.Or(h.checkKeepsConfig(response.Get("runs"), changes), checkKeepsAccounts(response)) // "runs" names a running unit, if any
 		}
-		r.refusal = cmp.Or(r.refusal, r.checkRestoredPrograms(ctx, h))
+		r.unsafeErr = cmp.Or(r.unsafeErr, r.checkRestoredPrograms(ctx, h))
 	}
-	// Don't roll back all nodes if their latest backups differ. The last deployment may have reached only some nodes,
-	// and then the others would go back further, perhaps to before their first installation. The operator has to
-	// choose, because the IDs can't show which nodes belong together: a resumed deployment has two IDs.
+	// If the nodes' latest backups differ, the last deployment may have reached only some nodes. The others would go
+	// back further, perhaps to before their installation. But it may also have been interrupted and resumed, which
+	// gives it two IDs. We can't tell, so the operator must select the nodes.
 	if backupsDiffer && len(r.options.Only) == 0 {
 		return operation.Plan{}, bus.E(bus.Conflict, "the most recent deployment isn't the same on all nodes: %s", strings.Join(nodeBackups, ", ")).
 			WithHint("select each node that you want to roll back with --node NODE")
 	}
 
+	// Describe the rollback as one change, for the audit log and the cluster's record of applied changes.
 	change := applied.Change{Item: applied.Rollback.Item(""), Effect: applied.Alters, Text: "roll back: " + strings.Join(nodeBackups, ", ")}
 	plan := operation.Plan{
 		Changes: r.auditedTexts(change),
 		Act:     func(ctx context.Context, lock remote.Lock) error { return r.restore(ctx, lock, change) },
 	}
-	if r.Yes { // a dry run prints the refusal instead of failing
-		plan.Refusal = r.refusal
+	if r.Yes { // --yes; a dry run prints the objection instead of failing
+		plan.Refusal = r.unsafeErr
 	}
 	return plan, nil
 }
@@ -135,8 +142,8 @@ func (r *rollback) print() error {
 		}
 	}
 
-	if r.refusal != nil {
-		r.Infof("Nothing was changed, and --yes would be refused: %v", r.refusal)
+	if r.unsafeErr != nil {
+		r.Infof("Nothing was changed, and --yes would be refused: %v", r.unsafeErr)
 		return nil
 	}
 	r.Infof("Nothing was changed. Next: run the same command with --yes")
@@ -154,9 +161,9 @@ func (d *deployment) checkRestoredPrograms(ctx context.Context, h *host) error {
 		"the upgrade is finished, so the only way back is to restore a backup from before it: unibusctl help upgrade")
 }
 
-// recordRollback adds a rollback to the nodes' record of applied configuration changes, so that other operators don't
-// undo it by accident. id identifies this rollback. A failure is only a warning, because a rollback may be the way out
-// of a full disk.
+// recordRollback adds a rollback to the nodes' record of the applied configuration, so that other operators don't undo
+// it by accident. id identifies this rollback. A failure is only a warning, because a rollback may be the way out of a
+// full disk.
 func (d *deployment) recordRollback(ctx context.Context, lock remote.Lock, id string, change applied.Change) {
 	if d.record == nil {
 		return
@@ -167,8 +174,8 @@ func (d *deployment) recordRollback(ctx context.Context, lock remote.Lock, id st
 	items := d.record.Items.Without(applied.Program, applied.Templates)
 	items[change.Item] = id
 
-	// The seen file lists what the operator's directory last saw on the nodes, and amendRecord updates it. A corrupt
-	// one is left as it is.
+	// Load the file that records what the operator's directory knows of the cluster, so that amendRecord adds this
+	// rollback to it. If the file is corrupt, d.seen is nil, and amendRecord leaves the file alone.
 	d.seen, _ = applied.ReadSeen(d.inventory.Path)
 	if err := d.amendRecord(ctx, lock, items, []applied.Change{change}); err != nil {
 		d.WarnAlways("the rollback could not be recorded on all nodes: %v", err)

@@ -29,25 +29,27 @@ func (d *deployment) hasOtherSettings(h *host) bool {
 	return h.isDeployed() && !applied.AreSameSettings(string(h.installedFiles[nodeconf.CommonConf]), d.configTexts.NATSConf)
 }
 
-// OutdatedSettings returns the text of the nats.conf that a node's server is running with, or nil if it matches the
-// operator's. loaded is the running server's metadata.
-func (s *Staging) OutdatedSettings(ctx context.Context, node string, loaded map[string]string) (*string, error) {
+// OutdatedNATSConf returns the text of the nats.conf that a node's server is running with, if that differs from the
+// operator's. Otherwise it returns nil. runningMetadata is the server's metadata.
+func (s *Staging) OutdatedNATSConf(ctx context.Context, node string, runningMetadata map[string]string) (*string, error) {
 	h := s.hostNamed(node)
-	commonConf := h.installedFiles[nodeconf.CommonConf]
+	runningConf := h.installedFiles[nodeconf.CommonConf] // the node's copy of nats.conf
 
-	// After deploy stage or an interrupted run, the files on disk may be newer than those that the server loaded. Look
-	// for the loaded version in the node's backups.
-	if digest := loaded["unibus_config"]; !strings.Contains(string(h.installedFiles[nodeconf.NodeConf]), digest) {
+	// Each generated configuration has a digest, which is written into its node.conf and reported by the server that
+	// runs it. If the node.conf on disk lacks the reported digest, the server hasn't loaded the files on disk yet. Then
+	// take the nats.conf from the node's backup with that digest, if there is one.
+	if digest := runningMetadata["unibus_config"]; !strings.Contains(string(h.installedFiles[nodeconf.NodeConf]), digest) {
 		output, err := h.Run(ctx, "settings_loaded", digest)
 		if err != nil {
 			return nil, err
 		}
 		if backedUp, err := base64.StdEncoding.DecodeString(output.Get("settings")); err == nil && len(backedUp) > 0 {
-			commonConf = backedUp
+			runningConf = backedUp
 		}
 	}
 
-	if text := nodeconf.CommonText(commonConf); !applied.AreSameSettings(text, s.configTexts.NATSConf) {
+	// CommonText strips the header that was generated above the operator's text.
+	if text := nodeconf.CommonText(runningConf); !applied.AreSameSettings(text, s.configTexts.NATSConf) {
 		return &text, nil
 	}
 	return nil, nil
@@ -64,18 +66,21 @@ func (s *Staging) UndoesLastEdit(ctx context.Context, node string) bool {
 	return err == nil && len(previous) > 0 && applied.AreSameSettings(nodeconf.CommonText(previous), s.configTexts.NATSConf)
 }
 
-// HoldSettings holds back an edit of nats.conf, so that it can be applied separately. Install then gives each node in
-// byNode the text listed there instead of the operator's nats.conf. The record of applied changes still gets the
-// operator's text. HoldSettings fails if the other changes don't work with the held text.
-func (s *Staging) HoldSettings(ctx context.Context, byNode map[string]*string) error {
-	s.formerRecord = s.record
+// HoldBackNATSConf splits a run in two, so that an edit of nats.conf can be tried separately, after all other changes.
+// The next Install gives each node its text from previousByNode instead of the edited file. The record of applied
+// changes still gets the edited text.
+//
+// It fails if the other changes don't work with the previous nats.conf.
+func (s *Staging) HoldBackNATSConf(ctx context.Context, previousByNode map[string]*string) error {
+	s.recordBeforeInstall = s.record // needed if the edit fails and has to be undone
 	for _, h := range s.selected {
-		h.heldSettings = byNode[h.Name]
-		h.editedFiles = onlySettingsFiles(h.files) // keep the edited files for later
+		h.previousNATSConf = previousByNode[h.Name]
+		h.filesWithEdit = onlySettingsFiles(h.files) // to be installed in the second part
 	}
 
-	// Generate the files again with the held text, and let each node's server validate them. trial has the outcome.
-	if err := s.compareWithNodes(ctx, s.sources); err != nil {
+	// Generate the files again, now with the previous text. This also lets each node's nats-server test them, and
+	// stores any objection in h.trial.Invalid.
+	if err := s.buildAndCompareFiles(ctx, s.sources); err != nil {
 		return err
 	}
 
@@ -98,7 +103,7 @@ func onlySettingsFiles(files []remote.File) []remote.File {
 // after Install.
 func (s *Staging) TrySettings(ctx context.Context, node string) (_ Trial, err error) {
 	h := s.hostNamed(node)
-	if h.probe, err = h.Probe(ctx, h.editedFiles); err == nil {
+	if h.probe, err = h.Probe(ctx, h.filesWithEdit); err == nil {
 		err = s.testConfigOnNode(ctx, h)
 	}
 	return h.trial, err
@@ -110,7 +115,7 @@ func (s *Staging) InstallSettings(ctx context.Context, lock remote.Lock, node st
 	if err := lock.On(h.Host).Send(ctx, h.probe.Changes); err != nil {
 		return err
 	}
-	return s.installOn(ctx, lock, h, h.requiredRestarts())
+	return s.installOn(ctx, lock, h, h.restartsNotCoveredByReload())
 }
 
 // RestoreSettings undoes InstallSettings, by reinstalling the node's previous nats.conf. The node keeps everything else
@@ -136,21 +141,23 @@ func (s *Staging) RestoreSettings(ctx context.Context, lock remote.Lock, node st
 	return err
 }
 
-// RecordRestoredSettings updates the record of applied changes after an edit of nats.conf has failed and been undone on
-// node. It records that node's previous nats.conf again, so that neither "cluster fetch" nor a recovery hands out the
-// failed edit.
+// RecordUndoneNATSConf corrects the cluster's record of the applied configuration, after an edit of nats.conf has
+// failed on node and been undone. The record already has the edit, so "cluster fetch" or a recovery would hand it out.
+// This adds a revision that has node's previous nats.conf again.
 //
-// otherChanges are the run's other changes. If there are any, they stay unfinished, and the next run completes and
-// audits them. Otherwise the nodes are marked as up to date, except for editedNodes, which still run with the edit.
-func (s *Staging) RecordRestoredSettings(ctx context.Context, lock remote.Lock, node string, otherChanges []applied.Change, editedNodes []string) error {
+// otherChanges are the other changes of this run. exceptNodes still run with the edit.
+func (s *Staging) RecordUndoneNATSConf(ctx context.Context, lock remote.Lock, node string, otherChanges []applied.Change, exceptNodes []string) error {
 	texts := s.configTexts
-	texts.NATSConf = *s.hostNamed(node).heldSettings + "\n" // heldSettings is the node's nats.conf from before the edit
+	texts.NATSConf = *s.hostNamed(node).previousNATSConf + "\n"
 
-	// If the former record has the same settings, reuse its exact text.
-	if former := s.formerRecord; former != nil && applied.AreSameSettings(former.NATSConf, texts.NATSConf) {
-		texts.NATSConf = former.NATSConf
+	// Prefer the exact text that was recorded before this run, if it has the same settings.
+	if before := s.recordBeforeInstall; before != nil && applied.AreSameSettings(before.NATSConf, texts.NATSConf) {
+		texts.NATSConf = before.NATSConf
 	}
 
+	// The new revision has the wanted configuration, apart from nats.conf. It lists the run's other changes, which are
+	// unfinished, so that the next run completes and audits them. If there are none, it lists the return to the
+	// previous nats.conf.
 	items := s.wantedItems.WithNATSConf(texts.NATSConf)
 	revision := s.newRevision(otherChanges)
 	if len(otherChanges) == 0 {
@@ -160,12 +167,13 @@ func (s *Staging) RecordRestoredSettings(ctx context.Context, lock remote.Lock, 
 	if err := s.saveRecord(ctx, lock); err != nil {
 		return err
 	}
-	s.saveSeen(applied.SeenOf(items)) // the operator's directory is in sync with the new record
+	s.saveSeen(applied.SeenOf(items)) // note that the operator's directory knows this revision
 
+	// If nothing is unfinished, the nodes are up to date, apart from those that still run with the edit.
 	if len(otherChanges) > 0 {
 		return nil
 	}
-	return s.MarkCurrent(ctx, lock, editedNodes...)
+	return s.MarkCurrent(ctx, lock, exceptNodes...)
 }
 
 // newWrittenFiles returns the files that nats-server writes with the configuration in the directory after, but not with

@@ -14,9 +14,11 @@ import (
 	"unibus.internal/internal/backups"
 )
 
-// checkBackups checks the full backups and the state backups (continuous backups of access changes). It uses the nodes'
-// report of the scheduled backups if there is one, which only an admin or auditor can get.
+// checkBackups checks the two kinds of backup: the scheduled full backups, and the state backups, which copy each
+// change to users and permissions off-site within five minutes.
 func (c *checker) checkBackups(ctx context.Context, live *admin.Live) {
+	// Get the nodes' own report on their scheduled backups. It is available only to admins and auditors, and is the
+	// only source for the full backups.
 	var status *bus.BackupStatus
 	if c.Backups != nil {
 		status = c.Backups(ctx)
@@ -25,10 +27,11 @@ func (c *checker) checkBackups(ctx context.Context, live *admin.Live) {
 		c.checkFullBackups(*status)
 	}
 
+	// The report covers the state backups only if the schedule has a command that uploads backups off-site.
 	switch {
-	case status == nil || !status.HasCommand: // no scheduled off-site copy is known, so check the state backup directly
-		c.checkStateBackups(ctx, live)
-	case backups.HasProblem(*status, backups.StateLate): // the state backups are behind
+	case status == nil || !status.HasCommand: // so look at the cluster's data ourselves
+		c.checkStateBackupCursor(ctx, live)
+	case backups.HasProblem(*status, backups.StateLate): // some change has waited more than five minutes for its backup
 		c.addCheck(term.Warning, "cluster", "backup.state", "unibusctl backup now", "a change is not copied after five minutes")
 	default:
 		c.addCheck(term.OK, "cluster", "backup.state", "", "every change that is five minutes old is copied")
@@ -48,37 +51,42 @@ func (c *checker) checkFullBackups(status bus.BackupStatus) {
 	}
 }
 
-// checkStateBackups checks that access changes reach the off-site state backup in time. A cluster without state backups
-// is not broken, so it only gets a recommendation, which does not affect the exit code.
-func (c *checker) checkStateBackups(ctx context.Context, live *admin.Live) {
-	if live.View.Level() < stream.Level8 { // below storage format level 8, each node keeps its backup cursor locally
+// checkStateBackupCursor checks that changes to users and permissions are backed up in time. Those state backups are
+// optional, so a cluster without them only gets a recommendation, which doesn't affect the exit code.
+func (c *checker) checkStateBackupCursor(ctx context.Context, live *admin.Live) {
+	if live.View.Level() < stream.Level8 { // the cluster doesn't store the backups' progress yet
 		return
 	}
 
 	const hint = "journalctl -u unibus-backup-state.service, on each node"
 
-	// The cursor records how far the newest state backup reaches. Find the writes after it, and the oldest real change
-	// among them.
+	// The cursor records how far the newest state backup reaches. Find out what has been written since.
 	cursor, err := rescue.LoadStateCursor(ctx, live.Conn)
 	var writes rescue.Writes
 	if err == nil && cursor.Enabled() {
 		writes, err = cursor.WritesAfter(ctx, live.Conn)
 	}
 
-	switch oldest := cursor.OldestChange(writes, live.View.State()); {
+	// oldestPending is the time of the oldest change that isn't backed up, or zero if there is none. It is used only by
+	// the last two cases.
+	switch oldestPending := cursor.OldestChange(writes, live.View.State()); {
 	case err != nil:
 		c.addError(term.Unknown, "cluster", "backup.state", "unibusctl cluster status", err)
-	case !cursor.Enabled() && c.Inventory != nil && c.Inventory.Backup.LeavesSite(): // the nodes check their scheduled off-site backups themselves
+	case !cursor.Enabled() && c.Inventory != nil && c.Inventory.Backup.LeavesSite():
+	// No cursor is in use, but the inventory schedules off-site backups, which the nodes monitor themselves.
 	case !cursor.Enabled():
+		// There are no state backups at all.
 		c.addRecommendation("set up state backups, or a lost site undoes every access change since the last backup that was copied away: unibusctl help backups")
-	case oldest.IsZero():
+	case oldestPending.IsZero():
 		c.addCheck(term.OK, "cluster", "backup.state", "", "every change is in %s", cursor.Name)
 	default:
 		severity := term.OK
-		age := max(0, c.Now().Sub(oldest))
+		age := max(0, c.Now().Sub(oldestPending))
 		if age > backups.MaxStateLag {
 			severity = term.Warning
 		}
+
+		// Reworded takes one message in two wordings: the first for terminals, and the older one that scripts rely on.
 		c.addText(severity, "cluster", "backup.state", hint, wording.Reworded(
 			"the oldest change that is not backed up is %s old",
 			"the oldest change that is not copied is %s old", age.Round(time.Second)))

@@ -256,28 +256,31 @@ func (c *checker) listNodes() {
 	}
 }
 
-// runChecks runs all checks concurrently, each as soon as it has what it needs: the names of the servers, the
-// control-plane state (the records of users and rooms), or the probe users (test users owned by doctor).
+// runChecks runs all of doctor's checks, and returns when they are done. They run concurrently, in three groups, by
+// what they need:
+//   - only the network;
+//   - a connection to the cluster's records of users and rooms (live), which needs a quorum;
+//   - doctor's own test users (probes), which it registers through that connection.
 func (c *checker) runChecks(ctx context.Context) {
-	var work sync.WaitGroup
-	defer work.Wait()
+	var allChecks sync.WaitGroup
+	defer allChecks.Wait()
 
-	// Start the checks that need only the network.
+	// Group 1. The first round asks each server for its name, which later checks wait for through serversIdentified.
 	serversIdentified := make(chan struct{})
-	work.Go(func() {
+	allChecks.Go(func() {
 		c.forEachNode(func(n *targetNode) {
 			c.checkServer(ctx, n)
-			n.offersWebSocket = make(chan bool, 1) // checkNode's API check sends the answer, for the WebSocket probe
+			n.offersWebSocket = make(chan bool, 1) // passes a result from checkNode to runProbes
 		})
 		close(serversIdentified)
 		c.forEachNode(func(n *targetNode) { c.checkNode(ctx, n) })
 		c.checkPacing(ctx)
 	})
-	work.Go(func() { c.checkStreams(ctx) })
-	work.Go(func() { c.checkPorts(ctx) })
+	allChecks.Go(func() { c.checkStreams(ctx) })
+	allChecks.Go(func() { c.checkPorts(ctx) })
 
-	// Load the control-plane state, which needs a quorum.
-	probes, err := deriveProbes(c.Reach.OpsSeed)
+	// Group 2. Derive the test users' keys, and connect.
+	probes, err := deriveTestUsers(c.Reach.OpsSeed)
 	if err != nil {
 		c.addCheck(term.Unknown, "cluster", "probe", "unibusctl env", "no probe: %v", err)
 		return
@@ -285,7 +288,10 @@ func (c *checker) runChecks(ctx context.Context) {
 	live, err := c.Live(ctx, c.Reach)
 	if err != nil {
 		hint := nodes.StatusCommand
-		if bus.CodeOf(err) == bus.Unavailable && !nodes.IsTimeout(err) { // a slow quorum looks like a missing one
+
+		// A slow quorum looks like a missing one, so suggest a longer timeout. For a timeout error, addError adds that
+		// advice itself.
+		if bus.CodeOf(err) == bus.Unavailable && !nodes.IsTimeout(err) {
 			hint += "; " + nodes.SlowLinkHint
 		}
 		c.addError(term.Critical, "cluster", "store", hint, wording.Reworded(
@@ -295,22 +301,24 @@ func (c *checker) runChecks(ctx context.Context) {
 	}
 	defer live.Close()
 
-	// Reworded takes the wording for terminals, and then the older one that scripts get.
+	// Connecting has made a test write. Reworded takes one message in two wordings: the first for terminals, and the
+	// older one that scripts rely on.
 	c.addText(term.OK, "cluster", "store", "", wording.Reworded(
 		"a test write was stored by a quorum",
 		"a barrier was stored by a quorum"))
 	c.checkRecords(live)
 
+	// These checks use live, so wait for them before the deferred Close.
 	<-serversIdentified
-	var stateChecks sync.WaitGroup
-	defer stateChecks.Wait()
-	stateChecks.Go(func() { c.checkConnectionLimits(ctx, live) })
-	stateChecks.Go(func() { c.checkForwarders(ctx, live) })
-	stateChecks.Go(func() { c.checkGrants(ctx, live) })
-	stateChecks.Go(func() { c.checkBackups(ctx, live) })
-	stateChecks.Go(func() { c.checkGateways(ctx, live) })
+	var usersOfLive sync.WaitGroup
+	defer usersOfLive.Wait()
+	usersOfLive.Go(func() { c.checkConnectionLimits(ctx, live) })
+	usersOfLive.Go(func() { c.checkForwarders(ctx, live) })
+	usersOfLive.Go(func() { c.checkGrants(ctx, live) })
+	usersOfLive.Go(func() { c.checkBackups(ctx, live) })
+	usersOfLive.Go(func() { c.checkGateways(ctx, live) })
 
-	// Finally, log in as the probe users.
+	// Group 3. The probes have their own connections, so they can go on after live is closed.
 	if err := c.registerProbeUsers(ctx, live, probes); err != nil {
 		c.addError(term.Unknown, "cluster", "probe", "unibusctl --direct user list", wording.Reworded(
 			"doctor cannot create its test users",
@@ -318,7 +326,7 @@ func (c *checker) runChecks(ctx context.Context) {
 		return
 	}
 	c.checkCalloutLeases(live.View.Holders())
-	work.Go(func() { c.runProbes(ctx, probes) })
+	allChecks.Go(func() { c.runProbes(ctx, probes) })
 }
 
 func (c *checker) forEachNode(do func(n *targetNode)) {
@@ -372,7 +380,7 @@ func (c *checker) checkStreams(ctx context.Context) {
 		}
 		// The duration reveals a leader that is slow but reports no fault.
 		okDetail := fmt.Sprintf("a record was stored by a quorum in %d ms, led by %s", writes[i].took.Milliseconds(), health.Leader)
-		c.addResult("cluster", "write "+health.Stream, hint, okDetail, err)
+		c.addOKOrError("cluster", "write "+health.Stream, hint, okDetail, err)
 	}
 }
 

@@ -12,8 +12,8 @@ import (
 
 const gatewayTimeout = 5 * time.Second
 
-// checkGateways checks that each node's gateway (the unibus service that authorizes JetStream calls in rooms) has a key
-// that its server accepts, and that the server has the subject mappings that route requests to it.
+// checkGateways checks each node's gateway: the unibus service that authorizes JetStream calls in rooms, unrelated to
+// NATS gateways. Its server must accept its key, and have the subject mappings that route requests to it.
 func (c *checker) checkGateways(ctx context.Context, live *admin.Live) {
 	if live.View.Level() < stream.Level8 { // below storage format level 8, "cluster rollout finish" checks the gateways
 		return
@@ -22,13 +22,15 @@ func (c *checker) checkGateways(ctx context.Context, live *admin.Live) {
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(gatewayTimeout))
 	defer cancel()
 	c.forEachNode(func(n *targetNode) {
-		// A fence request normally concerns one room. With an empty room ID it changes nothing, and the gateway only
-		// tests itself.
-		err := fence.Request(ctx, live.Conn, n.name, "")
+		// Use the request that tells a gateway to stop a room's deliveries to former members ("fence" the room).
+		// Without a room, the gateway only tests that it could do so.
+		err := fence.Request(ctx, live.Conn, n.name, "" /* no room */)
+
+		// If time ran out, wrap that error too, so that the result is reported as a timeout.
 		if err != nil && ctx.Err() != nil {
 			err = fmt.Errorf("%w: %w", err, ctx.Err())
 		}
-		c.addResult(n.name, "gateway", "journalctl -u unibus-membership, on the node; unibusctl deploy plan",
-			"its server accepts its key, and has the mappings", err)
+		c.addOKOrError(n.name, "gateway" /* check name */, "journalctl -u unibus-membership, on the node; unibusctl deploy plan", // the hint if it fails
+			"its server accepts its key, and has the mappings", err) // the text if it passes
 	})
 }

@@ -21,28 +21,33 @@ const (
 	auditPageSize = 500
 )
 
-// checkGrants reports grants, stored by earlier releases, that exceed or outlast their creator's own access. It also
-// reports each room whose automatic approval setting (grant_to) was made by a user who has since lost the permission to
-// set it.
+// checkGrants warns about access that someone has granted beyond their own, which earlier releases allowed. An example
+// is a permanent membership from an admin whose own access expires. It also warns about rooms that approve members
+// automatically (grant_to), if the user who set that up has lost the permission to.
 func (c *checker) checkGrants(ctx context.Context, live *admin.Live) {
 	state := live.View.State()
+
+	// The records don't always show who changed a setting, or when. So this first pass, without the history, has to
+	// guess.
 	violations := access.Violations(state, nil)
 
-	// The audit log shows who made each setting, which gives a more accurate result.
-	if len(violations) > 0 || needsAudit(state) {
-		if changes, err := c.settingChanges(ctx, live); err == nil {
-			violations = access.Violations(state, changes)
+	// Reading the history from the audit log is slow. Do it only if the guess may be wrong, and then evaluate again.
+	if len(violations) > 0 || needsHistory(state) {
+		if history, err := c.readSettingHistory(ctx, live); err == nil {
+			violations = access.Violations(state, history)
 		} else {
+			// Keep the first result, and tell the user that it is a guess.
 			c.addSkipped("who has set expiries and grant_to: the audit log was not read in time, so the check grants guesses")
 		}
 	}
 
-	// Each violation has a description (Found) and the command that fixes it (End).
-	for _, v := range violations[:min(len(violations), maxGrants)] {
-		c.addCheck(term.Warning, "cluster", "grants", v.End, "%s", v.Found)
+	// Report the first maxGrants violations.
+	for _, violation := range violations[:min(len(violations), maxGrants)] {
+		c.addCheck(term.Warning, "cluster", "grants", violation.End /* the command that fixes it */, "%s", violation.Found /* the description */)
 	}
 	switch {
 	case len(violations) == 0:
+		// Reworded takes one message in two wordings: the first for terminals, and the older one that scripts rely on.
 		c.addText(term.OK, "cluster", "grants", "", wording.Reworded(
 			"no grant outlasts its creator's access",
 			"none outlasts the right of whoever made it"))
@@ -51,15 +56,19 @@ func (c *checker) checkGrants(ctx context.Context, live *admin.Live) {
 	}
 }
 
-// needsAudit reports whether checkGrants must read the audit log to find excessive grants that state alone does not
-// reveal. That is so if an admin has an expiry, or if it is unknown who set a room's automatic approval. Reading the
-// log is slow, and unnecessary in most clusters.
-func needsAudit(state access.State) bool {
+// needsHistory reports whether the audit log must be read to find all cases in which someone has granted more than
+// their own access. That is slow, and in most clusters the current records (state) are enough. They aren't in two
+// cases.
+func needsHistory(state access.State) bool {
+	// First, an admin's access expires. What they have granted must not outlast that, but the records don't say whose
+	// expiry they have changed, or when.
 	isTemporaryAdmin := func(u access.UserRevision) bool { return u.Role == bus.Admin && access.FixedExpiry(u.User) != nil }
 
-	// A room's grant_to setting approves members automatically, and GrantToBy is who set it. A membership that came
-	// from such a setting has Through set.
+	// Second, it is unknown who told a room to approve members automatically (GrantTo), because old releases didn't
+	// store that (GrantToBy). So we can't tell whether that user still may.
 	hasUnattributedGrantTo := func(r access.RoomRevision) bool { return r.GrantTo != "" && r.GrantToBy == "" }
+
+	// The setting may be gone, while the members that it approved (those with Through set) are still there.
 	cameFromUnattributedGrantTo := func(m access.MembershipRevision) bool {
 		if m.Through == "" {
 			return false
@@ -72,8 +81,8 @@ func needsAudit(state access.State) bool {
 		slices.ContainsFunc(state.Memberships(), cameFromUnattributedGrantTo)
 }
 
-// settingChanges returns the audit log entries of successful changes to user and room settings.
-func (c *checker) settingChanges(ctx context.Context, live *admin.Live) (changes []bus.AuditEntry, err error) {
+// readSettingHistory returns the audit log entries of successful changes to user and room settings.
+func (c *checker) readSettingHistory(ctx context.Context, live *admin.Live) (changes []bus.AuditEntry, err error) {
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(auditTimeout))
 	defer cancel()
 

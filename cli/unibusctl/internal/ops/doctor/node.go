@@ -39,7 +39,7 @@ func (c *checker) checkServer(ctx context.Context, n *targetNode) {
 	began := time.Now()
 	info, err := sys.ReadInfo(ctx, nodes.HostPort(n.natsURL))
 	if err != nil {
-		c.addError(term.Critical, n.name, "nats.tls", "systemctl status unibus-nats, on the node", fmt.Errorf("%w: %w", errSilent, err))
+		c.addError(term.Critical, n.name, "nats.tls", "systemctl status unibus-nats, on the node", fmt.Errorf("%w: %w", errNoResponse, err))
 		return
 	}
 
@@ -61,7 +61,7 @@ func (c *checker) checkServer(ctx context.Context, n *targetNode) {
 	default:
 		err = c.tryHandshake(ctx, nodes.HostPort(n.natsURL))
 	}
-	c.addResult(n.name, "nats.tls", bus.Command("unibusctl pki status --connect %s", nodes.HostPort(n.natsURL)),
+	c.addOKOrError(n.name, "nats.tls", bus.Command("unibusctl pki status --connect %s", nodes.HostPort(n.natsURL)),
 		"TLS, signed by the CA of --ca", err)
 
 	versionProblem := ""
@@ -163,8 +163,8 @@ func unansweredLoginError(err error) error {
 	return fmt.Errorf("was not refused, but got no answer, so it didn't get in either (the node may be overloaded): %w", err)
 }
 
-// checkMembership checks the /healthz endpoint of a node's membership service, and the node's clock. It reports whether
-// the service is ready.
+// checkMembership checks a node's membership service through its /healthz endpoint, and then the node's clock. It
+// reports whether the service is ready.
 func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady bool) {
 	if n.apiURL == "" {
 		c.addMissingFlag("the API of "+n.name, "its --api-url")
@@ -180,28 +180,32 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 	c.health = append(c.health, health)
 	c.mu.Unlock()
 
+	// Classify the response, the worst case first. Every case is Critical unless it says otherwise. Reworded takes one
+	// message in two wordings: the first for terminals, and the older one that scripts rely on.
 	severity := term.Critical
 	hint := "unibusctl cluster status"
 	var detail wording.Text
 	switch {
 	case !health.Reached:
-		err := fmt.Errorf("%w: %s", errSilent, health.Error)
+		// Wrapping errNoResponse marks the node as silent in the report.
+		err := fmt.Errorf("%w: %s", errNoResponse, health.Error)
 
-		// An unreached node has a hint only if the problem is its certificate.
+		// A node with a bad certificate also counts as not reached, and is the only such case with a hint. It isn't
+		// silent, so flatten the error, which keeps the text but drops the mark.
 		if hasBadCertificate := health.Hint != ""; hasBadCertificate {
-			err = errors.New(err.Error()) // the node did respond, so keep the text but don't wrap errSilent
+			err = errors.New(err.Error())
 		}
 		c.addError(severity, n.name, "membership", "systemctl status unibus-membership, on the node", err)
 		return false
-	case n.inventoryEntry != nil && health.Node != n.name:
+	case n.inventoryEntry != nil && health.Node != n.name: // the wrong node is at this address
 		detail = wording.Textf("another node answers there: %s", wording.Quote(health.Node))
 	case !health.Ready:
 		detail = wording.Reworded("is not ready: %s", "may not serve: %s", health.Error)
-	case health.Status != "ok": // Critical, so that a rollout does not take another node down now
+	case health.Status != "ok": // the node has a fault, so a rollout must not take another node down now
 		detail = wording.Reworded("is serving despite a fault: %s", "serves in spite of a fault: %s", health.Error)
-	case health.UnavailableStreams > 0:
+	case health.UnavailableStreams > 0: // the node is fine, but some streams have too few working replicas
 		detail = wording.Textf("serves, but %s", health.Error)
-	case health.Error != "":
+	case health.Error != "": // a lesser problem
 		severity = term.Warning
 		detail = wording.Textf("serves, but %s", health.Error)
 	default:
@@ -263,24 +267,31 @@ func (c *checker) addRouteError(n *targetNode, check string, err error) {
 	}
 }
 
-// checkRouteTLS checks that the server rejects route connections that present no certificate or one from a foreign CA.
-// When run on the node itself, it also checks that the server's client-facing certificate is rejected.
+// checkRouteTLS checks that strangers can't join the cluster through the node's route port. It tries to open a route
+// with each of these, all of which the server must reject:
+//   - no certificate;
+//   - a certificate from an unrelated CA;
+//   - if doctor runs on the node, the server's certificate for clients, which is from the client CA rather than the
+//     route CA.
 func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, port remote.Port) {
-	// Collect the client certificates to try, each under a label for the error message.
-	certsByLabel := map[wording.Text][]tls.Certificate{wording.Textf("no certificate"): nil}
+	// attempts maps a label, for the error message, to the certificate to present. A label is a wording.Text, which can
+	// have two wordings: one for terminals, and an older one (Released) that scripts rely on.
+	attempts := map[wording.Text][]tls.Certificate{wording.Textf("no certificate"): nil}
 	if foreignCA, err := (pki.Issuer{Now: c.Now(), Rand: rand.Reader}).NewCA(pki.ClusterCA); err == nil {
-		certsByLabel[wording.Reworded("a certificate of another CA", "a certificate of another authority")] = []tls.Certificate{{Certificate: [][]byte{foreignCA.Cert.Raw}, PrivateKey: foreignCA.Key}}
+		// Make up a CA, and present its own self-signed certificate.
+		attempts[wording.Reworded("a certificate of another CA", "a certificate of another authority")] = []tls.Certificate{{Certificate: [][]byte{foreignCA.Cert.Raw}, PrivateKey: foreignCA.Key}}
 	}
 	if c.Etc != "" && c.Node == n.name {
-		leaf := pki.LeafDir(filepath.Join(c.Etc, "tls"))
-		if pair, err := tls.LoadX509KeyPair(leaf.Cert(pki.ServerLeaf), leaf.Key(pki.ServerLeaf)); err == nil {
-			certsByLabel[wording.Textf("a certificate of the client CA")] = []tls.Certificate{pair}
+		tlsDir := pki.LeafDir(filepath.Join(c.Etc, "tls"))
+		if pair, err := tls.LoadX509KeyPair(tlsDir.Cert(pki.ServerLeaf), tlsDir.Key(pki.ServerLeaf)); err == nil {
+			attempts[wording.Textf("a certificate of the client CA")] = []tls.Certificate{pair}
 		}
 	}
 
-	labels := slices.SortedFunc(maps.Keys(certsByLabel), func(x, y wording.Text) int { return strings.Compare(x.Released, y.Released) })
+	// Try them all. Sorting the labels makes the reported error the same in every run.
+	labels := slices.SortedFunc(maps.Keys(attempts), func(x, y wording.Text) int { return strings.Compare(x.Released, y.Released) })
 	_, err := nodes.MapConcurrently(labels, func(label wording.Text) (_ struct{}, err error) {
-		if err = c.tryRoute(ctx, port, certsByLabel[label]); err != nil {
+		if err = c.tryRoute(ctx, port, attempts[label]); err != nil {
 			err = wording.Textf("with %s", label).Wrap(err)
 		}
 		return struct{}{}, err
@@ -290,11 +301,11 @@ func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, port remote.
 	case err == nil:
 		c.addText(term.OK, n.name, "route.tls", "", wording.Reworded(
 			"TLS only, and %d unauthenticated routes refused",
-			"TLS only, and %d strangers refused", len(certsByLabel)))
-	case errors.As(err, new(violationError)):
+			"TLS only, and %d strangers refused", len(attempts)))
+	case errors.As(err, new(violationError)): // the server accepted a route
 		c.addError(term.Critical, n.name, "route.tls",
 			"unibusctl config check --dir /etc/unibus, on the node: cluster { tls { verify: true } }", err)
-	default:
+	default: // the port couldn't be tested
 		c.addRouteError(n, "route.tls", err)
 	}
 }

@@ -66,8 +66,8 @@ func deriveProbe(seedFile, purpose string) (p probeUser, err error) {
 	return p, err
 }
 
-// deriveProbes derives the keys of doctor's three test users from the operator's seed in the file opsSeed.
-func deriveProbes(opsSeed string) (*probeSet, error) {
+// deriveTestUsers derives the keys of doctor's three test users from the operator's seed in the file opsSeed.
+func deriveTestUsers(opsSeed string) (*probeSet, error) {
 	p := &probeSet{}
 
 	// Each purpose gives a different key: for the user in the test room, the one outside it, and the revoked one.
@@ -236,7 +236,7 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, prob
 			"access changes are delayed by %s",
 			"a change of access waits for %s", strings.Join(unresponsive, ", ")).Err()
 	}
-	c.addResult("cluster", "callouts", "systemctl status unibus-authcallout unibus-membership, on that node",
+	c.addOKOrError("cluster", "callouts", "systemctl status unibus-authcallout unibus-membership, on that node",
 		"every service with a lease acknowledged a change: "+changes[0].Callouts+" callouts", err)
 	return nil
 }
@@ -426,7 +426,7 @@ func (c *checker) checkNonMember(ctx context.Context, n *targetNode, probes *pro
 			subscribeProbe(bus.RoomSubscribe(probes.room)), publishProbe(bus.RoomSubject(probes.room, key, "probe")))
 		err = c.tryPermissions(ctx, nc, allowed, forbidden)
 	}
-	c.addResult(n.name, "allow.roomless", "journalctl -u unibus-authcallout, on the node", "inbox and notices, nothing more", err)
+	c.addOKOrError(n.name, "allow.roomless", "journalctl -u unibus-authcallout, on the node", "inbox and notices, nothing more", err)
 }
 
 // checkMember connects to a node as the test user who belongs to doctor's test room, and checks that user's permissions. It
@@ -437,12 +437,12 @@ func (c *checker) checkMember(ctx context.Context, n *targetNode, probes *probeS
 	if nc != nil {
 		err = c.tryEcho(ctx, nc, probes)
 	}
-	c.addResult(n.name, "allow.room", hint, "received its own message in the probe room", err)
+	c.addOKOrError(n.name, "allow.room", hint, "received its own message in the probe room", err)
 	if nc == nil {
 		return nil
 	}
 
-	c.addResult(n.name, "deny.beyond", hint, "all else is refused",
+	c.addOKOrError(n.name, "deny.beyond", hint, "all else is refused",
 		c.tryPermissions(ctx, nc, nil, forbiddenOperations(probes, probes.member.key, probes.nonMember.key)))
 
 	// If the echo test showed wrong permissions, leave this connection out of the cross-node check, which would blame

@@ -45,11 +45,11 @@ func (v violationError) Unwrap() error { return v.error }
 
 func newViolation(what string) error { return violationError{errors.New(what)} }
 
-// errSilent is wrapped by the error for a NATS server or API that hasn't responded at all.
-var errSilent = errors.New("does not answer")
+// errNoResponse is wrapped by the error for a NATS server or API that hasn't responded at all.
+var errNoResponse = errors.New("does not answer")
 
-// addResult records a check as OK, with okDetail, if err is nil, and otherwise as a critical error.
-func (c *checker) addResult(node, check, hint, okDetail string, err error) {
+// addOKOrError records a check as OK, with okDetail, if err is nil, and otherwise as a critical error.
+func (c *checker) addOKOrError(node, check, hint, okDetail string, err error) {
 	if err != nil {
 		c.addError(term.Critical, node, check, hint, err)
 		return
@@ -60,7 +60,7 @@ func (c *checker) addResult(node, check, hint, okDetail string, err error) {
 // addError records a check that has failed with err. If the whole run is out of time, the check is recorded as unknown
 // instead, because a request that was cut short says nothing about the cluster.
 func (c *checker) addError(severity term.Severity, node, check, hint string, err error) {
-	result := Check{Status: severity, Node: node, Name: check, Hint: hint, IsSilent: errors.Is(err, errSilent)}
+	result := Check{Status: severity, Node: node, Name: check, Hint: hint, IsSilent: errors.Is(err, errNoResponse)}
 	detail := wording.ErrorText(err)
 
 	switch {

@@ -32,7 +32,7 @@ func TestTimeLimitIsNoDiagnosis(t *testing.T) {
 		"an undecided route": {ignoreRejection(context.Canceled), true, term.Unknown, "has run out", true},
 	} {
 		c := &checker{isOutOfTime: func() bool { return tc.isOutOfTime }}
-		c.addResult("n1", "room.across", "unibusctl status", "fine", tc.err)
+		c.addOKOrError("n1", "room.across", "unibusctl status", "fine", tc.err)
 		got := c.checks[0]
 		namesFlag := strings.Contains(got.Hint, "--timeout")
 		if got.Status != tc.want || !strings.Contains(got.Detail, tc.words) || got.TimedOut != tc.timedOut || namesFlag != tc.timedOut {

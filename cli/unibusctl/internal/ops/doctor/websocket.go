@@ -36,7 +36,7 @@ func (c *checker) checkWebSocket(ctx context.Context, n *targetNode, probes *pro
 	}
 	work.Wait()
 
-	c.addResult(n.name, "websocket", "journalctl -u unibus-membership, on the node",
+	c.addOKOrError(n.name, "websocket", "journalctl -u unibus-membership, on the node",
 		"a member has the room and nothing else; a revoked user and the ops key are refused", errors.Join(memberErr, revokedErr, opsErr))
 }
 

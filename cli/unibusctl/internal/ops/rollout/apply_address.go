@@ -23,7 +23,7 @@ func (f clusterFacts) checkAddresses() error {
 	var moving []string
 	for _, n := range f.nodes {
 		// A node is moving if it gets a certificate for new addresses, and its server has to restart for the change.
-		if n.HasNewNames && (n.Trial.WhyRestart != "" || f.isReaddressed(n)) {
+		if n.HasNewAddresses && (n.Trial.WhyRestart != "" || f.isReaddressed(n)) {
 			moving = append(moving, n.Host.Name)
 		}
 	}

@@ -138,7 +138,7 @@ func (a *ApplyRun) examineNode(ctx context.Context, state deploy.NodeState) (nod
 
 	staleCerts, _ := a.describeStaleCerts(ctx, h) // the readiness check reports a port that doesn't respond
 	n.hasStaleCerts = staleCerts != ""
-	n.outdatedSettings, err = a.staging.OutdatedSettings(ctx, h.Name, n.runningMetadata)
+	n.outdatedSettings, err = a.staging.OutdatedNATSConf(ctx, h.Name, n.runningMetadata)
 	return n, err
 }
 

@@ -226,7 +226,7 @@ func (f clusterFacts) planNode(n nodeFacts) Step {
 	step := Step{Node: n.Host.Name, Files: append([]string{}, n.Files...), Restart: []string{}, isDown: n.downReason != ""}
 
 	// A restart mark records on a node that a restart is due, either for the new files or from an earlier run.
-	restartMarks := slices.Concat(n.Marks, n.pendingRestarts)
+	restartMarks := slices.Concat(n.Restarts, n.pendingRestarts)
 
 	// Look for a reason to restart nats-server. Setting step.Why causes the restart below.
 	hasOldConfig := n.runningDigest != n.Trial.Digest // Trial is the test of the new configuration on the node

@@ -40,7 +40,7 @@ func (f *clusterFacts) change(item applied.Item, effect applied.Effect, marks ..
 	f.changes = append(f.changes, applied.Change{Item: item, Effect: effect, Text: string(item)})
 	for i := range f.nodes {
 		f.nodes[i].Trial.Digest = "new"
-		f.nodes[i].Marks = marks
+		f.nodes[i].Restarts = marks
 	}
 	return f
 }
@@ -108,7 +108,7 @@ func TestPlanChoosesTheMildestAction(t *testing.T) {
 func TestPlanForNewAddresses(t *testing.T) {
 	move := func(f *clusterFacts, i int) *clusterFacts {
 		f.change(applied.Node.Item(f.nodes[i].Host.Name), applied.Alters)
-		f.nodes[i].HasNewNames = true
+		f.nodes[i].HasNewAddresses = true
 		f.nodes[i].runningDigest = ""
 		f.nodes[i].downReason = "its server does not answer"
 		return f

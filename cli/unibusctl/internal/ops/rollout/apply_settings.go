@@ -33,7 +33,7 @@ func (a *ApplyRun) holdSettings(ctx context.Context) ([]Step, error) {
 		return a.Plan.Steps, nil
 	}
 
-	if err := a.staging.HoldSettings(ctx, oldSettingsByNode); err != nil {
+	if err := a.staging.HoldBackNATSConf(ctx, oldSettingsByNode); err != nil {
 		return nil, err
 	}
 
@@ -205,7 +205,7 @@ func (a *ApplyRun) restoreSettings(ctx context.Context, load *serverLoad, cause 
 		func(c applied.Change) bool { return c.Item.Kind() == applied.NATSConf })
 	editedNodes := a.Plan.nodesWithEdit(node) // the nodes that still run the edited file
 	err = errors.Join(err, a.cancelRestarts(ctx, load.lock))
-	if err := errors.Join(err, a.staging.RecordRestoredSettings(ctx, load.lock, node, otherChanges, editedNodes)); err != nil {
+	if err := errors.Join(err, a.staging.RecordUndoneNATSConf(ctx, load.lock, node, otherChanges, editedNodes)); err != nil {
 		return bus.E(bus.Unavailable, "the edited nats.conf failed on %s: %w. The rollback did not finish: %w", node, cause, err).
 			WithHint("undo the edit, then run: unibusctl cluster apply")
 	}
