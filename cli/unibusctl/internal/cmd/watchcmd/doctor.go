@@ -115,7 +115,7 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 	}
 
 	// --timeout overrides the doctor's own time limit.
-	withTimeout := o.WithTimeout
+	withTimeout := o.ApplyTimeLimit
 	if a.Timeout != 0 {
 		withTimeout = func(ctx context.Context) (context.Context, context.CancelFunc) { return a.WithTimeout(ctx, a.Timeout) }
 	}

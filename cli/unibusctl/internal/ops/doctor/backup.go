@@ -87,7 +87,7 @@ func (c *checker) checkStateBackupCursor(ctx context.Context, live *admin.Live) 
 		}
 
 		// Reworded takes one message in two wordings: the first for terminals, and the older one that scripts rely on.
-		c.addText(severity, "cluster", "backup.state", hint, wording.Reworded(
+		c.addRewordedCheck(severity, "cluster", "backup.state", hint, wording.Reworded(
 			"the oldest change that is not backed up is %s old",
 			"the oldest change that is not copied is %s old", age.Round(time.Second)))
 	}

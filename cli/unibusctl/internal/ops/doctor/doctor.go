@@ -190,11 +190,11 @@ type targetNode struct {
 }
 
 func (c *checker) addCheck(severity term.Severity, node, check, hint, format string, args ...any) {
-	c.addText(severity, node, check, hint, wording.Textf(format, args...))
+	c.addRewordedCheck(severity, node, check, hint, wording.Textf(format, args...))
 }
 
-// addText records the result of a check whose detail may have two wordings. hint is dropped if the check is OK.
-func (c *checker) addText(severity term.Severity, node, check, hint string, detail wording.Text) {
+// addRewordedCheck records the result of a check whose detail may have two wordings. hint is dropped if the check is OK.
+func (c *checker) addRewordedCheck(severity term.Severity, node, check, hint string, detail wording.Text) {
 	if severity == term.OK {
 		hint = ""
 	}
@@ -303,7 +303,7 @@ func (c *checker) runChecks(ctx context.Context) {
 
 	// Connecting has made a test write. Reworded takes one message in two wordings: the first for terminals, and the
 	// older one that scripts rely on.
-	c.addText(term.OK, "cluster", "store", "", wording.Reworded(
+	c.addRewordedCheck(term.OK, "cluster", "store", "", wording.Reworded(
 		"a test write was stored by a quorum",
 		"a barrier was stored by a quorum"))
 	c.checkRecords(live)
@@ -412,7 +412,7 @@ func (c *checker) checkStreamHealth(h stream.Health) {
 		hint = fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes %dMiB", h.Stream, limitMiB+min(limitMiB/4, maxGrowthMiB))
 		c.addCheck(term.Warning, "cluster", check, hint, "filled to %.0f %%; at 80 %% members can change nothing in it", 100*h.UsedFraction())
 	default:
-		c.addText(term.OK, "cluster", check, "", wording.Reworded("%s, settings correct", "%s, defined as it must be", summary))
+		c.addRewordedCheck(term.OK, "cluster", check, "", wording.Reworded("%s, settings correct", "%s, defined as it must be", summary))
 	}
 }
 

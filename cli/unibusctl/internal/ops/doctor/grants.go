@@ -48,7 +48,7 @@ func (c *checker) checkGrants(ctx context.Context, live *admin.Live) {
 	switch {
 	case len(violations) == 0:
 		// Reworded takes one message in two wordings: the first for terminals, and the older one that scripts rely on.
-		c.addText(term.OK, "cluster", "grants", "", wording.Reworded(
+		c.addRewordedCheck(term.OK, "cluster", "grants", "", wording.Reworded(
 			"no grant outlasts its creator's access",
 			"none outlasts the right of whoever made it"))
 	case len(violations) > maxGrants:

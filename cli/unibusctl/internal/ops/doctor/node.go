@@ -213,7 +213,7 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 		detail = wording.Textf("healthz 200, %s", health.Version)
 	}
 
-	c.addText(severity, n.name, "membership", hint, detail)
+	c.addRewordedCheck(severity, n.name, "membership", hint, detail)
 	c.checkClock(ctx, n, health, offset)
 	return health.Ready
 }
@@ -235,7 +235,7 @@ func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check str
 	hint := nodes.RenewCommand(n.name)
 	status := pki.PortCertStatus(presented, c.Now())
 	if status.Severity != term.OK {
-		c.addText(status.Severity, n.name, check, hint, status.NoteText())
+		c.addRewordedCheck(status.Severity, n.name, check, hint, status.NoteText())
 		return
 	}
 
@@ -299,7 +299,7 @@ func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, port remote.
 
 	switch {
 	case err == nil:
-		c.addText(term.OK, n.name, "route.tls", "", wording.Reworded(
+		c.addRewordedCheck(term.OK, n.name, "route.tls", "", wording.Reworded(
 			"TLS only, and %d unauthenticated routes refused",
 			"TLS only, and %d strangers refused", len(attempts)))
 	case errors.As(err, new(violationError)): // the server accepted a route
@@ -426,7 +426,7 @@ func (c *checker) checkLoopback(ctx context.Context, n *targetNode) {
 		return
 	}
 	if len(exposed) == 0 {
-		c.addText(term.OK, n.name, "monitor.loopback", "", wording.Reworded(
+		c.addRewordedCheck(term.OK, n.name, "monitor.loopback", "", wording.Reworded(
 			"not reachable from other machines",
 			"not to be reached from outside"))
 		return

@@ -145,7 +145,7 @@ func (c *checker) checkForwarders(ctx context.Context, live *admin.Live) {
 	}
 
 	// The first wording is for terminals, and the second for scripts.
-	c.addText(term.OK, "cluster", "forwards", "", wording.Reworded("%d, all active", "%d, and all work", len(forwarders)))
+	c.addRewordedCheck(term.OK, "cluster", "forwards", "", wording.Reworded("%d, all active", "%d, and all work", len(forwarders)))
 }
 
 func describeForwarderState(state string) wording.Text {
@@ -158,10 +158,12 @@ func describeForwarderState(state string) wording.Text {
 	return wording.Textf("is %s", state)
 }
 
-// registerProbeUsers creates any missing records for doctor's test users and room, and sets the users' expiry. It also
-// records the "callouts" check: whether every service acknowledged that change. It doesn't otherwise wait for the
-// services. The users can still connect immediately, because a service catches up with all changes before it denies a
-// user.
+// registerProbeUsers sets up what doctor needs for its test logins, and reuses whatever an earlier run has left. It
+// creates three users (a room member, a non-member and a revoked user) and a room, whose ID it stores in probes.room.
+//
+// It then extends the users' access. That change doubles as the check named "callouts": whether every service, such as
+// the auth callouts, acknowledges a change in time. The users can connect even if one doesn't, because a service
+// catches up before it denies a login.
 func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, probes *probeSet) error {
 	// Bootstrap registers the first admin only in a cluster without users, so a test user must not be the first.
 	if live.View.State().UserRecordCount() == 0 {
@@ -181,9 +183,9 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, prob
 		})
 	}
 
-	// Create the three users, revoke one, and make another the owner of the test room.
-	for purpose, u := range map[string]probeUser{"in": probes.member, "out": probes.nonMember, "gone": probes.revoked} {
-		handle := bus.Handle("doctor-" + tag + "-" + purpose)
+	// Create the three users.
+	for suffix, u := range map[string]probeUser{"in": probes.member, "out": probes.nonMember, "gone": probes.revoked} {
+		handle := bus.Handle("doctor-" + tag + "-" + suffix)
 		auditEntry := bus.AuditEntry{User: u.key.NKey(), Detail: selftest.AddDetail}
 		if _, _, ok := live.View.State().User(u.key); !ok {
 			if _, err := applyChange("user.add", auditEntry, func(ctx context.Context) (change.Result, error) {
@@ -193,6 +195,8 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, prob
 			}
 		}
 	}
+
+	// Revoke one of them.
 	if u, _, _ := live.View.State().User(probes.revoked.key); u.Status != bus.Revoked {
 		_, err := applyChange("user.revoke", bus.AuditEntry{User: probes.revoked.key.NKey()},
 			func(ctx context.Context) (change.Result, error) {
@@ -202,7 +206,10 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, prob
 			return err
 		}
 	}
-	for range 2 { // CreateRoom may have been interrupted before it added the owner; a second call adds it
+
+	// Create the room, with the member as its owner. If an earlier run was interrupted, the first call may leave it
+	// without an owner, and a second call adds one.
+	for range 2 {
 		if _, _, ok := live.View.State().Membership(probes.room, probes.member.key); ok {
 			break
 		}
@@ -217,7 +224,7 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, prob
 
 	// Let the two active users connect for the duration of the checks.
 	until := c.Now().Add(probeAccessTTL)
-	changes, err := nodes.MapConcurrently([]probeUser{probes.member, probes.nonMember}, func(u probeUser) (bus.Change, error) {
+	results, err := nodes.MapConcurrently([]probeUser{probes.member, probes.nonMember}, func(u probeUser) (bus.Change, error) {
 		return applyChange("user.set", bus.AuditEntry{User: u.key.NKey(), Detail: selftest.ExpiryDetail},
 			func(ctx context.Context) (change.Result, error) {
 				return live.Store.PatchUser(ctx, u.key, bus.UserPatch{Expires: true, ExpiresAt: &until})
@@ -227,29 +234,33 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, prob
 		return err
 	}
 
-	// Waiting lists the services that didn't acknowledge a change in time.
-	unresponsive := slices.Concat(changes[0].Waiting, changes[1].Waiting)
+	// Record the "callouts" check. Waiting lists the services that didn't acknowledge a change in time.
+	unresponsive := slices.Concat(results[0].Waiting, results[1].Waiting)
 	slices.Sort(unresponsive)
 	unresponsive = slices.Compact(unresponsive)
 	if len(unresponsive) > 0 {
+		// Reworded takes one message in two wordings: the first for terminals, and the older one that scripts rely on.
 		err = wording.Reworded(
 			"access changes are delayed by %s",
 			"a change of access waits for %s", strings.Join(unresponsive, ", ")).Err()
 	}
-	c.addOKOrError("cluster", "callouts", "systemctl status unibus-authcallout unibus-membership, on that node",
-		"every service with a lease acknowledged a change: "+changes[0].Callouts+" callouts", err)
+	c.addOKOrError("cluster", "callouts", "systemctl status unibus-authcallout unibus-membership, on that node", // the hint if it fails
+		"every service with a lease acknowledged a change: "+results[0].Callouts+" callouts", err) // the text if it passes; Callouts is a count such as "3/3"
 	return nil
 }
 
-// checkCalloutLeases checks that each node runs an auth callout service that holds a lease: a recent confirmation that
-// its records are current, without which it can't authorize clients.
+// checkCalloutLeases records one result per node: whether its auth callout service holds a lease. A lease is a recent
+// confirmation that the service's records are current, and without one it can't authorize clients. holders lists the
+// services that have a lease.
 func (c *checker) checkCalloutLeases(holders []lease.Holder) {
 	for _, n := range c.nodes {
 		if slices.ContainsFunc(holders, func(h lease.Holder) bool { return h.Service == "authcallout" && h.Node == n.name }) {
 			c.addCheck(term.OK, n.name, "callout", "", "holds a lease")
 			continue
 		}
-		c.addText(term.Critical, n.name, "callout", "journalctl -u unibus-authcallout, on the node", wording.Reworded(
+
+		// This message has two wordings. A terminal shows the first, and scripts keep getting the older second one.
+		c.addRewordedCheck(term.Critical, n.name, "callout", "journalctl -u unibus-authcallout, on the node", wording.Reworded(
 			"the auth service of this node is down, or has no current list of users",
 			"no authcallout holds a lease on this node"))
 	}
@@ -333,15 +344,17 @@ func sendProbes(ctx context.Context, nc *nats.Conn, probes []permissionProbe) (r
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	reported := make(chan error)
+	// Permission errors are asynchronous, so pass them from the handler to this goroutine.
+	asyncErrs := make(chan error)
 	nc.SetErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
 		select {
-		case reported <- err:
+		case asyncErrs <- err:
 		case <-ctx.Done():
 		}
 	})
 
-	lastHandled := nc.LastError()
+	// Any error from before the probes counts as collected already.
+	lastCollected := nc.LastError()
 	for _, p := range probes {
 		if err := p.send(nc); err != nil {
 			return nil, fmt.Errorf("%s: %w", p, err)
@@ -351,13 +364,13 @@ func sendProbes(ctx context.Context, nc *nats.Conn, probes []permissionProbe) (r
 		return nil, err
 	}
 
-	// The server sends its errors before the PONG, so LastError is the final one once the flush has returned. nats.go
-	// passes the errors to the handler later, in order, so collect them until that one arrives. If nothing was
+	// The server has sent all its errors before answering the flush, so LastError is now the final one. But the handler
+	// gets them a little later, in order. Collect until that very error value has come through. If nothing was
 	// rejected, LastError hasn't changed, and the loop doesn't run.
-	for lastReceived := nc.LastError(); !errors.Is(lastHandled, lastReceived); {
+	for finalErr := nc.LastError(); !errors.Is(lastCollected, finalErr); {
 		select {
-		case lastHandled = <-reported:
-			rejections = append(rejections, lastHandled)
+		case lastCollected = <-asyncErrs:
+			rejections = append(rejections, lastCollected)
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
@@ -373,6 +386,7 @@ func (c *checker) tryPermissions(ctx context.Context, nc *nats.Conn, allowed, fo
 
 	rejections, err := sendProbes(ctx, nc, slices.Concat(allowed, forbidden))
 	if err != nil {
+		// Reworded takes one message in two wordings: the first for terminals, and the older one that scripts rely on.
 		return wording.Reworded(
 			"the permissions cannot be tested",
 			"the permissions cannot be tried").Wrap(err)
@@ -483,8 +497,9 @@ func (c *checker) tryEcho(ctx context.Context, nc *nats.Conn, probes *probeSet) 
 	}
 }
 
-// checkCrossNodeDelivery publishes a message to doctor's test room on each node, and checks that it arrives at all
-// nodes. memberConns holds the room member's connection to each node, by node name.
+// checkCrossNodeDelivery checks that messages pass between the nodes. It publishes to doctor's test room on each node,
+// and records for each node whether it received the messages from all of them. memberConns holds the room member's
+// connection to each node, by node name.
 func (c *checker) checkCrossNodeDelivery(ctx context.Context, probes *probeSet, memberConns map[string]*nats.Conn) {
 	if len(memberConns) == 0 {
 		return
@@ -492,6 +507,8 @@ func (c *checker) checkCrossNodeDelivery(ctx context.Context, probes *probeSet, 
 
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(requestTimeout))
 	defer cancel()
+
+	// Subscribe to the room on each node.
 	subsByNode := map[string]*nats.Subscription{}
 	for name, nc := range memberConns {
 		sub, err := nc.SubscribeSync(bus.RoomSubscribe(probes.room))
@@ -501,15 +518,19 @@ func (c *checker) checkCrossNodeDelivery(ctx context.Context, probes *probeSet, 
 		}
 		subsByNode[name] = sub
 	}
-	// Each connection publishes a random token, taken from a new inbox name. A new subscription needs a moment to reach
-	// the other nodes, so the tokens are published repeatedly until all have arrived.
-	connsByToken := map[string]*nats.Conn{}
+	// Give each node's connection a random token, which identifies its messages. So sendersByToken has one entry per
+	// node.
+	sendersByToken := map[string]*nats.Conn{}
 	for _, nc := range memberConns {
-		connsByToken[nc.NewInbox()[len(bus.InboxPrefix(probes.member.key))+1:]] = nc
+		// A new inbox is "PREFIX.RANDOM". Cut off the prefix and the dot, and use the rest as the token.
+		sendersByToken[nc.NewInbox()[len(bus.InboxPrefix(probes.member.key))+1:]] = nc
 	}
+
+	// Publish on each node, with its token at the end of the subject. Repeat that until the end, because a new
+	// subscription takes a moment to reach the other nodes.
 	stop := make(chan struct{})
 	var receiving, publishing sync.WaitGroup
-	for token, nc := range connsByToken {
+	for token, nc := range sendersByToken {
 		publishing.Go(func() {
 			tick := time.NewTicker(100 * time.Millisecond)
 			defer tick.Stop()
@@ -524,27 +545,28 @@ func (c *checker) checkCrossNodeDelivery(ctx context.Context, probes *probeSet, 
 		})
 	}
 
+	// On each node, receive until every token has been seen, or time runs out.
 	for name, sub := range subsByNode {
 		receiving.Go(func() {
-			missing := len(connsByToken)
+			missing := len(sendersByToken)
 			seen := map[string]bool{}
 			for missing > 0 {
 				m, err := sub.NextMsgWithContext(ctx)
 				if err != nil {
-					c.addError(term.Critical, name, "room.across", "unibusctl cluster status", deliveryError(len(seen), len(connsByToken), err))
+					c.addError(term.Critical, name, "room.across", "unibusctl cluster status", deliveryError(len(seen), len(sendersByToken), err))
 					return
 				}
 				token := m.Subject[strings.LastIndexByte(m.Subject, '.')+1:]
-				if connsByToken[token] != nil && !seen[token] {
+				if sendersByToken[token] != nil && !seen[token] {
 					seen[token] = true
 					missing--
 				}
 			}
-			if len(connsByToken) < len(c.nodes) {
-				c.addCheck(term.OK, name, "room.across", "", "received the messages of %d of %d nodes; the rest were not tried", len(connsByToken), len(c.nodes))
+			if len(sendersByToken) < len(c.nodes) {
+				c.addCheck(term.OK, name, "room.across", "", "received the messages of %d of %d nodes; the rest were not tried", len(sendersByToken), len(c.nodes))
 				return
 			}
-			c.addCheck(term.OK, name, "room.across", "", "received the messages of all %d nodes", len(connsByToken))
+			c.addCheck(term.OK, name, "room.across", "", "received the messages of all %d nodes", len(sendersByToken))
 		})
 	}
 

@@ -11,20 +11,23 @@ import (
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
-// WithTimeout returns a context for the checks that is canceled after [Timeout], or after o.Reach.Timeout if that is
+// ApplyTimeLimit returns a context for the checks that is canceled after [Timeout], or after o.Reach.Timeout if that is
 // longer.
-func (o *Options) WithTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+//
+// Loading the cluster's records doesn't count toward that limit, because it takes longer in a large cluster, and has a
+// limit of its own. To arrange that, this replaces o.Live, the function that loads them.
+func (o *Options) ApplyTimeLimit(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
 	limit := max(Timeout, o.Reach.Timeout)
 	deadline := time.Now().Add(limit)
 	timer := time.AfterFunc(limit, cancel)
 
-	// Wrap o.Live to pause the timer while it connects and loads the cluster's records. That time grows with the
-	// cluster, and has its own limit.
+	// Pause the timer for as long as the original o.Live runs.
 	openLive := o.Live
 	o.Live = func(ctx context.Context, reach nodes.Reach) (*admin.Live, error) {
-		if timer.Stop() {
-			// The remaining time is computed here, before the load, and the timer restarts with it afterwards.
+		if timer.Stop() { // false if the time is already up
+			// defer evaluates its arguments at once. So if 8 seconds are left now, the timer restarts with 8 seconds
+			// after the load.
 			defer timer.Reset(time.Until(deadline))
 		}
 		return openLive(ctx, reach)

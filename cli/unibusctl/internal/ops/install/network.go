@@ -32,8 +32,8 @@ type Network struct {
 }
 
 // FindNodes works out the addresses and ports of a new cluster's nodes, given an ssh login for each host. A node's
-// public address is the one that ssh connects to. Routes use a private network if a usable one connects all hosts,
-// unless layout says otherwise.
+// public address is the one that ssh connects to. Routes between the nodes use a private network if one connects all
+// hosts, unless layout says otherwise.
 func FindNodes(ctx context.Context, c *term.Console, access remote.Access, logins []string, layout Layout) (Network, error) {
 	network := Network{RouteNetwork: "public"}
 	for i, login := range logins {
@@ -58,23 +58,28 @@ func FindNodes(ctx context.Context, c *term.Console, access remote.Access, login
 		return network, nil
 	}
 
-	// Use the first private network in which the hosts can reach each other's route port.
-	for _, addresses := range privateNetworks(machines, resolve(ctx, network.Nodes[0].Public)) {
+	// Try each private network that the hosts seem to share, and take the first that works. privateAddrs has each
+	// host's address in that network, in the order of network.Nodes.
+	for _, privateAddrs := range privateNetworks(machines, resolve(ctx, network.Nodes[0].Public)) {
+		// routeAddress returns where node n would listen for routes in this network.
 		routeAddress := func(n inventory.Node) string {
 			i := slices.IndexFunc(network.Nodes, func(other inventory.Node) bool { return other.Name == n.Name })
-			return net.JoinHostPort(addresses[i].String(), strconv.Itoa(ports.Route))
+			return net.JoinHostPort(privateAddrs[i].String(), strconv.Itoa(ports.Route))
 		}
-		blocked, err := findClosedPorts(ctx, machines, []remote.NeededPort{{Name: "route", Address: routeAddress, ForNodes: term.Critical}}) // ForNodes: test the port from the other nodes
+
+		// Test that address from the other hosts. ForNodes says how serious it is if they can't reach it, and setting
+		// it turns the test on.
+		blockedLinks, err := findClosedPorts(ctx, machines, []remote.NeededPort{{Name: "route", Address: routeAddress, ForNodes: term.Critical}})
 		if err != nil {
 			return Network{}, err
 		}
-		if len(blocked) > 0 {
-			c.Infof("The private network with address %s can't be used for routes between the nodes: %s.", addresses[0], blocked[0])
+		if len(blockedLinks) > 0 {
+			c.Infof("The private network with address %s can't be used for routes between the nodes: %s.", privateAddrs[0], blockedLinks[0])
 			continue
 		}
 
 		network.RouteNetwork = "private"
-		for i, address := range addresses {
+		for i, address := range privateAddrs {
 			network.Nodes[i].Private = address.String()
 		}
 		return network, nil

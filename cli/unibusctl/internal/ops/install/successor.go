@@ -12,42 +12,47 @@ import (
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
-// FindSuccessor returns the inventory entries of the node that is being replaced, whose name is lost, and of the node
-// that will replace it. given has the new host's ssh login, and any name or addresses that the operator has chosen.
-// Other addresses are discovered over ssh.
+// FindSuccessor prepares the replacement of the node called lostName. It returns that node's inventory entry, and the
+// entry for the node that takes its place. requested has the new host's ssh login, and any name or addresses that the
+// operator has chosen. Other addresses are discovered over ssh.
 //
-// If the inventory no longer has the lost node, but already lists the new host under another name, then only old.Name
-// is set.
+// An interrupted run, or the operator, may already have replaced the entry in the inventory. Then old has only its Name
+// set.
 func FindSuccessor(
-	ctx context.Context, c *term.Console, access remote.Access, inv *inventory.Inventory, lost string, given inventory.Node,
+	ctx context.Context, c *term.Console, access remote.Access, inv *inventory.Inventory, lostName string, requested inventory.Node,
 ) (old, successor inventory.Node, err error) {
-	old, err = inv.Node(lost)
+	// Look up both ends in the inventory. Here, err just means that the lost node isn't listed.
+	old, err = inv.Node(lostName)
 	successor = old
-	listedIndex := slices.IndexFunc(inv.Nodes, func(n inventory.Node) bool { return n.SSHHost() == given.SSHHost() }) // -1 if the new host isn't listed
+	newHostIndex := slices.IndexFunc(inv.Nodes, func(n inventory.Node) bool { return n.SSHHost() == requested.SSHHost() }) // -1 if the new host isn't listed
 	switch {
-	case err != nil && listedIndex < 0:
+	case err != nil && newHostIndex < 0: // neither is listed
 		return old, successor, err
-	case err != nil: // an interrupted run or the operator has already replaced the entry
-		old = inventory.Node{Name: lost}
-		successor = inv.Nodes[listedIndex]
-	case listedIndex >= 0 && inv.Nodes[listedIndex].Name != lost:
+	case err != nil: // only the new host is listed, so the entry has been replaced already
+		old = inventory.Node{Name: lostName}
+		successor = inv.Nodes[newHostIndex]
+	case newHostIndex >= 0 && inv.Nodes[newHostIndex].Name != lostName: // both are listed, as different nodes
 		return old, successor, bus.E(bus.Conflict, "cannot use this host for a new node: %s is node %s already",
-			given.SSH, inv.Nodes[listedIndex].Name).WithHint("choose a " +
+			requested.SSH, inv.Nodes[newHostIndex].Name).WithHint("choose a " +
 			"host without unibus data")
 	}
 
-	if !inventory.IsLogin(given.SSH) {
-		return old, successor, term.Usagef("the ssh login %s is not in the form [USER@]HOST", wording.Quote(given.SSH))
+	if !inventory.IsLogin(requested.SSH) {
+		return old, successor, term.Usagef("the ssh login %s is not in the form [USER@]HOST", wording.Quote(requested.SSH))
 	}
-	successor.Name = cmp.Or(given.Name, successor.Name)
-	successor.SSH = given.SSH
+	successor.Name = cmp.Or(requested.Name, successor.Name)
+	successor.SSH = requested.SSH
 
-	if listedIndex < 0 {
+	// Discover the addresses of a host that the inventory doesn't know yet.
+	if newHostIndex < 0 {
 		lookupInventory := *inv
-		if given.Private != "" {
-			lookupInventory.RouteNetwork = "public" // skip the search for a private address
+
+		// FindNode searches for a private address only if the inventory's routes use one. If the operator has given the
+		// address, prevent that search by pretending that they don't.
+		if requested.Private != "" {
+			lookupInventory.RouteNetwork = "public"
 		}
-		discovered, err := FindNode(ctx, c, access, &lookupInventory, successor.Name, given.SSH)
+		discovered, err := FindNode(ctx, c, access, &lookupInventory, successor.Name, requested.SSH)
 		if bus.CodeOf(err) == bus.NotFound {
 			err = bus.E(bus.NotFound, "%w", err).WithHint("specify the address with --private ADDRESS")
 		}
@@ -58,10 +63,12 @@ func FindSuccessor(
 		successor.Private = discovered.Private
 	}
 
-	successor.Public = cmp.Or(given.Public, successor.Public)
-	successor.Private = cmp.Or(given.Private, successor.Private)
+	// What the operator has chosen takes precedence.
+	successor.Public = cmp.Or(requested.Public, successor.Public)
+	successor.Private = cmp.Or(requested.Private, successor.Private)
 
-	// Check that the new host doesn't already have a node's data.
+	// Connect with the given ssh login, rather than any that is saved for this node's name. Then check that the host
+	// has no node's data.
 	remote.UseLogin(ctx, successor, successor.SSH)
 	hosts, err := remote.Hosts(&inventory.Inventory{Nodes: []inventory.Node{successor}}, access.WithExplicitLogin())
 	if err != nil {
@@ -70,13 +77,13 @@ func FindSuccessor(
 	state, err := hosts[0].JoinState(ctx)
 	switch {
 	case err != nil, !state.HasStore: // failed, or the host is empty
-	case listedIndex < 0: // includes the outdated data of an abandoned replacement
+	case newHostIndex < 0: // the data isn't from this cluster's current nodes; it may be from an abandoned replacement
 		err = hosts[0].StoreInUseError()
-	// The host is listed and has data, but the lost node isn't in the inventory. That is fine only if the host is in
-	// the middle of replacing that node.
-	case old.SSH == "" && state.Replaces != lost:
+	// The host is listed and has data, and the lost node isn't listed (old.SSH is empty). That is fine only if the host
+	// is in the middle of replacing that node.
+	case old.SSH == "" && state.Replaces != lostName:
 		err = bus.E(bus.NotFound, "the inventory %s has no node %s to replace, and host %s is already in use as node %s",
-			inv.Path, lost, successor.SSH, successor.Name).WithHint("unibusctl cluster status")
+			inv.Path, lostName, successor.SSH, successor.Name).WithHint("unibusctl cluster status")
 	}
 	return old, successor, err
 }

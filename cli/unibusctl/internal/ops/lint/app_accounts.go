@@ -89,20 +89,23 @@ func (l *linter) checkAppIsolation(name bus.AppAccount, block *confValue) {
 	}
 }
 
-// checkAppLimits reads an application account's limits from its configuration block. It records a finding for each
-// required limit that is missing, in which case ok is false.
+// checkAppLimits reads an application account's limits from its block in the nats-server configuration, and returns
+// them as the operator declared them. It records a finding for each required limit that is missing, in which case ok is
+// false.
 func (l *linter) checkAppLimits(name bus.AppAccount, block *confValue) (limits bus.AppAccountLimits, ok bool) {
 	ok = true
 
-	// The server's metadata lists each account's limits as the operator declared them. declaredValue uses that to undo
-	// any conversion that was applied when the configuration was generated.
-	metadataLimits := sys.AppAccountsIn(map[string]string{sys.AppAccountsKey: l.setting(accountsListPath).string()})[name]
+	// The server's metadata has an entry that lists each account's declared limits. The parser for it takes a whole
+	// metadata map, so wrap the entry in one.
+	declaredLimits := sys.AppAccountsIn(map[string]string{sys.AppAccountsKey: l.setting(accountsListPath).string()})[name]
 	for _, limit := range applimit.All() {
-		n, isNumber := block.lookup(limit.Block + "." + settingNames(limit)).number()
-		isSet := isNumber && n > 0 // to the server, 0 streams or consumers means any number
+		configured, isNumber := block.lookup(limit.Block + "." + settingNames(limit)).number()
+		isSet := isNumber && configured > 0 // to the server, 0 streams or consumers means any number
 		switch {
 		case isSet:
-			limit.Set(&limits, declaredValue(limit, int64(n), limit.Get(metadataLimits)))
+			// For some limits, the server is configured with a value that is computed from the declared one. In that
+			// case, return the declared value.
+			limit.Set(&limits, declaredValue(limit, int64(configured), limit.Get(declaredLimits)))
 		case !limit.IsOptional():
 			ok = false
 			l.addCritical(block.pos, fmt.Sprintf("account %s has no limit %s: it could take what the rooms and the control plane need",

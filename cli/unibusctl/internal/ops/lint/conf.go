@@ -208,7 +208,7 @@ func readConf(path string) (*confFile, error) {
 		return nil, err
 	}
 	c.tree = tree
-	c.root = c.convertValue("", tree)
+	c.root = c.toConfValue("", tree)
 	return c, nil
 }
 
@@ -222,12 +222,13 @@ type confBlock struct {
 var confTokenPattern = regexp.MustCompile(`(?i)#.*|//.*|"(?:\\.|[^"\\])*"|'[^']*'|` +
 	`include[ \t]+("[^"]*"|'[^']*'|[^\s;}]+)|[a-z+-]+://[^\s,;\]}]*|[{}\[\]]|[^\s{}\[\],;:=]+`)
 
-// parseFile parses the configuration file at path and, recursively, the files that it includes. Like the server, it
-// parses each file separately, so that an error refers to a line of that file. It also records in c the files read, the
-// source text of values, and blocks that replace earlier ones.
+// parseFile parses the nats-server configuration file at path. The server's own parser does the real work. But first, a
+// rough scan collects what that parser doesn't tell: the files that are included, the source text of values, and blocks
+// that replace earlier ones. Those go into c.
 //
-// includePos is the position of the include directive that named path, outerBlock is the block containing that
-// directive, and includeStack lists the files that are including this one.
+// The scan parses each included file separately, so that an error refers to a line of that file. includePos is the
+// position of the include directive that named path, outerBlock is the block around it, and includeStack lists the
+// files that are including this one.
 func (c *confFile) parseFile(path string, includePos confPos, includeStack []string, outerBlock *confBlock) (map[string]any, error) {
 	if slices.Contains(includeStack, path) {
 		return nil, &confError{pos: includePos, problem: "includes itself through " + path, fix: "remove the include"}
@@ -259,52 +260,57 @@ func (c *confFile) parseFile(path string, includePos confPos, includeStack []str
 		}
 	}
 
-	// Scan the tokens first, to follow includes and track the nesting of blocks.
+	// Scan the tokens. In "port: 4222" or "tls {", the word before a value or bracket is its key, so lastWord keeps the
+	// latest word.
 	text := string(data)
 	openBlocks := []*confBlock{outerBlock}
-	previous := confKey{} // the previous word, which is the key if a value or block follows
+	lastWord := confKey{}
 	pos := confPos{path, 1}
-	countedOffset := 0 // pos.line is the line of this offset
-	for _, span := range confTokenPattern.FindAllStringSubmatchIndex(text, -1) {
-		word := text[span[0]:span[1]]
-		pos.line += strings.Count(text[countedOffset:span[0]], "\n")
-		countedOffset = span[0]
+	linesCountedTo := 0 // pos.line has counted the line breaks up to this offset
+	for _, match := range confTokenPattern.FindAllStringSubmatchIndex(text, -1) {
+		// match[0:2] are the offsets of the token. For an include directive, match[2:4] are those of the file name, and
+		// otherwise -1.
+		word := text[match[0]:match[1]]
+		pos.line += strings.Count(text[linesCountedTo:match[0]], "\n")
+		linesCountedTo = match[0]
 		currentBlock := openBlocks[len(openBlocks)-1]
 		switch {
-		case word[0] == '#', strings.HasPrefix(word, "//"):
+		case word[0] == '#', strings.HasPrefix(word, "//"): // a comment, which leaves lastWord as it is
 			continue
-		case span[2] >= 0: // an include directive; span[2:4] delimits the file name
-			included := strings.Trim(text[span[2]:span[3]], `"'`)
+		case match[2] >= 0: // an include directive
+			included := strings.Trim(text[match[2]:match[3]], `"'`)
 			if _, err := c.parseFile(filepath.Join(filepath.Dir(path), included), pos, includeStack, currentBlock); err != nil {
 				return nil, err
 			}
 		case word == "{", word == "[":
-			name := strings.ToLower(previous.key)
+			name := strings.ToLower(lastWord.key)
 
 			// A block with the same name as an earlier one in the same parent replaces it.
 			if earlierPos, ok := currentBlock.blocks[name]; ok && name != "" && word == "{" {
-				c.replaced = append(c.replaced, replacedBlock{previous.key, previous.pos, earlierPos})
+				c.replaced = append(c.replaced, replacedBlock{lastWord.key, lastWord.pos, earlierPos})
 			}
-			currentBlock.blocks[name] = previous.pos
+			currentBlock.blocks[name] = lastWord.pos
 			openBlocks = append(openBlocks, &confBlock{pos, map[string]confPos{}})
 		case (word == "}" || word == "]") && len(openBlocks) > 1:
 			openBlocks = openBlocks[:len(openBlocks)-1]
-		default:
-			if previous.key != "" {
-				c.rawValues[previous] = word
+		default: // a word: a key or a value
+			// In case this is a value, save its text under the word before it.
+			if lastWord.key != "" {
+				c.rawValues[lastWord] = word
 			}
 
 			// Treat an unterminated quote as an open block, so that a parse error points to it.
 			if quote := word[:1]; strings.Contains(`"'`, quote) && (len(word) == 1 || !strings.HasSuffix(word, quote)) {
 				openBlocks = append(openBlocks, &confBlock{pos, map[string]confPos{}})
 			}
-			previous = confKey{pos, strings.Trim(word, `"'`)}
-			continue
+			lastWord = confKey{pos, strings.Trim(word, `"'`)}
+			continue // skip the reset below
 		}
-		previous = confKey{pos: pos} // after a bracket or include, no key is pending
+		lastWord = confKey{pos: pos} // after a bracket or include, no key is waiting for a value
 	}
 
-	if c.beforeParse != nil { // an optional hook
+	// Let the caller prepare for parsing this text, for example by defining the variables that it uses.
+	if c.beforeParse != nil {
 		c.beforeParse(text)
 	}
 	tree, err := conf.ParseFileWithChecks(path)
@@ -351,9 +357,9 @@ type confToken interface {
 
 func tokenPos(t confToken) confPos { return confPos{t.SourceFile(), t.Line()} }
 
-// convertValue recursively converts a value from nats-server's parser into a confValue. key is the value's key, or ""
+// toConfValue recursively converts a value from nats-server's parser into a confValue. key is the value's key, or ""
 // for the root and for list items.
-func (c *confFile) convertValue(key string, parsed any) *confValue {
+func (c *confFile) toConfValue(key string, parsed any) *confValue {
 	v := &confValue{}
 	sourceText := ""
 	if token, ok := parsed.(confToken); ok {
@@ -373,7 +379,7 @@ func (c *confFile) convertValue(key string, parsed any) *confValue {
 	switch x := parsed.(type) {
 	case map[string]any:
 		for name, value := range x {
-			v.fields = append(v.fields, confField{name, c.convertValue(name, value)})
+			v.fields = append(v.fields, confField{name, c.toConfValue(name, value)})
 		}
 		slices.SortFunc(v.fields, func(a, b confField) int {
 			return cmp.Or(c.comparePos(a.value.pos, b.value.pos), cmp.Compare(a.key, b.key))
@@ -386,7 +392,7 @@ func (c *confFile) convertValue(key string, parsed any) *confValue {
 	case []any:
 		v.kind = confArray
 		for _, item := range x {
-			v.items = append(v.items, c.convertValue("", item))
+			v.items = append(v.items, c.toConfValue("", item))
 		}
 	case bool:
 		v.kind = confBool

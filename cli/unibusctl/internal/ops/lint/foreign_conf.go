@@ -27,9 +27,9 @@ func (e *UnsetVariableError) Error() string { return e.At + ": the variable on t
 // value in the result has the methods Value, Line, SourceFile and IsUsedVariable. Errors give the position and the
 // cause, but don't quote values, which may be secrets.
 //
-// The parser stops at the first variable without a value. So before each file is parsed, define is called for every
-// variable that the file may use and the environment lacks, which lets the caller supply a value.
-func ParseForeignConf(path string, define func(variable string)) (tree map[string]any, err error) {
+// The parser looks up $VARIABLES in the process's environment, and stops at the first that is unset. So defineEnvVar is
+// called beforehand with each such name, and can set it in the environment.
+func ParseForeignConf(path string, defineEnvVar func(variable string)) (tree map[string]any, err error) {
 	defer func() {
 		if recover() != nil { // the parser panics on some unbalanced brackets
 			err = bus.E(bus.Invalid, "%s: the nats-server configuration parser cannot read this file, or a file that it includes", path).
@@ -39,13 +39,15 @@ func ParseForeignConf(path string, define func(variable string)) (tree map[strin
 
 	c := &confFile{rawValues: map[confKey]string{}}
 	c.beforeParse = func(text string) {
-		for _, match := range variablePattern.FindAllStringSubmatch(text, -1) {
+		for _, match := range variablePattern.FindAllStringSubmatch(text, -1) { // match[1] is the variable's name
 			if !isInEnvironment(match[1]) {
-				define(match[1])
+				defineEnvVar(match[1])
 			}
 		}
 	}
 
+	// This is the top-level file. So errors about opening it point at its own first line, no files include it, and it
+	// starts in an empty block.
 	tree, err = c.parseFile(path, confPos{path, 1}, nil, &confBlock{blocks: map[string]confPos{}})
 	var confErr *confError
 	if !errors.As(err, &confErr) {

@@ -30,20 +30,30 @@ type requiredSetting struct {
 	fix     string
 }
 
-// requiredSettings lists the nats-server settings that every node must have, with the values that unibus needs.
+// requiredSettings lists the nats-server settings that every node must have. Each row has:
+//   - the setting's path, in which "|" separates aliases;
+//   - the test that its value must pass;
+//   - the problem to report otherwise, which continues a sentence that starts with the setting's name;
+//   - the line to suggest as the fix.
 func requiredSettings() []requiredSetting {
-	longerThan := func(seconds float64) func(v *confValue) bool {
+	secondsAbove := func(seconds float64) func(v *confValue) bool {
 		return func(v *confValue) bool { n, ok := v.number(); return ok && n > seconds }
 	}
+
+	// A login timeout must outlast the client's own. A client that times out by itself tries again, but one that the
+	// server rejects twice gives up. The tests have the lowest acceptable values, and the fixes have the more generous
+	// ones that unibus generates.
 	const timeoutTooShort = "is shorter than clients wait for a connection: they would see refusals, and a client gives up after two"
 	return []requiredSetting{
 		{"server_name", isSet, "is missing: a server of a JetStream cluster does not start without it", "server_name: <the node's name in nodes.env>"},
 		{"system_account|system", equalTo("SYS"), "is not SYS: connections could neither be watched nor closed", "system_account: SYS"},
-		{"tls.timeout", longerThan(4), timeoutTooShort, "tls { timeout: 10 }"},
-		{"authorization.timeout", longerThan(20), timeoutTooShort, "authorization { timeout: 25 }"},
-		{"cluster.tls.timeout", longerThan(4), "is shorter than a busy peer needs: routes would flap", "cluster { tls { timeout: 10 } }"},
+		{"tls.timeout", secondsAbove(4), timeoutTooShort, "tls { timeout: 10 }"},
+		{"authorization.timeout", secondsAbove(20), timeoutTooShort, "authorization { timeout: 25 }"}, // nats.js waits 20 seconds
+		{"cluster.tls.timeout", secondsAbove(4), "is shorter than a busy peer needs: routes would flap", "cluster { tls { timeout: 10 } }"},
 		{"cluster.name", isSet, "is missing", "cluster { name: <UNIBUS_CLUSTER of nodes.env> }"},
 		{"cluster.listen|port", isSet, "is missing: this node would have no routes", `cluster { listen: "0.0.0.0:6250" }`},
+		// With several connections between two nodes, the order to close a revoked user's connection (a kick) could
+		// arrive before the notice that tells the client why.
 		{"cluster.pool_size", equalTo("-1"), "is not -1: each pair of nodes opens several connections, and a kick can overtake its notice", "cluster { pool_size: -1 }"},
 		{"client_advertise", isSet, "is missing: clients are told every address of this machine, those of container bridges too, and none that its certificate names", `client_advertise: "<public address of the node in nodes.env>:4250"`},
 		{"jetstream.sync_interval|sync", equalTo("always"), "is not always: writes that were acknowledged are lost in a power cut, a revoke among them", "jetstream { sync_interval: always }"},
@@ -264,47 +274,51 @@ func accountsIn(root *confValue) (accounts []confField) {
 	return accounts
 }
 
-// checkAuthUsers checks that auth_callout.auth_users lists exactly the static users, which are those defined in the
-// accounts. A service that is missing from auth_users is sent to the auth callout, which denies it.
-func (l *linter) checkAuthUsers(static []staticUser) {
+// checkAuthUsers checks auth_callout.auth_users, the list of users who bypass the auth callout. It must have exactly
+// the static users, which are those defined in the configuration's accounts. A service that is missing from it would be
+// sent to the callout, which denies it.
+//
+// Messages that use wording.Reworded have two wordings: the first for terminals, and the older one that scripts rely
+// on.
+func (l *linter) checkAuthUsers(staticUsers []staticUser) {
 	const path = calloutPath + ".auth_users|users" // "|" separates the aliases of a key
 	authUsers := l.setting(path).list()
 	at := l.settingPos(path)
 
-	// Each user key that unibus generates for a node, for a service or for emergency (break-glass) access, must be
-	// listed.
-	wantCount := 0
+	// The list must be long enough for the user keys that unibus generates, for its services and for emergency
+	// (break-glass) access.
+	minKeys := 0
 	for _, k := range nodeconf.Keys() {
 		// Configurations from before the JetStream gateway existed don't have its key.
 		isOptional := k.Name == nodeconf.GatewayKey && l.predatesGateway()
 		if k.Prefix == nkeys.PrefixByteUser && !isOptional {
-			wantCount++
+			minKeys++
 		}
 	}
-	if len(authUsers) < wantCount {
+	if len(authUsers) < minKeys {
 		l.addCritical(at, fmt.Sprintf("auth_callout.auth_users lists %d keys, and there are %d services and break-glass keys",
-			len(authUsers), wantCount), hintRenderAgain)
+			len(authUsers), minKeys), hintRenderAgain)
 	}
 
 	isListed := map[string]bool{}
 
-	// Check both directions: each listed key must be a static user, and each static user must be listed. wording.Reworded
-	// takes a message's wording for terminals, and then the older wording that scripts rely on.
-	for _, v := range authUsers {
-		isListed[v.text] = true
-		switch isStatic := func(u staticUser) bool { return u.nkey == v.text }; {
-		case !nkeys.IsValidPublicUserKey(v.text):
-			l.addFindingText(term.Critical, v.pos, wording.Reworded(
+	// Each entry must be a user's public key, and belong to a static user.
+	for _, entry := range authUsers {
+		isListed[entry.text] = true
+		switch hasThisKey := func(u staticUser) bool { return u.nkey == entry.text }; {
+		case !nkeys.IsValidPublicUserKey(entry.text):
+			l.addFindingText(term.Critical, entry.pos, wording.Reworded(
 				"auth_users lists %s, which is not a user's public key (U...)",
 				"auth_users lists %s, which is no user's public key (U...)",
-				wording.Quote(v.text)), hintRenderAgain)
-		case !slices.ContainsFunc(static, isStatic):
-			l.addCritical(v.pos, "auth_users lists "+v.text+", which is in no account: nobody can connect with it",
+				wording.Quote(entry.text)), hintRenderAgain)
+		case !slices.ContainsFunc(staticUsers, hasThisKey):
+			l.addCritical(entry.pos, "auth_users lists "+entry.text+", which is in no account: nobody can connect with it",
 				"remove it, or add the user to its account")
 		}
 	}
 
-	for _, u := range static {
+	// Conversely, each static user must be in the list.
+	for _, u := range staticUsers {
 		if nkeys.IsValidPublicUserKey(u.nkey) && !isListed[u.nkey] {
 			l.addFindingText(term.Critical, u.pos, wording.Reworded(
 				"%s is not listed in auth_users: the auth callout would be asked for it, and refuse",

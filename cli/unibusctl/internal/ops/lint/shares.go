@@ -18,10 +18,10 @@ func (l *linter) listedShares() []bus.AppShare {
 	return sys.AppSharesIn(map[string]string{sys.AppSharesKey: l.setting(sharesListPath).string()})
 }
 
-// checkSharesList validates the list of shares (exports between accounts) in the server's metadata, and returns the
+// validateAndListShares validates the list of shares (exports between accounts) in the server's metadata, and returns the
 // shares that the configuration may contain. Admins and the audit log see only this list, so it must be the one that
 // unibus generated. If it is missing, edited or invalid, no shares are allowed.
-func (l *linter) checkSharesList() []bus.AppShare {
+func (l *linter) validateAndListShares() []bus.AppShare {
 	shares := l.listedShares()
 	at := l.settingPos(sharesListPath)
 	if l.inventory != nil && !slices.Equal(shares, l.inventory.Shares) {

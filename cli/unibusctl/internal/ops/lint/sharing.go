@@ -48,33 +48,37 @@ func (r accountRule) sameAs(other accountRule) bool {
 	return r.account == other.account && r.kind == other.kind && r.text == other.text
 }
 
-// checkSharing reports each export, import and subject mapping in the configuration that `config render` wouldn't
-// generate for this node, because it could leak messages between accounts. A missing export or import is reported only
-// if a declared share needs it, because earlier releases generated fewer of unibus's own.
+// checkSharing looks for exports, imports and subject mappings that could leak messages between accounts. It generates
+// the ones that this node should have, as `config render` would, and reports any others in the configuration.
 func (l *linter) checkSharing() {
-	// Generate the expected accounts configuration, for comparison.
+	// Generate and parse the expected accounts. That needs the declared shares, which are read from the server's
+	// metadata. If that list is invalid, validateAndListShares reports it too.
 	node, isNameValid := l.nodeName()
 	accounts := slices.Sorted(maps.Keys(l.appAccounts()))
-	parsed, err := conf.Parse(nodeconf.RenderAccounts(node, accounts, l.leafAccounts(), l.checkSharesList()))
+	parsed, err := conf.Parse(nodeconf.RenderAccounts(node, accounts, l.leafAccounts(), l.validateAndListShares()))
 	if err != nil { // a quote in the server's name makes the generated text invalid
 		l.addCritical(l.settingPos("server_name"), "exports, imports and mappings cannot be checked with this server_name", hintRenderAgain)
 		return
 	}
 
-	rendered := accountRulesIn(new(confFile).convertValue("", parsed))
-	present := accountRulesIn(l.conf.root)
-	for _, rule := range present {
-		// The mappings of the BUS account contain the node's name, so they can't be compared if that name is wrong. A
-		// line that already has a critical finding isn't reported again.
+	// Bring the parsed text into the same form as the real configuration, and extract the rules from both. An empty
+	// confFile will do for that.
+	expected := accountRulesIn(new(confFile).toConfValue("" /* the root has no key */, parsed))
+	actual := accountRulesIn(l.conf.root)
+	for _, rule := range actual {
+		// Skip a rule that is expected, or whose line already has a critical finding. Also skip the mappings of the
+		// account BUS if the node's name is wrong, because they contain that name.
 		dependsOnName := rule.account == "BUS" && rule.kind == mappingsKind
-		if slices.ContainsFunc(rendered, rule.sameAs) || l.hasCriticalAt(rule.pos) || (dependsOnName && !isNameValid) {
+		if slices.ContainsFunc(expected, rule.sameAs) || l.hasCriticalAt(rule.pos) || (dependsOnName && !isNameValid) {
 			continue
 		}
 		l.addCritical(rule.pos, fmt.Sprintf("account %s has %s that unibus has not rendered: %s", displayAccountName(rule.account), rule.kind, rule.kind.riskDescription()),
 			"remove them")
 	}
 
-	l.checkSharesComplete(rendered, present) // reports the missing rules that shares need
+	// Conversely, report missing rules, but only those that a declared share needs. Earlier releases generated fewer of
+	// unibus's own.
+	l.checkSharesComplete(expected, actual)
 }
 
 // displayAccountName returns an account's name for messages. It is quoted if it contains spaces or anything but

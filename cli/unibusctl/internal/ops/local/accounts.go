@@ -24,13 +24,15 @@ import (
 // reloadTimeout limits the wait for the servers to load changed accounts.
 const reloadTimeout = 20 * time.Second
 
-// checkAccountRules lints the application accounts in each local node's generated configuration, and returns an error
-// if they would endanger the rest of the cluster.
+// checkAccountRules returns an error if an application account in the inventory would endanger the rest of the cluster,
+// for example because it has no limits. It lints each local node's generated configuration, and returns the first
+// critical finding.
 func (c *Cluster) checkAccountRules() error {
 	for _, n := range c.localNodes() {
-		for _, f := range lint.CheckAppAccounts(c.path(n.Name, "etc")) {
-			if f.Severity == term.Critical && len(c.inventory.Accounts) > 0 {
-				return bus.E(bus.Invalid, "%s", f.Problem).WithHint("in %s: %s", c.Dir, bus.ShellLiteral(f.Fix))
+		for _, finding := range lint.CheckAppAccounts(c.path(n.Name, "etc")) {
+			// The check exists to vet the accounts that the operator has declared. A cluster without any always passes.
+			if finding.Severity == term.Critical && len(c.inventory.Accounts) > 0 {
+				return bus.E(bus.Invalid, "%s", finding.Problem).WithHint("in %s: %s", c.Dir, bus.ShellLiteral(finding.Fix))
 			}
 		}
 	}

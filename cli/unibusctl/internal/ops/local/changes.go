@@ -16,9 +16,9 @@ import (
 // applyAction is the audit log action for configuration changes, the same as on a three-host cluster.
 const applyAction = "cluster.apply"
 
-// unrenderedChanges returns the changes in inv's accounts and shares, and in nats.conf, that aren't yet in the nodes'
+// changesNotYetGenerated returns the changes in inv's accounts and shares, and in nats.conf, that aren't yet in the nodes'
 // generated configuration. It returns none for a cluster that has never run.
-func (c *Cluster) unrenderedChanges(inv *inventory.Inventory) ([]applied.Change, error) {
+func (c *Cluster) changesNotYetGenerated(inv *inventory.Inventory) ([]applied.Change, error) {
 	hasNeverRun := !localfile.Exists(c.path(stateFile))
 	if hasNeverRun || len(c.localNodes()) == 0 {
 		return nil, nil
@@ -42,37 +42,39 @@ func (c *Cluster) unrenderedChanges(inv *inventory.Inventory) ([]applied.Change,
 	return applied.Diff(rendered, wanted), nil
 }
 
-// planDraft returns every change that applying the edited inventory d would make on the nodes. It asks for confirmation
-// if the files contain changes besides the command's own edit, or if leaf node changes would be disruptive.
-func (c *Cluster) planDraft(ctx context.Context, d *inventoryedit.Draft) ([]applied.Change, error) {
-	inv, err := d.File.Parse()
+// reviewDraft comes before applying an inventory that a command such as `account add` has edited. It returns every
+// change that the nodes would get. It asks for confirmation if the operator's files have other unapplied changes too,
+// or if changes for leaf nodes would be disruptive.
+func (c *Cluster) reviewDraft(ctx context.Context, draft *inventoryedit.Draft) ([]applied.Change, error) {
+	inv, err := draft.File.Parse()
 	if err != nil {
 		return nil, err
 	}
-	changes, err := c.unrenderedChanges(inv)
+	changes, err := c.changesNotYetGenerated(inv)
 	if err != nil {
 		return nil, err
 	}
 
-	// Only `local up` applies an edit of nats.conf, so warn about one and leave it out. It is detected by comparing
-	// with the last nats.conf that worked on each node.
-	if err := c.saveMissingWorkingConfs(); err != nil {
+	// The operator may also have edited nats.conf, which only `local up` applies. Each node keeps a copy of the last
+	// nats.conf that it was healthy with. Create any copies that are missing, compare them, and leave such an edit out
+	// with a warning.
+	if err := c.ensureLastGoodNATSConfs(); err != nil {
 		return nil, err
 	}
-	if len(c.outdatedWorkingConfs()) > 0 {
+	if len(c.lastGoodNATSConfsIfEdited()) > 0 {
 		c.WarnAlways("this command does not apply your edit of nats.conf. To apply it: %s", c.withDir("unibusctl local up"))
 	}
 	changes = c.withoutNATSConfEdit(changes)
 
-	// Ask if there are changes besides the command's own edit.
-	if len(d.Edit.Others(changes)) > 0 {
+	// Others returns the changes that don't come from this command's own edit.
+	if len(draft.Edit.Others(changes)) > 0 {
 		if err := c.confirmChanges(ctx, inv, changes); err != nil {
 			return nil, err
 		}
 	}
 
-	// unrenderedChanges doesn't cover the inventory's settings, so add those that the command edits.
-	for _, edited := range d.Edit.Changes {
+	// The list so far has only accounts and shares. Add the inventory settings that the command edits.
+	for _, edited := range draft.Edit.Changes {
 		if edited.Item.Kind() == applied.Setting {
 			changes = append(changes, edited)
 		}
@@ -83,7 +85,7 @@ func (c *Cluster) planDraft(ctx context.Context, d *inventoryedit.Draft) ([]appl
 // withoutNATSConfEdit removes a pending edit of nats.conf from changes. Commands that edit the inventory reload all
 // servers at once, so only Up applies such an edit.
 func (c *Cluster) withoutNATSConfEdit(changes []applied.Change) []applied.Change {
-	if len(c.outdatedWorkingConfs()) == 0 {
+	if len(c.lastGoodNATSConfsIfEdited()) == 0 {
 		return changes
 	}
 	return slices.DeleteFunc(changes, isConfChange)
@@ -105,9 +107,9 @@ func (c *Cluster) confirmChanges(ctx context.Context, inv *inventory.Inventory, 
 		return err
 	}
 
-	// Compute the changes again, in case the files were edited meanwhile. planDraft left out an edit of nats.conf, so
+	// Compute the changes again, in case the files were edited meanwhile. reviewDraft left out an edit of nats.conf, so
 	// do the same.
-	latest, err := c.unrenderedChanges(inv)
+	latest, err := c.changesNotYetGenerated(inv)
 	if err == nil && !slices.Equal(c.withoutNATSConfEdit(latest), changes) {
 		return operation.OutdatedPlanError()
 	}

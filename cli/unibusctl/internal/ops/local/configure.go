@@ -27,7 +27,7 @@ func (c *Cluster) loadOptions() (o savedOptions, err error) {
 
 // configure creates any missing keys and certificates, and generates the configuration of the local nodes. It changes
 // no file if its input is unchanged.
-func (c *Cluster) configure() error { return c.configureWith(c.installedJetStreamConf()) }
+func (c *Cluster) configure() error { return c.configureKeepingLimits(c.installedJetStreamConf()) }
 
 // installedJetStreamConf returns the text of the file with the servers' storage limits, which is the same for all
 // nodes. It is empty before the first start.
@@ -39,15 +39,16 @@ func (c *Cluster) installedJetStreamConf() []byte {
 	return text
 }
 
-// configureWith creates any missing keys and certificates, and generates the configuration of the local nodes.
-// jetStreamConf is the text of the installed JetStream limits. The computed limits stay at least that high, because a
-// reload can't lower them.
-func (c *Cluster) configureWith(jetStreamConf []byte) error {
+// configureKeepingLimits creates any missing keys and certificates, and writes the configuration of the local nodes.
+// installedLimits is the text of the JetStream limits that the servers have now. The new limits won't be lower, because
+// a reload can't lower them.
+func (c *Cluster) configureKeepingLimits(installedLimits []byte) error {
 	saved, err := c.loadOptions()
 	if err != nil {
 		return err
 	}
 
+	// Create the keys and the CAs, unless their directories exist.
 	err = errors.Join(
 		createDirOnce(c.path("secrets"), func(dir string) error { _, err := nodeconf.Init(dir, c.Rand, false /* force */); return err }),
 		createDirOnce(string(c.pki()), func(dir string) error { return pki.Dir(dir).Init(c.issuer(), nil, false /* force */) }))
@@ -56,17 +57,19 @@ func (c *Cluster) configureWith(jetStreamConf []byte) error {
 	}
 
 	for _, n := range c.localNodes() {
+		// Give the node valid certificates.
 		if _, err := c.pki().Ensure(c.issuer(), c.inventory, n); err != nil {
 			return err
 		}
 
 		etc := c.path(n.Name, "etc")
 
-		// Common replaces the operator's nats.conf on a node that must not get an edit of that file yet. It is nil
-		// otherwise.
+		// Generate the node's files. KeepSpace raises the inventory's storage totals to installedLimits. Common is
+		// normally nil, which selects the operator's nats.conf. While an edit of that file is held back from this node,
+		// it is the last text that worked.
 		files, err := nodeconf.Node{
-			Inventory: nodeconf.KeepSpace(c.inventory, jetStreamConf), Name: n.Name, Secrets: c.path("secrets"), PKI: c.pki(),
-			Etc: etc, State: c.path(n.Name, "state"), ListenHost: saved.Listen, Common: c.natsConfEdit.heldByNode[n.Name],
+			Inventory: nodeconf.KeepSpace(c.inventory, installedLimits), Name: n.Name, Secrets: c.path("secrets"), PKI: c.pki(),
+			Etc: etc, State: c.path(n.Name, "state"), ListenHost: saved.Listen, Common: c.natsConfEdit.lastGoodByNode[n.Name],
 		}.Files()
 		if err != nil {
 			return err

@@ -42,7 +42,7 @@ func (c *Cluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) er
 			return err
 		}
 
-		changes, err := c.planDraft(ctx, draft)
+		changes, err := c.reviewDraft(ctx, draft)
 		if err != nil {
 			return err
 		}
@@ -114,27 +114,30 @@ func (c *Cluster) confirmRemovals(ctx context.Context, d *inventoryedit.Draft) e
 	return nil
 }
 
-// applyDraft saves the edited inventory d, and makes the running servers load it. If d adds shares and changes the
-// number of accounts, it applies the accounts first, because a share that arrives together with its account would lose
-// messages.
-func (c *Cluster) applyDraft(ctx context.Context, d *inventoryedit.Draft) error {
-	if len(d.AddedShares()) == 0 || len(d.Accounts) == len(d.Before.Accounts) {
-		return c.applyFile(ctx, d.File)
-		//
+// applyDraft saves an edited inventory, and makes the running servers load it.
+//
+// A share is an export from one account to another. If the servers loaded a new share together with its new account, it
+// would lose messages. So such an edit is applied in two steps: first the accounts, and then the shares.
+func (c *Cluster) applyDraft(ctx context.Context, draft *inventoryedit.Draft) error {
+	// One step is enough if no share is added, or if the number of accounts is unchanged. Should an edit swap one
+	// account for another, applyFile still rejects a share for an account that the servers lack.
+	if len(draft.AddedShares()) == 0 || len(draft.Accounts) == len(draft.Before.Accounts) {
+		return c.applyFile(ctx, draft.File)
 	}
 
-	if err := c.checkShareLevel(ctx, d.AddedShares()); err != nil {
+	// applyFile checks that the cluster's storage format supports shares, but only in the second step. Check now, so
+	// that a failure doesn't leave the edit half applied.
+	if err := c.checkSharesSupported(ctx, draft.AddedShares()); err != nil {
 		return err
 	}
 
-	// Apply the new accounts with the old shares, and then with the new shares. A share is an export from one account
-	// to another.
-	for _, shares := range [][]bus.AppShare{d.Before.Shares, d.Shares} {
-		step, err := inventory.Open(d.File.Path)
+	// Apply the new accounts with the old shares, and then with the new shares.
+	for _, shares := range [][]bus.AppShare{draft.Before.Shares, draft.Shares} {
+		step, err := inventory.Open(draft.File.Path)
 		if err != nil {
 			return err
 		}
-		if err := step.Declare(inventory.AccountRows{Accounts: d.Accounts, Shares: shares}); err != nil {
+		if err := step.Declare(inventory.AccountRows{Accounts: draft.Accounts, Shares: shares}); err != nil {
 			return err
 		}
 		if err := c.applyFile(ctx, step); err != nil {
@@ -176,15 +179,16 @@ func (c *Cluster) applyFile(ctx context.Context, file *inventory.File) error {
 // checkAccountChanges returns an error if the cluster can't safely switch to the accounts and shares in inv, for
 // example because someone deleted the line of an account that still has streams.
 func (c *Cluster) checkAccountChanges(ctx context.Context, inv *inventory.Inventory) error {
-	return cmp.Or(c.checkAccountsKept(ctx, inv.AccountNames()), c.checkShareLevel(ctx, c.addedShares()), c.checkShareOrder(ctx))
+	return cmp.Or(c.checkAccountsKept(ctx, inv.AccountNames()), c.checkSharesSupported(ctx, c.addedShares()), c.checkShareOrder(ctx))
 }
 
-// saveAndRender validates and saves the inventory in file, and regenerates the nodes' configuration. If either is
-// rejected, it restores both to their previous state.
+// saveAndRender makes file the cluster's inventory, and regenerates the nodes' configuration from it. If the inventory
+// or the configuration is invalid, it puts both back as they were.
 func (c *Cluster) saveAndRender(ctx context.Context, file *inventory.File) (err error) {
 	previous := c.inventory
-	jetStreamConf := c.installedJetStreamConf()
+	previousLimits := c.installedJetStreamConf()
 
+	// Validate and save the inventory.
 	if c.inventory, err = file.Parse(); err == nil {
 		err = c.checkAccountChanges(ctx, c.inventory)
 	}
@@ -198,17 +202,20 @@ func (c *Cluster) saveAndRender(ctx context.Context, file *inventory.File) (err 
 
 	accountsBefore := c.renderedAccounts()
 
-	// Generate the configuration and validate it. Nodes that haven't yet run with an edited nats.conf keep the last
-	// working one.
+	// Generate the configuration and validate it. That includes any edit of nats.conf, which this command must not
+	// apply. So the last call regenerates the files with the last nats.conf that worked.
 	if err = c.configure(); err == nil {
-		err = cmp.Or(c.checkAccountRules(), c.checkServerAccepts(ctx), c.holdBackConfEdit())
+		err = cmp.Or(c.checkAccountRules(), c.checkServerAccepts(ctx), c.revertUntriedNATSConf())
 	}
 	if err != nil {
+		// Undo everything. Pass the earlier JetStream limits, because configure would keep the higher ones that it has
+		// just written.
 		c.inventory = previous
-		return errors.Join(err, file.Restore(), c.configureWith(jetStreamConf))
+		return errors.Join(err, file.Restore(), c.configureKeepingLimits(previousLimits))
 	}
 
-	return c.noteChangedAccounts(accountsBefore)
+	// Note which accounts were added or removed, so that a later step can warn about their leftover grants and invites.
+	return c.rememberChangedAccounts(accountsBefore)
 }
 
 // warnOfSpace warns if the accounts' disk limits have been raised since before, and exceed the free space on this host,

@@ -90,7 +90,7 @@ func (c *Cluster) Grow(ctx context.Context, o GrowOptions) (result GrowResult, e
 	}
 
 	for _, h := range g.hosts {
-		result.Moves = append(result.Moves, Move{Node: h.Name, SSH: h.SSH, Done: g.hasMoved(h)})
+		result.Moves = append(result.Moves, Move{Node: h.Name, SSH: h.SSH, Done: g.hasMovedTo(h)})
 	}
 	return result, nil
 }
@@ -99,7 +99,7 @@ func (c *Cluster) Grow(ctx context.Context, o GrowOptions) (result GrowResult, e
 func (g *growth) plan(ctx context.Context) (operation.Plan, error) {
 	plan := operation.Plan{Show: g.warnAboutLeftovers, Act: g.moveAll}
 	for _, h := range g.hosts {
-		if !g.hasMoved(h) {
+		if !g.hasMovedTo(h) {
 			plan.Changes = append(plan.Changes, fmt.Sprintf("move %s to %s", h.Name, h.SSH))
 		}
 	}
@@ -173,14 +173,14 @@ func checkTarget(current, target *inventory.Inventory) error {
 	return checkTargetHasAccounts(current, target)
 }
 
-// hasMoved reports whether the local inventory already shows the node as moved to host h.
-func (g *growth) hasMoved(h *remote.Host) bool {
+// hasMovedTo reports whether the local inventory already shows the node as moved to host h.
+func (g *growth) hasMovedTo(h *remote.Host) bool {
 	n, _ := g.inventory.Node(h.Name) // checkTarget has compared the names
 	return n.SSH == h.SSH
 }
 
-// checkHosts returns an error if one of the new hosts can't take its node, or if resuming an interrupted move would be
-// unsafe. It changes nothing.
+// checkHosts runs before a local cluster's nodes are moved to their own hosts, and changes nothing. It returns an error
+// if one of the new hosts can't take its node, or if resuming an interrupted move would be unsafe.
 func (g *growth) checkHosts(ctx context.Context) error {
 	localMachineID, _ := os.ReadFile("/etc/machine-id") // if this fails, a port conflict shows up in the readiness check
 	var emptyNodes []string                             // nodes that have left this host, and would start without data
@@ -202,27 +202,33 @@ func (g *growth) checkHosts(ctx context.Context) error {
 				WithHint("swap the hosts of n1 and %s in the inventory", h.Name)
 		}
 
+		// Ask the host whether it has a node's data, and where. That is fine only if an earlier run moved this node
+		// there.
 		output, err := h.Run(ctx, "stored")
 		if err != nil {
 			return err
 		}
-		store := output.Get("store")
-		if store != "" && !g.hasMoved(h) {
-			return bus.E(bus.Conflict, "host %s already has data of a node in %s, which would get mixed up with this cluster's data", h.SSH, store).
+		dataDir := output.Get("store")
+		if dataDir != "" && !g.hasMovedTo(h) {
+			return bus.E(bus.Conflict, "host %s already has data of a node in %s, which would get mixed up with this cluster's data", h.SSH, dataDir).
 				WithHint("choose another machine, or remove unibus from it: unibusctl help uninstall")
 		}
 
-		// The remaining checks apply to a node that an earlier run has already moved.
-		current, _ := g.inventory.Node(h.Name)
-		if isLocal(current) {
+		// Nothing more can go wrong for a node that is still on this machine.
+		entry, _ := g.inventory.Node(h.Name)
+		if isLocal(entry) {
 			continue
 		}
-		if store == "" {
+
+		// An earlier run has moved the node: either to h, or to another host that the operator has since replaced with
+		// h.
+		if dataDir == "" {
 			emptyNodes = append(emptyNodes, h.Name)
 		}
-		if !g.hasMoved(h) { // an earlier run moved it to a different host than h
-			// g.Dead is the node, if any, whose previous host the user has declared to be permanently off.
-			if err := checkStopped(current, tryConnect(ctx, current.NATSAddress()), g.Dead == h.Name); err != nil {
+		if !g.hasMovedTo(h) {
+			// It went to another host, so it must not still be running there. g.Dead names a node whose previous host
+			// the user has declared to be off for good.
+			if err := checkStopped(entry, tryConnect(ctx, entry.NATSAddress()), g.Dead == h.Name); err != nil {
 				return err
 			}
 		}
@@ -315,7 +321,7 @@ func (g *growth) moveAll(ctx context.Context, lock remote.Lock) error {
 	}
 
 	for i, h := range g.hosts {
-		if g.hasMoved(h) {
+		if g.hasMovedTo(h) {
 			continue
 		}
 		if err := g.checkNoSingleReplicas(ctx); err != nil { // applications may have created streams since the last check
@@ -413,13 +419,15 @@ func (g *growth) retireAsOwner(successor inventory.Node) error {
 	return nil
 }
 
-// waitUntilReady runs the readiness check until all three nodes, local or moved, have all data. A stream with only one
-// complete replica is an error as long as a node in remaining has yet to be stopped for its move. stallTimeout limits
-// how long copying may make no progress, and 0 selects the default.
-func (g *growth) waitUntilReady(ctx context.Context, stallTimeout time.Duration, remaining []*remote.Host) error {
+// waitUntilReady waits, while a local cluster is moving to separate hosts, until all three nodes are healthy and have
+// all data. upcomingHosts are the hosts whose turn is still to come. stallTimeout limits how long copying may make no
+// progress, and 0 selects the default.
+func (g *growth) waitUntilReady(ctx context.Context, stallTimeout time.Duration, upcomingHosts []*remote.Host) error {
 	_, err := rollout.WaitHealthy(ctx, g.Console, rollout.Options{
 		Inventory: g.inventory.Path, GateTimeout: g.Timeout, StallTimeout: stallTimeout, Live: g.Live, WaitsForAccounts: true,
-		IgnoresIncomplete: g.IgnoresIncomplete || !slices.ContainsFunc(remaining, func(h *remote.Host) bool { return !g.hasMoved(h) }),
+		// A stream with just one complete replica is a danger only if we are going to stop another node. So ignore such
+		// streams if the operator says so, or if all upcoming hosts have their nodes already (none is still waiting).
+		IgnoresIncomplete: g.IgnoresIncomplete || !slices.ContainsFunc(upcomingHosts, func(h *remote.Host) bool { return !g.hasMovedTo(h) }),
 		Endpoints:         nodes.Reach{CA: g.targetCAFile(), OpsSeed: g.targetPath("secrets", "ops.nk"), SysSeed: g.targetPath("secrets", "sys.nk")},
 	})
 	return err

@@ -157,9 +157,8 @@ func copyFile(root *os.Root, src, dst string) error {
 	return localfile.Create(dst, data, info.Mode().Perm()&0o644)
 }
 
-// saveOperatorProfile saves a unibusctl profile for a cluster that has moved from a local directory to separate hosts.
-// It returns the profile's name: "admin" or, if that is taken, "admin-2" and so on. It selects the new profile if none
-// is selected, or if the old local one is.
+// saveOperatorProfile saves a unibusctl profile for a cluster that has moved from a local directory to separate hosts,
+// and returns the profile's name. It selects the new profile, unless the user has selected one for another cluster.
 func (g *growth) saveOperatorProfile() (name string, err error) {
 	adminProfile, _, err := g.adminFiles()
 	if err != nil {
@@ -172,13 +171,14 @@ func (g *growth) saveOperatorProfile() (name string, err error) {
 		Identity: adminProfile.Identity, Trust: adminProfile.Trust,
 	}
 
+	// Try the names "admin", "admin-2" and so on, until one has this profile already, or is free to save it under.
 	for n := 1; ; n++ {
 		p.Name = numberedName("admin", n)
 		if p.Dir, err = client.ProfileDir(g.Getenv, p.Name); err != nil {
 			return "", err
 		}
-		if existing, err := client.OpenProfile(g.Getenv, p.Dir); err == nil && existing.Identity == p.Identity && existing.CA == p.CA {
-			break // an earlier run saved it
+		if existing, err := client.OpenProfile(g.Getenv, p.Dir); err == nil && existing.Identity == p.Identity && existing.CA == p.CA { // an earlier run saved it
+			break
 		}
 		if _, err := os.Lstat(p.Dir); err != nil { // the name is free
 			if err := p.Save(); err != nil {
@@ -188,6 +188,8 @@ func (g *growth) saveOperatorProfile() (name string, err error) {
 		}
 	}
 
+	// The old local cluster's profile is a symbolic link to its directory, g.Dir. So IsSameFile tells whether that
+	// profile is the selected one.
 	selected := client.SelectedProfile(g.Getenv)
 	if selected == "" || localfile.IsSameFile(filepath.Join(filepath.Dir(p.Dir), selected), g.Dir) {
 		return p.Name, client.SelectProfile(g.Getenv, p.Name)

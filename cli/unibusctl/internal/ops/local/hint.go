@@ -42,10 +42,10 @@ func (c *Cluster) StartCommand() string {
 
 var (
 	namedNodePattern = regexp.MustCompile(`\bon (n\d)\b`)
-	// hostPhrasePattern matches the phrase that says on which host to run a command.
-	hostPhrasePattern = regexp.MustCompile(`^on n\d: |, on (?:n\d|the node|that node|each node)($|[;:])`)
-	unitPattern       = regexp.MustCompile(`unibus-(nats|membership|authcallout|store)\b`)
-	commandPattern    = regexp.MustCompile(strings.Join([]string{
+	// onHostPhrasePattern matches the phrase that says on which host to run a command.
+	onHostPhrasePattern    = regexp.MustCompile(`^on n\d: |, on (?:n\d|the node|that node|each node)($|[;:])`)
+	unitPattern            = regexp.MustCompile(`unibus-(nats|membership|authcallout|store)\b`)
+	deployedCommandPattern = regexp.MustCompile(strings.Join([]string{
 		`systemctl (?:status|start|stop|restart)(?: unibus-(?:nats|membership|authcallout|store)\b| unibus\.target)+`,
 		`journalctl(?: -u unibus-(?:nats|membership|authcallout|store)\b)+(?: -n \d+| \|)?`,
 		`(?:runuser -u unibus-nats -- )?\S*unibus-membership store [a-z-]+(?: --dir)?`,
@@ -61,9 +61,11 @@ var (
 	}, "|"))
 )
 
-// RewriteHint adapts a message from a service to a local cluster. The services don't know how they were started, so
-// they suggest commands for a deployed node, such as systemctl. RewriteHint replaces those with local equivalents. node
-// is the node that the message is about; any value that isn't a local node's name means unknown.
+// RewriteHint adapts the commands that a message suggests, so that they work on a local cluster. Services always
+// suggest those for a deployed node. For example, "systemctl restart unibus-nats, on n2" becomes "unibusctl local
+// restart n2".
+//
+// node is the node that the message is about. Any value that isn't a local node's name means unknown.
 func (c *Cluster) RewriteHint(node, text string) string {
 	// A host named in the text, as in "on n2", takes precedence.
 	if m := namedNodePattern.FindStringSubmatch(text); m != nil {
@@ -73,22 +75,27 @@ func (c *Cluster) RewriteHint(node, text string) string {
 		node = ""
 	}
 
-	// Remove phrases such as ", on n2", keeping the punctuation after them, and then rewrite each command.
-	stopsFirst := strings.Contains(text, "systemctl stop ")
-	return commandPattern.ReplaceAllStringFunc(hostPhrasePattern.ReplaceAllString(text, "$1"), func(command string) string {
-		// A preceding "systemctl stop" becomes "local down", which also stops the supervisor, so only "local up" can
-		// follow it.
-		if stopsFirst && strings.HasPrefix(command, "systemctl start ") {
+	// The inner replacement removes phrases such as ", on n2", and "$1" keeps any punctuation that followed. The outer
+	// one rewrites each command.
+	suggestsStop := strings.Contains(text, "systemctl stop ")
+	return deployedCommandPattern.ReplaceAllStringFunc(onHostPhrasePattern.ReplaceAllString(text, "$1"), func(command string) string {
+		// Advice to stop a service and start it again needs care. The stop becomes "local down", which ends the whole
+		// cluster, including any supervisor that would restart services. So the start must become "local up", whatever
+		// is running now.
+		if suggestsStop && strings.HasPrefix(command, "systemctl start ") {
 			return string(c.withDir("unibusctl local up"))
 		}
 		return c.rewriteCommand(node, command)
 	})
 }
 
-// rewriteCommand converts a command or path meant for a deployed node (one match of commandPattern) to its equivalent
-// in the local cluster. If node is empty, commands that need a node use the first one.
-func (c *Cluster) rewriteCommand(node, command string) string {
-	startsWith := func(prefix string) bool { return strings.HasPrefix(command, prefix) }
+// rewriteCommand converts one piece of advice for a deployed node into its equivalent for the local cluster. match is a
+// piece that deployedCommandPattern has found in a message: a command, some flags, or a path. The cases below have an
+// example where it isn't obvious.
+//
+// If node is empty, commands that need a node use the first one.
+func (c *Cluster) rewriteCommand(node, match string) string {
+	startsWith := func(prefix string) bool { return strings.HasPrefix(match, prefix) }
 	targetNode := node
 	if node == "" {
 		targetNode = c.localNodes()[0].Name
@@ -101,26 +108,28 @@ func (c *Cluster) rewriteCommand(node, command string) string {
 		return string(c.withDir("unibusctl local down"))
 	case startsWith("systemctl restart"):
 		return string(c.withDir(bus.Command("unibusctl local restart %s", targetNode)))
-	case startsWith("systemctl start"), startsWith("unibusctl"): // local up renews certificates, and applies new binaries and configuration
+	case startsWith("systemctl start"), startsWith("unibusctl"):
+		// The unibusctl commands that match are those that roll out certificates, binaries or configuration. Locally,
+		// starting the cluster does all of that.
 		return c.StartCommand()
 	case startsWith("journalctl"):
-		return c.logCommand(node, command)
-	case startsWith("; unibusctl deploy plan"): // not needed: local up keeps the configuration up to date
+		return c.logCommand(node, match)
+	case startsWith("; unibusctl deploy plan"): // the end of a list of commands; not needed, because local up keeps the configuration current
 		return ""
-	case startsWith("nats"): // the NATS CLI with a context, such as unibus-sys, whose suffix names the key
-		key := strings.TrimPrefix(command, "nats --context unibus-")
+	case startsWith("nats"): // "nats --context unibus-sys", where "sys" names the key
+		key := strings.TrimPrefix(match, "nats --context unibus-")
 		return bus.Command("nats --server %s --tlsca %s --nkey %s", strings.Join(nodes.Reach{}.ForInventory(c.inventory).NATS, ","),
 			c.caFile(), c.seedFile(key))
-	case startsWith("--dir pki"):
+	case startsWith("--dir pki"): // the flags of a pki command
 		return bus.Command("--dir %s --inventory %s", string(c.pki()), c.InventoryFile())
-	case startsWith(" " + c.Dir), strings.HasSuffix(command, " --dir"): // the text has already been rewritten
-		return command
-	case startsWith("df"): // locally, the store's report is in the cluster's directory rather than /run
-		return bus.Command("df -h %s", c.Dir) + strings.TrimPrefix(command, "df -h /run")
-	case startsWith(" /"): // a path on the node, possibly followed by punctuation
-		path := strings.TrimRight(command, " ,;:")
+	case startsWith(" " + c.Dir), strings.HasSuffix(match, " --dir"): // a local path, or a command that has its --dir: already rewritten
+		return match
+	case startsWith("df"): // "df -h /run"; locally, those files are in the cluster's directory
+		return bus.Command("df -h %s", c.Dir) + strings.TrimPrefix(match, "df -h /run")
+	case startsWith(" /"): // a path such as " /etc/unibus/nats", possibly followed by punctuation
+		path := strings.TrimRight(match, " ,;:")
 		localPath := strings.NewReplacer(" /var/lib/unibus", "state", " /etc/unibus", "etc").Replace(path)
-		return " " + bus.ShellQuote(c.path(targetNode, localPath)) + command[len(path):]
+		return " " + bus.ShellQuote(c.path(targetNode, localPath)) + match[len(path):]
 	}
 
 	// The only other match is "unibus-membership store VERB".
@@ -128,7 +137,7 @@ func (c *Cluster) rewriteCommand(node, command string) string {
 	if c.findPrograms() == nil {
 		program = c.programs[membership]
 	}
-	verb := command[strings.LastIndex(command, " ")+1:]
+	verb := match[strings.LastIndex(match, " ")+1:]
 	return bus.Command("%s store %s %s", program, verb, []string{"--dir", c.storeDir(targetNode)})
 }
 

@@ -141,9 +141,9 @@ func (c *Cluster) foreignFileError(name string) error {
 		WithHint("choose an empty directory with --dir")
 }
 
-// plannedNodes returns the nodes that a local cluster's inventory should list. It applies the given public host name
-// and ports to the nodes of current, except for those that have moved to other hosts. An empty host or nil ports keeps
-// the existing values. If current is nil, it starts from three new nodes on loopback.
+// plannedNodes returns the nodes that a local cluster's inventory should list after `local up`. It starts from the
+// nodes of current, or from three new nodes on loopback if current is nil. It gives them the public host name and the
+// ports, unless those are empty. Nodes that have moved to other hosts stay as they are.
 func plannedNodes(current *inventory.Inventory, host string, ports []inventory.Ports) []inventory.Node {
 	var planned []inventory.Node
 	if current != nil {
@@ -168,14 +168,15 @@ func plannedNodes(current *inventory.Inventory, host string, ports []inventory.P
 		if host == "" || host == n.Public {
 			continue
 		}
-		// Users who joined under a former name need it in the certificates until their profiles have picked up the new
-		// one. Loopback names aren't kept, and a move to loopback keeps none.
-		formerNames := slices.DeleteFunc(n.Addresses(), func(a string) bool {
-			return a == host ||
-				inventory.IsLoopback(a) || inventory.IsLoopback(host)
+		// The public name changes. Keep the old names as alternatives in the certificates, because users still connect
+		// with them until their profiles pick up the new one.
+		keptNames := slices.DeleteFunc(n.Addresses(), func(a string) bool {
+			return a == host || // this is the main name now
+				inventory.IsLoopback(a) || // a loopback name isn't kept
+				inventory.IsLoopback(host) // the cluster goes back to loopback only, so drop every name
 		})
 		n.Public = host
-		n.AltNames = strings.Join(formerNames, ",")
+		n.AltNames = strings.Join(keptNames, ",")
 	}
 	return planned
 }

@@ -21,10 +21,10 @@ func (c *Cluster) renderedAccounts() []bus.AppAccount {
 	return nodeconf.DeclaredAccounts(text)
 }
 
-// noteChangedAccounts records in the state file which accounts the generated configuration has gained or lost since
+// rememberChangedAccounts records in the state file which accounts the generated configuration has gained or lost since
 // before. Their leftovers, such as grants and invites, can be read only while the cluster runs, so a later command may
 // have to report them.
-func (c *Cluster) noteChangedAccounts(before []bus.AppAccount) error {
+func (c *Cluster) rememberChangedAccounts(before []bus.AppAccount) error {
 	after := c.renderedAccounts()
 
 	// Keep the names that are in only one of the two lists, and aren't recorded yet.
@@ -41,7 +41,7 @@ func (c *Cluster) noteChangedAccounts(before []bus.AppAccount) error {
 }
 
 // warnOfLeftovers warns about the grants, invites and other data that recently added accounts inherit, or that removed
-// accounts leave behind. It then clears the list that noteChangedAccounts recorded. The cluster must be running.
+// accounts leave behind. It then clears the list that rememberChangedAccounts recorded. The cluster must be running.
 func (c *Cluster) warnOfLeftovers(ctx context.Context) error {
 	if len(c.state.ChangedAccounts) == 0 {
 		return nil

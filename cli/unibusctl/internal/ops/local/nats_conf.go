@@ -23,17 +23,17 @@ const workingConfFile = "working-nats.conf"
 
 // confEdit is the progress of an edit of nats.conf within one command.
 type confEdit struct {
-	heldByNode   map[string]*string // the text that configure uses instead of nats.conf, for nodes that don't get the edit yet
-	auditEntries []string           // the edit's entries in state.Unaudited
-	hasRestarted bool               // a running server was restarted to try the edit
-	failure      error              // why the edit was rolled back, or nil
+	lastGoodByNode map[string]*string // the text that configure uses instead of nats.conf, for nodes that don't get the edit yet
+	auditEntries   []string           // the edit's entries in state.Unaudited
+	hasRestarted   bool               // a running server was restarted to try the edit
+	failure        error              // why the edit was rolled back, or nil
 }
 
 func isConfChange(c applied.Change) bool { return c.Item.Kind() == applied.NATSConf }
 
-// outdatedWorkingConfs returns, by node name, the last nats.conf with which a node was healthy, for each node where
+// lastGoodNATSConfsIfEdited returns, by node name, the last nats.conf with which a node was healthy, for each node where
 // that differs from the operator's current nats.conf.
-func (c *Cluster) outdatedWorkingConfs() map[string]*string {
+func (c *Cluster) lastGoodNATSConfsIfEdited() map[string]*string {
 	wanted, _ := bus.ReadText(c.path(nodeconf.CommonFile)) // the file is optional, and configure reports other errors
 	outdated := map[string]*string{}
 	for _, n := range c.localNodes() {
@@ -59,10 +59,10 @@ func (c *Cluster) saveWorkingConf(node string) error {
 	return localfile.Replace(c.path(node, workingConfFile), []byte(text), 0o600)
 }
 
-// saveMissingWorkingConfs records the current nats.conf as working for each running server that has no such record,
+// ensureLastGoodNATSConfs records the current nats.conf as working for each running server that has no such record,
 // because an earlier release started it. It skips a cluster that hasn't finished its first start, which has no
 // profile.json yet.
-func (c *Cluster) saveMissingWorkingConfs() (err error) {
+func (c *Cluster) ensureLastGoodNATSConfs() (err error) {
 	for _, n := range c.runningServers() {
 		if !localfile.Exists(c.path(n.Name, workingConfFile)) && localfile.Exists(c.path("profile.json")) {
 			err = errors.Join(err, c.saveWorkingConf(n.Name))
@@ -71,10 +71,10 @@ func (c *Cluster) saveMissingWorkingConfs() (err error) {
 	return err
 }
 
-// holdBackConfEdit regenerates the configuration with the last working nats.conf, for each node that hasn't yet been
+// revertUntriedNATSConf regenerates the configuration with the last working nats.conf, for each node that hasn't yet been
 // healthy with the operator's edited one.
-func (c *Cluster) holdBackConfEdit() error {
-	if c.natsConfEdit.heldByNode = c.outdatedWorkingConfs(); len(c.natsConfEdit.heldByNode) == 0 {
+func (c *Cluster) revertUntriedNATSConf() error {
+	if c.natsConfEdit.lastGoodByNode = c.lastGoodNATSConfsIfEdited(); len(c.natsConfEdit.lastGoodByNode) == 0 {
 		return nil
 	}
 	return c.configure()
@@ -83,11 +83,11 @@ func (c *Cluster) holdBackConfEdit() error {
 // holdBackConfEditOnRunning makes the running servers keep their last working nats.conf, so that an edit can be tried
 // on them one at a time later. A stopped server starts with the edit, which may be what repairs it.
 func (c *Cluster) holdBackConfEditOnRunning(ctx context.Context) error {
-	c.natsConfEdit.heldByNode = map[string]*string{} // configure uses these texts instead of the edited nats.conf
+	c.natsConfEdit.lastGoodByNode = map[string]*string{} // configure uses these texts instead of the edited nats.conf
 	var serverKeys []string
-	for node, working := range c.outdatedWorkingConfs() {
+	for node, working := range c.lastGoodNATSConfsIfEdited() {
 		if c.isRunning(node, natsServer) {
-			c.natsConfEdit.heldByNode[node] = working
+			c.natsConfEdit.lastGoodByNode[node] = working
 			serverKeys = append(serverKeys, processKey(node, natsServer))
 		}
 	}
@@ -103,15 +103,18 @@ func (c *Cluster) holdBackConfEditOnRunning(ctx context.Context) error {
 	return c.configure()
 }
 
-// withdrawConfEdit removes a rejected edit of nats.conf from the generated files of the nodes that haven't been healthy
-// with it. If that is all nodes, it also drops the edit's entries from those waiting to be written to the audit log.
+// withdrawConfEdit cleans up after an edit of nats.conf has failed. Nodes that already ran well with the edit keep it.
+// The others get their last working nats.conf back.
 func (c *Cluster) withdrawConfEdit() error {
-	// holdBackConfEdit regenerates the files, and lists in heldByNode the nodes that go back to their last working
-	// nats.conf.
-	if err := c.holdBackConfEdit(); err != nil || len(c.natsConfEdit.heldByNode) == 0 {
+	// Regenerate the files. That also lists the reverted nodes in lastGoodByNode. If there are none, nothing has
+	// changed, and there is nothing to save.
+	if err := c.revertUntriedNATSConf(); err != nil || len(c.natsConfEdit.lastGoodByNode) == 0 {
 		return err
 	}
-	if len(c.natsConfEdit.heldByNode) == len(c.localNodes()) {
+
+	// If all nodes were reverted, the edit never took effect. Remove it from the changes that are waiting to be written
+	// to the audit log.
+	if len(c.natsConfEdit.lastGoodByNode) == len(c.localNodes()) {
 		c.state.Unaudited = slices.DeleteFunc(c.state.Unaudited, func(text string) bool { return slices.Contains(c.natsConfEdit.auditEntries, text) })
 	}
 	return c.saveState()
@@ -123,7 +126,7 @@ func (c *Cluster) withdrawConfEdit() error {
 func (c *Cluster) rollOutConf(ctx context.Context) error {
 	var upToDate, heldBack []string
 	for _, n := range c.localNodes() {
-		if c.natsConfEdit.heldByNode[n.Name] == nil {
+		if c.natsConfEdit.lastGoodByNode[n.Name] == nil {
 			upToDate = append(upToDate, n.Name)
 		} else {
 			heldBack = append(heldBack, n.Name)
@@ -138,7 +141,7 @@ func (c *Cluster) rollOutConf(ctx context.Context) error {
 
 		c.Infof("Restarting the server of %s with the edited nats.conf.", node)
 		c.natsConfEdit.hasRestarted = true
-		delete(c.natsConfEdit.heldByNode, node)
+		delete(c.natsConfEdit.lastGoodByNode, node)
 		if err = c.restartServersAfter(ctx, c.configure, node); err == nil {
 			err = c.verifyConfOrRollBack(ctx, node)
 		}
@@ -160,7 +163,7 @@ func (c *Cluster) verifyConfOrRollBack(ctx context.Context, nodeNames ...string)
 	}
 
 	// If none of these nodes was trying an edit, there is nothing to roll back.
-	outdated := c.outdatedWorkingConfs()
+	outdated := c.lastGoodNATSConfsIfEdited()
 	if nodeNames = slices.DeleteFunc(nodeNames, func(node string) bool { return outdated[node] == nil }); len(nodeNames) == 0 {
 		return healthErr
 	}

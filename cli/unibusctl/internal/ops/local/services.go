@@ -17,41 +17,47 @@ import (
 // stopTimeout is how long a process may take to exit after SIGTERM, and again after SIGKILL.
 const stopTimeout = 15 * time.Second
 
-// start launches service s of a node, and records it in the state file. It also starts the two helpers that watch the
-// node's store: the guard, which kills the server if its disk is swapped, and the background check for corruption. For
-// nats-server, it first checks the store, disk and clock. If the disk or clock check rejects the start, it records why
-// in c.startRefusals and returns nil.
-func (c *Cluster) start(node string, s service) error {
-	cmd, err := c.serviceCommand(node, s)
+// start launches one service of a node, and records it in the state file. It also starts two helpers for the node's
+// JetStream store: a guard, which kills the server if its disk is swapped, and a background check for corruption.
+//
+// A nats-server isn't launched if its disk or clock is wrong. That isn't an error: the reason goes into
+// c.startRefusals, and start returns nil.
+func (c *Cluster) start(node string, svc service) error {
+	cmd, err := c.serviceCommand(node, svc)
 	if err != nil {
 		return err
 	}
-	digest, err := c.digest(node, s) // a fingerprint of the service's configuration
+	digest, err := c.digest(node, svc) // a fingerprint of the service's configuration
 	if err != nil {
 		return err
 	}
 
-	if s == natsServer {
+	if svc == natsServer {
 		c.checkStore(node)
 		if mayStart, err := c.checkServerMayStart(node); !mayStart {
-			return err
+			return err // nil if a check has refused the start
 		}
 		delete(c.state.Guards, node) // the previous server's guard may still be exiting
-	} else if c.needsStoreGuard(node) { // an earlier release started the server, without a guard
-		_ = c.runStoreCommand(node, "admit") // run only to record which disk the store is on
+	} else if c.needsStoreGuard(node) {
+		// The server is already running without a guard, because an earlier release started it. The guard needs to know
+		// which disk the store is on. The store's "admit" command records that, and its verdict doesn't matter here.
+		_ = c.runStoreCommand(node, "admit")
 	}
 
-	p, err := c.launchRecorded(node, s, cmd, digest)
+	p, err := c.launchRecorded(node, svc, cmd, digest)
 	if err != nil {
 		return err
 	}
 
 	// Print only after the process is recorded, because writing to a closed pipe kills this command.
-	c.detailf("start %-14s pid %d", processKey(node, s), p.PID)
+	c.detailf("start %-14s pid %d", processKey(node, svc), p.PID)
 
 	c.startStoreGuard(node)
-	if s != authcallout {
-		c.watchStore(node)
+
+	// The check reads the server's store, and runs from the membership service's binary. So it is restarted with either
+	// of those.
+	if svc != authcallout {
+		c.restartStoreCheck(node)
 	}
 	return nil
 }

@@ -95,9 +95,9 @@ func (c *Cluster) checkShareOrder(ctx context.Context) error {
 	return nil
 }
 
-// checkShareLevel returns an error if shares (exports between accounts) are added to a cluster whose storage format
+// checkSharesSupported returns an error if shares (exports between accounts) are added to a cluster whose storage format
 // level doesn't support them, or can't be determined.
-func (c *Cluster) checkShareLevel(ctx context.Context, added []bus.AppShare) error {
+func (c *Cluster) checkSharesSupported(ctx context.Context, added []bus.AppShare) error {
 	if c.hasNoData() || len(added) == 0 || c.storedLevel() >= stream.Level10 {
 		return nil
 	}

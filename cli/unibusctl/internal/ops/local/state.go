@@ -38,7 +38,7 @@ type state struct {
 	Supervisor process            `json:"supervisor,omitzero"`
 	Pending    pendingStart       `json:"pending,omitzero"`
 
-	ChangedAccounts []bus.AppAccount `json:"changed_accounts,omitempty"` // see noteChangedAccounts
+	ChangedAccounts []bus.AppAccount `json:"changed_accounts,omitempty"` // see rememberChangedAccounts
 	Unaudited       []string         `json:"unaudited,omitempty"`        // see auditLater
 }
 
@@ -112,30 +112,32 @@ func (c *Cluster) withStateLock(ctx context.Context, work func() error) error {
 	return work()
 }
 
-// lock waits up to lockTimeout for the cluster's lock file. The caller must call unlock even if lock fails.
+// lock takes the cluster's lock file, so that only one command works on the cluster at a time. If another command has
+// it, lock waits up to lockTimeout. The caller must call unlock even if lock fails.
 func (c *Cluster) lock(ctx context.Context) error {
-	f, err := os.OpenFile(c.path("lock"), os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
-		return err
+	f, lockErr := os.OpenFile(c.path("lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	if lockErr != nil {
+		return lockErr
 	}
 	c.lockFile = f
 
 	waitCtx, cancel := context.WithTimeout(ctx, lockTimeout)
 	defer cancel()
 
-	// Keep polling only while another command holds the lock. Any other error is left in err.
-	waitErr := poll(waitCtx, func() error {
+	// poll repeats the function until it returns nil, or time runs out. So the function's result only says whether to
+	// try again. The outcome of the last attempt is kept in lockErr.
+	timeoutErr := poll(waitCtx, func() error {
 		var locked bool
-		if locked, err = tryLock(f); !locked && err == nil {
-			return errors.New("locked")
+		if locked, lockErr = tryLock(f); !locked && lockErr == nil {
+			return errors.New("locked") // another command has the lock, so try again
 		}
-		return nil
+		return nil // we have the lock, or have failed for a reason that waiting won't fix
 	})
-	if waitErr != nil {
+	if timeoutErr != nil {
 		return bus.E(bus.Unavailable, "another command is working on the cluster in %s: wait until it is done", c.Dir)
 	}
-	if err != nil {
-		return fmt.Errorf("cannot lock %s: %w", f.Name(), err)
+	if lockErr != nil {
+		return fmt.Errorf("cannot lock %s: %w", f.Name(), lockErr)
 	}
 	return nil
 }

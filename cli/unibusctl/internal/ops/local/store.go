@@ -46,8 +46,8 @@ func (c *Cluster) checkStore(node string, args ...string) {
 	}
 }
 
-// watchStore starts or restarts the background check of a node's store. A failure is only a warning.
-func (c *Cluster) watchStore(node string) {
+// restartStoreCheck starts or restarts the background check of a node's store. A failure is only a warning.
+func (c *Cluster) restartStoreCheck(node string) {
 	c.stopStoreWatch(node) // the running check may be from an older binary
 	cmd, err := c.storeCommand(node, "watch")
 	if err == nil {

@@ -26,21 +26,22 @@ const (
 )
 
 // Supervise starts the cluster as Up does, and then stays in the foreground. It calls ready once the cluster is
-// healthy, and from then on restarts services that exit, rotates their logs and renews the certificates. When ctx is
-// canceled or the last node has moved away, it stops the cluster and returns nil.
+// healthy. From then on, it restarts services that exit, rotates their logs and renews the certificates. When ctx is
+// canceled or the last node has moved to another host, it stops the cluster and returns nil.
 //
-// If the start fails, it stops only what it has started, because a cluster may already be running in the background.
+// It has four phases. An error in one is kept in err, and skips the work of the following ones, but the last phase
+// always cleans up.
 func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started) error) (err error) {
 	if err := c.prepareDir(); err != nil {
 		return err
 	}
 
-	// Become the supervisor, and start the services.
+	// Phase 1: become the supervisor, and start the services.
 	var supervisorLock *os.File
 	var startedKeys []string
-	var preexisting map[string]process // the processes that ran before; nil once this call has taken them over
+	var leaveRunning map[string]process // the processes that the cleanup must not stop
 	err = c.withLock(ctx, func() error {
-		preexisting = maps.Clone(c.state.Processes)
+		leaveRunning = maps.Clone(c.state.Processes) // the cluster may already be running in the background
 		if supervisorLock, err = c.lockSupervisor(); err != nil {
 			return err
 		}
@@ -53,21 +54,24 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 		startedKeys, err = c.startAll(ctx, o)
 		return err
 	})
+
+	// Without the supervisor's lock, nothing was started, so there is nothing to clean up.
 	if supervisorLock == nil {
 		return err
 	}
 	defer supervisorLock.Close() //nolint:errcheck // nothing was written
 
-	// Wait until the cluster is healthy. completeUp also handles an error from startAll.
+	// Phase 2: wait until the cluster is healthy. If phase 1 failed, finishOrAbortUp passes its error on.
 	if len(c.localNodes()) > 0 {
 		var started Started
-		if started, err = c.completeUp(ctx, o, startedKeys, err); err == nil {
+		if started, err = c.finishOrAbortUp(ctx, o, startedKeys, err); err == nil {
 			err = ready(started)
 		}
 	}
 
+	// Phase 3: supervise. The start has succeeded, so all processes are ours now, including those that ran before.
 	if err == nil {
-		preexisting = nil // from now on this call stops all processes when it ends
+		leaveRunning = nil
 		notifyReady()
 		if c.natsConfEdit.failure != nil { // an edit of nats.conf was rolled back
 			c.Warn(c.natsConfEdit.failure)
@@ -78,12 +82,13 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 		c.keepRunning(ctx) // blocks until it is time to stop
 	}
 
-	if ctx.Err() != nil { // a requested stop isn't a failure, even during the start
+	// Phase 4: stop every process that isn't in leaveRunning. A requested stop isn't a failure, even during the start.
+	if ctx.Err() != nil {
 		err = nil
 	}
 	ctx = context.WithoutCancel(ctx)
 	stopErr := c.withStateLock(ctx, func() error {
-		keysToStop := c.state.startedSince(preexisting)
+		keysToStop := c.state.startedSince(leaveRunning)
 		if len(keysToStop) == 0 {
 			return nil
 		}
@@ -188,7 +193,7 @@ func (c *Cluster) restartExited(backoffs map[string]*restartBackoff) (err error)
 		err = errors.Join(err, rotateLog(c.logFile(n.Name, storeCheck)))
 		if c.isRunning(n.Name, natsServer) && !c.state.Watchers[watcherKey(n.Name)].isAlive() &&
 			mayRestart(processKey(n.Name, storeCheck)) {
-			c.watchStore(n.Name)
+			c.restartStoreCheck(n.Name)
 		}
 		if c.needsStoreGuard(n.Name) && mayRestart(processKey(n.Name, storeGuard)) {
 			c.startStoreGuard(n.Name)

@@ -58,7 +58,7 @@ func (c *Cluster) Up(ctx context.Context, o UpOptions) (started Started, err err
 		return err
 	})
 
-	started, err = c.completeUp(ctx, o, startedKeys, err)
+	started, err = c.finishOrAbortUp(ctx, o, startedKeys, err)
 
 	// Even a healthy cluster is an error if an edit of nats.conf was rolled back, or a server wasn't allowed to start.
 	return started, cmp.Or(err, c.natsConfEdit.failure, cmp.Or(c.listStartRefusals()...))
@@ -136,13 +136,13 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	return keys, errors.Join(err, c.writeDescription())
 }
 
-// completeUp finishes a start after startAll, whose results are startedKeys and startErr. It waits until the cluster is
+// finishOrAbortUp finishes a start after startAll, whose results are startedKeys and startErr. It waits until the cluster is
 // healthy, rolls out any edit of nats.conf, and sets up the admin. If ctx is canceled, it stops the processes in
 // startedKeys.
 //
 // The caller must not hold the cluster's lock: a node that finds corruption needs it to restart its server, and can't
 // become healthy until then.
-func (c *Cluster) completeUp(ctx context.Context, o UpOptions, startedKeys []string, startErr error) (started Started, err error) {
+func (c *Cluster) finishOrAbortUp(ctx context.Context, o UpOptions, startedKeys []string, startErr error) (started Started, err error) {
 	err = startErr
 	if err == nil {
 		err = c.rollOutConf(ctx)
@@ -184,11 +184,11 @@ func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) erro
 		if err := c.checkAccountsKept(ctx, c.inventory.AccountNames()); err != nil {
 			return err
 		}
-		if err := cmp.Or(c.checkShareLevel(ctx, c.addedShares()), c.checkNewLeafListener(ctx, c.inventory)); err != nil {
+		if err := cmp.Or(c.checkSharesSupported(ctx, c.addedShares()), c.checkNewLeafListener(ctx, c.inventory)); err != nil {
 			return err
 		}
 		c.warnOfEditedShares()
-		if err := c.saveMissingWorkingConfs(); err != nil { // so that an edit of nats.conf can be rolled back
+		if err := c.ensureLastGoodNATSConfs(); err != nil { // so that an edit of nats.conf can be rolled back
 			return err
 		}
 	}
@@ -204,7 +204,7 @@ func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) erro
 
 	// Find the changes before the configuration is regenerated. Remember which come from nats.conf, in case that edit
 	// is rolled back later.
-	changes, _ := c.unrenderedChanges(c.inventory) // configure reports a file that can't be read
+	changes, _ := c.changesNotYetGenerated(c.inventory) // configure reports a file that can't be read
 	c.natsConfEdit = confEdit{}
 	for _, change := range changes {
 		if isConfChange(change) {
@@ -216,7 +216,7 @@ func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) erro
 	if err := c.configure(); err != nil {
 		return err
 	}
-	return cmp.Or(c.auditLater(changes), c.noteChangedAccounts(accountsBefore))
+	return cmp.Or(c.auditLater(changes), c.rememberChangedAccounts(accountsBefore))
 }
 
 // checkPortsFree returns an error if another process holds a port that the planned local nodes need. It runs before

@@ -268,7 +268,7 @@ func (g *healthGate) warn(warnings ...string) {
 // exceptNode being down. Warnings don't count.
 func (g *healthGate) runDoctor(ctx context.Context, exceptNode string) error {
 	options := doctor.Options{Reach: g.endpoints, Inventory: g.inventory, Access: g.Access, Live: g.Live, Now: g.Now}
-	ctx, cancel := options.WithTimeout(ctx)
+	ctx, cancel := options.ApplyTimeLimit(ctx)
 	defer cancel()
 
 	for _, check := range doctor.Run(ctx, options).Checks {
