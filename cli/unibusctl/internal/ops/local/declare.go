@@ -173,7 +173,7 @@ func (c *Cluster) applyFile(ctx context.Context, file *inventory.File) error {
 	if err := c.markStillUpToDate(digestsBefore); err != nil {
 		return err
 	}
-	return c.warnOfLeftovers(ctx) // grants and invites that added accounts inherit, or removed ones leave behind
+	return c.warnOfLeftoverGrants(ctx) // grants and invites that added accounts inherit, or removed ones leave behind
 }
 
 // checkAccountChanges returns an error if the cluster can't safely switch to the accounts and shares in inv, for

@@ -107,7 +107,7 @@ func (c *Cluster) waitHealthy(ctx context.Context) error {
 	lastReported := ""
 	var exitErr error
 	err := poll(ctx, func() error {
-		err := c.withStateLock(ctx, func() error {
+		err := c.withLockSkippingInventory(ctx, func() error {
 			exitErr = cmp.Or(c.startServicesLeftToSupervisor(), c.checkNoneExited())
 			return nil
 		})

@@ -40,9 +40,9 @@ func (c *Cluster) rememberChangedAccounts(before []bus.AppAccount) error {
 	return c.saveState()
 }
 
-// warnOfLeftovers warns about the grants, invites and other data that recently added accounts inherit, or that removed
+// warnOfLeftoverGrants warns about the grants, invites and other data that recently added accounts inherit, or that removed
 // accounts leave behind. It then clears the list that rememberChangedAccounts recorded. The cluster must be running.
-func (c *Cluster) warnOfLeftovers(ctx context.Context) error {
+func (c *Cluster) warnOfLeftoverGrants(ctx context.Context) error {
 	if len(c.state.ChangedAccounts) == 0 {
 		return nil
 	}

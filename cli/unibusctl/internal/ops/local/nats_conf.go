@@ -120,10 +120,10 @@ func (c *Cluster) withdrawConfEdit() error {
 	return c.saveState()
 }
 
-// rollOutConf waits until the cluster is healthy, and then restarts the servers that were held back from an edit of
+// waitHealthyAndRollOutConf waits until the cluster is healthy, and then restarts the servers that were held back from an edit of
 // nats.conf, one at a time, with that edit. If a server fails and is rolled back successfully, it stops, sets
 // c.natsConfEdit.failure and returns nil. The caller must not hold the cluster's lock.
-func (c *Cluster) rollOutConf(ctx context.Context) error {
+func (c *Cluster) waitHealthyAndRollOutConf(ctx context.Context) error {
 	var upToDate, heldBack []string
 	for _, n := range c.localNodes() {
 		if c.natsConfEdit.lastGoodByNode[n.Name] == nil {

@@ -119,7 +119,7 @@ func (c *Cluster) Down(ctx context.Context) (wasRunning bool, err error) {
 		return false, err
 	}
 
-	err = c.withStateLock(ctx, func() error {
+	err = c.withLockSkippingInventory(ctx, func() error {
 		_ = c.loadInventory() // an invalid inventory must not prevent the stop; only cluster.json needs it
 		wasRunning = wasRunning || slices.ContainsFunc(slices.Collect(maps.Values(c.state.Processes)), process.isAlive)
 		return c.stopAll(ctx)

@@ -87,7 +87,7 @@ func (c *Cluster) isHaltedServer(node string, s service) bool {
 // withLock takes the cluster's lock, reloads the state and the inventory, and runs work. No other command can change
 // the cluster meanwhile.
 func (c *Cluster) withLock(ctx context.Context, work func() error) error {
-	return c.withStateLock(ctx, func() error {
+	return c.withLockSkippingInventory(ctx, func() error {
 		if err := c.loadInventory(); err != nil {
 			return err
 		}
@@ -95,9 +95,9 @@ func (c *Cluster) withLock(ctx context.Context, work func() error) error {
 	})
 }
 
-// withStateLock takes the cluster's lock, reloads the state and runs work. Unlike withLock, it doesn't read the
+// withLockSkippingInventory takes the cluster's lock, reloads the state and runs work. Unlike withLock, it doesn't read the
 // inventory, so it works even if that file is invalid.
-func (c *Cluster) withStateLock(ctx context.Context, work func() error) error {
+func (c *Cluster) withLockSkippingInventory(ctx context.Context, work func() error) error {
 	if err := c.checkOwner(); err != nil {
 		return err
 	}

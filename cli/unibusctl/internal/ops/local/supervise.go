@@ -87,7 +87,7 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 		err = nil
 	}
 	ctx = context.WithoutCancel(ctx)
-	stopErr := c.withStateLock(ctx, func() error {
+	stopErr := c.withLockSkippingInventory(ctx, func() error {
 		keysToStop := c.state.startedSince(leaveRunning)
 		if len(keysToStop) == 0 {
 			return nil
@@ -144,7 +144,7 @@ func (c *Cluster) keepRunning(ctx context.Context) {
 		}
 		reapChildren() // collect the exit status of child processes
 
-		err := c.withStateLock(ctx, func() error {
+		err := c.withLockSkippingInventory(ctx, func() error {
 			err := errors.Join(c.loadInventory(), c.restartExited(backoffs)) // if the inventory is invalid, the previous one stays in use
 			if c.Now().Sub(renewedAt) > renewInterval {
 				renewedAt = c.Now()

@@ -136,16 +136,19 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	return keys, errors.Join(err, c.writeDescription())
 }
 
-// finishOrAbortUp finishes a start after startAll, whose results are startedKeys and startErr. It waits until the cluster is
-// healthy, rolls out any edit of nats.conf, and sets up the admin. If ctx is canceled, it stops the processes in
-// startedKeys.
+// finishOrAbortUp is the second half of `local up`. The first half has launched the processes in startedKeys, or failed
+// partway with startErr.
 //
-// The caller must not hold the cluster's lock: a node that finds corruption needs it to restart its server, and can't
-// become healthy until then.
+// Normally, this waits until the cluster is healthy, applies any edit of nats.conf, and sets up the admin. After
+// startErr, it skips all that and returns the error. Either way, if the user has interrupted the command, it stops the
+// processes that were launched.
+//
+// The caller must not hold the cluster's lock. A node that finds corruption needs the lock to restart its server, and
+// can't become healthy until then.
 func (c *Cluster) finishOrAbortUp(ctx context.Context, o UpOptions, startedKeys []string, startErr error) (started Started, err error) {
 	err = startErr
 	if err == nil {
-		err = c.rollOutConf(ctx)
+		err = c.waitHealthyAndRollOutConf(ctx)
 	}
 	if err == nil {
 		err = c.withLock(ctx, func() error {
@@ -156,8 +159,9 @@ func (c *Cluster) finishOrAbortUp(ctx context.Context, o UpOptions, startedKeys 
 		})
 	}
 
+	// Clean up after an interrupt. That must work even if the inventory is invalid.
 	if ctx.Err() != nil && len(startedKeys) > 0 {
-		stopErr := c.withStateLock(context.WithoutCancel(ctx), func() error {
+		stopErr := c.withLockSkippingInventory(context.WithoutCancel(ctx), func() error {
 			return errors.Join(c.stop(ctx, startedKeys), c.writeDescription())
 		})
 		return started, errors.Join(ctx.Err(), stopErr)
@@ -175,10 +179,11 @@ func (c *Cluster) Render(ctx context.Context, o UpOptions) error {
 	return c.withLock(ctx, func() error { return c.saveOptionsAndConfigure(ctx, o) })
 }
 
-// saveOptionsAndConfigure stores o in the inventory and the options file, and regenerates the nodes' configuration. For
-// an existing cluster, it first validates manual edits of the inventory. It queues the resulting changes for the audit
-// log.
+// saveOptionsAndConfigure prepares the files for `local up`. It stores the options in the inventory and the options
+// file, and regenerates the nodes' configuration. It queues the resulting changes, to be written to the audit log once
+// the cluster runs.
 func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) error {
+	// An existing cluster's inventory may have been edited by hand, so validate it first.
 	if c.inventory != nil {
 		// Reject edits that remove an account with streams, or add shares or leaf nodes that the cluster can't support.
 		if err := c.checkAccountsKept(ctx, c.inventory.AccountNames()); err != nil {
@@ -188,11 +193,14 @@ func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) erro
 			return err
 		}
 		c.warnOfEditedShares()
-		if err := c.ensureLastGoodNATSConfs(); err != nil { // so that an edit of nats.conf can be rolled back
+
+		// Make sure that each node has a copy of its last working nats.conf, to go back to if an edit fails.
+		if err := c.ensureLastGoodNATSConfs(); err != nil {
 			return err
 		}
 	}
 
+	// Save the options.
 	if err := c.writeNodeRows(formatRows(plannedNodes(c.inventory, o.Host, o.Ports))); err != nil {
 		return err
 	}
@@ -202,21 +210,26 @@ func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) erro
 		}
 	}
 
-	// Find the changes before the configuration is regenerated. Remember which come from nats.conf, in case that edit
-	// is rolled back later.
-	changes, _ := c.changesNotYetGenerated(c.inventory) // configure reports a file that can't be read
+	// Find what differs from the generated configuration, before that is overwritten. An unreadable file is reported by
+	// configure below.
+	pending, _ := c.changesNotYetGenerated(c.inventory)
+
+	// An edit of nats.conf is tried later, when the servers run. Remember its audit entries, so that they can be
+	// dropped if it is rolled back.
 	c.natsConfEdit = confEdit{}
-	for _, change := range changes {
+	for _, change := range pending {
 		if isConfChange(change) {
 			c.natsConfEdit.auditEntries = append(c.natsConfEdit.auditEntries, change.Text)
 		}
 	}
 
+	// Regenerate the configuration. Note which accounts that adds or removes, to warn later about their leftover grants
+	// and invites.
 	accountsBefore := c.renderedAccounts()
 	if err := c.configure(); err != nil {
 		return err
 	}
-	return cmp.Or(c.auditLater(changes), c.rememberChangedAccounts(accountsBefore))
+	return cmp.Or(c.auditLater(pending), c.rememberChangedAccounts(accountsBefore))
 }
 
 // checkPortsFree returns an error if another process holds a port that the planned local nodes need. It runs before
@@ -363,14 +376,15 @@ func (c *Cluster) startMissing(ctx context.Context) (keys []string, err error) {
 	return keys, c.saveState()
 }
 
-// finishStart completes the start of a healthy cluster. It registers the first admin if necessary, saves and links the
-// admin's unibusctl profile, and returns a summary of the cluster.
+// finishStart is the last step of `local up`, once the cluster is healthy. It registers the first admin if the cluster
+// has no users, saves the admin's unibusctl profile, and returns a summary to show to the user.
 func (c *Cluster) finishStart(ctx context.Context, o UpOptions) (started Started, err error) {
-	if len(c.localNodes()) == 0 { // the nodes have moved away since the start
+	// While we waited without the lock, `local grow` may have moved all nodes to other hosts.
+	if len(c.localNodes()) == 0 {
 		return started, c.allMovedError()
 	}
 
-	wasEmpty, level, err := c.bootstrap(ctx, o.NoAdmin)
+	wasEmpty, storageLevel, err := c.bootstrap(ctx, o.NoAdmin)
 	if err != nil {
 		return started, err
 	}
@@ -378,11 +392,14 @@ func (c *Cluster) finishStart(ctx context.Context, o UpOptions) (started Started
 		return started, err
 	}
 
-	started = Started{Description: c.describe(), Dir: c.Dir, IsOldLevel: level < stream.NewestLevel}
+	// IsOldLevel means that the data is still in an earlier release's storage format.
+	started = Started{Description: c.describe(), Dir: c.Dir, IsOldLevel: storageLevel < stream.NewestLevel}
 	started.DeclaresBackups = c.inventory.Backup.IsDeclared()
 	started.IsNew = wasEmpty && !o.NoAdmin
 	started.IsEmpty = wasEmpty && o.NoAdmin
 
+	// The profile is stored in the cluster's directory. Give it a short name, such as "local", with a symbolic link in
+	// unibusctl's profiles directory. If that fails, the user can refer to it by its path.
 	if started.Profile, err = c.linkProfile(); err != nil {
 		c.detailf("the profile has no name: %v", err)
 		started.Profile = c.Dir
@@ -392,7 +409,9 @@ func (c *Cluster) finishStart(ctx context.Context, o UpOptions) (started Started
 	if n := c.localNodes()[0]; n.Public != loopback {
 		started.HostErr = c.getHealth(ctx, n.APIURL()+"/healthz")
 	}
-	return started, c.warnOfLeftovers(ctx)
+
+	// Warn about grants and invites that belong to accounts which were just added or removed.
+	return started, c.warnOfLeftoverGrants(ctx)
 }
 
 func (c *Cluster) allMovedError() error {

@@ -57,7 +57,7 @@ func TestPlanSecret(t *testing.T) {
 			}
 			return all
 		}
-		got, err := d.planSecret(hashes(c.valid), c.change, rand.Reader)
+		got, err := d.chooseSecret(hashes(c.valid), c.change, rand.Reader)
 		must(t, err)
 		isWanted := got.Value == c.want || (c.want == made && len(got.Value) > 64)
 		if !isWanted || !slices.Equal(got.Hashes, hashes(c.wantValid)) {
@@ -96,7 +96,7 @@ func TestFailedReplacement(t *testing.T) {
 		}
 		inv, err := inventory.Read(cluster.inventory)
 		must(t, err)
-		secret, err := d.readValidSecret(SecretFile, inv.MetricsHashes)
+		secret, err := d.readSecretIfListed(SecretFile, inv.MetricsHashes)
 		must(t, err)
 		if secret == "" || (secret != "a") != saves || localfile.Exists(d.Path(pendingSecretFile)) {
 			t.Errorf("saved %t: Prometheus has %q", saves, secret)

@@ -35,17 +35,21 @@ type Secret struct {
 	IsNew  bool // SecretFile does not have it yet
 }
 
-// ApplySecret chooses or generates the secret with which Prometheus scrapes the nodes, makes the nodes accept it by
-// adding its hash to the inventory, and stores it in d. If the change is rejected, d keeps its previous secret.
-func (d Dir) ApplySecret(ctx context.Context, cluster inventoryedit.Cluster, change SecretChange, rand io.Reader) (Secret, error) {
+// ApplySecret sets up the secret with which Prometheus scrapes the nodes. The secret itself is stored in directory d,
+// and the nodes get its hash through the inventory. mode says whether to keep, add to or replace the existing secrets.
+// If the inventory change is rejected, d keeps its previous secret.
+func (d Dir) ApplySecret(ctx context.Context, cluster inventoryedit.Cluster, mode SecretChange, rand io.Reader) (Secret, error) {
+	// Step 1: choose the secret, save a new one in a pending file, and apply its hash. Change calls the function to
+	// edit the inventory, and then updates the nodes. The function sets the two variables for step 2.
 	var secret Secret
 	var inventoryPath string
 	applyErr := cluster.Change(ctx, func(draft *inventoryedit.Draft) (err error) {
-		// Note the path for later. AskFor records that the command is about this setting, even if its value stays the
-		// same.
 		inventoryPath = draft.File.Path
+
+		// An interrupted run may have saved the hash without applying it. Declare the setting as ours, so that applying
+		// it doesn't count as somebody else's change, which would need confirmation.
 		draft.AskFor(applied.Setting, inventory.MetricsHashesKey)
-		secret, err = d.planSecret(draft.Before.MetricsHashes, change, rand)
+		secret, err = d.chooseSecret(draft.Before.MetricsHashes, mode, rand)
 		if err != nil || !secret.IsNew {
 			return err
 		}
@@ -55,12 +59,12 @@ func (d Dir) ApplySecret(ctx context.Context, cluster inventoryedit.Cluster, cha
 		return draft.File.Set(inventory.MetricsHashesKey, strings.Join(secret.Hashes, ","))
 	})
 
-	if !secret.IsNew {
+	if !secret.IsNew { // no file is pending, so there is no step 2
 		return secret, applyErr
 	}
 
-	// If the new hash has reached the inventory, use the new secret even if applying it failed, for example because a
-	// node is down. The other nodes may already require it.
+	// Step 2: keep or discard the pending secret, even if applyErr is set. If its hash has reached the inventory, some
+	// nodes may already require it, although another one was down.
 	inv, err := inventory.Read(inventoryPath)
 	switch {
 	case err != nil: // the outcome is unknown, so leave the staged secret for the next run
@@ -72,23 +76,30 @@ func (d Dir) ApplySecret(ctx context.Context, cluster inventoryedit.Cluster, cha
 	return secret, cmp.Or(applyErr, err)
 }
 
-// planSecret chooses the secret to use, given the hashes that are in the inventory. It writes nothing. A stored secret
-// whose hash isn't listed is never reused, because another operator may have revoked it after a leak.
-func (d Dir) planSecret(hashes []string, change SecretChange, rand io.Reader) (Secret, error) {
-	// An interrupted run may have left a new secret in the pending file. If its hash is listed, that secret is adopted
-	// below.
-	pending, err := d.readValidSecret(pendingSecretFile, hashes)
+// chooseSecret decides which secret Prometheus should use, and which hashes the inventory should list. hashes are those
+// that it lists now. It writes nothing. The modes are:
+//   - KeepSecrets: generate a secret only if the cluster has none.
+//   - AddSecret: generate one, and keep the others valid.
+//   - ReplaceSecrets: generate one, and revoke the others.
+//
+// A secret in a file is used only if its hash is listed, because another operator may have revoked it after a leak.
+func (d Dir) chooseSecret(hashes []string, mode SecretChange, rand io.Reader) (Secret, error) {
+	// An interrupted run may have left a new secret in the pending file. In every mode, that takes the place of
+	// generating one.
+	pending, err := d.readSecretIfListed(pendingSecretFile, hashes)
 	if err != nil {
 		return Secret{}, err
 	}
 
-	// Keep the cluster's existing secrets. The value is empty if this directory has none of them.
-	if pending == "" && change == KeepSecrets && len(hashes) > 0 {
-		current, err := d.readValidSecret(SecretFile, hashes)
+	// There is nothing to change. Value is "" if this directory has none of the cluster's secrets, which isn't an
+	// error.
+	if pending == "" && mode == KeepSecrets && len(hashes) > 0 {
+		current, err := d.readSecretIfListed(SecretFile, hashes)
 		return Secret{Value: current, Hashes: hashes}, err
 	}
 
-	// Use the pending secret, or generate one. IsNew says that it has yet to be stored as the current secret.
+	// Use the pending secret, whose hash is listed already, or generate one and add its hash. IsNew tells the caller to
+	// store it as the current secret.
 	secret := Secret{Value: pending, Hashes: hashes, IsNew: true}
 	if pending == "" {
 		if secret.Value, err = scrape.NewSecret(rand); err != nil {
@@ -96,15 +107,15 @@ func (d Dir) planSecret(hashes []string, change SecretChange, rand io.Reader) (S
 		}
 		secret.Hashes = append(slices.Clone(hashes), scrape.Hash(secret.Value))
 	}
-	if change == ReplaceSecrets {
+	if mode == ReplaceSecrets {
 		secret.Hashes = []string{scrape.Hash(secret.Value)}
 	}
 	return secret, nil
 }
 
-// readValidSecret returns the secret in the named file. It returns "" if the file is missing or the secret matches none
+// readSecretIfListed returns the secret in the named file. It returns "" if the file is missing or the secret matches none
 // of the hashes.
-func (d Dir) readValidSecret(name string, hashes []string) (string, error) {
+func (d Dir) readSecretIfListed(name string, hashes []string) (string, error) {
 	data, err := bus.ReadText(d.Path(name))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", fmt.Errorf("cannot read the metrics secret: %w", err)
