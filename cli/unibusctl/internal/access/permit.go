@@ -97,8 +97,9 @@ func (p *planner) recordDelegation(room bus.RoomID, until *time.Time) {
 	p.lastStep().delegation = &rules.Delegation{Room: room, Until: until}
 }
 
-// requireCallerAccessUntil is like recordDelegation, for a step whose recipients are not known yet. No recipient's own
-// expiry can then be counted on to end the access.
+// requireCallerAccessUntil records the access that the last step gives to recipients who aren't known yet, so that the
+// caller's permission to give it for that long is checked later. No recipient's own expiry can be counted on to end the
+// access.
 func (p *planner) requireCallerAccessUntil(delegation rules.Delegation) {
 	p.lastStep().delegation = &delegation
 	p.lastStep().hasUnknownRecipient = true

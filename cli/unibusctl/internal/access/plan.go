@@ -246,7 +246,7 @@ const (
 	phaseUsers
 	phaseRooms
 	phaseMembers
-	phaseAttachments
+	phaseIntegrations // webhooks, queues and workload logins
 	phaseInvites
 	phaseRevokeSelf // the caller needs their permissions for all other steps
 	phaseResign     // the caller needs the admin role for the steps of phaseRevokeSelf

@@ -154,7 +154,7 @@ func (p *planner) planHookSecret(roomID bus.RoomID, request bus.NewHook, expiry 
 	}
 
 	plannedAt := time.Now()
-	p.steps = append(p.steps, phasedStep{phase: phaseAttachments, Step: Step{
+	p.steps = append(p.steps, phasedStep{phase: phaseIntegrations, Step: Step{
 		Description: description.Released, Headline: description.Reworded,
 		ConflictKey: label, Secret: label, Widens: true,
 		Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {

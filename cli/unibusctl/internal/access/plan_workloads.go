@@ -214,7 +214,7 @@ func (p *planner) planWorkloadLogin(username bus.Handle, name string, entry Work
 
 	// This phase runs after the users and their grants are in place.
 	nkey := p.users[username].SignPub.NKey()
-	p.addStep(phaseAttachments, username, description, "" /* confirmCommand */, func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
+	p.addStep(phaseIntegrations, username, description, "" /* confirmCommand */, func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
 		return p.opts.Workloads.SetWorkloadLogin(ctx, nkey, name, want, isActive /* replace */)
 	})
 

@@ -277,7 +277,7 @@ func (p *planner) planQueue(roomID bus.RoomID, name string, entry Queue, current
 
 	// Add the step. Steps with the same conflict key run one at a time, and nextThrottleKey cycles through a few keys,
 	// so that only a few run at once.
-	p.addStep(phaseAttachments, p.nextThrottleKey(), description, "" /* confirmCommand */, func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
+	p.addStep(phaseIntegrations, p.nextThrottleKey(), description, "" /* confirmCommand */, func(ctx context.Context, _ admin.Admin) (bus.Change, error) {
 		already, err := p.opts.Queues.SetQueue(ctx, roomID, name, want, fromNow)
 		return bus.Change{Already: already, Verified: true}, err // a queue change has no confirmation to wait for
 	})

@@ -93,7 +93,7 @@ func (s *source) atLine(line int) string {
 		return ""
 	}
 
-	// s.later lists the files that were merged into the first one. Their lines are numbered from offset+1 to end.
+	// s.mergedFiles lists the files that were merged into the first one. Their lines are numbered from offset+1 to end.
 	for _, part := range s.mergedFiles {
 		if part.offset < line && line <= part.end {
 			return fmt.Sprintf("%s:%d: ", part.name, line-part.offset)
