@@ -292,7 +292,7 @@ func (p *planner) planQueue(roomID bus.RoomID, name string, entry Queue, current
 
 	// Warn if a new queue would run old jobs. p.Queues has an entry only for a room that exists already and can store
 	// jobs.
-	if _, roomHasStoredJobs := p.Queues[roomID]; roomHasStoredJobs && current.Name == "" && !fromNow {
+	if _, mayHaveStoredJobs := p.Queues[roomID]; mayHaveStoredJobs && current.Name == "" && !fromNow {
 		p.addDetails("it also takes the jobs that the room has stored, unless it has from: now")
 		p.checkRenamedQueue(roomID, name, entry, want)
 	}
