@@ -111,7 +111,7 @@ func planMachineUser(state access.State, caller Caller, setup bus.MachineSetup) 
 		patch.Validate(state.Now),
 		requireLevel(state, stream.Level8, "machines need"),
 		mayChangeUser(state, caller, bus.User{}, afterRegistration), // step 1: from no user to the registered one
-		checkRoleTakesEffect(state, afterRegistration, patch),
+		checkRoleNotOverriddenByGroup(state, afterRegistration, patch),
 		checkLastAdmin(state, afterRegistration, afterPatch),
 		mayChangeUser(state, caller, afterRegistration, afterPatch), // step 2
 	)

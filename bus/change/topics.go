@@ -11,31 +11,38 @@ import (
 	"unibus.internal/bus/internal/transition"
 )
 
-// checkGrantedTopics returns an error if the topic limits that grant would give a room member are not allowed. old is
-// the user's membership before the grant, and next the one after it.
+// checkGrantedTopics returns an error if grant would leave a room member with topic limits that aren't allowed. (Such
+// limits restrict a member to some of the room's topics.) old is the user's membership before the grant, and next the
+// one after it. The rules are:
+//
+//  1. A temporary grant can't change the topics of a member who also has a permanent role, or one from a single sign-on
+//     group.
+//  2. An owner can't have limits.
+//  3. Users can't limit themselves, unless they are admins.
+//  4. The limits must be valid for the room and the role, and the cluster must support them.
 func checkGrantedTopics(state access.State, grant grantCommand, old, next bus.Membership) error {
 	name := state.NameOf(grant.user)
 	changesTopics := grant.specifiesTopics() && !grant.Topics.Equal(old.Topics)
-	hasLastingRole := old.Status == bus.Present && (old.PermanentRole() != "" || transition.IsByGroup(old)) // permanent, or given by a single sign-on group
-	limitsOwnTopics := grant.caller.Name == grant.user.NKey() && changesTopics && countPatterns(next) > 0
+	hasPermanentOrGroupRole := old.Status == bus.Present && (old.PermanentRole() != "" || transition.IsByGroup(old))
+	callerLimitsSelf := grant.caller.Name == grant.user.NKey() && changesTopics && countPatterns(next) > 0
 	user, _, _ := state.User(grant.user)
 
 	switch {
-	case changesTopics && grant.ExpiresAt != nil && hasLastingRole:
-		// A membership has one set of topics, so a temporary grant with other topics would also change the topics of
-		// the role that outlasts it.
+	case changesTopics && grant.ExpiresAt != nil && hasPermanentOrGroupRole:
+		// Rule 1. A membership has only one set of topics, so the change would still apply after the grant has expired.
 		return bus.E(bus.Conflict, "%s has a permanent role in room %s, so a temporary membership cannot have other topics", name, grant.room).
 			WithHint("change the permanent role first: give --role %s and the topics, without --expires", cmp.Or(old.PermanentRole(), old.Role))
 	case !grant.specifiesTopics() && next.Topics != nil && next.Role == bus.Owner:
-		// An owner can't be limited to some topics, and this grant would keep the earlier limits.
+		// Rule 2. The grant names no topics, so the new owner would keep the limits that they had before.
 		return limitedOwnerError(name, old, grant.ExpiresAt)
-	case limitsOwnTopics && user.Role != bus.Admin:
-		// Each user may have only so many topic patterns. Users who could limit themselves could use them all up, and
-		// then no owner could limit them in another room.
+	case callerLimitsSelf && user.Role != bus.Admin:
+		// Rule 3. A user may have only so many topic patterns across all rooms. By using up that allowance in one room,
+		// they could keep the owners of other rooms from limiting them.
 		return bus.E(bus.Forbidden,
 			"you cannot restrict your own topic permissions").WithHint("ask another owner of room %s, or an admin", grant.room)
 	}
 
+	// Rule 4.
 	if err := access.CheckTopics(state, grant.room, next.Role, next.Topics); err != nil {
 		return err
 	}

@@ -78,15 +78,20 @@ func (s *Store) addUser(
 	return res, err
 }
 
-// newUserExpiry returns the expiry for a user whom caller creates, so that a temporary admin can't create access that
-// outlasts their own. For a non-admin, the requested expiry is capped at the caller's, because AddUser has no parameter
-// with which to shorten it. For a new admin it is not capped: access.MayDelegate rejects one that is too late.
-func newUserExpiry(state access.State, caller Caller, role bus.Role, requested *time.Time) *time.Time {
-	k, err := bus.ParseUserKey(caller.Name)
-	if err != nil || role == bus.Admin { // a caller without a user key has no expiry
+// newUserExpiry returns the expiry to store for a new user whom caller creates. requested is nil for "never". A
+// temporary admin must not create access that outlasts their own, and that is enforced in one of two ways:
+//
+//   - For an ordinary new user, the expiry is shortened here, without an error. If the caller expires on Friday, so
+//     does the user at the latest. Rejecting it wouldn't help, because the call that adds a user has no way to ask for
+//     an earlier expiry.
+//   - For a new admin, the expiry is returned as it is. The caller's permission check then rejects it if it is too
+//     late.
+func newUserExpiry(state access.State, caller Caller, newUserRole bus.Role, requested *time.Time) *time.Time {
+	callerKey, err := bus.ParseUserKey(caller.Name)
+	if err != nil || newUserRole == bus.Admin { // err means that the caller is an operator, who never expires
 		return requested
 	}
-	creator, _, _ := state.User(k)
+	creator, _, _ := state.User(callerKey)
 	return capExpiry(creator, requested)
 }
 
@@ -224,13 +229,14 @@ func checkUserMutable(u bus.User) error {
 }
 
 // PatchUser changes a user's settings, such as their username, role, expiry or quota, and closes the connections that
-// are no longer allowed. It first reserves a new username, which grants nothing. Then it writes the record. The old
-// username stays reserved for the user.
+// are no longer allowed. If the user is renamed, the old username stays reserved for them.
 func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, patch bus.UserPatch) (Result, error) {
 	if err := patch.Validate(s.core.now()); err != nil {
 		return Result{}, err
 	}
 
+	// The callback runs again if it loses a race. If it fails in the end, the wrapper undoes the reservation that the
+	// callback has stored in reserved.
 	return s.withHandleReservation(ctx, key, func(a *Attempt, reserved *reservedHandle) (Result, error) {
 		state, cond := a.beginUserWrite(ctx)
 		oldUser, rev, ok := state.User(key)
@@ -240,20 +246,23 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, patch bus.UserPa
 		if err := cmp.Or(checkRevision(patch.Revision, rev, string(oldUser.Handle)), checkUserMutable(oldUser)); err != nil {
 			return Result{}, err
 		}
-		if err := checkRoleTakesEffect(state, oldUser, patch); err != nil {
+		if err := checkRoleNotOverriddenByGroup(state, oldUser, patch); err != nil {
 			return Result{}, err
 		}
 
-		// Build the new record. The grants from single sign-on groups depend on the user's SSO identity (Account) and
-		// username.
+		// Build the new record. The grants from single sign-on groups depend on the username and on the link to the
+		// identity provider, which NoAccount removes, so recompute them if either changes.
 		newUser := applyUserPatch(oldUser, patch, state)
 		if patch.NoAccount || newUser.Handle != oldUser.Handle {
 			newUser = syncGroupGrants(state, newUser, a.caller.Name)
 		}
+
+		// Mark the tokens and workload logins that this change stops, so that a later change can't revive them.
 		newUser = markEndedLogins(oldUser, newUser, state.Now)
 
+		// Check the new record.
 		if newUser.Machine {
-			if err := requireLevel(state, stream.Level8, "machines need"); err != nil {
+			if err := requireLevel(state, stream.Level8, "machines need"); err != nil { // the text begins the error message
 				return Result{}, err
 			}
 		}
@@ -261,6 +270,7 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, patch bus.UserPa
 			return Result{}, err
 		}
 
+		// Reserve a new username before writing the record. The reservation alone grants nothing.
 		if newUser.Handle != oldUser.Handle {
 			err := cmp.Or(checkRename(state, oldUser, newUser),
 				checkHandleAvailable(state, a.caller, &handleClaim{handle: newUser.Handle, key: key}))
@@ -272,25 +282,29 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, patch bus.UserPa
 			}
 		}
 
+		// Check that the caller may make the change, and write it. writeErr is handled at the end, because the summary
+		// is needed even for a write that is stored but not confirmed.
 		if err := a.checkUserChange(ctx, state, oldUser, newUser); err != nil {
 			return Result{}, err
 		}
-		res, err := a.writeAndConfirm(ctx, key.Hex(), newUser, cond)
+		res, writeErr := a.writeAndConfirm(ctx, key.Hex(), newUser, cond)
 		res.OldUser, res.NewUser = oldUser, newUser
 
-		// Summarize the change, as in "changed bob: robert, member, expires never". Already means that nothing changed.
+		// Already reports that no setting has changed.
 		unlinksSSO := patch.NoAccount && oldUser.Account != nil
 		res.Already = newUser.Handle == oldUser.Handle && newUser.Role == oldUser.Role && sameTime(newUser.ExpiresAt, oldUser.ExpiresAt) &&
-			newUser.Budget == oldUser.Budget && newUser.Machine == oldUser.Machine && !unlinksSSO &&
+			newUser.Budget == oldUser.Budget && newUser.Machine == oldUser.Machine && !unlinksSSO && // Budget is the quota multiplier
 			newUser.DefaultAccount == oldUser.DefaultAccount &&
 			newUser.KeyDisabled == oldUser.KeyDisabled
+
+		// Summarize the change, as in "changed bob: robert, member, expires never, a machine".
 		role, _ := state.RoleOf(newUser)
 		res.What = fmt.Sprintf("changed %s: %s, %s, expires %s", oldUser.Handle, newUser.Handle, role, formatExpiry(newUser.ExpiresAt))
 		if res.Already {
 			res.What = fmt.Sprintf("already_so %s: %s, expires %s", newUser.Handle, role, formatExpiry(newUser.ExpiresAt))
 		}
 		if patch.Machine != nil {
-			res.What += map[bool]string{true: ", a machine", false: ", a person"}[newUser.Machine]
+			res.What += map[bool]string{true: ", a machine", false: ", a person"}[newUser.Machine] // picks one of the two texts
 		}
 		if patch.NoDefaultAccount {
 			res.What += ", no default account"
@@ -299,12 +313,12 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, patch bus.UserPa
 			res.What += ", key disabled"
 		}
 
-		// If the key was already disabled, this is a repeated request, which must still confirm that the key's
-		// connections are closed.
+		// Close the connections that are no longer allowed. If the key was already disabled, the records don't differ,
+		// but this is a repeated request that must still confirm that the key's connections are closed.
 		if patch.DisableKey && oldUser.KeyDisabled {
-			return a.closeStaleConnections(ctx, res, retryOnConflict(err), key)
+			return a.closeStaleConnections(ctx, res, retryOnConflict(writeErr), key)
 		}
-		return a.disconnectIfDenied(ctx, res, retryOnConflict(err), oldUser, newUser)
+		return a.disconnectIfDenied(ctx, res, retryOnConflict(writeErr), oldUser, newUser)
 	})
 }
 

@@ -21,6 +21,9 @@ func (s *Store) SetWorkloadLogin(ctx context.Context, userKey bus.UserKey, name 
 	if err = cmp.Or(err, rule.Validate()); err != nil {
 		return Result{}, err
 	}
+
+	// Convert the claims to the sorted form in which they are stored, so that the rule can be compared with an existing
+	// one.
 	rule.Claims = rule.StoredClaims()
 
 	return s.updateLogins(ctx, userKey, func(state access.State, user bus.User) (loginChange, error) {
@@ -29,8 +32,11 @@ func (s *Store) SetWorkloadLogin(ctx context.Context, userKey bus.UserKey, name 
 		description := fmt.Sprintf("workload login %s of %s", name, user.Handle)
 
 		switch {
+		// The login exists with this rule, so this is a repeated command. The summary becomes "already_created ...",
+		// because updateLogins sees that the user is unchanged. With replace, the first command may have changed the
+		// rule and been interrupted, so look for the old rule's connections again.
 		case isActive && old.Equal(rule):
-			return loginChange{user, "created " + description, replace /* disconnect */}, nil // nothing changes; replace repeats the check for stale connections
+			return loginChange{user, "created " + description, replace /* disconnect */}, nil
 		case isActive && !replace:
 			return loginChange{}, bus.E(bus.Conflict, "%s exists already, with a different rule", description).
 				WithHint("add --replace to change the rule; this closes the login's existing connections")
@@ -53,7 +59,8 @@ func workloadNamed(u bus.User, name string) (bus.WorkloadLogin, bool) {
 }
 
 // withWorkloadLogin returns user with a new workload login, which replaces any login with that name. A workload login
-// accepts the platform tokens that match rule. creator is the admin who adds it.
+// lets applications connect with tokens from a platform such as Kubernetes. It accepts a token that matches rule, has
+// the login's Audience, and was issued after its NotBefore time. creator is the admin who adds it.
 func withWorkloadLogin(state access.State, creator string, user bus.User, name string, rule bus.WorkloadRule) (bus.User, error) {
 	if err := checkNewWorkloadLogin(state, creator, user, rule); err != nil {
 		return user, err
@@ -63,20 +70,22 @@ func withWorkloadLogin(state access.State, creator string, user bus.User, name s
 	now := *timestampOf(state)
 	login := bus.WorkloadLogin{
 		ID: secrets.NewID(), Name: name, WorkloadRule: rule, Audience: issuer.Audience(user.Handle, name), CreatedAt: now, CreatedBy: creator,
-		// The login rejects tokens issued before NotBefore. That is needed even if the record shows no earlier
-		// revocation: the record may come from a backup, or may have dropped the revoked login to make room for a newer
-		// one.
+		// By default, accept only tokens from now on, allowing for the issuer's clock. An older token could belong to a
+		// revoked login that the record doesn't show, because the record comes from a backup or has dropped that login.
 		NotBefore: now.Add(-bus.IssuerClockTolerance),
 	}
 
-	// A login that replaces one with the same name keeps its token audience. markEndedWorkloads first sets Ended if the
-	// old login has stopped working.
-	switch old, exists := workloadNamed(markEndedWorkloads(user, user, now), name); {
-	case exists && old.Ended == "": // applications that also match the new rule may keep using their token
-		login.Audience, login.NotBefore = old.Audience, old.NotBefore
-	case exists:
-		login.Audience = old.Audience                           // the pods request this audience, even if their user has been renamed
-		login.NotBefore = latestIssueTime(old, login.NotBefore) // tokens issued for the ended login stay invalid
+	// If a login with this name exists, keep its audience, because that is what the applications request, even if the
+	// user has been renamed.
+	//
+	// To see whether it still works, first bring its Ended field up to date. markEndedWorkloads compares a user before
+	// and after a change, and here there is no change.
+	switch sameName, exists := workloadNamed(markEndedWorkloads(user, user, now), name); {
+	case exists && sameName.Ended == "": // it works, so tokens that also match the new rule stay valid
+		login.Audience, login.NotBefore = sameName.Audience, sameName.NotBefore
+	case exists: // it has ended, so the tokens issued until then must stay invalid
+		login.Audience = sameName.Audience
+		login.NotBefore = rejectTokensUntil(sameName, login.NotBefore)
 	}
 
 	// The audience identifies the login, so no other user's working login may have it.
@@ -85,13 +94,15 @@ func withWorkloadLogin(state access.State, creator string, user bus.User, name s
 		return user, bus.E(bus.Conflict, "%s already uses the token audience %s: choose another name", holder.Handle, login.Audience)
 	}
 
-	// At the limit, make room by dropping a login that ended so long ago that a new login would reject its tokens
-	// anyway, because all of them were issued before the default NotBefore.
+	// At the limit, make room by forgetting a login that ended long ago. That is safe once the default NotBefore would
+	// reject all its tokens anyway.
 	logins := slices.DeleteFunc(slices.Clone(user.WorkloadLogins()), func(old bus.WorkloadLogin) bool { return old.Name == name })
 	if len(logins) >= bus.MaxWorkloadLogins {
 		defaultNotBefore := now.Add(-bus.IssuerClockTolerance)
 		i := slices.IndexFunc(logins, func(old bus.WorkloadLogin) bool {
-			return old.Ended != "" && latestIssueTime(old, defaultNotBefore).Equal(defaultNotBefore)
+			// rejectTokensUntil returns the later of the login's end and its second argument, so equality means that
+			// the end is no later.
+			return old.Ended != "" && rejectTokensUntil(old, defaultNotBefore).Equal(defaultNotBefore)
 		})
 		if i < 0 {
 			return user, bus.E(bus.Conflict, "%s has %d workload logins, the most a user may have", user.Handle, len(logins)).
@@ -105,9 +116,9 @@ func withWorkloadLogin(state access.State, creator string, user bus.User, name s
 	return user.WithWorkloadLogins(logins), nil
 }
 
-// latestIssueTime returns the latest issue time that a token from before the end of a workload login can have, allowing
+// rejectTokensUntil returns the latest issue time that a token from before the end of a workload login can have, allowing
 // for an issuer whose clock is ahead. It returns atLeast if that is later, or if the login has not ended.
-func latestIssueTime(login bus.WorkloadLogin, atLeast time.Time) time.Time {
+func rejectTokensUntil(login bus.WorkloadLogin, atLeast time.Time) time.Time {
 	if login.EndedAt == nil || login.EndedAt.Add(bus.IssuerClockTolerance).Before(atLeast) {
 		return atLeast
 	}

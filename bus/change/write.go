@@ -15,16 +15,19 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// writeAndConfirm writes one record to the users bucket, and waits until no service uses the previous one any more. It
-// returns an *Unproven error if the record is stored, but the wait ends before all services have confirmed. Between the
-// write and the wait it calls each function in releases, which should undo the caller's View.Hold calls for other
-// users. (A hold keeps changes to a user's access from being confirmed while a decision relies on that access.)
+// writeAndConfirm writes one record to the users bucket, and waits until the change is confirmed: every service has
+// acknowledged it or lost its lease, so none uses the old record any more. It returns an *Unproven error if the record
+// is stored, but the wait ends early.
+//
+// While a change is being decided, this process "holds" the users whose access the decision relies on, which means that
+// it acknowledges no changes to them. The Attempt holds its caller. releases are the functions that lift any further
+// holds, and are called right after the write.
 func (a *Attempt) writeAndConfirm(
 	ctx context.Context, key string, record any, cond writeCondition, releases ...func(),
 ) (Result, error) {
 	res := Result{started: a.now(), subject: access.ChangeOf(key, 0)}
-	proof := a.proofs.Of(key) // starts collecting the services' acknowledgements
-	defer proof.End()
+	acks := a.proofs.Of(key) // starts collecting acknowledgements, before any can arrive
+	defer acks.End()
 
 	rev, err := a.write(ctx, stream.Users, key, record, cond)
 	if err != nil {
@@ -33,25 +36,27 @@ func (a *Attempt) writeAndConfirm(
 	res.Revision = rev
 	committedAt := a.now()
 
-	// Keep the write lock until the View shows this write, or the next change would lose its compare-and-set.
+	// If the Attempt has taken this process's write lock, keep it until the local copy of the records (the View) shows
+	// the write. Otherwise the next writer would start from old records, and lose its compare-and-set.
 	if a.unlock != nil {
 		seenCtx, cancel := withWriteTimeout(ctx)
-		_ = a.view.WaitSeen(seenCtx, rev) // proof.Wait waits for this again, and longer
+		_ = a.view.WaitSeen(seenCtx, rev) // a timeout is harmless, because the wait below covers this too
 		cancel()
 		a.unlockWrites()
 	}
-	// The decision has taken effect, so release the holds, which would delay this process's own acknowledgement of the
-	// change. The next decision for this caller gets a new hold.
+	// Lift the holds before waiting. This process must acknowledge the change too, so it could otherwise be waiting for
+	// itself.
 	a.releaseCaller()
-	defer a.holdCaller()
+	defer a.holdCaller() // the Attempt may go on to make another write
 	for _, release := range releases {
 		release()
 	}
 
-	res.Proven, err = proof.Wait(ctx, rev, committedAt, a.onWait)
+	// Wait. res.Proven gets the summary of who has responded.
+	res.Proven, err = acks.Wait(ctx, rev, committedAt, a.onWait)
 	res.Elapsed = a.now().Sub(res.started)
-	if unconfirmed := new(lease.Unproven); errors.As(err, &unconfirmed) {
-		return res, &Unproven{res, unconfirmed.Waiting}
+	if timeout := new(lease.Unproven); errors.As(err, &timeout) {
+		return res, &Unproven{res, timeout.Waiting}
 	}
 	return res, err
 }

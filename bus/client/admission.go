@@ -80,47 +80,50 @@ type AdmitResult struct {
 	Keyless error
 }
 
-// Admit adds a user to an encrypted room, like AdmitMember, but also works for a caller who is not an owner, such as an
-// admin. If the room's key cannot be shared, the user still becomes a member, and AdmitResult.Keyless gives the reason.
-// If Admit returns an error, nothing was changed.
+// Admit adds a user to an encrypted room, and tries to give them the room's key. Unlike AdmitMember, it also works for
+// a caller who can't share the key, such as an admin who isn't an owner.
+//
+// So there are two kinds of failure. If the user couldn't be added, Admit returns an error, and nothing was changed. If
+// they were added but have no key, the reason is in result.Keyless, which is an error too.
 func (k *Keys) Admit(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (result AdmitResult, err error) {
-	// Sign an approval for the user to receive the room's key. If the user can't be resolved or the caller isn't an
-	// owner, carry on without one.
-	key, resolveErr := k.Resolve(ctx, user)
+	// Step 1: sign an admission, which is an owner's approval for the user to receive the key. If the user's name can't
+	// be resolved, carry on without one.
+	userKey, resolveErr := k.Resolve(ctx, user)
 	result.Keyless = resolveErr
 	if resolveErr == nil {
-		user = key.NKey()
-		g.Admission, result.Keyless = k.Admission(ctx, id, key, g.Role)
+		user = userKey.NKey()
+		g.Admission, result.Keyless = k.Admission(ctx, id, userKey, g.Role)
 
-		// result.Keyless is now the error from signing, if any. Forbidden means that the caller isn't an owner in the
-		// room's signed member list. Before the room's first key there is no such list, so there can be no admission.
-		// Any other error is a real failure.
+		// Carry on too if signing is Forbidden. That means that the room's signed member list doesn't have the caller
+		// as an owner, or doesn't exist yet. Any other error is a real failure.
 		if result.Keyless != nil && bus.CodeOf(result.Keyless) != bus.Forbidden {
 			return AdmitResult{}, result.Keyless
 		}
 	}
 
-	// Add the member. A user who is only invited gets the key after accepting.
+	// Step 2: add the member. Stop there if they are only invited, because they get the key after accepting, or if they
+	// couldn't be resolved.
 	result.Change, err = k.cfg.API.AdmitMember(ctx, id, user, g)
 	result.Rekeyed.Room = id
 	if err != nil || result.Change.Invited || resolveErr != nil {
 		return result, err
 	}
 
-	// A temporary grant doesn't lower a member's permanent role, so use the actual role for the signed member list too.
+	// If a temporary grant changed nothing (Already), the member may have a higher permanent role. Look that up, so
+	// that step 3 doesn't sign a lower one.
 	if result.Change.Already && g.ExpiresAt != nil {
 		members, err := k.cfg.API.Members(ctx, id, false /* former members */)
 		if err != nil {
 			result.Keyless = err
 			return result, nil
 		}
-		if i := slices.IndexFunc(members, func(m bus.MemberInfo) bool { return m.SignPub == key }); i >= 0 {
+		if i := slices.IndexFunc(members, func(m bus.MemberInfo) bool { return m.SignPub == userKey }); i >= 0 {
 			g.Role = members[i].Role
 		}
 	}
 
-	// Create a new room key that includes the user.
-	result.Rekeyed, result.Keyless = k.Rekey(ctx, id, RekeyOptions{Admit: []Admission{{key, g.Role}}})
+	// Step 3: create a new room key and signed member list that include the user.
+	result.Rekeyed, result.Keyless = k.Rekey(ctx, id, RekeyOptions{Admit: []Admission{{userKey, g.Role}}})
 	return result, nil
 }
 

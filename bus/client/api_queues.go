@@ -78,8 +78,12 @@ func (c *Client) DiscardDeadLetters(ctx context.Context, room bus.RoomID, queue 
 	return c.resolveDeadLetters(ctx, queuePath(room, queue).join("/dead-letters/discard"), which)
 }
 
-// resolveDeadLetters retries or discards the selected dead letters (failed jobs), depending on path. It sends as many
-// requests as needed and combines their results. On error, it returns the results so far.
+// resolveDeadLetters retries or discards the selected dead letters (failed jobs), depending on path. That can take
+// several requests, whose results it combines. On error, it returns the results so far.
+//
+// The requests work through a range of sequence numbers. Through is the end of the range. The first response sets it,
+// and all later requests pass it on. After is how far the server has got with one list of jobs, so it starts afresh for
+// each list.
 func (c *Client) resolveDeadLetters(ctx context.Context, path apiPath, selection bus.DeadLetterSelection) (bus.DeadLetterResult, error) {
 	total := bus.DeadLetterResult{Done: []uint64{}, Unconfirmed: []bus.SkippedJob{}, Refused: []bus.SkippedJob{}, Through: selection.Through}
 
@@ -93,7 +97,8 @@ func (c *Client) resolveDeadLetters(ctx context.Context, path apiPath, selection
 		request := selection
 		request.Jobs = jobs
 
-		// A node that runs out of time returns a position in After and Through, from which the next request continues.
+		// Send the request at least once. If the node runs out of time, its response has a nonzero After, from which
+		// the next request continues.
 		for more := true; more; more = request.After != 0 {
 			request.Through = total.Through
 			out, err := sendIdempotent[bus.DeadLetterResult](ctx, c, http.MethodPost, path, request)

@@ -148,15 +148,17 @@ func (a Appointed) warning(room bus.RoomID, displayName func(bus.UserKey) string
 			room, a.Owner.NKey())
 }
 
-// recordOwnAppointment suppresses the alert about an admin appointing an owner, because that owner is this user. epoch
-// is the key generation that the user created as the new owner.
-func (r *roomKeys) recordOwnAppointment(epoch uint64) error {
-	r.alertedEpoch = epoch
+// recordOwnAppointment is called when this user has just become an owner of an encrypted room by an admin's
+// appointment, and has created the key generation newEpoch. Members normally get a security alert about an appointment.
+// This marks it as known, so that the user isn't alerted about their own.
+func (r *roomKeys) recordOwnAppointment(newEpoch uint64) error {
+	r.alertedEpoch = newEpoch
 	return r.userKeys.updateTrust(func(t *Trust) {
-		// room.Appointed says that the user knows of all appointments up to that epoch. So don't advance it if that
-		// would skip one that the user hasn't confirmed.
+		// room.Appointed is an epoch number: the user knows of all appointments up to it. Advancing it would also hide
+		// any earlier appointment that they haven't confirmed, so do that only if there is none. (r.rosters, the list
+		// that is searched, doesn't include newEpoch yet.)
 		if room := t.Rooms[r.roomID]; len(appointmentsAfter(r.rosters, room.Appointed)) == 0 {
-			room.Appointed = epoch
+			room.Appointed = newEpoch
 			t.Rooms[r.roomID] = room
 		}
 	})

@@ -222,16 +222,19 @@ func hashContent(ctx context.Context, sum hash.Hash, content io.ReadSeeker) (siz
 // sender's clock. If the file predates the user's membership and they have no key for it, GetBlob returns a
 // bus.NotFound error; see Keys.Grant.
 func (c *Client) GetBlob(ctx context.Context, id bus.RoomID, name bus.BlobName, w io.Writer, o BlobOptions) (bus.BlobInfo, error) {
-	path, name := blobPath(id, name)
-	if path.err != nil {
-		return bus.BlobInfo{}, path.err
+	// Validate the room ID and the file name, and convert the name to its canonical form.
+	endpoint, name := blobPath(id, name)
+	if endpoint.err != nil {
+		return bus.BlobInfo{}, endpoint.err
 	}
 	isEncrypted, err := isRoomEncrypted(ctx, c, id, o.Keys)
 	if err != nil {
 		return bus.BlobInfo{}, err
 	}
 
-	d := &download{cluster: c.cluster, path: path.path, w: w, sum: sha256.New(), options: o}
+	d := &download{cluster: c.cluster, path: endpoint.path, w: w, sum: sha256.New(), options: o}
+
+	// In an encrypted room, download through a decrypter.
 	if isEncrypted {
 		decrypter := o.Keys.newFileDecryptor(ctx, id, name, w)
 		d.w = decrypter
@@ -240,11 +243,12 @@ func (c *Client) GetBlob(ctx context.Context, id bus.RoomID, name bus.BlobName, 
 			file, err = decrypter.Finish()
 		}
 
+		// Return any error, but raise an alert first if it is a security problem.
 		switch bus.CodeOf(err) {
-		case "": // success
+		case "": // no error
 		case bus.Forbidden, bus.Unauthenticated:
-			// An ETag shows that the service did return a file, so it was decryption that failed: the file doesn't
-			// belong in this room. That is a security problem.
+			// These codes can come from the service or from decryption. If there is an ETag, the service did return a
+			// file, so it was decryption that failed: the file doesn't belong in this room.
 			if d.etag != "" {
 				o.Keys.raiseAlert(id, bus.UserKey{} /* no particular user */, err)
 			}
@@ -258,6 +262,7 @@ func (c *Client) GetBlob(ctx context.Context, id bus.RoomID, name bus.BlobName, 
 		}, nil
 	}
 
+	// In any other room, download straight to w. The ETag is the file's hash.
 	if err := d.run(ctx); err != nil {
 		return bus.BlobInfo{}, err
 	}

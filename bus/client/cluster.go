@@ -86,7 +86,7 @@ type cluster struct {
 // the nonce.
 type serviceProcess struct {
 	id            string    // see bus.ProcessIDHeader; empty: unknown
-	acceptedInRow int       // consecutive bound requests that the process has accepted
+	acceptedBound int       // consecutive bound requests that the process has accepted
 	sharedUntil   time.Time // signatures are not bound to a process until this time
 }
 
@@ -95,7 +95,7 @@ func (p serviceProcess) canBind(r request, now time.Time) bool {
 	if p.id == "" || r.anyProcess || !now.After(p.sharedUntil) {
 		return false
 	}
-	isSafeWrite := r.idempotent && p.acceptedInRow >= minAcceptedToBind
+	isSafeWrite := r.idempotent && p.acceptedBound >= minAcceptedToBind
 	return r.isRead() || isSafeWrite
 }
 
@@ -184,9 +184,12 @@ func (r *response) hadNoEffect() bool {
 	return r.status == http.StatusTooManyRequests || r.header.Get(bus.EffectHeader) == bus.EffectNone
 }
 
-// send sends r to one node after another, until it gets a final response or runs out of attempts. A request that isn't
-// idempotent is repeated only if it certainly had no effect. An error status is returned as a response: an error means
-// that there is no response to return. See "Retries" in the package comment.
+// send sends r to one node after another, until it gets a final response or runs out of attempts. An error status is
+// returned as a response: an error means that there is no response to return.
+//
+// A request that isn't idempotent is repeated only if it certainly had no effect. An idempotent one can always be
+// repeated, but if it is a write, send keeps track of whether an attempt may have taken effect, and says so in the
+// outcome.
 func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 	maxAttempts := max(len(c.urls()), minAttempts)
 	var lastResponse *response // the last response of a temporarily unavailable node
@@ -195,14 +198,15 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 	clockCorrected := false // this and the next two remedies are each tried only once
 	signedAgain := false
 	probedNodes := false
-	firstNode := int(c.preferredNode.Load())
+	rotation := int(c.preferredNode.Load()) // attempt n goes to node rotation+n, wrapping around
 	node := 0
 
 	for attempt := 0; attempt < maxAttempts; attempt++ {
-		node = (firstNode + attempt) % len(c.urls())
-		resp, connections, err := c.sendOnce(ctx, node, r)
+		node = (rotation + attempt) % len(c.urls())
+		resp, connectionsUsed, err := c.sendOnce(ctx, node, r)
 
 		switch {
+		// There was no response.
 		case err != nil:
 			if busErr := new(bus.Error); errors.As(err, &busErr) { // the request cannot be signed, so trying another node won't help
 				return nil, err
@@ -213,48 +217,50 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 				c.updatePreferredNode(node, false /* works */)
 			}
 			if ctx.Err() != nil {
-				return nil, c.canceledError(ctx, r, node, maybeApplied || connections > 0)
+				return nil, c.canceledError(ctx, r, node, maybeApplied || connectionsUsed > 0)
 			}
 
 			failures.add(c.urls()[node], err)
-			if connections > 0 { // the node may have received the request
+			if connectionsUsed > 0 { // the node may have received the request
 				if !r.idempotent {
 					return nil, errOutcomeUnknown(r, c.urls()[node], unwrapURLError(err))
 				}
 				maybeApplied = true
 			}
-			c.log.Debug("no answer", "node", c.urls()[node], "method", r.method, "sent", connections > 0, "err", err)
+			c.log.Debug("no answer", "node", c.urls()[node], "method", r.method, "sent", connectionsUsed > 0, "err", err)
 
 			// A dial timeout suggests that hosts are down. Dial all nodes at once, instead of waiting for each to time
 			// out in turn.
 			if !probedNodes && isDialTimeout(err) && !c.hasProxy(node) {
 				probedNodes = true
 				if reachable := c.findReachableNode(ctx); reachable >= 0 {
-					// Shift the rotation so that the next attempt goes to that node. The last term keeps the index
-					// positive.
-					firstNode = reachable - attempt - 1 + maxAttempts*len(c.urls())
+					// Make the next attempt go to that node, by solving rotation + attempt + 1 = reachable. The last
+					// term is a multiple of the number of nodes, so it only keeps the sum positive.
+					rotation = reachable - attempt - 1 + maxAttempts*len(c.urls())
 				} else {
 					failures.causes = []string{"no node accepts a connection at " + strings.Join(c.urls(), ", ")}
 					failures.suspectsNetwork = true
-					attempt = maxAttempts // give up
+					attempt = maxAttempts // ends the loop
 				}
 			}
 
+		// The next three cases repair a rejected signature. Each undoes the loop's increment, so the same node is asked
+		// again at once, and no attempt is used up. First, the node's clock differs from ours.
 		case resp.status == http.StatusUnauthorized && !clockCorrected && c.correctClock(node, resp):
 			clockCorrected = true
-			attempt-- // ask the same node again, signing with the time of its clock
+			attempt--
 			continue
 
-		case resp.status == http.StatusUnauthorized && connections > 1 && !signedAgain:
-			// net/http has repeated a read on a new connection with the same bytes. If the first request did arrive,
-			// its nonce is used up, so sign the request again.
+		case resp.status == http.StatusUnauthorized && connectionsUsed > 1 && !signedAgain:
+			// Second, net/http has repeated a read on a new connection with the same bytes. If the first request did
+			// arrive, its nonce is used up, so sign the request again.
 			signedAgain = true
 			attempt--
 			continue
 
 		case resp.status == http.StatusUnauthorized && resp.boundProcessID != "":
-			// The signature was valid for only one service process, and another one may have received it. Ask again
-			// without that restriction.
+			// Third, the signature was valid for only one service process, and another one may have received it. Ask
+			// again without that restriction.
 			c.unbindProcess(node, resp.boundProcessID)
 			r.anyProcess = true
 			attempt--
@@ -263,13 +269,15 @@ func (c *cluster) send(ctx context.Context, r request) (*response, error) {
 		case resp.status == http.StatusNotFound && r.retryOn404:
 			lastResponse = resp // another node may know the route
 
+		// The node can't serve the request right now. hadNoEffect is true if its response guarantees that nothing was
+		// changed.
 		case resp.isUnavailable():
 			lastResponse = resp
 			if !r.idempotent && !resp.hadNoEffect() {
 				return c.acceptResponse(node, resp, maybeApplied), nil // it may have taken effect, so a retry isn't safe
 			}
 			c.updatePreferredNode(node, false /* works */)
-			if !r.isRead() && !resp.hadNoEffect() {
+			if !r.isRead() && !resp.hadNoEffect() { // an idempotent write: safe to retry, but it may have been applied
 				maybeApplied = true
 			}
 			c.log.Debug("the node is temporarily unavailable", "node", c.urls()[node], "method", r.method, "status", resp.status)
@@ -415,30 +423,36 @@ func (c *cluster) updatePreferredNode(i int, works bool) {
 	}
 }
 
-// correctClock checks whether node i rejected a request because of the time in its signature, and reports whether the
-// request should be signed again. If the clocks differ, it records the node's offset for later signatures. The node's
-// time comes from the Date header, which is as authentic as the node's certificate.
-func (c *cluster) correctClock(i int, resp *response) bool {
-	// The rejection has another cause if the signed time was close enough to the node's. Comparing with the signed
-	// time, rather than the current offset, ensures that all requests that failed from the same skew are retried.
+// correctClock handles a node's rejection of a request's signature, which includes a time that must be close to the
+// node's. It returns true if that time was the problem, so that the request should be signed again. If the clocks
+// differ, it stores the node's offset, which is added to later signatures.
+//
+// The node's time comes from the Date header, which is as authentic as the node's certificate.
+func (c *cluster) correctClock(node int, resp *response) bool {
+	// If the signed time was close enough, the rejection has another cause. Judge by the time that this request was
+	// signed with, not by the stored offset: a concurrent request may have corrected that already, and this one still
+	// needs its retry.
 	if resp.date.IsZero() || resp.date.Sub(resp.signedAt).Abs() <= sig.Window {
 		return false
 	}
 
 	c.mu.Lock()
 	offset := resp.date.Sub(c.now())
-	isExplainedByDelay := c.clockOffsets[i] == 0 && resp.date.After(resp.signedAt) && offset <= clockResolution
 
-	// The clocks may agree, with the signature simply having grown old, as after a long upload. Then a new signature is
-	// enough.
+	// The signature may simply have grown old on the way, as in a long upload. A new signature is then enough, and
+	// there is no offset to store.
+	isExplainedByDelay := c.clockOffsets[node] == 0 && // no stored offset could be to blame
+		resp.date.After(resp.signedAt) && // the signature was too old, not too new
+		offset <= clockResolution // and the node's clock isn't ahead of ours
+
 	if isExplainedByDelay {
 		c.mu.Unlock()
 		return true
 	}
-	c.clockOffsets[i] = offset
+	c.clockOffsets[node] = offset
 	c.mu.Unlock()
 
-	c.log.Warn("the clocks differ", "node", c.urls()[i], "ahead", offset.Round(time.Second))
+	c.log.Warn("the clocks differ", "node", c.urls()[node], "ahead", offset.Round(time.Second))
 	if c.onClock != nil {
 		c.onClock(offset)
 	}
@@ -527,21 +541,24 @@ func (c *cluster) sendOnce(ctx context.Context, i int, r request) (_ *response, 
 	return resp, connectionCount.Load(), nil
 }
 
-// recordProcess records that the service process responderID responded for node i. A request's signature can be bound
-// to one process, which saves storing its nonce in the cluster. recordProcess counts how many bound requests in a row
-// this process has accepted, because writes are bound only after several. boundID is the process that the request was
-// bound to, or empty.
-func (c *cluster) recordProcess(i int, responderID, boundID string) {
+// recordProcess notes which service process (responderID) has answered for a node, and how reliably the client reaches
+// that same process.
+//
+// The client can bind a request's signature to one process, which spares the cluster from storing the request's nonce
+// against replays. But a bound request fails if another process gets it, so writes are bound only after the process has
+// accepted several bound requests. This function keeps that count. boundID is the process that this request was bound
+// to, or empty.
+func (c *cluster) recordProcess(node int, responderID, boundID string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	process := &c.processes[i]
-	if process.id != responderID {
+	process := &c.processes[node]
+	if process.id != responderID { // a different process, so start counting again
 		process.id = responderID
-		process.acceptedInRow = 0
+		process.acceptedBound = 0
 	}
-	if boundID == responderID {
-		process.acceptedInRow++
+	if boundID == responderID { // an unbound request neither adds to the count nor resets it
+		process.acceptedBound++
 	}
 }
 

@@ -17,8 +17,12 @@ type clusterClock struct {
 	measuredAt time.Time     // zero: never
 }
 
-// record updates the estimated clock offset from the Date header of a response. sent and received are the local times
-// at which the request was sent and the response arrived.
+// record updates the estimate of how far the cluster's clock is ahead of ours, from the Date header of a response. sent
+// and received are the local times at which the request was sent and the response arrived.
+//
+// Date has whole seconds only, so a response gives just a range for the offset. For example, a Date of 12:00:05 for a
+// request that took from 12:00:00.0 to 12:00:00.2 means 4.8 to 6 s. The estimate is moved just far enough to be within
+// that range.
 func (c *clusterClock) record(date, sent, received time.Time) {
 	if date.IsZero() {
 		return
@@ -27,14 +31,13 @@ func (c *clusterClock) record(date, sent, received time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	// The offset after a fast response is precise, so discard the old estimate and prefer no offset at all. A slow
-	// response only corrects the old estimate.
+	// A fast response gives a narrow range, so the old estimate isn't needed. Start from 0 instead, so that the result
+	// is exactly 0 if the clocks may well agree.
 	if received.Sub(sent) < clockResolution {
 		c.offset = 0
 	}
 
-	// The node read its clock between sent and received, and rounded the time down. That gives a range for the true
-	// offset. Move the estimate just far enough to be within that range.
+	// The node read its clock at some point between sent and received, and rounded the time down.
 	minOffset := date.Sub(received)
 	maxOffset := date.Add(clockResolution).Sub(sent)
 	c.offset = min(max(c.offset, minOffset), maxOffset)

@@ -13,9 +13,9 @@ const (
 	dedupWindow = 10 * time.Second
 	// maxDedupIDLength is the greatest length of a message id that is remembered.
 	maxDedupIDLength = 64
-	// minDedupEntries is the minimum number of recent messages that a subscription remembers in order to detect
+	// dedupListSize is the minimum number of recent messages that a subscription remembers in order to detect
 	// duplicates.
-	minDedupEntries = 1024
+	dedupListSize = 1024
 )
 
 // deduplicator detects duplicates among a room's recent messages. When a Conn moves to a new NATS connection, the old
@@ -44,15 +44,21 @@ type dedupEntry struct {
 }
 
 // isDuplicate records a message that arrived at now, and reports whether a different connection has already delivered
-// it. generation identifies the connection. The same id on the same connection is not a duplicate, because the sender
-// has published it again. isSwitching is true while the Conn switches connections; no entries are evicted then.
+// it. That can happen when the Conn switches connections, because both receive for a moment. generation identifies the
+// connection. The same id on the same connection is not a duplicate, because the sender has published it again.
+//
+// Messages are remembered in two lists: recent, and previous, which is the last recent list that filled up. Switches
+// are rare, so normally a message is only appended. index, a map for searching both lists, exists only for dedupWindow
+// after a switch.
+//
+// isSwitching is true during a switch, when no messages may be forgotten.
 func (d *deduplicator) isDuplicate(key messageKey, generation int, now time.Time, isSwitching bool) bool {
 	if key.id == "" || len(key.id) > maxDedupIDLength {
 		return false
 	}
 
-	// A message from a different connection means that duplicates can arrive for the next dedupWindow. The index that
-	// finds them is kept only for that long.
+	// Build the index when a message comes from a different connection than the last, and drop it when the window is
+	// over.
 	if generation != d.generation {
 		d.generation = generation
 		d.switchedAt = now
@@ -64,14 +70,15 @@ func (d *deduplicator) isDuplicate(key messageKey, generation int, now time.Time
 		d.index = nil
 	}
 
-	if first, known := d.index[key]; known && first.generation != generation && now.Sub(first.at) < dedupWindow {
+	// Without an index, the lookup in the nil map finds nothing, which is right because no duplicates can arrive then.
+	if earlier, known := d.index[key]; known && earlier.generation != generation && now.Sub(earlier.at) < dedupWindow {
 		return true
 	}
 
 	// Limit the memory use: once the recent list is full, forget the previous list and reuse its array.
-	if len(d.recent) >= minDedupEntries && !isSwitching {
+	if len(d.recent) >= dedupListSize && !isSwitching {
 		d.recent, d.previous = d.previous[:0], d.recent
-		if cap(d.recent) > 2*minDedupEntries { // don't keep an array that has grown during a switch
+		if cap(d.recent) > 2*dedupListSize { // don't keep an array that has grown during a switch
 			d.recent = nil
 		}
 		if d.index != nil {
@@ -79,7 +86,7 @@ func (d *deduplicator) isDuplicate(key messageKey, generation int, now time.Time
 		}
 	}
 
-	// Copy the id, because a substring of the headers would keep all of them in memory.
+	// Remember the message. Copy the id, because a substring of the headers would keep all of them in memory.
 	key.id = strings.Clone(key.id)
 	entry := dedupEntry{key, generation, now}
 	d.recent = append(d.recent, entry)

@@ -15,24 +15,26 @@ import (
 // Decryption takes longer than everything else, so several goroutines decrypt messages at the same time. A single
 // goroutine then calls the handler in the order in which the messages arrived.
 func (r *RoomSubscription) dispatch(ctx context.Context, m Message) {
-	// In an encrypted room, a subscription that receives all topics also decrypts the messages that it doesn't deliver,
-	// because only a sender's complete sequence shows whether a message is missing.
-	isSelected := TopicMatches(r.opts.Topic, m.Topic)
-	needsAllTopics := r.decryptor != nil && !r.decryptor.isFiltered
-	if ctx.Err() != nil || (!isSelected && !needsAllTopics) {
+	// A message on another topic is normally dropped at once. In an encrypted room, though, each sender numbers their
+	// messages inside the encryption, which reveals any that the servers withhold. That check needs every message, so
+	// it is made only if the subscription has no topic filter (isFiltered), and nothing is dropped here then.
+	matchesTopic := TopicMatches(r.opts.Topic, m.Topic)
+	checksForGaps := r.decryptor != nil && !r.decryptor.isFiltered
+	if ctx.Err() != nil || (!matchesTopic && !checksForGaps) {
 		return
 	}
-	if r.decryptor == nil {
+	if r.decryptor == nil { // the room isn't encrypted
 		r.callHandler(m)
 		return
 	}
-	// Start decrypting in the background, using only cached keys.
+	// Step 1 runs on a worker: decrypt, using only cached keys. Step 2 reads the two results once decryptDone is
+	// closed.
 	var decrypted seal.Message
-	var err error
+	var decryptErr error
 	decryptDone := make(chan struct{})
 	decrypt := func() {
 		defer close(decryptDone)
-		decrypted, err = r.decryptor.decrypt(m.Sender, m.Topic, m.Data, r.decryptor.roomKeys.cachedEpoch)
+		decrypted, decryptErr = r.decryptor.decrypt(m.Sender, m.Topic, m.Data, r.decryptor.roomKeys.cachedEpoch)
 	}
 
 	// One worker takes all messages of a sender, so that a signature that several of them share is verified only once.
@@ -42,7 +44,7 @@ func (r *RoomSubscription) dispatch(ctx context.Context, m Message) {
 		return
 	}
 
-	// Deliver the result after all earlier messages.
+	// Step 2 runs on the delivery goroutine, after all earlier messages.
 	r.runInOrder(ctx, func() {
 		select {
 		case <-decryptDone:
@@ -52,25 +54,27 @@ func (r *RoomSubscription) dispatch(ctx context.Context, m Message) {
 
 		// If the key wasn't cached, fetch it and try again. In a durable room, do so after any failure, because a
 		// skipped message is gone for good.
-		if errors.Is(err, errNoKey) || (err != nil && r.room.durable) {
-			decrypted, err = r.waitForKeyAndDecrypt(ctx, m)
+		if errors.Is(decryptErr, errNoKey) || (decryptErr != nil && r.room.durable) {
+			decrypted, decryptErr = r.waitForKeyAndDecrypt(ctx, m)
 		}
 		if ctx.Err() != nil {
 			return
 		}
 
-		data, err := r.decryptor.checkOrder(m.Sender, decrypted, err) // also rejects stale or replayed messages
+		// checkOrder returns the payload, or else the reason to reject the message: either decryptErr, or that it is
+		// stale or replayed.
+		data, err := r.decryptor.checkOrder(m.Sender, decrypted, decryptErr)
 		if err != nil {
 			r.room.conn.log.Warn("a message cannot be opened", "room", r.room.id, "sender", m.Sender, "seq", m.Seq, "err", err)
 			r.undecryptable.Add(1)
 			r.inner.countUndecryptable()
-			if r.room.durable && r.opts.OnGap != nil && isSelected {
+			if r.room.durable && r.opts.OnGap != nil && matchesTopic {
 				r.opts.OnGap(Gap{r.room.id, m.Seq, m.Seq, GapUndecryptable})
 			}
 			return
 		}
 
-		if isSelected {
+		if matchesTopic {
 			m.Data = data
 			r.callHandler(m)
 		}
@@ -115,23 +119,29 @@ func (r *RoomSubscription) runInOrder(ctx context.Context, task func()) {
 // that the rate limit allows the next request.
 const maxKeyBackoffRounds = 6
 
-// waitForKeyAndDecrypt fetches the room key of m, retrying as needed, and decrypts m. In a durable room it waits
-// indefinitely: if the message were skipped, an application that saves its cursor would never receive it.
+// waitForKeyAndDecrypt fetches the room key that m needs, and decrypts m. Fetching can fail in two ways that may pass:
+// an outage (bus.Unavailable), or the servers reject the request, for example because the user has been removed. What
+// happens then depends on the room:
 //
-// In other rooms it waits for about liveKeyTimeout at most. After such a timeout, messages with a missing key fail at
-// once for an equally long period, so that a member who uses unknown keys cannot block the messages of others.
+//   - In a durable room, it keeps retrying after both. If the message were skipped, an application that saves its
+//     cursor would never receive it.
+//   - In other rooms, it retries only after an outage, and for about liveKeyTimeout. After that, messages with a
+//     missing key fail at once for an equally long period, so that a member who uses unknown keys can't block the
+//     messages of others.
 func (r *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) (seal.Message, error) {
 	began := time.Now()
 	if began.Before(r.skipKeyWaitUntil) {
 		return seal.Message{}, errNoKey
 	}
 
-	storedBy := r.watermark.knownSince(m.Time) // a local time by which m was certainly stored
-	reportedCode := bus.Code("")
+	// A key exists before the messages that use it. So a request for keys that was made after m was stored needn't be
+	// repeated for m.
+	storedBy := r.watermark.storedByLocalTime(m.Time)
+	lastReportedCode := bus.Code("") // the kind of error that the application was last told about
 
 	// If a stall was reported, report its end too.
 	defer func() {
-		if reportedCode != "" && r.opts.OnStall != nil && ctx.Err() == nil {
+		if lastReportedCode != "" && r.opts.OnStall != nil && ctx.Err() == nil {
 			r.opts.OnStall(nil)
 		}
 	}()
@@ -139,11 +149,12 @@ func (r *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) 
 	for attempt := 0; ; attempt++ {
 		decrypted, err := r.decryptor.fetchAndDecrypt(ctx, m.Sender, m.Topic, m.Data, storedBy)
 
-		// Stop on success or on a permanent error. If the servers rejected the key request, keep trying only in a
-		// durable room, and not while the subscription is being drained.
-		isRejected := bus.CodeOf(err) != bus.Unavailable
+		// Return on success or on a permanent error, for both of which mayDecryptLater is false. Any other error that
+		// isn't an outage is a rejection. Return that too, unless the room is durable and the subscription isn't being
+		// drained.
+		isNotOutage := bus.CodeOf(err) != bus.Unavailable
 		retriesRejections := r.room.durable && !r.isDraining()
-		if !mayDecryptLater(err) || (isRejected && !retriesRejections) {
+		if !mayDecryptLater(err) || (isNotOutage && !retriesRejections) {
 			return decrypted, err
 		}
 
@@ -154,8 +165,8 @@ func (r *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) 
 
 		// Tell the application that delivery has stalled, once for each kind of error. Report a rejection at once, and
 		// an outage only after a few retries.
-		if (attempt >= keyRetriesBeforeReport || isRejected) && reportedCode != bus.CodeOf(err) {
-			reportedCode = bus.CodeOf(err)
+		if (attempt >= keyRetriesBeforeReport || isNotOutage) && lastReportedCode != bus.CodeOf(err) {
+			lastReportedCode = bus.CodeOf(err)
 			stallErr := keyStallError(r.room.id, err)
 			r.room.conn.reportMissed(r.room.id, stallErr)
 			if r.opts.OnStall != nil {
@@ -163,9 +174,11 @@ func (r *RoomSubscription) waitForKeyAndDecrypt(ctx context.Context, m Message) 
 			}
 		}
 
+		// Back off. During an outage the delay stays short. After rejections it keeps growing, because the audit log
+		// records each of them.
 		backoffRounds := min(attempt, maxKeyBackoffRounds)
-		if isRejected {
-			backoffRounds = attempt // back off further, because the audit log records each rejected request
+		if isNotOutage {
+			backoffRounds = attempt
 		}
 		if !sleep(ctx, backoffAfter(backoffRounds)) {
 			return decrypted, err

@@ -85,20 +85,29 @@ func (p messagePage) splitGaps(room bus.RoomID, first, last uint64) (gaps []Gap)
 	return gaps
 }
 
-// gapsForQuery returns the ranges of expired and of lost messages in p, which is the response to q.
+// gapsForQuery explains the sequence numbers that are missing from p, the response to q. It returns the ranges of
+// messages that have expired, followed by those that were lost.
+//
+// For example, if q asks for the messages after 10 and the page begins at 15, then 11 to 14 have expired, unless the
+// server lists them as lost or deleted.
 func (p messagePage) gapsForQuery(room bus.RoomID, q MessageQuery) (gaps []Gap) {
-	// Messages between q.After and the start of the page have expired. That doesn't apply to a state room, where they
-	// were replaced, or to a query that doesn't start at a sequence number.
+	// Find the expired range, which starts after q.After. There is none in a state room, where absent messages were
+	// replaced, or for a query that doesn't start at a sequence number.
 	if !p.State && !q.Newest && q.Since.IsZero() {
-		lastExpired := p.ExpiredTo              // set only if the room is now empty
-		if len(p.Messages) > 0 && !p.Filtered { // in a page that is filtered by topic, absent messages may just have other topics
+		// The range ends just before the page's first message. That tells nothing if the page is empty, or is filtered
+		// by topic. Then only ExpiredTo is certain: it is the last sequence of a room that is now empty, and otherwise
+		// 0.
+		lastExpired := p.ExpiredTo
+		if len(p.Messages) > 0 && !p.Filtered {
 			lastExpired = p.Messages[0].Seq - 1
 		}
 
-		// Lost ranges are added below.
+		// splitGaps cuts the range into expired and lost parts. Keep only the expired ones, or the loop below would add
+		// the lost ones a second time.
 		gaps = slices.DeleteFunc(p.splitGaps(room, q.After+1, lastExpired), func(g Gap) bool { return g.Reason == GapLost })
 	}
 
+	// The server lists all lost ranges, including those in the middle of the page.
 	for _, lost := range p.Lost {
 		gaps = append(gaps, Gap{room, lost.First, lost.Last, GapLost})
 	}

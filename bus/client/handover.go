@@ -31,11 +31,12 @@ func (c *Conn) handoverLoop(ctx context.Context) {
 	}
 }
 
-// handOver opens a new NATS connection, moves all subscriptions to it and closes the old one. To preserve order,
-// messages from the new connection are buffered until the old one is drained. Messages that arrive on both are
-// delivered once.
+// handOver moves the Conn to a new NATS connection without losing or reordering messages, for example to pick up new
+// permissions. For a while, each Subscription is subscribed on both connections: through natsSubs on the old one, and
+// next on the new one. It buffers the messages from the new connection until the old one is drained, and delivers those
+// that arrive on both only once.
 func (c *Conn) handOver(ctx context.Context) error {
-	// Connect, preferring the same server unless it has stopped responding.
+	// Step 1: connect, preferring the same server unless it has stopped responding.
 	connectCtx, cancel := context.WithTimeout(ctx, handoverTimeout)
 	defer cancel()
 	oldConn := c.liveConn()
@@ -44,7 +45,7 @@ func (c *Conn) handOver(ctx context.Context) error {
 		return err
 	}
 
-	// Subscribe on the new connection too. If that fails, keep the old one.
+	// Step 2: subscribe on the new connection too. If that fails, keep the old one.
 	c.mu.Lock()
 	err = c.prepareSubscriptions(newConn)
 	c.mu.Unlock()
@@ -63,7 +64,7 @@ func (c *Conn) handOver(ctx context.Context) error {
 		c.mu.Unlock()
 		return err
 	}
-	// Switch publishing to the new connection. To keep the order, the old one must send all its messages first.
+	// Step 3: switch publishing to the new connection. To keep the order, the old one must send all its messages first.
 	flushTimeout := handoverTimeout
 	if oldConn.unresponsive.Load() {
 		flushTimeout = silentFlushTimeout
@@ -79,14 +80,14 @@ func (c *Conn) handOver(ctx context.Context) error {
 	c.publishMu.Unlock()
 	c.updateStatusFrom(newConn)
 
-	// Let both connections receive for a moment, because the old server may already have chosen the old subscription
-	// for a message.
+	// Make sure that the new server also has those late subscriptions. Then let both connections receive for a moment,
+	// because the old server may already have chosen the old subscription for a message.
 	_ = newConn.nc.FlushTimeout(handoverTimeout)
 	if oldConn.nc.IsConnected() && !oldConn.unresponsive.Load() {
 		sleep(ctx, handoverOverlap)
 	}
 
-	// Drain the old subscriptions, and make the new ones current.
+	// Step 4: start draining the old NATS subscriptions, and let the new ones take their place.
 	c.mu.Lock()
 	var moved []*Subscription
 	var oldSubsDrained []<-chan struct{}
@@ -102,31 +103,34 @@ func (c *Conn) handOver(ctx context.Context) error {
 	}
 	c.mu.Unlock()
 
-	// Release each subscription's buffered messages as soon as its old subscriptions are drained. Do that in the
-	// background, because the old connection may still have to wait for acks.
+	// As soon as a subscription's old messages are all in, release its buffered ones. Do that in the background, so
+	// that delivery doesn't have to wait for step 5.
 	var completions sync.WaitGroup
 	drainTimedOut := make(chan struct{})
 	for i, s := range moved {
 		completions.Go(func() {
 			select {
 			case <-oldSubsDrained[i]:
-			case <-drainTimedOut: // the subscription may have ended before we started to watch it
+			case <-drainTimedOut: // the signal never comes if the old subscription had ended already
 			}
 			s.completeHandover()
 		})
 	}
 
-	// Close the old connection, but first wait for outstanding acks, which draining would lose.
+	// Step 5: drain and close the old connection itself. First wait for outstanding publish acks, which draining would
+	// lose.
 	if oldConn.nc.IsConnected() {
 		oldConn.acks.waitIdle(ctx) // takes at most attemptTimeout
 	}
 	c.drain(ctx.Done(), oldConn)
 
-	// A drained connection may still pass on its last message, so allow some more time.
+	// Wait for the background releases. A drained connection may still pass on its last message, so allow some more
+	// time before forcing them.
 	drainTimer := time.AfterFunc(handoverTimeout, func() { close(drainTimedOut) })
 	defer drainTimer.Stop()
 	completions.Wait()
 
+	// The new login may have other permissions, so refresh the cached list of the user's rooms.
 	notify(c.refreshRoomsSignal)
 	return nil
 }

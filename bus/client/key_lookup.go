@@ -70,21 +70,23 @@ func (r *roomKeys) refetchKeys(ctx context.Context, epoch uint64, since time.Tim
 	}
 }
 
-// tryRefetchKeys requests the room's keys from the servers, unless a request made after the time since has already
-// covered epoch (a key generation). If the previous request was too recent, it instead returns how long to wait. The
-// caller holds the lock.
-func (r *roomKeys) tryRefetchKeys(ctx context.Context, epoch uint64, since time.Time) (wait time.Duration, err error) {
-	// The request fetches the epochs after afterEpoch. Make it include the newest known epoch, and the wanted epoch if
-	// its key is missing.
+// tryRefetchKeys asks the servers again for the room's key of wantedEpoch (a key generation), while avoiding needless
+// requests. It does nothing if a request that began after the time since has covered that epoch. If the last request
+// was too recent, it returns how long to wait instead. The caller holds the lock.
+func (r *roomKeys) tryRefetchKeys(ctx context.Context, wantedEpoch uint64, since time.Time) (wait time.Duration, err error) {
+	// A request returns all epochs after afterEpoch, so subtract 1 from the first one that is needed. That is the
+	// newest known epoch (or 1 if none is known), or wantedEpoch if that is older and its key is missing. For example,
+	// with 7 as the newest and key 5 missing, afterEpoch is 4.
 	afterEpoch := max(r.newestRoster().Epoch, 1) - 1
-	if _, hasKey := r.keysByEpoch[epoch]; !hasKey {
-		afterEpoch = min(afterEpoch, epoch-1)
+	if _, hasKey := r.keysByEpoch[wantedEpoch]; !hasKey {
+		afterEpoch = min(afterEpoch, wantedEpoch-1)
 	}
 
-	if r.recheckedAt.After(since) && r.recheckedAfter <= afterEpoch { // recheckedAt and recheckedAfter describe the previous request
+	// Was the last request recent enough, and did it reach back far enough?
+	if r.lastRefetchAt.After(since) && r.lastRefetchAfterEpoch <= afterEpoch {
 		return 0, nil
 	}
-	if wait = keyRequestInterval - time.Since(r.recheckedAt); wait > 0 {
+	if wait = keyRequestInterval - time.Since(r.lastRefetchAt); wait > 0 {
 		return wait, nil
 	}
 
@@ -92,18 +94,18 @@ func (r *roomKeys) tryRefetchKeys(ctx context.Context, epoch uint64, since time.
 	if err := r.refreshAfter(ctx, afterEpoch); err != nil {
 		return 0, err
 	}
-	r.recheckedAt = began
-	r.recheckedAfter = afterEpoch
+	r.lastRefetchAt = began
+	r.lastRefetchAfterEpoch = afterEpoch
 	return 0, nil
 }
 
 // arrivalWatermark provides a local time by which a received message is known to have been stored, without keeping an
-// arrival time for each message. observe is safe for concurrent use; only one goroutine may call knownSince.
+// arrival time for each message. observe is safe for concurrent use; only one goroutine may call storedByLocalTime.
 type arrivalWatermark struct {
 	newestStoredAt atomic.Int64 // when the newest received message was stored, in Unix nanoseconds
 
-	newestAtMark int64 // the value of newestStoredAt at markedAt
-	markedAt     time.Time
+	markCoversUpTo int64 // the value of newestStoredAt at markedAt
+	markedAt       time.Time
 }
 
 // observe records that a message was received that a server stored at the given time. It keeps the latest such time.
@@ -115,47 +117,58 @@ func (w *arrivalWatermark) observe(stored time.Time) {
 	}
 }
 
-// knownSince returns a time on the local clock by which a received message had certainly been stored. stored is the
-// message's Time, which comes from a server's clock.
-func (w *arrivalWatermark) knownSince(stored time.Time) time.Time {
-	// A mark is a local time, together with the storage time of the newest message received by then. It covers all
-	// those messages. Take a new mark if this message was stored later.
-	if w.markedAt.IsZero() || stored.UnixNano() > w.newestAtMark {
-		w.newestAtMark = w.newestStoredAt.Load()
+// storedByLocalTime returns a time on the local clock by which a received message had certainly been stored. serverTime
+// is when a server stored it, but that comes from another clock.
+//
+// The current time would always be right, because the message has arrived. An earlier time is more useful, though, so
+// the function reuses its last answer (the mark) for as long as that is valid. For example, if 100 messages had arrived
+// when the mark was taken, the same mark serves for all of them.
+func (w *arrivalWatermark) storedByLocalTime(serverTime time.Time) time.Time {
+	// The mark covers the messages up to the newest that had arrived at the time. If this one is newer, take a new
+	// mark.
+	if w.markedAt.IsZero() || serverTime.UnixNano() > w.markCoversUpTo {
+		w.markCoversUpTo = w.newestStoredAt.Load()
 		w.markedAt = time.Now()
 	}
 	return w.markedAt
 }
 
-// lookupEpoch returns the key and member list of the epoch (key generation) that a message or file from sender names,
-// and fetches them if necessary. The caller holds the room's lock.
+// lookupEpoch returns the key and member list of the epoch (key generation) that a message or file names, and fetches
+// them if necessary. The caller holds the room's lock.
+//
+// A malicious member could name epochs that don't exist, to cause endless requests. So requests that find no key are
+// rate-limited by a token bucket. chargedTo, the sender of the message, selects the bucket.
 //
 // It returns a bus.Unavailable error if this user's copy of the key may still arrive. It returns a bus.NotFound error
 // if the user was not a member in that epoch, which is normal for a new member and does not indicate an attack.
-func (r *roomKeys) lookupEpoch(ctx context.Context, sender bus.UserKey, epoch uint64) (seal.Epoch, error) {
+func (r *roomKeys) lookupEpoch(ctx context.Context, chargedTo bus.UserKey, epoch uint64) (seal.Epoch, error) {
+	// If the epoch is older than the cached ones, load the history back to it.
 	if err := r.extendChainTo(ctx, epoch); err != nil {
 		return seal.Epoch{}, keyLookupError{err}
 	}
 	key, hasKey := r.keysByEpoch[epoch]
-	// If the key is missing, ask the servers, subject to the sender's rate limit. If the epoch exists, the missing key
-	// isn't the sender's fault, so use a shared limit instead.
+	// If the epoch is known to exist, a missing key isn't the sender's fault. Charge a shared bucket instead, which has
+	// the zero key.
 	if epoch <= r.newestRoster().Epoch {
-		sender = bus.UserKey{} // the zero key selects the shared limit
+		chargedTo = bus.UserKey{}
 	}
-	if !hasKey && epoch >= 1 && r.allowKeyRequest(sender) {
+
+	// If the key is missing, take a token and ask the servers.
+	if !hasKey && epoch >= 1 && r.allowKeyRequest(chargedTo) {
+		// Fetch everything after the newest known epoch, or from the wanted one if that is earlier.
 		err := r.refreshAfter(ctx, min(r.newestRoster().Epoch, epoch-1))
 		if err == nil {
-			err = r.extendChainTo(ctx, epoch) // a new process has loaded only the newest epochs
+			err = r.extendChainTo(ctx, epoch) // if the cache was empty, the fetch may have begun at a later epoch
 		}
 		if err != nil {
-			r.rateLimits[sender].tokens++ // refund the token, because the sender did not cause this failure
+			r.rateLimits[chargedTo].tokens++ // give the token back, because the sender didn't cause this failure
 			return seal.Epoch{}, keyLookupError{err}
 		}
 		if key, hasKey = r.keysByEpoch[epoch]; hasKey {
-			r.rateLimits[sender].tokens++ // refund the token, because only unsuccessful requests count
+			r.rateLimits[chargedTo].tokens++ // give the token back, because the request was justified
 		} else {
-			// Don't count the request's duration, or each slow request would refill the bucket for the next.
-			r.rateLimits[sender].updatedAt = r.userKeys.cfg.Now()
+			// The token is spent. Restart the refill from now, or a slow request would earn the token for the next one.
+			r.rateLimits[chargedTo].updatedAt = r.userKeys.cfg.Now()
 		}
 	}
 	if hasKey {

@@ -103,10 +103,12 @@ type pauseDetector struct {
 	wokeAt   time.Time // when it ended
 }
 
-// start begins to watch for pauses, by recording every awakeInterval that the process is running, until ctx is
-// canceled. Only the first call has an effect.
+// start begins to watch for pauses of this process, such as a suspended laptop. It records a heartbeat every
+// awakeInterval, so that a longer gap between two reveals a pause. It runs until ctx is canceled, and only the first
+// call has an effect.
 func (p *pauseDetector) start(ctx context.Context) {
 	p.once.Do(func() {
+		// Calling earliestArrival records the heartbeat. Its result isn't needed here.
 		p.earliestArrival(time.Now())
 		go func() {
 			for sleep(ctx, awakeInterval) {

@@ -79,7 +79,8 @@ func (r *Room) RequestOne(ctx context.Context, topic string, data []byte) (respo
 // A live request goes to the room's writers who subscribe to its topic at that moment, with SubscribeRequests or any
 // NATS client. It is delivered at most once, and never stored. Only the requester receives the responses. A response's
 // Sender is authentic, or zero if the responder did not identify itself, as is usual for other NATS clients. The
-// request expires at the deadline of ctx, but not within a second: see CheckRequest.
+// request carries an expiry, which responders can test with CheckRequest. That is the deadline of ctx, or one second
+// from now if that is later.
 //
 // The iterator yields a bus.Unavailable error if no response arrives in time, or immediately if there are no responders
 // (see ErrNoResponders). It yields bus.Forbidden if the user may not write to the room, bus.Invalid in an encrypted
@@ -100,12 +101,15 @@ func (r *Room) RequestMany(ctx context.Context, topic string, data []byte, opts 
 		deadline, _ := ctx.Deadline()
 		request.message.Header.Set(bus.ExpiresHeader, r.conn.formatExpiry(deadline))
 
-		// Yield responses until the caller stops, an error occurs or the limit is reached. After the first response, a
-		// timeout is the normal end.
+		// Send the request, and wait for the first response.
 		response, err := request.sendUntilDelivered(ctx)
-		for count := 1; yield(response, err) && err == nil && count != opts.Max; count++ {
+
+		// The loop's condition yields the latest response or error, and its body fetches the next.
+		for count := 1; yield(response, err) && // false if the caller has stopped iterating
+			err == nil && // an error is the last value
+			count != opts.Max; count++ { // a Max of 0 is never reached
 			if response, err = request.nextResponse(ctx, opts.Idle); errors.Is(err, context.DeadlineExceeded) {
-				return
+				return // after the first response, a timeout is the normal end
 			}
 		}
 	}

@@ -94,8 +94,8 @@ type roomKeys struct {
 	alertedEpoch    uint64    // appointments up to this epoch have raised an alert in this process
 	encrypter       *seal.Sender
 
-	recheckedAt    time.Time // when the last successful request of refetchKeys began, by the real clock
-	recheckedAfter uint64    // that request fetched the epochs after this one
+	lastRefetchAt         time.Time // when the last successful request of refetchKeys began, by the real clock
+	lastRefetchAfterEpoch uint64    // that request fetched the epochs after this one
 
 	snapshot atomic.Pointer[knownEpochs]
 }

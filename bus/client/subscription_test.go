@@ -195,15 +195,15 @@ func TestDeduplicatorForgetsOldMessages(t *testing.T) {
 	var c deduplicator
 	now := time.Now()
 	id := func(n int) messageKey { return messageKey{id: string(rune('a' + n))} }
-	for n := range 5 * minDedupEntries {
+	for n := range 5 * dedupListSize {
 		if c.isDuplicate(id(n), 1, now, false) {
 			t.Fatalf("message %d is new", n)
 		}
 	}
-	if n := len(c.recent) + len(c.previous); n > 2*minDedupEntries {
-		t.Errorf("%d messages are remembered, want at most %d", n, 2*minDedupEntries)
+	if n := len(c.recent) + len(c.previous); n > 2*dedupListSize {
+		t.Errorf("%d messages are remembered, want at most %d", n, 2*dedupListSize)
 	}
-	if last := id(5*minDedupEntries - 1); !c.isDuplicate(last, 2, now.Add(dedupWindow-1), false) {
+	if last := id(5*dedupListSize - 1); !c.isDuplicate(last, 2, now.Add(dedupWindow-1), false) {
 		t.Error("a copy is taken for a new message")
 	} else if c.isDuplicate(last, 2, now.Add(dedupWindow), false) {
 		t.Error("the same id, much later, is taken for a copy")
