@@ -43,7 +43,7 @@ func (r *Room) collectAcks() {
 			} else {
 				// The message was rejected or is overdue. Retry it in the background, so that it doesn't hold up the
 				// others.
-				r.conn.startOrRun(func() { r.awaitAndComplete(attempt) })
+				r.conn.runInBackground(func() { r.awaitAndComplete(attempt) })
 			}
 		}
 	}

@@ -155,7 +155,7 @@ func (k *Keys) Grant(ctx context.Context, id bus.RoomID, user bus.UserKey, first
 	if i < 0 {
 		return 0, bus.E(bus.Conflict, "the servers have no encryption key for %s", user)
 	}
-	if err := k.pinKeys(memberKeys[i : i+1]); err != nil {
+	if err := k.checkAndPinKeys(memberKeys[i : i+1]); err != nil {
 		return 0, r.raiseAlertFor(err)
 	}
 

@@ -131,7 +131,7 @@ func (k *Keys) PublishEncryptionKey(ctx context.Context) (bus.EncryptionKey, err
 	}
 
 	// If the servers have a key, check that it really is ours. A user's keys are numbered (N), and each private key is
-	// derived from the identity and that number. pinKeys then records the key in the local trust store.
+	// derived from the identity and that number. checkAndPinKeys then records the key in the local trust store.
 	if published := me.EncryptionKey; published != nil {
 		private, err := k.privateKey(published.N)
 		if err != nil {
@@ -142,7 +142,7 @@ func (k *Keys) PublishEncryptionKey(ctx context.Context) (bus.EncryptionKey, err
 			k.raiseAlert("" /* no room */, k.cfg.Identity.Key(), err)
 			return bus.EncryptionKey{}, err
 		}
-		return *published, k.pinKeys([]bus.MemberKey{{SignPub: k.cfg.Identity.Key(), EncryptionKey: published}})
+		return *published, k.checkAndPinKeys([]bus.MemberKey{{SignPub: k.cfg.Identity.Key(), EncryptionKey: published}})
 	}
 
 	// The servers have no key. Publish the highest-numbered one that the local trust store knows of, or else key 1.
@@ -177,12 +177,12 @@ func (k *Keys) publishKey(ctx context.Context, n uint64) (bus.EncryptionKey, err
 	if _, err := k.cfg.API.SetEncryptionKey(ctx, signedKey); err != nil {
 		return bus.EncryptionKey{}, err
 	}
-	return signedKey, k.pinKeys([]bus.MemberKey{{SignPub: k.cfg.Identity.Key(), EncryptionKey: &signedKey}})
+	return signedKey, k.checkAndPinKeys([]bus.MemberKey{{SignPub: k.cfg.Identity.Key(), EncryptionKey: &signedKey}})
 }
 
-// pinKeys checks the members' encryption keys against those in the trust store, and saves them there. It returns an
+// checkAndPinKeys checks the members' encryption keys against those in the trust store, and saves them there. It returns an
 // error if a key is not signed by its user or conflicts with a stored key.
-func (k *Keys) pinKeys(members []bus.MemberKey) error {
+func (k *Keys) checkAndPinKeys(members []bus.MemberKey) error {
 	return k.cfg.Trust.Update(func(t *Trust) error {
 		for _, m := range members {
 			if err := t.pinEncryptionKey(m.SignPub, m.EncryptionKey, k.nowInSeconds()); err != nil {

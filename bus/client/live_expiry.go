@@ -68,7 +68,7 @@ func (r *Room) CheckRequest(ctx context.Context, m Message) error {
 
 	// The request has expired if the sender's deadline has passed, or if it is older than any request may be.
 	isPastDeadline := !m.expiry.at.IsZero() && r.conn.cfg.API.hasPassed(ctx, m.expiry.at)
-	if isPastDeadline || elapsedSince(m.expiry.notBefore) > maxRequestTimeout {
+	if isPastDeadline || elapsedIncludingSuspend(m.expiry.notBefore) > maxRequestTimeout {
 		return bus.E(bus.Unavailable, "the request %s in room %s has expired, and is not run", m.Topic, r.id)
 	}
 	return nil

@@ -173,7 +173,7 @@ func (r *liveRequest) sendUntilDelivered(ctx context.Context) (Message, error) {
 
 		// A denial may be temporary, if the user has only just been allowed to write.
 		if errors.Is(err, errDenied) {
-			if err := c.explainDenial(ctx, r.room.id, started); err != nil {
+			if err := c.permanentDenialError(ctx, r.room.id, started); err != nil {
 				return Message{}, err
 			}
 			canRetry = true
@@ -276,10 +276,10 @@ func (c *Conn) publishLive(ctx context.Context, m *nats.Msg) (denied <-chan stru
 	return denied, err
 }
 
-// explainDenial finds out why the server denied a live request in room, or a subscription to such requests. started is
+// permanentDenialError finds out why the server denied a live request in room, or a subscription to such requests. started is
 // when the caller first tried. It returns an error if the cluster does not support live requests or the user may not
 // write in the room, and nil if a retry may succeed.
-func (c *Conn) explainDenial(ctx context.Context, room bus.RoomID, started time.Time) error {
+func (c *Conn) permanentDenialError(ctx context.Context, room bus.RoomID, started time.Time) error {
 	// Only a cluster that supports live requests lets a connection subscribe to the probe subject.
 	isUnsupported, err := c.isSubscriptionDenied(ctx, serviceProbeSubject)
 	switch {

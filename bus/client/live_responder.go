@@ -97,10 +97,11 @@ func (r *Room) awaitResponderPermission(ctx context.Context, topic string) error
 			return err
 		}
 
-		// Test the permission by subscribing to a subject among the room's requests. After the room's prefix, a request
-		// subject has the sender and then the topic. "_probe" takes the sender's place, so no real request arrives
-		// there. A member who is restricted to some topics must name one of them.
+		// Test the permission by subscribing to a subject on which no real request arrives. A request's subject is
+		// PREFIX.SENDER.TOPIC, so use PREFIX._probe. (RequestSubscribe returns "PREFIX.>".)
 		probeSubject := strings.TrimSuffix(bus.RequestSubscribe(r.id), ">") + "_probe"
+
+		// A member who is restricted to some topics may subscribe only to those, so add one: PREFIX._probe.TOPIC.
 		if filters := r.conn.topicPermissions(r.id).Readable(topic); len(filters) > 0 {
 			probeSubject += "." + filters[0]
 		}
@@ -108,8 +109,9 @@ func (r *Room) awaitResponderPermission(ctx context.Context, topic string) error
 			return err
 		}
 
-		// Give up if the denial is permanent. A nil error means that a retry may succeed.
-		if err := r.conn.explainDenial(ctx, r.id, started); err != nil {
+		// The subscription was denied. Give up if the cluster has no live requests, or if the user really isn't a
+		// writer. A new permission is given a grace period, counted from started.
+		if err := r.conn.permanentDenialError(ctx, r.id, started); err != nil {
 			return err
 		}
 		if !sleep(ctx, retry.next()) {

@@ -72,19 +72,19 @@ type resender struct {
 	cancel     context.CancelFunc // nil before the first copy
 }
 
-// step makes one attempt to recover a message whose acknowledgement is overdue. It pings the server if the message may
-// not have reached it, and sends copies if the message seems lost. The room stores only one of the copies. step is
-// called every overdueInterval until the publish attempt ends.
+// step is called every overdueInterval while the acknowledgement of a published message is overdue. It checks that the
+// NATS server is alive, and sends copies of the message if that seems lost. The room stores only one of the copies.
 func (r *resender) step(ctx context.Context) {
 	room := r.room
 	c := r.room.conn
-	step := r.steps
+	stepIndex := r.steps
 	r.steps++
 	isLarge := len(r.message.Data) > line.MaxPayload // it may simply be slow to send
 
-	// Start opening a publish stream (a direct connection) to the node that leads the room, if there isn't one.
+	// Get the publish stream, a direct connection to the node that leads the room. If there is none, this returns nil
+	// and starts opening one for a later step.
 	leader, _ := room.leader.Load().(string)
-	stream := c.streams.streamToNow(leader)
+	directStream := c.streams.streamToOrStartOpening(leader)
 	if !c.publishMu.TryRLock() { // the Conn is switching to a new NATS connection
 		return
 	}
@@ -99,27 +99,30 @@ func (r *resender) step(ctx context.Context) {
 	}
 
 	// Send no copies in the first step, or after the last planned one.
-	if step == 0 || step >= len(natsCopiesPerStep) || !r.seemsLost() {
+	if stepIndex == 0 || stepIndex >= len(natsCopiesPerStep) || !r.seemsLost() {
 		return
 	}
 
 	// One copy is enough on the publish stream, which leads to a known node.
-	if stream != nil {
-		if copyAck := stream.send(room.id, r.message); copyAck != nil {
+	if directStream != nil {
+		if copyAck := directStream.send(room.id, r.message); copyAck != nil {
 			r.awaitCopyAck(ctx, copyAck)
 			return
 		}
 	}
 
-	// Over NATS, any copy may go to a frozen node, so send several. The number per step differs between rooms that were
-	// created durable and rooms that were made durable later.
-	copies := natsCopiesPerStepIfMadeDurable[step]
+	// Otherwise use NATS. There any copy may go to a frozen node, so send several, as many as a table gives for this
+	// step. In a room that was converted to durable, the copies start later, because subscribers from before the
+	// conversion receive every one.
+	copies := natsCopiesPerStepIfMadeDurable[stepIndex]
 	if room.alwaysDurable {
-		copies = natsCopiesPerStep[step]
+		copies = natsCopiesPerStep[stepIndex]
 	}
 	if isLarge {
 		copies = min(copies, 1)
 	}
+
+	// Send none at all if the server hasn't proved usable.
 	for ; isServerUsable && copies > 0; copies-- {
 		r.awaitCopyAck(ctx, c.sendForAck(r.message))
 	}

@@ -60,7 +60,7 @@ type PublishFuture struct {
 	hasCallerID bool   // the caller has chosen the ID
 	duplicate   bool   // the room had already stored the message
 	number      uint64 // the message's number in the sender's order (see orderHeader); only in a durable room
-	exclusive   bool   // no other message may be in flight; see acquireWindow
+	sendsAlone  bool   // no other message may be in flight; see acquireWindow
 	done        chan struct{}
 	seq         uint64
 	err         error
@@ -205,21 +205,22 @@ func (r *Room) PublishAsync(ctx context.Context, o OutgoingMessage) *PublishFutu
 	r.isEncrypting = true
 	r.mu.Unlock()
 	if !wasEncrypting {
-		r.conn.startOrRun(r.encryptQueued)
+		r.conn.runInBackground(r.encryptQueued)
 	}
 	return future
 }
 
-// acquireWindow waits for a slot in the send window, which limits the messages in flight. It returns an error if ctx is
-// canceled first.
+// acquireWindow waits until the message may be sent. The send window, a channel with one slot for each message in
+// flight, limits their number. It returns an error if ctx is canceled first.
 //
-// A message that is conditional or may be a duplicate takes all slots, so that it is sent alone. The room may decline
-// to store such a message, which leaves a gap in this sender's numbering. A later message already in flight would mark
-// that number as missing, and subscribers would delay the later message for reorderTimeout.
+// A message that the room may decline to store, because it is conditional or may be a duplicate, takes all slots and so
+// is sent alone. The reason is that subscribers restore each sender's order by message numbers. If 6 were sent while 5
+// is in flight, it would tell them to expect 5. Should 5 then be declined, they would hold 6 back for reorderTimeout.
 func (r *Room) acquireWindow(ctx context.Context, future *PublishFuture) error {
+	// An ID that the application chose may be a duplicate, unless its recent IDs were all new.
 	mayBeDuplicate := future.hasCallerID && r.durable && !r.expectsFreshIDs.Load()
-	future.exclusive = future.conditional || mayBeDuplicate
-	if future.exclusive {
+	future.sendsAlone = future.conditional || mayBeDuplicate
+	if future.sendsAlone {
 		select {
 		case r.exclusiveLock <- struct{}{}: // two messages with half of the slots each would deadlock
 			defer func() { <-r.exclusiveLock }()
@@ -228,9 +229,12 @@ func (r *Room) acquireWindow(ctx context.Context, future *PublishFuture) error {
 		}
 	}
 
-	for acquired := range future.windowSlots() {
+	// Take the slots one by one. acquired counts those taken so far.
+	for acquired := range future.slotsNeeded() {
+		// Try without blocking first, which is much cheaper. This fast path doesn't watch ctx, so skip it once ctx is
+		// canceled.
 		if ctx.Err() == nil {
-			select { // try without blocking first, which is much cheaper
+			select {
 			case r.window <- struct{}{}:
 				continue
 			default:
@@ -246,9 +250,9 @@ func (r *Room) acquireWindow(ctx context.Context, future *PublishFuture) error {
 	return nil
 }
 
-// windowSlots returns how many slots of the send window the message needs.
-func (f *PublishFuture) windowSlots() int {
-	if f.exclusive {
+// slotsNeeded returns how many slots of the send window the message needs.
+func (f *PublishFuture) slotsNeeded() int {
+	if f.sendsAlone {
 		return cap(f.room.window)
 	}
 	return 1
@@ -328,12 +332,13 @@ func (r *Room) encryptQueued() {
 // finishUnsent releases the send window slots of future and completes it with err. It is for messages that have not been
 // given a number in the sender's order.
 func (r *Room) finishUnsent(future *PublishFuture, err error) {
-	r.releaseWindow(future.windowSlots())
+	r.releaseWindow(future.slotsNeeded())
 	future.complete(0, err)
 }
 
-// encryptAndSend encrypts a batch of messages and starts to send them. It returns the messages that the caller must
-// retry. closeCtx is canceled shortly after the Conn is closed.
+// encryptAndSend encrypts a batch of messages and starts to send them. Each message ends up in one of three ways: it is
+// sent, its future fails, or it is returned for the caller to retry. closeCtx is canceled shortly after the Conn is
+// closed.
 func (r *Room) encryptAndSend(closeCtx context.Context, messages []unencryptedMessage) (toRetry []unencryptedMessage) {
 	// Fail the messages whose context has been canceled.
 	messages = slices.DeleteFunc(messages, func(u unencryptedMessage) bool {
@@ -347,7 +352,8 @@ func (r *Room) encryptAndSend(closeCtx context.Context, messages []unencryptedMe
 		return nil
 	}
 
-	// Encrypt the batch, using the first message's context.
+	// Encrypt the batch in one call, which may have to fetch the room's key. The call is canceled with the first
+	// message's context, or with closeCtx.
 	plaintexts := make([]seal.Plaintext, len(messages))
 	for i, u := range messages {
 		plaintexts[i] = u.plaintext
@@ -356,26 +362,33 @@ func (r *Room) encryptAndSend(closeCtx context.Context, messages []unencryptedMe
 	ctx, cancel := context.WithCancel(firstCtx)
 	defer cancel()
 	defer context.AfterFunc(closeCtx, cancel)()
-	ciphertexts, err := r.keys.encrypt(ctx, plaintexts...)
+	ciphertexts, encryptErr := r.keys.encrypt(ctx, plaintexts...)
 
+	// Two kinds of failure deserve a retry. After any other, the whole batch fails in the loop below.
 	switch {
-	case err != nil && firstCtx.Err() != nil: // only the first message has run out of time, so fail it and retry the others
+	// The first message's context has ended the call. That isn't the others' fault, so leave only the first to fail.
+	case encryptErr != nil && firstCtx.Err() != nil:
 		toRetry = messages[1:]
 		messages = messages[:1]
-	case bus.CodeOf(err) == bus.Unavailable && closeCtx.Err() == nil: // the room's key isn't available yet, so retry all
-		keyErr := err // taking the address of err itself would cost an allocation in each call
+	// The room's key isn't available yet. Retry all, and note the error in case they time out.
+	case bus.CodeOf(encryptErr) == bus.Unavailable && closeCtx.Err() == nil:
+		keyErr := encryptErr // taking the address of err itself would cost an allocation in each call
 		for _, u := range messages {
 			u.future.lastErr.Store(&keyErr)
 		}
 		return messages
 	}
 
+	// Fail or send the messages that are left.
 	for i, u := range messages {
-		if err != nil {
-			r.finishUnsent(u.future, err)
+		if encryptErr != nil {
+			r.finishUnsent(u.future, encryptErr)
 			continue
 		}
-		if ctxErr := u.ctx.Err(); ctxErr != nil && !r.durable { // the messages before this one may have waited for a connection
+
+		// The context may have ended while earlier messages waited for a connection. In a durable room, send the
+		// message anyway: encryption has given it a number, which readers would otherwise report as missing.
+		if ctxErr := u.ctx.Err(); ctxErr != nil && !r.durable {
 			r.finishUnsent(u.future, bus.E(bus.Unavailable, "not sent: %w", ctxErr))
 			continue
 		}
@@ -388,14 +401,17 @@ func (r *Room) encryptAndSend(closeCtx context.Context, messages []unencryptedMe
 
 // startSend makes the first attempt to send m, and completes future in the background, retrying if necessary. future
 // must already hold its slot in the send window.
+//
+// It takes two locks. A read lock on the Conn's publishMu keeps it from switching NATS connections during the send.
+// r.mu guards the room's numbering, and is released separately in each of the three outcomes below.
 func (r *Room) startSend(ctx context.Context, m *nats.Msg, future *PublishFuture) {
 	if !r.durable {
 		r.sendNonDurable(ctx, m, future)
 		return
 	}
 
-	// Wait while the Conn switches NATS connections. Don't give up on an encrypted message: it has used up a number in
-	// the sender's encrypted sequence, so readers would report it as missing.
+	// Read-lock publishMu, which waits while the Conn is switching. Don't give up on an encrypted message: it has used
+	// up a number in the sender's encrypted sequence, so readers would report it as missing.
 	lockCtx := ctx
 	if r.encrypted {
 		lockCtx = context.WithoutCancel(ctx)
@@ -404,8 +420,8 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, future *PublishFuture
 		r.finishUnsent(future, bus.E(bus.Unavailable, "not sent: %w", err))
 		return
 	}
-	// Number the message, so that subscribers can restore the sender's order. The lock covers the first attempt too, so
-	// that messages are sent in the order of their numbers.
+	// Number the message, so that subscribers can restore the sender's order. Send it under the same lock, so that
+	// messages go out in the order of their numbers.
 	r.mu.Lock()
 	r.lastNumber++
 	number := r.lastNumber
@@ -413,32 +429,35 @@ func (r *Room) startSend(ctx context.Context, m *nats.Msg, future *PublishFuture
 	r.unacked[number] = struct{}{}
 	m.Header.Set(bus.OrderHeader, orderHeader{r.session, number, r.lowestUnacked()}.encode())
 	ack := r.sendFirstAttempt(m)
-	r.conn.publishMu.RUnlock()
+	r.conn.publishMu.RUnlock() // taken by lockForPublish
 
-	if errors.Is(ack.err, nats.ErrMaxPayload) { // the message is too large and was not sent, so the next one gets its number
+	// Outcome 1: the message is too large, and wasn't sent. Take its number back.
+	if errors.Is(ack.err, nats.ErrMaxPayload) {
 		delete(r.unacked, number)
 		r.lastNumber--
 		r.mu.Unlock()
-		_, err := r.retryUntilStored(ctx, m, ack, future) // returns the error at once
+		_, err := r.retryUntilStored(ctx, m, ack, future) // doesn't retry this error, but only converts it for the caller
 		r.finishUnsent(future, err)
 		return
 	}
 
-	// Wait for the ack. Messages on a publish stream (a direct connection to a node) share one goroutine for that. A
-	// message sent over NATS gets its own.
-	attempt := firstAttempt{ctx, m, ack, future}
+	// Outcome 2: it went over a "publish stream", a direct connection to a node that bypasses NATS. One goroutine
+	// collects the acks of all such messages, so queue it, and start that goroutine if needed.
+	pending := firstAttempt{ctx, m, ack, future}
 	if ack.stream != nil {
-		r.sentOnStream = append(r.sentOnStream, attempt)
+		r.sentOnStream = append(r.sentOnStream, pending)
 		wasCollecting := r.isCollectingAcks
 		r.isCollectingAcks = true
 		r.mu.Unlock()
 		if !wasCollecting {
-			r.conn.startOrRun(r.collectAcks)
+			r.conn.runInBackground(r.collectAcks)
 		}
 		return
 	}
+
+	// Outcome 3: it went over NATS, and gets a goroutine of its own to wait for the ack.
 	r.mu.Unlock()
-	if !r.conn.startWorker(func() { r.awaitAndComplete(attempt) }) {
+	if !r.conn.startWorker(func() { r.awaitAndComplete(pending) }) {
 		ack.release()
 		r.finishSent(future, 0, bus.E(bus.Unavailable, "the connection is closed"))
 	}
@@ -450,25 +469,32 @@ func (r *Room) awaitAndComplete(attempt firstAttempt) {
 	r.finishSent(attempt.future, seq, err)
 }
 
-// finishSent completes future, a message that has a number in the sender's order, with the given result. It frees the
-// send window's slots up to the oldest message that is still in flight.
+// finishSent completes future, a message that was sent, with the given result, and frees slots in the send window.
+//
+// Slots are freed in the order of the messages' numbers. If 5, 6 and 7 are in flight and 6 finishes first, nothing is
+// freed. When 5 finishes, the slots of 5 and 6 are.
 func (r *Room) finishSent(future *PublishFuture, seq uint64, err error) {
 	r.mu.Lock()
 	delete(r.unacked, future.number)
 	oldestInFlight := r.lowestUnacked()
-	newlyFinished := int(oldestInFlight - r.releasedBelow)
+	messagesToRelease := int(oldestInFlight - r.releasedBelow)
 	r.releasedBelow = oldestInFlight
 
-	// A message whose ID may be a duplicate must be sent alone, so predict from this result whether the caller's next
-	// ID will be new. One duplicate or error is enough to expect more. Only a message that was sent alone (exclusive)
-	// restores the expectation of new IDs.
-	expectsDuplicate := future.duplicate || err != nil // after an error, the caller may send the message again
-	if future.hasCallerID && (future.exclusive || expectsDuplicate) {
+	// Update the guess of whether the application's next message ID will be new. If it may be a duplicate, that message
+	// has to be sent alone, which is slower.
+	//
+	//   - After a duplicate, or an error that may make the application send again, expect a duplicate.
+	//   - After a message that was sent alone and turned out to be new, expect new IDs.
+	//   - After any other message, leave the guess as it is.
+	expectsDuplicate := future.duplicate || err != nil
+	if future.hasCallerID && (future.sendsAlone || expectsDuplicate) {
 		r.expectsFreshIDs.Store(!expectsDuplicate)
 	}
 	r.mu.Unlock()
 
-	r.releaseWindow(newlyFinished * future.windowSlots()) // a message that was sent alone holds all slots, and newlyFinished is then 1
+	// An ordinary message has one slot, and a message that was sent alone has all of them. The two kinds are never in
+	// flight together, so all the messages to release have as many slots as this one.
+	r.releaseWindow(messagesToRelease * future.slotsNeeded())
 	future.complete(seq, err)
 }
 

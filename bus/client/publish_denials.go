@@ -89,7 +89,7 @@ func (d *publishDenials) recordError(err error) {
 		d.subjects[subject] = true
 	}
 
-	d.setLast(err) // wakes waitForReports
+	d.setLast(err) // wakes awaitDeniedSubjects
 }
 
 // setLast records err as the most recent permission violation, and wakes the goroutines that wait for a change. The
@@ -110,24 +110,27 @@ func (d *publishDenials) reset() {
 	d.setLast(nil)
 }
 
-// waitForReports returns the subjects on which nc may not publish, or nil if there are none. The caller must hold d.mu
-// to read the map. nats.go passes permission errors to its error handler asynchronously, so waitForReports first waits
-// until the handler has recorded those that nc has received.
+// awaitDeniedSubjects returns the subjects on which the server has denied nc permission to publish, or nil if there are
+// none. nats.go passes such denials to an error handler in another goroutine, which adds them to d. So the function
+// first waits for that handler to catch up.
 //
-// d forgets its subjects when it has too many, and counts that in d.overflows. overflowsBefore is that count from
-// before the caller's messages were sent. If it has changed, the error is errDenialsForgotten. With any error, the
-// subjects may be incomplete.
-func (d *publishDenials) waitForReports(ctx context.Context, nc *nats.Conn, overflowsBefore uint64) (map[string]bool, error) {
+// Call it without holding d.mu, but lock d.mu to read the returned map, which the handler keeps writing to.
+//
+// The set has a size limit. When it is full, d starts a new one and increments d.overflows. overflowsBefore is that
+// counter from before the caller's messages were sent. If it has changed, their denials may be gone, and the error is
+// errDenialsForgotten. With any error, the subjects may be incomplete.
+func (d *publishDenials) awaitDeniedSubjects(ctx context.Context, nc *nats.Conn, overflowsBefore uint64) (map[string]bool, error) {
 	for {
-		latestReceived := nc.LastError()
+		lastOnConn := nc.LastError()
 		d.mu.Lock()
 		subjects := d.subjects
-		latestRecorded := d.last
-		changed := d.changed
+		lastSeenByHandler := d.last
+		handlerRan := d.changed
 		d.mu.Unlock()
 
-		// Nothing is outstanding if nc's last error is not a permission error, or has already been recorded.
-		if !errors.Is(latestReceived, nats.ErrPermissionViolation) || errors.Is(latestRecorded, latestReceived) {
+		// The handler has caught up if the connection's last error isn't a denial, or is the one that the handler saw
+		// last.
+		if !errors.Is(lastOnConn, nats.ErrPermissionViolation) || errors.Is(lastSeenByHandler, lastOnConn) {
 			if d.overflows.Load() != overflowsBefore {
 				return subjects, errDenialsForgotten
 			}
@@ -135,7 +138,7 @@ func (d *publishDenials) waitForReports(ctx context.Context, nc *nats.Conn, over
 		}
 
 		select {
-		case <-changed:
+		case <-handlerRan:
 		case <-ctx.Done():
 			return subjects, ctx.Err()
 		}

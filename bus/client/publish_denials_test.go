@@ -56,10 +56,10 @@ func TestDenialsAreBounded(t *testing.T) {
 	for n := range maxDeniedSubjects + 1 {
 		r.recordError(fmt.Errorf(`%w: Publish to "room.ops.U.%d"`, nats.ErrPermissionViolation, n))
 	}
-	if denied, err := r.waitForReports(t.Context(), new(nats.Conn), 0); len(denied) != 1 || !errors.Is(err, errDenialsForgotten) {
+	if denied, err := r.awaitDeniedSubjects(t.Context(), new(nats.Conn), 0); len(denied) != 1 || !errors.Is(err, errDenialsForgotten) {
 		t.Errorf("an earlier message: %d subjects, %v", len(denied), err)
 	}
-	if _, err := r.waitForReports(t.Context(), new(nats.Conn), r.overflows.Load()); err != nil {
+	if _, err := r.awaitDeniedSubjects(t.Context(), new(nats.Conn), r.overflows.Load()); err != nil {
 		t.Errorf("a later message: %v", err)
 	}
 }

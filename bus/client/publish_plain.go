@@ -13,30 +13,38 @@ import (
 	"unibus.internal/bus"
 )
 
-// checkWriteDenied decides whether to give up after a failed publish in room id. It returns a bus.Forbidden error if
-// the user may not write there. It returns nil if the user may write, or if that is not known yet. started is when the
-// publish began. denied is true if a server denied the message, and false if nobody responded.
-func (c *Conn) checkWriteDenied(id bus.RoomID, started time.Time, denied bool) error {
-	// Request the user's rooms from the API, for the benefit of the next call.
+// checkWriteDenied decides whether to give up after a failed attempt to publish in room id. It returns a bus.Forbidden
+// error to give up, and nil to retry. started is when the publish began. wasDenied is true if a server denied the
+// message, and false if nobody responded.
+//
+// Neither failure proves that the user may not write, because a connection keeps the permissions that it got at login.
+// So it consults the cached list of the user's rooms:
+//
+//   - If that was fetched since the publish began, it decides.
+//   - If it is older, retry. Only denials that go on for permissionGracePeriod are final.
+func (c *Conn) checkWriteDenied(id bus.RoomID, started time.Time, wasDenied bool) error {
+	// Start refreshing the cache in the background, so that it is fresh if the next attempt fails too.
 	notify(c.refreshRoomsSignal)
 	c.mu.Lock()
-	areRoomsFresh := c.roomsFetchedAt.After(started) // fetched since the publish began
-	mayPublish := slices.ContainsFunc(c.rooms, func(g bus.RoomGrant) bool { return g.Room == id && g.Role.MayPublish() })
+	isCacheFresh := c.roomsFetchedAt.After(started)
+	cacheSaysWriter := slices.ContainsFunc(c.rooms, func(g bus.RoomGrant) bool { return g.Room == id && g.Role.MayPublish() })
 	c.mu.Unlock()
 
 	switch {
-	case denied && c.Status() != Connected: // no verdict while not connected: a suspended user is denied everything
+	// A denial means nothing unless the Conn is properly connected. For example, a suspended user's connection is
+	// denied everything.
+	case wasDenied && c.Status() != Connected:
 		return nil
-	case areRoomsFresh && mayPublish:
-		// The user may write, yet was denied. So the connection has outdated permissions, and the hint to reconnect was
-		// lost.
-		if denied {
+	case isCacheFresh && cacheSaysWriter:
+		// The user may write, so a denial means that this connection's permissions are out of date. The services
+		// normally tell the client to reconnect, but that notice must have been lost.
+		if wasDenied {
 			notify(c.handoverSignal) // open a new connection
 		}
 		return nil
-	case !areRoomsFresh && !denied: // nobody responded, and the cached rooms may be outdated
+	case !isCacheFresh && !wasDenied:
 		return nil
-	case !areRoomsFresh && time.Since(started) < permissionGracePeriod: // allow time for a new permission to take effect
+	case !isCacheFresh && time.Since(started) < permissionGracePeriod: // allow time for a new permission to take effect
 		return nil
 	}
 	return bus.E(bus.Forbidden, "you may not write into room %s", id).
@@ -121,7 +129,7 @@ func (r receipt) wait(ctx context.Context, c *Conn, id bus.RoomID) confirmation 
 	}
 
 	// The server has processed the messages. Collect the subjects for which it reported a permission error.
-	denied, err := r.server.denials.waitForReports(ctx, r.server.nc, r.overflows)
+	denied, err := r.server.denials.awaitDeniedSubjects(ctx, r.server.nc, r.overflows)
 	if err != nil {
 		err = errNotReceived(id, err)
 	}

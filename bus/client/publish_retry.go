@@ -73,8 +73,9 @@ func (p *publishRetry) awaitAck(ctx context.Context, attempt *pendingAck) (bus.R
 	return ack, err
 }
 
-// handleRejection handles an ack that says why the message was not stored. It returns the publish's final error, or nil
-// if another attempt may succeed.
+// handleRejection handles a negative ack, in which a node says why it didn't store the message. It returns the
+// publish's final error, or nil if another attempt may succeed. p.maybeStored says that an earlier attempt went
+// unanswered, and so may have stored the message.
 func (p *publishRetry) handleRejection(ctx context.Context, ack bus.Recorded) error {
 	// Forbidden is final only after a grace period, in which the nodes may still learn of a new permission.
 	isForbidden := ack.Code == bus.Forbidden && time.Since(p.graceStartedAt) > permissionGracePeriod
@@ -82,29 +83,32 @@ func (p *publishRetry) handleRejection(ctx context.Context, ack bus.Recorded) er
 		return p.rejectionError(ack)
 	}
 
+	// Anything but a conflict is temporary.
 	if ack.Code != bus.Conflict {
 		p.recordFailure(ctx, bus.E(bus.Unavailable, "%s", ack.Detail))
 		return nil
 	}
 
-	// A conflict means that the room is full, or, for a conditional publish, that the topic has had another message
-	// since the one that the sender expected.
+	// A conflict has two possible causes. The first is that a conditional publish has failed, because the topic has had
+	// another message since the one that the sender expected.
 	if conditionErr := p.room.topicChangedError(ack, p.future.topic); p.future.conditional && conditionErr != nil {
-		// The room checks for a duplicate ID before it checks the condition, so no earlier attempt was stored. That is
-		// no longer certain once the room may have forgotten the ID.
+		// Could that other message be our own earlier attempt? Normally not, because the room would have recognized the
+		// ID and reported a duplicate. But it remembers IDs only for DuplicateWindow. After half of that, to be on the
+		// safe side, report that the outcome is unknown.
 		if p.maybeStored && time.Since(p.firstSentAt) > bus.DuplicateWindow/2 {
-			return p.future.errUnconfirmed(ctx.Err())
+			return p.future.errUnconfirmed(ctx.Err()) // ctx.Err() may be nil
 		}
 		return conditionErr
 	}
 
-	// Each node tracks the sender's share of the room separately, so another node may accept the message. Retry
-	// quickly, a limited number of times. After that, keep trying only if the message may already be stored.
+	// The second cause is that the room is full for this sender. Each node tracks the sender's share separately, so
+	// another node may accept the message. Retry quickly, a limited number of times. After that, keep trying only if
+	// the message may already be stored.
 	roomFullErr := p.rejectionError(ack)
 	roomFullErr.Err = ErrRoomFull
 	p.roomFullCount++
 	if p.roomFullCount < maxRoomFullRetries {
-		p.backoff.delay = minRetryDelay / 2 // reset the backoff
+		p.backoff.delay = minRetryDelay / 2 // keep the delay short, instead of letting it double
 	} else if !p.maybeStored {
 		return roomFullErr
 	}
@@ -161,21 +165,28 @@ func (p *publishRetry) pause(ctx context.Context, failed *pendingAck) {
 	}
 }
 
-// checkMayResend returns the publish's final error if it is time to give up: the user is revoked, ctx is canceled, the
-// Conn is closed, or the room has stayed full for too many attempts. Otherwise it returns nil.
+// checkMayResend is called before each retry of a publish. It returns nil to go on, or else the final error. It gives
+// up if the user is revoked, ctx is canceled or the Conn is closed. If ctx has a deadline, it also gives up once the
+// room has been full maxRoomFullRetries times.
 func (p *publishRetry) checkMayResend(ctx context.Context) error {
 	c := p.room.conn
 	if c.Status() == Revoked {
 		return errRevoked(c.key)
 	}
 
-	_, hasDeadline := ctx.Deadline() // without a deadline, retry until the outcome is known
-	isExhausted := hasDeadline && p.roomFullCount >= maxRoomFullRetries
-	if ctx.Err() == nil && c.openCtx.Err() == nil && !isExhausted {
+	// Retries on a full room get this far only if an earlier attempt may have stored the message, so giving up leaves
+	// the outcome unknown. A caller who has set no deadline is prepared to wait until it is known.
+	_, hasDeadline := ctx.Deadline()
+	givesUpOnFullRoom := hasDeadline && p.roomFullCount >= maxRoomFullRetries
+
+	// Go on while none of the three applies.
+	if ctx.Err() == nil &&
+		c.openCtx.Err() == nil && // the Conn is still open
+		!givesUpOnFullRoom {
 		return nil
 	}
 
-	// Report a full room only if the message is certainly not stored.
+	// Give up. Report a full room only if the message is certainly not stored.
 	if errors.Is(p.failure, ErrRoomFull) && !p.maybeStored {
 		return p.failure
 	}

@@ -116,9 +116,9 @@ func (s *streamPool) streamTo(node string) *publishStream {
 	return nil
 }
 
-// streamToNow is like streamTo, but starts to open a missing stream at once instead of waiting for a burst of messages.
+// streamToOrStartOpening is like streamTo, but starts to open a missing stream at once instead of waiting for a burst of messages.
 // It is used when an ack is overdue.
-func (s *streamPool) streamToNow(node string) *publishStream {
+func (s *streamPool) streamToOrStartOpening(node string) *publishStream {
 	s.mu.Lock()
 	s.lastSend = time.Now()
 	s.burstCount = max(s.burstCount, streamOpenThreshold)

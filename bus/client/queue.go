@@ -196,9 +196,11 @@ func (r *Room) UpdateQueue(ctx context.Context, cfg QueueConfig) (*Queue, error)
 	return q.configure(ctx, "update", info.Config, cfg)
 }
 
-// configure validates cfg, applies its non-zero fields to the consumer configuration, and sends the result to
-// JetStream. action is "create" or "update". It returns q on success.
+// configure creates or updates the JetStream consumer behind the queue, depending on whether action is "create" or
+// "update". It starts from consumer, and overrides the settings that are non-zero in cfg. It returns q on success.
 func (q *Queue) configure(ctx context.Context, action string, consumer jetstream.ConsumerConfig, cfg QueueConfig) (*Queue, error) {
+	// Reject values that are plainly out of range. 0 keeps a setting, and a MaxDeliver of -1 means no limit. The
+	// message states the full rules, but their lower bounds (2 deliveries, 1s) are enforced by the servers.
 	if cfg.MaxDeliver < -1 || cfg.AckWait < 0 || cfg.MaxAckPending < 0 || cfg.MaxAckPending > maxJobsInProgress {
 		return nil, bus.E(bus.Invalid, "a queue must have a delivery limit of at least 2, an ack wait of at least 1s, and at most 10,000 jobs in progress")
 	}
@@ -344,7 +346,8 @@ func (q *Queue) consumerInfo(ctx context.Context) (*jetstream.ConsumerInfo, erro
 	}
 }
 
-// Info returns the configuration and the backlog of the queue. Every member may call it.
+// Info returns the configuration and the backlog of the queue. Every member may call it. It reads them from JetStream,
+// and also asks the API if JetStream's counts are ambiguous.
 func (q *Queue) Info(ctx context.Context) (QueueInfo, error) {
 	consumer, err := q.consumerInfo(ctx)
 	if err != nil {
@@ -369,6 +372,7 @@ func (q *Queue) Info(ctx context.Context) (QueueInfo, error) {
 		info.Topics = append(info.Topics, strings.TrimPrefix(filter, q.filterPrefix()))
 	}
 
+	// Find the oldest waiting job, among the queue's topics.
 	if info.Waiting > 0 {
 		if info.OldestAt, err = q.firstJobTime(ctx, filters, consumer.Delivered.Stream+1); err != nil {
 			return QueueInfo{}, err
@@ -382,11 +386,15 @@ func (q *Queue) Info(ctx context.Context) (QueueInfo, error) {
 	request := map[string]any{
 		"subjects_filter": bus.StoreSubject(q.room.id, bus.SystemKey(), bus.DeadLetterTopics(q.name)), "offset": math.MaxInt32,
 	}
-	_, err = q.room.conn.callJetStream(ctx, "STREAM.INFO."+bus.RoomStream(q.room.id), request, &deadLetters)
+	_, err = q.room.conn.callJetStream(ctx, "STREAM.INFO."+bus.RoomStream(q.room.id), request, &deadLetters) // err is checked at the end
 	info.DeadLetters = deadLetters.Total
 
-	// JetStream's counts tell the whole story only in simple cases. Otherwise, ask the API. A client can't see the
-	// consumer's filter for retried jobs, so it finds no oldest job if only those are waiting.
+	// Ask the API in the cases that JetStream doesn't fully describe:
+	//
+	//   - Jobs are in progress. JetStream counts running jobs together with those that wait for a delayed retry.
+	//   - There are dead letters, or the queue is paused.
+	//   - Jobs are waiting, but the search above found none. They are then retried jobs, which are stored under a
+	//     subject that isn't among the filters shown to a client.
 	onlyRetriesAreWaiting := info.Waiting > 0 && info.OldestAt == nil
 	needsAPIStatus := info.InProgress > 0 || info.DeadLetters > 0 || consumer.Paused || onlyRetriesAreWaiting
 	if err == nil && needsAPIStatus {

@@ -100,9 +100,9 @@ func progressInterval(ackWait time.Duration) time.Duration {
 	return min(max(ackWait, minAckWait)/4, time.Second)
 }
 
-// elapsedSince is like time.Since, but includes any time for which the host was suspended, during which the monotonic
+// elapsedIncludingSuspend is like time.Since, but includes any time for which the host was suspended, during which the monotonic
 // clock stands still.
-func elapsedSince(t time.Time) time.Duration {
+func elapsedIncludingSuspend(t time.Time) time.Duration {
 	return max(time.Since(t), time.Since(t.Round(0)))
 }
 
@@ -125,7 +125,7 @@ func (c *claim) reportProgress(ctx context.Context) {
 
 // longestReportGap returns the longest time for which the servers may have had no progress report. The caller holds mu.
 func (c *claim) longestReportGap() time.Duration {
-	return max(c.maxReportGap, elapsedSince(c.confirmedAt))
+	return max(c.maxReportGap, elapsedIncludingSuspend(c.confirmedAt))
 }
 
 func (c *claim) newestDelivery() delivery {
@@ -168,9 +168,9 @@ func (c *claim) absorbRedelivery(d delivery) bool {
 	return true
 }
 
-// setResult records the job's result (Ack, Nak or Term) that is to be reported to the servers. It replaces an earlier
+// setResultIfOpen records the job's result (Ack, Nak or Term) that is to be reported to the servers. It replaces an earlier
 // result, unless that was an Ack. It returns false if the claim is closed, in which case nothing is reported.
-func (c *claim) setResult(r result) bool {
+func (c *claim) setResultIfOpen(r result) bool {
 	if r.kind == resultNak {
 		c.stopProgress() // a later progress report would replace the delay of the Nak
 	}
@@ -185,7 +185,7 @@ func (c *claim) setResult(r result) bool {
 	return !c.isClosed
 }
 
-func (c *claim) hasNak() bool {
+func (c *claim) resultIsNak() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.result.kind == resultNak
@@ -218,7 +218,7 @@ func (c *claim) isCertainlyOwned(ackWait time.Duration) bool {
 	// A Nak that was sent may have arrived even though it wasn't confirmed. The job is then redelivered after the Nak's
 	// delay.
 	wasNakSent := c.result.kind == resultNak && !c.resultSentAt.IsZero()
-	if wasNakSent && elapsedSince(c.resultSentAt) >= c.result.delay {
+	if wasNakSent && elapsedIncludingSuspend(c.resultSentAt) >= c.result.delay {
 		return false
 	}
 	return c.longestReportGap() < ackWait
@@ -277,12 +277,16 @@ func (c *claim) report(ctx context.Context) error {
 	}
 }
 
-// attemptReport makes one attempt to send the job's result to the servers. It doesn't send a Nak or Term if another
-// worker may have the job by now. canRetry reports that the attempt failed but a later one may succeed.
+// attemptReport makes one attempt to send a job's result (Ack, Nak or Term) to the servers. c, the claim, tracks this
+// worker's hold on the job, and is closed once there is nothing more to send. canRetry reports that the attempt failed
+// but a later one may succeed.
+//
+// If the worker has been out of contact, the job may have gone to another worker. An Ack is still sent then, because
+// the work is done. A Nak or Term is not, because it would disturb the other worker.
 func (c *claim) attemptReport(ctx context.Context) (canRetry bool, err error) {
 	c.mu.Lock()
 	jobResult := c.result
-	wasSent := !c.resultSentAt.IsZero()
+	isRetry := !c.resultSentAt.IsZero()
 	isClosed := c.isClosed
 	c.mu.Unlock()
 	if isClosed {
@@ -299,8 +303,8 @@ func (c *claim) attemptReport(ctx context.Context) (canRetry bool, err error) {
 		return true, errors.New("the connection is " + string(status))
 	}
 
-	// If the worker is stopping, wait for its pull request to end. Otherwise it could get the job back and use up
-	// another delivery.
+	// A Nak puts the job back into the queue. If the worker is stopping, first wait for its open pull request to end.
+	// Otherwise that request could receive the job again, and use up one of its deliveries for nothing.
 	if jobResult.kind == resultNak && c.worker.runCtx.Err() != nil {
 		select {
 		case <-c.worker.fetchEnded:
@@ -308,19 +312,20 @@ func (c *claim) attemptReport(ctx context.Context) (canRetry bool, err error) {
 		}
 	}
 
-	// Check that the job is still ours. An Ack is sent regardless, because the work is done, so it is checked only on a
-	// retry, to see whether the earlier attempt got through.
-	if jobResult.kind != resultAck || wasSent {
+	// Ask who has the job now. Only the first attempt at an Ack skips this. A repeated Ack asks just to learn whether
+	// the earlier one got through.
+	if jobResult.kind != resultAck || isRetry {
 		owned, err := c.checkOwnership(ctx)
 		switch {
-		case owned == ownershipJobFinished && wasSent: // an earlier attempt got through
+		case owned == ownershipJobFinished && isRetry: // an earlier attempt got through
 			c.close(true /* isReported */)
 			return false, nil
-		case jobResult.kind == resultAck, owned == ownershipHeld: // go on and send the result
-		case owned == ownershipUnknown:
+		// An Ack is always sent, and a Nak or Term is if the job is still ours. Both go on below.
+		case jobResult.kind == resultAck, owned == ownershipHeld:
+		case owned == ownershipUnknown: // the servers couldn't be asked
 			return c.classifyFailure(ctx, err)
-		default:
-			return false, c.rejectLateResult(jobResult, owned)
+		default: // the job has gone to another worker, or is finished
+			return false, c.lateResultError(jobResult, owned)
 		}
 	}
 
@@ -355,33 +360,36 @@ func (c *claim) classifyFailure(ctx context.Context, failure error) (canRetry bo
 	return true, failure
 }
 
-// rejectLateResult returns the error for a Nak or Term that comes too late, because another worker may have the job. A
+// lateResultError returns the error for a Nak or Term that comes too late, because another worker may have the job. A
 // Term is kept while the job is unfinished, and reported if the job is redelivered to this worker.
-func (c *claim) rejectLateResult(r result, owned ownership) error {
+func (c *claim) lateResultError(r result, owned ownership) error {
 	if r.kind == resultNak || owned == ownershipJobFinished {
 		c.close(false /* isReported */)
 	}
 	return bus.E(bus.Conflict, "the worker has lost contact for too long during job %d: %w", c.job.Seq, errLateResult)
 }
 
-// reportPendingResult runs after the handler has returned, and keeps trying to report the job's result if that hasn't
-// succeeded yet. It returns an error if it has to give up.
+// reportPendingResult runs after the handler has returned, and keeps trying to send the job's result (Ack, Nak or Term)
+// to the servers. It returns nil once the result is sent or no longer matters, and an error if it has to give up.
+//
+// It waits between attempts in one of two ways. After an ordinary failure, it backs off. If the result is late, meaning
+// that the job may have gone to another worker, it stands by in case the job comes back.
 func (c *claim) reportPendingResult(ctx context.Context) error {
 	defer c.close(false /* isReported */)
 	for failures := 0; ; failures++ {
 		canRetry, err := c.attemptReport(ctx)
 		wait := backoffAfter(failures)
-		var workerStopped <-chan struct{}
+		var stopWaiting <-chan struct{} // nil, and so never ready, unless the result is late
 
-		// Another worker may have the job. If the claim is still open, keep the result in case the job comes back to
-		// this worker, and check occasionally whether it has been finished.
+		// Switch to standing by. A late Nak, or a job that has been finished, has closed the claim, and the function
+		// returns nil just below. A late Term stays open.
 		if errors.Is(err, errLateResult) {
 			c.mu.Lock()
 			canRetry = !c.isClosed
 			c.mu.Unlock()
-			wait = lateCheckInterval
-			workerStopped = c.worker.fetchEnded // once the worker stops pulling, the job cannot come back to it
-			err = nil                           // not a failure: the job belongs to another worker, or will be redelivered
+			wait = lateCheckInterval          // check occasionally whether the job has been finished
+			stopWaiting = c.worker.fetchEnded // once the worker stops pulling, the job cannot come back to it
+			err = nil                         // being late isn't a failure
 		}
 		if !canRetry {
 			return err
@@ -389,9 +397,9 @@ func (c *claim) reportPendingResult(ctx context.Context) error {
 
 		select {
 		case <-time.After(wait):
-		case <-c.redelivered:
+		case <-c.redelivered: // the job has come back, so the result can be sent
 		case <-c.worker.queue.room.conn.state().changed: // the connection's state has changed
-		case <-workerStopped:
+		case <-stopWaiting:
 			return nil
 		case <-ctx.Done():
 			return err

@@ -169,20 +169,26 @@ func (j *Job) InProgress() error {
 	return nil
 }
 
-// finish reports the job's result to the servers and waits for their confirmation.
+// finish reports the job's result (Ack, Nak or Term) to the servers, and waits for their confirmation.
+//
+// A job from Queue.Consume has a claim, which makes sure that this worker still has the job, and keeps retrying the
+// report if necessary. The claim is open until it has reported a result or given up. A job from Queue.Next has no
+// claim.
 func (j *Job) finish(ctx context.Context, r result) error {
 	j.isFinished.Store(true)
 
-	// A job from Queue.Consume has a claim, which tracks this worker's hold on it. While the claim is open, setResult
-	// returns true, and the claim reports the result after checking that this worker still has the job.
-	if j.claim != nil && j.claim.setResult(r) {
+	// Normally, let the open claim do the reporting.
+	if j.claim != nil && j.claim.setResultIfOpen(r) {
 		return j.claim.report(ctx)
 	}
-	if j.claim != nil && r.kind == resultNak && j.claim.hasNak() { // the claim is closed; repeating its Nak would disturb the next delivery
+
+	// The claim is closed. If it had a Nak already, the job may be with another worker by now, whom a second Nak would
+	// disturb.
+	if j.claim != nil && r.kind == resultNak && j.claim.resultIsNak() {
 		return nil
 	}
 
-	// There is no open claim, so send the result directly. Any reply confirms it.
+	// In all other cases, send the result directly. Any reply confirms it.
 	acceptAnyReply := func(*nats.Msg) error { return nil }
 	_, _, err := j.queue.room.conn.requestUntilAnswered(ctx, j.delivery.ackSubject, []byte(r.body),
 		acceptAnyReply, j.queue.checkPermanentFailure)

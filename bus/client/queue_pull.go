@@ -53,11 +53,16 @@ type fetcher struct {
 
 	failures     int // consecutive failures
 	failingSince time.Time
-	stall        error // why no jobs arrive, as last passed to onStall
+	stallReason  error // why no jobs arrive, as last passed to onStall
 }
 
 // fetch makes one pull request for up to batch jobs, and calls deliver for each. After a temporary failure, it waits
-// before returning nil, so the caller can simply call it again. It returns an error only for a permanent failure.
+// and returns nil, so the caller can simply call it again. If jobs stop flowing (a stall), it tells the application
+// why.
+//
+// It returns an error only for a permanent failure. JetStream doesn't report those, so fetch asks after each problem:
+// checkExists finds out whether the queue has been deleted, and checkPermanentFailure also whether the user has lost
+// access.
 func (f *fetcher) fetch(ctx context.Context, batch int, deliver func(*Job)) error {
 	q := f.queue
 	if err := q.checkMayWork(ctx); err != nil {
@@ -83,10 +88,10 @@ func (f *fetcher) fetch(ctx context.Context, batch int, deliver func(*Job)) erro
 	if f.checkReady != nil {
 		if err := f.checkReady(ctx); err != nil {
 			if ctx.Err() == nil {
-				f.setStall(err)
+				f.reportStall(err)
 			}
 			f.backOff(ctx, began, state.changed)
-			return q.checkExists(ctx)
+			return q.checkExists(ctx) // no pull is made that would notice a deleted queue
 		}
 	}
 
@@ -101,18 +106,21 @@ func (f *fetcher) fetch(ctx context.Context, batch int, deliver func(*Job)) erro
 	case err == nil:
 		f.recordSuccess()
 		return nil
-	case errors.Is(err, errPullInterrupted):
+	case errors.Is(err, errPullInterrupted): // the connection changed, so try again soon
 		sleep(ctx, minRetryDelay)
 		return q.checkPermanentFailure(ctx)
 	}
 
 	// The request has failed. Report that if it keeps happening, back off, and check whether the cause is permanent.
 	if f.failures > 0 && time.Since(f.failingSince) >= stallAfter {
-		f.setStall(bus.E(bus.Unavailable, "queue %s isn't delivering jobs: %w", q.name, err))
+		f.reportStall(bus.E(bus.Unavailable, "queue %s isn't delivering jobs: %w", q.name, err))
 	}
 	f.backOff(ctx, began, state.changed)
+
+	// The server has rejected the request's size or duration, so access isn't the problem. checkExists also reloads the
+	// queue's limits for the next request.
 	if errors.As(err, new(pullLimitError)) {
-		return q.checkExists(ctx) // this also reads the queue's new limits
+		return q.checkExists(ctx)
 	}
 	return q.checkPermanentFailure(ctx)
 }
@@ -136,91 +144,98 @@ func (f *fetcher) backOff(ctx context.Context, began time.Time, statusChanged <-
 // recordSuccess resets the backoff, and reports the end of a stall.
 func (f *fetcher) recordSuccess() {
 	f.failures = 0
-	if f.stall != nil {
-		f.setStall(nil)
+	if f.stallReason != nil {
+		f.reportStall(nil)
 	}
 }
 
-// setStall records why no jobs arrive, or nil if they do again. It calls onStall if the reason has changed.
-func (f *fetcher) setStall(why error) {
-	isNew := fmt.Sprint(why) != fmt.Sprint(f.stall)
-	f.stall = why
+// reportStall records why no jobs arrive, or nil if they do again. It calls onStall if the reason has changed.
+func (f *fetcher) reportStall(why error) {
+	isNew := fmt.Sprint(why) != fmt.Sprint(f.stallReason)
+	f.stallReason = why
 	if isNew && f.onStall != nil {
 		f.onStall(why)
 	}
 }
 
-// pull sends one JetStream pull request for up to batch jobs, and calls deliver for each. It returns nil if the request
-// ended normally, by filling the batch or expiring. It gives up if statusChanged is closed.
-func (q *Queue) pull(ctx context.Context, statusChanged <-chan struct{}, batch int, deliver func(*Job)) error {
+// pull sends one JetStream pull request for up to jobsWanted jobs, and calls deliver for each. The result says why the
+// request ended:
+//
+//   - nil: all the jobs arrived, or the request expired normally.
+//   - errPullInterrupted: the connection is unusable, or its status changed (statusChanged was closed).
+//   - errPullUnanswered: the server gave no final answer. That includes a request that couldn't be sent, and a canceled
+//     ctx.
+//   - Any other error: the server rejected the request.
+func (q *Queue) pull(ctx context.Context, statusChanged <-chan struct{}, jobsWanted int, deliver func(*Job)) error {
 	settings := q.cachedSettings()
 
 	// Stay within the queue's limits, where 0 means none.
-	batch = min(batch, cmp.Or(settings.maxBatch, batch))
+	jobsWanted = min(jobsWanted, cmp.Or(settings.maxBatch, jobsWanted))
 	expiry := min(pullExpiry, cmp.Or(settings.maxExpiry, pullExpiry))
 
 	// Each request has its own subscription, so that the server drops an abandoned request instead of wasting a
 	// delivery on it.
 	nc := q.room.conn.liveConn().nc
-	arrived := make(chan *nats.Msg, batch+1) // room for the jobs and a status message
+	arrived := make(chan *nats.Msg, jobsWanted+1) // room for the jobs and a status message
 	sub, err := nc.ChanSubscribe(nc.NewInbox(), arrived)
 	if err != nil {
 		return errPullInterrupted
 	}
 
-	// receive handles one reply, which is either a job or the status that ends the request. batch counts the jobs still
-	// wanted.
+	// receive handles one reply. A job is delivered and counts down jobsWanted. Anything else is the server's final
+	// status, and sets endReason.
 	began := time.Now()
-	outcome := errPullUnanswered // unless a status message or an interruption says otherwise
+	endReason := errPullUnanswered // the default, if nothing sets another
 	receive := func(m *nats.Msg) (wantsMore bool) {
 		// notBefore is the earliest time at which the server can have sent the job, and so have started its ack timer.
 		notBefore := time.Now()
-		if elapsedSince(began) > expiry+pullGrace { // this process was paused, so the job may have been sent much earlier
+		if elapsedIncludingSuspend(began) > expiry+pullGrace { // this process was paused, so the job may have been sent much earlier
 			notBefore = began
 		}
 
 		job := q.newJob(m, notBefore)
 		if job == nil {
-			outcome = parsePullStatus(m.Header)
+			endReason = parsePullStatus(m.Header)
 			return false
 		}
 		deliver(job)
-		batch--
-		return batch > 0
+		jobsWanted--
+		return jobsWanted > 0
 	}
 
-	request := fmt.Appendf(nil, `{"batch":%d,"expires":%d}`, batch, expiry)
-	isOpen := nc.PublishRequest(bus.JetStreamPrefix(q.room.conn.key)+".CONSUMER.MSG.NEXT."+q.subject(),
+	// Send the request, and handle replies until it ends.
+	request := fmt.Appendf(nil, `{"batch":%d,"expires":%d}`, jobsWanted, expiry)
+	keepWaiting := nc.PublishRequest(bus.JetStreamPrefix(q.room.conn.key)+".CONSUMER.MSG.NEXT."+q.subject(),
 		sub.Subject, request) == nil
 	lostTimer := time.After(expiry + pullGrace) // fires if neither the jobs nor a status arrive
-	for isOpen {
+	for keepWaiting {
 		select {
 		case m := <-arrived:
-			isOpen = receive(m)
+			keepWaiting = receive(m)
 		case <-statusChanged:
-			outcome = errPullInterrupted
-			isOpen = false
+			endReason = errPullInterrupted
+			keepWaiting = false
 		case <-lostTimer:
-			isOpen = false
+			keepWaiting = false
 		case <-ctx.Done():
-			drainPull(ctx, nc, sub)
-			isOpen = false
+			drainPull(ctx, nc, sub) // withdraws the request, and waits for jobs that are on their way
+			keepWaiting = false
 		}
 	}
 
 	// Handle any jobs that have already arrived.
 	_ = sub.Unsubscribe() // fails only if the connection is closed or the subscription is drained
-	for batch > 0 && len(arrived) > 0 {
+	for jobsWanted > 0 && len(arrived) > 0 {
 		receive(<-arrived)
 	}
 
-	if batch == 0 {
+	if jobsWanted == 0 {
 		return nil
 	}
-	if outcome == nil { // the request expired; don't send the next one too soon
+	if endReason == nil { // the request expired; don't send the next one too soon
 		sleep(ctx, minPullInterval-time.Since(began))
 	}
-	return outcome
+	return endReason
 }
 
 // drainPull withdraws a pull request, and waits for the jobs that the server has already sent, because each of them has

@@ -49,20 +49,26 @@ type ConsumeCallbacks struct {
 // periodically. Next returns a bus.Unavailable error if ctx is done before a job arrives. For other errors, see
 // Consume.
 func (q *Queue) Next(ctx context.Context) (job *Job, err error) {
+	// Pull until there is a job or a permanent error. fetch returns nil after a temporary failure. If those go on, it
+	// records why in f.stallReason, which makes a better timeout message.
 	f := &fetcher{queue: q}
 	for job == nil && err == nil {
 		switch {
-		case ctx.Err() != nil && f.stall != nil:
-			return nil, bus.E(bus.Unavailable, "%s: %w", f.stall.Error(), ctx.Err())
+		case ctx.Err() != nil && f.stallReason != nil:
+			return nil, bus.E(bus.Unavailable, "%s: %w", f.stallReason.Error(), ctx.Err())
 		case ctx.Err() != nil:
 			return nil, bus.E(bus.Unavailable, "timed out waiting for queue %s: no job was delivered: %w", q.name, ctx.Err())
 		}
 		err = f.fetch(ctx, 1, func(j *Job) { job = j })
 	}
 
+	// If a job arrived, return it even if the pull then failed, because the job has used up a delivery.
 	if job == nil {
 		return nil, err
 	}
+
+	// ctx limits only the wait. The job's own context keeps its values, but must not be canceled with it while the work
+	// is being done.
 	job.ctx = context.WithoutCancel(ctx)
 	return job, nil
 }
@@ -89,17 +95,23 @@ func (q *Queue) Consume(ctx context.Context, opts ConsumeOptions, handler func(*
 		return bus.E(bus.Invalid, "a worker's job limit must not be negative")
 	}
 
-	// A worker stops in three stages. When ctx is canceled, it takes no more jobs. When graceCtx is canceled, running
-	// jobs are told to stop. When reportCtx is canceled, it gives up on unreported results.
+	// A worker stops in three stages, each of which ends with a context:
+	//
+	//  1. ctx: it takes no more jobs.
+	//  2. graceCtx, which ends opts.Grace later: running jobs are told to stop.
+	//  3. reportCtx: it gives up on sending results that the servers haven't confirmed.
 	reportCtx, stopReporting := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopReporting()
 	graceCtx, endGrace := context.WithCancel(reportCtx)
 	defer endGrace()
+
+	// Start the grace period when ctx is canceled. The deferred call only unregisters this callback.
 	defer context.AfterFunc(ctx, func() {
 		sleep(graceCtx, opts.Grace)
 		endGrace()
 	})()
 
+	// Stage 1: fetch jobs and start their handlers, until it is time to stop.
 	w := &worker{
 		queue: q, callbacks: cmp.Or(opts.Callbacks, &ConsumeCallbacks{}), handler: handler, runCtx: ctx, graceCtx: graceCtx, reportCtx: reportCtx,
 		handlerSlots: make(chan struct{}, max(opts.Concurrency, 1)), fetchEnded: make(chan struct{}), claims: map[jobID]*claim{},
@@ -107,13 +119,16 @@ func (q *Queue) Consume(ctx context.Context, opts ConsumeOptions, handler func(*
 	err := w.fetchJobs(ctx, cmp.Or(opts.MaxJobs, math.MaxInt), opts.UntilEmpty)
 	close(w.fetchEnded)
 
-	// Wait for the running handlers. After a permanent error, skip the rest of the grace period.
+	// Stage 2: wait for the running handlers.
 	w.handlers.Wait()
+
+	// After a permanent error, don't let the grace period prolong stage 3.
 	if err != nil {
 		endGrace()
 	}
 
-	// Keep reporting results until both finalReportTimeout and the grace period are over, or none is left.
+	// Stage 3: wait until every result has been sent. Give up once finalReportTimeout has passed and the grace period
+	// is over too.
 	go func() {
 		sleep(reportCtx, finalReportTimeout)
 		<-graceCtx.Done()
@@ -209,9 +224,12 @@ func (w *worker) accept(job *Job) {
 	})
 }
 
-// handle runs the application's handler for the job of claim c, unless the job has meanwhile gone to another worker or
-// this worker is stopping. previous is the claim of an earlier delivery of the same job, or nil.
+// handle runs the application's handler for one job, in a goroutine of its own. c is the claim, which tracks this
+// worker's hold on the job. previous is the claim of an earlier delivery of the same job, or nil. The handler is
+// skipped if the job has meanwhile gone to another worker, or if this worker is stopping.
 func (w *worker) handle(c, previous *claim) {
+	// The code that started this goroutine has counted it, taken a handler slot and opened the claim. Undo all three at
+	// the end.
 	defer w.handlers.Done()
 	defer func() { <-w.handlerSlots }()
 	defer c.endHandling()
@@ -220,23 +238,26 @@ func (w *worker) handle(c, previous *claim) {
 		<-previous.handlerDone // the handler of the earlier delivery may still run after its Nak
 	}
 
-	// If this process was paused while the job arrived, another worker may have it by now.
+	// If this process was paused while the job arrived, another worker may have it by now. If the check fails, the
+	// answer is "unknown" and the job runs. reportCtx is the last of the worker's contexts to end, so the check also
+	// works during a shutdown.
 	job := c.job
 	if owned, _ := c.checkOwnership(w.reportCtx); owned == ownershipMaybeLost || owned == ownershipJobFinished {
 		return
 	}
 
-	// A stopping worker hands the job back, unless this is its last delivery, which a Nak would turn into a dead
-	// letter.
+	// runCtx ends when the worker is told to stop. Hand the job back then, unless this is its last delivery, which a
+	// Nak would turn into a dead letter.
 	if w.runCtx.Err() != nil && !job.mayBeLastDelivery(w.reportCtx) {
-		c.setResult(result{kind: resultNak, body: "-NAK"})
+		c.setResultIfOpen(result{kind: resultNak, body: "-NAK"})
 		return
 	}
 
-	// Cancel the job's context at the end of the grace period, again except for a last delivery.
+	// The job's context isn't canceled when the worker is told to stop, but only when the grace period (graceCtx) ends.
+	// Again, a last delivery is left to finish.
 	ctx, cancel := context.WithCancel(context.WithoutCancel(w.runCtx))
 	defer cancel()
-	defer context.AfterFunc(w.graceCtx, func() {
+	defer context.AfterFunc(w.graceCtx, func() { // the deferred call unregisters this callback
 		if !job.mayBeLastDelivery(ctx) {
 			cancel()
 		}

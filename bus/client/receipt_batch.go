@@ -20,7 +20,11 @@ type sentMessage struct {
 	future  *PublishFuture
 }
 
-// sendNonDurable sends m to a room that is not durable, and completes future in the background.
+// sendNonDurable sends m to a room that doesn't store messages, and completes future in the background.
+//
+// Such a room sends no acks. A message counts as delivered once a NATS flush after it has succeeded. Publishing returns
+// a receipt, which names that flush. Each receipt also holds a read lock until it is released, so that the Conn can't
+// switch connections before the flush.
 func (r *Room) sendNonDurable(ctx context.Context, m *nats.Msg, future *PublishFuture) {
 	receipt, err := r.conn.publishNonDurable(ctx, m)
 	if err != nil {
@@ -28,20 +32,21 @@ func (r *Room) sendNonDurable(ctx context.Context, m *nats.Msg, future *PublishF
 		return
 	}
 
-	// The receipt stands for the flush that will confirm m. Join the current batch if it waits for the same flush with
-	// the same context. Otherwise start a new one.
+	// Many messages share one flush, and so can share one waiting goroutine. Join the current batch if it has the same
+	// receipt, and would be canceled at the same time (its context has the same Done channel).
 	r.mu.Lock()
-	if b := r.receipts; b != nil && b.receipt == receipt && b.ctxDone == ctx.Done() {
-		b.messages = append(b.messages, sentMessage{m, future})
+	if current := r.receipts; current != nil && current.receipt == receipt && current.ctxDone == ctx.Done() {
+		current.messages = append(current.messages, sentMessage{m, future})
 		r.mu.Unlock()
-		receipt.release(r.conn) // the batch already holds this receipt, which keeps the Conn from switching connections
+		receipt.release(r.conn) // the batch's own receipt keeps the lock
 		return
 	}
 
-	b := &receiptBatch{receipt, ctx.Done(), []sentMessage{{m, future}}}
-	r.receipts = b
+	// Otherwise start a new batch.
+	batch := &receiptBatch{receipt, ctx.Done(), []sentMessage{{m, future}}}
+	r.receipts = batch
 	r.mu.Unlock()
-	r.conn.startOrRun(func() { r.confirmBatch(ctx, b) })
+	r.conn.runInBackground(func() { r.confirmBatch(ctx, batch) }) // runs it right here if the Conn is closed, so that the future still completes
 }
 
 // confirmBatch waits until the server has received the messages in b, and completes their futures. Messages that the
@@ -73,6 +78,6 @@ func (r *Room) confirmBatch(ctx context.Context, b *receiptBatch) {
 	}
 
 	for _, m := range denied {
-		r.conn.startOrRun(func() { r.finishUnsent(m.future, r.conn.retryDenied(ctx, r.id, m.message)) })
+		r.conn.runInBackground(func() { r.finishUnsent(m.future, r.conn.retryDenied(ctx, r.id, m.message)) })
 	}
 }

@@ -55,8 +55,9 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 	}
 	defer r.unlock()
 
-	force := o.Force
-	hasWaitedForKey := false
+	// These two carry over from one round of the loop to the next.
+	mustForce := o.Force     // create a key even if the room doesn't need one
+	hasWaitedForKey := false // wait only once for each epoch's key
 
 	// Each round starts from the room's latest state, because another owner may create an epoch at the same time.
 	for attempt := 1; ; attempt++ {
@@ -64,16 +65,18 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 			return RekeyResult{}, err
 		}
 		current := r.newestRoster()
-		o := o // a copy for this round
+
+		// Complete the options for this round, with the waiting members whose admission an owner has signed.
+		roundOptions := o
 		preAdmitted, err := r.preAdmitted(ctx)
 		if err != nil {
 			return RekeyResult{}, err
 		}
-		o.Force = force
-		o.preAdmitted = preAdmitted
+		roundOptions.Force = mustForce
+		roundOptions.preAdmitted = preAdmitted
 
-		// If the current epoch is sufficient, we're done as soon as we have its key.
-		if !r.needsNewEpoch(current, o) {
+		// Case 1: the current epoch is sufficient. We're done as soon as we have its key.
+		if !r.needsNewEpoch(current, roundOptions) {
 			_, isMember := current.Member(k.cfg.Identity.Key())
 			if _, hasKey := r.keysByEpoch[current.Epoch]; isMember && !hasKey {
 				if hasWaitedForKey { // the key's upload was interrupted, so the room will soon need a new epoch
@@ -85,19 +88,21 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 			}
 			return RekeyResult{
 				Room: id, Epoch: current.Epoch, Members: len(current.Members), Changes: []seal.Difference{},
-				Already: true, Number: seal.RoomFingerprint(current),
+				Already: true, Number: seal.RoomFingerprint(current), // Number is the fingerprint that members can compare
 			}, nil
 		}
 
-		// Create the next epoch and upload it.
-		next, err := r.nextEpoch(ctx, current, o)
+		// Case 2: create the next epoch and upload it.
+		next, err := r.nextEpoch(ctx, current, roundOptions)
 		if err != nil {
 			return RekeyResult{}, err
 		}
 		_, err = k.cfg.API.NewEpoch(ctx, id, next.Bytes(), next.envelopes)
+
+		// Another owner was faster. Start again, and see whether their epoch will do.
 		if bus.CodeOf(err) == bus.Conflict && attempt < maxRekeyAttempts {
 			k.cfg.Log.Info("another epoch was made meanwhile", "room", id, "epoch", next.Epoch, "err", err)
-			force = false           // the other owner's epoch is new enough
+			mustForce = false       // the other owner's epoch is new enough
 			hasWaitedForKey = false // its keys may still be on the way
 			continue
 		}
@@ -105,7 +110,7 @@ func (k *Keys) Rekey(ctx context.Context, id bus.RoomID, o RekeyOptions) (RekeyR
 			return RekeyResult{}, err
 		}
 
-		if o.Appointment != nil { // this user has just accepted the appointment, and needs no alert about it
+		if roundOptions.Appointment != nil { // this user has just accepted the appointment, and needs no alert about it
 			if err := r.recordOwnAppointment(next.Epoch); err != nil {
 				return RekeyResult{}, err
 			}
@@ -192,14 +197,16 @@ func (r *roomKeys) nextEpoch(ctx context.Context, current *seal.Roster, o RekeyO
 }
 
 // signEpoch creates the epoch (key generation) that follows previous. It generates a new room key, signs the new member
-// list, and encrypts the key for each of members. appointment is set if signer is a newly appointed owner.
+// list (roster), and encrypts the room key for each of members. appointment is set if signer has just been made an
+// owner by an admin.
 func (r *roomKeys) signEpoch(
 	previous *seal.Roster, members []bus.MemberKey, signer seal.Identity, appointment *seal.Appointment,
 ) (*signedEpoch, error) {
 	userKeys := r.userKeys
 
-	// The servers supplied the members' encryption keys, so check them against the trust store.
-	if err := userKeys.pinKeys(members); err != nil {
+	// The members' public encryption keys come from the servers, which aren't trusted. Check them against the ones that
+	// this client has seen before, and remember any new ones.
+	if err := userKeys.checkAndPinKeys(members); err != nil {
 		return nil, r.raiseAlertFor(err)
 	}
 
@@ -207,12 +214,14 @@ func (r *roomKeys) signEpoch(
 		Room: r.roomID, Epoch: previous.Epoch + 1, Previous: previous.Hash(), CreatedAt: userKeys.cfg.Now(),
 		Appointed: appointment,
 	}
-	key, err := seal.NewKey(userKeys.cfg.Rand)
+	roomKey, err := seal.NewKey(userKeys.cfg.Rand)
 	if err != nil {
 		return nil, err
 	}
-	roster.Commitment = key.Commitment(r.roomID, roster.Epoch) // lets members verify that they all got the same key
+	roster.Commitment = roomKey.Commitment(r.roomID, roster.Epoch) // lets members verify that they all got the same key
 
+	// List the members. The roster identifies each one's encryption key by two values: N, its serial number among that
+	// user's keys, and Key, its hash.
 	publicKeys := map[bus.UserKey]bus.EncryptionKey{}
 	for _, m := range members {
 		roster.Members = append(roster.Members,
@@ -224,8 +233,8 @@ func (r *roomKeys) signEpoch(
 	if err != nil {
 		return nil, err
 	}
-	envelopes, err := encryptKeyForMembers(signer, signed, key, publicKeys)
-	return &signedEpoch{signed, key, envelopes}, err
+	envelopes, err := encryptKeyForMembers(signer, signed, roomKey, publicKeys)
+	return &signedEpoch{signed, roomKey, envelopes}, err
 }
 
 // encryptKeyForMembers encrypts a room key for each member of roster, and returns the results in the roster's order. It
@@ -256,9 +265,11 @@ func encryptKeyForMembers(signer seal.Identity, roster *seal.Roster, key seal.Ke
 	return envelopes, nil
 }
 
-// nextMembers returns the users who get the room's next key, with their roles. current is the newest signed member
-// list. serverMembers is the member list according to the servers, which aren't trusted: it can remove members or lower
-// their roles, but never add one.
+// nextMembers returns the users who get an encrypted room's next key, with their roles. current is the newest member
+// list that an owner has signed. serverMembers is the member list according to the servers, which aren't trusted: it
+// can remove members or lower their roles, but never add one.
+//
+// Roles are compared by Rank. A user who isn't in one of the maps has the empty role, whose rank is the lowest.
 func (r *roomKeys) nextMembers(current *seal.Roster, serverMembers []bus.MemberKey, o RekeyOptions) (map[bus.UserKey]bus.RoomRole, error) {
 	me := r.userKeys.cfg.Identity.Key()
 	serverRoles := map[bus.UserKey]bus.RoomRole{}
@@ -267,12 +278,12 @@ func (r *roomKeys) nextMembers(current *seal.Roster, serverMembers []bus.MemberK
 	}
 
 	// Check that this user may create the key.
-	roles := map[bus.UserKey]bus.RoomRole{}
+	nextRoles := map[bus.UserKey]bus.RoomRole{}
 	switch {
 	case o.Appointment != nil: // an admin has appointed this user as an owner
-		roles[me] = bus.Owner
+		nextRoles[me] = bus.Owner
 	case current.Epoch == 0 && r.lastResponse.Creator == me: // the room has no key yet
-		roles[me] = bus.Owner
+		nextRoles[me] = bus.Owner
 	case current.Epoch == 0:
 		return nil, bus.E(bus.Forbidden, "only the creator of room %s can generate its first key", r.roomID)
 	case !current.IsOwner(me):
@@ -283,18 +294,20 @@ func (r *roomKeys) nextMembers(current *seal.Roster, serverMembers []bus.MemberK
 		return nil, bus.E(bus.Forbidden, "the servers say that you are not an owner of room %s", r.roomID)
 	}
 
-	// Keep the current members, unless the servers have removed or demoted them.
+	// Each current member gets the lower of their signed role and their role on the servers. For a member whom the
+	// servers have removed, that is the empty role, so they are left out.
 	for _, m := range current.Members {
-		// roles[m.User] is already set only for this user, who must stay an owner.
-		if role := lowerRole(m.Role, serverRoles[m.User]); roles[m.User].Rank() < role.Rank() {
-			roles[m.User] = role
+		// Store it only if it is higher than what the user has in the map. That skips the empty role, and doesn't
+		// demote this user if they were made an owner above.
+		if keptRole := lowerRole(m.Role, serverRoles[m.User]); nextRoles[m.User].Rank() < keptRole.Rank() {
+			nextRoles[m.User] = keptRole
 		}
 	}
 
 	// Add the users whose admission an owner has signed earlier, and those whom the caller admits now.
 	for _, a := range o.preAdmitted { // unlike o.Admit, these are skipped if the servers disagree
-		if serverRoles[a.User].Rank() >= a.Role.Rank() && roles[a.User].Rank() < a.Role.Rank() {
-			roles[a.User] = a.Role
+		if serverRoles[a.User].Rank() >= a.Role.Rank() && nextRoles[a.User].Rank() < a.Role.Rank() {
+			nextRoles[a.User] = a.Role
 		}
 	}
 	for _, a := range o.Admit {
@@ -302,10 +315,10 @@ func (r *roomKeys) nextMembers(current *seal.Roster, serverMembers []bus.MemberK
 			return nil, bus.E(bus.Conflict, "%s is not an active %s of room %s", a.User, a.Role, r.roomID).
 				WithHint("unibusctl room add %s %s --role %s", r.roomID, a.User, a.Role)
 		}
-		roles[a.User] = a.Role
+		nextRoles[a.User] = a.Role
 	}
 
-	return roles, nil
+	return nextRoles, nil
 }
 
 // RekeyIfNeeded creates a new key for an encrypted room if the room needs one and this user is an owner. An owner's

@@ -18,19 +18,24 @@ const (
 	rekeyTimeout     = time.Minute
 )
 
-// rekeyLoop publishes the user's encryption key, and then creates new keys for the encrypted rooms that the user owns,
-// whenever they need one. It checks periodically and when rekeySignal fires, until ctx is canceled.
+// rekeyLoop does a client's background work for encrypted rooms, until ctx is canceled. It has two jobs, and starts the
+// second only once the first has succeeded:
+//
+//  1. Publish the user's encryption key. Without it, no owner can give them a room's key.
+//  2. Create a new key for each encrypted room that the user owns, whenever it needs one. This is checked periodically,
+//     and when rekeySignal fires.
 func (c *Conn) rekeyLoop(ctx context.Context) {
 	_, publishErr := c.cfg.Keys.PublishEncryptionKey(ctx)
 	for {
 		wait := jitter(rekeyCheckInterval)
 
-		// Without the user's encryption key, no owner can give them a room's key, so retry soon.
+		// While job 1 is failing, retry soon.
 		if publishErr != nil {
 			c.log.Warn("cannot publish the encryption key", "err", publishErr)
 			wait = maxReconnectDelay
 		}
 
+		// Job 2.
 		for _, g := range c.Rooms() {
 			if g.Encrypted && g.Role == bus.Owner && publishErr == nil {
 				c.rekeyIfNeeded(ctx, g.Room)
@@ -38,7 +43,7 @@ func (c *Conn) rekeyLoop(ctx context.Context) {
 		}
 
 		select {
-		case <-ctx.Done():
+		case <-ctx.Done(): // the sleep below then returns false
 		case <-c.rekeySignal:
 		case <-time.After(wait):
 		}
@@ -48,6 +53,7 @@ func (c *Conn) rekeyLoop(ctx context.Context) {
 			return
 		}
 
+		// Retry job 1.
 		if publishErr != nil {
 			_, publishErr = c.cfg.Keys.PublishEncryptionKey(ctx)
 		}

@@ -171,14 +171,21 @@ func (r *roomKeys) status(ctx context.Context) (RoomKeyStatus, error) {
 	return status, err
 }
 
-// preAdmitted returns the members who are waiting for the room's key and have a valid admission (a signed approval). An
-// admission is signed by an owner, or by a departed member for their own replacement key. Each member gets the lower of
-// the role in the admission and the role that the servers report.
+// preAdmitted returns the members who are waiting for an encrypted room's key, and may be given it because they have an
+// admission (a signed approval). Two kinds are accepted:
+//
+//   - One that an owner has signed.
+//   - One that a member has signed with their old key, for the key that replaces it. Each old key can name only one
+//     successor.
+//
+// Each member gets the lower of the role in the admission and the role that the servers report.
 func (r *roomKeys) preAdmitted(ctx context.Context) (admitted []Admission, err error) {
-	hasSuccessor := map[bus.UserKey]bool{} // departed members who already have a successor
+	hasNamedSuccessor := map[bus.UserKey]bool{} // the old keys whose admission has been accepted
 	for _, waiting := range r.lastResponse.Waiting {
 		admission, err := seal.ParseAdmission(waiting.Admission)
-		if err != nil || !waiting.Key { // no admission, or the member has no public encryption key
+
+		// Skip a member who has no admission, or hasn't published an encryption key (the flag Key).
+		if err != nil || !waiting.Key {
 			continue
 		}
 
@@ -188,13 +195,13 @@ func (r *roomKeys) preAdmitted(ctx context.Context) (admitted []Admission, err e
 			return nil, err
 		}
 
-		// IsValid accepts only an owner's signature. Otherwise the signer, admission.Owner, may be a departed member,
-		// who can name only one successor.
+		// IsValid tests for the first kind. If that fails, test for the second. admission.Owner is then the old key
+		// that signed it, which needn't be an owner's.
 		if !admission.IsValid(r.roomID, waiting.User, r.rosters, r.userKeys.cfg.Now()) {
-			if hasSuccessor[admission.Owner] || !r.isSuccessor(admission, waiting.User) {
+			if hasNamedSuccessor[admission.Owner] || !r.isSuccessor(admission, waiting.User) {
 				continue
 			}
-			hasSuccessor[admission.Owner] = true
+			hasNamedSuccessor[admission.Owner] = true
 		}
 
 		admitted = append(admitted, Admission{waiting.User, lowerRole(admission.Role, waiting.Role)})
@@ -246,22 +253,22 @@ func (r *roomKeys) refreshAfter(ctx context.Context, afterEpoch uint64) error {
 }
 
 // fetchEpochsAfter fetches the room's epochs (key generations) that follow afterEpoch, verifies them, and caches their
-// rosters (signed member lists) and keys. trusted is the room's entry in the local trust store from before the request.
+// rosters (signed member lists) and keys. trusted is what the local trust store knew about the room before the request.
 // If verification fails, it raises an alert and caches nothing.
 func (r *roomKeys) fetchEpochsAfter(ctx context.Context, afterEpoch uint64, trusted TrustedRoom) (err error) {
 	now := r.userKeys.cfg.Now()
 	rosters := slices.Clone(r.rosters)
 	envelopes := map[uint64][]byte{} // the room keys, encrypted for this user, by epoch
-	var page bus.RoomKeys            // after the loop, the last page
+	var page bus.RoomKeys            // declared here so that the last page outlives the loop
 
 	for page, err = range r.epochPages(ctx, bus.UserKey{} /* current identity */, afterEpoch) {
 		if err != nil {
 			return err
 		}
 
-		// If the room is new to this user, its first roster must be trusted on first use anyway. So if the servers say
-		// that verifying may start at an epoch (Begin) beyond the end of this page (Next), start over from there.
-		// verifySkippedHistory verifies the skipped part later.
+		// A client that has never seen the room must take its first roster on trust anyway, so it can skip a long
+		// history and verify that later. The servers suggest an epoch to start at (Begin). If that saves pages, start
+		// over from there. The new call has a nonzero afterEpoch, so it can't get here again.
 		if len(rosters) == 0 && trusted.Epoch == 0 && afterEpoch == 0 && page.Next > 0 && page.Begin > page.Next {
 			return r.fetchEpochsAfter(ctx, page.Begin-1, trusted)
 		}
@@ -274,7 +281,8 @@ func (r *roomKeys) fetchEpochsAfter(ctx context.Context, afterEpoch uint64, trus
 		}
 	}
 
-	// Check the result against the trust store, and save it there.
+	// Check the result against the trust store, and save it there. page.Epoch is the room's newest epoch, according to
+	// the servers.
 	if err := r.pinChain(rosters, page.Epoch, trusted, now); err != nil {
 		if errors.Is(err, errTrustChanged) {
 			return err
@@ -394,54 +402,58 @@ func (r *roomKeys) errRosterChanged(epoch uint64) error {
 // seen.
 const restoreHint = "if a backup was restored: unibusctl room verify %s --accept, then restart your programs"
 
-// pinChain detects servers that roll back or rewrite a room's history. It checks chain, the room's rosters (signed
-// member lists), against the roster hash in the local trust store, and then saves the newest roster's hash there.
+// pinChain detects servers that roll back or rewrite an encrypted room's history. That history is a hash chain of
+// rosters (signed member lists), one for each epoch (key generation). The local trust store has a "pin" for the room:
+// the number and hash of the newest roster that this client has accepted.
 //
-// reportedEpoch is the newest epoch (key generation) according to the servers, which must match chain. before is the
-// trust store's entry from before chain was fetched. If the entry has changed since, pinChain returns errTrustChanged.
-func (r *roomKeys) pinChain(chain rosterChain, reportedEpoch uint64, before TrustedRoom, now time.Time) error {
+// pinChain checks that chain contains the pinned roster and ends at reportedEpoch, the newest epoch according to the
+// servers. It then moves the pin to the end of chain. If another process has moved the pin since chain was fetched, it
+// returns errTrustChanged instead.
+func (r *roomKeys) pinChain(chain rosterChain, reportedEpoch uint64, entryBeforeFetch TrustedRoom, now time.Time) error {
 	return r.userKeys.cfg.Trust.Update(func(t *Trust) error {
-		stored := t.Rooms[r.roomID]
+		entry := t.Rooms[r.roomID]
 		newest := chain.newest()
-		pinnedRoster := chain.at(before.Epoch)
+		rosterAtPin := chain.at(entryBeforeFetch.Epoch)
 
 		switch {
-		case stored.Epoch != before.Epoch || stored.Roster != before.Roster:
+		case entry.Epoch != entryBeforeFetch.Epoch || entry.Roster != entryBeforeFetch.Roster:
 			return errTrustChanged
-		case reportedEpoch < stored.Epoch:
+		case reportedEpoch < entry.Epoch:
 			return bus.E(bus.Forbidden,
 				"the servers returned key epoch %d of room %s, but this client has already seen epoch %d: they show an old state",
-				reportedEpoch, r.roomID, stored.Epoch).
+				reportedEpoch, r.roomID, entry.Epoch).
 				WithHint(restoreHint, r.roomID)
 		case newest.Epoch != reportedEpoch:
 			return bus.E(bus.Forbidden,
 				"the servers report that room %s has %d key epochs, but this client knows of %d: they show an old state, or none",
 				r.roomID, reportedEpoch, newest.Epoch).WithHint(restoreHint, r.roomID)
-		case stored.Epoch > 0 && (pinnedRoster == nil || pinnedRoster.Hash() != stored.Roster):
+		case entry.Epoch > 0 && (rosterAtPin == nil || rosterAtPin.Hash() != entry.Roster):
 			return bus.E(bus.Forbidden,
-				"the servers show another epoch %d of room %s than before: the room's history was changed", stored.Epoch, r.roomID).
+				"the servers show another epoch %d of room %s than before: the room's history was changed", entry.Epoch, r.roomID).
 				WithHint(restoreHint, r.roomID)
 		case newest.Epoch == 0: // the room has no key yet, so there is nothing to save
 			return nil
 		}
 
-		updated := stored
-		if stored.Epoch != newest.Epoch {
+		// Move the pin.
+		updated := entry
+		if entry.Epoch != newest.Epoch {
 			updated.Epoch = newest.Epoch
 			updated.Roster = newest.Hash()
 			updated.Seen = now.UTC().Truncate(time.Second)
 		}
 
-		// Appointed is the epoch up to which the user knows about all owners that admins have appointed. Advance it,
-		// but stop before the first appointment that the user hasn't confirmed, so that it is still reported.
-		updated.Appointed = max(stored.Appointed, newest.Epoch)
-		if unreported := appointmentsAfter(chain, stored.Appointed); len(unreported) > 0 {
-			updated.Appointed = unreported[0].Epoch - 1
+		// The user must be warned whenever an admin has appointed an owner. Appointed is the epoch up to which no such
+		// warning is outstanding. Advance it to the newest epoch, or if the user has yet to confirm an appointment,
+		// only to the epoch before that one.
+		updated.Appointed = max(entry.Appointed, newest.Epoch)
+		if unconfirmed := appointmentsAfter(chain, entry.Appointed); len(unconfirmed) > 0 {
+			updated.Appointed = unconfirmed[0].Epoch - 1
 		}
 
 		// If this is the first time that we see the room and the early history was skipped, remember to verify it
 		// later.
-		if first := chain[0]; stored.Epoch == 0 && first.Epoch > 1 {
+		if first := chain[0]; entry.Epoch == 0 && first.Epoch > 1 {
 			updated.Skipped = Skipped{first.Epoch, first.Hash()}
 		}
 		t.Rooms[r.roomID] = updated

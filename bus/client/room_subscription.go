@@ -157,11 +157,13 @@ func (r *Room) Subscribe(ctx context.Context, opts SubscribeOptions, handler fun
 		drainRequested: make(chan struct{}), drained: make(chan struct{}),
 	}
 	sub.startDrain = sync.OnceFunc(func() { close(sub.drainRequested) })
-	sub.sequencerStats.Store(&SubscriptionStats{})
+	sub.sequencerStats.Store(&SubscriptionStats{}) // empty until a durable room's delivery loop publishes its own
 
 	// An encrypted room needs goroutines that decrypt in parallel, deliver in order, and watch for new keys.
 	if r.encrypted {
-		sub.decryptor = r.keys.newDecryptor(!r.durable)
+		sub.decryptor = r.keys.newDecryptor(!r.durable /* isNonDurable */)
+
+		// With a topic filter, gaps in a sender's numbering are normal, and must not raise an alert.
 		sub.decryptor.isFiltered = opts.Topic != "" && opts.Topic != ">"
 		sub.deliveryQueue = sub.startQueue(runCtx)
 		for range min(runtime.GOMAXPROCS(0), maxDecryptWorkers) {
@@ -170,18 +172,23 @@ func (r *Room) Subscribe(ctx context.Context, opts SubscribeOptions, handler fun
 		sub.startWorker(func() { r.keys.pollEpochs(runCtx) })
 	}
 
+	// inner is the plain NATS subscription underneath. In a room that isn't durable, it receives the senders' messages
+	// directly, and passes each to dispatch, which filters and decrypts it and calls handler.
 	sub.inner = &Subscription{
-		conn: r.conn, subject: bus.RoomSubscribe(r.id), room: r.id, topic: opts.Topic, hadAccess: true,
+		conn: r.conn, subject: bus.RoomSubscribe(r.id), room: r.id, topic: opts.Topic, hadAccess: true, // hadAccess: the check above has passed
 		handler: func(m Message) { sub.dispatch(runCtx, m) },
 	}
 
-	// In a durable room, listen to the feed of stored messages instead of the senders' own subjects.
+	// In a durable room, inner listens to the feed of stored messages instead. rawHandler takes the place of its
+	// handler, and passes them to the delivery loop, which puts them in order and fills any gaps before it calls
+	// dispatch.
 	if r.durable {
 		sub.inner.subject = bus.FeedSubscribe(r.id)
 		sub.inner.rawHandler = sub.handleFeedMessage
-		sub.inner.filtersChanged = make(chan struct{}, 1)
+		sub.inner.filtersChanged = make(chan struct{}, 1) // tells that loop when the user's permitted topics change
 	}
 
+	// Subscribe, and in a durable room find the starting position and start the delivery loop.
 	_, err := r.conn.subscribe(sub.inner)
 	if err == nil && r.durable {
 		err = sub.startDurable(ctx, runCtx)

@@ -101,22 +101,26 @@ func (r *roomKeys) fetchOlderRosters(
 	return older, envelopes, nil
 }
 
-// verifySkippedHistory verifies the old rosters (signed member lists) that the client skipped when it first saw the
-// room, so that the room's fingerprint covers its whole history. It also checks the servers' claim that no admin
-// appointed an owner in that period. The caller holds the room's lock.
+// verifySkippedHistory verifies the old rosters (signed member lists) of an encrypted room, which the client skipped
+// when it first saw the room. Afterwards the room's fingerprint covers its whole history. It also checks the servers'
+// claim that no admin appointed an owner in that period. The caller holds the room's lock.
 //
 // It works backwards page by page and saves its progress, because years of a large room's history fit neither into
-// memory nor into one request's timeout.
+// memory nor into one request's timeout. Pages overlap by one roster. For example, it might check epochs 200 to 300,
+// then 100 to 200, then 1 to 100.
 func (r *roomKeys) verifySkippedHistory(ctx context.Context) error {
 	for {
-		// Look up the oldest verified roster in the trust store, and fetch the page that ends with it. Epoch 0 means
-		// that nothing is left to verify.
+		// Read the progress from the trust store; this call of updateTrust changes nothing. The Skipped field has the
+		// number and hash of the oldest roster that is trusted so far. Epoch 0 means that nothing is left to verify.
 		var oldestVerified Skipped
 		if err := r.userKeys.updateTrust(func(t *Trust) { oldestVerified = t.Rooms[r.roomID].Skipped }); err != nil ||
 			oldestVerified.Epoch == 0 {
 			return err
 		}
-		older, _, err := r.fetchOlderRosters(ctx, oldestVerified.Epoch, oldestVerified.Epoch+1, oldestVerified.Roster)
+
+		// Ask for that one roster. fetchOlderRosters always extends the range backwards to a full page, and checks that
+		// the page's hashes lead up to the trusted one.
+		page, _, err := r.fetchOlderRosters(ctx, oldestVerified.Epoch, oldestVerified.Epoch+1, oldestVerified.Roster)
 		if bus.CodeOf(err) == bus.Unavailable {
 			return bus.E(bus.Unavailable, "%d epochs of the history of room %s are still to be verified: %w", oldestVerified.Epoch,
 				r.roomID, err).WithHint("repeat the command to continue")
@@ -127,14 +131,17 @@ func (r *roomKeys) verifySkippedHistory(ctx context.Context) error {
 
 		// Check that each roster is a valid successor of the one before, and has no owner appointed by an admin.
 		var previous *seal.Roster
-		for _, roster := range older {
+		for _, roster := range page {
 			if roster.Appointed != nil {
 				return r.raiseAlertFor(bus.E(bus.Forbidden,
 					"the servers have hidden that admin %s appointed %s as an owner of room %s",
 					roster.Appointed.Admin.NKey(), roster.Signer.NKey(), r.roomID).
 					WithHint("the servers may be compromised. Check who is in the room: unibusctl room members %s", r.roomID))
 			}
-			if previous != nil || roster.Epoch == 1 { // the first roster of this page is verified with the next page
+
+			// The first roster of a page has no predecessor to compare with, and is checked as the last one of the next
+			// page. Epoch 1 needs none.
+			if previous != nil || roster.Epoch == 1 {
 				if err := roster.VerifySuccessor(previous, r.roomID, r.lastResponse.Creator, nil); err != nil {
 					return r.raiseAlertFor(err)
 				}
@@ -142,10 +149,11 @@ func (r *roomKeys) verifySkippedHistory(ctx context.Context) error {
 			previous = roster
 		}
 
-		// Save the progress, unless another process has done so meanwhile.
+		// Save the page's first roster as the progress, or zero if it is the room's first. Don't overwrite progress
+		// that another process has made meanwhile.
 		var progress Skipped
-		if older[0].Epoch > 1 {
-			progress = Skipped{older[0].Epoch, older[0].Hash()}
+		if page[0].Epoch > 1 {
+			progress = Skipped{page[0].Epoch, page[0].Hash()}
 		}
 		if err := r.userKeys.updateTrust(func(t *Trust) {
 			if room := t.Rooms[r.roomID]; room.Skipped == oldestVerified {
