@@ -133,6 +133,6 @@ func (k *Keys) ForgetRoom(ctx context.Context, id bus.RoomID) error {
 	r.keysByEpoch = map[uint64]seal.Key{}
 	r.refreshedAt = time.Time{}
 	r.alertedEpoch = 0
-	r.updateSnapshot()
+	r.publishKeysToDecryptors()
 	return nil
 }

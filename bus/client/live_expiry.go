@@ -39,8 +39,8 @@ func (c *Conn) formatExpiry(deadline time.Time) string {
 	return clusterNow.Add(max(time.Until(deadline), clockResolution)).UTC().Format(time.RFC3339Nano)
 }
 
-// takeExpiry removes bus.ExpiresHeader from a live request that has just arrived, and returns its expiry.
-func (c *Conn) takeExpiry(m *nats.Msg) requestExpiry {
+// extractExpiryHeader removes bus.ExpiresHeader from a live request that has just arrived, and returns its expiry.
+func (c *Conn) extractExpiryHeader(m *nats.Msg) requestExpiry {
 	at, err := time.Parse(time.RFC3339Nano, m.Header.Get(bus.ExpiresHeader))
 	m.Header.Del(bus.ExpiresHeader)
 	if len(m.Header) == 0 {

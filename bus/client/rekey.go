@@ -148,7 +148,7 @@ func (r *roomKeys) adoptEpoch(ctx context.Context, next *signedEpoch) error {
 			next.Epoch, r.roomID))
 	}
 	r.keysByEpoch[next.Epoch] = next.key
-	r.updateSnapshot()
+	r.publishKeysToDecryptors()
 	return nil
 }
 

@@ -71,7 +71,7 @@ func (k *Keys) keysForRoom(id bus.RoomID) *roomKeys {
 			userKeys: k, roomID: id, lockCh: make(chan struct{}, 1), keysByEpoch: map[uint64]seal.Key{},
 			rateLimits: map[bus.UserKey]*tokenBucket{},
 		}
-		r.updateSnapshot()
+		r.publishKeysToDecryptors()
 		cached, _ = k.rooms.LoadOrStore(id, r)
 	}
 	return cached.(*roomKeys)
@@ -108,9 +108,9 @@ type knownEpochs struct {
 	newestSeenAt time.Time
 }
 
-// updateSnapshot replaces the snapshot of the room's keys that decryption reads without locking. The caller holds the
+// publishKeysToDecryptors replaces the snapshot of the room's keys that decryption reads without locking. The caller holds the
 // lock.
-func (r *roomKeys) updateSnapshot() {
+func (r *roomKeys) publishKeysToDecryptors() {
 	snapshot := &knownEpochs{epochs: map[uint64]seal.Epoch{}, newest: r.newestRoster().Epoch, newestSeenAt: r.newestSeenAt}
 	for epoch, key := range r.keysByEpoch {
 		snapshot.epochs[epoch] = seal.Epoch{Roster: r.rosters.at(epoch), Key: key}
@@ -304,7 +304,7 @@ func (r *roomKeys) fetchEpochsAfter(ctx context.Context, afterEpoch uint64, trus
 		return err
 	}
 	maps.Copy(r.keysByEpoch, r.openEnvelopes(envelopes, bus.UserKey{} /* current identity */, r.userKeys.privateKey))
-	r.updateSnapshot()
+	r.publishKeysToDecryptors()
 	return nil
 }
 

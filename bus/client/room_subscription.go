@@ -38,9 +38,9 @@ const (
 	// subscription's cursor. One check is not enough: a server that has just gained or lost leadership may not know the
 	// newest messages.
 	maxLastSeqChecks = 6
-	// maxHeadFetchFailures is how many times a subscription tries to fetch a message that the room's live feed
+	// maxAnnouncedFetchFailures is how many times a subscription tries to fetch a message that the room's live feed
 	// announced as the newest. If the message is still not found, the announcement is ignored.
-	maxHeadFetchFailures = 10
+	maxAnnouncedFetchFailures = 10
 	// maxRestoreChecks is how many times a RoomSubscription asks whether its room was restored from a backup, after a
 	// message suggests so. One check is not enough: the responding node may not have the restored state yet.
 	maxRestoreChecks = 5

@@ -48,7 +48,7 @@ func (r *roomKeys) extendChainTo(ctx context.Context, epoch uint64) error {
 
 	r.rosters = append(older, r.rosters...)
 	maps.Copy(r.keysByEpoch, r.openEnvelopes(envelopes, bus.UserKey{} /* current identity */, r.userKeys.privateKey))
-	r.updateSnapshot()
+	r.publishKeysToDecryptors()
 	return nil
 }
 

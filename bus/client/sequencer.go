@@ -44,13 +44,20 @@ func (s *sequencer) suspectRestore(checks int) {
 func (s *sequencer) now() time.Time { return time.Now().Add(-s.handlerTime) }
 
 // newSequencer returns a sequencer, which delivers a durable room's messages in order, positioned at the subscription's
-// start. It also reads the messages just before that position, to learn which message comes next from each sender. ctx
-// limits this setup, and runCtx the delivery.
+// start. ctx limits this setup, and runCtx the delivery. It has to establish three things:
+//
+//   - nextSeq, the first sequence number to deliver.
+//   - lastStoredAt, a time by which all earlier messages had been stored. It serves to detect a restore from a backup,
+//     after which the room reuses sequence numbers for newer messages.
+//   - Which message comes next from each sender. It learns that by reading the messages just before the start.
 func (r *RoomSubscription) newSequencer(ctx, runCtx context.Context) (*sequencer, error) {
 	s := &sequencer{sub: r, ctx: runCtx, pending: map[uint64]Message{}}
+
+	// The reorderer holds a message back until its sender's earlier ones have been delivered, and then calls this
+	// function.
 	s.reorderer = newReorderer(func(m Message) {
-		// Next is where a reader would resume. It must not skip held messages, and must not go beyond the message after
-		// m, because FromCursor takes m's time as that of the message before Next.
+		// Set m.Next, the position from which an application that saves its cursor would resume. If 7 is delivered
+		// while 5 is still held, that is 5. It is never beyond m.Seq+1, because a cursor pairs it with m's time.
 		m.Next = min(s.reorderer.held.lowest(s.nextSeq), m.Seq+1)
 		began := time.Now()
 		r.dispatch(runCtx, m)
@@ -60,6 +67,8 @@ func (r *RoomSubscription) newSequencer(ctx, runCtx context.Context) (*sequencer
 	api := r.room.conn.cfg.API
 	room := r.room.id
 	from := r.opts.From
+
+	// Convert a start time to a sequence number.
 	if from.kind == fromTime {
 		seq, _, err := r.room.Cursor(ctx, from)
 		if err != nil {
@@ -84,30 +93,37 @@ func (r *RoomSubscription) newSequencer(ctx, runCtx context.Context) (*sequencer
 		}
 
 	case fromSequence:
-		// Read the messages just before the start, without going below sequence 1.
-		fetchLookBack := func() ([]bus.StoredMessage, error) {
+		// This reads the lookBackMessages messages before from.seq, or all of them if there are fewer. The min keeps
+		// the unsigned subtraction from wrapping around.
+		fetchBeforeStart := func() ([]bus.StoredMessage, error) {
 			page, _, err := api.Messages(ctx, room,
 				MessageQuery{After: from.seq - 1 - min(from.seq-1, lookBackMessages), Limit: lookBackMessages})
 			return page, err
 		}
-		page, err := fetchLookBack()
+		page, err := fetchBeforeStart()
 		s.nextSeq = from.seq
 		s.lastStoredAt = from.at
-		// Check whether the room was restored from a backup since the cursor was saved. If the cursor's last message
-		// still exists, it wasn't. Timestamps alone do not prove a restore, because the clocks of two leaders differ.
+		// A saved cursor has the time of the last message that was read (from.at). If that message is still there, the
+		// room wasn't restored. Otherwise ask the API, because timestamps alone prove nothing when the clocks of two
+		// leaders differ.
 		if err == nil && !from.at.IsZero() &&
 			!slices.ContainsFunc(page, func(m bus.StoredMessage) bool { return m.Time.Equal(from.at) }) {
-			s.suspectRestore(1)
+			s.suspectRestore(1 /* checks */)
+
+			// After a restore, checkRestored moves s.nextSeq back. Adopt that as the start, and read the messages
+			// before it instead.
 			if _, err = s.checkRestored(ctx); err == nil && s.nextSeq != from.seq {
 				from.seq = s.nextSeq
-				page, err = fetchLookBack()
+				page, err = fetchBeforeStart()
 			}
 		}
 
-		// A start position without a time can't be checked that way, so just check that the room has reached it.
+		// A start position without a time can't be checked that way. If the page stops short of it, check that the room
+		// has got that far.
 		if err == nil && from.at.IsZero() && endsBefore(page, from.seq-1) {
-			// Large messages or a slow node can cut a page short. The time of the page's last message must not be used
-			// then: the messages between it and the cursor are newer, and would look like those of a restored room.
+			// The page may just have been cut short by large messages or a slow node. So don't rely on the time of its
+			// last message: the ones between that and the start are newer, and would look like those of a restored
+			// room.
 			var newestAt time.Time
 			newestAt, err = r.room.checkSeqReached(ctx, from.seq-1)
 			s.lastStoredAt = cmp.Or(newestAt, time.Now())
@@ -207,12 +223,20 @@ const (
 
 // deliveryLoop delivers a durable room's messages as they arrive over NATS, and fetches any missing ones from the API.
 // It runs until ctx is canceled or the subscription is drained.
+//
+// Each round delivers what has arrived, fetches if there is a reason to, and waits for the next event. There are three
+// reasons:
+//
+//   - A message is known to be missing, because a later one has arrived, or the room's feed has announced a higher
+//     sequence number.
+//   - The newest messages may have been missed, which nothing would reveal (fetchToEnd).
+//   - The room may have been restored from a backup, which takes one or more checks (restoreChecksLeft).
 func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
-	var retryTimer <-chan time.Time // when to fetch again; nil if a fetch may be made at once
-	failures := 0
-	suspectedGap := uint64(0)                 // state that fetchMissing keeps between calls
-	fetchToEnd := r.opts.From.kind != fromNow // catch up at once, because earlier messages may exist
-	connectCount := r.room.conn.state().connectCount
+	var retryTimer <-chan time.Time                  // set while backing off; nil if a fetch may be made at once
+	failures := 0                                    // consecutive fetches that failed or left a gap
+	suspectedGap := uint64(0)                        // state that fetchMissing keeps between calls
+	fetchToEnd := r.opts.From.kind != fromNow        // catch up at once, because earlier messages may exist
+	connectCount := r.room.conn.state().connectCount // to notice reconnects
 	drainRequested := r.drainRequested
 	isDraining := false
 
@@ -225,26 +249,29 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
 			fetchToEnd = true
 
 			// The room may also have been restored from a backup during the outage, so schedule one check for that.
-			s.suspectRestore(1)
+			s.suspectRestore(1 /* checks */)
 		}
 
 		s.processBuffered()
 		needsFetch := fetchToEnd || s.hasMissing() || s.restoreChecksLeft > 0
 		if needsFetch && retryTimer == nil {
-			isComplete, err := s.fetchMissing(fetchToEnd, &suspectedGap)
+			isCaughtUp, err := s.fetchMissing(fetchToEnd, &suspectedGap)
 			switch {
 			case ctx.Err() != nil:
 				return
 			case isDraining && err != nil && bus.CodeOf(err) != bus.Unavailable:
-				// The user may not read the remaining messages, so stop trying.
+				// The servers reject the fetch, so the drain could never finish. Give up on the remaining messages.
 				fetchToEnd = false
 				s.highestSeq = s.nextSeq - 1 // forget that later messages exist
-			case err == nil && !isComplete && len(s.pending) == 0 && failures > maxHeadFetchFailures:
-				// An announced message never appeared, so ignore the announcement.
+			case err == nil && !isCaughtUp && len(s.pending) == 0 && failures > maxAnnouncedFetchFailures:
+				// The fetches work, but a message that was only announced has never turned up, and no later one is
+				// waiting for it. Stop expecting it.
 				s.highestSeq = s.nextSeq - 1
 				fetchToEnd = false
 				failures = 0
-			case err != nil || !isComplete: // back off and try again
+			// The fetch failed, or a message is still missing. Back off and try again, with a different limit on the
+			// delay if the servers rejected the request.
+			case err != nil || !isCaughtUp:
 				failures++
 				maxRounds := maxFetchBackoffRounds
 				if err != nil && bus.CodeOf(err) != bus.Unavailable {
@@ -254,7 +281,7 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
 			default: // caught up
 				fetchToEnd = false
 				failures = 0
-				if s.restoreChecksLeft > 0 {
+				if s.restoreChecksLeft > 0 { // space out the remaining checks
 					retryTimer = time.After(backoffAfter(maxRestoreChecks - s.restoreChecksLeft))
 				}
 			}
@@ -264,7 +291,9 @@ func (r *RoomSubscription) deliveryLoop(ctx context.Context, s *sequencer) {
 		// message is still held back.
 		heldTimer := s.expireHeld()
 		interval := gapCheckInterval
-		if s.isTopicRestricted() { // a member who is restricted to some topics gets no announcement that would reveal a missed message
+
+		// A member who is restricted to some topics gets no announcements, so check for missed messages more often.
+		if s.isTopicRestricted() {
 			interval /= 3
 		}
 
@@ -396,30 +425,33 @@ func (s *sequencer) expireHeld() <-chan time.Time {
 	return nil
 }
 
-// fetchMissing fetches missing messages from the API and delivers them. If toEnd is true, it reads up to the room's
-// newest message; otherwise it stops once no known message is missing. complete is false if some still are.
+// fetchMissing fetches messages from the API, page by page, and delivers them. If toEnd is true, it reads up to the
+// room's newest message. Otherwise it stops once no known message is missing. In both cases it stops at a page that
+// brings no progress. isCaughtUp is false if some message is still missing.
 //
-// *suspectedGap carries between calls a sequence number that a response omitted. Another node may still have that
-// message, so it is reported as lost only when it is omitted a second time.
-func (s *sequencer) fetchMissing(toEnd bool, suspectedGap *uint64) (complete bool, err error) {
+// If a page skips a sequence number, another node may still have that message. So the first time, fetchMissing only
+// notes the number in *suspectedGap and returns. If the next call finds the same gap, it reports the message as lost.
+func (s *sequencer) fetchMissing(toEnd bool, suspectedGap *uint64) (isCaughtUp bool, err error) {
 	for {
+		// Fetch the next page. On error it is empty, and err is returned below.
 		ctx, cancel := context.WithTimeout(s.ctx, fetchTimeout)
 		page, err := s.sub.room.conn.cfg.API.fetchMessages(ctx, s.sub.room.id,
 			MessageQuery{After: s.nextSeq - 1, Limit: fetchPageSize})
 		cancel()
 
-		// If NATS didn't deliver these messages, we may have missed a restore from a backup too. Schedule one check for
-		// that before accepting them, because other messages may have to come first. The only exception is a
-		// topic-restricted (Filtered) page whose first message did arrive over NATS.
+		// Having to fetch messages means that something was missed, and that could include a restore of the room from a
+		// backup. The sequence numbers would then have changed meaning, so check for that before accepting the page.
 		if len(page.Messages) > 0 && s.nextSeq > 1 {
+			// A member who is restricted to some topics (Filtered) also fetches when nothing was missed, because other
+			// topics leave gaps. For them, skip the check if the page's first message did arrive over NATS.
 			if _, wasReceived := s.pending[page.Messages[0].Seq]; !wasReceived || !page.Filtered {
-				s.suspectRestore(1)
+				s.suspectRestore(1 /* checks */)
 			}
 		}
 		if err == nil && s.restoreChecksLeft > 0 {
 			var restored bool
 			if restored, err = s.checkRestored(s.ctx); restored {
-				continue
+				continue // the position has been rewound, so fetch again
 			}
 		}
 		if err != nil {
@@ -427,11 +459,14 @@ func (s *sequencer) fetchMissing(toEnd bool, suspectedGap *uint64) (complete boo
 		}
 
 		startSeq := s.nextSeq
+
+		// Note the newest message that has arrived. Decryption uses that to tell whether it must ask for keys again.
 		if n := len(page.Messages); n > 0 {
 			s.sub.watermark.observe(page.Messages[n-1].Time)
 		}
 
-		// A page for a member who is restricted to some topics has gaps that mean nothing, so it is handled separately.
+		// A topic-restricted page has gaps that mean nothing, so it is handled separately. The rules for stopping are
+		// the same.
 		if page.Filtered {
 			if err := s.deliverFiltered(&page); err != nil {
 				return false, err
@@ -455,8 +490,7 @@ func (s *sequencer) fetchMissing(toEnd bool, suspectedGap *uint64) (complete boo
 				s.skipSilentlyTo(stored.Seq)
 			}
 
-			// Messages are missing before this one. The first time, give up so that the caller retries. The second
-			// time, report them as lost.
+			// Messages are missing before this one. Retry the first time, and report them as lost the second time.
 			if stored.Seq > s.nextSeq {
 				if *suspectedGap != s.nextSeq {
 					*suspectedGap = s.nextSeq

@@ -237,9 +237,14 @@ func (r *ssoRefresher) refreshLoop(ctx context.Context) {
 	r.finish() // waits for a token exchange that is in progress
 }
 
-// refresh renews the user's single sign-on access if that is needed, and saves the outcome in the session file. If
-// rejectedAt is zero, it refreshes only when a refresh is due. Otherwise rejectedAt is the start time of a rejected
-// request, and it refreshes unless another process has done so since. It reports whether access was renewed.
+// refresh renews the user's single sign-on access with their refresh token, and reports whether access was renewed.
+// Several processes can share the session file that holds the token, so one may find that another has done the work.
+// There are two kinds of call:
+//
+//   - A routine call, with a zero rejectedAt, refreshes only if a refresh is due.
+//   - An urgent call follows a rejected request that began at rejectedAt, and refreshes at once.
+//
+// The file records two times: Done, of the last successful refresh, and Tried, of the last failed one.
 func (r *ssoRefresher) refresh(ctx context.Context, rejectedAt time.Time) (renewed bool, err error) {
 	// Without the lock, two processes could use the same refresh token, which would end both their sessions.
 	unlock, err := lockFile(r.file + ".lock")
@@ -251,24 +256,24 @@ func (r *ssoRefresher) refresh(ctx context.Context, rejectedAt time.Time) (renew
 	session, err := ReadSignIn(r.file)
 	now := r.cluster.now()
 
-	// Whatever happens, decide when to look at the file again.
+	// On every return, schedule the next routine call from the session as it is by then. If there is no usable session,
+	// which includes a file that couldn't be read, poll until somebody signs in again.
 	defer func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.nextCheck = session.nextAttempt()
 		if session.Refresh == "" || session.User != r.cluster.identity.Key() {
-			r.nextCheck = now.Add(refreshPollInterval) // poll until somebody signs in again
+			r.nextCheck = now.Add(refreshPollInterval)
 		}
 	}()
 
 	switch {
-	case err != nil || session.Refresh == "" || session.User != r.cluster.identity.Key(): // there is no usable session
+	case err != nil || session.Refresh == "" || session.User != r.cluster.identity.Key(): // no usable session: unreadable, no token, or another user's
 		return false, err
-	case !rejectedAt.IsZero() && session.Done.After(rejectedAt): // another process has refreshed successfully since the rejection
+	case !rejectedAt.IsZero() && session.Done.After(rejectedAt): // urgent, but another process has refreshed since
 		return true, nil
-	// It is too early: a routine refresh isn't due, or a refresh has failed only a moment ago (Tried).
-	case rejectedAt.IsZero() && now.Before(session.nextAttempt()),
-		!rejectedAt.IsZero() && now.Sub(session.Tried) < minRefreshDelay:
+	case rejectedAt.IsZero() && now.Before(session.nextAttempt()), // routine, and not due yet
+		!rejectedAt.IsZero() && now.Sub(session.Tried) < minRefreshDelay: // urgent, but an attempt has only just failed
 		return false, nil
 	}
 

@@ -357,19 +357,24 @@ func (s *Subscription) receive(m *nats.Msg, generation int) {
 	s.enqueue(m, generation)
 }
 
-// enqueue queues a message for the handler. It drops the message if its subject is not a valid room subject, or if it
-// has already arrived over another connection. The caller holds acceptMu.
+// enqueue takes a message from NATS and queues it for the application's handler. generation identifies the NATS
+// connection that it came from. The caller holds acceptMu. The Subscription has its own queue because nats.go drops its
+// pending messages when it closes a connection.
 //
-// The Subscription has its own queue because nats.go drops its pending messages when it closes a connection.
+// The message is dropped if its subject is malformed, if it has already arrived over another connection, or if the
+// queue is full.
+//
+// A durable room's subscription bypasses all that. It sets rawHandler, which gets each message at once and does its own
+// checks.
 func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 	s.mu.Lock()
 	ended := s.ended
-	isSwitching := s.nextGeneration != 0
+	isHandingOver := s.nextGeneration != 0 // the Conn is moving to a new NATS connection
 	s.mu.Unlock()
 
 	if s.rawHandler != nil {
 		if !ended {
-			s.rawHandler(m) // the raw handler detects duplicates by sequence number
+			s.rawHandler(m)
 		}
 		return
 	}
@@ -379,19 +384,21 @@ func (s *Subscription) enqueue(m *nats.Msg, generation int) {
 		return
 	}
 
-	// Work out the id for detecting duplicates. For a live request, the end of the reply subject is random and serves
-	// as the id.
+	// Work out the id for detecting duplicates. A subscription that answers live requests (isResponder) uses the end of
+	// the reply subject, which is random. It also needs that subject and the request's expiry, in order to respond.
 	id := m.Header.Get(messageIDHeader)
 	replySubject := ""
 	var expiry requestExpiry
 	if s.isResponder {
 		id = m.Reply[max(0, len(m.Reply)-maxDedupIDLength):]
 		replySubject = m.Reply
-		expiry = s.conn.takeExpiry(m)
+		expiry = s.conn.extractExpiryHeader(m)
 	}
 
+	// During a handover, and while the messages that were held back during one are being queued (flushingHeld),
+	// duplicates are likely. The last argument then tells the deduplicator not to forget any entries.
 	sender, err := s.senders.Key(senderToken)
-	if err != nil || s.dedup.isDuplicate(messageKey{sender, id}, generation, time.Now(), isSwitching || s.flushingHeld) {
+	if err != nil || s.dedup.isDuplicate(messageKey{sender, id}, generation, time.Now(), isHandingOver || s.flushingHeld) {
 		return
 	}
 

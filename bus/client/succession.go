@@ -109,9 +109,12 @@ func (k *Keys) Inherit(ctx context.Context, former seal.Identity) ([]InheritResu
 	return results, nil
 }
 
-// inherit transfers the keys of one room from the user's former identity to the current one, by encrypting them for
-// encryptionKey and uploading them. encryptionKey must have been verified by PublishEncryptionKey, because a key
-// fetched later could be one that the servers have substituted.
+// inherit lets a user who has replaced their identity key keep reading one encrypted room. The room has a series of
+// keys, one for each epoch, and each epoch has a signed member list (roster). inherit decrypts the keys that the former
+// identity had, encrypts them for the current identity's encryptionKey, and uploads them.
+//
+// encryptionKey must have been verified by PublishEncryptionKey, because a key fetched later could be one that the
+// servers have substituted.
 func (r *roomKeys) inherit(
 	ctx context.Context, former seal.Identity, encryptionKey bus.EncryptionKey, isRoomActive bool,
 ) (InheritResult, error) {
@@ -121,12 +124,14 @@ func (r *roomKeys) inherit(
 	}
 	defer r.unlock()
 
-	// Load the room's whole history of keys.
+	// Load the room's whole history: first the newest epochs, and then the older ones back to epoch 1.
 	err := r.refresh(ctx)
 	if err == nil {
 		err = r.extendChainTo(ctx, 1)
 	}
-	if err == nil { // another process of this user may have uploaded keys since they were cached
+
+	// Fetch all of them once more, because another process of this user may have uploaded keys since they were cached.
+	if err == nil {
 		err = r.refreshAfter(ctx, 0)
 	}
 	if err != nil {
@@ -139,31 +144,34 @@ func (r *roomKeys) inherit(
 	}
 
 	me := r.userKeys.cfg.Identity.Key()
-	roster := r.newestRoster()
-	if roster.Epoch == 0 { // the room has no key yet
+	newest := r.newestRoster()
+	if newest.Epoch == 0 { // the room has no key yet
 		return result, nil
 	}
 
-	// If the former identity is an owner, it can admit the new one itself.
-	if _, isMember := roster.Member(me); !isMember && isRoomActive && roster.IsOwner(former.Key()) {
-		if err := r.signSuccessionEpoch(ctx, roster, former, encryptionKey); err != nil {
+	// If the current identity isn't in the roster yet but the former one is an owner, the former can admit it, by
+	// starting a new epoch.
+	if _, isMember := newest.Member(me); !isMember && isRoomActive && newest.IsOwner(former.Key()) {
+		if err := r.signSuccessionEpoch(ctx, newest, former, encryptionKey); err != nil {
 			return result, err
 		}
-		roster = r.newestRoster()
+		newest = r.newestRoster()
 	}
 
+	// Upload the keys, and add them to the cache.
 	if err := r.grantKeys(ctx, me, encryptionKey, formerKeys); err != nil {
 		return result, err
 	}
 	maps.Copy(r.keysByEpoch, formerKeys)
-	r.updateSnapshot()
+	r.publishKeysToDecryptors()
 	result.Epochs = len(formerKeys)
-	_, result.HasKey = r.keysByEpoch[roster.Epoch]
+	_, result.HasKey = r.keysByEpoch[newest.Epoch]
 
-	// If the former identity had access but the current key is still missing, say what the user has to wait for.
+	// The current identity may still lack the newest key, which an owner then has to supply. Report that, unless the
+	// room is archived or the former identity had no access either.
 	if !result.HasKey && isRoomActive {
-		if _, wasMember := roster.Member(former.Key()); wasMember || len(formerKeys) > 0 {
-			return result, r.errMissingKey(roster)
+		if _, wasMember := newest.Member(former.Key()); wasMember || len(formerKeys) > 0 { // it is in the newest roster, or had older keys
+			return result, r.errMissingKey(newest)
 		}
 	}
 	return result, nil
@@ -192,9 +200,10 @@ func (r *roomKeys) formerKeys(ctx context.Context, former seal.Identity) (map[ui
 	}), nil
 }
 
-// signSuccessionEpoch creates and uploads a new room key in which former, the user's previous identity and an owner,
-// admits the current identity. It is for rooms with no other owner. myEncryptionKey is the current identity's public
-// encryption key. current is the room's newest signed member list.
+// signSuccessionEpoch lets the owner of an encrypted room hand over to their own new identity key, which is needed if
+// the room has no other owner. It creates and uploads a new room key and member list that include the current identity,
+// signed by former, the previous one. myEncryptionKey is the current identity's public encryption key. current is the
+// room's newest signed member list.
 func (r *roomKeys) signSuccessionEpoch(
 	ctx context.Context, current *seal.Roster, former seal.Identity, myEncryptionKey bus.EncryptionKey,
 ) error {
@@ -204,37 +213,39 @@ func (r *roomKeys) signSuccessionEpoch(
 		return err
 	}
 
-	// Keep the members who are in both the signed list and the servers' list, and add this user.
+	// Go through the members according to the servers. Each one is appended after the switch, unless a case leaves them
+	// out.
 	me := userKeys.cfg.Identity.Key()
 	var members []bus.MemberKey
 	for _, m := range serverMembers {
-		signed, isInRoster := current.Member(m.SignPub)
+		signedEntry, isInRoster := current.Member(m.SignPub)
 		switch {
 		case m.SignPub == me && m.Role != bus.Owner:
 			return bus.E(bus.Forbidden, "the servers say that you are not an owner of room %s", r.roomID)
-		case m.SignPub == me:
+		case m.SignPub == me: // this user is added, with a key that doesn't come from the servers
 			m.EncryptionKey = &myEncryptionKey
-		case !isInRoster || m.EncryptionKey == nil:
+		case !isInRoster || m.EncryptionKey == nil: // left out: no owner has approved them, or they can't receive a key
 			continue
-		default:
-			m.Role = lowerRole(m.Role, signed.Role)
+		default: // kept, but the servers can't raise their role
+			m.Role = lowerRole(m.Role, signedEntry.Role)
 		}
 		members = append(members, m)
 	}
 
-	// The former identity signs the new member list, and so must be in it. The next list will omit it. Derive its
-	// encryption key again, and sign the public half (Bind).
+	// The former identity signs the new member list, and so must be in it, with its public encryption key. The next
+	// list will omit it. That key is derived from the identity and a serial number, N, so recreate it.
 	formerEntry, _ := current.Member(former.Key())
 	formerPrivate, err := seal.NewPrivateKey(former, formerEntry.N)
 	if err != nil {
 		return err
 	}
-	formerPublic, err := formerPrivate.Bind(former, userKeys.cfg.Now())
+	formerPublic, err := formerPrivate.Bind(former, userKeys.cfg.Now()) // the public half, signed by its identity
 	if err != nil {
 		return err
 	}
 	members = append(members, bus.MemberKey{SignPub: former.Key(), Role: bus.Owner, EncryptionKey: &formerPublic})
 
+	// The last argument is for an owner whom an admin has appointed, which isn't the case here.
 	next, err := r.signEpoch(current, members, former, nil /* no appointment */)
 	if err != nil {
 		return err

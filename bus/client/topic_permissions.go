@@ -22,11 +22,13 @@ func (c *Conn) topicPermissions(room bus.RoomID) *bus.TopicPermissions {
 	return nil
 }
 
-// updateTopicPermissions records the topic permissions in rooms, which were requested from the API at requestedAt. It
-// ignores a response that is older than the last change. If a subscription now needs other subjects, the Conn moves to
-// a new NATS connection. The caller holds mu.
+// updateTopicPermissions updates the Conn's cache of which topics the user may use in each room. rooms comes from an
+// API request that was sent at requestedAt, and may cover all rooms or just one. If a subscription now needs other
+// subjects, the Conn moves to a new NATS connection. The caller holds mu.
 func (c *Conn) updateTopicPermissions(requestedAt time.Time, rooms ...bus.RoomGrant) {
-	if requestedAt.Before(c.topicsFetchedAt) {
+	// Responses can arrive out of order. Ignore this one if the cache has been changed by a request that was sent
+	// later.
+	if requestedAt.Before(c.topicsChangedAsOf) {
 		return
 	}
 
@@ -49,10 +51,10 @@ func (c *Conn) updateTopicPermissions(requestedAt time.Time, rooms ...bus.RoomGr
 	}
 
 	c.topicPerms.Store(&updated)
-	c.topicsFetchedAt = requestedAt
+	c.topicsChangedAsOf = requestedAt
 
-	// Raising topicsFetchedAt makes this function ignore older responses that are still on their way, even about other
-	// rooms. So fetch all rooms again.
+	// That time is shared by all rooms. So an earlier request that is still on its way will now be ignored, even if it
+	// has news about another room. Make up for that by fetching all rooms again.
 	notify(c.refreshRoomsSignal)
 
 	for s := range c.subs {
