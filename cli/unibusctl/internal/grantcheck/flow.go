@@ -31,14 +31,14 @@ type vertex struct {
 	apiPrefix string // of an external stream
 }
 
-// location is a set of subjects at one node.
+// location is a set of subjects at one vertex.
 type location struct {
 	vertex
 	subject   string
 	certainty Verdict // how certain it is that the messages in question are there
 }
 
-// link copies messages from one node to another.
+// link copies messages from one vertex to another.
 type link struct {
 	from, to  vertex
 	src, dest template

@@ -81,11 +81,11 @@ func printAppDifferences(a *cmdutil.App, apps []compare.AppComparison) {
 		for _, diff := range result.Differences {
 			a.Infof("%s: %s", diff.Stream, diff.Found) // Found describes the difference
 
-			// Explain how to rescue messages that exist on just one node, which the four conditions establish.
-			if diff.Holder != "" &&
-				diff.Node == "" &&
-				!diff.Lags &&
-				result.Replicas >= stream.Replicas {
+			// Explain how to rescue messages that exist on just one node.
+			if diff.Holder != "" && // only the node Holder has them
+				diff.Node == "" && // no single replica is known to be at fault
+				!diff.Lags && // the other replicas aren't just behind
+				result.Replicas >= stream.Replicas { // the stream is fully replicated
 				a.Infof("%s", compare.DescribeRescue(diff))
 			}
 		}

@@ -100,11 +100,11 @@ func reportIfNotServing(a *cmdutil.App, verdict nodes.Verdict, health []nodes.He
 	// The nodes' own responses don't always explain the problem. Then use the overall diagnosis instead.
 	allQueriedAreReady := nodes.CountReady(health) == len(health)
 	isRepair := slices.ContainsFunc(verdict.Missing(), nodes.NodeVerdict.IsRepairing)
-	if allQueriedAreReady ||
-		isRepair ||
-		hint == nodes.StatusCommand ||
-		verdict.State == nodes.LinkFails ||
-		len(verdict.NodesIn(nodes.Unreachable)) > 0 {
+	if allQueriedAreReady || // the missing node is one that we didn't ask
+		isRepair || // a node is being repaired
+		hint == nodes.StatusCommand || // the hint would only be to run this command again
+		verdict.State == nodes.LinkFails || // a link between nodes is failing
+		len(verdict.NodesIn(nodes.Unreachable)) > 0 { // we can't reach a node
 		detail = "; " + verdict.Headline()
 		hint = suggestCommands(a, verdict, health)[0]
 	}
