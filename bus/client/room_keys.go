@@ -269,7 +269,9 @@ func (r *roomKeys) fetchEpochsAfter(ctx context.Context, afterEpoch uint64, trus
 		// A client that has never seen the room must take its first roster on trust anyway, so it can skip a long
 		// history and verify that later. The servers suggest an epoch to start at (Begin). If that saves pages, start
 		// over from there. The new call has a nonzero afterEpoch, so it can't get here again.
-		if len(rosters) == 0 && trusted.Epoch == 0 && afterEpoch == 0 && page.Next > 0 && page.Begin > page.Next {
+		if len(rosters) == 0 && trusted.Epoch == 0 && afterEpoch == 0 && // the room is new to this client
+			page.Next > 0 && // there is another page, which begins after epoch Next
+			page.Begin > page.Next { // and the suggested start is later still
 			return r.fetchEpochsAfter(ctx, page.Begin-1, trusted)
 		}
 
