@@ -51,7 +51,7 @@ func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, userKe
 
 		// The last field, disconnect, makes updateLogins look for connections with outdated permissions. Those can
 		// exist if the user already had a grant, directly or from a group, or if their default account changes.
-		return loginChange{updated, summary /* disconnect: */, hadDirectGrant || request.Default || oldGrant.IsByGroup()}, grantErr
+		return loginChange{updated, summary, hadDirectGrant || request.Default || oldGrant.IsByGroup() /* disconnect */}, grantErr
 	})
 }
 

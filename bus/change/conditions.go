@@ -67,17 +67,19 @@ func (a *Attempt) beginMembershipWrite(ctx context.Context, id bus.RoomID, k bus
 
 	// Stage 3: drop the filter. Still expect the revision of this one record, in case a writer was paused for more than
 	// those two minutes.
-	if a.trackDedupRollout(state) {
+	if a.trackDedupRollout(state) { // true once all writers send the ID
 		cond.revision = access.RevisionOf(state, access.MemberKey(id, k))
 		cond.filter = ""
 	}
 	return state, cond
 }
 
-// trackDedupRollout reports whether every membership write that may be in flight in the cluster carries a message
-// ID, by which the stream rejects concurrent writes. Until then, writers must also guard their writes with a subject
-// filter. It becomes true a grace period after this process first sees storage format level 7, when the leases of
-// writers at an older level have expired.
+// trackDedupRollout reports whether every membership write that may be in flight in the cluster carries a message ID,
+// by which the stream rejects concurrent writes. Until then, writers must also guard their writes with a subject
+// filter.
+//
+// The first call that sees storage format level 7 starts a timer. The result is true once that has run out, when the
+// leases of writers at an older level have expired.
 func (c *storeCore) trackDedupRollout(state access.State) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
