@@ -19,7 +19,7 @@ import (
 // copies from. Mirrors need no help, because they continue after their own last sequence.
 //
 // An upload can't specify the position in an origin. The server takes it from the sourceHeader of the latest message
-// from that origin, which is called the carrier here. But later messages, such as finished jobs, may have been removed,
+// from that origin, which is called positionMsg here. But later messages, such as finished jobs, may have been removed,
 // or there may be none left at all. The stream would then read its origin again from an earlier message, or only from
 // the current time on.
 //

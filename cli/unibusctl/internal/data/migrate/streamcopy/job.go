@@ -55,7 +55,7 @@ type job struct {
 	reportedBytes        int64
 	mustReadOneByOne     bool
 	took                 copyTime
-	pendingPositions     map[string]sharedPosition // becomes record.Unplaced
+	pendingPositions     map[string]sharedPosition // becomes record.PendingPositions
 }
 
 func (j *job) name() string { return j.result.Stream }
