@@ -168,14 +168,18 @@ func runAuditList(ctx context.Context, a *cmdutil.App, q auditQuery, limit int) 
 	})
 }
 
-// fetchAuditRecords pages through the audit records that match q, and returns them oldest first, without the hidden
-// ones. If limit is positive, it returns only that many of the newest.
+// fetchAuditRecords pages through the audit records that match q, and returns them oldest first, without those for
+// which isHidden is true. If maxRecords is positive, it returns only that many of the newest.
+//
+// q.Limit is the page size. q.Newest makes the pages run backwards from the newest record, so that the search can stop
+// early. It may be set only together with maxRecords.
 func fetchAuditRecords(
-	ctx context.Context, b cmdutil.Backend, q bus.AuditQuery, limit int, isHidden func(bus.AuditRecord) bool,
+	ctx context.Context, b cmdutil.Backend, q bus.AuditQuery, maxRecords int, isHidden func(bus.AuditRecord) bool,
 ) ([]bus.AuditRecord, error) {
+	// When reading backwards, a first page of maxRecords is normally all that is needed.
 	fullPageSize := q.Limit
 	if q.Newest {
-		q.Limit = min(q.Limit, limit)
+		q.Limit = min(q.Limit, maxRecords)
 	}
 
 	records := []bus.AuditRecord{}
@@ -184,23 +188,26 @@ func fetchAuditRecords(
 		if err != nil {
 			return nil, err
 		}
+
+		// Hidden records don't count, and may come dozens in a row, as after a cluster upgrade. So once there are any,
+		// go back to full pages.
 		if slices.ContainsFunc(page, isHidden) {
 			page = slices.DeleteFunc(page, isHidden)
-			q.Limit = fullPageSize // a rollout leaves dozens of hidden records in a row, so fetch full pages
+			q.Limit = fullPageSize
 		}
 
-		// With q.Newest, the pages arrive from newest to oldest.
+		// Keep records in order, oldest first, and drop the oldest beyond maxRecords.
 		if q.Newest {
 			records = append(page, records...)
 		} else {
 			records = append(records, page...)
 		}
-		if limit > 0 {
-			records = records[max(0, len(records)-limit):]
+		if maxRecords > 0 {
+			records = records[max(0, len(records)-maxRecords):]
 		}
 
 		q.After = next
-		hasEnough := q.Newest && len(records) == limit
+		hasEnough := q.Newest && len(records) == maxRecords
 		if next == "" || hasEnough {
 			return records, nil
 		}
@@ -474,8 +481,8 @@ func auditVerifyCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// runAuditVerifyFiles verifies exported audit files. It requires trusted signer keys, because an attacker who
-// rewrites a file can also re-sign it.
+// runAuditVerifyFiles verifies that exported audit log files haven't been tampered with, and prints a report. It
+// requires the public keys of trusted signers, because an attacker who rewrites a file can also re-sign it.
 func runAuditVerifyFiles(a *cmdutil.App, files, signers []string) error {
 	if len(signers) == 0 {
 		return &term.UsageError{
@@ -484,17 +491,20 @@ func runAuditVerifyFiles(a *cmdutil.App, files, signers []string) error {
 		}
 	}
 
+	// Feed the files to the verifier, in order.
 	verifier := audit.NewFileVerifier(signers)
 	for _, name := range files {
 		path, err := a.InputPath(name)
 		if err != nil {
 			return err
 		}
+
+		// Open, decode and read the file, stopping at the first error. Any of these errors is reported below.
 		f, err := os.Open(path)
 		if err == nil {
-			var lines io.Reader
-			if lines, err = auditexport.Decode(f); err == nil {
-				err = verifier.Read(name, lines)
+			var decoded io.Reader
+			if decoded, err = auditexport.Decode(f); err == nil {
+				err = verifier.Read(name, decoded)
 			}
 			err = errors.Join(err, f.Close())
 		}
@@ -503,24 +513,26 @@ func runAuditVerifyFiles(a *cmdutil.App, files, signers []string) error {
 		}
 	}
 
-	// Describe the part of the log that couldn't be verified, for the "not proven" row. Lines count as verified once a
-	// signed checkpoint covers them. report.Unfinished counts the trailing lines of a block (a batch of entries) that
-	// was only partly exported.
+	// The report has a row "not proven", which says what part of the log can't be vouched for. Lines are proven once a
+	// signed checkpoint covers them.
 	report := verifier.Report()
-	unproven := "nothing"
+	notProvenText := "nothing"
 	switch {
-	case !report.OK:
-		unproven = "all that a finding concerns"
-	case report.UnprovenFrom > 0:
-		unproven = fmt.Sprintf("sequence %d and later, which no checkpoint covers yet", report.UnprovenFrom)
+	case !report.OK: // verification failed, so whatever the listed problems (findings) affect
+		notProvenText = "all that a finding concerns"
+	case report.UnprovenFrom > 0: // the newest lines aren't signed yet
+		notProvenText = fmt.Sprintf("sequence %d and later, which no checkpoint covers yet", report.UnprovenFrom)
 		a.Infof("WARNING: the newest lines aren't signed yet, so tampering with them would not be noticed. Wait a minute for the " +
 			"nodes to sign them, then run: unibusctl audit export --once FILE")
 	}
+
+	// The export may have stopped in the middle of a block (a batch of entries). Add that as a second clause, even
+	// after "nothing".
 	if report.Unfinished > 0 {
-		unproven += fmt.Sprintf("; the last %d lines are of a block that is not whole", report.Unfinished)
+		notProvenText += fmt.Sprintf("; the last %d lines are of a block that is not whole", report.Unfinished)
 	}
 	return printAuditReport(a, map[string]any{"report": report}, report.AuditReport,
-		[]table.Row{{"proven until", wording.FormatTime(report.ProvenUntil)}, {"not proven", unproven}})
+		[]table.Row{{"proven until", wording.FormatTime(report.ProvenUntil)}, {"not proven", notProvenText}})
 }
 
 func parseNKey(s string) (string, error) {
@@ -555,24 +567,33 @@ func runAuditVerify(ctx context.Context, a *cmdutil.App, signers []string) error
 	return printAuditReport(a, map[string]any{"report": report}, report, nil)
 }
 
-// printAuditReport prints a verification report, and returns an error if verification failed. document is the JSON
-// output, and extraRows are added to the table.
+// printAuditReport prints the result of verifying the audit log, and returns an error if verification failed. document
+// is the JSON output, and extraRows are added to the table.
+//
+// Each service process writes its entries in batches, called blocks, which are linked by hashes into one chain per
+// process. Signed checkpoints vouch for the blocks before them.
 func printAuditReport(a *cmdutil.App, document map[string]any, report bus.AuditReport, extraRows []table.Row) error {
 	err := a.Print(document, func(t table.Writer) {
 		t.AppendRows([]table.Row{
-			{"verdict", map[bool]string{true: "whole", false: "NOT WHOLE"}[report.OK]},
+			{"verdict", map[bool]string{true: "whole", false: "NOT WHOLE"}[report.OK]}, // "whole" if report.OK, or else "NOT WHOLE"
 			{"entries", fmt.Sprintf("%d in %d blocks, sequences %d to %d", report.Entries, report.Blocks, report.FirstSeq, report.LastSeq)},
-			{"dropped", report.Dropped},
+			{"dropped", report.Dropped}, // entries that the services failed to write
 			{"checkpoints", fmt.Sprintf("%d; %d blocks after the last one", report.Checkpoints, report.Unsigned)},
 			{"signed by", strings.Join(report.Signers, " ")},
 		})
 		t.AppendRows(extraRows)
+
+		// For each stream of the log, how far back it reaches.
 		for _, retention := range report.Kept {
 			t.AppendRow(table.Row{"oldest in " + retention.Stream, describeAuditRetention(retention, a.Now())})
 		}
-		for _, ch := range report.Chains {
-			t.AppendRow(table.Row{"chain " + ch.Instance, fmt.Sprintf("blocks %d to %d", ch.First, ch.Last)})
+
+		// For each process (Instance), which of its blocks are stored.
+		for _, chain := range report.Chains {
+			t.AppendRow(table.Row{"chain " + chain.Instance, fmt.Sprintf("blocks %d to %d", chain.First, chain.Last)})
 		}
+
+		// Notes are harmless observations. Findings are the problems that make verification fail.
 		for _, note := range report.Notes {
 			t.AppendRow(table.Row{"note", describeFinding(note)})
 		}

@@ -109,19 +109,25 @@ func credentialCreateCommand(a *cmdutil.App) *cli.Command {
 
 // runCredentialCreate creates a machine user, or replaces its key with --replace, gives it the requested access, and
 // prints or saves its new credential.
+//
+// If a change was made but not all nodes have confirmed it, the credential is still delivered, and the command then
+// returns an error.
 func runCredentialCreate(ctx context.Context, a *cmdutil.App, o credentialOptions) error {
 	key, credential, err := newCredential(a)
 	if err != nil {
 		return err
 	}
 
-	// Check as much as possible before changing anything. existing is nil for a new user.
+	// A failure halfway could leave the machine without a working key. So check as much as possible before changing
+	// anything. existing is the user whose key is replaced, or nil for a new user.
 	existing, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (*bus.UserDetail, error) {
-		if o.like != "" {
+		if o.like != "" { // --like USER
 			if err := o.copyAccess(ctx, a, b, o.like); err != nil {
 				return nil, err
 			}
 		}
+
+		// First the checks that unibusctl can make itself. Then ask the cluster whether it would accept each step.
 		existing, err := o.check(ctx, a, b, o.replace)
 		if err != nil {
 			return nil, err
@@ -145,6 +151,7 @@ func runCredentialCreate(ctx context.Context, a *cmdutil.App, o credentialOption
 		}
 	}
 
+	// Make the changes. The hint is shown if an interrupt leaves their outcome unknown.
 	unknownOutcomeHint := bus.Command("unibusctl user show %s; if it exists, repeat the command with --replace", o.username)
 	return a.RunWithInterruptGrace(ctx, unknownOutcomeHint, func(ctx context.Context, b cmdutil.Backend) error {
 		if wasAsked := o.replace && !a.Yes; wasAsked { // access may have ended while the prompt was waiting
@@ -163,12 +170,13 @@ func runCredentialCreate(ctx context.Context, a *cmdutil.App, o credentialOption
 
 		reportCredential(a, o, existing, setup.rotation)
 
-		// Mention the workload logins that the new grants don't bring back.
+		// If the user had lost an account earlier, their workload logins for it ended then. Granting the account again
+		// doesn't bring those back, so say so.
 		cmdutil.PrintNotes(a, bus.Consequences{StillEnded: setup.stillEnded})
 		if machine, err := b.User(ctx, key.NKey()); err == nil { // the credential works even if this read fails
 			reportMachineAccess(a, o, machine, existing == nil)
 		}
-		return setup.unconfirmed // an error if some node hasn't confirmed a change
+		return setup.unconfirmed // nil if all nodes have confirmed every change
 	})
 }
 

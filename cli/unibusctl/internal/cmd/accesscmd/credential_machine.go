@@ -390,14 +390,17 @@ func (s *machineSetup) grantAccess(ctx context.Context, a *cmdutil.App) error {
 	return nil
 }
 
-// recordResult notes the outcome of one step of the setup, and returns err unchanged, so that it can wrap a call. It
-// remembers the first change that is committed but not confirmed by all nodes. That isn't an error here, because
-// otherwise no credential could be replaced while a node is down.
+// recordResult wraps one API call of a machine user's setup. It notes what must be reported at the end, and returns err
+// unchanged.
 func (s *machineSetup) recordResult(change bus.Change, err error) error {
-	// Collect the workload logins that ended with an earlier grant, and that the new grant doesn't bring back.
+	// A user's workload logins end when they lose an account, and granting it again doesn't bring them back. Collect
+	// those, to tell the admin.
 	if change.Consequences != nil {
 		s.stillEnded = append(s.stillEnded, change.Consequences.StillEnded...)
 	}
+
+	// CheckConfirmed returns an error if the change was made, but not all nodes have confirmed it. Save the first such
+	// error instead of returning it. Otherwise no credential could be replaced while a node is down.
 	if err == nil && s.unconfirmed == nil {
 		s.unconfirmed = cmdutil.CheckConfirmed(change, bus.Command("keep the credential, and check its access: unibusctl user show %s", s.username))
 	}

@@ -186,13 +186,18 @@ func (placeholderIdentity) Key() bus.UserKey { return bus.UserKey{} }
 
 func (placeholderIdentity) Sign([]byte) ([]byte, error) { return nil, errors.New("nobody's key") }
 
-// planJoin prints the steps that join would take, for --dry-run.
+// planJoin prints the steps that "unibusctl join" would take, for --dry-run.
 func planJoin(a *cmdutil.App, session *join.Session) error {
+	// "use the key" if the profile's key file exists, or else "make a key".
 	keyStep := map[bool]string{true: "use the key", false: "make a key"}[localfile.Exists(session.Profile.Identity)]
+
+	// The CA certificate comes from a file, unless only its fingerprint is known.
 	caStep := "trust " + cmp.Or(session.CA, session.Profile.CA)
 	if session.CAFingerprint != "" {
 		caStep = fmt.Sprintf("take the CA %s from the API and write it to %s", session.CAFingerprint, session.Profile.CA)
 	}
+
+	// Without an invite token, joining uses single sign-on.
 	loginStep := "redeem the invite with it"
 	if session.Token == "" {
 		loginStep = "sign in with your company account in a browser"
@@ -202,12 +207,14 @@ func planJoin(a *cmdutil.App, session *join.Session) error {
 		"write a context for nats, with the servers "+nodes.WithoutUserinfo(session.NATSURL), "connect once")
 }
 
-// runJoin makes one attempt to join the cluster. It registers the user's key with an invite or by single sign-on, tests
-// the connection, and prints the result. isLast says that no retry will follow. If some nodes haven't confirmed the
-// registration and isLast is false, it returns an error early, so that the caller retries.
+// runJoin makes one attempt to join the cluster. It registers the user's key with an invite or by single sign-on, sets
+// up the keys for encrypted rooms, tests the connection, and prints the result.
+//
+// isLast says that no retry will follow. On earlier attempts, a registration that not all nodes have confirmed is an
+// error, so that the caller retries.
 func runJoin(parent context.Context, a *cmdutil.App, session *join.Session, isLast bool) error {
 	ctx, cancel := a.WithTimeout(parent, term.ChangeTimeout)
-	defer func() { cancel() }() // cancel is replaced after a sign-in
+	defer func() { cancel() }() // a closure, because cancel may be replaced below
 	if err := session.SaveCA(ctx); err != nil {
 		return err
 	}
@@ -230,13 +237,15 @@ func runJoin(parent context.Context, a *cmdutil.App, session *join.Session, isLa
 	}
 	defer api.Close()
 
-	// Register the key.
+	// Register the key, with the invite's token if there is one.
 	var result join.Result
 	if session.Token != "" {
 		result, err = session.Redeem(ctx, api)
 	} else {
+		// Single sign-on. The user may take a long time in the browser, so wait for that without a timeout, and then
+		// start a fresh timeout for the rest.
 		var authorization join.Authorization
-		if authorization, err = session.Authorize(parent, api); err != nil { // no timeout while the user signs in
+		if authorization, err = session.Authorize(parent, api); err != nil {
 			return err
 		}
 		cancel()
@@ -248,7 +257,7 @@ func runJoin(parent context.Context, a *cmdutil.App, session *join.Session, isLa
 	}
 
 	if !result.Change.Verified && !isLast {
-		return cmdutil.CheckConfirmed(result.Change, "")
+		return cmdutil.CheckConfirmed(result.Change, "" /* hint */) // returns the error that describes the unconfirmed change
 	}
 	if session.Handle != "" && session.Handle != result.User.Handle {
 		a.WarnAlways("your username is still %s, not %s, because --handle does not rename a user", result.User.Handle, session.Handle)
@@ -257,13 +266,14 @@ func runJoin(parent context.Context, a *cmdutil.App, session *join.Session, isLa
 	// Set up the keys for encrypted rooms.
 	roomKeys, err := cmdutil.NewRoomKeys(a, api, signer, session.Profile.Identity+cmdutil.TrustSuffix)
 
-	// Trust the inviting admin's key now. Later, only the servers could name an admin, and encrypted rooms don't trust
-	// them.
+	// Encrypted rooms don't trust the servers, so they can't ask them who is an admin. The invite is the one
+	// independent source of an admin's key, so store that key as trusted now.
 	if err == nil && session.Admin != (bus.UserKey{}) {
 		err = roomKeys.TrustAdmin(session.Admin)
 	}
-	// Publish the user's encryption key, which owners need to add the user to encrypted rooms. Skip that for a host
-	// that joined with a reusable invite: it has no such rooms, and the key would triple the size of its record.
+	// Publish the user's encryption key, which owners need to add the user to encrypted rooms. User.Invite is set only
+	// for a host that joined with a reusable invite. Skip such a host: it has no encrypted rooms, and the key would
+	// triple the size of its record.
 	if err == nil && result.User.Invite == "" {
 		_, err = roomKeys.PublishEncryptionKey(ctx)
 	}

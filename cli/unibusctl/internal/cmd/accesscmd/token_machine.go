@@ -16,14 +16,19 @@ import (
 // If the user exists, nothing changes, so that a script that renews its token cannot undo a revocation or a limit.
 func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m machineAccess) error {
 	account := m.accounts[0]
+
+	// Go on only if the user doesn't exist yet.
 	switch _, err := b.User(ctx, string(m.username)); {
-	case err == nil && m.change.Rights != nil:
+	case err == nil && m.change.Rights != nil: // the user exists, and permission flags were given
 		return bus.E(bus.Conflict, "user %s exists already, and creating a token can't change its permissions", m.username).
 			WithHint("omit the permission flags, or pass them to: unibusctl account grant %s %s", account, m.username)
-	case err == nil, bus.CodeOf(err) != bus.NotFound: // the user exists, or the lookup failed
+	case err == nil, // the user exists, so there is nothing to do: return nil
+		bus.CodeOf(err) != bus.NotFound:
 		return err
 	}
 
+	// Check before changing anything: first what unibusctl can tell itself, and then whether the cluster would accept
+	// each step.
 	if _, err := m.check(ctx, a, b, false /* replace */); err != nil {
 		return err
 	}
@@ -35,7 +40,8 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 		return err
 	}
 
-	// Every user needs a key, but nobody keeps this one's seed: the machine logs in only with tokens.
+	// Every user needs a key, but this machine logs in only with tokens. So generate a key, discard its seed, and have
+	// it marked as disabled if the cluster supports that.
 	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, a.Rand)
 	if err != nil {
 		return fmt.Errorf("cannot generate a key: %w", err)
@@ -46,6 +52,7 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 		return err
 	}
 
+	// Add the user, and grant the account.
 	if err := setup.registerKey(ctx, a, nil /* no existing user */); err != nil {
 		return err
 	}
@@ -54,15 +61,16 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 			WithHint("%s", setup.finishTokenMachineHint())
 	}
 
-	extent := "full"
+	// Report the result.
+	accessText := "full"
 	switch permissions := m.change.Rights; {
-	case permissions == nil: // no permission flags
+	case permissions == nil: // without permission flags, the default is full access
 	case permissions.IsReadOnly():
-		extent = "read-only"
-	case !permissions.Equal(bus.AccountRights{}):
-		extent = "limited"
+		accessText = "read-only"
+	case !permissions.Equal(bus.AccountRights{}): // any other permissions from flags
+		accessText = "limited"
 	}
-	a.Infof("Added machine user %s, with %s access to account %s.", m.username, extent, account)
+	a.Infof("Added machine user %s, with %s access to account %s.", m.username, accessText, account)
 	if setup.unconfirmed != nil {
 		a.WarnAlways("%v", setup.unconfirmed)
 	}

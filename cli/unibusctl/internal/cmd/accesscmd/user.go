@@ -227,19 +227,20 @@ func printUserNames(a *cmdutil.App, users []bus.UserInfo) error {
 	return nil
 }
 
-// formatSSOGroups formats the groups of a user's single sign-on identity, and notes if the provider no longer reports
-// them. It returns "" for a user without single sign-on.
+// formatSSOGroups formats the groups of a user's single sign-on identity, for display. It returns "" for a user without
+// single sign-on. LacksAt is set if the provider's latest token named none of the groups that unibus is configured for.
 func formatSSOGroups(identity *bus.Account) string {
 	switch {
 	case identity == nil:
 		return ""
-	// LacksAt is set if the user's latest token had none of the configured groups. If groups are still stored
-	// nevertheless, that token had no groups claim at all.
-	case identity.LacksAt == nil:
+	case identity.LacksAt == nil: // the normal case
 		return strings.Join(identity.Groups, ", ")
-	case len(identity.Groups) == 0:
+	case len(identity.Groups) == 0: // the provider has said that the user is in none of them
 		return "in none that opens rooms"
 	}
+
+	// The token didn't list groups at all, which suggests a misconfigured provider. Show the last known groups, and
+	// that the provider has stopped reporting them.
 	return strings.Join(identity.Groups, ", ") + "; the provider does not say any more"
 }
 
@@ -277,17 +278,19 @@ func readUser(ctx context.Context, a *cmdutil.App, user string) (bus.UserDetail,
 	return cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) { return b.User(ctx, user) })
 }
 
-// printUser prints the details of a user, and their quota unless that is nil.
+// printUser prints the details of a user, and their quota unless that is nil. A terminal gets a summary. With
+// --verbose, or for a pipe, it prints the full table below, whose labels scripts rely on. With --json, it prints
+// jsonDocument instead.
 func printUser(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) error {
-	if a.IsBrief() { // the short format for a terminal
-		return showUser(a, u, quota)
+	if a.IsBrief() { // a terminal, without --verbose
+		return printUserSummary(a, u, quota)
 	}
 
-	out := withEffectivePermissions(map[string]any{"user": u}, u.Grants)
+	jsonDocument := withEffectivePermissions(map[string]any{"user": u}, u.Grants)
 	if quota != nil {
-		out["budget"] = quota
+		jsonDocument["budget"] = quota
 	}
-	return a.Print(out, func(t table.Writer) {
+	return a.Print(jsonDocument, func(t table.Writer) {
 		t.AppendRows([]table.Row{
 			{"handle", u.Handle},
 			{"role", formatRole(u.UserInfo)},
@@ -333,8 +336,8 @@ func printUser(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) error {
 			})
 		}
 
-		// Consent lists the users who may add this user to rooms without asking, and the rooms to which the user may be
-		// added without being asked.
+		// Normally a user must accept before being added to a room. Consent lists the exceptions that they have made:
+		// for certain users who add them, and for certain rooms.
 		for _, k := range u.Consent.Users {
 			t.AppendRow(table.Row{"not asked by", k.NKey()})
 		}
@@ -342,11 +345,13 @@ func printUser(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) error {
 			t.AppendRow(table.Row{"not asked about", "room " + id})
 		}
 
+		// Each quota is shown as "USED of LIMIT", followed by the last argument. The number is a right shift for both
+		// values: 0 for plain counts, and 20 to turn bytes into MiB.
 		if quota != nil && quota.Rooms.Limit > 0 {
 			t.AppendRows([]table.Row{
 				{"rooms made", formatQuotaUsage(quota.Rooms, 0, "")},
-				{"changes in a day", formatQuotaUsage(quota.Changes, 0, "at this node")},
-				{"durable rooms reserve", formatQuotaUsage(quota.Reserved, 20, "MiB")}, // 2^20 bytes
+				{"changes in a day", formatQuotaUsage(quota.Changes, 0, "at this node")}, // each node counts these separately
+				{"durable rooms reserve", formatQuotaUsage(quota.Reserved, 20, "MiB")},
 				{"files stored", formatQuotaUsage(quota.Stored, 20, "MiB")},
 			})
 		}
@@ -459,30 +464,36 @@ func planRevoke(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o userRe
 	if err != nil {
 		return err
 	}
-	hookLines, err := describeExposedHooks(ctx, b, u, o.revokeHooks)
+
+	// Describe the webhooks whose secrets the user knows.
+	exposedHookLines, err := describeExposedHooks(ctx, b, u, o.revokeHooks)
 	if err != nil {
 		return err
 	}
 
-	// Print the side effects, except for the webhooks, which hookLines covers.
+	// Print the other side effects.
 	previewChange(ctx, a, b, u.NKey, consequence.Revoke, omitHooks)
 
-	// If the key is already replaced or revoked, the command confirms that again. Revoking a replaced key also revokes
-	// the keys to which its holder has rotated.
+	// A key that was replaced (RotatedTo) is revoked already. The command then has all nodes confirm ("prove") that
+	// again. It also revokes the newer keys that this key's holder has switched to, which a thief would have done.
 	if u.RotatedTo != nil && !o.onlyThisKey {
 		return a.PrintPlan(fmt.Sprintf("prove again that this key of %s is revoked, and revoke the newer keys that it made itself",
 			u.Handle),
-			append([]string{"it was replaced by " + u.RotatedTo.NKey()}, hookLines...)...)
+			append([]string{"it was replaced by " + u.RotatedTo.NKey()}, exposedHookLines...)...)
 	}
+
+	// Likewise for any other revoked key, without the newer keys.
 	if u.Status == bus.Revoked {
-		return a.PrintPlan(fmt.Sprintf("prove again that %s is revoked", u.Handle), hookLines...)
+		return a.PrintPlan(fmt.Sprintf("prove again that %s is revoked", u.Handle), exposedHookLines...)
 	}
 
 	if err := validateUserChange(ctx, a, b, u.UserInfo, bus.UserPatch{}, true /* revokes */); err != nil {
 		return err
 	}
+
+	// The usual case, such as "revoke bob permanently: KEY, member, active".
 	return a.PrintPlan(fmt.Sprintf("revoke %s %s: %s, %s, %s", u.Handle, cmdutil.PermanentlyLabel(a), u.NKey, u.Role,
-		effectiveStatus(a, u.UserInfo)), append(describeMemberships(u), hookLines...)...)
+		effectiveStatus(a, u.UserInfo)), append(describeMemberships(u), exposedHookLines...)...)
 }
 
 // describeExposedHooks describes, for --dry-run, what happens to each webhook whose secret u knows. revoke says whether the
@@ -649,7 +660,9 @@ func userSetCommand(a *cmdutil.App) *cli.Command {
 // runUserSet changes a user's settings, after asking for confirmation where that is needed. With --dry-run, it only
 // validates the change and prints what it would do.
 func runUserSet(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
-	readUserAndResolveExpiry := func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) {
+	// readUserAndCompletePatch reads the user. As a side effect, it turns --expires, which may be relative like "90d",
+	// into a time in o.patch. The dry run and the real run both begin with it.
+	readUserAndCompletePatch := func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) {
 		u, err := b.User(ctx, o.user)
 		if err == nil && o.expires != nil {
 			o.patch.ExpiresAt, err = o.expires.ResolveTime(ctx, a, b)
@@ -659,7 +672,7 @@ func runUserSet(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
 
 	if o.dryRun {
 		return a.ReadBackend(ctx, func(ctx context.Context, b cmdutil.Backend) error {
-			u, err := readUserAndResolveExpiry(ctx, b)
+			u, err := readUserAndCompletePatch(ctx, b)
 			if err == nil {
 				err = validateUserChange(ctx, a, b, u.UserInfo, o.patch, false /* revokes */)
 			}
@@ -667,8 +680,8 @@ func runUserSet(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
 				return err
 			}
 
-			// Print the side effects. List the credentials that the user knows and that stay valid only if the change
-			// can take access away.
+			// Print the side effects. These include a list of the secrets that the user knows, which matters only if
+			// they lose access. So leave it out if the patch touches neither the role, nor the expiry, nor the key.
 			previewChange(ctx, a, b, u.NKey, consequence.Patch(o.patch), func(c *bus.Consequences) {
 				if o.patch.Role == nil && !o.patch.Expires && !o.patch.DisableKey {
 					omitKnownCredentials(c)
@@ -685,11 +698,14 @@ func runUserSet(ctx context.Context, a *cmdutil.App, o userSetOptions) error {
 		return err
 	}
 	return a.MakeChange(ctx, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
-		u, err := readUserAndResolveExpiry(ctx, b)
+		u, err := readUserAndCompletePatch(ctx, b)
 		if err != nil {
 			return bus.Change{}, err
 		}
-		if o.patch.DisableKey && !u.KeyDisabled { // a node of an older release would only report an unknown field
+
+		// Check first that the cluster can disable keys. A node of an older release would only complain about an
+		// unknown field.
+		if o.patch.DisableKey && !u.KeyDisabled {
 			if err := requireKeyDisablingSupport(ctx, b); err != nil {
 				return bus.Change{}, err
 			}
@@ -753,29 +769,33 @@ func formatExpiry(t *time.Time) string {
 
 // validateUserChange returns the error with which the cluster would reject a change of a user, so that --dry-run matches the
 // real run. revokes is true if the change revokes the user.
-func validateUserChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, u bus.UserInfo, p bus.UserPatch, revokes bool) error {
-	if err := p.Validate(cmdutil.ClusterNow(a)); err != nil {
+func validateUserChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, u bus.UserInfo, patch bus.UserPatch, revokes bool) error {
+	if err := patch.Validate(cmdutil.ClusterNow(a)); err != nil {
 		return err
 	}
 	if u.Status == bus.Revoked && !revokes {
 		return bus.E(bus.Conflict, "user %s is revoked, which is final, so the user can't be changed", u.Handle).
 			WithHint("to restore access with a new key: unibusctl user rotate %s --sign-pub KEY", u.Handle)
 	}
-	if err := validateDisabledKey(ctx, b, u, p); err != nil {
+	if err := validateDisabledKey(ctx, b, u, patch); err != nil {
 		return err
 	}
-	if p.Handle != nil && *p.Handle != u.Handle {
-		if err := checkUsernameAvailable(ctx, a, b, u, *p.Handle); err != nil {
+	if patch.Handle != nil && *patch.Handle != u.Handle {
+		if err := checkUsernameAvailable(ctx, a, b, u, *patch.Handle); err != nil {
 			return err
 		}
 	}
 
-	// The cluster must keep at least one admin without an expiry. That is at risk only if u is such an admin, and stops
-	// being one through this change.
+	// The cluster must keep at least one permanent admin: an active one without an expiry.
 	isPermanentAdmin := func(u bus.UserInfo) bool { return u.Role == bus.Admin && u.Status == bus.Active && u.ExpiresAt == nil }
-	if after := applyUserPatch(u, p); !isPermanentAdmin(u) || (isPermanentAdmin(after) && !revokes) {
+
+	// Two cases are safe without looking at the other admins.
+	if after := applyUserPatch(u, patch); !isPermanentAdmin(u) || // u isn't one
+		(isPermanentAdmin(after) && !revokes) { // u stays one
 		return nil
 	}
+
+	// u stops being a permanent admin, so there must be another.
 	users, err := b.AllUsers(ctx, bus.UserQuery{Role: bus.Admin})
 	if err == nil && !slices.ContainsFunc(users, func(other bus.UserInfo) bool { return other.SignPub != u.SignPub && isPermanentAdmin(other) }) {
 		err = bus.E(bus.Conflict, "user %s is the last active admin without an expiry, and the cluster must always have one", u.Handle).

@@ -41,30 +41,33 @@ func userVerifyCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// verifyUser prints the fingerprint that the caller and another user should both see. With --yes, --accept or --admin,
-// it asks for confirmation and records the other user's key as verified. A changed key is an error without --accept.
+// verifyUser implements "user verify". It prints a fingerprint that the caller and the user o.user compare, for example
+// by phone. If both see the same one, each has the other's real key.
+//
+// By default it only prints. With --yes, --accept or --admin, it goes on to record the key as verified on this host. If
+// the user's key has changed, that is an error unless --accept is given.
 func verifyUser(ctx context.Context, a *cmdutil.App, keys *client.Keys, o userVerifyOptions) error {
-	fingerprint, err := keys.Fingerprint(ctx, o.user)
+	peer, err := keys.Fingerprint(ctx, o.user)
 	if err != nil {
 		return err
 	}
-	if err := a.Print(fingerprint, func(t table.Writer) {
+	if err := a.Print(peer, func(t table.Writer) {
 		t.AppendRows([]table.Row{
 			{"user", o.user},
-			{"key", fingerprint.NKey},
-			{cmdutil.LabelForOutput(a, "number", "fingerprint"), fingerprint.Number}, // "number" is the label that scripts expect
-			{"compared", cmdutil.FormatVerifiedAt(fingerprint.Verified)},
-			{"trusted admin", fingerprint.Admin},
+			{"key", peer.NKey},
+			{cmdutil.LabelForOutput(a, "number", "fingerprint"), peer.Number}, // the fingerprint; scripts expect the label "number"
+			{"compared", cmdutil.FormatVerifiedAt(peer.Verified)},             // when the caller last verified this key, if ever
+			{"trusted admin", peer.Admin},                                     // whether the caller trusts this user to appoint room owners
 		})
-		if fingerprint.Was != nil { // the key that this username had before
-			t.AppendRow(table.Row{"was", fingerprint.Was.NKey()})
+		if peer.Was != nil { // the username had another key before
+			t.AppendRow(table.Row{"was", peer.Was.NKey()})
 		}
 	}); err != nil {
 		return err
 	}
 
 	switch {
-	case fingerprint.Was != nil && !o.accept:
+	case peer.Was != nil && !o.accept:
 		return bus.E(bus.Forbidden, "the key has changed: user %s had another key before. Either they replaced it, or someone is impersonating them",
 			o.user).
 			WithHint("compare the fingerprint, then: unibusctl user verify %s --accept --yes", o.user)
@@ -73,8 +76,11 @@ func verifyUser(ctx context.Context, a *cmdutil.App, keys *client.Keys, o userVe
 		return nil
 	}
 
-	if err := a.Confirm(fmt.Sprintf("does %s see the fingerprint %s?", o.user, fingerprint.Number)); err != nil {
+	// Ask the caller whether the fingerprints match. --yes answers that in advance.
+	if err := a.Confirm(fmt.Sprintf("does %s see the fingerprint %s?", o.user, peer.Number)); err != nil {
 		return err
 	}
-	return keys.Confirm(o.user, fingerprint.User, o.trustAsAdmin)
+
+	// Store the user's key as verified, and with --admin as a trusted admin's.
+	return keys.Confirm(o.user, peer.User, o.trustAsAdmin)
 }

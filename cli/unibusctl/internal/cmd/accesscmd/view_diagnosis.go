@@ -13,26 +13,32 @@ import (
 )
 
 // printDiagnosedUser prints a user together with their diagnosis: tokens, connections, and recent rejected logins and
-// disconnects.
+// disconnects. The format depends on the output:
+//   - With --json, one document.
+//   - On a terminal, a summary of both. With --verbose, the user's full table, and then the diagnosis.
+//   - For a pipe, only the user's table, which scripts rely on. Recent problems go to stderr.
 func printDiagnosedUser(a *cmdutil.App, u bus.UserDetail, diagnosis bus.UserDiagnosis) error {
-	isEmpty := len(diagnosis.Grants)+len(diagnosis.Tokens)+len(diagnosis.Workloads)+len(diagnosis.Connections)+len(diagnosis.Missing)+len(diagnosis.Refusals)+len(diagnosis.Disconnects) == 0
+	// The diagnosis is empty if all its lists are, as is always the case with --direct.
+	hasNoDiagnosis := len(diagnosis.Grants)+len(diagnosis.Tokens)+len(diagnosis.Workloads)+
+		len(diagnosis.Connections)+len(diagnosis.Missing)+len(diagnosis.Refusals)+len(diagnosis.Disconnects) == 0
 	switch {
-	case a.JSON && isEmpty: // there is no diagnosis to add, as is always the case with --direct
-		return printUser(a, u, nil)
+	case a.JSON && hasNoDiagnosis:
+		return printUser(a, u, nil /* quota */)
 	case a.JSON:
-		return a.Print(withEffectivePermissions(map[string]any{"user": u, "diagnosis": diagnosis}, u.Grants), nil)
-	case a.IsBrief():
-		return a.PrintFields(append(userFields(a, u, nil), diagnosisFields(a, diagnosis)...))
+		return a.Print(withEffectivePermissions(map[string]any{"user": u, "diagnosis": diagnosis}, u.Grants), nil /* table */)
+	case a.IsBrief(): // a terminal, without --verbose
+		return a.PrintFields(append(userFields(a, u, nil /* quota */), diagnosisFields(a, diagnosis)...))
 	}
 
-	if err := printUser(a, u, nil); err != nil {
+	if err := printUser(a, u, nil /* quota */); err != nil {
 		return err
 	}
-	if a.IsPretty() {
+	if a.IsPretty() { // a terminal, with --verbose
 		return a.PrintFields(diagnosisFields(a, diagnosis))
 	}
 
-	// The output to a pipe must stay as earlier releases print it, so report only recent problems, on stderr.
+	// A pipe. Report rejected logins, disconnects of a slow consumer, and unexpected disconnects of a leaf node, if
+	// they are recent.
 	for _, event := range slices.Concat(diagnosis.Refusals, diagnosis.Disconnects) {
 		isLeafLink := slices.ContainsFunc(diagnosis.Tokens, func(t bus.LoginTokenInfo) bool { return t.Leaf && t.ID == event.Token })
 		isProblem := event.Kind == bus.Refusal || event.Reason == "slow_consumer" || (isLeafLink && !event.Routine)
@@ -43,28 +49,34 @@ func printDiagnosedUser(a *cmdutil.App, u bus.UserDetail, diagnosis bus.UserDiag
 	return nil
 }
 
-// diagnosisFields returns the lines that "user show" prints about a user's ended grants, tokens, workload logins,
-// connections and recent connection problems.
+// diagnosisFields returns the labeled lines that "user show" prints to help find out why a user can't connect. Long
+// lists are cut off by addTruncatedList, which then adds a line such as "Token: 5 more: COMMAND", with the label and
+// the command that it is given.
 func diagnosisFields(a *cmdutil.App, d bus.UserDiagnosis) (fields cmdutil.FieldList) {
 	user := d.User.Handle
+
+	// Grants that have ended.
 	for _, g := range d.Grants {
 		if g.Ended {
 			fields.Add("Account", string(g.Account)+": the grant has ended")
 		}
 	}
 
-	// List the valid tokens before the ended ones, and the newest first within each group. min(len(Ended), 1) is 0 for
-	// a valid token, and 1 for an ended one.
+	// Tokens, with the valid ones first, and the newest first within each group. Ended is the reason why a token has
+	// ended, or "". So min(len(Ended), 1) is a sort key of 0 for a valid token, and 1 for any other.
 	tokens := slices.Clone(d.Tokens)
 	slices.Reverse(tokens)
 	slices.SortStableFunc(tokens, func(x, y bus.LoginTokenInfo) int { return min(len(x.Ended), 1) - min(len(y.Ended), 1) })
 	addTruncatedList(a, &fields, "Token", tokens, len(tokens), bus.Command("unibusctl token list --user %s", user), func(t bus.LoginTokenInfo) {
 		fields.Add("Token", describeTokenState(a, t))
 	})
+
+	// Workload logins.
 	addTruncatedList(a, &fields, "Workload", d.Workloads, len(d.Workloads), bus.Command("unibusctl workload list --user %s", user), func(w bus.WorkloadInfo) {
 		fields.Add("Workload", fmt.Sprintf("%s for %s, from issuer %s, %s", w.Name, w.Account, w.Issuer, workloadStatus(w)))
 	})
 
+	// Open connections.
 	addTruncatedList(a, &fields, "Connection", d.Connections, d.ConnectionCount, bus.Command("unibusctl conn list --user %s", user),
 		func(c bus.ConnectionInfo) { fields.Add("Connection", describeOpenConnection(a, c)) })
 	if len(d.Missing) > 0 { // Missing lists the nodes that didn't report their connections
@@ -79,8 +91,8 @@ func diagnosisFields(a *cmdutil.App, d bus.UserDiagnosis) (fields cmdutil.FieldL
 	if isApplication && len(d.Refusals) == 0 {
 		fields.Add("Refused", "never since "+wording.FormatTime(&d.KnownSince))
 	}
-	// Of the routine disconnects, only the latest, which comes first, is of interest, and only for an application: it
-	// says why the application is not connected.
+	// Choose the disconnects to show: all unexpected ones. For an application, also show the latest (the first in the
+	// list) even if it was routine, because it says why the application is not connected.
 	var disconnects []bus.ConnectionEvent
 	for i, e := range d.Disconnects {
 		if !e.Routine || (i == 0 && isApplication) {
@@ -88,7 +100,8 @@ func diagnosisFields(a *cmdutil.App, d bus.UserDiagnosis) (fields cmdutil.FieldL
 		}
 	}
 
-	// explained keeps the same advice from being printed twice.
+	// Rejected logins, and then disconnects. Each event gets its own label, so "Earlier" labels only the line that
+	// counts the older ones left out. explained keeps the same advice from being printed twice.
 	explained := map[bus.Explanation]bool{}
 	for _, events := range [][]bus.ConnectionEvent{d.Refusals, disconnects} {
 		addTruncatedList(a, &fields, "Earlier", events, len(events), bus.Command("unibusctl conn problems --user %s --since 7d", user),

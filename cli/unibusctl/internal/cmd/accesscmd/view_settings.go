@@ -10,16 +10,22 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 )
 
-// showProfiles prints profiles in the short table for a terminal, with a * for the selected one.
+// showProfiles prints a table of profiles (saved settings for a cluster) for a terminal. For example:
+//   - current "*", name "prod", cluster "https://n1 and 2 more"
+//
+// The "*" marks the profile named selected.
 func showProfiles(a *cmdutil.App, profiles []client.Profile, selected string) error {
 	return cmdutil.ShowList(a, profiles, table.Row{"current", "name", "cluster"}, func(p client.Profile) table.Row {
-		// Show the first API URL, and only count the others.
-		cluster := strings.Join(p.APIURLs, "") // with one URL or none, this is that URL or ""
+		// The cluster column has the profile's API URL. Join yields that URL if there is one, and "" if there is none,
+		// without indexing an empty slice.
+		cluster := strings.Join(p.APIURLs, "")
+
+		// If there are several, show the first and count the others.
 		if more := len(p.APIURLs) - 1; more > 0 {
 			cluster = fmt.Sprintf("%s and %d more", p.APIURLs[0], more)
 		}
 
-		// The map lookup yields "*" for the selected profile, and "" for the others.
+		// The map literal acts as a conditional: "*" if this is the selected profile, or else "".
 		return table.Row{map[bool]string{true: "*"}[p.Name == selected], p.Name, cluster}
 	})
 }

@@ -30,7 +30,7 @@ func showUsers(a *cmdutil.App, users []bus.UserInfo) error {
 	return cmdutil.ShowFolded(a, folded, func(u bus.UserInfo) string { return effectiveStatus(a, u) }, "unibusctl user list --machines")
 }
 
-func showUser(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) error {
+func printUserSummary(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) error {
 	return a.PrintFields(userFields(a, u, quota))
 }
 
@@ -92,43 +92,46 @@ func userFields(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) (fields cmdu
 	return fields
 }
 
-// showInvites prints invites in the short table for a terminal. usernames has the names of the users who have used one.
+// showInvites prints a table of invites for a terminal. usernames has the names of the users who have used one.
 func showInvites(a *cmdutil.App, invites []bus.InviteInfo, usernames map[bus.UserKey]bus.Handle) error {
-	// If every invite is for members, a list with a reusable invite leaves the role column empty, to make room for the
-	// rooms.
-	hasRoles := slices.ContainsFunc(invites, func(i bus.InviteInfo) bool { return i.Role != bus.Member })
-	hasReusable := slices.ContainsFunc(invites, func(i bus.InviteInfo) bool { return i.Reusable != nil })
+	anyIsNotForMember := slices.ContainsFunc(invites, func(i bus.InviteInfo) bool { return i.Role != bus.Member })
+	anyIsReusable := slices.ContainsFunc(invites, func(i bus.InviteInfo) bool { return i.Reusable != nil })
 
 	return cmdutil.ShowList(a, invites, table.Row{"id", "status", "user", "role", "expires", "rooms"}, func(invite bus.InviteInfo) table.Row {
+		// Start with the stored values. The last column, "rooms", holds all details: the rooms, the accounts, and why
+		// an invite is invalid.
 		status := string(invite.Status)
 		user := string(invite.Handle)
 		expires := ""
-		rooms := cmdutil.JoinEach(invite.Rooms, func(r bus.InvitedRoom) string { return fmt.Sprintf("%s:%s", r.Room, r.Role) })
+		details := cmdutil.JoinEach(invite.Rooms, func(r bus.InvitedRoom) string { return fmt.Sprintf("%s:%s", r.Room, r.Role) })
 		for _, granted := range invite.Accounts {
-			rooms = strings.TrimPrefix(rooms+", account "+string(granted.Account), ", ")
+			details = strings.TrimPrefix(details+", account "+string(granted.Account), ", ") // TrimPrefix drops the comma if this is the first item
 		}
-		if invite.Reusable != nil {
+		if invite.Reusable != nil { // show its pattern of usernames, and how often it was used
 			user = fmt.Sprintf("%s (%s)", invite.Reusable.Handles, formatUses(invite))
 		}
 
+		// Adjust the columns to the invite's state. Only an invite that can still be used shows an expiry.
 		switch {
-		case invite.UsedBy != nil:
+		case invite.UsedBy != nil: // used: show by whom
 			user = cmp.Or(string(usernames[*invite.UsedBy]), cmdutil.ShortKey(invite.UsedBy.NKey()))
-		case invite.Status != bus.InviteOpen: // keep the stored status
-		case !cmdutil.ClusterNow(a).Before(invite.ExpiresAt):
+		case invite.Status != bus.InviteOpen: // closed otherwise, which the stored status says
+		case !cmdutil.ClusterNow(a).Before(invite.ExpiresAt): // stored as open, but past its expiry
 			status = cmdutil.StatusExpired
-		case invite.Dead != "": // Dead is why an open invite is no longer valid
+		case invite.Dead != "": // stored as open, but invalid for the reason in Dead
 			status = "invalidated"
-			rooms = strings.TrimSpace(rooms + " (" + invite.Dead + ")")
-		default:
+			details = strings.TrimSpace(details + " (" + invite.Dead + ")")
+		default: // really open
 			status = inviteStatus(a, invite)
 			expires = cmdutil.ExpiresIn(a, &invite.ExpiresAt)
 		}
 
-		if hasReusable && !hasRoles {
+		// Rows of reusable invites are wide. To make room, leave the role column empty if it would say "member"
+		// throughout.
+		if anyIsReusable && !anyIsNotForMember {
 			invite.Role = ""
 		}
-		return table.Row{invite.ID, status, user, invite.Role, expires, rooms}
+		return table.Row{invite.ID, status, user, invite.Role, expires, details}
 	})
 }
 

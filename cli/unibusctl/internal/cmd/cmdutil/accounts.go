@@ -66,9 +66,13 @@ func WarnAboutShares(a *App, shares []bus.AppShareInfo, grants []bus.GrantInfo) 
 	}
 }
 
-// isResponderUnableToReply reports whether grant appears to be meant for a responder of a shared service, but doesn't
-// allow replies to the other account. The requester would then get only a timeout.
+// isResponderUnableToReply detects a common mistake in the grant of a user who serves a NATS service that is shared
+// with another account. Requests from that account have reply subjects under "_R_." (bus.ShareReplies) instead of
+// "_INBOX.". If the grant doesn't allow publishing there, the requester gets only a timeout.
+//
+// It returns true if grant has that flaw, and appears to be meant for a responder of share.
 func isResponderUnableToReply(grant bus.AccountAccess, share bus.AppShare) bool {
+	// This concerns only a grant with subject patterns, in the account that offers the service.
 	if share.Kind != bus.ShareService || grant.Account != share.From || grant.Mode != bus.AccountPatterns {
 		return false
 	}
@@ -78,19 +82,22 @@ func isResponderUnableToReply(grant bus.AccountAccess, share bus.AppShare) bool 
 		return permissions.Decide(bus.SubjectUse{Publish: true, Subject: subject}).Allowed
 	}
 
-	// The user can reply if the grant has allow_responses, or allows the reply subjects.
+	// All is well if the grant has allow_responses, or allows a sample reply subject, "_R_.server.request".
 	if !permissions.Responses.IsZero() || mayPublish(strings.Replace(bus.ShareReplies, ">", "server.request", 1)) {
 		return false
 	}
 
-	// The user can't reply. That matters if the user looks like a responder: either the grant mentions the service's
-	// subject, or it allows receiving the requests and replying to them within the account.
-	subscribesToService := slices.ContainsFunc(permissions.Subscribe.Allow, func(pattern string) bool {
+	// The user can't reply, but may not be a responder at all. Look for either of two signs. First, a subscribe pattern
+	// other than ">" matches the service's subject.
+	namesServiceSubject := slices.ContainsFunc(permissions.Subscribe.Allow, func(pattern string) bool {
 		subject, _, _ := strings.Cut(pattern, " ") // a queue group may follow
 		return subject != ">" && wildcard.Overlaps(subject, share.Subject)
 	})
-	repliesInAccount := permissions.Decide(bus.SubjectUse{Subject: share.Subject}).Allowed && mayPublish("_INBOX.client.request")
-	return subscribesToService || repliesInAccount
+
+	// Second, the user can receive the requests, and could answer one from their own account, as tested with a sample
+	// inbox.
+	canServeOwnAccount := permissions.Decide(bus.SubjectUse{Subject: share.Subject}).Allowed && mayPublish("_INBOX.client.request")
+	return namesServiceSubject || canServeOwnAccount
 }
 
 // SharesIn returns the shares of all accounts in list, without duplicates.

@@ -60,7 +60,11 @@ func (a *App) APIClient(urls, ca string, identity sig.Signer) (*client.Client, e
 // invalid, it returns a usage error with the given hint.
 func NewClient(a *App, cfg client.Config, hint string) (*client.Client, error) {
 	cfg.Now = a.Now
-	cfg.MinStepTimeout = a.Endpoints().StepTimeout(0) // 0 unless --timeout allows longer requests
+
+	// The client allows each node a few seconds to connect or respond. A long --timeout suggests a slow link, so raise
+	// that limit to a share of it. Without --timeout, this is the default that is passed in, 0, which keeps the
+	// client's own limits.
+	cfg.MinStepTimeout = a.Endpoints().StepTimeout(0)
 	cfg.Rand = a.Rand
 	cfg.OnClock = a.recordClockOffset
 	c, err := client.New(cfg)

@@ -166,10 +166,15 @@ func statusCommandFor(a *App) string {
 }
 
 // formatChangeLine formats a confirmed change in the stable one-line form that scripts parse, such as "WHAT: revision
-// 42, proven by 6 of 6 lease holders in 12 ms; closed 1, servers 3/3". Lease holders are the services that must confirm
-// a change, and c.Expired lists those that didn't respond.
+// 42, proven by 6 of 6 lease holders in 12 ms; closed 1, servers 3/3".
+//
+// Lease holders are the services that must confirm a change, and c.Expired lists those that didn't respond. c.Servers,
+// such as "3/3", says on how many of the servers connections were checked and closed. It is empty if there was no need
+// to.
 func formatChangeLine(c bus.Change) string {
-	if c.Holders == 0 && c.Servers != "" { // nobody's access has changed
+	// Connections were closed, but no service had to confirm anything. So the command changed no record, and there is
+	// no revision to report.
+	if c.Holders == 0 && c.Servers != "" {
 		return fmt.Sprintf("%s: servers %s, in %d ms", c.What, c.Servers, c.ElapsedMS)
 	}
 

@@ -16,8 +16,9 @@ func PrintNotes(a *App, c bus.Consequences) {
 	}
 }
 
-// PrintConsequences prints the side effects of a change on the user's access and credentials. With --json it prints
-// nothing, because the JSON output of the change includes them.
+// PrintConsequences prints notes on the side effects of a change, such as credentials that end with it, or that the
+// user still knows. It leaves out what other parts of the command's output show already. With --json it prints nothing,
+// because the JSON output of the change includes them.
 func PrintConsequences(a *App, change bus.Change) {
 	if a.JSON {
 		return
@@ -28,11 +29,12 @@ func PrintConsequences(a *App, change bus.Change) {
 		consequences = *change.Consequences
 	}
 
-	// Left holds the credentials that the user has seen and that still work. Older nodes send the tokens among them,
-	// but no Consequences.
+	// Left holds the credentials that the user has seen and that still work. Always take its tokens from change.Tokens,
+	// which nodes of every release send, while older ones send no Consequences.
 	consequences.Left.Tokens = change.Tokens
 
-	// Leave out the hooks that PrintExposedHooks and printAccessLossImpact print on stdout.
+	// The webhooks in change.Hooks are printed separately, so remove them from all three lists. SignPub is the key that
+	// identifies a webhook.
 	isPrinted := func(h bus.HookInfo) bool {
 		return slices.ContainsFunc(change.Hooks, func(other bus.HookInfo) bool { return other.SignPub == h.SignPub })
 	}
@@ -40,7 +42,8 @@ func PrintConsequences(a *App, change bus.Change) {
 		*hooks = slices.DeleteFunc(slices.Clone(*hooks), isPrinted)
 	}
 
-	// printAccessLossImpact prints the invalidated invites too.
+	// Likewise, if change.Remains (what the user leaves behind) lists their invalidated invites, those are printed
+	// separately.
 	if change.Remains != nil && len(change.Remains.Invites) > 0 {
 		consequences.Ended.Invites = nil
 	}

@@ -75,11 +75,12 @@ type LiveOptions struct {
 	SyncTimeout time.Duration // timeout of the initial sync; 0 means DirectSyncTimeout
 }
 
-// OpenLive connects to the control-plane KV store with opts.Dial, and loads its records into a View (an in-memory
-// copy). The returned backend prints progress and warnings on stderr. The caller must close it.
+// OpenLive opens the backend for --direct, which bypasses the API and works on the cluster's KV store itself. It
+// connects with opts.Dial, and loads the records into a View (an in-memory copy). The backend prints progress and
+// warnings on stderr. The caller must close it.
 func (a *App) OpenLive(ctx context.Context, opts LiveOptions) (*DirectBackend, error) {
-	deadline := a.Now().Add(cmp.Or(a.Timeout, opts.SyncTimeout, DirectSyncTimeout))
-	dialCtx, cancel := context.WithDeadline(ctx, deadline)
+	loadDeadline := a.Now().Add(cmp.Or(a.Timeout, opts.SyncTimeout, DirectSyncTimeout))
+	dialCtx, cancel := context.WithDeadline(ctx, loadDeadline)
 	defer cancel()
 	nc, err := opts.Dial(dialCtx)
 	if err != nil {
@@ -88,16 +89,22 @@ func (a *App) OpenLive(ctx context.Context, opts LiveOptions) (*DirectBackend, e
 
 	rooms := &roomStorage{app: a, seed: filepath.Join(filepath.Dir(a.Settings.OpsSeed), MembershipBusSeedFile)}
 
-	// Without an explicit --timeout, allow extra time for a distant server, and keep waiting while records are
-	// arriving.
+	// An explicit --timeout is a hard limit, for loading and for writing an audit entry. Without one, be more patient
+	// in three ways.
 	var onLoading func(loaded, total uint64)
-	auditTimeout := a.Timeout
+	auditWriteTimeout := a.Timeout // 0 means the default
 	if a.Timeout == 0 {
+		// First, extend the deadline by the time that network round trips to the server take.
 		travelTime := nodes.TravelTime(nc)
-		deadline = deadline.Add(travelTime)
-		if travelTime > DirectSyncTimeout { // from nearby, the default is enough
-			auditTimeout = travelTime
+		loadDeadline = loadDeadline.Add(travelTime)
+
+		// Second, if the server is far away, allow that time for audit entries too.
+		if travelTime > DirectSyncTimeout {
+			auditWriteTimeout = travelTime
 		}
+
+		// Third, set a progress callback. Passing one also makes admin.Open wait beyond the deadline, for as long as
+		// records keep arriving.
 		onLoading = func(loaded, total uint64) {
 			if loaded < total {
 				a.Infof("loading: %d of %d records", loaded, total)
@@ -105,10 +112,11 @@ func (a *App) OpenLive(ctx context.Context, opts LiveOptions) (*DirectBackend, e
 		}
 	}
 
-	// By is the deadline for loading the records, and Patience the timeout for writing an audit entry. The callbacks
-	// report that a change is waiting for an unresponsive service, can't be audited, or has needed a bigger bucket.
 	live, err := admin.Open(ctx, admin.OpenOptions{
-		Conn: nc, Now: a.Now, By: deadline, Loading: onLoading, Raw: opts.Raw, Contents: rooms, Patience: auditTimeout,
+		// By is the deadline for loading, Contents the storage of the rooms' messages and files, and Patience the
+		// timeout for an audit entry.
+		Conn: nc, Now: a.Now, By: loadDeadline, Loading: onLoading, Raw: opts.Raw, Contents: rooms, Patience: auditWriteTimeout,
+		// Called when a change has to wait for an unresponsive service, until its lease expires.
 		Waiting: func(h lease.Holder, left time.Duration) {
 			// An empty Boot means that no service holds this lease: the stream is just younger than one lease period.
 			// Scripts still get the usual message, which they match on.
@@ -118,12 +126,14 @@ func (a *App) OpenLive(ctx context.Context, opts LiveOptions) (*DirectBackend, e
 			}
 			a.Infof("waiting for the lease of %s, %s", h.Instance, left.Round(time.Second))
 		},
+		// Called when a change's audit entry can't be written.
 		Unrecorded: func(_ bus.AuditEntry, proceeds bool, err error) {
 			if proceeds {
 				a.Infof("WARNING: the audit cannot be written, so this change may go unrecorded. It is being made anyway because it removes access: %v",
 					err)
 			}
 		},
+		// Called when a full bucket had to be enlarged.
 		Raised: func(name string, from, to int64) {
 			a.Infof("WARNING: internal bucket %s was full, so its size limit was automatically raised to %d bytes (from %d)", name, to, from)
 		},
@@ -224,15 +234,23 @@ func (r *roomStorage) withConn(ctx context.Context, skippedWarning string, do fu
 	return do(nc)
 }
 
-// Ensure creates or updates the stream that stores a room's messages. hidden lists the room's deleted messages. If the
-// seed for the NATS account BUS is missing, it returns admin.ErrLater, which leaves the work to a membership service.
+// Ensure creates the stream that stores a new room's messages, or updates the stream of an existing room. hidden lists
+// the room's deleted messages.
+//
+// That takes a connection to the NATS account BUS. If this host lacks the key for that, Ensure prints a warning and
+// returns admin.ErrLater, which leaves the work to a membership service.
 func (r *roomStorage) Ensure(ctx context.Context, id bus.RoomID, retention bus.Retention, hidden bus.Sequences) error {
 	skippedWarning := fmt.Sprintf("room %s stores nothing until a unibus-membership has made its stream", id)
-	skippedErr := admin.ErrLater // stays set if withConn doesn't call the function
+
+	// Without the key, withConn prints the warning and returns nil, without calling the function. So assume that the
+	// work is skipped, and let the function clear that.
+	skippedErr := admin.ErrLater
 	err := r.withConn(ctx, skippedWarning, func(nc *nats.Conn) error {
 		skippedErr = nil
 
-		// Claim to have seen the stream, because only the membership service may recreate a missing one.
+		// If a room that already stores messages has no stream, only the membership service may recreate it.
+		// hasSeenStream makes this call report such a stream as lost. A room that stored nothing so far still gets its
+		// stream.
 		return history.EnsureUnlessLost(ctx, nc, r.view.State(), id, retention, hidden, r.view.Level(), true /* hasSeenStream */)
 	})
 	return cmp.Or(err, skippedErr)

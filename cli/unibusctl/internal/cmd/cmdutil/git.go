@@ -51,18 +51,23 @@ func warnOfSecretsInGit(a *App, c *cli.Context) {
 	}
 }
 
-// possibleSecretPaths returns the files and directories of the current command that may contain secrets. A path is
-// marked as secret if its flag's name says so. The others have to be recognized by their content.
+// possibleSecretPaths returns the files and directories of the current command that may contain secrets, so that the
+// caller can warn if Git could pick them up.
+//
+// A path with IsSecret set counts as secret whatever it contains. For any other, the caller looks at each file's name
+// and content, and recognizes keys that way.
 func (a *App) possibleSecretPaths(c *cli.Context) (paths []gitguard.Path) {
-	add := func(isSecret bool, names ...string) {
+	add := func(isAlwaysSecret bool, names ...string) {
 		for _, name := range names {
-			if p := (gitguard.Path{Name: name, IsSecret: isSecret}); !slices.Contains(paths, p) {
+			if p := (gitguard.Path{Name: name, IsSecret: isAlwaysSecret}); !slices.Contains(paths, p) {
 				paths = append(paths, p)
 			}
 		}
 	}
 
-	add(false /* isSecret */, a.Settings.Identity, a.Settings.OpsSeed)
+	// The user's and the cluster's key files, and any file arguments. false doesn't mean harmless: it leaves the
+	// decision to that inspection.
+	add(false /* isAlwaysSecret */, a.Settings.Identity, a.Settings.OpsSeed)
 	if a.Cluster != nil {
 		add(false, a.Cluster.Secrets, a.Cluster.PKI, filepath.Join(filepath.Dir(a.Cluster.Inventory), "recovery.age"))
 	}
@@ -70,6 +75,7 @@ func (a *App) possibleSecretPaths(c *cli.Context) (paths []gitguard.Path) {
 		add(false, c.Args().Slice()...)
 	}
 
+	// The paths in flags. One is always secret if the flag's name says so.
 	for _, flag := range c.Command.Flags {
 		name := flag.Names()[0]
 

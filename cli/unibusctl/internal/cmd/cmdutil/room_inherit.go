@@ -205,14 +205,16 @@ func signAdmissions(ctx context.Context, a *App, api *client.Client, oldIdentity
 	return admissions
 }
 
-// savePreviousSeed adds the identity's current seed to its file of previous seeds, which InheritRooms reads after a key
-// rotation. Calling undo reverts that change.
+// savePreviousSeed keeps a copy of the user's current seed (private key) before it is replaced. The old key is still
+// needed afterwards, to transfer encrypted rooms to the new one. The seed is put at the top of a file next to the
+// identity file. Calling undo reverts that change.
 func savePreviousSeed(a *App) (undo func(), err error) {
-	path := a.Settings.Identity + previousSeedsSuffix
+	previousSeedsPath := a.Settings.Identity + previousSeedsSuffix
 	noUndo := func() {}
 
-	// A credential has no key file to save the seed next to, and RequireProfileFiles supplies the error for that. It
-	// also fails if the CA isn't in a file, which doesn't matter here.
+	// Fail if the key comes from a credential, because there is then no identity file. RequireProfileFiles is called
+	// only to build the error, which is never nil in that case. Its other error, for a CA that isn't in a file, is
+	// deliberately ignored.
 	if err := RequireProfileFiles(a, "transferring encrypted rooms to a new key"); a.UsesCredentialKey() {
 		return noUndo, err
 	}
@@ -222,7 +224,7 @@ func savePreviousSeed(a *App) (undo func(), err error) {
 		return noUndo, err
 	}
 	defer clear(seed)
-	previousSeeds, err := bus.ReadSecret(path)
+	previousSeeds, err := bus.ReadSecret(previousSeedsPath)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return noUndo, err
 	}
@@ -231,15 +233,16 @@ func savePreviousSeed(a *App) (undo func(), err error) {
 	if bytes.HasPrefix(previousSeeds, line) { // already saved by an earlier attempt
 		return noUndo, nil
 	}
-	if err := localfile.Replace(path, slices.Concat(line, previousSeeds), 0o600); err != nil {
+	if err := localfile.Replace(previousSeedsPath, slices.Concat(line, previousSeeds), 0o600); err != nil {
 		return noUndo, err
 	}
 
+	// To undo, restore the file's old content, or remove it if there was none.
 	return func() {
 		if len(previousSeeds) == 0 {
-			_ = os.Remove(path)
+			_ = os.Remove(previousSeedsPath)
 			return
 		}
-		_ = localfile.Replace(path, previousSeeds, 0o600)
+		_ = localfile.Replace(previousSeedsPath, previousSeeds, 0o600)
 	}, nil
 }

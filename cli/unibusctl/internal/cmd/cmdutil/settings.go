@@ -140,10 +140,11 @@ func GlobalFlags(a *App) []cli.Flag {
 			aliases = []string{global.alias}
 		}
 
-		// Append the environment variables to the usage text, as in " ($A, $B)".
+		// List the flag's environment variables after its usage text. For A and B, that appends " ($A, $B)".
 		usage := global.usage
 		for i, variable := range global.env {
-			usage += [2]string{" ($", ", $"}[min(i, 1)] + variable // " ($" before the first variable, ", $" before the others
+			// The array picks the separator: " ($" for the first variable (i is 0), and ", $" for all later ones.
+			usage += [2]string{" ($", ", $"}[min(i, 1)] + variable
 		}
 		if len(global.env) > 0 {
 			usage += ")"
@@ -154,7 +155,7 @@ func GlobalFlags(a *App) []cli.Flag {
 		} else {
 			flags = append(flags, &cli.StringFlag{
 				Name: global.name, Aliases: aliases, Usage: usage, Value: global.defaultValue,
-				TakesFile: strings.HasPrefix(usage, "`FILE`"),
+				TakesFile: strings.HasPrefix(usage, "`FILE`"), // the usage text of a path flag begins with this placeholder
 			})
 		}
 	}

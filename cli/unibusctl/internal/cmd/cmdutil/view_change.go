@@ -126,28 +126,31 @@ func PrintChange(a *App, c bus.Change) error {
 	return a.PrintWrapped("%s.", details)
 }
 
-// confirmationNote returns a note that says how many nodes have confirmed a change, and reports whether all have. The
-// remaining nodes deny access until they have applied the change. If c has no confirmations to count, it returns "" and
-// true.
-func confirmationNote(c bus.Change) (note string, all bool) {
-	// c.Callouts is "N/M": N of the M auth services with a lease have acknowledged the change.
-	var confirmed, total int
-	if _, err := fmt.Sscanf(c.Callouts, "%d/%d", &confirmed, &total); err != nil || confirmed == 0 {
+// confirmationNote returns a note such as " (confirmed on 2 of 3 nodes)" for a change of access, and reports whether
+// all nodes have confirmed it. The others deny access until they have applied the change.
+//
+// Some changes need no confirmation. With none to count, it returns "" and true, so that the caller doesn't warn.
+func confirmationNote(c bus.Change) (note string, isFullyConfirmed bool) {
+	// Each node runs one auth service, so count those. c.Callouts is "N/M": N of the M running auth services have
+	// confirmed.
+	var confirmed, nodeCount int
+	if _, err := fmt.Sscanf(c.Callouts, "%d/%d", &confirmed, &nodeCount); err != nil || confirmed == 0 {
 		return "", true
 	}
-	// c.Servers is "N/M" too: the connections were checked on N of M servers. After a crash and a quick restart, a
-	// node's auth service is counted twice until the first one's lease has expired. So if every server is accounted
-	// for, take the total from the servers instead.
-	var checked, servers int
-	if _, err := fmt.Sscanf(c.Servers, "%d/%d", &checked, &servers); err == nil && checked == servers && confirmed == servers {
-		total = servers
+	// M can be too high. After a crash and a quick restart, a node's auth service counts twice for a while, which gives
+	// "3/4". c.Servers says how many of the NATS servers answered, as in "3/3". If all did, and as many auth services
+	// have confirmed, use that count instead.
+	var serversChecked, serverCount int
+	if _, err := fmt.Sscanf(c.Servers, "%d/%d", &serversChecked, &serverCount); err == nil && serversChecked == serverCount && confirmed == serverCount {
+		nodeCount = serverCount
 	}
 
-	total = max(total, stream.Replicas) // a node that is down has no lease, but still counts
-	if confirmed < total {
-		return fmt.Sprintf(" (confirmed on %d of %d nodes)", confirmed, total), false
+	// M can also be too low, because a node that is down isn't counted. A cluster has at least stream.Replicas nodes.
+	nodeCount = max(nodeCount, stream.Replicas)
+	if confirmed < nodeCount {
+		return fmt.Sprintf(" (confirmed on %d of %d nodes)", confirmed, nodeCount), false
 	}
-	return fmt.Sprintf(" (confirmed on all %d nodes)", total), true
+	return fmt.Sprintf(" (confirmed on all %d nodes)", nodeCount), true
 }
 
 // DescribeNewRoom says which kind of room was created.
