@@ -189,8 +189,8 @@ func fetchAuditRecords(
 			return nil, err
 		}
 
-		// Hidden records don't count, and may come dozens in a row, as after a cluster upgrade. So once there are any,
-		// go back to full pages.
+		// Hidden records don't count, and may come dozens in a row, as when an operator rolls out a change to the
+		// nodes. So once there are any, go back to full pages.
 		if slices.ContainsFunc(page, isHidden) {
 			page = slices.DeleteFunc(page, isHidden)
 			q.Limit = fullPageSize

@@ -475,7 +475,7 @@ func planRevoke(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o userRe
 	previewChange(ctx, a, b, u.NKey, consequence.Revoke, omitHooks)
 
 	// A key that was replaced (RotatedTo) is revoked already. The command then has all nodes confirm ("prove") that
-	// again. It also revokes the newer keys that this key's holder has switched to, which a thief would have done.
+	// again. It also revokes the newer keys that this key's holder has switched to.
 	if u.RotatedTo != nil && !o.onlyThisKey {
 		return a.PrintPlan(fmt.Sprintf("prove again that this key of %s is revoked, and revoke the newer keys that it made itself",
 			u.Handle),
