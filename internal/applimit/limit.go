@@ -25,14 +25,14 @@ type Limit struct {
 	// stay as they are.
 	Default int64
 
-	Block      string   // the nats-server configuration block that contains Setting
-	Setting    string   // the name that unibus writes
-	Aliases    []string // the other names that nats-server accepts
-	JWTClaim   string   // its name in an account JWT
-	TiersAddUp bool     // the limit is the sum of a JWT's tiers, rather than the highest tier
+	Block        string   // the nats-server configuration block that contains Setting
+	Setting      string   // the name that unibus writes
+	Aliases      []string // the other names that nats-server accepts
+	JWTClaim     string   // its name in an account JWT
+	SumsJWTTiers bool     // the limit is the sum of a JWT's tiers, rather than the highest tier
 
-	IsMeasured   bool   // the services count its usage
-	WhenExceeded string // what happens to an account whose limit is lowered below its measured usage
+	IsUsageMeasured bool   // the services count its usage
+	WhenExceeded    string // what happens to an account whose limit is lowered below its measured usage
 
 	// Exactly one of size and count is set. It returns a pointer to the limit's field. A size is in bytes, and is
 	// always a whole number of MB.

@@ -29,7 +29,7 @@ func TestEachLimitIsComplete(t *testing.T) {
 		if l.Help == "" || l.Block == "" || l.Setting == "" || l.JWTClaim == "" {
 			t.Errorf("%s needs Help, Block, Setting and Claim", l.Key)
 		}
-		if l.IsMeasured && l.WhenExceeded == "" {
+		if l.IsUsageMeasured && l.WhenExceeded == "" {
 			t.Errorf("%s is measured, and so needs WhenExceeded", l.Key)
 		}
 	}

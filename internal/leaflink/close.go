@@ -40,10 +40,10 @@ func sharesOf(account bus.AppAccount, metadata map[string]string) []bus.AppShare
 
 // Selection specifies which leaf node connections to close on one node.
 type Selection struct {
-	Node          string
-	Accounts      []bus.AppAccount // accounts whose leaf nodes must reconnect
-	Allowed       []bus.AppAccount // accounts that currently allow leaf nodes; those of any other account are closed too
-	StartedBefore time.Time        // if set, connections to Accounts that started later stay open
+	Node           string
+	MustReconnect  []bus.AppAccount // accounts whose leaf nodes must reconnect
+	AllowingLeaves []bus.AppAccount // accounts that currently allow leaf nodes; those of any other account are closed too
+	StartedBefore  time.Time        // if set, connections to Accounts that started later stay open
 }
 
 // reasonToClose decides whether c is a leaf node connection that must be closed after a configuration change. It
@@ -54,11 +54,11 @@ func (s Selection) reasonToClose(c sys.Connection) string {
 	case !c.IsLeaf:
 		return ""
 	// The account doesn't allow leaf nodes (any more).
-	case !slices.Contains(s.Allowed, account):
+	case !slices.Contains(s.AllowingLeaves, account):
 		return "no_leaves"
 	// What the account shares with other accounts has changed, which a leaf node learns only by reconnecting. If a
 	// cutoff time is set, connections that started after it are already up to date.
-	case slices.Contains(s.Accounts, account) && (s.StartedBefore.IsZero() || c.Start.Before(s.StartedBefore)):
+	case slices.Contains(s.MustReconnect, account) && (s.StartedBefore.IsZero() || c.Start.Before(s.StartedBefore)):
 		return "shares_changed"
 	}
 	return ""
@@ -70,7 +70,7 @@ func (s Selection) reasonToClose(c sys.Connection) string {
 func Close(ctx context.Context, nc *nats.Conn, s Selection) (closed int, err error) {
 	listCtx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	lists := sys.ListWithLinks(listCtx, nc, []string{s.Node}, "" /* any user */, s.Accounts, time.Now)
+	lists := sys.ListWithLinks(listCtx, nc, []string{s.Node}, "" /* any user */, s.MustReconnect, time.Now)
 	if slices.Contains(lists.Missing, s.Node) {
 		return 0, fmt.Errorf("cannot get the list of connections from nats-server on %s", s.Node)
 	}

@@ -37,7 +37,7 @@ func (n *NATSContext) SetRoomPrefixes(key bus.UserKey) {
 // SetPrefixesFor sets the inbox and JetStream API prefixes that a client needs to connect as user u. They depend on
 // where the user's connections go: to the rooms, or to the user's default application account. grants are the user's
 // permissions in application accounts.
-func (n *NATSContext) SetUserUnlessInAccount(u bus.UserInfo, grants ...bus.GrantInfo) {
+func (n *NATSContext) SetPrefixesFor(u bus.UserInfo, grants ...bus.GrantInfo) {
 	// Without a default account, the user connects to the rooms, whose prefixes are derived from the user's key.
 	if u.DefaultAccount == "" {
 		n.SetRoomPrefixes(u.SignPub)

@@ -148,7 +148,7 @@ func (s *Session) hasNeverConnected(p client.Profile) bool {
 //
 // Afterwards, s.CAFingerprint says what is left to do. It holds the fingerprint, in plain hex, only if the CA must
 // still be downloaded from a node.
-func (s *Session) CheckCA() error {
+func (s *Session) ResolveCA() error {
 	// Normalize the fingerprint to plain hex. For example, openssl prints "sha256 Fingerprint=5F:2C:...".
 	fingerprint := s.CAFingerprint[strings.LastIndexByte(s.CAFingerprint, '=')+1:]
 	fingerprint = strings.NewReplacer(":", "", " ", "").Replace(strings.TrimPrefix(strings.ToLower(fingerprint), "sha256:"))
@@ -417,7 +417,7 @@ func (s *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err er
 
 	// Build the user's normal context.
 	natsContext := NATSContext{URL: urls, NKey: r.Identity, CA: r.CA}
-	natsContext.SetUserUnlessInAccount(r.User.UserInfo, r.User.Grants...)
+	natsContext.SetPrefixesFor(r.User.UserInfo, r.User.Grants...)
 
 	// Someone who was invited to just one application account gets an extra context for that account. If so, that
 	// context is the one to make the default, instead of the normal one.

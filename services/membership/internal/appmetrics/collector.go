@@ -128,7 +128,7 @@ func (c *Collector) collectLimits(to chan<- prometheus.Metric, a bus.AppAccountI
 	for _, limit := range applimit.Of(a.Limits) {
 		labels := []string{string(a.Name), limit.Key}
 		to <- prometheus.MustNewConstMetric(c.limit, prometheus.GaugeValue, float64(limit.Get(a.Limits)), labels...)
-		if limit.IsMeasured {
+		if limit.IsUsageMeasured {
 			to <- prometheus.MustNewConstMetric(c.usage, prometheus.GaugeValue, float64(limit.Get(a.Usage)), labels...)
 		}
 		if r, ok := limit.Reservation(reservations); ok {

@@ -72,17 +72,17 @@ func (w *reloadWatch) check(ctx context.Context, serverID string) error {
 	// Select the connections from before the last reload in the accounts whose settings changed, and any in an account
 	// that doesn't allow leaf nodes.
 	toClose := leaflink.Selection{
-		Node: w.Node, Accounts: leaflink.Outdated(w.appliedMetadata, varz.Metadata), Allowed: sys.LeafAccountsIn(varz.Metadata),
+		Node: w.Node, MustReconnect: leaflink.Outdated(w.appliedMetadata, varz.Metadata), AllowingLeaves: sys.LeafAccountsIn(varz.Metadata),
 		StartedBefore: varz.ConfigLoadTime,
 	}
 
 	// At the first check, the previous configuration is unknown, so any connection from before the last reload may be
 	// outdated.
 	if w.appliedMetadata == nil {
-		toClose.Accounts = toClose.Allowed
+		toClose.MustReconnect = toClose.AllowingLeaves
 	}
 
-	if len(toClose.Accounts) > 0 || w.hasLinkOutside(ctx, toClose.Allowed) {
+	if len(toClose.MustReconnect) > 0 || w.hasLinkOutside(ctx, toClose.AllowingLeaves) {
 		closed, err := leaflink.Close(ctx, w.Conn, toClose)
 		if err != nil {
 			return err

@@ -237,7 +237,7 @@ func showAccountLimits(a *cmdutil.App, account bus.AppAccountInfo) error {
 		}
 
 		used, reserved := "-", ""
-		if limit.IsMeasured {
+		if limit.IsUsageMeasured {
 			used = format(limit.Get(account.Usage))
 		}
 		if r, ok := limit.Reservation(account.Reservations); ok && a.IsPretty() { // pipes keep the original columns

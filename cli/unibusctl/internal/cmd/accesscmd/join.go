@@ -128,7 +128,7 @@ func JoinCommand(a *cmdutil.App) *cli.Command {
 			if err := findProfile(c.String("profile"), cmp.Or(out, c.String("identity"))); err != nil {
 				return err
 			}
-			if err := session.CheckCA(); err != nil {
+			if err := session.ResolveCA(); err != nil {
 				return err
 			}
 
@@ -443,7 +443,7 @@ func runUserContext(ctx context.Context, a *cmdutil.App, o userContextOptions) e
 		}
 		label = string(u.Handle)
 		natsContext.NKey = a.Settings.Identity
-		natsContext.SetUserUnlessInAccount(u.UserInfo, u.Grants...)
+		natsContext.SetPrefixesFor(u.UserInfo, u.Grants...)
 	}
 
 	if natsContext.NKey == "" {

@@ -179,9 +179,9 @@ func (o applyOptions) operationPlan(ctx context.Context, a *cmdutil.App, applyRu
 		Changes: applied.Texts(applyRun.Plan.Changes),
 		// A change normally needs its audit entry first. That doesn't apply if it only removes access, or if the
 		// cluster has no quorum to write one.
-		NeedsAudit: !onlyRemovesAccess(applyRun.Plan.Changes) && !applyRun.IsClusterStopped(),
-		IsUnproven: applyRun.Plan.CheckDone() != nil, // true if a node is down and will miss the change
-		Act:        applyRun.Run,
+		NeedsAudit:    !onlyRemovesAccess(applyRun.Plan.Changes) && !applyRun.IsClusterStopped(),
+		SkipsDownNode: applyRun.Plan.CheckDone() != nil, // true if a node is down and will miss the change
+		Act:           applyRun.Run,
 	}
 
 	// A key rotation asks for confirmation only once, and then allows only its own changes. Remove the allowed changes

@@ -68,7 +68,7 @@ func readTrustReport(ctx context.Context, h *remote.Host, sources Sources) (*tru
 	}
 
 	report := &trustReport{node: h.Name}
-	if report.unknownSecrets, err = nodeconf.ParseNodeSecrets(files).Unknown(sources.Secrets); err != nil {
+	if report.unknownSecrets, err = nodeconf.ParseNodeSecrets(files).NotIn(sources.Secrets); err != nil {
 		return nil, err
 	}
 

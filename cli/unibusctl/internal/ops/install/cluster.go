@@ -82,7 +82,7 @@ func (c *Cluster) ownerOf(ctx context.Context, m *remote.Machine) (owner, error)
 	}
 
 	// A secret that this cluster's secrets directory doesn't have must be another cluster's.
-	if unknown, err := secrets.Unknown(c.Sources.Secrets); err != nil || len(unknown) > 0 {
+	if unknown, err := secrets.NotIn(c.Sources.Secrets); err != nil || len(unknown) > 0 {
 		return anotherCluster, err
 	}
 	return thisCluster, nil

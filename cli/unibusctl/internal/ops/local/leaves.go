@@ -205,7 +205,7 @@ func (c *Cluster) probeReplicas(ctx context.Context) error {
 // reconnect with the new settings. A reload doesn't update existing connections.
 func (c *Cluster) closeOutdatedLeafLinks(ctx context.Context, changes []applied.Change) error {
 	// Select the links of the changed accounts, and those of any account that is no longer allowed to have leaf nodes.
-	links := leaflink.Selection{Accounts: rollout.OutdatedLinks(c.inventory, changes), Allowed: c.inventory.LeafAccounts()}
+	links := leaflink.Selection{MustReconnect: rollout.OutdatedLinks(c.inventory, changes), AllowingLeaves: c.inventory.LeafAccounts()}
 	for _, n := range c.runningServers() {
 		links.Node = n.Name
 		if err := rollout.CloseLinks(ctx, c.Console, c.operatorEndpoints(), links); err != nil {

@@ -26,7 +26,7 @@ func TestGatewayKeyOfOlderSecrets(t *testing.T) {
 		t.Fatal("reading has written the key, or two clusters have the same one")
 	}
 	node := ParseNodeSecrets(nodeSecretFiles(t, dir))
-	if unknown := must(node.Unknown(dir))(t); len(unknown) > 0 {
+	if unknown := must(node.NotIn(dir))(t); len(unknown) > 0 {
 		t.Errorf("a node with the derived key does not know %q", unknown)
 	}
 	if _, _, err := node.Recover(backup, rand.Reader, false); err != nil || keyOf(backup) != key {

@@ -74,9 +74,9 @@ func ParseNodeSecrets(files map[string][]byte) NodeSecrets {
 
 func equalTrimmed(a, b []byte) bool { return bytes.Equal(bytes.TrimSpace(a), bytes.TrimSpace(b)) }
 
-// Unknown returns the names of the node's secrets that the secrets directory dir does not contain, either as the current value
+// NotIn returns the names of the node's secrets that the secrets directory dir does not contain, either as the current value
 // or as the next or old value of a rotation.
-func (n NodeSecrets) Unknown(dir string) ([]string, error) {
+func (n NodeSecrets) NotIn(dir string) ([]string, error) {
 	var names []string
 	for _, s := range Secrets() {
 		nodeValue, ok := n[s.file]
@@ -138,7 +138,7 @@ func (n NodeSecrets) Recover(dir string, random io.Reader, force bool) (results 
 
 	// notInDir names the node's secrets whose values dir doesn't have. If dir has a file for one of them anyway, that
 	// file holds a different value, which is a conflict.
-	notInDir, err := n.Unknown(dir)
+	notInDir, err := n.NotIn(dir)
 	if err != nil {
 		return nil, nil, err
 	}

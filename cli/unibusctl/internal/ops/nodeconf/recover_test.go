@@ -84,7 +84,7 @@ func TestUnknownSecrets(t *testing.T) {
 	held := ParseNodeSecrets(nodeSecretFiles(t, dir))
 	unknown := func(dir string, want ...string) {
 		t.Helper()
-		if got := must(held.Unknown(dir))(t); !slices.Equal(got, want) {
+		if got := must(held.NotIn(dir))(t); !slices.Equal(got, want) {
 			t.Errorf("unknown are %q, want %q", got, want)
 		}
 	}

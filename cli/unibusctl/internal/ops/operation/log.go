@@ -93,7 +93,7 @@ func (l *Log) Record(ctx context.Context, action string, plan Plan, act func() e
 	switch {
 	case err != nil:
 		entry.Result = "failed"
-	case plan.IsUnproven: // a node that is down hasn't got the changes
+	case plan.SkipsDownNode: // a node that is down hasn't got the changes
 		entry.Result = "unproven"
 	default:
 		entry.Result = "ok"

@@ -41,9 +41,9 @@ type Plan struct {
 
 	Wait func(context.Context) error // waits until the cluster is ready for the change; may be nil
 
-	Changes    []string // each becomes an entry in the audit log
-	NeedsAudit bool     // change nothing unless the entries were written; a repair must not set it
-	IsUnproven bool     // a node that is down won't get the changes
+	Changes       []string // each becomes an entry in the audit log
+	NeedsAudit    bool     // change nothing unless the entries were written; a repair must not set it
+	SkipsDownNode bool     // a node that is down won't get the changes
 
 	Act func(context.Context, remote.Lock) error // nil: there is nothing to do
 }

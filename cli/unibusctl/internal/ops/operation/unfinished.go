@@ -101,7 +101,7 @@ func (op Operation) actWithNote(ctx context.Context, c *term.Console, plan Plan,
 	// Remove this note. This run may also have completed the work of earlier, interrupted commands (op.Finishes).
 	// Remove their notes too, provided that the change went to every node.
 	for _, other := range Unfinished(c.InventoryPath) {
-		if other.Path == note.Path || (!plan.IsUnproven && slices.Contains(op.Finishes, other.Action)) {
+		if other.Path == note.Path || (!plan.SkipsDownNode && slices.Contains(op.Finishes, other.Action)) {
 			_ = os.Remove(other.Path) // a note that stays only causes a needless reminder
 		}
 	}

@@ -45,7 +45,7 @@ func TestUnfinishedCommandsAreNoted(t *testing.T) {
 		{"cluster apply", apply, Plan{Act: succeeds, Refusal: errors.New("refused")}, ""},
 		{"cluster replace n3 a;b", apply, Plan{Act: fails}, replacing},
 		{"config rotate all", rotate, Plan{Act: failsInside}, replacing + ", " + rotating},
-		{"cluster apply", apply, Plan{Act: succeeds, IsUnproven: true}, replacing + ", " + rotating},
+		{"cluster apply", apply, Plan{Act: succeeds, SkipsDownNode: true}, replacing + ", " + rotating},
 		{"cluster apply", apply, Plan{Act: succeeds}, rotating},
 		{"config rotate all", rotate, Plan{}, ""},
 		{"cluster refill n1", Operation{Action: "refill"}, Plan{Act: fails}, "unibusctl cluster refill n1"},

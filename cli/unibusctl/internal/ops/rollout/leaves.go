@@ -123,7 +123,7 @@ func OutdatedLinks(inv *inventory.Inventory, changes []applied.Change) (accounts
 // CloseLinks closes the selected leaf node connections, which would otherwise keep their old access after a reload.
 // reach must have the operator's key.
 func CloseLinks(ctx context.Context, c *term.Console, reach nodes.Reach, links leaflink.Selection) error {
-	if len(links.Accounts) == 0 {
+	if len(links.MustReconnect) == 0 {
 		return nil
 	}
 
@@ -149,14 +149,14 @@ func CloseLinks(ctx context.Context, c *term.Console, reach nodes.Reach, links l
 // changed only from the server's VARZ before and after the reload.
 func closeLinksSince(ctx context.Context, c *term.Console, reach nodes.Reach, before, after sys.Varz) error {
 	return CloseLinks(ctx, c, reach, leaflink.Selection{
-		Node: after.Name, Accounts: leaflink.Outdated(before.Metadata, after.Metadata), Allowed: sys.LeafAccountsIn(after.Metadata),
+		Node: after.Name, MustReconnect: leaflink.Outdated(before.Metadata, after.Metadata), AllowingLeaves: sys.LeafAccountsIn(after.Metadata),
 	})
 }
 
 // closeOutdatedLinks closes the leaf node connections whose access the plan changes. It does so even on nodes that have
 // nothing left to do in this run, because an interrupted run may have reloaded them without closing the connections.
 func (a *ApplyRun) closeOutdatedLinks(ctx context.Context, steps []Step) error {
-	links := leaflink.Selection{Accounts: OutdatedLinks(a.inventory, a.Plan.Changes), Allowed: a.inventory.LeafAccounts()}
+	links := leaflink.Selection{MustReconnect: OutdatedLinks(a.inventory, a.Plan.Changes), AllowingLeaves: a.inventory.LeafAccounts()}
 	for _, s := range steps {
 		if s.Behind || s.Joins || slices.Contains(s.Restart, natsUnit) {
 			continue // these nodes are down, new or about to restart

@@ -186,7 +186,7 @@ func (r *reader) readLimitClaim(a *Account, limit applimit.Limit, v value) {
 	}
 
 	soFar := limit.Get(a.Limits)
-	if tierValue := r.accountLimit(limit, v); limit.TiersAddUp {
+	if tierValue := r.accountLimit(limit, v); limit.SumsJWTTiers {
 		limit.Set(&a.Limits, soFar+tierValue)
 	} else {
 		limit.Set(&a.Limits, max(soFar, tierValue))
