@@ -29,7 +29,7 @@ var appRepairControls = []Control{
 	},
 	{
 		"app-deep-expiry", "a late timer of a healthy replica counts as damage",
-		[]Edit{{ctlDir + "/internal/ops/compare/app_counts.go", "return true, bothCurrent && !mayHoldExpired", "return true, bothCurrent || mayHoldExpired"}},
+		[]Edit{{ctlDir + "/internal/ops/compare/app_counts.go", "return true, areBothCurrent && !mayHoldExpired", "return true, areBothCurrent || mayHoldExpired"}},
 		[]Test{{Dir: ctlDir + "/internal/ops/compare", Name: "TestJudgeCounts"}},
 	},
 	{

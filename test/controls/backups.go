@@ -29,7 +29,7 @@ var backupControls = []Control{
 	},
 	{
 		"state-expiry", "an expiry that an admin has shortened passes for a routine write, and is not copied",
-		[]Edit{{"bus/access/digest.go", "if u.ExpiresAt != nil && u.ExpiresAt.Equal(account.Expiry(sso)) {", "if u.ExpiresAt != nil {"}},
+		[]Edit{{"bus/access/digest.go", "if u.ExpiresAt != nil && u.ExpiresAt.Equal(identity.Expiry(sso)) {", "if u.ExpiresAt != nil {"}},
 		[]Test{{Dir: "bus/access", Name: "TestDigestIgnoresOnlyRoutineWrites"}},
 	},
 	{
@@ -84,12 +84,12 @@ var backupControls = []Control{
 	},
 	{
 		"restore-interest", "a follower of a restored interest stream removes a message that a consumer still needs",
-		[]Edit{{streamIODir + "/interim.go", "if w.mayDropNeededMessages() {", "if false {"}},
+		[]Edit{{streamIODir + "/interim.go", "if w.suspendsInterestRetention() {", "if false {"}},
 		[]Test{{Dir: streamIODir, Name: "TestInterimSettings"}},
 	},
 	{
 		"restore-zero-state", "a restored consumer at the start of its stream skips its backlog when another server leads it",
-		[]Edit{{streamIODir + "/consumers.go", "search.markStarted(state)", "state"}},
+		[]Edit{{streamIODir + "/consumers.go", "consumer.markStarted(derived)", "derived"}},
 		[]Test{{Dir: "test/accounts", Name: "TestRestoredConsumersChooseNoNewStart", WantMessage: "has skipped"}},
 	},
 	{
@@ -149,7 +149,7 @@ var backupControls = []Control{
 	},
 	{
 		"restore-start", "a restored consumer gets the stream's whole history",
-		[]Edit{{streamIODir + "/starts.go", "position, warning = s.findStart()", ""}},
+		[]Edit{{streamIODir + "/starts.go", "resumeAfter, warning = s.findStart()", ""}},
 		[]Test{{Dir: streamIODir, Name: "TestConsumersBeginWhereTheyBegan"}},
 	},
 	{

@@ -4,12 +4,12 @@ package controls
 var clients = []Control{
 	{
 		"reserved-queue", "a reader joins the recorders, and messages are not stored",
-		[]Edit{{"bus/access/queue_groups.go", "g.hasPlainSubjects() && denied == nil {", "false {"}},
+		[]Edit{{"bus/access/queue_groups.go", "grant.hasPlainSubjects() && denied == nil {", "false {"}},
 		[]Test{{Dir: "test/rooms", Name: "TestStockClients/recorder_queue", WantMessage: "a reader has joined the recorders"}},
 	},
 	{
 		"old-recorder-queue", "the same in a room that became durable before level 8",
-		[]Edit{{"bus/access/queue_groups.go", "if g.Grown {", "if false {"}},
+		[]Edit{{"bus/access/queue_groups.go", "if grant.Grown {", "if false {"}},
 		[]Test{{Dir: "test/rooms", Name: "TestStockClients/recorder_queue_from_level_7", WantMessage: "has joined the recorders"}},
 	},
 	{

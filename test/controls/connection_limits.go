@@ -54,7 +54,7 @@ var connectionLimitControls = []Control{
 	},
 	{
 		"limit-delegation", "an admin with an expiry lifts the limit of a permanent grant",
-		[]Edit{{"bus/internal/transition/grant_widening.go", "!covers(before, after)", "!before.Includes(after.AccountRights)"}},
+		[]Edit{{"bus/internal/transition/grant_widening.go", "!allowsAllOf(before, after)", "!before.Includes(after.AccountRights)"}},
 		[]Test{{Dir: "bus/change", Name: "TestHigherConnectionLimitIsWider"}},
 	},
 }

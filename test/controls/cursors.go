@@ -9,7 +9,7 @@ var cursors = []Control{
 	},
 	{
 		"key-recheck-backlog", "a member stalls all readers with invalid messages",
-		[]Edit{{"bus/client/key_lookup.go", "if r.recheckedAt.After(since) && r.recheckedAfter <= afterEpoch {", "if false {"}},
+		[]Edit{{"bus/client/key_lookup.go", "if r.lastRefetchAt.After(since) && r.lastRefetchAfterEpoch <= afterEpoch {", "if false {"}},
 		[]Test{{Dir: "bus/client", Name: "TestInvalidMessagesDoNotStallASubscription"}},
 	},
 	{

@@ -20,12 +20,12 @@ var delegation = []Control{
 	},
 	{
 		"group-owner", "an owner by a single sign-on group keeps the room after leaving the group",
-		[]Edit{{"bus/access/delegation.go", "case outlastsSignIn && notAdmin &&", "case false &&"}},
+		[]Edit{{"bus/access/delegation.go", "case controlOutlastsSignIn && notAdmin &&", "case false &&"}},
 		accessCase("group_owner_pins_herself"),
 	},
 	{
 		"sso-admin", "an admin whom the identity provider can lock out makes an admin whom it cannot",
-		[]Edit{{"bus/access/delegation.go", `case outlastsSignIn && d.Room == "" &&`, "case false &&"}},
+		[]Edit{{"bus/access/delegation.go", `case controlOutlastsSignIn && d.Room == "" &&`, "case false &&"}},
 		accessCase("single_sign-on_admin_adds_another"),
 	},
 	{
@@ -50,7 +50,7 @@ var delegation = []Control{
 	},
 	{
 		"hook-overlap", "a renewal prolongs the secret of a temporary owner",
-		[]Edit{{"bus/change/hooks.go", "oldSecret.Until = hook.ExpiresAt", "return"}},
+		[]Edit{{"bus/change/hooks.go", "oldSecret.Until = beforeRenewal.ExpiresAt", "return"}},
 		accessCase("temporary_owner's_secret"),
 	},
 	{
@@ -90,7 +90,7 @@ var delegation = []Control{
 	},
 	{
 		"appointment-continuity", "an appointment that a thief has signed works again when the admin is resumed",
-		[]Edit{{"bus/roomkeys/keys.go", `earliestAppointmentTime(state, r, newest)); reason != ""`, "earliestAppointmentTime(state, r, newest)); false"}},
+		[]Edit{{"bus/roomkeys/keys.go", `adminRequiredSince(state, r, newest)); reason != ""`, "adminRequiredSince(state, r, newest)); false"}},
 		[]Test{{Dir: "bus/roomkeys", Name: "TestAppointmentEndsWithItsAdmin"}},
 	},
 }

@@ -24,7 +24,7 @@ var diagnosisControls = []Control{
 	},
 	{
 		"removal-is-written-once", "each node records the same delete",
-		[]Edit{{streamAuditDir + "/fold.go", "case rg.peerWritesUntil[g.id].After(g.firstAt):", "case false:"}},
+		[]Edit{{streamAuditDir + "/fold.go", "case rg.claimedByPeerUntil[g.id].After(g.firstAt):", "case false:"}},
 		[]Test{{Dir: streamAuditDir, Name: "TestRequestIsWrittenOnce"}},
 	},
 }

@@ -16,7 +16,7 @@ var figuresControls = []Control{
 	},
 	{
 		"figures-bounded-series", "a program with many consumers floods Prometheus",
-		[]Edit{{appwatchDir + "/metrics.go", "durable[:min(len(durable), maxExportedConsumers)]", "durable"}},
+		[]Edit{{appwatchDir + "/metrics.go", "consumers[:min(len(consumers), maxExportedConsumers)]", "consumers"}},
 		[]Test{{Dir: appwatchDir, Name: "TestSeriesAreBounded"}},
 	},
 	{

@@ -110,7 +110,7 @@ var gateway = []Control{
 	},
 	{
 		"gateway-fence-at-lease", "a user who was removed while no gateway ran receives what is stored before the first fence",
-		[]Edit{inGateway("fence_queue.go", "fenceRequest{cancelPulls: true, blockAt: state.Now, isLate: true}",
+		[]Edit{inGateway("fence_queue.go", "fenceRequest{cancelPulls: true, stopStoringAt: state.Now, mayBeConfirmed: true}",
 			"fenceRequest{cancelPulls: true}")},
 		gatewayLiveTest("TestGatewayFence/all_dead", stillReceives),
 	},
@@ -121,7 +121,7 @@ var gateway = []Control{
 	},
 	{
 		"gateway-second-fence", "a gateway that has died may have forwarded a pull after the fences of the others",
-		[]Edit{{"bus/change/fence.go", "if !slices.ContainsFunc(leaseLost, isGateway) && !", "if !"}},
+		[]Edit{{"bus/change/fence.go", "if !slices.ContainsFunc(didNotAck, isGateway) && !", "if !"}},
 		[]Test{{Dir: "bus/change", Name: "TestGatewaysToRequest"}},
 	},
 	{

@@ -22,7 +22,7 @@ var grantControls = []Control{
 	},
 	{
 		"grant-exception-ends", "a deny with a later expiry makes an exception last",
-		[]Edit{{grantGuard, "if s.isException() && ", "if false && s.isException() && "}},
+		[]Edit{{grantGuard, "if grants.isException() &&", "if false && grants.isException() &&"}},
 		[]Test{grantSequences},
 	},
 	{
@@ -52,17 +52,17 @@ var grantControls = []Control{
 	},
 	{
 		"grant-exception-returns", "a short grant ends the lasting one, and its login tokens",
-		[]Edit{{grantTransitions, "isException && !covers(*g, next)", "isException && false"}},
+		[]Edit{{grantTransitions, "isException && !allowsAllOf(*old, next)", "isException && false"}},
 		[]Test{grantModel},
 	},
 	{
 		"grant-expiry-keeps-limits", "an expiry hands a limited user the wider rights of their group",
-		[]Edit{{grantTransitions, "case !returnsToDirect &&", "case false && !returnsToDirect &&"}},
+		[]Edit{{grantTransitions, "case !isFollowedByRealGrant &&", "case false && !isFollowedByRealGrant &&"}},
 		[]Test{grantModel},
 	},
 	{
 		"grant-limits-later", "a limit ends with a temporary grant that it did not name",
-		[]Edit{{grantTransitions, "c.limitLaterGrants(s, s.direct.Afterwards, request)", "s.direct.Afterwards"}},
+		[]Edit{{grantTransitions, "c.limitLaterGrants(s, s.validDirect.Afterwards, request)", "s.validDirect.Afterwards"}},
 		[]Test{grantModel},
 	},
 	{

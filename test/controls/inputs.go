@@ -19,7 +19,7 @@ var inputs = []Control{
 	},
 	{
 		"apply-sign-in-handle", "apply gives a newcomer's rights to whoever has chosen her handle at sign-in",
-		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "choseUsername := p.choseOwnUsername[username] || choseAtSignIn", "choseUsername := p.choseOwnUsername[username]"}},
+		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "isSelfChosenName := p.choseNameWithOpenInvite[username] || choseNameAtSignIn", "isSelfChosenName := p.choseNameWithOpenInvite[username]"}},
 		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestPlanOfSSOUsers"}},
 	},
 	{
@@ -54,12 +54,12 @@ var inputs = []Control{
 	},
 	{
 		"clone", "a clone joins as its original, and runs the commands that are meant for it",
-		[]Edit{{"bus/change/enroll_rules.go", `if joinedWithInvite && handle != "" &&`, `if false && handle != "" &&`}},
+		[]Edit{{"bus/change/enroll_rules.go", `if isRepeat && handle != "" &&`, `if false && handle != "" &&`}},
 		[]Test{{Dir: "bus/change", Name: "TestCloneDoesNotJoinAsTheOriginal"}},
 	},
 	{
 		"renewed-token", "a reclaim that was begun with a leaked token takes the handle after the renewal",
-		[]Edit{{"bus/change/enroll.go", "isEnrolledBy(user, invite.ID) && !isAwaitingHandle(state, user)", "isEnrolledBy(user, invite.ID)"}},
+		[]Edit{{"bus/change/enroll.go", "isEnrolledBy(user, invite.ID) && !hasUnfinishedReclaim(state, user)", "isEnrolledBy(user, invite.ID)"}},
 		[]Test{{Dir: "bus/change", Name: "TestRenewalStopsJoinsWithTheOldToken"}},
 	},
 }

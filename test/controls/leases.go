@@ -4,7 +4,7 @@ package controls
 var leases = []Control{
 	{
 		"loss-at-load", "all replicas have lost a revoke, and a service that reloads admits the user under its old lease",
-		[]Edit{{"bus/lease/feed_apply.go", "if data.isOutdated() {", "if false {"}},
+		[]Edit{{"bus/lease/feed_apply.go", "if data.lacksKnownRevision() {", "if false {"}},
 		[]Test{{Dir: "bus/lease", Name: "TestLostRecordsEndTheLease"}},
 	},
 	{
@@ -24,7 +24,7 @@ var leases = []Control{
 	},
 	{
 		"loss-majority", "one bad disk stops the whole cluster",
-		[]Edit{{"bus/lease/placement.go", "case isIncomplete && !slices.Contains(p.incomplete, node)", "case isIncomplete"}},
+		[]Edit{{"bus/lease/placement.go", "case isIncomplete && !slices.Contains(p.incompleteNodes, node)", "case isIncomplete"}},
 		[]Test{{Dir: "bus/lease", Name: "TestOneBadReplicaIsNotDataLoss"}},
 	},
 	{

@@ -14,12 +14,12 @@ var leafControls = []Control{
 	},
 	{
 		"leaf-reload", "share remove reports success, and a site goes on receiving",
-		[]Edit{{rolloutLeaves, "if len(links.Accounts) == 0 {", "if len(links.Accounts) >= 0 {"}},
+		[]Edit{{rolloutLeaves, "if len(links.MustReconnect) == 0 {", "if len(links.MustReconnect) >= 0 {"}},
 		[]Test{{Dir: leavesDir, Name: "TestCommandsEndLinks", WantMessage: "a link remains after share remove"}},
 	},
 	{
 		"leaf-reload-by-hand", "after a reload by hand, a site keeps an ended share",
-		[]Edit{{"services/membership/internal/leafguard/reloads.go", "len(toClose.Accounts) > 0 ||", ""}},
+		[]Edit{{"services/membership/internal/leafguard/reloads.go", "len(toClose.MustReconnect) > 0 ||", ""}},
 		[]Test{{Dir: leavesDir, Name: "TestReloadByHandEndsLinks", WantMessage: "a link remains"}},
 	},
 	{
@@ -39,7 +39,7 @@ var leafControls = []Control{
 	},
 	{
 		"site-rewritten", "a re-imaged site that has written past its old position skips messages without a warning",
-		[]Edit{{appwatchDir + "/site_check.go", "if !isRewound && !site.Since.Equal(last.LinkStart) {", "if false {"}},
+		[]Edit{{appwatchDir + "/site_check.go", "if !hasGoneBack && !site.Since.Equal(last.LinkStart) {", "if false {"}},
 		[]Test{{Dir: appwatchDir, Name: "TestRewoundSiteIsFoundAfterARollingRestart", WantMessage: "passed its old position"}},
 	},
 	{

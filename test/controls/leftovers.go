@@ -5,7 +5,7 @@ package controls
 var leftoverControls = []Control{
 	{
 		"hand-made-sharing", "an export by hand carries the messages of all rooms to another account, and config check only warns",
-		[]Edit{{ctlDir + "/internal/ops/lint/sharing.go", "if slices.ContainsFunc(rendered, rule.sameAs) ||", "if len(rendered) > 0 ||"}},
+		[]Edit{{ctlDir + "/internal/ops/lint/sharing.go", "if slices.ContainsFunc(expected, rule.sameAs) ||", "if len(expected) > 0 ||"}},
 		[]Test{{Dir: ctlDir + "/internal/ops/lint", Name: "TestHandMadeSharing"}},
 	},
 	{

@@ -19,7 +19,7 @@ var loginControls = []Control{
 	},
 	{
 		"account-session-ends", "a connection stays when its grant or token has ended",
-		[]Edit{{"bus/access/session.go", "case scoped == nil: // this kind of login is no longer valid\n\t\treturn true", "case scoped == nil:\n\t\treturn !mayConnect"}},
+		[]Edit{{"bus/access/session.go", "case scoped == nil: // for example, the token has ended or the account grant is gone\n\t\treturn true", "case scoped == nil:\n\t\treturn !mayConnect"}},
 		[]Test{accessModel},
 	},
 	{

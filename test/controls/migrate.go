@@ -34,7 +34,7 @@ var migratePlanControls = []Control{
 	},
 	{
 		"moved-account-namesake", "a second installation moves into the account of the first",
-		[]Edit{{ctlDir + "/internal/access/installations.go", "case len(newUsers) > 0:", "case false:"}},
+		[]Edit{{ctlDir + "/internal/access/installations.go", "case len(usersToAdd) > 0:", "case false:"}},
 		[]Test{{Dir: ctlDir + "/internal/access", Name: "TestInstallationsStayApart", WantMessage: "same account"}},
 	},
 	{
@@ -44,7 +44,7 @@ var migratePlanControls = []Control{
 	},
 	{
 		"moved-user-departed", "a user who is revoked between two plans keeps access",
-		[]Edit{{ctlDir + "/internal/access/installations.go", "!isInFile && !p.noAccess[username]", "!isInFile && false"}},
+		[]Edit{{ctlDir + "/internal/access/installations.go", "!isInFile && !p.lacksAccess[username]", "!isInFile && false"}},
 		[]Test{{Dir: ctlDir + "/internal/access", Name: "TestInstallationsStayApart", WantMessage: "suspend device"}},
 	},
 	{

@@ -19,7 +19,7 @@ var patternControls = []Control{
 	},
 	{
 		"pattern-deny-is-harmless", "a program loses the messages of one allowed pattern because another ends in *",
-		[]Edit{{credentialRules, "return overlaps && !anyPatternCovers(longerDenies, overlap)", "return overlaps && !anyPatternCovers(longerDenies, overlap) && false"}},
+		[]Edit{{credentialRules, "return hasOverlap && !anyPatternCovers(longerDenies, overlap)", "return hasOverlap && !anyPatternCovers(longerDenies, overlap) && false"}},
 		[]Test{{Dir: "bus", Name: "TestCredentialDeliversWhatIsNamed"}},
 	},
 	{

@@ -65,7 +65,7 @@ var queueControls = []Control{
 	},
 	{
 		"ack-in-advance", "a writer has later jobs removed, even after losing the room",
-		[]Edit{{queuesDir + "/progress.go", "claims.within(1, info.Delivered.Stream)", "claims"}},
+		[]Edit{{queuesDir + "/progress.go", "reported.within(1, info.Delivered.Stream)", "reported"}},
 		[]Test{{Dir: queuesDir, Name: "TestOnlyAcksOfDeliveredJobsCount"}},
 	},
 	{

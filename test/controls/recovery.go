@@ -24,7 +24,7 @@ var recoveryControls = []Control{
 	},
 	{
 		"recovery-future", "a backup that is dated in the future outranks a later revocation",
-		[]Edit{{"cli/unibusctl/internal/ops/recovery/access.go", `return includesBest, nil`, `return isDatedLater, nil`}},
+		[]Edit{{"cli/unibusctl/internal/ops/recovery/access.go", `return bIncludesBest, nil`, `return bIsDatedLater, nil`}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/recovery", Name: "TestRevocationsSurviveTheChoice"}},
 	},
 	{

@@ -28,17 +28,17 @@ var requests = []Control{
 	},
 	{
 		"response-room", "whoever learns a reply subject responds through a room of their own",
-		[]Edit{{askFile, "isNamed := origin != string(t.room)", `isNamed := strings.HasPrefix(origin, "U")`}},
+		[]Edit{{askFile, "hasResponderKey := origin != string(request.room)", `hasResponderKey := strings.HasPrefix(origin, "U")`}},
 		liveTest("outsiders_respond", "an outsider responds through their own room"),
 	},
 	{
 		"response-writer", "whoever learns a reply subject responds under their own name",
-		[]Edit{{askFile, "g.checkWriter(responder, t.room); err != nil ||", "g.checkWriter(responder, t.room); false ||"}},
+		[]Edit{{askFile, "g.checkWriter(responder, request.room); err != nil ||", "g.checkWriter(responder, request.room); false ||"}},
 		liveTest("outsiders_respond", "an outsider responds under their own name"),
 	},
 	{
 		"response-requester", "a removed member still gets the responses to an open request",
-		[]Edit{{askFile, "g.checkWriter(t.requester, t.room); err != nil ||", "g.checkWriter(t.requester, t.room); false ||"}},
+		[]Edit{{askFile, "g.checkWriter(request.requester, request.room); err != nil ||", "g.checkWriter(request.requester, request.room); false ||"}},
 		liveTest("lost_access", "a removed requester gets the response"),
 	},
 	{

@@ -14,7 +14,7 @@ var settings = []Control{
 	},
 	{
 		"sso-previous-left-over", "a forgotten line hands people's accounts to the subjects of another provider",
-		[]Edit{{"bus/access/sso_providers.go", "if p.Same && slices.Contains(proposed.Previous, p) {", "if false {"}},
+		[]Edit{{"bus/access/sso_providers.go", "if earlier.Same && slices.Contains(proposed.Previous, earlier) {", "if false {"}},
 		[]Test{{Dir: "bus/access", Name: "TestPreviousProviderCannotBeForgottenOrInherited"}},
 	},
 	{
@@ -24,7 +24,7 @@ var settings = []Control{
 	},
 	{
 		"sso-last-group", "whoever leaves their last group keeps all rooms",
-		[]Edit{{"bus/access/sso_providers.go", "return withoutGroups < maxUsersWithoutClaim(active)", "return withoutGroups < 0*active"}},
+		[]Edit{{"bus/access/sso_providers.go", "return grouplessStreak < maxUsersWithoutClaim(activeUsers)", "return grouplessStreak < 0*activeUsers"}},
 		[]Test{{Dir: "bus/access", Name: "TestTokenWithoutClaim"}},
 	},
 	{
@@ -62,7 +62,7 @@ var settings = []Control{
 	},
 	{
 		"plan-group-role", "a plan calls a former admin a member, although a group makes them an auditor",
-		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "applyGroupRole(&u.User, *cmp.Or(u.newSSO, &p.SSO))", "_ = cmp.Or(u.newSSO, &p.SSO)"}},
+		[]Edit{{"cli/unibusctl/internal/access/plan_users.go", "applyGroupRole(&snapshot.User, *cmp.Or(snapshot.newSSO, &p.SSO))", "_ = cmp.Or(snapshot.newSSO, &p.SSO)"}},
 		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestPlanOfAFormerAdminInAGroupOfAuditors"}},
 	},
 }

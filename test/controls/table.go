@@ -195,7 +195,7 @@ var core = []Control{
 	},
 	{
 		"silent-feed", "one broken disk takes the lease from healthy services",
-		[]Edit{{"bus/lease/feed_watch.go", "len(stored) == 0 || feed.reader.Buffered() > 0", "true"}},
+		[]Edit{{"bus/lease/feed_watch.go", "len(unread) == 0 || feed.reader.Buffered() > 0", "true"}},
 		[]Test{{Dir: "bus/lease", Name: "TestStalledFeedIsDetected"}},
 	},
 	{
@@ -254,7 +254,7 @@ var core = []Control{
 	},
 	{
 		"untagged-session", "a session whose rights nobody can read keeps what its user has lost",
-		[]Edit{{"bus/access/session.go", "|| s.untaggedExceeds(session, current)", ""}},
+		[]Edit{{"bus/access/session.go", "|| s.mayHaveLostRightDuring(session, current)", ""}},
 		[]Test{{Dir: "bus/access", Name: "TestUnreadableTagsGrantNothing"}},
 	},
 	{
@@ -277,7 +277,7 @@ var core = []Control{
 	},
 	{
 		"writer-sweep", "a revoke counts as proven although a silent server may keep connections open",
-		[]Edit{before("bus/change/disconnect.go", "a.releaseCaller()\n\tdefer a.holdCaller()\n\tlists", "return res, err")},
+		[]Edit{before("bus/change/disconnect.go", "a.releaseCaller()\n\tdefer a.holdCaller()\n\n\t// Close the connections.\n\tlists", "return res, err")},
 		[]Test{{Dir: "test/access", Name: "TestRevokeConfirmation/paused_server_is_named", WantMessage: "exit 0: already_revoked paused"}},
 	},
 	{
@@ -480,7 +480,7 @@ var core = []Control{
 	},
 	{
 		"sender-rate", "one sender uses the full speed of the disks",
-		[]Edit{{"services/membership/recorder/space.go", "if !isUncontended && !r.limiterFor(m.RateKey).allows(int(size), m.rateTokens(), now) {", "if false && isUncontended {"}},
+		[]Edit{{"services/membership/recorder/space.go", "if !isUncontended && !r.limiterFor(m.RateKey).allows(int(size), m.rateLimitCost(), now) {", "if false && isUncontended {"}},
 		[]Test{{Dir: "services/membership/recorder", Name: "TestSenderRateLimit"}},
 	},
 	{
@@ -643,7 +643,7 @@ var core = []Control{
 	},
 	{
 		"audit-file", "lines that nobody has written are taken for a part of an exported audit",
-		[]Edit{{"bus/audit/file.go", "if uncovered.Seq < v.coveredBelow && !c.contradicted {", "if false {"}},
+		[]Edit{{"bus/audit/file.go", "if uncovered.Seq < v.mustBeCoveredBelowSeq && !c.contradicted {", "if false {"}},
 		[]Test{{Dir: "bus/audit", Name: "TestFileDetectsForgedBlock"}},
 	},
 
@@ -670,12 +670,12 @@ var core = []Control{
 	},
 	{
 		"apply-unseen", "an older directory reopens an ended share",
-		[]Edit{{"cli/unibusctl/internal/ops/applied/record.go", "(isUnseen || isOutdated)", "(isUnseen && false || isOutdated)"}},
+		[]Edit{{"cli/unibusctl/internal/ops/applied/record.go", "(isUnseen || isFormerValue)", "(isUnseen && false || isFormerValue)"}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/applied", Name: "TestUndone", WantMessage: "an older directory"}},
 	},
 	{
 		"apply-old-keys", "an older directory brings a replaced key back",
-		[]Edit{{"cli/unibusctl/internal/ops/applied/record.go", "(isUnseen || isOutdated)", "(isUnseen || isOutdated && false)"}},
+		[]Edit{{"cli/unibusctl/internal/ops/applied/record.go", "(isUnseen || isFormerValue)", "(isUnseen || isFormerValue && false)"}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/applied", Name: "TestUndone", WantMessage: "old keys after a pull"}},
 	},
 	{
@@ -811,7 +811,7 @@ var core = []Control{
 	},
 	{
 		"tombstones", "a restore gives a revoked user access again",
-		[]Edit{before("bus/rescue/restore.go", "case liveErr != nil:\n\t\t\tp.skip(PartUsers, r.Key,", "case true:\np.writes[PartUsers][r.Key] = r")},
+		[]Edit{before("bus/rescue/restore.go", "case liveErr != nil:\n\t\t\tp.skip(PartUsers, savedRecord.Key,", "case true:\np.writes[PartUsers][savedRecord.Key] = savedRecord")},
 		[]Test{{Dir: "bus/rescue", Name: "TestRestoreTombstonesWin"}},
 	},
 	{
@@ -838,14 +838,14 @@ var core = []Control{
 		"room-pin", "the servers do the same to a program after its restart, or call the room unencrypted",
 		[]Edit{
 			{"bus/client/room_keys.go", "trusted = t.Rooms[r.roomID]", "_ = t.Rooms[r.roomID]"},
-			{"bus/client/room_keys.go", "stored := t.Rooms[r.roomID]", "stored := TrustedRoom{}"},
+			{"bus/client/room_keys.go", "entry := t.Rooms[r.roomID]", "entry := TrustedRoom{}"},
 			{"bus/client/encrypt.go", "if serversSayEncrypted || k == nil {", "if true {"},
 		},
 		[]Test{{Dir: "bus/client", Name: "TestKeysDetectRollback"}, {Dir: "bus/client", Name: "TestKeysDetectPlaintextDowngrade"}},
 	},
 	{
 		"admit-by-owner", "the servers name a stranger as a member, who then gets the next key",
-		[]Edit{before("bus/client/rekey.go", "for _, m := range current.Members", "for user, role := range serverRoles {\nroles[user] = role\n}")},
+		[]Edit{before("bus/client/rekey.go", "for _, m := range current.Members", "for user, keptRole := range serverRoles {\nnextRoles[user] = keptRole\n}")},
 		[]Test{{Dir: "bus/client", Name: "TestKeysServerCannotAddMembers"}},
 	},
 	{
@@ -855,7 +855,7 @@ var core = []Control{
 	},
 	{
 		"keys-in-use", "keys are removed that a stored message or file still needs",
-		[]Edit{{"bus/roomkeys/forget.go", "if !oldest.At.IsZero() && oldest.At.Before(cutoff) {", "if false {"}},
+		[]Edit{{"bus/roomkeys/forget.go", "if !oldest.At.IsZero() && oldest.At.Before(neededSince) {", "if false {"}},
 		[]Test{{Dir: "bus/roomkeys", Name: "TestFirstNeededEpoch"}},
 	},
 	{

@@ -29,7 +29,7 @@ var topics = []Control{
 	},
 	{
 		"topics-response", "a host responds to the requests for other hosts",
-		[]Edit{{askFile, "!topics.MaySubscribe(t.topic)", "topics == nil && false"}},
+		[]Edit{{askFile, "!topics.MaySubscribe(request.topic)", "topics == nil && false"}},
 		topicTest("requests", "a host responds to a request that it may not read"),
 	},
 	{

@@ -91,7 +91,7 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-live-rule", "tokens for a revoked login cause fetches, and their clients try for ever",
-		[]Edit{{workloadDecide, `v.Reason == UnknownKey && endReason != "" &&`, `false && endReason != "" &&`}},
+		[]Edit{{workloadDecide, `v.Reason == UnknownKey && disabledReason != "" &&`, `false && disabledReason != "" &&`}},
 		explainsTokens,
 	},
 	{
@@ -136,7 +136,7 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-clock-ahead", "a token from just before a revoke works with a new login of that name",
-		[]Edit{{workloadChange, "login.NotBefore = latestIssueTime(old, login.NotBefore)", ""}},
+		[]Edit{{workloadChange, "login.NotBefore = rejectTokensUntil(sameName, login.NotBefore)", ""}},
 		refusesOldTokens,
 	},
 	{

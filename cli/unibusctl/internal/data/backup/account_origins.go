@@ -88,7 +88,7 @@ func (r *accountRestorer) planOrigins(ctx context.Context) (err error) {
 		}
 	}
 
-	// Check whether each source will find the same stream that it was reading before. IsOtherOrigin means that it may
+	// Check whether each source will find the same stream that it was reading before. IsOriginUnverified means that it may
 	// not, so its saved position can't be trusted.
 	for _, report := range r.reports {
 		for i, p := range report.sources {
