@@ -45,25 +45,39 @@ func decideBackup(keys BackupKeys, identity Request) (backupLogin, outcome) {
 	publish := []string{
 		"$JS.API.INFO", "$JS.API.STREAM.LIST", "$JS.API.STREAM.INFO.*", "$JS.API.CONSUMER.LIST.*",
 		"$JS.API.STREAM.SNAPSHOT.*", "$JS.SNAPSHOT.ACK.>",
-		"$JS.API.STREAM.MSG.GET.*",                // a snapshot lacks the keys of a bucket that are written meanwhile
-		"$JS.API.STREAM.LEADER.STEPDOWN.*",        // readers and new replicas copy from the leader, so a corrupt replica must not lead
-		"$JS.API.CONSUMER.LEADER.STEPDOWN.*.*",    // a consumer skips the messages that its leader lacks
-		sites.ListPermission, sites.GetPermission, // restores and the nodes compare remote sites' streams with the cluster's
+
+		// To fetch the keys of a bucket that are written during a snapshot, which lacks them.
+		"$JS.API.STREAM.MSG.GET.*",
+
+		// To move a stream's leadership off a corrupt replica, because readers and new replicas copy from the leader.
+		"$JS.API.STREAM.LEADER.STEPDOWN.*",
+
+		// To move a consumer's leadership too, because it would skip the messages that its leader's replica lacks.
+		"$JS.API.CONSUMER.LEADER.STEPDOWN.*.*",
+
+		// To ask remote sites (leaf nodes) about their streams, which restores and the nodes compare with the cluster's.
+		sites.ListPermission, sites.GetPermission,
 	}
 	subscribe := []string{bus.BackupInboxPrefix + ".>"}
 	reason := "backup"
 
 	if slices.Contains(keys.Restore, identity.User.NKey()) {
 		reason = "restore"
-		// An interrupted restore leaves an empty stream, which must be deleted before the next attempt.
+
+		// To restore a stream, and to delete the empty stream that an interrupted restore leaves behind.
 		publish = append(publish, "$JS.API.STREAM.RESTORE.*", "$JS.SNAPSHOT.RESTORE.*.*", "$JS.API.STREAM.DELETE.*")
-		// Only an ephemeral consumer can read a follower's replica, which a comparison of the replicas needs.
+
+		// To compare a stream's replicas. That takes ephemeral consumers, because only they can read a follower's
+		// replica.
 		publish = append(publish, "$JS.API.CONSUMER.CREATE.*", "$JS.API.CONSUMER.DELETE.*.*", "$JS.FC.>")
 		subscribe = append(subscribe, bus.CheckInboxPrefix+".>")
+
 		// A stream may hold messages that its present settings would reject. So a restore stores the messages first,
 		// and applies those settings afterwards.
 		publish = append(publish, "$JS.API.STREAM.UPDATE.*", "$JS.API.CONSUMER.PAUSE.*.*")
-		// Consumers get their own inactive_threshold last, so that none expires during a restore.
+
+		// To update consumers, which uses the CREATE subject. A restore sets their real inactive_threshold last, so
+		// that none expires while it runs.
 		publish = append(publish, "$JS.API.CONSUMER.CREATE.*.*")
 	}
 
@@ -73,19 +87,21 @@ func decideBackup(keys BackupKeys, identity Request) (backupLogin, outcome) {
 
 // replyToBackup decides and answers the login of a client that has authenticated with a backup key.
 func (s *Service) replyToBackup(job authJob, authReq *authRequest, identity Request) {
-	login, out := decideBackup(s.cfg.BackupKeys, identity)
-	if !out.allow {
-		s.deny(job, authReq, out, nil)
+	login, result := decideBackup(s.cfg.BackupKeys, identity)
+	if !result.allow {
+		s.deny(job, authReq, result, nil /* userAccess: a backup key has no user */)
 		return
 	}
 
+	// Sign and send the approval. If either step fails, the client gets no answer, and the outcome names the failed
+	// step.
 	response, err := s.minter.admitBackup(authReq, identity, login)
 	if err != nil {
-		out = noResponseOutcome("mint", err)
+		result = noResponseOutcome("mint", err)
 	} else if err := job.respond(response); err != nil {
-		out = noResponseOutcome("reply", err)
+		result = noResponseOutcome("reply", err)
 	}
-	s.recordOutcome(job, authReq, out, nil)
+	s.recordOutcome(job, authReq, result, nil /* userAccess */)
 }
 
 // admitBackup builds the encrypted response that admits a backup or restore with the account and permissions in login.

@@ -549,22 +549,23 @@ func (s *Service) reply(job authJob, authReq *authRequest, identity Request, rel
 	s.recordOutcome(job, authReq, noResponseOutcome("reply", err), userAccess)
 }
 
-// responseExpiry returns the time until which a server may accept a login approval. leaseExpiry is when the lease on
-// the cached access records ends, after which the decision may be outdated. isAlreadyAdmitted is true if the server has
-// admitted this connection before.
+// responseExpiry returns the time until which a server may accept a login approval. That is never after leaseExpiry,
+// when the cached access records may become outdated. isAlreadyAdmitted is true if the server has admitted this
+// connection before.
 func responseExpiry(now, leaseExpiry time.Time, isAlreadyAdmitted bool) time.Time {
 	leaseLeft := leaseExpiry.Sub(now)
 	shortTTL := min(responseTTL, leaseLeft) // a response must not outlive the lease on which it is based
 
-	// An approval delays changes to its user until it expires or, normally much sooner, the server sends a connect
-	// event. For a connection that is already admitted no event may come, so let the approval expire soon.
+	// Changes to a user, such as a revocation, wait until the approval is used or expires. A connect event normally
+	// shows at once that it was used. No such event may come for a connection that is already admitted, so expire soon.
 	if isAlreadyAdmitted {
 		return now.Add(shortTTL)
 	}
 
 	// Otherwise let it last as long as is safe, because a slow server that sees an expired approval rejects the client
-	// as if its credential were wrong. Subtract maxClockSkew, so that it ends within the lease even on a server whose
-	// clock is behind.
+	// as if its credential were wrong. An approval that outlasts shortTTL ends maxClockSkew before the lease, to allow
+	// for a server whose clock is behind. For example, with 9 s of lease left it lasts 7 s, and with 3 s left it lasts
+	// 2 s.
 	return now.Add(max(shortTTL, leaseLeft-maxClockSkew))
 }
 

@@ -55,20 +55,21 @@ type standbyOrder struct {
 	defaultRank int
 }
 
-// newStandbyOrder computes this node's rank for the login requests of each server. The rank is its position in the
-// order in which the auth service instances take over a request. self is this node's name. The instance on the server's
-// own node comes first, and the others follow by name, wrapping around. Other instances count only if they hold a
-// lease.
+// newStandbyOrder computes how many other auth service instances get a turn at a server's login requests before the one
+// on node self. That number is its rank. The instance on the server's own node goes first, and the others follow by
+// name, wrapping around. Other instances count only if they hold a lease.
+//
+// For example, with nodes n1 to n3, n2 has rank 0 for the server on n2, 1 for that on n1, and 2 for that on n3.
 func newStandbyOrder(self string, leaseHolders []lease.Holder) standbyOrder {
 	nodes := []string{self}
-	firstRank := 0
+	olderReleaseTurns := 0
 	for _, holder := range leaseHolders {
 		switch {
 		case holder.Service != "authcallout" || slices.Contains(nodes, holder.Node): // another service, or a node that is already listed
 		case holder.MaxLevel() < stream.Level8:
 			// Instances of older releases share one queue group and do not announce which requests they handle, so
 			// while one is running it precedes all others.
-			firstRank = 1
+			olderReleaseTurns = 1
 		default:
 			nodes = append(nodes, holder.Node)
 		}
@@ -76,11 +77,12 @@ func newStandbyOrder(self string, leaseHolders []lease.Holder) standbyOrder {
 
 	slices.Sort(nodes)
 	selfIndex := slices.Index(nodes, self)
-	order := standbyOrder{byServer: map[string]int{}, defaultRank: min(firstRank+selfIndex, maxStandbyRank)}
+	// The default applies to a server whose node has no instance. The turns then go by name alone.
+	order := standbyOrder{byServer: map[string]int{}, defaultRank: min(olderReleaseTurns+selfIndex, maxStandbyRank)}
 
-	// For the server on nodes[i], the rank is the distance from i to this node in the circular list.
+	// The key is the server's PeerID, because that is how a request's reply subject identifies its server.
 	for i, node := range nodes {
-		order.byServer[sys.PeerID(node)] = min(firstRank+(selfIndex-i+len(nodes))%len(nodes), maxStandbyRank)
+		order.byServer[sys.PeerID(node)] = min(olderReleaseTurns+(selfIndex-i+len(nodes))%len(nodes), maxStandbyRank)
 	}
 	return order
 }
@@ -241,11 +243,11 @@ func (s *Service) standbyRank(reply string, now time.Time) int {
 	return d.order.rankFor(reply)
 }
 
-// claimRequest queues an authorization request, and announces to the other instances that this one is handling it. It
-// does nothing if another instance has already announced that.
+// claimRequest queues an authorization request, and normally publishes a claim, which tells the other auth service
+// instances that this one is handling it. It does nothing if another instance has already claimed the request.
 func (s *Service) claimRequest(job authJob) {
 	d := &s.dispatch
-	if d.claimed.has(job.msg.Reply) {
+	if d.claimed.has(job.msg.Reply) { // by another instance
 		return
 	}
 
@@ -254,13 +256,14 @@ func (s *Service) claimRequest(job authJob) {
 		d.markProgress(now)
 	}
 
-	// Don't announce a request that this instance might not answer. That is the case if it can't decide logins at the
-	// moment (it has no lease) and only observes them, or if its workers are blocked, for example on a full log pipe.
+	// Claim the request only if this instance is likely to answer it. It isn't if it may not decide logins at the
+	// moment (for example without a lease), or if its workers are blocked (for example on a full log pipe).
 	job.observeOnly = !s.mayDecide()
 	job.isClaimed = !job.observeOnly && !d.isStalled(now)
 	s.enqueue(job)
 	if job.isClaimed {
-		_ = d.publish(claimPrefix+s.cfg.Node, []byte(job.msg.Reply)) // without it the request is answered twice
+		// Ignore errors: if the claim is lost, another instance answers too, and the server uses the first answer.
+		_ = d.publish(claimPrefix+s.cfg.Node, []byte(job.msg.Reply))
 	}
 }
 

@@ -215,13 +215,16 @@ func (e *Enforcer) handleConnect(srv *server, reported sys.Connection, reason st
 	e.scheduleRenewal(conn)
 	e.scheduleCloseBeforeExpiry(conn)
 
-	// Note that the server has admitted this connection.
+	// Remember that the connection was admitted, so that this instance doesn't take over or close its login as
+	// unanswered.
 	e.cfg.Service.dispatch.admittedConns.add(responseKey{srv.id, reported.CID}, e.cfg.Now())
 
-	// If this instance approved the login, it has a hold on the user, which delays the acknowledgement of changes to
-	// them. The connection can be checked only if the View (the cached access records) is current: either it has a
-	// lease, or it is complete and the hold keeps changes from being acknowledged.
-	releaseHold := e.cfg.Service.inflight.remove(responseKey{srv.id, reported.CID}, nil)
+	// If this instance approved the login, it has been keeping changes to the user from being acknowledged since then
+	// (a hold). Take over the job of releasing that hold. releaseHold is nil if there is none.
+	releaseHold := e.cfg.Service.inflight.remove(responseKey{srv.id, reported.CID}, nil /* any response */)
+
+	// The connection can be checked only against current access records. They are current if this instance has a lease,
+	// or if they are fully loaded and the hold has kept any change from being acknowledged.
 	_, hasLease := e.view.Lease()
 	canCheck := hasLease || (releaseHold != nil && e.isViewComplete())
 	if canCheck {
@@ -235,7 +238,7 @@ func (e *Enforcer) handleConnect(srv *server, reported sys.Connection, reason st
 	case canCheck && conn.kick != nil:
 		e.afterKicks([]*kick{conn.kick}, release)
 	case canCheck:
-		e.afterKicks(nil, release) // there is nothing to wait for
+		e.afterKicks(nil, release) // nothing to wait for, but release must run after mu is unlocked
 	default:
 		e.deferChange(release) // wait until the View has loaded
 	}
@@ -346,9 +349,9 @@ func (e *Enforcer) HandleChange(change access.Change, done func(lease.Enforcemen
 	e.afterKicks(e.pendingKicks(func(conn *connection) bool { return conn.owner.key == change.User }), done)
 }
 
-// deferChange postpones the enforcement of a change until the View (the cached access records) has loaded all records
-// again. checkAllUsers then takes over done. If that takes longer than kickTimeout, it calls done with an unconfirmed
-// result.
+// deferChange postpones the enforcement of a change while the access records are still loading. done is called exactly
+// once: normally through checkAllUsers, when the records are loaded and enforced, or else after kickTimeout, with an
+// unconfirmed result.
 func (e *Enforcer) deferChange(done func(lease.EnforcementResult)) {
 	waiter := &kickWaiter{remaining: 1, done: done} // its address identifies this change in the map
 	e.deferredChanges[waiter] = done
@@ -431,9 +434,8 @@ func (e *Enforcer) checkConns(user *userConns, conns []*connection, current *acc
 	state := e.view.State()
 	_, hasLease := e.view.Lease() // without a lease, this service can't admit logins
 
-	// out says whether the user could log in now.
-	out := decide(current, nil, now)
-	if out.reason == "expired" {
+	loginOutcome := decide(current, nil /* lookupErr */, now) // what would happen if the user logged in now
+	if loginOutcome.reason == "expired" {
 		reason = "expired"
 	}
 
@@ -454,7 +456,7 @@ func (e *Enforcer) checkConns(user *userConns, conns []*connection, current *acc
 		cannotRenewGracefully := conn.Waits || time.Unix(session.Ends, 0).Sub(now) < 2*reconnectTimeout
 		switch {
 		case conn.kick != nil: // it is already being closed
-		case conn.Waits && out.allow: // the suspension has been lifted
+		case conn.Waits && loginOutcome.allow: // the suspension has been lifted
 			if hasLease { // without a lease the client could not reconnect; a new lease rechecks all users
 				e.kick(conn, "resumed")
 			}

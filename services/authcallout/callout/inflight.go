@@ -31,12 +31,13 @@ func newInflightResponses() *inflightResponses {
 	return r
 }
 
-// add registers a response that approves a login, and that a server may act on within ttl. While the response is in
-// flight, a hold keeps changes to the user's access from being confirmed. add calls releaseHold when the response
-// expires or is canceled, and then onExpire if it expired.
+// add tracks a login approval that is about to be sent, until its server can no longer use it. Meanwhile, a change to
+// the user, such as a revocation, must not be confirmed. releaseHold lifts that block, and is called exactly once: if
+// ttl passes, if cancel is called, if a newer approval replaces this one, or by whoever removes the entry when the
+// server reports the connection. onExpire is called too if ttl passes first.
 //
-// Call add before sending the response, because the connect event may arrive immediately. The returned function cancels
-// this response, but not a later one with the same key.
+// Call add before sending the approval, because the connect event may arrive immediately. cancel doesn't affect a later
+// approval with the same key.
 func (r *inflightResponses) add(key responseKey, releaseHold func(), ttl time.Duration, onExpire func()) (cancel func()) {
 	response := &inflightResponse{releaseHold: releaseHold}
 	cancel = func() { r.release(key, response) }
@@ -44,6 +45,7 @@ func (r *inflightResponses) add(key responseKey, releaseHold func(), ttl time.Du
 	r.mu.Lock()
 	replaced := r.byKey[key]
 	response.timer = time.AfterFunc(ttl, func() {
+		// remove returns this same releaseHold, or nil if somebody else has removed the entry and so must call it.
 		if r.remove(key, response) != nil {
 			releaseHold()
 			onExpire()
@@ -59,9 +61,12 @@ func (r *inflightResponses) add(key responseKey, releaseHold func(), ttl time.Du
 	return cancel
 }
 
-// remove removes the response registered under key, and returns the function that releases its hold (which delays
-// changes to the user's access), which the caller must call. It returns nil if this instance did not send the response
-// or the response has expired. If expected is not nil, the entry is removed only if it is that response.
+// remove stops tracking the login approval for the connection key. If expected is not nil, it does so only if the
+// tracked approval is that one.
+//
+// A tracked approval keeps changes to its user from being confirmed. The caller must call releaseHold to lift that
+// block. releaseHold is nil if nothing was removed, for example because the approval has expired or another auth
+// service sent it.
 func (r *inflightResponses) remove(key responseKey, expected *inflightResponse) (releaseHold func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -218,15 +218,20 @@ func (e *Enforcer) pendingKicks(match func(*connection) bool) (kicks []*kick) {
 
 func matchAll(*connection) bool { return true }
 
-// delayKicksUntilFlush holds back requests to close connections (kicks) until the caller calls release and the pending
-// notices to users are flushed. Kicks and notices take the same route through the cluster, so the notices arrive first.
+// delayKicksUntilFlush makes sure that users receive their pending notices before their connections are closed. Until
+// release is called, requests to close connections (kicks) are collected instead of sent. They are sent once the
+// notices are flushed. Both take the same route through the cluster, so the notices arrive first.
+//
+// The caller must hold mu from this call until it has called release.
 func (e *Enforcer) delayKicksUntilFlush() (release func()) {
 	var kicks []*kick
-	e.delayedKicks = &kicks
+	e.delayedKicks = &kicks // while this is set, new kicks are appended to it
+
 	return func() {
 		e.delayedKicks = nil
 
-		// The notices are queued in afterUnlock too, so they are published before this runs.
+		// afterUnlock functions run in order when mu is released. The notices were queued there earlier, so they are
+		// published before this runs.
 		e.afterUnlock = append(e.afterUnlock, func() {
 			go func() {
 				e.flush()

@@ -26,9 +26,10 @@ func (e *Enforcer) renewAtNewLevel(ctx context.Context) {
 	}
 
 	e.mu.Lock()
-	defer e.unlock()
+	defer e.unlock() // releases mu, then runs the work that was queued under it
 
-	// Check each user at a random time, so that the clients don't all reconnect at once.
+	// Check each user at a random time, so that the clients don't all reconnect at once. The period grows with the
+	// number of connections (table.byID).
 	spread := time.Duration(len(e.table.byID)+1) * renewalSpacing
 	for _, user := range e.table.users {
 		time.AfterFunc(rand.N(spread), func() {
@@ -37,7 +38,9 @@ func (e *Enforcer) renewAtNewLevel(ctx context.Context) {
 			// Without a lease nobody could reconnect, and the next lease checks all users anyway. Also skip a user
 			// whose entry has been removed or replaced meanwhile.
 			if _, hasLease := e.view.Lease(); hasLease && ctx.Err() == nil && e.table.users[user.nkey] == user {
-				e.checkUser(user, "narrowed") // asks clients that lack a new permission to reconnect; the reason is only a label
+				// This asks the clients that lack a new permission to reconnect. "narrowed" is the log label for any
+				// connection that the same check finds to have too many permissions.
+				e.checkUser(user, "narrowed")
 			}
 		})
 	}

@@ -13,9 +13,11 @@ import (
 // replyMargin is the part of Deadline that is kept for the response after a wait for the servers.
 const replyMargin = 200 * time.Millisecond
 
-// replyWithinLimits sends the auth callout's response for verdict. If admitting the login would exceed a connection
-// limit of its application account or its user, it closes the connection instead. releaseHold lets changes to the user
-// be acknowledged again; reply calls it when that is safe.
+// replyWithinLimits answers a login according to verdict. But if admitting it would exceed a connection limit of its
+// application account or its user, it closes the connection instead.
+//
+// job is the queued NATS message, authReq its decoded content, and identity the authenticated user. The caller has
+// blocked the confirmation of changes to that user. releaseHold lifts the block, and is passed on to reply.
 func (s *Service) replyWithinLimits(ctx context.Context, job authJob, authReq *authRequest, identity Request, releaseHold func(), verdict decision) {
 	// cfg.Places is the connection limiter. TryAdmit reserves a slot without waiting, if one is known to be free.
 	login, needsSlot := s.slotRequest(authReq, verdict)

@@ -36,7 +36,7 @@ func (e *Enforcer) applyServerList(list *sys.Listing, listedAt time.Time, onlyUs
 	srv, _ := e.table.ensureServer([]byte(list.Server), []byte(list.Node))
 	if onlyUser == "" { // only a full list shows that the server has no connection left that must be closed
 		srv.unresponsive = false
-		e.sweepState(srv.node).listedServer = srv.id
+		e.sweepState(srv.node).listedServer = srv.id // to notice later if the node's server has restarted
 	}
 	for _, old := range e.table.servers {
 		if old.node == srv.node && old != srv { // an earlier run of the same server
@@ -90,16 +90,18 @@ func (e *Enforcer) recheckConns(user *userConns, conns []*connection) {
 			continue
 		}
 
-		// exceeds means that the connection has permissions that the user has lost.
-		switch exceeds := e.view.State().Exceeds(conn.Session, current); {
-		case !hasLease && exceeds && e.view.Complete():
-			// A server that returns from a partition forces an election, which can make all leases expire. Repeating a
-			// kick needs no lease.
+		// A forbidden connection has permissions that its user has lost. With a lease, checkSelectedConns below closes
+		// it, so only the two other situations need handling here.
+		switch isForbidden := e.view.State().Exceeds(conn.Session, current); {
+		case !hasLease && isForbidden && e.view.Complete():
+			// Repeating a kick needs no lease, as long as all access records are loaded (Complete). That matters
+			// because a server that returns from a partition forces an election, which can make all leases expire.
 			e.kick(conn, "narrowed")
-		case hasLease && !exceeds:
+		case hasLease && !isForbidden:
 			// The connection is allowed, so the unconfirmed kick was only meant to force a reconnect, and the client
-			// may have missed the hint to do so. Reset the state, so that it is asked again: by the check below if it
-			// has new permissions to pick up, and otherwise by the renewal timer.
+			// may have missed the request to do so. Forget that it was asked (hintedAccess), so that it is asked again:
+			// by the check below if it has new permissions to pick up, and otherwise by the timer that renews its
+			// session.
 			conn.closeUnconfirmed = false
 			conn.hintedAccess = nil
 			if conn.renewTimer != nil {

@@ -52,7 +52,8 @@ func (r *authRequest) credential() (_ access.Credential, reason string) {
 		}
 	}
 
-	// A leaf node must use a login token. That also keeps a backup's key from being used for one.
+	// A leaf node must use a login token, not a key. That also keeps the keys that make backups from connecting a leaf
+	// node.
 	if reason == "" && r.isLeaf() && claimed.Token == "" {
 		return access.Credential{}, reasonNotALeaf
 	}
@@ -79,10 +80,10 @@ func (r *authRequest) verifyClient(claimed access.Credential) (identity Request,
 	return Request{User: key, account: claimed.Account}, ""
 }
 
-// verifyLoginToken checks that the client has a login token that the records know, and that suits its account and kind
-// of connection. reason is empty if so; otherwise it says why the client is denied. Once the token matches, r is marked
-// as authenticated. The caller checks later whether the token has expired or been revoked, while changes to its user
-// are held back.
+// verifyLoginToken checks that the client's login token exists, has the right secret, and suits the requested account
+// and kind of connection. reason is empty if so; otherwise it says why the client is denied.
+//
+// It doesn't check for expiry or revocation. decideLogin does that later, when it can't race with a change to the user.
 func (r *authRequest) verifyLoginToken(claimed access.Credential, state access.State) (identity Request, reason string) {
 	id, _ := bus.LoginTokenID(claimed.Token)
 	owner, _ := state.TokenHolder(id)
@@ -91,6 +92,8 @@ func (r *authRequest) verifyLoginToken(claimed access.Credential, state access.S
 		return Request{}, "token"
 	}
 
+	// The client has proved that it has the token. Record that now, so that the denials below are attributed to its
+	// owner.
 	r.nkey = owner.Key.NKey()
 	r.isVerified = true
 	if claimed.Account != "" && claimed.Account != token.Account { // the client asks for another account than the token's
@@ -120,16 +123,19 @@ func (s *Service) identify(authReq *authRequest) (identity Request, rejection ou
 	case claimed.Token == "":
 		identity, reason = authReq.verifyClient(claimed)
 	default:
-		// A wrong login token is denied from memory, before the rate limit of any user and without a round trip to the
-		// cluster, so that a flood of wrong tokens cannot delay a valid login. This is safe only with a lease, because
-		// the creation of a token waits until every service with a lease knows the token.
+		// A wrong login token is denied straight from the cached records, without a round trip to the cluster and
+		// without counting against any user's rate limit. So a flood of wrong tokens can't delay a valid login.
+		//
+		// That requires a lease (a quorum's confirmation that the cache is current). Creating a token waits until every
+		// service with a lease knows it, so only such a service can be sure that a token doesn't exist.
 		if _, hasLease := s.view.Lease(); !hasLease {
 			return identity, closeOutcome("no_lease", nil), false // close the connection, so that the client tries again
 		}
 		state := s.view.State()
 		identity, reason = authReq.verifyLoginToken(claimed, state)
 		if reason != "" && isUnknownToken(claimed.Token, state) {
-			// While the cluster has no users or is being restored, the client is made to retry instead of being denied.
+			// rejectOrCloseUnknown normally keeps this denial. But if the cluster has no users or is being restored,
+			// the token may yet appear, so it makes the client retry.
 			return identity, s.rejectOrCloseUnknown(authReq, denyOutcome(reason)), false
 		}
 	}
@@ -140,11 +146,11 @@ func (s *Service) identify(authReq *authRequest) (identity Request, rejection ou
 // so, it also returns the part of that access which the client's credential gives; otherwise it returns the access
 // unchanged. It is a pure function.
 func decideLogin(identity Request, userAccess *access.Access, lookupErr error, now time.Time) (*access.Access, outcome) {
-	out := decide(userAccess, lookupErr, now)
-
-	// A suspended user continues below, because they are admitted to a separate account (WAIT).
-	if !out.allow && !out.suspended {
-		return userAccess, out
+	// First check the user, whatever the credential. A suspended user passes, because they are admitted to a separate
+	// account (WAIT).
+	userOutcome := decide(userAccess, lookupErr, now)
+	if !userOutcome.allow && !userOutcome.suspended {
+		return userAccess, userOutcome
 	}
 
 	// Narrow the access to what the credential gives: a workload's token, the user's own key, or a login token.
@@ -164,7 +170,7 @@ func decideLogin(identity Request, userAccess *access.Access, lookupErr error, n
 	if scoped == nil {
 		return userAccess, outcome{reason: reason, permanent: identity.tokenID != ""} // a login token's denial is treated as final
 	}
-	return scoped, out
+	return scoped, userOutcome
 }
 
 // describeLogin describes the account and the login token or workload of a client, as a suffix for an audit log entry.

@@ -10,28 +10,31 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// notifyGainedAccess asks a user's clients to reconnect if their connections have fewer permissions, or expire earlier,
-// than the user's current access allows. It also sends the user a notice about what has changed since their previous
-// access.
+// notifyGainedAccess asks clients to reconnect if a new login would give them more permissions or a later expiry, for
+// example after their user has joined a room. It also sends the user a notice about what has changed from previous to
+// current access. conns are the connections to check, which may be only some of the user's.
 func (e *Enforcer) notifyGainedAccess(user *userConns, conns []*connection, previous, current *access.Access) {
 	now := e.cfg.Now()
-	if !decide(current, nil, now).allow {
+	if !decide(current, nil /* lookupErr */, now).allow { // the user couldn't log in again
 		return
 	}
 
 	notified := false
 	for _, conn := range conns {
-		// session is what the connection may do; if its credential doesn't list that, assume the previous access.
-		// scoped is what the same login would get now.
+		// Compare what the connection may do (session) with what the same credential would get at a new login
+		// (newAccess). If the connection's permissions are unknown, assume the previous access.
 		session := conn.WithAssumedRights(cmp.Or(previous, current))
-		scoped, _ := current.ForLogin(session.Login, now)
+		newAccess, _ := current.ForLogin(session.Login, now)
 
-		// Skip a connection that is being closed, has already been asked, or is no longer allowed.
-		if conn.kick != nil || conn.hintedAccess == current || scoped == nil {
+		// Skip a connection that is being closed, was already asked to reconnect for this access (hintedAccess), or is
+		// no longer allowed.
+		if conn.kick != nil || conn.hintedAccess == current || newAccess == nil {
 			continue
 		}
+
+		// Skip one that has nothing to gain. An expiry after renewalHorizon is no reason to reconnect yet.
 		endsTooEarly := expiresTooEarly(session, current, conn.renewalHorizon(e.cfg.TTL, now), now)
-		if !session.Lacks(scoped, now) && !endsTooEarly {
+		if !session.Lacks(newAccess, now) && !endsTooEarly {
 			continue
 		}
 
@@ -53,9 +56,10 @@ func (e *Enforcer) notifyGainedAccess(user *userConns, conns []*connection, prev
 			e.notify(user.key, append(notices, notice{bus.NoticeReauthenticate, bus.Notice{V: 1}}))
 		}
 
-		// Don't force a reconnect if the only change is that a room has become durable, because the session still
-		// receives its messages. The Go SDK reconnects on the notice anyway, and other clients lose nothing.
-		if session.Suffices(scoped) && !endsTooEarly {
+		// The session lacks something, but may still suffice. That is so if the only change is that a room has become
+		// durable, because the session still receives its messages. Don't force a reconnect then: the Go SDK reconnects
+		// on the notice anyway, and other clients lose nothing.
+		if session.Suffices(newAccess) && !endsTooEarly {
 			continue
 		}
 

@@ -26,7 +26,9 @@ func mayBeOpenEnded(kind bus.UserKind, login access.Login, limitMachineSessions 
 		return false
 	case login.Workload.ID != "": // a CI platform's token is checked only at login, so the session must end
 		return false
-	case kind.UsesSSO(): // a limit on a group's grant removes the stream lookup permission only at the next login, so the session must end
+	case kind.UsesSSO():
+		// A single sign-on user can get access through a group. If the group's grant is restricted later, an open
+		// connection keeps its permission to look up streams until its next login, so the session must end.
 		return false
 	}
 	return kind.IsMachine()
@@ -51,30 +53,34 @@ func isMarkedOpenEnded(tags []byte) bool {
 	return bytes.HasPrefix(expiry, []byte("+"))
 }
 
-// staysOpenEnded reports whether c's session is open-ended (has no maximum length), and a new one would be too. Besides
-// machine users, that applies to an admin who runs "unibusctl migrate copy".
+// staysOpenEnded reports whether c's session has no maximum length, and its user still qualifies for such a session.
+// Machine users qualify, and so does an admin while running "unibusctl migrate copy".
 func (e *Enforcer) staysOpenEnded(c *connection) bool {
 	if !c.isOpenEnded {
 		return false
 	}
-	a, _ := e.view.Access(c.owner.key)
-	if a == nil {
+	userAccess, _ := e.view.Access(c.owner.key)
+	if userAccess == nil {
 		return false
 	}
-	return mayBeOpenEnded(a.User.Kind(), c.Login, e.cfg.MachineSessions) ||
-		isAdminMigration(a.User, c.Login, c.name, e.cfg.MachineSessions)
+	return mayBeOpenEnded(userAccess.User.Kind(), c.Login, e.cfg.MachineSessions) ||
+		isAdminMigration(userAccess.User, c.Login, c.name, e.cfg.MachineSessions)
 }
 
-// CloseOverdue closes the connections to the local server that are older than the session TTL. Call it while this
-// instance has had no lease for that long, and so may have missed revocations. (A lease is the proof that its access
-// data is current.) A younger connection was admitted under the lease of another instance.
+// CloseOverdue closes the connections to the local server that are older than the session TTL.
+//
+// Call it once this auth service has gone a whole TTL without a lease (a quorum's confirmation that its access data is
+// current), because it may have missed revocations. Younger connections stay open: they were admitted during that time,
+// and so by another auth service that did have a lease.
 func (e *Enforcer) CloseOverdue() {
 	e.mu.Lock()
 	defer e.unlock()
 
 	now := e.cfg.Now()
 	for _, conn := range e.table.byID {
-		age := max(now.Sub(conn.Start), now.Sub(conn.firstSeen)) // the wall clock may have been set back
+		// Start is the server's wall clock time, and firstSeen is when this process learned of the connection. If the
+		// clock was set back, Start makes the connection look too young, so take the larger age.
+		age := max(now.Sub(conn.Start), now.Sub(conn.firstSeen))
 		if conn.id.server.node == e.cfg.Node && age >= e.cfg.TTL {
 			e.kick(conn, "lease_overdue")
 		}

@@ -102,16 +102,20 @@ func (c *connectLimiter) allow(key bus.UserKey, now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 
-	// This is a token bucket, measured in time: burst is its capacity, and used is how long it will take to refill. The
-	// capacity grows with the number of connections that the key recently had open, because each may be another
+	// Each connect adds costPerConnect to the key's debt, which then shrinks in real time and reaches zero at
+	// refilledAt. For example, at 20 connects a second with a burst of 400, a connect costs 50 ms and maxDebt is 20 s.
+	// The burst grows with the number of connections that the key recently had open, because each may be another
 	// instance of the application.
 	extraInstances := max(0, c.connCounts[key].recentPeak(now)-1)
-	burst := time.Duration(c.limit.Burst+burstPerInstance*extraInstances) * costPerConnect
-	used := max(0, c.refilledAt[key].Sub(now))
-	if used > burst { // the burst has shrunk, and the user must not wait for the difference
-		c.refilledAt[key] = now.Add(burst)
+	maxDebt := time.Duration(c.limit.Burst+burstPerInstance*extraInstances) * costPerConnect
+	debt := max(0, c.refilledAt[key].Sub(now))
+
+	// If maxDebt has shrunk below the debt, forgive the excess, so that the user needn't wait for it. This connect is
+	// still denied.
+	if debt > maxDebt {
+		c.refilledAt[key] = now.Add(maxDebt)
 	}
-	if used+costPerConnect > burst {
+	if debt+costPerConnect > maxDebt {
 		return false
 	}
 
@@ -123,7 +127,7 @@ func (c *connectLimiter) allow(key bus.UserKey, now time.Time) bool {
 		}
 	}
 
-	c.refilledAt[key] = now.Add(used + costPerConnect)
+	c.refilledAt[key] = now.Add(debt + costPerConnect)
 	return true
 }
 

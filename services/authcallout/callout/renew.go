@@ -60,11 +60,17 @@ func (e *Enforcer) requestReconnect(conn *connection, reason string, isStillNeed
 // sendHint makes conn's server advise the client to reconnect, with a lame duck notice. The caller must not hold mu.
 func (e *Enforcer) sendHint(conn *connection) {
 	subject, body := sys.LameDuckRequest(conn.id.server.id, conn.id.cid)
-	if err := e.send(subject, e.inbox+".0", body); err != nil { // no kick has the ID 0, so the response is ignored
+
+	// Responses on <inbox>.<N> are matched to request number N to close a connection. Those numbers start at 1, so the
+	// response to this request is ignored.
+	if err := e.send(subject, e.inbox+".0", body); err != nil {
 		e.cfg.Log.Warn("a hint was not sent", "err", err)
+
+		// hintedAccess is the access for which the client was last asked to reconnect. Clear it, so that the next
+		// check asks again.
 		e.mu.Lock()
-		defer e.unlock()
-		conn.hintedAccess = nil // forget that the client was notified, so that the next check retries
+		defer e.unlock() // releases mu
+		conn.hintedAccess = nil
 	}
 }
 
@@ -91,9 +97,9 @@ func (e *Enforcer) scheduleRenewal(conn *connection) {
 		return
 	}
 
-	// A credential is valid for 90 to 100 % of the TTL. untilLatest is the time until the last moment that still leaves
-	// the client time to reconnect before 90 %, but at least 1 % of the TTL. The timer fires up to 10 % earlier, at
-	// random.
+	// A credential is valid for at least 90 % of the session limit, so the client must have reconnected by then. For
+	// example, with a limit of 10 hours, the timer fires at a random time between 8 and 9 hours after the connection
+	// opened, less reconnectTimeout.
 	tenth := conn.longestSession(e.cfg.TTL) / 10
 	untilLatest := max(conn.Start.Add(9*tenth-reconnectTimeout).Sub(e.cfg.Now()), tenth/10)
 	conn.renewTimer = time.AfterFunc(untilLatest-rand.N(min(tenth, untilLatest)), func() {
@@ -105,7 +111,7 @@ func (e *Enforcer) scheduleRenewal(conn *connection) {
 			conn.renewTimer = nil
 		case !hasLease: // the client could not log in again, and its credential is still valid
 			e.scheduleRenewal(conn)
-		case conn.Waits: // a suspended user's parked connection is closed without being asked to reconnect
+		case conn.Waits: // the user is suspended, and such a connection is closed without being asked to reconnect
 			e.kick(conn, "session")
 		default:
 			e.requestReconnect(conn, "session", func() bool { return true })
@@ -125,7 +131,8 @@ func sessionLength(ttl time.Duration, serverID string, cid uint64) time.Duration
 // for scheduleRenewal, which acts only while this service has a lease and can admit logins. Without it, the server
 // would end the session with an error, after which some libraries never reconnect.
 func (e *Enforcer) scheduleCloseBeforeExpiry(conn *connection) {
-	// The credential expires with the session, or with the user's access (Ends) if that is sooner.
+	// No server reports a credential's expiry, so recompute it. The session's length varies by connection, and is
+	// derived from the server and client IDs. The credential expires sooner if the user's access does (Ends).
 	expiry := conn.Start.Add(sessionLength(e.cfg.TTL, conn.id.server.id, conn.id.cid))
 	if conn.isOpenEnded { // not limited by the TTL
 		expiry = conn.Start.Add(openEndedLength)
@@ -137,8 +144,8 @@ func (e *Enforcer) scheduleCloseBeforeExpiry(conn *connection) {
 
 	untilExpiry := expiry.Sub(e.cfg.Now())
 
-	// Do nothing if sessions are unlimited, or if the computed expiry has passed. The credential must then have been
-	// issued under a longer TTL.
+	// Do nothing if sessions are unlimited. Likewise if the computed expiry has passed: the connection is still open,
+	// so its credential was issued with a longer TTL than this service's, and its real expiry is unknown.
 	if e.cfg.TTL == 0 || untilExpiry < 0 {
 		return
 	}
@@ -147,8 +154,9 @@ func (e *Enforcer) scheduleCloseBeforeExpiry(conn *connection) {
 		e.mu.Lock()
 		defer e.unlock()
 
-		// Close the connection if it is still open. But if the user's access itself is expiring, a reconnect helps only
-		// if that access has been extended since.
+		// Close the connection if it is still open and a reconnect would help. If the user's access itself is expiring,
+		// that is only so if the access has been extended, and the client couldn't be renewed for lack of a lease
+		// (isRenewalOverdue).
 		if e.table.byID[conn.id] == conn && (!expiresWithAccess || e.isRenewalOverdue(conn)) {
 			e.kick(conn, "session")
 		}

@@ -37,9 +37,9 @@ func (cs controlServers) kickLogin(ctx context.Context, c *authRequest) sys.Outc
 // queryLogin asks the server that sent authReq whether it has admitted that connection. It returns loginUnknown if
 // there is no usable response before ctx is canceled.
 func (cs controlServers) queryLogin(ctx context.Context, authReq *authRequest) loginState {
-	// Several servers may respond on this subject, so our server remembers the route for their replies for minutes,
-	// even after the first reply. Use a separate inbox instead of Request, because unsubscribing from it makes the
-	// server forget that route.
+	// Use a temporary inbox instead of Request, to save memory in nats-server. Several servers may respond on this
+	// subject, so it keeps a reply mapping for each request for minutes, even after the first reply. Unsubscribing from
+	// the inbox frees that mapping immediately.
 	inbox := cs.control.NewInbox()
 	responses := make(chan *nats.Msg, 4)
 	sub, err := cs.control.ChanSubscribe(inbox, responses)

@@ -274,13 +274,15 @@ func (e *Enforcer) SweepLocalServer(ctx context.Context) bool {
 	e.mu.Lock()
 	_, hadLeaseBefore := e.view.Lease()
 	if hadLeaseBefore {
-		e.checkAllUsers()
+		e.checkAllUsers() // starts closing the forbidden connections that are already known
 	}
 	e.unlock()
 
-	// It is enough if the server is merely too busy to list its connections in time. The clients that are waiting to be
-	// admitted are what keeps it busy. Admitting them lets the list arrive sooner, and with it any forbidden connection
-	// that no event has shown.
+	// Ask the server for its connection list, to find forbidden connections that no event has shown.
+	//
+	// If the list doesn't arrive in time, still succeed if the server is merely busy. Clients that wait to be admitted
+	// are what keeps it busy, so admitting them gets the list sooner. isOnlyBusy uses ctx, because listCtx may have
+	// expired by then.
 	listCtx, cancel := context.WithTimeout(ctx, joinListTimeout)
 	defer cancel()
 	isSwept := hadLeaseBefore && (e.sweep(listCtx, e.cfg.Node) || e.isOnlyBusy(ctx, e.cfg.Node))

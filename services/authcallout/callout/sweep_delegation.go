@@ -25,21 +25,21 @@ const (
 // service, and records the decision. If it returns false, the caller must list the connections itself.
 func (e *Enforcer) delegateSweep(ctx context.Context, node string) bool {
 	e.mu.Lock()
-	sweep := e.sweepState(node) // the server that returned the last list
-	mayDelegate, serverID := e.mayDelegate(node), sweep.listedServer
+	sweep := e.sweepState(node)
+	mayDelegate, lastListedServerID := e.mayDelegate(node), sweep.listedServer
 	e.mu.Unlock()
 
 	// Don't delegate if the server has restarted since the last list. A crashed server has sent no disconnect events,
 	// so requests to close its former connections could never be confirmed.
 	ctx, cancel := context.WithTimeout(ctx, silenceTimeout)
 	defer cancel()
-	isDelegated := mayDelegate && e.lister.isSameServer(ctx, node, serverID)
+	isDelegated := mayDelegate && e.lister.isSameServer(ctx, node, lastListedServerID)
 
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	sweep.isDelegated = isDelegated
 	if !isDelegated {
-		sweep.listedAt = e.cfg.Now()
+		sweep.listedAt = e.cfg.Now() // the caller is about to list the connections
 	}
 	return isDelegated
 }
@@ -59,7 +59,8 @@ func (e *Enforcer) mayDelegate(node string) bool {
 	}
 
 	return slices.ContainsFunc(e.view.Holders(), func(holder lease.Holder) bool {
-		// Holders lists the running services. An auth service of the first release isn't relied on.
+		// Look for the node's auth service among the services that have a lease. An auth service of the first release
+		// isn't relied on. Only that release supports no storage format above FirstLevel.
 		return holder.Service == "authcallout" && holder.Node == node && holder.MaxLevel() != stream.FirstLevel
 	})
 }

@@ -64,17 +64,21 @@ const (
 	rejectLogin
 )
 
-// decideClose returns what to do about a login that this instance has left unanswered. Closing the connection makes the
-// client retry, but must not hit one that another instance has admitted or may still admit. An instance "claims" a
-// request to announce that it is handling it. decideClose is a pure function.
+// decideClose returns what to do about a login that this auth service instance has left unanswered. Closing the
+// connection makes the client retry, but must not hit one that another instance has admitted or may still admit.
+// decideClose is a pure function.
+//
+// staySilent leaves the login to another instance. giveUp does nothing either, but means that nobody will answer.
 func decideClose(login undecidedLogin) closeStep {
 	isStale := login.age > maxRequestAge // this process was paused or is overloaded, and may have forgotten a claim
 	cannotClose := isStale || login.state == loginUnknown
 
 	switch {
-	case login.isClaimedByOther:
+	case login.isClaimedByOther: // another instance has announced that it is handling this request
 		return staySilent
-	case login.observeOnly && login.isOtherDeciding: // this instance has no lease, and an active one is overloaded: it has dropped the request, or may still answer
+	case login.observeOnly && login.isOtherDeciding:
+		// This instance can't decide logins, and another one has been taking other requests, but not this one. So that
+		// instance is overloaded: it has dropped this request, or may still answer it.
 		return staySilent
 	case login.state == loginAdmitted:
 		return staySilent
@@ -165,7 +169,8 @@ func (s *Service) closeOnServer(job authJob, authReq *authRequest, reason string
 	ctx, cancel := context.WithTimeout(context.Background(), 2*kickTimeout) //nolint:forbidigo // a timer has no caller
 	defer cancel()
 
-	// Decide again, because the wait for the slot may have been long.
+	// The caller has already decided to query the server, but the wait for the slot may have been long. So check again
+	// whether another instance has taken over, then query the server and decide with its answer.
 	step := decideClose(s.describeUndecided(job, authReq, loginNotQueried))
 	if step == queryServer {
 		step = decideClose(s.describeUndecided(job, authReq, s.closer.servers.queryLogin(ctx, authReq)))
@@ -174,7 +179,8 @@ func (s *Service) closeOnServer(job authJob, authReq *authRequest, reason string
 		return step
 	}
 
-	// If the server doesn't confirm that the connection is gone, decide again with the login's state unknown.
+	// If the server doesn't confirm that the connection is gone, decide once more with the login's state unknown. The
+	// result is then staySilent, giveUp or rejectLogin.
 	result := s.closer.servers.kickLogin(ctx, authReq)
 	if !result.IsConfirmed() {
 		return decideClose(s.describeUndecided(job, authReq, loginUnknown))
@@ -188,8 +194,7 @@ func (s *Service) closeOnServer(job authJob, authReq *authRequest, reason string
 func (r *authRequest) key() responseKey { return responseKey{r.serverID, r.clientID} }
 
 // describeUndecided collects what this auth service instance knows about a login that it hasn't answered, for
-// decideClose. state is what the server says about the login, or loginNotQueried. A claim is another instance's
-// announcement that it is handling a request.
+// decideClose. state is what the server says about the login, or loginNotQueried.
 func (s *Service) describeUndecided(job authJob, authReq *authRequest, state loginState) undecidedLogin {
 	if s.dispatch.admittedConns.has(authReq.key()) {
 		state = loginAdmitted

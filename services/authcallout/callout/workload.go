@@ -14,11 +14,15 @@ import (
 // identifyWorkload authenticates a pod or job by its platform's token, and returns who it is. If that fails, ok is
 // false, and rejection is the outcome of the request.
 func (s *Service) identifyWorkload(authReq *authRequest, claimed access.Credential) (identity Request, rejection outcome, ok bool) {
-	// A wrong token is rejected from memory, like a wrong login token, which is safe only with a lease.
+	// Tokens are checked against the cached access records. Without a lease (a quorum's confirmation that the cache is
+	// current), a valid token might look wrong. So close the connection, which makes the client retry, instead of
+	// rejecting it.
 	if _, hasLease := s.view.Lease(); !hasLease {
 		return identity, closeOutcome("no_lease", nil), false
 	}
 
+	// Verify the token. The verdict has the matching workload login as an admin configured it (Workload), the machine
+	// user that it belongs to (Machine), and the account and session for this particular pod or job (Login).
 	verdict := workload.Decide(s.view.State(), claimed.WorkloadToken)
 	if verdict.Reason == "" && claimed.Account != "" && claimed.Account != verdict.Login.Account {
 		verdict.Reason = "ambiguous" // the client asks for another account than the workload login's

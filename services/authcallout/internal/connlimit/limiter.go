@@ -57,17 +57,19 @@ func (l *Limiter) TryAdmit(login Login) bool {
 	return age <= maxLimitAge && l.tryReserve(login) == Fits
 }
 
-// Admit reserves a connection slot for a login, or says why there is none. A dead server doesn't report that its
-// connections have closed, so Admit keeps nobody out before it has asked which servers are alive. It waits for them for
-// half a second at most, or until ctx is canceled.
+// Admit reserves a connection slot for a login, or says why there is none.
+//
+// The counts may include connections of a dead server, which never reports that they have closed. So before rejecting a
+// login, Admit pings the servers to see which are alive. It waits for half a second at most, or until ctx is canceled.
 func (l *Limiter) Admit(ctx context.Context, login Login) Verdict {
 	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	// Ping all servers. l.responseCount numbers the responses, so a server whose lastResponse is higher than this has
-	// responded since.
+	// Ping all servers. Responses are numbered as they arrive, and each server's lastResponse is the number of its
+	// latest. For example, if 7 have arrived so far, a server with lastResponse 8 or higher has responded since this
+	// ping.
 	countBeforePing := l.responseCount
 	l.schedulePing()
 
@@ -79,10 +81,11 @@ func (l *Limiter) Admit(ctx context.Context, login Login) Verdict {
 				return verdict
 			}
 		}
-		l.waitForResponse(ctx)
+		l.waitForResponse(ctx) // releases mu while it waits
 	}
 
-	// Time is up, so don't count the connections of the servers that haven't responded.
+	// Time is up. Mark the servers that haven't responded as silent, so that tryReserve doesn't count their
+	// connections.
 	for _, s := range l.awaitedServers(login, countBeforePing) {
 		s.isSilent = true
 	}

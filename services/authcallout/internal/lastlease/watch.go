@@ -43,15 +43,19 @@ type history struct {
 	PresentSince time.Time `json:"present_since"` // since when the service has run, apart from restarts
 }
 
-// observe records a check made at now, which found the service with or without a lease. It keeps track of when the
-// service last held one (HeldAt), and of how long it has been running, apart from quick restarts (PresentSince).
+// observe updates the history after a check, made at now, of whether the service has a lease. HeldAt becomes the last
+// time that it had one. PresentSince becomes the time that the service came back from its last real downtime, from
+// which it has startupGrace to get a lease. A restart within maxRestartTime doesn't count as downtime.
 func (h *history) observe(hasLease bool, now time.Time) {
 	gap := now.Sub(h.CheckedAt)
-	if gap < 0 { // the clock was set back: shift the times too, so that the time without a lease doesn't shrink
+
+	// If the clock was set back, say by an hour, move the saved times back by an hour too. Otherwise the time without
+	// a lease would shrink.
+	if gap < 0 {
 		h.HeldAt = h.HeldAt.Add(gap)
 		h.PresentSince = h.PresentSince.Add(gap)
 	}
-	if gap > maxRestartTime { // the service was down, so its grace period starts again
+	if gap > maxRestartTime { // the service was down, so it gets a new startupGrace
 		h.PresentSince = now
 	}
 
