@@ -77,6 +77,30 @@ type config struct {
 func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (config, error) {
 	var cfg config
 	flags := flag.NewFlagSet("unibus-authcallout", flag.ContinueOnError)
+	var raw rawSettings
+	defineFlags(flags, &cfg, &raw, getenv)
+
+	if err := setting.ParseFlags(flags, args, stderr); err != nil {
+		return cfg, err
+	}
+	if flags.NArg() > 0 {
+		return cfg, fmt.Errorf("unexpected argument %q", flags.Arg(0))
+	}
+
+	err := cfg.parseValues(raw)
+	return cfg, err
+}
+
+// rawSettings holds the text of the settings that need parsing.
+type rawSettings struct {
+	lease, ttl, machineSessions          string
+	maxUserConns, rateLimit, pacingRate  string
+	serviceKeys, backupKeys, restoreKeys string
+}
+
+// defineFlags defines the service's flags, with defaults from the environment. Parsing them fills in cfg, or raw for the
+// values that need converting.
+func defineFlags(flags *flag.FlagSet, cfg *config, raw *rawSettings, getenv func(string) string) {
 	envOr := func(name, fallback string) string {
 		if v := getenv(name); v != "" {
 			return v
@@ -84,8 +108,6 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 		return fallback
 	}
 
-	// Define the flags. Those that need parsing are read as text first.
-	var leaseText, ttlText, perUserText, services, backups, restores string
 	flags.StringVar(&cfg.node, "node", envOr("UNIBUS_NODE", ""), "name of this node ($UNIBUS_NODE)")
 	flags.StringVar(&cfg.natsURL, "nats-url", envOr("UNIBUS_NATS_URL", "tls://127.0.0.1:4250"), "URL of this node's nats-server ($UNIBUS_NATS_URL)")
 	flags.StringVar(&cfg.caFile, "ca", envOr("UNIBUS_CA", "/etc/unibus/tls/client-ca.crt"), "CA certificate used to verify nats-server ($UNIBUS_CA)")
@@ -95,87 +117,82 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 		"loopback address for metrics and profiling. Scraping through the API port requires 127.0.0.1 and the port set in "+
 			"nodes.env ($UNIBUS_ADMIN_LISTEN)")
 	flags.StringVar(&cfg.issuer, "issuer", envOr("UNIBUS_ISSUER", ""), "expected public key of issuer.nk, the key that signs login approvals ($UNIBUS_ISSUER)")
-	flags.StringVar(&services, "service-keys", envOr("UNIBUS_SERVICE_KEYS", ""),
+	flags.StringVar(&raw.serviceKeys, "service-keys", envOr("UNIBUS_SERVICE_KEYS", ""),
 		"comma-separated public keys of authcallout-bus.nk, membership-bus.nk and membership-gateway.nk. The auth service "+
 			"disconnects any other key that does not belong to a user. If unset, only its own key is exempt ($UNIBUS_SERVICE_KEYS)")
-	flags.StringVar(&backups, "backup-keys", envOr("UNIBUS_BACKUP_KEYS", ""),
+	flags.StringVar(&raw.backupKeys, "backup-keys", envOr("UNIBUS_BACKUP_KEYS", ""),
 		"comma-separated public keys that may back up the streams in application accounts ($UNIBUS_BACKUP_KEYS)")
-	flags.StringVar(&restores, "restore-keys", envOr("UNIBUS_RESTORE_KEYS", ""),
+	flags.StringVar(&raw.restoreKeys, "restore-keys", envOr("UNIBUS_RESTORE_KEYS", ""),
 		"comma-separated public keys that may back up and restore the streams in application accounts ($UNIBUS_RESTORE_KEYS)")
-	flags.StringVar(&leaseText, "lease", envOr("UNIBUS_LEASE", "10s"),
+	flags.StringVar(&raw.lease, "lease", envOr("UNIBUS_LEASE", "10s"),
 		"how long the service may keep authorising clients after it last reached a quorum, from 1s to 10s ($UNIBUS_LEASE)")
-	flags.StringVar(&ttlText, "user-ttl", envOr("UNIBUS_USER_TTL", "12h"),
+	flags.StringVar(&raw.ttl, "user-ttl", envOr("UNIBUS_USER_TTL", "12h"),
 		"maximum session length, from 1m to 720h, after which clients reconnect automatically. A node that cannot reach a quorum "+
 			"for this long closes all its client connections ($UNIBUS_USER_TTL)")
-	machineSessions := flags.String("machine-sessions", envOr("UNIBUS_MACHINE_SESSIONS", ""),
+	flags.StringVar(&raw.machineSessions, "machine-sessions", envOr("UNIBUS_MACHINE_SESSIONS", ""),
 		"on or off. If on, machine users' connections to application accounts also expire after UNIBUS_USER_TTL, even if no auth "+
 			"service is running. Defaults to on if that time is below 12h. Use the same value everywhere, because one service set to "+
 			"on closes old connections on all nodes ($UNIBUS_MACHINE_SESSIONS)")
 	flags.StringVar(&cfg.stateDir, "state-dir", envOr("UNIBUS_STATE_DIR", getenv("RUNTIME_DIRECTORY")),
 		"directory where the service records when it last reached a quorum, so that this survives a restart. Defaults to "+
 			"systemd's runtime directory. Connection pacing only works with that default ($UNIBUS_STATE_DIR, $RUNTIME_DIRECTORY)")
-	flags.StringVar(&perUserText, "user-connections",
+	flags.StringVar(&raw.maxUserConns, "user-connections",
 		envOr("UNIBUS_USER_CONNECTIONS", strconv.Itoa(callout.DefaultUserConnections)),
 		"maximum connections per user, not counting application accounts. Above the limit, the user's oldest connections are "+
 			"closed ($UNIBUS_USER_CONNECTIONS)")
-	connectRate := flags.String("user-connects", envOr("UNIBUS_USER_CONNECTS", callout.DefaultRateLimit),
+	flags.StringVar(&raw.rateLimit, "user-connects", envOr("UNIBUS_USER_CONNECTS", callout.DefaultRateLimit),
 		"login rate limit per user or token on this node, as PER_SECOND:BURST, to slow down reconnect loops. You need not raise "+
 			"it for an application with many instances: the burst grows by 4 for each additional simultaneous connection to "+
 			"application accounts in the last ten minutes ($UNIBUS_USER_CONNECTS)")
-	pacingRate := flags.String("connection-pacing", envOr("UNIBUS_CONNECTION_PACING", pacing.Auto),
+	flags.StringVar(&raw.pacingRate, "connection-pacing", envOr("UNIBUS_CONNECTION_PACING", pacing.Auto),
 		"how many new client connections per second the node accepts while it is overloaded by logins: auto (based on its CPUs), "+
 			"off, or a number from 20 to 10000. Set CONNECTION_PACING in nodes.env to change it on all nodes ($UNIBUS_CONNECTION_PACING)")
 	flags.StringVar(&cfg.logFormat, "log-format", envOr("UNIBUS_LOG_FORMAT", "text"), "log format: text or json ($UNIBUS_LOG_FORMAT)")
 	flags.BoolVar(&cfg.checkOnly, "check", false, "check the configuration and exit")
+}
 
-	if err := setting.ParseFlags(flags, args, stderr); err != nil {
-		return cfg, err
-	}
-	if flags.NArg() > 0 {
-		return cfg, fmt.Errorf("unexpected argument %q", flags.Arg(0))
-	}
-
-	// Parse and validate the values.
+// parseValues converts the settings in raw and stores them in c. It also validates the settings that c already has.
+func (c *config) parseValues(raw rawSettings) error {
 	var leaseErr, ttlErr, perUserErr error
 	var err error
-	if cfg.rateLimit, err = callout.ParseRateLimit(*connectRate); err != nil {
-		return cfg, err
+	if c.rateLimit, err = callout.ParseRateLimit(raw.rateLimit); err != nil {
+		return err
 	}
-	if cfg.pacingRate, err = pacing.ParseRate(*pacingRate, runtime.NumCPU()); err != nil {
-		return cfg, fmt.Errorf("UNIBUS_CONNECTION_PACING %w", err)
+	if c.pacingRate, err = pacing.ParseRate(raw.pacingRate, runtime.NumCPU()); err != nil {
+		return fmt.Errorf("UNIBUS_CONNECTION_PACING %w", err)
 	}
 
-	cfg.maxUserConns, perUserErr = strconv.Atoi(perUserText)
-	cfg.lease, leaseErr = time.ParseDuration(leaseText)
-	cfg.ttl, ttlErr = time.ParseDuration(ttlText)
-	host, _, listenErr := net.SplitHostPort(cfg.adminListen)
+	c.maxUserConns, perUserErr = strconv.Atoi(raw.maxUserConns)
+	c.lease, leaseErr = time.ParseDuration(raw.lease)
+	c.ttl, ttlErr = time.ParseDuration(raw.ttl)
+	host, _, listenErr := net.SplitHostPort(c.adminListen)
 	ip := net.ParseIP(host)
 	switch {
-	case leaseErr != nil || cfg.lease < lease.MinLease || cfg.lease > lease.MaxLease:
-		return cfg, fmt.Errorf("lease %q is not a duration from 1s to 10s", leaseText)
+	case leaseErr != nil || c.lease < lease.MinLease || c.lease > lease.MaxLease:
+		return fmt.Errorf("lease %q is not a duration from 1s to 10s", raw.lease)
 	case ttlErr != nil:
-		return cfg, fmt.Errorf("user ttl %q is not a duration", ttlText)
-	case perUserErr != nil || cfg.maxUserConns < 1:
-		return cfg, fmt.Errorf("user connections %q is not a number from 1 upwards; check UNIBUS_USER_CONNECTIONS", perUserText)
-	case cfg.logFormat != "text" && cfg.logFormat != "json":
-		return cfg, fmt.Errorf("log format %q is not text or json", cfg.logFormat)
-	case cfg.node == "":
-		return cfg, errors.New("the node has no name; set UNIBUS_NODE")
+		return fmt.Errorf("user ttl %q is not a duration", raw.ttl)
+	case perUserErr != nil || c.maxUserConns < 1:
+		return fmt.Errorf("user connections %q is not a number from 1 upwards; check UNIBUS_USER_CONNECTIONS", raw.maxUserConns)
+	case c.logFormat != "text" && c.logFormat != "json":
+		return fmt.Errorf("log format %q is not text or json", c.logFormat)
+	case c.node == "":
+		return errors.New("the node has no name; set UNIBUS_NODE")
 	case listenErr != nil || ip == nil || !ip.IsLoopback():
-		return cfg, fmt.Errorf("admin address %q is not on loopback; set UNIBUS_ADMIN_LISTEN to 127.0.0.1:PORT", cfg.adminListen)
+		return fmt.Errorf("admin address %q is not on loopback; set UNIBUS_ADMIN_LISTEN to 127.0.0.1:PORT", c.adminListen)
 	}
 
-	if cfg.machineSessions, err = parseMachineSessions(*machineSessions, cfg.ttl); err != nil {
-		return cfg, err
+	if c.machineSessions, err = parseMachineSessions(raw.machineSessions, c.ttl); err != nil {
+		return err
 	}
-	if cfg.serviceKeys, err = parsePublicKeys("service", services); err != nil {
-		return cfg, err
+	if c.serviceKeys, err = parsePublicKeys("service", raw.serviceKeys); err != nil {
+		return err
 	}
-	if cfg.backupKeys, err = parsePublicKeys("backup", backups); err != nil {
-		return cfg, err
+	if c.backupKeys, err = parsePublicKeys("backup", raw.backupKeys); err != nil {
+		return err
 	}
-	cfg.restoreKeys, err = parsePublicKeys("restore", restores)
-	return cfg, err
+	c.restoreKeys, err = parsePublicKeys("restore", raw.restoreKeys)
+	return err
 }
 
 // standardUserTTL is the UNIBUS_USER_TTL that unibusctl writes into the settings of every node.

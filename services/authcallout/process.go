@@ -149,9 +149,33 @@ func (p *process) readInfo(ctx context.Context) (sys.Info, error) {
 
 // connect opens the service's NATS connections, creates its components, and subscribes to authorization requests. serve
 // then starts the components.
-func (p *process) connect() (err error) {
-	// Connect to account AUTH for the authorization requests, and to account CTRL for the access records and the
-	// requests to servers.
+func (p *process) connect() error {
+	if err := p.openConnections(); err != nil {
+		return err
+	}
+
+	// The View and the Service have callbacks that use p.enforcer, which is created last. That is safe, because the View
+	// doesn't run until serve, and the Service gets no requests until Listen.
+	if err := p.createView(); err != nil {
+		return err
+	}
+	if err := p.createService(); err != nil {
+		return err
+	}
+	if err := p.createEnforcer(); err != nil {
+		return err
+	}
+	p.registerComponentMetrics()
+
+	if err := p.enforcer.Watch(); err != nil {
+		return err
+	}
+	return p.service.Listen(p.authConns...)
+}
+
+// openConnections connects to account AUTH for the authorization requests, and to account CTRL for the access records
+// and the requests to servers.
+func (p *process) openConnections() (err error) {
 	for n := range authConnections {
 		nc, err := sys.Connect(p.connSettings(authSeedFile, fmt.Sprintf("auth %d", n+1), slowPingInterval))
 		if err != nil {
@@ -163,8 +187,11 @@ func (p *process) connect() (err error) {
 		return err
 	}
 	p.hasConns.Store(true)
+	return nil
+}
 
-	// The View is the in-memory copy of the access records.
+// createView creates the in-memory copy of the access records, and subscribes to this node's health reports.
+func (p *process) createView() (err error) {
 	p.view, err = lease.New(lease.Config{
 		Conn: p.ctrlConn, Service: "authcallout", Node: p.cfg.node, Lease: p.cfg.lease, Log: p.log,
 		OnLease:  func(held bool) { p.leaseChanges <- held },
@@ -173,31 +200,43 @@ func (p *process) connect() (err error) {
 	if err != nil {
 		return err
 	}
-	if _, err = p.ctrlConn.Subscribe(bus.NodeSubject(p.cfg.node), p.handleNodeReport); err != nil {
-		return err
-	}
 
-	// The Service decides logins.
+	_, err = p.ctrlConn.Subscribe(bus.NodeSubject(p.cfg.node), p.handleNodeReport)
+	return err
+}
+
+// createService creates the Service, which decides logins, with its audit log writer and connection limiter.
+func (p *process) createService() (err error) {
 	p.audit = audit.NewWriter(audit.Config{Conn: p.ctrlConn, Instance: p.view.Instance(), Log: p.log})
 	connLimiter := connlimit.New()
 	if err := connLimiter.Watch(p.ctrlConn); err != nil {
 		return err
 	}
+
 	p.service, err = callout.New(callout.Config{
 		View: p.view, Node: p.cfg.node, Keys: p.keys, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewMetrics(p.registry),
-		Audit: p.audit, Now: time.Now, Places: connLimiter, MachineSessions: p.cfg.machineSessions,
-		Reports: &p.reports, ProbeKeys: slices.Concat([]string{p.busNKey}, p.cfg.backupKeys, p.cfg.restoreKeys),
-		IsSwept: func(node string) bool { return p.enforcer.IsSwept(node) }, RateLimit: p.cfg.rateLimit,
+		Audit: p.audit, Now: time.Now, MachineSessions: p.cfg.machineSessions, RateLimit: p.cfg.rateLimit,
+
+		Places:  connLimiter, // enforces the connection limits of application accounts
+		Reports: &p.reports,  // publishes rejected logins and closed connections
+
+		// unibus signs its own test logins with these keys, so that they aren't reported as real rejections.
+		ProbeKeys: slices.Concat([]string{p.busNKey}, p.cfg.backupKeys, p.cfg.restoreKeys),
+
+		// After an outage, a server admits nobody until the Enforcer has checked its open connections.
+		IsSwept: func(node string) bool { return p.enforcer.IsSwept(node) },
+
 		BackupKeys: callout.BackupKeys{Snapshot: p.cfg.backupKeys, Restore: p.cfg.restoreKeys},
 	})
 	if err != nil {
 		return err
 	}
-	if err := p.service.UseControl(p.ctrlConn); err != nil {
-		return err
-	}
+	return p.service.UseControl(p.ctrlConn)
+}
 
-	// The Enforcer closes connections that have lost access, and notifies their users through account BUS.
+// createEnforcer creates the Enforcer, which closes connections that have lost access. It also opens the connection to
+// account BUS, through which the Enforcer notifies their users.
+func (p *process) createEnforcer() (err error) {
 	if p.busConn, err = sys.Connect(p.connSettings(busSeedFile, "notices", slowPingInterval)); err != nil {
 		return err
 	}
@@ -217,7 +256,11 @@ func (p *process) connect() (err error) {
 			p.enforcer.Resync()
 		}
 	})
+	return nil
+}
 
+// registerComponentMetrics registers the metrics that are read from the audit log writer, the View and the Enforcer.
+func (p *process) registerComponentMetrics() {
 	p.registry.MustRegister(
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Name: "unibus_audit_dropped_total",
@@ -240,11 +283,6 @@ func (p *process) connect() (err error) {
 				return float64(p.enforcer.NumClosing())
 			}),
 	)
-
-	if err := p.enforcer.Watch(); err != nil {
-		return err
-	}
-	return p.service.Listen(p.authConns...)
 }
 
 func newGaugeFunc(name, help string, f func() float64) prometheus.Collector {

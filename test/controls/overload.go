@@ -24,7 +24,7 @@ var overloadControls = []Control{
 	},
 	{
 		"busy-server-kicks", "a busy server admits users beside a revoked one who is still connected",
-		[]Edit{{calloutDir + "/sweep.go", "return responds && !hasF", "return responds || !hasF"}},
+		[]Edit{{calloutDir + "/sweep.go", "if !responds || hasForbiddenConn {", "if responds {\nreturn true\n}\nif hasForbiddenConn {"}},
 		[]Test{{Dir: calloutDir, Name: "TestBusyServerIsJoinedWithoutItsList"}},
 	},
 	{

@@ -296,8 +296,8 @@ func (s *Service) runWorker(ctx context.Context, stop <-chan struct{}) {
 	}
 }
 
-// handleJob handles one queued authorization request. It checks that the request is genuine and still wanted,
-// identifies the client, and then has the login decided and answered.
+// handleJob handles one queued authorization request. It checks that the request is still wanted and comes from a
+// genuine server, and then passes it to handleLogin.
 //
 // Every auth service instance receives the same request, and announces with a claim that it is handling it. The
 // instance on the requesting server's node is the primary. The others are standbys, which take over if no claim
@@ -311,8 +311,11 @@ func (s *Service) handleJob(ctx context.Context, job authJob) {
 		s.observeJob(job, now)
 		return
 	}
-	// A standby checks once more for a claim, because on an overloaded cluster claims arrive late, and each request
-	// would be handled three times. Only the primary's claim counts here, or two standbys could both skip the request.
+
+	// The primary's claim may have arrived while the request was queued here. That is common under overload, when each
+	// request would otherwise be handled three times. So leave the request to the primary, and withdraw this standby's
+	// own claim, or the others would keep expecting its answer. Never yield to another standby, because both could then
+	// skip the request.
 	if job.isStandby && s.dispatch.claimedByPrimary.has(job.msg.Reply) {
 		s.withdrawClaim(job)
 		return
@@ -347,7 +350,12 @@ func (s *Service) handleJob(ctx context.Context, job authJob) {
 		s.cfg.Metrics.takeovers.Inc()
 	}
 
-	// Find out who the client is.
+	s.handleLogin(ctx, job, authReq, now)
+}
+
+// handleLogin authenticates the client in a genuine authorization request, applies the checks that don't depend on its
+// permissions, and then has the login decided and answered.
+func (s *Service) handleLogin(ctx context.Context, job authJob, authReq *authRequest, now time.Time) {
 	authReq.clientName, authReq.isProbe = probe.Verify(authReq.clientName, s.cfg.ProbeKeys, now) // a probe is one of unibus's own test logins
 	identity, rejection, ok := s.identify(authReq)
 	switch {
@@ -361,7 +369,7 @@ func (s *Service) handleJob(ctx context.Context, job authJob) {
 
 	authReq.identity = identity
 	authReq.loginDescription = identity.describeLogin()
-	s.signalExpectedKey(identity.User)
+	s.signalExpectedKey(identity.User) // the startup self-test waits to see its own login arrive
 
 	// Close the login without an answer, so that the client retries, in two cases: after an outage its server still has
 	// connections that weren't checked against current permissions (IsSwept), or the user is connecting too often.
@@ -475,9 +483,11 @@ func (s *Service) evaluate(identity Request) decision {
 	return decision{userAccess, leaseExpiry, out}
 }
 
-// reply sends the authorization response for verdict, unless its outcome is to send none. The caller has set a hold,
-// which keeps changes to the user from being acknowledged while this decision can still take effect. reply calls
-// releaseHold once no server can act on the response.
+// reply sends the approval or rejection in verdict, unless its outcome is to send no response.
+//
+// The caller has set a hold, which keeps changes to the user from being acknowledged while this decision can still take
+// effect. reply calls releaseHold on return, unless it sends an approval. In that case s.inflight takes over the hold,
+// and releases it once no server can act on the approval.
 func (s *Service) reply(job authJob, authReq *authRequest, identity Request, releaseHold func(), verdict decision) {
 	isHoldHandedOver := false
 	defer func() {
@@ -497,27 +507,15 @@ func (s *Service) reply(job authJob, authReq *authRequest, identity Request, rel
 		return
 	}
 
-	// Build the approval for the kind of account that the client gets: an application account, or the one with the
-	// rooms. A suspended user is admitted too, but only to an account in which they wait.
 	now := s.cfg.Now()
 	isAlreadyAdmitted := s.dispatch.admittedConns.has(authReq.key())
 	expires := responseExpiry(now, verdict.leaseExpiry, isAlreadyAdmitted)
-	mint := s.minter.admit
-	switch granted, isApp := userAccess.Account(); {
-	case isApp && out.suspended:
-		mint = s.minter.admitSuspendedFromApp
-	case isApp:
-		mint = s.minter.admitToApp
-		identity.account = granted.Account // the client may have specified no account, and got its default account
-		authReq.loginDescription = identity.describeLogin()
-	case out.suspended:
-		mint = s.minter.admitSuspended
-	}
-	response, err := mint(authReq, identity, userAccess, expires)
+	response, err := s.mintApproval(authReq, identity, verdict, expires)
 	if err != nil {
 		s.recordOutcome(job, authReq, noResponseOutcome("mint", err), userAccess)
 		return
 	}
+
 	// The decision is valid only under the lease on the cached access records. The process may have been paused since
 	// the lease was checked, so check it again. If a pause comes after this line, the response's own expiry makes it
 	// void.
@@ -541,12 +539,32 @@ func (s *Service) reply(job authJob, authReq *authRequest, identity Request, rel
 		return
 	}
 
-	cancelInflight()
+	cancelInflight()                        // the approval wasn't sent, so this releases the hold
 	if errors.Is(err, nats.ErrMaxPayload) { // a retry would fail too
 		s.deny(job, authReq, outcome{reason: "too_large", logAsError: true, err: err}, userAccess)
 		return
 	}
 	s.recordOutcome(job, authReq, noResponseOutcome("reply", err), userAccess)
+}
+
+// mintApproval builds the response that admits a client to an application account, or to the account with the rooms. A
+// suspended user is admitted too, but only to an account in which they wait. On admission to an application account, it
+// also updates authReq.loginDescription for the logs.
+func (s *Service) mintApproval(authReq *authRequest, identity Request, verdict decision, expires time.Time) ([]byte, error) {
+	granted, isApp := verdict.access.Account()
+	isSuspended := verdict.outcome.suspended
+
+	switch {
+	case isApp && isSuspended:
+		return s.minter.admitSuspendedFromApp(authReq, identity, verdict.access, expires)
+	case isApp:
+		identity.account = granted.Account // the client may have specified no account, and got its default account
+		authReq.loginDescription = identity.describeLogin()
+		return s.minter.admitToApp(authReq, identity, verdict.access, expires)
+	case isSuspended:
+		return s.minter.admitSuspended(authReq, identity, verdict.access, expires)
+	}
+	return s.minter.admit(authReq, identity, verdict.access, expires)
 }
 
 // responseExpiry returns the time until which a server may accept a login approval. That is never after leaseExpiry,

@@ -82,7 +82,8 @@ func newStandbyOrder(self string, leaseHolders []lease.Holder) standbyOrder {
 
 	// The key is the server's PeerID, because that is how a request's reply subject identifies its server.
 	for i, node := range nodes {
-		order.byServer[sys.PeerID(node)] = min(olderReleaseTurns+(selfIndex-i+len(nodes))%len(nodes), maxStandbyRank)
+		stepsToSelf := (selfIndex - i + len(nodes)) % len(nodes) // going forward from node, and wrapping around
+		order.byServer[sys.PeerID(node)] = min(olderReleaseTurns+stepsToSelf, maxStandbyRank)
 	}
 	return order
 }

@@ -78,16 +78,16 @@ type Enforcer struct {
 	mu                 sync.Mutex
 	table              *connTable
 	kicks              map[uint64]*kick
-	lastKickID         uint64                                        // ID of the most recent kick
-	pendingLists       int                                           // number of lists that are being read
-	closedWhileListing map[connID]bool                               // connections that closed while lists are read; nil if none are read
-	awaitingEvent      map[connID]bool                               // forbidden connections found in a list before their connect event arrived
-	peers              []string                                      // names of all nodes
-	nextSweep          time.Time                                     // time of the next sweep
-	deferredChanges    map[*kickWaiter]func(lease.EnforcementResult) // changes that wait for a complete View
-	sweeps             map[string]*nodeSweep                         // by node
-	afterUnlock        []func()                                      // functions that unlock calls after it has released mu
-	delayedKicks       *[]*kick                                      // kicks that wait for flush; nil if kicks need not wait
+	lastKickID         uint64                   // ID of the most recent kick
+	pendingLists       int                      // number of lists that are being read
+	closedWhileListing map[connID]bool          // connections that closed while lists are read; nil if none are read
+	awaitingEvent      map[connID]bool          // forbidden connections found in a list before their connect event arrived
+	peers              []string                 // names of all nodes
+	nextSweep          time.Time                // time of the next sweep
+	deferredChanges    map[*deferredChange]bool // changes that wait for a complete View
+	sweeps             map[string]*nodeSweep    // by node
+	afterUnlock        []func()                 // functions that unlock calls after it has released mu
+	delayedKicks       *[]*kick                 // kicks that wait for flush; nil if kicks need not wait
 }
 
 // enforcedView has the methods of a View that an Enforcer uses.
@@ -105,7 +105,7 @@ func NewEnforcer(cfg EnforcerConfig) *Enforcer {
 	e := &Enforcer{
 		cfg: cfg, view: cfg.View, send: cfg.Control.PublishRequest, lister: controlServers{cfg.Control}, serviceKeys: map[string]bool{},
 		limitChecks: make(chan *userConns, 1024), wake: make(chan struct{}, 1),
-		table: newConnTable(), kicks: map[uint64]*kick{}, deferredChanges: map[*kickWaiter]func(lease.EnforcementResult){},
+		table: newConnTable(), kicks: map[uint64]*kick{}, deferredChanges: map[*deferredChange]bool{},
 		sweeps: map[string]*nodeSweep{}, awaitingEvent: map[connID]bool{},
 	}
 
@@ -349,18 +349,23 @@ func (e *Enforcer) HandleChange(change access.Change, done func(lease.Enforcemen
 	e.afterKicks(e.pendingKicks(func(conn *connection) bool { return conn.owner.key == change.User }), done)
 }
 
+// deferredChange is a change whose enforcement waits for the access records to load.
+type deferredChange struct {
+	done func(lease.EnforcementResult)
+}
+
 // deferChange postpones the enforcement of a change while the access records are still loading. done is called exactly
 // once: normally through checkAllUsers, when the records are loaded and enforced, or else after kickTimeout, with an
 // unconfirmed result.
 func (e *Enforcer) deferChange(done func(lease.EnforcementResult)) {
-	waiter := &kickWaiter{remaining: 1, done: done} // its address identifies this change in the map
-	e.deferredChanges[waiter] = done
+	change := &deferredChange{done: done}
+	e.deferredChanges[change] = true
 
 	time.AfterFunc(kickTimeout, func() {
 		e.mu.Lock()
 		defer e.unlock()
-		if _, isWaiting := e.deferredChanges[waiter]; isWaiting {
-			delete(e.deferredChanges, waiter)
+		if e.deferredChanges[change] { // checkAllUsers hasn't run yet
+			delete(e.deferredChanges, change)
 			e.cfg.Metrics.unconfirmed.WithLabelValues("no_view").Inc()
 			e.afterUnlock = append(e.afterUnlock, func() { done(lease.EnforcementResult{Unproven: true}) })
 		}
@@ -394,9 +399,9 @@ func (e *Enforcer) checkAllUsers() {
 	for _, user := range e.table.users {
 		e.checkUser(user, "narrowed") // the string labels closed connections in logs and metrics
 	}
-	for waiter, done := range e.deferredChanges {
-		delete(e.deferredChanges, waiter)
-		e.afterKicks(e.pendingKicks(matchAll), done)
+	for change := range e.deferredChanges {
+		delete(e.deferredChanges, change)
+		e.afterKicks(e.pendingKicks(matchAll), change.done)
 	}
 }
 
@@ -442,16 +447,17 @@ func (e *Enforcer) checkConns(user *userConns, conns []*connection, current *acc
 	// Notify the user of lost access first, and if necessary let the notice arrive before the connections close.
 	previous := user.checkedAccess
 	user.checkedAccess = current
-	if e.notifyLostAccess(user, previous, current) {
-		defer e.delayKicksUntilFlush()()
+	if flushFirst := e.notifyLostAccess(user, previous, current); flushFirst {
+		releaseKicks := e.delayKicksUntilFlush()
+		defer releaseKicks()
 	}
 
 	for _, conn := range conns {
 		// If the credential doesn't list the session's permissions, assume those from before the change.
 		session := conn.WithAssumedRights(cmp.Or(previous, current))
 
-		// A suspended user's client is parked in an account without permissions (Waits). Such a client can't be asked
-		// to reconnect by itself, and neither can one whose credential is about to expire. It has to be closed (kicked)
+		// A client normally gets some time to reconnect by itself. That is impossible if it is parked in the account
+		// for suspended users (Waits), or if its credential is about to expire (Ends). It has to be closed (kicked)
 		// instead.
 		cannotRenewGracefully := conn.Waits || time.Unix(session.Ends, 0).Sub(now) < 2*reconnectTimeout
 		switch {

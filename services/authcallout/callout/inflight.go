@@ -77,8 +77,9 @@ func (r *inflightResponses) remove(key responseKey, expected *inflightResponse) 
 	}
 
 	response.timer.Stop()
-	if delete(r.byKey, key); len(r.byKey) == 0 {
-		r.idle.Broadcast()
+	delete(r.byKey, key)
+	if len(r.byKey) == 0 {
+		r.idle.Broadcast() // wakes up waitIdle
 	}
 	return response.releaseHold
 }

@@ -232,15 +232,18 @@ func (e *Enforcer) delayKicksUntilFlush() (release func()) {
 
 		// afterUnlock functions run in order when mu is released. The notices were queued there earlier, so they are
 		// published before this runs.
-		e.afterUnlock = append(e.afterUnlock, func() {
-			go func() {
-				e.flush()
-				e.mu.Lock()
-				defer e.unlock()
-				for _, k := range kicks {
-					e.enqueueKick(k)
-				}
-			}()
-		})
+		e.afterUnlock = append(e.afterUnlock, func() { go e.flushThenKick(kicks) })
+	}
+}
+
+// flushThenKick waits briefly for the published notices to reach the local server, and then queues the given requests
+// to close connections. The caller must not hold mu.
+func (e *Enforcer) flushThenKick(kicks []*kick) {
+	e.flush()
+
+	e.mu.Lock()
+	defer e.unlock()
+	for _, k := range kicks {
+		e.enqueueKick(k)
 	}
 }

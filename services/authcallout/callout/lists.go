@@ -55,9 +55,17 @@ func (e *Enforcer) applyServerList(list *sys.Listing, listedAt time.Time, onlyUs
 		}
 		if conn := e.table.byID[id]; conn != nil && conn.owner.nkey == string(row.User) {
 			knownByUser[conn.owner] = append(knownByUser[conn.owner], conn)
-		} else if added := e.handleConnect(srv, row, "sweep"); added.kick != nil && added.Revision != 0 {
-			// handleConnect has begun to close it, so report it if its connect event turns out to be lost. A connection
-			// without tags (Revision 0) is exempt, because it may never have had the lost permission.
+			continue
+		}
+
+		// The connection is new to this service, so check it, and start closing it if it is forbidden.
+		added := e.handleConnect(srv, row, "sweep")
+		isBeingClosed := added.kick != nil
+		hasTags := added.Revision != 0 // a credential's tags record the access with which it was issued
+
+		// A connect event should have revealed a forbidden connection sooner, so report it unless that event still
+		// arrives. Without tags, the connection may never have had the permission for which it is being closed.
+		if isBeingClosed && hasTags {
 			e.awaitingEvent[added.id] = true
 			time.AfterFunc(connEventTimeout, func() { e.reportMissedEvent(added) })
 		}

@@ -40,12 +40,12 @@ func (r *authRequest) credential() (_ access.Credential, reason string) {
 		NKey: r.nkey, Signature: r.sig, User: r.user, Password: r.password, Token: r.token,
 	})
 
-	// The reason "anonymous" means that no credential was found. Clients can't log in with their own JWT, so reject one
-	// that comes with a credential.
-	if reason != "anonymous" && r.jwt != "" {
+	// Clients can't log in with their own JWT, so reject one that comes with a credential.
+	hasCredential := reason != "anonymous"
+	if hasCredential && r.jwt != "" {
 		return access.Credential{}, "jwt"
 	}
-	if reason == "anonymous" {
+	if !hasCredential {
 		// Tell a mangled login token from no credential at all.
 		if _, isToken := r.findTokenFragment(); isToken {
 			reason = reasonMalformedToken
@@ -139,7 +139,11 @@ func (s *Service) identify(authReq *authRequest) (identity Request, rejection ou
 			return identity, s.rejectOrCloseUnknown(authReq, denyOutcome(reason)), false
 		}
 	}
-	return identity, denyOutcome(reason), reason == ""
+
+	if reason != "" {
+		return identity, denyOutcome(reason), false
+	}
+	return identity, outcome{}, true
 }
 
 // decideLogin returns whether an authenticated client may connect, given the result of looking up its user's access. If
@@ -153,22 +157,25 @@ func decideLogin(identity Request, userAccess *access.Access, lookupErr error, n
 		return userAccess, userOutcome
 	}
 
-	// Narrow the access to what the credential gives: a workload's token, the user's own key, or a login token.
+	// Then narrow the user's access to what this credential gives. scoped is nil if it gives none.
+	isWorkload := identity.workload.ID != ""
+	hasLoginToken := identity.tokenID != ""
 	var scoped *access.Access
 	var reason string
 	switch {
-	case identity.workload.ID != "":
-		if scoped, reason = userAccess.ForLogin(access.Login{Account: identity.account, Workload: identity.workload}, now); scoped == nil {
-			return userAccess, workloadOutcome(reason)
-		}
-	case identity.tokenID == "":
-		scoped, reason = userAccess.ForKey(identity.account, now)
-	default:
+	case isWorkload:
+		scoped, reason = userAccess.ForLogin(access.Login{Account: identity.account, Workload: identity.workload}, now)
+	case hasLoginToken:
 		scoped, reason = userAccess.ForLogin(access.Login{Account: identity.account, Token: identity.tokenID}, now)
+	default: // the user's own key
+		scoped, reason = userAccess.ForKey(identity.account, now)
 	}
 
+	if scoped == nil && isWorkload {
+		return userAccess, workloadOutcome(reason)
+	}
 	if scoped == nil {
-		return userAccess, outcome{reason: reason, permanent: identity.tokenID != ""} // a login token's denial is treated as final
+		return userAccess, outcome{reason: reason, permanent: hasLoginToken} // a login token's denial is treated as final
 	}
 	return scoped, userOutcome
 }

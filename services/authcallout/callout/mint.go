@@ -183,13 +183,15 @@ func validatePermissions(perms jwt.Permissions, user bus.UserKey) error {
 	}
 
 	// The user may publish only to the gateway, in a room under their own key, and on a room's reply subject.
-	publishSubject := bus.RoomPublishBy(user)
+	ownPatternIn := bus.RoomPublishBy(user) // returns the pattern of the user's own subjects in a room
 	gatewaySubjects := bus.GatewayPublish(user)
 	for _, subject := range perms.Pub.Allow {
 		if slices.Contains(gatewaySubjects, subject) {
 			continue
 		}
-		if room, ok := roomFromSubject(subject); !ok || (!isPartOf(publishSubject(room), subject) && subject != bus.RoomReply(room)) {
+		room, isRoomSubject := roomFromSubject(subject)
+		isAllowed := isRoomSubject && (isPartOf(ownPatternIn(room), subject) || subject == bus.RoomReply(room))
+		if !isAllowed {
 			return fmt.Errorf("%s must not publish on %q", user, subject)
 		}
 	}
@@ -199,7 +201,7 @@ func validatePermissions(perms jwt.Permissions, user bus.UserKey) error {
 	ownQueues := bus.OwnQueues(user)
 	for _, rule := range perms.Sub.Allow {
 		subject, queue, hasQueue := strings.Cut(rule, " ")
-		if hasQueue && queue != ownQueues[0] && queue != ownQueues[1] {
+		if hasQueue && !slices.Contains(ownQueues[:], queue) {
 			return fmt.Errorf("%s must not join the queue group %q", user, queue)
 		}
 		room, ok := roomFromSubject(subject)

@@ -108,10 +108,12 @@ func (e *Enforcer) notifyLostAccess(user *userConns, previous, current *access.A
 		return e.flush != nil
 	}
 
-	// Otherwise notify only a user who has lost a room permission (previous has one that current lacks) and may still
-	// connect.
-	if current == nil || previous == nil || previous == current || !access.HasExtraRights(current.Rooms, previous.Rooms) ||
-		!decide(current, nil, e.cfg.Now()).allow {
+	// Otherwise notify only a user who has lost a room permission and may still connect.
+	if current == nil || previous == nil || previous == current {
+		return false
+	}
+	hasLostRights := access.HasExtraRights(current.Rooms, previous.Rooms) // true if the second list has a right that the first lacks
+	if !hasLostRights || !decide(current, nil /* lookupErr */, e.cfg.Now()).allow {
 		return false
 	}
 

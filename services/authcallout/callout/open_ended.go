@@ -63,8 +63,10 @@ func (e *Enforcer) staysOpenEnded(c *connection) bool {
 	if userAccess == nil {
 		return false
 	}
-	return mayBeOpenEnded(userAccess.User.Kind(), c.Login, e.cfg.MachineSessions) ||
-		isAdminMigration(userAccess.User, c.Login, c.name, e.cfg.MachineSessions)
+
+	limitMachineSessions := e.cfg.MachineSessions
+	return mayBeOpenEnded(userAccess.User.Kind(), c.Login, limitMachineSessions) ||
+		isAdminMigration(userAccess.User, c.Login, c.name, limitMachineSessions)
 }
 
 // CloseOverdue closes the connections to the local server that are older than the session TTL.

@@ -82,11 +82,16 @@ func (c *connectLimiter) updateConnCount(key bus.UserKey, delta int, now time.Ti
 	defer c.mu.Unlock()
 
 	count := c.connCounts[key]
-	if most := max(count.open, count.open+delta); most >= count.recentPeak(now) { // the larger of the counts before and after this change
-		count.peak = most
+	openBefore := count.open
+	openAfter := count.open + delta
+
+	// A close counts too, with the number from before it. So if 50 connections have been open for a day and then drop,
+	// the peak of 50 is remembered from that moment, which is when their clients need to reconnect.
+	if mostOpen := max(openBefore, openAfter); mostOpen >= count.recentPeak(now) {
+		count.peak = mostOpen
 		count.peakAt = now
 	}
-	count.open += delta
+	count.open = openAfter
 	c.connCounts[key] = count
 
 	// Now and then, forget the keys without recent connections.

@@ -101,8 +101,12 @@ func (e *Enforcer) scheduleRenewal(conn *connection) {
 	// example, with a limit of 10 hours, the timer fires at a random time between 8 and 9 hours after the connection
 	// opened, less reconnectTimeout.
 	tenth := conn.longestSession(e.cfg.TTL) / 10
-	untilLatest := max(conn.Start.Add(9*tenth-reconnectTimeout).Sub(e.cfg.Now()), tenth/10)
-	conn.renewTimer = time.AfterFunc(untilLatest-rand.N(min(tenth, untilLatest)), func() {
+	latest := conn.Start.Add(9*tenth - reconnectTimeout)
+	minDelay := tenth / 10 // applies if latest is close or has passed
+	untilLatest := max(latest.Sub(e.cfg.Now()), minDelay)
+	jitter := rand.N(min(tenth, untilLatest))
+
+	conn.renewTimer = time.AfterFunc(untilLatest-jitter, func() {
 		e.mu.Lock()
 		defer e.unlock()
 		switch _, hasLease := e.view.Lease(); {

@@ -297,12 +297,16 @@ func (e *Enforcer) isOnlyBusy(ctx context.Context, node string) bool {
 	responds := e.awaitServer(ctx, node)
 
 	e.mu.Lock()
-	e.sweepSoon(node)
+	e.sweepSoon(node) // the list is still needed
 	kickResult := e.watchKicks(node)
 	hasForbiddenConn := e.sweepState(node).hasForbiddenConn
 	e.unlock()
 
-	return responds && !hasForbiddenConn && !(<-kickResult).Unproven // Unproven: the server didn't confirm every kick
+	if !responds || hasForbiddenConn {
+		return false
+	}
+	result := <-kickResult  // waits for the pending requests to close connections
+	return !result.Unproven // the server has confirmed them all
 }
 
 // IsSwept reports whether node's server may admit clients. After an outage it may not, until the connections that became

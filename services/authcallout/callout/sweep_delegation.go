@@ -48,10 +48,16 @@ func (e *Enforcer) delegateSweep(ctx context.Context, node string) bool {
 // It can if node isn't the local one, its connections were listed recently, there is no sign of trouble, and its auth
 // service has a lease. The caller must hold mu.
 func (e *Enforcer) mayDelegate(node string) bool {
-	switch sweep := e.sweepState(node); {
-	case node == e.cfg.Node, e.cfg.Now().Sub(sweep.listedAt).Abs() >= maxListAge:
+	sweep := e.sweepState(node)
+	isListOld := e.cfg.Now().Sub(sweep.listedAt).Abs() >= maxListAge
+	hasFaults := sweep.serverFaults != serverFaults{} // for example, the server didn't answer a ping
+
+	switch {
+	case node == e.cfg.Node || isListOld:
 		return false
-	case sweep.serverFaults != serverFaults{}, !e.IsSwept(node): // only listing the connections clears server faults, or marks the node as checked
+	case hasFaults || !e.IsSwept(node):
+		// The server has had trouble, or may admit nobody until its connections are checked. Only listing them here
+		// clears either state.
 		return false
 	case e.table.connLimiter != nil && e.table.connLimiter.WasFullSince(sweep.listedAt):
 		// A login has hit a connection limit, and a lost disconnect event may be the cause.

@@ -200,8 +200,12 @@ func (s *Service) describeUndecided(job authJob, authReq *authRequest, state log
 		state = loginAdmitted
 	}
 	return undecidedLogin{
-		age: s.cfg.Now().Sub(job.received), state: state, isClaimedByOther: s.dispatch.hasOpenClaim(job.msg.Reply),
-		observeOnly: job.observeOnly, isOtherDeciding: s.dispatch.hasClaimSince(job.received), isRepeated: job.isRepeated,
+		age:              s.cfg.Now().Sub(job.received),
+		state:            state,
+		isClaimedByOther: s.dispatch.hasOpenClaim(job.msg.Reply), // another instance says that it is handling this request
+		isOtherDeciding:  s.dispatch.hasClaimSince(job.received), // another instance has taken any request since this one arrived
+		observeOnly:      job.observeOnly,                        // this instance wasn't allowed to decide logins
+		isRepeated:       job.isRepeated,
 	}
 }
 

@@ -37,7 +37,7 @@ type sampler struct {
 func (s *sampler) take(opened int, isRecovering bool) sample {
 	// Make test logins only for a while after a burst of connections to the client port, or during a recovery.
 	s.testLoginsLeft = max(0, s.testLoginsLeft-1)
-	if isRecovering || (opened >= burstSize && (s.testLoginsLeft > 0 || len(s.listPeers()) >= burstSize)) {
+	if isRecovering || s.isBurst(opened) {
 		s.testLoginsLeft = testLoginSamples
 	}
 
@@ -52,7 +52,8 @@ func (s *sampler) take(opened int, isRecovering bool) sample {
 		return sample{opened: opened, loginTime: loginTime}
 	}
 
-	// The login was late. If the previous one was too, count the clients that have arrived since then.
+	// The login was late. Count the clients that have arrived since the previous one. If that one wasn't late,
+	// previousPeers is nil and nobody counts, so a single late login is never an overload.
 	s.latePeers = s.listPeers()
 	arrived := 0
 	for peer := range s.latePeers {
@@ -60,8 +61,19 @@ func (s *sampler) take(opened int, isRecovering bool) sample {
 			arrived++
 		}
 	}
-	// With fewer arrivals, the server is slow for some other reason and pacing would not help.
+	// Pacing never allows fewer than MinRate connections a second, and a sample covers about a second. So with fewer
+	// arrivals, the server is slow for some other reason and pacing would not help.
 	return sample{opened: opened, loginTime: lateAfter, isOverloaded: arrived >= pacing.MinRate}
+}
+
+// isBurst reports whether opened, the number of new connections to any port of the host, is a reason to start or
+// continue the test logins. To start them, the client port must have many connections too.
+func (s *sampler) isBurst(opened int) bool {
+	if opened < burstSize {
+		return false
+	}
+	isAlreadyTesting := s.testLoginsLeft > 0
+	return isAlreadyTesting || len(s.listPeers()) >= burstSize
 }
 
 // timeLogin makes a test login, and returns how long it took. It stops waiting after lateAfter, and then returns that
