@@ -165,7 +165,10 @@ func (s *Store) CreateInvite(ctx context.Context, req bus.NewInvite) (bus.Invite
 			_, _, _ = a.withdrawInvite(ctx, inv.ID)
 		}
 	}
-	return bus.InviteCreated{InviteInfo: inv.info(rev), Token: token.String()}, err
+	if err != nil {
+		return bus.InviteCreated{}, err
+	}
+	return bus.InviteCreated{InviteInfo: inv.info(rev), Token: token.String()}, nil
 }
 
 // checkInvitedRooms returns an error if an invite cannot give access to one of rooms: the room isn't active, or the
