@@ -259,6 +259,9 @@ func requestFaults(ctx context.Context, nc *nats.Conn, expected int, selectFault
 func requestAll[T any](ctx context.Context, nc *nats.Conn, requests map[string]string, onResponse func(serverResponse[T]) (enough bool)) error {
 	inbox := nc.NewInbox()
 	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, responseBufferSize))
+	if err == nil {
+		defer func() { _ = sub.Unsubscribe() }()
+	}
 	for subject, body := range requests {
 		if err == nil {
 			err = nc.PublishRequest(subject, inbox, []byte(body))
@@ -267,7 +270,6 @@ func requestAll[T any](ctx context.Context, nc *nats.Conn, requests map[string]s
 	if err != nil {
 		return bus.E(bus.Unavailable, "no request can be sent to the servers: %w", err)
 	}
-	defer func() { _ = sub.Unsubscribe() }()
 
 	waitCtx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
