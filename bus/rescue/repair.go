@@ -575,7 +575,7 @@ func RaiseReplicas(ctx context.Context, nc *nats.Conn, progress func(string)) ([
 			if stream.Pause(ctx, healthPollInterval) != nil {
 				return results, bus.E(bus.Unavailable, "stream %s: leader=%s followers_current=%d/%d: not confirmed in time",
 					result.Stream, health.Leader, health.FollowersCurrent, stream.Replicas-1).
-					WithHint("run the command again to confirm that they are all revoked")
+					WithHint("run the command again to confirm that the replicas are current")
 			}
 		}
 	}
