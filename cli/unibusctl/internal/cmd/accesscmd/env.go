@@ -87,6 +87,9 @@ func loadClientSettings(a *cmdutil.App) (c clientSettings, err error) {
 		if a.IsStdin(*file) {
 			return c, term.Usagef("a NATS client needs the paths of your key and CA files, so they can't be read from stdin (-)")
 		}
+		if file == &c.CA && c.CA == bus.SystemCA { // a keyword, not a path
+			continue
+		}
 		if *file, err = filepath.Abs(*file); err != nil {
 			return c, err
 		}

@@ -1,0 +1,33 @@
+package accesscmd
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/nats-io/nkeys"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
+)
+
+func TestEnvMakesOnlyCAFilesAbsolute(t *testing.T) {
+	dir := t.TempDir()
+	t.Chdir(dir)
+	key, _ := nkeys.CreateUser()
+	seed, _ := key.Seed()
+	if err := os.WriteFile("user.nk", seed, 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	for ca, want := range map[string]string{bus.SystemCA: bus.SystemCA, "ca.crt": filepath.Join(dir, "ca.crt")} {
+		a, _, _ := cmdtest.NewApp()
+		a.Settings.CA = ca
+		a.Settings.Identity = "user.nk"
+
+		got, err := loadClientSettings(a)
+		if err != nil || got.CA != want {
+			t.Errorf("--ca %s: got %q, %v, want %q", ca, got.CA, err, want)
+		}
+	}
+}
