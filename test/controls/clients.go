@@ -37,12 +37,12 @@ var clients = []Control{
 	},
 	{
 		"ack-format", "a node serves although no job can be acknowledged on it",
-		[]Edit{{"services/membership/api/health.go", `{"features", h.featureFault},`, `{"features", ""},`}},
+		[]Edit{{"services/membership/api/health_readiness.go", `{"features", h.featureFault},`, `{"features", ""},`}},
 		[]Test{{Dir: "test/nodes", Name: "TestIncompatibleFeatureFlag", WantMessage: "to name the flag"}},
 	},
 	{
 		"foreign-listener", "a node with a leaf node listener says that it enforces access",
-		[]Edit{{"services/membership/api/health.go", `&& listenerFault == ""`, `|| listenerFault != ""`}},
+		[]Edit{{"services/membership/api/health_security.go", `&& listenerFault == ""`, `|| listenerFault != ""`}},
 		[]Test{{Dir: "test/rooms", Name: "TestStockClients/foreign_listener", WantMessage: "/healthz to name the listener"}},
 	},
 	{

@@ -31,3 +31,11 @@ func clusterOperations() []operation {
 		}, clusterShow, (*api).getCluster),
 	}
 }
+
+// knownCluster returns the state of the nodes and the capacity limits. Unlike getCluster, it triggers no new
+// measurement.
+func (a *api) knownCluster() bus.Cluster {
+	out := a.cluster()
+	out.Limits = a.forecaster.lastLimits()
+	return out
+}

@@ -3,11 +3,14 @@ package api
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 	"unibus.internal/internal/condition"
 	"unibus.internal/internal/healthz"
+	"unibus.internal/services/membership/internal/suspect"
 )
 
 // nodeCheck is the readiness check that fails while the node has taken itself out of service.
@@ -109,4 +112,37 @@ func joinFix(f bus.NodeFault) string {
 		return f.What
 	}
 	return f.What + ": " + f.Next
+}
+
+// anyNode makes lacksAuthService ask about the whole cluster.
+const anyNode = ""
+
+// lacksAuthService reports whether node is known to have no auth service with a lease, without which the service can't
+// accept logins. It returns false if this service has no lease itself, because it then doesn't know who else has one.
+func (h *Health) lacksAuthService(node string) bool {
+	_, held := h.cfg.View.Lease()
+	return held && !slices.ContainsFunc(h.cfg.View.Holders(), func(s lease.Holder) bool {
+		return s.Service == "authcallout" && (node == anyNode || s.Node == node)
+	})
+}
+
+func (h *Health) damagedReplicas() int {
+	if h.cfg.DamagedReplicas == nil {
+		return 0
+	}
+	return h.cfg.DamagedReplicas()
+}
+
+func (h *Health) suspectReplicas() (status *suspect.Status, isComparing bool) {
+	if h.cfg.Doubts == nil {
+		return nil, false
+	}
+	return h.cfg.Doubts()
+}
+
+func (h *Health) unavailableStreams() int {
+	if h.cfg.UnavailableStreams == nil {
+		return 0
+	}
+	return h.cfg.UnavailableStreams()
 }

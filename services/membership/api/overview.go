@@ -59,11 +59,3 @@ func (c *overviewCache) expireOnChange(reason string, hasSuspects bool) {
 		c.madeAt = time.Time{}
 	}
 }
-
-// knownCluster returns the state of the nodes and the capacity limits. Unlike getCluster, it triggers no new
-// measurement.
-func (a *api) knownCluster() bus.Cluster {
-	out := a.cluster()
-	out.Limits = a.forecaster.lastLimits()
-	return out
-}

@@ -1,0 +1,118 @@
+package api
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/internal/condition"
+	"unibus.internal/internal/healthz"
+)
+
+// readinessCheck is one condition for serving. failure is empty if it holds.
+type readinessCheck struct {
+	name    string
+	failure string
+}
+
+// Ready reports whether this node is currently fit to serve clients. If it is not, Ready also returns the reason.
+func (h *Health) Ready() (bool, string) {
+	if failed := h.failedChecks(); len(failed) > 0 {
+		return false, failed[0].failure
+	}
+	return true, ""
+}
+
+func (h *Health) failedChecks() []readinessCheck {
+	return slices.DeleteFunc(h.checks(), func(c readinessCheck) bool { return c.failure == "" })
+}
+
+// checks returns the result of every readiness check, based on the latest probes. The first failure in the list is the
+// one that is reported as the reason why the node isn't ready.
+func (h *Health) checks() []readinessCheck {
+	now := h.cfg.Now()
+	_, hasLease := h.cfg.View.Lease()
+	noLeaseReason := cmp.Or(h.cfg.DegradedReason(), h.cfg.View.Fault())
+	outOfServiceReason := h.cfg.OutOfServiceReason()
+	lastUserSeq := h.cfg.View.State().LastUserSequence()
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	// If startup hasn't finished, prefer a likely cause of the delay to the name of the current step.
+	startupProblem := h.startupStep
+	if !h.connected {
+		startupProblem = cmp.Or(h.cfg.Certs.caMismatch(), startupProblem)
+	}
+
+	// An unexpected rollback of the access records to an earlier state also keeps the node from starting.
+	if rollback, _ := h.cfg.View.DetectedRollback(); rollback != "" && startupProblem != "" {
+		startupProblem = rollback
+	}
+
+	return []readinessCheck{
+		{"start", startupProblem},
+		{"drain", failureReasonIf(h.draining, "draining")},
+		{nodeCheck, failureReasonIf(outOfServiceReason != "", "this node has left service: "+outOfServiceReason)},
+		{healthz.ReasonNoServer, failureReasonIf(!h.connected, condition.NoServerText)},
+		{"lease", failureReasonIf(!hasLease, "no lease: "+noLeaseReason)},
+		{"buckets", h.bucketProblem(now)},
+		{"users", h.usersProblem(lastUserSeq)},
+		{"certificate", h.cfg.Certs.validityProblem(now)},
+		{"probe", failureReasonIf(now.Sub(h.probedAt) > maxProbeAge, "the last measurement is too old")},
+		{"enforce", failureReasonIf(!h.posture.authEnforced, cmp.Or(h.listenerFault, "not proven that unauthenticated clients are refused"))},
+		{"features", h.featureFault},
+		{"acl", failureReasonIf(!h.posture.acl, "not proven that permissions are enforced")},
+		{"tls", failureReasonIf(!h.posture.tls, "the connection to the own nats-server is not TLS")},
+		{"cluster", failureReasonIf(!h.posture.cluster, "no other server seen in the cluster")},
+	}
+}
+
+func failureReasonIf(hasFailed bool, reason string) string {
+	if hasFailed {
+		return reason
+	}
+	return ""
+}
+
+// usersProblem returns a failure message if a repair has recreated the users stream and the users have not been
+// restored yet. Otherwise it returns "". Only a new cluster may serve without users. lastUserSeq is the sequence of the
+// newest user record, or 0 if there is none. The caller must hold h.mu.
+func (h *Health) usersProblem(lastUserSeq uint64) string {
+	for _, r := range h.streamReports {
+		if r.Stream == stream.Name(stream.Users) && r.Remade && lastUserSeq == 0 {
+			return "all users are lost: unibusctl --direct restore FILE --merge"
+		}
+	}
+	return ""
+}
+
+// bucketProblem describes the first problem found among unibus's internal streams, or returns "" if there is none. A
+// stream without a leader for less than leaderGrace is assumed to be holding an election and is not reported. The
+// caller must hold h.mu.
+func (h *Health) bucketProblem(now time.Time) string {
+	for _, definition := range stream.Definitions() {
+		observation := h.streams[definition.Name]
+		switch {
+		case observation.err != nil:
+			return ErrorWithHint(observation.err)
+		case observation.lastHealthyAt.IsZero():
+			return fmt.Sprintf("stream %s has not answered yet", definition.Name)
+		case now.Sub(observation.lastHealthyAt) > leaderGrace:
+			return fmt.Sprintf("stream %s has had no leader for %s", definition.Name, now.Sub(observation.lastHealthyAt).Round(time.Second))
+		}
+	}
+	return ""
+}
+
+// ErrorWithHint returns the text of an error followed by its hint, for operators who only see /healthz.
+func ErrorWithHint(err error) string {
+	if e := new(bus.Error); errors.As(err, &e) && e.Hint != "" {
+		return err.Error() + ": " + e.Hint
+	}
+	return err.Error()
+}

@@ -1,0 +1,107 @@
+package api
+
+import (
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/lease"
+	"unibus.internal/internal/condition"
+	"unibus.internal/internal/healthz"
+	"unibus.internal/services/membership/internal/suspect"
+)
+
+// Report is the body of /healthz.
+type Report struct {
+	Status   string `json:"status"`
+	Node     string `json:"node"`
+	Enforce  bool   `json:"enforce"`
+	ACL      bool   `json:"acl"`
+	TLS      bool   `json:"tls"`
+	Cluster  bool   `json:"cluster"`
+	Store    string `json:"store"`
+	Replicas int    `json:"replicas"`
+	Version  string `json:"version"`
+	Error    string `json:"error"`
+	Next     string `json:"next,omitempty"`    // a command, if only one helps
+	Damaged  int    `json:"damaged,omitempty"` // replicas of this node that were found damaged, until they are repaired
+
+	UnavailableStreams int `json:"unavailable_streams,omitempty"` // streams of rooms and files that work on too few nodes
+
+	NoAuthService bool `json:"no_auth_service,omitempty"` // no node's auth service holds a lease, so nobody can connect
+
+	Doubts      *suspect.Status `json:"empty_start,omitempty"` // set while replicas may be missing messages; the JSON name is that of the first known cause
+	IsComparing bool            `json:"comparing,omitempty"`   // a node has been down, and this one has not compared all its replicas since
+
+	Reason string `json:"reason,omitempty"` // the code of Error: the check of /readyz that has failed, "fault" or "warning"
+	Fix    string `json:"fix,omitempty"`    // the command with which Error ends
+
+	Code       bus.FaultCode      `json:"code,omitempty"`       // the condition that Error describes
+	Conditions []condition.Active `json:"conditions,omitempty"` // every current problem of this node
+
+	Overview *healthz.Overview `json:"overview,omitempty"` // absent while the node isn't connected to its server, and so hears from no other node
+}
+
+// report builds the body of /healthz, and reports whether the node is ready. The body lists all current problems, and
+// describes the most important one in its Error, Reason and Code fields.
+func (h *Health) report() (Report, bool) {
+	unavailable := h.unavailableStreams()
+	damaged := h.damagedReplicas()
+	suspects, isComparing := h.suspectReplicas()
+	noAuthService := h.lacksAuthService(anyNode)
+	failed := h.failedChecks()
+	isReady := len(failed) == 0
+	faults := h.faults(failed)
+	notices := h.Notices()
+
+	// The node is "unavailable" if a readiness check failed, and "faulty" if it is ready despite a fault. A notice is
+	// only a warning.
+	status, reason := "ok", ""
+	var mainProblem bus.NodeFault // for the fields that hold only one problem
+	switch notice := healthz.FirstNotice(notices); {
+	case !isReady:
+		status, reason = "unavailable", failed[0].name
+		mainProblem = faults[0]
+	case len(faults) > 0:
+		status, reason = "faulty", "fault"
+		mainProblem = faults[0]
+	case notice != nil:
+		reason = "warning"
+		mainProblem = *notice
+	}
+
+	message := joinFix(mainProblem)
+	nextCommand := ""
+
+	// If the access records have gone back to an earlier state, suggest the command with which an operator accepts
+	// that.
+	if rollback, _ := h.cfg.View.DetectedRollback(); rollback != "" {
+		nextCommand = lease.AcceptCommand
+	}
+
+	// A problem that only an operator can fix takes precedence over the failed checks.
+	if h.cfg.Blocker != nil && !isReady {
+		if blocker := h.cfg.Blocker(); blocker.What != "" {
+			mainProblem = blocker
+			faults = slices.Insert(faults, 0, blocker)
+			message = blocker.What
+			nextCommand = blocker.Next
+		}
+	}
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	r := Report{
+		Status: status, Node: h.cfg.Node, Enforce: h.posture.authEnforced, ACL: h.posture.acl, TLS: h.posture.tls,
+		Cluster: h.posture.cluster, Store: "kv", Version: h.cfg.Version, Error: message, Next: nextCommand, Damaged: damaged,
+		UnavailableStreams: unavailable, NoAuthService: noAuthService, Doubts: suspects, IsComparing: isComparing,
+		Reason: reason, Fix: healthz.SplitFix(message).Next, Code: mainProblem.Code, Conditions: condition.ListPublic(slices.Concat(faults, notices), nil),
+	}
+
+	// Report the lowest replica count among the internal streams.
+	for i, s := range h.streamReports {
+		if i == 0 || s.Replicas < r.Replicas {
+			r.Replicas = s.Replicas
+		}
+	}
+	return r, isReady
+}

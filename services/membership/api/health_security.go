@@ -1,0 +1,99 @@
+package api
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"github.com/nats-io/nats.go"
+)
+
+// securityPosture is the result of the security checks of the local nats-server.
+type securityPosture struct {
+	authEnforced bool // the server rejected a connection without credentials, and has no listener that bypasses the auth callout
+	acl          bool // permissions confine our own connection to account CTRL
+	tls          bool // our connection uses TLS 1.2 or later
+	cluster      bool // the server is in a cluster, and another server was seen recently
+}
+
+// probeSecurity runs the security checks on the local nats-server and stores the result. The server must use TLS, be
+// part of a cluster, enforce permissions and reject anonymous clients. probeSecurity also checks for incompatible
+// feature flags.
+func (h *Health) probeSecurity(ctx context.Context) {
+	var posture securityPosture
+	if state, err := h.cfg.Conn.TLSConnectionState(); err == nil {
+		posture.tls = state.Version >= tls.VersionTLS12
+	}
+	posture.cluster = h.cfg.Conn.ConnectedClusterName() != "" && h.peersSeen()
+	posture.acl = h.hasPermissionLimits(ctx) // our own connection is confined by permissions
+	listenerFault := h.probeListeners(ctx)   // a listener that bypasses the auth callout, or ""
+	h.probeFeatures(ctx)                     // stores its own result
+	posture.authEnforced = h.rejectsAnonymous(ctx) && listenerFault == ""
+
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.posture = posture
+}
+
+// peersSeen reports whether a stream had a current follower recently. During an
+// election no stream reports followers.
+func (h *Health) peersSeen() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return !h.followerSeenAt.IsZero() && h.cfg.Now().Sub(h.followerSeenAt) < leaderGrace
+}
+
+// hasPermissionLimits reports whether the local server enforces permissions. It asks the server about our own
+// connection, which must be in the control account CTRL and restricted by allow lists.
+func (h *Health) hasPermissionLimits(ctx context.Context) bool {
+	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	serverID := h.cfg.Conn.ConnectedServerId()
+	response, err := h.cfg.Conn.RequestWithContext(probeCtx, "$SYS.REQ.USER.INFO", nil)
+	return h.permissionsCheck.update(serverID, h.cfg.Now(), response, err)
+}
+
+// permissionsCheck records which server last showed that it restricts our connection with permissions, and when.
+type permissionsCheck struct {
+	serverID string // changes at each restart
+	at       time.Time
+}
+
+// update records the result of a $SYS.REQ.USER.INFO request to a server, and reports whether that server is known to
+// enforce permissions on our connection.
+func (p *permissionsCheck) update(serverID string, now time.Time, response *nats.Msg, err error) bool {
+	switch {
+	case errors.Is(err, context.DeadlineExceeded):
+		// After a timeout, keep this server's last success for a grace period. The response waits in the same queue as
+		// events and connection lists, so a timeout may only mean that the node is busy. If it left service, its load
+		// would move to the others.
+		return serverID == p.serverID && now.Sub(p.at) < permissionsGrace
+	case err == nil && isRestrictedToControlAccount(response.Data):
+		*p = permissionsCheck{serverID, now}
+		return true
+	}
+	*p = permissionsCheck{}
+	return false
+}
+
+// isRestrictedToControlAccount reports whether a response to $SYS.REQ.USER.INFO shows a connection in the account CTRL,
+// with allow lists for both publishing and subscribing.
+func isRestrictedToControlAccount(userInfo []byte) bool {
+	var info struct {
+		Data struct {
+			Account     string `json:"account"`
+			Permissions *struct {
+				Publish   *struct{ Allow []string } `json:"publish"`
+				Subscribe *struct{ Allow []string } `json:"subscribe"`
+			} `json:"permissions"`
+		} `json:"data"`
+	}
+
+	if json.Unmarshal(userInfo, &info) != nil || info.Data.Account != "CTRL" || info.Data.Permissions == nil {
+		return false
+	}
+	p := info.Data.Permissions
+	return p.Publish != nil && len(p.Publish.Allow) > 0 && p.Subscribe != nil && len(p.Subscribe.Allow) > 0
+}
