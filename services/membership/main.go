@@ -48,12 +48,14 @@ import (
 	"unibus.internal/internal/condition"
 	"unibus.internal/internal/scrape"
 	"unibus.internal/services/membership/api"
+	"unibus.internal/services/membership/internal/apicert"
 	"unibus.internal/services/membership/internal/appwatch"
 	"unibus.internal/services/membership/internal/backupwatch"
 	"unibus.internal/services/membership/internal/connevents"
 	"unibus.internal/services/membership/internal/expiry"
 	"unibus.internal/services/membership/internal/exposition"
 	"unibus.internal/services/membership/internal/gateway"
+	"unibus.internal/services/membership/internal/health"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
 	"unibus.internal/services/membership/internal/streamaudit"
@@ -106,7 +108,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	if err != nil {
 		return startupFailure(log, exitConfig, err)
 	}
-	certs, err := api.LoadCertificates(cfg.certFile, cfg.keyFile, cfg.caFile, log)
+	certs, err := apicert.Load(cfg.certFile, cfg.keyFile, cfg.caFile, log)
 	if err != nil {
 		return startupFailure(log, exitConfig, err)
 	}
@@ -212,8 +214,8 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		ExtraChunks: 32, // its server is on the same host
 	})
 
-	// Monitor the node's health. The auth service relays its problems over NATS. The node and health refer to each
-	// other, hence the closures.
+	// Monitor the node's health. The auth service relays its problems over NATS. The node and the checker refer to
+	// each other, hence the closures.
 	roots := func() (*x509.CertPool, error) { return bus.LoadRootCAs(cfg.caFile) }
 	var authConditions condition.Relay
 	if _, err := ctrlConn.Subscribe(condition.RelaySubject(cfg.node), func(m *nats.Msg) { authConditions.Receive(m.Data, time.Now()) }); err != nil {
@@ -225,14 +227,14 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		return backuplogin.Connect(options, account)
 	}
 
-	var health *api.Health
+	var checker *health.Checker
 	var workQueues *queues.Service
 	localNode := node.New(node.Config{
 		Node: cfg.node, Conn: ctrlConn, Rooms: roomsConn, StoreReport: cfg.storeReport, Monitor: cfg.monitor,
 		ServerCommand: cfg.stopServer, APIAddress: cfg.authorities[0], Roots: roots, CertExpiry: certs.NotAfter,
 		NATSAddress:   cfg.publicServerAddress(),
-		IsOperational: func() bool { return health.IsOperational() }, Ready: func() (bool, string) { return health.Ready() },
-		Notices: func() []bus.NodeFault { return health.Notices() },
+		IsOperational: func() bool { return checker.IsOperational() }, Ready: func() (bool, string) { return checker.Ready() },
+		Notices: func() []bus.NodeFault { return checker.Notices() },
 		IsArchived: func(name string) bool {
 			room, _, known := view.State().Room(bus.RoomID(strings.TrimPrefix(name, bus.RoomStream(""))))
 			return known && room.Status == bus.RoomArchived
@@ -243,7 +245,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		CheckSkips:   func(ctx context.Context, d *queues.Damage) bool { return workQueues.CheckSkips(ctx, d) },
 		WaitReleased: func(ctx context.Context) error { return view.WaitReleased(ctx, cfg.node) },
 	})
-	health = api.NewHealth(api.HealthConfig{
+	checker = health.New(health.Config{
 		Node: cfg.node, Version: version, View: view, Conn: ctrlConn, Monitor: cfg.monitor, Roots: roots, Certs: certs,
 		SeedFile:           ctrlOptions.SeedFile,
 		OutOfServiceReason: func() string { return cmp.Or(localNode.OutOfServiceReason(), roomGateway.Fault()) }, DegradedReason: localNode.DegradedReason,
@@ -257,7 +259,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		OnMeasured:         store.SetStreamHealth, Log: log, Now: time.Now,
 	})
 
-	registry := newRegistry(health, cfg.monitor)
+	registry := newRegistry(checker, cfg.monitor)
 	listExpiries := func() []expiry.Item { return expiry.All(view.State(), presenceTracker, localNode.Cluster().Nodes) }
 	registry.MustRegister(localNode.Collector(), expiry.Collector{List: listExpiries, Now: time.Now})
 	registry.MustRegister(connEvents.Collector())
@@ -307,7 +309,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	scrapeAccess := filepath.Join(filepath.Dir(cfg.caFile), scrape.AccessFile)
 	backups := backupwatch.NewMonitor(view, backupDeclarationPath(cfg.caFile))
 	server := api.NewServer(api.Config{
-		Health: health, Log: log, Version: version,
+		Health: checker, Log: log, Version: version,
 		TLS:  &tls.Config{GetCertificate: certs.Get, MinVersion: tls.VersionTLS12},
 		View: view, Store: store, Audit: auditWriter, Rooms: rec, Conn: ctrlConn, Blobs: blobs, Lease: cfg.lease, Cluster: backups.AddTo(localNode.Cluster),
 		IssuerKeys: issuerKeys, NodeAddresses: localNode.Addresses, Bridge: newBridge(cfg, roots, log, registry), BrowserOrigins: cfg.browserOrigins,
@@ -330,7 +332,7 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 
 	return serve(ctx, cfg, log, components{
 		ctrlConn: ctrlConn, roomsConn: roomsConn, recorder: rec, gateway: roomGateway, view: view, store: store, blobs: blobs, audit: auditWriter,
-		queues: workQueues, presence: presenceTracker, issuerKeys: issuerKeys, health: health, node: localNode, appStats: appStats, certs: certs, registry: registry,
+		queues: workQueues, presence: presenceTracker, issuerKeys: issuerKeys, health: checker, node: localNode, appStats: appStats, certs: certs, registry: registry,
 		connEvents: connEvents, streamAudit: streamAudit, backups: backups,
 		server: server, apiListener: apiListener, adminListener: adminListener, fatalErrs: fatalErrs,
 	})
@@ -344,14 +346,14 @@ func startupFailure(log *slog.Logger, code int, err error) int {
 
 // newRegistry returns a Prometheus registry with the metrics of the build, the node's health, nats-server and the Go
 // process.
-func newRegistry(health *api.Health, monitor *sys.Monitor) *prometheus.Registry {
+func newRegistry(checker *health.Checker, monitor *sys.Monitor) *prometheus.Registry {
 	reg := prometheus.NewRegistry()
 	info := prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "unibus_build_info", Help: "Always 1. The labels identify the service, its version and its Go version.",
 		ConstLabels: prometheus.Labels{"version": version, "go": runtime.Version(), "service": "membership"},
 	})
 	info.Set(1)
-	reg.MustRegister(info, health.Collector(), api.MonitorCollector(monitor, health))
+	reg.MustRegister(info, checker.Collector(), health.MonitorCollector(monitor, checker))
 	reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return reg
 }

@@ -24,10 +24,12 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 	"unibus.internal/services/membership/api"
+	"unibus.internal/services/membership/internal/apicert"
 	"unibus.internal/services/membership/internal/appwatch"
 	"unibus.internal/services/membership/internal/backupwatch"
 	"unibus.internal/services/membership/internal/connevents"
 	"unibus.internal/services/membership/internal/gateway"
+	"unibus.internal/services/membership/internal/health"
 	"unibus.internal/services/membership/internal/issuerkeys"
 	"unibus.internal/services/membership/internal/leafguard"
 	"unibus.internal/services/membership/internal/partition"
@@ -68,10 +70,10 @@ type components struct {
 	store         *change.Store
 	blobs         *files.Store
 	audit         *audit.Writer
-	health        *api.Health
+	health        *health.Checker
 	node          *node.Node
 	appStats      *appwatch.Watcher
-	certs         *api.Certificates
+	certs         *apicert.Certificates
 	registry      *prometheus.Registry
 	server        *api.Server
 	apiListener   net.Listener
@@ -216,7 +218,7 @@ func bootstrap(ctx context.Context, log *slog.Logger, svc components) {
 			return
 		}
 		log.Error("buckets are not ready; trying again", "err", err)
-		svc.health.SetStartupStep(api.ErrorWithHint(err))
+		svc.health.SetStartupStep(health.ErrorWithHint(err))
 		if bus.CodeOf(err) == bus.Conflict { // only an operator can correct a stream with a wrong definition, so retry slowly
 			_ = stream.Pause(ctx, 5*time.Second)
 		}

@@ -14,7 +14,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
-	"unibus.internal/services/membership/api"
+	"unibus.internal/services/membership/internal/health"
 	"unibus.internal/services/membership/recorder"
 )
 
@@ -221,11 +221,11 @@ func maintainBlobStore(ctx context.Context, log *slog.Logger, svc components) {
 
 // runWatchdog pings the systemd watchdog every two seconds until ctx is canceled, whether or not the node has a quorum.
 // It also sets the status text shown by `systemctl status`.
-func runWatchdog(ctx context.Context, health *api.Health) {
+func runWatchdog(ctx context.Context, checker *health.Checker) {
 	lastStatus := ""
 	runEvery(ctx, 2*time.Second, func() {
 		status := "serving"
-		if ok, why := health.Ready(); !ok {
+		if ok, why := checker.Ready(); !ok {
 			status = "not ready: " + why
 		}
 		if status != lastStatus {

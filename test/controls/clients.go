@@ -37,12 +37,12 @@ var clients = []Control{
 	},
 	{
 		"ack-format", "a node serves although no job can be acknowledged on it",
-		[]Edit{{"services/membership/api/health_readiness.go", `{"features", h.featureFault},`, `{"features", ""},`}},
+		[]Edit{{"services/membership/internal/health/readiness.go", `{"features", c.featureFault},`, `{"features", ""},`}},
 		[]Test{{Dir: "test/nodes", Name: "TestIncompatibleFeatureFlag", WantMessage: "to name the flag"}},
 	},
 	{
 		"foreign-listener", "a node with a leaf node listener says that it enforces access",
-		[]Edit{{"services/membership/api/health_security.go", `&& listenerFault == ""`, `|| listenerFault != ""`}},
+		[]Edit{{"services/membership/internal/health/security.go", `&& listenerFault == ""`, `|| listenerFault != ""`}},
 		[]Test{{Dir: "test/rooms", Name: "TestStockClients/foreign_listener", WantMessage: "/healthz to name the listener"}},
 	},
 	{
@@ -57,8 +57,8 @@ var clients = []Control{
 	},
 	{
 		"anonymous-probe", "a server with a new configuration is not tried with an anonymous login",
-		[]Edit{{"services/membership/api/anonymous_probe.go", " && current == r.config", ""}},
-		[]Test{{Dir: "services/membership/api", Name: "TestRefusalProofEnds", WantMessage: "after a reload"}},
+		[]Edit{{"services/membership/internal/health/anonymous_probe.go", " && current == r.config", ""}},
+		[]Test{{Dir: "services/membership/internal/health", Name: "TestRefusalProofEnds", WantMessage: "after a reload"}},
 	},
 	{
 		"stock-error", "a stock publisher takes a refusal for a success",

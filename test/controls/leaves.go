@@ -29,7 +29,7 @@ var leafControls = []Control{
 	},
 	{
 		"leaf-listener", "a node serves although its leaf listener has a password of its own",
-		[]Edit{{"services/membership/api/listeners.go", "bypassesAuth: err != nil", "bypassesAuth: false"}},
+		[]Edit{{"services/membership/internal/health/listeners.go", "bypassesAuth: err != nil", "bypassesAuth: false"}},
 		[]Test{{Dir: leavesDir, Name: "TestLeafListenerWithItsOwnLogins", WantMessage: "n1 to leave service"}},
 	},
 	{

@@ -1,7 +1,7 @@
 // Package api serves a node's HTTPS API. Users and admins call it to manage users, invites, rooms and members, and to read
 // the audit log. Load balancers call it to check whether the node is ready.
 //
-// A background probe checks readiness every few seconds, and handlers use its latest result. Only the lease (a quorum's
+// Package health checks readiness every few seconds, and handlers use its latest result. Only the lease (a quorum's
 // confirmation that the node's access data is current) is checked on every request. If a result is missing or stale, the
 // response is 503, so that load balancers avoid the node.
 //
@@ -48,7 +48,9 @@ import (
 	"unibus.internal/services/membership/internal/bridge"
 	"unibus.internal/services/membership/internal/connevents"
 	"unibus.internal/services/membership/internal/exposition"
+	"unibus.internal/services/membership/internal/forecast"
 	"unibus.internal/services/membership/internal/gateway"
+	"unibus.internal/services/membership/internal/health"
 	"unibus.internal/services/membership/internal/issuerkeys"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
@@ -113,7 +115,7 @@ type Server struct {
 	webhooks *webhookHandler // serves /hooks and /read
 	scrapes  http.Handler
 
-	forecaster *capacityForecaster
+	forecaster *forecast.Forecaster
 	bridge     *bridge.Bridge // may be nil
 }
 
@@ -147,7 +149,10 @@ func NewServer(cfg Config) *Server {
 	}
 	auth.processID, _ = sig.NewNonce(rand.Reader) // processID stays empty, and so unusable, if the random source fails
 
-	forecaster := &capacityForecaster{cfg: cfg, metrics: apiMetrics}
+	forecaster := forecast.New(forecast.Config{
+		View: cfg.View, Store: cfg.Store, Rooms: cfg.Rooms, Blobs: cfg.Blobs, Cluster: cfg.Cluster, MemberLimits: cfg.MemberLimits,
+		Metrics: cfg.Metrics, Log: cfg.Log, Now: cfg.Now,
+	})
 	a := &api{
 		forecaster: forecaster, presence: cfg.Presence, issuerKeys: cfg.IssuerKeys, queues: cfg.Queues, gateway: cfg.Gateway,
 		connEvents: cfg.ConnEvents, streamAudit: cfg.StreamAudit, isClockContradicted: cfg.IsClockContradicted,
@@ -155,7 +160,7 @@ func NewServer(cfg Config) *Server {
 			Conn: cfg.Conn, View: cfg.View, Store: cfg.Store, Audit: cfg.Audit, Now: cfg.Now,
 			Contents: roomContents{cfg.Rooms, cfg.View, cfg.Blobs, cfg.Store},
 			Unrecorded: func(e bus.AuditEntry, proceeds bool, err error) {
-				cfg.Health.auditFailures.Add(1)
+				cfg.Health.CountAuditFailure()
 				denials.onAuditFailure(e, proceeds, err)
 			},
 			Changed: apiMetrics.observeChange,
@@ -206,16 +211,17 @@ func NewServer(cfg Config) *Server {
 // newRouter returns the router for everything but webhooks and Prometheus scrapes, and stores it and its operations in
 // a. The router matches a request to its operation before authentication. Only the health probes, the OpenAPI document,
 // the single sign-on offer and WebSocket are public.
-func newRouter(health *Health, openAPIDoc []byte, auth *authMiddleware, a *api) chi.Router {
+func newRouter(checker *health.Checker, openAPIDoc []byte, auth *authMiddleware, a *api) chi.Router {
 	r := chi.NewRouter()
 
-	serveHealthz := health.healthzHandler(a.knownCluster)
+	endpoints := health.NewEndpoints(checker, a.knownCluster)
+	serveHealthz := healthHandler(endpoints.Healthz)
 	r.Get("/healthz", serveHealthz)
 	r.Head("/healthz", serveHealthz)
 	r.Get("/livez", func(w http.ResponseWriter, _ *http.Request) {
 		writeJSON(w, http.StatusOK, map[string]string{"status": "ok"})
 	})
-	r.Get("/readyz", health.serveReadyz)
+	r.Get("/readyz", healthHandler(endpoints.Readyz))
 	r.Get(bus.WebSocketPath, auth.handleWebSocket)
 	r.Get(ssoPath, auth.handleSSOOffer)
 	r.Get("/openapi.json", func(w http.ResponseWriter, _ *http.Request) {
@@ -302,6 +308,10 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	}
 	return s.http.Shutdown(ctx)
 }
+
+// UpdateForecast measures the usage of all capacity limits and forecasts when each will be reached. It does nothing
+// unless a new measurement is due.
+func (s *Server) UpdateForecast(ctx context.Context) { s.forecaster.Update(ctx) }
 
 // Drain tells the clients on WebSockets to move to another node.
 func (s *Server) Drain() {

@@ -17,6 +17,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/change"
 	"unibus.internal/bus/sig"
+	"unibus.internal/services/membership/internal/health"
 	"unibus.internal/services/membership/sso"
 )
 
@@ -121,7 +122,7 @@ type authMiddleware struct {
 	nonces    *nonceCache // nonces of requests that are bound to this process
 
 	ssoVerifier *sso.Verifier
-	overview    overviewCache
+	overview    health.OverviewCache
 
 	addressLimiter *rateLimiter[netip.Prefix]
 	adminLimiter   *rateLimiter[bus.UserKey] // admins and auditors

@@ -24,6 +24,7 @@ import (
 	"unibus.internal/bus/audit"
 	"unibus.internal/bus/change"
 	"unibus.internal/bus/lease"
+	"unibus.internal/services/membership/internal/forecast"
 )
 
 // newTestServer returns a complete server without a nats-server, so it never has
@@ -189,6 +190,7 @@ func TestMetricsAreWellNamed(t *testing.T) {
 	m.noncesRejected.WithLabelValues("replay").Inc()
 	m.rateLimited.WithLabelValues("key").Inc()
 	m.registerTransferGauge(reg, func() int { return 1 })
+	forecast.New(forecast.Config{Metrics: reg})
 	families, err := reg.Gather()
 	if err != nil {
 		t.Fatal(err)

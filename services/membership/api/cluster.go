@@ -16,7 +16,7 @@ func (a *api) getCluster(_ context.Context, _ *caller, _ *emptyRequest) (bus.Clu
 	out.Level = int(upgrade.Level)
 	out.NewestLevel = int(stream.NewestLevel)
 	out.Older = append([]string{}, upgrade.Older...)
-	out.Limits = append([]bus.Limit{}, a.forecaster.listLimits()...)
+	out.Limits = append([]bus.Limit{}, a.forecaster.Limits()...)
 	out.MaxQueuesPerRoom = a.gateway.MaxQueuesPerRoom()
 	return out, nil
 }
@@ -36,6 +36,6 @@ func clusterOperations() []operation {
 // measurement.
 func (a *api) knownCluster() bus.Cluster {
 	out := a.cluster()
-	out.Limits = a.forecaster.lastLimits()
+	out.Limits = a.forecaster.LastLimits()
 	return out
 }

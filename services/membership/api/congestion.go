@@ -13,7 +13,7 @@ func (e *exchange) describeCongestion() string {
 	if e.auth.cfg.Cluster == nil {
 		return ""
 	}
-	for _, link := range e.auth.overview.get(e.auth.cfg.Cluster, e.auth.cfg.Now()).Links {
+	for _, link := range e.auth.overview.Get(e.auth.cfg.Cluster, e.auth.cfg.Now()).Links {
 		if link.State == bus.LinkCongested {
 			return fmt.Sprintf("the link from %s to %s is congested", link.From, link.To)
 		}

@@ -60,7 +60,7 @@ var (
 	}
 	exampleCluster = bus.Cluster{Node: "n1", Level: 7, NewestLevel: 7, Older: []string{}, Limits: []bus.Limit{
 		{
-			Name: limitRooms, What: "the space for durable rooms and files", Used: 6 << 30, Limit: 9 << 30,
+			Name: bus.LimitRooms, What: "the space for durable rooms and files", Used: 6 << 30, Limit: 9 << 30,
 			Full: &exampleTime, Next: "unibusctl room list",
 		},
 	}, Nodes: []bus.ClusterNode{

@@ -1,115 +1,18 @@
 package api
 
 import (
-	"crypto/x509"
-	"log/slog"
-	"sync"
-	"sync/atomic"
-	"time"
-
-	"github.com/nats-io/nats.go"
-
-	"unibus.internal/bus"
-	"unibus.internal/bus/lease"
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
-	"unibus.internal/internal/condition"
-	"unibus.internal/services/membership/internal/suspect"
+	"net/http"
 )
 
-// HealthConfig configures a Health.
-type HealthConfig struct {
-	Node               string
-	Version            string
-	View               *lease.View
-	Conn               *nats.Conn
-	Monitor            *sys.Monitor                   // the monitoring endpoint of the local nats-server
-	Roots              func() (*x509.CertPool, error) // CAs that the anonymous probe trusts; called for each probe
-	SeedFile           string                         // membership-ctrl's seed, which marks a login as a probe
-	Certs              *Certificates
-	OutOfServiceReason func() string          // why the node has left service; "" if it hasn't
-	DegradedReason     func() string          // a fault despite which the node still serves; "" if there is none
-	CauseCode          func() bus.FaultCode   // the condition behind either reason; "": unknown
-	Notices            func() []bus.NodeFault // problems found by the recorder and the auth service; their messages are public
-	Blocker            func() bus.NodeFault   // why the node cannot serve until an operator steps in, or the zero value; may be nil
-	DamagedReplicas    func() int             // the number of this node's replicas that are damaged and not repaired; may be nil
-	UnavailableStreams func() int             // the number of streams of rooms and files that work on too few nodes; may be nil
-	AuditDropped       func() uint64          // the number of entries that the audit writer has dropped
-	// Doubts returns why this node's replicas are suspected of missing messages, if they are, and whether the node has
-	// yet to compare them with its peers. It may be nil.
-	Doubts func() (status *suspect.Status, isComparing bool)
-	// OnMeasured is called with the health of all streams after each probe.
-	OnMeasured func(at time.Time, reports []stream.Health)
-	Log        *slog.Logger
-	Now        func() time.Time
-}
-
-// Health periodically checks whether this node is fit to serve clients, and provides the results for /healthz and
-// /readyz. It is safe for concurrent use.
-type Health struct {
-	cfg      HealthConfig
-	probeNow chan struct{} // makes Run measure at once
-
-	permissionsCheck   permissionsCheck   // only Run uses it
-	anonymousRejection anonymousRejection // only Run uses it
-
-	auditFailures atomic.Uint64 // changes whose audit entry could not be stored
-	auditTrouble  condition.Recent
-
-	mu             sync.Mutex
-	probedAt       time.Time // time of the last finished measurement
-	streams        map[string]streamObservation
-	streamReports  []stream.Health
-	followerSeenAt time.Time // last time at which a stream had a current follower
-	posture        securityPosture
-	// listenerFault describes a nats-server listener through which clients may bypass the auth callout. It is empty if
-	// there is none.
-	listenerFault string
-	leafProof     atomic.Pointer[leafProbeResult]
-	featureFault  string // describes an incompatible feature flag of that server; "" if none is on
-	connected     bool   // connected to the local nats-server
-	draining      bool
-	startupStep   string // what startup is waiting for; "" once started
-
-	unreadableRecords int // at the last probe
-}
-
-// NewHealth returns a new Health. Its endpoints respond with 503 until Run has completed a health check.
-func NewHealth(cfg HealthConfig) *Health {
-	return &Health{
-		cfg: cfg, probeNow: make(chan struct{}, 1), streams: map[string]streamObservation{},
-		startupStep: "starting", listenerFault: listenersUnknown,
+// healthHandler returns the handler of /healthz or /readyz, which responds with the body that check returns. The status
+// is 503 unless the node is ready.
+func healthHandler[Body any](check func() (body Body, isReady bool)) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) {
+		body, isReady := check()
+		status := http.StatusOK
+		if !isReady {
+			status = http.StatusServiceUnavailable
+		}
+		writeJSON(w, status, body)
 	}
-}
-
-// SetStartupStep records what startup is waiting for. "" marks startup as complete.
-func (h *Health) SetStartupStep(what string) {
-	h.mu.Lock()
-	h.startupStep = what
-	h.mu.Unlock()
-	h.triggerProbe()
-}
-
-// IsOperational reports whether this node's services have started, are not draining, and are connected to their
-// nats-server. A faulty node may take itself out of service only if the remaining nodes are operational. The lease is
-// deliberately ignored: a faulty node may prevent all others from getting one, and then it is all the more important
-// that it leaves.
-func (h *Health) IsOperational() bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.startupStep == "" && !h.draining && h.connected
-}
-
-// Drain makes the health endpoints respond with 503, so that load balancers send no new requests while the node
-// finishes its current ones.
-func (h *Health) Drain() {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.draining = true
-}
-
-func (h *Health) isConnected() bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.connected
 }

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"math"
 	"net/http"
 	"strconv"
 	"time"
@@ -28,7 +27,6 @@ type metrics struct {
 	transfers        *prometheus.CounterVec
 	transferredBytes *prometheus.CounterVec
 	forwards         *prometheus.GaugeVec
-	fullAt           *prometheus.GaugeVec
 
 	selfRotations prometheus.Counter
 }
@@ -95,10 +93,6 @@ func newMetrics(reg prometheus.Registerer, dropped func() uint64) *metrics {
 			Name: "unibus_blob_transfers_total",
 			Help: "Files received (in) and sent (out), whole or in part, by result (done, failed).",
 		}, []string{"direction", "result"}),
-		fullAt: factory.NewGaugeVec(prometheus.GaugeOpts{
-			Name: "unibus_full_timestamp_seconds",
-			Help: "When a capacity limit will be reached if usage keeps growing as in recent weeks. +Inf means never, or not enough data yet.",
-		}, []string{"limit"}),
 		forwards: factory.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "unibus_forwards",
 			Help: "Forwarders, which deliver a room's messages to another system, by state: works, stuck (the destination rejects messages) " +
@@ -110,9 +104,6 @@ func newMetrics(reg prometheus.Registerer, dropped func() uint64) *metrics {
 	for _, direction := range []string{transferIn, transferOut} {
 		m.transfers.WithLabelValues(direction, transferDone)
 		m.transfers.WithLabelValues(direction, transferFailed)
-	}
-	for _, kind := range limitKinds {
-		m.fullAt.WithLabelValues(kind).Set(math.Inf(1))
 	}
 	m.confirmDuration.WithLabelValues(changeRemovesAccess)
 	m.confirmDuration.WithLabelValues(changeOther)

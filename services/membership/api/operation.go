@@ -21,6 +21,7 @@ import (
 	"unibus.internal/bus/sig"
 	"unibus.internal/services/membership/internal/appwatch"
 	"unibus.internal/services/membership/internal/connevents"
+	"unibus.internal/services/membership/internal/forecast"
 	"unibus.internal/services/membership/internal/gateway"
 	"unibus.internal/services/membership/internal/issuerkeys"
 	"unibus.internal/services/membership/internal/presence"
@@ -75,7 +76,7 @@ type api struct {
 	appStats     *appwatch.Watcher
 	clientCA     func() string
 
-	forecaster *capacityForecaster
+	forecaster *forecast.Forecaster
 	presence   *presence.Tracker
 	queues     *queues.Service
 	gateway    *gateway.Gateway

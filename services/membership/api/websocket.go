@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus/access"
 	"unibus.internal/internal/workload"
 	"unibus.internal/services/membership/internal/bridge"
+	"unibus.internal/services/membership/internal/health"
 )
 
 // handleWebSocket serves GET /nats, which relays the NATS protocol between a WebSocket client and the local
@@ -135,7 +136,7 @@ func (m *authMiddleware) allowCrossOrigin(x *exchange) bool {
 func handleReadPreflight(x *exchange, allowed bool) hookResponse {
 	if !allowed {
 		x.reason = "origin"
-		return hookResponse{status: http.StatusForbidden, text: ErrorWithHint(errOrigin)}
+		return hookResponse{status: http.StatusForbidden, text: health.ErrorWithHint(errOrigin)}
 	}
 	x.w.Header().Set("Access-Control-Allow-Methods", http.MethodGet)
 	x.w.Header().Set("Access-Control-Allow-Headers", "Authorization")

@@ -1,4 +1,4 @@
-package api
+package health
 
 import (
 	"strconv"
@@ -11,25 +11,25 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// Collector returns the last results of Health as metrics. It makes no requests.
-func (h *Health) Collector() prometheus.Collector { return collectorFunc(h.collect) }
+// Collector returns the last results of Checker as metrics. It makes no requests.
+func (c *Checker) Collector() prometheus.Collector { return collectorFunc(c.collect) }
 
 // collect emits the metrics for readiness, the lease, the numbers of users and rooms, and the state of the internal
 // streams.
-func (h *Health) collect(sink metricSink) {
-	ready, _ := h.Ready()
+func (c *Checker) collect(sink metricSink) {
+	ready, _ := c.Ready()
 	sink.gauge(boolToFloat(ready), "unibus_ready", "1 if this node is ready to serve requests, as reported by /healthz.")
-	for _, check := range h.checks() {
+	for _, check := range c.checks() {
 		sink.gauge(boolToFloat(check.failure == ""), "unibus_ready_check", "1 if this readiness check passes. /readyz lists the same checks.", "check", check.name)
 	}
 
-	leaseExpiry, hasLease := h.cfg.View.Lease()
-	sink.gauge(max(0, leaseExpiry.Sub(h.cfg.Now()).Seconds())*boolToFloat(hasLease), "unibus_lease_remaining_seconds", // 0 without a lease
+	leaseExpiry, hasLease := c.cfg.View.Lease()
+	sink.gauge(max(0, leaseExpiry.Sub(c.cfg.Now()).Seconds())*boolToFloat(hasLease), "unibus_lease_remaining_seconds", // 0 without a lease
 		"How much longer this node may authorise requests without hearing from a quorum. At 0, it stops serving the API.")
-	sink.gauge(float64(h.cfg.Certs.NotAfter().Unix()), "unibus_tls_certificate_not_after_timestamp_seconds",
+	sink.gauge(float64(c.cfg.Certs.NotAfter().Unix()), "unibus_tls_certificate_not_after_timestamp_seconds",
 		"When the HTTPS API's certificate expires.", "role", "api")
 
-	state := h.cfg.View.State()
+	state := c.cfg.View.State()
 	sink.gauge(float64(len(state.UnreadableRecords())), "unibus_kv_broken_records",
 		"Stored access records that cannot be decoded. unibus denies the access that such a record describes.")
 
@@ -55,12 +55,12 @@ func (h *Health) collect(sink metricSink) {
 	}
 	collectSSOAccounts(sink, state)
 
-	h.mu.Lock()
-	reports := h.streamReports
-	h.mu.Unlock()
+	c.mu.Lock()
+	reports := c.streamReports
+	c.mu.Unlock()
 	for _, r := range reports {
 		sink.gauge(float64(r.Replicas), "unibus_kv_replicas_configured", "Configured replicas of one of unibus's internal streams. Should be 3.", "stream", r.Stream)
-		if r.Leader == h.cfg.Node { // only the leader knows about its followers
+		if r.Leader == c.cfg.Node { // only the leader knows about its followers
 			sink.gauge(float64(r.FollowersCurrent), "unibus_kv_followers_current",
 				"Up-to-date followers of an internal stream. Should be 2. Only the stream's leader reports this.", "stream", r.Stream)
 			sink.gauge(float64(r.MaxLag), "unibus_kv_max_follower_lag",

@@ -1,4 +1,4 @@
-package api
+package health
 
 import (
 	"io"
@@ -25,7 +25,7 @@ func TestForeignListenerIsAFault(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h := NewHealth(HealthConfig{Monitor: monitor, Log: slog.New(slog.DiscardHandler)})
+	h := New(Config{Monitor: monitor, Log: slog.New(slog.DiscardHandler)})
 	for _, step := range []struct{ varz, want string }{
 		{"", "does not answer"},
 		{`{"leaf":{},"gateway":{},"mqtt":{},"websocket":{}}`, ""},

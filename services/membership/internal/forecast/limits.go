@@ -1,4 +1,4 @@
-package api
+package forecast
 
 import (
 	"cmp"
@@ -33,7 +33,7 @@ const (
 var limitKinds = []string{limitRooms, limitFiles, limitRecords, limitMemory, limitHidden, limitBudget, limitMember}
 
 // measureLimits returns every capacity limit with its current usage. It leaves the forecast date (Limit.Full) unset.
-func (f *capacityForecaster) measureLimits(ctx context.Context) (out []bus.Limit) {
+func (f *Forecaster) measureLimits(ctx context.Context) (out []bus.Limit) {
 	if reserved, capacity := f.cfg.Rooms.Space(ctx); capacity > 0 {
 		out = append(out, bus.Limit{ // non-admins may use only part of the space
 			Name: limitRooms, What: "the space for durable rooms and files", Used: reserved,
@@ -80,7 +80,7 @@ func (f *capacityForecaster) measureLimits(ctx context.Context) (out []bus.Limit
 
 // roomAndUserLimits returns the per-room and per-user limits that are closest to being reached, the fullest first. It
 // omits limits below minListedUsageRatio, and returns at most maxListedLimits.
-func (f *capacityForecaster) roomAndUserLimits() (out []bus.Limit) {
+func (f *Forecaster) roomAndUserLimits() (out []bus.Limit) {
 	addIfHigh := func(l bus.Limit) {
 		if l.Limit > 0 && float64(l.Used) >= minListedUsageRatio*float64(l.Limit) {
 			out = append(out, l)

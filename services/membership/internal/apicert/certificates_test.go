@@ -1,4 +1,4 @@
-package api
+package apicert
 
 import (
 	"crypto/ecdsa"
@@ -60,11 +60,11 @@ func TestForeignCAIsReported(t *testing.T) {
 	certFile := write("api.crt", "CERTIFICATE", leaf.Raw)
 	keyFile := write("api.key", "PRIVATE KEY", der)
 	for _, ca := range []*x509.Certificate{own, other} {
-		c, err := LoadCertificates(certFile, keyFile, write("client-ca.crt", "CERTIFICATE", ca.Raw), slog.New(slog.DiscardHandler))
+		c, err := Load(certFile, keyFile, write("client-ca.crt", "CERTIFICATE", ca.Raw), slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if why := c.caMismatch(); (why != "") != (ca == other) {
+		if why := c.CAMismatch(); (why != "") != (ca == other) {
 			t.Errorf("with the CA %s: %q", ca.Subject.CommonName, why)
 		}
 	}

@@ -1,4 +1,5 @@
-package api
+// Package apicert loads the TLS certificate of the HTTPS API, and reloads it when its files change.
+package apicert
 
 import (
 	"context"
@@ -30,8 +31,8 @@ type loadedCertificate struct {
 	signedByCA bool // signed by a CA in caFile, as far as that is known
 }
 
-// LoadCertificates reads the certificate, its key and the CA. It returns an error if they are invalid.
-func LoadCertificates(certFile, keyFile, caFile string, log *slog.Logger) (*Certificates, error) {
+// Load reads the certificate, its key and the CA. It returns an error if they are invalid.
+func Load(certFile, keyFile, caFile string, log *slog.Logger) (*Certificates, error) {
 	c := &Certificates{certFile: certFile, keyFile: keyFile, caFile: caFile, log: log}
 	if err := c.Reload(); err != nil {
 		return nil, err
@@ -134,17 +135,17 @@ func (c *Certificates) Get(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 // NotAfter returns the expiry of the served certificate.
 func (c *Certificates) NotAfter() time.Time { return c.current.Load().Leaf.NotAfter }
 
-// caMismatch returns a message if no CA in this node's CA file signed the API certificate, and otherwise "". The file
+// CAMismatch returns a message if no CA in this node's CA file signed the API certificate, and otherwise "". The file
 // then belongs to another cluster, and the services trust no nats-server, not even the local one.
-func (c *Certificates) caMismatch() string {
+func (c *Certificates) CAMismatch() string {
 	if c.current.Load().signedByCA {
 		return ""
 	}
 	return "not connected to the own nats-server, and the client CA on this node has not signed its certificates: unibusctl pki status --dir pki --inventory nodes.env --nodes"
 }
 
-// validityProblem returns a message if the served certificate has expired or is not valid yet, and otherwise "".
-func (c *Certificates) validityProblem(now time.Time) string {
+// ValidityProblem returns a message if the served certificate has expired or is not valid yet, and otherwise "".
+func (c *Certificates) ValidityProblem(now time.Time) string {
 	if leaf := c.current.Load().Leaf; now.Before(leaf.NotBefore) || now.After(leaf.NotAfter) {
 		return fmt.Sprintf("certificate %s is valid from %s to %s", c.certFile,
 			leaf.NotBefore.UTC().Format(time.DateOnly), leaf.NotAfter.UTC().Format(time.DateOnly))

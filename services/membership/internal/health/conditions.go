@@ -1,4 +1,4 @@
-package api
+package health
 
 import (
 	"cmp"
@@ -18,17 +18,17 @@ const nodeCheck = "node"
 
 // Notices returns the problems that this node's services have found and that do not stop it from serving. Outages come first,
 // because older clients show only the first notice. The messages appear in the public /healthz, so they name no room or account.
-func (h *Health) Notices() (out []bus.NodeFault) {
+func (c *Checker) Notices() (out []bus.NodeFault) {
 	const statusCommand = "unibusctl cluster status"
 	add := func(code bus.FaultCode, nextCommand, format string, args ...any) {
 		out = append(out, bus.NodeFault{Code: code, What: fmt.Sprintf(format, args...), Next: nextCommand})
 	}
 
-	if n := h.unavailableStreams(); n > 0 {
+	if n := c.unavailableStreams(); n > 0 {
 		add(condition.StreamsUnavailable, statusCommand, "too few replicas work in %d of the streams of rooms and files", n)
 	}
 	var otherNotices []bus.NodeFault
-	for _, f := range h.cfg.Notices() {
+	for _, f := range c.cfg.Notices() {
 		if condition.Of(f).Is(condition.Outage) {
 			out = append(out, f)
 		} else {
@@ -36,27 +36,27 @@ func (h *Health) Notices() (out []bus.NodeFault) {
 		}
 	}
 
-	if n := h.damagedReplicas(); n > 0 {
+	if n := c.damagedReplicas(); n > 0 {
 		add(condition.ReplicaDamaged, statusCommand, "damage was found in %d of its replicas", n)
 	}
-	if h.lacksAuthService(h.cfg.Node) {
+	if c.lacksAuthService(c.cfg.Node) {
 		add(condition.AuthServiceDown, "systemctl status unibus-authcallout", "its auth service holds no lease")
 	}
-	if suspects, _ := h.suspectReplicas(); suspects != nil && suspects.IsWarning {
+	if suspects, _ := c.suspectReplicas(); suspects != nil && suspects.IsWarning {
 		add(condition.ReplicaIncomplete, suspects.Next, "%s", suspects.What)
 	}
 	out = append(out, otherNotices...)
 
-	if h.auditTrouble.Observe(h.auditFailures.Load()+h.cfg.AuditDropped(), h.cfg.Now()) {
+	if c.auditTrouble.Observe(c.auditFailures.Load()+c.cfg.AuditDropped(), c.cfg.Now()) {
 		add(condition.AuditIncomplete, "unibusctl audit verify", "its membership service failed to write to the audit log within the last hour")
 	}
 
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.unreadableRecords > 0 {
-		add(condition.RecordsUnreadable, "unibusctl doctor", "%d of the access records cannot be read", h.unreadableRecords)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.unreadableRecords > 0 {
+		add(condition.RecordsUnreadable, "unibusctl doctor", "%d of the access records cannot be read", c.unreadableRecords)
 	}
-	for _, r := range h.streamReports {
+	for _, r := range c.streamReports {
 		if r.UsedFraction() >= stream.UsageWarningThreshold {
 			add(condition.BucketNearLimit, "", "stream %s is filled to %.0f %%; at 80 %% members can change nothing in it",
 				r.Stream, 100*r.UsedFraction())
@@ -72,7 +72,7 @@ func (h *Health) Notices() (out []bus.NodeFault) {
 
 // faults returns one problem for each failed readiness check, followed by any fault despite which the node stays in
 // service.
-func (h *Health) faults(failed []readinessCheck) (out []bus.NodeFault) {
+func (c *Checker) faults(failed []readinessCheck) (out []bus.NodeFault) {
 	add := func(code bus.FaultCode, text string) {
 		f := healthz.SplitFix(text)
 		f.Code = code
@@ -80,16 +80,16 @@ func (h *Health) faults(failed []readinessCheck) (out []bus.NodeFault) {
 	}
 
 	// Failed checks get the generic code, unless the node has a more specific one for why it left service.
-	cause := cmp.Or(h.cfg.CauseCode(), condition.NotReady)
-	for _, c := range failed {
-		if c.name == nodeCheck {
-			add(cause, c.failure)
+	cause := cmp.Or(c.cfg.CauseCode(), condition.NotReady)
+	for _, check := range failed {
+		if check.name == nodeCheck {
+			add(cause, check.failure)
 		} else {
-			add(condition.NotReady, c.failure)
+			add(condition.NotReady, check.failure)
 		}
 	}
 
-	if degraded := h.cfg.DegradedReason(); degraded != "" {
+	if degraded := c.cfg.DegradedReason(); degraded != "" {
 		add(cause, degraded)
 	}
 	return out
@@ -119,30 +119,30 @@ const anyNode = ""
 
 // lacksAuthService reports whether node is known to have no auth service with a lease, without which the service can't
 // accept logins. It returns false if this service has no lease itself, because it then doesn't know who else has one.
-func (h *Health) lacksAuthService(node string) bool {
-	_, held := h.cfg.View.Lease()
-	return held && !slices.ContainsFunc(h.cfg.View.Holders(), func(s lease.Holder) bool {
+func (c *Checker) lacksAuthService(node string) bool {
+	_, held := c.cfg.View.Lease()
+	return held && !slices.ContainsFunc(c.cfg.View.Holders(), func(s lease.Holder) bool {
 		return s.Service == "authcallout" && (node == anyNode || s.Node == node)
 	})
 }
 
-func (h *Health) damagedReplicas() int {
-	if h.cfg.DamagedReplicas == nil {
+func (c *Checker) damagedReplicas() int {
+	if c.cfg.DamagedReplicas == nil {
 		return 0
 	}
-	return h.cfg.DamagedReplicas()
+	return c.cfg.DamagedReplicas()
 }
 
-func (h *Health) suspectReplicas() (status *suspect.Status, isComparing bool) {
-	if h.cfg.Doubts == nil {
+func (c *Checker) suspectReplicas() (status *suspect.Status, isComparing bool) {
+	if c.cfg.Doubts == nil {
 		return nil, false
 	}
-	return h.cfg.Doubts()
+	return c.cfg.Doubts()
 }
 
-func (h *Health) unavailableStreams() int {
-	if h.cfg.UnavailableStreams == nil {
+func (c *Checker) unavailableStreams() int {
+	if c.cfg.UnavailableStreams == nil {
 		return 0
 	}
-	return h.cfg.UnavailableStreams()
+	return c.cfg.UnavailableStreams()
 }

@@ -1,4 +1,4 @@
-package api
+package health
 
 import (
 	"context"
@@ -31,63 +31,63 @@ const (
 
 // Run checks the node's health every probeInterval until ctx is canceled. While the node is not ready, as after startup
 // or a reconnect to nats-server, it checks at shorter intervals, with exponential backoff.
-func (h *Health) Run(ctx context.Context) {
-	go h.watchConnection(ctx)
+func (c *Checker) Run(ctx context.Context) {
+	go c.watchConnection(ctx)
 
 	var lastSecurityProbe time.Time
 	for pause := minProbeBackoff; ; pause = min(max(2*pause, minProbeBackoff), maxProbeBackoff) {
-		began := h.cfg.Now()
-		h.probeStreams(ctx)
+		began := c.cfg.Now()
+		c.probeStreams(ctx)
 		// Skip the security checks during startup: the buckets may still be missing, so no auth service would respond
 		// and the probe would only wait. Afterwards, repeat them periodically, or in every round while they fail.
-		started, isSecure := h.startupStatus()
+		started, isSecure := c.startupStatus()
 		isSecurityProbeDue := began.Sub(lastSecurityProbe) > postureInterval || !isSecure
 		if started && isSecurityProbeDue {
 			lastSecurityProbe = began
-			h.probeSecurity(ctx)
+			c.probeSecurity(ctx)
 		}
 
-		if ok, _ := h.Ready(); ok {
+		if ok, _ := c.Ready(); ok {
 			pause = bus.UntilNextTick(began, probeInterval)
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-h.probeNow:
+		case <-c.probeNow:
 			pause = 0
-		case <-time.After(pause - h.cfg.Now().Sub(began)):
+		case <-time.After(pause - c.cfg.Now().Sub(began)):
 		}
 	}
 }
 
 // triggerProbe makes Run check the node's health immediately.
-func (h *Health) triggerProbe() {
+func (c *Checker) triggerProbe() {
 	select {
-	case h.probeNow <- struct{}{}:
+	case c.probeNow <- struct{}{}:
 	default:
 	}
 }
 
 // startupStatus reports whether the node has started, and has passed all security checks.
-func (h *Health) startupStatus() (started, isSecure bool) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.startupStep == "", h.posture == securityPosture{true, true, true, true}
+func (c *Checker) startupStatus() (started, isSecure bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.startupStep == "", c.posture == securityPosture{true, true, true, true}
 }
 
-// watchConnection keeps h.connected up to date with the state of the connection to the local server, until ctx is
+// watchConnection keeps c.connected up to date with the state of the connection to the local server, until ctx is
 // canceled. The state is cached because asking the connection can block for seconds while it tries to reach a hanging
 // server, and load balancers and scrapes must not wait for that.
-func (h *Health) watchConnection(ctx context.Context) {
-	changed := h.cfg.Conn.StatusChanged()
-	defer h.cfg.Conn.RemoveStatusListener(changed)
-	status := h.cfg.Conn.Status()
+func (c *Checker) watchConnection(ctx context.Context) {
+	changed := c.cfg.Conn.StatusChanged()
+	defer c.cfg.Conn.RemoveStatusListener(changed)
+	status := c.cfg.Conn.Status()
 
 	for {
-		h.mu.Lock()
-		h.connected = status == nats.CONNECTED
-		h.mu.Unlock()
-		h.triggerProbe()
+		c.mu.Lock()
+		c.connected = status == nats.CONNECTED
+		c.mu.Unlock()
+		c.triggerProbe()
 
 		select {
 		case <-ctx.Done():
@@ -106,48 +106,48 @@ type streamObservation struct {
 
 // probeStreams checks the health of unibus's internal streams, and stores the results for the readiness checks. It also
 // counts the access records that can't be decoded.
-func (h *Health) probeStreams(ctx context.Context) {
+func (c *Checker) probeStreams(ctx context.Context) {
 	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
-	began := h.cfg.Now()
-	started, _ := h.startupStatus() // during startup a stream may not exist yet
+	began := c.cfg.Now()
+	started, _ := c.startupStatus() // during startup a stream may not exist yet
 
 	// Ask the local monitoring endpoint first. If that fails, every stream is queried through NATS instead.
 	monitorCtx, stop := context.WithTimeout(probeCtx, probeTimeout/3)
-	monitorStreams, _ := h.cfg.Monitor.Streams(monitorCtx, "CTRL")
+	monitorStreams, _ := c.cfg.Monitor.Streams(monitorCtx, "CTRL")
 	stop()
-	reports := stream.HealthFromMonitor(probeCtx, h.cfg.Conn, monitorStreams)
+	reports := stream.HealthFromMonitor(probeCtx, c.cfg.Conn, monitorStreams)
 	cancel()
-	h.cfg.OnMeasured(began, reports)
+	c.cfg.OnMeasured(began, reports)
 
-	unreadable := len(h.cfg.View.State().UnreadableRecords())
-	now := h.cfg.Now()
+	unreadable := len(c.cfg.View.State().UnreadableRecords())
+	now := c.cfg.Now()
 
-	h.mu.Lock()
-	defer h.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	for i, report := range reports {
 		if report.FollowersCurrent > 0 {
-			h.followerSeenAt = now
+			c.followerSeenAt = now
 		}
 
 		// Keep a definite error until the stream is healthy again. A stream that merely didn't respond keeps its
 		// previous observation, and bucketProblem judges it by the time since it was last healthy.
-		observation := h.streams[report.Stream]
+		observation := c.streams[report.Stream]
 		switch {
 		case report.Err == nil && report.Leader != "":
 			observation = streamObservation{lastHealthyAt: now}
 		case report.Replicas != 0, report.Absent && started: // the stream responded but is misconfigured, or it was deleted
 			observation.err = report.Err
 		}
-		h.streams[report.Stream] = observation
+		c.streams[report.Stream] = observation
 
 		// If the stream didn't respond, keep its last known replica count. The streams are always listed in the same
 		// order.
-		if report.Replicas == 0 && i < len(h.streamReports) {
-			reports[i].Replicas = h.streamReports[i].Replicas
+		if report.Replicas == 0 && i < len(c.streamReports) {
+			reports[i].Replicas = c.streamReports[i].Replicas
 		}
 	}
 
-	h.probedAt = now
-	h.streamReports = reports
-	h.unreadableRecords = unreadable
+	c.probedAt = now
+	c.streamReports = reports
+	c.unreadableRecords = unreadable
 }

@@ -1,4 +1,4 @@
-package api
+package health
 
 import (
 	"context"
@@ -17,13 +17,13 @@ const monitorTimeout = time.Second
 // MonitorCollector returns a collector that exports the state of the local nats-server, which has no Prometheus metrics
 // of its own. It reads the monitoring endpoint at every scrape and stores nothing, so all values are current. If the
 // server does not respond, unibus_nats_up is 0, and the metrics without a value are omitted.
-func MonitorCollector(m *sys.Monitor, health *Health) prometheus.Collector {
-	return collectorFunc(func(to metricSink) { collectMonitor(m, health, to) })
+func MonitorCollector(m *sys.Monitor, checker *Checker) prometheus.Collector {
+	return collectorFunc(func(to metricSink) { collectMonitor(m, checker, to) })
 }
 
 // collectMonitor queries the local nats-server's monitoring endpoints concurrently, and emits the results as metrics.
 // If an endpoint fails, the metrics that depend on it are omitted.
-func collectMonitor(m *sys.Monitor, health *Health, sink metricSink) {
+func collectMonitor(m *sys.Monitor, checker *Checker, sink metricSink) {
 	ctx, cancel := context.WithTimeout(context.Background(), monitorTimeout) //nolint:forbidigo // a scrape has no context
 	defer cancel()
 
@@ -43,7 +43,7 @@ func collectMonitor(m *sys.Monitor, health *Health, sink metricSink) {
 	sink.gauge(boolToFloat(varzErr == nil), "unibus_nats_up", "1 if the node's nats-server answers.")
 	sink.gauge(boolToFloat(healthzErr == nil), "unibus_nats_healthy", "1 if the node's nats-server is up to date with the cluster.")
 	if varzErr == nil {
-		collectVarz(&varz, health, sink)
+		collectVarz(&varz, checker, sink)
 	}
 	if routezErr == nil {
 		peers := map[string]bool{} // there may be several routes to one server
@@ -61,7 +61,7 @@ func collectMonitor(m *sys.Monitor, health *Health, sink metricSink) {
 }
 
 // collectVarz emits the metrics from nats-server's /varz endpoint.
-func collectVarz(v *sys.Varz, health *Health, sink metricSink) {
+func collectVarz(v *sys.Varz, checker *Checker, sink metricSink) {
 	sink.gauge(1, "unibus_nats_info", "Always 1. The label contains the nats-server version.", "version", v.Version)
 	sink.gauge(float64(v.Start.Unix()), "unibus_nats_start_timestamp_seconds", "When this node's nats-server started.")
 	sink.gauge(float64(v.ConfigLoadTime.Unix()), "unibus_nats_config_load_timestamp_seconds",
@@ -77,7 +77,7 @@ func collectVarz(v *sys.Varz, health *Health, sink metricSink) {
 	// An open listener of these kinds bypasses unibus's authentication. The exception is a leaf node listener that the
 	// accounts allow, which the health check tests separately.
 	for _, l := range v.ForeignListeners() {
-		bypassesAuth := l.Open || (l.Kind == leafListener && health.leafListenerBypassesAuth(v))
+		bypassesAuth := l.Open || (l.Kind == leafListener && checker.leafListenerBypassesAuth(v))
 		sink.gauge(boolToFloat(bypassesAuth), "unibus_nats_foreign_listener",
 			"1 if nats-server has a gateway, leafnode, mqtt or websocket listener that bypasses unibus's access control. Should be 0.", "kind", l.Kind)
 	}

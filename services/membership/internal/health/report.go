@@ -1,4 +1,4 @@
-package api
+package health
 
 import (
 	"slices"
@@ -43,15 +43,15 @@ type Report struct {
 
 // report builds the body of /healthz, and reports whether the node is ready. The body lists all current problems, and
 // describes the most important one in its Error, Reason and Code fields.
-func (h *Health) report() (Report, bool) {
-	unavailable := h.unavailableStreams()
-	damaged := h.damagedReplicas()
-	suspects, isComparing := h.suspectReplicas()
-	noAuthService := h.lacksAuthService(anyNode)
-	failed := h.failedChecks()
+func (c *Checker) report() (Report, bool) {
+	unavailable := c.unavailableStreams()
+	damaged := c.damagedReplicas()
+	suspects, isComparing := c.suspectReplicas()
+	noAuthService := c.lacksAuthService(anyNode)
+	failed := c.failedChecks()
 	isReady := len(failed) == 0
-	faults := h.faults(failed)
-	notices := h.Notices()
+	faults := c.faults(failed)
+	notices := c.Notices()
 
 	// The node is "unavailable" if a readiness check failed, and "faulty" if it is ready despite a fault. A notice is
 	// only a warning.
@@ -74,13 +74,13 @@ func (h *Health) report() (Report, bool) {
 
 	// If the access records have gone back to an earlier state, suggest the command with which an operator accepts
 	// that.
-	if rollback, _ := h.cfg.View.DetectedRollback(); rollback != "" {
+	if rollback, _ := c.cfg.View.DetectedRollback(); rollback != "" {
 		nextCommand = lease.AcceptCommand
 	}
 
 	// A problem that only an operator can fix takes precedence over the failed checks.
-	if h.cfg.Blocker != nil && !isReady {
-		if blocker := h.cfg.Blocker(); blocker.What != "" {
+	if c.cfg.Blocker != nil && !isReady {
+		if blocker := c.cfg.Blocker(); blocker.What != "" {
 			mainProblem = blocker
 			faults = slices.Insert(faults, 0, blocker)
 			message = blocker.What
@@ -88,17 +88,17 @@ func (h *Health) report() (Report, bool) {
 		}
 	}
 
-	h.mu.Lock()
-	defer h.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	r := Report{
-		Status: status, Node: h.cfg.Node, Enforce: h.posture.authEnforced, ACL: h.posture.acl, TLS: h.posture.tls,
-		Cluster: h.posture.cluster, Store: "kv", Version: h.cfg.Version, Error: message, Next: nextCommand, Damaged: damaged,
+		Status: status, Node: c.cfg.Node, Enforce: c.posture.authEnforced, ACL: c.posture.acl, TLS: c.posture.tls,
+		Cluster: c.posture.cluster, Store: "kv", Version: c.cfg.Version, Error: message, Next: nextCommand, Damaged: damaged,
 		UnavailableStreams: unavailable, NoAuthService: noAuthService, Doubts: suspects, IsComparing: isComparing,
 		Reason: reason, Fix: healthz.SplitFix(message).Next, Code: mainProblem.Code, Conditions: condition.ListPublic(slices.Concat(faults, notices), nil),
 	}
 
 	// Report the lowest replica count among the internal streams.
-	for i, s := range h.streamReports {
+	for i, s := range c.streamReports {
 		if i == 0 || s.Replicas < r.Replicas {
 			r.Replicas = s.Replicas
 		}

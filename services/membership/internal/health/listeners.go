@@ -1,4 +1,4 @@
-package api
+package health
 
 import (
 	"context"
@@ -23,29 +23,29 @@ const leafListener = "leafnode"
 // probeListeners checks whether the local nats-server has a listener that bypasses the auth callout. It stores and
 // returns a description of the problem, or "" if there is none. If the monitoring endpoint does not respond, the
 // previous result is kept, because listeners change only on a restart.
-func (h *Health) probeListeners(ctx context.Context) (fault string) {
+func (c *Checker) probeListeners(ctx context.Context) (fault string) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 
-	varz, err := h.cfg.Monitor.Varz(ctx)
+	varz, err := c.cfg.Monitor.Varz(ctx)
 	var problem string
 	if err == nil {
 		problem = listenerProblem(&varz)
 	}
 	if err == nil && problem == "" {
-		problem = h.probeLeafListener(ctx, &varz)
+		problem = c.probeLeafListener(ctx, &varz)
 	}
 
-	h.mu.Lock()
-	previous := h.listenerFault
+	c.mu.Lock()
+	previous := c.listenerFault
 	if err == nil {
-		h.listenerFault = problem
+		c.listenerFault = problem
 	}
-	fault = h.listenerFault
-	h.mu.Unlock()
+	fault = c.listenerFault
+	c.mu.Unlock()
 
 	if fault != "" && fault != previous {
-		h.cfg.Log.Error("clients can bypass the auth callout; this node leaves service", "why", fault)
+		c.cfg.Log.Error("clients can bypass the auth callout; this node leaves service", "why", fault)
 	}
 	return fault
 }
@@ -80,23 +80,23 @@ type leafProbeResult struct {
 // probeLeafListener checks with a test login that the local server's leaf node listener has no users of its own, who
 // would bypass the auth callout. It returns a description of the problem, or "" if there is none or the server has no
 // such listener. The result is cached until the server restarts, because a reload can't change that listener's logins.
-func (h *Health) probeLeafListener(ctx context.Context, varz *sys.Varz) string {
+func (c *Checker) probeLeafListener(ctx context.Context, varz *sys.Varz) string {
 	if varz.Leaf.Port == 0 {
 		return ""
 	}
 
-	if cached := h.leafProof.Load(); cached == nil || !cached.serverStart.Equal(varz.Start) {
+	if cached := c.leafProof.Load(); cached == nil || !cached.serverStart.Equal(varz.Start) {
 		// ErrForeign means that the listener has users of its own. Any other error leaves the question open, and isn't
 		// cached.
-		err := h.loginAsLeaf(ctx, varz.Leaf.Port)
+		err := c.loginAsLeaf(ctx, varz.Leaf.Port)
 		if err != nil && !errors.Is(err, leafguard.ErrForeign) {
-			h.cfg.Log.Warn("the leaf listener cannot be tried", "err", err)
+			c.cfg.Log.Warn("the leaf listener cannot be tried", "err", err)
 			return "not proven that its listener for leaf nodes has no logins of its own: it does not answer"
 		}
-		h.leafProof.Store(&leafProbeResult{serverStart: varz.Start, bypassesAuth: err != nil})
+		c.leafProof.Store(&leafProbeResult{serverStart: varz.Start, bypassesAuth: err != nil})
 	}
 
-	if h.leafListenerBypassesAuth(varz) {
+	if c.leafListenerBypassesAuth(varz) {
 		return describeBypass(leafListener)
 	}
 	return ""
@@ -104,21 +104,21 @@ func (h *Health) probeLeafListener(ctx context.Context, varz *sys.Varz) string {
 
 // loginAsLeaf makes a test login at the local server's leaf node listener on port. It returns leafguard.ErrForeign if
 // the listener has users of its own, who would bypass the auth callout.
-func (h *Health) loginAsLeaf(ctx context.Context, port int) error {
-	server, err := url.Parse(h.cfg.Conn.Servers()[0])
+func (c *Checker) loginAsLeaf(ctx context.Context, port int) error {
+	server, err := url.Parse(c.cfg.Conn.Servers()[0])
 	if err != nil {
 		return err
 	}
-	roots, err := h.cfg.Roots()
+	roots, err := c.cfg.Roots()
 	if err != nil {
 		return err
 	}
-	return leafguard.Probe(ctx, net.JoinHostPort(server.Hostname(), strconv.Itoa(port)), roots, h.cfg.SeedFile)
+	return leafguard.Probe(ctx, net.JoinHostPort(server.Hostname(), strconv.Itoa(port)), roots, c.cfg.SeedFile)
 }
 
 // leafListenerBypassesAuth reports whether a test login has shown that the running server's leaf node listener bypasses
 // the auth callout.
-func (h *Health) leafListenerBypassesAuth(varz *sys.Varz) bool {
-	result := h.leafProof.Load()
+func (c *Checker) leafListenerBypassesAuth(varz *sys.Varz) bool {
+	result := c.leafProof.Load()
 	return result != nil && result.serverStart.Equal(varz.Start) && result.bypassesAuth
 }

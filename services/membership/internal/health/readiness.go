@@ -1,4 +1,4 @@
-package api
+package health
 
 import (
 	"cmp"
@@ -20,55 +20,55 @@ type readinessCheck struct {
 }
 
 // Ready reports whether this node is currently fit to serve clients. If it is not, Ready also returns the reason.
-func (h *Health) Ready() (bool, string) {
-	if failed := h.failedChecks(); len(failed) > 0 {
+func (c *Checker) Ready() (bool, string) {
+	if failed := c.failedChecks(); len(failed) > 0 {
 		return false, failed[0].failure
 	}
 	return true, ""
 }
 
-func (h *Health) failedChecks() []readinessCheck {
-	return slices.DeleteFunc(h.checks(), func(c readinessCheck) bool { return c.failure == "" })
+func (c *Checker) failedChecks() []readinessCheck {
+	return slices.DeleteFunc(c.checks(), func(check readinessCheck) bool { return check.failure == "" })
 }
 
 // checks returns the result of every readiness check, based on the latest probes. The first failure in the list is the
 // one that is reported as the reason why the node isn't ready.
-func (h *Health) checks() []readinessCheck {
-	now := h.cfg.Now()
-	_, hasLease := h.cfg.View.Lease()
-	noLeaseReason := cmp.Or(h.cfg.DegradedReason(), h.cfg.View.Fault())
-	outOfServiceReason := h.cfg.OutOfServiceReason()
-	lastUserSeq := h.cfg.View.State().LastUserSequence()
+func (c *Checker) checks() []readinessCheck {
+	now := c.cfg.Now()
+	_, hasLease := c.cfg.View.Lease()
+	noLeaseReason := cmp.Or(c.cfg.DegradedReason(), c.cfg.View.Fault())
+	outOfServiceReason := c.cfg.OutOfServiceReason()
+	lastUserSeq := c.cfg.View.State().LastUserSequence()
 
-	h.mu.Lock()
-	defer h.mu.Unlock()
+	c.mu.Lock()
+	defer c.mu.Unlock()
 
 	// If startup hasn't finished, prefer a likely cause of the delay to the name of the current step.
-	startupProblem := h.startupStep
-	if !h.connected {
-		startupProblem = cmp.Or(h.cfg.Certs.caMismatch(), startupProblem)
+	startupProblem := c.startupStep
+	if !c.connected {
+		startupProblem = cmp.Or(c.cfg.Certs.CAMismatch(), startupProblem)
 	}
 
 	// An unexpected rollback of the access records to an earlier state also keeps the node from starting.
-	if rollback, _ := h.cfg.View.DetectedRollback(); rollback != "" && startupProblem != "" {
+	if rollback, _ := c.cfg.View.DetectedRollback(); rollback != "" && startupProblem != "" {
 		startupProblem = rollback
 	}
 
 	return []readinessCheck{
 		{"start", startupProblem},
-		{"drain", failureReasonIf(h.draining, "draining")},
+		{"drain", failureReasonIf(c.draining, "draining")},
 		{nodeCheck, failureReasonIf(outOfServiceReason != "", "this node has left service: "+outOfServiceReason)},
-		{healthz.ReasonNoServer, failureReasonIf(!h.connected, condition.NoServerText)},
+		{healthz.ReasonNoServer, failureReasonIf(!c.connected, condition.NoServerText)},
 		{"lease", failureReasonIf(!hasLease, "no lease: "+noLeaseReason)},
-		{"buckets", h.bucketProblem(now)},
-		{"users", h.usersProblem(lastUserSeq)},
-		{"certificate", h.cfg.Certs.validityProblem(now)},
-		{"probe", failureReasonIf(now.Sub(h.probedAt) > maxProbeAge, "the last measurement is too old")},
-		{"enforce", failureReasonIf(!h.posture.authEnforced, cmp.Or(h.listenerFault, "not proven that unauthenticated clients are refused"))},
-		{"features", h.featureFault},
-		{"acl", failureReasonIf(!h.posture.acl, "not proven that permissions are enforced")},
-		{"tls", failureReasonIf(!h.posture.tls, "the connection to the own nats-server is not TLS")},
-		{"cluster", failureReasonIf(!h.posture.cluster, "no other server seen in the cluster")},
+		{"buckets", c.bucketProblem(now)},
+		{"users", c.usersProblem(lastUserSeq)},
+		{"certificate", c.cfg.Certs.ValidityProblem(now)},
+		{"probe", failureReasonIf(now.Sub(c.probedAt) > maxProbeAge, "the last measurement is too old")},
+		{"enforce", failureReasonIf(!c.posture.authEnforced, cmp.Or(c.listenerFault, "not proven that unauthenticated clients are refused"))},
+		{"features", c.featureFault},
+		{"acl", failureReasonIf(!c.posture.acl, "not proven that permissions are enforced")},
+		{"tls", failureReasonIf(!c.posture.tls, "the connection to the own nats-server is not TLS")},
+		{"cluster", failureReasonIf(!c.posture.cluster, "no other server seen in the cluster")},
 	}
 }
 
@@ -81,9 +81,9 @@ func failureReasonIf(hasFailed bool, reason string) string {
 
 // usersProblem returns a failure message if a repair has recreated the users stream and the users have not been
 // restored yet. Otherwise it returns "". Only a new cluster may serve without users. lastUserSeq is the sequence of the
-// newest user record, or 0 if there is none. The caller must hold h.mu.
-func (h *Health) usersProblem(lastUserSeq uint64) string {
-	for _, r := range h.streamReports {
+// newest user record, or 0 if there is none. The caller must hold c.mu.
+func (c *Checker) usersProblem(lastUserSeq uint64) string {
+	for _, r := range c.streamReports {
 		if r.Stream == stream.Name(stream.Users) && r.Remade && lastUserSeq == 0 {
 			return "all users are lost: unibusctl --direct restore FILE --merge"
 		}
@@ -93,10 +93,10 @@ func (h *Health) usersProblem(lastUserSeq uint64) string {
 
 // bucketProblem describes the first problem found among unibus's internal streams, or returns "" if there is none. A
 // stream without a leader for less than leaderGrace is assumed to be holding an election and is not reported. The
-// caller must hold h.mu.
-func (h *Health) bucketProblem(now time.Time) string {
+// caller must hold c.mu.
+func (c *Checker) bucketProblem(now time.Time) string {
 	for _, definition := range stream.Definitions() {
-		observation := h.streams[definition.Name]
+		observation := c.streams[definition.Name]
 		switch {
 		case observation.err != nil:
 			return ErrorWithHint(observation.err)

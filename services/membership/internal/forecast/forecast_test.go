@@ -1,4 +1,4 @@
-package api
+package forecast
 
 import (
 	"testing"
@@ -10,7 +10,7 @@ import (
 // Limits are measured at a start, once an hour, and soon after somebody has read them.
 func TestForecastSchedule(t *testing.T) {
 	now := time.Date(2027, 1, 4, 9, 0, 0, 0, time.UTC)
-	f := &capacityForecaster{cfg: Config{Now: func() time.Time { return now }}}
+	f := &Forecaster{cfg: Config{Now: func() time.Time { return now }}}
 	if !f.isDue() {
 		t.Error("nothing is measured after a start")
 	}
@@ -18,7 +18,7 @@ func TestForecastSchedule(t *testing.T) {
 	if now = now.Add(59 * time.Minute); f.isDue() {
 		t.Error("measured again, and nobody has asked")
 	}
-	if f.listLimits(); !f.isDue() || f.isDue() {
+	if f.Limits(); !f.isDue() || f.isDue() {
 		t.Error("who asks gets old figures for longer than a moment, or all nodes measure for ever")
 	}
 	if now = now.Add(time.Minute); !f.isDue() {

@@ -1,4 +1,4 @@
-package api
+package health
 
 import (
 	"net/http"
@@ -43,7 +43,7 @@ func TestMonitorWithUnreachableServer(t *testing.T) {
 				t.Fatal(err)
 			}
 			reg := prometheus.NewRegistry()
-			reg.MustRegister(MonitorCollector(m, &Health{}))
+			reg.MustRegister(MonitorCollector(m, &Checker{}))
 			began := time.Now()
 			families, err := reg.Gather()
 			if err != nil {

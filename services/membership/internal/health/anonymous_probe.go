@@ -1,4 +1,4 @@
-package api
+package health
 
 import (
 	"context"
@@ -37,24 +37,24 @@ func (r anonymousRejection) isValidFor(current serverConfig, now time.Time) bool
 // rejectsAnonymous reports whether the local nats-server keeps out clients without credentials. It tries to connect as
 // such a client, unless the server has recently rejected one under its current configuration. If the connection is
 // accepted, the node must go out of service immediately.
-func (h *Health) rejectsAnonymous(ctx context.Context) bool {
+func (c *Checker) rejectsAnonymous(ctx context.Context) bool {
 	// Read the configuration before the login, so that a reload in between causes another login at the next check.
-	config := h.readServerConfig(ctx)
-	if h.anonymousRejection.isValidFor(config, h.cfg.Now()) {
+	config := c.readServerConfig(ctx)
+	if c.anonymousRejection.isValidFor(config, c.cfg.Now()) {
 		return true
 	}
 
-	h.anonymousRejection = anonymousRejection{}
-	nc, err := nats.Connect(h.cfg.Conn.ConnectedUrl(), nats.ClientTLSConfig(nil, h.cfg.Roots), nats.NoReconnect(),
-		nats.Timeout(probeTimeout), nats.Name(probe.NameWithSeed("unibus posture probe", h.cfg.SeedFile, time.Now())))
+	c.anonymousRejection = anonymousRejection{}
+	nc, err := nats.Connect(c.cfg.Conn.ConnectedUrl(), nats.ClientTLSConfig(nil, c.cfg.Roots), nats.NoReconnect(),
+		nats.Timeout(probeTimeout), nats.Name(probe.NameWithSeed("unibus posture probe", c.cfg.SeedFile, time.Now())))
 	if err == nil {
 		nc.Close()
-		h.cfg.Log.Error("a connection without credentials was admitted; this node leaves service", "url", nc.ConnectedUrl())
+		c.cfg.Log.Error("a connection without credentials was admitted; this node leaves service", "url", nc.ConnectedUrl())
 		return false
 	}
 
 	if errors.Is(err, nats.ErrAuthorization) {
-		h.anonymousRejection = anonymousRejection{config, h.cfg.Now()}
+		c.anonymousRejection = anonymousRejection{config, c.cfg.Now()}
 	}
 
 	// A server that is too slow to respond admits nobody, so it passes. One that can't be reached at all wasn't tested,
@@ -64,22 +64,22 @@ func (h *Health) rejectsAnonymous(ctx context.Context) bool {
 
 // readServerConfig identifies the configuration that the local nats-server has loaded. It returns the zero value if the
 // server no longer accepts connections or its monitoring endpoint doesn't respond.
-func (h *Health) readServerConfig(ctx context.Context) serverConfig {
+func (c *Checker) readServerConfig(ctx context.Context) serverConfig {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 
 	// Test the server with a complete TLS handshake, because a bare TCP connection would leave an error in its log.
-	roots, err := h.cfg.Roots()
+	roots, err := c.cfg.Roots()
 	if err != nil {
 		return serverConfig{}
 	}
-	if sys.CheckTLS(ctx, h.cfg.Conn.ConnectedUrl(), &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}) != nil {
+	if sys.CheckTLS(ctx, c.cfg.Conn.ConnectedUrl(), &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}) != nil {
 		return serverConfig{}
 	}
 
-	varz, err := h.cfg.Monitor.Varz(ctx)
+	varz, err := c.cfg.Monitor.Varz(ctx)
 	if err != nil {
 		return serverConfig{}
 	}
-	return serverConfig{h.cfg.Conn.ConnectedServerId(), varz.ConfigLoadTime.UnixNano()}
+	return serverConfig{c.cfg.Conn.ConnectedServerId(), varz.ConfigLoadTime.UnixNano()}
 }

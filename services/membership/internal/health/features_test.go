@@ -1,4 +1,4 @@
-package api
+package health
 
 import (
 	"io"
@@ -23,7 +23,7 @@ func TestOnlyAnIncompatibleFlagIsAFault(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h := NewHealth(HealthConfig{Monitor: monitor, Log: slog.New(slog.DiscardHandler)})
+	h := New(Config{Monitor: monitor, Log: slog.New(slog.DiscardHandler)})
 	for _, step := range []struct {
 		varz    string
 		refused bool

@@ -1,4 +1,4 @@
-package api
+package health
 
 import (
 	"slices"
@@ -12,8 +12,8 @@ import (
 // overviewTTL is how long /healthz reuses an overview. Anybody can request one, and building it compares all replicas.
 const overviewTTL = 500 * time.Millisecond
 
-// overviewCache caches the overview of the cluster for /healthz and for error responses. It is safe for concurrent use.
-type overviewCache struct {
+// OverviewCache caches the overview of the cluster for /healthz and for error responses. It is safe for concurrent use.
+type OverviewCache struct {
 	mu          sync.Mutex
 	overview    *healthz.Overview
 	nodes       []bus.ClusterNode // from which overview was made
@@ -22,8 +22,8 @@ type overviewCache struct {
 	madeAt      time.Time
 }
 
-// get returns the cached overview of the cluster. If that is older than overviewTTL, get rebuilds it from loadCluster.
-func (c *overviewCache) get(loadCluster func() bus.Cluster, now time.Time) *healthz.Overview {
+// Get returns the cached overview of the cluster. If that is older than overviewTTL, Get rebuilds it from loadCluster.
+func (c *OverviewCache) Get(loadCluster func() bus.Cluster, now time.Time) *healthz.Overview {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if now.Sub(c.madeAt).Abs() >= overviewTTL {
@@ -35,8 +35,8 @@ func (c *overviewCache) get(loadCluster func() bus.Cluster, now time.Time) *heal
 	return c.overview
 }
 
-// problemsOf returns the faults and warnings of a node, as of the last call to get.
-func (c *overviewCache) problemsOf(node string) []bus.NodeFault {
+// problemsOf returns the faults and warnings of a node, as of the last call to Get.
+func (c *OverviewCache) problemsOf(node string) []bus.NodeFault {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, n := range c.nodes {
@@ -50,7 +50,7 @@ func (c *overviewCache) problemsOf(node string) []bus.NodeFault {
 // expireOnChange drops the cached overview when this node's own health report changes, so that the two don't contradict
 // each other. reason is the report's reason code, and hasSuspects says whether any local replicas may be missing
 // messages.
-func (c *overviewCache) expireOnChange(reason string, hasSuspects bool) {
+func (c *OverviewCache) expireOnChange(reason string, hasSuspects bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if reason != c.reason || hasSuspects != c.hasSuspects {

@@ -1,4 +1,4 @@
-package api
+package forecast
 
 import (
 	"testing"
@@ -20,7 +20,7 @@ func TestMemoryIsJudgedByItsLowestUsage(t *testing.T) {
 		"always full":             {0, 100, 12},
 		"full from one day on":    {30, 100, 54},
 	} {
-		var f capacityForecaster
+		var f Forecaster
 		got := -1
 		for hour := 0; hour < 100 && got < 0; hour++ {
 			now := start.Add(time.Duration(hour) * time.Hour)

@@ -1,4 +1,4 @@
-package api
+package health
 
 import (
 	"context"
@@ -21,38 +21,38 @@ type securityPosture struct {
 // probeSecurity runs the security checks on the local nats-server and stores the result. The server must use TLS, be
 // part of a cluster, enforce permissions and reject anonymous clients. probeSecurity also checks for incompatible
 // feature flags.
-func (h *Health) probeSecurity(ctx context.Context) {
+func (c *Checker) probeSecurity(ctx context.Context) {
 	var posture securityPosture
-	if state, err := h.cfg.Conn.TLSConnectionState(); err == nil {
+	if state, err := c.cfg.Conn.TLSConnectionState(); err == nil {
 		posture.tls = state.Version >= tls.VersionTLS12
 	}
-	posture.cluster = h.cfg.Conn.ConnectedClusterName() != "" && h.peersSeen()
-	posture.acl = h.hasPermissionLimits(ctx) // our own connection is confined by permissions
-	listenerFault := h.probeListeners(ctx)   // a listener that bypasses the auth callout, or ""
-	h.probeFeatures(ctx)                     // stores its own result
-	posture.authEnforced = h.rejectsAnonymous(ctx) && listenerFault == ""
+	posture.cluster = c.cfg.Conn.ConnectedClusterName() != "" && c.peersSeen()
+	posture.acl = c.hasPermissionLimits(ctx) // our own connection is confined by permissions
+	listenerFault := c.probeListeners(ctx)   // a listener that bypasses the auth callout, or ""
+	c.probeFeatures(ctx)                     // stores its own result
+	posture.authEnforced = c.rejectsAnonymous(ctx) && listenerFault == ""
 
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.posture = posture
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.posture = posture
 }
 
 // peersSeen reports whether a stream had a current follower recently. During an
 // election no stream reports followers.
-func (h *Health) peersSeen() bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return !h.followerSeenAt.IsZero() && h.cfg.Now().Sub(h.followerSeenAt) < leaderGrace
+func (c *Checker) peersSeen() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return !c.followerSeenAt.IsZero() && c.cfg.Now().Sub(c.followerSeenAt) < leaderGrace
 }
 
 // hasPermissionLimits reports whether the local server enforces permissions. It asks the server about our own
 // connection, which must be in the control account CTRL and restricted by allow lists.
-func (h *Health) hasPermissionLimits(ctx context.Context) bool {
+func (c *Checker) hasPermissionLimits(ctx context.Context) bool {
 	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	serverID := h.cfg.Conn.ConnectedServerId()
-	response, err := h.cfg.Conn.RequestWithContext(probeCtx, "$SYS.REQ.USER.INFO", nil)
-	return h.permissionsCheck.update(serverID, h.cfg.Now(), response, err)
+	serverID := c.cfg.Conn.ConnectedServerId()
+	response, err := c.cfg.Conn.RequestWithContext(probeCtx, "$SYS.REQ.USER.INFO", nil)
+	return c.permissionsCheck.update(serverID, c.cfg.Now(), response, err)
 }
 
 // permissionsCheck records which server last showed that it restricts our connection with permissions, and when.

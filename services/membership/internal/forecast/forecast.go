@@ -1,22 +1,45 @@
-package api
+// Package forecast measures the usage of the cluster's limited resources, such as storage, memory and users' quotas, and
+// forecasts when each limit will be reached.
+package forecast
 
 import (
 	"context"
+	"log/slog"
 	"math"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+
 	"unibus.internal/bus"
 	"unibus.internal/bus/change"
+	"unibus.internal/bus/files"
+	"unibus.internal/bus/lease"
+	"unibus.internal/services/membership/recorder"
 )
 
-// capacityForecaster tracks the usage of every limited resource, and forecasts when it will be full. It
+// Config configures a Forecaster.
+type Config struct {
+	View         *lease.View
+	Store        *change.Store // holds the daily usage samples
+	Rooms        *recorder.Recorder
+	Blobs        *files.Store
+	Cluster      func() bus.Cluster // state of all nodes, as this node knows it
+	MemberLimits bus.MemberLimits
+
+	Metrics prometheus.Registerer
+	Log     *slog.Logger
+	Now     func() time.Time
+}
+
+// Forecaster tracks the usage of every limited resource, and forecasts when it will be full. It
 // compares today's usage with that of the last weeks, which is stored in the cluster.
-type capacityForecaster struct {
-	cfg     Config
-	metrics *metrics
+type Forecaster struct {
+	cfg    Config
+	fullAt *prometheus.GaugeVec
 
 	mu               sync.Mutex
 	limits           []bus.Limit
@@ -29,11 +52,22 @@ type capacityForecaster struct {
 // and a measurement scans every user.
 const forecastInterval = time.Hour
 
-// UpdateForecast measures the usage of all capacity limits and forecasts when each will be reached. It does so only if
+// New returns a Forecaster and registers its metrics. It measures nothing until Update is called.
+func New(cfg Config) *Forecaster {
+	fullAt := promauto.With(cfg.Metrics).NewGaugeVec(prometheus.GaugeOpts{
+		Name: "unibus_full_timestamp_seconds",
+		Help: "When a capacity limit will be reached if usage keeps growing as in recent weeks. +Inf means never, or not enough data yet.",
+	}, []string{"limit"})
+	for _, kind := range limitKinds {
+		fullAt.WithLabelValues(kind).Set(math.Inf(1))
+	}
+	return &Forecaster{cfg: cfg, fullAt: fullAt}
+}
+
+// Update measures the usage of all capacity limits and forecasts when each will be reached. It does so only if
 // forecastInterval has passed or a client has read the forecast since the last measurement. It also stores one usage
 // sample per day. Without a quorum the previous result is kept.
-func (s *Server) UpdateForecast(ctx context.Context) {
-	f := s.forecaster
+func (f *Forecaster) Update(ctx context.Context) {
 	if _, hasLease := f.cfg.View.Lease(); !hasLease || !f.isDue() {
 		return
 	}
@@ -88,7 +122,7 @@ func (s *Server) UpdateForecast(ctx context.Context) {
 
 // useLowestMemory records the memory usage in l, and replaces it with the server's lowest usage of the last day. It
 // reports whether enough history exists to rely on that value.
-func (f *capacityForecaster) useLowestMemory(l *bus.Limit, now time.Time) (isKnown bool) {
+func (f *Forecaster) useLowestMemory(l *bus.Limit, now time.Time) (isKnown bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	l.Used, isKnown = f.memory.observe(l.Name, bus.UsageSample{At: now, Used: l.Used})
@@ -97,7 +131,7 @@ func (f *capacityForecaster) useLowestMemory(l *bus.Limit, now time.Time) (isKno
 
 // isDue reports whether usage should be measured again, and clears any pending refresh request. After startup the first
 // two calls both report true, because the first measurement may be incomplete.
-func (f *capacityForecaster) isDue() bool {
+func (f *Forecaster) isDue() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	due := f.refreshRequested || f.cfg.Now().Sub(f.measuredAt) >= forecastInterval
@@ -107,7 +141,7 @@ func (f *capacityForecaster) isDue() bool {
 
 // exportMetrics sets a gauge for each kind of limit to the earliest time at which a limit of that kind is forecast to
 // be reached.
-func (f *capacityForecaster) exportMetrics(limits []bus.Limit) {
+func (f *Forecaster) exportMetrics(limits []bus.Limit) {
 	earliest := map[string]float64{}
 	for _, kind := range limitKinds {
 		earliest[kind] = math.Inf(1) // never
@@ -121,21 +155,21 @@ func (f *capacityForecaster) exportMetrics(limits []bus.Limit) {
 	}
 
 	for kind, at := range earliest {
-		f.metrics.fullAt.WithLabelValues(kind).Set(at)
+		f.fullAt.WithLabelValues(kind).Set(at)
 	}
 }
 
-// listLimits returns all limits, sorted by name, or nil before the first measurement. It also schedules a
+// Limits returns all limits, sorted by name, or nil before the first measurement. It also schedules a
 // refresh.
-func (f *capacityForecaster) listLimits() []bus.Limit {
+func (f *Forecaster) Limits() []bus.Limit {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.refreshRequested = true
 	return slices.Clone(f.limits)
 }
 
-// lastLimits is like listLimits, but requests no refresh.
-func (f *capacityForecaster) lastLimits() []bus.Limit {
+// LastLimits is like Limits, but requests no refresh.
+func (f *Forecaster) LastLimits() []bus.Limit {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return slices.Clone(f.limits)

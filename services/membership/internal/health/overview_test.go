@@ -1,4 +1,4 @@
-package api
+package health
 
 import (
 	"testing"
@@ -9,18 +9,18 @@ import (
 
 // The gate opens when the doubts end, and must not get the overview from before.
 func TestOverviewExpiresWhenDoubtsEnd(t *testing.T) {
-	var cache overviewCache
+	var cache OverviewCache
 	now := time.Unix(1000, 0)
 	report := func() bus.Cluster { return bus.Cluster{} }
 	cache.expireOnChange("", true)
-	during := cache.get(report, now)
+	during := cache.Get(report, now)
 
 	cache.expireOnChange("", true)
-	if cache.get(report, now) != during {
+	if cache.Get(report, now) != during {
 		t.Error("the overview was made again without a change")
 	}
 	cache.expireOnChange("", false)
-	if cache.get(report, now) == during {
+	if cache.Get(report, now) == during {
 		t.Error("the overview has outlasted the doubts")
 	}
 }
