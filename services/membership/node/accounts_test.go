@@ -126,7 +126,7 @@ func TestChoiceOfARoomOutlastsTheStop(t *testing.T) {
 	for action, stays := range map[storecheck.Action]bool{storecheck.ActionRestore: true, storecheck.ActionReplace: false} {
 		n := New(Config{Node: "n1", Now: time.Now})
 		n.recovery.orders.Streams = map[string]storecheck.Order{"ROOM_ops": {Action: action}}
-		n.outOfService, n.causeCode = "in any words", condition.RestartToRecover
+		n.outOfServiceReason, n.causeCode = "in any words", condition.RestartToRecover
 		if orders := n.planOrders([]string{"ROOM_ops"}, nil); (len(orders.Streams) == 1) != stays {
 			t.Errorf("%s: %+v", action, orders)
 		}
@@ -140,12 +140,12 @@ func TestOrderAboutAnAccountOutlastsTheStop(t *testing.T) {
 		n := New(Config{Node: "n1", Now: func() time.Time { return now }})
 		n.recovery.orders.Streams = map[string]storecheck.Order{"shop/ORDERS": {Action: storecheck.ActionRestore}}
 		if isStopping {
-			n.outOfService, n.causeCode = "in any words", condition.RestartToRecover
+			n.outOfServiceReason, n.causeCode = "in any words", condition.RestartToRecover
 		}
 		if orders := n.planOrders([]string{"shop/ORDERS"}, nil); (len(orders.Streams) == 1) != isStopping {
 			t.Errorf("%s: %+v", name, orders)
 		}
-		n.outOfService = ""
+		n.outOfServiceReason = ""
 		now = now.Add(time.Minute)
 		if orders := n.planOrders([]string{"shop/ORDERS"}, nil); len(orders.Streams) > 0 {
 			t.Errorf("%s, a minute later: %+v", name, orders)

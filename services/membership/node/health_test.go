@@ -82,7 +82,7 @@ func TestSupervisorStopsAndStartsServer(t *testing.T) {
 	step := func(seconds int, v decision, says, action string) {
 		t.Helper()
 		now = now.Add(time.Duration(seconds) * time.Second)
-		if got := k.decide(v, e); !strings.Contains(got, says) || (says == "" && got != "") {
+		if got := k.requestStopOrStart(v, e); !strings.Contains(got, says) || (says == "" && got != "") {
 			t.Errorf("after %s: %q, want %q", now.Sub(testStart), got, says)
 		}
 		wants(action)

@@ -340,63 +340,10 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 			leader = live[name].leader
 		}
 
-		replicas := n.replicaSetLocked(name, leader)
-		notice := n.noticeLocked(name)
-		local := replicas[n.cfg.Node]
-		isAppStream := storecheck.IsAccountStream(name)
-
-		// Make the plan for all nodes.
-		plan := planRecovery(name, replicas)
-		if isAppStream {
-			plan = planAccountRecovery(name, replicas)
-			state.stuckStarts.observe(name, local, notice, leader != "")
-		}
-
-		// A routine plan is one during which the stream keeps working. Any other plan must wait while a peer runs an
-		// earlier release, because that peer's log position is unknown, and it wouldn't do its part.
-		if !plan.isRoutine && n.hasOlderPeerLocked() {
-			plan = recoveryPlan{isWaiting: !replicas.hasLeader()}
-		}
-
-		// Act only once this node's step has been stable for a while. step starts with the previous step's time, so
-		// that comparing the two shows only real changes.
-		step := recoveryStep{
-			action: plan.actions[n.cfg.Node], isWaiting: plan.isWaiting, isLost: plan.isLost, since: state.steps[name].since,
-		}
-		if step != state.steps[name] || step.since.IsZero() {
-			step.since = now
-		}
+		step, order, hasOrder := n.planStreamLocked(name, leader, orders.Streams[name], now)
 		steps[name] = step
-		if now.Sub(step.since) < step.delay(local, plan) {
-			continue
-		}
-
-		n.warnOfStepLocked(name, step, replicas)
-		if step.action == "" {
-			continue
-		}
-
-		order := orders.Streams[name]
-		order.FoundAt = notice.FoundAt
-		order.Action = step.action
-		if local.State == replicaStalled {
-			order.Index = local.Position.Index // where the replica's Raft log ends
-		}
-		setOrder(name, order)
-
-		isNewOrder := state.orders.Streams[name].Action != step.action
-		if isNewOrder && !plan.isRoutine {
-			n.cfg.Log.Warn("the nodes recover a stream that has fewer than two good copies",
-				"stream", name, "step", step.action, "copies", replicas)
-		}
-
-		// Request the restart that carries out the order, unless that is left to an operator.
-		if isAppStream && !mayRestartForAccount(notice, step.action, plan, replicas, n.accounts.hasOnlyCopyInMemory) {
-			n.warnOfManualRestartLocked(name, step.action, plan)
-			continue
-		}
-		if need, isDue := restartFor(name, notice, step.action, plan, replicas, now); isDue {
-			state.restartNeeds = append(state.restartNeeds, need)
+		if hasOrder {
+			setOrder(name, order)
 		}
 	}
 
@@ -413,6 +360,70 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 	return orders
 }
 
+// planStreamLocked plans the recovery of one troubled stream, and returns this node's step in that plan. leader is ""
+// if the stream has none. Once the step has been stable for long enough, it adds the warnings and any restart request
+// to n.recovery. If the step then has an action, hasOrder is true, and order is base with that action filled in.
+func (n *Node) planStreamLocked(
+	name, leader string, base storecheck.Order, now time.Time,
+) (step recoveryStep, order storecheck.Order, hasOrder bool) {
+	state := &n.recovery
+	replicas := n.replicaSetLocked(name, leader)
+	notice := n.noticeLocked(name)
+	local := replicas[n.cfg.Node]
+	isAppStream := storecheck.IsAccountStream(name)
+
+	// Make the plan for all nodes.
+	plan := planRecovery(name, replicas)
+	if isAppStream {
+		plan = planAccountRecovery(name, replicas)
+		state.stuckStarts.observe(name, local, notice, leader != "")
+	}
+
+	// A routine plan is one during which the stream keeps working. Any other plan must wait while a peer runs an
+	// earlier release, because that peer's log position is unknown, and it wouldn't do its part.
+	if !plan.isRoutine && n.hasOlderPeerLocked() {
+		plan = recoveryPlan{isWaiting: !replicas.hasLeader()}
+	}
+
+	// Act only once this node's step has been stable for a while. step starts with the previous step's time, so
+	// that comparing the two shows only real changes.
+	step = recoveryStep{
+		action: plan.actions[n.cfg.Node], isWaiting: plan.isWaiting, isLost: plan.isLost, since: state.steps[name].since,
+	}
+	if step != state.steps[name] || step.since.IsZero() {
+		step.since = now
+	}
+	if now.Sub(step.since) < step.delay(local, plan) {
+		return step, base, false
+	}
+
+	n.warnOfStepLocked(name, step, replicas)
+	if step.action == "" {
+		return step, base, false
+	}
+
+	order = base
+	order.FoundAt = notice.FoundAt
+	order.Action = step.action
+	if local.State == replicaStalled {
+		order.Index = local.Position.Index // where the replica's Raft log ends
+	}
+
+	isNewOrder := state.orders.Streams[name].Action != step.action
+	if isNewOrder && !plan.isRoutine {
+		n.cfg.Log.Warn("the nodes recover a stream that has fewer than two good copies",
+			"stream", name, "step", step.action, "copies", replicas)
+	}
+
+	// Request the restart that carries out the order, unless that is left to an operator.
+	if isAppStream && !mayRestartForAccount(notice, step.action, plan, replicas, n.accounts.hasOnlyCopyInMemory) {
+		n.warnOfManualRestartLocked(name, step.action, plan)
+	} else if need, isDue := restartFor(name, notice, step.action, plan, replicas, now); isDue {
+		state.restartNeeds = append(state.restartNeeds, need)
+	}
+	return step, order, true
+}
+
 // ordersToKeepLocked returns the previous orders that must stay in force while the server is stopping for a repair. A
 // stopping server closes its streams while it still responds, which changes the plan and would withdraw the orders.
 func (n *Node) ordersToKeepLocked(now time.Time) map[string]storecheck.Order {
@@ -420,7 +431,7 @@ func (n *Node) ordersToKeepLocked(now time.Time) map[string]storecheck.Order {
 
 	// Remember when the node was last seen out of service for a repair restart. The orders are kept until
 	// commandTimeout after that.
-	if n.outOfService != "" && condition.IsRepairRestart(n.causeCode) {
+	if n.outOfServiceReason != "" && condition.IsRepairRestart(n.causeCode) {
 		state.stoppingAt = now
 	}
 	if now.Sub(state.stoppingAt) > commandTimeout {

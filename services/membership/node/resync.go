@@ -240,7 +240,7 @@ func (n *Node) decideResync(monitor *suspectMonitor) {
 
 	// Keep the previous order while the server is stopping to carry it out, whether an operator (IsRequested) or this
 	// node has decided on the restart. A stopping server closes its streams, which would change the order.
-	isStopping := facts.IsRequested || (n.outOfService != "" && n.causeCode == condition.RestartToCopy)
+	isStopping := facts.IsRequested || (n.outOfServiceReason != "" && n.causeCode == condition.RestartToCopy)
 	if n.resync.ShouldReplace && isStopping && facts.PeersServing &&
 		monitor.IsListComplete && n.resync.order.AppliesTo(&monitor.storeState) {
 		return
@@ -274,15 +274,7 @@ func (n *Node) decideResync(monitor *suspectMonitor) {
 		skipWarnings(n.cfg.Node, monitor.storeState.SkipsWith(monitor.skips)),
 	)
 
-	n.logResyncStatus(n.resync.Status, result.Status)
-	hadWarnings := len(n.resyncWarningsLocked()) > 0
-	n.resync.resyncResult = result
-
-	// The readiness check counts the warnings in the published stats, so publish a change early.
-	if hasWarnings := len(n.resyncWarningsLocked()) > 0; hasWarnings != hadWarnings {
-		wake(n.statsDue)
-	}
-
+	n.setResyncResultLocked(result)
 	n.updateRejoinCheckLocked(monitor, now)
 
 	// Keep exchanging message counts with the peers (in rounds) while a loss is unconfirmed, or a resync is running or
@@ -290,6 +282,18 @@ func (n *Node) decideResync(monitor *suspectMonitor) {
 	n.rounds.isNeeded = findings.isUnsettled || result.isResyncing() || (facts.IsRequested && result.Status != nil)
 	if n.rounds.isNeeded {
 		wake(n.roundDue)
+	}
+}
+
+// setResyncResultLocked stores the result of decideResync, and logs any change of its status.
+func (n *Node) setResyncResultLocked(result resyncResult) {
+	n.logResyncStatus(n.resync.Status, result.Status)
+	hadWarnings := len(n.resyncWarningsLocked()) > 0
+	n.resync.resyncResult = result
+
+	// The readiness check counts the warnings in the published stats, so publish a change early.
+	if hasWarnings := len(n.resyncWarningsLocked()) > 0; hasWarnings != hadWarnings {
+		wake(n.statsDue)
 	}
 }
 

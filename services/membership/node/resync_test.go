@@ -77,13 +77,13 @@ func TestRestartedServerStartsAtOnce(t *testing.T) {
 	for _, code := range []bus.FaultCode{condition.RestartForDamage, condition.RestartToCopy, condition.RestartToRecover} {
 		now := testStart
 		s := newSupervisor(Config{ServerCommand: []string{"true"}, Now: func() time.Time { return now }})
-		s.decide(decision{faults: restartRequest(code), outOfService: true}, &serverHealth{})
+		s.requestStopOrStart(decision{faults: restartRequest(code), outOfService: true}, &serverHealth{})
 		<-s.actions
 		down := &serverHealth{unreachableSince: now.Add(2 * time.Second)}
 		var starts []int
 		for second := 2; second <= 42; second += 2 {
 			now = testStart.Add(time.Duration(second) * time.Second)
-			if s.decide(decision{}, down); len(s.actions) > 0 && <-s.actions == "start" {
+			if s.requestStopOrStart(decision{}, down); len(s.actions) > 0 && <-s.actions == "start" {
 				starts = append(starts, second)
 			}
 		}

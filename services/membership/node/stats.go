@@ -128,23 +128,10 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (stats node
 		}
 	}
 
-	// Add up the disk usage, and list the fullest of the streams that this node leads.
 	for _, account := range jsz.Accounts {
 		stats.Space.Used += account.LocalStorage()
-		for _, s := range account.Streams {
-			if s.Cluster.Leader != varz.Name {
-				continue
-			}
-			stats.LeaderCount++
-			if s.Config.MaxBytes > 0 && !c.isArchived(s.Name) {
-				stats.Streams = append(stats.Streams,
-					bus.NodeStream{Stream: s.Name, Bytes: s.State.Bytes, MaxBytes: uint64(s.Config.MaxBytes)})
-			}
-		}
 	}
-	fillRatio := func(s bus.NodeStream) float64 { return float64(s.Bytes) / float64(s.MaxBytes) }
-	slices.SortFunc(stats.Streams, func(a, b bus.NodeStream) int { return cmp.Compare(fillRatio(b), fillRatio(a)) })
-	stats.Streams = stats.Streams[:min(len(stats.Streams), maxReportedStreams)]
+	stats.LeaderCount, stats.Streams = c.ledStreams(&jsz)
 
 	diskSize := uint64(0)
 	stats.Space.Free, diskSize = diskSpace(jsz.Config.Directory)
@@ -167,6 +154,26 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (stats node
 	}
 	stats.Config = c.config.Read(ctx, c.monitor, now)
 	return stats, nil
+}
+
+// ledStreams returns how many streams the local server leads, and the fullest of those that have a size limit, fullest
+// first. Archived rooms aren't listed, because they always look full.
+func (c *statsCollector) ledStreams(jsz *sys.Jsz) (count int, fullest []bus.NodeStream) {
+	for _, account := range jsz.Accounts {
+		for _, s := range account.Streams {
+			if s.Cluster.Leader != c.varz.Name {
+				continue
+			}
+			count++
+			if s.Config.MaxBytes > 0 && !c.isArchived(s.Name) {
+				fullest = append(fullest, bus.NodeStream{Stream: s.Name, Bytes: s.State.Bytes, MaxBytes: uint64(s.Config.MaxBytes)})
+			}
+		}
+	}
+
+	fillRatio := func(s bus.NodeStream) float64 { return float64(s.Bytes) / float64(s.MaxBytes) }
+	slices.SortFunc(fullest, func(a, b bus.NodeStream) int { return cmp.Compare(fillRatio(b), fillRatio(a)) })
+	return count, fullest[:min(len(fullest), maxReportedStreams)]
 }
 
 // roomStreams returns the last sequence number of each durable room's local replica, and whether server leads it.

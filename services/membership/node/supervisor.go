@@ -67,9 +67,9 @@ func (s *supervisor) setAPI(node, api string) {
 	s.peerAPIs[node] = api
 }
 
-// decide asks for the local nats-server to be stopped or started, as required by the node's health decision d and the
-// server's health. It returns the reason why the server was stopped, or "" if it wasn't.
-func (s *supervisor) decide(d decision, health *serverHealth) string {
+// requestStopOrStart queues the command that stops or starts the local nats-server, if the node's health decision d or
+// the server's health requires it. It returns the reason why the server was stopped, or "" if it wasn't.
+func (s *supervisor) requestStopOrStart(d decision, health *serverHealth) string {
 	now := s.cfg.Now()
 
 	// request queues the command, unless one was requested within interval or is still queued.
