@@ -88,18 +88,6 @@ func refillCommand(node, streams string) string {
 // by restarting its server, or leave them to an operator. The result includes the status to show to operators. Decide
 // does no I/O.
 func Decide(f Facts) Decision {
-	// A status reads like "2 of its replicas may lack messages; it compares them". blocksRestarts means that no other
-	// node should restart yet. A waiting status blocks restarts only up to maxReadinessWait.
-	newStatus := func(reason, nextCommand string, blocksRestarts bool) *Status {
-		return &Status{What: f.describeCause() + "; " + reason, Next: nextCommand, BlocksRestarts: blocksRestarts, IsWarning: f.suspectCount() > 0}
-	}
-	waitingStatus := func(reason string) *Status { return newStatus(reason, waitCommand, f.WaitedFor < maxReadinessWait) }
-
-	resyncCommand := RefillCommand(f.Node)
-	if f.IsEmptyStart {
-		resyncCommand = refillCommand(f.Node, storecheck.InterestStreams)
-	}
-
 	// Verdicts counts the suspect replicas with each verdict. IsRequested means that an operator has asked for the
 	// resync, and will restart the server.
 	isReplaceable := f.Verdicts[Replace] > 0
@@ -110,41 +98,67 @@ func Decide(f Facts) Decision {
 
 	switch {
 	case !f.IsListComplete: // the suspects aren't all identified yet
-		return Decision{Status: waitingStatus("its server makes the streams and consumers")}
+		return Decision{Status: f.waitingStatus("its server makes the streams and consumers")}
 	case f.suspectCount() == 0:
 		return Decision{}
 	case !f.PeersServing && f.PeersDownFor < peerReportDelay:
-		return Decision{Status: newStatus("it asks the other nodes", waitCommand, true /* blocksRestarts */)}
+		return Decision{Status: f.newStatus("it asks the other nodes", waitCommand, true /* blocksRestarts */)}
 	case !f.PeersServing:
-		return Decision{Status: newStatus("it waits until both other nodes serve", statusCommand,
+		return Decision{Status: f.newStatus("it waits until both other nodes serve", statusCommand,
 			f.IsEmptyStart || f.PeersDownFor < peerTimeout)}
 	case awaitsVerdicts:
-		return Decision{Status: waitingStatus("it compares them")}
+		return Decision{Status: f.waitingStatus("it compares them")}
 	case isReplaceable && f.IsRequested: // the operator restarts the server
-		return Decision{Status: newStatus("the next start of its server copies them again", resyncCommand, true), ShouldReplace: true}
+		return Decision{Status: f.newStatus("the next start of its server copies them again", f.resyncCommand(), true), ShouldReplace: true}
 	// Two nodes have started with an empty store. No application can cause this, so leave it to an operator. Restarting
 	// the third node would leave only incomplete replicas to lead.
 	case f.IsEmptyStart && f.PeerStartedEmpty && f.Verdicts[Replace]+f.Verdicts[NoSafeSource] > 0:
-		return Decision{Status: newStatus("another node began empty too", resyncCommand, true)}
+		return Decision{Status: f.newStatus("another node began empty too", f.resyncCommand(), true)}
 	case isReplaceable && f.restartBlocker() != "":
-		return Decision{Status: newStatus(f.restartBlocker(), resyncCommand, false)}
+		return Decision{Status: f.newStatus(f.restartBlocker(), f.resyncCommand(), false)}
 	case isReplaceable:
-		return Decision{Status: waitingStatus("its server restarts to copy them again"), ShouldReplace: true, ShouldRestart: true}
+		return Decision{Status: f.waitingStatus("its server restarts to copy them again"), ShouldReplace: true, ShouldRestart: true}
+	}
+	return Decision{Status: f.statusWithoutReplacement()}
+}
+
+// statusWithoutReplacement returns the status of a node that has suspects, none of which can be replaced now.
+func (f Facts) statusWithoutReplacement() *Status {
+	switch {
 	case f.Verdicts[Copying] > 0:
-		return Decision{Status: waitingStatus("it copies them")}
+		return f.waitingStatus("it copies them")
 	case f.Verdicts[Undecided] > 0:
-		return Decision{Status: newStatus("their replicas cannot be compared yet", deepCheckCommand, f.WaitedFor < maxReadinessWait)}
+		return f.newStatus("their replicas cannot be compared yet", deepCheckCommand, f.WaitedFor < maxReadinessWait)
 	case f.Verdicts[NoSafeSource] > 0 && f.IsEmptyStart:
-		return Decision{Status: newStatus("the replicas of the other nodes may lack some too", deepCheckCommand, false)}
+		return f.newStatus("the replicas of the other nodes may lack some too", deepCheckCommand, false)
 	case f.Verdicts[NoSafeSource] > 0:
-		return Decision{Status: newStatus("the replicas of the other nodes may lack some too", resyncCommand, false)}
+		return f.newStatus("the replicas of the other nodes may lack some too", f.resyncCommand(), false)
 	case f.Verdicts[WouldRewindConsumer] > 0:
-		return Decision{Status: newStatus("a new copy would make a consumer with one replica repeat its messages", resyncCommand, false)}
+		return f.newStatus("a new copy would make a consumer with one replica repeat its messages", f.resyncCommand(), false)
 	}
 
 	// Only Irreplaceable suspects remain.
 	const why = "they are in memory or have two replicas, so this lasts until their older messages are consumed"
-	return Decision{Status: newStatus(why, deepCheckCommand, false)}
+	return f.newStatus(why, deepCheckCommand, false)
+}
+
+// newStatus returns a status that reads like "2 of its replicas may lack messages; it compares them". blocksRestarts
+// means that no other node should restart yet.
+func (f Facts) newStatus(reason, nextCommand string, blocksRestarts bool) *Status {
+	return &Status{What: f.describeCause() + "; " + reason, Next: nextCommand, BlocksRestarts: blocksRestarts, IsWarning: f.suspectCount() > 0}
+}
+
+// waitingStatus returns a status that tells the operator to wait. It blocks restarts only up to maxReadinessWait.
+func (f Facts) waitingStatus(reason string) *Status {
+	return f.newStatus(reason, waitCommand, f.WaitedFor < maxReadinessWait)
+}
+
+// resyncCommand returns the command with which an operator has the node's suspects replaced.
+func (f Facts) resyncCommand() string {
+	if f.IsEmptyStart {
+		return refillCommand(f.Node, storecheck.InterestStreams)
+	}
+	return RefillCommand(f.Node)
 }
 
 func (f Facts) suspectCount() (sum int) {

@@ -106,31 +106,43 @@ func (h History) newestBefore(later Reading, delay time.Duration) int {
 // a little later. The longer this has held without interruption, the stronger the evidence. The result is Unknown if no
 // reading of replica is early enough to compare.
 func evidenceFromRemovals(replica, peer History, expiry Expiry) Evidence {
-	var showingLoss []Reading // readings of replica, newest first
-
-	// Pair each of the peer's readings, newest first, with an earlier reading of the replica. Stop at the first pair
-	// that shows no loss.
-	for _, peerReading := range slices.Backward(peer) {
-		// Removals don't happen at the same instant on all replicas, so require a delay between the two readings.
-		delay := removalDelay
-		if expiry.mayBeExpiring(peerReading) {
-			delay = expiryDelay
-		}
-
-		i := replica.newestBefore(peerReading, delay)
-		if i < 0 && len(showingLoss) == 0 {
-			return Unknown
-		}
-		if i < 0 || !replica[i].lacksMessagesOf(peerReading, expiry) {
-			break
-		}
-		showingLoss = append(showingLoss, replica[i])
+	if _, ok := replica.readingToCompare(peer.Newest(), expiry); !ok {
+		return Unknown
 	}
 
+	// Pair each of the peer's readings, newest first, with an earlier reading of the replica. Stop at the first one
+	// that has no partner or shows no loss.
+	var showingLoss []Reading // readings of replica, newest first
+	for _, peerReading := range slices.Backward(peer) {
+		reading, ok := replica.readingToCompare(peerReading, expiry)
+		if !ok || !reading.lacksMessagesOf(peerReading, expiry) {
+			break
+		}
+		showingLoss = append(showingLoss, reading)
+	}
 	if len(showingLoss) == 0 {
 		return None
 	}
-	return max(Likely, evidenceForDuration(showingLoss[0].From.Sub(showingLoss[len(showingLoss)-1].From))) // the time between the oldest and newest reading that show a loss
+
+	// A single pair makes a loss Likely. Stronger evidence takes time.
+	newest, oldest := showingLoss[0], showingLoss[len(showingLoss)-1]
+	visibleFor := newest.From.Sub(oldest.From)
+	return max(Likely, evidenceForDuration(visibleFor))
+}
+
+// readingToCompare returns the newest reading that can be compared with a peer's reading, if there is one. It must be
+// somewhat older than the peer's, because replicas don't remove messages at the same instant.
+func (h History) readingToCompare(peerReading Reading, expiry Expiry) (reading Reading, ok bool) {
+	delay := removalDelay
+	if expiry.mayBeExpiring(peerReading) {
+		delay = expiryDelay
+	}
+
+	i := h.newestBefore(peerReading, delay)
+	if i < 0 {
+		return Reading{}, false
+	}
+	return h[i], true
 }
 
 // lacksMessagesOf reports whether r, a reading of one replica's message counts, shows that the replica is missing
@@ -140,11 +152,12 @@ func (r Reading) lacksMessagesOf(later Reading, expiry Expiry) bool {
 		return false // the peer's extra messages may just be expired ones
 	}
 
+	hasRemovedMore := r.removedCount() > later.removedCount() // lost messages count as removed
 	startsLater := later.Messages > 0 && r.FirstSeq > later.FirstSeq
 
 	// The replica has applied at least as much of the Raft log as the peer, yet has an older last message.
 	hasLostNewest := later.Applied > 0 && r.Applied >= later.Committed && r.LastSeq < later.LastSeq
-	return r.removedCount() > later.removedCount() || startsLater || hasLostNewest // the first test: it has lost or removed more messages than the peer
+	return hasRemovedMore || startsLater || hasLostNewest
 }
 
 // evidenceForDuration returns the strength of the evidence for a loss that has been visible for the given duration.
