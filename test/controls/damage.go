@@ -44,7 +44,7 @@ var damageControls = []Control{
 	},
 	{
 		"log-by-order", "nodes with the same wrong verdict discard their logs, and elect an empty replica",
-		[]Edit{{storeCheck + "/check.go", "case c.order.Action == ActionReplace && c.order.FoundAt.Equal(notice.FoundAt):", "case true:"}},
+		[]Edit{{storeCheck + "/check.go", "case isReplacementOrdered:", "case isReplacementOrdered || true:"}},
 		[]Test{{Dir: storeCheck, Name: "TestLogIsDiscardedOnlyByOrder"}},
 	},
 	{

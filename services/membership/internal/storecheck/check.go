@@ -254,15 +254,18 @@ func (c *replicaCheck) repair(result *inspection, isInspected bool) error {
 	// findings, and StateInUse means that the server was still running on the damaged files.
 	isLogDamaged := result.hasDamage(PartLog) || (!isInspected && notice.Part == PartLog)
 	areMessagesDamaged := notice.Forced || (notice.State == StateInUse && notice.Part == PartMessages)
+
+	// An order applies to one finding, so a new finding invalidates it.
+	isReplacementOrdered := c.order.Action == ActionReplace && c.order.FoundAt.Equal(notice.FoundAt)
+	isMetaGroup := r.streamDir == "" // every other group has a stream directory
 	switch {
 	case !isLogDamaged && !areMessagesDamaged:
 		return c.keepFiles(result)
-	case c.order.Action == ActionReplace && c.order.FoundAt.Equal(notice.FoundAt): // a new finding invalidates the order
+	case isReplacementOrdered:
 		return c.discard()
-	// Only the meta group, which lists all streams, has no stream directory.
-	case r.streamDir == "" && errors.Is(result.loadSnapshot(), errBadChecksum):
+	case isMetaGroup && errors.Is(result.loadSnapshot(), errBadChecksum):
 		return c.discard() // the server wouldn't start, so no order could ever come
-	case r.streamDir == "":
+	case isMetaGroup:
 		return nil // wait for an order: three empty replicas of the meta group would agree to delete all streams
 	}
 

@@ -99,35 +99,9 @@ func (s *Store) findReplicas() error {
 	}
 
 	raftRoot := s.raftRoot()
-	names, err := listDir(raftRoot)
+	groupByStream, err := s.findStreamGroups(raftRoot)
 	if err != nil {
 		return err
-	}
-	maps.DeleteFunc(s.groups, func(name string, _ raftGroupMeta) bool { _, found := slices.BinarySearch(names, name); return !found }) // forget groups whose directory is gone
-
-	// Find each stream's Raft group. Take the newest, because the server may leave a deleted stream's group behind.
-	groupByStream := map[string]string{}
-	for _, name := range names {
-		meta, isKnown := s.groups[name]
-
-		// A group's metadata is read only once, and cached in s.groups. The meta group belongs to no stream, so it is
-		// listed under its own name.
-		if name == MetaGroup {
-			_ = readJSON(filepath.Join(raftRoot, name, "meta.inf"), &meta) // only its creation time is needed
-			meta.Metadata = raftGroupMeta{}.Metadata                       // clear the other fields
-			meta.Metadata.Stream = MetaGroup
-		} else if !isKnown && (readJSON(filepath.Join(raftRoot, name, "meta.inf"), &meta) != nil || !meta.isValid()) {
-			continue
-		}
-
-		s.groups[name] = meta
-		if meta.Metadata.Type == "consumer" {
-			continue
-		}
-		id := streamID(meta.Metadata.Account, meta.Metadata.Stream)
-		if other, ok := groupByStream[id]; !ok || meta.Created.After(s.groups[other].Created) {
-			groupByStream[id] = name
-		}
 	}
 
 	// Add unibus's own streams that are new or have a new group.
@@ -154,6 +128,47 @@ func (s *Store) findReplicas() error {
 	}
 
 	return s.findAccountReplicas(groupByStream)
+}
+
+// findStreamGroups returns the name of each stream's Raft group in raftRoot, by stream ID. It also updates s.groups.
+func (s *Store) findStreamGroups(raftRoot string) (map[string]string, error) {
+	names, err := listDir(raftRoot)
+	if err != nil {
+		return nil, err
+	}
+
+	// Forget the groups whose directory is gone.
+	maps.DeleteFunc(s.groups, func(name string, _ raftGroupMeta) bool {
+		_, found := slices.BinarySearch(names, name)
+		return !found
+	})
+
+	groupByStream := map[string]string{}
+	for _, name := range names {
+		meta, isKnown := s.groups[name]
+
+		// A group's metadata is read only once, and cached in s.groups. The meta group belongs to no stream, so it is
+		// listed under its own name.
+		if name == MetaGroup {
+			_ = readJSON(filepath.Join(raftRoot, name, "meta.inf"), &meta) // only its creation time is needed
+			meta.Metadata = raftGroupMeta{}.Metadata                       // clear the other fields
+			meta.Metadata.Stream = MetaGroup
+		} else if !isKnown && (readJSON(filepath.Join(raftRoot, name, "meta.inf"), &meta) != nil || !meta.isValid()) {
+			continue
+		}
+
+		s.groups[name] = meta
+		if meta.Metadata.Type == "consumer" {
+			continue
+		}
+
+		// Take the stream's newest group, because the server may leave a deleted stream's group behind.
+		id := streamID(meta.Metadata.Account, meta.Metadata.Stream)
+		if other, ok := groupByStream[id]; !ok || meta.Created.After(s.groups[other].Created) {
+			groupByStream[id] = name
+		}
+	}
+	return groupByStream, nil
 }
 
 // inspect checks a replica's files against their last verified state. serverStopped means that the server isn't

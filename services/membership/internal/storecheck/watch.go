@@ -203,32 +203,10 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 
 	errs := append(w.executeLiveOrders(orders, notices), resyncErr)
 
-	// The server changes its files in several steps, so wait and look again before reporting damage. Skip that if the
-	// disk was swapped meanwhile, or the replicas can't be listed again.
 	suspects := w.checkReplicas(w.replicasByPriority(), notices, w.chooseRereads(), &errs)
-	if len(suspects) > 0 && stream.Pause(ctx, confirmDelay) == nil && w.diskProblem() == nil && w.findReplicas() == nil {
-		var toConfirm []*replica
-		for _, suspect := range suspects {
-			if w.replicas[suspect.Stream] == suspect.replica { // not deleted or recreated meanwhile
-				suspect.dropCaches()
-				toConfirm = append(toConfirm, suspect.replica)
-			}
-		}
-		for _, result := range w.checkReplicas(toConfirm, notices, suspectBlocks(suspects), &errs) {
-			w.recordFinding(result, notices)
-		}
-	}
-
+	w.confirmFindings(ctx, suspects, notices, &errs)
 	errs = append(errs, w.checkAccounts(ctx, orders, notices)...)
-
-	// Drop the notices of deleted streams that have no quarantined files.
-	for name, notice := range notices {
-		if w.replicas[name] == nil && notice.State == StateInUse && !exists(w.quarantineDir(name, firstDir)) {
-			delete(notices, name)
-			errs = append(errs, os.RemoveAll(w.noticeDir(name)))
-			delete(w.unsaved, name)
-		}
-	}
+	errs = append(errs, w.dropObsoleteNotices(notices)...)
 
 	// A notice that can't be saved stays in memory, and is tried again in the next check.
 	for name, notice := range w.unsaved {
@@ -243,6 +221,42 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	report := newReport(notices, errors.Join(errs...))
 	report.Stalled = w.stalledStreams()
 	return report
+}
+
+// confirmFindings waits, checks the replicas that looked damaged a second time, and records in notices the damage that
+// is still there. One look isn't enough, because the server changes its files in several steps. Errors are added to errs.
+func (w *watcher) confirmFindings(ctx context.Context, suspects []*inspection, notices map[string]DamageNotice, errs *[]error) {
+	if len(suspects) == 0 || stream.Pause(ctx, confirmDelay) != nil {
+		return
+	}
+
+	// Give up if the disk was swapped meanwhile, or the replicas can't be listed again.
+	if w.diskProblem() != nil || w.findReplicas() != nil {
+		return
+	}
+
+	var toConfirm []*replica
+	for _, suspect := range suspects {
+		if w.replicas[suspect.Stream] == suspect.replica { // not deleted or recreated meanwhile
+			suspect.dropCaches()
+			toConfirm = append(toConfirm, suspect.replica)
+		}
+	}
+	for _, result := range w.checkReplicas(toConfirm, notices, suspectBlocks(suspects), errs) {
+		w.recordFinding(result, notices)
+	}
+}
+
+// dropObsoleteNotices removes the notices of deleted streams that have no quarantined files, from notices and from disk.
+func (w *watcher) dropObsoleteNotices(notices map[string]DamageNotice) (errs []error) {
+	for name, notice := range notices {
+		if w.replicas[name] == nil && notice.State == StateInUse && !exists(w.quarantineDir(name, firstDir)) {
+			delete(notices, name)
+			errs = append(errs, os.RemoveAll(w.noticeDir(name)))
+			delete(w.unsaved, name)
+		}
+	}
+	return errs
 }
 
 // checkReplicas inspects the given replicas while the server is running, and returns the inspections that found new
