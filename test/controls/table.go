@@ -599,7 +599,7 @@ var core = []Control{
 	},
 	{
 		"line-ends", "whoever may no longer write keeps a line to the recorder",
-		[]Edit{{"services/membership/main.go", "rec.PublishStreams.Changed(ch)", ""}},
+		[]Edit{{"services/membership/builder.go", "b.recorder.PublishStreams.Changed(ch)", ""}},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/removal_closes_publish_stream", WantMessage: "is still open after the change"}},
 	},
 	{

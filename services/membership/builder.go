@@ -1,0 +1,278 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"log/slog"
+	"net"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"golang.org/x/time/rate"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
+	"unibus.internal/bus/audit"
+	"unibus.internal/bus/change"
+	"unibus.internal/bus/files"
+	"unibus.internal/bus/lease"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/internal/backuplogin"
+	"unibus.internal/internal/condition"
+	"unibus.internal/internal/scrape"
+	"unibus.internal/services/membership/api"
+	"unibus.internal/services/membership/internal/appwatch"
+	"unibus.internal/services/membership/internal/backupwatch"
+	"unibus.internal/services/membership/internal/connevents"
+	"unibus.internal/services/membership/internal/expiry"
+	"unibus.internal/services/membership/internal/exposition"
+	"unibus.internal/services/membership/internal/gateway"
+	"unibus.internal/services/membership/internal/health"
+	"unibus.internal/services/membership/internal/presence"
+	"unibus.internal/services/membership/internal/queues"
+	"unibus.internal/services/membership/internal/streamaudit"
+	"unibus.internal/services/membership/node"
+	"unibus.internal/services/membership/recorder"
+)
+
+// builder creates the components of the service. run calls its methods in the order of this file, and each uses what
+// the earlier ones have created. Some callbacks use later components, which is safe because nothing calls those
+// callbacks until serve has started the work.
+type builder struct {
+	components
+	cfg          config
+	log          *slog.Logger
+	roomsChanged chan struct{} // wakes the recorder
+}
+
+// connectOptions returns the options for a connection to the local nats-server, with the seed file named seed. purpose
+// is appended to the connection's name. Losing the connection for good ends the process.
+func (b *builder) connectOptions(seed, purpose string, pingInterval time.Duration) sys.ConnectOptions {
+	return sys.ConnectOptions{
+		URL: b.cfg.natsURL, SeedFile: filepath.Join(b.cfg.credsDir, seed), CAFile: b.cfg.caFile,
+		Name: "unibus-membership " + b.cfg.node + purpose, Inbox: "_INBOX_membership", Timeout: 5 * time.Second, Pings: pingInterval,
+		Lost: func(err error) { b.fatalErrs <- err },
+	}
+}
+
+// ctrlOptions returns the options for the main connection to the control account.
+func (b *builder) ctrlOptions() sys.ConnectOptions {
+	return b.connectOptions("membership-ctrl.nk", "", 0 /* default pings */)
+}
+
+// dialAccount connects to an application account.
+func (b *builder) dialAccount(account bus.AppAccount) (*nats.Conn, error) {
+	options := b.ctrlOptions()
+	options.Lost = nil // the service keeps running without this connection
+	return backuplogin.Connect(options, account)
+}
+
+// roots reads the CA certificates that the node trusts.
+func (b *builder) roots() (*x509.CertPool, error) { return bus.LoadRootCAs(b.cfg.caFile) }
+
+// notifyRecorder wakes the recorder, without blocking.
+func (b *builder) notifyRecorder() {
+	select {
+	case b.roomsChanged <- struct{}{}:
+	default:
+	}
+}
+
+// buildView creates the View, which is this service's in-memory copy of the access records.
+func (b *builder) buildView() (err error) {
+	b.view, err = lease.New(lease.Config{
+		Conn: b.ctrlConn, Service: "membership", Node: b.cfg.node, Lease: b.cfg.lease, Log: b.log,
+		Keep: access.Keep{EncryptionKeys: true}, Memory: loadCheckpoint(b.cfg.stateDir, b.log),
+		OnLease: func(held bool) {
+			b.gateway.HandleLease(held)
+			b.presence.HandleLease(held)
+			b.notifyRecorder()
+		},
+		OnChange: func(ch access.Change, done func(lease.EnforcementResult)) {
+			// Only durable rooms matter to the recorder, which stores their messages. If every new room woke it, many
+			// new rooms would delay the View's acknowledgements of changes.
+			if ch.Room != "" && ch.User == (bus.UserKey{}) {
+				if r, _, ok := b.view.State().Room(ch.Room); !ok || r.Durable {
+					b.notifyRecorder()
+				}
+			}
+			b.recorder.PublishStreams.Changed(ch)
+			b.gateway.HandleChange(ch, done)
+		},
+	})
+	return err
+}
+
+// buildConnectionTrackers creates the components that track who is connected, and why connections were closed.
+func (b *builder) buildConnectionTrackers() (err error) {
+	b.connEvents, err = connevents.New(connevents.Config{Conn: b.ctrlConn, View: b.view, Node: b.cfg.node, Now: time.Now})
+	if err != nil {
+		return err
+	}
+
+	b.presence, err = presence.New(presence.Config{
+		Conn: b.ctrlConn, View: b.view, Node: b.cfg.node, StateDir: b.cfg.stateDir, Log: b.log, Now: time.Now, OnEvent: b.connEvents.HandleServerEvent,
+	})
+	return err
+}
+
+// buildWriters creates the components that write the records and the audit log.
+func (b *builder) buildWriters() (err error) {
+	b.store, err = change.New(change.Config{View: b.view, Actor: "reconciler"})
+	if err != nil {
+		return err
+	}
+
+	b.audit = audit.NewWriter(audit.Config{
+		Conn: b.ctrlConn, Instance: b.view.Instance(), Log: b.log, Now: time.Now, Signer: audit.SeedSigner(b.ctrlOptions().SeedFile),
+		Admin: func(nkey string) bool {
+			k, err := bus.ParseUserKey(nkey)
+			u, _, _ := b.view.State().User(k)
+			return err == nil && u.Role == bus.Admin
+		},
+	})
+	b.streamAudit = streamaudit.New(streamaudit.Config{
+		Login: b.connectOptions("membership-ctrl.nk", " stream audit", 0), Conn: b.ctrlConn, View: b.view, Audit: b.audit, Node: b.cfg.node,
+		Log: b.log, Now: time.Now,
+	})
+	return nil
+}
+
+// buildFileStore creates the store for the files of rooms, which uses conn.
+func (b *builder) buildFileStore(conn *nats.Conn) {
+	b.blobs = files.Open(files.Config{
+		Conn: conn, View: b.view, Limits: b.cfg.blobLimits, TotalBytes: b.cfg.fileStorage, Log: b.log,
+		ExtraChunks: 32, // its server is on the same host
+	})
+}
+
+// buildHealth creates the components that monitor the node's health. They refer to each other, hence the closures.
+func (b *builder) buildHealth() error {
+	// The auth service relays its problems over NATS.
+	var authConditions condition.Relay
+	if _, err := b.ctrlConn.Subscribe(condition.RelaySubject(b.cfg.node), func(m *nats.Msg) { authConditions.Receive(m.Data, time.Now()) }); err != nil {
+		return err
+	}
+
+	b.node = node.New(node.Config{
+		Node: b.cfg.node, Conn: b.ctrlConn, Rooms: b.roomsConn, StoreReport: b.cfg.storeReport, Monitor: b.cfg.monitor,
+		ServerCommand: b.cfg.stopServer, APIAddress: b.cfg.authorities[0], Roots: b.roots, CertExpiry: b.certs.NotAfter,
+		NATSAddress:   b.cfg.publicServerAddress(),
+		IsOperational: func() bool { return b.health.IsOperational() }, Ready: func() (bool, string) { return b.health.Ready() },
+		Notices: func() []bus.NodeFault { return b.health.Notices() },
+		IsArchived: func(name string) bool {
+			room, _, known := b.view.State().Room(bus.RoomID(strings.TrimPrefix(name, bus.RoomStream(""))))
+			return known && room.Status == bus.RoomArchived
+		},
+		Audit: b.audit.RecordAsync, OnServiceChange: b.view.SetOutOfService, Log: b.log, Now: time.Now,
+		Level: b.view.Level, Clock: newClockGuard(b.cfg.storeReport),
+		DialAccount:  b.dialAccount,
+		CheckSkips:   func(ctx context.Context, d *queues.Damage) bool { return b.queues.CheckSkips(ctx, d) },
+		WaitReleased: func(ctx context.Context) error { return b.view.WaitReleased(ctx, b.cfg.node) },
+	})
+
+	b.health = health.New(health.Config{
+		Node: b.cfg.node, Version: version, View: b.view, Conn: b.ctrlConn, Monitor: b.cfg.monitor, Roots: b.roots, Certs: b.certs,
+		SeedFile:           b.ctrlOptions().SeedFile,
+		OutOfServiceReason: func() string { return cmp.Or(b.node.OutOfServiceReason(), b.gateway.Fault()) }, DegradedReason: b.node.DegradedReason,
+		Doubts:          b.node.Doubts,
+		DamagedReplicas: b.node.DamagedReplicas, CauseCode: b.node.CauseCode, AuditDropped: b.audit.Dropped,
+		Notices: func() []bus.NodeFault { return append(b.recorder.Conditions(), authConditions.Current(time.Now())...) },
+		Blocker: func() bus.NodeFault {
+			return cmp.Or(b.node.DiskFault(), b.node.ClockFault(), b.node.Blocker())
+		},
+		UnavailableStreams: b.node.UnavailableStreams,
+		OnMeasured:         b.store.SetStreamHealth, Log: b.log, Now: time.Now,
+	})
+	return nil
+}
+
+// buildRegistry creates the Prometheus registry, with the metrics of the components that exist so far.
+func (b *builder) buildRegistry() {
+	b.registry = newRegistry(b.health, b.cfg.monitor)
+	listExpiries := func() []expiry.Item { return expiry.All(b.view.State(), b.presence, b.node.Cluster().Nodes) }
+	b.registry.MustRegister(b.node.Collector(), expiry.Collector{List: listExpiries, Now: time.Now})
+	b.registry.MustRegister(b.connEvents.Collector())
+}
+
+// buildRoomServices creates the components that serve rooms: work queues, the gateway that authorizes JetStream calls,
+// and the recorder.
+func (b *builder) buildRoomServices() {
+	b.queues = queues.New(queues.Config{
+		View: b.view, Log: b.log, Now: time.Now, Metrics: b.registry, IsPrimary: func() bool { return isPrimary(b.view) },
+		Publish: func(ctx context.Context, id bus.RoomID, m recorder.Message) bus.Recorded {
+			return b.recorder.PublishSystem(ctx, id, m)
+		},
+		Remove: func(ctx context.Context, id bus.RoomID, seqs []uint64) error {
+			return b.recorder.RemoveMessages(ctx, id, seqs)
+		},
+	})
+
+	b.gateway = gateway.New(gateway.Config{
+		View: b.view, Node: b.cfg.node, Limits: b.cfg.consumerLimits, OnFenced: b.notifyRecorder, IsClockConfirmed: b.node.IsClockConfirmed,
+		OnTerminate: b.queues.Terminate, OnAck: b.queues.HandleAck,
+		Audit: b.audit.RecordAsync, Log: b.log, Now: time.Now, Metrics: b.registry,
+		Connect: func(once bool) (*nats.Conn, error) {
+			options := b.connectOptions("membership-gateway.nk", " gateway", 0)
+			options.Inbox = "_INBOX_gateway"
+			options.Once = once
+			if once {
+				options.Lost = nil
+			}
+			return sys.Connect(options)
+		},
+	})
+
+	b.recorder = recorder.New(recorder.Config{
+		IsFenced: b.gateway.IsFenced, RequestCleanup: b.queues.RequestCleanup,
+		Conn: b.roomsConn, View: b.view, Log: b.log, Now: time.Now, Metrics: b.registry,
+		Rate: rate.Limit(b.cfg.roomRate.PerSecond), Burst: b.cfg.roomRate.Burst, Changed: b.roomsChanged,
+		SenderRate: rate.Limit(b.cfg.senderRate.PerSecond * 1024), SenderBurst: b.cfg.senderRate.Burst * 1024,
+	})
+}
+
+// buildAppServices creates the components that watch the application accounts and fetch the keys of token issuers.
+func (b *builder) buildAppServices() {
+	b.appStats = appwatch.New(appwatch.Config{
+		Node: b.cfg.node, Conn: b.ctrlConn, Monitor: b.cfg.monitor, Cluster: b.node.Cluster, Reservations: b.node.AppReservations, Log: b.log, Now: time.Now,
+		Sites:       func() []appwatch.KnownSite { return listSites(b.view.State(), b.presence, b.connEvents) },
+		MayAskSites: func() bool { return b.view.Level() >= stream.Level12 }, DialAccount: b.dialAccount,
+	})
+	b.registry.MustRegister(b.appStats)
+
+	b.issuerKeys = newIssuerKeys(b.ctrlConn, b.view, b.store, b.audit, b.log)
+	b.registry.MustRegister(b.issuerKeys)
+}
+
+// buildAPIServer creates the server of the HTTPS API.
+func (b *builder) buildAPIServer() {
+	scrapeAccess := filepath.Join(filepath.Dir(b.cfg.caFile), scrape.AccessFile)
+	b.backups = backupwatch.NewMonitor(b.view, backupDeclarationPath(b.cfg.caFile))
+	b.server = api.NewServer(api.Config{
+		Health: b.health, Log: b.log, Version: version,
+		TLS:  &tls.Config{GetCertificate: b.certs.Get, MinVersion: tls.VersionTLS12},
+		View: b.view, Store: b.store, Audit: b.audit, Rooms: b.recorder, Conn: b.ctrlConn, Blobs: b.blobs, Lease: b.cfg.lease, Cluster: b.backups.AddTo(b.node.Cluster),
+		IssuerKeys: b.issuerKeys, NodeAddresses: b.node.Addresses, Bridge: newBridge(b.cfg, b.roots, b.log, b.registry), BrowserOrigins: b.cfg.browserOrigins,
+		Authorities: b.cfg.authorities, Proxies: b.cfg.proxies, KeyRate: b.cfg.keyRate, AddressRate: b.cfg.addressRate,
+		MaxRequests: b.cfg.maxRequests, MaxConnections: b.cfg.maxConnections, MemberLimits: b.cfg.memberLimits,
+		ConnEvents: b.connEvents, StreamAudit: b.streamAudit, IsClockContradicted: b.node.IsClockContradicted,
+		Signer: audit.SeedSigner(b.ctrlOptions().SeedFile), Metrics: b.registry, Presence: b.presence, Queues: b.queues, Gateway: b.gateway,
+		AppReservations: b.node.AppReservations, AppFigures: b.appStats, ClientCA: b.certs.ClientCA,
+		Scrapes: exposition.New(scrapeAccess, promhttp.HandlerFor(b.registry, promhttp.HandlerOpts{}), b.log),
+	})
+}
+
+// listen opens the ports of the API and of the admin listener.
+func (b *builder) listen() (err error) {
+	if b.apiListener, err = net.Listen("tcp", b.cfg.listen); err != nil {
+		return err
+	}
+	b.adminListener, err = net.Listen("tcp", b.cfg.adminListen)
+	return err
+}
