@@ -33,8 +33,8 @@ func TestMetricDeclarations(t *testing.T) {
 	got, err := renderMetrics(fstest.MapFS{
 		"services/authcallout/a.go": {Data: []byte(shared)},
 		"services/membership/a.go": {Data: []byte(shared + `
-			var _ = to.gauge(1, "unibus_b", "B " + "*.", "role", "api", "kind", kind)
-			var _ = counters("unibus_c", "C.", "why", "late", "lost")
+			var _ = sink.gauge(1, "unibus_b", "B " + "*.", "role", "api", "kind", kind)
+			var _ = counterVec("unibus_c", "C.", "why", "late", "lost")
 			var _ = streamDesc("unibus_d", "D.", "consumer")
 			var _ = NewDesc("unibus_e", "E.", []string{"peer"}, nil)`)},
 	})

@@ -51,7 +51,7 @@ func renderMetrics(tree fs.FS) (string, error) {
 // that order, unless it calls one of the helpers below.
 func declaredMetric(call *ast.CallExpr) (item, bool) {
 	function, arguments := types.ExprString(call.Fun), call.Args
-	if (function == "to.gauge" || function == "to.counter") && len(arguments) > 3 {
+	if (function == "sink.gauge" || function == "sink.counter") && len(arguments) > 3 {
 		arguments = slices.Clone(arguments[:3])
 		for nameAndValue := range slices.Chunk(call.Args[3:], 2) {
 			arguments = append(arguments, nameAndValue[0])
@@ -63,7 +63,7 @@ func declaredMetric(call *ast.CallExpr) (item, bool) {
 	}
 	metric, labels := item{texts[0], texts[1]}, texts[2:]
 	switch function {
-	case "counters": // one label, followed by its initial values
+	case "counterVec": // one label, followed by its initial values
 		labels = labels[:min(1, len(labels))]
 	case "streamDesc":
 		labels = append([]string{"app_account", "stream"}, labels...)
