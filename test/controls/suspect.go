@@ -51,7 +51,7 @@ var doubtControls = []Control{
 	},
 	{
 		"empty-start-gate", "the next node restarts while a new one may lack messages",
-		[]Edit{{ctlDir + "/internal/ops/rollout/gate_doubts.go", "case n.Doubts.Waits, isStrict:", "case isStrict:"}},
+		[]Edit{{ctlDir + "/internal/ops/rollout/gate_suspect.go", "case n.Doubts.Waits, isStrict:", "case isStrict:"}},
 		[]Test{{Dir: ctlDir + "/internal/ops/rollout", Name: "TestGateWaitsForAnEmptyStart"}},
 	},
 	{
