@@ -14,7 +14,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/appstream"
 )
 
 // CheckAccountEvents returns an error unless each named node's server runs a configuration for storage format level 9
@@ -50,11 +49,12 @@ func surveyAccounts(ctx context.Context, reach nodes.Reach, names []string) (bus
 	return sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: names}.Run(ctx)
 }
 
-func (g *healthGate) surveyAccounts(ctx context.Context) (bus.AppAccountList, error) {
+// SurveyAccounts asks all servers for their application accounts and streams.
+func (g *HealthGate) SurveyAccounts(ctx context.Context) (bus.AppAccountList, error) {
 	return surveyAccounts(ctx, g.endpoints, g.nodeNames())
 }
 
-func (g *healthGate) nodeNames() (names []string) {
+func (g *HealthGate) nodeNames() (names []string) {
 	for _, n := range g.inventory.Nodes {
 		names = append(names, n.Name)
 	}
@@ -156,8 +156,8 @@ func singleReplicas(list bus.AppAccountList, node string) (streams []bus.AppStre
 	return streams
 }
 
-// warnOfRestart warns about the single-replica streams that a restart of the node's server interrupts or empties.
-func warnOfRestart(c *term.Console, list bus.AppAccountList, node string) {
+// WarnOfRestart warns about the single-replica streams that a restart of the node's server interrupts or empties.
+func WarnOfRestart(c *term.Console, list bus.AppAccountList, node string) {
 	for _, warning := range restartWarnings(list, node) {
 		c.Infof("WARNING: %s", warning)
 	}
@@ -185,14 +185,14 @@ func restartWarnings(list bus.AppAccountList, node string) (warnings []string) {
 	return warnings
 }
 
-// findLastCopies returns the application streams that node h holds, and for which no other node is known to have a
+// FindLastCopies returns the application streams that node h holds, and for which no other node is known to have a
 // working replica. Erasing the node would destroy them. It fails unless every server responds.
-func (g *healthGate) findLastCopies(ctx context.Context, h *remote.Host) ([]bus.AppStream, error) {
+func (g *HealthGate) FindLastCopies(ctx context.Context, h *remote.Host) ([]bus.AppStream, error) {
 	stored, err := h.StoredAppStreams(ctx) // includes streams that the node's server can't load
 	if err != nil {
 		return nil, err
 	}
-	accounts, err := g.surveyAccounts(ctx)
+	accounts, err := g.SurveyAccounts(ctx)
 	if err != nil || len(stored)+len(accounts.Accounts) == 0 { // an error, or there are no application accounts or streams
 		return nil, err
 	}
@@ -238,52 +238,4 @@ func lastCopies(node string, stored []bus.AppStream, accounts bus.AppAccountList
 	}
 
 	return slices.DeleteFunc(onNode, func(s bus.AppStream) bool { return hasHealthyPeer[s.FullName()] })
-}
-
-// checkLastCopies decides whether a node may be erased although it has the last working copies of the given streams. It
-// returns an error if there are any, or only warnings if the operator passed --discard-last-copies.
-func (g *healthGate) checkLastCopies(node string, streams []bus.AppStream) (warnings []string, err error) {
-	unreplicated, replicated := splitLastCopies(node, streams)
-	switch {
-	case g.DiscardsLastCopies:
-		if len(unreplicated) > 0 {
-			warnings = append(warnings, fmt.Sprintf("%s has the only copy of %s: those messages will be lost", node, nodes.NameStreams(unreplicated)))
-		}
-		if len(replicated) > 0 {
-			warnings = append(warnings, fmt.Sprintf("no other replica of %s works, so any messages stored only on node %s will be lost",
-				nodes.NameStreams(replicated), node))
-		}
-	case len(replicated) > 0:
-		return nil, bus.E(bus.Conflict, "the replicas of %s on the other nodes do not work, "+
-			"so erasing node %s and refilling it from them could destroy the best remaining copy",
-			nodes.NameStreams(replicated), node).
-			WithHint("unibusctl account show %s; to delete this node's replica anyway, add --discard-last-copies",
-				replicated[0].Account)
-	case len(unreplicated) > 0:
-		return nil, bus.E(bus.Conflict, "node %s has the only copy of %s, which a refill would destroy by erasing the node's data",
-			node, nodes.NameStreams(unreplicated)).
-			WithHint(appstream.ScaleUpAdvice + ". To accept the loss of those messages, add --discard-last-copies")
-	}
-	return warnings, nil
-}
-
-// splitLastCopies separates the streams that exist only on node from those that have replicas elsewhere, which don't
-// work. A stream can appear twice in streams: once from the node's files, without a list of nodes, and once from the
-// servers' reports.
-func splitLastCopies(node string, streams []bus.AppStream) (unreplicated, replicated []bus.AppStream) {
-	hasOtherReplica := map[string]bool{}
-	for _, s := range streams {
-		if slices.ContainsFunc(s.Nodes, func(n string) bool { return n != node }) {
-			hasOtherReplica[s.FullName()] = true
-		}
-	}
-
-	for _, s := range streams {
-		if hasOtherReplica[s.FullName()] {
-			replicated = append(replicated, s)
-		} else {
-			unreplicated = append(unreplicated, s)
-		}
-	}
-	return unreplicated, replicated
 }

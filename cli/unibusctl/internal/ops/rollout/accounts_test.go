@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"slices"
 	"testing"
 
 	"unibus.internal/bus"
@@ -26,9 +27,18 @@ func TestLastCopies(t *testing.T) {
 		t.Errorf("the last copies are %s", got)
 	}
 	faults["n3"] = []sys.StoreFault{{Stream: "shop/ALL"}, {Stream: "shop/UNLOADED_PAIR"}}
-	only, replicated := splitLastCopies("n1", lastCopies("n1", stored, list, faults))
-	if got := nodes.NameStreams(only) + "; " + nodes.NameStreams(replicated); got != "shop/ONE, shop/UNLOADED; shop/ALL, shop/COPYING, shop/UNLOADED_PAIR" {
-		t.Errorf("only on n1, and without another replica that works: %s", got)
+	streams := lastCopies("n1", stored, list, faults)
+	if got := nodes.NameStreams(streams); got != "shop/ALL, shop/COPYING, shop/ONE, shop/UNLOADED, shop/UNLOADED_PAIR" {
+		t.Errorf("with faults on both peers, the last copies are %s", got)
+	}
+
+	// A resync uses a stream's list of nodes to tell whether it has replicas elsewhere.
+	hasPeer := func(s bus.AppStream) bool {
+		return slices.ContainsFunc(s.Nodes, func(n string) bool { return n != "n1" })
+	}
+	replicated := slices.DeleteFunc(streams, func(s bus.AppStream) bool { return !hasPeer(s) })
+	if got := nodes.NameStreams(replicated); got != "shop/ALL, shop/COPYING, shop/UNLOADED_PAIR" {
+		t.Errorf("the last copies with replicas elsewhere are %s", got)
 	}
 }
 

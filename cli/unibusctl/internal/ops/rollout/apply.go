@@ -33,7 +33,7 @@ type ApplyOptions struct {
 // ApplyRun is one run of `cluster apply`. It stores no progress: after an interruption, a new run plans whatever is
 // left.
 type ApplyRun struct {
-	*healthGate
+	*HealthGate
 	Plan    Plan
 	Refusal error // why the plan must not be carried out, or nil
 
@@ -53,8 +53,8 @@ func PlanApply(ctx context.Context, c *term.Console, o ApplyOptions) (*ApplyRun,
 	}
 
 	inv := staging.Inventory()
-	gate := &healthGate{Console: c, Options: o.Options, inventory: inv, endpoints: o.Endpoints.ForInventory(inv)}
-	a := &ApplyRun{healthGate: gate, options: o, staging: staging, Refusal: staging.Check(ctx)}
+	gate := &HealthGate{Console: c, Options: o.Options, inventory: inv, endpoints: o.Endpoints.ForInventory(inv)}
+	a := &ApplyRun{HealthGate: gate, options: o, staging: staging, Refusal: staging.Check(ctx)}
 	if a.facts, err = a.gatherFacts(ctx); err != nil {
 		a.Close()
 		return nil, cmp.Or(a.Refusal, err) // prefer the refusal: outdated keys would explain a failed login
@@ -128,7 +128,7 @@ func (a *ApplyRun) WarnOfAccess(ctx context.Context) {
 // restarts, or if a node joins or a failed server is revived, because those steps come before the restarts.
 func (a *ApplyRun) WaitForGate(ctx context.Context) error {
 	if i := slices.IndexFunc(a.Plan.Steps, Step.restarts); i >= 0 && a.facts.join == nil && !a.facts.hasBrokenServer() {
-		return a.waitUntilHealthy(ctx, a.Plan.Steps[i].Node)
+		return a.WaitUntilHealthy(ctx, a.Plan.Steps[i].Node)
 	}
 	return nil
 }
@@ -286,7 +286,7 @@ func (a *ApplyRun) reload(ctx context.Context, lock remote.Lock, s Step) error {
 	isAnyDown := slices.ContainsFunc(a.Plan.Steps, func(other Step) bool { return other.isDown })
 	changesTrust := a.hasChange(applied.Key, applied.Alters) || a.hasChange(applied.CA, applied.Alters)
 	if changesTrust && !isAnyDown {
-		return a.waitUntilHealthy(ctx, "")
+		return a.WaitUntilHealthy(ctx, "")
 	}
 	if reason := a.waitUntilReady(ctx, h); reason != "" {
 		return bus.E(bus.Unavailable, "after the reload %s", reason).WithHint("on %s: journalctl -u 'unibus-*'", h.Name)
@@ -296,7 +296,7 @@ func (a *ApplyRun) reload(ctx context.Context, lock remote.Lock, s Step) error {
 
 // waitUntilReady waits up to recoveryTimeout for the node to be ready. It returns "" on success, and otherwise the
 // reason why it isn't.
-func (g *healthGate) waitUntilReady(ctx context.Context, h *remote.Host) string {
+func (g *HealthGate) waitUntilReady(ctx context.Context, h *remote.Host) string {
 	ctx, cancel := context.WithTimeout(ctx, recoveryTimeout)
 	defer cancel()
 	for {
@@ -380,7 +380,7 @@ func (a *ApplyRun) reportAccounts(ctx context.Context) {
 		return
 	}
 
-	after, err := a.surveyAccounts(ctx)
+	after, err := a.SurveyAccounts(ctx)
 	if err != nil {
 		after = bus.AppAccountList{Missing: a.nodeNames()} // treat every node as unconfirmed
 	}

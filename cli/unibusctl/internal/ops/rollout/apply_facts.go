@@ -163,7 +163,7 @@ func (a *ApplyRun) isBrokenByFile(ctx context.Context, n nodeFacts) bool {
 	if n.units[natsIndex].State != "active" {
 		return true
 	}
-	health, err := a.healthOf(ctx, n.Host.Name)
+	health, err := a.HealthOf(ctx, n.Host.Name)
 	return err == nil && health.Reached && !health.Ready
 }
 
@@ -187,7 +187,7 @@ func logBlamesSettings(ctx context.Context, h *remote.Host) bool {
 }
 
 // whyNotReady returns the reason why the node's /healthz isn't ready, or "" if it is.
-func (g *healthGate) whyNotReady(ctx context.Context, h *remote.Host) string {
+func (g *HealthGate) whyNotReady(ctx context.Context, h *remote.Host) string {
 	reach := g.endpoints
 	reach.API = []string{h.APIURL()}
 	health, err := reach.Health(ctx)

@@ -62,7 +62,7 @@ func (a *ApplyRun) rollOutSettings(ctx context.Context, lock remote.Lock, firstP
 		if err != nil {
 			return stoppedAt(s.Node, err)
 		}
-		load := &serverLoad{healthGate: a.healthGate, host: a.factsOf(s).Host, lock: lock, wasUnready: s.isDown && !a.facts.isClusterDown}
+		load := &serverLoad{HealthGate: a.HealthGate, host: a.factsOf(s).Host, lock: lock, wasUnready: s.isDown && !a.facts.isClusterDown}
 
 		// If the plan includes a restart, do it now. Skip it only if the first pass has already restarted the server,
 		// the edit can be reloaded, and the operator hasn't asked for a restart.
@@ -101,7 +101,7 @@ func (a *ApplyRun) trySettings(ctx context.Context, load *serverLoad) error {
 	if err == nil && !load.isReload() {
 		// After a restart, wait for the whole cluster. If that fails, roll back, but only if the other nodes are
 		// healthy, because a rollback restarts this node again.
-		if err = a.waitUntilHealthy(ctx, ""); err != nil && a.waitUntilSpareable(ctx, load) != nil {
+		if err = a.WaitUntilHealthy(ctx, ""); err != nil && a.waitUntilSpareable(ctx, load) != nil {
 			return stoppedAt(node, err)
 		}
 	}
@@ -140,7 +140,7 @@ func (a *ApplyRun) waitForDoctor(ctx context.Context) error {
 // checkSafeToStop verifies.
 func (a *ApplyRun) waitUntilSpareable(ctx context.Context, load *serverLoad) error {
 	if !load.isReload() {
-		if err := a.waitUntilHealthy(ctx, load.host.Name); err != nil {
+		if err := a.WaitUntilHealthy(ctx, load.host.Name); err != nil {
 			return err
 		}
 		return a.checkSafeToStop(ctx, load.host.Name)
@@ -230,7 +230,7 @@ func (a *ApplyRun) reviveServers(ctx context.Context, lock remote.Lock, steps []
 	var loads []*serverLoad
 	for _, s := range steps {
 		if s.revivesServer {
-			loads = append(loads, &serverLoad{healthGate: a.healthGate, host: a.factsOf(s).Host, lock: lock, restart: s.Restart})
+			loads = append(loads, &serverLoad{HealthGate: a.HealthGate, host: a.factsOf(s).Host, lock: lock, restart: s.Restart})
 		}
 	}
 

@@ -41,7 +41,7 @@ type CertificateOptions struct {
 // certDeployer copies the certificates of a PKI directory to all nodes, and checks
 // that the nodes use them.
 type certDeployer struct {
-	*healthGate
+	*HealthGate
 	dir    pki.Dir
 	issuer pki.Issuer
 	hosts  []*remote.Host
@@ -52,13 +52,13 @@ type certDeployer struct {
 
 // newCertDeployer returns a certDeployer for the inventory's nodes, which trusts the client CA in o.Dir.
 func newCertDeployer(c *term.Console, o CertificateOptions) (*certDeployer, error) {
-	g, err := newHealthGate(c, o.Options)
+	g, err := NewHealthGate(c, o.Options)
 	if err != nil {
 		return nil, err
 	}
 	g.endpoints.CA = o.Dir.CACert(pki.ClientCA) // the nodes trust it, or will after this run
 	hosts, err := remote.Hosts(g.inventory, o.Access)
-	return &certDeployer{healthGate: g, dir: o.Dir, issuer: pki.Issuer{Now: c.Now(), Rand: o.Rand}, hosts: hosts, noResult: o.NoResult}, err
+	return &certDeployer{HealthGate: g, dir: o.Dir, issuer: pki.Issuer{Now: c.Now(), Rand: o.Rand}, hosts: hosts, noResult: o.NoResult}, err
 }
 
 // Renew reissues the certificates that have expired, expire soon, or differ from what would be issued now, or every

@@ -16,9 +16,9 @@ import (
 // node makes progress in copying replicas.
 const NewNodeTimeout = 10 * time.Minute
 
-// withWaitTimeout returns the context for a wait. If o.GateTimeout is set, that is a fixed limit. Otherwise, the
+// WithWaitTimeout returns the context for a wait. If o.GateTimeout is set, that is a fixed limit. Otherwise, the
 // context is canceled once stallLimit has passed without any progress being reported for it.
-func (o Options) withWaitTimeout(parent context.Context, stallLimit time.Duration) (context.Context, context.CancelFunc) {
+func (o Options) WithWaitTimeout(parent context.Context, stallLimit time.Duration) (context.Context, context.CancelFunc) {
 	if o.GateTimeout > 0 {
 		return context.WithTimeout(parent, o.GateTimeout)
 	}
@@ -132,7 +132,7 @@ func (w *copyWait) isAnyBelowTarget(lagging []laggingReplica) bool {
 // pollCopyProgress asks the servers about their replicas, and returns their responses and the replicas that are lagging
 // on node. It records those in wait. If they have made progress, it restarts the timeout that cancels ctx when the work
 // stalls.
-func (g *healthGate) pollCopyProgress(ctx context.Context, wait *copyWait, node string) (replicaSurvey, []laggingReplica, error) {
+func (g *HealthGate) pollCopyProgress(ctx context.Context, wait *copyWait, node string) (replicaSurvey, []laggingReplica, error) {
 	survey, err := g.surveyReplicas(ctx)
 	if err != nil {
 		return survey, nil, err

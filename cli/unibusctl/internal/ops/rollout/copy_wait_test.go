@@ -14,9 +14,9 @@ func TestLimitOfWait(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
 			o := Options{GateTimeout: given}
-			outer, cancelOuter := o.withWaitTimeout(t.Context(), 2*time.Minute)
+			outer, cancelOuter := o.WithWaitTimeout(t.Context(), 2*time.Minute)
 			defer cancelOuter()
-			inner, cancelInner := o.withWaitTimeout(outer, time.Hour)
+			inner, cancelInner := o.WithWaitTimeout(outer, time.Hour)
 			defer cancelInner()
 			for range 3 {
 				<-time.After(time.Minute)

@@ -26,15 +26,15 @@ const gateTimeout = 120 * time.Second
 // gatePollInterval is the pause between two checks of a cluster that is not healthy yet.
 const gatePollInterval = 500 * time.Millisecond
 
-// healthGate runs the readiness check (the "gate"), which decides whether the cluster is healthy enough to take the
-// next node down. It also holds the inventory and connection settings that the commands in this package share.
-type healthGate struct {
+// HealthGate runs the readiness check (the "gate"), which decides whether the cluster is healthy enough to take the
+// next node down. It also holds the inventory and connection settings that the commands in this package and
+// in package resync share.
+type HealthGate struct {
 	*term.Console
 	Options
 	inventory *inventory.Inventory
 	endpoints nodes.Reach // limited to the inventory's nodes, so that no other server can pass the health check
 
-	isRepair    bool   // if set, corruption on other nodes doesn't fail the check
 	timeoutText string // if set, the start of the error message after a timeout
 	readdressed string // the node that may present a certificate for its old address until it restarts
 
@@ -55,7 +55,7 @@ type readinessStatus struct {
 // exceptNode may be down, because it is the next to be changed.
 //
 // A problem that may clear up is returned in the status's waitReason. An error means that waiting won't help.
-func (g *healthGate) checkNodes(ctx context.Context, exceptNode string) (readinessStatus, error) {
+func (g *HealthGate) checkNodes(ctx context.Context, exceptNode string) (readinessStatus, error) {
 	health, err := g.endpoints.Health(ctx)
 	if err != nil {
 		return readinessStatus{}, err
@@ -67,7 +67,7 @@ func (g *healthGate) checkNodes(ctx context.Context, exceptNode string) (readine
 		switch {
 		case n.Ready && n.Node != name:
 			return readinessStatus{waitReason: fmt.Sprintf("at the address of %s another node answers: %s", name, wording.Quote(n.Node))}, nil
-		case n.DamagedReplicas > 0 && name != exceptNode && !g.isRepair: // an operator must repair it
+		case n.DamagedReplicas > 0 && name != exceptNode && !g.ToleratesDamage: // an operator must repair it
 			return readinessStatus{}, bus.E(bus.Unavailable, "cannot continue: damage was found in %s on node %s, which must be repaired first",
 				wording.Pluralize(n.DamagedReplicas, "replica"), name).WithHint("unibusctl cluster status")
 		case n.Ready:
@@ -112,7 +112,7 @@ func (g *healthGate) checkNodes(ctx context.Context, exceptNode string) (readine
 // checkReplicas is the second part of the readiness check. It adds what the servers report about their replicas to
 // status, the result of checkNodes. It tracks copy progress even while something else blocks the check, and restarts
 // ctx's stall timeout whenever there is some.
-func (g *healthGate) checkReplicas(ctx context.Context, status readinessStatus, wait *accountsWait, exceptNode string) (readinessStatus, error) {
+func (g *HealthGate) checkReplicas(ctx context.Context, status readinessStatus, wait *accountsWait, exceptNode string) (readinessStatus, error) {
 	if status.isNodeDown {
 		wait.interrupt() // replicas can't be expected to advance meanwhile
 		return status, nil
@@ -157,8 +157,8 @@ func (g *healthGate) checkReplicas(ctx context.Context, status readinessStatus, 
 	return status, err
 }
 
-// storeFaults asks each server for the problems of its JetStream store, and returns them by node name.
-func (g *healthGate) storeFaults(ctx context.Context) (map[string][]sys.StoreFault, error) {
+// StoreFaults asks each server for the problems of its JetStream store, and returns them by node name.
+func (g *HealthGate) StoreFaults(ctx context.Context) (map[string][]sys.StoreFault, error) {
 	nc, err := g.endpoints.DialSys(ctx)
 	if err != nil {
 		return nil, err
@@ -184,9 +184,9 @@ func describeIncompleteStore(inv *inventory.Inventory, stores map[string][]sys.S
 	return ""
 }
 
-// waitUntilHealthy waits until the cluster passes the readiness check, ignoring exceptNode. It is waitForGate without
+// WaitUntilHealthy waits until the cluster passes the readiness check, ignoring exceptNode. It is waitForGate without
 // the returned warnings.
-func (g *healthGate) waitUntilHealthy(ctx context.Context, exceptNode string) error {
+func (g *HealthGate) WaitUntilHealthy(ctx context.Context, exceptNode string) error {
 	_, err := g.waitForGate(ctx, exceptNode)
 	return err
 }
@@ -194,8 +194,8 @@ func (g *healthGate) waitUntilHealthy(ctx context.Context, exceptNode string) er
 // waitForGate runs the readiness check repeatedly until it passes or times out. It ignores exceptNode, which may be "".
 // The timeout restarts whenever a node makes progress in copying replicas, unless g.GateTimeout is set. It prints and
 // returns any warnings about replicas that may not be current.
-func (g *healthGate) waitForGate(ctx context.Context, exceptNode string) (warnings []string, err error) {
-	ctx, cancel := g.withWaitTimeout(ctx, cmp.Or(g.StallTimeout, gateTimeout))
+func (g *HealthGate) waitForGate(ctx context.Context, exceptNode string) (warnings []string, err error) {
+	ctx, cancel := g.WithWaitTimeout(ctx, cmp.Or(g.StallTimeout, gateTimeout))
 	defer cancel()
 
 	appWait := newAccountsWait(g.Now(), g.Options)
@@ -244,7 +244,7 @@ func (g *healthGate) waitForGate(ctx context.Context, exceptNode string) (warnin
 
 // timeoutError returns the error for a readiness check that timed out. last is the latest complete result. isAdvancing
 // means that a node is copying replicas and only needs more time.
-func (g *healthGate) timeoutError(last readinessStatus, isAdvancing bool) error {
+func (g *HealthGate) timeoutError(last readinessStatus, isAdvancing bool) error {
 	outcome := cmp.Or(g.timeoutText, "the cluster has not become healthy in time")
 	switch {
 	case last.waitReason == "":
@@ -258,7 +258,7 @@ func (g *healthGate) timeoutError(last readinessStatus, isAdvancing bool) error 
 		WithHint("unibusctl doctor --inventory %s", g.inventory.Path)
 }
 
-func (g *healthGate) warn(warnings ...string) {
+func (g *HealthGate) warn(warnings ...string) {
 	for _, warning := range warnings {
 		g.Infof("WARNING: %s", warning)
 	}
@@ -266,7 +266,7 @@ func (g *healthGate) warn(warnings ...string) {
 
 // runDoctor runs the checks of `unibusctl doctor`, and returns an error for the first failure that isn't caused by
 // exceptNode being down. Warnings don't count.
-func (g *healthGate) runDoctor(ctx context.Context, exceptNode string) error {
+func (g *HealthGate) runDoctor(ctx context.Context, exceptNode string) error {
 	options := doctor.Options{Reach: g.endpoints, Inventory: g.inventory, Access: g.Access, Live: g.Live, Now: g.Now}
 	ctx, cancel := options.WithTimeout(ctx)
 	defer cancel()
@@ -281,4 +281,13 @@ func (g *healthGate) runDoctor(ctx context.Context, exceptNode string) error {
 		}
 	}
 	return nil
+}
+
+// HealthOf returns the /healthz response of the named node, which must be in the inventory.
+func (g *HealthGate) HealthOf(ctx context.Context, node string) (nodes.Health, error) {
+	health, err := g.endpoints.Health(ctx)
+	if err != nil {
+		return nodes.Health{}, err
+	}
+	return health[slices.IndexFunc(g.inventory.Nodes, func(n inventory.Node) bool { return n.Name == node })], nil
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
@@ -25,7 +26,7 @@ type comparisonWait struct {
 // checkComparisons is the third part of the readiness check. If status has passed so far, it keeps the check waiting
 // while nodes are comparing their replicas with their peers', and adds any resulting warning. It fetches the nodes'
 // health again, because a node can compare a replica only once that replica has caught up.
-func (g *healthGate) checkComparisons(ctx context.Context, status readinessStatus, wait *comparisonWait, exceptNode string) (readinessStatus, error) {
+func (g *HealthGate) checkComparisons(ctx context.Context, status readinessStatus, wait *comparisonWait, exceptNode string) (readinessStatus, error) {
 	if status.waitReason != "" {
 		*wait = comparisonWait{} // restarts the timeout for the comparisons
 		return status, nil
@@ -83,14 +84,43 @@ func checkSuspectReplicas(health []nodes.Health, exceptNode string, isStrict boo
 	return "", warning
 }
 
-// requirePeersComplete returns an error if another node has suspect replicas, which may be missing messages. Erasing
+// RequirePeersComplete returns an error if another node has suspect replicas, which may be missing messages. Erasing
 // node would then leave only one replica that is known to be complete. With --discard-last-copies the check is looser,
 // and counts only a peer that currently asks the others not to restart.
-func (g *healthGate) requirePeersComplete(ctx context.Context, node string) error {
+func (g *HealthGate) RequirePeersComplete(ctx context.Context, node string) error {
 	health, err := g.endpoints.Health(ctx)
 	if reason, _ := checkSuspectReplicas(health, node, !g.DiscardsLastCopies); reason != "" {
 		return bus.E(bus.Unavailable, "it isn't safe to copy data from the other nodes, so "+
 			"node %s cannot be refilled yet: %s", node, reason).WithHint("unibusctl cluster wait")
 	}
 	return err
+}
+
+// WaitUntilNotSuspect waits until a restarted node is ready, has compared its replicas with its peers', and reports
+// none as suspect (possibly missing messages; health.Doubts). It fails if replicas remain suspect and the node no
+// longer asks others to wait for it.
+func (g *HealthGate) WaitUntilNotSuspect(ctx context.Context, node string) error {
+	lastPrinted := ""
+	wait := newCopyWait(g.Now())
+
+	for stream.Pause(ctx, gatePollInterval) == nil {
+		_, _, _ = g.pollCopyProgress(ctx, wait, node) // called only to extend ctx's timeout while a copy advances
+
+		switch health, err := g.HealthOf(ctx, node); {
+		case err != nil:
+			return err
+		case !health.Ready: // still starting
+		case health.Doubts == nil && health.IsComparing: // too early to tell
+		case health.Doubts == nil:
+			return nil
+		case !health.Doubts.Waits:
+			return bus.E(bus.Unavailable, "node %s was restarted, but %s", node, health.Doubts.What).WithHint("unibusctl cluster status")
+		case health.Doubts.What != lastPrinted:
+			lastPrinted = health.Doubts.What
+			g.Infof("waiting for %s: %s", node, lastPrinted)
+		}
+	}
+
+	return bus.E(bus.Unavailable, "node %s was restarted, but has not finished checking and copying its replicas yet",
+		node).WithHint("unibusctl cluster wait")
 }

@@ -10,9 +10,9 @@ import (
 	"unibus.internal/internal/appstream"
 )
 
-// warnOfDuplicates warns about streams that would receive all messages of their source stream again after a restart,
+// WarnOfDuplicates warns about streams that would receive all messages of their source stream again after a restart,
 // because that source's replicas have different creation times. It is best effort, and ignores errors.
-func (g *healthGate) warnOfDuplicates(ctx context.Context, running bus.AppAccountList) {
+func (g *HealthGate) WarnOfDuplicates(ctx context.Context, running bus.AppAccountList) {
 	// It takes at least two streams for one to source from another.
 	accounts := slices.DeleteFunc(slices.Clone(running.Accounts), func(a bus.AppAccountInfo) bool { return len(a.Streams) < 2 })
 	if len(accounts) == 0 {

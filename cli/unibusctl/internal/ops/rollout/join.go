@@ -65,11 +65,11 @@ func (a *ApplyRun) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinFact
 	return j, err
 }
 
-// without returns a healthGate for all nodes except the named one.
-func (g *healthGate) without(node string) *healthGate {
+// without returns a HealthGate for all nodes except the named one.
+func (g *HealthGate) without(node string) *HealthGate {
 	others := *g.inventory
 	others.Nodes = slices.DeleteFunc(slices.Clone(others.Nodes), func(n inventory.Node) bool { return n.Name == node })
-	return &healthGate{Console: g.Console, Options: g.Options, inventory: &others, endpoints: g.endpoints.ForInventory(&others)}
+	return &HealthGate{Console: g.Console, Options: g.Options, inventory: &others, endpoints: g.endpoints.ForInventory(&others)}
 }
 
 // findSignOfLife checks whether the node that the joining host replaces is really dead. It returns the evidence that it
@@ -116,7 +116,7 @@ func (a *ApplyRun) findSignOfLife(ctx context.Context, j *joinFacts) (string, er
 
 // checkPeersComplete returns an error if an existing node has suspect, corrupt or incomplete replicas, because the
 // joining node could copy that loss.
-func (g *healthGate) checkPeersComplete(ctx context.Context, j *joinFacts) error {
+func (g *HealthGate) checkPeersComplete(ctx context.Context, j *joinFacts) error {
 	joining := j.host.Name
 	peers := g.without(joining)
 	health, err := peers.endpoints.Health(ctx)
@@ -136,7 +136,7 @@ func (g *healthGate) checkPeersComplete(ctx context.Context, j *joinFacts) error
 	if j.oldHost != nil { // the old node's server still responds too
 		responders = g
 	}
-	stores, err := responders.storeFaults(ctx)
+	stores, err := responders.StoreFaults(ctx)
 	if err != nil {
 		return err
 	}
@@ -171,9 +171,9 @@ func (a *ApplyRun) checkMachine(ctx context.Context, m *remote.Machine) error {
 
 // findLostCopies returns the application streams that still exist in their accounts, but have no replica on any server
 // other than that of exceptNode. Streams that can't be listed count as lost, and appear in the result as a description.
-func (g *healthGate) findLostCopies(ctx context.Context, exceptNode string) (lost []string) {
+func (g *HealthGate) findLostCopies(ctx context.Context, exceptNode string) (lost []string) {
 	peers := g.without(exceptNode)
-	survey, err := peers.surveyAccounts(ctx)
+	survey, err := peers.SurveyAccounts(ctx)
 	if err != nil {
 		return []string{fmt.Sprintf("streams that cannot be listed (%v)", err)}
 	}
@@ -247,9 +247,9 @@ func (a *ApplyRun) join(ctx context.Context, lock remote.Lock, h *remote.Host) e
 	if _, err := lock.On(h).Change(ctx, "start"); err != nil {
 		return err
 	}
-	longWaitGate := *a.healthGate
+	longWaitGate := *a.HealthGate
 	longWaitGate.StallTimeout = NewNodeTimeout
-	return longWaitGate.waitUntilHealthy(ctx, "") // no node is exempt from the check
+	return longWaitGate.WaitUntilHealthy(ctx, "") // no node is exempt from the check
 }
 
 // finishJoin removes the new host's record of being in the middle of a join, and reminds the operator to update their

@@ -67,7 +67,7 @@ type replicaSurvey struct {
 
 // surveyReplicas asks all servers for their stream faults and, if there are any, for how much of each stream they have.
 // A server that doesn't respond is missing from the result's maps.
-func (g *healthGate) surveyReplicas(ctx context.Context) (survey replicaSurvey, err error) {
+func (g *HealthGate) surveyReplicas(ctx context.Context) (survey replicaSurvey, err error) {
 	nc, err := g.endpoints.DialSys(ctx)
 	if err != nil {
 		return survey, err

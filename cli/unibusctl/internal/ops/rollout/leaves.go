@@ -44,7 +44,7 @@ func CheckLiveLeafLevel(ctx context.Context, open doctor.OpenLiveFunc, reach nod
 
 // checkLeafLevelOf returns an error if the configuration on node h's disk enables leaf nodes, but the cluster's storage
 // format level is too old for them.
-func (g *healthGate) checkLeafLevelOf(ctx context.Context, h *remote.Host) error {
+func (g *HealthGate) checkLeafLevelOf(ctx context.Context, h *remote.Host) error {
 	if !g.inventory.HasLeafListener() {
 		return nil
 	}

@@ -10,8 +10,8 @@ import (
 
 // This file stops a node that is moving to another host. From then on, it is replaced like a lost node.
 
-// formerCluster returns a healthGate for the nodes as they were before the replacement, with the replaced node last.
-func (a *ApplyRun) formerCluster() *healthGate {
+// formerCluster returns a HealthGate for the nodes as they were before the replacement, with the replaced node last.
+func (a *ApplyRun) formerCluster() *HealthGate {
 	former := a.without(a.options.Files.Successor)
 	former.inventory.Nodes = append(former.inventory.Nodes, a.options.Lost)
 	former.endpoints = a.endpoints.ForInventory(former.inventory)
@@ -39,7 +39,7 @@ func (a *ApplyRun) gatherMoveFacts(ctx context.Context, j *joinFacts) (err error
 	// Without a host to stop, the replacement will be rejected because the node is still alive. The streams only add
 	// detail to that error.
 	if h == nil || !a.options.Moves {
-		list, _ := a.formerCluster().surveyAccounts(ctx)
+		list, _ := a.formerCluster().SurveyAccounts(ctx)
 		j.lostCopies = fullNames(singleReplicas(list, j.lostNode))
 		return nil
 	}
@@ -51,14 +51,14 @@ func (a *ApplyRun) gatherMoveFacts(ctx context.Context, j *joinFacts) (err error
 }
 
 // findCopiesLeftBehind returns the names of the application streams that have their last working copy on node h, and so
-// would be lost if it moved. Unlike findLastCopies, it doesn't need h's own server, which a full disk may have stopped.
+// would be lost if it moved. Unlike FindLastCopies, it doesn't need h's own server, which a full disk may have stopped.
 // All other servers must respond.
-func (g *healthGate) findCopiesLeftBehind(ctx context.Context, h *remote.Host) ([]string, error) {
+func (g *HealthGate) findCopiesLeftBehind(ctx context.Context, h *remote.Host) ([]string, error) {
 	stored, err := h.StoredAppStreams(ctx)
 	if err != nil {
 		return nil, err
 	}
-	accounts, err := g.surveyAccounts(ctx)
+	accounts, err := g.SurveyAccounts(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -95,7 +95,7 @@ func fullNames(streams []bus.AppStream) (names []string) {
 func (a *ApplyRun) stopOldNode(ctx context.Context, lock remote.Lock, j *joinFacts) error {
 	former := a.formerCluster()    // the nodes as they were before the replacement
 	former.WaitsForAccounts = true // a stream may only just have been given more replicas
-	if err := former.waitUntilHealthy(ctx, j.lostNode); err != nil {
+	if err := former.WaitUntilHealthy(ctx, j.lostNode); err != nil {
 		return err
 	}
 	if !a.DiscardsLastCopies {

@@ -49,11 +49,11 @@ type refillResult struct {
 // catching up, and the server never starts with a half-deleted store.
 func Refill(ctx context.Context, c *term.Console, node, busSeed string, force bool, o Options) (done bool, err error) {
 	o.StallTimeout = NewNodeTimeout
+	o.ToleratesDamage = true
 	repair, err := newNodeRepair(c, node, o)
 	if err != nil {
 		return false, err
 	}
-	repair.isRepair = true // corruption on other nodes doesn't fail the health checks
 
 	var result refillResult
 	err = repair.runOperation(ctx, refillAction, func(ctx context.Context) (plan operation.Plan, err error) {
@@ -74,7 +74,7 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, force bo
 
 	// If nothing was erased, still wait for the node, because an interrupted run may have left it copying.
 	if err == nil && !result.Done {
-		err = repair.waitUntilHealthy(ctx, "")
+		err = repair.WaitUntilHealthy(ctx, "")
 	}
 	if err != nil {
 		return false, err
@@ -97,11 +97,11 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, force bo
 func (r *nodeRepair) planWipe(ctx context.Context, result *refillResult, busSeed string) (operation.Plan, error) {
 	node := r.host.Name
 	// Check the other nodes again, because the comparison may have taken hours.
-	if err := cmp.Or(r.requirePeersReady(ctx, node), r.requirePeersComplete(ctx, node)); err != nil {
+	if err := cmp.Or(r.requirePeersReady(ctx, node), r.RequirePeersComplete(ctx, node)); err != nil {
 		return operation.Plan{}, err
 	}
 
-	lastCopyStreams, err := r.findLastCopies(ctx, r.host)
+	lastCopyStreams, err := r.FindLastCopies(ctx, r.host)
 	if err != nil {
 		return operation.Plan{}, err
 	}
@@ -146,7 +146,7 @@ func (r *nodeRepair) warnOfWipe(ctx context.Context, result refillResult, lastCo
 	for _, warning := range lastCopyWarnings {
 		r.Infof("WARNING: %s", warning)
 	}
-	accounts, _ := r.surveyAccounts(ctx) // needed only for warnings, so ignore errors
+	accounts, _ := r.SurveyAccounts(ctx) // needed only for warnings, so ignore errors
 	r.warnOfLosses(ctx, accounts, result)
 	if unverified := compare.DescribeUnverified(result.Unverified); unverified != "" {
 		r.Infof("%s", unverified)
@@ -162,7 +162,7 @@ func (r *nodeRepair) wipe(ctx context.Context, lock remote.Lock, result *refillR
 	}
 
 	r.Infof("The store of node %s is empty now. The node is starting, and will copy the data from the other nodes", node)
-	if err := r.waitUntilHealthy(ctx, ""); err != nil {
+	if err := r.WaitUntilHealthy(ctx, ""); err != nil {
 		return err
 	}
 
@@ -197,15 +197,15 @@ func (r refillResult) caveat() string {
 
 // requirePeersReady returns an error unless every node other than the named one is ready, and responds under its own
 // name.
-func (g *healthGate) requirePeersReady(ctx context.Context, node string) error {
-	health, err := g.endpoints.Health(ctx)
+func (r *nodeRepair) requirePeersReady(ctx context.Context, node string) error {
+	health, err := r.endpoints.Health(ctx)
 	if err != nil {
 		return err
 	}
 
 	// health is in the order of the inventory's nodes.
 	for i, n := range health {
-		if name := g.inventory.Nodes[i].Name; name != node && (!n.Ready || n.Node != name) {
+		if name := r.inventory.Nodes[i].Name; name != node && (!n.Ready || n.Node != name) {
 			return bus.E(bus.Unavailable, "a refill copies a node's data from the other nodes, but "+
 				"node %s is not ready, so %s cannot be refilled: %s", name, node, n.Error).
 				WithHint("unibusctl cluster status")
@@ -217,18 +217,18 @@ func (g *healthGate) requirePeersReady(ctx context.Context, node string) error {
 // findDamage compares all of a node's replicas with those of the other nodes, and returns how the node's replicas
 // differ and which are missing. It returns an error if the node can't safely be resynced, because the other nodes
 // aren't ready or don't hold identical data. busSeed is the seed file of the key for reading room streams.
-func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refillResult, error) {
-	if err := g.requirePeersReady(ctx, node); err != nil {
+func (r *nodeRepair) findDamage(ctx context.Context, node, busSeed string) (refillResult, error) {
+	if err := r.requirePeersReady(ctx, node); err != nil {
 		return refillResult{}, err
 	}
-	if err := g.waitForCatchUp(ctx, node); err != nil {
+	if err := r.WaitForCatchUp(ctx, node); err != nil {
 		return refillResult{}, err
 	}
 
-	g.Infof("comparing the data on all nodes")
-	progress := g.Progress("messages compared")
+	r.Infof("comparing the data on all nodes")
+	progress := r.Progress("messages compared")
 	defer progress.Clear()
-	reach := g.endpoints
+	reach := r.endpoints
 	reach.OnCompared = progress.Add
 
 	// Compare unibus's own streams.
@@ -243,7 +243,7 @@ func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refi
 
 	// Compare the application streams.
 	appComparisons := compare.AppReplicas(ctx, reach)
-	appDifferences, err := collectAppDamage(node, appComparisons, g.DiscardsLastCopies)
+	appDifferences, err := collectAppDamage(node, appComparisons, r.DiscardsLastCopies)
 	result.Differences = append(result.Differences, appDifferences...)
 
 	// Leave out single-replica streams. Such a stream is either on another node, or is a last copy, which is reported
@@ -254,7 +254,7 @@ func (g *healthGate) findDamage(ctx context.Context, node, busSeed string) (refi
 	}
 
 	// A busy node that timed out also seems to have no replica, so confirm that with its server.
-	return result, g.confirmStreamsMissing(ctx, node, result.Missing)
+	return result, r.confirmStreamsMissing(ctx, node, result.Missing)
 }
 
 const (
@@ -266,19 +266,19 @@ const (
 
 // confirmStreamsMissing returns an error unless the node's own server confirms, in several checks in a row, that it has
 // lost these streams. A busy node that timed out during the comparison may still have all its data.
-func (g *healthGate) confirmStreamsMissing(ctx context.Context, node string, streams []string) error {
-	nc, err := g.endpoints.DialSys(ctx)
+func (r *nodeRepair) confirmStreamsMissing(ctx context.Context, node string, streams []string) error {
+	nc, err := r.endpoints.DialSys(ctx)
 	if err != nil {
 		return err
 	}
 	defer nc.Close()
 
 	for attempt := 1; ; attempt++ {
-		replicasByNode, err := sys.ReplicasByServer(ctx, nc, len(g.inventory.Nodes))
+		replicasByNode, err := sys.ReplicasByServer(ctx, nc, len(r.inventory.Nodes))
 		if err != nil {
 			return err
 		}
-		faults, err := sys.StoreFaults(ctx, nc, len(g.inventory.Nodes))
+		faults, err := sys.StoreFaults(ctx, nc, len(r.inventory.Nodes))
 		if err != nil {
 			return err
 		}
@@ -319,58 +319,6 @@ func checkReplicasLost(
 		}
 	}
 	return nil
-}
-
-// stallTimeout is how long a lagging server may go without copying before it counts as stalled. It may have lost a
-// stream, or its Raft log may be damaged.
-const stallTimeout = time.Minute
-
-// waitForCatchUp waits until a node's server has caught up with its peers, or has copied nothing for stallTimeout. Both
-// count as success. While a server is catching up, its replicas may be missing messages without being corrupt, so
-// comparing them would be misleading.
-func (g *healthGate) waitForCatchUp(ctx context.Context, node string) error {
-	ctx, cancel := g.withWaitTimeout(ctx, NewNodeTimeout)
-	defer cancel()
-
-	wait := newCopyWait(g.Now())
-	var log WaitLog
-	for {
-		survey, lagging, err := g.pollCopyProgress(ctx, wait, node)
-		if err != nil {
-			return err
-		}
-		backlog, err := catchUpStatus(node, survey.storeFaults)
-		if err != nil || backlog == "" || g.Now().Sub(wait.lastCopiedAt) > stallTimeout {
-			return err
-		}
-
-		backlog = cmp.Or(describeCopy(lagging, false /* isStalled */), backlog)
-		if log.IsDue(backlog, g.Now()) {
-			g.Infof("waiting until %s has caught up: %s", node, backlog)
-		}
-		if stream.Pause(ctx, gatePollInterval) != nil {
-			return bus.E(bus.Unavailable, "node %s is still copying data from the other nodes: %s", node, backlog).WithHint("repeat the command later")
-		}
-	}
-}
-
-// catchUpStatus describes what a node's server has yet to replicate, or returns "" if it has caught up. It returns an
-// error if the server didn't respond, because a stopped server may still have all its data.
-func catchUpStatus(node string, faultsByNode map[string][]sys.StoreFault) (backlog string, err error) {
-	faults, answered := faultsByNode[node]
-	if !answered {
-		return "", bus.E(bus.Unavailable, "nats-server on %s is not running, so its JetStream store can't be checked. "+
-			"The store may be intact, and was not erased", node).
-			WithHint("on %s: systemctl start unibus.target; then the same command", node)
-	}
-
-	// Prefer a copy in progress, and otherwise use the first fault. A failed write isn't a matter of catching up.
-	for _, f := range faults {
-		if f.Kind == sys.FaultCopying || (f.Kind != sys.FaultWriteFailed && backlog == "") {
-			backlog = f.Detail
-		}
-	}
-	return backlog, nil
 }
 
 // collectDifferences extracts, from the comparisons of unibus's own streams, the differences in node's replicas and the

@@ -1,7 +1,6 @@
 package rollout
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -106,8 +105,8 @@ func requireAllRead(node string, comparisons []compare.AppComparison) error {
 
 // requireAppRepairLevel returns an error unless the cluster's storage format level allows repairing a single
 // application stream. At older levels, the nodes can't tell such a stream from others with the same name.
-func (g *healthGate) requireAppRepairLevel(ctx context.Context) error {
-	nc, err := g.endpoints.DialOps(ctx)
+func (r *nodeRepair) requireAppRepairLevel(ctx context.Context) error {
+	nc, err := r.endpoints.DialOps(ctx)
 	if err != nil {
 		return err
 	}
@@ -128,15 +127,15 @@ var errFewReplicas = bus.E(bus.Conflict, "the stream has fewer than three replic
 // findAppDamage compares a node's replica of the application stream s with the other replicas, and returns the
 // differences. It fails if the replica can't safely be replaced. The error is bus.NotFound if the stream doesn't exist,
 // and errFewReplicas if it has fewer than three replicas.
-func (g *healthGate) findAppDamage(ctx context.Context, node string, s bus.AppStream) (refillResult, error) {
+func (r *nodeRepair) findAppDamage(ctx context.Context, node string, s bus.AppStream) (refillResult, error) {
 	result := refillResult{Node: node, Stream: s.FullName(), Differences: []replica.Difference{}, Missing: []string{}}
-	isStuck, err := g.waitForAppReplica(ctx, copyprogress.ReplicaID{Node: node, Stream: s.FullName()})
+	isStuck, err := r.WaitForAppReplica(ctx, copyprogress.ReplicaID{Node: node, Stream: s.FullName()})
 	if err != nil {
 		return result, err
 	}
 
-	g.Infof("comparing the replicas of %s", s.FullName())
-	comparisons := compare.AppStream(ctx, g.endpoints, s)
+	r.Infof("comparing the replicas of %s", s.FullName())
+	comparisons := compare.AppStream(ctx, r.endpoints, s)
 	if len(comparisons) == 0 {
 		return result, bus.E(bus.NotFound, "stream %s does not exist", s.FullName())
 	}
@@ -154,9 +153,9 @@ func (g *healthGate) findAppDamage(ctx context.Context, node string, s bus.AppSt
 	}
 
 	// If the operator chose a source node, only that node has to be complete.
-	toRepair, err := appDifferencesToRepair(node, comparison, g.DiscardsLastCopies)
-	if g.Source != "" {
-		toRepair, err = differencesFromSource(g.Source, node, comparison)
+	toRepair, err := appDifferencesToRepair(node, comparison, r.DiscardsLastCopies)
+	if r.Source != "" {
+		toRepair, err = differencesFromSource(r.Source, node, comparison)
 	}
 	result.Differences = append(result.Differences, toRepair...)
 
@@ -193,37 +192,6 @@ func checkComparedWithPeers(node string, s bus.AppStream, c compare.AppCompariso
 	return nil
 }
 
-// waitForAppReplica waits until a replica of an application stream is current, or its node has copied nothing for
-// accountsGracePeriod. isStuck is true in the second case. It fails if any server doesn't respond.
-func (g *healthGate) waitForAppReplica(ctx context.Context, id copyprogress.ReplicaID) (isStuck bool, err error) {
-	wait := newCopyWait(g.Now())
-	var log WaitLog
-	for {
-		survey, lagging, err := g.pollCopyProgress(ctx, wait, id.Node)
-		reason := survey.describeUnresponsive(g.inventory, "") // "": no node is excepted
-		if err != nil {
-			reason = "the servers do not answer: " + err.Error()
-		}
-		if reason != "" {
-			return false, bus.E(bus.Unavailable, "%s. The JetStream store on node %s may be intact, so it was not erased",
-				reason, id.Node).WithHint("unibusctl cluster status")
-		}
-
-		lagging = slices.DeleteFunc(lagging, func(r laggingReplica) bool { return r.ReplicaID != id })
-		if len(lagging) == 0 || g.Now().Sub(wait.lastCopiedAt) >= accountsGracePeriod {
-			return len(lagging) > 0, nil
-		}
-
-		reason = cmp.Or(describeCopy(lagging, false /* isStalled */), lagging[0].String())
-		if log.IsDue(reason, g.Now()) {
-			g.Infof("waiting until %s has caught up: %s", id.Node, reason)
-		}
-		if stream.Pause(ctx, gatePollInterval) != nil {
-			return false, bus.E(bus.Unavailable, "node %s has not caught up yet: %s", id.Node, reason).WithHint("repeat the command later")
-		}
-	}
-}
-
 // planAcceptLoss returns the plan for a stream that has too few replicas to be repaired. It leaves the stream as it is,
 // and only clears the node's warning about it.
 func (s *streamRefill) planAcceptLoss(result refillResult) operation.Plan {
@@ -241,7 +209,7 @@ func (s *streamRefill) planAcceptLoss(result refillResult) operation.Plan {
 
 // acceptLoss clears node h's corruption warning about a stream that has too few replicas to be repaired, deletes any
 // files that the node moved aside, and prints the result. It fails if the server is still using the corrupt files.
-func (g *healthGate) acceptLoss(ctx context.Context, lock remote.Lock, h *remote.Host, result refillResult) error {
+func (r *nodeRepair) acceptLoss(ctx context.Context, lock remote.Lock, h *remote.Host, result refillResult) error {
 	inUse, err := lock.On(h).ClearDamage(ctx, result.Stream)
 	if err != nil {
 		return err
@@ -253,8 +221,8 @@ func (g *healthGate) acceptLoss(ctx context.Context, lock remote.Lock, h *remote
 	}
 
 	if len(result.holders) > 0 && !slices.Contains(result.holders, h.Name) {
-		return g.PrintResult(result, "%s has no replica of %s, and keeps nothing of it; the stream is on %s", h.Name, result.Stream,
+		return r.PrintResult(result, "%s has no replica of %s, and keeps nothing of it; the stream is on %s", h.Name, result.Stream,
 			strings.Join(result.holders, " and "))
 	}
-	return g.PrintResult(result, "%s stays as it is; the warning of %s about it ends within seconds", result.Stream, h.Name)
+	return r.PrintResult(result, "%s stays as it is; the warning of %s about it ends within seconds", result.Stream, h.Name)
 }

@@ -76,7 +76,7 @@ func TestReplicaNeedsTwoOthers(t *testing.T) {
 		"a failed read":    {countedOnAll(true), false, bus.Unavailable},
 		"two replicas":     {comparedOn(2, []string{"n1", "n3"}), false, bus.Conflict},
 	} {
-		err := checkComparedWithPeers("n3", shopStream("A"), c.compared, c.isStuck)
+		err := checkComparedWithPeers("n3", bus.AppStream{Account: "shop", Name: "A"}, c.compared, c.isStuck)
 		if bus.CodeOf(err) != c.code || errors.Is(err, errFewReplicas) != (c.compared.Replicas == 2) {
 			t.Errorf("%s: %v", name, err)
 		}

@@ -3,13 +3,9 @@ package rollout
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
-	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
@@ -33,7 +29,7 @@ func (r *nodeRepair) planSuspectResync(ctx context.Context, name string) (operat
 	if err := r.requirePeersReady(ctx, h.Name); err != nil {
 		return operation.Plan{}, err
 	}
-	health, err := r.healthOf(ctx, h.Name)
+	health, err := r.HealthOf(ctx, h.Name)
 	if err != nil {
 		return operation.Plan{}, err
 	}
@@ -71,9 +67,9 @@ func (r *nodeRepair) planSuspectResync(ctx context.Context, name string) (operat
 	change := fmt.Sprintf("restart %s, and fill its replicas that are in doubt from the other nodes", h.Name)
 	return operation.Plan{
 		Show: func() {
-			accounts, _ := r.surveyAccounts(ctx) // only for a warning
-			warnOfRestart(r.Console, accounts, h.Name)
-			r.warnOfDuplicates(ctx, accounts)
+			accounts, _ := r.SurveyAccounts(ctx) // only for a warning
+			WarnOfRestart(r.Console, accounts, h.Name)
+			r.WarnOfDuplicates(ctx, accounts)
 		},
 		Question: change + "?",
 		Changes:  []string{change},
@@ -81,7 +77,7 @@ func (r *nodeRepair) planSuspectResync(ctx context.Context, name string) (operat
 			if err := lock.On(h).ReplaceReplica(ctx, interestStreams); err != nil {
 				return err
 			}
-			if err := r.waitUntilNotSuspect(ctx, h.Name); err != nil {
+			if err := r.WaitUntilNotSuspect(ctx, h.Name); err != nil {
 				return err
 			}
 
@@ -90,42 +86,4 @@ func (r *nodeRepair) planSuspectResync(ctx context.Context, name string) (operat
 			return r.PrintResult(result, doneFormat, h.Name)
 		},
 	}, nil
-}
-
-// healthOf returns the /healthz response of the named node, which must be in the inventory.
-func (g *healthGate) healthOf(ctx context.Context, node string) (nodes.Health, error) {
-	health, err := g.endpoints.Health(ctx)
-	if err != nil {
-		return nodes.Health{}, err
-	}
-	return health[slices.IndexFunc(g.inventory.Nodes, func(n inventory.Node) bool { return n.Name == node })], nil
-}
-
-// waitUntilNotSuspect waits until a restarted node is ready, has compared its replicas with its peers', and reports
-// none as suspect (possibly missing messages; health.Doubts). It fails if replicas remain suspect and the node no
-// longer asks others to wait for it.
-func (g *healthGate) waitUntilNotSuspect(ctx context.Context, node string) error {
-	lastPrinted := ""
-	wait := newCopyWait(g.Now())
-
-	for stream.Pause(ctx, gatePollInterval) == nil {
-		_, _, _ = g.pollCopyProgress(ctx, wait, node) // called only to extend ctx's timeout while a copy advances
-
-		switch health, err := g.healthOf(ctx, node); {
-		case err != nil:
-			return err
-		case !health.Ready: // still starting
-		case health.Doubts == nil && health.IsComparing: // too early to tell
-		case health.Doubts == nil:
-			return nil
-		case !health.Doubts.Waits:
-			return bus.E(bus.Unavailable, "node %s was restarted, but %s", node, health.Doubts.What).WithHint("unibusctl cluster status")
-		case health.Doubts.What != lastPrinted:
-			lastPrinted = health.Doubts.What
-			g.Infof("waiting for %s: %s", node, lastPrinted)
-		}
-	}
-
-	return bus.E(bus.Unavailable, "node %s was restarted, but has not finished checking and copying its replicas yet",
-		node).WithHint("unibusctl cluster wait")
 }

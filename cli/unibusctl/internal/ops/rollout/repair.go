@@ -5,15 +5,23 @@ import (
 	"slices"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
+// pollInterval is the pause between two checks of a node that is not ready yet.
+const pollInterval = 500 * time.Millisecond
+
 // nodeRepair holds the state of a command that repairs one node. Such a command works even if the audit log can't be
 // written, or a node is down and can't be locked.
 type nodeRepair struct {
-	*healthGate
+	*HealthGate
+	inventory *inventory.Inventory
+	endpoints nodes.Reach // limited to the inventory's nodes
+
 	host    *remote.Host
 	all     []*remote.Host
 	started time.Time
@@ -21,20 +29,21 @@ type nodeRepair struct {
 
 // newNodeRepair prepares the repair of the named node. It returns an error if the node isn't in the inventory.
 func newNodeRepair(c *term.Console, node string, o Options) (*nodeRepair, error) {
-	g, err := newHealthGate(c, o)
+	g, err := NewHealthGate(c, o)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := g.inventory.Node(node); err != nil {
+	inv, endpoints := g.Cluster()
+	if _, err := inv.Node(node); err != nil {
 		return nil, err
 	}
 
-	all, err := remote.Hosts(g.inventory, g.Access)
+	all, err := remote.Hosts(inv, g.Access)
 	if err != nil {
 		return nil, err
 	}
 	host := all[slices.IndexFunc(all, func(h *remote.Host) bool { return h.Name == node })]
-	return &nodeRepair{healthGate: g, host: host, all: all, started: c.Now()}, nil
+	return &nodeRepair{HealthGate: g, inventory: inv, endpoints: endpoints, host: host, all: all, started: c.Now()}, nil
 }
 
 // runOperation locks the reachable nodes and carries out the plan, which is audited as action.

@@ -43,20 +43,24 @@ type Options struct {
 	Log          *operation.Log
 
 	WaitsForAccounts   bool // the readiness check fails while any application stream has a lagging replica
+	ToleratesDamage    bool // the readiness check passes although nodes report corrupt replicas
 	DiscardsLastCopies bool // a resync may destroy application streams or messages that no other node has
 	IgnoresIncomplete  bool // a node may be stopped although it has the only complete copy of a stream
 
-	Source string // the node from which RefillStream copies, even if the third replica differs from it; may be empty
+	Source string // the node from which a resync copies a stream, even if the third replica differs; may be empty
 }
 
-// newHealthGate reads the inventory, and returns a healthGate for its nodes.
-func newHealthGate(c *term.Console, o Options) (*healthGate, error) {
+// NewHealthGate reads the inventory, and returns a HealthGate for its nodes.
+func NewHealthGate(c *term.Console, o Options) (*HealthGate, error) {
 	inv, err := inventory.Read(o.Inventory)
 	if err != nil {
 		return nil, err
 	}
-	return &healthGate{Console: c, Options: o, inventory: inv, endpoints: o.Endpoints.ForInventory(inv)}, nil
+	return &HealthGate{Console: c, Options: o, inventory: inv, endpoints: o.Endpoints.ForInventory(inv)}, nil
 }
+
+// Cluster returns the inventory, and the connection settings that reach only its nodes.
+func (g *HealthGate) Cluster() (*inventory.Inventory, nodes.Reach) { return g.inventory, g.endpoints }
 
 // OpenGate describes a cluster that has passed the readiness check.
 type OpenGate struct {
@@ -70,7 +74,7 @@ type OpenGate struct {
 // node down. On timeout it returns bus.Unavailable with the reason. The result's Conditions are set even if the check
 // fails.
 func WaitHealthy(ctx context.Context, c *term.Console, o Options) (OpenGate, error) {
-	g, err := newHealthGate(c, o)
+	g, err := NewHealthGate(c, o)
 	if err != nil {
 		return OpenGate{}, err
 	}
@@ -84,13 +88,13 @@ func WaitHealthy(ctx context.Context, c *term.Console, o Options) (OpenGate, err
 		return OpenGate{Conditions: g.listConditions(ctx)}, err
 	}
 
-	running, _ := g.surveyAccounts(ctx) // needed only for a warning, so ignore errors
-	g.warnOfDuplicates(ctx, running)
+	running, _ := g.SurveyAccounts(ctx) // needed only for a warning, so ignore errors
+	g.WarnOfDuplicates(ctx, running)
 	return OpenGate{Nodes: len(g.inventory.Nodes), Warnings: warnings, Conditions: g.listConditions(ctx)}, nil
 }
 
 // listConditions returns every problem that the nodes report.
-func (g *healthGate) listConditions(ctx context.Context) []nodes.Problem {
+func (g *HealthGate) listConditions(ctx context.Context) []nodes.Problem {
 	health, err := g.endpoints.Health(ctx)
 	if err != nil || ctx.Err() != nil { // after an interrupt, every node would appear to be down
 		return nil
@@ -106,7 +110,7 @@ func (g *healthGate) listConditions(ctx context.Context) []nodes.Problem {
 //
 // Run stops at the first failure. Without --yes, it only shows which nodes need the change. It prints a single result.
 func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
-	g, err := newHealthGate(c, o)
+	g, err := NewHealthGate(c, o)
 	if err != nil {
 		return err
 	}
@@ -138,7 +142,7 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 
 // planRollout finds the systemd units that verb must restart or reload on each host, and returns the plan that does so
 // one node at a time. results has an element for each host, and is filled in during planning and as each node finishes.
-func (g *healthGate) planRollout(ctx context.Context, hosts []*remote.Host, results []nodeRolloutResult, verb string) (plan operation.Plan, err error) {
+func (g *HealthGate) planRollout(ctx context.Context, hosts []*remote.Host, results []nodeRolloutResult, verb string) (plan operation.Plan, err error) {
 	for i, h := range hosts {
 		results[i].Node = h.Name
 		if results[i].Units, err = g.pendingUnits(ctx, h, verb); err != nil {
@@ -204,11 +208,11 @@ func (r nodeRolloutResult) describeState() string {
 // or add a share (an export between accounts) too early. It also warns about the streams that the restarts affect, and
 // about what added accounts inherit and removed accounts leave behind. It returns the running servers' accounts, if it
 // had to fetch them.
-func (g *healthGate) checkPlan(ctx context.Context, hosts []*remote.Host, results []nodeRolloutResult, verb string) (bus.AppAccountList, error) {
+func (g *HealthGate) checkPlan(ctx context.Context, hosts []*remote.Host, results []nodeRolloutResult, verb string) (bus.AppAccountList, error) {
 	if !slices.ContainsFunc(results, func(r nodeRolloutResult) bool { return slices.Contains(r.Units, natsUnit) }) {
 		return bus.AppAccountList{}, nil // only nats-server's configuration matters here
 	}
-	running, err := g.surveyAccounts(ctx)
+	running, err := g.SurveyAccounts(ctx)
 	if err != nil {
 		return running, nil // the readiness check reports the problem, and rollNode checks again
 	}
@@ -231,7 +235,7 @@ func (g *healthGate) checkPlan(ctx context.Context, hosts []*remote.Host, result
 		addedShares = append(addedShares, inventory.SharesNotIn(addedShares, added)...)
 
 		if verb != "reload" {
-			warnOfRestart(g.Console, running, h.Name)
+			WarnOfRestart(g.Console, running, h.Name)
 		}
 		if err := changes.addChangesOn(ctx, h, running); err != nil {
 			g.Infof("WARNING: cannot tell whether a new account on node %s would inherit data or access from an earlier "+
@@ -240,7 +244,7 @@ func (g *healthGate) checkPlan(ctx context.Context, hosts []*remote.Host, result
 	}
 
 	if verb != "reload" {
-		g.warnOfDuplicates(ctx, running)
+		g.WarnOfDuplicates(ctx, running)
 	}
 	WarnOfLeftovers(ctx, g.Console, g.Live, g.endpoints, changes)
 	for _, s := range addedShares {
@@ -285,7 +289,7 @@ func withResumeHint(err error, node, verb string, o Options) error {
 // pendingUnits returns the systemd units on node h that verb ("restart", "upgrade" or "reload") must act on. A restart
 // covers all units, and the other verbs only those that are out of date. The order doesn't matter, because systemd
 // restarts them in the right order.
-func (g *healthGate) pendingUnits(ctx context.Context, h *remote.Host, verb string) ([]string, error) {
+func (g *HealthGate) pendingUnits(ctx context.Context, h *remote.Host, verb string) ([]string, error) {
 	isConfigLoaded := false // whether the server runs the configuration on its disk
 	if verb != "restart" {
 		// Compare the digest of the configuration on disk with the one that the running server reports.
@@ -338,7 +342,7 @@ func configDigest(varz sys.Varz) string { return strings.TrimPrefix(varz.ConfigD
 
 // describeStaleCerts describes how the certificates that a running server uses differ from the files on its disk. It
 // returns "" if they are the same.
-func (g *healthGate) describeStaleCerts(ctx context.Context, h *remote.Host) (string, error) {
+func (g *HealthGate) describeStaleCerts(ctx context.Context, h *remote.Host) (string, error) {
 	s, err := readCertState(ctx, g.inventory, h)
 	if err != nil {
 		return "", err
@@ -352,8 +356,8 @@ const natsUnit = "unibus-nats"
 // ("restart", "upgrade" or "reload"). The configuration must keep every account that has streams. It must not add leaf
 // nodes or shares (exports between accounts) before the cluster's storage format level and all its servers are ready
 // for them. checkConfigOf also returns the running servers' accounts.
-func (g *healthGate) checkConfigOf(ctx context.Context, h *remote.Host, verb string) (bus.AppAccountList, error) {
-	running, err := g.surveyAccounts(ctx)
+func (g *HealthGate) checkConfigOf(ctx context.Context, h *remote.Host, verb string) (bus.AppAccountList, error) {
+	running, err := g.SurveyAccounts(ctx)
 	if err != nil {
 		return running, err
 	}
@@ -371,9 +375,9 @@ func (g *healthGate) checkConfigOf(ctx context.Context, h *remote.Host, verb str
 // rollNode restarts the given units on one node, or reloads its server if verb is "reload". It waits until the other
 // nodes are healthy beforehand, and until all nodes are afterwards. It then verifies that nats-server has loaded the
 // new configuration and certificates.
-func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.Host, verb string, units []string) error {
+func (g *HealthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.Host, verb string, units []string) error {
 	// Wait for all nodes except this one.
-	if err := g.waitUntilHealthy(ctx, h.Name); err != nil {
+	if err := g.WaitUntilHealthy(ctx, h.Name); err != nil {
 		return err
 	}
 
@@ -422,7 +426,7 @@ func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 		}
 	}
 
-	if err := g.waitUntilHealthy(ctx, ""); err != nil { // "": all nodes
+	if err := g.WaitUntilHealthy(ctx, ""); err != nil { // "": all nodes
 		return err
 	}
 
@@ -446,7 +450,7 @@ func (g *healthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 		return err
 	}
 	if verb == "reload" && len(accountsBefore.Accounts) > 0 {
-		accountsAfter, _ := g.surveyAccounts(ctx) // needed only for a warning, so ignore errors
+		accountsAfter, _ := g.SurveyAccounts(ctx) // needed only for a warning, so ignore errors
 		warnOfLateAccounts(g.Console, h.Name, accountsBefore, accountsAfter)
 	}
 

@@ -24,7 +24,7 @@ var (
 
 // serverLoad makes one nats-server load the files on its disk, and checks that it survives them.
 type serverLoad struct {
-	*healthGate
+	*HealthGate
 	host    *remote.Host
 	lock    remote.Lock
 	restart []string // the units to restart; empty for a reload

@@ -81,7 +81,7 @@ func CheckLiveShareLevel(ctx context.Context, open doctor.OpenLiveFunc, reach no
 // checkShares returns the shares (exports between accounts) that node h would gain by loading the configuration on its
 // disk. It returns an error if the storage format level is too old, or if verb is "reload" and a share's accounts
 // aren't on every server yet.
-func (g *healthGate) checkShares(ctx context.Context, h *remote.Host, verb string, running bus.AppAccountList) ([]bus.AppShare, error) {
+func (g *HealthGate) checkShares(ctx context.Context, h *remote.Host, verb string, running bus.AppAccountList) ([]bus.AppShare, error) {
 	files, err := h.Read(ctx, nodeconf.NodeConf)
 	if err != nil {
 		return nil, err

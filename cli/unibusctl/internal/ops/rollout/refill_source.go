@@ -1,0 +1,77 @@
+package rollout
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/replica"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/ops/compare"
+	"unibus.internal/internal/appstream"
+)
+
+// This file repairs a stream that is complete on only one node, which the operator chooses with --from.
+
+// sourceRetryTimeout is how long findStreamDamageWithRetry retries. It allows for a node's restart.
+const sourceRetryTimeout = 4 * time.Minute
+
+// differencesFromSource returns the differences between an application stream's replicas that would be resolved by
+// replacing node's replica with a copy of the one on source. It returns an error if source itself may be missing
+// messages. It doesn't matter whether the third replica is incomplete.
+func differencesFromSource(source, node string, c compare.AppComparison) (toRepair []replica.Difference, err error) {
+	// A difference names the replica that is missing messages (Node), or the only one that has them (Holder). It names
+	// neither if two replicas are missing different numbers of messages. c.Incomplete then shows which are affected.
+	isBehindSource := slices.Contains(c.Incomplete, node) && !slices.Contains(c.Incomplete, source)
+
+	for _, d := range c.Differences {
+		switch {
+		case d.Holder == source, d.Node == node, isBehindSource:
+			toRepair = append(toRepair, d)
+		case d.Node == "", d.Node == source: // source is missing messages, or it is unclear which replica is
+			return nil, bus.E(bus.Conflict, "nothing was copied from node %s, because that node's replica of stream %s may be "+
+				"incomplete too: %s",
+				source, c.Stream, d.Found).
+				WithHint("unibusctl cluster check --deep")
+		}
+	}
+	return toRepair, nil
+}
+
+// findStreamDamageWithRetry compares a node's replica of the named stream with the others, by calling findStreamDamage.
+// If the operator chose a source node, it retries for a while when a node is unavailable. That is expected then: once
+// one of two incomplete replicas has been resynced, the other node restarts to repair its own.
+func (r *nodeRepair) findStreamDamageWithRetry(ctx context.Context, node, name, busSeed string) (refillResult, error) {
+	var log WaitLog
+	for deadline := r.Now().Add(sourceRetryTimeout); ; {
+		result, err := r.findStreamDamage(ctx, node, name, busSeed)
+		if r.Source == "" || bus.CodeOf(err) != bus.Unavailable ||
+			r.Now().After(deadline) || stream.Pause(ctx, pollInterval) != nil {
+			return result, err
+		}
+
+		if log.IsDue(err.Error(), r.Now()) {
+			r.Infof("waiting to compare the replicas again: %v", err)
+		}
+	}
+}
+
+// requireSourceLeads returns an error unless r.Source, the node that the operator chose to copy from, leads the stream.
+// A new replica is always copied from the leader.
+func (r *nodeRepair) requireSourceLeads(ctx context.Context, s bus.AppStream) error {
+	nc, err := r.endpoints.DialSys(ctx)
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+
+	replicasByNode, err := appstream.ReplicasByNode(ctx, sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: []string{r.Source}}, s.Account)
+	if err != nil || slices.ContainsFunc(replicasByNode[r.Source],
+		func(held appstream.Replica) bool { return held.Name == s.Name && held.Leader == r.Source }) {
+		return err
+	}
+	return bus.E(bus.Conflict, "node %s must be the leader of %s before the stream can be copied from it", r.Source, s.FullName()).
+		WithHint("in that account: nats stream cluster step-down %s --preferred %s; then run this command again", s.Name, r.Source)
+}
