@@ -179,7 +179,7 @@ var supersededExceptions = []struct{ commands, files, why string }{
 	{
 		"cluster wait",
 		"bus/rescue/repair.go bus/stream/find.go backup/restore.go opscmd/cluster_convert.go opscmd/cluster_repair.go opscmd/config.go deploy/units.go opscmd/local.go " +
-			"bus/copy_progress.go nodes/verdict.go rollout/gate_suspect.go rollout/refill_suspect.go " +
+			"bus/copy_progress.go nodes/verdict.go rollout/gate_suspect.go resync/refill_suspect.go " +
 			"bus/history/raise.go services/membership/internal/suspect/decide.go services/membership/node/restart.go",
 		"the remedy is to wait, and status --watch never ends",
 	},

@@ -19,8 +19,8 @@ var appRepairControls = []Control{
 	},
 	{
 		"app-refill-unread", "a refill takes the counts of a stream that it could not read for a comparison",
-		[]Edit{{ctlDir + "/internal/ops/rollout/refill_accounts.go", " && !c.ReadFailed", ""}},
-		[]Test{{Dir: ctlDir + "/internal/ops/rollout", Name: "TestRefillFromEqualReplicasOfAccounts"}},
+		[]Edit{{ctlDir + "/internal/ops/resync/refill_accounts.go", " && !c.ReadFailed", ""}},
+		[]Test{{Dir: ctlDir + "/internal/ops/resync", Name: "TestRefillFromEqualReplicasOfAccounts"}},
 	},
 	{
 		"app-deep-reader", "the deep check puts a consumer on an interest stream",
@@ -34,13 +34,13 @@ var appRepairControls = []Control{
 	},
 	{
 		"app-refill-loss", "a refill copies the loss of another node in an account",
-		[]Edit{{ctlDir + "/internal/ops/rollout/refill_accounts.go", "case d.Node == node, ", `case d.Node != "", `}},
-		[]Test{{Dir: ctlDir + "/internal/ops/rollout", Name: "TestRefillFromEqualReplicasOfAccounts"}},
+		[]Edit{{ctlDir + "/internal/ops/resync/refill_accounts.go", "case d.Node == node, ", `case d.Node != "", `}},
+		[]Test{{Dir: ctlDir + "/internal/ops/resync", Name: "TestRefillFromEqualReplicasOfAccounts"}},
 	},
 	{
 		"app-refill-surplus", "a refill destroys messages that the two other nodes have lost",
-		[]Edit{{ctlDir + "/internal/ops/rollout/refill_accounts.go", "nodeIsSoleHolder && mayDiscard:", "nodeIsSoleHolder:"}},
-		[]Test{{Dir: ctlDir + "/internal/ops/rollout", Name: "TestRefillFromEqualReplicasOfAccounts"}},
+		[]Edit{{ctlDir + "/internal/ops/resync/refill_accounts.go", "nodeIsSoleHolder && mayDiscard:", "nodeIsSoleHolder:"}},
+		[]Test{{Dir: ctlDir + "/internal/ops/resync", Name: "TestRefillFromEqualReplicasOfAccounts"}},
 	},
 	{
 		"app-gate-progress", "a replica that does not advance counts as being copied",

@@ -72,7 +72,7 @@ var appServerControls = []Control{
 	},
 	{
 		"app-last-copy", "a refill destroys the only copy of a stream",
-		[]Edit{{ctlDir + "/internal/ops/rollout/refill_losses.go", "case r.DiscardsLastCopies:", "case true:"}},
+		[]Edit{{ctlDir + "/internal/ops/resync/refill_losses.go", "case r.DiscardsLastCopies:", "case true:"}},
 		[]Test{{Dir: accountsDir, Name: "TestRefillKeepsLastCopies", WantMessage: "which a refill would destroy"}},
 	},
 	{

@@ -776,13 +776,13 @@ var core = []Control{
 	},
 	{
 		"refill-from-equal", "a refill copies a loss to the last intact node",
-		[]Edit{{"cli/unibusctl/internal/ops/rollout/refill.go", "if d.Node != node {", "if false {"}},
-		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestRefillFromEqualNodesOnly"}},
+		[]Edit{{"cli/unibusctl/internal/ops/resync/refill.go", "if d.Node != node {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/resync", Name: "TestRefillFromEqualNodesOnly"}},
 	},
 	{
 		"slow-not-missing", "a refill empties a healthy node that was only busy",
-		[]Edit{{"cli/unibusctl/internal/ops/rollout/refill.go", "hasWorkingReplica := hasReplica", "hasWorkingReplica := false && hasReplica"}},
-		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestSlowIsNotMissing"}},
+		[]Edit{{"cli/unibusctl/internal/ops/resync/refill.go", "hasWorkingReplica := hasReplica", "hasWorkingReplica := false && hasReplica"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/resync", Name: "TestSlowIsNotMissing"}},
 	},
 	{
 		"lost-room", "a deleted room comes back empty, and nobody hears of it",

@@ -4,7 +4,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/ops/resync"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 )
 
@@ -26,7 +26,7 @@ func clusterAcceptDiskCommand(a *cmdutil.App) *cli.Command {
 			if err := o.resolve(a, target.AnyCluster); err != nil {
 				return err
 			}
-			return rollout.AcceptDisk(c.Context, &a.Console, node, o.Options)
+			return resync.AcceptDisk(c.Context, &a.Console, node, o.Options)
 		},
 	}
 }

@@ -7,7 +7,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/ops/resync"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -37,7 +37,7 @@ func clusterRecoverCommand(a *cmdutil.App) *cli.Command {
 			if err := o.resolve(a, target.AnyCluster); err != nil {
 				return err
 			}
-			return rollout.RecoverStream(c.Context, &a.Console, node, name, o.Options)
+			return resync.RecoverStream(c.Context, &a.Console, node, name, o.Options)
 		},
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/ops/resync"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -66,9 +66,9 @@ func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 			}
 
 			if onlyStream != "" {
-				return rollout.RefillStream(c.Context, &a.Console, node, onlyStream, seed, o.Options)
+				return resync.RefillStream(c.Context, &a.Console, node, onlyStream, seed, o.Options)
 			}
-			wasResynced, err := rollout.Refill(c.Context, &a.Console, node, seed, anyway, o.Options)
+			wasResynced, err := resync.Refill(c.Context, &a.Console, node, seed, anyway, o.Options)
 			if err != nil || !wasResynced {
 				return err
 			}

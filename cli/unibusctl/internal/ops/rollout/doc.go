@@ -6,13 +6,12 @@
 //
 // [Run] restarts either all services or only those whose files have changed since they started. Use package deploy to
 // install the files first. [Reload] reloads the servers' configuration, and [Renew] and [RotateCA] install new
-// certificates. [Refill] and [RefillStream] resync a node's data from the other nodes, and [RemoveNode] removes a dead
-// node.
+// certificates. [RemoveNode] removes a dead node.
 //
 // Before and after restarting a node, Run and "cluster apply" wait for the readiness check, which the code calls the
 // gate. It passes when the nodes are ready, their replicas have caught up, unibus's own streams accept writes, and
 // package doctor finds no failure. [WaitHealthy] runs the same check for "cluster gate". Reload, Renew and RotateCA
-// only check that every node is ready.
+// only check that every node is ready. Package resync uses the check too, through [HealthGate].
 //
 // Each node must finish applying the change before the next one starts. A rollout stops at the first failure, with an
 // error that identifies the node and gives the command to resume.

@@ -1,4 +1,4 @@
-package rollout
+package resync
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/internal/appstream"
 )
 
@@ -44,7 +45,7 @@ func differencesFromSource(source, node string, c compare.AppComparison) (toRepa
 // If the operator chose a source node, it retries for a while when a node is unavailable. That is expected then: once
 // one of two incomplete replicas has been resynced, the other node restarts to repair its own.
 func (r *nodeRepair) findStreamDamageWithRetry(ctx context.Context, node, name, busSeed string) (refillResult, error) {
-	var log WaitLog
+	var log rollout.WaitLog
 	for deadline := r.Now().Add(sourceRetryTimeout); ; {
 		result, err := r.findStreamDamage(ctx, node, name, busSeed)
 		if r.Source == "" || bus.CodeOf(err) != bus.Unavailable ||

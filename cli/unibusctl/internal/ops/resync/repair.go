@@ -1,4 +1,4 @@
-package rollout
+package resync
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -18,7 +19,7 @@ const pollInterval = 500 * time.Millisecond
 // nodeRepair holds the state of a command that repairs one node. Such a command works even if the audit log can't be
 // written, or a node is down and can't be locked.
 type nodeRepair struct {
-	*HealthGate
+	*rollout.HealthGate
 	inventory *inventory.Inventory
 	endpoints nodes.Reach // limited to the inventory's nodes
 
@@ -28,8 +29,8 @@ type nodeRepair struct {
 }
 
 // newNodeRepair prepares the repair of the named node. It returns an error if the node isn't in the inventory.
-func newNodeRepair(c *term.Console, node string, o Options) (*nodeRepair, error) {
-	g, err := NewHealthGate(c, o)
+func newNodeRepair(c *term.Console, node string, o rollout.Options) (*nodeRepair, error) {
+	g, err := rollout.NewHealthGate(c, o)
 	if err != nil {
 		return nil, err
 	}

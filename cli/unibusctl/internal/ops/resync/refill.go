@@ -1,4 +1,4 @@
-package rollout
+package resync
 
 import (
 	"cmp"
@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -47,8 +48,8 @@ type refillResult struct {
 // Refill leaves the node unchanged if it isn't running or has merely timed out. It also does so if the node has all
 // data, unless force is set. Repeating the command resumes after an interruption: Refill waits while the node is still
 // catching up, and the server never starts with a half-deleted store.
-func Refill(ctx context.Context, c *term.Console, node, busSeed string, force bool, o Options) (done bool, err error) {
-	o.StallTimeout = NewNodeTimeout
+func Refill(ctx context.Context, c *term.Console, node, busSeed string, force bool, o rollout.Options) (done bool, err error) {
+	o.StallTimeout = rollout.NewNodeTimeout
 	o.ToleratesDamage = true
 	repair, err := newNodeRepair(c, node, o)
 	if err != nil {

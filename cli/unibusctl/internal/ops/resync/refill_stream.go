@@ -1,4 +1,4 @@
-package rollout
+package resync
 
 import (
 	"cmp"
@@ -16,6 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -34,7 +35,7 @@ const refillStreamTimeout = time.Hour
 // A stream with fewer than three replicas can't be repaired, so only its warning is cleared.
 //
 // seedFile is the file with the NATS key for reading room streams.
-func RefillStream(ctx context.Context, c *term.Console, node, name, seedFile string, o Options) error {
+func RefillStream(ctx context.Context, c *term.Console, node, name, seedFile string, o rollout.Options) error {
 	repair, err := newNodeRepair(c, node, o)
 	if err != nil {
 		return err
@@ -121,7 +122,7 @@ func (s *streamRefill) planReplace(ctx context.Context, result refillResult) ope
 		Show: func() {
 			s.printDamage(result)
 			accounts, _ := s.SurveyAccounts(ctx) // needed only for warnings, so ignore errors
-			WarnOfRestart(s.Console, accounts, s.host.Name)
+			rollout.WarnOfRestart(s.Console, accounts, s.host.Name)
 			s.warnOfLosses(ctx, accounts, result)
 		},
 		Question: change + "?",

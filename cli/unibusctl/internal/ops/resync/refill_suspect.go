@@ -1,4 +1,4 @@
-package rollout
+package resync
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"unibus.internal/bus/replica"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 )
 
 const (
@@ -68,7 +69,7 @@ func (r *nodeRepair) planSuspectResync(ctx context.Context, name string) (operat
 	return operation.Plan{
 		Show: func() {
 			accounts, _ := r.SurveyAccounts(ctx) // only for a warning
-			WarnOfRestart(r.Console, accounts, h.Name)
+			rollout.WarnOfRestart(r.Console, accounts, h.Name)
 			r.WarnOfDuplicates(ctx, accounts)
 		},
 		Question: change + "?",
