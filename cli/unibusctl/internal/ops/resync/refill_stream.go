@@ -14,6 +14,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
@@ -190,12 +191,8 @@ func (s *streamRefill) planClearDeleted(result refillResult) operation.Plan {
 func (r *nodeRepair) verifyReplaced(
 	ctx context.Context, lock remote.Lock, h *remote.Host, name, seedFile string,
 ) ([]compare.AppComparison, error) {
-	// Wait until all nodes are ready.
-	for r.endpoints.AllReady(ctx) != nil {
-		if stream.Pause(ctx, pollInterval) != nil {
-			return nil, bus.E(bus.Unavailable, "node %s was restarted, but is not ready yet", h.Name).
-				WithHint("unibusctl cluster status; then the same command")
-		}
+	if err := r.waitAfterRestart(ctx); err != nil {
+		return nil, err
 	}
 
 	remaining, err := r.findStreamDamageWithRetry(ctx, h.Name, name, seedFile)
@@ -212,6 +209,37 @@ func (r *nodeRepair) verifyReplaced(
 			WithHint("journalctl -u unibus-nats -u unibus-store, on %s", h.Name)
 	}
 	return remaining.Unverified, err
+}
+
+// waitAfterRestart waits until the restarted node and all its peers are ready. If the time runs out, the error names
+// the nodes that weren't.
+func (r *nodeRepair) waitAfterRestart(ctx context.Context) error {
+	reason := "the time limit ran out before the nodes could be checked"
+	for {
+		health, err := r.endpoints.Health(ctx)
+		if err != nil {
+			return err
+		}
+
+		var unready []string
+		for i, n := range health { // in the order of the inventory's nodes
+			if !n.Ready {
+				unready = append(unready, fmt.Sprintf("%s is not ready: %s", r.inventory.Nodes[i].Name, n.Error))
+			}
+		}
+		if len(unready) == 0 {
+			return nil
+		}
+
+		// In a check that the timeout cut short, healthy nodes also appear to be down.
+		if !nodes.IsDoneOrExpired(ctx) {
+			reason = strings.Join(unready, "; ")
+		}
+		if stream.Pause(ctx, pollInterval) != nil {
+			return bus.E(bus.Unavailable, "node %s was restarted, but %s", r.host.Name, reason).
+				WithHint("unibusctl cluster status; then the same command")
+		}
+	}
 }
 
 // findStreamDamage compares a node's replica of the named stream with the other replicas, and returns the
