@@ -177,8 +177,14 @@ func (s *streamRefill) planClearDeleted(result refillResult) operation.Plan {
 			result.Stream, s.host.Name),
 		Changes: []string{fmt.Sprintf("delete what %s has set aside of %s", s.host.Name, result.Stream)},
 		Act: func(ctx context.Context, lock remote.Lock) error {
-			if _, err := lock.On(s.host).ClearDamage(ctx, result.Stream); err != nil {
+			inUse, err := lock.On(s.host).ClearDamage(ctx, result.Stream)
+			if err != nil {
 				return err
+			}
+			if inUse {
+				return bus.E(bus.Conflict, "nothing was deleted: there is no stream %s, but node %s still has its damaged replica in use",
+					result.Stream, s.host.Name).
+					WithHint("unibusctl cluster status; then the same command")
 			}
 			return s.PrintResult(result, "there is no stream %s, and %s keeps nothing of it", result.Stream, s.host.Name)
 		},

@@ -23,6 +23,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/storefault"
 )
 
 // newTestRefill returns a refill of n3's replica of ROOM_ops, and the buffer that receives its result.
@@ -90,6 +91,46 @@ func TestTimeoutNamesTheUnreadyNodes(t *testing.T) {
 			_, err := s.verifyReplaced(ctx, nil, s.host, s.name, s.seedFile)
 			if bus.CodeOf(err) != bus.Unavailable || !strings.Contains(err.Error(), want) {
 				t.Errorf("got %v, want %q", err, want)
+			}
+		})
+	}
+}
+
+// lockWithScriptOutput returns a lock for a simulated node, whose script prints output in response to every call.
+func lockWithScriptOutput(t *testing.T, output string) remote.Lock {
+	t.Helper()
+	dir := t.TempDir()
+	script := "#!/bin/sh\ncat >/dev/null\necho '" + output + "'\n"
+	if err := os.WriteFile(filepath.Join(dir, "ssh"), []byte(script), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir+string(os.PathListSeparator)+os.Getenv("PATH"))
+
+	_, lock, unlock, err := remote.TakeLock(t.Context(), &term.Console{Now: time.Now}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(unlock)
+	return lock
+}
+
+// The files of a deleted stream are reported as gone only if the node has deleted them.
+func TestClearingADeletedStream(t *testing.T) {
+	for name, c := range map[string]struct {
+		scriptOutput string
+		code         bus.Code
+		stdout       string
+	}{
+		"deleted": {"end", "", "there is no stream ROOM_ops, and n3 keeps nothing of it\n"},
+		"in use":  {"fault " + storefault.InUse.Errorf("files of ROOM_ops").Error(), bus.Conflict, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s, stdout := newTestRefill()
+			plan := s.planClearDeleted(refillResult{Node: "n3", Stream: s.name})
+
+			err := plan.Act(t.Context(), lockWithScriptOutput(t, c.scriptOutput))
+			if bus.CodeOf(err) != c.code || stdout.String() != c.stdout {
+				t.Errorf("printed %q and returned %v, want %q and code %q", stdout, err, c.stdout, c.code)
 			}
 		})
 	}
