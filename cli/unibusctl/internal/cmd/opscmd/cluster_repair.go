@@ -271,15 +271,24 @@ func runRoomRepair(ctx context.Context, a *cmdutil.App, id bus.RoomID, o cluster
 	}
 	defer nc.Close()
 
-	// Find out whether the stream is lost.
+	return repairRoomStream(ctx, a, backend, nc, room, o)
+}
+
+// repairRoomStream finds out whether the room's stream is lost. With --dry-run it prints that, and otherwise it
+// recreates the stream after confirmation. nc must be connected to the NATS account BUS.
+func repairRoomStream(
+	ctx context.Context, a *cmdutil.App, backend *cmdutil.DirectBackend, nc *nats.Conn, room bus.Room, o clusterRepairOptions,
+) error {
+	id := room.ID
 	repair := backup.Repair{Stream: bus.RoomStream(id), State: rescue.StreamWritable}
-	_, err = history.InitialSequence(ctx, nc, id)
+	_, err := history.InitialSequence(ctx, nc, id)
 	if errors.Is(err, history.ErrLost) {
 		repair.State = rescue.StreamMissing
-		err = nil
+	} else if err != nil {
+		return err
 	}
-	if err != nil || o.dryRun {
-		return errors.Join(err, printRepair(a, repair))
+	if o.dryRun {
+		return printRepair(a, repair)
 	}
 
 	question := fmt.Sprintf("give room %s an empty stream? After the room receives a new message, you can no longer restore its old messages into it", id)
