@@ -36,6 +36,14 @@ type refillResult struct {
 	holders []string // when resyncing one application stream, the nodes that have a replica of it
 }
 
+// newRefillResult returns a result without findings. Its lists are empty rather than nil, so that JSON shows them as [].
+func newRefillResult(node, streamName string) refillResult {
+	return refillResult{Node: node, Stream: streamName, Differences: []replica.Difference{}, Missing: []string{}}
+}
+
+// differs reports whether any of the node's replicas differs from the others or is missing.
+func (r refillResult) differs() bool { return len(r.Differences)+len(r.Missing) > 0 }
+
 // Refill resyncs a node: it deletes the node's JetStream store, so that the other nodes replicate everything to it
 // again. It prints one result, and done reports whether the store was rebuilt. busSeed is the seed file of the key for
 // reading room streams.
@@ -326,7 +334,7 @@ func checkReplicasLost(
 // streams that it has no replica of. It returns an error unless all other nodes were compared and have the same data,
 // because a resync copies from them.
 func collectDifferences(node string, comparisons []replica.Comparison) (refillResult, error) {
-	result := refillResult{Node: node, Differences: []replica.Difference{}, Missing: []string{}}
+	result := newRefillResult(node, "" /* all streams */)
 	for _, c := range comparisons {
 		for _, d := range c.Differences {
 			if d.Node != node { // another node, or no single node, is the odd one out

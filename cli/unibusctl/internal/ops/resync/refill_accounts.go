@@ -128,7 +128,7 @@ var errFewReplicas = bus.E(bus.Conflict, "the stream has fewer than three replic
 // differences. It fails if the replica can't safely be replaced. The error is bus.NotFound if the stream doesn't exist,
 // and errFewReplicas if it has fewer than three replicas.
 func (r *nodeRepair) findAppDamage(ctx context.Context, node string, s bus.AppStream) (refillResult, error) {
-	result := refillResult{Node: node, Stream: s.FullName(), Differences: []replica.Difference{}, Missing: []string{}}
+	result := newRefillResult(node, s.FullName())
 	isStuck, err := r.WaitForAppReplica(ctx, copyprogress.ReplicaID{Node: node, Stream: s.FullName()})
 	if err != nil {
 		return result, err

@@ -41,20 +41,20 @@ func differencesFromSource(source, node string, c compare.AppComparison) (toRepa
 	return toRepair, nil
 }
 
-// findStreamDamageWithRetry compares a node's replica of the named stream with the others, by calling findStreamDamage.
+// findStreamDamageWithRetry compares the node's replica of the stream with the others, by calling findStreamDamage.
 // If the operator chose a source node, it retries for a while when a node is unavailable. That is expected then: once
 // one of two incomplete replicas has been resynced, the other node restarts to repair its own.
-func (r *nodeRepair) findStreamDamageWithRetry(ctx context.Context, node, name, busSeed string) (refillResult, error) {
+func (s *streamRefill) findStreamDamageWithRetry(ctx context.Context) (refillResult, error) {
 	var log rollout.WaitLog
-	for deadline := r.Now().Add(sourceRetryTimeout); ; {
-		result, err := r.findStreamDamage(ctx, node, name, busSeed)
-		if r.Source == "" || bus.CodeOf(err) != bus.Unavailable ||
-			r.Now().After(deadline) || stream.Pause(ctx, pollInterval) != nil {
+	for deadline := s.Now().Add(sourceRetryTimeout); ; {
+		result, err := s.findStreamDamage(ctx)
+		if s.Source == "" || bus.CodeOf(err) != bus.Unavailable ||
+			s.Now().After(deadline) || stream.Pause(ctx, pollInterval) != nil {
 			return result, err
 		}
 
-		if log.IsDue(err.Error(), r.Now()) {
-			r.Infof("waiting to compare the replicas again: %v", err)
+		if log.IsDue(err.Error(), s.Now()) {
+			s.Infof("waiting to compare the replicas again: %v", err)
 		}
 	}
 }

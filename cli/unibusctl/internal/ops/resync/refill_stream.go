@@ -87,7 +87,7 @@ func (s *streamRefill) plan(ctx context.Context) (operation.Plan, error) {
 		}
 	}
 
-	result, err := s.findStreamDamageWithRetry(ctx, s.host.Name, s.name, s.seedFile)
+	result, err := s.findStreamDamageWithRetry(ctx)
 	switch {
 	case bus.CodeOf(err) == bus.NotFound:
 		// The stream has been deleted, but the node may still have files from it.
@@ -100,9 +100,12 @@ func (s *streamRefill) plan(ctx context.Context) (operation.Plan, error) {
 		// Check the other nodes again, because the comparison may have taken hours.
 		return s.planReplace(ctx, result), s.requirePeersReady(ctx, s.host.Name)
 	}
+	return s.planClearWarning(result), nil
+}
 
-	// The replicas match, so just clear the node's damage warning. If the server turns out to be using corrupt
-	// files, RefillStream calls plan again.
+// planClearWarning returns the plan for a replica that matches the others, which only clears the node's damage warning.
+// If the server turns out to be using corrupt files, it sets s.usesDamagedFiles instead, and RefillStream plans again.
+func (s *streamRefill) planClearWarning(result refillResult) operation.Plan {
 	return operation.Plan{
 		Changes: []string{fmt.Sprintf("end the warning of %s about %s, unless it uses the damaged files", s.host.Name, s.name)},
 		Act: func(ctx context.Context, lock remote.Lock) (err error) {
@@ -111,7 +114,7 @@ func (s *streamRefill) plan(ctx context.Context) (operation.Plan, error) {
 			}
 			return s.printResult(result)
 		},
-	}, nil
+	}
 }
 
 // planReplace returns the plan that restarts the node, so that it copies the stream again from the other nodes.
@@ -140,7 +143,7 @@ func (s *streamRefill) planReplace(ctx context.Context, result refillResult) ope
 			if err := lock.On(s.host).ReplaceReplica(ctx, s.name); err != nil {
 				return err
 			}
-			if result.Unverified, err = s.verifyReplaced(ctx, lock, s.host, s.name, s.seedFile); err != nil {
+			if result.Unverified, err = s.verifyReplaced(ctx, lock); err != nil {
 				return err
 			}
 
@@ -159,9 +162,6 @@ func (s *streamRefill) printResult(result refillResult) error {
 	return s.PrintResult(result, "%s has the same messages in %s as %s; its warning ends within seconds%s",
 		result.Node, s.name, cmp.Or(s.Source, "the two others"), result.caveat())
 }
-
-// differs reports whether any of the node's replicas differs from the others or is missing.
-func (r refillResult) differs() bool { return len(r.Differences)+len(r.Missing) > 0 }
 
 // planClearDeleted returns the plan that removes a node's quarantined files for a stream that no longer exists. It asks for
 // confirmation, because the stream may have been lost and these files may be its last copy.
@@ -191,30 +191,33 @@ func (s *streamRefill) planClearDeleted(result refillResult) operation.Plan {
 	}
 }
 
-// verifyReplaced checks that the restarted node h now has a correct replica of the named stream, and then clears the
-// node's damage warning. If the replicas could only be compared by their message counts, it returns that comparison
-// so that the caller can tell the operator.
-func (r *nodeRepair) verifyReplaced(
-	ctx context.Context, lock remote.Lock, h *remote.Host, name, seedFile string,
-) ([]compare.AppComparison, error) {
-	if err := r.waitAfterRestart(ctx); err != nil {
+// verifyReplaced checks that the restarted node now has a correct replica of the stream, and then clears the node's
+// damage warning. If the replicas could only be compared by their message counts, it returns that comparison so that
+// the caller can tell the operator.
+func (s *streamRefill) verifyReplaced(ctx context.Context, lock remote.Lock) ([]compare.AppComparison, error) {
+	if err := s.waitAfterRestart(ctx); err != nil {
 		return nil, err
 	}
 
-	remaining, err := r.findStreamDamageWithRetry(ctx, h.Name, name, seedFile)
+	stillDamaged := bus.E(bus.Internal, "node %s was restarted, but its replica of %s is still damaged", s.host.Name, s.name).
+		WithHint("journalctl -u unibus-nats -u unibus-store, on %s", s.host.Name)
+
+	remaining, err := s.findStreamDamageWithRetry(ctx)
 	if err != nil {
 		return nil, err
 	}
+	if remaining.differs() {
+		return nil, stillDamaged
+	}
 
-	usesDamagedFiles := false
-	if !remaining.differs() {
-		usesDamagedFiles, err = lock.On(h).ClearDamage(ctx, name)
+	usesDamagedFiles, err := lock.On(s.host).ClearDamage(ctx, s.name)
+	if err != nil {
+		return nil, err
 	}
-	if remaining.differs() || usesDamagedFiles {
-		return nil, bus.E(bus.Internal, "node %s was restarted, but its replica of %s is still damaged", h.Name, name).
-			WithHint("journalctl -u unibus-nats -u unibus-store, on %s", h.Name)
+	if usesDamagedFiles {
+		return nil, stillDamaged
 	}
-	return remaining.Unverified, err
+	return remaining.Unverified, nil
 }
 
 // waitAfterRestart waits until the restarted node and all its peers are ready. If the time runs out, the error names
@@ -248,46 +251,53 @@ func (r *nodeRepair) waitAfterRestart(ctx context.Context) error {
 	}
 }
 
-// findStreamDamage compares a node's replica of the named stream with the other replicas, and returns the
-// differences. It fails if the other nodes aren't ready, or if they disagree and the operator hasn't chosen a source.
-//
-// seedFile is the file with the NATS key for reading room streams.
-func (r *nodeRepair) findStreamDamage(ctx context.Context, node, name, seedFile string) (refillResult, error) {
-	result := refillResult{Node: node, Stream: name, Differences: []replica.Difference{}, Missing: []string{}}
-	if err := r.requirePeersReady(ctx, node); err != nil {
-		return result, err
+// findStreamDamage compares the node's replica of the stream with the other replicas, and returns the differences. It
+// fails if the other nodes aren't ready, or if they disagree and the operator hasn't chosen a source.
+func (s *streamRefill) findStreamDamage(ctx context.Context) (refillResult, error) {
+	node := s.host.Name
+	if err := s.requirePeersReady(ctx, node); err != nil {
+		return newRefillResult(node, s.name), err
 	}
-	if err := r.WaitForCatchUp(ctx, node); err != nil {
-		return result, err
+	if err := s.WaitForCatchUp(ctx, node); err != nil {
+		return newRefillResult(node, s.name), err
 	}
 
-	// Streams in application accounts have their own comparison.
-	if appStream, isApp := compare.ParseAppStream(name); isApp {
-		return r.findAppDamage(ctx, node, appStream)
+	if appStream, isApp := compare.ParseAppStream(s.name); isApp {
+		return s.findAppDamage(ctx, node, appStream)
 	}
-
-	// JetStream's meta group has no messages to compare. It counts as missing if the node's server reports a
-	// server-wide fault, which is one without a stream name.
-	if name == metaGroup {
-		faultsByNode, err := r.StoreFaults(ctx) // no faults on error
-		if slices.ContainsFunc(faultsByNode[node], func(f sys.StoreFault) bool { return f.Stream == "" }) {
-			result.Missing = []string{name}
-		}
-		return result, err
+	if s.name == metaGroup {
+		return s.findMetaGroupDamage(ctx)
 	}
+	return s.findUnibusStreamDamage(ctx)
+}
 
-	// Anything else is one of unibus's own streams, which are compared message by message.
-	r.Infof("comparing the replicas of %s", name)
-	comparison, err := compare.Stream(ctx, r.endpoints, seedFile, name)
+// findMetaGroupDamage checks the node's replica of JetStream's meta group, which has no messages to compare. It counts
+// as missing if the node's server reports a server-wide fault, which is one without a stream name.
+func (s *streamRefill) findMetaGroupDamage(ctx context.Context) (refillResult, error) {
+	result := newRefillResult(s.host.Name, metaGroup)
+	faultsByNode, err := s.StoreFaults(ctx) // no faults on error
+	if slices.ContainsFunc(faultsByNode[s.host.Name], func(f sys.StoreFault) bool { return f.Stream == "" }) {
+		result.Missing = []string{metaGroup}
+	}
+	return result, err
+}
+
+// findUnibusStreamDamage compares the replicas of one of unibus's own streams message by message, and returns how the
+// node's replica differs. It fails unless the other two are identical.
+func (s *streamRefill) findUnibusStreamDamage(ctx context.Context) (refillResult, error) {
+	node := s.host.Name
+	s.Infof("comparing the replicas of %s", s.name)
+	comparison, err := compare.Stream(ctx, s.endpoints, s.seedFile, s.name)
 	if err != nil {
-		return result, err
+		return newRefillResult(node, s.name), err
 	}
-	result, err = collectDifferences(node, []replica.Comparison{comparison})
-	result.Stream = name
+
+	result, err := collectDifferences(node, []replica.Comparison{comparison})
+	result.Stream = s.name
 	if err != nil || len(result.Missing) == 0 {
 		return result, err
 	}
 
 	// A busy node that timed out also seems to have no replica, so confirm that with its server.
-	return result, r.confirmStreamsMissing(ctx, node, result.Missing)
+	return result, s.confirmStreamsMissing(ctx, node, result.Missing)
 }

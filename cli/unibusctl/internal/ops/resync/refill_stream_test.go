@@ -88,7 +88,7 @@ func TestTimeoutNamesTheUnreadyNodes(t *testing.T) {
 			s, _ := newTestRefill()
 			s.endpoints = serveHealth(t, unready, cancel)
 
-			_, err := s.verifyReplaced(ctx, nil, s.host, s.name, s.seedFile)
+			_, err := s.verifyReplaced(ctx, nil)
 			if bus.CodeOf(err) != bus.Unavailable || !strings.Contains(err.Error(), want) {
 				t.Errorf("got %v, want %q", err, want)
 			}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/replica"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
@@ -26,65 +25,74 @@ const (
 // If there are no suspect replicas, the plan instead clears the node's warnings about consumers that may have skipped
 // messages. name is the special stream name that the operator gave: suspectStreams or interestStreams.
 func (r *nodeRepair) planSuspectResync(ctx context.Context, name string) (operation.Plan, error) {
-	h := r.host
-	if err := r.requirePeersReady(ctx, h.Name); err != nil {
+	node := r.host.Name
+	if err := r.requirePeersReady(ctx, node); err != nil {
 		return operation.Plan{}, err
 	}
-	health, err := r.HealthOf(ctx, h.Name)
+	health, err := r.HealthOf(ctx, node)
 	if err != nil {
 		return operation.Plan{}, err
 	}
-	result := refillResult{Node: h.Name, Stream: name, Differences: []replica.Difference{}, Missing: []string{}}
 	if !health.Ready {
-		return operation.Plan{}, bus.E(bus.Unavailable, "%s is not ready: %s", h.Name, health.Error).WithHint("unibusctl cluster wait")
+		return operation.Plan{}, bus.E(bus.Unavailable, "%s is not ready: %s", node, health.Error).WithHint("unibusctl cluster wait")
 	}
 
-	// Choose the result messages. The older name, interestStreams, keeps its original wording, because scripts may rely
-	// on it.
-	unchangedFormat := "%s has no replica in doubt, so none was replaced; its warnings about skipped messages end within seconds"
-	doneFormat := "%s has copied its replicas that were in doubt from the other nodes"
-	if name == interestStreams {
-		unchangedFormat = "%s reports no interest stream that its empty start has left in doubt: nothing was changed"
-		doneFormat = "%s has copied its interest streams from the other nodes"
+	result := newRefillResult(node, name)
+	switch {
+	case health.Doubts != nil: // the node has suspect replicas
+		return r.planReplaceSuspects(ctx, result), nil
+	case name == interestStreams:
+		// The older name keeps its original message, because scripts may rely on it. That message says that nothing was
+		// changed, so the warnings stay too.
+		return operation.Plan{Act: func(context.Context, remote.Lock) error {
+			return r.PrintResult(result, "%s reports no interest stream that its empty start has left in doubt: nothing was changed", node)
+		}}, nil
 	}
+	return r.planClearSkipWarnings(result), nil
+}
 
-	// health.Doubts describes the suspect replicas. If there are none, only the warnings are cleared. With the older
-	// name nothing at all is done, because its message says that nothing was changed.
-	if health.Doubts == nil && name == interestStreams {
-		return operation.Plan{Act: func(context.Context, remote.Lock) error { return r.PrintResult(result, unchangedFormat, h.Name) }}, nil
+// planClearSkipWarnings returns the plan that clears the node's warnings about consumers that may have skipped messages.
+func (r *nodeRepair) planClearSkipWarnings(result refillResult) operation.Plan {
+	return operation.Plan{
+		Changes: []string{fmt.Sprintf("end the warnings of %s about skipped messages", r.host.Name)},
+		Act: func(ctx context.Context, lock remote.Lock) error {
+			// These warnings don't belong to damaged files, so the node never reports that any are in use.
+			if _, err := lock.On(r.host).ClearDamage(ctx, interestStreams); err != nil {
+				return err
+			}
+			return r.PrintResult(result,
+				"%s has no replica in doubt, so none was replaced; its warnings about skipped messages end within seconds", r.host.Name)
+		},
 	}
-	if health.Doubts == nil {
-		return operation.Plan{
-			Changes: []string{fmt.Sprintf("end the warnings of %s about skipped messages", h.Name)},
-			Act: func(ctx context.Context, lock remote.Lock) error {
-				if _, err := lock.On(h).ClearDamage(ctx, interestStreams); err != nil { // nodes are sent the older name, which every release understands
-					return err
-				}
-				return r.PrintResult(result, unchangedFormat, h.Name)
-			},
-		}, nil
-	}
+}
 
-	change := fmt.Sprintf("restart %s, and fill its replicas that are in doubt from the other nodes", h.Name)
+// planReplaceSuspects returns the plan that restarts the node, and waits until it has copied its suspect replicas again.
+func (r *nodeRepair) planReplaceSuspects(ctx context.Context, result refillResult) operation.Plan {
+	node := r.host.Name
+	change := fmt.Sprintf("restart %s, and fill its replicas that are in doubt from the other nodes", node)
+
 	return operation.Plan{
 		Show: func() {
 			accounts, _ := r.SurveyAccounts(ctx) // only for a warning
-			rollout.WarnOfRestart(r.Console, accounts, h.Name)
+			rollout.WarnOfRestart(r.Console, accounts, node)
 			r.WarnOfDuplicates(ctx, accounts)
 		},
 		Question: change + "?",
 		Changes:  []string{change},
 		Act: func(ctx context.Context, lock remote.Lock) error {
-			if err := lock.On(h).ReplaceReplica(ctx, interestStreams); err != nil {
+			if err := lock.On(r.host).ReplaceReplica(ctx, interestStreams); err != nil {
 				return err
 			}
-			if err := r.WaitUntilNotSuspect(ctx, h.Name); err != nil {
+			if err := r.WaitUntilNotSuspect(ctx, node); err != nil {
 				return err
 			}
 
 			result.Done = true
 			result.ElapsedMS = r.elapsedMS()
-			return r.PrintResult(result, doneFormat, h.Name)
+			if result.Stream == interestStreams { // the older name keeps its original message, because scripts may rely on it
+				return r.PrintResult(result, "%s has copied its interest streams from the other nodes", node)
+			}
+			return r.PrintResult(result, "%s has copied its replicas that were in doubt from the other nodes", node)
 		},
-	}, nil
+	}
 }
