@@ -395,15 +395,6 @@ func (c *copyCheck) verdict(obs observation, abandoned []string) (found gap) {
 	disagreeing := slices.Sorted(slices.Values(slices.Concat(groups[followerHasMore], groups[followerDiffers])))
 	found.isLeaderOutvoted = len(disagreeing) > 1 && len(groups[followerAgrees]) == 0
 
-	leaderCounts := countsOf(obs.leader.State)
-
-	// hasFewerThanLeader ignores the messages that the leader counts but didn't send, and differences that timing
-	// explains.
-	hasFewerThanLeader := func(node string) bool {
-		counts := obs.replicas[node].State
-		return subOrZero(leaderCounts.Messages, counts.Messages) > c.unsent+timingSlack(leaderCounts, counts)
-	}
-
 	// Describe the problem, and collect the nodes that might have a better replica.
 	var candidates []string
 	switch {
@@ -416,7 +407,7 @@ func (c *copyCheck) verdict(obs observation, abandoned []string) (found gap) {
 		found.description = fmt.Sprintf("%s holds messages that %s and %s lack",
 			groups[followerHasMore][0], leader, groups[followerAgrees][0])
 	case found.isLeaderOutvoted && len(groups[followerHasMore]) == 0 &&
-		hasFewerThanLeader(disagreeing[0]) && hasFewerThanLeader(disagreeing[1]):
+		c.hasFewerThanLeader(obs, disagreeing[0]) && c.hasFewerThanLeader(obs, disagreeing[1]):
 		// The leader may have the only complete replica, so it stays the leader and its copy is kept.
 		return gap{description: fmt.Sprintf("%s holds messages that %s lack; the backup used the replica on %[1]s, but no other "+
 			"replica confirms that it is complete", leader, strings.Join(disagreeing, " and "))}
@@ -428,22 +419,35 @@ func (c *copyCheck) verdict(obs observation, abandoned []string) (found gap) {
 		found.description = fmt.Sprintf("its copy from %s could not be compared, because the other servers do not report their replicas", leader)
 	}
 
-	// Choose the candidate with the most messages. Skip a follower that agrees with the copy but has fewer messages
-	// than the leader.
-	for _, node := range candidates {
-		isWorse := !slices.Contains(disagreeing, node) && hasFewerThanLeader(node)
-		isBest := found.betterNode == "" || obs.replicas[node].State.Messages > obs.replicas[found.betterNode].State.Messages
-		if isBest && !isWorse && !slices.Contains(abandoned, node) {
-			found.betterNode = node
-		}
-	}
+	found.betterNode = c.chooseBetterNode(obs, candidates, disagreeing, abandoned)
 
 	// If the leader has more messages than its replacement, it may be the only complete replica. Don't treat it as
 	// corrupt, so that it still counts as evidence against the next copy, like any other follower.
-	if hasFewerThanLeader(found.betterNode) {
+	if c.hasFewerThanLeader(obs, found.betterNode) {
 		found.isLeaderOutvoted = false
 	}
 	return found
+}
+
+// chooseBetterNode returns the candidate with the most messages, or "" if none qualifies. It skips the abandoned former
+// leaders, and any follower that agrees with the copy (it isn't in disagreeing) but has fewer messages than the leader.
+func (c *copyCheck) chooseBetterNode(obs observation, candidates, disagreeing, abandoned []string) (best string) {
+	for _, node := range candidates {
+		isWorse := !slices.Contains(disagreeing, node) && c.hasFewerThanLeader(obs, node)
+		isBest := best == "" || obs.replicas[node].State.Messages > obs.replicas[best].State.Messages
+		if isBest && !isWorse && !slices.Contains(abandoned, node) {
+			best = node
+		}
+	}
+	return best
+}
+
+// hasFewerThanLeader reports whether node's replica has fewer messages than the leader's. It ignores the messages that
+// the leader counts but didn't send, and differences that timing explains.
+func (c *copyCheck) hasFewerThanLeader(obs observation, node string) bool {
+	leaderCounts := countsOf(obs.leader.State)
+	counts := obs.replicas[node].State
+	return subOrZero(leaderCounts.Messages, counts.Messages) > c.unsent+timingSlack(leaderCounts, counts)
 }
 
 // handleSnapshotFailure moves the stream's leadership to a current follower if the same leader has twice in a row
