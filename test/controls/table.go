@@ -599,7 +599,7 @@ var core = []Control{
 	},
 	{
 		"line-ends", "whoever may no longer write keeps a line to the recorder",
-		[]Edit{{"services/membership/main.go", "rec.PublishStreams.Changed(ch)", ""}},
+		[]Edit{{"services/membership/builder.go", "b.recorder.PublishStreams.Changed(ch)", ""}},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/removal_closes_publish_stream", WantMessage: "is still open after the change"}},
 	},
 	{
@@ -776,13 +776,13 @@ var core = []Control{
 	},
 	{
 		"refill-from-equal", "a refill copies a loss to the last intact node",
-		[]Edit{{"cli/unibusctl/internal/ops/rollout/refill.go", "if d.Node != node {", "if false {"}},
-		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestRefillFromEqualNodesOnly"}},
+		[]Edit{{"cli/unibusctl/internal/ops/resync/refill.go", "if d.Node != node {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/resync", Name: "TestRefillFromEqualNodesOnly"}},
 	},
 	{
 		"slow-not-missing", "a refill empties a healthy node that was only busy",
-		[]Edit{{"cli/unibusctl/internal/ops/rollout/refill.go", "hasWorkingReplica := hasReplica", "hasWorkingReplica := false && hasReplica"}},
-		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestSlowIsNotMissing"}},
+		[]Edit{{"cli/unibusctl/internal/ops/resync/refill.go", "hasWorkingReplica := hasReplica", "hasWorkingReplica := false && hasReplica"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/resync", Name: "TestSlowIsNotMissing"}},
 	},
 	{
 		"lost-room", "a deleted room comes back empty, and nobody hears of it",

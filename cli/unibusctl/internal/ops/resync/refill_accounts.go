@@ -1,0 +1,228 @@
+package resync
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/replica"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/compare"
+	"unibus.internal/cli/unibusctl/internal/ops/operation"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/internal/copyprogress"
+)
+
+// appDifferencesToRepair returns the differences in an application stream that replacing node's replica would resolve.
+// It returns an error if the replacement could copy a loss from a peer, or destroy messages that no other replica has.
+// mayDiscard (--discard-last-copies) allows the latter, and also tolerates peers that may only be lagging.
+func appDifferencesToRepair(node string, c compare.AppComparison, mayDiscard bool) (toRepair []replica.Difference, err error) {
+	for _, d := range c.Differences {
+		// d.Node is set if exactly one node is missing the messages, and d.Holder if exactly one node has them.
+		isBehindOnlyPeer := c.Replicas == 2 && d.Holder != "" && d.Holder != node // of two replicas, the other one has the messages
+		// If a replica wasn't compared, it may have the same messages as the holder, which then isn't the only one.
+		hasSoleHolder := d.Holder != "" && len(c.Nodes) == c.Replicas
+		nodeIsSoleHolder := hasSoleHolder && d.Holder == node
+
+		switch {
+		case d.Node == node, isBehindOnlyPeer, nodeIsSoleHolder && mayDiscard:
+			toRepair = append(toRepair, d)
+		case nodeIsSoleHolder:
+			return nil, bus.E(bus.Conflict, "cannot erase this node's data and copy it from its peers: "+
+				"node %s has messages of %s that no other node has, which a refill would destroy: %s",
+				node, c.Stream, d.Found).
+				WithHint("%s. To accept their loss, repeat the command with --discard-last-copies",
+					bus.ShellLiteral(compare.DescribeRescue(d)))
+		case d.Lags && (hasSoleHolder || mayDiscard): // mere lag is ignored, because a server that was killed may keep an expired message forever
+		case d.Lags:
+			return nil, bus.E(bus.Unavailable, "cannot rebuild this node from its peers, because "+
+				"the other nodes do not have the same data yet: %s: %s", c.Stream, d.Found).
+				WithHint("repeat the command later. To continue anyway and risk losing messages, add --discard-last-copies")
+		default:
+			return nil, bus.E(bus.Conflict, "cannot refill this node (replace its data with a copy from the other nodes). "+
+				"The other nodes' replicas differ, so one may have lost messages, and a refill could spread a loss: %s: %s",
+				c.Stream, d.Found).
+				WithHint("unibusctl cluster check --deep")
+		}
+	}
+	return toRepair, nil
+}
+
+// collectAppDamage returns the corruption in node's replicas of application streams. It leaves out differences that may
+// be lag, because an application that scales a stream causes those, and that is no reason to erase a node. It returns
+// an error if a resync would be unsafe for any stream that has, or should have, a replica on the node. mayDiscard is
+// --discard-last-copies.
+func collectAppDamage(node string, comparisons []compare.AppComparison, mayDiscard bool) (damage []replica.Difference, err error) {
+	for _, c := range comparisons {
+		if c.Replicas == 0 { // the streams couldn't be listed
+			return nil, bus.E(bus.Unavailable, "the replicas of stream %s cannot be compared: %s",
+				c.Stream, c.Why).WithHint("repeat the command when the cluster is less busy")
+		}
+		if c.Replicas < stream.Replicas && !slices.Contains(c.Nodes, node) {
+			continue // the stream isn't on this node
+		}
+
+		// This checks that a resync is safe, and keeps only the differences that it would repair. Damage then leaves
+		// out lag.
+		if c.Differences, err = appDifferencesToRepair(node, c, mayDiscard); err != nil {
+			return nil, err
+		}
+		damage = append(damage, c.Damage()...)
+
+		// A stream without a leader has no working replica, so there is nothing to compare. checkLastCopies decides
+		// about such streams.
+		arePeersUnchecked := c.Replicas >= stream.Replicas && !c.Leaderless && !hasComparedPeers(node, c)
+		if arePeersUnchecked && !mayDiscard {
+			return nil, bus.E(bus.Unavailable, "the other nodes' replicas of %s could not be compared, and a refill could spread a loss"+
+				" by overwriting this node's data with an incomplete copy", c.Stream).
+				WithHint("unibusctl cluster check --deep. To continue anyway and risk losing messages, " +
+					"repeat the command with --discard-last-copies")
+		}
+	}
+	return damage, nil
+}
+
+// hasComparedPeers reports whether the stream's replicas on two nodes other than node were successfully compared.
+func hasComparedPeers(node string, c compare.AppComparison) bool {
+	peers := slices.DeleteFunc(slices.Clone(c.Nodes), func(n string) bool { return n == node })
+	return c.Compared != compare.NotCompared && !c.ReadFailed && len(peers) >= stream.Replicas-1
+}
+
+// requireAllRead returns an error if an application stream that has, or should have, a replica on node couldn't be
+// read. In that case, the node can't be said to have the same data as the others.
+func requireAllRead(node string, comparisons []compare.AppComparison) error {
+	for _, c := range comparisons {
+		concernsNode := c.Replicas >= stream.Replicas || slices.Contains(c.Nodes, node) // a stream with three replicas should be on every node
+		if concernsNode && c.IsUnread() {
+			return bus.E(bus.Unavailable, "could not read stream %s to verify that the replica on node %s is complete: %s", c.Stream, node, c.Why).
+				WithHint("repeat the command; if this stream still can't be read: unibusctl cluster refill %s --stream %s", node, c.Stream)
+		}
+	}
+	return nil
+}
+
+// requireAppRepairLevel returns an error unless the cluster's storage format level allows repairing a single
+// application stream. At older levels, the nodes can't tell such a stream from others with the same name.
+func (r *nodeRepair) requireAppRepairLevel(ctx context.Context) error {
+	nc, err := r.endpoints.DialOps(ctx)
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+
+	level, err := stream.ClusterLevel(ctx, stream.JetStream(nc))
+	if err == nil && level < stream.Level10 {
+		return bus.E(bus.Conflict, "the cluster's storage format version (its level) is too old: "+
+			"repairing a single application stream needs a cluster of level %d, and this one has level %d",
+			stream.Level10, level).WithHint("unibusctl cluster rollout finish")
+	}
+	return err
+}
+
+// errFewReplicas is the error from findAppDamage for a stream that doesn't have two other replicas to copy from.
+var errFewReplicas = bus.E(bus.Conflict, "the stream has fewer than three replicas")
+
+// findAppDamage compares a node's replica of the application stream s with the other replicas, and returns the
+// differences. It fails if the replica can't safely be replaced. The error is bus.NotFound if the stream doesn't exist,
+// and errFewReplicas if it has fewer than three replicas.
+func (r *nodeRepair) findAppDamage(ctx context.Context, node string, s bus.AppStream) (refillResult, error) {
+	result := newRefillResult(node, s.FullName())
+	isStuck, err := r.WaitForAppReplica(ctx, copyprogress.ReplicaID{Node: node, Stream: s.FullName()})
+	if err != nil {
+		return result, err
+	}
+
+	r.Infof("comparing the replicas of %s", s.FullName())
+	comparisons := compare.AppStream(ctx, r.endpoints, s)
+	if len(comparisons) == 0 {
+		return result, bus.E(bus.NotFound, "stream %s does not exist", s.FullName())
+	}
+
+	comparison := comparisons[0]
+
+	// An entry with no replicas means that a server didn't list its streams. That takes precedence, because the server
+	// may hold this stream.
+	if i := slices.IndexFunc(comparisons, func(c compare.AppComparison) bool { return c.Replicas == 0 }); i >= 0 {
+		comparison = comparisons[i]
+	}
+	result.holders = comparison.Nodes
+	if err := checkComparedWithPeers(node, s, comparison, isStuck); err != nil {
+		return result, err
+	}
+
+	// If the operator chose a source node, only that node has to be complete.
+	toRepair, err := appDifferencesToRepair(node, comparison, r.DiscardsLastCopies)
+	if r.Source != "" {
+		toRepair, err = differencesFromSource(r.Source, node, comparison)
+	}
+	result.Differences = append(result.Differences, toRepair...)
+
+	// The node's replica was left out of the comparison because it is stuck, so report the stream as missing there.
+	if !slices.Contains(comparison.Nodes, node) {
+		result.Missing = []string{comparison.Stream}
+	}
+	if comparison.Compared == compare.ByCounts { // only message counts were compared, not contents
+		result.Unverified = []compare.AppComparison{comparison}
+	}
+	return result, err
+}
+
+// checkComparedWithPeers returns an error unless the comparison c covered the stream's replicas on node and on two
+// other nodes. The node's own replica may be left out if isStuck is set, meaning that its server reports it as lagging
+// without progress.
+func checkComparedWithPeers(node string, s bus.AppStream, c compare.AppComparison, isStuck bool) error {
+	switch {
+	case c.Replicas > 0 && c.Replicas < stream.Replicas: // a replica count of 0 means unknown
+		return errFewReplicas
+	case c.Compared == compare.NotCompared, c.ReadFailed:
+		return bus.E(bus.Unavailable, "the replicas of stream %s cannot be compared, so none was replaced: %s", s.FullName(), c.Why).
+			WithHint("unibusctl account show %s", s.Account)
+	case !hasComparedPeers(node, c):
+		return bus.E(bus.Unavailable, "cannot replace this node's replica of %s: two other replicas must agree first, "+
+			"but only the replicas on %s could be compared", c.Stream,
+			strings.Join(c.Nodes, " and ")).WithHint("unibusctl account show %s", s.Account)
+	case !slices.Contains(c.Nodes, node) && !isStuck:
+		return bus.E(bus.Unavailable, "node %s did not answer in time when asked about stream %s. The node's data may be intact, "+
+			"so its store was not changed",
+			node, c.Stream).
+			WithHint("repeat the command when the cluster is less busy")
+	}
+	return nil
+}
+
+// planAcceptLoss returns the plan for a stream that has too few replicas to be repaired. It leaves the stream as it is,
+// and only clears the node's warning about it.
+func (s *streamRefill) planAcceptLoss(result refillResult) operation.Plan {
+	change := fmt.Sprintf("keep %s as it is, and end the warning of %s about it", result.Stream, s.host.Name)
+	return operation.Plan{
+		Show: func() {
+			s.Infof("Stream %s has fewer than three replicas, so the nodes cannot repair it. "+
+				"Only a restore from a backup can bring back lost messages", result.Stream)
+		},
+		Question: change + "?",
+		Changes:  []string{change},
+		Act:      func(ctx context.Context, lock remote.Lock) error { return s.acceptLoss(ctx, lock, s.host, result) },
+	}
+}
+
+// acceptLoss clears node h's corruption warning about a stream that has too few replicas to be repaired, deletes any
+// files that the node moved aside, and prints the result. It fails if the server is still using the corrupt files.
+func (r *nodeRepair) acceptLoss(ctx context.Context, lock remote.Lock, h *remote.Host, result refillResult) error {
+	inUse, err := lock.On(h).ClearDamage(ctx, result.Stream)
+	if err != nil {
+		return err
+	}
+	if inUse {
+		return bus.E(bus.Conflict, "cannot clear the stream's warning yet, because node %s is about to replace its replica of %s",
+			h.Name, result.Stream).
+			WithHint("unibusctl cluster status")
+	}
+
+	if len(result.holders) > 0 && !slices.Contains(result.holders, h.Name) {
+		return r.PrintResult(result, "%s has no replica of %s, and keeps nothing of it; the stream is on %s", h.Name, result.Stream,
+			strings.Join(result.holders, " and "))
+	}
+	return r.PrintResult(result, "%s stays as it is; the warning of %s about it ends within seconds", result.Stream, h.Name)
+}

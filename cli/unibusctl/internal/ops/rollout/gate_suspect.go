@@ -1,0 +1,126 @@
+package rollout
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+// This file keeps a rollout from restarting the next node while another node has suspect replicas, which may be missing
+// messages. The restart would move consumers to that node, and they would skip those messages.
+
+// comparisonTimeout is how long the readiness check waits for the nodes to compare their replicas, once everything else
+// is healthy. The nodes start comparing again each time one of them has been away.
+const comparisonTimeout = time.Minute
+
+// comparisonWait tracks how long the readiness check has waited for the nodes to compare their replicas after a node
+// has rejoined. The zero value is ready for use.
+type comparisonWait struct {
+	since time.Time
+}
+
+// checkComparisons is the third part of the readiness check. If status has passed so far, it keeps the check waiting
+// while nodes are comparing their replicas with their peers', and adds any resulting warning. It fetches the nodes'
+// health again, because a node can compare a replica only once that replica has caught up.
+func (g *HealthGate) checkComparisons(ctx context.Context, status readinessStatus, wait *comparisonWait, exceptNode string) (readinessStatus, error) {
+	if status.waitReason != "" {
+		*wait = comparisonWait{} // restarts the timeout for the comparisons
+		return status, nil
+	}
+
+	health, err := g.endpoints.Health(ctx)
+	if err != nil {
+		return status, err
+	}
+
+	waitReason, warning := wait.evaluate(health, exceptNode, g.WaitsForAccounts, g.Now())
+	status.waitReason = waitReason
+	if warning != "" && !slices.Contains(status.warnings, warning) {
+		status.warnings = append(status.warnings, warning)
+	}
+	return status, nil
+}
+
+// evaluate decides whether the readiness check must wait for the nodes' replicas. It returns a waitReason while a node
+// other than exceptNode has suspect replicas (which may be missing messages) and asks the others to wait, or is still
+// comparing its replicas with its peers'. With isStrict, any suspect replica is a reason to wait. Otherwise it may
+// return a warning, as when a comparison takes longer than comparisonTimeout.
+func (w *comparisonWait) evaluate(health []nodes.Health, exceptNode string, isStrict bool, now time.Time) (waitReason, warning string) {
+	if waitReason, warning = checkSuspectReplicas(health, exceptNode, isStrict); waitReason != "" {
+		return waitReason, ""
+	}
+
+	for _, n := range health {
+		switch {
+		case n.Node == exceptNode, !n.IsComparing:
+			continue
+		case w.since.IsZero(): // the wait begins
+			w.since = now
+		case now.Sub(w.since) >= comparisonTimeout:
+			return "", n.Node + " has not been able to compare all its replicas with those of the other nodes"
+		}
+		return n.Node + " compares its replicas with those of the other nodes", ""
+	}
+	return "", warning
+}
+
+// checkSuspectReplicas looks for nodes, other than exceptNode, that report replicas which may be missing messages. It
+// returns a waitReason if such a node asks the others not to restart yet, and otherwise only a warning. isStrict, for a
+// step that destroys a store, makes any such node a reason to wait.
+func checkSuspectReplicas(health []nodes.Health, exceptNode string, isStrict bool) (waitReason, warning string) {
+	for _, n := range health {
+		switch {
+		case n.Doubts == nil, n.Node == exceptNode: // Doubts is nil if the node has no such replicas
+		case n.Doubts.Waits, isStrict:
+			return n.DescribeDoubts(), ""
+		default:
+			warning = n.DescribeDoubts()
+		}
+	}
+	return "", warning
+}
+
+// RequirePeersComplete returns an error if another node has suspect replicas, which may be missing messages. Erasing
+// node would then leave only one replica that is known to be complete. With --discard-last-copies the check is looser,
+// and counts only a peer that currently asks the others not to restart.
+func (g *HealthGate) RequirePeersComplete(ctx context.Context, node string) error {
+	health, err := g.endpoints.Health(ctx)
+	if reason, _ := checkSuspectReplicas(health, node, !g.DiscardsLastCopies); reason != "" {
+		return bus.E(bus.Unavailable, "it isn't safe to copy data from the other nodes, so "+
+			"node %s cannot be refilled yet: %s", node, reason).WithHint("unibusctl cluster wait")
+	}
+	return err
+}
+
+// WaitUntilNotSuspect waits until a restarted node is ready, has compared its replicas with its peers', and reports
+// none as suspect (possibly missing messages; health.Doubts). It fails if replicas remain suspect and the node no
+// longer asks others to wait for it.
+func (g *HealthGate) WaitUntilNotSuspect(ctx context.Context, node string) error {
+	lastPrinted := ""
+	wait := newCopyWait(g.Now())
+
+	for stream.Pause(ctx, gatePollInterval) == nil {
+		_, _, _ = g.pollCopyProgress(ctx, wait, node) // called only to extend ctx's timeout while a copy advances
+
+		switch health, err := g.HealthOf(ctx, node); {
+		case err != nil:
+			return err
+		case !health.Ready: // still starting
+		case health.Doubts == nil && health.IsComparing: // too early to tell
+		case health.Doubts == nil:
+			return nil
+		case !health.Doubts.Waits:
+			return bus.E(bus.Unavailable, "node %s was restarted, but %s", node, health.Doubts.What).WithHint("unibusctl cluster status")
+		case health.Doubts.What != lastPrinted:
+			lastPrinted = health.Doubts.What
+			g.Infof("waiting for %s: %s", node, lastPrinted)
+		}
+	}
+
+	return bus.E(bus.Unavailable, "node %s was restarted, but has not finished checking and copying its replicas yet",
+		node).WithHint("unibusctl cluster wait")
+}
