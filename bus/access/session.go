@@ -191,8 +191,8 @@ func (s State) Exceeds(session Session, current *Access) bool {
 		return false
 	case scoped == nil: // for example, the token has ended or the account grant is gone
 		return true
-	// Waits marks a session that was opened during a suspension. It has no permissions to lose, so it can stay while
-	// the user is suspended or active.
+	// Waits marks a session that was opened during a suspension. It has no permissions to lose. After the user is
+	// resumed, it is closed only to make the client reconnect, which doesn't count here.
 	case session.Waits:
 		return !mayConnect && !current.IsSuspended(s.Now)
 	// Without a revision, the session has no readable record of its permissions. Close it if the user may have lost any

@@ -14,8 +14,8 @@ import (
 // change while a service still uses the old state, whereas dating it too late only makes the writer wait. A doubtful
 // barrier therefore counts as written just now.
 type barrierDater struct {
-	// ownBarrierSeq and confirmedAt are the sequence and start time of this View's newest barrier. Every later record
-	// was stored after confirmedAt.
+	// ownBarrierSeq and ownBarrierAt are the sequence and start time of this View's newest barrier. Every later record
+	// was stored after ownBarrierAt.
 	ownBarrierSeq      uint64
 	ownBarrierAt       time.Time
 	isStreamClockWrong bool // an impossible timestamp has arrived since then
@@ -100,7 +100,7 @@ func (v *View) dateLoadedBarriers(at time.Time) {
 
 // HiddenLeasesEnd reports whether a wrong clock may have made this View overlook another service's lease. If so, a
 // writer must wait until end, when any such lease has expired, and check the connections again. lists are the servers'
-// connection lists, which are used here only for each server's current time.
+// connection lists, which are used here only for their times: when the query began, and each server's clock.
 //
 // A View that has just loaded the stream judges leases by their records' timestamps. If a clock has jumped by a minute,
 // a lease renewed a second ago may look long expired. But a service also ends its lease by its own node's wall clock.

@@ -59,7 +59,7 @@ func (v *View) followStream(ctx context.Context) {
 	for growingTimeout := urgentRequestTimeout; ctx.Err() == nil; {
 		// Choose the request timeout. Just after a working feed has stopped, the lease is still valid but running out.
 		// That is urgent, so keep the timeout short, to leave time for retries. Otherwise, as at startup, double it
-		// with each attempt.
+		// with each attempt. It starts short because there may be no leader yet.
 		isUrgent := v.cfg.Now().Sub(lastWorkedAt) < v.cfg.Lease
 		reqTimeout := urgentRequestTimeout
 		if !isUrgent {
@@ -368,7 +368,7 @@ func (v *View) consume(ctx context.Context, feed activeFeed, usersHandle jetstre
 		// current data.
 		loading = isCatchingUp || shouldAwaitRememberedRecord || !v.installData(data, feed)
 		if !loading {
-			feed.reader.Silence = normalIdleTimeout // the load is done
+			feed.reader.Silence = normalIdleTimeout // watchFeed notices a stalled consumer before this timeout
 			return nil
 		}
 

@@ -205,7 +205,7 @@ func (v *View) sendToWriters(acks []*pendingAck) {
 
 		// Skip an acknowledgement that nobody waits for.
 		if v.cfg.Lease == 0 || // writers wait only for processes that hold a lease
-			ack.change.Revision == 0 {
+			ack.change.Revision == 0 { // the key no longer exists
 			continue
 		}
 

@@ -116,8 +116,8 @@ func (v *View) Snapshot(ctx context.Context) (Snapshot, error) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 
-	// Barrier has just advanced confirmedAt. It can only be earlier again if the View has reloaded its records since
-	// then.
+	// Barrier has just advanced confirmedAt. It can only be earlier again if the View has reloaded its records or
+	// dropped its lease since then.
 	if v.barriers.confirmedAt.Before(calledAt) {
 		return Snapshot{}, bus.E(bus.Unavailable, "the records were loaded again meanwhile").WithHint("repeat the command")
 	}
@@ -413,7 +413,7 @@ func (v *View) handleBarrier(r stream.Record) (isConfirmed bool, err error) {
 			v.feed.deliveredBarrier = true
 			isConfirmed = true
 
-			// Prepare the explanation for the next outage. fault is reported only while there is no lease.
+			// Prepare the explanation for the next outage. View.Fault reports it only while there is no lease.
 			v.fault = "no barrier within the lease"
 		}
 	}

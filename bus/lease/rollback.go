@@ -271,7 +271,7 @@ func (v *View) applyRollbackRecord(d *viewData, r stream.Record) {
 	// then needs a new lease, which it gets by writing a marker (a barrier) and reading it back.
 	case v.lossDetector.acceptRollback(record, r):
 		v.fault = "no barrier yet" // the reason for having no lease until then
-		v.barriers.reset()         // discard the barriers that were started before the acceptance
+		v.barriers.reset()         // barriers in flight started while the lost position still counted
 		v.log.Warn("an operator has accepted what the servers have", "stream", usersStream)
 		v.wake()
 		v.barriers.wakeLoop()

@@ -233,7 +233,8 @@ func (v *View) waitUntil(ctx context.Context, cond func() bool) error {
 			load := v.progress
 			v.mu.RUnlock()
 
-			if load.loaded < load.total { // a slow load
+			// A slow load. That isn't a lack of quorum, because only a quorum can create the consumer.
+			if load.loaded < load.total {
 				return bus.E(bus.Unavailable, "still loading, %d of %d records: %s", load.loaded, load.total, fault).
 					WithHint("repeat the command, with a longer --timeout or none")
 			}

@@ -191,7 +191,8 @@ func mergeJsz(info *bus.AppAccountInfo, jszByNode map[string]appJsz) {
 				continue
 			}
 
-			info.Usage.Disk = max(info.Usage.Disk, account.Disk) // the most that any one server uses
+			// Each server reports the whole cluster's usage, as far as it has heard, so take the highest figure.
+			info.Usage.Disk = max(info.Usage.Disk, account.Disk)
 			info.Usage.Memory = max(info.Usage.Memory, account.Memory)
 			for _, replica := range account.Streams {
 				soFar, isKnown := streams[replica.Name]

@@ -18,7 +18,7 @@ type grantState struct {
 	validDirect *bus.AccountGrant // the direct grant or limits, if valid
 	lastDirect  *bus.AccountGrant // the direct grant or limits, even if ended
 	fromGroups  *bus.AccountGrant // what the user's single sign-on groups give
-	effective   *bus.AccountGrant // what the user has as a result of direct and fromGroups
+	effective   *bus.AccountGrant // what the user has as a result of validDirect and fromGroups
 	baseline    *bus.AccountGrant // what a later grant would start from: see baselineGrant
 
 	revokedBy string // who has revoked the account, even if a temporary grant overrides that revocation
