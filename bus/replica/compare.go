@@ -210,14 +210,15 @@ func compareSummaries(a, b replicaSummary) relation {
 	return relationDifferent
 }
 
-// differsOnlyInExpiryTiming reports whether both replicas keep dropping their oldest messages, have reached the same position,
-// and have the same gaps. Their counts then differ only because their timers run at different moments.
+// differsOnlyInExpiryTiming reports whether both replicas keep dropping their oldest messages, have reached the same
+// position, and have the same gaps. Their counts then differ only because their timers run at different moments.
 func (s replicaSummary) differsOnlyInExpiryTiming(o replicaSummary) bool {
 	bothDrop := s.firstSeq.low < s.firstSeq.high && o.firstSeq.low < o.firstSeq.high
 	return bothDrop && s.expires && !s.isStateRoom && s.firstSeq.overlaps(o.firstSeq) && s.gaps.overlaps(o.gaps)
 }
 
-// mayOnlyHoldOverdueMessages reports whether s may differ from o only by expired messages, which o has removed and s has not yet.
+// mayOnlyHoldOverdueMessages reports whether s may differ from o only by expired messages, which o has removed and s
+// has not yet.
 func (s replicaSummary) mayOnlyHoldOverdueMessages(o replicaSummary) bool {
 	if s.messages.high < o.messages.low { // s is the one that is missing something
 		return false

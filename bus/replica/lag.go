@@ -45,7 +45,7 @@ func (r *replicaReader) refreshLagging(ctx context.Context) {
 // haven't received it yet, or those with it haven't removed it yet. A replica that already has a later message has lost
 // this one, even if it lags.
 func (r *replicaReader) isExplainedByLag(seq uint64, withMessage, withoutMessage []*replicaSource) bool {
-	isCurrent := func(src *replicaSource) bool { return !slices.Contains(r.lagging, src.faultyNode) }
+	isCurrent := func(src *replicaSource) bool { return !slices.Contains(r.lagging, src.node) }
 	hasLost := func(src *replicaSource) bool { return isCurrent(src) || src.head.Sequence > seq }
 	return !slices.ContainsFunc(withoutMessage, hasLost) || !slices.ContainsFunc(withMessage, isCurrent)
 }

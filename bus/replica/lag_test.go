@@ -31,7 +31,7 @@ func TestMergeTellsLagFromLoss(t *testing.T) {
 	} {
 		r := replicaReader{sources: map[string]*replicaSource{}, lagging: c.lagging, startedAt: now, localStartedAt: now, maxAge: time.Hour}
 		for node, at := range map[string]uint64{"n1": c.others, "n2": c.others, "n3": c.n3} {
-			r.sources[node] = &replicaSource{faultyNode: node, head: stream.Message{Sequence: at, At: now.Add(-c.age)}, hasHead: at != ended}
+			r.sources[node] = &replicaSource{node: node, head: stream.Message{Sequence: at, At: now.Add(-c.age)}, hasHead: at != ended}
 		}
 		found := map[finding][]uint64{}
 		r.mergeAt(seq, found)
@@ -104,7 +104,7 @@ func TestExpiredMessagesAreNotCompared(t *testing.T) {
 	} {
 		m := stream.Message{Sequence: 7, At: leadersNow.Add(-time.Minute), Header: nats.Header{"Nats-TTL": {c.ttl}}}
 		r := replicaReader{startedAt: leadersNow, localStartedAt: time.Now(), maxAge: c.maxAge, sources: map[string]*replicaSource{
-			"n1": {faultyNode: "n1", head: m, hasHead: true}, "n2": {faultyNode: "n2"},
+			"n1": {node: "n1", head: m, hasHead: true}, "n2": {node: "n2"},
 		}}
 		found := map[finding][]uint64{}
 		r.mergeAt(7, found)

@@ -27,8 +27,8 @@ func TestPayloadIsSharedOnlyIfHeadersAgree(t *testing.T) {
 		"another subject":             {whole(7), headers(7, "t", "3"), false},
 	} {
 		r := replicaReader{sources: map[string]*replicaSource{
-			"n1": {faultyNode: "n1", head: c.n1, hasHead: true},
-			"n2": {faultyNode: "n2", head: c.n2, hasHead: true, headersOnly: true},
+			"n1": {node: "n1", head: c.n1, hasHead: true},
+			"n2": {node: "n2", head: c.n2, hasHead: true, headersOnly: true},
 		}}
 		if got := r.sharePayload(7); got != c.want {
 			t.Errorf("%s: shared is %t", name, got)

@@ -85,7 +85,7 @@ func (p *puller) deleteConsumer() { _ = p.nc.PublishRequest(p.subject("DELETE"),
 // stop functions. A goroutine fetches one batch ahead of the caller, until stop is called.
 func (p *puller) startSource(ctx context.Context) *replicaSource {
 	ctx, cancel := context.WithCancel(ctx)
-	src := &replicaSource{faultyNode: p.node(), headersOnly: p.consumer.Config.HeadersOnly}
+	src := &replicaSource{node: p.node(), headersOnly: p.consumer.Config.HeadersOnly}
 
 	// The caller learns how many messages remain from the Pending count of src.head, the message read last. None has
 	// been read yet, so supply the consumer's initial count.

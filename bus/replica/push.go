@@ -46,7 +46,7 @@ func (r *replicaReader) openPushed(ctx context.Context, fromSeq uint64, nodes []
 // messages.
 func newPushedSource(ctx context.Context, reader *stream.Reader) *replicaSource {
 	next, stop := iter.Pull2(reader.Messages(ctx))
-	src := &replicaSource{faultyNode: reader.Node, next: next, stop: func() { stop(); reader.Close() }}
+	src := &replicaSource{node: reader.Node, next: next, stop: func() { stop(); reader.Close() }}
 	src.head.Pending = reader.Pending // before the first message is read, this shows whether the replica has any
 
 	reader.Idle = func(waited time.Duration) error {

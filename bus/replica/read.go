@@ -425,7 +425,7 @@ func (r *replicaReader) advanceSource(src *replicaSource, to uint64) error {
 	// The read aims for r.lastSeq, the stream's last sequence at the start. But that message may have been deleted: the
 	// last sequence may be 100 while the newest message is 98. The leader (r.nodes[0]) reveals this by running out of
 	// messages. Lower the target then, so that no replica waits for 100.
-	if src.head.Pending == 0 && src.faultyNode == r.nodes[0] {
+	if src.head.Pending == 0 && src.node == r.nodes[0] {
 		r.lastSeq = min(r.lastSeq, src.head.Sequence)
 	}
 
@@ -691,14 +691,14 @@ func (r *replicaReader) mergeAt(seq uint64, findings map[finding][]uint64) strea
 	// server may bring back.
 	case len(withMessage) <= len(withoutMessage) && strings.HasPrefix(withMessage[0].head.Subject, barrierSubjectPrefix):
 	case len(withMessage) > len(withoutMessage): // two have it, one doesn't
-		addFinding(finding{faultyNode: withoutMessage[0].faultyNode, description: withoutMessage[0].faultyNode + " lacks messages that the others hold"},
+		addFinding(finding{faultyNode: withoutMessage[0].node, description: withoutMessage[0].node + " lacks messages that the others hold"},
 			r.isExplainedByLag(seq, withMessage, withoutMessage))
 	case len(withMessage) < len(withoutMessage): // one has it, two don't
-		what := withoutMessage[0].faultyNode + " and " + withoutMessage[1].faultyNode + " lack messages that " + withMessage[0].faultyNode + " holds"
-		addFinding(finding{lastCopyNode: withMessage[0].faultyNode, description: what}, r.isExplainedByLag(seq, withMessage, withoutMessage))
+		what := withoutMessage[0].node + " and " + withoutMessage[1].node + " lack messages that " + withMessage[0].node + " holds"
+		addFinding(finding{lastCopyNode: withMessage[0].node, description: what}, r.isExplainedByLag(seq, withMessage, withoutMessage))
 	default: // one has it, one doesn't, and the third isn't being read
-		what := withoutMessage[0].faultyNode + " lacks messages that " + withMessage[0].faultyNode + " holds"
-		addFinding(finding{lastCopyNode: withMessage[0].faultyNode, description: what}, r.isExplainedByLag(seq, withMessage, withoutMessage))
+		what := withoutMessage[0].node + " lacks messages that " + withMessage[0].node + " holds"
+		addFinding(finding{lastCopyNode: withMessage[0].node, description: what}, r.isExplainedByLag(seq, withMessage, withoutMessage))
 	}
 
 	// Second kind: the content differs. Hold a vote, by counting for each replica how many have the same message.
@@ -723,7 +723,7 @@ func (r *replicaReader) mergeAt(seq uint64, findings map[finding][]uint64) strea
 			case majoritySize == 1:
 				addFinding(finding{description: "no two nodes hold the same message"}, false /* isLag */)
 			case !sameMessage(src.head, majority.head):
-				addFinding(finding{faultyNode: src.faultyNode, description: src.faultyNode + " holds other messages than the others"}, false /* isLag */)
+				addFinding(finding{faultyNode: src.node, description: src.node + " holds other messages than the others"}, false /* isLag */)
 			}
 		}
 	}

@@ -62,7 +62,7 @@ func TestMergeFindsDamagedReplica(t *testing.T) {
 	} {
 		r, found := replicaReader{sources: map[string]*replicaSource{}}, map[finding][]uint64{}
 		for node, next := range c.sources {
-			r.sources[node] = &replicaSource{faultyNode: node, head: next, hasHead: true}
+			r.sources[node] = &replicaSource{node: node, head: next, hasHead: true}
 		}
 		if got := r.mergeAt(7, found); string(got.Data) != c.data || got.Sequence != 7 {
 			t.Errorf("%s: handed out %+v", c.name, got)
@@ -97,7 +97,7 @@ func TestMessagesStoredAfterReadStarts(t *testing.T) {
 	asked := time.Unix(1_700_000_000, 0)
 	for filter, handedOut := range map[string]bool{"": false, "s": true} {
 		r := replicaReader{nodes: []string{"n1"}, lastSeq: 10, startedAt: asked, filter: filter}
-		l := &replicaSource{faultyNode: "n1", next: func() (stream.Message, error, bool) {
+		l := &replicaSource{node: "n1", next: func() (stream.Message, error, bool) {
 			return stream.Message{Sequence: 12, At: asked.Add(time.Millisecond)}, nil, true
 		}}
 		l.head.Pending = 1

@@ -23,12 +23,12 @@ const (
 
 // replicaSource reads one node's replica.
 type replicaSource struct {
-	faultyNode string
-	next       func() (stream.Message, error, bool)
-	stop       func()
-	head       stream.Message // the next message
-	hasHead    bool           // head is set
-	done       bool           // the replica has no more messages
+	node    string
+	next    func() (stream.Message, error, bool)
+	stop    func()
+	head    stream.Message // the next message
+	hasHead bool           // head is set
+	done    bool           // the replica has no more messages
 
 	headersOnly bool // another replica sends the payloads
 }
