@@ -80,8 +80,8 @@ func (l *Live) recordChange(
 	})
 }
 
-// userBeforeAndAfter returns the record of the audit entry's user before and after a change. ok is false if they can't be
-// determined.
+// userBeforeAndAfter returns the record of the audit entry's user before and after a change. ok is false if they can't
+// be determined.
 func userBeforeAndAfter(stateBefore, stateAfter access.State, entry bus.AuditEntry, res change.Result) (oldUser, newUser bus.User, ok bool) {
 	// Prefer the records in res, because the two states may also differ by another admin's change.
 	if res.NewUser.Handle != "" {

@@ -232,8 +232,8 @@ func (l *Live) record(ctx context.Context, action string, entry *bus.AuditEntry,
 		}
 	}
 
-	// Log the outcome. A revocation by an old key may revoke the key that has replaced it (result.Ended), so log that
-	// key.
+	// Log the outcome. A revocation that names an old key may revoke the key that has replaced it (result.Ended), so
+	// log that key.
 	if result.Ended != nil {
 		logged.User = result.Ended.NKey()
 	}

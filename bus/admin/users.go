@@ -236,7 +236,7 @@ func (l *Live) CreateInvite(ctx context.Context, invite bus.NewInvite) (created 
 		if err == nil {
 			created, err = l.Store.CreateInvite(ctx, invite)
 		}
-		return bus.Change{Revision: created.Revision, Verified: true}, err // Verified: a successful call leaves no confirmation outstanding
+		return bus.Change{Revision: created.Revision, Verified: true}, err // Verified: an invite needs no confirmation
 	})
 	return created, err
 }
@@ -250,7 +250,7 @@ func (l *Live) WithdrawInvite(ctx context.Context, id string) (info bus.InviteIn
 		var already bool
 		var err error
 		info, already, err = l.Store.WithdrawInvite(ctx, id)
-		return bus.Change{Revision: info.Revision, Already: already, Verified: true}, err // Verified: a successful call leaves no confirmation outstanding
+		return bus.Change{Revision: info.Revision, Already: already, Verified: true}, err // Verified: an invite needs no confirmation
 	})
 	return info, c.Already, err
 }

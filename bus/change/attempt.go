@@ -129,8 +129,8 @@ func (c *storeCore) ensureCurrent(ctx context.Context) error {
 	}
 
 	// Also take the chance to start an unrelated timer. Membership writes switch to a faster method a fixed time after
-	// this process first sees storage format level 7. Noticing the level on any change means that the time is usually
-	// over before the first member is added.
+	// this process first sees storage format level 7. Noticing the level on any change lets that time begin before any
+	// member is added.
 	c.trackDedupRollout(c.State())
 	return nil
 }

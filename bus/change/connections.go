@@ -23,8 +23,8 @@ import (
 )
 
 const (
-	// shortSweepTimeout is how long a change waits for the servers to list their connections, and then for each connection
-	// to be closed. A dead server delays a change by this much.
+	// shortSweepTimeout is how long a change waits for the servers to list their connections, and then for each
+	// connection to be closed. A dead server delays a change by this much.
 	shortSweepTimeout = 2 * time.Second
 	// longSweepTimeout replaces shortSweepTimeout if every server has just shown that it is running. The clients that a
 	// change has disconnected all reconnect at once, and can keep a server busy for seconds.

@@ -66,8 +66,8 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 		a.sweepServers(ctx, &res, users)
 
 		// The overlooked lease could belong to a membership service, which would then have missed the change.
-		// confirmFence acts only if such a service is listed as unresponsive (Expired), so list a placeholder. Use the
-		// copy, to keep it out of the result.
+		// confirmFence acts only if such a service is known to have missed it, so list a placeholder as unresponsive
+		// (Expired). Use the copy, to keep it out of the result.
 		resForFence.Expired = append(slices.Clip(res.Expired), lease.Holder{Service: "membership"})
 	}
 

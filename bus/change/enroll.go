@@ -160,7 +160,7 @@ func (s *Store) Enroll(ctx context.Context, plan *EnrollmentPlan) (Result, error
 
 // inviteAsCaller returns the Caller on whose behalf a reusable invite enrolls hosts. The Store runs its Check before
 // each write, to verify that the invite is still valid. During the write, the Store also delays access changes for the
-// admin who created the invite. So once a revocation of that admin returns, no host can join.
+// admin who is responsible for the invite. So once a revocation of that admin returns, no host can join.
 func inviteAsCaller(invite access.ReusableInvite) Caller {
 	admin, _ := bus.ParseUserKey(invite.CreatedBy) // the zero key for an operator
 	return Caller{Name: bus.InviteActor, Key: admin, Check: func(state access.State) error {

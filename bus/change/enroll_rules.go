@@ -123,7 +123,7 @@ func reclaimRejectionReason(invite access.ReusableInvite, holder bus.User, now t
 	switch {
 	case invite.Reuse.ReclaimAfter == 0:
 		return "this invite gives no handle to a second key"
-	case !isEnrolledBy(holder, invite.ID) || holder.Enrollment.Handle != holder.Handle: // another invite enrolled holder, or an admin has renamed it
+	case !isEnrolledBy(holder, invite.ID) || holder.Enrollment.Handle != holder.Handle: // holder didn't join with this invite, or has been renamed
 		return "this invite did not create it"
 	case holder.Status != bus.Active:
 		return "its user is " + string(holder.Status)
@@ -144,8 +144,8 @@ func isEnrolledBy(u bus.User, id string) bool {
 	return u.Enrollment != nil && u.Enrollment.Invite == id
 }
 
-// hasUnfinishedReclaim reports whether u has begun to reclaim an absent host's username, but hasn't replaced that host's
-// key yet.
+// hasUnfinishedReclaim reports whether u has begun to reclaim an absent host's username, but hasn't replaced that
+// host's key yet.
 func hasUnfinishedReclaim(state access.State, u bus.User) bool {
 	if !u.IsReclaimed() || u.Becomes == "" {
 		return false

@@ -54,7 +54,7 @@ func invalidatedReason(state access.State, i access.ReusableInvite) string {
 	case i.Secret == "":
 		return "it was restored from a backup, which has no invite tokens"
 	}
-	return AdminLostReason(state, i.CreatedBy, i.HeldSince) // its creator must have been an admin without interruption
+	return AdminLostReason(state, i.CreatedBy, i.HeldSince) // its responsible admin must have been an admin without interruption
 }
 
 // createReusableInvite implements CreateInvite for a valid request with req.Reusable set.

@@ -15,7 +15,8 @@ func checkRoleLevel(state access.State, role bus.Role) error {
 	return requireLevel(state, stream.Level9, "auditors need")
 }
 
-// checkRoleNotOverriddenByGroup rejects a patch p that makes u a member, if a single sign-on group would keep them an auditor.
+// checkRoleNotOverriddenByGroup rejects a patch p that makes u a member, if a single sign-on group would keep them an
+// auditor.
 func checkRoleNotOverriddenByGroup(state access.State, u bus.User, p bus.UserPatch) error {
 	setsMemberWithSSO := p.Role != nil && *p.Role == bus.Member && !p.NoAccount
 	if _, group := state.RoleOf(u); group != "" && setsMemberWithSSO {

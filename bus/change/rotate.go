@@ -185,8 +185,8 @@ func movedMembership(m bus.Membership, newKey bus.UserKey, admission []byte) bus
 }
 
 // copyMemberships is the step of a key rotation that makes newKey's room memberships match oldKey's. It can be
-// repeated, and returns the number of records that it wrote. admissions has, for each encrypted room, an owner's signed
-// permission to give the new key the room's encryption key.
+// repeated, and returns the number of records that it wrote. admissions has, for each encrypted room, the old key's
+// request that the room's owners share the room key with the new key.
 func (a *Attempt) copyMemberships(
 	ctx context.Context, oldKey, newKey bus.UserKey, admissions map[bus.RoomID][]byte,
 ) (written int, err error) {

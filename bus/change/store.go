@@ -306,8 +306,8 @@ func (s *Store) withRetry(ctx context.Context, key string, try func(a *Attempt) 
 			return Result{}, err
 		}
 
-		// Make any revocation of the caller wait until this try is over, so that the caller can't act after being
-		// revoked.
+		// Make any revocation of the caller wait until this try has made its write, so that the caller can't act after
+		// being revoked.
 		a.holdCaller()
 		res, err := try(a)
 		if !errors.Is(err, errRaced) || retries == maxRaceRetries {
@@ -328,7 +328,8 @@ type keyLock struct {
 // first is confirmed.
 //
 // The lock is a channel with room for one value: sending locks it, and receiving unlocks it. That serves waiters in the
-// order of their arrival, so that none of them times out while later ones get through.
+// order of their arrival, so that none of them reaches writeLockTimeout while the queue moves. Such a waiter would
+// write without the lock, and make its holders lose their compare-and-set.
 func (c *storeCore) lockKey(ctx context.Context, key string) (func(), error) {
 	// Find the key's lock. If there is none, create it already locked.
 	c.mu.Lock()

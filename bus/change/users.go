@@ -235,7 +235,7 @@ func (s *Store) PatchUser(ctx context.Context, key bus.UserKey, patch bus.UserPa
 		return Result{}, err
 	}
 
-	// The callback runs again if it loses a race. If it fails in the end, the wrapper undoes the reservation that the
+	// The callback runs again if it loses a race. If it ends in a conflict, the wrapper undoes the reservation that the
 	// callback has stored in reserved.
 	return s.withHandleReservation(ctx, key, func(a *Attempt, reserved *reservedHandle) (Result, error) {
 		state, cond := a.beginUserWrite(ctx)

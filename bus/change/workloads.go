@@ -116,8 +116,8 @@ func withWorkloadLogin(state access.State, creator string, user bus.User, name s
 	return user.WithWorkloadLogins(logins), nil
 }
 
-// rejectTokensUntil returns the latest issue time that a token from before the end of a workload login can have, allowing
-// for an issuer whose clock is ahead. It returns atLeast if that is later, or if the login has not ended.
+// rejectTokensUntil returns the latest issue time that a token from before the end of a workload login can have,
+// allowing for an issuer whose clock is ahead. It returns atLeast if that is later, or if the login has not ended.
 func rejectTokensUntil(login bus.WorkloadLogin, atLeast time.Time) time.Time {
 	if login.EndedAt == nil || login.EndedAt.Add(bus.IssuerClockTolerance).Before(atLeast) {
 		return atLeast

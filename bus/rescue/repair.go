@@ -139,8 +139,8 @@ func NodeToRestart(ctx context.Context, nc, system *nats.Conn, name string) (str
 	return pickNodeWithUptime(leader, uptimes, min(recentRestartWindow, info.TimeStamp.Sub(info.State.LastTime))), nil
 }
 
-// pickNodeWithUptime returns a node whose server has been running for at least minUptime, or "" if there is none. If the
-// stream has a leader, only that node qualifies. A server with a shorter uptime counts as already restarted.
+// pickNodeWithUptime returns a node whose server has been running for at least minUptime, or "" if there is none. If
+// the stream has a leader, only that node qualifies. A server with a shorter uptime counts as already restarted.
 func pickNodeWithUptime(leader string, uptimes map[string]time.Duration, minUptime time.Duration) string {
 	for _, node := range slices.Sorted(maps.Keys(uptimes)) {
 		if (leader == "" || node == leader) && uptimes[node] >= minUptime {
@@ -521,9 +521,9 @@ type ReplicaResult struct {
 	Written          bool   `json:"written"` // the stream accepted a write afterwards
 }
 
-// RaiseReplicas gives each of the streams that store users, rooms and permissions three replicas. It returns when all
-// of them are current and accept writes. If a stream differs from its definition in any other setting, it returns an
-// error and changes no stream. It calls progress with a message for each stream that it changes.
+// RaiseReplicas gives each of the control-plane streams (those of account CTRL) three replicas. It returns when all of
+// them are current and accept writes. If a stream differs from its definition in any other setting, it returns an error
+// and changes no stream. It calls progress with a message for each stream that it changes.
 func RaiseReplicas(ctx context.Context, nc *nats.Conn, progress func(string)) ([]ReplicaResult, error) {
 	js := stream.JetStream(nc)
 	results := []ReplicaResult{}

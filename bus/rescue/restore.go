@@ -430,9 +430,9 @@ func (p *restorePlan) planUsers(snap *Snapshot, live recordSet, revokedKeys map[
 	})
 }
 
-// classifyRecords sorts the snapshot's records of one part by how they relate to the cluster's records in live. It calls
-// onMissing for a record that the cluster doesn't have, and onDiffers for one whose content differs. Equivalent records
-// are recorded as unchanged.
+// classifyRecords sorts the snapshot's records of one part by how they relate to the cluster's records in live. It
+// calls onMissing for a record that the cluster doesn't have, and onDiffers for one whose content differs. Equivalent
+// records are recorded as unchanged.
 func (p *restorePlan) classifyRecords(
 	part string, records []stream.Record, live recordSet, onMissing func(r stream.Record), onDiffers func(r, liveRecord stream.Record),
 ) {
@@ -449,7 +449,7 @@ func (p *restorePlan) classifyRecords(
 	}
 }
 
-// keepExisting returns a callback for compare that skips a differing record, so that the cluster keeps its own.
+// keepExisting returns a callback for classifyRecords that skips a differing record, so that the cluster keeps its own.
 func (p *restorePlan) keepExisting(part, why string) func(r, liveRecord stream.Record) {
 	return func(r, _ stream.Record) { p.skip(part, r.Key, why) }
 }

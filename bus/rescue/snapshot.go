@@ -214,12 +214,12 @@ func sortRecords(rs []stream.Record) {
 	slices.SortFunc(rs, func(a, b stream.Record) int { return cmp.Compare(a.Key, b.Key) })
 }
 
-// syncKeyPrefix is the key prefix of the markers that newEmptyPart writes. It starts with stream.BarrierPrefix, so that no
-// reader mistakes them for records.
+// syncKeyPrefix is the key prefix of the markers that newEmptyPart writes. It starts with stream.BarrierPrefix, so that
+// no reader mistakes them for records.
 const syncKeyPrefix = stream.BarrierPrefix + "backup."
 
-// newEmptyPart returns a Part without records for a bucket that isn't cached in a lease.View. It first writes a marker to
-// the bucket, which ensures that later reads from the leader are at least that recent.
+// newEmptyPart returns a Part without records for a bucket that isn't cached in a lease.View. It first writes a marker
+// to the bucket, which ensures that later reads from the leader are at least that recent.
 func newEmptyPart(ctx context.Context, nc *nats.Conn, part string) (Part, error) {
 	bucket := bucketByPart[part]
 	fail := func(err error) (Part, error) {

@@ -49,7 +49,7 @@ func (p *restorePlan) listEndedWorkloads(snap *Snapshot) []bus.WorkloadInfo {
 		// Decode the record that the plan writes for the login's user. If there is none, decoding the empty record
 		// fails.
 		plannedUser, notPlannedErr := valueOrZero(access.DecodeUser(p.writes[PartUsers][userKey.Hex()]))
-		return login.Ended != "" || // it had already ended before the backup
+		return login.Ended != "" || // it has ended for another reason
 			notPlannedErr != nil || // the restore doesn't write this user
 			plannedUser.Status == bus.Revoked // the user can't log in anyway
 	})

@@ -85,7 +85,7 @@ func (r Records) FindLocalBlocker() *StartBlocker {
 
 // Admit decides whether nats-server may start with this store_dir, and returns the reason if it must not. If the server
 // may start, Admit returns nil, and records where the store is mounted, so that later starts can detect a missing disk.
-// At the first start, any mount is accepted.
+// A node without records, as at its first start, accepts any mount.
 //
 // An error means that the mount couldn't be recorded. The server may start anyway, because a full disk must not keep it
 // down.

@@ -35,9 +35,9 @@ func DescribeSplitIdentity(s appstream.SplitIdentity) string {
 		s.Stream, nodes.NameFirst(startSeqSettings, len(startSeqSettings)), splitIdentityHelp) // lists all the settings
 }
 
-// markCreationTimeMismatches finds the account's streams whose replicas have different creation times, and sets SplitIdentity
-// in their entries of compared. nats-server identifies a stream by that time, so another stream that sources it may
-// copy its messages twice.
+// markCreationTimeMismatches finds the account's streams whose replicas have different creation times, and sets
+// SplitIdentity in their entries of compared. nats-server identifies a stream by that time, so another stream that
+// sources it may copy its messages twice.
 func (c appComparer) markCreationTimeMismatches(ctx context.Context, account bus.AppAccount, compared []AppComparison) {
 	splits, _ := appstream.SplitIdentities(ctx, c.survey, account) // the error is dropped, because the comparison itself reports an unresponsive server
 	for _, s := range splits {

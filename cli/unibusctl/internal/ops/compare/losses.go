@@ -17,9 +17,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
-// markMessagesLostEverywhere looks for room messages that are lost on all nodes, and describes them in the Lost field of the room's
-// comparison. All replicas have the same gap in that case, so the loss can be recognized only by checking the gap
-// against the room's retention and its record of deleted messages.
+// markMessagesLostEverywhere looks for room messages that are lost on all nodes, and describes them in the Lost field
+// of the room's comparison. All replicas have the same gap in that case, so the loss can be recognized only by checking
+// the gap against the room's retention and its record of deleted messages.
 func markMessagesLostEverywhere(ctx context.Context, opsConn, roomsConn *nats.Conn, comparisons []replica.Comparison) error {
 	// There is nothing to do unless a room's stream has a gap. RoomStream("") is the prefix of those streams' names.
 	if !slices.ContainsFunc(comparisons, func(c replica.Comparison) bool {

@@ -211,7 +211,8 @@ func lostStreamHint(name string) string {
 const allSameLine = "OK: all nodes have the same data in %d streams"
 
 // EvaluateReplicas turns the results and the error from Replicas into a Nagios exit code and status line, which reports
-// the most serious finding. A node that merely timed out isn't treated as corrupt.
+// the most serious finding. A node that merely timed out isn't treated as corrupt: WithUnread reports the streams that
+// weren't read.
 func EvaluateReplicas(comparisons []replica.Comparison, err error) term.CheckResult {
 	// Sort the findings into three kinds. Damage means that replicas really differ. A loss is messages that no replica
 	// has. A lag is a difference that may just be a slow replica.
