@@ -23,8 +23,8 @@ func (m *minter) admitToApp(authReq *authRequest, identity Request, userAccess *
 		return nil, err
 	}
 
-	// Most sessions have a maximum length. The exceptions are those of machine users, and of an admin who runs
-	// "unibusctl migrate copy". They are marked as open-ended in the credential's tags.
+	// The TTL limits most sessions. But a machine user's may have no limit, and that of an admin who runs "unibusctl
+	// migrate copy" may have a separate one. Both are marked as open-ended in the credential's tags.
 	tags := userAccess.Tags()
 	sessionLen := m.limitedSessionLength(authReq)
 	switch login := (access.Login{Account: granted.Account, Workload: identity.workload}); {

@@ -299,7 +299,7 @@ func (s *Service) runWorker(ctx context.Context, stop <-chan struct{}) {
 // handleJob handles one queued authorization request. It checks that the request is still wanted and comes from a
 // genuine server, and then passes it to handleLogin.
 //
-// Every auth service instance receives the same request, and announces with a claim that it is handling it. The
+// Every auth service instance receives the same request, and the one that handles it announces that with a claim. The
 // instance on the requesting server's node is the primary. The others are standbys, which take over if no claim
 // arrives.
 func (s *Service) handleJob(ctx context.Context, job authJob) {

@@ -223,8 +223,8 @@ func (e *Enforcer) handleConnect(srv *server, reported sys.Connection, reason st
 	// (a hold). Take over the job of releasing that hold. releaseHold is nil if there is none.
 	releaseHold := e.cfg.Service.inflight.remove(responseKey{srv.id, reported.CID}, nil /* any response */)
 
-	// The connection can be checked only against current access records. They are current if this instance has a lease,
-	// or if they are fully loaded and the hold has kept any change from being acknowledged.
+	// Without a lease, the access records may be older than those on which another instance approved the login. The
+	// connection can then be checked only if this instance approved it, and the records are fully loaded.
 	_, hasLease := e.view.Lease()
 	canCheck := hasLease || (releaseHold != nil && e.isViewComplete())
 	if canCheck {

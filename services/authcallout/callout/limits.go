@@ -26,9 +26,9 @@ func (s *Service) replyWithinLimits(ctx context.Context, job authJob, authReq *a
 		return
 	}
 
-	// The limit seems to be reached, but the count may include connections of a dead server, so Admit asks which
-	// servers are alive. Wait for that outside the worker pool, so that the clients of a full account delay nobody
-	// else.
+	// Admit has to ask the servers: either the known limits are outdated, or one seems to be reached, although the
+	// count may include connections of a dead server. Wait for that outside the worker pool, so that the clients of a
+	// full account delay nobody else.
 	s.connLimitChecks.Go(func() {
 		ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), job.received.Add(Deadline-replyMargin))
 		defer cancel()

@@ -24,7 +24,7 @@ func mayBeOpenEnded(kind bus.UserKind, login access.Login, limitMachineSessions 
 	switch {
 	case limitMachineSessions, login.Account == "": // an empty Account means a login for rooms
 		return false
-	case login.Workload.ID != "": // a CI platform's token is checked only at login, so the session must end
+	case login.Workload.ID != "": // a pod's or CI job's token is checked only at login, so the session must end
 		return false
 	case kind.UsesSSO():
 		// A single sign-on user can get access through a group. If the group's grant is restricted later, an open
@@ -53,8 +53,8 @@ func isMarkedOpenEnded(tags []byte) bool {
 	return bytes.HasPrefix(expiry, []byte("+"))
 }
 
-// staysOpenEnded reports whether c's session has no maximum length, and its user still qualifies for such a session.
-// Machine users qualify, and so does an admin while running "unibusctl migrate copy".
+// staysOpenEnded reports whether c's session isn't limited by the TTL, and a new one wouldn't be either. Only machine
+// users can qualify for that, and an admin who runs "unibusctl migrate copy".
 func (e *Enforcer) staysOpenEnded(c *connection) bool {
 	if !c.isOpenEnded {
 		return false

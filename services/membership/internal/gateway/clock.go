@@ -18,26 +18,25 @@ import (
 // messages in the room, so the consumer that it has kept receives nothing new from it.
 var errClockUnconfirmed = errors.New("a membership has expired by this node's clock, but no other node agrees about the time")
 
-// withoutUnconfirmedExpiries keeps a node with a fast clock from deleting consumers too early. toDelete lists the
-// consumers whose owners have no access according to state. Where the only reason is that a membership has expired,
-// another node must agree about the time. Otherwise those consumers are left out of the result, and isPostponed is
-// true.
+// withoutUnconfirmedExpiries keeps a node with a fast clock from deleting consumers too early. names lists all of
+// the room's consumers. If some would be deleted only because a membership has expired according to state, another node
+// must agree about the time. Otherwise those consumers are left out of the result, and isPostponed is true.
 func (g *Gateway) withoutUnconfirmedExpiries(
-	ctx context.Context, state access.State, room bus.RoomID, toDelete []consumerName,
-) (safeToDelete []consumerName, isPostponed bool) {
-	safeToDelete = slices.DeleteFunc(slices.Clone(toDelete), func(name consumerName) bool { return isDroppedByClock(state, room, name) })
-	if len(safeToDelete) == len(toDelete) {
-		return toDelete, false // no deletion depends on the clock
+	ctx context.Context, state access.State, room bus.RoomID, names []consumerName,
+) (toFence []consumerName, isPostponed bool) {
+	toFence = slices.DeleteFunc(slices.Clone(names), func(name consumerName) bool { return isDroppedByClock(state, room, name) })
+	if len(toFence) == len(names) {
+		return names, false // no deletion depends on the clock
 	}
-	// All of them may go if another node agrees with our clock, and the clock hasn't been set back since state was
-	// taken. It might have been fast then, and been corrected since.
+	// Those deletions may go ahead if another node agrees with our clock, and the clock hasn't been set back since
+	// state was taken. It might have been fast then, and been corrected since.
 	//
 	// state.Now is deliberately expiryMargin ahead, so compare it with a fresh state that is too. Round(0) makes that a
 	// comparison of wall clocks.
 	if g.isClockConfirmed(ctx) && !g.stateAheadByExpiryMargin().Now.Before(state.Now.Round(0)) {
-		return toDelete, false
+		return names, false
 	}
-	return safeToDelete, true
+	return toFence, true
 }
 
 // isDroppedByClock reports whether a consumer is due to be deleted only because a membership has expired by this node's

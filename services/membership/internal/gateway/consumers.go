@@ -111,7 +111,7 @@ func (g *Gateway) findOrAllowNew(
 
 	// The consumer may still exist under an old name. A name includes its owner's key, so after a key rotation the
 	// consumer is moved to a new one. If that move is still due, do it now, because a new consumer would lose the
-	// position. (The state's clock runs expiryMargin ahead, as for all of the gateway's access decisions.)
+	// position. (The state's clock runs expiryMargin ahead, as it does for a fence.)
 	for _, other := range names {
 		if action, successor := decideConsumerFate(g.stateAheadByExpiryMargin(), call.room, other); action == moveConsumer && successor == name {
 			if err := g.moveConsumer(ctx, call.room, other, successor); err != nil {

@@ -66,8 +66,8 @@ func (g *Gateway) configureQueue(ctx context.Context, change QueueChange) (uncha
 	}
 	defer unlock()
 
-	// Announce the creation, because the server may not list a new consumer at once, and later quota checks must count
-	// it. sent stays zero ("not sent") if we return early, and is filled in after the request at the end.
+	// Announce the creation, so that concurrent quota checks count it, and a user's removal finds the consumer before
+	// the server lists it. sent stays zero ("not sent") if we return early, and is filled in after the request.
 	otherCreations, finish := g.creations.begin(change.Room, name)
 	var sent sentCreation
 	defer func() { finish(g.cfg.Now(), sent) }()
