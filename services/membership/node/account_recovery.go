@@ -18,26 +18,34 @@ import (
 // This file has the parts of stream recovery that are specific to application accounts. No application may be able to
 // cause a server restart, and a stream may have fewer than three replicas.
 
-// planAccountRecovery decides what each node should do with its replica of a troubled application stream. A corrupt
-// stream with three replicas is handled like any other, by planRecovery. Otherwise, the only possible action is to
-// unblock an intact stream that has no leader because its replicas are waiting for messages that none of them has.
+// planAccountRecovery decides what each node should do with its replica of an application stream that is damaged or
+// stalled somewhere. There are three cases:
+//
+//   - The stream is damaged, and has three replicas. It gets the same plan as unibus's own streams.
+//   - The stream is damaged, and has fewer replicas. It can't be repaired, so the plan is empty.
+//   - All replicas are intact. If the stream has no leader because they are waiting for messages that none of them has,
+//     one replica is told to treat those messages as removed (ActionMarkEnd).
 func planAccountRecovery(id string, replicas replicaSet) recoveryPlan {
-	replicaCount := 0
+	// Find the stream's configured number of replicas. Each node reports it, but as 0 if its replica isn't running.
+	configuredReplicas := 0
 	for _, replica := range replicas {
-		replicaCount = max(replicaCount, replica.Replicas)
+		configuredReplicas = max(configuredReplicas, replica.Replicas)
 	}
 
 	// Marked means that an operator wants the replica replaced.
-	isUndamaged := replicas.areAll(replicaGood, replicaStalled, replicaEmpty) &&
+	areAllIntact := replicas.areAll(replicaGood, replicaStalled, replicaEmpty) &&
 		!replicas.anyReplica(func(c replicaStatus) bool { return c.Marked })
-	hasTooFew := replicaCount > 0 && replicaCount < stream.Replicas // a replica that is kept stopped reports 0 replicas
-	if !isUndamaged && !hasTooFew {
+	isUnrepairable := configuredReplicas > 0 && configuredReplicas < stream.Replicas // 0 means unknown
+
+	// The first case: damaged, with enough replicas for a repair.
+	if !areAllIntact && !isUnrepairable {
 		return planRecovery(id, replicas)
 	}
 
+	// Of the other two cases, only the intact stream can get an action.
 	plan := recoveryPlan{actions: map[string]storecheck.Action{}}
-	haveAllReported := replicaCount > 0 && len(replicas) == replicaCount
-	if isUndamaged && haveAllReported && !replicas.hasLeader() {
+	haveAllReported := configuredReplicas > 0 && len(replicas) == configuredReplicas
+	if areAllIntact && haveAllReported && !replicas.hasLeader() {
 		if source := chooseNodeToMarkEnd(replicas); source != "" {
 			plan.assign(storecheck.ActionMarkEnd, source)
 		}
@@ -45,14 +53,18 @@ func planAccountRecovery(id string, replicas replicaSet) recoveryPlan {
 	return plan
 }
 
-// chooseNodeToMarkEnd returns the node whose replica should treat the last messages of its Raft snapshot as removed, or
-// "" if there is none. After a power cut, all replicas may be waiting for such messages, which they had removed
-// themselves. A replica is chosen only if no complete replica can be elected, and no other replica has any of those
-// messages.
+// chooseNodeToMarkEnd chooses the node that should unblock a stream whose replicas are waiting for messages that no
+// longer exist. It returns "" if no node can safely do so.
+//
+// That can happen after a power cut. For example, a replica's files end at message 90, but its Raft snapshot says 100.
+// It had itself removed 91 to 100 before the power cut, but now waits for a leader to send them. The chosen node treats
+// those messages as removed, and so stops waiting.
 func chooseNodeToMarkEnd(replicas replicaSet) string {
-	// A replica can be elected if its Raft log reaches the last entry that may have been committed.
-	confirmed := confirmedPosition(replicas)
-	isElectable := func(c replicaStatus) bool { return c.Position.Index != 0 && c.Position.Compare(confirmed) >= 0 }
+	// A replica can be elected if it has a Raft log, and that log reaches the last entry that may have been committed.
+	maybeCommitted := confirmedPosition(replicas)
+	isElectable := func(c replicaStatus) bool { return c.Position.Index != 0 && c.Position.Compare(maybeCommitted) >= 0 }
+
+	// If a complete replica can become the leader, an election solves the problem.
 	if replicas.anyReplica(func(c replicaStatus) bool { return c.State == replicaGood && isElectable(c) }) {
 		return ""
 	}
@@ -60,7 +72,8 @@ func chooseNodeToMarkEnd(replicas replicaSet) string {
 	for _, node := range replicas.nodesIn(replicaStalled) {
 		stalled := replicas[node]
 
-		// The stalled replica waits for the messages after its LastSeq, up to WaitsForSeq.
+		// In the example, stalled.LastSeq is 90 and stalled.WaitsForSeq is 100. Don't give up on 91 to 100 if the
+		// messages of any replica overlap that range.
 		hasAwaitedMessages := func(other replicaStatus) bool {
 			return other.Messages > 0 && other.LastSeq > stalled.LastSeq && other.FirstSeq <= stalled.WaitsForSeq
 		}
@@ -238,23 +251,26 @@ func (n *Node) stepDownInAccount(ctx context.Context, r appstream.Replica, succe
 	return requestStepDown(ctx, nc, r.Name, successor)
 }
 
-// unrepairedWarning returns the warning for damage in an application stream that has fewer than three replicas. It
-// tells the operator how to restore the stream from a backup, or accept the loss.
+// unrepairedWarning returns the warning for damage in an application stream that has fewer than three replicas, and so
+// can't be repaired automatically. Its advice to the operator reads:
+//
+// "with a backup from before the loss: RESTORE --as NAME; then, or to accept the loss: REFILL"
+//
+// RESTORE and REFILL stand for commands. If the stream has come back empty, the backup can also be restored in place,
+// so the middle part becomes "RESTORE --replace-empty, or if it has new messages --as NAME".
 func unrepairedWarning(node string, notice storecheck.DamageNotice) bus.NodeFault {
 	account, name, _ := storecheck.SplitAccountStream(notice.Stream)
 
-	// The advice reads "with a backup from before the loss: RESTORE --as NAME; then, or to accept the loss: REFILL",
-	// where RESTORE and REFILL are commands.
-	restore := bus.Command("unibusctl --direct restore FILE --age-identity KEY --account %s --stream %s", account, name)
-	const backup = "with a backup from before the loss: "
-	accept := "; then, or to accept the loss: " + refillCommand(node, notice.Stream)
+	restoreAdvice := bus.Command("unibusctl --direct restore FILE --age-identity KEY --account %s --stream %s", account, name)
+	const adviceStart = "with a backup from before the loss: "
+	adviceEnd := "; then, or to accept the loss: " + refillCommand(node, notice.Stream)
 
-	what := fmt.Sprintf("its replica of %s is damaged, and has too few others for a repair: %s", notice.Stream, notice.What)
+	problem := fmt.Sprintf("its replica of %s is damaged, and has too few others for a repair: %s", notice.Stream, notice.What)
 	if notice.Part == storecheck.PartEmptied {
-		what = fmt.Sprintf("%s had its only replica here, and has come back empty: %s", notice.Stream, notice.What)
-		restore += " --replace-empty, or if it has new messages"
+		problem = fmt.Sprintf("%s had its only replica here, and has come back empty: %s", notice.Stream, notice.What)
+		restoreAdvice += " --replace-empty, or if it has new messages"
 	}
-	return bus.NodeFault{Code: condition.ReplicaDamaged, What: what, Next: backup + restore + " --as NAME" + accept}
+	return bus.NodeFault{Code: condition.ReplicaDamaged, What: problem, Next: adviceStart + restoreAdvice + " --as NAME" + adviceEnd}
 }
 
 // unrepairedStreams describes the damage in each local replica that can't be repaired, by stream ID. It returns at most

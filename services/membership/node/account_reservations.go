@@ -15,24 +15,28 @@ import (
 // means unknown.
 type accountReservations map[bus.AppAccount]*bus.AppReservations
 
-// measureReservations adds up the storage that each application account's local replicas reserve or use. It returns nil
-// if the replicas have never been listed. An account whose streams can't be read gets a nil entry.
+// measureReservations adds up, for each application account with replicas on this node, the storage that those replicas
+// reserve or use. An account whose streams can't be read gets a nil entry. The whole result is nil if it is unknown
+// which replicas this node has.
 func (c *appCollector) measureReservations(ctx context.Context) accountReservations {
-	if c.replicas == nil && !c.isCurrent { // isCurrent: the last listing succeeded, so nil really means no replicas
+	// c.replicas is the last known list of local replicas. If it is empty and the last poll failed, that means
+	// "unknown" rather than "none".
+	if c.replicas == nil && !c.lastPollSucceeded {
 		return nil
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 
+	// Fetch the streams of each account once.
 	byAccount := accountReservations{}
 	for _, r := range c.replicas {
 		if _, isMeasured := byAccount[r.Account]; isMeasured {
 			continue
 		}
-		byAccount[r.Account] = nil
-		if replicas, err := c.monitor.Streams(ctx, r.Account.NATSAccount()); err == nil {
-			byAccount[r.Account] = sumReplicas(replicas)
+		byAccount[r.Account] = nil // stays nil if the request fails
+		if streamInfos, err := c.monitor.Streams(ctx, r.Account.NATSAccount()); err == nil {
+			byAccount[r.Account] = sumReplicas(streamInfos)
 		}
 	}
 	return byAccount

@@ -28,10 +28,10 @@ const (
 type appCollector struct {
 	monitor *sys.Monitor
 
-	replicas  []appstream.Replica
-	faults    []sys.StoreFault
-	checkedAt time.Time
-	isCurrent bool // the last refresh succeeded
+	replicas          []appstream.Replica
+	faults            []sys.StoreFault
+	checkedAt         time.Time
+	lastPollSucceeded bool // the last refresh succeeded
 
 	progress        stallDetector
 	faultySince     map[string]time.Time // by stream ID
@@ -56,13 +56,13 @@ func (c *appCollector) addTo(stats *nodeStats) {
 }
 
 // refresh polls the local server for its application replicas and their faults. If the server doesn't answer in time,
-// the earlier values are kept and c.isCurrent becomes false.
+// the earlier values are kept and c.lastPollSucceeded becomes false.
 func (c *appCollector) refresh(ctx context.Context, now time.Time) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 
 	replicas, err := appstream.LocalReplicas(ctx, c.monitor)
-	c.isCurrent = err == nil
+	c.lastPollSucceeded = err == nil
 	if err == nil {
 		c.replicas = replicas
 	}
@@ -75,7 +75,7 @@ func (c *appCollector) refresh(ctx context.Context, now time.Time) {
 	}
 
 	faults, err := c.monitor.AppFaults(ctx)
-	if c.isCurrent = c.isCurrent && err == nil; !c.isCurrent {
+	if c.lastPollSucceeded = c.lastPollSucceeded && err == nil; !c.lastPollSucceeded {
 		return
 	}
 
@@ -179,7 +179,7 @@ func (n *Node) measureAccounts(ctx context.Context, apps *appCollector, stats *n
 	now := n.cfg.Now()
 	apps.refresh(ctx, now)
 	apps.addTo(stats)
-	if apps.isCurrent {
+	if apps.lastPollSucceeded {
 		n.publishAccountCounts(apps.replicas, apps.faults, now)
 	}
 

@@ -12,15 +12,23 @@ import (
 	"unibus.internal/services/membership/internal/clockguard"
 )
 
-// updateClockOffset computes the peer's clock offset from its last report, which has just arrived at localNode.
-// isSkewed means that either node sees the clocks as too far apart. hasJumped means that the offset has changed by more
-// than the tolerance since the previous report.
+// updateClockOffset works out how far the peer's clock is ahead of ours, from the report that has just arrived at
+// localNode. It stores two values:
+//
+//   - rawClockOffset is the report's timestamp minus now. It is too low by the network delay.
+//   - clockOffset is the part of the offset that no delay can explain.
+//
+// The results use the raw values, because they only trigger a closer look. isSkewed means that either node has measured
+// more than the tolerance. hasJumped means that our measurement has changed by more than the tolerance since the
+// previous report.
 func (p *peer) updateClockOffset(localNode string, now time.Time) (isSkewed, hasJumped bool) {
 	previous := p.rawClockOffset
 	p.rawClockOffset = p.Time.Sub(now)
 
-	// The peer's report includes its own measurement of our clock, if it has one. Network delay distorts both
-	// measurements, so keep only the part of the offset that no delay can explain.
+	// The peer measures our clock in the same way, and reports that in Ahead. The true offset lies between our value
+	// and the negative of theirs, and minimumOffset picks the point closest to zero. For example, if the peer is 5 s
+	// ahead and messages take 1 s, we measure 4 s and the peer measures -6 s. The offset is between 4 s and 6 s, so
+	// clockOffset is 4 s.
 	theirMillis, hasMeasured := p.Ahead[localNode]
 	theirOffset := time.Duration(theirMillis) * time.Millisecond
 	if hasMeasured {

@@ -18,14 +18,16 @@ type damagedRoom struct {
 	noticeFoundAt time.Time // identifies the damage notice
 }
 
-// isAbout reports whether the progress in r belongs to this notice, and no further loss has been found since.
-func (r *damagedRoom) isAbout(notice storecheck.DamageNotice) bool {
+// hasProgressFor reports whether the progress in r belongs to this notice, and no further loss has been found since.
+func (r *damagedRoom) hasProgressFor(notice storecheck.DamageNotice) bool {
 	return r.Exposure != nil && r.noticeFoundAt.Equal(notice.FoundAt) && slices.Equal(r.Exposure.Lost, notice.Exposure.Lost)
 }
 
-// protectConsumers moves the leadership of a room's consumers away from this node's damaged replica, and rewinds the
-// consumers that may have skipped a lost message. It runs until ctx is canceled. It has its own goroutine, because a
-// consumer without a leader delays it.
+// protectConsumers keeps the consumers of rooms from skipping messages that this node's replica has lost, until ctx is
+// canceled. A consumer reads from its leader's replica, so it moves their leadership to another node. It also rewinds
+// the consumers that may already have skipped a message.
+//
+// It has its own goroutine, because a consumer without a leader delays it.
 func (n *Node) protectConsumers(ctx context.Context) {
 	if n.cfg.CheckSkips == nil {
 		return
@@ -36,9 +38,12 @@ func (n *Node) protectConsumers(ctx context.Context) {
 		began := time.Now()
 		rooms = n.damagedRooms(rooms)
 		for name, room := range rooms {
-			// CheckSkips does the moving and rewinding, and returns true once it has finished. If the room is known to
-			// have lost messages (Exposure is set), record the result, which is later passed on to the check of the
-			// store's files.
+			// Despite its name, CheckSkips does the moving and rewinding. It keeps its progress in room.Damage, and
+			// returns true once it has finished.
+			//
+			// Exposure is set if the store check, the process that verifies the server's files, has reported which
+			// messages are lost. That process must then be told that the consumers have been dealt with. Messages to it
+			// are Orders, so save one for sending later. FoundAt identifies the finding that it answers.
 			if n.cfg.CheckSkips(ctx, &room.Damage) && room.Exposure != nil {
 				n.mu.Lock()
 				n.recovery.consumerChecks[name] = storecheck.Order{
@@ -56,31 +61,38 @@ func (n *Node) protectConsumers(ctx context.Context) {
 	}
 }
 
-// damagedRooms returns, by stream name, the rooms whose consumers need protection from this node's replica: those whose
-// replica is corrupt or missing messages, and those whose consumers haven't been checked since such a loss. previous is
-// the last result, whose progress is carried over.
+// damagedRooms returns, by stream name, the rooms whose consumers must be protected from this node's replica. There are
+// two groups, which can overlap:
+//
+//   - Rooms whose bad replica is still in use, so their consumers must be led by another node.
+//   - Rooms with known lost messages, whose consumers may have to be rewound. That takes several attempts, so these
+//     rooms keep their progress from previous, the last result.
 func (n *Node) damagedRooms(previous map[string]*damagedRoom) map[string]*damagedRoom {
-	// successors has an entry for each stream whose local replica is bad. The value is the node that should lead it
-	// instead.
+	// successors has an entry for each stream whose local replica is corrupt or missing messages. The value is the node
+	// that should lead it instead.
 	successors := n.successors()
 	rooms := map[string]*damagedRoom{}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
+	// The first group.
 	for name := range successors {
 		rooms[name] = &damagedRoom{}
 	}
 
-	// Add the rooms for which the store check has reported lost messages, unless their consumers were already checked
-	// for this notice. Exposure says which consumers may have read past the loss, and FoundAt identifies the notice.
+	// The second group. A notice records one damaged replica, and FoundAt identifies its newest finding. Its Exposure,
+	// if set, lists the lost messages.
 	for _, notice := range n.storeReport.Notices {
 		checked := n.recovery.consumerChecks[notice.Stream]
+
+		// Skip the notice if no lost messages are known, or if the consumers were already checked for this finding.
 		if notice.Exposure == nil || (checked.ConsumersChecked && checked.FoundAt.Equal(notice.FoundAt)) {
 			continue
 		}
 
+		// Start over if the finding or the lost messages have changed.
 		room := previous[notice.Stream]
-		if room == nil || !room.isAbout(notice) {
+		if room == nil || !room.hasProgressFor(notice) {
 			room = &damagedRoom{noticeFoundAt: notice.FoundAt}
 		}
 		room.Exposure = notice.Exposure
@@ -92,7 +104,9 @@ func (n *Node) damagedRooms(previous map[string]*damagedRoom) map[string]*damage
 	for name, room := range rooms {
 		room.Room = bus.RoomID(strings.TrimPrefix(name, bus.RoomStream("")))
 		room.Node = n.cfg.Node
-		room.Successor, room.IsInUse = successors[name] // IsInUse: the server still reads the bad replica
+
+		// A room is in the first group exactly if it has an entry in successors.
+		room.Successor, room.IsInUse = successors[name]
 	}
 	return rooms
 }

@@ -89,26 +89,31 @@ type liveReplica struct {
 }
 
 // describeReplica returns what this node tells its peers about a local replica, so that they can plan a recovery. It
-// uses the replica's damage notice, and live, the running server's view of it.
+// combines two sources:
 //
-// live is nil if the server isn't running the replica. If the notice doesn't explain that, the bool result is false and
-// the status is unknown: the server may still be starting, and may have the best copy.
+//   - notice records any damage to the replica's files, and how far the repair has come. It is zero if there is no
+//     damage.
+//   - live is the server's view of the running replica, or nil if the server isn't running it.
+//
+// The bool result is false if the status is unknown, because the replica isn't running and notice doesn't explain why.
+// The server may then still be starting, and may have the best copy.
 func describeReplica(notice storecheck.DamageNotice, live *liveReplica, now time.Time) (replicaStatus, bool) {
 	isRecent := func(at time.Time) bool { return now.Sub(at) < overrideTTL }
 
-	// Marked means that an operator wants the replica replaced. Preserved means that its files were recently backed up,
-	// and Overridden that an operator has recently allowed a recovery without the third node.
 	status := replicaStatus{
-		LostBytes: notice.LostBytes, Marked: notice.Forced,
-		Preserved: notice.Preserved && isRecent(notice.FoundAt), Overridden: isRecent(notice.OverriddenAt),
+		LostBytes:  notice.LostBytes,
+		Marked:     notice.Forced,                                // an operator wants the replica replaced
+		Preserved:  notice.Preserved && isRecent(notice.FoundAt), // its files were recently backed up
+		Overridden: isRecent(notice.OverriddenAt),                // an operator has recently allowed a recovery without the third node
 	}
 
+	// First, the replicas that aren't running.
 	switch {
-	case notice.Held: // its Raft log is in quarantine, so the server doesn't run it
+	case notice.Held: // its messages and Raft log were moved aside, and it is kept stopped
 		status.State = replicaHeld
-		status.Position = notice.Copy.Position
+		status.Position = notice.Copy.Position // where that log ends
 		return status, true
-	case live == nil && notice.Forced:
+	case live == nil && notice.Forced: // report it anyway, so that the nodes can order the replacement that the operator wants
 		status.State = replicaFailed
 		return status, true
 	case live == nil:
@@ -117,22 +122,25 @@ func describeReplica(notice storecheck.DamageNotice, live *liveReplica, now time
 
 	status.Position = storecheck.Position{Term: live.Term, Index: live.Index}
 	status.LastSeq = live.lastSeq
+
+	// The next three fields are zero except for application streams.
 	status.Replicas = live.account.Replicas
 	status.Messages = live.account.State.Messages
 	status.FirstSeq = live.account.State.FirstSeq
 
+	// Classify the running replica. The first matching problem wins.
 	switch {
-	case live.isFailed:
+	case live.isFailed: // the server has stopped using it after an error
 		status.State = replicaFailed
-	case notice.AwaitsReplacement(): // its messages are in quarantine
+	case notice.AwaitsReplacement(): // its messages were moved aside, but it still has its Raft log
 		status.State = replicaSetAside
-	case notice.State == storecheck.StateInUse: // the server is running on corrupt files, which its next start quarantines
+	case notice.State == storecheck.StateInUse: // it runs on corrupt files, which the next restart moves aside
 		status.State = replicaDamaged
-	case notice.UsesDamagedFiles(): // corrupt files that a restart won't replace
+	case notice.UsesDamagedFiles(): // it runs on corrupt files that were put back, and that a restart leaves in place
 		status.State = replicaUntrusted
-	case live.Index == 0:
+	case live.Index == 0: // it has no Raft log
 		status.State = replicaEmpty
-	case live.Paused:
+	case live.Paused: // it is waiting for messages from a leader
 		status.State = replicaStalled
 	default:
 		status.State = replicaGood

@@ -67,8 +67,8 @@ type drainPermit struct {
 	renewedAt time.Time // time of the last report in which that node had a fault
 }
 
-// holder returns the node that may leave service now, or "".
-func (p drainPermit) holder(now time.Time) string {
+// holderIfValid returns the node that may leave service now, or "".
+func (p drainPermit) holderIfValid(now time.Time) string {
 	if now.Sub(p.renewedAt) < permitTTL {
 		return p.node
 	}
@@ -123,9 +123,14 @@ func (in healthInput) isFresh(p peer) bool { return in.now.Sub(p.lastSeen) < rep
 // isExpired reports whether a peer has been unresponsive for so long that its permission is no longer needed.
 func (in healthInput) isExpired(p peer) bool { return in.now.Sub(p.lastSeen) > peerExpiry }
 
-// nextPermit decides which faulty peer, if any, this node now permits to leave service. The current permit is renewed
-// while its peer is still faulty. No other peer gets one until permitCooldown has passed since the last renewal. A new
-// permit is granted only if this node is healthy and its services work.
+// nextPermit decides which faulty peer, if any, this node now permits to leave service. A node gives out one permit at
+// a time, so that two nodes never leave together. healthy means that this node has no faults itself.
+//
+// The permit is renewed for as long as its peer reports a fault. After the last renewal, it goes through three phases:
+//
+//   - For 8 seconds (permitTTL) it is valid.
+//   - Up to 15 seconds (permitCooldown) it has lapsed, but no other peer can get one.
+//   - After that, it can be granted to any peer.
 func (in healthInput) nextPermit(healthy bool) drainPermit {
 	// A node that restarts to recover a stream leaves without a permit.
 	needsPermit := func(p peer) bool {
@@ -133,11 +138,11 @@ func (in healthInput) nextPermit(healthy bool) drainPermit {
 	}
 
 	permit := in.permit
-	mayGrant := healthy && in.operational
+	mayGrant := healthy && in.operational // operational: this node's services are running, and its server responds
 
-	// A healthy node renews the permit even after it has lapsed: a peer that fails again need not wait for the
-	// cooldown, because no other node has had a permit since. A faulty node renews it only while it is still valid.
-	mayRenew := mayGrant || permit.holder(in.now) != ""
+	// Renew the current permit if its peer still needs it. A healthy node may do so even after the permit has lapsed,
+	// because no other peer has had one since. A faulty node may renew only a permit that is still valid.
+	mayRenew := mayGrant || permit.holderIfValid(in.now) != ""
 	for _, p := range in.peers {
 		if p.Node == permit.node && needsPermit(p) && mayRenew {
 			permit.renewedAt = in.now
@@ -145,12 +150,13 @@ func (in healthInput) nextPermit(healthy bool) drainPermit {
 	}
 
 	switch {
-	case in.now.Sub(permit.renewedAt) < permitCooldown:
+	case in.now.Sub(permit.renewedAt) < permitCooldown: // valid or lapsed, so no other peer gets a permit yet
 		return permit
 	case !mayGrant:
 		return drainPermit{}
 	}
 
+	// Grant a new permit to the first peer that needs one.
 	for _, p := range in.peers {
 		if needsPermit(p) {
 			return drainPermit{p.Node, in.now}

@@ -96,7 +96,7 @@ func TestAtMostOneNodeLeavesService(t *testing.T) {
 				m.verdict = evaluate(m.healthInput)
 				m.report = bus.NodeReport{
 					Node: m.node, Able: len(m.verdict.faults) == 0, Away: m.verdict.outOfService,
-					Grant: m.verdict.permit.holder(now),
+					Grant: m.verdict.permit.holderIfValid(now),
 				}
 				for _, f := range m.verdict.faults {
 					m.report.Faults = append(m.report.Faults, f.NodeFault)
@@ -166,7 +166,7 @@ func TestLeaveGrantRenewal(t *testing.T) {
 			now: now, node: "n1", operational: true, permit: g,
 			peers: []peer{report("n2", c.n2, now), report("n3", c.n3, now)},
 		}).permit
-		if got := g.holder(now); got != c.holder {
+		if got := g.holderIfValid(now); got != c.holder {
 			t.Errorf("after %s: %q may leave, want %q", c.after, got, c.holder)
 		}
 	}

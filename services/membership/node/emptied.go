@@ -45,7 +45,7 @@ func (w *emptiedWatch) check(ctx context.Context, serverID string, apps *appColl
 	if w.cfg.Now().Sub(w.startedAt) >= emptiedWarningTime {
 		return nil
 	}
-	if apps.isCurrent {
+	if apps.lastPollSucceeded {
 		w.recordNewStreams(apps.replicas)
 	}
 

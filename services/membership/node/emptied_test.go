@@ -30,7 +30,7 @@ func TestOnlyEmptiedStreamsAreReported(t *testing.T) {
 			w := emptiedWatch{serverID: "A", startedAt: testStart, wasEmptied: map[string]bool{}, cfg: Config{
 				Log: slog.New(slog.DiscardHandler), Now: func() time.Time { return now }, Audit: func(bus.AuditEntry) { audited++ },
 			}}
-			apps := &appCollector{isCurrent: true, replicas: []replica{
+			apps := &appCollector{lastPollSucceeded: true, replicas: []replica{
 				{AppStream: bus.AppStream{Account: "shop", Name: "CACHE", Memory: true, SingleReplica: true}, Created: before},
 			}}
 			tt.edit(&apps.replicas[0])

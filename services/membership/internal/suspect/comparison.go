@@ -89,49 +89,63 @@ func (c Comparison) IsUnsettled() bool {
 }
 
 // IsMissingMessages reports whether the local replica is missing messages that its peers have. replicaCount is the
-// stream's configured number of replicas. The result is false unless every peer has recent readings.
+// stream's configured number of replicas, at most three. The result is false unless every peer has recent message
+// counts.
+//
+// A peer's HasMore is the evidence that it has messages that the local replica lacks. The two highest levels are
+// Certain (seen for 4 seconds) and, above that, Lasting (seen for 15 seconds). A peer is trusted if its own replica has
+// no known problem.
 func (c Comparison) IsMissingMessages(replicaCount int) bool {
 	if len(c.Peers) != replicaCount-1 {
 		return false
 	}
 
-	// A stream has at most three replicas. With three, it is enough that both peers certainly have more.
+	// If two peers both have more, Certain evidence is enough.
 	bothPeersHaveMore := replicaCount >= stream.Replicas && c.allPeers(func(p Peer) bool { return p.HasMore >= Certain })
 
-	// A single trusted peer can be enough, but only if the difference has lasted (Lasting), and holds for every trusted
-	// peer. A server that was killed may keep messages for a while that no consumer wants.
+	// Otherwise, go by the trusted peers: there must be at least one, and each must have Lasting evidence. One peer
+	// needs that longer time, because a server that was killed may for a while keep extra messages that no consumer
+	// wants.
 	trustedPeersStillHaveMore := c.anyPeer(func(p Peer) bool { return p.IsTrusted && p.HasMore == Lasting }) &&
 		c.allPeers(func(p Peer) bool { return p.HasMore == Lasting || !p.IsTrusted })
 	return bothPeersHaveMore || trustedPeersStillHaveMore
 }
 
-// FullerPeer returns a trusted peer that has all of the local replica's messages and more, and so should lead the
-// stream instead. It returns "" if there is none. Extra messages aren't always correct, so a fuller peer alone doesn't
-// make the local replica a suspect.
+// FullerPeer returns a peer that has all of the local replica's messages and more, and so should lead the stream
+// instead. It returns "" if there is none. Extra messages aren't always correct, so a fuller peer alone doesn't show
+// that the local replica needs a repair.
+//
+// The evidence for a difference between two replicas grows from Likely through Certain to Lasting as the difference
+// persists.
 func (c Comparison) FullerPeer() string {
 	for _, p := range c.Peers {
-		// The peer must have had more messages for a while (Lasting), or certainly have more if it is the only peer. It
-		// must also not be likely to lack local messages, nor be certain to lack the other peer's.
-		isFuller := p.HasMore == Lasting || (p.HasMore == Certain && len(c.Peers) == 1)
-		if isFuller && p.IsTrusted && p.HasFewer < Likely && p.TrailsOtherPeer < Certain {
+		// With two peers, wait for Lasting evidence. With only one, Certain is enough.
+		hasMoreMessages := p.HasMore == Lasting || (p.HasMore == Certain && len(c.Peers) == 1)
+		if hasMoreMessages &&
+			p.IsTrusted && // its replica has no known problem
+			p.HasFewer < Likely && // it seems to have every local message
+			p.TrailsOtherPeer < Certain { // it isn't clearly missing messages that the other peer has
 			return p.Node
 		}
 	}
 	return ""
 }
 
-// SortFullestFirst sorts the nodes that could take over leadership from a suspect replica, putting last any node that
-// is likely to be missing messages. Nodes without counts rank as complete, because after an empty start a consumer can
-// skip messages before any counts have arrived.
+// SortFullestFirst sorts the candidates for taking over a stream's leadership from this node, best first. A node goes
+// last if it is likely to be missing messages that the other peer has. Otherwise the order is kept.
+//
+// A node whose message counts haven't arrived yet ranks as complete. The handover can't wait for counts: if this node
+// started with an empty store, its consumers may already be skipping messages.
 func (c Comparison) SortFullestFirst(nodes []string) {
-	trails := map[string]Evidence{}
+	// Collect the evidence that each node is missing messages. A node without counts has no entry, and so gets Unknown.
+	lossEvidence := map[string]Evidence{}
 	for _, p := range c.Peers {
-		trails[p.Node] = p.TrailsOtherPeer
+		lossEvidence[p.Node] = p.TrailsOtherPeer
 	}
 
-	// Sort by the evidence that a node has fewer messages than the other peer. Evidence up to Faint is normal for
-	// healthy replicas, so it all ranks the same.
-	slices.SortStableFunc(nodes, func(a, b string) int { return cmp.Compare(max(trails[a], Faint), max(trails[b], Faint)) })
+	// The lowest levels are Unknown, None and Faint, and healthy replicas show all three. Raise them to Faint, so that
+	// they rank the same.
+	slices.SortStableFunc(nodes, func(a, b string) int { return cmp.Compare(max(lossEvidence[a], Faint), max(lossEvidence[b], Faint)) })
 }
 
 // HasSurplus reports whether there is lasting evidence that the local replica has messages that both peers are missing.
@@ -139,8 +153,8 @@ func (c Comparison) HasSurplus() bool {
 	return len(c.Peers) == stream.Replicas-1 && c.allPeers(func(p Peer) bool { return p.HasFewer == Lasting })
 }
 
-// HasOnlyOlderMessages reports whether the local replica's extra messages could all be older than each peer's first
-// message.
+// HasOnlyOlderMessages reports whether the messages that the local replica has, and a peer lacks, could all be older
+// than that peer's first message. This must hold for every peer.
 //
 // Healthy replicas can differ in this way. A server that was down while an application lowered a limit and raised it
 // again may keep messages that its peers have removed.
@@ -149,8 +163,11 @@ func (c Comparison) HasOnlyOlderMessages() bool {
 	return c.allPeers(func(p Peer) bool {
 		peer := p.History.Newest()
 
-		// The peer has removed more messages than the local replica, and the difference is the local replica's extra
-		// messages. Check that they all fit between the two first sequences.
+		// The number of extra local messages is the peer's removedCount minus the local one. The test below says "extra
+		// messages <= maxOlderMessages", without an unsigned subtraction.
+		//
+		// For example, if the local replica starts at 10 and the peer at 15, then 5 extra messages can be older ones
+		// (10 to 14). A sixth must lie in the peer's own range.
 		maxOlderMessages := peer.FirstSeq - min(local.FirstSeq, peer.FirstSeq)
 		return peer.removedCount() <= local.removedCount()+maxOlderMessages
 	})

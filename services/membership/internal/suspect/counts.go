@@ -13,7 +13,7 @@ import (
 const (
 	// A replica's readings are kept for historyTime, but the newest minHistory readings are kept regardless of age.
 	historyTime = 45 * time.Second
-	minHistory  = bandReadings + 4
+	minHistory  = minReadingsAboveLikely + 4
 	// maxSilence is the age at which a node's counts are stale. It tolerates one late message.
 	maxSilence = 25 * time.Second
 	// maxCountDelay is how old counts without timing information are assumed to be, at most, when they arrive.
@@ -159,25 +159,31 @@ func (h *Histories) Of(key string, now time.Time) map[string]History {
 	return byNode
 }
 
-// areEqual reports whether two replicas of a stream are current and have removed the same messages, judging by the two
-// newest readings of each one's message counts. It can only confirm this while no messages are being removed, as in a
-// stream that just grows.
+// areEqual reports whether two replicas of a stream hold the same messages, apart from ones that are just arriving. a
+// and b are their recent readings (message counts), oldest first.
+//
+// The replicas are counted at different moments, so their totals differ while messages arrive. What stays the same is
+// removedCount, which is LastSeq minus Messages. For example, 90 messages up to 100 and 95 messages up to 105 both mean
+// that 10 are gone. So areEqual can confirm equality only while no messages are being removed.
 func areEqual(a, b History) bool {
 	const readings = 2
 	if len(a) < readings || len(b) < readings {
 		return false
 	}
 
-	// All four readings must match a's newest one. FirstSeq is ignored if both compared readings have no messages.
+	// The two newest readings of each replica must be current, and must agree with a.Newest(), which serves as the
+	// reference. FirstSeq counts only if the reading or the reference has any messages.
 	differs := func(r Reading) bool {
 		firstSeqDiffers := r.FirstSeq != a.Newest().FirstSeq && r.Messages+a.Newest().Messages > 0
 		return r.IsBehind || r.removedCount() != a.Newest().removedCount() || firstSeqDiffers
 	}
 
+	// Keep those two readings: [0] is the previous one, and [1] the newest.
 	a = a[len(a)-readings:]
 	b = b[len(b)-readings:]
 
-	// Each replica must have reached the last sequence number of the other's previous reading.
+	// A replica could also lack the newest messages. So each must by now have reached the point where the other was one
+	// reading ago.
 	haveCaughtUp := a[1].LastSeq >= b[0].LastSeq && b[1].LastSeq >= a[0].LastSeq
 	return haveCaughtUp && !slices.ContainsFunc(a, differs) && !slices.ContainsFunc(b, differs)
 }

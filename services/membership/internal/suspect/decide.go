@@ -84,38 +84,49 @@ func refillCommand(node, streams string) string {
 	return bus.Command("unibusctl cluster refill %s --stream %s", node, streams)
 }
 
-// Decide chooses what a node does about its suspect replicas (those that may be missing messages): wait, replace them
-// by restarting its server, or leave them to an operator. The result includes the status to show to operators. Decide
-// does no I/O.
+// Decide chooses what a node does about its suspects, which are local replicas that may be missing messages. It does no
+// I/O. The first of these rules that applies wins:
+//
+//   - Wait until all suspects are known and both peers are in service, and for a while until each suspect has a
+//     verdict.
+//   - If an operator has asked for the replacement, prepare it. The operator restarts the server.
+//   - If an automatic restart is unsafe, leave the suspects to an operator.
+//   - Restart the server, which replaces the suspects with copies from the peers.
+//
+// The result includes a status for operators. In its texts, "it" is this node and "them" are the suspects.
 func Decide(f Facts) Decision {
-	// Verdicts counts the suspect replicas with each verdict. IsRequested means that an operator has asked for the
-	// resync, and will restart the server.
+	// Verdicts counts the suspects with each verdict.
 	isReplaceable := f.Verdicts[Replace] > 0
+
+	// Give the suspects that can't be replaced yet some time, so that a single restart can replace them all. The time
+	// runs from when the comparison began, and a recent request from an operator can extend it.
 	mayWaitLonger := f.ComparedFor < verdictTimeout || (f.IsRequested && f.RequestAge < requestTimeout)
 
-	// Give unresolved suspects some time, so that a single restart can replace them all.
 	awaitsVerdicts := f.Verdicts[Undecided]+f.Verdicts[NoSafeSource] > 0 && mayWaitLonger
 
 	switch {
-	case !f.IsListComplete: // the suspects aren't all identified yet
+	case !f.IsListComplete: // the server is still creating its streams, so more suspects may appear
 		return Decision{Status: f.waitingStatus("its server makes the streams and consumers")}
 	case f.suspectCount() == 0:
 		return Decision{}
-	case !f.PeersServing && f.PeersDownFor < peerReportDelay:
+	case !f.PeersServing && f.PeersDownFor < peerReportDelay: // the peers' reports may just not have arrived yet
 		return Decision{Status: f.newStatus("it asks the other nodes", waitCommand, true /* blocksRestarts */)}
-	case !f.PeersServing:
+	case !f.PeersServing: // a peer is down
 		return Decision{Status: f.newStatus("it waits until both other nodes serve", statusCommand,
-			f.IsEmptyStart || f.PeersDownFor < peerTimeout)}
+			f.IsEmptyStart || f.PeersDownFor < peerTimeout /* blocksRestarts */)}
 	case awaitsVerdicts:
 		return Decision{Status: f.waitingStatus("it compares them")}
-	case isReplaceable && f.IsRequested: // the operator restarts the server
-		return Decision{Status: f.newStatus("the next start of its server copies them again", f.resyncCommand(), true), ShouldReplace: true}
+
+	case isReplaceable && f.IsRequested: // an operator has asked for this, and restarts the server
+		return Decision{Status: f.newStatus("the next start of its server copies them again", f.resyncCommand(), true /* blocksRestarts */), ShouldReplace: true}
+
 	// Two nodes have started with an empty store. No application can cause this, so leave it to an operator. Restarting
 	// the third node would leave only incomplete replicas to lead.
 	case f.IsEmptyStart && f.PeerStartedEmpty && f.Verdicts[Replace]+f.Verdicts[NoSafeSource] > 0:
-		return Decision{Status: f.newStatus("another node began empty too", f.resyncCommand(), true)}
-	case isReplaceable && f.restartBlocker() != "":
-		return Decision{Status: f.newStatus(f.restartBlocker(), f.resyncCommand(), false)}
+		return Decision{Status: f.newStatus("another node began empty too", f.resyncCommand(), true /* blocksRestarts */)}
+
+	case isReplaceable && f.restartBlocker() != "": // for example, the server has restarted too often today
+		return Decision{Status: f.newStatus(f.restartBlocker(), f.resyncCommand(), false /* blocksRestarts */)}
 	case isReplaceable:
 		return Decision{Status: f.waitingStatus("its server restarts to copy them again"), ShouldReplace: true, ShouldRestart: true}
 	}
@@ -168,14 +179,19 @@ func (f Facts) suspectCount() (sum int) {
 	return sum
 }
 
-// describeCause returns the first half of a Status message, which says why the node has, or may have, suspect replicas.
+// describeCause returns the first half of a Status message, which says why the node has, or may have, suspects
+// (replicas that may be missing messages). In the text, "it" is the node, and a "short" replica is one with missing
+// messages.
+//
+// A node that has no suspects gets a status only while it is still listing them. It lists them after two events: a
+// start with an empty store, and a restart at which it moved incomplete replicas aside to copy them again.
 func (f Facts) describeCause() string {
 	switch {
 	case f.IsEmptyStart && f.suspectCount() == 0:
 		return "it began with an empty store"
 	case f.IsEmptyStart:
 		return fmt.Sprintf("it began with an empty store, and %d of its interest streams may lack messages", f.suspectCount())
-	case f.suspectCount() == 0: // replicas with missing messages were moved away, to be copied again
+	case f.suspectCount() == 0: // not an empty start, so it is the second event
 		return "it has set short replicas aside"
 	}
 	return fmt.Sprintf("%d of its replicas may lack messages", f.suspectCount())

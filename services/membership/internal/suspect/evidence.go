@@ -39,10 +39,10 @@ const (
 	certainTime = 4 * time.Second
 	lastingTime = 15 * time.Second
 
-	// bandReadings is how many readings of each replica must lie in separate ranges before the evidence can exceed
-	// Likely. Healthy replicas do that by chance once in 600,000 tries. likelyBandReadings is the minimum for Likely.
-	bandReadings       = 10
-	likelyBandReadings = 5
+	// minReadingsAboveLikely is how many readings of each replica must lie in separate ranges before the evidence can exceed
+	// Likely. Healthy replicas do that by chance once in 600,000 tries. minReadingsForLikely is the minimum for Likely.
+	minReadingsAboveLikely = 10
+	minReadingsForLikely   = 5
 )
 
 // Expiry holds the stream settings that make each replica remove messages on its own timer.
@@ -101,31 +101,36 @@ func (h History) newestBefore(later Reading, delay time.Duration) int {
 	return i
 }
 
-// evidenceFromRemovals returns the evidence that replica has lost messages. Both arguments are series of message counts
-// (readings). Replicas remove the same messages, so it is a sign of loss if replica lacks messages that peer still had
-// a little later. The longer this has held without interruption, the stronger the evidence. The result is Unknown if no
-// reading of replica is early enough to compare.
+// evidenceFromRemovals returns how strong the evidence is that replica has lost messages that peer still has. Both
+// arguments are series of readings (message counts), oldest first.
+//
+// Healthy replicas remove the same messages. So if 10 messages are gone from replica, and a second later only 7 are
+// gone from peer, then replica seems to have lost 3. The result is:
+//
+//   - Unknown, if replica has no reading early enough to compare with peer's newest.
+//   - None, if that newest pair shows no loss.
+//   - Likely, Certain or Lasting, in rising order, depending on how long every pair has shown a loss.
 func evidenceFromRemovals(replica, peer History, expiry Expiry) Evidence {
 	if _, ok := replica.readingToCompare(peer.Newest(), expiry); !ok {
 		return Unknown
 	}
 
-	// Pair each of the peer's readings, newest first, with an earlier reading of the replica. Stop at the first one
-	// that has no partner or shows no loss.
-	var showingLoss []Reading // readings of replica, newest first
+	// Go back in time for as long as the loss stays visible. Compare each of the peer's readings with one that replica
+	// took a little earlier.
+	var readingsWithLoss []Reading // readings of replica, newest first
 	for _, peerReading := range slices.Backward(peer) {
 		reading, ok := replica.readingToCompare(peerReading, expiry)
 		if !ok || !reading.lacksMessagesOf(peerReading, expiry) {
 			break
 		}
-		showingLoss = append(showingLoss, reading)
+		readingsWithLoss = append(readingsWithLoss, reading)
 	}
-	if len(showingLoss) == 0 {
+	if len(readingsWithLoss) == 0 {
 		return None
 	}
 
-	// A single pair makes a loss Likely. Stronger evidence takes time.
-	newest, oldest := showingLoss[0], showingLoss[len(showingLoss)-1]
+	// From is when a reading began. A loss that has been visible only briefly is still Likely.
+	newest, oldest := readingsWithLoss[0], readingsWithLoss[len(readingsWithLoss)-1]
 	visibleFor := newest.From.Sub(oldest.From)
 	return max(Likely, evidenceForDuration(visibleFor))
 }
@@ -145,17 +150,23 @@ func (h History) readingToCompare(peerReading Reading, expiry Expiry) (reading R
 	return h[i], true
 }
 
-// lacksMessagesOf reports whether r, a reading of one replica's message counts, shows that the replica is missing
-// messages. later is a reading that was taken afterwards from a peer, which still had those messages.
+// lacksMessagesOf reports whether one replica is missing messages that a peer still had afterwards. r is a reading of
+// the replica's message counts, and later is the peer's later reading. Any one of three signs is enough.
 func (r Reading) lacksMessagesOf(later Reading, expiry Expiry) bool {
 	if expiry.holdsExpiredMessage(later) {
 		return false // the peer's extra messages may just be expired ones
 	}
 
-	hasRemovedMore := r.removedCount() > later.removedCount() // lost messages count as removed
+	// More messages are gone from the replica than from the peer. removedCount is LastSeq minus Messages, so it
+	// includes lost messages.
+	hasRemovedMore := r.removedCount() > later.removedCount()
+
+	// The peer still has older messages than the replica's first.
 	startsLater := later.Messages > 0 && r.FirstSeq > later.FirstSeq
 
-	// The replica has applied at least as much of the Raft log as the peer, yet has an older last message.
+	// The replica has applied at least as much of the Raft log as the peer, yet its last message is older. Each reading
+	// was taken at some log index between its Applied and its Committed, so compare the replica's lower bound with the
+	// peer's upper bound. Applied is 0 if a reading comes without log indexes.
 	hasLostNewest := later.Applied > 0 && r.Applied >= later.Committed && r.LastSeq < later.LastSeq
 	return hasRemovedMore || startsLater || hasLostNewest
 }
@@ -171,41 +182,49 @@ func evidenceForDuration(duration time.Duration) Evidence {
 	return None
 }
 
-// evidenceFromRanges returns the evidence that replica has lost messages in a busy stream, where single readings of the
-// message counts can't be compared because they fluctuate. It compares ranges instead: it finds the longest series of
-// replica's newest readings that all have fewer messages, or all have more gaps, than every reading of peer over the
-// same period. A longer series is stronger evidence.
+// evidenceFromRanges returns how strong the evidence is that replica has lost messages in a busy stream. replica and
+// peer are series of readings (message counts), oldest first.
+//
+// In a busy stream the counts fluctuate, so single readings can't be compared, but their ranges can. For example, if
+// replica held 40 to 45 messages during a period in which peer held 50 to 58, replica has probably lost some. Gaps
+// (missing sequence numbers between the first and last message) are compared in the same way.
+//
+// The longer the ranges have stayed apart, the stronger the evidence: None, Faint, Likely, Certain, then Lasting.
 func evidenceFromRanges(replica, peer History, expiry Expiry) Evidence {
-	// Start at replica's last reading from before the peer's newest. With per-message TTLs, each replica removes
-	// messages by its own timer, so the ranges prove nothing.
-	last := replica.newestBefore(peer.Newest(), 0)
+	// The period ends at replica's last reading from before the peer's newest. With per-message TTLs, each replica
+	// removes messages by its own timer, so the ranges prove nothing.
+	last := replica.newestBefore(peer.Newest(), 0 /* delay */)
 	if last < 0 || expiry.AllowTTL {
 		return None
 	}
 
-	// Extend the series backwards, one reading at a time, for as long as the two ranges stay apart.
+	// Move the start of the period back, one reading at a time, until the ranges overlap.
 	evidence := None
 	for first := last; first >= 0; first-- {
-		peerFirst := peer.newestBefore(replica[first], 0)
+		// The peer's series must enclose the replica's in time, so it starts with an earlier reading.
+		peerFirst := peer.newestBefore(replica[first], 0 /* delay */)
 		if peerFirst < 0 {
 			break
 		}
-		series := replica[first : last+1]
+		replicaSeries := replica[first : last+1]
 		peerSeries := peer[peerFirst:]
 
-		// Older messages that only the replica has would add gaps too, so compare gaps only if it has none of those.
-		// Compare the number of messages only if none are expiring.
-		hasMoreGaps := replica[last].FirstSeq >= peer[peerFirst].FirstSeq && isAlwaysLower(peerSeries, series, Counts.gapCount)
-		hasFewer := !expiry.mayBeExpiring(peer.Newest()) && isAlwaysLower(series, peerSeries, func(c Counts) uint64 { return c.Messages })
+		// Is the peer's number of gaps always lower than the replica's? Ask only if the replica starts no earlier than
+		// the peer, because extra old messages can add gaps too.
+		hasMoreGaps := replica[last].FirstSeq >= peer[peerFirst].FirstSeq && isAlwaysLower(peerSeries, replicaSeries, Counts.gapCount)
+
+		// Is the replica's number of messages always lower than the peer's? Ask only if no messages are expiring.
+		hasFewer := !expiry.mayBeExpiring(peer.Newest()) && isAlwaysLower(replicaSeries, peerSeries, func(c Counts) uint64 { return c.Messages })
 		if !hasMoreGaps && !hasFewer {
 			break
 		}
 
-		// A short series can be separate by chance, so the evidence depends on the number of readings.
-		switch readings := min(len(series), len(peerSeries)); {
-		case readings >= bandReadings:
+		// Short series can be apart by chance. Evidence above Likely needs many readings, and also depends on the time
+		// between the first and the last (From is when a reading began).
+		switch readings := min(len(replicaSeries), len(peerSeries)); {
+		case readings >= minReadingsAboveLikely:
 			evidence = max(Likely, evidenceForDuration(replica[last].From.Sub(replica[first].From)))
-		case readings >= likelyBandReadings:
+		case readings >= minReadingsForLikely:
 			evidence = Likely
 		default:
 			evidence = Faint

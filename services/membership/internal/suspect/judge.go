@@ -29,11 +29,15 @@ type JudgeOptions struct {
 	ProtectConsumerPositions bool // consumers have positions that could be lost, which they don't after an empty start
 }
 
-// Judge decides what should happen to a suspect, a local replica that may be missing messages, given its comparison
-// with the peers' replicas. It does no I/O.
+// Judge decides what should happen to a suspect, which is a local replica that may be missing messages. comparison
+// holds its recent message counts and those of its peers. Judge does no I/O.
+//
+// It first tries to clear the suspect, that is, to show that the original reason for suspicion is gone. A suspect that
+// can't be cleared is replaced with a copy from the stream's leader, if that is safe.
 func Judge(suspect Suspect, comparison Comparison, opts JudgeOptions, now time.Time) Verdict {
-	// A peer can be compared if it is caught up. If the local replica is caught up too, neither direction of the
-	// comparison may still be Unknown, the lowest level of evidence.
+	// A peer can be compared once it has caught up with the stream. If the local replica has caught up too, there must
+	// also be a result for both HasMore and HasFewer. Unknown is the lowest value, so min returns it if either has no
+	// result.
 	isComparable := func(p Peer) bool {
 		return p.History.isCurrent() && (!comparison.Local.isCurrent() || min(p.HasMore, p.HasFewer) != Unknown)
 	}
@@ -44,28 +48,32 @@ func Judge(suspect Suspect, comparison Comparison, opts JudgeOptions, now time.T
 		return Undecided
 	}
 
-	// In a busy stream a small loss can hide in the counts, so clearing a suspect takes more than an absence of
-	// evidence. One of three things must hold: it is a new copy that was set up before its first message, the peers no
-	// longer have any message that it may be missing, or the counts are equal.
-	isConsumed := suspect.LastSuspectSeq == 0 ||
+	// In a busy stream a small loss can hide in the counts, so an absence of evidence doesn't clear a suspect. One of
+	// three things must hold:
+	//
+	//   - IsSafeCopy: it is a new copy that had its settings and consumers before its first message.
+	//   - hasNothingToRecover: only messages up to LastSuspectSeq are in question, and there are none (0), or the peers
+	//     have removed them all.
+	//   - isEqual: its counts equal those of every peer.
+	hasNothingToRecover := suspect.LastSuspectSeq == 0 ||
 		comparison.allPeers(func(p Peer) bool { return p.History.Newest().FirstSeq > suspect.LastSuspectSeq })
 	isEqual := comparison.allPeers(func(p Peer) bool { return areEqual(comparison.Local, p.History) })
-	isCleared := suspect.IsSafeCopy || isConsumed || isEqual
+	isCleared := suspect.IsSafeCopy || hasNothingToRecover || isEqual
 
 	switch {
-	case isCleared && !comparison.Local.isCurrent():
+	case isCleared && !comparison.Local.isCurrent(): // it only has to catch up with the stream
 		return Copying
 	case isCleared && !comparison.mayBeMissingMessages():
 		return Complete
-	case isCleared: // if a loss is confirmed, the replica is marked as a suspect again
+	case isCleared: // the counts hint at a new loss, so wait until that is confirmed or refuted
 		return Undecided
-	case !suspect.IsReplaceable():
+	case !suspect.IsReplaceable(): // it is in memory, or has fewer than two peers
 		return Irreplaceable
-	case now.Sub(suspect.Since) < repairDelay && !opts.IsRequested:
+	case now.Sub(suspect.Since) < repairDelay && !opts.IsRequested: // the difference may still go away without a restart
 		return Undecided
-	case !comparison.hasSafeSource(suspect.Group.Leader, opts.IsRequested):
+	case !comparison.hasSafeSource(suspect.Group.Leader, opts.IsRequested): // the peers may be missing messages too
 		return NoSafeSource
-	case opts.ProtectConsumerPositions && !opts.IsRequested && suspect.HasSingleReplicaConsumer():
+	case opts.ProtectConsumerPositions && !opts.IsRequested && suspect.HasSingleReplicaConsumer(): // that consumer's position exists only here
 		return WouldRewindConsumer
 	}
 	return Replace

@@ -19,38 +19,47 @@ type RejoinCheck struct {
 	unsettledAt time.Time       // when such a replica last appeared to be missing messages
 }
 
-// IsCompared reports whether enough readings have arrived since this node rejoined (r.At) to tell if its replica with
-// the given key is missing messages. peerReplicas is the number of the stream's replicas on peers that are reporting. A
-// true result is remembered, because on a busy stream about every third reading shows a slight apparent loss.
-func (r *RejoinCheck) IsCompared(key string, comparison Comparison, peerReplicas int, expiry Expiry) bool {
+// IsCompared advances the check that follows an outage, for the local replica with the given key. It reports whether
+// the readings (message counts) since the rejoin at r.At are enough to tell if that replica is missing messages.
+// peerReplicas is the number of peers that are expected to send readings.
+//
+// It updates r in two ways. It records signs of progress, which make the check wait longer before it times out. It also
+// remembers a true result. Otherwise a busy stream would keep changing back to false, because about every third reading
+// shows a slight loss by chance.
+func (r *RejoinCheck) IsCompared(key string, comparison Comparison, expectedPeers int, expiry Expiry) bool {
 	if r.isCompared[key] {
 		return true
 	}
 
-	// Record signs of progress, which extend the timeout in HasTimedOut: the local replica is catching up, or more
-	// readings will soon settle a suspicion.
+	// The first sign of progress: the local replica is behind, but has gained messages between its last two readings.
+	// To is when a reading ended.
 	local := comparison.Local.since(r.At)
 	if n := len(local); n >= 2 && local[n-1].IsBehind && local[n-1].LastSeq > local[n-2].LastSeq {
 		r.advancedAt = local[n-1].To
 	}
-	if comparison.IsUnsettled() { // an earlier release sends only periodic counts, which take longer to settle this
+
+	// The second sign: a loss looks likely, and more readings will soon confirm or refute it. That takes longer with a
+	// peer of an earlier release, which sends readings less often.
+	if comparison.IsUnsettled() {
 		r.unsettledAt = comparison.Local.Newest().To
 	}
 
-	// Count the peers that give a definite answer. HasMore is the strength of the evidence that a peer has messages
-	// that the local replica lacks. It must be either Lasting, or weak while the local replica has all the peer's
-	// messages. A peer that is behind isn't required.
+	// Count the peers for which the answer is definite, whether it is yes or no. HasMore is the evidence that the peer
+	// has messages that the local replica lacks. It grows from Faint through Likely and Certain to Lasting.
 	conclusivePeers := 0
 	for _, p := range comparison.Peers {
 		switch peerHistory := p.History.since(r.At); {
 		case len(peerHistory) == 0: // no readings since the rejoin
-		case peerHistory.Newest().IsBehind:
-			peerReplicas--
-		case p.HasMore == Lasting, p.HasMore < Likely && hasAllMessagesOf(local, peerHistory, expiry):
+		case peerHistory.Newest().IsBehind: // it is catching up itself, so don't wait for it
+			expectedPeers--
+		case p.HasMore == Lasting, // yes, messages are missing
+			p.HasMore < Likely && hasAllMessagesOf(local, peerHistory, expiry): // no, none are missing
 			conclusivePeers++
 		}
 	}
-	if conclusivePeers < max(peerReplicas, 1) {
+
+	// Every expected peer must have given an answer, and at least one.
+	if conclusivePeers < max(expectedPeers, 1) {
 		return false
 	}
 

@@ -48,8 +48,8 @@ type Counter struct {
 }
 
 // Count returns the message counts and identities of the local server's replicas, both by [Key]. It covers replicated
-// room and application streams, up to MaxCounts. If the server hasn't applied all stream settings yet or is shutting
-// down, isComplete is false and every count is marked IsBehind.
+// room and application streams, up to MaxCounts. isComplete is false if the server is still creating its streams and
+// consumers, or is shutting down. Every count is then marked IsBehind, so that no comparison relies on it.
 func (c *Counter) Count(
 	ctx context.Context, server *sys.Monitor, node string, now time.Time,
 ) (counts map[string]Counts, replicas map[string]Replica, isComplete bool, err error) {
@@ -58,9 +58,10 @@ func (c *Counter) Count(
 		return nil, nil, false, err
 	}
 
-	// The server's meta log lists all streams. Check that the server has created everything that was in the log, either
-	// now or at the previous call.
-	hasAllSettings := meta.hasCreatedAll(meta) || meta.hasCreatedAll(c.previousMeta)
+	// The server creates streams and consumers by applying its meta log, and meta is a snapshot of its progress. Check
+	// that it has applied its whole current log. A log that keeps growing may never be fully applied, so it is also
+	// enough to have applied the log as it was at the previous call.
+	hasCreatedStreams := meta.hasAppliedLogOf(meta) || meta.hasAppliedLogOf(c.previousMeta)
 	c.previousMeta = meta
 
 	accounts, err := readAccounts(ctx, server)
@@ -83,7 +84,7 @@ func (c *Counter) Count(
 
 	// A server that is shutting down closes its streams while it still responds, so check its state again.
 	metaAfter, err := readMeta(ctx, server)
-	isComplete = hasAllSettings && err == nil && metaAfter.isActive()
+	isComplete = hasCreatedStreams && err == nil && metaAfter.isActive()
 	for key, count := range counts {
 		count.IsBehind = count.IsBehind || !isComplete
 		counts[key] = count

@@ -210,15 +210,19 @@ func (m metaState) isActive() bool {
 	return m.Leader != "" && m.Last > 0 && !m.IsCatchingUp && !m.IsObserver
 }
 
-// hasCreatedAll reports whether the server, now in state m, has created all the streams and consumers that its meta log
-// had in the earlier state. The meta log is the Raft log that lists them.
+// hasAppliedLogOf reports whether the server, now in state m, has created all the streams and consumers that its meta
+// log had in the earlier state. The meta log is the Raft log that lists them. In both states the server must be active:
+// it has a meta leader, and is neither catching up nor shutting down.
 //
-// The server's /healthz can't tell: during a catch-up it counts entries as applied when it has only collected them, and
-// creates everything in one step at the end. That step is over when the queue of entries to apply is idle, or an entry
-// after earlier.Last has been applied.
-func (m metaState) hasCreatedAll(earlier metaState) bool {
-	hasDrained := m.isIdle && m.Applied >= earlier.Last
-	return earlier.isActive() && m.isActive() && (hasDrained || m.Applied > earlier.Last)
+// Neither the Applied index alone nor /healthz can tell. During a catch-up, the server counts entries as applied when
+// it has only collected them, and creates everything in one step at the end. Suppose that the earlier log ended at
+// index 100 (earlier.Last). That final step is over in either of two cases:
+//
+//   - Applied is 100 or more, and no entry is being applied or waiting to be (isIdle).
+//   - Applied is 101 or more, so the server has moved on to a later entry.
+func (m metaState) hasAppliedLogOf(earlier metaState) bool {
+	isDoneAndIdle := m.isIdle && m.Applied >= earlier.Last
+	return earlier.isActive() && m.isActive() && (isDoneAndIdle || m.Applied > earlier.Last)
 }
 
 // readMeta fetches the state of the server's meta group, and whether its queue of committed entries is idle.

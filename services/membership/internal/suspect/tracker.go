@@ -46,8 +46,8 @@ type Tracker struct {
 	IsListComplete bool               // no more suspects will be presumed, so applications can't prolong the resync
 	HasJoined      bool               // the server has been assigned its replicas, or needs none
 
-	firstActiveMeta metaState // the state of the meta group when it last became active
-	hasCreatedAll   bool      // the server has created all streams and consumers that it knew of then
+	metaWhenActivated metaState // the state of the meta group when it last became active
+	hasCreatedAll     bool      // the server has created all streams and consumers that it knew of then
 }
 
 // ResetForNewServer makes the next Refresh list the suspects again after the server has restarted. Suspects with a
@@ -64,21 +64,26 @@ func (t *Tracker) Relist(replaced []string) {
 	t.IsListComplete = false
 }
 
-// MarkMissingMessages records that the local replica of s is missing messages in the given range. It makes the replica
-// a suspect, or widens the range if it already is one.
+// MarkMissingMessages records that the local replica of s is missing messages in the given range, which makes it a
+// suspect with a confirmed loss. If a loss was already confirmed, the range is widened: 10-20 and 30-40 become 10-40.
 func (t *Tracker) MarkMissingMessages(s Stream, missing SeqRange, now time.Time) {
 	suspect := t.Suspects[s.ID()]
+
+	// For the first loss, start from the new range. Merging it with the zero range below would make First 0.
 	if !suspect.HasConfirmedLoss() {
 		suspect.LostRange = missing
 	}
 
-	// Since is when the suspicion began. A safe copy was only due for a routine check, so its suspicion begins now.
+	// Since is when the suspicion began. A safe copy is a freshly copied replica that is listed only to be verified, so
+	// for it the suspicion begins now.
 	if suspect.Since.IsZero() || suspect.IsSafeCopy {
 		suspect.Since = now
 	}
 
 	suspect.Stream = s
 	suspect.IsSafeCopy = false
+
+	// Merge the new range with the known one.
 	suspect.LostRange = SeqRange{
 		First: min(suspect.LostRange.First, missing.First),
 		Last:  max(suspect.LostRange.Last, missing.Last),
@@ -91,9 +96,12 @@ func (t *Tracker) MarkMissingMessages(s Stream, missing SeqRange, now time.Time)
 	t.Suspects[s.ID()] = suspect
 }
 
-// Refresh polls the local server and updates the list of suspects (replicas that may be missing messages). It returns
-// the details of the streams that it fetched, by ID: those of every account that has a suspect or one of extraIDs, or
-// of all accounts while the list is incomplete.
+// Refresh polls the local server and updates the list of suspects (replicas that may be missing messages). While a
+// resync is running, it keeps rebuilding that list until the server has created all its streams.
+//
+// It returns the streams that it fetched, by ID, with their settings and consumers. extraIDs names other streams whose
+// details the caller needs. Refresh fetches every account that has a suspect or one of extraIDs, or all accounts while
+// the list is incomplete.
 func (t *Tracker) Refresh(
 	ctx context.Context, server *sys.Monitor, resync storecheck.ResyncState, extraIDs []string, now time.Time,
 ) (map[string]Stream, error) {
@@ -113,17 +121,23 @@ func (t *Tracker) Refresh(
 		return nil, err
 	}
 
-	// The server's list of streams is complete only once it has been assigned its replicas (HasJoined) and has created
-	// them all (hasCreatedAll). It may need no replica if there is only the rooms' account, or if the cluster has more
-	// servers than a stream has replicas.
+	// Two things must have happened before the server's list of streams is complete. Each flag stays set once it is
+	// true.
+	//
+	// First, a server that started empty must have been assigned its replicas (HasJoined). Normally a replica of a
+	// control-plane stream shows that. Don't wait for one if there are no application accounts (accounts always
+	// includes that of the rooms), or if the cluster is so large that this server may never get one.
 	hasOnlyRooms := len(accounts) == 1
 	needsNoReplica := meta.isActive() && (hasOnlyRooms || meta.Size > stream.Replicas)
 	t.HasJoined = t.HasJoined || needsNoReplica || !resync.IsEmptyStart() || hasControlReplica(ctx, server)
-	t.hasCreatedAll = t.hasCreatedAll || meta.hasCreatedAll(t.firstActiveMeta)
 
-	// Remember the state of the meta group when it became active. hasCreatedAll is judged against that state.
-	if !t.firstActiveMeta.isActive() || !meta.isActive() {
-		t.firstActiveMeta = meta
+	// Second, the server must have created the streams and consumers in the meta log, the Raft log that lists them. The
+	// target is the log as it was when the server became a working (active) member of the meta group.
+	t.hasCreatedAll = t.hasCreatedAll || meta.hasAppliedLogOf(t.metaWhenActivated)
+
+	// Keep that target fixed for as long as the server stays active.
+	if !t.metaWhenActivated.isActive() || !meta.isActive() {
+		t.metaWhenActivated = meta
 	}
 
 	if t.IsListComplete {
@@ -136,7 +150,7 @@ func (t *Tracker) Refresh(
 
 	// A server that is shutting down closes its streams while it still responds, so check its state again.
 	metaAfter, err := readMeta(ctx, server)
-	t.update(streams, err == nil && t.HasJoined && t.hasCreatedAll && metaAfter.isActive(), resync, now)
+	t.update(streams, err == nil && t.HasJoined && t.hasCreatedAll && metaAfter.isActive() /* isPollComplete */, resync, now)
 	return streams, nil
 }
 
@@ -149,28 +163,36 @@ func accountsWithStreams(streamIDs, natsAccounts []string) []string {
 	return slices.DeleteFunc(natsAccounts, func(account string) bool { return !isWanted[account] })
 }
 
-// update refreshes the suspects (replicas that may be missing messages) from a new poll of the server's streams. It
-// drops those whose stream has been absent for deletionTime, and so was deleted. listsAllStreams is true if the poll is
-// known to be complete. Otherwise a stream's absence means nothing.
-func (t *Tracker) update(streams map[string]Stream, listsAllStreams bool, resync storecheck.ResyncState, now time.Time) {
+// update applies a new poll of the server's streams to the suspects (replicas that may be missing messages). It
+// refreshes each suspect's details, and drops a suspect whose stream has been absent for deletionTime, and so was
+// deleted.
+//
+// isPollComplete is true if the server is known to have created all its streams. Otherwise a stream's absence means
+// nothing.
+func (t *Tracker) update(streams map[string]Stream, isPollComplete bool, resync storecheck.ResyncState, now time.Time) {
+	// Rebuild the list of suspects from each poll, up to and including the first complete one.
 	if !t.IsListComplete {
-		t.list(streams, resync, now) // the server may not have reported all streams yet, so build the list again
-		t.IsListComplete = listsAllStreams
+		t.list(streams, resync, now)
+		t.IsListComplete = isPollComplete
 	}
 
 	for id, suspect := range t.Suspects {
 		switch current, exists := streams[id]; {
 		case exists && current.Created.Equal(suspect.Created):
-			// A replica that is being moved may not have its consumers yet, so its newest messages are in question too.
+			// Messages up to LastSuspectSeq are in question. A replica that is being moved to this node may not have
+			// its consumers yet, and so may still be dropping messages as unwanted. Extend the range to its newest
+			// message.
 			if suspect.isMoving() {
 				suspect.LastSuspectSeq = current.State.LastSeq
 			}
 			suspect.Stream = current
 			suspect.unlistedSince = time.Time{}
-		case !listsAllStreams || suspect.unlistedSince.IsZero():
+		case !isPollComplete || suspect.unlistedSince.IsZero():
 			// The stream is absent or was recreated. Start the deletion timer, or restart it if the poll may be
-			// incomplete. Also forget the stream's leader and consumers.
+			// incomplete.
 			suspect.unlistedSince = now
+
+			// The last known leader and consumers are out of date. Without a known leader, the suspect isn't replaced.
 			suspect.Group.Leader = ""
 			suspect.Consumers = nil
 		case now.Sub(suspect.unlistedSince) >= deletionTime:
@@ -181,24 +203,24 @@ func (t *Tracker) update(streams map[string]Stream, listsAllStreams bool, resync
 	}
 }
 
-// list rebuilds t.Suspects with the replicas that must be compared with their peers even though no loss has been seen.
-// These are:
+// rebuildSuspects sets t.Suspects to the replicas that must be compared with their peers. There are three kinds:
 //
-//   - The replicas in resync.SafeCopies, which were newly copied with their consumers already in place.
-//   - After a start with an empty store, each interest stream that is older than the store. Its replica may have
-//     dropped messages because it didn't have its consumers yet.
-//
-// Suspects with a confirmed loss are kept.
+//   - After a start with an empty store, each interest stream that existed before. The server copies messages before it
+//     creates consumers, so it may have dropped some as unwanted.
+//   - The replicas that a resync has just copied again (resync.SafeCopies). They should be complete, but that must be
+//     verified before the resync can finish.
+//   - Earlier suspects whose loss has been confirmed.
 func (t *Tracker) list(streams map[string]Stream, resync storecheck.ResyncState, now time.Time) {
 	suspects := map[string]Suspect{}
 	for id, s := range streams {
+		// resync.At is when the store was last empty, or zero if that is unknown.
 		isOlderThanStore := resync.At.IsZero() || s.Created.Before(resync.At)
 		mayHaveSkipped := resync.IsEmptyStart() && s.HasInterestRetention() && isOlderThanStore
 
-		// Once the server is known to have all its consumers, it drops no more messages. So only those up to the
-		// current LastSeq are in question.
+		// Only the messages up to the current LastSeq are in question. The caller repeats this call until the server
+		// has created all its consumers, and from then on the server drops no more messages.
 		suspect := Suspect{Stream: s, Since: now, LastSuspectSeq: s.State.LastSeq}
-		suspect.IsSafeCopy = suspect.IsReplaceable() && slices.Contains(resync.SafeCopies, id)
+		suspect.IsSafeCopy = suspect.IsReplaceable() && slices.Contains(resync.SafeCopies, id) // replaceable: it has three replicas, stored in files
 		if mayHaveSkipped || suspect.IsSafeCopy {
 			suspects[id] = suspect
 		}

@@ -22,7 +22,7 @@ func TestHasMadeAll(t *testing.T) {
 		{Leader: "a", Last: 9, Applied: 9, isIdle: true, IsObserver: true}: false,
 		{Last: 9, Applied: 9, isIdle: true}:                                false,
 	} {
-		if m.hasCreatedAll(earlier) != want || m.hasCreatedAll(metaState{}) {
+		if m.hasAppliedLogOf(earlier) != want || m.hasAppliedLogOf(metaState{}) {
 			t.Errorf("%+v: want %v, and false without an earlier reading", m, want)
 		}
 	}
