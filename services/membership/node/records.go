@@ -21,16 +21,20 @@ import (
 // count needs a consumer, which all servers must persist.
 const countInterval = time.Minute
 
-// countRecords periodically counts the records in the local replica of the users bucket, so that the replicas can be
-// compared. It runs until ctx is canceled. The server's own message count is unsuitable: it includes barriers
-// (short-lived synchronization writes), and a server that was killed keeps old ones forever.
+// countRecords periodically counts the records in the local replica of the users bucket, until ctx is canceled. The
+// nodes compare these counts to find a replica that has lost records.
+//
+// The server's own message count is unsuitable: it includes barriers (short-lived synchronization writes), and a server
+// that was killed keeps old ones forever.
 func (n *Node) countRecords(ctx context.Context) {
 	users := stream.Name(stream.Users)
 	for {
+		// Count once a minute. While the replicas differ, count every ten seconds, so that the warning clears soon
+		// after the repair.
 		n.mu.Lock()
 		interval := countInterval
 		if slices.ContainsFunc(n.differences, func(d replica.Difference) bool { return d.Stream == users }) {
-			interval = statsInterval // so that the warning clears soon after the repair
+			interval = statsInterval
 		}
 		n.mu.Unlock()
 
@@ -38,6 +42,8 @@ func (n *Node) countRecords(ctx context.Context) {
 			return
 		}
 
+		// A write during the count spoils it, so allow one more try. After any other failure, or a second one, wait for
+		// the next interval.
 		state, err := n.countLocalRecords(ctx, stream.Users)
 		if errors.Is(err, errStreamChanged) {
 			state, err = n.countLocalRecords(ctx, stream.Users)
@@ -48,7 +54,8 @@ func (n *Node) countRecords(ctx context.Context) {
 
 		n.mu.Lock()
 
-		// Keep only the newest few counts. Build a new slice, because publishStats may still be reading the old one.
+		// Keep the newest few counts, because the comparison reports only a difference that shows in several in a row.
+		// Build a new slice, because another goroutine may still be reading the old one.
 		counts := append(slices.Clone(n.recordCounts), replica.Report{replica.UserRecords: state})
 		n.recordCounts = counts[max(0, len(counts)-replica.ReportsPerNode):]
 		n.mu.Unlock()
@@ -57,17 +64,19 @@ func (n *Node) countRecords(ctx context.Context) {
 
 // recordCount holds the server's counts for a bucket (raw), and the counts derived from them without barriers
 // (records).
-type recordCount struct{ raw, records sys.ReplicaState }
+type recordCount struct{ raw, withoutBarriers sys.ReplicaState }
 
-// excludeBarriers corrects the message counts in replicas for each KV bucket, other than the users bucket, whose
-// replicas have differed. The corrected counts leave out barriers (short-lived synchronization writes), which a backup
-// writes to these buckets too, and which a server that was killed keeps forever. cache lists those buckets by stream
-// name with their last counts, and is updated.
+// excludeBarriers removes barriers from the message counts of KV buckets in replicas. Barriers are short-lived
+// synchronization writes, which a backup makes to these buckets too. A server that was killed keeps them forever, which
+// makes healthy replicas look different.
+//
+// Only buckets whose replicas have differed are corrected. cache lists them by stream name with their last counts, and
+// is updated.
 func (n *Node) excludeBarriers(ctx context.Context, replicas replica.Report, cache map[string]recordCount) {
 	n.mu.Lock()
 
-	// Start tracking each bucket whose replicas differ in a way that is neither lag nor corruption, so leftover
-	// barriers may be the cause.
+	// Add each stream whose difference may come from barriers, because it is neither lag nor a sign of damage. That
+	// leaves only KV buckets, and excludes the users bucket, whose records are counted separately.
 	for _, d := range n.differences {
 		if _, isKnown := cache[d.Stream]; !isKnown && !d.Lags && !indicatesDamage(d) {
 			cache[d.Stream] = recordCount{}
@@ -75,24 +84,24 @@ func (n *Node) excludeBarriers(ctx context.Context, replicas replica.Report, cac
 	}
 	n.mu.Unlock()
 
-	for name, count := range cache {
-		raw, exists := replicas[name]
+	for name, cached := range cache {
+		fromServer, exists := replicas[name]
 
 		// Leave the counts alone if the replica's messages expire by age, or if the replica isn't current.
-		if !exists || raw.Expires || raw.IsBehind {
+		if !exists || fromServer.Expires || fromServer.IsBehind {
 			continue
 		}
 
 		// Counting is expensive, so repeat it only if the bucket has changed.
-		if raw != count.raw {
+		if fromServer != cached.raw {
 			records, err := n.countLocalRecords(ctx, strings.TrimPrefix(name, "KV_"))
 			if err != nil {
 				continue
 			}
-			count = recordCount{raw, records}
-			cache[name] = count
+			cached = recordCount{fromServer, records}
+			cache[name] = cached
 		}
-		replicas[name] = count.records
+		replicas[name] = cached.withoutBarriers
 	}
 }
 

@@ -90,30 +90,38 @@ func storeWarnings(node string, report storecheck.Report) (warnings []bus.NodeFa
 	return warnings
 }
 
-// describeNotice returns the text of the warning about a corrupt replica, which includes the state of its repair.
+// describeNotice returns the text of the warning about a local replica that was found corrupt, or took part in the
+// recovery of a corrupt stream. The text includes the state of the repair.
 func describeNotice(notice storecheck.DamageNotice) string {
-	state := "was damaged, and is replaced"
+	state := "was damaged, and is replaced" // the usual case: its files were moved aside
 	switch {
-	case notice.State == storecheck.StateInUse:
+	case notice.State == storecheck.StateInUse: // the server still runs on the corrupt files
 		state = "is damaged"
-	case notice.ChosenAsSource:
+	case notice.ChosenAsSource: // no node had a better copy, so the others copied this one
 		state = "was suspected of damage, but was the best one, and the nodes have recovered the stream from it"
-	case notice.State == storecheck.StateRestored:
+	case notice.State == storecheck.StateRestored: // the corrupt files were moved aside, and later moved back into use
 		state = "is damaged, and was put back"
+	// This replica was intact but lacked confirmed messages, so it must copy the stream from a damaged leader. Its own
+	// files were backed up first.
 	case notice.Preserved:
 		state = "follows a suspected one, and its former files are kept"
 	}
 	return fmt.Sprintf("its replica of %s %s: %s", notice.Stream, state, notice.What)
 }
 
-// sharedNotices returns the damage notices in the form that a node sends to its peers, at most maxNotices of them.
+// sharedNotices returns the notices about this node's corrupt replicas in the form that it sends to its peers, at most
+// maxNotices of them.
 func sharedNotices(report storecheck.Report) []storecheck.DamageNotice {
 	notices := slices.Clone(report.Notices[:min(len(report.Notices), maxNotices)])
 	for i := range notices {
-		notices[i].Exposure = nil // omitted, because its size grows with the number of consumers
+		// Exposure lists the consumers that may have skipped lost messages. Omit it, because its size grows with their
+		// number.
+		notices[i].Exposure = nil
 
-		// The nodes have recovered the stream from this replica, so it can be trusted. A node of an earlier release
-		// doesn't know ChosenAsSource, so report the state in which the damaged files are no longer in use.
+		// ChosenAsSource means that the nodes have recovered the stream from this replica, so its peers should trust
+		// it. An earlier release ignores that field, and would distrust the replica because its State says "corrupt
+		// files in use". So send StateQuarantined, which means "the corrupt files are out of use" and thus makes such a
+		// peer trust the replica.
 		if notices[i].ChosenAsSource {
 			notices[i].State = storecheck.StateQuarantined
 		}
@@ -339,15 +347,19 @@ func parseAPIError(response []byte) error {
 	return errors.New(parsed.Error.Description)
 }
 
-// watchStore drives the repair of corrupt replicas, until ctx is canceled. The store check is a separate process that
-// verifies the server's files. watchStore periodically reads its report, gives up leadership of damaged replicas, and
-// writes it orders for the repair. It polls faster while any node has trouble with a stream.
+// watchStore drives the repair of corrupt replicas, until ctx is canceled. It works with the store check, a separate
+// process that verifies the server's files and carries out repairs.
 func (n *Node) watchStore(ctx context.Context) {
-	for started := n.cfg.Now(); ; {
-		began := time.Now()
+	for watchingSince := n.cfg.Now(); ; {
+		passBeganAt := time.Now()
 		interval := checkInterval
-		n.readStoreReport(started)
+
+		// Learn which replicas the store check has found corrupt, and stop leading those streams.
+		n.readStoreReport(watchingSince)
 		n.stepDownDamaged(ctx)
+
+		// Plan the repairs with the other nodes, and write orders for the store check. The result is true while any
+		// node has a damaged or stalled stream, in which case the next pass comes sooner.
 		if n.recoverStreams(ctx) {
 			interval = recoveryInterval
 		}
@@ -355,7 +367,7 @@ func (n *Node) watchStore(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextTick(began, interval):
+		case <-bus.NextTick(passBeganAt, interval):
 		}
 	}
 }

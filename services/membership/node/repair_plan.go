@@ -51,9 +51,16 @@ func (p *recoveryPlan) assign(action storecheck.Action, nodes ...string) {
 // planRecovery decides what each node should do with its replica of a stream that is damaged or stalled somewhere. All
 // nodes compute the same plan from the same reports, and each carries out its own part. It does no I/O.
 //
-// Replicas apply the same log, so a check that wrongly finds one damaged may find them all damaged. A log is therefore
-// discarded only if a good replica has all confirmed messages. If there is no such replica, the best damaged one
-// becomes the source.
+// Replicas apply the same log, so a check that wrongly finds one damaged may find them all damaged. A replica is
+// therefore discarded and copied again (ActionReplace) only if a good replica has all confirmed messages. If there is
+// no such replica, the best damaged one is kept as the source for the others (ActionRestore).
+//
+// These states of a bad replica matter here:
+//
+//   - damaged: it is running on corrupt files.
+//   - untrusted: it is running and may be incomplete, but only an operator or a resync may replace it.
+//   - held: its files and Raft log were moved aside, and it is kept stopped.
+//   - failed: the server has stopped it after an error.
 func planRecovery(name string, replicas replicaSet) recoveryPlan {
 	plan := recoveryPlan{actions: map[string]storecheck.Action{}}
 	good := replicas.nodesIn(replicaGood)
@@ -61,36 +68,42 @@ func planRecovery(name string, replicas replicaSet) recoveryPlan {
 	haveAllReported := len(replicas) >= stream.Replicas
 	hasGoodLeader := replicas.anyReplica(func(c replicaStatus) bool { return c.Leads && c.State == replicaGood })
 
-	// Any leader of the meta group will do. That group has no messages that it could have lost, and no node can make it
-	// step down.
+	// JetStream's meta group needs a good replica too, but any leader will do. That group has no messages that it could
+	// have lost, and no node can make it step down.
 	isWorkingMetaGroup := name == storecheck.MetaGroup && replicas.hasLeader() && len(good) > 0
 
 	switch {
-	case len(good) >= minServingPeers, hasGoodLeader, isWorkingMetaGroup:
-		// The stream has a good source, so the bad replicas can simply be replaced. Start with the held ones, whose
-		// files are set aside and which don't run.
+	case len(good) >= minServingPeers, hasGoodLeader, isWorkingMetaGroup: // minServingPeers is 2
+		// The stream keeps working from a good source. Held replicas are stopped already, so all of them can be
+		// replaced at once.
 		plan.isRoutine = true
 		plan.assign(storecheck.ActionReplace, replicas.nodesIn(replicaHeld)...)
+
+		// Replace a replica that an operator has marked for that, but only if two good replicas remain. A good leader
+		// alone isn't enough.
 		for node, c := range replicas {
-			if c.Marked && len(good) >= minServingPeers { // Marked: an operator wants it replaced
+			if c.Marked && len(good) >= minServingPeers {
 				plan.assign(storecheck.ActionReplace, node)
 			}
 		}
 
-		// Replace one replica at a time, because two empty replicas would elect the third even if it lagged.
+		// Replace running replicas one at a time, and only while the others are running with their own files. Two empty
+		// replicas would elect the third even if it lagged.
 		if haveAllReported && len(damaged) > 0 && replicas.areAll(replicaGood, replicaDamaged, replicaUntrusted) {
 			plan.assign(storecheck.ActionReplace, damaged[0])
 		}
 	case replicas.hasLeader():
-		// A bad replica is leading. If all three are damaged or held (stopped), accept the running one that has lost
-		// the least.
+		// A bad replica is leading. If all three are damaged or held, keep the running one that has lost the least.
 		if haveAllReported && replicas.areAll(replicaDamaged, replicaHeld) {
 			byLostBytes := func(a, b string) int { return cmp.Compare(replicas[a].LostBytes, replicas[b].LostBytes) }
 			plan.assign(storecheck.ActionRestore, slices.MinFunc(damaged, byLostBytes))
 		}
-	case haveAllReported && len(replicas.nodesIn(replicaFailed)) > 0: // the server stopped these after an error; their log positions are unknown until they run again
+	// From here on, the stream has no leader. The log positions of failed replicas are unknown until they run again, so
+	// restart those first.
+	case haveAllReported && len(replicas.nodesIn(replicaFailed)) > 0:
 		plan.assign(storecheck.ActionRestart, replicas.nodesIn(replicaFailed)...)
-	case haveAllReported, len(replicas) >= minServingPeers && replicas.isOverridden(): // there is no leader, and all nodes have reported or an operator allows going on without the third
+	// Choose a source once all three nodes have reported, or two if an operator allows going on without the third.
+	case haveAllReported, len(replicas) >= minServingPeers && replicas.isOverridden():
 		plan.planElection(replicas)
 	default:
 		plan.isWaiting = true // a node that hasn't reported may have the only good replica
@@ -98,7 +111,8 @@ func planRecovery(name string, replicas replicaSet) recoveryPlan {
 	return plan
 }
 
-// planElection adds the actions that let a stream without a leader elect its best replica.
+// planElection adds the actions that let a stream without a leader elect its best replica, the source. The other
+// replicas then copy the stream from it. If that is impossible, it sets p.isLost.
 func (p *recoveryPlan) planElection(replicas replicaSet) {
 	source := chooseSource(replicas)
 
@@ -106,22 +120,25 @@ func (p *recoveryPlan) planElection(replicas replicaSet) {
 	unpreserved := slices.DeleteFunc(replicas.nodesIn(replicaGood), func(node string) bool { return replicas[node].Preserved })
 
 	switch {
-	case source == "":
+	case source == "": // no replica has all confirmed messages
 		p.isLost = !replicas.areAll(replicaEmpty) // if all are empty, the stream is new and will elect an empty replica
-	case replicas[source].State != replicaGood && len(unpreserved) > 0 && !replicas.isOverridden(): // isOverridden: an operator allows a recovery without the third node
-		// Once the good replicas follow the damaged source, they delete the messages that it has lost. So back them up
-		// first.
+	// The source is damaged. Once the good replicas follow it, they delete the messages that it has lost, so back them
+	// up first. An operator can override this wait with `cluster recover`, in case the backup doesn't succeed.
+	case replicas[source].State != replicaGood && len(unpreserved) > 0 && !replicas.isOverridden():
 		p.assign(storecheck.ActionPreserve, unpreserved...)
 		p.isWaiting = true
-	case replicas[source].State != replicaGood:
-		p.assign(storecheck.ActionRestore, source) // make the damaged files the source for the other nodes
+	case replicas[source].State != replicaGood: // the source is damaged, and there is no backup to wait for
+		p.assign(storecheck.ActionRestore, source) // use its files despite the damage
 	case len(replicas) >= stream.Replicas:
-		// The source is good, and only needs more votes. A held replica is one whose files and log have been set aside,
-		// so it doesn't run. It can restart empty.
+		// The source is good and all three nodes have reported, so it only needs more votes. A held replica is kept
+		// stopped, because its files and Raft log were moved aside. Let it start empty, so that it votes again.
 		p.assign(storecheck.ActionReplace, replicas.nodesIn(replicaHeld)...)
 	default:
-		// With a node missing, a held replica needs its old log back, because an empty replica's vote counts only if
-		// all three vote. If it has no log, no election is possible.
+		// The source is good, but a node is missing. An empty replica is no help here, because nats-server counts its
+		// vote only if all three replicas vote. So a held replica must get its old Raft log back. If that log is
+		// unusable (Index is 0), no election is possible.
+		//
+		// Only two nodes have reported, and one is the source, so this loop runs at most once.
 		for _, node := range replicas.nodesIn(replicaHeld) {
 			p.isLost = replicas[node].Position.Index == 0
 			if !p.isLost {

@@ -113,22 +113,31 @@ func (n *Node) Blocker() bus.NodeFault {
 	return n.recovery.blocker
 }
 
-// recoverStreams advances the recovery of damaged or stalled ("troubled") streams by one step. It publishes the status
-// of the local replicas, plans this node's part, and writes the resulting orders for the store check, which carries
-// them out while the server is stopped. It reports whether any node has a troubled stream.
+// recoverStreams advances the recovery of damaged or stalled ("troubled") streams by one step, and reports whether any
+// node has such a stream. Each step has three parts:
+//
+//   - Tell the peers the status of this node's replicas of those streams.
+//   - Plan this node's part of the recovery.
+//   - Write the resulting orders for the store check, the process that repairs replicas while the server is stopped.
 func (n *Node) recoverStreams(ctx context.Context) (isTroubled bool) {
 	if n.cfg.StoreReport == "" { // no store check runs on this node
 		return false
 	}
-	if !n.cfg.Conn.IsConnected() { // the server may be restarting to carry out the orders, so leave them alone
+
+	// The server may be restarting to carry out the orders, so leave them alone. Every report sets Recovers, which
+	// tells the peers that this node takes part in recovery, unlike an earlier release.
+	if !n.cfg.Conn.IsConnected() {
 		n.setLocalRecoveryReport(recoveryReport{Recovers: true})
 		return false
 	}
 
 	version := n.cfg.Conn.ConnectedServerVersion()
+
+	// Watch for replicas that never finish starting, because nats-server doesn't report that.
 	n.recovery.stuckStarts.resetIfRestarted(n.cfg.Conn.ConnectedServerId())
 	n.checkStuckStarts(ctx)
 
+	// Find the troubled streams of all nodes, and ask the local server about its replicas of them.
 	localTroubled, allTroubled := n.troubledStreams(storecheck.IsKnownServer(version))
 	var live map[string]*liveReplica
 	if len(allTroubled) > 0 {
@@ -140,15 +149,17 @@ func (n *Node) recoverStreams(ctx context.Context) (isTroubled bool) {
 		addLiveAccountReplicas(ctx, n.cfg.Monitor, allTroubled, live)
 	}
 
+	// Copies is the status of each of those replicas.
 	n.setLocalRecoveryReport(recoveryReport{Recovers: true, Troubled: localTroubled, Copies: n.describeLocalReplicas(allTroubled, live)})
 
+	// Plan, and write the orders if they have changed.
 	orders := n.planOrders(allTroubled, live)
 	orders.ServerVersion = version
 	orders.Level = n.cfg.Level()
 
 	if !reflect.DeepEqual(orders, n.recovery.orders) {
 		if err := storecheck.WriteOrders(storecheck.OrdersPath(n.cfg.StoreReport), orders); err != nil {
-			n.cancelRestarts(err)
+			n.cancelRestarts(err) // a restart is useless without its orders
 			return len(allTroubled) > 0
 		}
 		n.recovery.orders = orders
@@ -180,14 +191,17 @@ func (n *Node) setLocalRecoveryReport(report recoveryReport) {
 	}
 }
 
-// troubledStreams returns the streams whose replica is damaged, waiting for a replacement, or stalled: the result local
-// lists those on this node, and the result all lists those on any node, sorted. Both are nil unless isKnownServer,
-// which means that the store check supports this nats-server version.
+// troubledStreams returns the streams whose replica is corrupt, waiting for a replacement, or stalled. local lists
+// those on this node. all lists those on any node, sorted.
+//
+// isKnownServer says whether the repair code supports this nats-server version. If not, nothing can be repaired, and
+// both results are nil.
 func (n *Node) troubledStreams(isKnownServer bool) (local, all []string) {
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
+	// Collect unibus's own streams: the corrupt ones, and then the stalled ones of the control plane and of the rooms.
 	for _, notice := range n.storeReport.Notices {
 		if !storecheck.IsAccountStream(notice.Stream) && (notice.AwaitsReplacement() || notice.UsesDamagedFiles()) {
 			local = append(local, notice.Stream)
@@ -199,18 +213,19 @@ func (n *Node) troubledStreams(isKnownServer bool) (local, all []string) {
 		}
 	}
 
-	if !isKnownServer { // no order would be carried out
+	if !isKnownServer {
 		return nil, nil
 	}
 
 	slices.Sort(local)
 	local = slices.Compact(local)
 
-	// Limit the list. The control-plane streams (those of monitoredAccount), apart from the audit log, sort first, so
-	// they survive the cut.
+	// Limit the length of the list. The buckets with users and permissions survive the cut, because their names
+	// (KV_...) sort before those of rooms (ROOM_...) and the audit log (UNIBUS_...).
 	local = local[:min(len(local), maxNotices)]
 	local = append(local, n.troubledAccountStreamsLocked()...) // application streams have a limit of their own
 
+	// Add the streams that the peers have recently reported.
 	all = slices.Clone(local)
 	for _, p := range n.recovery.peers {
 		if now.Sub(p.receivedAt) < reportTTL {
@@ -241,7 +256,8 @@ func (n *Node) describeLocalReplicas(streams []string, live map[string]*liveRepl
 	for _, name := range streams {
 		replica := live[name]
 
-		// A failed write overrides what the server otherwise says about the replica.
+		// If the server has failed to write to a room's replica, ignore whatever else it says about that replica. Pass
+		// on a view that only says "failed".
 		isFailure := func(f sys.StoreFault) bool { return f.Stream == name && f.Kind == sys.FaultWriteFailed }
 		if slices.ContainsFunc(n.recovery.stalled[sys.UserAccount], isFailure) {
 			replica = &liveReplica{isFailed: true}
@@ -249,8 +265,12 @@ func (n *Node) describeLocalReplicas(streams []string, live map[string]*liveRepl
 
 		status, isKnown := describeReplica(n.noticeLocked(name), replica, n.cfg.Now())
 
-		// A replica with intact files is no good source either if its message counts show a loss, or if it is a
-		// suspect, which includes a new copy that hasn't been verified yet.
+		// Intact files aren't enough to make a replica a good source. It may still be missing messages in two cases:
+		//
+		//   - damagedStreamsLocked lists it. Besides corrupt replicas, that covers those whose message counts differ
+		//     from both peers'.
+		//   - suspectIDs lists it, because it is waiting to be copied again, or is a new copy that hasn't been verified
+		//     yet.
 		mayBeMissingMessages := slices.Contains(n.damagedStreamsLocked(n.cfg.Node), name) || slices.Contains(n.resync.suspectIDs, name)
 		if status.State == replicaGood && mayBeMissingMessages {
 			status.State = replicaUntrusted
@@ -304,14 +324,16 @@ func (n *Node) isGoodByStatsLocked(node, name string) bool {
 	return hasReplica && !wasEmptied && !slices.Contains(n.damagedStreamsLocked(node), name)
 }
 
-// planOrders returns the orders for this node's store check, which repairs replicas while the server is stopped: its
-// part of the recovery plan for each of the given troubled streams, and any resync. live is the server's view of the
-// running replicas. It also rebuilds the pending restarts and the warnings in n.recovery.
+// planOrders returns this node's orders for the store check, the process that repairs replicas while the server is
+// stopped. streams lists the damaged or stalled streams of all nodes, and live is the server's view of the running
+// replicas.
+//
+// It also rebuilds the pending restarts, the warnings and the current step of each stream in n.recovery.
 func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storecheck.Orders {
 	now := n.cfg.Now()
-	state := &n.recovery
+	recoveryState := &n.recovery
 	orders := storecheck.Orders{}
-	steps := map[string]recoveryStep{}
+	newSteps := map[string]recoveryStep{}
 	setOrder := func(name string, order storecheck.Order) {
 		if orders.Streams == nil {
 			orders.Streams = map[string]storecheck.Order{}
@@ -319,21 +341,24 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 		orders.Streams[name] = order
 	}
 
+	// Start afresh. The planning below fills these in again.
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	state.restartNeeds = nil
-	state.warnings = nil
-	state.blocker = bus.NodeFault{}
+	recoveryState.restartNeeds = nil
+	recoveryState.warnings = nil
+	recoveryState.blocker = bus.NodeFault{}
 
-	// A damage notice has an Exposure until someone has checked whether consumers read past the lost messages. Tell the
-	// store check which ones have been checked. FoundAt ties a result to its notice.
+	// A damage notice with an Exposure asks this service to check whether consumers have skipped the lost messages.
+	// Answer those that have been checked. A result counts only for the finding that it was made for, which FoundAt
+	// identifies.
 	for _, notice := range n.storeReport.Notices {
-		if result := state.consumerChecks[notice.Stream]; notice.Exposure != nil &&
+		if result := recoveryState.consumerChecks[notice.Stream]; notice.Exposure != nil &&
 			result.ConsumersChecked && result.FoundAt.Equal(notice.FoundAt) {
 			setOrder(notice.Stream, storecheck.Order{FoundAt: notice.FoundAt, ConsumersChecked: true, Skipped: result.Skipped})
 		}
 	}
 
+	// Add this node's part in the recovery of each stream. An order from the loop above is extended, not replaced.
 	for _, name := range streams {
 		leader := ""
 		if live[name] != nil {
@@ -341,17 +366,20 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 		}
 
 		step, order, hasOrder := n.planStreamLocked(name, leader, orders.Streams[name], now)
-		steps[name] = step
+		newSteps[name] = step
 		if hasOrder {
 			setOrder(name, order)
 		}
 	}
 
-	state.steps = steps
-	n.warnOfStuckStartLocked()
+	recoveryState.steps = newSteps
+	n.warnOfStuckStartLocked() // about replicas that never finished starting
+
+	// Add the order for replicas whose files are intact, but which may be missing messages.
 	orders.Resync = n.planResyncLocked()
 
-	// While the server stops for a repair, keep the previous orders that the new plan would withdraw.
+	// A stopping server closes its streams, which changes the plan. So while it stops for a repair, keep the previous
+	// orders that the new plan would withdraw.
 	for name, order := range n.ordersToKeepLocked(now) {
 		if orders.Streams[name].Action == "" {
 			setOrder(name, order)
@@ -458,32 +486,43 @@ func (n *Node) hasOlderPeerLocked() bool {
 	})
 }
 
-// delay returns how long this node's step in the recovery of a stream must have been unchanged before it is carried
-// out. The wait lets all nodes learn the same facts, and is longer if a leader election may still fix the problem.
-// local is the status of this node's replica.
+// delay returns how long step s, this node's part in a stream's recovery, must have been unchanged before the node acts
+// on it or warns about it. local is the status of this node's replica.
 func (s recoveryStep) delay(local replicaStatus, plan recoveryPlan) time.Duration {
 	switch {
-	case plan.isRoutine: // the stream keeps working without the nodes that act
+	// The stream has a good source and keeps working during the repair, so there is nothing to wait for.
+	case plan.isRoutine:
 		return 0
+	// The stream may still recover without any repair, by electing a leader. Allow time for that if this node has
+	// nothing to do (and would at most warn), or if its replica is in trouble but still has its files in place.
 	case s.action == "",
 		local.State == replicaStalled, local.State == replicaFailed, local.State == replicaDamaged, local.State == replicaUntrusted:
 		return electionTime
 	}
+
+	// Otherwise, wait just long enough for all nodes to learn the same facts.
 	return settleTime
 }
 
-// restartFor describes the server restart that is needed to carry out action on the named stream. The bool result is
-// false if the action needs no restart (backing up the replica's files), or if an operator has just marked the replica
-// for replacement and is expected to restart the server.
+// restartFor describes the server restart that carries out action on the named stream. notice is the record of the
+// local replica's damage. The bool result says whether this node should request that restart now.
 func restartFor(
 	name string, notice storecheck.DamageNotice, action storecheck.Action, plan recoveryPlan, replicas replicaSet, now time.Time,
 ) (restartNeed, bool) {
+	// Normally a node restarts only with a permit from its peers. That is so for a routine plan, in which the stream
+	// keeps working. The restart needs no permit if the stream itself has to be recovered, because perhaps no node is
+	// serving and could give one. The same goes for a held replica, which is kept stopped until this restart.
 	need := restartNeed{
-		restartReason: restartReason{name, action, notice.Since.UnixNano()},
-		needsPermit:   plan.isRoutine && !notice.Held,                             // ask the peers first, except in a stream's recovery, when perhaps no node is serving
+		restartReason: restartReason{name, action, notice.Since.UnixNano()}, // identifies the repair, so that it isn't repeated
+		needsPermit:   plan.isRoutine && !notice.Held,
 		overridden:    len(replicas) < stream.Replicas && replicas.isOverridden(), // the operator allows going on without an unresponsive node
 	}
+
+	// An operator who marks a replica for replacement (Forced) is expected to restart the server, and gets markGrace to
+	// do so.
 	isLeftToOperator := notice.Forced && plan.isRoutine && now.Sub(notice.FoundAt) < markGrace
+
+	// ActionPreserve only backs up files, which needs no restart.
 	return need, action != storecheck.ActionPreserve && !isLeftToOperator
 }
 
@@ -531,7 +570,8 @@ func (n *Node) warnOfStepLocked(name string, step recoveryStep, replicas replica
 	}
 }
 
-// silentNodesLocked lists, for use in a warning, the nodes that haven't described their replica.
+// silentNodesLocked names the nodes that a recovery is waiting for, such as "n2 and n3", for use in a warning. Call it
+// only if at least one node's status is missing from replicas.
 func (n *Node) silentNodesLocked(replicas replicaSet) string {
 	var silent []string
 	for _, p := range n.allNodes {
@@ -539,7 +579,10 @@ func (n *Node) silentNodesLocked(replicas replicaSet) string {
 			silent = append(silent, p.Node)
 		}
 	}
-	if len(silent) == 0 { // the missing node hasn't reported since this service started
+
+	// n.allNodes has only the nodes that this service has heard from since it started. If all of those have answered,
+	// the missing node has been down the whole time, and its name is unknown.
+	if len(silent) == 0 {
 		return "the third node"
 	}
 	return strings.Join(silent, " and ")

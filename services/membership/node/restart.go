@@ -57,30 +57,39 @@ func isPermitRequest(f bus.NodeFault) bool {
 	return condition.IsRepairRestart(code) && code != condition.RestartToRecover
 }
 
-// restartFaults returns the fault with which this node requests a server restart for a repair, or nil if none is needed
-// or it isn't safe now. A restart that recovers a stream takes priority and needs no permit from the peers. For that
-// kind, restartFaults also sets in.restartsToRecover once the server may stop.
+// restartFaults asks for a server restart if a repair needs one. A node asks by reporting a fault about itself, which
+// takes it out of service and stops its server. The result is that fault, or nil if no restart is needed or it isn't
+// safe now.
+//
+// Normally the node then waits until its peers permit it to leave service. A restart that recovers a broken stream is
+// more urgent, and skips that wait. For that kind, restartFaults also sets in.restartsToRecover once the server may
+// stop.
 func (n *Node) restartFaults(in *healthInput) []fault {
 	if len(n.cfg.ServerCommand) == 0 { // this node can't restart its server
 		return nil
 	}
 
-	// For a restart without a permit, report the fault for announceTime, so that the peers see it coming. Then wait for
-	// this node's turn.
+	// The urgent kind. Report the fault for announceTime, so that the peers see the restart coming. Then wait for this
+	// node's turn, because the nodes restart one at a time.
 	if needs := n.pendingRestarts(condition.RestartToRecover); len(needs) > 0 {
 		if n.recoveryRequestedAt.IsZero() {
 			n.recoveryRequestedAt = in.now
 		}
+
+		// An operator can allow the restart even though a peer is unresponsive.
 		overridden := slices.ContainsFunc(needs, func(need restartNeed) bool { return need.overridden })
 		isAnnounced := in.now.Sub(n.recoveryRequestedAt) >= announceTime
 		mayStop := isAnnounced && in.isTurnToRecover(overridden)
+
+		// If the node has already left service for this restart, stick to that.
 		in.restartsToRecover = mayStop || n.isStoppingFor(condition.RestartToRecover)
 		return restartRequest(condition.RestartToRecover)
 	}
 
 	n.recoveryRequestedAt = time.Time{}
 
-	// Other restarts need healthy peers. Keep requesting one that is already under way.
+	// The normal kinds, which replace corrupt replicas and replicas with missing messages. Ask only while the peers are
+	// healthy, or if the node has already left service for that restart.
 	for _, code := range []bus.FaultCode{condition.RestartForDamage, condition.RestartToCopy} {
 		if len(n.pendingRestarts(code)) == 0 {
 			continue
@@ -108,26 +117,30 @@ func (n *Node) isStoppingFor(code bus.FaultCode) bool {
 	return n.decision.outOfService && slices.ContainsFunc(n.decision.faults, func(f fault) bool { return f.Code == code })
 }
 
-// pendingRestarts returns the repairs that need the kind of restart given by code, and for which the server hasn't
-// restarted yet. Repairs are carried out while the server is stopped, so if it is now down for such a restart, all of
-// them are marked as tried.
+// pendingRestarts returns the repairs that are still waiting for a server restart of the kind given by code.
+//
+// It also keeps the record of past attempts, n.restartedFor, so that a restart that hasn't helped isn't repeated. If
+// the server is down for such a restart right now, every repair is recorded as attempted, because all are carried out
+// while it is stopped.
 func (n *Node) pendingRestarts(code bus.FaultCode) (needs []restartNeed) {
-	hasStopped := !n.health.unreachableSince.IsZero() && n.supervisor.stopCode == code
+	// The server is unreachable, and this node stopped it for this kind of restart.
+	isDownForRestart := !n.health.unreachableSince.IsZero() && n.supervisor.stopCode == code
 	now := n.cfg.Now()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
 	for _, need := range n.recovery.restartNeeds {
-		if hasStopped { // whichever repair caused the restart, all are carried out
+		if isDownForRestart {
 			n.restartedFor[need.restartReason] = now
 		}
 
-		triedAt, wasTried := n.restartedFor[need.restartReason]
+		attemptedAt, wasAttempted := n.restartedFor[need.restartReason]
 
-		// A restart that needs no permit from the peers may be tried again after a while.
-		mayRepeat := !need.needsPermit && now.Sub(triedAt) >= repeatRestartAfter
-		isTried := wasTried && !mayRepeat
-		if need.code() == code && !isTried {
+		// A repair normally gets one attempt. An urgent one, whose restart needs no permit from the peers, gets another
+		// after a while.
+		mayRepeat := !need.needsPermit && now.Sub(attemptedAt) >= repeatRestartAfter
+		isUsedUp := wasAttempted && !mayRepeat
+		if need.code() == code && !isUsedUp {
 			needs = append(needs, need)
 		}
 	}
@@ -181,18 +194,25 @@ func (in healthInput) isTurnToRecover(overridden bool) bool {
 	return overridden || running >= minServingPeers
 }
 
-// mayRequestRestart reports whether this node may now request a restart of its server that needs a permit. The
-// request marks the node as faulty, which prevents any other node from leaving service. It is therefore allowed only
-// while all other nodes are serving. If two nodes request a restart at once, the one whose name sorts last waits.
+// mayRequestRestart reports whether this node may now ask its peers for permission to restart its server. It asks by
+// reporting a fault, which prevents any other node from leaving service. So it may ask only while all other nodes are
+// serving.
+//
+// If two nodes ask at once, the name decides. For example, n1 keeps its request, and n2 withdraws its own until n1 is
+// back.
 func (in healthInput) mayRequestRestart() bool {
 	serving := 0
 	for _, p := range in.peers {
-		// A peer also counts as serving if its only fault is its own restart request, and its name sorts after this
-		// node's.
-		yieldsToUs := p.Node > in.node && !p.Away && len(p.Faults) == 1 && isPermitRequest(p.Faults[0])
+		// This peer has also asked to restart, but will withdraw.
+		willWithdraw := p.Node > in.node && // its name sorts after ours
+			!p.Away && // it hasn't left service yet
+			len(p.Faults) == 1 && isPermitRequest(p.Faults[0]) // its request is its only fault
+
 		switch {
 		case in.isExpired(p): // unresponsive for so long that it has no say
-		case in.isFresh(p) && p.Why == "" && (p.Able || yieldsToUs): // recently heard, with no reason not to serve, and healthy or yielding
+		case in.isFresh(p) && // it has reported recently
+			p.Why == "" && // it gives no reason why it isn't ready
+			(p.Able || willWithdraw): // it is healthy, apart from such a request
 			serving++
 		default:
 			return false

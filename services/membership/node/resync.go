@@ -17,16 +17,16 @@ import (
 // turns that package's decision into an order for the store check and a server restart.
 
 const (
-	// suspectPollInterval is the shortest pause between two polls of the suspects. A consumer can skip messages during
+	// minSuspectPollPause is the shortest pause between two polls of the suspects. A consumer can skip messages during
 	// it.
-	suspectPollInterval = 250 * time.Millisecond
+	minSuspectPollPause = 250 * time.Millisecond
 	// pollPauseFactor is the ratio of the pause to the time that a poll took, because applications control how much
 	// there is to read.
 	pollPauseFactor = 4
 	// pollTimeout limits one poll. A server that is creating hundreds of streams responds slowly.
 	pollTimeout = 10 * time.Second
-	// After newWaitAfter, a new suspect makes the readiness check wait again, even though earlier suspects remain.
-	newWaitAfter = 10 * time.Minute
+	// After minTimerResetInterval, a new suspect makes the readiness check wait again, even though earlier suspects remain.
+	minTimerResetInterval = 10 * time.Minute
 	// maxReportedSuspects is how many streams a health report lists. The other nodes compare the counts of the rest
 	// themselves.
 	maxReportedSuspects = 500
@@ -82,29 +82,29 @@ type suspectMonitor struct {
 	serverID        string
 	connectedAt     time.Time
 	storeState      storecheck.ResyncState // from the store check's last report
-	completeStreams []string               // interest streams that were found complete after an empty start
+	verifiedStreams []string               // interest streams that were found complete after an empty start
 
-	countsVersion int                       // the version of Node.counts that differing was computed from
-	differing     map[string]time.Time      // by stream ID: since when its counts have differed
-	streams       map[string]suspect.Stream // by stream ID: the last poll of the accounts with suspects or differences
-	polledAt      time.Time
+	countsVersion  int                       // the version of Node.counts that differing was computed from
+	differingSince map[string]time.Time      // by stream ID: since when its counts have differed
+	streams        map[string]suspect.Stream // by stream ID: the last poll of the accounts with suspects or differences
+	polledAt       time.Time
 
 	rejoin       suspect.RejoinCheck
 	skipDetector suspect.SkipDetector
 	skips        []storecheck.Skip
 	peerHadLoss  map[string]bool // by stream ID: a peer has been missing messages since all replicas were last equal
 
-	previousSuspectCount                           int
-	waitBeganAt, peersServingSince, peersDownSince time.Time // see gatherFactsLocked
-	listedAt, nextStepDownAt                       time.Time // when all suspects were known; the earliest retry of a failed step-down
+	previousSuspectCount                             int
+	timersResetAt, peersServingSince, peersDownSince time.Time // see gatherFactsLocked
+	listCompletedAt, nextStepDownAt                  time.Time // when all suspects were known; the earliest retry of a failed step-down
 }
 
 // monitorSuspects finds and resyncs the local replicas that may be missing messages (suspects), until ctx is canceled.
-// In each iteration it polls the server if necessary, decides what to do, and hands over leadership of the suspects.
+// In each pass it polls the server if necessary, decides what to do, and hands over leadership of the suspects.
 func (n *Node) monitorSuspects(ctx context.Context) {
 	monitor := suspectMonitor{peerHadLoss: map[string]bool{}}
-	for pause := suspectPollInterval; stream.Pause(ctx, pause) == nil; {
-		pause = recoveryInterval
+	for pause := minSuspectPollPause; stream.Pause(ctx, pause) == nil; {
+		pause = recoveryInterval // one second, the normal pause
 		serverID := n.cfg.Conn.ConnectedServerId()
 		if serverID == "" { // the server is down
 			continue
@@ -118,72 +118,85 @@ func (n *Node) monitorSuspects(ctx context.Context) {
 		}
 
 		if needsFastPoll {
-			// Pause for a multiple of the time that the poll took, within bounds, because applications control how much
-			// there is to read.
-			pause = min(max(suspectPollInterval, pollPauseFactor*n.cfg.Now().Sub(began)), checkInterval)
+			// While there are suspects or comparisons, pause for a multiple of the time that the poll took, because
+			// applications control how much there is to read. Keep the pause between a quarter of a second and two
+			// seconds.
+			pause = min(max(minSuspectPollPause, pollPauseFactor*n.cfg.Now().Sub(began)), checkInterval)
 		}
 
 		n.decideResync(&monitor)
 
-		// Give up leadership of the suspects only on fresh data, and back off after a failure, because each attempt
-		// adds a login to the audit log.
-		if isPollDue && err == nil && began.After(monitor.nextStepDownAt) && n.stepDownSuspects(ctx, &monitor) != nil {
+		// Hand over leadership, but only right after a successful poll. If that fails, delay the next attempt, because
+		// each one adds a login to the audit log.
+		if isPollDue && err == nil && began.After(monitor.nextStepDownAt) &&
+			n.stepDownSuspects(ctx, &monitor) != nil { // makes the attempt, and returns its error
 			monitor.nextStepDownAt = n.cfg.Now().Add(checkInterval)
 		}
 	}
 }
 
-// preparePoll updates monitor with the current server ID, the store check's report and the replicas' message counts.
-// needsFastPoll means that local replicas may be missing messages (suspects), or are being resynced or compared with
-// their peers. isPollDue means that the server's streams should be polled now.
+// preparePoll begins a pass of the search for local replicas that may be missing messages (suspects). It brings monitor
+// up to date with the server's ID, the state of its store, and the message counts of all nodes.
+//
+// needsFastPoll means that something is going on, so the passes should be frequent. isPollDue means that this pass
+// should fetch the details of the streams from the server.
 func (n *Node) preparePoll(monitor *suspectMonitor, serverID string, now time.Time) (needsFastPoll, isPollDue bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	// A new server ID means that the server has restarted and rejoined the cluster. Start a new round of exchanging
-	// message counts with the peers.
+	// A new server ID means that the server has restarted and rejoined the cluster, so all its replicas must be
+	// compared with their peers.
 	if serverID != monitor.serverID {
 		n.counts.Forget(n.cfg.Node) // the counts may be those of replaced files
 		n.resync.rejoinedAt = now
-		wake(n.roundDue)
+		wake(n.roundDue) // starts sending message counts to the peers
 	}
 
 	monitor.resetIfChanged(serverID, n.storeReport.Resync.OrDefault(), now)
 
-	// If new counts have arrived, work out again which streams' replicas differ.
+	// n.counts gets a new Version whenever counts arrive. In that case, work out again which streams' replicas differ.
 	if monitor.countsVersion != n.counts.Version {
 		monitor.countsVersion = n.counts.Version
-		monitor.differing = n.differingStreamsLocked(monitor.differing, now)
+		monitor.differingSince = n.differingStreamsLocked(monitor.differingSince, now)
 	}
 
-	needsFastPoll = len(monitor.Suspects) > 0 || monitor.storeState.IsResyncing() || n.needsRoundsLocked()
+	needsFastPoll = len(monitor.Suspects) > 0 ||
+		monitor.storeState.IsResyncing() || // replicas are being copied again
+		n.needsRoundsLocked() // replicas are being compared
 
-	// Without a need for fast polls, poll at the normal interval, or as soon as there is a new stream to watch.
 	isUnpolled := func(id string) bool { _, wasPolled := monitor.streams[id]; return !wasPolled }
-	return needsFastPoll, needsFastPoll || now.Sub(monitor.polledAt) >= statsInterval ||
-		slices.ContainsFunc(monitor.watchedStreams(), isUnpolled)
+
+	// A poll is due in any of three cases.
+	return needsFastPoll, needsFastPoll || // something is going on
+		now.Sub(monitor.polledAt) >= statsInterval || // the normal interval has passed
+		slices.ContainsFunc(monitor.watchedStreams(), isUnpolled) // a stream of interest hasn't been fetched yet
 }
 
-// resetIfChanged records the current server ID and the store's resync state. If the server has restarted, or the store
-// check has replaced files, it forgets the conclusions that no longer hold.
+// resetIfChanged records the current server ID and the store's resync state. m tracks the local replicas that may be
+// missing messages (suspects). If the server has restarted or replica files have been replaced, it forgets the
+// conclusions that no longer hold.
 func (m *suspectMonitor) resetIfChanged(serverID string, storeState storecheck.ResyncState, now time.Time) {
-	// At is when the store was last empty, and Replacements counts the times that replica files were replaced.
+	// The files have changed if a resync has begun, the store has been emptied again (At), or another set of replicas
+	// has been replaced (Replacements).
 	beginsResync := storeState.IsResyncing() && !m.storeState.IsResyncing()
 	filesChanged := beginsResync || !storeState.At.Equal(m.storeState.At) || storeState.Replacements != m.storeState.Replacements
 
 	if serverID != m.serverID {
 		m.ResetForNewServer()
 		m.connectedAt = now
-		m.peersDownSince = now
+		m.peersDownSince = now // the peers count as down until they are heard from
 	}
 	if serverID != m.serverID || filesChanged {
-		m.completeStreams = nil
-		m.listedAt = time.Time{}
+		m.verifiedStreams = nil         // the streams that were verified
+		m.listCompletedAt = time.Time{} // when the list of suspects became complete
+
+		// The time for which the peers have been serving starts again from zero. Only one of the two peer timers runs
+		// at a time, and the other is later held at zero.
 		m.peersServingSince = now
 	}
 	if filesChanged {
-		// List the replicas that may be missing messages again, dropping what was known about those that were copied
-		// anew (SafeCopies).
+		// Have the list of suspects rebuilt. SafeCopies names the replicas that were just copied afresh, so their
+		// earlier losses are forgotten.
 		m.Relist(storeState.SafeCopies)
 	}
 
@@ -208,7 +221,7 @@ func (m *suspectMonitor) pollStreams(ctx context.Context, n *Node, now time.Time
 
 // watchedStreams returns the sorted IDs of the suspects, and of the streams whose replicas differ or have differed.
 func (m *suspectMonitor) watchedStreams() []string {
-	ids := slices.Collect(maps.Keys(m.differing))
+	ids := slices.Collect(maps.Keys(m.differingSince))
 	ids = slices.AppendSeq(ids, maps.Keys(m.Suspects))
 	ids = slices.AppendSeq(ids, maps.Keys(m.peerHadLoss))
 	slices.Sort(ids)
@@ -220,53 +233,62 @@ func (m *suspectMonitor) isGone(id string) bool {
 	return !exists
 }
 
-// decideResync compares the local replicas with their peers, and decides what to do about the suspects (replicas that
-// may be missing messages). A suspect is resynced by restarting the server: while it is stopped, the store check moves
-// the suspect's files aside, and the server then copies the stream from a peer.
+// decideResync decides what to do about the local replicas that may be missing messages (suspects). The repair, called
+// a resync, is to restart the server. While it is stopped, a separate process (the store check) moves the suspects'
+// files aside. The server then copies those streams from a peer.
 //
-// The result goes into n.resync: the order for the store check, whether to restart, which nodes should lead instead,
-// and the warnings.
+// The result goes into n.resync: the instructions for the store check (the order), whether to restart, which nodes
+// should lead the streams instead, and the warnings.
 func (n *Node) decideResync(monitor *suspectMonitor) {
 	now := n.cfg.Now()
 	isKnownServer := storecheck.IsKnownServer(n.cfg.Conn.ConnectedServerVersion())
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
-	// Collect the evidence. recordSkips notes consumers that may have skipped messages.
+	// Compare the replicas with their peers, note the consumers that may have skipped messages, and collect the other
+	// inputs of the decision.
 	findings := n.checkDifferencesLocked(monitor, now)
 	n.recordSkips(monitor, now)
-	facts, peerEmptiedSince := n.gatherFactsLocked(monitor, now)
-	facts.CanRestart = facts.CanRestart && isKnownServer
+	facts, peerLostStore := n.gatherFactsLocked(monitor, now)
+	facts.CanRestart = facts.CanRestart && isKnownServer // the store check must support this server version
 
-	// Keep the previous order while the server is stopping to carry it out, whether an operator (IsRequested) or this
-	// node has decided on the restart. A stopping server closes its streams, which would change the order.
+	// The server is about to stop if an operator has asked for the resync, or if this node has left service for it.
 	isStopping := facts.IsRequested || (n.outOfServiceReason != "" && n.causeCode == condition.RestartToCopy)
-	if n.resync.ShouldReplace && isStopping && facts.PeersServing &&
-		monitor.IsListComplete && n.resync.order.AppliesTo(&monitor.storeState) {
+
+	// A stopping server closes its streams, which would change the order. So keep the previous decision, as long as it
+	// is still valid.
+	if n.resync.ShouldReplace && isStopping && // it was to replace replicas, and that is under way
+		facts.PeersServing && // both peers are still there to copy from
+		monitor.IsListComplete && n.resync.order.AppliesTo(&monitor.storeState) { // the suspects are known, and the files haven't changed
 		return
 	}
 
+	// Judge each suspect, and then decide for the whole node.
 	toReplace := n.judgeSuspectsLocked(monitor, findings.comparisons, &facts, now)
 	result := resyncResult{Decision: suspect.Decide(facts), order: monitor.newOrder()}
 
-	// facts.Verdicts also counts verdicts remembered from earlier polls, but toReplace has only the current ones. A
-	// remembered verdict isn't enough to discard files, so wait if any suspect can't be compared at this moment.
+	// If a suspect can't be compared at this moment, facts.Verdicts counts its previous verdict, but toReplace leaves
+	// it out. An old verdict isn't enough to discard files, so wait.
 	if len(toReplace) < facts.Verdicts[suspect.Replace] {
 		result.ShouldReplace = false
 		result.ShouldRestart = false
 	}
 
-	// Complete the order. The old files are kept if a peer is down or has lost its store, as they may be the last copy.
+	// Complete the order. Status is nil exactly if there are no suspects.
 	result.order.HasNoSuspects = result.Status == nil
-	result.order.DeleteOldFiles = result.order.Finish && facts.PeersServing && !peerEmptiedSince
+
+	// When the resync finishes, its old files can go. Keep them if a peer is down or has lost its store, because they
+	// may be the last copy.
+	result.order.DeleteOldFiles = result.order.Finish && facts.PeersServing && !peerLostStore
 	if result.ShouldReplace {
 		result.order.Replace = toReplace
 		result.order.IssuedAt = now.UTC().Truncate(statsInterval) // rounded, because each changed order wakes up the store check
 		if facts.IsEmptyStart {
-			result.order.CompleteStreams = slices.Clone(monitor.completeStreams)
+			result.order.CompleteStreams = slices.Clone(monitor.verifiedStreams)
 		}
 	}
 
+	// Add the replicas that shouldn't lead or be copied from, and the warnings.
 	n.listUnfitReplicasLocked(&result, monitor, findings.comparisons)
 	result.warnings = slices.Concat(
 		n.missingMessageWarningsLocked(monitor, findings.comparisons, result.Status),
@@ -277,8 +299,8 @@ func (n *Node) decideResync(monitor *suspectMonitor) {
 	n.setResyncResultLocked(result)
 	n.updateRejoinCheckLocked(monitor, now)
 
-	// Keep exchanging message counts with the peers (in rounds) while a loss is unconfirmed, or a resync is running or
-	// requested.
+	// Keep exchanging message counts with the peers (in rounds) while a loss is unconfirmed, a resync is running, or an
+	// operator has asked for one and suspects remain.
 	n.rounds.isNeeded = findings.isUnsettled || result.isResyncing() || (facts.IsRequested && result.Status != nil)
 	if n.rounds.isNeeded {
 		wake(n.roundDue)
@@ -297,36 +319,44 @@ func (n *Node) setResyncResultLocked(result resyncResult) {
 	}
 }
 
-// gatherFactsLocked collects the facts from which suspect.Decide decides whether to resync the local replicas that may
-// be missing messages (suspects). It fills in everything except for the verdicts and the disk space. peerEmptiedSince
-// means that a peer has started with an empty store since this node began its resync. The function also updates
-// monitor's timers, which limit how long the resync blocks the readiness check.
-func (n *Node) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (facts suspect.Facts, peerEmptiedSince bool) {
+// gatherFactsLocked collects the inputs for deciding whether to resync the local replicas that may be missing messages
+// (suspects), except for the verdicts and the disk space. peerLostStore means that a peer has started with an empty
+// store during this node's resync.
+//
+// It also updates three timers, which limit how long a resync may wait and hold up restarts of other nodes. Each is
+// stored as its start time, so setting it to now resets it:
+//
+//   - peersServingSince runs while both peers are in service.
+//   - peersDownSince runs while they aren't.
+//   - listCompletedAt runs once all suspects have been identified.
+func (n *Node) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (facts suspect.Facts, peerLostStore bool) {
 	store := &monitor.storeState
-	facts, peerEmptiedSince = n.describePeersLocked(store, now)
+	facts, peerLostStore = n.describePeersLocked(store, now)
 
-	// Restart the timers when the number of suspects grows. If there already were suspects, do so only if the last
-	// restart was long ago.
+	// A new suspect resets the timers. If earlier suspects remain, allow that only once per minTimerResetInterval, so
+	// that a series of new suspects can't prolong the wait forever.
 	isFirstSuspect := monitor.previousSuspectCount == 0 && !store.IsResyncing()
 	if len(monitor.Suspects) > monitor.previousSuspectCount && monitor.IsListComplete &&
-		(isFirstSuspect || now.Sub(monitor.waitBeganAt) > newWaitAfter) {
-		monitor.waitBeganAt = now
+		(isFirstSuspect || now.Sub(monitor.timersResetAt) > minTimerResetInterval) {
+		monitor.timersResetAt = now
 		monitor.peersServingSince = now
-		monitor.listedAt = now
+		monitor.listCompletedAt = now
 	}
 	monitor.previousSuspectCount = len(monitor.Suspects)
 
-	// listedAt is when all suspects had been identified. The other two timers are held at zero elapsed time, by setting
-	// them to now, for as long as their condition doesn't apply.
-	if monitor.IsListComplete && monitor.listedAt.IsZero() {
-		monitor.listedAt = now
+	// Start the timer for the complete list.
+	if monitor.IsListComplete && monitor.listCompletedAt.IsZero() {
+		monitor.listCompletedAt = now
 	}
+
+	// Hold the "peers down" timer at zero while they are serving.
 	if facts.PeersServing || monitor.peersDownSince.IsZero() {
 		monitor.peersDownSince = now
 	}
 
-	// The waiting time doesn't run while a peer is down, or while a new node hasn't been assigned its replicas. No
-	// application can cause either.
+	// Hold the "peers serving" timer at zero while a peer is down, or while a new node hasn't been assigned its
+	// replicas. The time limit protects against applications that prolong a resync, and they can't cause these two
+	// delays.
 	if !facts.PeersServing || (store.IsEmptyStart() && !monitor.HasJoined) {
 		monitor.peersServingSince = now
 	}
@@ -334,32 +364,40 @@ func (n *Node) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (facts 
 	facts.IsEmptyStart = store.IsEmptyStart()
 	facts.IsListComplete = monitor.IsListComplete
 	facts.WaitedFor = now.Sub(monitor.peersServingSince)
-	facts.ComparedFor = min(facts.WaitedFor, now.Sub(monitor.listedAt))
+	facts.ComparedFor = min(facts.WaitedFor, now.Sub(monitor.listCompletedAt))
 	facts.PeersDownFor = now.Sub(monitor.peersDownSince)
 
 	// An operator's request for a resync is valid for a limited time.
 	facts.RequestAge = now.Sub(store.RequestedAt)
 	facts.IsRequested = facts.RequestAge < storecheck.ResyncOrderTTL
+
+	// After an empty start, the server restarts automatically only once. Replacements counts such restarts.
 	facts.HasRestarted = store.IsEmptyStart() && store.Replacements > 0
 	facts.RestartsInLastDay = len(store.ReplacementsInLastDay(now))
 
-	// The server can be restarted automatically only if the store check, which replaces the files while the server is
-	// stopped, is able to do so. It must be configured, the disk must not have been swapped (Exchange), and the time of
-	// any empty start must be known.
-	isCheckWorking := n.cfg.StoreReport != "" && n.storeReport.Exchange == nil &&
-		(!store.IsEmptyStart() || !store.At.IsZero())
+	// An automatic restart helps only if the store check, the process that replaces the files while the server is
+	// stopped, can do its job.
+	isCheckWorking := n.cfg.StoreReport != "" && // it is configured
+		n.storeReport.Exchange == nil && // the disk hasn't been swapped under the server
+		(!store.IsEmptyStart() || !store.At.IsZero()) // the time of any empty start is known
 	facts.CanRestart = len(n.cfg.ServerCommand) > 0 && isCheckWorking && !n.storeReport.HasFailedAtStart
 	facts.HasOnlyCopyInMemory = n.accounts.hasOnlyCopyInMemory
-	return facts, peerEmptiedSince
+	return facts, peerLostStore
 }
 
-// describePeersLocked returns the facts about the peers that suspect.Decide needs in order to decide whether local
-// replicas can safely be replaced with copies from the peers (a resync). peerEmptiedSince means that a peer has started
-// with an empty store since this node began its resync.
-func (n *Node) describePeersLocked(store *storecheck.ResyncState, now time.Time) (facts suspect.Facts, peerEmptiedSince bool) {
+// describePeersLocked works out whether the peers are a safe source for a resync, which replaces local replicas with
+// copies from them. It fills in the fields of facts that are about the peers. store is the resync state of the local
+// store.
+//
+// A peer that has started with an empty store may be missing messages itself. There are two results about that:
+//
+//   - peerLostStore: a peer started empty during this node's resync, even if it has recovered since.
+//   - facts.PeerStartedEmpty: the same, or a peer hasn't recovered yet from an empty start at any time.
+func (n *Node) describePeersLocked(store *storecheck.ResyncState, now time.Time) (facts suspect.Facts, peerLostStore bool) {
 	facts.Node = n.cfg.Node
 
-	// The resync began when files were first moved aside, or when the node started with an empty store.
+	// This node's resync began when it first moved files aside (SetAsideAt), or when it started with an empty store
+	// (At).
 	resyncBegan := store.SetAsideAt
 	if store.IsEmptyStart() {
 		resyncBegan = store.At
@@ -372,7 +410,7 @@ func (n *Node) describePeersLocked(store *storecheck.ResyncState, now time.Time)
 		if p.Node == n.cfg.Node || now.Sub(p.lastSeen) >= reportTTL {
 			continue
 		}
-		if p.Able && peerStatus(p, now) == bus.NodeServing {
+		if p.Able && peerStatus(p, now) == bus.NodeServing { // Able: its services and its server are healthy
 			serving++
 		}
 
@@ -381,17 +419,22 @@ func (n *Node) describePeersLocked(store *storecheck.ResyncState, now time.Time)
 			facts.HasOlderPeer = true
 			continue
 		}
-		peerEmptiedSince = peerEmptiedSince || (store.IsResyncing() && emptyStart.At.After(resyncBegan))
-		facts.PeerStartedEmpty = facts.PeerStartedEmpty || emptyStart.HasDoubts || peerEmptiedSince // HasDoubts: the peer may still be missing messages
+
+		// emptyStart.At is when the peer's store was last empty. HasDoubts means that the peer may still be missing
+		// messages because of that.
+		peerLostStore = peerLostStore || (store.IsResyncing() && emptyStart.At.After(resyncBegan))
+		facts.PeerStartedEmpty = facts.PeerStartedEmpty || emptyStart.HasDoubts || peerLostStore
 	}
 
 	facts.PeersServing = serving >= minServingPeers
-	return facts, peerEmptiedSince
+	return facts, peerLostStore
 }
 
-// judgeSuspectsLocked decides what each suspect (a replica that may be missing messages) needs, and returns the Raft
-// groups of those to replace, by stream ID. It drops the suspects that are complete or are being repaired for
-// corruption. It also fills in facts.Verdicts and facts.HasSpace.
+// judgeSuspectsLocked decides what each suspect (a local replica that may be missing messages) needs. It returns the
+// suspects to replace, as a map from stream ID to Raft group name.
+//
+// It also drops from monitor the suspects that need no resync, counts the verdicts on the others in facts.Verdicts, and
+// sets facts.HasSpace.
 func (n *Node) judgeSuspectsLocked(
 	monitor *suspectMonitor, comparisons map[string]suspect.Comparison, facts *suspect.Facts, now time.Time,
 ) map[string]string {
@@ -406,24 +449,29 @@ func (n *Node) judgeSuspectsLocked(
 	toReplace := map[string]string{}
 	var bytesToCopy uint64
 	for id, s := range monitor.Suspects {
+		// Replacing a replica can cost a consumer its position. After a start with an empty store, the local consumers
+		// have no positions left to protect.
 		verdict := suspect.Judge(s, comparisons[id], suspect.JudgeOptions{
 			IsRequested: facts.IsRequested, ProtectConsumerPositions: !facts.IsEmptyStart,
 		}, now)
+
+		// If the replica also has a notice about corrupt files, the repair of that corruption replaces it anyway.
 		isLeftToDamageRepair := s.HasConfirmedLoss() && n.noticeLocked(id).IsBeingRepaired()
 
-		// After a start with an empty store, remember the interest streams that are complete, so that the order leaves
-		// them in place.
+		// After a start with an empty store, interest streams are copied again by default. Remember the complete ones,
+		// so that they are left in place.
 		if verdict == suspect.Complete && facts.IsEmptyStart && s.HasInterestRetention() {
-			monitor.completeStreams = append(monitor.completeStreams, id)
+			monitor.verifiedStreams = append(monitor.verifiedStreams, id)
 		}
 		if verdict == suspect.Complete || isLeftToDamageRepair {
 			delete(monitor.Suspects, id)
 			continue
 		}
 
-		// RecordVerdict returns the verdict to display, which is the previous one for a while if the new one is
-		// Undecided.
+		// For the status that operators see, RecordVerdict substitutes a recent earlier verdict for Undecided, so that
+		// the status doesn't flicker during an election.
 		facts.Verdicts[monitor.RecordVerdict(id, verdict, now)]++
+		// Discarding files needs the current verdict.
 		if verdict == suspect.Replace {
 			toReplace[id] = s.Group.Name
 			bytesToCopy += s.State.Bytes
@@ -435,41 +483,48 @@ func (n *Node) judgeSuspectsLocked(
 	return toReplace
 }
 
-// newOrder returns the next order for the store check, which replaces replica files while the server is stopped. The
-// caller adds the replicas to replace.
+// newOrder starts the next set of instructions for the store check, the separate process that manages replica files.
+// The caller adds any replicas to replace.
 //
-// A resync replaces local replicas that may be missing messages (suspects). The order ends the current resync once none
-// of the suspects that it covers is left, even if unrelated suspects remain.
+// The main decision here is Finish, which tells the store check that the current resync is over. A resync copies
+// replicas again because they may be missing messages (suspects). It is over once none of its suspects is left, even if
+// unrelated ones have appeared meanwhile.
 func (m *suspectMonitor) newOrder() *storecheck.ResyncOrder {
-	// After a start with an empty store, the resync covers every suspect. Otherwise it covers the streams in
-	// SafeCopies, which have been copied again but not yet compared with the peers.
+	// After a start with an empty store, every suspect belongs to the resync. Otherwise only the replicas that it has
+	// copied do (SafeCopies), and they stay suspects until they have been verified.
 	belongsToResync := func(id string) bool {
 		return m.storeState.IsEmptyStart() || slices.Contains(m.storeState.SafeCopies, id)
 	}
 	isOver := m.IsListComplete && !slices.ContainsFunc(slices.Collect(maps.Keys(m.Suspects)), belongsToResync)
 
-	// At and Replacements tie the order to the store's current state. Skips lists consumers that may have skipped
-	// messages.
 	return &storecheck.ResyncOrder{
-		At: m.storeState.At, Replacements: m.storeState.Replacements, Finish: m.storeState.IsResyncing() && isOver, Skips: m.skips,
+		// When the store was last empty, and how often files have been replaced. The order lapses if either changes.
+		At: m.storeState.At, Replacements: m.storeState.Replacements,
+
+		Finish: m.storeState.IsResyncing() && isOver,
+		Skips:  m.skips, // consumers that may have skipped messages, for the store check to save on disk
 	}
 }
 
-// listUnfitReplicasLocked adds to result the local replicas that may be missing messages (suspects), and so should
-// neither lead nor be copied from. For each stream that this node shouldn't lead, it also adds the peers that should
+// listUnfitReplicasLocked adds to result the local replicas that may be missing messages (suspects), so that the peers
+// can be told not to copy from them. For each stream that this node shouldn't lead, it also adds the peers that should
 // (successors).
+//
+// Suspects are normally listed by ID. But a start with an empty store puts every interest stream in question at once,
+// so a single flag, hasEmptyStartSuspects, stands for those.
 func (n *Node) listUnfitReplicasLocked(
 	result *resyncResult, monitor *suspectMonitor, comparisons map[string]suspect.Comparison,
 ) {
-	// A node that has started with an empty store is assumed to have suspects until it has identified them all.
+	// Until the suspects of an empty start have all been identified, assume that there are some.
 	result.hasEmptyStartSuspects = monitor.storeState.IsEmptyStart() && !monitor.IsListComplete
 	result.successors = map[string][]string{}
 
 	for _, id := range monitor.watchedStreams() {
-		// After an empty start, suspects with interest retention are reported with a single flag, which is set if any
-		// of them can be copied again from a peer. All other suspects are reported by ID.
 		s, isSuspect := monitor.Suspects[id]
 		isFromEmptyStart := isSuspect && monitor.storeState.IsEmptyStart() && s.HasInterestRetention()
+
+		// Only a suspect that a restart can replace sets the flag. The others (in memory, or with two replicas) stay
+		// suspects until their older messages are consumed, and aren't reported to the peers at all.
 		result.hasEmptyStartSuspects = result.hasEmptyStartSuspects || (isFromEmptyStart && s.IsReplaceable())
 		if isSuspect && !isFromEmptyStart {
 			result.suspectIDs = append(result.suspectIDs, id)
@@ -491,16 +546,20 @@ func (n *Node) resyncResultLocked() resyncResult {
 	return n.resync.resyncResult
 }
 
-// Doubts returns the status of this node's replicas that may be missing messages, or nil if there are none. After any
-// node has rejoined the cluster, isComparing is true until this node has compared all its replicas with their peers.
+// Doubts tells /healthz whether this node's replicas can be trusted to have all their messages.
+//
+// status describes the replicas that may be missing messages, and their repair. It is nil if there are none.
+// isComparing is true from when any node rejoins the cluster until this node has compared all its replicas with their
+// peers.
 func (n *Node) Doubts() (status *suspect.Status, isComparing bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 
 	status = n.resyncResultLocked().Status
 
-	// The readiness check looks at the warnings in the stats that this node last published. If those still show a
-	// repair that has since finished, report it as finishing, so that the check waits for newer stats.
+	// A rolling restart reads both this status and the warnings in the node's stats, which are published only every few
+	// seconds. Right after a repair, those stats still have its warnings. Report the repair as "finishing" until newer
+	// stats are out, so that the rolling restart waits for them.
 	localStats := n.stats[n.cfg.Node]
 	if status == nil && localStats != nil && localStats.IsRepairing && localStats.isFresh(n.cfg.Now()) {
 		status = suspect.FinishingStatus()
@@ -521,11 +580,16 @@ func (n *Node) addSuspectsLocked(report *recoveryReport) {
 func (n *Node) planResyncLocked() *storecheck.ResyncOrder {
 	result := n.resyncResultLocked()
 	if result.ShouldRestart {
-		// A restart isn't repeated for the same reason. The reason's last field identifies this resync: the time of the
-		// store's last empty start plus the number of earlier replacements. So each new resync counts as a new reason.
+		// The server restarts only once for each reason, so each resync needs a reason of its own. The last field
+		// provides that. It is an arbitrary ID: the time when the store was last empty, plus the number of replacements
+		// so far, which grows with each resync.
 		reason := restartReason{
-			storecheck.SuspectStreams, storecheck.ActionReplace, result.order.At.UnixNano() + int64(result.order.Replacements),
+			storecheck.SuspectStreams, // in place of a stream name: all such replicas
+			storecheck.ActionReplace,
+			result.order.At.UnixNano() + int64(result.order.Replacements),
 		}
+
+		// The peers must permit this restart, so that only one node is down at a time.
 		n.recovery.restartNeeds = append(n.recovery.restartNeeds, restartNeed{restartReason: reason, needsPermit: true})
 	}
 	return result.order

@@ -29,19 +29,23 @@ func (n *Node) stepDownSuspects(ctx context.Context, monitor *suspectMonitor) (l
 	return lastErr
 }
 
-// chooseSuccessorsLocked returns the nodes that should lead a stream instead of this one, best first. If the local
-// replica may be missing messages (isSuspect), those are all peers whose replica has no known problem. Otherwise the
-// result is a peer that has more messages, or empty if there is none.
+// chooseSuccessorsLocked returns the nodes that should lead stream s instead of this one, best first. isSuspect means
+// that the local replica may be missing messages. There are three cases:
+//
+//   - It isn't a suspect, but a peer has more messages. The result is that peer.
+//   - It isn't a suspect, and no peer has more. The result is empty, so this node keeps leading.
+//   - It is a suspect. The result is every peer whose replica has no known problem.
 func (n *Node) chooseSuccessorsLocked(s suspect.Stream, comparison suspect.Comparison, isSuspect bool) []string {
 	if fuller := comparison.FullerPeer(); !isSuspect && fuller != "" {
 		return []string{fuller}
 	}
 
-	// If the local replica isn't a suspect, no successor is needed, so every node is filtered out.
-	isUnfit := func(node string) bool {
-		return !isSuspect || node == n.cfg.Node || !n.isReplicaTrustedLocked(node, s.ID())
+	// One filter handles the last two cases.
+	shouldDrop := func(node string) bool {
+		return !isSuspect || // second case: drop every node
+			node == n.cfg.Node || !n.isReplicaTrustedLocked(node, s.ID()) // third case: keep the trusted peers
 	}
-	nodes := slices.DeleteFunc(s.Group.PeerNames(), isUnfit)
+	nodes := slices.DeleteFunc(s.Group.PeerNames(), shouldDrop)
 	comparison.SortFullestFirst(nodes)
 	return nodes
 }

@@ -125,16 +125,19 @@ func (m *suspectMonitor) explainsSurplus(s suspect.Stream, comparison suspect.Co
 	// wanted them. That explains a difference in a stream from before the restart (m.connectedAt), if the difference
 	// began soon after it.
 	if s.HasInterestRetention() {
-		return s.Created.Before(m.connectedAt) && m.differing[s.ID()].Sub(m.connectedAt) < replayTime
+		return s.Created.Before(m.connectedAt) && m.differingSince[s.ID()].Sub(m.connectedAt) < replayTime
 	}
 
 	// The peers may have removed the messages because of a TTL or a stream limit.
 	return s.Config.AllowTTL || comparison.HasOnlyOlderMessages()
 }
 
-// updateRejoinCheckLocked advances the check of all local replicas that runs after any node rejoins the cluster. The
-// check finishes when every replica has had its message counts compared with its peers' or is already suspected of
-// missing messages, or when it times out.
+// updateRejoinCheckLocked advances the check that runs after any node rejoins the cluster, because replicas can lose
+// messages during an outage. The check compares the message counts of every local replica with those of its peers, over
+// many calls. It finishes when each replica has a result, or when it times out.
+//
+// A check is identified by the time of its rejoin. n.resync.rejoinedAt is the latest rejoin, monitor.rejoin.At is the
+// one being checked, and n.resync.comparedRejoinAt is the last one whose check has finished.
 func (n *Node) updateRejoinCheckLocked(monitor *suspectMonitor, now time.Time) {
 	// Start over if a node has rejoined since the last call.
 	if !monitor.rejoin.At.Equal(n.resync.rejoinedAt) {
@@ -151,18 +154,24 @@ func (n *Node) updateRejoinCheckLocked(monitor *suspectMonitor, now time.Time) {
 		}
 	}
 
-	// The first round of message counts after the rejoin may be stale, so wait for two. completeAt[0] is when
-	// the older of the last two rounds began.
+	// This node counts all its replicas in rounds, and the first round after the rejoin may be stale. So require two:
+	// completeAt[0], the start of the older of the last two rounds, must not be before the rejoin.
 	allCompared := !n.rounds.completeAt[0].Before(monitor.rejoin.At)
 	for key, replica := range n.resync.replicas {
+		// Skip a replica that is already known to be in question, or that was created after the outage.
 		_, isSuspect := monitor.Suspects[replica.ID]
 		if isSuspect || replica.Created.After(monitor.rejoin.At) {
 			continue
 		}
 
-		// IsCompared also records each replica's progress, so call it even if allCompared is already false.
 		expiry := monitor.streams[replica.ID].Config.Expiry
-		peerReplicas := min(replica.Replicas, stream.Replicas, livePeers+1) - 1 // how many peers can be expected to report counts
+
+		// Expect counts from the stream's other replicas, but from at most two, and from no more than there are live
+		// peers. The three limits each include this node, hence the -1.
+		peerReplicas := min(replica.Replicas, stream.Replicas, livePeers+1) - 1
+
+		// IsCompared also records the replica's progress, so it comes first, to be called even if allCompared is
+		// already false.
 		allCompared = monitor.rejoin.IsCompared(
 			key, n.compareWithPeersLocked(key, replica.ID, expiry, now), peerReplicas, expiry,
 		) && allCompared

@@ -65,7 +65,7 @@ func TestWhichSurplusIsExplained(t *testing.T) {
 	} {
 		s := suspect.Stream{Name: "S"}
 		s.Config.Retention = c.retention
-		run := suspectMonitor{connectedAt: started, differing: map[string]time.Time{"S": started.Add(c.since)}, peerHadLoss: map[string]bool{"S": c.hadLoss}}
+		run := suspectMonitor{connectedAt: started, differingSince: map[string]time.Time{"S": started.Add(c.since)}, peerHadLoss: map[string]bool{"S": c.hadLoss}}
 		if got := run.explainsSurplus(s, standing(c.otherFirst)); got != c.want {
 			t.Errorf("%s: explained: %v", name, got)
 		}

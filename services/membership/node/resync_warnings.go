@@ -97,19 +97,21 @@ func (n *Node) logResyncStatus(previous, current *suspect.Status) {
 	}
 }
 
-// isHandledByResyncLocked reports whether a difference between replicas needs no operator yet. That is so while the
-// replicas are still being compared after a node has rejoined, or while the affected node is resyncing its replica from
-// its peers.
+// isHandledByResyncLocked reports whether a warning about a difference between replicas should be held back, because
+// the automatic repair of missing messages (resync) is dealing with it.
 func (n *Node) isHandledByResyncLocked(d replica.Difference) bool {
-	if n.resync.isComparing() && suspect.IsRoomStream(d.Stream) && !d.Lags { // Lags marks a difference that mere lag may explain
+	// After a node has rejoined, a closer comparison of the rooms is running, which will start a resync if messages are
+	// missing. A replica that merely lags behind (Lags) isn't a case for a resync, so its warning isn't held back here.
+	if n.resync.isComparing() && suspect.IsRoomStream(d.Stream) && !d.Lags {
 		return true
 	}
 
-	// d.Node is the node that is missing messages. For a peer, rely on its last report, where Doubted lists its suspect
-	// streams.
+	// Otherwise, the node that is missing messages (d.Node) must be resyncing this very stream.
 	if d.Node == n.cfg.Node {
 		return n.resync.isResyncing() && slices.Contains(n.resync.suspectIDs, d.Stream)
 	}
+
+	// A peer sends the same two facts in its health report, as IsRepairing and Doubted.
 	report := n.recovery.peers[d.Node]
 	return report.IsRepairing && slices.Contains(report.Doubted, d.Stream)
 }

@@ -96,7 +96,8 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (stats node
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 
-	// The server's general state (varz) is read only once a minute.
+	// Once a minute, read the server's general state (varz) and sample its message rate. recordMessageRate also sets
+	// c.sampledAt.
 	if c.sampledAt.IsZero() || now.Sub(c.sampledAt) >= time.Minute {
 		if c.varz, err = c.monitor.Varz(ctx); err != nil {
 			return stats, err
@@ -109,6 +110,7 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (stats node
 		return stats, err
 	}
 
+	// Fill in what the server reports directly.
 	varz := &c.varz
 	stats = nodeStats{
 		Node: c.node, Server: varz.Version, Store: jsz.Config.Directory, Replicas: jsz.Replicas(),
@@ -116,10 +118,10 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (stats node
 		Space:        bus.NodeSpace{Reserved: jsz.ReservedStorage, Limit: uint64(max(0, jsz.Config.MaxStorage))},
 		Memory:       bus.NodeMemory{Used: varz.Mem, Limit: varz.MemLimit},
 		Certificates: []bus.NodeCertificate{{Role: "api", NotAfter: c.apiCertExpiry().UTC()}},
-		Messages:     append([]int64{}, c.perMinute...),
+		Messages:     append([]int64{}, c.perMinute...), // the messages per minute, for the last hour
 	}
 	if jsz.Meta != nil {
-		stats.Servers = jsz.Meta.Size
+		stats.Servers = jsz.Meta.Size // the size of the cluster, including servers that are down
 	}
 
 	for role, notAfter := range map[string]time.Time{"server": varz.CertNotAfter, "route": varz.Cluster.CertNotAfter} {
@@ -128,6 +130,7 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (stats node
 		}
 	}
 
+	// Add the storage in use and the free disk space, with warnings about resources that are running out.
 	for _, account := range jsz.Accounts {
 		stats.Space.Used += account.LocalStorage()
 	}
@@ -137,20 +140,23 @@ func (c *statsCollector) collect(ctx context.Context, now time.Time) (stats node
 	stats.Space.Free, diskSize = diskSpace(jsz.Config.Directory)
 	stats.Warnings = resourceWarnings(c.node, stats, diskSize, now)
 
-	// Add warnings for the room and file streams with lasting faults, and mark the replicas that are behind. A copy
-	// that has stopped advancing counts as behind.
-	if faults, err := c.monitor.StoreFaults(ctx, sys.UserAccount); err == nil { // on error, runChecks reports the unresponsive server
+	// Add warnings for the room and file streams with lasting faults, and mark the replicas that are behind. On error,
+	// skip this, because the health check reports an unresponsive server.
+	if faults, err := c.monitor.StoreFaults(ctx, sys.UserAccount); err == nil {
 		c.faults = faults
 		stats.CatchingUp = slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Kind == sys.FaultCopying })
 		lastSeqOf := func(name string) uint64 { return stats.Replicas[name].LastSeq }
+
+		// The server says "copying" even if no messages arrive. markStalled changes such a fault to "behind".
 		stats.Warnings = append(stats.Warnings, c.persistentFaults(c.progress.markStalled(faults, lastSeqOf), now)...)
 		markBehind(stats.Replicas, faults)
 	}
 
+	// Add the replicas that have failed or have no leader, the message traffic, and the server's configuration.
 	stats.Idle = c.idleReplicas(&jsz, c.faults, now)
 	if measured, err := c.meter.Measure(ctx, roomStreams(&jsz, varz.Name), now); err == nil { // the other stats are useful without rates
 		stats.Rates = measured.Rates
-		stats.Flow = &measured.Flow
+		stats.Flow = &measured.Flow // the number of messages that passed through this server
 	}
 	stats.Config = c.config.Read(ctx, c.monitor, now)
 	return stats, nil

@@ -87,8 +87,8 @@ func (n *Node) unavailableStreamsLocked() (streams []string) {
 	return streams
 }
 
-// warnOfUnavailableLocked adds or updates a warning on cluster node c for each stream in unavailable (those without a
-// quorum) whose replica on c has failed or has no leader.
+// warnOfUnavailableLocked makes cluster node c warn about the streams in unavailable, which have no quorum. It covers
+// only those whose replica on c has failed or has no leader.
 func (n *Node) warnOfUnavailableLocked(c *bus.ClusterNode, unavailable []string) {
 	stats := n.stats[c.Node]
 	for _, name := range unavailable {
@@ -96,6 +96,7 @@ func (n *Node) warnOfUnavailableLocked(c *bus.ClusterNode, unavailable []string)
 			continue
 		}
 
+		// Find the existing warning about the replica, or add one.
 		i := slices.IndexFunc(c.Warnings, func(w bus.NodeFault) bool { return isReplicaFailure(w, name) })
 		if i < 0 {
 			i = len(c.Warnings)
@@ -103,8 +104,11 @@ func (n *Node) warnOfUnavailableLocked(c *bus.ClusterNode, unavailable []string)
 		}
 
 		// Next is the suggested command. The usual one, `cluster refill`, needs a working stream, so suggest a restart
-		// instead. If the node has found damage, the warning about that already says what to do.
+		// instead.
 		c.Warnings[i].Next = "systemctl restart unibus-nats, on " + c.Node
+
+		// If the replica is corrupt, a separate warning has the right command. Just point the operator to the status,
+		// which shows that warning.
 		if slices.ContainsFunc(stats.Damage, func(d storecheck.DamageNotice) bool { return d.Stream == name }) {
 			c.Warnings[i].Next = "unibusctl cluster status"
 		}
