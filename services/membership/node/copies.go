@@ -123,7 +123,7 @@ func describeReplica(notice storecheck.DamageNotice, live *liveReplica, now time
 	status.Position = storecheck.Position{Term: live.Term, Index: live.Index}
 	status.LastSeq = live.lastSeq
 
-	// The next three fields are zero except for application streams.
+	// live.account has the details of an application stream, and is zero for unibus's own streams.
 	status.Replicas = live.account.Replicas
 	status.Messages = live.account.State.Messages
 	status.FirstSeq = live.account.State.FirstSeq

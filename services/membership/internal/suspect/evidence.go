@@ -119,8 +119,8 @@ func evidenceFromRemovals(replica, peer History, expiry Expiry) Evidence {
 	// took a little earlier.
 	var readingsWithLoss []Reading // readings of replica, newest first
 	for _, peerReading := range slices.Backward(peer) {
-		reading, ok := replica.readingToCompare(peerReading, expiry)
-		if !ok || !reading.lacksMessagesOf(peerReading, expiry) {
+		reading, hasPair := replica.readingToCompare(peerReading, expiry)
+		if !hasPair || !reading.lacksMessagesOf(peerReading, expiry) {
 			break
 		}
 		readingsWithLoss = append(readingsWithLoss, reading)

@@ -203,7 +203,7 @@ func (t *Tracker) update(streams map[string]Stream, isPollComplete bool, resync 
 	}
 }
 
-// rebuildSuspects sets t.Suspects to the replicas that must be compared with their peers. There are three kinds:
+// list rebuilds t.Suspects, the list of replicas that must be compared with their peers. There are three kinds:
 //
 //   - After a start with an empty store, each interest stream that existed before. The server copies messages before it
 //     creates consumers, so it may have dropped some as unwanted.
