@@ -122,12 +122,13 @@ func (p *recoveryPlan) planElection(replicas replicaSet) {
 	switch {
 	case source == "": // no replica has all confirmed messages
 		p.isLost = !replicas.areAll(replicaEmpty) // if all are empty, the stream is new and will elect an empty replica
-	// The source is damaged. Once the good replicas follow it, they delete the messages that it has lost, so back them
-	// up first. An operator can override this wait with `cluster recover`, in case the backup doesn't succeed.
+	// The source is damaged or incomplete. Once the good replicas follow it, they delete the messages that it has lost,
+	// so back them up first. An operator can override this wait with `cluster recover`, in case the backup doesn't
+	// succeed.
 	case replicas[source].State != replicaGood && len(unpreserved) > 0 && !replicas.isOverridden():
 		p.assign(storecheck.ActionPreserve, unpreserved...)
 		p.isWaiting = true
-	case replicas[source].State != replicaGood: // the source is damaged, and there is no backup to wait for
+	case replicas[source].State != replicaGood: // the same, but there is no backup to wait for
 		p.assign(storecheck.ActionRestore, source) // use its files despite the damage
 	case len(replicas) >= stream.Replicas:
 		// The source is good and all three nodes have reported, so it only needs more votes. A held replica is kept

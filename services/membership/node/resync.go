@@ -333,8 +333,8 @@ func (n *Node) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (facts 
 	store := &monitor.storeState
 	facts, peerLostStore = n.describePeersLocked(store, now)
 
-	// A new suspect resets the timers. If earlier suspects remain, allow that only once per minTimerResetInterval, so
-	// that a series of new suspects can't prolong the wait forever.
+	// A new suspect resets the first and the third timer. If earlier suspects remain, allow that only once per
+	// minTimerResetInterval, so that a series of new suspects can't prolong the wait forever.
 	isFirstSuspect := monitor.previousSuspectCount == 0 && !store.IsResyncing()
 	if len(monitor.Suspects) > monitor.previousSuspectCount && monitor.IsListComplete &&
 		(isFirstSuspect || now.Sub(monitor.timersResetAt) > minTimerResetInterval) {
@@ -524,7 +524,7 @@ func (n *Node) listUnfitReplicasLocked(
 		isFromEmptyStart := isSuspect && monitor.storeState.IsEmptyStart() && s.HasInterestRetention()
 
 		// Only a suspect that a restart can replace sets the flag. The others (in memory, or with two replicas) stay
-		// suspects until their older messages are consumed, and aren't reported to the peers at all.
+		// suspects until their older messages are consumed, and are left out of both the flag and the list.
 		result.hasEmptyStartSuspects = result.hasEmptyStartSuspects || (isFromEmptyStart && s.IsReplaceable())
 		if isSuspect && !isFromEmptyStart {
 			result.suspectIDs = append(result.suspectIDs, id)
