@@ -187,7 +187,7 @@ func (m *suspectMonitor) resetIfChanged(serverID string, storeState storecheck.R
 		m.peersDownSince = now // the peers count as down until they are heard from
 	}
 	if serverID != m.serverID || filesChanged {
-		m.verifiedStreams = nil         // the streams that were verified
+		m.verifiedStreams = nil         // interest streams that were found complete
 		m.listCompletedAt = time.Time{} // when the list of suspects became complete
 
 		// The time for which the peers have been serving starts again from zero. Only one of the two peer timers runs
@@ -458,8 +458,8 @@ func (n *Node) judgeSuspectsLocked(
 		// If the replica also has a notice about corrupt files, the repair of that corruption replaces it anyway.
 		isLeftToDamageRepair := s.HasConfirmedLoss() && n.noticeLocked(id).IsBeingRepaired()
 
-		// After a start with an empty store, interest streams are copied again by default. Remember the complete ones,
-		// so that they are left in place.
+		// After a start with an empty store, every interest stream becomes a suspect again when the server restarts.
+		// Remember the complete ones, so that the order can record that they need no replacement.
 		if verdict == suspect.Complete && facts.IsEmptyStart && s.HasInterestRetention() {
 			monitor.verifiedStreams = append(monitor.verifiedStreams, id)
 		}
