@@ -21,7 +21,7 @@ type RejoinCheck struct {
 
 // IsCompared advances the check that follows an outage, for the local replica with the given key. It reports whether
 // the readings (message counts) since the rejoin at r.At are enough to tell if that replica is missing messages.
-// peerReplicas is the number of peers that are expected to send readings.
+// expectedPeers is the number of peers that are expected to send readings.
 //
 // It updates r in two ways. It records signs of progress, which make the check wait longer before it times out. It also
 // remembers a true result. Otherwise a busy stream would keep changing back to false, because about every third reading
