@@ -22,7 +22,7 @@ const (
 // accountsCheck holds the state and budgets that Check shares between all replicas in application accounts.
 type accountsCheck struct {
 	orders        Orders
-	reportDamage  bool      // see reportsAccountDamage
+	reportDamage  bool      // see supportsAccountNotices
 	thoroughUntil time.Time // unchanged blocks are re-read only until this time
 
 	changedBudget, unchangedBudget int64         // bytes left for reading changed and unchanged blocks
@@ -52,7 +52,7 @@ func (s *Store) checkAccounts(
 	ctx context.Context, orders Orders, notices map[string]DamageNotice, thoroughUntil time.Time,
 ) (changed []DamageNotice, err error) {
 	shared := &accountsCheck{
-		orders: orders, reportDamage: s.reportsAccountDamage(orders), thoroughUntil: thoroughUntil,
+		orders: orders, reportDamage: s.supportsAccountNotices(orders), thoroughUntil: thoroughUntil,
 		changedBudget: startReadLimit, unchangedBudget: startReadLimit, // bytes that may be read, in changed and unchanged blocks
 	}
 
@@ -78,19 +78,25 @@ func (s *Store) checkAccounts(
 
 // runForAccount checks one replica of an application stream for corruption while the server is stopped, and prepares it
 // for the server's start. Corrupt files are moved aside only if the stream can be repaired from its other replicas.
+// shared holds the limits on reading that all application streams share.
 func (c *replicaCheck) runForAccount(shared *accountsCheck) error {
 	r := c.replica
 
-	// If damage is already known, forget the verified log blocks so that all are read again. Damage that isn't found
-	// again counts as gone.
+	// c.notice records the replica's known damage, and StateInUse means that the damaged files haven't been dealt with
+	// yet. In that case, forget which blocks of the Raft log were verified, so that all are read again. Damage that
+	// isn't found again counts as gone.
 	if c.notice.State == StateInUse {
 		r.Log = nil
 	}
-	result, err := c.inspectWithin(r, true /* server stopped */, c.shouldReread, shared.mayRead)
+
+	// shouldReread selects the unchanged blocks to verify again, and mayRead limits how many changed ones are read.
+	result, err := c.inspectWithinBudget(r, true /* server stopped */, c.shouldReread, shared.mayRead)
 	if err != nil {
 		return err
 	}
 
+	// nextLedger is the state that the inspection found on disk. The application may have scaled or recreated the
+	// stream, so take the number of replicas from there, and adjust the notice.
 	r.App.Replicas = result.nextLedger.App.Replicas
 	if err := c.refreshAccountNotice(); err != nil {
 		return err
@@ -101,6 +107,7 @@ func (c *replicaCheck) runForAccount(shared *accountsCheck) error {
 	if !shared.reportDamage || !r.isRepairable() || r.raftDir == "" {
 		return c.keepAccountReplica(result, shared)
 	}
+
 	consumersErr := c.checkAccountConsumers(shared)
 	return errors.Join(c.repairAccountReplica(result, shared), consumersErr)
 }
@@ -118,24 +125,31 @@ func (c *replicaCheck) refreshAccountNotice() error {
 	return c.removeNotice(c.replica.id())
 }
 
-// repairAccountReplica acts on the inspection of an application stream that has three replicas. It first carries out
-// any repair order that the cluster's nodes have agreed on. Otherwise it records and repairs damage, or prepares an
-// intact replica for the server's start. c.notice is the record of the replica's known damage.
+// repairAccountReplica acts on the inspection of an application stream that has three replicas. It does one of four
+// things:
+//
+//   - It carries out a repair order that the cluster's nodes have agreed on.
+//   - It leaves damage alone that the nodes have accepted.
+//   - It prepares an intact replica for the server's start.
+//   - It repairs damage, whether this inspection or an earlier one has found it.
 func (c *replicaCheck) repairAccountReplica(result *inspection, shared *accountsCheck) error {
 	if isDone, err := c.executeOrder(); isDone {
 		return err
 	}
 
+	// c.notice is the record of the replica's known damage. Its state is StateInUse while that damage awaits repair.
 	switch {
-	case c.notice.isAcceptedDamage(result): // the nodes chose this replica despite the damage
+	case c.notice.isAcceptedDamage(result): // the nodes recovered the stream from this replica, despite the damage
 		return nil
-	case len(result.findings) > 0:
+	case len(result.findings) > 0: // record the damage, and repair it below
 		if err := c.storeNotice(c.notice.withFindings(result)); err != nil {
 			return err
 		}
-	case c.notice.State != StateInUse: // no damage now, and none awaiting repair
+	case c.notice.State != StateInUse: // no damage now, and none from before
 		return c.prepareAccountReplica(result, shared)
 	}
+
+	// There is new damage, or earlier damage still awaits repair.
 	return c.repair(result, true /* isInspected */)
 }
 
@@ -145,7 +159,7 @@ func (c *replicaCheck) repairAccountReplica(result *inspection, shared *accounts
 func (c *replicaCheck) keepAccountReplica(result *inspection, shared *accountsCheck) error {
 	isSettled := c.replica.App.Replicas > 0 // Replicas is 0 while the stream is being scaled
 	if shared.reportDamage && isSettled {
-		if err := c.storeNotice(c.notice.withUnrepairedFindings(result)); err != nil {
+		if err := c.storeNotice(c.notice.takeUnrepairedFindings(result)); err != nil {
 			return err
 		}
 	}
@@ -167,14 +181,18 @@ func (c *replicaCheck) checkAccountConsumers(shared *accountsCheck) error {
 }
 
 // prepareAccountReplica makes an application replica safe for the server to load, by repairing what a crash may have
-// left. It then saves the inspected state as the replica's ledger (its last verified state).
+// left. It then saves the inspected state, against which the next check compares.
+//
+// A crash can leave a replica stalled: for example, its files end at message 90, but its Raft snapshot says 100.
+// Normally the server copies 91 to 100 from the leader. If no node has them, the nodes order this replica to give them
+// up.
 func (c *replicaCheck) prepareAccountReplica(result *inspection, shared *accountsCheck) error {
 	if result.nextLedger.App.Replicas == 0 { // the stream is being scaled, or doesn't exist yet
 		return c.commitInspection(result)
 	}
 
-	// The nodes may have ordered the replica to stop waiting for messages that none of them has. The crash repair below
-	// then marks those as removed.
+	// If there is such an order, have the crash repair write an end marker, a record that says that the stream ends at
+	// 100.
 	isOrdered, err := c.isOrderedToMarkEnd(result)
 	if err != nil {
 		return err
@@ -185,43 +203,50 @@ func (c *replicaCheck) prepareAccountReplica(result *inspection, shared *account
 		result.needsEndMarker = true
 	}
 
-	// If the repair changes any blocks, inspect them again so that the ledger matches. The callback asks for no
-	// additional blocks to be re-read.
+	// If the crash repair changes any blocks, replace result with a new inspection, so that the saved state matches the
+	// files. The callback asks for no additional blocks to be re-read.
 	changed, err := result.repairAfterCrash()
 	if changed && err == nil {
-		result, err = c.inspectWithin(c.replica, true /* server stopped */, func(*block) bool { return false }, shared.mayRead)
+		result, err = c.inspectWithinBudget(c.replica, true /* server stopped */, func(*block) bool { return false }, shared.mayRead)
 	}
 	if err != nil {
 		return err
 	}
 
-	// The replica is missing the last messages of its Raft snapshot.
+	// The replica is still stalled.
 	if !result.isComplete {
 		// Drop the index: if it is ahead of the blocks, the server would count the missing messages as
 		// deleted instead of copying them.
 		err = dropIndex(result.streamDir)
 
-		// Record at which snapshot the replica is stalled, so that the nodes can agree to give those messages up. Skip
+		// Note the snapshot at which it is stalled, which allows the nodes to issue the order described above. Skip
 		// that if this restart was itself made to carry out such an order.
 		if !shared.orders.hasMarkEndOrder() {
 			result.nextLedger.App.StalledSnapshot = result.snapshot.index
 		}
 	}
 
+	// Save the results. The damage notice may still refer to files that were moved aside earlier. It forgets them if
+	// the replica has since been copied again.
 	return errors.Join(err, c.storeNotice(c.notice.withoutObsoleteQuarantine(result)), c.commitInspection(result))
 }
 
-// isOrderedToMarkEnd reports whether the nodes have ordered this replica to stop waiting for messages that no node has.
-// A replica is stalled if its Raft snapshot lists final messages that its files lack, and that was already so at an
-// earlier start. The order makes it treat those messages as removed.
+// isOrderedToMarkEnd reports whether the nodes have ordered this replica to stop waiting for messages that no node has,
+// and the order still applies.
 //
-// The order applies only if the Raft log still ends where it did when the order was given.
+// For example, the replica's files end at message 90, but its Raft snapshot says 100. To "mark the end" is to record
+// that 91 to 100 were removed.
 func (c *replicaCheck) isOrderedToMarkEnd(result *inspection) (bool, error) {
+	// The replica must still be missing those messages, and at the same snapshot as when an earlier start recorded it
+	// as stalled.
 	isStalled := !result.isComplete && result.snapshot.index != 0 && result.App.StalledSnapshot == result.snapshot.index
+
+	// The order doesn't apply to a replica whose messages are missing because they were moved aside as corrupt.
 	if c.order.Action != ActionMarkEnd || !isStalled || c.notice.AwaitsReplacement() {
 		return false, nil
 	}
 
+	// The Raft log must still end where it did when the order was given.
 	logEnd, err := result.position()
 	return err == nil && logEnd.Index == c.order.Index, err
 }

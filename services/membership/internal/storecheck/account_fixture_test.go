@@ -36,7 +36,7 @@ func newSingleFixture(t *testing.T, config string) *fixture {
 func (f *fixture) setLevel(level stream.Level) {
 	f.must(WriteOrders(OrdersPath(f.open().reportPath), Orders{Level: level}))
 	f.remove(filepath.Join(f.open().stateDir, "level"))
-	f.open().reportsAccountDamage(Orders{Level: level})
+	f.open().supportsAccountNotices(Orders{Level: level})
 }
 
 // age makes files an hour older than those that are written next.

@@ -64,17 +64,17 @@ func parseBlockIndex(stream string, data []byte) blockIndex {
 	return index
 }
 
-// parseIndexedBlock reads one block's entry from nats-server's index.db. Its times are stored relative to baseTime. A
-// result that is discarded is a field to skip, which its comment names.
+// parseIndexedBlock reads one block's entry from nats-server's index.db. The entry is a series of integers, with times
+// relative to baseTime. The fields that aren't needed are read and dropped.
 func parseIndexedBlock(d *decoder, baseTime int64) indexedBlock {
 	b := indexedBlock{index: int(d.uvarint())}
-	d.uvarint() // bytes
+	d.uvarint() // skip the size in bytes
 
 	// The entry lists removed messages in the same format as a Raft snapshot, so borrow that type's parser.
 	content := snapshot{firstSeq: d.uvarint()}
 	b.oldestAt = baseTime + d.varint()
 	content.lastSeq = d.uvarint()
-	d.varint() // time of the last message
+	d.varint() // skip the time of the last message
 	removed := d.uvarint()
 	withTTL := d.uvarint()
 	withSchedule := d.uvarint()
@@ -84,12 +84,16 @@ func parseIndexedBlock(d *decoder, baseTime int64) indexedBlock {
 		content.sortDeleted()
 	}
 
-	// oldestSeq must be a message that still exists. If the first one was removed, use the newest instead.
+	// Find the oldest and the newest message that still exist. newestSeq is 0 if all were removed. If the first message
+	// was removed, don't search for the next: the caller only needs some existing message, so the newest will do.
+	// oldestAt then stays a lower bound.
 	b.newestSeq = content.newestLiveSeq()
 	b.oldestSeq = content.firstSeq
 	if b.newestSeq == 0 || content.isRemoved(b.oldestSeq) {
 		b.oldestSeq = b.newestSeq
 	}
+
+	// For example, the range 11 to 20 with 3 removed has 7 messages.
 	if seqCount := content.lastSeq + 1 - content.firstSeq; b.newestSeq > 0 && seqCount > removed {
 		b.messages = seqCount - removed
 	}

@@ -26,15 +26,18 @@ type accountInspection struct {
 	fileExists map[int]bool  // by block number: all block files, including those that weren't read
 }
 
-// runForAccount checks the files of a replica of an application's stream for corruption. It stores what it finds in
-// in.findings, and the files' new state in in.nextLedger, against which the next check compares. While the stream is
-// being created or scaled, it isn't settled, and only its Raft files are checked.
+// runForAccount checks the files of a replica of an application's stream for corruption. It stores the damage in
+// in.findings, and the files' current state in in.nextLedger, against which the next check compares.
+//
+// While the stream is being created or scaled, it isn't settled, and only its Raft files are checked.
 func (in *inspection) runForAccount() error {
 	isSettled, err := in.readAccountConfig()
 	if err != nil {
 		return err
 	}
 
+	// Read the message blocks before the Raft files. The server may be running, and this way the Raft files cover any
+	// removal that was seen in the blocks.
 	if isSettled {
 		if err := in.readAccountBlocks(); err != nil {
 			return err
@@ -49,12 +52,14 @@ func (in *inspection) runForAccount() error {
 		return nil
 	}
 
+	// Look for invalid records, and for a stream with one replica that has come back empty.
 	in.checkAccountBlocks()
 	if in.raftDir == "" {
 		in.checkSingleReplica()
 	}
 
-	// Without an intact Raft log, a missing message can't be told from one that was removed on purpose.
+	// The remaining checks look for missing messages. Without an intact Raft log, a missing message can't be told from
+	// one that was removed on purpose.
 	if in.hasDamage(PartLog) {
 		return nil
 	}
@@ -64,11 +69,16 @@ func (in *inspection) runForAccount() error {
 	return in.checkAccountEnd()
 }
 
-// readAccountConfig loads an application stream's settings, and starts in.nextLedger (the state to save) as a copy of
-// in.ledger (the last verified state). It resets both if the stream was recreated. isSettled reports whether the blocks
-// can be checked. It is false until the server has created the stream, and while the stream is gaining or losing its
-// Raft group.
+// readAccountConfig begins the inspection of an application stream by loading its settings into in.account.config.
+//
+// It also starts in.nextLedger, the state to save for the next check, as a copy of in.ledger, the state that the last
+// check saved. If the stream was recreated, both are reset. in.App and next.App are their parts for application
+// streams.
+//
+// isSettled reports whether the message blocks can be checked. It is false if the settings file is missing or
+// unreadable, and while the stream is being scaled.
 func (in *inspection) readAccountConfig() (isSettled bool, err error) {
+	// If the server has recreated the Raft group, forget the old group's log.
 	if in.raftDir != "" {
 		in.detectGroupReset()
 	}
@@ -77,7 +87,8 @@ func (in *inspection) readAccountConfig() (isSettled bool, err error) {
 		return false, errEncrypted
 	}
 
-	config, err := in.app.settings.load(filepath.Join(in.streamDir, "meta.inf"), func(data []byte) (c accountConfig, err error) {
+	// Parse the settings file, unless it is cached and unchanged.
+	config, err := in.appCache.settingsFile.load(filepath.Join(in.streamDir, "meta.inf"), func(data []byte) (c accountConfig, err error) {
 		if json.Unmarshal(data, &c) != nil {
 			err = errBadChecksum
 		}
@@ -95,13 +106,15 @@ func (in *inspection) readAccountConfig() (isSettled bool, err error) {
 	if !config.Created.Equal(in.App.Created) {
 		in.ledger = ledger{Stream: in.Stream, Account: in.Account, Group: in.Group, GroupCreated: in.GroupCreated}
 		in.App.Created = config.Created
-		in.app.absent = nil // forget the old stream's missing blocks
+		in.appCache.absent = nil // forget the old stream's missing blocks
 		in.nextLedger = in.ledger
 	}
 
 	in.account.config = config
 	next := &in.nextLedger
-	in.recordConfig(config.streamConfig, in.app.settings.file.ModTime)
+
+	// Remember the settings and when they were written, so that the next check notices a change.
+	in.recordConfig(config.streamConfig, in.appCache.settingsFile.file.ModTime)
 
 	// The newest message is tracked only for a stream with one replica, to notice if its sequence numbers start over.
 	if in.raftDir != "" || config.Replicas > 1 {
@@ -110,7 +123,8 @@ func (in *inspection) readAccountConfig() (isSettled bool, err error) {
 		next.App.NewestAt = 0
 	}
 
-	// A stream should have a Raft group exactly if it has several replicas.
+	// A stream should have a Raft group exactly if it has several replicas. Otherwise it is being scaled, which is
+	// recorded as 0 replicas.
 	isSettled = (in.raftDir != "") == (config.Replicas > 1)
 	next.App.Replicas = 0
 	if isSettled {
@@ -126,7 +140,7 @@ func (in *inspection) readAccountBlocks() (err error) {
 	indexPath := filepath.Join(dir, "index.db")
 	if info, err := stat(indexPath); err == nil && info.Size <= maxIndexLen {
 		parse := func(data []byte) (blockIndex, error) { return parseBlockIndex(in.Stream, data), nil }
-		in.account.index, _ = in.app.index.load(indexPath, parse) // an unreadable index counts as no index
+		in.account.index, _ = in.appCache.indexFile.load(indexPath, parse) // an unreadable index counts as no index
 	}
 
 	reader := blockReader{
@@ -139,14 +153,19 @@ func (in *inspection) readAccountBlocks() (err error) {
 			b.HasTTL = b.HasTTL || r.hasTTL()
 		},
 	}
-	return in.readBlocksWithin(reader)
+	return in.readBlocksWithinBudget(reader)
 }
 
-// readBlocksWithin reads an application stream's new and changed block files, newest first, and stores their state in
-// in.nextLedger for the next check. It always reads back as far as the newest message, to find where the replica ends.
-// Older blocks are read only while account.mayRead, the budget for this check, allows it. Otherwise they are postponed,
-// and keep their previous state.
-func (in *inspection) readBlocksWithin(reader blockReader) error {
+// readBlocksWithinBudget reads an application stream's new and changed block files, newest first. It always reads back
+// as far as the newest message, to find where the replica ends. Older blocks are read only while the budget for this
+// check lasts, and the rest are postponed to a later check.
+//
+// It has three results:
+//
+//   - account.fileExists has every block file.
+//   - account.blocks has those whose current content is known, so it lacks the postponed ones.
+//   - in.nextLedger.Blocks is saved for the next check. A postponed block keeps its previous state there.
+func (in *inspection) readBlocksWithinBudget(reader blockReader) error {
 	indexes, err := listBlocks(reader.dir)
 	if err != nil {
 		return err
@@ -156,14 +175,18 @@ func (in *inspection) readBlocksWithin(reader blockReader) error {
 	account := &in.account
 	account.blocks = map[int]block{}
 	account.fileExists = map[int]bool{}
-	var blocks []block
+	var blocksToSave []block
 	foundNewestMessage := false
 
 	for _, index := range slices.Backward(indexes) {
 		b, isKnown := known[index]
 		b.Index = index
+
 		info, err := stat(filepath.Join(reader.dir, b.name()))
-		isPostponed := err == nil && foundNewestMessage && info != b.File && account.mayRead != nil && !account.mayRead(info)
+		isPostponed := err == nil && foundNewestMessage && // it is an older block
+			info != b.File && // it is new or changed
+			account.mayRead != nil && !account.mayRead(info) // the budget is used up
+
 		if err == nil && !isPostponed {
 			_, err = reader.updateBlock(&b)
 		}
@@ -179,12 +202,12 @@ func (in *inspection) readBlocksWithin(reader blockReader) error {
 			foundNewestMessage = foundNewestMessage || b.Last != 0 // Last is 0 in a block without messages
 		}
 		if isKnown || !isPostponed { // a postponed new block has no state to keep
-			blocks = append(blocks, b)
+			blocksToSave = append(blocksToSave, b)
 		}
 	}
 
-	slices.Reverse(blocks)
-	in.nextLedger.Blocks = blocks
+	slices.Reverse(blocksToSave)
+	in.nextLedger.Blocks = blocksToSave
 	return nil
 }
 
@@ -213,8 +236,8 @@ func (in *inspection) checkAccountRaft() error {
 	return nil
 }
 
-// checkAccountBlocks adds a finding for each block of an application stream that has an invalid record which neither a
-// crash nor a write in progress explains.
+// checkAccountBlocks adds a finding for each block of an application stream that has an invalid record (a fault). Two
+// kinds of fault are harmless: one that a crash may have left, and a record that the server is still writing.
 func (in *inspection) checkAccountBlocks() {
 	known := blocksByIndex(in.Blocks)
 	blocks := in.nextLedger.Blocks
@@ -225,53 +248,62 @@ func (in *inspection) checkAccountBlocks() {
 
 		previous := known[b.Index] // the block's state at the previous check
 
-		// The fault predates the server's start if the server isn't running, the file hasn't changed since the server
-		// was last stopped, or the previous check saw the same fault.
-		predatesServerStart := in.serverStopped || b.File.ModTime < in.StoppedAt.UnixNano() ||
-			(previous.Fault != "" && previous.File == b.File)
+		// Only a fault from before the server's start can come from a crash.
+		predatesServerStart := in.serverStopped || // the server hasn't started yet
+			b.File.ModTime < in.StoppedAt.UnixNano() || // the file hasn't changed since the server was last stopped
+			(previous.Fault != "" && previous.File == b.File) // the previous check saw the same fault
 		laterBlocks := blocks[i+1:]
+
+		// Skip the harmless faults, and report the others below.
 		switch {
-		case b.Compressed: // a compressed block is written in one step, so nothing excuses the fault
-		case predatesServerStart && !in.hasSyncedAfterFault(b, laterBlocks): // a crash may have torn unsynced data
+		case b.Compressed: // never harmless, because a compressed block is written in one step
+		case predatesServerStart && !in.hasSyncedAfterFault(b, laterBlocks): // harmless: a crash may have torn unsynced data
 			continue
-		case b.isTorn() && len(laterBlocks) == 0: // the server may be in the middle of a write
+		case b.isTorn() && len(laterBlocks) == 0: // harmless: the server may be in the middle of a write
 			continue
 		}
 
 		finding := in.describeFault(b, max(b.HighestSeq, highestSeq(blocks[:i])))
 		finding.lostBytes = estimateLostBytes(in.countLost(b, finding))
 
-		// An application can restore a snapshot that is already damaged. But if these bytes were valid in an earlier
-		// check of the same file, the damage arose on this disk.
+		// An application can restore a snapshot that is already damaged, so a fault doesn't prove a bad disk. It does
+		// if the same file was intact at the previous check, and its valid part (Valid, in bytes) has since become
+		// shorter.
 		finding.notCausedByApp = previous.Fault == "" && previous.File.sameFile(b.File) && b.Valid < previous.Valid
 		in.findings = append(in.findings, finding)
 	}
 }
 
 // hasSyncedAfterFault reports whether a message that the server has synced to disk comes after the first invalid record
-// in b, either in b or in a later block. If so, the fault isn't from a crash, which can only affect what follows the
-// last synced message.
+// in block b. It looks in the rest of b, and in the later blocks.
+//
+// A crash can only damage what follows the last synced message. So a true result means that the invalid record is real
+// corruption.
 func (in *inspection) hasSyncedAfterFault(b block, later []block) bool {
 	if in.account.config.PersistMode == "async" { // such a stream doesn't sync its messages
 		return false
 	}
 
-	isSynced := func(seq uint64) bool {
-		isInSnapshot := seq <= in.snapshot.lastSeq                // a Raft snapshot covers only synced messages
-		return seq > b.Last && (isInSnapshot || in.raftDir == "") // b.Last is the last message before the fault
+	// b.Last is the last message before the invalid record. A later message is known to be synced if the Raft snapshot
+	// covers it. A stream with one replica has no Raft directory and no snapshot, and its messages are taken as synced
+	// when written.
+	isLaterAndSynced := func(seq uint64) bool {
+		isInSnapshot := seq <= in.snapshot.lastSeq
+		return seq > b.Last && (isInSnapshot || in.raftDir == "")
 	}
 
-	if slices.ContainsFunc(later, func(next block) bool { return isSynced(next.First) }) {
+	if slices.ContainsFunc(later, func(next block) bool { return isLaterAndSynced(next.First) }) {
 		return true
 	}
-	return slices.ContainsFunc(in.salvageAfterFault(b).seqs, isSynced) // the valid records that follow the fault in b
+	return slices.ContainsFunc(in.salvageAfterFault(b).seqs, isLaterAndSynced) // the valid records that follow the fault in b
 }
 
-// checkAccountEnd sets in.isComplete to whether a replica of an application's stream has the last message of its Raft
-// snapshot, and updates in.nextLedger, the state to save for the next check.
+// checkAccountEnd checks whether an application replica reaches the last message of its Raft snapshot, and sets
+// in.isComplete to the answer. It also updates in.nextLedger, the state to save for the next check.
 //
-// If that message is missing only because the server removed the stream's last messages just before a power cut, it
-// sets in.needsEndMarker: the files lack only the record of where the stream ends.
+// A replica that ends early usually has to copy the rest from the leader. But suppose that the server purged messages
+// 91 to 100, and lost power before it had recorded that the stream ends at 100. The files then end at 90, although
+// nothing was lost. In that case it sets in.needsEndMarker, so that the missing record is written.
 func (in *inspection) checkAccountEnd() (err error) {
 	highest := in.account.highest()
 	in.isComplete = highest >= in.snapshot.lastSeq
@@ -282,14 +314,16 @@ func (in *inspection) checkAccountEnd() (err error) {
 		return nil
 	}
 
+	// Keep the previous check's value (in.SyncedSeq), but only as far as the messages are still on disk.
 	next.SyncedSeq = min(in.SyncedSeq, highest)
 
-	// StalledSnapshot names a snapshot whose last messages the replica never got. It no longer applies once there is a
-	// newer snapshot.
+	// The check before the server's start sets StalledSnapshot if the replica lacks that snapshot's last messages.
+	// Clear it once there is a different snapshot.
 	if next.App.StalledSnapshot != in.snapshot.index {
 		next.App.StalledSnapshot = 0
 	}
 
+	// The files must look like the power cut above, and something must explain the removal.
 	if in.serverStopped && len(in.findings) == 0 && in.hasLostOnlyEndMarker(highest) {
 		in.needsEndMarker, err = in.mayHaveRemovedLastMessages(&messageFiles{config: in.account.config.streamConfig, highestSeq: highest})
 	}
@@ -297,39 +331,44 @@ func (in *inspection) checkAccountEnd() (err error) {
 }
 
 // hasLostOnlyEndMarker reports whether the files look like the result of a power cut just after the server removed the
-// stream's last messages on purpose. All that is lost then is the end marker, the record of the stream's last sequence
-// number. The signs are that the replica once had the last message of its Raft snapshot, the blocks with those messages
-// are gone, and a newer block is empty. highest is the highest sequence number on disk.
+// stream's last messages on purpose. highest is the highest sequence number on disk.
+//
+// For such a removal, the server deletes the blocks with those messages, and starts a new block with a record of the
+// last sequence number (the end marker). A power cut can leave that new block empty. So there are three signs:
+//
+//   - The replica once had the last message of its Raft snapshot.
+//   - The blocks with the missing messages are gone.
+//   - The newest block has no messages.
 //
 // A replica that was still copying, or that lost its last block, must get the rest from the leader instead.
 func (in *inspection) hasLostOnlyEndMarker(highest uint64) bool {
 	account := &in.account
 
-	// in.Blocks are the block files as of the previous check, and account.index is the server's own list of them
-	// (index.db).
+	// The first sign. Two sources tell what the replica once had: our previous check (in.SyncedSeq and in.Blocks), and
+	// the server's index.db (account.index).
 	hadLastMessage := max(in.SyncedSeq, highestSeq(in.Blocks), account.index.lastSeq) >= in.snapshot.lastSeq
-	blocks := in.nextLedger.Blocks // the block files now
-	if !hadLastMessage || len(blocks) == 0 {
+	currentBlocks := in.nextLedger.Blocks
+	if !hadLastMessage || len(currentBlocks) == 0 {
 		return false
 	}
 
-	newest := blocks[len(blocks)-1]
+	newest := currentBlocks[len(currentBlocks)-1]
 
-	// A block that held the missing messages must have been deleted. If it still exists, or was newer than the newest
-	// remaining block, then the messages were lost instead.
-	indicatesLoss := func(index int, first, last uint64) bool {
+	// The second sign is tested for each block that those sources list. If a block held missing messages, it
+	// contradicts a deliberate removal if its file still exists, or if no newer block has replaced it.
+	contradictsRemoval := func(index int, first, last uint64) bool {
 		heldMissingMessages := last > highest && first != 0 && first <= in.snapshot.lastSeq
 		return heldMissingMessages && (account.fileExists[index] || index > newest.Index)
 	}
 
-	// A replay can renumber the blocks without updating the index, so ignore an index that is older than the last
-	// block.
-	isIndexStale := len(in.Blocks) > 0 && in.Blocks[len(in.Blocks)-1].File.ModTime > in.app.index.file.ModTime
+	// A replay of the Raft log can renumber the blocks without updating index.db. So ignore that file if it is older
+	// than the last block that the previous check saw.
+	isIndexStale := len(in.Blocks) > 0 && in.Blocks[len(in.Blocks)-1].File.ModTime > in.appCache.indexFile.file.ModTime
 
-	// The newest block must be empty, and neither the previous check nor the index may point to a loss.
+	// Require the third sign, and no contradiction from either source.
 	return newest.Last == 0 &&
-		!slices.ContainsFunc(in.Blocks, func(b block) bool { return indicatesLoss(b.Index, b.First, b.Last) }) &&
+		!slices.ContainsFunc(in.Blocks, func(b block) bool { return contradictsRemoval(b.Index, b.First, b.Last) }) &&
 		(isIndexStale || !slices.ContainsFunc(account.index.blocks, func(b indexedBlock) bool {
-			return indicatesLoss(b.index, b.oldestSeq, b.newestSeq)
+			return contradictsRemoval(b.index, b.oldestSeq, b.newestSeq)
 		}))
 }

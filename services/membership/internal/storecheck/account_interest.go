@@ -26,7 +26,7 @@ func (c *replicaCheck) restoreInterestSettings() error {
 	}
 
 	// Use the newest readable settings that belong to this stream, and not to an earlier one with the same name.
-	for _, name := range []string{latestDir, firstDir} { // the most recently quarantined files, then the earliest ones
+	for _, name := range []string{latestDir, firstDamageDir} { // the most recently quarantined files, then the earliest ones
 		dir := c.quarantineDir(r.id(), name)
 		settings, settingsErr := os.ReadFile(filepath.Join(dir, "settings"))
 		checksum, checksumErr := os.ReadFile(filepath.Join(dir, "settings-sum"))

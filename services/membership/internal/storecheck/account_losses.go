@@ -24,9 +24,12 @@ type absentBlock struct {
 	wasIntact bool // an earlier check read the block and found it valid
 }
 
-// checkIndexedBlocks adds a finding for each block of an application stream that is missing messages which the server's
-// index lists. The index can be two minutes old, so this counts as damage only if nothing can have removed the messages
-// since.
+// checkIndexedBlocks finds lost messages in an application stream by comparing its block files with the server's
+// index.db. For example, the index says that block 7 ends at message 500, but the file ends at 480 or is gone.
+//
+// The index can be two minutes old, so that counts as damage only if nothing can have removed the messages since. There
+// are three views of each block: indexed (its index entry), current (the file now) and previous (the file at our last
+// check).
 func (in *inspection) checkIndexedBlocks() error {
 	account := &in.account
 	known := blocksByIndex(in.Blocks)
@@ -34,26 +37,34 @@ func (in *inspection) checkIndexedBlocks() error {
 	isReported := in.hasDamage(PartMessages) // the stream's messages already have a finding
 
 	for _, indexed := range account.index.blocks {
-		// Skip a block that wasn't read, has all its messages, or has a fault that is already reported.
 		current, isRead := account.blocks[indexed.index]
+
+		// A block is postponed if its file exists, but this check had no budget left to read it. Skip such a block, one
+		// that has all its messages, and one with an invalid record that is already reported.
 		isPostponed := account.fileExists[indexed.index] && !isRead
 		if isPostponed || current.HighestSeq >= indexed.newestSeq || (current.Fault != "" && isReported) {
 			continue
 		}
 
-		previous := known[indexed.index]                                        // the block as the last check saw it
-		wasIntact := previous.Fault == "" && previous.Last >= indexed.newestSeq // so an application can't have caused the fault by uploading a bad snapshot
+		previous := known[indexed.index]
+
+		// An application can restore a stream from a snapshot that is already damaged. If our last check saw these
+		// messages intact, that is ruled out.
+		wasIntact := previous.Fault == "" && previous.Last >= indexed.newestSeq
 		isLost, err := in.isCertainlyLost(indexed, current, previous)
 		if err != nil {
 			return err
 		}
 
 		description := fmt.Sprintf("%s ends before message %d, which its index names", current.name(), indexed.newestSeq)
+
+		// If the whole file is gone, its history over several checks can add to both answers.
 		if !account.fileExists[indexed.index] {
 			description = fmt.Sprintf("%d.blk is gone with %d messages that its index names", indexed.index, indexed.messages)
 
-			// Remember across checks since when the file has been absent, and whether it was intact before.
-			absence, isKnown := in.app.absent[indexed.index]
+			// previous is empty from the second check on, so remember since when the file has been absent, and whether
+			// it was intact before.
+			absence, isKnown := in.appCache.absent[indexed.index]
 			if !isKnown {
 				absence = absentBlock{since: in.now, wasIntact: wasIntact}
 			}
@@ -61,7 +72,7 @@ func (in *inspection) checkIndexedBlocks() error {
 			wasIntact = absence.wasIntact
 
 			// If an index written after the file disappeared still lists the block, then the server didn't delete it.
-			isListedAgain := isKnown && time.Unix(0, in.app.index.file.ModTime).Sub(absence.since) > indexDelay
+			isListedAgain := isKnown && time.Unix(0, in.appCache.indexFile.file.ModTime).Sub(absence.since) > indexDelay
 			isLost = isLost || isListedAgain
 		}
 
@@ -72,7 +83,7 @@ func (in *inspection) checkIndexedBlocks() error {
 			})
 		}
 	}
-	in.app.absent = absent
+	in.appCache.absent = absent
 	return nil
 }
 
@@ -95,27 +106,33 @@ func (in *inspection) countLost(b block, finding damage) (messages uint64) {
 	return messages
 }
 
-// isCertainlyLost reports whether messages that the index lists in a block, but that are no longer on disk, can't have
-// been removed on purpose. indexed is the block's index entry, current its state on disk, and previous its last
-// verified state. If in doubt, the result is false.
+// isCertainlyLost reports whether the messages that are missing from a block can't have been removed on purpose.
+// indexed is what the server's index.db says about the block, current is its file now, and previous is the file at our
+// last check.
+//
+// It goes through every way in which the server may have removed them since it wrote the index. If any is possible, the
+// result is false.
 func (in *inspection) isCertainlyLost(indexed indexedBlock, current, previous block) (bool, error) {
 	config := in.account.config
-	indexedAt := time.Unix(0, in.app.index.file.ModTime)
+	indexedAt := time.Unix(0, in.appCache.indexFile.file.ModTime)
 	if !in.serverStopped {
 		indexedAt = indexedAt.Add(-indexDelay) // a running server may have looked at the blocks that much before it wrote the index
 	}
 
-	// Rule out expiry, changed limits, and removals that no Raft log records.
+	// First, they may have expired.
 	oldest := sampleMessage{Time: indexed.oldestAt}
 	if previous.FirstAt != 0 { // an application can upload an index with any times in it
 		oldest.Time = min(oldest.Time, previous.FirstAt)
 	}
 	mayHaveExpired := indexed.hasTimers || previous.HasTTL || config.mayHaveExpired(oldest, in.now)
 
-	// Unchanged limits prove nothing. An application may have lowered them and raised them again, even just after the
-	// server started.
+	// Second, the settings may have been rewritten. Unchanged limits prove nothing, because an application may have
+	// lowered them and raised them again, even just after the server started.
 	isReconfigured := in.nextLedger.ConfigModTime >= indexedAt.UnixNano()
-	removesWithoutLog := config.Retention == interestRetention // each replica removes unwanted messages on its own
+
+	// Third, some removals appear in no Raft log: all those of a stream with one replica, and those of an interest
+	// stream, where each replica removes unwanted messages on its own. Only untouched files rule those out.
+	removesWithoutLog := config.Retention == interestRetention
 	switch {
 	case mayHaveExpired, isReconfigured:
 		return false, nil
@@ -125,11 +142,16 @@ func (in *inspection) isCertainlyLost(indexed indexedBlock, current, previous bl
 		return false, nil
 	}
 
-	// A replica whose index is behind the Raft snapshot may still be copying these messages from the leader. Otherwise,
-	// test the block's first and last message: keep those that are missing although the snapshot says that they exist.
+	// Fourth, the replica may still be copying these messages from the leader, if its index is behind the Raft
+	// snapshot.
 	isCopying := in.account.index.lastSeq < in.snapshot.lastSeq && indexed.newestSeq > in.account.highest()
+
+	// Fifth, the snapshot may show them as removed. Test only the block's oldest and newest message. One of them must
+	// be missing from the file, although the snapshot says that it exists.
 	missing := slices.DeleteFunc([]uint64{indexed.oldestSeq, indexed.newestSeq}, func(seq uint64) bool {
-		return seq <= current.HighestSeq || seq > in.snapshot.lastSeq || in.snapshot.isRemoved(seq)
+		return seq <= current.HighestSeq || // still in the file
+			seq > in.snapshot.lastSeq || // too new for the snapshot
+			in.snapshot.isRemoved(seq)
 	})
 	if isCopying || len(missing) == 0 {
 		return false, nil
@@ -140,7 +162,10 @@ func (in *inspection) isCertainlyLost(indexed indexedBlock, current, previous bl
 	if err != nil {
 		return false, err
 	}
-	if removesWithoutLog && !log.isEmpty() { // the server has crashed, and may have lost the tombstones
+
+	// A log with entries after the snapshot means that the server has crashed. It may then have lost the records of its
+	// own removals (tombstones), so the untouched files prove nothing.
+	if removesWithoutLog && !log.isEmpty() {
 		return false, nil
 	}
 	return slices.ContainsFunc(missing, func(seq uint64) bool { return !log.mayRemove(seq, config.streamConfig) }), nil
@@ -157,21 +182,28 @@ func (c *logChanges) mayRemove(seq uint64, config streamConfig) bool {
 	return c.hasUnknownEntry || c.deleted[seq] || len(c.purgeFilters) > 0 || (newMessagesEvictOld && c.messages > 0)
 }
 
-// isUntouchedSinceIndex reports whether the server certainly removed no message from the block indexed after it wrote
-// its index file. It is for removals that no Raft log records. Such a removal would have modified another block's file,
-// so the function checks that none has changed since. The result is false while the server is running.
+// isUntouchedSinceIndex reports whether it is certain that the server hasn't emptied a block since it wrote its
+// index.db. indexed is that block's entry in the file. It is for removals that no Raft log records.
+//
+// It relies on such a removal leaving a trace in some other block file. If no other file has changed since index.db was
+// written, nothing was removed. The result is false while the server is running.
 func (in *inspection) isUntouchedSinceIndex(indexed indexedBlock) bool {
 	account := &in.account
-	for index := range account.fileExists {
-		b, isRead := account.blocks[index]
-		if index != indexed.index && isRead && b.File.ModTime >= in.app.index.file.ModTime {
+	for blockNumber := range account.fileExists {
+		b, isRead := account.blocks[blockNumber]
+		if blockNumber != indexed.index && isRead && b.File.ModTime >= in.appCache.indexFile.file.ModTime {
 			return false
 		}
 	}
 
-	// The server writes a tombstone for each message that it removes, except for a block's last message. It also starts
-	// a new block before it removes the newest one. Only in those two cases does a removal show in another block.
+	// Emptying the block leaves a trace elsewhere in two cases:
+	//
+	//   - It had several messages. The server writes a tombstone for each message that it removes, except for the
+	//     block's only remaining one.
+	//   - It was the newest block. The server starts a new block before it removes that one.
 	removalLeavesTrace := indexed.messages > 1 || indexed.index == account.index.newestBlock
+
+	// An "async" stream doesn't sync its writes, so a crash may have lost the trace.
 	return in.serverStopped && removalLeavesTrace && account.config.PersistMode != "async"
 }
 
@@ -193,20 +225,29 @@ func (in *inspection) checkSingleReplica() {
 	}
 }
 
-// hasRestartedSequence reports whether a stream's sequence numbers have started over since the last check: they are
-// back at 0, or some have been used a second time.
+// hasRestartedSequence reports whether the sequence numbers of a stream with one replica have started over since the
+// last check, which means that the server has recreated it empty.
+//
+// For example, the last check saw message 500, stored at 10:00. Now the stream has no sequence numbers at all, or it
+// has a message 3 that was stored at 10:05.
 func (in *inspection) hasRestartedSequence() bool {
-	previous := in.App
+	previous := in.App // what the last check saved
+
+	// There is nothing to compare if the last check saw no message. An "async" stream doesn't sync its messages, so it
+	// can go backwards in an ordinary crash.
 	if previous.NewestSeq == 0 || in.account.config.PersistMode == "async" {
 		return false
 	}
 
-	// Look at the newest block with messages. An old sequence number with a newer time was reused.
+	// Look at the first message of the newest block that has any.
 	for _, b := range slices.Backward(in.nextLedger.Blocks) {
 		if b.First != 0 {
-			return b.First < previous.NewestSeq && b.FirstAt > previous.NewestAt && previous.NewestAt != 0
+			return b.First < previous.NewestSeq && // it has an old sequence number,
+				b.FirstAt > previous.NewestAt && previous.NewestAt != 0 // but was stored later
 		}
 	}
+
+	// No block has messages. A stream that was merely emptied would still have a record of its last sequence number.
 	return in.account.highest() == 0
 }
 

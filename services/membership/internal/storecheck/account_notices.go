@@ -15,9 +15,10 @@ import (
 // maxReported is the number of findings that a ledger remembers as reported.
 const maxReported = 64
 
-// noticeForStream updates an application stream's damage notice after the stream was deleted, recreated or scaled. r is
-// the stream's current replica, or nil. isObsolete means that both the stream and its quarantined files are gone, so
-// there is nothing left to warn about.
+// noticeForStream brings the damage notice of an application stream up to date, because the application may have
+// deleted, recreated or scaled the stream. r is the stream's current replica, or nil.
+//
+// isObsolete means that both the stream and its quarantined files are gone, so there is nothing left to warn about.
 func (s *Store) noticeForStream(notice DamageNotice, r *replica) (_ DamageNotice, isObsolete bool) {
 	if notice.State == "" { // there is no notice
 		return notice, false
@@ -28,16 +29,21 @@ func (s *Store) noticeForStream(notice DamageNotice, r *replica) (_ DamageNotice
 	if !isGone {
 		notice.Created = r.App.Created
 	}
-	hasFiles := exists(s.quarantineDir(notice.Stream, firstDir)) || exists(s.quarantineDir(notice.Stream, originalDir)) // any of the replica's quarantined files
+
+	// Quarantined files are in one of two directories: those moved aside at the first damage, and backups made for a
+	// recovery.
+	hasQuarantinedFiles := exists(s.quarantineDir(notice.Stream, firstDamageDir)) || exists(s.quarantineDir(notice.Stream, originalDir))
 
 	switch {
-	case isGone && !hasFiles:
+	case isGone && !hasQuarantinedFiles:
 		return DamageNotice{}, true
 	case isGone:
 		return notice.asWarningOnly(), false // nothing is left to repair
-	case notice.State == StateUnrepaired:
+	case notice.State == StateUnrepaired: // the stream is already known to have too few replicas for a repair
 		return notice, false
-	case notice.State == StateInUse && r.App.Replicas > 0 && !r.isRepairable(): // the stream was scaled down, so no repair is possible
+	case notice.State == StateInUse && r.App.Replicas > 0 && !r.isRepairable():
+		// The damage awaits repair (StateInUse), but the stream has been scaled down, so none is possible. (Replicas is
+		// 0 until the scaling has finished.) Keep the description of the damage, and drop everything about its repair.
 		return DamageNotice{
 			Stream: notice.Stream, Part: notice.Part, What: notice.What, Since: notice.Since,
 			FoundAt: notice.FoundAt, Created: notice.Created, State: StateUnrepaired,
@@ -61,15 +67,19 @@ func (n DamageNotice) isAbout(r *replica) bool {
 // removeNotice deletes a stream's damage notice, together with its quarantined files.
 func (s *Store) removeNotice(id string) error { return os.RemoveAll(s.noticeDir(id)) }
 
-// withUnrepairedFindings returns the notice updated with new damage in a stream that has too few replicas for a repair.
-// It moves the findings from result into the ledger, the state that is saved for the next check, so that they aren't
-// reported again once an operator has accepted the loss.
-func (n DamageNotice) withUnrepairedFindings(result *inspection) DamageNotice {
+// takeUnrepairedFindings handles damage in a stream that has too few replicas for a repair. It returns the notice n,
+// replaced by one about the last finding in result that hasn't been reported before, if there is one.
+//
+// It also modifies result. It clears the findings, and lists the new ones as Reported in the state that is saved for
+// the next check. That way they aren't reported again once an operator has accepted the loss.
+func (n DamageNotice) takeUnrepairedFindings(result *inspection) DamageNotice {
 	next := &result.nextLedger.App
 	for _, finding := range result.findings {
 		if slices.Contains(next.Reported, finding.description) || len(next.Reported) == maxReported {
 			continue
 		}
+
+		// Clip forces a copy, because the slice is shared with the previous check's state.
 		next.Reported = append(slices.Clip(next.Reported), finding.description)
 
 		// A notice that the whole stream was emptied outranks later findings.
@@ -88,7 +98,7 @@ func (n DamageNotice) withUnrepairedFindings(result *inspection) DamageNotice {
 	return n
 }
 
-// hasUnreportedFindings reports whether the inspection has found damage that withUnrepairedFindings hasn't recorded
+// hasUnreportedFindings reports whether the inspection has found damage that takeUnrepairedFindings hasn't recorded
 // before.
 func (in *inspection) hasUnreportedFindings() bool {
 	return len(in.App.Reported) < maxReported &&

@@ -37,9 +37,9 @@ type accountReplica struct {
 	isMissing bool // it has no files; its ledger is kept, because the server may still recreate the stream
 	wasFound  bool // this process has seen its files
 
-	settings cachedFile[accountConfig]
-	index    cachedFile[blockIndex]
-	absent   map[int]absentBlock // by block number: blocks that the index lists, but that may have been removed on purpose
+	settingsFile cachedFile[accountConfig]
+	indexFile    cachedFile[blockIndex]
+	absent       map[int]absentBlock // by block number: blocks that the index lists, but that may have been removed on purpose
 }
 
 // accountConfig is the settings file (meta.inf) of a stream in an application account.
@@ -88,8 +88,8 @@ func (s *Store) findAccountReplicas(groups map[string]string) error {
 			continue
 		}
 		r.streamDir = filepath.Join(s.root, r.Account, "streams", r.Stream)
-		r.app.isMissing = !found[id]
-		r.app.wasFound = r.app.wasFound || found[id]
+		r.appCache.isMissing = !found[id]
+		r.appCache.wasFound = r.appCache.wasFound || found[id]
 		r.setGroup(groups[id], s.raftRoot())
 	}
 	return nil
@@ -126,7 +126,7 @@ func (l *ledger) forgetLog() {
 // large stream can't use up the limit on bytes read, which the checks of all replicas share.
 func (s *Store) accountReplicas() (replicas []*replica) {
 	for _, r := range s.replicas {
-		if r.isAppStream() && !r.app.isMissing {
+		if r.isAppStream() && !r.appCache.isMissing {
 			replicas = append(replicas, r)
 		}
 	}
@@ -138,20 +138,23 @@ func (s *Store) accountReplicas() (replicas []*replica) {
 
 // replicaOf returns the replica with this ID, or nil if the store has none.
 func (s *Store) replicaOf(id string) *replica {
-	if r := s.replicas[id]; r != nil && !r.app.isMissing {
+	if r := s.replicas[id]; r != nil && !r.appCache.isMissing {
 		return r
 	}
 	return nil
 }
 
-// reportsAccountDamage reports whether this node may issue damage notices for corrupt streams in application accounts.
-// That needs storage format level 10, because nodes at earlier levels identify a stream by its name alone, without the
-// account. (Repair after a crash doesn't depend on the level.) It also saves the highest level seen in orders, the
-// service's instructions to the store check.
-func (s *Store) reportsAccountDamage(orders Orders) bool {
-	level, _ := strconv.Atoi(s.persistValue("level", "" /* read only */)) // 0 before the first orders
-	// Keep the highest level seen: a level never falls, but a service that has just started reports the first level
-	// until it has a quorum.
+// supportsAccountNotices reports whether this node may issue damage notices for corrupt streams in application
+// accounts. That needs storage format level 10, because nodes at earlier levels identify a stream by its name alone,
+// without the account. Repair after a crash doesn't depend on the level.
+//
+// The level comes from the membership service, in orders. As a side effect, the highest level seen so far is saved on
+// disk.
+func (s *Store) supportsAccountNotices(orders Orders) bool {
+	// Read the saved level: with an empty value, persistValue only reads. The level is 0 if none was saved.
+	level, _ := strconv.Atoi(s.persistValue("level", "" /* read only */))
+	// The orders can understate the level, because a service that has just started reports the first level until it has
+	// a quorum. The real level never falls, so accept only a higher one.
 	if int(orders.Level) > level {
 		level = int(orders.Level)
 		s.persistValue("level", strconv.Itoa(level))

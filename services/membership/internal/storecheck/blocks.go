@@ -141,9 +141,14 @@ func blocksByIndex(blocks []block) map[int]block {
 	return byIndex
 }
 
-// updateBlock updates b from its block file, reading only the new records if possible. continued reports whether the
-// earlier contents of b were kept, and is false if the file was read again from the beginning. Corruption isn't an
-// error, and is recorded in b.Fault.
+// updateBlock brings b, our record of one block file, up to date with that file. There are three cases:
+//
+//   - The file is unchanged, so nothing is read.
+//   - The file was appended to, so only the new records are read.
+//   - The file was replaced or rewritten, or is due to be verified again, so it is read from the beginning.
+//
+// continued is true in the first two cases, in which the earlier contents of b still count. Corruption isn't an error,
+// and is recorded in b.Fault.
 func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 	path := filepath.Join(r.dir, b.name())
 	info, err := stat(path)
@@ -151,7 +156,7 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 		return false, err
 	}
 
-	// Reading can continue where it stopped if the file is unchanged or was appended to, unless a full reread is due.
+	// Judge by the file's size and time first.
 	unchanged := info == b.File
 	hasGrown := info.sameFile(b.File) && info.Size > b.File.Size && !b.Compressed
 	continued = (unchanged || hasGrown) && !r.shouldReread(b)
@@ -164,22 +169,27 @@ func (r blockReader) updateBlock(b *block) (continued bool, err error) {
 		return false, err
 	}
 	defer func() { _ = f.Close() }()
+
+	// An unchanged file gets here only to be verified again. Read it from the disk, because the page cache would hide a
+	// disk fault until the next boot.
 	if unchanged {
-		dropCache(f) // otherwise the page cache would hide a disk fault until the next boot
+		dropCache(f)
 	}
 
-	// Continue only if the last known record is still in place. b.Valid is where that record ends, with its checksum.
+	// A larger file may also have been rewritten. To rule that out, check that the last known record is still in place.
+	// b.Valid is the offset at which that record ends, with its checksum.
 	if continued && b.Valid > 0 {
 		var sum [checksumLen]byte
 		_, err := f.ReadAt(sum[:], b.Valid-checksumLen)
 		continued = err == nil && littleEndian.Uint64(sum[:]) == b.Checksum
 	}
+
 	if continued {
 		b.Samples = slices.Clone(b.Samples) // don't modify the caller's copy of the block
-		b.Grown = true
+		b.Grown = true                      // the block is due to be verified in full sooner
 		b.Fault = ""
 	} else {
-		*b = block{Index: b.Index, Read: r.now}
+		*b = block{Index: b.Index, Read: r.now} // start over; Read is the time of the last full read
 	}
 
 	b.File = info

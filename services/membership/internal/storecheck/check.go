@@ -49,9 +49,10 @@ func (s *Store) Check(ctx context.Context, rereadTime time.Duration) (changed []
 	return changed, err
 }
 
-// checkAll does the work of Check once the store is locked. If the nodes have ordered it, it first replaces the
-// replicas that may be missing messages (suspects). It then checks unibus's own streams, followed by application
-// streams. An error in one replica doesn't stop the others from being checked.
+// checkAll checks and repairs the whole store while the server is stopped and the store is locked. It returns the
+// damage notices that it created or changed. An error in one replica doesn't stop the others from being checked.
+//
+// Besides the files that have changed, it re-reads unchanged ones for up to rereadTime, to find silent corruption.
 func (s *Store) checkAll(ctx context.Context, rereadTime time.Duration) (changed []DamageNotice, err error) {
 	rereadUntil := time.Now().Add(rereadTime)
 
@@ -60,9 +61,12 @@ func (s *Store) checkAll(ctx context.Context, rereadTime time.Duration) (changed
 		return nil, err
 	}
 
+	// The orders are the membership service's instructions for repairs.
 	orders := s.readOrders()
-	if !s.mayCheckStopped(ctx, orders) {
-		return nil, nil // the server's version is unknown, which Watch reports for as long as it runs
+
+	// Leave the files of an unknown nats-server version alone. The background check reports that.
+	if !s.knowsServerFileFormat(ctx, orders) {
+		return nil, nil
 	}
 
 	if err := s.findReplicas(); err != nil {
@@ -73,8 +77,11 @@ func (s *Store) checkAll(ctx context.Context, rereadTime time.Duration) (changed
 		return nil, err
 	}
 
-	// saveSkips records which consumers may have skipped messages, according to the order.
-	errs := []error{s.replaceSuspectReplicas(orders.Resync, notices), s.saveSkips(orders.Resync)}
+	// Carry out the order for replicas whose files are intact, but which may be missing messages: move their files
+	// aside, and save the warnings about consumers that may have skipped those messages.
+	errs := []error{s.replaceSuspectReplicas(orders.Resync, notices), s.saveSkipWarnings(orders.Resync)}
+
+	// Check unibus's own streams.
 	for _, r := range s.replicasByPriority() {
 		if ctx.Err() != nil {
 			return changed, errors.Join(append(errs, context.Cause(ctx))...)
@@ -93,7 +100,7 @@ func (s *Store) checkAll(ctx context.Context, rereadTime time.Duration) (changed
 		}
 	}
 
-	// Application accounts get a time budget of their own for re-reading.
+	// Check the application streams, which get a rereadTime of their own.
 	inAccounts, err := s.checkAccounts(ctx, orders, notices, time.Now().Add(rereadTime))
 	return append(changed, inAccounts...), errors.Join(append(errs, err)...)
 }
@@ -138,11 +145,15 @@ func (c *replicaCheck) checkReplicaConsumers() error {
 	return errors.Join(err, c.storeNotice(notice))
 }
 
-// executeOrder carries out the nodes' order for this replica if that needs no inspection of its files, or finishes an
-// order that an earlier check began. isDone is false if the caller should go on to inspect the replica.
+// executeOrder carries out the repair that the nodes have ordered for this replica, if that needs no inspection of its
+// files. It also finishes an order that an earlier check began. isDone is false if the caller should go on to inspect
+// the replica.
+//
+// Most orders are for a "held" replica. Its messages and Raft log were moved aside as corrupt, and it is kept stopped
+// until the nodes decide what to do.
 func (c *replicaCheck) executeOrder() (isDone bool, err error) {
-	// If the order says that the consumers affected by the damage have been dealt with, record that in the damage
-	// notice.
+	// An order can also report that the consumers which may have skipped lost messages have been dealt with. Record
+	// that in the damage notice.
 	if err := c.storeNotice(c.notice.withConsumersChecked(c.order)); err != nil {
 		return true, err
 	}
@@ -154,60 +165,69 @@ func (c *replicaCheck) executeOrder() (isDone bool, err error) {
 
 	notice := c.notice
 
-	// The stream can be recovered from this replica's files if they are in quarantine or still in use, or if a restore
-	// has begun. A held replica is one that the server doesn't run, because its Raft log is in quarantine.
-	canBeSource := notice.AwaitsReplacement() || notice.UsesDamagedFiles() || notice.PendingAction != ""
+	// The stream can be recovered from this replica only if its damaged files are still at hand.
+	canBeSource := notice.AwaitsReplacement() || // they are in quarantine
+		notice.UsesDamagedFiles() || // they are still in the store
+		notice.PendingAction != "" // they are being moved back
+
 	switch action := c.order.Action; {
 	case action == ActionRestore && canBeSource:
+		// No node has a better copy, so put the damaged files back in use.
 		return true, c.restoreAsSource()
 	case notice.Held && action == ActionReplace:
+		// Another node has all messages, so start empty and copy them.
 		return true, c.releaseEmpty()
 	case notice.Held && action == ActionRestoreLog:
+		// The others need this replica's vote, so put back only its Raft log.
 		return true, c.restoreLog()
-	// A held replica stays stopped until there is an order. Repeat the move of its files, which may have been
-	// interrupted.
 	case notice.Held:
+		// Without an order, it stays stopped. Repeat the move of its files, which may have been interrupted.
 		return true, c.setAside(true /* withLog */)
 	}
 
-	// Files that an operator has restored stay in use without being checked, so the check is done. Files that the nodes
-	// have chosen as the source of a recovery are inspected as usual.
+	// No order applies. Damaged files are put back in use (StateRestored) either by the nodes (ChosenAsSource) or by an
+	// operator. Only in the operator's case is the inspection skipped, so that the files stay.
 	return notice.State == StateRestored && !notice.ChosenAsSource, nil
 }
 
 // checkStream checks the messages and Raft files of one of unibus's own replicas while the server is stopped. It first
-// carries out any repair order that the cluster's nodes have agreed on. Otherwise it records and repairs damage, or
-// prepares an intact replica for the server's start.
+// carries out any repair order that the cluster's nodes have agreed on. Otherwise it inspects the files, and then
+// either prepares an intact replica for the server's start, or repairs the damage.
+//
+// The background check may already have found damage while the server was running. c.notice.State is then StateInUse.
+// Such a replica is repaired even if this inspection fails or finds nothing.
 func (c *replicaCheck) checkStream() error {
 	if isDone, err := c.executeOrder(); isDone {
 		return err
 	}
 
-	// c.notice records the replica's known damage. StateInUse means that the server was still running on damaged files.
-	// In that case, read every block again, and go on to the repair even if the inspection fails or finds nothing.
+	// With known damage, read every block again. result is usable even after an error, and has what was found up to
+	// then.
 	result, err := c.inspect(c.replica, true /* server stopped */, func(b *block) bool {
 		return c.notice.State == StateInUse || c.shouldReread(b)
 	})
 	switch {
-	case err != nil && c.notice.State != StateInUse:
+	case err != nil && c.notice.State != StateInUse: // the inspection failed, and no damage is known
 		return err
-	case c.notice.isAcceptedDamage(result): // the nodes chose this replica despite the damage
+	case c.notice.isAcceptedDamage(result): // the nodes recovered the stream from this replica, despite the damage
 		return nil
-	case len(result.findings) == 0 && c.notice.State != StateInUse:
+	case len(result.findings) == 0 && c.notice.State != StateInUse: // no damage now, and none from before
 		return c.acceptIntact(result)
-	case len(result.findings) > 0:
+	case len(result.findings) > 0: // record the damage, and repair it below
 		if err := c.storeNotice(c.notice.withFindings(result)); err != nil {
 			return err
 		}
 	}
+
+	// There is new damage, or known damage that awaits repair.
 	return c.repair(result, err == nil /* isInspected */)
 }
 
 // acceptIntact finishes the check of a replica in which no damage was found. It repairs what a crash may have left, and
-// saves the inspected state as the replica's ledger (its last verified state).
+// saves the inspected state, against which the next check compares.
 func (c *replicaCheck) acceptIntact(result *inspection) error {
-	// If the crash repair changes any blocks, inspect them again so that the ledger matches. The callback asks for no
-	// additional blocks to be re-read.
+	// If the crash repair changes any blocks, replace result with a second inspection, so that the saved state matches
+	// the files. The callback asks for no additional blocks to be re-read.
 	changed, err := result.repairAfterCrash()
 	if changed && err == nil {
 		result, err = c.inspect(c.replica, true /* server stopped */, func(*block) bool { return false })
@@ -216,26 +236,32 @@ func (c *replicaCheck) acceptIntact(result *inspection) error {
 		return err
 	}
 
-	// ActionRestore means that the nodes have chosen this replica as the source for a recovery. They may do so even
-	// though its last messages are missing.
+	// If all replicas lack the last messages of their Raft snapshot, the nodes order one to do without them
+	// (ActionRestore). The others then recover the stream from that one.
 	if c.order.Action == ActionRestore && !result.isComplete {
 		return c.useIncompleteAsSource(result)
 	}
 
-	// Bring the replica's damage notice (its record of earlier damage) up to date: fill in fields that an older release
-	// didn't write, and forget quarantined files that have since been replaced.
+	// The replica may have a notice about earlier damage. If an older release wrote it, fill in the missing fields.
+	// This saves nothing yet.
 	notice, err := c.upgradeOldNotice(c.notice, result)
 	if err != nil {
 		return err
 	}
-	if len(result.findings) > 0 { // the second inspection found damage, which the next check will find again
+
+	// If the second inspection found damage after all, save nothing. The next check then finds it again, and repairs
+	// it.
+	if len(result.findings) > 0 {
 		return nil
 	}
+
+	// Save the state and the notice. The notice forgets any quarantined files that have since been replaced.
 	return errors.Join(c.storeNotice(notice.withoutObsoleteQuarantine(result)), c.commitInspection(result))
 }
 
 // repair deals with a corrupt replica while the server is stopped. It fixes index, term and peers files in place, and
-// moves corrupt messages or a corrupt Raft log aside. isInspected is false if the inspection failed.
+// moves corrupt messages or a corrupt Raft log aside. The caller has already added result's findings to c.notice, the
+// record of all known damage. isInspected is false if the inspection failed.
 //
 // The move is reversible, unless the nodes have ordered a replacement, or the meta group (the Raft group that lists all
 // streams) has a corrupt snapshot that would keep the server from starting.
@@ -248,16 +274,19 @@ func (c *replicaCheck) repair(result *inspection, isInspected bool) error {
 		}
 	}
 
-	// Decide from this inspection and from the notice, which records damage found earlier. A log that was damaged but
-	// is intact now is kept, because the server has replaced that part with a snapshot. But messages that look intact
-	// may still have gaps, which the server has recorded as deletions. Forced demands a quarantine even without
-	// findings, and StateInUse means that the server was still running on the damaged files.
+	// For the log, trust this inspection if it succeeded. A log that was damaged but is intact now is fine, because the
+	// server has replaced that part with a snapshot.
 	isLogDamaged := result.hasDamage(PartLog) || (!isInspected && notice.Part == PartLog)
-	areMessagesDamaged := notice.Forced || (notice.State == StateInUse && notice.Part == PartMessages)
+
+	// For the messages, trust the notice. Messages that were damaged but look intact now may have gaps, which the
+	// server has recorded as deletions.
+	areMessagesDamaged := notice.Forced || // an operator wants them replaced
+		(notice.State == StateInUse && notice.Part == PartMessages) // their damage awaits repair
 
 	// An order applies to one finding, so a new finding invalidates it.
 	isReplacementOrdered := c.order.Action == ActionReplace && c.order.FoundAt.Equal(notice.FoundAt)
-	isMetaGroup := r.streamDir == "" // every other group has a stream directory
+	isMetaGroup := r.streamDir == "" // only the meta group has no stream directory
+
 	switch {
 	case !isLogDamaged && !areMessagesDamaged:
 		return c.keepFiles(result)
@@ -269,8 +298,8 @@ func (c *replicaCheck) repair(result *inspection, isInspected bool) error {
 		return nil // wait for an order: three empty replicas of the meta group would agree to delete all streams
 	}
 
-	// Save where the files will go, unless an earlier check has already done so for the messages and the log isn't
-	// affected.
+	// Before moving anything, record where the files will go. An earlier check may have done so for the messages
+	// already (AwaitsReplacement). That is enough unless the log goes too.
 	if !notice.AwaitsReplacement() || isLogDamaged {
 		if err := c.recordQuarantinePlan(result, isLogDamaged); err != nil {
 			return err
@@ -279,16 +308,17 @@ func (c *replicaCheck) repair(result *inspection, isInspected bool) error {
 	return c.setAside(isLogDamaged)
 }
 
-// keepFiles finishes the repair of a replica whose messages and Raft log are intact. It saves the ledger (the last
-// verified state), marks the damage as dealt with, and repairs what a crash may have left.
+// keepFiles finishes the repair of a replica whose messages and Raft log are intact, so that they can stay in use. It
+// saves their state, marks the damage as dealt with, and repairs what a crash may have left.
 func (c *replicaCheck) keepFiles(result *inspection) error {
-	c.replica.ledger = result.nextLedger // the state that the inspection has just verified
+	// Make what the inspection found the state against which the next check compares.
+	c.replica.ledger = result.nextLedger
 	if err := c.saveLedger(c.replica); err != nil {
 		return err
 	}
 
-	// StateInUse means that the server is still using damaged files. StateQuarantined marks that as resolved, even
-	// though no files had to be moved here.
+	// A notice in StateInUse would keep asking for a repair. There is no separate state for "repaired in place", so use
+	// StateQuarantined, which means that no damaged files are in use any more.
 	notice := c.notice
 	if notice.State == StateInUse {
 		notice.State = StateQuarantined
@@ -301,16 +331,19 @@ func (c *replicaCheck) keepFiles(result *inspection) error {
 	return err
 }
 
-// recordQuarantinePlan saves in the damage notice where the replica's files will be moved and how up to date they are.
-// It must be called before any file is moved. withLog means that the Raft log is moved too. The replica is then held:
-// the server doesn't run it until the nodes send an order.
+// recordQuarantinePlan prepares to move a replica's corrupt files aside. It saves in the damage notice where they will
+// go, and how up to date they are, in case the stream must later be recovered from them. It must be called before any
+// file is moved.
+//
+// withLog means that the Raft log is moved along with the messages. The replica is then held: the server doesn't run it
+// until the nodes send an order.
 func (c *replicaCheck) recordQuarantinePlan(result *inspection, withLog bool) (err error) {
 	notice := c.notice
 
-	// notice.Copy describes the quarantined files. If an earlier check has already quarantined files that haven't been
-	// replaced yet, keep its description and directory.
+	// Describe the messages in notice.Copy, unless it already describes ones from an earlier check that are still
+	// waiting to be replaced.
 	if !notice.AwaitsReplacement() {
-		notice.Copy.Snapshot = result.snapshot.index
+		notice.Copy.Snapshot = result.snapshot.index // the Raft snapshot that these messages go with
 
 		// Tell the operator which consumers have their only replica here. The server rewinds them when it finds the
 		// stream empty.
@@ -322,6 +355,7 @@ func (c *replicaCheck) recordQuarantinePlan(result *inspection, withLog bool) (e
 		}
 	}
 
+	// For the log, record where it ends, so that the nodes can compare it with theirs.
 	notice.Held = withLog
 	if withLog {
 		notice.Copy.Position, _ = result.position() // an unreadable log has the zero position
@@ -329,20 +363,23 @@ func (c *replicaCheck) recordQuarantinePlan(result *inspection, withLog bool) (e
 	return c.storeNotice(notice)
 }
 
-// setAside moves a replica's corrupt messages, and its Raft log if withLog is set, out of the store without an order
-// from the other nodes. The move must be reversible, because those nodes may have reached the same verdict about their
-// own files.
+// setAside moves a replica's corrupt messages, and its Raft log if withLog is set, into quarantine without an order
+// from the other nodes.
+//
+// Those nodes may have found their own files corrupt too, so the stream may yet have to be recovered from these. That
+// stays possible because c.notice.Copy keeps pointing to them.
 func (c *replicaCheck) setAside(withLog bool) error {
-	// With withLog, the hold file is written last, so its presence shows that an earlier check has already moved
-	// everything.
+	// Move the files. Skip that only if an earlier check has already moved both the messages and the log, which the
+	// hold file shows, because it is written last.
 	if !withLog || !exists(c.replica.holdFile()) {
 		if err := c.quarantine(c.replica, withLog, c.notice.Copy.Dir); err != nil {
 			return err
 		}
 	}
 
-	// A replica that has lost only its messages still votes according to its Raft log, and can't be elected. A replica
-	// without a log would vote for anybody, so it is held, meaning that the server doesn't run it.
+	// A replica without a log would vote for any candidate, even one that lacks messages. So write the hold file, which
+	// keeps the server from running the replica. A replica that keeps its log needs no hold: it votes correctly, and
+	// can't be elected.
 	if withLog {
 		if err := c.replica.hold(); err != nil {
 			return err
@@ -355,9 +392,12 @@ func (c *replicaCheck) setAside(withLog bool) error {
 	return c.storeNotice(notice)
 }
 
-// discard gives up on a replica's files, so that the server starts it empty and copies the stream from the leader. The
-// Raft log is moved aside along with the messages, because the log's snapshot may list the lost messages as deleted.
-// The empty replica's vote counts only if all three replicas vote.
+// discard gives up on a replica's files, so that the server starts it empty and copies the stream from the leader.
+// Until then the replica is of little use in an election, because nats-server counts an empty replica's vote only if
+// all three replicas vote.
+//
+// The Raft log is moved aside along with the messages. Its snapshot may list the lost messages as deleted, and the
+// server would then not copy them.
 func (c *replicaCheck) discard() error {
 	dir, err := c.prepareQuarantineDir(c.notice.Stream, c.replica.movedPaths(true /* withLog */))
 	if err != nil {
@@ -370,16 +410,15 @@ func (c *replicaCheck) discard() error {
 }
 
 // releaseEmpty lets the server run a replica whose files were moved aside, so that it copies the stream from the
-// leader. The quarantined files stay on disk, but are no longer a candidate for recovery.
+// leader. The quarantined files stay on disk for the operator, but the nodes no longer consider recovering the stream
+// from them.
 func (c *replicaCheck) releaseEmpty() error {
-	// Record in the damage notice that the files are out of the store, that no forced quarantine is pending, that there
-	// is no quarantined copy to recover from, and that the server may run the replica again.
 	notice := c.notice
 
-	notice.State = StateQuarantined
-	notice.Forced = false
-	notice.Copy = QuarantinedCopy{}
-	notice.Held = false
+	notice.State = StateQuarantined // the damaged files are out of the store
+	notice.Forced = false           // any request from an operator to replace them is fulfilled
+	notice.Copy = QuarantinedCopy{} // they are no longer a candidate for recovery
+	notice.Held = false             // the replica is no longer kept stopped
 
 	if err := c.replica.releaseHold(); err != nil {
 		return err

@@ -18,22 +18,24 @@ import (
 // orderTimeout is how long MarkForQuarantine waits for the other nodes' order.
 const orderTimeout = 12 * time.Second
 
-// MarkForQuarantine makes the next Check move the named stream's replica aside even if it finds no damage, so that the
-// server copies the stream again. If name is SuspectStreams, it requests a resync of all suspect replicas instead.
+// MarkForQuarantine lets an operator have a replica copied again from the other nodes. It makes the next Check move the
+// named stream's replica aside even if it finds no damage. If name is SuspectStreams, it requests a resync of all
+// suspect replicas instead.
 //
-// While the server is running, it waits up to orderTimeout for the nodes to order that the Raft log be replaced too.
-// They do so only if they can do without this replica. A timeout isn't an error.
+// By default, Check moves only the messages. It also discards the Raft log if the nodes order that, which they do if
+// the other replicas are good enough. So while the server is running, MarkForQuarantine waits up to orderTimeout for
+// that order. A timeout isn't an error.
 func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 	if meansSuspectStreams(name) {
 		return s.requestResync(ctx)
 	}
 
-	var marked DamageNotice
+	var marked DamageNotice // stays zero if this node has no such replica
 	err := s.updateNotice(ctx, name, func(notice DamageNotice, r *replica) error {
 		if r == nil {
 			return nil // the server creates a missing replica when it starts
 		}
-		if r.isAppStream() && !s.reportsAccountDamage(s.readOrders()) {
+		if r.isAppStream() && !s.supportsAccountNotices(s.readOrders()) {
 			return fmt.Errorf("a replica of %s cannot be replaced before level %d of the storage format", name, stream.Level10)
 		}
 		if !r.isRepairable() {
@@ -41,20 +43,21 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 		}
 
 		now := s.now().UTC()
+
+		// The request is recorded as a damage notice. Create one if there is none.
 		if notice.State == "" {
 			notice = DamageNotice{
 				Stream: name, Part: PartMessages, What: "an operator has asked for a new copy", Since: now, Created: r.App.Created,
 			}
 		}
 
-		// Mark the files as damaged and in use, so that the next check quarantines them whatever it finds. Forget any
-		// earlier recovery from them. Skip this for a held replica, whose files are already set aside.
+		// Skip a held replica, whose files have already been moved aside.
 		if !notice.Held {
-			notice.State = StateInUse
-			notice.Forced = true
+			notice.State = StateInUse // damaged files await repair
+			notice.Forced = true      // move them aside whatever the check finds
 			notice.FoundAt = now
-			notice.ChosenAsSource = false
-			notice.Preserved = false
+			notice.ChosenAsSource = false // forget that the stream was once recovered from them
+			notice.Preserved = false      // and that they were once backed up
 		}
 		marked = notice
 		return s.saveNotice(notice)
@@ -68,6 +71,7 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 		return nil
 	}
 
+	// Wait for the order.
 	const pollInterval = 100 * time.Millisecond
 	for waited := time.Duration(0); waited < orderTimeout; waited += pollInterval {
 		if s.readOrders().orderFor(name, marked).Action == ActionReplace {
@@ -114,15 +118,18 @@ func (s *Store) Clear(ctx context.Context, name string) error {
 	})
 }
 
-// RestoreQuarantined moves a stream's quarantined files back into the store. If the replica is waiting to be replaced,
-// it restores the files that were set aside for that. Otherwise it restores those from the first time that the replica
-// was damaged. The server must be stopped. The files stay in use until MarkForQuarantine or Clear is called.
+// RestoreQuarantined undoes a quarantine, by moving a stream's files back into the store. The server must be stopped.
+// The files stay in use until MarkForQuarantine or Clear is called.
 func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
 	return s.updateNotice(ctx, name, func(notice DamageNotice, r *replica) error {
-		dir := firstDir
+		// Choose the files. If the replica is waiting to be replaced, take those that were moved aside for that.
+		// Otherwise take those from the first time that it was damaged.
+		dir := firstDamageDir
 		if notice.AwaitsReplacement() {
 			dir = notice.Copy.Dir
 		}
+
+		// A directory that can't be read lists no files, so that error is reported here too.
 		files, err := listDir(s.quarantineDir(name, dir))
 		if r == nil || len(files) == 0 {
 			return errors.Join(fmt.Errorf("this node has no quarantined files for %s", name), err)
@@ -138,20 +145,23 @@ func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
 			return err
 		}
 
-		// The quarantined files may include the Raft log. Also let the server run the replica again, if it was kept
-		// from that.
+		// The Raft log is restored too if it is among the files.
 		withLog := slices.ContainsFunc(files, func(file string) bool { return strings.HasPrefix(file, "raft-") })
+
+		// Let the server run the replica again, in case it was kept stopped.
 		if err := r.releaseHold(); err != nil {
 			return err
 		}
 
-		// The log and the messages belong together, so move all of the current replica aside instead of mixing it with
-		// the old one.
-		currentPaths := r.movedPaths(withLog)
-		if err := errors.Join(s.moveAside(name, currentPaths, partialDir), s.moveBack(name, currentPaths, dir)); err != nil {
+		// The log and the messages belong together, so don't mix old and new. storePaths lists their places in the
+		// store. Move whatever is there now to a spare directory (partialDir), and then move the quarantined files into
+		// those places.
+		storePaths := r.movedPaths(withLog)
+		if err := errors.Join(s.moveAside(name, storePaths, partialDir), s.moveBack(name, storePaths, dir)); err != nil {
 			return err
 		}
 
+		// Reset the saved state, which describes the files that were just moved away.
 		r.forgetFiles(withLog)
 		return errors.Join(s.saveLedger(r), os.Remove(s.quarantineDir(name, dir)))
 	})
@@ -159,6 +169,8 @@ func (s *Store) RestoreQuarantined(ctx context.Context, name string) error {
 
 // updateNotice locks the store and calls update with the named stream's damage notice and replica. The notice is the
 // zero value if there is none, and the replica is nil if the store has none. update must save any changes itself.
+//
+// The stream may have changed since the notice was written, so the notice is first brought up to date.
 func (s *Store) updateNotice(ctx context.Context, name string, update func(DamageNotice, *replica) error) error {
 	if !IsValidStreamName(name) && !IsAccountStream(name) {
 		return fmt.Errorf("%q is not the name of a stream", name)
@@ -179,17 +191,22 @@ func (s *Store) updateNotice(ctx context.Context, name string, update func(Damag
 	}
 
 	r := s.replicaOf(name)
-	if r == nil || !r.isAppStream() { // noticeForGroup reduces the notice to a warning if the stream was deleted or recreated
+
+	// Without a replica, or for one of unibus's own streams, that only means dropping the repair from the notice if the
+	// stream was deleted or recreated.
+	if r == nil || !r.isAppStream() {
 		return update(s.noticeForGroup(notices[name], r), r)
 	}
 
-	// An application may have recreated or scaled the stream since its last verified state (ledger) was saved. So read
-	// the current number of replicas, and adjust the notice to it.
+	// An application may also have scaled its stream. To get the current number of replicas, run just the first step of
+	// an inspection. It stores the number in nextLedger, as 0 if the scaling hasn't finished.
 	current := &inspection{replica: r, now: s.now()}
 	if _, err := current.readAccountConfig(); err != nil {
 		return err
 	}
 	r.App.Replicas = current.nextLedger.App.Replicas
+
+	// Adjust the notice to a stream that was recreated, or has too few replicas for a repair.
 	notice, _ := s.noticeForStream(notices[name], r)
 	return update(notice, r)
 }

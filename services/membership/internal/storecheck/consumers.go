@@ -40,11 +40,15 @@ func (s *Store) checkConsumers(r *replica) (findings []damage, err error) {
 		if len(groups) > 1 || config.Replicas == 1 {
 			continue
 		}
-		if r.isAppStream() && (config.Replicas == 2 || !exists(stateDir)) { // it has only two replicas, or is stored in memory
+
+		// An application can also create consumers with two replicas, which have too few peers for a repair, and
+		// consumers in memory, which have no directory. Skip those too.
+		if r.isAppStream() && (config.Replicas == 2 || !exists(stateDir)) {
 			continue
 		}
 
-		// Reuse the Raft checks for streams, by treating the consumer's group as a replica without messages.
+		// Reuse the Raft checks for streams. They work on an inspection of a replica, so present the consumer's Raft
+		// group as a replica without messages.
 		raftGroup := &replica{ledger: ledger{Group: groups[0]}, raftDir: filepath.Join(s.raftRoot(), groups[0])}
 		check := &consumerCheck{
 			inspection: &inspection{
@@ -53,6 +57,8 @@ func (s *Store) checkConsumers(r *replica) (findings []damage, err error) {
 			isAppConsumer: r.isAppStream(), name: name, stateDir: stateDir,
 			asideDir: filepath.Join(s.noticeDir(r.id()), "consumers", name),
 		}
+
+		// Repair whatever the check has found, even if it failed partway.
 		if err := errors.Join(check.check(), s.repairConsumer(check)); err != nil {
 			errs = append(errs, fmt.Errorf("consumer %s: %w", name, err))
 		}
@@ -106,10 +112,16 @@ func (c *consumerCheck) check() error {
 	return c.resetState(history)
 }
 
-// resetState rewinds the consumer's state file to where its Raft log begins. The server then replays the log, so the
-// resulting position depends only on files with checksums. For rooms this happens even if nothing looks wrong, because
-// most corrupt states look valid. An application's consumer is reset only if its state is unreadable or ahead of its
-// log. history summarizes the log.
+// resetState rewinds the consumer's state file to where its Raft log begins (base). The server then replays the log, so
+// the resulting position depends only on files with checksums. history summarizes the log.
+//
+// The file is overwritten with base in these cases:
+//
+//   - It is unreadable.
+//   - It belongs to a room's consumer, even if nothing looks wrong, because most corrupt states look valid.
+//   - It belongs to an application's consumer, and is ahead of the log.
+//
+// If the log yields no base, a readable file is kept, and an unreadable one is deleted.
 func (c *consumerCheck) resetState(history consumerHistory) error {
 	path := filepath.Join(c.stateDir, stateFile)
 	data, err := os.ReadFile(path)
@@ -123,40 +135,43 @@ func (c *consumerCheck) resetState(history consumerHistory) error {
 		c.addDamage(PartConsumer, path, "its state cannot be read")
 	}
 
-	// base is the state at the start of the log.
+	// Parsing fails if the log yields no base.
 	baseData := c.baseState(history, state)
 	base, err := parseConsumerState(baseData)
 	switch {
-	case err != nil && isReadable: // the log gives no better state
+	case err != nil && isReadable: // no base, so keep the file
 		return nil
-	case err != nil: // neither is usable
+	case err != nil: // no base, and no usable file
 		return os.Remove(path)
-	case isReadable && state.equal(base):
+	case isReadable && state.equal(base): // nothing to rewind
 		return nil
 	}
 
-	// The file differs from base. Decide whether to leave it, and whether the difference counts as damage. loggedSeq is
-	// the furthest that the log shows the consumer to have read.
+	// The file differs from base. loggedSeq is the furthest that the log shows the consumer to have read.
 	loggedSeq := max(base.delivered.stream, history.highestSeq)
 	switch {
-	case !isReadable: // already reported above
-	case c.isAppConsumer && !state.isAheadOf(loggedSeq):
+	case !isReadable: // overwrite; the damage was reported above
+	case c.isAppConsumer && !state.isAheadOf(loggedSeq): // keep the file
 		return nil
-	// An application's state can be ahead after a purge, or through a feature that rooms don't use. So reset it without
-	// reporting damage.
-	case c.isAppConsumer:
-	case state.isImpossible(loggedSeq):
+	case c.isAppConsumer: // overwrite, but report no damage: a purge, or a feature that rooms don't use, can put it ahead
+	case state.isImpossible(loggedSeq): // overwrite, and report damage
 		c.addDamage(PartConsumer, path, "its state has reached message %d, and its Raft log only %d",
 			max(state.delivered.stream, state.ackFloor.stream), loggedSeq)
 	}
+
+	// A room's consumer that matched no case is overwritten too.
 	return atomicfile.Write(path, baseData, 0o600, atomicfile.SyncFile)
 }
 
 // baseState returns the encoded consumer state at the point where the Raft log begins, or nil if that can't be
-// determined. current is the content of the state file.
+// determined. history summarizes the log, and current is the content of the state file.
+//
+// The base is the Raft snapshot if there is one. Otherwise it is the state of a new consumer, but only if the log goes
+// back to the consumer's first delivery. It doesn't if the consumer was restored from a backup, or all nodes have
+// discarded its log as corrupt.
 func (c *consumerCheck) baseState(history consumerHistory, current consumerState) []byte {
-	// Without a snapshot, the base is the consumer's start, but only if the log goes back to the first delivery. It
-	// doesn't for a consumer that was restored, or whose logs were all set aside.
+	// A consumer numbers its deliveries from 1. firstDelivery is the first such number in the log, or 0 if there is
+	// none.
 	hasNeverDelivered := history.firstDelivery == 0 && current.delivered.consumer == 0
 	logHasAllDeliveries := history.firstDelivery == 1 || hasNeverDelivered
 
@@ -166,6 +181,8 @@ func (c *consumerCheck) baseState(history consumerHistory, current consumerState
 	case c.snapshot.path != "":
 		return c.snapshot.state
 	case history.startSeq > 0 && logHasAllDeliveries:
+		// startSeq is the stream message at which the consumer began. If that is 50, a new consumer has passed
+		// everything up to 49.
 		return encodeStartState(history.startSeq - 1)
 	}
 	return nil
@@ -189,8 +206,10 @@ func (s consumerState) isAheadOf(loggedSeq uint64) bool {
 	return max(s.delivered.stream, s.ackFloor.stream) > loggedSeq
 }
 
-// repairConsumer fixes a consumer's damaged metadata files, and moves its Raft log aside if that is corrupt. The state
-// file stays, so that the consumer can continue from there even if all three nodes discard their logs.
+// repairConsumer repairs the Raft files of a consumer that has just been checked. It fixes damaged index, term and
+// peers files, and moves the log aside if that is corrupt.
+//
+// The consumer's state file stays, so that it can continue from there even if all three nodes discard their logs.
 func (s *Store) repairConsumer(check *consumerCheck) error {
 	for _, finding := range check.findings {
 		if err := check.repairMetadataFile(finding); err != nil {
@@ -198,10 +217,13 @@ func (s *Store) repairConsumer(check *consumerCheck) error {
 		}
 	}
 
+	// An intact log may still end in a half-written entry after a crash. The log's index.db could then make the server
+	// append in the wrong place, so delete that index in such a case. nextLedger.Log lists the log's block files.
 	if !check.hasDamage(PartLog) {
 		return dropMisleadingIndex(check.raftDir, check.nextLedger.Log)
 	}
 
+	// Move the corrupt log aside, replacing any that was moved there before.
 	if err := errors.Join(os.RemoveAll(check.asideDir), s.mkdir(check.asideDir)); err != nil {
 		return err
 	}

@@ -11,20 +11,23 @@ import (
 // replicas write the same records at the same time, so no other node would have anything better.
 
 // repairAfterCrash fixes the leftovers of a power cut that would make the server misread or fail to load a replica. The
-// server must be stopped. changed reports whether a message block was modified or added.
+// server must be stopped. It stops at the first error. changed reports whether a message block was modified or added.
 func (in *inspection) repairAfterCrash() (changed bool, err error) {
-	// nextLedger lists the blocks of the Raft log and of the stream, as this inspection has found them.
+	// If the last block file ends in garbage, its index.db can make the server append in the wrong place, so the index
+	// is deleted. Do that for the Raft log first. It is stored in block files too, which nextLedger.Log lists.
 	if in.raftDir != "" {
 		err = dropMisleadingIndex(in.raftDir, in.nextLedger.Log)
 	}
 
-	// With one replica (no Raft directory), an index that reaches beyond the blocks must stay. It alone keeps the
-	// server from reusing the sequence numbers of lost messages.
-	isIndexNeeded := in.raftDir == "" && in.account.index.lastSeq > in.account.highest()
-	if in.streamDir != "" && err == nil && !isIndexNeeded {
+	// Do the same for the messages, with one exception. In a stream with one replica (no Raft directory), an index that
+	// reaches beyond the blocks must stay. It alone keeps the server from reusing the sequence numbers of lost
+	// messages.
+	mustKeepIndex := in.raftDir == "" && in.account.index.lastSeq > in.account.highest()
+	if in.streamDir != "" && err == nil && !mustKeepIndex {
 		err = dropMisleadingIndex(in.streamDir, in.nextLedger.Blocks)
 	}
 
+	// Have the server rebuild its list of message expiry times if that may be out of date.
 	if in.isAppStream() && in.raftDir != "" && err == nil {
 		err = in.dropStaleExpiries()
 	}
@@ -32,9 +35,9 @@ func (in *inspection) repairAfterCrash() (changed bool, err error) {
 	switch {
 	case err != nil:
 		return false, err
-	case in.needsEndMarker:
+	case in.needsEndMarker: // the record of the stream's last sequence number was lost
 		return true, in.writeEndMarker()
-	case in.isAppStream():
+	case in.isAppStream(): // keep the starting server from destroying a compressed block
 		return in.protectCompressed()
 	}
 	return false, nil

@@ -18,19 +18,25 @@ import (
 // the block with the snapshot's last message and continues writing there. If that block is the last one, it also starts
 // to compress it.
 
-// protectCompressed works around a nats-server bug that destroys a compressed block if the starting server truncates or
-// appends to it. It decompresses the blocks that the server will write to, and keeps the server from compressing a
-// block while it truncates it. It changes no messages, and reports whether it changed a file.
+// protectCompressed works around a nats-server bug: a starting server treats a compressed block as uncompressed, and
+// destroys it by truncating or appending to it. The workaround changes no messages, and reports whether it changed a
+// file. It has two parts:
+//
+//   - Decompress the blocks that the server will write to.
+//   - Keep the server from compressing a block while it truncates that block.
 func (in *inspection) protectCompressed() (changed bool, err error) {
 	tail, err := in.readTail() // newest first, back to the block with the Raft snapshot's last message
 	if err != nil || len(tail) == 0 {
 		return false, err
 	}
 
-	// The server appends to the newest block. To replay its Raft log, it also truncates the block that has the
-	// snapshot's last message.
+	// The server appends to the newest block.
 	newest, oldest := tail[0], tail[len(tail)-1]
 	willBeWritten := []block{newest}
+
+	// If there are messages after the Raft snapshot, the server drops them and replays them from its log. For example,
+	// with a snapshot up to message 25, it truncates the block with 21 to 30. If such a block exists, it is the oldest
+	// in tail.
 	snapshotLastSeq := in.snapshot.lastSeq
 	willReplay := in.raftDir != "" && max(highestSeq(tail), in.account.index.lastSeq) > snapshotLastSeq
 	willTruncate := willReplay && oldest.First != 0 && oldest.First <= snapshotLastSeq && snapshotLastSeq <= oldest.HighestSeq
@@ -48,15 +54,17 @@ func (in *inspection) protectCompressed() (changed bool, err error) {
 		changed = true
 	}
 
-	// If the block to be truncated is also the newest one, the server would compress it at the same time.
 	usesCompression := in.account.config.Compression != "" && in.account.config.Compression != "none"
+
+	// The second part is needed only if the stream uses compression, and the block to be truncated is also the newest,
+	// because the starting server compresses its newest block.
 	if !usesCompression || !willTruncate || oldest.Index != newest.Index {
 		return changed, nil
 	}
 
-	// Append a decoy block, which the server compresses instead of the one that it truncates, and then deletes. The
-	// server would skip an empty block, so it needs a record, but a tombstone would remove a message. So it gets the
-	// record of an erased message, which only repeats the last sequence number.
+	// Append a decoy block, which the server compresses instead, and then deletes. The decoy needs a record, or the
+	// server would skip it. Use the record of an erased message, which only repeats the last sequence number. (The
+	// other kind of record without a message, a tombstone, would remove one.)
 	return true, in.appendBlock(func(key string) []byte {
 		return encodeEmptyRecord(key, newest.HighestSeq|erasedBit, newest.LastAt)
 	})

@@ -122,23 +122,29 @@ type salvage struct {
 
 // salvageRecords extracts all valid records from the contents of a damaged block, including those that follow invalid
 // ones. key is the hash key for the checksums.
+//
+// It also finds out whether the server could read past the damage. The server jumps from record to record by their
+// length fields. It survives a bad checksum, but after a bad length it gives up on the rest of the block
+// (hasBrokenFraming).
 func salvageRecords(data []byte, key string) (s salvage) {
-	const maxPlausibleSeq = 1 << 40 // avoids computing a checksum at most offsets
+	const maxPlausibleSeq = 1 << 40 // a higher sequence number means garbage; this saves computing a checksum at most offsets
 	h := newHash(key)
 	var r record
 
-	// Try to parse a record at every offset. Separately, framedEnd hops from record to record by their length fields
-	// alone, as the server would. If it doesn't arrive at the end of data, a length field is broken.
-	framedEnd := 0
+	// offset searches byte by byte for valid records. serverPos is where the server would look for the next record.
+	serverPos := 0
 	for offset := 0; offset+recordHeaderLen+checksumLen <= len(data); {
 		size := recordLen(data[offset:])
 		fits := size >= recordHeaderLen+checksumLen && size <= len(data)-offset
-		isPlausible := littleEndian.Uint64(data[offset+4:])&^(erasedBit|tombstoneBit) < maxPlausibleSeq
-		if offset == framedEnd && fits && isPlausible {
-			framedEnd += size
+		hasPlausibleSeq := littleEndian.Uint64(data[offset+4:])&^(erasedBit|tombstoneBit) < maxPlausibleSeq
+
+		// When the search reaches the server's position, move that on if there is a believable header, even with a bad
+		// checksum. Otherwise serverPos is stuck there for good.
+		if offset == serverPos && fits && hasPlausibleSeq {
+			serverPos += size
 		}
 
-		if !fits || !isPlausible || !r.parse(data[offset:offset+size], h) {
+		if !fits || !hasPlausibleSeq || !r.parse(data[offset:offset+size], h) {
 			offset++
 			continue
 		}
@@ -150,7 +156,7 @@ func salvageRecords(data []byte, key string) (s salvage) {
 		offset += size
 	}
 
-	s.hasBrokenFraming = framedEnd != len(data)
+	s.hasBrokenFraming = serverPos != len(data)
 	return s
 }
 

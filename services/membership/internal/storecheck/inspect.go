@@ -92,7 +92,7 @@ type replica struct {
 
 	loggedSeqByConsumer map[string]uint64 // the highest stream sequence in each consumer's Raft log; set only by Check
 
-	app accountReplica
+	appCache accountReplica
 }
 
 // cachedFile is the parsed content of a small file.
@@ -127,8 +127,8 @@ func (r *replica) dropCaches() {
 	r.indexes = [2]cachedFile[uint64]{}
 	r.term = cachedFile[uint64]{}
 	r.peers = cachedFile[bool]{}
-	r.app.settings = cachedFile[accountConfig]{}
-	r.app.index = cachedFile[blockIndex]{}
+	r.appCache.settingsFile = cachedFile[accountConfig]{}
+	r.appCache.indexFile = cachedFile[blockIndex]{}
 }
 
 // inspection is one check of a replica's files against its ledger, the record of their last verified state. The

@@ -232,7 +232,7 @@ func (s *Store) upgradeOldNotice(notice DamageNotice, result *inspection) (Damag
 
 	// Of the two quarantine directories, choose the one with the newest message.
 	highest := uint64(0)
-	for _, name := range []string{firstDir, latestDir} {
+	for _, name := range []string{firstDamageDir, latestDir} {
 		dir := filepath.Join(s.quarantineDir(notice.Stream, name), "stream")
 		if !exists(dir) {
 			continue

@@ -206,8 +206,8 @@ func TestNoticeOfAnEarlierReleaseCanBeRecovered(t *testing.T) {
 	f.dropAllBlocks(nil)
 	s := f.open()
 	f.must(s.saveNotice(DamageNotice{Stream: testStream, Part: PartMessages, Since: f.now, State: StateQuarantined}))
-	f.must(s.mkdir(s.quarantineDir(testStream, firstDir)))
-	f.must(os.Rename(f.stream(""), filepath.Join(s.quarantineDir(testStream, firstDir), "stream")))
+	f.must(s.mkdir(s.quarantineDir(testStream, firstDamageDir)))
+	f.must(os.Rename(f.stream(""), filepath.Join(s.quarantineDir(testStream, firstDamageDir), "stream")))
 	f.startEmpty()
 	if n := f.check(); !n.AwaitsReplacement() {
 		t.Fatalf("%+v", n)

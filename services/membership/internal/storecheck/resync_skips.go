@@ -50,10 +50,10 @@ func (rs *ResyncState) SkipsWith(newSkips []Skip) []Skip {
 	return skips
 }
 
-// saveSkips durably records the consumers that may have skipped messages, because they were led by a replica with
+// saveSkipWarnings durably records the consumers that may have skipped messages, because they were led by a replica with
 // missing messages. It takes them from order, the membership service's instruction for resyncing such replicas, and
 // adds them to the store's ResyncState. order may be nil.
-func (s *Store) saveSkips(order *ResyncOrder) error {
+func (s *Store) saveSkipWarnings(order *ResyncOrder) error {
 	if order == nil {
 		return nil
 	}

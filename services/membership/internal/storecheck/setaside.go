@@ -14,10 +14,10 @@ import (
 
 // These subdirectories of a notice's directory hold the files that were set aside.
 const (
-	firstDir    = "first"     // when the replica was damaged for the first time
-	latestDir   = "latest"    // when it was damaged most recently
-	partialDir  = "partial"   // the server's incomplete copy, while the files that were set aside were still needed
-	originalDir = "originals" // a chosen replica's files, before the check or the server changed them
+	firstDamageDir = "first"     // when the replica was damaged for the first time
+	latestDir      = "latest"    // when it was damaged most recently
+	partialDir     = "partial"   // the server's incomplete copy, while the files that were set aside were still needed
+	originalDir    = "originals" // a chosen replica's files, before the check or the server changed them
 )
 
 // movedPath is a file or directory of a replica, with the name under which it is set aside.
@@ -78,10 +78,10 @@ func wouldOverwrite(paths []movedPath, dir string) bool {
 }
 
 // prepareQuarantineDir creates a directory into which a damaged replica's files (paths) can be moved, and returns its
-// name. The files from the stream's first damage go to firstDir and are kept. If they are in the way, the directory is
+// name. The files from the stream's first damage go to firstDamageDir and are kept. If they are in the way, the directory is
 // latestDir, whose previous contents are deleted.
 func (s *Store) prepareQuarantineDir(stream string, paths []movedPath) (string, error) {
-	name := firstDir
+	name := firstDamageDir
 	if wouldOverwrite(paths, s.quarantineDir(stream, name)) {
 		name = latestDir
 		if err := os.RemoveAll(s.quarantineDir(stream, name)); err != nil {

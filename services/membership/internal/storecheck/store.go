@@ -174,12 +174,12 @@ func (s *Store) findStreamGroups(raftRoot string) (map[string]string, error) {
 // inspect checks a replica's files against their last verified state. serverStopped means that the server isn't
 // running. shouldReread selects the blocks to read again from the beginning.
 func (s *Store) inspect(r *replica, serverStopped bool, shouldReread func(*block) bool) (*inspection, error) {
-	return s.inspectWithin(r, serverStopped, shouldReread, nil /* mayRead */)
+	return s.inspectWithinBudget(r, serverStopped, shouldReread, nil /* mayRead */)
 }
 
-// inspectWithin checks a replica's files against their last verified state, like inspect. In an application stream,
+// inspectWithinBudget checks a replica's files against their last verified state, like inspect. In an application stream,
 // mayRead also limits which new or changed blocks are read.
-func (s *Store) inspectWithin(
+func (s *Store) inspectWithinBudget(
 	r *replica, serverStopped bool, shouldReread func(*block) bool, mayRead func(fileInfo) bool,
 ) (*inspection, error) {
 	result := &inspection{replica: r, now: s.now(), serverStopped: serverStopped, shouldReread: shouldReread}

@@ -26,10 +26,10 @@ func (s *Store) checkServerVersion(orders Orders) error {
 	return unknownServerError(version)
 }
 
-// mayCheckStopped reports whether a stopped server's files can be checked, which needs a known server version. That can
+// knowsServerFileFormat reports whether a stopped server's files can be checked, which needs a known server version. That can
 // be the version that ran last, or the one about to start: after a rollback to a tested version, that server needs the
 // repairs whichever version ran last.
-func (s *Store) mayCheckStopped(ctx context.Context, orders Orders) bool {
+func (s *Store) knowsServerFileFormat(ctx context.Context, orders Orders) bool {
 	return s.checkServerVersion(orders) == nil || IsKnownServer(natsversion.OfBinary(ctx, s.ServerBinary))
 }
 

@@ -189,7 +189,7 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 
 	// Apply the membership service's order about resynced replicas: finish the resync, and record the consumers that
 	// may have skipped messages.
-	resyncErr := errors.Join(w.finishResync(orders.Resync), w.saveSkips(orders.Resync))
+	resyncErr := errors.Join(w.finishResync(orders.Resync), w.saveSkipWarnings(orders.Resync))
 	if err := w.checkServerVersion(orders); err != nil {
 		return newReport(w.withdrawFindings(notices), err)
 	}
@@ -242,7 +242,7 @@ func (w *watcher) confirmFindings(ctx context.Context, suspects []*inspection, n
 			toConfirm = append(toConfirm, suspect.replica)
 		}
 	}
-	for _, result := range w.checkReplicas(toConfirm, notices, suspectBlocks(suspects), errs) {
+	for _, result := range w.checkReplicas(toConfirm, notices, blocksFullyReadBy(suspects), errs) {
 		w.recordFinding(result, notices)
 	}
 }
@@ -250,7 +250,7 @@ func (w *watcher) confirmFindings(ctx context.Context, suspects []*inspection, n
 // dropObsoleteNotices removes the notices of deleted streams that have no quarantined files, from notices and from disk.
 func (w *watcher) dropObsoleteNotices(notices map[string]DamageNotice) (errs []error) {
 	for name, notice := range notices {
-		if w.replicas[name] == nil && notice.State == StateInUse && !exists(w.quarantineDir(name, firstDir)) {
+		if w.replicas[name] == nil && notice.State == StateInUse && !exists(w.quarantineDir(name, firstDamageDir)) {
 			delete(notices, name)
 			errs = append(errs, os.RemoveAll(w.noticeDir(name)))
 			delete(w.unsaved, name)
@@ -294,9 +294,9 @@ func (w *watcher) checkReplicas(
 	return suspects
 }
 
-// suspectBlocks returns a predicate that matches the blocks that the given inspections read from the beginning. It is
+// blocksFullyReadBy returns a predicate that matches the blocks that the given inspections read from the beginning. It is
 // used to read those blocks again when confirming suspected damage.
-func suspectBlocks(suspects []*inspection) func(*block) bool {
+func blocksFullyReadBy(suspects []*inspection) func(*block) bool {
 	chosen := map[uint64]bool{}
 	for _, result := range suspects {
 		for _, b := range slices.Concat(result.nextLedger.Blocks, result.nextLedger.Log) {
@@ -337,7 +337,7 @@ func (w *watcher) setNotice(notices map[string]DamageNotice, n DamageNotice) {
 // notices.
 func (w *watcher) withdrawFindings(notices map[string]DamageNotice) map[string]DamageNotice {
 	for name := range w.createdNotices {
-		if !exists(w.quarantineDir(name, firstDir)) && os.RemoveAll(w.noticeDir(name)) == nil { // firstDir holds the files set aside at the first damage
+		if !exists(w.quarantineDir(name, firstDamageDir)) && os.RemoveAll(w.noticeDir(name)) == nil { // firstDamageDir holds the files set aside at the first damage
 			delete(notices, name)
 			delete(w.unsaved, name)
 		}
