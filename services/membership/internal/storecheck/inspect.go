@@ -83,9 +83,9 @@ type replica struct {
 	// Files that are parsed again only when they have changed.
 	cachedAt       time.Time
 	snapshot       snapshot
-	config         cachedFile[streamConfig]
+	settingsFile   cachedFile[streamConfig]
 	group          cachedFile[raftGroupMeta]
-	indexes        [2]cachedFile[uint64] // index files of the stream and of the log
+	indexFiles     [2]cachedFile[uint64] // index files of the stream and of the log
 	term           cachedFile[uint64]
 	peers          cachedFile[bool]
 	consumerStates map[string]*cachedFile[consumerState] // by consumer name
@@ -123,8 +123,8 @@ func (c *cachedFile[T]) load(path string, parse func([]byte) (T, error)) (value 
 
 func (r *replica) dropCaches() {
 	r.snapshot = snapshot{}
-	r.config = cachedFile[streamConfig]{}
-	r.indexes = [2]cachedFile[uint64]{}
+	r.settingsFile = cachedFile[streamConfig]{}
+	r.indexFiles = [2]cachedFile[uint64]{}
 	r.term = cachedFile[uint64]{}
 	r.peers = cachedFile[bool]{}
 	r.appCache.settingsFile = cachedFile[accountConfig]{}
@@ -164,9 +164,10 @@ func (in *inspection) addDamage(part Part, file, format string, args ...any) {
 	in.findings = append(in.findings, damage{part: part, file: file, description: fmt.Sprintf(format, args...)})
 }
 
-// run checks the replica's files for damage. It compares them with in.ledger, their state at the last check, which it
-// changes only if the server has recreated the Raft group. It stores the damage in in.findings, and the files' new
-// state in in.nextLedger.
+// run checks the files of one of unibus's own replicas for damage, and stores what it finds in in.findings.
+//
+// It compares the files with in.ledger, their state at the last check, and stores their current state in in.nextLedger.
+// It changes in.ledger only if the server has recreated the Raft group.
 //
 // The order of reads matters while the server is running. Each file is read before the one that would explain a change
 // in it: the consumers and the index before the blocks, the blocks before the log, and the log before the snapshot.
@@ -184,6 +185,9 @@ func (in *inspection) run() error {
 	if err != nil {
 		return err
 	}
+
+	// messages is nil if there are none to check: this is the meta group, or the stream's settings file is missing or
+	// corrupt. The Raft files are then all that is checked.
 	if err := in.checkRaft(); err != nil || messages == nil {
 		return err
 	}
@@ -193,8 +197,9 @@ func (in *inspection) run() error {
 	if in.hasDamage(PartLog) {
 		in.checkBlocks()
 
-		// staleBlocks are the earlier states of the blocks that were deleted or read again from the start. The lost
-		// ranges are attached to the first finding.
+		// staleBlocks holds the previous state of each block that was deleted or read again from the start. If one had
+		// messages 11 to 20 and now ends at 15, then 16 to 20 are lost. Any finding can carry the ranges, and there is
+		// at least the one about the log.
 		for _, previous := range messages.staleBlocks {
 			if current := blockAt(in.nextLedger.Blocks, previous.Index); current.Last < previous.Last {
 				in.findings[0].lost = append(in.findings[0].lost, SeqRange{max(previous.First, current.Last+1), previous.Last})

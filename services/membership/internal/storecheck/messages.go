@@ -23,15 +23,16 @@ type messageFiles struct {
 // no other copy from which to repair it.
 var errNotReplicated = errors.New("the stream has no other replica")
 
-// readMessages reads the stream's settings, consumer positions, index and new block files. It stores the blocks'
-// current state in in.nextLedger, while in.Blocks keeps their state from the previous check. It returns nil if there
-// are no messages to check. That includes a lost settings file, which it records as damage.
+// readMessages reads the stream's settings, consumer positions, index and new block files, for the checks that follow.
+// It stores the blocks' current state in in.nextLedger, while in.Blocks keeps their state from the previous check.
+//
+// It returns nil if there are no messages to check. That includes a lost settings file, which it records as damage.
 func (in *inspection) readMessages() (*messageFiles, error) {
-	if in.streamDir == "" {
+	if in.streamDir == "" { // the meta group has a Raft log, but no messages
 		return nil, nil
 	}
 
-	config, err := in.config.load(filepath.Join(in.streamDir, "meta.inf"), func(data []byte) (c streamConfig, err error) {
+	config, err := in.settingsFile.load(filepath.Join(in.streamDir, "meta.inf"), func(data []byte) (c streamConfig, err error) {
 		if json.Unmarshal(data, &c) != nil {
 			err = errBadChecksum
 		}
@@ -56,23 +57,29 @@ func (in *inspection) readMessages() (*messageFiles, error) {
 	}
 
 	files := &messageFiles{config: config, sampleFound: map[uint64]bool{}}
-	if files.indexLastSeq, err = in.readIndex(&in.indexes[0], in.streamDir, in.Stream, "messages"); err != nil {
+
+	// Read the stream's index.db. Slot 0 caches that file.
+	if files.indexLastSeq, err = in.readIndex(&in.indexFiles[0], in.streamDir, in.Stream, "messages"); err != nil {
 		return nil, err
 	}
 
-	// Samples are messages that earlier checks saw on disk, and remembered in order to notice a loss. While reading the
-	// blocks, tick off the known samples and choose new ones. Before the server starts, also re-read the blocks that
-	// consumers have read since they were last verified.
+	// Samples are messages that earlier checks saw on disk, and remembered in order to notice a loss. Start with all of
+	// them as not found.
 	for _, b := range in.Blocks {
 		for _, sample := range b.Samples {
 			files.sampleFound[sample.Seq] = false
 		}
 	}
+
+	// Read the blocks, by calling update on this reader. staleBlocks gets the previous state of those that were deleted
+	// or read again from the start.
 	in.nextLedger.Blocks, files.staleBlocks, err = blockReader{
 		dir: filepath.Join(in.streamDir, "msgs"), name: in.Stream, now: in.now,
+		// Before the server starts, also re-read the blocks that consumers have read since they were last verified.
 		shouldReread: func(b *block) bool {
 			return in.shouldReread(b) || (in.serverStopped && in.nextLedger.hasUnverifiedReads(b))
 		},
+		// For each message, tick it off if it is a known sample, and consider it as a new one.
 		visit: func(b *block, r *record) {
 			if _, known := files.sampleFound[r.seq]; known {
 				files.sampleFound[r.seq] = true
@@ -142,19 +149,22 @@ func (in *inspection) checkMessages(files *messageFiles) error {
 }
 
 // detectConfigChange notes if the stream's limits may have been lower at some time since the last check, which could
-// explain missing messages. config is the stream's current settings, and in.Config those at the last check. The result
-// goes into in.nextLedger, the record for the next check.
-func (in *inspection) detectConfigChange(config streamConfig) {
+// explain missing messages. The result goes into in.nextLedger, the record for the next check.
+//
+// current holds the stream's settings now. in.Config and in.ConfigModTime describe them at the last check.
+func (in *inspection) detectConfigChange(current streamConfig) {
 	const startupWindow = 2 * time.Minute
-	modTime := in.config.file.ModTime
+	modTime := in.settingsFile.file.ModTime
 
 	// If the settings file was rewritten, even unchanged limits may have been lowered and raised in between. The
 	// exception is a starting server, which sometimes rewrites the same settings.
-	isStartupRewrite := config == in.Config && time.Unix(0, modTime).Sub(in.StoppedAt).Abs() < startupWindow
+	isStartupRewrite := current == in.Config && time.Unix(0, modTime).Sub(in.StoppedAt).Abs() < startupWindow
 	if in.ConfigModTime != 0 && in.ConfigModTime != modTime && !isStartupRewrite {
-		in.nextLedger.ReconfiguredIndex = in.snapshot.index + 1 // every snapshot so far predates the change
+		// Until the server writes a newer Raft snapshot, the change may explain any missing message. For example, if
+		// the snapshot has index 40, this stores 41, and the excuse ends once a snapshot reaches 41.
+		in.nextLedger.ReconfiguredIndex = in.snapshot.index + 1
 	}
-	in.recordConfig(config, modTime)
+	in.recordConfig(current, modTime)
 }
 
 // recordConfig stores the stream's settings and their modification time in the next ledger. If the server is stopped,
@@ -167,24 +177,25 @@ func (in *inspection) recordConfig(config streamConfig, modTime int64) {
 	}
 }
 
-// checkBlocks adds a finding for each message block with an invalid record that no crash explains. It examines the
-// blocks as they are on disk now (in.nextLedger), whereas in.Blocks is their state at the previous check.
+// checkBlocks adds a finding for each message block with an invalid record (a fault), unless the fault is harmless. It
+// examines the blocks as they are on disk now (in.nextLedger), whereas in.Blocks is their state at the previous check.
 func (in *inspection) checkBlocks() {
 	highest := uint64(0) // the highest sequence number before the invalid record
 	for i, b := range in.nextLedger.Blocks {
 		// A crash can leave the last block with a half-written record. The server truncates it, and gets those messages
-		// again. If it had already synced them, checkSamples finds the loss.
-		tornEnd := b.isTorn() && i == len(in.nextLedger.Blocks)-1
+		// again. If it had already synced them, a later step finds the loss.
+		isTornEnd := b.isTorn() && i == len(in.nextLedger.Blocks)-1
 
 		// A crash can also leave a new block incomplete. Such a block has no messages yet, at most the tombstone that
-		// it begins with, and is newer than the Raft snapshot.
-		unsynced := in.serverStopped && b.Last == 0 && b.File.ModTime > in.snapshot.file.ModTime
+		// it begins with. It was written after the Raft snapshot, so the snapshot doesn't depend on it.
+		isUnfinishedNewBlock := in.serverStopped && b.Last == 0 && b.File.ModTime > in.snapshot.file.ModTime
 
 		highest = max(highest, b.HighestSeq)
 
-		// An invalid record is also harmless if the server will rewrite it from its Raft log, or if the check before
-		// the server's start has already accepted it.
-		if b.Fault != "" && !tornEnd && !unsynced && !in.willReplay(highest+1) && !in.isKnownTornTail(in.Blocks, b) {
+		// Report the fault, unless one of four things makes it harmless.
+		if b.Fault != "" && !isTornEnd && !isUnfinishedNewBlock &&
+			!in.willReplay(highest+1) && // the server will rewrite the invalid record from its Raft log
+			!in.isKnownTornTail(in.Blocks, b) { // the check before the server's start has accepted the same fault
 			in.findings = append(in.findings, in.describeFault(b, highest))
 		}
 	}
@@ -192,15 +203,21 @@ func (in *inspection) checkBlocks() {
 
 // describeFault returns a finding for a block with an invalid record, including the ranges of messages that the server
 // will be unable to read. lastGoodSeq is the sequence number before that record.
+//
+// For example, lastGoodSeq is 10, and valid records 13 and 14 follow the damage. Normally 11 to 12 are lost. But if the
+// damage has hit a record's length (broken framing), the server can't find the next record, so 11 to 14 are lost.
 func (in *inspection) describeFault(b block, lastGoodSeq uint64) damage {
 	finding := damage{part: PartMessages, description: fmt.Sprintf("%s: %s, at byte %d", b.name(), b.Fault, b.Valid)}
-	salvaged := in.salvageAfterFault(b)
+	salvaged := in.salvageAfterFault(b) // the valid records that follow the damage
 	finding.lostBytes = b.File.Size - b.Valid - int64(len(salvaged.data))
 
 	// The block reaches at least to the invalid record, and as far as it did at the previous check.
 	blockLastSeq := max(lastGoodSeq+1, blockAt(in.Blocks, b.Index).Last)
 	for _, seq := range salvaged.seqs {
 		blockLastSeq = max(blockLastSeq, seq)
+
+		// With intact framing, the server reads this message. Any gap before it is lost, and it becomes the last good
+		// one.
 		if !salvaged.hasBrokenFraming && seq > lastGoodSeq+1 {
 			finding.lost = append(finding.lost, SeqRange{lastGoodSeq + 1, seq - 1})
 		}
@@ -209,6 +226,7 @@ func (in *inspection) describeFault(b block, lastGoodSeq uint64) damage {
 		}
 	}
 
+	// Whatever follows the last good message is lost too. With broken framing, that is the whole rest of the block.
 	if lastGoodSeq < blockLastSeq {
 		finding.lost = append(finding.lost, SeqRange{lastGoodSeq + 1, blockLastSeq})
 	}
@@ -233,8 +251,9 @@ func blockAt(blocks []block, index int) block {
 // checkLastMessages adds a finding if messages that had been synced to disk are missing from the end of the stream.
 // Left alone, the server would trust its index and mark them as deleted.
 func (in *inspection) checkLastMessages(files *messageFiles) (err error) {
-	// Find how far the messages should reach, according to the index and the previous check (in.SyncedSeq and
-	// in.Blocks). Messages after the Raft snapshot don't count, because the server replays them.
+	// Find how far the messages once reached. There are three sources: the server's index, the last message known to be
+	// synced, and the blocks that the previous check saw. Messages after the Raft snapshot don't count, because the
+	// server replays them.
 	expectedLastSeq := min(max(files.indexLastSeq, in.SyncedSeq, highestSeq(in.Blocks)), in.snapshot.lastSeq)
 	if expectedLastSeq <= files.highestSeq {
 		return nil
@@ -248,7 +267,8 @@ func (in *inspection) checkLastMessages(files *messageFiles) (err error) {
 		}
 	}
 
-	// A replica that is catching up may not have synced all the messages up to its snapshot's last.
+	// To report damage, leave out the third source. A replica that is catching up may have had messages in its blocks
+	// that it hadn't synced yet, and a crash can lose those.
 	expectedLastSeq = min(expectedLastSeq, max(files.indexLastSeq, in.SyncedSeq))
 	if expectedLastSeq > files.highestSeq {
 		in.findings = append(in.findings, damage{
@@ -273,11 +293,14 @@ func (in *inspection) unexplainedRange(after, last uint64) []SeqRange {
 	return []SeqRange{{after + 1, last}}
 }
 
-// mayHaveRemovedLastMessages reports whether the last messages of the Raft snapshot, which aren't on disk, may have
-// been removed on purpose. In that case the server deletes their block and marks the last sequence number in a new one,
-// which it doesn't sync. A power cut can leave that new block without records.
+// mayHaveRemovedLastMessages is for a replica whose blocks end before the last message of its Raft snapshot. It reports
+// whether the missing messages may have been removed on purpose.
+//
+// For such a removal, the server deletes their block, and records the last sequence number in a new block, which it
+// doesn't sync. A power cut can leave that new block empty.
 func (in *inspection) mayHaveRemovedLastMessages(files *messageFiles) (bool, error) {
-	// This explanation fits only if the newest block on disk has no messages, and hasn't lost them by being truncated.
+	// This explanation fits only if the newest block on disk has no messages. It must also be really new, and not a
+	// block that had messages covered by the snapshot and was then truncated.
 	if n := len(in.nextLedger.Blocks); n > 0 {
 		newestBlock := in.nextLedger.Blocks[n-1]
 		previous := blockAt(in.Blocks, newestBlock.Index)
@@ -287,15 +310,18 @@ func (in *inspection) mayHaveRemovedLastMessages(files *messageFiles) (bool, err
 		}
 	}
 
-	// Find out whether something explains the absence of the newest message that the snapshot lists as existing.
 	const maxMessageLen = 1 << 20
-	lastMessage := sampleMessage{Seq: in.snapshot.newestLiveSeq(), Size: maxMessageLen} // its size is unknown, so assume the largest
+
+	// Take the newest message that the snapshot lists as existing, and look for something that can have removed it,
+	// such as a purge or a limit. The message is gone, so its details must be estimated. Assume the largest size, with
+	// which a size limit is most likely to apply.
+	lastMessage := sampleMessage{Seq: in.snapshot.newestLiveSeq(), Size: maxMessageLen}
 	if lastMessage.Seq <= files.highestSeq {
 		return true, nil // the snapshot itself lists the missing ones as removed
 	}
 
-	// Earlier checks remembered some messages as samples. If this message is one of them, its details are known.
-	// Otherwise, the preceding sample gives a lower bound for its time.
+	// Earlier checks remembered a few messages (samples) with their details. If this message is one of them, apply the
+	// exact test. Otherwise borrow the time of the preceding sample, because the message can't be older than that.
 	for _, b := range in.Blocks {
 		for _, sample := range b.Samples {
 			if sample.Seq == lastMessage.Seq {
@@ -307,6 +333,7 @@ func (in *inspection) mayHaveRemovedLastMessages(files *messageFiles) (bool, err
 		}
 	}
 
+	// Apply the more lenient test, which allows for the unknown details.
 	missing, err := in.describeMissing(lastMessage, files)
 	return err == nil && missing.mayBeExplained(in.now), err
 }
@@ -341,29 +368,39 @@ func (in *inspection) checkSamples(files *messageFiles) error {
 	return nil
 }
 
-// findMissingSample checks whether a block's sample messages still exist. Samples are messages that an earlier check
-// saw on disk, and previous is the block's state at that check. It returns a description of the first sample that is
-// gone without an explanation, or "" if there is none.
+// findMissingSample looks for lost messages in one block. Samples are a few messages that an earlier check saw in it,
+// and previous is the block's state at that check. It returns a description of the first sample that is gone without an
+// explanation, or "" if there is none.
+//
+// A missing sample has three possible explanations:
+//
+//   - The server will store it again from its Raft log.
+//   - It was never synced to disk, and was dropped in a crash or a restart.
+//   - It was removed on purpose.
 func (in *inspection) findMissingSample(previous block, files *messageFiles) (string, error) {
 	for _, sample := range previous.Samples {
-		// A missing sample is harmless if the server will store it again from its Raft log.
+		// The first explanation. It doesn't hold if the block has also lost older messages, which the log no longer
+		// has.
 		isReplayed := in.willReplay(sample.Seq) && !in.lostSyncedPart(previous)
 
-		// needsEndMarker means that the last messages up to the snapshot's end were taken to be removed on purpose. A
-		// sample among them is not excused as unsynced, but checked below.
+		// The second explanation has one exception. needsEndMarker means that the last messages up to the snapshot's
+		// end were taken to be removed on purpose. A sample among them must pass the test for that below.
 		isCoveredByEndMarker := in.needsEndMarker && sample.Seq <= in.snapshot.lastSeq
 
-		// A sample is also harmless if it was never synced, and a crash or a replay may have dropped it. The leader's
-		// snapshot can end a replay early, and the server then copies the messages that it dropped.
+		// Unsynced messages can be dropped in a crash, or by the replay of the log after a start. The leader's snapshot
+		// can end that replay early, and the server then copies the dropped messages instead.
 		mayBeDropped := in.serverStopped || sample.Seq <= in.ReplayEndSeq
-		wasUnsynced := mayBeDropped && sample.Seq > max(files.highestSeq, in.SyncedSeq) && !isCoveredByEndMarker
+		wasUnsynced := mayBeDropped &&
+			sample.Seq > max(files.highestSeq, in.SyncedSeq) && // it is newer than all that is on disk or was synced
+			!isCoveredByEndMarker
+
 		if files.sampleFound[sample.Seq] || isReplayed || wasUnsynced {
 			continue
 		}
 
-		// A synced sample that vanished because its file was truncated is lost, even if the snapshot lists it as
-		// deleted. The server removes messages by writing a new file. Except for a replay, it truncates a file only
-		// where it finds damage, and its next snapshot then lists the lost messages as deleted.
+		// The third explanation never applies to a synced sample whose file was truncated. The server removes messages
+		// by writing a new file. Except for a replay, it truncates a file only where it finds damage, and its next
+		// snapshot then wrongly lists the lost messages as deleted.
 		if sample.Seq <= in.SyncedSeq && in.wasTruncated(previous) && !in.mayBeTruncatedForReplay(previous) {
 			return fmt.Sprintf("%s was cut, and message %d is gone", previous.name(), sample.Seq), nil
 		}

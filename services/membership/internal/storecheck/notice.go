@@ -149,10 +149,11 @@ func severity(p Part) int {
 }
 
 // addFindings returns a replica's damage notice updated with newly found damage. old is the existing notice, or the
-// zero value if there is none. findings must not be empty. The notice describes the most serious finding.
+// zero value if there is none. findings must not be empty, and only the most serious one is described.
 //
-// The check itself repairs a damaged index or consumer, so these leave only a warning. Anything worse stays in use
-// (StateInUse) until the server's next start sets the files aside.
+// Minor damage, to an index or a consumer, is repaired on the spot and leaves only a warning. Anything worse needs a
+// restart of the server. The notice's State tells the two apart: StateInUse means that damaged files await repair, and
+// StateQuarantined that none are in use.
 func addFindings(old DamageNotice, stream string, findings []damage, now time.Time) DamageNotice {
 	notice := old
 	now = now.UTC().Truncate(time.Millisecond)
@@ -163,25 +164,25 @@ func addFindings(old DamageNotice, stream string, findings []damage, now time.Ti
 	}
 
 	worst := slices.MaxFunc(findings, func(a, b damage) int { return severity(a.part) - severity(b.part) })
-	switch isAlreadyRepaired := severity(worst.part) <= severity(PartConsumer); {
-	// Leave the notice alone if an operator has put the damaged files back on purpose, or equally serious damage is
-	// already awaiting repair. ChosenAsSource would mean that the nodes put them back, to recover the stream from them.
-	case notice.State == StateRestored && !notice.ChosenAsSource,
-		notice.State == StateInUse && severity(notice.Part) >= severity(worst.part):
-	case isAlreadyRepaired && notice.State == "": // there is no notice yet, so record the warning
+	switch isMinor := severity(worst.part) <= severity(PartConsumer); {
+	case notice.State == StateRestored && !notice.ChosenAsSource, // an operator has put the damaged files back on purpose
+		notice.State == StateInUse && severity(notice.Part) >= severity(worst.part): // damage at least as serious already awaits repair
+	// Leave the notice alone in the two cases above.
+	case isMinor && notice.State == "": // minor damage is recorded only if there is no notice yet
 		notice.Part = worst.part
 		notice.What = worst.description
 		notice.State = StateQuarantined
-	// Start a new repair, and forget what was decided about earlier damage.
-	case !isAlreadyRepaired:
+	case !isMinor:
+		// Start a new repair.
 		notice.Part = worst.part
 		notice.What = worst.description
 		notice.State = StateInUse
 		notice.FoundAt = now
-		notice.ChosenAsSource = false
-		notice.Preserved = false
+		notice.ChosenAsSource = false // forget that the stream was once recovered from these files
+		notice.Preserved = false      // and that they were once backed up
 
-		// While earlier files are set aside and not yet replaced, the estimate must keep describing those.
+		// LostBytes estimates the damage, so that the nodes can choose the best of several damaged replicas. While
+		// earlier files are in quarantine and not yet replaced, those are the candidate, so keep their figure.
 		if !notice.AwaitsReplacement() {
 			notice.LostBytes = 0
 			for _, d := range findings {
@@ -192,17 +193,19 @@ func addFindings(old DamageNotice, stream string, findings []damage, now time.Ti
 	return notice
 }
 
-// withFindings returns the notice updated with the damage that an inspection found. While the damaged files are in use,
-// it also records the Exposure: which messages were lost, and where the consumers were at that point.
+// withFindings returns the damage notice n updated with the damage that an inspection found.
 func (n DamageNotice) withFindings(result *inspection) DamageNotice {
 	updated := addFindings(n, result.id(), result.findings, result.now)
 	updated.Created = result.App.Created // tells an application's stream from a later one with the same name
 
-	// NotCausedByApp allows a restart of the server for the repair, which an application must not be able to provoke.
-	// Once set, it stays set until the replica has been replaced.
+	// The server may restart for the repair only if the damage is known not to be an application's doing, because
+	// applications must not be able to provoke restarts. One such finding is enough.
 	notCausedByApp := slices.ContainsFunc(result.findings, func(d damage) bool { return d.notCausedByApp })
-	updated.NotCausedByApp = notCausedByApp || (n.NotCausedByApp && (n.State == StateInUse || n.AwaitsReplacement()))
+	updated.NotCausedByApp = notCausedByApp ||
+		(n.NotCausedByApp && (n.State == StateInUse || n.AwaitsReplacement())) // an earlier one counts until its repair is done
 
+	// While the damaged files are in use, consumers may skip the lost messages. Exposure lists those messages, and
+	// where the consumers were when the first loss was found. Add the new losses to it.
 	if updated.State == StateInUse {
 		updated.Exposure = result.exposure(n.Exposure)
 	}
@@ -226,18 +229,21 @@ func (n DamageNotice) withoutObsoleteQuarantine(result *inspection) DamageNotice
 	return n
 }
 
-// noticeForGroup ties a damage notice to the Raft group of the stream's replica r, which is nil if this node has no
-// such replica. The first call records the group in the notice. If the stream is later deleted or recreated, the notice
-// is reduced to a warning, so that no repair applies to a new or restored stream with the same name.
+// noticeForGroup makes sure that a repair applies only to the stream in which the damage was found, and not to a new or
+// restored one with the same name. It tells them apart by their Raft group. r is the stream's current replica, or nil
+// if this node has none.
+//
+// The first call records the group in the notice. If the stream is later deleted or recreated, the notice is reduced to
+// a warning. In all other cases it is returned unchanged.
 func (s *Store) noticeForGroup(notice DamageNotice, r *replica) DamageNotice {
 	switch {
-	case notice.State == "", notice.State == StateUnrepaired: // there is no repair to tie to a group
-	case notice.Group == "" && r != nil:
+	case notice.State == "", notice.State == StateUnrepaired: // there is no notice, or no repair
+	case notice.Group == "" && r != nil: // the first call
 		notice.Group = r.Group
-	case notice.Group == "", r != nil && r.Group == notice.Group: // there is no group to compare with, or it is unchanged
-	// A replica with another group means that the stream was recreated. Without a replica, the stream was deleted if
-	// its files were set aside and its Raft directory is gone too.
-	case r != nil, notice.AwaitsReplacement() && !exists(filepath.Join(s.raftRoot(), notice.Group)):
+	case notice.Group == "", // no group is recorded, and there is no replica to take it from
+		r != nil && r.Group == notice.Group: // it is the same stream
+	case r != nil, // recreated: the replica has a different group
+		notice.AwaitsReplacement() && !exists(filepath.Join(s.raftRoot(), notice.Group)): // deleted: no replica, and its Raft directory is gone
 		return notice.asWarningOnly()
 	}
 	return notice

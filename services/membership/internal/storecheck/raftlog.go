@@ -22,9 +22,11 @@ func (p Position) Compare(other Position) int {
 	return cmp.Or(cmp.Compare(p.Term, other.Term), cmp.Compare(p.Index, other.Index))
 }
 
-// checkRaft checks the replica's Raft log, snapshot, term file and peers file for damage.
+// checkRaft checks the replica's Raft log, snapshot, term file and peers file for damage. It compares them with their
+// state at the last check (in.Log, in.Snapshot), and stores their current state in in.nextLedger.
 func (in *inspection) checkRaft() (err error) {
-	if _, err := in.readIndex(&in.indexes[1], in.raftDir, in.Group, "Raft log"); err != nil { // indexes[1] caches the log's index file
+	// The log is stored like a stream, in block files with an index.db. Verify that index, which is cached in slot 1.
+	if _, err := in.readIndex(&in.indexFiles[1], in.raftDir, in.Group, "Raft log"); err != nil {
 		return err
 	}
 
@@ -37,12 +39,15 @@ func (in *inspection) checkRaft() (err error) {
 		return err
 	}
 
+	// Load the current snapshot into in.snapshot. The log's entries can be judged only if the snapshot is good.
 	switch err := in.loadSnapshot(); {
 	case errors.Is(err, errBadChecksum):
 		in.addDamage(PartLog, "" /* file */, "its Raft snapshot has a wrong checksum")
 	case err != nil:
 		return err
-	case in.snapshot.index < in.Snapshot && !in.allowsLogReset: // older than at the last check
+	case in.snapshot.index < in.Snapshot && !in.allowsLogReset:
+		// The snapshot is older than at the last check. That is allowed only for application streams, whose log the
+		// server resets when they are moved or scaled.
 		in.addDamage(PartLog, "" /* file */, "its Raft snapshot is gone")
 	default:
 		in.checkLog()
@@ -79,22 +84,23 @@ func (in *inspection) checkLog() {
 	in.nextLedger.CommittedIndex = committed
 }
 
-// mayBeUnsynced reports whether the invalid tail of the log's last block may be a single entry that
-// is being written, or was torn by a power cut.
+// mayBeUnsynced reports whether the invalid data at the end of b, the Raft log's last block, may be harmless: a single
+// entry that is still being written, or that a power cut has torn.
 func (in *inspection) mayBeUnsynced(b block) bool {
-	// While the server runs, accept a file that ends in the middle of a record, or a tail that was accepted before the
-	// server started.
+	// While the server runs, there are two harmless cases.
 	if !in.serverStopped {
-		return b.isTorn() || in.isKnownTornTail(in.Log, b)
+		return b.isTorn() || // the file ends in the middle of a record
+			in.isKnownTornTail(in.Log, b) // the check before the server's start saw the same data, and found it harmless
 	}
 
+	// b.Valid is the number of valid bytes at the start of the file, so the invalid data begins there.
 	data, err := os.ReadFile(filepath.Join(in.raftDir, "msgs", b.name()))
 	if err != nil || int64(len(data)) <= b.Valid {
 		return false
 	}
 
-	// Look for valid records after the first b.Valid bytes. One that follows the bad record proves that the bad one was
-	// synced.
+	// The server syncs each entry before it writes the next. So if a valid record follows the invalid data, that data
+	// had been synced, and is real damage. blockKey gives the key for the block's checksums.
 	return len(salvageRecords(data[b.Valid:], blockKey(in.Group, b.Index)).data) == 0
 }
 

@@ -48,6 +48,10 @@ type Cursor struct {
 
 // readConsumers reads the state files of the stream's consumers, and records their positions in in.nextLedger. If
 // damage is found later, those positions show which consumers may have skipped lost messages.
+//
+// Each consumer has two positions. Delivered is how far it has read. Verified is how far the messages were found intact
+// after it had read them. With Verified 80 and Delivered 100, it may have skipped some of 81 to 100. Since is a time
+// before it read those.
 func (in *inspection) readConsumers() error {
 	dir := filepath.Join(in.streamDir, "obs")
 	names, err := listDir(dir)
@@ -59,8 +63,9 @@ func (in *inspection) readConsumers() error {
 
 	positions := map[string]consumerProgress{}
 	states := map[string]*cachedFile[consumerState]{}
-	in.newConsumers = map[string]uint64{}
+	in.newConsumers = map[string]uint64{} // consumers that the last check didn't know, with their starting positions
 	for _, name := range names {
+		// Reuse the cached state file from the last check.
 		states[name] = in.consumerStates[name]
 		if states[name] == nil {
 			states[name] = &cachedFile[consumerState]{}
@@ -69,24 +74,28 @@ func (in *inspection) readConsumers() error {
 		progress, isKnown := in.ConsumerPositions[name]
 		state, err := states[name].load(filepath.Join(dir, name, stateFile), parseConsumerState)
 		switch {
-		case errors.Is(err, fs.ErrNotExist), errors.Is(err, errBadState): // keep the old position; a running server doesn't read this file
+		case errors.Is(err, fs.ErrNotExist), errors.Is(err, errBadState):
+			// Keep the old position. A running server has the state in memory, so a bad file does no harm yet.
 			if isKnown {
 				positions[name] = progress
 			}
 			continue
 		case err != nil:
 			return err
-		case !isKnown:
+		case !isKnown: // start with no unverified reads
 			progress.Verified = in.initialVerifiedSeq(filepath.Join(dir, name), state)
 			progress.Delivered = progress.Verified
 			in.newConsumers[name] = progress.Verified
 		}
 
-		// Since is the time after which the consumer made its unverified reads. If it had none so far, any new ones
-		// came after the last inspection.
+		// progress still has the old positions here. If they were equal, any unverified reads happened after the last
+		// inspection.
 		if progress.Verified == progress.Delivered {
 			progress.Since = in.verifiedAt
 		}
+
+		// Now update the positions. Before the server starts, the consumer's Raft log is read too, and may be ahead of
+		// the file.
 		progress.Delivered = max(state.delivered.stream, in.loggedSeqByConsumer[name])
 		progress.OldestUnacked = state.oldestPending()
 		progress.Verified = min(progress.Verified, progress.Delivered) // a consumer can be rewound or recreated
@@ -110,20 +119,24 @@ func (in *inspection) initialVerifiedSeq(dir string, state consumerState) uint64
 	return max(config.StartSeq, 1) - 1
 }
 
-// advanceVerifiedPositions updates each consumer's Verified position, up to which the messages were found intact after
-// the consumer had read them. It moves the position forward over the delivered messages that this inspection has just
-// read from disk. Damage that is found later can't have affected those deliveries.
+// advanceVerifiedPositions records which of each consumer's reads are now known to have been safe. If a message is
+// found intact after it was delivered, the consumer can't have skipped it, whatever damage is found later.
+//
+// For example, a consumer is Verified up to 80 and has Delivered up to 100. If this inspection has read 81 to 100 from
+// disk, Verified becomes 100. If it left out the block that starts at 91, Verified becomes 90.
 func (in *inspection) advanceVerifiedPositions() {
 	if len(in.nextLedger.ConsumerPositions) == 0 {
 		return
 	}
 
-	lastKnownSeq := highestSeq(in.Blocks) // as of the previous inspection; later messages are new, and were read just now
+	// Messages after this one are new since the previous inspection, so this inspection has certainly read them.
+	previousLastSeq := highestSeq(in.Blocks)
 	for name, progress := range in.nextLedger.ConsumerPositions {
-		// Stop before the first block with delivered messages that wasn't re-read in this inspection.
+		// Older messages were read only if their block was read in full. b.Read is the time when that last happened.
+		// Stop before the first block with unverified deliveries that wasn't read in full just now.
 		verified := progress.Delivered
 		for _, b := range in.nextLedger.Blocks {
-			if b.hasMessagesIn(progress.Verified, min(progress.Delivered, lastKnownSeq)) && !b.Read.Equal(in.now) {
+			if b.hasMessagesIn(progress.Verified, min(progress.Delivered, previousLastSeq)) && !b.Read.Equal(in.now) {
 				verified = max(progress.Verified, b.First-1)
 				break
 			}

@@ -67,17 +67,23 @@ func (c *replicaCheck) restoreAsSource() error {
 // copy such a block to a follower.
 func (c *replicaCheck) makeUsable() error {
 	r := c.replica
+
+	// Inspect the files. result.nextLedger then lists the block files of the Raft log (Log) and of the messages
+	// (Blocks).
 	result, err := c.inspect(r, true /* server stopped */, rereadAll)
 	if err != nil {
 		return err
 	}
+
+	// Fix any damaged index, term or peers file.
 	for _, finding := range result.findings {
 		if err := r.repairMetadataFile(finding); err != nil {
 			return err
 		}
 	}
 
-	isLogDamaged := result.hasDamage(PartLog) || c.notice.Held // a held replica had its Raft log set aside
+	// Back up a damaged Raft log. Held means that an earlier check found it damaged, and moved it aside.
+	isLogDamaged := result.hasDamage(PartLog) || c.notice.Held
 	if isLogDamaged {
 		for _, b := range result.nextLedger.Log {
 			if _, err := c.backUpOriginal(filepath.Join(r.raftDir, "msgs", b.name()), "raft-"+b.name()); err != nil {
@@ -90,7 +96,8 @@ func (c *replicaCheck) makeUsable() error {
 	}
 
 	for _, b := range result.nextLedger.Blocks {
-		// With a damaged log, also back up the messages after the snapshot. The server drops them, and the log may not
+		// salvageBlock backs a block up, and removes any invalid records. An intact block needs a backup only if the
+		// log is damaged, and the block has messages after the snapshot. The server drops those, and the log may not
 		// bring them all back.
 		if b.Fault != "" || (isLogDamaged && b.Last > result.snapshot.lastSeq) {
 			if err := c.salvageBlock(b); err != nil {
@@ -99,15 +106,18 @@ func (c *replicaCheck) makeUsable() error {
 		}
 	}
 
-	// Make the server rebuild its indexes. If the last messages of the snapshot are gone, mark them as removed so that
-	// it doesn't wait for them.
+	// Make the server rebuild its indexes.
 	if err := errors.Join(dropIndex(r.streamDir), dropIndex(r.raftDir)); err != nil {
 		return err
 	}
+
+	// Inspect the repaired files. If they reach the last message of the Raft snapshot, the job is done.
 	if result, err = c.inspect(r, true /* server stopped */, rereadAll); err != nil ||
 		highestSeq(result.nextLedger.Blocks) >= result.snapshot.lastSeq {
 		return err
 	}
+
+	// Otherwise mark the missing messages as removed, so that the server doesn't wait for them.
 	return result.writeEndMarker()
 }
 
@@ -218,19 +228,24 @@ func (s *Store) preserve(r *replica, notice DamageNotice) (DamageNotice, error) 
 }
 
 // upgradeOldNotice fills in the fields that a damage notice from an earlier release lacks, and returns any other notice
-// unchanged. Such a notice doesn't describe the files that were set aside, so if the replica is still waiting for its
-// messages, they are examined here.
+// unchanged. result is an inspection of the replica.
+//
+// An old notice doesn't say where the quarantined files are (Copy), or how much they have lost. The nodes need both if
+// they have to recover the stream from those files.
 func (s *Store) upgradeOldNotice(notice DamageNotice, result *inspection) (DamageNotice, error) {
 	// Only an old notice has Since without FoundAt. An empty State means that there is no notice.
 	if notice.State == "" || !notice.FoundAt.IsZero() || notice.Since.IsZero() {
 		return notice, nil
 	}
 	notice.FoundAt = notice.Since
+
+	// The quarantined files matter only while the replica hasn't copied its messages again.
 	if notice.State != StateQuarantined || result.isComplete || result.streamDir == "" {
 		return notice, nil
 	}
 
-	// Of the two quarantine directories, choose the one with the newest message.
+	// There can be two sets of quarantined files: from the first damage, and from the latest. Choose the one with the
+	// newest message.
 	highest := uint64(0)
 	for _, name := range []string{firstDamageDir, latestDir} {
 		dir := filepath.Join(s.quarantineDir(notice.Stream, name), "stream")
@@ -238,19 +253,25 @@ func (s *Store) upgradeOldNotice(notice DamageNotice, result *inspection) (Damag
 			continue
 		}
 
+		// Read all its message blocks from scratch.
 		blocks, _, err := blockReader{
 			dir: filepath.Join(dir, "msgs"), name: notice.Stream, shouldReread: rereadAll, visit: func(*block, *record) {},
 		}.update(nil /* known blocks */)
 		if err != nil && !errors.Is(err, errCompressed) {
 			return notice, err
 		}
-		if notice.AwaitsReplacement() && highestSeq(blocks) <= highest { // keep the directory chosen before, unless this one has newer messages
+
+		// An old notice starts without a Copy, and AwaitsReplacement is true once the loop has set one below. So this
+		// keeps the first directory unless the second has newer messages.
+		if notice.AwaitsReplacement() && highestSeq(blocks) <= highest {
 			continue
 		}
 
-		// Estimate the loss: the minimum record size for each message missing at the end, plus the invalid bytes.
 		highest = highestSeq(blocks)
 		notice.Copy = QuarantinedCopy{Dir: name, Snapshot: result.snapshot.index}
+
+		// Estimate the loss. For each message missing at the end, count the minimum size of a record. Then add each
+		// block's invalid bytes.
 		notice.LostBytes = int64(result.snapshot.lastSeq-min(highest, result.snapshot.lastSeq)) * recordHeaderLen
 		for _, b := range blocks {
 			notice.LostBytes += b.File.Size - b.Valid

@@ -91,12 +91,16 @@ func (s *Store) saveResyncState(state *ResyncState) error {
 	return write()
 }
 
-// recordEmptyStart saves the creation time of a new, empty store, unless that is already known. It must run before the
-// first ledger is written, because a ledger (a replica's last verified state) makes the store look as if it came from
-// an earlier release.
+// recordEmptyStart notes that the server is starting with a new, empty store, by saving the store's creation time.
+// Replicas that are copied into such a store may be missing messages, and must be verified.
+//
+// It must run before the check saves anything else. A store that has a check's files but lacks this record is taken for
+// an existing one from an earlier release, which didn't write the record.
 func (s *Store) recordEmptyStart() error {
+	// For a new store, state is the zero value, which counts as an empty start with an unknown time. For a store from
+	// an earlier release it is nil, which IsEmptyStart accepts and reports as false.
 	state := s.readResyncState()
-	if !state.IsEmptyStart() || !state.At.IsZero() {
+	if !state.IsEmptyStart() || !state.At.IsZero() { // not an empty start, or already recorded
 		return nil
 	}
 

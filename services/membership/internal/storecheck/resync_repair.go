@@ -103,19 +103,22 @@ func (s *Store) finishResync(order *ResyncOrder) error {
 // replaceSuspectReplicas carries out an order to resync replicas that may be missing messages, or finishes an
 // interrupted one. It moves their files aside, so that the server copies them again when it starts. The server must be
 // stopped.
+//
+// It records the result in the store's resync state. There, SafeCopies lists the replicas that should be complete:
+// those that the order says already are, and those that are now copied afresh.
 func (s *Store) replaceSuspectReplicas(order *ResyncOrder, notices map[string]DamageNotice) error {
 	state := s.readResyncState().OrDefault()
 
 	// Save a new order before moving anything, so that the next check can finish it after an interruption.
 	if now := s.now().UTC(); order.allowsReplacement(&state, now) {
 		if !state.IsResyncing() {
-			state.SetAsideAt = now
+			state.SetAsideAt = now // a new resync begins
 		}
 		state.Replacements++                                             // numbers the directory for the old files
 		state.ReplacedAt = append(state.ReplacementsInLastDay(now), now) // the times of the last day's replacements
-		state.Replacing = order.Replace
-		state.SafeCopies = append(state.SafeCopies, order.CompleteStreams...) // these need no replacement
-		state.RequestedAt = time.Time{}
+		state.Replacing = order.Replace                                  // the work still to do, as Raft groups by stream ID
+		state.SafeCopies = append(state.SafeCopies, order.CompleteStreams...)
+		state.RequestedAt = time.Time{} // any request from an operator is now being fulfilled
 		if err := s.saveResyncState(&state); err != nil {
 			return err
 		}
@@ -163,11 +166,15 @@ func (n DamageNotice) IsBeingRepaired() bool {
 	return n.UsesDamagedFiles() || n.AwaitsReplacement() || n.ChosenAsSource
 }
 
-// setSuspectReplicaAside moves a replica's messages to dir, along with its Raft log, whose snapshot may list the lost
-// messages as deleted. The settings, consumers and vote stay, so that the server knows what to keep before it copies
-// anything. The call can be repeated after an interruption.
+// setSuspectReplicaAside moves a replica's messages and Raft log to dir, so that the server copies the stream again.
+// The call can be repeated after an interruption.
+//
+// The log must go too: its snapshot may list the lost messages as deleted, and the server would then not copy them. The
+// stream's settings, its consumers and the Raft vote stay. Without the settings and consumers, the server could again
+// drop messages as unwanted while it copies them.
 func (s *Store) setSuspectReplicaAside(r *replica, dir string) error {
-	r.forgetFiles(true /* withLog */) // so that the missing files aren't reported as damage
+	// First remove the files from the saved state, so that the next check doesn't report their absence as damage.
+	r.forgetFiles(true /* withLog */)
 	if err := errors.Join(s.saveLedger(r), s.mkdir(dir)); err != nil {
 		return err
 	}

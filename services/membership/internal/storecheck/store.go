@@ -91,9 +91,10 @@ func (s *Store) raftRoot() string { return filepath.Join(s.root, "SYS", "_js_") 
 
 func (s *Store) readOrders() Orders { return ReadOrders(OrdersPath(s.reportPath)) }
 
-// findReplicas scans the store and updates s.replicas. It includes every replica that has a Raft group directory, and
-// previously known replicas whose messages are still on disk.
+// findReplicas scans the store and updates s.replicas, by stream ID. It includes every replica that has a Raft group
+// directory, and previously known replicas whose messages are still on disk.
 func (s *Store) findReplicas() error {
+	// Start with the replicas that earlier checks have saved.
 	if err := s.loadLedgers(); err != nil {
 		return err
 	}
@@ -104,24 +105,24 @@ func (s *Store) findReplicas() error {
 		return err
 	}
 
-	// Add unibus's own streams that are new or have a new group.
-	for id, name := range groupByStream {
-		if r := s.replicas[id]; !IsAccountStream(id) && (r == nil || r.Group != name) {
-			s.replicas[id] = &replica{ledger: ledger{Stream: id, Account: s.groups[name].Metadata.Account, Group: name}}
+	// Add unibus's own streams that are new or have a new Raft group. Application streams are handled at the end.
+	for id, groupName := range groupByStream {
+		if r := s.replicas[id]; !IsAccountStream(id) && (r == nil || r.Group != groupName) {
+			s.replicas[id] = &replica{ledger: ledger{Stream: id, Account: s.groups[groupName].Metadata.Account, Group: groupName}}
 		}
 	}
 
 	// Set their directories, and forget those whose files are all gone.
-	for name, r := range s.replicas {
+	for streamName, r := range s.replicas {
 		if r.isAppStream() {
 			continue
 		}
 		r.raftDir = filepath.Join(raftRoot, r.Group)
-		if name != MetaGroup {
-			r.streamDir = filepath.Join(s.root, r.Account, "streams", name)
+		if streamName != MetaGroup {
+			r.streamDir = filepath.Join(s.root, r.Account, "streams", streamName)
 		}
-		if groupByStream[name] == "" && !exists(r.raftDir) && !exists(r.streamDir) {
-			if err := s.removeLedger(name); err != nil {
+		if groupByStream[streamName] == "" && !exists(r.raftDir) && !exists(r.streamDir) {
+			if err := s.removeLedger(streamName); err != nil {
 				return err
 			}
 		}
@@ -203,18 +204,24 @@ func (s *Store) inspectWithinBudget(
 // syncing its ledger at every check would dominate the cost of an idle node.
 const saveInterval = time.Minute
 
-// commitInspection adopts the state found by an inspection as the replica's last verified state (its ledger). It writes
-// the ledger to disk immediately if the change is important, and otherwise at most once per saveInterval.
+// commitInspection accepts the result of an inspection as the replica's last verified state, called its ledger. Until
+// then, result.ledger and its promoted fields (Term, Blocks and so on) are the old state, and result.nextLedger is the
+// new one.
+//
+// The new ledger always takes effect in memory. Writing it to disk depends on three questions: has it changed, is the
+// write due, and does it need an fsync?
 func (s *Store) commitInspection(result *inspection) error {
+	// Has it changed since it was last written?
 	_, isOnDisk := s.ledgerFiles[result.id()]
 	result.unsaved = result.unsaved || !isOnDisk || !reflect.DeepEqual(result.ledger, result.nextLedger)
 
-	// Saving is urgent for a new ledger, while the server is stopped, for the meta group (which has no stream
-	// directory), and if the Raft term, the snapshot or the sample messages have changed.
 	sameSamples := func(a, b block) bool { return slices.Equal(a.Samples, b.Samples) }
-	isUrgent := !isOnDisk || result.serverStopped || result.streamDir == "" ||
+
+	// An important change is due at once, and any other after saveInterval.
+	isUrgent := !isOnDisk || result.serverStopped ||
+		result.streamDir == "" || // this is the meta group
 		result.Term != result.nextLedger.Term || result.Snapshot != result.nextLedger.Snapshot ||
-		!slices.EqualFunc(result.Blocks, result.nextLedger.Blocks, sameSamples) || result.hasUrgentAccountChange()
+		!slices.EqualFunc(result.Blocks, result.nextLedger.Blocks, sameSamples) || result.hasUrgentAccountChange() // the remembered sample messages, or key facts about an application stream
 
 	// Skip the fsync for routine changes of application streams. There may be thousands, and a sync for each would
 	// delay every start of the server.

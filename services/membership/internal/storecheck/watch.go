@@ -28,13 +28,13 @@ const (
 	confirmDelay = time.Second
 
 	// These constants pace scrubbing, the re-reading of block files to find damage that changes neither a file's size
-	// nor its modification time. A block that has grown is scrubbed after activeScrubInterval, and any other after
+	// nor its modification time. A block that has grown is scrubbed after grownScrubInterval, and any other after
 	// scrubInterval. Each kind has its own rate limit, in bytes per second.
-	activeScrubInterval = 30 * time.Second
-	activeScrubRate     = 512 << 10
-	scrubInterval       = time.Hour
-	scrubRate           = 256 << 10
-	burstTime           = time.Minute
+	grownScrubInterval = 30 * time.Second
+	activeScrubRate    = 512 << 10
+	scrubInterval      = time.Hour
+	scrubRate          = 256 << 10
+	burstTime          = time.Minute
 
 	// A block that a consumer has read from is scrubbed sooner, because the consumer may have skipped a damaged
 	// message.
@@ -75,7 +75,7 @@ type watcher struct {
 	activeBudget, scrubBudget, consumedBudget readBudget
 
 	lastCheckAt    time.Time
-	unsaved        map[string]DamageNotice // notices that could not be written to disk
+	unsavedNotices map[string]DamageNotice // notices that could not be written to disk
 	createdNotices map[string]bool         // streams whose first notice was created by this process
 
 	accounts accountsWatcher
@@ -85,7 +85,7 @@ func newWatcher(s *Store) *watcher {
 	return &watcher{
 		Store: s, activeBudget: readBudget{rate: activeScrubRate}, scrubBudget: readBudget{rate: scrubRate},
 		consumedBudget: readBudget{rate: consumedScrubRate},
-		lastCheckAt:    s.now(), unsaved: map[string]DamageNotice{}, createdNotices: map[string]bool{},
+		lastCheckAt:    s.now(), unsavedNotices: map[string]DamageNotice{}, createdNotices: map[string]bool{},
 		accounts: newAccountsWatcher(s.now()),
 	}
 }
@@ -122,17 +122,21 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	publish(newReport(notices, nil))
 
 	for !stop() {
-		// Application accounts have their own schedule, so their CPU time isn't counted here.
-		cpuBefore := cpuTime() - w.accounts.cost // CPU time so far, without that of the application accounts
-		inputs := s.statInputs()                 // changes when another process writes orders or a notice
+		// Measure the CPU time that the check takes. Application accounts have their own schedule, so their running
+		// total (accounts.cost) is subtracted, both here and afterwards.
+		cpuBefore := cpuTime() - w.accounts.cost
+		inputs := s.statInputs() // a fingerprint of the files with orders and notices
 		report := w.checkIfDiskUsable(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 		publish(report)
 
-		// Pause in proportion to the CPU time used, but wake up early if there are new orders or notices.
+		// Pause for 100 times the CPU time used, within bounds, so that the checks take about 1/100 of a CPU.
 		pause := min(max(WatchInterval, cpuShareDivisor*(cpuTime()-w.accounts.cost-cpuBefore)), maxInterval)
+
+		// Sleep in steps. After the first step, which is always taken, wake up early if another process has written
+		// orders or a notice.
 		for waited := time.Duration(0); waited < pause && (waited == 0 || s.statInputs() == inputs); waited += wakeInterval {
 			if stream.Pause(ctx, wakeInterval) != nil {
 				return
@@ -168,7 +172,8 @@ func newReport(notices map[string]DamageNotice, err error) Report {
 }
 
 // checkAll runs one check of the whole store while the server is running, and returns the report to publish. It carries
-// out the orders that need no restart, looks for corruption, and updates the damage notices. Errors go into the report.
+// out the repair orders that need no restart, looks for corruption, and updates the damage notices (one record for each
+// damaged replica). Errors go into the report.
 func (w *watcher) checkAll(ctx context.Context) Report {
 	unlock, err := w.lock(ctx)
 	if errors.Is(err, fs.ErrNotExist) { // the server has never run
@@ -179,8 +184,9 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 		err = errors.Join(w.recordEmptyStart(), w.findReplicas())
 	}
 
+	// Load the notices. Changes that haven't reached the disk yet take precedence.
 	notices, readErr := w.notices()
-	maps.Copy(notices, w.unsaved)
+	maps.Copy(notices, w.unsavedNotices)
 	if err = errors.Join(err, readErr); err != nil {
 		return newReport(notices, err)
 	}
@@ -190,6 +196,8 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	// Apply the membership service's order about resynced replicas: finish the resync, and record the consumers that
 	// may have skipped messages.
 	resyncErr := errors.Join(w.finishResync(orders.Resync), w.saveSkipWarnings(orders.Resync))
+
+	// If this nats-server version is unknown, its files can't be judged, so take back any findings about them.
 	if err := w.checkServerVersion(orders); err != nil {
 		return newReport(w.withdrawFindings(notices), err)
 	}
@@ -203,18 +211,22 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 
 	errs := append(w.executeLiveOrders(orders, notices), resyncErr)
 
+	// Inspect unibus's own streams, and then look again at those that seem damaged. Both calls append to errs.
 	suspects := w.checkReplicas(w.replicasByPriority(), notices, w.chooseRereads(), &errs)
 	w.confirmFindings(ctx, suspects, notices, &errs)
+
+	// Do the same for application streams, and drop the notices of deleted streams.
 	errs = append(errs, w.checkAccounts(ctx, orders, notices)...)
 	errs = append(errs, w.dropObsoleteNotices(notices)...)
 
-	// A notice that can't be saved stays in memory, and is tried again in the next check.
-	for name, notice := range w.unsaved {
+	// Save the changed notices. One that can't be saved stays in memory, and is tried again in the next check.
+	for name, notice := range w.unsavedNotices {
 		if w.saveNotice(notice) == nil {
-			delete(w.unsaved, name)
+			delete(w.unsavedNotices, name)
 		}
 	}
 
+	// The check that runs before the server starts leaves a file if it fails. Pass that on.
 	if failure, err := os.ReadFile(w.failurePath()); err == nil {
 		errs = append(errs, fmt.Errorf("the check before the server's start has failed: %s", failure))
 	}
@@ -253,37 +265,42 @@ func (w *watcher) dropObsoleteNotices(notices map[string]DamageNotice) (errs []e
 		if w.replicas[name] == nil && notice.State == StateInUse && !exists(w.quarantineDir(name, firstDamageDir)) {
 			delete(notices, name)
 			errs = append(errs, os.RemoveAll(w.noticeDir(name)))
-			delete(w.unsaved, name)
+			delete(w.unsavedNotices, name)
 		}
 	}
 	return errs
 }
 
 // checkReplicas inspects the given replicas while the server is running, and returns the inspections that found new
-// damage. It saves the verified state (ledger) only of undamaged replicas. Errors are appended to *errs.
+// damage, for the caller to confirm. For an intact replica, it saves the state against which the next check compares.
+// notices holds the records of known damage. Errors are appended to *errs.
 func (w *watcher) checkReplicas(
 	replicas []*replica, notices map[string]DamageNotice, shouldReread func(*block) bool, errs *[]error,
 ) (suspects []*inspection) {
 	for _, r := range replicas {
 		notice := notices[r.Stream]
-		if notice.Held || notice.isVerdictFinal() { // the replica is stopped, or already known to be damaged
+
+		// Skip a replica that is kept stopped until its repair (Held), or whose known damage no finding could change.
+		if notice.Held || notice.isVerdictFinal() {
 			continue
 		}
 
-		result, err := w.inspect(r, false /* server stopped */, shouldReread)
+		result, err := w.inspect(r, false /* serverStopped */, shouldReread)
 		switch {
-		// The result is unreliable, or the nodes have accepted this damage.
 		case errors.Is(err, errSnapshotChanged), notice.isAcceptedDamage(result):
+			// The server changed the files during the inspection, or the nodes have chosen to keep this replica despite
+			// the damage.
 			continue
-		// No damage was found. Bring any existing notice up to date, and save the verified state.
 		case err == nil && len(result.findings) == 0:
+			// The replica is intact. If it has a notice about earlier damage, add the fields that an older release
+			// didn't write, and forget quarantined files that have since been replaced.
 			if notice, err = w.upgradeOldNotice(notice, result); err == nil {
 				w.setNotice(notices, notice.withoutObsoleteQuarantine(result))
 				err = w.commitInspection(result)
 			}
-		// Damage was found. It is new unless the replica's notice already says that damaged files are in use. Even
-		// then, damaged messages are reported.
 		case err == nil && (notice.State != StateInUse || result.hasDamage(PartMessages)):
+			// The replica is damaged. If it already awaits a repair (StateInUse), only damaged messages are worth
+			// reporting.
 			suspects = append(suspects, result)
 		}
 
@@ -328,7 +345,7 @@ func (w *watcher) recordFinding(result *inspection, notices map[string]DamageNot
 func (w *watcher) setNotice(notices map[string]DamageNotice, n DamageNotice) {
 	if n != notices[n.Stream] {
 		notices[n.Stream] = n
-		w.unsaved[n.Stream] = n
+		w.unsavedNotices[n.Stream] = n
 	}
 }
 
@@ -339,7 +356,7 @@ func (w *watcher) withdrawFindings(notices map[string]DamageNotice) map[string]D
 	for name := range w.createdNotices {
 		if !exists(w.quarantineDir(name, firstDamageDir)) && os.RemoveAll(w.noticeDir(name)) == nil { // firstDamageDir holds the files set aside at the first damage
 			delete(notices, name)
-			delete(w.unsaved, name)
+			delete(w.unsavedNotices, name)
 		}
 	}
 	clear(w.createdNotices)
@@ -389,19 +406,26 @@ func (w *watcher) chooseRereads() func(*block) bool {
 	return func(b *block) bool { return chosen[b.File.Inode] }
 }
 
-// blocksToScrub returns the blocks that are due to be re-read to find silent corruption, in three groups: those that a
-// consumer has read since they were verified, those that have grown, and all others. It also drops each replica's
-// cached small files when those are due to be re-read.
+// blocksToScrub returns the blocks that are due to be re-read to find silent corruption (scrubbed). There are three
+// groups, each with a minimum time since the block was last read in full:
+//
+//   - consumed: a consumer has read from it since then, and may have skipped damage (10 seconds).
+//   - grown: the server has appended to it since then (30 seconds).
+//   - old: all others (an hour).
+//
+// It also drops each replica's cached small files once an hour, so that those are re-read too.
 func blocksToScrub(replicas []*replica, now time.Time) (consumed, grown, old []*block) {
 	for _, r := range replicas {
 		for kind, blocks := range map[Part][]block{PartMessages: r.Blocks, PartLog: r.Log} {
 			for i := range blocks {
-				age := now.Sub(blocks[i].Read).Abs()                                                                // time since the block was last read in full
-				isDueIfConsumed := age >= consumedScrubInterval && (!blocks[i].Grown || age >= activeScrubInterval) // a block that is still growing is re-read no more often than other such blocks
+				age := now.Sub(blocks[i].Read).Abs() // Read is the time of the last full read
+
+				// A block that is both consumed and grown waits for the longer of the two times.
+				isDueIfConsumed := age >= consumedScrubInterval && (!blocks[i].Grown || age >= grownScrubInterval)
 				switch {
 				case kind == PartMessages && isDueIfConsumed && r.hasUnverifiedReads(&blocks[i]):
 					consumed = append(consumed, &blocks[i])
-				case blocks[i].Grown && age >= activeScrubInterval:
+				case blocks[i].Grown && age >= grownScrubInterval:
 					grown = append(grown, &blocks[i])
 				case age >= scrubInterval:
 					old = append(old, &blocks[i])
