@@ -62,8 +62,8 @@ func (in *inspection) checkIndexedBlocks() error {
 		if !account.fileExists[indexed.index] {
 			description = fmt.Sprintf("%d.blk is gone with %d messages that its index names", indexed.index, indexed.messages)
 
-			// previous is empty from the second check on, so remember since when the file has been absent, and whether
-			// it was intact before.
+			// Later checks no longer have the block in previous, so remember since when the file has been absent, and
+			// whether it was intact before.
 			absence, isKnown := in.appCache.absent[indexed.index]
 			if !isKnown {
 				absence = absentBlock{since: in.now, wasIntact: wasIntact}

@@ -57,7 +57,7 @@ func (in *inspection) protectCompressed() (changed bool, err error) {
 	usesCompression := in.account.config.Compression != "" && in.account.config.Compression != "none"
 
 	// The second part is needed only if the stream uses compression, and the block to be truncated is also the newest,
-	// because the starting server compresses its newest block.
+	// because the server would then compress it at the same time.
 	if !usesCompression || !willTruncate || oldest.Index != newest.Index {
 		return changed, nil
 	}
