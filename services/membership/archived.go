@@ -23,12 +23,15 @@ const (
 	archiveRetryDelay = 30 * time.Second
 )
 
-// reclaimArchivedRooms periodically frees the unused reserved space of archived rooms, including rooms archived by an
-// earlier release, and purges those whose purge time has come. It runs until ctx is canceled. Only the primary node
-// does the work.
+// reclaimArchivedRooms periodically frees the disk space of archived rooms, until ctx is canceled. Only one node, the
+// primary, does the work. It does one of two things with a room:
+//
+//   - If the room's purge time has come, it deletes the messages and files.
+//   - Otherwise it shrinks the space reserved for the room to what its contents need. That includes rooms archived by
+//     an earlier release.
 func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, svc components) {
 	live := admin.New(admin.Config{Conn: svc.ctrlConn, View: svc.view, Store: svc.store, Audit: svc.audit, Now: time.Now})
-	measuredAt := map[bus.RoomID]time.Time{}
+	shrunkAt := map[bus.RoomID]time.Time{}
 	failedAt := map[bus.RoomID]time.Time{}
 
 	runEvery(ctx, archiveScanInterval, func() {
@@ -38,22 +41,26 @@ func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, svc components)
 
 		for _, room := range svc.view.State().DurableRooms() {
 			now := time.Now()
+
+			// Skip rooms that aren't archived or are already purged, and those whose last attempt failed recently.
 			if room.Status != bus.RoomArchived || room.Purged || ctx.Err() != nil || now.Sub(failedAt[room.ID]) < archiveRetryDelay {
 				continue
 			}
 
 			var err error
 			opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
+
+			// Messages may still be in flight for a short time after a room is archived.
 			isDraining := room.ArchivedAt != nil && now.Sub(*room.ArchivedAt) < archiveDrainDelay
 
-			// room.Holds, the bytes that the shrunk stream reserves, is 0 until the room is first shrunk.
-			wasRecentlyShrunk := room.Holds != 0 && now.Sub(measuredAt[room.ID]) < archiveRemeasureInterval
+			// room.Holds is the size that the room was shrunk to, or 0 if it never was. Shrinking is repeated now and
+			// then, because messages expire.
+			wasRecentlyShrunk := room.Holds != 0 && now.Sub(shrunkAt[room.ID]) < archiveRemeasureInterval
 			switch purgeAt := room.PurgeAt(); {
 			case purgeAt != nil && !now.Before(*purgeAt):
-				if svc.mayPurge() {
+				if svc.mayPurge() { // purging can't be undone, so another node must agree with this one's clock
 					_, err = live.PurgeDue(opCtx, room)
 				}
-			// Don't shrink a room while messages may be in flight, its replicas differ, or it was shrunk recently.
 			case isDraining, wasRecentlyShrunk, !svc.node.ReplicasMatch(bus.RoomStream(room.ID)):
 			default:
 				// Shrink the room's stream to its content, and record the smaller reservation.
@@ -62,7 +69,7 @@ func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, svc components)
 					err = change.SetReservedBytes(opCtx, svc.store, room.ID, reservedBytes)
 				}
 				if err == nil {
-					measuredAt[room.ID] = now
+					shrunkAt[room.ID] = now
 				}
 			}
 			cancel()

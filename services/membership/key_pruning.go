@@ -24,13 +24,16 @@ const (
 // Otherwise the keys would fill their bucket after some years, and then no member could be added or removed. Only the
 // primary node does the work.
 func pruneRoomKeys(ctx context.Context, log *slog.Logger, svc components) {
-	isEmptied := map[bus.RoomID]bool{} // purged rooms that have no keys left
+	// A purged room gets no new keys. Once it has none left, it is listed here and skipped.
+	isPurgedAndKeyless := map[bus.RoomID]bool{}
 	for stream.Pause(ctx, keyPruneInterval/2+rand.N(keyPruneInterval)) == nil {
 		for _, room := range svc.view.State().Rooms() {
-			// MustPurge is false again while a purged room is being restored, in which case it may have keys again.
-			hasNoKeysLeft := isEmptied[room.ID] && room.MustPurge()
+			// MustPurge is true for a purged room, except while it is being restored from a backup. A restore brings
+			// keys back, so such a room is no longer skipped.
+			hasNoKeysLeft := isPurgedAndKeyless[room.ID] && room.MustPurge()
 
-			// mayPurge is true only on the primary node, and only if another node agrees with its clock.
+			// mayPurge says whether this node may delete data because of its age: it must be the primary node, and
+			// another node must agree with its clock.
 			if !room.Encrypted || hasNoKeysLeft || !svc.mayPurge() {
 				continue
 			}
@@ -47,8 +50,8 @@ func pruneRoomKeys(ctx context.Context, log *slog.Logger, svc components) {
 				log.Warn("cannot remove outdated keys", "room", room.ID, "err", err)
 			case removed > 0:
 				log.Info("removed outdated keys", "room", room.ID, "records", removed)
-			case err == nil: // nothing to remove, so a purged room can be skipped from now on
-				isEmptied[room.ID] = room.MustPurge()
+			case err == nil: // there was nothing to remove
+				isPurgedAndKeyless[room.ID] = room.MustPurge()
 			}
 		}
 	}

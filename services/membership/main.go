@@ -78,11 +78,13 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		return startupFailure(log, exitConfig, err)
 	}
 
+	// The builder holds the components. Each build step below adds some, and may use those of the earlier steps.
 	b := &builder{cfg: cfg, log: log, roomsChanged: make(chan struct{}, 1)}
 	b.certs = certs
 	b.fatalErrs = make(chan error, 6) // room for an error from each of four connections and two listeners
 
-	// Connect to the control account, which holds the access records, and to the account of the rooms.
+	// Connect to two NATS accounts: the control account, which holds the access records, and the account of the rooms.
+	// The .nk file is the service's key for an account.
 	if b.ctrlConn, err = sys.Connect(b.ctrlOptions()); err != nil {
 		return startupFailure(log, exitConfig, err)
 	}
@@ -92,10 +94,11 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 	}
 	defer b.roomsConn.Close()
 
+	// The view is this service's in-memory copy of the access records.
 	if err := b.buildView(); err != nil {
 		return startupFailure(log, exitConfig, err)
 	}
-	if cfg.checkOnly {
+	if cfg.checkOnly { // only the configuration was to be checked
 		return 0
 	}
 
@@ -106,8 +109,8 @@ func run(ctx context.Context, args []string, getenv func(string) string, environ
 		return startupFailure(log, exitConfig, err)
 	}
 
-	// Files use a separate connection, so that transfers delay no messages or access decisions.
-	filesConn, err := sys.Connect(b.connectOptions("membership-bus.nk", " files", 20*time.Second))
+	// Files use a second connection to the rooms' account, so that transfers delay no messages or access decisions.
+	filesConn, err := sys.Connect(b.connectOptions("membership-bus.nk", " files" /* name suffix */, 20*time.Second /* ping interval */))
 	if err != nil {
 		return startupFailure(log, exitConfig, err)
 	}

@@ -50,7 +50,11 @@ const (
 )
 
 // runStore runs a "unibus-membership store" subcommand, and returns its exit code. These commands work directly on the
-// files of nats-server, so they need no credentials. storeUsage describes them.
+// files of nats-server, so they need no credentials. There are three groups:
+//
+//   - admit, guard and similar commands decide whether the server may run at all.
+//   - check and watch look for corruption in the whole store, with the server stopped or running.
+//   - mark, clear, put-back and recover change the repair state of one stream.
 func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	fs := flag.NewFlagSet("unibus-membership store", flag.ContinueOnError)
 	fs.Usage = func() { fmt.Fprint(stderr, storeUsage); fs.PrintDefaults() }
@@ -74,7 +78,7 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 		return startupFailure(log, exitUsage, err)
 	}
 
-	// Some commands, such as admit and guard, only decide whether the server may run, and don't open the store.
+	// The first group doesn't open the store. lookup returns nil for any other command.
 	disk := diskCommands{
 		records: storecheck.DiskRecords(*report), storeDir: *dir, serverPID: *pid, mountsStdin: *mountsStdin, stdout: stdout, log: log,
 		clock: newClockGuard(*report),
@@ -84,7 +88,11 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 	}
 
 	// Use the other nodes' time if the local clock is wrong, because expired messages could otherwise look lost.
+	// CorrectedNow applies an offset that was measured earlier.
 	now := disk.clock.CorrectedNow
+
+	// Before the server starts, measure the offset afresh, which PeerClock does. That may write a file, so skip it for
+	// root, which is rejected below.
 	if command == "check" && checkNotRoot(*dir) == nil {
 		now = disk.clock.PeerClock(ctx)
 	}
@@ -92,7 +100,7 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 	store := storecheck.Open(*dir, *report, log, now)
 	store.ServerBinary = *server
 
-	// The remaining commands either check the whole store, or modify one stream.
+	// modify is set for a command of the third group.
 	modify := map[string]func(context.Context, string) error{
 		"mark": store.MarkForQuarantine, "clear": store.Clear,
 		"put-back": store.RestoreQuarantined, "recover": store.Override,

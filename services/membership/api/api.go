@@ -124,26 +124,36 @@ type Server struct {
 const ProofMargin = 5 * time.Second
 
 // NewServer returns a Server with all routes.
+//
+// Much of the setup is limits on concurrent work. Most are fractions of cfg.MaxRequests, so that no kind of caller can
+// take all request slots. The arguments of newSemaphore are a description for error messages, the total limit, and the
+// limit for each user.
 func NewServer(cfg Config) *Server {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
 
 	apiMetrics := newMetrics(cfg.Metrics, cfg.Audit.Dropped)
+
+	// denials writes rejected requests to the audit log, at a limited rate for each user.
 	denials := &denialAuditor{writer: cfg.Audit, log: cfg.Log, now: cfg.Now, metrics: apiMetrics, denials: newRateLimiter[bus.UserKey](denialRate)}
 
-	// A semaphore's arguments are its description for error messages, its total limit and its limit for each user.
-	// Members get only a part of the request slots.
+	// The middleware authenticates requests, and limits them by source address, by user and in total.
 	auth := &authMiddleware{
 		cfg: cfg, audit: denials, metrics: apiMetrics, bodyTimeout: bodyTimeout,
 		addressLimiter: newRateLimiter[netip.Prefix](cfg.AddressRate), adminLimiter: newRateLimiter[bus.UserKey](cfg.KeyRate),
+		// A member may send a tenth as many requests per second as an admin.
 		memberLimiter: newRateLimiter[bus.UserKey](Rate{cfg.KeyRate.PerSecond / adminRateFactor, cfg.KeyRate.Burst}),
+		// Bodies are read before a request gets its slot, so slow senders have a larger pool of their own.
 		bodyReaders: newSemaphore("requests in flight", readersPerSlot*cfg.MaxRequests,
 			readersPerSlot*cfg.MaxRequests),
+		// All requests that are being handled.
 		inFlight: newSemaphore("requests in flight", cfg.MaxRequests, cfg.MaxRequests),
 		nonces:   &nonceCache{capacity: maxCachedNonces}, ssoVerifier: sso.New(cfg.Signer, cfg.Now),
+		// Members may use 7/8 of those slots, which leaves the rest to admins. One member may use a quarter.
 		memberInFlight: newSemaphore("requests of members in flight", max(1, cfg.MaxRequests*7/8),
 			max(1, cfg.MaxRequests/4)),
+		// Hosts that are joining with a reusable invite may use a quarter.
 		enrollments: newSemaphore("joining hosts", max(1, cfg.MaxRequests/4), max(1, cfg.MaxRequests/4)),
 		conns:       newConnLimiter(cfg.MaxConnections, cfg.Proxies),
 	}
@@ -153,6 +163,8 @@ func NewServer(cfg Config) *Server {
 		View: cfg.View, Store: cfg.Store, Rooms: cfg.Rooms, Blobs: cfg.Blobs, Cluster: cfg.Cluster, MemberLimits: cfg.MemberLimits,
 		Metrics: cfg.Metrics, Log: cfg.Log, Now: cfg.Now,
 	})
+
+	// The handlers of the signed API, and the services that they use.
 	a := &api{
 		forecaster: forecaster, presence: cfg.Presence, issuerKeys: cfg.IssuerKeys, queues: cfg.Queues, gateway: cfg.Gateway,
 		connEvents: cfg.ConnEvents, streamAudit: cfg.StreamAudit, isClockContradicted: cfg.IsClockContradicted,
@@ -169,8 +181,8 @@ func NewServer(cfg Config) *Server {
 		reservations:   cfg.AppReservations,
 		appStats:       cfg.AppFigures,
 		clientCA:       cfg.ClientCA,
-		changeTimeout:  cfg.Lease + ProofMargin,
-		auditVerifySem: make(chan struct{}, 1), metrics: apiMetrics,
+		changeTimeout:  cfg.Lease + ProofMargin,                     // how long confirming a change may take
+		auditVerifySem: make(chan struct{}, 1), metrics: apiMetrics, // one verification of the audit log at a time
 		quotas: &quotaManager{
 			limits: cfg.MemberLimits, view: cfg.View, blobs: cfg.Blobs,
 			clusterSpace: cfg.Rooms.Space, now: cfg.Now, usage: map[bus.UserKey]*quotaUsage{},
@@ -185,11 +197,13 @@ func NewServer(cfg Config) *Server {
 		scrapes:    limitScrapes(cfg, apiMetrics),
 		forecaster: forecaster,
 		routes:     newRouter(cfg.Health, buildOpenAPI(cfg.Version), auth, a),
+		// Webhooks and read tokens authenticate with a secret, and have slots of their own.
 		webhooks: &webhookHandler{
 			warned: map[string]bool{},
 			auth:   auth, recorder: cfg.Rooms, parseSem: make(chan struct{}, maxConcurrentParses),
 			largeBodies: newSemaphore("large messages of hooks", maxLargeBodies, maxLargeBodiesPerUser),
 			inFlight:    newSemaphore("messages of hooks in flight", max(1, cfg.MaxRequests/2), max(1, cfg.MaxRequests/4)),
+			// Readers that wait for new messages (longPolls) and all other readers (shortPolls) have separate limits.
 			longPolls: newSemaphore("waiting readers with a read token", max(1, cfg.MaxRequests/4),
 				max(1, cfg.MaxRequests/16)),
 			stopping:   make(chan struct{}),
@@ -200,10 +214,12 @@ func NewServer(cfg Config) *Server {
 	s.http = &http.Server{
 		Handler: http.HandlerFunc(s.serveHTTP), TLSConfig: cfg.TLS,
 		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: bodyTimeout,
-		WriteTimeout: 2*lease.MaxLease + 2*ProofMargin,
+		WriteTimeout: 2*lease.MaxLease + 2*ProofMargin, // twice the longest time that confirming a change may take
 		IdleTimeout:  60 * time.Second, MaxHeaderBytes: 16 << 10, ConnState: auth.conns.onConnState, ConnContext: auth.conns.connContext,
 		ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug),
 	}
+
+	// At shutdown, release the readers that are waiting for messages.
 	s.http.RegisterOnShutdown(sync.OnceFunc(func() { close(s.webhooks.stopping) }))
 	return s
 }

@@ -17,8 +17,12 @@ func (q *appAccountsQuery) target(c *caller) target { return (&loginsQuery{User:
 // listAppAccounts returns the application accounts that match the query, with their reserved storage and any warnings
 // about what they share with other accounts. It omits the streams of accounts whose statistics the caller may not see.
 func (a *api) listAppAccounts(ctx context.Context, c *caller, in *appAccountsQuery) (bus.AppAccountList, error) {
-	// The user filter is resolved in the same way as in a query for logins.
+	// Admins and auditors may filter by any user, or by none. For anyone else, the user method returns the caller. (It
+	// is borrowed from the query for logins, which has the same rule.)
 	list, err := c.admin.AppAccounts(ctx, bus.AppAccountQuery{Account: in.Account, User: (&loginsQuery{User: in.User}).user(c)})
+
+	// Add details; err is checked afterwards. account is a copy, but its Shares slice and Leaves pointer are shared
+	// with list, so changes through them take effect.
 	for i, account := range list.Accounts {
 		if account.Declared { // the account exists on a server, and isn't just named in leftover grants
 			list.Accounts[i].Reservations = a.reservations(account.Name)
@@ -28,6 +32,8 @@ func (a *api) listAppAccounts(ctx context.Context, c *caller, in *appAccountsQue
 			account.Leaves.CA = a.clientCA()
 		}
 	}
+
+	// Admins and auditors see everything.
 	if err != nil || c.isAdminOrAuditor() {
 		return list, err
 	}

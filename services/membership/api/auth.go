@@ -380,23 +380,26 @@ func keyStatus(userAccess *access.Access, lookupErr error, now time.Time) string
 	return reason
 }
 
-// consumeNonce records a request's nonce so that no node accepts the request again. A signature that is valid only for
-// this process or this TLS connection can't be replayed elsewhere, so its nonce goes into the in-memory cache. Other
-// nonces are stored in the cluster.
+// consumeNonce records a request's nonce so that no node accepts the request again. Where it is recorded depends on
+// where the request could be replayed:
+//
+//   - A request that is valid only on this TLS connection needs only the in-memory cache.
+//   - A request that is valid only for this process uses the cache too. If its operation needs a quorum, the nonce also
+//     goes to the cluster's nonce bucket, because that write shows that this node has one.
+//   - Any other request uses only the nonce bucket.
 func (m *authMiddleware) consumeNonce(ctx context.Context, x *exchange, verified sig.Verified) error {
 	var err error
 	// A request that opens a publish stream is valid on one TLS connection only. Clients open such a stream to bypass a
 	// frozen node, so the request must not wait for the nonce bucket, which that node may lead.
 	isBoundToTLS := x.op.path == publishStreamPath && matchesTLSBinding(x.r.TLS, x.r.URL.Query().Get("binding"))
-	isBoundToProcess := verified.Run != ""
+	isBoundToProcess := verified.Run != "" // Run is the ID of the process that the request was signed for
 	if isBoundToProcess || isBoundToTLS {
 		err = m.nonces.consume(verified.Key, verified.Nonce, m.cfg.Now())
 	}
 
-	// An operation that needs a quorum writes the nonce to the cluster even if the cache has it, because the write
-	// shows that this node has a quorum. leaseOnly marks the operations that need none.
-	isCacheEnough := isBoundToTLS || (isBoundToProcess && x.op.leaseOnly)
-	if err == nil && !isCacheEnough {
+	// leaseOnly marks the operations that need no quorum.
+	skipsBucket := isBoundToTLS || (isBoundToProcess && x.op.leaseOnly)
+	if err == nil && !skipsBucket {
 		err = m.cfg.Store.ConsumeNonce(ctx, verified.Key, verified.Nonce)
 	}
 
@@ -407,7 +410,8 @@ func (m *authMiddleware) consumeNonce(ctx context.Context, x *exchange, verified
 		m.metrics.noncesRejected.WithLabelValues("replay").Inc()
 		m.audit.recordDenial(x.newCaller(), "api", target{user: x.key}, bus.Unauthenticated, "replay")
 		return x.rejectAuth("replay", err)
-	case bus.Conflict: // the in-memory cache is full, so reject it like a signature for another process
+	case bus.Conflict: // the in-memory cache is full
+		// Use the reason for a request that was signed for another process.
 		return x.rejectAuth("run", err)
 	case bus.Forbidden: // non-admins have used up their share of the nonce bucket
 		x.reason = "rate_nonces"

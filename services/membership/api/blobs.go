@@ -76,28 +76,32 @@ func (a *api) putBlob(x *exchange, in *putBlobRequest) error {
 		return invalidf("Content-Length is required for a file")
 	}
 
-	release, err := a.transfers.acquire(c.key)
+	releaseTransfer, err := a.transfers.acquire(c.key)
 	if err != nil {
 		return x.markNoEffect(err) // tells the client that nothing was changed
 	}
-	defer release()
+	defer releaseTransfer()
 	x.extendDeadlines()
 
+	// Look for an existing file with this name.
 	info := bus.BlobInfo{Name: in.Name, Size: size, SHA256: hex.EncodeToString(x.digest[:]), CreatedBy: c.key.NKey()}
 	existing, err := a.blobs.Find(x.r.Context(), in.Room, in.Name)
 	if err != nil && bus.CodeOf(err) != bus.NotFound {
 		return err
 	}
-	// Respond without reading the body if the client is repeating an upload whose response was lost, or if the name is
-	// taken and the client doesn't want to replace the file.
+	// There are two cases in which to respond without reading the body. If the file is identical, the client is
+	// repeating an upload whose response was lost, which succeeds. If it differs and the client has sent
+	// "If-None-Match: *" (Fresh), it must not be replaced, which is an error.
 	isIdentical := existing.SHA256 == info.SHA256 && existing.Size == size
-	if err == nil && (isIdentical || in.Fresh != "") { // Fresh is the header If-None-Match: *
-		release, err := a.view.Decide(c.key, c.reauthorize) // the lookup took time, so check the caller's access again
-		release()
+	if err == nil && (isIdentical || in.Fresh != "") {
+		// The lookup took time, so check the caller's access again. Nothing follows that must hold up changes to that
+		// access, so release the hold at once.
+		releaseHold, err := a.view.Decide(c.key, c.reauthorize)
+		releaseHold()
 		if err == nil && !isIdentical {
 			err = files.AlreadyExistsError(in.Room, in.Name)
 		}
-		return x.writeResult(bus.BlobChange{Room: in.Room, Blob: existing.BlobInfo, Already: true}, err)
+		return x.writeResult(bus.BlobChange{Room: in.Room, Blob: existing.BlobInfo, Already: true}, err) // sends err instead, if it is set
 	}
 
 	releaseQuota, err := a.quotas.reserveUpload(x.r.Context(), c, in.Room, size, existing.Size)
@@ -106,6 +110,8 @@ func (a *api) putBlob(x *exchange, in *putBlobRequest) error {
 	}
 	defer releaseQuota()
 
+	// Store the body. applyChange sends the response, changeBlob writes the audit entries, and receiveBlob does the
+	// work.
 	return a.applyChange(x, http.StatusCreated, blobPut, func(ctx context.Context) (any, error) {
 		return c.changeBlob(ctx, blobPut, in.Room, fmt.Sprintf("%s bytes=%d", in.Name, size),
 			func(writer change.Caller) (bus.BlobChange, error) {

@@ -63,15 +63,23 @@ func (a *api) diagnoseUser(ctx context.Context, c *caller, in *userPath) (bus.Us
 	return diagnosis, nil
 }
 
-// visibleKeysOf returns the current and former keys of u that the caller may see. Former keys matter because an
-// application that was overlooked in a key rotation may still use one. Admins and auditors see them all. Anyone else
-// sees only their own key and its predecessors, and not the keys of another host that had the username before.
+// visibleKeysOf returns those of user u's current and former keys that the caller may see. Former keys matter because
+// an application that was overlooked in a key rotation may still use one.
+//
+// Admins and auditors see them all. Any other caller sees only the key that they are using and the keys that it
+// replaced. That leaves out the keys of another host that had the username before.
 func (c *caller) visibleKeysOf(u bus.UserInfo) []bus.UserKey {
 	keys, _ := c.state.KeysOf(string(u.Handle))
 	if !slices.Contains(keys, u.SignPub) { // the username now belongs to somebody else
 		return []bus.UserKey{u.SignPub}
 	}
-	return slices.DeleteFunc(keys, func(k bus.UserKey) bool { return !c.isAdminOrAuditor() && k != c.key && !c.state.Replaced(k, c.key) })
+
+	// Drop a key if none of the three reasons to show it applies.
+	return slices.DeleteFunc(keys, func(k bus.UserKey) bool {
+		return !c.isAdminOrAuditor() &&
+			k != c.key &&
+			!c.state.Replaced(k /* former */, c.key /* current */)
+	})
 }
 
 type connectionEventsQuery struct {

@@ -173,25 +173,32 @@ func (c *caller) checkGrantNotDropped(in *grantRequest) error {
 	return c.checkUserGrantNotDropped(u, in)
 }
 
-// checkUserGrantNotDropped returns an error if a request to change u's grant for an application account would silently
-// drop permissions that the caller's client is too old to read. It checks the current grant, and any grant that is
-// scheduled to take over when the current one expires.
+// checkUserGrantNotDropped protects u's grant for an application account from an outdated client. Such a client can't
+// read newer kinds of permission, so it could overwrite them without its user ever seeing them. The function returns an
+// error if the request would do that, to the current grant or to one that is scheduled for later.
 func (c *caller) checkUserGrantNotDropped(u bus.User, in *grantRequest) error {
 	if in.Rights == nil {
 		return nil
 	}
 
-	// Setting the expiry discards the scheduled grants, unless the change is only temporary. That is acceptable if the
-	// request removes the expiry and asks for a fixed mode such as full access, because it then states the whole
-	// result. ExpiresAt.set means that the request has the field, and a nil value means never.
-	isExplicitPermanent := in.ExpiresAt.value == nil && in.Rights.Mode != bus.AccountPatterns
-	dropsFutureGrants := in.ExpiresAt.set && !in.Temporary && !isExplicitPermanent
+	// First, the scheduled grants. A request that sets the expiry discards them, with two exceptions:
+	//
+	//   - A temporary change keeps them.
+	//   - A request such as "full access, no expiry" states the whole result, so nothing is lost by accident. With a
+	//     list of subject patterns, the client may only be sending back what it could read.
+	//
+	// ExpiresAt.set means that the request has the field, and a nil value means no expiry.
+	statesWholeResult := in.ExpiresAt.value == nil && in.Rights.Mode != bus.AccountPatterns
+	dropsFutureGrants := in.ExpiresAt.set && !in.Temporary && !statesWholeResult
 	for _, period := range u.GrantPeriods(in.Account, c.state.Now) {
-		if dropsFutureGrants && period.From.After(c.state.Now) && !period.IsByGroup() && !c.understands(period.AccountRights) {
+		if dropsFutureGrants && period.From.After(c.state.Now) &&
+			!period.IsByGroup() && // it is the user's own grant, not one that comes from a single sign-on group
+			!c.understands(period.AccountRights) {
 			return clientTooOldError(string(u.Handle), period.AccountRights)
 		}
 	}
 
+	// Second, the current grant.
 	if in.Amend { // amending keeps the rest of the current permissions
 		return nil
 	}

@@ -26,21 +26,25 @@ func formBoundary(h http.Header) (boundary string, ok bool) {
 	return params["boundary"], err == nil && kind == "multipart/form-data"
 }
 
-// readFormField extracts a webhook's message from a multipart form. It returns the most preferred field named in
-// messageFields, or else the form's only field. It keeps at most maxHookBodySize bytes of a single field, so
-// attachments of any size may precede or follow the message. truncated means that form is only the beginning of the
-// body. Errors have the code bus.Invalid.
-func readFormField(form io.Reader, boundary string, truncated bool) (formField, error) {
-	// A field's rank is its index in messageFields, so lower is better.
+// readFormField extracts a webhook's message from a multipart form. It returns the field "payload", "text" or
+// "message", in that order of preference (messageFields). A field with another name is used only if it is the form's
+// only field. Errors have the code bus.Invalid.
+//
+// It keeps at most maxHookBodySize bytes of the chosen field, and sets the result's truncated flag if there was more.
+// Attachments of any size may precede or follow it. isFormCut means that form is only the beginning of the body.
+func readFormField(form io.Reader, boundary string, isFormCut bool) (formField, error) {
+	// Each field gets a rank, and the lowest wins: 0 to 2 for the preferred names, and unlistedRank for any other.
 	var best formField
 	unlistedRank := len(messageFields)
 	bestRank := unlistedRank + 1 // nothing found yet
+
+	// fieldCount is 1 for as long as all fields have had the same name.
 	firstName := ""
 	fieldCount := 0
 
 	for parts := multipart.NewReader(form, boundary); ; {
 		part, err := parts.NextPart()
-		if errors.Is(err, io.EOF) && !truncated {
+		if errors.Is(err, io.EOF) && !isFormCut {
 			break
 		}
 		if err == nil {
@@ -48,7 +52,7 @@ func readFormField(form io.Reader, boundary string, truncated bool) (formField, 
 			if fieldCount == 0 {
 				firstName = name
 			}
-			if fieldCount == 0 || name != firstName { // repeats of the first field don't count
+			if fieldCount == 0 || name != firstName {
 				fieldCount++
 			}
 
@@ -57,7 +61,7 @@ func readFormField(form io.Reader, boundary string, truncated bool) (formField, 
 				rank = unlistedRank
 			}
 
-			// An unlisted field is kept only while it is the only one. If a name is repeated, the last field wins.
+			// Read the field if it is the best so far. If a name is repeated, the last field wins.
 			if rank <= bestRank && (rank < unlistedRank || fieldCount == 1) {
 				best.value, err = io.ReadAll(io.LimitReader(part, maxHookBodySize+1))
 				best.truncated = err != nil || len(best.value) > maxHookBodySize
@@ -66,7 +70,8 @@ func readFormField(form io.Reader, boundary string, truncated bool) (formField, 
 			}
 		}
 
-		if err != nil && truncated { // a truncated form is expected to end abruptly
+		// Handle an error from either NextPart or ReadAll.
+		if err != nil && isFormCut { // a truncated form is expected to end abruptly
 			break
 		}
 		if err != nil {
@@ -75,9 +80,9 @@ func readFormField(form io.Reader, boundary string, truncated bool) (formField, 
 	}
 
 	switch {
-	case bestRank < unlistedRank, fieldCount == 1 && !truncated:
+	case bestRank < unlistedRank, fieldCount == 1 && !isFormCut: // a preferred field, or the only field of a complete form
 		return best, nil
-	case truncated:
+	case isFormCut:
 		return formField{}, bus.E(bus.Invalid,
 			"the first %d MiB of the compressed form have no field called payload, text or message: send that field first, or the form uncompressed",
 			maxHookBodySize>>20)

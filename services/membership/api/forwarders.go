@@ -34,6 +34,8 @@ func (a *api) listForwarders(ctx context.Context, c *caller, in *listForwardersQ
 	}
 	// The caller may have lost access to a room during the read, so filter the list against the latest state.
 	release, err := a.view.Decide(c.key, func(state access.State) error {
+		// Check only that the caller is still an active user, which is all that meShow requires. The permission to list
+		// forwarders is checked below, for each forwarder's room.
 		c, err := a.reauthorize(state, c, meShow, in)
 		if err != nil {
 			return err
@@ -42,11 +44,11 @@ func (a *api) listForwarders(ctx context.Context, c *caller, in *listForwardersQ
 		forwarders = slices.DeleteFunc(forwarders, func(f bus.ForwardInfo) bool {
 			t := c.roomTarget(f.Room, bus.UserKey{})
 
-			// A member who is limited to some topics sees only their own forwarders. For such a member, maySeeLastError
-			// is true for exactly those.
-			isHidden := !c.isAdminOrAuditor() && !c.maySeeLastError(f) && t.topicLimits != nil
+			// A member who is limited to some topics sees only their own forwarders. maySeeLastError serves as the test
+			// for "their own": it is true for a forwarder's user, and otherwise only for callers without such limits.
+			isOthersForwarder := !c.isAdminOrAuditor() && !c.maySeeLastError(f) && t.topicLimits != nil
 			isOtherRoom := in.Room != "" && f.Room != in.Room
-			return isOtherRoom || isHidden || checkPermission(c.principal(), forwardList, t) != nil
+			return isOtherRoom || isOthersForwarder || checkPermission(c.principal(), forwardList, t) != nil
 		})
 
 		for i, f := range forwarders {

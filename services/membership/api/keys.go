@@ -64,11 +64,14 @@ type newEpochRequest struct {
 	parsed *seal.Roster
 }
 
-// check parses and verifies the roster, the signed member list for the room's new key, and stores it in r.parsed.
+// check parses the request's roster, which is the signed member list for the room's new key, and stores it in r.parsed.
+// ParseRoster also verifies the roster's signature. Who the caller is doesn't matter here.
 func (r *newEpochRequest) check(*caller) (err error) {
 	r.parsed, err = seal.ParseRoster(r.Roster)
 	switch {
-	case bus.CodeOf(err) == bus.Unauthenticated: // the error is about the signature of the roster, not that of the request
+	case bus.CodeOf(err) == bus.Unauthenticated:
+		// Passing on that error code would tell the client that its request had failed authentication. Only the roster
+		// is at fault, so report invalid input.
 		return invalidf("the roster's signature does not match its signer")
 	case err == nil && r.parsed.Room != r.Room:
 		return invalidf("the roster is for another room")

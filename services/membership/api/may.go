@@ -89,9 +89,9 @@ type target struct {
 // Only presence and file actions are restricted. Users who were members when a room was archived can still read its
 // files and messages.
 func (t target) checkRoomStatus(act action) error {
+	// Sort the actions into three groups.
 	switch act {
-	// Presence is decided here, and file (blob) actions in the second switch.
-	default:
+	default: // most actions don't depend on the room's status
 		return nil
 	case roomPresence:
 		// Presence is unavailable after archiving, because it would show what the members do in other rooms.
@@ -99,9 +99,10 @@ func (t target) checkRoomStatus(act action) error {
 			return bus.E(bus.Conflict, "room %s is archived, and no longer shows who is connected", t.room)
 		}
 		return nil
-	case blobList, blobGet, blobPut, blobDelete: // checked below
+	case blobList, blobGet, blobPut, blobDelete: // file actions go on to the checks below
 	}
 
+	// Check a file action.
 	switch {
 	case !t.roomExists: // missing, or its record can't be read
 		return roomNotFound(t.room)

@@ -184,13 +184,22 @@ const queueTimeout = 12 * time.Second
 var queueErrors = []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
 
 // queueOperations returns the routes for inspecting and managing work queues. Workers create queues and fetch jobs over
-// NATS.
+// NATS. The texts become the OpenAPI document.
 func queueOperations() []operation {
 	const (
 		path        = "/v1/rooms/{room}/queues/{queue}"
 		membersNote = "Members who are not limited to some topics. "
 		ownersNote  = "Owners only. "
 	)
+
+	// This note is for the two routes that retry or discard dead letters (jobs that have failed for good). Their
+	// response has these parts:
+	//
+	//   - The lists done, unconfirmed and refused. A job in none of them had no dead letter left to handle.
+	//   - The numbers after and through. If after isn't 0, the request ran out of time, and the client continues by
+	//     sending both back.
+	//
+	// "Level 9" is a storage format level.
 	const repeatNote = " A job that is in no list of the response has no open dead letter, so the request can be repeated. If after is " +
 		"not 0, send it again with after and through. From level 9 on."
 
@@ -212,8 +221,9 @@ func queueOperations() []operation {
 		}
 	}
 
-	selection := map[string]any{"jobs": []uint64{17}}
+	selection := map[string]any{"jobs": []uint64{17}} // an example request body
 	return []operation{
+		// The routes that only read.
 		queryOperation(readSpec("listQueues", "/v1/rooms/{room}/queues", "List the queues of a room with their backlog", "Sorted by name.",
 			queuesResponse{"builds", []bus.QueueStatus{status}}), queueShow, onDurableRoom((*api).listQueues)),
 		queryOperation(readSpec("showQueue", path, "Show the backlog of a queue",
@@ -228,6 +238,7 @@ func queueOperations() []operation {
 			bus.DeadLetterList{
 				Room: "builds", Queue: "resize", Total: 1, DeadLetters: []bus.DeadLetter{{JobInfo: job, Deliveries: 5, Reason: "max deliveries"}},
 			}), queueShow, onDurableRoom((*api).listDeadLetters)),
+		// The routes that change a queue.
 		writeOperation(writeSpec("pauseQueue", path+"/pause", "Pause the delivery of a queue's jobs", "Running jobs go on, and new ones are stored.",
 			nil, pauseResponse{Paused: true}), http.StatusOK, queuePause, onDurableRoom(setPaused(queuePause))),
 		writeOperation(writeSpec("resumeQueue", path+"/resume", "Resume a paused queue", "Its workers go on by themselves.",
@@ -235,6 +246,8 @@ func queueOperations() []operation {
 		writeOperation(writeSpec("purgeQueue", path+"/purge", "Drop all unfinished jobs of a queue",
 			"Other queues still get them, and dead letters stay. Running jobs go on, but are not retried.", nil, purgeResponse{5}),
 			http.StatusOK, queuePurge, onDurableRoom((*api).purgeQueue)),
+		// A job is listed as "unconfirmed" if its sender is revoked or its headers are lost. It is retried only if the
+		// request sets "confirm".
 		writeOperation(writeSpec("retryDeadLetters", path+"/dead-letters/retry", "Run dead letters again",
 			"Name jobs, or all. Only this queue gets them. The jobs in unconfirmed need confirm."+repeatNote, selection, result),
 			http.StatusOK, queueRetry, onDurableRoom(resolveDeadLetters(queueRetry))),

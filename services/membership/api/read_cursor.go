@@ -36,11 +36,14 @@ func (r readResult) conflictText(room bus.RoomID) string {
 		"go on with from=%d", room, r.resumeAt-1, r.resumeAt)
 }
 
-// readPage reads the messages that follow the cursor in q, in the room of a read token (hook). It then checks whether
-// the room was restored from a backup, which can invalidate the cursor. Checking after the read ensures that no restore
-// is missed. isFinal means that the result will be sent even if it is empty, so the check can't be skipped.
-func (wh *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQuery, isFinal bool) (out readResult, err error) {
-	room := hook.Hook.Room
+// readPage reads the messages that follow the reader's cursor q, in the room of a read token. tokenUser is the user
+// record of that token, which is stored like a webhook's.
+//
+// It then checks whether the room was restored from a backup, which can invalidate the cursor. Checking after the read
+// ensures that no restore is missed. isFinal means that the result will be sent even if it is empty. Otherwise the
+// caller waits and tries again.
+func (wh *webhookHandler) readPage(ctx context.Context, tokenUser bus.User, q readQuery, isFinal bool) (out readResult, err error) {
+	room := tokenUser.Hook.Room
 	out.after = q.after
 	out.at = q.at
 
@@ -58,15 +61,16 @@ func (wh *webhookHandler) readPage(ctx context.Context, hook bus.User, q readQue
 		return out, err
 	}
 
+	// Check for a restore.
 	switch {
-	case !q.at.IsZero() && !q.newest: // the cursor has a timestamp, which reveals a restore
+	case !q.at.IsZero() && !q.newest: // a cursor with a timestamp reveals a restore exactly, so nothing more is needed
 		return wh.rewindByTime(ctx, room, out)
-	case !out.advances() && !isFinal: // nothing to send yet, so the caller will poll again
+	case !out.advances() && !isFinal: // the page is empty and won't be sent, so leave the check to a later try
 		return out, nil
 	}
 
 	// The cursor is only a sequence number. A non-zero resumeAt rejects it, and tells the reader where to continue.
-	if out.resumeAt, err = wh.checkSequenceCursor(ctx, hook, q); err != nil || out.resumeAt > 0 {
+	if out.resumeAt, err = wh.checkSequenceCursor(ctx, tokenUser, q); err != nil || out.resumeAt > 0 {
 		return out, err
 	}
 
@@ -102,23 +106,25 @@ func (wh *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r r
 	return r, err
 }
 
-// checkSequenceCursor validates a read cursor that has a sequence number but no timestamp. hook is the read token's
-// user. It returns 0 if the cursor is valid, and otherwise the sequence at which the reader must resume.
+// checkSequenceCursor validates a read cursor that has a sequence number but no timestamp. It returns 0 if the cursor
+// is valid, and otherwise the sequence at which the reader must resume. tokenUser is the user record of the read token,
+// which is stored like a webhook's.
 //
-// After a restore from backup, the room reuses the sequence numbers past the end of the backup. A bare sequence doesn't
-// show whether it is from before the restore. So all such sequences are rejected until the reader has rewound, by
-// reading once from the end of the backup or earlier.
-func (wh *webhookHandler) checkSequenceCursor(ctx context.Context, hook bus.User, q readQuery) (resume uint64, err error) {
-	room := hook.Hook.Room
+// After a restore from backup, a room reuses sequence numbers. Suppose that the backup ends at 100. A cursor at 120 may
+// be from before the restore, and would then skip the new messages 101 to 120. So every cursor above 100 is rejected
+// until the reader has rewound, by reading once from 100 or earlier. This function stores that fact in the cluster when
+// it happens.
+func (wh *webhookHandler) checkSequenceCursor(ctx context.Context, tokenUser bus.User, q readQuery) (resume uint64, err error) {
+	room := tokenUser.Hook.Room
 	store := wh.auth.cfg.Store
 
-	// A stream that is newer than the token has been restored. Ignore a restore so old that the record of the reader's
-	// rewind may have expired.
+	// A restore creates the room's stream anew. So there has been none in the token's lifetime unless the stream is
+	// newer than the token. Also ignore a restore so old that the record of the reader's rewind may have expired.
 	streamCreated, lastSeq, err := wh.recorder.StreamCreated(ctx, room)
-	if err != nil || !streamCreated.After(hook.CreatedAt) || wh.auth.cfg.Now().Sub(streamCreated) > change.RewindTTL {
+	if err != nil || !streamCreated.After(tokenUser.CreatedAt) || wh.auth.cfg.Now().Sub(streamCreated) > change.RewindTTL {
 		return 0, err
 	}
-	if hasRewound, err := change.HasRewound(ctx, store, hook.Key, streamCreated); err != nil || hasRewound {
+	if hasRewound, err := change.HasRewound(ctx, store, tokenUser.Key, streamCreated); err != nil || hasRewound {
 		return 0, err
 	}
 
@@ -135,5 +141,7 @@ func (wh *webhookHandler) checkSequenceCursor(ctx context.Context, hook bus.User
 	if q.after >= resume && !q.newest { // a reader that asks for the newest position has no old cursor
 		return resume, nil
 	}
-	return 0, change.Rewound(ctx, store, hook.Key, streamCreated) // record that this reader has rewound
+
+	// The reader has now rewound. Write that down, so that its later cursors are accepted.
+	return 0, change.Rewound(ctx, store, tokenUser.Key, streamCreated)
 }

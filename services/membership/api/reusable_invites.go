@@ -41,22 +41,29 @@ func (a *api) revokeInviteUsers(ctx context.Context, c *caller, in *invitePath) 
 	return c.admin.RevokeInviteUsers(ctx, string(in.ID))
 }
 
-// planEnrollment handles a host's request to join with a reusable invite. If in has such an invite's token, and the
-// request's key may use it, it sets x.enrollment. It does nothing for a single-use invite. It decides before anything
-// is written, so that a host which is rejected in a loop fills neither the nonce bucket nor the audit log.
+// planEnrollment handles a host's request to join with a reusable invite. There are three outcomes:
+//
+//   - The host may join. It sets x.enrollment, and returns nil.
+//   - The token isn't that of a reusable invite. It does nothing, and returns nil.
+//   - The host is rejected, or has to wait. It returns an error.
+//
+// It decides before the request's nonce is stored, so that a host which is rejected in a loop fills neither the nonce
+// bucket nor the audit log.
 func (m *authMiddleware) planEnrollment(ctx context.Context, x *exchange, in enrollRequest) error {
 	plan, err := m.cfg.Store.PlanEnrollment(ctx, string(in.Token), x.key, bus.Handle(in.Handle), m.cfg.Presence.IsAbsent)
 
 	// Any error other than Unauthenticated means that the token is right, but the host was rejected. Audit that.
 	if e := new(bus.Error); errors.As(err, &e) && e.Code != bus.Unauthenticated {
-		// The key belongs to no user, so the entry uses the code Unauthenticated, whose repeats the audit log merges
-		// whichever key they name. Only the invite's public ID, which follows the "ubi_" prefix, is logged.
+		// Log it as Unauthenticated. The audit log merges repeated entries with that code even if their keys differ, so
+		// the host can't flood it by making new keys.
+		//
+		// The token is "ubi_", the invite's public ID of 16 characters, and a secret. Log only the ID.
 		m.audit.recordDenial(x.newCaller(), inviteRedeem, target{}, bus.Unauthenticated, fmt.Sprintf("invite %.16s: %s", in.Token[4:], e.Msg))
 		if errors.Is(err, change.ErrNotAbsent) { // the host that has this username hasn't been gone for long enough
 			return &rateLimitedError{e, reclaimRetryAfter}
 		}
 	}
-	if plan == nil {
+	if plan == nil { // rejected, or (with a nil err) not a reusable invite
 		return err
 	}
 	// Hosts enroll one at a time. Limit those that are waiting, so that they can't take the slots of other requests.

@@ -101,7 +101,8 @@ type getRoomQuery struct {
 	Brief bool `query:"brief" doc:"leave the list of members empty, which is faster in a large room"`
 }
 
-// getRoom returns a room's settings, its members unless in.Brief is set, and any topics that the caller is limited to.
+// getRoom returns a room's settings, its number of members, and any topics that the caller is limited to. Unless
+// in.Brief is set, it also lists the members.
 func (a *api) getRoom(ctx context.Context, c *caller, in *getRoomQuery) (roomAnswer, error) {
 	// A caller who is limited to some topics needs a client that supports that. The SDK fetches the room before it
 	// publishes or subscribes, so this is where an older client learns that it can't be used.
@@ -110,13 +111,16 @@ func (a *api) getRoom(ctx context.Context, c *caller, in *getRoomQuery) (roomAns
 	}
 
 	topics := c.roomTarget(in.Room, bus.UserKey{}).topicLimits
+
+	// Two fields are called Members. In RoomInfo it is a count, which becomes the second field of roomAnswer. In
+	// RoomDetail it is the list, which stays empty in a brief answer.
 	if info, ok := access.RoomInfo(c.state, in.Room); ok && in.Brief {
-		return roomAnswer{bus.RoomDetail{RoomInfo: info, Members: []bus.MemberInfo{}}, info.Members, topics}, nil
+		return roomAnswer{bus.RoomDetail{RoomInfo: info, Members: []bus.MemberInfo{}}, info.Members /* MemberCount */, topics}, nil
 	}
 
 	detail, err := c.admin.Room(ctx, in.Room)
 	detail.Members = c.visibleMembers(in.Room, detail.Members)
-	return roomAnswer{detail, detail.RoomInfo.Members, topics}, err
+	return roomAnswer{detail, detail.RoomInfo.Members /* MemberCount */, topics}, err
 }
 
 type createRoomRequest struct {
@@ -261,10 +265,10 @@ type listMessagesQuery struct {
 	Limit  int         `query:"limit" minimum:"1" maximum:"1000" default:"100"`
 	Topic  topicFilter `query:"topic"`
 
-	reads []string // the topic filters that the page covers; empty until it is read
+	readTopics []string // the topic filters that the page covers; empty until it is read
 }
 
-func (q *listMessagesQuery) target(c *caller) target { return c.topicTarget(q.Room, q.reads...) }
+func (q *listMessagesQuery) target(c *caller) target { return c.topicTarget(q.Room, q.readTopics...) }
 
 type messagesAnswer struct {
 	Room      bus.RoomID          `json:"room"`
@@ -293,7 +297,10 @@ func (a *api) listMessages(ctx context.Context, c *caller, in *listMessagesQuery
 	}
 
 	topicLimits := access.TopicsOf(c.state, in.Room, c.key)
-	in.reads = topicLimits.Readable(cmp.Or(string(in.Topic), ">")) // checked again before the response is sent
+
+	// Work out which topics to read. They are stored in the request, because the framework authorizes the request again
+	// before it sends the response, and then checks that the caller may still read them.
+	in.readTopics = topicLimits.Readable(cmp.Or(string(in.Topic), ">"))
 	filtered := topicLimits != nil || in.Topic != ""
 
 	var page recorder.Page
@@ -302,20 +309,25 @@ func (a *api) listMessages(ctx context.Context, c *caller, in *listMessagesQuery
 	// topics' sequences as gaps.
 	err := c.requireTopicsFeature(in.Room)
 	switch {
-	case err != nil: // returned below
+	case err != nil: // read nothing, and return the error at the end
 	case filtered && in.Newest:
-		page, err = a.recorder.LatestMatching(ctx, in.Room, in.reads, in.Limit)
+		page, err = a.recorder.LatestMatching(ctx, in.Room, in.readTopics, in.Limit)
 	case filtered:
-		page, err = a.recorder.Matching(ctx, in.Room, in.reads, in.After, in.Since, in.Limit)
+		page, err = a.recorder.Matching(ctx, in.Room, in.readTopics, in.After, in.Since, in.Limit)
 	case in.Newest:
 		page, err = a.recorder.Latest(ctx, in.Room, in.Limit)
 	default:
 		page, err = a.recorder.Messages(ctx, in.Room, in.After, in.Since, in.Limit)
 	}
 
+	// Besides the messages, the answer explains the sequence numbers that are missing from the page.
 	return messagesAnswer{
-		Room: in.Room, Messages: page.Messages, Hidden: page.Hidden, Last: page.Last, Lost: page.Lost, State: room.Retention.IsSparse(),
-		ExpiredTo: page.ExpiredTo, Filtered: filtered, Through: page.Through,
+		Room: in.Room, Messages: page.Messages,
+		Hidden: page.Hidden, // deleted by a user
+		Last:   page.Last, Lost: page.Lost,
+		State:     room.Retention.IsSparse(),       // gaps are normal here: replaced values or finished jobs
+		ExpiredTo: page.ExpiredTo,                  // the messages up to here are gone
+		Filtered:  filtered, Through: page.Through, // if filtered, the page has all matching messages up to Through
 	}, err
 }
 
@@ -382,23 +394,30 @@ func (a *api) hideMessage(x *exchange, in *messagePath) error {
 	})
 }
 
-// findSender returns the sender of a room's message, who may delete it. A dead letter or a retry of a queue job belongs
-// to the sender of that job, even after the job is gone. job is the sequence number of that job, or seq for any other
-// message.
+// findSender returns the sender of message seq in a room, because the sender may delete it.
+//
+// Queue jobs are a special case. unibus copies a failed job into a dead letter or a retry, and those copies belong to
+// the job's original sender, even after the job is gone. In that case job is the job's sequence number. Otherwise it is
+// seq. After an error, the other results mean nothing.
 func (a *api) findSender(ctx context.Context, room bus.Room, seq uint64) (sender bus.UserKey, job uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, a.changeTimeout)
 	defer cancel()
 
 	sender, err = a.recorder.Sender(ctx, room.ID, seq)
-	isRemoved := bus.CodeOf(err) == bus.NotFound && !room.Hidden.Has(seq) // e.g. a finished job, but not a message that a user has deleted
-	if !isRemoved && sender != bus.SystemKey() {
+
+	// The room itself removes some messages, such as finished jobs. Messages that a user has deleted are listed in
+	// Hidden instead.
+	wasRemovedByRoom := bus.CodeOf(err) == bus.NotFound && !room.Hidden.Has(seq)
+
+	// In the ordinary case, pass on the result of the lookup, including any error.
+	if !wasRemovedByRoom && sender != bus.SystemKey() {
 		return sender, seq, err
 	}
 
-	// Either the message is no longer stored, like a finished job, or unibus itself wrote it, like a dead letter. In
-	// both cases, the job's dead letters and retries name the original sender.
+	// Either the message may be a finished job, or unibus wrote it and it may be a copy of a job. The job's copies name
+	// the original sender.
 	copies, lookupErr := a.copiesOf(ctx, room, seq)
-	if len(copies.Seqs) == 0 {
+	if len(copies.Seqs) == 0 { // it isn't such a job or copy after all
 		return sender, seq, cmp.Or(lookupErr, err)
 	}
 	return copies.Sender, copies.Job, lookupErr
@@ -468,7 +487,15 @@ func (a *api) setMember(ctx context.Context, c *caller, in *setMemberRequest) (b
 	})
 }
 
-// roomOperations returns the routes for rooms.
+// roomOperations returns the routes for rooms. Each has a spec for the OpenAPI document, the permission that it
+// requires, and its handler. There are four constructors:
+//
+//   - readOperation answers from this node's in-memory copy of the access records.
+//   - queryOperation needs other data, and may be slow.
+//   - writeOperation changes something.
+//   - newOperation leaves the response to the handler.
+//
+// leaseOnly in a spec means that the node may serve the request without first checking that it has a quorum.
 func roomOperations() []operation {
 	notFoundErrors := []int{http.StatusNotFound}
 	writeErrors := []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
@@ -481,11 +508,11 @@ func roomOperations() []operation {
 		readOperation(operationSpec{
 			id: "listRooms", method: http.MethodGet, path: "/v1/rooms", tag: "rooms", summary: "List rooms",
 			detail:   "The rooms of the caller, including archived ones. Admins and auditors get all rooms with all=true. Sorted by id. For the next page, send next as after. On the last page next is empty.",
-			response: roomsAnswer{[]bus.RoomInfo{exampleRoom}, ""}, errors: []int{http.StatusForbidden},
+			response: roomsAnswer{[]bus.RoomInfo{exampleRoom}, "" /* no next page */}, errors: []int{http.StatusForbidden},
 		}, roomList, (*api).listRooms),
 		readOperation(operationSpec{
 			id: "showRoom", method: http.MethodGet, path: "/v1/rooms/{room}", tag: "rooms", summary: "Show a room and its members",
-			detail: "Members, admins and auditors. " + notFoundNote, response: roomAnswer{exampleRoomDetail, 1, nil},
+			detail: "Members, admins and auditors. " + notFoundNote, response: roomAnswer{exampleRoomDetail, 1 /* member count */, nil /* topic limits */},
 			errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, roomShow, (*api).getRoom),
 		writeOperation(operationSpec{
@@ -511,6 +538,8 @@ func roomOperations() []operation {
 			errors: []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},
 		}, roomMessages, (*api).listMessages),
 		lastMessageOperation(),
+		// The permission to delete depends on the message's sender, so the handler checks it. The route itself only
+		// requires roomShow, which makes the room look unknown to outsiders.
 		newOperation[messagePath, bus.Change](operationSpec{
 			id: "hideMessage", method: http.MethodDelete, path: "/v1/rooms/{room}/messages/{seq}", tag: "rooms",
 			summary:  "Delete a stored message of a durable room",

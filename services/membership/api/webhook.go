@@ -237,8 +237,11 @@ func headerSecret(r *http.Request) string {
 	return strings.TrimSpace(secret)
 }
 
-// ingestMessage reads a webhook's body and stores it as a message in the hook's room. Concurrency limits are charged to
-// the hook's creator. The request takes an in-flight slot only after its body has been read.
+// ingestMessage reads a webhook's body and stores it as a message in the hook's room.
+//
+// It needs up to three kinds of slot, and answers "unavailable" if one isn't free: one for a large body, one while it
+// reads the body, and one (in flight) for the rest of the work. The first and the last are charged to the hook's
+// creator.
 func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, topic string) hookResponse {
 	signature, _ := x.r.Body.(*signedBody) // nil if a secret has authenticated the request
 	auth := wh.auth
@@ -251,7 +254,7 @@ func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, 
 		rateKey = auth.cfg.View.State().Person(creator).Key
 	}
 
-	// Read the body, and verify its signature if it has one.
+	// Read the body.
 	if n := x.r.ContentLength; n < 0 || n > largeHookBodySize {
 		release, err := wh.largeBodies.acquire(rateKey)
 		if err != nil {
@@ -268,7 +271,10 @@ func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, 
 	if err != nil {
 		return wh.unavailable(x, "body")
 	}
-	if !signature.isValid() { // true for a nil signature
+
+	// A signature can be verified only now that the whole body has been read. If there is none, a secret has already
+	// authenticated the request, and isValid returns true.
+	if !signature.isValid() {
 		return wh.rejectSecret(x)
 	}
 	if signature != nil {
@@ -292,35 +298,38 @@ func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, 
 	if truncated {
 		body = append([]byte("[cut: this is the beginning of a larger document]\n"), body...)
 	}
-	message, ok := wh.parseMessage(x.r.Context(), topic, body, hookConfig.Template)
+	parsed, ok := wh.parseMessage(x.r.Context(), topic, body, hookConfig.Template)
 	if !ok {
 		return wh.unavailable(x, "concurrency")
 	}
 
-	message.Text += expiryWarning(hookAccess.User, auth.cfg.Now())
+	// Complete the message, and encode it.
+	parsed.Text += expiryWarning(hookAccess.User, auth.cfg.Now())
 	room, _, _ := auth.cfg.View.State().Room(hookConfig.Room)
-	if !message.Alerts { // a hook can't tell a retry from a repeated event, so only alerts are deduplicated
-		message.ID = nuid.Next()
+	if !parsed.Alerts { // a hook can't tell a retry from a repeated event, so only alerts keep the ID that deduplicates them
+		parsed.ID = nuid.Next()
 	}
-	if hookConfig.ExpectSeconds > 0 {
-		message = asHeartbeat(message, hookConfig.ExpectSeconds, auth.cfg.Now())
+	if hookConfig.ExpectSeconds > 0 { // the hook is expected to send regularly
+		parsed = asHeartbeat(parsed, hookConfig.ExpectSeconds, auth.cfg.Now())
 	}
-	data, header := encodeHookMessage(message, wh.recorder.MaxPayload(room.Retention), auth.cfg.View.Level())
+	data, header := encodeHookMessage(parsed, wh.recorder.MaxPayload(room.Retention), auth.cfg.View.Level())
 	// Many applications send an event only once, so store it even if the sender has disconnected.
 	ctx := context.WithoutCancel(x.r.Context())
-	msg := recorder.Message{
+	toStore := recorder.Message{
 		Sender: hookAccess.User.Key, RateKey: rateKey, Topic: topic,
 		Header: header, Data: data,
 	}
-	result := wh.recorder.PublishWithRetry(ctx, hookConfig.Room, msg)
+	result := wh.recorder.PublishWithRetry(ctx, hookConfig.Room, toStore)
 
-	// An alert that has changed and then returned to an earlier state looks like a duplicate. Store it under a new ID.
+	// An alert that fires, is resolved and fires again has the same content as the first time, and so is rejected as a
+	// duplicate. Store it under a new ID.
 	if result.Duplicate {
-		if seq, ok := wh.hasAlertReturned(ctx, hookConfig.Room, msg, message); ok {
-			// Build the new ID from the old one and the newest sequence number, so that every sender of this alert
-			// derives the same ID.
-			header[bus.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", message.ID[:40], seq)}
-			result = wh.recorder.PublishWithRetry(ctx, hookConfig.Room, msg)
+		if seq, ok := wh.hasAlertReturned(ctx, hookConfig.Room, toStore, parsed); ok {
+			// Build the new ID from the start of the old one (64 hex digits) and the newest sequence number, so that
+			// every sender of this alert derives the same ID. header is the map in toStore, so this changes that
+			// message.
+			header[bus.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", parsed.ID[:40], seq)}
+			result = wh.recorder.PublishWithRetry(ctx, hookConfig.Room, toStore)
 		}
 	}
 
@@ -423,9 +432,11 @@ func expiryWarning(u bus.User, now time.Time) string {
 		u.Hook.Room, u.Hook.Name) + "]"
 }
 
-// WarnExpiringHooks publishes an expiry warning for each webhook that has sent nothing in the first half of its warning
-// period. Warnings are normally appended to a hook's messages, so a quiet hook could otherwise expire unnoticed and
-// then lose an alert.
+// WarnExpiringHooks warns the rooms of quiet webhooks that are about to expire.
+//
+// During a period before its expiry, a warning is appended to each of a hook's messages. A hook that sends nothing
+// could still expire unnoticed, and then lose an alert. So if it has been quiet for the first half of that period, the
+// warning is published as a message of its own.
 func (s *Server) WarnExpiringHooks(ctx context.Context) {
 	state := s.webhooks.auth.cfg.View.State()
 	hooks, _ := state.Hooks(bus.HookQuery{}) // only an unknown user causes an error
@@ -438,13 +449,15 @@ func (s *Server) WarnExpiringHooks(ctx context.Context) {
 		}
 
 		warningStart := expiryWarningStart(hookAccess.User)
-		text := expiryWarning(hookAccess.User, state.Now)
+		text := expiryWarning(hookAccess.User, state.Now) // "" if the hook never expires, or the period hasn't begun
+
+		// Wait until the time that is left is at most half of the whole period.
 		if text == "" || hookAccess.User.ExpiresAt.Sub(state.Now) > hookAccess.User.ExpiresAt.Sub(warningStart)/2 {
-			continue // not yet halfway through the warning period
+			continue
 		}
 
-		// text[1:] drops the leading newline. The callback reports whether the hook's last message is from before the
-		// warning period, and so carried no warning.
+		// The text is made for appending, so drop its leading newline. The callback decides whether the warning is
+		// needed: it is if the hook's last message is from before the period.
 		s.webhooks.publishWarning(ctx, h, fmt.Sprintf("expires-%d", hookAccess.User.ExpiresAt.Unix()), text[1:], func() (bool, error) {
 			last, err := s.webhooks.recorder.LastMessage(ctx, h.Room, h.SignPub, h.Topic)
 			return err == nil && last.Time.Before(warningStart), err
@@ -452,22 +465,25 @@ func (s *Server) WarnExpiringHooks(ctx context.Context) {
 	}
 }
 
-// publishWarning publishes text to a hook's room with the hook as sender, provided that isNeeded returns true. Once the
-// warning has been stored or found unnecessary, later calls with the same id do nothing. After a failure, the next call
-// tries again. The id is also the message ID, which deduplicates the warning if another node publishes it concurrently.
+// publishWarning publishes text to a hook's room with the hook as sender, provided that isNeeded returns true.
+//
+// wh.warned remembers the warnings that are settled, so that later calls with the same id do nothing. The id is also
+// the message ID, which deduplicates the warning if another node publishes it concurrently.
 func (wh *webhookHandler) publishWarning(ctx context.Context, h bus.HookInfo, id, text string, isNeeded func() (bool, error)) {
 	warningKey := h.SignPub.Hex() + id
 	if wh.warned[warningKey] {
 		return
 	}
 
-	isStillNeeded, err := isNeeded()
-	if err == nil && isStillNeeded {
+	isOutstanding, err := isNeeded()
+	if err == nil && isOutstanding {
 		m := recorder.Message{
 			Sender: h.SignPub, RateKey: h.SignPub, Topic: h.Topic,
 			Header: nats.Header{bus.MessageIDHeader: {id}}, Data: []byte(text),
 		}
-		isStillNeeded = wh.recorder.Publish(ctx, h.Room, m).Seq == 0 // sequence 0 means that it wasn't stored
+		isOutstanding = wh.recorder.Publish(ctx, h.Room, m).Seq == 0 // it stays outstanding if it wasn't stored, which sequence 0 shows
 	}
-	wh.warned[warningKey] = err == nil && !isStillNeeded
+
+	// The warning is settled if it was unnecessary or has been stored. After any failure, the next call tries again.
+	wh.warned[warningKey] = err == nil && !isOutstanding
 }

@@ -304,17 +304,20 @@ func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, result
 		_ = encoder.Encode(restoredLine{result.after + 1})
 	}
 
+	// Tell the reader how many messages it has missed. Lost counts those that the cluster has lost. Missing is the
+	// total, which can also include expired ones.
 	var missing missingLine
 	for _, gap := range result.Lost {
 		if gap.Last < nextSeq { // later gaps are reported when the cursor reaches them
 			missing.Lost += gap.Last - gap.First + 1
 		}
 	}
-	// Count the messages that the reader has missed. Those that the cluster lost always count. If the reader gave a
-	// cursor, so do expired ones: every sequence up to nextSeq that was neither returned nor deleted. That doesn't
-	// apply to state rooms and job rooms (IsSparse), where a gap is only a replaced value or a finished job.
+	// Expired messages count only if the reader gave a cursor. They don't count in state rooms and job rooms
+	// (IsSparse), where a gap is only a replaced value or a finished job.
 	missing.Missing = missing.Lost
 	if q.hasCursor && !roomRecord.Retention.IsSparse() {
+		// Take all sequences that the cursor moves past, and subtract those that were returned or deleted. For example,
+		// it moves from after 10 to after 20. With 6 messages returned and 1 deleted, 3 are missing.
 		missing.Missing = nextSeq - 1 - result.after - uint64(len(messages)+len(roomRecord.Hidden.Between(result.after+1, nextSeq-1, math.MaxInt)))
 	}
 	if missing.Missing > 0 {

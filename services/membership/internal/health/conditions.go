@@ -70,27 +70,27 @@ func (c *Checker) Notices() (out []bus.NodeFault) {
 	return out
 }
 
-// faults returns one problem for each failed readiness check, followed by any fault despite which the node stays in
-// service.
+// faults returns one problem for each failed readiness check. If the node is serving despite a fault (degraded), that
+// fault comes last.
 func (c *Checker) faults(failed []readinessCheck) (out []bus.NodeFault) {
 	add := func(code bus.FaultCode, text string) {
-		f := healthz.SplitFix(text)
+		f := healthz.SplitFix(text) // splits "PROBLEM: unibusctl ARGS" into the problem and the suggested command
 		f.Code = code
 		out = append(out, f)
 	}
 
-	// Failed checks get the generic code, unless the node has a more specific one for why it left service.
-	cause := cmp.Or(c.cfg.CauseCode(), condition.NotReady)
+	// nodeCause is the specific code of the fault for which the node has left service or is degraded, if it knows one.
+	nodeCause := cmp.Or(c.cfg.CauseCode(), condition.NotReady)
 	for _, check := range failed {
-		if check.name == nodeCheck {
-			add(cause, check.failure)
+		if check.name == nodeCheck { // the check that fails while the node has taken itself out of service
+			add(nodeCause, check.failure)
 		} else {
-			add(condition.NotReady, check.failure)
+			add(condition.NotReady, check.failure) // all other checks share a generic code
 		}
 	}
 
 	if degraded := c.cfg.DegradedReason(); degraded != "" {
-		add(cause, degraded)
+		add(nodeCause, degraded)
 	}
 	return out
 }

@@ -15,11 +15,11 @@ const (
 	probeInterval = 5 * time.Second
 	// minProbeBackoff is the first delay between health probes after a state change. While the node is not ready, the
 	// delay doubles up to maxProbeBackoff.
-	minProbeBackoff = 50 * time.Millisecond
-	maxProbeBackoff = time.Second
-	maxProbeAge     = 2*probeInterval + probeTimeout
-	probeTimeout    = 1500 * time.Millisecond
-	postureInterval = 10 * time.Second
+	minProbeBackoff       = 50 * time.Millisecond
+	maxProbeBackoff       = time.Second
+	maxProbeAge           = 2*probeInterval + probeTimeout
+	probeTimeout          = 1500 * time.Millisecond
+	securityProbeInterval = 10 * time.Second
 	// permissionsGrace is how long a passed permissions check remains valid while later checks time out.
 	permissionsGrace = time.Minute
 
@@ -29,19 +29,22 @@ const (
 	leaderGrace = 2*lease.MaxLease + probeInterval + probeTimeout
 )
 
-// Run checks the node's health every probeInterval until ctx is canceled. While the node is not ready, as after startup
-// or a reconnect to nats-server, it checks at shorter intervals, with exponential backoff.
+// Run probes the node's health until ctx is canceled. A ready node is probed every probeInterval. While the node is not
+// ready, as after startup or a reconnect to nats-server, the pause starts at 50 ms and doubles up to a second.
 func (c *Checker) Run(ctx context.Context) {
 	go c.watchConnection(ctx)
 
 	var lastSecurityProbe time.Time
+
+	// The loop header computes the backoff. The body overrides pause if the node is ready, or to start the backoff
+	// over.
 	for pause := minProbeBackoff; ; pause = min(max(2*pause, minProbeBackoff), maxProbeBackoff) {
 		began := c.cfg.Now()
 		c.probeStreams(ctx)
 		// Skip the security checks during startup: the buckets may still be missing, so no auth service would respond
 		// and the probe would only wait. Afterwards, repeat them periodically, or in every round while they fail.
-		started, isSecure := c.startupStatus()
-		isSecurityProbeDue := began.Sub(lastSecurityProbe) > postureInterval || !isSecure
+		started, passedSecurityChecks := c.startupStatus()
+		isSecurityProbeDue := began.Sub(lastSecurityProbe) > securityProbeInterval || !passedSecurityChecks
 		if started && isSecurityProbeDue {
 			lastSecurityProbe = began
 			c.probeSecurity(ctx)
@@ -53,9 +56,9 @@ func (c *Checker) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.probeNow:
-			pause = 0
-		case <-time.After(pause - c.cfg.Now().Sub(began)):
+		case <-c.probeNow: // something has changed, so probe at once
+			pause = 0 // the loop header raises this to the shortest backoff
+		case <-time.After(pause - c.cfg.Now().Sub(began)): // the probes' own time counts as part of the pause
 		}
 	}
 }

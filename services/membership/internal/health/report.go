@@ -42,7 +42,12 @@ type Report struct {
 }
 
 // report builds the body of /healthz, and reports whether the node is ready. The body lists all current problems, and
-// describes the most important one in its Error, Reason and Code fields.
+// describes the most important one in its Error, Reason and Code fields. In order of importance, that is:
+//
+//   - a problem that keeps the node from being ready until an operator acts (a blocker)
+//   - a failed readiness check
+//   - a fault despite which the node serves
+//   - a notice, which is only a warning
 func (c *Checker) report() (Report, bool) {
 	unavailable := c.unavailableStreams()
 	damaged := c.damagedReplicas()
@@ -53,8 +58,7 @@ func (c *Checker) report() (Report, bool) {
 	faults := c.faults(failed)
 	notices := c.Notices()
 
-	// The node is "unavailable" if a readiness check failed, and "faulty" if it is ready despite a fault. A notice is
-	// only a warning.
+	// Choose among the last three. A blocker overrides the choice further down.
 	status, reason := "ok", ""
 	var mainProblem bus.NodeFault // for the fields that hold only one problem
 	switch notice := healthz.FirstNotice(notices); {
@@ -69,8 +73,8 @@ func (c *Checker) report() (Report, bool) {
 		mainProblem = *notice
 	}
 
-	message := joinFix(mainProblem)
-	nextCommand := ""
+	message := joinFix(mainProblem) // "PROBLEM: COMMAND"
+	nextCommand := ""               // set only for the two situations below, in which just one command helps
 
 	// If the access records have gone back to an earlier state, suggest the command with which an operator accepts
 	// that.
@@ -78,7 +82,7 @@ func (c *Checker) report() (Report, bool) {
 		nextCommand = lease.AcceptCommand
 	}
 
-	// A problem that only an operator can fix takes precedence over the failed checks.
+	// A blocker becomes the main problem, and goes first in the list.
 	if c.cfg.Blocker != nil && !isReady {
 		if blocker := c.cfg.Blocker(); blocker.What != "" {
 			mainProblem = blocker
@@ -91,10 +95,19 @@ func (c *Checker) report() (Report, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	r := Report{
-		Status: status, Node: c.cfg.Node, Enforce: c.posture.authEnforced, ACL: c.posture.acl, TLS: c.posture.tls,
-		Cluster: c.posture.cluster, Store: "kv", Version: c.cfg.Version, Error: message, Next: nextCommand, Damaged: damaged,
-		UnavailableStreams: unavailable, NoAuthService: noAuthService, Doubts: suspects, IsComparing: isComparing,
-		Reason: reason, Fix: healthz.SplitFix(message).Next, Code: mainProblem.Code, Conditions: condition.ListPublic(slices.Concat(faults, notices), nil),
+		Status: status, Node: c.cfg.Node,
+
+		// The results of the four security checks. Enforce means that logins are authenticated.
+		Enforce: c.posture.authEnforced, ACL: c.posture.acl, TLS: c.posture.tls,
+		Cluster: c.posture.cluster,
+
+		Store:   "kv", // the records are always kept in JetStream key-value buckets
+		Version: c.cfg.Version, Error: message, Next: nextCommand, Damaged: damaged,
+		UnavailableStreams: unavailable, NoAuthService: noAuthService,
+		Doubts: suspects, IsComparing: isComparing, // about replicas that may be missing messages
+		Reason: reason,
+		Fix:    healthz.SplitFix(message).Next, // the command with which the message ends, if any
+		Code:   mainProblem.Code, Conditions: condition.ListPublic(slices.Concat(faults, notices), nil /* private problems */),
 	}
 
 	// Report the lowest replica count among the internal streams.
