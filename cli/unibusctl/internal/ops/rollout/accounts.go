@@ -211,20 +211,25 @@ func (g *HealthGate) FindLastCopies(ctx context.Context, h *remote.Host) ([]bus.
 	return lastCopies(h.Name, stored, accounts, faults), nil
 }
 
-// lastCopies returns the streams that node holds and for which no peer has a replica without faults. stored lists the
-// streams found on the node's disk, accounts holds the servers' reports, and faults is keyed by node. A stream can
-// appear in the result more than once.
+// lastCopies returns the streams that would be lost if node were erased: those that it holds, and for which no peer has
+// a replica without faults. faults is keyed by node.
+//
+// Two sources say which streams the node holds. stored lists those on its disk, and accounts has the servers' reports.
+// Only a server's entry names the stream's other nodes, so both entries are kept. A stream can therefore appear in the
+// result more than once.
 func lastCopies(node string, stored []bus.AppStream, accounts bus.AppAccountList, faults map[string][]sys.StoreFault) []bus.AppStream {
 	onNode := slices.Clone(stored)
 	hasHealthyPeer := map[string]bool{}
 	for _, a := range accounts.Accounts {
 		for _, s := range a.Streams {
+			// For a stream on the disk, add the servers' entry. It may not name this node, if the node hasn't loaded
+			// the stream.
 			if slices.ContainsFunc(stored, func(onDisk bus.AppStream) bool { return onDisk.FullName() == s.FullName() }) {
-				// Unlike the entry from the disk, s lists the stream's other nodes, even if this node hasn't loaded the
-				// stream.
 				onNode = append(onNode, s)
 			}
 
+			// Also add the streams that the servers say are on this node, and note which have a healthy replica
+			// elsewhere.
 			for _, holder := range s.Nodes {
 				// A fault applies either to one stream or to its whole account.
 				isFaulty := func(f sys.StoreFault) bool { return f.Stream == s.FullName() || f.Stream == string(a.Name) }

@@ -105,22 +105,29 @@ func (a *ApplyRun) IsClusterStopped() bool { return a.facts.isClusterDown }
 // AwaitsFinish reports whether the cluster still writes the format of an earlier release.
 func (a *ApplyRun) AwaitsFinish() bool { return a.facts.level < stream.NewestLevel }
 
-// WarnOfAccess prints warnings about access that the operator may not expect: what added accounts inherit, what removed
-// accounts leave behind, and what new shares (exports between accounts) allow indirectly.
+// WarnOfAccess prints warnings about side effects of the planned changes to accounts and shares (exports between
+// accounts) that the operator may not expect.
 func (a *ApplyRun) WarnOfAccess(ctx context.Context) {
 	if a.facts.isClusterDown {
 		return // the running accounts are unknown
 	}
 
+	// An added account may inherit grants and streams from an earlier one with the same name, and a removed account
+	// leaves its grants behind.
 	var changes AccountChanges
 	changes.addDiff(accountNames(a.facts.accounts), a.inventory.AccountNames())
 	for _, n := range a.facts.nodes {
-		changes.Stored = append(changes.Stored, n.Streams...)
+		changes.Stored = append(changes.Stored, n.Streams...) // the streams on the nodes' disks
 	}
 	WarnOfLeftovers(ctx, a.Console, a.Live, a.endpoints, changes)
 
 	added := a.facts.addedShares()
+
+	// A new share may combine with another to let messages reach a third account. SharesNotIn returns the inventory's
+	// shares without the added ones, that is, those that already exist.
 	inventory.WarnOfIndirectShares(a.Console, inventory.SharesNotIn(added, a.inventory.Shares), added)
+
+	// Sharing a consumer may let the other account delete messages, by acknowledging them.
 	WarnOfDeletions(ctx, a.Console, a.endpoints, a.nodeNames(), added)
 }
 
@@ -270,7 +277,10 @@ func stoppedAt(node string, err error) error {
 // node out of service, so it needs no readiness check beforehand.
 func (a *ApplyRun) reload(ctx context.Context, lock remote.Lock, s Step) error {
 	h := a.factsOf(s).Host
-	if a.hasChange(applied.Account, applied.Ends) { // an account is removed, and may have gained streams since planning
+
+	// If an account is being removed, check again that it has no streams, because an application may have created some
+	// since the plan was made. That check is part of checkConfigOf.
+	if a.hasChange(applied.Account, applied.Ends) {
 		if _, err := a.checkConfigOf(ctx, h, "reload"); err != nil {
 			return err
 		}
@@ -282,11 +292,11 @@ func (a *ApplyRun) reload(ctx context.Context, lock remote.Lock, s Step) error {
 	}
 
 	// After a change of keys or CAs, run the full readiness check, because only that tests whether users can still log
-	// in.
+	// in. It can't pass while a node is down, so in that case just wait for this node, as for any other change.
 	isAnyDown := slices.ContainsFunc(a.Plan.Steps, func(other Step) bool { return other.isDown })
 	changesTrust := a.hasChange(applied.Key, applied.Alters) || a.hasChange(applied.CA, applied.Alters)
 	if changesTrust && !isAnyDown {
-		return a.WaitUntilHealthy(ctx, "")
+		return a.WaitUntilHealthy(ctx, "" /* exceptNode */)
 	}
 	if reason := a.waitUntilReady(ctx, h); reason != "" {
 		return bus.E(bus.Unavailable, "after the reload %s", reason).WithHint("on %s: journalctl -u 'unibus-*'", h.Name)

@@ -22,8 +22,11 @@ func (f clusterFacts) isReaddressed(n nodeFacts) bool {
 func (f clusterFacts) checkAddresses() error {
 	var moving []string
 	for _, n := range f.nodes {
-		// A node is moving if it gets a certificate for new addresses, and its server has to restart for the change.
-		if n.HasNewNames && (n.Trial.WhyRestart != "" || f.isReaddressed(n)) {
+		// A node is moving if this run issues certificates for new addresses, and restarts its server. There are two
+		// reasons for such a restart.
+		if n.HasNewNames &&
+			(n.Trial.WhyRestart != "" || // a test of the new configuration has shown that a reload can't apply it
+				f.isReaddressed(n)) { // the server doesn't answer at its new address yet
 			moving = append(moving, n.Host.Name)
 		}
 	}

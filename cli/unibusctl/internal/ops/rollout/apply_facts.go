@@ -86,8 +86,9 @@ func withInterrupted(changes []applied.Change, last applied.Revision, states []d
 	return slices.Concat(last.Changes, newChanges)
 }
 
-// examineNode adds to a node's on-disk state what the node is actually running: its systemd units, and its server's
-// configuration and certificates. A node that is down isn't an error, and gets a downReason instead.
+// examineNode finds out what a node is actually running, and returns that together with state, which describes its
+// disk. It asks two sources: the node's systemd units, over ssh, and its nats-server. A node that is down isn't an
+// error, and gets a downReason instead.
 func (a *ApplyRun) examineNode(ctx context.Context, state deploy.NodeState) (nodeFacts, error) {
 	n := nodeFacts{NodeState: state}
 	h := state.Host
@@ -96,14 +97,20 @@ func (a *ApplyRun) examineNode(ctx context.Context, state deploy.NodeState) (nod
 		n.downReason = state.Err.Error()
 		return n, nil // the plan decides whether it can do without the node
 	}
+
+	// Nothing runs on a host where unibus isn't installed, or on one that is about to join and has no data yet.
 	if !state.IsDeployed || (state.Joins && !state.Join.HasStore) {
 		n.downReason = "it is an empty machine"
 		return n, nil
 	}
 
-	// Ask the node's script which units need a restart ("due"), and which have a new binary ("replaced"). If an OS
-	// package has installed new units ("packaged"), all need a restart, unless this run leaves binaries and units alone
-	// (KeepsPrograms).
+	// Run the function "due" of the node's helper script. It prints the state of the units, and lines with these keys:
+	//
+	//   - "due": a restart that an earlier run left to do.
+	//   - "replaced": a unit whose binary on disk is newer than the running one.
+	//   - "packaged": an OS package has installed new units, so all need a restart.
+	//
+	// KeepsPrograms means that this run leaves binaries and units alone.
 	output, err := h.Run(ctx, "due")
 	if err != nil {
 		return n, err
@@ -111,7 +118,9 @@ func (a *ApplyRun) examineNode(ctx context.Context, state deploy.NodeState) (nod
 	n.units = output.Units()
 	n.pendingRestarts = output.All("due")
 	n.unitsWithNewBinary = output.All("replaced")
-	n.isPacingPending = output.IsPacingPending() && !a.options.Sources.KeepsPrograms // connection pacing is installed, but not started yet
+
+	// Pacing slows down new connections on an overloaded node. It is pending if it is installed, but not started yet.
+	n.isPacingPending = output.IsPacingPending() && !a.options.Sources.KeepsPrograms
 	if output.Get("packaged") != "" && !a.options.Sources.KeepsPrograms {
 		for _, u := range n.units {
 			n.pendingRestarts = append(n.pendingRestarts, u.Name)
@@ -132,30 +141,39 @@ func (a *ApplyRun) examineNode(ctx context.Context, state deploy.NodeState) (nod
 	n.runningDigest = configDigest(varz)
 	n.runningVersion = varz.Version
 	n.runningMetadata = varz.Metadata
+
+	// Ask whether the node is ready. If it isn't, ask a second time, because one slow response doesn't mean that it is
+	// down.
 	if n.downReason = a.whyNotReady(ctx, h); n.downReason != "" {
-		n.downReason = a.whyNotReady(ctx, h) // try once more, as above
+		n.downReason = a.whyNotReady(ctx, h)
 	}
 
+	// Check whether the server is using outdated certificates, or an outdated nats.conf.
 	staleCerts, _ := a.describeStaleCerts(ctx, h) // the readiness check reports a port that doesn't respond
 	n.hasStaleCerts = staleCerts != ""
 	n.outdatedSettings, err = a.staging.OutdatedSettings(ctx, h.Name, n.runningMetadata)
 	return n, err
 }
 
-// isBrokenByFile reports whether an unresponsive server may have failed because of a configuration file that this run
-// replaces. The node itself must confirm the failure, because the server may just be unreachable from here, or stopped
-// on purpose.
+// isBrokenByFile reports whether an unresponsive server has failed, possibly because of a configuration file that this
+// run replaces. The node itself must confirm the failure, because the server may just be unreachable from here, or
+// stopped on purpose.
 func (a *ApplyRun) isBrokenByFile(ctx context.Context, n nodeFacts) bool {
+	// Drifted lists the files that were changed by hand on the node.
 	wasEdited := func(name string) bool {
 		return strings.HasPrefix(name, "nats/") && slices.Contains(n.Drifted, remote.EtcDir+"/"+name)
 	}
-	// A file is suspect if it was edited by hand on the node (Drifted). nats.conf is also suspect if it differs from
-	// the operator's (HasOtherSettings). But any pending edit makes it differ, so that counts only if this run undoes
-	// the last edit, or the server's log blames a setting.
+	// There are two kinds of suspect file. One is a hand-edited file among those that this run installs (n.Files).
+	//
+	// The other is a nats.conf that differs from the operator's (HasOtherSettings). That alone proves little, because
+	// the operator may simply have a new edit to roll out. So it also needs a sign that the node's version is bad: the
+	// operator has reverted the last edit, or the server's log blames a setting.
 	hasSuspectFile := slices.ContainsFunc(n.Files, wasEdited) ||
 		(n.HasOtherSettings && (a.staging.UndoesLastEdit(ctx, n.Host.Name) || logBlamesSettings(ctx, n.Host)))
 	natsIndex := slices.IndexFunc(n.units, func(u remote.Unit) bool { return u.Name == natsUnit })
-	if !hasSuspectFile || n.Joins || natsIndex < 0 || n.units[natsIndex].State == "inactive" { // "inactive" means stopped on purpose
+
+	// Only an existing node whose server is meant to run can count as broken. "inactive" means stopped on purpose.
+	if !hasSuspectFile || n.Joins || natsIndex < 0 || n.units[natsIndex].State == "inactive" {
 		return false
 	}
 

@@ -130,8 +130,12 @@ func (p Plan) Behind() (names []string) {
 }
 
 // CheckDone returns an error if the plan, once carried out, must not be reported as complete because a node was down
-// and missed it (is behind). Only harmless changes, which take nothing away, may leave a node behind. If a node is
-// behind, a plan without changes fails too, because it may repeat an earlier run whose changes that node missed.
+// and missed it (is behind). With such a node, the result depends on the plan's changes:
+//
+//   - Some take something away, such as access. That is an error, because the node still allows it.
+//   - All are harmless, which means that they only add things or raise limits. That is a success.
+//   - There are none. That is an error too: the operator may be repeating an earlier run of the first kind, and the
+//     node may still lack its changes.
 func (p Plan) CheckDone() error {
 	behind := strings.Join(p.Behind(), " and ")
 	harmfulChanges := slices.DeleteFunc(slices.Clone(p.Changes), applied.Change.IsHarmless)
@@ -166,7 +170,6 @@ func (p Plan) Terms() []string {
 func makePlan(facts clusterFacts) (Plan, error) {
 	plan := Plan{Changes: append([]applied.Change{}, facts.changes...), Warnings: []string{}, Drift: []string{}}
 
-	// Defer the shares whose accounts aren't on every server yet.
 	for _, s := range facts.addedShares() {
 		if checkShareOrder([]bus.AppShare{s}, facts.accounts) != nil {
 			plan.deferredShares = append(plan.deferredShares, s)
@@ -177,7 +180,9 @@ func makePlan(facts clusterFacts) (Plan, error) {
 	if plan.Server = facts.serverVersions(); plan.Server != nil {
 		plan.Warnings = append(plan.Warnings, plan.Server.warnings()...)
 	}
-	if facts.inventory.AllowsPacing() && slices.ContainsFunc(facts.nodes, nodeFacts.getsPacing) { // the upgrade brings a node the pacing of new connections
+
+	// Warn if the upgrade gives a node pacing, a firewall rule that slows down new connections during an overload.
+	if facts.inventory.AllowsPacing() && slices.ContainsFunc(facts.nodes, nodeFacts.getsPacing) {
 		plan.Warnings = append(plan.Warnings, inventory.PacingNote)
 	}
 	if facts.isClusterDown {
@@ -188,11 +193,15 @@ func makePlan(facts clusterFacts) (Plan, error) {
 		plan.lostCopies = slices.Sorted(slices.Values(facts.join.lostCopies)) // the streams that only the replaced node had
 	}
 
+	// Plan each node's step. refusal keeps the first reason why a step isn't allowed.
 	var refusal error
 	for _, n := range facts.nodes {
-		step := facts.join.adjust(n, facts.planNode(n)) // adjust does nothing if no node joins
+		// If a node joins, adjust makes its step a first start, and may add a restart of the other nodes' auth
+		// services.
+		step := facts.join.adjust(n, facts.planNode(n))
 
-		// A node that is down goes first, because the cluster can do without another node only once this one is back.
+		// A node that is down goes first if its step may bring it back, by a restart or an edited nats.conf
+		// (TriesSettings). The cluster can do without another node only once this one is back.
 		if step.isDown && (step.restarts() || step.TriesSettings) {
 			plan.Steps = slices.Insert(plan.Steps, 0, step)
 		} else {
@@ -203,8 +212,9 @@ func makePlan(facts clusterFacts) (Plan, error) {
 		refusal = cmp.Or(refusal, facts.checkNode(n, step))
 	}
 
+	// Return the first reason to reject the plan.
 	return plan, cmp.Or(facts.checkJoin(), facts.checkMembers(), facts.checkAddresses(), refusal,
-		facts.checkWithNodesDown(plan), facts.checkShares(), facts.checkLeaves())
+		facts.checkWithNodesDown(plan), facts.checkShares(), facts.checkLeafNodeSettings())
 }
 
 func (f clusterFacts) hasBrokenServer() bool {
@@ -225,24 +235,29 @@ func (f clusterFacts) addedShares() []bus.AppShare {
 func (f clusterFacts) planNode(n nodeFacts) Step {
 	step := Step{Node: n.Host.Name, Files: append([]string{}, n.Files...), Restart: []string{}, isDown: n.downReason != ""}
 
-	// A restart mark records on a node that a restart is due, either for the new files or from an earlier run.
+	// A restart mark says that something must restart. It is a unit's name, or ConfigMark for a server configuration
+	// that can't be reloaded. Marks are those that this run's files need, and pendingRestarts those left by earlier
+	// runs.
 	restartMarks := slices.Concat(n.Marks, n.pendingRestarts)
 
-	// Look for a reason to restart nats-server. Setting step.Why causes the restart below.
-	hasOldConfig := n.runningDigest != n.Trial.Digest // Trial is the test of the new configuration on the node
+	// Look for a reason to restart nats-server. Any reason in step.Why causes the restart below, and is shown to the
+	// operator. If several apply, a later one replaces an earlier one, except for --restart at the end.
+	hasOldConfig := n.runningDigest != n.Trial.Digest // Trial.Digest identifies the new configuration
 	if hasOldConfig && slices.Contains(restartMarks, deploy.ConfigMark) {
 		step.Why = cmp.Or(n.Trial.WhyRestart, "a reload cannot load the new configuration")
 	}
 	if account := f.missedAccount(n.Host.Name); account != "" {
 		step.Why = fmt.Sprintf("account %s was in use before this node had it", account)
 	}
-	step.Why = cmp.Or(f.whyLeafRestart(n), step.Why)
+	step.Why = cmp.Or(f.whyLeafRestart(n), step.Why) // the node starts or stops listening for leaf nodes
 	if f.isReaddressed(n) {
 		step.Why = "its address has changed in the inventory, and it doesn't answer at the new one yet"
 	}
 	if step.revivesServer = n.isBroken; step.revivesServer {
 		step.Why = "its server is not working with the files that it has now"
 	}
+
+	// If the server runs an outdated nats.conf, the edited one is tried later, in a separate pass.
 	step.TriesSettings = n.outdatedSettings != nil
 	if step.TriesSettings && f.restartsForSettings {
 		step.Why = cmp.Or(step.Why, "--restart was given")
@@ -250,7 +265,7 @@ func (f clusterFacts) planNode(n nodeFacts) Step {
 
 	// Choose the units to restart. A changed binary counts only if this run installs binaries.
 	needsRestart := func(u remote.Unit) bool {
-		isStale := u.StaleReason != "" && (u.StaleReason != "program" || f.installsPrograms)
+		isStale := u.StaleReason != "" && (u.StaleReason != "program" || f.installsPrograms) // "program" means that the binary has changed
 		return isStale || slices.Contains(restartMarks, u.Name) || (u.Name == natsUnit && step.Why != "")
 	}
 	for _, u := range n.units {
@@ -337,13 +352,15 @@ func (f clusterFacts) checkNode(n nodeFacts, step Step) error {
 func (f clusterFacts) checkMembers() error {
 	members := slices.Clone(f.members)
 
-	// If the servers couldn't list the members, check the nodes that the changes would remove.
+	// f.members is nil if the servers couldn't list the members. Only in that case, fall back on the nodes that this
+	// run's changes remove (Ends) from the inventory.
 	for _, c := range f.changes {
 		if f.members == nil && c.Item.Kind() == applied.Node && c.Effect == applied.Ends {
 			members = append(members, c.Item.Name())
 		}
 	}
 
+	// The servers may list a dead node by its peer ID instead of its name. isMember accepts both.
 	for _, name := range members {
 		hasRow := slices.ContainsFunc(f.inventory.Nodes, func(n inventory.Node) bool { return isMember(name, n.Name) })
 		isReplaced := f.join != nil && f.join.lostNode != "" && isMember(name, f.join.lostNode)
@@ -355,42 +372,53 @@ func (f clusterFacts) checkMembers() error {
 	return nil
 }
 
-// checkWithNodesDown returns an error if some node is down and the plan needs all nodes. Restarting another node would
-// lose the quorum. A node that rejoins without a new key is cut off, and one without a new account or share loses its
-// clients' messages.
+// checkWithNodesDown returns an error if some node stays down during this run, and the plan needs all nodes. Restarting
+// another node would lose the quorum. A node that rejoins without a new key is cut off, and one without a new account
+// or share loses its clients' messages.
+//
+// A step's isDown means that its node isn't serving now. Behind is narrower: the plan can't update that node at all.
 func (f clusterFacts) checkWithNodesDown(p Plan) error {
 	// Find the nodes that stay down: those that the plan doesn't bring back or start.
-	var down []string
+	var stayDown []string
 	for i, s := range p.Steps {
-		// A node that is down comes back if the plan repairs its server, if the whole cluster is being started, or if
-		// it is restarted first. makePlan puts such a node first.
-		isRevived := !s.Behind && (s.revivesServer || f.isClusterDown || (i == 0 && s.restarts()))
-		if s.isDown && !isRevived && !s.Joins {
-			down = append(down, s.Node)
+		// The plan can bring back a node that it is able to update in three ways.
+		comesBack := !s.Behind &&
+			(s.revivesServer || // it replaces the file that broke the server
+				f.isClusterDown || // it starts the whole cluster
+				(i == 0 && s.restarts())) // it restarts this node before it touches any other
+		if s.isDown && !comesBack && !s.Joins {
+			stayDown = append(stayDown, s.Node)
 		}
 	}
-	if len(down) == 0 {
+	if len(stayDown) == 0 {
 		return nil
 	}
 
 	reject := func(what string) error {
 		return bus.E(bus.Unavailable, "cannot apply your changes while node %s is down. This change needs all nodes: %s",
-			strings.Join(down, " and "), what).
+			strings.Join(stayDown, " and "), what).
 			WithHint("postpone that change until %s is back. You can still change limits and remove shares. If it is lost: "+
 				"unibusctl cluster replace %s HOST",
-				down[0], down[0])
+				stayDown[0], stayDown[0])
 	}
 
+	// A majority of the nodes must get the changes.
 	if 2*len(p.Behind()) >= len(p.Steps) {
 		return bus.E(bus.Unavailable, "too few nodes answer to apply changes: %s cannot be reached", strings.Join(p.Behind(), " and ")).
 			WithHint("unibusctl status. If the nodes are running, check that you can log in to them over ssh")
 	}
-	if i := slices.IndexFunc(p.Steps, Step.needsGate); i >= 0 { // needsGate: the step restarts a node that may be serving
+
+	// No node that may be serving can be restarted.
+	if i := slices.IndexFunc(p.Steps, Step.needsGate); i >= 0 {
 		return reject(fmt.Sprintf("restart %s on %s", strings.Join(p.Steps[i].Restart, ", "), p.Steps[i].Node))
 	}
-	if len(p.Behind()) > 0 && slices.ContainsFunc(p.Steps, func(s Step) bool { return s.TriesSettings }) { // TriesSettings: the node gets an edited nats.conf, which may not work
+
+	// No node can get an edited nats.conf, which may stop its server.
+	if len(p.Behind()) > 0 && slices.ContainsFunc(p.Steps, func(s Step) bool { return s.TriesSettings }) {
 		return reject("an edit of nats.conf, which could stop a second server")
 	}
+
+	// Some changes, such as new keys or accounts, must reach all nodes together.
 	if i := slices.IndexFunc(p.Changes, needsAllNodes); i >= 0 {
 		return reject(p.Changes[i].Text)
 	}

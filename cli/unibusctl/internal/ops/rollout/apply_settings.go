@@ -58,57 +58,66 @@ func (a *ApplyRun) rollOutSettings(ctx context.Context, lock remote.Lock, firstP
 			continue
 		}
 
+		// Test the edit with the node's own nats-server, without changing anything yet.
 		trial, err := a.staging.TrySettings(ctx, s.Node)
 		if err != nil {
 			return stoppedAt(s.Node, err)
 		}
+
+		// Note if the node was out of service before this run. That doesn't apply if the whole cluster was down,
+		// because the first pass has then started it.
 		load := &serverLoad{HealthGate: a.HealthGate, host: a.factsOf(s).Host, lock: lock, wasUnready: s.isDown && !a.facts.isClusterDown}
 
-		// If the plan includes a restart, do it now. Skip it only if the first pass has already restarted the server,
-		// the edit can be reloaded, and the operator hasn't asked for a restart.
-		if s.restartsServer() && (trial.WhyRestart != "" || a.facts.restartsForSettings || !firstPass[i].restartsServer()) {
+		// By default, the server reloads. If the plan includes a restart, there are three reasons to do it now.
+		if s.restartsServer() &&
+			(trial.WhyRestart != "" || // the edit can't be reloaded
+				a.facts.restartsForSettings || // the operator passed --restart
+				!firstPass[i].restartsServer()) { // the first pass left the restart to this one
 			load.restart = []string{natsUnit}
 		}
 
-		if err := a.trySettings(ctx, load); err != nil {
+		if err := a.installSettingsOrRollBack(ctx, load); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// trySettings installs the edited nats.conf on one node, loads it, and checks that the node keeps working. If it
-// doesn't, trySettings restores the previous file and returns an error.
-func (a *ApplyRun) trySettings(ctx context.Context, load *serverLoad) error {
+// installSettingsOrRollBack installs the edited nats.conf on one node, loads it, and checks that the node keeps
+// working. If it doesn't, it restores the previous file and returns an error.
+func (a *ApplyRun) installSettingsOrRollBack(ctx context.Context, load *serverLoad) error {
 	node := load.host.Name
 	if err := a.waitUntilSpareable(ctx, load); err != nil { // until the cluster would survive losing this node
 		return stoppedAt(node, err)
 	}
 
 	// After a reload, the doctor checks test that users can log in. Use them only if they pass beforehand, so that the
-	// edit isn't blamed for an earlier failure. hasPassedDoctor saves repeating the test that ended the previous node's
-	// turn.
-	checksLogins := load.isReload() && (a.hasPassedDoctor || a.passesDoctor(ctx))
+	// edit isn't blamed for an earlier failure. If they have just passed for the previous node (hasPassedDoctor), that
+	// is proof enough.
+	willCheckLogins := load.isReload() && (a.hasPassedDoctor || a.passesDoctor(ctx))
 
+	// Install, load and verify. Any error leads to the rollback at the end.
 	a.Infof("%s: trying the edited nats.conf", node)
 	err := a.staging.InstallSettings(ctx, load.lock, node)
 	if err == nil {
 		err = load.run(ctx)
 	}
-	if err == nil && checksLogins {
+	if err == nil && willCheckLogins {
 		err = a.waitForDoctor(ctx)
 	}
 	if err == nil && !load.isReload() {
-		// After a restart, wait for the whole cluster. If that fails, roll back, but only if the other nodes are
-		// healthy, because a rollback restarts this node again.
-		if err = a.WaitUntilHealthy(ctx, ""); err != nil && a.waitUntilSpareable(ctx, load) != nil {
+		// After a restart, wait for the whole cluster. If that fails, a rollback would restart this node again, which
+		// is safe only if the cluster can do without it. If it can't, give up without a rollback.
+		if err = a.WaitUntilHealthy(ctx, "" /* exceptNode */); err != nil && a.waitUntilSpareable(ctx, load) != nil {
 			return stoppedAt(node, err)
 		}
 	}
+
+	// Roll back, even if ctx has been canceled.
 	if err != nil {
 		return &term.OutcomeError{Err: a.restoreSettings(context.WithoutCancel(ctx), load, err)}
 	}
-	a.hasPassedDoctor = checksLogins
+	a.hasPassedDoctor = willCheckLogins // for the next node
 	return nil
 }
 

@@ -63,16 +63,17 @@ func Balance(ctx context.Context, c *term.Console, reach nodes.Reach, busSeed st
 	}
 	slices.Sort(nodeNames)
 
-	// operation.Run calls plan, asks plan.Question, and then calls plan.Act. Failed moves are kept in moveErr, so that
-	// the result is still returned.
+	// operation.Run calls planMoves, asks the operator the plan's Question, and then calls its Act. Those two closures
+	// leave their results in the following variables. A failed move goes into moveErr instead of being returned, so
+	// that the caller still gets the result.
 	var streams []*ledStream
 	result := Balanced{DryRun: dryRun}
 	var moveErr error
-	plan := func(ctx context.Context) (plan operation.Plan, err error) {
+	planMoves := func(ctx context.Context) (plan operation.Plan, err error) {
 		if streams, err = listLeaders(ctx, sys.AppSurvey{Conn: ops, Nodes: nodeNames}); err != nil {
 			return plan, err
 		}
-		planLeaders(streams, nodeNames)
+		planLeaders(streams, nodeNames) // sets each stream's target, the node that should lead it
 		moves := slices.DeleteFunc(slices.Clone(streams), func(s *ledStream) bool { return s.target == s.leader })
 		if result.Moves = len(moves); len(moves) == 0 {
 			return plan, nil
@@ -82,6 +83,8 @@ func Balance(ctx context.Context, c *term.Console, reach nodes.Reach, busSeed st
 		plan.Act = func(ctx context.Context, _ remote.Lock) error {
 			m := &leaderMover{reach: reach, busSeed: busSeed, ops: ops}
 			failed := m.moveAll(ctx, c, moves)
+
+			// Count only the moves that succeeded.
 			if result.Moves -= failed; failed > 0 {
 				moveErr = cmp.Or(context.Cause(ctx), error(bus.E(bus.Unavailable, "%s did not move", wording.Pluralize(failed, "leader")).
 					WithHint("unibusctl cluster status")))
@@ -91,10 +94,11 @@ func Balance(ctx context.Context, c *term.Console, reach nodes.Reach, busSeed st
 		return plan, nil
 	}
 	// Leaders also move on their own, so the operation isn't recorded in the audit log.
-	if err := operation.Run(ctx, c, operation.Operation{OnlyPlans: dryRun, Plan: plan}); err != nil {
+	if err := operation.Run(ctx, c, operation.Operation{OnlyPlans: dryRun, Plan: planMoves}); err != nil {
 		return Balanced{}, err
 	}
 
+	// Report each node's number of leaders before and after. A stream that didn't move has had its target reset.
 	before := map[string]int{}
 	for _, s := range streams {
 		before[s.leader]++

@@ -77,17 +77,18 @@ func Renew(ctx context.Context, c *term.Console, o CertificateOptions, onlyNodes
 	return d.runOperation(ctx, func(ctx context.Context) (operation.Plan, error) { return d.planRenewal(ctx, onlyNodes, all) })
 }
 
-// runOperation locks the nodes and carries out the plan that makePlan returns. Without --yes, it only prints the files
-// that would change.
+// runOperation carries out a change of certificates: it locks the nodes, and runs the plan that makePlan returns.
+// Without --yes, it only prints the files that would change, which makePlan has stored in d.planned.
 func (d *certDeployer) runOperation(ctx context.Context, makePlan func(context.Context) (operation.Plan, error)) error {
 	op := operation.Operation{Action: "cluster.pki", Hosts: d.hosts, Log: d.Log.At(d.endpoints), OnlyPlans: !d.Yes, Plan: makePlan}
 
-	// For remote nodes, wrap the plan so that it first checks the PKI directory and the local clock, and afterwards
-	// adds the change to the nodes' record of applied changes. Local nodes keep no such record.
+	// For remote nodes, let deploy.PlanCertificates wrap the plan. It first rejects an outdated PKI directory or a
+	// wrong local clock. Afterwards it adds the change to the nodes' record of applied changes. Nodes on this host keep
+	// no such record.
 	if d.Access.Local == "" {
 		op.Plan = func(ctx context.Context) (operation.Plan, error) {
-			files := deploy.Options{Inventory: d.Inventory, SSHConfig: d.Access.SSHConfig, Operator: op.Log.Operator(ctx)}
-			return deploy.PlanCertificates(ctx, d.Console, files, d.dir, makePlan)
+			deployOptions := deploy.Options{Inventory: d.Inventory, SSHConfig: d.Access.SSHConfig, Operator: op.Log.Operator(ctx)}
+			return deploy.PlanCertificates(ctx, d.Console, deployOptions, d.dir, makePlan)
 		}
 	}
 
@@ -202,7 +203,7 @@ func (d *certDeployer) replaceExpired(ctx context.Context, lock remote.Lock, sta
 		}
 	}
 
-	waitCtx, cancel := context.WithTimeout(ctx, gateTimeout)
+	waitCtx, cancel := context.WithTimeout(ctx, defaultStallTimeout)
 	defer cancel()
 	for {
 		err := d.endpoints.AllReady(waitCtx)

@@ -28,11 +28,11 @@ func (o Options) WithWaitTimeout(parent context.Context, stallLimit time.Duratio
 // copyWait tracks the progress of lagging replicas from one poll of the servers to the next. Each stream has a target,
 // which is its last sequence when the wait began.
 type copyWait struct {
-	targetSeqs      map[string]uint64 // by the stream's Raft group
-	addTargetsUntil time.Time         // streams that appear later get no target
-	progress        copyprogress.Progress
-	isPending       map[copyprogress.ReplicaID]bool // for lagging replicas with a target: true until they have been current once
-	hasAdvanced     map[copyprogress.ReplicaID]bool // the replicas that have received messages during the wait
+	targetSeqs          map[string]uint64 // by the stream's Raft group
+	addTargetsUntil     time.Time         // streams that appear later get no target
+	progress            copyprogress.Progress
+	isPending           map[copyprogress.ReplicaID]bool // for lagging replicas with a target: true until they have been current once
+	hasReceivedMessages map[copyprogress.ReplicaID]bool // the replicas that have received messages during the wait
 
 	lastCopiedAt   time.Time // when a copy last received messages, or lastProgressAt if that is later
 	lastProgressAt time.Time // when a replica last came closer to its target or became current; at first, the start
@@ -40,8 +40,8 @@ type copyWait struct {
 
 func newCopyWait(now time.Time) *copyWait {
 	return &copyWait{
-		targetSeqs: map[string]uint64{}, addTargetsUntil: now.Add(gateTimeout), lastCopiedAt: now, lastProgressAt: now,
-		isPending: map[copyprogress.ReplicaID]bool{}, hasAdvanced: map[copyprogress.ReplicaID]bool{},
+		targetSeqs: map[string]uint64{}, addTargetsUntil: now.Add(defaultStallTimeout), lastCopiedAt: now, lastProgressAt: now,
+		isPending: map[copyprogress.ReplicaID]bool{}, hasReceivedMessages: map[copyprogress.ReplicaID]bool{},
 	}
 }
 
@@ -70,24 +70,31 @@ func (w *copyWait) recordTargets(positions copyprogress.Positions, now time.Time
 // freezeTargets makes recordTargets ignore any further streams.
 func (w *copyWait) freezeTargets() { w.addTargetsUntil = time.Time{} }
 
-// observe updates w with the replicas that are lagging now. It reports whether any replica has made progress, meaning
-// that it came closer to its target or became current. The target is the stream's last sequence when the wait began.
-// Messages beyond it were written during the wait, so they don't count.
+// observe updates w with the replicas that are lagging now, and reports whether any has made progress.
+//
+// Each stream has a target, its last sequence when the wait began. Progress means that a replica came closer to that
+// target, or became current. With a target of 100, going from 80 to 90 is progress. Going from 110 to 120 isn't,
+// because those messages were written during the wait.
 func (w *copyWait) observe(lagging []laggingReplica, now time.Time) (hasProgressed bool) {
 	isLagging := map[copyprogress.ReplicaID]bool{}
 	for _, r := range lagging {
 		isLagging[r.ReplicaID] = true
 		targetSeq, hasTarget := w.targetSeqs[r.group]
 
-		// A replica with a target is pending from when it is first seen lagging until it has been current once.
+		// Becoming current counts as progress only once per replica. So isPending has three states: no entry (never
+		// seen lagging), true (lagging), and false (has been current since).
 		if _, isKnown := w.isPending[r.ReplicaID]; hasTarget && !isKnown {
 			w.isPending[r.ReplicaID] = true
 		}
 
-		if !w.progress.Advances(r.ReplicaID, r.serverID, r.lastSeq) { // no new messages since the last poll
+		// Advances stores the sequence, and reports whether it has grown.
+		if !w.progress.Advances(r.ReplicaID, r.serverID, r.lastSeq) {
 			continue
 		}
-		w.hasAdvanced[r.ReplicaID] = true
+
+		// The replica has received messages, which is progress only up to the target. For a replica that is being
+		// copied, note the time either way.
+		w.hasReceivedMessages[r.ReplicaID] = true
 		hasProgressed = hasProgressed || r.lastSeq <= targetSeq
 		if r.isCopying {
 			w.lastCopiedAt = now
@@ -112,7 +119,7 @@ func (w *copyWait) observe(lagging []laggingReplica, now time.Time) (hasProgress
 // isAdvancing reports whether the lagging replicas only need more time. That is so if a replica that has received
 // messages during the wait hasn't caught up yet, and the last progress was less than accountsGracePeriod ago.
 func (w *copyWait) isAdvancing(now time.Time) bool {
-	for id := range w.hasAdvanced {
+	for id := range w.hasReceivedMessages {
 		if w.isPending[id] {
 			return now.Sub(w.lastProgressAt) < accountsGracePeriod
 		}
@@ -125,7 +132,7 @@ func (w *copyWait) isAdvancing(now time.Time) bool {
 // holding an election.
 func (w *copyWait) isAnyBelowTarget(lagging []laggingReplica) bool {
 	return slices.ContainsFunc(lagging, func(r laggingReplica) bool {
-		return r.lastSeq < w.targetSeqs[r.group] && (!r.isLeaderless || w.hasAdvanced[r.ReplicaID])
+		return r.lastSeq < w.targetSeqs[r.group] && (!r.isLeaderless || w.hasReceivedMessages[r.ReplicaID])
 	})
 }
 

@@ -18,10 +18,10 @@ import (
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
-// gateTimeout is the default limit on waiting for the cluster to be healthy after a node restarts. It allows the server
+// defaultStallTimeout is the default limit on waiting for the cluster to be healthy after a node restarts. It allows the server
 // to catch up, the streams to elect leaders, and the services to renew their leases. It restarts whenever a node makes
 // progress in copying replicas.
-const gateTimeout = 120 * time.Second
+const defaultStallTimeout = 120 * time.Second
 
 // gatePollInterval is the pause between two checks of a cluster that is not healthy yet.
 const gatePollInterval = 500 * time.Millisecond
@@ -61,6 +61,7 @@ func (g *HealthGate) checkNodes(ctx context.Context, exceptNode string) (readine
 		return readinessStatus{}, err
 	}
 
+	// Go through the nodes. For each, the first matching case applies.
 	isExceptNodeDown := false
 	for i, n := range health {
 		name := g.inventory.Nodes[i].Name
@@ -70,12 +71,14 @@ func (g *HealthGate) checkNodes(ctx context.Context, exceptNode string) (readine
 		case n.DamagedReplicas > 0 && name != exceptNode && !g.ToleratesDamage: // an operator must repair it
 			return readinessStatus{}, bus.E(bus.Unavailable, "cannot continue: damage was found in %s on node %s, which must be repaired first",
 				wording.Pluralize(n.DamagedReplicas, "replica"), name).WithHint("unibusctl cluster status")
-		case n.Ready:
-		case name == exceptNode && name == g.readdressed: // its certificate is still for its old address
+		case n.Ready: // all is well
+		// This run changes the address of exceptNode, so its certificate is expected to be rejected. That must be
+		// tested before the next case.
+		case name == exceptNode && name == g.readdressed:
 			isExceptNodeDown = true
-		case n.Hint != "": // its certificate is rejected, which waiting does not fix
+		case n.Hint != "": // a hint is set if the node's certificate is rejected, which waiting does not fix
 			return readinessStatus{}, bus.E(bus.Unavailable, "%s is not ready: %s", name, n.Error).WithHint("%s", bus.ShellLiteral(n.Hint))
-		case name == exceptNode:
+		case name == exceptNode: // it may be down for any other reason
 			isExceptNodeDown = true
 		default:
 			return readinessStatus{waitReason: fmt.Sprintf("%s is not ready: %s", name, n.Error), isNodeDown: n.IsDown()}, nil
@@ -94,7 +97,9 @@ func (g *HealthGate) checkNodes(ctx context.Context, exceptNode string) (readine
 	}
 	writeErrors := g.endpoints.ProbeWrites(ctx)
 	verdict := nodes.EvaluateHealth(health, streams, writeErrors)
-	isExplained := verdict.Code == int(term.Warning) && isExceptNodeDown // a warning means that a node or a replica is missing
+
+	// A warning means that a node or a replica is missing, which is expected if exceptNode is down.
+	isExplained := verdict.Code == int(term.Warning) && isExceptNodeDown
 	if verdict.Code != int(term.OK) && !isExplained {
 		return readinessStatus{waitReason: nodes.DescribeWait(health, streams, writeErrors), timeoutReason: verdict.Text().Current()}, nil
 	}
@@ -103,18 +108,23 @@ func (g *HealthGate) checkNodes(ctx context.Context, exceptNode string) (readine
 		warnings:     nodes.DescribeReplicaWarnings(health, exceptNode),
 		reportedCopy: nodes.DescribeAnyCopy(health, exceptNode),
 	}
-	if warning != "" { // checkSuspectReplicas has put one of these warnings more specifically
+
+	// The warnings above give only a count of problems for each node. If the one about suspect replicas is set, show
+	// that instead, because it says what is wrong.
+	if warning != "" {
 		status.warnings = []string{warning}
 	}
 	return status, nil
 }
 
-// checkReplicas is the second part of the readiness check. It adds what the servers report about their replicas to
-// status, the result of checkNodes. It tracks copy progress even while something else blocks the check, and restarts
-// ctx's stall timeout whenever there is some.
+// checkReplicas is the second part of the readiness check, and waits for replicas to catch up. It adds what the servers
+// report about their replicas to status, the result of the first part.
+//
+// wait tracks the replicas' progress from one call to the next, even while something else blocks the check. ctx has a
+// timeout that starts over whenever there is progress.
 func (g *HealthGate) checkReplicas(ctx context.Context, status readinessStatus, wait *accountsWait, exceptNode string) (readinessStatus, error) {
 	if status.isNodeDown {
-		wait.interrupt() // replicas can't be expected to advance meanwhile
+		wait.interrupt() // replicas can't be expected to advance meanwhile, so this time isn't counted as a stall
 		return status, nil
 	}
 
@@ -126,9 +136,11 @@ func (g *HealthGate) checkReplicas(ctx context.Context, status readinessStatus, 
 
 	now := g.Now()
 	lagging := survey.laggingReplicas(exceptNode)
+
+	// Note how far each stream had got when the wait began, and whether the lagging replicas have come closer to that.
 	wait.recordTargets(survey.positions, now)
 	if wait.observe(lagging, now) {
-		longwork.Advance(ctx)
+		longwork.Advance(ctx) // restarts ctx's timeout
 	}
 
 	// Application streams are evaluated only once everything else is healthy. Until then, just add any copy progress to
@@ -139,11 +151,14 @@ func (g *HealthGate) checkReplicas(ctx context.Context, status readinessStatus, 
 	if status.waitReason != "" {
 		wait.interrupt()
 		if progress := describeCopy(lagging, now.Sub(wait.lastCopiedAt) >= accountsGracePeriod /* stalled */); progress != "" {
+			// Start from a new status. The old one may have a timeoutReason, which would replace this text in a timeout
+			// error.
 			return readinessStatus{waitReason: progress + "; " + status.waitReason}, nil
 		}
 		return status, nil
 	}
 
+	// Decide whether to keep waiting for the lagging replicas, or to pass with a warning.
 	waitReason, warning, err := wait.evaluate(lagging, now)
 	status.waitReason = waitReason
 	switch {
@@ -192,14 +207,21 @@ func (g *HealthGate) WaitUntilHealthy(ctx context.Context, exceptNode string) er
 }
 
 // waitForGate runs the readiness check repeatedly until it passes or times out. It ignores exceptNode, which may be "".
-// The timeout restarts whenever a node makes progress in copying replicas, unless g.GateTimeout is set. It prints and
-// returns any warnings about replicas that may not be current.
+// It prints and returns any warnings about replicas that may not be current.
+//
+// The check has four parts: the nodes are ready, their replicas have caught up, the nodes have finished comparing their
+// replicas' message counts, and the doctor checks pass.
 func (g *HealthGate) waitForGate(ctx context.Context, exceptNode string) (warnings []string, err error) {
-	ctx, cancel := g.WithWaitTimeout(ctx, cmp.Or(g.StallTimeout, gateTimeout))
+	// Normally this timeout starts over whenever a node makes progress in copying replicas. If the operator has set a
+	// fixed limit (g.GateTimeout), WithWaitTimeout uses that instead.
+	ctx, cancel := g.WithWaitTimeout(ctx, cmp.Or(g.StallTimeout, defaultStallTimeout))
 	defer cancel()
 
 	appWait := newAccountsWait(g.Now(), g.Options)
-	var lastStatus readinessStatus // for the timeout error; never from a check that the timeout cut short
+
+	// lastStatus supplies the reason in the timeout error. A check that the timeout cut short would give a misleading
+	// reason, so it is stored only while ctx is still live.
+	var lastStatus readinessStatus
 	var comparison comparisonWait
 	var log WaitLog
 	for {
@@ -208,7 +230,7 @@ func (g *HealthGate) waitForGate(ctx context.Context, exceptNode string) (warnin
 			return nil, err
 		}
 
-		// Until there is a complete result, keep this partial one for the timeout error.
+		// The remaining parts may not finish in time. If there is no reason yet, keep this one.
 		if lastStatus.waitReason == "" && !nodes.IsDoneOrExpired(ctx) {
 			lastStatus = status
 		}
@@ -230,6 +252,7 @@ func (g *HealthGate) waitForGate(ctx context.Context, exceptNode string) (warnin
 			status.waitReason = err.Error()
 		}
 
+		// This pass was complete, so its reason replaces any earlier one.
 		if !nodes.IsDoneOrExpired(ctx) {
 			lastStatus = status
 			if log.IsDue(status.waitReason, g.Now()) {

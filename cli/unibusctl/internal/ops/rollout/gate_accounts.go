@@ -30,7 +30,7 @@ type accountsWait struct {
 
 func newAccountsWait(now time.Time, o Options) *accountsWait {
 	return &accountsWait{
-		copyWait: newCopyWait(now), began: now, timeout: cmp.Or(o.GateTimeout, o.StallTimeout, gateTimeout),
+		copyWait: newCopyWait(now), began: now, timeout: cmp.Or(o.GateTimeout, o.StallTimeout, defaultStallTimeout),
 		restartsOnProgress: o.GateTimeout == 0, isStrict: o.WaitsForAccounts,
 	}
 }
@@ -57,18 +57,26 @@ func (w *accountsWait) mayHaveJustFinished(now time.Time) bool {
 // evaluate decides whether the readiness check should keep waiting for the lagging replicas, which must already have
 // been passed to observe. It returns a waitReason to keep waiting, a warning to pass despite the lag, or neither if
 // nothing lags. In strict mode it never passes with a warning, and returns an error once the copy has stalled.
+//
+// A stream's target is its last sequence when the wait began. Replicas only have to reach that, because a busy stream
+// always has newer messages.
 func (w *accountsWait) evaluate(lagging []laggingReplica, now time.Time) (waitReason, warning string, err error) {
-	w.freezeTargets()                            // streams that only begin to lag from now on set no target
+	// Streams that only begin to lag from now on get no target.
+	w.freezeTargets()
 	w.healthySince = cmp.Or(w.healthySince, now) // start of the period in which nothing else has blocked the check
 	if len(lagging) == 0 {
 		return "", "", nil
 	}
 
-	// Time during which something else blocked the check doesn't count as a stall.
+	// There are two measures of a stall. Progress means coming closer to the target. Copying also counts any message
+	// that a replica receives while it is being copied, even beyond the target. Time during which something else
+	// blocked the check doesn't count for either.
 	sinceLastCopy := min(now.Sub(w.lastCopiedAt), now.Sub(w.healthySince))
 	sinceLastProgress := min(now.Sub(w.lastProgressAt), now.Sub(w.healthySince))
+
+	// Describe the copy in progress, or else one of the lagging replicas.
 	example := slices.MinFunc(lagging, func(a, b laggingReplica) int { return cmp.Compare(a.rank(), b.rank()) })
-	waitReason = cmp.Or(describeCopy(lagging, sinceLastCopy >= accountsGracePeriod), example.String())
+	waitReason = cmp.Or(describeCopy(lagging, sinceLastCopy >= accountsGracePeriod /* isStalled */), example.String())
 
 	const risk = ": it may be unavailable while another node is down"
 	switch {

@@ -45,15 +45,18 @@ func (g *HealthGate) checkComparisons(ctx context.Context, status readinessStatu
 	return status, nil
 }
 
-// evaluate decides whether the readiness check must wait for the nodes' replicas. It returns a waitReason while a node
-// other than exceptNode has suspect replicas (which may be missing messages) and asks the others to wait, or is still
-// comparing its replicas with its peers'. With isStrict, any suspect replica is a reason to wait. Otherwise it may
-// return a warning, as when a comparison takes longer than comparisonTimeout.
+// evaluate decides whether the readiness check must wait for the nodes to verify their replicas. It returns a
+// waitReason to keep waiting, a warning to pass with, or neither. exceptNode is ignored. There are two reasons to wait:
+//
+//   - A node has suspect replicas (which may be missing messages), and asks the others to wait. With isStrict, it
+//     needn't ask. Otherwise suspect replicas only cause a warning.
+//   - A node is still comparing its replicas with its peers'. After comparisonTimeout, that becomes a warning.
 func (w *comparisonWait) evaluate(health []nodes.Health, exceptNode string, isStrict bool, now time.Time) (waitReason, warning string) {
 	if waitReason, warning = checkSuspectReplicas(health, exceptNode, isStrict); waitReason != "" {
 		return waitReason, ""
 	}
 
+	// Find the first node that is still comparing. It decides the result, and all nodes share one timer.
 	for _, n := range health {
 		switch {
 		case n.Node == exceptNode, !n.IsComparing:
@@ -61,11 +64,11 @@ func (w *comparisonWait) evaluate(health []nodes.Health, exceptNode string, isSt
 		case w.since.IsZero(): // the wait begins
 			w.since = now
 		case now.Sub(w.since) >= comparisonTimeout:
-			return "", n.Node + " has not been able to compare all its replicas with those of the other nodes"
+			return "", n.Node + " has not been able to compare all its replicas with those of the other nodes" // stop waiting, and warn
 		}
-		return n.Node + " compares its replicas with those of the other nodes", ""
+		return n.Node + " compares its replicas with those of the other nodes", "" // keep waiting
 	}
-	return "", warning
+	return "", warning // no node is comparing
 }
 
 // checkSuspectReplicas looks for nodes, other than exceptNode, that report replicas which may be missing messages. It

@@ -21,21 +21,28 @@ import (
 // deadNodeTimeout is how long a supposedly dead node gets to show that it is alive.
 const deadNodeTimeout = 5 * time.Second
 
-// gatherJoinFacts examines the host n that joins the cluster, and the node that it replaces, if any. It stops early if
-// the join is going to be rejected or has already begun. It returns an error if the other nodes are incomplete or the
-// host is unsuitable.
+// gatherJoinFacts examines the host n that joins the cluster, and the node that it replaces, if any. It returns an
+// error if the other nodes are incomplete or the host is unsuitable.
+//
+// Some obstacles are only recorded in the facts, and the plan rejects the join later. In those cases it returns early,
+// without an error.
 func (a *ApplyRun) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinFacts, error) {
 	j := &joinFacts{JoinState: n.Join, host: n.Host, lostNode: a.options.Lost.Name, mayLoseData: a.DiscardsLastCopies}
 	var err error
+
+	// Check whether the node that is being replaced still responds.
 	if j.signOfLife, err = a.findSignOfLife(ctx, j); err != nil {
 		return nil, err
 	}
 
-	if j.HasStore { // the host has data, so either it is rejected, or an interrupted run has passed the other checks
+	// The host already has data. If that is from an interrupted run of this join, the checks below have passed before.
+	// Otherwise the plan rejects the host.
+	if j.HasStore {
 		return j, nil
 	}
 
-	// The old node is still alive. Continue only if this run is going to stop it.
+	// The old node is still alive. If the operator has asked to move it, gatherMoveFacts sets j.oldHost, and this run
+	// will stop it there. Otherwise the plan rejects the join.
 	if j.signOfLife != "" {
 		if err := a.gatherMoveFacts(ctx, j); err != nil || j.oldHost == nil {
 			return j, err
@@ -53,7 +60,7 @@ func (a *ApplyRun) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinFact
 		return nil, err
 	}
 
-	// Find the streams that only the dead node had.
+	// If the old node is dead, find the streams that only it had.
 	if j.lostNode != "" && j.oldHost == nil {
 		j.lostCopies = a.findLostCopies(ctx, j.host.Name)
 	}
@@ -124,23 +131,26 @@ func (g *HealthGate) checkPeersComplete(ctx context.Context, j *joinFacts) error
 		return err
 	}
 
-	// The empty node names below mean that no node is exempt from a check.
-	problem, _ := checkSuspectReplicas(health, "", false)
+	// Look at what the nodes report about themselves. A suspect replica (one that may be missing messages) counts only
+	// if its node asks the others to wait, so drop the mere warning.
+	problem, _ := checkSuspectReplicas(health, "" /* exceptNode */, false /* isStrict */)
 	for _, n := range health {
 		if n.DamagedReplicas > 0 {
 			problem = "damage was found on " + n.Name()
 		}
 	}
 
+	// Ask the servers for their faults. StoreFaults expects one response for each node in its receiver's inventory. If
+	// the node is being moved, its old server still runs and responds too, so use the full inventory.
 	responders := peers
-	if j.oldHost != nil { // the old node's server still responds too
+	if j.oldHost != nil {
 		responders = g
 	}
 	stores, err := responders.StoreFaults(ctx)
 	if err != nil {
 		return err
 	}
-	if problem = cmp.Or(problem, describeIncompleteStore(peers.inventory, stores, "")); problem != "" {
+	if problem = cmp.Or(problem, describeIncompleteStore(peers.inventory, stores, "" /* exceptNode */)); problem != "" {
 		return unhealthyError(joining, problem)
 	}
 	return nil

@@ -85,28 +85,33 @@ func (f clusterFacts) checkJoin() error {
 		return nil
 	}
 
-	// oldName is the node that the host replaces, or its own name if it replaces none. j.lostNode is set if this run
-	// replaces a node, and j.Replaces if an earlier, interrupted run did.
+	// A host can join as a new node, or replace one, either under the same name or under a new one (renames). oldName
+	// is the node that it replaces, or its own name if it replaces none.
 	name := j.host.Name
 	oldName := j.predecessor()
+
+	// j.lostNode is set if this command replaces a node. j.Replaces is set if an earlier, interrupted run began to.
 	isReplacement := j.lostNode != "" || j.Replaces != ""
+
 	switch {
 	case j.signOfLife != "": // the replaced node still responds
 		return stillAnswersError(oldName, j.signOfLife)
-	case j.oldHost != nil && !j.mayLoseData && len(j.lostCopies) > 0: // some streams exist only on the old host, which this run would stop
+	case j.oldHost != nil && !j.mayLoseData && len(j.lostCopies) > 0: // the old host still runs and would be stopped, but it alone has some streams
 		return leftBehindError(oldName, j.lostCopies)
 	case j.HasStore && j.Replaces != oldName: // the host has data that isn't from an interrupted run of this join
 		return j.host.StoreInUseError()
 	case f.members == nil:
 		return bus.E(bus.Unavailable, "the servers didn't report which nodes belong to the cluster").WithHint("unibusctl cluster status")
-	case !isReplacement && f.hasMember(name):
+	case !isReplacement && f.hasMember(name): // an empty host can't pose as an existing member
 		return bus.E(bus.Conflict, "node %s belongs to the cluster, but its host has no unibus data",
 			name).WithHint("unibusctl cluster replace %s %s", name, j.host.SSH)
-	case j.renames() && !j.hasStarted() && f.hasMember(name): // renames: the host takes a different name than the node it replaces
+	case j.renames() && !j.hasStarted() && f.hasMember(name): // the new name is taken, and not by an interrupted run of this join
 		return bus.E(bus.Conflict, "the cluster already has a node named %s", name).WithHint("choose another --name")
 	case j.renames() && j.lostNode == "" && f.hasMember(oldName):
+		// An earlier run began the replacement, and didn't get as far as removing the old node. This command is not a
+		// replacement, so it wouldn't do that either.
 		return bus.E(bus.Conflict, "the replacement of node %s was interrupted", oldName).WithHint("unibusctl cluster replace %s %s", oldName, j.host.SSH)
-	case len(j.lostCopies) > 0 && !j.mayLoseData: // some streams existed only on the replaced node
+	case len(j.lostCopies) > 0 && !j.mayLoseData: // the old host is dead, and it alone had some streams
 		return bus.E(bus.Conflict, "%s", j.describeLosses()).
 			WithHint("if the old host's disk can be saved, start that host instead. To accept the loss of this data, " +
 				"add --discard-last-copies")

@@ -106,7 +106,8 @@ func (s replicaSurvey) describeUnresponsive(inv *inventory.Inventory, exceptNode
 	return ""
 }
 
-// laggingReplicas returns the replicas that aren't current, on all nodes except exceptNode.
+// laggingReplicas returns the replicas that aren't current, on all nodes except exceptNode. Those are the replicas for
+// which their server reports a fault.
 func (s replicaSurvey) laggingReplicas(exceptNode string) (lagging []laggingReplica) {
 	for _, node := range slices.Sorted(maps.Keys(s.positions)) {
 		if node == exceptNode {
@@ -115,8 +116,8 @@ func (s replicaSurvey) laggingReplicas(exceptNode string) (lagging []laggingRepl
 
 		faults := s.faultsOf(node)
 		server := s.positions[node]
-		peerPositions := s.positions.Goals(node)
-		copyingStreams, progress := s.positions.Measure(node, faults)
+		peerPositions := s.positions.Goals(node)                      // for each stream, the position of the most advanced other node
+		copyingStreams, progress := s.positions.Measure(node, faults) // the streams being copied, sorted, and the node's progress in bytes
 
 		for _, f := range faults {
 			if f.Stream == "" { // a fault of the whole server
@@ -127,8 +128,8 @@ func (s replicaSurvey) laggingReplicas(exceptNode string) (lagging []laggingRepl
 				ReplicaID: copyprogress.ReplicaID{Node: node, Stream: f.Stream}, serverID: server.ID,
 				group: peerPositions[f.Stream].Group, lastSeq: server.Replicas[f.Stream].LastSeq, nodeProgress: progress,
 				isCopying: isBeingCopied || f.Kind == sys.FaultCopying,
-				// A stream counts as leaderless only if every server that reported its faults (s.accounts) also
-				// reported its positions.
+				// A stream is leaderless if no server claims to lead it. That can be trusted only if no server is
+				// missing from the positions, so compare their number with that of the servers that reported faults.
 				isLeaderless: len(s.positions) == len(s.accounts) && s.positions.IsLeaderless(f.Stream),
 			})
 		}

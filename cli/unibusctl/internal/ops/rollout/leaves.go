@@ -42,14 +42,16 @@ func CheckLiveLeafLevel(ctx context.Context, open doctor.OpenLiveFunc, reach nod
 	return CheckLeafLevel(live.View.Level())
 }
 
-// checkLeafLevelOf returns an error if the configuration on node h's disk enables leaf nodes, but the cluster's storage
-// format level is too old for them.
+// checkLeafLevelOf returns an error if node h is about to accept leaf nodes, but the cluster's storage format level is
+// too old for them. That applies only if both the inventory and the configuration on h's disk enable leaf nodes.
 func (g *HealthGate) checkLeafLevelOf(ctx context.Context, h *remote.Host) error {
 	if !g.inventory.HasLeafListener() {
 		return nil
 	}
 
 	files, err := h.Read(ctx, nodeconf.NodeConf)
+
+	// Return a read error, or nil if the node's configuration doesn't enable leaf nodes.
 	if err != nil || !HasLeafListener(nodeconf.DeclaredMetadata(files[nodeconf.NodeConf])) {
 		return err
 	}
@@ -59,9 +61,9 @@ func (g *HealthGate) checkLeafLevelOf(ctx context.Context, h *remote.Host) error
 // HasLeafListener reports whether a server with this metadata listens for leaf nodes.
 func HasLeafListener(metadata map[string]string) bool { return len(sys.LeafAccountsIn(metadata)) > 0 }
 
-// checkLeaves returns an error if the inventory's settings for leaf nodes can't be applied: they conflict with what a
+// checkLeafNodeSettings returns an error if the inventory's settings for leaf nodes can't be applied: they conflict with what a
 // server is running, the leaf port is already in use, or the storage format level is too old.
-func (f clusterFacts) checkLeaves() error {
+func (f clusterFacts) checkLeafNodeSettings() error {
 	for _, n := range f.nodes {
 		var running inventory.AccountRows
 		running.AddLoaded(n.runningMetadata)

@@ -191,7 +191,8 @@ func reloadServer(ctx context.Context, c *term.Console, reach nodes.Reach, node 
 	}
 	defer nc.Close()
 
-	serversBefore, err := sys.Servers(ctx, nc, 0)
+	// Record the state of all servers before the reload.
+	serversBefore, err := sys.Servers(ctx, nc, 0 /* number of servers unknown */)
 	if err != nil {
 		return result, err
 	}
@@ -214,7 +215,12 @@ func reloadServer(ctx context.Context, c *term.Console, reach nodes.Reach, node 
 		return result, err
 	}
 
-	// Poll until the cluster has recovered. Failed polls are simply retried.
+	// Poll until two things have happened. Each is recorded as a time in result, which stays 0 until then:
+	//
+	//   - ReadyMS: the server has loaded the new configuration, and all nodes are ready.
+	//   - ReconnectMS: the clients that were dropped, if any, are back.
+	//
+	// Failed polls are simply retried. The loop fails if the first hasn't happened within recoveryTimeout (60 s).
 	recoveryCtx, cancel := context.WithTimeout(ctx, recoveryTimeout)
 	defer cancel()
 	waitReason := "the server has not loaded the new configuration"
@@ -243,12 +249,17 @@ func reloadServer(ctx context.Context, c *term.Console, reach nodes.Reach, node 
 				}
 			}
 
-			hasSettled := c.Now().Sub(began) > time.Second // a server closes connections shortly after it has responded
+			// Success: both have happened. Wait at least a second, because a server closes connections shortly after it
+			// has responded to the reload.
+			hasSettled := c.Now().Sub(began) > time.Second
 			clientsAreBack := result.Dropped == 0 || result.ReconnectMS > 0
 			if result.ReadyMS > 0 && hasSettled && clientsAreBack {
 				return result, nil
 			}
-			if result.ReadyMS > 0 && c.Now().Sub(began) > reloadTimeout { // a client that has exited never comes back
+
+			// Also a success, with a note: the nodes are ready, but some clients are still missing after reloadTimeout
+			// (15 s). A client that has exited never comes back.
+			if result.ReadyMS > 0 && c.Now().Sub(began) > reloadTimeout {
 				result.ClientsMissing = true
 				return result, nil
 			}

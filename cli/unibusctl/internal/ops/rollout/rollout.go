@@ -205,9 +205,11 @@ func (r nodeRolloutResult) describeState() string {
 }
 
 // checkPlan rejects a rollout, before any node is changed, if it would remove an application account that has streams,
-// or add a share (an export between accounts) too early. It also warns about the streams that the restarts affect, and
-// about what added accounts inherit and removed accounts leave behind. It returns the running servers' accounts, if it
-// had to fetch them.
+// or add a share (an export between accounts) too early. It also warns about side effects of the restarts, and of the
+// changes to accounts and shares.
+//
+// results holds each host's units to act on, and verb is "restart", "upgrade" or "reload". It returns the running
+// servers' accounts, if it had to fetch them.
 func (g *HealthGate) checkPlan(ctx context.Context, hosts []*remote.Host, results []nodeRolloutResult, verb string) (bus.AppAccountList, error) {
 	if !slices.ContainsFunc(results, func(r nodeRolloutResult) bool { return slices.Contains(r.Units, natsUnit) }) {
 		return bus.AppAccountList{}, nil // only nats-server's configuration matters here
@@ -232,6 +234,8 @@ func (g *HealthGate) checkPlan(ctx context.Context, hosts []*remote.Host, result
 		if err != nil {
 			return running, err
 		}
+
+		// Collect the new shares without duplicates. SharesNotIn(x, y) returns those of y that aren't in x.
 		addedShares = append(addedShares, inventory.SharesNotIn(addedShares, added)...)
 
 		if verb != "reload" {
@@ -243,13 +247,19 @@ func (g *HealthGate) checkPlan(ctx context.Context, hosts []*remote.Host, result
 		}
 	}
 
+	// Warn about streams that may get their source's messages again after a restart.
 	if verb != "reload" {
 		g.WarnOfDuplicates(ctx, running)
 	}
+
+	// Warn about what added accounts inherit, and removed accounts leave behind.
 	WarnOfLeftovers(ctx, g.Console, g.Live, g.endpoints, changes)
 	for _, s := range addedShares {
 		g.Infof("The rollout adds the share %q.", s)
 	}
+
+	// Warn if a new share combines with an existing one to let messages reach a third account, or lets another account
+	// delete messages by acknowledging them. The second argument is the running shares without the new ones.
 	inventory.WarnOfIndirectShares(g.Console, inventory.SharesNotIn(addedShares, sharesAnywhere(running)), addedShares)
 	WarnOfDeletions(ctx, g.Console, g.endpoints, g.nodeNames(), addedShares)
 	return running, nil
@@ -286,11 +296,18 @@ func withResumeHint(err error, node, verb string, o Options) error {
 		WithHint("%s; then: unibusctl cluster rollout %s %s", bus.ShellLiteral(repairHint), verb, resumeArgs)
 }
 
-// pendingUnits returns the systemd units on node h that verb ("restart", "upgrade" or "reload") must act on. A restart
-// covers all units, and the other verbs only those that are out of date. The order doesn't matter, because systemd
-// restarts them in the right order.
+// pendingUnits returns the systemd units on node h that a rollout must act on. That depends on verb:
+//
+//   - "reload": nats-server, if its configuration or certificates are out of date.
+//   - "upgrade": the units that are out of date, and nats-server if its configuration is.
+//   - "restart": all units.
+//
+// The order doesn't matter, because systemd restarts them in the right order.
 func (g *HealthGate) pendingUnits(ctx context.Context, h *remote.Host, verb string) ([]string, error) {
 	isConfigLoaded := false // whether the server runs the configuration on its disk
+
+	// Find out what the server has loaded. For a reload, every path through this block returns. A server that can't be
+	// queried is an error for a reload, but an upgrade just restarts it.
 	if verb != "restart" {
 		// Compare the digest of the configuration on disk with the one that the running server reports.
 		output, err := h.Run(ctx, "digest")
@@ -307,16 +324,17 @@ func (g *HealthGate) pendingUnits(ctx context.Context, h *remote.Host, verb stri
 		// certificates alone need only a reload, not a restart.
 		staleCerts, err := g.describeStaleCerts(ctx, h)
 		switch {
-		case verb == "reload" && (err != nil || staleCerts == ""):
+		case verb == "reload" && (err != nil || staleCerts == ""): // nothing to reload, or the ports can't be checked
 			return []string{}, err
 		case verb == "reload":
 			g.Infof("%s: its server %s", h.Name, staleCerts)
 			return []string{natsUnit}, nil
-		case staleCerts != "" && isConfigLoaded:
+		case staleCerts != "" && isConfigLoaded: // an upgrade, which wouldn't otherwise touch the server
 			g.Infof("%s: its server %s. To load the new certificates without a restart, run unibusctl cluster rollout reload", h.Name, staleCerts)
 		}
 	}
 
+	// The rest is for an upgrade or a restart. Ask the node for the state of its units.
 	output, err := h.Run(ctx, "report")
 	if err != nil {
 		return nil, err
@@ -372,15 +390,18 @@ func (g *HealthGate) checkConfigOf(ctx context.Context, h *remote.Host, verb str
 	return running, err
 }
 
-// rollNode restarts the given units on one node, or reloads its server if verb is "reload". It waits until the other
-// nodes are healthy beforehand, and until all nodes are afterwards. It then verifies that nats-server has loaded the
-// new configuration and certificates.
+// rollNode restarts the given units on one node, or reloads its server if verb is "reload". It has three stages:
+//
+//   - Wait until the other nodes are healthy, and check that the step is safe.
+//   - Restart or reload, and wait until all nodes are healthy.
+//   - If nats-server was among the units, verify that it has loaded the new configuration and certificates.
 func (g *HealthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.Host, verb string, units []string) error {
 	// Wait for all nodes except this one.
 	if err := g.WaitUntilHealthy(ctx, h.Name); err != nil {
 		return err
 	}
 
+	// Check the configuration that the server is about to load.
 	var accountsBefore bus.AppAccountList
 	if slices.Contains(units, natsUnit) { // applications may have created streams since checkPlan
 		var err error
@@ -388,14 +409,19 @@ func (g *HealthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 			return err
 		}
 	}
+
+	// Before a restart, check that the server doesn't have the only complete copy of a stream.
 	if verb != "reload" && slices.Contains(units, natsUnit) {
 		if err := g.checkSafeToStop(ctx, h.Name); err != nil {
 			return err
 		}
 	}
 
+	// Restart or reload.
 	g.Infof("%s: %s %s", h.Name, verb, strings.Join(units, " "))
 	scriptArgs := append([]string{"restart"}, units...)
+
+	// These two stay empty for a restart.
 	var serversBefore []sys.Server
 	var varzBefore sys.Varz
 	if verb == "reload" {
@@ -443,12 +469,15 @@ func (g *HealthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 			WithHint("on %s: journalctl -u unibus-nats; if the setting requires a restart, use cluster rollout upgrade", h.Name)
 	}
 
-	// After a reload, close the leaf node connections that it has made outdated, and check that it hasn't changed the
-	// cluster name or lowered max_payload.
+	// Close the leaf node connections that a reload has made outdated, and check that it hasn't changed the cluster
+	// name or lowered max_payload. Both calls compare with the state before the reload. After a restart that state is
+	// empty, so they do nothing.
 	if err := cmp.Or(closeLinksSince(ctx, g.Console, g.endpoints, varzBefore, varz),
 		checkHarmfulReload(serversBefore, h.Name, varz)); err != nil {
 		return err
 	}
+
+	// Warn if this server has only now got an account that was already in use on the others.
 	if verb == "reload" && len(accountsBefore.Accounts) > 0 {
 		accountsAfter, _ := g.SurveyAccounts(ctx) // needed only for a warning, so ignore errors
 		warnOfLateAccounts(g.Console, h.Name, accountsBefore, accountsAfter)

@@ -75,7 +75,7 @@ func (l *serverLoad) begin(ctx context.Context) error {
 // confirm waits until the node has served with the new configuration for survivalPeriod without interruption. It fails
 // immediately if the server exits, and tolerates other problems until a deadline.
 func (l *serverLoad) confirm(ctx context.Context) error {
-	timeout := gateTimeout
+	timeout := defaultStallTimeout
 	if l.isReload() {
 		timeout = 2 * reloadTimeout
 	}
@@ -147,6 +147,8 @@ func (l *serverLoad) explain(ctx context.Context, failure error) error {
 
 // undo makes the server load its files again, after the caller has restored the previous ones. If the server survived a
 // reload, undo tries another reload first, because a restart empties its memory streams.
+//
+// l.run reloads the server while l.restart is empty (isReload), and otherwise restarts the units in it.
 func (l *serverLoad) undo(ctx context.Context) error {
 	if l.beganAt == "" {
 		return nil // the server was never asked to load the new files
@@ -155,13 +157,14 @@ func (l *serverLoad) undo(ctx context.Context) error {
 	if l.isReload() && !errors.Is(l.checkProcess(ctx), errServerExited) {
 		err := l.run(ctx)
 
-		// Don't fall back to a restart unless the other nodes are ready, because the cluster may depend on this server.
+		// Stop here if the reload has worked. Also stop, with its error, if any other node isn't ready: the cluster may
+		// then depend on this server, so it must not be restarted.
 		if err == nil || l.without(l.host.Name).endpoints.AllReady(ctx) != nil {
 			return err
 		}
 	}
 
-	// Fall back to a restart.
+	// Restart the server.
 	l.restart = []string{natsUnit}
 	return l.run(ctx)
 }
