@@ -149,7 +149,11 @@ func (h *Host) runAsBackupUser(ctx context.Context, command string, workFiles ma
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	stdout := &scriptOutputWriter{dest: w, cancel: cancel, preamble: []byte("\n")} // the mark begins with a newline, which the first line would lack
+
+	// The login shell may print text of its own, so the script prints a "begin" line before the command's output. This
+	// writer collects what precedes that line in preamble, then sets hasBegun and passes the rest on to w. It searches
+	// for the line with a newline in front, so preamble starts with one, in case nothing else precedes it.
+	stdout := &scriptOutputWriter{dest: w, cancel: cancel, preamble: []byte("\n")}
 	stdout.silenceTimer = time.AfterFunc(silenceTimeout, func() {
 		cancel(bus.E(bus.Conflict, "%s: the transfer stalled, and nothing has arrived for %s",
 			h.Name, wording.FormatDuration(silenceTimeout)))

@@ -222,11 +222,15 @@ func (o *operatorLogins) loginFunc(ctx context.Context, h *Host) func() string {
 	return o.searches[key]
 }
 
-// candidateLogins returns the ssh logins to try for a node, in order. It tries each of users, followed by the
-// inventory's user, first at the inventory's ssh host and then at the node's public address. The address is needed
-// because the ssh host may be an alias that only the inventory's author has.
+// candidateLogins returns the ssh logins to try for a node, in order. users holds other user names that may work, each
+// with its "@", or empty for ssh's default.
+//
+// Each user is tried first at the inventory's ssh host, and then at the node's public address. The address is needed
+// because the ssh host may be an alias that only the inventory's author has. For example, with the inventory's login
+// root@n1 and users ["ann@"], the result is ann@n1, root@n1, ann@ADDRESS, root@ADDRESS.
 func candidateLogins(n inventory.Node, users []string) (logins []string) {
-	// Each user includes its "@", or is empty. If the inventory's user is among them, its login goes first.
+	// The inventory's user normally comes last, as above. But if it is one of users itself, the inventory's login is
+	// tried before all others.
 	inventoryUser, inventoryHost := inventory.SplitLogin(n.SSH)
 	if slices.Contains(users, inventoryUser) {
 		logins = []string{n.SSH}

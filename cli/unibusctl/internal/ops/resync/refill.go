@@ -171,15 +171,20 @@ func (r *nodeRepair) wipe(ctx context.Context, lock remote.Lock, result *refillR
 	}
 
 	r.Infof("The store of node %s is empty now. The node is starting, and will copy the data from the other nodes", node)
-	if err := r.WaitUntilHealthy(ctx, ""); err != nil {
+	if err := r.WaitUntilHealthy(ctx, "" /* exceptNode */); err != nil {
 		return err
 	}
 
-	// Compare again, with DiscardsLastCopies set to relax the checks: the erased node has no last copies to protect,
-	// and an application that scales a stream must not make the resync fail. The operator's own value of that flag
-	// still decides whether streams that couldn't be read are acceptable.
+	// The flag --discard-last-copies has two effects, and they must be separated here. It accepts streams that couldn't
+	// be read, and for that the operator's choice still applies, so save it.
 	acceptsUnread := r.DiscardsLastCopies
+
+	// It also relaxes the checks that protect this node's data from being erased. Turn that on for the rest of the
+	// command: the node has no last copies left to protect, and an application that scales a stream must not make the
+	// resync fail.
 	r.DiscardsLastCopies = true
+
+	// Compare the replicas again.
 	remaining, err := r.findDamage(ctx, node, busSeed)
 	if err == nil && remaining.differs() {
 		err = bus.E(bus.Internal, "the resync failed: node %s copied the data of the other nodes, "+

@@ -15,32 +15,35 @@ import (
 	"unibus.internal/internal/copyprogress"
 )
 
-// appDifferencesToRepair returns the differences in an application stream that replacing node's replica would resolve.
+// appDifferencesToRepair decides whether node's replica of an application stream can safely be replaced with a copy
+// from its peers. It returns the differences between the replicas that this would resolve.
+//
 // It returns an error if the replacement could copy a loss from a peer, or destroy messages that no other replica has.
 // mayDiscard (--discard-last-copies) allows the latter, and also tolerates peers that may only be lagging.
 func appDifferencesToRepair(node string, c compare.AppComparison, mayDiscard bool) (toRepair []replica.Difference, err error) {
 	for _, d := range c.Differences {
-		// d.Node is set if exactly one node is missing the messages, and d.Holder if exactly one node has them.
-		isBehindOnlyPeer := c.Replicas == 2 && d.Holder != "" && d.Holder != node // of two replicas, the other one has the messages
-		// If a replica wasn't compared, it may have the same messages as the holder, which then isn't the only one.
+		// A difference is about some messages. d.Node is set if exactly one node is missing them, and d.Holder if
+		// exactly one node has them. With two replicas, the node is missing them if the other one is the holder.
+		otherOfTwoHasThem := c.Replicas == 2 && d.Holder != "" && d.Holder != node
+		// The holder is known to be the only one if all replicas were compared.
 		hasSoleHolder := d.Holder != "" && len(c.Nodes) == c.Replicas
 		nodeIsSoleHolder := hasSoleHolder && d.Holder == node
 
 		switch {
-		case d.Node == node, isBehindOnlyPeer, nodeIsSoleHolder && mayDiscard:
+		case d.Node == node, otherOfTwoHasThem, nodeIsSoleHolder && mayDiscard: // the node is missing them, or the operator accepts their loss
 			toRepair = append(toRepair, d)
-		case nodeIsSoleHolder:
+		case nodeIsSoleHolder: // they would be destroyed
 			return nil, bus.E(bus.Conflict, "cannot erase this node's data and copy it from its peers: "+
 				"node %s has messages of %s that no other node has, which a refill would destroy: %s",
 				node, c.Stream, d.Found).
 				WithHint("%s. To accept their loss, repeat the command with --discard-last-copies",
 					bus.ShellLiteral(compare.DescribeRescue(d)))
-		case d.Lags && (hasSoleHolder || mayDiscard): // mere lag is ignored, because a server that was killed may keep an expired message forever
-		case d.Lags:
+		case d.Lags && (hasSoleHolder || mayDiscard):
+		case d.Lags: // a peer may be behind, so wait until it has caught up
 			return nil, bus.E(bus.Unavailable, "cannot rebuild this node from its peers, because "+
 				"the other nodes do not have the same data yet: %s: %s", c.Stream, d.Found).
 				WithHint("repeat the command later. To continue anyway and risk losing messages, add --discard-last-copies")
-		default:
+		default: // a peer has lost them
 			return nil, bus.E(bus.Conflict, "cannot refill this node (replace its data with a copy from the other nodes). "+
 				"The other nodes' replicas differ, so one may have lost messages, and a refill could spread a loss: %s: %s",
 				c.Stream, d.Found).
@@ -50,13 +53,13 @@ func appDifferencesToRepair(node string, c compare.AppComparison, mayDiscard boo
 	return toRepair, nil
 }
 
-// collectAppDamage returns the corruption in node's replicas of application streams. It leaves out differences that may
-// be lag, because an application that scales a stream causes those, and that is no reason to erase a node. It returns
-// an error if a resync would be unsafe for any stream that has, or should have, a replica on the node. mayDiscard is
-// --discard-last-copies.
+// collectAppDamage returns the corruption in node's replicas of application streams, given one comparison of the
+// replicas for each stream. It returns an error if a resync would be unsafe for any stream that has, or should have, a
+// replica on the node. mayDiscard is --discard-last-copies.
 func collectAppDamage(node string, comparisons []compare.AppComparison, mayDiscard bool) (damage []replica.Difference, err error) {
 	for _, c := range comparisons {
-		if c.Replicas == 0 { // the streams couldn't be listed
+		// A comparison with 0 replicas is a placeholder for streams that couldn't be listed.
+		if c.Replicas == 0 {
 			return nil, bus.E(bus.Unavailable, "the replicas of stream %s cannot be compared: %s",
 				c.Stream, c.Why).WithHint("repeat the command when the cluster is less busy")
 		}
@@ -64,11 +67,14 @@ func collectAppDamage(node string, comparisons []compare.AppComparison, mayDisca
 			continue // the stream isn't on this node
 		}
 
-		// This checks that a resync is safe, and keeps only the differences that it would repair. Damage then leaves
-		// out lag.
+		// Check that a resync is safe for this stream, and narrow c, our own copy, down to the differences that it
+		// would repair.
 		if c.Differences, err = appDifferencesToRepair(node, c, mayDiscard); err != nil {
 			return nil, err
 		}
+
+		// Of those, Damage returns the ones that lag can't explain. An application that scales a stream causes lag, and
+		// that is no reason to erase a node.
 		damage = append(damage, c.Damage()...)
 
 		// A stream without a leader has no working replica, so there is nothing to compare. checkLastCopies decides

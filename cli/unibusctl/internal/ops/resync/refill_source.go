@@ -23,13 +23,16 @@ const sourceRetryTimeout = 4 * time.Minute
 // replacing node's replica with a copy of the one on source. It returns an error if source itself may be missing
 // messages. It doesn't matter whether the third replica is incomplete.
 func differencesFromSource(source, node string, c compare.AppComparison) (toRepair []replica.Difference, err error) {
-	// A difference names the replica that is missing messages (Node), or the only one that has them (Holder). It names
-	// neither if two replicas are missing different numbers of messages. c.Incomplete then shows which are affected.
+	// c.Incomplete lists the replicas whose message counts fall short. If it has node but not source, the copy helps
+	// whatever a difference says. That matters if two replicas are missing different numbers of messages, because the
+	// difference then names no node.
 	isBehindSource := slices.Contains(c.Incomplete, node) && !slices.Contains(c.Incomplete, source)
 
 	for _, d := range c.Differences {
+		// d.Node is the one replica that is missing the messages, and d.Holder the only one that has them. Either may
+		// be empty. If d.Node is the third replica, neither case applies, and the difference is ignored.
 		switch {
-		case d.Holder == source, d.Node == node, isBehindSource:
+		case d.Holder == source, d.Node == node, isBehindSource: // the copy brings node messages that it lacks
 			toRepair = append(toRepair, d)
 		case d.Node == "", d.Node == source: // source is missing messages, or it is unclear which replica is
 			return nil, bus.E(bus.Conflict, "nothing was copied from node %s, because that node's replica of stream %s may be "+

@@ -18,12 +18,15 @@ const (
 	interestStreams = "_interest_"
 )
 
-// planSuspectResync returns the plan that makes the node restart once and copy all its suspect replicas again. Those
-// are the replicas that it can't confirm to be complete. The node compares them itself, and declines if that would lose
-// messages.
+// planSuspectResync plans `cluster refill` for a node's suspect replicas, those that it can't confirm to be complete.
+// name is the special stream name that the operator gave for them: suspectStreams, or its older alias interestStreams.
+// There are three plans:
 //
-// If there are no suspect replicas, the plan instead clears the node's warnings about consumers that may have skipped
-// messages. name is the special stream name that the operator gave: suspectStreams or interestStreams.
+//   - The node has suspect replicas. It restarts once and copies them all again. It compares them itself, and declines
+//     if that would lose messages.
+//   - It has none, and the operator used the older name. Nothing is changed.
+//   - It has none, and the operator used the current name. Its warnings about consumers that may have skipped messages
+//     are cleared.
 func (r *nodeRepair) planSuspectResync(ctx context.Context, name string) (operation.Plan, error) {
 	node := r.host.Name
 	if err := r.requirePeersReady(ctx, node); err != nil {
@@ -39,11 +42,11 @@ func (r *nodeRepair) planSuspectResync(ctx context.Context, name string) (operat
 
 	result := newRefillResult(node, name)
 	switch {
-	case health.Doubts != nil: // the node has suspect replicas
+	case health.Doubts != nil: // Doubts describes the node's suspect replicas
 		return r.planReplaceSuspects(ctx, result), nil
 	case name == interestStreams:
-		// The older name keeps its original message, because scripts may rely on it. That message says that nothing was
-		// changed, so the warnings stay too.
+		// Scripts may rely on the older name's message. It says that nothing was changed, so the warnings must stay
+		// too.
 		return operation.Plan{Act: func(context.Context, remote.Lock) error {
 			return r.PrintResult(result, "%s reports no interest stream that its empty start has left in doubt: nothing was changed", node)
 		}}, nil
