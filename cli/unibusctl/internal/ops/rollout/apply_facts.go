@@ -107,7 +107,7 @@ func (a *ApplyRun) examineNode(ctx context.Context, state deploy.NodeState) (nod
 	// Run the function "due" of the node's helper script. It prints the state of the units, and lines with these keys:
 	//
 	//   - "due": a restart that an earlier run left to do.
-	//   - "replaced": a unit whose binary on disk is newer than the running one.
+	//   - "replaced": a unit whose binary on disk differs from the running one.
 	//   - "packaged": an OS package has installed new units, so all need a restart.
 	//
 	// KeepsPrograms means that this run leaves binaries and units alone.

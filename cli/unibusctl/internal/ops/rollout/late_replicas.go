@@ -129,7 +129,8 @@ func (s replicaSurvey) laggingReplicas(exceptNode string) (lagging []laggingRepl
 				group: peerPositions[f.Stream].Group, lastSeq: server.Replicas[f.Stream].LastSeq, nodeProgress: progress,
 				isCopying: isBeingCopied || f.Kind == sys.FaultCopying,
 				// A stream is leaderless if no server claims to lead it. That can be trusted only if no server is
-				// missing from the positions, so compare their number with that of the servers that reported faults.
+				// missing from the positions, so compare their number with that of the servers that answered the query
+				// for faults (s.accounts).
 				isLeaderless: len(s.positions) == len(s.accounts) && s.positions.IsLeaderless(f.Stream),
 			})
 		}
