@@ -30,13 +30,14 @@ func checkDeclared(account bus.AppAccount, declared map[string]sys.AppAccounts, 
 			continue
 		}
 
-		// Compared with zero limits, Lacking lists every limit that is needed, such as "disk=300MB".
+		// List the limits that the account needs, such as "disk=300MB". The account doesn't exist, so its usage and
+		// current limits are zero.
 		needs := requiredLimits(streams, jsapi.AccountInfo{})
 		return bus.E(bus.Conflict, "create the missing account before you restore: the backup has streams of account %s, "+
 			"which %s does not declare. These streams need the account limits %s%s",
-			account, node, strings.Join(applimit.Lacking(jsapi.AccountLimits{}, needs, needs), " "),
+			account, node, strings.Join(applimit.Lacking(jsapi.AccountLimits{} /* current */, needs /* minimum */, needs /* to suggest */), " "),
 			adviseHeadroom(streams, jsapi.AccountInfo{})).
-			WithHint("declare the account "+declareHint, account)
+			WithHint("declare the account "+declareHint, account) // declareHint ends with "--skip-account %s"
 	}
 	return nil
 }

@@ -21,13 +21,16 @@ func newTransferLimiter() transferLimiter {
 
 // acquire waits until a stream of this size may be transferred. Call release when the transfer ends. If ctx is
 // canceled, acquire returns immediately.
+//
+// l.free is a weighted semaphore with maxBytesInFlight bytes, and each transfer holds a share of them.
 func (l transferLimiter) acquire(ctx context.Context, bytes int64) (release func()) {
 	// Each transfer needs a subscription. A backup login may have 16, which must suffice for uploads, downloads and
 	// requests, so each direction gets 7.
 	const maxStreams = 7
 
-	// A transfer takes a share of the budget of bytes in flight. The minimum share keeps the number of transfers within
-	// maxStreams, and a large stream takes no more than its transfer window.
+	// The share is the stream's size, within two bounds. It is at least a seventh of the total, so at most seven
+	// transfers run at once. It is at most the transfer window, because no more than that is ever in flight. The window
+	// is always the larger bound.
 	share := min(max(bytes, maxBytesInFlight/maxStreams), streamio.WindowFor(bytes))
 
 	if l.free.Acquire(ctx, share) != nil {

@@ -115,9 +115,11 @@ func (r *accountRestorer) warnOfDuplicates() {
 	}
 }
 
-// listImporterStreams loads the stream lists of accounts that import a consumer of origin, because they may have a
-// mirror of it. origin is a stream in the backup. It adds them to r.existing. If an account can't be read, it adds a
-// note to origin.
+// listImporterStreams finds the streams in other accounts that may be mirrors of origin, a stream in the backup. A
+// mirror that is ahead of the restored origin would skip new messages.
+//
+// It lists the streams of each account that imports a consumer of origin, and stores them in r.existing. If an account
+// can't be read, it adds a note about that risk to origin.
 func (r *accountRestorer) listImporterStreams(ctx context.Context, origin *StreamReport) {
 	sharesOrigin := func(s bus.AppShare) bool {
 		return s.Kind == bus.ShareConsumer && s.From == origin.Account && s.Stream == origin.Stream
@@ -129,6 +131,7 @@ func (r *accountRestorer) listImporterStreams(ctx context.Context, origin *Strea
 			continue
 		}
 
+		// Store the list even after an error, so that the account isn't asked again.
 		list, err := r.client(a.Account).ListOnce(ctx, "STREAM.LIST")
 		if r.existing[a.Account] = list.Streams; err != nil {
 			origin.addNote("if account %s has a mirror that is ahead of it, that skips new messages; the account cannot be read: %v",
@@ -202,40 +205,50 @@ func (r *accountRestorer) lastReadInBackup(origin *StreamReport) (last uint64) {
 }
 
 // noteExistingSources warns about streams that aren't part of the restore, but have a source that reads from origin, a
-// restored stream in the same account. Such a source treats the restored stream as new and reads it from its
-// opt_start_seq, so it may skip or repeat messages. The operator has to fix that, because a restore doesn't change
-// existing streams.
+// restored stream in the same account. The operator has to fix those, because a restore doesn't change existing
+// streams.
+//
+// Such a source treats the restored stream as new, and starts over at its opt_start_seq (StartSeq). Suppose that the
+// restored stream has messages 1 to 100:
+//
+//   - A source that starts at 150 skips the new messages 101 to 149. It should start at 101.
+//   - A source that starts at 1, but has already read up to 41, gets those again. It should start at 42.
 func (r *accountRestorer) noteExistingSources(origin *StreamReport) {
-	for _, s := range r.existing[origin.Account] {
-		for _, o := range s.Config.Sources {
+	for _, reader := range r.existing[origin.Account] {
+		for _, source := range reader.Config.Sources {
 			// A source with its own consumer doesn't depend on opt_start_seq.
-			if o.Consumer != nil || !r.pointsTo(origin.Account, o, origin) {
+			if source.Consumer != nil || !r.pointsTo(origin.Account, source, origin) {
 				continue
 			}
 
-			// For example: "COPY sources it, is not restored with it, and may get its messages again; to prevent that,
-			// set opt_start_seq 42 for the source ORDERS of COPY". next is where the source should resume.
+			// The arguments are the reader's name, the problem, the right start and the source. For example: "COPY
+			// sources it, is not restored with it, and may get its messages again; to prevent that, set opt_start_seq
+			// 42 for the source ORDERS of COPY".
 			const advice = "%s sources it, is not restored with it, and %s; to prevent that, set opt_start_seq %d for the source %s of %[1]s"
-			switch next := min(s.NextOf(o), origin.LastSeq+1); {
-			case o.StartSeq > origin.LastSeq+1:
-				origin.addNote(advice, s.Config.Name, "may skip its first new messages", origin.LastSeq+1, o.Describe())
-			case next > max(o.StartSeq, origin.FirstSeq):
-				origin.addNote(advice, s.Config.Name, "may get its messages again", next, o.Describe())
+
+			// next is where the source should resume: after what it has read (NextOf), but not beyond the restored
+			// stream's end.
+			switch next := min(reader.NextOf(source), origin.LastSeq+1); {
+			case source.StartSeq > origin.LastSeq+1: // it would start beyond the end
+				origin.addNote(advice, reader.Config.Name, "may skip its first new messages", origin.LastSeq+1, source.Describe())
+			case next > max(source.StartSeq, origin.FirstSeq): // it would start among messages that it already has
+				origin.addNote(advice, reader.Config.Name, "may get its messages again", next, source.Describe())
 			}
 		}
 	}
 }
 
-// isRestoredOrigin reports whether the stream that the source p copies from is restored from this backup, and so has,
-// or will have, the same messages up to p's position.
+// isRestoredOrigin reports whether a source can safely continue from its saved position p. That is so if the stream
+// that it copies from (its origin) is restored from this same backup, and p is still a valid position in that stream.
 func (r *accountRestorer) isRestoredOrigin(account bus.AppAccount, p streamio.SourcePosition) bool {
 	return slices.ContainsFunc(r.reports, func(origin *StreamReport) bool {
 		isFromBackup := origin.Action == ActionWrite || origin.Action == ActionSame // being restored now, or already restored
-		// p.Reached is the last sequence that the source had read. The origin in the backup may end before that in two
-		// harmless cases. A stream that removes consumed messages has its sequence raised past its readers by the
-		// restore. And a mirror catches up with the same messages under the same numbers.
-		reachesPosition := p.Reached <= origin.LastSeq || origin.saved.settings.RemovesConsumed() ||
-			origin.saved.settings.Mirror != nil
+		// The position is valid if the restored origin reaches it: for example, the source had read up to 90, and the
+		// origin ends at 100. Two kinds of origin may also end earlier.
+		reachesPosition := p.Reached <= origin.LastSeq ||
+			origin.saved.settings.RemovesConsumed() || // the restore makes its new messages start after its readers' positions
+			origin.saved.settings.Mirror != nil // a mirror fetches the missing messages again, under the same numbers
+
 		return isFromBackup && reachesPosition && r.pointsTo(account, p.Origin, origin)
 	})
 }

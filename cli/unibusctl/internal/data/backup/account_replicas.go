@@ -90,26 +90,33 @@ func (s *accountSaver) latestReplicas() map[string][]appstream.Replica {
 	return s.replicas
 }
 
-// isObviouslyComplete reports whether the backup's copy of a stream needs no further check: the leader sent every
-// message that it counted, and the followers' latest reports match the copy. A report from before the copy is good
-// enough, because a replica never gains a message below its last sequence. This saves a request for each idle stream.
+// isObviouslyComplete reports whether the backup's copy of a stream needs no further check, which saves a request for
+// each idle stream. Two things must hold:
+//
+//   - The followers' latest reports match the copy. A report from before the copy is good enough, because a replica
+//     never gains a message below its last sequence.
+//   - The leader sent as many messages as it claimed to have.
 func (r *replicaSearch) isObviouslyComplete(copied *streamCopy) bool {
-	wasCompared := len(copied.before.Cluster.Replicas) == 0 // a single replica has nothing to be compared with
-	for _, follower := range copied.before.Cluster.Replicas {
+	// At least one follower must confirm the copy, unless the stream has no followers.
+	isConfirmed := len(copied.infoBefore.Cluster.Replicas) == 0
+	for _, follower := range copied.infoBefore.Cluster.Replicas {
 		replica, isKnown := r.replicaOn(follower.Node)
 		if !isKnown && !follower.Current {
 			continue // an unresponsive follower that is behind proves nothing
 		}
 
-		isSame := replica.State.LastSeq == copied.start.LastSeq && replica.State.Messages == copied.messages &&
+		// Compare the follower with the whole copy.
+		isSame := replica.State.LastSeq == copied.stateAtStart.LastSeq && replica.State.Messages == copied.messages &&
 			replica.Bytes == uint64(copied.bytes)
 		if !isKnown || !isSame {
 			return false
 		}
-		wasCompared = true
+		isConfirmed = true
 	}
 
-	return wasCompared && copied.snapshotMessages == copied.start.Messages
+	// snapshotMessages is the part of the copy that came from the leader's snapshot, without any messages fetched
+	// afterwards.
+	return isConfirmed && copied.snapshotMessages == copied.stateAtStart.Messages
 }
 
 // findGap checks whether a stream's copy is missing messages that a replica has. It polls the replicas until they agree
@@ -135,7 +142,7 @@ func (r *replicaSearch) findGap(ctx context.Context, copied *streamCopy) gap {
 			return gap{}
 		case err != nil:
 			return gap{description: "its copy could not be compared with its replicas: " + err.Error()}
-		case obs.leader.Cluster.Leader != copied.before.Cluster.Leader || !obs.leader.Created.Equal(copied.before.Created):
+		case obs.leader.Cluster.Leader != copied.infoBefore.Cluster.Leader || !obs.leader.Created.Equal(copied.infoBefore.Created):
 			return gap{description: "its leader kept changing, so its copy could not be compared with its replicas", needsNewCopy: true}
 		}
 
@@ -158,8 +165,9 @@ type observation struct {
 	consumedSeq uint64                       // all messages up to this sequence are consumed, and due to be removed
 }
 
-// observe collects the stream's current state from its leader and from each replica. check uses it to judge whether the
-// backup's copy of the stream is complete.
+// observe collects the stream's current state from its leader and from each replica. The caller uses it to judge
+// whether the backup's copy of the stream is complete. check holds the conclusions so far, which determine how much
+// detail is needed.
 func (r *replicaSearch) observe(ctx context.Context, check *copyCheck) (obs observation, err error) {
 	client := r.saver.client
 	if obs.leader, err = client.WaitForLeader(ctx, r.name); err != nil {
@@ -167,9 +175,12 @@ func (r *replicaSearch) observe(ctx context.Context, check *copyCheck) (obs obse
 	}
 	state := obs.leader.State
 
-	// The leader is suspect if it counts messages that it didn't send for the copy. But messages that arrived after the
-	// copy may simply have replaced them. The counts can't show that, so ask for the list of deleted messages.
-	if check.isLeaderSuspect && state.LastSeq > check.endSeq && state.NumDeleted > 0 && state.NumDeleted <= maxDeletedListed {
+	// The leader is suspect if it counts messages that it didn't send for the copy. There may be a harmless reason: in
+	// a key-value bucket, for example, a new value deletes the old one, which leaves the count unchanged. Only the list
+	// of deleted messages can show that, so ask for it if that reason is possible.
+	if check.isLeaderSuspect &&
+		state.LastSeq > check.endSeq && // messages have arrived since the copy began
+		state.NumDeleted > 0 && state.NumDeleted <= maxDeletedListed { // there is a list, and it isn't too large
 		var detailed jsapi.StreamInfo
 		if client.Call(ctx, "STREAM.INFO."+r.name, jsapi.Fields{"deleted_details": true}, &detailed) == nil &&
 			detailed.Cluster.Leader != "" {
@@ -234,37 +245,48 @@ type copyCheck struct {
 
 func newCopyCheck(copied *streamCopy, outvoted []string) *copyCheck {
 	return &copyCheck{
-		sequences: &copied.sequences, endSeq: copied.start.LastSeq, outvoted: outvoted,
-		isLeaderSuspect: copied.snapshotMessages < copied.start.Messages, followerResults: map[string]followerResult{},
+		sequences: &copied.sequences, endSeq: copied.stateAtStart.LastSeq, outvoted: outvoted,
+		isLeaderSuspect: copied.snapshotMessages < copied.stateAtStart.Messages, followerResults: map[string]followerResult{},
 	}
 }
 
 // countNotCopied returns a lower bound for the number of messages that replica has and the backup's copy doesn't. It
-// counts only sequences after consumedSeq, and up to the end of the copy.
+// looks only at the range after consumedSeq, and up to the end of the copy (c.endSeq).
+//
+// Only the replica's total is known, so it assumes that every sequence outside that range has a message. For example,
+// the replica has 18 messages between 11 and 30, and the range is 15 to 25. Up to 9 can be outside (11 to 14, and 26 to
+// 30), so at least 9 are inside. If the copy has 7 of those, the result is 2.
 func (c *copyCheck) countNotCopied(replica sys.ReplicaState, consumedSeq uint64) uint64 {
 	from := max(replica.FirstSeq, consumedSeq+1)
 	if replica.Messages == 0 || from > c.endSeq {
 		return 0
 	}
 
-	// Only the replica's total is known. For a lower bound, assume that it has a message for every sequence outside the
-	// range. Then subtract the messages that the copy has within the range.
+	// Count the sequences after the range, and those before it.
 	mayBeOutside := subOrZero(replica.LastSeq, c.endSeq) + from - replica.FirstSeq
+
+	// Subtract those from the total, and then subtract the copy's messages in the range.
 	return subOrZero(subOrZero(replica.Messages, mayBeOutside), c.sequences.CountIn(from, c.endSeq))
 }
 
 // countUnsent returns how many messages the leader has within the range of the backup's copy, but didn't send for that
 // copy. The result is exact if the leader has listed its deleted messages, and a lower bound otherwise.
+//
+// For example, the range is 1 to 10, and the copy lacks 3 of those. The leader lists 4 and 9 as deleted, but 9 was
+// copied before its deletion. So only 4 explains a gap, and 2 messages are unsent.
 func (c *copyCheck) countUnsent(leader jsapi.StreamState) uint64 {
 	if len(leader.Deleted) == 0 {
-		return c.countNotCopied(countsOf(leader), 0)
+		return c.countNotCopied(countsOf(leader), 0 /* consumedSeq */)
 	}
 
-	// Count the sequences in the range that aren't in the copy, and subtract those that the leader has deleted. A
-	// message that was copied before its deletion isn't among them, so it is not subtracted.
+	// Take the size of the range, minus the copy's messages in that range.
 	notCopied := subOrZero(c.endSeq+1, leader.FirstSeq) - c.sequences.CountIn(leader.FirstSeq, c.endSeq)
+
+	// Take the deleted messages in the range.
 	deleted := slices.DeleteFunc(slices.Sorted(slices.Values(leader.Deleted)),
 		func(seq uint64) bool { return seq < leader.FirstSeq || seq > c.endSeq })
+
+	// Those that aren't in the copy explain a gap. CountOf counts the ones that are.
 	return subOrZero(notCopied, uint64(len(deleted))-c.sequences.CountOf(deleted))
 }
 
@@ -283,8 +305,14 @@ const (
 	followerHasMore                         // it has more messages than the copy or the leader
 )
 
-// compareFollower decides whether the follower on node agrees with the backup's copy of the stream, or has messages
-// that the copy lacks. If obs is inconclusive, the previous result stands. Agreement is final.
+// compareFollower judges the backup's copy of a stream, which came from the leader, by the message counts of the
+// follower on node. It is called for each new observation. The result is one of these:
+//
+//   - followerAgrees: it has nothing that the copy lacks. This is final.
+//   - followerHasMore: it has more messages than the copy or the leader.
+//   - followerAhead: it has newer messages than the leader.
+//   - followerDiffers: it has other messages than the leader, but may be corrupt itself.
+//   - The previous result, if this observation is inconclusive.
 func (c *copyCheck) compareFollower(node string, obs observation) followerResult {
 	follower, isKnown := obs.replicas[node]
 	state := follower.State
@@ -310,19 +338,23 @@ func (c *copyCheck) compareFollower(node string, obs observation) followerResult
 	isOldestNotCopied := state.Messages > 0 && state.FirstSeq > obs.consumedSeq && state.FirstSeq <= c.endSeq &&
 		c.sequences.CountIn(state.FirstSeq, state.FirstSeq) == 0
 
+	// The servers are polled at slightly different moments. timingSlack is the difference in their counts that this can
+	// explain, and is 0 if both have the same first and last message.
 	switch {
-	case c.countNotCopied(state, obs.consumedSeq) > 0:
+	case c.countNotCopied(state, obs.consumedSeq) > 0: // the copy itself proves it
 		return followerHasMore
 	case isLeaderStuck:
 		return followerAhead
 	case removesInStep && subOrZero(state.Messages, leader.State.Messages) > timingSlack(state, leader.State):
-		// The follower has more messages than timing can explain, as may be seen in a busy bucket.
+		// The follower has more messages than the leader, and timing can't explain it.
 		return followerHasMore
-	case !isLeaderKnown:
+	case !isLeaderKnown: // the remaining tests need the leader's report
 		return previous
 	case removesInStep && state.Messages > leader.State.Messages &&
 		(previous == followerHasMore || c.observations < maxUnclearObservations):
-		return previous // the servers may just have responded at different moments, so wait for a clearer observation
+		// The follower has more messages, but timing may explain it. Wait for a clearer observation. Give up on that
+		// after maxUnclearObservations, unless an earlier one has clearly shown more messages.
+		return previous
 	case isOldestNotCopied:
 		return followerDiffers
 	case removesInStep && timingSlack(state, leader.State) == 0 && follower.Bytes != leader.Bytes: // the same messages should have the same size
@@ -351,12 +383,14 @@ func (c *copyCheck) update(obs observation) {
 }
 
 // groupFollowers returns the names of the followers, grouped by how their replicas compare with the backup's copy of
-// the stream.
+// the stream. The groups are: agrees with the copy, has more messages, has different messages, and undecided.
 func (c *copyCheck) groupFollowers(obs observation) map[followerResult][]string {
 	groups := map[followerResult][]string{}
 	for _, follower := range obs.leader.Cluster.Replicas {
 		result := c.followerResults[follower.Node]
-		if result == followerAhead { // it has messages after the leader's last
+
+		// A follower that is ahead has messages after the leader's last. That is one way of having more.
+		if result == followerAhead {
 			result = followerHasMore
 		}
 
@@ -369,6 +403,8 @@ func (c *copyCheck) groupFollowers(obs observation) map[followerResult][]string 
 
 	// Once a follower agrees, ignore extra messages on replicas that are known to be corrupt.
 	if len(groups[followerAgrees]) > 0 {
+		// c.outvoted lists former leaders whose copies all other replicas contradicted, and which are therefore taken
+		// to be corrupt. Once a follower agrees with this copy, ignore their extra messages.
 		groups[followerHasMore] = slices.DeleteFunc(groups[followerHasMore],
 			func(node string) bool { return slices.Contains(c.outvoted, node) })
 	}
@@ -387,42 +423,52 @@ func (c *copyCheck) isSettled(obs observation) bool {
 }
 
 // verdict describes the problem with a backup's copy of a stream, once the copy and the replicas have had time to agree
-// and still don't. If another replica is likely to be more complete, it proposes that node, unless it is in abandoned,
-// the former leaders whose copies were incomplete. It returns the zero gap if no problem is evident.
+// and still don't. The copy came from the stream's leader. It returns the zero gap if no problem is evident.
+//
+// If another replica is likely to be more complete, it proposes that node for the next attempt. abandoned lists the
+// former leaders whose copies were incomplete, which aren't proposed again.
 func (c *copyCheck) verdict(obs observation, abandoned []string) (found gap) {
 	leader := obs.leader.Cluster.Leader
 	groups := c.groupFollowers(obs)
 	disagreeing := slices.Sorted(slices.Values(slices.Concat(groups[followerHasMore], groups[followerDiffers])))
+
+	// The leader is provisionally outvoted, and so taken to be corrupt, if both followers contradict it. The last step
+	// may take that back.
 	found.isLeaderOutvoted = len(disagreeing) > 1 && len(groups[followerAgrees]) == 0
 
 	// Describe the problem, and collect the nodes that might have a better replica.
 	var candidates []string
 	switch {
-	case c.isLeaderSuspect: // the leader counts messages that it didn't send
+	case c.isLeaderSuspect:
+		// The leader counts messages that it didn't send. Any follower with a result may do better.
 		found.description = fmt.Sprintf("%s cannot read %d of the messages that it counts", leader, c.unsent)
 		candidates = slices.Concat(disagreeing, groups[followerAgrees])
 	case len(groups[followerHasMore]) > 0 && len(groups[followerAgrees]) > 0:
-		// Corruption can also bring deleted messages back. So a replica that two others contradict isn't made the
-		// leader.
+		// One follower has more, but the other agrees with the leader. Corruption can also bring deleted messages back,
+		// so the one that two others contradict isn't made the leader.
 		found.description = fmt.Sprintf("%s holds messages that %s and %s lack",
 			groups[followerHasMore][0], leader, groups[followerAgrees][0])
 	case found.isLeaderOutvoted && len(groups[followerHasMore]) == 0 &&
 		c.hasFewerThanLeader(obs, disagreeing[0]) && c.hasFewerThanLeader(obs, disagreeing[1]):
-		// The leader may have the only complete replica, so it stays the leader and its copy is kept.
+		// Both followers differ, and both have fewer messages. The leader may have the only complete replica, so it
+		// stays the leader and its copy is kept.
 		return gap{description: fmt.Sprintf("%s holds messages that %s lack; the backup used the replica on %[1]s, but no other "+
 			"replica confirms that it is complete", leader, strings.Join(disagreeing, " and "))}
 	case len(groups[followerHasMore]) > 0, found.isLeaderOutvoted:
+		// A follower has more and none agrees with the leader, or both followers differ. Try one of those.
 		found.description = fmt.Sprintf("%s lacks messages that are on %s", leader, strings.Join(disagreeing, " and "))
 		candidates = disagreeing
 	case len(obs.replicas) < 2 &&
 		slices.ContainsFunc(obs.leader.Cluster.Replicas, func(f jsapi.Peer) bool { return f.Current }):
+		// A follower is current, but no follower's counts are available.
 		found.description = fmt.Sprintf("its copy from %s could not be compared, because the other servers do not report their replicas", leader)
 	}
 
 	found.betterNode = c.chooseBetterNode(obs, candidates, disagreeing, abandoned)
 
 	// If the leader has more messages than its replacement, it may be the only complete replica. Don't treat it as
-	// corrupt, so that it still counts as evidence against the next copy, like any other follower.
+	// corrupt, so that it still counts as evidence against the next copy, like any other follower. (If there is no
+	// replacement, there is no next copy, and the flag doesn't matter.)
 	if c.hasFewerThanLeader(obs, found.betterNode) {
 		found.isLeaderOutvoted = false
 	}

@@ -53,7 +53,7 @@ func TestGapVerdicts(t *testing.T) {
 		},
 		"no reports": {reports: [][3]held{{copied}}, what: "could not be compared"},
 	} {
-		made := &streamCopy{start: jsapi.StreamState{Messages: max(c.counted, 90), LastSeq: 100}, snapshotMessages: 90}
+		made := &streamCopy{stateAtStart: jsapi.StreamState{Messages: max(c.counted, 90), LastSeq: 100}, snapshotMessages: 90}
 		for seq := uint64(1); seq <= 100; seq++ {
 			if seq <= 40 || seq > 50 {
 				made.sequences.Add(seq)
@@ -97,7 +97,7 @@ func TestLeaderWithMoreMessagesIsNotOutvoted(t *testing.T) {
 		{95, 95}: {description: "n1 lacks", betterNode: "n2", isLeaderOutvoted: true},
 		{70, 95}: {description: "n1 lacks", betterNode: "n3", isLeaderOutvoted: true},
 	} {
-		made := &streamCopy{start: jsapi.StreamState{Messages: 90, LastSeq: 100}, snapshotMessages: 90}
+		made := &streamCopy{stateAtStart: jsapi.StreamState{Messages: 90, LastSeq: 100}, snapshotMessages: 90}
 		for seq := uint64(1); seq <= 100; seq++ {
 			if seq <= 40 || seq > 50 {
 				made.sequences.Add(seq)

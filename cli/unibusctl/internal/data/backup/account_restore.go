@@ -238,9 +238,13 @@ func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccoun
 	}
 
 	needs := requiredLimits(streams, usage)
-	lacking := applimit.Lacking(usage.Limits, needs, needs) // settings such as "disk=300MB" for the limits that are too low
+
+	// lacking has a setting such as "disk=300MB" for each limit that is too low.
+	lacking := applimit.Lacking(usage.Limits /* current */, needs /* minimum */, needs /* to suggest */)
 	if len(lacking) == 0 {
-		reservePairSpace(streams, streamio.SpareDisk{Limit: usage.Limits.Disk, Needed: needs.Disk}) // decide which streams have room for the faster upload
+		// Everything fits. Uploading to two replicas at once is faster, but needs spare disk space, so decide which
+		// streams have room for it.
+		reservePairSpace(streams, streamio.SpareDisk{Limit: usage.Limits.Disk, Needed: needs.Disk})
 		return nil
 	}
 
@@ -249,6 +253,9 @@ func (r *accountRestorer) planAccount(ctx context.Context, account bus.AppAccoun
 	if overrun := needs.Disk - usage.Limits.Disk; overrun > 0 && overrun <= max(maxDiskOverrun, usage.Limits.Disk/10) {
 		explanation = " (a full account exceeds its limit a little, but a restore must fit within the limit)"
 	}
+
+	// adviseHeadroom may add a higher recommendation, because a full stream needs some spare space to discard old
+	// messages.
 	return bus.E(bus.Conflict, "account %s is too small for the streams of the backup: it needs at least %s%s%s",
 		account, strings.Join(lacking, " "), explanation, adviseHeadroom(streams, usage)).
 		WithHint("raise its limits "+declareHint, account)
@@ -306,16 +313,22 @@ func (r *accountRestorer) planEmptyStream(report *StreamReport) error {
 	return nil
 }
 
-// planExistingStream marks a stream that already exists in the cluster as either the same as in the backup, or skipped.
-// It counts as the same if it has all of the backup's messages. It may also lack some, if an interrupted restore wrote
-// it and its limits or consumers can have removed them since.
+// planExistingStream decides about a stream that is in the backup and already exists in the cluster. The stream is
+// never overwritten. It is reported as "the same" in two cases, and otherwise as skipped:
+//
+//   - It has all of the backup's messages.
+//   - An interrupted restore of this backup wrote it, and its limits or consumers can have removed the missing messages
+//     since.
 func (r *accountRestorer) planExistingStream(ctx context.Context, c *streamio.Client, report *StreamReport, existing jsapi.StreamInfo) error {
 	report.alreadyExists = true
 
-	// Find out whether an interrupted restore of this backup created the stream. A restore marks a stream in its
-	// metadata until the stream is finished. Once that mark is gone, only the audit log can tell.
-	isMarked := existing.Config.Metadata[unfinishedKey] == report.saved.SHA256
-	isFromEarlierRestore := isMarked
+	// Find out whether an interrupted restore wrote the stream. A restore marks a stream in its metadata until the
+	// stream is finished.
+	hasUnfinishedMark := existing.Config.Metadata[unfinishedKey] == report.saved.SHA256
+	isFromEarlierRestore := hasUnfinishedMark
+
+	// Without the mark, only the audit log can tell, by when that restore began. Ask it only if the answer matters,
+	// that is, if the stream removes messages.
 	if !isFromEarlierRestore && r.interruptedSince != nil && existing.Config.RemovesMessages() {
 		began, err := r.interruptedSince(ctx)
 		if err != nil {
@@ -327,11 +340,14 @@ func (r *accountRestorer) planExistingStream(ctx context.Context, c *streamio.Cl
 	// Compare the messages only if the counts allow a match.
 	if existing.State.LastSeq >= report.LastSeq && (isFromEarlierRestore || existing.State.Messages >= report.Messages) {
 		missing, err := r.compareWithBackup(ctx, c, report)
-		mayHaveRemoved := isFromEarlierRestore && report.As == "" && report.saved.settings.RemovesMessages() // As is set for a read-only copy under another name
+
+		// The second case depends on the settings in the backup. It doesn't apply to a read-only copy under another
+		// name (As).
+		mayHaveRemoved := isFromEarlierRestore && report.As == "" && report.saved.settings.RemovesMessages()
 		if err == nil && (missing == 0 || mayHaveRemoved) {
 			report.Action = ActionSame
 			report.Verified = missing == 0
-			report.isUnfinished = isMarked
+			report.isUnfinished = hasUnfinishedMark
 			if missing > 0 {
 				report.Reason = describeRemoved(missing)
 			}
@@ -339,6 +355,8 @@ func (r *accountRestorer) planExistingStream(ctx context.Context, c *streamio.Cl
 		}
 	}
 
+	// The stream differs, or couldn't be compared. Either way, leave it alone. That is an error only if ctx was
+	// canceled.
 	report.skip("it exists with %d messages up to %d, and stays as it is", existing.State.Messages, existing.State.LastSeq)
 	return ctx.Err()
 }

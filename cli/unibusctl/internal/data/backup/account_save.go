@@ -38,6 +38,9 @@ const (
 
 // accountSources returns a backup part for each application account that any server has, except those in skip. It also
 // returns a description of each account's contents, which is filled in while its part is written.
+//
+// Accounts are backed up one after another, so their copies are from different moments. That matters if a stream has a
+// mirror or source in another account, and determines the order of the parts.
 func accountSources(ctx context.Context, login AccountLogin, skip []bus.AppAccount, at time.Time) ([]partSource, []*AccountContents, error) {
 	byNode, err := login.Declared(ctx)
 	if err != nil {
@@ -55,13 +58,16 @@ func accountSources(ctx context.Context, login AccountLogin, skip []bus.AppAccou
 		}
 	}
 
-	// Order the accounts so that a stream and its mirrors or sources in other accounts are copied consistently. early
-	// has the current positions of the consumers that feed such mirrors and sources, which are saved instead of their
-	// later positions.
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(declared)), func(a bus.AppAccount) bool { return slices.Contains(skip, a) })
 	var sources []partSource
 	var allContents []*AccountContents
-	precedences, early := findPrecedences(ctx, login, shares, names)
+
+	// Each precedence says that one account must be backed up before another.
+	//
+	// early has the present positions of the consumers that feed such mirrors and sources. If the mirror is copied
+	// first, its consumer moves on in the meantime. Restored with that later position, it would skip messages that the
+	// mirror's copy lacks. So the backup saves the early one.
+	precedences, earlyConsumers := findPrecedences(ctx, login, shares, names)
 	for _, account := range orderAccounts(names, precedences) {
 		contents := newAccountContents(account)
 		contents.Shares = sharesTo(account, shares)
@@ -69,7 +75,7 @@ func accountSources(ctx context.Context, login AccountLogin, skip []bus.AppAccou
 		sources = append(sources, partSource{
 			name: accountPartPrefix + string(account), created: at,
 			forEachRecord: func(emit func(stream.Record) error) (stream.Extent, error) {
-				s := &accountSaver{client: login.client(account), login: login, contents: contents, at: at, emit: emit, earlyConsumers: early}
+				s := &accountSaver{client: login.client(account), login: login, contents: contents, at: at, emit: emit, earlyConsumers: earlyConsumers}
 				defer s.client.Close()
 				return stream.Extent{}, s.save(ctx)
 			},
@@ -232,11 +238,13 @@ func (s *streamSaver) saveStream(ctx context.Context) {
 	}
 
 	// Write the stream's description, with its consumers. Without it, the messages that were written don't count as a
-	// backup of the stream. Consumers that feed a mirror or source in another account get their positions from the
-	// start of the backup.
-	var unreadConsumers []string
+	// backup of the stream.
+	//
+	// A consumer may feed a mirror or source in another account, which has already been copied. It is saved with its
+	// position from the start of the backup, because a later one would skip messages that are missing from that copy.
+	var unreadableConsumers []string
 	appStream := bus.AppStream{Account: s.contents.Account, Name: name}
-	saved.ConsumerStates, unreadConsumers = streamio.SelectConsumers(withEarlyPositions(consumers.Listing, appStream, s.earlyConsumers),
+	saved.ConsumerStates, unreadableConsumers = streamio.SelectConsumers(withEarlyPositions(consumers.Listing, appStream, s.earlyConsumers),
 		saved.LastSeq)
 	saved.Consumers = len(saved.ConsumerStates)
 	if err := s.writeJSON(keyStream, saved); err != nil {
@@ -245,30 +253,33 @@ func (s *streamSaver) saveStream(ctx context.Context) {
 	}
 	s.contents.addStream(saved)
 
-	// Record what is missing.
+	// A stream with one replica had no other to be compared with, so ask whether its node has reported a loss. That
+	// must be recorded, or --keep could remove the last backup that still has those messages.
 	if whyIncomplete == "" && saved.Replicas == 1 {
-		// With one replica, only the nodes' own reports show a loss. It must be recorded, or --keep could remove the
-		// last backup that still has those messages.
 		whyIncomplete = s.login.Losses()[appStream.FullName()]
 	}
 	if whyIncomplete != "" {
 		s.omit(Omission{Stream: name, Why: whyIncomplete, Failed: true, Partial: true})
 	}
+
+	// Record the consumers that couldn't be listed, or had no leader.
 	if consumers.err != nil {
 		s.omit(Omission{Stream: name, Consumer: "*", Why: withHint(consumers.err), Failed: true})
 	}
-	for _, consumer := range unreadConsumers {
+	for _, consumer := range unreadableConsumers {
 		s.omit(Omission{Stream: name, Consumer: consumer, Why: streamio.ErrNoLeader.Error(), Failed: true})
 	}
 }
 
-// copyFromBestReplica copies a stream's messages from its leader. If another replica turns out to have more, it makes
-// that replica the leader and copies again. Only the last attempt counts. whyIncomplete is set if even that attempt may
-// be missing messages. If the stream was recreated since its consumers were listed, *consumers is replaced with a new
-// listing.
+// copyFromBestReplica copies a stream's messages from its leader, and checks the copy against the other replicas. If
+// one of those has more, it makes that replica the leader and copies again, up to maxCopyAttempts times. Only the last
+// attempt counts. whyIncomplete is set if even that may be missing messages.
+//
+// An application may recreate the stream at any time, which gives it a new creation time. *consumers is then replaced
+// with a listing of the new stream's consumers.
 func (s *streamSaver) copyFromBestReplica(ctx context.Context, name string, consumers *listedConsumers) (saved *savedStream, whyIncomplete string, err error) {
 	search := replicaSearch{saver: s.accountSaver, name: name}
-	listedCreated := consumers.streamCreated
+	firstCreated := consumers.streamCreated // consumers.streamCreated changes with each new listing
 	for attempt := 1; ; attempt++ {
 		// A snapshot request gets no response if the stream is gone or has no leader. WaitForLeader tells the two
 		// apart.
@@ -279,9 +290,9 @@ func (s *streamSaver) copyFromBestReplica(ctx context.Context, name string, cons
 
 		isLastAttempt := attempt == maxCopyAttempts
 
-		// Give up on a stream that was recreated during the backup, and treat it as deleted: an application may keep
-		// recreating it.
-		if isLastAttempt && !info.Created.Equal(listedCreated) && info.Created.After(s.at) {
+		// If the attempts have run out, and the stream is a new one that was created after the backup began (s.at),
+		// treat it as deleted. An application may keep recreating it.
+		if isLastAttempt && !info.Created.Equal(firstCreated) && info.Created.After(s.at) {
 			return nil, "", streamio.ErrStreamDeleted
 		}
 
@@ -289,10 +300,11 @@ func (s *streamSaver) copyFromBestReplica(ctx context.Context, name string, cons
 		if !info.Created.Equal(consumers.streamCreated) || jsapi.HasErrCode(consumers.err, jsapi.CodeStreamNotFound) {
 			*consumers = s.listConsumers(ctx, info)
 		}
-		if jsapi.HasErrCode(consumers.err, jsapi.CodeStreamNotFound) && !isLastAttempt {
+		if jsapi.HasErrCode(consumers.err, jsapi.CodeStreamNotFound) && !isLastAttempt { // it was deleted again
 			continue
 		}
 
+		// Copy the messages. After a failure, try again if possible, perhaps with another leader.
 		copied, err := s.copyMessages(ctx, info)
 		if err != nil && (isLastAttempt || ctx.Err() != nil || s.hasFailedToWrite()) {
 			return nil, "", err
@@ -302,6 +314,7 @@ func (s *streamSaver) copyFromBestReplica(ctx context.Context, name string, cons
 			continue
 		}
 
+		// Compare the copy with the replicas, and decide whether another attempt could do better.
 		gap := search.findGap(ctx, copied)
 		switch {
 		case gap.description == "": // the copy is complete
@@ -312,54 +325,60 @@ func (s *streamSaver) copyFromBestReplica(ctx context.Context, name string, cons
 			return copied.saved, "", nil
 		case isLastAttempt:
 			return copied.saved, gap.description, nil
-		case gap.needsNewCopy:
+		case gap.needsNewCopy: // the stream changed its leader or was recreated, so this copy can't be checked
 			continue
 		case gap.betterNode == "": // there is no better replica to try
 			return copied.saved, gap.description, nil
 		}
 
+		// Make the better replica the leader for the next attempt.
 		if err := search.moveLeader(ctx, info.Cluster.Leader, gap); err != nil {
 			return copied.saved, fmt.Sprintf("%s; %v", gap.description, err), nil
 		}
 	}
 }
 
-// copyMessages makes one attempt to write a stream's messages to the backup. before is the stream's info from just
-// before the attempt. The result's saved field describes what was written.
+// copyMessages makes one attempt to write a stream's messages to the backup, from a JetStream snapshot. before is the
+// stream's info from just before the attempt. The result's saved field describes what was written.
 func (s *streamSaver) copyMessages(ctx context.Context, before jsapi.StreamInfo) (*streamCopy, error) {
+	// Give this attempt's records their own number in the backup, so that those of a failed attempt are ignored.
 	s.beginAttempt(before.State.Bytes)
 	name := before.Config.Name
-	c := &streamCopy{saver: s, name: name, before: before, tally: newTally(), seed: maphash.MakeSeed()}
+	c := &streamCopy{saver: s, name: name, infoBefore: before, tally: newTally(), seed: maphash.MakeSeed()}
 	if before.Config.ReplacesMessages() { // for example, a key-value bucket
 		c.subjectHashes = map[uint64]bool{}
 	}
 
-	start, err := s.client.Snapshot(ctx, name, before.State.Bytes, streamio.SmallChunkBytes, c.add)
-	c.start = start.State
+	// Take the snapshot, which passes each message to c.add. snapshot has the stream's settings and state at its start.
+	// After an error, the steps below are skipped.
+	snapshot, err := s.client.Snapshot(ctx, name, before.State.Bytes, streamio.SmallChunkBytes, c.add)
+	c.stateAtStart = snapshot.State
 	c.snapshotMessages = c.messages
 
 	// Messages that were replaced during the snapshot are missing from it, so fetch their replacements.
-	if err == nil && c.subjectHashes != nil && c.messages < start.State.Messages {
-		err = c.addReplacements(ctx, start.State.LastSeq)
+	if err == nil && c.subjectHashes != nil && c.messages < snapshot.State.Messages {
+		err = c.addReplacements(ctx, snapshot.State.LastSeq)
 	}
 	if err == nil {
 		err = c.flush()
 	}
 
-	// While a stream is being scaled or moved, its snapshot still has the old settings.
+	// Desired is set while a stream is being scaled or moved. Its snapshot then still has the old settings, so save the
+	// new ones.
 	if wanted := before.Config; err == nil && before.Cluster.Desired != nil {
-		start.Config = jsapi.WithFields(start.Config,
+		snapshot.Config = jsapi.WithFields(snapshot.Config,
 			jsapi.Fields{"num_replicas": wanted.Replicas, "retention": wanted.Retention, "placement": wanted.Placement})
 	}
 	if err != nil {
 		return nil, err
 	}
 
-	saved := &savedStream{SHA256: c.digest(), Config: start.Config, Created: before.Created, Sources: streamio.SourcePositionsOf(before)}
+	// Describe the copy.
+	saved := &savedStream{SHA256: c.digest(), Config: snapshot.Config, Created: before.Created, Sources: streamio.SourcePositionsOf(before)}
 	saved.Stream = name
 	saved.Bytes = c.bytes
 	saved.Replicas = before.Config.Replicas
-	saved.Extent = stream.Extent{Messages: c.messages, FirstSeq: c.first, LastSeq: max(c.last, start.State.LastSeq)}
+	saved.Extent = stream.Extent{Messages: c.messages, FirstSeq: c.first, LastSeq: max(c.last, snapshot.State.LastSeq)}
 	if saved.Messages == 0 && saved.LastSeq > 0 {
 		saved.FirstSeq = saved.LastSeq + 1 // as JetStream reports an emptied stream
 	}
@@ -374,8 +393,8 @@ type streamCopy struct {
 	name  string
 	batch []byte // archive entries that haven't been written yet
 
-	before           jsapi.StreamInfo     // the stream just before the snapshot
-	start            jsapi.StreamState    // the leader's state when the snapshot began
+	infoBefore       jsapi.StreamInfo     // the stream just before the snapshot
+	stateAtStart     jsapi.StreamState    // the leader's state when the snapshot began
 	snapshotMessages uint64               // how many messages the snapshot had
 	sequences        streamio.SequenceSet // of all copied messages
 	saved            *savedStream         // the result

@@ -46,10 +46,15 @@ type earlyConsumer struct {
 	info  jsapi.ConsumerInfo
 }
 
-// findPrecedences works out in which order to back up accounts that share a consumer, so that no message is missing
-// from both copies. If the consumer feeds a mirror or source from a stream that keeps consumed messages, the importing
-// account (To) comes first, and the consumer's current state is returned in early. Otherwise the exporting account
-// (From) comes first. isCopiedAfter explains why.
+// findPrecedences works out in which order to back up two accounts if one (From) shares a consumer with the other (To).
+// The account that is copied second has the newer state, and the wrong order can lose messages:
+//
+//   - If the consumer feeds a mirror or source, and its stream keeps consumed messages, To goes first. Otherwise the
+//     mirror's copy could be ahead of the stream's, and skip new messages after a restore.
+//   - In all other cases, From goes first. Otherwise a message that is consumed in between could be in neither copy.
+//
+// In the first case, early gets the consumer's current state, to be saved in the backup. A later position would skip
+// messages that the mirror's copy lacks.
 func findPrecedences(
 	ctx context.Context, login AccountLogin, shares []bus.AppShare, accounts []bus.AppAccount,
 ) (precedences []precedence, early []earlyConsumer) {
@@ -59,10 +64,10 @@ func findPrecedences(
 		}
 
 		if info, isFound := findFeedingConsumer(ctx, login, share); isFound {
-			precedences = append(precedences, precedence{share.To, share.From})
+			precedences = append(precedences, precedence{share.To /* first */, share.From /* then */})
 			early = append(early, earlyConsumer{share, info})
 		} else {
-			precedences = append(precedences, precedence{share.From, share.To})
+			precedences = append(precedences, precedence{share.From /* first */, share.To /* then */})
 		}
 	}
 	return precedences, early

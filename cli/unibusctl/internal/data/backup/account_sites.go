@@ -111,25 +111,32 @@ func (r *accountRestorer) siteOf(account bus.AppAccount, o jsapi.Origin) *askedS
 	return nil
 }
 
-// planSource decides where report's restored stream resumes its source p, which copies from a stream at this remote
-// site. p.Reached is the last sequence that it had copied when the backup was made. The decision depends on whether the
-// site's stream is still the one from that time. It adds notes about messages that will be repeated or missed.
+// planSource decides where a restored stream (report) resumes its source p, which copies from a stream at this remote
+// site. p.Reached is the last sequence that it had copied when the backup was made. It adds notes about messages that
+// will be repeated or missed.
+//
+// The answer depends on what the site has now:
+//
+//   - SameOrigin: still the stream from that time, so the position is valid.
+//   - NewOrigin: a recreated stream, or none at all. Whatever it has or will have is new.
+//   - UnknownOrigin: the site didn't answer, or its answer doesn't fit the position.
 func (s *askedSite) planSource(report *StreamReport, p *streamio.SourcePosition, backedUpAt time.Time) {
 	info, isFound := s.Find(p.Name)
-	// The site's clock may be wrong, so compare ages rather than times.
+	// The site's clock may be wrong, so compare ages rather than times. Something is from before the backup if its age,
+	// by the site's clock, exceeds the backup's age by ours.
 	isBeforeBackup := func(t time.Time) bool { return info.Now.Sub(t) > s.askedAt.Sub(backedUpAt) }
 	predatesBackup := isFound && isBeforeBackup(info.Created)
 	hasOldMessages := info.State.Messages > 0 && isBeforeBackup(info.State.FirstTime)
 
-	// A stream that was created before the site had set its clock only seems old. It is really a new one if a message
-	// from after the backup has a sequence number that was already copied.
+	// A stream that was created before the site had set its clock only seems old. Its messages give it away: for
+	// example, message 5 is newer than the backup, although the source had already copied up to 90.
 	reusesNumbers := info.State.Messages > 0 && info.State.FirstSeq <= p.Reached && !hasOldMessages
 
 	origin := streamio.UnknownOrigin
 	switch {
 	case predatesBackup && info.State.LastSeq >= p.Reached && !reusesNumbers:
 		origin = streamio.SameOrigin
-	case !predatesBackup && (isFound || s.isChecked()):
+	case !predatesBackup && (isFound || s.isChecked()): // isChecked: the site has listed all its streams, so this one really is absent
 		origin = streamio.NewOrigin
 	}
 
@@ -163,33 +170,36 @@ func (r *accountRestorer) eachSiteReader(origin *StreamReport, do func(site bus.
 	}
 }
 
-// lastReadAtSites returns the highest sequence of the restored stream origin that a stream at a remote site has already
-// read, and won't accept again. New messages must get higher numbers than that. Only mirrors, and sources with their
-// own consumer, remember their position across the restore. It adds notes about site streams that the operator should
-// recreate.
-func (r *accountRestorer) lastReadAtSites(origin *StreamReport) (last uint64) {
-	r.eachSiteReader(origin, func(site bus.Handle, reader jsapi.StreamInfo, o jsapi.Origin) {
+// lastReadAtSites returns the highest sequence of a restored stream that a stream at a remote site (a reader) has
+// already read, and won't accept again. New messages must get higher numbers than that. For example, the backup ends at
+// 100, but a mirror at a site had got to 120, so the result is 120.
+//
+// There are three kinds of reader. A mirror and a source with its own consumer remember their position across the
+// restore. A plain source doesn't. It adds notes about readers that the operator should recreate.
+func (r *accountRestorer) lastReadAtSites(restored *StreamReport) (last uint64) {
+	r.eachSiteReader(restored, func(site bus.Handle, reader jsapi.StreamInfo, link jsapi.Origin) {
+		// link is the reader's mirror or source setting. A mirror's position is its own last sequence, because it keeps
+		// the original numbers.
 		position := reader.State.LastSeq
 		if reader.Config.Mirror == nil {
-			position = positionOf(reader, o)
+			position = positionOf(reader, link)
 		}
 
 		advice := "delete it at the site and create it again"
-		if o.Consumer != nil {
+		if link.Consumer != nil {
 			advice += ", together with its consumer in the cluster"
 		}
 
 		switch {
-		// Nothing to do: the site isn't ahead, or this is a plain source, which forgets its position in a restored
-		// stream.
-		case position <= origin.LastSeq, reader.Config.Mirror == nil && o.Consumer == nil:
-		case position-origin.LastSeq > maxSiteLead: // implausibly far ahead
-			origin.addNote("stream %s at site %s is at message %d, too far ahead of the backup to continue from there, so it will "+
+		case position <= restored.LastSeq, reader.Config.Mirror == nil && link.Consumer == nil: // it isn't ahead of the backup, or it is a plain source
+		case position-restored.LastSeq > maxSiteLead: // implausibly far ahead
+			restored.addNote("stream %s at site %s is at message %d, too far ahead of the backup to continue from there, so it will "+
 				"miss new messages: "+advice, bus.ShellQuote(reader.Config.Name), site, position)
 		case reader.Config.Mirror == nil: // a source with its own consumer
 			last = max(last, position)
 		default:
-			origin.addNote("the mirror %s at site %s keeps messages up to %d that the backup doesn't have. To make it match the restored "+
+			// A mirror, which also keeps the messages that the restore has undone.
+			restored.addNote("the mirror %s at site %s keeps messages up to %d that the backup doesn't have. To make it match the restored "+
 				"stream, "+advice, bus.ShellQuote(reader.Config.Name), site, position)
 			last = max(last, position)
 		}

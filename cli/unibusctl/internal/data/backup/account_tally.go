@@ -60,7 +60,8 @@ func newTally() *tally {
 	return &tally{hash: sha256.New()}
 }
 
-// add counts and hashes m. It returns an error if m is out of order, because nats-server would refuse to restore it.
+// add includes m in the stream's totals and digest. It returns an error if m is out of order, because nats-server would
+// refuse to restore it.
 func (t *tally) add(m streamio.Message) error {
 	if m.Seq <= t.last {
 		return fmt.Errorf("the stream's messages are out of order: message %d comes after message %d", m.Seq, t.last)
@@ -73,15 +74,17 @@ func (t *tally) add(m streamio.Message) error {
 	t.bytes += m.StoredBytes()
 	t.last = m.Seq
 
-	// Track the size of the largest message, both as stored and as published, that is, without the header that a stream
-	// with sources adds. The if only saves the work of removing that header.
+	// Track the size of the largest message, both as stored and as published. A stream with sources adds a
+	// Nats-Stream-Source header to each message, and WithoutSource removes it. The if only saves that work for messages
+	// that can't be the largest.
 	t.sizes.stored = max(t.sizes.stored, m.Size())
 	if m.Size() > t.sizes.published {
 		t.sizes.published = max(t.sizes.published, streamio.WithoutSource(m).Size())
 	}
 
-	// Hash the message without the last word of its source header, which identifies the origin stream, because a
-	// restore may remove that word.
+	// Hash the message in its archive format: first everything up to the data (AppendHead), and then the data. The
+	// digest must still match after a restore. So leave out the one part of that header that a restore may remove, the
+	// ID of the origin stream.
 	t.scratch = streamio.WithoutSourceIdentity(m).AppendHead(t.scratch[:0])
 	t.hash.Write(t.scratch)
 	t.hash.Write(m.Data)

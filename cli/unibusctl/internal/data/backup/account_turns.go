@@ -63,17 +63,20 @@ func (s *accountSaver) saveConcurrently(ctx context.Context, savers []*streamSav
 func (s *streamSaver) hasFailedToWrite() bool { return s.hasTurn && s.writeErr != nil }
 
 // beginAttempt starts a new attempt to copy a stream of the given size, and drops anything buffered by an earlier
-// attempt. A stream that is too large to buffer first waits for its turn to write.
+// attempt.
+//
+// Streams are copied in parallel, but take turns to write to the backup, and buffer their messages until then. The
+// records carry an attempt number, so that a reader can discard those of a failed attempt. Each stream gets a new
+// number when its turn begins.
 func (s *streamSaver) beginAttempt(bytes int64) {
 	s.buffered = nil
 	s.bufferedBytes = 0
 
-	// The backup's records carry the attempt number, so that a reader can discard those of a failed attempt. If this
-	// stream hasn't had its turn to write yet, waitForTurn advances the number.
+	// If neither case applies, nothing has been written yet, so the number that comes with the turn is enough.
 	switch {
-	case s.hasTurn:
+	case s.hasTurn: // an earlier attempt may have written records, so this one needs a new number
 		s.attempt++
-	case bytes > maxBufferedBytes:
+	case bytes > maxBufferedBytes: // too large to buffer
 		s.waitForTurn()
 	}
 }

@@ -56,11 +56,12 @@ func (r *accountRestorer) write(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// releaseConsumers is the last step of a restore. It gives consumers back their original inactive thresholds, which
-// were extended so that they couldn't expire in the meantime. It includes streams that an interrupted restore wrote.
+// releaseConsumers is the last step of a restore. The restore has extended the consumers' inactive thresholds, so that
+// they couldn't expire in the meantime. This gives them back their original values.
 func (r *accountRestorer) releaseConsumers(ctx context.Context) {
 	streamio.ForEach(r.reports, streamio.MaxConcurrentStreams, func(_ int, report *StreamReport) {
-		// Only a stream that is in the cluster now, and has a consumer with an inactive threshold, needs this step.
+		// Handle the streams that this restore wrote, and those that already existed, because an interrupted restore
+		// may have written them. CanExpire reports whether the stream has any consumer with such a threshold.
 		original := report.original()
 		exists := report.Action == ActionWrite || (report.alreadyExists && report.Action != ActionFail)
 		if !exists || !original.CanExpire() {
@@ -69,12 +70,10 @@ func (r *accountRestorer) releaseConsumers(ctx context.Context) {
 
 		hasChanged, err := r.clients[report.Account].ReleaseConsumers(ctx, report.name())
 
-		// An error fails the stream, unless this restore skipped it. The report mentions the thresholds if this restore
-		// wrote the stream or changed its consumers.
 		switch {
-		case err != nil && report.Action != ActionSkip:
+		case err != nil && report.Action != ActionSkip: // for a stream that this restore skipped, the error is ignored
 			report.fail(fmt.Errorf("it has its messages, but its consumers lack their inactive_threshold: %w", err))
-		case hasChanged, report.Action == ActionWrite:
+		case hasChanged, report.Action == ActionWrite: // tell the operator that these consumers can expire again
 			report.Notes = append(report.Notes, original.DescribeThresholds()...)
 		}
 	})
@@ -107,9 +106,11 @@ func (r *accountRestorer) newJob(report *StreamReport, started []*StreamReport) 
 	return j
 }
 
-// The mark is a metadata entry. It tells a later restore that the stream is unfinished, and which messages it should
-// have.
+// resetWriter gives the job a fresh writer, which creates the stream in the cluster and uploads its messages. Each
+// attempt needs a new one.
 func (j *streamJob) resetWriter() {
+	// The mark is an entry in the stream's metadata. It tells a later restore that the stream is unfinished, and which
+	// messages it should have. HasEarlyReader means that a mirror or source of the stream already exists.
 	j.writer = &streamio.Writer{
 		Client: j.client, Stream: j.original(), Mark: streamio.Mark{Key: unfinishedKey, Value: j.saved.SHA256},
 		Changes: jsapi.Fields{}, Sources: j.sources, HasEarlyReader: j.hasEarlyReader, SingleReplicaReason: j.singleReplicaReason, Log: j.log,
@@ -119,6 +120,8 @@ func (j *streamJob) resetWriter() {
 	if j.As != "" {
 		j.writer.Changes = readOnlyCopySettings(j.As)
 	}
+
+	// Drop the stream's placement if the servers don't have the original names and tags, as in a restore drill.
 	if j.restorer.options.anyPlacement {
 		j.writer.Changes["placement"] = nil
 	}
@@ -247,8 +250,8 @@ func (j *streamJob) resume(ctx context.Context) error {
 	return j.writer.Replicate(ctx)
 }
 
-// compareReplicas waits until the servers confirm that the replicas of the jobs' streams are complete. If they don't,
-// it sets the job's err.
+// compareReplicas waits until the servers confirm that the replicas of the jobs' streams are complete. It returns
+// nothing: a job whose replicas aren't confirmed is left with its err set.
 func (r *accountRestorer) compareReplicas(ctx context.Context, jobs []*streamJob) {
 	if r.options.Login.Holdings == nil {
 		return // a restore drill has no way to ask the servers for their replicas
@@ -262,18 +265,20 @@ func (r *accountRestorer) compareReplicas(ctx context.Context, jobs []*streamJob
 		}
 	}
 
+	// unconfirmed shrinks as the jobs are confirmed. accountJobs keeps them all, to measure the total progress.
 	for account, unconfirmed := range byAccount {
 		accountJobs := slices.Clone(unconfirmed)
 
-		// Poll for as long as the replicas keep growing. Holdings returns what each node stores.
-		_ = streamio.WaitWhileGrowing(ctx, func() (int64, error) { // errors are stored in the jobs
-			byNode, err := r.options.Login.Holdings(ctx, account)
+		// WaitWhileGrowing repeats the callback while it returns an error and the returned byte count keeps growing.
+		// Its own result isn't needed, because each poll stores the outcome in the jobs.
+		_ = streamio.WaitWhileGrowing(ctx, func() (int64, error) {
+			byNode, err := r.options.Login.Holdings(ctx, account) // what each node stores
 			for _, j := range unconfirmed {
 				j.err = cmp.Or(err, j.writer.CompareReplicas(byNode))
 			}
 			unconfirmed = slices.DeleteFunc(unconfirmed, func(j *streamJob) bool { return j.err == nil })
 			if err != nil || len(unconfirmed) == 0 {
-				return 0, nil // stop waiting
+				return 0, nil // nil ends the wait; after a failed request, the jobs have its error
 			}
 			return sumRestored(accountJobs, byNode), unconfirmed[0].err
 		})

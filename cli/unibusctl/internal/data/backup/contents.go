@@ -71,15 +71,16 @@ func (v *roomValidator) contentsFor(id bus.RoomID) *RoomContents {
 	return v.byRoom[id]
 }
 
-// beginPart starts validating the named part (section) of the backup. It ignores parts that hold neither messages nor files of
-// a room.
+// beginPart starts validating the named part (section) of the backup. A room's part is named by a prefix, for either
+// files or messages, followed by the room's ID. Parts with any other name are ignored.
 func (v *roomValidator) beginPart(part string) error {
 	v.room = nil
 	v.files = nil
 
+	// Strip whichever prefix the name has. Exactly one must match. A name with both in a row is no room's part either.
 	name, isFiles := strings.CutPrefix(part, filesPartPrefix)
 	name, isMessages := strings.CutPrefix(name, messagesPartPrefix)
-	if isFiles == isMessages { // neither prefix, or both
+	if isFiles == isMessages {
 		return nil
 	}
 
@@ -419,18 +420,21 @@ func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
 }
 
 // planRoom decides what to do with the backed-up messages and files of one room. It returns one report for the
-// messages, and one for each outcome among the files.
+// messages, and one for each outcome among the files. If the room must be skipped, the report for its messages is the
+// only one.
 func (r *contentRestorer) planRoom(ctx context.Context, c *RoomContents, want Contents) (reports []*RoomReport, err error) {
 	if r.onlyRoom != "" && c.Room != r.onlyRoom {
 		return nil, nil
 	}
 
-	room, isKnown, skipReason := r.backup.snap.Restorable(r.live.View.State(), c.Room)
+	// skipReason is set if the room must not be restored, for example because the cluster has a different room with
+	// this name.
+	room, clusterHasRoom, skipReason := r.backup.snap.Restorable(r.live.View.State(), c.Room)
 
 	// A purged room is restored only if the operator asks for it by name. It has received no messages since the purge,
 	// so treat it as new to the cluster.
 	if r.onlyRoom != "" && room.Purged {
-		isKnown = false
+		clusterHasRoom = false
 		skipReason = ""
 	}
 
@@ -446,12 +450,13 @@ func (r *contentRestorer) planRoom(ctx context.Context, c *RoomContents, want Co
 			return reports, nil
 		}
 
-		// Find out cheaply whether the room has a stream. After any other error, reading the stream will try again.
+		// Find out cheaply whether the room has a stream. Only the error matters: ErrLost means that it certainly has
+		// none. After any other error, reading the stream will try again.
 		lookupCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
 		defer cancel()
 		_, err := history.InitialSequence(lookupCtx, r.rooms.nc, c.Room)
 		report.mayHaveStream = !errors.Is(err, history.ErrLost)
-		report.hasRoomRecord = isKnown
+		report.hasRoomRecord = clusterHasRoom
 	}
 
 	if c.Files == 0 || !want.Files {
@@ -545,10 +550,12 @@ func (r *contentRestorer) readExistingStream(ctx context.Context, report *RoomRe
 	}, err
 }
 
-// compareExistingStreams decides what to do with rooms that already have a stream, and excludes messages that were
-// deleted since the backup. It reads the backup at most once.
+// compareExistingStreams decides what to do with rooms that already have a stream in the cluster, by comparing each
+// with the backup. streams is keyed by the room's part name.
+//
+// In the same pass over the backup, it removes the messages that users have since deleted from the reports' counts.
 func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStream) error {
-	// Find the rooms in which users have deleted messages.
+	// Find the rooms in which users have deleted messages. Hidden is the set of their sequences, encoded as a string.
 	withDeletions := map[string]*RoomReport{}
 	for _, report := range r.reports {
 		if report.Kind == "messages" && report.Action == ActionWrite && report.room.Hidden != "" {
@@ -559,8 +566,8 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 		return nil
 	}
 
-	// Read the backup once, to leave the deleted messages out of the counts, and to compute the digest of the messages
-	// that each existing stream should have.
+	// Compute the digest of the backup's messages that each existing stream should still have. That leaves out those
+	// outside the stream's range, replaced values and finished jobs.
 	err := r.backup.scanRooms(lineHandler{
 		onRecord: func(part string, m stream.Record) error {
 			if report := withDeletions[part]; report != nil && report.room.Hidden.Has(m.Revision) {
@@ -579,18 +586,20 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 	}
 
 	for _, e := range streams {
+		// identical means that the two agree, as far as the cluster's stream goes.
 		identical := e.clusterDigest == e.backupDigest.Sum() && !e.recreated
 		switch {
-		case identical && e.clusterExtent.LastSeq >= e.LastSeq:
+		case identical && e.clusterExtent.LastSeq >= e.LastSeq: // it goes as far as the backup
 			e.Action = ActionSame
 			e.Verified = true
-		// Replace the stream if an interrupted restore left it without a room record, or if it belongs to an archived
-		// room and is empty. dropStream is called before the messages are written.
-		case identical && !e.hasRoomRecord, e.clusterExtent.Messages == 0 && e.room.Status == bus.RoomArchived:
+		case identical && !e.hasRoomRecord, // an interrupted restore wrote only its beginning
+			e.clusterExtent.Messages == 0 && e.room.Status == bus.RoomArchived: // an archived room's empty stream
+			// Delete the stream before the messages are written.
 			e.dropStream = history.Drop
 		case e.clusterExtent.Messages == 0: // the stream was lost and recreated empty
+			// The room is in use, so delete the stream only if it is still empty then.
 			e.dropStream = history.DropEmpty
-		default:
+		default: // it has other messages
 			e.Action = ActionSkip
 			e.Reason = fmt.Sprintf("the room has other messages here, up to %d, and keeps them",
 				e.clusterExtent.LastSeq)

@@ -147,12 +147,17 @@ func (r *contentRestorer) writeMessages(ctx context.Context, report *RoomReport,
 	// The room's record stores the size limit that is reserved for it. An archived room's record may have the limit of
 	// an empty stream. Update it, or later backups would copy that limit and could not be restored.
 	retention := r.retentionFor(report.room)
+
+	// An archived room's record says how many bytes its stream reserves. If the stream was shrunk while it was empty,
+	// that is too little for the restored messages. Correct it, or later backups would copy that limit and could not be
+	// restored.
 	if err := change.SetReservedBytes(ctx, r.live.Store, report.Room, retention.MaxBytes); err != nil {
 		return err
 	}
 
 	// Create the stream, with limits that are high enough for all of the backup's messages. hidden holds the sequence
-	// numbers of deleted messages, which new messages must not reuse.
+	// numbers of deleted messages. A new message with such a number would count as deleted too, so the stream's range
+	// is extended past the highest.
 	hidden := report.room.Hidden
 	raisedRetention := r.backup.retentionToFit(report.Room, retention)
 	restore, err := history.BeginRestore(ctx, r.rooms.nc, report.Room, raisedRetention,
@@ -162,7 +167,7 @@ func (r *contentRestorer) writeMessages(ctx context.Context, report *RoomReport,
 	}
 	defer restore.Abandon()
 
-	var bytes int64
+	var bytes int64 // only for estimating the timeout below, so deleted messages may count too
 	for m := range messages {
 		bytes += recordBytes(m)
 		if hidden.Has(m.Revision) { // Revision is the message's sequence number

@@ -103,16 +103,21 @@ func Create(
 	if err != nil {
 		return Summary{}, err
 	}
-	broken, err := snap.Check()
+
+	// Unreadable records are backed up as they are, and reported in the summary.
+	unreadable, err := snap.Check()
 	if err != nil {
 		return Summary{}, err
 	}
 
-	// Read the positions (cursors) of consumers and forwarders, and list the rooms and accounts. Their messages are
-	// read later, while the backup is written. roomContents then returns a summary of each room.
+	// Prepare the other parts, in three concurrent steps: the positions (cursors) of consumers and forwarders, the
+	// rooms, and the application accounts. This only lists the rooms and accounts. Their messages are read later, while
+	// the backup is written.
 	var cursorParts, roomParts, accountParts []partSource
-	roomContents := func() []*RoomContents { return []*RoomContents{} }
-	var done func()
+
+	// The second step replaces these two if it runs. summarizeRooms is for after the write, and releaseRooms cleans up.
+	summarizeRooms := func() []*RoomContents { return []*RoomContents{} }
+	var releaseRooms func()
 	err = runTogether(func() (err error) {
 		if want.Messages {
 			cursorParts, err = cursorSources(ctx, view, rooms.nc, snap.UnpurgedRooms(), snap.At)
@@ -120,23 +125,24 @@ func Create(
 		return err
 	}, func() (err error) {
 		if want.Any() {
-			roomParts, roomContents, done, err = contentSources(ctx, snap, view, rooms, want)
+			roomParts, summarizeRooms, releaseRooms, err = contentSources(ctx, snap, view, rooms, want)
 		}
 		return err
 	}, func() (err error) {
 		if want.Messages && snap.Level >= stream.Level9 { // accounts can't be used before this storage format level
+			// to.accounts describes each account, and is filled in during the write.
 			accountParts, to.accounts, err = accountSources(ctx, accounts.Login, accounts.Skip, snap.At)
 		}
 		return err
 	})
-	if done != nil {
-		defer done()
+	if releaseRooms != nil {
+		defer releaseRooms()
 	}
 	if err != nil {
 		return Summary{}, err
 	}
 
-	// Write the backup.
+	// Write the backup. to.Applied holds the configuration files from which the cluster was installed.
 	sources := slices.Concat(snapshotSources(snap), appliedSources(to.Applied, snap.At), cursorParts, roomParts, accountParts)
 	reportProgress(ctx, sources)
 	write := to.saveToFile
@@ -149,16 +155,17 @@ func Create(
 		return Summary{}, err
 	}
 
+	// Summarize it.
 	s := summaryOf(to.finalPath(), written)
 	s.Parts = counts
-	s.Contents = roomContents()
-	s.Decrypted = true
+	s.Contents = summarizeRooms()
+	s.Decrypted = true // the contents are known, not just the signature
 	s.Accounts = to.accounts
 	s.Differences = append(s.Differences, snap.Differences...)
 	for _, a := range to.accounts {
 		s.Differences = append(s.Differences, a.differences...)
 	}
-	s.addUnreadable(broken)
+	s.addUnreadable(unreadable)
 	return s, nil
 }
 

@@ -170,6 +170,7 @@ func readConsumers(ctx context.Context, nc *nats.Conn, room bus.RoomID) (saved [
 	var roomStream jetstream.Stream
 	var names []string
 	err = retryDuringElection(ctx, func(ctx context.Context) (err error) {
+		// Look up the stream. Stop here after an error, or with a nil error if it has no consumers.
 		if roomStream, err = stream.JetStream(nc).Stream(ctx, bus.RoomStream(room)); err != nil ||
 			roomStream.CachedInfo().State.Consumers == 0 {
 			return err
@@ -182,7 +183,7 @@ func readConsumers(ctx context.Context, nc *nats.Conn, room bus.RoomID) (saved [
 		return list.Err()
 	})
 
-	// Read each consumer, except the services' own, whose names have no "~".
+	// Read the clients' consumers, which are named OWNER~NAME. The services' own consumers have no "~".
 	var infos []*jetstream.ConsumerInfo
 	if err == nil {
 		names = slices.DeleteFunc(names, func(name string) bool { return !strings.Contains(name, "~") })
@@ -195,6 +196,7 @@ func readConsumers(ctx context.Context, nc *nats.Conn, room bus.RoomID) (saved [
 		})
 	}
 
+	// Keep the durable ones. After an error from either step above, the result is dropped below.
 	for _, info := range infos {
 		if info != nil && info.Config.Durable != "" {
 			saved = append(saved, savedConsumer{room, roomStream.CachedInfo().Created, info.Config, nextUnfinished(info)})

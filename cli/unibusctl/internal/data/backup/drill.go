@@ -54,7 +54,7 @@ func (r *Restorable) drillInto(
 		return Report{}, err
 	}
 
-	// Create unibus's streams, and open the connections that a restore needs.
+	// Create unibus's streams. Bootstrap calls progress to say what it is waiting for.
 	progress := func(why string) {
 		if verbose {
 			logf("%s", why)
@@ -65,12 +65,15 @@ func (r *Restorable) drillInto(
 		return Report{}, fmt.Errorf("%w; the restore drill's temporary servers logged:\n%s", err, c.logTails())
 	}
 
-	live, err := admin.Open(ctx, admin.OpenOptions{Conn: nc, Now: time.Now, By: time.Now().Add(drillStartTimeout), Raw: true}) // Raw keeps the undecoded records, which a restore needs
+	// Open the access records. live takes over nc, and Open closes it on failure. By is the deadline for loading the
+	// records, and Raw keeps them undecoded too, which a restore needs.
+	live, err := admin.Open(ctx, admin.OpenOptions{Conn: nc, Now: time.Now, By: time.Now().Add(drillStartTimeout), Raw: true})
 	if err != nil {
 		return Report{}, fmt.Errorf("%w; the restore drill's temporary servers logged:\n%s", err, c.logTails())
 	}
 	defer live.Close()
 
+	// Connect to the rooms' account, and restore.
 	roomsConn, err := c.connect(ctx, "rooms")
 	if err != nil {
 		return Report{}, err

@@ -507,9 +507,12 @@ func (f *File) decode(ctx context.Context, identities []age.Identity) (*decodedB
 	return decoded, nil
 }
 
-// readLines parses and validates a decrypted payload written by writeLines. It keeps the control-plane records, cursors
-// and configuration files in memory, but only a description of the rooms' and accounts' contents. It returns an error
-// if the payload's final line is missing.
+// readLines parses and validates a backup's decrypted payload. It returns an error if the payload's final line is
+// missing. The payload consists of parts, each of which is handled by its kind:
+//
+//   - Control-plane records, cursors and configuration files are kept in memory.
+//   - Application accounts are validated and summarized by accounts.
+//   - Rooms are validated and summarized by rooms, which ignores parts of any other kind.
 func readLines(r io.Reader) (*decodedBackup, error) {
 	isSnapshotPart := map[string]bool{
 		rescue.PartUsers: true, rescue.PartRooms: true, rescue.PartMembers: true, rescue.PartHandles: true, rescue.PartRoomKeys: true, rescue.PartAudit: true,
@@ -534,6 +537,8 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 				decoded.snap.Parts = append(decoded.snap.Parts, p)
 				return nil
 			}
+
+			// For a part that isn't a room's, this does nothing.
 			return rooms.beginPart(p.Name)
 		},
 		onRecord: func(part string, r stream.Record) error {
@@ -567,6 +572,8 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 			if IsRoomPart(part) {
 				decoded.roomsEnd = line.end
 			}
+
+			// This too does nothing unless a room's part is open.
 			return rooms.endPart(e)
 		},
 	})

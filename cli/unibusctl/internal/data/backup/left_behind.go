@@ -15,19 +15,20 @@ type KnownMachine struct {
 	KnownTo bus.Handle `json:"known_to"`
 }
 
-// findKnownMachines returns the machine users whose private keys one of the revoked users created, and so may still
-// have. The other credentials that the revoked users have seen aren't listed, because restoring the backup invalidates
-// them.
-func findKnownMachines(users access.State, revoked []bus.UserKey) (known []KnownMachine) {
+// findKnownMachines returns the machine users whose private keys may be known to one of the revoked users, because that
+// user created them. The other credentials that the revoked users have seen aren't listed, because restoring the backup
+// invalidates them. records holds the backup's access records.
+func findKnownMachines(records access.State, revoked []bus.UserKey) (known []KnownMachine) {
 	for _, key := range revoked {
-		user, _, _ := users.User(key)
+		user, _, _ := records.User(key)
 
-		// Describe what the user has access to, and which secrets they have seen.
-		before := access.UserAccess(users, user)
-		before.Seen = access.SeenBy(users, key)
+		// Describe what the user has access to, and (in Seen) which secrets they have handled.
+		userAccess := access.UserAccess(records, user)
+		userAccess.Seen = access.SeenBy(records, key)
 
-		// Left.Keys are the keys that the user knows and that would keep working after the user's revocation.
-		for _, machine := range consequence.Predict(before, consequence.Revoke, users.Now).Left.Keys {
+		// Work out what a revocation would leave behind. Left.Keys are the machine users whose keys this user knows,
+		// and that would keep working.
+		for _, machine := range consequence.Predict(userAccess, consequence.Revoke, records.Now).Left.Keys {
 			isListed := slices.ContainsFunc(known, func(m KnownMachine) bool { return m.SignPub == machine.SignPub })
 			if !isListed && !slices.Contains(revoked, machine.SignPub) {
 				known = append(known, KnownMachine{machine, user.Handle})

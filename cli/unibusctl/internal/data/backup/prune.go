@@ -44,10 +44,12 @@ var (
 	tempFilePattern   = regexp.MustCompile(`^\.unibus-[0-9]{8}T[0-9]{6}Z\.backup[0-9]+$`)
 )
 
-// Prune deletes the oldest backups in dir until keep remain, and returns the deleted paths. It also keeps the newest
-// complete backup, which may have the only copy of a stream. It never deletes the backup named newest, and must be
-// called only after that backup has been written and read back. It also deletes temporary files of killed runs once
-// they are an hour old.
+// Prune deletes the oldest backups in dir until keep remain, and returns the deleted paths. It never deletes the backup
+// named newest, and must be called only after that backup has been written and read back. It also deletes temporary
+// files of killed runs once they are an hour old.
+//
+// It keeps more than keep backups if that is needed to keep the newest complete one, which may have the only copy of a
+// stream. For example, with keep = 2 and the two newest backups incomplete, the third stays too.
 func Prune(dir string, keep int, newest string, now time.Time) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -68,16 +70,16 @@ func Prune(dir string, keep int, newest string, now time.Time) ([]string, error)
 		}
 	}
 
-	// Go from newest to oldest. ReadDir has sorted the names, and therefore the times. Until a complete backup has been
-	// found, keep any whose name doesn't mark it as incomplete.
-	hasComplete := !strings.HasSuffix(newest, incompleteSuffix)
+	// Go from newest to oldest. ReadDir has sorted the names, and therefore the times.
+	hasKeptComplete := !strings.HasSuffix(newest, incompleteSuffix)
 	for i, name := range slices.Backward(older) {
-		mayBeNewestComplete := !hasComplete && !strings.HasSuffix(name, incompleteSuffix)
+		mayBeNewestComplete := !hasKeptComplete && !strings.HasSuffix(name, incompleteSuffix)
 		if mayBeNewestComplete {
-			// An earlier release didn't mark incomplete backups. If it wrote this one, keep looking for a complete
-			// backup.
-			hasComplete = isNamedIfIncomplete(filepath.Join(dir, name))
-		} else if len(older)-i >= keep { // len(older)-i backups are newer than this one
+			// Keep this one, because its name doesn't say "incomplete". But an earlier release never put that in the
+			// name. Only if the file's header says that its name can be trusted is the search for a complete backup
+			// over.
+			hasKeptComplete = nameShowsCompleteness(filepath.Join(dir, name))
+		} else if len(older)-i >= keep { // len(older)-i backups, including the one named newest, are newer than this one
 			obsolete = append(obsolete, name)
 		}
 	}
@@ -93,9 +95,9 @@ func Prune(dir string, keep int, newest string, now time.Time) ([]string, error)
 	return removed, nil
 }
 
-// isNamedIfIncomplete reports whether a backup's file name shows if it is complete. Earlier releases gave complete and
+// nameShowsCompleteness reports whether a backup's file name shows if it is complete. Earlier releases gave complete and
 // incomplete backups the same kind of name.
-func isNamedIfIncomplete(path string) bool {
+func nameShowsCompleteness(path string) bool {
 	head, err := ReadHead(path)
 	return err == nil && head.NamedIfIncomplete
 }

@@ -197,6 +197,8 @@ func (r *Restorable) Restore(
 	}
 	accounts := &accountRestorer{backup: r, options: o.Accounts, merge: o.Merge, logf: logf, knownSites: r.listSites(live.View.State())}
 	defer accounts.close()
+
+	// The streams of application accounts count as messages, so the same option selects them.
 	if o.Contents.Messages {
 		if err := accounts.plan(ctx, r.accounts, &out); err != nil {
 			return out, err
@@ -219,6 +221,7 @@ func (r *Restorable) Restore(
 		return out, err
 	}
 
+	// In a dry run, cursors.restore only adds its plan to the report.
 	if o.DryRun {
 		accounts.warnOfDuplicates()
 		return out, cursors.restore(ctx, &out)
@@ -226,6 +229,8 @@ func (r *Restorable) Restore(
 
 	// Write everything, within one audited operation.
 	recordOptions.DryRun = false
+
+	// Each of the following steps runs only if the previous ones have succeeded. First write the contents.
 	_, err = live.Record(ctx, "cluster.restore", bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
 		err := contents.write(ctx)
 		if err == nil {
@@ -234,7 +239,10 @@ func (r *Restorable) Restore(
 		if err == nil {
 			err = accounts.write(ctx)
 		}
-		defer r.allowForRecords(ctx)() // extends the stall timeout for the remaining steps
+
+		// Then write the records, and the consumers' positions. That takes a request for each, so extend ctx's timeout
+		// until this function returns.
+		defer r.allowForRecords(ctx)()
 		if err == nil {
 			out.RestoreReport, err = rescue.Restore(ctx, live.View, live.Store, r.snap, recordOptions)
 		}

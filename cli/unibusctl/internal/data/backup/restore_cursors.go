@@ -47,9 +47,11 @@ func newCursorRestorer(ctx context.Context, contents *contentRestorer, o Options
 	}
 	r.saved = savedCursors{slices.Clone(r.backup.cursors.consumers), r.backup.cursors.forwarders}
 
-	// If a room has an empty stream that is about to be replaced (dropStream is set), keep the consumers that were
-	// created on it, unless the backup has one of the same name. They continue after the restored messages.
+	// If a room's stream was lost and recreated empty, clients may already have created consumers on it. The restore
+	// deletes that stream (dropStream is set), so add those consumers to the ones to recreate, unless the backup has
+	// one of the same name.
 	for _, report := range contents.reports {
+		// As in a backup, consumers are handled only from storage format level 8.
 		if report.Action != ActionWrite || report.dropStream == nil || r.live.View.Level() < stream.Level8 {
 			continue
 		}
@@ -60,8 +62,11 @@ func newCursorRestorer(ctx context.Context, contents *contentRestorer, o Options
 		for _, c := range existing {
 			if !slices.ContainsFunc(r.saved.consumers,
 				func(s savedConsumer) bool { return s.Room == c.Room && s.Config.Durable == c.Config.Durable }) {
-				c.Next = report.LastSeq + 1
-				c.StreamCreated = time.Time{} // so that it isn't mistaken for a consumer that someone has deleted
+				c.Next = report.LastSeq + 1 // continue after the restored messages
+
+				// A consumer that is missing from the very stream on which it was saved counts as deleted on purpose,
+				// and isn't recreated. Clear the stream's identity, so that this can't apply.
+				c.StreamCreated = time.Time{}
 				r.saved.consumers = append(r.saved.consumers, c)
 			}
 		}
@@ -210,8 +215,8 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 	// A consumer's name is OWNER~NAME, where the owner is the room or a user's key. For a user, check their access, and
 	// move the consumer to their newest key.
 	owner, name := c.owner()
-	user, userKeyErr := bus.ParseUserKey(owner)
-	if userKeyErr == nil {
+	user, notAUserErr := bus.ParseUserKey(owner)
+	if notAUserErr == nil {
 		newest, isMember := r.memberAfterRestore(c.Room, user)
 		if !isMember {
 			return ActionSkip, reasonNoMember, nil
@@ -249,13 +254,16 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 		return ActionSame, "", nil
 	}
 
-	// For a user's consumer, check their access again with up-to-date records, and delete the consumer if they have
-	// lost access in the meantime.
-	if err == nil && userKeyErr == nil {
+	// If the owner is a user, check their access again with up-to-date records, in case they have just lost it.
+	if err == nil && notAUserErr == nil {
 		if err = r.live.View.Barrier(ctx); err == nil {
+			// A push consumer would keep sending to a former member or a replaced key, so delete it. A pull consumer
+			// sends nothing unasked.
 			if newest, isMember := currentMember(r.live.View.State(), c.Room, user); isPush && (!isMember || newest != user) {
 				return ActionSkip, reasonNoMember, call("DELETE", nil)
 			}
+
+			// Delete either kind if its topics are no longer allowed.
 			if !mayKeepFilters(r.live.View.State(), c.Room, user, config) {
 				return ActionSkip, reasonOtherTopics, call("DELETE", nil)
 			}
@@ -269,11 +277,15 @@ func (r *cursorRestorer) restoreConsumer(ctx context.Context, c savedConsumer) (
 	return ActionWrite, "", err
 }
 
-// planConsumer decides whether the saved consumer c should be recreated under name. It returns the action and, for a
-// skip, the reason.
+// planConsumer decides whether the saved consumer c should be recreated under name. It returns one of three actions,
+// which means nothing if there is an error:
+//
+//   - ActionWrite: recreate it.
+//   - ActionSame: it already exists.
+//   - ActionSkip, with the reason: the room has no stream, or someone has deleted the consumer since the backup.
 func (r *cursorRestorer) planConsumer(ctx context.Context, c savedConsumer, name string) (action, why string, err error) {
-	// A dry run hasn't restored the room's stream, so it can't inspect one that is missing or would be replaced. Such a
-	// stream would get the consumer.
+	// A real restore has by now written the room's stream, but a dry run hasn't. If that stream would be new, it would
+	// have no consumers, so there is no need to look.
 	isReplaced := slices.ContainsFunc(r.reports, func(report *RoomReport) bool {
 		return report.Room == c.Room && report.Kind == "messages" && report.Action == ActionWrite
 	})
@@ -290,9 +302,9 @@ func (r *cursorRestorer) planConsumer(ctx context.Context, c savedConsumer, name
 	}
 
 	switch _, err := readConsumer(ctx, r.rooms.nc, c.Room, name); {
-	case !errors.Is(err, jetstream.ErrConsumerNotFound):
-		return ActionSame, "", err // it exists, or the lookup failed
-	case s.CachedInfo().Created.Equal(c.StreamCreated): // the stream is the same, so someone has deleted the consumer
+	case !errors.Is(err, jetstream.ErrConsumerNotFound): // it exists (err is nil), or the lookup failed
+		return ActionSame, "", err
+	case s.CachedInfo().Created.Equal(c.StreamCreated): // the stream is still the one from the backup, so the consumer was deleted on purpose
 		return ActionSkip, "deleted here since", nil
 	}
 	return ActionWrite, "", nil

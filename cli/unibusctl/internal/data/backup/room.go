@@ -54,12 +54,13 @@ func (r *Restorable) RestoreRoom(
 			id).WithHint("restore the whole backup, without --room; --merge adds only what is missing")
 	}
 
-	// A purged encrypted room needs its keys restored. They are records, whose format depends on the storage format
-	// level.
+	// Restoring a purged encrypted room also writes its key records, and in that case the cluster must be able to read
+	// the backup's storage format. For any other room the format doesn't matter, so the error is ignored.
 	if err := r.snap.ReadableAt(live.View.Level()); err != nil && room.Purged && room.Encrypted {
 		return out, err
 	}
 
+	// Plan what to write.
 	if err := rooms.files.Bootstrap(ctx); err != nil {
 		return out, err
 	}
@@ -81,19 +82,27 @@ func (r *Restorable) RestoreRoom(
 
 	// A purged room is marked as being restored first, and gets its keys and stream back along with its contents.
 	detail := fmt.Sprintf("backup of %s sha256 %s", r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
+
+	// Write it, within one audited operation. Each step runs only if the previous ones have succeeded. An ordinary room
+	// needs two: its contents, and its consumers' positions. The others are for a purged room.
 	_, err = live.Record(ctx, "cluster.restore", bus.AuditEntry{Room: id, Detail: detail}, func() (c bus.Change, err error) {
+		// Mark the room as being restored, so that its new contents aren't purged again.
 		if room.Purged {
 			_, err = change.BeginUnpurge(ctx, live.Store, id)
 		}
 		if err == nil {
 			err = contents.write(ctx)
 		}
+
+		// Bring back its keys, and make sure that it has a stream.
 		if err == nil && room.Purged {
 			err = r.restoreRoomKeys(ctx, live.Store, id)
 		}
 		if err == nil && room.Purged && room.Durable { // the backup may have no messages
 			err = history.Ensure(ctx, rooms.nc, id, room.Retention, room.Hidden, live.View.Level())
 		}
+
+		// Make it readable again.
 		if err == nil && room.Purged {
 			_, err = change.FinishUnpurge(ctx, live.Store, id)
 		}
@@ -138,9 +147,10 @@ func (r *Restorable) restoreRoomKeys(ctx context.Context, store *change.Store, i
 		return k.Value == nil || !strings.HasPrefix(k.Key, string(id)+".")
 	})
 
-	// Restore the keys concurrently. strconv.Itoa gives each its own group, so none waits for another, and there are no
-	// results to report.
-	return admin.RunConcurrently(len(keys), admin.MaxConcurrentChanges, strconv.Itoa, func(i int) (struct{}, error) {
+	// Write the keys concurrently. The helper has two features that aren't needed here. It runs items with the same
+	// group name one after another, so use each item's index as its name. It also passes each result to a callback, so
+	// use an empty result and ignore it.
+	return admin.RunConcurrently(len(keys), admin.MaxConcurrentChanges, strconv.Itoa /* group name */, func(i int) (struct{}, error) {
 		return struct{}{}, change.RestoreRecord(ctx, store, stream.RoomKeys, keys[i])
 	}, func(int, struct{}) error { return nil })
 }

@@ -168,12 +168,13 @@ func (s Scheduler) prune() error {
 	keep := s.Declaration.Keep
 	newest, _ := s.findNewest()
 
-	// Prune always counts the newest backup as one of keep. If the clock is far behind, all backups seem to be in the
-	// future and none is the newest, so add one to make up for it.
+	// Prune keeps the backup named newest, and keep-1 others. If the clock is far behind, all backups seem to be in the
+	// future, and findNewest finds none. Then only the others are kept, so ask for one more.
 	if newest.name == "" {
 		keep++
 	}
-	// No other run writes here, so every temporary file is abandoned. Pass a later time to make them all look old.
+	// Prune removes a temporary file only once it is older than abandonedAfter. No other run writes here, so all of
+	// them are abandoned. Pass a time in the future, which makes them all look old enough.
 	_, err := Prune(s.Dir, keep, newest.name, s.Now().Add(2*abandonedAfter))
 	return err
 }

@@ -92,18 +92,20 @@ func (v ViewSource) Snapshot(ctx context.Context) (*rescue.Snapshot, error) {
 	return snap, err
 }
 
-// Run uploads a state backup if users, rooms or memberships have changed since the last one, which the stored cursor
-// describes. After an error, the next run on any node tries again.
+// Run uploads a state backup, a backup of only the users, rooms and memberships, if those have changed since the last
+// one. A cursor in the cluster records how far the last one went. After an error, the next run on any node tries again.
 func (s StateCopier) Run(ctx context.Context) (StateResult, error) {
 	cursor, err := s.Cursors.Load(ctx)
 	if err != nil {
 		return StateResult{}, err
 	}
 
-	// Check cheaply whether anything was written. A backup is needed regardless if it is the first, or if an earlier
-	// upload didn't finish.
+	// A backup is needed regardless of changes if the cursor can't be relied on. That is so if state backups have never
+	// run or were turned off (not Enabled), or an earlier upload didn't finish (PendingSince).
 	unchanged := StateResult{Name: cursor.Name}
 	mustUpload := s.Always || !cursor.Enabled() || !cursor.PendingSince.IsZero()
+
+	// If the cursor can be relied on, check cheaply whether anything was written after it.
 	var writes rescue.Writes
 	if cursor.Enabled() && cursor.PendingSince.IsZero() {
 		if writes, err = s.Writes(ctx, cursor); err != nil {
@@ -111,8 +113,8 @@ func (s StateCopier) Run(ctx context.Context) (StateResult, error) {
 		}
 	}
 
-	// If the cursor is old, act as if there had been a write. The records are then compared, and the cursor is stored
-	// again before it expires.
+	// The cursor expires if it isn't rewritten. So if it is old, pretend that there was a write. That leads to the code
+	// below, which finds no real change and stores the cursor again.
 	if s.Now().Sub(cursor.StoredAt) > refreshCursorAfter && writes.Records.IsZero() {
 		writes.Records = s.Now()
 	}
@@ -135,8 +137,8 @@ func (s StateCopier) Run(ctx context.Context) (StateResult, error) {
 
 	oldestChange := cursor.OldestChange(writes, records.State)
 	if !mustUpload && oldestChange.IsZero() {
-		// Only routine writes happened, so move the cursor past them. A conflict means that another node has updated
-		// it.
+		// The writes changed nothing that a backup has to keep, so just move the cursor past them. A conflict means
+		// that another node has updated it.
 		cursor.Records = rescue.Position{Created: records.Created, Sequence: records.LastSeq}
 		if _, err := s.Cursors.Store(ctx, cursor); bus.CodeOf(err) != bus.Conflict {
 			return unchanged, err
@@ -188,8 +190,12 @@ func (s StateCopier) copyUntilNewest(
 		"because other nodes were recording their own backups at the same time. The next run will try again")
 }
 
-// markPending records in the stored cursor that an upload has begun, and returns the updated cursor. The upload command
-// may deliver the file and still fail, so from then on the state counts as changed even if somebody reverts the change.
+// markPending records in the stored cursor that an upload has begun, and returns the updated cursor. Until an upload
+// succeeds, that makes every later run upload again.
+//
+// This is needed because the upload command may deliver the file and still fail. If someone then reverted the change,
+// the records would match the cursor again, but the newest file at the destination would still contain the change.
+//
 // Failing to store the cursor is only a warning, because the backup matters more.
 func (s StateCopier) markPending(ctx context.Context, cursor rescue.StateCursor, oldestChange time.Time) rescue.StateCursor {
 	if !cursor.PendingSince.IsZero() {
@@ -197,8 +203,8 @@ func (s StateCopier) markPending(ctx context.Context, cursor rescue.StateCursor,
 	}
 
 	pending := cursor
-	pending.V = 1
-	pending.Disabled = false
+	pending.V = 1            // the cursor's format version, which is 0 if none was stored yet
+	pending.Disabled = false // running a state backup turns them on again
 	pending.PendingSince = oldestChange
 
 	revision, err := s.Cursors.Store(ctx, pending)
@@ -239,19 +245,24 @@ func (s StateCopier) commitCursor(
 	}
 }
 
-// upload builds a state backup from snap and passes it to s.Upload. It builds the file in memory, so it works on a full disk.
+// upload builds a state backup from snap and passes it to s.Upload. It builds the file in memory, so it works on a full
+// disk.
 func (s StateCopier) upload(ctx context.Context, name string, snap *rescue.Snapshot) (StateResult, error) {
 	if _, err := snap.Check(); err != nil {
 		return StateResult{}, err
 	}
+
+	// Warn about records that one replica had lost, and that the snapshot took from another.
 	for _, d := range snap.Differences {
 		s.Warn("stream %s: %s. The backup used another node's replica instead. To investigate: unibusctl cluster check --deep", d.Stream, d.Found)
 	}
 
+	// Write the backup to a buffer, by giving that as the target's Stdout. It has the snapshot's records, and the
+	// configuration files from which the cluster was installed (s.Applied).
 	var file bytes.Buffer
 	_, written, err := Target{Stdout: &file}.writeToStdout(snapshotInfo{
-		snap.At.UTC().Truncate(time.Millisecond),
-		snap.Level,
+		snap.At.UTC().Truncate(time.Millisecond), // the backup's time
+		snap.Level,                               // its storage format level
 	}, append(snapshotSources(snap), appliedSources(s.Applied, snap.At)...), s.Recipients, s.Signer)
 	if err == nil {
 		err = s.Upload(ctx, name, file.Bytes())

@@ -37,13 +37,20 @@ func (c Command) Upload(ctx context.Context, name string, file []byte) error {
 	return c.UploadFrom(ctx, name, bytes.NewReader(file), int64(len(file)))
 }
 
-// UploadFrom is like Upload, but streams the file, which has the given size, from a reader.
+// UploadFrom runs the operator's upload command, and streams a backup of the given size from file to its stdin.
+//
+// The main danger is a partial upload that looks successful. So the upload fails, in this order of precedence, if:
+//
+//   - ctx is canceled, or file can't be read
+//   - the command leaves a process running, fails, or doesn't read all of its input
+//   - one of the command's steps fails
+//   - the command has only copied the file to a temporary directory
 func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, size int64) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 
-	// Keep both ends of the pipe open here. Anything left in it shows that the command didn't read all of its input.
-	// The command also can't see EOF before the real end of the file, even while it is being stopped.
+	// Use a pipe of our own, and keep its read end open after the command has exited. Anything left in it shows that
+	// the command didn't read all of its input.
 	stdin, pipeWriter, err := os.Pipe()
 	if err != nil {
 		return fmt.Errorf("cannot run the upload command: %w", err)
@@ -54,10 +61,11 @@ func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, si
 	steps := newStepLog()
 	defer steps.remove()
 
-	// Feed the file to the command. If it can't be read, stop the command before closing the pipe.
+	// Feed the file to the command. Closing the write end signals EOF. If the file can't be read, an early EOF would
+	// make the command store a partial file. So stop the command first, and wait until it has exited.
 	commandDone := make(chan struct{})
 	go func() {
-		if err := (feeder{pipeWriter, steps, commandDone}).feed(file, size); err != nil {
+		if err := (feeder{pipeWriter /* pipe */, steps, commandDone}).feed(file, size); err != nil {
 			stop(fmt.Errorf("cannot read the backup: %w", err))
 			<-commandDone
 		}
@@ -86,7 +94,7 @@ func (c Command) UploadFrom(ctx context.Context, name string, file io.Reader, si
 	}
 	err = cmp.Or(context.Cause(ctx), err, steps.check())
 	if err == nil {
-		return checkNotLeftIn(c.ScratchDirs, name, size) // fails if the "upload" only copied the file to a temporary directory
+		return checkNotLeftIn(c.ScratchDirs, name, size)
 	}
 
 	if last := output.LastLine(); last != "" {

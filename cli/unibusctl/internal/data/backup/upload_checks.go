@@ -43,8 +43,9 @@ func newStepLog() stepLog {
 
 func quoteForShell(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }
 
-// wrapCommand returns a shell command that runs line with pipefail, and appends the exit code of each failed step to
-// the log. That needs bash, because the sh of Debian 12 can do neither.
+// wrapCommand returns a command for sh that runs line, the operator's command, and makes hidden failures visible. In "a
+// | b; c", only c normally decides the exit code. The result turns on pipefail, and appends the exit code of each
+// failed step to the log file l. That needs bash, because the sh of Debian 12 can do neither.
 func (l stepLog) wrapCommand(line string) string {
 	if l == "" {
 		// Without a log, just enable pipefail if the shell has it.
@@ -54,9 +55,13 @@ func (l stepLog) wrapCommand(line string) string {
 	// bash runs the ERR trap after each failed step.
 	line = "trap " + quoteForShell("echo $? >>"+quoteForShell(string(l))) + " ERR; " + line
 
-	// Replace sh with bash. Where the echo of sh expands backslashes, as on Debian, echo '\c' prints nothing, and
-	// xpg_echo makes the echo of bash do the same. -E passes the trap on to subshells and functions, and the final "sh"
-	// becomes $0.
+	// The result has two parts.
+	//
+	// The first keeps echo behaving as it does in sh. If sh's echo expands backslashes, as on Debian, echo '\c' prints
+	// nothing and the test fails. "set --" then puts the option "-O xpg_echo", which makes bash do the same, into "$@".
+	//
+	// The second replaces sh with bash, with that option if it was set. -E passes the trap on to subshells and
+	// functions, and the final "sh" becomes $0.
 	return `[ "$(echo '\c')" ] || set -- -O xpg_echo; exec bash "$@" -E -o pipefail -c ` + quoteForShell(line) + " sh"
 }
 
