@@ -61,6 +61,8 @@ func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, svc components)
 				if svc.mayPurge() { // purging can't be undone, so another node must agree with this one's clock
 					_, err = live.PurgeDue(opCtx, room)
 				}
+			// Don't shrink a room while messages may be in flight, if it was shrunk recently, or if its replicas
+			// differ.
 			case isDraining, wasRecentlyShrunk, !svc.node.ReplicasMatch(bus.RoomStream(room.ID)):
 			default:
 				// Shrink the room's stream to its content, and record the smaller reservation.
