@@ -38,6 +38,8 @@ func appDifferencesToRepair(node string, c compare.AppComparison, mayDiscard boo
 				node, c.Stream, d.Found).
 				WithHint("%s. To accept their loss, repeat the command with --discard-last-copies",
 					bus.ShellLiteral(compare.DescribeRescue(d)))
+		// Ignore a difference that may be mere lag if just one peer has the messages, or the operator accepts the risk.
+		// Waiting may not help there, because a server that was killed may keep an expired message forever.
 		case d.Lags && (hasSoleHolder || mayDiscard):
 		case d.Lags: // a peer may be behind, so wait until it has caught up
 			return nil, bus.E(bus.Unavailable, "cannot rebuild this node from its peers, because "+
