@@ -165,9 +165,9 @@ func addFindings(old DamageNotice, stream string, findings []damage, now time.Ti
 
 	worst := slices.MaxFunc(findings, func(a, b damage) int { return severity(a.part) - severity(b.part) })
 	switch isMinor := severity(worst.part) <= severity(PartConsumer); {
+	// In the first two cases, leave the notice alone.
 	case notice.State == StateRestored && !notice.ChosenAsSource, // an operator has put the damaged files back on purpose
 		notice.State == StateInUse && severity(notice.Part) >= severity(worst.part): // damage at least as serious already awaits repair
-	// Leave the notice alone in the two cases above.
 	case isMinor && notice.State == "": // minor damage is recorded only if there is no notice yet
 		notice.Part = worst.part
 		notice.What = worst.description

@@ -217,11 +217,12 @@ func (s *Store) commitInspection(result *inspection) error {
 
 	sameSamples := func(a, b block) bool { return slices.Equal(a.Samples, b.Samples) }
 
-	// An important change is due at once, and any other after saveInterval.
+	// An important change is due at once, and any other after saveInterval. That includes every change to the Raft
+	// term, the snapshot or the remembered sample messages, and to key facts about an application stream.
 	isUrgent := !isOnDisk || result.serverStopped ||
 		result.streamDir == "" || // this is the meta group
 		result.Term != result.nextLedger.Term || result.Snapshot != result.nextLedger.Snapshot ||
-		!slices.EqualFunc(result.Blocks, result.nextLedger.Blocks, sameSamples) || result.hasUrgentAccountChange() // the remembered sample messages, or key facts about an application stream
+		!slices.EqualFunc(result.Blocks, result.nextLedger.Blocks, sameSamples) || result.hasUrgentAccountChange()
 
 	// Skip the fsync for routine changes of application streams. There may be thousands, and a sync for each would
 	// delay every start of the server.
