@@ -84,7 +84,7 @@ type suspectMonitor struct {
 	storeState      storecheck.ResyncState // from the store check's last report
 	verifiedStreams []string               // interest streams that were found complete after an empty start
 
-	countsVersion  int                       // the version of Node.counts that differing was computed from
+	countsVersion  int                       // the version of Node.counts that differingSince was computed from
 	differingSince map[string]time.Time      // by stream ID: since when its counts have differed
 	streams        map[string]suspect.Stream // by stream ID: the last poll of the accounts with suspects or differences
 	polledAt       time.Time
