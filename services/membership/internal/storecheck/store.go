@@ -217,8 +217,9 @@ func (s *Store) commitInspection(result *inspection) error {
 
 	sameSamples := func(a, b block) bool { return slices.Equal(a.Samples, b.Samples) }
 
-	// An important change is due at once, and any other after saveInterval. That includes every change to the Raft
-	// term, the snapshot or the remembered sample messages, and to key facts about an application stream.
+	// Most changes are due only after saveInterval. They are due at once for a new ledger, while the server is stopped,
+	// and for the meta group. So are changes to the Raft term, the snapshot, the remembered sample messages, or key
+	// facts about an application stream.
 	isUrgent := !isOnDisk || result.serverStopped ||
 		result.streamDir == "" || // this is the meta group
 		result.Term != result.nextLedger.Term || result.Snapshot != result.nextLedger.Snapshot ||
