@@ -9,7 +9,7 @@ var accountDamageControls = []Control{
 	},
 	{
 		"account-copying", "a replica that was still copying counts the rest of its stream as deleted",
-		[]Edit{{storeCheck + "/account_inspect.go", "if !hadLastMessage || len(blocks) == 0 {", "if (!hadLastMessage && false) || len(blocks) == 0 {"}},
+		[]Edit{{storeCheck + "/account_inspect.go", "if !hadLastMessage || len(currentBlocks) == 0 {", "if (!hadLastMessage && false) || len(currentBlocks) == 0 {"}},
 		[]Test{{Dir: storeCheck, Name: "TestEndOfAnEmptiedAccountStream"}},
 	},
 	{

@@ -119,7 +119,7 @@ var backupControls = []Control{
 	},
 	{
 		"backup-replaced", "a key that is written during a backup has no value after the restore",
-		[]Edit{{"cli/unibusctl/internal/data/backup/account_save.go", "err = c.addReplacements(ctx, start.State.LastSeq)", ""}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/account_save.go", "err = c.addReplacements(ctx, snapshot.State.LastSeq)", ""}},
 		[]Test{{Dir: "test/accounts", Name: "TestBackupAmidWrites", WantMessage: "keys, want 180"}},
 	},
 	{
@@ -139,7 +139,7 @@ var backupControls = []Control{
 	},
 	{
 		"backup-keep", "incomplete backups displace the last complete one",
-		[]Edit{{"cli/unibusctl/internal/data/backup/prune.go", "hasComplete := !strings.HasSuffix(newest, incompleteSuffix)", "hasComplete := true"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/prune.go", "hasKeptComplete := !strings.HasSuffix(newest, incompleteSuffix)", "hasKeptComplete := true"}},
 		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestPruneKeepsTheNewestCompleteBackup"}},
 	},
 	{

@@ -24,7 +24,7 @@ var damageControls = []Control{
 	},
 	{
 		"restart-in-turn", "two damaged nodes wait for each other for ever, and keep their damaged files",
-		[]Edit{{nodeHealth + "/restart.go", "yieldsToUs := p.Node > in.node &&", "yieldsToUs :="}},
+		[]Edit{{nodeHealth + "/restart.go", "willWithdraw := p.Node > in.node &&", "willWithdraw :="}},
 		[]Test{{Dir: nodeHealth, Name: "TestRestartForDamageWaitsForTheOthers"}},
 	},
 	{

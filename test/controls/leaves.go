@@ -44,7 +44,7 @@ var leafControls = []Control{
 	},
 	{
 		"site-lead", "one site's implausible answer uses up the sequence numbers of a restored stream",
-		[]Edit{{"cli/unibusctl/internal/data/backup/account_sites.go", "case position-origin.LastSeq > maxSiteLead:", "case false:"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/account_sites.go", "case position-restored.LastSeq > maxSiteLead:", "case false:"}},
 		[]Test{{Dir: leavesDir, Name: "TestRestoreWithSites", WantMessage: `the restore doesn't say "at site liar`}},
 	},
 	{

@@ -36,7 +36,7 @@ var doubtControls = []Control{
 	},
 	{
 		"empty-start-busy", "a busy replica counts as whole because its counts show nothing",
-		[]Edit{{doubtDir + "/judge.go", "isConsumed || isEqual", "isConsumed || isEqual || comparison.Local.isCurrent()"}},
+		[]Edit{{doubtDir + "/judge.go", "hasNothingToRecover || isEqual", "hasNothingToRecover || isEqual || comparison.Local.isCurrent()"}},
 		[]Test{{Dir: doubtDir, Name: "TestJudge"}},
 	},
 	{
