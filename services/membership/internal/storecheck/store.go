@@ -91,9 +91,10 @@ func (s *Store) raftRoot() string { return filepath.Join(s.root, "SYS", "_js_") 
 
 func (s *Store) readOrders() Orders { return ReadOrders(OrdersPath(s.reportPath)) }
 
-// findReplicas scans the store and updates s.replicas. It includes every replica that has a Raft group directory, and
-// previously known replicas whose messages are still on disk.
+// findReplicas scans the store and updates s.replicas, by stream ID. It includes every replica that has a Raft group
+// directory, and previously known replicas whose messages are still on disk.
 func (s *Store) findReplicas() error {
+	// Start with the replicas that earlier checks have saved.
 	if err := s.loadLedgers(); err != nil {
 		return err
 	}
@@ -104,24 +105,24 @@ func (s *Store) findReplicas() error {
 		return err
 	}
 
-	// Add unibus's own streams that are new or have a new group.
-	for id, name := range groupByStream {
-		if r := s.replicas[id]; !IsAccountStream(id) && (r == nil || r.Group != name) {
-			s.replicas[id] = &replica{ledger: ledger{Stream: id, Account: s.groups[name].Metadata.Account, Group: name}}
+	// Add unibus's own streams that are new or have a new Raft group. Application streams are handled at the end.
+	for id, groupName := range groupByStream {
+		if r := s.replicas[id]; !IsAccountStream(id) && (r == nil || r.Group != groupName) {
+			s.replicas[id] = &replica{ledger: ledger{Stream: id, Account: s.groups[groupName].Metadata.Account, Group: groupName}}
 		}
 	}
 
 	// Set their directories, and forget those whose files are all gone.
-	for name, r := range s.replicas {
+	for streamName, r := range s.replicas {
 		if r.isAppStream() {
 			continue
 		}
 		r.raftDir = filepath.Join(raftRoot, r.Group)
-		if name != MetaGroup {
-			r.streamDir = filepath.Join(s.root, r.Account, "streams", name)
+		if streamName != MetaGroup {
+			r.streamDir = filepath.Join(s.root, r.Account, "streams", streamName)
 		}
-		if groupByStream[name] == "" && !exists(r.raftDir) && !exists(r.streamDir) {
-			if err := s.removeLedger(name); err != nil {
+		if groupByStream[streamName] == "" && !exists(r.raftDir) && !exists(r.streamDir) {
+			if err := s.removeLedger(streamName); err != nil {
 				return err
 			}
 		}
@@ -174,12 +175,12 @@ func (s *Store) findStreamGroups(raftRoot string) (map[string]string, error) {
 // inspect checks a replica's files against their last verified state. serverStopped means that the server isn't
 // running. shouldReread selects the blocks to read again from the beginning.
 func (s *Store) inspect(r *replica, serverStopped bool, shouldReread func(*block) bool) (*inspection, error) {
-	return s.inspectWithin(r, serverStopped, shouldReread, nil /* mayRead */)
+	return s.inspectWithinBudget(r, serverStopped, shouldReread, nil /* mayRead */)
 }
 
-// inspectWithin checks a replica's files against their last verified state, like inspect. In an application stream,
+// inspectWithinBudget checks a replica's files against their last verified state, like inspect. In an application stream,
 // mayRead also limits which new or changed blocks are read.
-func (s *Store) inspectWithin(
+func (s *Store) inspectWithinBudget(
 	r *replica, serverStopped bool, shouldReread func(*block) bool, mayRead func(fileInfo) bool,
 ) (*inspection, error) {
 	result := &inspection{replica: r, now: s.now(), serverStopped: serverStopped, shouldReread: shouldReread}
@@ -203,16 +204,24 @@ func (s *Store) inspectWithin(
 // syncing its ledger at every check would dominate the cost of an idle node.
 const saveInterval = time.Minute
 
-// commitInspection adopts the state found by an inspection as the replica's last verified state (its ledger). It writes
-// the ledger to disk immediately if the change is important, and otherwise at most once per saveInterval.
+// commitInspection accepts the result of an inspection as the replica's last verified state, called its ledger. Until
+// then, result.ledger and its promoted fields (Term, Blocks and so on) are the old state, and result.nextLedger is the
+// new one.
+//
+// The new ledger always takes effect in memory. Writing it to disk depends on three questions: has it changed, is the
+// write due, and does it need an fsync?
 func (s *Store) commitInspection(result *inspection) error {
+	// Has it changed since it was last written?
 	_, isOnDisk := s.ledgerFiles[result.id()]
 	result.unsaved = result.unsaved || !isOnDisk || !reflect.DeepEqual(result.ledger, result.nextLedger)
 
-	// Saving is urgent for a new ledger, while the server is stopped, for the meta group (which has no stream
-	// directory), and if the Raft term, the snapshot or the sample messages have changed.
 	sameSamples := func(a, b block) bool { return slices.Equal(a.Samples, b.Samples) }
-	isUrgent := !isOnDisk || result.serverStopped || result.streamDir == "" ||
+
+	// Most changes are due only after saveInterval. They are due at once for a new ledger, while the server is stopped,
+	// and for the meta group. So are changes to the Raft term, the snapshot, the remembered sample messages, or key
+	// facts about an application stream.
+	isUrgent := !isOnDisk || result.serverStopped ||
+		result.streamDir == "" || // this is the meta group
 		result.Term != result.nextLedger.Term || result.Snapshot != result.nextLedger.Snapshot ||
 		!slices.EqualFunc(result.Blocks, result.nextLedger.Blocks, sameSamples) || result.hasUrgentAccountChange()
 
