@@ -75,17 +75,17 @@ func (t *tally) add(m streamio.Message) error {
 	t.last = m.Seq
 
 	// Track the size of the largest message, both as stored and as published. A stream with sources adds a
-	// Nats-Stream-Source header to each message, and WithoutSource removes it. The if only saves that work for messages
+	// Nats-Stream-Source header to each message, and WithoutSourceHeader removes it. The if only saves that work for messages
 	// that can't be the largest.
 	t.sizes.stored = max(t.sizes.stored, m.Size())
 	if m.Size() > t.sizes.published {
-		t.sizes.published = max(t.sizes.published, streamio.WithoutSourceHeader(m).Size())
+		t.sizes.published = max(t.sizes.published, streamio.WithoutSourceHeaderHeader(m).Size())
 	}
 
 	// Hash the message in its archive format: first everything up to the data (AppendHead), and then the data. The
 	// digest must still match after a restore. So leave out the one part of that header that a restore may remove, the
 	// ID of the origin stream.
-	t.scratch = streamio.WithoutSourceIdentity(m).AppendHead(t.scratch[:0])
+	t.scratch = streamio.WithoutSourceHeaderIdentity(m).AppendHead(t.scratch[:0])
 	t.hash.Write(t.scratch)
 	t.hash.Write(m.Data)
 	return nil
