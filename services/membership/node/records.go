@@ -63,7 +63,7 @@ func (n *Node) countRecords(ctx context.Context) {
 }
 
 // recordCount holds the server's counts for a bucket (raw), and the counts derived from them without barriers
-// (records).
+// (withoutBarriers).
 type recordCount struct{ raw, withoutBarriers sys.ReplicaState }
 
 // excludeBarriers removes barriers from the message counts of KV buckets in replicas. Barriers are short-lived

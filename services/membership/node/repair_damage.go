@@ -114,8 +114,8 @@ func describeNotice(notice storecheck.DamageNotice) string {
 func sharedNotices(report storecheck.Report) []storecheck.DamageNotice {
 	notices := slices.Clone(report.Notices[:min(len(report.Notices), maxNotices)])
 	for i := range notices {
-		// Exposure lists the consumers that may have skipped lost messages. Omit it, because its size grows with their
-		// number.
+		// Exposure lists the lost messages and the consumers' positions. Omit it, because its size grows with the
+		// number of consumers.
 		notices[i].Exposure = nil
 
 		// ChosenAsSource means that the nodes have recovered the stream from this replica, so its peers should trust

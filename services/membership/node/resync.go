@@ -274,7 +274,7 @@ func (n *Node) decideResync(monitor *suspectMonitor) {
 		result.ShouldRestart = false
 	}
 
-	// Complete the order. Status is nil exactly if there are no suspects.
+	// Complete the order. Status is nil only if the list of suspects is complete and empty.
 	result.order.HasNoSuspects = result.Status == nil
 
 	// When the resync finishes, its old files can go. Keep them if a peer is down or has lost its store, because they
@@ -371,7 +371,8 @@ func (n *Node) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (facts 
 	facts.RequestAge = now.Sub(store.RequestedAt)
 	facts.IsRequested = facts.RequestAge < storecheck.ResyncOrderTTL
 
-	// After an empty start, the server restarts automatically only once. Replacements counts such restarts.
+	// After an empty start, the server restarts automatically only once. Replacements counts the orders that have
+	// been carried out, including those that an operator asked for.
 	facts.HasRestarted = store.IsEmptyStart() && store.Replacements > 0
 	facts.RestartsInLastDay = len(store.ReplacementsInLastDay(now))
 
@@ -523,8 +524,9 @@ func (n *Node) listUnfitReplicasLocked(
 		s, isSuspect := monitor.Suspects[id]
 		isFromEmptyStart := isSuspect && monitor.storeState.IsEmptyStart() && s.HasInterestRetention()
 
-		// Only a suspect that a restart can replace sets the flag. The others (in memory, or with two replicas) stay
-		// suspects until their older messages are consumed, and are left out of both the flag and the list.
+		// Of the suspects from an empty start, only those that a restart can replace set the flag. The others (for
+		// example, in memory) stay suspects until their older messages are consumed, and are left out of both the flag
+		// and the list.
 		result.hasEmptyStartSuspects = result.hasEmptyStartSuspects || (isFromEmptyStart && s.IsReplaceable())
 		if isSuspect && !isFromEmptyStart {
 			result.suspectIDs = append(result.suspectIDs, id)

@@ -89,8 +89,7 @@ func (c Comparison) IsUnsettled() bool {
 }
 
 // IsMissingMessages reports whether the local replica is missing messages that its peers have. replicaCount is the
-// stream's configured number of replicas, at most three. The result is false unless every peer has recent message
-// counts.
+// stream's configured number of replicas. The result is false unless every peer has recent message counts.
 //
 // A peer's HasMore is the evidence that it has messages that the local replica lacks. The two highest levels are
 // Certain (seen for 4 seconds) and, above that, Lasting (seen for 15 seconds). A peer is trusted if its own replica has

@@ -89,9 +89,11 @@ func refillCommand(node, streams string) string {
 //
 //   - Wait until all suspects are known and both peers are in service, and for a while until each suspect has a
 //     verdict.
-//   - If an operator has asked for the replacement, prepare it. The operator restarts the server.
-//   - If an automatic restart is unsafe, leave the suspects to an operator.
-//   - Restart the server, which replaces the suspects with copies from the peers.
+//   - If an operator has asked for the replacement, and a suspect can be replaced, prepare that. The operator restarts
+//     the server.
+//   - If an automatic restart is needed but unsafe, leave the suspects to an operator.
+//   - If a suspect can be replaced, restart the server, which replaces it with a copy from the peers.
+//   - Otherwise, only report the suspects.
 //
 // The result includes a status for operators. In its texts, "it" is this node and "them" are the suspects.
 func Decide(f Facts) Decision {

@@ -67,7 +67,7 @@ func Judge(suspect Suspect, comparison Comparison, opts JudgeOptions, now time.T
 		return Complete
 	case isCleared: // the counts hint at a new loss, so wait until that is confirmed or refuted
 		return Undecided
-	case !suspect.IsReplaceable(): // it is in memory, or has fewer than two peers
+	case !suspect.IsReplaceable(): // it is in memory, or doesn't have exactly three replicas
 		return Irreplaceable
 	case now.Sub(suspect.Since) < repairDelay && !opts.IsRequested: // the difference may still go away without a restart
 		return Undecided
