@@ -30,7 +30,7 @@ func (s *Store) noticeForStream(notice DamageNotice, r *replica) (_ DamageNotice
 		notice.Created = r.App.Created
 	}
 
-	// Quarantined files are in one of two directories: those moved aside at the first damage, and backups made for a
+	// Look for quarantined files in two directories: those moved aside at the first damage, and backups made for a
 	// recovery.
 	hasQuarantinedFiles := exists(s.quarantineDir(notice.Stream, firstDamageDir)) || exists(s.quarantineDir(notice.Stream, originalDir))
 

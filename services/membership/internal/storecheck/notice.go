@@ -198,8 +198,8 @@ func (n DamageNotice) withFindings(result *inspection) DamageNotice {
 	updated := addFindings(n, result.id(), result.findings, result.now)
 	updated.Created = result.App.Created // tells an application's stream from a later one with the same name
 
-	// The server may restart for the repair only if the damage is known not to be an application's doing, because
-	// applications must not be able to provoke restarts. One such finding is enough.
+	// The server restarts on its own to repair an application's stream only if the damage is known not to be an
+	// application's doing, because applications must not be able to provoke restarts. One such finding is enough.
 	notCausedByApp := slices.ContainsFunc(result.findings, func(d damage) bool { return d.notCausedByApp })
 	updated.NotCausedByApp = notCausedByApp ||
 		(n.NotCausedByApp && (n.State == StateInUse || n.AwaitsReplacement())) // an earlier one counts until its repair is done

@@ -191,7 +191,8 @@ func (s *Store) inspectWithinBudget(
 
 	err := result.run()
 	if errors.Is(err, errNotReplicated) || s.isHalfDeleted(r) {
-		// Reset the verified state to an empty one.
+		// Don't report damage in a stream that has nothing to be repaired from, or is being deleted. Reset its verified
+		// state to an empty one.
 		result.nextLedger = ledger{Stream: r.Stream, Account: r.Account, Group: r.Group}
 		result.findings = nil
 		err = nil

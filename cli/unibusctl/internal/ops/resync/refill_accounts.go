@@ -22,8 +22,9 @@ import (
 // mayDiscard (--discard-last-copies) allows the latter, and also tolerates peers that may only be lagging.
 func appDifferencesToRepair(node string, c compare.AppComparison, mayDiscard bool) (toRepair []replica.Difference, err error) {
 	for _, d := range c.Differences {
-		// A difference is about some messages. d.Node is set if exactly one node is missing them, and d.Holder if
-		// exactly one node has them. With two replicas, the node is missing them if the other one is the holder.
+		// A difference is about some messages. d.Node is the node that is missing them if two others agree, and
+		// d.Holder is set if exactly one compared node has them. With two replicas, the node is missing them if the
+		// other one is the holder.
 		otherOfTwoHasThem := c.Replicas == 2 && d.Holder != "" && d.Holder != node
 		// The holder is known to be the only one if all replicas were compared.
 		hasSoleHolder := d.Holder != "" && len(c.Nodes) == c.Replicas
@@ -45,7 +46,7 @@ func appDifferencesToRepair(node string, c compare.AppComparison, mayDiscard boo
 			return nil, bus.E(bus.Unavailable, "cannot rebuild this node from its peers, because "+
 				"the other nodes do not have the same data yet: %s: %s", c.Stream, d.Found).
 				WithHint("repeat the command later. To continue anyway and risk losing messages, add --discard-last-copies")
-		default: // a peer has lost them
+		default: // a peer may have lost them
 			return nil, bus.E(bus.Conflict, "cannot refill this node (replace its data with a copy from the other nodes). "+
 				"The other nodes' replicas differ, so one may have lost messages, and a refill could spread a loss: %s: %s",
 				c.Stream, d.Found).

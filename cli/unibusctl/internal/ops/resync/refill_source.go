@@ -30,7 +30,7 @@ func differencesFromSource(source, node string, c compare.AppComparison) (toRepa
 
 	for _, d := range c.Differences {
 		// d.Node is the one replica that is missing the messages, and d.Holder the only one that has them. Either may
-		// be empty. If d.Node is the third replica, neither case applies, and the difference is ignored.
+		// be empty. If d.Node is the third replica, the difference is ignored unless the first case applies.
 		switch {
 		case d.Holder == source, d.Node == node, isBehindSource: // the copy brings node messages that it lacks
 			toRepair = append(toRepair, d)

@@ -170,6 +170,7 @@ func (p Plan) Terms() []string {
 func makePlan(facts clusterFacts) (Plan, error) {
 	plan := Plan{Changes: append([]applied.Change{}, facts.changes...), Warnings: []string{}, Drift: []string{}}
 
+	// Defer the shares whose accounts aren't on every server yet.
 	for _, s := range facts.addedShares() {
 		if checkShareOrder([]bus.AppShare{s}, facts.accounts) != nil {
 			plan.deferredShares = append(plan.deferredShares, s)

@@ -184,7 +184,7 @@ func (p Plan) nodesWithEdit(failed string) (names []string) {
 
 // cancelRestarts cleans up after a failed edit of nats.conf. It removes the marks on the nodes that say that a restart
 // is due, which would turn the next reload into a restart. It does so on every node that was to get the edit, because
-// staging marks even those that never tried it.
+// an edit that was staged beforehand has marked even those that never tried it.
 func (a *ApplyRun) cancelRestarts(ctx context.Context, lock remote.Lock) error {
 	var errs []error
 	for _, s := range a.Plan.Steps {

@@ -61,7 +61,7 @@ func (w *accountsWait) mayHaveJustFinished(now time.Time) bool {
 // A stream's target is its last sequence when the wait began. Replicas only have to reach that, because a busy stream
 // always has newer messages.
 func (w *accountsWait) evaluate(lagging []laggingReplica, now time.Time) (waitReason, warning string, err error) {
-	// Streams that only begin to lag from now on get no target.
+	// Streams that have no target yet won't get one.
 	w.freezeTargets()
 	w.healthySince = cmp.Or(w.healthySince, now) // start of the period in which nothing else has blocked the check
 	if len(lagging) == 0 {
@@ -86,7 +86,7 @@ func (w *accountsWait) evaluate(lagging []laggingReplica, now time.Time) (waitRe
 	case w.isStrict: // keep waiting
 	case sinceLastProgress >= accountsGracePeriod: // the replicas have stopped catching up
 		return "", waitReason + risk, nil
-	case w.isNearTimeout(now) && !w.isAnyBelowTarget(lagging): // they lack only messages written during the wait
+	case w.isNearTimeout(now) && !w.isAnyBelowTarget(lagging): // they lack only messages written during the wait, or have no leader
 		return "", waitReason + risk + "; a longer --timeout waits longer", nil
 	}
 	return waitReason, "", nil
