@@ -26,7 +26,7 @@ const (
 // reclaimArchivedRooms periodically frees the disk space of archived rooms, until ctx is canceled. Only one node, the
 // primary, does the work. It does one of two things with a room:
 //
-//   - If the room's purge time has come, it deletes the messages and files.
+//   - If the room's purge time has come, it marks the room as purged. Other tasks then delete the messages and files.
 //   - Otherwise it shrinks the space reserved for the room to what its contents need. That includes rooms archived by
 //     an earlier release.
 func reclaimArchivedRooms(ctx context.Context, log *slog.Logger, svc components) {

@@ -191,7 +191,7 @@ func (s *requestShape) bind(r *http.Request, body []byte, dest any) error {
 			return invalidf("%s is given twice", p.name)
 		}
 		if len(values) == 0 {
-			if defaultValue, ok := p.schema.Default.(int64); ok { // only integer parameters have defaults
+			if defaultValue, ok := p.schema.Default.(int64); ok { // only integer defaults are filled in
 				destStruct.FieldByIndex(p.fieldIndex).SetInt(defaultValue)
 			}
 			continue

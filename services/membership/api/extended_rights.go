@@ -181,11 +181,11 @@ func (c *caller) checkUserGrantNotDropped(u bus.User, in *grantRequest) error {
 		return nil
 	}
 
-	// First, the scheduled grants. A request that sets the expiry discards them, with two exceptions:
+	// First, the scheduled grants. A request that sets the expiry normally discards them. Two cases are harmless:
 	//
 	//   - A temporary change keeps them.
-	//   - A request such as "full access, no expiry" states the whole result, so nothing is lost by accident. With a
-	//     list of subject patterns, the client may only be sending back what it could read.
+	//   - A request such as "full access, no expiry" discards them too, but states the whole result, so nothing is lost
+	//     by accident. With a list of subject patterns, the client may only be sending back what it could read.
 	//
 	// ExpiresAt.set means that the request has the field, and a nil value means no expiry.
 	statesWholeResult := in.ExpiresAt.value == nil && in.Rights.Mode != bus.AccountPatterns

@@ -45,7 +45,8 @@ func (a *api) listForwarders(ctx context.Context, c *caller, in *listForwardersQ
 			t := c.roomTarget(f.Room, bus.UserKey{})
 
 			// A member who is limited to some topics sees only their own forwarders. maySeeLastError serves as the test
-			// for "their own": it is true for a forwarder's user, and otherwise only for callers without such limits.
+			// for "their own": it is true for a forwarder's user, and otherwise only for admins and for members without
+			// such limits.
 			isOthersForwarder := !c.isAdminOrAuditor() && !c.maySeeLastError(f) && t.topicLimits != nil
 			isOtherRoom := in.Room != "" && f.Room != in.Room
 			return isOtherRoom || isOthersForwarder || checkPermission(c.principal(), forwardList, t) != nil

@@ -142,7 +142,7 @@ func (r *deadLettersRequest) check(c *caller) error {
 const maxAuditedJobs = 10
 
 // auditEntry describes the selected dead letters (jobs that have failed permanently) for the audit log. It adds text
-// such as ", jobs 17 18 and 3 more, confirmed" to the queue's entry.
+// such as ", jobs 17 18, confirmed" to the queue's entry.
 func (r *deadLettersRequest) auditEntry() bus.AuditEntry {
 	entry := r.queuePath.auditEntry()
 	listed := r.Jobs[:min(len(r.Jobs), maxAuditedJobs)]
@@ -195,7 +195,7 @@ func queueOperations() []operation {
 	// This note is for the two routes that retry or discard dead letters (jobs that have failed for good). Their
 	// response has these parts:
 	//
-	//   - The lists done, unconfirmed and refused. A job in none of them had no dead letter left to handle.
+	//   - The lists done, undelayed, unconfirmed and refused. A job in none of them had no dead letter left to handle.
 	//   - The numbers after and through. If after isn't 0, the request ran out of time, and the client continues by
 	//     sending both back.
 	//

@@ -239,9 +239,9 @@ func headerSecret(r *http.Request) string {
 
 // ingestMessage reads a webhook's body and stores it as a message in the hook's room.
 //
-// It needs up to three kinds of slot, and answers "unavailable" if one isn't free: one for a large body, one while it
-// reads the body, and one (in flight) for the rest of the work. The first and the last are charged to the hook's
-// creator.
+// It needs up to four kinds of slot, and answers "unavailable" if it doesn't get one: one for a large body, one while
+// it reads the body, one (in flight) for the rest of the work, and one while it parses. The first and the third are
+// charged to the hook's creator, or to the hook itself if the request is signed.
 func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, topic string) hookResponse {
 	signature, _ := x.r.Body.(*signedBody) // nil if a secret has authenticated the request
 	auth := wh.auth
@@ -325,9 +325,8 @@ func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, 
 	// duplicate. Store it under a new ID.
 	if result.Duplicate {
 		if seq, ok := wh.hasAlertReturned(ctx, hookConfig.Room, toStore, parsed); ok {
-			// Build the new ID from the start of the old one (64 hex digits) and the newest sequence number, so that
-			// every sender of this alert derives the same ID. header is the map in toStore, so this changes that
-			// message.
+			// Build the new ID from the start of the old one and the newest sequence number, so that every sender of
+			// this alert derives the same ID. header is the map in toStore, so this changes that message.
 			header[bus.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", parsed.ID[:40], seq)}
 			result = wh.recorder.PublishWithRetry(ctx, hookConfig.Room, toStore)
 		}

@@ -30,7 +30,7 @@ const (
 )
 
 // Run probes the node's health until ctx is canceled. A ready node is probed every probeInterval. While the node is not
-// ready, as after startup or a reconnect to nats-server, the pause starts at 50 ms and doubles up to a second.
+// ready, the pause is at most a second. After startup or a reconnect to nats-server, it starts at 50 ms and doubles.
 func (c *Checker) Run(ctx context.Context) {
 	go c.watchConnection(ctx)
 
@@ -132,8 +132,8 @@ func (c *Checker) probeStreams(ctx context.Context) {
 			c.followerSeenAt = now
 		}
 
-		// Keep a definite error until the stream is healthy again. A stream that merely didn't respond keeps its
-		// previous observation, and bucketProblem judges it by the time since it was last healthy.
+		// A stream that merely didn't respond keeps its previous observation, including any error. If there is none,
+		// bucketProblem judges it by the time since it was last healthy.
 		observation := c.streams[report.Stream]
 		switch {
 		case report.Err == nil && report.Leader != "":

@@ -49,7 +49,7 @@ func (c *Checker) checks() []readinessCheck {
 		startupProblem = cmp.Or(c.cfg.Certs.CAMismatch(), startupProblem)
 	}
 
-	// An unexpected rollback of the access records to an earlier state also keeps the node from starting.
+	// If there is a startup problem and the access records have rolled back to an earlier state, report the rollback.
 	if rollback, _ := c.cfg.View.DetectedRollback(); rollback != "" && startupProblem != "" {
 		startupProblem = rollback
 	}

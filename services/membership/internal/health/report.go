@@ -42,12 +42,14 @@ type Report struct {
 }
 
 // report builds the body of /healthz, and reports whether the node is ready. The body lists all current problems, and
-// describes the most important one in its Error, Reason and Code fields. In order of importance, that is:
+// describes the most important one in its Error and Code fields. In order of importance, that is:
 //
 //   - a problem that keeps the node from being ready until an operator acts (a blocker)
 //   - a failed readiness check
 //   - a fault despite which the node serves
 //   - a notice, which is only a warning
+//
+// Reason follows the same order, but ignores a blocker.
 func (c *Checker) report() (Report, bool) {
 	unavailable := c.unavailableStreams()
 	damaged := c.damagedReplicas()
