@@ -96,7 +96,7 @@ func (p *planner) applyGroupRooms(snapshot *userSnapshot, groupRoles map[bus.Roo
 
 		switch {
 		case !current.isByGroup, // leave a member who was added manually
-			!isMember && !p.mayJoinByGroup(snapshot.User, roomID):
+			!isMember && !p.mayJoinByGroup(snapshot.User, roomID): // removed manually, or otherwise unable to join
 		case current.until != nil && current.role.Rank() > role.Rank():
 			// A higher temporary role stays until it expires, and the groups' role follows it.
 			current.afterwards = role

@@ -12,8 +12,8 @@ import (
 // warnOfRiskyPermissions adds a warning to the plan for each grant in the access file that may not do what its author
 // expects. It checks the grants of users, groups and invites. These warnings never make --check fail.
 func (p *planner) warnOfRiskyPermissions() {
-	currentPermissions := p.permissionsByHolder()
-	checkGrant := func(g Grant, holder grantHolder) { // the permissions that the cluster has now
+	currentPermissions := p.permissionsByHolder() // the permissions that the cluster has now
+	checkGrant := func(g Grant, holder grantHolder) {
 		label := fmt.Sprintf("account %s, %s %s", holder.account, holder.kind, holder.name)
 		permissions, err := g.permissions()
 		if err != nil { // the step that plans this entry reports the error
@@ -26,9 +26,9 @@ func (p *planner) warnOfRiskyPermissions() {
 			p.addNote("WARNING: %s: %s", label, warning)
 		}
 
-		// Second, a grant that restricts publishing but leaves subscribing wide open, or the reverse. This is reported
-		// only if the grant is new or changed. For that comparison, fill in a user's name, as it is in the stored
-		// permissions.
+		// Second, a grant that restricts publishing but leaves subscribing wide open, or the reverse. That is often
+		// intended, so it is reported only if the grant is new or changed. For that comparison, fill in a user's name,
+		// as it is in the stored permissions.
 		if holder.kind == "user" {
 			permissions = permissions.For(bus.Handle(holder.name))
 		}

@@ -31,7 +31,7 @@ func (p *planner) findLosses() {
 		switch {
 		// Skip the users who lose nothing.
 		case !changeNow.LosesAccess && !changeTomorrow.LosesAccess, // some access remains
-			!p.hasAccess(p.existingUsers[username]):
+			!p.hasAccess(p.existingUsers[username]): // had no access before
 		case cannotLogInTomorrow,
 			losesGrant && p.opts.Prune, // loses an account in a run with --prune
 			p.opts.Strict:              // with --strict, every loss is serious

@@ -93,8 +93,8 @@ func (p *planner) parseInvites() map[int]bus.NewInvite {
 // planReusableInvite plans a reusable invite, a token with which many hosts can join. want is the entry at entryIndex
 // in the access file's invites section. existing is the cluster's invite that grants the same, or zero.
 //
-// An open invite needs no step. Otherwise the step creates the invite, or renews existing if that is withdrawn or its
-// token was lost.
+// An open invite needs no step, unless its token was lost. The step creates the invite, or renews existing if that is
+// withdrawn or its token was lost.
 func (p *planner) planReusableInvite(entryIndex int, want bus.NewInvite, existing bus.InviteInfo) {
 	label := "the reusable invite for " + want.Reusable.Handles
 

@@ -251,7 +251,7 @@ func (p *planner) noteUnknownUser(username bus.Handle, want User) {
 func (p *planner) planQuota(current bus.UserInfo, want User) {
 	username := current.Handle
 
-	// stated is false if the file's format is too old to mention the setting, which then stays unchanged.
+	// stated is false if a file of version 1 omits the setting, which then stays unchanged.
 	budget, stated := settingOrDefault(p.file, want.Budget, 1)
 	if !stated || budget == max(current.Budget, 1) { // a stored 0 counts as 1
 		return
@@ -313,7 +313,7 @@ func (p *planner) planDisabledKey(current bus.UserInfo, want User) {
 	username := current.Handle
 	wantsDisabled := want.KeyDisabled != nil && *want.KeyDisabled
 
-	// Find out whether the user will be a machine. An old file format leaves that setting unchanged.
+	// Find out whether the user will be a machine. A file of version 1 that omits the setting leaves it unchanged.
 	isMachine, isStated := settingOrDefault(p.file, want.Machine, false)
 	if !isStated {
 		isMachine = current.Machine
@@ -356,7 +356,7 @@ func (p *planner) planNewUser(username bus.Handle, key bus.UserKey, want User, e
 	keyOwner, isKeyTaken := p.handlesByKey[key]
 
 	// Every case but the default is a reason to add no step. An empty Caller is an operator with --direct, who may use
-	// reserved usernames.
+	// usernames with a reserved prefix.
 	switch reservedNameErr := bus.CheckReservedHandle(username, p.Caller == ""); {
 	case expiry != nil && !expiry.After(p.Now):
 		p.lacksAccess[username] = true // the access expired before the user joined

@@ -88,7 +88,7 @@ func (s *State) addRoom(r bus.RoomDetail) {
 }
 
 // isSelfTestRoom reports whether r is the room that "unibusctl doctor" keeps for its test user. No file could create
-// that room, because a file cannot list its owner. If it has another member, a webhook, stored messages or automatic
+// that room, because a file cannot list its owner. If it is durable, or has another member, a webhook or automatic
 // access for another room, it counts as an ordinary room, so that nobody can hide there.
 func (s State) isSelfTestRoom(r bus.RoomDetail) bool {
 	if !selftest.IsRoomName(r.Room) || len(r.Members) != 1 || !selftest.IsUser(string(r.Members[0].Handle)) {

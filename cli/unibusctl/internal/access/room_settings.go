@@ -266,7 +266,7 @@ func (p *planner) planRoomSettings(room bus.RoomInfo, want Room) {
 	})
 	p.lastStep().Changes = true // the step modifies something, rather than adding or removing it
 
-	// Deleted messages are gone, and a room that has become a job queue (Jobs) can't be converted back.
+	// Deleted messages are gone, and a room that has become a job room (Jobs) can't be converted back.
 	if deletesMessages || wantRetention.Jobs != room.Retention.Jobs {
 		p.markIrreversible()
 	}

@@ -47,7 +47,7 @@ func ParseNamed(name string, r io.Reader) (File, error) {
 	f, err := parse(r, root)
 	parseErr, isParseErr := errors.AsType[*bus.Error](err)
 
-	// If parsing succeeded, or failed with an error that has no line numbers to rewrite, return the result as it is.
+	// If parsing succeeded, or failed with an error other than a bus.Error, there are no line numbers to rewrite.
 	if !isParseErr {
 		f.source = &source{name: name, root: root}
 		return f, cmp.Or(err, f.readKeyFiles(filepath.Dir(name)))

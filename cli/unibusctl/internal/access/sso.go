@@ -266,9 +266,9 @@ func (p *planner) planSSO() {
 		return
 	}
 
-	// The API keeps the stored value of any optional field that a request omits. So to clear such a field, the request
-	// needs an explicit empty value, which is filled in below. First keep a copy without those values, for the
-	// simulation.
+	// If a request omits Userinfo, Previous, or a group's Role or Accounts, the API keeps the stored value. So to clear
+	// such a field, the request needs an explicit value, which is filled in below. First keep a copy without those
+	// values, for the simulation.
 	willBeStored := request
 	willBeStored.Groups = slices.Clone(request.Groups)
 	if request.Userinfo == nil && current.Userinfo != nil {
@@ -285,8 +285,7 @@ func (p *planner) planSSO() {
 		}
 	}
 
-	// If the provider changes, explain what that means for existing users, or reject it. This compares the lists of
-	// previous providers, so it comes before the last empty value is filled in.
+	// If the provider changes, explain what that means for existing users, or reject it.
 	p.checkEffectOfProviderChange(current, request)
 
 	if request.Previous == nil && current.Previous != nil {
@@ -332,7 +331,8 @@ func (p *planner) planSSO() {
 	p.addRemarks(p.describeGroupChanges(current, willBeStored)...)
 	p.lastStep().Changes = current.Issuer != "" && request.Issuer != "" // the step edits settings, rather than turning them on or off
 
-	// Tell the simulation what the step does to each single sign-on user, and warn of what they would lose.
+	// Tell the simulation what the step does to each single sign-on user, and warn of grants that are
+	// overruled by another group's.
 	p.recordEffect(func(u *userSnapshot) { p.simulateSSOChange(u, willBeStored) }, p.ssoUsers()...)
 	p.plannedSSO = willBeStored
 	p.warnOfGroupLosses(current, willBeStored)
