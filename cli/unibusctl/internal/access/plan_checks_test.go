@@ -30,6 +30,47 @@ func TestPlanCountsQueues(t *testing.T) {
 	}
 }
 
+// A hook whose secret was lost exists already, so renewing it takes no further slot in its room.
+func TestRenewedHookIsCountedOnce(t *testing.T) {
+	for name, c := range map[string]struct {
+		existing, listed int
+		wantSteps        int
+		wantProblem      string
+	}{
+		"a full room":         {existing: bus.HooksPerRoom, listed: bus.HooksPerRoom, wantSteps: 1},
+		"a new hook fills it": {existing: bus.HooksPerRoom - 1, listed: bus.HooksPerRoom, wantSteps: 2},
+		"one hook too many": {
+			existing: bus.HooksPerRoom, listed: bus.HooksPerRoom + 1,
+			wantProblem: fmt.Sprintf("would have %d hooks", bus.HooksPerRoom+1),
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newShop()
+			s.room("ops").Durable = true
+			var entries []string
+			for i := range c.listed {
+				hookName := fmt.Sprintf("hook%02d", i)
+				entries = append(entries, hookName+": {}")
+				if i < c.existing {
+					s.Hooks = append(s.Hooks, bus.HookInfo{Room: "ops", Name: bus.HookName(hookName), Topic: hookName})
+				}
+			}
+
+			file := "rooms: {ops: {durable: true, hooks: {" + strings.Join(entries, ", ") + "}}}"
+			p, err := s.plan(file, Options{LostSecrets: []string{hookLabel("ops", "hook00")}})
+			if c.wantProblem != "" {
+				if err == nil || !strings.Contains(err.Error(), c.wantProblem) || strings.Count(err.Error(), "would have") != 1 {
+					t.Errorf("got error %v, want only %q", err, c.wantProblem)
+				}
+				return
+			}
+			if err != nil || len(p.Steps) != c.wantSteps {
+				t.Errorf("got %d steps and error %v, want %d steps", len(p.Steps), err, c.wantSteps)
+			}
+		})
+	}
+}
+
 // An ended invite is replaced last, when the caller has the expiry that the file gives them.
 func TestReplacedInviteMeetsTheCallersNewExpiry(t *testing.T) {
 	for expires, isAllowed := range map[string]bool{"never": true, "2099-01-01": false} {

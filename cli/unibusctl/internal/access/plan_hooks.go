@@ -63,11 +63,12 @@ func (p *planner) planHooks(roomID bus.RoomID, want Room) {
 			continue
 		}
 
-		// Check the room's limit. A hook that only gets a new secret is counted here too, although it is among the
-		// existing ones.
-		hookCount++
-		if hookCount > bus.HooksPerRoom {
-			p.addProblem("room %s would have %d hooks, but the limit is %d", roomID, hookCount, bus.HooksPerRoom)
+		// Check the room's limit. A hook that only gets a new secret was counted above, among the existing ones.
+		if !isSecretLost {
+			hookCount++
+			if hookCount > bus.HooksPerRoom {
+				p.addProblem("room %s would have %d hooks, but the limit is %d", roomID, hookCount, bus.HooksPerRoom)
+			}
 		}
 
 		// Add the step, which creates the hook or gives the existing one a new secret.
