@@ -67,7 +67,7 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 	case permissions == nil: // without permission flags, the default is full access
 	case permissions.IsReadOnly():
 		accessText = "read-only"
-	case !permissions.Equal(bus.AccountRights{}): // any other permissions from flags
+	case permissions.Mode != bus.AccountFull:
 		accessText = "limited"
 	}
 	a.Infof("Added machine user %s, with %s access to account %s.", m.username, accessText, account)
