@@ -79,13 +79,13 @@ func (t *tally) add(m streamio.Message) error {
 	// that can't be the largest.
 	t.sizes.stored = max(t.sizes.stored, m.Size())
 	if m.Size() > t.sizes.published {
-		t.sizes.published = max(t.sizes.published, streamio.WithoutSourceHeaderHeader(m).Size())
+		t.sizes.published = max(t.sizes.published, streamio.WithoutSourceHeader(m).Size())
 	}
 
 	// Hash the message in its archive format: first everything up to the data (AppendHead), and then the data. The
 	// digest must still match after a restore. So leave out the one part of that header that a restore may remove, the
 	// ID of the origin stream.
-	t.scratch = streamio.WithoutSourceHeaderIdentity(m).AppendHead(t.scratch[:0])
+	t.scratch = streamio.WithoutSourceIdentity(m).AppendHead(t.scratch[:0])
 	t.hash.Write(t.scratch)
 	t.hash.Write(m.Data)
 	return nil
