@@ -68,7 +68,8 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 		return nil, false
 	}
 
-	// Some wrong subcommands have a prepared error message (a hint). Let the user see that, instead of guessing.
+	// Some wrong subcommands have a prepared error message (a hint). Below the top level, let the user see that instead
+	// of guessing.
 	if _, hasHint := l.syntax.Hints[l.commandPath(word)]; hasHint && len(l.path) > 1 {
 		return nil, false
 	}

@@ -85,7 +85,8 @@ func isOnPage(q bus.AppFiguresQuery, index int) bool {
 // Streams returns one page of the streams that match q, from the accounts that the caller may see (v). For graphs, it
 // includes the last hour's samples of the stream or account that q names.
 //
-// If q names an account that doesn't exist or isn't visible, it returns a bus.NotFound error along with an empty list.
+// If q names an account that doesn't exist or isn't visible, the list is empty. If all nodes have reported, it also
+// returns a bus.NotFound error.
 func (w *Watcher) Streams(q bus.AppFiguresQuery, v Visibility) (bus.AppStreamList, error) {
 	stats := w.currentStats()
 	visible, err := stats.visibleAccounts(v, q) // on error, visible is empty, so nothing is listed below

@@ -29,14 +29,14 @@ func (r *consumerRecord) countGivenUp(s *serverStream, c *serverConsumer, last *
 
 	// Work out which give-ups were already counted. A consumer that is newer than one poll interval has been watched
 	// from its start, even without a previous poll.
-	hasBeenWatchedFromStart := !last.MeasuredAt.IsZero() || r.MeasuredAt.Sub(r.CreatedAt) < maxPollInterval
+	isWatched := !last.MeasuredAt.IsZero() || r.MeasuredAt.Sub(r.CreatedAt) < maxPollInterval
 	switch {
 	case last.KnownGiveUps != nil: // the usual case: continue from the previous poll
 		*counted = *last.KnownGiveUps
 	// We have no count to continue from, but the consumer has a past: either we weren't watching it, or we were and it
 	// already had deliveries. Treat all give-ups so far as counted, so that a restart or an upgrade doesn't report old
 	// losses.
-	case !hasBeenWatchedFromStart || last.Deliveries > 0:
+	case !isWatched || last.Deliveries > 0:
 		*counted = knownGiveUps{MaxStillStored: redelivered, NewestSeq: c.Delivered.StreamSeq, Deliveries: r.Deliveries}
 		return 0
 	}
@@ -46,9 +46,9 @@ func (r *consumerRecord) countGivenUp(s *serverStream, c *serverConsumer, last *
 	counted.MaxStillStored = min(counted.MaxStillStored, redelivered, s.maxStoredUpTo(counted.NewestSeq))
 	givenUp = subOrZero(redelivered, clampToUint(r.Unacked)+counted.MaxStillStored)
 	// Two other signs each prove at least one give-up. The first is a stuck ack floor. Nothing was unacknowledged at
-	// the previous poll, so the floor should have reached that poll's last delivery by now. If it hasn't, and the
-	// counted give-ups don't explain that, there is a new one. The second is an overdue message that has left the
-	// stream unacknowledged.
+	// the previous poll, so the floor should have reached that poll's last delivery by now. (It moves only once the
+	// replicas have the acknowledgement, so it gets one poll to catch up.) If it hasn't, and the counted give-ups don't
+	// explain that, there is a new one. The second is an overdue message that has left the stream unacknowledged.
 	isFloorStuck := last.Unacked == 0 && max(r.AckFloor, counted.Deliveries) < last.Deliveries
 	if isFloorStuck || r.wasOldestGivenUp(s, last, counted) {
 		givenUp = max(givenUp, 1)
@@ -82,8 +82,8 @@ func (r *consumerRecord) wasOldestGivenUp(s *serverStream, last *consumerRecord,
 		return false
 	}
 
-	// A given-up message holds the floor back from then on, so the floor may be standing still because of an earlier
-	// one. That is ruled out if the floor is past all the counted give-ups. counted.Deliveries is the highest consumer
+	// After a give-up, a busy consumer's floor stays behind, so it may be standing still because of an earlier one.
+	// That is ruled out if the floor is past all the counted give-ups. counted.Deliveries is the highest consumer
 	// sequence that they can have.
 	isFloorReliable := counted.Deliveries <= r.AckFloor
 

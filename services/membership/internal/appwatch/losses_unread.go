@@ -95,7 +95,8 @@ func (r *consumerRecord) countSkipped(s *serverStream, c *serverConsumer, last *
 	// Record the sequence that the consumer gets next.
 	r.nextSeq = max(c.Delivered.StreamSeq+1, s.State.FirstSeq)
 
-	// Find the age of the stream's oldest message at an earlier poll, to see whether max_age can have removed anything.
+	// Find how old the skipped messages can be, to see whether max_age can have removed them. If nothing was pending at
+	// the previous poll, they were published after it.
 	oldestMessageAt := last.MeasuredAt
 	if last.PendingSnapshot != nil {
 		oldestMessageAt = last.PendingSnapshot.FirstAt

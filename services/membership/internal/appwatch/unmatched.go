@@ -12,8 +12,8 @@ type unmatchedPeriod struct {
 }
 
 // clearedSeq returns the stream sequence up to which the filtered consumer c needs no more messages from work queue s.
-// Messages that remain up to there don't match its filter. It returns 0 if s isn't a work queue, or if c has no filter
-// and so matches every message.
+// Messages that remain up to there don't match its filter, or have reached its max_deliver. It returns 0 if s isn't a
+// work queue, or if c has no filter and so matches every message.
 func clearedSeq(s *serverStream, c *serverConsumer) uint64 {
 	switch {
 	case s.Config.Retention != "workqueue" || !c.isFiltered():

@@ -246,7 +246,7 @@ func (r *accountRestorer) isRestoredOrigin(account bus.AppAccount, p streamio.So
 		// The position is valid if the restored origin reaches it: for example, the source had read up to 90, and the
 		// origin ends at 100. Two kinds of origin may also end earlier.
 		reachesPosition := p.Reached <= origin.LastSeq ||
-			origin.saved.settings.RemovesConsumed() || // the restore makes its new messages start after its readers' positions
+			origin.saved.settings.RemovesConsumed() || // this restore, or an interrupted one, raises its sequence past its readers
 			origin.saved.settings.Mirror != nil // a mirror fetches the missing messages again, under the same numbers
 
 		return isFromBackup && reachesPosition && r.pointsTo(account, p.Origin, origin)

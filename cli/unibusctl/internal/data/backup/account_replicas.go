@@ -401,7 +401,6 @@ func (c *copyCheck) groupFollowers(obs observation) map[followerResult][]string 
 		groups[result] = append(groups[result], follower.Node)
 	}
 
-	// Once a follower agrees, ignore extra messages on replicas that are known to be corrupt.
 	if len(groups[followerAgrees]) > 0 {
 		// c.outvoted lists former leaders whose copies all other replicas contradicted, and which are therefore taken
 		// to be corrupt. Once a follower agrees with this copy, ignore their extra messages.

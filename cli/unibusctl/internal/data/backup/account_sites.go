@@ -118,7 +118,7 @@ func (r *accountRestorer) siteOf(account bus.AppAccount, o jsapi.Origin) *askedS
 // The answer depends on what the site has now:
 //
 //   - SameOrigin: still the stream from that time, so the position is valid.
-//   - NewOrigin: a recreated stream, or none at all. Whatever it has or will have is new.
+//   - NewOrigin: a recreated stream, or none at all. The position doesn't apply to it.
 //   - UnknownOrigin: the site didn't answer, or its answer doesn't fit the position.
 func (s *askedSite) planSource(report *StreamReport, p *streamio.SourcePosition, backedUpAt time.Time) {
 	info, isFound := s.Find(p.Name)
@@ -174,8 +174,9 @@ func (r *accountRestorer) eachSiteReader(origin *StreamReport, do func(site bus.
 // already read, and won't accept again. New messages must get higher numbers than that. For example, the backup ends at
 // 100, but a mirror at a site had got to 120, so the result is 120.
 //
-// There are three kinds of reader. A mirror and a source with its own consumer remember their position across the
-// restore. A plain source doesn't. It adds notes about readers that the operator should recreate.
+// There are three kinds of reader. A mirror remembers its position across the restore, and so can a source with its own
+// consumer, which may stay attached throughout. A plain source doesn't. It adds notes about readers that the operator
+// should recreate.
 func (r *accountRestorer) lastReadAtSites(restored *StreamReport) (last uint64) {
 	r.eachSiteReader(restored, func(site bus.Handle, reader jsapi.StreamInfo, link jsapi.Origin) {
 		// link is the reader's mirror or source setting. A mirror's position is its own last sequence, because it keeps

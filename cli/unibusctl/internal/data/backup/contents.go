@@ -420,8 +420,8 @@ func (r *contentRestorer) plan(ctx context.Context, want Contents) error {
 }
 
 // planRoom decides what to do with the backed-up messages and files of one room. It returns one report for the
-// messages, and one for each outcome among the files. If the room must be skipped, the report for its messages is the
-// only one.
+// messages, and one for each outcome among the files. If the room must be skipped and there is a report for its
+// messages, that is the only one.
 func (r *contentRestorer) planRoom(ctx context.Context, c *RoomContents, want Contents) (reports []*RoomReport, err error) {
 	if r.onlyRoom != "" && c.Room != r.onlyRoom {
 		return nil, nil
@@ -649,8 +649,8 @@ func (r *contentRestorer) planFiles(ctx context.Context, c *RoomContents, room b
 		switch {
 		case skipReason != "":
 			report = reportFor(ActionSkip, skipReason)
-		// The file isn't in the room. It was deleted after the backup if the audit log says so, or if the room's file
-		// list was written since without it.
+		// The file isn't in the room. It was deleted after the backup if the audit log says so, or if the file store is
+		// older than the backup and still has the room's file list (hasNewerList), which rules out a loss.
 		case i < 0 && (hasNewerList || deleted[string(file.Name)]):
 			report = reportFor(ActionSkip, "deleted here since; backup extract writes them into a directory")
 		case i < 0:

@@ -144,8 +144,6 @@ func (r *contentRestorer) writeMessages(ctx context.Context, report *RoomReport,
 		}
 	}
 
-	// The room's record stores the size limit that is reserved for it. An archived room's record may have the limit of
-	// an empty stream. Update it, or later backups would copy that limit and could not be restored.
 	retention := r.retentionFor(report.room)
 
 	// An archived room's record says how many bytes its stream reserves. If the stream was shrunk while it was empty,

@@ -80,7 +80,6 @@ func (r *Restorable) RestoreRoom(
 		return out, cursors.restore(ctx, &out)
 	}
 
-	// A purged room is marked as being restored first, and gets its keys and stream back along with its contents.
 	detail := fmt.Sprintf("backup of %s sha256 %s", r.CreatedAt.UTC().Format(time.RFC3339), r.Digest)
 
 	// Write it, within one audited operation. Each step runs only if the previous ones have succeeded. An ordinary room

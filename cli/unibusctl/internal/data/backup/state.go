@@ -92,8 +92,9 @@ func (v ViewSource) Snapshot(ctx context.Context) (*rescue.Snapshot, error) {
 	return snap, err
 }
 
-// Run uploads a state backup, a backup of only the users, rooms and memberships, if those have changed since the last
-// one. A cursor in the cluster records how far the last one went. After an error, the next run on any node tries again.
+// Run uploads a state backup (the control-plane records, without messages and files) if users, rooms or memberships
+// have changed since the last one. A cursor in the cluster records how far the last one went. After an error, the next
+// run on any node tries again.
 func (s StateCopier) Run(ctx context.Context) (StateResult, error) {
 	cursor, err := s.Cursors.Load(ctx)
 	if err != nil {

@@ -27,7 +27,8 @@ const (
 type stepLog string
 
 // newStepLog creates an empty temporary file in which bash logs the exit codes of an upload command's failed steps, and
-// returns its path. It returns "" if that isn't possible, because the host isn't Linux or has no bash.
+// returns its path. It returns "" if that isn't possible, because the host isn't Linux, or has no bash or no writable
+// temporary directory.
 func newStepLog() stepLog {
 	if _, err := exec.LookPath("bash"); err != nil || !canWatchCommands {
 		return ""
