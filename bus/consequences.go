@@ -370,8 +370,11 @@ func (c accessChange) workloadStaysEnded(w WorkloadInfo) bool {
 	return !hadGrant && hasGrant && c.before.workloadEndReason(w, c.now) == TokenGrantEnded
 }
 
-// accountsLosingAccess returns the application accounts in which the change takes permissions from the user, now or
-// through an earlier expiry. Streams and consumers that the user set up there keep running.
+// accountsLosingAccess returns the application accounts for which to warn the admin that the user's streams and
+// consumers keep running, although the change takes access from that user. Making the user expire sooner counts as
+// taking access.
+//
+// Accounts in which the user could only subscribe are left out. Without publishing, they can't have set anything up.
 func (c accessChange) accountsLosingAccess() (accounts []AppAccount) {
 	isRevoked := c.invalidatesKey() && !c.replacesKey()
 	isDeactivated := c.before.isActive(c.now) && !c.after.isActive(c.now)
@@ -382,7 +385,7 @@ func (c accessChange) accountsLosingAccess() (accounts []AppAccount) {
 			return k.Account == grant.Account && k.Includes(grant.AccountRights)
 		})
 		losesPermissions := isRevoked || isDeactivated || c.bringsUserExpiryForward() || !keepsPermissions
-		if losesPermissions && grant.Mode != AccountSubscribeOnly { // a user who cannot publish cannot have set anything up
+		if losesPermissions && grant.Mode != AccountSubscribeOnly {
 			accounts = append(accounts, grant.Account)
 		}
 	}

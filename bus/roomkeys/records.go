@@ -104,17 +104,20 @@ func (e *epochRecord) envelopeEntries(envelopes [][]byte) (entries []kvEntry) {
 	return entries
 }
 
-// deltaBaseEpoch returns the epoch (key generation) against whose member list the given epoch's list is delta-encoded,
-// or 0 if the list is stored in full.
+// deltaBaseEpoch returns the earlier epoch (key generation) on which the given epoch's member list is based: the list
+// is stored as the differences from that epoch's. It returns 0 if the list is stored in full, as it is for epochs 1,
+// 257, 513 and so on.
 //
-// Epochs start at 1. Counting them from 0 instead, the base is the number with its lowest set bit cleared. For example,
-// epoch 8 is based on 7, 7 on 5, and 5 on 1. The base is usually recent, so the delta is small, and a full list is at
-// most eight steps away.
+// For example, epoch 8 is based on 7, 7 on 5, and 5 on 1. The base is usually recent, so the differences are small, and
+// a full list is at most eight steps away.
 func deltaBaseEpoch(epoch uint64) uint64 {
-	n := epoch - 1
+	n := epoch - 1 // the number of earlier epochs
 	if n%fullRosterInterval == 0 {
 		return 0
 	}
+
+	// Clear the lowest set bit of n, and add 1 to get an epoch again. For epoch 7, n is 0b110. That becomes 0b100,
+	// which gives epoch 5.
 	return n&(n-1) + 1
 }
 

@@ -426,9 +426,12 @@ func (p *process) reportStatus(ctx context.Context) {
 	}
 }
 
-// verifyCallout verifies that the local server sends authorization requests to this service. It connects without a key
-// and with an unknown key. Both must be denied, and the request for the unknown key must arrive here. A server without
-// the auth callout would either deny all users or admit anybody. It returns nil if ctx is canceled first.
+// verifyCallout is a startup self-test that the local server sends authorization requests to this service. A server
+// without the auth callout would either deny all users or admit anybody. The test connects without a key and with an
+// unknown key. Both must be denied, and the request for the unknown key must arrive here.
+//
+// It returns nil if the test passes. It also returns nil if ctx is canceled, which happens only at shutdown, when the
+// caller no longer reads the result.
 func (p *process) verifyCallout(ctx context.Context) error {
 	unknownUser, err := nkeys.CreateUser()
 	if err != nil {
@@ -447,7 +450,10 @@ func (p *process) verifyCallout(ctx context.Context) error {
 		if err := p.view.WaitLease(ctx); err != nil {
 			return nil // stopping
 		}
-		if !p.isListening() { // this instance can't receive authorization requests at the moment
+
+		// Wait until a request could arrive here: this instance must be connected, and have joined the instances that
+		// take requests.
+		if !p.isListening() {
 			_ = stream.Pause(ctx, 100*time.Millisecond)
 			continue
 		}
@@ -458,12 +464,13 @@ func (p *process) verifyCallout(ctx context.Context) error {
 		}
 		select {
 		case <-requestArrived:
-			return nil
+			return nil // the test has passed
 		default:
 		}
 
-		// The login was rejected, but the request didn't arrive here. Another instance may have taken it, so try
-		// several times, with growing pauses. Count a failure only while this instance is taking requests (Joined).
+		// The request didn't arrive here. Another instance may have taken it, so try several times, with growing
+		// pauses. Count the attempt only if the server denied the login, and this instance is still taking requests
+		// (Joined). It stops taking them if it loses its lease, which may have happened during the probe.
 		if rejected && p.service.Joined() {
 			rejections++
 			if rejections == maxProbes {

@@ -88,6 +88,9 @@ func (b *builder) notifyRecorder() {
 func (b *builder) buildView() (err error) {
 	b.view, err = lease.New(lease.Config{
 		Conn: b.ctrlConn, Service: "membership", Node: b.cfg.node, Lease: b.cfg.lease, Log: b.log,
+
+		// Keep makes the View also hold the users' encryption keys, which are needed to rewrite user records. Memory is
+		// how far this node had read before it last stopped, so that the View notices if the cluster has lost records.
 		Keep: access.Keep{EncryptionKeys: true}, Memory: loadCheckpoint(b.cfg.stateDir, b.log),
 		OnLease: func(held bool) {
 			b.gateway.HandleLease(held)
@@ -95,8 +98,12 @@ func (b *builder) buildView() (err error) {
 			b.notifyRecorder()
 		},
 		OnChange: func(ch access.Change, done func(lease.EnforcementResult)) {
-			// Only durable rooms matter to the recorder, which stores their messages. If every new room woke it, many
-			// new rooms would delay the View's acknowledgements of changes.
+			// A change with a room but no user is about the room itself, rather than one of its members. Wake the
+			// recorder, which stores the messages of durable rooms, if the room is durable. Also wake it if the record
+			// is gone or unreadable (!ok), because the room may have been durable.
+			//
+			// Skip other rooms. If every new room woke the recorder, many new rooms would delay the View's
+			// acknowledgements of changes.
 			if ch.Room != "" && ch.User == (bus.UserKey{}) {
 				if r, _, ok := b.view.State().Room(ch.Room); !ok || r.Durable {
 					b.notifyRecorder()

@@ -33,21 +33,25 @@ func ExpireGrants(u bus.User, now time.Time) (_ bus.User, expired []bus.AppAccou
 	return u, expired
 }
 
-// GrantToHost returns host, a new user, with grants for the application accounts of the invite that it joins with.
-// previousHost is the user whose username it reclaims, or zero.
+// GrantToHost gives a new user, who is joining with an invite, a grant for each application account that the invite
+// offers. It returns the updated record. The user is called host because it is often a machine, but it can be a person.
+//
+// A machine that was rebuilt can join again and take over its old username. previousHost is then its old user record,
+// and otherwise zero.
 func (c Change) GrantToHost(host bus.User, inviteAccounts []bus.AccountAccess, previousHost bus.User) bus.User {
 	for _, offered := range inviteAccounts {
 		offered.AccountRights = offered.For(host.Handle) // fill in the host's username
 		g := bus.AccountGrant{AccountAccess: offered, GrantedAt: c.At, GrantedBy: c.By}
 
-		// A rebuilt host gets no more than it had before, so that reclaiming a username doesn't undo what an admin has
-		// narrowed or revoked. If neither the old nor the offered permissions include the other, the grant is stored as
-		// ended, without any grant to follow it.
+		// A rebuilt machine gets the narrower of its old grant and the offer, so that joining again doesn't undo what
+		// an admin has narrowed or revoked.
 		if previous, hasPrevious := previousHost.OwnGrant(offered.Account, c.At); hasPrevious {
 			var isComparable bool
 			if g, isComparable = c.inheritGrant(previous, offered.AccountRights); !isComparable {
-				g.EndedAt = &c.At // no access until an admin decides
-				g.Afterwards = nil
+				// Neither includes the other, as with "orders.>" and "billing.>", so an admin has to decide. Until
+				// then, the old grant stays in the record but gives no access.
+				g.EndedAt = &c.At  // a grant with an end time is inactive
+				g.Afterwards = nil // drop any grant that was to take over at its expiry
 			}
 		}
 

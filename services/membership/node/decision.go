@@ -88,9 +88,12 @@ type decision struct {
 // evaluate decides whether this node stays in service or takes itself out because of a fault. It does no I/O. Every
 // node calls it every two seconds and whenever a peer's report changes, and publishes the result.
 //
-// A node may leave service only while all other nodes, and at least two, permit it. A faulty node grants no new
-// permits, and each node grants only one at a time. Two nodes therefore never leave together: each would need the
-// other's permit.
+// Normally a faulty node may leave only with a permit from each of its peers, except those that have long been
+// unresponsive. It needs at least two permits. A faulty node grants no new permits, and each node grants only one at a
+// time. So two nodes can't leave together this way: each would need the other's permit.
+//
+// The exception is a node that must restart its server to recover a stream. Such nodes need no permits, and take turns
+// instead (see isTurnToRecover).
 func evaluate(in healthInput) decision {
 	result := decision{faults: in.faults}
 
@@ -105,12 +108,14 @@ func evaluate(in healthInput) decision {
 		}
 	}
 
-	result.permit = in.nextPermit(len(result.faults) == 0)
+	// Decide which peer, if any, this node permits to leave.
+	result.permit = in.nextPermit(len(result.faults) == 0 /* healthy */)
 	if len(result.faults) == 0 {
 		return result
 	}
 
-	// A node that must restart its server to recover a stream leaves at once, without permits.
+	// This node is faulty, so it leaves unless it has a reason to stay. drainBlocker checks the peers' permits, and
+	// returns such a reason, or "" if it has all that it needs. A restart to recover a stream skips that check.
 	if !in.restartsToRecover {
 		result.stayReason = in.drainBlocker()
 	}

@@ -69,11 +69,17 @@ type inspector struct {
 	lastValueSeq      uint64             // sequence of the last message applied to values
 }
 
-// startInspector starts sending a room's messages as a table, if view is "topics" or "topics/FILTER", or if the room is
-// a state room (one that keeps the latest value per topic).
+// startInspector starts sending the browser a table of a room's messages (the inspector), if the page needs one. view
+// is the part of the page's route after the room's name. There are two cases:
+//
+//   - The user has opened the table: view is "topics", or "topics/FILTER" to show only some topics.
+//   - The room is a state room, which keeps the latest value per topic. It gets the table whatever the view.
 func (st *eventStream) startInspector(id bus.RoomID, view string) {
 	name, filter, _ := strings.Cut(view, "/")
 	table := &inspector{manager: st.manager, id: id}
+
+	// start reloads the table every inspectInterval, and sends it whenever it has changed. poll can also be woken by a
+	// notifier, which isn't needed here.
 	start := func() { st.poll("inspection", new(notifier) /* never fires */, inspectInterval, table.load) }
 
 	if name == "topics" {
@@ -82,6 +88,7 @@ func (st *eventStream) startInspector(id bus.RoomID, view string) {
 		return
 	}
 
+	// The room's kind is known only once the UI has subscribed to it, so wait for that in the background.
 	st.workers.Go(func() {
 		if r, err := st.manager.awaitRoom(st.ctx, id); err == nil && r.IsState() {
 			start()

@@ -667,24 +667,33 @@ func (rm *roomManager) cacheMembers(r *room, members []bus.MemberInfo) {
 	}
 }
 
-// markRead records that the user has read a room up to position, and updates its unread count.
+// markRead records that the user has read a room up to the message at position, and updates the room's unread count. A
+// position is a message's number in the room, and r.readCursor is the highest that was read so far.
+//
+// The unread messages are kept in two parts. The newest are listed in r.unreadPositions. Any older ones are only
+// counted, in r.untrackedUnread.
 func (rm *roomManager) markRead(r *room, position uint64) {
 	rm.mu.Lock()
 	if position > r.readCursor {
-		// The positions of the oldest unread messages aren't tracked, only their number. Assume that each position
-		// passed was one of them. None remain once the user reaches a tracked message.
+		// Reduce the count of older messages. Their positions are unknown, so assume that they directly follow the
+		// cursor: moving it from 10 to 14 reads 4 of them. If the user has reached a listed message, all the older ones
+		// are read.
 		r.untrackedUnread -= int(position - r.readCursor)
 		reachesTracked := len(r.unreadPositions) > 0 && position >= slices.Min(r.unreadPositions)
 		if r.untrackedUnread < 0 || reachesTracked {
 			r.untrackedUnread = 0
 		}
+
+		// Move the cursor, and drop the listed messages up to it.
 		r.readCursor = position
 		r.unreadPositions = slices.DeleteFunc(r.unreadPositions, func(n uint64) bool { return n <= position })
 	}
-	at := r.newestAt
+	at := r.newestAt // all messages that the user has read were stored by this time
 	rm.mu.Unlock()
 
-	if r.Durable() { // save the position across restarts
+	// Save the position across restarts. The time is saved too, to detect later that the room was restored from a
+	// backup.
+	if r.Durable() {
 		rm.server.prefs.advance(r.ID(), position, at)
 	}
 	rm.server.dataChanged.notify()

@@ -61,19 +61,22 @@ type permissionsCheck struct {
 	at       time.Time
 }
 
-// update records the result of a $SYS.REQ.USER.INFO request to a server, and reports whether that server is known to
-// enforce permissions on our connection.
+// update records the result of a $SYS.REQ.USER.INFO request, which asks a server for our connection's permissions. It
+// reports whether that server is known to enforce them. If not, the node fails its "acl" readiness check, and reports
+// that it isn't fit to serve clients.
 func (p *permissionsCheck) update(serverID string, now time.Time, response *nats.Msg, err error) bool {
 	switch {
 	case errors.Is(err, context.DeadlineExceeded):
-		// After a timeout, keep this server's last success for a grace period. The response waits in the same queue as
-		// events and connection lists, so a timeout may only mean that the node is busy. If it left service, its load
-		// would move to the others.
+		// A timeout may only mean that the node is busy, because the response waits in the same queue as events and
+		// connection lists. Failing a busy node would move its load to the other nodes. So the check still passes if
+		// the same server has passed it within permissionsGrace.
 		return serverID == p.serverID && now.Sub(p.at) < permissionsGrace
 	case err == nil && isRestrictedToControlAccount(response.Data):
 		*p = permissionsCheck{serverID, now}
 		return true
 	}
+
+	// The request failed in another way, or the connection isn't restricted. Forget the last success.
 	*p = permissionsCheck{}
 	return false
 }

@@ -168,9 +168,6 @@ func (in *inspection) addDamage(part Part, file, format string, args ...any) {
 //
 // It compares the files with in.ledger, their state at the last check, and stores their current state in in.nextLedger.
 // It changes in.ledger only if the server has recreated the Raft group.
-//
-// The order of reads matters while the server is running. Each file is read before the one that would explain a change
-// in it: the consumers and the index before the blocks, the blocks before the log, and the log before the snapshot.
 func (in *inspection) run() error {
 	in.detectGroupReset()
 	in.nextLedger = in.ledger
@@ -181,6 +178,9 @@ func (in *inspection) run() error {
 		}
 	}
 
+	// A running server keeps changing the files, so each must be read before the one that would explain a change in it.
+	// For example, the Raft log explains why a message is gone. readMessages must therefore come first: it reads the
+	// consumers and the index, and then the message blocks. checkRaft then reads the log, and last the snapshot.
 	messages, err := in.readMessages()
 	if err != nil {
 		return err
@@ -197,9 +197,12 @@ func (in *inspection) run() error {
 	if in.hasDamage(PartLog) {
 		in.checkBlocks()
 
-		// staleBlocks holds the previous state of each block that was deleted or read again from the start. If one had
-		// messages 11 to 20 and now ends at 15, then 16 to 20 are lost. Any finding can carry the ranges, and there is
-		// at least the one about the log.
+		// staleBlocks lists the message files (blocks) that were deleted or had to be read afresh, as they were at the
+		// last check. Compare each with the same block now. If it had messages 11 to 20 and now ends at 15, then 16 to
+		// 20 are lost. A deleted block ends at 0, so all of its messages are lost.
+		//
+		// Attach the lost ranges to the first finding. Any finding would do, and there is at least the one about the
+		// log.
 		for _, previous := range messages.staleBlocks {
 			if current := blockAt(in.nextLedger.Blocks, previous.Index); current.Last < previous.Last {
 				in.findings[0].lost = append(in.findings[0].lost, SeqRange{max(previous.First, current.Last+1), previous.Last})

@@ -177,15 +177,16 @@ func (d *deployment) planStage(ctx context.Context, sources Sources, willInstall
 		d.Infof("- %s", change.Text)
 	}
 
-	// Check whether the cluster has changed since the operator's directory was last in sync with it, according to
-	// d.seen.
+	// Check that the operator's files aren't outdated, so that installing them won't undo someone else's change. For
+	// that, a file beside the inventory records the nodes' configuration as of this operator's last sync with them.
+	// d.seen holds that file's contents, and is nil if there is no such file.
 	if err := d.checkNoUnseenChanges(sources); err != nil {
-		// That is fatal only for a real run whose directory keeps track of this.
+		// Outdated files stop a real run, provided that the operator has that record.
 		if willInstall && d.seen != nil {
 			return operation.Plan{}, err
 		}
 
-		// A dry run gets a warning. So does a directory that doesn't keep track (d.seen is nil), as with older scripts.
+		// Only warn in a dry run, or if there is no record, as with scripts that predate it.
 		d.WarnAlways("%v", err)
 	}
 
