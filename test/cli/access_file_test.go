@@ -99,6 +99,15 @@ func checkApplyAndExport(t *testing.T, y *adminMode) {
 	}
 }
 
+// checkExportChangesNothing checks that the exported access file describes exactly the state that earlier commands have left.
+func checkExportChangesNothing(t *testing.T, y *adminMode) {
+	file := filepath.Join(t.TempDir(), "exported.yaml")
+	if err := os.WriteFile(file, []byte(team.MustSucceed(t, y.run("access", "export"))), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	team.MustSucceed(t, y.run("apply", file, "--check", "--prune"))
+}
+
 // unprintableText has characters that a terminal does not show as they are.
 const unprintableText = "Température\u00a0: {{.value}} 障害\u3000発生 👩\u200d🔬"
 

@@ -35,25 +35,49 @@ import (
 func TestCLI(t *testing.T) {
 	tier.Quick(t)
 	t.Parallel()
-	w := team.Start(t,
-		cluster.Options{Long: true, Lease: cluster.ShortLease, Env: map[cluster.Service]map[string]string{cluster.NATS: {"GOMEMLIMIT": "1GiB"}}})
-	w.WriteAdminSeed(w.Admin)
-	w.WaitHealthy(30 * time.Second)
-	direct := &adminMode{World: w, suffix: "d", flags: []string{"--direct"}}
-	api := &adminMode{World: w, suffix: "a"}
+	direct, api := startAdminModes(t, cluster.Options{Long: true})
 	t.Run("the same over both", func(t *testing.T) { checkSameInBothModes(t, direct, api) })
 	t.Run("audit", func(t *testing.T) { checkAuditInBothModes(t, direct, api) })
+	t.Run("export", func(t *testing.T) { checkExportChangesNothing(t, api) })
+}
+
+// TestEverydayCommands checks what users and scripts do most often, and their usual mistakes.
+func TestEverydayCommands(t *testing.T) {
+	tier.Quick(t)
+	t.Parallel()
+	direct, api := startAdminModes(t, cluster.Options{Long: true})
 	t.Run("as it was typed", func(t *testing.T) { checkArgumentsHonored(t, direct, api) })
 	t.Run("self-service", func(t *testing.T) { checkSelfService(t, api) })
 	t.Run("any request", func(t *testing.T) { checkAPICommand(t, api) })
 	t.Run("causes", func(t *testing.T) { checkCommonErrors(t, api) })
 	t.Run("races", func(t *testing.T) { checkConflictingChanges(t, direct, api) })
+	t.Run("access as a file", func(t *testing.T) { checkApplyAndExport(t, api) })
+}
+
+// TestCommandsOnAnAgeingCluster checks the commands after a lost audit log, growing storage, expired archives and dead nodes.
+func TestCommandsOnAnAgeingCluster(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	direct, api := startAdminModes(t, cluster.Options{
+		Long:  true,
+		Lease: cluster.ShortLease,                                                          // changes wait for the leases of dead nodes
+		Env:   map[cluster.Service]map[string]string{cluster.NATS: {"GOMEMLIMIT": "1GiB"}}, // the forecast needs a memory limit
+	})
 	t.Run("without an audit", func(t *testing.T) { checkWithoutAuditLog(t, direct, api) })
 	archiveTwoRooms(t, api) // only now, or the purge could be recorded in the log that was just deleted
-	t.Run("access as a file", func(t *testing.T) { checkApplyAndExport(t, api) })
+	t.Run("export", func(t *testing.T) { checkExportChangesNothing(t, api) })
 	t.Run("what will be full", func(t *testing.T) { checkStorageForecast(t, api) })
 	t.Run("what is over", func(t *testing.T) { checkArchivedRooms(t, api) })
 	t.Run("dead nodes", func(t *testing.T) { checkDeadNodes(t, api) })
+}
+
+// startAdminModes starts a cluster, and returns the two ways to administer it.
+func startAdminModes(t *testing.T, o cluster.Options) (direct, api *adminMode) {
+	t.Helper()
+	w := team.Start(t, o)
+	w.WriteAdminSeed(w.Admin)
+	w.WaitHealthy(30 * time.Second)
+	return &adminMode{World: w, suffix: "d", flags: []string{"--direct"}}, &adminMode{World: w, suffix: "a"}
 }
 
 // archiveTwoRooms archives two rooms with one message each. Only one of them is set to be purged automatically.

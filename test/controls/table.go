@@ -356,7 +356,7 @@ var core = []Control{
 		[]Edit{before("cli/unibusctl/internal/access/plan.go", "if p.countAdmins() == 0 && adminsBefore > 0 {", "return")},
 		[]Test{
 			{Dir: "cli/unibusctl/internal/access", Name: "TestPlan"},
-			{Dir: "test/cli", Name: "TestCLI/access_as_a_file", WantMessage: "would lose all their access"},
+			{Dir: "test/cli", Name: "TestEverydayCommands/access_as_a_file", WantMessage: "would lose all their access"},
 		},
 	},
 	{
