@@ -109,7 +109,7 @@ demo: up ## [run] Walk through the system on the local cluster
 include test/tests.mk
 
 # The build that make bench measures beside this one, by its own benchmarks.
-OLDER ?= 77463b4c
+OLDER ?= 8d5e6b48
 ROUNDS ?= 3
 SMALL ?=
 bench: ## [measure] Measure a real cluster beside bare servers, RabbitMQ and an older build (SMALL=1 ROUNDS=1: only try it)

@@ -103,8 +103,8 @@ fresh: ## [commit] make up, the README's example and make test in a new clone wi
 	@test/fresh.sh
 
 TESTS ?= .
-upgrade: tools ## [long] All tests of the releases, with the programs of today (TESTS=TestCLI for one)
-	cd test && $(CLEAN_ENV) UNIBUS_FORMER='$(TESTS)' go test -count=1 -v -timeout 140m -parallel 1 -run 'TestFormer' ./promises
+upgrade: tools ## [long] The test suite of the newest release, with today's programs (TESTS=TestCLI for one test)
+	$(IN_TEST) UNIBUS_FORMER='$(TESTS)' go test -count=1 -v -timeout 70m -run '^TestSuiteOfNewestRelease$$' ./promises
 
 convert: build tools ## [long] The data and the backup of the build before the first release, opened by today's programs
 	@test/convert.sh $(BIN)

@@ -123,6 +123,7 @@ func TestBackupsOfReleasesRestore(t *testing.T) {
 	for commit, hasAccounts := range map[string]bool{
 		cluster.Release6: false, cluster.Release7: false, cluster.Release8: false,
 		cluster.Release9: true, cluster.Release10: true, cluster.Release10b: true, cluster.Release11: true,
+		cluster.Release12: true,
 	} {
 		t.Run(commit, func(t *testing.T) {
 			options := cluster.Options{Bin: cluster.Released(t, commit)}

@@ -6,7 +6,7 @@ import (
 )
 
 // olderRelease is the commit that the benchmarks compare with.
-const olderRelease = "77463b4c"
+const olderRelease = "8d5e6b48"
 
 // olderLabel ends the name of a row that measures the services of olderRelease, by which the command beside finds it.
 const olderLabel = ", older release"

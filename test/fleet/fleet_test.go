@@ -30,7 +30,7 @@ func TestFleetReplacesNodes(t *testing.T) {
 
 func TestFleetUpgradesByPackages(t *testing.T) {
 	tier.Long(t, tier.Alone)
-	cluster.Make(t, "fleet", "FLEET_FROM="+cluster.Release11)
+	cluster.Make(t, "fleet", "FLEET_FROM="+cluster.Release12)
 }
 
 func TestFleetBackups(t *testing.T) {

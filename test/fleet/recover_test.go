@@ -19,7 +19,7 @@ func TestFleetKeepsItsKeys(t *testing.T) {
 
 func TestFleetRecoversWithFilesOfRelease(t *testing.T) {
 	tier.Long(t, tier.Alone)
-	cluster.Make(t, "fleet", "FLEET_SCENARIO=recover-upgrade", "FLEET_FROM="+cluster.Release11)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=recover-upgrade", "FLEET_FROM="+cluster.Release12)
 }
 
 func TestFleetRestoresFromAPlace(t *testing.T) {

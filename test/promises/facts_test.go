@@ -34,6 +34,7 @@ var (
 		{"10", cluster.Release10, stream.Level10, today.openAPI, today.metrics, "reference/commands.md"},
 		{"10b", cluster.Release10b, stream.Level10, today.openAPI, today.metrics, "reference/commands.md"},
 		{"11", cluster.Release11, stream.Level11, today.openAPI, today.metrics, "reference/commands.md"},
+		{"12", cluster.Release12, stream.Level12, today.openAPI, today.metrics, today.commands},
 	}
 	newest = releases[len(releases)-1]
 	today  = release{"today", "", stream.NewestLevel, "reference/openapi.json", "reference/metrics.md", "reference/json-output.md"}
@@ -79,7 +80,7 @@ func (r release) isLeftToSoak() bool {
 // comparison, and every commit is compared with the newest release.
 func (r release) requireFullUnlessNewest(t *testing.T) {
 	t.Helper()
-	if r != newest && os.Getenv("UNIBUS_FORMER") == "" {
+	if r != newest {
 		cluster.RequireFull(t)
 	}
 }

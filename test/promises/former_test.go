@@ -1,6 +1,7 @@
 package promises
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -21,104 +22,106 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// The tests of each release pass with today's programs, in a cluster of that release's
-// level: programs that were written and compiled with its SDK keep working.
-// UNIBUS_FORMER selects others than TestSDK, as go test -run does.
+// Applications that were compiled with the SDK of any release keep working: that release's TestSDK passes with today's
+// programs, in a cluster of the release's level.
 func TestFormerTests(t *testing.T) {
 	tier.Slow(t)
-	eachRelease(t, runFormerTests)
+	eachRelease(t, func(t *testing.T, r release) {
+		r.requireFullUnlessNewest(t)
+		var edits []controls.Edit
+		if r.level < stream.Level10 {
+			edits = patientSDKTest
+		}
+		r.runTests(t, edits, []string{"UNIBUS_TODAY=" + cluster.BinariesAtLevel(t, r.level)}, "-run", "^TestSDK$", "./rooms")
+	})
 }
 
-func runFormerTests(t *testing.T, r release) {
-	r.requireFullUnlessNewest(t)
+// The quick and slow tests of the newest release pass with today's programs. UNIBUS_FORMER selects among them, as go test -run
+// does, and can also name a long test.
+func TestSuiteOfNewestRelease(t *testing.T) {
+	tier.Long(t, tier.Alone)
+
+	// Today's programs must write the records of the release's level.
+	var atItsLevel []controls.Edit
+	if newest.level < stream.NewestLevel {
+		atItsLevel = []controls.Edit{{
+			File: "bus/stream/level.go", Old: "newClusterLevel = NewestLevel", New: fmt.Sprintf("newClusterLevel = Level(%d)", newest.level),
+		}}
+	}
+	programs := []string{
+		"UNIBUS_TODAY=" + cluster.Binaries(t, atItsLevel...),
+		"UNIBUS_TODAY_CONTROLS=" + cluster.Binaries(t, slices.Concat(controls.Points, atItsLevel)...),
+	}
+
+	newest.runTests(t, newest.ownRoutesOnly(t), programs, "-v", "-run", cmp.Or(os.Getenv("UNIBUS_FORMER"), "."),
+		"./access", "./accounts", "./api", "./backup", "./cli", "./clients", "./damage", "./grants", "./leaves", "./nodes", "./rooms")
+}
+
+// runTests runs go test with args in the release's test module, after applying edits and the release's amendments. programs has
+// the environment variables from which useTodaysPrograms takes the directories of today's binaries.
+func (r release) runTests(t *testing.T, edits []controls.Edit, programs []string, args ...string) {
+	t.Helper()
 	tree := r.tree(t)
-	folders, tests := []string{"./rooms"}, os.Getenv("UNIBUS_FORMER")
-	var atItsLevel []controls.Edit // today's programs must write the records of the release's level
-	if r.level < stream.NewestLevel {
-		atItsLevel = append(atItsLevel, controls.Edit{
-			File: "bus/stream/level.go", Old: "newClusterLevel = NewestLevel", New: fmt.Sprintf("newClusterLevel = Level(%d)", r.level),
-		})
-	}
-	env := append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0",
-		"GIT_DIR="+cluster.RepositoryFile(".git"),                                                    // they build still older releases
-		"PATH="+cluster.RepositoryFile("bin/tools")+string(filepath.ListSeparator)+os.Getenv("PATH")) // of make tools
-	env = append(env, "UNIBUS_FULL=", tier.Env+"=") // a release runs only those of its long tests that UNIBUS_FORMER names
-	var patience []controls.Edit
-	if tests == "" {
-		tests = "^TestSDK$"
-		env = append(env, "UNIBUS_TODAY="+cluster.BinariesAtLevel(t, r.level))
-		if r.level < stream.Level10 {
-			patience = patientSDKTest
-		}
-	} else {
-		folders = []string{"./access", "./api", "./rooms", "./operate"}
-		if r.level >= stream.Level9 {
-			folders = append(folders, "./accounts")
-		}
-		if !r.isBefore(releaseNamed(t, "10b")) { // it has split test/operate by area
-			folders = []string{"./access", "./accounts", "./api", "./backup", "./cli", "./clients", "./damage", "./grants", "./nodes", "./rooms"}
-		}
-		if r.level >= stream.Level11 {
-			folders = append(folders, "./leaves")
-		}
-		env = append(env, "UNIBUS_TODAY="+cluster.Binaries(t, atItsLevel...))
-		env = append(env, "UNIBUS_TODAYcontrols="+cluster.Binaries(t, slices.Concat(controls.Points, atItsLevel)...))
-	}
-	edits := slices.Concat(r.amended(".go"), r.ownRoutesOnly(t), missingWaits[r.commit], patience, []controls.Edit{useTodaysPrograms[r.commit]})
-	overlay, err := controls.Overlay(tree, t.TempDir(), edits)
+	overlay, err := controls.Overlay(tree, t.TempDir(), slices.Concat(r.amended(".go"), edits, []controls.Edit{r.useTodaysPrograms()}))
 	if err != nil {
 		t.Fatalf("ended_test.go: commit %s: %v", r.commit, err)
 	}
-	args := []string{"test", "-count=1", "-parallel=32", "-timeout=60m", "-overlay", overlay, "-run", tests}
-	if os.Getenv("UNIBUS_FORMER") != "" {
-		args = append(args, "-v")
-	}
-	cmd := exec.CommandContext(t.Context(), "go", append(args, folders...)...)
-	cmd.Dir, cmd.Env = filepath.Join(tree, "test"), env
+
+	args = append([]string{"test", "-count=1", "-parallel=32", "-timeout=60m", "-overlay", overlay}, args...)
+	cmd := exec.CommandContext(t.Context(), "go", args...)
+	cmd.Dir = filepath.Join(tree, "test")
+	cmd.Env = slices.Concat(os.Environ(), programs, []string{
+		"GOWORK=off", "CGO_ENABLED=0", "UNIBUS_FULL=", tier.Env + "=",
+		"GIT_DIR=" + cluster.RepositoryFile(".git"), // the tests build still older releases
+		"PATH=" + cluster.RepositoryFile("bin/tools") + string(filepath.ListSeparator) + os.Getenv("PATH"),
+	})
+
 	out, err := cmd.CombinedOutput()
-	if t.Logf("%s", out); err != nil {
+	t.Logf("%s", out)
+	if err != nil {
 		t.Errorf("a test of %s fails with today's programs (%v). If a corrected fault ends the assertion, amend it in ended_test.go",
 			r.commit, err)
 	}
 }
 
-// useTodaysPrograms makes the tests of a release find today's programs where they would have
-// built their own.
-var useTodaysPrograms = map[string]controls.Edit{
-	cluster.Release6: {
-		File: "test/cluster/binaries.go", Old: "\nfunc buildPrograms(tags, plain string) (string, error) {\n",
-		New: "\nfunc buildPrograms(tags, plain string) (string, error) {\n" +
-			`if dir := os.Getenv("UNIBUS_TODAY" + tags); dir != "" { return dir, nil }` + "\n",
+// patientSDKTest lets TestSDK of the releases before level 10 pass on a slow machine.
+var patientSDKTest = []controls.Edit{
+	{
+		File: "test/cluster/probe.go", Old: "context.WithTimeout(t.Context(), timeout)",
+		New: "context.WithTimeout(t.Context(), max(2*timeout, 25*time.Second))",
 	},
-	cluster.Release7:   replaceProgramsEnv,
-	cluster.Release8:   replaceProgramsEnv,
-	cluster.Release9:   replaceProgramsEnv,
-	cluster.Release10:  replaceProgramsEnv,
-	cluster.Release10b: replaceProgramsEnv,
-	cluster.Release11:  replaceProgramsEnv,
+	{File: "test/cluster/probe.go", Old: "probeTimeout = 2 * time.Second", New: "probeTimeout = 10 * time.Second"},
+	{File: "test/rooms/sdk_test.go", Old: "(try == 0 || slow > time.Second)", New: "try == 0"},
+	{File: "test/rooms/sdk_test.go", Old: "if slow > time.Second {", New: "if slow > 10*time.Second {"},
+	{File: "test/rooms/sdk_test.go", Old: "WithTimeout(t.Context(), 3*time.Second)", New: "WithTimeout(t.Context(), 25*time.Second)"},
+	{File: "test/rooms/sdk_test.go", Old: "WithTimeout(t.Context(), time.Second)", New: "WithTimeout(t.Context(), 5*time.Second)"},
 }
 
-var replaceProgramsEnv = controls.Edit{
-	File: "test/cluster/binaries.go", Old: `if dir := os.Getenv(ProgramsEnv); dir != "" {`,
-	New: `if len(edits) > 0 { return os.Getenv("UNIBUS_TODAYcontrols") }; if dir := os.Getenv("UNIBUS_TODAY"); dir != "" {`,
-}
-
-// ownRoutesOnly limits the checks that the tests of a release call every route to the routes of that release.
-func (r release) ownRoutesOnly(t *testing.T) []controls.Edit {
-	document, wasCalled := "docs/reference/openapi.json", "a.Doc.Succeeded[id]"
+// useTodaysPrograms returns the edit that makes the release's tests find today's programs instead of building their own.
+func (r release) useTodaysPrograms() controls.Edit {
+	const file = "test/cluster/binaries.go"
 	if r.level == stream.FirstLevel {
-		document = strings.Replace(document, "reference/", "", 1)
+		const signature = "\nfunc buildPrograms(tags, plain string) (string, error) {\n"
+		return controls.Edit{
+			File: file, Old: signature, New: signature + `if dir := os.Getenv("UNIBUS_TODAY" + tags); dir != "" { return dir, nil }` + "\n",
+		}
 	}
-	if r.level < stream.Level8 {
-		wasCalled = "a.Doc.Seen[id]"
+	return controls.Edit{
+		File: file, Old: `if dir := os.Getenv(ProgramsEnv); dir != "" {`,
+		New: `if len(edits) > 0 { return os.Getenv("UNIBUS_TODAY_CONTROLS") }; if dir := os.Getenv("UNIBUS_TODAY"); dir != "" {`,
 	}
-	ids := regexp.MustCompile(`"operationId": "\w+"`).FindAllString(r.readFile(t, document), -1)
+}
+
+// ownRoutesOnly returns edits for the release's tests that demand a call of every route, which limit them to its own routes.
+func (r release) ownRoutesOnly(t *testing.T) []controls.Edit {
+	ids := regexp.MustCompile(`"operationId": "\w+"`).FindAllString(r.readPage(t, r.openAPI), -1)
 	if len(ids) == 0 {
-		t.Fatalf("%s of commit %s has no routes", document, r.commit)
+		t.Fatalf("%s of commit %s has no routes", r.openAPI, r.commit)
 	}
+
 	isOwn := fmt.Sprintf(` && strings.Contains(%q, "\""+id+"\"")`, strings.Join(ids, ""))
 	return []controls.Edit{
-		{File: "test/api/api_test.go", Old: "!" + wasCalled, New: "!" + wasCalled + isOwn},
+		{File: "test/api/api_test.go", Old: "!a.Doc.Succeeded[id]", New: "!a.Doc.Succeeded[id]" + isOwn},
 		{File: "test/api/threats_test.go", Old: "!asked[id]", New: "!asked[id]" + isOwn},
 	}
 }

@@ -61,6 +61,9 @@ room create %-vault --encrypted
 room rekey %-vault
 room check %-vault
 room verify %-vault
+room create %-safe --durable --encrypted
+room pub %-safe secret
+room sub %-safe --from start --count 1
 conn list
 acl explain %-bob
 acl can-i %-bob subscribe _INBOX.x # 1

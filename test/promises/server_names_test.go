@@ -16,14 +16,7 @@ import (
 
 // newServerNames has each name that a server package of the module bus has exported since the newest release, and why it
 // cannot be in the module internal, or under an internal/ directory. Each is promised for ever once it is released.
-var newServerNames = map[string]string{
-	"bus/access.KeysHeldBy":          "bus/rescue calls it, so that a restore follows the same keys as a revocation",
-	"bus/stream.Level12":             "each storage level has a constant, which every module uses",
-	"bus/lease.View.HiddenLeasesEnd": "bus/change calls it, and it reads the View's private state",
-	"bus/sys.ListSubscribers":        "bus/change calls it, and it uses the private CONNZ request and parser",
-	"bus/sys.Listing.Time":           "bus/lease compares it with the writer's clock",
-	"bus/sys.PeerConfirmsTime":       "the gateway calls it, and it uses the private CONNZ request and parser",
-}
+var newServerNames = map[string]string{}
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.
 var sdkPackages = []string{"bus", "bus/client", "bus/seal", "bus/sig"}

@@ -19,7 +19,8 @@ import (
 func TestFilesOfReleases(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	for _, commit := range []string{cluster.Release10b, cluster.Release11} { // earlier releases have no recovery file
+	// Earlier releases have no recovery file.
+	for _, commit := range []string{cluster.Release10b, cluster.Release11, cluster.Release12} {
 		t.Run(commit, func(t *testing.T) {
 			o := localOperator{cluster.NewLocalRunner(t)}
 			today := o.Bin

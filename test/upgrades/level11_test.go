@@ -21,7 +21,7 @@ import (
 // A cluster of the release is upgraded, rolled back and upgraded again, one node at a time, while an application works in an account
 // and a leaf node is linked to another. No stored message is lost or duplicated, and everything the release has stored works in every mix.
 func TestUpgradeFromLevel11(t *testing.T) {
-	tier.Slow(t, tier.Timed)
+	tier.Long(t, tier.Timed)
 	t.Parallel()
 	old, now := cluster.Released(t, cluster.Release11), cluster.Binaries(t)
 	w := team.Start(t, cluster.Options{Bin: old, Long: true, Accounts: []string{"shop", "stats", "edge leaves=on disk=64MB memory=8MB"}})
