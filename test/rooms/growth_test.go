@@ -2,6 +2,7 @@ package rooms
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -86,11 +87,7 @@ func checkTopicHistory(t *testing.T, w *world) {
 		{Topic: "*.n1", After: rare[26], Limit: 10}: {rare[27], rare[29]},
 		{Topic: "disk"}:                             nil,
 	} {
-		page, gaps, err := room.HistoryPage(t.Context(), q)
-		var got []uint64
-		for _, m := range page {
-			got = append(got, m.Seq)
-		}
+		got, gaps, err := readSequences(t.Context(), room, q)
 		if err != nil || len(gaps) > 0 || !slices.Equal(got, want) {
 			t.Errorf("%+v: got %v, gaps %v, %v; want %v", q, got, gaps, err, want)
 		}
@@ -115,6 +112,22 @@ func checkTopicHistory(t *testing.T, w *world) {
 	for _, pattern := range []string{">.n0", "disk..n0", "disk.n*"} {
 		if r := w.CLI("room", "history", "ops", "--topic", pattern); r.Code == 0 || r.Stdout != "" || !strings.Contains(r.Stderr, "topic") {
 			t.Errorf("room history --topic %s: %+v; want a refusal", pattern, r)
+		}
+	}
+}
+
+// readSequences returns the sequence numbers and gaps that q selects. A busy node may return a short page, so it reads on
+// until a page is empty. A query for the newest messages has only one page.
+func readSequences(ctx context.Context, room *sdk.Room, q sdk.MessageQuery) (sequences []uint64, gaps []sdk.Gap, err error) {
+	for {
+		page, pageGaps, err := room.HistoryPage(ctx, q)
+		gaps = append(gaps, pageGaps...)
+		for _, m := range page {
+			sequences = append(sequences, m.Seq)
+			q.After = m.Seq
+		}
+		if err != nil || len(page) == 0 || q.Newest {
+			return sequences, gaps, err
 		}
 	}
 }
