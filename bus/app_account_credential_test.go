@@ -64,6 +64,10 @@ func TestCredentialPermissions(t *testing.T) {
 
 // The credential of the largest grant is far smaller than a message, and whatever its denies leave open is reported as a leak.
 func TestCredentialStaysSmall(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	rights := subscribing("*.*"+strings.Repeat(".*", 58)+".z", "")
 	var p SubjectPermissions
 	for _, count := range []int{100, 1400} { // without the limit on denies, 1400 patterns would take minutes
@@ -126,6 +130,10 @@ func canReceive(p SubjectPatterns, subject string) bool {
 
 // A credential receives all that its grant names. It receives more only where Leaks says so, and only if a deny would do harm.
 func TestCredentialDeliversWhatIsNamed(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	r := rand.New(rand.NewPCG(1, 2))
 	subjects := sampleSubjects()
 	for range 1000 {
@@ -150,6 +158,10 @@ func TestCredentialDeliversWhatIsNamed(t *testing.T) {
 // Includes is true only if the other rights deliver nothing more. It is always true if they only add a deny, or
 // list the same patterns in another order.
 func TestIncludesFollowsDelivery(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	if before, after := subscribing("a.* a.a.> a.b.*", ""), subscribing("a.* a.a.>", ""); before.Includes(after) {
 		t.Errorf("%s includes %s, which also receives a.b.c.d", before, after)
 	}

@@ -270,6 +270,10 @@ func deliveries(r AccountRights, subjects ...string) map[string]bool {
 
 // Whatever Includes and Intersect say about random rights holds for what a credential delivers.
 func TestComparisonsFollowDeliveries(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	random := rand.New(rand.NewPCG(1, 2))
 	choices := []string{"responses 1/2m", "responses 2/1m", "preset serve:a/a.*", "preset call:b", "preset publish:a.>", "inbox", "sub a.*", "sub a.b.*"}
 	patterns, subjects := sequencesOf(3, "a", "b", "*", ">"), sequencesOf(4, "a", "b", "c")

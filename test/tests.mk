@@ -37,22 +37,9 @@ clusters = @cd test && $(CLEAN_ENV) $(1) -json -count=1 -p 8 -parallel 32 -timeo
 # $(call declaring,REGEXP): the packages in test/ that have such a declaration.
 declaring = $$(grep -rlE --include='*_test.go' '^\s$(1)' . | xargs dirname | sort -u)
 
-# These unit tests try thousands of inputs in one goroutine, and take longer than all the others together. The race detector
-# could find nothing in them. make test ALL=1 runs them, and so does .ci/run.
-EXHAUSTIVE := AccessModel AppAccountRules AtMostOneNodeLeavesService BytesKeepEveryCharacter CommandNamesAreValidArguments \
-	CommandsPickTheSameCluster ComparisonsFollowDeliveries ConsequencesAgreeWithTheStore CredentialDeliversWhatIsNamed \
-	CredentialStaysSmall DocumentedCommandsAreUnderstood EveryByteOfARequestIsSigned EveryFileToReadMayBeStdin \
-	EveryFiringAlertIsHandledOrDue EverydayHelpNamesTheNewestCommand ExtendedRightsKeepTheRules FileDetectsEveryChange GrantModel \
-	GrantSequences HandMadeSharing HelpOfEveryCommand HelpUsesTheGlossary HintsCanBeFollowed HintsNameTheNewestCommand \
-	IncludesFollowsDelivery LinksLeadSomewhere LookupsAgreeWithScans MessagesNameRealFlags NoArgumentPrintsASecret \
-	NoFlagPrintsASecret NotificationFitsAfterEscaping PlanChecksLimits ReportsEachInjectedFault RostersAreStoredAsDeltas \
-	SchemaAcceptsManualAndExport SharesAreOnlyAsRendered SyntaxMatchesTheCommands WarnsOfDisruptiveReloads WorkloadModel \
-	WrappedExamplesCanBePasted
-# $(call skip,TESTS)
-skip = -skip "^Test($$(tr ' ' '|' <<<'$(1)'))$$"
-
+# -short skips the exhaustive tests. make test ALL=1 runs them, and so does .ci/run.
 test-units: report
-	$(call units,$(LESS_GC) nice -n 5 go test -vet=off $(if $(ALL),-count=1,$(call skip,$(EXHAUSTIVE))))
+	$(call units,$(LESS_GC) nice -n 5 go test -vet=off $(if $(ALL),-count=1,-short))
 
 QUICK = $(call declaring,tier\.Quick)
 test-clusters: binaries report
@@ -83,8 +70,9 @@ race-compile:
 	@for m in $(UNITS); do (cd $$m && CGO_ENABLED=1 go list $(RACE_FLAGS) -export -test ./... >/dev/null) || exit; done
 	@cd test && CGO_ENABLED=1 go list $(RACE_FLAGS) -export -test $(RACING) >/dev/null
 
+# The exhaustive tests run in one goroutine, so the race detector could find nothing in them.
 race-units: tools report
-	$(call units,$(RACE) -count=1 $(call skip,$(EXHAUSTIVE)))
+	$(call units,$(RACE) -count=1 -short)
 
 # A service that has a race goes on, and so its test can pass. Each report is a file in RACES.
 RACES := $(BIN)/races

@@ -19,6 +19,10 @@ import (
 // After any sequence of writes, deletions and damage, the indexes give what a scan of all records gives, a membership reads
 // as it was written, and an earlier State is unchanged.
 func TestLookupsAgreeWithScans(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	random, v := rand.New(rand.NewPCG(1, 2)), accesstest.New(t)
 	rooms, keys, revision := []bus.RoomID{"ops", "ops-2"}, make([]bus.UserKey, 6), uint64(0)
 	write := func(key string, value []byte) { revision++; v.Put(revision, key, value) }

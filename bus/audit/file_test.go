@@ -70,6 +70,10 @@ func TestFile(t *testing.T) {
 // Every change before the last checkpoint is detected: a flipped byte, a missing or duplicated line, and two swapped
 // lines.
 func TestFileDetectsEveryChange(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	m := sampleChains(t)
 	file := exportFile(m.stored[:13])
 	finds := func(what string, changed []byte) {

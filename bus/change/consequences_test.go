@@ -78,6 +78,10 @@ func findEnds(before bus.UserAccess, state access.State) (ends []string) {
 
 // In the random steps of the access model, ConsequencesOf names exactly the tokens, read tokens and invites that stop working.
 func TestConsequencesAgreeWithTheStore(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	isFull := os.Getenv("UNIBUS_FULL") != ""
 	seeds := uint64(15)
 	if isFull {

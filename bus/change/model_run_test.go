@@ -23,12 +23,20 @@ const stepsPerSeed = 40
 // model_rules_test.go. Each kind of failure is printed once, as the shortest sequence found.
 // UNIBUS_MODEL_SEED repeats one seed, and UNIBUS_FULL=1 runs many more.
 func TestAccessModel(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	exploreSeeds(t, 400, operations, nil)
 }
 
 // Like TestAccessModel, with only the operations that concern grants. With all operations, a run too rarely has a group, a
 // revoke and an expiry for one person.
 func TestGrantModel(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	var focused []operation
 	for _, name := range []string{
 		"wait", "grant account", "limit account", "revoke account", "follow groups", "replace credential", "record expired grants",

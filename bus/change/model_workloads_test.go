@@ -14,6 +14,10 @@ import (
 // A platform's token works exactly while its machine has had the login and access without a break since it was issued, whatever
 // else happens to grants, keys and admins.
 func TestWorkloadModel(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	ops := []operation{
 		{"set workload login", 10, setWorkloadLogin},
 		{"issue workload token", 10, issueWorkloadToken},

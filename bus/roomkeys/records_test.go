@@ -84,6 +84,10 @@ func (b *epochBuilder) addEpoch(appointed bool) *epochRecord {
 
 // Rosters round-trip byte for byte, also across a level upgrade, and are stored in a fraction of their size.
 func TestRostersAreStoredAsDeltas(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	p, random := newEpochBuilder(t, 100), rand.New(rand.NewPCG(1, 2))
 	const early = 5
 	var stored, whole int

@@ -606,6 +606,10 @@ func TestWhatIsAccepted(t *testing.T) {
 // Without the key nobody can change a byte of the signed content, of the signature, or
 // of its parameters.
 func TestEveryByteOfARequestIsSigned(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	_, id := loadVectors(t)
 	parts := map[string]func(*message) *string{
 		"method":          func(m *message) *string { return &m.method },

@@ -32,6 +32,10 @@ func testApp() (a *cmdutil.App, out, errw *bytes.Buffer) {
 // The help of every command has a usage line and an example, and the parser accepts
 // the example.
 func TestHelpOfEveryCommand(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	a, out, _ := testApp()
 	var walk func(path []string, c *cli.Command)
 	walk = func(path []string, c *cli.Command) {
@@ -67,6 +71,10 @@ func TestHelpOfEveryCommand(t *testing.T) {
 // arguments. The race detector makes this forty times slower, so there each command gets the parser's own words and a
 // tenth of the names; make check tries all.
 func TestCommandNamesAreValidArguments(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	a, _, errw := testApp()
 	words := []string{
 		"help", "h", "version", "v", "completion", "true", "false", "null", "-", "", " ", "0100", "--",
@@ -129,6 +137,10 @@ func TestCommandNamesAreValidArguments(t *testing.T) {
 
 // Every flag that names an input file accepts "-" for stdin.
 func TestEveryFileToReadMayBeStdin(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	tried := 0
 	var walk func(path []string, c *cli.Command)
 	walk = func(path []string, c *cli.Command) {

@@ -24,6 +24,10 @@ var documentedCommandPattern = regexp.MustCompile("(?m)^[^`\n]*?\\bunibusctl [^\
 // The parser accepts every command in the documentation, with its words, its flags and
 // the number of its arguments. A command within a sentence may lack its arguments.
 func TestDocumentedCommandsAreUnderstood(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	checked := map[string]bool{} // building the parser is slow, and the pages repeat many commands
 	err := filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
 		if err == nil && d.IsDir() && path == "../../bin" { // what make has built and unpacked
@@ -163,6 +167,10 @@ func argumentRange(usage string) (needed, most int) {
 // Every link in the documentation leads to a file of this repository, and to a heading
 // in it if the link names one. The pages that code and alerts name exist too.
 func TestLinksLeadSomewhere(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	pages := regexp.MustCompile(`\bdocs/[\w./-]+\.(md|json)\b`)
 	links := regexp.MustCompile(`\]\(([^):]*)\)`)
 	goCode := regexp.MustCompile("(?ms)^```go\n.*?^```$") // a generic function looks like a link

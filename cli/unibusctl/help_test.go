@@ -50,6 +50,10 @@ func TestHelpFits80Columns(t *testing.T) {
 
 // An example that the help has wrapped is still one command line for a shell.
 func TestWrappedExamplesCanBePasted(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	wrapped := 0
 	for name, screen := range helpScreens(t) {
 		_, examples, _ := strings.Cut(screen, "\nExample:\n")
@@ -260,6 +264,10 @@ func TestSubjectsLeadToTheNATSCLI(t *testing.T) {
 
 // Each entry of the syntax names what exists, and none hides a command or is hidden by one.
 func TestSyntaxMatchesTheCommands(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	syntax, screens := commandSyntax(), helpScreens(t)
 	others := maps.Clone(syntax.Aliases)
 	maps.Copy(others, syntax.Deprecated)
@@ -314,6 +322,10 @@ var retiredWords = regexp.MustCompile(`for good|for ever|company account|lease h
 	`\bbudget\b|prolong|\b[Tt]he page\b|\ba forward\b|room (admit|refuse|hide|forwards|call)\b`)
 
 func TestHelpUsesTheGlossary(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	for name, screen := range helpScreens(t) {
 		if word := retiredWords.FindString(strings.Join(strings.Fields(screen), " ")); word != "" {
 			t.Errorf("%s --help says %q", name, word)

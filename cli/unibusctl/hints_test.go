@@ -92,6 +92,10 @@ var (
 // Every command that a message or help text proposes exists, with its flags and as many arguments as it
 // needs. TestDocs in test/manual follows the hints of common mistakes on a cluster.
 func TestHintsCanBeFollowed(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	checked, renamed := 0, commandSyntax().Deprecated
 	check := func(where, text string) {
 		for _, command := range strings.Split(text, term.Program+" ")[1:] {
@@ -131,6 +135,10 @@ func TestHintsCanBeFollowed(t *testing.T) {
 
 // Every flag that a message mentions, as in "the same command with --force", exists on some command.
 func TestMessagesNameRealFlags(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	flags := []string{"help", "version"}
 	var collect func(c *cli.Command)
 	collect = func(c *cli.Command) {
@@ -199,6 +207,10 @@ var groupFolderPattern = regexp.MustCompile(`^internal/(cmd|ops|data)/`)
 
 // A message names the newest command that does the job.
 func TestHintsNameTheNewestCommand(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	isUsed := make([]bool, len(supersededExceptions))
 	forEachMessage(t, func(where, text string) {
 		file, _, _ := strings.Cut(strings.TrimPrefix(filepath.ToSlash(where), "../../"), ":")
@@ -223,6 +235,10 @@ func TestHintsNameTheNewestCommand(t *testing.T) {
 
 // Only the help of a building block names superseded commands.
 func TestEverydayHelpNamesTheNewestCommand(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	isBuildingBlock := func(command string) bool {
 		for parent, groups := range commandGroups() {
 			for _, g := range groups {

@@ -184,6 +184,10 @@ func (l laptop) takeCalls() string {
 
 // Each command that reads an inventory picks the same cluster, uses its keys, and logs in to no other. The profile staging is selected.
 func TestCommandsPickTheSameCluster(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	l := newLaptop(t, `for word; do case $word in root@*) echo "$word" >>"$CALLS" ;; esac; done; exit 255`)
 	const refused = ""
 	for _, mix := range []struct{ dir, flag, variable, profileFlag, profileVariable, want string }{

@@ -82,6 +82,10 @@ func eachCommand(c *cli.Command, path []string, do func(*cli.Command, []string))
 
 // No flag prints a secret, and only the flags for content pass a secret to their command.
 func TestNoFlagPrintsASecret(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	t.Parallel()
 	a, _, _ := testApp()
 	root, tried := rootCommand(a), 0
@@ -114,6 +118,10 @@ func TestNoFlagPrintsASecret(t *testing.T) {
 }
 
 func TestNoArgumentPrintsASecret(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	t.Parallel()
 	a, _, _ := testApp()
 	samples := map[string]string{"publish|subscribe": "publish", "SEQ": "1", "[URL]": "https://n1"}

@@ -73,6 +73,10 @@ func TestGroupsAndInvitesFillInTheHandle(t *testing.T) {
 // The two rules hold for random commands with responses, presets, inboxes and queue groups, which the sets of TestGrantModel cannot
 // express: a command leaves what it does not name, for a member of a group too, and no expiry widens what it has limited.
 func TestExtendedRightsKeepTheRules(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	random := rand.New(rand.NewPCG(3, 4))
 	queue := bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: []string{"jobs.> {handle}"}}}
 	commands := []bus.AccountRights{

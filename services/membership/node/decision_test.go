@@ -66,6 +66,10 @@ func TestLeavingServiceNeedsPeerAgreement(t *testing.T) {
 // Three nodes fail and recover at random, lose reports and restart. Two of them must never have left
 // service at the same time.
 func TestAtMostOneNodeLeavesService(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	const step = 250 * time.Millisecond
 	left := 0
 	for seed := range uint64(200) {

@@ -80,7 +80,7 @@ func (r *reporter) handle(e event) {
 		}
 		delete(r.pending, id)
 	case "skip":
-		if reason := skipReason(r.pending[id]); e.Test != "" && !strings.HasPrefix(reason, tier.SkipPrefix) {
+		if reason := skipReason(r.pending[id]); e.Test != "" && !isLeftToAnotherTarget(reason) {
 			r.skipped[reason] = append(r.skipped[reason], e.Test)
 		}
 		delete(r.pending, id)
@@ -136,6 +136,12 @@ func skipReason(output []string) string {
 		}
 	}
 	return "no reason given"
+}
+
+// isLeftToAnotherTarget reports whether a test was skipped because of its tier, or because it is an exhaustive unit test and
+// go test ran with -short.
+func isLeftToAnotherTarget(reason string) bool {
+	return strings.HasPrefix(reason, tier.SkipPrefix) || reason == "exhaustive"
 }
 
 func summarize(tests []string) string {

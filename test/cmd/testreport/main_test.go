@@ -36,6 +36,7 @@ func TestC(t *testing.T) { t.Run("part", func(t *testing.T) { t.Skip("there is n
 func TestD(t *testing.T) { t.Skip("left to make soak; go test -run TestD runs it too") }
 func TestE(t *testing.T) { t.Log("noise") }
 func TestF(t *testing.T) { t.SkipNow() }
+func TestG(t *testing.T) { t.Skip("exhaustive") }
 `)
 	first, skips, _ := strings.Cut(got, "\n")
 	const want = "SKIP TestA, TestB: needs root\nSKIP TestF: no reason given\nSKIP TestC/part: there is no ntfy: make tools\n"

@@ -11,6 +11,10 @@ import (
 
 // An exported file has the same values as the state, whatever characters are in them.
 func TestBytesKeepEveryCharacter(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	r := rand.New(rand.NewPCG(30, 1))
 	parts := []string{
 		" ", "  ", "\n", "\r\n", "\r", "\t", "\u00a0", "\u3000", "\u2028", "\u2029", "\u0085", "\ufeff",

@@ -224,6 +224,10 @@ func TestARenewedUserHasAccess(t *testing.T) {
 // A file is refused before the first change if somebody would be in too many rooms, or
 // if the nodes have no space for its durable rooms.
 func TestPlanChecksLimits(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	s, _ := testState(t)
 	rooms := func(n int, more string) string {
 		text := "rooms:\n"

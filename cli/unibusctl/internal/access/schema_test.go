@@ -298,6 +298,10 @@ var (
 
 // Parse and the schema both accept the access files of the manual, and an export with everything in it.
 func TestSchemaAcceptsManualAndExport(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	exported, err := Export(stateWithFleet(t)).Bytes()
 	if err != nil {
 		t.Fatal(err)

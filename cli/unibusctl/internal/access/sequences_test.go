@@ -24,6 +24,10 @@ import (
 //   - The rights of an exception last longer only if the request names them. --expires alone names the whole grant.
 //   - A limit, a deny or a replaced credential revives no grant that has ended.
 func TestGrantSequences(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	depth := 3
 	if os.Getenv("UNIBUS_FULL") != "" {
 		depth = 4

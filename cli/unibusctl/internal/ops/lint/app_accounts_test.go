@@ -16,6 +16,10 @@ const shopRows = "ACCOUNT_1='shop disk=7GB memory=128MB connections=5000' ACCOUN
 
 // The largest account that the default limits allow has no findings, and each way to endanger the rest has a finding.
 func TestAppAccountRules(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	base := newFixture(t)
 	writeFile(t, base.file("nodes.env"), inventoryText+shopRows, 0o644)
 	if got := formatFindings(base.render(t).check(true)); got != "" {

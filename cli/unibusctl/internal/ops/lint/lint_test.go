@@ -317,6 +317,10 @@ func faultCases() []faultCase {
 }
 
 func TestReportsEachInjectedFault(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	base := newFixture(t)
 	for _, p := range faultCases() {
 		t.Run(p.name, func(t *testing.T) {
@@ -387,6 +391,10 @@ func TestWithoutInventory(t *testing.T) {
 }
 
 func TestWarnsOfDisruptiveReloads(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	base := newFixture(t)
 	old := base.render(t)
 	edit := func(file, from, to string) func(*fixture) {

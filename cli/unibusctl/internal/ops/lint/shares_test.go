@@ -30,6 +30,10 @@ func hasCritical(findings term.Findings, text string) bool {
 // Rendered shares have no findings, and each change of a share by hand is critical, also on a node,
 // which has no inventory.
 func TestSharesAreOnlyAsRendered(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	base := newFixture(t)
 	writeFile(t, base.file("nodes.env"), inventoryText+twoAccounts+shareRows, 0o644)
 	node := base.render(t)

@@ -12,6 +12,10 @@ import (
 
 // Each export, import and mapping that unibus has not rendered is critical, in any account and in any spelling.
 func TestHandMadeSharing(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	base := newFixture(t)
 	writeFile(t, base.file("nodes.env"), inventoryText+shopRows, 0o644)
 	node := base.render(t)

@@ -43,6 +43,10 @@ type modelRun struct {
 // After any sequence of reports, actions and pauses, the open alerts are those of the model. Each of them is acknowledged,
 // snoozed or due, none begins or ends without an event, and a standby that replays from the cursor agrees.
 func TestEveryFiringAlertIsHandledOrDue(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	for seed := range uint64(40) {
 		r := &modelRun{
 			testRoom: newTestRoom(t), random: rand.New(rand.NewPCG(seed, 1)), model: map[string]*modelAlert{}, told: map[string]bool{},

@@ -163,6 +163,10 @@ func TestEarlierReleaseSharesTheRoom(t *testing.T) {
 
 // Whatever an alert contains, ntfy accepts its notification, with every line that the button acknowledges.
 func TestNotificationFitsAfterEscaping(t *testing.T) {
+	if testing.Short() {
+		t.Skip("exhaustive")
+	}
+
 	for _, unit := range []string{`"`, `\`, "<", "\x01", "\u2028", "😀", "\xff", "a\n"} {
 		s, long := newSimulation(t, withOnCall()), strings.Repeat(unit, 900)
 		var all []testAlert
