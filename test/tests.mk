@@ -24,9 +24,9 @@ report:
 REPORTED = 2>&1 | tee $(BIN)/$@.json | $(REPORT) $(LOGGED)
 LOGGED = | tee $(BIN)/$@.log || { sed -n '/^	running tests:/,/^$$/p' $(BIN)/$@.log; exit 1; }
 
-# $(call units,GO_TEST): many unit tests wait, so more packages run than there are processors. Two modules run at
-# a time, or the processors would idle while the last test of each one waits.
-units = @printf '%s\n' $(UNITS) | xargs -P 2 -I {} $(IN_MODULE) {} $(CLEAN_ENV) $(1) -json -p 3 -timeout 30m ./... $(LOGGED)
+# $(call units,GO_TEST): many unit tests wait, so more packages run than there are processors. Three modules run at
+# a time, so that the small ones don't have to wait for bus and cli/unibusctl.
+units = @printf '%s\n' $(UNITS) | xargs -P 3 -I {} $(IN_MODULE) {} $(CLEAN_ENV) $(1) -json -p 3 -timeout 30m ./... $(LOGGED)
 IN_MODULE = bash -o pipefail -c 'cd $$0 && "$$@" 2>&1 | tee $(BIN)/$@.$${0\#\#*/}.json | $(REPORT)'
 
 # $(call clusters,GO_TEST,ARGUMENTS): each test declares its tier in its source, see test/tier.
