@@ -15,10 +15,14 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  gate:
+  tests:
     if: github.event_name != 'schedule'
+    strategy:
+      fail-fast: false
+      matrix:
+        parts: [test, slow, fleet race] # together, all parts of .ci/run
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 60
     container:
       image: golang:1.26-bookworm
       options: --privileged # the tests boot systems, and mount disks
@@ -37,9 +41,17 @@ jobs:
             ~/.cache/go-build
             ~/.cache/golangci-lint
             /go/pkg/mod
-          key: go-${{ github.job }}-${{ hashFiles('**/go.sum', 'tools.mk') }}-${{ github.sha }}
-          restore-keys: go-${{ github.job }}-${{ hashFiles('**/go.sum', 'tools.mk') }}-
-      - run: .ci/run
+          key: go-${{ matrix.parts }}-${{ hashFiles('**/go.sum', 'tools.mk') }}-${{ github.sha }}
+          restore-keys: go-${{ matrix.parts }}-${{ hashFiles('**/go.sum', 'tools.mk') }}-
+      - run: .ci/run ${{ matrix.parts }}
+
+  gate: # one status for a branch protection rule to require
+    if: always() && github.event_name != 'schedule'
+    needs: tests
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    steps:
+      - run: test '${{ needs.tests.result }}' = success
 
   soak:
     if: github.event_name == 'schedule'
