@@ -186,7 +186,7 @@ check-format: check-tools
 	@bad=$$($(TOOLS)/gofumpt -l $(MODULES) deploy/package/image test/programs/testdata/go); [[ -z $$bad ]] || { echo "not formatted (bin/tools/gofumpt -w .):"; echo "$$bad"; exit 1; }
 
 check-style:
-	@cd test && go test -count=1 -vet=off $(UNHURRIED) ./style ./cmd/...
+	@cd test && $(LESS_GC) go test -count=1 -vet=off $(UNHURRIED) ./style ./cmd/...
 
 check-lint: check-tools
 	@bad=; for m in $(MODULES); do echo "lint $$m"; (cd $$m && $(TOOLS)/golangci-lint run --config $(CURDIR)/.golangci.yml ./...) || bad+=" $$m"; done; [[ -z $$bad ]] || { echo "not clean:$$bad"; exit 1; }

@@ -67,8 +67,8 @@ test-race: race-units race-clusters ## [commit] The race detector: in the unit t
 # Only compiles, so that .ci/run can do that while other tests wait.
 .PHONY: race-compile
 race-compile:
-	@for m in $(UNITS); do (cd $$m && CGO_ENABLED=1 go list $(RACE_FLAGS) -export -test ./... >/dev/null) || exit; done
-	@cd test && CGO_ENABLED=1 go list $(RACE_FLAGS) -export -test $(RACING) >/dev/null
+	@for m in $(UNITS); do (cd $$m && CGO_ENABLED=1 $(LESS_GC) go list $(RACE_FLAGS) -export -test ./... >/dev/null) || exit; done
+	@cd test && CGO_ENABLED=1 $(LESS_GC) go list $(RACE_FLAGS) -export -test $(RACING) >/dev/null
 
 # The exhaustive tests run in one goroutine, so the race detector could find nothing in them.
 race-units: tools report
