@@ -124,12 +124,18 @@ OF ?=
 year: ## [measure] A year of a team of 50 in half an hour, and what follows for five years (DAYS=20, OF=COMMIT)
 	$(IN_TEST) UNIBUS_YEAR_DAYS=$(DAYS) UNIBUS_YEAR_OF=$(OF) go test -count=1 -v -timeout 90m -run 'TestYear$$' ./bench
 
+# Every fleet scenario needs the packages, so they are built again only if something in them has changed.
+PACKAGE_INPUTS = { echo $(VERSION) $(NFPM_VERSION) $${SOURCE_DATE_EPOCH:-}; \
+	find $(BIN)/{unibusctl,unibus-membership,unibus-authcallout,nats-server} deploy docs NEWS.md -type f -exec sha256sum {} + | sort; }
+
 .PHONY: package
 package: build ## [release] The packages for nodes and for clients, as .deb and .rpm, in bin/package/
 	$(call need,git)
 	$(call install,$(TOOLS),nfpm,github.com/goreleaser/nfpm/v2/cmd/nfpm,github.com/goreleaser/nfpm/v2,$(NFPM_VERSION))
-	@rm -rf $(BIN)/package
-	@deploy/package/build.sh $(BIN) $(BIN)/package $(VERSION) $(TOOLS)/nfpm
+	@inputs=$$($(PACKAGE_INPUTS) | sha256sum); [[ $$inputs == "$$(cat $(BIN)/package/.inputs 2>/dev/null)" ]] || { \
+		rm -rf $(BIN)/package; \
+		deploy/package/build.sh $(BIN) $(BIN)/package $(VERSION) $(TOOLS)/nfpm; \
+		echo "$$inputs" >$(BIN)/package/.inputs; }
 
 KEY ?= FILE
 PARTS ?=
