@@ -23,7 +23,7 @@ import (
 func TestLifecycle(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	w := newWorld(t, cluster.Options{Lease: cluster.ShortLease})
+	w := newWorld(t, cluster.Options{})
 	for _, s := range []struct {
 		name string
 		test func(*world)

@@ -35,7 +35,6 @@ func startBackupSite(t *testing.T, accounts ...string) *backupSite {
 
 func startBackupSiteWith(t *testing.T, o cluster.Options) *backupSite {
 	t.Helper()
-	o.Lease = cluster.ShortLease
 	o.Long = true
 	w := startWorld(t, o)
 	s := &backupSite{World: w, dir: t.TempDir(), bot: w.AddUser("bot")}

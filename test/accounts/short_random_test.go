@@ -14,6 +14,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -37,6 +38,11 @@ func testChangesDuringAbsences(s shortSite) {
 		streams := prepareChanges(t, s.programAt(other), random, round, 10)
 		rooms := s.prepareRooms(other, round, 3)
 
+		// A request can't be recorded while the audit log elects a leader, which would rightly cause a warning.
+		control, err := jetstream.New(s.Ops())
+		noError(t, err)
+		moveLeader(t, control, stream.Audit, s.Node(other))
+
 		away.begin(s.Cluster, node)
 		raised := 0
 		for _, room := range rooms[1:] {
@@ -53,12 +59,8 @@ func testChangesDuringAbsences(s shortSite) {
 		t.Logf("%s was %s; %d rooms were raised meanwhile; the gate opened after %s; short replicas so far: %d (%d before the gate); restarts: %v\n%s",
 			s.Node(node), away.name, raised, time.Since(returnedAt).Round(time.Second), s.countLogLines("replica of a stream is short"),
 			shortBefore, s.restarts, warnings)
-		// If the absent node led the audit log's stream, a request during the election really could not be recorded.
-		hasAuditFailed := s.countLogLines("attempt not recorded") > 0
-		for warning := range strings.Lines(warnings) {
-			if !hasAuditFailed || !strings.Contains(warning, "(audit_incomplete)") {
-				t.Errorf("the gate has opened with a warning: %s", warning)
-			}
+		if warnings != "" {
+			t.Errorf("the gate has opened with warnings: %s", warnings)
 		}
 
 		var all []*consumption

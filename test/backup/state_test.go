@@ -355,7 +355,7 @@ func TestStateBackupThroughS3(t *testing.T) {
 		}
 		return out
 	}
-	s := newBackupSite(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
+	s := newBackupSite(t, cluster.Options{Long: true})
 	s.UnitEnv, s.CopyCommand = env, rclonePath+` rcat "offsite:unibus/state/$UNIBUS_BACKUP_NAME"`
 	s.populate(t)
 	s.backUpNightly(t)
@@ -396,7 +396,7 @@ func TestStateBackupAtLevel7(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	c := cluster.Start(t,
-		cluster.Options{Authcallout: true, Membership: true, Lease: cluster.ShortLease, Bin: cluster.Released(t, "3126b621")})
+		cluster.Options{Authcallout: true, Membership: true, Bin: cluster.Released(t, "3126b621")})
 	s := &backupSite{
 		StateBackup: team.StateBackup{World: team.Open(t, c), WorkDir: t.TempDir(), UnitProgram: filepath.Join(cluster.Binaries(t), "unibusctl")},
 		offsite:     t.TempDir(),

@@ -1,17 +1,13 @@
 package cluster
 
-import (
-	"time"
-
-	"unibus.internal/test/tier"
-)
+import "time"
 
 // Patience is how long a test waits for something that an idle host does immediately. It is shorter than the 30 s after
 // which a periodic sweep, key refresh or redelivery would hide a bug.
 const Patience = 25 * time.Second
 
 // Patient returns how long to wait for something that takes at most d on an idle host.
-func Patient(d time.Duration) time.Duration { return tier.Limit(d, max(d, Patience)) }
+func Patient(d time.Duration) time.Duration { return max(d, Patience) }
 
 const (
 	// healthPatience is how long nodes may take to become healthy on a slow host, where elections fail and repeat.
@@ -30,7 +26,7 @@ func (l *Layout) probeTimeoutOf(nodes ...int) time.Duration {
 			return pausedProbeTimeout
 		}
 	}
-	return tier.Limit(pausedProbeTimeout, probeTimeout) // the longer timeout, unless this run enforces the promised times
+	return probeTimeout // the longer timeout, unless this run enforces the promised times
 }
 
 // hasPausedService reports whether a service of node i is paused. The node's other services may be

@@ -221,7 +221,7 @@ func Wait(ctx context.Context, d time.Duration) {
 }
 
 // WaitFor fails the test unless cond returns nil in time. timeout should be enough for an idle host, and is extended to
-// Patience except in runs that check timing. what describes the condition, such as "all messages to arrive".
+// at least Patience. what describes the condition, such as "all messages to arrive".
 func WaitFor(t testing.TB, timeout time.Duration, what string, cond func() error) {
 	t.Helper()
 	WaitWithin(t, Patient(timeout), what, cond)

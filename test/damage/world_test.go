@@ -55,7 +55,7 @@ func newDamageWorld(t *testing.T, o cluster.Options, streams ...string) *damageW
 
 // startDamageWorld is newDamageWorld without the restarts that it takes to let the nodes stop their servers.
 func startDamageWorld(t *testing.T, o cluster.Options, streams []string) *damageWorld {
-	o.Long, o.Lease = true, cluster.ShortLease
+	o.Long = true
 	w := &damageWorld{
 		World: team.Start(t, o), t: t, streams: streams,
 		started: map[int]func(){}, confirmed: map[string][]uint64{}, files: map[string]string{},

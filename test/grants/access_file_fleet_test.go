@@ -55,7 +55,7 @@ func (c fileCI) run(t *testing.T, code int, words, flags string, edits ...string
 func TestAccessFileWithQueuesAndInvites(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	w := fileCI{fileWorld: newFileWorld(t, cluster.Options{Lease: 4 * time.Second, Accounts: []string{"shop"}})}
+	w := fileCI{fileWorld: newFileWorld(t, cluster.Options{Accounts: []string{"shop"}})}
 	w.ci = w.RegisterViaAPI(t, "ci", bus.Admin)
 	w.ann = w.AddUser("ann")
 	w.run(t, 1, "access.yaml:19: the cluster has no account shpo, did you mean shop?", "--yes", "    uses: 5\n", "    uses: 5\n\n\n\n    accounts: {shpo: full}\n")

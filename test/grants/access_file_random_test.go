@@ -35,7 +35,7 @@ func TestRandomClustersRoundTrip(t *testing.T) {
 }
 
 func checkRoundTrip(t *testing.T, random *rand.Rand) {
-	o := cluster.Options{Accounts: []string{"shop", "ci"}, Lease: 4 * time.Second, Long: true}
+	o := cluster.Options{Accounts: []string{"shop", "ci"}, Long: true}
 	source := &randomAdmin{fileWorld: newFileWorld(t, o), Rand: random}
 	source.populate(t)
 	target := &randomAdmin{fileWorld: newFileWorld(t, o), Rand: random, names: source.names}

@@ -28,7 +28,7 @@ type planWorld struct {
 func newPlanWorld(t *testing.T) planWorld {
 	provider := httptest.NewServer(http.NotFoundHandler()) // the tests make the tokens themselves
 	t.Cleanup(provider.Close)
-	w := newFleetWorld(t, cluster.Options{Accounts: []string{"shop", "ci"}, Lease: 4 * time.Second, Long: true})
+	w := newFleetWorld(t, cluster.Options{Accounts: []string{"shop", "ci"}, Long: true})
 	return planWorld{fileWorld{w}, provider.URL}
 }
 

@@ -26,7 +26,7 @@ import (
 // file identifies. TestAccessModel in bus/change checks these two rules for single commands.
 func TestApplyObeysAccessRules(t *testing.T) {
 	tier.Long(t)
-	w := newFleetWorld(t, cluster.Options{Lease: 4 * time.Second, Long: true})
+	w := newFleetWorld(t, cluster.Options{Long: true})
 	invite, _ := w.createInvite(t, "web-", 1, "--subscribe", "cmd.{handle}.>", "--reclaim-after", "10s")
 	seed := tier.Seed(t)
 	r := &applyRun{
@@ -219,7 +219,7 @@ func (r *applyRun) noteTopics(s seatName, was bus.Membership, topics string) {
 // room add changes only what its flags name, and warns if a membership thereby loses its end.
 func TestRoomAddChangesOnlyWhatItNames(t *testing.T) {
 	tier.Long(t)
-	w := newFleetWorld(t, cluster.Options{Lease: 4 * time.Second})
+	w := newFleetWorld(t, cluster.Options{})
 	run := func(words, line string) string {
 		t.Helper()
 		r := w.want(t, 0, words, strings.Fields(line)...)

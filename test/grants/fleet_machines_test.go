@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
@@ -22,7 +21,7 @@ import (
 func TestFleetsOfRealMachines(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	w := newFleetWorld(t, cluster.Options{Lease: 4 * time.Second, Long: true})
+	w := newFleetWorld(t, cluster.Options{Long: true})
 	t.Run("clone", w.checkClone)
 	t.Run("ended invite", w.checkEndedInvite)
 	t.Run("renewed invite", w.checkRenewedInvite)

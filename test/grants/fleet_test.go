@@ -97,7 +97,7 @@ func (w fleetWorld) checkJoinRetries(t *testing.T) {
 // A restored cluster keeps its hosts, but no reusable invite admits new ones.
 func TestRestoreEndsReusableInvites(t *testing.T) {
 	tier.Long(t)
-	newFleetWorld(t, cluster.Options{Lease: 4 * time.Second}).checkBackup(t)
+	newFleetWorld(t, cluster.Options{}).checkBackup(t)
 }
 
 type fleetWorld struct{ *team.World }
@@ -406,7 +406,7 @@ func (w fleetWorld) checkBackup(t *testing.T) {
 	w.want(t, 0, "", "--direct", "backup", "create", "--out", file, "--recipients-file", key+".pub")
 	w.enrol(t, invite, "saved-2")
 
-	empty := cluster.Start(t, cluster.Options{Authcallout: true, Membership: true, Lease: 4 * time.Second})
+	empty := cluster.Start(t, cluster.Options{Authcallout: true, Membership: true})
 	restored := fleetWorld{team.Open(t, empty)}
 	restored.WriteAdminSeed(w.Admin)
 	restored.want(t, 0, "", "--direct", "restore", file, "--age-identity", key, "--signer", team.PublicKey(t, w.Seed("ops")), "--yes")

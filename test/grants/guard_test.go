@@ -16,7 +16,7 @@ import (
 func TestNoCommandWidensUnnamed(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	w := team.Start(t, cluster.Options{Accounts: []string{"shop"}, Lease: cluster.ShortLease, Long: true})
+	w := team.Start(t, cluster.Options{Accounts: []string{"shop"}, Long: true})
 	w.WriteAdminSeed(w.Admin)
 	team.GrantWorld{World: w, T: t}.SetUpGroups()
 	for _, c := range []struct {

@@ -152,7 +152,7 @@ func oneNodeKilled(t *testing.T, c *cluster.Cluster, w *team.World, p *team.Pers
 		w.In(t).WaitForLogin(p, otherNodes(c, lost)...)
 		t.Logf("%d admissions since n%d was killed", admitting(), lost)
 		c.StartNode(lost)
-		c.WaitHealthy(quorumRecoveryTimeout)
+		waitRecovered(t, c)
 		stop()
 		for _, s := range []cluster.Service{cluster.Authcallout, cluster.Membership} {
 			if log := c.LogTail(lost, s, 1000); strings.Contains(log, "has lost records") {
@@ -206,7 +206,7 @@ func twoServersKilled(t *testing.T, c *cluster.Cluster, old string) {
 	if err := writeProbeRecord(ops); err == nil {
 		t.Error("a write was acknowledged without quorum")
 	}
-	if !sys.IsLeaderless(ops, cluster.Patient(2*time.Second)) { // so --direct prefers another server
+	if !sys.IsLeaderless(ops, tier.Limit(2*time.Second, cluster.Patience)) { // so --direct prefers another server
 		t.Error("a server without the others does not say so")
 	}
 	if r := c.CLI("--direct", "user", "list"); r.Code != 3 || r.Stdout != "" {
@@ -214,7 +214,17 @@ func twoServersKilled(t *testing.T, c *cluster.Cluster, old string) {
 	}
 	c.StartNode(1, cluster.NATS)
 	c.StartNode(2, cluster.NATS)
+	waitRecovered(t, c)
+}
+
+// waitRecovered waits until all nodes are healthy again. A timed run allows only the promised time.
+func waitRecovered(t *testing.T, c *cluster.Cluster) {
+	t.Helper()
+	began := time.Now()
 	c.WaitHealthy(quorumRecoveryTimeout)
+	if took := time.Since(began); tier.IsTimed() && took > quorumRecoveryTimeout {
+		tier.GiveUp(t, "the nodes took %s to become healthy, want at most %s", took, quorumRecoveryTimeout)
+	}
 }
 
 // storeDir returns the directory with the streams of node i.
@@ -361,7 +371,7 @@ func twoNodesFromSnapshots(t *testing.T, c *cluster.Cluster, w *team.World, alic
 		}
 		cancel()
 	}
-	c.WaitHealthy(quorumRecoveryTimeout)
+	waitRecovered(t, c)
 	for i, v := range w.TryLoginOnAllNodes(alice) {
 		if v != team.LoginDenied {
 			t.Errorf("n%d, after the second revoke: %s", i+1, v)

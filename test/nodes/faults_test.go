@@ -76,14 +76,14 @@ func TestSickDisk(t *testing.T) {
 // with a command that helps.
 func waitReportedSick(t *testing.T, w *team.World, node int) {
 	t.Helper()
-	cluster.WaitFor(t, sickNodeTimeout, w.Node(node)+" to say 503 and why", func() error {
+	cluster.WaitWithin(t, tier.Limit(sickNodeTimeout, cluster.Patience), w.Node(node)+" to say 503 and why", func() error {
 		if h, err := w.Healthz(t.Context(), node); err != nil ||
 			h.Code != http.StatusServiceUnavailable || !strings.Contains(h.Error, "has left service") {
 			return fmt.Errorf("%+v, %w", h, err)
 		}
 		return nil
 	})
-	cluster.WaitFor(t, sickNodeTimeout, "the others to name it", func() error {
+	cluster.WaitWithin(t, tier.Limit(sickNodeTimeout, cluster.Patience), "the others to name it", func() error {
 		r, err := w.API(node%3+1, w.Admin).Send(t.Context(), team.Request{Method: http.MethodGet, Path: "/v1/cluster"})
 		var c bus.Cluster
 		if err == nil && r.Status == http.StatusOK {

@@ -17,7 +17,7 @@ import (
 func TestStateValues(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	w := newWorld(t, cluster.Options{Lease: 4 * time.Second})
+	w := newWorld(t, cluster.Options{})
 	w.WriteAdminSeed(w.Admin)
 	t.Run("delete by topic", func(t *testing.T) { (&world{w.In(t)}).valueIsDeletedByTopic(t) })
 	t.Run("new keys", func(t *testing.T) { (&world{w.In(t)}).newKeyReplacesValues(t) })

@@ -27,7 +27,7 @@ const (
 func TestContext(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	w := team.Start(t, cluster.Options{Lease: cluster.ShortLease})
+	w := team.Start(t, cluster.Options{})
 	alice, bob := w.AddUser("alice"), w.AddUser("bob")
 	w.AddRoom("ops", alice, bus.RoomOptions{})
 	w.AddRoom("dev", w.Admin, bus.RoomOptions{})

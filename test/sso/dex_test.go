@@ -48,7 +48,7 @@ func TestSSODex(t *testing.T) {
 		t.Skip("this machine has no Dex, which no package provides: make sso DEX=FILE")
 	}
 	t.Parallel()
-	w := team.Start(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
+	w := team.Start(t, cluster.Options{Long: true})
 	w.WriteAdminSeed(w.Admin)
 	port := cluster.FreePort(t)
 	issuer := fmt.Sprintf("http://127.0.0.1:%d/dex", port)

@@ -35,7 +35,7 @@ func TestSSO(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	f := newGitea(t)
-	w := team.Start(t, cluster.Options{Long: true, Lease: cluster.ShortLease, Accounts: []string{"shop"}})
+	w := team.Start(t, cluster.Options{Long: true, Accounts: []string{"shop"}})
 	w.WriteAdminSeed(w.Admin)
 	c := &giteaSuite{World: w, gitea: f}
 	c.applyProvider(t, "")

@@ -24,7 +24,7 @@ import (
 func TestSSOProviders(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	w := team.Start(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
+	w := team.Start(t, cluster.Options{Long: true})
 	w.WriteAdminSeed(w.Admin)
 	t.Run("groups at userinfo", func(t *testing.T) { checkUserinfo(t, w) })
 	t.Run("shapes of claims", func(t *testing.T) { checkClaimShapes(t, w) })
