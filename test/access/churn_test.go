@@ -35,15 +35,26 @@ type resourceUsage struct {
 	files int
 }
 
-// For an hour users, members, rooms, connections and files come and go. No process may
-// need more and more memory or open files. UNIBUS_CHURN_FOR=12m shortens the hour.
-func TestChurn(t *testing.T) {
+// For twelve minutes users, members, rooms, connections and files come and go. No process may need more and more memory
+// or open files.
+func TestShortChurn(t *testing.T) {
 	tier.Long(t)
+	t.Parallel()
+	testChurn(t, 12*time.Minute)
+}
+
+// What TestShortChurn checks also holds for an hour, or for the time in UNIBUS_CHURN_FOR.
+func TestChurn(t *testing.T) {
+	tier.Long(t, tier.Rotation)
 	t.Parallel()
 	length := durationFromEnv(t, "UNIBUS_CHURN_FOR", time.Hour)
 	if length < 3*time.Minute {
 		t.Fatalf("UNIBUS_CHURN_FOR is %s: want at least 3m", length)
 	}
+	testChurn(t, length)
+}
+
+func testChurn(t *testing.T, length time.Duration) {
 	c := &churnWorld{world: newWorld(t, cluster.Options{}), rounds: map[string]*atomic.Int64{}, samples: map[string][]resourceUsage{}}
 	c.admin = c.SDK(t, c.Admin)
 	c.AddRoom("talk", c.Admin, bus.RoomOptions{})

@@ -624,7 +624,7 @@ func (e *enforceWorld) testJoinKeepsConnection(t *testing.T) {
 // services are killed and started again. All connections of these users must close
 // within 5 s, and no others.
 func TestEnforceMany(t *testing.T) {
-	tier.Long(t, tier.Timed)
+	tier.Long(t, tier.Timed, tier.Alone)
 	t.Parallel()
 	const users, revokes, removals, kills = 1000, 300, 300, 20
 	w := newWorld(t, cluster.Options{Lease: 2 * time.Second})

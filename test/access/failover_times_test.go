@@ -51,7 +51,7 @@ func TestFigures(t *testing.T) {
 
 // What TestFigures checks also holds in 20 rounds.
 func TestFiguresInTwentyRounds(t *testing.T) {
-	tier.Long(t, tier.Timed)
+	tier.Long(t, tier.Timed, tier.Rotation)
 	testFigures(t, 20)
 }
 

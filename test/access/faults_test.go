@@ -269,7 +269,7 @@ func retryUntilCommitted(ctx context.Context, do func(context.Context) (change.R
 // three nodes. One second after the revoke has returned, none may be open. A connect
 // that began later must fail.
 func TestEnforceRaceMany(t *testing.T) {
-	tier.Long(t, tier.Timed)
+	tier.Long(t, tier.Timed, tier.Alone)
 	const racers, wide = 10_000, 64
 	w := newWorld(t, cluster.Options{Env: map[cluster.Service]map[string]string{
 		cluster.Authcallout: {"UNIBUS_USER_CONNECTIONS": "20000", "UNIBUS_USER_CONNECTS": "20000:20000"},

@@ -37,13 +37,13 @@ type heavyWorld struct {
 // a connection, a message or a lease. Each revoke must end in the promised time, and the audit log must be
 // complete. UNIBUS_HEAVY_FOR=3m gives the test another length.
 func TestHeavyMember(t *testing.T) {
-	tier.Long(t, tier.Timed)
+	tier.Long(t, tier.Timed, tier.Alone)
 	testHeavyMember(t, 5*time.Minute)
 }
 
 // What TestHeavyMember checks also holds for half an hour.
 func TestHeavyMemberForHalfAnHour(t *testing.T) {
-	tier.Long(t, tier.Timed)
+	tier.Long(t, tier.Timed, tier.Rotation, tier.Alone)
 	testHeavyMember(t, 30*time.Minute)
 }
 

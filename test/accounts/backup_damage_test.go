@@ -114,7 +114,7 @@ func fillSingleOn(t *testing.T, js jetstream.JetStream, node int) string {
 // A backup takes a stream from another replica if its leader has lost messages, and names that node. If no replica can be trusted to
 // have them, it exits with 3, and --keep leaves the last complete backup.
 func TestBackupBesideDamage(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	s := startBackupSite(t, "shop streams=40")
 	shop := s.enter(t, 1, "shop")

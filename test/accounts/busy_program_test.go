@@ -19,7 +19,7 @@ import (
 // of a queue group to the others. With the manual's setting, which n2 has here, a program can be busy for three minutes, and a
 // dead one keeps its share for as long.
 func TestBusyProgram(t *testing.T) {
-	tier.Long(t, tier.Timed)
+	tier.Long(t, tier.Timed, tier.Alone)
 	t.Parallel()
 	const (
 		shortestPatience = 40 * time.Second

@@ -23,7 +23,7 @@ import (
 
 // A program that needs more than the links have stops no node. status names the link, and the runbook ends the congestion.
 func TestFullLinks(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Heavy)
 	w := loginWorld{startWorld(t, cluster.Options{Networks: true, Accounts: []string{"shop disk=4GB"}}), t}
 	payload := make([]byte, 64<<10)
 	_, _ = rand.Read(payload) // the servers compress what they replicate

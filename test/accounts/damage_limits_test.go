@@ -46,7 +46,7 @@ func (s *damageSite) wantGateOpen() {
 // With fewer than three replicas no file is moved. The warning names the restore, and ends when the stream is
 // deleted or the operator accepts the loss.
 func TestAccountDamageWithFewReplicas(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	s := startDamageSite(t, cluster.Options{})
 	s.create("PAIR", "limits", 2)
@@ -103,7 +103,7 @@ func TestAccountDamageWithFewReplicas(t *testing.T) {
 
 // After a node has lost its disk, each stream that had its only replica there is reported, also if its program has written again.
 func TestSingleReplicaThatComesBackEmpty(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	s := startDamageSite(t, cluster.Options{})
 	s.create("SAFE", "limits", 3)
@@ -127,7 +127,7 @@ func TestSingleReplicaThatComesBackEmpty(t *testing.T) {
 
 // A stream without a leader is a warning and a metric, until it has one again.
 func TestLeaderlessAccountStreamIsReported(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	s := startDamageSite(t, cluster.Options{})
 	s.create("SAFE", "limits", 3)
@@ -185,7 +185,7 @@ func (s *damageSite) uploadFiles(config jetstream.StreamConfig, files map[string
 // A program can upload a damaged block in a snapshot. The node warns, but neither restarts its server nor closes the gate. The
 // replicas that cannot copy past that block are reported too.
 func TestUploadedDamageRestartsNothing(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	s := startDamageSite(t, cluster.Options{})
 	s.create("ORDERS", "limits", 3)

@@ -19,7 +19,7 @@ import (
 // Whatever happens to the files of a stopped node, its replicas are whole before they can lead, and so is a node that copies from
 // them. The damage is reported.
 func TestAccountDamageMatrix(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	s := startDamageSite(t, cluster.Options{})
 	damages := map[string]string{}
@@ -63,7 +63,7 @@ func TestAccountDamageMatrix(t *testing.T) {
 
 // A running leader finds its damage, gives up the leadership, and restarts its server to replace the replica.
 func TestAccountDamageOfARunningLeader(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	s := startDamageSite(t, cluster.Options{})
 	damages := map[string]string{}
@@ -96,7 +96,7 @@ func TestAccountDamageOfARunningLeader(t *testing.T) {
 // No damage of a consumer's files makes it skip a message. A consumer with a single replica can get all messages again when the
 // stream's replica on its node is replaced, and the node says so.
 func TestAccountConsumersSurviveDamage(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	s := startDamageSite(t, cluster.Options{})
 	const done = 40
@@ -198,7 +198,7 @@ func (s *damageSite) moveConsumerLeader(stream string, node int) {
 
 // If all three replicas are damaged, the nodes recover the stream from the one that has lost least.
 func TestAccountStreamDamagedOnAllNodes(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	s := startDamageSite(t, cluster.Options{})
 	s.create("ORDERS", "limits", 3)
@@ -227,7 +227,7 @@ func TestAccountStreamDamagedOnAllNodes(t *testing.T) {
 // A loss that a single node's check cannot be certain of shows in the counts. The node gives up leading the stream, and copies it
 // again once both other nodes serve. An operator can have any replica replaced.
 func TestAccountReplicaThatDiffers(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	s := startDamageSite(t, cluster.Options{})
 	s.create("EVENTS", "queue", 3)

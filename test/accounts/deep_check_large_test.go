@@ -148,7 +148,7 @@ func TestDeepCheckFindsOneMessageAmongMillions(t *testing.T) {
 
 // A deep check that could not read a stream to its end says UNKNOWN, and names the stream. A slow link alone is no reason.
 func TestDeepCheckThatIsCutShortIsUnknown(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Heavy)
 	t.Parallel()
 	w := startShop(t, "disk=1GB", cluster.Options{Long: true})
 	w.fillLarge(manyMessages)

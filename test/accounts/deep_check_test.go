@@ -126,7 +126,7 @@ func (w loginWorld) stopNode(i int) {
 
 // The deep check finds a flipped bit, a cut block and a deleted block in the streams of an account, and names node and repair.
 func TestDeepCheckFindsDamageInAccounts(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := startShop(t, "", cluster.Options{Long: true})
 	js := w.jetStream(1)

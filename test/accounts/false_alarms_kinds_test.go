@@ -3,6 +3,7 @@ package accounts
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -63,11 +64,12 @@ type churnStream struct {
 	name   string
 	prefix string // of its subjects; for a bucket or an object store, its name
 
-	mayWatch   bool // a watch makes a consumer with one replica
-	isRestored bool // from a snapshot
+	mayWatch      bool // a watch makes a consumer with one replica
+	hadOneReplica bool // at some time, so a restart may have emptied it if it is in memory
 }
 
 func (s *churnStream) create(ctx context.Context, replicas int, origin string) (err error) {
+	s.hadOneReplica = s.hadOneReplica || replicas == 1
 	switch s.kind.name {
 	case "bucket":
 		s.name = "KV_" + s.prefix
@@ -93,12 +95,22 @@ func (s *churnStream) payload() []byte {
 
 // publish stores a message. header has names and values in turn.
 func (s *churnStream) publish(ctx context.Context, subject string, data []byte, header ...string) error {
-	_, err := s.js.PublishMsg(ctx, newChurnMessage(subject, data, header...), jetstream.WithRetryAttempts(0))
-	// nats-server quotes the stream's name by Go's rules, so its acknowledgement is invalid JSON if the name has a control character.
-	if errors.Is(err, jetstream.ErrInvalidJSAck) && strings.Contains(s.name, "\x1b") {
-		return nil
+	response, err := s.js.Conn().RequestMsgWithContext(ctx, newChurnMessage(subject, data, header...))
+	if err != nil {
+		return err
 	}
-	return err
+
+	// nats-server quotes the stream's name by Go's rules, so nats.go can't parse the acknowledgement if the name has a
+	// control character.
+	var ack struct {
+		Seq   uint64
+		Error *jetstream.APIError
+	}
+	err = json.Unmarshal(bytes.ReplaceAll(response.Data, []byte(`\x1b`), []byte(`\u001b`)), &ack)
+	if err != nil || ack.Error != nil || ack.Seq == 0 {
+		return fmt.Errorf("the message was not stored: %s", response.Data)
+	}
+	return nil
 }
 
 func newChurnMessage(subject string, data []byte, header ...string) *nats.Msg {

@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
 )
 
@@ -33,6 +34,7 @@ type churnProgram struct {
 	refused map[string]error
 
 	areOutagesOver *atomic.Bool
+	replicasOf     func(ctx context.Context, stream string) []sys.ReplicaState // only for a program that scales
 }
 
 // churnChange is something that a program does to a stream that exists.
@@ -104,7 +106,6 @@ func (p *churnProgram) create(ctx context.Context, s *churnStream) error {
 	if p.scales {
 		replicas = pickOne(p.random, 3, 3, 3, 1, 2)
 	}
-	s.isRestored = false
 	return try(ctx, func(ctx context.Context) error { return s.create(ctx, replicas, p.streams[0].name) })
 }
 
@@ -315,17 +316,52 @@ func (p *churnProgram) scale(ctx context.Context, s *churnStream, handle jetstre
 	}
 	config := handle.CachedInfo().Config
 	config.Replicas = config.Replicas%3 + 1
-	// The next scale-up would really stall, and the warning would be right. The server that received a restore never starts another
-	// monitor for that stream until it restarts (monitorStream in nats-server 2.15.3 and 2.15.4).
-	if config.Replicas == 1 && s.isRestored {
-		return errNotApplicable
-	}
-	// The new replica could really lose messages: see "Scale up an interest stream" in docs/programs/stream-failures.md.
-	if config.Replicas > 1 && config.Retention == jetstream.InterestPolicy {
-		return errNotApplicable
-	}
+	s.hadOneReplica = s.hadOneReplica || config.Replicas == 1
 	err := p.update(ctx, config)
 	p.count(fmt.Sprint("scale to ", config.Replicas), err)
+
+	// A request that timed out may have taken effect too.
+	if config.Replicas > 1 && config.Retention == jetstream.InterestPolicy {
+		return errors.Join(err, p.dropIncompleteReplicas(ctx, s, config))
+	}
+	return err
+}
+
+// dropIncompleteReplicas scales an interest stream back to one replica, unless the servers show that its new replicas
+// are complete. Those can really lose messages, and a warning would then be right: see "Scale up an interest stream" in
+// docs/programs/stream-failures.md.
+func (p *churnProgram) dropIncompleteReplicas(ctx context.Context, s *churnStream, config jetstream.StreamConfig) error {
+	isComplete := false
+	_ = try(ctx, func(ctx context.Context) error { // after a timeout, isComplete stays false
+		return cluster.Poll(ctx, func(ctx context.Context) error {
+			replicas := p.replicasOf(ctx, s.name)
+			isBehind := func(r sys.ReplicaState) bool { return r.LastSeq != replicas[0].LastSeq }
+			if len(replicas) != config.Replicas || slices.ContainsFunc(replicas, isBehind) {
+				return errors.New("the replicas are still being copied")
+			}
+			isComplete = !slices.ContainsFunc(replicas, func(r sys.ReplicaState) bool { return r.Messages != replicas[0].Messages })
+			return nil
+		})
+	})
+	if isComplete {
+		return nil
+	}
+
+	p.count("drop the replicas of an interest stream", nil)
+	config.Replicas, s.hadOneReplica = 1, true
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute) // long enough for an outage
+	defer cancel()
+	return cluster.Poll(ctx, func(ctx context.Context) error { return p.update(ctx, config) })
+}
+
+// deleteEmptiedStreams deletes the memory streams that have had only one replica. A restart really empties those, so
+// deleting them leaves no reason for a warning.
+func (p *churnProgram) deleteEmptiedStreams(ctx context.Context) (err error) {
+	for _, s := range p.streams {
+		if s.kind.name == "memory" && s.hadOneReplica {
+			err = errors.Join(err, p.deleteForSure(ctx, s))
+		}
+	}
 	return err
 }
 
@@ -380,7 +416,6 @@ func (p *churnProgram) snapshotAndRestore(ctx context.Context, s *churnStream, h
 	if err := p.deleteForSure(ctx, s); err != nil {
 		return err
 	}
-	s.isRestored = true
 	if err := p.restoreSnapshot(ctx, s.name, snapshot); err != nil {
 		return errors.Join(err, p.deleteForSure(ctx, s)) // a half-restored stream would rightly cause a warning
 	}

@@ -23,6 +23,7 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/bus/sys"
 	"unibus.internal/internal/condition"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
@@ -37,8 +38,10 @@ type outage struct {
 // Programs create, change, purge, scale, restore and delete streams and consumers of every kind, while nodes restart and are killed.
 // No disk is damaged. So no replica is set aside, no node restarts its server without need, no warning stays, and 20 backups meanwhile
 // are complete.
+//
+// The seed doesn't fix the timing, so each run explores something new. Add what it finds to TestFixedChangesCauseNoFalseAlarm.
 func TestProgramsCauseNoFalseAlarm(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Rotation)
 	t.Parallel()
 	s := startChurnSite(t, tier.Seed(t))
 	stop := s.startPrograms()
@@ -130,7 +133,7 @@ func (s *churnSite) newPrograms(account string) (programs []*churnProgram) {
 		p := &churnProgram{
 			js: js, random: rand.New(rand.NewPCG(s.random.Uint64(), 0)), scales: account == "shop",
 			names: names[n*len(names)/2 : (n+1)*len(names)/2], done: map[string]int{}, refused: map[string]error{},
-			areOutagesOver: &s.areOutagesOver,
+			areOutagesOver: &s.areOutagesOver, replicasOf: s.replicasInShop,
 		}
 		for k := n; k < len(kinds); k += 2 {
 			stream := &churnStream{js: js, random: p.random, kind: kinds[k], name: p.names[k/2], prefix: fmt.Sprint("kind", k), mayWatch: p.scales}
@@ -167,6 +170,7 @@ func (s *churnSite) startPrograms() (stop func()) {
 			for what, count := range p.done {
 				done[what] += count
 			}
+			noError(s.t, p.deleteEmptiedStreams(s.t.Context()))
 		}
 		s.t.Logf("the programs have done: %v", done)
 		for _, what := range slices.Sorted(maps.Keys(refused)) {
@@ -205,8 +209,7 @@ func (s *churnSite) restart(o outage) {
 		if o.isKill {
 			s.Kill(i)
 		} else {
-			s.Term(i, cluster.Membership, cluster.Authcallout)
-			s.Term(i, cluster.NATS)
+			s.stopNodes(i)
 		}
 	}
 	if o.nodes == 1 {
@@ -220,6 +223,45 @@ func (s *churnSite) restart(o outage) {
 		s.StartNode(i)
 	}
 	s.waitServing(s.Nodes())
+}
+
+// stopNodes stops the services of each node cleanly, and then its server.
+func (s *churnSite) stopNodes(nodes ...int) {
+	s.t.Helper()
+	for _, i := range nodes {
+		s.Term(i, cluster.Membership, cluster.Authcallout)
+		s.Term(i, cluster.NATS)
+	}
+}
+
+// replicasInShop returns the state of each replica of a stream in shop, as its server reports it. It leaves out servers
+// that don't respond.
+func (s *churnSite) replicasInShop(ctx context.Context, name string) (replicas []sys.ReplicaState) {
+	for _, i := range s.Nodes() {
+		var jsz sys.Jsz
+		body, err := s.Monitor(ctx, i, "/jsz?acc=APP_shop&streams=true")
+		if err != nil || json.Unmarshal([]byte(body), &jsz) != nil {
+			continue
+		}
+		for _, account := range jsz.Accounts {
+			for _, stream := range account.Streams {
+				if stream.Name == name {
+					replicas = append(replicas, stream.State.ReplicaState)
+				}
+			}
+		}
+	}
+	return replicas
+}
+
+// hasStalledReplica reports whether node i warns of a replica in shop, and its server's own health check fails too. That
+// is no false alarm: if a restored stream is scaled down to one replica and up again, it stalls until its server restarts.
+func (s *churnSite) hasStalledReplica(i int) bool {
+	warnings, _ := s.warnings() // without a report, there is no warning to confirm
+	isStalled := func(f bus.NodeFault) bool {
+		return f.Code == condition.ReplicaFails && strings.HasPrefix(f.What, s.Node(i)+":") && strings.Contains(f.What, " shop/")
+	}
+	return slices.ContainsFunc(warnings, isStalled) && s.NATSHealthy(s.t.Context(), i) != nil
 }
 
 // isStuck reports whether the server of node i, and its node, both say that a replica has never finished its start. That is no false
@@ -283,19 +325,26 @@ func (s *churnSite) findVerdict() error {
 	return nil
 }
 
-// findWarning returns an error if status would show a fault or a warning. One warning is no false alarm: the programs of shop scale
-// their memory stream down to one replica at times, and a restart then does empty it.
-func (s *churnSite) findWarning() error {
+// warnings returns the faults and warnings that status would show. The text of each starts with the name of its node.
+func (s *churnSite) warnings() (all []bus.NodeFault, err error) {
 	ctx, cancel := context.WithTimeout(s.t.Context(), 20*time.Second)
 	defer cancel()
+
 	report, err := s.api.Cluster(ctx)
 	for _, n := range report.Nodes {
 		for _, f := range slices.Concat(n.Faults, n.Warnings) {
-			if f.Code == condition.MemoryStreamEmptied && strings.Contains(f.What, " emptied shop/") {
-				continue
-			}
-			err = errors.Join(err, fmt.Errorf("%s: %s", n.Node, f.What))
+			f.What = n.Node + ": " + f.What
+			all = append(all, f)
 		}
+	}
+	return all, err
+}
+
+// findWarning returns an error if status would show a fault or a warning.
+func (s *churnSite) findWarning() error {
+	warnings, err := s.warnings()
+	for _, f := range warnings {
+		err = errors.Join(err, errors.New(f.What))
 	}
 	return err
 }
@@ -304,8 +353,8 @@ func (s *churnSite) waitWithoutWarning() {
 	s.t.Helper()
 	cluster.WaitFor(s.t, 2*time.Minute, "the warnings to end", func() error {
 		for _, i := range s.Nodes() {
-			if s.isStuck(i) { // as its warning advises
-				s.t.Logf("%s restarts, because a replica has started without a leader", s.Node(i))
+			if s.isStuck(i) || s.hasStalledReplica(i) { // both warnings advise a restart
+				s.t.Logf("%s restarts, because of the warning: %v", s.Node(i), s.findWarning())
 				s.Term(i)
 				s.StartNode(i)
 				s.waitServing(s.Nodes())

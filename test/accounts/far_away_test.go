@@ -52,7 +52,7 @@ func (s farSite) want(t *testing.T, code int, line string, words ...string) stri
 
 // From 300 ms away, the everyday commands, doctor and a rollout work with their defaults.
 func TestCommandsFromFarAway(t *testing.T) {
-	tier.Long(t, tier.Alone) // the distance leaves a second of the default limits, which other tests' load would use up
+	tier.Long(t, tier.Timed) // the distance leaves a second of the default limits, which other tests' load would use up
 	t.Parallel()
 	for _, betweenNodes := range []time.Duration{30 * time.Millisecond, 200 * time.Millisecond} {
 		t.Run(fmt.Sprint(betweenNodes, " between the nodes"), func(t *testing.T) {

@@ -429,7 +429,7 @@ var unlimitedRate = map[cluster.Service]map[string]string{cluster.Authcallout: {
 
 // As long as one auth service can decide logins, the other auth services close no valid login.
 func TestValidLoginsAreNotClosed(t *testing.T) {
-	tier.Long(t, tier.Timed)
+	tier.Long(t, tier.Timed, tier.Alone)
 	t.Parallel()
 	w := startLoginWorld(t, cluster.Options{Env: unlimitedRate, Long: true, Quiet: true})
 	token, _ := w.token(w.granted("program"), "--account", "shop")

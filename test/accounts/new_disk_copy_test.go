@@ -24,7 +24,7 @@ import (
 // While a node fills a new disk over 100 Mbit/s, no write fails on any node. No command calls the cluster healthy, status shows the
 // progress and no other problem, and the gate opens only when the copy is whole. At full size that takes longer than the gate's 120 s.
 func TestNewDiskOverSlowLinkFailsNoWrite(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Alone, tier.Disk)
 	const messageSize = 64 << 10
 	messages := 8_000
 	if cluster.Full {

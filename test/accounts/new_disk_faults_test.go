@@ -150,7 +150,7 @@ func (s *newDiskSite) wantStepDownSeenFrom(node int, kind, name string) {
 // A node with short replicas leads nothing of them, and replaces nothing while another node is frozen or dead. A power cut of all
 // nodes, just as it stops for the replacement, does not make it forget.
 func TestNewDiskWaitsForBothOtherNodes(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	s := startNewDiskSite(t, cluster.Options{})
 	s.names = createInterestStreams(t, s.js, jetstream.FileStorage)
@@ -179,7 +179,7 @@ func TestNewDiskWaitsForBothOtherNodes(t *testing.T) {
 // Programs that make and delete interest streams all the time neither keep the gate closed nor cause a second restart. A new cluster
 // does not wait at all.
 func TestNewDiskBesideChangingStreams(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	s := startNewDiskSite(t, cluster.Options{})
 	var wg sync.WaitGroup
@@ -216,7 +216,7 @@ func recreateInterestStream(ctx context.Context, js jetstream.JetStream, name st
 // If a second node begins empty before the first is whole, neither replaces anything by itself, and the gate stays closed. An
 // operator's request fills them from the third.
 func TestTwoNewDisksNeedAnOperator(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	s := startNewDiskSite(t, cluster.Options{})
 	s.names = createInterestStreams(t, s.js, jetstream.FileStorage)
@@ -243,7 +243,7 @@ func TestTwoNewDisksNeedAnOperator(t *testing.T) {
 // Nodes of level 10's release do not say whether they have begun empty. Beside them a node only warns, so that the upgrade can go
 // on, and it repairs itself afterwards.
 func TestNewDiskBesideEarlierRelease(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	released := cluster.Released(t, cluster.Release10)
 	s := startNewDiskSite(t, atLevel10(t))
@@ -267,7 +267,7 @@ func TestNewDiskBesideEarlierRelease(t *testing.T) {
 
 // The successor of a forgotten node gets its replicas only some time after its start. It still compares them, and ends up whole.
 func TestSuccessorOfForgottenNodeLosesNoMessage(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	s := startNewDiskSite(t, cluster.Options{})
 	programs := startEventPrograms(t, s.js, 40)
@@ -297,7 +297,7 @@ func TestSuccessorOfForgottenNodeLosesNoMessage(t *testing.T) {
 
 // A restart would not help an interest stream in memory. The node warns until the messages in doubt are consumed.
 func TestNewDiskOnlyWarnsOfInterestStreamsInMemory(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	s := startNewDiskSite(t, cluster.Options{})
 	s.names = createInterestStreams(t, s.js, jetstream.MemoryStorage)

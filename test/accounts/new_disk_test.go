@@ -18,14 +18,14 @@ import (
 
 // After a new disk, and restarts of both other nodes once the gate is open, every consumer gets every confirmed message.
 func TestNewDiskLosesNoMessage(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	testNewDisks(t, 1)
 }
 
 // The long form of TestNewDiskLosesNoMessage. Every second disk is filled beside busy processors.
 func TestTenNewDisksLoseNoMessage(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Alone, tier.Disk, tier.Rotation)
 	testNewDisks(t, 10)
 }
 
@@ -87,7 +87,7 @@ func (l localCluster) countRestartsToCopy(node string) int {
 
 // A refill keeps the settings of interest streams and their consumers, so the first copy is whole and needs no restart.
 func TestRefillSkipsNoMessageOfInterestStreams(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	l := startLocal(t)
 	l.run(0, "local account add shop --streams 100")
@@ -107,7 +107,7 @@ func TestRefillSkipsNoMessageOfInterestStreams(t *testing.T) {
 // A node does not restart by itself while it has the only copy of a memory stream. It warns, lets a rollout go on, and names one
 // command, which repairs all streams.
 func TestNewDiskLeavesMemoryStreamToOperator(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	l := startLocal(t)
 	l.run(0, "local account add shop --streams 110")

@@ -28,7 +28,7 @@ func TestHealthyWorkloadsCauseNoRepair(t *testing.T) {
 
 // The long form of TestHealthyWorkloadsCauseNoRepair.
 func TestAnHourOfHealthyWorkloadsCausesNoRepair(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Rotation)
 	t.Parallel()
 	testHealthyWorkloads(t, time.Hour)
 }

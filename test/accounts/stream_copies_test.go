@@ -260,7 +260,7 @@ func TestMigrateClaimsNoMoreThanItKnows(t *testing.T) {
 
 // A work queue that has finished all jobs of its source repeats none when a replica on a new disk leads it.
 func TestSourceKeepsItsPositionOnANewDisk(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	s := startMove(t, cluster.Options{})
 	fillStream(t, s.here, jetstream.StreamConfig{Name: "ORDERS", Replicas: 3}, 3)

@@ -40,7 +40,7 @@ import (
 // it, deletes the data of all three nodes, and restores everybody's access and
 // messages exactly. The subtests depend on each other.
 func TestBackup(t *testing.T) {
-	tier.Slow(t, tier.Alone)
+	tier.Slow(t, tier.Heavy)
 	t.Parallel()
 	w := team.Start(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
 	w.WriteAdminSeed(w.Admin)

@@ -79,7 +79,7 @@ type colleague struct {
 // as much as at the start. It extrapolates the growth to five years and to 500 users.
 // UNIBUS_YEAR_DAYS shortens the year, and UNIBUS_YEAR_OF names the commit to test.
 func TestYear(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Alone, tier.Rotation)
 	days := yearDays
 	if text := os.Getenv("UNIBUS_YEAR_DAYS"); text != "" {
 		var err error

@@ -55,7 +55,7 @@ func shuffledFaults(t *testing.T) (all []clockFault) {
 
 // One wrong clock loses no message, accepts no expired login, and leaves access intact.
 func TestEveryWrongClock(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Rotation)
 	runFaults(t, shuffledFaults(t)...)
 }
 

@@ -11,6 +11,9 @@ import (
 // run: see package tier.
 var Full = os.Getenv("UNIBUS_FULL") != ""
 
+// isLight is true if clusters save CPU time by keeping their stores in memory and giving each nats-server one CPU.
+var isLight = !Full || os.Getenv(tier.LightEnv) != ""
+
 // RequireFull skips a subtest unless tests run at full size.
 func RequireFull(t testing.TB) {
 	t.Helper()

@@ -21,15 +21,15 @@ const (
 var tempDirPattern = regexp.MustCompile(`^unibus-test-(\d+)-`)
 
 // TempDir returns a temporary directory for a cluster's stores, which is removed when the test ends. It is in memory if
-// there is enough space, because the servers wait for the disk on every write. Full-size runs, such as benchmarks, use
-// the disk.
+// there is enough space, because the servers wait for the disk on every write. Full-size runs use the disk, unless
+// tier.LightEnv is set.
 //
 // Using memory doesn't change any result: the tests only kill processes, and a write survives that in memory just as it
 // does in a disk's page cache.
 func TempDir(t testing.TB) string {
 	t.Helper()
 	var fs syscall.Statfs_t
-	if Full || syscall.Statfs(tmpfsDir, &fs) != nil || fs.Type != tmpfsMagic ||
+	if !isLight || syscall.Statfs(tmpfsDir, &fs) != nil || fs.Type != tmpfsMagic ||
 		fs.Bavail*uint64(fs.Bsize) < minTmpfsFreeBytes {
 		return t.TempDir()
 	}

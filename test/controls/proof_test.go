@@ -20,7 +20,7 @@ import (
 // TestControls checks that each protection has a test that fails without it, for this
 // reason and in time, and passes with it. make soak runs its subtests in groups, side by side.
 func TestControls(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Rotation)
 	runs := controlRuns{dir: t.TempDir(), results: map[string]runResult{}}
 	for _, c := range controls.Table {
 		for _, test := range c.Tests {

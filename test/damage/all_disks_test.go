@@ -17,7 +17,7 @@ import (
 // recovers by itself after somebody has freed space. If all nodes lose power at once,
 // no acknowledged message is lost.
 func TestAllDisksSick(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	d := &damagedCluster{cluster.NewLocalRunner(t)}
 	nodes, disks := []string{"n1", "n2", "n3"}, []*fault.Disk{}

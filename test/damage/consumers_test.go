@@ -221,7 +221,7 @@ func (w *consumerWorld) coolDown() {
 // Raft log or snapshot × while the node is stopped or running. That node leads the queues and durable consumers whenever it
 // can. Each must deliver every message.
 func TestDamageMatrixOfConsumers(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	for _, state := range []string{"stopped", "running"} {
 		t.Run(state, func(t *testing.T) {
@@ -264,7 +264,7 @@ func TestDamageMatrixOfConsumers(t *testing.T) {
 // A consumer that was to begin with new messages cannot be rewound. The job that it has skipped becomes a dead letter, and
 // status names the durable consumer.
 func TestSkipThatCannotBeUndoneIsReported(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	c := &consumerCase{kind: "flip", file: waitingJob, policy: jetstream.DeliverLastPolicy}
 	w := newConsumerWorld(t, []*consumerCase{c})

@@ -83,13 +83,13 @@ func numberFromEnv(t *testing.T, name string, fallback int) int {
 // UNIBUS_DAMAGE_SEED orders the 200 cases, and packs them into 40 rounds. UNIBUS_DAMAGE_CASES is how many of them
 // run, after the first UNIBUS_DAMAGE_SKIP. A round takes about a minute.
 func TestDamageMatrix(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	testDamageMatrix(t, 25)
 }
 
 // What TestDamageMatrix checks also holds in 50 cases.
 func TestDamageMatrixInFiftyCases(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk, tier.Rotation)
 	testDamageMatrix(t, 50)
 }
 
@@ -114,7 +114,7 @@ func testDamageMatrix(t *testing.T, cases int) {
 // TestDamageStaysOnItsNode is one case of the matrix: without the check of the store, the two healthy nodes lose half
 // of the room when they reboot. If all nodes have lost a message nevertheless, check --deep must say so.
 func TestDamageStaysOnItsNode(t *testing.T) {
-	tier.Slow(t)
+	tier.Slow(t, tier.Disk)
 	t.Parallel()
 	w := startDamageWorld(t, cluster.Options{}, []string{"ROOM_matrix"})
 	if cluster.Full {
@@ -136,7 +136,7 @@ func TestDamageStaysOnItsNode(t *testing.T) {
 // TestDamageOnTwoNodes damages one room on each of two running nodes, and then the servers' list of streams on one.
 // The two must restart one after the other, so that the bus keeps its quorum, and both must warn.
 func TestDamageOnTwoNodes(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := newDamageWorld(t, cluster.Options{}, "ROOM_matrix", "ROOM_second")
 	w.confirmMore()

@@ -22,7 +22,7 @@ import (
 // TestDamageIsNotSeenInNormalUse removes messages in every way that unibus has, so that the servers rewrite and
 // delete block files all the time. Meanwhile nodes stop and crash, also all at once. No check may find damage.
 func TestDamageIsNotSeenInNormalUse(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	seed := numberFromEnv(t, "UNIBUS_DAMAGE_SEED", int(tier.Seed(t)))
 	t.Logf("UNIBUS_DAMAGE_SEED=%d", seed)

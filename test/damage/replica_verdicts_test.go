@@ -61,7 +61,7 @@ const comparisonPeriod = 35 * time.Second
 // A replica that has missed deletions or messages lags, and is not damaged. A direct get from it is stale, and the last value
 // from the API or from the leader is not.
 func TestLaggingReplica(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := team.Start(t, cluster.Options{})
 	w.WriteAdminSeed(w.Admin)
@@ -164,7 +164,7 @@ func checkLastValues(t *testing.T, w *team.World, leader int) {
 
 // A server that has caught up may remove its expired messages late. That is no damage.
 func TestOverdueReplica(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	const retention = 120 * time.Second
 	w := team.Start(t, cluster.Options{Long: true})
@@ -214,7 +214,7 @@ func TestOverdueReplica(t *testing.T) {
 
 // A room that works on no node is critical for every check, although all nodes serve. One idle replica is not.
 func TestUnavailableStream(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := team.Start(t, cluster.Options{})
 	w.WriteAdminSeed(w.Admin)

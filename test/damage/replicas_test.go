@@ -32,7 +32,7 @@ import (
 // nevertheless, say so, and not restart for a repair that this check would have to make.
 // At last `cluster refill --stream` must repair one replica.
 func TestDamage(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	d := &damagedCluster{cluster.NewLocalRunner(t)}
 	d.Must(0, "up")

@@ -146,7 +146,7 @@ func (w *damageWorld) repairAll() {
 // TestWrongVerdictsAreHarmless makes the checks of two or three nodes call healthy replicas damaged. The nodes recover by
 // themselves, say so, and lose nothing that was confirmed.
 func TestWrongVerdictsAreHarmless(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	users := stream.Name(stream.Users)
 	// Only n1 and n2 have the newest messages, and the newest revoke.
@@ -225,7 +225,7 @@ func TestWrongVerdictsAreHarmless(t *testing.T) {
 
 // While the node that may have the good copy is down, only that stream waits, until an operator runs what status names.
 func TestStreamWaitsForAnUnreachableNode(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := newDamageWorld(t, cluster.Options{}, matrixRoom, "ROOM_second")
 	w.killAll()
@@ -258,7 +258,7 @@ func TestStreamWaitsForAnUnreachableNode(t *testing.T) {
 
 // The release of level 8 sets a replica aside on all three nodes, and no node serves. New programs bring the cluster back.
 func TestUpgradeRecoversFromWrongVerdicts(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := newDamageWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release8)}, stream.Name(stream.Users), matrixRoom)
 	w.killAll()
@@ -287,7 +287,7 @@ func TestUpgradeRecoversFromWrongVerdicts(t *testing.T) {
 
 // A revoke that no replica has any more must not come back with the recovery of the users' stream.
 func TestRecoveryWithLostAccessRecordsFailsClosed(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	users := stream.Name(stream.Users)
 	w := newDamageWorld(t, cluster.Options{}, users)

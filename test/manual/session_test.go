@@ -34,7 +34,7 @@ var isUpdate = os.Getenv("UNIBUS_UPDATE") != ""
 // The console blocks of each page run in order on a new cluster, and print what the page shows. UNIBUS_UPDATE=1 writes the
 // real output into the pages instead.
 func TestPages(t *testing.T) {
-	tier.Long(t, tier.Alone) // it runs four clusters at a time
+	tier.Long(t, tier.Heavy) // it runs four clusters at a time
 	t.Parallel()
 	for _, name := range pageNames() {
 		p := parsePage(name, cluster.ReadRepositoryFile(t, name))

@@ -16,7 +16,7 @@ import (
 // A healthy server logs no errors. Its node still tries an anonymous login after each reload and restart, and leaves service if
 // that is admitted.
 func TestHealthyServerLogsNoErrors(t *testing.T) {
-	tier.Long(t, tier.Alone) // a server that answers late is probed again
+	tier.Long(t, tier.Timed) // a server that answers late is probed again
 	m := newMonitored(t, cluster.Options{})
 	complaints := func() []string {
 		log, err := os.ReadFile(m.LogFile(1, cluster.NATS))

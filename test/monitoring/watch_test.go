@@ -273,7 +273,7 @@ func TestHealthyAccountRaisesNoAlert(t *testing.T) {
 }
 
 func TestHealthyAccountForAnHour(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Rotation)
 	t.Parallel()
 	checkHealthyAccount(t, time.Hour, 5*time.Minute)
 }

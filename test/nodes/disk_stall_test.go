@@ -30,7 +30,7 @@ const (
 // A disk stall of two seconds costs nothing. A lasting one makes the node stop its server, so that the other nodes can take over its
 // streams. Afterwards the status and the audit log name the memory stream that the restart has emptied, and no other stream.
 func TestDiskStallReportsEmptiedStreams(t *testing.T) {
-	tier.Long(t, tier.Timed)
+	tier.Long(t, tier.Timed, tier.Disk)
 	r := cluster.NewLocalRunner(t)
 	disk := fault.NewDisk(t, filepath.Join(r.Dir, stallingNode))
 	r.Must(0, "up")

@@ -30,7 +30,7 @@ const sickNodeTimeout = 20 * time.Second
 // TestSickDisk causes disk faults on one node under load, while it leads all streams
 // and while it leads none. The other nodes must continue to serve.
 func TestSickDisk(t *testing.T) {
-	tier.Long(t, tier.Timed)
+	tier.Long(t, tier.Timed, tier.Disk)
 	t.Parallel()
 	w := team.Start(t, cluster.Options{})
 	alice := w.AddUser("alice")

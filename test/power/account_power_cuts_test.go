@@ -39,13 +39,13 @@ const mostServers = 2
 // stream takes writes within a minute, no node sees damage, and no warning stays. Grants and tokens that were changed just before
 // a power cut hold after it.
 func TestPowerCutsInAccounts(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	playInAccounts(t, accountRounds[:5])
 }
 
 // What TestPowerCutsInAccounts checks also holds in 30 rounds.
 func TestThirtyPowerCutsInAccounts(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk, tier.Rotation)
 	playInAccounts(t, slices.Concat(slices.Repeat(accountRounds, 3), accountRounds[:2], []round{{nodes: 3, snapshot: byTimer, isIdle: true}}))
 }
 

@@ -15,7 +15,7 @@ import (
 // with the snapshot's last message on every node: see test/upstream. In one stream that block is still the last, and in the other it
 // is compressed by now. All messages from before and after must be on the disks.
 func TestCompressedStreamsSurviveCrash(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := newAccountWorld(t, cluster.Options{}, 1)
 	config := jetstream.StreamConfig{Name: "LARGE", Replicas: 3, Compression: jetstream.S2Compression, Discard: jetstream.DiscardNew}

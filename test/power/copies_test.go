@@ -14,7 +14,7 @@ import (
 
 // An operator moves the stores of all nodes with a common tool. The copies have other inodes and times, which is no damage.
 func TestCopiedStores(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	if _, err := exec.LookPath("rsync"); err != nil {
 		t.Skip("there is no rsync (Debian: apt-get install rsync)")

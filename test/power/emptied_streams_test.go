@@ -21,7 +21,7 @@ import (
 // from all three disks. On its own, nats-server never elects a leader for them again: see test/upstream. Each must take writes, and
 // have the jobs that were confirmed after it became empty.
 func TestEmptiedAccountStreamsSurvivePowerCut(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := newAccountWorld(t, cluster.Options{}, 1)
 	w.cutPowerAfterEmptying()
@@ -32,7 +32,7 @@ func TestEmptiedAccountStreamsSurvivePowerCut(t *testing.T) {
 // What TestEmptiedAccountStreamsSurvivePowerCut checks also holds in the middle of an upgrade, while the cluster has
 // this release's programs and the level of the last release.
 func TestEmptiedAccountStreamsSurviveAtLevel9(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	now := cluster.Binaries(t)
 	w := newAccountWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release9)}, 1)
@@ -47,7 +47,7 @@ func TestEmptiedAccountStreamsSurviveAtLevel9(t *testing.T) {
 
 // The release of level 9 leaves such streams without a leader. The usual upgrade brings them back, with their confirmed jobs.
 func TestUpgradeRevivesEmptiedAccountStreams(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	now := cluster.Binaries(t)
 	w := newAccountWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release9)}, 1)

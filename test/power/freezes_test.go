@@ -15,7 +15,7 @@ const freezeTime = 12 * time.Second
 // Queues and durable consumers skip no job, and each bad job gets one dead letter, while nodes freeze as virtual machines do,
 // and through rolling restarts. Each node has its turn, so the leaders of the queues are hit too.
 func TestQueuesThroughFreezes(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true}, 1, bus.DuplicateWindow)
 	during := func(fault func()) {

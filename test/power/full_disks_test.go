@@ -22,7 +22,7 @@ import (
 // Disks become full under load: one, and then all three. When they have space again, the nodes return by themselves. They
 // see no damage, and have lost nothing.
 func TestFullDisks(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true}, 1, bus.DuplicateWindow)
 	for _, nodes := range [][]int{{2}, {1, 2, 3}} {
@@ -58,7 +58,7 @@ func TestFullDisks(t *testing.T) {
 
 // A stream whose only replica is on a full disk is listed as unavailable, until the disk has space again.
 func TestFullDiskHidesNoStream(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := newAccountWorld(t, cluster.Options{}, 1)
 	js := w.programs.js[shop]

@@ -191,7 +191,7 @@ func (l *mountedLocal) wantHeldAfterExchange(server cluster.Process, present str
 // A node without its disk serves no empty buckets, says why it is down, and starts by itself when the disk is mounted. A new disk in
 // that place needs no command either.
 func TestMissingDiskIsNoNewDisk(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	l := startMountedLocal(t)
 	l.stopAndUnmount()
 	l.ctl(3, "local up", "n2", mountQuestion)
@@ -222,7 +222,7 @@ func TestMissingDiskIsNoNewDisk(t *testing.T) {
 
 // A disk that is mounted under a running server keeps its buckets, and so does one that is unmounted lazily.
 func TestExchangedStoreKeepsItsBuckets(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	l := startMountedLocal(t)
 	l.stopAndUnmount()
 	l.ctl(3, "local up", mountQuestion)

@@ -21,7 +21,7 @@ import (
 // nats-server syncs each message of a stream with one replica, but not the directory of a new block. ext4 stores the directory entry
 // with the file, so a power cut loses nothing there.
 func TestOneReplicaKeepsNewBlock(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := newAccountWorld(t, cluster.Options{}, 1)
 	w.beginNewBlocks()
@@ -35,7 +35,7 @@ func TestOneReplicaKeepsNewBlock(t *testing.T) {
 // messages of that block are lost, and no others. The stream takes writes, and gives their sequence numbers to new messages. Its
 // consumers skip none of those, but a mirror does. A work queue whose only block it was begins again at 1, and its node warns of that.
 func TestOneReplicaLosesNewBlock(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := newAccountWorld(t, cluster.Options{}, 1)
 	remaining := w.beginNewBlocks()
@@ -133,7 +133,7 @@ func (q *appQueue) goBackTo(last uint64) {
 // Raft snapshot: the starting server moves it to the end of the stream before it replays the log. It never skips a message. A
 // consumer with three replicas repeats nothing.
 func TestOneReplicaRepeatsAcknowledged(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := newAccountWorld(t, cluster.Options{}, 1)
 	single := w.newQueue(shop, jetstream.StreamConfig{Name: "SINGLE"}, "reader")

@@ -58,7 +58,7 @@ var tenRounds = []round{
 // All nodes lose power some seconds after a room has become empty. No node sees damage, nothing is lost, and the cluster
 // serves again.
 func TestPowerCut(t *testing.T) {
-	tier.Slow(t)
+	tier.Slow(t, tier.Disk)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true}, 1, bus.DuplicateWindow)
 	w.play(round{nodes: 3, snapshot: bySize, isIdle: true}, "ROOM_emptied")
@@ -68,17 +68,17 @@ func TestPowerCut(t *testing.T) {
 // What TestPowerCut checks also holds in ten rounds of all kinds, in which nonces and messages expire within seconds.
 // make soak runs twenty more. UNIBUS_POWER_SEED chooses other orders, nodes, times and data.
 func TestPowerCutsA(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	playTenRounds(t, 1)
 }
 
 func TestPowerCutsB(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk, tier.Rotation)
 	playTenRounds(t, 2)
 }
 
 func TestPowerCutsC(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk, tier.Rotation)
 	playTenRounds(t, 3)
 }
 

@@ -48,7 +48,7 @@ func (m *machines) revertDisks(snapshots map[int]cluster.DiskSnapshot) {
 // has its turn, so that in the end only reverted nodes lead. What a node lacks is sometimes still in the logs of the other
 // nodes, and sometimes not.
 func TestOldSnapshotOfOneNode(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true}, 1, bus.DuplicateWindow)
 	for n, cause := range []snapshotCause{noSnapshot, byRestart, bySize} {
@@ -79,7 +79,7 @@ func TestOldSnapshotOfOneNode(t *testing.T) {
 // running go on, and so do cursors. The rest is lost as docs/operate/backup-errors.md says: revoked users are back, deleted messages
 // too, and finished jobs run again.
 func TestOldSnapshotsOfAllNodes(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := newQuietWorld(t, cluster.Options{Long: true}, 1)
 	mallory, room := w.AddUser("mallory"), w.addRoom("ops", durable(bus.Retention{}))

@@ -14,7 +14,7 @@ import (
 // A power cut leaves zeros at the end of a block, whose stream was empty when its index was written. On its own, nats-server
 // then cannot read the next messages: see test/upstream. Files and messages from before and after must all be readable.
 func TestBlocksThatEndInZeros(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := newQuietWorld(t, cluster.Options{Long: true}, 1)
 	stored, log := w.newFiles(), w.newMessages("log", durable(bus.Retention{}))

@@ -53,7 +53,7 @@ func (d differential) failOneNode() {
 
 // Programs come back after a power cut from which one node returns long before the others.
 func TestDifferentialPowerCut(t *testing.T) {
-	tier.Long(t)
+	tier.Long(t, tier.Disk)
 	t.Parallel()
 	startDifferential(t, cluster.Options{}).cutPower()
 }

@@ -62,7 +62,7 @@ func TestDurableRoomsSurviveNodeFaults(t *testing.T) {
 
 // What TestDurableRoomsSurviveNodeFaults checks also holds for ten minutes.
 func TestDurableRoomsSurviveTenMinutesOfFaults(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Alone, tier.Rotation)
 	cluster.RequireFull(t)
 	testDurableRoomFaults(t, 10*time.Minute)
 }

@@ -75,7 +75,7 @@ func (s *sentLog) all() []string {
 // a second to it. Two clients are from the first release. Each client must receive each message once and stay
 // connected. Messages of clients that start afterwards must be stored or rejected.
 func TestPlainRoomBecomesDurableUnderLoad(t *testing.T) {
-	tier.Slow(t, tier.Alone)
+	tier.Slow(t, tier.Heavy)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
 	const people, room = 18, bus.RoomID("grown")

@@ -7,7 +7,7 @@
 // arguments, because cmd/verify reads the declarations from the source code.
 //
 // The tier only controls when a test runs. To choose between a small and a large workload, a test checks cluster.Full.
-// That is true for every test in "make soak", and for the tests listed in test/gate.txt in "make verify".
+// That is true in "make verify", "make test-full" and "make soak".
 package tier
 
 import (
@@ -28,6 +28,10 @@ const Env = "UNIBUS_TIER"
 // have a tier, only those with the Race option then run.
 const RaceEnv = "UNIBUS_RACE"
 
+// LightEnv is the environment variable that makes full-size tests save CPU time as small ones do: their stores are in
+// memory, and each nats-server uses one CPU. It is set for ordinary jobs that run beside others.
+const LightEnv = "UNIBUS_LIGHT"
+
 // HasRaceDetector reports whether RaceEnv is set.
 func HasRaceDetector() bool { return os.Getenv(RaceEnv) != "" }
 
@@ -37,13 +41,20 @@ const SkipPrefix = "left to make "
 // Names lists the tiers, the lowest first.
 var Names = []string{"quick", "slow", "long"}
 
-// Option tells make verify and make soak how to run a test.
+// Option tells make verify, make test-full and make soak how to run a test.
 type Option string
 
 const (
-	// Alone is for a test that needs the CPUs, the disk or bin/ to itself. A test that asserts a promised time is Timed
-	// instead.
+	// Alone is for a test that saturates the host or measures a ratio. No other job runs beside it.
 	Alone Option = "Alone"
+	// Heavy is for a test that is busy for much longer or in much larger bursts than most. At least one CPU is reserved
+	// for it, whatever its average use, and it runs without LightEnv.
+	Heavy Option = "Heavy"
+	// Disk is for a test of disks, syncing or power cuts. It runs without LightEnv, so its stores are on a real disk.
+	Disk Option = "Disk"
+	// Rotation is for a long test that repeats another at greater length, explores at random or checks other tests.
+	// make test-full leaves it to make soak.
+	Rotation Option = "Rotation"
 	// Race is for a quick or slow test that `make test-race` also runs, with the race detector in both the test and our
 	// binaries.
 	Race Option = "Race"
@@ -61,7 +72,7 @@ func Slow(t *testing.T, options ...Option) {
 	declare(t, "slow", "test-slow", options)
 }
 
-// Long declares a test of make soak. make verify runs it too if test/gate.txt lists it.
+// Long declares a test of make test-full and make soak. make verify runs it too if test/gate.txt lists it.
 func Long(t *testing.T, options ...Option) {
 	t.Helper()
 	declare(t, "long", "soak", options)

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Timed is for a test that asserts a promised time. `make verify` and `make soak` run it alone on the host, with
-// TimedEnv set.
+// Timed is for a test that asserts a promised time. cmd/verify runs it with TimedEnv set, on a host that is idle apart
+// from a few other Timed tests. If it is busy enough to disturb those, mark it Alone too.
 const Timed Option = "Timed"
 
 // TimedEnv is the environment variable that makes tests enforce promised times.

@@ -11,9 +11,10 @@ import (
 	"unibus.internal/test/controls"
 )
 
-// The list of this repository fits its budget, and has jobs below each promise of the README.
-func TestGateFitsItsBudgetAndGuardsEachPromise(t *testing.T) {
-	r := runner{root: "../../.."}
+// planRepository plans a run of this repository's tests.
+func planRepository(t *testing.T, r runner) runner {
+	t.Helper()
+	r.root = "../../.."
 	tests, err := findTests(r.root)
 	if err != nil {
 		t.Fatal(err)
@@ -21,6 +22,38 @@ func TestGateFitsItsBudgetAndGuardsEachPromise(t *testing.T) {
 	if err := r.plan(planJobs(tests, controls.Table)); err != nil {
 		t.Fatal(err)
 	}
+	return r
+}
+
+func TestGateAndFullRunFitTheirBudgets(t *testing.T) {
+	for _, isFull := range []bool{false, true} {
+		r := planRepository(t, runner{isFull: isFull})
+		if err := r.budget().check(r.selected, r.times); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+// A typical time could be far too short for a job that the gate has to wait for.
+func TestGateHasOnlyMeasuredJobs(t *testing.T) {
+	r := planRepository(t, runner{})
+	for _, j := range r.selected {
+		if _, ok := r.times[j.name]; !ok {
+			t.Errorf("%s lacks a job of the gate: run make verify ONLY=%s TIMES=1", timesFile, j.name)
+		}
+	}
+}
+
+func TestTestsOfDisksKeepARealDisk(t *testing.T) {
+	for _, j := range planRepository(t, runner{}).all {
+		if (j.area() == "power" || j.area() == "damage") && j.name != j.dir && !j.needsDisk {
+			t.Errorf("%s lacks the option tier.Disk", j.name)
+		}
+	}
+}
+
+func TestGateGuardsEachPromise(t *testing.T) {
+	r := planRepository(t, runner{})
 	readme, err := os.ReadFile(filepath.Join(r.root, "README.md"))
 	if err != nil {
 		t.Fatal(err)
@@ -32,52 +65,24 @@ func TestGateFitsItsBudgetAndGuardsEachPromise(t *testing.T) {
 		t.Fatal("the README has no promises")
 	}
 	for _, promise := range promises {
-		if !regexp.MustCompile(`# ` + regexp.QuoteMeta(promise[1]) + `.*\n *\d`).MatchString(strings.Join(r.gate.lines, "")) {
+		if !regexp.MustCompile(`# ` + regexp.QuoteMeta(promise[1]) + `.*\ntest/`).MatchString(strings.Join(r.gate.lines, "")) {
 			t.Errorf("%s has no job below the comment %q", gateFile, promise[1])
 		}
 	}
 }
 
-func readSampleGate(t *testing.T, text string) (*gate, error) {
-	t.Helper()
+func TestGateRefusesWrongRows(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "gate.txt")
-	writeFile(t, file, text)
-	return readGate(file, []job{{name: "a"}, {name: "b"}, {name: "c"}, {name: "d"}, {name: "e"}, {name: "timed", alone: true}})
-}
-
-func TestGateRefusesWrongRowsAndTooMany(t *testing.T) {
-	const full = "600 a\n600 b\n600 c\n600 d\n3720 timed\n"
 	for text, want := range map[string]string{
-		full:                         "<nil>",
-		full + "240 e":               "is 1m0s over its budget",
-		"4380 a":                     "is 1m0s over its budget",
-		"\ufeff# why\r\n5 a # b\r\n": "<nil>",
-		"5 a\n5 gone":                "gate.txt:2: there is no job gone",
-		"5 a\n6 a":                   "a is listed twice",
-		"0 a":                        "not the measured time",
-		"a":                          `want "SECONDS JOB"`,
-		"excuse a 1234abcd":          "REASON",
+		"\ufeff# why\r\na # b\r\n": "<nil>",
+		"a\ngone":                  "gate.txt:2: there is no job gone",
+		"a\na":                     "a is listed twice",
+		"5 a":                      `want "JOB"`,
+		"excuse a 1234abcd":        "REASON",
 	} {
-		g, err := readSampleGate(t, text)
-		if err == nil {
-			err = g.checkBudget()
-		}
-		if !strings.Contains(fmt.Sprint(err), want) {
+		writeFile(t, file, text)
+		if _, err := readGate(file, []job{{name: "a"}}); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%q: %v, want %s", text, err, want)
 		}
-	}
-}
-
-func TestOnlyTimesOfPassesAreWritten(t *testing.T) {
-	g, err := readSampleGate(t, "# 5 a\n   5 a # 5 faults\n   6 b\n")
-	if err != nil {
-		t.Fatal(err)
-	}
-	h := &history{all: []result{{Job: "a", Status: passed, Seconds: 120}, {Job: "b", Status: failed, Seconds: 1}}}
-	if err := g.writeTimes(h); err != nil {
-		t.Fatal(err)
-	}
-	if got, err := os.ReadFile(g.file); string(got) != "# 5 a\n 120 a # 5 faults\n   6 b\n" {
-		t.Errorf("%q, %v", got, err)
 	}
 }

@@ -92,21 +92,20 @@ func (r *runner) runProgram(ctx context.Context, t try, program string, log io.W
 	_ = cmd.Cancel() // a test that has timed out leaves its children behind
 	res.Status, res.Details = seen.judge(cmd.Wait())
 	res.Seconds = time.Since(began).Round(time.Second).Seconds()
+	res.CPUSeconds = (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Round(time.Millisecond).Seconds()
 	return nil
 }
 
 // settings returns the variables of a job. The empty ones override what the runner has inherited.
 func (r *runner) settings(t try) []string {
-	timed := ""
-	if t.timed {
-		timed = "1"
-	}
+	value := map[bool]string{true: "1", false: ""}
 	return []string{
 		fullEnv + "=1",
 		tier.Env + "=long",
 		tier.SecondTryEnv + "=1",
 		fmt.Sprint(tier.SeedEnv, "=", t.seed),
-		tier.TimedEnv + "=" + timed,
+		tier.TimedEnv + "=" + value[t.isTimed],
+		tier.LightEnv + "=" + value[t.class == shared && !t.isHeavy && !t.needsDisk],
 		serverEnv + "=" + r.server,
 	}
 }

@@ -1,8 +1,10 @@
-// Command verify runs the long tests one job at a time, and saves each result so that an interrupted run can resume.
+// Command verify runs the long tests as separate jobs, and saves each result so that an interrupted run can resume.
 //
-// "make verify" uses it to run the tests required for a release, which are listed in test/gate.txt. "make soak" uses it to
-// run jobs for a given time, starting with those that passed least recently. Both targets install the test tools and run it
-// in the test directory.
+// Three make targets install the test tools and run it in the test directory:
+//
+//   - "make verify" runs the release gate, which is listed in test/gate.txt.
+//   - "make test-full" runs every job that isn't marked tier.Rotation.
+//   - "make soak" runs any job for a given time, starting with those that passed least recently.
 package main
 
 import (
@@ -23,12 +25,8 @@ import (
 	"unibus.internal/test/tier"
 )
 
-const (
-	// jobsPerProcessor is more than one because tests on clusters wait most of their time.
-	jobsPerProcessor = 2
-	// shippedServer is where the Makefile builds the nats-server of a release.
-	shippedServer = "bin/tools/shipped/nats-server"
-)
+// shippedServer is where the Makefile builds the nats-server of a release.
+const shippedServer = "bin/tools/shipped/nats-server"
 
 func main() {
 	if err := run(); err != nil {
@@ -38,16 +36,17 @@ func main() {
 }
 
 func run() (err error) {
-	r := runner{root: "..", out: os.Stdout, commit: currentCommit}
+	r := runner{root: "..", out: os.Stdout, commit: currentCommit, scheduler: scheduler{cpus: runtime.NumCPU()}}
 	flag.StringVar(&r.resultsDir, "results", "../bin/verify", "`DIR` for results and logs")
-	flag.IntVar(&r.parallel, "jobs", jobsPerProcessor*runtime.NumCPU(), "how many jobs run at the same time, at most")
+	flag.IntVar(&r.maxJobs, "jobs", maxJobsPerCPU*runtime.NumCPU(), "how many jobs run at the same time, at most")
 	flag.Uint64Var(&r.seed, "seed", tier.DefaultSeed, "the seed of the tests")
 	flag.BoolVar(&r.listOnly, "list", false, "show the result of each job, and run nothing")
+	flag.BoolVar(&r.isFull, "full", false, "run every job that is not in the rotation")
 	flag.Func("soak", "run any job, and start none after this `TIME`, such as 90m or 8h", r.setSoakTime)
 	areas := flag.String("area", "", "select these `AREAS`, separated by spaces")
 	only := flag.String("only", "", "select the jobs whose names match `REGEXP`")
 	server := flag.String("server", "", "test this nats-server `FILE` in place of the shipped one; its results are kept apart")
-	writeTimes := flag.Bool("times", false, "at the end, write the measured times into "+gateFile)
+	writeTimes := flag.Bool("times", false, "at the end, write the measured times into "+timesFile)
 	printAreas := flag.Bool("areas", false, "only print the areas of the selected jobs")
 	patternOf := flag.String("pattern", "", "only print the pattern for go test -run that selects the tests of `TIER`")
 	flag.Parse()
@@ -60,7 +59,7 @@ func run() (err error) {
 		fmt.Println(patternOfTier(tests, *patternOf))
 		return nil
 	}
-	if r.parallel < 1 {
+	if r.maxJobs < 1 {
 		return errors.New("JOBS must be at least 1")
 	}
 	r.selection.areas = strings.Fields(*areas)
@@ -83,7 +82,8 @@ func run() (err error) {
 	defer stop()
 	err = r.run(ctx)
 	if *writeTimes && r.history != nil {
-		err = errors.Join(err, r.gate.writeTimes(r.history))
+		r.times.update(r.selected, r.history)
+		err = errors.Join(err, r.times.write(filepath.Join(r.root, timesFile)))
 	}
 	return err
 }

@@ -18,8 +18,27 @@ type job struct {
 	dir      string // of its package, from the root of the repository
 	pattern  string // for go test -run
 	revision string // of a job with several tests or controls: it changes with them, and earlier passes then do not count
-	alone    bool
-	timed    bool
+
+	class      class
+	isTimed    bool // it checks promised times
+	isHeavy    bool // see tier.Heavy
+	needsDisk  bool // see tier.Disk
+	isRotation bool // see tier.Rotation
+}
+
+// newJob returns a job with the options of a test. It is named after the test's package.
+func newJob(d declaration) job {
+	j := job{
+		name: d.dir, dir: d.dir,
+		isTimed: d.has(tier.Timed), isHeavy: d.has(tier.Heavy), needsDisk: d.has(tier.Disk), isRotation: d.has(tier.Rotation),
+	}
+	switch {
+	case d.has(tier.Alone):
+		j.class = alone
+	case j.isTimed:
+		j.class = timed
+	}
+	return j
 }
 
 // area returns the job's folder in test, or "units" for one of another module.
@@ -46,7 +65,7 @@ func planJobs(tests []declaration, table []controls.Control) []job {
 	var jobs []job
 	undeclared := map[job][]string{}
 	for _, d := range tests {
-		j := job{name: d.dir, dir: d.dir, alone: d.has(tier.Alone) || d.has(tier.Timed), timed: d.has(tier.Timed)}
+		j := newJob(d)
 		switch {
 		case d.tier == "":
 			undeclared[j] = append(undeclared[j], d.name)
@@ -66,33 +85,6 @@ func planJobs(tests []declaration, table []controls.Control) []job {
 		jobs = append(jobs, j)
 	}
 	slices.SortFunc(jobs[declared:], func(a, b job) int { return strings.Compare(a.name, b.name) })
-	return jobs
-}
-
-// splitControls groups the controls into jobs. Controls in one job share the run in which all protections are in place:
-// they are the controls of one test on a cluster, or those of the unit tests of one package.
-func splitControls(all job, table []controls.Control) []job {
-	subtests := map[string][]string{}
-	rows := map[string][]byte{}
-	for _, c := range table {
-		for _, test := range c.Tests {
-			group := test.Dir
-			if test.NeedsCluster() {
-				top, _, _ := strings.Cut(test.Name, "/")
-				group = path.Join(test.Dir, top)
-			}
-			subtests[group] = append(subtests[group], c.SubtestName(test))
-			rows[group] = fmt.Append(rows[group], c.Name, c.Edits, test)
-		}
-	}
-	var jobs []job
-	for _, group := range slices.Sorted(maps.Keys(subtests)) {
-		j := all
-		j.name = "controls/" + group
-		j.revision = digestOf(rows[group])
-		j.pattern += "/" + anyOf(subtests[group]...)
-		jobs = append(jobs, j)
-	}
 	return jobs
 }
 

@@ -76,20 +76,28 @@ func TestSelectionOfJobs(t *testing.T) {
 }
 
 func TestChangedControlIsFirstInTheSoak(t *testing.T) {
-	plan := func(edit string) []job {
-		return splitControls(job{}, []controls.Control{
+	plan := func(edit controls.Edit) []job {
+		return append([]job{{name: "never run"}}, splitControls(job{}, []controls.Control{
 			{Name: "barrier", Tests: []controls.Test{{Dir: "lease", Name: "TestBarrier"}}},
-			{Name: "kick", Edits: []controls.Edit{{New: edit}}, Tests: []controls.Test{{Dir: "sys", Name: "TestKick"}}},
-		})
+			{Name: "kick", Edits: []controls.Edit{edit}, Tests: []controls.Test{{Dir: "sys", Name: "TestKick"}}},
+		})...)
 	}
+	original := controls.Edit{File: "a.go", Old: "if isRevoked(user, key) {", New: "if false && isRevoked(user, key) {"}
 	r := runner{history: &history{}}
-	for i, j := range plan("false") {
+	for i, j := range plan(original)[1:] {
 		r.history.all = append(r.history.all, result{Job: j.name, Revision: j.revision, Status: passed, Started: time.Unix(int64(i), 0)})
 	}
-	for edit, want := range map[string]string{"false": "controls/lease", "true": "controls/sys"} {
+
+	for edit, want := range map[controls.Edit]string{
+		original: "never run",
+		{File: "b.go", Old: "if isGone(u, k) { // why", New: "if false && isGone(u, k) {"}: "never run",
+		{File: "a.go", Old: original.Old, New: "if true && isRevoked(user, key) {"}:        "controls/sys",
+		{File: "a.go", Old: original.Old, New: "if false || isRevoked(user, key) {"}:       "controls/sys",
+		{File: "a.go", Old: original.Old, New: "if false && isRevoked(key, user) {"}:       "controls/sys",
+	} {
 		r.selected = plan(edit)
 		if got := r.soakOrder()[0].name; got != want {
-			t.Errorf("with the edit %s, %s is first", edit, got)
+			t.Errorf("with the edit %+v, %s is first, want %s", edit, got, want)
 		}
 	}
 }

@@ -35,16 +35,17 @@ func (s status) isFinal() bool { return s.isGreen() || s == failed || s == stall
 
 // result is a line of results.jsonl.
 type result struct {
-	Job      string    `json:"job"`
-	Revision string    `json:"revision,omitempty"` // of the job
-	Seed     uint64    `json:"seed"`
-	IsNamed  bool      `json:"named,omitempty"` // somebody has asked for this job with ONLY
-	Status   status    `json:"status"`
-	Commit   string    `json:"commit"`
-	Started  time.Time `json:"started"`
-	Seconds  float64   `json:"seconds"`           // without compilation
-	Log      string    `json:"log,omitempty"`     // from the directory of the results
-	Details  []string  `json:"details,omitempty"` // the tests that failed, or why they gave up or were skipped
+	Job        string    `json:"job"`
+	Revision   string    `json:"revision,omitempty"` // of the job
+	Seed       uint64    `json:"seed"`
+	IsNamed    bool      `json:"named,omitempty"` // somebody has asked for this job with ONLY
+	Status     status    `json:"status"`
+	Commit     string    `json:"commit"`
+	Started    time.Time `json:"started"`
+	Seconds    float64   `json:"seconds"`           // without compilation
+	CPUSeconds float64   `json:"cpu,omitempty"`     // of the test and of the processes that it waited for
+	Log        string    `json:"log,omitempty"`     // from the directory of the results
+	Details    []string  `json:"details,omitempty"` // the tests that failed, or why they gave up or were skipped
 }
 
 func (r result) duration() time.Duration { return time.Duration(r.Seconds) * time.Second }
@@ -130,6 +131,11 @@ func (h *history) last(j job) result { return h.findLast(j, func(result) bool { 
 
 func (h *history) lastPass(j job) result {
 	return h.findLast(j, func(r result) bool { return r.Status.isGreen() })
+}
+
+// hasChanged reports whether a job has passed before, but not since its tests or controls changed.
+func (h *history) hasChanged(j job) bool {
+	return h.lastPass(j).Status == pending && slices.ContainsFunc(h.of(j), func(r result) bool { return r.Status.isGreen() })
 }
 
 // at returns the result of a job at a commit. A failure stands, however often the job passes with the same source.

@@ -16,18 +16,21 @@ var errInterrupted = errors.New("interrupted: run it again to go on")
 
 // runner runs jobs, and reports their results.
 type runner struct {
+	scheduler
+
 	root       string // of the repository
 	resultsDir string
-	parallel   int
 	seed       uint64
 	server     string        // the path of nats-server
-	soakTime   time.Duration // 0: it runs the gate
+	soakTime   time.Duration // 0: this is no soak
+	isFull     bool          // run every job outside the rotation, instead of the gate
 	selection  selection
 	listOnly   bool
 	commit     func(context.Context) (string, error)
 	out        io.Writer
 
 	all, selected []job
+	rotation      []job // the jobs that a full run leaves out unless they have changed
 	gate          *gate
 	history       *history
 	compiler      *compiler
@@ -49,14 +52,34 @@ func (r *runner) plan(all []job) (err error) {
 	if r.gate, err = readGate(filepath.Join(r.root, gateFile), all); err != nil {
 		return err
 	}
-	if r.selected, err = r.selection.apply(all); err != nil || r.isSoak() {
+	if r.times, err = readTimes(filepath.Join(r.root, timesFile), all); err != nil {
 		return err
 	}
-	r.selected = slices.DeleteFunc(r.selected, func(j job) bool { return !r.gate.has(j.name) })
-	if len(r.selected) == 0 {
-		return fmt.Errorf("%s lists none of these jobs: make soak runs them", gateFile)
+	matching, err := r.selection.apply(all)
+	if err != nil {
+		return err
 	}
-	return r.gate.checkBudget()
+
+	for _, j := range matching {
+		switch {
+		case r.isSoak(), r.gate.has(j.name), r.isFull && !j.isRotation:
+			r.selected = append(r.selected, j)
+		case r.isFull:
+			r.rotation = append(r.rotation, j)
+		}
+	}
+	if len(r.selected) == 0 {
+		return fmt.Errorf("%s has none of these jobs: make soak runs them", r.budget().target)
+	}
+	return nil
+}
+
+// budget returns the budget of this run, which must not be a soak.
+func (r *runner) budget() budget {
+	if r.isFull {
+		return fullBudget
+	}
+	return gateBudget
 }
 
 // run runs those of the selected jobs that are due, and then reports on all of them.
@@ -66,6 +89,14 @@ func (r *runner) run(ctx context.Context) (err error) {
 		return err
 	}
 	defer r.history.file.Close() //nolint:errcheck // each line was synced
+
+	// A changed control doesn't wait for its turn in the rotation.
+	for _, j := range r.rotation {
+		if r.history.hasChanged(j) {
+			r.selected = append(r.selected, j)
+		}
+	}
+
 	if !r.listOnly {
 		err = r.runDue(ctx)
 	}
@@ -105,8 +136,8 @@ func (r *runner) runDue(ctx context.Context) error {
 		due = slices.DeleteFunc(r.soakOrder(), awaitsPerson)
 		length = "for " + r.soakTime.String()
 	} else {
-		due = r.gateOrder(commit)
-		length = "about " + formatMinutes(r.gate.estimate(due, r.parallel))
+		due = r.order(slices.DeleteFunc(slices.Clone(r.selected), func(j job) bool { return r.history.at(j, commit).Status.isFinal() }))
+		length = "about " + formatMinutes(r.estimate(due))
 		if r.selection.isWhole() && hasUncommittedChanges(commit) {
 			fmt.Fprintln(r.out, "there are uncommitted changes, so this run cannot verify a release")
 		}
@@ -119,29 +150,21 @@ func (r *runner) runDue(ctx context.Context) error {
 	return r.runAll(ctx, queue)
 }
 
-// gateOrder returns the jobs that have no verdict at this commit. The longest go first, so that none is left alone at the end.
-func (r *runner) gateOrder(commit string) []job {
-	var shared, alone []job
-	for _, j := range r.selected {
-		switch {
-		case r.history.at(j, commit).Status.isFinal():
-		case j.alone:
-			alone = append(alone, j)
-		default:
-			shared = append(shared, j)
-		}
-	}
-	slices.SortStableFunc(shared, func(a, b job) int { return cmp.Compare(r.gate.times[b.name], r.gate.times[a.name]) })
-	return append(shared, alone...)
-}
-
-// soakOrder returns the selected jobs, the least recently passed first. So the next soak goes on where this one ends.
+// soakOrder returns the selected jobs: first those that have changed, and then the least recently passed. So the next
+// soak goes on where this one ends.
 func (r *runner) soakOrder() []job {
+	var changed, others []job
 	passedAt := map[job]time.Time{}
 	for _, j := range r.selected {
 		passedAt[j] = r.history.lastPass(j).Started
+		if r.history.hasChanged(j) {
+			changed = append(changed, j)
+		} else {
+			others = append(others, j)
+		}
 	}
-	return slices.SortedStableFunc(slices.Values(r.selected), func(a, b job) int { return passedAt[a].Compare(passedAt[b]) })
+	slices.SortStableFunc(others, func(a, b job) int { return passedAt[a].Compare(passedAt[b]) })
+	return append(changed, others...)
 }
 
 // try is a job that is to run once.
@@ -151,11 +174,15 @@ type try struct {
 	isSecond bool // a set-up or wait has failed in the first
 }
 
-func (t try) needsMachine() bool { return t.alone || t.isSecond }
+// secondTry returns the try that follows an inconclusive one. It runs alone, in case other jobs were the cause.
+func secondTry(j job, seed uint64) try {
+	j.class = alone
+	return try{job: j, seed: seed, isSecond: true}
+}
 
 func (r *runner) nextTry(j job, commit string) try {
 	if last := r.history.last(j); last.Status == inconclusive && last.Commit == commit {
-		return try{job: j, seed: last.Seed, isSecond: true}
+		return secondTry(j, last.Seed)
 	}
 	if failures := r.history.openFailures(j); len(failures) > 0 && failures[0].Seed != r.seed {
 		fmt.Fprintf(r.out, "%s repeats seed %d, with which it has failed\n", j.name, failures[0].Seed)
@@ -164,8 +191,7 @@ func (r *runner) nextTry(j job, commit string) try {
 	return try{job: j, seed: r.seed}
 }
 
-// runAll starts the tries in order, as many at once as they allow. That is only an upper bound: each test then
-// waits until test/cluster/scheduler.go finds that the processors have time for it.
+// runAll runs the tries, starting each as soon as the scheduler allows.
 func (r *runner) runAll(ctx context.Context, queue []try) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -174,19 +200,10 @@ func (r *runner) runAll(ctx context.Context, queue []try) error {
 		result
 	}
 	endings := make(chan ending)
-	total := len(queue)
+	finished, total := 0, len(queue)
 	var running []try
-	isTimeUp := false
-	mayStart := func(t try) bool {
-		isTooLate := isTimeUp && !t.isSecond
-		if isTooLate || ctx.Err() != nil {
-			return false
-		}
-		canShare := !t.needsMachine() && !slices.ContainsFunc(running, try.needsMachine)
-		return len(running) == 0 || (canShare && len(running) < r.parallel)
-	}
 	for {
-		for i := slices.IndexFunc(queue, mayStart); i >= 0; i = slices.IndexFunc(queue, mayStart) {
+		for i := r.next(queue, running); i >= 0 && ctx.Err() == nil; i = r.next(queue, running) {
 			t := queue[i]
 			queue = slices.Delete(queue, i, i+1)
 			running = append(running, t)
@@ -204,13 +221,17 @@ func (r *runner) runAll(ctx context.Context, queue []try) error {
 		}
 		e := <-endings
 		running = slices.DeleteFunc(running, func(t try) bool { return t == e.try })
-		isTimeUp = r.isSoak() && time.Since(r.began) >= r.soakTime
 		if e.Status == inconclusive {
-			queue = append(queue, try{job: e.job, seed: e.seed, isSecond: true})
+			queue = append(queue, secondTry(e.job, e.seed))
+		} else {
+			finished++
 		}
 		if ctx.Err() == nil {
 			fmt.Fprintf(r.out, "%-12s %s in %s [%d/%d after %s]\n", e.Status, e.name, e.duration(),
-				total-len(queue)-len(running), total, formatMinutes(time.Since(r.began)))
+				finished, total, formatMinutes(time.Since(r.began)))
+		}
+		if r.isSoak() && time.Since(r.began) >= r.soakTime {
+			queue = slices.DeleteFunc(queue, func(t try) bool { return !t.isSecond })
 		}
 	}
 }

@@ -37,6 +37,7 @@ type sample struct {
 	root   string
 	commit string
 	list   string // the gate; "": every job
+	times  string // the content of timesFile
 }
 
 func newSample(t *testing.T, tests string) *sample {
@@ -71,12 +72,13 @@ func (s *sample) verify(ctx context.Context, r runner) (output string, err error
 	jobs := slices.DeleteFunc(planJobs(tests, nil), func(j job) bool { return j.dir != "test/sample" })
 	var everyJob, out strings.Builder
 	for _, j := range jobs {
-		everyJob.WriteString("1 " + j.name + "\n")
+		everyJob.WriteString(j.name + "\n")
 	}
 	writeFile(s.t, filepath.Join(s.root, gateFile), cmp.Or(s.list, everyJob.String()))
+	writeFile(s.t, filepath.Join(s.root, timesFile), s.times)
 	r.root = s.root
 	r.resultsDir = filepath.Join(s.root, "results", r.resultsDir)
-	r.parallel = max(1, r.parallel)
+	r.cpus, r.maxJobs = 2, max(1, r.maxJobs)
 	r.commit = func(context.Context) (string, error) {
 		suffix, _ := os.ReadFile(filepath.Join(s.root, "test", "sample", "edited")) // a test creates this file to simulate a change of the source
 		return s.commit + string(suffix), nil
@@ -196,7 +198,7 @@ func first(t *testing.T) bool { return os.Mkdir(t.Name(), 0o700) == nil }
 func TestA(t *testing.T) { tier.Long(t); if first(t) { defer t.Log("the nodes' logs"); tier.GiveUp(t, "no leader") } }
 func TestB(t *testing.T) { tier.Long(t); if first(t) { t.Run("part", func(t *testing.T) { tier.GiveUp(t, "no port") }) } }`)
 	const report = `second try +\S+/TestA, because of\n +TestA: no leader\n.*\.log\nsecond try +\S+/TestB, because of\n +TestB/part: no port\n`
-	s.expect(runner{parallel: 4}, nil, "", `inconclusive.*\ninconclusive.*\nstart.*\npassed.*\nstart.*\npassed`, report, "all jobs of test/gate.txt have passed")
+	s.expect(runner{scheduler: scheduler{maxJobs: 4}}, nil, "", `inconclusive.*\ninconclusive.*\nstart.*\npassed.*\nstart.*\npassed`, report, "all jobs of test/gate.txt have passed")
 	s.expect(runner{listOnly: true}, nil, "", report)
 }
 
@@ -217,7 +219,7 @@ func TestSoakBeginsWithTheOldestPass(t *testing.T) {
 func TestA(t *testing.T) { tier.Long(t); ran(t) }
 func TestB(t *testing.T) { tier.Long(t, tier.Alone); ran(t) }
 func TestC(t *testing.T) { tier.Slow(t); ran(t) }`)
-	s.list = "1 test/sample/TestA"
+	s.list = "test/sample/TestA"
 	s.expect(runner{}, nil, "TestA")
 	moment := runner{soakTime: time.Nanosecond}
 	s.expect(moment, nil, "TestA TestB", "2 passed, 1 pending")
@@ -227,12 +229,28 @@ func TestC(t *testing.T) { tier.Slow(t); ran(t) }`)
 	s.expect(runner{soakTime: time.Hour}, nil, "TestA TestB TestC TestA TestB TestC TestA")
 }
 
+func TestFullRunLeavesOutTheRotationUnlessItHasChanged(t *testing.T) {
+	s := newSample(t, `
+func TestListed(t *testing.T) { tier.Long(t); ran(t) }
+func TestOther(t *testing.T) { tier.Long(t); ran(t) }
+func TestRepeat(t *testing.T) { tier.Long(t, tier.Rotation); ran(t) }
+func TestChanged(t *testing.T) { tier.Long(t, tier.Rotation); ran(t); t.Error("message 7 is lost") }`)
+	s.list = "test/sample/TestListed"
+	s.expect(runner{}, nil, "TestListed")
+	s.expect(runner{isFull: true}, nil, "TestListed TestOther", "all jobs outside the rotation have passed", "2 of the 2 other jobs")
+
+	// Only an earlier revision of TestChanged has passed. Its failure then blocks the gate too.
+	writeFile(t, filepath.Join(s.root, "results", "older", "results.jsonl"), `{"job":"test/sample/TestChanged","revision":"old","status":"passed"}`+"\n")
+	s.expect(runner{isFull: true, resultsDir: "older"}, errNotPassed, "TestListed TestOther TestListed TestOther TestChanged")
+	s.expect(runner{listOnly: true, resultsDir: "older"}, errSoakFailure, "TestListed TestOther TestListed TestOther TestChanged")
+}
+
 func TestFailureInTheSoakBlocksTheRelease(t *testing.T) {
 	const tests = `
 func TestListed(t *testing.T) { tier.Long(t) }
 func TestStalls(t *testing.T) { tier.Long(t); tier.GiveUp(t, "no leader") }
 func TestRandom(t *testing.T) { tier.Long(t); if tier.Seed(t) == 7 { t.Error("message 7 is lost") } }`
-	const list = "1 test/sample/TestListed\n"
+	const list = "test/sample/TestListed\n"
 	s := newSample(t, tests)
 	s.list = list
 	s.expect(runner{soakTime: time.Hour, seed: 7}, errNotPassed, "", "1 failed, 1 passed, 1 stalled")
@@ -319,9 +337,10 @@ func TestAloneTestHasNoNeighbour(t *testing.T) {
 	s := newSample(t, `
 func TestAlone(t *testing.T) { tier.Long(t, tier.Alone); if ran(t); tier.IsTimed() { t.Fail() } }
 func TestTimed(t *testing.T) { tier.Quick(t, tier.Timed); if ran(t); !tier.IsTimed() { t.Fail() } }
+func TestBoth(t *testing.T) { tier.Long(t, tier.Timed, tier.Alone); if ran(t); !tier.IsTimed() { t.Fail() } }
 func TestShared(t *testing.T) { tier.Long(t); if ran(t); tier.IsTimed() { t.Fail() } }`)
-	s.expect(runner{parallel: 6}, nil, "TestShared TestAlone TestTimed",
-		`passed +\S+/TestShared.*\nstart +\S+/TestAlone\npassed.*\nstart +\S+/TestTimed\npassed`)
+	s.expect(runner{scheduler: scheduler{maxJobs: 6}}, nil, "TestShared TestTimed TestAlone TestBoth",
+		`passed +\S+/TestShared.*\nstart +\S+/TestTimed\npassed.*\nstart +\S+/TestAlone\npassed.*\nstart +\S+/TestBoth\npassed`)
 }
 
 func TestJobInheritsNoSetting(t *testing.T) {
@@ -336,7 +355,8 @@ func TestLongestJobStartsFirst(t *testing.T) {
 func TestShort(t *testing.T) { tier.Long(t); ran(t) }
 func TestLong(t *testing.T) { tier.Long(t); ran(t) }
 func TestOther(t *testing.T) { tier.Long(t); ran(t) }`)
-	s.list = "60 test/sample/TestShort\n480 test/sample/TestLong\n"
+	s.list = "test/sample/TestShort\ntest/sample/TestLong\n"
+	s.times = "60 - test/sample/TestShort\n480 - test/sample/TestLong\n"
 	s.expect(runner{}, nil, "TestLong TestShort", "2 jobs to run .* about 9 min")
 }
 

@@ -29,7 +29,8 @@ func (r *runner) summarizeGate(commit string) error {
 	}
 	fmt.Fprintf(r.out, "%d jobs at %s: %s\n", len(r.selected), commit, formatCounts(counts))
 	if r.listOnly {
-		fmt.Fprintf(r.out, "they take about %s without builds, %d at a time\n", formatMinutes(r.gate.estimate(r.selected, r.parallel)), r.parallel)
+		fmt.Fprintf(r.out, "they take about %s without builds; %s lacks the CPU time of %d\n",
+			formatMinutes(r.estimate(r.selected)), timesFile, r.times.countUnmeasured(r.selected))
 	} else {
 		fmt.Fprintf(r.out, "this run took %s\n", formatMinutes(time.Since(r.began)))
 	}
@@ -42,6 +43,8 @@ func (r *runner) summarizeGate(commit string) error {
 		return errUncommitted
 	case isBlocked:
 		return errSoakFailure
+	case r.isFull:
+		fmt.Fprintf(r.out, "all jobs outside the rotation have passed at commit %s\n", commit)
 	default:
 		fmt.Fprintf(r.out, "all jobs of %s have passed at commit %s\n", gateFile, commit)
 	}
@@ -87,15 +90,15 @@ func (r *runner) printOpenFailures() (isBlocked bool) {
 	return isBlocked
 }
 
-// printUnseen says how many jobs outside the gate have never passed, so that a green gate claims no more than it has seen.
+// printUnseen says how many jobs outside this run have never passed, so that a green run claims no more than it has seen.
 func (r *runner) printUnseen() {
 	unseen := 0
 	for _, j := range r.all {
-		if !r.gate.has(j.name) && r.history.lastPass(j).Status == pending {
+		if !slices.Contains(r.selected, j) && r.history.lastPass(j).Status == pending {
 			unseen++
 		}
 	}
-	fmt.Fprintf(r.out, "%d of the %d other jobs have no passing result in %s\n", unseen, len(r.all)-len(r.gate.jobs), r.resultsDir)
+	fmt.Fprintf(r.out, "%d of the %d other jobs have no passing result in %s\n", unseen, len(r.all)-len(r.selected), r.resultsDir)
 	if unseen > 0 {
 		fmt.Fprintln(r.out, "make soak runs those jobs first, and make soak LIST=1 lists them")
 	}
