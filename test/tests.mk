@@ -112,15 +112,17 @@ TOOLS_ENV = UNIBUS_CLIENTS=$(TOOLS)/clients UNIBUS_BROWSER_MODULES=$(TOOLS)/brow
 RESULTS ?= $(BIN)/verify
 FOR ?= 8h
 RUNNER = $(BIN)/verify-runner -results '$(abspath $(RESULTS))' -area '$(AREA)' -only '$(value ONLY)' -server '$(abspath $(SERVER))' \
-	$(if $(JOBS),-jobs $(JOBS)) $(if $(LIST),-list) $(if $(TIMES),-times) $(if $(filter soak,$@),-soak '$(FOR)')
+	$(if $(JOBS),-jobs $(JOBS)) $(if $(LIST),-list) $(if $(TIMES),-times) $(if $(filter test-full,$@),-full) \
+	$(if $(filter soak,$@),-soak '$(FOR)')
 # Otherwise the first jobs would all wait for one compiler, and count that as their own time.
 BEFORE_JOBS = $(if $(SERVER),,shipped-server) $(if $(AREA)$(value ONLY),binaries,slow-programs) TESTED_SERVER='$(or $(abspath $(SERVER)),$(SHIPPED))'
 
-.PHONY: verify soak clients controls monitoring programs sso ui upstream
-verify: ## [release] The release gate: the jobs of test/gate.txt, within 90 minutes; it resumes (AREA=FOLDER, ONLY=REGEXP, LIST=1, SERVER=FILE)
+.PHONY: verify test-full soak clients controls monitoring programs sso ui upstream
+verify: ## [release] The release gate: the jobs of test/gate.txt, within 60 minutes; it resumes (AREA=FOLDER, ONLY=REGEXP, LIST=1, SERVER=FILE)
+test-full: ## [release] Every distinct test at full size, in one night; it resumes (the options of verify)
 soak: ## [long] Every test on clusters and every control, the least recently passed first, with a new seed (FOR=8h, and the options of verify)
 soak: SEED ?= $$(date +%s)
-verify soak:
+verify test-full soak:
 	@cd test && go build -o $(BIN)/verify-runner ./cmd/verify
 	@$(if $(LIST),,areas=$$(cd test && $(RUNNER) -areas); $(MAKE) --no-print-directory tools $(BEFORE_JOBS) $$(printf 'needs-%s ' $$areas))
 	@cd test && exec $(CLEAN_ENV) $(TOOLS_ENV) $(RUNNER) $(if $(SEED),-seed $(SEED))
