@@ -26,7 +26,7 @@ func (l *Layout) probeTimeoutOf(nodes ...int) time.Duration {
 			return pausedProbeTimeout
 		}
 	}
-	return probeTimeout // the longer timeout, unless this run enforces the promised times
+	return probeTimeout
 }
 
 // hasPausedService reports whether a service of node i is paused. The node's other services may be

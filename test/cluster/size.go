@@ -7,8 +7,8 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// Full is true if tests run at full size, as in make verify, make soak and make bench. It does not decide which tests
-// run: see package tier.
+// Full is true if tests run at full size, as in make verify, make test-full, make soak and make bench. It does not
+// decide which tests run: see package tier.
 var Full = os.Getenv("UNIBUS_FULL") != ""
 
 // isLight is true if clusters save CPU time by keeping their stores in memory and giving each nats-server one CPU.

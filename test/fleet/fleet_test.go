@@ -1,4 +1,4 @@
-// Package fleet lets make verify and make soak run the scripts of this folder, and record them like any other test.
+// Package fleet lets the long test targets run the scripts of this folder, and record them like any other test.
 //
 // Each scenario runs alone. Linux can share the CPUs equally between sessions, and each service of the booted systems has
 // its own session, so together they can stall other tests' clusters for seconds.

@@ -70,14 +70,14 @@ func eachRelease(t *testing.T, test func(*testing.T, release)) {
 	}
 }
 
-// isLeftToSoak reports whether only make soak compares with the release, so that .ci/run does not take longer with each one.
+// isLeftToSoak reports whether only full-size runs compare with the release, so that .ci/run does not take longer with each one.
 // .ci/run keeps the newest release, and the first two, which differ most from today.
 func (r release) isLeftToSoak() bool {
 	return r.level > stream.Level7 && r != newest
 }
 
-// requireFullUnlessNewest leaves a costly comparison with an older release to make soak. The newest release has passed that
-// comparison, and every commit is compared with the newest release.
+// requireFullUnlessNewest leaves a costly comparison with an older release to full-size runs. The newest release has passed
+// that comparison, and every commit is compared with the newest release.
 func (r release) requireFullUnlessNewest(t *testing.T) {
 	t.Helper()
 	if r != newest {

@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// SecondTryEnv is the environment variable with which the runner of make verify and make soak offers a second try.
+	// SecondTryEnv is the environment variable with which the runner in cmd/verify offers a second try.
 	SecondTryEnv = "UNIBUS_SECOND_TRY"
 	// GiveUpPrefix starts the message with which a test asks for a second try.
 	GiveUpPrefix = "gave up: "
@@ -28,7 +28,7 @@ func takeVariable(name string) string {
 }
 
 // GiveUp stops a test whose setup has failed, so that its result would say nothing about the code under test. Under
-// `make verify` and `make soak`, the test is skipped and gets one more try. Elsewhere it fails.
+// `make verify`, `make test-full` and `make soak`, the test is skipped and gets one more try. Elsewhere it fails.
 //
 // Never use it where the cause could be lost or duplicated data, or wrongly granted access.
 func GiveUp(t testing.TB, format string, args ...any) {
