@@ -17,6 +17,10 @@ const (
 
 	// maxJobsPerCPU limits the memory that idle clusters use.
 	maxJobsPerCPU = 5
+
+	// maxOvertaken is how many jobs of other classes may be kept waiting. A soak orders its jobs by their last pass and
+	// stops at a time limit, so without this bound it could spend every night on one class.
+	maxOvertaken = 20
 )
 
 // class says which jobs may run together: only those of the same class.
@@ -58,7 +62,7 @@ func (s scheduler) next(queue, running []try) int {
 
 	// Consider only the first try of the running class. If lighter ones could overtake it, a heavy job would never start.
 	i := slices.IndexFunc(queue, func(t try) bool { return t.class == running[0].class })
-	if i < 0 {
+	if i < 0 || i > maxOvertaken {
 		return -1
 	}
 

@@ -55,6 +55,7 @@ func TestOnlyTheFirstJobOfTheRunningClassMayStart(t *testing.T) {
 		"other classes are passed over":  {[]try{idleAlone, idleTimed, idle}, idle, 2},
 		"a timed job gets no other kind": {[]try{idle, idleAlone}, idleTimed, -1},
 		"a busy job is not overtaken":    {[]try{saturating, idle}, idle, -1},
+		"other classes get their turn":   {append(slices.Repeat([]try{idleAlone}, 30), idle), idle, -1},
 	} {
 		if got := sampleScheduler().next(c.queue, []try{c.running}); got != c.want {
 			t.Errorf("%s: got %d, want %d", name, got, c.want)
