@@ -57,6 +57,9 @@ jobs:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-24.04
     timeout-minutes: 360
+    permissions:
+      contents: read
+      actions: read # to download the previous night's results
     container:
       image: golang:1.26-bookworm
       options: --privileged # the tests boot systems, and mount disks
@@ -77,25 +80,36 @@ jobs:
             /go/pkg/mod
           key: go-${{ github.job }}-${{ hashFiles('**/go.sum', 'tools.mk') }}-${{ github.sha }}
           restore-keys: go-${{ github.job }}-${{ hashFiles('**/go.sum', 'tools.mk') }}-
-      - uses: actions/cache/restore@v5 # each night goes on where the last has ended
+      # Each night continues from the previous results. They are kept as an artifact, because the Go caches could evict a
+      # cache entry, and with it the record of a failure that must block the release.
+      - id: previous
+        uses: actions/github-script@v8
         with:
-          path: bin/verify
-          key: soak-${{ github.run_id }}-${{ github.run_attempt }}
-          restore-keys: soak-
-      - run: make soak FOR=4h
-        timeout-minutes: 345
-      - run: find bin/verify -name "*.log" -mtime +30 -delete
-        if: always()
-      - uses: actions/cache/save@v5
-        if: always()
-        with:
-          path: bin/verify
-          key: soak-${{ github.run_id }}-${{ github.run_attempt }}
-      - uses: actions/upload-artifact@v6 # make verify reads it before a release
-        if: always()
+          result-encoding: string
+          script: |
+            const artifacts = await github.paginate(github.rest.actions.listArtifactsForRepo, { ...context.repo, name: "soak" });
+            const isFromMain = (run) => run.head_branch === "main" && run.head_repository_id === run.repository_id;
+            const usable = artifacts.filter((a) => !a.expired && isFromMain(a.workflow_run));
+            usable.sort((a, b) => b.created_at.localeCompare(a.created_at));
+            return usable[0]?.workflow_run.id ?? "";
+      - uses: actions/download-artifact@v7
+        if: steps.previous.outputs.result != ''
         with:
           name: soak
           path: bin/verify
+          run-id: ${{ steps.previous.outputs.result }}
+          github-token: ${{ github.token }}
+      - id: soak
+        run: make soak FOR=4h
+        timeout-minutes: 345
+      - run: find bin/verify -name "*.log" -mtime +30 -delete
+        if: always()
+      - uses: actions/upload-artifact@v6 # make verify reads it before a release
+        if: always() && steps.soak.outcome != 'skipped' # after a failed download, don't replace the history with part of it
+        with:
+          name: soak
+          path: bin/verify
+          overwrite: true # for a rerun of this job
 
   vulnerabilities:
     runs-on: ubuntu-24.04
