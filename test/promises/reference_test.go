@@ -103,7 +103,7 @@ func TestExitCodesAreDocumented(t *testing.T) {
 func TestFieldsAreDocumented(t *testing.T) {
 	t.Parallel()
 	others := []string{ // the browser, and formats of files
-		"ui/", "consequence/", "rooms/ntfy/", "rooms/forward/", "access/file.go", "access/room_settings.go", "access/sso", "data/backup/file.go", "join/context.go", "journal/",
+		"ui/", "consequence/", "rooms/ntfy/", "rooms/forward/", "access/file.go", "access/room_settings.go", "access/sso", "data/backup/file.go", "join/context.go", "auditexport/",
 		"access/accounts.go", "access/member.go", "access/queues.go", "access/reusable_invites.go",
 		"data/backup/account_part.go", "data/backup/scheduled.go", "data/streamio/",
 		"access/installations.go", "access/workloads.go", "data/migrate/oldconf/", "data/migrate/streamcopy/ledger.go",
