@@ -1,6 +1,6 @@
 package bus
 
-// Attention lists the problems of application accounts and their clients, the worst first, and what will expire soon.
+// Attention lists the problems of application accounts and their clients, the worst first, and what will expire.
 // The health of the nodes is in [Cluster].
 type Attention struct {
 	Items []AttentionItem `json:"items"`

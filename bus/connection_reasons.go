@@ -54,7 +54,7 @@ const (
 )
 
 // accessExplanations maps the reason codes that can both reject a login and close a connection to their explanations.
-// Each has a summary, advice and a suggested command, in which {user} and {account} are placeholders.
+// Each has a summary, advice and usually a suggested command, in which {user} and {account} are placeholders.
 func accessExplanations() map[string]Explanation {
 	return map[string]Explanation{
 		"revoked":   {"the user was revoked, or their key was replaced", "Stop the client, or give it a valid key or token.", ""},
@@ -82,8 +82,8 @@ func accessExplanations() map[string]Explanation {
 	}
 }
 
-// refusalExplanations maps the reason codes of rejected logins to their explanations. Each has a summary, advice and a
-// suggested command, in which {user} and {account} are placeholders.
+// refusalExplanations maps the reason codes of rejected logins to their explanations. Each has a summary, advice and
+// usually a suggested command, in which {user} and {account} are placeholders.
 func refusalExplanations() map[string]Explanation {
 	unavailable := Explanation{"the auth service could not decide at that moment", adviceRetries, nextStatus}
 	restoring := Explanation{"the cluster had no users yet, or was being restored", adviceRetries, nextStatus}
@@ -139,7 +139,7 @@ func refusalExplanations() map[string]Explanation {
 }
 
 // disconnectExplanations maps the reason codes of closed connections to their explanations. Each has a summary and,
-// where the operator can help, advice and a suggested command, in which {user} is a placeholder.
+// where the operator can help, advice and often a suggested command, in which {user} is a placeholder.
 func disconnectExplanations() map[string]Explanation {
 	return map[string]Explanation{
 		"client_closed":   {Summary: "the client closed the connection, or its process ended"},

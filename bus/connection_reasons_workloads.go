@@ -1,7 +1,8 @@
 package bus
 
-// workloadExplanations maps the reason codes for failed workload logins, which use a token from a platform such as
-// Kubernetes, to their explanations. Each has a summary, advice and a suggested command.
+// workloadExplanations maps the reason codes for rejected workload logins and their closed connections to their
+// explanations. Such a login uses a token from a platform such as Kubernetes. Each explanation has a summary, advice
+// and usually a suggested command.
 func workloadExplanations() map[string]Explanation {
 	const testCommand = "unibusctl workload test FILE"
 	const listCommand = "unibusctl workload list --user {user} --verbose"

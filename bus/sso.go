@@ -323,7 +323,7 @@ func (a Account) BelongsTo(s SSOSettings) bool {
 // from the provider's newest token, one counted from the last interactive sign-in, and any expiry that an admin has
 // set. It depends only on the times in the record, so a replayed token changes nothing.
 func (a Account) Expiry(s SSOSettings) time.Time {
-	expiry := a.SeenAt.Add(time.Duration(s.Lasts) * time.Second) // SeenAt is the time of the provider's newest token
+	expiry := a.SeenAt.Add(time.Duration(s.Lasts) * time.Second) // only tokens with a configured group count
 	if signInExpiry := a.SignedInAt.Add(time.Duration(s.SignIn) * time.Second); signInExpiry.Before(expiry) {
 		expiry = signInExpiry
 	}

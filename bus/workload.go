@@ -146,7 +146,8 @@ func (u User) WorkloadLogin(id string) (WorkloadLogin, bool) {
 // workload login lets a machine user log in with tokens from a platform such as Kubernetes.
 //
 // A suspension, the user's expiry and a key rotation don't end a workload login, although they do end a login token.
-// The difference is that a workload login has no secret of its own that could have been stolen.
+// The difference is that a workload login has no secret of its own that could have been stolen. A suspension does
+// invalidate the tokens that the platform issued before it: see OldestWorkloadToken.
 func (u User) WorkloadEnd(w WorkloadLogin, now time.Time) TokenEnd {
 	_, hasGrant := u.GrantFor(w.Account, now)
 	switch {

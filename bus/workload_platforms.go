@@ -141,8 +141,8 @@ func (r WorkloadRule) CheckFor(issuerURL string) error {
 		return checkIssuerURL(issuerURL) // returns the error that explains the invalid URL
 	}
 
-	// On a known platform, the rule must require the ID of the repository's owner. Requiring the sub claim is enough,
-	// unless the platform's subjectPolicy rejects it because its names can be taken over.
+	// On a known platform, the rule must require the ID of the repository, project or pipeline. Requiring the sub claim
+	// is enough, unless the platform's subjectPolicy rejects it because its names can be taken over.
 	p, isKnown := r.detectPlatform(issuerURL)
 	subjectSuffices := p.subjectPolicy != subjectRejected && r.requiredValue(subjectClaim) != ""
 	if !isKnown || p.isOwnerIDRequiredBy(r) || subjectSuffices {
