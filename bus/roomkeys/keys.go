@@ -212,9 +212,9 @@ func rekeyReasonFor(state access.State, room bus.RoomID, epoch *epochRecord, ent
 //   - The envelopes.
 //   - The epoch record again, now marked complete.
 //
-// If NewEpoch is interrupted, nobody gets the epoch's key. Calling it again with the same roster finishes the work. It
-// returns a bus.Conflict error if somebody else created the epoch first, or if a member's record has changed since the
-// roster was made.
+// If NewEpoch is interrupted, nobody gets the epoch's key, and Read reports the epoch as incomplete. Calling it again
+// with the same roster finishes the work. It returns a bus.Conflict error if somebody else created the epoch first, or
+// if a member's record has changed since the roster was made.
 func NewEpoch(ctx context.Context, store *change.Store, roster *seal.Roster, envelopes [][]byte) (change.Result, error) {
 	room := roster.Room
 	attempt, err := store.Begin(ctx, "epoch "+string(room))
@@ -343,9 +343,9 @@ func checkSuccessor(state access.State, r *seal.Roster, newest *epochRecord) err
 	})
 }
 
-// adminRequiredSince helps to validate an appointment: an admin's signed statement that makes a user the owner of an
-// encrypted room that has lost its owners. The appointee is the signer of roster, the room's new member list. The
-// appointment counts only if the admin has kept that role without interruption. This function returns since when.
+// adminRequiredSince helps to validate an appointment: an admin's signed statement that makes a user an owner of an
+// encrypted room, even one that still has owners. The appointee is the signer of roster, the room's new member list.
+// The appointment counts only if the admin has kept that role without interruption. This function returns since when.
 //
 // The appointment has no date, so the result is the latest of the events that it can be tied to.
 func adminRequiredSince(state access.State, roster *seal.Roster, previousEpoch *epochRecord) time.Time {

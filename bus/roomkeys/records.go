@@ -272,7 +272,7 @@ func (s *epochStore) getEnvelope(ctx context.Context, e *epochRecord, user bus.U
 		switch offset := index % envelopesPerRecord * seal.EnvelopeSize; {
 		case err != nil:
 			return nil, err
-		case m == nil: // writing the epoch was interrupted, but an owner may have granted the key separately
+		case m == nil: // pruned or never written, but an owner may have granted the key separately
 		case len(m.Data) < offset+seal.EnvelopeSize:
 			return nil, bus.E(bus.Internal, "the stored keys for epoch %d of room %s are truncated", e.Epoch, s.room)
 		default:

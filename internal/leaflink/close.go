@@ -43,7 +43,7 @@ type Selection struct {
 	Node           string
 	MustReconnect  []bus.AppAccount // accounts whose leaf nodes must reconnect
 	AllowingLeaves []bus.AppAccount // accounts that currently allow leaf nodes; those of any other account are closed too
-	StartedBefore  time.Time        // if set, connections to Accounts that started later stay open
+	StartedBefore  time.Time        // if set, connections to MustReconnect accounts that started later stay open
 }
 
 // reasonToClose decides whether c is a leaf node connection that must be closed after a configuration change. It

@@ -93,9 +93,9 @@ func Decide(state access.State, jwt string) (v Verdict) {
 		return v.fail(Issuer, "the token is from %.200q, and issuer %s is %s", t.issuer, issuer.Name, issuer.URL)
 	}
 
-	// Find out whether the login has been disabled ("" if not). That is reported only at the end, once the token has
-	// proved genuine. Disabling is permanent, with one exception: after a restore from a backup (TokenRestored), the
-	// operator can enable the login again.
+	// Find out whether the login has been disabled ("" if not). That becomes the verdict's Reason only at the end, once
+	// the token has proved genuine. Disabling is permanent, with one exception: after a restore from a backup
+	// (TokenRestored), the operator can enable the login again.
 	disabledReason := v.Machine.WorkloadEnd(v.Workload, state.Now)
 
 	// Check the signature.

@@ -197,7 +197,7 @@ func (v *Verifier) readToken(
 	}
 	// The signed groups of the ID token take precedence. Ask the userinfo endpoint only for what the token lacks.
 	groups := parseGroups(out.claims, settings.Claim)
-	unreadable := groupsUnreadable(out.claims, settings.Claim)  // the claim is present, but its groups can't be read
+	unreadable := groupsUnreadable(out.claims, settings.Claim)  // the user has groups, but they can't be read
 	needsName := nonce != "" && preferredName(out.claims) == "" // a name is needed only for a new sign-in
 	if settings.UsesUserinfo() && (groups == nil || needsName) {
 		if out.userinfo, err = idp.userinfo.fetch(ctx, token, settings.Client, in.AccessToken); err != nil {

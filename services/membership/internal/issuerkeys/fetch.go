@@ -22,7 +22,7 @@ const (
 )
 
 // fetchKeys downloads an issuer's signing keys using OpenID Connect Discovery. Its errors don't quote a response, apart
-// from a mismatched issuer name.
+// from a mismatched issuer name and the URLs that it points to.
 func fetchKeys(ctx context.Context, issuer bus.Issuer) ([]bus.IssuerKey, error) {
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
