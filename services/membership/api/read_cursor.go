@@ -40,8 +40,8 @@ func (r readResult) conflictText(room bus.RoomID) string {
 // record of that token, which is stored like a webhook's.
 //
 // It then checks whether the room was restored from a backup, which can invalidate the cursor. Checking after the read
-// ensures that no restore is missed. isFinal means that the result will be sent even if it is empty. Otherwise the
-// caller waits and tries again.
+// ensures that no restore is missed. isFinal means that the result will be sent even if it is empty. Without it, an
+// empty result makes the caller wait and try again.
 func (wh *webhookHandler) readPage(ctx context.Context, tokenUser bus.User, q readQuery, isFinal bool) (out readResult, err error) {
 	room := tokenUser.Hook.Room
 	out.after = q.after
@@ -110,9 +110,9 @@ func (wh *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r r
 // is valid, and otherwise the sequence at which the reader must resume. tokenUser is the user record of the read token,
 // which is stored like a webhook's.
 //
-// After a restore from backup, a room reuses sequence numbers. Suppose that the backup ends at 100. A cursor at 120 may
-// be from before the restore, and would then skip the new messages 101 to 120. So every cursor above 100 is rejected
-// until the reader has rewound, by reading once from 100 or earlier. This function stores that fact in the cluster when
+// After a restore from backup, a room reuses sequence numbers. Suppose that the backup ends at 100. The cursor from=121
+// may predate the restore, and would then skip the new messages 101 to 120. So every cursor above 101 is rejected
+// until the reader has rewound, by reading once from 101 or earlier. This function stores that fact in the cluster when
 // it happens.
 func (wh *webhookHandler) checkSequenceCursor(ctx context.Context, tokenUser bus.User, q readQuery) (resume uint64, err error) {
 	room := tokenUser.Hook.Room

@@ -241,7 +241,7 @@ func headerSecret(r *http.Request) string {
 //
 // It needs up to four kinds of slot, and answers "unavailable" if it doesn't get one: one for a large body, one while
 // it reads the body, one (in flight) for the rest of the work, and one while it parses. The first and the third are
-// charged to the hook's creator, or to the hook itself if the request is signed.
+// charged to the hook's creator, or to the hook itself if the request is signed or the creator has no user key.
 func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, topic string) hookResponse {
 	signature, _ := x.r.Body.(*signedBody) // nil if a secret has authenticated the request
 	auth := wh.auth
@@ -356,7 +356,7 @@ func (wh *webhookHandler) hasAlertReturned(ctx context.Context, room bus.RoomID,
 		return 0, false
 	}
 
-	// A stored message also contains the JSON document that the sender posted. Compare the newest one with m's.
+	// A stored message also contains the JSON document that the sender posted, if it fit. Compare the newest with m's.
 	_, lastDocument := bus.SplitOriginal(last.Header.Get(bus.OriginalHeader), last.Data)
 	return last.Sequence, hook.Returned(lastDocument, m.Original)
 }

@@ -174,8 +174,8 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 			defer release()
 			return wh.longPoll(x, secretHash, tokenAccess.User, q)
 		}
-		// All long poll slots are taken, and waiting readers must not shut out others. Fall back to a single read. The
-		// pause limits how fast such a reader can poll.
+		// The node or this token has used up its long poll slots, and waiting readers must not shut out others. Fall
+		// back to a single read. The pause limits how fast such a reader can poll.
 		x.w.Header().Add(warningHeader, "too many readers wait on this node, so this one has waited for a second only")
 		q.wait = 0
 		if stream.Pause(x.r.Context(), readPollInterval) != nil {
@@ -185,7 +185,7 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 
 	// Reads that don't wait have their own concurrency limit, per creator of the token. A creator is identified by
 	// their first key, which a key rotation doesn't change.
-	creator, _ := bus.ParseUserKey(tokenAccess.User.CreatedBy)
+	creator, _ := bus.ParseUserKey(tokenAccess.User.CreatedBy) // an owner of the room, so this is a key
 	release, err := wh.shortPolls.acquire(wh.auth.cfg.View.State().Person(creator).First)
 	if err != nil {
 		return wh.retryLater(x, "concurrency", err.Error())
