@@ -154,7 +154,7 @@ func runInviteCreate(ctx context.Context, a *cmdutil.App, invite bus.NewInvite) 
 	})
 }
 
-// noteInvitedAccessDuration tells the operator when the invited user's access will expire, because the invite's own
+// noteInvitedAccessDuration tells the caller when the invited user's access will expire, because the invite's own
 // expiry (--expires) is easily mistaken for that.
 func noteInvitedAccessDuration(a *cmdutil.App, invite bus.NewInvite, hasExpiresFlag bool) {
 	switch {

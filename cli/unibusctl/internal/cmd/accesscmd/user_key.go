@@ -38,7 +38,8 @@ func confirmDisablingKey(ctx context.Context, a *cmdutil.App, o userSetOptions) 
 }
 
 // validateDisabledKey returns an error if the cluster would reject the patch p for a reason to do with a disabled key:
-// either p disables the key of a user who needs it, or p makes an admin of a user whose key is disabled.
+// p disables the key of a user who needs it, p makes an admin of a user whose key is disabled, or the cluster is too
+// old to disable keys.
 func validateDisabledKey(ctx context.Context, b cmdutil.Backend, u bus.UserInfo, p bus.UserPatch) error {
 	isMachine := u.Machine
 	if p.Machine != nil {

@@ -18,7 +18,7 @@ import (
 //   - On a terminal, a summary of both. With --verbose, the user's full table, and then the diagnosis.
 //   - For a pipe, only the user's table, which scripts rely on. Recent problems go to stderr.
 func printDiagnosedUser(a *cmdutil.App, u bus.UserDetail, diagnosis bus.UserDiagnosis) error {
-	// The diagnosis is empty if all its lists are, as is always the case with --direct.
+	// If all its lists are empty, the JSON output leaves the diagnosis out, as it does with --direct.
 	hasNoDiagnosis := len(diagnosis.Grants)+len(diagnosis.Tokens)+len(diagnosis.Workloads)+
 		len(diagnosis.Connections)+len(diagnosis.Missing)+len(diagnosis.Refusals)+len(diagnosis.Disconnects) == 0
 	switch {

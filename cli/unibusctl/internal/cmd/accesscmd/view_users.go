@@ -121,7 +121,7 @@ func showInvites(a *cmdutil.App, invites []bus.InviteInfo, usernames map[bus.Use
 		case invite.Dead != "": // stored as open, but invalid for the reason in Dead
 			status = "invalidated"
 			details = strings.TrimSpace(details + " (" + invite.Dead + ")")
-		default: // really open
+		default: // open, though a reusable invite may be used up
 			status = inviteStatus(a, invite)
 			expires = cmdutil.ExpiresIn(a, &invite.ExpiresAt)
 		}

@@ -380,5 +380,4 @@ func printWorkloadTest(a *cmdutil.App, result bus.WorkloadTest) error {
 		outcome = "can't be accepted right now, so a client that uses it would retry"
 	}
 	return bus.E(bus.Conflict, "the token %s: %s", outcome, term.OneLine(result.Detail)).WithHint("%s", bus.ShellLiteral(result.Hint))
-	//
 }
