@@ -101,8 +101,6 @@ func (in *inspection) appendBlock(encode func(key string) []byte) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	if err := atomicfile.Write(filepath.Join(dir, newBlock.name()), encode(blockKey(in.Stream, newBlock.Index)), 0o600, atomicfile.SyncFile); err != nil {
-		return err
-	}
-	return atomicfile.SyncDir(dir)
+	data := encode(blockKey(in.Stream, newBlock.Index))
+	return atomicfile.Write(filepath.Join(dir, newBlock.name()), data, 0o600, atomicfile.SyncFileAndDir)
 }

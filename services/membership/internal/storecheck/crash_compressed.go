@@ -116,8 +116,5 @@ func (in *inspection) decompressBlock(b block) error {
 		return err
 	}
 
-	if err := atomicfile.Write(path, records, 0o600, atomicfile.SyncFile); err != nil {
-		return err
-	}
-	return atomicfile.SyncDir(filepath.Dir(path))
+	return atomicfile.Write(path, records, 0o600, atomicfile.SyncFileAndDir)
 }

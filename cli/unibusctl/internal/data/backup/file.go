@@ -27,6 +27,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/atomicfile"
 )
 
 // This file implements the format of docs/design/backup-format.md. A backup consists of a
@@ -344,16 +345,7 @@ func commitFile(finished, path string) error {
 	case err != nil:
 		return fmt.Errorf("cannot write file %s: %w", path, err)
 	}
-	return syncDir(filepath.Dir(path))
-}
-
-// syncDir syncs a directory, so that a new name in it survives a power failure.
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return atomicfile.SyncDir(filepath.Dir(path))
 }
 
 // File is a backup with a valid signature. The file may change after the check,
