@@ -30,6 +30,11 @@ func noteInterruptedCommands(a *cmdutil.App) {
 	for _, note := range operation.Unfinished(inventoryPath) {
 		a.Infof("WARNING: a change that began %s ago has not finished, which may explain any problems above. If the change was "+
 			"finished another way, delete the file %s to clear this warning.", wording.FormatDuration(a.Now().Sub(note.Began)), note.Path)
+		if note.Mistake != "" {
+			a.Infof("It ended with this error: %s", note.Mistake)
+			a.Infof("Correct that first, and then run it again: %s", note.Command())
+			continue
+		}
 		a.Infof("Unless the command is still running, run it again: %s", note.Command())
 	}
 }

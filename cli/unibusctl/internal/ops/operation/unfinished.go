@@ -30,6 +30,14 @@ type Note struct {
 	Dir    string    `json:"dir"`    // the working directory, on which relative paths in Args depend
 	Began  time.Time `json:"began"`
 	Path   string    `json:"-"`
+
+	Mistake string `json:"mistake,omitempty"` // the error, if the command failed because of something that must be corrected first
+}
+
+func (n Note) save() {
+	if data, err := json.Marshal(n); err == nil {
+		_ = localfile.Replace(n.Path, data, 0o600) // a read-only directory must not stop the change
+	}
 }
 
 // Command returns the shell command that runs the noted command again.
@@ -86,11 +94,14 @@ func (op Operation) actWithNote(ctx context.Context, c *term.Console, plan Plan,
 	note := Note{Action: action, Args: c.Argv, Began: c.Now()}
 	note.Path = filepath.Join(filepath.Dir(c.InventoryPath), fmt.Sprintf("%s%x", notePrefix(c.InventoryPath), id[:4]))
 	note.Dir, _ = os.Getwd() // if this fails, the reminder only lacks its cd
-	if data, err := json.Marshal(note); err == nil {
-		_ = localfile.Replace(note.Path, data, 0o600) // a read-only directory must not stop the change
-	}
+	note.save()
 
 	if err := act(context.WithValue(ctx, outerNoteKey{}, true)); err != nil {
+		if bus.CodeOf(err) == bus.Invalid {
+			note.Mistake = term.OneLine(bus.RedactSecrets(err.Error()))
+			note.save()
+		}
+
 		// After Ctrl-C, say how to continue, unless the error already describes the outcome.
 		if outcome := new(term.OutcomeError); errors.Is(ctx.Err(), context.Canceled) && !errors.As(err, &outcome) {
 			c.Infof("The change is not finished. To continue, run the command again: %s", note.Command())
