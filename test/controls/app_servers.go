@@ -34,8 +34,8 @@ var appServerControls = []Control{
 	},
 	{
 		"local-refused-config", "local up stops all three servers for a configuration with which none can start",
-		[]Edit{{"cli/unibusctl/internal/ops/local/up.go", "if !slices.Contains(keys, processKey(n.Name, natsServer)) {", "if true {"}},
-		[]Test{{Dir: "cli/unibusctl/internal/ops/local", Name: "TestServerIsNotStoppedForARefusedConfiguration"}},
+		[]Edit{{"cli/unibusctl/internal/ops/local/loaded_conf.go", "SkipsServer: !hasServer,", "SkipsServer: hasServer,"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/local", Name: "TestRefusedConfigurationStopsNoServer"}},
 	},
 	{
 		"app-store-check", "a stream of an account takes the place of ours in the store check",

@@ -234,7 +234,7 @@ rollouts() {
 	[[ $(began_all unibus-nats) == "$before" ]] || fail "a reload restarted nats-server"
 	on 1 'cp -p /etc/unibus/nats/conf.d/local.conf /etc/unibus/keep; echo "max_conections: 1" >>/etc/unibus/nats/conf.d/local.conf'
 	refuses 'refuses the configuration on disk' rollout reload --yes
-	on 1 'cp -p /etc/unibus/keep /etc/unibus/nats/conf.d/local.conf; echo "server_name: n9" >>/etc/unibus/nats/conf.d/local.conf'
+	on 1 'cp -p /etc/unibus/keep /etc/unibus/nats/conf.d/local.conf; echo "max_subscriptions: 60000" >>/etc/unibus/nats/conf.d/local.conf'
 	refuses 'still runs its old configuration' rollout reload --yes
 	on 1 'mv /etc/unibus/keep /etc/unibus/nats/conf.d/local.conf'
 	step "rolling reload: proven on every server; a wrong and a refused one named"

@@ -61,11 +61,11 @@ func TestLocalUpRefusesIncompatibleFlag(t *testing.T) {
 	r.Must(0, "render")
 	file := filepath.Join(r.Dir, "nats.conf")
 	appendTo(t, file, "feature_flags { js_ack_fc_v2: true }\n")
-	r.CLI(r.Home, 1, "write js_ack_fc_v2: false in "+file, "local", "up")
+	r.CLI(r.Home, 1, "correct "+file+", and run the command again: js_ack_fc_v2: false", "local", "up")
 	if err := os.WriteFile(file, []byte("leafnodes { listen: \"127.0.0.1:-1\" }\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r.CLI(r.Home, 1, "remove it from "+file, "local", "up")
+	r.CLI(r.Home, 1, "correct "+file+", and run the command again: remove it", "local", "up")
 	if started := r.Processes(); len(started) > 0 {
 		t.Errorf("it has started %v", started)
 	}

@@ -61,6 +61,7 @@ type Console struct {
 
 	stdinSpool     *os.File // temporary copy of stdin; see InputPath
 	stdinSpoolPath string
+	shownWarnings  []string // see WarnOnce
 }
 
 const (

@@ -3,6 +3,7 @@ package deploy
 import (
 	"cmp"
 	"context"
+	"maps"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -10,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
@@ -74,9 +76,8 @@ type host struct {
 	keptPrograms    programLevels // the binaries that the run doesn't replace
 	versions        programVersions
 
-	previousNATSConf *string           // the text that files uses instead of nats.conf; nil unless an edit is held back
-	filesWithEdit    []remote.File     // the files with that edit
-	writtenFiles     map[string]string // see newWrittenFiles
+	previousNATSConf *string       // the text that files uses instead of nats.conf; nil unless an edit is held back
+	filesWithEdit    []remote.File // the files with that edit
 }
 
 // ReadFiles returns the inventory to apply: o.Draft, an edited inventory that isn't saved yet, or else the inventory
@@ -204,7 +205,29 @@ func (d *deployment) planStage(ctx context.Context, sources Sources, willInstall
 	}
 
 	// The last check is whether the nodes could run with the files. If not, the plan comes with an error.
-	return operation.Plan{Changes: d.auditedTexts(changes...), Act: install}, d.checkNodesCanRun(ctx, sources)
+	err := d.checkNodesCanRun(ctx, sources)
+	if err == nil {
+		err = d.checkServerConfs(ctx)
+	}
+	return operation.Plan{Changes: d.auditedTexts(changes...), Act: install}, err
+}
+
+// checkServerConfs checks each deployed node's new files together with its local.conf. `deploy stage` doesn't connect
+// to the servers, so findings in the files that are already on a node are only warnings.
+func (d *deployment) checkServerConfs(ctx context.Context) error {
+	for _, h := range d.reachableNodes() {
+		if !h.isDeployed() {
+			continue
+		}
+		conf, err := ReadServerConf(ctx, h.Host, sys.Varz{})
+		if err != nil {
+			return err
+		}
+		if err := conf.checkWith(ctx, d.Console, d.inventory, h.files); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // buildFiles generates node h's configuration, checks it as `config check` does, and returns an error if it wouldn't
@@ -234,25 +257,37 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, sharedFiles []remo
 	if h.previousNATSConf != nil {
 		return nil
 	}
+	return d.checkFiles(ctx, h, inv, files, sources)
+}
 
-	// Write the files to a temporary directory, and check them there.
-	checkDir := filepath.Join(d.workDir, h.Name, "etc")
-	if _, err := remote.Install(files, checkDir, false /* dryRun */); err != nil {
+// checkFiles returns an error if the files that were generated for node h wouldn't work. They have an empty local.conf,
+// so that one node's overrides can't hide a problem in nats.conf.
+func (d *deployment) checkFiles(ctx context.Context, h *host, inv *inventory.Inventory, files []remote.File, sources Sources) error {
+	change := newChange(h.Host, inv, filepath.Join(d.workDir, h.Name))
+	change.Now = d.Now()
+	change.IsKeyInUse = d.mayUseEncryption()
+	if _, err := remote.Install(files, change.Dir, false /* dryRun */); err != nil {
 		return err
 	}
 
-	// Use the release's own nats-server for the check, if it runs on this machine.
+	// Compare with the installed files. A node that is new or down may get whatever another node already has.
+	candidates := append([]*host{h}, d.allNodes...)
+	if i := slices.IndexFunc(candidates, (*host).isDeployed); i >= 0 {
+		installed := maps.Clone(candidates[i].installedFiles)
+		installed[nodeconf.LocalConf] = nil
+		if err := writeServerFiles(installed, change.LoadedDir); err != nil {
+			return err
+		}
+	}
+
+	// Use the release's own nats-server, if it runs on this machine. Otherwise the check looks for one that does.
 	server, err := filepath.Abs(filepath.Join(sources.Bin, "nats-server"))
-	if err != nil || sources.Bin == "" || exec.CommandContext(ctx, server, "--version").Run() != nil {
-		server = "" // it may be built for another system; lint.Check then looks for one that runs here
+	if err == nil && sources.Bin != "" && exec.CommandContext(ctx, server, "--version").Run() == nil {
+		change.Server = server
 	}
 
-	encryptionFindings := lint.CheckEncryption(d.mayUseEncryption(), checkDir)
-	if len(encryptionFindings) > 0 && encryptionFindings[0].Severity == term.Critical {
-		return bus.E(bus.Invalid, "nats.conf: %s", encryptionFindings[0].Problem).WithHint("remove that key, and encrypt the disks instead")
-	}
-
-	for _, finding := range lint.Check(ctx, lint.Options{Dir: checkDir, Inventory: inv, Server: server, Now: d.Now(), IsKeyInUse: d.mayUseEncryption()}) {
+	verdict := lint.Review(ctx, change)
+	for _, finding := range verdict.Others {
 		switch finding.Severity {
 		case term.Unknown: // a check couldn't be run, which isn't fatal, because the node checks again before a restart
 			if !sources.KeepsPrograms { // if the node keeps its binaries, its own nats-server tests the files beforehand
@@ -264,16 +299,7 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, sharedFiles []remo
 				WithHint("correct it, then: unibusctl config render ... --node %s and config check", h.Name)
 		}
 	}
-
-	if h == d.selected[0] { // warn only once, because nats.conf is the same for all nodes
-		for _, f := range lint.CheckFeatures(checkDir) {
-			d.WarnAlways("nats.conf: %s. To fix this, %s", f.Problem, f.Fix)
-		}
-		for _, f := range encryptionFindings {
-			d.WarnAlways("nats.conf: %s; %s", f.Problem, f.Fix)
-		}
-	}
-	return nil
+	return reportVerdict(d.Console, h.Name, verdict)
 }
 
 // preflight checks that each reachable node can take the new files. A node must have the binaries' CPU architecture,

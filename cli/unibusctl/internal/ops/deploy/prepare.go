@@ -265,9 +265,8 @@ func (d *deployment) inspectNode(ctx context.Context, h *host) (err error) {
 	return d.testConfigOnNode(ctx, h)
 }
 
-// testConfigOnNode works out the effects of node h's new nats-server configuration, and stores them in h.trial and
-// h.writtenFiles (the files that the new settings make the server write). If possible, it also has the node's own
-// nats-server validate that configuration. It doesn't change the node.
+// testConfigOnNode works out the effects of node h's new nats-server configuration, and stores them in h.trial. If
+// possible, it also has the node's own nats-server validate that configuration. It doesn't change the node.
 func (d *deployment) testConfigOnNode(ctx context.Context, h *host) error {
 	scriptArgs := []string{"trial"} // the node script's command; the changed files follow as name and content
 	var currentFiles, changedFiles []remote.File
@@ -301,7 +300,6 @@ func (d *deployment) testConfigOnNode(ctx context.Context, h *host) error {
 		}
 	}
 	h.trial = Trial{Effects: lint.EffectsOf(treeDir("before"), treeDir("after"))}
-	h.writtenFiles = newWrittenFiles(treeDir("before"), treeDir("after"))
 
 	if !canTestOnNode {
 		return nil
@@ -338,8 +336,7 @@ func (h *host) restartsNotCoveredByReload() []string {
 }
 
 // checkNodesCanRun returns an error if the nodes couldn't run with the new files. It checks the hosts, the storage
-// format levels of the binaries, the paths that nats-server writes, the backup units, the local clock, and the secrets
-// and CAs.
+// format levels of the binaries, the backup units, the local clock, and the secrets and CAs.
 func (d *deployment) checkNodesCanRun(ctx context.Context, sources Sources) error {
 	if err := d.preflight(); err != nil {
 		return err
@@ -354,9 +351,6 @@ func (d *deployment) checkNodesCanRun(ctx context.Context, sources Sources) erro
 			return err
 		}
 
-		if err := h.checkWritable(ctx); err != nil {
-			return err
-		}
 		if sources.KeepsPrograms && h.isDeployed() {
 			if err := h.CheckBackupUnits(ctx, d.inventory); err != nil {
 				return err

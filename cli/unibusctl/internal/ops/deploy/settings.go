@@ -3,13 +3,10 @@ package deploy
 import (
 	"context"
 	"encoding/base64"
-	"maps"
 	"slices"
-	"strings"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
-	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
@@ -29,30 +26,18 @@ func (d *deployment) hasOtherSettings(h *host) bool {
 	return h.isDeployed() && !applied.AreSameSettings(string(h.installedFiles[nodeconf.CommonConf]), d.configTexts.NATSConf)
 }
 
-// OutdatedNATSConf returns the text of the nats.conf that a node's server is running with, if that differs from the
-// operator's. Otherwise it returns nil. runningMetadata is the server's metadata.
-func (s *Staging) OutdatedNATSConf(ctx context.Context, node string, runningMetadata map[string]string) (*string, error) {
-	h := s.hostNamed(node)
-	runningConf := h.installedFiles[nodeconf.CommonConf] // the node's copy of nats.conf
-
-	// Each generated configuration has a digest, which is written into its node.conf and reported by the server that
-	// runs it. If the node.conf on disk lacks the reported digest, the server hasn't loaded the files on disk yet. Then
-	// take the nats.conf from the node's backup with that digest, if there is one.
-	if digest := runningMetadata["unibus_config"]; !strings.Contains(string(h.installedFiles[nodeconf.NodeConf]), digest) {
-		output, err := h.Run(ctx, "settings_loaded", digest)
-		if err != nil {
-			return nil, err
-		}
-		if backedUp, err := base64.StdEncoding.DecodeString(output.Get("settings")); err == nil && len(backedUp) > 0 {
-			runningConf = backedUp
-		}
+// OutdatedNATSConf returns the text of the nats.conf that a server is running with, if that differs from the operator's.
+// Otherwise it returns nil.
+func (s *Staging) OutdatedNATSConf(conf *ServerConf) *string {
+	if text := conf.LoadedNATSConf(); !applied.AreSameSettings(text, s.configTexts.NATSConf) {
+		return &text
 	}
+	return nil
+}
 
-	// CommonText strips the header that was generated above the operator's text.
-	if text := nodeconf.CommonText(runningConf); !applied.AreSameSettings(text, s.configTexts.NATSConf) {
-		return &text, nil
-	}
-	return nil, nil
+// CheckServerConf returns an error if a node's server must not load its new files together with its own local.conf.
+func (s *Staging) CheckServerConf(ctx context.Context, conf *ServerConf) error {
+	return conf.checkWith(ctx, s.Console, s.inventory, s.hostNamed(conf.host.Name).files)
 }
 
 // UndoesLastEdit reports whether the operator's nats.conf matches the one that the node had before its current one. It
@@ -174,31 +159,4 @@ func (s *Staging) RecordUndoneNATSConf(ctx context.Context, lock remote.Lock, no
 		return nil
 	}
 	return s.MarkCurrent(ctx, lock, exceptNodes...)
-}
-
-// newWrittenFiles returns the files that nats-server writes with the configuration in the directory after, but not with
-// the one in before. Only new files are checked, so that an old mistake can't block an access change.
-func newWrittenFiles(before, after string) map[string]string {
-	files := lint.WrittenFiles(after)
-	for file := range lint.WrittenFiles(before) {
-		delete(files, file)
-	}
-	return files
-}
-
-// checkWritable returns an error if a new setting names a file that nats-server can't write from within its systemd
-// unit. A reload accepts some of these settings, but they would stop the server at its next start.
-func (h *host) checkWritable(ctx context.Context) error {
-	if len(h.writtenFiles) == 0 {
-		return nil
-	}
-
-	// writtenFiles maps each such file to its setting. The node's script reports one that can't be written.
-	output, err := h.Run(ctx, append([]string{"settings_unwritable"}, slices.Sorted(maps.Keys(h.writtenFiles))...)...)
-	if file := output.Get("unwritable"); file != "" {
-		return bus.E(bus.Invalid, "nats.conf sets %s, but nats-server on %s cannot write %s", h.writtenFiles[file], h.Name, file).
-			WithHint("use an existing directory under %s, or allow the path with ReadWritePaths= in a drop-in for unibus-nats and restart the nodes first",
-				h.State)
-	}
-	return err
 }

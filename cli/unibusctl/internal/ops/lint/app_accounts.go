@@ -3,7 +3,6 @@ package lint
 import (
 	"fmt"
 	"maps"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -23,19 +22,6 @@ const (
 	// the users of rooms, the services and the operator.
 	maxConnectionsFraction = 0.5
 )
-
-// CheckAppAccounts runs only the checks of application accounts, exports, imports and mappings on a node's
-// configuration directory. It returns no findings if the configuration can't be read, because the server reports that
-// itself.
-func CheckAppAccounts(dir string) term.Findings {
-	l := &linter{dir: filepath.Clean(dir)}
-	if !l.loadConfig() {
-		return nil
-	}
-	l.checkAppAccounts()
-	l.checkSharing()
-	return l.findings
-}
 
 // appAccounts returns the configuration block of each application account, by account name.
 func (l *linter) appAccounts() map[bus.AppAccount]*confValue {

@@ -14,26 +14,6 @@ import (
 // encryptionSettings are the keys in the jetstream block that turn on encryption at rest.
 const encryptionSettings = "key|ek|encryption_key|tpm"
 
-// CheckEncryption runs only the check for JetStream encryption keys, on the configuration directories of one cluster's
-// nodes. A new key is a critical finding, and a key that is already in use is a warning. A key counts as in use if
-// isInUse is set, or if the store of any of these nodes may be encrypted. Unreadable configurations are skipped.
-func CheckEncryption(isInUse bool, dirs ...string) (findings term.Findings) {
-	var linters []*linter
-	for _, dir := range dirs {
-		if l := (&linter{dir: filepath.Clean(dir)}); l.loadConfig() {
-			linters = append(linters, l)
-		}
-	}
-
-	isInUse = isInUse || slices.ContainsFunc(linters, (*linter).mayHaveEncryptedStore)
-	for _, l := range linters {
-		l.isKeyInUse = isInUse
-		l.checkEncryption()
-		findings = append(findings, l.findings...)
-	}
-	return findings
-}
-
 // NamesEncryptionKey reports whether the text of an operator's configuration file contains the name of a JetStream
 // encryption setting. It is used for remote nodes, whose stores can't be inspected.
 func NamesEncryptionKey(text []byte) bool {

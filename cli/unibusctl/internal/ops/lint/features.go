@@ -1,7 +1,6 @@
 package lint
 
 import (
-	"path/filepath"
 	"strings"
 
 	"unibus.internal/bus/sys"
@@ -13,17 +12,6 @@ const (
 	ackFormatPin  = sys.AckFormatFlag + ": false"
 	sourcesFlag   = "js_snapshot_sources"
 )
-
-// CheckFeatures runs only the check of nats-server's feature flags on a node's configuration directory. It returns no
-// findings if the configuration can't be read, because the server reports that itself.
-func CheckFeatures(dir string) term.Findings {
-	l := &linter{dir: filepath.Clean(dir)}
-	if !l.loadConfig() {
-		return nil
-	}
-	l.checkFeatures()
-	return l.findings
-}
 
 // checkFeatures checks nats-server's feature_flags block. It must pin the format of ack subjects. A block written by
 // the operator replaces the generated one, so it must also keep sourcesFlag (js_snapshot_sources) on.

@@ -137,12 +137,12 @@ func TestHarmlessFeatureFlags(t *testing.T) {
 	}
 	earlier := base.render(t)
 	earlier.replaceInFile(mainConf, "feature_flags {\n  js_ack_fc_v2: false\n  js_snapshot_sources: true\n}\n", "")
-	if got := CheckFeatures(earlier.dir); len(got) > 0 {
+	if got := earlier.review("").Warnings; len(got) > 0 {
 		t.Errorf("no pin: %v", got)
 	}
 	previous := base.render(t)
 	previous.replaceInFile(mainConf, "  js_snapshot_sources: true\n", "")
-	if got := CheckFeatures(previous.dir); len(got) > 0 {
+	if got := previous.review("").Warnings; len(got) > 0 {
 		t.Errorf("only the pin: %v", got)
 	}
 }

@@ -131,19 +131,6 @@ func (l *linter) checkSettings() {
 	}
 }
 
-// CheckForbidden runs only the checks for forbidden settings, exports, imports and mappings on a node's configuration
-// directory. `unibusctl local up` uses it to reject unsafe custom settings. It returns no findings if the configuration
-// can't be read.
-func CheckForbidden(dir string) term.Findings {
-	l := &linter{dir: filepath.Clean(dir)}
-	if !l.loadConfig() {
-		return nil
-	}
-	l.checkForbidden()
-	l.checkSharing()
-	return l.findings
-}
-
 func (l *linter) checkForbidden() {
 	l.checkLeafNodes()
 	for _, forbidden := range forbiddenSettings() {

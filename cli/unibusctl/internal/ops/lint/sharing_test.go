@@ -87,7 +87,7 @@ func TestHandMadeSharing(t *testing.T) {
 			if got := l.check(true); !hasUnrendered(got.findings, c.want) {
 				t.Errorf("no critical finding says %q:\n%s", c.want, formatFindings(got))
 			}
-			if !hasUnrendered(CheckForbidden(l.dir), c.want) {
+			if l.review("").Rejection == nil {
 				t.Error("a local cluster would start with it")
 			}
 		})

@@ -13,7 +13,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
@@ -23,41 +22,6 @@ import (
 
 // reloadTimeout limits the wait for the servers to load changed accounts.
 const reloadTimeout = 20 * time.Second
-
-// checkAccountRules returns an error if an application account in the inventory would endanger the rest of the cluster,
-// for example because it has no limits. It lints each local node's generated configuration, and returns the first
-// critical finding.
-func (c *Cluster) checkAccountRules() error {
-	for _, n := range c.localNodes() {
-		for _, finding := range lint.CheckAppAccounts(c.path(n.Name, "etc")) {
-			// The check exists to vet the accounts that the operator has declared. A cluster without any always passes.
-			if finding.Severity == term.Critical && len(c.inventory.Accounts) > 0 {
-				return bus.E(bus.Invalid, "%s", finding.Problem).WithHint("in %s: %s", c.Dir, bus.ShellLiteral(finding.Fix))
-			}
-		}
-	}
-	return nil
-}
-
-// checkServerAccepts returns an error if nats-server can't load a node's generated configuration, which would stop all
-// three nodes at the next start.
-func (c *Cluster) checkServerAccepts(ctx context.Context) error {
-	if c.findPrograms() != nil {
-		return nil // without the binaries nothing can start, and local up reports that
-	}
-	for _, n := range c.localNodes() {
-		if err := c.checkServerConfig(ctx, n.Name); err != nil {
-			return bus.E(bus.Invalid, "nats-server refuses the new configuration of %s, so nothing was changed: %w", n.Name, err)
-		}
-	}
-	return nil
-}
-
-// checkServerConfig returns nats-server's error if it rejects the configuration of a node, or nil.
-func (c *Cluster) checkServerConfig(ctx context.Context, node string) error {
-	_, err := lint.Digest(ctx, c.programs[natsServer], c.path(node, "etc"))
-	return err
-}
 
 // checkAccountsKept guards against removing an application account that still has data. kept lists the accounts that
 // will remain. It returns an error if any other account still has streams on a local node.

@@ -185,6 +185,7 @@ func (c *Cluster) checkAccountChanges(ctx context.Context, inv *inventory.Invent
 // saveAndRender makes file the cluster's inventory, and regenerates the nodes' configuration from it. If the inventory
 // or the configuration is invalid, it puts both back as they were.
 func (c *Cluster) saveAndRender(ctx context.Context, file *inventory.File) (err error) {
+	c.ensureLoadedConfs()
 	previous := c.inventory
 	previousLimits := c.installedJetStreamConf()
 
@@ -205,7 +206,8 @@ func (c *Cluster) saveAndRender(ctx context.Context, file *inventory.File) (err 
 	// Generate the configuration and validate it. That includes any edit of nats.conf, which this command must not
 	// apply. So the last call regenerates the files with the last nats.conf that worked.
 	if err = c.configure(); err == nil {
-		err = cmp.Or(c.checkAccountRules(), c.checkServerAccepts(ctx), c.revertUntriedNATSConf())
+		_, err = c.reviewServerConfs(ctx)
+		err = cmp.Or(err, c.checkNoLocalConfEdit(), c.revertUntriedNATSConf())
 	}
 	if err != nil {
 		// Undo everything. Pass the earlier JetStream limits, because configure would keep the higher ones that it has

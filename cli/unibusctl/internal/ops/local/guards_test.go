@@ -78,18 +78,3 @@ func TestFailedForegroundStartLeavesOthersRunning(t *testing.T) {
 		t.Errorf("%v; the earlier process runs: %t", err, p.isAlive())
 	}
 }
-
-// A running server has the last good configuration, so it is stopped only if it would start again.
-func TestServerIsNotStoppedForARefusedConfiguration(t *testing.T) {
-	for program, isAccepted := range map[string]bool{"true": true, "false": false} {
-		c := configuredCluster(t)
-		path, err := exec.LookPath(program)
-		must(t, err)
-		c.programs = map[service]string{natsServer: path}
-		must(t, c.checkServersCanRestart(t.Context(), []string{processKey("n2", membership)}))
-		err = c.checkServersCanRestart(t.Context(), []string{processKey("n2", natsServer)})
-		if (err == nil) != isAccepted {
-			t.Errorf("a server that answers %s: %v", program, err)
-		}
-	}
-}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -21,9 +22,10 @@ import (
 // workingConfFile is the last nats.conf with which a node was healthy. It is in the node's directory.
 const workingConfFile = "working-nats.conf"
 
-// confEdit is the progress of an edit of nats.conf within one command.
+// confEdit is the progress of an edit of nats.conf or local.conf within one command.
 type confEdit struct {
 	lastGoodByNode map[string]*string // the text that configure uses instead of nats.conf, for nodes that don't get the edit yet
+	localConfNodes []string           // the nodes whose running server has yet to restart with an edited local.conf
 	auditEntries   []string           // the edit's entries in state.Unaudited
 	hasRestarted   bool               // a running server was restarted to try the edit
 	failure        error              // why the edit was rolled back, or nil
@@ -82,23 +84,20 @@ func (c *Cluster) revertUntriedNATSConf() error {
 
 // holdBackConfEditOnRunning makes the running servers keep their last working nats.conf, so that an edit can be tried
 // on them one at a time later. A stopped server starts with the edit, which may be what repairs it.
-func (c *Cluster) holdBackConfEditOnRunning(ctx context.Context) error {
-	c.natsConfEdit.lastGoodByNode = map[string]*string{} // configure uses these texts instead of the edited nats.conf
-	var serverKeys []string
-	for node, working := range c.lastGoodNATSConfsIfEdited() {
-		if c.isRunning(node, natsServer) {
-			c.natsConfEdit.lastGoodByNode[node] = working
-			serverKeys = append(serverKeys, processKey(node, natsServer))
+//
+// On the repaired nodes, the edit removes a critical finding. Their previous file may keep the cluster from becoming
+// healthy, so they neither keep it nor ever go back to it.
+func (c *Cluster) holdBackConfEditOnRunning(repaired []string) error {
+	for _, node := range repaired {
+		if err := c.saveWorkingConf(node); err != nil {
+			return err
 		}
 	}
 
-	if len(serverKeys) == 0 {
+	c.natsConfEdit.lastGoodByNode = c.lastGoodNATSConfsIfEdited() // configure uses these texts instead of the edited nats.conf
+	maps.DeleteFunc(c.natsConfEdit.lastGoodByNode, func(node string, _ *string) bool { return !c.isRunning(node, natsServer) })
+	if len(c.natsConfEdit.lastGoodByNode) == 0 {
 		return nil
-	}
-
-	// Validate the edit while it is still in the generated files, and then regenerate them without it.
-	if err := c.checkServersCanRestart(ctx, serverKeys); err != nil {
-		return err
 	}
 	return c.configure()
 }
@@ -121,12 +120,12 @@ func (c *Cluster) withdrawConfEdit() error {
 }
 
 // waitHealthyAndRollOutConf waits until the cluster is healthy, and then restarts the servers that were held back from an edit of
-// nats.conf, one at a time, with that edit. If a server fails and is rolled back successfully, it stops, sets
+// nats.conf or local.conf, one at a time, with that edit. If a server fails and is rolled back successfully, it stops, sets
 // c.natsConfEdit.failure and returns nil. The caller must not hold the cluster's lock.
 func (c *Cluster) waitHealthyAndRollOutConf(ctx context.Context) error {
 	var upToDate, heldBack []string
 	for _, n := range c.localNodes() {
-		if c.natsConfEdit.lastGoodByNode[n.Name] == nil {
+		if c.natsConfEdit.lastGoodByNode[n.Name] == nil && !slices.Contains(c.natsConfEdit.localConfNodes, n.Name) {
 			upToDate = append(upToDate, n.Name)
 		} else {
 			heldBack = append(heldBack, n.Name)
@@ -139,11 +138,21 @@ func (c *Cluster) waitHealthyAndRollOutConf(ctx context.Context) error {
 			break
 		}
 
-		c.Infof("Restarting the server of %s with the edited nats.conf.", node)
+		// A node that isn't allowed to start doesn't count in the health check, but the cluster can't lose another.
+		hasLocalConfEdit := slices.Contains(c.natsConfEdit.localConfNodes, node)
+		if hasLocalConfEdit && len(c.runningServers()) < len(c.localNodes()) {
+			c.WarnAlways("the server of %s keeps its previous local.conf while another server is stopped", node)
+			continue
+		}
+
+		c.Infof("Restarting the server of %s with the edited settings.", node)
 		c.natsConfEdit.hasRestarted = true
 		delete(c.natsConfEdit.lastGoodByNode, node)
 		if err = c.restartServersAfter(ctx, c.configure, node); err == nil {
 			err = c.verifyConfOrRollBack(ctx, node)
+		}
+		if err != nil && hasLocalConfEdit {
+			return c.localConfFailure(node, c.explainFailure(err, node))
 		}
 	}
 	return err
@@ -168,7 +177,22 @@ func (c *Cluster) verifyConfOrRollBack(ctx context.Context, nodeNames ...string)
 		return healthErr
 	}
 
-	// Look in the servers' logs for a better explanation.
+	healthErr = c.explainFailure(healthErr, nodeNames...)
+	c.Infof("Restoring the previous nats.conf on %s.", strings.Join(nodeNames, ", "))
+	if err = c.restartServersAfter(context.WithoutCancel(ctx), c.withdrawConfEdit, nodeNames...); err == nil {
+		err = c.waitHealthy(ctx)
+	}
+	if err != nil {
+		return fmt.Errorf("the edited nats.conf failed: %w. The rollback did not finish: %w", healthErr, err)
+	}
+
+	c.natsConfEdit.failure = bus.E(bus.Invalid, "the edited nats.conf failed: %w. The previous one was restored, and the cluster is healthy", healthErr).
+		WithHint("correct %s, and run the command again", c.path(nodeconf.CommonFile))
+	return nil
+}
+
+// explainFailure adds the errors in the named servers' logs to healthErr.
+func (c *Cluster) explainFailure(healthErr error, nodeNames ...string) error {
 	for _, node := range nodeNames {
 		findFailure := func(lines int) string {
 			return serverlog.FindFailure(strings.Split(lastLines(c.logFile(node, natsServer), lines), "\n"))
@@ -181,18 +205,7 @@ func (c *Cluster) verifyConfOrRollBack(ctx context.Context, nodeNames ...string)
 			healthErr = fmt.Errorf("nats-server of %s exited (server log: %s)", node, message)
 		}
 	}
-
-	c.Infof("Restoring the previous nats.conf on %s.", strings.Join(nodeNames, ", "))
-	if err = c.restartServersAfter(context.WithoutCancel(ctx), c.withdrawConfEdit, nodeNames...); err == nil {
-		err = c.waitHealthy(ctx)
-	}
-	if err != nil {
-		return fmt.Errorf("the edited nats.conf failed: %w. The rollback did not finish: %w", healthErr, err)
-	}
-
-	c.natsConfEdit.failure = bus.E(bus.Invalid, "the edited nats.conf failed: %w. The previous one was restored, and the cluster is healthy", healthErr).
-		WithHint("correct %s, and run the command again", c.path(nodeconf.CommonFile))
-	return nil
+	return healthErr
 }
 
 // restartServersAfter takes the cluster's lock, calls render to regenerate the configuration, and then restarts the

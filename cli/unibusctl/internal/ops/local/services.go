@@ -38,6 +38,7 @@ func (c *Cluster) start(node string, svc service) error {
 			return err // nil if a check has refused the start
 		}
 		delete(c.state.Guards, node) // the previous server's guard may still be exiting
+		c.saveLoadedConf(node)
 	} else if c.needsStoreGuard(node) {
 		// The server is already running without a guard, because an earlier release started it. The guard needs to know
 		// which disk the store is on. The store's "admit" command records that, and its verdict doesn't matter here.
@@ -201,6 +202,7 @@ func (c *Cluster) signalAndWait(ctx context.Context, keys []string, timeout time
 }
 
 func (c *Cluster) reloadServer(node string) error {
+	c.saveLoadedConf(node)
 	return c.state.Processes[processKey(node, natsServer)].signal(syscall.SIGHUP)
 }
 

@@ -104,11 +104,33 @@ func TestRefusedConfigurationStopsNoServer(t *testing.T) {
 	p := launchIdle(t, c.logFile("n2", natsServer))
 	c.state.Processes[processKey("n2", natsServer)] = p
 	must(t, c.saveState())
-	if err := c.stopOutdated(t.Context()); err == nil || !strings.Contains(err.Error(), "of n2: unknown field") || !p.isAlive() {
-		t.Errorf("with a refused configuration: %v; the server runs: %t", err, p.isAlive())
+	if _, err := c.reviewServerConfs(t.Context()); err == nil || !strings.Contains(err.Error(), "unknown field") {
+		t.Errorf("with a refused configuration: %v", err)
 	}
+
 	useScript(t, c, "exit 0")
+	_, err := c.reviewServerConfs(t.Context())
+	must(t, err)
 	if err := c.stopOutdated(t.Context()); err != nil || p.isAlive() {
 		t.Errorf("with a good configuration: %v; the server runs: %t", err, p.isAlive())
+	}
+}
+
+// nats-server -t rejects an outdated syntax with which the server starts, so a cluster that runs with it may start again.
+func TestOutdatedSyntaxInUseIsAccepted(t *testing.T) {
+	c := configuredCluster(t)
+	useScript(t, c, `[ "$1" != -t ] || { echo "${3%/*}/conf.d/common.conf:6:1: invalid use of field"; exit 1; }`)
+	for _, step := range []struct {
+		text       string
+		isAccepted bool
+	}{{"ping_interval: 30", false}, {"ping_interval: 30", true}, {"ping_interval: 40", false}} {
+		must(t, c.writeFile("nats.conf", []byte(step.text)))
+		must(t, c.configure())
+		if _, err := c.reviewServerConfs(t.Context()); (err == nil) != step.isAccepted {
+			t.Errorf("%+v: %v", step, err)
+		}
+		for _, n := range c.localNodes() {
+			c.saveLoadedConf(n.Name)
+		}
 	}
 }

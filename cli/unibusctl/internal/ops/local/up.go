@@ -6,7 +6,6 @@ import (
 	"errors"
 	"net"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"syscall"
@@ -14,9 +13,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsversion"
 )
 
@@ -112,7 +109,8 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	}()
 
 	// Validate everything before stopping any service.
-	if err := cmp.Or(c.checkServerSettings(), c.checkAccountRules()); err != nil {
+	repaired, err := c.reviewServerConfs(ctx)
+	if err != nil {
 		return nil, err
 	}
 	if err := c.warnAboutSettings(); err != nil {
@@ -125,10 +123,11 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 		return nil, err
 	}
 
-	// Running servers keep their last working nats.conf for now. An edit is tried on them later, one at a time.
-	if err := c.holdBackConfEditOnRunning(ctx); err != nil {
+	// Running servers keep their last working settings for now. An edit is tried on them later, one at a time.
+	if err := c.holdBackConfEditOnRunning(repaired); err != nil {
 		return nil, err
 	}
+	c.postponeLocalConfEdits(ctx)
 	if err := c.stopOutdated(ctx); err != nil {
 		return nil, err
 	}
@@ -194,7 +193,9 @@ func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) erro
 		}
 		c.warnOfEditedShares()
 
-		// Make sure that each node has a copy of its last working nats.conf, to go back to if an edit fails.
+		// Make sure that each node has a copy of its loaded configuration to compare with, and of its last working
+		// nats.conf, to go back to if an edit fails.
+		c.ensureLoadedConfs()
 		if err := c.ensureLastGoodNATSConfs(); err != nil {
 			return err
 		}
@@ -267,48 +268,8 @@ func (c *Cluster) checkPortsFree(planned []inventory.Node) error {
 	return nil
 }
 
-// checkServerSettings lints the operator's nats-server settings in each node's generated configuration. It returns an
-// error for a setting that would keep the nodes from becoming healthy or let strangers in, and for a new JetStream
-// encryption key.
-func (c *Cluster) checkServerSettings() error {
-	var dirs []string
-	for _, n := range c.localNodes() {
-		etc := c.path(n.Name, "etc")
-		dirs = append(dirs, etc)
-		for _, f := range lint.CheckFeatures(etc) {
-			if f.Severity == term.Critical {
-				return refuseSetting(f).WithHint("write %s in %s, and repeat the command", bus.ShellLiteral(f.Fix), c.sourceOf(f))
-			}
-		}
-		if forbidden := lint.CheckForbidden(etc); len(forbidden) > 0 {
-			return refuseSetting(forbidden[0]).WithHint("remove it from %s, and repeat the command", c.sourceOf(forbidden[0]))
-		}
-	}
-
-	switch findings := lint.CheckEncryption(false /* isInUse */, dirs...); {
-	case findings.Worst() == term.Critical:
-		return refuseSetting(findings[0]).WithHint("remove it from %s, and encrypt the disk instead", c.sourceOf(findings[0]))
-	case len(findings) > 0:
-		c.WarnAlways("%s; %s", findings[0].Problem, findings[0].Fix)
-	}
-	return nil
-}
-
-func refuseSetting(f term.Finding) *bus.Error {
-	return bus.E(bus.Invalid, "nothing was started or stopped, because %s", f.Problem)
-}
-
-// sourceOf returns the file that the operator must edit to fix a finding. A node's common.conf is only a copy of
-// nats.conf.
-func (c *Cluster) sourceOf(f term.Finding) string {
-	if filepath.Base(f.File) == "common.conf" {
-		return c.path(nodeconf.CommonFile)
-	}
-	return f.File
-}
-
-// stopOutdated stops the services whose binary or configuration has changed since they started. It first checks that
-// they would be able to start again.
+// stopOutdated stops the services whose binary or configuration has changed since they started, except servers with
+// an edited local.conf. It first checks the settings of the auth and membership services.
 func (c *Cluster) stopOutdated(ctx context.Context) error {
 	digests, err := c.digests()
 	if err != nil {
@@ -321,30 +282,18 @@ func (c *Cluster) stopOutdated(ctx context.Context) error {
 			outdated = append(outdated, key)
 		}
 	}
+	for _, node := range c.natsConfEdit.localConfNodes {
+		outdated = slices.DeleteFunc(outdated, func(key string) bool { return key == processKey(node, natsServer) })
+	}
 	if len(outdated) == 0 {
 		return nil
 	}
 
-	if err := cmp.Or(c.checkSettings(outdated), c.checkServersCanRestart(ctx, outdated)); err != nil {
+	if err := c.checkSettings(outdated); err != nil {
 		return err
 	}
 	c.Infof("Restarting %d of the processes, because their binary or configuration has changed.", len(outdated))
 	return c.stop(ctx, outdated)
-}
-
-// checkServersCanRestart returns an error if any nats-server among the given process keys would reject its new
-// configuration. Until it is stopped, the running server still has the last good one.
-func (c *Cluster) checkServersCanRestart(ctx context.Context, keys []string) error {
-	for _, n := range c.localNodes() {
-		if !slices.Contains(keys, processKey(n.Name, natsServer)) {
-			continue
-		}
-		if err := c.checkServerConfig(ctx, n.Name); err != nil {
-			return bus.E(bus.Invalid, "nothing was started or stopped, because nats-server refuses the configuration of %s: %w", n.Name, err).
-				WithHint("correct the line, and repeat the command; the settings of all nodes come from %s", c.path(nodeconf.CommonFile))
-		}
-	}
-	return nil
 }
 
 // startMissing starts every local service that isn't running, and returns the keys of those that it tried to start.

@@ -18,6 +18,7 @@ applied_state() {
 	interrupted=$base/backups/$(cat "$base/unfinished" 2>/dev/null || echo none)/entries
 	# shellcheck disable=SC2046 # paths have no spaces
 	sums $(cut -d' ' -f2 "$base/installed") | grep -vxFf "$base/installed" | while read -r _ path; do
+		[ "$path" != "$etc/nats/conf.d/local.conf" ] || continue # the operator's own, although a stage may have created it
 		grep -qsxF -e "kept $path" -e "absent $path" "$interrupted" || echo "drifted $path"
 	done
 }

@@ -1,16 +1,28 @@
 # shellcheck shell=sh
 # shellcheck disable=SC2154 # node.sh has the variables
-# Functions for rolling out an edit of nats.conf, which a node has as conf.d/common.conf.
+# Functions for rolling out an edit of local.conf or of nats.conf, which a node has as conf.d/common.conf.
 
-# settings_loaded DIGEST: prints the common.conf of the configuration with this digest, if a backup
-# shows that the file has been replaced since.
-settings_loaded() {
-	found=
-	for dir in "$base"/backups/*; do
-		! grep -qsF "unibus_config: \"$1\"" "$dir/tree$etc/nats/node.conf" || found=later
-		[ "$found" != later ] || [ ! -f "$dir/tree$etc/nats/conf.d/common.conf" ] || found=$dir/tree$etc/nats/conf.d/common.conf
+# print_settings WORD DIR: prints the content and name of each of the server's files in an etc directory.
+print_settings() {
+	[ ! -d "$2/nats" ] || find -L "$2/nats" -type f | while IFS= read -r file; do
+		printf '%s %s %s\n' "$1" "$(base64 -w0 <"$file")" "${file#"$2/"}"
 	done
-	case $found in /*) echo "settings $(base64 -w0 <"$found")" ;; esac
+}
+
+# settings_files DIGEST: prints the server's files. If they aren't the generated configuration with this
+# digest, it also prints the files that have been replaced since that one, oldest first.
+settings_files() {
+	print_settings disk "$etc"
+	line="unibus_config: \"$1\""
+	! grep -qsF "$line" "$etc/nats/node.conf" || return 0
+	first=
+	for dir in "$base"/backups/*; do
+		! grep -qsF "$line" "$dir/tree$etc/nats/node.conf" || first=$dir
+	done
+	for dir in "$base"/backups/*; do
+		[ "$dir" != "$first" ] || begun=yes
+		[ -z "${begun:-}" ] || print_settings replaced "$dir/tree$etc"
+	done
 }
 
 # settings_previous: prints the common.conf that was replaced most recently, if a backup has one.

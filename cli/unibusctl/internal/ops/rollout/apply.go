@@ -9,7 +9,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -58,6 +57,12 @@ func PlanApply(ctx context.Context, c *term.Console, o ApplyOptions) (*ApplyRun,
 	if a.facts, err = a.gatherFacts(ctx); err != nil {
 		a.Close()
 		return nil, cmp.Or(a.Refusal, err) // prefer the refusal: outdated keys would explain a failed login
+	}
+
+	for _, n := range a.facts.nodes {
+		if n.conf != nil && a.Refusal == nil {
+			a.Refusal = staging.CheckServerConf(ctx, n.conf)
+		}
 	}
 
 	// Don't let the readiness check fail on the certificate of a node whose address is changing.
@@ -231,7 +236,7 @@ func (a *ApplyRun) runRound(ctx context.Context, lock remote.Lock, steps []Step)
 
 	for _, s := range steps {
 		if s.needsGate() { // the step restarts a node that may be serving
-			if err := a.rollNode(ctx, lock, a.factsOf(s).Host, "restart", s.Restart); err != nil {
+			if err := a.rollNode(ctx, a.newLoad(a.factsOf(s).Host, lock, s.edits()), "restart", s.Restart); err != nil {
 				return stoppedAt(s.Node, err)
 			}
 		}
@@ -264,17 +269,21 @@ func (a *ApplyRun) factsOf(s Step) nodeFacts {
 // stoppedAt wraps err to say that the change stopped at node and is only partly applied. It keeps err's hint, and adds
 // how to continue.
 func stoppedAt(node string, err error) error {
-	repairHint := bus.Command("repair %s", node)
-	if busErr := (*bus.Error)(nil); errors.As(err, &busErr) && busErr.Hint != "" {
-		repairHint = busErr.Hint
-	}
 	return &term.OutcomeError{Err: bus.E(cmp.Or(bus.CodeOf(err), bus.Unavailable), "the change stopped at %s, "+
 		"and has not been applied to all nodes: %w", node, err).
-		WithHint("%s; then, to continue: unibusctl cluster apply", bus.ShellLiteral(repairHint))}
+		WithHint("%s; then, to continue: unibusctl cluster apply", repairHint(node, err))}
 }
 
-// reload makes a node's server load its new files, and waits until the node is ready again. A reload doesn't take the
-// node out of service, so it needs no readiness check beforehand.
+// repairHint returns err's hint, or else general advice to repair the node.
+func repairHint(node string, err error) bus.ShellLiteral {
+	if busErr := (*bus.Error)(nil); errors.As(err, &busErr) && busErr.Hint != "" {
+		return bus.ShellLiteral(busErr.Hint)
+	}
+	return bus.ShellLiteral(bus.Command("repair %s", node))
+}
+
+// reload makes a node's server load its new files, and waits until the node is ready again. A reload of generated files
+// doesn't take the node out of service, so only an edited local.conf needs a readiness check beforehand.
 func (a *ApplyRun) reload(ctx context.Context, lock remote.Lock, s Step) error {
 	h := a.factsOf(s).Host
 
@@ -286,20 +295,27 @@ func (a *ApplyRun) reload(ctx context.Context, lock remote.Lock, s Step) error {
 		}
 	}
 
-	a.Infof("%s: reload", h.Name)
-	if err := a.loadFiles(ctx, lock, h); err != nil || s.isDown { // don't wait for a node that was already down
-		return err
+	load := a.newLoad(h, lock, s.edits())
+	load.skipsReadiness = s.isDown // don't wait for a node that was already down
+	if !load.isRoutine {
+		if err := a.waitUntilSpareable(ctx, load); err != nil {
+			return err
+		}
+	}
+
+	switch err := load.run(ctx); {
+	case load.wasRejected(err):
+		return handleRejectedReload(ctx, load, err)
+	case err != nil:
+		return load.failure(ctx, err)
 	}
 
 	// After a change of keys or CAs, run the full readiness check, because only that tests whether users can still log
-	// in. It can't pass while a node is down, so in that case just wait for this node, as for any other change.
+	// in. It can't pass while a node is down, so in that case it is enough that this node is ready.
 	isAnyDown := slices.ContainsFunc(a.Plan.Steps, func(other Step) bool { return other.isDown })
 	changesTrust := a.hasChange(applied.Key, applied.Alters) || a.hasChange(applied.CA, applied.Alters)
 	if changesTrust && !isAnyDown {
 		return a.WaitUntilHealthy(ctx, "" /* exceptNode */)
-	}
-	if reason := a.waitUntilReady(ctx, h); reason != "" {
-		return bus.E(bus.Unavailable, "after the reload %s", reason).WithHint("on %s: journalctl -u 'unibus-*'", h.Name)
 	}
 	return nil
 }
@@ -321,63 +337,17 @@ func (a *ApplyRun) hasChange(kind applied.Kind, effect applied.Effect) bool {
 	return slices.ContainsFunc(a.Plan.Changes, func(c applied.Change) bool { return c.Item.Kind() == kind && c.Effect == effect })
 }
 
-// loadFiles reloads a node's server, and waits until the server reports the digest of the configuration on its disk. If
-// the server keeps reporting another digest, the node is marked for a restart and an error is returned.
-func (a *ApplyRun) loadFiles(ctx context.Context, lock remote.Lock, h *remote.Host) error {
-	// Connect to this server beforehand, because a reload rejects the logins that it interrupts.
-	reach := a.endpoints
-	reach.NATS = []string{h.NATSURL()}
-	dialCtx, cancel := context.WithTimeout(ctx, reloadTimeout)
-	nc, err := reach.DialSys(dialCtx)
-	cancel()
-	if err != nil {
-		return err
-	}
-	defer nc.Close()
-
-	// Use that connection while it is up, and otherwise a new one.
-	readVarz := func() (sys.Varz, error) {
-		if !nc.IsConnected() {
-			return reach.VarzOf(ctx, h.Node)
-		}
-		ctx, cancel := context.WithTimeout(ctx, reloadTimeout/3)
-		defer cancel()
-		return sys.RequestVarz(ctx, nc, nc.ConnectedServerId())
-	}
-
-	output, err := lock.On(h).Change(ctx, "reload")
-	if err != nil {
-		return err
-	}
-
-	for deadline := a.Now().Add(reloadTimeout); ; {
-		varz, err := readVarz()
-		switch {
-		case err == nil && configDigest(varz) == output.Get("config"):
-			return nil
-		case a.Now().Before(deadline): // keep waiting
-		case err != nil:
-			return err
-		default:
-			return handleRejectedReload(ctx, lock, h)
-		}
-		if err := stream.Pause(ctx, recoveryPollInterval); err != nil {
-			return err
-		}
-	}
-}
-
 // handleRejectedReload handles a server that has rejected a reload. It marks the node so that the next plan restarts
 // its server, and returns the error for the operator. It doesn't restart the server now, because the operator has
 // agreed only to a reload. The plan couldn't foresee the rejection, because the offending setting was already on the
 // node's disk.
-func handleRejectedReload(ctx context.Context, lock remote.Lock, h *remote.Host) error {
-	if _, err := lock.On(h).Change(ctx, "mark_due", deploy.ConfigMark); err != nil {
+func handleRejectedReload(ctx context.Context, load *serverLoad, cause error) error {
+	if _, err := load.lock.On(load.host).Change(ctx, "mark_due", deploy.ConfigMark); err != nil {
 		return err
 	}
-	return bus.E(bus.Conflict, "nats-server rejected the reload, perhaps because of a setting in the node's local.conf. "+
-		"The next unibusctl cluster apply will restart the server instead").
-		WithHint("to see why, run on %s: journalctl -u unibus-nats", h.Name)
+	return bus.E(bus.Conflict, "the reload was rejected, perhaps because of a setting in the node's local.conf: %w. "+
+		"The next unibusctl cluster apply will restart the server instead", load.explain(ctx, cause)).
+		WithHint("check local.conf on %s", load.host.Name)
 }
 
 // reportAccounts tells the operator, after a change to shares or a new account, on which nodes the shares are in

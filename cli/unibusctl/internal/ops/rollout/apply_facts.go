@@ -65,7 +65,8 @@ func (a *ApplyRun) gatherFacts(ctx context.Context) (facts clusterFacts, err err
 
 	if err := a.askServers(ctx, &facts); err != nil {
 		return facts, bus.E(bus.CodeOf(err), "cannot read the cluster's running configuration: %w", err).
-			WithHint("unibusctl cluster status. If an edit of nats.conf has stopped the servers, undo it and run this again. " +
+			WithHint("unibusctl cluster status. If an edit of nats.conf, or of local.conf on the nodes, has stopped the servers, " +
+				"undo it and run this again. " +
 				"To install other files on a cluster that is down: unibusctl deploy stage")
 	}
 	return facts, nil
@@ -132,9 +133,18 @@ func (a *ApplyRun) examineNode(ctx context.Context, state deploy.NodeState) (nod
 	if err != nil {
 		varz, err = a.endpoints.VarzOf(ctx, h.Node) // retry, because one slow response doesn't mean that the node is down
 	}
-	if err != nil {
+	isAnswering := err == nil
+
+	if n.conf, err = deploy.ReadServerConf(ctx, h, varz); err != nil {
+		return n, err
+	}
+	if !isAnswering {
 		n.downReason = "its server does not answer"
-		n.isBroken = a.isBrokenByFile(ctx, n)
+		log := recentServerErrors(ctx, h)
+		if message := serverlog.FindFailure(log); message != "" && serverlog.BlamesSettings(log) {
+			n.downReason += " (server log: " + message + ")"
+		}
+		n.isBroken = a.isBrokenByFile(ctx, n, log)
 		return n, nil
 	}
 
@@ -148,17 +158,18 @@ func (a *ApplyRun) examineNode(ctx context.Context, state deploy.NodeState) (nod
 		n.downReason = a.whyNotReady(ctx, h)
 	}
 
-	// Check whether the server is using outdated certificates, or an outdated nats.conf.
+	// Check whether the server is using outdated certificates, nats.conf or local.conf.
 	staleCerts, _ := a.describeStaleCerts(ctx, h) // the readiness check reports a port that doesn't respond
 	n.hasStaleCerts = staleCerts != ""
-	n.outdatedSettings, err = a.staging.OutdatedNATSConf(ctx, h.Name, n.runningMetadata)
-	return n, err
+	n.outdatedSettings = a.staging.OutdatedNATSConf(n.conf)
+	n.isLocalConfEdited = n.conf.IsLocalConfEdited
+	return n, nil
 }
 
 // isBrokenByFile reports whether an unresponsive server has failed, possibly because of a configuration file that this
 // run replaces. The node itself must confirm the failure, because the server may just be unreachable from here, or
-// stopped on purpose.
-func (a *ApplyRun) isBrokenByFile(ctx context.Context, n nodeFacts) bool {
+// stopped on purpose. log holds the server's recent errors.
+func (a *ApplyRun) isBrokenByFile(ctx context.Context, n nodeFacts, log []string) bool {
 	// Drifted lists the files that were changed by hand on the node.
 	wasEdited := func(name string) bool {
 		return strings.HasPrefix(name, "nats/") && slices.Contains(n.Drifted, remote.EtcDir+"/"+name)
@@ -169,7 +180,7 @@ func (a *ApplyRun) isBrokenByFile(ctx context.Context, n nodeFacts) bool {
 	// the operator may simply have a new edit to roll out. So it also needs a sign that the node's version is bad: the
 	// operator has reverted the last edit, or the server's log blames a setting.
 	hasSuspectFile := slices.ContainsFunc(n.Files, wasEdited) ||
-		(n.HasOtherSettings && (a.staging.UndoesLastEdit(ctx, n.Host.Name) || logBlamesSettings(ctx, n.Host)))
+		(n.HasOtherSettings && (a.staging.UndoesLastEdit(ctx, n.Host.Name) || serverlog.BlamesSettings(log)))
 	natsIndex := slices.IndexFunc(n.units, func(u remote.Unit) bool { return u.Name == natsUnit })
 
 	// Only an existing node whose server is meant to run can count as broken. "inactive" means stopped on purpose.
@@ -185,23 +196,23 @@ func (a *ApplyRun) isBrokenByFile(ctx context.Context, n nodeFacts) bool {
 	return err == nil && health.Reached && !health.Ready
 }
 
-// logBlamesSettings reports whether a node's server has just exited with an error that a setting can cause. systemd
-// keeps restarting such a server, so older errors don't count. It returns false if the log can't be read.
-func logBlamesSettings(ctx context.Context, h *remote.Host) bool {
+// recentServerErrors returns the errors that a node's server has just logged, or nil if the log can't be read. systemd
+// keeps restarting a server that exits, so older errors don't explain why it is down.
+func recentServerErrors(ctx context.Context, h *remote.Host) []string {
 	const recentSeconds = 120
 
 	// Use the node's own clock to select the recent log entries.
 	state, err := h.Run(ctx, "server_process")
 	if err != nil {
-		return false
+		return nil
 	}
 	now, err := strconv.ParseInt(state.Get("now"), 10, 64)
 	if err != nil {
-		return false
+		return nil
 	}
 
-	output, err := h.Run(ctx, "server_errors", strconv.FormatInt(now-recentSeconds, 10))
-	return err == nil && serverlog.BlamesSettings(output.All("log"))
+	output, _ := h.Run(ctx, "server_errors", strconv.FormatInt(now-recentSeconds, 10))
+	return output.All("log")
 }
 
 // whyNotReady returns the reason why the node's /healthz isn't ready, or "" if it is.

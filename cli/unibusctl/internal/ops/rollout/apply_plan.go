@@ -3,6 +3,7 @@ package rollout
 import (
 	"cmp"
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 
@@ -11,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
@@ -44,6 +46,9 @@ type nodeFacts struct {
 	runningVersion  string            // of its server
 	clients         int
 	hasStaleCerts   bool
+
+	conf              *deploy.ServerConf // nil if the node has no configuration, or ssh can't reach it
+	isLocalConfEdited bool               // its running server hasn't loaded the local.conf on its disk
 
 	outdatedSettings *string // the nats.conf that its server runs, if that is not the wanted one
 	isBroken         bool    // its server has failed, and this run replaces a file that may be the cause
@@ -90,8 +95,17 @@ type Step struct {
 	// server fails.
 	TriesSettings bool `json:"tries_nats_conf,omitempty"`
 
-	isDown        bool
-	revivesServer bool // its server has failed, so restarting it costs nothing
+	isDown         bool
+	revivesServer  bool // its server has failed, so restarting it costs nothing
+	loadsLocalConf bool // its running server loads an edited local.conf, which can't be rolled back
+}
+
+// edits returns the edited files that the step's reload or restart loads. An edited nats.conf follows separately.
+func (s Step) edits() []string {
+	if s.loadsLocalConf {
+		return []string{localConfName}
+	}
+	return nil
 }
 
 // needsGate reports whether the step restarts a node that may be serving, and so must wait for the readiness check.
@@ -209,13 +223,13 @@ func makePlan(facts clusterFacts) (Plan, error) {
 			plan.Steps = append(plan.Steps, step)
 		}
 		plan.Warnings = append(plan.Warnings, facts.nodeWarnings(n, step)...)
-		plan.Drift = append(plan.Drift, facts.driftOf(n)...)
+		plan.Drift = append(plan.Drift, facts.driftOf(n, step)...)
 		refusal = cmp.Or(refusal, facts.checkNode(n, step))
 	}
 
 	// Return the first reason to reject the plan.
 	return plan, cmp.Or(facts.checkJoin(), facts.checkMembers(), facts.checkAddresses(), refusal,
-		facts.checkWithNodesDown(plan), facts.checkShares(), facts.checkLeafNodeSettings())
+		facts.checkLocalConfEdits(plan), facts.checkWithNodesDown(plan), facts.checkShares(), facts.checkLeafNodeSettings())
 }
 
 func (f clusterFacts) hasBrokenServer() bool {
@@ -285,6 +299,7 @@ func (f clusterFacts) planNode(n nodeFacts) Step {
 	default:
 		step.Reload = hasOldConfig || n.hasStaleCerts || slices.ContainsFunc(n.Files, isServerCertificate)
 	}
+	step.loadsLocalConf = n.isLocalConfEdited && (step.Reload || step.restartsServer())
 	return step
 }
 
@@ -313,9 +328,16 @@ func (f clusterFacts) unrequestedUpgrades(n nodeFacts) []string {
 }
 
 // driftOf describes the files and binaries that were changed on a node outside `cluster apply`.
-func (f clusterFacts) driftOf(n nodeFacts) (drift []string) {
+func (f clusterFacts) driftOf(n nodeFacts, step Step) (drift []string) {
 	if len(n.Drifted) > 0 {
-		drift = append(drift, fmt.Sprintf("%s was changed outside cluster apply: %s", n.Host.Name, nodes.NameFirst(n.Drifted, len(n.Drifted))))
+		text := fmt.Sprintf("%s was changed outside cluster apply: %s", n.Host.Name, nodes.NameFirst(n.Drifted, len(n.Drifted)))
+		if !slices.ContainsFunc(n.Drifted, func(file string) bool { return !strings.HasPrefix(file, "/usr/") }) {
+			text += ". This is expected if you have installed the unibus package there"
+		}
+		drift = append(drift, text)
+	}
+	if step.loadsLocalConf {
+		drift = append(drift, n.Host.Name+" has an edited local.conf, which its server has not loaded yet")
 	}
 	if units := f.unrequestedUpgrades(n); len(units) > 0 {
 		drift = append(drift, fmt.Sprintf("%s has other programs on its disk than it runs, which only --programs changes: %s",
@@ -368,6 +390,30 @@ func (f clusterFacts) checkMembers() error {
 		if !hasRow && !isReplaced {
 			return bus.E(bus.Conflict, "%s is a node of the cluster, but has no row in the inventory %s", name, f.inventory.Path).
 				WithHint("put the row back. If the node is lost, then: unibusctl cluster replace %s HOST", name)
+		}
+	}
+	return nil
+}
+
+// checkLocalConfEdits returns an error if a running server would load an edited local.conf while another node is down.
+// It doesn't matter whether the plan brings that node back, because reloads come first.
+//
+// A node that is out of service may load its file, which may be the correction, as long as the other servers respond.
+func (f clusterFacts) checkLocalConfEdits(p Plan) error {
+	for _, down := range f.nodes {
+		var atRisk []string
+		for _, s := range p.Steps {
+			if s.loadsLocalConf && s.Node != down.Host.Name && (!s.isDown || down.runningDigest == "") {
+				atRisk = append(atRisk, s.Node)
+			}
+		}
+
+		if down.downReason != "" && len(atRisk) > 0 {
+			names := strings.Join(atRisk, " and ")
+			return bus.E(bus.Unavailable, "cannot load the edited local.conf on %s, which could stop a second server while node %s is down: %s",
+				names, down.Host.Name, down.downReason).
+				WithHint("undo the edit of %s on %s. If the same edit has stopped %s, correct the file there too",
+					path.Join(remote.EtcDir, nodeconf.LocalConf), bus.ShellLiteral(names), down.Host.Name)
 		}
 	}
 	return nil

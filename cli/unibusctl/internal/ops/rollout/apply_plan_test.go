@@ -255,3 +255,42 @@ func TestPlanMentionsNewPacing(t *testing.T) {
 		}
 	}
 }
+
+// An edited local.conf can't be rolled back, so no running server loads one while another node is down.
+func TestPlanOfALocalConfEdit(t *testing.T) {
+	edited := func(nodes ...int) *clusterFacts {
+		f := matchingCluster().change("account shop", applied.Raises)
+		for _, i := range nodes {
+			f.nodes[i].isLocalConfEdited = true
+		}
+		return f
+	}
+	makeN2Unready := func(f *clusterFacts) { f.nodes[1].downReason = "it is not ready" }
+	breakN1 := func(f *clusterFacts) {
+		f.nodes[0].runningDigest = ""
+		f.nodes[0].downReason = "its server does not answer"
+		f.nodes[0].isBroken = true
+	}
+
+	for name, c := range map[string]struct {
+		facts     *clusterFacts
+		isAllowed bool
+	}{
+		"all nodes are up":                      {edited(0, 1, 2), true},
+		"unchanged files with a node down":      {edited().switchOff(0), true},
+		"the correction of an unready node":     {edited(1).with(makeN2Unready), true},
+		"a node is down":                        {edited(1).switchOff(0), false},
+		"another node is unready":               {edited(2).with(makeN2Unready), false},
+		"an unready node beside a stopped one":  {edited(1).with(makeN2Unready).switchOff(0), false},
+		"the stopped node is revived too, late": {edited(1).with(breakN1), false},
+	} {
+		p, err := makePlan(*c.facts)
+		if (err == nil) != c.isAllowed || (err != nil && !strings.Contains(err.Error(), "edited local.conf")) {
+			t.Errorf("%s: %q, %v", name, summarizeSteps(p), err)
+		}
+	}
+
+	if p, _ := makePlan(*edited(0, 2)); len(p.Drift) != 2 || !strings.HasPrefix(p.Drift[1], "n3 has an edited local.conf") {
+		t.Errorf("the plan lists these edits: %q", p.Drift)
+	}
+}

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -66,7 +67,8 @@ func (a *ApplyRun) rollOutSettings(ctx context.Context, lock remote.Lock, firstP
 
 		// Note if the node was out of service before this run. That doesn't apply if the whole cluster was down,
 		// because the first pass has then started it.
-		load := &serverLoad{HealthGate: a.HealthGate, host: a.factsOf(s).Host, lock: lock, wasUnready: s.isDown && !a.facts.isClusterDown}
+		load := a.newLoad(a.factsOf(s).Host, lock, []string{nodeconf.CommonFile})
+		load.skipsReadiness = s.isDown && !a.facts.isClusterDown
 
 		// By default, the server reloads. If the plan includes a restart, there are three reasons to do it now.
 		if s.restartsServer() &&
@@ -144,8 +146,8 @@ func (a *ApplyRun) waitForDoctor(ctx context.Context) error {
 	return nil
 }
 
-// waitUntilSpareable waits until the cluster would survive the loss of the node that is about to load the edited
-// nats.conf. Even a reload can stop the server, so the node must not have the only complete copy of a stream, which
+// waitUntilSpareable waits until the cluster would survive the loss of the node that is about to load an edited
+// file. Even a reload can stop the server, so the node must not have the only complete copy of a stream, which
 // checkSafeToStop verifies.
 func (a *ApplyRun) waitUntilSpareable(ctx context.Context, load *serverLoad) error {
 	if !load.isReload() {
@@ -157,13 +159,13 @@ func (a *ApplyRun) waitUntilSpareable(ctx context.Context, load *serverLoad) err
 
 	// For a reload, the nodes only need to be ready, because the edit may be the fix for whatever else is wrong. If
 	// this node is already out of service, don't wait at all.
-	if load.wasUnready {
+	if load.skipsReadiness {
 		return a.checkSafeToStop(ctx, load.host.Name)
 	}
 	for _, n := range a.facts.nodes {
 		if why := a.waitUntilReady(ctx, n.Host); why != "" {
-			return bus.E(bus.Unavailable, "an edit of nats.conf needs all nodes to be healthy, but node %s is not: %s",
-				n.Host.Name, why).WithHint("unibusctl status")
+			return bus.E(bus.Unavailable, "an edit of %s needs all nodes to be healthy, but node %s is not: %s",
+				load.edits[0], n.Host.Name, why).WithHint("unibusctl status")
 		}
 	}
 	return a.checkSafeToStop(ctx, load.host.Name)
@@ -200,7 +202,7 @@ func (a *ApplyRun) cancelRestarts(ctx context.Context, lock remote.Lock) error {
 // returns an error, which tells the operator what failed and what is still in effect.
 func (a *ApplyRun) restoreSettings(ctx context.Context, load *serverLoad, cause error) error {
 	node := load.host.Name
-	wasRejected := load.isReload() && errors.Is(cause, errNotLoaded)
+	wasRejected := load.wasRejected(cause)
 	cause = load.explain(ctx, cause)
 
 	a.Infof("%s: restoring the previous nats.conf", node)

@@ -46,8 +46,9 @@ type certDeployer struct {
 	issuer pki.Issuer
 	hosts  []*remote.Host
 
-	noResult bool
-	planned  certRunResult
+	noResult    bool
+	planned     certRunResult
+	editsByNode map[string][]string // the operator's edited files that a node's reload would load too
 }
 
 // newCertDeployer returns a certDeployer for the inventory's nodes, which trusts the client CA in o.Dir.
@@ -150,6 +151,17 @@ func (d *certDeployer) planChange(
 			plan.Changes = append(plan.Changes, "replace the certificates of "+n.Node)
 		}
 	}
+
+	// A reload loads everything on the node's disk, not only the certificates.
+	d.editsByNode = map[string][]string{}
+	for i, h := range d.hosts {
+		if d.planned.Nodes[i].Reload {
+			if d.editsByNode[h.Name], err = d.checkServerConf(ctx, h); err != nil {
+				return plan, err
+			}
+		}
+	}
+
 	if run.Stage != "" && len(plan.Changes) > 0 {
 		plan.Changes = append(plan.Changes, fmt.Sprintf("change the %s CA: stage %s", run.Authority, run.Stage))
 	}
@@ -198,8 +210,12 @@ func (d *certDeployer) replaceExpired(ctx context.Context, lock remote.Lock, sta
 			continue
 		}
 		d.Infof("%s: its certificates have expired: reloading with new ones", h.Name)
-		if _, err := lock.On(h).Change(ctx, "reload"); err != nil {
-			return err
+
+		// The server couldn't be asked whether it has loaded the operator's files, so the load doesn't count as routine.
+		// Its node can't become ready until another one has new certificates too.
+		load := &serverLoad{HealthGate: d.HealthGate, host: h, lock: lock, skipsReadiness: true}
+		if err := load.run(ctx); err != nil {
+			return stoppedRenewalAt(h.Name, load.failure(ctx, err))
 		}
 	}
 
@@ -443,11 +459,16 @@ func (d *certDeployer) updateNodes(ctx context.Context, lock remote.Lock) ([]nod
 		result, err := d.updateNode(ctx, lock, h, backupID)
 		results = append(results, result)
 		if err != nil {
-			return results, bus.E(bus.CodeOf(err), "%s: %w; the remaining nodes were not changed", h.Name,
-				err).WithHint("repair %s, then repeat the command", h.Name)
+			return results, stoppedRenewalAt(h.Name, err)
 		}
 	}
 	return results, nil
+}
+
+// stoppedRenewalAt wraps err to say that a change of certificates stopped at node.
+func stoppedRenewalAt(node string, err error) error {
+	return bus.E(bus.CodeOf(err), "%s: %w; the remaining nodes were not changed", node, err).
+		WithHint("%s, then repeat the command", repairHint(node, err))
 }
 
 // updateNode installs the certificate files that differ on one node, reloads its server if it uses outdated ones, and
@@ -482,7 +503,7 @@ func (d *certDeployer) updateNode(ctx context.Context, lock remote.Lock, h *remo
 		if err := d.endpoints.AllReady(ctx); err != nil {
 			return result, err
 		}
-		reloaded, err := reloadServer(ctx, d.Console, d.endpoints, h.Name)
+		reloaded, err := d.reload(ctx, lock, h)
 		if err != nil {
 			return result, err
 		}
@@ -496,6 +517,19 @@ func (d *certDeployer) updateNode(ctx context.Context, lock remote.Lock, h *remo
 	}
 	result.Done = true
 	return result, nil
+}
+
+// reload makes a node's server load its new certificates. It asks over NATS, which also works for nodes in a local
+// directory. If the server loads an edited file too, a failure names that file and quotes the server's log.
+func (d *certDeployer) reload(ctx context.Context, lock remote.Lock, h *remote.Host) (reloadResult, error) {
+	load := d.newLoad(h, lock, d.editsByNode[h.Name])
+	if !load.isRoutine {
+		if err := load.noteStart(ctx); err != nil {
+			return reloadResult{}, err
+		}
+	}
+	result, err := reloadServer(ctx, d.Console, d.endpoints, h.Name)
+	return result, load.failure(ctx, err)
 }
 
 // waitForServedCerts waits until the node's ports use the certificates that are on its disk, and all nodes are ready.

@@ -13,6 +13,10 @@
 // package doctor finds no failure. [WaitHealthy] runs the same check for "cluster gate". Reload, Renew and RotateCA
 // only check that every node is ready. Package resync uses the check too, through [HealthGate].
 //
+// Before a server loads files over ssh, [deploy.ServerConf] checks them, and finds the operator's edits among them.
+// serverLoad then reloads or restarts the server, and confirms that it survives. Reload has no ssh access, so it asks
+// the servers over NATS and can only watch the outcome.
+//
 // Each node must finish applying the change before the next one starts. A rollout stops at the first failure, with an
 // error that identifies the node and gives the command to resume.
 package rollout

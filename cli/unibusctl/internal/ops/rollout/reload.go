@@ -107,7 +107,8 @@ func reloadEach(ctx context.Context, c *term.Console, reach nodes.Reach, open do
 			for _, n := range toReload[i:] {
 				resumeArgs = append(resumeArgs, "--node", n)
 			}
-			return nodeErr.WithHint("unibusctl cluster status, and then: unibusctl cluster reload %s", resumeArgs)
+			return nodeErr.WithHint("unibusctl cluster status. If you have edited local.conf on %s, check it and that server's log. "+
+				"Then: unibusctl cluster reload %s", node, resumeArgs)
 		}
 
 		results = append(results, result)
@@ -224,10 +225,19 @@ func reloadServer(ctx context.Context, c *term.Console, reach nodes.Reach, node 
 	recoveryCtx, cancel := context.WithTimeout(ctx, recoveryTimeout)
 	defer cancel()
 	waitReason := "the server has not loaded the new configuration"
+
+	// A server closes connections shortly after it has responded to the reload. A changed setting may even stop it.
+	settleTime := time.Second
+	if varzAfter.ConfigDigest != varzBefore.ConfigDigest {
+		settleTime = survivalPeriod
+	}
 	for {
 		servers, err := sys.Servers(recoveryCtx, nc, len(serversBefore))
 		if err == nil {
 			index := slices.IndexFunc(servers, func(s sys.Server) bool { return s.Name == node })
+			if index >= 0 && servers[index].ID != serversBefore[indexBefore].ID {
+				return result, bus.E(bus.Unavailable, "%w after the reload", errServerExited)
+			}
 
 			// Track how many clients were dropped, and when they were all back.
 			switch missing := result.Clients - countClients(servers); {
@@ -249,19 +259,15 @@ func reloadServer(ctx context.Context, c *term.Console, reach nodes.Reach, node 
 				}
 			}
 
-			// Success: both have happened. Wait at least a second, because a server closes connections shortly after it
-			// has responded to the reload.
-			hasSettled := c.Now().Sub(began) > time.Second
-			clientsAreBack := result.Dropped == 0 || result.ReconnectMS > 0
-			if result.ReadyMS > 0 && hasSettled && clientsAreBack {
-				return result, nil
-			}
-
-			// Also a success, with a note: the nodes are ready, but some clients are still missing after reloadTimeout
-			// (15 s). A client that has exited never comes back.
-			if result.ReadyMS > 0 && c.Now().Sub(began) > reloadTimeout {
-				result.ClientsMissing = true
-				return result, nil
+			// Success: both have happened, and the nodes are still ready. A client that has exited never comes back, so
+			// after reloadTimeout (15 s), missing clients are only noted.
+			elapsed := c.Now().Sub(began)
+			result.ClientsMissing = result.Dropped > 0 && result.ReconnectMS == 0
+			if result.ReadyMS > 0 && elapsed > settleTime && (!result.ClientsMissing || elapsed > reloadTimeout) {
+				if err = reach.AllReady(recoveryCtx); err == nil {
+					return result, nil
+				}
+				waitReason = err.Error()
 			}
 		}
 		if stream.Pause(recoveryCtx, recoveryPollInterval) != nil {

@@ -3,7 +3,6 @@ package rollout
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -143,10 +142,16 @@ func Run(ctx context.Context, c *term.Console, verb string, o Options) error {
 // planRollout finds the systemd units that verb must restart or reload on each host, and returns the plan that does so
 // one node at a time. results has an element for each host, and is filled in during planning and as each node finishes.
 func (g *HealthGate) planRollout(ctx context.Context, hosts []*remote.Host, results []nodeRolloutResult, verb string) (plan operation.Plan, err error) {
+	edits := make([][]string, len(hosts))
 	for i, h := range hosts {
 		results[i].Node = h.Name
 		if results[i].Units, err = g.pendingUnits(ctx, h, verb); err != nil {
 			return plan, err
+		}
+		if slices.Contains(results[i].Units, natsUnit) {
+			if edits[i], err = g.checkServerConf(ctx, h); err != nil {
+				return plan, err
+			}
 		}
 		if len(results[i].Units) > 0 {
 			plan.Changes = append(plan.Changes, fmt.Sprintf("%s %s on %s", verb, strings.Join(results[i].Units, ", "), h.Name))
@@ -161,7 +166,7 @@ func (g *HealthGate) planRollout(ctx context.Context, hosts []*remote.Host, resu
 		}
 		return rollSequentially(results, func(i int) error {
 			started := g.Now()
-			if err := g.rollNode(ctx, lock, hosts[i], verb, results[i].Units); err != nil {
+			if err := g.rollNode(ctx, g.newLoad(hosts[i], lock, edits[i]), verb, results[i].Units); err != nil {
 				return withResumeHint(err, results[i].Node, verb, g.Options)
 			}
 			results[i].ElapsedMS = g.Now().Sub(started).Milliseconds()
@@ -282,18 +287,13 @@ func rollSequentially(results []nodeRolloutResult, do func(i int) error) error {
 
 // withResumeHint adds the command that resumes the rollout to an error, and keeps the error's code and hint.
 func withResumeHint(err error, node, verb string, o Options) error {
-	repairHint := bus.Command("repair %s", node)
-	if busErr := (*bus.Error)(nil); errors.As(err, &busErr) && busErr.Hint != "" {
-		repairHint = busErr.Hint
-	}
-
 	resumeArgs := []string{"--inventory", o.Inventory, "--from", node, "--yes", "--sys-seed", o.Endpoints.SysSeed}
 	if o.Access.SSHConfig != "" {
 		resumeArgs = append(resumeArgs, "--ssh-config", o.Access.SSHConfig)
 	}
 
 	return bus.E(bus.CodeOf(err), "the rollout stopped at %s, and the remaining nodes were not changed: %w", node, err).
-		WithHint("%s; then: unibusctl cluster rollout %s %s", bus.ShellLiteral(repairHint), verb, resumeArgs)
+		WithHint("%s; then: unibusctl cluster rollout %s %s", repairHint(node, err), verb, resumeArgs)
 }
 
 // pendingUnits returns the systemd units on node h that a rollout must act on. That depends on verb:
@@ -390,12 +390,14 @@ func (g *HealthGate) checkConfigOf(ctx context.Context, h *remote.Host, verb str
 	return running, err
 }
 
-// rollNode restarts the given units on one node, or reloads its server if verb is "reload". It has three stages:
+// rollNode restarts the given units on load's node, or reloads its server if verb is "reload". It has three stages:
 //
 //   - Wait until the other nodes are healthy, and check that the step is safe.
 //   - Restart or reload, and wait until all nodes are healthy.
-//   - If nats-server was among the units, verify that it has loaded the new configuration and certificates.
-func (g *HealthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.Host, verb string, units []string) error {
+//   - If nats-server was among the units, verify that it has loaded the new certificates.
+func (g *HealthGate) rollNode(ctx context.Context, load *serverLoad, verb string, units []string) error {
+	h := load.host
+
 	// Wait for all nodes except this one.
 	if err := g.WaitUntilHealthy(ctx, h.Name); err != nil {
 		return err
@@ -410,83 +412,100 @@ func (g *HealthGate) rollNode(ctx context.Context, lock remote.Lock, h *remote.H
 		}
 	}
 
-	// Before a restart, check that the server doesn't have the only complete copy of a stream.
-	if verb != "reload" && slices.Contains(units, natsUnit) {
+	// Before a restart, or an edit that may stop the server, check that it doesn't have the only complete copy of a
+	// stream.
+	if (verb != "reload" || !load.isRoutine) && slices.Contains(units, natsUnit) {
 		if err := g.checkSafeToStop(ctx, h.Name); err != nil {
 			return err
 		}
 	}
 
-	// Restart or reload.
-	g.Infof("%s: %s %s", h.Name, verb, strings.Join(units, " "))
-	scriptArgs := append([]string{"restart"}, units...)
-
-	// These two stay empty for a restart.
-	var serversBefore []sys.Server
-	var varzBefore sys.Varz
+	load.skipsReadiness = true // WaitUntilHealthy follows, and waits for as long as replicas make progress
+	var err error
 	if verb == "reload" {
-		// Record the servers' current state, to detect harmful effects of the reload below.
-		scriptArgs = []string{"reload"}
-		nc, err := g.endpoints.DialSys(ctx)
-		if err != nil {
-			return err
-		}
-		serversBefore, err = sys.Servers(ctx, nc, len(g.inventory.Nodes))
-		nc.Close()
-		if err != nil {
-			return err
-		}
-		if varzBefore, err = g.endpoints.VarzOf(ctx, h.Node); err != nil {
-			return err
-		}
+		err = g.reloadNode(ctx, load, accountsBefore)
+	} else {
+		err = g.restartNode(ctx, load, units)
 	}
-
-	output, err := lock.On(h).Change(ctx, scriptArgs...)
-	if err != nil {
+	if err != nil || !slices.Contains(units, natsUnit) {
 		return err
-	}
-	for _, u := range output.Units() {
-		if u.State != "active" {
-			return bus.E(bus.Unavailable, "a systemd unit did not start on node %s: %s is %s after the restart", h.Name, u.Name,
-				u.State).WithHint("on %s: journalctl -u %s", h.Name, u.Name)
-		}
-	}
-
-	if err := g.WaitUntilHealthy(ctx, ""); err != nil { // "": all nodes
-		return err
-	}
-
-	// The remaining checks apply only if nats-server was restarted or reloaded.
-	if !slices.Contains(units, natsUnit) {
-		return nil
-	}
-	varz, err := g.endpoints.VarzOf(ctx, h.Node)
-	switch {
-	case err != nil:
-		return err
-	case configDigest(varz) != output.Get("config"):
-		return bus.E(bus.Conflict, "nats-server on node %s still runs its old configuration, because it rejected the new one", h.Name).
-			WithHint("on %s: journalctl -u unibus-nats; if the setting requires a restart, use cluster rollout upgrade", h.Name)
-	}
-
-	// Close the leaf node connections that a reload has made outdated, and check that it hasn't changed the cluster
-	// name or lowered max_payload. Both calls compare with the state before the reload. After a restart that state is
-	// empty, so they do nothing.
-	if err := cmp.Or(closeLinksSince(ctx, g.Console, g.endpoints, varzBefore, varz),
-		checkHarmfulReload(serversBefore, h.Name, varz)); err != nil {
-		return err
-	}
-
-	// Warn if this server has only now got an account that was already in use on the others.
-	if verb == "reload" && len(accountsBefore.Accounts) > 0 {
-		accountsAfter, _ := g.SurveyAccounts(ctx) // needed only for a warning, so ignore errors
-		warnOfLateAccounts(g.Console, h.Name, accountsBefore, accountsAfter)
 	}
 
 	staleCerts, err := g.describeStaleCerts(ctx, h)
 	if err == nil && staleCerts != "" {
 		err = bus.E(bus.Conflict, "the new TLS certificates were not loaded: nats-server on %s %s after the %s", h.Name, staleCerts,
 			verb).WithHint("on %s: journalctl -u unibus-nats", h.Name)
+	}
+	return err
+}
+
+// restartNode restarts units on load's node, and waits until all nodes are healthy.
+func (g *HealthGate) restartNode(ctx context.Context, load *serverLoad, units []string) error {
+	load.restart = units
+	err := load.begin(ctx)
+
+	// Without an edit, the server's process isn't watched, because its node may restart it to repair the store.
+	if err == nil && !load.isRoutine {
+		err = load.confirm(ctx)
+	}
+	if err != nil {
+		return load.failure(ctx, err)
+	}
+
+	for _, u := range load.units {
+		if u.State != "active" {
+			return bus.E(bus.Unavailable, "a systemd unit did not start on node %s: %s is %s after the restart", load.host.Name, u.Name,
+				u.State).WithHint("on %s: journalctl -u %s", load.host.Name, u.Name)
+		}
+	}
+	return g.waitAfterLoad(ctx, load)
+}
+
+// reloadNode reloads the server of load's node, waits until all nodes are healthy, and checks the reload's side effects.
+// accountsBefore holds the running servers' accounts.
+func (g *HealthGate) reloadNode(ctx context.Context, load *serverLoad, accountsBefore bus.AppAccountList) error {
+	h := load.host
+	serversBefore, err := listServers(ctx, g.endpoints)
+	if err != nil {
+		return err
+	}
+	varzBefore, err := g.endpoints.VarzOf(ctx, h.Node)
+	if err != nil {
+		return err
+	}
+
+	if err := load.run(ctx); err != nil {
+		return load.failure(ctx, err)
+	}
+	if err := g.waitAfterLoad(ctx, load); err != nil {
+		return err
+	}
+
+	// Close the leaf node connections that the reload has made outdated, and check that it hasn't changed the cluster
+	// name or lowered max_payload.
+	varz, err := g.endpoints.VarzOf(ctx, h.Node)
+	if err != nil {
+		return err
+	}
+	if err := cmp.Or(closeLinksSince(ctx, g.Console, g.endpoints, varzBefore, varz),
+		checkHarmfulReload(serversBefore, h.Name, varz)); err != nil {
+		return err
+	}
+
+	// Warn if this server has only now got an account that was already in use on the others.
+	if len(accountsBefore.Accounts) > 0 {
+		accountsAfter, _ := g.SurveyAccounts(ctx) // needed only for a warning, so ignore errors
+		warnOfLateAccounts(g.Console, h.Name, accountsBefore, accountsAfter)
+	}
+	return nil
+}
+
+// waitAfterLoad waits until all nodes are healthy. If the node that has just loaded an edit stays out of service, the
+// error names the edited file.
+func (g *HealthGate) waitAfterLoad(ctx context.Context, load *serverLoad) error {
+	err := g.WaitUntilHealthy(ctx, "" /* exceptNode */)
+	if err != nil && !load.isRoutine && g.whyNotReady(ctx, load.host) != "" {
+		return load.failure(ctx, err)
 	}
 	return err
 }

@@ -5,10 +5,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path"
+	"slices"
 	"strings"
 	"time"
 
+	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
 )
@@ -19,21 +24,48 @@ const survivalPeriod = 5 * time.Second
 
 var (
 	errServerExited = errors.New("nats-server exited")
-	errNotLoaded    = errors.New("nats-server has not loaded the configuration")
+	errNotLoaded    = errors.New("nats-server still runs its old configuration")
 )
 
-// serverLoad makes one nats-server load the files on its disk, and checks that it survives them.
+// localConfName is how messages refer to a node's local.conf.
+const localConfName = "local.conf"
+
+// serverLoad makes one nats-server load the files on its disk, and checks that it survives them. This package's
+// reloads and restarts over ssh all go through it.
 type serverLoad struct {
 	*HealthGate
 	host    *remote.Host
 	lock    remote.Lock
 	restart []string // the units to restart; empty for a reload
 
-	wasUnready bool // the node was already out of service, so only its server is checked
+	edits          []string // the operator's files that the server loads for the first time
+	isRoutine      bool     // only generated files have changed, so there is no survivalPeriod
+	skipsReadiness bool     // check only the server, because its node was out of service, or the caller waits for it
 
-	beganAt   string // Unix time by the node's clock; empty until begin is called
-	processID string // identifies the server process that must survive
-	digest    string // of the configuration on disk
+	beganAt   string        // Unix time by the node's clock; empty until the load has begun
+	processID string        // identifies the server process that must survive
+	digest    string        // of the configuration on disk
+	units     []remote.Unit // their states after a restart
+}
+
+// newLoad returns a reload of node h's server, which loads the given edited files.
+func (g *HealthGate) newLoad(h *remote.Host, lock remote.Lock, edits []string) *serverLoad {
+	return &serverLoad{HealthGate: g, host: h, lock: lock, edits: edits, isRoutine: len(edits) == 0}
+}
+
+// checkServerConf returns an error if node h's server must not load the files on its disk. It also returns the
+// operator's files among them that the server hasn't loaded yet.
+func (g *HealthGate) checkServerConf(ctx context.Context, h *remote.Host) (edits []string, err error) {
+	if h.IsLocal() { // a directory has no node script
+		return nil, nil
+	}
+
+	varz, _ := g.endpoints.VarzOf(ctx, h.Node) // the server may be down, or its certificate may have expired
+	conf, err := deploy.ReadServerConf(ctx, h, varz)
+	if err != nil {
+		return nil, err
+	}
+	return conf.Edits(), conf.Check(ctx, g.Console, g.inventory)
 }
 
 func (l *serverLoad) isReload() bool { return len(l.restart) == 0 }
@@ -49,12 +81,9 @@ func (l *serverLoad) run(ctx context.Context) error {
 // begin reloads or restarts the server without waiting for the outcome. It records the time, the expected configuration
 // digest and the server's process, for confirm to check.
 func (l *serverLoad) begin(ctx context.Context) error {
-	state, err := l.host.Run(ctx, "server_process")
-	if err != nil {
+	if err := l.noteStart(ctx); err != nil {
 		return err
 	}
-	l.beganAt = state.Get("now") // Unix time by the node's clock
-	l.processID = state.Get("process")
 
 	scriptArgs := []string{"reload"}
 	if !l.isReload() {
@@ -63,43 +92,61 @@ func (l *serverLoad) begin(ctx context.Context) error {
 	l.Infof("%s: %s", l.host.Name, strings.Join(scriptArgs, " "))
 	output, err := l.lock.On(l.host).Change(ctx, scriptArgs...)
 	l.digest = output.Get("config") // the digest of the configuration on disk
+	l.units = output.Units()
 
 	// After a restart, it is the new process that has to survive.
 	if err == nil && !l.isReload() {
-		state, err = l.host.Run(ctx, "server_process")
-		l.processID = state.Get("process")
+		output, err = l.host.Run(ctx, "server_process")
+		l.processID = output.Get("process")
 	}
 	return err
 }
 
-// confirm waits until the node has served with the new configuration for survivalPeriod without interruption. It fails
-// immediately if the server exits, and tolerates other problems until a deadline.
-func (l *serverLoad) confirm(ctx context.Context) error {
-	timeout := defaultStallTimeout
-	if l.isReload() {
-		timeout = 2 * reloadTimeout
-	}
-	deadline := l.Now().Add(cmp.Or(l.GateTimeout, timeout))
+// noteStart records the node's time and its server's process.
+func (l *serverLoad) noteStart(ctx context.Context) error {
+	state, err := l.host.Run(ctx, "server_process")
+	l.beganAt = state.Get("now")
+	l.processID = state.Get("process")
+	return err
+}
 
+// confirm waits until the node serves with the new configuration, and unless the load is routine, until it has done so
+// for survivalPeriod without interruption. It fails immediately if the server exits, and tolerates other problems until
+// a deadline.
+func (l *serverLoad) confirm(ctx context.Context) error {
+	began := l.Now()
 	var servingSince time.Time
 	for {
 		switch err := l.checkServing(ctx); {
 		case err == nil:
 			servingSince = cmp.Or(servingSince, l.Now())
-			if l.Now().Sub(servingSince) >= survivalPeriod {
+			if l.isRoutine || l.Now().Sub(servingSince) >= survivalPeriod {
 				return nil
 			}
-		case errors.Is(err, errServerExited):
-			return err
-		case l.Now().Before(deadline):
+		case l.Now().Sub(began) < l.gracePeriod(err):
 			servingSince = time.Time{} // start the survival period again
 		default:
 			return err
 		}
-		if err := stream.Pause(ctx, time.Second); err != nil {
+		if err := stream.Pause(ctx, gatePollInterval); err != nil {
 			return err
 		}
 	}
+}
+
+// gracePeriod returns how long after the start of a load confirm tolerates a problem.
+func (l *serverLoad) gracePeriod(problem error) time.Duration {
+	switch {
+	case errors.Is(problem, errServerExited):
+		return 0
+	case !l.isReload():
+		return cmp.Or(l.GateTimeout, defaultStallTimeout)
+	case errors.Is(problem, errNotLoaded):
+		return reloadTimeout
+	case l.isRoutine:
+		return max(l.GateTimeout, recoveryTimeout)
+	}
+	return cmp.Or(l.GateTimeout, 2*reloadTimeout) // the edit is the likely cause, so don't leave the node broken for long
 }
 
 // checkProcess returns errServerExited unless the server process that begin recorded is still running.
@@ -112,7 +159,7 @@ func (l *serverLoad) checkProcess(ctx context.Context) error {
 }
 
 // checkServing returns an error unless the server process is still running, accepts a login and has loaded the expected
-// configuration. The node must also be ready, unless it wasn't before.
+// configuration. The node must also be ready, unless skipsReadiness is set.
 func (l *serverLoad) checkServing(ctx context.Context) error {
 	if err := l.checkProcess(ctx); err != nil {
 		return err
@@ -126,7 +173,10 @@ func (l *serverLoad) checkServing(ctx context.Context) error {
 		return errNotLoaded
 	}
 
-	if why := l.whyNotReady(ctx, l.host); why != "" && !l.wasUnready {
+	if l.skipsReadiness {
+		return nil
+	}
+	if why := l.whyNotReady(ctx, l.host); why != "" {
 		return errors.New(why)
 	}
 	return nil
@@ -143,6 +193,34 @@ func (l *serverLoad) explain(ctx context.Context, failure error) error {
 		return fmt.Errorf("%w (server log: %s)", failure, message)
 	}
 	return failure
+}
+
+// wasRejected reports whether err means that the server has rejected a reload, and still runs as before.
+func (l *serverLoad) wasRejected(err error) bool { return l.isReload() && errors.Is(err, errNotLoaded) }
+
+// failure returns the error for the operator after a load that isn't rolled back, or nil if cause is nil. It names the
+// edited files, and quotes the server's log.
+func (l *serverLoad) failure(ctx context.Context, cause error) error {
+	if cause == nil || ctx.Err() != nil || l.beganAt == "" {
+		return cause
+	}
+
+	node := l.host.Name
+	cause = l.explain(ctx, cause)
+	if l.wasRejected(cause) {
+		return bus.E(bus.Conflict, "the reload was rejected on node %s: %w", node, cause).
+			WithHint("undo the edit, or if the setting requires a restart, use unibusctl cluster apply")
+	}
+	if len(l.edits) == 0 {
+		return bus.E(bus.Unavailable, "%w", cause).WithHint("on %s: journalctl -u 'unibus-*'", node)
+	}
+
+	failure := bus.E(bus.Invalid, "the edited %s failed on %s: %w", strings.Join(l.edits, " or "), node, cause)
+	if !slices.Contains(l.edits, localConfName) {
+		return failure.WithHint("correct nats.conf, and run unibusctl cluster apply")
+	}
+	return failure.WithHint("correct %s on %s and on any other node with the same edit. If %s stays down, run there: systemctl restart unibus-nats",
+		path.Join(l.host.EtcDir, nodeconf.LocalConf), node, node)
 }
 
 // undo makes the server load its files again, after the caller has restored the previous ones. If the server survived a

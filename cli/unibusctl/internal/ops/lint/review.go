@@ -1,0 +1,200 @@
+package lint
+
+import (
+	"context"
+	"fmt"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+// Change is a node's configuration that its nats-server is about to load.
+type Change struct {
+	Options
+	LoadedDir   string // the nats-server files that the node has run with; "" for a new node
+	SkipsServer bool   // don't run nats-server -t, because it can't test these files on this host
+
+	// These fields say where the operator finds the files, because Dir may be a copy.
+	NATSConf string // path of nats.conf
+	Etc      string // the node's configuration directory
+	Node     string // the node's name; "" if Etc is on this host
+}
+
+// Verdict is the result of Review.
+type Verdict struct {
+	Rejection *bus.Error    // the first new critical finding about the server's settings, or nil
+	Warnings  []string      // about the operator's own files
+	Others    term.Findings // about keys, certificates and file modes, and checks that couldn't run
+
+	IsRepair bool // the change removes a critical finding from the operator's files
+}
+
+// Review decides whether a server may load a configuration. It runs the same checks as Check. A critical finding that
+// the loaded configuration has too is only a warning, so that the cluster can still start, upgrade and be corrected.
+func Review(ctx context.Context, c Change) (v Verdict) {
+	loaded := &linter{dir: filepath.Clean(c.LoadedDir), inventory: c.Inventory, now: c.Now, isKeyInUse: true}
+	if c.LoadedDir != "" {
+		loaded.check("")
+		loaded.checkStoreDir()
+	}
+
+	hasLoadedKey := loaded.conf != nil && loaded.encryptionKey() != nil
+	next := &linter{dir: filepath.Clean(c.Dir), inventory: c.Inventory, now: c.Now, isKeyInUse: c.IsKeyInUse || hasLoadedKey}
+	next.check("")
+	next.checkStoreDir()
+
+	// Compare findings without their lines and directories, because an unrelated edit can move a setting.
+	withoutDirs := strings.NewReplacer(next.dir+string(filepath.Separator), "", filepath.Clean(c.LoadedDir)+string(filepath.Separator)+"nats", "nats")
+	hasCritical := func(l *linter, f term.Finding) bool {
+		return slices.ContainsFunc(l.findings, func(other term.Finding) bool {
+			return other.Severity == term.Critical && withoutDirs.Replace(other.File+other.Problem) == withoutDirs.Replace(f.File+f.Problem)
+		})
+	}
+	v.IsRepair = slices.ContainsFunc(loaded.findings, func(f term.Finding) bool {
+		return f.Severity == term.Critical && loaded.isInOperatorFile(f) && !hasCritical(next, f)
+	})
+
+	// Downgrade the known findings before nats-server runs, or they would hide its errors as duplicates. A file that
+	// can't be parsed remains critical wherever nats-server would reject it too.
+	for i, f := range next.findings {
+		if f.Severity == term.Critical && next.isAboutSettings(f) && hasCritical(loaded, f) && (next.conf != nil || c.SkipsServer) {
+			next.findings[i] = tolerated(f)
+		}
+	}
+	if !c.SkipsServer {
+		next.validateWithServer(ctx, c.Server)
+	}
+
+	// nats-server -t also fails on an outdated syntax that the server itself accepts.
+	for i, f := range next.findings {
+		isOutdatedSyntax := f.Severity == term.Critical && strings.Contains(f.Problem, "invalid use of field")
+		if isOutdatedSyntax && loaded.conf != nil && hasLineOf(f, loaded.path(next.nameOf(f))) {
+			next.findings[i] = tolerated(f)
+		}
+	}
+
+	next.findings.Sort()
+	for _, f := range next.findings {
+		problem := withoutDirs.Replace(f.ProblemText().Current())
+		switch {
+		case f.Severity == term.Unknown || !next.isAboutSettings(f):
+			v.Others = append(v.Others, f)
+		case f.Severity == term.Critical && v.Rejection == nil:
+			v.Rejection = bus.E(bus.Invalid, "%s (%s)", problem, c.locate(next, f)).
+				WithHint("correct %s, and run the command again: %s", bus.ShellLiteral(c.locate(next, term.Finding{File: f.File})),
+					bus.ShellLiteral(next.fixFor(f)))
+		case f.Severity == term.Warning && next.isInOperatorFile(f):
+			v.Warnings = append(v.Warnings, fmt.Sprintf("%s (%s). To fix this: %s", problem, c.locate(next, f), f.Fix))
+		}
+	}
+
+	if moved := loaded.movedStoreDir(); moved != nil && next.movedStoreDir() == nil {
+		v.Warnings = append(v.Warnings, "the servers go back to their own data directories, which lack everything that was written to "+
+			moved.text+", including revocations. See unibusctl help change")
+	}
+	return v
+}
+
+// tolerated turns a critical finding into a warning.
+func tolerated(f term.Finding) term.Finding {
+	f.Severity = term.Warning
+	f.Fix += ". This is accepted only because the server already runs with it"
+	return f
+}
+
+// hasLineOf reports whether otherFile contains the line that a finding is about.
+func hasLineOf(f term.Finding, otherFile string) bool {
+	readLines := func(file string) []string {
+		text, _ := bus.ReadText(file) // an unreadable file has no matching line
+		return strings.Split(string(text), "\n")
+	}
+	lines := readLines(f.File)
+	return f.Line > 0 && f.Line <= len(lines) && slices.Contains(readLines(otherFile), lines[f.Line-1])
+}
+
+// movedStoreDir returns the store_dir setting if nats.conf has moved the JetStream store, or else nil.
+func (l *linter) movedStoreDir() *confValue {
+	if l.conf == nil {
+		return nil
+	}
+	dir := l.setting("jetstream.store_dir")
+	if dir == nil || dir.pos.file != l.path(nodeconf.CommonConf) || dir.text == l.setting("JETSTREAM_DIR").string() {
+		return nil
+	}
+	return dir
+}
+
+// checkStoreDir reports a nats.conf that moves the JetStream store. Nothing copies the data there, and the servers of a
+// single-machine cluster would share one directory.
+func (l *linter) checkStoreDir() {
+	if dir := l.movedStoreDir(); dir != nil {
+		l.addCritical(dir.pos, "jetstream.store_dir is "+dir.text+": every server would use that directory instead of its own",
+			"take a backup, and see unibusctl help change")
+	}
+}
+
+// fixFor returns the fix for a critical finding. If the finding is in a block that has replaced a generated one, adding
+// the missing settings to it one by one would be the wrong advice.
+func (l *linter) fixFor(f term.Finding) string {
+	if l.conf == nil {
+		return f.Fix
+	}
+
+	fix := f.Fix
+	for _, block := range l.conf.replaced {
+		value := l.setting(block.name)
+		if value == nil || !nodeconf.IsGenerated(l.nameOf(term.Finding{File: block.oldPos.file})) || block.isGeneratedFeatureFlags(l.path(mainConf)) {
+			continue
+		}
+		value.walk("", func(_ string, v *confValue) {
+			if v.pos == (confPos{f.File, f.Line}) {
+				fix = "remove the " + block.name + " block, which replaces the generated one"
+			}
+		})
+	}
+	return fix
+}
+
+// nameOf returns the path of a finding's file within the node's directory.
+func (l *linter) nameOf(f term.Finding) string {
+	return filepath.ToSlash(strings.TrimPrefix(f.File, l.dir+string(filepath.Separator)))
+}
+
+// isAboutSettings reports whether a finding is about the text of nats-server's configuration. A finding without a line
+// is about the file's mode, except for errors from nats-server, which are assigned to the main file.
+func (l *linter) isAboutSettings(f term.Finding) bool {
+	return l.nameOf(f) == mainConf || (f.Line > 0 && filepath.Ext(f.File) != ".env")
+}
+
+// isInOperatorFile reports whether a finding is about a setting in nats.conf, local.conf or a file that they include.
+func (l *linter) isInOperatorFile(f term.Finding) bool {
+	return l.isAboutSettings(f) && !nodeconf.IsGenerated(l.nameOf(f))
+}
+
+// locate returns the file and line that the operator must edit to fix one of l's findings.
+func (c Change) locate(l *linter, f term.Finding) string {
+	name := l.nameOf(f)
+	line := f.Line
+	onNode := ""
+	switch {
+	case name == nodeconf.CommonConf: // only a copy of nats.conf
+		name = c.NATSConf
+		line = nodeconf.CommonFileLine(c.NATSConf, line)
+	case filepath.IsAbs(name): // included from outside the node's directory
+	case c.Node != "":
+		name = path.Join(c.Etc, name)
+		onNode = " on " + c.Node
+	default:
+		name = filepath.Join(c.Etc, name)
+	}
+
+	if line > 0 {
+		name = fmt.Sprintf("%s:%d", name, line)
+	}
+	return name + onNode
+}

@@ -1,0 +1,127 @@
+package local
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"slices"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/localfile"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/lint"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+)
+
+// This file checks a node's nats-server configuration against the one that its server last loaded.
+
+// loadedDir returns the directory with a copy of the configuration that a node's server last loaded.
+func (c *Cluster) loadedDir(node string) string { return c.path(node, "loaded") }
+
+// saveLoadedConf copies a node's nats-server configuration to loadedDir. A failure is only logged, because a full disk
+// must not keep the server from starting.
+func (c *Cluster) saveLoadedConf(node string) {
+	var files []remote.File
+	etc := os.DirFS(c.path(node, "etc"))
+	err := fs.WalkDir(etc, "nats", func(name string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
+			return err
+		}
+		if data, err := fs.ReadFile(etc, name); err == nil { // the server can't have loaded an unreadable file
+			files = append(files, remote.File{Name: name, Mode: 0o600, Data: data})
+		}
+		return nil
+	})
+	if err == nil {
+		_, err = remote.Install(files, c.loadedDir(node), false /* dryRun */)
+	}
+	if err != nil {
+		c.detailf("cannot keep a copy of the configuration of %s: %v", node, err)
+	}
+}
+
+// ensureLoadedConfs takes the generated configuration for the loaded one, on nodes that an earlier release has started.
+// Call it before regenerating the files. A cluster without profile.json hasn't finished its first start.
+func (c *Cluster) ensureLoadedConfs() {
+	for _, n := range c.localNodes() {
+		if !localfile.Exists(c.loadedDir(n.Name)) && localfile.Exists(c.path("profile.json")) {
+			c.saveLoadedConf(n.Name)
+		}
+	}
+}
+
+// reviewServerConfs returns an error if a local server must not load its generated configuration, and prints any
+// warnings about it. It also returns the nodes whose configuration no longer has a critical finding that it had before.
+func (c *Cluster) reviewServerConfs(ctx context.Context) (repaired []string, err error) {
+	hasServer := c.findPrograms() == nil // without the binaries nothing can start, and local up reports that
+	for _, n := range c.localNodes() {
+		etc := c.path(n.Name, "etc")
+		verdict := lint.Review(ctx, lint.Change{
+			Options:   lint.Options{Dir: etc, Inventory: c.inventory, Server: c.programs[natsServer], Now: c.Now()},
+			LoadedDir: c.loadedDir(n.Name), SkipsServer: !hasServer, NATSConf: c.path(nodeconf.CommonFile), Etc: etc,
+		})
+		if verdict.Rejection != nil {
+			return nil, bus.E(bus.Invalid, "nothing was started or stopped, because %w", verdict.Rejection).
+				WithHint("%s", bus.ShellLiteral(verdict.Rejection.Hint))
+		}
+
+		for _, warning := range verdict.Warnings {
+			c.WarnOnce(warning) // nats.conf is the same on all nodes
+		}
+		if verdict.IsRepair {
+			repaired = append(repaired, n.Name)
+		}
+	}
+	return repaired, nil
+}
+
+func (c *Cluster) localConfFile(node string) string { return c.path(node, "etc", nodeconf.LocalConf) }
+
+// serversWithEditedLocalConf returns the nodes whose running server hasn't loaded their current local.conf.
+func (c *Cluster) serversWithEditedLocalConf() (names []string) {
+	for _, n := range c.runningServers() {
+		current, _ := os.ReadFile(c.localConfFile(n.Name)) // configure recreates a missing file without settings
+		loaded, err := os.ReadFile(c.path(n.Name, "loaded", nodeconf.LocalConf))
+		if err == nil && !applied.AreSameSettings(string(current), string(loaded)) {
+			names = append(names, n.Name)
+		}
+	}
+	return names
+}
+
+// checkNoLocalConfEdit returns an error if a reload would load an edited local.conf. Commands that change the inventory
+// reload all servers at once, so a bad file could stop them all.
+func (c *Cluster) checkNoLocalConfEdit() error {
+	edited := c.serversWithEditedLocalConf()
+	if len(edited) == 0 {
+		return nil
+	}
+	return bus.E(bus.Conflict, "nothing was changed, because the server of %s has not loaded your edit of %s yet", edited[0], c.localConfFile(edited[0])).
+		WithHint("undo the edit, or first apply it with: %s", c.withDir("unibusctl local up"))
+}
+
+// postponeLocalConfEdits selects the running servers that are restarted later, one at a time, for an edited local.conf.
+// If all servers run, it leaves out unhealthy nodes, because the edit may be what repairs them.
+func (c *Cluster) postponeLocalConfEdits(ctx context.Context) {
+	c.natsConfEdit.localConfNodes = c.serversWithEditedLocalConf()
+	if len(c.runningServers()) < len(c.localNodes()) {
+		return
+	}
+
+	for _, n := range c.localNodes() {
+		if i := slices.Index(c.natsConfEdit.localConfNodes, n.Name); i >= 0 && c.probe(ctx, n, membership) != nil {
+			c.natsConfEdit.localConfNodes = slices.Delete(c.natsConfEdit.localConfNodes, i, i+1)
+		}
+	}
+}
+
+// localConfFailure returns the error for a node that has failed with cause after it loaded an edited local.conf.
+func (c *Cluster) localConfFailure(node string, cause error) error {
+	if errors.Is(cause, context.Canceled) {
+		return cause
+	}
+	return bus.E(bus.Invalid, "the edited local.conf failed on %s: %w", node, cause).
+		WithHint("correct %s and any other node's file with the same edit, and run the command again", c.localConfFile(node))
+}
