@@ -41,3 +41,8 @@ func TestFleetProtectsStreamsInRollouts(t *testing.T) {
 	tier.Long(t, tier.Alone)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=apply-streams")
 }
+
+func TestFleetSurvivesBadLocalConf(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=local-conf")
+}
