@@ -93,8 +93,7 @@ func FormatSize(bytes int64) string {
 	return fmt.Sprintf("%dMB", bytes>>20)
 }
 
-// SettingNames returns all names that nats-server accepts for the limit. The aliases come first, so that a check
-// notices an alias that was added manually next to the generated setting.
+// SettingNames returns all names that nats-server accepts for the limit.
 func (l Limit) SettingNames() []string { return slices.Concat(l.Aliases, []string{l.Setting}) }
 
 // ServerValue returns the value to configure in nats-server for a declared limit. It is higher than declared if unibus

@@ -13,7 +13,7 @@ scenario() {
 	good_edit
 	unwritable_paths
 	is_rolled_back "$fatal_at_reload" 'n1: reload' 'error connecting to syslog'
-	is_rolled_back 'https: "127.0.0.1:8443"' 'n1: restart unibus-nats' "Can't start monitoring"
+	is_rolled_back "$fatal_at_reload, max_subscriptions: 55000" 'n1: restart unibus-nats' 'error connecting to syslog'
 	is_rolled_back 'max_control_line: 16' 'n1: reload' 'control line'
 	ended_share_stays_ended
 	staged_edit

@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"encoding/base64"
 	"fmt"
@@ -307,7 +308,7 @@ func (d *deployment) testConfigOnNode(ctx context.Context, h *host) error {
 	output, err := h.Run(ctx, scriptArgs...)
 	h.trial.Digest = output.Get("config")
 	h.trial.Invalid = output.Get("invalid")
-	h.trial.WhyRestart = output.Get("restart") // why a reload isn't enough, or ""
+	h.trial.WhyRestart = cmp.Or(h.trial.ReloadRisk, output.Get("restart")) // why a reload isn't enough, or ""
 	return err
 }
 

@@ -68,8 +68,7 @@ func (l *linter) checkAppIsolation(name bus.AppAccount, block *confValue) {
 		}
 	}
 
-	// "|" separates the alternative names that nats-server accepts for a setting.
-	if v := block.lookup("jetstream.max_bytes_required|max_stream_bytes|max_bytes"); v.isTrue() {
+	if v := block.lookup("jetstream.max_bytes_required"); v.isTrue() {
 		l.addFinding(term.Warning, v.pos,
 			fmt.Sprintf("account %s requires max_bytes: most programs could create no stream or bucket", name.NATSAccount()), "remove it")
 	}
@@ -85,7 +84,7 @@ func (l *linter) checkAppLimits(name bus.AppAccount, block *confValue) (limits b
 	// metadata map, so wrap the entry in one.
 	declaredLimits := sys.AppAccountsIn(map[string]string{sys.AppAccountsKey: l.setting(accountsListPath).string()})[name]
 	for _, limit := range applimit.All() {
-		configured, isNumber := block.lookup(limit.Block + "." + settingNames(limit)).number()
+		configured, isNumber := block.lookup(limit.Block + "." + limit.Setting).number()
 		isSet := isNumber && configured > 0 // to the server, 0 streams or consumers means any number
 		switch {
 		case isSet:
@@ -100,9 +99,6 @@ func (l *linter) checkAppLimits(name bus.AppAccount, block *confValue) (limits b
 	}
 	return limits, ok
 }
-
-// settingNames joins the aliases of a limit's setting with "|", for use in a lookup path.
-func settingNames(limit applimit.Limit) string { return strings.Join(limit.SettingNames(), "|") }
 
 // declaredValue converts a limit in the server's configuration back to the value that the operator declared in the
 // inventory. That is the value listed in the server's metadata, if the configured value was derived from it. Otherwise
@@ -139,7 +135,7 @@ func (l *linter) checkEventSubscribers() {
 		}
 
 		// The permission is either a list of subjects or a block with an "allow" list.
-		allowed := u.permissions.lookup("subscribe|sub|export")
+		allowed := u.permissions.lookup("subscribe")
 		if allowed != nil && allowed.kind == confMap {
 			allowed = allowed.lookup("allow")
 		}
@@ -163,7 +159,7 @@ func (l *linter) checkAppTotals(accounts sys.AppAccounts) {
 		connections += float64(limits.Connections)
 	}
 
-	const memoryPath = "jetstream.max_memory_store|max_mem_store|max_mem"
+	const memoryPath = "jetstream.max_memory_store"
 	switch serverMemory, isSet := l.setting(memoryPath).number(); {
 	case !isSet:
 		l.addCritical(l.settingPos(memoryPath), "max_memory_store is not set, so the application accounts could take each other's memory",
@@ -173,7 +169,7 @@ func (l *linter) checkAppTotals(accounts sys.AppAccounts) {
 			"raise "+inventory.AccountsMemoryKey+" in nodes.env; "+hintRenderAgain)
 	}
 
-	const connectionsPath = "max_connections|max_conn"
+	const connectionsPath = "max_connections"
 	if serverConnections := l.numberOrDefault(connectionsPath, defaultMaxConnections); serverConnections > 0 && connections > maxConnectionsFraction*serverConnections {
 		l.addCritical(l.settingPos(connectionsPath),
 			fmt.Sprintf("the application accounts may open %.0f connections, and a server takes %.0f: they could lock out the rooms and the services",
@@ -214,8 +210,7 @@ func (l *linter) checkRemovedAccounts() {
 	at := l.settingPos("accounts")
 
 	if l.isOnNode() {
-		// In a setting's path, "|" separates the alternative names that nats-server accepts.
-		stored, _ := remote.StoredAppStreams(l.setting("jetstream.store_dir|store|storedir").string()) // reading the store needs root, so errors are ignored
+		stored, _ := remote.StoredAppStreams(l.setting("jetstream.store_dir").string()) // reading the store needs root, so errors are ignored
 		if err := remote.CheckAccountsKept(configured, stored); err != nil {
 			l.addCritical(at, err.Error(), "keep its row in nodes.env until they are deleted")
 			return

@@ -13,6 +13,8 @@ import (
 	"strings"
 
 	"github.com/nats-io/nats-server/v2/conf"
+
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 )
 
 // This file reads a configuration with nats-server's own parser. That parser doesn't report which files are included or
@@ -48,41 +50,32 @@ type confValue struct {
 }
 
 type confField struct {
-	key   string
+	key   string // as in the file
+	name  string // the usual spelling of key
 	value *confValue
 }
 
-// lookup returns the value at a dotted path of keys, such as "cluster.listen|port", or nil. "|" separates aliases; the first
-// alias that is set wins. As in nats-server, keys are case-insensitive, and the last of several matching keys wins.
+// lookup returns the value at a dotted path of keys in their usual spelling, such as "cluster.listen", or nil. If a key
+// is there in several spellings, it takes the last. checkRivalKeys reports that case.
 func (v *confValue) lookup(path string) *confValue {
-	if v == nil {
-		return nil
-	}
-	aliases, rest, hasRest := strings.Cut(path, ".")
-	for name := range strings.SplitSeq(aliases, "|") {
-		for _, f := range slices.Backward(v.fields) {
-			switch {
-			case !strings.EqualFold(f.key, name):
-			case hasRest:
-				return f.value.lookup(rest)
-			default:
-				return f.value
-			}
+	for name := range strings.SplitSeq(path, ".") {
+		values := v.lookupAll(name)
+		if len(values) == 0 {
+			return nil
 		}
+		v = values[len(values)-1]
 	}
-	return nil
+	return v
 }
 
-// lookupAll returns the values of all keys in v that match one of names, which are lower-case aliases separated by "|".
-// Unlike lookup, it returns every match, because for some settings, such as exports, the server merges the values under
-// all spellings of the key.
-func (v *confValue) lookupAll(names string) (values []*confValue) {
+// lookupAll returns the values under every spelling of a key in v. For some settings, such as exports, the server
+// merges them.
+func (v *confValue) lookupAll(name string) (values []*confValue) {
 	if v == nil {
 		return nil
 	}
 	for _, f := range v.fields {
-		// Compare with ToLower, as the server does. EqualFold treats İ differently.
-		if slices.Contains(strings.Split(names, "|"), strings.ToLower(f.key)) {
+		if f.name == name {
 			values = append(values, f.value)
 		}
 	}
@@ -180,6 +173,8 @@ type confFile struct {
 	files    []string // in the order of their includes
 	replaced []replacedBlock
 
+	environmentRefs []confKey // the variables whose values came from the environment of this process
+
 	tree        map[string]any // result of the parser
 	rawValues   map[confKey]string
 	size        int               // total bytes of all files
@@ -208,7 +203,7 @@ func readConf(path string) (*confFile, error) {
 		return nil, err
 	}
 	c.tree = tree
-	c.root = c.toConfValue("", tree)
+	c.root = c.toConfValue("" /* path */, "" /* key */, tree)
 	return c, nil
 }
 
@@ -243,10 +238,7 @@ func (c *confFile) parseFile(path string, includePos confPos, includeStack []str
 	case errors.Is(err, errTooLarge):
 		return nil, &confError{pos: confPos{path, 1}, problem: errTooLarge.Error(), fix: "check that this is the right file"}
 	case errors.Is(err, fs.ErrNotExist) && len(includeStack) > 0:
-		return nil, &confError{
-			pos: includePos, problem: fmt.Sprintf("the included file %s does not exist: the server would not start", path),
-			fix: "create it, it may be empty, or remove the include (paths are relative to this file)",
-		}
+		return nil, missingIncludeError(path, includePos)
 	case err != nil:
 		return nil, &confError{pos: includePos, problem: err.Error(), fix: "run as a user who may read the configuration", readErr: err}
 	}
@@ -265,6 +257,7 @@ func (c *confFile) parseFile(path string, includePos confPos, includeStack []str
 	text := string(data)
 	openBlocks := []*confBlock{outerBlock}
 	lastWord := confKey{}
+	earlierWords := map[string]bool{} // these include the names of all variables defined so far
 	pos := confPos{path, 1}
 	linesCountedTo := 0 // pos.line has counted the line breaks up to this offset
 	for _, match := range confTokenPattern.FindAllStringSubmatchIndex(text, -1) {
@@ -279,8 +272,12 @@ func (c *confFile) parseFile(path string, includePos confPos, includeStack []str
 			continue
 		case match[2] >= 0: // an include directive
 			included := strings.Trim(text[match[2]:match[3]], `"'`)
-			if _, err := c.parseFile(filepath.Join(filepath.Dir(path), included), pos, includeStack, currentBlock); err != nil {
+			includedTree, err := c.parseFile(filepath.Join(filepath.Dir(path), included), pos, includeStack, currentBlock)
+			if err != nil {
 				return nil, err
+			}
+			for key := range includedTree {
+				earlierWords[key] = true
 			}
 		case word == "{", word == "[":
 			name := strings.ToLower(lastWord.key)
@@ -299,11 +296,16 @@ func (c *confFile) parseFile(path string, includePos confPos, includeStack []str
 				c.rawValues[lastWord] = word
 			}
 
+			if name, isVariable := strings.CutPrefix(word, "$"); isVariable && !earlierWords[name] && isInEnvironment(name) {
+				c.environmentRefs = append(c.environmentRefs, confKey{pos, name})
+			}
+
 			// Treat an unterminated quote as an open block, so that a parse error points to it.
 			if quote := word[:1]; strings.Contains(`"'`, quote) && (len(word) == 1 || !strings.HasSuffix(word, quote)) {
 				openBlocks = append(openBlocks, &confBlock{pos, map[string]confPos{}})
 			}
 			lastWord = confKey{pos, strings.Trim(word, `"'`)}
+			earlierWords[lastWord.key] = true
 			continue // skip the reset below
 		}
 		lastWord = confKey{pos: pos} // after a bracket or include, no key is waiting for a value
@@ -318,6 +320,19 @@ func (c *confFile) parseFile(path string, includePos confPos, includeStack []str
 		return nil, locateParseError(err, path, openBlocks[1:])
 	}
 	return tree, nil
+}
+
+// missingIncludeError describes an include directive at includePos that names path, a file that doesn't exist.
+func missingIncludeError(path string, includePos confPos) error {
+	err := &confError{
+		pos: includePos, problem: fmt.Sprintf("the included file %s does not exist: the server would not start", path),
+		fix: "create it, it may be empty, or remove the include (paths are relative to this file)",
+	}
+	if strings.HasSuffix(filepath.ToSlash(includePos.file), nodeconf.CommonConf) {
+		err.problem += ". Only nats.conf itself is copied to the nodes, not the files that it includes"
+		err.fix = "replace the include in nats.conf with the contents of that file"
+	}
+	return err
 }
 
 var parseErrorPattern = regexp.MustCompile(`^(?:Parse error|variable reference for '([^']*)') on line (\d+)(?:: '(.*)'| .*)$`)
@@ -337,7 +352,8 @@ func locateParseError(err error, path string, openBlocks []*confBlock) error {
 	case m[1] != "":
 		confErr.variable = m[1]
 		confErr.problem = "nothing defines $" + m[1] + ": the server would not start"
-		confErr.fix = "set " + m[1] + " before this line; an included file does not see the variables of the file that includes it"
+		confErr.fix = "set " + m[1] + " before this line; an included file does not see the variables of the file that includes it, " +
+			"and the server does not see those of your shell"
 	case len(openBlocks) > 0:
 		confErr.pos = openBlocks[len(openBlocks)-1].pos
 		confErr.problem = "this block, list or text is never closed"
@@ -358,8 +374,8 @@ type confToken interface {
 func tokenPos(t confToken) confPos { return confPos{t.SourceFile(), t.Line()} }
 
 // toConfValue recursively converts a value from nats-server's parser into a confValue. key is the value's key, or ""
-// for the root and for list items.
-func (c *confFile) toConfValue(key string, parsed any) *confValue {
+// for the root and for list items. path leads to the value, in the form that nodeconf.UsualName takes.
+func (c *confFile) toConfValue(path, key string, parsed any) *confValue {
 	v := &confValue{}
 	sourceText := ""
 	if token, ok := parsed.(confToken); ok {
@@ -378,8 +394,9 @@ func (c *confFile) toConfValue(key string, parsed any) *confValue {
 
 	switch x := parsed.(type) {
 	case map[string]any:
-		for name, value := range x {
-			v.fields = append(v.fields, confField{name, c.toConfValue(name, value)})
+		for fieldKey, value := range x {
+			name := nodeconf.UsualName(path, fieldKey)
+			v.fields = append(v.fields, confField{fieldKey, name, c.toConfValue(childPath(path, name), fieldKey, value)})
 		}
 		slices.SortFunc(v.fields, func(a, b confField) int {
 			return cmp.Or(c.comparePos(a.value.pos, b.value.pos), cmp.Compare(a.key, b.key))
@@ -392,7 +409,7 @@ func (c *confFile) toConfValue(key string, parsed any) *confValue {
 	case []any:
 		v.kind = confArray
 		for _, item := range x {
-			v.items = append(v.items, c.toConfValue("", item))
+			v.items = append(v.items, c.toConfValue(path, "" /* key */, item))
 		}
 	case bool:
 		v.kind = confBool
@@ -417,6 +434,17 @@ func (c *confFile) toConfValue(key string, parsed any) *confValue {
 		v.text = sourceText
 	}
 	return v
+}
+
+// childPath appends a key's usual name to the path of its block. All accounts have the same path.
+func childPath(path, name string) string {
+	switch path {
+	case "":
+		return name
+	case "accounts":
+		return "accounts.*"
+	}
+	return path + "." + name
 }
 
 // comparePos orders positions by the order in which their files were included, and then by line.

@@ -8,17 +8,21 @@ import (
 	"slices"
 	"strings"
 
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// encryptionSettings are the keys in the jetstream block that turn on encryption at rest.
-const encryptionSettings = "key|ek|encryption_key|tpm"
+// isEncryptionSetting reports whether this key of the jetstream block turns on encryption at rest.
+func isEncryptionSetting(key string) bool {
+	name := nodeconf.UsualName("jetstream", key)
+	return name == "key" || name == "tpm"
+}
 
 // NamesEncryptionKey reports whether the text of an operator's configuration file contains the name of a JetStream
 // encryption setting. It is used for remote nodes, whose stores can't be inspected.
 func NamesEncryptionKey(text []byte) bool {
 	return slices.ContainsFunc(confTokenPattern.FindAllString(string(text), -1), func(word string) bool {
-		return slices.Contains(strings.Split(encryptionSettings, "|"), strings.ToLower(strings.Trim(word, `"'`)))
+		return isEncryptionSetting(strings.Trim(word, `"'`))
 	})
 }
 
@@ -45,9 +49,9 @@ func (l *linter) checkEncryption() {
 // encryptionKey returns the setting that turns on JetStream encryption, or nil.
 func (l *linter) encryptionKey() *confValue {
 	for _, block := range l.conf.root.lookupAll("jetstream") {
-		for _, v := range block.lookupAll(encryptionSettings) {
-			if isSet(v) || len(v.fields) > 0 {
-				return v
+		for _, f := range block.fields {
+			if isEncryptionSetting(f.key) && (isSet(f.value) || len(f.value.fields) > 0) {
+				return f.value
 			}
 		}
 	}
@@ -61,8 +65,7 @@ func (l *linter) mayHaveEncryptedStore() bool {
 		return false
 	}
 
-	// "a|b|c" lists the alternative names that nats-server accepts for a setting.
-	store := os.DirFS(filepath.Join(l.setting("jetstream.store_dir|store|storedir").string(), "jetstream"))
+	store := os.DirFS(filepath.Join(l.setting("jetstream.store_dir").string(), "jetstream"))
 	if _, err := fs.ReadDir(store, "."); err != nil {
 		return !errors.Is(err, fs.ErrNotExist)
 	}

@@ -222,9 +222,8 @@ func (l *linter) checkCertsCoverAddresses() {
 		role  pki.LeafRole
 		paths []string
 	}{
-		// "|" separates a setting's aliases.
-		{pki.ServerLeaf, []string{"listen", "host|net", "client_advertise"}},
-		{pki.RouteLeaf, []string{"cluster.listen", "cluster.host|net", "cluster.cluster_advertise|advertise"}},
+		{pki.ServerLeaf, []string{"listen", "host", "client_advertise"}},
+		{pki.RouteLeaf, []string{"cluster.listen", "cluster.host", "cluster.cluster_advertise"}},
 	} {
 		file := pki.LeafDir(l.path("tls")).Cert(listener.role)
 		cert, err := pki.ReadCert(file)
@@ -244,7 +243,7 @@ func (l *linter) checkCertsCoverAddresses() {
 				continue
 			}
 			if !slices.Contains(pki.Names(cert), pki.CanonicalName(host)) {
-				l.addCritical(v.pos, fmt.Sprintf("%s is %s, which %s does not name: TLS to it fails", canonicalPath(path),
+				l.addCritical(v.pos, fmt.Sprintf("%s is %s, which %s does not name: TLS to it fails", path,
 					host, file), "issue a certificate that names it, or listen on an address it names")
 			}
 		}
@@ -266,7 +265,7 @@ func (l *linter) checkTLSPaths() {
 
 		// A block may have a list of certificates, under either of two names, in place of cert_file and key_file. That
 		// isn't supported.
-		switch certList := l.setting(block + ".certs|certificates"); {
+		switch certList := l.setting(block + ".certs"); {
 		case certList != nil && !strings.HasSuffix(rule.path, ".ca_file"):
 			l.addCritical(certList.pos, block+".certs is set: unibus checks, renews and watches only one certificate on each port",
 				"remove the block; a public certificate belongs on a load balancer: unibusctl help load-balancer")

@@ -20,7 +20,7 @@ func (l *linter) leafAccounts() []bus.AppAccount {
 // because any other could define users who bypass the auth callout. If leaf nodes are enabled, it also checks that they
 // can log in only to the accounts that allow them.
 func (l *linter) checkLeafNodes() {
-	for _, block := range l.conf.root.lookupAll("leafnodes|leaf") { // the "|" separates the two names that nats-server accepts
+	for _, block := range l.conf.root.lookupAll("leafnodes") {
 		if !isOff(block) && !l.isRenderedIn(mainConf, block) {
 			l.addCritical(block.pos, "leafnodes is set: "+reasonUnexpectedListener, "remove it")
 		}
@@ -47,7 +47,7 @@ func (l *linter) checkLeafNodes() {
 	// Every account that doesn't allow leaf nodes must set its limit for them to 0.
 	for _, account := range l.accountBlocks() {
 		name, isApp := bus.AppAccountOf(account.key)
-		limit, isSet := account.value.lookup("limits.max_leafnodes|max_leafs").number()
+		limit, isSet := account.value.lookup("limits.max_leafnodes").number()
 		isAllowed := isApp && slices.Contains(leafAccounts, name)
 		if !isAllowed && (!isSet || limit != 0) {
 			l.addCritical(account.value.pos, fmt.Sprintf("account %s lacks max_leafnodes: 0, so leaf nodes could log in there", displayAccountName(account.key)),

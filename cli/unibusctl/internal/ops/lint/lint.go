@@ -12,12 +12,13 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // mainConf is the path of the main configuration file in a node's directory.
-const mainConf = "nats/nats-server.conf"
+const mainConf = nodeconf.MainConf
 
 // Options name a node's configuration, and optional data to compare it with.
 type Options struct {
@@ -108,6 +109,7 @@ func (l *linter) check(runningDir string) {
 	l.checkSettings()
 	l.checkFeatures()
 	l.checkValues()
+	l.checkLimits()
 	l.checkAccounts()
 	l.checkNetwork()
 	l.checkFiles()
@@ -120,6 +122,10 @@ func (l *linter) check(runningDir string) {
 
 	l.checkRemovedAccounts()
 	l.checkEncryption()
+
+	// These come last, because they skip the lines that are already rejected for their content.
+	l.checkRivalKeys()
+	l.checkEnvironmentVariables()
 }
 
 // loadConfig parses the configuration into l.conf. On failure, it records a finding and returns false. The finding is

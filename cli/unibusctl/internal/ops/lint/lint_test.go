@@ -312,6 +312,11 @@ func faultCases() []faultCase {
 		{"brace missing", add(nodeconf.LocalConf, "tls {\n"), critical, nodeconf.LocalConf, "never closed"},
 		{"block replaced", add(nodeconf.LocalConf, "jetstream { store_dir: /x, sync_interval: always, strict: true, max_file_store: 16GB }\n"), warning, nodeconf.LocalConf, "replaces the whole one at"},
 		{"edited by hand", add(tlsConf, "# mine\n"), warning, tlsConf, "the next render takes that back"},
+		{"verbose trace", add(nodeconf.LocalConf, "trace_verbose: true\n"), warning, nodeconf.LocalConf, "what users say"},
+		{"JetStream disabled", add(jetstreamConf, "ENABLE: false\n"), critical, jetstreamConf, "this node would hold no data"},
+		{"listen on loopback", add(nodeconf.LocalConf, "listen: \"127.0.0.1:4250\"\n"), critical, nodeconf.LocalConf, "no client could reach"},
+		{"second monitor", add(nodeconf.LocalConf, "https: \"127.0.0.1:8443\"\n"), critical, nodeconf.LocalConf, "does not start with both"},
+		{"OCSP required", add(nodeconf.LocalConf, "ocsp { mode: Always }\n"), critical, nodeconf.LocalConf, "no OCSP responder"},
 		{"trace", add(nodeconf.LocalConf, "trace: true\n"), warning, nodeconf.LocalConf, "what users say"},
 	}
 }
@@ -476,7 +481,7 @@ hash: $2a$11$abc
 		{"a", "1", confNumber, 2},
 		{"b", "x\ty", confString, 2},
 		{"c", `raw\n`, confString, 2},
-		{"INNER", "7", confNumber, 1},
+		{"inner", "7", confNumber, 1},
 		{"e.f.g", "1", confNumber, 2},
 		{"quoted key", "yes", confBool, 8},
 		{"url", "nats://h:1/#no", confString, 9},
@@ -488,7 +493,7 @@ hash: $2a$11$abc
 			t.Errorf("%s = %+v, want %q of kind %d on line %d", want.path, v, want.text, want.kind, want.line)
 		}
 	}
-	if got := c.root.lookup("D").strings(); strings.Join(got, " ") != "1 two three 7" {
+	if got := c.root.lookup("d").strings(); strings.Join(got, " ") != "1 two three 7" {
 		t.Errorf("the list is %q", got)
 	}
 	for key, want := range map[string]float64{"size": 4096, "big": 2e6, "env": 12} {

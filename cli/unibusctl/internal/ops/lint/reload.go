@@ -33,16 +33,19 @@ func (l *linter) checkReloadFrom(runningDir string) {
 			"keep it; a cluster gets another name only when all nodes are stopped")
 	}
 
-	// In the names below, "a|b" lists the alternative names that nats-server accepts for a setting.
 	if l.numberOrDefault("max_payload", defaultMaxPayload) < running.numberOrDefault("max_payload", defaultMaxPayload) {
 		l.addFinding(term.Warning, l.settingPos("max_payload"),
 			"max_payload was lowered: after a reload this server closes each client that sends a larger message",
 			"keep it until no client sends messages of that size")
 	}
+	if l.maxPayload() != running.maxPayload() && len(l.leafAccounts()) > 0 {
+		l.addFinding(term.Warning, l.settingPos("max_payload"),
+			"max_payload was changed: linked sites keep their own limit, and a message above either limit breaks a site's link",
+			"set the same max_payload in each site's link.conf, and reload the site's server")
+	}
 
-	if l.numberOrDefault("max_connections|max_conn", defaultMaxConnections) <
-		running.numberOrDefault("max_connections|max_conn", defaultMaxConnections) {
-		l.addFinding(term.Warning, l.settingPos("max_connections|max_conn"),
+	if l.numberOrDefault("max_connections", defaultMaxConnections) < running.numberOrDefault("max_connections", defaultMaxConnections) {
+		l.addFinding(term.Warning, l.settingPos("max_connections"),
 			"max_connections was lowered: a reload closes the clients that are too many", "keep it above the number of clients")
 	}
 

@@ -123,7 +123,7 @@ func (l *linter) movedStoreDir() *confValue {
 		return nil
 	}
 	dir := l.setting("jetstream.store_dir")
-	if dir == nil || dir.pos.file != l.path(nodeconf.CommonConf) || dir.text == l.setting("JETSTREAM_DIR").string() {
+	if dir == nil || dir.pos.file != l.path(nodeconf.CommonConf) || dir.text == l.setting("jetstream_dir").string() {
 		return nil
 	}
 	return dir
@@ -147,7 +147,7 @@ func (l *linter) fixFor(f term.Finding) string {
 
 	fix := f.Fix
 	for _, block := range l.conf.replaced {
-		value := l.setting(block.name)
+		value := l.setting(nodeconf.UsualName("", block.name))
 		if value == nil || !nodeconf.IsGenerated(l.nameOf(term.Finding{File: block.oldPos.file})) || block.isGeneratedFeatureFlags(l.path(mainConf)) {
 			continue
 		}

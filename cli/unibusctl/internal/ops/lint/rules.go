@@ -19,23 +19,22 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/applimit"
 )
 
 // requiredSetting describes a nats-server setting whose value unibus restricts more than nats-server itself does.
 type requiredSetting struct {
-	path    string // dotted path of the setting; a bar separates aliases
+	path    string // dotted path of the setting
 	isValid func(v *confValue) bool
 	problem string // the error text that follows the setting's name
 	fix     string
 }
 
 // requiredSettings lists the nats-server settings that every node must have. Each row has:
-//   - the setting's path, in which "|" separates aliases;
+//   - the setting's path;
 //   - the test that its value must pass;
 //   - the problem to report otherwise, which continues a sentence that starts with the setting's name;
 //   - the line to suggest as the fix.
-func requiredSettings() []requiredSetting {
+func (l *linter) requiredSettings() []requiredSetting {
 	secondsAbove := func(seconds float64) func(v *confValue) bool {
 		return func(v *confValue) bool { n, ok := v.number(); return ok && n > seconds }
 	}
@@ -46,23 +45,26 @@ func requiredSettings() []requiredSetting {
 	const timeoutTooShort = "is shorter than clients wait for a connection: they would see refusals, and a client gives up after two"
 	return []requiredSetting{
 		{"server_name", isSet, "is missing: a server of a JetStream cluster does not start without it", "server_name: <the node's name in nodes.env>"},
-		{"system_account|system", equalTo("SYS"), "is not SYS: connections could neither be watched nor closed", "system_account: SYS"},
+		{"system_account", equalTo("SYS"), "is not SYS: connections could neither be watched nor closed", "system_account: SYS"},
 		{"tls.timeout", secondsAbove(4), timeoutTooShort, "tls { timeout: 10 }"},
 		{"authorization.timeout", secondsAbove(20), timeoutTooShort, "authorization { timeout: 25 }"}, // nats.js waits 20 seconds
 		{"cluster.tls.timeout", secondsAbove(4), "is shorter than a busy peer needs: routes would flap", "cluster { tls { timeout: 10 } }"},
 		{"cluster.name", isSet, "is missing", "cluster { name: <UNIBUS_CLUSTER of nodes.env> }"},
-		{"cluster.listen|port", isSet, "is missing: this node would have no routes", `cluster { listen: "0.0.0.0:6250" }`},
+		{l.listenPath("cluster."), isSet, "is missing: this node would have no routes", `cluster { listen: "0.0.0.0:6250" }`},
 		// With several connections between two nodes, the order to close a revoked user's connection (a kick) could
 		// arrive before the notice that tells the client why.
 		{"cluster.pool_size", equalTo("-1"), "is not -1: each pair of nodes opens several connections, and a kick can overtake its notice", "cluster { pool_size: -1 }"},
 		{"client_advertise", isSet, "is missing: clients are told every address of this machine, those of container bridges too, and none that its certificate names", `client_advertise: "<public address of the node in nodes.env>:4250"`},
-		{"jetstream.sync_interval|sync", equalTo("always"), "is not always: writes that were acknowledged are lost in a power cut, a revoke among them", "jetstream { sync_interval: always }"},
+		{"jetstream.sync_interval", equalTo("always"), "is not always: writes that were acknowledged are lost in a power cut, a revoke among them", "jetstream { sync_interval: always }"},
+		{"jetstream.enabled", isMissingOrTrue, "is not true: this node would hold no data", "remove it"},
 		{"jetstream.strict", (*confValue).isTrue, "is not true: malformed JetStream requests are guessed at, not refused", "jetstream { strict: true }"},
-		{"jetstream.store_dir|store|storedir", isSet, "is empty: nats-server would store in a temporary directory", "jetstream { store_dir: /var/lib/unibus/jetstream }"},
+		{"jetstream.store_dir", isSet, "is empty: nats-server would store in a temporary directory", "jetstream { store_dir: /var/lib/unibus/jetstream }"},
 	}
 }
 
 func isSet(v *confValue) bool { return v.string() != "" }
+
+func isMissingOrTrue(v *confValue) bool { return v == nil || v.isTrue() }
 
 func equalTo(want string) func(v *confValue) bool {
 	return func(v *confValue) bool { return v.string() == want }
@@ -74,46 +76,57 @@ type forbiddenSetting struct {
 	reason string
 }
 
-const reasonUnexpectedListener = "opens a listener whose connections this bus does not expect"
+const (
+	reasonUnexpectedListener = "opens a listener whose connections this bus does not expect"
+	reasonNeedsResolver      = "belongs to an account resolver, which unibus cannot work with"
+)
 
 // forbiddenSettings lists the nats-server settings that no node may enable, each with the reason.
 func forbiddenSettings() []forbiddenSetting {
 	return []forbiddenSetting{
 		{"gateway", reasonUnexpectedListener},
-		{"websocket|ws", reasonUnexpectedListener},
+		{"websocket", reasonUnexpectedListener},
 		{"mqtt", reasonUnexpectedListener},
 		{"prof_port", "opens a profiler without a password on every address"},
 		{"no_auth_user", "lets clients in without a key"},
 		{"allow_non_tls", "lets clients in without TLS"},
 		{"default_sentinel", "lets clients in without a key of their own"},
-		{"operator|operators|roots|root|root_operators|root_operator", "turns the static accounts and the auth callout off"},
-		{"resolver|account_resolver|accounts_resolver", "turns the static accounts and the auth callout off"},
-		{"trusted|trusted_keys", "turns the static accounts and the auth callout off"},
-		{"no_system_account|no_system|no_sys_acc", "connections could neither be watched nor closed"},
+		{"operator", "turns the static accounts and the auth callout off"},
+		{"resolver", "turns the static accounts and the auth callout off"},
+		{"trusted", "turns the static accounts and the auth callout off"},
+		{"resolver_preload", reasonNeedsResolver},
+		{"resolver_pinned_accounts", reasonNeedsResolver},
+		{"resolver_tls", reasonNeedsResolver},
+		{"proxies", "a reload that adds or removes it crashes the server"},
+		{"default_js_domain", "adds mappings that unibus has not rendered"},
+		{"store_dir", "the jetstream block already sets the directory, and the server would not start"},
+		{"no_header_support", "unibus needs message headers for every write"},
+		{"http_base_path", "the services would not find the monitor, and could not check their server"},
+		{"authorization.proxy_required", "no client could log in without a trusted proxy"},
+		{"no_system_account", "connections could neither be watched nor closed"},
 		{"authorization.users", "lets clients in past the auth callout"},
-		{"authorization.user|username", "lets clients in past the auth callout"},
+		{"authorization.user", "lets clients in past the auth callout"},
 		{"authorization.token", "lets clients in past the auth callout"},
-		{"tls.handshake_first|first|immediate", "a default client cannot connect"},
+		{"tls.handshake_first", "a default client cannot connect"},
 		{"tls.insecure", "certificates are not checked"},
 		{"tls.allow_insecure_cipher_suites", "allows ciphers that are broken"},
 		{"tls.verify_and_map", "lets clients in by certificate, without their key"},
 		{"cluster.no_advertise", "a client that was given one node has nowhere to go when that node is away"},
-		{"cluster.tls.handshake_first|first|immediate", "the other nodes cannot connect"},
+		{"cluster.tls.handshake_first", "the other nodes cannot connect"},
 		{"cluster.tls.insecure", "any machine could become a node"},
 		{"cluster.tls.allow_insecure_cipher_suites", "allows ciphers that are broken"},
-		{"jetstream.disabled|disable", "this node would hold no data"},
 	}
 }
 
 // checkSettings checks the settings that don't depend on other settings: required and forbidden ones, the minimum TLS
-// version, and tracing.
+// version, OCSP, the server's metadata, and tracing.
 func (l *linter) checkSettings() {
-	for _, required := range requiredSettings() {
+	for _, required := range l.requiredSettings() {
 		v := l.setting(required.path)
 		if required.isValid(v) {
 			continue
 		}
-		setting := canonicalPath(required.path)
+		setting := required.path
 		if isSet(v) {
 			setting += ": " + v.text
 		}
@@ -126,8 +139,23 @@ func (l *linter) checkSettings() {
 			l.addCritical(v.pos, path+" is below TLS 1.2", `min_version: "1.2"`)
 		}
 	}
-	if v := l.setting("trace"); v.isTrue() {
-		l.addFinding(term.Warning, v.pos, "trace writes what users say into the log", "remove it when you are done")
+
+	// The server asks for an OCSP response at startup in this mode, and exits if it gets none.
+	if v := l.setting("ocsp.mode"); strings.EqualFold(v.string(), "always") {
+		l.addCritical(v.pos, "ocsp.mode is always: the nodes' certificates have no OCSP responder, so the server would not start", "remove it")
+	}
+	if v := l.setting("server_metadata"); v != nil && v.pos.file != l.path(nodeconf.NodeConf) {
+		l.addCritical(v.pos, "server_metadata replaces the generated block, from which unibus learns what the server has loaded",
+			"remove it; to label a server, use server_tags")
+	}
+
+	for _, name := range []string{"trace", "trace_verbose"} {
+		if v := l.setting(name); v.isTrue() {
+			l.addFinding(term.Warning, v.pos, name+" writes what users say into the log", "remove it when you are done")
+		}
+	}
+	if v := l.setting("trace_headers"); v.isTrue() {
+		l.addFinding(term.Warning, v.pos, "trace_headers writes the subject and headers of every message into the log", "remove it when you are done")
 	}
 }
 
@@ -135,7 +163,7 @@ func (l *linter) checkForbidden() {
 	l.checkLeafNodes()
 	for _, forbidden := range forbiddenSettings() {
 		if v := l.setting(forbidden.path); v != nil && !isOff(v) {
-			l.addCritical(v.pos, canonicalPath(forbidden.path)+" is set: "+forbidden.reason, "remove it")
+			l.addCritical(v.pos, forbidden.path+" is set: "+forbidden.reason, "remove it")
 		}
 	}
 }
@@ -147,12 +175,6 @@ func isOff(v *confValue) bool {
 	}
 	return v.kind == confBool && !v.isTrue()
 }
-
-var aliasSuffixPattern = regexp.MustCompile(`\|[^.]*`)
-
-// canonicalPath reduces each list of aliases in a setting's path to the first, most common one: "cluster.listen|port" becomes
-// "cluster.listen".
-func canonicalPath(path string) string { return aliasSuffixPattern.ReplaceAllString(path, "") }
 
 // checkAccounts checks the auth callout, the permissions of the static users, and the accounts' limits, mappings,
 // exports and imports.
@@ -171,7 +193,7 @@ func (l *linter) checkAccounts() {
 	l.checkSharing()
 }
 
-const calloutPath = "authorization.auth_callout|auth_hook"
+const calloutPath = "authorization.auth_callout"
 
 const hintRenderAgain = "render again: unibusctl config render"
 
@@ -200,8 +222,8 @@ func (l *linter) checkAuthCallout() bool {
 		}
 	}
 
-	if v := callout.lookup("account|acc"); v.string() != "AUTH" {
-		l.addCritical(l.settingPos(calloutPath+".account|acc"),
+	if v := callout.lookup("account"); v.string() != "AUTH" {
+		l.addCritical(l.settingPos(calloutPath+".account"),
 			"auth_callout.account is not AUTH: others could read its requests", "account: AUTH")
 	}
 
@@ -233,9 +255,9 @@ func (l *linter) staticUsers() []staticUser {
 	var users []staticUser
 	for _, account := range l.accountBlocks() {
 		for _, u := range usersIn(account.value) {
-			permissions := u.lookup("permissions|permission|authorization")
+			permissions := u.lookup("permissions")
 			if permissions == nil {
-				permissions = account.value.lookup("default_permissions|default_permission")
+				permissions = account.value.lookup("default_permissions")
 			}
 			key := u.lookup("nkey").string()
 			users = append(users, staticUser{account: account.key, nkey: key, name: keyNames[key], pos: u.pos, permissions: permissions})
@@ -268,7 +290,7 @@ func accountsIn(root *confValue) (accounts []confField) {
 // Messages that use wording.Reworded have two wordings: the first for terminals, and the older one that scripts rely
 // on.
 func (l *linter) checkAuthUsers(staticUsers []staticUser) {
-	const path = calloutPath + ".auth_users|users" // "|" separates the aliases of a key
+	const path = calloutPath + ".auth_users"
 	authUsers := l.setting(path).list()
 	at := l.settingPos(path)
 
@@ -332,10 +354,10 @@ func (l *linter) checkStaticUser(u staticUser) {
 	case u.account == "AUTH" && u.name != "" && u.name != "authcallout-auth": // name is set if this node has the user's seed; only the callout service belongs in AUTH
 		l.addCritical(u.pos, u.String()+" shares the callout's account, and could read its requests", "move it out of AUTH")
 	case u.isBreakGlass(): // the operator's emergency users may do everything
-	case !isRestrictive(u.permissions.lookup("publish|pub|import")):
+	case !isRestrictive(u.permissions.lookup("publish")):
 		l.addCritical(u.pos, u.String()+" may publish anything: an empty list, or none, allows all",
 			"list its subjects in permissions.publish; "+hintRenderAgain)
-	case !isRestrictive(u.permissions.lookup("subscribe|sub|export")):
+	case !isRestrictive(u.permissions.lookup("subscribe")):
 		l.addCritical(u.pos, u.String()+" may subscribe to anything: an empty list, or none, allows all",
 			"list its subjects in permissions.subscribe; "+hintRenderAgain)
 	}
@@ -374,7 +396,7 @@ const maxStorageFraction = 0.7
 // The server counts all three replicas against an account's limit, so each node stores only a third of the limit of
 // unibus's own accounts. An application account can put its whole limit on one node, in streams with one replica.
 func (l *linter) checkStorageLimits() {
-	const path = "jetstream.max_file_store|max_file"
+	const path = "jetstream.max_file_store"
 	maxStore, ok := l.setting(path).number()
 	if !ok || maxStore <= 0 {
 		l.addCritical(l.settingPos(path), "jetstream.max_file_store is not set: it would depend on what the disk has free at each start",
@@ -390,9 +412,7 @@ func (l *linter) checkStorageLimits() {
 			continue
 		}
 
-		// Read the account's disk limit, under any of its aliases.
-		disk, _ := applimit.ByKey("disk")
-		limit := jetStream.lookup(settingNames(disk))
+		limit := jetStream.lookup("max_file")
 		limitBytes, ok := limit.number()
 		if _, isApp := bus.AppAccountOf(account.key); isApp {
 			if ok && limitBytes > 0 { // checkAppLimits reports an invalid limit
@@ -447,15 +467,31 @@ func (l *linter) checkNetwork() {
 			v.text, l.inventory.Path, self.NATSAddress()), hintRenderAgain)
 	}
 
+	// The generated value is exempt, because `local up --listen` may choose loopback on purpose.
+	if v := l.setting("listen"); v != nil && v.pos.file != l.path(nodeconf.NodeConf) {
+		if host, _, _ := net.SplitHostPort(v.text); inventory.IsLoopback(host) && !inventory.IsLoopback(self.Public) {
+			l.addCritical(v.pos, fmt.Sprintf("listen is %s: no client could reach this node at %s", v.text, self.NATSAddress()), "remove it")
+		}
+	}
+
 	for _, listener := range []struct {
 		path string
 		want int
-	}{{"listen|port", self.Ports.NATS}, {"cluster.listen|port", self.Ports.Route}, {"http", self.Ports.Monitor}} {
+	}{{l.listenPath(""), self.Ports.NATS}, {l.listenPath("cluster."), self.Ports.Route}, {"http", self.Ports.Monitor}} {
 		if v := l.setting(listener.path); v != nil && portOf(v.text) != listener.want {
-			l.addCritical(v.pos, fmt.Sprintf("%s is %s, and %s says port %d", canonicalPath(listener.path), v.text,
+			l.addCritical(v.pos, fmt.Sprintf("%s is %s, and %s says port %d", listener.path, v.text,
 				l.inventory.Path, listener.want), hintRenderAgain)
 		}
 	}
+}
+
+// listenPath returns the path of the setting that gives a listener its port: listen, or port if only that is set. prefix
+// is "" for the client listener, and "cluster." for routes.
+func (l *linter) listenPath(prefix string) string {
+	if l.setting(prefix+"listen") == nil && l.setting(prefix+"port") != nil {
+		return prefix + "port"
+	}
+	return prefix + "listen"
 }
 
 // inventoryNode returns the inventory's entry for this node.
@@ -483,8 +519,8 @@ func portOf(address string) int {
 // no password and reveals subjects, users and addresses.
 func (l *linter) checkMonitor() {
 	hasMonitor := false
-	for _, aliases := range []string{"http", "https", "http_port|monitor_port", "https_port"} {
-		v := l.setting(aliases)
+	for _, name := range []string{"http", "https", "http_port", "https_port"} {
+		v := l.setting(name)
 		if v == nil || isOff(v) {
 			continue
 		}
@@ -492,11 +528,14 @@ func (l *linter) checkMonitor() {
 
 		host, _, err := net.SplitHostPort(v.text)
 		if err != nil {
-			host = l.setting("host|net").string() // without a host the monitor listens on the address for clients
+			host = l.setting("host").string() // without a host the monitor listens on the address for clients
 		}
 		if !inventory.IsLoopback(host) {
-			l.addCritical(v.pos, fmt.Sprintf("the monitor (%s: %s) answers everyone who can reach this node, without a password", canonicalPath(aliases), v.text),
+			l.addCritical(v.pos, fmt.Sprintf("the monitor (%s: %s) answers everyone who can reach this node, without a password", name, v.text),
 				`http: "127.0.0.1:8222"`)
+		}
+		if strings.HasPrefix(name, "https") && !l.hasCriticalAt(v.pos) {
+			l.addCritical(v.pos, name+" is set: the services need the monitor on plain HTTP, and the server does not start with both", "remove it")
 		}
 	}
 
@@ -566,7 +605,7 @@ func normalizeRouteAddress(address string) string {
 // ownRouteAddresses returns all addresses under which cluster.routes could list this
 // node. They come from its route certificate and from the inventory.
 func (l *linter) ownRouteAddresses() []string {
-	port := strconv.Itoa(portOf(l.setting("cluster.listen|port").string()))
+	port := strconv.Itoa(portOf(l.setting(l.listenPath("cluster.")).string()))
 	var names []string
 	if cert, err := pki.ReadCert(pki.LeafDir(l.path("tls")).Cert(pki.RouteLeaf)); err == nil {
 		names = pki.Names(cert)

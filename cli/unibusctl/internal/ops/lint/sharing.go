@@ -63,7 +63,7 @@ func (l *linter) checkSharing() {
 
 	// Bring the parsed text into the same form as the real configuration, and extract the rules from both. An empty
 	// confFile will do for that.
-	expected := accountRulesIn(new(confFile).toConfValue("" /* the root has no key */, parsed))
+	expected := accountRulesIn(new(confFile).toConfValue("" /* path */, "" /* key */, parsed))
 	actual := accountRulesIn(l.conf.root)
 	for _, rule := range actual {
 		// Skip a rule that is expected, or whose line already has a critical finding. Also skip the mappings of the
@@ -108,7 +108,7 @@ func accountRulesIn(root *confValue) []accountRule {
 }
 
 func mappingsIn(account string, block *confValue) (all []accountRule) {
-	for _, mappings := range block.lookupAll(mappingsNames) {
+	for _, mappings := range block.lookupAll(string(mappingsKind)) {
 		for _, f := range mappings.fields {
 			all = append(all, accountRule{account, mappingsKind, f.key + " " + f.value.canonical(), cmp.Or(f.value.pos, mappings.pos, block.pos)})
 		}

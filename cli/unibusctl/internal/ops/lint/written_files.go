@@ -12,17 +12,16 @@ func WrittenFiles(dir string) map[string]string {
 		return files
 	}
 
-	// "|" separates a setting's aliases. For a setting that names a directory, fileInside is a file name to use within
-	// it.
+	// For a setting that names a directory, fileInside is a file name to use within it.
 	for setting, fileInside := range map[string]string{
-		"log_file|logfile":                   "",
-		"pid_file|pidfile":                   "",
-		"ports_file_dir":                     "nats-server.ports",
-		"ocsp_cache.local_store":             "cache.json",
-		"jetstream.store_dir|store|storedir": "jetstream.new",
+		"log_file":               "",
+		"pid_file":               "",
+		"ports_file_dir":         "nats-server.ports",
+		"ocsp_cache.local_store": "cache.json",
+		"jetstream.store_dir":    "jetstream.new",
 	} {
 		if value := l.setting(setting).string(); value != "" {
-			files[path.Join(value, fileInside)] = canonicalPath(setting)
+			files[path.Join(value, fileInside)] = setting
 		}
 	}
 	return files

@@ -330,6 +330,9 @@ func routeListenHost(inv *inventory.Inventory, n inventory.Node) string {
 	return listenHost(inv.RouteHost(n))
 }
 
+// MainConf is the file that nats-server loads, and which includes all others.
+const MainConf = "nats/nats-server.conf"
+
 const NodeConf = "nats/node.conf"
 
 // renderTemplates renders all of a node's configuration files. It also embeds a digest of the nats-server files, except
