@@ -82,7 +82,17 @@ func (a *Attempt) Put(ctx context.Context, bucket, key string, value []byte) err
 	ctx, cancel := withWriteTimeout(ctx)
 	defer cancel()
 	_, err := a.js.PublishMsg(ctx, msg, jetstream.WithExpectStream(stream.Name(bucket)), jetstream.WithRetryAttempts(0))
+	if errors.Is(err, nats.ErrMaxPayload) {
+		return tooLargeError(key, err)
+	}
 	return err
+}
+
+// tooLargeError reports that the record with this key exceeds the servers' max_payload. It wasn't sent, and a retry
+// would fail too.
+func tooLargeError(key string, err error) error {
+	return bus.E(bus.Invalid, "the record %s is larger than the servers accept: %w", key, err).
+		WithHint("ask an operator to raise max_payload in nats.conf or local.conf")
 }
 
 // Add stores a record copied from another cluster, if its key was never written here.
@@ -137,8 +147,8 @@ func (a *Attempt) write(ctx context.Context, bucket, key string, record any, con
 }
 
 // publish rechecks the caller's permission, publishes the encoded record msg with the compare-and-set condition cond,
-// and returns its revision. It returns a bus.Conflict error if the condition fails, and bus.Unavailable if the publish
-// fails in any other way. It checks no quota.
+// and returns its revision. It returns a bus.Conflict error if the condition fails, bus.Invalid if the record exceeds
+// max_payload, and bus.Unavailable if the publish fails in any other way. It checks no quota.
 func (a *Attempt) publish(ctx context.Context, bucket, key string, msg *nats.Msg, cond writeCondition) (uint64, error) {
 	opts := []jetstream.PublishOpt{jetstream.WithExpectStream(stream.Name(bucket)), jetstream.WithRetryAttempts(0)}
 	if cond.filter == "" {
@@ -165,6 +175,9 @@ func (a *Attempt) publish(ctx context.Context, bucket, key string, msg *nats.Msg
 	// Writes are never resent, so a duplicate message ID means that another writer came first.
 	if err == nil || stream.IsConflict(err) || stream.IsDuplicateInFlight(err) {
 		return 0, bus.E(bus.Conflict, "%s was changed by somebody else at the same moment", key)
+	}
+	if errors.Is(err, nats.ErrMaxPayload) {
+		return 0, tooLargeError(key, err)
 	}
 	var apiErr *jetstream.APIError
 	if errors.As(err, &apiErr) {

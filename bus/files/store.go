@@ -355,12 +355,23 @@ func (s *Store) getLastMessages(ctx context.Context, filters []string) ([]stream
 	}
 }
 
-// wrapStoreError converts a JetStream error to a bus.Conflict error if the account or the stream is full, and to a
-// bus.Unavailable error otherwise. The error codes come from nats-server's errors.json.
+// isRejected reports whether a publish that failed with err is certain not to be stored, because the server rejected the
+// message, or it was too large to send.
+func isRejected(err error) bool {
+	return errors.As(err, new(*jetstream.APIError)) || errors.Is(err, nats.ErrMaxPayload)
+}
+
+// wrapStoreError converts a JetStream error to a bus.Conflict error if the account or the stream is full, to a
+// bus.Invalid error if the message is too large, and to a bus.Unavailable error otherwise. The error codes come from
+// nats-server's errors.json.
 func (s *Store) wrapStoreError(err error, message string) *bus.Error {
 	const codeAccountLimit, codeNoResources, codeNoStorage = 10002, 10023, 10047
 	if growth := new(growthError); errors.As(err, &growth) { // the stream is full and couldn't be enlarged, so report why
 		return growth.growErr
+	}
+	if errors.Is(err, nats.ErrMaxPayload) {
+		return bus.E(bus.Invalid, "files cannot be stored, because the servers' max_payload is only %d bytes: %w", s.cfg.Conn.MaxPayload(), err).
+			WithHint("ask an operator to raise max_payload in nats.conf or local.conf to at least %dKB", maxMessageSize>>10)
 	}
 
 	var apiErr *jetstream.APIError
@@ -461,14 +472,13 @@ func (s *Store) tryUpdateDirectory(
 	ctx, cancel := context.WithTimeout(ctx, stream.WriteTimeout)
 	defer cancel()
 	_, err = s.publish(ctx, directorySubject(roomID), value, jetstream.WithExpectLastSequencePerSubject(sequence))
-	var apiErr *jetstream.APIError
 	switch {
 	case err == nil:
 		return nil
 	case stream.IsConflict(err):
 		return fmt.Errorf("%w: %w", errDirectoryChanged,
 			bus.E(bus.Conflict, "somebody else changed the files of room %s at the same moment", roomID))
-	case errors.As(err, &apiErr):
+	case isRejected(err):
 		return s.wrapStoreError(err, "the file cannot be stored now")
 	}
 

@@ -10,8 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/nats-io/nats.go/jetstream"
-
 	"unibus.internal/bus"
 	"unibus.internal/bus/change"
 	"unibus.internal/bus/stream"
@@ -209,8 +207,7 @@ func (s *Store) publishWithRetry(ctx context.Context, subject string, data []byt
 			return nil
 		}
 
-		var apiErr *jetstream.APIError
-		unconfirmed = unconfirmed || !errors.As(err, &apiErr) // without an API error, the server may have stored the message
+		unconfirmed = unconfirmed || !isRejected(err)
 		if err := wrapError(err); err.Code != bus.Unavailable {
 			return err
 		}

@@ -195,6 +195,9 @@ func (r *Restore) wrapError(err error) error {
 		return bus.E(bus.Conflict, "room %s already has a stream", r.room).WithHint("run the command again with --dry-run")
 	case errors.As(err, &apiErr) && slices.Contains(noSpaceCodes, apiErr.ErrorCode):
 		return wrapStreamError(r.room, err)
+	case errors.Is(err, nats.ErrMaxPayload):
+		return bus.E(bus.Invalid, "the messages of room %s cannot be restored, because the servers' max_payload is too low: %w", r.room, err).
+			WithHint("remove max_payload from nats.conf and local.conf, run unibusctl cluster apply, and repeat the command")
 	case errors.Is(err, nats.ErrPermissionViolation):
 		return bus.E(bus.Unavailable, "the messages of room %s cannot be restored, because this key doesn't have permission: %w",
 			r.room, err).
