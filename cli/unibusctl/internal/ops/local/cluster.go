@@ -47,6 +47,8 @@ type Cluster struct {
 	programs      map[service]string // the path of each service's binary; set by findPrograms
 	startRefusals map[string]error   // by node: why the disk or clock check kept this command from starting its server
 	natsConfEdit  confEdit
+
+	maxPayloadAtStart int // before this command changed the configuration; 0 for a new cluster
 }
 
 // Open returns the local cluster in o.Dir, or in the default directory. The cluster need not exist yet, and nothing is

@@ -192,6 +192,7 @@ func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) erro
 			return err
 		}
 		c.warnOfEditedShares()
+		c.maxPayloadAtStart = c.maxPayload(ctx)
 
 		// Make sure that each node has a copy of its loaded configuration to compare with, and of its last working
 		// nats.conf, to go back to if an edit fails.
@@ -358,6 +359,8 @@ func (c *Cluster) finishStart(ctx context.Context, o UpOptions) (started Started
 	if n := c.localNodes()[0]; n.Public != loopback {
 		started.HostErr = c.getHealth(ctx, n.APIURL()+"/healthz")
 	}
+
+	c.warnOfSitePayload(ctx)
 
 	// Warn about grants and invites that belong to accounts which were just added or removed.
 	return started, c.warnOfLeftoverGrants(ctx)

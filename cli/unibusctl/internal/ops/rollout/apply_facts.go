@@ -151,6 +151,7 @@ func (a *ApplyRun) examineNode(ctx context.Context, state deploy.NodeState) (nod
 	n.runningDigest = configDigest(varz)
 	n.runningVersion = varz.Version
 	n.runningMetadata = varz.Metadata
+	n.runningPayload = varz.MaxPayload
 
 	// Ask whether the node is ready. If it isn't, ask a second time, because one slow response doesn't mean that it is
 	// down.
@@ -258,6 +259,7 @@ func (a *ApplyRun) askServers(ctx context.Context, f *clusterFacts) error {
 	}
 	defer live.Close()
 	f.level = live.View.Level()
+	f.sites = SiteNames(live.View.State())
 	f.members, _ = live.View.Nodes(ctx) // on error, members stays nil: the servers may not know a dead node's name
 
 	nc, err := a.endpoints.DialSys(ctx)

@@ -32,6 +32,7 @@ type clusterFacts struct {
 	level    stream.Level
 	members  []string // the nodes that the servers count as members; nil if they can't tell
 	accounts bus.AppAccountList
+	sites    []string // the names of the remote sites
 	nodes    []nodeFacts
 	join     *joinFacts // nil unless a host is joining the cluster
 }
@@ -44,6 +45,7 @@ type nodeFacts struct {
 	runningDigest   string            // of the configuration that its server runs; empty if the server doesn't respond
 	runningMetadata map[string]string // its server's metadata, which describes the loaded configuration
 	runningVersion  string            // of its server
+	runningPayload  int               // its server's max_payload
 	clients         int
 	hasStaleCerts   bool
 
@@ -192,6 +194,7 @@ func makePlan(facts clusterFacts) (Plan, error) {
 	}
 
 	plan.Warnings = append(plan.Warnings, facts.accountWarnings()...)
+	plan.Warnings = append(plan.Warnings, facts.siteWarnings()...)
 	if plan.Server = facts.serverVersions(); plan.Server != nil {
 		plan.Warnings = append(plan.Warnings, plan.Server.warnings()...)
 	}
