@@ -41,6 +41,11 @@ var clients = []Control{
 		[]Test{{Dir: "test/nodes", Name: "TestIncompatibleFeatureFlag", WantMessage: "to name the flag"}},
 	},
 	{
+		"missing-callout", "a node that rejects every user stays in the load balancer",
+		[]Edit{{"services/membership/internal/health/readiness.go", `c.serverWithoutCallout != ""`, `false`}},
+		[]Test{{Dir: "test/network", Name: "TestLoadBalancerProbes", WantMessage: "HAProxy to mark only n2 as down"}},
+	},
+	{
 		"foreign-listener", "a node with a leaf node listener says that it enforces access",
 		[]Edit{{"services/membership/internal/health/security.go", `&& listenerFault == ""`, `|| listenerFault != ""`}},
 		[]Test{{Dir: "test/rooms", Name: "TestStockClients/foreign_listener", WantMessage: "/healthz to name the listener"}},

@@ -4,13 +4,19 @@ package external
 import (
 	"bytes"
 	"context"
+	"encoding/csv"
 	"errors"
+	"fmt"
+	"io"
+	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
@@ -106,7 +112,45 @@ func HAProxy(t testing.TB, c *cluster.Cluster) (port int, socket, log string) {
 	return front.Port, socket, log
 }
 
-func startHAProxy(t testing.TB, c *cluster.Cluster, front Front) (socket, log string) {
+// HAProxyWithDefaultProbe is like HAProxy, but checks the nodes with the short form "option httpchk /healthz", which
+// sends OPTIONS requests. It returns the admin socket.
+func HAProxyWithDefaultProbe(t testing.TB, c *cluster.Cluster) (socket string) {
+	t.Helper()
+	const probe = "option httpchk\n  http-check send meth GET uri /healthz ver HTTP/1.1 hdr Host unibus\n  http-check expect status 200\n"
+	socket, _ = startHAProxy(t, c, loopbackFront(t, c), [2]string{probe, "option httpchk /healthz\n"})
+	return socket
+}
+
+// HAProxyState returns the state of a node in HAProxy's backend, such as UP, and the HTTP status of its last probe.
+func HAProxyState(socket, node string) (state, probeStatus string, err error) {
+	conn, err := net.Dial("unix", socket)
+	if err != nil {
+		return "", "", err
+	}
+	defer func() { _ = conn.Close() }()
+
+	if err := conn.SetDeadline(time.Now().Add(2 * time.Second)); err != nil {
+		return "", "", err
+	}
+	if _, err := io.WriteString(conn, "show stat\n"); err != nil {
+		return "", "", err
+	}
+	rows, err := csv.NewReader(conn).ReadAll()
+	if err != nil {
+		return "", "", err
+	}
+
+	for _, row := range rows {
+		if row[0] == "nodes" && row[1] == node {
+			state, _, _ = strings.Cut(row[slices.Index(rows[0], "status")], " ") // "UP 5/6" after a failed probe
+			return state, row[slices.Index(rows[0], "check_code")], nil
+		}
+	}
+	return "", "", fmt.Errorf("haproxy knows no %s", node)
+}
+
+// startHAProxy starts HAProxy with the configuration of deploy/haproxy. Each edit is a text in it and its replacement.
+func startHAProxy(t testing.TB, c *cluster.Cluster, front Front, edits ...[2]string) (socket, log string) {
 	t.Helper()
 	path := Find(t, "haproxy", "haproxy")
 	dir := t.TempDir()
@@ -124,11 +168,15 @@ func startHAProxy(t testing.TB, c *cluster.Cluster, front Front) (socket, log st
 	}
 	config := cluster.ReadRepositoryFile(t, "deploy/haproxy/haproxy.cfg")
 	socket = filepath.Join(dir, "stats")
-	for from, to := range map[string]string{
+	replacements := map[string]string{
 		"bind :443": "bind " + front.Address(), "/etc/haproxy/unibus.pem": pair, "/etc/unibus/tls/client-ca.crt": c.CA(),
 		"192.0.2.1:8470": strings.TrimPrefix(c.APIURL(1), "https://"), "192.0.2.2:8470": strings.TrimPrefix(c.APIURL(2), "https://"),
 		"192.0.2.3:8470": strings.TrimPrefix(c.APIURL(3), "https://"), "\nglobal\n": "\nglobal\n  stats socket " + socket + "\n",
-	} {
+	}
+	for _, edit := range edits {
+		replacements[edit[0]] = edit[1]
+	}
+	for from, to := range replacements {
 		if !strings.Contains(config, from) {
 			t.Fatalf("deploy/haproxy has no %q", from)
 		}

@@ -2,7 +2,6 @@ package monitoring
 
 import (
 	"context"
-	"encoding/csv"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -726,7 +725,7 @@ func (m *monitored) checkDrain(t *testing.T) {
 		t.Fatal(err)
 	}
 	cluster.WaitWithin(t, 14*time.Second, "haproxy to turn away from the node that stops", func() error {
-		state, err := haproxyState(socket, "n2")
+		state, _, err := external.HAProxyState(socket, "n2")
 		if err == nil && state != "DOWN" {
 			err = errors.New(state)
 		}
@@ -745,7 +744,7 @@ func (m *monitored) checkDrain(t *testing.T) {
 	m.StartNode(2, cluster.Membership)
 	m.WaitHealthy(time.Minute)
 	cluster.WaitFor(t, 15*time.Second, "haproxy to take it back", func() error {
-		state, err := haproxyState(socket, "n2")
+		state, _, err := external.HAProxyState(socket, "n2")
 		if err == nil && state != "UP" {
 			err = errors.New(state)
 		}
@@ -758,31 +757,4 @@ func (m *monitored) checkDrain(t *testing.T) {
 	if done.Load() < 200 {
 		t.Error("too few requests to show anything")
 	}
-}
-
-// haproxyState returns the state of a server in HAProxy's backend nodes.
-func haproxyState(socket, server string) (string, error) {
-	c, err := net.Dial("unix", socket)
-	if err != nil {
-		return "", err
-	}
-	defer func() { _ = c.Close() }()
-	if err := c.SetDeadline(time.Now().Add(2 * time.Second)); err != nil {
-		return "", err
-	}
-	if _, err := io.WriteString(c, "show stat\n"); err != nil {
-		return "", err
-	}
-	rows, err := csv.NewReader(c).ReadAll()
-	if err != nil {
-		return "", err
-	}
-	column := slices.Index(rows[0], "status")
-	for _, row := range rows {
-		if row[0] == "nodes" && row[1] == server {
-			state, _, _ := strings.Cut(row[column], " ")
-			return state, nil
-		}
-	}
-	return "", fmt.Errorf("haproxy knows no %s", server)
 }

@@ -231,13 +231,12 @@ func newRouter(checker *health.Checker, openAPIDoc []byte, auth *authMiddleware,
 	r := chi.NewRouter()
 
 	endpoints := health.NewEndpoints(checker, a.knownCluster)
-	serveHealthz := healthHandler(endpoints.Healthz)
-	r.Get("/healthz", serveHealthz)
-	r.Head("/healthz", serveHealthz)
-	r.Get("/livez", func(w http.ResponseWriter, _ *http.Request) {
-		writeJSON(w, http.StatusOK, map[string]string{"status": "ok"})
-	})
-	r.Get("/readyz", healthHandler(endpoints.Readyz))
+	for _, method := range probeMethods {
+		r.Method(method, "/healthz", healthHandler(endpoints.Healthz))
+		r.Method(method, "/readyz", healthHandler(endpoints.Readyz))
+		r.MethodFunc(method, "/livez", serveLivez)
+	}
+
 	r.Get(bus.WebSocketPath, auth.handleWebSocket)
 	r.Get(ssoPath, auth.handleSSOOffer)
 	r.Get("/openapi.json", func(w http.ResponseWriter, _ *http.Request) {

@@ -101,8 +101,9 @@ func TestEveryRouteRequiresAuth(t *testing.T) {
 		t.Fatal(err)
 	}
 	slices.Sort(public)
-	if got, want := strings.Join(public,
-		", "), "GET /healthz, GET /livez, GET /nats, GET /openapi.json, GET /readyz, GET /sso, HEAD /healthz"; got != want {
+	const want = "GET /healthz, GET /livez, GET /nats, GET /openapi.json, GET /readyz, GET /sso, " +
+		"HEAD /healthz, HEAD /livez, HEAD /readyz, OPTIONS /healthz, OPTIONS /livez, OPTIONS /readyz"
+	if got := strings.Join(public, ", "); got != want {
 		t.Errorf("public routes: %s, want %s", got, want)
 	}
 	if routes != len(operations())+1 { // the publish stream route is not in operations

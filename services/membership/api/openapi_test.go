@@ -78,8 +78,8 @@ func TestOpenAPIListsEveryRoute(t *testing.T) {
 	}
 	s, _ := newTestServer(t, nil)
 	if err := chi.Walk(s.routes, func(method, route string, _ http.Handler, _ ...func(http.Handler) http.Handler) error {
-		if route != "/openapi.json" && route != publishStreamPath && method != http.MethodHead {
-			// HEAD is the same as GET without a body
+		isProbeVariant := method == http.MethodHead || method == http.MethodOptions // these respond like GET
+		if route != "/openapi.json" && route != publishStreamPath && !isProbeVariant {
 			served = append(served, method+" "+route)
 		}
 		return nil

@@ -35,8 +35,8 @@ func (r anonymousRejection) isValidFor(current serverConfig, now time.Time) bool
 }
 
 // rejectsAnonymous reports whether the local nats-server keeps out clients without credentials. It tries to connect as
-// such a client, unless the server has recently rejected one under its current configuration. If the connection is
-// accepted, the node must go out of service immediately.
+// such a client, unless the server has recently rejected one under its current configuration. The attempt also shows
+// whether the server consults the auth service, which is stored for the readiness checks.
 func (c *Checker) rejectsAnonymous(ctx context.Context) bool {
 	// Read the configuration before the login, so that a reload in between causes another login at the next check.
 	config := c.readServerConfig(ctx)
@@ -45,21 +45,34 @@ func (c *Checker) rejectsAnonymous(ctx context.Context) bool {
 	}
 
 	c.anonymousRejection = anonymousRejection{}
-	nc, err := nats.Connect(c.cfg.Conn.ConnectedUrl(), nats.ClientTLSConfig(nil, c.cfg.Roots), nats.NoReconnect(),
-		nats.Timeout(probeTimeout), nats.Name(probe.NameWithSeed("unibus posture probe", c.cfg.SeedFile, time.Now())))
-	if err == nil {
-		nc.Close()
-		c.cfg.Log.Error("a connection without credentials was admitted; this node leaves service", "url", nc.ConnectedUrl())
-		return false
+	serverID := c.cfg.Conn.ConnectedServerId()
+	var loginErr error
+	isRejected := func() bool {
+		loginErr = c.loginAnonymously()
+		return errors.Is(loginErr, nats.ErrAuthorization)
 	}
-
-	if errors.Is(err, nats.ErrAuthorization) {
+	evidence := observeCallout(isRejected, func() (int64, error) { return c.countCalloutMessages(ctx) })
+	if c.recordCallout(serverID, evidence) {
 		c.anonymousRejection = anonymousRejection{config, c.cfg.Now()}
 	}
 
 	// A server that is too slow to respond admits nobody, so it passes. One that can't be reached at all wasn't tested,
 	// so it fails.
-	return !errors.Is(err, nats.ErrNoServers)
+	return loginErr != nil && !errors.Is(loginErr, nats.ErrNoServers)
+}
+
+// loginAnonymously connects to the local nats-server without credentials. It returns nil if the server accepts that.
+func (c *Checker) loginAnonymously() error {
+	url := c.cfg.Conn.ConnectedUrl()
+	nc, err := nats.Connect(url, nats.ClientTLSConfig(nil, c.cfg.Roots), nats.NoReconnect(),
+		nats.Timeout(probeTimeout), nats.Name(probe.NameWithSeed("unibus posture probe", c.cfg.SeedFile, time.Now())))
+	if err != nil {
+		return err
+	}
+
+	nc.Close()
+	c.cfg.Log.Error("a connection without credentials was admitted; this node leaves service", "url", url)
+	return nil
 }
 
 // readServerConfig identifies the configuration that the local nats-server has loaded. It returns the zero value if the

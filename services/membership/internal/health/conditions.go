@@ -82,9 +82,12 @@ func (c *Checker) faults(failed []readinessCheck) (out []bus.NodeFault) {
 	// nodeCause is the specific code of the fault for which the node has left service or is degraded, if it knows one.
 	nodeCause := cmp.Or(c.cfg.CauseCode(), condition.NotReady)
 	for _, check := range failed {
-		if check.name == nodeCheck { // the check that fails while the node has taken itself out of service
+		switch check.name {
+		case nodeCheck: // the check that fails while the node has taken itself out of service
 			add(nodeCause, check.failure)
-		} else {
+		case calloutCheck:
+			add(condition.AuthCalloutMissing, check.failure)
+		default:
 			add(condition.NotReady, check.failure) // all other checks share a generic code
 		}
 	}

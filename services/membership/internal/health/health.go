@@ -78,7 +78,8 @@ type Checker struct {
 	draining      bool
 	startupStep   string // what startup is waiting for; "" once started
 
-	unreadableRecords int // at the last probe
+	serverWithoutCallout string // the ID of the local nats-server if it doesn't consult the auth service, or else ""
+	unreadableRecords    int    // at the last probe
 }
 
 // New returns a new Checker. Its endpoints respond with 503 until Run has completed a health check.
