@@ -61,6 +61,24 @@ func TestSSHForwardsNothing(t *testing.T) {
 	}
 }
 
+// ssh can run our commands even if the operator's configuration has a command of its own.
+func TestSSHIgnoresRemoteCommand(t *testing.T) {
+	if _, err := exec.LookPath("ssh"); err != nil {
+		t.Skip("needs ssh")
+	}
+	config := filepath.Join(t.TempDir(), "config")
+	if err := os.WriteFile(config, []byte("Host *\nRemoteCommand tmux attach\nRequestTTY yes\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+
+	// With -G, ssh checks the command line and prints its settings instead of connecting.
+	h := &Host{Node: inventory.Node{Name: "n1", SSH: "root@n1"}, transport: Access{SSHConfig: config}}
+	output, err := exec.CommandContext(t.Context(), "ssh", append(h.sshOptions(), "-G", "--", h.SSH, "true")...).CombinedOutput()
+	if err != nil || strings.Contains(string(output), "tmux") {
+		t.Errorf("%v: %s", err, output)
+	}
+}
+
 // A unit without a status text has a shorter line, and is listed too.
 func TestUnits(t *testing.T) {
 	output := ScriptOutput{

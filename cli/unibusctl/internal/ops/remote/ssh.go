@@ -45,6 +45,7 @@ func (h *Host) sshOptions() []string {
 	out := []string{
 		"-o", "BatchMode=yes", "-o", "ConnectTimeout=10", "-o", "ServerAliveInterval=5", "-o", "ServerAliveCountMax=3",
 		"-o", "ForwardAgent=no", "-o", "ForwardX11=no", "-o", "ClearAllForwardings=yes", "-o", "Tunnel=no", "-o", "PermitLocalCommand=no", "-o", "RequestTTY=no",
+		"-o", "RemoteCommand=none", // ssh rejects our command if the configuration has one too, such as "tmux attach"
 	}
 	if h.transport.SSHConfig != "" {
 		out = append([]string{"-F", h.transport.SSHConfig}, out...)
