@@ -96,6 +96,7 @@ func runTree(ctx context.Context, a *cmdutil.App, root *cli.Command, argv []stri
 		if err := a.Configure(c); err != nil {
 			return err
 		}
+		a.FlagsForSuggestion = a.ClusterFlagsFor // only now is the profile known to be valid
 		return configureOutput(a, c)
 	})
 
@@ -168,9 +169,9 @@ func completeHint(a *cmdutil.App, err error) error {
 	}
 
 	// Adapt the suggested command to the cluster in use, unless this command works only on files. The rewriter
-	// substitutes the equivalent commands for a local development cluster, and WithProfile repeats any --profile flag.
+	// substitutes the equivalent commands for a local development cluster.
 	if hint != "" && !isAboutFiles(a.Command) {
-		hint = a.WithProfile(cmdutil.NewHintRewriter(a)("", hint))
+		hint = cmdutil.NewHintRewriter(a)("", hint)
 	}
 
 	// After a timeout, add advice for slow connections, unless the hint already mentions --timeout.

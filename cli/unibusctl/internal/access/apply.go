@@ -45,8 +45,6 @@ type ApplyOptions struct {
 	AfterWrite func(ctx context.Context) string
 	// Join returns a function that formats the join command for an invite token.
 	Join func(ctx context.Context) (func(token string) string, error)
-	// CompleteCommands, if set, adds the settings of the command line to the commands that a note suggests.
-	CompleteCommands func(note string) string
 	// PrintExposedHooks prints the hooks whose secret is known to someone who has lost access.
 	PrintExposedHooks func(bus.Change)
 
@@ -314,10 +312,7 @@ func (a *applier) recordNotes(p Plan) {
 	newWarnings := appendNew(&a.result.Warnings, p.Warnings)
 
 	for _, note := range newNotes {
-		note = a.forOutput(note)
-		if a.CompleteCommands != nil {
-			note = a.CompleteCommands(note)
-		}
+		note = a.CompleteCommands(a.forOutput(note))
 		if !a.JSON {
 			a.Infof("%s", note)
 		}

@@ -58,6 +58,11 @@ type Console struct {
 	// AroundQuestion wraps each confirmation prompt, so that a command can release its lock while ask waits for the
 	// answer. It may be nil.
 	AroundQuestion func(ask func() error) error
+	// FlagsForSuggestion returns the flags to add to a command that a message suggests: before goes after the program's
+	// name, and after goes at the end. It may be nil.
+	FlagsForSuggestion func(Suggestion) (before, after string)
+
+	line *commandLine // the parsed command line; nil before Run
 
 	stdinSpool     *os.File // temporary copy of stdin; see InputPath
 	stdinSpoolPath string
@@ -94,6 +99,7 @@ func (c *Console) Run(ctx context.Context, root *cli.Command, argv []string, bef
 	}
 
 	line, err := c.Syntax.parse(root, argv)
+	c.line = line
 	c.Command = line.name()
 	c.Args = line.args
 

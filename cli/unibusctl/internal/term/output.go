@@ -86,7 +86,7 @@ func (c *Console) PrintDocument(doc []byte) error {
 
 // Printf prints one formatted line on stdout, and appends a newline. Line breaks in the arguments become spaces.
 func (c *Console) Printf(format string, args ...any) error {
-	return c.Out.print(OneLine(fmt.Sprintf(format, args...)) + "\n")
+	return c.Out.print(c.CompleteCommands(OneLine(fmt.Sprintf(format, args...))) + "\n")
 }
 
 // PrintNote prints an extra line after the result of a change, unless it is empty. With --json it goes to stderr, so that
@@ -151,7 +151,7 @@ func (c *Console) writeStderr(text string) {
 	if tty {
 		text = rewordNodePhrases(text) // update outdated phrases in text that came from a node
 	}
-	_ = c.Err.print(wrapMessage(OneLine(text), width) + "\n")
+	_ = c.Err.print(wrapMessage(c.CompleteCommands(OneLine(text)), width) + "\n")
 }
 
 // Stdin returns the command's input. At a terminal, it tells the user that the command is waiting for input. Reads fail
@@ -302,7 +302,7 @@ func (c *Console) PrintPlan(what string, details ...string) error {
 
 	text := OneLine("would "+what) + "\n"
 	for _, d := range details {
-		text += "  " + OneLine(d) + "\n"
+		text += "  " + c.CompleteCommands(OneLine(d)) + "\n"
 	}
 	err := c.Out.print(text)
 	c.Infof("nothing was changed")

@@ -43,7 +43,7 @@ func (c *Console) FitsOnLine(line string) bool {
 // PrintWrapped is like Printf, but word-wraps the text at a terminal.
 func (c *Console) PrintWrapped(format string, args ...any) error {
 	width, _ := c.Out.size()
-	return c.Out.print(wrapMessage(OneLine(fmt.Sprintf(format, args...)), width) + "\n")
+	return c.Out.print(wrapMessage(c.CompleteCommands(OneLine(fmt.Sprintf(format, args...))), width) + "\n")
 }
 
 // commandStartPattern matches the start of a shell command within a message.
@@ -92,7 +92,7 @@ func (c *Console) PrintFields(fields [][2]string) error {
 		// wrapLine always indents continuation lines by two spaces (continuationIndent). So wrap the value as if its
 		// column began two spaces from the margin, and ended that much further right.
 		var value strings.Builder
-		wrapLine(&value, OneLine(field[1]), len(continuationIndent), // start column
+		wrapLine(&value, c.CompleteCommands(OneLine(field[1])), len(continuationIndent), // start column
 			max(width-len(valueIndent), minWrapWidth)+len(continuationIndent)) // end column
 
 		// Then swap those two spaces for the real indent.

@@ -80,7 +80,6 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 
 			// Tell package access how to print secrets, notes and commands.
 			o.ShowTokens = secretsOut == "-"
-			o.CompleteCommands = a.WithProfile
 			o.HostRetry = fleetRetry // how long the join command that is printed for hosts keeps retrying
 
 			// After a step that takes access from a user, warn of what still works: webhooks whose secret they know,

@@ -20,6 +20,11 @@ type App struct {
 	Cluster      *target.Cluster // set by FindCluster
 	clockWarning sync.Once       // limits the clock warning to one per run
 	ClockOffset  atomic.Int64    // cluster time minus local time, in nanoseconds; 0 if negligible or unknown
+
+	// LocalDir is the directory of the cluster on which a subcommand of `unibusctl local` acts, and otherwise "".
+	LocalDir string
+	// inventoryProfile is the profile for Cluster, if the selected profile is for another cluster.
+	inventoryProfile string
 }
 
 // SuggestInstead returns err with the explanation why appended, and with command as its hint. It is for a user who has

@@ -1,6 +1,7 @@
 package cmdutil
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -55,6 +56,10 @@ func (a *App) FindCluster(request target.Request) (*target.Cluster, error) {
 	case !cluster.IsProfileForeign: // the profile isn't for another cluster
 	case localfile.Exists(cluster.Reach(cluster.Parsed).OpsSeed):
 		a.Infof("Note: this command uses the cluster in %s. Your selected profile %s is for another cluster.", cluster.Inventory, profile)
+		if a.SettingSource("api-url") == "profile "+profile {
+			// Without a profile for this cluster, suggest a placeholder, which fails instead of acting on the other one.
+			a.inventoryProfile = cmp.Or(cluster.FindProfile(a.Getenv), "PROFILE")
+		}
 		a.replaceProfile(cluster.Reach(cluster.Parsed))
 	default: // the profile may lead to the same cluster through a tunnel
 		a.Infof("Note: inventory file %s doesn't list any of the addresses in your selected profile %s. This command uses the profile's "+

@@ -54,6 +54,7 @@ func withLocalCluster(a *cmdutil.App, command cli.Command, run func(*cli.Context
 		if err != nil {
 			return err
 		}
+		a.LocalDir = cluster.Dir
 		return run(c, cluster)
 	}
 	return &command

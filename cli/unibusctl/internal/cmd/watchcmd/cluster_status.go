@@ -85,7 +85,7 @@ func runClusterStatus(ctx context.Context, a *cmdutil.App) error {
 		// Drop the advice to run `status`, since this is that command. Adapt other commands if the cluster runs on this
 		// machine.
 		why := strings.TrimSuffix(n.Problem(a.Now()), ": "+nodes.StatusCommand)
-		return table.Row{n.Node, n.Status, n.Version, n.URL, rewriteHints(n.Node, why)}
+		return table.Row{n.Node, n.Status, n.Version, n.URL, a.CompleteCommands(rewriteHints(n.Node, why))}
 	})
 	if err != nil {
 		return err
@@ -179,14 +179,14 @@ func printCluster(a *cmdutil.App, clusterReport *bus.Cluster) error {
 func printClusterProblems(a *cmdutil.App, verdict nodes.Verdict) error {
 	var rows []table.Row
 	for _, p := range verdict.LinkProblems() {
-		rows = append(rows, table.Row{strings.Join(p.Nodes, ","), p.What, p.Next})
+		rows = append(rows, table.Row{strings.Join(p.Nodes, ","), p.What, a.CompleteCommands(p.Next)})
 	}
 	for _, p := range verdict.ProblemsOf(nodes.ProblemFault, nodes.ProblemWarning, nodes.ProblemCopying, nodes.ProblemLimit) {
 		if p.Next == nodes.StatusCommand { // don't suggest the command that is running
 			p.Next = troubleshootingCommand
 		}
 		if !p.IsOwnAnswer { // a node's own response is already in the table of nodes
-			rows = append(rows, table.Row{cmp.Or(strings.Join(p.Nodes, ","), "all"), p.What, p.Next})
+			rows = append(rows, table.Row{cmp.Or(strings.Join(p.Nodes, ","), "all"), p.What, a.CompleteCommands(p.Next)})
 		}
 	}
 

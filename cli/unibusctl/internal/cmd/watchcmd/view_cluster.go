@@ -59,18 +59,24 @@ func hintForUnreadyNodes(a *cmdutil.App, health []nodes.Health, waited bool) str
 	case len(unreachable) == len(health):
 		return cmp.Or(cmdutil.LocalStartCommand(a), "unibusctl env, to check the addresses; if they are right, start the nodes")
 	case len(unreachable) > 0:
-		return startNodesHint(a, cmdutil.JoinEach(unreachable, nodes.Health.Name))
+		return startNodesHint(a, cmdutil.JoinEach(unreachable, nodes.Health.Name), len(unreachable))
 	case waited:
 		return troubleshootingCommand
 	}
 	return nodes.WaitCommand
 }
 
-func startNodesHint(a *cmdutil.App, names string) string {
+// startNodesHint returns the advice for count nodes that are down.
+func startNodesHint(a *cmdutil.App, names string, count int) string {
 	if command := cmdutil.LocalStartCommand(a); command != "" {
 		return command
 	}
-	return "start " + names + ". If the host is up, find out why unibus has stopped there: systemctl status 'unibus-*'"
+
+	ifLost := ""
+	if count > 1 {
+		ifLost = " If they are lost, see `unibusctl help replace-a-node`."
+	}
+	return "start " + names + "." + ifLost + " If the host is up, find out why unibus has stopped there: systemctl status 'unibus-*'"
 }
 
 // reportIfNotServing decides how `cluster status` ends. It returns an error if a node isn't serving, or if the cluster
@@ -176,7 +182,7 @@ func suggestCommands(a *cmdutil.App, verdict nodes.Verdict, health []nodes.Healt
 	case verdict.State == nodes.NoAnswer && len(down) == len(verdict.Nodes): // no node responds, so the addresses may be wrong
 		steps = append(steps, hintForUnreadyNodes(a, health, false /* waited */))
 	case len(down) > 0:
-		steps = append(steps, startNodesHint(a, cmdutil.JoinEach(down, func(n nodes.NodeVerdict) string { return n.Name })))
+		steps = append(steps, startNodesHint(a, cmdutil.JoinEach(down, func(n nodes.NodeVerdict) string { return n.Name }), len(down)))
 	}
 
 	if slices.ContainsFunc(verdict.Nodes, nodes.NodeVerdict.IsRepairing) {

@@ -47,7 +47,7 @@ func showDoctorSummary(a *cmdutil.App, report doctor.Report, took time.Duration,
 
 	err = errors.Join(err, showFailedChecks(a, failed, len(down) == 0 /* withRemedies */))
 	if len(down) > 0 { // the remedies of the other checks assume that all nodes are running
-		err = errors.Join(err, a.PrintWrapped("Next: %s", startNodesHint(a, strings.Join(down, ", "))))
+		err = errors.Join(err, a.PrintWrapped("Next: %s", startNodesHint(a, strings.Join(down, ", "), len(down))))
 	}
 	printDoctorAdvice(a, report)
 	return cmp.Or(err, error(&term.CheckResult{Code: int(report.Worst())}))

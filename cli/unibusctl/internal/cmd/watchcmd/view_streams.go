@@ -373,7 +373,7 @@ func showAttention(a *cmdutil.App, attention *bus.Attention) (err error) {
 			err = a.PrintText("\nNeeds attention:\n")
 		}
 		if strings.HasPrefix(line, " ") { // a command is never wrapped
-			err = errors.Join(err, a.PrintText("  "+term.OneLine(line)+"\n"))
+			err = errors.Join(err, a.PrintText("  "+a.CompleteCommands(term.OneLine(line))+"\n"))
 		} else {
 			err = errors.Join(err, a.PrintWrapped("%s", line))
 		}

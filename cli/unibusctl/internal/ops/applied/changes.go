@@ -45,6 +45,12 @@ func Texts(changes []Change) (texts []string) {
 func Diff(before, after Items) (changes []Change) {
 	for _, item := range differingItems(before, after) {
 		effect, text := describeChange(item, before[item], after[item])
+
+		// The digest of an off-site secret is salted with the xkey, so it changes whenever that key does.
+		xkey := Key.Item("xkey")
+		if item.Kind() == Offsite && before[item] != "" && after[item] != "" && before[xkey] != after[xkey] {
+			text += " again, as with every change of the xkey"
+		}
 		changes = append(changes, Change{item, effect, text})
 	}
 	return changes

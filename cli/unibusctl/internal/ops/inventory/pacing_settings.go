@@ -22,4 +22,4 @@ func (p *inventoryParser) setPacing(value string) error {
 
 // PacingNote tells an operator, in a plan, that unibus may add a firewall rule.
 const PacingNote = "a node that is overloaded by logins will slow down new client connections with a temporary nftables rule " +
-	"(" + PacingKey + "=off in nodes.env turns this off)"
+	"if it has the nftables package (" + PacingKey + "=off in nodes.env turns this off)"

@@ -100,6 +100,24 @@ func inventoryBeside(opsSeed string) string {
 	return path
 }
 
+// FindProfile returns the name of a saved profile for the cluster, or "" if there is none. It prefers an operator's.
+func (c *Cluster) FindProfile(getenv func(string) string) (name string) {
+	profiles, _ := client.Profiles(getenv) // unreadable profiles are of no use here
+	for _, p := range profiles {
+		isForCluster := len(p.APIURLs) > 0 && !isForeign(p, c)
+		if isForCluster && (name == "" || p.OpsSeed != "") {
+			name = p.Name
+		}
+	}
+	return name
+}
+
+// IsInOtherClusterDirectory reports whether the working directory has the inventory of a cluster other than that of p.
+func IsInOtherClusterDirectory(p client.Profile) bool {
+	inv, err := inventory.Read(inventory.FileName)
+	return err == nil && isForeign(p, &Cluster{Files: Files{Inventory: inventory.FileName}, Parsed: inv})
+}
+
 // isForeign reports whether a profile is for a cluster other than c. It compares paths and addresses, because names and
 // keys can't tell clusters apart: most are called unibus, two may share a company's CA, and a restored copy has all the
 // keys of its original.
