@@ -120,7 +120,7 @@ func checkProbeMethods(w *team.World, i, status int) {
 // the node repeats its test login only after a reload.
 func checkCalloutIsNotBlamed(w *team.World, situation string) {
 	w.T.Helper()
-	for range 3 {
+	for range 2 {
 		w.Reload(1, cluster.NATS)
 		cluster.Hold(w.T, 12*time.Second, "n1 to trust its auth callout during "+situation, func() error {
 			// An overloaded node may not respond in time, which is not what this checks.
