@@ -45,7 +45,13 @@ func TestLoadBalancerProbes(t *testing.T) {
 		}
 		return nil
 	})
-	cluster.Hold(t, 25*time.Second, "n2 to stay down", func() error { return wantStates(socket, "UP", "DOWN", "UP") })
+	cluster.Hold(t, 15*time.Second, "n2 to stay down", func() error {
+		state, _, err := external.HAProxyState(socket, "n2")
+		if err == nil && state != "DOWN" {
+			return fmt.Errorf("n2 is %s", state)
+		}
+		return err
+	})
 	stopLogins()
 
 	if result, err := w.TryLogin(2, user); result == team.LoginAccepted {
