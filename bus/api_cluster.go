@@ -129,6 +129,10 @@ type ClusterNode struct {
 	// Starting is true after a restart, until the node has found out which replicas its server must copy. A node
 	// reports this only about itself.
 	Starting bool `json:"starting,omitempty"`
+
+	// Features lists the additions to the node's API that no storage format level implies, such as ReplaceMemberFeature.
+	// It is empty if this node or the responding one is of an earlier release.
+	Features []string `json:"features,omitempty"`
 }
 
 // NodeRates holds the messages per second that users sent in the ten seconds before At, without the traffic of unibus

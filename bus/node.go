@@ -29,6 +29,8 @@ type NodeReport struct {
 	Ahead  map[string]int64 `json:"ahead,omitempty"`  // ms by which the clocks of other nodes seem ahead, transmission time included
 	API    string           `json:"api,omitempty"`    // host:port of its API
 	NATS   string           `json:"nats,omitempty"`   // host:port of its nats-server, for clients
+
+	Features []string `json:"features,omitempty"` // see ClusterNode
 }
 
 // NodeFault describes a current or imminent problem of a node. Next is the command that fixes it.

@@ -182,7 +182,16 @@ type MemberGrant struct {
 	// Role and ExpiresAt: a membership that ends with a single sign-on group or with another room then keeps that end.
 	Topics    *TopicPermissions
 	AllTopics bool
+
+	// Replace makes the grant replace all of a member's roles in one write. At ExpiresAt, the member then gets the role
+	// Afterwards, or leaves the room if that is empty. The membership no longer depends on a single sign-on group. Only
+	// nodes with ReplaceMemberFeature accept these two fields.
+	Replace    bool
+	Afterwards RoomRole
 }
+
+// ReplaceMemberFeature is the entry of ClusterNode.Features with which a node says that it accepts MemberGrant.Replace.
+const ReplaceMemberFeature = "replace-member"
 
 // Validate checks the grant's role, topics and expiry. An expiry must be after now, and no later than the year 9999.
 func (g MemberGrant) Validate(now time.Time) error {
@@ -200,9 +209,35 @@ func (g MemberGrant) Validate(now time.Time) error {
 	if g.Asked && g.ExpiresAt == nil { // Asked: the grant approves an access request
 		return E(Invalid, "the approval of an access request needs an expiry")
 	}
+	if g.Asked && g.Replace {
+		return E(Invalid, "the approval of an access request cannot replace a membership")
+	}
+	if err := g.validateAfterwards(); err != nil {
+		return err
+	}
 
 	// A membership's expiry has the same bounds as a user's, so reuse that check.
 	return UserPatch{Expires: true, ExpiresAt: g.ExpiresAt}.Validate(now)
+}
+
+// validateAfterwards checks the role that follows the grant's expiry, if it has one.
+func (g MemberGrant) validateAfterwards() error {
+	if g.Afterwards == "" {
+		return nil
+	}
+	if _, err := ParseRoomRole(string(g.Afterwards)); err != nil {
+		return err
+	}
+
+	switch {
+	case !g.Replace || g.ExpiresAt == nil:
+		return E(Invalid, "afterwards can only be used together with replace and an expiry")
+	case g.Afterwards.Rank() >= g.Role.Rank():
+		return E(Invalid, "the role after the expiry must be lower than %s", g.Role)
+	}
+
+	// Both roles share the topics. A reader's record with publish patterns would be unreadable.
+	return g.Topics.Validate(g.Afterwards)
 }
 
 // NewInvite is the request to create an invite.

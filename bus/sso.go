@@ -126,6 +126,23 @@ func (s SSOSettings) AccountsOf(groups []string) (accounts []AccountAccess) {
 	return accounts
 }
 
+// RoomsOf returns the role that a member of these groups gets in each room. If several groups give a room, the highest
+// role wins.
+func (s SSOSettings) RoomsOf(groups []string) map[RoomID]RoomRole {
+	roles := map[RoomID]RoomRole{}
+	for _, group := range s.Groups {
+		if !slices.Contains(groups, group.Group) {
+			continue
+		}
+		for _, r := range group.Rooms {
+			if r.Role.Rank() > roles[r.Room].Rank() {
+				roles[r.Room] = r.Role
+			}
+		}
+	}
+	return roles
+}
+
 // validateAccounts checks the application accounts that each group grants, and that they fit into a user's record for
 // any combination of groups.
 func (s SSOSettings) validateAccounts() error {

@@ -78,3 +78,24 @@ type ConfiguredQueue struct {
 	Unfinished uint64 `json:"unfinished" doc:"jobs that wait or are in progress"`
 	Deliveries uint64 `json:"deliveries,omitempty" doc:"how often workers have got a job, with repeats"`
 }
+
+// ConsumerUsage says how much of the limits on the rooms' consumers is used. A work queue counts as a consumer. The
+// limits are those of the responding node.
+type ConsumerUsage struct {
+	MaxPerUser int `json:"max_per_user" doc:"for a user's own consumers, and the queues of the rooms that they own or are charged for"`
+	MaxPerRoom int `json:"max_per_room"`
+	MaxTotal   int `json:"max_total"`
+
+	Total int             `json:"total" doc:"the consumers of all rooms, including those of unibus itself"`
+	Rooms []RoomConsumers `json:"rooms" doc:"the active rooms that can have consumers"`
+}
+
+// RoomConsumers counts the consumers of one room, and says which of them count against the caller's limit.
+type RoomConsumers struct {
+	Room      RoomID `json:"room"`
+	Consumers int    `json:"consumers" doc:"the consumers of all members, and the queues"`
+	Queues    int    `json:"queues"`
+	Own       int    `json:"own" doc:"the caller's consumers"`
+	Owned     bool   `json:"owned" doc:"the caller is an owner of the room"`
+	Charged   bool   `json:"charged" doc:"the room's storage counts against the caller's quota"`
+}

@@ -383,18 +383,7 @@ func GroupMembershipChanges(s State, u bus.User, reductions bool) (changes []bus
 		return nil
 	}
 
-	// Find the highest role that the user's groups give in each room.
-	roles := map[bus.RoomID]bus.RoomRole{}
-	for _, g := range sso.Groups {
-		if !slices.Contains(u.Account.Groups, g.Group) {
-			continue
-		}
-		for _, r := range g.Rooms {
-			if roles[r.Room].Rank() < r.Role.Rank() {
-				roles[r.Room] = r.Role
-			}
-		}
-	}
+	roles := sso.RoomsOf(u.Account.Groups)
 
 	// Add an entry with an empty role for each room that a group used to give but no longer does.
 	for _, m := range s.MembershipsOf(u.Key) {

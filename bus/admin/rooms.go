@@ -335,8 +335,14 @@ func (l *Live) AdmitMember(ctx context.Context, id bus.RoomID, user string, gran
 	if grant.ExpiresAt != nil {
 		detail += " until " + grant.ExpiresAt.UTC().Format(time.RFC3339)
 	}
+	if grant.Afterwards != "" {
+		detail += " then " + string(grant.Afterwards)
+	}
 	if grant.Topics != nil || grant.AllTopics {
 		detail += ", " + grant.Topics.String()
+	}
+	if grant.Replace {
+		detail += ", replacing all earlier roles"
 	}
 
 	return l.changeMember(ctx, MemberSet, id, user, detail, func(k bus.UserKey) (change.Result, error) {

@@ -45,6 +45,11 @@ func decideGrant(state access.State, grant grantCommand) (next bus.Membership, i
 	mustInvite := needsConsent && !state.Person(callerKey).CoveredBy(user.Consent, grant.room)
 	next = applyGrant(state, grant, old, mustInvite)
 
+	// When an invitation is accepted, only its first role is checked against the inviter's permissions.
+	if next.Status == bus.Invited && grant.Afterwards != "" {
+		return next, false, bus.E(bus.Conflict, "%s must first accept an invitation to room %s, and an invitation can have only one role",
+			state.NameOf(grant.user), grant.room)
+	}
 	if err := checkGrantedTopics(state, grant, old, next); err != nil {
 		return next, false, err
 	}
@@ -104,6 +109,12 @@ func applyGrant(state access.State, grant grantCommand, old bus.Membership, invi
 	case old.Status != bus.Present:
 		next = edit.DependOn(edit.Add(next, grant.Role, grant.ExpiresAt), grant.request.trustedRoom) // trustedRoom is empty unless the approval is automatic
 		next.Admission = grant.Admission
+		if grant.Replace {
+			next = edit.ReplaceRoles(next, grant.Role, grant.ExpiresAt, grant.Afterwards)
+		}
+	// The user is a member, and the grant describes all their roles.
+	case grant.Replace:
+		next = edit.ReplaceRoles(next, grant.Role, grant.ExpiresAt, grant.Afterwards)
 	// The user is a member, and the grant is permanent.
 	case grant.onlyLimitsGroupMemberTopics(old):
 		// It repeats the role from the user's group, just to change the topics. So set that role again, and keep the
@@ -226,5 +237,5 @@ func isSameInvitation(state access.State, old, next bus.Membership) bool {
 }
 
 func hasSamePermissions(a, b bus.Membership) bool {
-	return a.Role == b.Role && sameTime(a.ExpiresAt, b.ExpiresAt) && a.Topics.Equal(b.Topics)
+	return a.Role == b.Role && sameTime(a.ExpiresAt, b.ExpiresAt) && a.Afterwards == b.Afterwards && a.Topics.Equal(b.Topics)
 }

@@ -46,6 +46,8 @@ func (s *Store) SetMember(ctx context.Context, id bus.RoomID, k bus.UserKey, rol
 //   - A permanent grant replaces a role that came from a single sign-on group, so leaving the group no longer removes
 //     it. The exception is a grant that repeats that role only to change the topics.
 //   - Topic limits stay as they are unless the grant specifies others. That goes for former members too.
+//
+// With grant.Replace, only the last of these rules applies: the member gets exactly the roles in the grant.
 func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, userKey bus.UserKey, grant bus.MemberGrant) (Result, error) {
 	if err := grant.Validate(s.core.now()); err != nil {
 		return Result{}, err

@@ -16,7 +16,7 @@ import (
 // one after it. The rules are:
 //
 //  1. A temporary grant can't change the topics of a member who also has a permanent role, or one from a single sign-on
-//     group.
+//     group, unless it replaces that role too.
 //  2. An owner can't have limits.
 //  3. Users can't limit themselves, unless they are admins.
 //  4. The limits must be valid for the room and the role, and the cluster must support them.
@@ -28,7 +28,7 @@ func checkGrantedTopics(state access.State, grant grantCommand, old, next bus.Me
 	user, _, _ := state.User(grant.user)
 
 	switch {
-	case changesTopics && grant.ExpiresAt != nil && hasPermanentOrGroupRole:
+	case changesTopics && grant.ExpiresAt != nil && hasPermanentOrGroupRole && !grant.Replace:
 		// Rule 1. A membership has only one set of topics, so the change would still apply after the grant has expired.
 		return bus.E(bus.Conflict, "%s has a permanent role in room %s, so a temporary membership cannot have other topics", name, grant.room).
 			WithHint("change the permanent role first: give --role %s and the topics, without --expires", cmp.Or(old.PermanentRole(), old.Role))

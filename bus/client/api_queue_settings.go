@@ -22,6 +22,12 @@ func (c *Client) QueueSettings(ctx context.Context, room bus.RoomID) ([]bus.Conf
 	return out.Queues, err
 }
 
+// ConsumerUsage counts the consumers and queues of all rooms, and returns them with their limits. It queries every
+// durable room, and fails if one doesn't respond. Admins and auditors may call it.
+func (c *Client) ConsumerUsage(ctx context.Context) (bus.ConsumerUsage, error) {
+	return getJSON[bus.ConsumerUsage](ctx, c, pathOf("/v1/consumer-usage"))
+}
+
 // SetQueue creates a work queue, or updates an existing one without changing its position. If fromNow is true, a new
 // queue skips the jobs already stored in the room. already is true if nothing needed to change.
 func (c *Client) SetQueue(ctx context.Context, room bus.RoomID, queue string, s bus.QueueSettings, fromNow bool) (already bool, err error) {

@@ -43,6 +43,7 @@ func (a *apiWorld) testQueueRoutesAreDocumented(t *testing.T) {
 	body := jsonObject{"topics": []string{"resize"}, "max_deliver": 3, "ack_wait_ms": 1500, "max_ack_pending": 1}
 	owner.Want(t, http.StatusOK, "PUT", settings+"/again", body)
 	owner.Want(t, http.StatusOK, "GET", settings, nil)
+	owner.Want(t, http.StatusOK, "GET", "/v1/consumer-usage", nil)
 	owner.Want(t, http.StatusConflict, "DELETE", settings+"/again", nil) // it has the two jobs
 	owner.Want(t, http.StatusOK, "DELETE", settings+"/again?force=true", nil)
 	body["topics"] = []string{">"}

@@ -450,6 +450,7 @@ func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 		{"POST", "/v1/rooms/matrix/queues/work/purge", nil, [8]int{401, 401, 404, 404, 403, 403, 404, 404}},
 		{"POST", "/v1/rooms/matrix/queues/work/dead-letters/retry", allLetters, [8]int{401, 401, 404, 404, 403, 403, 404, 404}},
 		{"POST", "/v1/rooms/matrix/queues/work/dead-letters/discard", allLetters, [8]int{401, 401, 404, 404, 403, 403, 404, 404}},
+		{"GET", "/v1/consumer-usage", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"GET", "/v1/rooms/matrix/queue-settings", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"PUT", "/v1/rooms/matrix/queue-settings/work", func(*team.Person) any { return bus.DefaultQueueSettings("work") }, [8]int{401, 401, 403, 403, 403, 403, 403, 409}},
 		{"DELETE", "/v1/rooms/matrix/queue-settings/work", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},

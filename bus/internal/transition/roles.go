@@ -40,6 +40,27 @@ func (c Change) SetTemporaryRole(m bus.Membership, role bus.RoomRole, until time
 	return c.markIfOnCallShift(c.SetRole(m, role), true /* isShift */)
 }
 
+// ReplaceRoles returns m with role until the given time, or permanently if until is nil. After that time the member has
+// the role afterwards, or leaves the room if it is empty. Nothing remains of m's earlier roles, or of their dependence
+// on a single sign-on group or another room.
+func (c Change) ReplaceRoles(m bus.Membership, role bus.RoomRole, until *time.Time, afterwards bus.RoomRole) bus.Membership {
+	if IsByGroup(m) {
+		m = c.Adopt(m)
+	}
+	if until == nil {
+		return c.SetPermanentRole(m, role)
+	}
+
+	m = c.SetTemporaryRole(m, role, *until)
+	m.Afterwards = afterwards
+	if afterwards == "" {
+		return m
+	}
+
+	m.RemovedBy = ""                  // a permanent role overrides an earlier manual removal
+	return c.fitTopics(m, afterwards) // the topics must stay valid after the expiry
+}
+
 // Adopt makes the author of the change responsible for a membership. No group takes its role away afterwards.
 func (c Change) Adopt(m bus.Membership) bus.Membership {
 	m.AddedBy = c.By

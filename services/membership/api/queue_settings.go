@@ -20,6 +20,10 @@ func (a *api) listQueueSettings(ctx context.Context, _ *caller, in *roomPath) (q
 	return queueSettingsResponse{in.Room, all}, err
 }
 
+func (a *api) getConsumerUsage(ctx context.Context, c *caller, _ *emptyRequest) (bus.ConsumerUsage, error) {
+	return a.gateway.ConsumerUsage(ctx, c.key)
+}
+
 type setQueueRequest struct {
 	queuePath
 	bus.QueueSettings
@@ -80,6 +84,15 @@ func queueSettingsOperations() []operation {
 			response: queueSettingsResponse{"builds", []bus.ConfiguredQueue{{Name: "resize", QueueSettings: example, Unfinished: 5}}},
 			errors:   queueErrors, timeout: queueTimeout,
 		}, queueSettings, onDurableRoom((*api).listQueueSettings)),
+		queryOperation(operationSpec{
+			id: "getConsumerUsage", method: http.MethodGet, path: "/v1/consumer-usage", tag: "queues",
+			summary: "Count the consumers and queues of all rooms, and show their limits",
+			detail:  "Admins and auditors. Use it to check whether new queues will fit before you create them.",
+			response: bus.ConsumerUsage{MaxPerUser: 200, MaxPerRoom: 500, MaxTotal: 2000, Total: 3, Rooms: []bus.RoomConsumers{
+				{Room: "builds", Consumers: 3, Queues: 2, Owned: true, Charged: true},
+			}},
+			errors: []int{http.StatusForbidden}, timeout: queueTimeout,
+		}, queueSettings, (*api).getConsumerUsage),
 		writeOperation(operationSpec{
 			id: "setQueue", method: http.MethodPut, path: path + "/{queue}", tag: "queues", summary: "Create a queue, or change its settings",
 			detail: "Admins only. An existing queue keeps its position.", body: example, response: queueChangeResponse{},

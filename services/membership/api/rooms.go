@@ -467,6 +467,9 @@ type setMemberRequest struct {
 
 	Topics    *bus.TopicPermissions `json:"topics,omitempty" doc:"limits the member to these topics; if absent, a present or former member keeps their limits"`
 	AllTopics bool                  `json:"all_topics,omitempty" doc:"lifts the member's limits"`
+
+	Replace    bool         `json:"replace,omitempty" doc:"replaces all of the member's roles, including a permanent one and one from a single sign-on group; a node accepts it if its features include replace-member"`
+	Afterwards bus.RoomRole `json:"afterwards,omitempty" doc:"only with replace: the lower role that the member has from expires_at on; if absent, they leave the room"`
 }
 
 // check verifies the request's admission, if it has one. An admission is the caller's signed statement that the new
@@ -484,6 +487,7 @@ func (r *setMemberRequest) check(c *caller) error {
 func (a *api) setMember(ctx context.Context, c *caller, in *setMemberRequest) (bus.Change, error) {
 	return c.admin.AdmitMember(ctx, in.Room, string(in.User), bus.MemberGrant{
 		Role: in.Role, ExpiresAt: in.ExpiresAt, Admission: in.Admission, Asked: in.Asked, Topics: in.Topics, AllTopics: in.AllTopics,
+		Replace: in.Replace, Afterwards: in.Afterwards,
 	})
 }
 

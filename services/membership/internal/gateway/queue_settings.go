@@ -34,8 +34,7 @@ func (g *Gateway) SetQueue(ctx context.Context, change QueueChange) (unchanged b
 		return false, bus.E(bus.Conflict, "queues need a cluster of level 8 (the storage format version); finish the "+
 			"upgrade with `unibusctl cluster rollout finish`").WithHint("unibusctl cluster rollout finish")
 	case g.conn() == nil:
-		return false, bus.E(bus.Unavailable, "this node's JetStream gateway is not connected to "+
-			"nats-server yet; try again").WithHint("unibusctl cluster status")
+		return false, notConnectedError()
 	}
 
 	unchanged, err = g.configureQueue(ctx, change)
@@ -52,6 +51,11 @@ func (g *Gateway) SetQueue(ctx context.Context, change QueueChange) (unchanged b
 	default:
 		return false, bus.E(bus.Unavailable, "queue %s of room %s: %s", change.Name, change.Room, apiErr.Description).WithHint("unibusctl cluster status")
 	}
+}
+
+func notConnectedError() error {
+	return bus.E(bus.Unavailable, "this node's JetStream gateway is not connected to "+
+		"nats-server yet; try again").WithHint("unibusctl cluster status")
 }
 
 // configureQueue creates a queue or changes its settings, as an admin has requested. A queue is a JetStream consumer

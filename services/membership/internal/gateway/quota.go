@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -112,6 +113,45 @@ func (g *Gateway) checkUserQuota(ctx context.Context, user bus.UserKey) error {
 			"rooms that you own or have left without an owner", limits.PerUser)
 	}
 	return err
+}
+
+// ConsumerUsage returns the counts that checkQuotas would compare with the limits if user created a queue. The error
+// is a *bus.Error.
+func (g *Gateway) ConsumerUsage(ctx context.Context, user bus.UserKey) (bus.ConsumerUsage, error) {
+	limits := g.cfg.Limits
+	usage := bus.ConsumerUsage{MaxPerUser: limits.PerUser, MaxPerRoom: limits.PerRoom, MaxTotal: limits.PerCluster, Rooms: []bus.RoomConsumers{}}
+	if g.conn() == nil {
+		return usage, notConnectedError()
+	}
+
+	state := g.cfg.View.State()
+	chargedRooms := g.roomsChargedTo(user)
+	for _, room := range state.DurableRooms() {
+		if room.Status == bus.RoomActive && hasConsumers(state, room.ID) {
+			usage.Rooms = append(usage.Rooms, bus.RoomConsumers{
+				Room: room.ID, Owned: g.grantOf(user, room.ID).Role == bus.Owner, Charged: slices.Contains(chargedRooms, room.ID),
+			})
+		}
+	}
+
+	roomsErr := forEach(len(usage.Rooms), func(i int) error {
+		room := &usage.Rooms[i]
+		names, err := g.consumerNames(ctx, room.Room)
+		if isGone(err) {
+			return nil
+		}
+		room.Consumers = len(names)
+		room.Queues = countOwnedBy(names, string(room.Room)) // a shared consumer's owner is the room
+		room.Own = countOwnedBy(names, user.NKey())
+		return err
+	})
+	account, accountErr := g.serverAccount(ctx)
+	if err := cmp.Or(roomsErr, accountErr); err != nil {
+		return usage, bus.E(bus.Unavailable, "cannot count the consumers: %s", toAPIError(err).Description).WithHint("unibusctl cluster status")
+	}
+
+	usage.Total = account.Consumers
+	return usage, nil
 }
 
 // roomsChargedTo returns the active rooms that can have consumers, and whose storage counts against user's quota. Their
