@@ -255,6 +255,7 @@ func (a *applier) makePlan(ctx context.Context) (Plan, error) {
 	}
 	if err == nil && a.file.Version >= fileVersion3 { // last, because a broken stream may use up the time
 		err = state.ReadQueues(ctx, a.Queues)
+		state.readConsumerUsage(ctx, a.Queues, a.file)
 	}
 	if err != nil {
 		return Plan{}, err

@@ -240,7 +240,7 @@ func TestPlanTellsTheTruth(t *testing.T) {
 			state: func(s *State) { s.Users[1].Status = bus.Revoked },
 			want:  "nothing was changed: a.yaml:2: bob is revoked permanently; to record that, write bob: {status: revoked}",
 		},
-		"raised by hand": {state: raised, want: "bob is writer of room jobs until 2026-12-24T00:00:00Z, which the file does not say"},
+		"raised by hand": {state: raised, want: "bob is writer of room jobs until 2026-12-24T00:00:00Z, which the file does not say\nalone: make bob reader of room jobs"},
 		"an invite":      {old: "bob: {}}\nrooms:\n  jobs:\n    durable: true\n    members: {", new: "bob: {}, zoe: {}}\nrooms:\n  jobs:\n    durable: true\n    members: {zoe: reader, ", want: "+invite zoe, member!\nroom jobs: reader"},
 		"an admin":       {old: "bob: {}", new: "bob: {key: @bob, role: admin}", want: "+make bob a admin!"},
 		"an auditor":     {old: "bob: {}", new: "bob: {key: @bob, role: auditor}", want: "+make bob an auditor!"},

@@ -98,10 +98,16 @@ func (u *userSnapshot) setMembership(roomID bus.RoomID, updated activeMembership
 		delete(u.memberships, roomID)
 		return
 	}
-	if updated.topics != nil && !updated.role.MayPublish() {
-		updated.topics = &bus.TopicPermissions{Subscribe: updated.topics.Subscribe}
-	}
+	updated.topics = topicsFor(updated.role, updated.topics)
 	u.memberships[roomID] = updated
+}
+
+// topicsFor returns topics without the publish patterns if role may not publish.
+func topicsFor(role bus.RoomRole, topics *bus.TopicPermissions) *bus.TopicPermissions {
+	if topics == nil || role.MayPublish() {
+		return topics
+	}
+	return &bus.TopicPermissions{Subscribe: topics.Subscribe}
 }
 
 func (u userSnapshot) roomGrants() (rooms []bus.RoomGrant) {

@@ -38,20 +38,7 @@ func (p *planner) simulateSSOChange(snapshot *userSnapshot, want bus.SSOSettings
 		snapshot.User.ExpiresAt = new(identity.Expiry(want))
 	}
 
-	// Find the highest role that the user's groups give in each room.
-	roomRoles := map[bus.RoomID]bus.RoomRole{}
-	for _, g := range want.Groups {
-		if !slices.Contains(identity.Groups, g.Group) {
-			continue
-		}
-		for _, r := range g.Rooms {
-			if r.Role.Rank() > roomRoles[r.Room].Rank() {
-				roomRoles[r.Room] = r.Role
-			}
-		}
-	}
-
-	p.applyGroupRooms(snapshot, roomRoles)
+	p.applyGroupRooms(snapshot, want.RoomsOf(identity.Groups))
 	p.applyGroupAccounts(snapshot, want)
 }
 
@@ -90,22 +77,27 @@ func (p *planner) applyGroupRooms(snapshot *userSnapshot, groupRoles map[bus.Roo
 		if !isMember { // start a membership, with any topic limits from an earlier one
 			current = activeMembership{membership{topics: p.formerTopics(roomID, snapshot.User.Handle)}, true /* isByGroup */}
 		}
-		if current.topics != nil && role == bus.Owner { // an owner cannot be limited
-			role = bus.Writer
-		}
 
-		switch {
-		case !current.isByGroup, // leave a member who was added manually
-			!isMember && !p.mayJoinByGroup(snapshot.User, roomID): // removed manually, or otherwise unable to join
-		case current.until != nil && current.role.Rank() > role.Rank():
-			// A higher temporary role stays until it expires, and the groups' role follows it.
-			current.afterwards = role
-			snapshot.setMembership(roomID, current)
-		default:
-			// Set the groups' role. An empty role ends the membership.
-			snapshot.setMembership(roomID, activeMembership{membership{role: role, topics: current.topics}, true /* isByGroup */})
+		// Leave a member who was added manually, and a user who was removed manually or is otherwise unable to join.
+		if current.isByGroup && (isMember || p.mayJoinByGroup(snapshot.User, roomID)) {
+			snapshot.setMembership(roomID, current.withGroupRole(role))
 		}
 	}
+}
+
+// withGroupRole returns m, a membership from single sign-on groups, as it is once the groups give role. An empty role
+// means that they no longer give the room.
+func (m activeMembership) withGroupRole(role bus.RoomRole) activeMembership {
+	if m.topics != nil && role == bus.Owner { // an owner cannot be limited
+		role = bus.Writer
+	}
+
+	// A higher temporary role stays until it expires, and the groups' role follows it.
+	if m.until != nil && m.role.Rank() > role.Rank() {
+		m.afterwards = role
+		return m
+	}
+	return activeMembership{membership{role: role, topics: topicsFor(role, m.topics)}, true /* isByGroup */}
 }
 
 // mayJoinByGroup reports whether a single sign-on group can add u to a room that u isn't a member of. It can't if u has

@@ -1,7 +1,6 @@
 package access
 
 import (
-	"cmp"
 	"strings"
 	"testing"
 	"time"
@@ -68,51 +67,13 @@ func TestPlanOfReturningMembers(t *testing.T) {
 		"ann: writer, subscribe db.>": "unibusctl room add ops ann --subscribe 'db.>'",
 		"ann: reader":                 "outlasts the group",
 
-		"cat: writer until 2090-01-01, subscribe db.>":             "a temporary one cannot have other topics",
+		"cat: writer until 2090-01-01, subscribe db.>":             "make cat writer until 2090-01-01T00:00:00Z of room ops (subscribe db.>)",
 		"cat: writer until 2090-01-01 then reader, subscribe db.>": "make cat reader of room ops (subscribe db.>)",
 
-		"dan: reader until 2090-01-01": "dan is owner of room ops until",
+		"dan: reader until 2090-01-01": "make dan reader until 2090-01-01T00:00:00Z of room ops",
 	} {
 		if got := describePlan(t, state, "rooms:\n  ops:\n    members:\n      "+entry); !strings.Contains(got, want) {
 			t.Errorf("%s:\n%s\nwant %q", entry, got, want)
-		}
-	}
-}
-
-// An entry with an expiry must not hide a permanent role that outlasts it.
-func TestPlanNamesTheRoleAfterAnExpiry(t *testing.T) {
-	const note = "ann stays reader of room ops after the expiry in the file: name that role there, or apply again after unibusctl room remove ops ann"
-	end := testNow.Add(time.Hour).Truncate(time.Second)
-	future, past := end.Format(time.RFC3339), testNow.Add(-time.Hour).Format(time.RFC3339)
-	for name, tc := range map[string]struct {
-		have        bus.MemberInfo
-		until       string
-		differences int
-	}{
-		"permanent":           {bus.MemberInfo{Role: bus.Reader}, future, 1},
-		"already raised":      {bus.MemberInfo{Role: bus.Writer, ExpiresAt: &end, Afterwards: bus.Reader}, future, 1},
-		"expired":             {bus.MemberInfo{Role: bus.Reader}, past, 1},
-		"named":               {bus.MemberInfo{Role: bus.Reader}, future + " then reader", 0},
-		"named and expired":   {bus.MemberInfo{Role: bus.Reader}, past + " then reader", 0},
-		"temporary":           {bus.MemberInfo{Role: bus.Reader, ExpiresAt: &end}, future, 0},
-		"removed":             {bus.MemberInfo{Role: bus.Reader, Status: bus.Removed}, past, 0},
-		"through their group": {bus.MemberInfo{Role: bus.Reader, ByGroup: true}, future, 0},
-	} {
-		ann := bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: "ann", Role: bus.Member, Status: bus.Active}
-		m := tc.have
-		m.SignPub, m.Handle, m.UserStatus, m.Status = ann.SignPub, ann.Handle, bus.Active, cmp.Or(m.Status, bus.Present)
-		state := State{Now: testNow, Users: []bus.UserInfo{ann}}
-		state.addRoom(bus.RoomDetail{RoomInfo: bus.RoomInfo{Room: "ops", Status: bus.RoomActive}, Members: []bus.MemberInfo{m}})
-		f, err := Parse(strings.NewReader("rooms:\n  ops:\n    members:\n      ann: writer until " + tc.until))
-		if err != nil {
-			t.Fatal(err)
-		}
-		plan, err := MakePlan(f, state, Options{})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if plan.ManualFixes != tc.differences || strings.Count(strings.Join(plan.Notes, "\n"), note) != tc.differences {
-			t.Errorf("%s: %d differences, and the notes %q", name, plan.ManualFixes, plan.Notes)
 		}
 	}
 }

@@ -64,6 +64,8 @@ type State struct {
 	OtherRoomCounts map[bus.Handle]int // number of each user's rooms whose members were not loaded into Rooms
 	FreeBytes       int64              // bytes that new durable rooms may reserve on each node; 0: unknown
 	MaxQueues       int                // of one room; 0: unknown
+	ConsumerUsage   *bus.ConsumerUsage // nil: unknown, or the file has no new queue
+	OlderNodes      []string           // running nodes that may lack bus.ReplaceMemberFeature
 	unplanned       unplannedUse
 }
 
@@ -203,6 +205,8 @@ type planner struct {
 	checkedAccounts map[bus.AppAccount]bool
 	grantBuckets    map[bus.Handle]int // see grantConflictKey
 
+	queueChanges map[bus.RoomID]queueChanges
+
 	reservedBytes       int64               // bytes that the new streams reserve on each node
 	ownershipReported   map[bus.Handle]bool // handles that verifyUserIdentity has reported
 	firstDateOnlyExpiry string              // the first expiry that is a date without a time
@@ -214,6 +218,7 @@ type planner struct {
 	keyCreatedAt       map[bus.UserKey]time.Time
 	getsDefaultAccount map[bus.Handle]bool // users whom the plan gives a default account
 
+	changedSSO        *bus.SSOSettings             // the file's settings, or nil if it doesn't change them
 	plannedSSO        bus.SSOSettings              // as they are after the plan
 	initialSnapshots  map[bus.Handle]*userSnapshot // see initialSnapshot
 	changedSnapshots  map[bus.Handle]userSnapshot  // see currentSnapshot
@@ -235,6 +240,8 @@ type phasedStep struct {
 	delegation          *rules.Delegation // what it grants, apart from a change of its user's own record
 	hasUnknownRecipient bool
 	isForbidden         bool
+	changesGroups       bool // the step changes the single sign-on settings
+	precedesGroupChange bool // see orderGroupChange
 }
 
 // phase is a step's position in the order of the plan.
@@ -325,6 +332,7 @@ func newPlanner(f File, s State, o Options) *planner {
 		State:                   s,
 		file:                    f,
 		opts:                    o,
+		changedSSO:              f.changedSSO(s),
 		plannedSSO:              s.SSO,
 		users:                   map[bus.Handle]bus.UserInfo{},
 		existingUsers:           map[bus.Handle]bus.UserInfo{},
@@ -347,6 +355,7 @@ func newPlanner(f File, s State, o Options) *planner {
 		lastMembers:             map[bus.RoomID]map[bus.Handle]bus.MemberInfo{},
 		keyCreatedAt:            map[bus.UserKey]time.Time{},
 		getsDefaultAccount:      map[bus.Handle]bool{},
+		queueChanges:            map[bus.RoomID]queueChanges{},
 	}
 
 	// A revoked user's name can be reused, so prefer the user who isn't revoked.
@@ -432,6 +441,8 @@ func runPlanner(f File, s State, o Options) *planner {
 	// Order the steps, and check the plan as a whole. These problems don't belong to any one entry.
 	p.setErrorLocation()
 	p.checkLimits()
+	p.checkConsumerLimits()
+	p.orderGroupChange()
 	p.orderSteps(adminsBefore)
 	p.computeStepEffects()
 	p.checkUserLimits()

@@ -128,10 +128,16 @@ func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
 		p.noteIfExpiryLacksTime(entry.Expires) // a bare date is easily misread, so the plan explains it
 	}
 
+	// A limit on a group's grant gives nothing itself, so it stops matching the entry if the file narrows the group.
+	groupsGiveNow, isGivenNow := groupPermissions(p.SSO, p.users[username], key.account)
+	groupsWillGive, willBeGiven := groupPermissions(p.plannedSSO, p.users[username], key.account)
+	groupsChange := isGivenNow != willBeGiven || !groupsGiveNow.Equal(groupsWillGive)
+	outgrowsGroups := current.Limited && groupsChange && (!willBeGiven || !groupsWillGive.Includes(want.AccountRights))
+
 	// Stop if there is nothing to change.
 	becomesDefault := p.file.Users[username].DefaultAccount == key.account && p.users[username].DefaultAccount != key.account
 	keepInboxPrefixes(&want, current) // the file can't state them, so they are no difference
-	if isSameGrant(current, want) && !becomesDefault {
+	if isSameGrant(current, want) && !becomesDefault && !outgrowsGroups {
 		return
 	}
 
@@ -179,6 +185,7 @@ func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
 	p.addGrantStep(stepPhase, key, current, want, becomesDefault)
 	p.recordEffectOn(username, "account "+string(key.account), simulate)
 	p.setLastStepWidens(diff.Widens)
+	p.lastStep().precedesGroupChange = groupsChange && !becomesDefault
 	p.recordHowLongGrantAdds(current, want, diff.Widens)
 }
 

@@ -109,7 +109,7 @@ func TestPlan(t *testing.T) {
 		"that is there":           {file: "rooms: {ops: {durable: true, members: {eve: writer until 2026-12-23T04:00Z}}}"},
 		"that is over":            {file: "rooms: {ops: {durable: true, members: {carl: writer until 2026-12-22}}}"},
 		"a longer one":            {file: "rooms: {ops: {durable: true, members: {eve: writer until 2026-12-24}}}", steps: []string{"make eve writer until 2026-12-24T00:00:00Z of room ops"}},
-		"of who has it":           {file: "rooms: {ops: {durable: true, members: {bob: reader until 2026-12-24}}}", notes: "bob is writer of room ops for good"},
+		"of who has it":           {file: "rooms: {ops: {durable: true, members: {bob: reader until 2026-12-24}}}", steps: []string{"-make bob reader until 2026-12-24T00:00:00Z of room ops"}},
 		"and then":                {file: "rooms: {ops: {durable: true, members: {carl: owner until 2026-12-24 then reader}}}", steps: []string{"make carl reader of room ops", "make carl owner until 2026-12-24T00:00:00Z of room ops"}},
 		"prune":                   {file: "users: {ann: {role: admin}, root: {role: admin}, bob: {}, carl: {}}\nrooms: {alerts: {durable: true}, ops: {durable: true, members: {ann: owner}}}", o: Options{Prune: true, MaxLosingAccess: 31}, steps: nil},
 		"half of the team":        {file: "users: {root: {role: admin}}", o: Options{Prune: true}, wrong: "--prune=34 allows it"},

@@ -106,6 +106,7 @@ func (s State) exportQueues(roomID bus.RoomID) (entries map[string]Queue) {
 // Queues reads and changes the queues of any room.
 type Queues interface {
 	QueueSettings(ctx context.Context, room bus.RoomID) ([]bus.ConfiguredQueue, error)
+	ConsumerUsage(ctx context.Context) (bus.ConsumerUsage, error)
 	SetQueue(ctx context.Context, room bus.RoomID, queue string, s bus.QueueSettings, fromNow bool) (already bool, err error)
 	RemoveQueue(ctx context.Context, room bus.RoomID, queue string, force bool) (already bool, err error)
 }
@@ -218,29 +219,17 @@ func (p *planner) planQueues(room bus.RoomInfo, want Room) {
 		p.planQueue(roomID, name, want.Queues[name], currentQueues[name])
 	}
 
+	changes := queueChanges{created: countNewQueues(p.Queues[roomID], want)}
 	for _, q := range p.Queues[roomID] {
 		if _, isInFile := want.Queues[q.Name]; p.opts.Prune && !isInFile && !q.Custom {
 			p.planDeleteQueue(roomID, q)
-			delete(currentQueues, q.Name)
+			changes.deleted++
 		}
 	}
 
-	p.checkQueueQuota(roomID, currentQueues, want)
-}
-
-// checkQueueQuota blocks the plan if a room's new queues don't fit beside the existing ones in kept.
-func (p *planner) checkQueueQuota(roomID bus.RoomID, kept map[string]bus.ConfiguredQueue, want Room) {
-	total := len(kept)
-	for name := range want.Queues {
-		if _, exists := kept[name]; !exists {
-			total++
-		}
-	}
-
-	isKnown := p.MaxQueues > 0 && p.UnreadQueues[roomID] == nil
-	if isKnown && total > max(len(kept), p.MaxQueues) { // a room that is already over the limit may stay so
-		p.blockApply(bus.E(bus.Invalid, "room %s would have %d queues, but the limit is %d", roomID, total, p.MaxQueues).
-			WithHint("move some queues to another room, or ask an operator to raise UNIBUS_CONSUMER_LIMITS"))
+	if p.UnreadQueues[roomID] == nil { // otherwise no step changes the room's queues
+		p.queueChanges[roomID] = changes
+		p.checkQueueQuota(roomID, changes)
 	}
 }
 

@@ -141,11 +141,9 @@ func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
 		Cluster(ctx context.Context) (bus.Cluster, error)
 	})
 
-	// The status is needed for the free storage, if f may reserve some, and for the storage format level, if f uses
-	// newer features.
-	needsStorage := s.mayReserveStorage(f)
-
-	if needsStatus := needsStorage || f.Version >= fileVersion3 || f.mentionsDisabledKeys(); !needsStatus || !canReportStatus {
+	// The status has the free storage and the nodes' features, which matter for rooms. It also has the storage format
+	// level, which matters if f uses newer features.
+	if needsStatus := len(f.Rooms) > 0 || f.Version >= fileVersion3 || f.mentionsDisabledKeys(); !needsStatus || !canReportStatus {
 		return nil
 	}
 
@@ -154,13 +152,25 @@ func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
 	s.FreeBytes = freeRoomBytes(status)
 	s.MaxQueues = status.MaxQueuesPerRoom
 	s.Level = stream.Level(status.Level)
+	s.OlderNodes = findOlderNodes(status)
 
 	// A failure matters only if the free storage is needed. The level merely gives earlier error messages, and not
 	// knowing it must not block a plan that revokes access.
-	if !needsStorage {
+	if !s.mayReserveStorage(f) {
 		return nil
 	}
 	return err
+}
+
+// findOlderNodes returns the nodes that aren't known to accept a request that replaces a membership. Any running node
+// may get such a request, because the client fails over between them.
+func findOlderNodes(status bus.Cluster) (names []string) {
+	for _, n := range status.Nodes {
+		if n.Status != bus.NodeUnresponsive && !slices.Contains(n.Features, bus.ReplaceMemberFeature) {
+			names = append(names, n.Node)
+		}
+	}
+	return names
 }
 
 // mentionsDisabledKeys reports whether f uses key_disabled, which is valid in every version of the file.

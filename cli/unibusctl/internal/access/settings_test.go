@@ -57,7 +57,10 @@ func TestPlanOfSettings(t *testing.T) {
 		},
 		"version: 2\nusers: {bob: {}}\nrooms: {ops: {durable: true}}":       {steps: []string{"-set the budget of bob to 1", stop}},
 		"version: 2\nrooms: {alerts: {durable: true, hooks: {backup: {}}}}": {differences: 1, note: "differs in topic, template, signed"},
-		"version: 4\nusers: {bob: {}}":                                      {err: "the file has version 4"},
+		"version: 2\nrooms: {ops: {durable: true, grant_to: plain, members: {carl: writer}}}": {
+			steps: []string{"make carl writer of room ops"}, // he is only invited
+		},
+		"version: 4\nusers: {bob: {}}": {err: "the file has version 4"},
 
 		"rooms: {ops: {durable: true, grant_to: ''}}":     {steps: []string{stop}},
 		"rooms: {ops: {durable: true, grant_to: alerts}}": {steps: []string{stop, "let the members of room alerts into room ops when they ask"}},

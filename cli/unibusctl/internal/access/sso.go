@@ -147,6 +147,16 @@ func (f File) SSOSettings(current bus.SSOSettings) (bus.SSOSettings, error) {
 	return want, want.Validate()
 }
 
+// changedSSO returns the single sign-on settings in f, or nil if f leaves those of s as they are. It also returns nil
+// for invalid settings, which planSSO reports.
+func (f File) changedSSO(s State) *bus.SSOSettings {
+	want, err := f.SSOSettings(s.SSO)
+	if f.SSO == nil || err != nil || isSameSSO(s.normalizedSSO(), want) {
+		return nil
+	}
+	return &want
+}
+
 // exportSSO returns the sso section for a state, or nil if single sign-on is off.
 func exportSSO(s State) *SSO {
 	if s.SSO.Issuer == "" {
@@ -325,6 +335,7 @@ func (p *planner) planSSO() {
 			return p.opts.Accounts.SetSSO(ctx, request)
 		})
 	p.lastStep().Headline = description.Reworded
+	p.lastStep().changesGroups = true
 	gains := describeSSOGains(current, request)
 	p.setLastStepWidens(len(gains) > 0)
 	p.addDetails(gains...)
@@ -339,6 +350,28 @@ func (p *planner) planSSO() {
 	if request.Issuer != "" { // groups give access without an end date, so the caller must be allowed to do that
 		p.requireCallerAccessUntil(rules.Delegation{})
 	}
+}
+
+// orderGroupChange makes the steps that are marked precedesGroupChange finish before the one that changes the single
+// sign-on settings. Otherwise the new groups would briefly give those users more than their entries do, or less, which
+// would close their connections. It must run before the steps are sorted by phase.
+func (p *planner) orderGroupChange() {
+	ssoIndex := slices.IndexFunc(p.steps, func(s phasedStep) bool { return s.changesGroups })
+	if ssoIndex < 0 {
+		return
+	}
+
+	// Steps with the same phase and conflict key run one after another, in the order of the list.
+	ssoStep := p.steps[ssoIndex]
+	lastIndex := ssoIndex
+	for i, step := range p.steps {
+		if step.precedesGroupChange && step.phase >= ssoStep.phase && step.phase < phaseRevokeSelf {
+			p.steps[i].phase = ssoStep.phase
+			p.steps[i].ConflictKey = ssoStep.ConflictKey
+			lastIndex = max(lastIndex, i)
+		}
+	}
+	p.steps = slices.Insert(slices.Delete(p.steps, ssoIndex, ssoIndex+1), lastIndex, ssoStep)
 }
 
 // isSameSSO reports whether two single sign-on settings are equal, whatever the order of their subject patterns. Both

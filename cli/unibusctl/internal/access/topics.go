@@ -42,8 +42,8 @@ func (m *membership) parseTopics(s string) (err error) {
 		return err
 	}
 	if !m.afterwards.MayPublish() && len(topics.Publish) > 0 {
-		return bus.E(bus.Invalid, "`then reader` would leave this member with publish patterns, but a reader cannot publish. Remove "+
-			"either `then reader` or the publish patterns")
+		return bus.E(bus.Invalid, "`then reader` would leave this member with publish patterns, but a reader cannot publish. Both "+
+			"roles share one list of topics, so remove `then reader`, and change the entry to `reader` when the time comes")
 	}
 	return topics.Validate(m.afterwards)
 }
@@ -108,22 +108,27 @@ func quotePatterns(patterns []string) []string {
 
 func (m membership) specifiesTopics() bool { return m.topics != nil || m.allTopics }
 
-// planTopics records the topic permissions that a user has in room r once the file is applied, and reports whether they
-// differ from the current ones. If the file sets none, existing limits stay, because lifting them grants access.
-func (p *planner) planTopics(r bus.RoomInfo, username bus.Handle, current, want membership) (differ bool) {
+// planTopics records the topic permissions that a user has in room r once the file is applied. If the file sets none,
+// existing limits stay, because lifting them grants access.
+func (p *planner) planTopics(r bus.RoomInfo, username bus.Handle, current, want membership) {
 	switch {
 	case want.topics != nil && r.Encrypted:
 		p.addProblem("%s in %s: an encrypted room cannot have topic permissions", username, r.Room)
 	case want.specifiesTopics():
 		p.topics[membershipKey(r.Room, username)] = want.topics
-		return !want.topics.Equal(current.topics)
 	case current.topics != nil && want.role == bus.Owner:
 		p.addProblem("%s in %s is limited to some topics, and an owner cannot be limited: write owner, all topics", username, r.Room)
 	case current.topics != nil:
 		p.addManualFix("%s is limited in room %s (%s), and stays so until the file says: %s, all topics", username, r.Room,
 			formatTopics(current.topics), want)
+
+		// With --prune, success means that the access matches the file.
+		if p.opts.Prune {
+			p.blockApply(bus.E(bus.Invalid, "%s is restricted to some topics of room %s (%s), but their entry has no topics",
+				username, r.Room, formatTopics(current.topics)).
+				WithHint("to keep the restriction, add these topics to the entry; to lift it, add `, all topics`"))
+		}
 	}
-	return false
 }
 
 // allowsTopic reports whether the user's planned topic permissions allow what t asks about. t is one of the access

@@ -25,8 +25,8 @@ func TestPlanOfTopics(t *testing.T) {
 	}
 	temporary := "writer until " + state.Now.Add(time.Hour).UTC().Format(time.RFC3339) + ", subscribe a.>\ntests:\n- web-1: "
 	for entry, want := range map[string]string{
-		temporary + "cannot subscribe fleet cmd.all.x": "fails",
-		temporary + "can subscribe fleet cmd.all.x":    "",
+		temporary + "cannot subscribe fleet cmd.all.x": "of room fleet (subscribe a.>)",
+		temporary + "can subscribe fleet cmd.all.x":    "fails",
 
 		same:                           "",
 		"writer":                       "",

@@ -33,6 +33,8 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			"`unibusctl access export`.\n\n" +
 			"Anything that exists in the cluster but not in the file is listed and left alone, unless you add --prune. Even --prune " +
 			"doesn't touch rooms or accounts that the file omits.\n\n" +
+			"A user's entry in a room or account describes all their access to it. With --prune, temporary promotions and on-call " +
+			"shifts that aren't in the file end too.\n\n" +
 			"Changes that remove access are made first. If the command is interrupted, run it again to continue.\n\n" +
 			"   unibusctl apply access.yaml\n   unibusctl apply access.yaml --yes\n   unibusctl apply access/*.yaml --check --prune --strict",
 		Flags: []cli.Flag{

@@ -1,0 +1,135 @@
+package access
+
+import (
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// This file works out the requests that turn one membership into another. It knows nothing about plans.
+
+// memberChange is the difference between a user's membership in a room and the one that they should have.
+type memberChange struct {
+	current activeMembership // a user who isn't a member has no role, but may have the topics of an earlier membership
+	want    membership
+
+	// keepsGroup is true if a membership from single sign-on groups should go on depending on them. want then has the
+	// groups' role as its permanent one.
+	keepsGroup bool
+	// endsPromotion is true if a temporary role must end, even though want has the same permanent role.
+	endsPromotion bool
+}
+
+func (c memberChange) changesTopics() bool {
+	return c.want.specifiesTopics() && !c.want.topics.Equal(c.current.topics)
+}
+
+func (c memberChange) leavesGroup() bool { return c.current.isByGroup && !c.keepsGroup }
+
+// requests returns the requests that make the change, in order. It returns none if there is no difference.
+//
+// An ordinary request sets either the permanent role or a temporary one on top of it. Nodes of earlier releases accept
+// only those, so a request with Replace is used only if they can't make the change, or would disconnect the member on
+// the way. If hasOlderNodes is true, such a disconnect is accepted.
+func (c memberChange) requests(hasOlderNodes bool) []bus.MemberGrant {
+	want, current := c.want, c.current
+	permanentRole := want.permanentRole()
+
+	hasUnwantedPromotion := c.endsPromotion && current.until != nil && want.until == nil
+	setsPermanentRole := permanentRole != "" &&
+		(permanentRole != current.permanentRole() || c.changesTopics() || c.leavesGroup() || hasUnwantedPromotion)
+
+	// No ordinary request removes a permanent role, or takes a membership over from the groups while it sets the topics.
+	dropsPermanentRole := permanentRole == "" && (current.permanentRole() != "" || c.leavesGroup())
+	wouldStayInGroup := c.leavesGroup() && permanentRole == current.permanentRole() && c.changesTopics()
+
+	// Setting the permanent role ends the temporary one, until the next request restores it.
+	wouldInterrupt := setsPermanentRole && want.until != nil && current.role.Rank() > permanentRole.Rank() && !c.keepsGroup
+
+	if dropsPermanentRole || wouldStayInGroup || (wouldInterrupt && !hasOlderNodes) {
+		request := c.newRequest(want.role, want.until)
+		request.Replace = true
+		request.Afterwards = want.afterwards
+		return []bus.MemberGrant{request}
+	}
+
+	var requests []bus.MemberGrant
+	if setsPermanentRole {
+		requests = append(requests, c.newPermanentRequest())
+	}
+	hasTemporaryRole := current.role == want.role && isSameTime(current.until, want.until) && !c.changesTopics()
+	if want.until != nil && (setsPermanentRole || !hasTemporaryRole) {
+		requests = append(requests, c.newRequest(want.role, want.until))
+	}
+	return requests
+}
+
+// newRequest returns a request for a role until the given time, or permanently if until is nil.
+func (c memberChange) newRequest(role bus.RoomRole, until *time.Time) bus.MemberGrant {
+	// Send "all topics" if the user has limits. Also send it for a new member, who may have limits from a former key
+	// that the planner can't see.
+	mayLiftLimits := c.changesTopics() || c.current.role == ""
+	return bus.MemberGrant{Role: role, ExpiresAt: until, Topics: c.want.topics, AllTopics: c.want.allTopics && mayLiftLimits}
+}
+
+// newPermanentRequest returns the ordinary request for the wanted permanent role. If such a request repeats the role
+// from a member's groups, the membership stays with the groups only if the request also has topics.
+func (c memberChange) newPermanentRequest() bus.MemberGrant {
+	request := c.newRequest(c.want.permanentRole(), nil /* until */)
+	switch {
+	case c.changesTopics(): // the request needs its topics
+	case c.keepsGroup:
+		request.Topics = c.current.topics
+		request.AllTopics = c.current.topics == nil
+	case c.leavesGroup():
+		request.Topics = nil
+	}
+	return request
+}
+
+// onTopOf returns m for a member whose single sign-on groups give groupRole, which may be empty. A temporary role is
+// followed by the groups' role, or adds nothing if it is the same. ok is false if m has another permanent role or a
+// lower temporary one, so that the membership can't stay with the groups.
+func (m membership) onTopOf(groupRole bus.RoomRole) (_ membership, ok bool) {
+	switch {
+	case m.permanentRole() != "":
+		return m, m.permanentRole() == groupRole
+	case m.role == groupRole:
+		m.until = nil
+	case m.role.Rank() > groupRole.Rank():
+		m.afterwards = groupRole
+	default:
+		return m, false
+	}
+	return m, true
+}
+
+// after returns m as it is once the cluster has carried out request, which must be one from memberChange.requests.
+func (m activeMembership) after(request bus.MemberGrant) activeMembership {
+	next := activeMembership{membership{role: request.Role, until: request.ExpiresAt, topics: m.topics}, m.isByGroup}
+	setsTopics := request.Topics != nil || request.AllTopics
+	if setsTopics {
+		next.topics = request.Topics
+	}
+
+	switch {
+	case request.Replace:
+		next.afterwards = request.Afterwards
+		next.isByGroup = false
+	case request.ExpiresAt != nil:
+		next.afterwards = m.permanentRole()
+	case !setsTopics || request.Role != m.permanentRole(): // see newPermanentRequest
+		next.isByGroup = false
+	}
+
+	if permanentRole := next.permanentRole(); permanentRole != "" {
+		next.topics = topicsFor(permanentRole, next.topics)
+	}
+	return next
+}
+
+// covers reports whether m has at least this role, and keeps it at least up to until. A nil until means permanently.
+func (m activeMembership) covers(role bus.RoomRole, until *time.Time) bool {
+	hasForLongEnough := m.role.Rank() >= role.Rank() && !expiresBefore(m.until, until)
+	return hasForLongEnough || m.permanentRole().Rank() >= role.Rank()
+}
