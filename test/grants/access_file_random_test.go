@@ -67,7 +67,9 @@ func checkRoundTrip(t *testing.T, random *rand.Rand) {
 		}
 	}
 
+	// --prune refuses to leave a manual topic restriction, and only lifts it if the entry says so.
 	target.drift(t)
+	file = writeAccessFile(t, withAllTopicsStated(t, export("--json")))
 	prune := []string{"--prune=1000", "--prune-queues", "--prune-invites"}
 	without, with := target.apply(t, file, "--prune-invites"), target.apply(t, file, prune...)
 	expected := slices.Sorted(slices.Values(slices.Concat(without.descriptions(), without.LeftAlone)))
@@ -76,6 +78,24 @@ func checkRoundTrip(t *testing.T, random *rand.Rand) {
 	}
 	notes = target.applyAsPlanned(t, file, prune...)
 	compareExports(t, want, flattenJSON(t, target.must(t, "access", "export", "--json")), notes)
+}
+
+// withAllTopicsStated returns an export in JSON in which each member without topic restrictions has "all topics".
+func withAllTopicsStated(t *testing.T, export string) string {
+	var file dict
+	team.NoError(t, json.Unmarshal([]byte(export), &file))
+	for room := range entryAt(file, "rooms") {
+		members := entryAt(file, "rooms", room, "members")
+		for username, entry := range members {
+			if text := fmt.Sprint(entry); !strings.Contains(text, ",") {
+				members[username] = text + ", all topics"
+			}
+		}
+	}
+
+	text, err := json.Marshal(file)
+	team.NoError(t, err)
+	return string(text)
 }
 
 // fileWorld runs unibusctl as the admin.
