@@ -105,6 +105,7 @@ type convergenceUser struct {
 	isHeldBackInRoom    bool // see expect
 	isHeldBackInAccount bool
 	sessions            [2]probedSession // indexed by inRoom and inAccount
+	wasAboutToExpire    [2]bool          // likewise; the earlier state had an expiry that passes during the test
 }
 
 // A user has one connection for the rooms, and one for the account.
@@ -280,6 +281,7 @@ func (c *convergenceRun) changeMemberByHand(r *convergenceRound, u *convergenceU
 	})
 	r.logf("%s was made %s%s, %s: %v", u.Name, role, describeTime(grant.ExpiresAt), grant.Topics, err)
 
+	u.wasAboutToExpire[inRoom] = u.wasAboutToExpire[inRoom] || end == endsDuringTest
 	onlyPromotesGroupMember := r.group.role != "" && end != endsNever && grant.Topics == nil
 	u.isHeldBackInRoom = u.isHeldBackInRoom || (err == nil && !onlyPromotesGroupMember)
 }
@@ -292,7 +294,10 @@ func (c *convergenceRun) changeGrantByHand(r *convergenceRound, u *convergenceUs
 		return
 	}
 
-	request := bus.GrantChange{Rights: new(pickLevel(random).rights()), ExpiresAt: pick(random, endsNever, endsDuringTest, endsNextWeek).time(r.expiry)}
+	rights, end := pickLevel(random).rights(), pick(random, endsNever, endsDuringTest, endsNextWeek)
+	u.wasAboutToExpire[inAccount] = u.wasAboutToExpire[inAccount] || end == endsDuringTest
+
+	request := bus.GrantChange{Rights: &rights, ExpiresAt: end.time(r.expiry)}
 	request.Expires = request.ExpiresAt != nil
 	request.Temporary = request.Expires
 	err := c.tryChange(func(ctx context.Context) (change.Result, error) {
@@ -417,8 +422,10 @@ func (c *convergenceRun) checkEarlierSessions(r *convergenceRound, u *convergenc
 		session := u.sessions[place]
 		isUnchanged := slices.Equal(session.abilities, withoutManage(want.least)) && slices.Equal(want.least, want.most)
 
-		// A grant with "then" takes two writes, of which the first gives the later permissions.
+		// Two changes close a connection although its permissions stay. If the file lifts an imminent expiry, the client
+		// needs a new credential. And a grant with "then" takes two writes, of which the first gives the later permissions.
 		takesTwoWrites := place == inAccount && u.grant.then != noAccess && u.grant.end != endedYesterday
+		mayHaveToReconnect := u.wasAboutToExpire[place] || takesTwoWrites
 
 		switch {
 		case !want.most.includes(session.abilities):
@@ -426,7 +433,7 @@ func (c *convergenceRun) checkEarlierSessions(r *convergenceRound, u *convergenc
 			if session.isOpen() {
 				r.failf("%s is still connected with %q, but may have only %q", u.Name, session.abilities, want.most)
 			}
-		case isUnchanged && len(session.abilities) > 0 && !takesTwoWrites:
+		case isUnchanged && len(session.abilities) > 0 && !mayHaveToReconnect:
 			c.counts["stayed connected"]++
 			if !session.isOpen() {
 				r.failf("%s was disconnected, although they keep %q", u.Name, session.abilities)
