@@ -100,6 +100,8 @@ func (p *planner) roleFromReusableInvite(roomID bus.RoomID, username bus.Handle,
 // ordinary membership. If the user has some other membership, --prune removes it, and otherwise a note says so.
 func (p *planner) checkDescriptiveEntry(roomID bus.RoomID, username bus.Handle, want membership) bool {
 	current, isMember := p.findMember(p.rooms[roomID], username)
+	exported := want
+	exported.allTopics = false // an export doesn't spell that out
 
 	// The user may have requested a lower role than when the file was exported.
 	isWithinApproval := current.Through != "" && current.Through == want.through && current.Afterwards == "" &&
@@ -110,7 +112,7 @@ func (p *planner) checkDescriptiveEntry(roomID bus.RoomID, username bus.Handle, 
 		return true
 	case !isMember:
 		p.addNote("%s is not in room %s, and %q adds nobody: write only the role to add them", username, roomID, want)
-	case exportMembership(current) == want.String(), isWithinApproval: // the entry covers the membership
+	case exportMembership(current) == exported.String(), isWithinApproval: // the entry covers the membership
 	case p.opts.Prune:
 		p.planRemoveMember(roomID, current)
 	default:

@@ -152,7 +152,7 @@ func (p *planner) addMemberSteps(room bus.RoomDetail, username bus.Handle, membe
 			return
 		}
 
-		if endsTemporaryRole := change.want.until == nil || change.want.role != member.Role; i == 0 && endsTemporaryRole {
+		if endsTemporaryRole := change.want.until == nil || expiresBefore(change.want.until, member.ExpiresAt); i == 0 && endsTemporaryRole {
 			p.remarkOnCallShift(member)
 		}
 		if before.isByGroup && !after.isByGroup && after.permanentRole() != "" {
