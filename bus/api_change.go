@@ -79,4 +79,6 @@ type OpenInvitation struct {
 	User   UserKey  `json:"sign_pub"`
 	Handle Handle   `json:"handle"`
 	Role   RoomRole `json:"role"`
+
+	ExpiresAt *time.Time `json:"expires_at,omitempty"` // expiry of the role; absent if it is permanent
 }

@@ -61,8 +61,9 @@ func accessExplanations() map[string]Explanation {
 		"suspended": {"the user is suspended", "Their clients receive no messages until you resume the user.", "unibusctl user resume {user}"},
 		"expired":   {"the user has expired", "Set a later expiry date, then create new tokens.", "unibusctl user set {user} --expires 90d"},
 		"no_grant": {
-			"the user has no grant for the account", "Check the account name, or grant access. Tokens from an ended grant must be replaced.",
-			"unibusctl account grant {account} {user}",
+			"the user has no grant for the account",
+			"Check the account name, or grant the permissions that the client needs. Tokens from an ended grant must be replaced.",
+			"unibusctl account grant {account} {user} --read-only",
 		},
 		"token_ended": {"the login token has ended", "Give the application a new token.", nextCreateToken},
 		"key_disabled": {

@@ -25,7 +25,7 @@ func TestExplanationsFitTheEvent(t *testing.T) {
 		},
 		{
 			ConnectionEvent{Kind: Refusal, Reason: "no_grant", Handle: "billing", Account: "a;b"},
-			"the user has no grant for the account", "unibusctl account grant 'a;b' billing",
+			"the user has no grant for the account", "unibusctl account grant 'a;b' billing --read-only",
 		},
 		{
 			ConnectionEvent{Kind: Refusal, Reason: "ambiguous", Handle: "billing"},

@@ -93,6 +93,12 @@ func grantAccount(state access.State, grantor string, user bus.User, account bus
 	return updated, checkGrantsFit(updated)
 }
 
+// suggestedGrantFlags returns the flags of "unibusctl account grant" for a hint, if user needs an application account
+// and has no access to it.
+func suggestedGrantFlags(state access.State, user bus.User, account bus.AppAccount) []string {
+	return transition.New("" /* author */, state.Now, state.Level).SuggestedFlags(user, account)
+}
+
 // checkGrantLevel returns an error if user's direct grant for account (the one that isn't from a single sign-on group)
 // uses a feature that the cluster's storage format level doesn't support yet. Services of an older release would ignore
 // that feature, and so give more access than intended.

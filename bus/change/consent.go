@@ -78,7 +78,8 @@ func (s *Store) AcceptRoom(ctx context.Context, id bus.RoomID, userKey bus.UserK
 		state = a.State()
 		if _, reason := state.Invitation(membership); reason != "" {
 			return Result{}, bus.E(bus.Conflict, "the invitation to room %s is no longer valid: %s", id, reason).
-				WithHint("ask a room owner to invite you again: unibusctl room add %s %s", id, state.NameOf(userKey))
+				WithHint("ask a room owner to invite you again: unibusctl room add %s %s %s",
+					id, state.NameOf(userKey), roleFlags(membership.Role, membership.ExpiresAt))
 		}
 		if err := requireActiveRoom(state, id); err != nil {
 			return Result{}, err

@@ -191,7 +191,7 @@ func checkInvitedAccounts(state access.State, accounts []bus.AccountAccess) erro
 	if state.Level < stream.Level12 {
 		return bus.E(bus.Conflict, "a personal invite that grants an account needs a cluster of level %d, and this one has level %d",
 			stream.Level12, state.Level).
-			WithHint("unibusctl cluster rollout finish; or omit --account, and run unibusctl account grant after the user has joined")
+			WithHint("unibusctl cluster rollout finish; or omit --account, and run unibusctl account grant with the same permission flags after the user has joined")
 	}
 	return checkGrantableAccounts(state, accounts)
 }

@@ -92,7 +92,7 @@ func checkNewLoginToken(state access.State, creator string, user bus.User, accou
 		return bus.E(bus.Conflict, "%s is suspended or has expired", user.Handle).WithHint("unibusctl user show %s", user.Handle)
 	case account != "" && !hasGrant:
 		return bus.E(bus.Conflict, "%s has no grant for account %s", user.Handle, account).
-			WithHint("an admin runs: unibusctl account grant %s %s", account, user.Handle)
+			WithHint("an admin runs: unibusctl account grant %s %s %s", account, user.Handle, suggestedGrantFlags(state, user, account))
 	case account == "" && user.DefaultAccount != "":
 		return bus.E(bus.Conflict, "%s has the default account %s, and users with a default account can't use rooms",
 			user.Handle, user.DefaultAccount).

@@ -57,7 +57,8 @@ func checkRestoresNoEndedAccess(state access.State, user bus.User, setup bus.Mac
 		if _, hasGrant := user.GrantFor(account, state.Now); hadGrant && !hasGrant {
 			return bus.E(bus.Conflict, "the grant of %s for account %s has ended, and a new credential won't restore that access",
 				user.Handle, account).
-				WithHint("leave out that account, or grant access again first: unibusctl account grant %s %s", account, user.Handle)
+				WithHint("leave out that account, or grant access again first: unibusctl account grant %s %s %s",
+					account, user.Handle, suggestedGrantFlags(state, user, account))
 		}
 	}
 
@@ -66,7 +67,7 @@ func checkRestoresNoEndedAccess(state access.State, user bus.User, setup bus.Mac
 			return bus.E(bus.Conflict, "the membership of %s in room %s has ended, and a new credential won't restore it",
 				user.Handle, r.Room).
 				WithHint("leave out that room, or add the user again first: unibusctl room add %s %s %s",
-					r.Room, user.Handle, roleFlags(r.Role, r.ExpiresAt))
+					r.Room, user.Handle, append(roleFlags(r.Role, r.ExpiresAt), topicFlags(r.Topics)...))
 		}
 	}
 	return nil
@@ -162,16 +163,8 @@ func (d *draft) copyRoom(id bus.RoomID) {
 // admit makes the checks of Store.AdmitMember for grant, and stores the resulting membership in the draft only.
 func (d *draft) admit(grant grantCommand) error {
 	d.copyRoom(grant.room)
-	state := d.state()
-	if err := cmp.Or(grant.Validate(state.Now), requireActiveRoom(state, grant.room), requireUserCanJoinRooms(state, grant.user)); err != nil {
-		return err
-	}
-
-	membership, _, err := decideGrant(state, grant)
+	membership, err := planMembership(d.state(), grant)
 	if err != nil {
-		return err
-	}
-	if err := checkPatternLimit(state, membership); err != nil {
 		return err
 	}
 

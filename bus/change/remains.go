@@ -56,8 +56,9 @@ func (s *Store) AccessLossImpact(ctx context.Context, oldUser bus.User, onlyRoom
 		for _, invitation := range access.InvitationsTo(state, m.Room) {
 			if _, invalidReason := state.Invitation(invitation.Membership); invalidReason != "" && invitation.AddedBy == user.Key.NKey() {
 				invitee, _, _ := state.User(invitation.User)
-				impact.Invitations = append(impact.Invitations,
-					bus.OpenInvitation{Room: m.Room, User: invitation.User, Handle: invitee.Handle, Role: invitation.Role})
+				impact.Invitations = append(impact.Invitations, bus.OpenInvitation{
+					Room: m.Room, User: invitation.User, Handle: invitee.Handle, Role: invitation.Role, ExpiresAt: invitation.ExpiresAt,
+				})
 			}
 		}
 

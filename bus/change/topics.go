@@ -75,6 +75,20 @@ func roleFlags(role bus.RoomRole, until *time.Time) []string {
 	return flags
 }
 
+// topicFlags returns the flags of "unibusctl room add" that limit a member to topics, for use in hints. topics may be nil.
+func topicFlags(topics *bus.TopicPermissions) (flags []string) {
+	if topics == nil {
+		return nil
+	}
+	for _, pattern := range topics.Subscribe {
+		flags = append(flags, "--subscribe", pattern)
+	}
+	for _, pattern := range topics.Publish {
+		flags = append(flags, "--publish", pattern)
+	}
+	return flags
+}
+
 // narrowerTopics returns topic permissions that allow only what both old and offered allow. nil means all topics.
 // handle is the member's username, which patterns may contain as a placeholder.
 func narrowerTopics(old, offered *bus.TopicPermissions, handle bus.Handle) *bus.TopicPermissions {

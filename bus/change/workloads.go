@@ -142,7 +142,7 @@ func checkNewWorkloadLogin(state access.State, creator string, user bus.User, ru
 		return issuerNotFoundError(rule.Issuer)
 	case !hasGrant:
 		return bus.E(bus.Conflict, "%s has no grant for account %s", user.Handle, rule.Account).
-			WithHint("unibusctl account grant %s %s", rule.Account, user.Handle)
+			WithHint("unibusctl account grant %s %s %s", rule.Account, user.Handle, suggestedGrantFlags(state, user, rule.Account))
 	}
 
 	// The login doesn't expire, so the creator must be able to grant access for as long as the user has it.

@@ -10,15 +10,7 @@ import (
 // GrantAccount lets a user connect to an application account, or changes their grant. Only admins may call it. The request is
 // retried if its response is lost.
 func (c *Client) GrantAccount(ctx context.Context, account bus.AppAccount, user string, change bus.GrantChange) (bus.Change, error) {
-	in := nonZeroParams("rights", change.Rights, "default", change.Default, "amend", change.Amend, "max_connections", change.MaxConnections,
-		"follow_groups", change.FollowGroups, "temporary", change.Temporary)
-
-	// Expires means "set the expiry". A nil ExpiresAt is then sent too, and removes it.
-	if change.Expires {
-		in["expires_at"] = change.ExpiresAt
-	}
-
-	result, err := sendIdempotent[bus.Change](ctx, c, http.MethodPut, grantPath(account, user), in)
+	result, err := sendIdempotent[bus.Change](ctx, c, http.MethodPut, grantPath(account, user), grantBody(change))
 	// Nodes at storage format version 9 reject the "temporary" field. It has no effect while such a node may still be
 	// running, so repeat the request without it.
 	if reason, _ := bus.ReasonOf(err); change.Temporary && reason == bus.ReasonUnknownField {
@@ -26,6 +18,18 @@ func (c *Client) GrantAccount(ctx context.Context, account bus.AppAccount, user 
 		return c.GrantAccount(ctx, account, user, change)
 	}
 	return result, err
+}
+
+// grantBody returns the body of a request that makes or previews change.
+func grantBody(change bus.GrantChange) map[string]any {
+	in := nonZeroParams("rights", change.Rights, "default", change.Default, "amend", change.Amend, "max_connections", change.MaxConnections,
+		"follow_groups", change.FollowGroups, "temporary", change.Temporary)
+
+	// Expires means "set the expiry". A nil ExpiresAt is then sent too, and removes it.
+	if change.Expires {
+		in["expires_at"] = change.ExpiresAt
+	}
+	return in
 }
 
 // RevokeAccount revokes a user's access to an application account, and closes their connections there. Only admins may

@@ -55,16 +55,20 @@ func (c *Client) SetMember(ctx context.Context, id bus.RoomID, user string, role
 // expire at a set time, and g can carry the result of Keys.Admission, which lets the user get an encrypted room's key.
 // g can also limit the member to some topics, or replace all their roles. The request is retried if its response is lost.
 func (c *Client) AdmitMember(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (bus.Change, error) {
-	in := nonZeroParams("expires_at", g.ExpiresAt, "admission", g.Admission, "asked", g.Asked, "topics", g.Topics, "all_topics", g.AllTopics,
-		"replace", g.Replace, "afterwards", g.Afterwards)
-	in["role"] = g.Role
-
-	result, err := sendIdempotent[bus.Change](ctx, c, http.MethodPut, memberPath(id, user), in)
+	result, err := sendIdempotent[bus.Change](ctx, c, http.MethodPut, memberPath(id, user), memberBody(g))
 	if reason, _ := bus.ReasonOf(err); g.Replace && reason == bus.ReasonUnknownField {
 		return result, bus.E(bus.Conflict, "this node runs an earlier release, and must be upgraded before it can replace a membership").
 			WithReason(reason).WithHint("unibusctl help upgrade")
 	}
 	return result, err
+}
+
+// memberBody returns the body of a request that makes or previews g.
+func memberBody(g bus.MemberGrant) map[string]any {
+	in := nonZeroParams("expires_at", g.ExpiresAt, "admission", g.Admission, "asked", g.Asked, "topics", g.Topics, "all_topics", g.AllTopics,
+		"replace", g.Replace, "afterwards", g.Afterwards)
+	in["role"] = g.Role
+	return in
 }
 
 // AcceptRoom accepts your invitation to a room. For an encrypted room, use Keys.Accept instead. The request is retried

@@ -236,6 +236,8 @@ func (a *apiWorld) testGrantsAndTokens(t *testing.T) {
 	const grant, tokens = "/v1/users/shopper/grants/shop", "/v1/users/shopper/tokens"
 	user.Want(t, http.StatusConflict, "POST", tokens, jsonObject{"app_account": "shop"})
 	a.AdminClient.Want(t, http.StatusBadRequest, "PUT", grant, jsonObject{"rights": jsonObject{"mode": "patterns"}})
+	a.AdminClient.Want(t, http.StatusOK, "POST", grant+"/preview", jsonObject{"max_connections": 2})
+	user.Want(t, http.StatusForbidden, "POST", grant+"/preview", jsonObject{})
 	a.AdminClient.MustChange(t, "PUT", grant, jsonObject{"rights": jsonObject{"mode": "subscribe-only"}})
 	user.Want(t, http.StatusBadRequest, "POST", tokens, jsonObject{})
 	var made struct{ Token bus.LoginTokenCreated }
@@ -354,6 +356,7 @@ func (a *apiWorld) testRoomLifecycle(t *testing.T) {
 	alice.Want(t, http.StatusOK, "GET", "/v1/rooms/minutes/messages", nil)
 	alice.Want(t, http.StatusOK, "GET", "/v1/rooms/minutes/last?topic=text", nil)
 	alice.Want(t, http.StatusBadRequest, "GET", "/v1/rooms/minutes/last", nil)
+	alice.Want(t, http.StatusOK, "POST", "/v1/rooms/ops/members/bob/preview", jsonObject{"role": "reader"})
 	if c := alice.MustChange(t, "PUT", "/v1/rooms/ops/members/bob", jsonObject{"role": "reader"}); !c.Invited {
 		t.Errorf("add: %+v", c)
 	}

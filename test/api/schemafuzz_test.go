@@ -554,7 +554,7 @@ func (f *schemaFuzz) object(rng *rand.Rand, c *fuzzCase, schema map[string]any) 
 		if c.i < len(f.ops) {
 			out = map[string]any{"description": "changed"}
 		}
-	case "setMember": // an admission must be signed by the caller
+	case "setMember", "previewMember": // an admission must be signed by the caller
 		if c.i < len(f.ops) {
 			delete(out, "admission")
 		}
@@ -562,7 +562,7 @@ func (f *schemaFuzz) object(rng *rand.Rand, c *fuzzCase, schema map[string]any) 
 		if c.i < len(f.ops) {
 			out = map[string]any{"users": []string{"alice"}, "rooms": []string{"ops"}}
 		}
-	case "grantAccount": // patterns and mode must agree
+	case "grantAccount", "previewGrant": // patterns and mode must agree
 		if c.i < len(f.ops) {
 			out = map[string]any{}
 		}

@@ -16,7 +16,13 @@ import (
 
 // newServerNames has each name that a server package of the module bus has exported since the newest release, and why it
 // cannot be in the module internal, or under an internal/ directory. Each is promised for ever once it is released.
-var newServerNames = map[string]string{}
+var newServerNames = map[string]string{
+	"bus/admin.Live.PreviewGrant":    "the API and unibusctl --direct preview a change through the type that makes it",
+	"bus/admin.Live.PreviewMember":   "the API and unibusctl --direct preview a change through the type that makes it",
+	"bus/change.PreviewFirstGrant":   "unibusctl previews a new user's access with the rules in bus/internal/transition",
+	"bus/change.Store.PreviewGrant":  "it runs the unexported rules of Store.GrantAccount",
+	"bus/change.Store.PreviewMember": "it runs the unexported rules of Store.AdmitMember",
+}
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.
 var sdkPackages = []string{"bus", "bus/client", "bus/seal", "bus/sig"}

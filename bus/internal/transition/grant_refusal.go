@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file builds the error message for a grant that the guard rejects.
+// This file builds the error message for a grant that the guard rejects, and the flags of suggested grant commands.
 
 // unrequestedGainError builds the error for a grant command that would give a user more than the admin asked for.
 // grants holds the user's current grants, scope what the command asks for, and gain the excess. The hint shows the
@@ -35,6 +35,26 @@ func unrequestedGainError(username bus.Handle, grants grantState, scope requestS
 		WithHint("if you intend to allow that, grant it explicitly: unibusctl account grant %s %s %s", g.Account, username, grants.flagsFor(g))
 }
 
+// SuggestedFlags returns the flags of "unibusctl account grant" to suggest for a user who has no access to account. They
+// repeat the user's former restrictions. If the user had none, they give read-only access, so that nobody gets full
+// access by copying a hint.
+func (c Change) SuggestedFlags(u bus.User, account bus.AppAccount) []string {
+	grants := c.grantsOf(u, account)
+	former := grants.baseline
+	if former == nil {
+		return []string{"--read-only"}
+	}
+
+	flags := []string{"--read-only"}
+	if former.Mode != bus.AccountFull && !former.LimitsGroup { // a limit on groups lists no permissions to return to
+		flags = grants.flagsFor(bus.AccountGrant{AccountAccess: former.AccountAccess, MaxConnections: former.MaxConnections})
+	}
+	if former.ExpiresAt != nil { // the access was temporary, so the admin must choose for how long it returns
+		flags = append(flags, "--expires", "TIME")
+	}
+	return flags
+}
+
 // flagsFor returns the flags with which "unibusctl account grant" gives a user exactly the grant wanted. s describes
 // the user's existing grants, which matter because the command keeps any setting that has no flag.
 func (s grantState) flagsFor(wanted bus.AccountGrant) []string {
@@ -47,9 +67,13 @@ func (s grantState) flagsFor(wanted bus.AccountGrant) []string {
 
 	// Always name a mode. Without one, the patterns below would amend the user's existing permissions. With --full,
 	// they start from full access instead, and narrow it.
-	if wanted.Mode == bus.AccountSubscribeOnly {
+	switch extra, isReadOnly := wanted.CutReadOnly(); {
+	case isReadOnly:
+		flags = append(flags, "--read-only")
+		wanted.AccountRights = extra
+	case wanted.Mode == bus.AccountSubscribeOnly:
 		flags = append(flags, "--subscribe-only")
-	} else {
+	default:
 		flags = append(flags, "--full")
 	}
 	for _, p := range wanted.Presets {

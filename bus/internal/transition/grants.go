@@ -28,14 +28,7 @@ func (c Change) Grant(u bus.User, account bus.AppAccount, request bus.GrantChang
 	// if the storage format can't record the previous grant.
 	request.Temporary = request.Temporary && request.ExpiresAt != nil && c.Level >= LaterGrantsLevel
 
-	// Replace the {handle} placeholder in the permissions with the username, but keep a private inbox that the user
-	// already has. It may date from before a rename, and applications still use it.
-	if requested := request.Rights; requested != nil {
-		request.Rights = new(requested.For(u.Handle))
-		if grants.hasInbox(requested.Inbox) {
-			request.Rights.Inbox = requested.Inbox
-		}
-	}
+	request = grants.withUsername(request, u.Handle)
 
 	// Apply the request. As a safeguard, separate code then works out the most that the request asks for, and checks
 	// the result against that.
@@ -45,6 +38,18 @@ func (c Change) Grant(u bus.User, account bus.AppAccount, request bus.GrantChang
 		return u, unrequestedGainError(u.Handle, grants, requestedScope, *gain)
 	}
 	return next, nil
+}
+
+// withUsername returns request with the {handle} placeholder in its permissions replaced by username. It keeps a private
+// inbox that the user already has, because that may date from before a rename, and applications still use it.
+func (s grantState) withUsername(request bus.GrantChange, username bus.Handle) bus.GrantChange {
+	if requested := request.Rights; requested != nil {
+		request.Rights = new(requested.For(username))
+		if s.hasInbox(requested.Inbox) {
+			request.Rights.Inbox = requested.Inbox
+		}
+	}
+	return request
 }
 
 // applyGrant returns u with an admin's grant request applied. s describes u's current grants for the account. The

@@ -39,10 +39,14 @@ func (a *api) grantAccount(ctx context.Context, c *caller, in *grantRequest) (bu
 	if err := c.checkGrantNotDropped(in); err != nil {
 		return bus.Change{}, err
 	}
-	return c.admin.GrantAccount(ctx, in.Account, string(in.User), bus.GrantChange{
-		Rights: in.Rights, Expires: in.ExpiresAt.set, ExpiresAt: in.ExpiresAt.value, Default: in.Default, Amend: in.Amend, // Expires: whether the request sets the expiry at all
-		MaxConnections: (*bus.ConnectionLimit)(in.MaxConnections), Temporary: in.Temporary, FollowGroups: in.FollowGroups,
-	})
+	return c.admin.GrantAccount(ctx, in.Account, string(in.User), in.change())
+}
+
+func (r *grantRequest) change() bus.GrantChange {
+	return bus.GrantChange{
+		Rights: r.Rights, Expires: r.ExpiresAt.set, ExpiresAt: r.ExpiresAt.value, Default: r.Default, Amend: r.Amend, // Expires: whether the request sets the expiry at all
+		MaxConnections: (*bus.ConnectionLimit)(r.MaxConnections), Temporary: r.Temporary, FollowGroups: r.FollowGroups,
+	}
 }
 
 func (a *api) revokeAccount(ctx context.Context, c *caller, in *grantPath) (bus.Change, error) {
@@ -206,6 +210,7 @@ func loginOperations() []operation {
 				"If the rights change, the user's connections to the account are closed. A lower max_connections closes none.",
 			body: map[string]any{"rights": rights, "expires_at": nil},
 		}, http.StatusOK, admin.AccountGrant, (*api).grantAccount),
+		grantPreviewOperation(),
 		writeOperation(operationSpec{
 			id: "revokeAccount", method: http.MethodDelete, path: "/v1/users/{user}/grants/{account}", tag: "users",
 			summary: "End a user's access to an application account",

@@ -20,6 +20,8 @@ const (
 	issuerList        action = "issuer.list"
 	workloadTest      action = "workload.test"
 	machineCheck      action = "machine.check"
+	grantPreview      action = "account.preview"
+	memberPreview     action = "member.preview"
 	connectionList    action = "connection.list"
 	inviteList        action = "invite.list"
 	inviteRedeem      action = admin.InviteRedeem
@@ -131,7 +133,7 @@ func checkPermission(who principal, act action, t target) error {
 		return nil // these concern the caller, or show only what the caller may see
 	case userList, admin.UserAdd, admin.UserSet, admin.UserRevoke, admin.UserSuspend, admin.UserResume,
 		connectionList, admin.ConnectionKick, admin.InviteCreate, inviteList, admin.InviteWithdraw, admin.InviteTakeOver,
-		admin.InviteRenew, admin.AccountGrant, admin.AccountRevoke,
+		admin.InviteRenew, admin.AccountGrant, grantPreview, admin.AccountRevoke,
 		issuerList, admin.IssuerSet, admin.IssuerRemove, admin.WorkloadSet, admin.WorkloadRevoke, workloadTest, machineCheck,
 		roomListAll, auditList, auditVerify, clusterShow, ssoShow, ssoTest, admin.SSOSet:
 		return forbidUnless(who.role == bus.Admin, "only an admin may do this")
@@ -178,7 +180,7 @@ func checkPermission(who principal, act action, t target) error {
 			return nil
 		}
 		return forbidUnless(t.callerRole == bus.Owner, "only an owner of the room may do this")
-	case roomAudit, admin.RoomSet, admin.RoomArchive, admin.MemberSet, admin.HookCreate, admin.HookRenew, admin.HookRevoke:
+	case roomAudit, admin.RoomSet, admin.RoomArchive, admin.MemberSet, memberPreview, admin.HookCreate, admin.HookRenew, admin.HookRevoke:
 		return authorizeRoomManagement(who, t, t.callerRole == bus.Owner)
 	case admin.RoomHide: // users may delete their own messages, even without permission to write
 		return authorizeRoomManagement(who, t, t.callerRole == bus.Owner || who.key == t.user)

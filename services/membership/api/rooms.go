@@ -485,10 +485,14 @@ func (r *setMemberRequest) check(c *caller) error {
 }
 
 func (a *api) setMember(ctx context.Context, c *caller, in *setMemberRequest) (bus.Change, error) {
-	return c.admin.AdmitMember(ctx, in.Room, string(in.User), bus.MemberGrant{
-		Role: in.Role, ExpiresAt: in.ExpiresAt, Admission: in.Admission, Asked: in.Asked, Topics: in.Topics, AllTopics: in.AllTopics,
-		Replace: in.Replace, Afterwards: in.Afterwards,
-	})
+	return c.admin.AdmitMember(ctx, in.Room, string(in.User), in.grant())
+}
+
+func (r *setMemberRequest) grant() bus.MemberGrant {
+	return bus.MemberGrant{
+		Role: r.Role, ExpiresAt: r.ExpiresAt, Admission: r.Admission, Asked: r.Asked, Topics: r.Topics, AllTopics: r.AllTopics,
+		Replace: r.Replace, Afterwards: r.Afterwards,
+	}
 }
 
 // roomOperations returns the routes for rooms. Each has a spec for the OpenAPI document, the permission that it
@@ -562,6 +566,7 @@ func roomOperations() []operation {
 			detail:  "Owners and admins. If an owner adds a user who has not consented (setConsent), the user is only invited, and becomes a member by accepting; the response then has invited. An owner can add or promote the same user at most three times in ten minutes. " + notFoundNote,
 			body:    setMemberRequest{Role: bus.Writer}, leaseOnly: true,
 		}, http.StatusOK, admin.MemberSet, (*api).setMember),
+		memberPreviewOperation(),
 		writeOperation(operationSpec{
 			id: "acceptRoom", method: http.MethodPost, path: "/v1/rooms/{room}/accept", tag: "rooms",
 			summary: "Accept an invitation to a room",

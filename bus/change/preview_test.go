@@ -1,0 +1,81 @@
+package change_test
+
+import (
+	"fmt"
+	"reflect"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// A preview changes nothing, fails as the real request does, and shows the access that the request then gives.
+func TestPreviewGrantAgreesWithStore(t *testing.T) {
+	inOneHour := new(startTime.Add(time.Hour))
+	full := &bus.AccountRights{Mode: bus.AccountFull}
+	denyOrders := &bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Deny: []string{"orders.>"}}}
+	requests := []bus.GrantChange{
+		{Rights: &bus.AccountRights{Mode: bus.AccountSubscribeOnly}},
+		{Rights: full, Expires: true, ExpiresAt: inOneHour, Temporary: true},
+		{Rights: denyOrders, Amend: true},
+		{Rights: new(bus.ReadOnlyRights())},
+		{MaxConnections: new(bus.ConnectionLimit(2))},
+		{FollowGroups: true}, // rejected, because the user has no single sign-on
+	}
+
+	s := newWorkloadSite(t)
+	store := s.cluster.Store
+	for i, request := range requests {
+		oldRecord, _, _ := store.State().User(s.machine)
+		preview, previewErr := store.PreviewGrant(shop, s.machine, request)
+		if record, _, _ := store.State().User(s.machine); !reflect.DeepEqual(record, oldRecord) {
+			t.Fatalf("request %d: the preview has changed the user", i)
+		}
+
+		_, err := store.GrantAccount(t.Context(), shop, s.machine, request)
+		if fmt.Sprint(previewErr) != fmt.Sprint(err) || (err != nil) != request.FollowGroups {
+			t.Fatalf("request %d: the preview says %v, and the Store %v", i, previewErr, err)
+		}
+		if err != nil {
+			continue
+		}
+
+		record, _, _ := store.State().User(s.machine)
+		periods := record.GrantPeriods(shop, store.State().Now)
+		if len(periods) != len(preview.After) {
+			t.Fatalf("request %d: the preview has %d periods, and the record %d", i, len(preview.After), len(periods))
+		}
+		for j, period := range periods {
+			shown := preview.After[j]
+			if !shown.Rights.Equal(period.AccountRights) || shown.MaxConnections != period.MaxConnections ||
+				!reflect.DeepEqual(shown.ExpiresAt, period.ExpiresAt) {
+				t.Errorf("request %d, period %d: the preview has %+v, and the record %+v", i, j, shown, period)
+			}
+		}
+	}
+}
+
+// The preview of a membership includes the role that follows a temporary one, and reports a role that becomes permanent.
+func TestPreviewMember(t *testing.T) {
+	s := newWorkloadSite(t)
+	store := s.cluster.Store
+	root, _, _ := store.State().Find("root")
+	s.must(store.CreateRoom(t.Context(), "ops", root.Key, bus.RoomOptions{}))
+	s.must(store.SetMember(t.Context(), "ops", s.machine, bus.Reader))
+
+	inOneHour := new(startTime.Add(time.Hour).UTC())
+	promotion := bus.MemberGrant{Role: bus.Writer, ExpiresAt: inOneHour}
+	promoted := []bus.AccessPeriod{{Role: bus.Writer, ExpiresAt: inOneHour}, {Role: bus.Reader, From: inOneHour}}
+	want := bus.AccessPreview{
+		Handle: "billing", Room: "ops", Before: []bus.AccessPeriod{{Role: bus.Reader}}, After: promoted, Implied: []bus.ImpliedAccess{},
+	}
+	if got, err := store.PreviewMember("ops", s.machine, promotion); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("a promotion: got %+v, %v", got, err)
+	}
+
+	s.must(store.AdmitMember(t.Context(), "ops", s.machine, promotion))
+	got, err := store.PreviewMember("ops", s.machine, bus.MemberGrant{Role: bus.Writer})
+	if err != nil || !reflect.DeepEqual(got.Before, promoted) || len(got.Implied) != 1 || got.Implied[0].Kind != bus.ImpliedPermanent {
+		t.Errorf("a permanent role: got %+v, %v", got, err)
+	}
+}

@@ -1,0 +1,55 @@
+package api
+
+import (
+	"context"
+	"net/http"
+
+	"unibus.internal/bus"
+)
+
+func (a *api) previewGrant(ctx context.Context, c *caller, in *grantRequest) (bus.AccessPreview, error) {
+	if err := c.checkGrantNotDropped(in); err != nil {
+		return bus.AccessPreview{}, err
+	}
+	return c.admin.PreviewGrant(ctx, in.Account, string(in.User), in.change())
+}
+
+func (a *api) previewMember(ctx context.Context, c *caller, in *setMemberRequest) (bus.AccessPreview, error) {
+	return c.admin.PreviewMember(ctx, in.Room, string(in.User), in.grant())
+}
+
+// previewErrors are the statuses with which a previewed request can be rejected.
+func previewErrors() []int {
+	return []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
+}
+
+func grantPreviewOperation() operation {
+	return queryOperation(operationSpec{
+		id: "previewGrant", method: http.MethodPost, path: "/v1/users/{user}/grants/{account}/preview", tag: "users",
+		summary: "Show what a grant would change",
+		detail: "Admins only. Takes the body of grantAccount, and fails as that request would, but changes nothing. " +
+			"Returns the user's access to the account before and after, including later periods.",
+		body: map[string]any{"max_connections": 2},
+		response: bus.AccessPreview{
+			Handle: "alice", Account: "shop", Before: []bus.AccessPeriod{},
+			After:   []bus.AccessPeriod{{Rights: &bus.AccountRights{Mode: bus.AccountFull}, MaxConnections: 2}},
+			Implied: []bus.ImpliedAccess{{Kind: bus.ImpliedPermissions, Text: "be able to use every subject, and delete any stream"}},
+		},
+		errors: previewErrors(),
+	}, grantPreview, (*api).previewGrant)
+}
+
+func memberPreviewOperation() operation {
+	return queryOperation(operationSpec{
+		id: "previewMember", method: http.MethodPost, path: "/v1/rooms/{room}/members/{user}/preview", tag: "rooms",
+		summary: "Show what adding a member or changing their role would change",
+		detail: "Owners and admins. Takes the body of setMember, and fails as that request would, but changes nothing. " +
+			"Returns the user's access to the room before and after, including later periods. " + notFoundNote,
+		body: setMemberRequest{Role: bus.Writer},
+		response: bus.AccessPreview{
+			Handle: "alice", Room: "ops", Before: []bus.AccessPeriod{{Role: bus.Reader}}, After: []bus.AccessPeriod{{Role: bus.Writer}},
+			Implied: []bus.ImpliedAccess{},
+		},
+		errors: previewErrors(), leaseOnly: true,
+	}, memberPreview, (*api).previewMember)
+}
