@@ -260,7 +260,7 @@ func (w consequenceWorld) testEndedTokens() {
 }
 
 func (w consequenceWorld) testSetUpGoesOn() {
-	const note = "What they have set up in account shop goes on"
+	const note = "that the user created in account shop"
 	dev := w.granted("dev")
 	nc, err := w.Dial(1, nats.Nkey(dev.Key().NKey(), dev.Sign), nats.Token("APP_shop"))
 	noError(w.t, err)

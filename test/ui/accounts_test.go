@@ -182,7 +182,7 @@ func TestUIOffBoarding(t *testing.T) {
 			c.see("unibusctl credential create " + machine + " --replace")
 			c.see("unibusctl token revoke " + seen)
 			c.see("Ends permanently: login token " + own)
-			c.see("What they have set up in account shop goes on")
+			c.see("that the user created in account shop")
 		}
 		c.visit("people/"+name, "Suspend")
 		c.click("#revoke")

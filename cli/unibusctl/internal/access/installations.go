@@ -3,6 +3,7 @@ package access
 import (
 	"bytes"
 	"crypto/sha256"
+	"fmt"
 	"maps"
 	"slices"
 
@@ -132,7 +133,7 @@ const defaultMigratedAccount bus.AppAccount = "app"
 // migrated.
 //
 // It looks for outsiders: users who have a grant for the account, but are neither migratedUsers nor listed for it in
-// the file. Depending on who they are, it records a problem that blocks the plan, or only a note.
+// the file. Depending on who they are, it records a problem that blocks the plan, or only a warning or note.
 func (p *planner) checkAccountSharing(account bus.AppAccount, migratedUsers map[bus.Handle]bool) {
 	hasMigrationBegun := slices.ContainsFunc(p.Grants, func(g bus.GrantInfo) bool { return g.Account == account && migratedUsers[g.Handle] })
 	usersToAdd := maps.Clone(p.file.Accounts[account].Users) // the loop removes those who have a grant already
@@ -164,8 +165,8 @@ func (p *planner) checkAccountSharing(account bus.AppAccount, migratedUsers map[
 	// The file adds users, and there is no sign of another migration. Only warn, because an admin may have prepared the
 	// account on purpose. There is no way to be sure: a migrated user who kept their key looks like any other.
 	case len(usersToAdd) > 0 && !isUsedByOtherMigration:
-		p.addNote("the new users share account %s with %s, whom this installation lacks; to keep them apart, repeat migrate plan with "+
-			"--rename OLD=NEW", account, formatNameList(outsiders))
+		p.warnings = append(p.warnings, fmt.Sprintf("the new users will share account %s with %s from outside the NATS installation "+
+			"being migrated. To keep them apart, run `unibusctl migrate plan` again with --rename OLD=NEW", account, formatNameList(outsiders)))
 	// The file adds users to what seems to be another installation's account. Block the plan.
 	case len(usersToAdd) > 0:
 		p.addProblem("account %s is in use by %s from outside the NATS installation being migrated. To use a separate account, run "+

@@ -33,7 +33,7 @@ func TestInstallationsStayApart(t *testing.T) {
 		{"a new user", site, "app", "worker device= hr", "add hr|!suspend"},
 		{"same account", "pay: {accounts: [app]}", "app", "hr", "refused|account app is in use by bob, device, worker|--rename"},
 		{"a common key", "pay: {accounts: [app]}", "app", "hr device=", "refused|in use by worker"},
-		{"an account of people", "pay: {accounts: [office]}", "office", "hr", "add hr|share account office with bob"},
+		{"an account of people", "pay: {accounts: [office]}", "office", "hr", "add hr|warnings: [the new users will share account office with bob"},
 		{"a kept key in app", site, "app", "worker hr", "refused|in use by device"},
 		{"same machine", "pay: {accounts: [empty]}", "empty", "worker", "refused|has worker from another installation|--rename"},
 		{"both in one run", site + ", pay: {accounts: [app]}", "app", "worker device=", "refused|two installations"},
@@ -64,7 +64,7 @@ func TestInstallationsStayApart(t *testing.T) {
 			t.Fatal(err)
 		}
 		plan, err := MakePlan(f, s, Options{})
-		got := fmt.Sprint(len(plan.Steps), " steps ", plan.Notes)
+		got := fmt.Sprint(len(plan.Steps), " steps ", plan.Notes, " warnings: ", plan.Warnings)
 		for _, step := range plan.Steps {
 			got += step.Description + "; "
 		}

@@ -111,7 +111,7 @@ func describeStillEnded(logins []bus.WorkloadInfo) (notes []Note) {
 func describeLeftRunning(accounts []bus.AppAccount) (notes []Note) {
 	for _, account := range accounts {
 		notes = append(notes, Note{
-			Text: fmt.Sprintf("What they have set up in account %s goes on running: streams, schedules, republishing and push consumers", account),
+			Text: fmt.Sprintf("This doesn't stop any streams, schedules, republishing or push consumers that the user created in account %s", account),
 		})
 	}
 	return notes

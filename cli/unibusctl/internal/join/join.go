@@ -434,7 +434,7 @@ func (s *Session) Connect(ctx context.Context, id sig.Signer, r *Result) (err er
 		return bus.E(bus.Forbidden, "user %s is registered, but can't connect because they no longer have access to their "+
 			"default account %s",
 			r.User.Handle, account).
-			WithHint("ask an admin to run: unibusctl account grant %s %s", account, r.User.Handle)
+			WithHint("ask an admin to run: unibusctl account grant %s %s --read-only", account, r.User.Handle)
 	}
 	if cause := connectErr; cause != nil {
 		return bus.E(bus.Unavailable, "user %s is registered, but cannot connect to NATS yet: %w", r.User.Handle, cause).

@@ -25,8 +25,12 @@ func Connect(cfg client.DialConfig, account bus.AppAccount, inbox string) (*nats
 // Open looks up the user's current grant for the account, and returns a client for the stream with that grant's
 // permissions. It calls connect with an inbox prefix that the grant allows. The caller owns the connection that connect
 // returns.
+//
+// consumerToAck is the consumer whose messages the caller will acknowledge, or "" if the caller only reads. It decides
+// which permissions to suggest to a user without a grant.
 func Open(
-	ctx context.Context, api *client.Client, account bus.AppAccount, stream string, connect func(inbox string) (*nats.Conn, error),
+	ctx context.Context, api *client.Client, account bus.AppAccount, stream, consumerToAck string,
+	connect func(inbox string) (*nats.Conn, error),
 ) (*Client, error) {
 	if !IsName(stream) {
 		return nil, bus.E(bus.Invalid, "%s is not a valid stream name", wording.Quote(stream))
@@ -40,7 +44,7 @@ func Open(
 	if i < 0 {
 		return nil, bus.E(bus.Forbidden, "you can't read this stream: its messages are only for users with a grant for account %s, and "+
 			"you don't have one", account).
-			WithHint("ask an admin to run: unibusctl account grant %s %s --expires 1h", account, me.Handle)
+			WithHint("ask an admin to run: unibusctl account grant %s %s %s --expires 1h", account, me.Handle, neededFlags(stream, consumerToAck))
 	}
 
 	grantRights := me.Grants[i].AccountRights
@@ -57,6 +61,15 @@ func Open(
 	}
 	c.Request = nc.RequestWithContext
 	return c, nil
+}
+
+// neededFlags returns the flags of "unibusctl account grant" that suffice to read stream, and to acknowledge the
+// messages of consumerToAck unless that is empty.
+func neededFlags(stream, consumerToAck string) []string {
+	if consumerToAck == "" {
+		return []string{"--read-only"}
+	}
+	return []string{"--preset", "read-stream:" + stream, "--preset", "consume:" + stream + "/" + consumerToAck, "--private-inbox"}
 }
 
 // chooseInbox returns an inbox prefix for responses that the user's permissions allow, preferring one that few other

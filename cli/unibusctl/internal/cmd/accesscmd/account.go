@@ -168,6 +168,7 @@ type accountGrantOptions struct {
 	change      bus.GrantChange
 	permissions permissionFlagSet
 	expires     *cmdutil.Deadline
+	dryRun      bool
 }
 
 // accountGrantCommand returns the "account grant" command.
@@ -177,6 +178,8 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 		Name: "grant", ArgsUsage: "ACCOUNT USER", Usage: "give a user access to an account, or change their permissions",
 		Description: "Lets USER connect to an application account. By default, a new grant allows every subject and never expires. If " +
 			"the user already has a grant, only the settings you specify change.\n\n" +
+			"To see the user's access before and after without changing it, add --dry-run. If the user would gain access that " +
+			"your flags don't name, the command shows this first, and asks for confirmation in a terminal.\n\n" +
 			"To let someone inspect streams and get stored messages, use --read-only, which replaces their earlier permissions. " +
 			"They can't create consumers, so `nats stream view` won't work. To list or watch a bucket's keys, they also need " +
 			"--preset read-bucket:BUCKET, and for live messages, --allow-subscribe. Read-only access protects against " +
@@ -218,6 +221,7 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 				Name: "follow-groups", Usage: "clear the user's individual grant, limits or revocation, so that their single sign-on groups decide",
 				Destination: &o.change.FollowGroups,
 			},
+			term.DryRunFlag(&o.dryRun),
 		),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.account, bus.ParseAppAccount), cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
@@ -238,6 +242,12 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			if o.change.FollowGroups && (o.expires != nil || o.change != bus.GrantChange{FollowGroups: true}) { // any other field that is set came from another flag
 				return term.Usagef("--follow-groups can't be combined with other flags. Run the command with only --follow-groups, then " +
 					"run it again to set any limits")
+			}
+			if o.dryRun {
+				return printGrantPlan(c.Context, a, o)
+			}
+			if err := confirmGrant(c.Context, a, o); err != nil {
+				return err
 			}
 			if o.change.FollowGroups {
 				if err := confirmEndedLogins(c.Context, a, o.user, consequence.FollowGroups(o.account),
@@ -326,9 +336,9 @@ func runAccountContext(ctx context.Context, a *cmdutil.App, o accountContextOpti
 	if !ok {
 		noGrantErr := bus.E(bus.Forbidden, "user %s has no grant for account %s, and so can't connect to it", me.Handle, o.account)
 		if me.Role == bus.Admin {
-			return noGrantErr.WithHint("unibusctl account grant %s %s", o.account, me.Handle)
+			return noGrantErr.WithHint("unibusctl account grant %s %s --read-only", o.account, me.Handle)
 		}
-		return noGrantErr.WithHint("ask an admin to run: unibusctl account grant %s %s", o.account, me.Handle)
+		return noGrantErr.WithHint("ask an admin to run: unibusctl account grant %s %s --read-only", o.account, me.Handle)
 	}
 
 	natsContext, label := join.NATSContext{URL: a.Settings.NATSURL, CA: a.Settings.CA, NKey: a.Settings.Identity}.ForAccount(&a.Console, me.Handle, grant)

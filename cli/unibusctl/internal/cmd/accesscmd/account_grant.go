@@ -2,43 +2,111 @@ package accesscmd
 
 import (
 	"context"
+	"fmt"
+	"slices"
+	"strings"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
+
+// request returns the change that the flags ask for. It needs the backend to read the cluster's clock.
+func (o accountGrantOptions) request(ctx context.Context, a *cmdutil.App, b cmdutil.Backend) (_ bus.GrantChange, err error) {
+	request := o.change
+
+	// Expires means "set the expiry to ExpiresAt", where nil is no expiry.
+	request.Expires = o.expires != nil
+	if request.Expires {
+		if request.ExpiresAt, err = o.expires.ResolveTime(ctx, a, b); err != nil {
+			return request, err
+		}
+	}
+
+	// If new permissions come with an expiry, the previous ones apply again afterwards.
+	request.Temporary = request.ExpiresAt != nil && (request.Rights != nil || request.MaxConnections != nil)
+	return request, nil
+}
+
+// preview returns the user's access before and after the change.
+func (o accountGrantOptions) preview(ctx context.Context, a *cmdutil.App) (preview bus.AccessPreview, err error) {
+	err = a.WithBackend(ctx, term.ChangeTimeout, func(ctx context.Context, b cmdutil.Backend) error {
+		request, err := o.request(ctx, a, b)
+		if err == nil {
+			preview, err = b.PreviewGrant(ctx, o.account, o.user, request)
+		}
+		return err
+	})
+	return preview, err
+}
+
+// printGrantPlan prints what "account grant" would do, for --dry-run.
+func printGrantPlan(ctx context.Context, a *cmdutil.App, o accountGrantOptions) error {
+	preview, err := o.preview(ctx, a)
+	if err != nil {
+		return cmdutil.ExplainDryRunError(err)
+	}
+
+	var details []string
+	if o.change.Default {
+		details = append(details, "The account becomes the user's default account")
+	}
+	return cmdutil.PrintAccessPlan(a, fmt.Sprintf("grant account %s to %s", o.account, preview.Handle), details, preview)
+}
+
+// confirmGrant warns if "account grant" would give access that its flags don't name, and asks a person at a terminal to
+// confirm it.
+func confirmGrant(ctx context.Context, a *cmdutil.App, o accountGrantOptions) error {
+	if asksForDefault := o.change.Rights == nil && o.change.MaxConnections == nil && o.expires == nil; asksForDefault {
+		return nil
+	}
+
+	preview, err := o.preview(ctx, a)
+	if err != nil {
+		return cmdutil.TolerateFailedPreview(a, o.user, err)
+	}
+	return cmdutil.ConfirmImpliedAccess(a, preview)
+}
 
 // runAccountGrant creates or changes a user's grant for an account. It then prints what the result does not show: when
 // the grant expires, and which grant follows it.
 func runAccountGrant(ctx context.Context, a *cmdutil.App, o accountGrantOptions) error {
 	var before bus.GrantInfo
-	applyGrant := func(ctx context.Context, b cmdutil.Backend) (_ bus.Change, err error) {
-		// Expires means "set the expiry to ExpiresAt", where nil is no expiry.
-		o.change.Expires = o.expires != nil
-		if o.change.Expires {
-			if o.change.ExpiresAt, err = o.expires.ResolveTime(ctx, a, b); err != nil {
-				return bus.Change{}, err
-			}
+	applyGrant := func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+		request, err := o.request(ctx, a, b)
+		if err != nil {
+			return bus.Change{}, err
 		}
 
-		// If new permissions come with an expiry, the previous ones apply again afterwards.
-		o.change.Temporary = o.change.ExpiresAt != nil && (o.change.Rights != nil || o.change.MaxConnections != nil)
-
 		before = o.lookUpGrant(ctx, b)
-		return b.GrantAccount(ctx, o.account, o.user, o.change)
+		return b.GrantAccount(ctx, o.account, o.user, request)
 	}
 
 	return a.ApplyChange(ctx, applyGrant, func(ctx context.Context, b cmdutil.Backend) {
 		after := o.lookUpGrant(ctx, b)
-
-		// Amending a grant that didn't exist with only deny rules gives access to everything else, which may surprise
-		// the admin.
-		if before.Account == "" && o.change.Amend && hasOnlyDenies(after.AccountRights) {
-			a.Infof("User %s had no access to the account before, and may now use every subject that is not denied.", after.Handle)
+		if o.permissions.readOnly {
+			warnOfDroppedDenies(a, before, after)
 		}
 		reportGrantLifetime(a, before, after)
 		a.PrintNote(cmdutil.ReplicaStatusLine(ctx, b))
 	})
+}
+
+// warnOfDroppedDenies warns if read-only access has replaced a grant with deny rules. An admin who denied a subject
+// probably doesn't want the user to read it from a stream either, even if that was possible before.
+func warnOfDroppedDenies(a *cmdutil.App, before, after bus.GrantInfo) {
+	var dropped []string
+	for _, rule := range before.Terms() {
+		if strings.HasPrefix(rule, "deny ") && !slices.Contains(after.Terms(), rule) {
+			dropped = append(dropped, rule)
+		}
+	}
+
+	if len(dropped) > 0 && after.Account != "" {
+		a.WarnAlways("--read-only lets %s read every stream in the account, and has replaced these rules: %s",
+			after.Handle, strings.Join(dropped, ", "))
+	}
 }
 
 // hasOnlyDenies reports whether r consists of patterns without any allow list, and so allows every subject that it

@@ -18,9 +18,8 @@ func reportPermissions(a *cmdutil.App, granted bus.AccountAccess, fromFlags bus.
 		return
 	}
 
-	description := grantcheck.Describe(granted.AccountRights)
 	a.Infof("Permissions in account %s:", granted.Account)
-	for _, field := range permissionFields(description) {
+	for _, field := range permissionFields(granted.AccountRights) {
 		a.Infof("%s: %s", field[0], field[1])
 	}
 	if granted.IsReadOnly() {
@@ -49,7 +48,8 @@ func warnOfPermissionPitfalls(a *cmdutil.App, granted bus.AccountAccess) {
 	}
 	if lacksInbox(granted.AccountRights) && a.IsInteractive() {
 		a.Infof("WARNING: account %s: these permissions allow no replies to reach the user, so requests and JetStream calls will time "+
-			"out. If the application needs them, add --private-inbox, which keeps the other permissions. See: unibusctl help account-rights", granted.Account)
+			"out. If the application needs them, allow a reply inbox with --private-inbox. If the user's access comes from a single sign-on "+
+			"group, change the group instead, or the user would keep the access after leaving it. See: unibusctl help account-rights", granted.Account)
 	}
 	if granted.Inbox != "" {
 		a.Infof("In account %s, programs must set the inbox prefix %s, or their requests time out.", granted.Account, granted.Inbox)

@@ -222,7 +222,8 @@ func showAccount(a *cmdutil.App, account accountDetail) (err error) {
 		warnAboutAccount(a, account.AppAccountInfo)
 	}
 	if len(account.Grants) == 0 {
-		a.Infof("Nobody has access to this account yet. To give a user access: %s", bus.Command("unibusctl account grant %s USER", account.Name))
+		a.Infof("Nobody has access to this account yet. To give a user access: %s",
+			bus.Command("unibusctl account grant %s USER --read-only", account.Name))
 	}
 	return err
 }
@@ -282,7 +283,7 @@ func showAccountUsers(a *cmdutil.App, grants []bus.GrantInfo) error {
 func showAccountPatterns(a *cmdutil.App, grants []bus.GrantInfo) error {
 	var patternSets []string
 	usersBySet := map[string][]string{}
-	effective := map[string]grantcheck.Description{}
+	rightsBySet := map[string]bus.AccountRights{}
 	for _, g := range grants {
 		if g.Mode != bus.AccountPatterns {
 			continue
@@ -290,7 +291,7 @@ func showAccountPatterns(a *cmdutil.App, grants []bus.GrantInfo) error {
 		patternSet := g.String()
 		if usersBySet[patternSet] == nil {
 			patternSets = append(patternSets, patternSet)
-			effective[patternSet] = grantcheck.Describe(g.AccountRights)
+			rightsBySet[patternSet] = g.AccountRights
 		}
 		usersBySet[patternSet] = append(usersBySet[patternSet], string(g.Handle))
 	}
@@ -299,7 +300,7 @@ func showAccountPatterns(a *cmdutil.App, grants []bus.GrantInfo) error {
 		if err := a.PrintWrapped("Patterns of %s: %s", strings.Join(usersBySet[patternSet], ", "), patternSet); err != nil {
 			return err
 		}
-		if err := a.PrintFields(permissionFields(effective[patternSet])); err != nil {
+		if err := a.PrintFields(permissionFields(rightsBySet[patternSet])); err != nil {
 			return err
 		}
 	}

@@ -68,9 +68,9 @@ func auditFilters(q *auditQuery) []cli.Flag {
 			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Account, bus.ParseAppAccount)),
 		},
 		&cli.StringFlag{
-			Name:        "action",
-			Usage:       "only this `ACTION`, such as user.revoke or connect; user.* means all actions on users",
-			Destination: &q.Action,
+			Name:   "action",
+			Usage:  "only this `ACTION`, such as user.revoke or connect; user.* means all actions on users",
+			Action: cmdutil.TextFilter(&q.Action),
 		},
 		&cli.StringFlag{
 			Name: "kind", Usage: "only `attempt|outcome|denial|connect|node`; denial includes refused logins",

@@ -42,14 +42,10 @@ func previewBeforePrompt(ctx context.Context, a *cmdutil.App, user string, edit 
 	})
 }
 
-// isAttended reports whether a person at a terminal can be asked for confirmation. It is for commands that scripts may
-// run without --yes, and that must not prompt those.
-func isAttended(a *cmdutil.App) bool { return !a.Yes && a.CanConfirm() && a.IsPretty() }
-
 // warnAndConfirm prints a warning about a change that is yet to be made, and lets a person decide.
 func warnAndConfirm(a *cmdutil.App, warning, question string) error {
 	a.Infof("WARNING: %s.", warning)
-	if !isAttended(a) {
+	if !cmdutil.IsAttended(a) {
 		return nil
 	}
 	return a.Confirm(question)
@@ -61,7 +57,7 @@ const previewTimeout = 2 * time.Second
 // confirmEndedLogins asks for confirmation if a reversible change, which edit simulates, would permanently end some of
 // user's login tokens or workload logins. It asks only a person at a terminal. A script learns of them from the result.
 func confirmEndedLogins(ctx context.Context, a *cmdutil.App, user string, edit consequence.Edit, question string) error {
-	if !isAttended(a) {
+	if !cmdutil.IsAttended(a) {
 		return nil
 	}
 

@@ -37,6 +37,7 @@ type credentialOptions struct {
 	replace bool
 	like    string
 	out     string
+	dryRun  bool
 }
 
 // credentialCreateCommand returns the "credential create" command.
@@ -81,6 +82,7 @@ func credentialCreateCommand(a *cmdutil.App) *cli.Command {
 				Action: cmdutil.ParseInto(&o.like, cmdutil.ParseUserName),
 			},
 			&cli.StringFlag{Name: "out", TakesFile: true, Usage: "write the credential to `FILE`, readable only by you", Destination: &o.out},
+			term.DryRunFlag(&o.dryRun),
 		}, topics.Flags(), permissions.flags()),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.username, bus.ParseHandle)),
 		Action: func(c *cli.Context) error {
@@ -99,7 +101,7 @@ func credentialCreateCommand(a *cmdutil.App) *cli.Command {
 			}
 
 			err := runCredentialCreate(c.Context, a, o)
-			if err == nil {
+			if err == nil && !o.dryRun {
 				reportUserPermissions(c.Context, a, string(o.username), o.change.Rights, o.accounts...)
 			}
 			return err
@@ -138,12 +140,23 @@ func runCredentialCreate(ctx context.Context, a *cmdutil.App, o credentialOption
 		return err
 	}
 
+	previews, err := previewCredential(ctx, a, o, existing)
+	if err != nil {
+		return err
+	}
+	if o.dryRun {
+		return printCredentialPlan(a, o, existing, previews)
+	}
+
 	out, err := openCredentialOutput(a, o.out, existing)
 	if err != nil {
 		return err
 	}
 	defer out.close()
 
+	if err := cmdutil.ConfirmImpliedAccess(a, previews...); err != nil {
+		return err
+	}
 	if o.replace {
 		previewBeforePrompt(ctx, a, string(o.username), consequence.Rotate(key), omitKnownCredentials)
 		if err := a.Confirm(fmt.Sprintf("give %s a new credential, and revoke the old one permanently?", o.username)); err != nil {

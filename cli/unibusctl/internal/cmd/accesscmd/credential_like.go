@@ -63,18 +63,17 @@ func (m *machineAccess) copyAccess(ctx context.Context, a *cmdutil.App, b cmduti
 func (m *machineAccess) copyRooms(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, original bus.UserDetail) error {
 	m.roomExpiry = map[bus.RoomID]*time.Time{}
 	for _, room := range original.Rooms {
-		if room.Encrypted {
-			a.WarnAlways("room %s is encrypted, so only its owners can add the new user: %s", room.Room,
-				bus.Command("unibusctl room add %s %s --role %s", room.Room, m.username, room.Role))
-			continue
-		}
-
 		members, err := cmdutil.OwnersAndUser(ctx, b, room.Room, original.NKey, false /* includeFormer */)
 		if err != nil {
 			return err
 		}
 		member := cmdutil.FindMember(members, original.NKey)
 		if member.Status != bus.Present { // the membership has just ended
+			continue
+		}
+		if room.Encrypted {
+			a.WarnAlways("room %s is encrypted, so only its owners can add the new user: %s", room.Room,
+				bus.Command("unibusctl room add %s %s %s", room.Room, m.username, cmdutil.MemberFlags(member.Role, member.ExpiresAt, room.Topics)))
 			continue
 		}
 		if member.Afterwards != "" {

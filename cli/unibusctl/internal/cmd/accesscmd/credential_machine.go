@@ -228,7 +228,8 @@ func (m *machineAccess) checkRooms(ctx context.Context, b cmdutil.Backend) error
 			return bus.E(bus.Conflict, "room %s is archived", r.Room).WithHint("unibusctl room list")
 		case r.Encrypted:
 			return bus.E(bus.Invalid, "room %s is encrypted, so only its owners can add members and share its key", r.Room).
-				WithHint("omit this room for now, then ask one of its owners to run: unibusctl room add %s %s", r.Room, m.username)
+				WithHint("omit this room for now, then ask one of its owners to run: unibusctl room add %s %s %s",
+					r.Room, m.username, cmdutil.MemberFlags(wanted.Role, nil /* until */, wanted.Topics))
 		}
 	}
 	return nil
@@ -356,6 +357,7 @@ func (s *machineSetup) grantAccess(ctx context.Context, a *cmdutil.App) error {
 		// result that would report such a server as unconfirmed.
 		patchResult.Unproven = nil
 		patchResult.Congestion = ""
+		patchResult.Verified = len(patchResult.Waiting) == 0
 	}
 	if err := s.recordResult(patchResult, err); err != nil {
 		return err

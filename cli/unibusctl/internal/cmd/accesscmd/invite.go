@@ -44,6 +44,7 @@ func inviteCreateCommand(a *cmdutil.App, name, usage string) *cli.Command {
 	var reuse reuseFlags
 	var topics cmdutil.TopicFlags
 	var accounts invitedAccountFlags
+	var dryRun bool
 	return &cli.Command{
 		Name: name, Usage: usage,
 		Description: "Prints a join command for the new user to run. It contains everything they need: the API address, the secret " +
@@ -84,6 +85,7 @@ func inviteCreateCommand(a *cmdutil.App, name, usage string) *cli.Command {
 				Usage:  "`DURATION` of the user's access after joining, such as 30d; default: unlimited",
 				Action: cmdutil.ParseInto(&invite.Access, bus.ParseSeconds),
 			},
+			term.DryRunFlag(&dryRun),
 		}, topics.Flags(), reuse.flags(), accounts.flags()),
 		Action: func(c *cli.Context) (err error) {
 			if invite.Reusable, err = reuse.settings(); err != nil {
@@ -96,6 +98,20 @@ func inviteCreateCommand(a *cmdutil.App, name, usage string) *cli.Command {
 				return err
 			}
 			if err := accounts.addTo(&invite); err != nil {
+				return err
+			}
+
+			if err := invite.Validate(); err != nil {
+				return err
+			}
+			previews, err := previewInvite(a, invite, accounts)
+			if err != nil {
+				return err
+			}
+			if dryRun {
+				return printInvitePlan(c.Context, a, invite, previews)
+			}
+			if err := cmdutil.ConfirmImpliedAccess(a, previews...); err != nil {
 				return err
 			}
 
@@ -118,10 +134,6 @@ func parseInviteTTL(s string) (time.Duration, error) {
 
 // runInviteCreate creates an invite, and prints the join command for its recipient.
 func runInviteCreate(ctx context.Context, a *cmdutil.App, invite bus.NewInvite) error {
-	if err := invite.Validate(); err != nil {
-		return err
-	}
-
 	// Show what the account permissions will allow, with the username filled in if it is known.
 	for _, granted := range invite.Accounts {
 		if invite.Handle != "" {

@@ -358,7 +358,7 @@ func nextStepsAfterJoin(r join.Result) (steps []string) {
 		steps = append(steps, bus.Command("To use your application account with the nats CLI: unibusctl account context %s", g.Account))
 	}
 	if len(steps) == 0 {
-		return []string{bus.Command("To get access to an application account, an admin must run: unibusctl account grant ACCOUNT %s", r.User.Handle)}
+		return []string{bus.Command("To get access to an application account, an admin must run: unibusctl account grant ACCOUNT %s --read-only", r.User.Handle)}
 	}
 	return steps
 }

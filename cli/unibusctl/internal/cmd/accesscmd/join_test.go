@@ -17,7 +17,7 @@ func TestNextStepAfterJoinFitsTheUsersAccess(t *testing.T) {
 			t.Errorf("got %q, want %q in it", got, want)
 		}
 	}
-	check("unibusctl account grant ACCOUNT bob")
+	check("unibusctl account grant ACCOUNT bob --read-only")
 
 	r.User.Grants = make([]bus.GrantInfo, 1)
 	r.User.Grants[0].Account = "shop"

@@ -37,6 +37,7 @@ type tokenCreateOptions struct {
 	expires  *cmdutil.Deadline
 	out      string
 	hasMQTT  bool
+	dryRun   bool
 	machine  machineAccess // its username is empty unless the MACHINE argument was given
 }
 
@@ -49,7 +50,8 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 		Description: "Creates a token that a NATS client can use to log in.\n\n" +
 			"To connect an application, give a username for it as MACHINE. You must be an admin. If that machine user doesn't exist, " +
 			"it is created with full access to the account, unless you restrict it with the permission flags. The command also shows " +
-			"the URL and CA that the application needs.\n\nA machine user that is added this way has its key disabled, so it can't " +
+			"the URL and CA that the application needs. If the user exists, its permissions never change, and any permission flags " +
+			"must match them.\n\nA machine user that is added this way has its key disabled, so it can't " +
 			"log in with an nkey or use the HTTP API.\n\nTo create a token for yourself, omit MACHINE.\n\n" +
 			"Tokens expire after 90 days by default and aren't renewed automatically. Use --expires never for a service that must stay " +
 			"connected.\n\nTo rotate a token, create a second one, deploy it, and then revoke the first.\n\n" +
@@ -77,6 +79,7 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 				Destination: &o.token.Leaf,
 			},
 			&cli.BoolFlag{Name: "mqtt", Usage: "with --leaf: also enable MQTT on the leaf node", Destination: &o.hasMQTT},
+			term.DryRunFlag(&o.dryRun),
 		}, permissions.flags()...),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.machine.username, bus.ParseHandle)),
 		Action: func(c *cli.Context) error {
@@ -102,19 +105,30 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 				return term.Usagef("--out needs the name of a file")
 			}
 
+			if hasMachine {
+				o.user = string(o.machine.username)
+				o.machine.accounts = []bus.AppAccount{o.token.Account}
+			}
+			isLeaf := o.token.Leaf || o.hasMQTT
+			if isLeaf {
+				if err := o.checkLeafUsage(); err != nil {
+					return err
+				}
+			}
+			if o.dryRun {
+				return a.ReadBackend(c.Context, func(ctx context.Context, b cmdutil.Backend) error { return printTokenPlan(ctx, a, b, o) })
+			}
+
 			if err := confirmSimilarMachine(c.Context, a, o.machine.username); err != nil {
 				return err
 			}
-			if o.token.Leaf || o.hasMQTT {
+			if err := confirmTokenAccess(c.Context, a, o.machine); err != nil {
+				return err
+			}
+			if isLeaf {
 				return runLeafTokenCreate(c.Context, a, o)
 			}
-			if !hasMachine {
-				return runTokenCreate(c.Context, a, o)
-			}
-
-			o.user = string(o.machine.username)
-			o.machine.accounts = []bus.AppAccount{o.token.Account}
-			if err = runTokenCreate(c.Context, a, o); err == nil {
+			if err = runTokenCreate(c.Context, a, o); err == nil && hasMachine {
 				printConnectionSettings(a)
 				reportUserPermissions(c.Context, a, o.user, o.machine.change.Rights, o.token.Account)
 			}

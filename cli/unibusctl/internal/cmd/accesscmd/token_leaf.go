@@ -1,7 +1,6 @@
 package accesscmd
 
 import (
-	"cmp"
 	"context"
 
 	"unibus.internal/bus"
@@ -35,14 +34,6 @@ func (o tokenCreateOptions) checkLeafUsage() error {
 // runLeafTokenCreate creates a login token for a leaf node, and writes the leaf node's configuration to the directory
 // o.out. It first adds the machine user if needed. If the configuration can't be written, the token is revoked again.
 func runLeafTokenCreate(ctx context.Context, a *cmdutil.App, o tokenCreateOptions) error {
-	// The username comes from the MACHINE argument if it was given. That machine user gets access to the token's
-	// account.
-	o.user = cmp.Or(string(o.machine.username), o.user)
-	o.machine.accounts = []bus.AppAccount{o.token.Account}
-	if err := o.checkLeafUsage(); err != nil {
-		return err
-	}
-
 	// The text is the hint that is shown if an interrupt leaves the outcome unknown.
 	return a.RunWithInterruptGrace(ctx, "unibusctl token list shows whether the token was created",
 		func(ctx context.Context, b cmdutil.Backend) (err error) {

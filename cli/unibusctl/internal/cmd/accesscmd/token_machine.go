@@ -2,38 +2,129 @@ package accesscmd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
 
+const (
+	// machineSetupTimeout is how long after a user was registered another command may still be setting it up.
+	machineSetupTimeout = 15 * time.Second
+	machinePollInterval = 200 * time.Millisecond
+)
+
 // addTokenMachine handles the MACHINE argument of "token create": it adds that machine user, and grants it the account.
 // If the user exists, nothing changes, so that a script that renews its token cannot undo a revocation or a limit.
+//
+// Several hosts may run the command for the same new user at once. One of them adds it, and the others wait for that.
 func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m machineAccess) error {
-	account := m.accounts[0]
+	existing, err := b.User(ctx, string(m.username))
+	if bus.CodeOf(err) == bus.NotFound {
+		createErr := createTokenMachine(ctx, a, b, m)
+		if !errors.As(createErr, new(*notRegisteredError)) {
+			return createErr
+		}
 
-	// Go on only if the user doesn't exist yet.
-	switch _, err := b.User(ctx, string(m.username)); {
-	case err == nil && m.change.Rights != nil: // the user exists, and permission flags were given
-		return bus.E(bus.Conflict, "user %s exists already, and creating a token can't change its permissions", m.username).
-			WithHint("omit the permission flags, or pass them to: unibusctl account grant %s %s", account, m.username)
-	case err == nil, // the user exists, so there is nothing to do: return nil
-		bus.CodeOf(err) != bus.NotFound:
+		// Another command may have taken the name since the first lookup.
+		if existing, err = b.User(ctx, string(m.username)); err != nil {
+			return createErr
+		}
+	}
+	if err != nil {
 		return err
 	}
 
-	// Check before changing anything: first what unibusctl can tell itself, and then whether the cluster would accept
-	// each step.
+	if existing, err = waitForMachineSetup(ctx, a, b, existing, m.accounts[0]); err != nil {
+		return err
+	}
+	return m.checkSamePermissions(a, existing)
+}
+
+// notRegisteredError is a conflict that has stopped the setup of a machine user before it changed anything.
+type notRegisteredError struct{ error }
+
+func (e *notRegisteredError) Unwrap() error { return e.error }
+
+// markIfConflict wraps err in a notRegisteredError if it is a conflict, such as a username that is taken.
+func markIfConflict(err error) error {
+	if bus.CodeOf(err) == bus.Conflict {
+		return &notRegisteredError{err}
+	}
+	return err
+}
+
+// waitForMachineSetup waits while another command may still be giving u, a user that it has just registered, access to
+// account. It returns the user's latest state, also if the setup was never finished.
+func waitForMachineSetup(
+	ctx context.Context, a *cmdutil.App, b cmdutil.Backend, u bus.UserDetail, account bus.AppAccount,
+) (bus.UserDetail, error) {
+	mayBeUnfinished := func() bool {
+		return u.Status == bus.Active && len(u.Grants) == 0 && cmdutil.ClusterNow(a).Sub(u.CreatedAt) < machineSetupTimeout
+	}
+	if !mayBeUnfinished() {
+		return u, nil
+	}
+
+	// Any grant for the account, even one that has ended, shows that the setup is over. If the lookup fails, just wait.
+	if grants, _ := b.Grants(ctx, bus.GrantQuery{User: u.NKey, Account: account, All: true}); len(grants) > 0 {
+		return b.User(ctx, u.NKey)
+	}
+
+	a.Infof("User %s has just been added, and has no access yet. Waiting in case another command is still setting it up.", u.Handle)
+	for mayBeUnfinished() {
+		err := stream.Pause(ctx, machinePollInterval)
+		if err == nil {
+			u, err = b.User(ctx, u.NKey)
+		}
+		if err != nil {
+			return u, err
+		}
+	}
+	return u, nil
+}
+
+// checkSamePermissions returns an error if there are permission flags, and the existing user doesn't have exactly the
+// permissions that they would give a new user.
+func (m *machineAccess) checkSamePermissions(a *cmdutil.App, existing bus.UserDetail) error {
+	if m.change.Rights == nil {
+		return nil
+	}
+	previews, err := m.previewNewMachine(a)
+	if err != nil {
+		return err
+	}
+
+	wanted := previews[0] // a token is for one account
+	grant, hasGrant := cmdutil.FindGrant(existing.Grants, wanted.Account)
+	if hasGrant && grant.Afterwards == nil && grant.Equal(*wanted.After[0].Rights) {
+		return nil
+	}
+	return bus.E(bus.Conflict, "user %s exists already with other permissions, and creating a token can't change them", m.username).
+		WithHint("omit the permission flags, or first run: unibusctl account grant %s %s%s", wanted.Account, m.username, bus.ShellLiteral(m.permissionFlags))
+}
+
+// checkNewMachine returns an error if adding the machine user would fail: first for what unibusctl can tell itself, and
+// then if the cluster would reject a step.
+func (m *machineAccess) checkNewMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend) error {
 	if _, err := m.check(ctx, a, b, false /* replace */); err != nil {
 		return err
 	}
-	if err := m.dryRunOnCluster(ctx, a, b, false /* replace */); err != nil {
-		return err
+	return m.dryRunOnCluster(ctx, a, b, false /* replace */)
+}
+
+// createTokenMachine adds a machine user that logs in only with tokens, and grants it m's account.
+func createTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m machineAccess) error {
+	account := m.accounts[0]
+	if err := m.checkNewMachine(ctx, a, b); err != nil {
+		return markIfConflict(err)
 	}
 	canDisableKey, err := b.CanDisableKeys(ctx) // false for an older cluster
 	if err != nil {
@@ -54,7 +145,7 @@ func addTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, m m
 
 	// Add the user, and grant the account.
 	if err := setup.registerKey(ctx, a, nil /* no existing user */); err != nil {
-		return err
+		return markIfConflict(err)
 	}
 	if err := setup.grantAccess(ctx, a); err != nil {
 		return bus.E(bus.CodeOf(err), "machine user %s was added, but has no access yet because the grant failed: %w", m.username, err).

@@ -90,60 +90,6 @@ func WhoamiCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-func userAddCommand(a *cmdutil.App) *cli.Command {
-	var handle bus.Handle
-	var key bus.UserKey
-	var role bus.Role
-	var isMachine bool
-	return &cli.Command{
-		Name: "add", Usage: "add a user who already has a key",
-		Description: "Registers an existing public key as a new user. If the key is already registered, the command fails without " +
-			"changing anything.\n\n" +
-			"To let a person register their own key, use `unibusctl invite create`. To add an application that logs in with " +
-			"a token, use `unibusctl token create`.\n\n" +
-			"   unibusctl user add --handle alice --sign-pub UA... --role member",
-		Flags: []cli.Flag{
-			&cli.StringFlag{
-				Name: "handle", Required: true, Usage: "`NAME` of the user: a-z, 0-9, _ and -, starting with a letter",
-				Action: cmdutil.ParseInto(&handle, bus.ParseHandle),
-			},
-			&cli.StringFlag{
-				Name: "sign-pub", Required: true, Usage: "public `KEY`, 64 hex digits or U...",
-				Action: cmdutil.ParseInto(&key, cmdutil.ParsePastedKey),
-			},
-			&cli.StringFlag{
-				Name: "role", Value: string(bus.Member), Usage: "`member|auditor|admin`: the user's role",
-				Action: cmdutil.ParseInto(&role, bus.ParseRole),
-			},
-			&cli.BoolFlag{
-				Name: "machine", Usage: "mark the user as a host or application, which is listed separately and never paged",
-				Destination: &isMachine,
-			},
-		},
-		Action: func(c *cli.Context) error {
-			return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
-				added, err := b.AddUser(ctx, key, handle, role)
-				if err != nil || !isMachine {
-					return added, err
-				}
-				return markAddedMachine(ctx, b, added, key, handle)
-			})
-		},
-	}
-}
-
-// markAddedMachine marks a user who was just added as a machine, and returns the result of both changes.
-func markAddedMachine(ctx context.Context, b cmdutil.Backend, added bus.Change, key bus.UserKey, handle bus.Handle) (bus.Change, error) {
-	isMachine := true
-	marked, err := b.PatchUser(ctx, key.NKey(), bus.UserPatch{Machine: &isMachine})
-	if err != nil {
-		return marked, bus.E(bus.CodeOf(err), "user %s was added, but could not be marked as a machine user: %w", handle, err).
-			WithHint("unibusctl user set %s --machine", handle)
-	}
-	marked.What = added.What + ", a machine"
-	return marked, nil
-}
-
 type userListOptions struct {
 	namesOnly bool
 	machines  bool

@@ -9,10 +9,15 @@ import (
 // addGrantFields adds lines to f that show a grant as it was given, followed by what it allows.
 func addGrantFields(f *cmdutil.FieldList, g bus.GrantInfo) {
 	f.Add("Account", string(g.Account)+": "+describeGrant(g))
-	*f = append(*f, permissionFields(grantcheck.Describe(g.AccountRights))...)
+	*f = append(*f, permissionFields(g.AccountRights)...)
 }
 
-func permissionFields(d grantcheck.Description) cmdutil.FieldList {
+// permissionFields returns the lines that tell a person what rights allow.
+func permissionFields(rights bus.AccountRights) cmdutil.FieldList {
+	d := grantcheck.Describe(rights)
+	if rights.IsReadOnly() { // reading a stream takes requests, but listing their subjects here would suggest write access
+		d.Publish = "nothing, apart from requests to read streams"
+	}
 	return cmdutil.FieldList{{"  Publish", d.Publish}, {"  Subscribe", d.Subscribe}, {"  Streams", d.Streams}}
 }
 

@@ -28,6 +28,10 @@ type Backend interface {
 	// CheckMachineSetup returns the error that a step of `credential create` would fail with, without changing
 	// anything.
 	CheckMachineSetup(ctx context.Context, setup bus.MachineSetup) error
+	// PreviewGrant returns a user's access before and after GrantAccount, without changing anything.
+	PreviewGrant(ctx context.Context, account bus.AppAccount, user string, c bus.GrantChange) (bus.AccessPreview, error)
+	// PreviewMember returns a user's access before and after AdmitMember, without changing anything.
+	PreviewMember(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (bus.AccessPreview, error)
 	// CanDisableKeys reports whether the cluster's storage format level allows bus.UserPatch.DisableKey.
 	CanDisableKeys(ctx context.Context) (bool, error)
 	// FormerNames returns the previous usernames of renamed users, for --dry-run.

@@ -71,7 +71,8 @@ func printAccessLossImpact(a *App, change bus.Change) {
 	// Invitations offer an existing user membership in a room.
 	for _, invitation := range change.Remains.Invitations {
 		_ = a.PrintWrapped("their invitation of %s to room %s is void: %s", invitation.Handle, invitation.Room,
-			bus.Command("unibusctl room add %s %s --role %s", invitation.Room, invitation.Handle, invitation.Role))
+			bus.Command("unibusctl room add %s %s %s", invitation.Room, invitation.Handle,
+				MemberFlags(invitation.Role, invitation.ExpiresAt, nil /* topics: the user keeps their limits */)))
 	}
 
 	for _, approval := range change.Remains.GrantTo {

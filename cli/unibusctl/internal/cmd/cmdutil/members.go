@@ -2,6 +2,7 @@ package cmdutil
 
 import (
 	"context"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
@@ -35,3 +36,23 @@ func MemberMatches(m bus.MemberInfo, user string) bool {
 
 // StatusExpired is the displayed status of an active user whose expiry time has passed.
 const StatusExpired = "expired"
+
+// MemberFlags returns the flags of "unibusctl room add" that give exactly this role, expiry and topic limits, for use
+// in a hint. until and topics may be nil.
+func MemberFlags(role bus.RoomRole, until *time.Time, topics *bus.TopicPermissions) []string {
+	flags := []string{"--role", string(role)}
+	if until != nil {
+		flags = append(flags, "--expires", until.UTC().Format(time.RFC3339))
+	}
+	if topics == nil {
+		return flags
+	}
+
+	for _, pattern := range topics.Subscribe {
+		flags = append(flags, "--subscribe", pattern)
+	}
+	for _, pattern := range topics.Publish {
+		flags = append(flags, "--publish", pattern)
+	}
+	return flags
+}

@@ -143,7 +143,7 @@ func runAccountPut(c *cli.Context, a *cmdutil.App, cluster inventoryedit.Cluster
 		return a.PrintResult(result, "account %s", account.Row())
 	}
 	defer func() {
-		a.Infof("Next: %s", bus.Command("unibusctl account grant %s USER", name))
+		a.Infof("Next: %s", bus.Command("unibusctl account grant %s USER --read-only", name))
 		a.Infof("Or for an application: %s", bus.Command("unibusctl token create NAME --account %s --expires never", name))
 	}()
 	return a.PrintResult(result, "added %s", account.Row())

@@ -43,6 +43,7 @@ func RoomCommand(a *cmdutil.App) *cli.Command {
 // roomCreateCommand returns the "room create" command.
 func roomCreateCommand(a *cmdutil.App) *cli.Command {
 	var newRoom bus.NewRoom
+	var ifNotExists bool
 	return &cli.Command{
 		Name: "create", ArgsUsage: "ROOM", Usage: "create a room",
 		Description: "Creates a message channel with its own member list. You become its owner unless you set --owner. A\n" +
@@ -78,6 +79,7 @@ func roomCreateCommand(a *cmdutil.App) *cli.Command {
 			},
 			purgeAfterFlag(),
 			restrictQueuesFlag(&newRoom.RestrictQueues),
+			&cli.BoolFlag{Name: "if-not-exists", Usage: "succeed without changing anything if the room exists already", Destination: &ifNotExists},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&newRoom.Room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
@@ -91,6 +93,9 @@ func roomCreateCommand(a *cmdutil.App) *cli.Command {
 
 			return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
 				change, err := b.CreateRoom(ctx, newRoom)
+				if ifNotExists && bus.CodeOf(err) == bus.Conflict {
+					return acceptExistingRoom(ctx, a, b, newRoom, err)
+				}
 				if a.IsPretty() && change.Verified { // in a terminal, describe the room once all nodes have confirmed it
 					change.What = cmdutil.DescribeNewRoom(newRoom)
 				}
@@ -103,6 +108,14 @@ func roomCreateCommand(a *cmdutil.App) *cli.Command {
 			})
 		},
 	}
+}
+
+// parseGrantTo parses the value of --grant-to, where the empty string means no room.
+func parseGrantTo(s string) (bus.RoomID, error) {
+	if s == "" {
+		return "", nil
+	}
+	return bus.ParseRoomID(s)
 }
 
 func parseOwner(s string) (string, error) {
@@ -490,7 +503,7 @@ func roomSetCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{
 				Name:   "grant-to",
 				Usage:  "automatically approve access requests from members of this other `ROOM`; '' turns this off",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&grantTo, bus.ParseRoomID)),
+				Action: cmdutil.ParseInto(&grantTo, parseGrantTo),
 			},
 			&cli.BoolFlag{Name: "durable", Usage: "start storing messages in a plain room; cannot be undone", Destination: &durable},
 			jobsFlag(),

@@ -88,7 +88,8 @@ func resolveAdmission(ctx context.Context, keys *client.Keys, api *client.Client
 			return client.Admission{User: user, Role: m.Role}, nil
 		}
 	}
-	return client.Admission{}, bus.E(bus.NotFound, "%s is not a member of room %s", name, id).WithHint("unibusctl room add %s %s", id, name)
+	return client.Admission{}, bus.E(bus.NotFound, "%s is not a member of room %s", name, id).
+		WithHint("unibusctl room add %s %s --role reader", id, name)
 }
 
 // printRekeyResult prints the outcome of `room rekey`: the room's epoch (key generation), and who was added, removed or

@@ -60,20 +60,9 @@ func findFormerMember(members []bus.MemberInfo, user string) (last bus.MemberInf
 // flagsWithRole returns the flags that repeat this `room add` command with an explicit role, for use in a hint. until
 // is the value of --expires, or nil.
 func (o roomAddOptions) flagsWithRole(role bus.RoomRole, until *time.Time) []string {
-	flags := []string{"--role", string(role)}
-	if until != nil {
-		flags = append(flags, "--expires", until.UTC().Format(time.RFC3339))
-	}
-
+	flags := cmdutil.MemberFlags(role, until, o.topics.Permissions())
 	if o.allTopics {
-		return append(flags, "--all-topics")
-	}
-	topics := o.topics.Permissions()
-	for _, pattern := range topics.Subscribe {
-		flags = append(flags, "--subscribe", pattern)
-	}
-	for _, pattern := range topics.Publish {
-		flags = append(flags, "--publish", pattern)
+		flags = append(flags, "--all-topics")
 	}
 	return flags
 }

@@ -24,6 +24,7 @@ type roomAddOptions struct {
 	expires   *cmdutil.Deadline // set for a temporary membership
 	topics    cmdutil.TopicFlags
 	allTopics bool
+	dryRun    bool
 }
 
 // roomAddCommand returns the "room add" command.
@@ -43,6 +44,8 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 			"only --subscribe the member can't publish, and with only --publish they can't subscribe. If you set neither flag, the user " +
 			"keeps any topic limits they had in this room, even if they have since left it. To add a former member back with new limits, " +
 			"you must also set --role.\n\n" +
+			"To see each user's access before and after without changing it, add --dry-run. If a member would gain a role or time " +
+			"that your flags don't name, the command shows this first, and asks for confirmation in a terminal.\n\n" +
 			"   unibusctl room add ops alice --role writer\n" +
 			"   unibusctl room add oncall bob --role writer --expires 8h\n" +
 			"   unibusctl room add fleet web-1 --subscribe 'cmd.{handle}.>'",
@@ -59,6 +62,7 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 			},
 		}, o.topics.Flags(), []cli.Flag{
 			&cli.BoolFlag{Name: "all-topics", Usage: "remove the topic limits set by --subscribe and --publish", Destination: &o.allTopics},
+			term.DryRunFlag(&o.dryRun),
 		}),
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID), cmdutil.AppendArg(&o.users, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
@@ -67,30 +71,46 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 				return term.Usagef("--all-topics can't be combined with --subscribe or --publish")
 			}
 
+			if o.dryRun {
+				return printRoomAddPlan(c.Context, a, o)
+			}
+			if err := checkRoomAdd(c.Context, a, o); err != nil {
+				return err
+			}
 			return changeMembers(c.Context, a, o.room, o.users, func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error) {
-				grant, previous, err := buildMemberGrant(ctx, a, b, user, o)
-				if err != nil {
-					return bus.Change{}, err
-				}
-				grant.Topics = o.topics.Permissions()
-				grant.AllTopics = o.allTopics
-				if err := grant.Topics.Validate(grant.Role); err != nil {
-					return bus.Change{}, err
-				}
-
-				change, err := addMember(ctx, a, b, o.room, user, grant)
-
-				// Warn if the membership's duration isn't what the user may expect.
-				if err == nil && o.expires != nil && change.Already { // nothing changed, so --expires may have had no effect
-					warnIfPermanent(ctx, a, b, o.room, user)
-				}
-				if formerEnd := describeRemovedExpiry(previous, grant); err == nil && formerEnd != "" {
-					a.WarnAlways("%s is now a permanent member: the membership no longer ends %s", user, formerEnd)
-				}
-				return change, err
+				return runRoomAdd(ctx, a, b, user, o)
 			})
 		},
 	}
+}
+
+// runRoomAdd makes the change of `room add` for one user.
+func runRoomAdd(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string, o roomAddOptions) (bus.Change, error) {
+	request, err := buildMemberRequest(ctx, a, b, user, o)
+	if err != nil {
+		return bus.Change{}, err
+	}
+
+	// Only a permanent role below owner can demote a permanent owner. A temporary role leaves the permanent one in place.
+	if o.roleIsSet && o.expires == nil && o.role != bus.Owner {
+		if err := confirmIfLastOwner(a, request.ownersAndUser, o.room, user); err != nil {
+			return bus.Change{}, err
+		}
+	}
+
+	change, err := addMember(ctx, a, b, o.room, user, request.grant)
+	if err != nil {
+		return change, err
+	}
+
+	// Warn if the membership's duration isn't what the user may expect.
+	if o.expires != nil && change.Already { // nothing changed, so --expires may have had no effect
+		warnIfPermanent(ctx, a, b, o.room, user)
+	}
+	if formerEnd := describeRemovedExpiry(request.current, request.grant); formerEnd != "" {
+		a.WarnAlways("%s is now a permanent member: the membership no longer ends %s", user, formerEnd)
+	}
+	return change, nil
 }
 
 // warnIfPermanent warns that --expires had no effect if the user's membership in the room is permanent. --expires never
@@ -136,54 +156,52 @@ func describeRemovedExpiry(current bus.MemberInfo, grant bus.MemberGrant) string
 	return "at " + current.ExpiresAt.UTC().Format(time.RFC3339)
 }
 
-// buildMemberGrant works out the role and expiry that `room add` requests for a user. What the flags omit comes from
-// the user's current membership:
+// memberRequest is what `room add` asks of the cluster for one user, and the memberships that it is based on. Those are
+// zero if they weren't looked up.
+type memberRequest struct {
+	grant         bus.MemberGrant
+	current       bus.MemberInfo // the user's membership or invitation, if any
+	ownersAndUser []bus.MemberInfo
+}
+
+// buildMemberRequest works out the role, expiry and topics that `room add` requests for a user. What the flags omit
+// comes from the user's current membership:
 //   - --role and --expires: both are used as given.
 //   - Only --expires: a temporary member keeps their role, and anyone else gets the default role.
 //   - Only --role: the role is permanent.
 //   - Neither: a member keeps their role and expiry, and a new member gets the default role.
-//
-// It also returns the current membership or invitation, which is zero if there is none or it wasn't looked up.
-func buildMemberGrant(
-	ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string, o roomAddOptions,
-) (grant bus.MemberGrant, current bus.MemberInfo, err error) {
-	grant.Role = o.role // the value of --role, or the default role
+func buildMemberRequest(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string, o roomAddOptions) (r memberRequest, err error) {
+	r.grant = bus.MemberGrant{Role: o.role /* --role, or the default */, Topics: o.topics.Permissions(), AllTopics: o.allTopics}
 	if o.expires != nil {
-		// Stop here if the expiry is invalid, or if both flags were given, which leaves nothing to fill in.
-		if grant.ExpiresAt, err = o.expires.ResolveTime(ctx, a, b); err != nil || o.roleIsSet {
-			return grant, current, err
+		if r.grant.ExpiresAt, err = o.expires.ResolveTime(ctx, a, b); err != nil {
+			return r, err
+		}
+		if o.roleIsSet { // there is nothing to fill in
+			return r, r.grant.Topics.Validate(r.grant.Role)
 		}
 	}
 
-	// Look up the current membership, and the room's owners.
-	members, err := cmdutil.OwnersAndUser(ctx, b, o.room, user, true /* include former members */)
-	if err != nil {
-		isRejected := slices.Contains([]bus.Code{bus.NotFound, bus.Forbidden, bus.Invalid}, bus.CodeOf(err))
-
-		// A failed lookup can be ignored if the role is known, or if the cluster will reject the change too, with a
-		// better error. Otherwise, falling back on the default role could turn a reader into a permanent writer.
-		if o.roleIsSet || isRejected {
-			return grant, current, nil
-		}
-		return grant, current, err
+	// A failed lookup can be ignored if the role is known, or if the cluster will reject the change too, with a better
+	// error. Otherwise, falling back on the default role could turn a reader into a permanent writer.
+	r.ownersAndUser, err = cmdutil.OwnersAndUser(ctx, b, o.room, user, true /* include former members */)
+	if err != nil && !o.roleIsSet && !cmdutil.IsRejection(err) {
+		return r, err
 	}
-	if err := o.checkTopicOnlyChange(members, user, grant.ExpiresAt); err != nil {
-		return grant, current, err
+	if err := o.checkTopicOnlyChange(r.ownersAndUser, user, r.grant.ExpiresAt); err != nil {
+		return r, err
 	}
 
-	current = cmdutil.FindMember(members, user)
+	r.current = cmdutil.FindMember(r.ownersAndUser, user)
 	switch {
 	case o.expires != nil: // only --expires
-		if current.ExpiresAt != nil { // a temporary member
-			grant.Role = current.Role
+		if r.current.ExpiresAt != nil { // a temporary member
+			r.grant.Role = r.current.Role
 		}
-	case current.Role != "" && !o.roleIsSet: // neither flag, and the user is a member
-		grant = bus.MemberGrant{Role: current.Role, ExpiresAt: current.ExpiresAt}
-	case o.role != bus.Owner: // a permanent role below owner
-		// This is the only case that can demote a permanent owner. A temporary role leaves the permanent one in place.
-		err = confirmIfLastOwner(a, members, o.room, user)
+	case r.current.Role != "" && !o.roleIsSet: // neither flag, and the user is a member
+		r.grant.Role = r.current.Role
+		r.grant.ExpiresAt = r.current.ExpiresAt
 	}
-	return grant, current, err
+	return r, r.grant.Topics.Validate(r.grant.Role)
 }
 
 // addMember adds a user to a room. In an encrypted room it also shares the room key, or prints who must do so.
@@ -224,6 +242,13 @@ func roomRemoveCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl room remove ops alice",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.AppendArg(&users, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
+			if len(users) > 1 {
+				err := a.ReadBackend(c.Context, func(ctx context.Context, b cmdutil.Backend) error { return checkUsersExist(ctx, a, b, id, users) })
+				if err != nil {
+					return err
+				}
+			}
+
 			return changeMembers(c.Context, a, id, users, func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error) {
 				change, err := removeMember(ctx, a, b, id, user)
 				if err == nil {
@@ -246,20 +271,12 @@ func removeMember(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus
 	return b.RemoveMember(ctx, id, user)
 }
 
-// changeMembers calls changeOne for each user, to change their membership in room id. It changes nothing if any user is
-// unknown. It continues after a change that was saved but not confirmed by all nodes, or that was rejected for that
-// user alone. It returns the last error.
+// changeMembers calls changeOne for each user, to change their membership in room id. It continues after a change that
+// was saved but not confirmed by all nodes, or that was rejected for that user alone. It returns the last error.
 func changeMembers(
 	parent context.Context, a *cmdutil.App, id bus.RoomID, users []string,
 	changeOne func(ctx context.Context, b cmdutil.Backend, user string) (bus.Change, error),
 ) error {
-	if len(users) > 1 {
-		if err := a.ReadBackend(parent,
-			func(ctx context.Context, b cmdutil.Backend) error { return checkUsersExist(ctx, a, b, id, users) }); err != nil {
-			return err
-		}
-	}
-
 	var lastErr error
 	for i, user := range users {
 		err := a.MakeChange(parent, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {

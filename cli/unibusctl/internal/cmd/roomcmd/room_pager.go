@@ -154,7 +154,10 @@ func (p *pagerCommand) configure(a *cmdutil.App, c *cli.Context) error {
 			sourceVariable = spec.variable
 		}
 
-		err := cmdutil.SkipIfEmpty(spec.parse)(c, cmp.Or(value, spec.defaultValue))
+		if value = cmp.Or(value, spec.defaultValue); value == "" {
+			continue
+		}
+		err := spec.parse(c, value)
 		if err != nil && sourceVariable != "" {
 			return file.invalidValueError(sourceVariable, err)
 		}
@@ -276,7 +279,8 @@ func printNtfyLink(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient, 
 	}
 	if !slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Handle == username && m.Role.MayPublish() }) {
 		return bus.E(bus.NotFound, "user %s may not write in room %s, and only members with write access are paged", username, opts.Room).
-			WithHint("unibusctl room add %s %s --role writer", opts.Room, username)
+			WithHint("unibusctl room add %s %s %s", opts.Room, username,
+				cmdutil.MemberFlags(bus.Writer, cmdutil.FindMember(members, string(username)).ExpiresAt, nil /* topics */))
 	}
 	if slices.ContainsFunc(members, func(m bus.MemberInfo) bool { return m.Handle == username && m.Kind().IsMachine() }) {
 		return bus.E(bus.Conflict, "%s is a machine user, and only people can be paged", username).WithHint("unibusctl user set %s --machine=false", username)

@@ -101,14 +101,19 @@ func roomRequestsCommand(a *cmdutil.App) *cli.Command {
 func roomApproveCommand(a *cmdutil.App) *cli.Command {
 	var id bus.RoomID
 	var user string
+	var dryRun bool
 	return &cli.Command{
 		Name: "approve", ArgsUsage: "ROOM USER", Usage: "approve an access request",
 		Description: "Makes the user a member immediately, for the duration they requested. You must be a room owner or an\n" +
 			"admin, and can't approve your own request.\n\n" +
 			"   unibusctl room requests\n" +
 			"   unibusctl room approve ops bob",
+		Flags:  []cli.Flag{term.DryRunFlag(&dryRun)},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID), cmdutil.ParseInto(&user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
+			if dryRun {
+				return printApprovalPlan(c.Context, a, id, user)
+			}
 			return makeChangeViaAPI(c.Context, a, func(ctx context.Context, api *client.Client) (bus.Change, error) {
 				grant, err := api.RequestedGrant(ctx, id, user)
 				if err != nil {

@@ -49,9 +49,9 @@ func connListCommand(a *cmdutil.App) *cli.Command {
 				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Account, bus.ParseAppAccount)),
 			},
 			&cli.StringFlag{
-				Name: "subject", Usage: "show only connections that are subscribed to `SUBJECT`; requires --account", Destination: &q.Subject,
+				Name: "subject", Usage: "show only connections that are subscribed to `SUBJECT`; requires --account", Action: cmdutil.TextFilter(&q.Subject),
 			},
-			&cli.StringFlag{Name: "server", Usage: "show only connections to `NODE`", Destination: &q.Server},
+			&cli.StringFlag{Name: "server", Usage: "show only connections to `NODE`", Action: cmdutil.TextFilter(&q.Server)},
 			&cli.BoolFlag{Name: "busiest", Usage: "measure traffic for 5 seconds, and show the ten connections that transfer the most bytes"},
 		},
 		Action: func(c *cli.Context) error {

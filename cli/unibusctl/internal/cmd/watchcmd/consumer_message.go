@@ -70,7 +70,7 @@ func consumerShowCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl consumer show shop/ORDERS billing 37 --json",
 		Before: t.parseArgs(),
 		Action: func(c *cli.Context) error {
-			return withConsumer(c.Context, a, t, func(stream *streamclient.Client, consumer *streamclient.Consumer) error {
+			return withConsumer(c.Context, a, t, "" /* consumerToAck */, func(stream *streamclient.Client, consumer *streamclient.Consumer) error {
 				// The output also says whether the message could be skipped, which is what CheckSkip's error tells.
 				return printConsumerDetail(a, t, consumer, stream.CheckSkip(consumer))
 			})
@@ -92,7 +92,7 @@ func consumerSkipCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl consumer skip shop/ORDERS billing 37",
 		Before: t.parseArgs(),
 		Action: func(c *cli.Context) error {
-			return withConsumer(c.Context, a, t, func(stream *streamclient.Client, consumer *streamclient.Consumer) error {
+			return withConsumer(c.Context, a, t, t.consumer, func(stream *streamclient.Client, consumer *streamclient.Consumer) error {
 				return runConsumerSkip(c.Context, a, t, stream, consumer)
 			})
 		},
@@ -100,15 +100,17 @@ func consumerSkipCommand(a *cmdutil.App) *cli.Command {
 }
 
 // withConsumer connects to t's account as the user, inspects the consumer and its message, and calls do with the
-// stream's client and the result.
-func withConsumer(ctx context.Context, a *cmdutil.App, t consumerTarget, do func(*streamclient.Client, *streamclient.Consumer) error) error {
+// stream's client and the result. consumerToAck is empty if do only reads.
+func withConsumer(
+	ctx context.Context, a *cmdutil.App, t consumerTarget, consumerToAck string, do func(*streamclient.Client, *streamclient.Consumer) error,
+) error {
 	return cmdutil.WithMemberClient(a, "reading messages needs a user with access to the account", func(m cmdutil.MemberClient) error {
 		ctx, cancel := a.WithTimeout(ctx, term.ChangeTimeout)
 		defer cancel()
 
 		cfg := client.DialConfig{URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: m.Id, Name: a.Command, API: m.API}
 		var nc *nats.Conn
-		stream, err := streamclient.Open(ctx, m.API, t.account, t.stream, func(inbox string) (_ *nats.Conn, err error) {
+		stream, err := streamclient.Open(ctx, m.API, t.account, t.stream, consumerToAck, func(inbox string) (_ *nats.Conn, err error) {
 			nc, err = streamclient.Connect(cfg, t.account, inbox)
 			return nc, err
 		})

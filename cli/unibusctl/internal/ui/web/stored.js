@@ -27,7 +27,7 @@ export function showNoGrant(account) {
   requests++;
   put(el("section", { id: "stored", class: "part" }, el("div", { class: "nothing" },
     el("p", {}, "Messages, keys and headers are only for users with a grant for this account. An admin can give one, which the audit log records:"),
-    cmd(`unibusctl account grant ${account} USER --expires 1h`))));
+    cmd(`unibusctl account grant ${account} USER --read-only --expires 1h`))));
 }
 
 /** Returns a subject as people know it: in a bucket, the key. @param {string} subject */

@@ -1,0 +1,192 @@
+package cmdutil
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/wording"
+)
+
+// This file shows a user's access before and after a command: for --dry-run, and whenever the command gives access that
+// its flags don't name.
+
+// IsAttended reports whether a person at a terminal can be asked for confirmation. It is for commands that scripts may
+// run without --yes, and that must not prompt those.
+func IsAttended(a *App) bool { return !a.Yes && a.CanConfirm() && a.IsPretty() }
+
+// ConfirmImpliedAccess warns of each preview in which the user gains access that the command doesn't name, and shows
+// their access before and after. It then asks a person at a terminal whether to continue. A script just continues.
+func ConfirmImpliedAccess(a *App, previews ...bus.AccessPreview) error {
+	var plan []string
+	for _, preview := range previews {
+		if len(preview.Implied) == 0 {
+			continue
+		}
+
+		if IsAttended(a) {
+			plan = append(plan, "WARNING: "+describeImplied(preview))
+			plan = append(plan, describePreview(preview)...)
+			continue
+		}
+		a.WarnAlways("%s", describeImplied(preview))
+		for _, line := range describePreview(preview) {
+			a.Infof("%s", line)
+		}
+	}
+
+	if len(plan) == 0 {
+		return nil
+	}
+	return a.ConfirmPlan(plan, "give this access?")
+}
+
+// PrintAccessPlan prints the result of --dry-run for a command that gives access. what is a phrase that follows
+// "would". details are further lines, which come before the previews.
+func PrintAccessPlan(a *App, what string, details []string, previews ...bus.AccessPreview) error {
+	details = append([]string{}, details...) // JSON has [] rather than null
+	for _, preview := range previews {
+		if len(preview.Implied) > 0 {
+			a.WarnAlways("%s", describeImplied(preview))
+		}
+		details = append(details, describePreview(preview)...)
+	}
+
+	if a.JSON {
+		return a.Print(map[string]any{"dry_run": true, "what": what, "details": details, "access": append([]bus.AccessPreview{}, previews...)}, nil)
+	}
+	return a.PrintPlan(what, details...)
+}
+
+// IsPreviewUnsupported reports whether err means that the node's release is too old to preview access.
+func IsPreviewUnsupported(err error) bool {
+	reason, _ := bus.ReasonOf(err)
+	return reason == bus.ReasonNoRoute
+}
+
+// ExplainDryRunError returns the error to report if the preview for --dry-run has failed with err.
+func ExplainDryRunError(err error) error {
+	if !IsPreviewUnsupported(err) {
+		return err
+	}
+	return bus.E(bus.Conflict, "--dry-run can't show the result, because this node's release is too old. Nothing was changed").
+		WithHint("upgrade the cluster: unibusctl help upgrade")
+}
+
+// TolerateFailedPreview decides whether a command can make its change although the preview of user's access has failed
+// with err. It returns nil if so, and otherwise err.
+func TolerateFailedPreview(a *App, user string, err error) error {
+	switch {
+	case IsPreviewUnsupported(err):
+		a.WarnAlways("this node's release is too old to show the resulting access in advance. Check it afterwards: %s",
+			bus.Command("unibusctl user show %s", user))
+		return nil
+	case IsRejection(err): // the change itself fails in the same way, which the audit log then records
+		return nil
+	}
+	return err
+}
+
+// IsRejection reports whether err is the cluster's decision against a request, as opposed to a failure to decide.
+func IsRejection(err error) bool {
+	return slices.Contains([]bus.Code{bus.NotFound, bus.Forbidden, bus.Invalid, bus.Conflict}, bus.CodeOf(err))
+}
+
+// describeImplied returns a sentence about the access in preview that the command doesn't name.
+func describeImplied(preview bus.AccessPreview) string {
+	var texts []string
+	for _, implied := range preview.Implied {
+		texts = append(texts, implied.Text)
+	}
+	return fmt.Sprintf("this gives more access than the flags name: in %s, %s will %s.",
+		previewTarget(preview), previewUser(preview), strings.Join(texts, ", and will "))
+}
+
+// describePreview returns a heading, and a line each for the access before and after.
+func describePreview(preview bus.AccessPreview) []string {
+	return []string{
+		fmt.Sprintf("Access of %s to %s", previewUser(preview), previewTarget(preview)),
+		"Before: " + describePeriods(preview.Before),
+		"After:  " + describePeriods(preview.After),
+	}
+}
+
+func previewUser(preview bus.AccessPreview) string {
+	if preview.Handle == bus.HandlePlaceholder { // the user will choose their name when they join
+		return "the new user"
+	}
+	return string(preview.Handle)
+}
+
+func previewTarget(preview bus.AccessPreview) string {
+	if preview.Room != "" {
+		return "room " + string(preview.Room)
+	}
+	return "account " + string(preview.Account)
+}
+
+// describePeriods describes present and future access on one line, such as "full, until TIME; then subscribe-only".
+func describePeriods(periods []bus.AccessPeriod) string {
+	const noAccess = "no access"
+	var parts []string
+	var previousEnd *time.Time // nil before the first period
+
+	for _, period := range periods {
+		if isAfterGap := period.From != nil && (previousEnd == nil || period.From.After(*previousEnd)); isAfterGap {
+			parts = append(parts, noAccess+" until "+wording.FormatTime(period.From))
+		}
+		parts = append(parts, describePeriod(period))
+		previousEnd = period.ExpiresAt
+	}
+
+	if len(periods) == 0 || previousEnd != nil {
+		parts = append(parts, noAccess)
+	}
+	return strings.Join(parts, "; then ")
+}
+
+func describePeriod(period bus.AccessPeriod) string {
+	text := string(period.Role)
+	if period.Rights != nil {
+		text = describeRights(*period.Rights)
+	}
+	if period.Topics != nil {
+		text += " (" + period.Topics.String() + ")"
+	}
+	if period.MaxConnections != 0 {
+		text += ", " + period.MaxConnections.String()
+	}
+	if period.Invited {
+		text += ", once they accept"
+	}
+	if period.ByGroup {
+		text += ", through a group"
+	}
+	if period.Through != "" {
+		text += ", while in room " + string(period.Through)
+	}
+	if period.ExpiresAt != nil {
+		text += ", until " + wording.FormatTime(period.ExpiresAt)
+	}
+	return text
+}
+
+// describeRights describes account permissions. Unlike their String method, it spells out that a missing allow list
+// allows every subject.
+func describeRights(rights bus.AccountRights) string {
+	if rights.Mode != bus.AccountPatterns {
+		return rights.String()
+	}
+
+	isOpen := func(p bus.SubjectPatterns) bool { return len(p.Allow) == 0 && !slices.Contains(p.Deny, ">") }
+	publish, subscribe := rights.Permissions()
+	if isOpen(publish) {
+		rights.Publish.Allow = []string{">"}
+	}
+	if isOpen(subscribe) {
+		rights.Subscribe.Allow = []string{">"}
+	}
+	return rights.String()
+}

@@ -1,0 +1,114 @@
+package grants
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
+)
+
+// Provisioning commands can be repeated, or run on several hosts at once.
+func TestProvisioningScripts(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	w := team.GrantWorld{T: t, World: team.Start(t, cluster.Options{Accounts: []string{"shop"}, Long: true})}
+	w.WriteAdminSeed(w.Admin)
+
+	for _, c := range []struct {
+		name  string
+		check func(team.GrantWorld)
+	}{
+		{"parallel tokens", checkParallelTokenCreate},
+		{"existing user", checkUserAddIfNotExists},
+		{"existing room", checkRoomCreateIfNotExists},
+		{"node down", checkTokenCreateWithNodeDown},
+	} {
+		t.Run(c.name, func(t *testing.T) { c.check(team.GrantWorld{World: w.In(t), T: t}) })
+	}
+}
+
+// checkParallelTokenCreate requests tokens for one new user at the same time. Every token must work.
+func checkParallelTokenCreate(w team.GrantWorld) {
+	for round, flags := range []string{"", "--read-only", "--direct --preset publish:orders.new"} {
+		line := fmt.Sprintf("token create app%d --account shop %s", round, flags)
+		results := make([]cluster.Result, 8)
+		var wg sync.WaitGroup
+		for i := range results {
+			wg.Go(func() { results[i] = runLine(w, line) })
+		}
+		wg.Wait()
+
+		for _, r := range results {
+			nc, err := w.Dial(1, nats.Token(strings.TrimSpace(team.MustSucceed(w.T, r))))
+			team.NoError(w.T, err)
+			nc.Close()
+		}
+	}
+	wantGrant(w, "app1", readOnlyOf("app1"), false /* isTemporary */)
+
+	// Other permissions are still rejected, and a revoked grant stays revoked.
+	w.Want(1, "token create app1 --account shop --full")
+	w.Want(0, "account revoke shop app1 --yes")
+	w.Want(1, "token create app1 --account shop --read-only")
+}
+
+// wantAlready runs a command that must succeed. It fails the test unless the JSON result says that there was nothing to
+// do exactly if already is set, and there is a warning exactly if warns is set.
+func wantAlready(w team.GrantWorld, line string, already, warns bool) {
+	w.T.Helper()
+	r := runLine(w, line+" --json")
+	var change bus.Change
+	team.NoError(w.T, json.Unmarshal([]byte(team.MustSucceed(w.T, r)), &change))
+	if change.Already != already || strings.Contains(r.Stderr, "WARNING") != warns {
+		w.T.Errorf("%s: got %+v", line, r)
+	}
+}
+
+func checkUserAddIfNotExists(w team.GrantWorld) {
+	key := team.NewPerson(w.T, "ann").Key().NKey()
+	add := "user add ann " + key
+	wantAlready(w, add+" --machine --if-not-exists", false /* already */, false /* warns */)
+	wantAlready(w, add+" --machine --if-not-exists", true /* already */, false /* warns */)
+	wantAlready(w, add+" --role admin --if-not-exists --direct", true /* already */, true /* warns */)
+	w.Want(0, "user show ann --json", `"role": "member"`)
+
+	w.Want(1, add)
+	w.Want(1, "user add ann "+team.NewPerson(w.T, "other").Key().NKey()+" --if-not-exists")
+	w.Want(1, "user add bea "+key+" --if-not-exists")
+	w.Want(0, "user revoke ann --yes")
+	w.Want(1, add+" --if-not-exists")
+}
+
+func checkRoomCreateIfNotExists(w team.GrantWorld) {
+	const create = "room create log --durable --retention 30d"
+	wantAlready(w, create+" --if-not-exists", false /* already */, false /* warns */)
+	wantAlready(w, create+" --if-not-exists", true /* already */, false /* warns */)
+	wantAlready(w, "room create log --if-not-exists", true /* already */, true /* warns */)
+
+	w.Want(1, create)
+	w.Want(1, create+" --encrypted --if-not-exists")
+	if r := runAs(w, w.AddUser("outsider"), create+" --if-not-exists"); r.Code != 1 {
+		w.T.Errorf("somebody else's room: %+v", r)
+	}
+	w.Want(0, "room archive log --yes")
+	w.Want(1, create+" --if-not-exists")
+}
+
+// checkTokenCreateWithNodeDown adds a machine user while a server can't confirm that it has closed the connections of
+// the user's disabled key. That key has never been used, so there is nothing to warn about.
+func checkTokenCreateWithNodeDown(w team.GrantWorld) {
+	w.Kill(3)
+	w.Want(0, "room create probe --if-not-exists") // waits until the other nodes accept changes again
+
+	if r := runLine(w, "token create late --account shop"); r.Code != 0 || strings.Contains(r.Stderr, "WARNING") {
+		w.T.Errorf("got %+v", r)
+	}
+}
