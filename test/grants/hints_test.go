@@ -91,7 +91,7 @@ func checkReadOnlyHints(w team.GrantWorld) {
 
 	// A workload login needs a grant.
 	w.Want(0, "credential create pods")
-	w.Want(0, "issuer add prod https://127.0.0.1:1")
+	runLine(w, "issuer add prod https://127.0.0.1:1") // saves the issuer, but reports that its keys can't be fetched
 	followHint(w, runLine(w, "workload create pods k8s --issuer prod --account shop --claim sub=pods"))
 	wantGrant(w, "pods", readOnlyOf("pods"), false /* isTemporary */)
 
