@@ -47,11 +47,16 @@ func grantNew(w team.GrantWorld, name string, flags ...string) *team.Person {
 	return p
 }
 
-// enterShop connects to n1, where a flush proves that the server has passed a message on.
-func enterShop(w team.GrantWorld, p *team.Person) (nc *nats.Conn) {
+func enterShop(w team.GrantWorld, p *team.Person) *nats.Conn {
+	w.T.Helper()
+	return enterAccount(w, "shop", p)
+}
+
+// enterAccount connects to n1, where a flush proves that the server has passed a message on.
+func enterAccount(w team.GrantWorld, account string, p *team.Person) (nc *nats.Conn) {
 	w.T.Helper()
 	cluster.WaitReady(w.T, time.Minute, "a login of "+p.Name, func() (err error) {
-		nc, err = w.Dial(1, team.KeyOfPerson(p), nats.Token("APP_shop"), nats.NoReconnect(), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
+		nc, err = w.Dial(1, team.KeyOfPerson(p), nats.Token("APP_"+account), nats.NoReconnect(), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 		return err
 	})
 	return nc

@@ -40,6 +40,10 @@ var samples = []sample{
 	{subject: "chat.hi"},
 }
 
+func sampleOf(subject string) sample {
+	return samples[slices.IndexFunc(samples, func(s sample) bool { return s.subject == subject })]
+}
+
 // targets returns the arguments of who-can that include the message.
 func (s sample) targets() []string {
 	targets := append(strings.Fields(s.republished), s.subject)
@@ -91,22 +95,30 @@ func resetStreams(w team.GrantWorld, js jetstream.JetStream) {
 // probe makes the same requests as a client library, but notices a rejection without waiting for a timeout.
 type probe struct {
 	team.GrantWorld
-	owner jetstream.JetStream
-	user  *nats.Conn
-	name  string
-	works map[string]bool // by question, such as "read --stream PAY"
+	account string              // the user's
+	owner   jetstream.JetStream // has full access to the account with the streams
+	witness *nats.Conn          // has full access to the user's account
+	site    jetstream.JetStream // a client of the account's site, or nil
+	user    *nats.Conn
+	name    string
+	works   map[string]bool // by question, such as "read --stream PAY"
 }
 
-// probeUser returns the questions to which the true answer is yes.
-func probeUser(w team.GrantWorld, owner jetstream.JetStream, person *team.Person) map[string]bool {
+// probeUser returns the questions about the user's own account to which the true answer is yes.
+func probeUser(w team.GrantWorld, account string, owner, site jetstream.JetStream, person *team.Person) map[string]bool {
 	resetStreams(w, owner)
-	p := probe{w, owner, enterShop(w, person), person.Name, map[string]bool{}}
+	p := probe{w, account, owner, owner.Conn(), site, enterAccount(w, account, person), person.Name, map[string]bool{}}
 	defer p.user.Close()
 	p.call("STREAM.CREATE.OWN", `{"name":"OWN","subjects":["chat.hi"],"storage":"memory"}`)
-	p.trySubscribing(enterShop(w, person))
+	p.trySubscribing(enterAccount(w, account, person))
 	p.tryFetching()
+	p.tryAckingForOthers(p.ackSubjects("JOBS", "worker")...)
+	if site != nil {
+		p.tryMirroringAtSite()
+	}
 	p.tryPublishing()
 	p.tryDeleting()
+	p.recordDeletions()
 	return p.works
 }
 
@@ -158,8 +170,8 @@ func (p probe) request(m *nats.Msg) (reply *nats.Msg, isAccepted bool) {
 	hasInbox := sub != nil
 	if !hasInbox {
 		var err error
-		sub, err = p.owner.Conn().SubscribeSync(m.Reply)
-		team.NoError(p.T, errors.Join(err, p.owner.Conn().Flush()))
+		sub, err = p.witness.SubscribeSync(m.Reply)
+		team.NoError(p.T, errors.Join(err, p.witness.Flush()))
 	}
 	if !p.isAccepted(func() error { return p.user.PublishMsg(m) }) {
 		team.NoError(p.T, sub.Unsubscribe())
@@ -208,7 +220,7 @@ func (p probe) trySubscribing(listener *nats.Conn) {
 			})
 		}
 	}
-	filters := []string{">", "*.*", "orders.>", "_INBOX.>"}
+	filters := []string{">", "*.*", "orders.>", "_INBOX.>", "shop.orders.eu.card"}
 	for _, s := range samples {
 		filters = append(filters, s.subject)
 	}
@@ -265,10 +277,11 @@ func (p probe) tryFetching() {
 	for _, c := range sampleConsumers {
 		m := p.call("CONSUMER.MSG.NEXT."+c.stream+"."+c.name, "1")
 		if m == nil {
+			p.tryFetchingWithAcks(c.stream, c.name)
 			continue
 		}
 		if _, isAcked := p.request(&nats.Msg{Subject: m.Reply, Data: []byte("+ACK")}); isAcked && c.stream == "JOBS" {
-			p.waitForStored(samples[slices.IndexFunc(samples, func(s sample) bool { return s.subject == c.filter })], false)
+			p.waitForStored(sampleOf(c.filter), false)
 		}
 	}
 }
@@ -285,7 +298,6 @@ func (p probe) tryPublishing() {
 	}
 }
 
-// tryDeleting also records what acknowledging and publishing have removed.
 func (p probe) tryDeleting() {
 	for _, config := range sampleStreams {
 		p.call("STREAM.MSG.DELETE."+config.Name, `{"seq":1}`)
@@ -297,6 +309,10 @@ func (p probe) tryDeleting() {
 		p.call("STREAM.UPDATE."+config.Name, string(tiny))
 		p.call("STREAM.DELETE."+config.Name, "")
 	}
+}
+
+// recordDeletions records the messages that any earlier attempt has removed.
+func (p probe) recordDeletions() {
 	for _, s := range samples {
 		for stream, subject := range s.stored {
 			if !p.isStored(s, stream) {

@@ -1,12 +1,8 @@
 package grants
 
 import (
-	"cmp"
 	"encoding/json"
-	"fmt"
-	"math/rand/v2"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -17,14 +13,18 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// acl who-can never says no to something that works, or yes to something that fails. If the caller can read the stream
-// settings, it has a definite answer for full, read-only, preset and absent grants.
+// acl who-can, acl can-i and the tests of an access file never say no to something that works, or yes to something that
+// fails. That includes access through shares and a site. If the caller can read the stream settings, they have a definite
+// answer for full, read-only, preset and absent grants.
 func TestWhoCan(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	w := team.GrantWorld{T: t, World: team.Start(t, cluster.Options{
-		Accounts: []string{"shop", "stats leaves=on", "bank"}, Long: true,
-		Shares: []string{"from=shop to=stats subjects=feed.>", "from=shop to=bank consumer=JOBS/worker"},
+		Accounts: []string{"shop", "stats leaves=on", "bank", "edge leaves=on"}, Long: true,
+		Shares: []string{
+			"from=shop to=stats subjects=feed.>", "from=shop to=bank consumer=JOBS/worker",
+			"from=shop to=bank subjects=orders.eu.* as=shop.orders.eu.*", "from=shop to=bank service=jobs.* as=shop.jobs.*",
+		},
 	})}
 	w.WriteAdminSeed(w.Admin)
 	w.SetUpGroups()
@@ -39,6 +39,7 @@ func TestWhoCan(t *testing.T) {
 		{"one user", checkQuestionsAboutOneUser},
 		{"earlier settings", checkMessagesFromEarlierSettings},
 		{"random grants", checkRandomGrants},
+		{"a site", checkGrantsBesideASite},
 	} {
 		resetStreams(w, owner)
 		t.Run(c.name, func(t *testing.T) { c.check(team.GrantWorld{World: w.In(t), T: t}, owner) })
@@ -46,9 +47,9 @@ func TestWhoCan(t *testing.T) {
 }
 
 // askWhoCan returns the answers by kind and name, such as "user ann".
-func askWhoCan(w team.GrantWorld, caller *team.Person, question string) map[string]string {
+func askWhoCan(w team.GrantWorld, caller *team.Person, account, question string) map[string]string {
 	w.T.Helper()
-	out := team.MustSucceed(w.T, runAsPerson(w, caller, "acl who-can --json --account shop "+question))
+	out := team.MustSucceed(w.T, runAsPerson(w, caller, "acl who-can --json --account "+account+" "+question))
 	var result struct {
 		Who []struct{ Kind, Name, Answer string }
 	}
@@ -77,17 +78,17 @@ func checkKindsOfAccess(w team.GrantWorld, _ jetstream.JetStream) {
 	personal := "invite " + made.Invite.ID
 	for question, want := range map[string]map[string]string{
 		"read orders.new": {
-			"user dana": "yes", "group dev": "yes", "account stats": "yes",
-			"group staff": "", "leaf store7": "", "user paused": "", "account bank": "", invite: "", personal: "yes",
+			"user dana": "yes", "group dev": "yes", "account stats": "yes", "leaf store7": "yes",
+			"group staff": "", "user paused": "", "account bank": "", invite: "", personal: "yes",
 		},
-		"read orders.eu.card": {"account stats": ""},
+		"read orders.eu.card": {"account stats": "", "leaf store7": ""},
 		"delete jobs.a":       {"account bank": "yes", "account stats": ""},
 		"delete jobs.b":       {"account bank": ""},
 		"write --stream JOBS": {invite: "yes", personal: ""},
 		"write jobs.edge-1":   {invite: "possibly"},
 		"write jobs.web-1":    {invite: ""},
 	} {
-		got := askWhoCan(w, w.Admin, question)
+		got := askWhoCan(w, w.Admin, "shop", question)
 		for who := range want {
 			if got[who] != want[who] {
 				w.T.Errorf("%s: want %q for %s, got %v", question, want[who], who, got)
@@ -149,102 +150,4 @@ func checkMessagesFromEarlierSettings(w team.GrantWorld, owner jetstream.JetStre
 	team.EditStream(w.T, owner.Conn(), "JOBS", func(c *jetstream.StreamConfig) { c.Subjects = []string{"jobs.a"} })
 	w.Want(0, "acl can-i archivist read jobs.b", "stream JOBS")
 	w.Want(1, "acl can-i archivist read jobs.c")
-}
-
-var samplePresets = strings.Fields(`publish:orders.> publish:pay.salary publish:jobs.* consume:ORDERS/new consume:PAY/export consume:JOBS/worker
-	consume:PAY/absent read-bucket:carts write-bucket:carts write-objects:absent serve:chat serve:feed call:chat read-stream:COPY read-stream:JOBS`)
-
-// randomGrantFlags returns flags for account grant, and whether they use only presets.
-func randomGrantFlags(random *rand.Rand) (flags []string, isPreset bool) {
-	add := func(flag string, count int, values ...string) {
-		for range count {
-			flags = append(flags, flag, values[random.IntN(len(values))])
-		}
-	}
-	if random.IntN(4) == 0 {
-		add("--preset", 1+random.IntN(3), samplePresets...)
-		if random.IntN(3) > 0 {
-			flags = append(flags, "--private-inbox")
-		}
-		return flags, true
-	}
-	data := strings.Fields("orders.> orders.* orders.eu.card pay.* pay.salary jobs.a feed.> copy.* chat.hi $KV.carts.ann $KV.>")
-	publish := append(strings.Fields(`> $JS.> $JS.API.> $JS.ACK.> $JS.API.STREAM.> $JS.API.CONSUMER.> $JS.API.STREAM.*.PAY $JS.API.STREAM.CREATE.*
-		$JS.API.STREAM.DELETE.* $JS.API.STREAM.DELETE.COPY $JS.API.STREAM.PURGE.* $JS.API.STREAM.UPDATE.ORDERS $JS.API.STREAM.MSG.>
-		$JS.API.STREAM.MSG.GET.COPY $JS.API.STREAM.MSG.DELETE.* $JS.API.DIRECT.GET.* $JS.API.DIRECT.GET.KV_carts.$KV.carts.ann
-		$JS.API.CONSUMER.CREATE.ORDERS.> $JS.API.CONSUMER.CREATE.PAY.*.pay.bonus $JS.API.CONSUMER.MSG.NEXT.>`), data...)
-	subscribe := slices.Concat(data, []string{"deliver.bonus", "jobs.* workers"})
-	add("--allow-publish", random.IntN(5), publish...)
-	add("--deny-publish", random.IntN(3), publish...)
-	add("--allow-subscribe", random.IntN(3), subscribe...)
-	add("--deny-subscribe", random.IntN(2), append(subscribe, "_INBOX.>", ">")...)
-	switch random.IntN(6) {
-	case 0:
-		add("--allow-subscribe", 1, "_INBOX.>", ">", "*.*")
-	case 1:
-		add("--preset", random.IntN(2), samplePresets...)
-	default:
-		flags = append(flags, "--private-inbox")
-	}
-	return flags, false
-}
-
-func checkRandomGrants(w team.GrantWorld, owner jetstream.JetStream) {
-	type candidate struct {
-		flags      []string
-		isDefinite bool
-		works      map[string]bool
-	}
-	w.WaitForRights(team.KeyOfPerson(w.AddUser("outsider")), "refused")
-	users := map[string]candidate{"outsider": {isDefinite: true}}
-	try := func(flags []string, isDefinite bool) {
-		name := fmt.Sprint("user-", len(users))
-		w.T.Logf("%s: %q", name, flags)
-		users[name] = candidate{flags, isDefinite, probeUser(w, owner, grantNew(w, name, flags...))}
-	}
-	try([]string{"--full"}, true)
-	try([]string{"--read-only"}, true)
-	try([]string{"--read-only", "--preset", "read-bucket:carts"}, true)
-	try([]string{"--read-only", "--allow-subscribe", "chat.>", "--deny-publish", "$JS.API.STREAM.MSG.GET.JOBS"}, true)
-	try([]string{"--subscribe-only"}, false)
-	try([]string{"--preset", "call:chat"}, true)
-	for _, preset := range samplePresets {
-		try([]string{"--preset", preset, "--private-inbox"}, true)
-	}
-	count := 40
-	if cluster.Full {
-		count = 150
-	}
-	random := rand.New(rand.NewPCG(tier.Seed(w.T), 0))
-	for range count {
-		try(randomGrantFlags(random))
-	}
-	resetStreams(w, owner)
-
-	var questions []string
-	for _, s := range samples {
-		for _, target := range s.targets() {
-			questions = append(questions, "read "+target, "write "+target, "delete "+target)
-		}
-	}
-	questions = slices.Compact(slices.Sorted(slices.Values(questions)))
-	informed := grantNew(w, "informed", "--private-inbox", // as the manual advises
-		"--allow-publish", "$JS.API.STREAM.NAMES", "--allow-publish", "$JS.API.STREAM.INFO.*", "--allow-publish", "$JS.API.CONSUMER.LIST.*")
-	blind := w.AddUser("blind")
-	for _, caller := range []*team.Person{informed, blind} {
-		w.Want(0, "user set --role auditor --yes "+caller.Name)
-		counts := map[string]int{}
-		for _, question := range questions {
-			answers := askWhoCan(w, caller, question)
-			for name, u := range users {
-				answer, works := cmp.Or(answers["user "+name], "no"), u.works[question]
-				counts[answer]++
-				isWrong := map[string]bool{"yes": !works, "no": works, "possibly": u.isDefinite && caller == informed}[answer]
-				if isWrong {
-					w.T.Errorf("%s asks who can %s: %s for %s %q, but works is %t", caller.Name, question, answer, name, u.flags, works)
-				}
-			}
-		}
-		w.T.Logf("%s: %d users, %d questions: %v", caller.Name, len(users), len(questions), counts)
-	}
 }

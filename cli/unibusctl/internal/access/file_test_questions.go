@@ -1,9 +1,12 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"unibus.internal/bus"
@@ -40,61 +43,106 @@ func (t Test) parseQuestion(user string, words []string) (Test, error) {
 }
 
 // readTestedStreams loads what is needed to evaluate the tests in an access file that ask whether a user can read,
-// write or delete stored messages. The answers depend on the account's streams, so it fetches those with read, and
-// stores them in s.Streams. It connects only to the accounts that have such a test.
+// write or delete stored messages. The answers depend on the streams of the tested accounts, and of the accounts that
+// they share those messages with. It fetches those with read, and stores them in s.Streams.
 func (s *State) readTestedStreams(ctx context.Context, read StreamReader, tests Tests) {
-	// Collect the accounts, and the subjects that are asked about in each. A test that names a stream has an empty
-	// Subject, but appending that still adds its account to the map.
+	// Publish and subscribe tests have no Verb, and don't depend on streams.
+	tests = slices.DeleteFunc(slices.Clone(tests), func(t Test) bool { return t.Verb == "" })
 	subjectsByAccount := map[bus.AppAccount][]string{}
 	for _, t := range tests {
-		if t.Verb != "" { // publish and subscribe tests have no Verb, and don't depend on streams
-			subjectsByAccount[t.Account] = append(subjectsByAccount[t.Account], t.Subject)
-		}
+		subjectsByAccount[t.Account] = append(subjectsByAccount[t.Account], t.Subject)
 	}
 
 	s.Streams = map[bus.AppAccount]grantcheck.Streams{}
-	for name := range subjectsByAccount {
-		account, isDeclared := s.DeclaredAccounts[name]
-		account.Name = name // in case the cluster doesn't list the account
+	readOnce := func(account bus.AppAccountInfo) grantcheck.Streams {
+		if _, isRead := s.Streams[account.Name]; !isRead {
+			// Tell read whether it can rely on account being complete. That needs an answer from every node.
+			s.Streams[account.Name] = read(ctx, account, account.Declared && s.didAllNodesAnswer, subjectsByAccount[account.Name]...)
+		}
+		return s.Streams[account.Name]
+	}
 
-		// Tell read whether it can rely on account being complete. That needs an answer from every node.
-		s.Streams[name] = read(ctx, account, isDeclared && s.didAllNodesAnswer, subjectsByAccount[name]...)
+	// Each inquiry asks for the accounts that it needs. runQuestionTest repeats it, and reports any error.
+	for _, t := range tests {
+		_, _ = s.newInquiry(t, readOnce)
 	}
 }
 
+// newInquiry prepares the question of a test. streamsOf supplies the streams of an account.
+func (s *State) newInquiry(t Test, streamsOf func(bus.AppAccountInfo) grantcheck.Streams) (*grantcheck.Inquiry, error) {
+	cluster := grantcheck.Cluster{StreamsOf: streamsOf}
+	for name, account := range s.DeclaredAccounts {
+		account.Name = name
+		cluster.Accounts = append(cluster.Accounts, account)
+	}
+	return grantcheck.NewInquiry(cluster, t.Account, grantcheck.Question{Verb: t.Verb, Subject: t.Subject, Stream: t.Stream})
+}
+
 // runQuestionTest runs an assertion from the access file, such as that a user "can read orders.> in shop". The verb is
-// read, write or delete. It checks the user's planned permissions against the streams that exist now, and records a
-// problem if the test fails.
+// read, write or delete. It checks the user's planned permissions against the streams and shares that exist now, and
+// records a problem if the test fails.
 func (p *planner) runQuestionTest(t Test) {
-	account, streams := p.DeclaredAccounts[t.Account], p.Streams[t.Account]
-	account.Name = t.Account
-	inquiry, err := grantcheck.NewInquiry(account, streams, grantcheck.Question{Verb: t.Verb, Subject: t.Subject, Stream: t.Stream})
+	inquiry, err := p.newInquiry(t, func(account bus.AppAccountInfo) grantcheck.Streams { return p.Streams[account.Name] })
 	if err != nil {
 		p.addTestProblem(t, "fails: "+err.Error())
 		return
 	}
 
-	var answer grantcheck.Answer // "no", unless the user will have access to the account
-	permissions, hasGrant := p.plannedPermissions(t.Account, t.User)
-	if hasGrant && !p.isLockedOut(t.User) {
-		answer = inquiry.Answer(t.User, permissions)
-	}
+	grants := p.plannedGrants(t.User)
+	_, hasGrant := grants[t.Account]
+	answer := inquiry.Answer(t.User, grants)
 
-	// t.Allowed is the expected outcome, and answer.How describes the way in which the user has access. "Possibly"
-	// proves neither "can" nor "cannot", so it fails both kinds of test.
+	// t.Allowed is the expected outcome. "Possibly" proves neither "can" nor "cannot", so it fails both kinds of test.
 	switch {
-	case answer.Verdict == grantcheck.Possibly && streams.Problem != nil:
-		p.addTestProblem(t, fmt.Sprintf("fails: %s possibly can, by %s (can't read all stream settings: %v)",
-			t.User, answer.How, streams.Problem))
-	case answer.Verdict == grantcheck.Possibly:
-		p.addTestProblem(t, fmt.Sprintf("fails: %s possibly can, by %s", t.User, answer.How))
-	case answer.Verdict == grantcheck.Yes && !t.Allowed:
-		p.addTestProblem(t, fmt.Sprintf("fails: %s can, by %s", t.User, answer.How))
+	case answer.Verdict == grantcheck.Possibly, answer.Verdict == grantcheck.Yes && !t.Allowed:
+		p.addTestProblem(t, "fails: "+t.describeAccess(answer, inquiry.Problem))
 	case answer.Verdict == grantcheck.No && t.Allowed:
 		p.addTestProblem(t, "fails")
+	case answer.Verdict == grantcheck.No && p.DeclaredAccounts == nil && len(grants) > 0:
+		p.addTestProblem(t, "can't be checked, because the servers didn't report their accounts' shares and sites. Try again")
 	case !t.Allowed && hasGrant && t.Verb != grantcheck.Write && !inquiry.IsStored(): // passes, but perhaps only because there is nothing to read or delete yet
 		p.addNote("the test %q passes, but no stream stores %s yet, so check again if you add one", t.text, t.Subject)
 	}
+}
+
+// describeAccess says in which way the user of a failed test has access, and for a "cannot" test, how to close that
+// way. problem says why some stream settings are unknown.
+func (t Test) describeAccess(answer grantcheck.Answer, problem error) string {
+	text := fmt.Sprintf("%s can, by %s", t.User, answer.How)
+	if answer.Verdict == grantcheck.Possibly {
+		text = fmt.Sprintf("%s possibly can, by %s", t.User, answer.How)
+		if problem != nil {
+			text += fmt.Sprintf(" (can't read all stream settings: %v)", problem)
+		}
+	}
+
+	if !t.Allowed {
+		text += fmt.Sprintf(". To rule that out in account %s, %s", cmp.Or(answer.Through, t.Account), answer.Remedy)
+	}
+	return text
+}
+
+// plannedGrants returns the permissions that a user has in each account once the file is applied.
+func (p *planner) plannedGrants(username bus.Handle) grantcheck.Grants {
+	grants := grantcheck.Grants{}
+	if p.isLockedOut(username) {
+		return grants
+	}
+
+	// If the servers haven't listed their accounts, only the file, the grants and the invites name them.
+	accounts := slices.Concat(slices.Collect(maps.Keys(p.DeclaredAccounts)), slices.Collect(maps.Keys(p.file.Accounts)))
+	if p.DeclaredAccounts == nil {
+		for holder := range p.permissionsByHolder() {
+			accounts = append(accounts, holder.account)
+		}
+	}
+
+	for _, account := range slices.Compact(slices.Sorted(slices.Values(accounts))) {
+		if permissions, hasGrant := p.plannedPermissions(account, username); hasGrant {
+			grants[account] = permissions
+		}
+	}
+	return grants
 }
 
 // noteAccessThroughStreams adds a note to a passing "cannot publish" or "cannot subscribe" test, if the user may still

@@ -202,6 +202,9 @@ func (p *planner) runAccountTest(t Test) {
 			cmp.Or(suggestName(t.Account, p.DeclaredAccounts), p.suggestUser(t.User)))
 		return
 	}
+	if warning := grantcheck.ForeignWildcardWarning(t.Subject); warning != "" {
+		p.addNote("WARNING: the test %q: %s", t.text, warning)
+	}
 	if t.Verb != "" { // a test with read, write or delete
 		p.runQuestionTest(t)
 		return

@@ -1,10 +1,12 @@
 package access
 
 import (
+	"context"
 	"strings"
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/grantcheck"
 )
 
 // stateWithGroup is stateWithGrants in which eve has shop through the group dev. groupSection is the matching part of a file.
@@ -71,6 +73,59 @@ func TestFileTestsOfAccounts(t *testing.T) {
 	}
 	if _, err := Parse(strings.NewReader("version: 2\ntests: {bob: cannot publish a in shop}")); err == nil {
 		t.Error("a file whose plan reads no grants may test them")
+	}
+}
+
+// A "cannot" test fails if the user can reach the messages from another account, and says how to close that route.
+func TestFileTestsFollowShares(t *testing.T) {
+	s, _ := stateWithGrants(t)
+	share := []bus.AppShareInfo{{AppShare: bus.AppShare{From: "billing", To: "shop", Kind: bus.ShareSubjects, Subject: "pay.>"}}}
+	s.DeclaredAccounts = map[bus.AppAccount]bus.AppAccountInfo{"shop": {Shares: share}, "billing": {Shares: share}}
+	s.readTestedStreams(t.Context(), func(_ context.Context, account bus.AppAccountInfo, _ bool, _ ...string) grantcheck.Streams {
+		return grantcheck.NamedStreams(account, true /* isComplete */)
+	}, Tests{{Account: "billing", Verb: grantcheck.Read, Subject: "pay.salary"}})
+
+	const test = "tests: {bob: cannot read pay.salary in billing}"
+	const want = "bob can, by subscribing to pay.salary in account shop, through a share. To rule that out in account shop, deny subscribing to pay.salary"
+	if _, err := planSteps("version: 3\n"+test, s, Options{}); err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("got %v, want %q", err, want)
+	}
+
+	const closed = "version: 3\naccounts: {shop: {users: {bob: {publish: {allow: [a]}, subscribe: {deny: [pay.salary]}}}}}\n"
+	if _, err := planSteps(closed+test, s, Options{MaxLosingAccess: 100}); err != nil {
+		t.Errorf("with the route closed: %v", err)
+	}
+
+	s.DeclaredAccounts = nil
+	if _, err := planSteps("version: 3\n"+test, s, Options{}); err == nil || !strings.Contains(err.Error(), "can't be checked") {
+		t.Errorf("without the list of shares: %v", err)
+	}
+}
+
+// A forgotten dash joins two subjects, and an MQTT wildcard makes a rule or a test miss its target.
+func TestPlanWarnsOfTypingMistakes(t *testing.T) {
+	s, _ := stateWithGrants(t)
+	f, err := Parse(strings.NewReader(`version: 3
+accounts:
+  shop:
+    users:
+      bob:
+        publish: {allow: [a], deny: ["hr.#"]}
+        subscribe:
+          deny:
+            - pay.>
+              secrets.>
+tests: {bob: cannot publish legal.# in shop}
+`))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	plan, err := MakePlan(f, s, Options{MaxLosingAccess: 100})
+	for _, want := range []string{`"hr.#" matches only`, "only in the queue group secrets.>", `"legal.#" matches only`} {
+		if err != nil || !strings.Contains(strings.Join(plan.Notes, "\n"), want) {
+			t.Errorf("no warning %q in %q, %v", want, plan.Notes, err)
+		}
 	}
 }
 

@@ -20,9 +20,9 @@ func (p *planner) warnOfRiskyPermissions() {
 			return
 		}
 
-		// First, patterns that deliver more than they seem to, and deny rules that break a preset. These are reported
-		// even if the cluster has the grant already.
-		for _, warning := range permissions.Warnings() {
+		// First, likely typing mistakes, patterns that deliver more than they seem to, and deny rules that break a preset.
+		// These are reported even if the cluster has the grant already.
+		for _, warning := range grantcheck.Warnings(permissions) {
 			p.addNote("WARNING: %s: %s", label, warning)
 		}
 

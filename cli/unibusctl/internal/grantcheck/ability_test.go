@@ -1,7 +1,6 @@
 package grantcheck
 
 import (
-	"encoding/json"
 	"fmt"
 	"strings"
 	"testing"
@@ -42,6 +41,10 @@ func TestDescribeCoversBothDirectionsAndStreams(t *testing.T) {
 		{patterns(">", "!>"), "everything | nothing | can create, change, purge and delete all streams", ""},
 		{patterns("!>", "orders.>"), "nothing | orders.> | can't fetch, change or delete stored messages", ""},
 		{patterns("a", ""), "a | everything | can write to streams by publishing; can see what other clients read from any stream", "subscribe"},
+		{
+			patterns("$JS.ACK.>", "_INBOX.ann.>"),
+			"JetStream subjects | _INBOX.ann.> | can fetch from any pull consumer with the acknowledgement +NXT", "",
+		},
 		{preset("consume:PAY/export").For("ann"), "JetStream subjects | _INBOX.ann.> | can read PAY", ""},
 		{preset("read-bucket:{handle}"), "JetStream subjects | _INBOX.{handle}.> | can read KV_{handle}; can manage consumers of KV_{handle}", ""},
 		{
@@ -60,23 +63,12 @@ func TestDescribeCoversBothDirectionsAndStreams(t *testing.T) {
 // ask parses a question such as "read a.b" or "read stream A" about an account with these stream settings.
 func ask(t *testing.T, settings, question string) *Inquiry {
 	t.Helper()
-	streams := Streams{isComplete: true}
-	if err := json.Unmarshal([]byte("["+settings+"]"), &streams.list); err != nil {
-		t.Fatal(err)
-	}
-	for i := range streams.list {
-		streams.list[i].isKnown, streams.list[i].Retention = true, "limits"
-	}
-	words := strings.Fields(question)
-	q := Question{Verb: Verb(words[0]), Subject: words[1]}
-	if len(words) == 3 {
-		q.Subject, q.Stream = "", words[2]
-	}
-	in, err := NewInquiry(bus.AppAccountInfo{Name: "shop"}, streams, q)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return in
+	return testCluster{streams: map[bus.AppAccount]string{"shop": settings}}.ask(t, question)
+}
+
+// withStreams returns a cluster whose accounts have these streams.
+func withStreams(streams Streams) Cluster {
+	return Cluster{StreamsOf: func(bus.AppAccountInfo) Streams { return streams }}
 }
 
 // TestWhoCan in test/grants compares the common cases with a real server.
@@ -107,7 +99,7 @@ func TestAnswersForUnusualSettings(t *testing.T) {
 		{sealed, "delete a", patterns("!$JS.API.STREAM.DELETE.* !$JS.API.STREAM.PEER.>", ""), No},
 		{cycle, "read a", patterns("$JS.API.STREAM.MSG.GET.B", "_INBOX.ann.>"), Yes},
 	} {
-		if got := ask(t, c.settings, c.question).Answer("ann", c.rights); got.Verdict != c.want {
+		if got := ask(t, c.settings, c.question).Answer("ann", Grants{"shop": c.rights}); got.Verdict != c.want {
 			t.Errorf("%s with %s in %s: got %v, want %s", c.question, c.rights, c.settings, got, c.want)
 		}
 	}
@@ -115,25 +107,25 @@ func TestAnswersForUnusualSettings(t *testing.T) {
 
 func TestMessagesFromEarlierSettingsAreFollowedIntoCopies(t *testing.T) {
 	renaming := jsapi.Selection{Name: "A", Transforms: []jsapi.Transform{{From: "old.>", To: "copy.>"}}}
-	in, err := NewInquiry(bus.AppAccountInfo{}, Streams{isComplete: true, list: []stream{
+	in, err := NewInquiry(withStreams(Streams{isComplete: true, list: []stream{
 		{Name: "A", isKnown: true, Subjects: []string{"new.>"}, storedSubjects: []string{"old.x"}},
 		{Name: "B", isKnown: true, Sources: []jsapi.Origin{{Selection: renaming}}},
-	}}, Question{Verb: Read, Subject: "old.x"})
+	}}), "shop", Question{Verb: Read, Subject: "old.x"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := in.Answer("ann", patterns("$JS.API.STREAM.MSG.GET.B", "_INBOX.ann.>")); got.Verdict != Yes {
+	if got := in.Answer("ann", Grants{"shop": patterns("$JS.API.STREAM.MSG.GET.B", "_INBOX.ann.>")}); got.Verdict != Yes {
 		t.Errorf("a reader of the copy: %v", got)
 	}
 }
 
 func TestUnlistedStreamsDontProveNo(t *testing.T) {
 	for _, verb := range []Verb{Read, Delete} {
-		in, err := NewInquiry(bus.AppAccountInfo{}, Streams{}, Question{Verb: verb, Subject: "pay.salary"})
+		in, err := NewInquiry(withStreams(Streams{}), "shop", Question{Verb: verb, Subject: "pay.salary"})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := in.Answer("ann", preset("consume:PAY/export")); got.Verdict != Possibly {
+		if got := in.Answer("ann", Grants{"shop": preset("consume:PAY/export")}); got.Verdict != Possibly {
 			t.Errorf("%s: %v", verb, got)
 		}
 	}
@@ -151,13 +143,10 @@ func TestReviewCoversSharesGroupsAndInvites(t *testing.T) {
 			{ID: "expired", Status: bus.InviteOpen, ExpiresAt: now, Accounts: everything},
 			{ID: "withdrawn", Status: bus.InviteWithdrawn, ExpiresAt: now.Add(time.Hour), Accounts: everything},
 		},
-		Shares: []bus.AppShare{
-			{From: "hq", To: "shop", Kind: bus.ShareService, Subject: "prices.*", As: "hq.prices.*"},
-			{From: "hq", To: "stats", Kind: bus.ShareSubjects, Subject: "prices.get"},
-			{From: "bank", To: "shop", Kind: bus.ShareConsumer, Stream: "PAY", Consumer: "shop"},
-		},
 	}
+	shares := []string{"from=hq to=shop service=prices.* as=hq.prices.*", "from=hq to=stats subjects=prices.get", "from=bank to=shop consumer=PAY/shop"}
 	const settings = `{"name":"KV_home-ann","subjects":["$KV.home-ann.>"]},{"name":"M","mirror":{"name":"PAY","filter_subject":"pay.>","external":{"api":"$JS.bank.API"}}}`
+	cluster := testCluster{streams: map[bus.AppAccount]string{"shop": settings}, shares: shares}
 	for question, want := range map[string]string{
 		"read hq.prices.get":      "[hq yes stats yes]",
 		"read hq.prices.set":      "[hq yes]",
@@ -166,7 +155,7 @@ func TestReviewCoversSharesGroupsAndInvites(t *testing.T) {
 		"delete stream M":         "[]",
 	} {
 		var got []any
-		for _, h := range ask(t, settings, question).Review(records).Holders {
+		for _, h := range cluster.ask(t, question).Review(records).Holders {
 			got = append(got, h.Name, h.Verdict)
 		}
 		if fmt.Sprint(got) != want {

@@ -17,10 +17,11 @@ type client struct {
 	bus.SubjectPermissions
 	ownInbox        string // the pattern of the client's own reply subjects
 	strictWildcards bool   // the servers reject a subscription to a.> under the permission a.*
+	hasOtherInbox   bool   // the user can have replies sent to a subject that is shared with another of their accounts
 }
 
 func newClient(permissions bus.AccountRights, user bus.Handle, strictWildcards bool) client {
-	c := client{permissions.CredentialPermissions(), "_INBOX." + string(user) + ".>", strictWildcards}
+	c := client{SubjectPermissions: permissions.CredentialPermissions(), ownInbox: "_INBOX." + string(user) + ".>", strictWildcards: strictWildcards}
 	if permissions.Inbox != "" {
 		c.ownInbox = permissions.Inboxes()
 	}
@@ -179,7 +180,7 @@ func (c client) canGetReplies() Verdict {
 	if c.inboxPrefix() != "" {
 		return Yes
 	}
-	return min(Possibly, c.canReceive(">"))
+	return min(Possibly, max(c.canReceive(">"), yesIf(c.hasOtherInbox)))
 }
 
 // canOverhearReplies reports whether the client can subscribe to the replies that are sent to other clients. Those
@@ -192,13 +193,13 @@ func (c client) canOverhearReplies() Verdict {
 		return Yes
 	}
 
-	// Otherwise it depends on which inboxes the others use. The answer is Possibly if either of these holds, and No if
-	// neither does:
+	// Otherwise it depends on which inboxes the others use. The answer is Possibly if any of these holds:
 	//   - The client can receive some _INBOX subject, even when its own inbox is excluded (withDenied).
 	//   - The client can receive replies under an arbitrary custom prefix.
+	//   - The client can receive the replies to another account, which may fetch from a shared consumer.
 	//
-	// Verdicts are ordered No < Possibly < Yes, so max picks the better of the two, and min caps that at Possibly.
-	return min(Possibly, max(c.withDenied(c.ownInbox).canReceive("_INBOX.>"), c.canReceive(anyToken+replySuffix)))
+	// Verdicts are ordered No < Possibly < Yes, so max picks the best of the three, and min caps that at Possibly.
+	return min(Possibly, max(c.withDenied(c.ownInbox).canReceive("_INBOX.>"), c.canReceive(anyToken+replySuffix), c.canReceive(bus.ShareReplies)))
 }
 
 // canRespond reports whether the client can publish to a subject just because a request has it as its reply subject.

@@ -152,8 +152,12 @@ func (c client) describeStreams() (string, map[string]StreamSet) {
 
 	// Replies contain the messages that other clients fetch. Seeing them adds nothing if the client can read every
 	// stream.
-	if readsAll := streamsByAction["read"].All && len(streamsByAction["read"].Except) == 0; !readsAll && c.canOverhearReplies() == Yes {
+	readsAll := streamsByAction["read"].All && len(streamsByAction["read"].Except) == 0
+	if !readsAll && c.canOverhearReplies() == Yes {
 		clauses = append(clauses, "can see what other clients read from any stream")
+	}
+	if !readsAll && c.canGetReplies() != No && c.canPublish(ackSubjects(anyToken, anyToken)...) == Yes {
+		clauses = append(clauses, "can fetch from any pull consumer with the acknowledgement +NXT")
 	}
 	return cmp.Or(strings.Join(clauses, "; "), "can't fetch, change or delete stored messages"), streamsByAction
 }
@@ -233,12 +237,13 @@ func WiderVerb(permissions bus.AccountRights, use bus.SubjectUse) (verb Verb, is
 	case use.Queue != "", strings.HasPrefix(use.Subject, "$JS."), strings.HasPrefix(use.Subject, "_INBOX"):
 		// There is no broader question for queue subscriptions, API calls and replies.
 		return "", false
-	case use.Publish: // the client's own stream could republish messages to the subject
-		return Write, c.canSetUpCapturingStream() != No
+	case use.Publish: // the client's own stream, here or at a site, could republish messages to the subject
+		return Write, max(c.canSetUpCapturingStream(), c.canPerformAtSite(createStream, updateStream)) != No
 	}
 
-	// There are three indirect ways to read. A Verdict is No, Possibly or Yes, and min returns the weaker of two.
+	// There are four indirect ways to read. A Verdict is No, Possibly or Yes, and min returns the weaker of two.
 	return Read, c.readableStreams().String() != "" || // it can read some stream
 		c.canOverhearReplies() == Yes || // it can see the messages that other clients fetch
-		min(c.canSetUpCapturingStream(), c.canGetReplies()) != No // it may be able to capture the subject in a stream, and fetch from that
+		min(c.canPublish("$JS.ACK.>"), c.canGetReplies()) != No || // it can fetch with the acknowledgement +NXT
+		min(max(c.canSetUpCapturingStream(), c.canPerformAtSite(createStream, updateStream)), c.canGetReplies()) != No // it can copy the messages
 }

@@ -152,7 +152,7 @@ func (s stream) links() (links flow) {
 	}
 
 	// Origin -> inlet, for each stream that this one mirrors or sources.
-	for _, origin := range (jsapi.StreamConfig{Mirror: s.Mirror, Sources: s.Sources}).Origins() {
+	for _, origin := range s.origins() {
 		from := vertex{stage: stored, stream: origin.Name}
 		if origin.External != nil {
 			from = vertex{external, origin.Name, origin.External.APIPrefix} // {stage, stream, API prefix}: in another account or domain

@@ -2,10 +2,10 @@ package grantcheck
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/wildcard"
 )
 
 // Verb is something that a client does with messages.
@@ -33,190 +33,136 @@ func (q Question) String() string {
 	return string(q.Verb) + " " + cmp.Or(q.Subject, "stream "+q.Stream)
 }
 
-// Verdict is ordered so that min means "and", and max means "or".
-type Verdict int
+// Cluster is what an [Inquiry] needs to know about a cluster's application accounts.
+type Cluster struct {
+	// Accounts has the accounts that the caller can see, with their shares.
+	Accounts []bus.AppAccountInfo
 
-// The verdicts. See the package comment for what they promise.
-const (
-	No Verdict = iota
-	Possibly
-	Yes
-)
+	// StreamsOf returns the streams of an account. An inquiry calls it once for the account in question, and once for
+	// each account that the messages may be shared with.
+	StreamsOf func(account bus.AppAccountInfo) Streams
+}
 
-func (v Verdict) String() string { return [...]string{"no", "possibly", "yes"}[v] }
-
-// MarshalText returns the verdict as a word.
-func (v Verdict) MarshalText() ([]byte, error) { return []byte(v.String()), nil }
-
-func yesIf(condition bool) Verdict {
-	if condition {
-		return Yes
+// account returns the account called name. One that the caller can't see has only its name.
+func (c Cluster) account(name bus.AppAccount) bus.AppAccountInfo {
+	if i := slices.IndexFunc(c.Accounts, func(a bus.AppAccountInfo) bool { return a.Name == name }); i >= 0 {
+		return c.Accounts[i]
 	}
-	return No
+	return bus.AppAccountInfo{Name: name}
 }
 
-// yesOrPossibly returns Yes if condition is true, and otherwise Possibly.
-func yesOrPossibly(condition bool) Verdict { return max(Possibly, yesIf(condition)) }
-
-// Answer is a verdict with one way to do it.
-type Answer struct {
-	Verdict Verdict `json:"answer"`
-	How     string  `json:"how,omitempty"` // completes "by ..."
-}
-
-// keepBest offers how as one way to do something. That way needs all the conditions, so it is as certain as the weakest
-// of them. It replaces a only if it is more certain than a.
-func (a *Answer) keepBest(how string, conditions ...Verdict) {
-	if v := slices.Min(conditions); v > a.Verdict {
-		*a = Answer{v, how}
+// shares returns each share of the accounts once.
+func (c Cluster) shares() (shares []bus.AppShare) {
+	for _, account := range c.Accounts {
+		for _, s := range account.Shares {
+			shares = append(shares, s.AppShare)
+		}
 	}
+	slices.SortFunc(shares, bus.AppShare.Compare)
+	return slices.Compact(shares)
 }
 
-// Inquiry is a question about one account, ready to be answered for many grants.
+// Grants are one user's permissions in each account that they can log in to.
+type Grants map[bus.AppAccount]bus.AccountRights
+
+// GrantsOf returns the permissions in one user's grants.
+func GrantsOf(infos []bus.GrantInfo) Grants {
+	grants := Grants{}
+	for _, g := range infos {
+		grants[g.Account] = g.AccountRights
+	}
+	return grants
+}
+
+// Inquiry is a question about one account, ready to be answered for many users.
 type Inquiry struct {
 	Question
-	account bus.AppAccountInfo
-	flow    flow
 
-	entryPoints      []location   // where the messages in question are published, or enter the account
-	subjects         []location   // the core NATS subjects that carry them
-	holdingStreams   []streamPart // the streams that hold them
-	hasUnknownStream bool         // a stream with unknown settings could copy them from or to anywhere
+	// Problem says why some of the stream or consumer settings that matter are unknown.
+	Problem error
+
+	cluster Cluster
+	shares  []bus.AppShare
+	streams map[bus.AppAccount]Streams // those that have been read
+
+	home      *trace     // in the account in question
+	crossings []crossing // the shares that lead to the messages, nearest first
 }
 
-// streamPart is the part of a stream that holds the messages in question.
-type streamPart struct {
-	stream
-	subject   string
-	certainty Verdict
-
-	// Where the messages on subject come from, and where those of the whole stream come from. Both are set only for
-	// Delete.
-	subjectEntryPoints, streamEntryPoints []location
-}
-
-// NewInquiry finds the subjects and streams that carry the messages that q asks about, so that q can be answered for
-// many grants. It fails if q is about a stream that is known not to exist.
-func NewInquiry(account bus.AppAccountInfo, streams Streams, q Question) (*Inquiry, error) {
-	// Use placeholders for streams that may exist but couldn't be listed.
-	allStreams := slices.Clone(streams.list)
-	if q.Stream != "" && !slices.ContainsFunc(allStreams, func(s stream) bool { return s.Name == q.Stream }) {
-		if streams.isComplete {
-			return nil, bus.E(bus.NotFound, "account %s has no stream %s", account.Name, q.Stream).
-				WithHint("unibusctl stream list %s", account.Name)
-		}
-		allStreams = append(allStreams, unknownStream(q.Stream))
-	}
-	if !streams.isComplete {
-		allStreams = append(allStreams, unknownStream(wildcardName))
+// NewInquiry finds the subjects, streams and shares that carry the messages that q asks about, in the account called
+// name. It fails if q is about a stream that is known not to exist.
+func NewInquiry(cluster Cluster, name bus.AppAccount, q Question) (*Inquiry, error) {
+	account := cluster.account(name)
+	streams := cluster.StreamsOf(account)
+	in := &Inquiry{
+		Question: q, Problem: streams.Problem, cluster: cluster, shares: cluster.shares(),
+		streams: map[bus.AppAccount]Streams{name: streams}, home: newTrace(q.Verb, account, streams),
 	}
 
-	// Build the graph of how messages flow between subjects and streams.
-	in := &Inquiry{Question: q, account: account}
-	byName := map[string]stream{}
-	for _, s := range allStreams {
-		byName[s.Name] = s
-		in.flow = append(in.flow, s.links()...)
-		in.hasUnknownStream = in.hasUnknownStream || !s.isKnown
-	}
-
-	// Sort the locations of the messages into core NATS subjects and parts of streams.
-	seen := map[location]bool{}
-	for _, loc := range in.locate(allStreams) {
-		switch {
-		case seen[loc]: // duplicate
-		case loc.stage == published:
-			in.subjects = append(in.subjects, loc)
-		case loc.stage == stored:
-			part := streamPart{stream: byName[loc.stream], subject: loc.subject, certainty: loc.certainty}
-			if q.Verb == Delete {
-				part.subjectEntryPoints = in.flow.entryPoints(loc)
-				part.streamEntryPoints = in.flow.entryPoints(location{loc.vertex, ">", Yes})
+	if q.Stream == "" {
+		in.home.record(in.home.locateSubject(q.Subject))
+	} else {
+		if _, exists := in.home.findStream(q.Stream); !exists {
+			if streams.isComplete {
+				return nil, bus.E(bus.NotFound, "account %s has no stream %s", name, q.Stream).WithHint("unibusctl stream list %s", name)
 			}
-			in.holdingStreams = append(in.holdingStreams, part)
+			in.home.addStream(unknownStream(q.Stream))
 		}
-		seen[loc] = true
+		in.home.stream = q.Stream
+		in.home.record(in.home.locateStored(location{vertex{stage: stored, stream: q.Stream}, ">", Yes}))
 	}
+
+	in.followShares()
 	return in, nil
 }
 
-// locate returns the locations of the messages that the question asks about. It also sets in.entryPoints to where those
-// messages come from.
-func (in *Inquiry) locate(streams []stream) (locations []location) {
-	if in.Stream != "" {
-		wholeStream := location{vertex{stage: stored, stream: in.Stream}, ">", Yes}
-		in.entryPoints = in.flow.entryPoints(wholeStream)
-		if in.Verb != Read {
-			return []location{wholeStream}
-		}
-
-		// A stream's messages can also be read from its copies, and on their way in.
-		locations = append(in.flow.copiesOf(wholeStream), in.flow.reachableFrom(in.entryPoints...)...)
-	} else {
-		locations = in.locateSubject(streams)
+// streamsOf returns the streams of an account that the messages may be shared with. It sets in.Problem if the account
+// may have streams whose settings are unknown.
+func (in *Inquiry) streamsOf(account bus.AppAccountInfo) Streams {
+	if streams, isRead := in.streams[account.Name]; isRead {
+		return streams
 	}
 
-	// A stream with unknown settings could hold the messages too.
-	for _, s := range streams {
-		if !s.isKnown {
-			locations = append(locations, location{s.storedVertex(), ">", Possibly})
-		}
+	streams := in.cluster.StreamsOf(account)
+	in.streams[account.Name] = streams
+	if mayHaveStreams := len(streams.list) > 0 || !streams.isComplete; mayHaveStreams && streams.Problem != nil {
+		in.Problem = cmp.Or(in.Problem, fmt.Errorf("in account %s, which a share leads to: %w", account.Name, streams.Problem))
 	}
-	return locations
+	return streams
 }
 
-// locateSubject returns every place where the messages on in.Subject can be found. A location is a subject on core NATS
-// or in a stream, with how certain we are of it. It also sets in.entryPoints to where those messages originate.
-//
-// Transforms can rename messages on their way. Say that a stream captures "raw.a" and stores it as "clean.a". Asked
-// about "clean.a", this must also find "raw.a", where a subscriber sees the same messages.
-func (in *Inquiry) locateSubject(streams []stream) []location {
-	// First, follow the messages that are published on the subject itself, on core NATS.
-	underSubject := []location{{subject: in.Subject, certainty: Yes}}
-	found := in.flow.reachableFrom(underSubject...)
+// IsStored reports whether any stream of the account may hold the messages in question.
+func (in *Inquiry) IsStored() bool { return len(in.home.holdingStreams) > 0 }
 
-	// Second, add the streams that already store messages under the subject, and those that copy from them.
-	for _, s := range streams {
-		inStream := location{s.storedVertex(), in.Subject, Yes}
-		underSubject = append(underSubject, inStream)
-		if slices.Contains(s.storedSubjects, in.Subject) {
-			found = append(found, in.flow.copiesOf(inStream)...)
-		}
+// Answer answers the question for a user. It considers their grants for other accounts too, because of shares.
+func (in *Inquiry) Answer(user bus.Handle, grants Grants) (answer Answer) {
+	if c, hasGrant := in.clientIn(in.home.account, user, grants); hasGrant {
+		answer = in.home.answerClient(c)
 	}
 
-	// Third, go backward to where messages that end up under the subject originate, such as "raw.a".
-	in.entryPoints = in.flow.entryPoints(underSubject...)
-	for i, l := range in.entryPoints {
-		if l.stage == external { // a stream of another account or domain, whose subjects we can't see
-			in.entryPoints[i].certainty = Possibly
+	for _, x := range in.crossings {
+		if answer.Verdict >= x.account.Verdict { // this share can't give a more certain answer
+			continue
+		}
+		if c, hasGrant := in.clientIn(x.to, user, grants); hasGrant {
+			answer.keepBest(x.answerClient(c))
 		}
 	}
-
-	// Finally, go forward from there, to find those messages under all of their other names.
-	for _, l := range in.flow.reachableFrom(in.entryPoints...) {
-		// Another name matters only for reading. For example, deleting "raw.a" from one stream leaves "clean.a" in the
-		// other.
-		if in.Verb == Read || wildcard.Overlaps(l.subject, in.Subject) {
-			found = append(found, l)
-		}
-	}
-	return found
+	return answer
 }
 
-// IsStored reports whether any stream may hold the messages in question.
-func (in *Inquiry) IsStored() bool { return len(in.holdingStreams) > 0 }
-
-// Answer answers the question for a user with these permissions.
-func (in *Inquiry) Answer(user bus.Handle, permissions bus.AccountRights) Answer {
-	return in.answerClient(newClient(permissions, user, in.account.StrictWildcards))
-}
-
-func (in *Inquiry) answerClient(c client) Answer {
-	switch in.Verb {
-	case Read:
-		return in.answerRead(c)
-	case Write:
-		return in.answerWrite(c)
+// clientIn returns the client that a user is in an account. hasGrant is false if they can't log in there.
+func (in *Inquiry) clientIn(account bus.AppAccountInfo, user bus.Handle, grants Grants) (c client, hasGrant bool) {
+	permissions, hasGrant := grants[account.Name]
+	if !hasGrant {
+		return c, false
 	}
-	return in.answerDelete(c)
+
+	c = newClient(permissions, user, account.StrictWildcards)
+	c.hasOtherInbox = slices.ContainsFunc(in.shares, func(s bus.AppShare) bool {
+		_, _, isInbound := subjectsOfShare(s, account.Name)
+		_, hasOtherGrant := grants[otherAccount(s, account.Name)]
+		return s.Involves(account.Name) && s.Kind != bus.ShareConsumer && !isInbound && hasOtherGrant
+	})
+	return c, true
 }

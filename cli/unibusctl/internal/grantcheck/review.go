@@ -19,7 +19,6 @@ type Records struct {
 	Workloads []bus.WorkloadInfo
 	Groups    []bus.SSOGroup
 	Invites   []bus.InviteInfo
-	Shares    []bus.AppShare
 }
 
 // Holder is a user, or something through which other people get access.
@@ -67,11 +66,15 @@ func (in *Inquiry) Review(records Records) Review {
 		}
 	}
 
-	in.reviewShares(&r, records.Shares)
+	for _, x := range in.crossings {
+		if x.to.Name != in.home.account.Name { // shares can lead back to where they started
+			r.add(x.holder())
+		}
+	}
 
 	// List the most certain holders first. Within each verdict, those who can only overhear other clients' replies come
 	// last.
-	onlyOverhears := func(h Holder) bool { return h.How == byOverhearing }
+	onlyOverhears := func(h Holder) bool { return h.How == overhearingHow }
 	slices.SortStableFunc(r.Holders, func(x, y Holder) int {
 		return cmp.Or(cmp.Compare(y.Verdict, x.Verdict), cmp.Compare(yesIf(onlyOverhears(x)), yesIf(onlyOverhears(y))),
 			cmp.Compare(y.Kind, x.Kind), cmp.Compare(x.Name, y.Name))
@@ -93,54 +96,70 @@ func (in *Inquiry) Review(records Records) Review {
 	return r
 }
 
-// reviewUsers adds to r the users whose grant for the account gives the access in question, and their leaf nodes. Users
-// who are inactive, or would get access only later, are mentioned in notes instead.
+// login identifies a user in one account.
+type login struct {
+	nkey    string
+	account bus.AppAccount
+}
+
+// loginCounts says which valid credentials a user has for an account, apart from their key.
+type loginCounts struct {
+	tokens, workloads int
+	hasLeafToken      bool
+}
+
+func countLogins(records Records) map[login]loginCounts {
+	counts := map[login]loginCounts{}
+	for _, t := range records.Tokens {
+		count := counts[login{t.NKey, t.Account}]
+		switch {
+		case t.Ended != "": // no longer valid
+		case t.Leaf:
+			count.hasLeafToken = true
+		default:
+			count.tokens++
+		}
+		counts[login{t.NKey, t.Account}] = count
+	}
+
+	for _, w := range records.Workloads {
+		if w.Ended == "" {
+			count := counts[login{w.NKey, w.Account}]
+			count.workloads++
+			counts[login{w.NKey, w.Account}] = count
+		}
+	}
+	return counts
+}
+
+// reviewUsers adds to r the users whose grants give the access in question, and their leaf nodes. Users who are
+// inactive, or would get access only later, are mentioned in notes instead.
 func (in *Inquiry) reviewUsers(r *Review, records Records) {
-	account := in.account.Name
 	hasExpired := map[string]bool{}
 	for _, u := range records.Users {
 		hasExpired[u.NKey] = u.ExpiresAt != nil && !u.ExpiresAt.After(records.Now)
 	}
-
-	// Count each user's valid login tokens and workload logins for this account, by the user's nkey.
-	tokenCounts, workloadCounts := map[string]int{}, map[string]int{}
-	hasLeafToken := map[string]bool{}
-	for _, t := range records.Tokens {
-		switch {
-		case t.Account != account || t.Ended != "": // for another account, or no longer valid
-		case t.Leaf:
-			hasLeafToken[t.NKey] = in.account.Leaves != nil // Leaves is nil if the account accepts no leaf nodes
-		default:
-			tokenCounts[t.NKey]++
-		}
+	grantsByKey := map[string][]bus.GrantInfo{}
+	for _, g := range records.Grants {
+		grantsByKey[g.NKey] = append(grantsByKey[g.NKey], g)
 	}
-	for _, w := range records.Workloads {
-		if w.Account == account && w.Ended == "" {
-			workloadCounts[w.NKey]++
-		}
-	}
+	logins := countLogins(records)
 
 	var inactive, gainLater []string
-	for _, g := range records.Grants {
-		if g.Account != account {
-			continue
-		}
-		name, answer := string(g.Handle), in.Answer(g.Handle, g.AccountRights)
+	for nkey, grants := range grantsByKey {
+		user := grants[0].Handle
+		answer := in.Answer(user, GrantsOf(grants))
 		switch {
 		case answer.Verdict == No:
-			if in.gainsAccessLater(g) {
-				gainLater = append(gainLater, name)
+			if in.gainsAccessLater(grants) {
+				gainLater = append(gainLater, string(user))
 			}
-		case g.Status != bus.Active || hasExpired[g.NKey]:
-			inactive = append(inactive, name)
+		case grants[0].Status != bus.Active || hasExpired[nkey]:
+			inactive = append(inactive, string(user))
 		default:
-			r.add(Holder{"user", name, answer, tokenCounts[g.NKey], workloadCounts[g.NKey]})
-			if hasLeafToken[g.NKey] && g.Mode == bus.AccountFull { // a leaf node can't connect with less than full access
-				r.add(Holder{
-					Kind: "leaf", Name: name,
-					Answer: Answer{answer.Verdict, "connecting to this leaf node (anyone at its site)"},
-				})
-			}
+			count := logins[login{nkey, cmp.Or(answer.Through, in.home.account.Name)}]
+			r.add(Holder{"user", string(user), answer, count.tokens, count.workloads})
+			r.add(Holder{Kind: "leaf", Name: string(user), Answer: in.answerForLeaf(grants, logins)})
 		}
 	}
 
@@ -152,11 +171,27 @@ func (in *Inquiry) reviewUsers(r *Review, records Records) {
 	}
 }
 
-// gainsAccessLater reports whether any of the grants that take over when g expires gives the access in question.
-func (in *Inquiry) gainsAccessLater(g bus.GrantInfo) bool {
-	for next := g.Afterwards; next != nil; next = next.Afterwards {
-		if in.Answer(g.Handle, next.AccountRights).Verdict != No {
-			return true
+// answerForLeaf answers the question for the clients of the leaf nodes that log in as the user who has these grants.
+func (in *Inquiry) answerForLeaf(grants []bus.GrantInfo, logins map[login]loginCounts) (answer Answer) {
+	for _, g := range grants {
+		// A leaf node can't connect with less than full access.
+		mayLink := g.Mode == bus.AccountFull && in.cluster.account(g.Account).Leaves != nil
+		if mayLink && logins[login{g.NKey, g.Account}].hasLeafToken {
+			site := in.Answer(g.Handle, Grants{g.Account: g.AccountRights})
+			answer.keepBest(Answer{Verdict: site.Verdict, How: "connecting to this leaf node (anyone at its site)", Through: site.Through})
+		}
+	}
+	return answer
+}
+
+// gainsAccessLater reports whether any of the grants that take over when a user's grants expire gives the access in
+// question.
+func (in *Inquiry) gainsAccessLater(grants []bus.GrantInfo) bool {
+	for _, g := range grants {
+		for next := g.Afterwards; next != nil; next = next.Afterwards {
+			if in.Answer(g.Handle, Grants{g.Account: next.AccountRights}).Verdict != No {
+				return true
+			}
 		}
 	}
 	return false
@@ -165,59 +200,74 @@ func (in *Inquiry) gainsAccessLater(g bus.GrantInfo) bool {
 // answerForNewUsers answers the question for the users that a group or invite would admit with the granted permissions,
 // which may depend on the username. usernames is a single name, or a prefix followed by *.
 func (in *Inquiry) answerForNewUsers(granted []bus.AccountAccess, usernames string) Answer {
-	i := slices.IndexFunc(granted, func(a bus.AccountAccess) bool { return a.Account == in.account.Name })
-	if i < 0 {
-		return Answer{}
+	answerFor := func(user bus.Handle) Answer {
+		grants := Grants{}
+		for _, g := range granted {
+			grants[g.Account] = g.AccountRights
+			if user != bus.HandlePlaceholder {
+				grants[g.Account] = g.For(user)
+			}
+		}
+		return in.Answer(user, grants)
 	}
 
-	permissions := granted[i].AccountRights
 	prefix, isPattern := strings.CutSuffix(usernames, "*")
 	if !isPattern {
-		return in.Answer(bus.Handle(usernames), permissions.For(bus.Handle(usernames)))
+		return answerFor(bus.Handle(usernames))
 	}
 
 	// Ask for a generic username first. If that gives no access, a specially chosen username still might.
-	answer := in.Answer(bus.HandlePlaceholder, permissions)
-	for _, user := range in.usernamesToTry(permissions) {
-		if answer.Verdict == No && strings.HasPrefix(string(user), prefix) {
-			userAnswer := in.Answer(user, permissions.For(user))
-			answer.keepBest(fmt.Sprintf("%s, with the username %s", userAnswer.How, user), Possibly, userAnswer.Verdict) // only Possibly, because the user would have to choose that name
+	answer := answerFor(bus.HandlePlaceholder)
+	for _, g := range granted {
+		for _, user := range in.usernamesToTry(g.AccountRights) {
+			if answer.Verdict == No && strings.HasPrefix(string(user), prefix) {
+				// This is only Possibly, because the user would have to choose that name.
+				way := answerFor(user)
+				answer.keepBest(way.as(fmt.Sprintf("%s, with the username %s", way.How, user)), Possibly)
+			}
 		}
 	}
 	return answer
+}
+
+// relevantNames returns the subjects, stream names and consumer names that matter for the question, in any account.
+func (in *Inquiry) relevantNames() (names []string) {
+	traces := []*trace{in.home}
+	for _, x := range in.crossings {
+		for _, linked := range x.traces {
+			traces = append(traces, linked.trace)
+		}
+	}
+
+	for _, t := range traces {
+		names = append(names, t.relevantSubjects()...)
+		for _, s := range t.holdingStreams {
+			names = append(names, s.Name, s.subject)
+			for _, consumer := range s.consumers {
+				names = append(names, consumer.Name)
+			}
+		}
+	}
+	return names
 }
 
 // usernamesToTry returns the usernames that could give access under permissions that contain the {handle} placeholder
 // for the username. For example, if the permission is orders.{handle} and the messages are on orders.eu, it returns
 // "eu".
 func (in *Inquiry) usernamesToTry(permissions bus.AccountRights) (users []bus.Handle) {
-	// Collect the subjects, stream names and consumer names that matter for the question.
-	var names []string
-	locations := slices.Concat(in.subjects, in.entryPoints)
-	for _, s := range in.holdingStreams {
-		names = append(names, s.Name, s.subject)
-		locations = append(locations, s.streamEntryPoints...)
-		for _, consumer := range s.consumers {
-			names = append(names, consumer.Name, consumer.Config.DeliverSubject)
-		}
-	}
-	for _, l := range locations {
-		names = append(names, l.subject)
-	}
-
 	distinctTokens := func(subjects []string) []string {
 		return slices.Compact(slices.Sorted(strings.SplitSeq(strings.Join(subjects, "."), ".")))
 	}
 
-	// For each permission token with the placeholder, find the usernames that turn it into a token of those names. The
-	// username would begin where the placeholder does, so try each possible end.
+	// For each permission token with the placeholder, find the usernames that turn it into a token of a relevant name.
+	// The username would begin where the placeholder does, so try each possible end.
 	publish, subscribe := permissions.Permissions()
 	for _, permissionToken := range distinctTokens(slices.Concat(publish.Allow, allowedSubjects(subscribe))) {
 		start := strings.Index(permissionToken, bus.HandlePlaceholder)
 		if start < 0 {
 			continue
 		}
-		for _, token := range distinctTokens(names) {
+		for _, token := range distinctTokens(in.relevantNames()) {
 			for end := start + 1; end <= len(token); end++ {
 				if strings.ReplaceAll(permissionToken, bus.HandlePlaceholder, token[start:end]) != token {
 					continue

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -29,7 +30,8 @@ const (
 // Streams is what the caller could find out about an account's streams. The zero value knows nothing.
 type Streams struct {
 	list       []stream
-	isComplete bool // list has every stream of the account
+	isComplete bool     // list has every stream of the account
+	imported   []string // the subjects on which messages from other accounts arrive
 
 	// Problem says why some stream or consumer settings are unknown.
 	Problem error
@@ -48,6 +50,7 @@ type stream struct {
 	AllowDirect       bool             `json:"allow_direct"`
 	MirrorDirect      bool             `json:"mirror_direct"`
 	AllowSchedules    bool             `json:"allow_msg_schedules"`
+	AllowCounter      bool             `json:"allow_msg_counter"`
 	DiscardPerSubject bool             `json:"discard_new_per_subject"`
 	DenyDelete        bool             `json:"deny_delete"`
 	DenyPurge         bool             `json:"deny_purge"`
@@ -84,6 +87,36 @@ func (s stream) ifSetting(condition bool) Verdict {
 	return yesIf(condition)
 }
 
+// origins returns the streams that s mirrors or sources.
+func (s stream) origins() []jsapi.Origin {
+	return jsapi.StreamConfig{Mirror: s.Mirror, Sources: s.Sources}.Origins()
+}
+
+// copyingSubjects returns the subjects on which the server delivers the messages that s copies from other streams.
+func (s stream) copyingSubjects() (subjects []string) {
+	for _, origin := range s.origins() {
+		var settings struct {
+			Consumer struct {
+				DeliverSubject string `json:"deliver_subject"`
+			} `json:"consumer"`
+			External struct {
+				DeliverPrefix string `json:"deliver"`
+			} `json:"external"`
+		}
+		_ = json.Unmarshal(origin.Raw, &settings) // it has been decoded before
+
+		switch {
+		case settings.Consumer.DeliverSubject != "":
+			subjects = append(subjects, settings.Consumer.DeliverSubject)
+		case settings.External.DeliverPrefix != "":
+			subjects = append(subjects, strings.TrimSuffix(settings.External.DeliverPrefix, ".")+".>")
+		default:
+			subjects = append(subjects, mirrorDeliveries, sourceDeliveries)
+		}
+	}
+	return subjects
+}
+
 func (s stream) String() string {
 	if s.Name == wildcardName {
 		return "a stream"
@@ -97,12 +130,17 @@ func NamedStreams(account bus.AppAccountInfo, isComplete bool) Streams {
 	for _, named := range account.Streams {
 		s.list = append(s.list, unknownStream(named.Name))
 	}
+	for _, share := range account.Shares {
+		if subject, _, isInbound := subjectsOfShare(share.AppShare, account.Name); isInbound && share.Kind != bus.ShareConsumer {
+			s.imported = append(s.imported, subject)
+		}
+	}
 	return s
 }
 
 // ReadSettings connects to the account with the caller's own grant, and adds to s the stream and consumer settings that
-// it can read. It also records which of subjects each stream stores, but reads no messages. Anything that fails stays
-// unknown, and sets s.Problem.
+// it can read. It also records which of subjects, and of those shared with the account, each stream stores. It reads
+// no messages. Anything that fails stays unknown, and sets s.Problem.
 func (s *Streams) ReadSettings(ctx context.Context, cfg sdk.DialConfig, callerGrant bus.GrantInfo, subjects []string) {
 	reader := settingsReader{client: newClient(callerGrant.AccountRights, callerGrant.Handle, false /* strictWildcards */)}
 	inbox := reader.inboxPrefix()
@@ -133,7 +171,7 @@ func (s *Streams) ReadSettings(ctx context.Context, cfg sdk.DialConfig, callerGr
 	for i := range s.list {
 		slots <- struct{}{}
 		wg.Go(func() {
-			s.list[i], problems[i] = reader.readStream(ctx, s.list[i].Name, subjects)
+			s.list[i], problems[i] = reader.readStream(ctx, s.list[i].Name, slices.Concat(subjects, s.imported))
 			<-slots
 		})
 	}

@@ -24,7 +24,7 @@ type rightsGroup struct {
 
 // describePermissions lists an account grant's permissions by kind for display, with warnings about risky ones.
 func describePermissions(r bus.AccountRights) rightsView {
-	view := rightsView{Summary: r.String(), Warnings: r.Warnings(), Effective: grantcheck.Describe(r)}
+	view := rightsView{Summary: r.String(), Warnings: grantcheck.Warnings(r), Effective: grantcheck.Describe(r)}
 	if _, warning := grantcheck.OpenDirection(r); warning != "" {
 		view.Warnings = append(view.Warnings, warning)
 	}

@@ -43,7 +43,7 @@ func reportPermissions(a *cmdutil.App, granted bus.AccountAccess, fromFlags bus.
 // breaks. It also points out a missing inbox or a required inbox prefix, either of which makes an application's
 // requests time out.
 func warnOfPermissionPitfalls(a *cmdutil.App, granted bus.AccountAccess) {
-	for _, warning := range granted.Warnings() {
+	for _, warning := range grantcheck.Warnings(granted.AccountRights) {
 		a.Infof("WARNING: account %s: %s", granted.Account, warning)
 	}
 	if lacksInbox(granted.AccountRights) && a.IsInteractive() {

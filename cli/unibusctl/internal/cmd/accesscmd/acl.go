@@ -229,7 +229,10 @@ type canIAnswer struct {
 	Reason string           `json:"reason"`
 	Rule   *bus.SubjectRule `json:"rule"`
 
-	Verdict *grantcheck.Verdict `json:"answer,omitempty"` // only for read, write and delete
+	// These are set only for read, write and delete. See grantcheck.Answer.
+	Verdict *grantcheck.Verdict `json:"answer,omitempty"`
+	Remedy  string              `json:"remedy,omitempty"`
+	Through bus.AppAccount      `json:"through_account,omitempty"`
 }
 
 // aclCanICommand returns the "acl can-i" command.
@@ -243,8 +246,8 @@ func aclCanICommand(a *cmdutil.App) *cli.Command {
 			"To check a subject in an application account, add --account. For a wildcard subscription, the command also warns you if " +
 			"some matching messages would be blocked. It warns too if the subscription would deliver messages on subjects outside the " +
 			"user's allow list.\n\n" +
-			"A user may also be able to reach messages through JetStream. To check for that too, use read, write or delete instead of " +
-			"publish or subscribe, with a SUBJECT or --stream. These three checks apply only to application accounts, and you can omit " +
+			"A user may also be able to reach messages through JetStream, a share or a site. To check for that too, use read, write or delete " +
+			"instead of publish or subscribe, with a SUBJECT or --stream. These three checks apply only to application accounts, and you can omit " +
 			"--account if the user has just one. The answer is \"yes\" (exit code 0), \"no\" (code 1) or \"possibly\" (code 3). The " +
 			"command can also exit with code 1 or 3 when it fails. To tell a real answer from a failure in a script, add --json and read " +
 			"the \"answer\" field.\n\n" +

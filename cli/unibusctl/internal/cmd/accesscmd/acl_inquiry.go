@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -90,10 +91,28 @@ func findCallerLogin(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, acc
 	return client.DialConfig{URLs: strings.Split(a.Settings.NATSURL, ","), CAFile: a.Settings.CA, Identity: identity, Name: "unibusctl acl"}, grant, err
 }
 
-func warnOfUnreadStreams(a *cmdutil.App, streams grantcheck.Streams) {
-	if streams.Problem != nil {
+// newInquiry prepares the question q about the account called name. list has the accounts that the caller can see.
+func newInquiry(
+	ctx context.Context, a *cmdutil.App, b cmdutil.Backend, list bus.AppAccountList, name bus.AppAccount, q grantcheck.Question,
+) (*grantcheck.Inquiry, error) {
+	if warning := grantcheck.ForeignWildcardWarning(q.Subject); warning != "" {
+		a.Infof("WARNING: %s", warning)
+	}
+
+	streamsOf := func(account bus.AppAccountInfo) grantcheck.Streams {
+		isComplete := account.Declared && len(list.Missing) == 0 // Missing lists the nodes that didn't respond
+		if account.Name != name {
+			return readStreams(ctx, a, b, account, isComplete)
+		}
+		return readStreams(ctx, a, b, account, isComplete, q.Subject)
+	}
+	return grantcheck.NewInquiry(grantcheck.Cluster{Accounts: list.Accounts, StreamsOf: streamsOf}, name, q)
+}
+
+func warnOfUnreadStreams(a *cmdutil.App, inquiry *grantcheck.Inquiry) {
+	if inquiry.Problem != nil {
 		a.Infof("WARNING: can't read all stream settings (%v), so answers that depend on them are \"possibly\". See: unibusctl help access-reviews",
-			streams.Problem)
+			inquiry.Problem)
 	}
 }
 
@@ -128,44 +147,53 @@ func runACLCanIInquiry(ctx context.Context, a *cmdutil.App, o aclCanIOptions) er
 // answerForUser answers the question q for the user that info describes, in the account called name. It prints the
 // verdict and returns it as the command's result.
 func answerForUser(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, info bus.AccessInfo, name bus.AppAccount, q grantcheck.Question) error {
-	list, err := b.AppAccounts(ctx, bus.AppAccountQuery{Account: name})
+	list, err := b.AppAccounts(ctx, bus.AppAccountQuery{}) // shares involve the other accounts too
 	if err != nil {
 		return err
 	}
-	account, err := chooseAccount(list, name)
-	if err != nil {
+	if _, err := chooseAccount(list, name); err != nil {
 		return err
 	}
 
+	// A user who can't log in to this account may still get at its messages from another one.
 	grant, rejection := findUsableGrant(info, name)
-	if rejection != "" {
-		return reportVerdict(a, grantcheck.No, rejection)
+	usableGrants := slices.DeleteFunc(slices.Clone(info.Grants), func(g bus.GrantInfo) bool {
+		_, rejection := findUsableGrant(info, g.Account)
+		return rejection != ""
+	})
+	if len(usableGrants) == 0 {
+		return reportVerdict(a, grantcheck.Answer{}, rejection)
 	}
 
-	streams := readStreams(ctx, a, b, account, len(list.Missing) == 0, q.Subject)
-	inquiry, err := grantcheck.NewInquiry(account, streams, q)
+	inquiry, err := newInquiry(ctx, a, b, list, name, q)
 	if err != nil {
 		return err
 	}
 
-	answer := inquiry.Answer(info.User.Handle, grant.AccountRights)
+	answer := inquiry.Answer(info.User.Handle, grantcheck.GrantsOf(usableGrants))
 	reason := "by " + answer.How
 	switch {
 	case answer.Verdict == grantcheck.Possibly:
-		warnOfUnreadStreams(a, streams)
+		warnOfUnreadStreams(a, inquiry)
+		defer a.Infof("To rule that out in account %s, %s", cmp.Or(answer.Through, name), answer.Remedy)
+	case answer.Verdict == grantcheck.No && rejection != "":
+		return reportVerdict(a, answer, rejection)
 	case answer.Verdict == grantcheck.No && q.Verb == grantcheck.Delete && !inquiry.IsStored():
 		reason = "no stream stores " + q.Subject
 	case answer.Verdict == grantcheck.No:
 		reason = describeGrant(grant)
 	}
-	return reportVerdict(a, answer.Verdict, fmt.Sprintf("account %s: %s", name, reason))
+	return reportVerdict(a, answer, fmt.Sprintf("account %s: %s", name, reason))
 }
 
 // reportVerdict prints the answer of "acl can-i" with its reason, and sets the matching exit code.
-func reportVerdict(a *cmdutil.App, v grantcheck.Verdict, reason string) error {
+func reportVerdict(a *cmdutil.App, answer grantcheck.Answer, reason string) error {
 	codes := map[grantcheck.Verdict]int{grantcheck.Yes: term.ExitDone, grantcheck.No: term.ExitFailed, grantcheck.Possibly: term.ExitUnavailable}
-	answer := canIAnswer{SubjectDecision: bus.SubjectDecision{Allowed: v == grantcheck.Yes}, Reason: reason, Verdict: &v}
-	return a.ReportCheck(answer, codes[v], v.String()+": "+reason)
+	result := canIAnswer{
+		SubjectDecision: bus.SubjectDecision{Allowed: answer.Verdict == grantcheck.Yes}, Reason: reason,
+		Verdict: &answer.Verdict, Remedy: answer.Remedy, Through: answer.Through,
+	}
+	return a.ReportCheck(result, codes[answer.Verdict], answer.Verdict.String()+": "+reason)
 }
 
 // noteAccessThroughStreams prints a note if the user may still reach the messages through JetStream. It is called after

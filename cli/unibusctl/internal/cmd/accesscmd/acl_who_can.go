@@ -22,9 +22,9 @@ func aclWhoCanCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "who-can", ArgsUsage: "read|write|delete [SUBJECT]", Usage: "list who can read, write or delete a subject or stream",
 		Description: "Lists the users, single sign-on groups, open invites, leaf nodes and other accounts that have access to messages " +
-			"in an application account, either directly or through JetStream. If you give a wildcard or --stream, the list includes " +
+			"in an application account, either directly or through JetStream, shares and sites. If you give a wildcard or --stream, the list includes " +
 			"everyone who has access to at least one matching message. You must be an admin or auditor.\n\n" +
-			"The answer is \"possibly\" if it depends on something that the command can't check. You get more definite answers if " +
+			"The answer is \"possibly\" if it needs a deliberate request, or depends on something that the command can't check. You get more definite answers if " +
 			"you have access to the account yourself, because the command can then read the stream settings.\n\n" +
 			"   unibusctl acl who-can read pay.salary --account shop\n" +
 			"   unibusctl acl who-can delete --stream ORDERS --account shop",
@@ -63,7 +63,7 @@ func runACLWhoCan(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name b
 		return err
 	}
 
-	list, err := b.AppAccounts(ctx, bus.AppAccountQuery{}) // indirect shares involve the other accounts too
+	list, err := b.AppAccounts(ctx, bus.AppAccountQuery{}) // shares involve the other accounts too
 	if err != nil {
 		return err
 	}
@@ -72,23 +72,22 @@ func runACLWhoCan(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name b
 		return err
 	}
 
-	records, err := readAccessRecords(ctx, a, b, list)
+	records, err := readAccessRecords(ctx, a, b)
 	if err != nil {
 		return err
 	}
-	streams := readStreams(ctx, a, b, account, len(list.Missing) == 0, q.Subject) // Missing lists the nodes that didn't respond
-	inquiry, err := grantcheck.NewInquiry(account, streams, q)
+	inquiry, err := newInquiry(ctx, a, b, list, account.Name, q)
 	if err != nil {
 		return err
 	}
-	warnOfUnreadStreams(a, streams)
+	warnOfUnreadStreams(a, inquiry)
 
 	review := inquiry.Review(records)
 	if len(list.Missing) > 0 {
 		review.Notes = append(review.Notes,
 			strings.Join(list.Missing, " and ")+" didn't respond, so any share that is only configured there isn't included.")
 	}
-	return printWhoCan(a, whoCanResult{account.Name, q, review, streams.Problem == nil})
+	return printWhoCan(a, whoCanResult{account.Name, q, review, inquiry.Problem == nil})
 }
 
 // requireAdminOrAuditor returns an error if the caller is an ordinary member. The API lists only a member's own grants,
@@ -125,8 +124,8 @@ func missingAccountError() error {
 }
 
 // readAccessRecords reads everything that can give somebody access to an account: users, grants, tokens, invites,
-// workload logins and single sign-on groups. It takes the shares from accounts.
-func readAccessRecords(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, accounts bus.AppAccountList) (r grantcheck.Records, err error) {
+// workload logins and single sign-on groups.
+func readAccessRecords(ctx context.Context, a *cmdutil.App, b cmdutil.Backend) (r grantcheck.Records, err error) {
 	if r.Users, err = b.AllUsers(ctx, bus.UserQuery{}); err != nil {
 		return r, err
 	}
@@ -151,9 +150,6 @@ func readAccessRecords(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, a
 		r.Groups = sso.Groups
 	}
 
-	for _, s := range cmdutil.SharesIn(accounts) {
-		r.Shares = append(r.Shares, s.AppShare)
-	}
 	r.Now = cmdutil.ClusterNow(a)
 	return r, nil
 }

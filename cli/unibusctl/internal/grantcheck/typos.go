@@ -1,0 +1,69 @@
+package grantcheck
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// Warnings returns a warning for each part of the permissions that may not do what its author expects. That includes
+// patterns that are valid, but look like typing mistakes.
+func Warnings(permissions bus.AccountRights) (warnings []string) {
+	add := func(warning string) {
+		if warning != "" && !slices.Contains(warnings, warning) {
+			warnings = append(warnings, warning)
+		}
+	}
+
+	for _, pattern := range slices.Concat(permissions.Publish.Allow, permissions.Publish.Deny, permissions.Subscribe.Allow, permissions.Subscribe.Deny) {
+		subject, _, _ := strings.Cut(pattern, " ")
+		add(ForeignWildcardWarning(subject))
+	}
+	for _, preset := range permissions.Presets {
+		_, target, _ := strings.Cut(string(preset), ":")
+		add(ForeignWildcardWarning(target))
+	}
+
+	for _, pattern := range permissions.Subscribe.Allow {
+		add(joinedSubjectsWarning(pattern, false /* isDeny */))
+	}
+	for _, pattern := range permissions.Subscribe.Deny {
+		add(joinedSubjectsWarning(pattern, true /* isDeny */))
+	}
+	return append(warnings, permissions.Warnings()...)
+}
+
+// ForeignWildcardWarning returns a warning if subject contains a wildcard of MQTT or AMQP, and otherwise "".
+func ForeignWildcardWarning(subject string) string {
+	tokens := strings.FieldsFunc(subject, func(r rune) bool { return r == '.' || r == '/' })
+	switch {
+	case slices.Contains(tokens, "#"):
+		return fmt.Sprintf("%q matches only a literal #, which isn't a wildcard in NATS. To match the rest of a subject, end it with .>", subject)
+	case slices.Contains(tokens, "+"):
+		return fmt.Sprintf("%q matches only a literal +, which isn't a wildcard in NATS. To match any one token, use * between dots", subject)
+	}
+	return ""
+}
+
+// joinedSubjectsWarning returns a warning if the queue group of a subscribe pattern looks like a second subject, and
+// otherwise "".
+func joinedSubjectsWarning(pattern string, isDeny bool) string {
+	subject, queue, hasQueue := strings.Cut(pattern, " ")
+	if !hasQueue || queue == ">" || queue == "*" {
+		return ""
+	}
+
+	// A group such as "workers" is common in an allow rule. It is rare in a deny rule, where the mistake leaves both
+	// subjects open.
+	verb := "denies"
+	if !isDeny {
+		verb = "allows"
+		if !strings.Contains(queue, ".") {
+			return ""
+		}
+	}
+	return fmt.Sprintf("%q %s %s only in the queue group %s. If you meant two subjects, give each its own flag or list item",
+		pattern, verb, subject, queue)
+}
