@@ -65,6 +65,10 @@ type RoomGrant struct {
 	Encrypted bool     `json:"encrypted"`
 
 	Topics *TopicPermissions `json:"topics,omitempty"` // with the user's handle filled in; absent if the user has the whole room
+
+	// These two are set only in a [UserDetail].
+	ExpiresAt  *time.Time `json:"expires_at,omitempty" doc:"in a user's details: when a temporary role expires"`
+	Afterwards RoomRole   `json:"afterwards,omitempty" doc:"the role after expires_at; absent if the user then leaves the room"`
 }
 
 // AccessInfo explains what a user may do on NATS, and why.

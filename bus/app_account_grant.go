@@ -340,6 +340,8 @@ type GrantInfo struct {
 	GrantedAt time.Time  `json:"granted_at"`
 	GrantedBy string     `json:"granted_by"` // nkey of the admin, "direct", "sso" or "invite"
 
+	UserExpired bool `json:"user_expired,omitempty" doc:"the user's access has expired; user_status may still be active"`
+
 	MaxConnections ConnectionLimit `json:"max_connections,omitempty" doc:"if absent, only the account's limit applies"`
 
 	Limited        bool       `json:"limited,omitempty" doc:"the grant is a group's, with limits that an admin has set for this user; expires_at is when they end"`

@@ -32,6 +32,10 @@ type Credentials struct {
 	// control.
 	Workloads []WorkloadInfo `json:"workload_logins,omitempty"`
 	Issuers   []IssuerName   `json:"issuers,omitempty"`
+
+	// UnmarkedUsers were invited or added by the user, and aren't marked as machines. No record says whether they are
+	// people with keys of their own, or applications whose key the user generated.
+	UnmarkedUsers []Handle `json:"unmarked_users,omitempty" doc:"users that they invited or added, who aren't marked as machines but may be applications"`
 }
 
 // Consequences describes the effects of a change on one user.
@@ -133,6 +137,9 @@ func ConsequencesOf(before, after UserAccess, now time.Time) Consequences {
 		})
 		result.Left.Workloads = selectWhere(before.Seen.Workloads, change.leavesWorkloadUsable)
 		result.Left.Issuers = before.Seen.Issuers
+	}
+	if after.User.Status == Revoked { // most of these are people, so they are worth checking only when someone leaves
+		result.Left.UnmarkedUsers = before.Seen.UnmarkedUsers
 	}
 	return result
 }

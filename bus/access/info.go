@@ -41,8 +41,14 @@ func UserDetail(s State, k bus.UserKey) (bus.UserDetail, error) {
 		limits = a.User.GroupLimits(s.Now)
 	}
 
+	rooms := a.roomGrants()
+	for i := range rooms {
+		m, _, _ := s.Membership(rooms[i].Room, k) // a hook has none, and so no expiry
+		rooms[i].ExpiresAt, rooms[i].Afterwards = m.ExpiresAt, m.Afterwards
+	}
+
 	return bus.UserDetail{
-		UserInfo: s.UserInfo(UserRevision{a.User, a.Revision}), Rooms: a.roomGrants(),
+		UserInfo: s.UserInfo(UserRevision{a.User, a.Revision}), Rooms: rooms,
 		EncryptionKey: a.User.EncryptionKey, RotatedTo: a.User.RotatedTo, GroupLimits: limits,
 		Invitations: s.Invitations(k), Consent: a.User.Consent.WithNonNilLists(), Grants: GrantInfos(a.User, s.Now, false /* includeEnded */),
 	}, nil

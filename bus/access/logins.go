@@ -173,6 +173,7 @@ func GrantInfos(u bus.User, now time.Time, includeEnded bool) (infos []bus.Grant
 			AccountAccess: grant.AccountAccess, NKey: u.Key.NKey(), Handle: u.Handle, Status: u.Status, ExpiresAt: grant.ExpiresAt,
 			Default: u.DefaultAccount == grant.Account, GrantedAt: grant.GrantedAt, GrantedBy: grant.GrantedBy, Ended: hasEnded,
 			MaxConnections: grant.MaxConnections, Limited: grant.LimitsGroup, // a group's grant, narrowed by limits set for this user
+			UserExpired: u.ExpiredAt(now),
 		}
 		if !hasEnded {
 			// OverrulesGroup marks a direct grant for an account that one of the user's groups also gives.

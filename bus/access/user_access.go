@@ -26,7 +26,8 @@ func UserAccess(s State, u bus.User) bus.UserAccess {
 
 // SeenBy answers the question "which secrets could user k still use after being revoked?". It returns other users'
 // credentials that k has created or seen, and that still work: machine users' keys, login tokens and webhooks. It also
-// returns the workload logins that k created, and the token issuers that k was the last to change.
+// returns the workload logins that k created, the token issuers that k was the last to change, and the users that k may
+// have set up for an application without marking them as machines.
 //
 // It lists no invites, because most of them aren't part of the State.
 func SeenBy(s State, k bus.UserKey) (seen bus.Credentials) {
@@ -54,6 +55,7 @@ func SeenBy(s State, k bus.UserKey) (seen bus.Credentials) {
 		}
 	}
 	slices.SortStableFunc(seen.Keys, func(a, b bus.UserInfo) int { return cmp.Compare(a.Handle, b.Handle) })
+	seen.UnmarkedUsers = s.unmarkedUsersAddedBy(person, userAndMachineKeys)
 
 	// Find other users' login tokens that were created with those keys. An empty end reason, here and for workload
 	// logins, means that the credential still works.
@@ -128,6 +130,20 @@ func (s State) machinesAddedBy(person Person, nkeys map[string]bool) (added []Us
 		delete(byCreator, creators[0]) // visit each creator only once
 	}
 	return added
+}
+
+// unmarkedUsersAddedBy returns the sorted names of the users who aren't marked as machines, and whose key was registered
+// by one of nkeys or with their invite. It leaves out person, revoked users, and people who use single sign-on.
+func (s State) unmarkedUsersAddedBy(person Person, nkeys map[string]bool) (names []bus.Handle) {
+	for u := range UsersAfter(s, "") {
+		kind := u.Kind()
+		mayBeApplication := !kind.IsMachine() && !kind.IsHook() && !kind.UsesSSO()
+		if mayBeApplication && u.Status != bus.Revoked && !person.HasKey(u.Key) && nkeys[s.creatorOfKey(u.User)] {
+			names = append(names, u.Handle)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 // creatorOfKey returns who registered u's key. No record says whether they also generated it. If the user has replaced their

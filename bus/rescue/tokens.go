@@ -34,7 +34,7 @@ type RestoredToken struct {
 	ExpiresAt *time.Time     `json:"expires_at"`
 	Revived   bool           `json:"revived"`
 	// KnownTo is the user in RestoreOptions.Revoked who created the token, or may have the key of the machine user that
-	// did. TokenChoice.All leaves such a token out.
+	// did. TokenChoice.All leaves such a token out. For a revived token, the caller may name any user who has left.
 	KnownTo bus.Handle `json:"known_to,omitempty"`
 }
 

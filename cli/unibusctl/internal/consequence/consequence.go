@@ -154,7 +154,25 @@ func describeKnownCredentials(known bus.Credentials) (notes []Note) {
 	for _, i := range known.Invites {
 		warn(renewInviteCommand(i), "this user may know the token of invite %s, which another admin has taken over. Replace it", i.ID)
 	}
-	return notes
+	return append(notes, DescribeUnmarkedUsers("This user", known.UnmarkedUsers)...)
+}
+
+// DescribeUnmarkedUsers returns a note about the users that someone invited or added, and that may be applications. who
+// starts the sentence. It isn't a warning, because most such users are people, who stay on the list.
+func DescribeUnmarkedUsers(who string, users []bus.Handle) []Note {
+	if len(users) == 0 {
+		return nil
+	}
+
+	names := make([]string, len(users))
+	for i, user := range users {
+		names[i] = string(user)
+	}
+	return []Note{{
+		Text: fmt.Sprintf("%s invited or added these users, and may have the key of any that is an application: %s. Mark each "+
+			"application as a machine user, then run this command again", who, strings.Join(names, ", ")),
+		Command: "unibusctl user set USER --machine",
+	}}
 }
 
 // ReplaceCommand returns the command that gives a machine a new key.

@@ -256,6 +256,8 @@ func showAccountUsers(a *cmdutil.App, grants []bus.GrantInfo) error {
 		var notes []string
 		if g.Status != bus.Active {
 			notes = append(notes, string(g.Status))
+		} else if g.UserExpired {
+			notes = append(notes, cmdutil.StatusExpired)
 		}
 		if g.MaxConnections != 0 {
 			notes = append(notes, g.MaxConnections.String())

@@ -56,6 +56,7 @@ func UserCommand(a *cmdutil.App) *cli.Command {
 					"   unibusctl user resume alice",
 			}),
 			userRevokeCommand(a),
+			userSecretsCommand(a),
 			userRotateCommand(a),
 			userVerifyCommand(a),
 			userContextCommand(a),
@@ -268,6 +269,9 @@ func printUser(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) error {
 
 		for _, g := range u.Rooms {
 			t.AppendRow(table.Row{"room " + string(g.Room), g.Role})
+			if limits := describeRoomLimits(g); limits != "" {
+				t.AppendRow(table.Row{"limits in " + string(g.Room), limits})
+			}
 		}
 		for _, g := range u.Grants {
 			t.AppendRow(table.Row{"application account " + string(g.Account), describeGrant(g)})
@@ -343,7 +347,7 @@ func userRevokeCommand(a *cmdutil.App) *cli.Command {
 			"If USER is a username, their current key is revoked. If it is a public key, any keys that the user rotated to " +
 			"from that key are revoked too, so a thief can't keep access by rotating a stolen key.\n\n" +
 			"Credentials that the user created for applications keep working. The command lists them, with the steps to replace " +
-			"each one without an outage. Run it again afterwards to check that none are left.\n\n" +
+			"each one without an outage. To check that none are left, run `unibusctl user secrets`.\n\n" +
 			"The command waits until every node rejects the user. You can safely run it again to confirm this.\n\n" +
 			"   unibusctl user revoke alice --yes",
 		Flags: []cli.Flag{

@@ -7,6 +7,7 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/join"
 )
@@ -42,6 +43,19 @@ func TestTerminalScreens(t *testing.T) {
 		},
 		"user show, with an account": func(a *cmdutil.App) error {
 			return printUser(a, bus.UserDetail{UserInfo: bob, Grants: []bus.GrantInfo{grantOfPatterns("bob", "orders.>")}}, nil)
+		},
+		"user show, with limits": func(a *cmdutil.App) error {
+			return printUser(a, bus.UserDetail{UserInfo: bob, Rooms: []bus.RoomGrant{
+				{Room: "alerts", Role: bus.Reader},
+				{Room: "fleet", Role: bus.Reader, ExpiresAt: cmdtest.Time(cmdtest.Day), Topics: &bus.TopicPermissions{Subscribe: []string{"status.>"}}},
+				{Room: "ops", Role: bus.Writer, ExpiresAt: cmdtest.Time(cmdtest.Day), Afterwards: bus.Reader},
+			}}, nil)
+		},
+		"user secrets": func(a *cmdutil.App) error {
+			return printUserSecrets(a, []consequence.DepartedUser{{User: cmdtest.User("carl", bus.Admin, bus.Revoked), Left: bus.Credentials{
+				Tokens: []bus.LoginTokenInfo{{ID: "9f86d081884c7d65", Handle: "billing"}}, Keys: []bus.UserInfo{{Handle: "orders"}},
+				Hooks: []bus.HookInfo{{Name: "ci", Room: "ops"}}, UnmarkedUsers: []bus.Handle{"bob", "deploy-bot"},
+			}}})
 		},
 		"acl who-can": func(a *cmdutil.App) error {
 			return printWhoCan(a, whoCanResult{Review: grantcheck.Review{Holders: []grantcheck.Holder{

@@ -66,7 +66,14 @@ func userFields(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) (fields cmdu
 		fields.Add("Groups", formatSSOGroups(u.Account))
 	}
 
-	fields.Add("Rooms", cmdutil.JoinEach(u.Rooms, func(g bus.RoomGrant) string { return fmt.Sprintf("%s (%s)", g.Room, g.Role) }))
+	// Rooms without an expiry or topic limits share a line.
+	isPlain := func(g bus.RoomGrant) bool { return describeRoomLimits(g) == "" }
+	plainRooms := slices.DeleteFunc(slices.Clone(u.Rooms), func(g bus.RoomGrant) bool { return !isPlain(g) })
+	fields.Add("Rooms", cmdutil.JoinEach(plainRooms, func(g bus.RoomGrant) string { return fmt.Sprintf("%s (%s)", g.Room, g.Role) }))
+	for _, g := range slices.DeleteFunc(slices.Clone(u.Rooms), isPlain) {
+		fields.Add("Room", fmt.Sprintf("%s: %s, %s", g.Room, g.Role, describeRoomLimits(g)))
+	}
+
 	for _, g := range u.Grants {
 		addGrantFields(&fields, g)
 	}
@@ -90,6 +97,23 @@ func userFields(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) (fields cmdu
 		fields.Add("Rate limit", formatQuotaUsage(quota.Changes, 0, "changes a day"))
 	}
 	return fields
+}
+
+// describeRoomLimits describes the expiry and topic limits of a user's role in a room. It returns "" if there are none.
+func describeRoomLimits(g bus.RoomGrant) string {
+	var parts []string
+	switch {
+	case g.ExpiresAt == nil:
+	case g.Afterwards == "":
+		parts = append(parts, "until "+wording.FormatTime(g.ExpiresAt))
+	default:
+		parts = append(parts, fmt.Sprintf("until %s, then %s", wording.FormatTime(g.ExpiresAt), g.Afterwards))
+	}
+
+	if g.Topics != nil {
+		parts = append(parts, "topics: "+g.Topics.String())
+	}
+	return strings.Join(parts, "; ")
 }
 
 // showInvites prints a table of invites for a terminal. usernames has the names of the users who have used one.

@@ -323,6 +323,9 @@ func (r *clusterRestore) describePlan() (summary string, details []string) {
 	default:
 		add("no login token works, unless --revive-tokens names it")
 	}
+	for _, t := range r.backup.KnownTokens(r.options, r.app.Now()) {
+		add("%s", backup.DescribeKnownToken(t))
+	}
 	if r.dryRun { // there may be thousands, which would bury the confirmation prompt
 		for _, t := range r.backup.LoginTokens(r.options.Revoked, r.app.Now()) {
 			add("the backup contains %s", describeRestoredToken(t))

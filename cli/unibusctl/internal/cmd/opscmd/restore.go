@@ -131,6 +131,7 @@ func runRestore(ctx context.Context, a *cmdutil.App, source backupSource, o back
 			cmdutil.MembershipBusSeedFile)
 	}
 
+	warnOfKnownTokens(a, opened.KnownTokens(o, a.Now()))
 	if !o.DryRun {
 		if err := a.Confirm(fmt.Sprintf("restore the cluster's data as it was at %s? Keys that were revoked or replaced since then "+
 			"will work again, unless you list them with --revoked",
@@ -164,6 +165,13 @@ func restoreInto(ctx context.Context, a *cmdutil.App, live *admin.Live, rooms *b
 	if err := backup.WaitReplicas(ctx, live.Conn); err != nil {
 		return backup.Report{}, err
 	}
+
+	// The caller has warned about what the backup shows. A running cluster may know of more people who have left.
+	warnedOf := r.KnownTokens(o, a.Now())
+	warnOfKnownTokens(a, slices.DeleteFunc(r.KnownTokens(o, a.Now(), live.View.State()), func(t rescue.RestoredToken) bool {
+		return slices.ContainsFunc(warnedOf, func(other rescue.RestoredToken) bool { return other.ID == t.ID })
+	}))
+
 	o.Accounts.Login = accountLogin(ctx, a, live, a.Settings.OpsSeed)
 	report, err := r.Restore(ctx, live, rooms, o, a.Infof)
 	if err != nil {

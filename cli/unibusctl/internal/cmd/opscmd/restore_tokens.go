@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -57,6 +58,12 @@ func printRestoredTokens(a *cmdutil.App, tokens []rescue.RestoredToken) {
 		default:
 			a.Printf("%s is not revived", describeRestoredToken(t))
 		}
+	}
+}
+
+func warnOfKnownTokens(a *cmdutil.App, tokens []rescue.RestoredToken) {
+	for _, t := range tokens {
+		a.WarnAlways("%s", backup.DescribeKnownToken(t))
 	}
 }
 

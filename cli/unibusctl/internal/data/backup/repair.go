@@ -101,6 +101,11 @@ func (r *Repair) Recreate(ctx context.Context, con *term.Console, nc *nats.Conn,
 		if records, r.Tokens, err = withChosenTokens(records, revive, started); err != nil {
 			return err
 		}
+		for _, t := range r.Tokens {
+			if t.KnownTo != "" {
+				con.WarnAlways("%s", DescribeKnownToken(t))
+			}
+		}
 		con.WarnAlways("if you disabled the key of a machine user after this copy was made, that key will work again. Disable it again " +
 			"afterwards with `unibusctl user set USER --no-key`.")
 	}

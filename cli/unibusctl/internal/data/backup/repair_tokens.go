@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/access"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
 )
@@ -33,7 +34,11 @@ func withChosenTokens(saved rescue.Copy, choice *rescue.TokenChoice, now time.Ti
 
 	// List the tokens in each user's newest record. Later records overwrite earlier ones in byUser.
 	byUser := map[string][]rescue.RestoredToken{}
+	users := access.NewTable(access.Keep{})
 	err := saved(func(r stream.Record) error {
+		if key, isUserRecord := strings.CutPrefix(r.Key, stream.Subject(stream.Users, "")); isUserRecord {
+			users.Put(stream.Record{Key: key, Revision: r.Revision, At: r.At, Value: r.Value})
+		}
 		_, byUser[r.Key] = disableTokens(r)
 		if byUser[r.Key] == nil {
 			delete(byUser, r.Key)
@@ -46,6 +51,14 @@ func withChosenTokens(saved rescue.Copy, choice *rescue.TokenChoice, now time.Ti
 	var tokens []rescue.RestoredToken
 	for _, user := range slices.Sorted(maps.Keys(byUser)) {
 		tokens = append(tokens, byUser[user]...)
+	}
+
+	// Mark the chosen tokens that are known to someone who has left, as far as the copy shows.
+	knownTo := whoKnowsTokens(users.At(now, stream.NewestLevel), func(p access.Person) bool { return !p.ActiveAt(now) })
+	for i, t := range tokens {
+		if t.Revived {
+			tokens[i].KnownTo = knownTo[t.ID]
+		}
 	}
 
 	// Check the choice against those tokens.

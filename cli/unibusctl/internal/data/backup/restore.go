@@ -176,11 +176,13 @@ func (r *Restorable) Restore(
 		return out, err
 	}
 
-	// Collect warnings: machine users whose keys a revoked user may still have, and keys that may have been disabled
-	// since the backup.
+	// Collect warnings: machine users' keys and tokens that a revoked user may still have, and keys that may have been
+	// disabled since the backup.
 	if len(recordOptions.Revoked) > 0 {
 		out.Machines = findKnownMachines(r.snap.Users(), recordOptions.Revoked)
 	}
+	knownTokens := r.KnownTokens(o, started, live.View.State())
+	markKnownTokens(out.Tokens, knownTokens)
 	out.EnabledKeys = findEnabledKeys(r.snap.Users(), live.View.State(), recordOptions)
 	out.CanDisableKeys = live.View.State().Level >= stream.Level12
 
@@ -245,6 +247,7 @@ func (r *Restorable) Restore(
 		defer r.allowForRecords(ctx)()
 		if err == nil {
 			out.RestoreReport, err = rescue.Restore(ctx, live.View, live.Store, r.snap, recordOptions)
+			markKnownTokens(out.Tokens, knownTokens)
 		}
 		if err == nil {
 			err = cursors.restore(ctx, &out)
