@@ -289,7 +289,7 @@ func TestWarningsAboutTypingMistakes(t *testing.T) {
 		{patterns("hr.+.pay", "a"), "literal +"},
 		{preset("publish:hr.#"), "literal #"},
 		{subscribe(">", "hr.> pay.>"), `"hr.> pay.>" denies hr.> only in the queue group pay.>`},
-		{subscribe(">", "hr.> payroll"), "only in the queue group payroll"},
+		{subscribe(">", "jobs workers"), ""},
 		{subscribe("hr.> pay.>", "a"), "allows hr.> only in the queue group"},
 		{subscribe("orders.> workers", "> >"), ""},
 		{subscribe("lang.c#", "lang.c++"), ""},

@@ -27,10 +27,10 @@ func Warnings(permissions bus.AccountRights) (warnings []string) {
 	}
 
 	for _, pattern := range permissions.Subscribe.Allow {
-		add(joinedSubjectsWarning(pattern, false /* isDeny */))
+		add(joinedSubjectsWarning(pattern, "allows"))
 	}
 	for _, pattern := range permissions.Subscribe.Deny {
-		add(joinedSubjectsWarning(pattern, true /* isDeny */))
+		add(joinedSubjectsWarning(pattern, "denies"))
 	}
 	return append(warnings, permissions.Warnings()...)
 }
@@ -48,21 +48,12 @@ func ForeignWildcardWarning(subject string) string {
 }
 
 // joinedSubjectsWarning returns a warning if the queue group of a subscribe pattern looks like a second subject, and
-// otherwise "".
-func joinedSubjectsWarning(pattern string, isDeny bool) string {
-	subject, queue, hasQueue := strings.Cut(pattern, " ")
-	if !hasQueue || queue == ">" || queue == "*" {
+// otherwise "". verb says what the rule does.
+func joinedSubjectsWarning(pattern, verb string) string {
+	// Most queue groups are one word, such as "workers", and most subjects have dots.
+	subject, queue, _ := strings.Cut(pattern, " ")
+	if !strings.Contains(queue, ".") {
 		return ""
-	}
-
-	// A group such as "workers" is common in an allow rule. It is rare in a deny rule, where the mistake leaves both
-	// subjects open.
-	verb := "denies"
-	if !isDeny {
-		verb = "allows"
-		if !strings.Contains(queue, ".") {
-			return ""
-		}
 	}
 	return fmt.Sprintf("%q %s %s only in the queue group %s. If you meant two subjects, give each its own flag or list item",
 		pattern, verb, subject, queue)
