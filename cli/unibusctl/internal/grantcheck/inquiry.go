@@ -140,12 +140,12 @@ func (in *Inquiry) Answer(user bus.Handle, grants Grants) (answer Answer) {
 		answer = in.home.answerClient(c)
 	}
 
-	for _, x := range in.crossings {
-		if answer.Verdict >= x.account.Verdict { // this share can't give a more certain answer
+	for _, cr := range in.crossings {
+		if answer.Verdict >= cr.account.Verdict { // this share can't give a more certain answer
 			continue
 		}
-		if c, hasGrant := in.clientIn(x.to, user, grants); hasGrant {
-			answer.keepBest(x.answerClient(c))
+		if c, hasGrant := in.clientIn(cr.to, user, grants); hasGrant {
+			answer.keepBest(cr.answerClient(c))
 		}
 	}
 	return answer

@@ -66,9 +66,9 @@ func (in *Inquiry) Review(records Records) Review {
 		}
 	}
 
-	for _, x := range in.crossings {
-		if x.to.Name != in.home.account.Name { // shares can lead back to where they started
-			r.add(x.holder())
+	for _, cr := range in.crossings {
+		if cr.to.Name != in.home.account.Name { // shares can lead back to where they started
+			r.add(cr.holder())
 		}
 	}
 
@@ -233,8 +233,8 @@ func (in *Inquiry) answerForNewUsers(granted []bus.AccountAccess, usernames stri
 // relevantNames returns the subjects, stream names and consumer names that matter for the question, in any account.
 func (in *Inquiry) relevantNames() (names []string) {
 	traces := []*trace{in.home}
-	for _, x := range in.crossings {
-		for _, linked := range x.traces {
+	for _, cr := range in.crossings {
+		for _, linked := range cr.traces {
 			traces = append(traces, linked.trace)
 		}
 	}

@@ -58,23 +58,23 @@ func (in *Inquiry) followShares() {
 	seen := map[visit]bool{}
 	landingCounts := map[bus.AppShare]int{}
 	for i := 0; i < len(in.crossings); i++ {
-		x := in.crossings[i]
-		for _, l := range x.landings() {
-			l.certainty = min(l.certainty, x.account.Verdict)
+		cr := in.crossings[i]
+		for _, l := range cr.landings() {
+			l.certainty = min(l.certainty, cr.account.Verdict)
 
 			// A cycle of shares and transforms can produce ever longer subjects, so at some point settle for all of them.
-			if landingCounts[x.share] >= maxLandings {
+			if landingCounts[cr.share] >= maxLandings {
 				l.subject, l.certainty = ">", Possibly
 			}
-			if seen[visit{x.share, l}] {
+			if seen[visit{cr.share, l}] {
 				continue
 			}
-			seen[visit{x.share, l}] = true
-			landingCounts[x.share]++
+			seen[visit{cr.share, l}] = true
+			landingCounts[cr.share]++
 
-			linked := linkedTrace{in.traceLanding(x, l), l.certainty}
+			linked := linkedTrace{in.traceLanding(cr, l), l.certainty}
 			in.crossings[i].traces = append(in.crossings[i].traces, linked)
-			in.crossings = append(in.crossings, in.crossingsFrom(linked, &x)...)
+			in.crossings = append(in.crossings, in.crossingsFrom(linked, &cr)...)
 		}
 	}
 }
@@ -87,17 +87,17 @@ func (in *Inquiry) crossingsFrom(t linkedTrace, arrival *crossing) (crossings []
 			continue
 		}
 
-		x := crossing{share: share, from: t.trace, to: in.cluster.account(otherAccount(share, t.account.Name)), fromCertainty: t.certainty}
-		x.account.keepBest(t.answerShare(share), t.certainty)
-		if x.account.Verdict == No {
+		cr := crossing{share: share, from: t.trace, to: in.cluster.account(otherAccount(share, t.account.Name)), fromCertainty: t.certainty}
+		cr.account.keepBest(t.answerShare(share), t.certainty)
+		if cr.account.Verdict == No {
 			continue
 		}
 
 		if arrival != nil {
-			x.account.How = arrival.account.How
-			x.via = cmp.Or(arrival.via, t.account.Name)
+			cr.account.How = arrival.account.How
+			cr.via = cmp.Or(arrival.via, t.account.Name)
 		}
-		crossings = append(crossings, x)
+		crossings = append(crossings, cr)
 	}
 	return crossings
 }
@@ -187,26 +187,26 @@ func sharedConsumerClient(share bus.AppShare, user client) client {
 }
 
 // landings returns the places in the other account at which its users get the access in question.
-func (x crossing) landings() []landing {
+func (cr crossing) landings() []landing {
 	switch {
-	case x.share.Kind != bus.ShareConsumer:
-		return x.from.landingsOfSubjects(x.share)
-	case x.share.To == x.from.account.Name:
+	case cr.share.Kind != bus.ShareConsumer:
+		return cr.from.landingsOfSubjects(cr.share)
+	case cr.share.To == cr.from.account.Name:
 		// A user's access to the origin doesn't prove that the shared consumer passes those messages on.
-		landings := x.from.landingsAtOrigin(x.share)
+		landings := cr.from.landingsAtOrigin(cr.share)
 		for i := range landings {
 			landings[i].certainty = Possibly
 		}
 		return landings
-	case x.from.verb != Read: // reading a copy changes nothing here
+	case cr.from.verb != Read: // reading a copy changes nothing here
 		return nil
 	}
 
 	// The other account may copy our stream through the shared consumer.
 	var landings []landing
-	for _, part := range x.from.holdingStreams {
-		if part.Name == x.share.Stream || part.Name == wildcardName {
-			landings = append(landings, landing{Read, location{vertex{external, x.share.Stream, x.share.APIPrefix()}, part.subject, Possibly}})
+	for _, part := range cr.from.holdingStreams {
+		if part.Name == cr.share.Stream || part.Name == wildcardName {
+			landings = append(landings, landing{Read, location{vertex{external, cr.share.Stream, cr.share.APIPrefix()}, part.subject, Possibly}})
 		}
 	}
 	return landings
@@ -296,9 +296,9 @@ func (t *trace) landingsAtOrigin(share bus.AppShare) (landings []landing) {
 	return landings
 }
 
-// traceLanding follows the messages of a landing through the account that x leads to.
-func (in *Inquiry) traceLanding(x crossing, l landing) *trace {
-	t := newTrace(l.verb, x.to, in.streamsOf(x.to))
+// traceLanding follows the messages of a landing through the account that cr leads to.
+func (in *Inquiry) traceLanding(cr crossing, l landing) *trace {
+	t := newTrace(l.verb, cr.to, in.streamsOf(cr.to))
 	start := location{l.vertex, l.subject, Yes}
 
 	switch {
@@ -310,7 +310,7 @@ func (in *Inquiry) traceLanding(x crossing, l landing) *trace {
 	case l.verb == Write:
 		t.entryPoints = t.flow.entryPoints(start)
 	default:
-		t.record(append(t.flow.reachableFrom(start), t.locateEarlierImports(x.share, start)...))
+		t.record(append(t.flow.reachableFrom(start), t.locateEarlierImports(cr.share, start)...))
 	}
 	return t
 }
@@ -327,45 +327,45 @@ func (t *trace) locateEarlierImports(share bus.AppShare, arrival location) (loca
 	return locations
 }
 
-// answerClient returns whether and how c, a client of the other account, has the access in question through x.
-func (x crossing) answerClient(c client) (answer Answer) {
-	if x.share.Kind == bus.ShareConsumer && x.share.To == x.to.Name {
-		answer.keepBest(x.byUsingSharedConsumer(c), x.fromCertainty)
+// answerClient returns whether and how c, a client of the other account, has the access in question through cr.
+func (cr crossing) answerClient(c client) (answer Answer) {
+	if cr.share.Kind == bus.ShareConsumer && cr.share.To == cr.to.Name {
+		answer.keepBest(cr.byUsingSharedConsumer(c), cr.fromCertainty)
 	}
-	for _, t := range x.traces {
+	for _, t := range cr.traces {
 		answer.keepBest(t.answerClient(c), t.certainty)
 	}
 
-	answer.How = fmt.Sprintf("%s in account %s, through a share", answer.How, x.to.Name)
-	answer.Through = x.to.Name
+	answer.How = fmt.Sprintf("%s in account %s, through a share", answer.How, cr.to.Name)
+	answer.Through = cr.to.Name
 	return answer
 }
 
-// byUsingSharedConsumer returns the way in which c, a client of the importing account, can use the shared consumer of x.
-func (x crossing) byUsingSharedConsumer(c client) Answer {
-	share := x.share
-	answer := x.from.answerClient(sharedConsumerClient(share, c))
+// byUsingSharedConsumer returns the way in which c, a client of the importing account, can use the shared consumer of cr.
+func (cr crossing) byUsingSharedConsumer(c client) Answer {
+	share := cr.share
+	answer := cr.from.answerClient(sharedConsumerClient(share, c))
 	answer.Remedy = fmt.Sprintf("deny publishing to %s.>, %s and %s, and deny subscribing to %s", share.APIPrefix(),
 		ackSubject(share.Stream, share.Consumer), flowControlSubject(share.Stream, share.Consumer), share.DeliverSubject())
 
 	// Whatever the account can do with the consumer, a stream that copies through it can do too.
-	answer.keepBest(c.bySettingUpStream("setting up a stream that copies "+share.Name()), x.account.Verdict)
-	if x.from.verb == Read {
+	answer.keepBest(c.bySettingUpStream("setting up a stream that copies "+share.Name()), cr.account.Verdict)
+	if cr.from.verb == Read {
 		answer.keepBest(c.byOverhearing(), Possibly)
 	}
 	return answer
 }
 
 // holder describes what the other account can do as a whole, for the list of a review.
-func (x crossing) holder() Holder {
-	answer := Answer{Verdict: x.account.Verdict, How: x.account.How, Remedy: "remove the share " + x.share.String()}
+func (cr crossing) holder() Holder {
+	answer := Answer{Verdict: cr.account.Verdict, How: cr.account.How, Remedy: "remove the share " + cr.share.String()}
 	switch {
-	case x.via != "":
-		answer.How += ", through shares of account " + string(x.via)
-	case x.share.Kind != bus.ShareConsumer || x.share.To == x.to.Name: // otherwise How already names the other account's stream
+	case cr.via != "":
+		answer.How += ", through shares of account " + string(cr.via)
+	case cr.share.Kind != bus.ShareConsumer || cr.share.To == cr.to.Name: // otherwise How already names the other account's stream
 		answer.How += ", through a share"
 	}
-	return Holder{Kind: "account", Name: string(x.to.Name), Answer: answer}
+	return Holder{Kind: "account", Name: string(cr.to.Name), Answer: answer}
 }
 
 func publishOnlyPermissions(subject string) bus.AccountRights {
