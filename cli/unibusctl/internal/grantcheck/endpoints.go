@@ -28,7 +28,8 @@ const (
 	getMessage     operation = "STREAM.MSG.GET.%"
 	getDirectly    operation = "DIRECT.GET.%"
 	createConsumer operation = "CONSUMER.CREATE.% CONSUMER.CREATE.%.* CONSUMER.DURABLE.CREATE.%.*"
-	changeConsumer operation = createConsumer + " CONSUMER.CREATE.%.> CONSUMER.DELETE.%.* CONSUMER.RESET.%.*"
+	editConsumer   operation = createConsumer + " CONSUMER.CREATE.%.> CONSUMER.DELETE.%.*"
+	changeConsumer operation = editConsumer + " CONSUMER.RESET.%.*"
 	takeSnapshot   operation = "STREAM.SNAPSHOT.%"
 	createStream   operation = "STREAM.CREATE.% STREAM.RESTORE.%"
 	updateStream   operation = "STREAM.UPDATE.%"
@@ -107,6 +108,11 @@ func flowControlSubjects(stream, consumer string) []string {
 // pullEndpoint returns the API endpoint that fetches messages from a pull consumer.
 func pullEndpoint(stream, consumer string) string {
 	return "CONSUMER.MSG.NEXT." + stream + "." + consumer
+}
+
+// resetEndpoint returns the API endpoint that moves a consumer to another position.
+func resetEndpoint(stream, consumer string) string {
+	return "CONSUMER.RESET." + stream + "." + consumer
 }
 
 func withPrefix(prefix string, subjects []string) []string {

@@ -234,6 +234,8 @@ func TestAnswersFollowShares(t *testing.T) {
 		{"read jobs.b", "work", ">", ">", No},
 		{"delete jobs.a", "work", pull + " $JS.ACK.>", inbox, Yes},
 		{"delete jobs.a", "work", pull, inbox, No},
+		{"delete jobs.a", "work", "$JS.shop.API.>", inbox, Possibly},
+		{"delete jobs.b", "work", ">", ">", No},
 
 		{"write stream M", "bank", "x.a", "!>", Possibly},
 		{"write stream M", "bank", "y.a", "!>", No},

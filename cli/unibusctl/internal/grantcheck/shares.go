@@ -163,7 +163,7 @@ func sharedConsumerClient(share bus.AppShare, user client) client {
 			c.Publish.Allow = append(c.Publish.Allow, exported)
 		}
 	}
-	for _, endpoint := range []string{pullEndpoint(share.Stream, share.Consumer), "CONSUMER.RESET." + share.Stream + "." + share.Consumer} {
+	for _, endpoint := range []string{pullEndpoint(share.Stream, share.Consumer), resetEndpoint(share.Stream, share.Consumer)} {
 		allowIfUsable(apiPrefix+endpoint, share.APIPrefix()+"."+endpoint)
 	}
 	for _, subject := range []string{ackSubject(share.Stream, share.Consumer), flowControlSubject(share.Stream, share.Consumer)} {

@@ -296,7 +296,7 @@ func (t *trace) answerDeleteFrom(c client, part streamPart) (answer Answer) {
 
 		// A new or changed consumer, or a stream that sources this one, could consume the messages too.
 		changing := "adding or changing consumers of " + name
-		answer.keepBest(c.byPerforming(changing, part.Name, changeConsumer, disturbConsumer), Possibly)
+		answer.keepBest(c.byPerforming(changing, part.Name, editConsumer, disturbConsumer), Possibly)
 		answer.keepBest(c.bySettingUpStream(changing))
 
 		// An unknown stream may have a push consumer that delivers to any ordinary subject.
@@ -347,6 +347,9 @@ func (s streamPart) byRemovingThrough(c client, consumer consumer) (answer Answe
 	if consumer.Config.AckPolicy == "flow_control" || consumer.Name == wildcardName {
 		answer.keepBest(c.byPublishing(how, flowControlSubjects(s.Name, consumer.Name)...), Possibly)
 	}
+
+	// A reset can skip the consumer's messages.
+	answer.keepBest(c.byPublishing("resetting "+s.describeConsumer(consumer), apiPrefix+resetEndpoint(s.Name, consumer.Name)), Possibly)
 
 	// A client with permission to respond to what it receives can acknowledge a delivery that way too.
 	answer.keepBest(c.byResponding(how), receiving.Verdict)
