@@ -93,15 +93,15 @@ func checkSecretsOfDepartedUsers(w team.GrantWorld) {
 		w.T.Errorf("a member gets a list: %+v", r)
 	}
 
-	// A restore names the tokens that they know before it asks for confirmation.
+	// A restore names the tokens that they know before it changes anything.
 	key, backup := filepath.Join(dir, "backup.key"), filepath.Join(dir, "cluster.backup")
 	w.Want(0, "backup key --out "+key)
 	w.Want(0, fmt.Sprintf("--direct backup create --out %s --recipients-file %s.pub", backup, key))
 	restore := fmt.Sprintf("--direct restore %s --age-identity %s --merge --revive-tokens all", backup, key)
-	unconfirmed := w.CLI(strings.Fields(restore)...)
+	preview := w.CLI(strings.Fields(restore + " --dry-run")...)
 	for name, id := range tokenIDs {
-		if strings.Contains(unconfirmed.Stderr, id) != (name != "stays") || unconfirmed.Code == 0 {
-			w.T.Errorf("the token of %s in a restore without confirmation: %+v", name, unconfirmed)
+		if strings.Contains(preview.Stderr, id) != (name != "stays") || preview.Code != 0 {
+			w.T.Errorf("the token of %s in the preview of a restore: %+v", name, preview)
 		}
 	}
 
