@@ -12,8 +12,17 @@ import (
 
 // Me returns the caller's own user, rooms and invitations.
 func (c *Client) Me(ctx context.Context) (bus.UserDetail, error) {
-	out, err := getJSON[struct{ User bus.UserDetail }](ctx, c, pathOf("/v1/me"))
-	return out.User, err
+	out, err := getJSON[struct{ User *bus.UserDetail }](ctx, c, pathOf("/v1/me"))
+	if err != nil {
+		return bus.UserDetail{}, err
+	}
+
+	// Callers would take a missing user, or another user's rooms, for a loss of access.
+	if out.User == nil || (out.User.SignPub != bus.UserKey{} && out.User.SignPub != c.Key()) {
+		return bus.UserDetail{}, bus.E(bus.Internal, "unexpected response to GET /v1/me: it doesn't describe the caller").
+			WithHint("check any proxy or load balancer in front of the API; unibusctl env shows the address in use")
+	}
+	return *out.User, nil
 }
 
 // Budget returns the caller's quotas, and how much of each is used.

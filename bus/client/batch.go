@@ -48,6 +48,7 @@ type batcher struct {
 type batch struct {
 	batcher              *batcher
 	idempotent           bool
+	first                request // sent as it is if no other request joins the batch
 	requests             []bus.BatchRequest
 	size                 int
 	full                 chan struct{}
@@ -114,7 +115,7 @@ func (b *batcher) addToBatch(ctx context.Context, r request) (current *batch, in
 	// Idempotent requests are batched separately, because their batch can be retried as a whole.
 	current = b.pending[r.idempotent]
 	if current == nil {
-		current = &batch{batcher: b, idempotent: r.idempotent, full: make(chan struct{}), done: make(chan struct{})}
+		current = &batch{batcher: b, idempotent: r.idempotent, first: r, full: make(chan struct{}), done: make(chan struct{})}
 		b.pending[r.idempotent] = current
 		go current.sendWhenReady(ctx)
 	}
@@ -167,8 +168,7 @@ func (b *batch) sendWhenReady(ctx context.Context) {
 func (b *batch) send(ctx context.Context) ([]*response, error) {
 	apiCluster := b.batcher.cluster
 	if len(b.requests) == 1 {
-		only := b.requests[0]
-		resp, err := apiCluster.send(ctx, request{method: only.Method, apiPath: pathOf(only.Path), body: only.Body, idempotent: b.idempotent})
+		resp, err := apiCluster.send(ctx, b.first)
 		return []*response{resp}, err
 	}
 

@@ -123,8 +123,13 @@ func writeProblem(w http.ResponseWriter, status int, code bus.Code, detail, hint
 	})
 }
 
-func respondVerified(w http.ResponseWriter, _ *http.Request) {
+// respondVerified answers with a confirmed change, or with the caller if that was asked for.
+func respondVerified(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
+	if r.URL.Path == "/v1/me" {
+		_, _ = io.WriteString(w, `{"user":{"handle":"alice"}}`)
+		return
+	}
 	_ = json.NewEncoder(w).Encode(bus.Change{What: "done", Revision: 7, Verified: true, Expired: []string{}})
 }
 
@@ -187,9 +192,9 @@ func newClient(t *testing.T, urls ...string) *Client {
 func TestEmptyResponseCountsAsLost(t *testing.T) {
 	start := func() (*Client, *fakeNode) {
 		var emptied atomic.Bool
-		node := newFakeNode(t, func(w http.ResponseWriter, _ *http.Request) {
+		node := newFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 			if emptied.Swap(true) {
-				_, _ = io.WriteString(w, "{}")
+				respondVerified(w, r)
 			}
 		})
 		return newClient(t, node.URL), node
@@ -205,6 +210,48 @@ func TestEmptyResponseCountsAsLost(t *testing.T) {
 	c, _ = start()
 	if _, _, _, err := c.Do(t.Context(), http.MethodGet, "/v1/rooms/r/blobs/empty", nil); err != nil {
 		t.Errorf("an empty file: %v", err)
+	}
+}
+
+// An error whose status a proxy has replaced with 200 is a lost response, and never an empty result.
+func TestErrorWithSuccessStatusCountsAsLost(t *testing.T) {
+	start := func() (*Client, *fakeNode) {
+		var hasFailed atomic.Bool
+		node := newFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
+			if hasFailed.Swap(true) {
+				respondVerified(w, r)
+				return
+			}
+			_, _ = io.WriteString(w, `{"type":"urn:unibus:error:unauthenticated","title":"Unauthorized","status":401}`)
+		})
+		return newClient(t, node.URL), node
+	}
+
+	c, node := start()
+	if me, err := c.Me(t.Context()); err != nil || me.Handle != "alice" || node.requests.Load() != 2 {
+		t.Errorf("a read returned user %q and error %v after %d requests", me.Handle, err, node.requests.Load())
+	}
+
+	for _, isBatching := range []bool{false, true} {
+		c, node = start()
+		if isBatching {
+			c.EnableBatching()
+		}
+		_, err := c.CreateRoom(t.Context(), bus.NewRoom{Room: "r"})
+		if bus.CodeOf(err) != bus.Unavailable || node.requests.Load() != 1 {
+			t.Errorf("with batching %t, a write returned %v after %d requests", isBatching, err, node.requests.Load())
+		}
+	}
+}
+
+// Me fails, without a retry, if the response describes nobody or another user.
+func TestMeRejectsResponseAboutSomeoneElse(t *testing.T) {
+	for _, body := range []string{`{}`, `{"user":{"sign_pub":"` + newIdentity(t).Key().Hex() + `"}}`} {
+		node := newFakeNode(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, body) })
+		_, err := newClient(t, node.URL).Me(t.Context())
+		if bus.CodeOf(err) != bus.Internal || node.requests.Load() != 1 {
+			t.Errorf("%s: got %v after %d requests", body, err, node.requests.Load())
+		}
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -139,7 +140,7 @@ type request struct {
 	idempotent bool          // safe to retry even if a node may have applied it
 	anyProcess bool          // do not bind the signature to one service process
 	retryOn404 bool          // nodes of an older release don't know the route and return 404, so try the other nodes
-	wantsJSON  bool          // a successful response must have a body: see checkHasBody
+	wantsJSON  bool          // a successful response must have a body: see checkIntact
 	timeout    time.Duration // timeout per node; 0: the default of sendOnce
 }
 
@@ -523,7 +524,7 @@ func (c *cluster) sendOnce(ctx context.Context, i int, r request) (_ *response, 
 
 	resp, err := readResponse(httpResp, maxResponseSize)
 	if err == nil && r.wantsJSON {
-		err = resp.checkHasBody()
+		err = resp.checkIntact()
 	}
 	if err != nil {
 		return nil, connectionCount.Load(), err
@@ -597,11 +598,24 @@ func readResponse(httpResp *http.Response, maxSize int64) (*response, error) {
 	return resp, nil
 }
 
-// checkHasBody returns an error if a successful response has no body, which can happen behind a load balancer. Callers
-// treat that as a lost response, like a broken connection.
-func (r *response) checkHasBody() error {
-	if isSuccess(r.status) && len(r.body) == 0 {
+// checkIntact returns an error if a response that should contain JSON reports success, but is empty or contains an
+// error. No node sends that, but Traefik's retry middleware sometimes replaces a node's status with 200. Callers treat
+// it as a lost response, like a broken connection.
+func (r *response) checkIntact() error {
+	if !isSuccess(r.status) {
+		return nil
+	}
+	if len(r.body) == 0 {
 		return errors.New("the response is empty")
+	}
+
+	// Look at the body, because the Content-Type header can be lost together with the status. Most responses are ruled
+	// out without decoding them.
+	var problem bus.Problem
+	isProblem := bytes.Contains(r.body, []byte(bus.ProblemType)) && json.Unmarshal(r.body, &problem) == nil &&
+		strings.HasPrefix(problem.Type, bus.ProblemType)
+	if isProblem {
+		return fmt.Errorf("a proxy has changed the status of the response from %d to %d", problem.Status, r.status)
 	}
 	return nil
 }

@@ -77,7 +77,7 @@ func (u *upload) attempt(ctx context.Context, f *failover) (*response, error) {
 
 	resp, err := readResponse(httpResp, maxResponseSize)
 	if err == nil {
-		err = resp.checkHasBody()
+		err = resp.checkIntact()
 	}
 	if err != nil {
 		return nil, err
