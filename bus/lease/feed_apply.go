@@ -96,6 +96,8 @@ func (v *View) installData(data viewData, feed activeFeed) bool {
 	var changes []access.Change
 	if !v.data.created.IsZero() { // on the first load nobody waits for this process, because it has written no barrier yet
 		changes = data.Since(v.data.Table)
+	} else if v.cfg.Lease != 0 { // the first load has nothing to compare with: see first_lease.go
+		v.firstLeaseDeadline = feed.lastRecordAt.Add(maxFirstLeaseDelay)
 	}
 
 	// Put the data into use.

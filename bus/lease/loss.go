@@ -2,6 +2,7 @@ package lease
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"unibus.internal/bus/stream"
@@ -50,8 +51,14 @@ func (d *viewData) applyCheckpoint(c Checkpoint) {
 // whose writer had missed a recreation or rollback of the stream.
 func (d *viewData) applyBarrierSum(b barrierRecord) {
 	missedRollback := b.V >= stream.Level8 && b.Accepted < d.rollback.revision // the writer had not yet read the rollback record
-	if b.Created.Equal(d.created) && !missedRollback {                         // the writer may not know yet that the stream was recreated
-		d.expectedSum = max(d.expectedSum, b.Sum)
+	if !b.Created.Equal(d.created) || missedRollback {                         // the writer may not know yet that the stream was recreated
+		return
+	}
+	d.expectedSum = max(d.expectedSum, b.Sum)
+
+	// A CLI command claims no lease. It has only just loaded the records, so its sum doesn't confirm them.
+	if slices.ContainsFunc(b.Claims, func(c leaseClaim) bool { return c.Lease > 0 }) {
+		d.lastServiceSum = b.Sum
 	}
 }
 

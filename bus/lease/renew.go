@@ -171,8 +171,8 @@ func (v *View) keepLease(ctx context.Context) {
 		v.mu.Lock()
 		now := v.cfg.Now()
 		v.watchFeed(now, server)               // restarts the consumer if it has stalled
-		step := renewStep{wait: renewInterval} // just sleep until the records are loaded
-		if v.isFeedLive {
+		step := renewStep{wait: renewInterval} // just sleep until the records are loaded and counted
+		if v.isFeedLive && !v.updateFirstLeaseDelay(now) {
 			step = v.barriers.nextStep(now)
 		}
 
@@ -372,9 +372,12 @@ func (v *View) handleBarrier(r stream.Record) (isConfirmed bool, err error) {
 		v.stopForLostRecords(&v.data)
 	}
 
+	// The barrier may be the one that a starting service is waiting for.
+	now := v.cfg.Now()
+	v.updateFirstLeaseDelay(now)
+
 	// A barrier has one claim for each process whose lease it renews. Boot identifies the process, and Token its
 	// request.
-	now := v.cfg.Now()
 	for _, claim := range barrier.Claims {
 		if claim.Token == "" {
 			continue // repeated from an earlier record

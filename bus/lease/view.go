@@ -65,6 +65,7 @@ type View struct {
 	levels               levelState
 	outOfService         string    // see SetOutOfService
 	releasedUntil        time.Time // leases that expire at this time or earlier have been given up
+	firstLeaseDeadline   time.Time // when the wait for the first lease ends at the latest; zero if there is no wait
 	data                 viewData
 	accessCache          map[bus.UserKey]*access.Access // computed from the data, and deleted when its records change
 	cachedAt             time.Time                      // the latest wall-clock time at which an entry was computed
@@ -93,6 +94,7 @@ type viewData struct {
 	lastSeq                uint64
 	lastTime               time.Time
 	expectedSum            uint64         // largest sum in a barrier or Checkpoint of this stream: see lacksKnownRevision
+	lastServiceSum         uint64         // sum in the newest barrier that a service has written
 	regressedKeys          []string       // keys of which the previous table had a newer record
 	staleAfterAcceptedLoss bool           // an operator has accepted a loss since the load, so the table may hold more than the servers
 	rollback               rollbackRecord // the newest record under rollbackKey

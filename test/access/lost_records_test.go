@@ -50,22 +50,6 @@ func (w *world) loseRevoke(p *team.Person) {
 	if err != nil {
 		w.T.Fatal(err)
 	}
-	// The room's records raise the sum of revisions by more than the loss lowers it. So a service that starts now can only
-	// detect the loss once a running service has stored the new sum, which it does within a second.
-	sum := w.View.PersistedState().Checkpoint.Sum
-	cluster.WaitFor(w.T, time.Minute, "a service to store the sum of revisions", func() error {
-		m, err := s.GetLastMsgForSubject(w.T.Context(), stream.Subject(stream.Users, stream.BarrierPrefix+"shared.*"))
-		if err != nil {
-			return err
-		}
-		var barrier struct {
-			Sum uint64 `json:"sum"`
-		}
-		if err = json.Unmarshal(m.Data, &barrier); err == nil && barrier.Sum < sum {
-			err = fmt.Errorf("the stored sum is %d, want %d", barrier.Sum, sum)
-		}
-		return err
-	})
 	cluster.WaitFor(w.T, time.Minute, "the revoke to be gone", func() error {
 		m, err := s.GetLastMsgForSubject(w.T.Context(), subject)
 		if err == nil && m.Sequence >= revoke.Sequence {
@@ -73,6 +57,34 @@ func (w *world) loseRevoke(p *team.Person) {
 		}
 		return err
 	})
+}
+
+// restartBeforeChangeIsCounted restarts n1's auth service after an access change that no barrier has counted yet. The
+// change raises the sum of revisions by more than a lost record lowers it. That state normally lasts up to a second, so
+// the other services are frozen to extend it.
+func (w *world) restartBeforeChangeIsCounted() {
+	w.Kill(1, cluster.Authcallout)
+	others := map[int][]cluster.Service{
+		1: {cluster.Membership},
+		2: {cluster.Authcallout, cluster.Membership},
+		3: {cluster.Authcallout, cluster.Membership},
+	}
+	for node, services := range others {
+		w.Pause(node, services...)
+		defer w.Resume(node, services...)
+	}
+
+	key := team.NewPerson(w.T, "newcomer").Key()
+	w.BulkLoad(func(put team.Put) {
+		put(stream.Users, key.Hex(), bus.User{
+			V: bus.UserVersion, Key: key, Handle: "newcomer", Role: bus.Member, Status: bus.Active,
+			CreatedAt: time.Now().UTC().Truncate(time.Millisecond),
+		})
+	})
+
+	// Give the service time to accept logins, but stay well within the leases of the frozen services.
+	w.StartNode(1, cluster.Authcallout)
+	cluster.Wait(w.T.Context(), 3*time.Second)
 }
 
 // lostRevokeStopsAllNodes: all replicas have lost a revoke, and one auth service restarts. Every node must
@@ -84,13 +96,7 @@ func lostRevokeStopsAllNodes(t *testing.T, w *world) {
 	mallory := w.AddUser("mallory")
 	w.loseRevoke(mallory)
 	stop := w.keepLoggingIn(mallory, w.Nodes()...)
-	restart := func(nodes []int, services ...cluster.Service) {
-		for _, i := range nodes {
-			w.Kill(i, services...)
-		}
-		for _, i := range nodes {
-			w.StartNode(i)
-		}
+	waitForLossReport := func() {
 		cluster.WaitFor(t, time.Minute, "all nodes to report the loss", func() error {
 			for _, i := range w.Nodes() {
 				if h, err := w.Healthz(t.Context(), i); h.Code != 503 || !strings.Contains(h.Error, "access records are lost") {
@@ -100,8 +106,18 @@ func lostRevokeStopsAllNodes(t *testing.T, w *world) {
 			return nil
 		})
 	}
-	restart([]int{1}, cluster.Authcallout)
-	restart([]int{1, 2}, cluster.Authcallout, cluster.Membership) // those of n3 still have the revoke in memory
+	w.restartBeforeChangeIsCounted()
+	waitForLossReport()
+
+	// The services of n3 still have the revoke in memory.
+	for _, i := range []int{1, 2} {
+		w.Kill(i, cluster.Authcallout, cluster.Membership)
+	}
+	for _, i := range []int{1, 2} {
+		w.StartNode(i)
+	}
+	waitForLossReport()
+
 	w.wantCLI(3, "Try: unibusctl --direct cluster accept", "cluster", "status")
 	if got := stop(); got.failed < got.tried {
 		t.Errorf("a revoked user is admitted: %s", got)
