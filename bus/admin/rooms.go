@@ -234,9 +234,10 @@ func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, patch bus.RoomPatch
 		}
 
 		// Step 3: make the stream match the record. If step 2 failed, the target is the record as it is stored, which
-		// undoes step 1.
-		if err != nil {
-			target, _, _ = l.View.State().Room(id)
+		// undoes step 1. The stored record also wins if another request has changed it since, because that request may
+		// have raised a limit.
+		if stored, revision, _ := l.View.State().Room(id); err != nil || revision > result.Revision {
+			target = stored
 			if !target.Durable { // the room didn't become durable; keep any new stream for the next attempt
 				return result, err
 			}

@@ -127,13 +127,31 @@ func EnsureUnlessLost(
 	ctx context.Context, nc *nats.Conn, state access.State, room bus.RoomID, retention bus.Retention, deleted bus.Sequences,
 	level stream.Level, hasSeenStream bool,
 ) error {
+	return ensureStream(ctx, nc, room, retention, deleted, level, optionsForRoom(state, room, retention, level, hasSeenStream))
+}
+
+// Reconcile is like EnsureUnlessLost, but for background work, which may act on an outdated room record. If the stream
+// has a higher limit than retention, Reconcile calls mayLower with the stream's configuration, and keeps that limit
+// unless the result is true.
+func Reconcile(
+	ctx context.Context, nc *nats.Conn, state access.State, room bus.RoomID, retention bus.Retention, deleted bus.Sequences,
+	level stream.Level, hasSeenStream bool, mayLower func(current jetstream.StreamConfig) bool,
+) error {
+	opts := optionsForRoom(state, room, retention, level, hasSeenStream)
+	opts.mayLower = mayLower
+	return ensureStream(ctx, nc, room, retention, deleted, level, opts)
+}
+
+// optionsForRoom decides from a room's record whether its stream may be created, and whether all nodes must confirm the
+// limits in retention.
+func optionsForRoom(state access.State, room bus.RoomID, retention bus.Retention, level stream.Level, hasSeenStream bool) ensureOptions {
 	record, _, _ := state.Room(room)
 
 	// Find out whether retention has higher limits than the room's record. Stream only builds the two configurations to
 	// compare.
 	_, raisesLimits := withHigherLimits(Stream(room, record.Retention, level), Stream(room, retention, level))
 
-	return ensureStream(ctx, nc, room, retention, deleted, level, ensureOptions{
+	return ensureOptions{
 		// A room that isn't durable yet has stored no messages, so it has no stream to lose. A durable room may get a
 		// stream only if there is no sign of an earlier one, and the room is new to this cluster, judging by the age of
 		// its oldest record.
@@ -141,7 +159,7 @@ func EnsureUnlessLost(
 		// All nodes must confirm higher limits, even if the stream already has them. An earlier attempt may have set
 		// them while a node was offline.
 		mustConfirm: record.Durable && raisesLimits,
-	})
+	}
 }
 
 // RecreateEmpty creates an empty stream for a room whose stream was lost, after an operator has accepted the loss.
@@ -188,6 +206,7 @@ type ensureOptions struct {
 	// mustConfirm makes all nodes confirm the limits even if the stream already has them. An earlier attempt may have
 	// set them while a node was offline.
 	mustConfirm bool
+	mayLower    func(current jetstream.StreamConfig) bool // see Reconcile; nil: limits are always lowered
 }
 
 // ensureStream finds or creates a room's stream, and brings it up to date with retention and the storage format level.
@@ -217,7 +236,7 @@ func ensureStream(
 		return err
 	}
 
-	// The caller's information may be outdated, so correct want in two ways. First, never downgrade the stream's level.
+	// The caller's information may be outdated, so correct want in three ways. First, never downgrade the stream's level.
 	streamLevel, _ := stream.LevelOf(current) // Verify has already checked for an error
 	if streamLevel > level {
 		want = Stream(room, retention, streamLevel)
@@ -226,6 +245,11 @@ func ensureStream(
 	// Second, never make a job queue or a state room (the latest value of each key) drop messages. A job queue stays
 	// one, and neither kind gets a lower size limit.
 	want = adjustToKeepMessages(want, current)
+
+	// Third, lower no limit unless the caller is sure.
+	if kept, isHigher := mergeLimits(want, current); isHigher && opts.mayLower != nil && !opts.mayLower(current) {
+		want = kept
+	}
 
 	// First update: raise any limits that are too low. All nodes must confirm this, because a node that missed it would
 	// drop messages by the old limits.

@@ -46,12 +46,17 @@ func withHigherLimits(got, want jetstream.StreamConfig) (_ jetstream.StreamConfi
 	if got.Discard != jetstream.DiscardOld {
 		return got, false
 	}
+	return mergeLimits(got, want)
+}
 
-	raised := got
-	raised.MaxBytes = higherLimit(got.MaxBytes, want.MaxBytes)
-	raised.MaxMsgs = higherLimit(got.MaxMsgs, want.MaxMsgs)
-	raised.MaxAge = higherLimit(got.MaxAge, want.MaxAge)
-	return raised, raised.MaxBytes != got.MaxBytes || raised.MaxMsgs != got.MaxMsgs || raised.MaxAge != got.MaxAge
+// mergeLimits returns base with the higher of the two configurations' size, count and age limits. isRaised reports
+// whether any of them comes from other.
+func mergeLimits(base, other jetstream.StreamConfig) (merged jetstream.StreamConfig, isRaised bool) {
+	merged = base
+	merged.MaxBytes = higherLimit(base.MaxBytes, other.MaxBytes)
+	merged.MaxMsgs = higherLimit(base.MaxMsgs, other.MaxMsgs)
+	merged.MaxAge = higherLimit(base.MaxAge, other.MaxAge)
+	return merged, merged.MaxBytes != base.MaxBytes || merged.MaxMsgs != base.MaxMsgs || merged.MaxAge != base.MaxAge
 }
 
 // higherLimit returns the higher of two limits. Zero or a negative value means unlimited.

@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/admin"
 	"unibus.internal/bus/history"
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
@@ -86,6 +88,69 @@ func TestUnconfirmedRaiseDeletesNoMessage(t *testing.T) {
 	if s.raiseAndPublish(leader, room) {
 		t.Error("the second attempt succeeded while a node was away")
 	}
+}
+
+// A stream has a higher limit than its room's record while the limit is being raised. A membership service that starts
+// then deletes nothing. It restores the record's limit only if the difference lasts.
+func TestStartingServiceKeepsAHigherLimit(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	s := startShortSite(t, cluster.Options{})
+	room := s.prepareRooms(1, 0, 1)[0]
+	service := s.connectAsService("membership-bus", "_INBOX_membership", s.NATSURL(1))
+	defer service.Conn().Close()
+	setLimit := func(ctx context.Context, retention bus.Retention) error {
+		return history.Ensure(ctx, service.Conn(), room.id, retention, "", stream.NewestLevel)
+	}
+	hasMessages := func(want uint64) func() error {
+		return func() error {
+			if counts := s.counts("BUS", room.stream); counts != [3]uint64{want, want, want} {
+				return fmt.Errorf("the replicas have %v messages, want %d", counts, want)
+			}
+			return nil
+		}
+	}
+
+	s.Term(3, cluster.Membership)
+	eventually(t, "a higher limit", func(ctx context.Context) error {
+		return setLimit(ctx, bus.Retention{MaxBytes: 1 << 20, MaxMessages: 100})
+	})
+	s.publishToRoom(room, 10)
+	cluster.WaitFor(t, time.Minute, "all replicas to have the messages", hasMessages(10))
+
+	s.StartNode(3, cluster.Membership)
+	cluster.Hold(t, 20*time.Second, "the messages to stay", hasMessages(10))
+	cluster.WaitFor(t, 2*time.Minute, "the record's limit to apply again", hasMessages(roomLimit))
+
+	// A request that is overtaken after it has written the record must not apply its own, lower limit.
+	var overtake sync.Once
+	live, err := admin.Open(t.Context(), admin.OpenOptions{
+		Conn: s.Ops(), Now: time.Now, By: time.Now().Add(time.Minute), Contents: limitSetter{set: setLimit},
+	})
+	noError(t, err)
+	defer live.Close()
+	live.Changed = func(bus.Change, time.Duration) {
+		overtake.Do(func() {
+			s.waitForOutput(0, "room set --yes "+string(room.id)+" --max-messages 100")
+			s.publishToRoom(room, 10)
+			eventually(t, "the newer record", live.View.Barrier)
+		})
+	}
+	eventually(t, "the overtaken request", func(ctx context.Context) error {
+		_, err := live.PatchRoom(ctx, room.id, bus.RoomPatch{Retention: &bus.Retention{MaxBytes: 1 << 20, MaxMessages: 5}})
+		return err
+	})
+	cluster.WaitFor(t, time.Minute, "the newer limit to keep all messages", hasMessages(roomLimit+10))
+}
+
+// limitSetter is an admin.RoomStorage that can only set the limits of one room.
+type limitSetter struct {
+	admin.RoomStorage
+	set func(context.Context, bus.Retention) error
+}
+
+func (s limitSetter) Ensure(ctx context.Context, _ bus.RoomID, retention bus.Retention, _ bus.Sequences) error {
+	return s.set(ctx, retention)
 }
 
 // After an unconfirmed increase, a room's stream can contain more than the limits in the room's record allow. A backup that is taken

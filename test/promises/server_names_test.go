@@ -22,6 +22,8 @@ var newServerNames = map[string]string{
 	"bus/change.PreviewFirstGrant":   "unibusctl previews a new user's access with the rules in bus/internal/transition",
 	"bus/change.Store.PreviewGrant":  "it runs the unexported rules of Store.GrantAccount",
 	"bus/change.Store.PreviewMember": "it runs the unexported rules of Store.AdmitMember",
+	"bus/admin.Config.Delayed":       "the membership service watches audit entries that only admin.Live can keep in order",
+	"bus/history.Reconcile":          "the recorder's check must share the unexported stream update with history.Ensure",
 }
 
 // sdkPackages are meant for programs, and may grow. All other packages of the module bus are server packages.

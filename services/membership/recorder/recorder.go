@@ -107,10 +107,11 @@ type Recorder struct {
 type room struct {
 	id               bus.RoomID
 	retention        bus.Retention
-	level            stream.Level // storage format level whose settings the stream has
-	convertingUntil  time.Time    // until then the room's record may still become durable; see Ensure
-	wasOncePlain     bool         // once a plain room: old subscribers use subjects that publish streams bypass
-	needsStreamCheck bool         // the stream may be missing, so syncRooms checks it again
+	level            stream.Level   // storage format level whose settings the stream has
+	convertingUntil  time.Time      // until then the room's record may still become durable; see Ensure
+	wasOncePlain     bool           // once a plain room: old subscribers use subjects that publish streams bypass
+	needsStreamCheck bool           // the stream may be missing, so syncRooms checks it again
+	excess           excessSighting // the stream has higher limits than the record, so syncRooms checks it again
 	// encrypted is set for an end-to-end encrypted room. The recorder then rejects messages that are not in the
 	// encrypted format.
 	encrypted   bool
@@ -286,8 +287,7 @@ func (r *Recorder) recordAll(ctx context.Context, rooms map[bus.RoomID]bus.Room)
 			sem <- struct{}{}
 			defer func() { <-sem }()
 
-			// The room may have waited seconds for its turn, so use its current retention limits. Applying outdated
-			// limits could delete messages.
+			// The room may have waited seconds for its turn, so use its current retention limits.
 			if current, _, _ := r.cfg.View.State().Room(record.ID); current.Durable {
 				record.Retention = current.Retention
 			}
@@ -351,7 +351,8 @@ func (r *Recorder) recordRoom(ctx context.Context, record bus.Room) bool {
 	level := r.cfg.View.Level()
 	r.mu.Lock()
 	existing := r.rooms[id]
-	upToDate := existing != nil && existing.retention == retention && existing.level >= level && !existing.needsStreamCheck
+	upToDate := existing != nil && existing.retention == retention && existing.level >= level &&
+		!existing.needsStreamCheck && !existing.excess.isPending()
 	r.mu.Unlock()
 	if upToDate {
 		return true
@@ -360,7 +361,7 @@ func (r *Recorder) recordRoom(ctx context.Context, record bus.Room) bool {
 	// Create or update the stream. We carry on after two kinds of error:
 	//   - The stream has been lost. Subscribe anyway, so that senders get an error instead of no response.
 	//   - Higher limits aren't confirmed on all nodes yet. The next sync tries again.
-	err := ensureStream(ctx, r, id, retention, record.Hidden)
+	excess, err := r.reconcileStream(ctx, record, existing)
 	isLost := errors.Is(err, history.ErrLost)
 	mustRetryLimits := errors.Is(err, history.ErrLimitsWait)
 	if mustRetryLimits {
@@ -379,6 +380,7 @@ func (r *Recorder) recordRoom(ctx context.Context, record bus.Room) bool {
 		r.mu.Lock()
 		existing.retention = retention
 		existing.level = level
+		existing.excess = excess
 		existing.isJobRoom.Store(retention.Jobs)
 		r.setStreamLostLocked(existing, isLost)                                  // also sets needsStreamCheck to isLost
 		existing.needsStreamCheck = existing.needsStreamCheck || mustRetryLimits // so that the next sync tries again
@@ -396,7 +398,7 @@ func (r *Recorder) recordRoom(ctx context.Context, record bus.Room) bool {
 	}
 
 	newRoom := &room{
-		id: id, retention: retention, level: level, encrypted: record.Encrypted, isStateRoom: retention.State,
+		id: id, retention: retention, level: level, excess: excess, encrypted: record.Encrypted, isStateRoom: retention.State,
 		// The room began as a plain one if it is being converted now, or has a time of conversion. It then can't use
 		// publish streams, which bypass the subjects that its old subscribers use.
 		wasOncePlain: !record.Durable || record.DurableSince != nil,

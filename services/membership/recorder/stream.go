@@ -15,7 +15,11 @@ import (
 // If a plain room is being made durable, Ensure also subscribes to the room at once. People are already publishing
 // there, and their messages must be stored from the moment that the record changes.
 func (r *Recorder) Ensure(ctx context.Context, room bus.RoomID, retention bus.Retention, hidden bus.Sequences) error {
-	if err := ensureStream(ctx, r, room, retention, hidden); err != nil {
+	r.mu.Lock()
+	isRecording := r.rooms[room] != nil
+	r.mu.Unlock()
+	err := history.EnsureUnlessLost(ctx, r.cfg.Conn, r.cfg.View.State(), room, retention, hidden, r.cfg.View.Level(), isRecording)
+	if err != nil {
 		return err
 	}
 
@@ -31,13 +35,6 @@ func (r *Recorder) Ensure(ctx context.Context, room bus.RoomID, retention bus.Re
 		return nil
 	}
 	return bus.E(bus.Unavailable, "this node cannot store messages for room %s right now", room).WithHint("unibusctl cluster status")
-}
-
-func ensureStream(ctx context.Context, r *Recorder, room bus.RoomID, retention bus.Retention, hidden bus.Sequences) error {
-	r.mu.Lock()
-	isRecording := r.rooms[room] != nil
-	r.mu.Unlock()
-	return history.EnsureUnlessLost(ctx, r.cfg.Conn, r.cfg.View.State(), room, retention, hidden, r.cfg.View.Level(), isRecording)
 }
 
 // Shrink reduces the stream of an archived room to its content; see history.Shrink.
