@@ -277,7 +277,10 @@ func (s replicaSummary) hasLessThan(o replicaSummary) bool {
 	if s.reports == 0 || o.reports == 0 {
 		return s.reports == 0
 	}
-	return s.messages.high < o.messages.low || s.gaps.low > o.gaps.high
+
+	// An old message that only s has kept adds gaps too, so gaps don't count against a replica with more messages.
+	hasMoreMessages := s.messages.low > o.messages.high
+	return s.messages.high < o.messages.low || (s.gaps.low > o.gaps.high && !hasMoreMessages)
 }
 
 func (s replicaSummary) String() string {

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -62,6 +63,41 @@ func (n *Node) countRecords(ctx context.Context) {
 	}
 }
 
+// recountGracePeriod is how long a difference between the replicas of a KV bucket goes unreported, so that all nodes can
+// count again without barriers. It allows for two failed counts.
+const recountGracePeriod = 3 * statsInterval
+
+// mayComeFromBarriersLocked reports whether leftover barriers could explain d. They can't explain lag or a missing
+// replica, and only KV buckets have them. The users bucket is always compared without them. The caller holds mu.
+func (n *Node) mayComeFromBarriersLocked(d replica.Difference) bool {
+	if d.Lags || indicatesDamage(d) {
+		return false
+	}
+	if d.Node == "" {
+		return true
+	}
+	_, hasReplica := n.stats[d.Node].Replicas[d.Stream]
+	return hasReplica
+}
+
+// trackBucketDifferencesLocked records since when each of the differences that may come from barriers has existed, and
+// forgets those that have ended. The caller holds mu.
+func (n *Node) trackBucketDifferencesLocked(differences []replica.Difference) {
+	since := map[string]time.Time{}
+	for _, d := range differences {
+		if n.mayComeFromBarriersLocked(d) {
+			since[d.Stream] = cmp.Or(n.bucketDiffersSince[d.Stream], n.cfg.Now())
+		}
+	}
+	n.bucketDiffersSince = since
+}
+
+// awaitsRecountLocked reports whether d may still turn out to come from barriers. The caller holds mu.
+func (n *Node) awaitsRecountLocked(d replica.Difference) bool {
+	since, isTracked := n.bucketDiffersSince[d.Stream]
+	return n.mayComeFromBarriersLocked(d) && (!isTracked || n.cfg.Now().Sub(since) < recountGracePeriod)
+}
+
 // recordCount holds the server's counts for a bucket (raw), and the counts derived from them without barriers
 // (withoutBarriers).
 type recordCount struct{ raw, withoutBarriers sys.ReplicaState }
@@ -74,12 +110,9 @@ type recordCount struct{ raw, withoutBarriers sys.ReplicaState }
 // is updated.
 func (n *Node) excludeBarriers(ctx context.Context, replicas replica.Report, cache map[string]recordCount) {
 	n.mu.Lock()
-
-	// Add each stream whose difference may come from barriers, because it is neither lag nor a sign of damage. That
-	// leaves only KV buckets, and excludes the users bucket, whose records are counted separately.
-	for _, d := range n.differences {
-		if _, isKnown := cache[d.Stream]; !isKnown && !d.Lags && !indicatesDamage(d) {
-			cache[d.Stream] = recordCount{}
+	for name := range n.bucketDiffersSince {
+		if _, isKnown := cache[name]; !isKnown {
+			cache[name] = recordCount{}
 		}
 	}
 	n.mu.Unlock()

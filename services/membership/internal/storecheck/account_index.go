@@ -1,5 +1,7 @@
 package storecheck
 
+import "path/filepath"
+
 // This file reads the list of blocks in an index.db (nats-server filestore.go, _writeFullState).
 
 // maxIndexLen is the size above which an index isn't read. An index lists every subject in its stream, so applications
@@ -23,6 +25,19 @@ type indexedBlock struct {
 	messages             uint64
 	oldestAt             int64 // time of the oldest message
 	hasTimers            bool  // a message has a TTL or a schedule, so it may disappear without a trace
+}
+
+// readBlockIndex returns the content of the stream's index.db, or the zero value if the file is missing, unreadable or
+// too large.
+func (in *inspection) readBlockIndex() blockIndex {
+	path := filepath.Join(in.streamDir, "msgs", "index.db")
+	if info, err := stat(path); err != nil || info.Size > maxIndexLen {
+		return blockIndex{}
+	}
+
+	parse := func(data []byte) (blockIndex, error) { return parseBlockIndex(in.Stream, data), nil }
+	index, _ := in.appCache.indexFile.load(path, parse) // an unreadable index counts as no index
+	return index
 }
 
 // parseBlockIndex parses the named stream's index.db. It returns the zero value if the data is invalid. That doesn't

@@ -137,11 +137,7 @@ func (in *inspection) readAccountConfig() (isSettled bool, err error) {
 // times of the first and last message, and whether any message has a TTL.
 func (in *inspection) readAccountBlocks() (err error) {
 	dir := filepath.Join(in.streamDir, "msgs")
-	indexPath := filepath.Join(dir, "index.db")
-	if info, err := stat(indexPath); err == nil && info.Size <= maxIndexLen {
-		parse := func(data []byte) (blockIndex, error) { return parseBlockIndex(in.Stream, data), nil }
-		in.account.index, _ = in.appCache.indexFile.load(indexPath, parse) // an unreadable index counts as no index
-	}
+	in.account.index = in.readBlockIndex()
 
 	reader := blockReader{
 		dir: dir, name: in.Stream, now: in.now, shouldReread: in.shouldReread, decompresses: true,

@@ -28,7 +28,7 @@ func (in *inspection) repairAfterCrash() (changed bool, err error) {
 	}
 
 	// Have the server rebuild its list of message expiry times if that may be out of date.
-	if in.isAppStream() && in.raftDir != "" && err == nil {
+	if in.raftDir != "" && err == nil {
 		err = in.dropStaleExpiries()
 	}
 

@@ -17,8 +17,12 @@ func (in *inspection) dropStaleExpiries() error {
 	dir := filepath.Join(in.streamDir, "msgs")
 	expiries := filepath.Join(dir, "thw.db")
 
+	if in.streamDir == "" || !exists(expiries) {
+		return nil
+	}
+
 	// Keep the list if the server's index still matches the newest block, which shows that nothing was appended.
-	if in.streamDir == "" || !exists(expiries) || in.account.index.matchesNewestBlock(dir) {
+	if in.readBlockIndex().matchesNewestBlock(dir) {
 		return nil
 	}
 	return ignoreMissing(os.Remove(expiries))

@@ -27,3 +27,24 @@ func TestCheckDropsStaleExpiries(t *testing.T) {
 		})
 	}
 }
+
+// The markers in unibus's own buckets have TTLs too, so their list of expiries is dropped by the same rule.
+func TestCheckDropsStaleExpiriesOfControlBuckets(t *testing.T) {
+	for _, hasCrashed := range []bool{false, true} {
+		f := newFixtureIn(t, "CTRL", `,"allow_msg_ttl":true`)
+		f.indexBlocks(1, 2, 3)
+		newest := f.read(f.stream("msgs/3.blk"))
+		f.edit(f.stream("msgs/index.db"), func(index []byte) []byte {
+			return withChecksum(testStream, append(index[:len(index)-16], newest[len(newest)-8:]...))
+		})
+		f.write(f.stream("msgs/thw.db"), []byte{1})
+		if hasCrashed {
+			f.block(3, 21, 31)
+		}
+
+		notice := f.check()
+		if isKept := exists(f.stream("msgs/thw.db")); notice != (DamageNotice{}) || isKept == hasCrashed {
+			t.Errorf("crashed: %t, list kept: %t, notice: %+v", hasCrashed, isKept, notice)
+		}
+	}
+}
