@@ -112,6 +112,18 @@ func (n *Node) IsClockContradicted() bool {
 	return contradicting >= minServingPeers && !n.cfg.Clock.IsOverridden()
 }
 
+// countRunningPeers returns the number of other nodes whose membership service has reported recently.
+func (n *Node) countRunningPeers() (running int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, p := range n.allNodes {
+		if p.Node != n.cfg.Node && n.cfg.Now().Sub(p.lastSeen) < silenceTimeout {
+			running++
+		}
+	}
+	return running
+}
+
 func (p *peer) confirmsTime(now time.Time) bool {
 	skew, isRecent := p.skewAt(now)
 	return isRecent && skew <= stream.ClockTolerance

@@ -24,6 +24,8 @@ const (
 	maxExpiryDelay = time.Minute
 	// maxNamedStreams limits the names in one warning. The log has all of them.
 	maxNamedStreams = 8
+	// unreachedGracePeriod is how long the clock guard may fail to reach a running node before that causes a warning.
+	unreachedGracePeriod = 3 * time.Minute
 )
 
 // ClockFault returns the fault if the clock guard is keeping this node's server stopped because of a wrong clock, and
@@ -88,12 +90,13 @@ type clockWarner struct {
 	listedAt time.Time
 	logged   string // the incident and streams that were last written to the log
 
-	hasProbeFailed bool // the previous check of the clock guard failed
+	hasProbeFailed bool              // the previous check of the clock guard failed
+	unreachedFor   condition.Lasting // how long the guard has failed to reach a running node
 }
 
 // warnings returns all current clock warnings. It refreshes the list of streams with expiring messages if that is due,
-// and keeps the old list on error.
-func (w *clockWarner) warnings(ctx context.Context) []bus.NodeFault {
+// and keeps the old list on error. runningPeers is the number of other nodes that are known to be running.
+func (w *clockWarner) warnings(ctx context.Context, runningPeers int) []bus.NodeFault {
 	now := w.cfg.Now()
 	if now.Sub(w.listedAt) >= expiringStreamsInterval {
 		w.listedAt = now
@@ -101,21 +104,30 @@ func (w *clockWarner) warnings(ctx context.Context) []bus.NodeFault {
 			w.streams = streams
 		}
 	}
-	return slices.Concat(w.incidentWarning(), w.blockedExpiryWarnings(now), w.unguardedWarning())
+	return slices.Concat(w.incidentWarning(), w.blockedExpiryWarnings(now), w.unguardedWarning(runningPeers))
 }
 
 // unguardedWarning returns a warning if the clock guard, which stops the server when the clock is wrong, is turned off
 // or not working.
-func (w *clockWarner) unguardedWarning() []bus.NodeFault {
+func (w *clockWarner) unguardedWarning(runningPeers int) []bus.NodeFault {
 	err := w.cfg.Clock.Probe()
 	isLasting := err != nil && w.hasProbeFailed // wait for a second failure, because a guard starts a moment after its server
 	w.hasProbeFailed = err != nil
+
+	// The guard needs two answers to stop the server. A node that is down can't answer, and has its own alert.
+	reach := w.cfg.Clock.FailedReach()
+	missesRunningPeer := reach != nil && reach.Answered < min(runningPeers, minServingPeers)
+	isUnreached := w.unreachedFor.Observe(missesRunningPeer, w.cfg.Now()) >= unreachedGracePeriod
 
 	warning := bus.NodeFault{Code: condition.ClockUnguarded}
 	switch {
 	case w.cfg.Clock.IsOverridden():
 		warning.What = "its clock guard is turned off, so a wrong clock can delete messages"
 		warning.Next = bus.Command("sudo rm %s, on %s", w.cfg.Clock.OverridePath(), w.cfg.Node)
+	case !isLasting && isUnreached:
+		warning.What = "its clock guard cannot ask the other nodes for the time, so a wrong clock can delete messages: " +
+			strings.Join(reach.Errors, "; ")
+		warning.Next = "check that the nodes can reach each other's API port: unibusctl help clocks"
 	case !isLasting:
 		return nil
 	case errors.Is(err, clockguard.ErrNotRunning):

@@ -27,7 +27,7 @@ const (
 	minServingPeers = 2
 )
 
-const clockCommand = "timedatectl timesync-status, on %s"
+const clockCommand = "chronyc tracking, on %s"
 
 // healthInput holds all inputs of evaluate.
 type healthInput struct {

@@ -1,9 +1,16 @@
 package clockguard
 
 import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -37,12 +44,15 @@ func TestVerdicts(t *testing.T) {
 	}
 }
 
-// newGuard returns a guard whose clock is ahead of two peers. It reaches them under the name host.
-func newGuard(t *testing.T, ahead *time.Duration, host string) (g Guard, peers []*httptest.Server) {
+// newGuard returns a guard whose clock is ahead of two peers. It reaches them under the name host. The peers present
+// certs, or else the certificate of httptest.
+func newGuard(t *testing.T, ahead *time.Duration, host string, certs ...tls.Certificate) (g Guard, peers []*httptest.Server) {
 	dir := t.TempDir()
 	g = Guard{Dir: dir, EnvFile: filepath.Join(dir, "node.env"), Now: func() time.Time { return time.Now().Add(*ahead) }}
 	for range 2 {
-		peer := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+		peer := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+		peer.TLS = &tls.Config{Certificates: certs}
+		peer.StartTLS()
 		t.Cleanup(peer.Close)
 		peers = append(peers, peer)
 	}
@@ -91,6 +101,79 @@ func TestOverrideEndsARefusal(t *testing.T) {
 func TestPeerNeedsACertificateForItsName(t *testing.T) {
 	g, _ := newGuard(t, new(time.Hour), "localhost")
 	wantAdmitted(t, g, true)
+}
+
+// A CA that was renewed with the same key is newer than the certificates that it signed, and must still verify them.
+func TestGuardWorksAfterTheCAIsRenewed(t *testing.T) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	const day = 24 * time.Hour
+	ca := &x509.Certificate{
+		Subject: pkix.Name{CommonName: "client CA"}, IsCA: true, BasicConstraintsValid: true,
+		NotBefore: time.Now().Add(-day), NotAfter: time.Now().Add(day),
+	}
+	node := &x509.Certificate{
+		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, NotBefore: time.Now().Add(-100 * day), NotAfter: time.Now().Add(day),
+	}
+	caDER, caErr := x509.CreateCertificate(rand.Reader, ca, ca, key.Public(), key)
+	nodeDER, nodeErr := x509.CreateCertificate(rand.Reader, node, ca, key.Public(), key)
+	if err := errors.Join(caErr, nodeErr); err != nil {
+		t.Fatal(err)
+	}
+
+	g, _ := newGuard(t, new(time.Hour), "127.0.0.1", tls.Certificate{Certificate: [][]byte{nodeDER}, PrivateKey: key})
+	writeCA := func(der []byte) {
+		text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+		if err := os.WriteFile(filepath.Join(g.Dir, "ca.crt"), text, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	// Peers that another CA has signed can't stop the server.
+	_, strangers := newGuard(t, new(time.Hour), "127.0.0.1")
+	writeCA(strangers[0].Certificate().Raw)
+	wantAdmitted(t, g, true)
+
+	writeCA(caDER)
+	wantAdmitted(t, g, false)
+}
+
+func TestGuardRecordsPeersThatDoNotAnswer(t *testing.T) {
+	var ahead time.Duration
+	g, peers := newGuard(t, &ahead, "127.0.0.1")
+	test := func() *Reach {
+		t.Helper()
+		if err := g.recordReach(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		return g.FailedReach()
+	}
+
+	if err := os.Rename(g.EnvFile, g.EnvFile+".away"); err != nil {
+		t.Fatal(err)
+	}
+	if got := test(); got == nil || got.Answered != 0 {
+		t.Errorf("without node.env: %+v", got)
+	}
+
+	if err := os.Rename(g.EnvFile+".away", g.EnvFile); err != nil {
+		t.Fatal(err)
+	}
+	if got := test(); got != nil {
+		t.Errorf("with both peers: %+v", got)
+	}
+
+	peers[1].Close()
+	if got := test(); got == nil || got.Answered != 1 || !strings.HasPrefix(got.Errors[0], peers[1].URL) {
+		t.Errorf("with one peer: %+v", got)
+	}
+
+	ahead = 5 * time.Minute
+	if got := g.FailedReach(); got != nil {
+		t.Errorf("an outdated result is still reported: %+v", got)
+	}
 }
 
 func TestProbeFindsAGuardThatCannotWork(t *testing.T) {

@@ -67,9 +67,9 @@ func (g Guard) read(name string) *Skew {
 	return &s
 }
 
-// write atomically stores s in the named file in g.Dir.
-func (g Guard) write(name string, s Skew) error {
-	data, err := json.Marshal(s)
+// write atomically stores value, as JSON, in the named file in g.Dir.
+func (g Guard) write(name string, value any) error {
+	data, err := json.Marshal(value)
 	if err != nil {
 		return err
 	}

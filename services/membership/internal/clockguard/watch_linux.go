@@ -51,6 +51,10 @@ func (g Guard) Watch(ctx context.Context, pid int, log *slog.Logger) error {
 		log.Warn("cannot compare the clock with the other nodes", "err", err)
 	}
 
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	go g.monitorReach(ctx, log)
+
 	// Each round handles one clock problem. Only a wrong clock ends the loop.
 	for lastVerdict := (verdict{}); !lastVerdict.isWrong; {
 		// Wait for a jump, or for the peers to contradict an unconfirmed clock. Meanwhile the peers may confirm the
