@@ -27,6 +27,10 @@ const Direct = "direct"
 // auditWriteTimeout is the default timeout for writing the audit entry that precedes a change.
 const auditWriteTimeout = 1500 * time.Millisecond
 
+// auditRetryTimeout is how long the entry that precedes a change is retried in the background: see Config.Delayed. It
+// covers several leader elections.
+const auditRetryTimeout = 30 * time.Second
+
 // Live implements Admin directly on the cluster's KV records, which it reads from an in-memory lease.View. It writes one audit
 // entry before each change (the attempt) and one after it (the outcome). A Live is safe for concurrent use.
 type Live struct {
@@ -54,6 +58,9 @@ type Config struct {
 	// Unrecorded, if not nil, is called when the audit entry that precedes a change cannot be written. proceeds reports
 	// whether the change is made anyway.
 	Unrecorded func(attempt bus.AuditEntry, proceeds bool, err error)
+	// Delayed, if not nil, keeps such an entry queued for up to 30 s, and is called after Unrecorded. result receives nil
+	// once the entry is stored, or else the error. Delayed must not block.
+	Delayed func(attempt bus.AuditEntry, proceeds bool, result <-chan error)
 	// Changed is called with each committed change, and the time from its write to its confirmation. It may be nil.
 	Changed func(c bus.Change, took time.Duration)
 }
@@ -250,23 +257,58 @@ func (l *Live) record(ctx context.Context, action string, entry *bus.AuditEntry,
 // recordAttempt writes the audit entry that precedes a change, and waits until it is stored. If that fails, it calls
 // l.Unrecorded, and returns an error that stops the change, unless the change only removes access.
 func (l *Live) recordAttempt(ctx context.Context, entry bus.AuditEntry) error {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(l.Patience, auditWriteTimeout))
-	defer cancel()
-	err := l.Config.Audit.Record(ctx, entry)
+	result, err := l.writeAttempt(ctx, entry)
 	if err == nil {
 		return nil
 	}
 
 	proceeds := slices.Contains(accessRemovingActions, entry.Action)
 	l.Unrecorded(entry, proceeds, err)
+	if l.Delayed != nil {
+		l.Delayed(entry, proceeds, result)
+	}
 	if proceeds {
 		return nil
+	}
+
+	// Without an outcome, an attempt that is stored later would look as if the service had crashed during the change.
+	if l.Delayed != nil {
+		entry.At = l.timestamp()
+		entry.Kind = bus.AuditOutcome
+		entry.Code = bus.Unavailable
+		entry.Result = "refused"
+		l.Config.Audit.RecordAsync(entry)
 	}
 
 	rejection := bus.E(bus.Unavailable, "the audit cannot be written, so nothing was changed: %w", err).
 		WithHint("unibusctl cluster status; if all nodes are healthy: unibusctl doctor")
 	rejection.Err = errors.Join(ErrUnrecorded, err)
 	return rejection
+}
+
+// writeAttempt writes an audit entry, and returns an error unless it is stored within l.Patience. If l.Delayed is set,
+// the write continues after such an error, and result receives its final outcome.
+func (l *Live) writeAttempt(ctx context.Context, entry bus.AuditEntry) (result <-chan error, err error) {
+	waitCtx, cancel := context.WithTimeout(ctx, cmp.Or(l.Patience, auditWriteTimeout))
+	defer cancel()
+	if l.Delayed == nil {
+		return nil, l.Config.Audit.Record(waitCtx, entry)
+	}
+
+	done := make(chan error, 1)
+	go func() {
+		retryCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), auditRetryTimeout)
+		defer cancel()
+		done <- l.Config.Audit.Record(retryCtx, entry)
+	}()
+
+	select {
+	case err = <-done:
+		done <- err // the write has ended, so this is also the final outcome
+	case <-waitCtx.Done():
+		err = bus.E(bus.Unavailable, "the audit has not confirmed the entry yet: %w", waitCtx.Err())
+	}
+	return done, err
 }
 
 // auditResult returns the result of a change for its audit entry.

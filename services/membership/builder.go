@@ -262,7 +262,7 @@ func (b *builder) buildAPIServer() {
 	scrapeAccess := filepath.Join(filepath.Dir(b.cfg.caFile), scrape.AccessFile)
 	b.backups = backupwatch.NewMonitor(b.view, backupDeclarationPath(b.cfg.caFile))
 	b.server = api.NewServer(api.Config{
-		Health: b.health, Log: b.log, Version: version,
+		Health: b.health, Log: b.log, Version: version, StateDir: b.cfg.stateDir,
 		TLS:  &tls.Config{GetCertificate: b.certs.Get, MinVersion: tls.VersionTLS12},
 		View: b.view, Store: b.store, Audit: b.audit, Rooms: b.recorder, Conn: b.ctrlConn, Blobs: b.blobs, Lease: b.cfg.lease, Cluster: b.backups.AddTo(b.node.Cluster),
 		IssuerKeys: b.issuerKeys, NodeAddresses: b.node.Addresses, Bridge: newBridge(b.cfg, b.roots, b.log, b.registry), BrowserOrigins: b.cfg.browserOrigins,

@@ -22,6 +22,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/condition"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/fault"
@@ -558,14 +559,21 @@ func (m *monitored) removeFromAccountsConf(t *testing.T, nodes []int, gone strin
 // service must then refuse changes that give access, but still make changes that take
 // it away.
 func auditRefused(t *testing.T, m *monitored, _ *prometheus) func() {
-	leaves := m.addUser("leaves")
-	m.WaitForLogin(leaves, 1)
-	back := m.removeFromAccountsConf(t, []int{1}, `"unibus.audit.membership-n1", `)
+	back := m.suspendWithoutAudit(t, "leaves")
+	m.waitForConditions(t, 1, condition.AuditIncomplete)
+	return back
+}
+
+// suspendWithoutAudit adds a user, and keeps n1's membership service from writing to the audit log until back is called.
+// It then suspends the user through n1, which must work, and tries to resume them, which must not.
+func (m *monitored) suspendWithoutAudit(t *testing.T, username string) (back func()) {
+	m.WaitForLogin(m.addUser(username), 1)
+	back = m.removeFromAccountsConf(t, []int{1}, `"unibus.audit.membership-n1", `)
 	cluster.WaitFor(t, 30*time.Second, "n1 to refuse what it cannot record", func() error {
-		if resp := m.API(1, m.Admin).Do(t, "POST", "/v1/users/leaves/suspend", nil); resp.Status >= 300 {
+		if resp := m.API(1, m.Admin).Do(t, "POST", "/v1/users/"+username+"/suspend", nil); resp.Status >= 300 {
 			return fmt.Errorf("not suspended: %s", resp)
 		}
-		if resp := m.API(1, m.Admin).Do(t, "POST", "/v1/users/leaves/resume", nil); resp.Status < 300 {
+		if resp := m.API(1, m.Admin).Do(t, "POST", "/v1/users/"+username+"/resume", nil); resp.Status < 300 {
 			return fmt.Errorf("resumed: %s", resp)
 		}
 		return nil

@@ -111,12 +111,59 @@ func TestAdvisoryConditionsAreListed(t *testing.T) {
 	m := newMonitored(t, cluster.Options{Long: true})
 	m.WriteAdminSeed(m.Admin)
 	auditRefused(t, m, nil)()
-	m.waitForConditions(t, 1, condition.AuditIncomplete)
 	brokenRecord(t, m, nil)
 	repair := eventsLost(t, m, nil)
 	m.waitForOutput(t, 0, "status", "(audit_incomplete)", "(records_unreadable)", "(disconnect_late)")
 	repair()
 	m.waitForOutput(t, 0, "cluster check --json", `"healthy"`, `"audit_incomplete"`)
+}
+
+// A brief outage of the audit log delays its entries, and raises no condition. A crash during the outage does.
+func TestBriefAuditOutageLosesNoEntry(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	m := newMonitored(t, cluster.Options{})
+	m.suspendWithoutAudit(t, "delayed")()
+
+	cluster.WaitFor(t, time.Minute, "the delayed entries", func() error {
+		var page struct{ Records []bus.AuditRecord }
+		m.API(2, m.Admin).Want(t, http.StatusOK, "GET", "/v1/audit?user=delayed", nil).Decode(t, &page)
+		var got []string
+		for _, e := range page.Records {
+			got = append(got, strings.TrimSpace(fmt.Sprint(e.Action, " ", e.Kind, " ", e.Result)))
+		}
+
+		for _, want := range []string{
+			"user.suspend attempt", "user.suspend outcome ok", "user.resume attempt", "user.resume outcome refused",
+		} {
+			if !slices.Contains(got, want) {
+				return fmt.Errorf("%q is missing from %q", want, got)
+			}
+		}
+		return nil
+	})
+
+	wantNoFailure := func() {
+		t.Helper()
+		if h, err := m.Healthz(t.Context(), 1); err != nil || condition.Has(h.Conditions, condition.AuditIncomplete) {
+			t.Fatalf("n1 reports %+v, %v", h, err)
+		}
+		if n := m.Metric(cluster.Membership, "unibus_audit_failed_total"); n != 0 {
+			t.Fatalf("%v entries count as failed", n)
+		}
+	}
+	crash := func() {
+		m.Kill(1, cluster.Membership)
+		m.StartNode(1)
+		m.WaitHealthy(time.Minute)
+	}
+	wantNoFailure()
+	crash() // no entry is waiting
+	wantNoFailure()
+
+	m.suspendWithoutAudit(t, "lost")
+	crash()
+	m.waitForConditions(t, 1, condition.AuditIncomplete)
 }
 
 // While a cluster mixes this build with the last release without conditions, both versions of unibusctl report the warnings of all

@@ -65,6 +65,8 @@ type Config struct {
 	Log     *slog.Logger
 	TLS     *tls.Config
 	Version string
+	// StateDir is the directory for files that must survive a restart. It may be empty.
+	StateDir string
 
 	View    *lease.View        // the in-memory copy of the access records
 	Store   *change.Store      // shared with all other code in the process that changes records
@@ -136,7 +138,7 @@ func NewServer(cfg Config) *Server {
 	apiMetrics := newMetrics(cfg.Metrics, cfg.Audit.Dropped)
 
 	// denials writes rejected requests to the audit log, at a limited rate for each user.
-	denials := &denialAuditor{writer: cfg.Audit, log: cfg.Log, now: cfg.Now, metrics: apiMetrics, denials: newRateLimiter[bus.UserKey](denialRate)}
+	denials := &denialAuditor{writer: cfg.Audit, now: cfg.Now, metrics: apiMetrics, denials: newRateLimiter[bus.UserKey](denialRate)}
 
 	// The middleware authenticates requests, and limits them by source address, by user and in total.
 	auth := &authMiddleware{
@@ -164,6 +166,12 @@ func NewServer(cfg Config) *Server {
 		Metrics: cfg.Metrics, Log: cfg.Log, Now: cfg.Now,
 	})
 
+	delayed := &delayedAudit{stateDir: cfg.StateDir, log: cfg.Log, countFailure: func() {
+		cfg.Health.CountAuditFailure()
+		apiMetrics.auditFailed.Inc()
+	}}
+	delayed.checkPreviousRun()
+
 	// The handlers of the signed API, and the services that they use.
 	a := &api{
 		forecaster: forecaster, presence: cfg.Presence, issuerKeys: cfg.IssuerKeys, queues: cfg.Queues, gateway: cfg.Gateway,
@@ -172,9 +180,10 @@ func NewServer(cfg Config) *Server {
 			Conn: cfg.Conn, View: cfg.View, Store: cfg.Store, Audit: cfg.Audit, Now: cfg.Now,
 			Contents: roomContents{cfg.Rooms, cfg.View, cfg.Blobs, cfg.Store},
 			Unrecorded: func(e bus.AuditEntry, proceeds bool, err error) {
-				cfg.Health.CountAuditFailure()
-				denials.onAuditFailure(e, proceeds, err)
+				cfg.Log.Warn("attempt not recorded", "action", e.Action, "request", e.Request, "actor", e.Actor,
+					"user", e.User, "room", e.Room, "proceeds", proceeds, "err", err)
 			},
+			Delayed: func(e bus.AuditEntry, proceeds bool, result <-chan error) { go delayed.watch(e, proceeds, result) },
 			Changed: apiMetrics.observeChange,
 		}),
 		view: cfg.View, recorder: cfg.Rooms, blobs: cfg.Blobs, audit: denials, cluster: cfg.Cluster,

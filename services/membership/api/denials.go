@@ -1,7 +1,6 @@
 package api
 
 import (
-	"log/slog"
 	"time"
 
 	"unibus.internal/bus"
@@ -12,7 +11,6 @@ import (
 // the caller, the action and the address. It never contains a token, a signature or a body.
 type denialAuditor struct {
 	writer  *audit.Writer
-	log     *slog.Logger
 	now     func() time.Time
 	metrics *metrics
 	denials *rateLimiter[bus.UserKey]
@@ -21,12 +19,6 @@ type denialAuditor struct {
 // denialRate limits the recorded rejections of one key. Otherwise a client that is rejected in a loop could push all
 // other entries out of the audit log.
 var denialRate = Rate{PerSecond: 0.2, Burst: 20}
-
-// onAuditFailure logs and counts a failure to write the audit log entry for an attempted change.
-func (a *denialAuditor) onAuditFailure(e bus.AuditEntry, _ bool, err error) {
-	a.metrics.auditFailed.Inc()
-	a.log.Warn("attempt not recorded", "action", e.Action, "request", e.Request, "err", err)
-}
 
 // recordDenial writes an audit log entry for a request by a known key that failed authentication or authorization.
 // Entries are rate limited per key.
