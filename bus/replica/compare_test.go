@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -152,5 +153,20 @@ func TestCompareStateRoom(t *testing.T) {
 		if got := Compare(reports, 3); len(got) != want {
 			t.Errorf("with %d messages on n3: %+v, want %d differences", messages, got, want)
 		}
+	}
+}
+
+// A replica that has kept two expired markers has more gaps than the others, but also more messages. It isn't the one
+// that is missing something.
+func TestReplicaWithMoreMessagesIsNotBlamed(t *testing.T) {
+	reportsOf := func(state sys.ReplicaState) []Report {
+		return slices.Repeat([]Report{{"KV_UNIBUS_room_keys": state}}, ReportsPerNode)
+	}
+	clean := reportsOf(sys.ReplicaState{Messages: 1, FirstSeq: 16, LastSeq: 16})
+	withMarkers := reportsOf(sys.ReplicaState{Messages: 3, FirstSeq: 5, LastSeq: 16})
+
+	differences := Compare(map[string][]Report{"n1": clean, "n2": clean, "n3": withMarkers}, 3 /* servers */)
+	if len(differences) != 1 || differences[0].Node != "" {
+		t.Errorf("got %+v, want one difference without a node", differences)
 	}
 }
