@@ -2,6 +2,7 @@ package backup
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -11,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -23,18 +25,21 @@ import (
 )
 
 // The nodes' upload script sends a checksum with all data, which AWS requires in a bucket with Object Lock, and survives a temporary
-// error. It also passes on rclone's explanation of a mistake.
+// error. It works in a bucket that is encrypted with a KMS key, and passes on rclone's explanation of a mistake.
 func TestS3UploadsHaveChecksumsAndAreRetried(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	rclone, server := external.Find(t, "rclone", "rclone"), external.S3(t, "offsite")
 	const setting = "RCLONE_CONFIG_OFFSITE_"
-	bucket := &strictBucket{next: httputil.NewSingleHostReverseProxy(must(url.Parse(server[setting+"ENDPOINT"])))}
+	proxy := httputil.NewSingleHostReverseProxy(must(url.Parse(server[setting+"ENDPOINT"])))
+	proxy.ModifyResponse = replaceMultipartETags
+	bucket := &strictBucket{next: proxy}
 	relay := httptest.NewServer(bucket)
 	defer relay.Close()
 	dir := t.TempDir()
 	config := fmt.Sprintf("[offsite]\ntype = s3\nprovider = Other\nendpoint = %s\naccess_key_id = %s\nsecret_access_key = %s\n",
 		relay.URL, server[setting+"ACCESS_KEY_ID"], server[setting+"SECRET_ACCESS_KEY"])
+	config += strings.NewReplacer("[offsite]", "[minio]", "provider = Other", "provider = Minio").Replace(config)
 	if err := os.WriteFile(filepath.Join(dir, "rclone.conf"), []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -70,9 +75,35 @@ func TestS3UploadsHaveChecksumsAndAreRetried(t *testing.T) {
 			t.Errorf("%s: read back %d of %d bytes: %v", name, len(stored), size, err)
 		}
 	}
+
+	// Since version 1.62, rclone compares ETags if it knows the provider.
+	if _, err := run([]byte("data"), "bash", script, "minio:unibus", "store", "encrypted.state", "4"); err != nil {
+		t.Errorf("an upload with KMS encryption: %v", err)
+	}
+
 	if _, err := run(nil, "bash", script, "mistyped:unibus", "list"); err == nil || !strings.Contains(err.Error(), "find section in config file") {
 		t.Errorf("a mistyped remote: %v", err)
 	}
+}
+
+var multipartETag = regexp.MustCompile(`[0-9a-f]{32}(-[0-9]+)`)
+
+// replaceMultipartETags makes a response look like one from a bucket with KMS encryption, in which an object's ETag isn't
+// derived from the checksums of its parts.
+func replaceMultipartETags(response *http.Response) error {
+	replacement := strings.Repeat("7", 32) + "$1"
+	if etag := response.Header.Get("Etag"); etag != "" {
+		response.Header.Set("Etag", multipartETag.ReplaceAllString(etag, replacement))
+	}
+
+	// The response that completes an upload has the ETag in its body.
+	if !response.Request.URL.Query().Has("uploadId") {
+		return nil
+	}
+	body, err := io.ReadAll(response.Body)
+	err = errors.Join(err, response.Body.Close())
+	response.Body = io.NopCloser(bytes.NewReader(multipartETag.ReplaceAll(body, []byte(replacement))))
+	return err
 }
 
 // strictBucket passes requests on to an S3 server, but rejects data without a checksum, as AWS does in a bucket with Object Lock.

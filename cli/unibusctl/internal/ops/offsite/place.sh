@@ -42,9 +42,10 @@ remote_check() {
 
 # rclone can't rewind stdin, so it sends a single S3 request without a checksum and never retries it. With a cutoff of 0, it
 # uploads in buffered parts, which get both. AWS requires the checksum in a bucket with Object Lock.
+# The finished object's ETag must not be compared with those checksums, because KMS encryption changes it.
 remote_write() {
 	(($2 < large_bytes)) || retries=$patient_retries
-	run_rclone rcat --s3-no-head --s3-upload-cutoff 0 --size "$2" "$prefix$1"
+	run_rclone rcat --s3-no-head --s3-upload-cutoff 0 --s3-use-multipart-etag=false --size "$2" "$prefix$1"
 }
 
 remote_size() { run_rclone lsf --files-only --format s "$prefix$1"; }
