@@ -31,6 +31,9 @@ type storeLocation struct {
 	// IsOwnDevice distinguishes the real disk from a bind mount of the empty directory that the disk should be mounted
 	// on.
 	IsOwnDevice bool `json:"own_device,omitempty"`
+	// Root is the directory of that device's file system that is mounted, or "/" for all of it. It is empty unless
+	// IsOwnDevice is set, and in the records of earlier releases.
+	Root string `json:"root,omitempty"`
 }
 
 // locationOf returns where the store at path is mounted, so that a later start can notice if that disk is missing. r is
@@ -48,13 +51,24 @@ func (r Records) locationOf(path string, mounts Mounts) storeLocation {
 	// The mount point alone can deceive. If the disk fails to mount, a bind mount can still put the empty directory
 	// underneath it in the store's place. That directory is on another device, typically the same as r. So also note
 	// whether the store has its own device.
-	return storeLocation{Mount: m.point, IsOwnDevice: m.device != mounts.containing(recordsDir).device}
+	if m.device == mounts.containing(recordsDir).device {
+		return storeLocation{Mount: m.point}
+	}
+
+	// The empty directory may also be on a third device, and then only its path within that device gives it away. For
+	// example, /srv/disk/unibus is /unibus on the disk, but /disk/unibus on the file system at /srv.
+	return storeLocation{Mount: m.point, IsOwnDevice: true, Root: m.root}
 }
 
-// isMounted reports whether the recorded mount point still has a mount, and still has a separate device if it had one.
+// isMounted reports whether the store's disk appears to be at the recorded mount point. There must be a mount, on a
+// separate device if there was one, and it must not be a bind mount of another directory than before.
 func (r Records) isMounted(recorded storeLocation, mounts Mounts) bool {
 	current := r.locationOf(recorded.Mount, mounts)
-	return current.Mount == recorded.Mount && (current.IsOwnDevice || !recorded.IsOwnDevice)
+	hasLostDevice := recorded.IsOwnDevice && !current.IsOwnDevice
+
+	// A whole file system is always accepted, because it can't be a directory underneath a missing disk.
+	isOtherDirectory := recorded.Root != "" && current.Root != recorded.Root && current.Root != "/"
+	return current.Mount == recorded.Mount && !hasLostDevice && !isOtherDirectory
 }
 
 // FindBlocker returns the reason why the server must not start, or nil if it may: a recorded disk swap, a missing

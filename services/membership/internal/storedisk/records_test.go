@@ -48,6 +48,10 @@ func TestAdmitNeedsTheFormerMount(t *testing.T) {
 		inner  = "4 1 8:48 / @/lib/unibus/jetstream ext4"
 		bound  = "5 1 8:1 /data @/lib/unibus ext4"
 		auto   = "6 1 0:40 / @/lib/unibus autofs"
+
+		// Bind mounts of @/disk/unibus, with and without a disk at @/disk.
+		boundFromDisk   = "7 3 8:16 /unibus @/lib/unibus ext4"
+		boundFromParent = "7 3 8:32 /disk/unibus @/lib/unibus ext4"
 	)
 	type rows = []string
 	for name, c := range map[string]struct {
@@ -62,6 +66,14 @@ func TestAdmitNeedsTheFormerMount(t *testing.T) {
 		"a neighbour is gone":             {before: rows{"2 1 8:16 / @/lib/uni ext4", "3 1 8:32 / @/lib/unibus-backup ext4"}},
 		"a bind mount stays":              {before: rows{bound}, after: rows{bound}},
 		"an automount that works":         {before: rows{disk}, after: rows{auto, "7 6 8:16 / @/lib/unibus ext4"}},
+		"a new disk behind a bind mount":  {before: rows{parent, boundFromDisk}, after: rows{parent, "7 3 259:3 /unibus @/lib/unibus xfs"}},
+		"a disk replaces a bind mount":    {before: rows{parent, boundFromDisk}, after: rows{parent, "7 3 8:16 / @/lib/unibus ext4"}},
+
+		"bound from under the disk": {before: rows{parent, boundFromDisk}, after: rows{parent, boundFromParent}, missing: "@/lib/unibus"},
+		"bound from the disk's mount point": {
+			before: rows{parent, "7 3 8:16 / @/lib/unibus ext4"}, after: rows{parent, "7 3 8:32 /disk @/lib/unibus ext4"},
+			missing: "@/lib/unibus",
+		},
 
 		"not mounted":                  {before: rows{disk}, missing: "@/lib/unibus"},
 		"a parent is not mounted":      {before: rows{parent}, missing: "@"},
@@ -106,6 +118,19 @@ func TestAdmitFollowsTheStore(t *testing.T) {
 	}
 	if refusal := admit(t, r, withDisk); refusal != nil {
 		t.Errorf("it is refused with its disk: %+v", refusal)
+	}
+}
+
+// An earlier release didn't record which directory was mounted. Its record allows the start, which then completes it.
+func TestAdmitCompletesAnOlderRecord(t *testing.T) {
+	r := Records(t.TempDir())
+	check(t, os.WriteFile(r.locationFile(), []byte(`{"mount":"/srv-of-test/lib/unibus","own_device":true}`), 0o600))
+
+	if blocker := admit(t, r, table(t, "2 1 8:16 /unibus @/lib/unibus ext4")); blocker != nil {
+		t.Fatalf("the first start after the upgrade is blocked: %+v", blocker)
+	}
+	if admit(t, r, table(t, "2 1 8:32 /disk/unibus @/lib/unibus ext4")) == nil {
+		t.Error("the server starts without its disk")
 	}
 }
 
