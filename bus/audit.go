@@ -90,6 +90,10 @@ type AuditReport struct {
 	LastSeq     uint64           `json:"last_seq"`
 	Kept        []AuditRetention `json:"kept"`
 
+	// UntrustedSigners are the nkeys that have signed a checkpoint, but aren't trusted. Each is either a former key of
+	// the cluster or a forger's. Nodes of earlier releases don't list them.
+	UntrustedSigners []string `json:"untrusted_signers,omitempty"`
+
 	// Notes are observations that do not affect OK, such as a writer whose clock went back.
 	Notes []AuditFinding `json:"notes,omitempty"`
 }

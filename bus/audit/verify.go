@@ -53,6 +53,9 @@ func Verify(ctx context.Context, nc *nats.Conn, signers []string) (bus.AuditRepo
 		note.Problem = "changes of access: " + note.Problem
 		report.Notes = append(report.Notes, note)
 	}
+	for _, signer := range accessReport.UntrustedSigners {
+		addUntrustedSigner(&report, signer)
+	}
 	report.OK = report.OK && accessReport.OK
 	report.Kept = append(report.Kept, accessReport.Kept...)
 	return report, err
@@ -183,6 +186,13 @@ func (v *verifier) addFinding(seq uint64, instance string, blockNum uint64, form
 	}
 	v.report.Findings = append(v.report.Findings,
 		bus.AuditFinding{Seq: seq, Instance: instance, N: blockNum, Problem: fmt.Sprintf(format, args...)})
+}
+
+// addUntrustedSigner lists signer in the report, once. The list is limited, because a forger can use any number of keys.
+func addUntrustedSigner(report *bus.AuditReport, signer string) {
+	if len(report.UntrustedSigners) < maxFindings && !slices.Contains(report.UntrustedSigners, signer) {
+		report.UntrustedSigners = append(report.UntrustedSigners, signer)
+	}
 }
 
 // checkMessage verifies the next message of the audit stream, and adds any problems to the report.
@@ -342,6 +352,7 @@ func (v *verifier) checkCheckpoint(ownChain *chain, b block[bus.AuditEntry], che
 	}
 	if v.trusted != nil && !v.trusted[b.Signer] {
 		v.addFinding(checkpointRef.Seq, b.Instance, b.N, "the checkpoint is signed by %s, which is not trusted", b.Signer)
+		addUntrustedSigner(&v.report, b.Signer)
 		return
 	}
 

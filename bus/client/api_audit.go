@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"slices"
+	"strings"
 
 	"unibus.internal/bus"
 )
@@ -33,24 +34,45 @@ func (c *Client) RoomAudit(
 	return out.Records, out.Next, err
 }
 
-// VerifyAudit asks one node to check the whole audit log for tampering, and returns its report. If you pass the
-// expected signers, the report also flags any other key that has signed a checkpoint.
+// VerifyAudit asks one node to check the whole audit log for tampering, and returns its report. By default, the
+// node trusts only the key with which it currently signs checkpoints. If you pass the expected signers, the report
+// accepts those, and flags any other key. After that key has been replaced, pass both the old and the new one.
 //
 // A compromised node could falsify the report. To check the log without trusting a node, run "unibusctl --direct audit
 // verify".
 func (c *Client) VerifyAudit(ctx context.Context, trustedSigners ...string) (bus.AuditReport, error) {
-	out, err := requestJSON[struct{ Report bus.AuditReport }](ctx, c, request{
-		method:  http.MethodGet,
-		apiPath: pathOf("/v1/audit/verify"), idempotent: true, timeout: bus.AuditVerifyTimeout,
-	}, nil)
+	report, err := c.requestAuditReport(ctx, trustedSigners)
 
-	for _, signer := range out.Report.Signers {
+	// Nodes of earlier releases reject the list of signers.
+	if len(trustedSigners) > 0 && bus.CodeOf(err) == bus.Invalid {
+		report, err = c.requestAuditReport(ctx, nil)
+		if err == nil && !report.OK {
+			report.Notes = append(report.Notes, bus.AuditFinding{
+				Problem: "this node doesn't accept your list of signers, and has trusted only its current key. " +
+					"To trust former keys too, run: unibusctl --direct audit verify --signer OLD --signer NEW",
+			})
+		}
+	}
+
+	// The node always trusts its own key, which the caller may not.
+	for _, signer := range report.Signers {
 		if len(trustedSigners) > 0 && !slices.Contains(trustedSigners, signer) {
-			out.Report.OK = false
-			out.Report.Findings = append(out.Report.Findings,
+			report.OK = false
+			report.UntrustedSigners = append(report.UntrustedSigners, signer)
+			report.Findings = append(report.Findings,
 				bus.AuditFinding{Problem: "checkpoints are signed by " + signer + ", which is not trusted"})
 		}
 	}
+	return report, err
+}
+
+// requestAuditReport asks a node to verify the audit log, trusting extraSigners as well as its own key.
+func (c *Client) requestAuditReport(ctx context.Context, extraSigners []string) (bus.AuditReport, error) {
+	out, err := requestJSON[struct{ Report bus.AuditReport }](ctx, c, request{
+		method:     http.MethodGet,
+		apiPath:    pathOf("/v1/audit/verify").withQuery("signers", strings.Join(extraSigners, ",")),
+		idempotent: true, timeout: bus.AuditVerifyTimeout,
+	}, nil)
 	return out.Report, err
 }
 

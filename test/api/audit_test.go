@@ -709,3 +709,52 @@ func (a *auditWorld) recreateStream(t *testing.T, js jetstream.JetStream, ms []*
 		return nil
 	})
 }
+
+// After a key rotation, the log has checkpoints from a key that the nodes no longer use. It verifies through the API if,
+// and only if, the caller passes both keys.
+func TestAuditTrustsAFormerSigner(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	a := &auditWorld{world: newWorld(t, cluster.Options{}), signer: team.NewPerson(t, "signer")}
+	writer, stop := a.startWriter(t, "unibusctl-former", a.signer.Pair)
+	recordWithRetry(t, writer, "former.entry", "former")
+	stop() // writes a checkpoint
+
+	formerKey := a.signer.Key().NKey()
+	currentKey := team.PublicKey(t, a.Seed("membership-ctrl"))
+	asAdmin := map[string]string{"UNIBUS_IDENTITY": a.Admin.SeedFile(t)}
+	verify := func(signers ...string) (bus.AuditReport, cluster.Result) {
+		args := []string{"audit", "verify", "--json"}
+		for _, signer := range signers {
+			args = append(args, "--signer", signer)
+		}
+		result := a.CLIEnvironment(asAdmin, nil, args...)
+
+		var output struct{ Report bus.AuditReport }
+		if err := json.Unmarshal([]byte(result.Stdout), &output); err != nil {
+			t.Fatalf("%v: %+v", err, result)
+		}
+		return output.Report, result
+	}
+
+	cluster.WaitFor(t, 3*time.Minute, "the log to verify with both keys", func() error {
+		if report, result := verify(formerKey, currentKey); result.Code != 0 || len(report.Signers) != 2 {
+			return fmt.Errorf("exit code %d with the signers %s: %s", result.Code, report.Signers, result.Stderr)
+		}
+		return nil
+	})
+
+	for _, c := range []struct {
+		signers   []string
+		untrusted string
+	}{
+		{nil, formerKey},
+		{[]string{currentKey}, formerKey},
+		{[]string{formerKey}, currentKey},
+	} {
+		report, result := verify(c.signers...)
+		if result.Code != 1 || !slices.Equal(report.UntrustedSigners, []string{c.untrusted}) || !strings.Contains(result.Stderr, "--signer") {
+			t.Errorf("with the signers %s: exit code %d, untrusted %s: %s", c.signers, result.Code, report.UntrustedSigners, result.Stderr)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"net/http"
+	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -68,18 +69,27 @@ func (a *api) listRoomAudit(ctx context.Context, c *caller, in *roomAuditQuery) 
 	return auditAnswer{records, next}, err
 }
 
+type auditVerifyQuery struct {
+	Signers nkeyList `query:"signers" doc:"public keys to trust besides the node's current one, such as those that it has replaced"`
+}
+
 // verifyAudit checks the integrity of the whole audit log. Only one request at a time may read the whole log, so
 // verifyAudit waits for its turn until ctx is canceled.
-func (a *api) verifyAudit(ctx context.Context, c *caller, _ *emptyRequest) (auditReportAnswer, error) {
+func (a *api) verifyAudit(ctx context.Context, c *caller, in *auditVerifyQuery) (auditReportAnswer, error) {
 	select {
 	case a.auditVerifySem <- struct{}{}:
 		defer func() { <-a.auditVerifySem }()
 	case <-ctx.Done():
 		return auditReportAnswer{}, bus.E(bus.Unavailable, "this node is busy with another verification of the audit log")
 	}
-	// Accept only checkpoints that are signed with the key that this node's audit writer uses, because anybody can sign
-	// one with another key.
-	report, err := c.admin.VerifyAudit(ctx, a.audit.writer.Signers()...)
+
+	// Anybody can sign a checkpoint with a key of their own. So accept only the key that this node's audit writer uses,
+	// and those that the caller trusts.
+	signers := a.audit.writer.Signers()
+	if in.Signers != "" {
+		signers = append(signers, strings.Split(string(in.Signers), ",")...)
+	}
+	report, err := c.admin.VerifyAudit(ctx, signers...)
 	return auditReportAnswer{report}, err
 }
 

@@ -70,6 +70,9 @@ type topicFilter string
 // publicKeyParam is a key in a request, as hex or nkey. It may belong to no user.
 type publicKeyParam string
 
+// nkeyList is one or more public nkeys, separated by commas.
+type nkeyList string
+
 // patchTime is a time field in a PATCH request. It distinguishes an absent field from an explicit null.
 type patchTime struct {
 	set   bool
@@ -121,6 +124,7 @@ var scalarSchemas = map[reflect.Type]schema{
 	reflect.TypeFor[userName]():             stringSchema(`^([a-z][a-z0-9_-]{0,31}|[0-9a-f]{64}|U[A-Z2-7]{55})$`, "a user: handle, key in hex, or nkey"),
 	reflect.TypeFor[topicFilter]():          stringSchema(`^(([A-Za-z0-9_-]{1,64}|\*)\.){0,15}([A-Za-z0-9_-]{1,64}|\*|>)$`, "only this topic; * and > are wildcards"),
 	reflect.TypeFor[publicKeyParam]():       stringSchema(`^([0-9a-f]{64}|U[A-Z2-7]{55})$`, "ed25519 public key, in hex or as nkey"),
+	reflect.TypeFor[nkeyList]():             stringSchema(`^[A-Z2-7]{56}(,[A-Z2-7]{56})*$`, "public nkeys, separated by commas"),
 	reflect.TypeFor[bus.Role]():             enumSchema("", bus.Member, bus.Admin, bus.Auditor),
 	reflect.TypeFor[bus.Status]():           enumSchema("", bus.Active, bus.Suspended, bus.Revoked),
 	reflect.TypeFor[bus.RoomRole]():         enumSchema("", bus.Reader, bus.Writer, bus.Owner),

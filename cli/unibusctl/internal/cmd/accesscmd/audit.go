@@ -463,7 +463,7 @@ func auditVerifyCommand(a *cmdutil.App) *cli.Command {
 		Description: "Checks the audit log's hash chains and signed checkpoints for tampering. Exits with code 0 if the log is intact, 1 if " +
 			"it isn't, and 3 if the cluster is unavailable. The check runs on a node, or on this host if you add --direct.\n\n" +
 			"To detect a log that was completely rewritten, pass the public keys you expect to have signed it with --signer. Keep a " +
-			"record of those keys outside the cluster.\n\n" +
+			"record of those keys outside the cluster. After you replace membership-ctrl.nk, pass both the old and the new key.\n\n" +
 			"To check files from `unibusctl audit export` without contacting the cluster, list them oldest first and add --signer. " +
 			"They can be compressed with gzip.\n\n   unibusctl --direct audit verify --signer UA...\n" +
 			"   unibusctl audit verify --signer UA... audit.jsonl.1 audit.jsonl",
@@ -609,7 +609,13 @@ func printAuditReport(a *cmdutil.App, document map[string]any, report bus.AuditR
 	if len(report.Findings) > 0 {
 		why += ": " + describeFinding(report.Findings[0])
 	}
-	return bus.E(bus.Conflict, "%s", why)
+	failure := bus.E(bus.Conflict, "%s", why)
+	if len(report.UntrustedSigners) > 0 {
+		// Don't suggest the keys in the log, which may be a forger's.
+		return failure.WithHint("if you have replaced the key membership-ctrl.nk, repeat this command with --signer for both the old " +
+			"and the new public key. Take them from your own records, not from this report")
+	}
+	return failure
 }
 
 // describeAuditRetention describes the oldest entry and the guaranteed retention of an audit stream.

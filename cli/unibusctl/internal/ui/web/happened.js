@@ -59,7 +59,7 @@ async function verify(e) {
   b.disabled = true; b.textContent = "Verifying…";
   try {
     const r = await act("verify");
-    ask({ title: r.ok ? "The audit log is intact." : "The audit log failed verification.", yes: "Close", text: r.ok ? `${r.entries} entries in ${r.blocks} blocks are consistent, according to the node that answered. To verify them independently, run:` : r.findings[0]?.problem,
+    ask({ title: r.ok ? "The audit log is intact." : "The audit log failed verification.", yes: "Close", text: r.ok ? `${r.entries} entries in ${r.blocks} blocks are consistent, according to the node that answered. To verify them independently, run:` : r.findings[0]?.problem + (r.untrusted_signers ? ". This is expected if the cluster's signing key has been replaced. To check, add --signer with the old and the new public key to this command:" : ""),
       fields: [cmd("unibusctl --direct audit verify")], act: async () => {} });
   } catch (fault) { b.after(trouble(fault)); }
   b.disabled = false; b.textContent = "Verify the audit log";
