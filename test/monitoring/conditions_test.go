@@ -33,6 +33,10 @@ func TestSilencedConditionHidesNoOther(t *testing.T) {
 	manager.waitFor(t, "firing", "disk_overcommitted")
 	manager.silence(t, "disk_overcommitted")
 
+	// The warning doesn't change a deep check's exit code, but is listed.
+	m.waitForOutput(t, 0, "cluster check --deep", "(disk_overcommitted)")
+	m.waitForOutput(t, 0, "cluster check --deep --json", `"conditions"`, "conditions.md#disk_overcommitted")
+
 	free := disk.FillTo(0.91)
 	got, _ := manager.waitFor(t, "firing", "disk_low")
 	t.Logf("notification: %v", got)

@@ -1,6 +1,7 @@
 package opscmd
 
 import (
+	"slices"
 	"strings"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
+	"unibus.internal/internal/condition"
 )
 
 func clusterGateCommand(a *cmdutil.App) *cli.Command {
@@ -58,7 +60,10 @@ func printReadinessPassed(a *cmdutil.App, gate rollout.OpenGate, elapsed time.Du
 		cmdutil.WarnOfProblems(a, gate.Conditions)
 	}
 
-	// The first three messages are for a terminal, and the last two for scripts.
+	// An outage such as a lost room doesn't fail the check, because stopping a node makes it no worse.
+	outageIndex := slices.IndexFunc(gate.Conditions, func(p nodes.Problem) bool { return condition.Lookup(p.Code).Is(condition.Outage) })
+
+	// The first three messages are for a terminal, and the others for scripts.
 	switch {
 	case a.IsPretty() && allReplicasCurrent && len(gate.Conditions) > 0:
 		return a.PrintWrapped("All %d nodes are serving, and every replica is current: one node can be taken down.", gate.Nodes)
@@ -67,6 +72,9 @@ func printReadinessPassed(a *cmdutil.App, gate rollout.OpenGate, elapsed time.Du
 	case a.IsPretty():
 		return a.PrintWrapped("All %d nodes serve, but not every replica is known to be current. Read the warning before you take a node down.",
 			gate.Nodes)
+	case outageIndex >= 0:
+		problems := append([]string{condition.Lookup(gate.Conditions[outageIndex].Code).Summary}, gate.Warnings...)
+		return a.PrintResult(result, "open: all of %d nodes serve, but %s", gate.Nodes, strings.Join(problems, "; "))
 	case allReplicasCurrent:
 		return a.PrintResult(result, "open: all of %d nodes serve, every stream is current and takes writes, doctor finds nothing broken", gate.Nodes)
 	}

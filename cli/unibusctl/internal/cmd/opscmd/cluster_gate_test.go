@@ -6,7 +6,9 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/internal/condition"
 )
 
 // A gate that opens with a warning calls no replica current, in a terminal or in a pipe.
@@ -25,5 +27,17 @@ func TestOpenGateSaysOnlyWhatItHasSeen(t *testing.T) {
 				t.Errorf("with the warnings %q: %s", warnings, shown)
 			}
 		}
+	}
+}
+
+// The readiness check passes with a lost room, but must not say that nothing is broken.
+func TestOpenGateReportsAnOutage(t *testing.T) {
+	a, stdout, _ := cmdtest.NewApp()
+	gate := rollout.OpenGate{Nodes: 3, Conditions: []nodes.Problem{{Code: condition.DiskLow}, {Code: condition.RoomLost}}}
+
+	err := printReadinessPassed(a, gate, 0)
+	const want = "open: all of 3 nodes serve, but a durable room has lost its stream and rejects messages\n"
+	if err != nil || stdout.String() != want {
+		t.Errorf("got %q and %v, want %q", stdout, err, want)
 	}
 }

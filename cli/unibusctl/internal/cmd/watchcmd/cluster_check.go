@@ -44,6 +44,8 @@ func ClusterCheckCommand(a *cmdutil.App) *cli.Command {
 			"work-queue and interest streams in application accounts, it only compares message counts, and tells you\n" +
 			"so. If a replica can't be read, it reports the stream and exits with code 3. It runs for as long as it\n" +
 			"makes progress, unless you set --timeout.\n\n" +
+			"With --deep, the exit code ignores most of the nodes' own warnings, because they can outlast a repair. All\n" +
+			"current conditions are listed on stderr instead, or under \"conditions\" with --json.\n\n" +
 			"   unibusctl cluster check\n" +
 			"   unibusctl cluster check --deep",
 		Flags: []cli.Flag{
@@ -93,7 +95,11 @@ func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions)
 	//   - The comparison is more severe, and the result above isn't CRITICAL already.
 	//   - Both are equally severe, and the result above is just a warning or a lost room, about which the comparison
 	//     says more.
+	var conditions []nodes.Problem
 	if o.isDeep {
+		conditions = listAllConditions(ctx, a, evidence)
+		jsonDoc["conditions"] = conditions
+
 		deepResult := checkDeep(ctx, a, endpoints, o.busSeed, jsonDoc)
 		deepIsWorse := result.Code < int(term.Critical) && deepResult.Code > result.Code
 		hasLostRoom := verdict.State == nodes.StreamsFail && verdict.Has(condition.RoomLost)
@@ -109,12 +115,22 @@ func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions)
 	result.Line = rewriteHints("" /* no particular node */, result.Line)
 	result.Reworded = rewriteHints("" /* no particular node */, result.Reworded)
 
-	// The comparison's line may have replaced the one with the cluster's warnings, so print those afterwards.
-	if o.isDeep && !a.JSON {
-		defer cmdutil.WarnOfProblems(a, verdict.Advisories)
+	// The line of a deep check may say OK although the nodes report problems, so print those afterwards.
+	if !a.JSON {
+		defer cmdutil.WarnOfProblems(a, conditions)
 	}
 
 	jsonDoc["code"] = result.Code
 	jsonDoc["line"] = result.Line
 	return a.ReportCheckResult(jsonDoc, result)
+}
+
+// listAllConditions returns the problems that a check without --deep would find, including the nodes' own warnings. The
+// result is never nil.
+func listAllConditions(ctx context.Context, a *cmdutil.App, evidence nodes.Evidence) []nodes.Problem {
+	evidence.IsDeep = false
+	if evidence.NeedsReport(a.Now()) {
+		evidence.Report = cmdutil.FetchReports(ctx, a, false /* withAttention */).Cluster
+	}
+	return nodes.Assess(evidence, a.Now()).Conditions()
 }

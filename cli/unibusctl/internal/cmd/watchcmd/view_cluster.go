@@ -19,6 +19,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/condition"
 )
 
 const troubleshootingCommand = "unibusctl help troubleshooting"
@@ -158,8 +159,8 @@ func showClusterStatus(a *cmdutil.App, health []nodes.Health, clusterReport *bus
 	if len(verdict.Conditions()) > 0 {
 		err = errors.Join(err, a.PrintText("\n"))
 	}
-	for _, p := range verdict.Conditions() {
-		err = errors.Join(err, a.PrintWrapped("%s", p.String()))
+	for _, line := range describeConditions(verdict.Conditions()) {
+		err = errors.Join(err, a.PrintWrapped("%s", line))
 	}
 	for _, step := range suggestCommands(a, verdict, health) {
 		err = errors.Join(err, a.PrintWrapped("Next: %s", step))
@@ -170,6 +171,23 @@ func showClusterStatus(a *cmdutil.App, health []nodes.Health, clusterReport *bus
 		return &term.CheckResult{Code: term.ExitUnavailable} // the reason is printed already, so only set the exit code
 	}
 	return err
+}
+
+// describeConditions returns a line for each problem, after the code under which the manual lists it. If several nodes
+// report the same cluster-wide problem, such as a lost room, it gets one line without a node's name.
+func describeConditions(problems []nodes.Problem) (lines []string) {
+	for _, p := range problems {
+		isFromAnotherNode := func(other nodes.Problem) bool { return other.What == p.What && !slices.Equal(other.Nodes, p.Nodes) }
+		text := p.String()
+		if condition.Lookup(p.Code).Is(condition.ClusterWide) && slices.ContainsFunc(problems, isFromAnotherNode) {
+			text = p.What
+		}
+
+		if line := fmt.Sprintf("[%s] %s", p.Code, text); !slices.Contains(lines, line) {
+			lines = append(lines, line)
+		}
+	}
+	return lines
 }
 
 // suggestCommands returns the commands that `status` advises the operator to run, without duplicates. There is at least

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/condition"
 )
 
 func fixtureDoctorReport(down int) (r doctor.Report) {
@@ -104,6 +105,15 @@ func TestTerminalScreens(t *testing.T) {
 				What: "its replica of ROOM_ops differs from the others",
 				Next: "unibusctl cluster refill n2",
 			}}
+			return showClusterStatus(a, health, clusterReport, nil, nil)
+		},
+		"status, a lost room": func(a *cmdutil.App) error {
+			health, clusterReport := cmdtest.Cluster(0)
+			for i := range clusterReport.Nodes {
+				clusterReport.Nodes[i].Warnings = []bus.NodeFault{{
+					Code: condition.RoomLost, What: "1 durable rooms have lost their stored messages", Next: "unibusctl cluster check --deep",
+				}}
+			}
 			return showClusterStatus(a, health, clusterReport, nil, nil)
 		},
 	}
