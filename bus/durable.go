@@ -87,6 +87,8 @@ type Recorded struct {
 	Duplicate bool   `json:"duplicate,omitempty"` // a message with this id was stored before
 	Code      Code   `json:"code,omitempty"`      // Unavailable: try again
 	Detail    string `json:"detail,omitempty"`
+	// TooLarge accompanies a Conflict if the message wouldn't fit even into an empty room, so that waiting doesn't help.
+	TooLarge bool `json:"too_large,omitempty"`
 	// Leader is the node that leads the room's stream. A publish stream to that node has the lowest latency.
 	Leader string `json:"leader,omitempty"`
 	// Reason tells rejections with the same Code apart inside a node. It is not sent to clients.

@@ -39,8 +39,9 @@ type OutgoingMessage struct {
 //
 // In a durable room, Publish returns the message's sequence number once a majority of the nodes has stored it. It
 // resends the message until it gets a response or ctx is done. If ctx is done first, it returns a bus.Unavailable
-// error, and the message may or may not be stored. A bus.Conflict error means that the message was not stored: the room
-// or the sender's share of it is full, or the room has lost its messages. See ErrRoomFull.
+// error, and the message may or may not be stored. A bus.Conflict error means that the message was not stored: the
+// message is too large for the room, the room or the sender's share of it is full, or the room has lost its messages.
+// See ErrRoomFull.
 //
 // In other rooms, Publish returns 0 once a server has received the message, and never sends it twice. See Conn.Publish.
 func (r *Room) Publish(ctx context.Context, topic string, data []byte) (seq uint64, err error) {

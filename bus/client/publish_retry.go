@@ -89,8 +89,8 @@ func (p *publishRetry) handleRejection(ctx context.Context, ack bus.Recorded) er
 		return nil
 	}
 
-	// A conflict has two possible causes. The first is that a conditional publish has failed, because the topic has had
-	// another message since the one that the sender expected.
+	// A conflict has three possible causes. The first is that a conditional publish has failed, because the topic has
+	// had another message since the one that the sender expected.
 	if conditionErr := p.room.topicChangedError(ack, p.future.topic); p.future.conditional && conditionErr != nil {
 		// Could that other message be our own earlier attempt? Normally not, because the room would have recognized the
 		// ID and reported a duplicate. But it remembers IDs only for DuplicateWindow. After half of that, to be on the
@@ -101,7 +101,12 @@ func (p *publishRetry) handleRejection(ctx context.Context, ack bus.Recorded) er
 		return conditionErr
 	}
 
-	// The second cause is that the room is full for this sender. Each node tracks the sender's share separately, so
+	// A message that can never fit isn't ErrRoomFull, because callers wait for space after that error.
+	if ack.TooLarge && !p.maybeStored {
+		return p.rejectionError(ack)
+	}
+
+	// The last cause is that the room is full for this sender. Each node tracks the sender's share separately, so
 	// another node may accept the message. Retry quickly, a limited number of times. After that, keep trying only if
 	// the message may already be stored.
 	roomFullErr := p.rejectionError(ack)

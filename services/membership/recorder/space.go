@@ -113,6 +113,12 @@ func (r *Recorder) checkLimits(room *room, m Message, size int64) *bus.Recorded 
 	defer r.mu.Unlock()
 	usage := &room.usage
 
+	// Check this first, because the other rejections tell the sender to wait. State rooms and job rooms (IsSparse) have
+	// their own limits.
+	if !room.retention.IsSparse() && size > limit/senderShareDivisor {
+		return r.rejectTooLarge("share", "the message is larger than a quarter of the room's size limit", room.id)
+	}
+
 	// If that measurement failed, measuredAt holds the future time of the next attempt. Small messages may go ahead on
 	// the old size, but a large one is too risky.
 	if usage.measuredAt.After(r.cfg.Now()) && isLargeMessage(limit, size) {
@@ -120,8 +126,7 @@ func (r *Recorder) checkLimits(room *room, m Message, size int64) *bus.Recorded 
 	}
 	if evictsRetained(room.retention, *usage, size, now) {
 		return r.reject("full", bus.Conflict,
-			"the room is full of messages that are too recent to be removed; an owner "+
-				"can add space with: unibusctl room set "+string(room.id)+" --max-bytes SIZE")
+			withAddSpaceHint("the room is full of messages that are too recent to be removed", room.id))
 	}
 	if room.retention.Jobs {
 		if rejection := r.checkJobSpace(room, m, size); rejection != nil {
@@ -168,12 +173,15 @@ func (s *senderUsage) reserve(size int64, retention bus.Retention, now time.Time
 	return true
 }
 
-// shareExceededText explains why reserve has rejected a message of the given size.
-func shareExceededText(id bus.RoomID, retention bus.Retention, size int64) string {
-	reason := "you have filled your part of this room with messages that are too recent to be removed"
-	if size > retention.MaxBytes/senderShareDivisor { // waiting would not help
-		reason = "the message is larger than a quarter of the room's size limit"
-	}
+// rejectTooLarge is like reject, for a message that wouldn't fit even if the room were empty.
+func (r *Recorder) rejectTooLarge(why, reason string, id bus.RoomID) *bus.Recorded {
+	rejection := r.reject(why, bus.Conflict, withAddSpaceHint(reason, id))
+	rejection.TooLarge = true
+	return rejection
+}
+
+// withAddSpaceHint appends the command that enlarges a room to the reason for a rejection.
+func withAddSpaceHint(reason string, id bus.RoomID) string {
 	return reason + "; an owner can add space with: unibusctl room set " + string(id) + " --max-bytes SIZE"
 }
 

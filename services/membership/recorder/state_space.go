@@ -95,6 +95,8 @@ func (r *Recorder) checkStateSpace(room *room, sender bus.UserKey, value *nats.M
 	switch {
 	case err != nil:
 		return r.reject("unavailable", bus.Unavailable, usageUnknownText)
+	case !fitsStateRoom(kind, storedSizeOf(value), limit):
+		return r.rejectTooLarge("full", "the value is too large for this state room", room.id)
 	case !fitsStateRoom(kind, used, limit):
 		return r.rejectFullState(room.id)
 	}

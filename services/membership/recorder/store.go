@@ -284,7 +284,8 @@ func (r *Recorder) addPending(p *pendingMessage, m Message) (token string, rejec
 	// State rooms and job rooms (IsSparse) have no shares, because a replaced value or a finished job frees its space
 	// again.
 	if !room.retention.IsSparse() && !p.senderShare.reserve(p.storedSize, room.retention.WithDefaults(), p.sentAt) {
-		return "", r.reject("share", bus.Conflict, shareExceededText(room.id, room.retention.WithDefaults(), p.storedSize))
+		return "", r.reject("share", bus.Conflict,
+			withAddSpaceHint("you have filled your part of this room with messages that are too recent to be removed", room.id))
 	}
 
 	p.lastSeqAtSend = room.lastSeq // lets the ack reveal a stream that was reset
