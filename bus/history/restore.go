@@ -372,10 +372,26 @@ func (r *Restore) verifyDigest(ctx context.Context) error {
 		return err
 	}
 
-	if stored.LastSeq < r.extent.LastSeq || got.Sum() != r.digest.Sum() {
-		return bus.E(bus.Internal, "room %s was restored, but differs from the backup: %d messages up to %d, not %d up to %d",
-			r.room, stored.Messages, stored.LastSeq, r.extent.Messages,
-			r.extent.LastSeq).WithHint("keep the backup; unibusctl status")
+	switch {
+	case stored.LastSeq >= r.extent.LastSeq && got.Sum() == r.digest.Sum():
+		return nil
+	case r.hasEvictedMessages(ctx):
+		return bus.E(bus.Internal, "room %s was restored, but can't be compared with the backup, because it is full and new "+
+			"messages have already replaced its oldest ones", r.room).
+			WithHint("keep the backup if you need those messages, and repeat the command to continue")
 	}
-	return nil
+	return bus.E(bus.Internal, "room %s was restored, but differs from the backup: %d messages up to %d, not %d up to %d",
+		r.room, stored.Messages, stored.LastSeq, r.extent.Messages,
+		r.extent.LastSeq).WithHint("keep the backup; unibusctl status")
+}
+
+// hasEvictedMessages reports whether the stream has received new messages since the restore, and has dropped its oldest
+// ones. It asks the server again, because that may have happened during the read.
+func (r *Restore) hasEvictedMessages(ctx context.Context) bool {
+	s, err := r.js.Stream(ctx, r.config.Name)
+	if err != nil {
+		return false
+	}
+	state := s.CachedInfo().State
+	return state.LastSeq > r.extent.LastSeq && state.FirstSeq > r.extent.FirstSeq
 }
