@@ -114,7 +114,7 @@ func runClusterFetch(ctx context.Context, a *cmdutil.App, o clusterFetchOptions)
 		result.Done = true
 	}
 
-	if lastChanges := record.Last().Changes; len(lastChanges) > 0 && lastChanges[0].Item.Kind() == applied.Rollback {
+	if record.IsRolledBack() {
 		a.WarnAlways("someone has rolled back the last change, but the downloaded files still contain that change. Applying these files " +
 			"would undo the rollback, so review them first.")
 	}

@@ -82,6 +82,13 @@ func (r *Record) Last() Revision {
 // Revision returns the number of the newest revision, or 0.
 func (r *Record) Revision() int { return r.Last().Number }
 
+// IsRolledBack reports whether the newest revision is a rollback. r then still describes the configuration from before
+// that rollback, because a rollback only restores the nodes' files.
+func (r *Record) IsRolledBack() bool {
+	changes := r.Last().Changes
+	return len(changes) > 0 && changes[0].Item.Kind() == Rollback
+}
+
 // Newest returns the record with the highest revision number. A tie is broken by time, and arises only if two runs of
 // unibusctl wrote their records to disjoint sets of nodes. Records may be nil, which their methods accept.
 func Newest(records ...*Record) (newest *Record) {

@@ -39,7 +39,37 @@ func (d *deployment) Changes(loaded map[string]map[string]string) []applied.Chan
 			fromNodes[i].Text += fmt.Sprintf(" (on %s)", strings.Join(nodesWithChange[c], ", "))
 		}
 	}
+
+	if d.record.IsRolledBack() {
+		fromRecord = correctForRollback(fromRecord, nodesWithChange)
+	}
 	return append(fromRecord, fromNodes...)
+}
+
+// correctForRollback corrects the changes from a record that still holds the values that a rollback has removed from
+// the nodes. nodesWithChange lists the changes that were found on the nodes.
+func correctForRollback(fromRecord []applied.Change, nodesWithChange map[applied.Change][]string) (corrected []applied.Change) {
+	isChangedOnNodes := map[applied.Item]bool{}
+	for c := range nodesWithChange {
+		isChangedOnNodes[c.Item] = true
+	}
+
+	for _, c := range fromRecord {
+		kind := c.Item.Kind()
+		switch {
+		case !kind.IsDeclared(): // such as a key, whose change shows no value
+		case kind == applied.Setting, kind == applied.Node: // their values can't be read from the nodes' files
+			c.Text += " (compared with before the rollback)"
+		case nodesWithChange[c] != nil: // a node still has the recorded value
+		case isChangedOnNodes[c.Item]: // the nodes' own change is listed, and starts from the true value
+			continue
+		default:
+			c.Effect = applied.Alters
+			c.Text = fmt.Sprintf("keep %s as the rollback has left it", c.Item)
+		}
+		corrected = append(corrected, c)
+	}
+	return corrected
 }
 
 // diffToWanted returns the changes from items to the wanted configuration. It leaves out binaries and templates, for
