@@ -107,6 +107,22 @@ type streamObservation struct {
 	err           error
 }
 
+// updated returns the observation after a probe has produced report. Only a stream with a leader clears an error,
+// because a replica without one may have outdated settings. Without an error, bucketProblem judges a silent or
+// leaderless stream by the time since it was last healthy.
+func (o streamObservation) updated(report stream.Health, hasNodeStarted bool, now time.Time) streamObservation {
+	isMisconfigured := report.Replicas != 0 && report.Err != nil // the replica count is 0 if the stream didn't respond
+	isDeleted := report.Absent && hasNodeStarted
+
+	switch {
+	case report.Err == nil && report.Leader != "":
+		return streamObservation{lastHealthyAt: now}
+	case isMisconfigured, isDeleted:
+		o.err = report.Err
+	}
+	return o
+}
+
 // probeStreams checks the health of unibus's internal streams, and stores the results for the readiness checks. It also
 // counts the access records that can't be decoded.
 func (c *Checker) probeStreams(ctx context.Context) {
@@ -132,16 +148,7 @@ func (c *Checker) probeStreams(ctx context.Context) {
 			c.followerSeenAt = now
 		}
 
-		// A stream that merely didn't respond keeps its previous observation, including any error. If there is none,
-		// bucketProblem judges it by the time since it was last healthy.
-		observation := c.streams[report.Stream]
-		switch {
-		case report.Err == nil && report.Leader != "":
-			observation = streamObservation{lastHealthyAt: now}
-		case report.Replicas != 0, report.Absent && started: // the stream responded but is misconfigured, or it was deleted
-			observation.err = report.Err
-		}
-		c.streams[report.Stream] = observation
+		c.streams[report.Stream] = c.streams[report.Stream].updated(report, started, now)
 
 		// If the stream didn't respond, keep its last known replica count. The streams are always listed in the same
 		// order.
