@@ -151,7 +151,7 @@ func (f Facts) statusWithoutReplacement() *Status {
 	}
 
 	// Only Irreplaceable suspects remain.
-	const why = "they are in memory or have two replicas, so this lasts until their older messages are consumed"
+	const why = "they are in memory or don't have exactly three replicas, so this lasts until their older messages are consumed"
 	return f.newStatus(why, deepCheckCommand, false)
 }
 

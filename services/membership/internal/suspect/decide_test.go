@@ -82,3 +82,11 @@ func TestFrozenWaitCommand(t *testing.T) {
 		t.Errorf("it was reworded to %q", waitCommand)
 	}
 }
+
+// Streams with five replicas can't be repaired either, so the reason must not claim that they have two.
+func TestIrreplaceableReasonCoversAnyReplicaCount(t *testing.T) {
+	status := Decide(Facts{IsListComplete: true, PeersServing: true, Verdicts: map[Verdict]int{Irreplaceable: 1}}).Status
+	if !strings.Contains(status.What, "don't have exactly three replicas") {
+		t.Errorf("the status is %q", status.What)
+	}
+}

@@ -271,7 +271,12 @@ func showAccountUsers(a *cmdutil.App, grants []bus.GrantInfo) error {
 		if g.Afterwards != nil { // last, because all that follows "then" describes the later grant
 			notes = append(notes, "then "+g.Afterwards.String())
 		}
-		return table.Row{g.Handle, g.Mode, cmdutil.ExpiresIn(a, g.ExpiresAt), strings.Join(notes, ", ")}
+
+		rights := string(g.Mode)
+		if g.IsReadOnly() && a.IsPretty() { // scripts rely on the mode's name
+			rights = "read-only"
+		}
+		return table.Row{g.Handle, rights, cmdutil.ExpiresIn(a, g.ExpiresAt), strings.Join(notes, ", ")}
 	})
 
 	if err != nil || !a.IsPretty() {

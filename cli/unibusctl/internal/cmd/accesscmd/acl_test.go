@@ -53,6 +53,17 @@ Patterns of zoe: allow subscribe a b
 	}
 }
 
+func TestAccountShowNamesReadOnlyAccess(t *testing.T) {
+	a, screen := cmdtest.NewTerminalApp()
+	grant := grantOfPatterns("ann")
+	grant.AccountRights = bus.ReadOnlyRights().For("ann")
+
+	err := showAccountUsers(a, []bus.GrantInfo{grant})
+	if words := strings.Join(strings.Fields(screen.String()), " "); err != nil || !strings.Contains(words, "ann read-only") {
+		t.Errorf("%v:\n%s", err, screen)
+	}
+}
+
 // A rule covers a subject with wildcards only if it allows everything that the subject
 // matches, as in nats-server.
 func TestRuleCoversSubject(t *testing.T) {

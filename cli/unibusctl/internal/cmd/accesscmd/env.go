@@ -106,6 +106,11 @@ func printClientVariables(a *cmdutil.App) error {
 	if err != nil {
 		return err
 	}
+
+	if c.CA == bus.SystemCA {
+		a.Infof("Note: UNIBUS_CA=system stands for the operating system's trusted CAs, but other NATS clients would take it for a " +
+			"file name. Leave out their CA option.")
+	}
 	return a.PrintText(bus.Command("export UNIBUS_NATS_URL=%s\nexport UNIBUS_CA=%s\nexport UNIBUS_IDENTITY=%s\n"+
 		"export UNIBUS_INBOX_PREFIX=%s\nexport UNIBUS_JS_PREFIX=%s\nexport ME=%s\n",
 		c.URL, c.CA, c.Identity, c.InboxPrefix, c.JSPrefix, c.NKey))

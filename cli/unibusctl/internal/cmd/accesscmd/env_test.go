@@ -3,6 +3,7 @@ package accesscmd
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/nats-io/nkeys"
@@ -21,13 +22,19 @@ func TestEnvMakesOnlyCAFilesAbsolute(t *testing.T) {
 	}
 
 	for ca, want := range map[string]string{bus.SystemCA: bus.SystemCA, "ca.crt": filepath.Join(dir, "ca.crt")} {
-		a, _, _ := cmdtest.NewApp()
+		a, _, stderr := cmdtest.NewApp()
 		a.Settings.CA = ca
 		a.Settings.Identity = "user.nk"
 
 		got, err := loadClientSettings(a)
 		if err != nil || got.CA != want {
 			t.Errorf("--ca %s: got %q, %v, want %q", ca, got.CA, err, want)
+		}
+
+		// Other NATS clients don't know the keyword, so env --shell explains it.
+		err = printClientVariables(a)
+		if hasNote := strings.Contains(stderr.String(), "Leave out their CA option"); err != nil || hasNote != (ca == bus.SystemCA) {
+			t.Errorf("--ca %s: env --shell printed %q on stderr, and returned %v", ca, stderr, err)
 		}
 	}
 }

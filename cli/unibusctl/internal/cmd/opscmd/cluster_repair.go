@@ -383,13 +383,15 @@ func printRepair(a *cmdutil.App, repair backup.Repair) error {
 		}
 
 		// Print the advice for the stream's state, looked up in the map below. A room's stream is restored differently
-		// from the others.
+		// from the others. It also gets no test write, because subscribers would receive that.
+		writableAdvice := "takes writes; there is nothing to repair"
 		missingAdvice := "missing: --from FILE makes it from a copy; without one, --empty, and then: unibusctl --direct restore FILE --merge"
 		if strings.HasPrefix(repair.Stream, bus.RoomStream("")) {
 			missingAdvice = "missing: unibusctl --direct restore FILE --merge; without a backup, --empty"
+			writableAdvice = "exists; there is nothing to repair. Writes were not tested"
 		}
 		err := a.Printf("%s: %s", repair.Stream, map[rescue.StreamState]string{
-			rescue.StreamWritable: "takes writes; there is nothing to repair", rescue.StreamFrozen: "frozen: --save FILE repairs it",
+			rescue.StreamWritable: writableAdvice, rescue.StreamFrozen: "frozen: --save FILE repairs it",
 			rescue.StreamMissing: missingAdvice,
 		}[repair.State])
 		return err

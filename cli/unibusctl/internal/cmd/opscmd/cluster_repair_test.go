@@ -2,12 +2,15 @@ package opscmd
 
 import (
 	"context"
+	"strings"
 	"testing"
 
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/rescue"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
+	"unibus.internal/cli/unibusctl/internal/data/backup"
 )
 
 // If a room's stream can't be looked up, its state is unknown, so the command must not print one.
@@ -25,6 +28,18 @@ func TestRoomRepairPrintsNoUnknownState(t *testing.T) {
 			if bus.CodeOf(err) != bus.Unavailable || stdout.Len() > 0 {
 				t.Errorf("%+v, JSON %v: printed %q and returned %v", o, asJSON, stdout, err)
 			}
+		}
+	}
+}
+
+// Only the internal streams get a test write, so the command must not claim that a room's stream takes writes.
+func TestRepairClaimsOnlyTestedWrites(t *testing.T) {
+	for name, isTested := range map[string]bool{"KV_UNIBUS_users": true, "ROOM_ops": false} {
+		a, stdout, _ := cmdtest.NewApp()
+
+		err := printRepair(a, backup.Repair{Stream: name, State: rescue.StreamWritable})
+		if err != nil || strings.Contains(stdout.String(), "takes writes") != isTested {
+			t.Errorf("%s: printed %q and returned %v", name, stdout, err)
 		}
 	}
 }

@@ -129,7 +129,8 @@ func rotateCA(ctx context.Context, a *cmdutil.App, o certificateOptions, role pk
 	case willGenerateCA && areClientsReady: // clients can't have a CA that doesn't exist yet
 		return &term.UsageError{
 			Problem: "--clients-ready continues a rotation of the client CA, but none is under way",
-			Next:    "to start a new rotation, run the command without --clients-ready",
+			Next: bus.Command("if an earlier run was interrupted, it had already finished, and %s contains only the new CA: give that "+
+				"file to your clients. To start a new rotation, run the command without --clients-ready", dir.CACert(role)),
 		}
 	case willPause:
 		plan.stages = plan.stages[:1] // only the trust stage

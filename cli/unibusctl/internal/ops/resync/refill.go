@@ -219,11 +219,19 @@ func (r *nodeRepair) requirePeersReady(ctx context.Context, node string) error {
 
 	// health is in the order of the inventory's nodes.
 	for i, n := range health {
-		if name := r.inventory.Nodes[i].Name; name != node && (!n.Ready || n.Node != name) {
-			return bus.E(bus.Unavailable, "a refill copies a node's data from the other nodes, but "+
-				"node %s is not ready, so %s cannot be refilled: %s", name, node, n.Error).
-				WithHint("unibusctl cluster status")
+		name := r.inventory.Nodes[i].Name
+		if name == node || (n.Ready && n.Node == name) {
+			continue
 		}
+
+		// In a check that the timeout cut short, healthy nodes also appear to be down.
+		if !n.Reached && nodes.IsDoneOrExpired(ctx) {
+			return bus.E(bus.Unavailable, "the time limit ran out before the other nodes could be checked, so %s was not refilled", node).
+				WithHint("repeat the command with a longer --timeout")
+		}
+		return bus.E(bus.Unavailable, "a refill copies a node's data from the other nodes, but "+
+			"node %s is not ready, so %s cannot be refilled: %s", name, node, n.Error).
+			WithHint("unibusctl cluster status")
 	}
 	return nil
 }

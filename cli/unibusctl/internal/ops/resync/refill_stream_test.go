@@ -96,6 +96,19 @@ func TestTimeoutNamesTheUnreadyNodes(t *testing.T) {
 	}
 }
 
+// If the time runs out before the peers have responded, the error doesn't blame one of them.
+func TestTimeoutBlamesNoHealthyPeer(t *testing.T) {
+	s, _ := newTestRefill()
+	s.endpoints = serveHealth(t, nil /* all nodes are ready */, func() {})
+	ctx, cancel := context.WithTimeout(t.Context(), 0)
+	defer cancel()
+
+	err := s.requirePeersReady(ctx, "n3")
+	if bus.CodeOf(err) != bus.Unavailable || !strings.Contains(err.Error(), "the time limit ran out") {
+		t.Errorf("got %v", err)
+	}
+}
+
 // lockWithScriptOutput returns a lock for a simulated node, whose script prints output in response to every call.
 func lockWithScriptOutput(t *testing.T, output string) remote.Lock {
 	t.Helper()
