@@ -29,6 +29,7 @@ import (
 	"unibus.internal/services/membership/api"
 	"unibus.internal/services/membership/internal/appwatch"
 	"unibus.internal/services/membership/internal/backupwatch"
+	"unibus.internal/services/membership/internal/catchup"
 	"unibus.internal/services/membership/internal/connevents"
 	"unibus.internal/services/membership/internal/expiry"
 	"unibus.internal/services/membership/internal/exposition"
@@ -36,6 +37,7 @@ import (
 	"unibus.internal/services/membership/internal/health"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
+	"unibus.internal/services/membership/internal/storecheck"
 	"unibus.internal/services/membership/internal/streamaudit"
 	"unibus.internal/services/membership/node"
 	"unibus.internal/services/membership/recorder"
@@ -206,6 +208,9 @@ func (b *builder) buildRegistry() {
 	listExpiries := func() []expiry.Item { return expiry.All(b.view.State(), b.presence, b.node.Cluster().Nodes) }
 	b.registry.MustRegister(b.node.Collector(), expiry.Collector{List: listExpiries, Now: time.Now})
 	b.registry.MustRegister(b.connEvents.Collector())
+	if b.cfg.storeReport != "" {
+		b.registry.MustRegister(catchup.Collector{RecordsDir: string(storecheck.DiskRecords(b.cfg.storeReport))})
+	}
 }
 
 // buildRoomServices creates the components that serve rooms: work queues, the gateway that authorizes JetStream calls,

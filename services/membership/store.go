@@ -29,6 +29,8 @@ These commands run as the user of nats-server.
   put-back STREAM  return these files to a stopped server, if no node has a better replica
   admit            note the store's mount; exit with 69 if it is missing, the store was exchanged,
                    or the other nodes contradict the clock
+  catch-up         run the server briefly to update its streams' settings; exit with 75 if it
+                   did not stop cleanly, so that check and admit must be repeated
   guard --pid PID  kill this server if its store is exchanged, or the clock steps to a wrong time
   show-clock       print why the server was stopped because of the clock
   show-disk        print why admit refuses the disk
@@ -50,18 +52,19 @@ const (
 )
 
 // runStore runs a "unibus-membership store" subcommand, and returns its exit code. These commands work directly on the
-// files of nats-server, so they need no credentials. There are three groups:
+// files of nats-server, so they need no credentials. There are four groups:
 //
 //   - admit, guard and similar commands decide whether the server may run at all.
 //   - check and watch look for corruption in the whole store, with the server stopped or running.
 //   - mark, clear, put-back and recover change the repair state of one stream.
+//   - catch-up runs the server briefly before its real start.
 func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	fs := flag.NewFlagSet("unibus-membership store", flag.ContinueOnError)
 	fs.Usage = func() { fmt.Fprint(stderr, storeUsage); fs.PrintDefaults() }
 	dir := fs.String("dir", "/var/lib/unibus/jetstream", "store_dir of nats-server")
 	report := fs.String("report", storecheck.DefaultReportPath, "file for the report, beside which the service writes its orders")
 	thorough := fs.Duration("thorough", 10*time.Second, "check: how long to read files that have not changed")
-	server := fs.String("server", "/usr/lib/unibus/nats-server", "check: the nats-server binary that starts next")
+	server := fs.String("server", "/usr/lib/unibus/nats-server", "check, catch-up: the nats-server binary that starts next")
 	pid := fs.Int("pid", 0, "guard: the process of nats-server")
 	mountsStdin := fs.Bool("mounts-stdin", false, "admit: read mountinfo from the standard input, not that of this process")
 
@@ -105,9 +108,9 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 		"mark": store.MarkForQuarantine, "clear": store.Clear,
 		"put-back": store.RestoreQuarantined, "recover": store.Override,
 	}[command]
-	isValidCheck := (command == "check" || command == "watch") && fs.NArg() == 0
-	isValidChange := modify != nil && fs.NArg() == 1
-	if !isValidCheck && !isValidChange {
+	isValidForStore := (command == "check" || command == "watch" || command == "catch-up") && fs.NArg() == 0
+	isValidForStream := modify != nil && fs.NArg() == 1
+	if !isValidForStore && !isValidForStream {
 		fs.Usage()
 		return exitUsage
 	}
@@ -122,13 +125,16 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 		store.Watch(ctx, watchOwnBinary())
 		return 0
 	}
+	if command == "catch-up" {
+		return disk.catchUp(ctx, store, *server, configDirOf(*report), stderr)
+	}
 
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 	var err error
 	if modify != nil {
 		err = modify(ctx, fs.Arg(0))
-	} else {
+	} else if err = disk.waitForCatchUpExit(ctx); err == nil {
 		var notices []storecheck.DamageNotice
 		notices, err = store.Check(ctx, *thorough)
 		for _, n := range notices {
@@ -144,6 +150,14 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 		return exitIO
 	}
 	return 0
+}
+
+// configDirOf returns the configuration directory of the node whose store report is at reportPath.
+func configDirOf(reportPath string) string {
+	if reportPath == storecheck.DefaultReportPath {
+		return "/etc/unibus"
+	}
+	return filepath.Join(filepath.Dir(reportPath), "etc") // a node of a local cluster
 }
 
 // checkNotRoot returns an error if this process runs as root and the JetStream store in dir belongs to another user.

@@ -17,11 +17,8 @@ func newClockGuard(reportPath string) clockguard.Guard {
 		return clockguard.Guard{Now: time.Now}
 	}
 
-	configDir := "/etc/unibus"
-	if reportPath != storecheck.DefaultReportPath { // a local test cluster, whose report is next to the node's etc directory
-		configDir = filepath.Join(filepath.Dir(reportPath), "etc")
-	}
-	return clockguard.Guard{Dir: string(storecheck.DiskRecords(reportPath)), EnvFile: filepath.Join(configDir, "node.env"), Now: time.Now}
+	envFile := filepath.Join(configDirOf(reportPath), "node.env")
+	return clockguard.Guard{Dir: string(storecheck.DiskRecords(reportPath)), EnvFile: envFile, Now: time.Now}
 }
 
 // admitClock decides whether nats-server may start, by comparing this node's clock with the other nodes. It returns the

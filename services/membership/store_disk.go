@@ -49,8 +49,13 @@ func (d diskCommands) readMounts() (storedisk.Mounts, error) {
 }
 
 // admit decides whether nats-server may start, and returns the exit code. It rejects the start if the store's disk is
-// not mounted or was swapped, or if the clock is wrong.
+// not mounted or was swapped, if the clock is wrong, or if the server of a catch-up run hasn't exited.
 func (d diskCommands) admit(ctx context.Context) int {
+	if err := d.waitForCatchUpExit(ctx); err != nil {
+		d.log.Error("nats-server does not start", "why", err)
+		return exitUnavailable
+	}
+
 	mounts, err := d.readMounts()
 	if err != nil { // continue: a previously recorded mount then counts as missing
 		d.log.Error("the mounts cannot be read", "err", err)

@@ -160,6 +160,16 @@ func startLocal(t *testing.T) localCluster {
 	return l
 }
 
+// turnOffCatchUp lets later starts of a node leave its replicas incomplete.
+func (l localCluster) turnOffCatchUp() {
+	l.t.Helper()
+	path := filepath.Join(l.dir, "nodes.env")
+	inventory, err := os.ReadFile(path)
+	noError(l.t, err)
+	noError(l.t, os.WriteFile(path, append(inventory, "CATCH_UP=off\n"...), 0o600))
+	l.run(0, "local up")
+}
+
 // run runs unibusctl, which must exit with this code and print these words. It returns stdout.
 func (l localCluster) run(code int, args string, words ...string) string {
 	l.t.Helper()

@@ -222,6 +222,7 @@ func TestShortReplicaIsLeftToTheOperator(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	l := startLocal(t)
+	l.turnOffCatchUp()
 	l.run(0, "local account add shop --streams 100")
 	js := l.connectShop()
 	cache := jetstream.StreamConfig{Name: "CACHE", Storage: jetstream.MemoryStorage, Replicas: 1}

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"syscall"
 	"time"
@@ -53,6 +54,38 @@ func (c *Cluster) checkStore(i int, args ...string) {
 		_ = cmd.Run()
 		c.storeCheckTimes.Store(i, time.Since(began))
 	}
+}
+
+// catchUp makes the catch-up run for node i's stopped server, with the binary and environment of server, the command
+// that starts next. A failure is only logged. Older releases don't have this command.
+func (c *Cluster) catchUp(i int, server Command) {
+	cmd, err := c.storeCommand(i, "catch-up", "--server", server.Path)
+	if err != nil {
+		return
+	}
+	cmd.Env = append(cmd.Env, server.Env...)
+
+	// In production, "store admit" has created this directory.
+	_ = os.MkdirAll(filepath.Join(c.NodeDir(i), "disk"), 0o700)
+
+	if proc, err := c.spawner.start(cmd, c.network, i); err == nil {
+		<-proc.exited
+	}
+}
+
+// TurnOffCatchUp makes all nodes start without a catch-up run, like CATCH_UP=off in nodes.env. It suits Options.Edit.
+func TurnOffCatchUp(l *Layout) error {
+	for i := range l.Ports {
+		path := filepath.Join(l.Etc(i+1), "node.env")
+		text, err := os.ReadFile(path)
+		if err != nil {
+			return err
+		}
+		if err := os.WriteFile(path, append(text, "CATCH_UP=off\n"...), 0o644); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // LastStoreCheck returns how long the most recent store check took while node i's server was stopped.

@@ -45,3 +45,8 @@ func TestFleetServesATeam(t *testing.T) {
 	tier.Long(t, tier.Alone)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=team")
 }
+
+func TestFleetSurvivesFailedCatchUpRuns(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=catch-up")
+}

@@ -28,6 +28,7 @@ const FileName = "nodes.env"
 //	NATS_PORT=4250 API_PORT=8470   # optional; these are the defaults
 //	STORAGE_GB=16                  # optional; this is the default and the smallest value
 //	CONNECTION_PACING=auto         # optional; or off, or new connections per second during an overload
+//	CATCH_UP=on                    # optional; off skips the catch-up run before each start of nats-server
 //	API_AUTHORITIES=bus.corp.net   # optional; HOST or HOST:PORT of load balancers, a comma list
 //	NODE_1="n1 ssh=root@host1 public=198.18.0.1 private=10.0.0.1"
 //	NODE_2="n2 ssh=root@host2 public=198.18.0.2 private=10.0.0.2 also=bus2.lan nats=4251"
@@ -43,6 +44,7 @@ type Inventory struct {
 	StorageGB      int      // JetStream storage limit of each node, in GiB
 
 	ConnectionPacing string // see package pacing; empty if it isn't set
+	CatchUp          string // "on" or "off"; empty if it isn't set, which means on
 
 	Accounts         []Account // application accounts, sorted by name
 	AccountsDiskGB   int       // disk space that each node reserves for them, in GiB, in addition to StorageGB
@@ -221,6 +223,7 @@ var (
 	assignmentPattern = regexp.MustCompile(`^\s*(?:export\s+)?([A-Za-z_][A-Za-z0-9_]*)=("[^"]*"|'[^']*'|[^\s"'#;&|<>()]*)`)
 	wordPattern       = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 	networkPattern    = regexp.MustCompile(`^(public|private)$`)
+	switchPattern     = regexp.MustCompile(`^(on|off)$`)
 	namePattern       = regexp.MustCompile(`^[a-z][a-z0-9-]{0,31}$`)
 	hostPattern       = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?(\.[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)*$`)
 	// sshPattern matches [USER@]HOST. HOST may be an ssh alias, and USER may be a domain user with an @ of its own.
@@ -335,6 +338,7 @@ func (p *inventoryParser) assign(a assignment) error {
 	setters := map[string]func(string) error{
 		"UNIBUS_CLUSTER": stringSetter(&p.inv.Cluster, wordPattern, "UNIBUS_CLUSTER must consist of letters, digits, dots and dashes, not %q"),
 		"ROUTE_NETWORK":  stringSetter(&p.inv.RouteNetwork, networkPattern, "ROUTE_NETWORK must be public or private, not %q"),
+		"CATCH_UP":       stringSetter(&p.inv.CatchUp, switchPattern, "CATCH_UP must be on or off, not %q"),
 		"STORAGE_GB": intSetter(&p.inv.StorageGB, minStorageGB, math.MaxInt,
 			fmt.Sprintf("STORAGE_GB must be a number of at least %d, not %%q", minStorageGB)),
 		"API_AUTHORITIES": p.setAuthorities,

@@ -29,6 +29,9 @@ const (
 	storeGuard  service = "guard" // watches for a swapped disk; starts and stops with nats-server
 )
 
+// serverMemoryLimit is the GOMEMLIMIT of each nats-server.
+const serverMemoryLimit = "512MiB"
+
 // services returns the services in the order in which a node starts them.
 func services() []service { return []service{natsServer, authcallout, membership} }
 
@@ -132,7 +135,7 @@ func (c *Cluster) defaultCommand(node string, s service) (command, error) {
 	cmd := command{path: c.programs[s], env: map[string]string{}, home: c.path(node), log: c.logFile(node, s)}
 	if s == natsServer {
 		cmd.args = []string{"-c", filepath.Join(etc, "nats", "nats-server.conf")}
-		cmd.env["GOMEMLIMIT"] = "512MiB"
+		cmd.env["GOMEMLIMIT"] = serverMemoryLimit
 		return cmd, nil
 	}
 

@@ -33,8 +33,7 @@ func (c *Cluster) start(node string, svc service) error {
 	}
 
 	if svc == natsServer {
-		c.checkStore(node)
-		if mayStart, err := c.checkServerMayStart(node); !mayStart {
+		if mayStart, err := c.prepareServerStart(node); !mayStart {
 			return err // nil if a check has refused the start
 		}
 		delete(c.state.Guards, node) // the previous server's guard may still be exiting

@@ -20,7 +20,7 @@ func watcherKey(node string) string { return strings.TrimPrefix(node, "n") }
 // binaries can't be found, it returns an error and the command is unusable.
 func (c *Cluster) storeCommand(node, verb string, args ...string) (command, error) {
 	err := c.findPrograms()
-	if verb == "check" { // only this verb takes the path of the nats-server binary
+	if verb == "check" || verb == "catch-up" { // only these verbs take the path of the nats-server binary
 		args = append(args, "--server", c.programs[natsServer])
 	}
 	return command{
@@ -44,6 +44,28 @@ func (c *Cluster) checkStore(node string, args ...string) {
 	if err := c.runStoreCommand(node, "check", args...); err != nil {
 		c.Infof("WARNING: cannot check the JetStream store of node %s: %v", node, err)
 	}
+}
+
+// prepareServerStart runs the steps that precede the start of a node's nats-server, like its systemd unit: the store
+// check, the disk and clock checks, and the catch-up run. It reports whether the server may start.
+func (c *Cluster) prepareServerStart(node string) (mayStart bool, err error) {
+	c.checkStore(node)
+	if mayStart, err := c.checkServerMayStart(node); !mayStart {
+		return false, err
+	}
+
+	cmd, err := c.storeCommand(node, "catch-up")
+	if err != nil {
+		return false, err
+	}
+	cmd.env = map[string]string{"GOMEMLIMIT": serverMemoryLimit}
+	if cmd.run() == nil {
+		return true, nil
+	}
+
+	// The run's server may have crashed, or a guard may have killed it.
+	c.checkStore(node, "--thorough=0")
+	return c.checkServerMayStart(node)
 }
 
 // restartStoreCheck starts or restarts the background check of a node's store. A failure is only a warning.

@@ -175,6 +175,7 @@ type nodeConfig struct {
 	LeafAddresses             string // of all nodes, separated by spaces
 
 	ConnectionPacing string
+	CatchUp          string
 
 	Common string // the content of CommonFile
 	Digest string // SHA-256 of nats-server's rendered files, except local.conf
@@ -262,7 +263,7 @@ func newNodeConfig(inv *inventory.Inventory, n inventory.Node, s *secrets, etc, 
 		Mappings: Mappings(n.Name),
 		Users:    stream.Users, Audit: stream.Audit, // the names of the user bucket and the audit stream
 		Caps:   splitStorage(inv.StorageGB), // the storage limits
-		Server: newServerLimits(inv), ConnectionPacing: inv.ConnectionPacing,
+		Server: newServerLimits(inv), ConnectionPacing: inv.ConnectionPacing, CatchUp: inv.CatchUp,
 
 		// Application accounts and their leaf nodes.
 		Accounts: inv.Accounts, AccountsList: formatAccounts(inv.Accounts), Shares: inv.Shares,

@@ -1,0 +1,158 @@
+package catchup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"syscall"
+	"time"
+
+	"unibus.internal/bus/stream"
+)
+
+const (
+	// loadTimeout is how long the server may take to load its store and open its listeners.
+	loadTimeout = time.Minute
+	// routeTimeout is how long the server may run after that. Never raise it to 4 seconds, nats-server's shortest
+	// election timeout. The server's streams hear no leader during the run, so they would then raise their Raft terms,
+	// and the healthy leaders would step down after the real start.
+	routeTimeout = 3 * time.Second
+	// stopTimeout is how long the server may take to exit after SIGTERM, before it is killed.
+	stopTimeout = 15 * time.Second
+
+	pollInterval = 20 * time.Millisecond
+	// healthInterval is longer, because the server logs a warning for each failed health check.
+	healthInterval = 150 * time.Millisecond
+)
+
+// errServerExited cancels the waiting for a server that has exited.
+var errServerExited = errors.New("the server has exited")
+
+// runServer starts nats-server with catch-up.conf, and stops it when its metadata is current or its time is up. It
+// returns only after the server has exited.
+func (r Run) runServer(ctx context.Context) (Result, error) {
+	lockCtx, cancelLock := context.WithTimeout(ctx, stopTimeout)
+	defer cancelLock()
+	storeLock, err := lock(lockCtx, r.RecordsDir)
+	if err != nil {
+		return Failed, fmt.Errorf("%w: cannot lock %s: %w", ErrUncleanExit, r.RecordsDir, err)
+	}
+	defer storeLock.Close() //nolint:errcheck // nothing was written
+
+	portsDir, err := os.MkdirTemp("", "unibus-catch-up-")
+	if err != nil {
+		r.Log.Error("cannot start the catch-up run", "err", err)
+		return Failed, nil
+	}
+	defer os.RemoveAll(portsDir) //nolint:errcheck // it is only a temporary directory
+
+	// Move the listeners with flags, which override every spelling of these settings in the operator's files.
+	server := exec.Command(r.Server, "-c", r.configFile(),
+		"--addr=127.0.0.1", "--port=-1", "--http_port=-1", "--https_port=0", "--profile=0", "--ports_file_dir="+portsDir)
+	server.Stdout, server.Stderr = r.ServerLog, r.ServerLog
+	server.ExtraFiles = []*os.File{storeLock}
+	server.SysProcAttr = dieWithParent()
+
+	// The kernel kills the server when the thread that started it exits, so keep that thread.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	if err := server.Start(); err != nil {
+		r.Log.Error("cannot start the catch-up run", "err", err)
+		return Failed, nil
+	}
+	go r.Guard(server.Process.Pid)
+
+	// Wait for the metadata, but no longer than the server runs.
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	exited := make(chan error, 1)
+	go func() {
+		exited <- server.Wait()
+		cancel(errServerExited)
+	}()
+	result := waitForMetadata(ctx, portsDir)
+
+	// Signals fail only if the server has already exited.
+	_ = server.Process.Signal(syscall.SIGTERM)
+	defer time.AfterFunc(stopTimeout, func() { _ = server.Process.Kill() }).Stop()
+	if err := <-exited; err != nil {
+		return Failed, fmt.Errorf("%w: %w", ErrUncleanExit, err)
+	}
+	return result, nil
+}
+
+// waitForMetadata waits until the starting server, which lists its ports in portsDir, has applied the cluster's
+// current metadata.
+func waitForMetadata(ctx context.Context, portsDir string) Result {
+	monitorURL := ""
+	hasLoaded := pollFor(ctx, loadTimeout, pollInterval, func(context.Context) bool {
+		monitorURL = readMonitorURL(portsDir)
+		return monitorURL != ""
+	})
+	isCurrent := func(ctx context.Context) bool { return isMetadataCurrent(ctx, monitorURL) }
+
+	switch {
+	case hasLoaded && pollFor(ctx, routeTimeout, healthInterval, isCurrent):
+		return Current
+	case errors.Is(context.Cause(ctx), errServerExited):
+		return Failed
+	case ctx.Err() != nil:
+		return Interrupted
+	case !hasLoaded:
+		return SlowLoad
+	}
+	return TimedOut
+}
+
+// pollFor calls isDone until it returns true, and reports whether it did within timeout. The timeout also cancels a
+// call that is in progress.
+func pollFor(ctx context.Context, timeout, interval time.Duration, isDone func(context.Context) bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	for !isDone(ctx) {
+		if stream.Pause(ctx, interval) != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// readMonitorURL returns the URL of the server's monitoring listener, or "" if the server hasn't written its ports
+// file yet. The server writes that file as soon as all its listeners are open, including the one for routes.
+func readMonitorURL(portsDir string) string {
+	files, _ := os.ReadDir(portsDir)
+	if len(files) == 0 {
+		return ""
+	}
+
+	var ports struct {
+		Monitoring []string `json:"monitoring"`
+	}
+	data, _ := os.ReadFile(filepath.Join(portsDir, files[0].Name()))
+	if json.Unmarshal(data, &ports) != nil || len(ports.Monitoring) == 0 {
+		return "" // the file may be partly written
+	}
+	return ports.Monitoring[0]
+}
+
+func isMetadataCurrent(ctx context.Context, monitorURL string) bool {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, monitorURL+"/healthz?js-meta-only=true", nil)
+	if err != nil {
+		return false
+	}
+
+	// Use no proxy, and leave no connection open that could delay the server's shutdown.
+	response, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(request)
+	if err != nil {
+		return false
+	}
+	_ = response.Body.Close()
+	return response.StatusCode == http.StatusOK
+}

@@ -1,0 +1,51 @@
+package main
+
+import (
+	"context"
+	"io"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"unibus.internal/services/membership/internal/catchup"
+	"unibus.internal/services/membership/internal/storecheck"
+)
+
+const (
+	// exitCheckAgain tells the caller of "store catch-up" to repeat "store check" and "store admit" before it starts
+	// nats-server. It is EX_TEMPFAIL.
+	exitCheckAgain = 75
+
+	// catchUpExitTimeout is how long "store admit" waits for the server of an earlier catch-up run to exit.
+	catchUpExitTimeout = 30 * time.Second
+)
+
+// catchUp runs "unibus-membership store catch-up", and returns its exit code. That is 0 even if the start stays
+// unprotected. server is the nats-server binary, which writes its log to serverLog.
+func (d diskCommands) catchUp(ctx context.Context, store *storecheck.Store, server, configDir string, serverLog io.Writer) int {
+	// systemd stops unibus-nats.service with SIGUSR2.
+	ctx, stop := signal.NotifyContext(ctx, syscall.SIGUSR2)
+	defer stop()
+
+	run := catchup.Run{
+		Server: server, ConfigDir: configDir, RecordsDir: string(d.records), Store: store, ServerLog: serverLog, Log: d.log,
+		Guard: func(pid int) {
+			guarded := d
+			guarded.serverPID = pid
+			guarded.guard(ctx) // it logs its own failures
+		},
+	}
+	if err := run.Do(ctx); err != nil {
+		d.log.Error("the store must be checked again", "err", err)
+		return exitCheckAgain
+	}
+	return 0
+}
+
+// waitForCatchUpExit returns an error unless the store is free of any catch-up run's server within catchUpExitTimeout.
+// Such a server can outlive the command that waited for it.
+func (d diskCommands) waitForCatchUpExit(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, catchUpExitTimeout)
+	defer cancel()
+	return catchup.WaitForExit(ctx, string(d.records))
+}

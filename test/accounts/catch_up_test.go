@@ -1,0 +1,286 @@
+package accounts
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
+)
+
+// departures are the ways in which a node leaves before it is started again.
+var departures = []struct {
+	name  string
+	leave func(s shortSite, node int)
+}{
+	{"stopped", func(s shortSite, node int) { s.Term(node) }},
+	{"crashed", func(s shortSite, node int) { s.Kill(node) }},
+	{"emptied", func(s shortSite, node int) {
+		s.Kill(node)
+		noError(s.t, os.RemoveAll(filepath.Join(s.StoreDir(node), "jetstream")))
+	}},
+}
+
+// Limits are raised and interest consumers are added while a node is stopped, crashed or emptied. No replica comes back incomplete.
+func TestCatchUpRunKeepsReplicasComplete(t *testing.T) {
+	tier.Long(t, tier.Timed) // on a busy machine, the run's three seconds aren't enough
+	t.Parallel()
+	s := startShortSite(t, cluster.Options{})
+
+	rounds := len(departures)
+	if cluster.Full {
+		rounds = 10
+	}
+	for round := range rounds {
+		if r := s.changeDuringAbsence(round); r.result != "current" || r.incomplete > 0 || r.elections > 0 {
+			t.Errorf("round %d: %s", round, r)
+		}
+	}
+}
+
+// This logs the figures of docs/design/catch-up.md. At no size does the run cause an election, and a large store is reported as
+// unprotected.
+func TestCatchUpRunAtEachSize(t *testing.T) {
+	tier.Long(t, tier.Alone, tier.Rotation)
+	for _, size := range []struct{ streams, rounds int }{{10, 10}, {100, 3}, {250, 3}, {1000, 2}} {
+		for _, mode := range []string{"on", "off"} {
+			t.Run(fmt.Sprint(size.streams, "/", mode), func(t *testing.T) {
+				o := cluster.Options{}
+				if mode == "off" {
+					o.Edit = cluster.TurnOffCatchUp
+				}
+				s := startShortSite(t, o)
+				s.SetAccounts("shop streams=1100")
+				for i := range size.streams - streamsPerRound {
+					createStream(t, s.js, jetstream.StreamConfig{Name: fmt.Sprint("IDLE", i), Replicas: 3}, 0)
+				}
+
+				for round := range size.rounds {
+					r := s.changeDuringAbsence(round)
+					if mode == "on" && (r.elections > 0 || (size.streams == 1000 && r.result != "too_large")) {
+						t.Errorf("round %d: %s", round, r)
+					}
+				}
+			})
+		}
+	}
+}
+
+// A run that uses up its time causes no election. It doesn't delete a consumer that is in use, or stall a mirror.
+func TestCatchUpRunThatTimesOutDoesNoHarm(t *testing.T) {
+	tier.Long(t, tier.Timed)
+	t.Parallel()
+	s := startShortSite(t, cluster.Options{})
+	for i := range 20 {
+		createStream(t, s.js, jetstream.StreamConfig{Name: fmt.Sprint("IDLE", i), Replicas: 3}, 0)
+	}
+	createStream(t, s.js, jetstream.StreamConfig{Name: "ORDERS", Replicas: 3}, 1)
+	node := nodeNumber(createStream(t, s.js, jetstream.StreamConfig{Name: "MIRROR", Mirror: &jetstream.StreamSource{Name: "ORDERS"}}, 0))
+	js := s.programAt(node%3 + 1)
+
+	// Keep pulling from a short-lived consumer, whose only replica is on that node.
+	single := ""
+	for n := 0; single == ""; n++ {
+		if name := fmt.Sprint("SINGLE", n); createStream(t, js, jetstream.StreamConfig{Name: name}, 0) == s.Node(node) {
+			single = name
+		}
+	}
+	var consumer jetstream.Consumer
+	retryBriefly(t, "a short-lived consumer", func(ctx context.Context) (err error) {
+		consumer, err = js.CreateOrUpdateConsumer(ctx, single, jetstream.ConsumerConfig{Name: "brief", InactiveThreshold: 2 * time.Second})
+		return err
+	})
+	defer repeatInBackground(t, func(ctx context.Context) {
+		_ = js.Conn().PublishRequest("$JS.API.CONSUMER.MSG.NEXT."+single+".brief", nats.NewInbox(), []byte(`{"batch":1,"no_wait":true}`))
+		cluster.Wait(ctx, 100*time.Millisecond)
+	})()
+
+	// Without the metadata group's subjects, the run can't succeed.
+	path := filepath.Join(s.Etc(node), "nats", "catch-up.conf")
+	config, err := os.ReadFile(path)
+	noError(t, err)
+	noError(t, os.WriteFile(path, []byte(strings.ReplaceAll(string(config), `"$NRG.*._meta_", `, "")), 0o600))
+
+	s.Term(node)
+	if r := s.watchReturn(node, js); r.result != "timed_out" || r.elections > 0 {
+		t.Errorf("the return: %s", r)
+	}
+
+	retryBriefly(t, "a new order", func(ctx context.Context) error {
+		_, err := js.Publish(ctx, "ORDERS", nil, jetstream.WithMsgID("new"))
+		return err
+	})
+	cluster.WaitWithin(t, tier.Limit(20*time.Second, time.Minute), "the mirror to follow", func() error {
+		mirror, err := js.Stream(t.Context(), "MIRROR")
+		if err == nil && mirror.CachedInfo().State.Msgs != 2 {
+			err = fmt.Errorf("it has %+v", mirror.CachedInfo().State)
+		}
+		return err
+	})
+	_, err = consumer.Info(t.Context())
+	noError(t, err)
+}
+
+const streamsPerRound = 10
+
+// nodeReturn describes the start of a node that was away.
+type nodeReturn struct {
+	result       string        // of the catch-up run
+	startTook    time.Duration // until the real server was launched
+	elections    int64         // of streams in the account
+	longestWrite time.Duration // on another node
+	incomplete   int           // replicas of the changed streams
+}
+
+func (r nodeReturn) String() string {
+	return fmt.Sprintf("%s, started after %s, %d elections, longest write %s, %d incomplete replicas",
+		r.result, r.startTook, r.elections, r.longestWrite, r.incomplete)
+}
+
+// changeDuringAbsence changes ten new streams while a node is away, and describes its return. The round selects the node and the way
+// in which it leaves.
+func (s shortSite) changeDuringAbsence(round int) nodeReturn {
+	t := s.t
+	t.Helper()
+	departure, node := departures[round%len(departures)], (round+round/3)%3+1
+	other := node%3 + 1
+	js := s.programAt(other)
+	defer js.Conn().Close()
+
+	streams := prepareChanges(t, js, rand.New(rand.NewPCG(tier.Seed(t), uint64(round))), round, streamsPerRound)
+	departure.leave(s, node)
+	changeAndPublish(t, streams, 10)
+	r := s.watchReturn(node, js)
+
+	// Nothing has been repaired yet, because the node isn't restarted until waitHealthy.
+	for _, c := range streams {
+		if counts := s.counts("APP_shop", c.stream); counts[node-1] < counts[other-1] {
+			r.incomplete++
+		}
+		retryBriefly(t, "the deletion of "+c.stream, func(ctx context.Context) error {
+			if err := js.DeleteStream(ctx, c.stream); !errors.Is(err, jetstream.ErrStreamNotFound) {
+				return err
+			}
+			return nil
+		})
+	}
+	t.Logf("n%d %s: %s", node, departure.name, r)
+
+	s.waitHealthy()
+	return r
+}
+
+// watchReturn starts a stopped node, and watches the other nodes through js until its server has caught up.
+func (s shortSite) watchReturn(node int, js jetstream.JetStream) (r nodeReturn) {
+	t := s.t
+	t.Helper()
+	createStream(t, js, jetstream.StreamConfig{Name: "PULSE", Replicas: 3, MaxMsgs: 1}, 1)
+	s.waitForOtherLeaders(node, js)
+
+	var elections atomic.Int64
+	advisories, err := js.Conn().Subscribe("$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED.>", func(m *nats.Msg) {
+		if strings.Contains(string(m.Data), `"replicas":[{`) { // a stream with one replica announces itself at each start
+			elections.Add(1)
+		}
+	})
+	noError(t, errors.Join(err, js.Conn().Flush()))
+	stopWriting := repeatInBackground(t, func(ctx context.Context) {
+		began := time.Now()
+		_, _ = js.Publish(ctx, "PULSE", nil)
+		r.longestWrite = max(r.longestWrite, time.Since(began).Round(time.Millisecond))
+		cluster.Wait(ctx, 50*time.Millisecond)
+	})
+
+	began := time.Now()
+	s.StartNode(node, cluster.NATS)
+	startTook := time.Since(began).Round(10 * time.Millisecond)
+	s.StartNode(node)
+	s.counts("APP_shop", "PULSE")
+	s.waitForStreams(js, "all replicas to be current", func(group *jetstream.ClusterInfo) bool {
+		return group.Leader != "" && (len(group.Replicas) == 0 || (group.Replicas[0].Current && group.Replicas[1].Current))
+	})
+
+	stopWriting()
+	noError(t, errors.Join(js.Conn().Flush(), advisories.Unsubscribe()))
+	r.startTook, r.elections, r.result = startTook, elections.Load(), s.catchUpResult(node)
+	return r
+}
+
+// waitForOtherLeaders waits until the elections that a node's departure has caused are over.
+func (s shortSite) waitForOtherLeaders(node int, js jetstream.JetStream) {
+	s.t.Helper()
+	s.waitForStreams(js, "new leaders", func(group *jetstream.ClusterInfo) bool {
+		return len(group.Replicas) == 0 || (group.Leader != "" && group.Leader != s.Node(node))
+	})
+}
+
+// waitForStreams waits until isReady accepts the Raft group of every stream that responds.
+func (s shortSite) waitForStreams(js jetstream.JetStream, what string, isReady func(*jetstream.ClusterInfo) bool) {
+	s.t.Helper()
+	cluster.WaitReady(s.t, 3*time.Minute, what, func() error {
+		ctx, cancel := context.WithTimeout(s.t.Context(), 30*time.Second)
+		defer cancel()
+
+		names := js.StreamNames(ctx)
+		var err error
+		for name := range names.Name() {
+			if name == "MIRROR" || strings.HasPrefix(name, "SINGLE") || err != nil {
+				continue // a stream with one replica doesn't respond while its node is away
+			}
+			err = checkGroup(ctx, js, name, isReady)
+		}
+		return errors.Join(err, names.Err())
+	})
+}
+
+func checkGroup(ctx context.Context, js jetstream.JetStream, name string, isReady func(*jetstream.ClusterInfo) bool) error {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+
+	stream, err := js.Stream(ctx, name)
+	if err == nil && !isReady(stream.CachedInfo().Cluster) {
+		err = fmt.Errorf("%s has %+v", name, stream.CachedInfo().Cluster)
+	}
+	return err
+}
+
+// catchUpResult returns the result of a node's last catch-up run, from its metrics.
+func (s shortSite) catchUpResult(node int) (result string) {
+	s.t.Helper()
+	eventually(s.t, "the metric of the catch-up run", func(ctx context.Context) error {
+		metrics, err := s.Metrics(ctx, node, cluster.Membership)
+		_, rest, found := strings.Cut(metrics, `unibus_server_start_protected{result="`)
+		if err == nil && !found {
+			err = errors.New("it is missing")
+		}
+		result, _, _ = strings.Cut(rest, `"`)
+		return err
+	})
+	return result
+}
+
+// repeatInBackground calls step again and again, until stop is called.
+func repeatInBackground(t *testing.T, step func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var loop sync.WaitGroup
+	loop.Go(func() {
+		for ctx.Err() == nil {
+			stepCtx, cancelStep := context.WithTimeout(ctx, 30*time.Second)
+			step(stepCtx)
+			cancelStep()
+		}
+	})
+	return func() { cancel(); loop.Wait() }
+}
