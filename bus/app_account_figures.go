@@ -63,7 +63,7 @@ type AppCondition string
 // The conditions of both streams and consumers.
 const (
 	AppOK          AppCondition = "ok"
-	AppUnavailable AppCondition = "unavailable" // it has no leader, or its only node does not report; the last known statistics are shown
+	AppUnavailable AppCondition = "unavailable" // it has no leader, a write error has stopped it, or its only node does not report; the last known statistics are shown
 	AppLosing      AppCondition = "losing"      // its Lost has risen in the last 15 minutes
 	AppBehind      AppCondition = "behind"      // it makes progress, but the messages that wait for it have grown for a minute
 )
@@ -119,6 +119,7 @@ type AppStreamInfo struct {
 	CurrentReplicas int      `json:"current_replicas"`
 	Nodes           []string `json:"nodes" doc:"those that should have a replica"`
 	Leader          string   `json:"leader"`
+	WriteError      string   `json:"write_error,omitempty" doc:"if the stream is unavailable, the server's error that has stopped its replicas"`
 
 	Consumers          int    `json:"consumers"`
 	LosingConsumers    int    `json:"losing_consumers"`

@@ -253,6 +253,7 @@ func (b *builder) buildRoomServices() {
 func (b *builder) buildAppServices() {
 	b.appStats = appwatch.New(appwatch.Config{
 		Node: b.cfg.node, Conn: b.ctrlConn, Monitor: b.cfg.monitor, Cluster: b.node.Cluster, Reservations: b.node.AppReservations, Log: b.log, Now: time.Now,
+		WriteError:  b.node.AppWriteError,
 		Sites:       func() []appwatch.KnownSite { return listSites(b.view.State(), b.presence, b.connEvents) },
 		MayAskSites: func() bool { return b.view.Level() >= stream.Level12 }, DialAccount: b.dialAccount,
 	})

@@ -30,6 +30,7 @@ func TestProxy(t *testing.T) {
 		"any login":           loginWorld.proxyTakesAnyLogin,
 		"rights and limits":   loginWorld.proxyKeepsRightsAndLimits,
 		"raw programs":        loginWorld.proxyServesRawPrograms,
+		"last message ID":     loginWorld.proxyRejectsLastMsgID,
 		"only its account":    loginWorld.proxyLeadsOnlyToItsAccount,
 		"end of access":       loginWorld.proxyEndsWithAccess,
 		"workload token":      loginWorld.proxyReadsWorkloadTokens,

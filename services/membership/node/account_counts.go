@@ -29,6 +29,7 @@ type accountCounts struct {
 // accountsState is what a node knows about its replicas in application accounts. Node.mu guards it.
 type accountsState struct {
 	leaderless          map[bus.AppAccount]int // number of streams without a leader
+	writeErrors         map[string]string      // the errors that have stopped local replicas, by ACCOUNT/STREAM
 	hasOnlyCopyInMemory bool                   // a restart would lose a memory stream with one replica
 }
 

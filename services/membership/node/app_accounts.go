@@ -121,13 +121,15 @@ func (c *appCollector) leaderless(isLedElsewhere func(appstream.Replica) bool, n
 // the given leaderless streams, and other replicas that have been faulty for missingStreamTimeout. It updates
 // c.faultySince.
 func (c *appCollector) warnings(leaderless []bus.AppStream, now time.Time) (warnings []bus.NodeFault) {
+	writeErrors := c.writeErrors()
 	isLeaderless := map[string]bool{}
 	for _, s := range leaderless {
 		isLeaderless[s.FullName()] = true
-		warnings = append(warnings, bus.NodeFault{
-			Code: condition.AccountStreamLeaderless, What: s.FullName() + " has no leader, and stores nothing",
-			Next: accountsHelpCommand,
-		})
+		what := s.FullName() + " has no leader, and stores nothing"
+		if writeError := writeErrors[s.FullName()]; writeError != "" {
+			what += ": " + writeError
+		}
+		warnings = append(warnings, bus.NodeFault{Code: condition.AccountStreamLeaderless, What: what, Next: accountsHelpCommand})
 	}
 
 	since := map[string]time.Time{}
@@ -144,12 +146,31 @@ func (c *appCollector) warnings(leaderless []bus.AppStream, now time.Time) (warn
 				What: "its configuration lacks the account " + f.Stream + ", which has streams", Next: accountsHelpCommand,
 			})
 		case now.Sub(since[f.Stream]) >= missingStreamTimeout && !isLeaderless[f.Stream]:
-			warnings = append(warnings, replicaFailure(f.Stream, shortCause(f.Detail), accountsHelpCommand))
+			warnings = append(warnings, replicaFailure(f.Stream, replicaError(f.Detail), accountsHelpCommand))
 		}
 	}
 
 	c.faultySince = since
 	return warnings
+}
+
+// writeErrors returns the errors that have stopped local replicas, by ACCOUNT/STREAM.
+func (c *appCollector) writeErrors() map[string]string {
+	byStream := map[string]string{}
+	for _, f := range c.faults {
+		if f.Kind == sys.FaultWriteFailed {
+			byStream[f.Stream] = replicaError(f.Detail)
+		}
+	}
+	return byStream
+}
+
+// AppWriteError returns the error that has stopped this node's replica of an application stream, or "" if there is
+// none.
+func (n *Node) AppWriteError(account bus.AppAccount, stream string) string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.accounts.writeErrors[bus.AppStream{Account: account, Name: stream}.FullName()]
 }
 
 // limitWarnings returns the first maxReportedStreams warnings. It summarizes the rest in one more warning per code, so
@@ -199,5 +220,6 @@ func (n *Node) measureAccounts(ctx context.Context, apps *appCollector, stats *n
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.accounts.leaderless = leaderlessCounts
+	n.accounts.writeErrors = apps.writeErrors()
 	n.accounts.hasOnlyCopyInMemory = apps.hasOnlyCopyInMemory()
 }

@@ -18,6 +18,18 @@ func replicaFailure(stream, cause, next string) bus.NodeFault {
 	}
 }
 
+// maxReplicaErrorLength limits a server's error in a report, because it can quote an application's header.
+const maxReplicaErrorLength = 400
+
+// replicaError returns the error from nats-server's health check of a stream, without the introduction that names the
+// stream. It may contain paths and an application's data, so it must not appear in the public /healthz.
+func replicaError(detail string) string {
+	if _, cause, found := strings.Cut(detail, " is not current: "); found {
+		detail = cause
+	}
+	return bus.Truncate(detail, maxReplicaErrorLength)
+}
+
 // isReplicaFailure reports whether f is the warning that a node's replica of stream doesn't work.
 func isReplicaFailure(f bus.NodeFault, stream string) bool {
 	if f.Code == "" { // releases up to storage format level 10 send no code

@@ -208,7 +208,7 @@ func (c *statsCollector) persistentFaults(faults []sys.StoreFault, now time.Time
 
 		since[f.Stream] = cmp.Or(c.faultySince[f.Stream], now)
 		if now.Sub(since[f.Stream]) >= missingStreamTimeout && len(warnings) < maxReportedStreams {
-			warnings = append(warnings, replicaFailure(f.Stream, shortCause(f.Detail), refillCommand(c.node, f.Stream)))
+			warnings = append(warnings, replicaFailure(f.Stream, replicaError(f.Detail), refillCommand(c.node, f.Stream)))
 		}
 	}
 

@@ -15,7 +15,8 @@ const consumerDelay = 3 * time.Second
 
 // filterFromClient handles one protocol line that a client sends through the proxy. It returns what to forward to the
 // node (nil for nothing), and the size of the payload that follows. Most lines pass unchanged. JetStream requests that
-// create or update streams or consumers are intercepted, so that the proxy can adjust or delay them.
+// create or update streams or consumers are intercepted, so that the proxy can adjust or delay them. Some options also
+// make it check each message's header.
 func (s *session) filterFromClient(line []byte) (forward []byte, payloadSize int, err error) {
 	forward, payloadSize, err = validateClientLine(line)
 	if err != nil || natswire.HasVerb(line, "PONG") { // a PONG is for the proxy, which is the only one to ping the client
@@ -24,6 +25,11 @@ func (s *session) filterFromClient(line []byte) (forward []byte, payloadSize int
 
 	// Count the operation, and whether it is a PING. The node's PONG then shows how many operations it has processed.
 	s.link.countOperation(natswire.HasVerb(line, "PING") /* isPing */)
+
+	options := s.proxy.options
+	if options.RejectsLastMsgID {
+		s.subscriptions.track(line)
+	}
 
 	switch {
 	case payloadSize > 0: // a PUB or HPUB, which may be a JetStream request
@@ -34,6 +40,9 @@ func (s *session) filterFromClient(line []byte) (forward []byte, payloadSize int
 		if ok && s.shouldIntercept(req, payloadSize) {
 			forward, err = s.interceptRequest(req, payloadSize)
 			return forward, 0, err // the payload has been read
+		}
+		if (options.RaisesReplicas || options.RejectsLastMsgID) && natswire.HasVerb(line, "HPUB") {
+			return s.filterLastMsgID(line, payloadSize)
 		}
 	case natswire.HasVerb(line, "SUB"):
 		s.hasSubscribed.Store(true)

@@ -31,6 +31,7 @@ const (
 	listenerErrors
 	replicaErrors
 	consumerErrors
+	headerErrors
 	warningKinds // the number of kinds
 )
 

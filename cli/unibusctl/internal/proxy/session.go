@@ -37,7 +37,8 @@ type session struct {
 	toNode, toClient *sink
 	link             *link // changes under the lock of toNode
 	filter           nodeFilter
-	replicaRaiser    *replicaRaiser // nil unless the proxy raises replicas
+	replicaRaiser    *replicaRaiser    // nil unless the proxy raises replicas
+	subscriptions    subscriptionTable // tracked only if the proxy rejects messages
 	delayedBytes     atomic.Int64
 	hasSubscribed    atomic.Bool // the client has ever subscribed
 	hasClientLeft    atomic.Bool

@@ -130,9 +130,13 @@ func streamItem(s *bus.AppStreamInfo, problem bus.AppCondition) bus.AttentionIte
 		}
 	default: // bus.AppUnavailable
 		item.Kind = bus.AttentionStreamUnavailable
-		item.What = name + " is unavailable: it has no leader."
-		if s.Replicas == 1 {
+		switch {
+		case s.WriteError != "":
+			item.What = fmt.Sprintf("%s is unavailable: nats-server has stopped it after a %s.", name, s.WriteError)
+		case s.Replicas == 1:
 			item.What = fmt.Sprintf("%s is unavailable: its only replica is on %s.", name, strings.Join(s.Nodes, " and "))
+		default:
+			item.What = name + " is unavailable: it has no leader."
 		}
 	}
 	return item

@@ -122,6 +122,7 @@ func (m *mergedStats) mergeStreams(current, outdated []nodeReport) map[streamKey
 
 	// Prefer the leader's record (rank 3), then that of a replica that knows the leader (2), then any other (1). Among
 	// equals, the newest wins.
+	writeErrors := map[streamKey]string{}
 	m.eachPoll(current, func(node string, r *accountPoll) {
 		for _, s := range r.Streams {
 			key := streamKey{s.Account, s.Name}
@@ -130,8 +131,18 @@ func (m *mergedStats) mergeStreams(current, outdated []nodeReport) map[streamKey
 			if rank > ranks[key] || winsTie {
 				streams[key], ranks[key] = &s, rank
 			}
+			if s.WriteError != "" {
+				writeErrors[key] = s.WriteError
+			}
 		}
 	})
+
+	// The chosen record may be from a replica that works, but lacks a quorum because the others have stopped.
+	for key, writeError := range writeErrors {
+		if s := streams[key]; s.Condition == bus.AppUnavailable {
+			s.WriteError = writeError
+		}
+	}
 
 	// Now add the streams that only the silent nodes had, as unavailable. Leave out a stream that was also placed on a
 	// node that still reports. That node would list it, so it must have been deleted.

@@ -42,6 +42,8 @@ type accountPoller struct {
 	server  statsSource
 	now     func() time.Time
 
+	writeError func(account bus.AppAccount, stream string) string // see Config.WriteError; may be nil
+
 	lastPoll                         *accountPoll
 	dueAt                            time.Time
 	retryConsumersAt, retryStreamsAt time.Time // set after a response that was too large
@@ -128,6 +130,7 @@ func (a *accountPoller) buildPoll(account serverAccount, h *history, now time.Ti
 	for i := range min(len(account.Streams), maxStreams) {
 		s := &account.Streams[i]
 		info := describeStream(a.account, s, a.node, wasLeaderless[s.Name], now)
+		a.markIfStopped(&info)
 		streamRec := evaluateStream(info, s, a.node, h)
 		streamRec.updateOverload(a.maxQueueLengths[s.Name])
 		poll.Streams = append(poll.Streams, streamRec)
@@ -145,6 +148,18 @@ func (a *accountPoller) buildPoll(account serverAccount, h *history, now time.Ti
 		}
 	}
 	return poll
+}
+
+// markIfStopped marks the local replica as unavailable if a write error has stopped it. The server's statistics don't
+// show that: a stopped replica keeps naming the last leader that it knew. If the other replicas still work, the merge
+// prefers their leader's record.
+func (a *accountPoller) markIfStopped(info *bus.AppStreamInfo) {
+	if a.writeError == nil {
+		return
+	}
+	if info.WriteError = a.writeError(a.account, info.Name); info.WriteError != "" {
+		info.Condition, info.Leader, info.CurrentReplicas = bus.AppUnavailable, "", 0
+	}
 }
 
 // consumerRecordToReport returns the record that this node should report for consumer c of stream s, or nil if that is

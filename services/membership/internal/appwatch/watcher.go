@@ -32,6 +32,8 @@ type Config struct {
 	Cluster func() bus.Cluster
 	// Reservations returns the space that an account's streams reserve, or nil if that is unknown.
 	Reservations func(bus.AppAccount) *bus.AppReservations
+	// WriteError returns the error that has stopped this node's replica of a stream, or "", without a request.
+	WriteError func(account bus.AppAccount, stream string) string
 	// Sites returns the remote sites, without a request.
 	Sites func() []KnownSite
 	// MayAskSites reports whether every auth service runs a release that permits requests to sites.
@@ -139,7 +141,9 @@ func (w *Watcher) pollServer(ctx context.Context) (report, error) {
 	w.updateHistory(w.currentStats())
 	for name := range limits {
 		if w.pollers[name] == nil {
-			w.pollers[name] = &accountPoller{account: name, node: w.cfg.Node, server: w.server, now: w.cfg.Now, maxQueueLengths: map[string]int{}}
+			w.pollers[name] = &accountPoller{
+				account: name, node: w.cfg.Node, server: w.server, writeError: w.cfg.WriteError, now: w.cfg.Now, maxQueueLengths: map[string]int{},
+			}
 		}
 	}
 	w.recordQueueLengths(queues)

@@ -103,14 +103,21 @@ func adviseRestart(a *cmdutil.App, report backup.Report) {
 // warnOfOmissions prints the parts of application accounts that a backup doesn't contain. Those that were left out
 // because of a failure are printed even with --quiet.
 func warnOfOmissions(a *cmdutil.App, accounts []*backup.AccountContents) {
+	isStreamMissing := false
 	for _, account := range accounts {
 		for _, omission := range account.Omitted {
+			isStreamMissing = isStreamMissing || (omission.Failed && !omission.Partial && omission.Stream != "" && omission.Consumer == "")
 			if omission.Failed {
 				a.WarnAlways("not in the backup: %s", omission.Describe(account.Account))
 			} else {
 				a.Infof("not in the backup: %s", omission.Describe(account.Account))
 			}
 		}
+	}
+
+	if isStreamMissing {
+		a.WarnAlways("if a stream stays unavailable while all nodes are running, save its messages as described under " +
+			"\"All replicas of a stream have stopped\" in: unibusctl help stream-failures")
 	}
 }
 

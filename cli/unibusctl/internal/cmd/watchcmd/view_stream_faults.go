@@ -21,6 +21,10 @@ func streamFaults(s bus.AppStreamInfo) []bus.AppCondition {
 
 // streamExtraFields returns the labels and values that `stream show` prints only for some streams.
 func streamExtraFields(a *cmdutil.App, s bus.AppStreamInfo) (fields [][2]string) {
+	if s.WriteError != "" {
+		fields = append(fields, [2]string{"Error", term.OneLine(s.WriteError)})
+	}
+
 	for _, origin := range s.Origins {
 		label := "Source"
 		if origin.Mirror {
@@ -119,6 +123,10 @@ func streamFaultAdvice(fault bus.AppCondition, s bus.AppStreamInfo) string {
 		}
 		return "Remove messages, let the consumers catch up, or raise the stream's limit."
 	case bus.AppUnavailable:
+		if s.WriteError != "" {
+			return "A write error has stopped the stream. Don't delete it before you have saved its messages. See \"All replicas " +
+				"of a stream have stopped\" in: unibusctl help stream-failures"
+		}
 		return "The stream is unavailable, so these are its last known statistics. To see which node is missing: unibusctl status"
 	case bus.AppLosing, bus.AppUnmatched:
 		return "Some messages don't match any consumer's subject filter. Correct a filter, or add a consumer."

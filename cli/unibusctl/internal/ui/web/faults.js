@@ -1,4 +1,4 @@
-// What only some streams have: origins, jobs that no consumer matches, vanished consumers, and what their metadata declares.
+// What only some streams have: a write error, origins, jobs that no consumer matches, vanished consumers, and what their metadata declares.
 import { lasts } from "./dom.js";
 import { age, ago, code, count, el, foreign, plural } from "./parts.js";
 import { conditionPlate, streamPage } from "./streams.js";
@@ -35,6 +35,8 @@ export function particularsOf(stream) {
   const { origins = [], vanished = [], unmatched = 0, lost = 0 } = stream;
   const intent = intentOf(stream);
   return [
+    stream.write_error && el("p", {}, conditionPlate("unavailable"), " nats-server has stopped this stream: ", code(stream.write_error),
+      ". Save its messages before you delete it. See ", code("unibusctl help stream-failures"), "."),
     origins.map(origin => originLine(stream, origin)),
     unmatched + lost > 0 && el("p", {}, `Jobs that no consumer matches: at least ${count(unmatched)} waiting, and ${count(lost)} removed by retention.`),
     vanished.map(v => el("p", {}, conditionPlate("vanished"), " Consumer ", code(v.name), " was last seen ", ago(v.last_seen_at), `, with a backlog of ${count(v.backlog)}.`)),

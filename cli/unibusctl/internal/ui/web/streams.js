@@ -11,7 +11,7 @@ import { ago, count, el, foreign, gauge, plural, rowLink, sizeOf, soft, table } 
  * @typedef {Intent & {app_account: string, name: string, kind: string, condition: string, memory: boolean, retention: string, discard: string,
  *   max_bytes: number, max_messages: number, max_age_seconds: number, reserved: number, messages: number, bytes: number,
  *   percent_full: number, subjects: number, first_seq: number, last_seq: number, last_at?: string, replicas: number,
- *   current_replicas: number, nodes: string[] | null, leader: string, consumers: number, losing_consumers: number,
+ *   current_replicas: number, nodes: string[] | null, leader: string, write_error?: string, consumers: number, losing_consumers: number,
  *   stalled_consumers: number, behind_consumers: number, repeating_consumers?: number,
  *   max_pending: number, measured_at: string, history?: Sample[], faults?: string[],
  *   origins?: Origin[], vanished?: Vanished[], unmatched?: number, lost?: number}} Stream

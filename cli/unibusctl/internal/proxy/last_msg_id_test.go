@@ -1,0 +1,58 @@
+package proxy
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+// withHeader returns an HPUB with one header. subjects is the subject, and perhaps a reply subject.
+func withHeader(subjects, header string) string {
+	block := "NATS/1.0\r\n" + header + "\r\n\r\n"
+	return message(fmt.Sprint("HPUB ", subjects, " ", len(block)), block+"order")
+}
+
+const lastIDCondition = "Nats-Expected-Last-Msg-Id: 7"
+
+func TestLastMsgIDIsForwardedWithAWarning(t *testing.T) {
+	runScene(t, "with --replicas", func(s *scene) {
+		program, node := s.connectRaised()
+		for _, harmless := range []string{"Nats-Expected-Last-Sequence: 7", "Note: " + lastIDCondition, "Long: " + strings.Repeat("x", 20_000)} {
+			program.send(withHeader("orders inbox", harmless))
+			node.want(withHeader("orders inbox", harmless))
+		}
+		if strings.Contains(s.lines.String(), lastMsgIDHeader) {
+			s.t.Errorf("the log has %q", s.lines.String())
+		}
+
+		program.send(withHeader("orders inbox", lastIDCondition))
+		node.want(withHeader("orders inbox", lastIDCondition))
+		if !strings.Contains(s.lines.String(), "--reject-last-msg-id") {
+			s.t.Errorf("the log has %q", s.lines.String())
+		}
+	})
+}
+
+func TestLastMsgIDIsRejected(t *testing.T) {
+	runScene(t, "with the flag", func(s *scene) {
+		s.options.RejectsLastMsgID = true
+		subscriptions := []string{"SUB > 1", "SUB inbox.* 2", "SUB once 3", "UNSUB 3 1"}
+		program := s.connect(subscriptions...)
+		node := s.lastLink()
+		program.want("INFO")
+		node.want(subscriptions...)
+
+		// The error arrives as the response, also if the header is behind a long one. Later messages aren't affected.
+		program.send(withHeader("orders inbox.a", "Long: "+strings.Repeat("x", 20_000)+"\r\n"+lastIDCondition), message("PUB next", "x"))
+		program.want(message("MSG inbox.a 2", lastMsgIDRejection))
+		node.want(message("PUB next", "x"))
+
+		program.send(withHeader("orders once", lastIDCondition))
+		program.want(message("MSG once 3", lastMsgIDRejection))
+		node.want("UNSUB 3")
+
+		program.send(withHeader("orders", lastIDCondition))
+		program.want(`-ERR 'Permissions Violation for Publish to "orders" with ` + lastMsgIDHeader + ": " + lastMsgIDAdvice + "'")
+		node.want()
+	})
+}
