@@ -69,6 +69,8 @@ type wireReport struct {
 	recoveryReport
 	// Unrepaired describes, by stream, the losses in application streams that can't be repaired. Backups read it.
 	Unrepaired map[string]string `json:"unrepaired,omitempty"`
+	// IsUninspected means that Unrepaired may be incomplete, because the store check hasn't looked at all streams yet.
+	IsUninspected bool `json:"uninspected,omitempty"`
 }
 
 // liveReplica is what the local server reports about a running replica.

@@ -37,6 +37,8 @@ const monitoredAccount = "CTRL"
 
 // serverHealth derives the faults of the local server from its responses.
 type serverHealth struct {
+	metadataCurrentSince time.Time // zero while the server may not have created all its streams
+
 	node string
 
 	hangingSince, missingSince, writeFailedAt time.Time // zero if there is no such fault
@@ -71,6 +73,11 @@ func (h *serverHealth) observe(now time.Time, faults []sys.StoreFault, err error
 	hangs := errors.Is(err, context.DeadlineExceeded)
 	trackSince(&h.hangingSince, hangs)
 	trackSince(&h.unreachableSince, err != nil && !hangs)
+
+	// A fault without a stream is one of the whole server, such as metadata that it hasn't caught up with.
+	hasServerFault := slices.ContainsFunc(faults, func(f sys.StoreFault) bool { return f.Stream == "" })
+	trackSince(&h.metadataCurrentSince, err == nil && !hasServerFault)
+
 	if err != nil {
 		trackSince(&h.missingSince, false) // it is unknown whether streams are still missing
 		return

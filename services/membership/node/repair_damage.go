@@ -44,6 +44,25 @@ func (n *Node) readStoreReport(started time.Time) {
 	n.storeReport = report
 }
 
+// isStoreUninspected reports whether the store check has yet to look for lost messages in the application streams. An
+// inspection counts only if the server had created all its streams when it began. Only Run may call it.
+func (n *Node) isStoreUninspected() bool {
+	if n.cfg.StoreReport == "" {
+		return false // there is no store check to wait for
+	}
+
+	// Before level 10, losses aren't reported at all. A starting service can understate the level.
+	if isReady, _ := n.cfg.Ready(); isReady && n.cfg.Level() < stream.Level10 {
+		return false
+	}
+
+	// currentSince is the start of a health check, which the server may have answered up to checkTimeout later.
+	currentSince := n.health.metadataCurrentSince
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return currentSince.IsZero() || n.storeReport.AccountsInspectedAt.Before(currentSince.Add(checkTimeout))
+}
+
 // storeWarnings turns the report of a node's store check into warnings for operators: corrupt replicas, their effect on
 // consumers, and files that can't be checked.
 func storeWarnings(node string, report storecheck.Report) (warnings []bus.NodeFault) {

@@ -94,6 +94,10 @@ type Report struct {
 
 	Resync *ResyncState `json:"empty_start,omitempty"`
 
+	// AccountsInspectedAt is when the last complete search for damage in application streams began. Notices includes
+	// its findings. It is also set if the files are from an unknown nats-server version, and so can't be searched.
+	AccountsInspectedAt time.Time `json:"accounts_inspected,omitzero"`
+
 	// Exchange is set if the store's disk was swapped under the running server, until an operator accepts that.
 	// Meanwhile the server stays stopped, and no replica may be repaired.
 	Exchange *storedisk.Exchange `json:"exchange,omitempty"`

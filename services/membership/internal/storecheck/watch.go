@@ -175,6 +175,7 @@ func newReport(notices map[string]DamageNotice, err error) Report {
 // out the repair orders that need no restart, looks for corruption, and updates the damage notices (one record for each
 // damaged replica). Errors go into the report.
 func (w *watcher) checkAll(ctx context.Context) Report {
+	began := w.now()
 	unlock, err := w.lock(ctx)
 	if errors.Is(err, fs.ErrNotExist) { // the server has never run
 		return Report{}
@@ -199,7 +200,9 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 
 	// If this nats-server version is unknown, its files can't be judged, so take back any findings about them.
 	if err := w.checkServerVersion(orders); err != nil {
-		return newReport(w.withdrawFindings(notices), err)
+		report := newReport(w.withdrawFindings(notices), err)
+		report.AccountsInspectedAt = began
+		return report
 	}
 
 	// Update the notices of unibus's own streams that were deleted or recreated.
@@ -216,7 +219,7 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	w.confirmFindings(ctx, suspects, notices, &errs)
 
 	// Do the same for application streams, and drop the notices of deleted streams.
-	errs = append(errs, w.checkAccounts(ctx, orders, notices)...)
+	errs = append(errs, w.checkAccounts(ctx, orders, notices, began)...)
 	errs = append(errs, w.dropObsoleteNotices(notices)...)
 
 	// Save the changed notices. One that can't be saved stays in memory, and is tried again in the next check.
@@ -232,6 +235,7 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	}
 	report := newReport(notices, errors.Join(errs...))
 	report.Stalled = w.stalledStreams()
+	report.AccountsInspectedAt = w.accounts.inspectedAt
 	return report
 }
 

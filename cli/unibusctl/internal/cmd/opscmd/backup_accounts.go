@@ -39,10 +39,34 @@ func accountLogin(ctx context.Context, a *cmdutil.App, live *admin.Live, seed st
 		Holdings: func(ctx context.Context, account bus.AppAccount) (map[string]map[string]appstream.Holding, error) { // like Replicas, but with the consumers
 			return backup.AccountHoldings(ctx, live.View, account)
 		},
-		Losses: sync.OnceValue(func() map[string]string { // known data loss in single-replica streams
-			names, _ := live.View.Nodes(ctx) // if this fails, the later comparison of the replicas fails too
-			return compare.KnownLosses(ctx, live.Conn, names)
-		}),
+		DescribeLoss: newLossDescriber(ctx, live.Conn),
+	}
+}
+
+// newLossDescriber returns a function for backup.AccountLogin.DescribeLoss. It waits for each node's inspection of its
+// store only once. A node that is down is never waited for, because its streams can't be copied.
+func newLossDescriber(ctx context.Context, nc *nats.Conn) func(bus.AppStream, string) string {
+	type inspection struct {
+		losses      map[string]string
+		uninspected []string
+	}
+	var mu sync.Mutex
+	byNode := map[string]inspection{}
+
+	return func(stream bus.AppStream, node string) string {
+		mu.Lock()
+		defer mu.Unlock()
+		result, isKnown := byNode[node]
+		if !isKnown {
+			result.losses, result.uninspected = compare.KnownLosses(ctx, nc, []string{node}, compare.InspectionWait)
+			byNode[node] = result
+		}
+
+		loss := result.losses[stream.FullName()]
+		if loss == "" && len(result.uninspected) > 0 {
+			return node + " has not inspected its store, so a loss can't be ruled out; check unibus-store and unibus-membership there"
+		}
+		return loss
 	}
 }
 

@@ -25,8 +25,9 @@ type AccountLogin struct {
 	Replicas func(context.Context, bus.AppAccount) (map[string][]appstream.Replica, error)
 	// Holdings is like Replicas, but includes the consumers. Only a restore needs it.
 	Holdings func(context.Context, bus.AppAccount) (map[string]map[string]appstream.Holding, error)
-	// Losses describes the known data loss in streams with one replica, by ACCOUNT/STREAM. Only a backup needs it.
-	Losses func() map[string]string
+	// DescribeLoss says why a stream whose only replica is on the given node may have lost messages, or returns "" if
+	// that node has inspected its store and found no loss. Only a backup needs it.
+	DescribeLoss func(stream bus.AppStream, node string) string
 }
 
 func (l AccountLogin) client(account bus.AppAccount) *streamio.Client {

@@ -253,10 +253,10 @@ func (s *streamSaver) saveStream(ctx context.Context) {
 	}
 	s.contents.addStream(saved)
 
-	// A stream with one replica had no other to be compared with, so ask whether its node has reported a loss. That
+	// A stream with one replica had no other to be compared with, so ask whether its node has found a loss. That
 	// must be recorded, or --keep could remove the last backup that still has those messages.
 	if whyIncomplete == "" && saved.Replicas == 1 {
-		whyIncomplete = s.login.Losses()[appStream.FullName()]
+		whyIncomplete = s.login.DescribeLoss(appStream, s.listed.Cluster.Leader)
 	}
 	if whyIncomplete != "" {
 		s.omit(Omission{Stream: name, Why: whyIncomplete, Failed: true, Partial: true})

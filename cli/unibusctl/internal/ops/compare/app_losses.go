@@ -11,26 +11,32 @@ import (
 	"unibus.internal/bus"
 )
 
-// reportWait is how long KnownLosses waits for the nodes' reports. Each node publishes a report every two seconds.
-const reportWait = 5 * time.Second
+const (
+	// reportWait is how long the deep check waits for the nodes' reports. Each node publishes one every two seconds.
+	reportWait = 5 * time.Second
+	// InspectionWait is long enough for a node that has just started to inspect its store.
+	InspectionWait = 90 * time.Second
+)
 
 // KnownLosses returns descriptions of the lost messages in application streams that have too few replicas to be
-// repaired, keyed by ACCOUNT/STREAM. Only a node's own store check (a scan of its files) knows about such a loss, so
-// KnownLosses listens for the nodes' periodic reports until all of nodeNames have reported or reportWait has passed.
+// repaired, keyed by ACCOUNT/STREAM. nc must be in account CTRL.
 //
-// nc must be in account CTRL. The result is best effort: a node whose membership service isn't running contributes
-// nothing.
-func KnownLosses(ctx context.Context, nc *nats.Conn, nodeNames []string) map[string]string {
-	losses := map[string]string{}
+// Only a node's own store check (a scan of its files) knows about such a loss. So KnownLosses listens to the nodes'
+// periodic reports, until all of nodeNames have inspected their stores or timeout has passed. uninspected lists those
+// that haven't, or whose membership service isn't running.
+func KnownLosses(
+	ctx context.Context, nc *nats.Conn, nodeNames []string, timeout time.Duration,
+) (losses map[string]string, uninspected []string) {
+	losses, uninspected = map[string]string{}, slices.Clone(nodeNames)
 	sub, err := nc.SubscribeSync(bus.NodeSubjects)
 	if err != nil {
-		return losses
+		return losses, uninspected
 	}
 	defer sub.Unsubscribe() //nolint:errcheck // only fails on a closed connection
 
-	ctx, cancel := context.WithTimeout(ctx, reportWait)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	for waiting := slices.Clone(nodeNames); len(waiting) > 0; {
+	for len(uninspected) > 0 {
 		msg, err := sub.NextMsgWithContext(ctx)
 		if err != nil {
 			break
@@ -38,18 +44,21 @@ func KnownLosses(ctx context.Context, nc *nats.Conn, nodeNames []string) map[str
 
 		var report struct {
 			bus.NodeReport
-			Unrepaired map[string]string `json:"unrepaired"`
+			Unrepaired    map[string]string `json:"unrepaired"`
+			IsUninspected bool              `json:"uninspected"` // earlier releases don't say
 		}
 		if json.Unmarshal(msg.Data, &report) != nil {
 			continue
 		}
 
-		waiting = slices.DeleteFunc(waiting, func(name string) bool { return name == report.Node })
+		if !report.IsUninspected {
+			uninspected = slices.DeleteFunc(uninspected, func(name string) bool { return name == report.Node })
+		}
 		for stream, description := range report.Unrepaired {
 			losses[stream] = report.Node + " has lost messages of it: " + description
 		}
 	}
-	return losses
+	return losses, uninspected
 }
 
 // addKnownLosses sets Lost in the results of single-replica streams whose node reports that it has lost messages. Such
@@ -62,7 +71,7 @@ func addKnownLosses(ctx context.Context, nc *nats.Conn, compared []AppComparison
 		}
 	}
 
-	losses := KnownLosses(ctx, nc, holders)
+	losses, _ := KnownLosses(ctx, nc, holders, reportWait) // a holder may be down, so don't insist on its report
 	for i, c := range compared {
 		if c.Replicas == 1 {
 			compared[i].Lost = losses[c.Stream]
