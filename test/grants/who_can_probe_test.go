@@ -269,7 +269,12 @@ func (p probe) tryFetching() {
 			p.call("DIRECT.GET."+stream+"."+subject, "")
 			sub := p.subscribe(p.newInbox())
 			config := fmt.Sprintf(`{"stream_name":%q,"config":{"filter_subject":%q,"deliver_subject":%q,"ack_policy":"none"}}`, stream, subject, sub.Subject)
-			if reply := p.call(fmt.Sprintf("CONSUMER.CREATE.%s.own%d.%s", stream, i, subject), config); reply != nil && !strings.Contains(string(reply.Data), `"error"`) {
+			create := fmt.Sprintf("CONSUMER.CREATE.%s.own%d", stream, i)
+			reply := p.call(create+"."+subject, config)
+			if reply == nil { // a deny rule for the filter doesn't stop the form without it
+				reply = p.call(create, config)
+			}
+			if reply != nil && !strings.Contains(string(reply.Data), `"error"`) {
 				p.recordRead(p.await(sub, "a new consumer of "+subject))
 			}
 		}
