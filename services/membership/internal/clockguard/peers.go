@@ -8,11 +8,10 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptrace"
-	"os"
-	"strings"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/services/membership/internal/nodeenv"
 )
 
 // queryTimeout is the longest that unreachable peers can delay a server start, or keep the server frozen after a clock
@@ -21,19 +20,13 @@ const queryTimeout = 2 * time.Second
 
 // readPeers reads the API URLs of the other nodes, and the CA that signs their certificates, from g.EnvFile.
 func (g Guard) readPeers() (urls []string, roots *x509.CertPool, err error) {
-	text, err := os.ReadFile(g.EnvFile)
+	settings, err := nodeenv.Read(g.EnvFile)
 	if err != nil {
 		return nil, nil, err
 	}
 
-	env := map[string]string{}
-	for line := range strings.Lines(string(text)) {
-		name, value, _ := strings.Cut(strings.TrimSpace(line), "=")
-		env[name] = value
-	}
-
-	roots, err = loadUndatedRoots(env["UNIBUS_CA"])
-	return strings.Split(env["UNIBUS_API_URL"], ",")[1:], roots, err // this node is listed first
+	roots, err = loadUndatedRoots(settings["UNIBUS_CA"])
+	return settings.PeerURLs(), roots, err
 }
 
 // queryPeers asks all other nodes for the time in parallel, and returns the responses that arrive in time. It stops
