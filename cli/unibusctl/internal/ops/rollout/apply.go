@@ -259,7 +259,7 @@ func (a *ApplyRun) waitForCertificates(ctx context.Context, h *remote.Host) erro
 	if err != nil {
 		return err
 	}
-	return waitForCertLoad(ctx, func(ctx context.Context) error { return checkServedCerts(ctx, a.inventory, h, onDisk) })
+	return pollUntilOK(ctx, certLoadTimeout, func(ctx context.Context) error { return checkServedCerts(ctx, a.inventory, h, onDisk) })
 }
 
 func (a *ApplyRun) factsOf(s Step) nodeFacts {

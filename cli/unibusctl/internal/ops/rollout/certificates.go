@@ -219,14 +219,7 @@ func (d *certDeployer) replaceExpired(ctx context.Context, lock remote.Lock, sta
 		}
 	}
 
-	waitCtx, cancel := context.WithTimeout(ctx, defaultStallTimeout)
-	defer cancel()
-	for {
-		err := d.endpoints.AllReady(waitCtx)
-		if err == nil || stream.Pause(waitCtx, recoveryPollInterval) != nil {
-			return err
-		}
-	}
+	return pollUntilOK(ctx, defaultStallTimeout, d.endpoints.AllReady)
 }
 
 // RotateCA runs one stage of a CA rotation on all nodes. It rejects a stage until every node has finished the previous
@@ -534,7 +527,7 @@ func (d *certDeployer) reload(ctx context.Context, lock remote.Lock, h *remote.H
 
 // waitForServedCerts waits until the node's ports use the certificates that are on its disk, and all nodes are ready.
 func (d *certDeployer) waitForServedCerts(ctx context.Context, h *remote.Host, s *pki.State) error {
-	return waitForCertLoad(ctx, func(ctx context.Context) error {
+	return pollUntilOK(ctx, certLoadTimeout, func(ctx context.Context) error {
 		if err := checkServedCerts(ctx, d.inventory, h, s); err != nil {
 			return err
 		}
@@ -542,13 +535,23 @@ func (d *certDeployer) waitForServedCerts(ctx context.Context, h *remote.Host, s
 	})
 }
 
-// waitForCertLoad calls check repeatedly until it succeeds. After certLoadTimeout, it returns check's last error.
-func waitForCertLoad(ctx context.Context, check func(context.Context) error) error {
-	wait, cancel := context.WithTimeout(ctx, certLoadTimeout)
+// pollUntilOK calls check repeatedly until it succeeds. After the timeout, it returns the error of the last complete
+// check, because healthy nodes also appear to be down in one that was cut short.
+func pollUntilOK(ctx context.Context, timeout time.Duration, check func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
+	var lastErr error
 	for {
-		if err := check(wait); err == nil || stream.Pause(wait, recoveryPollInterval) != nil {
-			return err
+		err := check(ctx)
+		if err == nil {
+			return nil
+		}
+		if lastErr == nil || !nodes.IsDoneOrExpired(ctx) {
+			lastErr = err
+		}
+		if stream.Pause(ctx, recoveryPollInterval) != nil {
+			return lastErr
 		}
 	}
 }

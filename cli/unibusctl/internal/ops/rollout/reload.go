@@ -254,7 +254,7 @@ func reloadServer(ctx context.Context, c *term.Console, reach nodes.Reach, node 
 				if err := reach.AllReady(recoveryCtx); err == nil {
 					result.ReadyMS = c.Now().Sub(began).Milliseconds()
 					result.LoadedAt = servers[index].ConfigLoadTime.UTC().Format(time.RFC3339Nano)
-				} else {
+				} else if !nodes.IsDoneOrExpired(recoveryCtx) { // a check that was cut short would blame healthy nodes
 					waitReason = err.Error()
 				}
 			}
@@ -267,7 +267,9 @@ func reloadServer(ctx context.Context, c *term.Console, reach nodes.Reach, node 
 				if err = reach.AllReady(recoveryCtx); err == nil {
 					return result, nil
 				}
-				waitReason = err.Error()
+				if !nodes.IsDoneOrExpired(recoveryCtx) {
+					waitReason = err.Error()
+				}
 			}
 		}
 		if stream.Pause(recoveryCtx, recoveryPollInterval) != nil {
