@@ -130,7 +130,15 @@ func TestLocalUpChecksEveryEdit(t *testing.T) {
 	up(0, "already runs with it")
 	appendTo(t, natsConf, "\n"+authorization)
 	up(1, "there is no auth_callout")
+
+	// The cluster works with that file, so a correction is tried on one server first, like any other edit.
+	before = serverPIDs("n2", "n3")
+	write(natsConf, fmt.Sprintf("log_file: %q", filepath.Join(r.Dir, "absent", "nats.log")))
+	up(1, "The previous one was restored")
+	if serverPIDs("n2", "n3") != before {
+		t.Fatal("a fatal correction has reached a second server")
+	}
 	team.NoError(t, os.Remove(natsConf))
-	up(0, "")
+	up(0, "Restarting the server of n3")
 	r.CLI(r.Home, 0, "", "cluster", "gate")
 }

@@ -31,7 +31,8 @@ type Verdict struct {
 	Warnings  []string      // about the operator's own files
 	Others    term.Findings // about keys, certificates and file modes, and checks that couldn't run
 
-	IsRepair bool // the change removes a critical finding from the operator's files
+	IsRepair  bool // the change removes a critical finding from the operator's files
+	WasBroken bool // the loaded configuration has no auth callout or has moved the store, which health checks may miss
 }
 
 // Review decides whether a server may load a configuration. It runs the same checks as Check. A critical finding that
@@ -58,6 +59,7 @@ func Review(ctx context.Context, c Change) (v Verdict) {
 	v.IsRepair = slices.ContainsFunc(loaded.findings, func(f term.Finding) bool {
 		return f.Severity == term.Critical && loaded.isInOperatorFile(f) && !hasCritical(next, f)
 	})
+	v.WasBroken = loaded.conf != nil && (loaded.setting(calloutPath) == nil || loaded.movedStoreDir() != nil)
 
 	// Downgrade the known findings before nats-server runs, or they would hide its errors as duplicates. A file that
 	// can't be parsed remains critical wherever nats-server would reject it too.

@@ -60,6 +60,22 @@ func TestReviewComparesWithTheLoadedFiles(t *testing.T) {
 	}
 }
 
+// Only some critical findings mean that a cluster which looks healthy doesn't work.
+func TestReviewRecognizesABrokenConfiguration(t *testing.T) {
+	base := newFixture(t)
+	for text, want := range map[string]bool{
+		"authorization { timeout: 30 }\n":                         true,
+		"jetstream { store_dir: /big, include jetstream.conf }\n": true,
+		"max_payload: 256KB\n":                                    false,
+	} {
+		loaded := base.render(t)
+		loaded.appendToFile(nodeconf.CommonConf, text)
+		if v := base.render(t).review(loaded.dir); !v.IsRepair || v.WasBroken != want {
+			t.Errorf("removing %q: repair %t, broken %t", text, v.IsRepair, v.WasBroken)
+		}
+	}
+}
+
 // A rejection points to the operator's file, not to the copy that was checked.
 func TestReviewLocatesTheEdit(t *testing.T) {
 	base := newFixture(t)

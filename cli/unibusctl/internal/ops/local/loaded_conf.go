@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"slices"
+	"sync"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -53,9 +54,10 @@ func (c *Cluster) ensureLoadedConfs() {
 }
 
 // reviewServerConfs returns an error if a local server must not load its generated configuration, and prints any
-// warnings about it. It also returns the nodes whose configuration no longer has a critical finding that it had before.
+// warnings about it. If the cluster doesn't work, it also returns the nodes on which the edit removes a critical finding.
 func (c *Cluster) reviewServerConfs(ctx context.Context) (repaired []string, err error) {
 	hasServer := c.findPrograms() == nil // without the binaries nothing can start, and local up reports that
+	isHealthy := sync.OnceValue(func() bool { return c.probeAll(ctx) == nil })
 	for _, n := range c.localNodes() {
 		etc := c.path(n.Name, "etc")
 		verdict := lint.Review(ctx, lint.Change{
@@ -70,7 +72,7 @@ func (c *Cluster) reviewServerConfs(ctx context.Context) (repaired []string, err
 		for _, warning := range verdict.Warnings {
 			c.WarnOnce(warning) // nats.conf is the same on all nodes
 		}
-		if verdict.IsRepair {
+		if verdict.IsRepair && (verdict.WasBroken || !isHealthy()) {
 			repaired = append(repaired, n.Name)
 		}
 	}

@@ -85,8 +85,8 @@ func (c *Cluster) revertUntriedNATSConf() error {
 // holdBackConfEditOnRunning makes the running servers keep their last working nats.conf, so that an edit can be tried
 // on them one at a time later. A stopped server starts with the edit, which may be what repairs it.
 //
-// On the repaired nodes, the edit removes a critical finding. Their previous file may keep the cluster from becoming
-// healthy, so they neither keep it nor ever go back to it.
+// On the repaired nodes, the edit removes a critical finding that may be why the cluster doesn't work. They neither keep
+// their previous file nor ever go back to it.
 func (c *Cluster) holdBackConfEditOnRunning(repaired []string) error {
 	for _, node := range repaired {
 		if err := c.saveWorkingConf(node); err != nil {
