@@ -14,6 +14,8 @@ import (
 // This file finds values that the text of the configuration does not determine, because they depend on chance or on the
 // environment.
 
+const hintRemoveAddress = "remove it; the addresses and ports come from nodes.env"
+
 // rivalKeys are two keys of one block that give the same option different values. nats-server applies them in random
 // order at each load, so the nodes disagree, and a reload fails whenever the option can't be reloaded.
 type rivalKeys struct{ earlier, later confField }
@@ -75,7 +77,7 @@ func (l *linter) checkRivalKeys() {
 		fix := fmt.Sprintf("write %s instead of %s", r.earlier.key, r.later.key)
 		switch {
 		case r.earlier.name != r.later.name:
-			fix = "remove it; the addresses and ports come from nodes.env"
+			fix = hintRemoveAddress
 		case r.earlier.value.pos.file == at.file:
 			fix = "remove one of them"
 		case r.later.value.kind == confMap && r.later.name != featuresBlock:

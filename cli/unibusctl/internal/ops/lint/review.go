@@ -87,6 +87,7 @@ func Review(ctx context.Context, c Change) (v Verdict) {
 		case f.Severity == term.Unknown || !next.isAboutSettings(f):
 			v.Others = append(v.Others, f)
 		case f.Severity == term.Critical && v.Rejection == nil:
+			f = next.atOperatorsAccounts(f)
 			v.Rejection = bus.E(bus.Invalid, "%s (%s)", problem, c.locate(next, f)).
 				WithHint("correct %s, and run the command again: %s", bus.ShellLiteral(c.locate(next, term.Finding{File: f.File})),
 					bus.ShellLiteral(next.fixFor(f)))
@@ -140,11 +141,36 @@ func (l *linter) checkStoreDir() {
 	}
 }
 
-// fixFor returns the fix for a critical finding. If the finding is in a block that has replaced a generated one, adding
-// the missing settings to it one by one would be the wrong advice.
+// atOperatorsAccounts moves a finding in a generated file to the operator's own accounts block, if there is one. Such a
+// block removes unibus's users, which is only noticed where the generated files refer to them.
+func (l *linter) atOperatorsAccounts(f term.Finding) term.Finding {
+	if l.conf == nil || l.isInOperatorFile(f) {
+		return f
+	}
+	for _, block := range l.conf.replaced {
+		if block.name == "accounts" {
+			f.File, f.Line = block.newPos.file, block.newPos.line
+			f.Fix = "remove the accounts block, which replaces the generated one"
+		}
+	}
+	return f
+}
+
+// fixFor returns the fix for a critical finding. If the operator has replaced a generated block or address, the advice
+// is to remove that, because correcting it would only lead to the next finding.
 func (l *linter) fixFor(f term.Finding) string {
 	if l.conf == nil {
 		return f.Fix
+	}
+
+	for _, field := range l.conf.root.fields {
+		switch {
+		case field.value.pos != (confPos{f.File, f.Line}) || !l.isInOperatorFile(f):
+		case slices.Contains([]string{"listen", "host", "port", "http", "http_port"}, field.name):
+			return hintRemoveAddress
+		case field.name == "jetstream" && field.value.kind != confMap:
+			return "remove it; unibus already turns JetStream on"
+		}
 	}
 
 	fix := f.Fix
