@@ -92,13 +92,18 @@ func runTree(ctx context.Context, a *cmdutil.App, root *cli.Command, argv []stri
 
 	// Make commands that reach nodes over ssh use the operator's personal logins, which are saved with the profiles.
 	ctx = remote.WithOwnLogins(ctx, client.ProfilesDir(a.Getenv))
+	isParsed := false
 	err := a.Run(ctx, root, argv, func(c *cli.Context) error {
+		isParsed = true
 		if err := a.Configure(c); err != nil {
 			return err
 		}
 		a.FlagsForSuggestion = a.ClusterFlagsFor // only now is the profile known to be valid
 		return configureOutput(a, c)
 	})
+	if !isParsed { // the correction for an invalid command line must address the same cluster too
+		a.FlagsForSuggestion = a.ClusterFlagsFor
+	}
 
 	// ctx is canceled by a signal. In that case report only "interrupted", unless the error is an OutcomeError, which
 	// says what the command had done by then.

@@ -29,6 +29,10 @@ func TestSuggestionsKeepTheCluster(t *testing.T) {
 		"unibusctl cluster wait; then: unibusctl logs":             "unibusctl PROFILE cluster wait; then: unibusctl PROFILE logs INVENTORY",
 		"n3 runs on host h. To check: unibusctl status":            "n3 runs on host h. To check: unibusctl PROFILE status",
 		"unibusctl room list; an admin runs: unibusctl user list":  "unibusctl PROFILE room list; an admin runs: unibusctl user list",
+		"unibusctl room pub ops 'run unibusctl status'":            "unibusctl PROFILE room pub ops 'run unibusctl status'",
+		"it isn't up: unibusctl status; the node's log says why":   "it isn't up: unibusctl PROFILE status; the node's log says why",
+		`printf %s 'it'\''s for unibusctl status' | nats`:          "",
+		`the client "my unibusctl status" was rejected`:            "",
 		"ask the operator to run: unibusctl cluster apply":         "",
 		"run it again: cd /tmp && unibusctl cluster apply":         "",
 		"on the node: unibusctl config check --dir /etc/unibus":    "",
@@ -56,18 +60,24 @@ func TestMessagesKeepTheProfile(t *testing.T) {
 		t.Errorf("the error's hint has no profile: %s", stderr)
 	}
 
+	if _, _, stderr := l.run(nil, "pub ops deploys hello --profile prod"); !strings.Contains(stderr, "Try: unibusctl --profile prod pub ops") {
+		t.Errorf("the usage error's hint has no profile: %s", stderr)
+	}
+
 	const hint = "unibusctl cluster wait"
 	for name, tt := range map[string]struct {
 		print       func()
 		isCompleted bool
 	}{
-		"Infof":        {func() { a.Infof(hint) }, true},
-		"WarnAlways":   {func() { a.WarnAlways(hint) }, true},
-		"PrintResult":  {func() { _ = a.PrintResult(nil, hint) }, true},
-		"PrintWrapped": {func() { _ = a.PrintWrapped(hint) }, true},
-		"PrintPlan":    {func() { _ = a.PrintPlan("wait", hint) }, true},
-		"PrintMessage": {func() { _ = a.PrintMessage("bob:", hint) }, false},
-		"PrintText":    {func() { _ = a.PrintText(hint) }, false},
+		"Infof":         {func() { a.Infof(hint) }, true},
+		"WarnAlways":    {func() { a.WarnAlways(hint) }, true},
+		"PrintResult":   {func() { _ = a.PrintResult(nil, hint) }, true},
+		"PrintWrapped":  {func() { _ = a.PrintWrapped(hint) }, true},
+		"PrintPlan":     {func() { _ = a.PrintPlan("wait", hint) }, true},
+		"PrintMessage":  {func() { _ = a.PrintMessage("bob:", hint) }, false},
+		"PrintFields":   {func() { _ = a.PrintFields([][2]string{{"Payload", hint}}) }, false},
+		"PrintDataLine": {func() { _ = a.PrintDataLine(hint) }, false},
+		"PrintText":     {func() { _ = a.PrintText(hint) }, false},
 	} {
 		var output strings.Builder
 		a.Out = term.NewScreen(&output)
@@ -148,6 +158,10 @@ func TestEveryHintKeepsTheProfile(t *testing.T) {
 	a, _, _ := newLaptop(t, "exit 255").run(nil, "env --profile prod")
 	completed := 0
 	forEachMessage(t, func(where, text string) {
+		if strings.Contains(where, ".yml:") {
+			text = strings.ReplaceAll(text, `"`, "") // these quotes are YAML's, and not part of the message
+		}
+
 		parts := strings.Split(a.CompleteCommands(text), term.Program+" ")
 		for i, command := range parts[1:] {
 			lead := strings.Join(parts[:i+1], term.Program+" ")

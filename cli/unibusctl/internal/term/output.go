@@ -84,10 +84,14 @@ func (c *Console) PrintDocument(doc []byte) error {
 	return c.Out.print(text)
 }
 
-// Printf prints one formatted line on stdout, and appends a newline. Line breaks in the arguments become spaces.
+// Printf prints one formatted line on stdout, and appends a newline. Line breaks in the arguments become spaces, and
+// suggested commands are completed (see CompleteCommands).
 func (c *Console) Printf(format string, args ...any) error {
 	return c.Out.print(c.CompleteCommands(OneLine(fmt.Sprintf(format, args...))) + "\n")
 }
+
+// PrintDataLine is like Printf, for a line with text that a user has written. It leaves any commands in it unchanged.
+func (c *Console) PrintDataLine(line string) error { return c.Out.print(OneLine(line) + "\n") }
 
 // PrintNote prints an extra line after the result of a change, unless it is empty. With --json it goes to stderr, so that
 // stdout contains only JSON.

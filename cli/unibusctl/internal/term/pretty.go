@@ -92,7 +92,7 @@ func (c *Console) PrintFields(fields [][2]string) error {
 		// wrapLine always indents continuation lines by two spaces (continuationIndent). So wrap the value as if its
 		// column began two spaces from the margin, and ended that much further right.
 		var value strings.Builder
-		wrapLine(&value, c.CompleteCommands(OneLine(field[1])), len(continuationIndent), // start column
+		wrapLine(&value, OneLine(field[1]), len(continuationIndent), // start column
 			max(width-len(valueIndent), minWrapWidth)+len(continuationIndent)) // end column
 
 		// Then swap those two spaces for the real indent.

@@ -36,7 +36,10 @@ func (s Suggestion) Mentions(flag string) bool {
 
 var (
 	// programPattern matches the program's name as a word of its own, rather than as the end of a path.
-	programPattern = regexp.MustCompile("(?:^|[\\s`\"(])" + Program + `\b`)
+	programPattern = regexp.MustCompile("(?:^|[\\s`(])" + Program + `\b`)
+	// quotedPattern matches a value in a shell's single quotes or Go's double quotes. It must begin a word, unlike an
+	// apostrophe.
+	quotedPattern = regexp.MustCompile(`(?:^|[ =$])(?:(?:'[^']*'|\\')+|"(?:[^"\\]|\\.)*")`)
 	// commandWordPattern matches the next word of a command, including any quoted parts.
 	commandWordPattern = regexp.MustCompile("^ +(?:'[^']*'|\\\\'|[^\\s'`])+")
 	// clauseEndPattern matches the end of a sentence, or of one of several alternatives.
@@ -46,7 +49,7 @@ var (
 )
 
 // CompleteCommands adds the flags from c.FlagsForSuggestion to each command that text suggests. The methods that print
-// messages call it, so commands only need it for text that goes into a table or JSON.
+// messages call it, so commands only need it for advice that goes into a table or a field.
 func (c *Console) CompleteCommands(text string) string {
 	if c.FlagsForSuggestion == nil || c.line == nil || !strings.Contains(text, Program+" ") {
 		return text
@@ -54,7 +57,7 @@ func (c *Console) CompleteCommands(text string) string {
 
 	// Work from the last command to the first, so that an insertion doesn't move the remaining matches.
 	limit := len(text)
-	for _, match := range slices.Backward(programPattern.FindAllStringIndex(text, -1)) {
+	for _, match := range slices.Backward(findProgramNames(text)) {
 		start := match[1] // just after the program's name
 		suggestion, length := parseSuggestion(c.line.path[0], c.Syntax, text[start:limit])
 		limit = match[0]
@@ -68,6 +71,15 @@ func (c *Console) CompleteCommands(text string) string {
 		text = text[:start] + before + text[start:start+length] + after + text[start+length:]
 	}
 	return text
+}
+
+// findProgramNames returns the matches of programPattern in text. It leaves out those in quotes, because they are part
+// of a value, such as a message or a description, which must not be changed.
+func findProgramNames(text string) [][]int {
+	quoted := quotedPattern.FindAllStringIndex(text, -1)
+	return slices.DeleteFunc(programPattern.FindAllStringIndex(text, -1), func(name []int) bool {
+		return slices.ContainsFunc(quoted, func(span []int) bool { return span[0] < name[1] && name[1] < span[1] })
+	})
 }
 
 // parseSuggestion reads the command with which text begins. text is what follows the program's name in a message.

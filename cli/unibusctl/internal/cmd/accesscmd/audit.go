@@ -367,7 +367,7 @@ func printNextAuditPage(
 		}
 		line := fmt.Sprintf("%s %-7s %s %s actor=%s user=%s room=%s from=%s %s", wording.FormatTime(&r.At), r.Kind,
 			r.Action, formatAuditResult(r), usernameOf(r.Actor), usernameOf(r.User), r.Room, r.From, r.Detail)
-		if err := a.Printf("%s", line); err != nil {
+		if err := a.PrintDataLine(line); err != nil {
 			return false, err
 		}
 	}

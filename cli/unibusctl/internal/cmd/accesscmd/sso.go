@@ -122,7 +122,7 @@ func printSSOReport(a *cmdutil.App, r join.SSOReport) error {
 		fields = append(fields, [2]string{"refresh", "works"})
 	}
 	for _, f := range r.Findings {
-		fields = append(fields, [2]string{f.Severity.String(), f.Problem}, [2]string{"fix", f.Fix})
+		fields = append(fields, [2]string{f.Severity.String(), f.Problem}, [2]string{"fix", a.CompleteCommands(f.Fix)})
 	}
 
 	return cmp.Or(printClaims(a, "Claims of the ID token", r.Claims),

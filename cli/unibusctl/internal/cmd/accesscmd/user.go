@@ -282,7 +282,7 @@ func printUser(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) error {
 		for _, i := range u.Invitations {
 			t.AppendRow(table.Row{
 				"invited to " + string(i.Room),
-				fmt.Sprintf("%s, by %s: unibusctl room accept %s", i.Role, i.Handle, i.Room),
+				a.CompleteCommands(fmt.Sprintf("%s, by %s: unibusctl room accept %s", i.Role, i.Handle, i.Room)),
 			})
 		}
 

@@ -109,7 +109,7 @@ func diagnosisFields(a *cmdutil.App, d bus.UserDiagnosis) (fields cmdutil.FieldL
 	}
 
 	if isApplication {
-		fields.Add("Violations", bus.Command("see unibusctl logs --user %s", user))
+		fields.Add("Violations", a.CompleteCommands(bus.Command("see unibusctl logs --user %s", user)))
 	}
 	return fields
 }
@@ -124,7 +124,7 @@ func addTruncatedList[T any](a *cmdutil.App, fields *cmdutil.FieldList, label st
 		add(item)
 	}
 	if total > len(items) {
-		fields.Add(label, fmt.Sprintf("%d more: %s", total-len(items), command))
+		fields.Add(label, fmt.Sprintf("%d more: %s", total-len(items), a.CompleteCommands(command)))
 	}
 }
 

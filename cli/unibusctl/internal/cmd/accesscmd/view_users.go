@@ -85,7 +85,8 @@ func userFields(a *cmdutil.App, u bus.UserDetail, quota *bus.Quota) (fields cmdu
 	}
 
 	for _, i := range u.Invitations {
-		fields.Add("Invited", fmt.Sprintf("to %s as %s, by %s: unibusctl room accept %s", i.Room, i.Role, i.Handle, i.Room))
+		accept := a.CompleteCommands(bus.Command("unibusctl room accept %s", i.Room))
+		fields.Add("Invited", fmt.Sprintf("to %s as %s, by %s: %s", i.Room, i.Role, i.Handle, accept))
 	}
 	fields.Add("Auto-accepts", cmdutil.JoinEach(u.Consent.Users, func(k bus.UserKey) string { return "user " + cmdutil.ShortKey(k.NKey()) }))
 	fields.Add("Auto-accepts", cmdutil.JoinEach(u.Consent.Rooms, func(id bus.RoomID) string { return "room " + string(id) }))

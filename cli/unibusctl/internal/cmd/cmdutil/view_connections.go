@@ -49,8 +49,8 @@ func AddEvent(a *App, f *FieldList, e bus.ConnectionEvent, shownAdvice map[bus.E
 	f.Add(EventLabel(e), DescribeEvent(a, e))
 	if advice := (bus.Explanation{Advice: e.Advice, Next: e.Next}); !shownAdvice[advice] {
 		shownAdvice[advice] = true
-		f.Add("  What to do", e.Advice)
-		f.Add("  Next", e.Next)
+		f.Add("  What to do", a.CompleteCommands(e.Advice))
+		f.Add("  Next", a.CompleteCommands(e.Next))
 	}
 }
 

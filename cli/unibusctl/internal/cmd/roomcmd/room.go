@@ -232,9 +232,10 @@ func runRoomList(ctx context.Context, a *cmdutil.App) error {
 
 	// The table shows invitations as extra rows. The JSON document lists them separately.
 	for _, invitation := range invitations {
+		description := fmt.Sprintf("as %s, by %s: unibusctl room accept %s", invitation.Role, invitation.Handle, invitation.Room)
 		rooms = append(rooms, bus.RoomInfo{
 			Room: invitation.Room, Status: "invited", Durable: invitation.Durable, Encrypted: invitation.Encrypted, CreatedAt: invitation.At,
-			Description: fmt.Sprintf("as %s, by %s: unibusctl room accept %s", invitation.Role, invitation.Handle, invitation.Room),
+			Description: a.CompleteCommands(description),
 		})
 	}
 

@@ -237,7 +237,7 @@ func printAlertChange(a *cmdutil.App, room bus.RoomID, act alerts.Action, change
 		infos = foldAlerts(infos)
 	}
 	for _, i := range infos {
-		err = cmp.Or(err, a.Printf("%s  %s", i.ID, i.headline()))
+		err = cmp.Or(err, a.PrintDataLine(fmt.Sprintf("%s  %s", i.ID, i.headline())))
 	}
 	return err
 }

@@ -317,7 +317,7 @@ func (r *Report) print(con *term.Console) error {
 		if item.Done {
 			outcome = map[Outcome]string{Create: "created", Revoke: "revoked"}[item.Outcome]
 		}
-		items.AppendRow(table.Row{item.Kind, item.Name, outcome, item.Detail, item.Source})
+		items.AppendRow(table.Row{item.Kind, item.Name, outcome, con.CompleteCommands(item.Detail), item.Source})
 	}
 
 	header := table.Row{"kind"}

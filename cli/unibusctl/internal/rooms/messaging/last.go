@@ -35,7 +35,7 @@ func (s *Session) Last(ctx context.Context, id bus.RoomID, topic string, raw boo
 func (s *Session) printRaw(data []byte) error {
 	w, err := s.Stdout()
 	if err != nil {
-		return s.PrintText(term.OneLine(string(data)) + "\n")
+		return s.PrintDataLine(string(data))
 	}
 	_, err = w.Write(data)
 	return err
