@@ -184,8 +184,9 @@ type MemberGrant struct {
 	AllTopics bool
 
 	// Replace makes the grant replace all of a member's roles in one write. At ExpiresAt, the member then gets the role
-	// Afterwards, or leaves the room if that is empty. The membership no longer depends on a single sign-on group. Only
-	// nodes with ReplaceMemberFeature accept these two fields.
+	// Afterwards, or leaves the room if that is empty. The membership no longer depends on a single sign-on group.
+	// If it ends a permanent role that no group gave, no group or reusable invite adds the user again. Only nodes with
+	// ReplaceMemberFeature accept these two fields.
 	Replace    bool
 	Afterwards RoomRole
 }

@@ -217,8 +217,13 @@ func takesResponsibility(state access.State, grant grantCommand, old, next bus.M
 		return false
 	}
 
-	// Nor does it apply if the grant leaves the role as it is: a temporary grant that the existing role already covers,
-	// or one that only sets topics.
+	// A grant with a role after its expiry gives the permanent part of the membership too.
+	if grant.Afterwards != "" {
+		return mayGrantUntil(state, grant, nil /* no end */, grant.Role == bus.Owner /* givesControl */) == nil
+	}
+
+	// The caller doesn't take over if the grant leaves the role as it is: a temporary grant that the existing role already
+	// covers, or one that only sets topics.
 	isCovered := grant.ExpiresAt != nil && grant.keepsExistingRole(old)
 	onlySetsTopics := grant.specifiesTopics() && next.Role == old.Role && sameTime(next.ExpiresAt, old.ExpiresAt)
 	if isCovered || onlySetsTopics {

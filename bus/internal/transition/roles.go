@@ -43,9 +43,14 @@ func (c Change) SetTemporaryRole(m bus.Membership, role bus.RoomRole, until time
 // ReplaceRoles returns m with role until the given time, or permanently if until is nil. After that time the member has
 // the role afterwards, or leaves the room if it is empty. Nothing remains of m's earlier roles, or of their dependence
 // on a single sign-on group or another room.
+//
+// Ending a permanent role that no group gave counts as a manual removal. Otherwise a group or a reusable invite could
+// add the user again after the expiry, with more than they had before.
 func (c Change) ReplaceRoles(m bus.Membership, role bus.RoomRole, until *time.Time, afterwards bus.RoomRole) bus.Membership {
 	if IsByGroup(m) {
 		m = c.Adopt(m)
+	} else if m.PermanentRole() != "" && c.Level >= stream.Level8 {
+		m.RemovedBy = c.By // cleared below if a permanent role remains
 	}
 	if until == nil {
 		return c.SetPermanentRole(m, role)
