@@ -18,8 +18,8 @@ func membershipKey(roomID bus.RoomID, username bus.Handle) string {
 }
 
 // planMember plans the steps that give a user exactly the roles and topics in their entry for a room. There are two
-// exceptions: a temporary promotion may stay (see endsPromotion), and the user's single sign-on groups decide again once
-// the entry has expired.
+// exceptions: a temporary promotion may stay (see endsPromotion), and the user's single sign-on groups may decide again
+// once the entry has expired.
 func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, entry memberEntry) {
 	member, isMember := p.findMember(room, username)
 
@@ -54,7 +54,11 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, entry mem
 				"topics: omit the topics or the expiry, or remove the room from the group", username, room.Room)
 			return
 		}
-		p.addNote("after the expiry in the file, a single sign-on group can still make %s %s of room %s", username, groupRole, room.Room)
+		if countsAsRemoval := !change.current.isByGroup && change.current.permanentRole() != ""; countsAsRemoval {
+			p.addNote("after the expiry in the file, no single sign-on group will add %s to room %s again", username, room.Room)
+		} else {
+			p.addNote("after the expiry in the file, a single sign-on group can still make %s %s of room %s", username, groupRole, room.Room)
+		}
 	}
 
 	// A membership stays with the groups if the entry agrees with their role. But if the file also changes that role,

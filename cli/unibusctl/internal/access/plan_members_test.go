@@ -194,3 +194,25 @@ func TestPlanOfGroupMemberWithEntry(t *testing.T) {
 		t.Run(name, c.check)
 	}
 }
+
+// The plan warns if a room that has a permanent owner is left without one.
+func TestPlanWarnsAboutLastOwner(t *testing.T) {
+	for members, wantWarning := range map[string]bool{
+		"root: owner until PAST":             true,
+		"root: owner until SOON":             true,
+		"root: writer":                       true,
+		"root: owner":                        false,
+		"root: owner until SOON, ann: owner": false,
+		"ann: writer until SOON then reader": false, // root isn't listed, and stays
+	} {
+		s := newShop()
+		s.user("ann")
+		plan, err := s.plan("rooms: {ops: {members: {"+entryTimes.Replace(members)+"}}}", Options{})
+		if err != nil {
+			t.Fatalf("%s: %v", members, err)
+		}
+		if got := strings.Contains(strings.Join(plan.Warnings, "\n"), "loses its last permanent owner (root)"); got != wantWarning {
+			t.Errorf("%s: the warnings are %q", members, plan.Warnings)
+		}
+	}
+}

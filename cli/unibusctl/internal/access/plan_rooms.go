@@ -74,6 +74,33 @@ func (p *planner) planRoom(roomID bus.RoomID, want Room) {
 	p.planHooks(roomID, want)
 	p.planQueues(current.RoomInfo, want)
 	p.planUnlistedMembers(roomID, current.Members, want)
+	if !hasOwner {
+		p.warnIfLastOwnerLeaves(current, members)
+	}
+}
+
+// warnIfLastOwnerLeaves warns if the plan ends the role of every permanent owner of a room. It must run after the members
+// are planned, and only if none of their entries names a permanent owner.
+func (p *planner) warnIfLastOwnerLeaves(room bus.RoomDetail, entries map[bus.Handle]memberEntry) {
+	var leaving []string
+	for _, m := range room.Members {
+		if m.Status != bus.Present || m.UserStatus == bus.Revoked || membershipOf(m).permanentRole() != bus.Owner {
+			continue
+		}
+
+		// An entry ends the permanent role, unless the member's single sign-on groups give it.
+		_, hasEntry := entries[m.Handle]
+		if p.roles[room.Room][m.Handle] == bus.Owner && (!hasEntry || m.ByGroup) {
+			return
+		}
+		leaving = append(leaving, string(m.Handle))
+	}
+
+	if len(leaving) > 0 {
+		slices.Sort(leaving)
+		p.warnings = append(p.warnings, fmt.Sprintf("room %s loses its last permanent owner (%s): add `NAME: owner` to its members",
+			room.Room, formatNameList(leaving)))
+	}
 }
 
 // planNewRoom adds the step that creates a room with the given owner. It records the room in the planner, and returns
