@@ -385,7 +385,9 @@ func (c *convergenceRun) applyFile(r *convergenceRound, omitsAllTopics bool) {
 	recordsBefore := c.readRecords(r)
 	file := c.writeFile(r, omitsAllTopics)
 	result := run(file, "--yes")
-	if result.Code == 1 && (omitsAllTopics || limitsGroupMember) {
+	isRefusedForRestriction := omitsAllTopics && strings.Contains(result.Stderr, "to some topics")
+	isRefusedForGroup := limitsGroupMember && strings.Contains(result.Stderr, "cannot have other topics")
+	if result.Code == 1 && (isRefusedForRestriction || isRefusedForGroup) {
 		c.counts["refused"]++
 		if c.readRecords(r) != recordsBefore {
 			r.failf("the refused file has changed something")
