@@ -98,7 +98,7 @@ func commandGroups() map[string][]term.Group {
 		},
 		"user": {
 			group("Users", "list", "show", "invite", "add", "set"),
-			group("Take access away", "suspend", "resume", "revoke"),
+			group("Take access away", "suspend", "resume", "revoke", "secrets"),
 			group("Keys", "rotate", "verify", "context"),
 		},
 		"cluster": {
