@@ -169,8 +169,8 @@ func DescribeUnmarkedUsers(who string, users []bus.Handle) []Note {
 		names[i] = string(user)
 	}
 	return []Note{{
-		Text: fmt.Sprintf("%s invited or added these users, and may have the key of any that is an application: %s. Mark each "+
-			"application as a machine user, then run this command again", who, strings.Join(names, ", ")),
+		Text: fmt.Sprintf("%s invited or added these users, and may have the key of any that is an application: %s. To list an "+
+			"application's key, mark it as a machine user", who, strings.Join(names, ", ")),
 		Command: "unibusctl user set USER --machine",
 	}}
 }
