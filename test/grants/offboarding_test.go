@@ -131,7 +131,9 @@ func checkLimitsAreShown(w team.GrantWorld) {
 	}
 	w.Want(0, "user show temp", "then reader", "status.>")
 
+	w.Want(0, "account grant shop temp --deny-subscribe hr.# --dry-run", "literal #")
 	w.Want(0, "account grant shop temp --deny-subscribe hr.#", "literal #")
+	w.Want(0, "acl can-i temp publish hr.# --account shop", "literal #")
 
 	w.Want(0, "user set temp --expires 3s --yes")
 	cluster.WaitFor(w.T, time.Minute, "account show to mark the expired user", func() error {

@@ -301,6 +301,7 @@ func runACLCanI(ctx context.Context, a *cmdutil.App, o aclCanIOptions) error {
 
 	// A question about an account.
 	if o.account != "" || info.User.DefaultAccount != "" {
+		warnOfForeignWildcard(a, o.subject)
 		answer := decideWithServers(ctx, a, info, o)
 		if !answer.Allowed {
 			noteAccessThroughStreams(a, info, o) // mention if JetStream gives access to the messages anyway

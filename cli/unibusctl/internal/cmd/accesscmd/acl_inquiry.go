@@ -95,9 +95,7 @@ func findCallerLogin(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, acc
 func newInquiry(
 	ctx context.Context, a *cmdutil.App, b cmdutil.Backend, list bus.AppAccountList, name bus.AppAccount, q grantcheck.Question,
 ) (*grantcheck.Inquiry, error) {
-	if warning := grantcheck.ForeignWildcardWarning(q.Subject); warning != "" {
-		a.Infof("WARNING: %s", warning)
-	}
+	warnOfForeignWildcard(a, q.Subject)
 
 	streamsOf := func(account bus.AppAccountInfo) grantcheck.Streams {
 		isComplete := account.Declared && len(list.Missing) == 0 // Missing lists the nodes that didn't respond
@@ -107,6 +105,13 @@ func newInquiry(
 		return readStreams(ctx, a, b, account, isComplete, q.Subject)
 	}
 	return grantcheck.NewInquiry(grantcheck.Cluster{Accounts: list.Accounts, StreamsOf: streamsOf}, name, q)
+}
+
+// warnOfForeignWildcard warns if the subject of a question has a wildcard that NATS doesn't know, such as #.
+func warnOfForeignWildcard(a *cmdutil.App, subject string) {
+	if warning := grantcheck.ForeignWildcardWarning(subject); warning != "" {
+		a.Infof("WARNING: %s", warning)
+	}
 }
 
 func warnOfUnreadStreams(a *cmdutil.App, inquiry *grantcheck.Inquiry) {
@@ -175,7 +180,7 @@ func answerForUser(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, info 
 	switch {
 	case answer.Verdict == grantcheck.Possibly:
 		warnOfUnreadStreams(a, inquiry)
-		defer a.Infof("To rule that out in account %s, %s", cmp.Or(answer.Through, name), answer.Remedy)
+		a.Infof("Note: to rule out the route below in account %s, %s", cmp.Or(answer.Through, name), answer.Remedy)
 	case answer.Verdict == grantcheck.No && rejection != "":
 		return reportVerdict(a, answer, rejection)
 	case answer.Verdict == grantcheck.No && q.Verb == grantcheck.Delete && !inquiry.IsStored():

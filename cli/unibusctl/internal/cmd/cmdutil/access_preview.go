@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
@@ -51,6 +52,9 @@ func PrintAccessPlan(a *App, what string, details []string, previews ...bus.Acce
 		if len(preview.Implied) > 0 {
 			a.WarnAlways("%s", describeImplied(preview))
 		}
+		for _, warning := range permissionWarnings(preview) {
+			a.Infof("WARNING: account %s: %s", preview.Account, warning)
+		}
 		details = append(details, describePreview(preview)...)
 	}
 
@@ -58,6 +62,17 @@ func PrintAccessPlan(a *App, what string, details []string, previews ...bus.Acce
 		return a.Print(map[string]any{"dry_run": true, "what": what, "details": details, "access": append([]bus.AccessPreview{}, previews...)}, nil)
 	}
 	return a.PrintPlan(what, details...)
+}
+
+// permissionWarnings returns the warnings about the account permissions that a user would have, such as likely typing
+// mistakes.
+func permissionWarnings(preview bus.AccessPreview) (warnings []string) {
+	for _, period := range preview.After {
+		if period.Rights != nil {
+			warnings = append(warnings, grantcheck.Warnings(*period.Rights)...)
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(warnings)))
 }
 
 // IsPreviewUnsupported reports whether err means that the node's release is too old to preview access.

@@ -2,6 +2,7 @@ package cmdutil
 
 import (
 	"bytes"
+	"strings"
 	"testing"
 	"time"
 
@@ -35,6 +36,16 @@ func TestImpliedAccessWarnsAScript(t *testing.T) {
 		"then no access until 2030-01-01T02:00:00Z; then subscribe-only, through a group, until 2030-01-01T03:00:00Z; then no access\n"
 	if stderr.String() != want {
 		t.Errorf("got\n%s\nwant\n%s", &stderr, want)
+	}
+}
+
+// A dry run warns of a typing mistake once, even if several periods have it.
+func TestPreviewWarnsOfTypingMistakes(t *testing.T) {
+	mistyped := bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Deny: []string{"hr.#"}}}
+	preview := bus.AccessPreview{After: []bus.AccessPeriod{{Rights: &mistyped}, {Role: bus.Reader}, {Rights: &mistyped}}}
+
+	if got := permissionWarnings(preview); len(got) != 1 || !strings.Contains(got[0], "literal #") {
+		t.Errorf("got %q", got)
 	}
 }
 
