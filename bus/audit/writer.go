@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -22,6 +23,8 @@ const (
 	maxQueued       = 4096                   // maximum number of queued entries, for each of Record and RecordAsync
 	asyncBatchDelay = 100 * time.Millisecond // how long an asynchronous entry waits, so that several share a block
 	attemptTimeout  = time.Second            // timeout of one lookup or one attempt to store a block
+	minRetryPause   = 50 * time.Millisecond  // first pause before another attempt to store a block
+	maxRetryPause   = time.Second            // the pause doubles up to this
 	stopTimeout     = 2 * time.Second        // time for writing the last blocks after ctx is canceled
 	msgIDDigits     = 32                     // hex digits of a block's hash in its message ID
 )
@@ -382,7 +385,8 @@ func (w *Writer) writeBlock(ctx context.Context) bool {
 	}
 
 	hasFailed := false
-	for pause := 50 * time.Millisecond; ; pause = min(2*pause, time.Second) {
+	pause := minRetryPause
+	for {
 		stored, err := w.tryPublish(ctx, block)
 		switch {
 		case errors.Is(err, errCannotSign):
@@ -398,6 +402,11 @@ func (w *Writer) writeBlock(ctx context.Context) bool {
 			return true
 		case ctx.Err() != nil:
 			return false
+		case err == nil && block.data == nil:
+			// Another process has extended the same chain, as parallel "unibusctl --direct" commands do. Try again
+			// immediately, because the head that was just read would be outdated after a pause.
+			pause = minRetryPause
+			continue
 		case err != nil && !hasFailed:
 			hasFailed = true // log only the first failure
 			w.mu.Lock()
@@ -405,7 +414,10 @@ func (w *Writer) writeBlock(ctx context.Context) bool {
 			w.mu.Unlock()
 			w.log.Warn("the audit does not store a block; trying again", "n", block.n, "entries", len(block.entries), "err", err)
 		}
-		_ = stream.Pause(ctx, pause) // the next attempt notices if ctx is canceled
+
+		// Vary the pause, so that competing processes don't all retry at once.
+		_ = stream.Pause(ctx, pause/2+rand.N(pause/2)) // the next attempt notices if ctx is canceled
+		pause = min(2*pause, maxRetryPause)
 	}
 }
 

@@ -1,6 +1,7 @@
 package grants
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/audit"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -27,6 +29,7 @@ func TestProvisioningScripts(t *testing.T) {
 		check func(team.GrantWorld)
 	}{
 		{"parallel tokens", checkParallelTokenCreate},
+		{"parallel audit writers", checkParallelAuditWriters},
 		{"existing user", checkUserAddIfNotExists},
 		{"existing room", checkRoomCreateIfNotExists},
 		{"node down", checkTokenCreateWithNodeDown},
@@ -58,6 +61,30 @@ func checkParallelTokenCreate(w team.GrantWorld) {
 	w.Want(1, "token create app1 --account shop --full")
 	w.Want(0, "account revoke shop app1 --yes")
 	w.Want(1, "token create app1 --account shop --read-only")
+}
+
+// checkParallelAuditWriters writes to one audit chain from many writers at once, as parallel --direct commands do. There
+// are too many for all of them to finish in time if those that lose a race back off.
+func checkParallelAuditWriters(w team.GrantWorld) {
+	ctx, cancel := context.WithTimeout(w.T.Context(), cluster.Patience)
+	defer cancel()
+
+	var running, recording sync.WaitGroup
+	for i := range 32 {
+		writer := audit.NewWriter(audit.Config{Conn: w.StoreConn, Instance: "unibusctl-direct"})
+		running.Go(func() { writer.Run(ctx) })
+		recording.Go(func() {
+			entry := bus.AuditEntry{Kind: bus.AuditAttempt, Action: "user.add", Actor: "direct", Detail: fmt.Sprint("writer ", i)}
+			if err := writer.Record(ctx, entry); err != nil {
+				w.T.Errorf("writer %d: %v", i, err)
+			}
+		})
+	}
+	recording.Wait()
+	cancel()
+	running.Wait()
+
+	w.Want(0, "audit verify")
 }
 
 // wantAlready runs a command that must succeed. It fails the test unless the JSON result says that there was nothing to
