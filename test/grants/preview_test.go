@@ -179,6 +179,7 @@ func checkDryRunAddsNobody(w team.GrantWorld) {
 	}
 	w.Want(1, "token create ghost --account nowhere --dry-run")
 	w.Want(1, "invite create ghost --room nowhere --dry-run")
+	w.Want(1, "invite create --dry-run "+w.Admin.Name)
 
 	if after := listAll(); after != before {
 		w.T.Errorf("the dry runs have changed\n%s\nto\n%s", before, after)

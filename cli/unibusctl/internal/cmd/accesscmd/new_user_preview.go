@@ -186,7 +186,8 @@ func previewInvite(a *cmdutil.App, invite bus.NewInvite, accounts invitedAccount
 	return previews, nil
 }
 
-// printInvitePlan prints what "invite create" would do, for --dry-run. It checks that the rooms and accounts exist.
+// printInvitePlan prints what "invite create" would do, for --dry-run. It checks that the rooms and accounts exist,
+// and that no user has the username.
 func printInvitePlan(ctx context.Context, a *cmdutil.App, invite bus.NewInvite, previews []bus.AccessPreview) error {
 	wanted := machineAccess{username: invite.Handle}
 	if invite.Reusable == nil { // a reusable invite may be created before its accounts
@@ -198,6 +199,15 @@ func printInvitePlan(ctx context.Context, a *cmdutil.App, invite bus.NewInvite, 
 		if !a.Settings.Direct { // with --direct, the caller is an operator and has no user
 			if me, err := b.Me(ctx); err != nil || me.Role != bus.Admin {
 				return cmp.Or[error](err, bus.E(bus.Forbidden, "only an admin may create an invite").WithHint("unibusctl whoami"))
+			}
+		}
+
+		if invite.Handle != "" {
+			switch u, err := b.User(ctx, string(invite.Handle)); {
+			case err == nil:
+				return bus.E(bus.Conflict, "user %s exists already", u.Handle).WithHint("unibusctl user show %s", u.Handle)
+			case bus.CodeOf(err) != bus.NotFound:
+				return err
 			}
 		}
 
