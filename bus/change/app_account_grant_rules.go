@@ -93,6 +93,10 @@ func grantAccount(state access.State, grantor string, user bus.User, account bus
 	return updated, checkGrantsFit(updated)
 }
 
+// GrantFlags returns the flags of "unibusctl account grant" that name g's permissions, connection limit and expiry, for
+// use in a hint.
+func GrantFlags(g bus.AccountGrant) []string { return transition.GrantFlags(g) }
+
 // suggestedGrantFlags returns the flags of "unibusctl account grant" for a hint, if user needs an application account
 // and has no access to it.
 func suggestedGrantFlags(state access.State, user bus.User, account bus.AppAccount) []string {

@@ -195,7 +195,16 @@ func TestLocalAccounts(t *testing.T) {
 	ctl := l.run
 	processes := ctl(0, "local status")
 
-	ctl(0, "local account add shop --disk 3GB", "added shop disk=3GB memory=128MB", "token create NAME --account shop --expires never")
+	// The commands that account add suggests give only read-only access.
+	const grantHint, tokenHint = "account grant shop USER --read-only", "token create NAME --account shop --read-only --expires never"
+	ctl(0, "local account add shop --disk 3GB", "added shop disk=3GB memory=128MB", grantHint, tokenHint)
+	ctl(0, "credential create viewer")
+	ctl(0, strings.Replace(grantHint, "USER", "viewer", 1))
+	ctl(0, strings.Replace(tokenHint, "NAME", "dashboard", 1))
+	for _, user := range []string{"viewer", "dashboard"} {
+		ctl(0, "user show "+user, "read-only, private inbox _INBOX."+user)
+	}
+
 	ctl(0, "local account add shop --memory 200MB", "account shop disk=3GB memory=200MB")
 	ctl(2, "local account add ci --streams 0", "--streams must be a number from 1")
 	settings := filepath.Join(l.dir, "nats.conf")

@@ -3,6 +3,9 @@ package grants
 import (
 	"encoding/json"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
@@ -13,6 +16,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/external"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
 )
@@ -34,6 +38,10 @@ func TestHintsGrantNoMoreThanNeeded(t *testing.T) {
 		{"consumers", checkConsumerHints},
 		{"restrictions", checkHintsRepeatRestrictions},
 		{"rooms", checkRoomHints},
+		{"temporary roles", checkTemporaryRoleHints},
+		{"expiry reminders", checkExpiryHints},
+		{"migration", checkMigrationHint},
+		{"unconfirmed apply", checkApplyHint}, // last, because it kills a node
 	} {
 		t.Run(c.name, func(t *testing.T) { c.check(team.GrantWorld{World: w.In(t), T: t}) })
 	}
@@ -106,6 +114,13 @@ func checkReadOnlyHints(w team.GrantWorld) {
 	newcomer.Line = strings.Fields(w.Want(0, "invite create newcomer"))[1:]
 	followHint(w, cluster.Result{Stdout: newcomer.Join(w.T, 0, "")}, "ACCOUNT", "shop")
 	wantGrant(w, "newcomer", readOnlyOf("newcomer"), false /* isTemporary */)
+
+	// They join again after losing their default account.
+	w.Want(0, "account grant shop newcomer --full --default")
+	w.Want(0, "account revoke shop newcomer --yes")
+	followHint(w, cluster.Result{Stdout: newcomer.Join(w.T, 1, "")})
+	wantGrant(w, "newcomer", readOnlyOf("newcomer"), false /* isTemporary */)
+	newcomer.Join(w.T, 0, "")
 }
 
 // checkConsumerHints follows the hints of consumer show and consumer skip. Each must make its command work, and must
@@ -227,4 +242,89 @@ func checkRoomHints(w team.GrantWorld) {
 	stranger := w.AddUser("stranger")
 	followHint(w, runLine(w, "room rekey vault --admit "+stranger.Key().NKey()))
 	wantMember(w, "vault", "stranger", bus.Reader, allTopics, false /* isTemporary */)
+}
+
+// checkTemporaryRoleHints follows the hints that promote a temporary member, or extend their role. None may make the
+// role permanent.
+func checkTemporaryRoleHints(w team.GrantWorld) {
+	const allTopics = "all topics"
+	w.Want(0, "room create alerts --durable")
+
+	// Only members who may write are paged.
+	ntfy := httptest.NewServer(http.NotFoundHandler())
+	defer ntfy.Close()
+	w.AddUser("paged")
+	w.Want(0, "room add alerts paged --role reader --expires 1h")
+	followHint(w, runLine(w, "room pager alerts --link paged --ntfy "+ntfy.URL))
+	wantMember(w, "alerts", "paged", bus.Writer, allTopics, true /* isTemporary */)
+
+	// An owner can't be limited to some topics.
+	w.AddUser("deputy")
+	w.Want(0, "room add alerts deputy --role reader --subscribe news")
+	followHint(w, runLine(w, "room add alerts deputy --role owner --expires 1h"))
+	wantMember(w, "alerts", "deputy", bus.Owner, allTopics, true /* isTemporary */)
+
+	// Changing topics doesn't extend a promotion.
+	w.AddUser("promoted")
+	w.Want(0, "room add alerts promoted --role reader --subscribe news")
+	w.Want(0, "room add alerts promoted --role writer --expires 1h")
+	followHint(w, runLine(w, "room add alerts promoted --subscribe other --expires 2h"))
+	wantMember(w, "alerts", "promoted", bus.Writer, "subscribe news", true /* isTemporary */)
+}
+
+// checkExpiryHints follows the reminders of a grant and a membership that will expire.
+func checkExpiryHints(w team.GrantWorld) {
+	visitor := w.AddUser("visitor")
+	w.Want(0, "room create lobby")
+	w.Want(0, "room add lobby visitor --role reader --expires 1h")
+	w.Want(0, "account grant shop visitor --read-only --expires 1h")
+	defer enterShop(w, visitor).Close() // only access that is in use gets a reminder
+
+	api := w.SDK(w.T, w.Admin)
+	reminders := map[bus.ExpiryKind]string{}
+	cluster.WaitFor(w.T, time.Minute, "both reminders", func() error {
+		attention, err := api.Attention(w.T.Context())
+		for _, expiry := range attention.Expiries {
+			if expiry.User == "visitor" {
+				reminders[expiry.Kind] = expiry.Next
+			}
+		}
+		if err == nil && len(reminders) != 2 {
+			err = fmt.Errorf("got %v", reminders)
+		}
+		return err
+	})
+
+	followHint(w, cluster.Result{Stdout: reminders[bus.ExpiryOfGrant]}, "TIME", "2h")
+	wantGrant(w, "visitor", readOnlyOf("visitor"), true /* isTemporary */)
+
+	// The membership may have ended by the time that somebody acts on the reminder.
+	w.Want(0, "room remove lobby visitor")
+	followHint(w, cluster.Result{Stdout: reminders[bus.ExpiryOfMembership]}, "TIME", "2h")
+	wantMember(w, "lobby", "visitor", bus.Reader, "all topics", true /* isTemporary */)
+}
+
+// checkMigrationHint follows the hint of migrate copy, which needs full access, but only for a while.
+func checkMigrationHint(w team.GrantWorld) {
+	oldServer := external.StartPlainNATS(w.T, filepath.Join(w.Bin, "nats-server"), w.WriteFile("server_name: old\n"))
+	followHint(w, runAs(w, w.AddUser("mover"), "migrate copy shop --from nats://"+oldServer))
+	wantGrant(w, "mover", "full", true /* isTemporary */)
+}
+
+// checkApplyHint follows the hint with which apply asks to confirm a narrower grant, after a node has failed to.
+func checkApplyHint(w team.GrantWorld) {
+	w.AddUser("narrowed")
+	w.Want(0, "account grant shop narrowed")
+	file := w.WriteFile("version: 3\naccounts: {shop: {users: {narrowed: {access: subscribe-only, expires: 2090-01-01T00:00Z}}}}")
+
+	w.Kill(3)
+	w.Want(0, "room create probe --if-not-exists") // waits until the other nodes accept changes again
+	unconfirmed := runLine(w, "apply --yes "+file)
+	w.StartNode(3)
+	w.WaitHealthy(time.Minute)
+
+	// The grant may have ended by the time that somebody runs the command. It must not come back permanently.
+	w.Want(0, "account revoke shop narrowed --yes")
+	followHint(w, unconfirmed)
+	wantGrant(w, "narrowed", "subscribe-only", true /* isTemporary */)
 }

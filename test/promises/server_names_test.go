@@ -19,6 +19,7 @@ import (
 var newServerNames = map[string]string{
 	"bus/admin.Live.PreviewGrant":    "the API and unibusctl --direct preview a change through the type that makes it",
 	"bus/admin.Live.PreviewMember":   "the API and unibusctl --direct preview a change through the type that makes it",
+	"bus/change.GrantFlags":          "the hints of unibusctl apply spell a grant as the cluster's own hints do",
 	"bus/change.PreviewFirstGrant":   "unibusctl previews a new user's access with the rules in bus/internal/transition",
 	"bus/change.Store.PreviewGrant":  "it runs the unexported rules of Store.GrantAccount",
 	"bus/change.Store.PreviewMember": "it runs the unexported rules of Store.AdmitMember",

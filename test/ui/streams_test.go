@@ -295,8 +295,16 @@ func (s *shopSuite) checkNoGrant(t *testing.T) {
 	}
 	c := console{s.adminPage.Tab, t}
 	c.visit("accounts/shop/KV_carts/subjects", "only for users with a grant")
-	s.runAs(t, s.alice, "account", "grant", "shop", "alice")
+
+	// The command that the page suggests gives just enough access to show the messages.
+	const hint = "account grant shop USER --read-only --expires 1h"
+	c.see("unibusctl " + hint)
+	s.runAs(t, s.alice, strings.Fields(strings.Replace(hint, "USER", "alice", 1))...)
+	if grants := s.showUser(t, "alice").Grants; len(grants) != 1 || !grants[0].IsReadOnly() || grants[0].ExpiresAt == nil {
+		t.Errorf("alice has %v, want temporary read-only access", grants)
+	}
 	c.see("two apples")
+
 	s.runAs(t, s.alice, "account", "revoke", "shop", "alice", "--yes")
 	wantRefused(c)
 	c.Wait(consoleTimeout, `!document.body.innerText.includes("two apples")`)

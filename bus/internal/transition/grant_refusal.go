@@ -55,6 +55,9 @@ func (c Change) SuggestedFlags(u bus.User, account bus.AppAccount) []string {
 	return flags
 }
 
+// GrantFlags returns the flags of "unibusctl account grant" that name g's permissions, connection limit and expiry.
+func GrantFlags(g bus.AccountGrant) []string { return grantState{}.flagsFor(g) }
+
 // flagsFor returns the flags with which "unibusctl account grant" gives a user exactly the grant wanted. s describes
 // the user's existing grants, which matter because the command keeps any setting that has no flag.
 func (s grantState) flagsFor(wanted bus.AccountGrant) []string {

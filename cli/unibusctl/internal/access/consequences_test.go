@@ -341,6 +341,25 @@ func TestExportThenPruneChangesNothing(t *testing.T) {
 	wantNoSteps("after the expiry")
 }
 
+// The command that confirms a narrower grant repeats its restrictions and expiry.
+func TestConfirmCommandRepeatsTheGrant(t *testing.T) {
+	for entry, flags := range map[string]string{
+		"{access: subscribe-only}":                             "--subscribe-only",
+		"{access: subscribe-only, expires: 2090-01-01T00:00Z}": "--subscribe-only --expires 2090-01-01T00:00:00Z",
+		"{publish: {deny: [orders.new]}}":                      "--full --deny-publish orders.new",
+	} {
+		s := newShop()
+		s.grant("m", fullRights)
+		plan, err := s.plan("accounts: {shop: {users: {m: "+entry+"}}}", Options{})
+		if err != nil || len(plan.Steps) != 1 {
+			t.Fatalf("%s: got %d steps: %v", entry, len(plan.Steps), err)
+		}
+		if got, want := plan.Steps[0].ConfirmCommand, "unibusctl account grant shop m "+flags; got != want {
+			t.Errorf("%s: got %q, want %q", entry, got, want)
+		}
+	}
+}
+
 func TestPlanOfLaterGrants(t *testing.T) {
 	entry := func(fields string) string { return "accounts: {shop: {users: {m: {" + fields + "}}}}" }
 	const raised = "access: full, expires: 2027-01-01T00:00Z, then: {access: subscribe-only}"

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
+	"unibus.internal/bus/change"
 	"unibus.internal/bus/stream"
 )
 
@@ -282,6 +283,17 @@ func (p *planner) requireLevelForPermissions(permissions bus.AccountRights, hold
 	}
 }
 
+// confirmGrantCommand returns the command that an admin can run if some nodes don't confirm the step that sets want. It
+// names the whole grant, so that it can't bring a temporary one back after its expiry.
+func confirmGrantCommand(key grantKey, want bus.GrantInfo) string {
+	if want.Limited { // naming permissions would give an independent grant to a user who has since left their group
+		return bus.Command("unibusctl account grant %s %s", key.account, key.user)
+	}
+
+	flags := change.GrantFlags(bus.AccountGrant{AccountAccess: want.AccountAccess, ExpiresAt: want.ExpiresAt, MaxConnections: want.MaxConnections})
+	return bus.Command("unibusctl account grant %s %s %s", key.account, key.user, flags)
+}
+
 // addGrantStep adds the step that changes a user's grant for an account from current (zero if there is none) to want.
 // If becomesDefault is set, the step also makes the account the user's default.
 func (p *planner) addGrantStep(stepPhase phase, key grantKey, current, want bus.GrantInfo, becomesDefault bool) {
@@ -322,7 +334,7 @@ func (p *planner) addGrantStep(stepPhase phase, key grantKey, current, want bus.
 	}
 
 	nkey := p.users[key.user].SignPub.NKey()
-	p.addStep(stepPhase, key.user, description, bus.Command("unibusctl account grant %s %s", key.account, key.user),
+	p.addStep(stepPhase, key.user, description, confirmGrantCommand(key, want),
 		func(ctx context.Context, _ admin.Admin) (done bus.Change, err error) {
 			for _, r := range requests {
 				if done, err = p.opts.Grants.GrantAccount(ctx, key.account, nkey, r); err != nil {

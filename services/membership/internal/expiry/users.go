@@ -129,7 +129,9 @@ func (l *lister) addMemberships(u bus.User, use usage) {
 			period.from = period.until
 		}
 
-		item := newUserItem(bus.ExpiryOfMembership, u, bus.Command("unibusctl room add %s %s --expires TIME", m.Room, u.Handle))
+		// Name the role, or running the command after the expiry would make a reader a writer.
+		extendCommand := bus.Command("unibusctl room add %s %s --role %s --expires TIME", m.Room, u.Handle, m.Role)
+		item := newUserItem(bus.ExpiryOfMembership, u, extendCommand)
 		item.Room = m.Room
 		l.add(item, period, fmt.Sprintf("The role %s of %s in room %s", m.Role, u.Handle, m.Room))
 	}

@@ -144,7 +144,8 @@ func runAccountPut(c *cli.Context, a *cmdutil.App, cluster inventoryedit.Cluster
 	}
 	defer func() {
 		a.Infof("Next: %s", bus.Command("unibusctl account grant %s USER --read-only", name))
-		a.Infof("Or for an application: %s", bus.Command("unibusctl token create NAME --account %s --expires never", name))
+		a.Infof("Or for an application: %s", bus.Command("unibusctl token create NAME --account %s --read-only --expires never", name))
+		a.Infof("To allow more than reading, see: unibusctl help account-rights")
 	}()
 	return a.PrintResult(result, "added %s", account.Row())
 }
