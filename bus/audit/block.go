@@ -140,6 +140,12 @@ func hasValidSignature(data []byte, signer string, sig []byte) bool {
 	return err == nil && nkeys.IsValidPublicUserKey(signer) && key.Verify(append([]byte(signingDomain), line...), sig) == nil
 }
 
+// isSignedBy reports whether data is a well-formed checkpoint with a valid signature by the user nkey signer.
+func isSignedBy(data []byte, signer string) bool {
+	_, sig, err := decodeBlock(data)
+	return err == nil && hasValidSignature(data, signer, sig)
+}
+
 func hashOf(data []byte) string {
 	sum := sha256.Sum256(data)
 	return hex.EncodeToString(sum[:])

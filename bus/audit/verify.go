@@ -338,6 +338,21 @@ func (c *chain) removeMissing(n uint64) {
 	}
 }
 
+// findSigner returns the key that made sig, the signature of the checkpoint data, or "" if that is unknown. named is the
+// key that the checkpoint names. The trusted keys are tried too, because during a key rotation, earlier releases named
+// the old key but signed with the new one.
+func (v *verifier) findSigner(data []byte, named string, sig []byte) string {
+	if hasValidSignature(data, named, sig) {
+		return named
+	}
+	for key := range v.trusted {
+		if hasValidSignature(data, key, sig) {
+			return key
+		}
+	}
+	return ""
+}
+
 // checkCheckpoint verifies the checkpoint b, a signed block that lists the newest block (head) of every writer's hash
 // chain. Through the hashes, the signature covers all earlier blocks of those chains too. b belongs to ownChain and is
 // stored at checkpointRef, and sig is its signature of data.
@@ -345,20 +360,21 @@ func (c *chain) removeMissing(n uint64) {
 // The signature must be valid and trusted, each listed head must match its chain, and no head may go back or disappear
 // since the same writer's previous checkpoint.
 func (v *verifier) checkCheckpoint(ownChain *chain, b block[bus.AuditEntry], checkpointRef blockRef, data, sig []byte) {
-	if !hasValidSignature(data, b.Signer, sig) {
+	signer := v.findSigner(data, b.Signer, sig)
+	if signer == "" {
 		v.addFinding(checkpointRef.Seq, b.Instance, b.N,
 			"the checkpoint has no valid signature of %.60s: somebody forged or altered it", sanitizeText(b.Signer))
 		return
 	}
-	if v.trusted != nil && !v.trusted[b.Signer] {
-		v.addFinding(checkpointRef.Seq, b.Instance, b.N, "the checkpoint is signed by %s, which is not trusted", b.Signer)
-		addUntrustedSigner(&v.report, b.Signer)
+	if v.trusted != nil && !v.trusted[signer] {
+		v.addFinding(checkpointRef.Seq, b.Instance, b.N, "the checkpoint is signed by %s, which is not trusted", signer)
+		addUntrustedSigner(&v.report, signer)
 		return
 	}
 
 	v.report.Checkpoints++
-	if !slices.Contains(v.report.Signers, b.Signer) {
-		v.report.Signers = append(v.report.Signers, b.Signer)
+	if !slices.Contains(v.report.Signers, signer) {
+		v.report.Signers = append(v.report.Signers, signer)
 	}
 	ownChain.lastCoveredBlock = max(ownChain.lastCoveredBlock, b.N) // a checkpoint also covers its own chain, up to itself
 	v.lastCheckpointAt = b.At

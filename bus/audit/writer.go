@@ -595,6 +595,12 @@ func (w *Writer) buildBlock(inflight *inflightBlock) (err error) {
 		return fmt.Errorf("%w: %w", errCannotSign, err)
 	}
 
+	// A key rotation replaces the signer's key file before this process restarts. A checkpoint that names the old key,
+	// but is signed with the new one, would look forged.
+	if signer != nil && !isSignedBy(data, w.signerKey) {
+		return fmt.Errorf("%w: the key has been replaced, and this process uses the new one after a restart", errCannotSign)
+	}
+
 	inflight.n = b.N
 	inflight.data = data
 	inflight.hash = hashOf(data)
