@@ -2,6 +2,7 @@ package accounts
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -83,8 +84,8 @@ func TestStoppedStreamIsReportedAndRecovered(t *testing.T) {
 	for name := range streams {
 		noError(t, os.Remove(blockedFile(savedStreams, name)))
 	}
-	conf := writeOldFile(t, t.TempDir(), "empty.conf", "")
-	temporary := external.StartPlainNATS(t, filepath.Join(l.bin, "nats-server"), conf, "--jetstream", "--store_dir", saved)
+	l.reduceToOneReplica(savedStreams)
+	temporary := l.startTemporaryServer(saved)
 
 	for name, c := range streams {
 		retryBriefly(t, "the deletion of "+name, func(ctx context.Context) error {
@@ -93,7 +94,7 @@ func TestStoppedStreamIsReportedAndRecovered(t *testing.T) {
 			}
 			return nil
 		})
-		l.run(0, "migrate copy shop --from nats://"+temporary+" --stream "+name+" --final")
+		l.run(0, "migrate copy shop --from nats://"+temporary+" --stream "+name+" --final --yes")
 
 		clear(c.got)
 		noError(t, publishBlockFiller(t, c))
@@ -101,6 +102,44 @@ func TestStoppedStreamIsReportedAndRecovered(t *testing.T) {
 			t.Errorf("of %d messages in %s, the consumer didn't get %v", len(c.confirmed), name, missing)
 		}
 		l.waitForStream(name, func(s bus.AppStreamInfo) bool { return s.Condition == bus.AppOK && s.CurrentReplicas == 3 })
+	}
+}
+
+// startTemporaryServer starts a single nats-server on storeDir, and returns its address.
+func (l localCluster) startTemporaryServer(storeDir string) string {
+	l.t.Helper()
+	conf := writeOldFile(l.t, l.t.TempDir(), "empty.conf", "")
+	return external.StartPlainNATS(l.t, filepath.Join(l.bin, "nats-server"), conf, "--jetstream", "--store_dir", storeDir)
+}
+
+// reduceToOneReplica changes the settings of the streams in dir, so that a single server can load them. The settings
+// have a checksum, so it lets a server write them, as the runbook does.
+func (l localCluster) reduceToOneReplica(dir string) {
+	t := l.t
+	t.Helper()
+	emptyStore := t.TempDir()
+	nc, err := nats.Connect(l.startTemporaryServer(emptyStore))
+	noError(t, err)
+	defer nc.Close()
+	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(patience))
+	noError(t, err)
+
+	streams, err := os.ReadDir(dir)
+	noError(t, err)
+	for _, stream := range streams {
+		settings, err := os.ReadFile(filepath.Join(dir, stream.Name(), "meta.inf"))
+		noError(t, err)
+		var config jetstream.StreamConfig
+		noError(t, json.Unmarshal(settings, &config))
+		config.Replicas = 1
+		_, err = js.CreateStream(t.Context(), config)
+		noError(t, err)
+
+		for _, file := range []string{"meta.inf", "meta.sum"} {
+			written, err := os.ReadFile(filepath.Join(emptyStore, "jetstream", "$G", "streams", stream.Name(), file))
+			noError(t, err)
+			noError(t, os.WriteFile(filepath.Join(dir, stream.Name(), file), written, 0o600))
+		}
 	}
 }
 
