@@ -103,11 +103,18 @@ func makeLeader(t *testing.T, js jetstream.JetStream, name string, node int) {
 // fillSingleOn creates a stream with one replica on the node, and returns its name.
 func fillSingleOn(t *testing.T, js jetstream.JetStream, node int) string {
 	t.Helper()
-	for n := 0; ; n++ { // the servers spread streams over the nodes
-		name := fmt.Sprint("SINGLE", n)
-		if nodeOfStream(t, fillNumbered(t, js, jetstream.StreamConfig{Name: name})) == node {
-			return name
+	var misplaced []string
+	for { // the servers spread streams over the nodes
+		name := fmt.Sprint("SINGLE", len(misplaced))
+		if nodeOfStream(t, fillNumbered(t, js, jetstream.StreamConfig{Name: name})) != node {
+			misplaced = append(misplaced, name)
+			continue
 		}
+
+		for _, other := range misplaced { // a backup would wait for the store checks of their nodes
+			noError(t, js.DeleteStream(t.Context(), other))
+		}
+		return name
 	}
 }
 
@@ -144,7 +151,6 @@ func TestBackupBesideDamage(t *testing.T) {
 		fillNumbered(t, shop, jetstream.StreamConfig{Name: name, Replicas: 3})
 		makeLeader(t, shop, name, 1)
 	}
-	single := fillSingleOn(t, shop, 3)
 	s.Term(3)
 	for _, c := range onLeader {
 		s.damageMessage(t, 3, c.name, c.number, c.edit)
@@ -194,6 +200,7 @@ func TestBackupBesideDamage(t *testing.T) {
 		t.Errorf("a damaged follower has disturbed the backup:\n%s", r.Stderr)
 	}
 
+	single := fillSingleOn(t, shop, 3) // not earlier, because a complete backup of it needs n3's store check
 	s.StartNode(3, cluster.Membership)
 	for _, node := range []int{2, 3} {
 		s.Term(node)

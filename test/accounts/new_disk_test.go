@@ -16,21 +16,24 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// After a new disk, and restarts of both other nodes once the gate is open, every consumer gets every confirmed message.
+// After a new disk, and restarts of both other nodes once the gate is open, every consumer gets every confirmed message. That
+// holds even without a catch-up run.
 func TestNewDiskLosesNoMessage(t *testing.T) {
 	tier.Long(t, tier.Disk)
 	t.Parallel()
-	testNewDisks(t, 1)
+	l := startLocal(t)
+	l.turnOffCatchUp()
+	testNewDisks(l, 1)
 }
 
-// The long form of TestNewDiskLosesNoMessage. Every second disk is filled beside busy processors.
+// The long form of TestNewDiskLosesNoMessage, with catch-up runs. Every second disk is filled beside busy processors.
 func TestTenNewDisksLoseNoMessage(t *testing.T) {
 	tier.Long(t, tier.Alone, tier.Disk, tier.Rotation)
-	testNewDisks(t, 10)
+	testNewDisks(startLocal(t), 10)
 }
 
-func testNewDisks(t *testing.T, disks int) {
-	l := startLocal(t)
+func testNewDisks(l localCluster, disks int) {
+	t := l.t
 	l.run(0, "local account add shop --streams 100")
 	programs := startEventPrograms(t, l.connectShop(), 100)
 	for disk := range disks {
@@ -90,6 +93,7 @@ func TestRefillSkipsNoMessageOfInterestStreams(t *testing.T) {
 	tier.Long(t, tier.Disk)
 	t.Parallel()
 	l := startLocal(t)
+	l.turnOffCatchUp() // it could hide a refill that has lost the settings
 	l.run(0, "local account add shop --streams 100")
 	programs := startEventPrograms(t, l.connectShop(), 100)
 	programs.waitForBacklog()
@@ -110,6 +114,7 @@ func TestNewDiskLeavesMemoryStreamToOperator(t *testing.T) {
 	tier.Long(t, tier.Disk)
 	t.Parallel()
 	l := startLocal(t)
+	l.turnOffCatchUp()
 	l.run(0, "local account add shop --streams 110")
 	js := l.connectShop()
 	cache := jetstream.StreamConfig{Name: "CACHE", Storage: jetstream.MemoryStorage, Replicas: 1}

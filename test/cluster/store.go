@@ -12,6 +12,9 @@ import (
 // it starts and stops with nats-server.
 const StoreCheck Service = "store"
 
+// catchUpRun names the log of the catch-up runs. They don't share the store check's log, which is empty on a healthy node.
+const catchUpRun Service = "catch-up"
+
 // StoreDir returns the store_dir of the nats-server of node i.
 func (l *Layout) StoreDir(i int) string { return filepath.Join(l.NodeDir(i), "state", "jetstream") }
 
@@ -63,14 +66,19 @@ func (c *Cluster) catchUp(i int, server Command) {
 	if err != nil {
 		return
 	}
-	cmd.Env = append(cmd.Env, server.Env...)
+	cmd.Env, cmd.Log = append(cmd.Env, server.Env...), c.LogFile(i, catchUpRun)
 
 	// In production, "store admit" has created this directory.
-	_ = os.MkdirAll(filepath.Join(c.NodeDir(i), "disk"), 0o700)
+	recordsDir := filepath.Join(c.NodeDir(i), "disk")
+	_ = os.MkdirAll(recordsDir, 0o700)
 
 	if proc, err := c.spawner.start(cmd, c.network, i); err == nil {
 		<-proc.exited
 	}
+
+	// The real server has a guard only under Supervise. If the lock file of the run's guard stayed, the node would warn
+	// that its guard has exited.
+	_ = os.Remove(filepath.Join(recordsDir, "clock-guard.lock"))
 }
 
 // TurnOffCatchUp makes all nodes start without a catch-up run, like CATCH_UP=off in nodes.env. It suits Options.Edit.

@@ -31,7 +31,14 @@ func TestCompressedStreamsSurviveCrash(t *testing.T) {
 		})
 	}
 	store(3)
-	for _, crash := range []func(nodes ...int){w.kill, w.cutPower} {
+
+	// If the services survive, each server makes a catch-up run between the store check and its real start.
+	killServers := func(nodes ...int) {
+		for _, i := range nodes {
+			w.Kill(i, cluster.NATS)
+		}
+	}
+	for _, crash := range []func(nodes ...int){w.kill, w.cutPower, killServers} {
 		w.causeSnapshots(byRestart)
 		store(11) // more than a small block
 		w.verify()
