@@ -54,7 +54,7 @@ const recordFile = "catch-up.json"
 // record describes the most recent start of nats-server.
 type record struct {
 	Result Result `json:"result"`
-	// FailedAt is when the last run began, if it hasn't succeeded. Skipped runs leave it unchanged.
+	// FailedAt is when the last run failed, or zero if it succeeded. Skipped runs leave it unchanged.
 	FailedAt time.Time `json:"failed_at,omitzero"`
 }
 

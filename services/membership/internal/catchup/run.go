@@ -59,11 +59,11 @@ func (r Run) Do(ctx context.Context) (err error) {
 
 	if rec.Result = r.reasonToSkip(ctx, rec.FailedAt); rec.Result == "" {
 		// Record a failure in advance, in case this process dies.
-		rec = record{Result: Interrupted, FailedAt: began}
-		r.save(rec)
+		r.save(record{Result: Interrupted, FailedAt: began})
 
-		if rec.Result, err = r.runServer(ctx); rec.Result == Current {
-			rec.FailedAt = time.Time{}
+		rec = record{}
+		if rec.Result, err = r.runServer(ctx); rec.Result != Current {
+			rec.FailedAt = time.Now() // not began, because a slow run can take all of retryInterval
 		}
 	}
 	r.save(rec)
@@ -78,8 +78,8 @@ func (r Run) Do(ctx context.Context) (err error) {
 	return err
 }
 
-// reasonToSkip returns why there should be no run, or "" if there should be one. failedAt is the start of the last
-// run, if that failed.
+// reasonToSkip returns why there should be no run, or "" if there should be one. failedAt is when the last run
+// failed, if it did.
 func (r Run) reasonToSkip(ctx context.Context, failedAt time.Time) Result {
 	settings, settingsErr := nodeenv.Read(filepath.Join(r.ConfigDir, "node.env"))
 	_, configErr := os.Stat(r.configFile())
