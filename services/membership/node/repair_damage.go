@@ -57,10 +57,11 @@ func (n *Node) isStoreUninspected() bool {
 	}
 
 	// currentSince is the start of a health check, which the server may have answered up to checkTimeout later.
-	currentSince := n.health.metadataCurrentSince
+	// Compare ages, because that of currentSince stays right if the clock is set back.
+	now, currentSince := n.cfg.Now(), n.health.metadataCurrentSince
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return currentSince.IsZero() || n.storeReport.AccountsInspectedAt.Before(currentSince.Add(checkTimeout))
+	return currentSince.IsZero() || now.Sub(n.storeReport.AccountsInspectedAt) > now.Sub(currentSince)-checkTimeout
 }
 
 // storeWarnings turns the report of a node's store check into warnings for operators: corrupt replicas, their effect on
