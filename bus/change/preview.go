@@ -87,7 +87,7 @@ func (s *Store) PreviewMember(id bus.RoomID, userKey bus.UserKey, grant bus.Memb
 	old, _ := state.Invitation(transition.Current(state, id, userKey)) // an invitation that is no longer valid counts as declined
 	return bus.AccessPreview{
 		Handle: user.Handle, Room: id,
-		Before: membershipPeriods(old), After: membershipPeriods(next), Implied: transition.ImpliedByMembership(old, next),
+		Before: membershipPeriods(old), After: membershipPeriods(next), Implied: transition.ImpliedByMembership(old, next, grant),
 	}, nil
 }
 

@@ -136,12 +136,12 @@ func describeExcess(rights bus.AccountRights, excess string, expected []bus.Acco
 
 // ImpliedByMembership lists what a request for a role in a room gives without naming it: a request without an expiry
 // makes the role permanent, and independent of single sign-on groups. old and next are the membership before and after.
-func ImpliedByMembership(old, next bus.Membership) []bus.ImpliedAccess {
+func ImpliedByMembership(old, next bus.Membership, request bus.MemberGrant) []bus.ImpliedAccess {
 	switch gain := Compare(old, next); {
 	case old.Status != bus.Present: // a new member is permanent by default, and has no earlier terms to lose
 	case gain.LeavesGroup:
 		return []bus.ImpliedAccess{outlastsGroup()}
-	case gain.PermanentRole && old.ExpiresAt != nil:
+	case gain.PermanentRole && old.ExpiresAt != nil && next.PermanentRole() != request.Afterwards:
 		return []bus.ImpliedAccess{{Kind: bus.ImpliedPermanent, Text: "keep the role " + string(next.PermanentRole()) + " permanently"}}
 	}
 	return []bus.ImpliedAccess{}
