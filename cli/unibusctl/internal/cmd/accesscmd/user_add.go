@@ -91,7 +91,7 @@ func acceptExistingUser(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 		warn("isn't marked as a machine user")
 	}
 
-	return bus.Change{What: "already_so: user " + string(u.Handle) + " exists", Revision: u.Revision, Already: true, Verified: true}, nil
+	return cmdutil.ExistingRecord("user "+string(u.Handle), u.Revision), nil
 }
 
 // markAddedMachine marks a user who was just added as a machine, and returns the result of both changes.

@@ -165,6 +165,14 @@ func statusCommandFor(a *App) string {
 	return "unibusctl audit list"
 }
 
+// existsSuffix ends the summary of a result from ExistingRecord.
+const existsSuffix = " exists"
+
+// ExistingRecord returns the result of --if-not-exists for a record that exists already. name is a phrase such as "room ops".
+func ExistingRecord(name string, revision uint64) bus.Change {
+	return bus.Change{What: "already_so: " + name + existsSuffix, Revision: revision, Already: true, Verified: true}
+}
+
 // formatChangeLine formats a confirmed change in the stable one-line form that scripts parse, such as "WHAT: revision
 // 42, proven by 6 of 6 lease holders in 12 ms; closed 1, servers 3/3".
 //
@@ -176,6 +184,11 @@ func formatChangeLine(c bus.Change) string {
 	// no revision to report.
 	if c.Holders == 0 && c.Servers != "" {
 		return fmt.Sprintf("%s: servers %s, in %d ms", c.What, c.Servers, c.ElapsedMS)
+	}
+
+	// The command only found that the record exists, as with --if-not-exists, so nobody was asked to confirm anything.
+	if c.Already && strings.HasSuffix(c.What, existsSuffix) {
+		return fmt.Sprintf("%s: revision %d", c.What, c.Revision)
 	}
 
 	line := fmt.Sprintf("%s: revision %d, proven by %d of %d lease holders in %d ms", c.What, c.Revision,

@@ -41,5 +41,5 @@ func acceptExistingRoom(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 			room.Room, strings.Join(differences, ", "), bus.Command("unibusctl room show %s", room.Room))
 	}
 
-	return bus.Change{What: "already_so: room " + string(room.Room) + " exists", Revision: room.Revision, Already: true, Verified: true}, nil
+	return cmdutil.ExistingRecord("room "+string(room.Room), room.Revision), nil
 }
