@@ -106,6 +106,7 @@ type AppStreamInfo struct {
 	MaxMessages   int64  `json:"max_messages"`
 	MaxAgeSeconds int64  `json:"max_age_seconds"`
 	Reserved      int64  `json:"reserved" doc:"what it takes of the account's limit even while empty: max_bytes for each replica"`
+	Counter       *bool  `json:"counter,omitempty" doc:"whether it stores counters; absent if a node of an earlier release reports the stream"`
 
 	Messages    uint64    `json:"messages"`
 	Bytes       uint64    `json:"bytes" doc:"of one replica"`

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -156,9 +157,23 @@ func checkRandomGrants(w team.GrantWorld, owner jetstream.JetStream) {
 	blind := w.AddUser("blind")
 	w.Want(0, "user set --role auditor --yes blind")
 
+	checkPublisherCannotRead(w, blind)
 	checkWhoCan(w, blind, "shop", users, false /* seesSettings */)
 	answers := checkWhoCan(w, informed, "shop", users, true /* seesSettings */)
 	checkCanIAndFileTests(w, "shop", users, answers, random)
+}
+
+// checkPublisherCannotRead checks that an auditor without a grant learns from the statistics that no stream is a counter.
+func checkPublisherCannotRead(w team.GrantWorld, auditor *team.Person) {
+	grantNew(w, "publisher", "--preset", "publish:pay.salary", "--private-inbox")
+
+	cluster.WaitFor(w.T, time.Minute, "a definite answer about the publisher", func() error {
+		if answer, isListed := askWhoCan(w, auditor, "shop", "read pay.salary")["user publisher"]; isListed {
+			cluster.Wait(w.T.Context(), time.Second) // the API limits the rate of requests
+			return fmt.Errorf("the answer is %s", answer)
+		}
+		return nil
+	})
 }
 
 // addImporters adds users who have access only to the accounts that import from shop.

@@ -56,7 +56,8 @@ type stream struct {
 	DenyPurge         bool             `json:"deny_purge"`
 	Sealed            bool             `json:"sealed"`
 
-	isKnown        bool     // otherwise only Name is set
+	isKnown        bool     // otherwise only Name and isNotCounter are set
+	isNotCounter   bool     // the statistics say so, although the settings are unknown
 	storedSubjects []string // the subjects in question on which it has messages, perhaps from an earlier configuration
 	consumers      []consumer
 }
@@ -85,6 +86,11 @@ func (s stream) ifSetting(condition bool) Verdict {
 		return Possibly
 	}
 	return yesIf(condition)
+}
+
+// mayBeCounter reports whether the stream stores counters, or isn't known not to.
+func (s stream) mayBeCounter() bool {
+	return s.AllowCounter || (!s.isKnown && !s.isNotCounter)
 }
 
 // origins returns the streams that s mirrors or sources.
@@ -177,6 +183,19 @@ func (s *Streams) ReadSettings(ctx context.Context, cfg sdk.DialConfig, callerGr
 	}
 	wg.Wait()
 	s.Problem = cmp.Or(s.Problem, cmp.Or(problems...))
+}
+
+// RuleOutCounters records which streams store no counters, according to the account's statistics. Any stream that they
+// omit, or have no current information about, may still be a counter. Call it after [Streams.ReadSettings].
+func (s *Streams) RuleOutCounters(statistics []bus.AppStreamInfo) {
+	isNotCounter := map[string]bool{}
+	for _, info := range statistics {
+		isNotCounter[info.Name] = info.Counter != nil && !*info.Counter && info.Condition != bus.AppUnavailable
+	}
+
+	for i := range s.list {
+		s.list[i].isNotCounter = isNotCounter[s.list[i].Name]
+	}
 }
 
 // settingsReader reads stream and consumer settings over the JetStream API, within the limits of the client's

@@ -62,9 +62,10 @@ func (t *trace) findStream(name string) (_ stream, exists bool) {
 
 // record sorts the locations of the messages in question into core NATS subjects and parts of streams.
 func (t *trace) record(locations []location) {
-	// A stream with unknown settings could hold the messages too.
+	// A stream with unknown settings could hold the messages too. That doesn't help to write to or delete from another stream.
+	concernsOneStream := t.stream != "" && t.verb != Read
 	for _, s := range t.streams {
-		if !s.isKnown {
+		if !s.isKnown && !concernsOneStream {
 			locations = append(locations, location{s.storedVertex(), ">", Possibly})
 		}
 	}

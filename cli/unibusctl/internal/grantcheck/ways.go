@@ -75,7 +75,9 @@ func (t *trace) answerRead(c client) (answer Answer) {
 	if t.hasUnknownStream {
 		ordinary := c.withoutAPIOrInboxes()
 		answer.keepBest(byUnknownSettings(unknownHow), ordinary.canReceive(">"))
-		answer.keepBest(byUnknownSettings("adding to a counter, depending on stream settings"), ordinary.canPublish(">"), getsReplies)
+		if slices.ContainsFunc(t.streams, stream.mayBeCounter) {
+			answer.keepBest(byUnknownSettings("adding to a counter, depending on stream settings"), ordinary.canPublish(">"), getsReplies)
+		}
 	}
 	return answer
 }

@@ -33,6 +33,7 @@ type serverStream struct {
 		Storage           string   `json:"storage"`
 		Replicas          int      `json:"num_replicas"`
 		Sealed            bool     `json:"sealed"`
+		IsCounter         bool     `json:"allow_msg_counter"`
 		RefusesPerSubject bool     `json:"discard_new_per_subject"`
 		Metadata          metadata `json:"metadata"`
 

@@ -68,7 +68,31 @@ func readStreams(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, account
 	if streams.Problem = err; err == nil {
 		streams.ReadSettings(ctx, cfg, callerGrant, subjects)
 	}
+
+	if streams.Problem != nil {
+		streams.RuleOutCounters(readStreamStatistics(ctx, b, account.Name))
+	}
 	return streams
+}
+
+// readStreamStatistics returns as many of the statistics of an account's streams as the caller can get. Admins and
+// auditors need no grant for them, but only the API has them.
+func readStreamStatistics(ctx context.Context, b cmdutil.Backend, account bus.AppAccount) (statistics []bus.AppStreamInfo) {
+	api, isAPI := b.(*client.Client)
+	if !isAPI {
+		return nil
+	}
+
+	for {
+		page, err := api.AppStreams(ctx, bus.AppFiguresQuery{Account: account, Offset: len(statistics), Limit: bus.MaxAppFigures})
+		if err != nil { // answers that depend on the missing streams remain "possibly"
+			return statistics
+		}
+		statistics = append(statistics, page.Streams...)
+		if len(page.Streams) < bus.MaxAppFigures {
+			return statistics
+		}
+	}
 }
 
 // findCallerLogin returns the connection settings and the grant with which the caller can connect to account. It fails
@@ -171,7 +195,10 @@ func answerForUser(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, info 
 	}
 
 	inquiry, err := newInquiry(ctx, a, b, list, name, q)
-	if err != nil {
+	switch {
+	case bus.CodeOf(err) == bus.NotFound && rejection != "": // no share leads to a stream that doesn't exist
+		return reportVerdict(a, grantcheck.Answer{}, rejection)
+	case err != nil:
 		return err
 	}
 
