@@ -9,7 +9,7 @@ config=/etc/unibus/nats/catch-up.conf
 
 scenario() {
 	install_cluster
-	as_root 2 "cp -p $config /root/catch-up.conf"
+	as_root 2 "cp -p $config /var/tmp/catch-up.conf"
 
 	start_with 'true'
 	logged 'result=current'
@@ -26,9 +26,9 @@ scenario() {
 stop_server() {
 	as_root 2 "systemctl kill --kill-who=main -s TERM unibus-nats || true
 		systemctl stop unibus-nats
-		cp -p /root/catch-up.conf $config
+		cp -p /var/tmp/catch-up.conf $config
 		rm -f /etc/unibus/disk/catch-up.json
-		journalctl -n 0 --show-cursor -q | sed 's/^-- cursor: //' >/root/cursor"
+		journalctl -n 0 --show-cursor -q | sed 's/^-- cursor: //' >/var/tmp/cursor"
 }
 
 # start_with COMMAND: restarts n2's server, and runs the command while it is stopped.
@@ -49,7 +49,7 @@ during_a_run() {
 		'"$1"
 }
 
-has_logged() { as_root 2 'journalctl -u unibus-nats --after-cursor "$(cat /root/cursor)"' | grep -F -- "$1" >/dev/null; }
+has_logged() { as_root 2 'journalctl -u unibus-nats --after-cursor "$(cat /var/tmp/cursor)"' | grep -F -- "$1" >/dev/null; }
 logged() { within "${2:-10}" has_logged "$1"; }
 count_servers() { on 2 'cat /proc/[0-9]*/comm 2>/dev/null | grep -cx nats-server || true'; }
 

@@ -69,14 +69,14 @@ edit_that_needs_a_restart() {
 # restore N...: puts back the local.conf that these nodes' servers run with.
 restore() {
 	local n
-	for n; do as_root "$n" "cat /root/working.conf >$local_conf"; done
+	for n; do as_root "$n" "cat /var/tmp/working.conf >$local_conf"; done
 }
 
 # add_line LINE: appends a line to the working local.conf of every node.
 add_line() {
 	local n
-	for n in 1 2 3; do as_root "$n" "[ -e /root/working.conf ] || cp $local_conf /root/working.conf
-		{ cat /root/working.conf; echo '$1'; } >$local_conf"; done
+	for n in 1 2 3; do as_root "$n" "[ -e /var/tmp/working.conf ] || cp $local_conf /var/tmp/working.conf
+		{ cat /var/tmp/working.conf; echo '$1'; } >$local_conf"; done
 }
 
 # insist: runs every command that the errors and unibusctl status suggest, and the others that load files, without

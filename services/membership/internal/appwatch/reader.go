@@ -158,7 +158,9 @@ func (a *accountPoller) markIfStopped(info *bus.AppStreamInfo) {
 		return
 	}
 	if info.WriteError = a.writeError(a.account, info.Name); info.WriteError != "" {
-		info.Condition, info.Leader, info.CurrentReplicas = bus.AppUnavailable, "", 0
+		info.Condition = bus.AppUnavailable
+		info.Leader = ""
+		info.CurrentReplicas = 0
 	}
 }
 
