@@ -57,19 +57,21 @@ func TestCatchUpRunAtEachSize(t *testing.T) {
 	for _, size := range []struct{ streams, rounds int }{{10, 10}, {100, 3}, {250, 3}, {1000, 2}} {
 		for _, mode := range []string{"on", "off"} {
 			t.Run(fmt.Sprint(size.streams, "/", mode), func(t *testing.T) {
-				o := cluster.Options{}
-				if mode == "off" {
-					o.Edit = cluster.TurnOffCatchUp
-				}
-				s := startShortSite(t, o)
+				s := startShortSite(t, cluster.Options{})
 				s.SetAccounts("shop streams=1100")
+				if mode == "off" {
+					s.TurnOffCatchUp()
+				}
 				for i := range size.streams - streamsPerRound {
 					createStream(t, s.js, jetstream.StreamConfig{Name: fmt.Sprint("IDLE", i), Replicas: 3}, 0)
 				}
 
 				for round := range size.rounds {
 					r := s.changeDuringAbsence(round)
-					if mode == "on" && (r.elections > 0 || (size.streams == 1000 && r.result != "too_large")) {
+					switch {
+					case mode == "off" && r.result != "turned_off",
+						mode == "on" && r.elections > 0,
+						mode == "on" && size.streams == 1000 && r.result != "too_large":
 						t.Errorf("round %d: %s", round, r)
 					}
 				}

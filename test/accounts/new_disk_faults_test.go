@@ -31,9 +31,9 @@ type newDiskSite struct {
 
 func startNewDiskSite(t *testing.T, o cluster.Options) *newDiskSite {
 	t.Helper()
-	o.Edit = cluster.TurnOffCatchUp // it would prevent the incomplete replicas that these tests need
 	s := &newDiskSite{damageSite: startDamageSite(t, o)}
 	s.SetAccounts("shop streams=130")
+	s.TurnOffCatchUp() // it would prevent the incomplete replicas that these tests need
 	return s
 }
 

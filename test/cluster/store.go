@@ -81,19 +81,20 @@ func (c *Cluster) catchUp(i int, server Command) {
 	_ = os.Remove(filepath.Join(recordsDir, "clock-guard.lock"))
 }
 
-// TurnOffCatchUp makes all nodes start without a catch-up run, like CATCH_UP=off in nodes.env. It suits Options.Edit.
-func TurnOffCatchUp(l *Layout) error {
-	for i := range l.Ports {
-		path := filepath.Join(l.Etc(i+1), "node.env")
+// TurnOffCatchUp makes all nodes start without a catch-up run from now on, like CATCH_UP=off in nodes.env. Rendering
+// the configuration again, as SetAccounts does, turns the run back on.
+func (c *Cluster) TurnOffCatchUp() {
+	c.t.Helper()
+	for _, i := range c.Nodes() {
+		path := filepath.Join(c.Etc(i), "node.env")
 		text, err := os.ReadFile(path)
-		if err != nil {
-			return err
+		if err == nil {
+			err = os.WriteFile(path, append(text, "CATCH_UP=off\n"...), 0o644)
 		}
-		if err := os.WriteFile(path, append(text, "CATCH_UP=off\n"...), 0o644); err != nil {
-			return err
+		if err != nil {
+			c.t.Fatal(err)
 		}
 	}
-	return nil
 }
 
 // LastStoreCheck returns how long the most recent store check took while node i's server was stopped.
