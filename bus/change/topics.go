@@ -24,17 +24,18 @@ func checkGrantedTopics(state access.State, grant grantCommand, old, next bus.Me
 	name := state.NameOf(grant.user)
 	changesTopics := grant.specifiesTopics() && !grant.Topics.Equal(old.Topics)
 	hasPermanentOrGroupRole := old.Status == bus.Present && (old.PermanentRole() != "" || transition.IsByGroup(old))
+	keepsOldRole := grant.ExpiresAt != nil && hasPermanentOrGroupRole && !grant.Replace
 	callerLimitsSelf := grant.caller.Name == grant.user.NKey() && changesTopics && countPatterns(next) > 0
 	user, _, _ := state.User(grant.user)
 
 	switch {
-	case changesTopics && grant.ExpiresAt != nil && hasPermanentOrGroupRole && !grant.Replace:
+	case changesTopics && keepsOldRole:
 		// Rule 1. A membership has only one set of topics, so the change would still apply after the grant has expired.
 		return bus.E(bus.Conflict, "%s has a permanent role in room %s, so a temporary membership cannot have other topics", name, grant.room).
 			WithHint("change the permanent role first: give --role %s and the topics, without --expires", cmp.Or(old.PermanentRole(), old.Role))
 	case !grant.specifiesTopics() && next.Topics != nil && next.Role == bus.Owner:
 		// Rule 2. The grant names no topics, so the new owner would keep the limits that they had before.
-		return limitedOwnerError(name, old, grant.ExpiresAt)
+		return limitedOwnerError(name, old, grant.ExpiresAt, keepsOldRole)
 	case callerLimitsSelf && user.Role != bus.Admin:
 		// Rule 3. A user may have only so many topic patterns across all rooms. By using up that allowance in one room,
 		// they could keep the owners of other rooms from limiting them.
@@ -55,14 +56,20 @@ func checkGrantedTopics(state access.State, grant grantCommand, old, next bus.Me
 }
 
 // limitedOwnerError returns the error for making a user an owner although their current or last membership, m, is
-// limited to some topics. until is the requested expiry, for the suggested command.
-func limitedOwnerError(name string, m bus.Membership, until *time.Time) error {
+// limited to some topics. until is the requested expiry, for the suggested command. keepsOldRole means that the user
+// would return to their current role at that time.
+func limitedOwnerError(name string, m bus.Membership, until *time.Time, keepsOldRole bool) error {
 	verb := "was"
 	if m.Status == bus.Present || m.Status == bus.Invited {
 		verb = "is"
 	}
-	return bus.E(bus.Conflict, "%s %s limited to some topics of room %s, and an owner cannot be", name, verb, m.Room).
-		WithHint("unibusctl room add %s %s %s --all-topics", m.Room, name, roleFlags(bus.Owner, until))
+	err := bus.E(bus.Conflict, "%s %s limited to some topics of room %s, and an owner cannot be", name, verb, m.Room)
+
+	if keepsOldRole {
+		// The limits can't be lifted for the promotion alone, so any command would give more than was asked for.
+		return err.WithHint("choose a lower role, or first remove the limits from their permanent role with --all-topics")
+	}
+	return err.WithHint("unibusctl room add %s %s %s --all-topics", m.Room, name, roleFlags(bus.Owner, until))
 }
 
 // roleFlags returns the flags of "unibusctl room add" for a role, for use in hints. A hint that left out the expiry

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -132,10 +133,21 @@ func checkRoomCreateIfNotExists(w team.GrantWorld) {
 // checkTokenCreateWithNodeDown adds a machine user while a server can't confirm that it has closed the connections of
 // the user's disabled key. That key has never been used, so there is nothing to warn about.
 func checkTokenCreateWithNodeDown(w team.GrantWorld) {
-	w.Kill(3)
-	w.Want(0, "room create probe --if-not-exists") // waits until the other nodes accept changes again
+	killAndWaitForFailover(w, 3)
 
 	if r := runLine(w, "token create late --account shop"); r.Code != 0 || strings.Contains(r.Stderr, "WARNING") {
 		w.T.Errorf("got %+v", r)
 	}
+}
+
+// killAndWaitForFailover kills a node, and waits until the others accept changes again.
+func killAndWaitForFailover(w team.GrantWorld, node int) {
+	w.T.Helper()
+	w.Kill(node)
+	cluster.WaitReady(w.T, time.Minute, "the other nodes to accept a change", func() error {
+		if r := runLine(w, "room create probe --if-not-exists"); r.Code != 0 {
+			return fmt.Errorf("%+v", r)
+		}
+		return nil
+	})
 }

@@ -260,9 +260,16 @@ func checkTemporaryRoleHints(w team.GrantWorld) {
 
 	// An owner can't be limited to some topics.
 	w.AddUser("deputy")
-	w.Want(0, "room add alerts deputy --role reader --subscribe news")
+	w.Want(0, "room add alerts deputy --role reader --subscribe news --expires 1h")
 	followHint(w, runLine(w, "room add alerts deputy --role owner --expires 1h"))
 	wantMember(w, "alerts", "deputy", bus.Owner, allTopics, true /* isTemporary */)
+
+	// A permanent member's limits can't be lifted for a while, so no command is suggested.
+	w.AddUser("regular")
+	w.Want(0, "room add alerts regular --role reader --subscribe news")
+	if r := runLine(w, "room add alerts regular --role owner --expires 1h"); r.Code != 1 || grantingHint.MatchString(r.Stderr) {
+		w.T.Errorf("promoting a limited permanent member: %+v", r)
+	}
 
 	// Changing topics doesn't extend a promotion.
 	w.AddUser("promoted")
@@ -317,8 +324,7 @@ func checkApplyHint(w team.GrantWorld) {
 	w.Want(0, "account grant shop narrowed")
 	file := w.WriteFile("version: 3\naccounts: {shop: {users: {narrowed: {access: subscribe-only, expires: 2090-01-01T00:00Z}}}}")
 
-	w.Kill(3)
-	w.Want(0, "room create probe --if-not-exists") // waits until the other nodes accept changes again
+	killAndWaitForFailover(w, 3)
 	unconfirmed := runLine(w, "apply --yes "+file)
 	w.StartNode(3)
 	w.WaitHealthy(time.Minute)
