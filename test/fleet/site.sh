@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # fleet.sh has the variables
-# An application and a remote site, set up as in docs/programs/site-streams.md, for the scenarios that source this file. Both
+# An application and a remote site, set up as in docs/programs/leaf-nodes.md, for the scenarios that source this file. Both
 # run on the operator's machine.
 
 in_shop() { laptop program nats --server "${nats//\/\//\/\/$(<"$work/billing.token")@}" --tlsca "$work/ca.crt" --timeout 10s "$@"; }

@@ -23,7 +23,7 @@ const resumeTimeout = 5 * time.Minute
 
 // recipe returns a JSON file of the manual, for the named site.
 func (w world) recipe(file, site string) (config map[string]any) {
-	_, text, _ := strings.Cut(cluster.ReadRepositoryFile(w.T, "docs/programs/site-streams.md"), "<!-- file: "+file+" -->\n```json")
+	_, text, _ := strings.Cut(cluster.ReadRepositoryFile(w.T, "docs/programs/leaf-nodes.md"), "<!-- file: "+file+" -->\n```json")
 	text, _, _ = strings.Cut(text, "```")
 	must(w.T, json.Unmarshal([]byte(strings.ReplaceAll(text, "store7", site)), &config))
 	return config
