@@ -169,7 +169,7 @@ func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
 		if d.programs, d.arch, err = sources.commonFiles(); err != nil {
 			return withArchiveHint(err, d.Version, d.askArch(ctx))
 		}
-		d.serverVersion = d.readServerVersion(ctx)
+		d.serverVersion = readServerVersion(ctx, d.programs, d.workDir)
 	}
 
 	if err := d.readNodes(ctx); err != nil {

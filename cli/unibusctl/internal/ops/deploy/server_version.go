@@ -4,33 +4,35 @@ import (
 	"bytes"
 	"context"
 	"debug/buildinfo"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsversion"
 )
 
-// readServerVersion returns the version of the nats-server binary that the run installs, or "" if there is none or its
-// version is unknown.
-func (d *deployment) readServerVersion(ctx context.Context) string {
-	i := slices.IndexFunc(d.programs, func(f remote.File) bool { return f.Name == programPaths["nats-server"] })
+// readServerVersion returns the version of the nats-server binary among programs, or "" if there is none or its version
+// is unknown. It may leave a copy of the binary in workDir.
+func readServerVersion(ctx context.Context, programs []remote.File, workDir string) string {
+	i := slices.IndexFunc(programs, func(f remote.File) bool { return f.Name == programPaths["nats-server"] })
 	if i < 0 {
 		return ""
 	}
 	// Try the embedded build information first, because a binary for another architecture can't run here. Only a plain
 	// release version counts.
-	if info, err := buildinfo.Read(bytes.NewReader(d.programs[i].Data)); err == nil {
+	if info, err := buildinfo.Read(bytes.NewReader(programs[i].Data)); err == nil {
 		if version, isTagged := strings.CutPrefix(info.Main.Version, "v"); isTagged && !strings.ContainsAny(version, "-+") {
 			return version
 		}
 	}
 
 	// Otherwise run a copy of the binary.
-	binary := filepath.Join(d.workDir, "nats-server")
-	if os.WriteFile(binary, d.programs[i].Data, 0o700) != nil {
+	binary := filepath.Join(workDir, "nats-server")
+	if os.WriteFile(binary, programs[i].Data, 0o700) != nil {
 		return ""
 	}
 	return natsversion.OfBinary(ctx, binary)
@@ -52,4 +54,27 @@ func (d *deployment) warnOfUntestedServer() {
 	for _, warning := range natsversion.Warnings(d.serverVersion) {
 		d.WarnAlways("%s", warning)
 	}
+}
+
+// WarnOfSourceBuild prints a warning if s would install an older nats-server than the one in a unibus release.
+func (s Sources) WarnOfSourceBuild(ctx context.Context, console *term.Console) error {
+	programs, _, err := s.commonFiles()
+	if err != nil {
+		return err
+	}
+	return warnOfOlderServer(ctx, console, programs)
+}
+
+// warnOfOlderServer prints a warning if the nats-server among programs is older than the one in a unibus release.
+func warnOfOlderServer(ctx context.Context, console *term.Console, programs []remote.File) error {
+	workDir, err := os.MkdirTemp("", "unibus-deploy-")
+	if err != nil {
+		return fmt.Errorf("cannot create a working directory: %w", err)
+	}
+	defer os.RemoveAll(workDir) //nolint:errcheck // the mode is 0700, and the system cleans its temporary directory
+
+	if warning := natsversion.SourceBuildWarning(readServerVersion(ctx, programs, workDir)); warning != "" {
+		console.WarnAlways("%s", warning)
+	}
+	return nil
 }
