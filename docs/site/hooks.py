@@ -18,9 +18,10 @@ from mkdocs.exceptions import PluginError
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = ["README.md", "NEWS.md", "CONTRIBUTING.md", "ARCHITECTURE.md", "deploy/*/README.md", "docs/**/*.md"]
 DOCS = ROOT / "docs"
-# Pages for maintainers are built so that links to them work, but they aren't in the navigation or the search.
-UNLISTED: tuple[str, ...] = ("CONTRIBUTING.", "ARCHITECTURE.", "deploy/", "contributing/")
-UNSEARCHED: tuple[str, ...] = (*UNLISTED, "design/", "contents.")
+# The READMEs in deploy/ are built so that links to them work, but they aren't in the navigation.
+UNLISTED: tuple[str, ...] = ("deploy/",)
+# The search leaves out the pages for contributors, so that it finds the guides first.
+UNSEARCHED: tuple[str, ...] = (*UNLISTED, "CONTRIBUTING.", "ARCHITECTURE.", "contributing/", "design/", "contents.")
 MOVED = {link.relative_to(DOCS): link.resolve().relative_to(DOCS) for link in DOCS.glob("*/*.md") if link.is_symlink()}
 
 CODE_BLOCK = re.compile(r"(^ *```.*?^ *```$)", re.M | re.S)
