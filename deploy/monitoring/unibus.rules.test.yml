@@ -455,7 +455,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, severity: warning}
             exp_annotations:
               summary: "A consumer of shop/ORDERS has messages waiting but is not making progress"
-              runbook_url: docs/programs/streams-and-consumers.md#conditions
+              runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
       - {eval_time: 9m, alertname: UnibusAppConsumerLosing, exp_alerts: []}
       - eval_time: 11m
         alertname: UnibusAppConsumerLosing
@@ -463,7 +463,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, severity: critical}
             exp_annotations:
               summary: "A consumer of shop/ORDERS is losing messages: they reach the delivery limit, or are removed before they are acknowledged"
-              runbook_url: docs/programs/streams-and-consumers.md#conditions
+              runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
       - {eval_time: 3m, alertname: UnibusAppStreamNearLimit, exp_alerts: []}
       - eval_time: 11m
         alertname: UnibusAppStreamNearLimit
@@ -471,7 +471,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, severity: warning}
             exp_annotations:
               summary: "Stream shop/ORDERS is over 80% full. At its limit, it rejects new messages or discards unconsumed ones"
-              runbook_url: docs/programs/streams-and-consumers.md#conditions
+              runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
       - {eval_time: 10m, alertname: UnibusAppStreamFull, exp_alerts: []}
       - eval_time: 13m
         alertname: UnibusAppStreamFull
@@ -479,7 +479,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, severity: critical}
             exp_annotations:
               summary: "Stream shop/ORDERS is full, and refuses new messages"
-              runbook_url: docs/programs/streams-and-consumers.md#conditions
+              runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
       - {eval_time: 6m, alertname: UnibusAppAccountReserved, exp_alerts: []}
       - eval_time: 9m
         alertname: UnibusAppAccountReserved
@@ -533,7 +533,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: warning}
             exp_annotations:
               summary: "Consumer billing of shop/ORDERS has messages waiting but is not making progress"
-              runbook_url: docs/programs/streams-and-consumers.md#conditions
+              runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
       - {eval_time: 0m, alertname: UnibusAppConsumerLosing, exp_alerts: []}
       - eval_time: 2m
         alertname: UnibusAppConsumerLosing
@@ -541,7 +541,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: critical}
             exp_annotations:
               summary: "Consumer billing of shop/ORDERS is losing messages: they reach the delivery limit, or are removed before they are acknowledged"
-              runbook_url: docs/programs/streams-and-consumers.md#conditions
+              runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
       - {eval_time: 15m, alertname: UnibusAppConsumerBehind, exp_alerts: []}
       - eval_time: 17m
         alertname: UnibusAppConsumerBehind
@@ -549,7 +549,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: warning}
             exp_annotations:
               summary: "Consumer billing of shop/ORDERS is falling behind: messages arrive faster than it processes them"
-              runbook_url: docs/programs/streams-and-consumers.md#conditions
+              runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
       - {eval_time: 1m, alertname: UnibusAppConsumerVanished, exp_alerts: []}
       - eval_time: 3m
         alertname: UnibusAppConsumerVanished
@@ -557,7 +557,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: warning}
             exp_annotations:
               summary: "Consumer billing of shop/ORDERS was removed while it still had unprocessed messages"
-              runbook_url: docs/programs/streams-and-consumers.md#conditions
+              runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
       - {eval_time: 2m, alertname: UnibusAppConsumerUnavailable, exp_alerts: []}
       - eval_time: 4m
         alertname: UnibusAppConsumerUnavailable
@@ -565,7 +565,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: ORDERS, consumer: billing, severity: warning}
             exp_annotations:
               summary: "Consumer billing of shop/ORDERS has no leader, or its only node is down"
-              runbook_url: docs/programs/streams-and-consumers.md#conditions
+              runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
       - {eval_time: 2m, alertname: UnibusAppStreamUnavailable, exp_alerts: []}
       - eval_time: 4m
         alertname: UnibusAppStreamUnavailable
@@ -573,7 +573,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, severity: critical}
             exp_annotations:
               summary: "Stream shop/JOBS has no leader, or its only node is down"
-              runbook_url: docs/programs/streams-and-consumers.md#conditions
+              runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
       - {eval_time: 0m, alertname: UnibusAppStreamLosing, exp_alerts: []}
       - eval_time: 2m
         alertname: UnibusAppStreamLosing
@@ -581,7 +581,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, severity: critical}
             exp_annotations:
               summary: "Stream shop/JOBS is discarding unprocessed jobs that match no consumer's filter"
-              runbook_url: docs/programs/streams-and-consumers.md#conditions
+              runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
       - {eval_time: 5m, alertname: UnibusAppStreamUnmatched, exp_alerts: []}
       - eval_time: 7m
         alertname: UnibusAppStreamUnmatched
@@ -589,7 +589,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, severity: warning}
             exp_annotations:
               summary: "Stream shop/JOBS has jobs that no consumer matches"
-              runbook_url: docs/programs/streams-and-consumers.md#conditions
+              runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
       - {eval_time: 5m, alertname: UnibusAppStreamNotCopying, exp_alerts: []}
       - eval_time: 7m
         alertname: UnibusAppStreamNotCopying
@@ -597,7 +597,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, condition: silent, severity: warning}
             exp_annotations:
               summary: "Stream shop/JOBS does not keep up with a stream that it mirrors or sources: silent"
-              runbook_url: docs/programs/streams-and-consumers.md#conditions
+              runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
       - {eval_time: 30m, alertname: UnibusAppStreamRestoring, exp_alerts: []}
       - eval_time: 32m
         alertname: UnibusAppStreamRestoring
@@ -605,7 +605,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, severity: warning}
             exp_annotations:
               summary: "Stream shop/JOBS is not accepting messages, because its restore has not finished"
-              runbook_url: docs/programs/streams-and-consumers.md#conditions
+              runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
       - {eval_time: 0m, alertname: UnibusMachineLoginsRefused, exp_alerts: []}
       - eval_time: 18m
         alertname: UnibusMachineLoginsRefused
@@ -791,11 +791,11 @@ tests:
           - exp_labels: {cluster: c1, severity: warning}
             exp_annotations:
               summary: "within the last ten minutes, clients have connected to c1 faster than it could log them in"
-              runbook_url: docs/operate/conditions.md#login_overload
+              runbook_url: docs/operate/when-something-is-wrong.md#too-many-clients-are-connecting-at-once
           - exp_labels: {cluster: c2, severity: warning}
             exp_annotations:
               summary: "within the last ten minutes, clients have connected to c2 faster than it could log them in"
-              runbook_url: docs/operate/conditions.md#login_overload
+              runbook_url: docs/operate/when-something-is-wrong.md#too-many-clients-are-connecting-at-once
       - {eval_time: 14m, alertname: UnibusLoginOverload, exp_alerts: []}
     promql_expr_test:
       - expr: count by (cluster, alertname) (max_over_time(ALERTS{alertstate="firing",alertname=~"Unibus(LoginOverload|ConnectsUnanswered|NodeAtRisk)"}[1h]))
@@ -982,7 +982,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, consumer: beyond, severity: warning}
             exp_annotations:
               summary: "Consumer beyond of shop/JOBS has messages waiting but is not making progress"
-              runbook_url: docs/programs/streams-and-consumers.md#conditions
+              runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
   # One consumer repeats its work once, and another keeps doing so.
   - interval: 1m
     input_series:
@@ -998,7 +998,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: JOBS, consumer: greedy, severity: warning}
             exp_annotations:
               summary: "Consumer greedy of shop/JOBS keeps redelivering the same messages"
-              runbook_url: docs/programs/streams-and-consumers.md#conditions
+              runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
       - {eval_time: 35m, alertname: UnibusAppConsumerRepeating, exp_alerts: []}
   # The queue of a stream fills once.
   - interval: 1m
@@ -1013,7 +1013,7 @@ tests:
           - exp_labels: {cluster: c1, app_account: shop, stream: EVENTS, severity: warning}
             exp_annotations:
               summary: "Stream shop/EVENTS gets messages faster than it stores them, and drops them when its queue is full"
-              runbook_url: docs/programs/streams-and-consumers.md#an-overloaded-stream
+              runbook_url: docs/programs/stream-failures.md#a-stream-is-overloaded
       - {eval_time: 20m, alertname: UnibusAppStreamOverloaded, exp_alerts: []}
   # An issuer is away for five minutes, and later for twenty.
   - interval: 1m

@@ -249,7 +249,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} has messages waiting but is not making progress"
-          runbook_url: docs/programs/streams-and-consumers.md#conditions
+          runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
 
       - alert: UnibusAppConsumerLosing
         expr: >-
@@ -260,7 +260,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} is losing messages: they reach the delivery limit, or are removed before they are acknowledged"
-          runbook_url: docs/programs/streams-and-consumers.md#conditions
+          runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
 
       - alert: UnibusAppConsumerBehind
         expr: >-
@@ -272,7 +272,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} is falling behind: messages arrive faster than it processes them"
-          runbook_url: docs/programs/streams-and-consumers.md#conditions
+          runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
 
       # The condition lasts for 15 minutes, so a single burst of repeats raises no alert.
       - alert: UnibusAppConsumerRepeating
@@ -282,7 +282,7 @@ groups:
           severity: warning
         annotations:
           summary: "Consumer {{ $labels.consumer }} of {{ $labels.app_account }}/{{ $labels.stream }} keeps redelivering the same messages"
-          runbook_url: docs/programs/streams-and-consumers.md#conditions
+          runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
 
       - alert: UnibusAppConsumerVanished
         expr: >-
@@ -294,7 +294,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} was removed while it still had unprocessed messages"
-          runbook_url: docs/programs/streams-and-consumers.md#conditions
+          runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
 
       - alert: UnibusAppConsumerUnavailable
         expr: >-
@@ -306,7 +306,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ with $labels.consumer }}Consumer {{ . }}{{ else }}A consumer{{ end }} of {{ $labels.app_account }}/{{ $labels.stream }} has no leader, or its only node is down"
-          runbook_url: docs/programs/streams-and-consumers.md#conditions
+          runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
 
       - alert: UnibusAppStreamUnavailable
         expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="unavailable"} and present_over_time(unibus_app_stream_condition[65s])) > 0
@@ -315,7 +315,7 @@ groups:
           severity: critical
         annotations:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} has no leader, or its only node is down"
-          runbook_url: docs/programs/streams-and-consumers.md#conditions
+          runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
 
       - alert: UnibusAppStreamLosing
         expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="losing"} and present_over_time(unibus_app_stream_condition[65s])) > 0
@@ -323,7 +323,7 @@ groups:
           severity: critical
         annotations:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} is discarding unprocessed jobs that match no consumer's filter"
-          runbook_url: docs/programs/streams-and-consumers.md#conditions
+          runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
 
       - alert: UnibusAppStreamOverloaded
         expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="overloaded"} and present_over_time(unibus_app_stream_condition[65s])) > 0
@@ -331,7 +331,7 @@ groups:
           severity: warning
         annotations:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} gets messages faster than it stores them, and drops them when its queue is full"
-          runbook_url: docs/programs/streams-and-consumers.md#an-overloaded-stream
+          runbook_url: docs/programs/stream-failures.md#a-stream-is-overloaded
 
       - alert: UnibusAppStreamUnmatched
         expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="unmatched"} and present_over_time(unibus_app_stream_condition[65s])) > 0
@@ -340,7 +340,7 @@ groups:
           severity: warning
         annotations:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} has jobs that no consumer matches"
-          runbook_url: docs/programs/streams-and-consumers.md#conditions
+          runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
 
       # A stream that only waits for remote sites is left to UnibusSiteAway, which can be silenced for one site.
       - alert: UnibusAppStreamNotCopying
@@ -355,7 +355,7 @@ groups:
           severity: warning
         annotations:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} does not keep up with a stream that it mirrors or sources: {{ $labels.condition }}"
-          runbook_url: docs/programs/streams-and-consumers.md#conditions
+          runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
 
       - alert: UnibusSiteAway
         expr: max by (cluster, app_account, site) (unibus_site_linked and present_over_time(unibus_site_linked[65s])) == 0
@@ -391,7 +391,7 @@ groups:
           severity: warning
         annotations:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} is not accepting messages, because its restore has not finished"
-          runbook_url: docs/programs/streams-and-consumers.md#conditions
+          runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
 
       - alert: UnibusAppStreamNearLimit
         expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition=~"full|nearly_full"} and present_over_time(unibus_app_stream_condition[65s])) > 0
@@ -400,7 +400,7 @@ groups:
           severity: warning
         annotations:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} is over 80% full. At its limit, it rejects new messages or discards unconsumed ones"
-          runbook_url: docs/programs/streams-and-consumers.md#conditions
+          runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
 
       - alert: UnibusAppStreamFull
         expr: max by (cluster, app_account, stream) (unibus_app_stream_condition{condition="full"} and present_over_time(unibus_app_stream_condition[65s])) > 0
@@ -409,7 +409,7 @@ groups:
           severity: critical
         annotations:
           summary: "Stream {{ $labels.app_account }}/{{ $labels.stream }} is full, and refuses new messages"
-          runbook_url: docs/programs/streams-and-consumers.md#conditions
+          runbook_url: docs/programs/stream-failures.md#look-up-a-status-or-alert
 
       - alert: UnibusAppAccountReserved
         expr: >-
@@ -515,7 +515,7 @@ groups:
           severity: warning
         annotations:
           summary: "within the last ten minutes, clients have connected to {{ $labels.cluster }} faster than it could log them in"
-          runbook_url: docs/operate/conditions.md#login_overload
+          runbook_url: docs/operate/when-something-is-wrong.md#too-many-clients-are-connecting-at-once
 
       # A service without a lease takes no request, and counts only the logins that it closes.
       # An overload also leaves logins unanswered, but UnibusLoginOverload already fires for that.

@@ -43,7 +43,7 @@ const (
 	Advisory
 )
 
-// RunbookPage is the manual page that has a section for each code.
+// RunbookPage is the manual page that has an entry for each code, with a link to its runbook.
 const RunbookPage = "docs/operate/conditions.md"
 
 // Row describes one kind of problem.

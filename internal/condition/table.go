@@ -68,7 +68,7 @@ const (
 	Unclassified bus.FaultCode = "unclassified"
 )
 
-// table has one row for each code. Each row needs a section in docs/operate/conditions.md.
+// table has one row for each code. Each row needs an entry in docs/operate/conditions.md.
 var table = []Row{
 	// Nodes and links
 	{NodeDown, Warning, "UnibusServiceDown", 0, "the node does not respond"},

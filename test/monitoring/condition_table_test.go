@@ -18,20 +18,21 @@ import (
 	"unibus.internal/test/cluster"
 )
 
-// Every condition code has exactly one row, and every row has an existing alert and a complete runbook.
+// Every condition code has exactly one row, and every row has an existing alert and an index entry that links to a
+// complete runbook.
 func TestEveryConditionHasARunbook(t *testing.T) {
 	page := cluster.ReadRepositoryFile(t, condition.RunbookPage)
 	rules := alertRules(t)
 	var codes []string
 	for _, row := range condition.All() {
 		codes = append(codes, string(row.Code))
-		_, runbook, _ := strings.Cut(page, "\n### "+string(row.Code)+"\n")
-		runbook, _, _ = strings.Cut(runbook, "\n##")
-		for _, part := range []string{"Severity: " + string(row.Severity), row.Alert, "**Symptom:**", "**Impact:**", "\n1. ", "**Check:**"} {
-			if !strings.Contains(runbook, part) {
+		entry := textUnderHeading(page, string(row.Code))
+		for _, part := range []string{"Severity: " + string(row.Severity), row.Alert} {
+			if !strings.Contains(entry, part) {
 				t.Errorf("%s is missing %q", row.Runbook(), part)
 			}
 		}
+		checkLinkedRunbook(t, row, entry)
 		if row.Severity != condition.Info && !slices.ContainsFunc(rules, func(r alertRule) bool { return r.name == row.Alert }) {
 			t.Errorf("%s: there is no alert %q", row.Code, row.Alert)
 		}
@@ -52,6 +53,34 @@ func TestEveryConditionHasARunbook(t *testing.T) {
 			t.Errorf("%s has %d different codes, but the table has %d rows", file, count, len(codes))
 		}
 	}
+}
+
+// runbookLinkPattern matches the link in an index entry. Its groups are the runbook's heading and page.
+var runbookLinkPattern = regexp.MustCompile(`(?m)^Runbook: \[(.+)\]\((.+\.md)#.+\)`)
+
+// checkLinkedRunbook checks that a row's index entry links to a runbook with a symptom, an impact, steps and a final check.
+func checkLinkedRunbook(t *testing.T, row condition.Row, entry string) {
+	t.Helper()
+	link := runbookLinkPattern.FindStringSubmatch(entry)
+	if link == nil {
+		t.Errorf("%s links to no runbook", row.Runbook())
+		return
+	}
+
+	heading, page := link[1], filepath.Join(filepath.Dir(condition.RunbookPage), link[2])
+	runbook := textUnderHeading(cluster.ReadRepositoryFile(t, page), heading)
+	for _, part := range []string{"**Symptom:**", "**Impact:**", "\n1. ", "**Check:**"} {
+		if !strings.Contains(runbook, part) {
+			t.Errorf("%s: the runbook %q in %s is missing %q", row.Code, heading, page, part)
+		}
+	}
+}
+
+// textUnderHeading returns the text between a heading of a Markdown page and the next one, or "" if there is no such heading.
+func textUnderHeading(page, heading string) string {
+	_, text, _ := strings.Cut(page, "# "+heading+"\n")
+	text, _, _ = strings.Cut(text, "\n##")
+	return text
 }
 
 // Every problem that the services or unibusctl create takes its code from the table.

@@ -99,7 +99,7 @@ func waitForRoundTrips(t *testing.T, when string, clients map[string]roundTrip, 
 	group.Wait()
 }
 
-// recommendedOptions returns the nats.go options from docs/programs/client-errors.md.
+// recommendedOptions returns the nats.go options from docs/programs/client-errors.md and docs/operate/connect.md.
 func recommendedOptions() []nats.Option {
 	return []nats.Option{
 		nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(), nats.PingInterval(5 * time.Second), nats.FlusherTimeout(5 * time.Second),
