@@ -269,3 +269,9 @@ func TestOperatorGuides(t *testing.T) {
 		checkGuide(t, name, "operate/"+name+".md")
 	}
 }
+
+// The guarantees and their exceptions can be read offline, although the known limits are a reference page.
+func TestGuaranteesAreHelpTopics(t *testing.T) {
+	checkGuide(t, "guarantees", "start/guarantees.md")
+	checkGuide(t, "known-limits", "reference/known-limits.md")
+}
