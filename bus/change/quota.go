@@ -10,7 +10,7 @@ import (
 
 // This file reserves a part of every bucket for admins and services. nats-server has one limit for all writers. If
 // members could fill a bucket, it would accept no barrier and no revocation, and nobody could connect.
-// docs/design/decisions/limits.md#members-can-fill-a-bucket-to-80- explains the size of the reserve.
+// docs/design/decisions/api.md#part-of-each-bucket-is-reserved explains the size of the reserve.
 
 const (
 	// memberShare is the fraction of a bucket that non-admin users may fill.
