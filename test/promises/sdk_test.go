@@ -24,7 +24,7 @@ func TestPackages(t *testing.T) {
 	tier.Slow(t)
 	eachRelease(t, func(t *testing.T, r release) {
 		patterns := []string{"./..."}
-		if r.commit == cluster.Release6 { // NEWS.md says where the contents of its other packages went
+		if r.commit == cluster.Release6 { // docs/operate/pre-releases.md says where the contents of its other packages went
 			patterns = []string{".", "./client", "./sig", "./seal"}
 		}
 		old, now := r.importablePackages(t, patterns...), today.importablePackages(t, patterns...)

@@ -15,7 +15,7 @@ import (
 // release restored or moved them. nats-server identifies a stream by that time, so a stream that sources from such a
 // stream can receive all its messages again.
 
-const splitIdentityHelp = `"A restored stream has two identities" in unibusctl help backups`
+const splitIdentityHelp = `"A restored stream has two identities" in unibusctl help backup-errors`
 
 // DescribeSplitIdentity returns a one-line warning, with the fix, about a stream whose replicas have different creation
 // times. nats-server identifies a stream by that time, so a stream that sources it could receive its messages twice.
