@@ -168,7 +168,7 @@ func readAccountInto(ctx context.Context, a *cmdutil.App, o *streamcopy.Options)
 func confirmLinkedCopy(a *cmdutil.App, account bus.AppAccount) error {
 	a.WarnAlways("the old cluster is linked to account %s as a leaf node, so after this copy both would store and "+
 		"acknowledge each message. Keep the applications that use these streams stopped on both clusters until you "+
-		"have restarted the old servers without JetStream. See: unibusctl help leaf-nodes", account)
+		"have restarted the old servers without JetStream. See: unibusctl help migration", account)
 	return a.Confirm("activate the copied streams even though the clusters are linked?")
 }
 
