@@ -110,6 +110,7 @@ type Room struct {
 	// requires storage level 7.
 	Begun bool `json:"begun,omitempty"`
 	// GrantTo names another room whose members' access requests are approved automatically. It requires storage level 7.
+	// It isn't transitive: if room A names B, and B names C, the members of C gain nothing in A.
 	GrantTo RoomID `json:"grant_to,omitempty"`
 
 	// GrantToBy and GrantToAt record who set GrantTo (an nkey or "direct") and when. GrantTo stays valid only while that

@@ -53,6 +53,8 @@ type SSOSettings struct {
 	// Userinfo makes nodes read the groups from the provider's userinfo endpoint if the ID token has none. Clients then send their
 	// access token to the nodes. It is stored from storage level 8 on. In a request, nil keeps the stored value unless Issuer or
 	// Client changes.
+	//
+	// It is a setting rather than an automatic fallback, because the access token may also be valid for other services.
 	Userinfo *bool `json:"userinfo,omitempty" doc:"also read groups at userinfo; if absent, it stays unless issuer or client changes"`
 }
 
@@ -401,6 +403,9 @@ type SignIn struct {
 
 // SSONonce returns the nonce of a sign-in. It binds the provider's token to one key and one
 // challenge: whoever gets hold of the token cannot use it for another key.
+//
+// The key alone wouldn't be enough. Gitea repeats the nonce in refreshed tokens, even for a disabled account, so only a
+// new challenge shows that the user has signed in again.
 func SSONonce(k UserKey, challenge string) string {
 	sum := sha256.Sum256([]byte("unibus/v1/sso\x00" + k.Hex() + "\x00" + challenge))
 	return base64.RawURLEncoding.EncodeToString(sum[:])

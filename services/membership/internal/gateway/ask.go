@@ -224,6 +224,9 @@ func (g *Gateway) handleLiveResponse(m *nats.Msg) {
 // origin is the responder's nkey, or the room's name for an anonymous response. The server has already checked that the
 // publisher is that user, or a writer in that room. The ticket is an encrypted record of the request: who asked, where,
 // and their inbox.
+//
+// All responders get the same reply subject, so a response is anonymous unless the responder puts its own nkey there.
+// Sending each responder its own copy of the request would identify them all, but would break queue groups.
 func (g *Gateway) relayResponse(m *nats.Msg) error {
 	now := g.cfg.Now()
 	origin, _, _ := strings.Cut(strings.TrimPrefix(m.Subject, "reply."), ".")                    // the second token

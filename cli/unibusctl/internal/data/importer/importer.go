@@ -34,7 +34,7 @@ import (
 // Options control what is imported, and whether it is written.
 type Options struct {
 	File    string        // "-" is stdin
-	Expect  Counts        // the counts that the file must have; may be nil only in a dry run
+	Expect  Counts        // the counts that the file must have, since a truncated export is still valid; may be nil only in a dry run
 	Admins  []string      // usernames or keys of the other system's admins who become admins here
 	Write   bool          // false: a dry run
 	Partial bool          // write the other documents if some are in conflict
