@@ -60,8 +60,8 @@ type Alert struct {
 }
 
 // Keys holds a user's keys for encrypted rooms, and verifies the key data that the servers return. It accepts only data
-// that is signed by the right user and consistent with everything seen before (see docs/design/encryption.md and
-// docs/design/decisions/rooms.md). Keys is safe for concurrent use.
+// that is signed by the right user and consistent with everything seen before (see docs/design/encryption.md).
+// Keys is safe for concurrent use.
 //
 // When Keys rejects a response, it returns a bus.Forbidden error that describes the inconsistency. A retry does not
 // help.

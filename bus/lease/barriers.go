@@ -12,7 +12,11 @@ import (
 )
 
 // This file decides when which service writes a barrier. It makes no requests.
-// docs/design/leases.md explains the proof and the purpose of each rule.
+// docs/design/leases.md explains why services share one barrier record.
+//
+// The services take turns in a fixed line, because an elected writer would itself need a lease. They send their tokens
+// unasked, because polling for them would wake every process. Each service reads the result from the stream itself: a
+// republished record could be forged, and would hide that the stream had been recreated.
 
 const (
 	// renewInterval is the interval at which a service requests a lease renewal. bus.UntilNextTick aligns the requests.

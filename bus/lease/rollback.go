@@ -15,7 +15,8 @@ import (
 
 // This file detects a rollback: two servers have restarted with old data, for example from VM snapshots, and continue
 // from there as a majority. No record shows that. But a View that has seen a newer record finds that its next barrier
-// gets a sequence number that was already used. docs/design/leases.md explains why that never happens otherwise.
+// gets a sequence number that was already used. That never happens otherwise, because a new write always lands after
+// everything that was committed before it.
 
 const (
 	// rollbackKey is the key of the newest rollback record. The record does not expire, because a node may return after

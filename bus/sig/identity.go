@@ -48,7 +48,7 @@ func ParseIdentity(seed []byte) (*Identity, error) {
 func (id *Identity) Key() bus.UserKey { return id.key }
 
 // Sign signs message without adding a prefix. The caller must ensure that message cannot be mistaken for anything else
-// that the same key signs: see docs/design/decisions/access.md.
+// that the same key signs, such as a NATS nonce or an HTTP request. Start it with a unique "unibus/v1/" prefix.
 func (id *Identity) Sign(message []byte) ([]byte, error) {
 	return ed25519.Sign(id.private, message), nil
 }

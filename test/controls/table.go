@@ -80,7 +80,7 @@ func (t Test) SharedPattern() string {
 	return "^" + top + "$/^(" + strings.Join(parts, "|") + ")$"
 }
 
-// Table has all controls. docs/design/leases.md explains the terms of the first ones, and
+// Table has all controls. Package bus/lease explains the terms of the first ones, and
 // docs/design/encryption.md those of encrypted rooms.
 var Table = slices.Concat(
 	core,

@@ -78,8 +78,8 @@ func (a *authority) issue(t *testing.T, name string, c *x509.Certificate) (*x509
 }
 
 // A client that was given one server by name looks for that name in the certificates of
-// all others. So the certificate of each node of unibus has the names of all nodes
-// (docs/design/decisions/connections.md): without that, a program stays away when its first node dies.
+// all others. So the certificate of each node of unibus has the names of all nodes:
+// without that, a program stays away when its first node dies.
 func TestFailoverChecksTheFirstName(t *testing.T) {
 	t.Parallel()
 	a := newAuthority(t)
