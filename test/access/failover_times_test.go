@@ -15,7 +15,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// timingBound is a time that the README or the manual promises, and what was measured in each round.
+// timingBound is a time that docs/start/guarantees.md or another guide promises, and what was measured in each round.
 type timingBound struct {
 	what     string
 	limit    time.Duration
@@ -41,7 +41,7 @@ func (b *timingBound) report(t *testing.T) {
 	}
 }
 
-// TestFigures measures what the README promises under "What you can rely on", in 4 rounds
+// TestFigures measures what docs/start/guarantees.md promises under "What unibus guarantees", in 4 rounds
 // (UNIBUS_ROUNDS) of about 35 s. Each round kills or, alternately, freezes the leader of the users stream, and
 // then a second node. It needs a machine without other work.
 func TestFigures(t *testing.T) {

@@ -60,7 +60,7 @@ func BenchmarkHeavyMember(b *testing.B) {
 func testHeavyMember(t *testing.T, usualLength time.Duration) {
 	t.Parallel()
 	atRest, beside := runHeavyMember(t, durationFromEnv(t, "UNIBUS_HEAVY_FOR", usualLength))
-	limit := tier.Limit(15*time.Second, cluster.Patience) // the README's time for a change of access
+	limit := tier.Limit(15*time.Second, cluster.Patience) // the time for an access change in docs/start/guarantees.md
 	if slowest := slices.Max(slices.Concat(atRest, beside)); slowest > limit {
 		t.Errorf("a revoke took %s, want at most %s", slowest, limit)
 	}
