@@ -166,7 +166,8 @@ func TestMessagesNameRealFlags(t *testing.T) {
 // supersededPattern matches the building blocks, and the commands whose job a newer one does. cluster rollout restart and finish, and
 // cluster check --deep, have no successor.
 var supersededPattern = regexp.MustCompile(`\b(deploy (?:plan|stage|start|status)|rollout (?:upgrade|reload)|` +
-	`cluster (?:reload|gate|wait|convert|check(?: --deep)?)|config init|pki (?:init|issue)|local (?:account|share)|kv-replicas)\b`)
+	`cluster (?:reload|gate|wait|convert|check(?: --deep)?)|config init|pki (?:init|issue)|local (?:account|share)|kv-replicas|` +
+	`cluster replicas|user invite|room ack|identity convert)\b`)
 
 // supersededExceptions lists the files whose messages may name such commands, and why.
 var supersededExceptions = []struct{ commands, files, why string }{
@@ -192,7 +193,6 @@ var supersededExceptions = []struct{ commands, files, why string }{
 		"the remedy is to wait, and status --watch never ends",
 	},
 	{"cluster reload", "services/membership/internal/loadedconf/accounts.go", "local up mends the file, but does not know of a reload by hand"},
-	{"local account", "backup/account_limits.go", "a restored local cluster is often not that of the profile"},
 	{
 		"cluster gate, config init, deploy plan, deploy stage, rollout upgrade, rollout reload",
 		"opscmd/cluster_finish.go doctor/gateway.go lint/files.go lint/rules.go nodeconf/secrets.go services/membership/internal/gateway/gateway.go",
@@ -252,7 +252,7 @@ func TestEverydayHelpNamesTheNewestCommand(t *testing.T) {
 		return false
 	}
 	for name, screen := range helpScreens(t) {
-		if name == "help --all" || isBuildingBlock(name) {
+		if name == "help --all" || isBuildingBlock(name) || isSuperseded(name) {
 			continue
 		}
 		for _, command := range supersededPattern.FindAllString(strings.Join(strings.Fields(screen), " "), -1) {

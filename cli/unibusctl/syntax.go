@@ -88,7 +88,7 @@ func commandGroups() map[string][]term.Group {
 			group("Members", "members", "add", "remove", "accept", "decline", "leave"),
 			group("Access requests", "request", "requests", "approve", "deny"),
 			group("Files", "put", "get", "files", "rm"),
-			group("Forwarding and paging", "forward", "forwarders", "pager", "ack"),
+			group("Forwarding and paging", "forward", "forwarders", "pager"),
 			group("Encrypted rooms", "check", "rekey", "verify", "grant", "appoint", "inherit"),
 		},
 		"queue": {
@@ -97,7 +97,7 @@ func commandGroups() map[string][]term.Group {
 			group("Failed jobs", "dead", "retry", "discard"),
 		},
 		"user": {
-			group("Users", "list", "show", "invite", "add", "set"),
+			group("Users", "list", "show", "add", "set"),
 			group("Take access away", "suspend", "resume", "revoke", "secrets"),
 			group("Keys", "rotate", "verify", "context"),
 		},
@@ -105,7 +105,7 @@ func commandGroups() map[string][]term.Group {
 			group("Install and change", "init", "apply", "fetch", "login", "replace", "balance"),
 			group("Health", "status", "logs", "check"),
 			group("Repairs (when status recommends them)", "refill", "recover", "repair", "accept", "accept-disk"),
-			group("Building blocks", "rollout", "wait", "gate", "reload", "forget", "replicas", "convert"),
+			group("Building blocks", "rollout", "wait", "gate", "reload", "forget"),
 		},
 		"backup": {
 			group("Daily backups", "declare", "now", "list"),
@@ -119,10 +119,6 @@ func commandGroups() map[string][]term.Group {
 		"config": {
 			group("Replace or recover keys", "rotate", "recover"),
 			group("Building blocks", "init", "render", "check"),
-		},
-		"local": {
-			group("Run the cluster", "up", "down", "status", "restart", "grow"),
-			group("Building blocks", "account", "share"),
 		},
 	}
 }

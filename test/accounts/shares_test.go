@@ -332,7 +332,7 @@ func TestSharesOnOneMachine(t *testing.T) {
 	ctl := l.run
 	const share = "shop stats --subjects events.> "
 	ctl(0, "local account add shop")
-	ctl(1, "local share add "+share, "there is no account stats", "local account add stats")
+	ctl(1, "local share add "+share, "there is no account stats", "unibusctl account add stats --inventory ")
 	ctl(0, "local account add stats")
 	ctl(2, "local share add shop stats --subjects >", "could reach inboxes")
 	ctl(2, "local share add shop stats", "say what is shared")
@@ -363,7 +363,7 @@ func TestSharesOnOneMachine(t *testing.T) {
 	ctl(0, "local share add shop stats --consumer JOBS/a", "has interest retention: the acks of account stats delete", "_SHARE.shop.JOBS.a")
 	ctl(0, "local share add shop stats --consumer TYPO/a", "no server reports a stream TYPO")
 	ctl(0, "local up")
-	ctl(1, "local account remove stats --yes", "while it has the share", "local share remove shop stats --consumer JOBS/a")
+	ctl(1, "local account remove stats --yes", "while it has the share", "unibusctl share remove shop stats --consumer JOBS/a --inventory ")
 	ctl(0, "local share remove shop stats --consumer JOBS/a --yes", "ended on all nodes", "nats consumer rm JOBS a")
 	ctl(0, "local share remove "+share+"--yes", "ended on all nodes")
 	ctl(1, "local share remove "+share+"--yes", "there is no share")

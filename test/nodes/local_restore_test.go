@@ -96,7 +96,7 @@ func TestLocalClusterRestoresAnAccount(t *testing.T) {
 	r.sh("", "cp nodes.before "+filepath.Join(r.Dir, "nodes.env"))
 	r.CLI(r.Home, 0, "has no users", "local", "up", "--no-admin")
 	const restore = "unibusctl --direct restore full.backup --age-identity backup.key --yes --revive-tokens all"
-	r.shFails("local account add", restore)
+	r.shFails("unibusctl account add", restore)
 	r.sh("for account shop is revived", "unibusctl local account add shop && "+restore)
 	cluster.WaitFor(t, time.Minute, "the value", func() error {
 		if out, err := runShell(r.LocalRunner, kv+"get prices tea --raw"); out != "250" {

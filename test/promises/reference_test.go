@@ -85,7 +85,8 @@ func TestSettingsAreDocumented(t *testing.T) {
 func TestCommandsAreDocumented(t *testing.T) {
 	t.Parallel()
 	listed := matches(`(?m)^### unibusctl (.*)`, cluster.ReadRepositoryFile(t, "docs/reference/commands.md"))
-	wantSameItems(t, "commands", matches(`(?m)^\.SS "unibusctl (.*) \[flags\]`, todaysManual(t)), listed)
+	current, _, _ := strings.Cut(todaysManual(t), ".SH SUPERSEDED") // the reference omits the hidden commands
+	wantSameItems(t, "commands", matches(`(?m)^\.SS "unibusctl (.*) \[flags\]`, current), listed)
 }
 
 func TestExitCodesAreDocumented(t *testing.T) {

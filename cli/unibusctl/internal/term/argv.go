@@ -309,11 +309,12 @@ func commandNames(c *cli.Command) []string {
 	return names
 }
 
-// flagNames returns the long names, with their "--", of all flags that the selected command accepts.
+// flagNames returns the long names, with their "--", of the flags that the selected command accepts, except the
+// hidden ones.
 func (l *commandLine) flagNames() []string {
 	names := []string{"help", "version"}
 	for _, c := range l.path {
-		for _, f := range c.Flags {
+		for _, f := range c.VisibleFlags() {
 			names = append(names, f.Names()[0])
 		}
 	}

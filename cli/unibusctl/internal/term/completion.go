@@ -189,7 +189,7 @@ func (l *commandLine) candidates(partial string) []candidate {
 	var out []candidate
 	if strings.HasPrefix(partial, "-") {
 		for _, c := range l.path {
-			for _, f := range c.Flags {
+			for _, f := range c.VisibleFlags() {
 				description := ""
 				if d, ok := f.(cli.DocGenerationFlag); ok {
 					description = strings.ReplaceAll(d.GetUsage(), "`", "")

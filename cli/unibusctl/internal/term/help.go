@@ -64,7 +64,7 @@ func writeHelp(h *helpWriter, l *commandLine) {
 
 	if len(command.Flags) > 0 {
 		var flags [][2]string
-		for _, f := range command.Flags {
+		for _, f := range command.VisibleFlags() {
 			// The second argument says whether the flag's value may also be given as a plain argument, as in `user add
 			// alice` for `user add --handle alice`. PositionalFlags lists those flags for each command.
 			flags = append(flags, flagHelpEntry(f,

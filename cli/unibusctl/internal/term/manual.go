@@ -11,6 +11,10 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
+// Superseded is the Category of a hidden command that remains only for existing scripts. The man page lists such commands
+// in a section of their own, which the compatibility tests compare with earlier releases.
+const Superseded = "superseded"
+
 // ManualCommand returns the hidden command that prints the unibusctl(1) man page for the packages. The man page and the
 // help use the same command tree, so they always agree.
 func (c *Console) ManualCommand(root func() *cli.Command) *cli.Command {
@@ -94,10 +98,16 @@ func (r *roffWriter) writeManual(root *cli.Command, syntax Syntax) {
 		"summary unless you add --verbose. Piped output keeps the same format across releases.")
 
 	r.writeSection("GLOBAL FLAGS")
-	r.writeFlags(root.Flags)
+	r.writeFlags(root.VisibleFlags())
 	r.writeSection("COMMANDS")
 	r.writeCommands(root.Name, root.Subcommands)
 	r.writeAliases(root, syntax)
+
+	r.writeSection("SUPERSEDED COMMANDS AND FLAGS")
+	r.writeText("These keep working for existing scripts, but the help doesn't list them.")
+	r.writeSuperseded(root.Name, root.Subcommands)
+	r.writeLine(`.SS "%s [flags]"`, root.Name)
+	r.writeFlags(slices.DeleteFunc(slices.Clone(root.Flags), func(f cli.Flag) bool { return slices.Contains(root.VisibleFlags(), f) }))
 
 	r.writeSection("EXIT STATUS")
 	for _, code := range slices.Sorted(maps.Keys(exitMeanings)) {
@@ -131,7 +141,9 @@ func (r *roffWriter) writeFlags(flags []cli.Flag) {
 func (r *roffWriter) writeAliases(root *cli.Command, syntax Syntax) {
 	r.writeSection("ALIASES")
 	for _, name := range slices.Sorted(maps.Keys(syntax.Aliases)) {
-		r.writeItem(name, syntax.Aliases[name])
+		if target := lookupCommand(root, syntax.Aliases[name]); target == nil || !target.Hidden {
+			r.writeItem(name, syntax.Aliases[name])
+		}
 	}
 
 	r.writeSection("DEPRECATED COMMANDS")
@@ -147,19 +159,35 @@ func (r *roffWriter) writeAliases(root *cli.Command, syntax Syntax) {
 // parentName is the full name of their parent. Hidden commands are skipped.
 func (r *roffWriter) writeCommands(parentName string, commands []*cli.Command) {
 	for _, c := range commands {
-		name := parentName + " " + c.Name
-		switch {
-		case c.Hidden:
-		case len(c.Subcommands) > 0:
-			r.writeCommands(name, c.Subcommands)
-		default:
-			r.writeLine(`.SS "%s"`, roffEscaper.Replace(strings.TrimSpace(name+" [flags] "+c.ArgsUsage)))
-			r.writeText(c.Usage)
-			if c.Description != "" {
-				r.writeLine(".sp")
-				r.writeVerbatim(c.Description)
-			}
-			r.writeFlags(c.Flags)
+		if !c.Hidden {
+			r.writeCommand(parentName+" "+c.Name, c)
 		}
 	}
+}
+
+// writeSuperseded is like writeCommands, but writes only the superseded commands.
+func (r *roffWriter) writeSuperseded(parentName string, commands []*cli.Command) {
+	for _, c := range commands {
+		if c.Category == Superseded {
+			r.writeCommand(parentName+" "+c.Name, c)
+		} else {
+			r.writeSuperseded(parentName+" "+c.Name, c.Subcommands)
+		}
+	}
+}
+
+// writeCommand writes the section of command c, or those of its subcommands if it has any. name is its full name.
+func (r *roffWriter) writeCommand(name string, c *cli.Command) {
+	if len(c.Subcommands) > 0 {
+		r.writeCommands(name, c.Subcommands)
+		return
+	}
+
+	r.writeLine(`.SS "%s"`, roffEscaper.Replace(strings.TrimSpace(name+" [flags] "+c.ArgsUsage)))
+	r.writeText(c.Usage)
+	if c.Description != "" {
+		r.writeLine(".sp")
+		r.writeVerbatim(c.Description)
+	}
+	r.writeFlags(c.Flags)
 }

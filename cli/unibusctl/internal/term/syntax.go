@@ -236,12 +236,13 @@ func (l *commandLine) unknownCommand(word string) error {
 	return &UsageError{Problem: problem, Kind: UnknownCommand}
 }
 
-// findNestedCommands returns up to three commands one level further down that match verb, such as "room ack" for "ack".
+// findNestedCommands returns up to three commands one level further down that match verb, such as "room put" for "put".
 // It prefers exact matches, then synonyms, and then similar verbs.
 func (l *commandLine) findNestedCommands(verb string) (matches []string) {
 	for _, verbs := range [][]string{{verb}, synonyms[verb], suggestedVerbs[verb]} {
 		for _, noun := range l.selectedCommand().Subcommands {
-			if i := slices.IndexFunc(verbs, func(v string) bool { return noun.Command(v) != nil }); i >= 0 {
+			isVisible := func(v string) bool { return !noun.Hidden && noun.Command(v) != nil && !noun.Command(v).Hidden }
+			if i := slices.IndexFunc(verbs, isVisible); i >= 0 {
 				matches = append(matches, noun.Name+" "+verbs[i])
 			}
 		}

@@ -71,6 +71,7 @@ func identityConvertCommand(a *cmdutil.App) *cli.Command {
 	var key bus.UserKey
 	return &cli.Command{
 		Name: "convert", Usage: "print a public key as hex and as nkey", ArgsUsage: "KEY",
+		Hidden: true, Category: term.Superseded,
 		Description: "Prints a public key in both of its forms: 64 hex digits and an nkey (U...). You can give KEY in either form.\n\n" +
 			"  unibusctl identity convert UA...",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&key, cmdutil.ParsePastedKey)),

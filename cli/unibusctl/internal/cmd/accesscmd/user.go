@@ -60,7 +60,7 @@ func UserCommand(a *cmdutil.App) *cli.Command {
 			userRotateCommand(a),
 			userVerifyCommand(a),
 			userContextCommand(a),
-			inviteCreateCommand(a, "invite", "invite a new user (same as invite create)"),
+			userInviteCommand(a),
 		},
 	}
 }

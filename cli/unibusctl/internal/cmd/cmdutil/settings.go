@@ -57,6 +57,7 @@ type globalSetting struct {
 	stringDest   *string // destination of a string flag; nil if parse stores the value
 	parse        func(string) error
 	boolDest     *bool // destination of a boolean flag
+	isHidden     bool  // the help and completion omit this string flag
 }
 
 // globalSettings returns the definitions of all global flags. Their destinations point into a.
@@ -121,6 +122,7 @@ func globalSettings(a *App) []globalSetting {
 		},
 		{
 			name: "kv-replicas", defaultValue: "3", usage: "number of replicas; must be `3`, so that data survives the loss of a node",
+			isHidden: true, // it accepts only its default, and remains for old scripts
 			parse: func(v string) error {
 				if v != "3" {
 					return fmt.Errorf("%q is refused: unibus keeps three replicas of everything, so the replica count must be 3", v)
@@ -154,7 +156,7 @@ func GlobalFlags(a *App) []cli.Flag {
 			flags = append(flags, &cli.BoolFlag{Name: global.name, Aliases: aliases, Usage: usage})
 		} else {
 			flags = append(flags, &cli.StringFlag{
-				Name: global.name, Aliases: aliases, Usage: usage, Value: global.defaultValue,
+				Name: global.name, Aliases: aliases, Usage: usage, Value: global.defaultValue, Hidden: global.isHidden,
 				TakesFile: strings.HasPrefix(usage, "`FILE`"), // the usage text of a path flag begins with this placeholder
 			})
 		}

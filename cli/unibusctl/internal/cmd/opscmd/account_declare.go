@@ -25,6 +25,7 @@ func AccountCommands(a *cmdutil.App) []*cli.Command {
 func localAccountCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "account", Usage: "add, import or remove application accounts",
+		Hidden: true, Category: term.Superseded,
 		Description: "Manages application accounts on a local cluster. These commands work like `unibusctl account`, but act on\n" +
 			"the cluster in --dir instead of the one in your profile.\n\n" +
 			"   unibusctl local account add shop\n" +

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/data/convert"
+	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
@@ -18,6 +19,7 @@ func clusterConvertCommand(a *cmdutil.App) *cli.Command {
 	var busSeed string
 	return &cli.Command{
 		Name: "convert", ArgsUsage: "[FILE]", Usage: "convert the data of a pre-release build (3fdae2c)",
+		Hidden: true, Category: term.Superseded,
 		Description: "Converts data written by the pre-release build 3fdae2c to the current format. This can't be undone, so\n" +
 			"copy the data first.\n\n" +
 			"To convert in place, stop the old build's services, start this release's NATS servers on the same data,\n" +

@@ -35,6 +35,7 @@ func clusterReplicasCommand(a *cmdutil.App) *cli.Command {
 	var number string
 	return &cli.Command{
 		Name: "replicas", ArgsUsage: "3", Usage: "scale unibus's internal streams to three replicas",
+		Hidden: true, Category: term.Superseded,
 		Description: "Raises each of unibus's internal streams to three replicas, then checks that it has a leader and two\n" +
 			"up-to-date followers, and accepts writes. You must use --direct, which logs in with the operator key.\n\n" +
 			"If any other setting of a stream differs from what unibus expects, the command fails without changing\n" +

@@ -274,6 +274,7 @@ func roomAckCommand(a *cmdutil.App) *cli.Command {
 	o := alertActionOptions{Action: alerts.Action{Verb: alerts.Ack}, all: true}
 	return &cli.Command{
 		Name: "ack", ArgsUsage: "ROOM [NUMBER]", Usage: "acknowledge the alerts in a message (see also alert ack)",
+		Hidden: true, Category: term.Superseded,
 		Description: "Stops the paging for the alerts in the message with sequence number NUMBER. Omit NUMBER to acknowledge\n" +
 			"all unacknowledged alerts in the room.\n\n" +
 			"   unibusctl room ack alerts 4711",

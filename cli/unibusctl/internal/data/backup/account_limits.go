@@ -20,7 +20,7 @@ import (
 const maxDiskOverrun = 32 << 20
 
 // declareHint is the end of the hints about creating an account or raising its limits.
-const declareHint = "with unibusctl account add (or local account add, which takes --dir); or add --skip-account %s"
+const declareHint = "with unibusctl account add (for a cluster other than that of your profile, add --inventory FILE); or add --skip-account %s"
 
 // checkDeclared returns a bus.Conflict error unless the account exists on every node's server. declared holds each
 // node's application accounts. The error says which limits the account needs for the given streams.

@@ -79,7 +79,7 @@ func (c *Cluster) Command(words string) bus.ShellLiteral {
 	if c.IsInUse {
 		return bus.ShellLiteral(term.Program + " " + words)
 	}
-	return c.withDir("unibusctl local " + words)
+	return bus.ShellLiteral(term.Program + " " + words + bus.Command(" --inventory %s", c.InventoryFile()))
 }
 
 // confirmRemovals asks for confirmation of each share and account that the edited inventory d removes. It returns an
