@@ -9,31 +9,31 @@ type AccessPreview struct {
 	Account AppAccount `json:"app_account,omitempty"`
 	Room    RoomID     `json:"room,omitempty"`
 
-	Before []AccessPeriod `json:"before" doc:"the user's present and future access, in order; at other times they have none"`
-	After  []AccessPeriod `json:"after" doc:"the same, if the request is made"`
+	Before []AccessPeriod `json:"before" doc:"The user's current and future access, as periods in time order. Outside these periods they have no access."`
+	After  []AccessPeriod `json:"after" doc:"The periods of access that the user would have if the request were carried out."`
 
-	Implied []ImpliedAccess `json:"implied" doc:"what the user would gain although the request does not name it"`
+	Implied []ImpliedAccess `json:"implied" doc:"Access that the user would gain through defaults, although the request doesn't ask for it explicitly."`
 }
 
 // AccessPeriod is a span of time in which a user's access to an application account or a room stays the same.
 type AccessPeriod struct {
-	From      *time.Time `json:"from,omitempty" doc:"if absent, now"`
-	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"if absent, never"`
-	ByGroup   bool       `json:"by_group,omitempty" doc:"the access ends when the user leaves their single sign-on group"`
+	From      *time.Time `json:"from,omitempty" doc:"When the period starts. Omitted if it has already started."`
+	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"When the period ends. Omitted if it never ends."`
+	ByGroup   bool       `json:"by_group,omitempty" doc:"True if the access comes from a single sign-on group, and ends when the user leaves that group."`
 
-	Rights         *AccountRights  `json:"rights,omitempty" doc:"only for an account"`
-	MaxConnections ConnectionLimit `json:"max_connections,omitempty" doc:"only for an account; if absent, only the account's limit applies"`
+	Rights         *AccountRights  `json:"rights,omitempty" doc:"The user's permissions. Only present for an application account."`
+	MaxConnections ConnectionLimit `json:"max_connections,omitempty" doc:"The most connections that the user may open to the application account. If omitted, only the account's own limit applies."`
 
-	Role    RoomRole          `json:"role,omitempty" doc:"only for a room"`
-	Topics  *TopicPermissions `json:"topics,omitempty" doc:"only for a room; if absent, all topics"`
-	Through RoomID            `json:"through,omitempty" doc:"the role ends when the user leaves this other room"`
-	Invited bool              `json:"invited,omitempty" doc:"the user has the role only once they accept an invitation to the room"`
+	Role    RoomRole          `json:"role,omitempty" doc:"The user's role in the room. Omitted for an application account."`
+	Topics  *TopicPermissions `json:"topics,omitempty" doc:"The topics that the user is restricted to in the room. If omitted, they may use all topics."`
+	Through RoomID            `json:"through,omitempty" doc:"Another room that this role depends on. The role ends when the user leaves that room."`
+	Invited bool              `json:"invited,omitempty" doc:"True if the user must accept an invitation to the room before they get the role."`
 }
 
 // ImpliedAccess is something that a request gives without naming it, because a default fills in what it omits.
 type ImpliedAccess struct {
-	Kind ImpliedKind `json:"kind" doc:"permissions, outlasts_group, permanent or role; later releases may add more"`
-	Text string      `json:"text" doc:"completes the sentence: the user will ..."`
+	Kind ImpliedKind `json:"kind" doc:"The kind of extra access: permissions, outlasts_group (it continues after the user leaves their group), permanent or role. Later releases may add more."`
+	Text string      `json:"text" doc:"A description for people, worded to follow the phrase 'the user will'."`
 }
 
 // ImpliedKind classifies an [ImpliedAccess]. Later releases may add more kinds.

@@ -55,9 +55,9 @@ type AccessRequestInfo struct {
 	SignPub   UserKey   `json:"sign_pub"`
 	Handle    Handle    `json:"handle"`
 	Role      RoomRole  `json:"role"`
-	Seconds   int64     `json:"seconds"`
-	Why       string    `json:"why"`
-	At        time.Time `json:"at"`
-	ExpiresAt time.Time `json:"expires_at"`        // when the access would expire, if approved now
-	Through   RoomID    `json:"through,omitempty"` // set if approved automatically for a member of this room, until ExpiresAt
+	Seconds   int64     `json:"seconds" doc:"How long the requested access would last."`
+	Why       string    `json:"why" doc:"The reason that the user gave."`
+	At        time.Time `json:"at" doc:"When the request was made."`
+	ExpiresAt time.Time `json:"expires_at" doc:"When the access would expire if the request were approved now."`
+	Through   RoomID    `json:"through,omitempty" doc:"Set if the request was approved automatically because the user belongs to this other room."`
 }

@@ -5,15 +5,15 @@ package bus
 
 // Problem is an error response of the API, in the format of RFC 9457.
 type Problem struct {
-	Type      string `json:"type"` // urn:unibus:error:<code>
+	Type      string `json:"type" doc:"The kind of error, as urn:unibus:error: followed by an error code such as not_found."`
 	Title     string `json:"title"`
 	Status    int    `json:"status"`
-	Detail    string `json:"detail,omitempty"`
-	Hint      string `json:"hint,omitempty"` // the next command to run
+	Detail    string `json:"detail,omitempty" doc:"A description for people. Don't match on it, because its wording may change."`
+	Hint      string `json:"hint,omitempty" doc:"A command that may help to fix the problem."`
 	RequestID string `json:"request_id,omitempty"`
 
-	Reason ErrorReason `json:"reason,omitempty"`
-	Room   RoomID      `json:"room,omitempty"` // the room that Reason is about
+	Reason ErrorReason `json:"reason,omitempty" doc:"A stable code for the cause, such as no_quorum or room_archived. Only some errors have one."`
+	Room   RoomID      `json:"room,omitempty" doc:"The room that the error is about."`
 }
 
 // ProblemType is the part of Problem.Type before the code.
@@ -67,6 +67,6 @@ type BatchResponses struct {
 // BatchResponse is the response to one request in a batch.
 type BatchResponse struct {
 	Status int    `json:"status"`
-	Effect string `json:"effect,omitempty"` // as in EffectHeader
-	Body   []byte `json:"body"`             // a JSON document
+	Effect string `json:"effect,omitempty" doc:"The value of the response's Unibus-Effect header. The value none means that nothing was changed."`
+	Body   []byte `json:"body" doc:"The response's JSON body, encoded as base64."`
 }

@@ -5,63 +5,63 @@ import "time"
 // ConnectionInfo is one open connection of a user. The client chooses Name, Lang and
 // Version. The server measures the rest.
 type ConnectionInfo struct {
-	Server        string    `json:"server"` // name of the node
-	CID           uint64    `json:"cid"`    // unique until that server restarts
+	Server        string    `json:"server" doc:"The node that the client is connected to."`
+	CID           uint64    `json:"cid" doc:"The nats-server connection ID, which is unique on that server until it restarts."`
 	SignPub       UserKey   `json:"sign_pub"`
 	NKey          string    `json:"nkey"`
 	Handle        Handle    `json:"handle"`
 	Machine       bool      `json:"machine,omitempty"`
-	Suspended     bool      `json:"suspended"` // the user is suspended, so the connection receives no messages
-	Address       string    `json:"address"`   // host:port
-	Since         time.Time `json:"since"`
+	Suspended     bool      `json:"suspended" doc:"True if the user is suspended. The connection receives no messages until they are resumed."`
+	Address       string    `json:"address"` // host:port
+	Since         time.Time `json:"since" doc:"When the client connected."`
 	LastActivity  time.Time `json:"last_activity"`
-	Name          string    `json:"name"`
+	Name          string    `json:"name" doc:"The connection name that the client chose, truncated to 64 bytes."`
 	Lang          string    `json:"lang"`
 	Version       string    `json:"version"`
 	Subscriptions int       `json:"subscriptions"`
-	InMsgs        int64     `json:"in_msgs"` // messages received from the client
+	InMsgs        int64     `json:"in_msgs" doc:"The number of messages received from the client."`
 	OutMsgs       int64     `json:"out_msgs"`
-	InBytes       int64     `json:"in_bytes"`
+	InBytes       int64     `json:"in_bytes" doc:"The number of bytes received from the client."`
 	OutBytes      int64     `json:"out_bytes"`
-	PendingBytes  int64     `json:"pending_bytes"` // buffered by the server until the client reads them
-	Line          bool      `json:"line"`          // the connection is a publish stream to the node's recorder, for durable rooms
+	PendingBytes  int64     `json:"pending_bytes" doc:"The bytes that the server has buffered, waiting for the client to read them."`
+	Line          bool      `json:"line" doc:"True if this is an extra connection that the client opened just for publishing to durable rooms."`
 
-	Account AppAccount `json:"app_account,omitempty"` // absent for a connection to the rooms
-	Token   string     `json:"token_id,omitempty"`    // the login token that the client has used in place of a key
-	Leaf    bool       `json:"leaf_node,omitempty" doc:"the connection is the link of a leaf node, whose own clients are not listed"`
+	Account AppAccount `json:"app_account,omitempty" doc:"The application account. Omitted if the client is connected to the rooms."`
+	Token   string     `json:"token_id,omitempty" doc:"The login token that the client used. Omitted if it logged in with an nkey."`
+	Leaf    bool       `json:"leaf_node,omitempty" doc:"True if this is a NATS leaf node connection. The leaf node's own clients aren't listed."`
 
-	Workload string `json:"workload_login,omitempty"` // the name of the workload login that has admitted the client
-	Instance string `json:"instance,omitempty"`       // with Workload: the pod or run, such as "pod shop/billing-7d9f"
+	Workload string `json:"workload_login,omitempty" doc:"The name of the workload login that accepted the client."`
+	Instance string `json:"instance,omitempty" doc:"For a workload login, the pod or CI run that connected, such as 'pod shop/billing-7d9f'."`
 }
 
 // ConnectionList lists open connections, sorted by server and cid. The connections to
 // the servers in Missing are unknown.
 type ConnectionList struct {
 	Connections []ConnectionInfo `json:"connections"`
-	Servers     string           `json:"servers"` // "2/3": servers that answered, of all servers
-	Missing     []string         `json:"missing"`
-	Next        string           `json:"next"` // API only: cursor for the next page; empty on the last page
+	Servers     string           `json:"servers" doc:"How many of the servers responded, such as 2/3."`
+	Missing     []string         `json:"missing" doc:"Servers that didn't respond, whose connections aren't listed."`
+	Next        string           `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. Empty on the last page."`
 }
 
 // Cluster is the state of all nodes, as far as one node knows it.
 type Cluster struct {
-	Node  string        `json:"node"` // the node that responded
+	Node  string        `json:"node" doc:"The node that responded."`
 	Nodes []ClusterNode `json:"nodes"`
-	Size  int           `json:"size,omitempty"` // the number of members, if known; Nodes lacks those that have not reported since Node started
+	Size  int           `json:"size,omitempty" doc:"The number of nodes in the cluster, if known. The nodes list omits any that haven't reported since the responding node started."`
 
 	// Level is the cluster's storage format. While it is below NewestLevel, an upgrade is unfinished: the cluster
 	// writes in the older format, so that any node can be rolled back.
-	Level       int      `json:"level"`
-	NewestLevel int      `json:"newest_level"` // newest level that the responding node can read
-	Older       []string `json:"older"`        // services of a release that cannot read NewestLevel
+	Level       int      `json:"level" doc:"The cluster's storage format version. If it is lower than newest_level, an upgrade is unfinished and the nodes can still be rolled back."`
+	NewestLevel int      `json:"newest_level" doc:"The newest storage format version that the responding node supports."`
+	Older       []string `json:"older" doc:"Services that run a release too old for newest_level."`
 
-	Limits []Limit `json:"limits"` // capacity limits; those of single rooms and users only if at least 25 % is used
+	Limits []Limit `json:"limits" doc:"Capacity limits and their usage. Limits for individual rooms and users are only listed once they are 25% used."`
 
 	MaxQueuesPerRoom int `json:"max_queues_per_room,omitempty"` // as the responding node enforces it
 
-	Links []LinkFault `json:"links,omitempty"` // the links between nodes that have been cut or congested for a while
+	Links []LinkFault `json:"links,omitempty" doc:"Links between nodes that have been down or congested for a while."`
 
-	Backups *BackupStatus `json:"backups,omitempty"` // nil while the node does not know
+	Backups *BackupStatus `json:"backups,omitempty" doc:"The status of backups, if the responding node knows it."`
 }
 
 // LinkState is what is wrong with a link.
@@ -78,7 +78,7 @@ type LinkFault struct {
 	From    string    `json:"from"`
 	To      string    `json:"to"`
 	State   LinkState `json:"state"`
-	DelayMS int64     `json:"delay_ms,omitempty"` // the round trip of a congested link
+	DelayMS int64     `json:"delay_ms,omitempty" doc:"The round-trip time of a congested link."`
 }
 
 // NodeStatus is the state of a node, as another node sees it.
@@ -97,52 +97,52 @@ const (
 type ClusterNode struct {
 	Node         string            `json:"node"`
 	Status       NodeStatus        `json:"status"`
-	Why          string            `json:"why"`
-	Faults       []NodeFault       `json:"faults"`
-	Warnings     []NodeFault       `json:"warnings"`    // problems that do not take the node out of service
-	HeardMS      int64             `json:"heard_ms"`    // time since its last report
-	AheadMS      int64             `json:"ahead_ms"`    // how far its clock is ahead of the answering node's, beyond what delay explains
-	Server       string            `json:"server"`      // version of its nats-server
-	MetaLeader   bool              `json:"meta_leader"` // it leads the meta group of JetStream
-	Replicas     int               `json:"replicas"`    // number of streams that have a replica on it
-	Leads        int               `json:"leads"`       // number of streams that it leads
+	Why          string            `json:"why" doc:"The reason for the node's status, if it isn't serving."`
+	Faults       []NodeFault       `json:"faults" doc:"The node's serious problems."`
+	Warnings     []NodeFault       `json:"warnings" doc:"Problems that don't take the node out of service."`
+	HeardMS      int64             `json:"heard_ms" doc:"The time since the node last reported its status."`
+	AheadMS      int64             `json:"ahead_ms" doc:"How far the node's clock is ahead of the responding node's, after allowing for network delay."`
+	Server       string            `json:"server" doc:"The node's nats-server version."`
+	MetaLeader   bool              `json:"meta_leader" doc:"True if the node is the JetStream meta leader."`
+	Replicas     int               `json:"replicas" doc:"The number of streams that have a replica on the node."`
+	Leads        int               `json:"leads" doc:"The number of streams that the node leads."`
 	Space        NodeSpace         `json:"space"`
 	Memory       NodeMemory        `json:"memory"`
-	Streams      []NodeStream      `json:"streams"` // the 20 fullest streams that it leads, fullest first
+	Streams      []NodeStream      `json:"streams" doc:"The 20 fullest streams that the node leads, fullest first."`
 	Certificates []NodeCertificate `json:"certificates"`
-	Messages     []int64           `json:"messages"` // messages that users have published per minute, for the last 60 minutes, oldest first
+	Messages     []int64           `json:"messages" doc:"The number of messages that users published in each of the last 60 minutes, oldest first."`
 
 	// SingleReplicas names, as ACCOUNT/STREAM, the first 20 streams of application accounts whose only replica is on this node.
-	SingleReplicas     []string `json:"single_replicas"`
+	SingleReplicas     []string `json:"single_replicas" doc:"Up to 20 application streams whose only replica is on this node, each as ACCOUNT/STREAM."`
 	SingleReplicaCount int      `json:"single_replica_count"`
 
-	Rates *NodeRates `json:"rates,omitempty"` // absent until the node has measured twice
+	Rates *NodeRates `json:"rates,omitempty" doc:"The current message rates. Omitted until the node has taken two measurements."`
 
-	Notice    *NodeFault `json:"notice,omitempty"`     // the problem that its /healthz names although it serves
-	RoutePort int        `json:"route_port,omitempty"` // on which its server listens for the other nodes
+	Notice    *NodeFault `json:"notice,omitempty" doc:"The warning that the node reports in /healthz while it remains in service."`
+	RoutePort int        `json:"route_port,omitempty" doc:"The port on which the node's nats-server accepts connections from the other servers."`
 
 	// Notices lists the problems that the node's services report in its /healthz, including Notice. Older nodes omit it.
-	Notices []NodeFault `json:"notices,omitempty"`
+	Notices []NodeFault `json:"notices,omitempty" doc:"All the problems that the node's services report in /healthz. Older releases omit this field."`
 
 	// Copying is set while the node copies replicas from the others. Warnings then has one with the code FaultCopying.
-	Copying *CopyProgress `json:"copying,omitempty"`
+	Copying *CopyProgress `json:"copying,omitempty" doc:"Present while the node is copying replicas from the other nodes."`
 	// Starting is true after a restart, until the node has found out which replicas its server must copy. A node
 	// reports this only about itself.
-	Starting bool `json:"starting,omitempty"`
+	Starting bool `json:"starting,omitempty" doc:"True if the node has restarted and doesn't know yet which replicas it must copy. Only reported for the responding node."`
 
 	// Features lists the additions to the node's API that no storage format level implies, such as ReplaceMemberFeature.
 	// It is empty if this node or the responding one is of an earlier release.
-	Features []string `json:"features,omitempty"`
+	Features []string `json:"features,omitempty" doc:"Optional API features that the node supports, such as replace-member. Empty if this node or the responding one runs an older release."`
 }
 
 // NodeRates holds the messages per second that users sent in the ten seconds before At, without the traffic of unibus
 // itself. The rates of all nodes add up to the rates of the cluster.
 type NodeRates struct {
 	At       time.Time     `json:"at"`
-	Plain    float64       `json:"plain"`    // of all plain rooms, a period or two earlier; only one node reports it
-	Durable  float64       `json:"durable"`  // stored by the durable rooms that this node leads
-	Rooms    []MessageRate `json:"rooms"`    // the 20 busiest of these durable rooms
-	Accounts []MessageRate `json:"accounts"` // sent to this node in each application account, with JetStream calls and acks
+	Plain    float64       `json:"plain" doc:"The total rate of all non-durable rooms, measured slightly earlier. Only one node reports it."`
+	Durable  float64       `json:"durable" doc:"The total rate of messages stored in the durable rooms that this node leads."`
+	Rooms    []MessageRate `json:"rooms" doc:"The 20 busiest durable rooms that this node leads."`
+	Accounts []MessageRate `json:"accounts" doc:"The rate at which clients send to this node in each application account, including JetStream API calls and acks."`
 }
 
 // MessageRate is the rate of a room or an application account.
@@ -160,10 +160,10 @@ type NodeStream struct {
 
 // NodeSpace is the storage of a node, in bytes.
 type NodeSpace struct {
-	Used     uint64 `json:"used"`     // bytes in the node's replicas of the streams
-	Reserved uint64 `json:"reserved"` // sum of the size limits of its streams
-	Limit    uint64 `json:"limit"`    // JetStream's limit
-	Free     uint64 `json:"free"`     // free bytes on the file system
+	Used     uint64 `json:"used" doc:"The total size of the node's stream replicas."`
+	Reserved uint64 `json:"reserved" doc:"The sum of the size limits of the node's streams."`
+	Limit    uint64 `json:"limit" doc:"The node's JetStream storage limit."`
+	Free     uint64 `json:"free" doc:"The free space on the node's file system."`
 }
 
 // NodeMemory is the memory use of a node's nats-server, in bytes. Near Limit, the server spends its time on garbage
@@ -176,6 +176,6 @@ type NodeMemory struct {
 // NodeCertificate reports when one of a node's TLS certificates expires. Role names the certificate: "api" for the HTTP
 // API, "server" for the client port of nats-server, and "route" for its connections to other nodes.
 type NodeCertificate struct {
-	Role     string    `json:"role"`
+	Role     string    `json:"role" doc:"What the certificate is for: api (the HTTPS API), server (the NATS client port) or route (connections between nodes)."`
 	NotAfter time.Time `json:"not_after"`
 }

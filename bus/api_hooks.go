@@ -6,7 +6,7 @@ import "time"
 type HookInfo struct {
 	Room      RoomID           `json:"room"`
 	Name      HookName         `json:"name"`
-	Handle    Handle           `json:"handle"` // handle of the hook's user
+	Handle    Handle           `json:"handle" doc:"The username under which the webhook publishes."`
 	SignPub   UserKey          `json:"sign_pub"`
 	NKey      string           `json:"nkey"`
 	Topic     string           `json:"topic"`
@@ -14,30 +14,30 @@ type HookInfo struct {
 	CreatedAt time.Time        `json:"created_at"`
 	CreatedBy string           `json:"created_by"` // nkey, or "direct"
 	ExpiresAt *time.Time       `json:"expires_at"`
-	Secrets   []HookSecretInfo `json:"secrets"` // the valid ones, newest first; none if the hook has expired
-	Signed    bool             `json:"signed,omitempty"`
-	Reads     bool             `json:"reads,omitempty"` // the hook is a read token: it can read the room, and cannot post
+	Secrets   []HookSecretInfo `json:"secrets" doc:"The secrets that are still valid, newest first, without their values. Empty if the webhook has expired."`
+	Signed    bool             `json:"signed,omitempty" doc:"True if senders can authenticate by signing the request body."`
+	Reads     bool             `json:"reads,omitempty" doc:"True if this is a read token, which can read the room but can't publish."`
 	// Stopped reports that the read token is invalid until it is renewed, because the user who saw it has lost access.
-	Stopped  bool   `json:"stopped,omitempty"`
+	Stopped  bool   `json:"stopped,omitempty" doc:"True if this read token won't work until it is renewed, because a user who was shown its secret has lost access."`
 	Revision uint64 `json:"revision"`
 
-	ExpectSeconds int64 `json:"expect_seconds,omitempty"` // see Hook.ExpectSeconds
+	ExpectSeconds int64 `json:"expect_seconds,omitempty" doc:"An alert is raised if the webhook receives nothing for this many seconds."` // see Hook.ExpectSeconds
 
 	// SeenThrough is set only in a list of the credentials that a user may know, if the user has not seen this secret themselves.
-	SeenThrough Handle `json:"seen_through,omitempty" doc:"the machine that has seen the secret, and whose key the user may have"`
+	SeenThrough Handle `json:"seen_through,omitempty" doc:"The machine user that was shown the secret, if the user in question may know it only because they may have that machine's private key."`
 }
 
 // HookSecretInfo describes one secret of a webhook: who was shown it, and when it expires.
 type HookSecretInfo struct {
-	SeenBy string     `json:"seen_by"` // nkey, or "direct"
-	Handle Handle     `json:"handle"`  // handle of the user in SeenBy, if there is one
+	SeenBy string     `json:"seen_by" doc:"The public nkey of the user who was shown the secret, or the word direct if the operator key was used."`
+	Handle Handle     `json:"handle"` // handle of the user in SeenBy, if there is one
 	MadeAt time.Time  `json:"made_at"`
-	Until  *time.Time `json:"until"` // null if it never expires
+	Until  *time.Time `json:"until" doc:"When the secret expires, or null if it never does."`
 }
 
 // HookCreated is a hook with its newest secret. The secret is returned only once.
 type HookCreated struct {
 	Hook   HookInfo `json:"hook"`
-	Secret string   `json:"secret"` // ubh_...: its holder can send as the hook, or read the room
+	Secret string   `json:"secret" doc:"The webhook's secret, starting with ubh_. Anyone who has it can publish as the webhook or, for a read token, read the room."`
 	Change Change   `json:"change"`
 }

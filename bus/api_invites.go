@@ -19,28 +19,28 @@ type InviteInfo struct {
 	ID        string        `json:"id"`
 	Status    InviteStatus  `json:"status"`
 	Role      Role          `json:"role"`
-	Handle    Handle        `json:"handle,omitempty"` // empty if the new user chooses it
+	Handle    Handle        `json:"handle,omitempty" doc:"The new user's username. Empty if they get to choose it."`
 	Rooms     []InvitedRoom `json:"rooms"`
 	ExpiresAt time.Time     `json:"expires_at"`
 	// Access is how many seconds the new user has access after registration. It is absent if there is no such limit.
-	Access    int64      `json:"access_seconds,omitempty"`
-	Until     *time.Time `json:"access_until,omitempty"` // alternative to Access: the end of that access
+	Access    int64      `json:"access_seconds,omitempty" doc:"How many seconds the new user keeps access after joining. Omitted if there is no such limit."`
+	Until     *time.Time `json:"access_until,omitempty" doc:"When the new user's access expires, if the invite sets a fixed time."`
 	CreatedAt time.Time  `json:"created_at"`
 	CreatedBy string     `json:"created_by"` // nkey of the admin, or "direct"
 	UsedBy    *UserKey   `json:"used_by"`
-	Dead      string     `json:"dead,omitempty"` // why an open invite is no longer valid, such as "ann, who made it, is revoked"
+	Dead      string     `json:"dead,omitempty" doc:"Why an unused invite is no longer valid, for example because its creator was revoked."`
 	Revision  uint64     `json:"revision"`
 
 	// Reusable is absent for an invite that works once. A reusable invite stays open when Uses has reached its limit. If it
 	// was taken over, CreatedBy is the admin who did that, and TakenOverFrom the one before.
-	Reusable      *InviteReuse `json:"reusable,omitempty"`
-	Uses          int          `json:"uses,omitempty"`
-	TakenOverFrom string       `json:"taken_over_from,omitempty"`
+	Reusable      *InviteReuse `json:"reusable,omitempty" doc:"The settings of a reusable invite. Omitted for a single-use invite."`
+	Uses          int          `json:"uses,omitempty" doc:"How many hosts have joined with a reusable invite."`
+	TakenOverFrom string       `json:"taken_over_from,omitempty" doc:"The invite's previous owner, if another admin has taken it over. In that case, created_by is the new owner."`
 
-	Accounts       []AccountAccess `json:"app_accounts,omitempty"`        // what each user who joins is granted
-	DefaultAccount AppAccount      `json:"default_app_account,omitempty"` // see User.DefaultAccount
+	Accounts       []AccountAccess `json:"app_accounts,omitempty" doc:"The application accounts that each user who joins is given access to."`
+	DefaultAccount AppAccount      `json:"default_app_account,omitempty" doc:"The account that the new user connects to when they log in with only their nkey."` // see User.DefaultAccount
 
-	IsAuditor bool `json:"auditor,omitempty"` // see AuditorFeature
+	IsAuditor bool `json:"auditor,omitempty" doc:"True if the new user becomes an auditor. The role field then says member, unless your client lists auditor in the Unibus-Features request header."` // see AuditorFeature
 }
 
 // InvitedRoom names a room that a new user joins by redeeming an invite, and the user's role in that room.
@@ -48,11 +48,11 @@ type InvitedRoom struct {
 	Room RoomID   `json:"room"`
 	Role RoomRole `json:"role"`
 
-	Topics *TopicPermissions `json:"topics,omitempty"` // absent if the user gets the whole room
+	Topics *TopicPermissions `json:"topics,omitempty" doc:"The topics that the user is restricted to. If omitted, they may use all topics."`
 }
 
 // InviteCreated is a new invite with its token. The token is returned only once.
 type InviteCreated struct {
 	InviteInfo
-	Token string `json:"token"` // ubi_<id>_<secret>: its holder can register as a user
+	Token string `json:"token" doc:"The invite's secret, starting with ubi_. Anyone who has it can register as a user."`
 }

@@ -15,9 +15,9 @@ const (
 // RoomPresence says which members of a room are connected, and when the others were last seen. Only owners of the room get it.
 type RoomPresence struct {
 	Room    RoomID           `json:"room"`
-	At      time.Time        `json:"at"`     // when the nodes listed their connections
-	Since   *time.Time       `json:"since"`  // when the nodes began to track presence; null if they have not yet
-	Silent  []string         `json:"silent"` // nodes that have not responded
+	At      time.Time        `json:"at" doc:"When the nodes listed their connections."`
+	Since   *time.Time       `json:"since" doc:"When the nodes started tracking presence, or null if they haven't yet."`
+	Silent  []string         `json:"silent" doc:"The nodes that didn't respond."`
 	Members []MemberPresence `json:"members"`
 }
 
@@ -25,6 +25,6 @@ type RoomPresence struct {
 type MemberPresence struct {
 	NKey     string        `json:"nkey"`
 	Handle   Handle        `json:"handle"`
-	State    PresenceState `json:"state"`
-	LastSeen *time.Time    `json:"last_seen"` // the last connection or signed API request of this key; null if none is known
+	State    PresenceState `json:"state" doc:"One of connected, offline and unknown. It is unknown if the member may be connected to a node that didn't respond."`
+	LastSeen *time.Time    `json:"last_seen" doc:"When the member was last connected or made an API request, or null if that isn't known."`
 }

@@ -15,42 +15,42 @@ type UserInfo struct {
 	ExpiresAt *time.Time `json:"expires_at"`
 	CreatedAt time.Time  `json:"created_at"`
 	RevokedAt *time.Time `json:"revoked_at"`
-	Budget    int        `json:"budget,omitempty"`  // quota, as a multiple of the default member limits; 0 means 1
-	Hook      string     `json:"hook,omitempty"`    // ROOM/NAME, if the user is a hook
-	Expired   bool       `json:"expired,omitempty"` // ExpiresAt has passed; Status may still be active
-	Account   *Account   `json:"account,omitempty"` // single sign-on account; visible only to admins and the user
+	Budget    int        `json:"budget,omitempty" doc:"The user's quota, as a multiple of the default limits for a member. 0 means the default."`
+	Hook      string     `json:"hook,omitempty" doc:"If the user is a webhook, its room and name, as ROOM/NAME."`
+	Expired   bool       `json:"expired,omitempty" doc:"True if expires_at has passed. In that case, status can still be active."`
+	Account   *Account   `json:"account,omitempty" doc:"The user's single sign-on identity. Ordinary members can only see their own."`
 	Machine   bool       `json:"machine,omitempty"` // the user is a host or program
-	Invite    string     `json:"invite,omitempty"`  // ID of the reusable invite that enrolled the user
+	Invite    string     `json:"invite,omitempty" doc:"The ID of the reusable invite that the user joined with."`
 	Revision  uint64     `json:"revision"`
 
-	DefaultAccount AppAccount `json:"default_app_account,omitempty"` // see User.DefaultAccount; visible only to admins and the user
+	DefaultAccount AppAccount `json:"default_app_account,omitempty" doc:"The account that the user connects to when they log in with only their nkey. Ordinary members can only see their own."` // see User.DefaultAccount; visible only to admins and the user
 
-	KeyDisabled bool `json:"key_disabled,omitempty" doc:"the machine logs in only with tokens and workload logins"`
+	KeyDisabled bool `json:"key_disabled,omitempty" doc:"True if this machine user's key is disabled, so it can only log in with login tokens or workload logins."`
 
-	RoleGroup string `json:"role_group,omitempty"` // the single sign-on group that gives Role; the user's own role is then Member
-	IsAuditor bool   `json:"auditor,omitempty"`    // see AuditorFeature
+	RoleGroup string `json:"role_group,omitempty" doc:"The single sign-on group that makes the user an auditor."`
+	IsAuditor bool   `json:"auditor,omitempty" doc:"True if the user is an auditor. The role field then says member, unless your client lists auditor in the Unibus-Features request header."` // see AuditorFeature
 }
 
 // UserDetail is one user with their rooms and keys.
 type UserDetail struct {
 	UserInfo
 	Rooms         []RoomGrant    `json:"rooms"`
-	EncryptionKey *EncryptionKey `json:"encryption_key"`
-	RotatedTo     *UserKey       `json:"rotated_to"` // the key that replaced this one, with its handle, role and rooms
+	EncryptionKey *EncryptionKey `json:"encryption_key" doc:"The public key used to send this user the keys to encrypted rooms, or null if they haven't published one."`
+	RotatedTo     *UserKey       `json:"rotated_to" doc:"The new key that replaced this one, and inherited its username, role and rooms."`
 
-	Invitations []RoomInvitation `json:"invitations"` // pending invitations to rooms
-	Consent     Consent          `json:"consent"`     // invitations that the user accepts automatically
+	Invitations []RoomInvitation `json:"invitations" doc:"The user's pending invitations to rooms."`
+	Consent     Consent          `json:"consent" doc:"The room invitations that the user accepts automatically."`
 
-	Grants []GrantInfo `json:"grants,omitempty"` // application accounts; visible only to admins and the user
+	Grants []GrantInfo `json:"grants,omitempty" doc:"The user's access to application accounts. Ordinary members can only see their own."`
 
-	GroupLimits []GroupLimit `json:"group_limits,omitempty"` // of a user of single sign-on; visible like Grants
+	GroupLimits []GroupLimit `json:"group_limits,omitempty" doc:"Restrictions that admins have placed on the access that the user gets from single sign-on groups."`
 }
 
 // RoomInvitation is a room into which somebody has invited a user.
 type RoomInvitation struct {
 	Room      RoomID    `json:"room"`
 	Role      RoomRole  `json:"role"`
-	By        UserKey   `json:"by"`
+	By        UserKey   `json:"by" doc:"The user who sent the invitation."`
 	Handle    Handle    `json:"by_handle"`
 	At        time.Time `json:"at"`
 	Durable   bool      `json:"durable"`
@@ -64,40 +64,40 @@ type RoomGrant struct {
 	Durable   bool     `json:"durable"`
 	Encrypted bool     `json:"encrypted"`
 
-	Topics *TopicPermissions `json:"topics,omitempty"` // with the user's handle filled in; absent if the user has the whole room
+	Topics *TopicPermissions `json:"topics,omitempty" doc:"The topics that the user is restricted to, with {handle} replaced by their username. Omitted if they may use all topics."`
 
 	// These two are set only in a [UserDetail].
-	ExpiresAt  *time.Time `json:"expires_at,omitempty" doc:"in a user's details: when a temporary role expires"`
-	Afterwards RoomRole   `json:"afterwards,omitempty" doc:"the role after expires_at; absent if the user then leaves the room"`
+	ExpiresAt  *time.Time `json:"expires_at,omitempty" doc:"When the role expires, if it is temporary. Only included in a user's details."`
+	Afterwards RoomRole   `json:"afterwards,omitempty" doc:"The role that the user returns to after expires_at. Omitted if they leave the room then."`
 }
 
 // AccessInfo explains what a user may do on NATS, and why.
 type AccessInfo struct {
 	User      UserInfo      `json:"user"`
-	Admitted  bool          `json:"admitted"` // the user can connect now
-	Reason    string        `json:"reason"`   // the auth service's reason for this decision
-	Publish   []SubjectRule `json:"publish"`
-	Subscribe []SubjectRule `json:"subscribe"`
+	Admitted  bool          `json:"admitted" doc:"True if the user can connect now. If false, no permissions are listed."`
+	Reason    string        `json:"reason" doc:"Why the user can or can't connect: active, suspended, revoked, expired, too_many_rooms or no_grant (no access to their default account)."`
+	Publish   []SubjectRule `json:"publish" doc:"The subjects that the user may publish to when connected to the rooms."`
+	Subscribe []SubjectRule `json:"subscribe" doc:"The subjects that the user may subscribe to when connected to the rooms."`
 	Rooms     []RoomGrant   `json:"rooms"`
 
 	// Grants lists the user's application accounts. Publish and Subscribe do not apply there.
-	Grants []GrantInfo `json:"grants,omitempty"`
+	Grants []GrantInfo `json:"grants,omitempty" doc:"The user's access to application accounts, where the publish and subscribe lists don't apply."`
 }
 
 // SubjectRule is one NATS subject that a user may publish or subscribe to. Room and Role name the membership that allows
 // it. They are empty for the subjects that every user has.
 type SubjectRule struct {
 	Subject string   `json:"subject"`
-	Room    RoomID   `json:"room,omitempty"`
+	Room    RoomID   `json:"room,omitempty" doc:"The room whose membership gives this permission. Omitted for permissions that every user has."`
 	Role    RoomRole `json:"role,omitempty"`
-	Queue   string   `json:"queue,omitempty"` // if rules for a subject name queue groups, only these are allowed there
+	Queue   string   `json:"queue,omitempty" doc:"If any rules for a subject specify a queue group, subscriptions to that subject must use one of those groups."`
 }
 
 // FormerName is a previous handle of a renamed user. It stays reserved for that user.
 type FormerName struct {
-	Handle Handle  `json:"handle"`
+	Handle Handle  `json:"handle" doc:"The previous username."`
 	User   UserKey `json:"sign_pub"` // the newest key of that person
-	Now    Handle  `json:"now"`      // the user's current handle
+	Now    Handle  `json:"now" doc:"The user's current username."`
 }
 
 // KeyRotation records that a member's key was replaced by somebody other than the member. Whoever created the new key can
@@ -107,7 +107,7 @@ type KeyRotation = KeyGiven
 // KeyGiven is the older name of [KeyRotation]. New code should use KeyRotation. The type is defined under this name
 // because the released API of other packages refers to it.
 type KeyGiven struct {
-	By     string    `json:"by"` // nkey of an admin, or "direct"
+	By     string    `json:"by" doc:"The public nkey of the admin who replaced the key, or the word direct if the operator key was used."`
 	Handle Handle    `json:"by_handle,omitempty"`
 	At     time.Time `json:"at"`
 }

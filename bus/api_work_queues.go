@@ -9,21 +9,21 @@ type QueueStatus struct {
 	Name   string `json:"name"`
 	Paused bool   `json:"paused"`
 
-	Waiting  uint64     `json:"waiting"`   // jobs that a worker could take now
-	Returned int        `json:"returned"`  // waiting jobs that a worker has handed back or abandoned
-	OldestAt *time.Time `json:"oldest_at"` // when the oldest waiting job was stored; null if there is none
-	Running  int        `json:"running"`   // jobs that a worker has
-	Delayed  int        `json:"delayed"`   // jobs that have failed, and whose retry is not due yet
+	Waiting  uint64     `json:"waiting" doc:"The number of jobs that a worker could take now."`
+	Returned int        `json:"returned" doc:"How many of the waiting jobs have been delivered before."`
+	OldestAt *time.Time `json:"oldest_at" doc:"When the oldest waiting job was stored, or null if none is waiting."`
+	Running  int        `json:"running" doc:"The number of jobs that workers are processing."`
+	Delayed  int        `json:"delayed" doc:"The number of failed jobs that are waiting for a retry delay to pass."`
 
-	IdleWorkers int `json:"idle_workers"` // open requests for jobs
-	DeadLetters int `json:"dead_letters"` // dead letters that nobody has retried or discarded
+	IdleWorkers int `json:"idle_workers" doc:"The number of open pull requests from workers waiting for a job."`
+	DeadLetters int `json:"dead_letters" doc:"The number of permanently failed jobs that nobody has retried or discarded."`
 
 	// AtMaxPending is true if new jobs wait because as many are running or delayed as the queue allows.
-	AtMaxPending bool `json:"at_max_pending,omitempty"`
+	AtMaxPending bool `json:"at_max_pending,omitempty" doc:"True if new jobs must wait because the queue's limit on jobs in progress has been reached."`
 
-	Deliveries uint64     `json:"deliveries"` // of all its jobs so far, with every attempt; 0 from a node of an earlier release
-	LostJobs   uint64     `json:"lost_jobs"`  // unfinished jobs that the room's retention has removed
-	LostAt     *time.Time `json:"lost_at"`    // when that last happened; null if it never has
+	Deliveries uint64     `json:"deliveries" doc:"The total number of job deliveries, including retries. Older releases report 0."`
+	LostJobs   uint64     `json:"lost_jobs" doc:"The number of unfinished jobs that the room's retention limits deleted."`
+	LostAt     *time.Time `json:"lost_at" doc:"When the retention limits last deleted an unfinished job, or null if they never have."`
 }
 
 // JobState says where an unfinished job is.
@@ -38,34 +38,34 @@ const (
 
 // JobInfo describes a job without its payload.
 type JobInfo struct {
-	Job    uint64    `json:"job"` // its sequence number, which a retry keeps
+	Job    uint64    `json:"job" doc:"The job's original sequence number, which stays the same when it is retried."`
 	Topic  string    `json:"topic"`
-	NKey   string    `json:"nkey"`             // of its sender
+	NKey   string    `json:"nkey" doc:"The public nkey of the user who published the job."`
 	Handle Handle    `json:"handle,omitempty"` // of its sender; absent if that is no user
-	Size   int       `json:"size"`             // of the payload, in bytes
-	Time   time.Time `json:"time"`             // when the job, its retry or its dead letter was stored
-	Seq    uint64    `json:"seq"`              // of that message
+	Size   int       `json:"size" doc:"The size of the payload, in bytes."`
+	Time   time.Time `json:"time" doc:"When this record of the job was stored."`
+	Seq    uint64    `json:"seq" doc:"The sequence number of this particular record, which may be the original job, a retry or a dead letter."`
 }
 
 // UnfinishedJob is a job that a queue has not finished.
 type UnfinishedJob struct {
 	JobInfo
-	State JobState `json:"state"`
+	State JobState `json:"state" doc:"The job's state: waiting, running or delayed (waiting to be retried)."`
 }
 
 // JobList is the beginning of a queue, oldest job first.
 type JobList struct {
 	QueueStatus
 	// Jobs omits delivered jobs whose worker hasn't reported on them yet.
-	Jobs []UnfinishedJob `json:"jobs"`
+	Jobs []UnfinishedJob `json:"jobs" doc:"The unfinished jobs, oldest first. A delivered job is omitted until its worker reports on it."`
 }
 
 // DeadLetter describes a job that has failed permanently.
 type DeadLetter struct {
 	JobInfo
-	Deliveries int    `json:"deliveries"`
-	Reason     string `json:"reason"`            // see DeadLetterReasonHeader
-	Omitted    string `json:"omitted,omitempty"` // see DeadLetterOmittedHeader
+	Deliveries int    `json:"deliveries" doc:"How many times the job was delivered."`
+	Reason     string `json:"reason" doc:"Why the job failed: 'max deliveries' or 'terminated', followed by the worker's own reason if it gave one."`                                                                    // see DeadLetterReasonHeader
+	Omitted    string `json:"omitted,omitempty" doc:"The part of the original job that was too large to store with the dead letter: headers or payload."` // see DeadLetterOmittedHeader
 }
 
 // DeadLetterList is a page of the dead letters that nobody has retried or discarded, oldest first.
@@ -74,20 +74,20 @@ type DeadLetterList struct {
 	Queue       string       `json:"queue"`
 	Total       int          `json:"total"`
 	DeadLetters []DeadLetter `json:"dead_letters"`
-	Next        uint64       `json:"next"` // the cursor of the next page; 0 on the last one
+	Next        uint64       `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. It is 0 on the last page."`
 }
 
 // DeadLetterSelection names the dead letters to retry or to discard.
 type DeadLetterSelection struct {
-	Jobs []uint64 `json:"jobs,omitempty" maxItems:"100"`
-	All  bool     `json:"all,omitempty"`
+	Jobs []uint64 `json:"jobs,omitempty" maxItems:"100" doc:"The jobs to act on, identified by their original sequence numbers."`
+	All  bool     `json:"all,omitempty" doc:"Set to true to act on all of the queue's dead letters."`
 	// Confirm also retries the jobs that DeadLetterResult.Unconfirmed would list.
-	Confirm bool `json:"confirm,omitempty"`
+	Confirm bool `json:"confirm,omitempty" doc:"Set to true to retry jobs even if their sender was revoked or their headers were lost."`
 
 	// After and Through limit the call to the dead letters that were stored between these sequence numbers. Leave them 0
 	// in the first call.
-	After   uint64 `json:"after,omitempty"`
-	Through uint64 `json:"through,omitempty"`
+	After   uint64 `json:"after,omitempty" doc:"To continue a request that ran out of time, the value of after from its response."`
+	Through uint64 `json:"through,omitempty" doc:"To continue a request that ran out of time, the value of through from its response."`
 }
 
 // MaxSelectedJobs limits DeadLetterSelection.Jobs in one request.
@@ -104,23 +104,23 @@ func (s DeadLetterSelection) Validate() error {
 // DeadLetterResult says what a retry or a discard has done. A job that is in none of the lists has no dead letter, or its
 // dead letter was retried or discarded before.
 type DeadLetterResult struct {
-	Done []uint64 `json:"done"` // the jobs that this call has retried or discarded
+	Done []uint64 `json:"done" doc:"The jobs that this request retried or discarded."`
 	// Undelayed jobs were named in a retry while they waited for their next attempt, which is now due.
-	Undelayed []uint64 `json:"undelayed,omitempty"`
+	Undelayed []uint64 `json:"undelayed,omitempty" doc:"Jobs that were waiting for a retry delay, and will now run without waiting."`
 	// Unconfirmed jobs are retried only with DeadLetterSelection.Confirm: their sender is revoked, or their headers are lost.
-	Unconfirmed []SkippedJob `json:"unconfirmed"`
+	Unconfirmed []SkippedJob `json:"unconfirmed" doc:"Jobs that weren't retried because their sender was revoked or their headers were lost. To retry them anyway, set confirm."`
 	// Refused jobs cannot be retried: their payload is lost, or somebody has deleted them.
-	Refused []SkippedJob `json:"refused"`
+	Refused []SkippedJob `json:"refused" doc:"Jobs that can't be retried, because their payload was lost or they were deleted."`
 
 	// If After is not 0, the request ran out of time. Repeat it with these two values in DeadLetterSelection.
-	After   uint64 `json:"after"`
-	Through uint64 `json:"through"`
+	After   uint64 `json:"after" doc:"If this isn't 0, the request ran out of time. To continue, repeat it with the returned values of after and through."`
+	Through uint64 `json:"through" doc:"The sequence number of the last dead letter that the request covers. Send it back with after to continue."`
 }
 
 // SkippedJob is a job whose dead letter stays.
 type SkippedJob struct {
 	Job uint64 `json:"job"`
-	Why string `json:"why"`
+	Why string `json:"why" doc:"Why the job wasn't retried or discarded."`
 }
 
 // ConsumerKind says who reads with a consumer, and for how long it lasts.
@@ -136,14 +136,14 @@ const (
 // ConsumerInfo describes a JetStream consumer of a durable room.
 type ConsumerInfo struct {
 	Name   string       `json:"name"` // as its clients know it
-	Kind   ConsumerKind `json:"kind"`
-	NKey   string       `json:"nkey"` // of its user; empty for a queue
+	Kind   ConsumerKind `json:"kind" doc:"The type of consumer: queue, durable or ephemeral."`
+	NKey   string       `json:"nkey" doc:"The public nkey of the user who owns the consumer. Empty for a queue."`
 	Handle Handle       `json:"handle,omitempty"`
 
-	Lag     uint64     `json:"lag"`     // messages that it has not delivered yet
-	Unacked int        `json:"unacked"` // messages that it has delivered, and that are not acknowledged
-	LastAt  *time.Time `json:"last_at"` // of the last delivery; null if its present leader has made none
+	Lag     uint64     `json:"lag" doc:"The number of messages that haven't been delivered yet."`
+	Unacked int        `json:"unacked" doc:"The number of messages that were delivered but haven't been acknowledged."`
+	LastAt  *time.Time `json:"last_at" doc:"When a message was last delivered, or null if none was since the consumer's leader last changed."`
 	// Silent is true if the consumer has not responded, for example during an election. Its kind and statistics are
 	// then unknown.
-	Silent bool `json:"silent,omitempty"`
+	Silent bool `json:"silent,omitempty" doc:"True if JetStream didn't respond about the consumer, for example during an election. Its kind and statistics are then unknown."`
 }

@@ -21,29 +21,29 @@ const MaxAppFigures = 1000
 // AppCoverage describes how old and how complete the statistics are. Each node polls its own server about every ten
 // seconds.
 type AppCoverage struct {
-	MeasuredAt time.Time `json:"measured_at,omitzero" doc:"when the oldest of the current figures was read; absent before the first reading"`
+	MeasuredAt time.Time `json:"measured_at,omitzero" doc:"When the oldest of these cached statistics was collected. Omitted until the first collection."`
 	// Missing names the nodes without current statistics: they are down, have just started, or run an earlier release.
 	// A stream or consumer that only these nodes have is listed as unavailable, if it was seen before.
-	Missing []string `json:"missing"`
+	Missing []string `json:"missing" doc:"Nodes with no current statistics, because they are down, have just started or run an older release. Streams and consumers stored only on them are listed as unavailable."`
 	// Incomplete names the accounts with more streams or consumers, or larger settings, than a node reads.
-	Incomplete []AppAccount `json:"incomplete"`
+	Incomplete []AppAccount `json:"incomplete" doc:"Accounts whose statistics are incomplete, because they have more streams, consumers or configuration than a node will read."`
 
-	Revision string `json:"revision,omitempty" doc:"responses about the same accounts that have the same revision are made from the same readings"`
+	Revision string `json:"revision,omitempty" doc:"The version of the cached statistics. Two responses about the same accounts with the same revision are based on the same data."`
 }
 
 // AppStreamList lists streams of application accounts, the worst first.
 type AppStreamList struct {
 	Streams []AppStreamInfo `json:"streams"`
-	Total   int             `json:"total"` // number of streams that the query selects, before Offset and Limit
+	Total   int             `json:"total" doc:"The number of matching streams, before offset and limit are applied."`
 	AppCoverage
 
-	History []AppStreamSample `json:"history,omitempty" doc:"of all streams together, if the query names only an account; last_seq counts new messages"`
+	History []AppStreamSample `json:"history,omitempty" doc:"Recent totals for all of the account's streams, in which last_seq counts new messages. Only included if the query selects just an account."`
 }
 
 // AppConsumerList lists consumers of application accounts, the worst first.
 type AppConsumerList struct {
 	Consumers []AppConsumerInfo `json:"consumers"`
-	Total     int               `json:"total"` // number of consumers that the query selects, before Offset and Limit
+	Total     int               `json:"total" doc:"The number of matching consumers, before offset and limit are applied."`
 	AppCoverage
 }
 
@@ -95,74 +95,74 @@ func (c AppCondition) NeedsAttention() bool { return c != AppOK && c != AppPause
 type AppStreamInfo struct {
 	Account   AppAccount    `json:"app_account"`
 	Name      string        `json:"name"`
-	Kind      AppStreamKind `json:"kind"`
-	Condition AppCondition  `json:"condition"`
+	Kind      AppStreamKind `json:"kind" doc:"Whether this is an ordinary stream, a key-value bucket or an object store."`
+	Condition AppCondition  `json:"condition" doc:"The most serious problem of the stream or its consumers, or ok if there is none."`
 	CreatedAt time.Time     `json:"created_at"`
 
-	Memory        bool   `json:"memory"` // it is not stored on disk
-	Retention     string `json:"retention" doc:"limits, interest or workqueue"`
-	Discard       string `json:"discard" doc:"at a limit it discards old messages, or refuses new ones: old or new"`
+	Memory        bool   `json:"memory" doc:"True if the stream is stored in memory instead of on disk."`
+	Retention     string `json:"retention" doc:"The JetStream retention policy: limits, interest or workqueue."`
+	Discard       string `json:"discard" doc:"What happens when the stream is full: old (delete the oldest messages) or new (reject new messages)."`
 	MaxBytes      int64  `json:"max_bytes"`
 	MaxMessages   int64  `json:"max_messages"`
 	MaxAgeSeconds int64  `json:"max_age_seconds"`
-	Reserved      int64  `json:"reserved" doc:"what it takes of the account's limit even while empty: max_bytes for each replica"`
-	Counter       *bool  `json:"counter,omitempty" doc:"whether it stores counters; absent if a node of an earlier release reports the stream"`
+	Reserved      int64  `json:"reserved" doc:"The bytes that the stream counts against the account's limit even while it is empty, which is max_bytes for each replica."`
+	Counter       *bool  `json:"counter,omitempty" doc:"True if the stream stores JetStream counters. Omitted if the reporting node runs an older release."`
 
 	Messages    uint64    `json:"messages"`
-	Bytes       uint64    `json:"bytes" doc:"of one replica"`
-	PercentFull int       `json:"percent_full" doc:"of max_bytes or max_messages, whichever is nearer"`
-	Subjects    int       `json:"subjects" doc:"number of subjects with messages; of a bucket, its keys"`
+	Bytes       uint64    `json:"bytes" doc:"The size of one replica, in bytes."`
+	PercentFull int       `json:"percent_full" doc:"How full the stream is, as a percentage of max_bytes or max_messages, whichever is closer to being reached."`
+	Subjects    int       `json:"subjects" doc:"The number of subjects that have messages. For a key-value bucket, this is the number of keys."`
 	FirstSeq    uint64    `json:"first_seq"`
 	LastSeq     uint64    `json:"last_seq"`
-	LastAt      time.Time `json:"last_at,omitzero" doc:"time of the newest message"`
+	LastAt      time.Time `json:"last_at,omitzero" doc:"When the newest message was stored."`
 
-	Replicas        int      `json:"replicas" doc:"as configured"`
-	CurrentReplicas int      `json:"current_replicas"`
-	Nodes           []string `json:"nodes" doc:"those that should have a replica"`
+	Replicas        int      `json:"replicas" doc:"The configured number of replicas."`
+	CurrentReplicas int      `json:"current_replicas" doc:"The number of replicas that are up to date."`
+	Nodes           []string `json:"nodes" doc:"The nodes that should hold a replica."`
 	Leader          string   `json:"leader"`
-	WriteError      string   `json:"write_error,omitempty" doc:"if the stream is unavailable, the server's error that has stopped its replicas"`
+	WriteError      string   `json:"write_error,omitempty" doc:"If the stream is unavailable, the nats-server error that stopped its replicas."`
 
 	Consumers          int    `json:"consumers"`
-	LosingConsumers    int    `json:"losing_consumers"`
-	StalledConsumers   int    `json:"stalled_consumers" doc:"also those that are losing messages"`
-	BehindConsumers    int    `json:"behind_consumers"`
-	RepeatingConsumers int    `json:"repeating_consumers,omitzero"`
-	MaxPending         uint64 `json:"max_pending" doc:"of the durable consumer that has the most"`
+	LosingConsumers    int    `json:"losing_consumers" doc:"The number of consumers that are losing unacknowledged messages."`
+	StalledConsumers   int    `json:"stalled_consumers" doc:"The number of consumers that have stopped making progress, including any that are also losing messages."`
+	BehindConsumers    int    `json:"behind_consumers" doc:"The number of consumers that are falling behind."`
+	RepeatingConsumers int    `json:"repeating_consumers,omitzero" doc:"The number of consumers that keep redelivering the same messages."`
+	MaxPending         uint64 `json:"max_pending" doc:"The largest number of undelivered messages that any of the stream's durable consumers has."`
 
-	Faults    []AppCondition        `json:"faults,omitempty" doc:"all conditions of the stream itself that need attention, the worst first"`
-	Unmatched uint64                `json:"unmatched,omitzero" doc:"a work queue has at least so many jobs that no consumer will take"`
-	Lost      uint64                `json:"lost,omitzero" doc:"at least so many such jobs were removed by retention, while the nodes watched"`
-	LostAt    time.Time             `json:"lost_at,omitzero" doc:"when lost last rose"`
-	Origins   []AppOrigin           `json:"origins,omitempty" doc:"the streams that it mirrors or sources, the worst first; at most 50"`
-	Vanished  []AppVanishedConsumer `json:"vanished,omitempty" doc:"the newest first; at most 10"`
-	Overload  AppOverload           `json:"overload,omitzero" doc:"absent unless its queue has filled in the last 15 minutes"`
+	Faults    []AppCondition        `json:"faults,omitempty" doc:"All of the stream's own problems, most serious first. Its consumers' problems aren't included."`
+	Unmatched uint64                `json:"unmatched,omitzero" doc:"For a work queue stream, the number of messages that match no consumer. The real number may be higher."`
+	Lost      uint64                `json:"lost,omitzero" doc:"How many messages that matched no consumer were deleted by the retention limits. Only losses that the nodes observed are counted."`
+	LostAt    time.Time             `json:"lost_at,omitzero" doc:"When the lost count last increased."`
+	Origins   []AppOrigin           `json:"origins,omitempty" doc:"The streams that this stream mirrors or sources, up to 50, with the least healthy first."`
+	Vanished  []AppVanishedConsumer `json:"vanished,omitempty" doc:"Durable consumers that disappeared while they still had messages to process, up to 10, newest first."`
+	Overload  AppOverload           `json:"overload,omitzero" doc:"Present if the stream's queue of incoming messages filled up in the last 15 minutes."`
 	AppIntent
 
 	MeasuredAt time.Time `json:"measured_at"`
 
-	History []AppStreamSample `json:"history,omitempty" doc:"one for each of up to 60 minutes, oldest first; only if the query names the stream"`
+	History []AppStreamSample `json:"history,omitempty" doc:"One sample per minute for up to an hour, oldest first. Only included if the query selects this stream."`
 }
 
 // AppOverload is what the nodes have seen of the queue in which messages wait until a stream stores them. While that queue is
 // full, nats-server drops new messages.
 type AppOverload struct {
-	Queued int       `json:"queued" doc:"the most messages that were seen in the queue"`
-	SeenAt time.Time `json:"seen_at" doc:"when it was last seen filling"`
-	FullAt time.Time `json:"full_at,omitzero" doc:"when it was last seen at its limit of messages"`
+	Queued int       `json:"queued" doc:"The largest number of messages observed in the queue."`
+	SeenAt time.Time `json:"seen_at" doc:"When the queue was last observed filling up."`
+	FullAt time.Time `json:"full_at,omitzero" doc:"When the queue was last observed at its message limit."`
 }
 
 // AppOrigin is a stream that another one mirrors or sources.
 type AppOrigin struct {
 	Name        string       `json:"name"`
-	Mirror      bool         `json:"mirror" doc:"false if it is a source"`
-	External    bool         `json:"external" doc:"it is in another account, or at a remote site"`
-	Condition   AppCondition `json:"condition" doc:"ok, behind, silent or diverged"`
-	Lag         uint64       `json:"lag" doc:"messages that were still to be copied when the last one arrived"`
-	SilentSince time.Time    `json:"silent_since,omitzero"`
-	ErrorCode   int          `json:"error_code,omitzero" doc:"JetStream's err_code of the last attempt to reach it, such as 10059 if it does not exist"`
+	Mirror      bool         `json:"mirror" doc:"True if the stream is mirrored, and false if it is used as a source."`
+	External    bool         `json:"external" doc:"True if the origin stream is in another account or at a remote site."`
+	Condition   AppCondition `json:"condition" doc:"The state of the copying: ok, behind, silent (no contact with the origin) or diverged (the mirror no longer matches it)."`
+	Lag         uint64       `json:"lag" doc:"How many messages remained to be copied when the latest one arrived."`
+	SilentSince time.Time    `json:"silent_since,omitzero" doc:"When contact with the origin stream was lost."`
+	ErrorCode   int          `json:"error_code,omitzero" doc:"The JetStream error code from the last attempt to reach the origin stream, such as 10059 if it doesn't exist."`
 
-	Site     Handle `json:"site,omitempty" doc:"the remote site that has the stream"`
-	SiteAway bool   `json:"site_away,omitzero" doc:"that site isn't linked, or has only just come back"`
+	Site     Handle `json:"site,omitempty" doc:"The remote site (leaf node) that holds the origin stream."`
+	SiteAway bool   `json:"site_away,omitzero" doc:"True if the remote site that holds the origin stream is disconnected, or has only just reconnected."`
 }
 
 // AppVanishedConsumer is a durable consumer that was removed while it had messages.
@@ -170,14 +170,14 @@ type AppVanishedConsumer struct {
 	Name       string    `json:"name"`
 	CreatedAt  time.Time `json:"created_at"`
 	LastSeenAt time.Time `json:"last_seen_at"`
-	Backlog    uint64    `json:"backlog" doc:"pending and unacked when it was last seen"`
-	Skipped    bool      `json:"skipped,omitzero" doc:"a new consumer has its name, and does not get that backlog"`
+	Backlog    uint64    `json:"backlog" doc:"How many undelivered and unacknowledged messages the consumer had when it was last observed."`
+	Skipped    bool      `json:"skipped,omitzero" doc:"True if a new consumer with the same name exists, but won't receive the old consumer's backlog."`
 }
 
 // AppRepeats describes a period in which a consumer redelivered the same messages many times.
 type AppRepeats struct {
 	Deliveries uint64    `json:"deliveries"`
-	Messages   uint64    `json:"messages" doc:"the deliveries were of at most so many messages"`
+	Messages   uint64    `json:"messages" doc:"An upper bound on the number of distinct messages that were redelivered."`
 	Since      time.Time `json:"since"`
 	Until      time.Time `json:"until"`
 }
@@ -191,9 +191,9 @@ const (
 // AppIntent holds the behaviour that the metadata of a consumer or stream declares as intended, so that it isn't
 // reported as a problem. A stream's intent also applies to its consumers, unless they declare their own.
 type AppIntent struct {
-	MaxRestSeconds  int64  `json:"max_rest_seconds,omitzero" doc:"from unibus.max_rest in the metadata: for how long messages may wait for a program"`
-	LossesIntended  bool   `json:"losses_intended,omitzero" doc:"from unibus.losses in the metadata: losses are counted, and need no attention"`
-	InvalidMetadata string `json:"invalid_metadata,omitzero" doc:"one of these two keys, if its value is not understood, and so ignored"`
+	MaxRestSeconds  int64  `json:"max_rest_seconds,omitzero" doc:"How long messages may wait for an application before a problem is reported. It is set by the metadata key unibus.max_rest."`
+	LossesIntended  bool   `json:"losses_intended,omitzero" doc:"True if the metadata key unibus.losses marks lost messages as expected. They are still counted, but aren't reported as a problem."`
+	InvalidMetadata string `json:"invalid_metadata,omitzero" doc:"The metadata key (unibus.max_rest or unibus.losses) whose value is invalid, and is therefore ignored."`
 }
 
 // AppStreamSample holds the statistics of a stream at one point in time.
@@ -210,33 +210,33 @@ type AppConsumerInfo struct {
 	Account   AppAccount   `json:"app_account"`
 	Stream    string       `json:"stream"`
 	Name      string       `json:"name"`
-	Condition AppCondition `json:"condition"`
+	Condition AppCondition `json:"condition" doc:"The consumer's most serious problem, or ok if it has none."`
 	CreatedAt time.Time    `json:"created_at"`
-	Durable   bool         `json:"durable" doc:"false if it is ephemeral, such as the watcher of a bucket"`
-	Push      bool         `json:"push"`
-	Connected bool         `json:"connected" doc:"a program subscribes to it, or has a pull request open"`
-	Paused    bool         `json:"paused,omitzero" doc:"also while its condition is losing"`
+	Durable   bool         `json:"durable" doc:"False for an ephemeral consumer, such as a key-value watcher."`
+	Push      bool         `json:"push" doc:"True for a push consumer, and false for a pull consumer."`
+	Connected bool         `json:"connected" doc:"True if an application is subscribed to the consumer or has a pull request open."`
+	Paused    bool         `json:"paused,omitzero" doc:"True if the consumer is paused, even if its condition field reports lost messages instead."`
 	Leader    string       `json:"leader"`
 
-	Pending     uint64 `json:"pending" doc:"messages that it has not delivered yet"`
-	Unacked     int    `json:"unacked" doc:"messages that it has delivered, and that are not acknowledged"`
-	MaxUnacked  int    `json:"max_unacked" doc:"its max_ack_pending, at which it delivers no more; 0: no limit"`
-	Redelivered int    `json:"redelivered" doc:"unacknowledged messages that it has delivered more than once, also those that it has given up"`
-	Deliveries  uint64 `json:"deliveries" doc:"since it was created, with redeliveries"`
-	Lost        uint64 `json:"lost" doc:"at least so many messages have left its backlog unacknowledged, while the nodes watched"`
-	GivenUp     uint64 `json:"given_up,omitzero" doc:"those of lost that have reached max_deliver"`
-	Expired     uint64 `json:"expired,omitzero" doc:"those of lost that retention has removed after a delivery; it has removed the rest unread"`
+	Pending     uint64 `json:"pending" doc:"The number of messages that haven't been delivered yet."`
+	Unacked     int    `json:"unacked" doc:"The number of messages that were delivered but haven't been acknowledged."`
+	MaxUnacked  int    `json:"max_unacked" doc:"The consumer's max_ack_pending setting. Delivery stops when this many messages are unacknowledged. 0 means no limit."`
+	Redelivered int    `json:"redelivered" doc:"The number of unacknowledged messages that were delivered more than once, including those that reached max_deliver."`
+	Deliveries  uint64 `json:"deliveries" doc:"The total number of deliveries since the consumer was created, including redeliveries."`
+	Lost        uint64 `json:"lost" doc:"How many messages were dropped from the consumer's backlog without being acknowledged. Only losses that the nodes observed are counted."`
+	GivenUp     uint64 `json:"given_up,omitzero" doc:"How many of the lost messages reached the max_deliver limit."`
+	Expired     uint64 `json:"expired,omitzero" doc:"How many of the lost messages were delivered, but deleted by retention limits before an ack. Lost messages counted in neither expired nor given_up were never delivered."`
 	AppIntent
 
-	Repeats *AppRepeats `json:"repeats,omitempty" doc:"the latest, if it was in the last 15 minutes"`
+	Repeats *AppRepeats `json:"repeats,omitempty" doc:"The most recent burst of redeliveries, if there was one in the last 15 minutes."`
 
-	LastDeliveryAt time.Time `json:"last_delivery_at,omitzero" doc:"absent if there was none since its server started"`
+	LastDeliveryAt time.Time `json:"last_delivery_at,omitzero" doc:"When the consumer last delivered a message. Omitted if it has delivered none since its server started."`
 	LastAckAt      time.Time `json:"last_ack_at,omitzero"`
-	StalledSince   time.Time `json:"stalled_since,omitzero" doc:"only while it is stalled, which a consumer that is losing messages can be too"`
-	LostAt         time.Time `json:"lost_at,omitzero" doc:"when lost last rose"`
+	StalledSince   time.Time `json:"stalled_since,omitzero" doc:"When the consumer stopped making progress. Only present while it is stalled, which can also be the case while it is losing messages."`
+	LostAt         time.Time `json:"lost_at,omitzero" doc:"When the lost count last increased."`
 	MeasuredAt     time.Time `json:"measured_at"`
 
-	Backlog []uint64 `json:"backlog,omitempty" doc:"pending and unacked at each of up to 60 minutes, oldest first; only of durable consumers, if the query names a stream"`
+	Backlog []uint64 `json:"backlog,omitempty" doc:"The number of undelivered and unacknowledged messages, sampled once a minute for up to an hour, oldest first. Only included for durable consumers, if the query selects a stream."`
 
-	DeliveryHistory []uint64 `json:"delivery_history,omitempty" doc:"deliveries at the times of backlog"`
+	DeliveryHistory []uint64 `json:"delivery_history,omitempty" doc:"The consumer's delivery count at the time of each sample in backlog."`
 }

@@ -336,20 +336,20 @@ type GrantInfo struct {
 	Handle    Handle     `json:"handle"`
 	Status    Status     `json:"user_status"`
 	ExpiresAt *time.Time `json:"expires_at"`
-	Default   bool       `json:"default"` // this is the user's default account: see User.DefaultAccount
+	Default   bool       `json:"default" doc:"True if this is the account that the user connects to when they log in with only their nkey."` // this is the user's default account: see User.DefaultAccount
 	GrantedAt time.Time  `json:"granted_at"`
-	GrantedBy string     `json:"granted_by"` // nkey of the admin, "direct", "sso" or "invite"
+	GrantedBy string     `json:"granted_by" doc:"The public nkey of the admin who granted the access, or one of the words direct (the operator key), sso and invite."`
 
-	UserExpired bool `json:"user_expired,omitempty" doc:"the user's access has expired; user_status may still be active"`
+	UserExpired bool `json:"user_expired,omitempty" doc:"True if the user's access to the cluster has expired. In that case, user_status can still be active."`
 
-	MaxConnections ConnectionLimit `json:"max_connections,omitempty" doc:"if absent, only the account's limit applies"`
+	MaxConnections ConnectionLimit `json:"max_connections,omitempty" doc:"The most connections that the user may open to the account. If omitted, only the account's own limit applies."`
 
-	Limited        bool       `json:"limited,omitempty" doc:"the grant is a group's, with limits that an admin has set for this user; expires_at is when they end"`
-	OverrulesGroup bool       `json:"overrules_group,omitempty" doc:"the grant is the user's own, and a group gives them the account too"`
-	Afterwards     *NextGrant `json:"afterwards,omitempty" doc:"what the user has from expires_at on; if absent, nothing"`
+	Limited        bool       `json:"limited,omitempty" doc:"True if the access comes from a single sign-on group, but an admin has restricted it for this user. The restriction ends at expires_at."`
+	OverrulesGroup bool       `json:"overrules_group,omitempty" doc:"True if the user was granted the account directly, which overrides the access that they get from a single sign-on group."`
+	Afterwards     *NextGrant `json:"afterwards,omitempty" doc:"The access that the user will have after expires_at. If omitted, they will have none."`
 
 	// Ended is set for a grant that is revoked or has expired: see GrantQuery.All. With Limited, the rights are only limits.
-	Ended bool `json:"ended,omitempty"`
+	Ended bool `json:"ended,omitempty" doc:"Set if the grant was revoked or has expired."`
 }
 
 // NextGrant is what a user has in an application account when their present grant has expired.
@@ -358,8 +358,8 @@ type NextGrant struct {
 	MaxConnections ConnectionLimit `json:"max_connections,omitempty"`
 	ExpiresAt      *time.Time      `json:"expires_at"`
 	ByGroup        bool            `json:"by_group,omitempty"`
-	Limited        bool            `json:"limited,omitempty" doc:"as in a grant"`
-	Afterwards     *NextGrant      `json:"afterwards,omitempty" doc:"as in a grant"`
+	Limited        bool            `json:"limited,omitempty" doc:"True if the access comes from a single sign-on group, but an admin has restricted it for this user."`
+	Afterwards     *NextGrant      `json:"afterwards,omitempty" doc:"The access that the user will have after this period expires. If omitted, they will have none."`
 }
 
 // String describes the grant and any grants that follow it, as in "subscribe-only, through a group".

@@ -5,10 +5,10 @@ type AppAccountList struct {
 	Accounts []AppAccountInfo `json:"accounts"`
 	// Missing names the nodes that have not answered. Their connections are not counted, and streams that only they have are not
 	// listed.
-	Missing []string `json:"missing"`
+	Missing []string `json:"missing" doc:"Nodes that didn't respond. Their connections aren't counted, and streams stored only on them aren't listed."`
 	// Leftovers lists the grants, tokens and other records that still refer to accounts which no server has. It is
 	// absent if the query names a user.
-	Leftovers []AppAccountLeftovers `json:"leftovers,omitempty" doc:"what is left of the accounts that no server has; only for admins and auditors"`
+	Leftovers []AppAccountLeftovers `json:"leftovers,omitempty" doc:"Grants, tokens and other records that refer to accounts that no longer exist on any server. Only shown to admins and auditors."`
 }
 
 // AppAccountQuery selects application accounts. Users who aren't admins get only the accounts that they may use.
@@ -20,32 +20,32 @@ type AppAccountQuery struct {
 // AppAccountInfo is the state of an application account.
 type AppAccountInfo struct {
 	Name      AppAccount       `json:"name"`
-	Declared  bool             `json:"declared"`   // a server has it; otherwise only grants are left of it
-	MissingOn []string         `json:"missing_on"` // nodes whose server lacks it, although another has it
+	Declared  bool             `json:"declared" doc:"True if the account exists on at least one server. If false, only grants that refer to it remain."`
+	MissingOn []string         `json:"missing_on" doc:"Nodes whose server doesn't have the account, although another server does."`
 	Limits    AppAccountLimits `json:"limits"`
-	Usage     AppAccountLimits `json:"usage"` // the usage of each limit; Consumers counts those of the stream that has the most
-	Users     int              `json:"users"` // number of users with a grant, among those that the query selects
+	Usage     AppAccountLimits `json:"usage" doc:"Current usage of each limit. For consumers, this is the count on the stream that has the most."`
+	Users     int              `json:"users" doc:"The number of users who have access to the account, among those selected by the query."`
 	Streams   []AppStream      `json:"streams"`
 	// Reservations is about ten seconds old. It is nil if a node has not reported its part, and with direct access.
-	Reservations *AppReservations `json:"reservations,omitempty"`
+	Reservations *AppReservations `json:"reservations,omitempty" doc:"The space reserved by the account's streams, as of about ten seconds ago. Not available if a node hasn't reported."`
 	// Shares are those from and to this account that any server has.
-	Shares []AppShareInfo `json:"shares,omitempty"`
+	Shares []AppShareInfo `json:"shares,omitempty" doc:"The exports from and imports to this account."`
 	// Leaves is set if any server allows leaf nodes in this account.
-	Leaves *LeafSettings `json:"leaves,omitempty" doc:"only if the account allows leaf nodes"`
+	Leaves *LeafSettings `json:"leaves,omitempty" doc:"The settings that a leaf node needs to connect. Only present if the account allows leaf nodes."`
 	// StrictWildcards is set if every running server is nats-server 2.15.4 or later. See [SubjectPermissions.DecideIn].
-	StrictWildcards bool `json:"strict_wildcards,omitempty" doc:"every running server refuses a subscription to a.> under the pattern a.*"`
+	StrictWildcards bool `json:"strict_wildcards,omitempty" doc:"True if every running server checks wildcards strictly, so that permission for a.* doesn't allow subscribing to a.>."`
 }
 
 // AppStream is a stream of an application account. Key-value buckets and object stores are streams too.
 type AppStream struct {
 	Account       AppAccount `json:"account"`
 	Name          string     `json:"name"`
-	Memory        bool       `json:"memory"`         // it is not stored on disk
-	SingleReplica bool       `json:"single_replica"` // it is unavailable while its node is down, and lost with that node's disk
-	Nodes         []string   `json:"nodes"`          // those that have reported a replica
-	Leader        string     `json:"leader"`         // empty during an election, and without a quorum
+	Memory        bool       `json:"memory" doc:"True if the stream is stored in memory instead of on disk."`
+	SingleReplica bool       `json:"single_replica" doc:"True if the stream has only one replica, so it is unavailable while that node is down, and is lost if its disk fails."`
+	Nodes         []string   `json:"nodes" doc:"The nodes that reported having a replica."`
+	Leader        string     `json:"leader" doc:"The node that leads the stream. Empty during an election or without a quorum."`
 	Messages      uint64     `json:"messages"`
-	Bytes         uint64     `json:"bytes"` // of one replica
+	Bytes         uint64     `json:"bytes" doc:"The size of one replica, in bytes."`
 	Consumers     int        `json:"consumers"`
 }
 

@@ -8,9 +8,9 @@ const HubDomain = "hub"
 
 // LeafSettings are what a leaf node must know of the cluster.
 type LeafSettings struct {
-	Addresses  []string `json:"addresses" doc:"host:port of each node's listener for leaf nodes"`
-	MaxPayload int64    `json:"max_payload" doc:"bytes; a larger message from a leaf node ends its link"`
-	CA         string   `json:"ca,omitempty" doc:"the CA certificates that a leaf node must trust, as PEM; only if the request names one account"`
+	Addresses  []string `json:"addresses" doc:"The address (host:port) on which each node accepts leaf node connections."`
+	MaxPayload int64    `json:"max_payload" doc:"The maximum message size, in bytes. A leaf node that sends a larger message is disconnected."`
+	CA         string   `json:"ca,omitempty" doc:"The CA certificates that a leaf node must trust, in PEM format. Only included if the request selects one account."`
 }
 
 // MayBeLeaf reports whether u may connect a leaf node to account at now. Only an active machine user with full access

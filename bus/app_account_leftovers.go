@@ -5,17 +5,17 @@ package bus
 // is sorted.
 type AppAccountLeftovers struct {
 	Account  AppAccount `json:"app_account"`
-	Grants   []Handle   `json:"grants,omitempty" doc:"users with a grant that no listed group gives; also revoked ones, who keep it with a new key"`
-	Tokens   []string   `json:"tokens,omitempty" doc:"IDs of the valid login tokens"`
-	Defaults []Handle   `json:"defaults,omitempty" doc:"users whose default account it is"`
-	Invites  []string   `json:"invites,omitempty" doc:"IDs of the open reusable invites that grant it"`
-	Groups   []string   `json:"groups,omitempty" doc:"groups of single sign-on that grant it"`
+	Grants   []Handle   `json:"grants,omitempty" doc:"Users who have access to the account other than through a configured single sign-on group. Revoked users are included, because they would get it back with a new key."`
+	Tokens   []string   `json:"tokens,omitempty" doc:"The IDs of the account's login tokens that are still valid."`
+	Defaults []Handle   `json:"defaults,omitempty" doc:"Users who have this account as their default account."`
+	Invites  []string   `json:"invites,omitempty" doc:"The IDs of open reusable invites that give access to the account."`
+	Groups   []string   `json:"groups,omitempty" doc:"The single sign-on groups that give access to the account."`
 
-	Workloads []string `json:"workload_logins,omitempty" doc:"each as NAME of MACHINE; it ends with that machine's grant"`
+	Workloads []string `json:"workload_logins,omitempty" doc:"The account's workload logins, each written as 'NAME of MACHINE'. A workload login stops working when its machine user loses access to the account."`
 
 	// Grants and invites that have ended give no access by themselves.
-	EndedGrants  []Handle `json:"ended_grants,omitempty" doc:"users who would get their former rights back from a grant that names none"`
-	EndedInvites []string `json:"ended_invites,omitempty" doc:"IDs of reusable invites that would grant it after a renewal"`
+	EndedGrants  []Handle `json:"ended_grants,omitempty" doc:"Users who no longer have access, but would get their previous permissions back if granted the account again without explicit permissions."`
+	EndedInvites []string `json:"ended_invites,omitempty" doc:"The IDs of reusable invites that are no longer valid, but would give access to the account if they were renewed."`
 }
 
 // HasOnlyEnded reports whether l contains nothing but grants and invites that have ended.

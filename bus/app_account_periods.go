@@ -36,9 +36,9 @@ func (u User) GrantPeriods(account AppAccount, now time.Time) (periods []GrantPe
 // groups grant in an account. It remains even while no group grants the account.
 type GroupLimit struct {
 	Account        AppAccount      `json:"app_account"`
-	Rights         *AccountRights  `json:"rights,omitempty" doc:"the most that groups can give; if absent, the account is revoked"`
+	Rights         *AccountRights  `json:"rights,omitempty" doc:"The most that the user's single sign-on groups may grant them in the account. If omitted, their access to the account is revoked."`
 	MaxConnections ConnectionLimit `json:"max_connections,omitempty"`
-	From           *time.Time      `json:"from,omitempty" doc:"if absent, it applies now"`
+	From           *time.Time      `json:"from,omitempty" doc:"When the restriction starts. If omitted, it already applies."`
 	ExpiresAt      *time.Time      `json:"expires_at"`
 }
 

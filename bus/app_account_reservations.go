@@ -14,11 +14,11 @@ type AppReservations struct {
 // AppReservation describes the space that an account's streams need in one kind of storage, disk or memory. Sizes are
 // in bytes, and every replica counts.
 type AppReservation struct {
-	Reserved   int64 `json:"reserved"`   // the sum of max_bytes
-	Unreserved int64 `json:"unreserved"` // what the streams without max_bytes hold
+	Reserved   int64 `json:"reserved" doc:"The sum of the streams' max_bytes limits."`
+	Unreserved int64 `json:"unreserved" doc:"The bytes stored in streams that have no max_bytes limit."`
 	// Filling is set if a stream holds more than 80 % of its max_bytes, and is not meant to be full: it then refuses new messages,
 	// as a bucket does, or discards messages that nobody has consumed.
-	Filling bool `json:"filling"`
+	Filling bool `json:"filling" doc:"True if a stream is over 80% of its max_bytes, and will reject new messages or discard unread ones when it is full."`
 }
 
 // Needed returns the lowest account limit at which all streams can reach their max_bytes and still accept messages.

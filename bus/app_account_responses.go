@@ -11,8 +11,8 @@ import (
 // Responses corresponds to nats-server's allow_responses: a user who receives a message may publish to its reply
 // subject. The sender chooses that subject, and no deny rule applies to it. The zero value allows no responses.
 type Responses struct {
-	Max       int   `json:"max" doc:"responses to each request; -1: any number"`
-	TTLMillis int64 `json:"ttl_ms" doc:"for how long after the request, in milliseconds; -1: without a limit"`
+	Max       int   `json:"max" doc:"How many replies the user may send to each request, or -1 for no limit."`
+	TTLMillis int64 `json:"ttl_ms" doc:"How long after a request the user may reply, in milliseconds, or -1 for no limit."`
 }
 
 // UnlimitedResponses is the value of a field of [Responses] that sets no limit.

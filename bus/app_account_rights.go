@@ -31,8 +31,8 @@ const maxAccountPatternLength = 128
 // SubjectPatterns are NATS's own permissions for one direction. Without an Allow pattern every subject is allowed, and Deny
 // overrules Allow. A pattern for subscribing may name a queue group after a space, as in "orders.> workers".
 type SubjectPatterns struct {
-	Allow []string `json:"allow,omitempty"`
-	Deny  []string `json:"deny,omitempty"`
+	Allow []string `json:"allow,omitempty" doc:"The subject patterns that are allowed. If there are none, all subjects are allowed."`
+	Deny  []string `json:"deny,omitempty" doc:"The subject patterns that are denied, even if they match allow."`
 }
 
 // IsZero reports whether p has no pattern, and so allows everything.
@@ -91,16 +91,16 @@ func (p SubjectPatterns) includes(other SubjectPatterns) bool {
 // Presets, Responses and Inbox need the mode [AccountPatterns] and storage level 10. Each counts as an allow list:
 // presets for both directions, responses for publishing, and an inbox for subscribing.
 type AccountRights struct {
-	Mode      AccountMode     `json:"mode"`
-	Publish   SubjectPatterns `json:"publish,omitzero" doc:"only with the mode patterns"`
-	Subscribe SubjectPatterns `json:"subscribe,omitzero" doc:"only with the mode patterns"`
+	Mode      AccountMode     `json:"mode" doc:"The level of access: unrestricted, subscribing only, or restricted by the other fields (patterns)."`
+	Publish   SubjectPatterns `json:"publish,omitzero" doc:"The subjects that the user may publish to. Only used if mode is patterns."`
+	Subscribe SubjectPatterns `json:"subscribe,omitzero" doc:"The subjects that the user may subscribe to. Only used if mode is patterns."`
 
-	Presets   []Preset  `json:"presets,omitempty" doc:"such as read-bucket:carts; the user may then do only what these and the allow lists name"`
-	Responses Responses `json:"responses,omitzero" doc:"the user may respond to any subject that a caller names, and publish only what is allowed"`
+	Presets   []Preset  `json:"presets,omitempty" doc:"Named sets of permissions, such as read-bucket:carts. If any are set, the user may only do what the presets and the allow lists permit."`
+	Responses Responses `json:"responses,omitzero" doc:"Lets the user reply to requests on any reply subject, like allow_responses in nats-server. All other publishing must then be allowed explicitly."`
 
 	// Inbox is the prefix that the user's applications must give their inboxes, or empty for the default. See
 	// [PrivateInbox].
-	Inbox string `json:"private_inbox,omitempty" doc:"_INBOX.{handle}: the only inbox prefix below which the user may subscribe"`
+	Inbox string `json:"private_inbox,omitempty" doc:"Restricts the user to a private inbox prefix, _INBOX.{handle}, where {handle} is their username. They can't subscribe to other inboxes."`
 }
 
 // IsExtended reports whether r has presets, responses, a private inbox, a queue group or {handle}, all of which need storage level 10.

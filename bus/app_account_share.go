@@ -36,14 +36,14 @@ const maxShareTextLength = 100
 // imports. It is part of the servers' configuration, and needs no grant in the exporting account. Shares can be
 // compared with ==.
 type AppShare struct {
-	From AppAccount `json:"from"` // the exporter
-	To   AppAccount `json:"to"`   // the importer
+	From AppAccount `json:"from" doc:"The exporting account."`
+	To   AppAccount `json:"to" doc:"The importing account."`
 	Kind ShareKind  `json:"kind"`
 
-	Subject string `json:"subject,omitempty" doc:"of subjects or a service: the pattern in the exporting account"`
-	As      string `json:"as,omitempty" doc:"the pattern in the importing account, if it is another"`
+	Subject string `json:"subject,omitempty" doc:"The shared subject pattern, as it appears in the exporting account. Only used when sharing subjects or a service."`
+	As      string `json:"as,omitempty" doc:"The subject pattern in the importing account, if it differs from the exported one."`
 
-	Stream   string `json:"stream,omitempty" doc:"of a consumer: its stream in the exporting account"`
+	Stream   string `json:"stream,omitempty" doc:"For a shared consumer, the stream in the exporting account that it reads."`
 	Consumer string `json:"consumer,omitempty"`
 }
 
@@ -51,10 +51,10 @@ type AppShare struct {
 type AppShareInfo struct {
 	AppShare
 	// MissingOn names the nodes whose server lacks the share, although another has it: it is being added or removed.
-	MissingOn []string `json:"missing_on"`
+	MissingOn []string `json:"missing_on" doc:"Nodes whose server doesn't have the share although another does, because it is still being added or removed."`
 	// Warnings describe side effects that aren't obvious: an [IndirectShare], or that the importer's acks delete
 	// messages.
-	Warnings []string `json:"warnings,omitempty"`
+	Warnings []string `json:"warnings,omitempty" doc:"Side effects of the share that aren't obvious, for example that the importer's acks delete messages."`
 }
 
 // ParseShare parses and validates a share between two accounts, written as a row of the inventory (the cluster's

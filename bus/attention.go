@@ -4,25 +4,25 @@ package bus
 // The health of the nodes is in [Cluster].
 type Attention struct {
 	Items []AttentionItem `json:"items"`
-	Total int             `json:"total"` // Items has the first 100
+	Total int             `json:"total" doc:"The total number of problems. Only the first 100 are listed in items."`
 	AppCoverage
 
-	Expiries    []UpcomingExpiry `json:"expiries,omitzero" doc:"at most 1000: first those that are soon, and then by time; absent if the node runs an earlier release"`
-	ExpiryTotal int              `json:"expiry_total,omitzero"`
+	Expiries    []UpcomingExpiry `json:"expiries,omitzero" doc:"Access and credentials that will expire, up to 1,000. Those due for renewal come first, and the rest are sorted by time. Older releases omit this field."`
+	ExpiryTotal int              `json:"expiry_total,omitzero" doc:"The total number of upcoming expiries, including any that aren't listed."`
 
-	Sites []SiteStatus `json:"sites,omitzero" doc:"the remote sites that connect as leaf nodes, by name; absent if the node runs an earlier release"`
+	Sites []SiteStatus `json:"sites,omitzero" doc:"The remote sites that connect as leaf nodes, sorted by name. Older releases omit this field."`
 }
 
 // AttentionItem is one thing that somebody should look at. The field What contains names that applications have chosen:
 // show it as text.
 type AttentionItem struct {
 	Kind     AttentionKind `json:"kind"`
-	Urgent   bool          `json:"urgent" doc:"messages are being lost or refused, or a program cannot work"`
-	What     string        `json:"what" doc:"one sentence"`
-	Next     string        `json:"next" doc:"the command that tells more"`
+	Urgent   bool          `json:"urgent" doc:"True if messages are being lost or rejected, or an application can't work."`
+	What     string        `json:"what" doc:"A one-sentence description of the problem."`
+	Next     string        `json:"next" doc:"A command that shows more details."`
 	Account  AppAccount    `json:"app_account,omitempty"`
 	Stream   string        `json:"stream,omitempty"`
-	Consumer string        `json:"consumer,omitempty" doc:"the worst one, if the item is about several"`
+	Consumer string        `json:"consumer,omitempty" doc:"The affected consumer. If several are affected, this is the one with the most serious problem."`
 	User     Handle        `json:"user,omitempty"`
 	Room     RoomID        `json:"room,omitempty"`
 }

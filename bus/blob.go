@@ -97,7 +97,7 @@ func (n BlobName) IsLegacyName() bool {
 // which are encrypted in an encrypted room.
 type BlobInfo struct {
 	Name      BlobName  `json:"name"`
-	Size      int64     `json:"size"`   // bytes
+	Size      int64     `json:"size" doc:"The file's size, in bytes."`
 	SHA256    string    `json:"sha256"` // 64 lower-case hex digits
 	CreatedAt time.Time `json:"created_at"`
 	CreatedBy string    `json:"created_by"` // nkey of the user who stored it
@@ -107,16 +107,16 @@ type BlobInfo struct {
 type BlobList struct {
 	Room     RoomID     `json:"room"`
 	Blobs    []BlobInfo `json:"blobs"` // sorted by name
-	Bytes    int64      `json:"bytes"` // sum of all files
+	Bytes    int64      `json:"bytes" doc:"The total size of the room's files."`
 	MaxBytes int64      `json:"max_bytes"`
-	MaxCount int        `json:"max_count"`
+	MaxCount int        `json:"max_count" doc:"The maximum number of files in the room."`
 }
 
 // BlobChange is the result of storing or deleting a file.
 type BlobChange struct {
 	Room    RoomID   `json:"room"`
 	Blob    BlobInfo `json:"blob"`
-	Already bool     `json:"already"` // the room had the same file already, or had no file to delete
+	Already bool     `json:"already" doc:"True if an identical file was already stored, or there was no file to delete."`
 }
 
 // BlobDirectoryVersion is the only BlobDirectory format version that this build reads and writes: see UserVersion.

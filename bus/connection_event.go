@@ -15,27 +15,27 @@ const (
 // and token. The nodes keep these events in memory for at most a week. The client chooses the value of Client, so
 // display it only as text.
 type ConnectionEvent struct {
-	Kind    ConnectionEventKind `json:"kind" doc:"refusal or disconnect"`
-	NKey    string              `json:"nkey,omitempty" doc:"absent if the credential belongs to no user"`
+	Kind    ConnectionEventKind `json:"kind" doc:"The type of event: refusal (a rejected login) or disconnect."`
+	NKey    string              `json:"nkey,omitempty" doc:"The user's public nkey. Omitted if the credential doesn't belong to any user."`
 	Handle  Handle              `json:"handle,omitempty"`
 	Machine bool                `json:"machine,omitempty"`
 	Account AppAccount          `json:"app_account,omitempty"`
 	Token   string              `json:"token_id,omitempty"`
-	Reason  string              `json:"reason" doc:"a short label, such as token_ended or slow_consumer; later releases may add some"`
+	Reason  string              `json:"reason" doc:"A short code for the cause, such as token_ended or slow_consumer. Later releases may add more."`
 	Explanation
 
-	Count int       `json:"count"`
-	First time.Time `json:"first"`
-	Last  time.Time `json:"last"`
+	Count int       `json:"count" doc:"How many times the event occurred."`
+	First time.Time `json:"first" doc:"When the event first occurred."`
+	Last  time.Time `json:"last" doc:"When the event last occurred."`
 
 	// Node, Address and Client are those of the last refusal or disconnect.
-	Node    string `json:"node"`
+	Node    string `json:"node" doc:"The node on which the event last occurred."`
 	Address string `json:"address"`
-	Client  string `json:"client,omitempty" doc:"the name that the client has given itself"`
+	Client  string `json:"client,omitempty" doc:"The connection name that the client chose. Treat it as untrusted text."`
 
-	Unverified bool `json:"unverified,omitempty" doc:"the client has named the user's key or token, but has not proven that it is the user"`
-	Routine    bool `json:"routine,omitempty" doc:"nothing is wrong, as when a client closes its connection"`
-	Recovered  bool `json:"recovered,omitempty" doc:"the user has connected to that account since"`
+	Unverified bool `json:"unverified,omitempty" doc:"True if the client presented this user's public key or token ID without proving that it is the user."`
+	Routine    bool `json:"routine,omitempty" doc:"True if the event is normal, such as a client closing its own connection."`
+	Recovered  bool `json:"recovered,omitempty" doc:"True if the user has successfully connected to the same account since this event."`
 }
 
 // ConnectionEventQuery selects refusals and disconnects. The zero value selects all that are not routine.
@@ -49,26 +49,26 @@ type ConnectionEventQuery struct {
 // ConnectionEventList lists refusals and disconnects, the newest first.
 type ConnectionEventList struct {
 	Events     []ConnectionEvent `json:"events"`
-	Total      int               `json:"total" doc:"events has the newest 500"`
-	KnownSince time.Time         `json:"known_since" doc:"what happened earlier is not known"`
+	Total      int               `json:"total" doc:"The number of matching events. Only the newest 500 are listed."`
+	KnownSince time.Time         `json:"known_since" doc:"When the recorded history begins. Earlier events are unknown."`
 }
 
 // UserDiagnosis collects the information that explains why a user's applications work or fail. Permission violations
 // appear only in the servers' logs.
 type UserDiagnosis struct {
 	User   UserInfo         `json:"user"`
-	Grants []GrantInfo      `json:"grants" doc:"also the last grant for each account that the user has lost"`
-	Tokens []LoginTokenInfo `json:"tokens" doc:"also those that have ended"`
+	Grants []GrantInfo      `json:"grants" doc:"The user's access to application accounts, including the last grant for each account that they no longer have."`
+	Tokens []LoginTokenInfo `json:"tokens" doc:"The user's login tokens, including expired and revoked ones."`
 
-	Workloads []WorkloadInfo `json:"workload_logins,omitempty" doc:"also those that have ended"`
+	Workloads []WorkloadInfo `json:"workload_logins,omitempty" doc:"The user's workload logins, including those that no longer work."`
 
-	Connections     []ConnectionInfo `json:"connections" doc:"the 100 with the most pending bytes"`
+	Connections     []ConnectionInfo `json:"connections" doc:"The user's open connections. If there are more than 100, those with the most pending bytes are listed."`
 	ConnectionCount int              `json:"connection_count"`
-	Missing         []string         `json:"missing" doc:"the nodes that have not listed their connections"`
+	Missing         []string         `json:"missing" doc:"The nodes that didn't respond, whose connections are therefore missing from the list."`
 
-	Refusals    []ConnectionEvent `json:"refusals" doc:"the newest first"`
-	Disconnects []ConnectionEvent `json:"disconnects" doc:"the newest first"`
-	KnownSince  time.Time         `json:"known_since" doc:"earlier refusals and disconnects are not known"`
+	Refusals    []ConnectionEvent `json:"refusals" doc:"The user's rejected logins, newest first."`
+	Disconnects []ConnectionEvent `json:"disconnects" doc:"The user's disconnects, newest first."`
+	KnownSince  time.Time         `json:"known_since" doc:"When the recorded history begins. Earlier rejected logins and disconnects are unknown."`
 }
 
 // The kinds of attention items about applications.

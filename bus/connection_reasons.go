@@ -7,9 +7,9 @@ import (
 
 // Explanation describes in words why a login was rejected or a connection was closed.
 type Explanation struct {
-	Summary string `json:"summary" doc:"what has happened"`
-	Advice  string `json:"advice,omitempty" doc:"what to do"`
-	Next    string `json:"next,omitempty" doc:"a command that helps"`
+	Summary string `json:"summary" doc:"A description of what happened."`
+	Advice  string `json:"advice,omitempty" doc:"Advice on how to fix the problem."`
+	Next    string `json:"next,omitempty" doc:"A command that may help to fix the problem."`
 }
 
 // Explain translates e.Reason into a summary, advice and a suggested command. It needs only Kind and Reason, but uses

@@ -15,75 +15,75 @@ type UserAccess struct {
 	User   UserInfo         `json:"user"`
 	Rooms  []RoomGrant      `json:"rooms,omitempty"`
 	Grants []GrantInfo      `json:"grants,omitempty"`
-	Tokens []LoginTokenInfo `json:"tokens,omitempty" doc:"the user's own login tokens"`
-	Seen   Credentials      `json:"seen" doc:"the credentials of others that the user has made or seen, with any of their keys"`
+	Tokens []LoginTokenInfo `json:"tokens,omitempty" doc:"The user's own login tokens."`
+	Seen   Credentials      `json:"seen" doc:"Other users' credentials that this user created or was shown, using their current key or an earlier one."`
 
-	Workloads []WorkloadInfo `json:"workload_logins,omitempty" doc:"the user's own"`
+	Workloads []WorkloadInfo `json:"workload_logins,omitempty" doc:"The user's own workload logins."`
 }
 
 // Credentials lists things that have a secret, without the secrets.
 type Credentials struct {
-	Keys    []UserInfo       `json:"keys,omitempty" doc:"the users whose key it is"`
+	Keys    []UserInfo       `json:"keys,omitempty" doc:"Users whose private keys are among these credentials."`
 	Tokens  []LoginTokenInfo `json:"tokens,omitempty"`
-	Hooks   []HookInfo       `json:"hooks,omitempty" doc:"webhooks and read tokens"`
+	Hooks   []HookInfo       `json:"hooks,omitempty" doc:"Webhooks and read tokens whose secrets are among these credentials."`
 	Invites []InviteInfo     `json:"invites,omitempty"`
 
 	// Workload logins and issuers have no secret, but their creator may have specified a repository or keys that they
 	// control.
-	Workloads []WorkloadInfo `json:"workload_logins,omitempty"`
-	Issuers   []IssuerName   `json:"issuers,omitempty"`
+	Workloads []WorkloadInfo `json:"workload_logins,omitempty" doc:"Workload logins have no secret, but their creator may have pointed them at a repository that they control."`
+	Issuers   []IssuerName   `json:"issuers,omitempty" doc:"Issuers have no secret, but their creator may have supplied signing keys that they control."`
 
 	// UnmarkedUsers were invited or added by the user, and aren't marked as machines. No record says whether they are
 	// people with keys of their own, or applications whose key the user generated.
-	UnmarkedUsers []Handle `json:"unmarked_users,omitempty" doc:"users that they invited or added, who aren't marked as machines but may be applications"`
+	UnmarkedUsers []Handle `json:"unmarked_users,omitempty" doc:"Users that this user invited or added, who aren't marked as machine users but may be applications."`
 }
 
 // Consequences describes the effects of a change on one user.
 type Consequences struct {
-	Grants []GrantDiff `json:"grants,omitempty" doc:"the grants that begin, change or end, sorted by account"`
+	Grants []GrantDiff `json:"grants,omitempty" doc:"The application accounts in which the user gains, loses or gets different access, sorted by account."`
 
 	// One change can both widen and narrow. If in doubt, both are set.
-	Widens  bool `json:"widens,omitempty" doc:"the user may do something new, or for longer"`
-	Narrows bool `json:"narrows,omitempty" doc:"the user may do less, or not for as long"`
+	Widens  bool `json:"widens,omitempty" doc:"True if the user gains a permission, or keeps one for longer."`
+	Narrows bool `json:"narrows,omitempty" doc:"True if the user loses a permission, or keeps one for less time."`
 
 	// LosesAccess is set if the user could use the bus, and now cannot, or is a member whose last room or grant has gone.
-	LosesAccess bool `json:"loses_access,omitempty"`
+	LosesAccess bool `json:"loses_access,omitempty" doc:"True if the user can no longer use the cluster, or is a member who lost their last room or account."`
 
 	// Ended lists the credentials that worked before the change and never work again, even if the change is undone. Each
 	// token in it says why it has ended.
-	Ended Credentials `json:"ended,omitzero" doc:"what the change ends permanently"`
+	Ended Credentials `json:"ended,omitzero" doc:"The credentials that the change permanently invalidates."`
 
 	// Left lists the credentials in UserAccess.Seen that still work, and that give more than the user has after the
 	// change, or will have after their expiry. It does not depend on the user's earlier rights, so a repeated revoke
 	// lists the same credentials again.
-	Left Credentials `json:"left,omitzero" doc:"what the user has made or seen, and still works"`
+	Left Credentials `json:"left,omitzero" doc:"Credentials that the user created or was shown, and that still work after the change."`
 
 	// Expiring lists the credentials that work now, and will end permanently at an expiry of the user or of a grant
 	// that the change sets or brings forward.
-	Expiring Credentials `json:"expiring,omitzero" doc:"what will end with the new expiry of the user or of a grant"`
+	Expiring Credentials `json:"expiring,omitzero" doc:"Credentials that will stop working at the new expiry time of the user or their account access."`
 
 	// StillEnded lists the workload logins that have ended with an earlier grant for an account that the user now gets again.
-	StillEnded []WorkloadInfo `json:"still_ended,omitempty" doc:"workload logins that ended with an earlier grant, and that the new one does not bring back"`
+	StillEnded []WorkloadInfo `json:"still_ended,omitempty" doc:"Workload logins that stopped working when the user previously lost access to the account. Granting access again doesn't restore them."`
 
 	// LeftIn lists the application accounts in which the user loses permissions. What the user has set up there keeps
 	// running regardless: streams with their schedules and republishing, and push consumers.
-	LeftIn []AppAccount `json:"left_in,omitempty" doc:"accounts in which the user loses rights, and what they have set up goes on"`
+	LeftIn []AppAccount `json:"left_in,omitempty" doc:"Accounts in which the user loses permissions, but anything that they set up, such as a stream's republishing or a push consumer, keeps running."`
 }
 
 // GrantDiff is the change of one user's access to one application account.
 type GrantDiff struct {
 	Account AppAccount `json:"app_account"`
-	Before  *GrantInfo `json:"before,omitempty" doc:"absent if the grant begins"`
-	After   *GrantInfo `json:"after,omitempty" doc:"absent if the grant ends"`
+	Before  *GrantInfo `json:"before,omitempty" doc:"The user's access before the change. Omitted if they had none."`
+	After   *GrantInfo `json:"after,omitempty" doc:"The user's access after the change. Omitted if they lose it entirely."`
 
 	// Added and Removed have the terms that come and go, one to an entry: "full", "subscribe-only", "allow publish orders.>",
 	// the others of AccountRights.Terms, "at most 5 connections", "until 2027-01-02T15:04:05Z", "through a group",
 	// "default" and "then subscribe-only".
-	Added   []string `json:"added,omitempty"`
-	Removed []string `json:"removed,omitempty"`
+	Added   []string `json:"added,omitempty" doc:"The permissions and limits that are added, as phrases such as 'allow publish orders.>' or 'at most 5 connections'."`
+	Removed []string `json:"removed,omitempty" doc:"The permissions and limits that are removed, in the same form as added."`
 
-	Widens  bool `json:"widens,omitempty"`
-	Narrows bool `json:"narrows,omitempty"`
+	Widens  bool `json:"widens,omitempty" doc:"True if the user gains a permission in the account, or keeps one for longer."`
+	Narrows bool `json:"narrows,omitempty" doc:"True if the user loses a permission in the account, or keeps one for less time."`
 }
 
 // ConsequencesOf describes how a change of a user's access, from before to after, affects their permissions and

@@ -104,13 +104,13 @@ type StreamHead struct {
 
 // StoredMessage is one message of a durable room, as the API returns it.
 type StoredMessage struct {
-	Seq     uint64          `json:"seq"`
-	Time    time.Time       `json:"time"` // when it was stored
-	Sender  UserKey         `json:"sign_pub"`
-	NKey    string          `json:"nkey"` // nkey of the sender
+	Seq     uint64          `json:"seq" doc:"The message's sequence number, or 0 if the room doesn't store messages."`
+	Time    time.Time       `json:"time" doc:"When the message was stored or, if the room doesn't store messages, received."`
+	Sender  UserKey         `json:"sign_pub" doc:"The sender's public key, in hex."`
+	NKey    string          `json:"nkey" doc:"The sender's public key, as an nkey."`
 	Topic   string          `json:"topic"`
 	Headers []MessageHeader `json:"headers"` // sorted by name
-	Data    []byte          `json:"data"`
+	Data    []byte          `json:"data" doc:"The payload, encoded as base64."`
 }
 
 // MessageHeader is one of a message's stored headers: see IsKeptHeader.
@@ -159,24 +159,24 @@ func (m StoredMessage) ToReceived(room RoomID, by Handle, hook HookName, next ui
 // MinAgeSeconds keeps a flood from evicting recent messages: if MaxBytes is reached and all messages are younger than
 // that, the room rejects new messages instead. MaxMessages deletes messages of any age.
 type Retention struct {
-	MinAgeSeconds int64 `json:"min_age_seconds,omitempty"`
-	MaxAgeSeconds int64 `json:"max_age_seconds"`
-	MaxBytes      int64 `json:"max_bytes"` // on each node, as stored
-	MaxMessages   int64 `json:"max_messages"`
+	MinAgeSeconds int64 `json:"min_age_seconds,omitempty" doc:"Messages younger than this aren't deleted to stay within max_bytes. The room rejects new messages instead. 0 selects the default."`
+	MaxAgeSeconds int64 `json:"max_age_seconds" doc:"Messages older than this are deleted. 0 means no limit."`
+	MaxBytes      int64 `json:"max_bytes" doc:"The most space that the room's messages can use on each node. 0 selects the default."`
+	MaxMessages   int64 `json:"max_messages" doc:"The most messages that the room keeps, regardless of their age. 0 means no limit."`
 
 	// ArchivedSeconds is how long messages and files are kept after the room is archived. 0 keeps them until somebody
 	// purges them. It requires storage level 7.
-	ArchivedSeconds int64 `json:"archived_seconds,omitempty"`
+	ArchivedSeconds int64 `json:"archived_seconds,omitempty" doc:"How long messages and files are kept after the room is archived. 0 keeps them until someone deletes them."`
 
 	// State makes the room a state room, which keeps only the newest message for each sender and topic. Such a room
 	// deletes no other messages, and rejects writes when it is full. State is set when the room is created, and never
 	// changes. It requires storage level 8.
-	State bool `json:"state,omitempty"`
+	State bool `json:"state,omitempty" doc:"If true, the room keeps only the newest message for each sender and topic, and rejects writes when it is full. This can only be set when the room is created."`
 
 	// Jobs makes the room a job room, which never drops an unfinished job. It removes a job when every queue that takes
 	// it has finished it, and rejects new messages when it is full. A durable room can become a job room, and cannot
 	// change back. It requires storage level 9.
-	Jobs bool `json:"jobs,omitempty"`
+	Jobs bool `json:"jobs,omitempty" doc:"If true, the room keeps each job until all its queues have finished it, and rejects new messages when it is full. This can't be turned off again."`
 }
 
 // The bounds of a Retention.

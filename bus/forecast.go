@@ -8,12 +8,12 @@ import (
 
 // Limit is a capacity limit and its current usage.
 type Limit struct {
-	Name  string     `json:"name"` // stable identifier, such as "rooms" or "memory n1"
-	What  string     `json:"what"` // human-readable description
+	Name  string     `json:"name" doc:"A stable identifier for the limit, such as 'rooms' or 'memory n1'."`
+	What  string     `json:"what" doc:"A description of the limit for people."`
 	Used  int64      `json:"used"`
 	Limit int64      `json:"limit"`
-	Full  *time.Time `json:"full_at"` // forecast from recent growth; null: never, or not known yet
-	Next  string     `json:"next"`    // the command that frees space or raises the limit
+	Full  *time.Time `json:"full_at" doc:"When the limit will be reached at the recent rate of growth. It is null if that will never happen or isn't known yet."`
+	Next  string     `json:"next" doc:"The command that frees up space or raises the limit."`
 }
 
 // LimitRooms is the Limit.Name of the storage space for durable rooms and files.

@@ -23,13 +23,13 @@ type Forward struct {
 	Room   RoomID     `json:"room"`
 	User   UserKey    `json:"user"`
 	Name   HookName   `json:"name"`
-	Next   uint64     `json:"next"`            // sequence number of the first message that is not delivered yet
-	At     time.Time  `json:"at,omitzero"`     // time of the message before it; zero: there was none
-	Holder string     `json:"holder"`          // the active worker, as MACHINE/PROCESS; empty after a clean stop
-	Since  time.Time  `json:"since"`           // when the holder took over
-	Stuck  *time.Time `json:"stuck,omitempty"` // since when delivery has been failing; nil if it works
-	Why    string     `json:"why,omitempty"`   // the target's error; empty for an encrypted room
-	Ended  bool       `json:"ended,omitempty"` // the forwarder was removed
+	Next   uint64     `json:"next" doc:"The sequence number of the first message that hasn't been forwarded yet."`
+	At     time.Time  `json:"at,omitzero" doc:"The timestamp of the last message before next, if there is one."`
+	Holder string     `json:"holder" doc:"The process that is running the forwarder, as HOST/PROCESS. Empty after a clean stop."`
+	Since  time.Time  `json:"since" doc:"When the current process took over the forwarder."`
+	Stuck  *time.Time `json:"stuck,omitempty" doc:"When forwarding started to fail. Omitted while it works."`
+	Why    string     `json:"why,omitempty" doc:"The most recent error from the destination. Empty for an encrypted room."`
+	Ended  bool       `json:"ended,omitempty" doc:"True if the forwarder was removed."`
 }
 
 // Validate checks that the stored state of a forwarder is well formed. No access decision depends on it.
@@ -63,8 +63,8 @@ const (
 type ForwardInfo struct {
 	Forward
 	Handle   Handle    `json:"handle"`
-	Seen     time.Time `json:"seen"` // when the worker last updated the record
-	Is       string    `json:"is"`   // works, stuck or unheld
+	Seen     time.Time `json:"seen" doc:"When the forwarder last reported in."`
+	Is       string    `json:"is" doc:"The forwarder's state: works, stuck (the destination rejects messages) or unheld (not running on any host)."`
 	Revision uint64    `json:"revision"`
 }
 

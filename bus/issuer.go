@@ -33,17 +33,17 @@ const IssuerVersion = 1
 type Issuer struct {
 	V    int        `json:"v"`
 	Name IssuerName `json:"name"`
-	URL  string     `json:"url" doc:"the claim iss of its tokens"`
-	CA   string     `json:"ca,omitempty" doc:"PEM; if absent, the nodes fetch with the roots of their system"`
+	URL  string     `json:"url" doc:"The issuer's URL, which must match the iss claim of its tokens."`
+	CA   string     `json:"ca,omitempty" doc:"The CA certificates (PEM) to trust when downloading the issuer's signing keys. If omitted, the nodes use their system CAs."`
 
-	Pasted bool        `json:"pasted" doc:"an admin has given the keys, and the nodes never fetch them"`
-	Keys   []IssuerKey `json:"keys,omitempty" doc:"sorted by ID; absent until the first fetch"`
+	Pasted bool        `json:"pasted" doc:"True if an admin supplied the signing keys, so the nodes never download them."`
+	Keys   []IssuerKey `json:"keys,omitempty" doc:"The issuer's signing keys, sorted by key ID. Omitted until they have been downloaded."`
 
 	// Cluster is a random ID that the first issuer of a cluster gets, and the later ones copy. Each audience contains it, so that a
 	// token for staging is useless in production, even if both have the same access file.
-	Cluster string `json:"cluster" doc:"the part of each audience that names this unibus cluster"`
+	Cluster string `json:"cluster" doc:"A random ID for this unibus cluster. It is part of every workload login's audience, so tokens for one cluster don't work on another."`
 
-	ChangedAt time.Time `json:"changed_at" doc:"when an admin last changed it; a fetch does not count"`
+	ChangedAt time.Time `json:"changed_at" doc:"When an admin last changed the issuer. Automatic key downloads don't count as changes."`
 	ChangedBy string    `json:"changed_by"` // nkey of the admin, or "direct"
 	Removed   bool      `json:"removed,omitempty"`
 }
@@ -123,9 +123,9 @@ func checkIssuerURL(s string) error {
 // IssuerInfo describes an issuer.
 type IssuerInfo struct {
 	Issuer
-	Logins int `json:"workload_logins" doc:"the number of its workload logins that have not ended"`
+	Logins int `json:"workload_logins" doc:"The number of active workload logins that use this issuer."`
 
 	// Only the membership services know how the last fetch went, so they are absent with --direct.
-	FetchedAt  *time.Time `json:"fetched_at,omitempty" doc:"the last successful fetch that the node knows of"`
-	FetchError string     `json:"fetch_error,omitempty" doc:"why the last fetch has failed; the former keys stay"`
+	FetchedAt  *time.Time `json:"fetched_at,omitempty" doc:"When the signing keys were last downloaded successfully, as far as the responding node knows."`
+	FetchError string     `json:"fetch_error,omitempty" doc:"Why the last download of the signing keys failed. The previous keys remain in use."`
 }

@@ -24,9 +24,9 @@ const (
 
 // IssuerKey is a public key with which an issuer signs tokens.
 type IssuerKey struct {
-	ID        string `json:"kid"`
-	Algorithm string `json:"alg,omitempty" doc:"if present, the only one with which the key may sign"`
-	Public    []byte `json:"public" doc:"PKIX, DER"`
+	ID        string `json:"kid" doc:"The key ID, which tokens refer to in their header."`
+	Algorithm string `json:"alg,omitempty" doc:"If present, the only signature algorithm that is accepted for this key."`
+	Public    []byte `json:"public" doc:"The public key in DER-encoded PKIX format."`
 }
 
 func (k IssuerKey) equal(other IssuerKey) bool {

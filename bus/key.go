@@ -135,10 +135,10 @@ const EncryptionKeySize = 1184 + 32
 // key, so no server can replace it. N numbers the user's successive encryption keys. A client rejects a key with a lower N
 // than it has already seen.
 type EncryptionKey struct {
-	N         uint64    `json:"n"` // counts from 1
-	Public    []byte    `json:"public"`
+	N         uint64    `json:"n" doc:"The key's version number, starting at 1. Clients reject a key with a lower number than one they have already seen."`
+	Public    []byte    `json:"public" doc:"The combined ML-KEM-768 and X25519 public key."`
 	CreatedAt time.Time `json:"created_at"` // with a precision of milliseconds
-	Signature []byte    `json:"signature"`
+	Signature []byte    `json:"signature" doc:"A signature made with the user's identity key, so that a server can't substitute another key."`
 }
 
 // encryptionKeyDomain is the domain separation prefix for the signature of an EncryptionKey. Neither a NATS nonce nor an

@@ -190,24 +190,24 @@ type LoginTokenInfo struct {
 	Name      string     `json:"name,omitempty"`
 	NKey      string     `json:"nkey"` // of its user
 	Handle    Handle     `json:"handle"`
-	Account   AppAccount `json:"app_account,omitempty"` // absent for a token for the rooms
+	Account   AppAccount `json:"app_account,omitempty" doc:"The application account that the token logs in to. Omitted for a token that accesses rooms."`
 	CreatedAt time.Time  `json:"created_at"`
 	CreatedBy string     `json:"created_by"` // nkey of the user or of an admin, or "direct"
 	ExpiresAt *time.Time `json:"expires_at"`
-	Ended     TokenEnd   `json:"ended,omitempty"` // absent while the token works
-	Leaf      bool       `json:"leaf_node,omitempty" doc:"the token admits a leaf node, and no client"`
+	Ended     TokenEnd   `json:"ended,omitempty" doc:"Why the token no longer works. Omitted while it works."`
+	Leaf      bool       `json:"leaf_node,omitempty" doc:"True if the token is for a NATS leaf node connection. Ordinary clients can't use such a token."`
 
 	// EndsAt is set if the token works, but will end before its own expiry, because its grant or its user expires.
 	// EndsWith says which of the two. See End.
-	EndsAt   *time.Time `json:"ends_at,omitempty" doc:"only if the grant or the user expires before the token"`
-	EndsWith TokenBound `json:"ends_with,omitempty" doc:"with ends_at: grant or user"`
+	EndsAt   *time.Time `json:"ends_at,omitempty" doc:"When the token will stop working. Only present if its user, or their access to the account, expires before the token does."`
+	EndsWith TokenBound `json:"ends_with,omitempty" doc:"What expires at ends_at: user (the user) or grant (their access to the account)."`
 
 	// LastUsed is roughly when a connection last had the token. It is null if the nodes know of none, and with --direct.
-	LastUsed *time.Time `json:"last_used"`
+	LastUsed *time.Time `json:"last_used" doc:"When the token was last used, which can be five minutes out of date. It is null if no use is known, and always with unibusctl --direct."`
 }
 
 // LoginTokenCreated is a new login token with its secret, which is returned only once.
 type LoginTokenCreated struct {
 	LoginTokenInfo
-	Token string `json:"token"`
+	Token string `json:"token" doc:"The token's secret, which a NATS client sends to log in."`
 }

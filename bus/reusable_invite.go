@@ -23,13 +23,13 @@ const (
 // InviteReuse holds the settings of a reusable invite, with which many hosts enrol themselves. It needs storage level 8.
 type InviteReuse struct {
 	// MaxUses is how many handles the invite creates at most. Revoking a host frees no use, and reclaiming a handle takes none.
-	MaxUses int `json:"max_uses"`
+	MaxUses int `json:"max_uses" doc:"The most usernames that the invite can create. Revoking a host doesn't free up a use, and reusing a username doesn't take one."`
 	// Handles is the pattern of those handles: a prefix and a star, such as "web-*".
-	Handles string `json:"handles"`
+	Handles string `json:"handles" doc:"The pattern that the hosts' usernames must match: a prefix followed by a star, such as web-*."`
 	// ReclaimAfter is the number of seconds that a host must have been absent before a new key can have its handle. 0 means never.
-	ReclaimAfter int64 `json:"reclaim_after_seconds,omitempty"`
+	ReclaimAfter int64 `json:"reclaim_after_seconds,omitempty" doc:"How long a host must be offline before a new host can take over its username. 0 means never."`
 	// ExpireAbsent is the number of seconds of absence after which a host expires. 0 means never.
-	ExpireAbsent int64 `json:"expire_absent_seconds,omitempty"`
+	ExpireAbsent int64 `json:"expire_absent_seconds,omitempty" doc:"How long a host can be offline before its access expires. 0 means never."`
 }
 
 // Validate checks the settings of a reusable invite: the number of uses, the username pattern, and the periods after

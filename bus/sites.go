@@ -6,16 +6,16 @@ import "time"
 type SiteStatus struct {
 	Name    Handle     `json:"site"`
 	Account AppAccount `json:"app_account"`
-	State   SiteState  `json:"state" doc:"linked, away, or unknown while the node that may have its link isn't reporting"`
-	Since   time.Time  `json:"since,omitzero" doc:"when it linked, or when it was last seen; absent if it has never been seen"`
-	Links   int        `json:"links" doc:"open leaf node connections; a site with three servers has three"`
-	Version string     `json:"version,omitempty" doc:"its nats-server version, as the site reports it"`
+	State   SiteState  `json:"state" doc:"The site's state: linked (connected), away (disconnected), or unknown if the node that it may be connected to isn't reporting."`
+	Since   time.Time  `json:"since,omitzero" doc:"When the site connected or, if it is disconnected, when it was last seen. Omitted if it has never connected."`
+	Links   int        `json:"links" doc:"The number of open leaf node connections. A site with three servers has three."`
+	Version string     `json:"version,omitempty" doc:"The nats-server version that the site reports."`
 
 	// The backlogs are nil while they are unknown, for example while the site is away.
-	BacklogToCluster *uint64 `json:"backlog_to_cluster" doc:"messages that the cluster's streams have yet to copy from the site; null if unknown"`
-	BacklogToSite    *uint64 `json:"backlog_to_site" doc:"messages that the site's streams have yet to copy from the cluster; null if unknown"`
+	BacklogToCluster *uint64 `json:"backlog_to_cluster" doc:"How many messages the cluster's streams still have to copy from the site, or null if unknown."`
+	BacklogToSite    *uint64 `json:"backlog_to_site" doc:"How many messages the site's streams still have to copy from the cluster, or null if unknown."`
 
-	Problems []SiteProblem `json:"problems" doc:"any of cloned, rewound, stale_mirror, outdated and flapping, the worst first"`
+	Problems []SiteProblem `json:"problems" doc:"Codes for the site's problems, most serious first: cloned, rewound, stale_mirror, outdated or flapping. The guide to leaf nodes explains each one."`
 }
 
 // SiteState says whether a site is connected.

@@ -33,29 +33,29 @@ const SSOVersion = 1
 // SSOSettings configure single sign-on: the OIDC provider, how long a sign-in is valid, and which rooms each group
 // grants.
 type SSOSettings struct {
-	Issuer string     `json:"issuer"` // URL of the provider; empty turns single sign-on off
-	Client string     `json:"client"` // OIDC client ID of unibus
-	Lasts  int64      `json:"lasts_seconds" doc:"how long access lasts after the provider's newest token"`
-	SignIn int64      `json:"sign_in_seconds" doc:"how long it lasts at most after the last sign-in at the provider's page"`
-	Groups []SSOGroup `json:"groups"`
+	Issuer string     `json:"issuer" doc:"The identity provider's URL. An empty string turns single sign-on off."`
+	Client string     `json:"client" doc:"The OIDC client ID that is registered for unibus."`
+	Lasts  int64      `json:"lasts_seconds" doc:"How many seconds a user's access lasts after the identity provider issued their newest token."`
+	SignIn int64      `json:"sign_in_seconds" doc:"The maximum number of seconds that access lasts after an interactive sign-in, even if the token is refreshed."`
+	Groups []SSOGroup `json:"groups" doc:"The identity provider's groups that may sign in, with the access that each one gives."`
 
-	Claim        string `json:"claim,omitempty" doc:"where an ID token has the groups; dots lead into objects; if absent, groups"`
-	Scopes       string `json:"scopes,omitempty" doc:"if absent, openid profile, and groups and offline_access if the provider has them"`
-	Params       string `json:"params,omitempty" doc:"further parameters of the provider's page, as in a query"`
-	Redirect     string `json:"redirect,omitempty" doc:"if absent, http://127.0.0.1/"`
-	ClientSecret string `json:"client_secret,omitempty" doc:"some providers give one to public clients too; every client gets it"`
-	CA           string `json:"ca,omitempty" maxLength:"16384" doc:"PEM; if absent, the CAs of the system"`
-	NoReplace    bool   `json:"no_replace,omitempty" doc:"nobody replaces a lost key by signing in"`
+	Claim        string `json:"claim,omitempty" doc:"The ID token claim that lists the user's groups (default: groups). Use dots to select a nested claim."`
+	Scopes       string `json:"scopes,omitempty" doc:"The OIDC scopes to request. The default is openid and profile, plus groups and offline_access if the provider supports them."`
+	Params       string `json:"params,omitempty" doc:"Extra parameters for the identity provider's sign-in page, formatted as a URL query string."`
+	Redirect     string `json:"redirect,omitempty" doc:"The OIDC redirect URI. The default is http://127.0.0.1/."`
+	ClientSecret string `json:"client_secret,omitempty" doc:"The OIDC client secret, for providers that require one even for public clients. It isn't confidential, because every client can read it."`
+	CA           string `json:"ca,omitempty" maxLength:"16384" doc:"The CA certificates (PEM) to trust when connecting to the identity provider. If omitted, the system CAs are used."`
+	NoReplace    bool   `json:"no_replace,omitempty" doc:"If true, users can't replace a lost key by signing in again."`
 
 	// Previous lists the issuers and clients that were configured earlier. It is stored from storage level 8 on. In a
 	// request, nil keeps the stored list unless Issuer or Client changes.
-	Previous []SSOProvider `json:"previous,omitzero" doc:"earlier values of issuer and client; if absent, the list stays unless these change"`
+	Previous []SSOProvider `json:"previous,omitzero" doc:"The issuers and client IDs that were configured earlier. If omitted, the saved list is kept, unless you are changing issuer or client."`
 	// Userinfo makes nodes read the groups from the provider's userinfo endpoint if the ID token has none. Clients then send their
 	// access token to the nodes. It is stored from storage level 8 on. In a request, nil keeps the stored value unless Issuer or
 	// Client changes.
 	//
 	// It is a setting rather than an automatic fallback, because the access token may also be valid for other services.
-	Userinfo *bool `json:"userinfo,omitempty" doc:"also read groups at userinfo; if absent, it stays unless issuer or client changes"`
+	Userinfo *bool `json:"userinfo,omitempty" doc:"If true, groups are also read from the provider's userinfo endpoint. If omitted, the saved value is kept, unless you are changing issuer or client."`
 }
 
 // UsesUserinfo reports whether Userinfo is set and true.
@@ -79,7 +79,7 @@ func (s SSOSettings) ClientConfig() SSOClientConfig {
 type SSOProvider struct {
 	Issuer string `json:"issuer"`
 	Client string `json:"client"`
-	Same   bool   `json:"same_provider" doc:"people have the same subjects as then, so their accounts, revokes and suspensions go on"`
+	Same   bool   `json:"same_provider" doc:"True if people still have the same OIDC subject as under these earlier settings, so their accounts, revocations and suspensions carry over."`
 }
 
 // PreviousOf finds the earlier identity provider that a user's single sign-on identity belongs to. It searches
@@ -99,11 +99,11 @@ type SSOGroup struct {
 	Rooms []InvitedRoom `json:"rooms"`
 
 	// Accounts is stored from storage level 9 on. In a request, nil keeps the group's stored list unless Issuer or Client changes.
-	Accounts []AccountAccess `json:"app_accounts,omitzero" doc:"if absent, the group's list stays unless issuer or client changes"`
+	Accounts []AccountAccess `json:"app_accounts,omitzero" doc:"The application accounts that the group's members can use. If omitted, the saved list is kept, unless you are changing issuer or client."`
 
 	// Role is Auditor if the group gives that role, from storage level 9 on. In a request, Member removes it, and "" keeps the
 	// group's stored role unless Issuer or Client changes.
-	Role Role `json:"role,omitempty" doc:"auditor, or member for none; if absent, it stays unless issuer or client changes"`
+	Role Role `json:"role,omitempty" doc:"Set to auditor to make the group's members auditors, or member for no special role. If omitted, the saved value is kept, unless you are changing issuer or client."`
 }
 
 // AccountsOf returns the application accounts that a member of the given single sign-on groups gets. Permissions aren't
@@ -303,18 +303,18 @@ func isLoopback(host string) bool {
 // addresses do not.
 type Account struct {
 	Issuer     string    `json:"issuer"`
-	Client     string    `json:"client"`
-	Subject    string    `json:"subject"`
-	Groups     []string  `json:"groups"`       // from the newest token; only those that the settings list
-	SignedInAt time.Time `json:"signed_in_at"` // time of the last interactive sign-in, by a node's clock
-	SeenAt     time.Time `json:"seen_at"`      // issue time of the newest token with one of these groups
+	Client     string    `json:"client" doc:"The OIDC client ID."`
+	Subject    string    `json:"subject" doc:"The person's ID at the identity provider (the sub claim)."`
+	Groups     []string  `json:"groups" doc:"The groups in the person's newest token. Only groups that are configured in unibus are listed."`
+	SignedInAt time.Time `json:"signed_in_at" doc:"When the person last signed in interactively."`
+	SeenAt     time.Time `json:"seen_at" doc:"When the newest token that contained a configured group was issued."`
 
 	// LacksAt is the issue time of a token, newer than SeenAt, that contained none of the configured groups. If Groups is
 	// still not empty, that token had no groups claim at all. The provider then seemed misconfigured, so the user's access
 	// is left to expire.
-	LacksAt *time.Time `json:"lacks_at,omitempty"`
+	LacksAt *time.Time `json:"lacks_at,omitempty" doc:"When a later token that contained none of the configured groups was issued. If groups isn't empty, that token had no groups claim at all, and the user's access is left to expire."`
 	// Until is an expiry that an admin has set. Signing in does not extend access beyond it.
-	Until *time.Time `json:"until,omitempty"`
+	Until *time.Time `json:"until,omitempty" doc:"An expiry time set by an admin. Signing in doesn't extend access beyond it."`
 }
 
 // Validate checks that the account's issuer, client, subject, SignedInAt and SeenAt are set.
@@ -369,13 +369,13 @@ type SSOOffer struct {
 	Issuer       string `json:"issuer"`
 	ClientID     string `json:"client_id"`
 	Redirect     string `json:"redirect"`
-	Renews       bool   `json:"renews"`    // the client must refresh its token, or access expires before the next sign-in
-	Challenge    string `json:"challenge"` // UNIX_TIME.SIGNATURE, valid for an hour
+	Renews       bool   `json:"renews" doc:"True if the client must keep refreshing its token, because access would otherwise expire before the next sign-in is due."`
+	Challenge    string `json:"challenge" doc:"A value to include when computing the OIDC nonce, and to send to POST /v1/enroll. It is valid for an hour."`
 	Scopes       string `json:"scopes,omitempty"`
 	Params       string `json:"params,omitempty"`
 	ClientSecret string `json:"client_secret,omitempty"`
 	CA           string `json:"ca,omitempty"`
-	Userinfo     bool   `json:"userinfo,omitempty"` // the nodes need the access token besides the ID token
+	Userinfo     bool   `json:"userinfo,omitempty" doc:"True if the client must send its OAuth access token as well as its ID token."`
 }
 
 // AllowsEndpoint reports whether it is safe to send tokens to, or read keys from, a URL in the identity provider's

@@ -13,8 +13,8 @@ import (
 // of dot-separated tokens: * matches any one token, a final > matches one or more, and {handle} is the member's handle.
 // A value is never modified, so records can share it.
 type TopicPermissions struct {
-	Subscribe []string `json:"subscribe,omitempty"` // topics that the member may read, and whose live requests they receive
-	Publish   []string `json:"publish,omitempty"`   // topics on which a writer may send messages and live requests
+	Subscribe []string `json:"subscribe,omitempty" doc:"The topics on which the member may receive messages and requests. An empty list allows none."`
+	Publish   []string `json:"publish,omitempty" doc:"The topics on which a writer may send messages and requests. An empty list allows none."`
 }
 
 // HandlePlaceholder is the token of a topic pattern that stands for the member's handle. A handle is always one valid token.

@@ -7,9 +7,9 @@ import "time"
 type UpcomingExpiry struct {
 	Kind      ExpiryKind `json:"kind"`
 	ExpiresAt time.Time  `json:"expires_at"`
-	Soon      bool       `json:"soon" doc:"it is time to renew it; never true of access that was given for less than two weeks"`
-	What      string     `json:"what" doc:"one sentence"`
-	Next      string     `json:"next" doc:"the command that renews or replaces it"`
+	Soon      bool       `json:"soon" doc:"True if it should be renewed now. This is never set for access that was granted for less than two weeks."`
+	What      string     `json:"what" doc:"A one-sentence description of what will expire."`
+	Next      string     `json:"next" doc:"The command that renews or replaces the expiring item."`
 	User      Handle     `json:"user,omitempty"`
 	Account   AppAccount `json:"app_account,omitempty"`
 	Room      RoomID     `json:"room,omitempty"`

@@ -238,11 +238,11 @@ type Quota = Budget
 // Budget is the older name of [Quota]. New code should use Quota. The type is defined under this name because the released
 // API of other packages refers to it.
 type Budget struct {
-	Rooms    QuotaUsage `json:"rooms"`          // rooms created by the person, including archived ones
-	Hooks    QuotaUsage `json:"hooks"`          // hooks created by the person, including revoked ones
-	Changes  QuotaUsage `json:"changes"`        // changes made in the last 24 hours through the responding node
-	Reserved QuotaUsage `json:"reserved_bytes"` // bytes on each node that the durable rooms of the person may use
-	Stored   QuotaUsage `json:"stored_bytes"`   // bytes of the files in the rooms of the person
+	Rooms    QuotaUsage `json:"rooms" doc:"Rooms that the user has created, including archived ones."`
+	Hooks    QuotaUsage `json:"hooks" doc:"Webhooks that the user has created, including revoked ones."`
+	Changes  QuotaUsage `json:"changes" doc:"Changes that the user made through the responding node in the last 24 hours."`
+	Reserved QuotaUsage `json:"reserved_bytes" doc:"The space reserved on each node for the user's durable rooms."`
+	Stored   QuotaUsage `json:"stored_bytes" doc:"The total size of the files in the user's rooms."`
 }
 
 // QuotaUsage is the usage and limit of one resource in a Budget. A Limit of 0 means that there is no limit.

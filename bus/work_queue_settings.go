@@ -9,10 +9,10 @@ import (
 
 // QueueSettings are the settings of a work queue that an admin can configure.
 type QueueSettings struct {
-	Topics        []string `json:"topics" maxItems:"16" doc:"the topics of its jobs; * and > are wildcards"`
-	MaxDeliver    int      `json:"max_deliver" doc:"deliveries after which a job becomes a dead letter; -1: no limit"`
-	AckWaitMillis int64    `json:"ack_wait_ms" doc:"how long a worker may be silent before its job goes to another one"`
-	MaxAckPending int      `json:"max_ack_pending" doc:"how many jobs may be in progress at once"`
+	Topics        []string `json:"topics" maxItems:"16" doc:"The topics whose messages become jobs in this queue. You can use the wildcards * and >."`
+	MaxDeliver    int      `json:"max_deliver" doc:"How many times a job is delivered before it is recorded as failed (a dead letter), or -1 for no limit."`
+	AckWaitMillis int64    `json:"ack_wait_ms" doc:"How long to wait for a worker to respond, in milliseconds, before its job is given to another worker."`
+	MaxAckPending int      `json:"max_ack_pending" doc:"The maximum number of jobs that can be in progress at the same time."`
 }
 
 // The limits of QueueSettings.
@@ -74,28 +74,28 @@ func (s QueueSettings) Equal(other QueueSettings) bool {
 type ConfiguredQueue struct {
 	Name string `json:"name"`
 	QueueSettings
-	Custom     bool   `json:"custom" doc:"a NATS client has given it what these settings cannot say, such as a backoff or a filter by sender"`
-	Unfinished uint64 `json:"unfinished" doc:"jobs that wait or are in progress"`
-	Deliveries uint64 `json:"deliveries,omitempty" doc:"how often workers have got a job, with repeats"`
+	Custom     bool   `json:"custom" doc:"True if a NATS client has configured options that these settings can't represent, such as a backoff or a filter by sender."`
+	Unfinished uint64 `json:"unfinished" doc:"The number of jobs that are waiting or in progress."`
+	Deliveries uint64 `json:"deliveries,omitempty" doc:"The total number of job deliveries to workers, including retries."`
 }
 
 // ConsumerUsage says how much of the limits on the rooms' consumers is used. A work queue counts as a consumer. The
 // limits are those of the responding node.
 type ConsumerUsage struct {
-	MaxPerUser int `json:"max_per_user" doc:"for a user's own consumers, and the queues of the rooms that they own or are charged for"`
+	MaxPerUser int `json:"max_per_user" doc:"The most consumers that one user may have. This counts their own consumers, and the queues in rooms that they own or that count against their quota."`
 	MaxPerRoom int `json:"max_per_room"`
 	MaxTotal   int `json:"max_total"`
 
-	Total int             `json:"total" doc:"the consumers of all rooms, including those of unibus itself"`
-	Rooms []RoomConsumers `json:"rooms" doc:"the active rooms that can have consumers"`
+	Total int             `json:"total" doc:"The number of consumers in all rooms, including unibus's internal ones."`
+	Rooms []RoomConsumers `json:"rooms" doc:"The consumer counts for each active room that can have consumers."`
 }
 
 // RoomConsumers counts the consumers of one room, and says which of them count against the caller's limit.
 type RoomConsumers struct {
 	Room      RoomID `json:"room"`
-	Consumers int    `json:"consumers" doc:"the consumers of all members, and the queues"`
+	Consumers int    `json:"consumers" doc:"The number of consumers in the room, counting queues and every member's own consumers."`
 	Queues    int    `json:"queues"`
-	Own       int    `json:"own" doc:"the caller's consumers"`
-	Owned     bool   `json:"owned" doc:"the caller is an owner of the room"`
-	Charged   bool   `json:"charged" doc:"the room's storage counts against the caller's quota"`
+	Own       int    `json:"own" doc:"The number of consumers in the room that belong to the caller."`
+	Owned     bool   `json:"owned" doc:"True if the caller is an owner of the room."`
+	Charged   bool   `json:"charged" doc:"True if the room's storage counts against the caller's quota."`
 }

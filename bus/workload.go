@@ -29,9 +29,9 @@ const (
 type WorkloadRule struct {
 	Issuer  IssuerName `json:"issuer"`
 	Account AppAccount `json:"app_account"`
-	Claims  []Claim    `json:"claims" doc:"a token must have each of them, with exactly this value; sub=unibus:any is a placeholder that demands nothing"`
+	Claims  []Claim    `json:"claims" doc:"The claims that a token must contain, each with exactly the given value. The special claim sub=unibus:any matches every token."`
 
-	MaxSessionSeconds int64 `json:"max_session_seconds,omitempty" doc:"a connection is closed after this time, and needs a valid token again; if absent, as for any other"`
+	MaxSessionSeconds int64 `json:"max_session_seconds,omitempty" doc:"After this many seconds, the connection is closed and the client must log in again with a valid token. If omitted, the usual connection lifetime applies."`
 }
 
 // Validate checks the issuer name, account, claims and session limit. [WorkloadRule.CheckFor] adds the checks that
@@ -80,13 +80,13 @@ type WorkloadLogin struct {
 	WorkloadRule
 
 	// Audience selects the login. It is stored and not derived, because it contains the machine's handle, which can change.
-	Audience string `json:"audience" doc:"the only audience that a token may have"`
+	Audience string `json:"audience" doc:"The audience (aud claim) that a token must have. Tokens with any other audience are rejected."`
 
-	NotBefore time.Time  `json:"not_before" doc:"a token that was issued earlier never works"`
+	NotBefore time.Time  `json:"not_before" doc:"Tokens that were issued before this time are rejected."`
 	CreatedAt time.Time  `json:"created_at"`
 	CreatedBy string     `json:"created_by"` // nkey of the admin, or "direct"
-	Ended     TokenEnd   `json:"ended,omitempty" doc:"absent unless it has ended for good"`
-	EndedAt   *time.Time `json:"ended_at,omitempty" doc:"when the end was recorded; absent after a restore"`
+	Ended     TokenEnd   `json:"ended,omitempty" doc:"Why the workload login has permanently stopped working. Omitted while it works."`
+	EndedAt   *time.Time `json:"ended_at,omitempty" doc:"When the workload login was recorded as no longer working. Omitted after a restore from backup."`
 }
 
 func (w WorkloadLogin) validate() error {
@@ -193,16 +193,16 @@ func (w WorkloadInfo) String() string {
 
 // WorkloadTest says what the auth service would do with a token.
 type WorkloadTest struct {
-	Admitted bool     `json:"admitted"`
-	Passed   []string `json:"passed" doc:"the checks that the token passes, in their order"`
-	Failed   string   `json:"failed,omitempty" doc:"the first check that it fails"`
-	Reason   string   `json:"reason,omitempty" doc:"as in the audit log and the metrics"`
-	Detail   string   `json:"detail,omitempty" doc:"what is wrong, in a sentence"`
+	Admitted bool     `json:"admitted" doc:"True if a client would be allowed to log in with the token."`
+	Passed   []string `json:"passed" doc:"The checks that the token passed, in the order they were run."`
+	Failed   string   `json:"failed,omitempty" doc:"The first check that the token failed."`
+	Reason   string   `json:"reason,omitempty" doc:"A code for the failure, as used in the audit log and metrics."`
+	Detail   string   `json:"detail,omitempty" doc:"A one-sentence explanation of the failure."`
 	Hint     string   `json:"hint,omitempty"`
 
-	Temporary bool `json:"temporary,omitempty" doc:"the login is closed and not refused, so that its client tries again"`
+	Temporary bool `json:"temporary,omitempty" doc:"True if the failure is temporary. A real connection would be closed rather than rejected, so that the client retries."`
 
-	Login    *WorkloadInfo `json:"workload_login,omitempty" doc:"the one that the audience selects"`
-	Instance string        `json:"instance,omitempty" doc:"the pod or run, as the token names it"`
-	Claims   []Claim       `json:"claims,omitempty" doc:"those of the token that a rule can name"`
+	Login    *WorkloadInfo `json:"workload_login,omitempty" doc:"The workload login that matches the token's audience."`
+	Instance string        `json:"instance,omitempty" doc:"The pod or CI run that the token identifies."`
+	Claims   []Claim       `json:"claims,omitempty" doc:"The token's claims that you can use in a workload login's rule."`
 }

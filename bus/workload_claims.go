@@ -17,7 +17,7 @@ const (
 
 // Claim is one claim of a JSON Web Token. A slash in Name descends into an object, as in kubernetes.io/namespace.
 type Claim struct {
-	Name  string `json:"name"`
+	Name  string `json:"name" doc:"The claim's name. Use a slash to select a nested claim, as in kubernetes.io/namespace."`
 	Value string `json:"value"`
 }
 

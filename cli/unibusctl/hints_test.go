@@ -201,6 +201,7 @@ var supersededExceptions = []struct{ commands, files, why string }{
 	{"deploy stage", "deploy/settings.go", "only it installs nats.conf together with changes that depend on it"},
 	{"deploy plan", "local/hint.go", "it replaces that hint"},
 	{"config init, pki init", "cmdutil/profile_hints.go", "it lists the commands that need no profile"},
+	{"room ack, user invite", "syntax.go", "it defines their aliases and arguments"},
 	{"kv-replicas", "cmdutil/settings.go", "it defines the flag"},
 }
 

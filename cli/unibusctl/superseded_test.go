@@ -58,7 +58,7 @@ func TestSupersededCommandsAreHidden(t *testing.T) {
 			t.Errorf("the man page should list %s only as superseded", command)
 		}
 	}
-	if out := outputOf(t, "convert"); strings.Contains(out, "did you mean") {
+	if out := outputOf(t, "convert"); strings.Contains(out, " convert") {
 		t.Errorf("a hidden command is suggested: %s", out)
 	}
 

@@ -60,7 +60,13 @@ type Document struct {
 
 const documentURL = "https://unibus.internal/openapi.json"
 
-// Read returns the document of node 1.
+// SpecialRoutes lists the documented paths that don't follow the conventions of the signed JSON API, apart from /nats and
+// the health checks. Tests that call every route can't call these, so each has tests of its own.
+var SpecialRoutes = []string{
+	"/hooks", "/hooks/{secret}", "/read", "/v1/line", "/metrics/membership", "/metrics/authcallout", "/openapi.json",
+}
+
+// Read returns the document of node 1, without SpecialRoutes.
 func Read(t testing.TB, w *team.World) *Document {
 	t.Helper()
 	resp := w.API(1, nil).Want(t, http.StatusOK, "GET", "/openapi.json", nil)
@@ -69,6 +75,9 @@ func Read(t testing.TB, w *team.World) *Document {
 		t.Fatal(err)
 	}
 	d := &Document{Raw: parsed.(map[string]any), schema: jsonschema.NewCompiler(), Succeeded: map[string]bool{}}
+	for _, path := range SpecialRoutes {
+		delete(d.Raw["paths"].(map[string]any), path)
+	}
 	d.schema.DefaultDraft(jsonschema.Draft2020)
 	d.schema.AssertFormat()
 	if err := d.schema.AddResource(documentURL, parsed); err != nil {

@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/controls"
+	"unibus.internal/test/openapi"
 	"unibus.internal/test/tier"
 )
 
@@ -120,9 +121,11 @@ func (r release) ownRoutesOnly(t *testing.T) []controls.Edit {
 	}
 
 	isOwn := fmt.Sprintf(` && strings.Contains(%q, "\""+id+"\"")`, strings.Join(ids, ""))
+	dropSpecial := fmt.Sprintf(`for _, path := range %#v { delete(d.Raw["paths"].(map[string]any), path) }; `, openapi.SpecialRoutes)
 	return []controls.Edit{
 		{File: "test/api/api_test.go", Old: "!a.Doc.Succeeded[id]", New: "!a.Doc.Succeeded[id]" + isOwn},
 		{File: "test/api/threats_test.go", Old: "!asked[id]", New: "!asked[id]" + isOwn},
+		{File: "test/openapi/openapi.go", Old: "d.schema.DefaultDraft(", New: dropSpecial + "d.schema.DefaultDraft("},
 	}
 }
 

@@ -15,8 +15,8 @@ import (
 
 type createAccessRequest struct {
 	Room    bus.RoomID   `json:"room"`
-	Role    bus.RoomRole `json:"role" doc:"reader or writer"`
-	Seconds int64        `json:"seconds" minimum:"60" maximum:"2592000" doc:"how long the access lasts, from the approval on"`
+	Role    bus.RoomRole `json:"role" doc:"The requested role: reader or writer."`
+	Seconds int64        `json:"seconds" minimum:"60" maximum:"2592000" doc:"How many seconds the access should last, starting when the request is approved."`
 	Why     string       `json:"why,omitempty" maxLength:"200"`
 }
 
@@ -45,7 +45,7 @@ func (a *api) requestAccess(ctx context.Context, c *caller, in *createAccessRequ
 }
 
 type listAccessRequestsQuery struct {
-	Room bus.RoomID `query:"room"`
+	Room bus.RoomID `query:"room" doc:"Only include this room."`
 }
 
 type askedAnswer struct {
@@ -98,18 +98,22 @@ func accessRequestOperations() []operation {
 		writeOperation(operationSpec{
 			id: "askForAccess", method: http.MethodPost, path: "/v1/requests", tag: "rooms",
 			summary: "Request temporary access to a room",
-			detail:  "The response is the same whether or not the room exists. Its owners have twelve hours to approve the request, with setMember and asked. If the caller is a member of the room named in grant_to, the request is approved at once. A user can make five requests in twelve hours.",
-			body:    createAccessRequest{"ops", bus.Writer, 7200, "restore db1"}, errors: []int{http.StatusConflict},
+			detail: "The room's owners have 12 hours to approve the request, by adding you as a member with `asked: true`. It " +
+				"is approved immediately if you belong to the room named in the target room's `grant_to` setting. The " +
+				"response doesn't reveal whether the room exists. You can make five requests in 12 hours.",
+			body: createAccessRequest{"ops", bus.Writer, 7200, "restore db1"}, errors: []int{http.StatusConflict},
 		}, http.StatusOK, admin.AccessRequestCreate, (*api).requestAccess),
 		readOperation(operationSpec{
-			id: "listRequests", method: http.MethodGet, path: "/v1/requests", tag: "rooms", summary: "List access requests",
-			detail:   "Requests for the caller's rooms; for admins and auditors, for all rooms. Those with through needed no approval, and still give access. A non-member gets 404, as for an unknown room.",
+			id: "listRequests", method: http.MethodGet, path: "/v1/requests", tag: "rooms", summary: "List requests for access to rooms",
+			detail: "Admins and auditors see the requests for all rooms, and other users see those for their own rooms. A " +
+				"request with a `through` field was approved automatically, and is listed while that access lasts. " + notFoundNote,
 			response: askedAnswer{[]bus.AccessRequestInfo{example, autoApproved}}, errors: []int{http.StatusNotFound},
 		}, meShow, (*api).listAccessRequests),
 		writeOperation(operationSpec{
 			id: "refuseRequest", method: http.MethodDelete, path: "/v1/rooms/{room}/requests/{user}", tag: "rooms",
 			summary: "Deny or withdraw an access request",
-			detail:  "Owners and admins, and users for themselves. The requester is not told of a denial. A non-member gets 404, as for an unknown room.",
+			detail: "The room's owners and admins can deny a request, and users can withdraw their own. The requester isn't " +
+				"notified of a denial. " + notFoundNote,
 		}, http.StatusOK, admin.AccessRequestDeny, (*api).denyAccess),
 	}
 }

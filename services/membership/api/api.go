@@ -260,7 +260,7 @@ func newRouter(checker *health.Checker, openAPIDoc []byte, auth *authMiddleware,
 		r.Method(o.method, o.path, auth.handler(a, &o))
 	}
 
-	// This route is kept out of operations(), so that it doesn't appear in the OpenAPI document.
+	// This route is kept out of operations(), because it upgrades the connection instead of returning JSON.
 	publishStream := publishStreamOperation()
 	r.Method(publishStream.method, publishStream.path, auth.handler(a, &publishStream))
 

@@ -9,7 +9,7 @@ import (
 
 type appAccountsQuery struct {
 	Account bus.AppAccount `query:"app_account"`
-	User    userName       `query:"user" doc:"only the accounts that this user may use; for anybody but an admin always the caller"`
+	User    userName       `query:"user" doc:"Only list the accounts that this user can access. For non-admins, the list is always that of the caller."`
 }
 
 func (q *appAccountsQuery) target(c *caller) target { return (&loginsQuery{User: q.User}).target(c) }
@@ -65,8 +65,9 @@ func appAccountOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
 			id: "listAppAccounts", method: http.MethodGet, path: "/v1/app-accounts", tag: "cluster", summary: "List the application accounts",
-			detail: "Admins and auditors see all. Others see those that they may use, and the streams only with full or read-only access. " +
-				"The nodes in missing did not answer, so their connections and the streams that only they have are not counted.",
+			detail: "Admins and auditors see every account. Other users see the accounts that they can access, and only see an " +
+				"account's streams if they have full or read-only access. If a node doesn't respond, it is listed in " +
+				"`missing`, and the counts exclude its connections and any streams stored only on it.",
 			response: bus.AppAccountList{Accounts: []bus.AppAccountInfo{shop}, Missing: []string{}},
 			errors:   []int{http.StatusForbidden, http.StatusNotFound},
 		}, loginList, (*api).listAppAccounts),

@@ -16,11 +16,11 @@ import (
 const maxAttentionItems = 100
 
 type appFiguresQuery struct {
-	Account bus.AppAccount `query:"app_account" doc:"if absent, all accounts whose figures the caller may see"`
-	Stream  string         `query:"stream" doc:"only this stream; that of a bucket is KV_ and the bucket's name. Write a name with control characters as a JSON string"`
-	Name    string         `query:"name" doc:"only those whose name contains this, in any case"`
-	Offset  int            `query:"offset" minimum:"0" doc:"the order changes with the figures, so pages may overlap"`
-	Limit   int            `query:"limit" minimum:"1" maximum:"1000" default:"100"`
+	Account bus.AppAccount `query:"app_account" doc:"Only include this application account. By default, all accounts that the caller may see are included."`
+	Stream  string         `query:"stream" doc:"Only include this stream. For a key-value bucket, use KV_ followed by its name. If the name contains control characters, write it as a JSON string."`
+	Name    string         `query:"name" doc:"Only include items whose name contains this text, ignoring case."`
+	Offset  int            `query:"offset" minimum:"0" doc:"The number of items to skip. The sort order changes with the statistics, so pages may overlap."`
+	Limit   int            `query:"limit" minimum:"1" maximum:"1000" default:"100" doc:"The maximum number of items to return."`
 }
 
 func (q *appFiguresQuery) target(c *caller) target {
@@ -87,8 +87,9 @@ func newAttention(items []bus.AttentionItem, coverage bus.AppCoverage) bus.Atten
 
 // appStatsOperations returns the routes for the statistics of streams and consumers in application accounts.
 func appStatsOperations() []operation {
-	const visibilityNote = "Admins and auditors see every account, and others those in which they have full or read-only access. " +
-		"The figures are a copy from measured_at, and have no subject, key, header or payload."
+	const visibilityNote = "Admins and auditors see every account, and other users see those in which they have full or " +
+		"read-only access. The statistics are cached (see `measured_at`), and never include subjects, " +
+		"keys, headers or payloads."
 
 	// These are the example responses for the OpenAPI document.
 	at := time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
@@ -113,18 +114,21 @@ func appStatsOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
 			id: "listAppStreams", method: http.MethodGet, path: "/v1/app-streams", tag: "cluster",
-			summary: "List the streams and buckets of application accounts, the worst first", detail: visibilityNote,
+			summary:  "List JetStream streams and buckets in application accounts",
+			detail:   "Returns statistics for each stream, with the most serious problems first. " + visibilityNote,
 			response: bus.AppStreamList{Streams: []bus.AppStreamInfo{orders}, Total: 1, AppCoverage: coverage}, errors: errorStatuses,
 		}, appStatsList, (*api).listAppStreams),
 		queryOperation(operationSpec{
 			id: "listAppConsumers", method: http.MethodGet, path: "/v1/app-consumers", tag: "cluster",
-			summary: "List the consumers of application accounts, the worst first", detail: visibilityNote,
+			summary:  "List JetStream consumers in application accounts",
+			detail:   "Returns statistics for each consumer, with the most serious problems first. " + visibilityNote,
 			response: bus.AppConsumerList{Consumers: []bus.AppConsumerInfo{billing}, Total: 1, AppCoverage: coverage}, errors: errorStatuses,
 		}, appStatsList, (*api).listAppConsumers),
 		queryOperation(operationSpec{
 			id: "listAttention", method: http.MethodGet, path: "/v1/attention", tag: "cluster",
-			summary:  "List what needs attention in application accounts, the worst first, what will expire, and the remote sites",
-			detail:   visibilityNote + " Admins and auditors see every expiry, and others their own.",
+			summary: "List application problems, upcoming expiries and remote sites",
+			detail: "Problems in application accounts are listed with the most serious first. Admins and auditors see all " +
+				"upcoming expiries, while other users see only their own. " + visibilityNote,
 			response: bus.Attention{Items: []bus.AttentionItem{stalled}, Total: 1, AppCoverage: coverage},
 		}, appStatsList, (*api).listAttention),
 	}

@@ -12,7 +12,7 @@ import (
 
 type auditAnswer struct {
 	Records []bus.AuditRecord `json:"records"`
-	Next    string            `json:"next"`
+	Next    string            `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. Empty on the last page."`
 }
 
 type auditReportAnswer struct {
@@ -20,20 +20,20 @@ type auditReportAnswer struct {
 }
 
 type auditQuery struct {
-	User   userName           `query:"user" doc:"the affected user; a handle includes all keys that the user has had"`
-	Room   bus.RoomID         `query:"room"`
-	Action auditActionPattern `query:"action" doc:"the exact name, or a prefix with a star, such as user.*"`
-	Actor  auditActor         `query:"actor" doc:"who made the request: a user, or direct"`
-	Kind   bus.AuditKind      `query:"kind" doc:"denial also selects the refused logins, whose kind is connect"`
-	Result auditResult        `query:"result"`
-	Access bool               `query:"access" doc:"only changes of access that had an effect; they are stored for longer"`
-	Since  time.Time          `query:"since"`
-	Until  time.Time          `query:"until"`
-	After  string             `query:"after" doc:"the value of next in the previous page"`
-	Limit  int                `query:"limit" minimum:"1" maximum:"500" default:"100"`
-	Newest bool               `query:"newest" doc:"the newest entries, and then those before them"`
+	User   userName           `query:"user" doc:"Only include entries that affect this user. A username matches every key that the user has had."`
+	Room   bus.RoomID         `query:"room" doc:"Only include this room."`
+	Action auditActionPattern `query:"action" doc:"Only include this action. Give its exact name, or a prefix followed by a star, such as user.*."`
+	Actor  auditActor         `query:"actor" doc:"Only include actions by this user. Use the word direct for changes made with the operator key (unibusctl --direct)."`
+	Kind   bus.AuditKind      `query:"kind" doc:"Only include this kind of entry. The value denial also selects rejected logins, although their kind is connect."`
+	Result auditResult        `query:"result" doc:"Only include entries with this result."`
+	Access bool               `query:"access" doc:"Only include entries that actually changed someone's access. These are kept for longer than other entries."`
+	Since  time.Time          `query:"since" doc:"Only include entries from this time on."`
+	Until  time.Time          `query:"until" doc:"Only include entries up to this time."`
+	After  string             `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
+	Limit  int                `query:"limit" minimum:"1" maximum:"500" default:"100" doc:"The maximum number of items to return."`
+	Newest bool               `query:"newest" doc:"Start with the most recent page of entries, and page backwards in time."`
 
-	Account bus.AppAccount `query:"app_account" doc:"only entries about its streams, grants, login tokens and logins"`
+	Account bus.AppAccount `query:"app_account" doc:"Only include entries about this application account's streams, grants, login tokens and logins."`
 }
 
 func (a *api) listAudit(ctx context.Context, c *caller, in *auditQuery) (auditAnswer, error) {
@@ -47,11 +47,11 @@ func (a *api) listAudit(ctx context.Context, c *caller, in *auditQuery) (auditAn
 
 type roomAuditQuery struct {
 	roomPath
-	Since  time.Time `query:"since"`
-	Until  time.Time `query:"until"`
-	After  string    `query:"after" doc:"the value of next in the previous page"`
-	Limit  int       `query:"limit" minimum:"1" maximum:"500" default:"100"`
-	Newest bool      `query:"newest" doc:"the newest entries, and then those before them"`
+	Since  time.Time `query:"since" doc:"Only include entries from this time on."`
+	Until  time.Time `query:"until" doc:"Only include entries up to this time."`
+	After  string    `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
+	Limit  int       `query:"limit" minimum:"1" maximum:"500" default:"100" doc:"The maximum number of items to return."`
+	Newest bool      `query:"newest" doc:"Start with the most recent page of entries, and page backwards in time."`
 }
 
 // listRoomAudit returns a page of the audit log entries for successful changes to one room. It omits client addresses
@@ -70,7 +70,7 @@ func (a *api) listRoomAudit(ctx context.Context, c *caller, in *roomAuditQuery) 
 }
 
 type auditVerifyQuery struct {
-	Signers nkeyList `query:"signers" doc:"public keys to trust besides the node's current one, such as those that it has replaced"`
+	Signers nkeyList `query:"signers" doc:"Additional public keys to accept as signers of the audit log, such as keys that the cluster used before a rotation. Separate them with commas."`
 }
 
 // verifyAudit checks the integrity of the whole audit log. Only one request at a time may read the whole log, so
@@ -94,7 +94,7 @@ func (a *api) verifyAudit(ctx context.Context, c *caller, in *auditVerifyQuery) 
 }
 
 type auditBlocksQuery struct {
-	After uint64 `query:"after" doc:"the sequence of the last known message"`
+	After uint64 `query:"after" doc:"Return the blocks after this sequence number."`
 }
 
 // auditOperations returns the routes for the audit log.
@@ -102,13 +102,16 @@ func auditOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
 			id: "listAudit", method: http.MethodGet, path: "/v1/audit", tag: "audit", summary: "Read the audit log",
-			detail:   "Admins and auditors only. The oldest entry of a page comes first. For the next page, send next as after. On the last page next is empty. A cursor from a list with access=true is valid only for such a list.",
+			detail: "Requires the admin or auditor role. Within a page, the oldest entry comes first. A cursor that was " +
+				"returned with `access=true` only works with `access=true`. " + pagingNote,
 			response: auditAnswer{[]bus.AuditRecord{exampleRecord}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, auditList, (*api).listAudit),
 		queryOperation(operationSpec{
 			id: "exportAudit", method: http.MethodGet, path: "/v1/audit/blocks", tag: "audit",
-			summary:  "Read the audit log as it is stored",
-			detail:   "Admins and auditors only. The messages after a sequence, the oldest first, in about 1 MiB; an empty list marks the end. docs/design/audit.md describes data.",
+			summary: "Export the audit log's raw blocks",
+			detail: "Requires the admin or auditor role. Returns about 1 MiB of the stored blocks (batches of entries) that " +
+				"follow the sequence number `after`, oldest first. An empty list means that you have reached the end. " +
+				"docs/design/audit.md describes the format of `data`.",
 			response: bus.AuditBlocks{Blocks: []bus.AuditBlock{{Seq: 4711, Subject: "unibus.audit.membership-n1", Data: []byte(`{"v":1,"instance":"membership-n1","n":1,"prev":"","at":"2026-11-25T12:00:01Z"}`)}}, First: 1, Last: 4711},
 			errors:   []int{http.StatusForbidden},
 		}, auditList, func(_ *api, ctx context.Context, c *caller, in *auditBlocksQuery) (bus.AuditBlocks, error) {
@@ -116,13 +119,15 @@ func auditOperations() []operation {
 		}),
 		queryOperation(operationSpec{
 			id: "listRoomAudit", method: http.MethodGet, path: "/v1/rooms/{room}/audit", tag: "audit",
-			summary:  "Read what was changed in a room",
-			detail:   "Owners of the room, admins and auditors. It has the changes that were made, without the addresses of those who made them. Pages are those of /v1/audit. A non-member gets 404, as for an unknown room.",
+			summary: "Read the audit log entries for a room",
+			detail: "Available to the room's owners, admins and auditors. Only completed changes are listed, without the " +
+				"callers' network addresses. Pagination works as in `GET /v1/audit`. " + notFoundNote,
 			response: auditAnswer{[]bus.AuditRecord{exampleRecord}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, roomAudit, (*api).listRoomAudit),
 		queryOperation(operationSpec{
-			id: "verifyAudit", method: http.MethodGet, path: "/v1/audit/verify", tag: "audit", summary: "Verify the whole audit log",
-			detail:   "Admins and auditors only. If you do not trust the service, run unibusctl audit verify --direct.",
+			id: "verifyAudit", method: http.MethodGet, path: "/v1/audit/verify", tag: "audit", summary: "Check the audit log for tampering",
+			detail: "Requires the admin or auditor role. The responding node verifies the whole log. If you don't trust that " +
+				"node, run `unibusctl audit verify --direct` instead.",
 			response: auditReportAnswer{exampleReport}, errors: []int{http.StatusForbidden}, timeout: bus.AuditVerifyTimeout,
 		}, auditVerify, (*api).verifyAudit),
 	}

@@ -34,8 +34,10 @@ type batchRequest struct {
 func batchOperations() []operation {
 	slots := make(chan struct{}, maxConcurrentBatches)
 	return []operation{newOperation[batchRequest, bus.BatchResponses](operationSpec{
-		id: batchOperationID, method: http.MethodPost, path: "/v1/batch", tag: "cluster", summary: "Send several requests as one",
-		detail:   "Admins only. The requests run concurrently, in no order, and each has its own response. Each body is a JSON document in base64, and empty for a request without one. Files, large bodies and batches cannot be in a batch.",
+		id: batchOperationID, method: http.MethodPost, path: "/v1/batch", tag: "cluster", summary: "Send several requests at once",
+		detail: "Requires the admin role. The requests run concurrently, in no particular order, and each gets its own " +
+			"response. Encode each request's JSON body as base64, or leave it empty if the request has none. A batch " +
+			"can't contain file transfers, requests with large bodies or other batches.",
 		body:     batchRequest{Requests: []bus.BatchRequest{{Method: http.MethodPut, Path: "/v1/rooms/ops/members/alice", Body: []byte(`{"role":"writer"}`)}}},
 		response: bus.BatchResponses{Answers: []bus.BatchResponse{{Status: http.StatusOK, Body: []byte(`{"what":"alice is writer of room ops"}`)}}},
 		errors:   []int{http.StatusForbidden},

@@ -45,15 +45,15 @@ type blobPath struct {
 
 type putBlobRequest struct {
 	blobPath
-	Fresh wildcardETag `header:"If-None-Match" doc:"*: only if no file has this name"`
+	Fresh wildcardETag `header:"If-None-Match" doc:"Set to * to upload only if no file with this name exists."`
 }
 
 type getBlobRequest struct {
 	blobPath
-	IfMatch blobTag `header:"If-Match" doc:"the ETag of the file, to continue an interrupted download"`
-	Range   string  `header:"Range" maxLength:"100" doc:"one range of bytes; for anything else the response is the whole file"`
+	IfMatch blobTag `header:"If-Match" doc:"The file's ETag. Send it when resuming a download, so that the request fails if the file has been replaced."`
+	Range   string  `header:"Range" maxLength:"100" doc:"A single byte range to download. If the header has any other form, the whole file is returned."`
 
-	DigestCheck string `header:"Unibus-Digest-Check" maxLength:"16" doc:"client, if the client compares the file with Repr-Digest. Otherwise the node does, and cuts off a damaged file"`
+	DigestCheck string `header:"Unibus-Digest-Check" maxLength:"16" doc:"Set to client if you will verify the file against Repr-Digest yourself. Otherwise the node verifies it, and aborts the response if the file is corrupt."`
 }
 
 // wildcardETag is the * of If-None-Match.
@@ -367,20 +367,24 @@ func isDigits(s string) bool { return strings.Trim(s, "0123456789") == "" }
 // blobOperations returns the routes for files.
 func blobOperations() []operation {
 	errs := []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
-	const membersOnlyNote = "A non-member gets 404, even an admin."
+	const membersOnlyNote = "Users who aren't members get status 404, even if they are admins."
 
 	put := newOperation[putBlobRequest, bus.BlobChange](operationSpec{
-		id: "putBlob", method: http.MethodPut, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs", summary: "Store a file",
-		detail: "Writers and owners. The body is streamed. It must match Content-Length and Content-Digest; otherwise nothing is stored. " +
-			"The file replaces an older one of the same name in one step. 200 with already=true means that the same file was already stored. The body is not read then; with Expect: 100-continue the client need not send it. " + membersOnlyNote,
+		id: "putBlob", method: http.MethodPut, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs", summary: "Upload a file",
+		detail: "Available to the room's writers and owners. The upload atomically replaces any file with the same name. " +
+			"Nothing is stored unless the body matches `Content-Length` and `Content-Digest`. If an identical file " +
+			"already exists, you get status 200 with `already: true`. Send `Expect: 100-continue` to avoid uploading " +
+			"the body in that case. " + membersOnlyNote,
 		response: exampleBlobChange, errors: errs,
 	}, blobPut, []int{http.StatusOK, http.StatusCreated}, (*api).putBlob)
 	put.streamsBody = true
 
 	get := newOperation[getBlobRequest, bus.BlobInfo](operationSpec{
 		id: "getBlob", method: http.MethodGet, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs",
-		summary:  "Read a file, or a range of it",
-		detail:   "Members only. Repr-Digest and ETag contain the SHA-256 of the whole file. With If-Match, 409 if the file was replaced, so that a continued download cannot mix two files. " + membersOnlyNote,
+		summary: "Download a file, or part of it",
+		detail: "Available to the room's members. The `Repr-Digest` and `ETag` headers contain the SHA-256 checksum of the " +
+			"whole file. When you resume a download, send `If-Match`, so that you get status 409 if the file has been " +
+			"replaced. " + membersOnlyNote,
 		response: "the bytes", errors: append([]int{http.StatusRequestedRangeNotSatisfiable}, errs...),
 	}, blobGet, []int{http.StatusOK, http.StatusPartialContent}, (*api).getBlob)
 	get.contentType = contentTypeBinary
@@ -388,8 +392,8 @@ func blobOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
 			id: "listBlobs", method: http.MethodGet, path: "/v1/rooms/{room}/blobs", tag: "blobs",
-			summary:  "List the files of a room",
-			detail:   "Members only. Sorted by name. " + membersOnlyNote,
+			summary:  "List a room's files",
+			detail:   "Available to the room's members. Files are sorted by name. " + membersOnlyNote,
 			response: exampleBlobList, errors: errs,
 		}, blobList, func(a *api, ctx context.Context, _ *caller, in *roomPath) (bus.BlobList, error) {
 			return a.blobs.List(ctx, in.Room)
@@ -398,8 +402,9 @@ func blobOperations() []operation {
 		get,
 		writeOperation(operationSpec{
 			id: "deleteBlob", method: http.MethodDelete, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs",
-			summary:  "Delete a file",
-			detail:   "Writers and owners, also for files of others, and also in an archived room. already=true means that there was no such file. " + membersOnlyNote,
+			summary: "Delete a file",
+			detail: "Any writer or owner of the room can delete any of its files, even after the room is archived. If the file " +
+				"doesn't exist, the response has `already: true`. " + membersOnlyNote,
 			response: exampleBlobChange,
 		}, http.StatusOK, blobDelete, (*api).deleteBlob),
 	}

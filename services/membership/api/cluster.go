@@ -25,8 +25,10 @@ func (a *api) getCluster(_ context.Context, _ *caller, _ *emptyRequest) (bus.Clu
 func clusterOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
-			id: "getCluster", method: http.MethodGet, path: "/v1/cluster", tag: "cluster", summary: "Show the state of all nodes",
-			detail:   "Admins and auditors only. The response has the newest reports that this node has received, and its own. Without a quorum no node answers signed requests; then ask /healthz on each node.",
+			id: "getCluster", method: http.MethodGet, path: "/v1/cluster", tag: "cluster", summary: "Show the status of all nodes",
+			detail: "Requires the admin or auditor role. Returns the responding node's own status, and the latest report that " +
+				"it has received from each of the others. This request fails if the cluster has lost quorum. In that case, " +
+				"call `/healthz` on each node instead.",
 			response: exampleCluster, errors: []int{http.StatusForbidden},
 		}, clusterShow, (*api).getCluster),
 	}

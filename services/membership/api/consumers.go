@@ -21,7 +21,7 @@ func (a *api) listConsumers(ctx context.Context, _ *caller, in *roomPath) (consu
 type deleteConsumerRequest struct {
 	roomPath
 	Consumer string   `path:"consumer" json:"-"`
-	User     userName `query:"user" json:"-" doc:"whose consumer it is; absent for a queue"`
+	User     userName `query:"user" json:"-" doc:"The user who owns the consumer. Omit it to delete a queue."`
 
 	owner bus.UserKey
 }
@@ -73,14 +73,16 @@ func consumerOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
 			id: "listConsumers", method: http.MethodGet, path: "/v1/rooms/{room}/consumers", tag: "queues",
-			summary:  "List the queues of a room and the consumers of its members, with their lag",
-			detail:   "Owners only. A kind is queue, durable or ephemeral. lag counts the messages that are not delivered yet.",
+			summary: "List a room's consumers and their backlogs",
+			detail: "Available to the room's owners. The list includes work queues, and the durable and ephemeral consumers " +
+				"that members have created.",
 			response: consumersResponse{"ops", []bus.ConsumerInfo{example}}, errors: queueErrors, timeout: queueTimeout,
 		}, consumerList, onDurableRoom((*api).listConsumers)),
 		writeOperation(operationSpec{
 			id: "deleteConsumer", method: http.MethodDelete, path: "/v1/rooms/{room}/consumers/{consumer}", tag: "queues",
-			summary:  "Delete a queue or a member's consumer",
-			detail:   "Owners only. Its position is lost, and the messages stay. The member can create it again.",
+			summary: "Delete a queue or a member's consumer",
+			detail: "Available to the room's owners. The consumer's position is lost, but the room's messages are kept. The " +
+				"member can create the consumer again.",
 			response: deleteConsumerResponse{true},
 		}, http.StatusOK, consumerDelete, onDurableRoom((*api).deleteConsumer)),
 	}

@@ -83,10 +83,10 @@ func (c *caller) visibleKeysOf(u bus.UserInfo) []bus.UserKey {
 }
 
 type connectionEventsQuery struct {
-	User    userName       `query:"user" doc:"a handle includes all keys that the user has had"`
+	User    userName       `query:"user" doc:"Only list this user's events. A username matches every key that the user has had."`
 	Account bus.AppAccount `query:"app_account"`
-	Since   time.Time      `query:"since" doc:"only events whose last occurrence is not earlier"`
-	All     bool           `query:"all" doc:"also routine ones"`
+	Since   time.Time      `query:"since" doc:"Only list events that last occurred at or after this time."`
+	All     bool           `query:"all" doc:"Also list routine events, such as a client closing its own connection."`
 }
 
 // listConnectionEvents returns the recent rejected logins and disconnects that match the query.
@@ -113,9 +113,10 @@ func diagnosisOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
 			id: "diagnoseUser", method: http.MethodGet, path: "/v1/users/{user}/diagnosis", tag: "connections",
-			summary: "Show why a user's programs work or fail",
-			detail: "Admins, auditors and the user. It has the grants, login tokens and connections, and the last refusals and " +
-				"disconnects, each with its reason and what to do. Permission violations are only in the logs of the servers.",
+			summary: "Diagnose a user's connection problems",
+			detail: "Available to admins, auditors and the user concerned. Returns the user's account access, login tokens and " +
+				"connections, along with recent rejected logins and disconnects and how to fix them. Permission " +
+				"violations aren't included, because they only appear in the nats-server logs.",
 			response: bus.UserDiagnosis{
 				User: exampleUser, Grants: []bus.GrantInfo{}, Tokens: []bus.LoginTokenInfo{}, Connections: []bus.ConnectionInfo{exampleConnection},
 				ConnectionCount: 1, Missing: []string{}, Refusals: []bus.ConnectionEvent{refusal}, Disconnects: []bus.ConnectionEvent{}, KnownSince: at,
@@ -124,9 +125,9 @@ func diagnosisOperations() []operation {
 		}, userAccess, (*api).diagnoseUser),
 		queryOperation(operationSpec{
 			id: "listConnectionEvents", method: http.MethodGet, path: "/v1/connection-events", tag: "connections",
-			summary: "List the last refused logins and disconnects",
-			detail: "Admins and auditors only. The newest come first. The nodes keep them in memory for at most a week, " +
-				"and count together those of a user with the same reason, account and token.",
+			summary: "List recent rejected logins and disconnects",
+			detail: "Requires the admin or auditor role. Events are listed newest first, and are kept in memory for up to a " +
+				"week. A user's events are combined into one if they have the same reason, account and token.",
 			response: bus.ConnectionEventList{Events: []bus.ConnectionEvent{refusal}, Total: 1, KnownSince: at}, errors: errors,
 		}, connectionList, (*api).listConnectionEvents),
 	}

@@ -16,7 +16,7 @@ type forwardsAnswer struct {
 }
 
 type listForwardersQuery struct {
-	Room bus.RoomID `query:"room"`
+	Room bus.RoomID `query:"room" doc:"Only include this room."`
 }
 
 // listForwarders returns the forwarders that the caller may see, optionally only those of one room. A forwarder is a
@@ -81,7 +81,7 @@ func (p *forwarderPath) target(c *caller) target { return c.topicTarget(p.Room) 
 
 type forwardAnswer struct {
 	Forward bus.ForwardInfo `json:"forward"`
-	Now     time.Time       `json:"now"` // this node's clock; the caller's may be wrong
+	Now     time.Time       `json:"now" doc:"The current time on the responding node. Use it instead of your own clock, which may be wrong."`
 }
 
 // getForwarder returns the stored state of one of the caller's forwarders, the workers that deliver a room's messages
@@ -94,14 +94,14 @@ func (a *api) getForwarder(ctx context.Context, c *caller, in *forwarderPath) (f
 
 type saveForwarderRequest struct {
 	forwarderPath
-	Revision uint64     `json:"revision,omitempty" doc:"the newest one that the caller has seen; if absent, the forwarder is new"`
-	Next     uint64     `json:"next" minimum:"1" doc:"the first message that is not done"`
-	At       *time.Time `json:"at,omitempty" doc:"time of the message before it; absent if there was none"`
-	Holder   string     `json:"holder,omitempty" maxLength:"100" doc:"the active worker; if absent, it has stopped"`
-	Since    time.Time  `json:"since" doc:"when it took over"`
-	Stuck    *time.Time `json:"stuck,omitempty" doc:"since when the target refuses"`
-	Why      string     `json:"why,omitempty" maxLength:"300" doc:"the target's last error"`
-	Ended    bool       `json:"ended,omitempty" doc:"removes the forwarder"`
+	Revision uint64     `json:"revision,omitempty" doc:"The latest revision of the forwarder that you have seen. Omit it to create a new forwarder."`
+	Next     uint64     `json:"next" minimum:"1" doc:"The sequence number of the first message that hasn't been forwarded yet."`
+	At       *time.Time `json:"at,omitempty" doc:"The timestamp of the last message before next. Omit it if there is no such message."`
+	Holder   string     `json:"holder,omitempty" maxLength:"100" doc:"The process that is currently running the forwarder. Omit it to record that the process has stopped."`
+	Since    time.Time  `json:"since" doc:"When the current process took over the forwarder."`
+	Stuck    *time.Time `json:"stuck,omitempty" doc:"When the destination started rejecting messages. Omit it while forwarding works."`
+	Why      string     `json:"why,omitempty" maxLength:"300" doc:"The most recent error from the destination."`
+	Ended    bool       `json:"ended,omitempty" doc:"Set to true to remove the forwarder."`
 }
 
 // saveForwarder stores the cursor and worker status of one of the caller's forwarders, which deliver a room's messages
@@ -167,20 +167,24 @@ func forwarderOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
 			id: "listForwards", method: http.MethodGet, path: "/v1/forwards", tag: "forwards", summary: "List forwarders",
-			detail:   "Those of the caller's rooms; for admins and auditors, of all rooms. " + notFoundNote,
+			detail: "A forwarder delivers a room's messages to another system. Admins and auditors see the forwarders of all " +
+				"rooms, and other users see those of their own rooms. " + notFoundNote,
 			response: forwardsAnswer{[]bus.ForwardInfo{example}}, errors: errors,
 		}, meShow, (*api).listForwarders),
 		queryOperation(operationSpec{
 			// A stale response is harmless here, because the next change is a compare-and-set.
 			id: "showForward", method: http.MethodGet, path: path, tag: "forwards",
-			summary: "Show a forwarder of the caller", leaseOnly: true,
-			detail: "Its revision is 0 if it is new. " + notFoundNote, response: forwardAnswer{example, exampleTime},
-			errors: errors,
+			summary: "Show one of your forwarders", leaseOnly: true,
+			detail: "Returns the forwarder's position in the room, and the process that is running it. If the forwarder " +
+				"doesn't exist yet, its `revision` is 0. " + notFoundNote,
+			response: forwardAnswer{example, exampleTime},
+			errors:   errors,
 		}, forwardSave, (*api).getForwarder),
 		queryOperation(operationSpec{
 			id: "keepForward", method: http.MethodPut, path: path, tag: "forwards",
-			summary: "Save the cursor and the active worker of a forwarder of the caller", leaseOnly: true,
-			detail:   "A compare-and-set on the revision: 409 if another process was faster. " + notFoundNote,
+			summary: "Save the state of one of your forwarders", leaseOnly: true,
+			detail: "Records the forwarder's position and the process that is running it. The update only succeeds if " +
+				"`revision` is current, so you get status 409 if another process saved first. " + notFoundNote,
 			body:     saveForwarderRequest{Next: 4712, At: &exampleTime, Holder: "mon1/3f9c", Since: exampleTime},
 			response: forwardAnswer{example, exampleTime}, errors: errors,
 		}, forwardSave, (*api).saveForwarder),

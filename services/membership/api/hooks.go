@@ -15,8 +15,8 @@ type hooksAnswer struct {
 }
 
 type listHooksQuery struct {
-	Room   bus.RoomID `query:"room"`
-	SeenBy userName   `query:"seen_by" doc:"only hooks of which this user has seen a valid secret; admins only"`
+	Room   bus.RoomID `query:"room" doc:"Only include this room."`
+	SeenBy userName   `query:"seen_by" doc:"Only list webhooks for which this user was shown a secret that is still valid. Requires the admin role."`
 }
 
 // listHooks returns the webhooks that match the query, from the rooms in which the caller may list them. Only admins
@@ -45,12 +45,12 @@ func (a *api) listHooks(ctx context.Context, c *caller, in *listHooksQuery) (hoo
 type createHookRequest struct {
 	roomPath
 	Name             bus.HookName `json:"name"`
-	Topic            string       `json:"topic,omitempty" doc:"topic of the messages; if absent, the name of the hook"`
-	Template         string       `json:"template,omitempty" maxLength:"8192" doc:"Go text/template that turns a JSON document into a text"`
-	ExpiresInSeconds int          `json:"expires_in_seconds,omitempty" minimum:"1" maximum:"316224000" doc:"if absent, the hook does not expire"`
-	Signed           bool         `json:"signed,omitempty" doc:"programs can also sign their messages, as GitHub and Gitea do"`
-	Reads            bool         `json:"reads,omitempty" doc:"programs read the room and send nothing; only an owner who is a member may create and renew such a hook"`
-	ExpectSeconds    int          `json:"expect_seconds,omitempty" minimum:"10" maximum:"31622400" doc:"a longer silence raises an alert"`
+	Topic            string       `json:"topic,omitempty" doc:"The topic that the webhook publishes to. The default is the webhook's name."`
+	Template         string       `json:"template,omitempty" maxLength:"8192" doc:"A Go text/template that converts each posted JSON document into the text of a message."`
+	ExpiresInSeconds int          `json:"expires_in_seconds,omitempty" minimum:"1" maximum:"316224000" doc:"How many seconds the secret is valid. If omitted, it never expires."`
+	Signed           bool         `json:"signed,omitempty" doc:"If true, senders can also authenticate by signing the request body, as GitHub and Gitea do."`
+	Reads            bool         `json:"reads,omitempty" doc:"If true, creates a read token, which can read the room through GET /read but can't publish. Only an owner of the room can create or renew one."`
+	ExpectSeconds    int          `json:"expect_seconds,omitempty" minimum:"10" maximum:"31622400" doc:"Raise an alert if the webhook receives nothing for this many seconds."`
 }
 
 // createHook creates a webhook and returns its secret. Like renewHook, it responds with the same HTTP status whether or
@@ -76,7 +76,7 @@ type hookPath struct {
 
 type renewHookRequest struct {
 	hookPath
-	ExpiresInSeconds *int `json:"expires_in_seconds,omitempty" minimum:"0" maximum:"316224000" doc:"0: no expiry; if absent, the same time as for the previous secret"`
+	ExpiresInSeconds *int `json:"expires_in_seconds,omitempty" minimum:"0" maximum:"316224000" doc:"How many seconds the new secret is valid, or 0 for no expiry. The default is the lifetime of the previous secret."`
 }
 
 // renewHook gives a webhook a new secret, and returns it.
@@ -93,25 +93,28 @@ func (a *api) renewHook(ctx context.Context, c *caller, in *renewHookRequest) (b
 func hookOperations() []operation {
 	return []operation{
 		readOperation(operationSpec{
-			id: "listHooks", method: http.MethodGet, path: "/v1/hooks", tag: "hooks", summary: "List hooks",
-			detail:   "The hooks of the caller's rooms; for admins and auditors, of all rooms. The response contains no secrets. " + notFoundNote,
+			id: "listHooks", method: http.MethodGet, path: "/v1/hooks", tag: "hooks", summary: "List webhooks and read tokens",
+			detail: "Admins and auditors see those of all rooms, and other users see those of their own rooms. Secrets aren't " +
+				"included. " + notFoundNote,
 			response: hooksAnswer{[]bus.HookInfo{exampleHook}}, errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, meShow, (*api).listHooks), // meShow needs no special role; listHooks checks each room itself
 		writeOperation(operationSpec{
-			id: "createHook", method: http.MethodPost, path: "/v1/rooms/{room}/hooks", tag: "hooks", summary: "Create a hook",
-			detail: "Owners of the room and admins. The room must be durable and not encrypted. Only this response contains the secret. POST /hooks with Authorization: Bearer SECRET stores its body as a message. GET /read does the opposite for a hook that reads: docs/rooms/webhooks.md. " + notFoundNote,
-			body:   createHookRequest{Name: "alertmanager", ExpiresInSeconds: 31536000}, response: exampleHookCreated,
+			id: "createHook", method: http.MethodPost, path: "/v1/rooms/{room}/hooks", tag: "hooks", summary: "Create a webhook or read token",
+			detail: "Available to the room's owners and to admins. The room must store messages, and must not be encrypted. " +
+				"Save the secret in the response, because you can't retrieve it later. Use it as a bearer token to publish " +
+				"with `POST /hooks` or, for a read token, to read the room with `GET /read`. " + notFoundNote,
+			body: createHookRequest{Name: "alertmanager", ExpiresInSeconds: 31536000}, response: exampleHookCreated,
 		}, http.StatusCreated, admin.HookCreate, (*api).createHook),
 		writeOperation(operationSpec{
 			id: "renewHook", method: http.MethodPost, path: "/v1/rooms/{room}/hooks/{hook}/renew", tag: "hooks",
-			summary: "Give a hook a new secret",
-			detail:  "Owners of the room and admins. The old secret stays valid for one hour. " + notFoundNote,
+			summary: "Replace the secret of a webhook or read token",
+			detail:  "Available to the room's owners and to admins. The old secret keeps working for one hour. " + notFoundNote,
 			body:    map[string]any{"expires_in_seconds": 31536000}, response: exampleHookCreated,
 		}, http.StatusOK, admin.HookRenew, (*api).renewHook),
 		writeOperation(operationSpec{
 			id: "revokeHook", method: http.MethodDelete, path: "/v1/rooms/{room}/hooks/{hook}", tag: "hooks",
-			summary: "Revoke a hook",
-			detail:  "Owners of the room and admins. The name can be used again. Works even if the audit log cannot be written. " + notFoundNote,
+			summary: "Revoke a webhook or read token",
+			detail:  "Available to the room's owners and to admins. Its name can then be reused. " + auditNote + " " + notFoundNote,
 		}, http.StatusOK, admin.HookRevoke, func(_ *api, ctx context.Context, c *caller, in *hookPath) (bus.Change, error) {
 			return c.admin.RevokeHook(ctx, in.Room, in.Hook)
 		}),

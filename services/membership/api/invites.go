@@ -26,16 +26,16 @@ type inviteWithdrawnAnswer struct {
 
 type createInviteRequest struct {
 	Role             bus.Role          `json:"role"`
-	Handle           bus.Handle        `json:"handle,omitempty" doc:"if absent, the new user chooses one"`
-	Rooms            []bus.InvitedRoom `json:"rooms,omitempty" doc:"the new user becomes a member of these rooms"`
-	ExpiresInSeconds int               `json:"expires_in_seconds,omitempty" minimum:"60" maximum:"31536000" doc:"validity of the invite, at most 30 days unless it is reusable; if absent, one day"`
-	AccessSeconds    int64             `json:"access_seconds,omitempty" minimum:"60" maximum:"3153600000" doc:"how long the new user has access after registering; if absent, without an end"`
-	AccessUntil      *time.Time        `json:"access_until,omitempty" doc:"instead of access_seconds: the time at which the new user's access ends; the invite ends then too, or earlier"`
+	Handle           bus.Handle        `json:"handle,omitempty" doc:"The new user's username. If omitted, they choose it when they join."`
+	Rooms            []bus.InvitedRoom `json:"rooms,omitempty" doc:"The rooms that the new user joins, with their role in each."`
+	ExpiresInSeconds int               `json:"expires_in_seconds,omitempty" minimum:"60" maximum:"31536000" doc:"How many seconds the invite is valid. The default is one day, and the maximum is 30 days unless the invite is reusable."`
+	AccessSeconds    int64             `json:"access_seconds,omitempty" minimum:"60" maximum:"3153600000" doc:"How many seconds the new user keeps access after joining. If omitted, their access doesn't expire."`
+	AccessUntil      *time.Time        `json:"access_until,omitempty" doc:"When the new user's access expires, as an alternative to access_seconds. The invite itself expires no later than this."`
 
-	Reusable *bus.InviteReuse `json:"reusable,omitempty" doc:"lets max_uses hosts join, with handles that match a pattern such as web-*"`
+	Reusable *bus.InviteReuse `json:"reusable,omitempty" doc:"Makes the invite reusable, so that many hosts can join with it, using usernames that match a pattern such as web-*."`
 
-	Accounts       []bus.AccountAccess `json:"app_accounts,omitempty" doc:"each user who joins is granted these application accounts"`
-	DefaultAccount bus.AppAccount      `json:"default_app_account,omitempty" doc:"the account that the user connects to when logging in with only their nkey; it must be one of the invite's accounts, and the invite must have no rooms"`
+	Accounts       []bus.AccountAccess `json:"app_accounts,omitempty" doc:"The application accounts that each user who joins is given access to."`
+	DefaultAccount bus.AppAccount      `json:"default_app_account,omitempty" doc:"The account that the new user connects to when they log in with only their nkey. It must be one of app_accounts, and the invite must not include any rooms."`
 }
 
 func (a *api) createInvite(ctx context.Context, c *caller, in *createInviteRequest) (inviteCreatedAnswer, error) {
@@ -66,14 +66,14 @@ func (a *api) withdrawInvite(ctx context.Context, c *caller, in *invitePath) (in
 const enrollOperationID = "enroll"
 
 type enrollRequest struct {
-	Token  inviteToken `json:"token,omitempty" doc:"of the invite; absent with an id_token"`
-	Handle string      `json:"handle,omitempty" maxLength:"64" doc:"required if the invite sets no handle and is not reusable"`
+	Token  inviteToken `json:"token,omitempty" doc:"The invite's secret token. Omit it if you send id_token."`
+	Handle string      `json:"handle,omitempty" maxLength:"64" doc:"The username to register. Required for a single-use invite that doesn't specify one."`
 
-	IDToken   string `json:"id_token,omitempty" maxLength:"49152" doc:"of the identity provider, in place of an invite"`
-	Challenge string `json:"challenge,omitempty" maxLength:"200" doc:"of GET /sso; absent for a refreshed token, which only prolongs access"`
-	Replace   bool   `json:"replace,omitempty" doc:"ends the key that the person has on another machine"`
+	IDToken   string `json:"id_token,omitempty" maxLength:"49152" doc:"An OIDC ID token from the identity provider, to join through single sign-on instead of with an invite."`
+	Challenge string `json:"challenge,omitempty" maxLength:"200" doc:"The challenge returned by GET /sso. Omit it when sending a refreshed ID token, which can only extend an existing user's access."`
+	Replace   bool   `json:"replace,omitempty" doc:"Set to true to revoke the key that this person registered earlier, for example on another computer, and use the new key instead."`
 
-	AccessToken string `json:"access_token,omitempty" maxLength:"32768" doc:"issued with the id_token; only if GET /sso has userinfo"`
+	AccessToken string `json:"access_token,omitempty" maxLength:"32768" doc:"The OAuth access token that was issued with id_token. Only needed if GET /sso returns userinfo: true."`
 }
 
 // enrollOperation returns the operation that registers a new user's key, with a single sign-on ID token, a reusable
@@ -128,8 +128,9 @@ func enrollOperation(s operationSpec) operation {
 func inviteOperations() []operation {
 	return append([]operation{
 		writeOperation(operationSpec{
-			id: "createInvite", method: http.MethodPost, path: "/v1/invites", tag: "invites", summary: "Invite somebody",
-			detail: "Admins only. Only this response contains the token. Anybody who has the token can become a user with it: once, unless it is reusable.",
+			id: "createInvite", method: http.MethodPost, path: "/v1/invites", tag: "invites", summary: "Create an invite for a new user",
+			detail: "Requires the admin role. Save the secret token in the response, because you can't retrieve it later. " +
+				"Anyone who has the token can use it to register. It works only once, unless you make the invite reusable.",
 			body: createInviteRequest{
 				Role: bus.Member, Handle: "bob",
 				Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}, ExpiresInSeconds: 3600,
@@ -138,20 +139,22 @@ func inviteOperations() []operation {
 		}, http.StatusCreated, admin.InviteCreate, (*api).createInvite),
 		queryOperation(operationSpec{
 			id: "listInvites", method: http.MethodGet, path: "/v1/invites", tag: "invites", summary: "List invites, newest first",
-			detail:   "Admins and auditors only. The response contains no tokens.",
+			detail:   "Requires the admin or auditor role. The invites' secret tokens aren't included.",
 			response: invitesAnswer{[]bus.InviteInfo{exampleInvite}}, errors: []int{http.StatusForbidden},
 		}, inviteList, (*api).listInvites),
 		writeOperation(operationSpec{
 			id: "withdrawInvite", method: http.MethodDelete, path: "/v1/invites/{id}", tag: "invites",
 			summary:  "Withdraw an invite",
-			detail:   "Admins only. Works even if the audit log cannot be written.",
+			detail:   "Requires the admin role. The invite can no longer be used to register. " + auditNote,
 			response: inviteWithdrawnAnswer{exampleInvite, false},
 		}, http.StatusOK, admin.InviteWithdraw, (*api).withdrawInvite),
 		enrollOperation(operationSpec{
 			id: enrollOperationID, method: http.MethodPost, path: "/v1/enroll", tag: "invites",
-			summary: "Become a user with an invite or through single sign-on",
-			detail:  "The new user signs the request with the new key. Every failure before the invite or the ID token is accepted gives the same 401. Repeat the request to finish an interrupted one. With a refreshed id_token a user prolongs their access, also after its end.",
-			body:    enrollRequest{Token: exampleToken, Handle: "bob"}, response: exampleChange,
+			summary: "Register as a user with an invite or single sign-on",
+			detail: "Sign this request with the key that you want to register. If the invite or ID token isn't accepted, you " +
+				"get the same 401 response whatever the cause. If the request is interrupted, send it again to finish " +
+				"registering. An existing user can send a refreshed `id_token` to extend their access, even after it has expired.",
+			body: enrollRequest{Token: exampleToken, Handle: "bob"}, response: exampleChange,
 			errors: []int{http.StatusForbidden, http.StatusConflict},
 		}),
 	}, reusableInviteOperations()...)

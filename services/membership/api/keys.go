@@ -20,10 +20,10 @@ import (
 // roomKeysRequest holds the parameters for reading an encrypted room's keys.
 type roomKeysRequest struct {
 	roomPath
-	After int `query:"after" minimum:"0" maximum:"1000000000" default:"0" doc:"only epochs with a higher number"`
-	Limit int `query:"limit" minimum:"1" maximum:"32" default:"8"`
+	After int `query:"after" minimum:"0" maximum:"1000000000" default:"0" doc:"Only return key versions (epochs) with a higher number than this."`
+	Limit int `query:"limit" minimum:"1" maximum:"32" default:"8" doc:"The maximum number of items to return."`
 
-	Former userName `query:"former" doc:"a key that the caller has replaced: the envelopes are those of this key"`
+	Former userName `query:"former" doc:"One of the caller's previous public keys. The response then contains the room keys that were encrypted for that key."`
 }
 
 type roomKeysAnswer struct {
@@ -58,8 +58,8 @@ func (a *api) listMemberKeys(_ context.Context, c *caller, in *roomPath) (member
 
 type newEpochRequest struct {
 	roomPath
-	Roster    []byte   `json:"roster" doc:"the member list of the epoch, signed by the caller; docs/design/encryption.md defines its format"`
-	Envelopes [][]byte `json:"envelopes" maxItems:"2000" doc:"one for each member in the roster, in the same order"`
+	Roster    []byte   `json:"roster" doc:"The member list for the new key version, signed by the caller. docs/design/encryption.md defines the format."`
+	Envelopes [][]byte `json:"envelopes" maxItems:"2000" doc:"The new room key, encrypted separately for each member, in the same order as the roster."`
 
 	parsed *seal.Roster
 }
@@ -124,17 +124,22 @@ const maxEpochBodySize = 4 << 20
 func keyOperations() []operation {
 	epoch := writeOperation(operationSpec{
 		id: "newEpoch", method: http.MethodPost, path: "/v1/rooms/{room}/epochs", tag: "keys",
-		summary: "Create the next epoch of an encrypted room",
-		detail:  "Owners only. The signer of the roster is the caller, or a key that the caller has replaced. 409 if somebody else has created this epoch, or if a member, a role or an encryption key in the roster differs from the records. Repeat the same request to finish an interrupted one. The body may have 4 MiB. " + notFoundNote,
-		body:    newEpochRequest{Roster: []byte("roster"), Envelopes: [][]byte{[]byte("envelope")}},
+		summary: "Create a new key version (epoch) for an encrypted room",
+		detail: "Available to the room's owners. The member list (`roster`) must be signed with your current key or one " +
+			"that you have replaced. You get status 409 if someone else has already created this version, or if the " +
+			"list doesn't match the room's current members, roles and encryption keys. If the request is interrupted, " +
+			"send it again unchanged. The body can be up to 4 MiB. " + notFoundNote,
+		body: newEpochRequest{Roster: []byte("roster"), Envelopes: [][]byte{[]byte("envelope")}},
 	}, http.StatusOK, roomRekey, (*api).createEpoch)
 	epoch.maxBodySize = maxEpochBodySize
 
 	return []operation{
 		queryOperation(operationSpec{
 			id: "roomKeys", method: http.MethodGet, path: "/v1/rooms/{room}/keys", tag: "keys",
-			summary: "Show the rosters of a room and the caller's envelopes",
-			detail:  "Members and admins. The oldest epoch comes first. For the next page, send next as after. On the last page next is 0. docs/design/encryption.md says how a client must check the response. " + notFoundNote,
+			summary: "Get an encrypted room's keys and signed member lists",
+			detail: "Available to the room's members and to admins. Returns each version (epoch) of the room key, oldest " +
+				"first, encrypted for you. Clients must verify the response as described in docs/design/encryption.md. To " +
+				"get the next page, pass the response's `next` as `after`, until `next` is 0. " + notFoundNote,
 			response: roomKeysAnswer{bus.RoomKeys{
 				Room: "ops", Creator: exampleAlice, Epoch: 1, Begin: 1, RekeyRequired: true,
 				Why:     []bus.RekeyReason{{Why: bus.RekeyDeparted, User: new(exampleAlice)}},
@@ -145,8 +150,8 @@ func keyOperations() []operation {
 		}, roomKeys, (*api).getRoomKeys),
 		readOperation(operationSpec{
 			id: "memberKeys", method: http.MethodGet, path: "/v1/rooms/{room}/encryption-keys", tag: "keys",
-			summary: "List the encryption keys of the active members of a room",
-			detail:  "Members and admins. " + notFoundNote,
+			summary: "List the public encryption keys of a room's active members",
+			detail:  "Available to the room's members and to admins. " + notFoundNote,
 			response: memberKeysAnswer{
 				"ops",
 				[]bus.MemberKey{{SignPub: exampleAlice, Handle: "alice", Role: bus.Owner}},
@@ -156,9 +161,10 @@ func keyOperations() []operation {
 		epoch,
 		writeOperation(operationSpec{
 			id: "grantKeys", method: http.MethodPut, path: "/v1/rooms/{room}/keys/{user}", tag: "keys",
-			summary: "Give a member the keys of earlier epochs",
-			detail:  "Owners, and members for themselves. " + notFoundNote,
-			body:    grantKeysRequest{Envelopes: []grantedKey{{Epoch: 1, Envelope: []byte("envelope")}}},
+			summary: "Give a member earlier versions of a room's key",
+			detail: "This lets the member decrypt older messages. The room's owners can do this for any member, and other " +
+				"members only for themselves. " + notFoundNote,
+			body: grantKeysRequest{Envelopes: []grantedKey{{Epoch: 1, Envelope: []byte("envelope")}}},
 		}, http.StatusOK, roomGrant, (*api).grantKeys),
 	}
 }

@@ -11,7 +11,7 @@ import (
 
 type lastMessageQuery struct {
 	roomPath
-	Topic string `query:"topic" doc:"required; without wildcards"`
+	Topic string `query:"topic" doc:"The topic, without wildcards. This parameter is required."`
 }
 
 func (q *lastMessageQuery) check(*caller) error {
@@ -23,7 +23,7 @@ func (q *lastMessageQuery) target(c *caller) target { return c.topicTarget(q.Roo
 
 type lastMessageResponse struct {
 	Room     bus.RoomID          `json:"room"`
-	Messages []bus.StoredMessage `json:"messages"` // one or none
+	Messages []bus.StoredMessage `json:"messages" doc:"The newest message on the topic, or an empty list if there is none."`
 }
 
 // lastMessage returns the newest stored message on one topic of a durable room. The list in the response is empty if
@@ -56,9 +56,10 @@ func (a *api) lastMessage(ctx context.Context, c *caller, in *lastMessageQuery) 
 func lastMessageOperation() operation {
 	return queryOperation(operationSpec{
 		id: "lastMessage", method: http.MethodGet, path: "/v1/rooms/{room}/last", tag: "rooms",
-		summary: "Read the newest message of a topic",
-		detail: "Members only. messages has the newest stored message of the topic from any sender, or is empty. It includes every " +
-			"message that was confirmed before the request. From level 8 on. A non-member gets 404, as for an unknown room.",
+		summary: "Read the newest message on a topic",
+		detail: "Available to the room's members. Returns the newest stored message on the topic from any sender, or an " +
+			"empty list. Every message that was acknowledged before this request is taken into account. Requires " +
+			"storage format version 8 or later. " + notFoundNote,
 		response: lastMessageResponse{"ops", []bus.StoredMessage{exampleMessage}},
 		errors:   []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},
 	}, roomMessages, (*api).lastMessage)

@@ -22,15 +22,15 @@ type grantPath struct {
 
 type grantRequest struct {
 	grantPath
-	Rights    *bus.AccountRights `json:"rights" doc:"if absent, those that the user has or had last, or else full"`
-	ExpiresAt patchTime          `json:"expires_at" doc:"null: no expiry; if absent, unchanged, and none for a new grant"`
-	Default   bool               `json:"default,omitempty" doc:"connects the user to this account when they log in with only their nkey; rejected if the user is a member of any room"`
-	Amend     bool               `json:"amend,omitempty" doc:"the patterns in rights amend the present rights: allow replaces that list, and deny is added"`
+	Rights    *bus.AccountRights `json:"rights" doc:"The permissions to grant. If omitted, the user keeps their current or most recent permissions in the account, or gets full access if they never had any."`
+	ExpiresAt patchTime          `json:"expires_at" doc:"When the access expires, or null for no expiry. If omitted, an existing grant keeps its expiry, and a new one never expires."`
+	Default   bool               `json:"default,omitempty" doc:"Makes this the account that the user connects to when they log in with only their nkey. Rejected if the user is a member of any room."`
+	Amend     bool               `json:"amend,omitempty" doc:"Set to true to merge rights into the existing permissions: an allow list replaces the current one, and deny patterns are added."`
 
-	MaxConnections *int `json:"max_connections,omitempty" minimum:"0" maximum:"1000000" doc:"the most connections of the user to the account; 0: no limit; if absent, unchanged"`
+	MaxConnections *int `json:"max_connections,omitempty" minimum:"0" maximum:"1000000" doc:"The most connections that the user may open to the account, or 0 for no limit. If omitted, the limit is unchanged."`
 
-	Temporary    bool `json:"temporary,omitempty" doc:"rights and max_connections are an exception until expires_at: a grant that they exceed then applies again"`
-	FollowGroups bool `json:"follow_groups,omitempty" doc:"alone: drop the own grant, limits and revoke of a user of single sign-on, so that their groups decide"`
+	Temporary    bool `json:"temporary,omitempty" doc:"Set to true to apply rights and max_connections only until expires_at. If they exceed the user's existing grant, that grant applies again afterwards."`
+	FollowGroups bool `json:"follow_groups,omitempty" doc:"For a single sign-on user, removes any grant, restriction or revocation set for them individually, so that only their groups decide their access. Don't combine it with other fields."`
 }
 
 // grantAccount gives a user access to an application account, or changes that access. It rejects a request from an
@@ -55,8 +55,8 @@ func (a *api) revokeAccount(ctx context.Context, c *caller, in *grantPath) (bus.
 
 // loginsQuery selects a page of the grants or login tokens of one user, or of all.
 type loginsQuery struct {
-	User  userName       `query:"user" doc:"if absent, all users for an admin, and the caller for anybody else"`
-	After publicKeyParam `query:"after" doc:"the value of next in the previous page"`
+	User  userName       `query:"user" doc:"Only list this user's items. By default, admins and auditors get every user's, and other callers get their own."`
+	After publicKeyParam `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
 }
 
 func (q *loginsQuery) target(c *caller) target {
@@ -102,12 +102,12 @@ func pageByUser[T any](sorted []T, after publicKeyParam, nkeyOf func(T) string) 
 type listGrantsQuery struct {
 	loginsQuery
 	Account bus.AppAccount `query:"app_account"`
-	All     bool           `query:"all" doc:"also the last grant of those who no longer have the account"`
+	All     bool           `query:"all" doc:"Also list the last grant of each user who no longer has access to an account."`
 }
 
 type grantsAnswer struct {
 	Grants []bus.GrantInfo `json:"grants"`
-	Next   string          `json:"next"`
+	Next   string          `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. Empty on the last page."`
 }
 
 func (a *api) listGrants(ctx context.Context, c *caller, in *listGrantsQuery) (grantsAnswer, error) {
@@ -121,12 +121,12 @@ func (a *api) listGrants(ctx context.Context, c *caller, in *listGrantsQuery) (g
 
 type createTokenRequest struct {
 	userPath
-	Account          bus.AppAccount `json:"app_account,omitempty" doc:"the application account to which the token leads"`
-	Rooms            bool           `json:"rooms,omitempty" doc:"instead of app_account: the token leads to the user's rooms, apart from encrypted ones"`
-	Name             string         `json:"name,omitempty" maxLength:"32" doc:"what the token is for; like a handle"`
-	ExpiresInSeconds int64          `json:"expires_in_seconds,omitempty" minimum:"1" maximum:"316224000" doc:"if absent, 90 days"`
-	Permanent        bool           `json:"permanent,omitempty" doc:"the token never expires"`
-	Leaf             bool           `json:"leaf_node,omitempty" doc:"the token admits a leaf node, and no client; an admin creates it for a machine with full rights"`
+	Account          bus.AppAccount `json:"app_account,omitempty" doc:"The application account that the token logs in to."`
+	Rooms            bool           `json:"rooms,omitempty" doc:"Set to true, instead of setting app_account, to create a token for the user's rooms. It can't access encrypted rooms."`
+	Name             string         `json:"name,omitempty" maxLength:"32" doc:"A label that says what the token is for. It follows the same naming rules as a username."`
+	ExpiresInSeconds int64          `json:"expires_in_seconds,omitempty" minimum:"1" maximum:"316224000" doc:"How many seconds the token is valid. The default is 90 days."`
+	Permanent        bool           `json:"permanent,omitempty" doc:"Set to true to create a token that never expires."`
+	Leaf             bool           `json:"leaf_node,omitempty" doc:"Creates a token for a NATS leaf node, which ordinary clients can't use. The caller must be an admin, and the user a machine user with full access to the account."`
 }
 
 func (r *createTokenRequest) token() bus.NewLoginToken {
@@ -153,7 +153,7 @@ func (a *api) createToken(ctx context.Context, c *caller, in *createTokenRequest
 
 type tokensAnswer struct {
 	Tokens []bus.LoginTokenInfo `json:"tokens"`
-	Next   string               `json:"next"`
+	Next   string               `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. Empty on the last page."`
 }
 
 // listTokens returns one page of the login tokens that the caller may see, with the time when each was last used.
@@ -205,38 +205,41 @@ func loginOperations() []operation {
 	return []operation{
 		writeOperation(operationSpec{
 			id: "grantAccount", method: http.MethodPut, path: "/v1/users/{user}/grants/{account}", tag: "users",
-			summary: "Let a user connect to an application account",
-			detail: "Admins only. What the request does not name stays as it is. " +
-				"If the rights change, the user's connections to the account are closed. A lower max_connections closes none.",
+			summary: "Give a user access to an application account",
+			detail: "Requires the admin role. Settings that you omit stay unchanged. If the user's permissions change, their " +
+				"connections to the account are closed. Lowering `max_connections` doesn't close existing connections.",
 			body: map[string]any{"rights": rights, "expires_at": nil},
 		}, http.StatusOK, admin.AccountGrant, (*api).grantAccount),
 		grantPreviewOperation(),
 		writeOperation(operationSpec{
 			id: "revokeAccount", method: http.MethodDelete, path: "/v1/users/{user}/grants/{account}", tag: "users",
-			summary: "End a user's access to an application account",
-			detail: "Admins only. Ends the user's login tokens for it, closes their connections there, and overrules their groups. " +
-				"Works even if the audit log cannot be written.",
+			summary: "Revoke a user's access to an application account",
+			detail: "Requires the admin role. The user's login tokens for the account are revoked, and their connections to it " +
+				"are closed. This also overrides any access that they get from single sign-on groups. " + auditNote,
 		}, http.StatusOK, admin.AccountRevoke, (*api).revokeAccount),
 		readOperation(operationSpec{
-			id: "listGrants", method: http.MethodGet, path: "/v1/grants", tag: "users", summary: "List the grants for application accounts",
-			detail:   "Admins and auditors see all, and others their own. Sorted by the user's key. For the next page, send next as after.",
+			id: "listGrants", method: http.MethodGet, path: "/v1/grants", tag: "users", summary: "List users' access to application accounts",
+			detail: "Admins and auditors see every user's grants, and other users see their own. The list is sorted by public " +
+				"key. " + pagingNote,
 			response: grantsAnswer{[]bus.GrantInfo{grant}, ""}, errors: notFound,
 		}, loginList, (*api).listGrants),
 		writeOperation(operationSpec{
 			id: "createLoginToken", method: http.MethodPost, path: "/v1/users/{user}/tokens", tag: "users", summary: "Create a login token",
-			detail: "Users for themselves, and admins for machines. Only this response contains the token. " +
-				"It opens NATS connections, and never this API.",
+			detail: "Users can create tokens for themselves, and admins can create them for machine users. Save the secret in " +
+				"the response, because you can't retrieve it later. The token only works for NATS connections, not for " +
+				"this API.",
 			body:     map[string]any{"app_account": token.Account, "name": token.Name},
 			response: tokenCreatedAnswer{bus.LoginTokenCreated{LoginTokenInfo: token, Token: "ubt_" + token.ID + "_..."}},
 		}, http.StatusCreated, admin.TokenCreate, (*api).createToken),
 		queryOperation(operationSpec{
 			id: "listLoginTokens", method: http.MethodGet, path: "/v1/tokens", tag: "users", summary: "List login tokens",
-			detail:   "Admins and auditors see all, and others their own, also those that have ended. For the next page, send next as after.",
+			detail: "Admins and auditors see every user's tokens, and other users see their own. Expired and revoked tokens " +
+				"are included, but secrets aren't. " + pagingNote,
 			response: tokensAnswer{[]bus.LoginTokenInfo{token}, ""}, errors: notFound,
 		}, loginList, (*api).listTokens),
 		writeOperation(operationSpec{
 			id: "revokeLoginToken", method: http.MethodDelete, path: "/v1/tokens/{id}", tag: "users", summary: "Revoke a login token",
-			detail: "Its user, and admins. Closes the connections that have used it. Works even if the audit log cannot be written.",
+			detail: "Available to the token's user and to admins. Connections that logged in with the token are closed. " + auditNote,
 		}, http.StatusOK, admin.TokenRevoke, (*api).revokeToken),
 	}
 }

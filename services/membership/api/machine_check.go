@@ -11,7 +11,7 @@ import (
 type checkMachineRequest struct{ bus.MachineSetup }
 
 type checkMachineResponse struct {
-	Accepted bool `json:"accepted" doc:"always true: a refusal is an error"`
+	Accepted bool `json:"accepted" doc:"Always true. If the setup would be rejected, you get an error response instead."`
 }
 
 // checkMachineSetup is a dry run: it reports whether the caller could set up a machine user as described, and changes
@@ -24,9 +24,10 @@ func (a *api) checkMachineSetup(_ context.Context, c *caller, in *checkMachineRe
 func machineCheckOperation() operation {
 	return queryOperation(operationSpec{
 		id: "checkMachineSetup", method: http.MethodPost, path: "/v1/machines/check", tag: "users",
-		summary: "Check the changes that set up a machine",
-		detail: "Admins only. Changes nothing, and fails as the first refused request would: for role and expiry, for each room, " +
-			"and for each grant. It does not check that the handle is free, or that the servers have the accounts.",
+		summary: "Check whether a machine user could be set up",
+		detail: "Requires the admin role. This is a dry run of the requests that set a machine user's role, expiry, rooms " +
+			"and account access. It changes nothing, and returns the error that the first failing request would get. " +
+			"It doesn't check whether the username is available or the accounts exist on the servers.",
 		body:     map[string]any{"handle": "billing", "app_accounts": []string{"shop"}},
 		response: checkMachineResponse{Accepted: true},
 		errors:   []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},

@@ -3,6 +3,7 @@ package api
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"reflect"
 	"slices"
@@ -24,8 +25,29 @@ func operations() []operation {
 	)
 }
 
-// notFoundNote ends the description of a route about a room.
-const notFoundNote = "A non-member gets 404, as for an unknown room."
+// These sentences end the descriptions of several routes.
+const (
+	notFoundNote = "If you aren't allowed to see the room, you get the same 404 response as if it didn't exist."
+	auditNote    = "This request succeeds even if it can't be recorded in the audit log."
+	pagingNote   = "To get the next page, pass the response's `next` as the `after` parameter, until `next` is empty."
+)
+
+// openAPITags lists the groups of routes.
+var openAPITags = []jsonObject{
+	{"name": "users", "description": "Users, their access to application accounts, and the tokens that they log in with."},
+	{"name": "connections", "description": "Open NATS connections, and recent rejected logins and disconnects."},
+	{"name": "invites", "description": "Invites, which let new users register their own keys."},
+	{"name": "sso", "description": "Single sign-on through an OpenID Connect identity provider."},
+	{"name": "rooms", "description": "Rooms (message channels with their own member lists), their members and their stored messages."},
+	{"name": "queues", "description": "Work queues and other consumers that read a room's stored messages."},
+	{"name": "hooks", "description": "Webhooks and read tokens, which let tools publish to and read a room with a secret instead of a signature."},
+	{"name": "forwards", "description": "Forwarders, which deliver a room's messages to another system."},
+	{"name": "keys", "description": "The keys of end-to-end encrypted rooms."},
+	{"name": "blobs", "description": "Files that are stored in rooms."},
+	{"name": "audit", "description": "The tamper-evident log of changes and logins."},
+	{"name": "cluster", "description": "The status of nodes and application accounts, batch requests, and other ways to connect."},
+	{"name": "probes", "description": "Health checks and metrics, for load balancers and monitoring systems."},
+}
 
 // commonErrorStatuses lists the errors that every operation can return.
 var commonErrorStatuses = []int{
@@ -34,20 +56,37 @@ var commonErrorStatuses = []int{
 }
 
 var statusDescriptions = map[int]string{
-	http.StatusOK:                           "Done, or nothing had to be changed.",
-	http.StatusCreated:                      "Created.",
-	http.StatusAccepted:                     "Committed, but not confirmed: a service may still use the old state. Repeat the request to confirm it.",
-	http.StatusBadRequest:                   "The request is invalid. Repeating it cannot help.",
-	http.StatusUnauthorized:                 "The caller is unknown. The response is the same for every path, method and cause.",
-	http.StatusForbidden:                    "The caller is known, but may not do this.",
-	http.StatusNotFound:                     "It does not exist, or the caller may not see it.",
-	http.StatusPartialContent:               "A range of the file.",
-	http.StatusRequestedRangeNotSatisfiable: "The file has no such range. Content-Range contains its size.",
-	http.StatusConflict:                     "The state has changed, or does not allow this.",
-	http.StatusRequestEntityTooLarge:        "The body exceeds the route's limit: 64 KiB for most.",
-	http.StatusTooManyRequests:              "Too many requests from this key or address.",
-	http.StatusInternalServerError:          "An error of the service. The log has the details.",
-	http.StatusServiceUnavailable:           "The node cannot serve the request now: it has no quorum, has no lease, or is overloaded. If Unibus-Effect is none, nothing was changed.",
+	http.StatusCreated: "The item was created.",
+	http.StatusAccepted: "The change was saved, but not every node has confirmed that it is in effect. Send the request " +
+		"again to confirm it.",
+	http.StatusBadRequest:                   "The request is invalid, so retrying it won't help.",
+	http.StatusUnauthorized:                 "The request isn't validly signed by an active user. The response doesn't say why.",
+	http.StatusForbidden:                    "You don't have permission to do this.",
+	http.StatusNotFound:                     "The item doesn't exist, or you aren't allowed to see it.",
+	http.StatusPartialContent:               "The requested byte range of the file.",
+	http.StatusRequestedRangeNotSatisfiable: "The requested range is outside the file. The Content-Range header gives the file's size.",
+	http.StatusConflict:                     "The item has changed since you read it, or its current state doesn't allow this request.",
+	http.StatusRequestEntityTooLarge:        "The request body is too large. For most routes, the limit is 64 KiB.",
+	http.StatusTooManyRequests:              "You have sent too many requests with this key or from this IP address.",
+	http.StatusInternalServerError:          "An internal error occurred. The node's log has the details.",
+	http.StatusServiceUnavailable: "The node can't serve the request right now, because it is overloaded or has lost contact with " +
+		"the other nodes. A change may still have been saved, unless the response has the header " +
+		"Unibus-Effect: none.",
+}
+
+// describeSuccess returns the description of one of the statuses with which o reports success.
+func (o *operation) describeSuccess(status int) string {
+	switch {
+	case status != http.StatusOK:
+		return statusDescriptions[status]
+	case o.contentType != "":
+		return "The contents of the file."
+	case slices.Contains(o.statuses, http.StatusCreated):
+		return "The item already exists, so nothing was changed."
+	case o.responseType == reflect.TypeFor[bus.Change]():
+		return "The change is in effect on every node. If nothing needed to change, `already` is true."
+	}
+	return schemaDescriptions[schemaName(o.responseType)]
 }
 
 // jsonObject is a JSON object. encoding/json sorts its keys.
@@ -68,15 +107,16 @@ func buildOpenAPI(version string) []byte {
 		switch status {
 		case http.StatusServiceUnavailable, http.StatusTooManyRequests:
 			headers[bus.EffectHeader] = jsonObject{
-				"description": "none: nothing was changed, and the client may ask another node.",
+				"description": "The value none means that nothing was changed, so it is safe to try another node.",
 				"schema":      enumSchema("", bus.EffectNone),
 			}
-			headers["Retry-After"] = jsonObject{"description": "Seconds.", "schema": jsonObject{"type": "integer", "minimum": 1}}
+			headers["Retry-After"] = jsonObject{"description": "How many seconds to wait before retrying.", "schema": jsonObject{"type": "integer", "minimum": 1}}
 		case http.StatusUnauthorized:
 			headers["WWW-Authenticate"] = jsonObject{"schema": jsonObject{"type": "string"}}
 			headers[bus.HostStatusHeader] = jsonObject{
-				"description": "unknown: the API does not accept the Host of the request. changed: the Host differs from the one in " + bus.RequestedHostHeader + ".",
-				"schema":      enumSchema("", bus.HostUnknown, bus.HostChanged),
+				"description": "Sent if the Host header caused the failure. The value unknown means that the API doesn't serve that name, " +
+					"and changed means that it differs from " + bus.RequestedHostHeader + ", usually because a proxy rewrote it.",
+				"schema": enumSchema("", bus.HostUnknown, bus.HostChanged),
 			}
 		}
 		responses[strconv.Itoa(status)] = jsonObject{
@@ -93,60 +133,43 @@ func buildOpenAPI(version string) []byte {
 		paths[o.path].(jsonObject)[strings.ToLower(o.method)] = o.openAPIOperation(schemas)
 	}
 
-	// The health probes and other public routes aren't in the table.
-	for path, summary := range map[string]string{
-		"/healthz": "Whether this node may serve",
-		"/livez":   "Whether the process is running", "/readyz": "The result of each check of /healthz",
-	} {
-		probe := jsonObject{
-			"description": "Yes.",
-			"content":     jsonObject{"application/json": jsonObject{"schema": jsonObject{"type": "object"}}},
-		}
-		get := jsonObject{
-			"operationId": path[1:], "tags": []string{"probes"}, "summary": summary,
-			"security": []jsonObject{}, "responses": jsonObject{"200": probe},
-		}
-		if path != "/livez" {
-			get["responses"].(jsonObject)["503"] = jsonObject{"description": "No.", "content": probe["content"]}
-		}
-		paths[path] = jsonObject{"get": get}
-	}
-	paths[ssoPath] = ssoOfferOpenAPI(schemas)
-	paths[bus.WebSocketPath] = webSocketOpenAPI()
+	maps.Copy(paths, unsignedRoutesOpenAPI(schemas))
+	paths[publishStreamPath] = publishStreamOpenAPI()
 
 	doc := jsonObject{
 		"openapi": "3.1.0",
 		"info": jsonObject{
 			"title": "unibus membership API", "version": version,
-			"description": "Users, invites, rooms, members and the audit log of a unibus cluster. Every request is signed (RFC 9421, profile unibus-v1) and valid only once. Responses may get more fields; ignore unknown ones.",
+			"description": "The HTTPS API for managing a unibus cluster's users, permissions and rooms. Unless a route says " +
+				"otherwise, each request must be signed with a user's key, and can only be sent once. Ignore any response " +
+				"fields that you don't recognise, because later releases may add some. docs/reference/api.md has an " +
+				"example.",
 		},
 		"servers":  []jsonObject{{"url": "/"}},
 		"security": []jsonObject{{"signature": []string{}}},
-		"tags": []jsonObject{
-			{"name": "users"},
-			{"name": "connections"},
-			{"name": "invites"},
-			{"name": "sso"},
-			{"name": "rooms"},
-			{"name": "hooks"},
-			{"name": "forwards"},
-			{"name": "keys"},
-			{"name": "blobs"},
-			{"name": "audit"},
-			{"name": "cluster"},
-			{"name": "probes"},
-		},
-		"paths": paths,
+		"tags":     openAPITags,
+		"paths":    paths,
 		"components": jsonObject{
 			"schemas": schemas.components, "responses": responses,
 			"headers": jsonObject{"RequestId": jsonObject{
-				"description": "Id of the request in the log and the audit log.",
+				"description": "An ID that you can search for in the node's log and the audit log.",
 				"schema":      jsonObject{"type": "string"},
 			}},
-			"securitySchemes": jsonObject{"signature": jsonObject{
-				"type": "apiKey", "in": "header", "name": "Signature",
-				"description": "With Signature-Input and Content-Digest: RFC 9421, profile unibus-v1. See docs/design/protocol.md, section 7.1.",
-			}},
+			"securitySchemes": jsonObject{
+				"signature": jsonObject{
+					"type": "apiKey", "in": "header", "name": "Signature",
+					"description": "An HTTP message signature (RFC 9421) made with the user's key, sent along with the Signature-Input and " +
+						"Content-Digest headers. docs/design/protocol.md, section 7.1, specifies what to sign.",
+				},
+				"hookSecret": jsonObject{
+					"type": "http", "scheme": "bearer",
+					"description": "The secret of a webhook or read token. You can also send it as the password in basic authentication, or " +
+						"in the X-Gitlab-Token header.",
+				},
+				"metricsSecret": jsonObject{
+					"type": "http", "scheme": "bearer", "description": "The secret that `unibusctl monitoring config` creates for Prometheus.",
+				},
+			},
 		},
 	}
 
@@ -163,10 +186,7 @@ var binarySchema = jsonObject{"type": "string", "format": "binary"}
 
 // openAPIOperation returns the OpenAPI description of o. It adds the schemas of o's response types to schemas.
 func (o *operation) openAPIOperation(schemas *schemaBuilder) jsonObject {
-	doc := jsonObject{"operationId": o.id, "tags": []string{o.tag}, "summary": o.summary}
-	if o.detail != "" {
-		doc["description"] = o.detail
-	}
+	doc := jsonObject{"operationId": o.id, "tags": []string{o.tag}, "summary": o.summary, "description": o.detail}
 
 	var params []jsonObject
 	for _, p := range o.shape.params {
@@ -206,18 +226,23 @@ func (o *operation) openAPIOperation(schemas *schemaBuilder) jsonObject {
 	case o.contentType != "": // a file download
 		content = jsonObject{o.contentType: jsonObject{"schema": binarySchema}}
 		for name, description := range map[string]string{
-			"ETag": "The SHA-256 in hex, for If-Match.", "Repr-Digest": "Digest of the whole file (RFC 9530).",
-			"Accept-Ranges": "bytes", "Content-Range": "With 206.",
+			"ETag":          "The file's SHA-256 checksum in hex. Send it in If-Match when you resume a download.",
+			"Repr-Digest":   "The checksum of the whole file, in the format of RFC 9530.",
+			"Accept-Ranges": "Always bytes, because you can request a byte range.",
+			"Content-Range": "The byte range that a 206 response contains.",
 		} {
 			headers[name] = jsonObject{"description": description, "schema": jsonObject{"type": "string"}}
 		}
 	case o.hasETag:
-		headers["ETag"] = jsonObject{"description": "The revision, for If-Match.", "schema": jsonObject{"type": "string"}}
+		headers["ETag"] = jsonObject{
+			"description": "The record's revision. Send it in If-Match to update the record only if it hasn't changed.",
+			"schema":      jsonObject{"type": "string"},
+		}
 	}
 
 	for _, status := range o.statuses {
 		responses[strconv.Itoa(status)] = jsonObject{
-			"description": statusDescriptions[status], "headers": headers,
+			"description": o.describeSuccess(status), "headers": headers,
 			"content": content,
 		}
 	}

@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/go-chi/chi/v5"
+
+	"unibus.internal/internal/scrape"
 )
 
 // docs/reference/openapi.json is the document that the service returns. UNIBUS_UPDATE=1
@@ -62,7 +64,7 @@ func countPathParams(o operation) (n int) {
 	return n
 }
 
-// The document lists every route except its own, and the publish stream route.
+// The document lists every route.
 func TestOpenAPIListsEveryRoute(t *testing.T) {
 	var doc struct {
 		Paths map[string]map[string]any
@@ -70,7 +72,12 @@ func TestOpenAPIListsEveryRoute(t *testing.T) {
 	if err := json.Unmarshal(buildOpenAPI("v1"), &doc); err != nil {
 		t.Fatal(err)
 	}
-	var documented, served []string
+	var documented []string
+	// Server.serveHTTP handles these routes before the router.
+	served := []string{
+		"POST " + webhookPath, "POST " + webhookPath + "/{secret}", "GET " + readPath,
+		"GET " + scrape.MembershipPath, "GET " + scrape.AuthcalloutPath,
+	}
 	for path, methods := range doc.Paths {
 		for method := range methods {
 			documented = append(documented, strings.ToUpper(method)+" "+path)
@@ -79,7 +86,7 @@ func TestOpenAPIListsEveryRoute(t *testing.T) {
 	s, _ := newTestServer(t, nil)
 	if err := chi.Walk(s.routes, func(method, route string, _ http.Handler, _ ...func(http.Handler) http.Handler) error {
 		isProbeVariant := method == http.MethodHead || method == http.MethodOptions // these respond like GET
-		if route != "/openapi.json" && route != publishStreamPath && !isProbeVariant {
+		if !isProbeVariant {
 			served = append(served, method+" "+route)
 		}
 		return nil
@@ -90,5 +97,68 @@ func TestOpenAPIListsEveryRoute(t *testing.T) {
 	slices.Sort(served)
 	if !slices.Equal(documented, served) {
 		t.Errorf("documented %q\nserved %q", documented, served)
+	}
+}
+
+// Every schema, tag, route, query parameter and response has a description, and every tag in use is declared.
+func TestOpenAPIDescribesEverything(t *testing.T) {
+	type item struct {
+		Name, In, Description string
+		Ref                   string `json:"$ref"`
+	}
+	var doc struct {
+		Tags  []item
+		Paths map[string]map[string]struct {
+			Summary, Description string
+			Tags                 []string
+			Parameters           []item
+			Responses            map[string]item
+		}
+		Components struct{ Schemas, Responses map[string]item }
+	}
+	if err := json.Unmarshal(buildOpenAPI("v1"), &doc); err != nil {
+		t.Fatal(err)
+	}
+	wantText := func(what, text string) {
+		t.Helper()
+		if text == "" {
+			t.Errorf("%s has no description", what)
+		}
+	}
+
+	for name, s := range doc.Components.Schemas {
+		wantText("schema "+name, s.Description)
+	}
+	for name := range schemaDescriptions {
+		if _, ok := doc.Components.Schemas[name]; !ok {
+			t.Errorf("schemaDescriptions describes %s, which isn't a schema", name)
+		}
+	}
+	for status, response := range doc.Components.Responses {
+		wantText("response "+status, response.Description)
+	}
+
+	tagDescriptions := map[string]string{}
+	for _, tag := range doc.Tags {
+		tagDescriptions[tag.Name] = tag.Description
+		wantText("tag "+tag.Name, tag.Description)
+	}
+	for path, methods := range doc.Paths {
+		for method, o := range methods {
+			route := method + " " + path
+			wantText("the summary of "+route, o.Summary)
+			wantText(route, o.Description)
+			for _, tag := range o.Tags {
+				wantText("tag "+tag+" of "+route, tagDescriptions[tag])
+			}
+			for _, p := range o.Parameters {
+				if p.In != "path" {
+					wantText("parameter "+p.Name+" of "+route, p.Description)
+				}
+			}
+			for status, response := range o.Responses {
+				wantText("response "+status+" of "+route, response.Description+response.Ref)
+			}
+		}
 	}
 }

@@ -22,9 +22,10 @@ func presenceOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
 			id: "showPresence", method: http.MethodGet, path: "/v1/rooms/{room}/presence", tag: "rooms",
-			summary: "Show which members are connected, and when the others were last seen",
-			detail: "Owners only. The state of a member is connected, offline or unknown. It is unknown if the member may be " +
-				"connected to one of the nodes in silent, which have not responded.",
+			summary: "Show which of a room's members are online",
+			detail: "Available to the room's owners. For each member, it returns their state and when they were last seen. The " +
+				"state is `unknown` if the member may be connected to a node that didn't respond. Such nodes are listed " +
+				"in `silent`.",
 			response: example, errors: []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},
 		}, roomPresence, (*api).showPresence),
 	}

@@ -26,9 +26,9 @@ func previewErrors() []int {
 func grantPreviewOperation() operation {
 	return queryOperation(operationSpec{
 		id: "previewGrant", method: http.MethodPost, path: "/v1/users/{user}/grants/{account}/preview", tag: "users",
-		summary: "Show what a grant would change",
-		detail: "Admins only. Takes the body of grantAccount, and fails as that request would, but changes nothing. " +
-			"Returns the user's access to the account before and after, including later periods.",
+		summary: "Preview giving a user access to an application account",
+		detail: "Requires the admin role. This is a dry run of `PUT /v1/users/{user}/grants/{account}`, with the same body " +
+			"and errors. It returns the user's current and future access to the account, before and after the change.",
 		body: map[string]any{"max_connections": 2},
 		response: bus.AccessPreview{
 			Handle: "alice", Account: "shop", Before: []bus.AccessPeriod{},
@@ -42,9 +42,10 @@ func grantPreviewOperation() operation {
 func memberPreviewOperation() operation {
 	return queryOperation(operationSpec{
 		id: "previewMember", method: http.MethodPost, path: "/v1/rooms/{room}/members/{user}/preview", tag: "rooms",
-		summary: "Show what adding a member or changing their role would change",
-		detail: "Owners and admins. Takes the body of setMember, and fails as that request would, but changes nothing. " +
-			"Returns the user's access to the room before and after, including later periods. " + notFoundNote,
+		summary: "Preview adding a member or changing their role",
+		detail: "Available to the room's owners and to admins. This is a dry run of `PUT /v1/rooms/{room}/members/{user}`, " +
+			"with the same body and errors. It returns the user's current and future access to the room, before and " +
+			"after the change. " + notFoundNote,
 		body: setMemberRequest{Role: bus.Writer},
 		response: bus.AccessPreview{
 			Handle: "alice", Room: "ops", Before: []bus.AccessPeriod{{Role: bus.Reader}}, After: []bus.AccessPeriod{{Role: bus.Writer}},

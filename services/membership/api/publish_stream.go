@@ -13,8 +13,8 @@ import (
 	"unibus.internal/services/membership/recorder"
 )
 
-// publishStreamPath is the route that opens a publish stream. It is not in /openapi.json, because it
-// upgrades the connection instead of returning JSON: see docs/design/protocol.md.
+// publishStreamPath is the route that opens a publish stream. docs/design/protocol.md specifies what the
+// connection carries after the upgrade.
 const publishStreamPath = "/v1/line"
 
 // Limits on open publish streams, per node and per user. A client needs one stream.
@@ -86,4 +86,26 @@ func matchesTLSBinding(c *tls.ConnectionState, binding string) bool {
 	}
 	expected, err := line.ChannelBinding(c)
 	return err == nil && subtle.ConstantTimeCompare([]byte(expected), []byte(binding)) == 1
+}
+
+// publishStreamOpenAPI returns the OpenAPI description of the route that opens a publish stream.
+func publishStreamOpenAPI() jsonObject {
+	responses := jsonObject{"101": jsonObject{"description": "The connection now carries the binary publishing protocol."}}
+	for _, status := range []string{"400", "401", "403", "409", "429", "503"} {
+		responses[status] = jsonObject{"$ref": "#/components/responses/" + status}
+	}
+	return jsonObject{"get": jsonObject{
+		"operationId": "openLine", "tags": []string{"rooms"}, "summary": "Open a dedicated connection for publishing to durable rooms",
+		"description": "Upgrades an HTTP/1.1 connection to a binary protocol for publishing to rooms that store messages. It is " +
+			"optional, because you can also publish over NATS. You get status 403 if you can't publish to any such " +
+			"room, and 409 if you reached a different node or a proxy terminates TLS. docs/design/protocol.md " +
+			"specifies the protocol.",
+		"parameters": []jsonObject{
+			stringParameter("query", "binding", "32 bytes of keying material exported from this TLS connection (RFC 5705) with "+
+				"the label `EXPERIMENTAL unibus line`, in unpadded base64url."),
+			stringParameter("query", "node", "The name of the node that you are connecting to, such as n1."),
+			stringParameter("query", "name", "A name for the connection, which is shown in the list of connections."),
+		},
+		"responses": responses,
+	}}
 }

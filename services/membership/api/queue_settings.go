@@ -27,13 +27,13 @@ func (a *api) getConsumerUsage(ctx context.Context, c *caller, _ *emptyRequest) 
 type setQueueRequest struct {
 	queuePath
 	bus.QueueSettings
-	FromNow bool `json:"from_now,omitempty" doc:"a new queue skips the jobs that the room has already stored"`
+	FromNow bool `json:"from_now,omitempty" doc:"If true, a new queue ignores the jobs that are already stored in the room."`
 }
 
 func (r *setQueueRequest) check(*caller) error { return r.Validate(r.Queue) }
 
 type queueChangeResponse struct {
-	Already bool `json:"already" doc:"nothing had to change"`
+	Already bool `json:"already" doc:"True if the queue was already in the requested state."`
 }
 
 // setQueue creates a work queue or changes its settings, and records that in the audit log.
@@ -54,7 +54,7 @@ func (a *api) setQueue(ctx context.Context, c *caller, in *setQueueRequest) (out
 
 type deleteQueueRequest struct {
 	queuePath
-	Force bool `query:"force" json:"-" doc:"also if it has unfinished jobs"`
+	Force bool `query:"force" json:"-" doc:"Delete the queue even if it has unfinished jobs."`
 }
 
 // deleteQueue deletes a work queue, and records that in the audit log.
@@ -79,15 +79,15 @@ func queueSettingsOperations() []operation {
 	example := bus.DefaultQueueSettings("resize")
 	return []operation{
 		queryOperation(operationSpec{
-			id: "listQueueSettings", method: http.MethodGet, path: path, tag: "queues", summary: "List the queues of a room with their settings",
-			detail:   "Admins and auditors. Sorted by name.",
+			id: "listQueueSettings", method: http.MethodGet, path: path, tag: "queues", summary: "List a room's queues and their settings",
+			detail:   "Requires the admin or auditor role. Queues are sorted by name.",
 			response: queueSettingsResponse{"builds", []bus.ConfiguredQueue{{Name: "resize", QueueSettings: example, Unfinished: 5}}},
 			errors:   queueErrors, timeout: queueTimeout,
 		}, queueSettings, onDurableRoom((*api).listQueueSettings)),
 		queryOperation(operationSpec{
 			id: "getConsumerUsage", method: http.MethodGet, path: "/v1/consumer-usage", tag: "queues",
-			summary: "Count the consumers and queues of all rooms, and show their limits",
-			detail:  "Admins and auditors. Use it to check whether new queues will fit before you create them.",
+			summary: "Show how many consumers the rooms have, and the limits",
+			detail:  "Requires the admin or auditor role. Use it to check whether new queues will fit before you create them.",
 			response: bus.ConsumerUsage{MaxPerUser: 200, MaxPerRoom: 500, MaxTotal: 2000, Total: 3, Rooms: []bus.RoomConsumers{
 				{Room: "builds", Consumers: 3, Queues: 2, Owned: true, Charged: true},
 			}},
@@ -95,11 +95,13 @@ func queueSettingsOperations() []operation {
 		}, queueSettings, (*api).getConsumerUsage),
 		writeOperation(operationSpec{
 			id: "setQueue", method: http.MethodPut, path: path + "/{queue}", tag: "queues", summary: "Create a queue, or change its settings",
-			detail: "Admins only. An existing queue keeps its position.", body: example, response: queueChangeResponse{},
+			detail: "Requires the admin role. An existing queue keeps its position in the room's messages.",
+			body:   example, response: queueChangeResponse{},
 		}, http.StatusOK, queueSet, onDurableRoom((*api).setQueue)),
 		writeOperation(operationSpec{
 			id: "deleteQueue", method: http.MethodDelete, path: path + "/{queue}", tag: "queues", summary: "Delete a queue",
-			detail: "Admins only. Its position is lost, and the messages stay.", response: queueChangeResponse{},
+			detail:   "Requires the admin role. The queue's position is lost, but the room's messages are kept.",
+			response: queueChangeResponse{},
 		}, http.StatusOK, queueDelete, onDurableRoom((*api).deleteQueue)),
 	}
 }

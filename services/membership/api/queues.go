@@ -83,7 +83,7 @@ func (a *api) showQueue(ctx context.Context, _ *caller, in *queuePath) (bus.Queu
 
 type listJobsQuery struct {
 	queuePath
-	Limit int `query:"limit" minimum:"1" maximum:"1000" default:"100"`
+	Limit int `query:"limit" minimum:"1" maximum:"1000" default:"100" doc:"The maximum number of items to return."`
 }
 
 func (a *api) listJobs(ctx context.Context, _ *caller, in *listJobsQuery) (bus.JobList, error) {
@@ -92,8 +92,8 @@ func (a *api) listJobs(ctx context.Context, _ *caller, in *listJobsQuery) (bus.J
 
 type listDeadLettersQuery struct {
 	queuePath
-	Limit int    `query:"limit" minimum:"1" maximum:"1000" default:"100"`
-	After uint64 `query:"after" doc:"the value of next in the previous page"`
+	Limit int    `query:"limit" minimum:"1" maximum:"1000" default:"100" doc:"The maximum number of items to return."`
+	After uint64 `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
 }
 
 func (a *api) listDeadLetters(ctx context.Context, _ *caller, in *listDeadLettersQuery) (bus.DeadLetterList, error) {
@@ -102,7 +102,7 @@ func (a *api) listDeadLetters(ctx context.Context, _ *caller, in *listDeadLetter
 
 type pauseResponse struct {
 	Paused  bool `json:"paused"`
-	Already bool `json:"already" doc:"nothing had to change"`
+	Already bool `json:"already" doc:"True if the queue was already in the requested state."`
 }
 
 // setPaused returns the handler that pauses or resumes a work queue. act is queuePause or queueResume.
@@ -118,7 +118,7 @@ func setPaused(act action) handler[queuePath, pauseResponse] {
 }
 
 type purgeResponse struct {
-	Purged uint64 `json:"purged" doc:"the number of jobs"`
+	Purged uint64 `json:"purged" doc:"The number of jobs that were dropped."`
 }
 
 func (a *api) purgeQueue(ctx context.Context, c *caller, in *queuePath) (out purgeResponse, err error) {
@@ -188,20 +188,14 @@ var queueErrors = []int{http.StatusForbidden, http.StatusNotFound, http.StatusCo
 func queueOperations() []operation {
 	const (
 		path        = "/v1/rooms/{room}/queues/{queue}"
-		membersNote = "Members who are not limited to some topics. "
-		ownersNote  = "Owners only. "
+		membersNote = "Available to room members who have access to all topics. "
+		ownersNote  = "Available to the room's owners. "
 	)
 
-	// This note is for the two routes that retry or discard dead letters (jobs that have failed for good). Their
-	// response has these parts:
-	//
-	//   - The lists done, undelayed, unconfirmed and refused. A job in none of them had no dead letter left to handle.
-	//   - The numbers after and through. If after isn't 0, the request ran out of time, and the client continues by
-	//     sending both back.
-	//
-	// "Level 9" is a storage format level.
-	const repeatNote = " A job that is in no list of the response has no open dead letter, so the request can be repeated. If after is " +
-		"not 0, send it again with after and through. From level 9 on."
+	// repeatNote ends the descriptions of the two routes that retry or discard dead letters.
+	const repeatNote = " It is safe to repeat the request, because jobs that were already dealt with are ignored. If " +
+		"the response's `after` isn't 0, the request ran out of time, so send it again with the returned " +
+		"`after` and `through`. Requires storage format version 9 or later."
 
 	// These are the examples for the OpenAPI document.
 	at := exampleMember.AddedAt
@@ -224,34 +218,40 @@ func queueOperations() []operation {
 	selection := map[string]any{"jobs": []uint64{17}} // an example request body
 	return []operation{
 		// The routes that only read.
-		queryOperation(readSpec("listQueues", "/v1/rooms/{room}/queues", "List the queues of a room with their backlog", "Sorted by name.",
+		queryOperation(readSpec("listQueues", "/v1/rooms/{room}/queues", "List a room's work queues and their job counts",
+			"Queues are sorted by name.",
 			queuesResponse{"builds", []bus.QueueStatus{status}}), queueShow, onDurableRoom((*api).listQueues)),
-		queryOperation(readSpec("showQueue", path, "Show the backlog of a queue",
-			"returned counts the waiting jobs that were delivered before, and delayed the failed ones whose retry is not due.", status),
+		queryOperation(readSpec("showQueue", path, "Show a work queue's job counts",
+			"Returns how many jobs are waiting, running, due to be retried and permanently failed.", status),
 			queueShow, onDurableRoom((*api).showQueue)),
-		queryOperation(readSpec("listJobs", path+"/jobs", "List the oldest unfinished jobs of a queue",
-			"A state is waiting, running or delayed. A delivered job is listed once its worker has reported on it.",
+		queryOperation(readSpec("listJobs", path+"/jobs", "List a queue's oldest unfinished jobs",
+			"A job that has been delivered only appears once its worker has reported on it.",
 			bus.JobList{QueueStatus: status, Jobs: []bus.UnfinishedJob{{JobInfo: job, State: bus.JobWaiting}}}),
 			queueShow, onDurableRoom((*api).listJobs)),
-		queryOperation(readSpec("listDeadLetters", path+"/dead-letters", "List the dead letters of a queue",
-			"Those that nobody has retried or discarded, oldest first. seq is the message that has the payload.",
+		queryOperation(readSpec("listDeadLetters", path+"/dead-letters", "List a queue's permanently failed jobs (dead letters)",
+			"Returns those that nobody has retried or discarded, oldest first. To get a job's payload, read the room's "+
+				"message with the sequence number in `seq`.",
 			bus.DeadLetterList{
 				Room: "builds", Queue: "resize", Total: 1, DeadLetters: []bus.DeadLetter{{JobInfo: job, Deliveries: 5, Reason: "max deliveries"}},
 			}), queueShow, onDurableRoom((*api).listDeadLetters)),
 		// The routes that change a queue.
-		writeOperation(writeSpec("pauseQueue", path+"/pause", "Pause the delivery of a queue's jobs", "Running jobs go on, and new ones are stored.",
+		writeOperation(writeSpec("pauseQueue", path+"/pause", "Pause a work queue",
+			"No more jobs are delivered until you resume the queue. Running jobs continue, and new jobs are still "+
+				"stored.",
 			nil, pauseResponse{Paused: true}), http.StatusOK, queuePause, onDurableRoom(setPaused(queuePause))),
-		writeOperation(writeSpec("resumeQueue", path+"/resume", "Resume a paused queue", "Its workers go on by themselves.",
+		writeOperation(writeSpec("resumeQueue", path+"/resume", "Resume a paused work queue",
+			"The queue's workers start receiving jobs again automatically.",
 			nil, pauseResponse{}), http.StatusOK, queueResume, onDurableRoom(setPaused(queueResume))),
-		writeOperation(writeSpec("purgeQueue", path+"/purge", "Drop all unfinished jobs of a queue",
-			"Other queues still get them, and dead letters stay. Running jobs go on, but are not retried.", nil, purgeResponse{5}),
+		writeOperation(writeSpec("purgeQueue", path+"/purge", "Drop all of a queue's unfinished jobs",
+			"Other queues still receive these jobs, and dead letters are kept. Running jobs continue, but aren't "+
+				"retried if they fail.", nil, purgeResponse{5}),
 			http.StatusOK, queuePurge, onDurableRoom((*api).purgeQueue)),
-		// A job is listed as "unconfirmed" if its sender is revoked or its headers are lost. It is retried only if the
-		// request sets "confirm".
-		writeOperation(writeSpec("retryDeadLetters", path+"/dead-letters/retry", "Run dead letters again",
-			"Name jobs, or all. Only this queue gets them. The jobs in unconfirmed need confirm."+repeatNote, selection, result),
+		writeOperation(writeSpec("retryDeadLetters", path+"/dead-letters/retry", "Retry permanently failed jobs (dead letters)",
+			"Either list the jobs in `jobs`, or set `all`. The jobs are only retried in this queue. If the response "+
+				"lists jobs in `unconfirmed`, you must set `confirm` to retry them."+repeatNote, selection, result),
 			http.StatusOK, queueRetry, onDurableRoom(resolveDeadLetters(queueRetry))),
-		writeOperation(writeSpec("discardDeadLetters", path+"/dead-letters/discard", "Discard dead letters", "Name jobs, or all."+repeatNote, selection, result),
+		writeOperation(writeSpec("discardDeadLetters", path+"/dead-letters/discard", "Discard permanently failed jobs (dead letters)",
+			"Either list the jobs in `jobs`, or set `all`."+repeatNote, selection, result),
 			http.StatusOK, queueDiscard, onDurableRoom(resolveDeadLetters(queueDiscard))),
 	}
 }

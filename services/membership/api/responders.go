@@ -10,7 +10,7 @@ import (
 
 type respondersQuery struct {
 	roomPath
-	Topic string `query:"topic" doc:"required; without wildcards"`
+	Topic string `query:"topic" doc:"The topic, without wildcards. This parameter is required."`
 }
 
 type respondersAnswer struct {
@@ -53,9 +53,9 @@ func responderOperations() []operation {
 	return []operation{
 		readOperation(operationSpec{
 			id: "listResponders", method: http.MethodGet, path: "/v1/rooms/{room}/responders", tag: "rooms",
-			summary: "List the machines that may respond to a live request",
-			detail: "Admins, auditors, and members who are not limited to some topics. It lists the active machines that write in the room " +
-				"and may read the topic, whether they are connected or not.",
+			summary: "List the machine users that can answer a request on a topic",
+			detail: "Available to admins, auditors and room members who have access to all topics. Returns the active machine " +
+				"users that can publish in the room and subscribe to the topic, whether or not they are connected.",
 			response: respondersAnswer{[]responder{{exampleMember.NKey, "web-1"}}},
 			errors:   []int{http.StatusForbidden, http.StatusNotFound},
 		}, memberList, (*api).listResponders),

@@ -27,8 +27,8 @@ func (a *api) takeOverInvite(ctx context.Context, c *caller, in *invitePath) (in
 
 type renewInviteRequest struct {
 	invitePath
-	ExpiresInSeconds int `json:"expires_in_seconds,omitempty" minimum:"60" maximum:"31536000" doc:"validity of the new token; if absent, one day"`
-	MaxUses          int `json:"max_uses,omitempty" minimum:"1" maximum:"100000" doc:"the new limit, which includes the uses so far; if absent, unchanged"`
+	ExpiresInSeconds int `json:"expires_in_seconds,omitempty" minimum:"60" maximum:"31536000" doc:"How many seconds the new token is valid. The default is one day."`
+	MaxUses          int `json:"max_uses,omitempty" minimum:"1" maximum:"100000" doc:"The new limit on how many hosts can join, including those that already have. If omitted, the limit is unchanged."`
 }
 
 func (a *api) renewInvite(ctx context.Context, c *caller, in *renewInviteRequest) (inviteCreatedAnswer, error) {
@@ -86,24 +86,25 @@ func reusableInviteOperations() []operation {
 	return []operation{
 		writeOperation(operationSpec{
 			id: "takeOverInvite", method: http.MethodPost, path: "/v1/invites/{id}/take-over", tag: "invites",
-			summary: "Take over a reusable invite",
-			detail: "Admins only. From now on the invite depends on the caller's rights, and survives the departure of its creator. " +
-				"An invite that is no longer valid cannot be taken over.",
+			summary: "Take ownership of a reusable invite",
+			detail: "Requires the admin role. An invite stops working when its owner stops being an admin, so take it over " +
+				"before that person leaves. You can't take over an invite that is already invalid.",
 			response: inviteTakenOverAnswer{reusable, false},
 		}, http.StatusOK, admin.InviteTakeOver, (*api).takeOverInvite),
 		writeOperation(operationSpec{
 			id: "renewInvite", method: http.MethodPost, path: "/v1/invites/{id}/renew", tag: "invites",
-			summary: "Give a reusable invite a new token",
-			detail: "Admins only. The old token stops working, and the invite depends on the caller's rights. It keeps its hosts, " +
-				"which the new token can rebuild. Works also for an invite that has ended.",
+			summary: "Replace a reusable invite's token",
+			detail: "Requires the admin role. The old token stops working, and the invite now stays valid only while you " +
+				"remain an admin. Hosts that already joined keep their access, and can be re-enrolled with the new token. " +
+				"You can also renew an invite that is no longer valid.",
 			body:     map[string]any{"expires_in_seconds": 7776000},
 			response: inviteCreatedAnswer{bus.InviteCreated{InviteInfo: reusable, Token: string(exampleToken)}},
 		}, http.StatusOK, admin.InviteRenew, (*api).renewInvite),
 		writeOperation(operationSpec{
 			id: "revokeInviteUsers", method: http.MethodPost, path: "/v1/invites/{id}/revoke-users", tag: "invites",
-			summary: "Withdraw a reusable invite, and revoke its users",
-			detail: "Admins only. Closes the users' connections, and spares those who have been made admins. " +
-				"Works even if the audit log cannot be written. After a 503, repeat the request.",
+			summary: "Withdraw a reusable invite and revoke everyone who joined with it",
+			detail: "Requires the admin role. The users' connections are closed. Any who have since become admins aren't " +
+				"revoked. If you get status 503, send the request again. " + auditNote,
 		}, http.StatusOK, admin.InviteWithdraw, (*api).revokeInviteUsers),
 	}
 }

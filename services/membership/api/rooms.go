@@ -47,14 +47,14 @@ func (p *memberPath) resolve(c *caller) error {
 
 type roomsAnswer struct {
 	Rooms []bus.RoomInfo `json:"rooms"`
-	Next  string         `json:"next"`
+	Next  string         `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. Empty on the last page."`
 }
 
 type roomAnswer struct {
 	Room        bus.RoomDetail `json:"room"`
-	MemberCount int            `json:"member_count,omitempty" doc:"the number of present members, without hooks"`
+	MemberCount int            `json:"member_count,omitempty" doc:"The number of current members, not counting webhooks."`
 
-	Topics *bus.TopicPermissions `json:"topics,omitempty" doc:"the caller's limits in the room, with the handle filled in"`
+	Topics *bus.TopicPermissions `json:"topics,omitempty" doc:"The topics that the caller is restricted to in this room, with {handle} replaced by their username."`
 }
 
 func (r roomAnswer) revision() uint64 { return r.Room.Revision }
@@ -79,9 +79,9 @@ func (c *caller) roomTarget(id bus.RoomID, user bus.UserKey) target {
 }
 
 type listRoomsQuery struct {
-	Limit int    `query:"limit" minimum:"1" maximum:"500" default:"100"`
-	After string `query:"after" doc:"the value of next in the previous page"`
-	All   bool   `query:"all" doc:"all rooms, not only those of the caller; admins only"`
+	Limit int    `query:"limit" minimum:"1" maximum:"500" default:"100" doc:"The maximum number of items to return."`
+	After string `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
+	All   bool   `query:"all" doc:"List all rooms, not just the caller's. Requires the admin or auditor role."`
 }
 
 // listRooms returns a page of the caller's rooms. With in.All it lists every room, which only admins and auditors may
@@ -98,7 +98,7 @@ func (a *api) listRooms(ctx context.Context, c *caller, in *listRoomsQuery) (roo
 
 type getRoomQuery struct {
 	roomPath
-	Brief bool `query:"brief" doc:"leave the list of members empty, which is faster in a large room"`
+	Brief bool `query:"brief" doc:"Return an empty member list, which is faster for a large room."`
 }
 
 // getRoom returns a room's settings, its number of members, and any topics that the caller is limited to. Unless
@@ -125,13 +125,13 @@ func (a *api) getRoom(ctx context.Context, c *caller, in *getRoomQuery) (roomAns
 
 type createRoomRequest struct {
 	Room        bus.RoomID     `json:"room"`
-	Durable     bool           `json:"durable,omitempty" doc:"the room stores its messages; a plain room can be made durable later, but not the reverse"`
-	Encrypted   bool           `json:"encrypted,omitempty" doc:"end-to-end encryption; cannot be changed later"`
+	Durable     bool           `json:"durable,omitempty" doc:"If true, the room stores its messages. You can turn storage on later, but you can't turn it off."`
+	Encrypted   bool           `json:"encrypted,omitempty" doc:"If true, the room is end-to-end encrypted. This can't be changed later."`
 	Description string         `json:"description,omitempty" maxLength:"200"`
-	Retention   *bus.Retention `json:"retention,omitempty" doc:"how much a durable room stores; all but state can be changed later, and jobs cannot be undone"`
-	Owner       userName       `json:"owner,omitempty" doc:"the first owner, if not the caller; admins only"`
+	Retention   *bus.Retention `json:"retention,omitempty" doc:"The storage limits for a durable room. You can change them later, except that state is fixed and jobs can't be turned off."`
+	Owner       userName       `json:"owner,omitempty" doc:"The room's first owner, if it isn't the caller. Only admins can set this."`
 
-	RestrictQueues bool `json:"restrict_queues,omitempty" doc:"readers may join only queue groups that begin with their own nkey"`
+	RestrictQueues bool `json:"restrict_queues,omitempty" doc:"If true, members with the reader role can only join NATS queue groups whose names start with their own nkey."`
 }
 
 func (r *createRoomRequest) target(c *caller) target {
@@ -210,11 +210,11 @@ type patchRoomRequest struct {
 	roomPath
 	IfMatch     revisionTag    `header:"If-Match" json:"-"`
 	Description *string        `json:"description,omitempty" maxLength:"200"`
-	Durable     bool           `json:"durable,omitempty" doc:"true: a plain room stores its messages from now on, irreversibly; programs that are already running go on as in a plain room"`
-	Retention   *bus.Retention `json:"retention,omitempty" doc:"only for a durable room; a lower limit deletes the oldest messages at once"`
-	GrantTo     *string        `json:"grant_to,omitempty" doc:"a room of the caller whose members' access requests are approved at once; empty: none"`
+	Durable     bool           `json:"durable,omitempty" doc:"Set to true to make the room store its messages from now on. This can't be undone. Applications that are already running continue to treat the room as non-durable."`
+	Retention   *bus.Retention `json:"retention,omitempty" doc:"New storage limits for a durable room. Lowering a limit immediately deletes the oldest messages."`
+	GrantTo     *string        `json:"grant_to,omitempty" doc:"Another room that the caller belongs to. Access requests from its members are approved automatically. Send an empty string to turn this off."`
 
-	RestrictQueues *bool `json:"restrict_queues,omitempty" doc:"readers may join only queue groups that begin with their own nkey; true closes their connections"`
+	RestrictQueues *bool `json:"restrict_queues,omitempty" doc:"If true, members with the reader role can only join NATS queue groups whose names start with their own nkey. Turning this on closes their connections."`
 }
 
 // check validates the name of the grant_to room, and rejects a request that changes nothing.
@@ -254,15 +254,15 @@ func (a *api) patchRoom(ctx context.Context, c *caller, in *patchRoomRequest) (b
 
 type archiveRoomRequest struct {
 	roomPath
-	Messages string `query:"messages" enum:"keep,purge" default:"keep" doc:"keep the stored messages and files for the last members, or delete them"`
+	Messages string `query:"messages" enum:"keep,purge" default:"keep" doc:"Whether to keep the room's stored messages and files for its final members to read, or to delete them permanently (purge)."`
 }
 
 type listMessagesQuery struct {
 	roomPath
-	After  uint64      `query:"after" doc:"only messages with a higher sequence"`
-	Since  time.Time   `query:"since" doc:"only messages stored since this time; after is ignored"`
-	Newest bool        `query:"newest" doc:"the newest messages; after and since are ignored"`
-	Limit  int         `query:"limit" minimum:"1" maximum:"1000" default:"100"`
+	After  uint64      `query:"after" doc:"Only return messages with a higher sequence number than this."`
+	Since  time.Time   `query:"since" doc:"Only return messages stored since this time. If set, after is ignored."`
+	Newest bool        `query:"newest" doc:"Return the most recent messages. If set, after and since are ignored."`
+	Limit  int         `query:"limit" minimum:"1" maximum:"1000" default:"100" doc:"The maximum number of items to return."`
 	Topic  topicFilter `query:"topic"`
 
 	readTopics []string // the topic filters that the page covers; empty until it is read
@@ -273,13 +273,13 @@ func (q *listMessagesQuery) target(c *caller) target { return c.topicTarget(q.Ro
 type messagesAnswer struct {
 	Room      bus.RoomID          `json:"room"`
 	Messages  []bus.StoredMessage `json:"messages"`
-	Hidden    []uint64            `json:"hidden"`
-	Last      uint64              `json:"last"`
-	Lost      []history.Gap       `json:"lost"`
-	State     bool                `json:"state,omitempty" doc:"a state room or a job room: missing sequences are replaced values or finished jobs"`
-	ExpiredTo uint64              `json:"expired_to,omitempty" doc:"the room is empty, or filtered is set: the messages up to this sequence have expired, or were deleted"`
-	Filtered  bool                `json:"filtered,omitempty" doc:"topic was given, or the caller is limited to some topics: missing sequences belong to others"`
-	Through   uint64              `json:"through,omitempty" doc:"with filtered: the page has all of the caller's messages up to this sequence"`
+	Hidden    []uint64            `json:"hidden" doc:"The sequence numbers of messages that were deliberately deleted."`
+	Last      uint64              `json:"last" doc:"With newest=true, the sequence number of the room's newest message, even if it is no longer stored."`
+	Lost      []history.Gap       `json:"lost" doc:"Ranges of sequence numbers whose messages the cluster has lost."`
+	State     bool                `json:"state,omitempty" doc:"True if the room keeps only the latest values or unfinished jobs. Gaps in the sequence numbers are then replaced values or finished jobs."`
+	ExpiredTo uint64              `json:"expired_to,omitempty" doc:"Messages up to this sequence number have expired or been deleted. Only set if the room is empty or filtered is true."`
+	Filtered  bool                `json:"filtered,omitempty" doc:"True if the results are filtered by the topic parameter or the caller's topic permissions, so gaps in the sequence numbers are expected."`
+	Through   uint64              `json:"through,omitempty" doc:"If filtered is true, the page contains every matching message up to this sequence number."`
 }
 
 // listMessages returns a page of a durable room's stored messages. It includes only the topics that the query selects
@@ -442,10 +442,10 @@ func (a *api) copiesOf(ctx context.Context, room bus.Room, seq uint64) (queues.C
 
 type listMembersQuery struct {
 	roomPath
-	All bool `query:"all" doc:"include invited and former members"`
+	All bool `query:"all" doc:"Also list invited users and former members."`
 
-	User   userName `query:"user" doc:"only this user, and the owners if owners is true"`
-	Owners bool     `query:"owners" doc:"only the present owners, and the user if one is named"`
+	User   userName `query:"user" doc:"Only list this user. If owners is true, the room's owners are listed too."`
+	Owners bool     `query:"owners" doc:"Only list the room's current owners, plus the user given in the user parameter."`
 }
 
 // listMembers returns a room's members, adapted to what the caller may see. in.User and in.Owners narrow the list.
@@ -461,15 +461,15 @@ func (a *api) listMembers(ctx context.Context, c *caller, in *listMembersQuery) 
 type setMemberRequest struct {
 	memberPath
 	Role      bus.RoomRole `json:"role"`
-	ExpiresAt *time.Time   `json:"expires_at,omitempty" doc:"end of a temporary membership: then the user gets their permanent role back, or leaves the room"`
-	Admission []byte       `json:"admission,omitempty" doc:"only for an encrypted room: the caller's signed statement that the user may get its key, see docs/design/encryption.md"`
-	Asked     bool         `json:"asked,omitempty" doc:"approves the user's access request: they are a member at once, and get no more than they have requested"`
+	ExpiresAt *time.Time   `json:"expires_at,omitempty" doc:"When the role expires. The user then returns to their permanent role, or leaves the room if they have none."`
+	Admission []byte       `json:"admission,omitempty" doc:"For an encrypted room, the caller's signed statement that the user may receive the room key. See docs/design/encryption.md."`
+	Asked     bool         `json:"asked,omitempty" doc:"Set to true to approve the user's access request. They become a member immediately, with no more access than they requested."`
 
-	Topics    *bus.TopicPermissions `json:"topics,omitempty" doc:"limits the member to these topics; if absent, a present or former member keeps their limits"`
-	AllTopics bool                  `json:"all_topics,omitempty" doc:"lifts the member's limits"`
+	Topics    *bus.TopicPermissions `json:"topics,omitempty" doc:"Restricts the member to these topics. If omitted, a current or former member keeps their existing restrictions."`
+	AllTopics bool                  `json:"all_topics,omitempty" doc:"Set to true to remove the member's topic restrictions."`
 
-	Replace    bool         `json:"replace,omitempty" doc:"replaces all of the member's roles, including a permanent one and one from a single sign-on group; a node accepts it if its features include replace-member"`
-	Afterwards bus.RoomRole `json:"afterwards,omitempty" doc:"only with replace: the lower role that the member has from expires_at on; if absent, they leave the room"`
+	Replace    bool         `json:"replace,omitempty" doc:"Set to true to replace all of the member's roles, including a permanent role or one from a single sign-on group. Only supported by nodes that list the feature replace-member in GET /v1/cluster."`
+	Afterwards bus.RoomRole `json:"afterwards,omitempty" doc:"The lower role that the member gets after expires_at. If omitted, they leave the room then. Requires replace."`
 }
 
 // check verifies the request's admission, if it has one. An admission is the caller's signed statement that the new
@@ -510,36 +510,44 @@ func roomOperations() []operation {
 	return []operation{
 		writeOperation(operationSpec{
 			id: "createRoom", method: http.MethodPost, path: "/v1/rooms", tag: "rooms", summary: "Create a room",
-			detail: "Every user may create rooms, and becomes their owner. An id cannot be used again, even after the room is archived.",
-			body:   createRoomRequest{Room: "ops", Description: "what happens on the machines"},
+			detail: "Any user can create a room, and becomes its owner. A room's ID can never be reused, even after the room " +
+				"is archived.",
+			body: createRoomRequest{Room: "ops", Description: "what happens on the machines"},
 		}, http.StatusCreated, admin.RoomCreate, (*api).createRoom),
 		readOperation(operationSpec{
 			id: "listRooms", method: http.MethodGet, path: "/v1/rooms", tag: "rooms", summary: "List rooms",
-			detail:   "The rooms of the caller, including archived ones. Admins and auditors get all rooms with all=true. Sorted by id. For the next page, send next as after. On the last page next is empty.",
+			detail: "Returns your rooms, including archived ones, sorted by room ID. Admins and auditors can pass `all=true` " +
+				"to list every room. " + pagingNote,
 			response: roomsAnswer{[]bus.RoomInfo{exampleRoom}, "" /* no next page */}, errors: []int{http.StatusForbidden},
 		}, roomList, (*api).listRooms),
 		readOperation(operationSpec{
 			id: "showRoom", method: http.MethodGet, path: "/v1/rooms/{room}", tag: "rooms", summary: "Show a room and its members",
-			detail: "Members, admins and auditors. " + notFoundNote, response: roomAnswer{exampleRoomDetail, 1 /* member count */, nil /* topic limits */},
-			errors: []int{http.StatusForbidden, http.StatusNotFound},
+			detail:   "Available to the room's members, admins and auditors. " + notFoundNote,
+			response: roomAnswer{exampleRoomDetail, 1 /* member count */, nil /* topic limits */},
+			errors:   []int{http.StatusForbidden, http.StatusNotFound},
 		}, roomShow, (*api).getRoom),
 		writeOperation(operationSpec{
 			id: "changeRoom", method: http.MethodPatch, path: "/v1/rooms/{room}", tag: "rooms",
-			summary: "Change the description or the retention of a room",
-			detail:  "Owners and admins. With If-Match, 409 if the record has another revision. " + notFoundNote,
-			body:    map[string]any{"description": "nightly jobs"},
+			summary: "Change a room's settings",
+			detail: "Available to the room's owners and to admins. If you send `If-Match` and the room has changed since that " +
+				"revision, you get status 409. " + notFoundNote,
+			body: map[string]any{"description": "nightly jobs"},
 		}, http.StatusOK, admin.RoomSet, (*api).patchRoom),
 		writeOperation(operationSpec{
 			id: "archiveRoom", method: http.MethodDelete, path: "/v1/rooms/{room}", tag: "rooms",
-			summary: "Archive a room for good",
-			detail:  "Owners and admins. Then nobody can write in the room any more. The last members can still read its messages and files, unless messages=purge deletes them. Works even if the audit log cannot be written. " + notFoundNote,
+			summary: "Archive a room permanently",
+			detail: "Available to the room's owners and to admins. Nobody can publish to an archived room. Its members can " +
+				"still read its messages and files, unless you delete them with `messages=purge`. " + auditNote + " " + notFoundNote,
 		}, http.StatusOK, admin.RoomArchive, func(_ *api, ctx context.Context, c *caller, in *archiveRoomRequest) (bus.Change, error) {
 			return c.admin.ArchiveRoom(ctx, in.Room, in.Messages == "purge")
 		}),
 		queryOperation(operationSpec{
 			id: "listMessages", method: http.MethodGet, path: "/v1/rooms/{room}/messages", tag: "rooms",
-			summary: "Read the stored messages of a durable room",
-			detail:  "Members only; an admin has to join first. The last members can still read an archived room. The messages are sorted by sequence. For the next page, send the last sequence as after, until a page is empty. If a sequence is missing between two messages, that message was deleted (and is listed in hidden), was lost by the cluster (and is in a range of lost), or has expired. The newest message may be missing for a moment. With newest=true, last is the sequence of the newest message, even if that is no longer stored. " + notFoundNote,
+			summary: "Read a room's stored messages",
+			detail: "Available to the room's members, even after the room is archived. Admins must join the room first. " +
+				"Messages are sorted by sequence number. To get the next page, pass the last sequence number as `after`, " +
+				"until a page is empty. A gap in the sequence numbers means that a message was deleted (see `hidden`), was " +
+				"lost (see `lost`) or has expired. A new message can take a moment to appear. " + notFoundNote,
 			response: messagesAnswer{
 				Room: "ops", Messages: []bus.StoredMessage{exampleMessage}, Hidden: []uint64{}, Lost: []history.Gap{{First: 7, Last: 9}},
 			},
@@ -550,27 +558,33 @@ func roomOperations() []operation {
 		// requires roomShow, which makes the room look unknown to outsiders.
 		newOperation[messagePath, bus.Change](operationSpec{
 			id: "hideMessage", method: http.MethodDelete, path: "/v1/rooms/{room}/messages/{seq}", tag: "rooms",
-			summary:  "Delete a stored message of a durable room",
-			detail:   "The sender, an owner of the room, or an admin. Use it if somebody has pasted a password into the room. The dead letters and retries of a job go with it. From then on no response, subscription or backup contains the message, and by gone_by the servers have deleted its bytes. Clients that have received it keep it, and so do older backups. Works even if the audit log cannot be written. " + notFoundNote,
+			summary: "Delete a stored message",
+			detail: "Available to the message's sender, the room's owners and admins. Use it if someone has published a " +
+				"password by mistake, for example. Deleting a job also deletes its retries and dead letters. The message " +
+				"immediately disappears from responses, subscriptions and new backups, and is erased from disk by the time " +
+				"in `gone_by`. Clients that already received it, and older backups, still have it. " + auditNote + " " + notFoundNote,
 			response: exampleChange, errors: writeErrors,
 		}, roomShow, []int{http.StatusOK, http.StatusAccepted}, (*api).hideMessage),
 		readOperation(operationSpec{
 			id: "listMembers", method: http.MethodGet, path: "/v1/rooms/{room}/members", tag: "rooms",
-			summary:  "List the members of a room",
-			detail:   "Members, admins and auditors. " + notFoundNote,
+			summary:  "List a room's members",
+			detail:   "Available to the room's members, admins and auditors. " + notFoundNote,
 			response: membersAnswer{"ops", []bus.MemberInfo{exampleMember}}, errors: notFoundErrors,
 		}, memberList, (*api).listMembers),
 		writeOperation(operationSpec{
 			id: "setMember", method: http.MethodPut, path: "/v1/rooms/{room}/members/{user}", tag: "rooms",
 			summary: "Add a member, or change their role",
-			detail:  "Owners and admins. If an owner adds a user who has not consented (setConsent), the user is only invited, and becomes a member by accepting; the response then has invited. An owner can add or promote the same user at most three times in ten minutes. " + notFoundNote,
-			body:    setMemberRequest{Role: bus.Writer}, leaseOnly: true,
+			detail: "Available to the room's owners and to admins. If an owner adds a user who doesn't accept the invitation " +
+				"automatically (see `PUT /v1/me/consent`), the response has `invited: true`, and the user must accept " +
+				"before they become a member. An owner can add or promote the same user at most three times in ten " +
+				"minutes. " + notFoundNote,
+			body: setMemberRequest{Role: bus.Writer}, leaseOnly: true,
 		}, http.StatusOK, admin.MemberSet, (*api).setMember),
 		memberPreviewOperation(),
 		writeOperation(operationSpec{
 			id: "acceptRoom", method: http.MethodPost, path: "/v1/rooms/{room}/accept", tag: "rooms",
 			summary: "Accept an invitation to a room",
-			detail:  "For invited users. showMe lists their invitations. " + notFoundNote,
+			detail:  "You must have a pending invitation to the room. To list your invitations, call `GET /v1/me`. " + notFoundNote,
 			errors:  []int{http.StatusNotFound, http.StatusConflict},
 		}, http.StatusOK, admin.MemberAccept, func(_ *api, ctx context.Context, c *caller, in *roomPath) (bus.Change, error) {
 			return c.admin.AcceptRoom(ctx, in.Room)
@@ -578,7 +592,7 @@ func roomOperations() []operation {
 		writeOperation(operationSpec{
 			id: "removeMember", method: http.MethodDelete, path: "/v1/rooms/{room}/members/{user}", tag: "rooms",
 			summary:   "Remove a member, leave a room, or decline an invitation",
-			detail:    "Owners and admins, and users for themselves. Works even if the audit log cannot be written. " + notFoundNote,
+			detail:    "The room's owners and admins can remove anyone, and other users can remove themselves. " + auditNote + " " + notFoundNote,
 			leaseOnly: true,
 		}, http.StatusOK, admin.MemberRemove, func(_ *api, ctx context.Context, c *caller, in *memberPath) (bus.Change, error) {
 			return c.admin.RemoveMember(ctx, in.Room, string(in.User))

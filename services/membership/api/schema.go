@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"reflect"
@@ -117,17 +118,17 @@ const maxTextLength = 1024 // limit of a free text; the handler may have a stric
 
 // scalarSchemas has the schemas of types without fields or items.
 var scalarSchemas = map[reflect.Type]schema{
-	reflect.TypeFor[bus.UserKey]():          stringSchema(`^[0-9a-f]{64}$`, "ed25519 public key, hex"),
-	reflect.TypeFor[bus.Handle]():           stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, ""),
-	reflect.TypeFor[bus.RoomID]():           stringSchema(`^[a-z0-9][a-z0-9-]{0,31}$`, ""),
-	reflect.TypeFor[bus.HookName]():         stringSchema(`^[a-z0-9][a-z0-9_-]{0,31}$`, "name of a hook or a forwarder, unique in its room"),
-	reflect.TypeFor[userName]():             stringSchema(`^([a-z][a-z0-9_-]{0,31}|[0-9a-f]{64}|U[A-Z2-7]{55})$`, "a user: handle, key in hex, or nkey"),
-	reflect.TypeFor[topicFilter]():          stringSchema(`^(([A-Za-z0-9_-]{1,64}|\*)\.){0,15}([A-Za-z0-9_-]{1,64}|\*|>)$`, "only this topic; * and > are wildcards"),
-	reflect.TypeFor[publicKeyParam]():       stringSchema(`^([0-9a-f]{64}|U[A-Z2-7]{55})$`, "ed25519 public key, in hex or as nkey"),
-	reflect.TypeFor[nkeyList]():             stringSchema(`^[A-Z2-7]{56}(,[A-Z2-7]{56})*$`, "public nkeys, separated by commas"),
-	reflect.TypeFor[bus.Role]():             enumSchema("", bus.Member, bus.Admin, bus.Auditor),
+	reflect.TypeFor[bus.UserKey]():          stringSchema(`^[0-9a-f]{64}$`, "An Ed25519 public key, in hex."),
+	reflect.TypeFor[bus.Handle]():           stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "A username."),
+	reflect.TypeFor[bus.RoomID]():           stringSchema(`^[a-z0-9][a-z0-9-]{0,31}$`, "A room ID."),
+	reflect.TypeFor[bus.HookName]():         stringSchema(`^[a-z0-9][a-z0-9_-]{0,31}$`, "The name of a webhook or forwarder, which is unique within its room."),
+	reflect.TypeFor[userName]():             stringSchema(`^([a-z][a-z0-9_-]{0,31}|[0-9a-f]{64}|U[A-Z2-7]{55})$`, "A user, identified by username, hex public key or nkey."),
+	reflect.TypeFor[topicFilter]():          stringSchema(`^(([A-Za-z0-9_-]{1,64}|\*)\.){0,15}([A-Za-z0-9_-]{1,64}|\*|>)$`, "Only include this topic. You can use the wildcards * and >."),
+	reflect.TypeFor[publicKeyParam]():       stringSchema(`^([0-9a-f]{64}|U[A-Z2-7]{55})$`, "An Ed25519 public key, in hex or as an nkey."),
+	reflect.TypeFor[nkeyList]():             stringSchema(`^[A-Z2-7]{56}(,[A-Z2-7]{56})*$`, "A comma-separated list of public nkeys."),
+	reflect.TypeFor[bus.Role]():             enumSchema("A user's role in the cluster.", bus.Member, bus.Admin, bus.Auditor),
 	reflect.TypeFor[bus.Status]():           enumSchema("", bus.Active, bus.Suspended, bus.Revoked),
-	reflect.TypeFor[bus.RoomRole]():         enumSchema("", bus.Reader, bus.Writer, bus.Owner),
+	reflect.TypeFor[bus.RoomRole]():         enumSchema("A member's role in a room.", bus.Reader, bus.Writer, bus.Owner),
 	reflect.TypeFor[bus.RoomStatus]():       enumSchema("", bus.RoomActive, bus.RoomArchived),
 	reflect.TypeFor[bus.MembershipStatus](): enumSchema("", bus.Present, bus.Removed, bus.Invited, bus.Declined),
 	reflect.TypeFor[bus.InviteStatus]():     enumSchema("", bus.InviteOpen, bus.InviteUsed, bus.InviteWithdrawn),
@@ -138,19 +139,19 @@ var scalarSchemas = map[reflect.Type]schema{
 		bus.AuditConnect, bus.AuditNode),
 	reflect.TypeFor[bus.Code](): enumSchema("", bus.Invalid, bus.Unauthenticated, bus.Forbidden,
 		bus.NotFound, bus.Conflict, bus.Unavailable, bus.Internal),
-	reflect.TypeFor[bus.BlobName]():       stringSchema(bus.BlobNamePattern, "a file name"),
+	reflect.TypeFor[bus.BlobName]():       stringSchema(bus.BlobNamePattern, "A file name."),
 	reflect.TypeFor[wildcardETag]():       stringSchema(`^\*$`, ""),
 	reflect.TypeFor[blobTag]():            stringSchema(`^"[0-9a-f]{64}"$`, ""),
-	reflect.TypeFor[revisionTag]():        stringSchema(`^("[1-9][0-9]{0,17}"|\*)$`, "the ETag of the record to change"),
-	reflect.TypeFor[inviteID]():           stringSchema(`^[0-9a-f]{16}$`, ""),
-	reflect.TypeFor[loginTokenID]():       stringSchema(`^[0-9a-f]{16}$`, ""),
-	reflect.TypeFor[bus.AppAccount]():     stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "name of an application account"),
-	reflect.TypeFor[bus.IssuerName]():     stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "name of an issuer"),
-	reflect.TypeFor[workloadName]():       stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "name of a workload login, unique for its machine"),
+	reflect.TypeFor[revisionTag]():        stringSchema(`^("[1-9][0-9]{0,17}"|\*)$`, "The ETag that you last read. The request fails if the record has changed since."),
+	reflect.TypeFor[inviteID]():           stringSchema(`^[0-9a-f]{16}$`, "The invite's ID."),
+	reflect.TypeFor[loginTokenID]():       stringSchema(`^[0-9a-f]{16}$`, "The login token's ID."),
+	reflect.TypeFor[bus.AppAccount]():     stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "The name of an application account."),
+	reflect.TypeFor[bus.IssuerName]():     stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "The name of a token issuer."),
+	reflect.TypeFor[workloadName]():       stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "The name of a workload login, which is unique for its machine user."),
 	reflect.TypeFor[bus.ShareKind]():      enumSchema("", bus.ShareSubjects, bus.ShareService, bus.ShareConsumer),
 	reflect.TypeFor[bus.AccountMode]():    enumSchema("", bus.AccountFull, bus.AccountSubscribeOnly, bus.AccountPatterns),
-	reflect.TypeFor[nodeName]():           stringSchema(`^[a-z][a-z0-9-]{0,31}$`, "such as n1"),
-	reflect.TypeFor[auditActionPattern](): stringSchema(`^[a-z][a-z._-]{0,62}\*?$`, "such as user.add"),
+	reflect.TypeFor[nodeName]():           stringSchema(`^[a-z][a-z0-9-]{0,31}$`, "A node's name, such as n1."),
+	reflect.TypeFor[auditActionPattern](): stringSchema(`^[a-z][a-z._-]{0,62}\*?$`, "An audit log action, such as user.add."),
 	reflect.TypeFor[auditActor]():         stringSchema(`^([a-z][a-z0-9_-]{0,31}|[0-9a-f]{64}|U[A-Z2-7]{55})$`, ""),
 	reflect.TypeFor[auditResult]():        enumSchema("", bus.AuditResults()...),
 	reflect.TypeFor[inviteToken]():        stringSchema(`^[A-Za-z0-9_-]{1,256}$`, ""),
@@ -237,6 +238,7 @@ func (b *schemaBuilder) schemaFor(t reflect.Type) *schema {
 		if _, ok := b.components[name]; !ok {
 			b.components[name] = &schema{} // stops the recursion for a type that contains itself
 			b.components[name] = b.objectSchema(t)
+			b.components[name].Description = schemaDescriptions[name]
 		}
 		return &schema{Ref: "#/components/schemas/" + name}
 	}
@@ -275,6 +277,7 @@ func (b *schemaBuilder) objectSchema(t reflect.Type) *schema {
 		}
 
 		property := b.schemaFor(f.Type)
+		property.Description = cmp.Or(commonFieldDescriptions[name], property.Description)
 		applyTags(property, f.Tag)
 		s.Properties[name] = property
 

@@ -73,7 +73,7 @@ func ssoOfferOpenAPI(schemas *schemaBuilder) jsonObject {
 
 	responses := jsonObject{
 		"200": jsonObject{
-			"description": "The provider, and a challenge.",
+			"description": "The identity provider's settings, and a new challenge.",
 			"content": jsonObject{"application/json": jsonObject{
 				"schema":  schemas.schemaFor(reflect.TypeFor[bus.SSOOffer]()),
 				"example": example,
@@ -85,9 +85,12 @@ func ssoOfferOpenAPI(schemas *schemaBuilder) jsonObject {
 	}
 
 	return jsonObject{"get": jsonObject{
-		"operationId": "offerSignIn", "tags": []string{"sso"}, "summary": "Show where to sign in through single sign-on",
+		"operationId": "offerSignIn", "tags": []string{"sso"}, "summary": "Get the settings for signing in with single sign-on",
 		"security": []jsonObject{}, "responses": responses,
-		"description": "The nonce of the sign-in is base64url(SHA-256(\"unibus/v1/sso\" 00 KEY_HEX 00 CHALLENGE)). The challenge is valid for an hour. 404: there is no provider.",
+		"description": "Returns the identity provider's settings and a challenge that is valid for an hour. The request needs no " +
+			"signature. When you sign in, set the OIDC nonce to the base64url-encoded SHA-256 hash of three strings " +
+			"joined by zero bytes: `unibus/v1/sso`, your public key in hex, and the challenge. You get status 404 if " +
+			"single sign-on is off.",
 	}}
 }
 
@@ -133,8 +136,8 @@ func (r *ssoRequest) check(*caller) error { return r.SSO.Validate() }
 type ssoTestRequest struct {
 	SSO         bus.SSOSettings `json:"sso"`
 	IDToken     string          `json:"id_token" maxLength:"49152"`
-	AccessToken string          `json:"access_token,omitempty" maxLength:"32768" doc:"needed if the settings have userinfo"`
-	Nonce       string          `json:"nonce,omitempty" maxLength:"200" doc:"of the sign-in; absent for a refreshed token"`
+	AccessToken string          `json:"access_token,omitempty" maxLength:"32768" doc:"The OAuth access token that was issued with the ID token. Required if the settings enable userinfo."`
+	Nonce       string          `json:"nonce,omitempty" maxLength:"200" doc:"The OIDC nonce that was used to sign in. Omit it for a refreshed token."`
 }
 
 func (r *ssoTestRequest) check(*caller) error {
@@ -163,8 +166,8 @@ func ssoOperations() []operation {
 	}
 	return []operation{
 		readOperation(operationSpec{
-			id: "showSSO", method: http.MethodGet, path: "/v1/sso", tag: "sso", summary: "Show the identity provider",
-			detail: "Admins and auditors only. An empty issuer means that single sign-on is off.",
+			id: "showSSO", method: http.MethodGet, path: "/v1/sso", tag: "sso", summary: "Show the single sign-on settings",
+			detail: "Requires the admin or auditor role. If `issuer` is empty, single sign-on is off.",
 			response: ssoAnswer{bus.SSO{
 				V: bus.SSOVersion, SSOSettings: example, ChangedAt: exampleTime,
 				ChangedBy: exampleAlice.NKey(),
@@ -175,9 +178,11 @@ func ssoOperations() []operation {
 			return ssoAnswer{provider}, err
 		}),
 		writeOperation(operationSpec{
-			id: "setSSO", method: http.MethodPut, path: "/v1/sso", tag: "sso", summary: "Change the identity provider",
-			detail: "Admins only. Returns when the change has been applied to all users of single sign-on. Repeat the request to finish an interrupted one. " +
-				"400 if a revoked, suspended or removed user could sign in under a new name because issuer or client changes: list the earlier ones in previous.",
+			id: "setSSO", method: http.MethodPut, path: "/v1/sso", tag: "sso", summary: "Change the single sign-on settings",
+			detail: "Requires the admin role. The response is sent once the change has been applied to all single sign-on " +
+				"users. If the request is interrupted, send it again. When you change `issuer` or `client`, list the " +
+				"earlier values in `previous`. Otherwise you get status 400 if a revoked, suspended or removed user could " +
+				"sign in again as a new user.",
 			body: ssoRequest{example},
 		}, http.StatusOK, admin.SSOSet, func(_ *api, ctx context.Context, c *caller, in *ssoRequest) (bus.Change, error) {
 			if err := c.checkGroupRightsNotDropped(in.SSO); err != nil {
@@ -187,8 +192,9 @@ func ssoOperations() []operation {
 		}),
 		queryOperation(operationSpec{
 			id: "testSSO", method: http.MethodPost, path: "/v1/sso/test", tag: "sso", summary: "Test single sign-on settings with an ID token",
-			detail: "Admins only. This node verifies the token under the given settings, and returns what it has read. Nothing is changed.",
-			body:   ssoTestRequest{SSO: example, IDToken: "eyJh.eyJp.c2ln", Nonce: "MFRGGZDF"},
+			detail: "Requires the admin role. The node verifies the ID token using the settings in the request, and returns " +
+				"the username and groups that it found. Nothing is changed.",
+			body: ssoTestRequest{SSO: example, IDToken: "eyJh.eyJp.c2ln", Nonce: "MFRGGZDF"},
 			response: ssoTestResponse{sso.Inspection{
 				Claims: `{"groups":["oncall"],"preferred_username":"ann","sub":"8f3a"}`, Handle: "ann", Groups: []string{"oncall"}, HasGroups: true,
 			}},

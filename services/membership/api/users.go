@@ -31,7 +31,7 @@ func (p *userPath) resolve(c *caller) error {
 
 type usersAnswer struct {
 	Users []bus.UserInfo `json:"users"`
-	Next  string         `json:"next"`
+	Next  string         `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. Empty on the last page."`
 }
 
 type userAnswer struct {
@@ -90,10 +90,10 @@ func (a *api) getMyQuota(ctx context.Context, c *caller, _ *emptyRequest) (budge
 }
 
 type encryptionKeyRequest struct {
-	N         int64     `json:"n" minimum:"1" doc:"number of the key; a new key needs a higher number than the one before"`
-	Public    []byte    `json:"public" doc:"1216 bytes: ML-KEM-768 and X25519"`
+	N         int64     `json:"n" minimum:"1" doc:"The key's version number, which must be higher than that of the caller's previous key."`
+	Public    []byte    `json:"public" doc:"The combined ML-KEM-768 and X25519 public key (1,216 bytes)."`
 	CreatedAt time.Time `json:"created_at"`
-	Signature []byte    `json:"signature" doc:"signature by the identity key; docs/design/encryption.md defines the signed bytes"`
+	Signature []byte    `json:"signature" doc:"A signature made with the caller's identity key. docs/design/encryption.md defines what is signed."`
 }
 
 func (r *encryptionKeyRequest) key() bus.EncryptionKey {
@@ -109,8 +109,8 @@ func (a *api) setEncryptionKey(ctx context.Context, c *caller, in *encryptionKey
 }
 
 type consentRequest struct {
-	Users []userName   `json:"users" maxItems:"100" doc:"these users may add the caller to rooms without an invitation"`
-	Rooms []bus.RoomID `json:"rooms" maxItems:"100" doc:"to these rooms the caller may be added without an invitation"`
+	Users []userName   `json:"users" maxItems:"100" doc:"Users who can add the caller to rooms without sending an invitation."`
+	Rooms []bus.RoomID `json:"rooms" maxItems:"100" doc:"Rooms that the caller can be added to without an invitation."`
 
 	keys []bus.UserKey // keys of Users
 }
@@ -136,10 +136,10 @@ func (a *api) setConsent(ctx context.Context, c *caller, in *consentRequest) (bu
 }
 
 type listUsersQuery struct {
-	Limit  int        `query:"limit" minimum:"1" maximum:"500" default:"100"`
-	After  string     `query:"after" doc:"the value of next in the previous page"`
-	Status bus.Status `query:"status"`
-	Role   bus.Role   `query:"role"`
+	Limit  int        `query:"limit" minimum:"1" maximum:"500" default:"100" doc:"The maximum number of items to return."`
+	After  string     `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
+	Status bus.Status `query:"status" doc:"Only list users with this status."`
+	Role   bus.Role   `query:"role" doc:"Only list users with this role."`
 }
 
 func (a *api) listUsers(ctx context.Context, c *caller, in *listUsersQuery) (usersAnswer, error) {
@@ -205,13 +205,13 @@ type patchUserRequest struct {
 	IfMatch   revisionTag `header:"If-Match" json:"-"`
 	Handle    *bus.Handle `json:"handle"`
 	Role      *bus.Role   `json:"role"`
-	ExpiresAt patchTime   `json:"expires_at" doc:"null: no expiry"`
-	Budget    *int        `json:"budget" minimum:"1" maximum:"1000" doc:"factor by which the usual limits of a member are multiplied"`
-	Machine   *bool       `json:"machine" doc:"whether the user is a host or program: machines are listed apart, and never paged"`
-	NoAccount bool        `json:"no_account,omitempty" doc:"the user is an ordinary one from now on: single sign-on no longer ends or prolongs their access"`
+	ExpiresAt patchTime   `json:"expires_at" doc:"When the user's access expires, or null for no expiry."`
+	Budget    *int        `json:"budget" minimum:"1" maximum:"1000" doc:"The user's quota, as a multiple of the default limits for a member."`
+	Machine   *bool       `json:"machine" doc:"Marks the user as a machine user (a host or application). Machine users are listed separately, and are never paged about alerts."`
+	NoAccount bool        `json:"no_account,omitempty" doc:"Set to true to unlink the user from single sign-on, which then no longer extends or revokes their access."`
 
-	NoDefaultAccount bool `json:"no_default_app_account,omitempty" doc:"clears the default account, so that logging in with only the nkey connects the user to the rooms again"`
-	DisableKey       bool `json:"disable_key,omitempty" doc:"permanently disable the key of a machine, and end the login tokens that it created with that key"`
+	NoDefaultAccount bool `json:"no_default_app_account,omitempty" doc:"Set to true to clear the user's default account, so that logging in with only their nkey connects them to the rooms again."`
+	DisableKey       bool `json:"disable_key,omitempty" doc:"Set to true to permanently disable a machine user's key, and revoke the login tokens that it created with that key."`
 }
 
 // check rejects a request that changes nothing.
@@ -233,7 +233,7 @@ func (a *api) patchUser(ctx context.Context, c *caller, in *patchUserRequest) (b
 
 type revokeRequest struct {
 	userPath
-	OnlyThisKey bool `query:"only_this_key" doc:"the user must be named by key; the keys that have replaced it stay valid"`
+	OnlyThisKey bool `query:"only_this_key" doc:"Revoke only this key, and leave any keys that replaced it valid. You must identify the user by key."`
 }
 
 // resolve checks that the user to be revoked exists. Unlike userPath.resolve, it does not replace the name with a key,
@@ -245,8 +245,8 @@ func (r *revokeRequest) resolve(c *caller) error {
 
 type rotateRequest struct {
 	userPath
-	SignPub    publicKeyParam  `json:"sign_pub" doc:"the new key"`
-	Admissions []roomAdmission `json:"admissions,omitempty" maxItems:"500" doc:"for encrypted rooms: the old key's signed statements that the new key may get the room's key, see docs/design/encryption.md"`
+	SignPub    publicKeyParam  `json:"sign_pub" doc:"The user's new public key, in hex or as an nkey."`
+	Admissions []roomAdmission `json:"admissions,omitempty" maxItems:"500" doc:"For each encrypted room, a statement signed with the old key that allows the new key to receive the room key. See docs/design/encryption.md."`
 }
 
 type roomAdmission struct {
@@ -335,92 +335,108 @@ func userOperations() []operation {
 	notFound := []int{http.StatusForbidden, http.StatusNotFound}
 	return []operation{
 		readOperation(operationSpec{
-			id: "showMe", method: http.MethodGet, path: "/v1/me", tag: "users", summary: "Show the caller",
+			id: "showMe", method: http.MethodGet, path: "/v1/me", tag: "users", summary: "Show your own user",
+			detail: "Returns the user who signed the request, including their rooms, pending invitations and access to " +
+				"application accounts.",
 			response: userAnswer{exampleDetail},
 		}, meShow, (*api).getMe),
 		queryOperation(operationSpec{
-			id: "showBudget", method: http.MethodGet, path: "/v1/me/budget", tag: "users", summary: "Show the caller's quota",
-			detail:   "What the caller uses, and the limits. A limit of 0 means that there is none, as for admins. Each node counts changes separately. An admin can raise the limits of a member with PATCH /v1/users/{user}.",
+			id: "showBudget", method: http.MethodGet, path: "/v1/me/budget", tag: "users", summary: "Show your quota",
+			detail: "Returns your current usage and limits. A limit of 0 means unlimited, which is the case for admins. Each " +
+				"node keeps its own count of your changes. An admin can raise your limits with `PATCH /v1/users/{user}`.",
 			response: budgetAnswer{exampleBudget},
 		}, meShow, (*api).getMyQuota),
 		writeOperation(operationSpec{
 			id: "setEncryptionKey", method: http.MethodPut, path: "/v1/me/encryption-key", tag: "users",
-			summary: "Publish the caller's encryption key",
-			detail:  "Room keys are encrypted to this key. It must be signed by the caller's identity key, and have a higher number than the key before.",
-			body:    exampleEncryptionKey, errors: []int{http.StatusForbidden, http.StatusConflict},
+			summary: "Publish your encryption key",
+			detail: "Owners of encrypted rooms use this public key to send you room keys. It must be signed with your identity " +
+				"key, and have a higher version number than your previous encryption key.",
+			body: exampleEncryptionKey, errors: []int{http.StatusForbidden, http.StatusConflict},
 		}, http.StatusOK, meEncryptionKey, (*api).setEncryptionKey),
 		writeOperation(operationSpec{
 			id: "setConsent", method: http.MethodPut, path: "/v1/me/consent", tag: "users",
-			summary: "Choose who may add the caller to rooms without an invitation",
-			detail:  "The request lists users and rooms. Admins may always add the caller. Everybody else can only invite the caller, who then has to accept. The new lists replace the old ones.",
-			body:    consentRequest{Users: []userName{"alice"}, Rooms: []bus.RoomID{"ops"}},
-			errors:  []int{http.StatusNotFound, http.StatusConflict},
+			summary: "Choose which room invitations you accept automatically",
+			detail: "The users that you list can add you to any room, and you can be added to the rooms that you list, without " +
+				"an invitation. Admins can always add you. In all other cases, you must accept an invitation first. The " +
+				"lists replace your previous ones.",
+			body:   consentRequest{Users: []userName{"alice"}, Rooms: []bus.RoomID{"ops"}},
+			errors: []int{http.StatusNotFound, http.StatusConflict},
 		}, http.StatusOK, meConsent, (*api).setConsent),
 		writeOperation(operationSpec{
-			id: "addUser", method: http.MethodPost, path: "/v1/users", tag: "users", summary: "Register a user",
-			detail: "Admins only. 409 if the key was ever registered, even if it is revoked now.",
-			body:   addUserRequest{exampleHex, "alice", bus.Member}, errors: []int{http.StatusForbidden, http.StatusConflict},
+			id: "addUser", method: http.MethodPost, path: "/v1/users", tag: "users", summary: "Register a public key as a new user",
+			detail: "Requires the admin role. You get status 409 if the key has ever been registered, even if it was later " +
+				"revoked.",
+			body: addUserRequest{exampleHex, "alice", bus.Member}, errors: []int{http.StatusForbidden, http.StatusConflict},
 		}, http.StatusCreated, admin.UserAdd, func(_ *api, ctx context.Context, c *caller, in *addUserRequest) (bus.Change, error) {
 			return c.admin.AddUser(ctx, in.target(c).user, in.Handle, in.Role)
 		}),
 		readOperation(operationSpec{
 			id: "listUsers", method: http.MethodGet, path: "/v1/users", tag: "users", summary: "List users",
-			detail:   "Admins and auditors only. Sorted by key. For the next page, send next as after. On the last page next is empty.",
+			detail:   "Requires the admin or auditor role. Users are sorted by public key. " + pagingNote,
 			response: usersAnswer{[]bus.UserInfo{exampleUser}, ""}, errors: []int{http.StatusForbidden},
 		}, userList, (*api).listUsers),
 		queryOperation(operationSpec{
 			id: "listFormerNames", method: http.MethodGet, path: "/v1/names", tag: "users",
-			summary:  "List the handles that users had before",
-			detail:   "Admins and auditors only. Only the person who had such a handle can get it.",
+			summary:  "List the previous usernames of renamed users",
+			detail:   "Requires the admin or auditor role. A previous username stays reserved for the person who had it.",
 			response: formerNamesAnswer{[]bus.FormerName{{Handle: "alicia", User: exampleAlice, Now: "alice"}}},
 			errors:   []int{http.StatusForbidden},
 		}, userList, (*api).listFormerNames),
 		readOperation(operationSpec{
 			id: "showUser", method: http.MethodGet, path: "/v1/users/{user}", tag: "users", summary: "Show a user",
-			detail:   "Admins and auditors see all users. Others see themselves, and active users without their rooms. For all other users they get 404.",
+			detail: "Admins and auditors can see any user. Other users can see themselves, and can see other active users " +
+				"without their rooms. They get status 404 for an inactive user.",
 			response: userAnswer{exampleDetail}, errors: []int{http.StatusNotFound},
 		}, userShow, (*api).getUser),
 		writeOperation(operationSpec{
 			id: "changeUser", method: http.MethodPatch, path: "/v1/users/{user}", tag: "users",
-			summary: "Change handle, role, expiry or quota",
-			detail:  "Admins only. With If-Match, 409 if the record has another revision.",
-			body:    map[string]any{"role": bus.Admin, "expires_at": nil},
+			summary: "Change a user's name, role, expiry or other settings",
+			detail: "Requires the admin role. If you send `If-Match` and the user has changed since that revision, you get " +
+				"status 409.",
+			body: map[string]any{"role": bus.Admin, "expires_at": nil},
 		}, http.StatusOK, admin.UserSet, (*api).patchUser),
 		writeOperation(operationSpec{
 			id: "revokeUser", method: http.MethodPost, path: "/v1/users/{user}/revoke", tag: "users",
-			summary: "Revoke a user for good",
-			detail:  "Admins only. A handle means the person: their newest key is revoked. A key means that key and each key with which its user has replaced it; a later key from an admin stays valid, and kept names it. Works even if the audit log cannot be written.",
+			summary: "Revoke a user permanently",
+			detail: "Requires the admin role. If you give a username, that person's newest key is revoked. If you give a key, " +
+				"it is revoked along with any keys that the user replaced it with. A replacement key that an admin " +
+				"registered stays valid, and is reported in `kept`. " + auditNote,
 		}, http.StatusOK, admin.UserRevoke, func(_ *api, ctx context.Context, c *caller, in *revokeRequest) (bus.Change, error) {
 			return c.admin.RevokeUser(ctx, string(in.User), in.OnlyThisKey)
 		}),
 		writeOperation(operationSpec{
 			id: "suspendUser", method: http.MethodPost, path: "/v1/users/{user}/suspend", tag: "users", summary: "Suspend a user",
-			detail: "Admins only. Works even if the audit log cannot be written.",
+			detail: "Requires the admin role. The user loses access until you resume them. " + auditNote,
 		}, http.StatusOK, admin.UserSuspend, func(_ *api, ctx context.Context, c *caller, in *userPath) (bus.Change, error) {
 			return c.admin.SuspendUser(ctx, string(in.User))
 		}),
 		writeOperation(operationSpec{
-			id: "resumeUser", method: http.MethodPost, path: "/v1/users/{user}/resume", tag: "users", summary: "End a suspension",
-			detail: "Admins only.",
+			id: "resumeUser", method: http.MethodPost, path: "/v1/users/{user}/resume", tag: "users", summary: "Resume a suspended user",
+			detail: "Requires the admin role. The user gets back the access that they had before the suspension.",
 		}, http.StatusOK, admin.UserResume, func(_ *api, ctx context.Context, c *caller, in *userPath) (bus.Change, error) {
 			return c.admin.ResumeUser(ctx, string(in.User))
 		}),
 		writeOperation(operationSpec{
 			id: "rotateUser", method: http.MethodPost, path: "/v1/users/{user}/rotate", tag: "users",
-			summary: "Give a user a new key",
-			detail:  "Admins, and users for themselves. The new key gets the handle, the role and the rooms, and the old key is revoked. Users may do this three times a day. Repeat the request to finish an interrupted one.",
-			body:    rotateRequest{SignPub: exampleHex},
+			summary: "Replace a user's key",
+			detail: "Admins can replace any user's key, and users can replace their own up to three times a day. The new key " +
+				"inherits the username, role and rooms, and the old key is revoked. If the request is interrupted, send it " +
+				"again.",
+			body: rotateRequest{SignPub: exampleHex},
 		}, http.StatusOK, admin.UserRotate, (*api).rotateUser),
 		readOperation(operationSpec{
 			id: "explainAccess", method: http.MethodGet, path: "/v1/users/{user}/access", tag: "users",
-			summary:  "Explain what a user may do on NATS",
-			detail:   "Admins, auditors, and users for themselves. The subjects are exactly those that a new credential would contain now.",
+			summary: "Show a user's NATS permissions",
+			detail: "Available to admins, auditors and the user concerned. Returns exactly the subjects that the user would be " +
+				"allowed to use if they connected now.",
 			response: accessAnswer{exampleAccess}, errors: notFound,
 		}, userAccess, (*api).explainAccess),
 		queryOperation(operationSpec{
 			id: "listCredentials", method: http.MethodGet, path: "/v1/users/{user}/credentials", tag: "users",
-			summary:  "List what a user has, and the credentials that they have made or seen",
-			detail:   "Admins, auditors, and users for themselves. Only admins and auditors get the entries of seen. The response has no secret.",
+			summary: "List a user's access and the credentials that they may know",
+			detail: "Available to admins, auditors and the user concerned. Only admins and auditors can see the contents of " +
+				"`seen`, which lists other users' credentials that this user created or was shown. Secrets aren't " +
+				"included.",
 			response: credentialsAnswer{bus.UserAccess{User: exampleUser, Rooms: []bus.RoomGrant{exampleGrant}}}, errors: notFound,
 		}, userAccess, (*api).listCredentials),
 	}

@@ -69,8 +69,8 @@ type hookResponse struct {
 
 type publishAck struct {
 	Room      bus.RoomID `json:"room"`
-	Seq       uint64     `json:"seq"`
-	Duplicate bool       `json:"duplicate,omitempty"`
+	Seq       uint64     `json:"seq" doc:"The message's sequence number in the room."`
+	Duplicate bool       `json:"duplicate,omitempty" doc:"True if the same alert notification was already stored, so this one was dropped."`
 }
 
 var unavailableResponse = hookResponse{status: http.StatusServiceUnavailable}

@@ -153,7 +153,9 @@ func webSocketOpenAPI() jsonObject {
 	return jsonObject{"get": jsonObject{
 		"operationId": "openWebSocket", "tags": []string{"cluster"}, "summary": "Connect to NATS over WebSocket",
 		"security": []jsonObject{}, "responses": responses,
-		"description": "The client must log in with a user's nkey within 5 s. " +
-			"403: the Origin is not in UNIBUS_BROWSER_ORIGINS. 404: WebSocket is turned off.",
+		"description": "Upgrades an HTTP/1.1 connection to a WebSocket that carries the NATS protocol. The request isn't signed. " +
+			"Instead, the client must log in to NATS within 5 seconds, with an nkey, a login token or a workload " +
+			"token. You get status 403 if the Origin header isn't listed in the node's UNIBUS_BROWSER_ORIGINS setting, " +
+			"and 404 if WebSocket is disabled.",
 	}}
 }

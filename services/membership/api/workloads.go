@@ -18,10 +18,10 @@ type issuerPath struct {
 
 type setIssuerRequest struct {
 	issuerPath
-	URL     string `json:"url" doc:"the claim iss of its tokens"`
-	CA      string `json:"ca,omitempty" maxLength:"16384" doc:"PEM; only for keys that are fetched"`
-	Keys    string `json:"keys,omitempty" maxLength:"60000" doc:"the text of a JSON Web Key Set; if absent, the nodes fetch the keys"`
-	Replace bool   `json:"replace,omitempty" doc:"an issuer of that name may have other settings, which these replace"`
+	URL     string `json:"url" doc:"The issuer's URL, which must match the iss claim of its tokens."`
+	CA      string `json:"ca,omitempty" maxLength:"16384" doc:"The CA certificates (PEM) to trust when downloading the signing keys. Not used if you supply keys."`
+	Keys    string `json:"keys,omitempty" maxLength:"60000" doc:"The issuer's signing keys, as the text of a JSON Web Key Set. If omitted, the nodes download them from the issuer."`
+	Replace bool   `json:"replace,omitempty" doc:"Set to true to overwrite an existing issuer that has the same name but different settings."`
 }
 
 func (a *api) setIssuer(ctx context.Context, c *caller, in *setIssuerRequest) (bus.Change, error) {
@@ -51,7 +51,7 @@ type workloadPath struct {
 type setWorkloadRequest struct {
 	workloadPath
 	bus.WorkloadRule
-	Replace bool `json:"replace,omitempty" doc:"a login of that name may have another rule, which this replaces"`
+	Replace bool `json:"replace,omitempty" doc:"Set to true to overwrite an existing workload login that has the same name but a different rule."`
 }
 
 func (a *api) setWorkloadLogin(ctx context.Context, c *caller, in *setWorkloadRequest) (bus.Change, error) {
@@ -64,7 +64,7 @@ func (a *api) revokeWorkloadLogin(ctx context.Context, c *caller, in *workloadPa
 
 type workloadsAnswer struct {
 	Logins []bus.WorkloadInfo `json:"workload_logins"`
-	Next   string             `json:"next"`
+	Next   string             `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. Empty on the last page."`
 }
 
 // listWorkloadLogins returns one page of the workload logins that the caller may see. A workload login lets a pod or CI
@@ -79,7 +79,7 @@ func (a *api) listWorkloadLogins(ctx context.Context, c *caller, in *loginsQuery
 }
 
 type testWorkloadRequest struct {
-	Token string `json:"token" maxLength:"60000" doc:"the platform's token"`
+	Token string `json:"token" maxLength:"60000" doc:"The token to test, as issued by a platform such as Kubernetes or GitHub Actions."`
 }
 
 func (a *api) testWorkloadToken(_ context.Context, c *caller, in *testWorkloadRequest) (bus.WorkloadTest, error) {
@@ -102,42 +102,47 @@ func workloadOperations() []operation {
 	forbidden := []int{http.StatusForbidden}
 	return []operation{
 		readOperation(operationSpec{
-			id: "listIssuers", method: http.MethodGet, path: "/v1/issuers", tag: "users", summary: "List the issuers of workload logins",
-			detail:   "Admins and auditors only.",
+			id: "listIssuers", method: http.MethodGet, path: "/v1/issuers", tag: "users", summary: "List the trusted token issuers",
+			detail: "Requires the admin or auditor role. An issuer is a platform, such as Kubernetes or GitHub Actions, whose " +
+				"tokens can be used for workload logins.",
 			response: issuersAnswer{[]bus.IssuerInfo{{Issuer: issuer, Logins: 1}}}, errors: forbidden,
 		}, issuerList, (*api).listIssuers),
 		writeOperation(operationSpec{
-			id: "setIssuer", method: http.MethodPut, path: "/v1/issuers/{issuer}", tag: "users", summary: "Register or change an issuer",
-			detail: "Admins without an expiry only. The URL cannot change while the issuer has workload logins. No connection is closed.",
-			body:   map[string]any{"url": issuer.URL},
+			id: "setIssuer", method: http.MethodPut, path: "/v1/issuers/{issuer}", tag: "users", summary: "Add or update a token issuer",
+			detail: "Requires an admin whose access has no expiry date. You can't change the issuer's URL while workload " +
+				"logins use it. Existing connections stay open.",
+			body: map[string]any{"url": issuer.URL},
 		}, http.StatusOK, admin.IssuerSet, (*api).setIssuer),
 		writeOperation(operationSpec{
-			id: "removeIssuer", method: http.MethodDelete, path: "/v1/issuers/{issuer}", tag: "users", summary: "Remove an issuer",
-			detail: "Admins only. Its workload logins must have ended.",
+			id: "removeIssuer", method: http.MethodDelete, path: "/v1/issuers/{issuer}", tag: "users", summary: "Remove a token issuer",
+			detail: "Requires the admin role. You must first revoke all the workload logins that use the issuer.",
 		}, http.StatusOK, admin.IssuerRemove, (*api).removeIssuer),
 		readOperation(operationSpec{
 			id: "listWorkloadLogins", method: http.MethodGet, path: "/v1/workloads", tag: "users", summary: "List workload logins",
-			detail:   "Admins and auditors see all, and others their own, also those that have ended. For the next page, send next as after.",
+			detail: "Admins and auditors see every user's workload logins, and other users see their own. Those that no longer " +
+				"work are included. " + pagingNote,
 			response: workloadsAnswer{[]bus.WorkloadInfo{login}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, loginList, (*api).listWorkloadLogins),
 		writeOperation(operationSpec{
 			id: "setWorkloadLogin", method: http.MethodPut, path: "/v1/users/{user}/workloads/{name}", tag: "users",
-			summary: "Let pods or jobs log in as a machine",
-			detail: "Admins only. The claims must include sub, or the platform's ID of the owner: repository_id, project_id, " +
-				"oidc.circleci.com/project-id or pipeline_id. " +
-				"A changed rule closes the connections that the former has admitted.",
+			summary: "Create or update a workload login",
+			detail: "Requires the admin role. A workload login lets pods or CI jobs connect as a machine user with a token " +
+				"from their platform. The required claims must include `sub`, or the platform's ID for the project: " +
+				"`repository_id`, `project_id`, `oidc.circleci.com/project-id` or `pipeline_id`. If you change the rule, " +
+				"connections that logged in under the old rule are closed.",
 			body: map[string]any{"issuer": rule.Issuer, "app_account": rule.Account, "claims": rule.Claims},
 		}, http.StatusOK, admin.WorkloadSet, (*api).setWorkloadLogin),
 		writeOperation(operationSpec{
 			id: "revokeWorkloadLogin", method: http.MethodDelete, path: "/v1/users/{user}/workloads/{name}", tag: "users",
 			summary: "Revoke a workload login",
-			detail:  "Admins only. Closes its connections. Works even if the audit log cannot be written.",
+			detail:  "Requires the admin role. Connections that used the workload login are closed. " + auditNote,
 		}, http.StatusOK, admin.WorkloadRevoke, (*api).revokeWorkloadLogin),
 		readOperation(operationSpec{
 			id: "testWorkloadToken", method: http.MethodPost, path: "/v1/workloads/test", tag: "users",
-			summary: "Find the check that a platform's token fails",
-			detail:  "Admins only. It logs nobody in, and neither stores nor logs the token.",
-			body:    map[string]any{"token": "eyJ..."}, errors: forbidden,
+			summary: "Test whether a platform's token would be accepted",
+			detail: "Requires the admin role. Reports which checks the token passes, and the first one that it fails. No " +
+				"connection is made, and the token is neither stored nor logged.",
+			body: map[string]any{"token": "eyJ..."}, errors: forbidden,
 			response: bus.WorkloadTest{
 				Passed: []string{"form"}, Failed: "audience", Reason: workload.NoLogin, Detail: "the token has 2 audiences, and must have one",
 			},

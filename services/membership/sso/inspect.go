@@ -12,15 +12,15 @@ import (
 
 // Inspection is what a node reads from an ID token in a sign-in.
 type Inspection struct {
-	Rejected string     `json:"rejected,omitempty" doc:"why the node would reject the token, or cannot verify it"`
-	Claims   string     `json:"claims,omitempty" doc:"of the verified ID token, as JSON text"`
-	Userinfo string     `json:"userinfo,omitempty" doc:"the response of the userinfo endpoint as JSON text, if it was asked"`
-	Handle   bus.Handle `json:"handle,omitempty" doc:"the handle that a new user would get"`
+	Rejected string     `json:"rejected,omitempty" doc:"Why the node would reject the ID token, or couldn't verify it."`
+	Claims   string     `json:"claims,omitempty" doc:"The claims of the verified ID token, as a JSON string."`
+	Userinfo string     `json:"userinfo,omitempty" doc:"The response from the provider's userinfo endpoint, as a JSON string. Only present if the node called it."`
+	Handle   bus.Handle `json:"handle,omitempty" doc:"The username that a new user would get."`
 	Groups   []string   `json:"groups"`
 
-	HasGroups        bool `json:"has_groups" doc:"the claim was found, even if it is empty"`
-	GroupsUnreadable bool `json:"groups_unreadable" doc:"the claim has an unknown form, or refers to another source"`
-	Unreachable      bool `json:"unreachable" doc:"the node has no usable response from the provider"`
+	HasGroups        bool `json:"has_groups" doc:"True if the groups claim was found, even if it is empty."`
+	GroupsUnreadable bool `json:"groups_unreadable" doc:"True if the groups claim has an unsupported format, or only points to another source for the groups."`
+	Unreachable      bool `json:"unreachable" doc:"True if the node couldn't get a usable response from the identity provider."`
 }
 
 // Inspect is a dry run of a sign-in. It verifies an ID token under settings that need not be stored, and reports what
