@@ -161,7 +161,7 @@ tools: ## [commit] Install what tests need, and put prometheus, the proxies and 
 	@test/tools.sh forge $(TOOLS) $(FORGE)
 
 .PHONY: docs reference site
-reference: ours ## [manual] Regenerate the pages on commands, settings and metrics, and the table of contents
+reference: ours ## [manual] Regenerate the pages on commands, JSON output, settings and metrics, and the table of contents
 	cd test && go run ./cmd/reference -bin $(BIN)
 
 docs: tools needs-manual ## [manual] Run the manual's commands on live clusters, and compare their output (UPDATE=1 rewrites it); try the site

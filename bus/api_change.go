@@ -14,7 +14,7 @@ type Change struct {
 	Holders   int      `json:"holders" doc:"The number of services that had to confirm the change, because they held a lease (a 10-second permit to cache users' permissions)."`
 	Expired   []string `json:"expired" doc:"Services that didn't confirm the change, so it waited until their cached permissions expired."`
 	Callouts  string   `json:"callouts" doc:"How many of the active auth services confirmed the change, such as 2/3."`
-	Closed    int      `json:"closed" doc:"The number of client connections that were closed. Omitted if nobody lost access."`
+	Closed    int      `json:"closed" doc:"The number of client connections that were closed."`
 	Servers   string   `json:"servers,omitempty" doc:"How many NATS servers confirmed that the affected connections are closed, such as 3/3. Omitted if nobody lost access."`
 	ElapsedMS int64    `json:"elapsed_ms" doc:"The time from saving the change to confirming it."`
 	Verified  bool     `json:"verified" doc:"True if the cluster confirmed the change. If false, it was saved but may not be in effect on every node, so repeat the request."`

@@ -122,12 +122,12 @@ type MessageHeader struct {
 // ReceivedMessage is a room message in the format that applications receive when they read a room as JSON lines.
 type ReceivedMessage struct {
 	Room   RoomID   `json:"room"`
-	Handle Handle   `json:"handle"`         // the sender's handle; empty if the sender is not a member
-	Hook   HookName `json:"hook,omitempty"` // set if the sender is a hook
+	Handle Handle   `json:"handle" doc:"The sender's username, or empty if the sender isn't a member."`
+	Hook   HookName `json:"hook,omitempty" doc:"The webhook that sent the message, if any."`
 	StoredMessage
-	Text     *string         `json:"text,omitempty"`     // Data as text, if it is UTF-8; without Original
-	Original json.RawMessage `json:"original,omitempty"` // the JSON from which a hook made the text
-	Next     uint64          `json:"next,omitempty"`     // in a durable room, the cursor for resuming after this message
+	Text     *string         `json:"text,omitempty" doc:"The payload as a string, if it is valid UTF-8. For a webhook message, this is only the readable text."`
+	Original json.RawMessage `json:"original,omitempty" doc:"The JSON document that was posted to the webhook."`
+	Next     uint64          `json:"next,omitempty" doc:"The position to resume reading from. Pass it together with the timestamp, as --from NEXT@TIME, so that it stays valid after a restore from backup."`
 }
 
 // ToReceived converts a stored message to the format in which applications receive it. by and hook identify the sender,

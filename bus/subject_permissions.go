@@ -31,25 +31,25 @@ type SubjectUse struct {
 
 // SubjectDecision is what nats-server does with a [SubjectUse]. All fields but Allowed and AsResponse are about subscriptions.
 type SubjectDecision struct {
-	Allowed bool `json:"allowed"` // the server accepts the message or the subscription
+	Allowed bool `json:"allowed" doc:"True if the action is allowed. Otherwise, the exit code is 1."`
 
 	// AsResponse is set for a rejected message if the server would accept it as the response to a request with this
 	// reply subject.
-	AsResponse bool `json:"as_response,omitempty"`
+	AsResponse bool `json:"as_response,omitempty" doc:"True if a rejected message would be accepted as the reply to a request."`
 
 	// LeftOut lists the subjects that an accepted subscription matches, but doesn't receive because they are denied.
-	LeftOut []string `json:"left_out,omitempty"`
+	LeftOut []string `json:"left_out,omitempty" doc:"Matching subjects that the subscription won't receive."`
 	// Unnamed lists the subjects that an accepted subscription receives although the allow list doesn't include them.
 	// LeftOut still applies.
-	Unnamed []string `json:"unnamed,omitempty"`
+	Unnamed []string `json:"unnamed,omitempty" doc:"Subjects that the subscription will receive although they are outside the user's allowed patterns."`
 	// ReceivedThrough is set for a rejected subscription. It is a wider subscription, if any, that the server accepts
 	// and that receives some of the same messages.
-	ReceivedThrough string `json:"received_through,omitempty"`
+	ReceivedThrough string `json:"received_through,omitempty" doc:"A wider subscription through which the user could get the messages, although this one is rejected."`
 	// ThroughQueue is the queue group that ReceivedThrough needs, if the use names none. ReceivedThrough may then be the same
 	// subject as that of the use.
-	ThroughQueue string `json:"through_queue,omitempty"`
+	ThroughQueue string `json:"through_queue,omitempty" doc:"The queue group that the subscription in received_through must use."`
 	// NewerServersDiffer is set for nats-server 2.15.3 if later ones decide the opposite of Allowed.
-	NewerServersDiffer bool `json:"newer_servers_differ,omitempty"`
+	NewerServersDiffer bool `json:"newer_servers_differ,omitempty" doc:"True if the answer applies to nats-server 2.15.3, and later versions do the opposite."`
 }
 
 // Decide predicts how nats-server 2.15.3, the oldest supported version, treats an attempt to publish or subscribe with

@@ -59,11 +59,11 @@ func ParseAppointment(s string) (*seal.Appointment, error) {
 
 // Appointed records that an admin appointed a new owner of an encrypted room.
 type Appointed struct {
-	Epoch  uint64        `json:"epoch"` // the first epoch that the owner can read
-	At     time.Time     `json:"at"`    // time of the appointment, by the clock of the new owner
+	Epoch  uint64        `json:"epoch" doc:"The first key version that the new owner can read."`
+	At     time.Time     `json:"at"` // time of the appointment, by the clock of the new owner
 	Owner  bus.UserKey   `json:"owner"`
 	Admin  bus.UserKey   `json:"admin"`
-	Passed []bus.UserKey `json:"passed"` // earlier owners who were still in the room, and could have admitted the new one
+	Passed []bus.UserKey `json:"passed" doc:"The existing owners that the admin bypassed."`
 }
 
 // appointmentsAfter returns the room owners that admins appointed after the given epoch (key generation). It finds them

@@ -40,10 +40,10 @@ func (k *Keys) lookupUser(ctx context.Context, name string) (key bus.UserKey, is
 type UserFingerprint struct {
 	User     bus.UserKey  `json:"sign_pub"`
 	NKey     string       `json:"nkey"`
-	Number   string       `json:"number"`
-	Was      *bus.UserKey `json:"was"`      // the key that this username had before, if it was a different one
-	Verified *time.Time   `json:"verified"` // when the fingerprints were compared; null: never
-	Admin    bool         `json:"admin"`    // this user trusts them to appoint owners
+	Number   string       `json:"number" doc:"A fingerprint to compare with that person."`
+	Was      *bus.UserKey `json:"was" doc:"Their previous key, if it has changed. The exit code is then 1, until you run the command with --accept."`
+	Verified *time.Time   `json:"verified" doc:"When you last confirmed the fingerprint, or null if you never have."`
+	Admin    bool         `json:"admin" doc:"True if you trust them to appoint owners of encrypted rooms."`
 }
 
 // Fingerprint returns the fingerprint to compare with a user, who is identified by username or key. Unlike Resolve, it

@@ -53,21 +53,21 @@ type QueueInfo struct {
 	Room           bus.RoomID `json:"room"`
 	Name           string     `json:"name"`
 	Topics         []string   `json:"topics"`
-	MaxDeliver     int        `json:"max_deliver"` // -1: no limit
+	MaxDeliver     int        `json:"max_deliver" doc:"The maximum number of attempts per job, or -1 for no limit."`
 	AckWaitSeconds float64    `json:"ack_wait_seconds"`
 	MaxAckPending  int        `json:"max_ack_pending"`
 	CreatedAt      time.Time  `json:"created_at"`
 
-	Waiting     uint64     `json:"waiting"`      // jobs that a worker could take now
-	OldestAt    *time.Time `json:"oldest_at"`    // when the oldest of them was stored; nil if there is none
-	InProgress  int        `json:"in_progress"`  // jobs that a worker has, or whose retry is not due yet
-	IdleWorkers int        `json:"idle_workers"` // open requests for jobs
-	DeadLetters int        `json:"dead_letters"` // dead letters that nobody has retried or discarded
-	LostJobs    uint64     `json:"lost_jobs"`    // unfinished jobs that the room's retention has removed
-	LostAt      *time.Time `json:"lost_at"`      // when that last happened; nil: never
+	Waiting     uint64     `json:"waiting" doc:"Jobs that a worker could take now."`
+	OldestAt    *time.Time `json:"oldest_at" doc:"When the oldest waiting job was stored, or null if none is waiting."`
+	InProgress  int        `json:"in_progress" doc:"Jobs that are running or waiting for a retry delay to pass."`
+	IdleWorkers int        `json:"idle_workers" doc:"Open pull requests from workers waiting for a job."`
+	DeadLetters int        `json:"dead_letters" doc:"Failed jobs that nobody has retried or discarded."`
+	LostJobs    uint64     `json:"lost_jobs" doc:"Unfinished jobs that the room's retention limits deleted."`
+	LostAt      *time.Time `json:"lost_at" doc:"When retention last deleted an unfinished job, or null if it never has."`
 
-	Running  int  `json:"running"`  // of InProgress: jobs that a worker has
-	Returned int  `json:"returned"` // of Waiting: jobs that a worker has handed back or abandoned
+	Running  int  `json:"running" doc:"Jobs that workers are processing."`
+	Returned int  `json:"returned" doc:"Waiting jobs that have been delivered before."`
 	Paused   bool `json:"paused"`
 }
 

@@ -31,11 +31,11 @@ type RekeyOptions struct {
 // RekeyResult is the result of Keys.Rekey.
 type RekeyResult struct {
 	Room    bus.RoomID        `json:"room"`
-	Epoch   uint64            `json:"epoch"`
+	Epoch   uint64            `json:"epoch" doc:"The version number of the room's key."`
 	Members int               `json:"members"`
-	Changes []seal.Difference `json:"changes"` // membership changes since the previous roster
+	Changes []seal.Difference `json:"changes" doc:"The members whose role changed."`
 	Already bool              `json:"already"` // the room needed no new key; nothing was changed
-	Number  string            `json:"number"`
+	Number  string            `json:"number" doc:"A fingerprint that members can compare."`
 }
 
 // Rekey creates a new key for an encrypted room if the room needs one. Each key starts a new epoch, with its own signed

@@ -17,23 +17,23 @@ import (
 // except RekeyRequired, Why and Waiting, which are as the servers report them.
 type RoomKeyStatus struct {
 	Room   bus.RoomID `json:"room"`
-	Epoch  uint64     `json:"epoch"` // 0: the room has no key yet
-	Roster seal.Hash  `json:"roster"`
-	Number string     `json:"number"` // the fingerprint to compare with other members; empty without an epoch
+	Epoch  uint64     `json:"epoch" doc:"The version number of the room's key, or 0 if it has none yet."`
+	Roster seal.Hash  `json:"roster" doc:"The hash of the signed member list."`
+	Number string     `json:"number" doc:"A fingerprint to compare with other members."`
 	// Verified is when the room's fingerprint was compared with other members, under the current key or an earlier one.
 	// It is nil if that never happened.
-	Verified *time.Time   `json:"verified"`
-	Signer   *bus.UserKey `json:"signer"`
-	Members  int          `json:"members"` // number of members in the signed roster
-	HasKey   bool         `json:"has_key"` // this user can read and write
+	Verified *time.Time   `json:"verified" doc:"When you last confirmed the fingerprint."`
+	Signer   *bus.UserKey `json:"signer" doc:"Who signed the member list."`
+	Members  int          `json:"members" doc:"The number of members in the signed list."`
+	HasKey   bool         `json:"has_key" doc:"True if you have the key needed to read and publish."`
 	// Owner reports whether this user is an owner in the signed member list. If the room has no such list yet, it
 	// reports whether this user created the room.
-	Owner         bool                `json:"owner"`
+	Owner         bool                `json:"owner" doc:"True if you can create the next key."`
 	RekeyRequired bool                `json:"rekey_required"`
-	Why           []bus.RekeyReason   `json:"why"`
-	Waiting       []bus.WaitingMember `json:"waiting"`
-	Promised      int                 `json:"promised"`  // how many of Waiting get the next key because an owner has admitted them
-	Appointed     []Appointed         `json:"appointed"` // owners whom admins have appointed since the fingerprints were compared
+	Why           []bus.RekeyReason   `json:"why" doc:"The reasons why the room needs a new key."`
+	Waiting       []bus.WaitingMember `json:"waiting" doc:"Members whose new role won't take effect until an owner signs the member list again."`
+	Promised      int                 `json:"promised" doc:"How many of the waiting members an owner has already approved."`
+	Appointed     []Appointed         `json:"appointed" doc:"Owners that an admin has appointed since you confirmed the fingerprint. If there are any, the exit code is 1."`
 }
 
 // RoomStatus fetches and verifies the keys of an encrypted room, and returns their status. A user's first call verifies

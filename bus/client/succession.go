@@ -66,12 +66,12 @@ func (r *roomKeys) isSuccessor(a seal.Admission, user bus.UserKey) bool {
 // InheritResult is the result of taking over one encrypted room from an earlier identity.
 type InheritResult struct {
 	Room   bus.RoomID `json:"room"`
-	Epochs int        `json:"epochs"` // number of epochs whose messages the user can read again
+	Epochs int        `json:"epochs" doc:"The number of key versions whose messages you can read again."`
 	HasKey bool       `json:"has_key"`
 	// Err is the reason why some of the room's keys could not be taken over, or nil. If it is a bus.Unavailable error,
 	// a later call of Keys.Inherit can succeed. Otherwise an owner must admit the user.
 	Err error  `json:"-"`
-	Why string `json:"why,omitempty"` // the text of Err
+	Why string `json:"why,omitempty" doc:"Why the room's keys couldn't be recovered."`
 }
 
 // Inherit transfers the keys of encrypted rooms from former, the user's previous identity, to the current one.

@@ -19,11 +19,11 @@ const ReportsPerNode = 3
 // Difference describes a stream whose replicas have different content.
 type Difference struct {
 	Stream string `json:"stream"`
-	Node   string `json:"node"`           // the node that is missing something, if two others agree; else ""
-	Found  string `json:"found"`          // a one-line description for people
-	Lags   bool   `json:"lags,omitempty"` // a replica hasn't received the newest messages or removals, which doesn't imply damage
+	Node   string `json:"node" doc:"The node with the corrupt replica. If this is empty, the command can't tell which replica is wrong, so don't erase any node's data."`
+	Found  string `json:"found" doc:"A description of the mismatch."`
+	Lags   bool   `json:"lags,omitempty" doc:"True if the replica just hasn't caught up yet, or if expiry or interest retention could explain the difference. A deep check then exits with code 1 instead of 2."`
 	// Holder is the only compared node that has the messages in question, or "". Compare doesn't set it.
-	Holder string `json:"holder,omitempty"`
+	Holder string `json:"holder,omitempty" doc:"The node that has the affected messages, if only one does."`
 }
 
 // Compare finds stream replicas that differ from the others, using the counts that the servers report. reports contains

@@ -46,15 +46,15 @@ const (
 type Comparison struct {
 	Stream string `json:"stream"`
 	stream.Extent
-	Nodes       []string     `json:"nodes"`   // nodes whose replicas were read from the start to the end
-	Missing     []string     `json:"missing"` // the other nodes that should have a replica, including slow ones, so it doesn't imply a loss
-	Differences []Difference `json:"differences"`
+	Nodes       []string     `json:"nodes" doc:"The nodes whose replicas were compared."`
+	Missing     []string     `json:"missing" doc:"Nodes whose replica couldn't be read to the end. Those replicas aren't necessarily corrupt."`
+	Differences []Difference `json:"differences" doc:"Mismatches between the replicas, ignoring expired messages."`
 
 	// Gaps lists the sequence ranges after the first message for which no replica has a message, up to maxGaps of them.
 	// Only the caller can tell whether those messages were deleted on purpose.
 	Gaps [][2]uint64 `json:"-"`
 	// Lost is set by the caller: a description of the unexplained gaps, or "".
-	Lost string `json:"lost,omitempty"`
+	Lost string `json:"lost,omitempty" doc:"Describes messages that have disappeared from a room without expiring or being deleted. The exit code is then 2."`
 
 	differing seqRange // covers all Differences
 }

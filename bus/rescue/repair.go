@@ -514,11 +514,11 @@ func waitUntilWritable(ctx context.Context, nc *nats.Conn, name string) error {
 // ReplicaResult is the result of RaiseReplicas for one stream.
 type ReplicaResult struct {
 	Stream           string `json:"stream"`
-	Was              int    `json:"was"`
+	Was              int    `json:"was" doc:"The previous replica count."`
 	Replicas         int    `json:"replicas"`
 	Leader           string `json:"leader"`
-	FollowersCurrent int    `json:"followers_current"`
-	Written          bool   `json:"written"` // the stream accepted a write afterwards
+	FollowersCurrent int    `json:"followers_current" doc:"How many followers are up to date."`
+	Written          bool   `json:"written" doc:"True if the stream accepted a test write."`
 }
 
 // RaiseReplicas gives each of the control-plane streams (those of account CTRL) three replicas. It returns when all of

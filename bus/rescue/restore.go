@@ -35,18 +35,18 @@ type RestoreOptions struct {
 
 // RestoreReport is the result of a restore, or of a dry run.
 type RestoreReport struct {
-	Parts []PartReport `json:"parts"`
+	Parts []PartReport `json:"parts" doc:"One entry for each kind of record, such as users or rooms."`
 	// Revoked lists the users who were active in the cluster, and whom the restore revoked because of the snapshot or
 	// RestoreOptions.Revoked.
-	Revoked  []bus.UserKey   `json:"revoked"`
-	Archived []bus.RoomID    `json:"archived"` // rooms that were active in the cluster, and that the restore archived
+	Revoked  []bus.UserKey   `json:"revoked" doc:"The hex keys of active users that the restore revoked, because the backup has them as revoked or you listed them with --revoked."`
+	Archived []bus.RoomID    `json:"archived" doc:"Active rooms that the restore archived, because the backup has them as archived."`
 	Skipped  []SkippedRecord `json:"skipped"`
-	Verified int             `json:"verified"` // records that were compared successfully after the last write; 0 in a dry run
-	Hooks    []RestoredHook  `json:"hooks"`
-	Wider    []WiderAccess   `json:"wider,omitempty"` // access that the cluster grants beyond the snapshot; only with Merge
-	Tokens   []RestoredToken `json:"tokens,omitempty"`
+	Verified int             `json:"verified" doc:"The number of records that were read back correctly. It is 0 in a dry run."`
+	Hooks    []RestoredHook  `json:"hooks" doc:"The restored webhooks."`
+	Wider    []WiderAccess   `json:"wider,omitempty" doc:"With --merge, the cases where the cluster grants more access than the backup."`
+	Tokens   []RestoredToken `json:"tokens,omitempty" doc:"The backup's login tokens. They stay disabled unless you restore with --revive-tokens."`
 
-	Workloads []bus.WorkloadInfo `json:"workload_logins,omitempty"` // workload logins that work in the snapshot, and are restored as ended
+	Workloads []bus.WorkloadInfo `json:"workload_logins,omitempty" doc:"Workload logins that worked when the backup was made, and are restored as revoked."`
 }
 
 // RestoredHook describes a webhook that a restore added to the cluster. If KnownTo is empty, the hook's secret works
@@ -56,17 +56,17 @@ type RestoredHook struct {
 	Room    bus.RoomID   `json:"room"`
 	Name    bus.HookName `json:"name"`
 	Key     bus.UserKey  `json:"sign_pub"`
-	KnownTo bus.Handle   `json:"known_to,omitempty"` // the user in RestoreOptions.Revoked because of whom the hook is restored as revoked
+	KnownTo bus.Handle   `json:"known_to,omitempty" doc:"Someone listed in --revoked who knew the webhook's secret. The webhook is then revoked too."`
 }
 
 // PartReport counts what a restore did with the records of one snapshot part, such as users or rooms.
 type PartReport struct {
 	Part       string `json:"part"`
-	Snapshot   int    `json:"snapshot"`
-	Same       int    `json:"same"` // records that exist already, with the same content
-	Written    int    `json:"written"`
+	Snapshot   int    `json:"snapshot" doc:"How many records the backup contains."`
+	Same       int    `json:"same" doc:"How many were already in the cluster."`
+	Written    int    `json:"written" doc:"How many were restored."`
 	Skipped    int    `json:"skipped"`
-	Unreadable int    `json:"unreadable"` // unreadable records, which deny access to their key before and after
+	Unreadable int    `json:"unreadable" doc:"How many couldn't be decoded and were restored unchanged. unibus denies the access that they describe."`
 }
 
 // SkippedRecord is a record of the snapshot that was not restored.

@@ -32,10 +32,10 @@ type RestoredToken struct {
 	Handle    bus.Handle     `json:"handle"`
 	Account   bus.AppAccount `json:"app_account,omitempty"`
 	ExpiresAt *time.Time     `json:"expires_at"`
-	Revived   bool           `json:"revived"`
+	Revived   bool           `json:"revived" doc:"True if the token works again."`
 	// KnownTo is the user in RestoreOptions.Revoked who created the token, or may have the key of the machine user that
 	// did. TokenChoice.All leaves such a token out. For a revived token, the caller may name any user who has left.
-	KnownTo bus.Handle `json:"known_to,omitempty"`
+	KnownTo bus.Handle `json:"known_to,omitempty" doc:"Someone listed in --revoked who may still have the token, because they created it or may have the key of the machine user that did. For a revived token, this can be any user who has lost access."`
 }
 
 // WithholdTokens marks all workload logins in a user's record as ended, along with the login tokens that revive doesn't

@@ -20,7 +20,7 @@ type WiderAccess struct {
 	Part string `json:"part"`
 	Key  string `json:"key"`
 	What string `json:"what"`
-	Next string `json:"next"` // the command that removes the access
+	Next string `json:"next" doc:"The command that removes the extra access."`
 }
 
 // findWiderAccess returns the access that the cluster (live) grants beyond the snapshot. It examines the records that

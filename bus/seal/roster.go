@@ -318,8 +318,8 @@ func (r *Roster) BypassedOwners(previous *Roster) []bus.UserKey {
 // Difference describes, for display, how one user's role differs between two signed member lists.
 type Difference struct {
 	User bus.UserKey  `json:"sign_pub"`
-	Was  bus.RoomRole `json:"was"` // empty: not in the roster
-	Now  bus.RoomRole `json:"now"`
+	Was  bus.RoomRole `json:"was" doc:"The old role, or empty if they weren't a member."`
+	Now  bus.RoomRole `json:"now" doc:"The new role, or empty if they are no longer a member."`
 }
 
 // Differences lists the members who were added, removed or given another role between the rosters previous and r,

@@ -21,10 +21,10 @@ type Health struct {
 	Stream           string `json:"stream"`
 	Replicas         int    `json:"replicas"`
 	Leader           string `json:"leader"`
-	FollowersCurrent int    `json:"followers_current"`
+	FollowersCurrent int    `json:"followers_current" doc:"How many followers are up to date."`
 	Followers        int    `json:"followers"`
-	MaxLag           uint64 `json:"max_follower_lag"`
-	Messages         uint64 `json:"messages"`
+	MaxLag           uint64 `json:"max_follower_lag" doc:"How far behind the slowest follower is."`
+	Messages         uint64 `json:"messages" doc:"The message count, including old revisions and internal markers."`
 	Bytes            uint64 `json:"bytes"`
 	LimitBytes       uint64 `json:"-"` // size at which the stream rejects writes; 0: it drops the oldest message instead
 	LimitMessages    uint64 `json:"-"` // the same in messages; 0: no limit

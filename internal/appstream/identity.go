@@ -17,7 +17,7 @@ import (
 // every message again when the leader changes, or when a restart makes the times equal.
 type SplitIdentity struct {
 	Stream     string             `json:"stream"` // ACCOUNT/STREAM
-	Endangered []EndangeredSource `json:"endangered"`
+	Endangered []EndangeredSource `json:"endangered" doc:"Streams that use this one as a source, and may copy its messages twice."`
 }
 
 // EndangeredSource is a stream in the same account that sources a SplitIdentity stream, and so could receive its
@@ -25,7 +25,7 @@ type SplitIdentity struct {
 type EndangeredSource struct {
 	Stream   string `json:"stream"`
 	Source   string `json:"source"`
-	StartSeq uint64 `json:"opt_start_seq"` // the start sequence that neither repeats nor skips messages
+	StartSeq uint64 `json:"opt_start_seq" doc:"The start sequence that neither repeats nor skips messages."`
 }
 
 // SplitIdentities returns the account's streams whose replicas disagree on the creation time, judging by the servers

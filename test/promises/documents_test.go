@@ -26,7 +26,9 @@ var (
 	fieldPattern = regexp.MustCompile("(?m)\"([a-z_0-9]+)\" *:|[{,]\"([a-z_]+)\"|^- .*?`([a-z_0-9]+)`.*?:")
 	// An outline names fields and types of the API: `{user: UserInfo, rooms: [{room}]}`.
 	outlinePattern = regexp.MustCompile("`({[a-z][^`]*}|[A-Z][a-z]\\w+)`")
-	wordPattern    = regexp.MustCompile(`[\w-]+`)
+	// The generated page lists the fields of a struct as "- `name` (type)", with nested lists for nested objects.
+	listedFieldPattern = regexp.MustCompile("(?m)^ *- `([a-z][\\w-]*)` \\(")
+	wordPattern        = regexp.MustCompile(`[\w-]+`)
 )
 
 // sections yields the headings of a page, each with its text.
@@ -92,8 +94,11 @@ func (s schemas) fieldNames(word string, outer ...string) (names []string) {
 	return names
 }
 
-// outlineFields returns the fields in the outlines of a text.
+// outlineFields returns the fields in the outlines and generated lists of a text.
 func (s schemas) outlineFields(text string) (names []string) {
+	for _, m := range listedFieldPattern.FindAllStringSubmatch(text, -1) {
+		names = append(names, m[1])
+	}
 	for _, word := range wordPattern.FindAllString(strings.Join(outlinePattern.FindAllString(text, -1), " "), -1) {
 		names = append(names, s.fieldNames(word)...)
 	}
@@ -146,6 +151,7 @@ func TestPagesAreRead(t *testing.T) {
 		"one more command":  {fields, text, "keys", "keys, key list", ""},
 		"a renamed field":   {fields, text, `"file"`, `"path"`, "gone: key show FILE prints file"},
 		"in a list":         {fields, text, `"seq"`, `"n"`, "gone: key show FILE prints seq"},
+		"in a nested list":  {fields, "## keys\n- `a` (object)\n  - `b` (string)\n", "`b`", "`c`", "gone: keys prints b"},
 		"in a sentence":     {fields, text, "`waiting`", "`left`", "gone: key show FILE prints waiting"},
 	} {
 		got := brokenPromises(c.read(c.page), c.read(strings.Replace(c.page, c.change, c.to, 1)))

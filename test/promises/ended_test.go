@@ -47,11 +47,22 @@ var endedSince10b = map[string]string{
 // that it fails when that is no longer true. They apply to a release's scripts and its TestSDK, and to the whole suite of the
 // newest release.
 var amendments = map[string][]amendment{
-	cluster.Release6: {commandWithM, listAlias, wordAfterDashes},
-	cluster.Release7: {commandWithM, listAlias},
-	cluster.Release8: {commandWithM},
-	cluster.Release9: {commandWithM},
+	cluster.Release6:   {commandWithM, listAlias, wordAfterDashes, completedPrefix, completedCommand},
+	cluster.Release7:   {commandWithM, listAlias, completedPrefix, completedCommand},
+	cluster.Release8:   {commandWithM, completedPrefix, completedCommand},
+	cluster.Release9:   {commandWithM, completedPrefix, completedCommand},
+	cluster.Release10:  {completedPrefix, completedCommand},
+	cluster.Release10b: {completedPrefix, completedCommand},
+	cluster.Release11:  {completedPrefix, completedCommand},
+	cluster.Release12: {
+		completedPrefix, completedCommand,
+		{"test/accounts/shares_test.go", `account stats", "local account add stats"`, `account stats", "account add stats"`, hiddenInHints},
+		{"test/accounts/shares_test.go", `the share", "local share remove`, `the share", "share remove`, hiddenInHints},
+		{"test/nodes/local_restore_test.go", `shFails("local account add"`, `shFails("account add"`, hiddenInHints},
+	},
 }
+
+const hiddenInHints = "hints on stderr now suggest account and share, because the forms under local are hidden"
 
 type amendment struct {
 	file, before, after string // before occurs once in the file
@@ -62,6 +73,13 @@ var commandWithM = amendment{
 	"cli/unibusctl/testdata/script/manual.txtar", "m --generate-bash-completion\n! stdout .\n", "m --generate-bash-completion\nstdout migrate\n! stdout manual\n",
 	"the script shows that the command manual is hidden, and took it that no other begins with m",
 }
+
+var completedPrefix = amendment{
+	"cli/unibusctl/testdata/script/completion.txtar", "(unibusctl identity con)", "(unibusctl identity sh)",
+	"identity convert was the example of a completion, and is hidden now",
+}
+
+var completedCommand = amendment{completedPrefix.file, "stdout '^convert$'", "stdout '^show$'", completedPrefix.reason}
 
 var listAlias = amendment{
 	"cli/unibusctl/testdata/script/api.txtar", "exits 2 unibusctl user ls\n", "exits 2 unibusctl user lisst\n",

@@ -82,7 +82,7 @@ func (o *operation) describeSuccess(status int) string {
 	case o.contentType != "":
 		return "The contents of the file."
 	case slices.Contains(o.statuses, http.StatusCreated):
-		return "The item already exists, so nothing was changed."
+		return "Nothing needed to change, for example because an earlier attempt already succeeded."
 	case o.responseType == reflect.TypeFor[bus.Change]():
 		return "The change is in effect on every node. If nothing needed to change, `already` is true."
 	}

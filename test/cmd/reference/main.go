@@ -1,6 +1,6 @@
 // Command reference generates the manual's reference pages from text that is already in the code: commands and settings from the
-// help of the built binaries, metrics from their declarations, alerts from the rules file, and the contents page from the site's
-// navigation. Run it with "make reference".
+// help of the built binaries, metrics from their declarations, alerts from the rules file, JSON output from the structs that
+// json_output.txt names, and the contents page from the site's navigation. Run it with "make reference".
 //
 // Each page starts with a handwritten introduction. Only the text after the marker line is replaced.
 package main
@@ -44,7 +44,8 @@ func run(ctx context.Context, root, bin string, checkOnly bool) error {
 	metrics, metricsErr := renderMetrics(tree)
 	alerts, alertsErr := renderAlerts(tree)
 	contents, contentsErr := renderContents(tree)
-	if err := errors.Join(metricsErr, alertsErr, contentsErr); err != nil {
+	jsonOutput, jsonErr := renderJSONOutput(tree, jsonOutline)
+	if err := errors.Join(metricsErr, alertsErr, contentsErr, jsonErr); err != nil {
 		return err
 	}
 	manual := parseManual(help[unibusctl])
@@ -52,6 +53,7 @@ func run(ctx context.Context, root, bin string, checkOnly bool) error {
 		updatePage(filepath.Join(root, "docs/reference/commands.md"), renderCommands(manual), checkOnly),
 		updatePage(filepath.Join(root, "docs/operate/settings.md"), renderSettings(help, manual), checkOnly),
 		updatePage(filepath.Join(root, "docs/reference/metrics.md"), metrics+alerts, checkOnly),
+		updatePage(filepath.Join(root, "docs/reference/json-output.md"), jsonOutput, checkOnly),
 		updatePage(filepath.Join(root, "docs/README.md"), contents, checkOnly),
 	)
 }

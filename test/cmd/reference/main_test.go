@@ -63,3 +63,44 @@ func TestAlertPlaceholders(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+// A struct is listed with its embedded and nested fields, and a reference that no longer resolves is an error.
+func TestJSONOutput(t *testing.T) {
+	source := func(text string) *fstest.MapFile {
+		return &fstest.MapFile{Data: []byte(strings.ReplaceAll(text, "'", "`"))}
+	}
+	tree := fstest.MapFS{
+		"docs/reference/openapi.json": source(`{"components": {"schemas": {"User": {}}}}`),
+		"bus/a.go":                    source(`package bus; type User struct{}; type Key [32]byte; func (Key) MarshalText() {}`),
+		"cli/p/a.go": source(`package p
+			import "unibus.internal/bus"
+			type report struct {
+				extent
+				Key    bus.Key    'json:"key,omitempty" doc:"A *key."'
+				Users  []bus.User 'json:"users"'
+				Old    *extent    'json:"old"'
+				New    []extent   'json:"new"'
+				Secret string     'json:"-"'
+				cache  int
+			}
+			type extent struct { Last uint64 'json:"last"' }`),
+	}
+	got, err := renderJSONOutput(tree, "## run\n\n- Result: @p.report\n")
+	want := strings.ReplaceAll(`
+## run
+
+- Result:
+  - 'last' (number)
+  - 'key' (string, optional): A \*key.
+  - 'users' (list of 'User')
+  - 'old' (object)
+    - 'last' (number)
+  - 'new' (list of object, as in 'old')
+`, "'", "`")
+	if err != nil || got != want {
+		t.Errorf("got %s, %v", got, err)
+	}
+	if _, err := renderJSONOutput(tree, "@p.renamed"); err == nil {
+		t.Error("an unknown type was accepted")
+	}
+}

@@ -57,37 +57,37 @@ type ApplyOptions struct {
 
 // ApplyResult is the JSON output of Apply.
 type ApplyResult struct {
-	Applied      bool          `json:"applied"` // false: Steps is only a plan
-	Steps        []appliedStep `json:"steps"`
+	Applied      bool          `json:"applied" doc:"False if the command only previewed the changes. It is true even if the run failed after making some changes, so check the exit code too."`
+	Steps        []appliedStep `json:"steps" doc:"One entry for each change."`
 	Notes        []string      `json:"notes"`
-	LosingAccess []string      `json:"lose"`  // people who lose all their access
-	Joins        []appliedJoin `json:"joins"` // the join command of each invited user, shown once
-	Hooks        []appliedHook `json:"hooks"` // new hooks with their secrets, shown once
+	LosingAccess []string      `json:"lose" doc:"Users who lose all their access, and so count towards the safety limit of --prune."`
+	Joins        []appliedJoin `json:"joins" doc:"The command that each invited user runs to join. It contains a secret that is only shown once."`
+	Hooks        []appliedHook `json:"hooks" doc:"New webhooks, with secrets that are only shown once."`
 
-	Invites   []appliedInvite `json:"invites"`    // reusable invites that have got a token
-	LeftAlone []string        `json:"left_alone"` // see Plan
-	Unnamed   []string        `json:"unnamed"`
+	Invites   []appliedInvite `json:"invites" doc:"Reusable invites that got a new token. The token and join command are only included with --secrets-out -."`
+	LeftAlone []string        `json:"left_alone" doc:"Additional changes that --prune would make."` // see Plan
+	Unnamed   []string        `json:"unnamed" doc:"Rooms and accounts that aren't in the file."`
 
 	Warnings []string `json:"warnings,omitempty"`
-	Blocked  string   `json:"blocked,omitempty"` // why --yes does not apply the plan: see Plan.Obstacle
+	Blocked  string   `json:"blocked,omitempty" doc:"Why the plan can't be applied with --yes."` // why --yes does not apply the plan: see Plan.Obstacle
 }
 
 type appliedStep struct {
 	What          string   `json:"what"`
-	RevokesAccess bool     `json:"takes"` // the step takes access away
-	Widens        bool     `json:"widens"`
+	RevokesAccess bool     `json:"takes" doc:"True if the change removes access."`
+	Widens        bool     `json:"widens" doc:"True if the change adds access."`
 	Details       []string `json:"details,omitempty"`
 
-	Hooks []bus.HookInfo `json:"hooks,omitempty"` // hooks whose secret the affected user knows: see bus.Change
+	Hooks []bus.HookInfo `json:"hooks,omitempty" doc:"Webhooks whose secrets the affected user knows, and that still work."`
 
-	Left bus.Credentials `json:"left,omitzero"` // credentials that the user has made or seen, and that stay valid
+	Left bus.Credentials `json:"left,omitzero" doc:"Other credentials that the affected user knows, and that still work."`
 
-	Audience string `json:"audience,omitempty"` // of the workload login that the step has set
+	Audience string `json:"audience,omitempty" doc:"For a workload login, the audience that tokens must have."`
 
-	Changes      bool     `json:"changes,omitempty"` // see Step
+	Changes      bool     `json:"changes,omitempty" doc:"True if the step modifies an existing item, shown as ~ in a terminal."` // see Step
 	Irreversible bool     `json:"irreversible,omitempty"`
 	Remarks      []string `json:"remarks,omitempty"`
-	Effects      []Effect `json:"effects,omitempty"`
+	Effects      []Effect `json:"effects,omitempty" doc:"One entry for each affected user."`
 }
 
 type appliedHook struct {
@@ -96,8 +96,8 @@ type appliedHook struct {
 	Secret string       `json:"secret"`
 
 	// SignedPath is the last part of a signed webhook's URL. SigningSecret is the key with which the sender signs.
-	SignedPath    string `json:"signed_path,omitempty"`
-	SigningSecret string `json:"signing_secret,omitempty"`
+	SignedPath    string `json:"signed_path,omitempty" doc:"For a webhook that verifies request signatures, the last part of its URL."`
+	SigningSecret string `json:"signing_secret,omitempty" doc:"The key that the sender signs requests with."`
 }
 
 type appliedJoin struct {

@@ -15,8 +15,8 @@ import (
 // Effect is what one step does to one user.
 type Effect struct {
 	User  bus.Handle `json:"user"`
-	Role  *RoleDiff  `json:"role,omitempty"`
-	Rooms []RoomDiff `json:"rooms,omitempty"`
+	Role  *RoleDiff  `json:"role,omitempty" doc:"The user's old and new role in the cluster."`
+	Rooms []RoomDiff `json:"rooms,omitempty" doc:"How the user's access to each room changes."`
 	bus.Consequences
 
 	keepsLogin bool // the user is neither suspended, revoked nor expired after the step
@@ -35,7 +35,7 @@ type RoomDiff struct {
 	After  string     `json:"after,omitempty"`
 
 	// Added and Removed have the terms that come and go, such as "writer" and "subscribe cmd.>".
-	Added   []string `json:"added,omitempty"`
+	Added   []string `json:"added,omitempty" doc:"The permissions that are added, as phrases such as 'writer' or 'subscribe cmd.>'."`
 	Removed []string `json:"removed,omitempty"`
 }
 

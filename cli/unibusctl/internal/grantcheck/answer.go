@@ -33,16 +33,16 @@ func yesOrPossibly(condition bool) Verdict { return max(Possibly, yesIf(conditio
 
 // Answer is a verdict with one way to do it.
 type Answer struct {
-	Verdict Verdict `json:"answer"`
-	How     string  `json:"how,omitempty"` // completes "by ..."
+	Verdict Verdict `json:"answer" doc:"Either yes or possibly."`
+	How     string  `json:"how,omitempty" doc:"How they can get the access."`
 
 	// Remedy is the change of permissions that closes this way, such as "deny publishing to orders.>". There may be
 	// other ways.
-	Remedy string `json:"remedy,omitempty"`
+	Remedy string `json:"remedy,omitempty" doc:"A change of permissions that closes this route. There may be other routes."`
 
 	// Through is set if the way starts in another account, with which the messages are shared. Remedy then applies to
 	// the permissions in that account.
-	Through bus.AppAccount `json:"through_account,omitempty"`
+	Through bus.AppAccount `json:"through_account,omitempty" doc:"The other account in which the route starts, if any. The remedy then applies to that account."`
 }
 
 // keepBest offers a way to do something. That way needs all the conditions, so it is as certain as the weakest of them,

@@ -10,17 +10,17 @@ import (
 
 // Description says what a grant allows, whichever flags or presets it was made from.
 type Description struct {
-	Publish   string `json:"publish"`
+	Publish   string `json:"publish" doc:"Text for people to read, like subscribe and streams. The wording may change."`
 	Subscribe string `json:"subscribe"`
 	Streams   string `json:"streams"`
 
 	// StreamActions has an entry for each of read, create, change, purge and delete that the grant allows on some stream.
-	StreamActions map[string]StreamSet `json:"stream_actions"`
+	StreamActions map[string]StreamSet `json:"stream_actions" doc:"An entry for each of read, create, change, purge and delete that the user may request through the JetStream API."`
 }
 
 // StreamSet is either all streams with some exceptions, or only some.
 type StreamSet struct {
-	All    bool     `json:"all"`
+	All    bool     `json:"all" doc:"True if the action is allowed on all streams other than those in except. Otherwise, it is allowed on those in only."`
 	Except []string `json:"except,omitempty"`
 	Only   []string `json:"only,omitempty"`
 }

@@ -23,7 +23,7 @@ type Records struct {
 
 // Holder is a user, or something through which other people get access.
 type Holder struct {
-	Kind string `json:"kind"` // user, leaf, group, invite or account
+	Kind string `json:"kind" doc:"One of user, group, invite, leaf and account."`
 	Name string `json:"name"`
 	Answer
 	Tokens    int `json:"tokens,omitempty"`
@@ -32,8 +32,8 @@ type Holder struct {
 
 // Review lists everyone whose answer is Yes or Possibly.
 type Review struct {
-	Holders []Holder `json:"who"`
-	Notes   []string `json:"notes"`
+	Holders []Holder `json:"who" doc:"Everyone who has, or may have, the access."`
+	Notes   []string `json:"notes" doc:"Sentences about access that the list doesn't cover."`
 }
 
 func (r *Review) add(h Holder) {

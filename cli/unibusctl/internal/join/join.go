@@ -363,13 +363,13 @@ type Result struct {
 	Change      bus.Change     `json:"change"`
 	User        bus.UserDetail `json:"user"`
 	Profile     string         `json:"profile"`
-	Identity    string         `json:"identity"`
+	Identity    string         `json:"identity" doc:"The path of your key file."`
 	CA          string         `json:"ca"`
-	Context     string         `json:"context"`
+	Context     string         `json:"context" doc:"The context for the nats CLI."`
 	ContextFile string         `json:"context_file"`
-	Server      string         `json:"server"` // the nats-server that accepted the connection
+	Server      string         `json:"server" doc:"The NATS server that accepted your connection."`
 
-	AccountContext string `json:"account_context,omitempty"` // see Session.writeAccountContext
+	AccountContext string `json:"account_context,omitempty" doc:"A second context, for your application account. Only present if a personal invite gave you one account and no rooms."` // see Session.writeAccountContext
 }
 
 // Redeem uses the invite to register the profile's key as a new user, and then gives the profile its final name. It

@@ -32,13 +32,13 @@ type Node struct {
 type SSOReport struct {
 	Issuer   string            `json:"issuer"`
 	Scopes   string            `json:"scopes"`
-	Claims   map[string]any    `json:"claims"`
+	Claims   map[string]any    `json:"claims" doc:"The ID token's claims, exactly as the provider sent them."`
 	Userinfo map[string]any    `json:"userinfo,omitempty"`
 	Handle   bus.Handle        `json:"handle"`
 	Groups   []string          `json:"groups"`
 	Rooms    []bus.InvitedRoom `json:"rooms"`
-	Refresh  bool              `json:"refreshed"` // a refresh was needed, tried and successful
-	Findings []SSOFinding      `json:"findings"`
+	Refresh  bool              `json:"refreshed" doc:"True if the test needed to refresh the session, and succeeded."`
+	Findings []SSOFinding      `json:"findings" doc:"The problems found. If one is critical, the exit code is 1."`
 }
 
 // SSOFinding is one mistake in the settings of unibus or of the provider, and its fix.

@@ -13,7 +13,7 @@ import (
 // Health is the result of checking a running proxy.
 type Health struct {
 	Node    string         `json:"node"`
-	Account bus.AppAccount `json:"app_account,omitempty"` // empty if the proxy requires TLS, in which case no login was tried
+	Account bus.AppAccount `json:"app_account,omitempty" doc:"The account that clients will use. Omitted if the proxy requires TLS, because no login is tried then."`
 }
 
 // Check tests the proxy at address by connecting and logging in as a client would. It has no certificate, so if the

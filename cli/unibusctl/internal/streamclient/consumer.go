@@ -24,20 +24,20 @@ type Consumer struct {
 	Filters        []string  `json:"filters"` // ">" if it has none
 	AckPolicy      string    `json:"ack_policy"`
 	AckWaitSeconds float64   `json:"ack_wait_seconds"`
-	MaxUnacked     int       `json:"max_unacked"` // 0: no limit
+	MaxUnacked     int       `json:"max_unacked" doc:"The most messages that can be unacknowledged, or 0 for no limit."`
 
-	Position    uint64 `json:"position"` // the highest stream sequence that it has delivered or passed over
-	AckFloor    uint64 `json:"ack_floor"`
+	Position    uint64 `json:"position" doc:"The stream sequence up to which the consumer has delivered messages."`
+	AckFloor    uint64 `json:"ack_floor" doc:"The stream sequence up to which all messages are acknowledged."`
 	Pending     uint64 `json:"pending"`
 	Unacked     int    `json:"unacked"`
 	Redelivered int    `json:"redelivered"`
 
 	Retention string `json:"retention"`
 	LastSeq   uint64 `json:"last_seq"`
-	IsAhead   bool   `json:"ahead"`
+	IsAhead   bool   `json:"ahead" doc:"True if position is beyond the stream's last sequence."`
 
-	Message *Message `json:"message"`        // nil if there is none, or the user can't read it
-	Note    string   `json:"note,omitempty"` // why Message is missing, or may not be the one that the consumer is waiting on
+	Message *Message `json:"message" doc:"The message that you specified or skipped, or else the oldest unacknowledged one. It is null if there is none, or you can't read it."`
+	Note    string   `json:"note,omitempty" doc:"Explains why there is no message, or why it may be the wrong one."`
 
 	config           jsapi.ConsumerConfig
 	hasAckFloorMoved bool // an acknowledgement has moved the ack floor

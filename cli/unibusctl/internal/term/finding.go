@@ -40,7 +40,7 @@ func (s Severity) Worse(t Severity) Severity {
 // Finding is one problem in one file, together with its fix.
 type Finding struct {
 	File     string   `json:"file"`
-	Line     int      `json:"line,omitempty"` // counts from 1; 0 means the whole file
+	Line     int      `json:"line,omitempty" doc:"The line number, starting at 1. A finding without one applies to the whole file."`
 	Severity Severity `json:"severity"`
 	Problem  string   `json:"problem"`
 	Fix      string   `json:"fix"`

@@ -151,7 +151,7 @@ type accountDetail struct {
 	bus.AppAccountInfo
 	Grants    []bus.GrantInfo  `json:"-"`
 	Described []describedGrant `json:"grants"`
-	Missing   []string         `json:"missing"`
+	Missing   []string         `json:"missing" doc:"Nodes that didn't respond. If there are any, the exit code is 3."`
 }
 
 func accountShowCommand(a *cmdutil.App) *cli.Command {

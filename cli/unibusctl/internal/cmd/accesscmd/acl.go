@@ -227,12 +227,12 @@ func (o aclCanIOptions) subjectUse() bus.SubjectUse {
 type canIAnswer struct {
 	bus.SubjectDecision
 	Reason string           `json:"reason"`
-	Rule   *bus.SubjectRule `json:"rule"`
+	Rule   *bus.SubjectRule `json:"rule" doc:"The rule that allows the action. It is null if you asked about a room topic or an application account."`
 
 	// These are set only for read, write and delete. See grantcheck.Answer.
-	Verdict *grantcheck.Verdict `json:"answer,omitempty"`
-	Remedy  string              `json:"remedy,omitempty"`
-	Through bus.AppAccount      `json:"through_account,omitempty"`
+	Verdict *grantcheck.Verdict `json:"answer,omitempty" doc:"For the verbs read, write and delete: yes, no or possibly. With possibly, allowed is false and the exit code is 3, so check this field if you need to prove that a user has no access."`
+	Remedy  string              `json:"remedy,omitempty" doc:"How to close the route to the data that was found."`
+	Through bus.AppAccount      `json:"through_account,omitempty" doc:"The other account in which that route starts, if any."`
 }
 
 // aclCanICommand returns the "acl can-i" command.

@@ -53,7 +53,7 @@ type whoCanResult struct {
 	Account bus.AppAccount `json:"app_account"`
 	grantcheck.Question
 	grantcheck.Review
-	HasSettings bool `json:"stream_settings_read"`
+	HasSettings bool `json:"stream_settings_read" doc:"False if some stream or consumer settings couldn't be read, which makes more answers 'possibly'."`
 }
 
 // runACLWhoCan lists everyone for whom the answer to q is yes or possibly, in the account called name (or the only

@@ -42,8 +42,8 @@ type Settings struct {
 // SettingOrigin says where the value of one setting came from.
 type SettingOrigin struct {
 	Name  string `json:"name"`
-	Value string `json:"value"`
-	From  string `json:"from"` // "flag --x", "env X", "profile X" or "default"
+	Value string `json:"value" doc:"The setting's value. For a secret, this is only its file name or '(in memory)'."`
+	From  string `json:"from" doc:"Where the value came from: flag --NAME, env NAME, profile NAME or default."`
 }
 
 // globalSetting is the single definition of a global flag: its name, environment variables and default. A setting never holds

@@ -38,7 +38,7 @@ func migrateCheckCommand(a *cmdutil.App) *cli.Command {
 // migrationCheck is the JSON output of "migrate check".
 type migrationCheck struct {
 	Account bus.AppAccount          `json:"app_account"`
-	OK      bool                    `json:"ok"`
+	OK      bool                    `json:"ok" doc:"True if the check passed. The exit code is 1 if a stream has a problem, or 3 if either cluster doesn't respond."`
 	Streams []streamcopy.Comparison `json:"streams"`
 	streamcopy.Users
 }

@@ -60,14 +60,14 @@ func backupNowCommand(a *cmdutil.App) *cli.Command {
 type verifiedBackups struct {
 	Backups  []verifiedBackup `json:"backups"`
 	Offsite  bool             `json:"offsite"`
-	ReadBack bool             `json:"read_back"` // the copies were fetched again, and compared
+	ReadBack bool             `json:"read_back" doc:"True if the uploaded copies were downloaded again and compared with the originals."`
 }
 
 type verifiedBackup struct {
 	Node      string `json:"node"`
 	File      string `json:"file"`
 	Bytes     int64  `json:"bytes"`
-	Decrypted bool   `json:"decrypted"` // false if this host has no backup key
+	Decrypted bool   `json:"decrypted" doc:"False if this host has no backup key, so the contents weren't checked."`
 }
 
 // describe returns a one-line summary of the backups that were made, and of how far they were verified.

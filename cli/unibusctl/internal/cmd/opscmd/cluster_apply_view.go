@@ -16,7 +16,7 @@ import (
 type clusterApplyResult struct {
 	rollout.Plan
 	Revision int  `json:"revision"`
-	Done     bool `json:"done"` // false: only a plan
+	Done     bool `json:"done" doc:"False if the command only showed the plan."`
 }
 
 func newApplyResult(application *rollout.ApplyRun, done bool) clusterApplyResult {

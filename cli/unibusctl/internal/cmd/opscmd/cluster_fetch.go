@@ -31,9 +31,9 @@ type clusterFetchOptions struct {
 // clusterFetchResult is the JSON of `cluster fetch`.
 type clusterFetchResult struct {
 	Revision int                `json:"revision"`
-	History  []applied.Revision `json:"history"`
-	Changes  []applied.Change   `json:"changes"` // how the local files change
-	Copies   []string           `json:"copies"`  // backups of the replaced files
+	History  []applied.Revision `json:"history" doc:"The last 100 revisions of the configuration."`
+	Changes  []applied.Change   `json:"changes" doc:"How the download changes your local files."`
+	Copies   []string           `json:"copies" doc:"Backups of the local files that were overwritten."`
 	Done     bool               `json:"done"`
 }
 

@@ -19,11 +19,11 @@ import (
 // finishUpgradeResult is the result of cluster rollout finish.
 type finishUpgradeResult struct {
 	Verb             string       `json:"verb"`
-	PreviousLevel    stream.Level `json:"was"`
-	Level            stream.Level `json:"level"`
-	OutdatedServices []string     `json:"older"`  // services of an older release
-	DownNodes        []string     `json:"away"`   // nodes on which a service does not run
-	RaisedStreams    []string     `json:"raised"` // streams with new settings
+	PreviousLevel    stream.Level `json:"was" doc:"The old storage format version."`
+	Level            stream.Level `json:"level" doc:"The new storage format version."`
+	OutdatedServices []string     `json:"older" doc:"Services that block the command because they still run an older release."`
+	DownNodes        []string     `json:"away" doc:"Nodes that are out of service."`
+	RaisedStreams    []string     `json:"raised" doc:"Streams whose settings were updated."`
 	Done             bool         `json:"done"`
 }
 

@@ -24,6 +24,8 @@ func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 			"three replicas can't be repaired, so only its warning is cleared.\n\n" +
 			"Some replicas may be missing messages, such as those of streams with interest retention after a node starts with an empty " +
 			"store. To resync all such replicas on NODE, pass the special value _in_doubt_ (or its alias _interest_) to --stream.\n\n" +
+			"If a stream can't be read for the comparison, the command stops with exit code 3. To resync the whole node anyway, " +
+			"add --discard-last-copies. Any message that exists only on that node is then lost.\n\n" +
 			"   unibusctl cluster refill n3\n" +
 			"   unibusctl cluster refill n3 --stream ROOM_ops\n" +
 			"   unibusctl cluster refill n3 --stream shop/ORDERS",

@@ -119,8 +119,8 @@ func runMonitoringConfig(ctx context.Context, a *cmdutil.App, o *monitoringOptio
 // monitoringResult is the JSON of monitoring config.
 type monitoringResult struct {
 	Dir       monitoring.Dir      `json:"dir"`
-	Changed   []string            `json:"changed"`
-	HasSecret bool                `json:"has_secret"`
+	Changed   []string            `json:"changed" doc:"The files that were written."`
+	HasSecret bool                `json:"has_secret" doc:"True if your workstation has the secret that Prometheus uses, so the targets could be tested."`
 	Targets   []monitoring.Target `json:"targets"`
 }
 

@@ -36,7 +36,8 @@ func roomPubCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "pub", ArgsUsage: "ROOM [TEXT|-]", Usage: "publish messages to a room",
 		Description: "Publishes TEXT and waits until a server has received it. In a durable room, it waits until a majority of\n" +
-			"nodes has stored the message, and prints its sequence number.\n\n" +
+			"nodes has stored the message, and prints its sequence number. If the cluster has lost quorum, it waits\n" +
+			"up to 20 seconds to look up the room and 40 seconds to publish, unless you set --timeout.\n\n" +
 			"To publish from stdin, omit TEXT or use -. Each non-blank line becomes a message. To send all of stdin\n" +
 			"as one message, add --lines all.\n\n" +
 			"With --lines json, each line is an object with \"text\" or \"data\" (base64), and optionally \"topic\".\n" +

@@ -25,10 +25,10 @@ type alertInfo struct {
 	Room        bus.RoomID        `json:"room"`
 	ID          string            `json:"id"`
 	GroupID     string            `json:"group_id"`
-	Seq         uint64            `json:"seq"`
-	Status      alerts.Status     `json:"status"`
-	By          string            `json:"by,omitempty"`
-	Until       time.Time         `json:"until,omitzero"`
+	Seq         uint64            `json:"seq" doc:"The message that first reported the alert."`
+	Status      alerts.Status     `json:"status" doc:"One of firing, acknowledged and snoozed."`
+	By          string            `json:"by,omitempty" doc:"Who acknowledged or snoozed the alert."`
+	Until       time.Time         `json:"until,omitzero" doc:"When the snooze ends."`
 	Severity    string            `json:"severity"`
 	Name        string            `json:"name"`
 	Summary     string            `json:"summary,omitempty"`
@@ -37,7 +37,7 @@ type alertInfo struct {
 	Labels      map[string]string `json:"labels,omitempty"`
 	Links       []string          `json:"links,omitempty"`
 	StartsAt    time.Time         `json:"starts_at"`
-	LastSeen    time.Time         `json:"last_seen"`
+	LastSeen    time.Time         `json:"last_seen" doc:"When the alert was last reported."`
 
 	level alerts.Severity
 }

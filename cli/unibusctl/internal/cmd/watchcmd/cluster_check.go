@@ -44,6 +44,9 @@ func ClusterCheckCommand(a *cmdutil.App) *cli.Command {
 			"work-queue and interest streams in application accounts, it only compares message counts, and tells you\n" +
 			"so. If a replica can't be read, it reports the stream and exits with code 3. It runs for as long as it\n" +
 			"makes progress, unless you set --timeout.\n\n" +
+			"A deep check transfers about 150 bytes per message from each replica, and creates about 9 ephemeral consumers " +
+			"per 15,000 messages of an application stream. It only compares counts if a stream has room for fewer than 10 more " +
+			"consumers, if it limits their inactive_threshold to less than 2 seconds, or during an upgrade.\n\n" +
 			"With --deep, the exit code ignores most of the nodes' own warnings, because they can outlast a repair. All\n" +
 			"current conditions are listed on stderr instead, or under \"conditions\" with --json.\n\n" +
 			"   unibusctl cluster check\n" +

@@ -14,8 +14,8 @@ import (
 // because it may have been deleted on purpose, and would then keep an interest stream from removing messages.
 type MissingConsumer struct {
 	Name    string          `json:"name"`
-	NextSeq uint64          `json:"next_seq"` // all earlier messages had been acknowledged
-	Config  json.RawMessage `json:"config"`   // configuration for a new consumer that resumes there
+	NextSeq uint64          `json:"next_seq" doc:"The sequence number to resume from. All earlier messages had been acknowledged."`
+	Config  json.RawMessage `json:"config" doc:"The configuration for a new consumer that resumes there."`
 }
 
 // findMissingConsumers fills in r.MissingConsumers with the backup's consumers that the existing stream doesn't have.

@@ -37,7 +37,7 @@ func IsAccountPart(part string) bool { return strings.HasPrefix(part, accountPar
 type AccountContents struct {
 	Account bus.AppAccount   `json:"account"`
 	Streams []StreamContents `json:"streams"`
-	Omitted []Omission       `json:"omitted"`
+	Omitted []Omission       `json:"omitted" doc:"Streams and consumers that the backup left out."`
 	Shares  []bus.AppShare   `json:"shares,omitempty"` // the shares that the account imports
 
 	saved       []*savedStream
@@ -68,8 +68,8 @@ type Omission struct {
 	Stream   string `json:"stream,omitempty"`
 	Consumer string `json:"consumer,omitempty"`
 	Why      string `json:"why"`
-	Failed   bool   `json:"failed"`            // true: it could not be read; false: backups never include it
-	Partial  bool   `json:"partial,omitempty"` // the backup has the stream, but not all of its messages
+	Failed   bool   `json:"failed" doc:"True if backing it up failed, and false if backups never include it. After a failure, backup create still writes the backup, but exits with code 3."`
+	Partial  bool   `json:"partial,omitempty" doc:"True if the stream is in the backup, but is missing some messages."`
 }
 
 // Describe returns a one-line description of what is missing from account, and why.

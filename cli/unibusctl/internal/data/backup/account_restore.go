@@ -43,14 +43,14 @@ type AccountOptions struct {
 type StreamReport struct {
 	Account bus.AppAccount `json:"account"`
 	StreamContents
-	Action   string `json:"done"` // write, same, skip or fail
+	Action   string `json:"done" doc:"The result: write (restored), same (already present), skip or fail. If any stream fails, the exit code is 3."`
 	Reason   string `json:"why,omitempty"`
-	Verified bool   `json:"verified"` // every message was read back
+	Verified bool   `json:"verified" doc:"True if every message was read back correctly."`
 
-	As    string   `json:"as,omitempty"`    // its name in the cluster, if that differs from Stream
-	Notes []string `json:"notes,omitempty"` // how it differs from the backup
+	As    string   `json:"as,omitempty" doc:"The stream's new name, if you restored it with --as."`
+	Notes []string `json:"notes,omitempty" doc:"How the stream differs from the one in the backup."`
 
-	MissingConsumers []MissingConsumer `json:"missing_consumers,omitempty"`
+	MissingConsumers []MissingConsumer `json:"missing_consumers,omitempty" doc:"For a stream that already exists, the consumers that are in the backup but not in the cluster."`
 
 	reworded            string // Reason as a terminal shows it, if Action is ActionFail
 	saved               *savedStream

@@ -345,13 +345,13 @@ const (
 // one room.
 type RoomReport struct {
 	Room     bus.RoomID `json:"room"`
-	Kind     string     `json:"what"` // messages or files
+	Kind     string     `json:"what" doc:"The kind of data: messages, files, consumers or forwarders."`
 	Count    uint64     `json:"count"`
 	LastSeq  uint64     `json:"last_seq,omitempty"`
 	Bytes    int64      `json:"bytes,omitempty"`
-	Action   string     `json:"done"` // write, same or skip
+	Action   string     `json:"done" doc:"The result: write, same (already present) or skip. A dry run reports what would happen."`
 	Reason   string     `json:"why,omitempty"`
-	Verified bool       `json:"verified"` // written and read back, or already there
+	Verified bool       `json:"verified" doc:"True if the data was read back correctly, or was already present."`
 
 	room   bus.Room
 	extent stream.Extent    // range of the messages in the backup

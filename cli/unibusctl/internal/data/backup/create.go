@@ -23,18 +23,18 @@ const snapshotTimeout = 2 * time.Minute
 type Summary struct {
 	File       string          `json:"file"`
 	CreatedAt  time.Time       `json:"created_at"`
-	Signer     string          `json:"signer"` // U...
+	Signer     string          `json:"signer" doc:"The public nkey that signed the backup."`
 	Bytes      int64           `json:"bytes"`
 	SHA256     string          `json:"sha256"`
-	Parts      []PartCount     `json:"parts"`
-	Contents   []*RoomContents `json:"contents"`   // one entry for each room that has contents
-	Unreadable []string        `json:"unreadable"` // bucket and key of each unreadable record; such a record denies access to its own key
-	Removed    []string        `json:"removed"`    // older backups that --keep removed
+	Parts      []PartCount     `json:"parts" doc:"The number of records of each kind, such as users or rooms."`
+	Contents   []*RoomContents `json:"contents" doc:"One entry for each room that contains data. Its last_seq is 0 if the backup excludes messages or the room never had any."`
+	Unreadable []string        `json:"unreadable" doc:"Access records that can't be decoded. unibus denies the access they describe, and will still do so after a restore."`
+	Removed    []string        `json:"removed" doc:"Older backups that were deleted because of --keep."`
 	// Differences lists data that was missing from individual nodes' replicas. The backup read that data from other nodes.
-	Differences []replica.Difference `json:"differences"`
-	Decrypted   bool                 `json:"decrypted"` // false: only the signature was checked
+	Differences []replica.Difference `json:"differences" doc:"Differences found between replicas. The backup is still complete, because it read the data from other nodes."`
+	Decrypted   bool                 `json:"decrypted" doc:"False if you didn't pass --age-identity. In that case only the signature is checked, and parts is empty."`
 
-	Accounts []*AccountContents `json:"accounts,omitempty"` // one entry for each application account
+	Accounts []*AccountContents `json:"accounts,omitempty" doc:"One entry for each application account."`
 }
 
 // IncompleteError returns a bus.Unavailable error if the backup is missing something that couldn't be read from an

@@ -12,7 +12,7 @@ import (
 // the restore doesn't revoke it, because an application depends on it.
 type KnownMachine struct {
 	bus.UserInfo
-	KnownTo bus.Handle `json:"known_to"`
+	KnownTo bus.Handle `json:"known_to" doc:"The revoked person who may still have this machine user's key."`
 }
 
 // findKnownMachines returns the machine users whose private keys may be known to one of the revoked users, because that

@@ -19,14 +19,14 @@ import (
 // Repair describes the repair of one stream. It is also the JSON output of `cluster repair`.
 type Repair struct {
 	Stream    string             `json:"stream"`
-	State     rescue.StreamState `json:"state"`             // before the repair
-	Restart   string             `json:"restart,omitempty"` // a node whose server should be restarted first, because that may help
-	Copy      string             `json:"copy,omitempty"`
-	Saved     *stream.Extent     `json:"saved,omitempty"`
-	Restored  *stream.Extent     `json:"restored,omitempty"`
+	State     rescue.StreamState `json:"state" doc:"The stream's condition before the repair: writes (working), frozen (readable but not writable) or missing."`
+	Restart   string             `json:"restart,omitempty" doc:"In a dry run, a node to restart first, because that may fix the stream."`
+	Copy      string             `json:"copy,omitempty" doc:"The path of the file with the saved messages. Omitted in a dry run, or with --empty."`
+	Saved     *stream.Extent     `json:"saved,omitempty" doc:"What was written to that file. Omitted in a dry run, or with --from."`
+	Restored  *stream.Extent     `json:"restored,omitempty" doc:"What the recreated stream contains. For a key-value bucket, only the latest value of each key is restored."`
 	ElapsedMS int64              `json:"elapsed_ms"`
 
-	Tokens []rescue.RestoredToken `json:"tokens,omitempty"` // the login tokens in the copy that was used
+	Tokens []rescue.RestoredToken `json:"tokens,omitempty" doc:"With --from, the login tokens in the file."`
 }
 
 // InspectStream returns the current state of a stream. It changes nothing.

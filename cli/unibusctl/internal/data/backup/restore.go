@@ -110,26 +110,26 @@ type Report struct {
 	SHA256    string    `json:"sha256"`
 	DryRun    bool      `json:"dry_run"`
 	rescue.RestoreReport
-	Contents  []*RoomReport `json:"contents"`
-	Unknown   []PartCount   `json:"unknown"` // parts that this version does not know; a restore skips them
+	Contents  []*RoomReport `json:"contents" doc:"The data stored in rooms."`
+	Unknown   []PartCount   `json:"unknown" doc:"Parts of the backup that this version can't read, and so skips."`
 	ElapsedMS int64         `json:"elapsed_ms"`
 
-	Machines []KnownMachine `json:"machines,omitempty"`
+	Machines []KnownMachine `json:"machines,omitempty" doc:"With --revoked, the machine users whose private keys the revoked people created."`
 
 	// EnabledKeys lists the restored machines whose key may have been disabled after the backup was made.
-	EnabledKeys []bus.Handle `json:"enabled_keys,omitempty"`
+	EnabledKeys []bus.Handle `json:"enabled_keys,omitempty" doc:"Restored machine users whose keys work. If you disabled one of these keys after the backup was made, you must disable it again."`
 	// CanDisableKeys is true if the cluster supports disabled keys. EnabledKeys may then be incomplete, because a user can become a
 	// machine after the backup.
 	CanDisableKeys bool `json:"-"`
 
-	StateBackup *StateFile `json:"state_backup,omitempty"` // the state backup that supplied the records, if any
+	StateBackup *StateFile `json:"state_backup,omitempty" doc:"The file that you passed to --state-backup."`
 
-	Streams []*StreamReport   `json:"streams,omitempty"` // of application accounts
-	Omitted []AccountOmission `json:"omitted,omitempty"`
+	Streams []*StreamReport   `json:"streams,omitempty" doc:"The streams of application accounts."`
+	Omitted []AccountOmission `json:"omitted,omitempty" doc:"Streams and consumers that the backup left out."`
 
-	MissingShares []bus.AppShare `json:"missing_shares,omitempty"` // shares that the backup's cluster had, and that this cluster lacks
+	MissingShares []bus.AppShare `json:"missing_shares,omitempty" doc:"Shares between accounts that the original cluster had and this one doesn't."`
 
-	UncheckedSites []UncheckedSite `json:"unchecked_sites,omitempty"`
+	UncheckedSites []UncheckedSite `json:"unchecked_sites,omitempty" doc:"Remote sites that couldn't be asked about their streams."`
 }
 
 // Written returns the number of written records.

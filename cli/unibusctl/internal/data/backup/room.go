@@ -158,8 +158,8 @@ func (r *Restorable) restoreRoomKeys(ctx context.Context, store *change.Store, i
 type Extracted struct {
 	Room     bus.RoomID `json:"room"`
 	Dir      string     `json:"dir"`
-	Messages uint64     `json:"messages"` // number of lines in messages.jsonl
-	Files    int        `json:"files"`    // number of files in the files directory
+	Messages uint64     `json:"messages" doc:"The number of lines in messages.jsonl."`
+	Files    int        `json:"files"` // number of files in the files directory
 }
 
 // extractedMessage is a line of messages.jsonl, as `room history --json` prints it.

@@ -42,8 +42,8 @@ func StateName(at time.Time) string {
 
 // StateResult describes what a run of StateCopier did.
 type StateResult struct {
-	Copied    bool      `json:"copied"` // false if nothing has changed since the file Name was made
-	Name      string    `json:"name"`   // empty if the cluster has no users yet
+	Copied    bool      `json:"copied" doc:"False if users and permissions haven't changed since the latest state backup. The only other information is then its name."`
+	Name      string    `json:"name" doc:"The backup's file name. Empty if the cluster has no users yet."`
 	CreatedAt time.Time `json:"created_at,omitzero"`
 	Bytes     int64     `json:"bytes,omitempty"`
 	SHA256    string    `json:"sha256,omitempty"`

@@ -42,7 +42,7 @@ type Report struct {
 	Rooms    int    `json:"rooms"`
 	Members  int    `json:"members"`
 	Messages uint64 `json:"messages"`
-	Already  bool   `json:"already"` // an earlier run had converted everything
+	Already  bool   `json:"already" doc:"True if there was nothing left to convert."`
 }
 
 // Data converts a cluster's data from the pre-release format (commit 3fdae2c). The cluster's services must be stopped.

@@ -45,10 +45,10 @@ type Options struct {
 type Report struct {
 	Source      string                   `json:"source"`
 	DryRun      bool                     `json:"dry_run"`
-	Complete    bool                     `json:"complete"` // no document failed or is in conflict
-	Counts      map[Kind]map[Outcome]int `json:"counts"`
+	Complete    bool                     `json:"complete" doc:"True if there were no conflicts and no failed changes."`
+	Counts      map[Kind]map[Outcome]int `json:"counts" doc:"The totals for each kind of record, broken down by outcome."`
 	Items       []Item                   `json:"items"`
-	NotInSource map[Kind][]string        `json:"only_here"`
+	NotInSource map[Kind][]string        `json:"only_here" doc:"Users, rooms and members that are active in unibus but missing from the file, grouped by kind. A kind that the file has no records of isn't compared."`
 }
 
 // Read parses the import file o.File and checks that it has the numbers of users, rooms and members in o.Expect. It does not

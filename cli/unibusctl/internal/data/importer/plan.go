@@ -44,10 +44,10 @@ var outcomes = []Outcome{Create, Revoke, Unchanged, KeptExisting, Skipped, Confl
 type Item struct {
 	Kind    Kind    `json:"kind"`
 	Name    string  `json:"name"`
-	Source  string  `json:"source"` // file:line
-	Outcome Outcome `json:"outcome"`
+	Source  string  `json:"source" doc:"Where the record is, as FILE:LINE."`
+	Outcome Outcome `json:"outcome" doc:"One of create, revoke, already (unibus matches the file), kept (changed in unibus, so left alone), skipped (inactive in the old system) and conflict (see detail)."`
 	Detail  string  `json:"detail"`
-	Done    bool    `json:"done"` // created or revoked by this run
+	Done    bool    `json:"done" doc:"True if this run created or revoked the item."`
 
 	user   *change.ImportedUser // at most one of these four is set: the record to write, or the user to revoke
 	room   *change.ImportedRoom

@@ -26,7 +26,7 @@ const (
 // Change is one difference between two configurations, with a description for the operator.
 type Change struct {
 	Item   Item   `json:"item"`
-	Effect Effect `json:"effect"`
+	Effect Effect `json:"effect" doc:"One of adds, raises (a higher limit), ends (a removal) and alters."`
 	Text   string `json:"text"`
 }
 

@@ -43,7 +43,7 @@ type Revision struct {
 	Changes []Change  `json:"changes"`
 	// Activates is set if the command also reloads and restarts services. If it is interrupted, the next such command
 	// continues its changes.
-	Activates bool `json:"activates"`
+	Activates bool `json:"activates" doc:"False if files were copied to the nodes without being put into use."`
 }
 
 func (r Revision) String() string {

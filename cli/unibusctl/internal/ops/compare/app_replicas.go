@@ -33,16 +33,16 @@ const (
 // AppComparison is the result of comparing the replicas of a stream of an application account.
 type AppComparison struct {
 	// Stream is ACCOUNT/STREAM. ACCOUNT/* and * stand for streams that could not be listed.
-	Stream      string               `json:"stream"`
+	Stream      string               `json:"stream" doc:"The name, as ACCOUNT/STREAM. If the streams couldn't be listed, it is ACCOUNT/* or *."`
 	Replicas    int                  `json:"replicas"` // how many it should have; 0 if it could not be listed
-	Compared    Depth                `json:"compared"`
-	Why         string               `json:"why,omitempty"` // set unless all replicas were compared message by message, with a clear result
-	Leaderless  bool                 `json:"leaderless,omitempty"`
+	Compared    Depth                `json:"compared" doc:"How thoroughly the stream was checked: messages, counts or nothing (it has one replica, or no leader). Comparing counts finds truncated or deleted files, but not flipped bits or a loss smaller than what the stream removes in 12 seconds."`
+	Why         string               `json:"why,omitempty" doc:"What prevented a full comparison."`
+	Leaderless  bool                 `json:"leaderless,omitempty" doc:"True if the stream has no leader. A deep check then exits with code 1."`
 	Nodes       []string             `json:"nodes"` // the nodes whose replicas were compared; if none were, the nodes that have a replica
 	Differences []replica.Difference `json:"differences"`
-	Lost        string               `json:"lost,omitempty"` // for a single-replica stream, the loss that its node reports: see KnownLosses
+	Lost        string               `json:"lost,omitempty" doc:"For a single-replica stream, a description of any lost messages. A deep check then exits with code 2."` // for a single-replica stream, the loss that its node reports: see KnownLosses
 
-	SplitIdentity *appstream.SplitIdentity `json:"split_identity,omitempty"`
+	SplitIdentity *appstream.SplitIdentity `json:"split_identity,omitempty" doc:"Present if the replicas disagree about when the stream was created. A deep check then exits with code 1."`
 
 	// Incomplete lists the nodes whose counts show that they are missing messages that another replica has. It is set
 	// only with ByCounts.

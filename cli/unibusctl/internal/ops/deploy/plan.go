@@ -22,14 +22,14 @@ type nodeReport struct {
 	Node    string       `json:"node"`
 	SSH     string       `json:"ssh"`
 	Changes []fileChange `json:"changes"`
-	Restart []string     `json:"restart"` // running units that need a restart to use the new files
-	Backup  string       `json:"backup"`
+	Restart []string     `json:"restart" doc:"The systemd units that must restart to pick up the files."`
+	Backup  string       `json:"backup" doc:"The backup of the node's previous files, which stage creates and rollback restores."`
 }
 
 // fileChange is one file that a command installs, restores or removes.
 type fileChange struct {
 	Path   string `json:"path"`
-	Action string `json:"what"` // create, replace, owner; restore, remove
+	Action string `json:"what" doc:"The action: create, replace, owner (a change of owner or mode), restore or remove."`
 }
 
 // newReport returns the report for node h: the changed files and, if the node is running, the units that need a

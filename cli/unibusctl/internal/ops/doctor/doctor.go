@@ -37,11 +37,11 @@ const (
 // guarantee is broken or unconfirmed.
 type Check struct {
 	Status    term.Severity `json:"status"`
-	Node      string        `json:"node"` // "cluster" if the check concerns all nodes
+	Node      string        `json:"node" doc:"The node that was checked, or the word cluster."`
 	Name      string        `json:"check"`
 	Detail    string        `json:"found"`
-	Guarantee string        `json:"proves"`
-	Hint      string        `json:"next"` // a command that helps; empty if the check is OK
+	Guarantee string        `json:"proves" doc:"The guarantee that the check tests."`
+	Hint      string        `json:"next" doc:"A command that helps to fix the problem."`
 	TimedOut  bool          `json:"timed_out,omitempty"`
 	IsSilent  bool          `json:"-"` // the node's NATS server or API didn't respond
 	Reworded  string        `json:"-"` // if set, a terminal shows it in place of Detail

@@ -35,7 +35,7 @@ const (
 // Status is the state of all processes on this host.
 type Status struct {
 	Dir       string          `json:"dir"`
-	Healthy   bool            `json:"healthy"`
+	Healthy   bool            `json:"healthy" doc:"True if all processes are healthy. Otherwise, the exit code is 3."`
 	Processes []ProcessStatus `json:"processes"`
 }
 
@@ -43,9 +43,9 @@ type Status struct {
 type ProcessStatus struct {
 	Node    string `json:"node"`
 	Service string `json:"service"`
-	PID     int    `json:"pid"` // 0: not running
+	PID     int    `json:"pid" doc:"The process ID, or 0 if it isn't running."`
 	Port    int    `json:"port"`
-	State   string `json:"state"` // "healthy", "not running", or the problem
+	State   string `json:"state" doc:"Either 'healthy', 'not running' or a description of the problem."`
 }
 
 // Status checks the health of every local process. Unless all are healthy, it returns a bus.Unavailable error along

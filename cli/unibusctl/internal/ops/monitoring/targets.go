@@ -20,7 +20,7 @@ type Target struct {
 	Job       string `json:"job"`
 	URL       string `json:"url"`
 	Error     string `json:"error,omitempty"`
-	IsRefused bool   `json:"refused,omitempty"` // the node is running, but rejects the secret
+	IsRefused bool   `json:"refused,omitempty" doc:"True if the node rejected the secret. The exit code is then 3, whereas an unreachable node only causes a warning."`
 }
 
 // TryTargets scrapes each service of each node once, in the same way as Prometheus, and returns the results.

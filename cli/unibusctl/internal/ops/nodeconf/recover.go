@@ -109,7 +109,7 @@ func (n NodeSecrets) NotIn(dir string) ([]string, error) {
 // Recovered reports what NodeSecrets.Recover did with one secret.
 type Recovered struct {
 	Secret string `json:"secret"`
-	State  string `json:"state"` // kept, taken (from the node), or new
+	State  string `json:"state" doc:"One of taken (from the node), kept and new."`
 }
 
 // Recover rebuilds the operator's secrets directory dir from n, the secrets of a running node. results says for each

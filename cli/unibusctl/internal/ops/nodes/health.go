@@ -25,46 +25,46 @@ import (
 type Health struct {
 	URL      string `json:"url"`
 	Node     string `json:"node"`
-	Status   string `json:"status"`
+	Status   string `json:"status" doc:"The status from /healthz, or unreachable."`
 	Error    string `json:"error"`
 	Version  string `json:"version"`
-	Replicas int    `json:"replicas"`
+	Replicas int    `json:"replicas" doc:"The lowest replica count among the internal streams."`
 	Enforce  bool   `json:"enforce"`
 	ACL      bool   `json:"acl"`
 	TLS      bool   `json:"tls"`
 	Cluster  bool   `json:"cluster"`
-	Ready    bool   `json:"ready"`   // the node is ready to serve requests
-	Reached  bool   `json:"reached"` // the node responded
+	Ready    bool   `json:"ready" doc:"True if the node can serve requests."`
+	Reached  bool   `json:"reached" doc:"True if the node responded."`
 	// Until is the expiry of the API's certificate. It is nil without a
 	// successful TLS connection.
-	Until *time.Time `json:"certificate_until"`
+	Until *time.Time `json:"certificate_until" doc:"When the node's API certificate expires."`
 	// CA is the trusted CA that signed the API's certificate.
 	CA   *x509.Certificate `json:"-"`
 	Date string            `json:"-"` // the node's time, as in the HTTP header
 
-	Hint string `json:"next,omitempty"` // a suggested command, if there is exactly one fix
+	Hint string `json:"next,omitempty" doc:"The command to run, if there is only one possible fix."`
 	// DamagedReplicas is the number of stream replicas on the node that were found damaged and have not been repaired.
-	DamagedReplicas int `json:"damaged,omitempty"`
+	DamagedReplicas int `json:"damaged,omitempty" doc:"The number of corrupt replicas on the node."`
 	// UnavailableStreams is the number of streams of rooms and files that have working replicas on too few nodes, as
 	// far as the node knows.
-	UnavailableStreams int `json:"unavailable_streams,omitempty"`
+	UnavailableStreams int `json:"unavailable_streams,omitempty" doc:"The number of room and file streams with too few working replicas."`
 	// NoAuthService means that, as far as the node knows, no auth service in the cluster holds a lease and can accept
 	// logins.
-	NoAuthService bool `json:"no_auth_service,omitempty"`
+	NoAuthService bool `json:"no_auth_service,omitempty" doc:"True if no client can log in to NATS."`
 	// Doubts is set while the node's replicas may be missing messages. The JSON field is named after the first known
 	// cause, an empty start.
-	Doubts *Doubts `json:"empty_start,omitempty"`
+	Doubts *Doubts `json:"empty_start,omitempty" doc:"Present if the node's replicas may be missing messages."`
 	// IsComparing means that some node has rejoined the cluster, and this node hasn't compared all its replicas since.
-	IsComparing bool `json:"comparing,omitempty"`
+	IsComparing bool `json:"comparing,omitempty" doc:"True while the node is comparing replicas after a node was offline."`
 
 	// Releases up to storage format level 10 send none of these.
-	Reason   string            `json:"reason,omitempty"` // the code of Error
-	Fix      string            `json:"fix,omitempty"`    // the command with which Error ends
-	Overview *healthz.Overview `json:"overview,omitempty"`
+	Reason   string            `json:"reason,omitempty" doc:"A code for the cause of the error."`
+	Fix      string            `json:"fix,omitempty" doc:"The command that the error suggests."`
+	Overview *healthz.Overview `json:"overview,omitempty" doc:"The node's view of the whole cluster."`
 
 	// Older releases send neither of these.
-	Code       bus.FaultCode      `json:"code,omitempty"`       // the condition that Error describes
-	Conditions []condition.Active `json:"conditions,omitempty"` // every current problem of the node
+	Code       bus.FaultCode      `json:"code,omitempty" doc:"The health condition that the error describes."`
+	Conditions []condition.Active `json:"conditions,omitempty" doc:"All of the node's current problems."`
 
 	HasTimedOut bool `json:"-"`
 }

@@ -9,7 +9,7 @@ type Doubts struct {
 	Next string `json:"next"` // what the operator should do
 
 	// Waits means that no other node should restart yet. The node limits how long applications can keep it set.
-	Waits bool `json:"waits,omitempty"`
+	Waits bool `json:"waits,omitempty" doc:"While this is true, don't restart another node."`
 }
 
 // DescribeDoubts explains in one line why the node's replicas may be missing messages, or returns "" if they aren't

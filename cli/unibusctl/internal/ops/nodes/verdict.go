@@ -97,12 +97,12 @@ const (
 
 // Problem is one thing that is wrong.
 type Problem struct {
-	Kind  ProblemKind `json:"kind"`
-	Nodes []string    `json:"nodes,omitempty"` // one node, the ends of a link, or none for the whole cluster
+	Kind  ProblemKind `json:"kind" doc:"One of silent, no_server, not_ready, fault, warning, copying, link_cut, link_congested, stream_broken, stream_lags and limit."`
+	Nodes []string    `json:"nodes,omitempty" doc:"The affected node, or both ends of a link. Empty if the whole cluster is affected."`
 	What  string      `json:"what"`
 	Next  string      `json:"next"`
 
-	Code     bus.FaultCode      `json:"code"`
+	Code     bus.FaultCode      `json:"code" doc:"The problem's health condition."`
 	Severity condition.Severity `json:"severity"`
 	Runbook  string             `json:"runbook"`
 
@@ -130,12 +130,12 @@ func (p Problem) withConditionInfo() Problem {
 
 // Verdict is the health of a cluster. `status`, `cluster check` and the web UI show it, and have no rules of their own.
 type Verdict struct {
-	State    ClusterState  `json:"state"`
+	State    ClusterState  `json:"state" doc:"The state of the whole cluster."`
 	Nodes    []NodeVerdict `json:"nodes"`
 	Problems []Problem     `json:"problems"` // link problems come first, because they can explain the others
 
 	// Advisories are the problems that do not affect State: see condition.Advisory.
-	Advisories []Problem `json:"advisories,omitempty"`
+	Advisories []Problem `json:"advisories,omitempty" doc:"Conditions that don't affect the state or the exit code."`
 
 	// Outage describes what doesn't work for users even though nodes are serving. It is empty if there is no such
 	// outage.

@@ -37,7 +37,7 @@ func (s NodeState) String() string { return strings.ReplaceAll(string(s), "_", "
 // NodeVerdict is the health of one node.
 type NodeVerdict struct {
 	Name  string    `json:"node"`
-	State NodeState `json:"state"`
+	State NodeState `json:"state" doc:"One of serving, running, not_ready, unreachable and down."`
 
 	Copying *bus.CopyProgress `json:"copying,omitempty"`
 

@@ -144,7 +144,7 @@ type IssueResult struct {
 	Role    LeafRole  `json:"role"`
 	File    string    `json:"file"`
 	Expires time.Time `json:"expires"`
-	State   string    `json:"state"` // issued, kept, replaced
+	State   string    `json:"state" doc:"One of issued, kept and replaced."`
 }
 
 // Issue creates the certificates of the given nodes. It keeps existing certificates that are still correct, and returns any

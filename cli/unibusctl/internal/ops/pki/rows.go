@@ -19,16 +19,16 @@ import (
 
 // CertStatus is one certificate in the output of pki status.
 type CertStatus struct {
-	Source     string        `json:"source"` // file, or host:port
-	Role       string        `json:"role"`
+	Source     string        `json:"source" doc:"A local file, a live host:port, or a file on a node such as n1:tls/server.crt."`
+	Role       string        `json:"role" doc:"One of client-ca, cluster-ca, server, route and api."`
 	Subject    string        `json:"subject"`
 	Issuer     string        `json:"issuer"`
 	Serial     string        `json:"serial"`
 	Expires    time.Time     `json:"expires,omitzero"`
 	Days       int           `json:"days_left"`
 	Severity   term.Severity `json:"status"`
-	TrustedCAs []string      `json:"trusts,omitempty"` // CAs that a route port trusts
-	Note       string        `json:"note,omitempty"`
+	TrustedCAs []string      `json:"trusts,omitempty" doc:"For a route port, the CAs that it accepts."`
+	Note       string        `json:"note,omitempty" doc:"An explanation, if the status isn't ok."`
 
 	timeLeft     time.Duration
 	rewordedNote string

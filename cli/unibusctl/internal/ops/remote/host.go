@@ -162,11 +162,11 @@ func (o ScriptOutput) All(kind string) (texts []string) {
 
 // Unit is a systemd unit of unibus on one node.
 type Unit struct {
-	Name        string `json:"unit"`
-	State       string `json:"state"`    // the state as systemd reports it: active, failed, ...
-	StaleReason string `json:"stale"`    // program, environment or credentials, if that has changed since the unit started; else ""
-	Restarts    string `json:"restarts"` // number of restarts by systemd
-	Status      string `json:"status"`   // status text that the service reports
+	Name        string `json:"unit" doc:"The systemd unit, or - for an unreachable node."`
+	State       string `json:"state" doc:"The state from systemd, or unreachable."`
+	StaleReason string `json:"stale" doc:"Which of the unit's files have changed since it started: program, environment or credentials."`
+	Restarts    string `json:"restarts" doc:"How many times systemd has restarted the unit."`
+	Status      string `json:"status" doc:"The service's own status text."`
 }
 
 // IsCurrent reports whether the unit is running with the files that are on disk.

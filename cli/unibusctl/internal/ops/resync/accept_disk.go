@@ -13,8 +13,8 @@ import (
 // acceptDiskResult is what AcceptDisk prints.
 type acceptDiskResult struct {
 	Node    string   `json:"node"`
-	Details []string `json:"details"` // why the node's server didn't start
-	Done    bool     `json:"done"`    // false: there was nothing to accept
+	Details []string `json:"details" doc:"Why the node's server was kept stopped."`
+	Done    bool     `json:"done" doc:"False if there was no disk problem to accept."`
 }
 
 // AcceptDisk handles a node that keeps its server stopped because it doesn't trust its data disk. It shows the node's

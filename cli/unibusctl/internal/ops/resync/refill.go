@@ -25,13 +25,13 @@ const refillAction = "cluster.refill"
 // refillResult is the JSON output of Refill and RefillStream, which rebuild a node's replicas from the other nodes.
 type refillResult struct {
 	Node        string               `json:"node"`
-	Stream      string               `json:"stream,omitempty"` // set if only one stream was refilled
-	Differences []replica.Difference `json:"found"`            // how the node's replicas differed from the others
-	Missing     []string             `json:"missing"`          // streams of which the node has no replica
-	Done        bool                 `json:"done"`             // false: nothing was missing, so nothing was changed
+	Stream      string               `json:"stream,omitempty" doc:"The stream that you selected with --stream."`
+	Differences []replica.Difference `json:"found" doc:"How the node's old replicas differed from those on the other nodes."`
+	Missing     []string             `json:"missing" doc:"Streams that the node had lost entirely."`
+	Done        bool                 `json:"done" doc:"True if the node was restarted and its replicas were replaced. False if nothing needed replacing."`
 	ElapsedMS   int64                `json:"elapsed_ms"`
 	// Unverified lists the application streams that couldn't be compared message by message.
-	Unverified []compare.AppComparison `json:"app_replicas,omitempty"`
+	Unverified []compare.AppComparison `json:"app_replicas,omitempty" doc:"Application streams that couldn't be compared message by message."`
 
 	holders []string // when resyncing one application stream, the nodes that have a replica of it
 }

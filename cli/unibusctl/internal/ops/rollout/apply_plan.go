@@ -73,11 +73,11 @@ func (n nodeFacts) getsPacing() bool {
 // Plan is what `cluster apply` would do.
 type Plan struct {
 	Changes  []applied.Change `json:"changes"`
-	Steps    []Step           `json:"nodes"`    // in the order of execution
-	Warnings []string         `json:"warnings"` // who is disconnected, and what is lost
-	Drift    []string         `json:"drift"`    // what was changed on the nodes outside cluster apply
+	Steps    []Step           `json:"nodes" doc:"What happens on each node, in order."`
+	Warnings []string         `json:"warnings" doc:"Warnings about the change, such as which clients are disconnected."`
+	Drift    []string         `json:"drift" doc:"Changes found on the nodes that weren't made with cluster apply."`
 
-	Server *ServerVersions `json:"nats_server,omitempty"`
+	Server *ServerVersions `json:"nats_server,omitempty" doc:"The running nats-server versions and the new one. Only present if the plan deploys binaries."`
 
 	lostCopies     []string       // the streams that only a replaced node had
 	deferredShares []bus.AppShare // loaded in a second round, once every server has their accounts
@@ -88,14 +88,14 @@ type Step struct {
 	Node    string   `json:"node"`
 	Files   []string `json:"files"`
 	Reload  bool     `json:"reload"`
-	Restart []string `json:"restart"`
-	Joins   bool     `json:"joins"`  // the node starts without data, and copies it from the others
-	Why     string   `json:"why"`    // the reason for a restart of the server, or for Behind
-	Behind  bool     `json:"behind"` // the node will not run the new configuration
+	Restart []string `json:"restart" doc:"The systemd units to restart."`
+	Joins   bool     `json:"joins" doc:"True if the node starts empty and copies its data from the other nodes."`
+	Why     string   `json:"why" doc:"Why the node's server must restart, or why it won't receive the change."`
+	Behind  bool     `json:"behind" doc:"True if the node won't receive the change in this run."`
 
 	// TriesSettings means that the node gets the edited nats.conf after all other changes, and is rolled back if its
 	// server fails.
-	TriesSettings bool `json:"tries_nats_conf,omitempty"`
+	TriesSettings bool `json:"tries_nats_conf,omitempty" doc:"True if the node gets an edited nats.conf after all other changes. It is rolled back if the server fails."`
 
 	isDown         bool
 	revivesServer  bool // its server has failed, so restarting it costs nothing

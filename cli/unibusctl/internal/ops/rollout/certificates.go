@@ -337,12 +337,12 @@ func readDiskCerts(ctx context.Context, h *remote.Host) (*pki.State, error) {
 // nodeCertResult describes one node in the JSON output of `pki renew` and `pki rotate-ca`.
 type nodeCertResult struct {
 	Node        string   `json:"node"`
-	Files       []string `json:"files"`   // files that were replaced, or would be
-	Reload      bool     `json:"reload"`  // nats-server reloaded its configuration, or would
-	Clients     int      `json:"clients"` // connections to all servers before the reload
-	Dropped     int      `json:"dropped"` // peak number of disconnected clients
-	ReconnectMS int64    `json:"back_ms"` // milliseconds until all clients had reconnected
-	Done        bool     `json:"done"`    // the node uses the files of the PKI directory
+	Files       []string `json:"files" doc:"The files to replace under /etc/unibus."`
+	Reload      bool     `json:"reload"` // nats-server reloaded its configuration, or would
+	Clients     int      `json:"clients" doc:"The number of client connections in the cluster before the reload."`
+	Dropped     int      `json:"dropped" doc:"The largest number of clients that were disconnected at the same time."`
+	ReconnectMS int64    `json:"back_ms" doc:"How long the clients took to reconnect."`
+	Done        bool     `json:"done"` // the node uses the files of the PKI directory
 }
 
 // planNodes lists, for each node, the files that would be replaced: those that would be reissued, and those that already
@@ -361,12 +361,12 @@ func (d *certDeployer) planNodes(states []*pki.State, reissuedFiles func(i int, 
 
 // certRunResult is the JSON output of renew and rotate-ca.
 type certRunResult struct {
-	Authority     string           `json:"authority,omitempty"`
+	Authority     string           `json:"authority,omitempty" doc:"For rotate-ca --stage, the CA that is being rotated."`
 	Stage         string           `json:"stage,omitempty"`
 	Done          bool             `json:"done"` // false: only a plan
 	Nodes         []nodeCertResult `json:"nodes"`
-	Routes        int              `json:"routes"`         // route connections between servers before the run
-	RoutesDropped int              `json:"routes_dropped"` // how many of these were closed, whether or not they came back
+	Routes        int              `json:"routes" doc:"The number of connections between servers, counted once at each end."`
+	RoutesDropped int              `json:"routes_dropped" doc:"How many of those connections were closed."`
 }
 
 // print writes the result of a certificate change, with a row for each node.

@@ -33,12 +33,12 @@ const (
 // reloadResult is the result of one reload.
 type reloadResult struct {
 	Node           string `json:"node"`
-	Clients        int    `json:"clients"`      // connections to all servers before the reload
-	Dropped        int    `json:"dropped"`      // peak number of disconnected clients
-	ReconnectMS    int64  `json:"back_ms"`      // milliseconds until the client count recovered; 0 if it never dropped
-	ReadyMS        int64  `json:"ready_ms"`     // milliseconds until the server had its new configuration and every node was ready
-	LoadedAt       string `json:"loaded_at"`    // time of the reload, by the server's clock
-	ClientsMissing bool   `json:"not_all_back"` // some clients did not reconnect; they may have exited
+	Clients        int    `json:"clients" doc:"The number of client connections in the cluster before the reload."`
+	Dropped        int    `json:"dropped" doc:"The largest number of clients that were disconnected at the same time."`
+	ReconnectMS    int64  `json:"back_ms" doc:"How long the clients took to reconnect, or 0 if none was disconnected."`
+	ReadyMS        int64  `json:"ready_ms" doc:"How long it took until all nodes were ready with the new configuration."`
+	LoadedAt       string `json:"loaded_at" doc:"When the server loaded the configuration, according to its own clock."`
+	ClientsMissing bool   `json:"not_all_back" doc:"True if some clients hadn't reconnected after 15 seconds."`
 }
 
 // Reload makes the servers reload their configuration, one at a time, after asking for confirmation. It reloads

@@ -23,9 +23,9 @@ import (
 // nodeRolloutResult describes one node in the JSON output of a rollout.
 type nodeRolloutResult struct {
 	Node      string   `json:"node"`
-	Units     []string `json:"units"` // units that were, or need to be, restarted or reloaded
+	Units     []string `json:"units" doc:"The systemd units to restart or reload."`
 	Done      bool     `json:"done"`
-	ElapsedMS int64    `json:"elapsed_ms"` // includes the wait until the cluster is healthy again
+	ElapsedMS int64    `json:"elapsed_ms" doc:"The time taken, including the wait until the cluster was healthy again."`
 }
 
 // Options selects the nodes of a rollout, and sets how to connect to them and how long to wait for the cluster to be

@@ -30,22 +30,22 @@ const (
 // Entry sums up the log lines about one user with the same kind and subject. Subject, Queue, Stream and Client are chosen
 // by the client, and cannot be trusted.
 type Entry struct {
-	Kind    Kind           `json:"kind"`
+	Kind    Kind           `json:"kind" doc:"One of publish_violation, subscribe_violation, reply_violation, slow_consumer, subscription_limit, tls_failure and stream_overload."`
 	NKey    string         `json:"nkey"`
-	Handle  bus.Handle     `json:"handle,omitempty"`
+	Handle  bus.Handle     `json:"handle,omitempty" doc:"The user. TLS failures and stream overloads have none."`
 	Account bus.AppAccount `json:"app_account,omitempty"`
 	// NATSAccount is the server's name of the account: BUS for the rooms, and WAIT for the clients of suspended users.
-	NATSAccount string `json:"nats_account"`
+	NATSAccount string `json:"nats_account" doc:"The account's name in nats-server: BUS for the rooms, and WAIT for the clients of suspended users."`
 	Subject     string `json:"subject,omitempty"`
 	Queue       string `json:"queue,omitempty"`
 	Stream      string `json:"stream,omitempty"`
 
-	Count int       `json:"count"`
+	Count int       `json:"count" doc:"How often the error was logged between the times first and last."`
 	First time.Time `json:"first"`
 	Last  time.Time `json:"last"`
 
 	// The following fields are from the last of these lines.
-	Node    string `json:"node"`
+	Node    string `json:"node" doc:"The node of the latest occurrence, which address and client also describe."`
 	Address string `json:"address"`
 	Client  string `json:"client,omitempty"`
 

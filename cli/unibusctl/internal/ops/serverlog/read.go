@@ -27,9 +27,9 @@ const (
 
 // Report summarizes the client problems in the nodes' logs.
 type Report struct {
-	Entries []Entry  `json:"entries"` // the newest first
-	Missing []string `json:"missing"` // nodes whose log could not be read
-	Cut     []string `json:"cut"`     // nodes with so many lines that only the newest were read
+	Entries []Entry  `json:"entries" doc:"The errors, newest first. Repeats of the same error are combined."`
+	Missing []string `json:"missing" doc:"Nodes whose log is unreadable or is written somewhere else. If there are any, the exit code is 3."`
+	Cut     []string `json:"cut" doc:"Nodes whose log was so long that only the latest 8 MiB were read."`
 }
 
 // Read searches the server logs of all hosts concurrently for client problems since the given time. If a log can't be

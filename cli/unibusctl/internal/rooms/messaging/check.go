@@ -27,7 +27,7 @@ type checkReport struct {
 	Room         bus.RoomID    `json:"room"`
 	Sent         uint64        `json:"sent"`
 	Stored       uint64        `json:"stored"`
-	AckP50MS     float64       `json:"ack_p50_ms"`
+	AckP50MS     float64       `json:"ack_p50_ms" doc:"The median wait for an ack."`
 	AckP99MS     float64       `json:"ack_p99_ms"`
 	AckMaxMS     float64       `json:"ack_max_ms"`
 	Nodes        []checkNode   `json:"nodes"`
@@ -39,13 +39,13 @@ type checkReport struct {
 // checkNode is the result of the subscriber on one node.
 type checkNode struct {
 	Node         string  `json:"node"`
-	Reached      bool    `json:"reached"`
+	Reached      bool    `json:"reached" doc:"True if the test could connect to the node."`
 	Received     uint64  `json:"received"`
 	Lost         uint64  `json:"lost"`
 	Duplicated   uint64  `json:"duplicated"`
 	Reordered    uint64  `json:"reordered"`
-	Fetched      uint64  `json:"fetched"` // messages that the subscription missed and that were read from the API
-	LongestGapMS float64 `json:"longest_gap_ms"`
+	Fetched      uint64  `json:"fetched" doc:"How many messages the subscription missed and had to read from the API."`
+	LongestGapMS float64 `json:"longest_gap_ms" doc:"The longest pause in delivery."`
 	Disconnects  int     `json:"disconnects"`
 }
 

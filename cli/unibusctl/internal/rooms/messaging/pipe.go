@@ -42,14 +42,14 @@ type pipe struct {
 
 // pipeResponse is the JSON line that reports the result of an input line. Sent is the number of that line.
 type pipeResponse struct {
-	Sent  int        `json:"sent"`
+	Sent  int        `json:"sent" doc:"The number of the input line that this result is for."`
 	Room  bus.RoomID `json:"room,omitempty"`
-	Seq   uint64     `json:"seq,omitempty"` // in a durable room
+	Seq   uint64     `json:"seq,omitempty" doc:"The message's sequence number, if the room stores messages."`
 	Code  bus.Code   `json:"code,omitempty"`
 	Error string     `json:"error,omitempty"`
 	Hint  string     `json:"hint,omitempty"`
 
-	Responses int `json:"responses,omitempty"` // number of responses to a live request
+	Responses int `json:"responses,omitempty" doc:"For a request, the number of replies."`
 }
 
 // Pipe publishes each line of stdin and prints its result, along with every message received, until stdin ends. Input

@@ -24,10 +24,10 @@ const (
 // pipeLine is a line of a pipe's stdin: a message, a live request or the response to one.
 type pipeLine struct {
 	outgoingLine
-	Responses *int             `json:"responses"` // makes the line a request for this many responses; 0: all
-	Timeout   float64          `json:"timeout"`   // seconds for which the request waits
-	ReplyTo   int              `json:"reply_to"`  // makes the line the response to a received request
-	Failure   *responseFailure `json:"failure"`
+	Responses *int             `json:"responses" doc:"Sends the message as a request, and waits for this many replies. 0 means all."`
+	Timeout   float64          `json:"timeout" doc:"How many seconds a request waits for replies."`
+	ReplyTo   int              `json:"reply_to" doc:"Sends the message as a reply. Copy the value from the request field of the incoming request."`
+	Failure   *responseFailure `json:"failure" doc:"In a reply, reports an error."`
 }
 
 // parsePipeLine parses and validates one JSON line of a pipe's input. It returns the line's fields, and stores the

@@ -112,15 +112,15 @@ type liveMessage struct {
 	Room    bus.RoomID          `json:"room"`
 	Topic   string              `json:"topic"`
 	Handle  bus.Handle          `json:"handle"`
-	NKey    string              `json:"nkey"` // empty if the responder didn't identify itself
+	NKey    string              `json:"nkey" doc:"The responder's public key. Empty if the responder didn't identify itself."`
 	Headers []bus.MessageHeader `json:"headers"`
 	Data    []byte              `json:"data"`
 	Text    *string             `json:"text,omitempty"`
-	Failure *responseFailure    `json:"failure,omitempty"`
+	Failure *responseFailure    `json:"failure,omitempty" doc:"Present if the responder reported an error. The exit code is then 1."`
 
 	// The following fields are set only by `room pipe`.
-	Request    int `json:"request,omitempty"`     // the value for reply_to
-	ResponseTo int `json:"response_to,omitempty"` // the line of stdin that has the request
+	Request    int `json:"request,omitempty" doc:"In room pipe, identifies an incoming request. Copy it into reply_to to answer."`
+	ResponseTo int `json:"response_to,omitempty" doc:"In room pipe, the number of the input line that contained your request."`
 }
 
 // responseFailure is a failure that a responder reports.

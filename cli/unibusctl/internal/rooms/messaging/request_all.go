@@ -20,9 +20,9 @@ import (
 type requestSummary struct {
 	Expected  int          `json:"expected"`
 	Responded int          `json:"responded"`
-	Failed    []bus.Handle `json:"failed"`            // machines whose response reports a failure
-	Missing   []bus.Handle `json:"missing"`           // machines that have not responded in time
-	Skipped   []bus.Handle `json:"skipped,omitempty"` // machines to which nothing was sent
+	Failed    []bus.Handle `json:"failed" doc:"The usernames of responders that reported an error."`
+	Missing   []bus.Handle `json:"missing" doc:"The usernames of those that didn't reply in time."`
+	Skipped   []bus.Handle `json:"skipped,omitempty" doc:"The machine users that weren't sent the request, because --batch stopped early."`
 }
 
 // RequestAll sends a live request, prints the responses until every machine user that may read its topic has responded,

@@ -108,9 +108,9 @@ func readLine(in *bufio.Reader, limit int) (stdinLine, error) {
 type outgoingLine struct {
 	Room    bus.RoomID          `json:"room"`
 	Topic   string              `json:"topic"`
-	Data    nonNull[[]byte]     `json:"data"`
+	Data    nonNull[[]byte]     `json:"data" doc:"A binary payload, instead of text."`
 	Text    nonNull[string]     `json:"text"`
-	ID      string              `json:"id"`
+	ID      string              `json:"id" doc:"An optional ID, for deduplication."`
 	Headers []bus.MessageHeader `json:"headers"`
 }
 

@@ -24,16 +24,16 @@ import (
 
 // Plan describes how an existing NATS installation will be set up in unibus.
 type Plan struct {
-	Accounts       []*Account      `json:"accounts"`
-	Programs       []*Program      `json:"programs"`
-	Shares         []bus.AppShare  `json:"shares"`
-	ServerSettings []ServerSetting `json:"server_settings"`
-	Findings       []Finding       `json:"findings"`
+	Accounts       []*Account      `json:"accounts" doc:"The accounts to create."`
+	Programs       []*Program      `json:"programs" doc:"The applications to migrate."`
+	Shares         []bus.AppShare  `json:"shares" doc:"The exports between the accounts."`
+	ServerSettings []ServerSetting `json:"server_settings" doc:"The nats-server settings that the plan calls for."`
+	Findings       []Finding       `json:"findings" doc:"What will be different in unibus. Findings don't affect the exit code."`
 
 	// Replaced lists the old server settings that unibus replaces with its own, without affecting any application.
-	Replaced []string `json:"replaced_settings"`
+	Replaced []string `json:"replaced_settings" doc:"Old server settings that unibus replaces without affecting applications."`
 	// OldVersion is the version of the old server, if one was queried for its streams and connections.
-	OldVersion string `json:"old_version,omitempty"`
+	OldVersion string `json:"old_version,omitempty" doc:"Your old server's version, if the command contacted it."`
 
 	installations map[string]access.Installation // the "installations" section of the access file
 }
@@ -43,7 +43,7 @@ type Account struct {
 	Name    bus.AppAccount       `json:"name"`
 	OldName string               `json:"old_name"`
 	Limits  bus.AppAccountLimits `json:"limits"`
-	Usage   *Usage               `json:"usage"` // nil if its streams were not read
+	Usage   *Usage               `json:"usage" doc:"The account's usage on the old cluster, if its streams were read."`
 
 	old                *oldconf.Account
 	programs           []*Program
@@ -64,11 +64,11 @@ type Program struct {
 	Handle    bus.Handle        `json:"handle"`
 	Account   bus.AppAccount    `json:"app_account"`
 	OldName   string            `json:"old_name,omitempty"`
-	OldLogin  oldconf.Login     `json:"old_login"`
-	NKey      string            `json:"nkey,omitempty"` // set if it keeps its key; otherwise it gets a login token
+	OldLogin  oldconf.Login     `json:"old_login" doc:"The application's login method on the old cluster."`
+	NKey      string            `json:"nkey,omitempty" doc:"Its public key, if it keeps using an nkey. Otherwise, it gets a login token."`
 	Rights    bus.AccountRights `json:"rights"`
 	ExpiresAt *time.Time        `json:"expires_at,omitempty"`
-	UsesProxy bool              `json:"proxy"` // it connects through its own proxy, instead of changing its settings
+	UsesProxy bool              `json:"proxy" doc:"True if it will connect through the unibus proxy."`
 
 	old oldconf.User
 }
@@ -97,15 +97,15 @@ var kinds = []Kind{CannotMove, MoreRights, Change, FewerRights, UnknownSetting, 
 
 // Finding is a difference between the old installation and the plan.
 type Finding struct {
-	Kind    Kind     `json:"kind"`
+	Kind    Kind     `json:"kind" doc:"One of cannot_move, more_rights, change, fewer_rights, unknown_setting and note."`
 	What    string   `json:"what"`
-	At      []string `json:"at,omitempty"`             // locations in the old files
-	Who     []string `json:"who,omitempty"`            // usernames of the affected applications, and streams as "stream NAME"
-	Instead string   `json:"instead,omitempty"`        // what to do
-	Leaf    string   `json:"with_leaf_node,omitempty"` // how a leaf node helps, if one does
+	At      []string `json:"at,omitempty" doc:"The places in your old configuration that the finding concerns."`
+	Who     []string `json:"who,omitempty" doc:"The affected applications and streams."`
+	Instead string   `json:"instead,omitempty" doc:"What you can do about it."`
+	Leaf    string   `json:"with_leaf_node,omitempty" doc:"How a leaf node would help, if it would."`
 
 	// Subjects are patterns for the subjects on which Who will be treated differently, if that is the difference.
-	Subjects []string `json:"subjects,omitempty"`
+	Subjects []string `json:"subjects,omitempty" doc:"The affected subjects."`
 }
 
 // Options holds the operator's choices for a plan.

@@ -18,14 +18,14 @@ import (
 // Comparison is the result of comparing one stream in the old cluster and in unibus.
 type Comparison struct {
 	Stream    string               `json:"stream"`
-	Old       *Extent              `json:"old"` // nil if it doesn't respond
-	New       *Extent              `json:"new"` // nil if unibus doesn't have it, or it doesn't respond
+	Old       *Extent              `json:"old" doc:"The stream's state in the old cluster, if that responded."`
+	New       *Extent              `json:"new" doc:"The stream's state in unibus, if it exists and responded."`
 	Consumers []ConsumerComparison `json:"consumers"`
 	Problems  []string             `json:"problems"`
 	// Notes describes differences that may be harmless, and anything that couldn't be compared.
-	Notes []string `json:"notes,omitempty"`
+	Notes []string `json:"notes,omitempty" doc:"Differences that may be harmless, and anything that couldn't be compared."`
 	// IsUnknown is set if one side didn't respond.
-	IsUnknown bool `json:"unknown,omitempty"`
+	IsUnknown bool `json:"unknown,omitempty" doc:"True if one of the clusters didn't respond."`
 }
 
 // Extent is the size of a stream on one side.
@@ -33,7 +33,7 @@ type Extent struct {
 	Messages uint64 `json:"messages"`
 	LastSeq  uint64 `json:"last_seq"`
 	// StoredSince is the number of messages that it has stored since the copy. It is nil if the ledger does not have the copy.
-	StoredSince *uint64 `json:"stored_since_copy"`
+	StoredSince *uint64 `json:"stored_since_copy" doc:"How many messages were stored since the copy was made, if that is known."`
 }
 
 // ConsumerComparison is one consumer of the old stream on both sides.

@@ -77,23 +77,23 @@ type Result struct {
 	Messages  uint64   `json:"messages"`
 	Bytes     int64    `json:"bytes"`
 	Consumers int      `json:"consumers"`
-	Action    Action   `json:"done"`
-	Reason    string   `json:"why,omitempty"`
-	Notes     []string `json:"notes,omitempty"` // how the copy differs
+	Action    Action   `json:"done" doc:"The result: copied, activated (the rehearsal's copy was still current and is now in use), unchanged, left (skipped by the rehearsal), refused or in_use (both exit code 1), or failed (exit code 3)."`
+	Reason    string   `json:"why,omitempty" doc:"Why the stream wasn't copied."`
+	Notes     []string `json:"notes,omitempty" doc:"How the copy differs from the original."`
 }
 
 // Report is the outcome of a run.
 type Report struct {
 	Account   bus.AppAccount `json:"app_account"`
-	Final     bool           `json:"final"`
+	Final     bool           `json:"final" doc:"True if you passed --final. Otherwise, the run was a rehearsal."`
 	Streams   []Result       `json:"streams"`
 	Notes     []string       `json:"notes,omitempty"`
 	ElapsedMS int64          `json:"elapsed_ms"`
 	// DowntimeMS estimates how long the final run will take if every stream changes before then. It is set only by a
 	// rehearsal that covered all its streams.
-	DowntimeMS int64 `json:"expected_downtime_ms,omitempty"`
+	DowntimeMS int64 `json:"expected_downtime_ms,omitempty" doc:"After a complete rehearsal, the estimated downtime for the real migration."`
 	// IsLinked is set if a final run has found the old cluster linked to the account.
-	IsLinked bool `json:"linked,omitempty"`
+	IsLinked bool `json:"linked,omitempty" doc:"After the final copy, true if your old cluster is connected to the account as a leaf node."`
 }
 
 // Err returns an error if the run didn't finish every stream. Its code is bus.Unavailable if simply running it again

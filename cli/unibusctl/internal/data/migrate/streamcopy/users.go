@@ -31,9 +31,9 @@ type User struct {
 
 // Users says which users have connected to an account.
 type Users struct {
-	Users []User `json:"users"`
+	Users []User `json:"users" doc:"Which applications have connected to unibus. This doesn't affect the exit code."`
 	// Partial is set if a node has not answered, or the audit log was not read to its end. More users may then have connected.
-	Partial bool `json:"users_partial,omitempty"`
+	Partial bool `json:"users_partial,omitempty" doc:"True if more applications may have connected than the list shows."`
 }
 
 // FindUsers returns the users who have a grant for the account, and whether each is connected or when they last logged

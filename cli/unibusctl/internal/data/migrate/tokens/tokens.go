@@ -42,11 +42,11 @@ type Options struct {
 type Login struct {
 	Handle  bus.Handle     `json:"handle"`
 	Account bus.AppAccount `json:"app_account"`
-	NKey    string         `json:"nkey,omitempty"` // set if it has its own key; then it needs no token
+	NKey    string         `json:"nkey,omitempty" doc:"The application's public key, if it logs in with that instead of a token."`
 
 	TokenID string `json:"token_id,omitempty"`
-	File    string `json:"file,omitempty"` // empty if an earlier run has created the token, and its file is not in the directory
-	IsNew   bool   `json:"new"`
+	File    string `json:"file,omitempty" doc:"The file that contains the token. Empty if an earlier run created the token, and its file is no longer in the directory."`
+	IsNew   bool   `json:"new" doc:"True if this run created the token."`
 
 	ExpiresAt *time.Time `json:"expires_at"` // of the token
 }
