@@ -45,7 +45,7 @@ type Change struct {
 	Consequences *Consequences `json:"consequences,omitempty" doc:"The other effects of changing a user, key, account grant or token."`
 
 	// UnerasedOn lists the nodes that may keep a deleted message on disk until they are wiped and resynced.
-	UnerasedOn []string `json:"unerased_on,omitempty" doc:"Offline nodes that may keep a deleted message on disk until you run unibusctl cluster refill NODE --anyway."`
+	UnerasedOn []string `json:"unerased_on,omitempty" doc:"Offline nodes that may keep a deleted message on disk until you resync them (unibusctl cluster refill NODE --anyway)."`
 
 	// GoneBy is the time by which every server has erased a deleted message. It is absent for other changes, and if
 	// UnerasedOn names a node.

@@ -203,7 +203,7 @@ type LoginTokenInfo struct {
 	EndsWith TokenBound `json:"ends_with,omitempty" doc:"What expires at ends_at: user (the user) or grant (their access to the account)."`
 
 	// LastUsed is roughly when a connection last had the token. It is null if the nodes know of none, and with --direct.
-	LastUsed *time.Time `json:"last_used" doc:"When the token was last used, which can be five minutes out of date. It is null if no use is known, and always with unibusctl --direct."`
+	LastUsed *time.Time `json:"last_used" doc:"When the token was last used, which can be five minutes out of date. It is null if no use is known, or if you bypass the API with the operator key."`
 }
 
 // LoginTokenCreated is a new login token with its secret, which is returned only once.
