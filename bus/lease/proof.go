@@ -221,7 +221,23 @@ var unknownHolders = Holder{Instance: "services that ran before the stream was c
 func (v *View) holdersBefore(rev uint64) (holders []Holder, unknownUntil time.Time) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	return v.holders.activeAt(rev, v.feed.lastRecordAt), v.data.created.Add(MaxLease + stream.ClockTolerance)
+
+	holders = v.holders.activeAt(rev, v.feed.lastRecordAt)
+	if !v.firstStream.IsZero() && v.firstStream.Equal(v.data.created) {
+		return holders, time.Time{}
+	}
+	return holders, v.data.created.Add(MaxLease + stream.ClockTolerance)
+}
+
+// SetFirstStream declares that the users' stream with this creation time existed before any service of the cluster had
+// ever run. Changes to that stream then don't wait for leases from an earlier one. A recreated stream has another
+// creation time, so changes to it still do. The zero time declares nothing.
+//
+// Only the command that generated the cluster's keys and then created the stream can know this.
+func (v *View) SetFirstStream(created time.Time) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.firstStream = created
 }
 
 // releasedHolders returns the service processes that have released their lease.

@@ -66,6 +66,7 @@ type View struct {
 	outOfService         string    // see SetOutOfService
 	releasedUntil        time.Time // leases that expire at this time or earlier have been given up
 	firstLeaseDeadline   time.Time // when the wait for the first lease ends at the latest; zero if there is no wait
+	firstStream          time.Time // see SetFirstStream
 	data                 viewData
 	accessCache          map[bus.UserKey]*access.Access // computed from the data, and deleted when its records change
 	cachedAt             time.Time                      // the latest wall-clock time at which an entry was computed

@@ -115,7 +115,12 @@ func (b *builder) buildView() (err error) {
 			b.gateway.HandleChange(ch, done)
 		},
 	})
-	return err
+	if err != nil {
+		return err
+	}
+
+	b.view.SetFirstStream(b.cfg.firstStream)
+	return nil
 }
 
 // buildConnectionTrackers creates the components that track who is connected, and why connections were closed.

@@ -44,6 +44,7 @@ type config struct {
 	fileStorage                     int64
 	stopServer                      []string
 	stateDir, storeReport           string
+	firstStream                     time.Time
 	logFormat                       string
 	checkOnly                       bool
 }
@@ -132,6 +133,9 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 			"systemd's state directory. Never use nats-server's data directory")
 	stringFlag(&c.storeReport, "store-report", "UNIBUS_STORE_REPORT", "",
 		"file in which unibus-store.service reports corrupt replicas. The systemd unit sets this. If unset, the service receives no corruption reports")
+	parsedFlag("first-stream", "UNIBUS_FIRST_STREAM", "",
+		"creation time of a new cluster's first stream of users, whose changes need not wait for older leases. "+
+			"unibusctl local up sets this. Never set it yourself", parseInto(&c.firstStream, parseFirstStream))
 	stringFlag(&c.adminListen, "admin-listen", "UNIBUS_ADMIN_LISTEN", "127.0.0.1:9470", "loopback address for metrics and profiling")
 
 	if err := setting.ParseFlags(fs, args, stderr); err != nil {
@@ -246,4 +250,16 @@ func parseFileStorage(s string) (int64, error) {
 		return 0, fmt.Errorf("file storage %q is not a size of at least 64MiB, such as 4GiB", s)
 	}
 	return limits.Bytes, nil
+}
+
+// parseFirstStream parses UNIBUS_FIRST_STREAM. It returns the zero time if that is not set.
+func parseFirstStream(text string) (time.Time, error) {
+	if text == "" {
+		return time.Time{}, nil
+	}
+	created, err := time.Parse(time.RFC3339Nano, text)
+	if err != nil {
+		return time.Time{}, fmt.Errorf("first stream %q is not a time; unset UNIBUS_FIRST_STREAM", text)
+	}
+	return created, nil
 }

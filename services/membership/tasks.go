@@ -184,6 +184,11 @@ func maintainBlobStore(ctx context.Context, log *slog.Logger, svc components) {
 		lastErr     string
 	)
 
+	// The View doesn't know the cluster's level until it has loaded, and the store would be created for the oldest one.
+	if svc.view.WaitLease(ctx) != nil {
+		return
+	}
+
 	runEvery(ctx, 2*time.Second, func() {
 		now := time.Now()
 		level := svc.view.Level()

@@ -28,6 +28,11 @@ var leases = []Control{
 		[]Test{{Dir: "bus/lease", Name: "TestOneBadReplicaIsNotDataLoss"}},
 	},
 	{
+		"first-stream", "a change to a recreated stream is confirmed while services still use the records of the old one",
+		[]Edit{{"bus/lease/proof.go", " && v.firstStream.Equal(v.data.created)", ""}},
+		[]Test{{Dir: "bus/lease", Name: "TestOnlyTheFirstStreamSkipsTheWaitForOldLeases", WantMessage: "a recreated stream"}},
+	},
+	{
 		"every-member", "a revoke calls itself proven while the user reads on a node without a replica",
 		[]Edit{{"bus/lease/nodes.go", "case errors.Is(err, sys.ErrNoMembers):", "case true || errors.Is(err, sys.ErrNoMembers):"}},
 		[]Test{{Dir: "test/access", Name: "TestFourthNodeCountsInProofs", WantMessage: "calls itself proven while n4 is silent"}},

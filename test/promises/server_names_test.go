@@ -24,6 +24,7 @@ var newServerNames = map[string]string{
 	"bus/change.Store.PreviewGrant":  "it runs the unexported rules of Store.GrantAccount",
 	"bus/change.Store.PreviewMember": "it runs the unexported rules of Store.AdmitMember",
 	"bus/admin.Config.Delayed":       "the membership service watches audit entries that only admin.Live can keep in order",
+	"bus/lease.View.SetFirstStream":  "unibusctl local up and the membership service both confirm a new cluster's first changes",
 	"bus/history.Reconcile":          "the recorder's check must share the unexported stream update with history.Ensure",
 }
 

@@ -48,6 +48,7 @@ func (c *Cluster) bootstrap(ctx context.Context, noAdmin bool) (wasEmpty bool, l
 		if err != nil {
 			return err
 		}
+		live.View.SetFirstStream(c.firstStream)
 		_, err = live.Bootstrap(ctx, key, "admin")
 		return err
 	}

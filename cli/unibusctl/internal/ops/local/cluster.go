@@ -47,6 +47,7 @@ type Cluster struct {
 	programs      map[service]string // the path of each service's binary; set by findPrograms
 	startRefusals map[string]error   // by node: why the disk or clock check kept this command from starting its server
 	natsConfEdit  confEdit
+	firstStream   time.Time // creation time of the users' stream, if this command created it for a brand-new cluster
 
 	maxPayloadAtStart int // before this command changed the configuration; 0 for a new cluster
 }

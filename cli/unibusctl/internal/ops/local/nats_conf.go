@@ -225,7 +225,7 @@ func (c *Cluster) restartServersAfter(ctx context.Context, render func() error, 
 			}
 		}
 
-		_, err := c.startMissing(ctx)                 // a service may have exited while its server was down
-		return errors.Join(err, c.writeDescription()) // refresh cluster.json and the env file
+		_, err := c.startMissing(ctx, false /* isBrandNew */) // a service may have exited while its server was down
+		return errors.Join(err, c.writeDescription())         // refresh cluster.json and the env file
 	})
 }

@@ -22,11 +22,14 @@ const stopTimeout = 15 * time.Second
 //
 // A nats-server isn't launched if its disk or clock is wrong. That isn't an error: the reason goes into
 // c.startRefusals, and start returns nil.
-func (c *Cluster) start(node string, svc service) error {
+//
+// extraEnv applies to this launch only, and doesn't count as part of the service's configuration.
+func (c *Cluster) start(node string, svc service, extraEnv ...assignment) error {
 	cmd, err := c.serviceCommand(node, svc)
 	if err != nil {
 		return err
 	}
+	applyAssignments(cmd.env, extraEnv)
 	digest, err := c.digest(node, svc) // a fingerprint of the service's configuration
 	if err != nil {
 		return err

@@ -97,6 +97,7 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	if err := c.checkPortsFree(plannedNodes(c.inventory, o.Host, o.Ports)); err != nil {
 		return nil, err
 	}
+	isBrandNew := c.isBrandNew(o) // ask before the keys are generated
 	if err := c.saveOptionsAndConfigure(ctx, o); err != nil {
 		return nil, err
 	}
@@ -131,7 +132,7 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	if err := c.stopOutdated(ctx); err != nil {
 		return nil, err
 	}
-	keys, err = c.startMissing(ctx)
+	keys, err = c.startMissing(ctx, isBrandNew)
 	return keys, errors.Join(err, c.writeDescription())
 }
 
@@ -298,13 +299,15 @@ func (c *Cluster) stopOutdated(ctx context.Context) error {
 }
 
 // startMissing starts every local service that isn't running, and returns the keys of those that it tried to start.
-func (c *Cluster) startMissing(ctx context.Context) (keys []string, err error) {
+// For a brand-new cluster, it creates the streams as soon as the servers run: see first_stream.go.
+func (c *Cluster) startMissing(ctx context.Context, isBrandNew bool) (keys []string, err error) {
 	// Record the ports with which the processes are started, so that a later run knows that they are this cluster's.
 	c.state.Ports = nil
 	for _, n := range c.inventory.Nodes {
 		c.state.Ports = append(c.state.Ports, n.Ports)
 	}
 
+	var extraEnv map[service][]assignment
 	for _, s := range services() {
 		for _, n := range c.localNodes() {
 			if ctx.Err() != nil {
@@ -318,9 +321,13 @@ func (c *Cluster) startMissing(ctx context.Context) (keys []string, err error) {
 				c.Infof("Starting the cluster in %s ...", c.ShortDir())
 			}
 			keys = append(keys, processKey(n.Name, s))
-			if err := c.start(n.Name, s); err != nil {
+			if err := c.start(n.Name, s, extraEnv[s]...); err != nil {
 				return keys, err
 			}
+		}
+
+		if isBrandNew && s == natsServer {
+			extraEnv = map[service][]assignment{membership: c.prepareFirstStream(ctx)}
 		}
 	}
 	return keys, c.saveState()
@@ -337,6 +344,11 @@ func (c *Cluster) finishStart(ctx context.Context, o UpOptions) (started Started
 	wasEmpty, storageLevel, err := c.bootstrap(ctx, o.NoAdmin)
 	if err != nil {
 		return started, err
+	}
+	if !c.firstStream.IsZero() {
+		if err := c.waitForFileStore(ctx); err != nil { // the rest of the cluster works without it
+			c.detailf("the store for files is not ready yet: %v", err)
+		}
 	}
 	if err := c.saveProfile(); err != nil {
 		return started, err

@@ -1,0 +1,112 @@
+package local
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"unibus.internal/bus/files"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/localfile"
+)
+
+// This file spares a brand-new cluster the wait for old leases.
+//
+// Changes to a young users' stream normally wait for 12 seconds, because a service may still hold a lease from an earlier
+// stream. That is impossible if one command generates the cluster's keys and creates the stream before it starts any
+// service. It holds the cluster's lock throughout, so no other command can start one either.
+//
+// The command identifies that stream to the membership services by its creation time. Nothing is stored, so a restarted
+// service and any recreated stream wait as usual.
+
+// firstStreamTimeout limits each wait for a new cluster's streams. A longer wait would cost more time than it saves.
+const firstStreamTimeout = 10 * time.Second
+
+// isBrandNew reports whether the cluster has no keys yet, and has never had a configuration or a process. A cluster that
+// is created for a restore doesn't count. The caller must hold the cluster's lock.
+func (c *Cluster) isBrandNew(o UpOptions) bool {
+	return !o.NoAdmin && c.inventory == nil && len(c.state.Processes) == 0 && !localfile.Exists(c.path("secrets"))
+}
+
+// prepareFirstStream creates the streams of a brand-new cluster, in which only the servers run so far. It sets
+// c.firstStream, and returns the setting that passes it to a membership service. After a failure it returns nothing: the
+// services then create the streams, and the first change waits.
+func (c *Cluster) prepareFirstStream(ctx context.Context) []assignment {
+	created, err := c.createStreams(ctx)
+	if err != nil {
+		c.detailf("leaving the creation of the streams to the services: %v", err)
+		return nil
+	}
+
+	c.firstStream = created
+	return []assignment{{key: "UNIBUS_FIRST_STREAM", value: created.Format(time.RFC3339Nano)}}
+}
+
+// createStreams creates the control-plane streams, and returns the creation time of the users' stream.
+func (c *Cluster) createStreams(ctx context.Context) (created time.Time, err error) {
+	ctx, cancel := context.WithTimeout(ctx, firstStreamTimeout)
+	defer cancel()
+
+	if err := c.waitForServers(ctx); err != nil {
+		return time.Time{}, err
+	}
+	nc, err := c.operatorEndpoints().DialOps(ctx)
+	if err != nil {
+		return time.Time{}, err
+	}
+	defer nc.Close()
+
+	if err := stream.Bootstrap(ctx, nc, firstStreamTimeout, func(string) {}); err != nil {
+		return time.Time{}, err
+	}
+	users, err := stream.JetStream(nc).Stream(ctx, stream.Name(stream.Users))
+	if err != nil {
+		return time.Time{}, err
+	}
+
+	// A new directory may contain the disks of an earlier cluster.
+	if users.CachedInfo().State.LastSeq != 0 {
+		return time.Time{}, errors.New("the stream of users has been used before")
+	}
+	return users.CachedInfo().Created, nil
+}
+
+// waitForServers waits until every nats-server is healthy. It fails immediately if one isn't running.
+func (c *Cluster) waitForServers(ctx context.Context) error {
+	for _, n := range c.localNodes() {
+		err := poll(ctx, func() error {
+			if !c.isRunning(n.Name, natsServer) {
+				return nil // stop polling
+			}
+			return probeServer(ctx, n)
+		})
+		if err != nil {
+			return err
+		}
+		if !c.isRunning(n.Name, natsServer) {
+			return errors.New("the server of " + n.Name + " is not running")
+		}
+	}
+	return nil
+}
+
+// waitForFileStore waits until a new cluster's membership services have created the stream for files, which their health
+// doesn't depend on. Otherwise an upload right after `local up` could fail.
+func (c *Cluster) waitForFileStore(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, firstStreamTimeout)
+	defer cancel()
+
+	nc, err := c.operatorEndpoints().Dial(ctx, c.seedFile("membership-bus"), "_INBOX_membership")
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+
+	return poll(ctx, func() error {
+		// A request is never answered if the stream has no leader yet.
+		lookupCtx, cancel := context.WithTimeout(ctx, probeTimeout)
+		defer cancel()
+		_, err := stream.JetStream(nc).Stream(lookupCtx, files.Stream)
+		return err
+	})
+}
