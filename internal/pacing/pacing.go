@@ -19,19 +19,12 @@ const (
 	MaxRate = 10_000
 )
 
-const (
-	// ratePerCPU leaves a node time for its existing clients while it handles the logins.
-	ratePerCPU = 50
-	// maxUsefulCPUs caps the automatic rate, because nats-server handles parts of each login serially.
-	maxUsefulCPUs = 16
-)
-
-// ParseRate parses the pacing setting, which is Auto, Off or a number. It returns how many new connections per second a
-// node with that many CPUs accepts during an overload, or 0 for Off.
-func ParseRate(setting string, cpus int) (int, error) {
+// ParseRate parses the pacing setting, which is Auto, Off or a number. It returns the most new connections per second
+// that a node may accept during an overload, or 0 for Off.
+func ParseRate(setting string) (int, error) {
 	switch setting {
 	case Auto:
-		return ratePerCPU * min(cpus, maxUsefulCPUs), nil
+		return MaxRate, nil // the auth service finds out how many the node can handle
 	case Off:
 		return 0, nil
 	}

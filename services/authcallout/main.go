@@ -18,7 +18,6 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"runtime"
 	"strconv"
 	"strings"
 	"syscall"
@@ -145,7 +144,7 @@ func defineFlags(flags *flag.FlagSet, cfg *config, raw *rawSettings, getenv func
 			"it for an application with many instances: the burst grows by 4 for each additional simultaneous connection to "+
 			"application accounts in the last ten minutes ($UNIBUS_USER_CONNECTS)")
 	flags.StringVar(&raw.pacingRate, "connection-pacing", envOr("UNIBUS_CONNECTION_PACING", pacing.Auto),
-		"how many new client connections per second the node accepts while it is overloaded by logins: auto (based on its CPUs), "+
+		"the most new client connections per second that the node accepts while it is overloaded by logins: auto (as many as it can handle), "+
 			"off, or a number from 20 to 10000. Set CONNECTION_PACING in nodes.env to change it on all nodes ($UNIBUS_CONNECTION_PACING)")
 	flags.StringVar(&cfg.logFormat, "log-format", envOr("UNIBUS_LOG_FORMAT", "text"), "log format: text or json ($UNIBUS_LOG_FORMAT)")
 	flags.BoolVar(&cfg.checkOnly, "check", false, "check the configuration and exit")
@@ -158,7 +157,7 @@ func (c *config) parseValues(raw rawSettings) error {
 	if c.rateLimit, err = callout.ParseRateLimit(raw.rateLimit); err != nil {
 		return err
 	}
-	if c.pacingRate, err = pacing.ParseRate(raw.pacingRate, runtime.NumCPU()); err != nil {
+	if c.pacingRate, err = pacing.ParseRate(raw.pacingRate); err != nil {
 		return fmt.Errorf("UNIBUS_CONNECTION_PACING %w", err)
 	}
 

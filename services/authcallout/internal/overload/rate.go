@@ -12,6 +12,9 @@ const (
 	slowLogin = 500 * time.Millisecond
 )
 
+// firstRate is the first guess at a node's capacity, in new connections per second. Two shared cores can handle it.
+const firstRate = 200
+
 // These times count samples, so that neither a pause nor a clock change shortens them.
 const (
 	// adjustAfter gives a new rate time to take effect.
@@ -23,11 +26,17 @@ const (
 )
 
 // controller chooses the rate from a series of samples. It does no I/O.
+//
+// It searches for the node's capacity much as TCP does for a link's. The rate doubles until a test login is slow, and
+// changes in smaller steps from then on. Whenever a test login is late, the rate drops to the minimum until the server
+// has worked off its backlog.
 type controller struct {
 	maxRate int // 0: pacing is off, and the overload is only reported
 
-	isActive bool // the node is overloaded or recovering
-	rate     int  // new connections per second to allow
+	isActive      bool // the node is overloaded or recovering
+	rate          int  // new connections per second to allow
+	resumeRate    int  // the rate to allow once the server has worked off its backlog; 0 if there is no backlog
+	hasFoundLimit bool // some rate has been too high
 
 	samplesSinceChange, fastLogins, samplesSinceOverload int // fastLogins counts consecutive fast test logins
 
@@ -41,7 +50,7 @@ func (c *controller) observe(s sample) {
 	if !c.isActive {
 		if s.isOverloaded {
 			*c = controller{maxRate: c.maxRate, isActive: true}
-			c.setRate(c.maxRate / 5) // the server first has to work off the abandoned logins
+			c.waitForBacklog(firstRate)
 		}
 		return
 	}
@@ -53,17 +62,42 @@ func (c *controller) observe(s sample) {
 	c.samplesSinceOverload = countUnlessReset(c.samplesSinceOverload, s.isOverloaded)
 	c.recentOpened[c.samplesSinceOverload%len(c.recentOpened)] = s.opened
 
+	if c.isQuiet() || c.samplesSinceOverload >= endAfter {
+		*c = controller{maxRate: c.maxRate} // stop pacing
+		return
+	}
+	c.adjustRate(s)
+}
+
+// adjustRate changes the rate according to the sample's test login. It only raises a rate that clients are using,
+// because a fast login says nothing about a rate that hasn't been tried.
+func (c *controller) adjustRate(s sample) {
 	switch {
-	case c.isQuiet() || c.samplesSinceOverload >= endAfter: // stop pacing
-		*c = controller{maxRate: c.maxRate}
+	case c.resumeRate != 0:
+		if s.loginTime < slowLogin { // the backlog is nearly gone
+			c.setRate(c.resumeRate)
+			c.resumeRate = 0
+		}
+	case s.loginTime >= lateAfter:
+		c.hasFoundLimit = true
+		c.waitForBacklog(c.rate / 2)
+	case !c.hasFoundLimit && s.loginTime <= fastLogin:
+		// Double what has really arrived, because the firewall applies a new rate up to a second late.
+		c.setRate(max(c.rate, 2*min(s.opened, c.rate)))
 	case c.samplesSinceChange < adjustAfter: // give the last change time to take effect
-	case s.loginTime >= lateAfter: // very slow
-		c.setRate(c.rate / 2)
-	case s.loginTime >= slowLogin: // somewhat slow
+	case s.loginTime >= slowLogin:
+		c.hasFoundLimit = true
 		c.setRate(c.rate * 4 / 5)
-	case c.fastLogins >= adjustAfter: // fast for long enough
+	case c.fastLogins >= adjustAfter && s.opened > c.rate/2:
 		c.setRate(c.rate * 4 / 3)
 	}
+}
+
+// waitForBacklog lowers the rate to the minimum, until the server has caught up and resumeRate takes effect. Clients
+// that were let in now would time out in the queue, and only add to it.
+func (c *controller) waitForBacklog(resumeRate int) {
+	c.resumeRate = max(pacing.MinRate, resumeRate)
+	c.setRate(pacing.MinRate)
 }
 
 // isQuiet reports whether clients have stopped using the allowed connection rate: there has been no overload for a

@@ -110,10 +110,10 @@ func TestPacingFollowsTheOverload(t *testing.T) {
 		"single pauses":                  {[]phase{busy(3), storm(1), busy(3), storm(1), busy(3)}, []int{0}},
 		"a slow server and a busy API":   {[]phase{{seconds: 30, clients: 5, others: 150, isSlow: true}}, []int{0}},
 		"a lasting storm":                {[]phase{storm(200)}, []int{0, 20}},
-		"clients are still returning":    {[]phase{storm(3), busy(170)}, []int{0, 20, 26, 34, 45, 60, 80, 100}},
-		"the rate is too high":           {[]phase{storm(3), busy(20), storm(10)}, []int{0, 20, 26, 34, 45, 60, 80, 100, 50, 25, 20}},
-		"all clients are back":           {[]phase{storm(3), {seconds: 8}, {seconds: 1, others: 40}, {seconds: 7}}, []int{0, 20, 26, 34, 45, 60, 80, 100, 0}},
-		"somebody keeps using the limit": {[]phase{storm(3), busy(182)}, []int{0, 20, 26, 34, 45, 60, 80, 100, 0}},
+		"clients are still returning":    {[]phase{storm(3), busy(170)}, []int{0, 20, 100}},
+		"the rate is too high":           {[]phase{storm(3), busy(20), storm(10)}, []int{0, 20, 100, 20}},
+		"all clients are back":           {[]phase{storm(3), {seconds: 8}, {seconds: 1, others: 40}, {seconds: 7}}, []int{0, 20, 100, 0}},
+		"somebody keeps using the limit": {[]phase{storm(3), busy(182)}, []int{0, 20, 100, 0}},
 	} {
 		if got, _, _ := simulate(t, 100, c.phases...); !slices.Equal(got, c.want) {
 			t.Errorf("%s: the rates are %v, want %v", name, got, c.want)

@@ -13,7 +13,7 @@ const PacingKey = "CONNECTION_PACING"
 func (inv *Inventory) AllowsPacing() bool { return inv.ConnectionPacing != pacing.Off }
 
 func (p *inventoryParser) setPacing(value string) error {
-	if _, err := pacing.ParseRate(value, 1 /* CPUs */); err != nil {
+	if _, err := pacing.ParseRate(value); err != nil {
 		return fmt.Errorf("%s %w", PacingKey, err)
 	}
 	p.inv.ConnectionPacing = value
