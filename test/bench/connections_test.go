@@ -332,7 +332,7 @@ func (s *crowdedSite) restartAll() float64 {
 // measureRevoke revokes the user whom the whole crowd shares, and waits until its clients stop reconnecting.
 func (s *crowdedSite) measureRevoke(f *crowdFigures) {
 	var confirmed, ended time.Duration
-	tries, failures := s.logInBeside(s.Nodes(), func() {
+	revoke := func() {
 		began := time.Now()
 		if r := s.CLI("user", "revoke", "bench-0", "--yes"); r.Code != 0 {
 			s.T.Errorf("the revoke is not confirmed: %s%s", r.Stdout, r.Stderr)
@@ -351,10 +351,16 @@ func (s *crowdedSite) measureRevoke(f *crowdFigures) {
 			return nil
 		})
 		ended = time.Since(began)
+	}
+
+	// Pacing can tell another user from the revoked clients only by their address.
+	var remoteTries, remoteFailures int
+	tries, failures := s.logInBeside(s.Nodes(), func() {
+		remoteTries, remoteFailures = s.logInFrom(s.AddClientAddress(), s.Nodes(), revoke)
 	})
 	if failures == tries {
 		s.T.Errorf("all %d logins of another user have failed during the revoke", tries)
 	}
-	f.revoke = append(f.revoke, fmt.Sprintf("%.1f s; retries for %.0f s; %d of %d other logins failed",
-		confirmed.Seconds(), ended.Seconds(), failures, tries))
+	f.revoke = append(f.revoke, fmt.Sprintf("%.1f s; retries for %.0f s; other logins failed: %d of %d from the same address, %d of %d from another",
+		confirmed.Seconds(), ended.Seconds(), failures, tries, remoteFailures, remoteTries))
 }

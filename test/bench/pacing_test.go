@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -67,6 +68,60 @@ func TestPacingIgnoresOtherTrouble(t *testing.T) {
 		s.StartNode(3)
 	})
 	cluster.Hold(t, time.Second, "no pacing when the quorum returns", neverPaced)
+}
+
+// While one address opens far more connections than pacing allows, every connection from another address gets through.
+// Together they stay within the rate.
+func TestPacingLeavesRoomForOtherAddresses(t *testing.T) {
+	tier.Long(t, tier.Timed)
+	const (
+		rate     = 100
+		duration = 6 * time.Second
+	)
+	c := cluster.Start(t, cluster.Options{Networks: true})
+	c.EnablePacing()
+	if err := os.WriteFile(filepath.Join(c.NodeDir(1), "pace"), fmt.Appendln(nil, rate, 1), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	cluster.WaitFor(t, cluster.Patience, "the rule", func() error {
+		if !c.IsPacing(1) {
+			return errors.New("it is not loaded")
+		}
+		return nil
+	})
+
+	// The timeout ends an attempt before the kernel repeats its SYN packet.
+	var attempts sync.WaitGroup
+	began := time.Now()
+	connectEvery := func(interval time.Duration, source string) (tries, accepted *atomic.Int64) {
+		tries, accepted = new(atomic.Int64), new(atomic.Int64)
+		dialer := dialerFrom(source, 900*time.Millisecond)
+		attempts.Go(func() {
+			for ticks := time.Tick(interval); time.Since(began) < duration; <-ticks {
+				tries.Add(1)
+				attempts.Go(func() {
+					if conn, err := dialer.Dial("tcp", strings.TrimPrefix(c.NATSURL(1), "tls://")); err == nil {
+						accepted.Add(1)
+						_ = conn.Close()
+					}
+				})
+			}
+		})
+		return tries, accepted
+	}
+	otherTries, otherAccepted := connectEvery(700*time.Millisecond, c.AddClientAddress())
+	busyTries, busyAccepted := connectEvery(4*time.Millisecond, "")
+	attempts.Wait()
+
+	t.Logf("accepted %d of %d from the busy address, and %d of %d from the other",
+		busyAccepted.Load(), busyTries.Load(), otherAccepted.Load(), otherTries.Load())
+	if otherAccepted.Load() < otherTries.Load() {
+		t.Error("the busy address has kept the other one out")
+	}
+	seconds := time.Since(began).Seconds()
+	if total := float64(busyAccepted.Load() + otherAccepted.Load()); total < rate*duration.Seconds()/2 || total > rate*seconds {
+		t.Errorf("%.0f connections were accepted in %.1f s, at a rate of %d", total, seconds, rate)
+	}
 }
 
 // sendWrongPasswords tries an unknown token on node i often enough to start the auth service's test logins.

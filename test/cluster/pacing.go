@@ -68,3 +68,14 @@ func (l *Layout) Metrics(ctx context.Context, i int, s Service) (string, error) 
 	_, body, err := httpGet(ctx, l.probeClient(i), l.AdminURL(i, s)+"/metrics")
 	return string(body), err
 }
+
+// AddClientAddress gives the test process a second IP address and returns it. A client that binds to it looks to the
+// nodes as if it ran on another host. It needs Options.Networks.
+func (c *Cluster) AddClientAddress() string {
+	c.t.Helper()
+	address := c.network.prefix + "253"
+	if err := runIP("addr", "replace", address+"/24", "dev", c.network.bridge()); err != nil {
+		c.t.Fatal(err)
+	}
+	return address
+}
