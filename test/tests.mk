@@ -136,9 +136,16 @@ upstream: ## [area] What unibus relies on in nats-server, on bare servers; run i
 clients controls monitoring programs sso upstream:
 	@$(MAKE) --no-print-directory soak AREA=$@
 
-ui: ## [area] The page of unibusctl ui in a real Chromium and Firefox on live clusters; pictures in bin/pictures/ and docs/
+ui: ## [area] The page of unibusctl ui in a real Chromium and Firefox on live clusters; pictures in bin/pictures/
 	@$(MAKE) --no-print-directory soak AREA=$@
-	cp $(BIN)/pictures/ui-{rooms,cluster,queue}{,-dark}.png docs/images/
+
+# Each picture in docs/images is taken by one of these tests, under the same name.
+SCREENSHOT_TESTS = TestUI|TestUIAdminTasks|TestUIMonth|TestUIQueues|TestUIStreams
+.PHONY: screenshots
+screenshots: needs-ui ## [area] Retake every screenshot in docs/images, including the README's
+	cd docs/images && for name in *.png; do rm -f "$(BIN)/pictures/$$name"; done
+	cd test && $(CLEAN_ENV) $(TOOLS_ENV) UNIBUS_TIER=long go test -count=1 -timeout 1h -run '^($(SCREENSHOT_TESTS))$$' ./ui
+	cd docs/images && for name in *.png; do cp "$(BIN)/pictures/$$name" . || exit; done
 
 # Most areas need only make tools.
 needs-%:

@@ -31,7 +31,7 @@ func TestUILoginToken(t *testing.T) {
 	tier.Long(t)
 	f := newUISuite(t, cluster.Options{Accounts: []string{"chromium", "firefox"}})
 	f.inBothBrowsers(t, func(t *testing.T, c console, account string) {
-		c.visit("accounts/"+account, "Nobody may use this account yet.")
+		c.visit("accounts/"+account+"//access", "Nobody may use this account yet.")
 		c.click("#grant")
 		c.fill("dialog [name=user]", "alice")
 		c.wantTexts("dialog option:checked", "choose…", "choose…")
@@ -40,6 +40,7 @@ func TestUILoginToken(t *testing.T) {
 		c.confirm()
 		c.wantTexts("#grants tbody tr > :nth-child(-n+3)", "alice",
 			"full Publish: everything. Subscribe: everything. Streams: can read, create, change, purge and delete all streams.", "never")
+		c.visit("accounts/"+account+"//tokens", "Login tokens")
 		c.click("#new-token")
 		c.fill("dialog [name=name]", "laptop")
 		c.click("dialog[open] .main")
@@ -52,14 +53,17 @@ func TestUILoginToken(t *testing.T) {
 		cli := team.NewNATSCLI(f.In(t))
 		login := []string{"--server", f.NATSURL(1), "--tlsca", f.CA(), "--token", token}
 		cli.Must(append(login, "kv", "add", "prices", "--replicas", "3")...)
+		c.visit("accounts/"+account, "Streams and buckets")
 		c.wantTexts("#streams tbody tr > :nth-child(-n+2)", "KV_prices", "key-value bucket")
 
+		c.visit("accounts/"+account+"//tokens", "laptop")
 		c.click("#tokens .acts button")
 		c.confirm()
 		c.wantTexts("#tokens tbody td:nth-child(2)", "laptop revoked")
 		if r := cli.Run(append(login, "kv", "ls")...); r.Code == 0 || !strings.Contains(r.Stderr, "Authorization Violation") {
 			t.Errorf("with a revoked token: %+v", r)
 		}
+		c.visit("accounts/"+account+"//access", "Who has access")
 		c.click("#grants .acts .bad")
 		c.confirm()
 		c.see("Nobody may use this account yet.")
@@ -98,7 +102,6 @@ func TestUIAccounts(t *testing.T) {
 	c.visit("accounts/shop", "shop has reached its limit of streams.")
 	c.wantCount("#streams tbody th", 3)
 	c.see(oddName)
-	c.wantMarkupAsText("#connections td")
 	cluster.WaitFor(t, consoleTimeout, "the figures of the command line", func() error {
 		printed := strings.Join(strings.Fields(f.runAs(t, f.alice, "account", "show", "shop")), " ")
 		shown := fmt.Sprint(c.Eval(`(([disk, memory, streams, , connections], orders) => [
@@ -115,12 +118,17 @@ func TestUIAccounts(t *testing.T) {
 		return nil
 	})
 	f.checkLook(t, page, "account-limit", 1000)
+	c.click(`#tabs [href$="//connections"]`)
+	c.wantMarkupAsText("#connections td")
 
 	his, _ := f.page(t, f.bob)
 	member := console{his.Tab, t}
 	member.visit("accounts", "1 of 1 account needs attention.")
-	member.visit("accounts/shop", "Your access")
-	member.wantTexts("#grants tbody th, main button:not(.sort)", "bob", "Create a token", "Revoke")
+	member.visit("accounts/shop//access", "Your access")
+	member.wantTexts("#tabs a", "Overview", "Access", "Tokens", "Connections")
+	member.wantTexts("#grants tbody th, main button:not(.sort)", "bob")
+	member.visit("accounts/shop//tokens", "Login tokens")
+	member.wantTexts("main button:not(.sort)", "Create a token", "Revoke")
 	member.visit("accounts/ci", "This account is not available.")
 }
 
@@ -140,8 +148,10 @@ func TestUIAuditor(t *testing.T) {
 	c := console{page.Tab, t}
 	c.wantTexts("#me", "audrey (auditor)")
 	for _, view := range [][2]string{
-		{"accounts/shop", "checkout"},
-		{"people/bob", "Member since"},
+		{"accounts/shop//connections", "checkout"},
+		{"accounts/shop//access", "Who has access"},
+		{"accounts/shop//tokens", "laptop"},
+		{"people/bob", "Access expires"},
 		{"fleets", "web-*"},
 		{"connections", "checkout"},
 		{"directory/secrets", "Only members see its messages"},
@@ -151,7 +161,8 @@ func TestUIAuditor(t *testing.T) {
 		c.visit(view[0], view[1])
 		c.wantCount("main button:not([data-copy], .sort)", 0)
 	}
-	c.visit("people/audrey", "Auditor since")
+	c.visit("people/audrey", "Access expires")
+	c.wantTexts("#person dl > :nth-child(2) dd", "auditor")
 	c.visit("happened", "alice granted bob an application account")
 	c.visit("rooms/secrets/topics", "You are not in this room.")
 	for action, about := range map[string]dict{

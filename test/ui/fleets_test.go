@@ -74,8 +74,8 @@ func TestUIFleets(t *testing.T) {
 	f.checkLook(t, page, "fleets", 600)
 
 	c.visit("people/web-1", "writer, may read cmd.web-1.> and publish status.web-1")
-	c.wantTexts("#users table:last-of-type td:nth-child(-n+2)", "web-* (2 of 2 uses) into fleet", "used up")
 	c.visit("people", "Invites")
+	c.wantTexts("#users table:last-of-type td:nth-child(-n+2)", "web-* (2 of 2 uses) into fleet", "used up")
 	page.SetViewport(browser.Phone)
 	c.Wait(time.Second, `[...document.querySelectorAll("#users tbody th bdi")].filter(e => e.closest("a")).every(e => e.getClientRects().length === 1)`)
 	f.checkLook(t, page, "users", 700)

@@ -672,7 +672,7 @@ func (m *monthSuite) checkLargeTeam() string {
 	m.navigate("people", `/^1 to 25 of 5\d\d$/.test(document.querySelector("#users .pager .soft")?.textContent)`)
 	find("#users-search", "r-486", `[...document.querySelectorAll("#users tbody a")].map(a => a.innerText).join() === "user-486"`)
 	m.page.Click("#invite")
-	find(".ask [type=search]", "m203", `document.querySelector("dialog fieldset").innerText.match(/team\d+/g).join() === "team203"`)
+	find(".ask [type=search]", "m203", `document.querySelector("#invite-rooms").innerText.match(/team\d+/g).join() === "team203"`)
 	m.screenshot(m.page, "invite", 800)
 	m.page.Eval(`document.querySelector("dialog[open]").close()`)
 	return "found at most " + slowest.Round(time.Millisecond).String() + " after the last key"

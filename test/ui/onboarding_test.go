@@ -77,7 +77,7 @@ func TestUIOnboardingBeforeLevel12(t *testing.T) {
 	page, _ := f.page(t, f.alice)
 	c := console{page.Tab, t}
 	c.Wait(consoleTimeout, `location.hash === "#/cluster"`)
-	c.visit("accounts/shop", "Who has access")
+	c.visit("accounts/shop//access", "Who has access")
 	c.click("#onboard")
 	c.fillDialog("user", "billing", "mode", "read-only")
 	c.click("dialog[open] .main")
@@ -163,7 +163,7 @@ func (s *teamSuite) checkUserPages(t *testing.T) {
 	c.see("1 to 25 of 111")
 	c.click("#users-next")
 	c.click("#users .grid a")
-	c.see("Member since")
+	c.see("Access expires")
 	c.click("#person .back")
 	c.see("26 to 50 of 111")
 	c.fill("#users-search", "")
@@ -245,7 +245,7 @@ func (s *teamSuite) checkNameSearch(t *testing.T) {
 // checkRejectedOnboarding checks that a mistake in the form is explained as text, and adds or changes no user.
 func (s *teamSuite) checkRejectedOnboarding(t *testing.T) {
 	c := inFront(t, s.admin)
-	c.visit("accounts/shop", "Who has access")
+	c.visit("accounts/shop//access", "Who has access")
 	c.click("#onboard")
 	c.fillDialog("user", "mistake")
 	c.wantTexts("dialog[open] select:invalid option:checked", "choose…")
@@ -319,7 +319,7 @@ func (s *teamSuite) checkPresetService(t *testing.T) {
 func (s *teamSuite) checkReadOnly(t *testing.T) {
 	carol := s.RegisterViaAPI(t, "carol", bus.Member)
 	c := inFront(t, s.admin)
-	c.visit("accounts/shop", "Who has access")
+	c.visit("accounts/shop//access", "Who has access")
 	c.click("#grant")
 	c.fillDialog("user", "carol", "mode", "read-only", "hours", "8")
 	c.see("Give an untrusted reader a separate account.")
@@ -331,7 +331,7 @@ func (s *teamSuite) checkReadOnly(t *testing.T) {
 		t.Errorf("carol is %+v", granted)
 	}
 	c.click("#edit-" + granted.NKey + "-shop")
-	c.wantTexts("dialog[open] option:checked", "Read-only: inspect streams and read stored messages")
+	c.wantTexts("dialog[open] [name=mode] option:checked", "Read-only: inspect streams and read stored messages")
 
 	page, _ := s.page(t, carol)
 	reader := inFront(t, page)
@@ -350,7 +350,7 @@ func (s *teamSuite) checkReadOnly(t *testing.T) {
 func (s *teamSuite) checkOutdatedForm(t *testing.T) {
 	c := inFront(t, s.admin)
 	s.runAs(t, s.alice, "account", "grant", "stats", "host-250")
-	c.visit("accounts/stats", "host-250")
+	c.visit("accounts/stats//access", "host-250")
 	c.click("#grants [id^=edit-]")
 	for _, want := range []struct{ command, grants string }{
 		{"account grant stats host-250 --subscribe-only", "[subscribe-only]"},
@@ -372,7 +372,7 @@ func (s *teamSuite) checkOutdatedForm(t *testing.T) {
 func (s *teamSuite) checkOnlyAdmins(t *testing.T) {
 	page, _ := s.page(t, s.bob)
 	c := inFront(t, page)
-	c.visit("accounts/shop", "Your access")
+	c.visit("accounts/shop//access", "Your access")
 	c.wantCount("#onboard, [id^=edit-]", 0)
 	for action, user := range map[string]string{"onboard": "helper", "edit-permissions": "bob"} {
 		if got := c.try(action, dict{"account": "shop", "user": user, "shown": "full", "permissions": dict{"mode": "subscribe-only"}}); got != string(bus.Forbidden) {
@@ -383,7 +383,7 @@ func (s *teamSuite) checkOnlyAdmins(t *testing.T) {
 
 // checkOnboardAndEdit checks that the servers enforce what the forms describe, and that the token is shown only once.
 func (s *teamSuite) checkOnboardAndEdit(t *testing.T, c console, name string) {
-	c.visit("accounts/shop", "Who has access")
+	c.visit("accounts/shop//access", "Who has access")
 	c.click("#onboard")
 	c.fillDialog("user", name, "mode", "full")
 	c.wantTexts(previewedEffect, "What this allows", "everything", "everything", allStreams)

@@ -17,7 +17,7 @@ func TestUISites(t *testing.T) {
 		name := "store-" + account
 		dir := filepath.Join(t.TempDir(), name)
 		f.In(t).MustRun(t, "token", "create", name, "--account", account, "--leaf", "--out", dir, "--yes")
-		c.visit("accounts/"+account, "never linked")
+		c.visit("accounts/"+account+"//connections", "never linked")
 		c.wantTexts("#sites tbody tr > *", name, "never linked", "–", "unknown", "unknown")
 		site := external.StartSite(t, filepath.Join(f.Bin, "nats-server"), dir)
 		c.see("linked for")

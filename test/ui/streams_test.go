@@ -220,7 +220,8 @@ func (s *shopSuite) checkLimitedGrants(t *testing.T) {
 	grant("--preset", "read-bucket:carts", "--private-inbox")
 	page, _ := s.page(t, carol)
 	c := inFront(t, page)
-	c.visit("accounts/shop", "read-bucket:carts")
+	c.visit("accounts/shop//access", "read-bucket:carts")
+	c.visit("accounts/shop", "Streams and buckets")
 	c.click("#streams a")
 	c.see("one apple")
 	c.visit("accounts/shop/ORDERS/messages", "Your grant does not allow this")
@@ -243,7 +244,7 @@ func (s *shopSuite) checkLimitedGrants(t *testing.T) {
 	// A new expiry leaves the presets and responses as they are.
 	grant("--preset", "consume:ORDERS/billing", "--allow-subscribe", "prices.get workers", "--allow-responses", "1/2m")
 	admin := inFront(t, s.adminPage)
-	admin.visit("accounts/shop", "prices.get in queue group workers")
+	admin.visit("accounts/shop//access", "prices.get in queue group workers")
 	admin.see("can read everybody's replies")
 	admin.click("#grant")
 	admin.fill("dialog [name=user]", "carol")
@@ -280,6 +281,7 @@ func (s *shopSuite) checkNoGrant(t *testing.T) {
 			{"cluster", "Streams of accounts"},
 			{"accounts/shop", "ORDERS/billing"},
 			{"accounts/shop/ORDERS", "Backlog of billing"},
+			{"accounts/shop/ORDERS/review", "Who can read stream ORDERS"},
 			{"accounts/shop/KV_carts/subjects", "only for users with a grant"},
 			{"people/bob", "Last refused logins"},
 			{"connections", "Subscriptions"},

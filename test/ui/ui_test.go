@@ -287,7 +287,7 @@ func (u *uiSuite) checkMarkupEscaped(t *testing.T) {
 	shown(u.alicePage, "#title")
 	u.MustAdminRequest(t, "PATCH", "/v1/rooms/oncall", dict{"description": ""})
 	browser.Navigate(u.alicePage, "people/bob")
-	shown(u.alicePage, "#person")
+	shown(u.alicePage, "#connections")
 	browser.Navigate(u.alicePage, "rooms/oncall")
 	u.bobPage.Eval(chooseFileScript(text, "x"))
 	u.bobPage.Wait(20*time.Second, "!!document.querySelector('#own .name')") // a slow upload is shown before it is refused
@@ -533,7 +533,7 @@ func (u *uiSuite) checkSSOUser(t *testing.T) {
 	u.AddRoom("for-accounts", u.alice, bus.RoomOptions{})
 	u.AddSSOUser(t, team.NewPerson(t, "ida"), "for-accounts")
 	browser.Navigate(u.alicePage, "people")
-	u.alicePage.WaitForText(20*time.Second, "SSO groups: oncall")
+	console{u.alicePage.Tab, t}.wantTexts(`#users tr:has([href="#/people/ida"]) td bdi`, "oncall")
 }
 
 // checkMemberView checks the page of a user who is not an admin: it shows their rooms and

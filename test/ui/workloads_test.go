@@ -18,7 +18,7 @@ import (
 func (s *shopSuite) checkShares(t *testing.T) {
 	c := inFront(t, s.adminPage)
 	for account, side := range map[string]string{"shop": "exported to stats", "stats": "imported from shop"} {
-		c.visit("accounts/"+account, side)
+		c.visit("accounts/"+account+"//access", side)
 		c.wantTexts("#shares code", "sales.>", "shop.sales.>")
 	}
 }

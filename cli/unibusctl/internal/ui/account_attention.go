@@ -49,7 +49,8 @@ func newAttentionItem(item bus.AttentionItem) attentionItem {
 	switch {
 	case item.Kind == bus.AttentionStreamRemoved:
 		page = "happened/24///" + string(item.Account) + "/delete" // the audit log, filtered to the account's deletions in 24 hours
-	case strings.HasPrefix(string(item.Kind), "site_"): // the account's page lists the sites
+	case strings.HasPrefix(string(item.Kind), "site_"): // this tab of the account's page lists the sites
+		page += "//connections"
 	case item.User != "":
 		page = "people/" + string(item.User)
 	case item.Room != "":

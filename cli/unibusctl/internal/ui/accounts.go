@@ -138,13 +138,14 @@ type accountPage struct {
 	accountRow
 	Missing     []string             `json:"missing"`
 	Grants      []grantRow           `json:"grants"`
+	Sources     []accessSource       `json:"sources"`
 	Tokens      []bus.LoginTokenInfo `json:"tokens"` // the valid ones first
 	Workloads   []bus.WorkloadInfo   `json:"workloads"`
 	Connections *bus.ConnectionList  `json:"connections"`
 }
 
 // loadAccountPage returns an application account with its grants and login tokens. Admins and auditors also get its
-// workload logins and open connections.
+// groups, open invites, workload logins and open connections.
 func (s *server) loadAccountPage(ctx context.Context, name bus.AppAccount) (any, error) {
 	list, err := s.API.AppAccounts(ctx, bus.AppAccountQuery{Account: name})
 	if err != nil {
@@ -163,6 +164,9 @@ func (s *server) loadAccountPage(ctx context.Context, name bus.AppAccount) (any,
 		return page, err
 	}
 
+	if page.Sources, err = s.loadAccessSources(ctx, name); err != nil {
+		return nil, err
+	}
 	if page.Workloads, err = s.loadWorkloads(ctx, "" /* all users */); err != nil {
 		return nil, err
 	}
@@ -198,24 +202,30 @@ func sortTokens(all []bus.LoginTokenInfo) []bus.LoginTokenInfo {
 // grantAccount grants a user access to an application account, or changes their grant. Like unibusctl account grant, it
 // changes only what the form specifies.
 func grantAccount(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
-	change := bus.GrantChange{Expires: in.Hours != 0 || in.Permanent} // Expires means "set the expiry", and a nil ExpiresAt makes the grant permanent
-	if in.Permissions != nil {
-		permissions, err := in.Permissions.parse()
-		if err != nil {
-			return bus.Change{}, err
-		}
-		change.Rights = &permissions
+	change, err := in.grantChange(s.now())
+	if err != nil {
+		return bus.Change{}, err
 	}
-
-	if in.Hours != 0 {
-		change.ExpiresAt = new(s.now().Add(time.Duration(in.Hours) * time.Hour))
-
-		// Make new permissions a temporary exception: if they exceed the current grant, that grant applies again after
-		// the expiry.
-		change.Temporary = change.Rights != nil
-	}
-
 	return s.API.GrantAccount(ctx, in.Account, in.User, change)
+}
+
+// grantChange returns the change of a grant that the request asks for.
+func (r actionRequest) grantChange(now time.Time) (change bus.GrantChange, err error) {
+	change.ExpiresAt, change.Expires = r.expiry(now)
+	if r.Permissions == nil {
+		return change, nil
+	}
+
+	permissions, err := r.Permissions.parse()
+	if err != nil {
+		return change, err
+	}
+	change.Rights = &permissions
+
+	// Make new permissions with an expiry a temporary exception: if they exceed the current grant, that grant applies
+	// again afterwards.
+	change.Temporary = change.ExpiresAt != nil
+	return change, nil
 }
 
 func revokeAccount(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 )
 
@@ -30,7 +31,7 @@ type actionRequest struct {
 	Shortcuts string            `json:"keys"`
 	Durable   bool              `json:"durable"`
 	Encrypted bool              `json:"encrypted"`
-	Hours     int               `json:"for"`   // length of a temporary membership in hours; 0: it expires at Until
+	Hours     int               `json:"for"`   // length of temporary access in hours; 0: it expires at Until
 	Until     *time.Time        `json:"until"` // nil: no expiry
 	Since     *time.Time        `json:"since"`
 	Selection string            `json:"which"` // see alerts.Selection
@@ -66,6 +67,27 @@ type actionRequest struct {
 	Offset int    `json:"offset"`
 
 	Order *sortOrder `json:"order"` // nil: the worst first
+
+	Accounts       []bus.AppAccount `json:"accounts"` // that an invite grants
+	DefaultAccount bus.AppAccount   `json:"default_account"`
+	ValidHours     int              `json:"valid_for"` // how long an invite can be used
+
+	UserRevision uint64              `json:"user_revision"` // of the user that the form showed
+	Question     grantcheck.Question `json:"question"`
+}
+
+// expiry returns when the access in the request expires, or nil for never. isSet is false if the request doesn't say.
+func (r actionRequest) expiry(now time.Time) (at *time.Time, isSet bool) {
+	if r.Hours != 0 {
+		return new(now.Add(time.Duration(r.Hours) * time.Hour)), true
+	}
+	return r.Until, r.Until != nil || r.Permanent
+}
+
+// memberGrant returns the membership of a room that the request asks for.
+func (r actionRequest) memberGrant(now time.Time) bus.MemberGrant {
+	expiresAt, _ := r.expiry(now)
+	return bus.MemberGrant{Role: bus.RoomRole(r.Role), ExpiresAt: expiresAt, Topics: r.Topics, AllTopics: r.AllTopics}
 }
 
 // actionFunc handles one kind of POST request from the browser. ctx is canceled when the browser closes the request, unless
@@ -157,12 +179,7 @@ var actionHandlers = map[string]actionFunc{
 		return change, err
 	}),
 	"add": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
-		grant := bus.MemberGrant{Role: bus.RoomRole(in.Role), ExpiresAt: in.Until, Topics: in.Topics, AllTopics: in.AllTopics}
-		if in.Hours != 0 {
-			end := s.now().Add(time.Duration(in.Hours) * time.Hour)
-			grant.ExpiresAt = &end
-		}
-		return s.addMember(ctx, in, grant)
+		return s.addMember(ctx, in, in.memberGrant(s.now()))
 	}),
 	// "ask" requests temporary access to a room.
 	"ask": accessChange(func(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
@@ -226,15 +243,6 @@ var actionHandlers = map[string]actionFunc{
 		}
 		return map[string]string{"is": state}, err
 	},
-	"invite": func(ctx context.Context, s *server, in actionRequest) (any, error) {
-		defer s.accessChanged.notify()
-		invite, err := s.API.CreateInvite(ctx, bus.NewInvite{Role: bus.Role(in.Role), Handle: in.Handle, Rooms: in.Rooms})
-		if err != nil {
-			return nil, err
-		}
-		joinCommand, err := s.JoinCommand(ctx, invite.Token)
-		return map[string]any{"line": joinCommand, "until": invite.ExpiresAt}, err
-	},
 	"withdraw": func(ctx context.Context, s *server, in actionRequest) (any, error) {
 		defer s.accessChanged.notify()
 		_, _, err := s.API.WithdrawInvite(ctx, in.ID)
@@ -264,6 +272,12 @@ var actionHandlers = map[string]actionFunc{
 	"onboard":          accessChange(onboardService),
 	"permissions":      previewPermissions,
 	"edit-permissions": accessChange(editPermissions),
+	"preview-grant":    previewGrant,
+	"preview-member":   previewMember,
+	"preview-user":     previewUserEdit,
+	"edit-user":        accessChangeWithNotes(editUser),
+	"invite":           createInvite,
+	"who-can":          reviewAccess,
 }
 
 // accessChange wraps an action that changes access. The action runs until the change is confirmed, even if the

@@ -129,12 +129,13 @@ func (st *eventStream) startView(route string) {
 			st.startDiagnosis(st.API.Key().NKey())
 			break
 		}
-		st.poll("people", st.accessChanged, 5*time.Second, st.loadUsersPage)
-		if rest != "" {
-			st.poll("person", st.accessChanged, 10*time.Second,
-				func(ctx context.Context) (any, error) { return st.API.User(ctx, rest) })
-			st.startDiagnosis(rest)
+		if rest == "" {
+			st.poll("people", st.accessChanged, 5*time.Second, st.loadUsersPage)
+			break
 		}
+		st.poll("person", st.accessChanged, 10*time.Second,
+			func(ctx context.Context) (any, error) { return st.loadUserPage(ctx, rest) })
+		st.startDiagnosis(rest)
 	case "happened": // the audit log
 		if period, query, err := st.parseAuditFilter(rest); err == nil {
 			interval := 5 * time.Second
@@ -187,7 +188,7 @@ func (st *eventStream) startDiagnosis(user string) {
 }
 
 // startAccountView starts sending the data for an application account's page, or for a stream's if route is
-// ACCOUNT/STREAM.
+// ACCOUNT/STREAM. The tabs of an account's page have the route ACCOUNT//TAB, and all get the same data.
 func (st *eventStream) startAccountView(route string) {
 	name, rest, _ := strings.Cut(route, "/")
 	account := bus.AppAccount(name)

@@ -1,6 +1,7 @@
 package ui
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -13,6 +14,7 @@ type namedItem struct {
 	Name    string         `json:"name"`
 	Account bus.AppAccount `json:"account,omitempty"` // of a stream
 	Machine bool           `json:"machine,omitempty"`
+	State   userState      `json:"state,omitempty"` // of a user
 }
 
 // listNames returns every account, stream and user whose page the user may open, for the search box. The browser does
@@ -45,9 +47,11 @@ func listNames(ctx context.Context, s *server, _ actionRequest) (any, error) {
 		return items, nil
 	}
 	users, err := s.API.AllUsers(ctx, bus.UserQuery{})
+	users = withoutReplacedKeys(users)
+	slices.SortFunc(users, func(a, b bus.UserInfo) int { return cmp.Compare(a.Handle, b.Handle) })
 	for _, u := range users {
-		if u.Status != bus.Revoked && !u.Kind().IsHook() {
-			items = append(items, namedItem{Kind: "user", Name: string(u.Handle), Machine: u.Machine})
+		if !u.Kind().IsHook() {
+			items = append(items, namedItem{Kind: "user", Name: string(u.Handle), Machine: u.Machine, State: stateOf(u, s.now())})
 		}
 	}
 	return items, err

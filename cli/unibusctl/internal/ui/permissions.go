@@ -114,10 +114,11 @@ type editedGrant struct {
 	Grant *grantRow `json:"grant"` // nil if it couldn't be read after the change
 }
 
-// editPermissions replaces the permissions of an existing grant, and keeps its expiry and connection limit. It first checks that
-// the grant is still the one that the form showed, so that a form that was left open doesn't undo another admin's change.
+// editPermissions replaces the permissions of an existing grant. It keeps the connection limit, and the expiry unless
+// the request sets one. It first checks that the grant is still the one that the form showed, so that a form that was
+// left open doesn't undo another admin's change.
 func editPermissions(ctx context.Context, s *server, in actionRequest) (edited editedGrant, err error) {
-	permissions, err := in.Permissions.parse()
+	change, err := in.grantChange(s.now())
 	if err != nil {
 		return edited, err
 	}
@@ -131,7 +132,7 @@ func editPermissions(ctx context.Context, s *server, in actionRequest) (edited e
 			WithHint("close the form, and check the user's current permissions")
 	}
 
-	if edited.Change, err = s.API.GrantAccount(ctx, in.Account, in.User, bus.GrantChange{Rights: &permissions}); err != nil {
+	if edited.Change, err = s.API.GrantAccount(ctx, in.Account, in.User, change); err != nil {
 		return edited, err
 	}
 	if grants, _ := s.API.Grants(ctx, query); len(grants) == 1 { // the change succeeded, so a failed read isn't an error

@@ -10,6 +10,7 @@ import (
 
 // rightsView describes what a grant allows, with one preset or pattern per line.
 type rightsView struct {
+	Name     string        `json:"name"`    // full, read-only, subscribe-only or custom
 	Summary  string        `json:"summary"` // all of it in one line, as the command line prints it
 	Groups   []rightsGroup `json:"groups"`  // empty if the mode alone describes the permissions
 	Warnings []string      `json:"warnings"`
@@ -24,7 +25,7 @@ type rightsGroup struct {
 
 // describePermissions lists an account grant's permissions by kind for display, with warnings about risky ones.
 func describePermissions(r bus.AccountRights) rightsView {
-	view := rightsView{Summary: r.String(), Warnings: grantcheck.Warnings(r), Effective: grantcheck.Describe(r)}
+	view := rightsView{Name: permissionsName(r), Summary: r.String(), Warnings: grantcheck.Warnings(r), Effective: describeEffect(r)}
 	if _, warning := grantcheck.OpenDirection(r); warning != "" {
 		view.Warnings = append(view.Warnings, warning)
 	}
@@ -65,6 +66,34 @@ func describePermissions(r bus.AccountRights) rightsView {
 	return view
 }
 
+// permissionsName returns the choice in the permissions form that r corresponds to.
+func permissionsName(r bus.AccountRights) string {
+	switch {
+	case r.IsReadOnly():
+		return readOnlyMode
+	case r.Mode == bus.AccountPatterns:
+		return "custom"
+	}
+	return string(r.Mode)
+}
+
+// describeEffect says what permissions allow. Reading a stream means publishing a request to JetStream, so it rewords
+// that part, which would otherwise sound like write access.
+func describeEffect(r bus.AccountRights) grantcheck.Description {
+	effect := grantcheck.Describe(r)
+	extra, isReadOnly := r.CutReadOnly()
+	if !isReadOnly {
+		effect.Publish = strings.Replace(effect.Publish, "JetStream subjects", "requests to JetStream", 1)
+		return effect
+	}
+
+	effect.Publish = "no messages, only requests to read"
+	if isEmpty(extra) {
+		effect.Subscribe = "only the replies to those requests"
+	}
+	return effect
+}
+
 // describeResponseLimit returns words such as "1 response within 2m".
 func describeResponseLimit(r bus.Responses) string {
 	text := "unlimited responses"
@@ -88,20 +117,19 @@ func nameQueueGroups(patterns []string) (lines []string) {
 // grantRow is a grant with a description of its permissions.
 type grantRow struct {
 	bus.GrantInfo
-	Rights     rightsView      `json:"rights"`
-	Form       permissionsForm `json:"form"`
-	NextRights string          `json:"afterwards_rights,omitempty"`
+	Rights  rightsView      `json:"rights"`
+	Form    permissionsForm `json:"form"`
+	Periods []periodView    `json:"periods"` // this grant, and those that apply after it expires
 }
 
 // describeGrants converts account grants for display, each with a prefilled form for editing it.
 func describeGrants(grants []bus.GrantInfo) []grantRow {
 	rows := []grantRow{}
 	for _, g := range grants {
-		row := grantRow{GrantInfo: g, Rights: describePermissions(g.AccountRights), Form: fillPermissionsForm(g.AccountRights)}
-		if g.Afterwards != nil { // the grant that applies after this one expires
-			row.NextRights = g.Afterwards.String()
-		}
-		rows = append(rows, row)
+		rows = append(rows, grantRow{
+			GrantInfo: g, Rights: describePermissions(g.AccountRights), Form: fillPermissionsForm(g.AccountRights),
+			Periods: describePeriods(periodsOf(g)),
+		})
 	}
 	return rows
 }

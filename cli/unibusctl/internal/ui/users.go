@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // usersPage is what an admin sees on the users page: all users, who is connected, and
@@ -23,14 +22,10 @@ type usersPage struct {
 
 type userRow struct {
 	bus.UserInfo
-	Connections []connection `json:"on"`
-}
-
-type connection struct {
-	Server  string    `json:"server"`
-	Address string    `json:"address"`
-	Since   time.Time `json:"since"`
-	Client  string    `json:"client"` // the name that the client gives itself
+	State       userState        `json:"state"`
+	Accounts    []bus.AppAccount `json:"accounts"`
+	IsConnected bool             `json:"connected"`
+	LastSeen    *time.Time       `json:"last_seen"` // nil if the user is connected, or it is unknown
 }
 
 // userLists holds the API responses that the users and fleets pages are built from.
@@ -52,29 +47,20 @@ func (s *server) loadUserLists(ctx context.Context) (lists userLists, err error)
 	return lists, err
 }
 
-// loadUsersPage returns the users who are not revoked, their connections, and the open
-// invites.
+// loadUsersPage returns all users with their accounts and last activity, and the open invites.
 func (s *server) loadUsersPage(ctx context.Context) (any, error) {
 	lists, err := s.loadUserLists(ctx)
 	if err != nil {
 		return nil, err
 	}
+	grants, err := s.API.Grants(ctx, bus.GrantQuery{})
+	if err != nil && bus.CodeOf(err) != bus.NotFound { // a node of an earlier release has no accounts
+		return nil, err
+	}
 
 	now := s.now()
-	connectionsOf := map[bus.UserKey][]connection{}
-	for _, c := range lists.connections.Connections {
-		connectionsOf[c.SignPub] = append(connectionsOf[c.SignPub], connection{
-			Server: c.Server, Address: c.Address, Since: c.Since,
-			Client: term.Printable(c.Name),
-		})
-	}
-
-	page := usersPage{Users: []userRow{}, Missing: append([]string{}, lists.connections.Missing...), Invites: []inviteRow{}}
-	for _, u := range lists.users {
-		if u.Status != bus.Revoked {
-			page.Users = append(page.Users, userRow{UserInfo: u, Connections: connectionsOf[u.SignPub]})
-		}
-	}
+	page := usersPage{Missing: append([]string{}, lists.connections.Missing...), Invites: []inviteRow{}}
+	page.Users = listUsers(lists, grants, s.loadUsersLastSeen(ctx, lists.users), now)
 	slices.SortFunc(page.Users, func(a, b userRow) int {
 		// Sort people before machines, and ordinary users before webhooks.
 		return cmp.Or(comparePeopleFirst(a.Machine, b.Machine), cmp.Compare(a.Hook, b.Hook),
@@ -87,17 +73,62 @@ func (s *server) loadUsersPage(ctx context.Context) (any, error) {
 		}
 	}
 
-	page.Headline = usersHeadline(page.Users, now)
+	page.Headline = usersHeadline(page.Users)
 	return page, nil
+}
+
+// listUsers returns a row for each username. lastSeen is keyed by nkey.
+func listUsers(lists userLists, grants []bus.GrantInfo, lastSeen map[string]*time.Time, now time.Time) []userRow {
+	isConnected := map[bus.UserKey]bool{}
+	for _, c := range lists.connections.Connections {
+		isConnected[c.SignPub] = true
+	}
+	accountsOf := map[string][]bus.AppAccount{}
+	for _, g := range grants {
+		if g.Status != bus.Revoked {
+			accountsOf[g.NKey] = append(accountsOf[g.NKey], g.Account)
+		}
+	}
+
+	rows := []userRow{}
+	for _, u := range withoutReplacedKeys(lists.users) {
+		row := userRow{UserInfo: u, State: stateOf(u, now), Accounts: append([]bus.AppAccount{}, accountsOf[u.NKey]...), IsConnected: isConnected[u.SignPub]}
+		slices.Sort(row.Accounts)
+		if !row.IsConnected { // otherwise the time would change with each poll, and the whole list would be resent
+			row.LastSeen = lastSeen[u.NKey]
+		}
+		rows = append(rows, row)
+	}
+	return rows
+}
+
+// withoutReplacedKeys returns one record for each username, in no particular order. A user whose key was replaced also
+// has a revoked record for each earlier key.
+func withoutReplacedKeys(users []bus.UserInfo) []bus.UserInfo {
+	var current []bus.UserInfo
+	isCurrent := map[bus.Handle]bool{}
+	for _, u := range users {
+		if u.Status != bus.Revoked {
+			current = append(current, u)
+			isCurrent[u.Handle] = true
+		}
+	}
+
+	revoked := map[bus.Handle]bus.UserInfo{}
+	for _, u := range users {
+		if !isCurrent[u.Handle] && !u.CreatedAt.Before(revoked[u.Handle].CreatedAt) {
+			revoked[u.Handle] = u
+		}
+	}
+	return slices.AppendSeq(current, maps.Values(revoked))
 }
 
 // usersHeadline returns the headline of the users page, which counts the active people and machine users, and how many
 // of them are connected.
-func usersHeadline(users []userRow, now time.Time) string {
+func usersHeadline(users []userRow) string {
 	var people, machines struct{ active, connected int }
 	for _, u := range users {
-		isExpired := u.ExpiresAt != nil && !now.Before(*u.ExpiresAt)
-		if !u.Kind().MayConnect() || u.Status != bus.Active || isExpired {
+		if !u.Kind().MayConnect() || u.State != stateActive {
 			continue
 		}
 		group := &people
@@ -105,7 +136,7 @@ func usersHeadline(users []userRow, now time.Time) string {
 			group = &machines
 		}
 		group.active++
-		if len(u.Connections) > 0 {
+		if u.IsConnected {
 			group.connected++
 		}
 	}
@@ -197,7 +228,7 @@ func (s *server) loadOwnAccess(ctx context.Context) (any, error) {
 			switch {
 			case m.Status != bus.Present || m.UserStatus == bus.Revoked: // skip
 			case m.SignPub != me.SignPub:
-				page.OtherMembers[g.Room] = append(page.OtherMembers[g.Room], m.DisplayName())
+				page.OtherMembers[g.Room] = append(page.OtherMembers[g.Room], markedName(m))
 			case m.ExpiresAt != nil:
 				page.Until[g.Room] = *m.ExpiresAt
 			}
@@ -206,4 +237,15 @@ func (s *server) loadOwnAccess(ctx context.Context) (any, error) {
 
 	page.Headline = "You are in " + plural(len(me.Rooms), "room") + "."
 	return page, nil
+}
+
+// markedName returns a member's name, followed by their status if they are suspended or expired.
+func markedName(m bus.MemberInfo) string {
+	switch {
+	case m.UserStatus != bus.Active:
+		return fmt.Sprintf("%s (%s)", m.DisplayName(), m.UserStatus)
+	case m.Expired:
+		return m.DisplayName() + " (expired)"
+	}
+	return m.DisplayName()
 }

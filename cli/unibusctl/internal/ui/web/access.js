@@ -1,20 +1,24 @@
 // Grants and login tokens: those of one account by user, or those of one user by account.
-import { choice, cmd, doubt, field, suggest, when } from "./dom.js";
+import { choice, cmd, field, when } from "./dom.js";
 import { act } from "./call.js";
-import { ago, ask, button, dangerButton, el, foreign, lifetime, openChoice, reveal, rowLink, showList, soft, tokenLifetimes, valueOf } from "./parts.js";
-import { consequences, previewRevoke } from "./consequences.js";
+import { ago, ask, button, dangerButton, el, foreign, lifetime, reveal, rowLink, showList, soft, tokenLifetimes, valueOf } from "./parts.js";
+import { change, previewRevoke } from "./consequences.js";
+import { editPermissions, grantAccess, userInput } from "./grant.js";
+import { inviteButton } from "./invite.js";
 import { onboardButton } from "./onboarding.js";
-import { editPermissions, permissionFields } from "./permissions.js";
 import { remark, showRights } from "./rights.js";
 import { byAge, byTime } from "./sorting.js";
+import { statePlate, userStateOf } from "./status.js";
 
 /** @import {Column, Top} from "./parts.js" */
-/** @import {Note} from "./consequences.js" */
+/** @import {Period} from "./periods.js" */
 /** @import {Form} from "./permissions.js" */
 /** @import {Rights} from "./rights.js" */
 /**
- * @typedef {{app_account: string, nkey: string, handle: string, rights: Rights, form: Form, user_status: string, expires_at: string | null,
- *   default: boolean, granted_by: string, max_connections?: number, ended?: boolean, limited?: boolean, afterwards_rights?: string}} Access
+ * @typedef {{app_account: string, nkey: string, handle: string, rights: Rights, form: Form, periods: Period[], user_status: string,
+ *   user_expired?: boolean, expires_at: string | null, default: boolean, granted_by: string, max_connections?: number, ended?: boolean,
+ *   limited?: boolean}} Access
+ * @typedef {{kind: string, name: string, rights: Rights, state?: string, expires_at?: string}} Source a group or an open invite
  * @typedef {{id: string, name?: string, nkey: string, handle: string, app_account?: string, expires_at: string | null,
  *   last_used: string | null, ended?: string, ends_at?: string, leaf_node?: boolean}} Token
  */
@@ -26,38 +30,60 @@ const expiry = at => at ? when(at) : soft("never");
  * Returns the first column of a list: the user on an account's page, and the account on a user's page.
  * @param {string} account the one whose page is shown, if any
  * @param {Top} top
- * @returns {Column<{handle: string, app_account?: string, user_status?: string}>}
+ * @param {Access[]} grants tell which users are suspended or expired
+ * @returns {Column<{handle: string, nkey: string, app_account?: string}>}
  */
-export function ownerColumn(account, top) {
+export function ownerColumn(account, top, grants) {
   if (!account) return { title: "Account", class: "handle", sort: row => row.app_account, cell: row => row.app_account ? rowLink("accounts/" + row.app_account, row.app_account) : "the rooms" };
+  const states = new Map(grants.map(g => [g.nkey, userStateOf(g)]));
   return { title: "User", class: "handle", sort: row => row.handle, cell: row => [top.inspects ? rowLink("people/" + row.handle, row.handle) : row.handle, " ",
-    row.user_status && row.user_status !== "active" && el("span", { class: "plate" }, row.user_status)] };
+    statePlate(states.get(row.nkey) ?? "active")] };
 }
+
+/** A revoked user's grants are still on record, but give no access. @param {Access} grant */
+const hasEnded = grant => grant.ended || grant.user_status === "revoked";
 
 /** @param {Access} grant */
-function remarksOf(grant) {
+function permissionsOf(grant) {
+  if (hasEnded(grant)) return [el("span", { class: "plate" }, "ended"), remark((grant.limited ? "limits: " : "was: ") + grant.rights.summary)];
+  const state = userStateOf(grant);
   const remarks = [
-    grant.granted_by === "sso" && "through a group", grant.default && "default account", grant.max_connections && `at most ${grant.max_connections} connections`,
-    grant.afterwards_rights && "after its expiry: " + grant.afterwards_rights,
+    state !== "active" && "can't be used while the user is " + state, grant.granted_by === "sso" && "through a group", grant.default && "default account",
+    grant.max_connections && `at most ${grant.max_connections} connections`,
+    ...grant.periods.slice(1).map(p => `from ${when(p.from)}: ${p.described?.summary}` + (p.expires_at ? ", until " + when(p.expires_at) : "")),
   ].filter(Boolean);
-  return remarks.length > 0 && remark(remarks.join(", "));
+  return [showRights(grant.rights), remarks.length > 0 && remark(remarks.join("; "))];
 }
 
-/** @param {Access[]} grants @param {string} account the one whose page is shown, if any @param {Top} top */
-export function showGrants(grants, account, top) {
-  /** @type {Column<Access>[]} */
+/** @param {Source} source */
+const sourceName = ({ kind, name, state = "open" }) => [foreign(name), " ", el("span", { class: "plate" }, kind), state !== "open" && remark(state)];
+
+/** @param {Source} source */
+const sourceExpiry = source => soft(source.expires_at ? "can join until " + when(source.expires_at) : "while in the group");
+
+/** @param {Access} grant */
+const grantButtons = grant => !hasEnded(grant) && [
+  button(`edit-${grant.nkey}-${grant.app_account}`, "Edit", () => editPermissions(grant), "small"),
+  dangerButton(`end-${grant.nkey}-${grant.app_account}`, "End access", () => endAccess(grant))];
+
+/** @param {{grants: Access[], sources?: Source[] | null}} page @param {string} account the one whose page is shown, if any @param {Top} top */
+export function showGrants({ grants, sources }, account, top) {
+  const owner = ownerColumn(account, top, grants);
+  /** @type {Column<Access | Source>[]} */
   const columns = [
-    ownerColumn(account, top),
-    { title: "Permissions", class: "text", sort: g => g.rights.summary, cell: g => g.ended ? [el("span", { class: "plate" }, "ended"), remark((g.limited ? "limits: " : "was: ") + g.rights.summary)] : [showRights(g.rights), remarksOf(g)] },
-    { title: "Expires", class: "wide narrow", sort: g => g.ended ? null : byTime(g.expires_at), cell: g => g.ended ? soft("–") : expiry(g.expires_at) },
+    { title: account ? "Name" : owner.title, class: owner.class, sort: r => "kind" in r ? r.name : owner.sort?.(r), cell: r => "kind" in r ? sourceName(r) : owner.cell(r) },
+    { title: "Permissions", class: "text", sort: r => r.rights.summary, cell: r => "kind" in r ? showRights(r.rights) : permissionsOf(r) },
+    { title: "Expires", class: "narrow", sort: r => "kind" in r || hasEnded(r) ? null : byTime(r.expires_at),
+      cell: r => "kind" in r ? sourceExpiry(r) : hasEnded(r) ? soft("–") : expiry(r.expires_at) },
   ];
-  if (top.admin) columns.push({ title: "", class: "acts", cell: g => !g.ended && [
-    button(`edit-${g.nkey}-${g.app_account}`, "Edit", () => editPermissions(g), "small"), dangerButton(`end-${g.nkey}-${g.app_account}`, "End access", () => endAccess(g))] });
+  if (top.admin) columns.push({ title: "", class: "acts", cell: r => !("kind" in r) && grantButtons(r) });
   showList({
-    id: "grants", title: !account ? "Accounts" : top.inspects ? "Who has access" : "Your access", rows: grants, columns,
-    words: g => `${g.handle} ${g.app_account} ${g.rights.summary}`,
-    beside: top.admin && account !== "" && [onboardButton([account]), button("grant", "Grant access", () => grantAccess(account, grants))],
-    empty: account ? "Nobody may use this account yet." : "No grant for an application account.",
+    id: "grants", title: !account ? "Accounts" : top.inspects ? "Who has access" : "Your access", rows: [...sources ?? [], ...grants], columns,
+    searchLabel: account ? "Search names and permissions" : undefined,
+    words: r => ("kind" in r ? `${r.name} ${r.kind} ` : `${r.handle} ${r.app_account} ${userStateOf(r)} `) + r.rights.summary,
+    beside: top.admin && account !== "" && [inviteButton(top, account), onboardButton([account]), button("grant", "Grant access", () => grantAccess(account, grants))],
+    empty: account ? "Nobody may use this account yet." : [el("p", {}, "No grant for an application account."),
+      top.admin && el("p", {}, "To give access, open an ", el("a", { href: "#/accounts" }, "account"), " and choose its Access tab.")],
   });
 }
 
@@ -74,7 +100,7 @@ export function showTokens({ tokens, grants }, account, top) {
   const mayChange = user => top.admin || user.nkey === top.nkey;
   /** @type {Column<Token>[]} */
   const columns = [
-    { ...ownerColumn(account, top), class: "" },
+    { ...ownerColumn(account, top, grants), class: "" },
     { title: "Name", class: "text", sort: t => t.name, cell: tokenName },
     { title: "ID", class: "wide", cell: t => el("code", {}, t.id) },
     { title: "Expires", class: "wide", sort: t => t.ended ? null : byTime(t.ends_at ?? t.expires_at), cell: t => t.ended ? soft("–") : expiry(t.ends_at ?? t.expires_at) },
@@ -85,38 +111,6 @@ export function showTokens({ tokens, grants }, account, top) {
     id: "tokens", title: "Login tokens", rows: tokens, columns, words: t => `${t.handle} ${t.name ?? ""} ${t.id} ${t.ended ?? ""}`,
     beside: account !== "" && grants.some(mayChange) && button("new-token", "Create a token", () => createToken(account, top)),
     empty: account ? "A login token lets a NATS application connect without an nkey." : "None.",
-  });
-}
-
-/** @param {string} [value] @returns {[HTMLInputElement, HTMLElement]} */
-const userInput = value => /** @type {never} */ (suggest(el("input", { name: "user", value, required: true, autocomplete: "off" }), act("people").catch(() => [])));
-
-/** Makes a change, and keeps the dialog open if a node has not confirmed it, or if there is more to say. @param {HTMLElement} out @param {string} action @param {object} about */
-export async function change(out, action, about) {
-  const done = await act(action, about);
-  // Before a revoke, the dialog has already shown all notes except the warnings.
-  const notes = action === "ungrant" ? done.notes?.filter((/** @type {Note} */ note) => note.warning) : done.notes;
-  const left = [consequences(notes), doubt(done)].filter(Boolean);
-  out.replaceChildren(...left);
-  return left.length > 0;
-}
-
-/** For an existing grant, the form sends no permissions unless the admin chooses some. @param {string} account @param {Access[]} grants */
-function grantAccess(account, grants) {
-  const [user, names] = userInput();
-  const fields = permissionFields(() => user.value.trim());
-  const hours = openChoice("hours", { 0: "never", 8: "in 8 hours", 720: "in 30 days" });
-  user.oninput = () => {
-    const grant = grants.find(g => g.handle === user.value.trim().toLowerCase() || g.nkey === user.value.trim());
-    for (const select of [fields.mode, hours]) {
-      select.required = !grant;
-      select.options[0].text = grant ? "unchanged" : "choose…";
-    }
-    fields.startFrom(grant);
-  };
-  ask({
-    title: "Grant access to " + account, yes: "Grant", fields: [field("User", [user, names]), fields.element, field("Expires", hours)],
-    act: (form, out) => change(out, "grant", { account, user: valueOf(form, "user"), permissions: fields.read(), ...lifetime(hours.value) }),
   });
 }
 

@@ -1,20 +1,21 @@
-// One application account: what is wrong in it, its usage, streams and consumers, what it shares, and who has access.
+// One application account, in tabs: what is wrong in it, its usage, streams and consumers, who has access, and who is connected.
 import { put, trouble } from "./dom.js";
 import {
-  count, el, foreign, forgetPlaces, gauge, graph, headline, hiddenSection, layOut, perSecond, plural, ratesOf, rowLink, showList, silentNodes, sizeOf, soft,
-  tiles, unavailable, valueOf,
+  count, el, foreign, forgetPlaces, gauge, graph, headline, hiddenSection, isFocusInTabs, layOut, perSecond, plural, ratesOf, rowLink, showList, showTabs,
+  silentNodes, sizeOf, soft, tiles, unavailable, valueOf,
 } from "./parts.js";
 import { showGrants, showTokens } from "./access.js";
 import { itemList } from "./attention.js";
 import { showConnections } from "./connections.js";
 import * as consumers from "./consumers.js";
+import * as review from "./review.js";
 import { showShares } from "./shares.js";
 import { showSites } from "./sites.js";
 import { gaps, kindOf, measured, pointsOf, streamColumns, streamPage } from "./streams.js";
 import { showWorkloads } from "./workloads.js";
 
 /** @import {Finding, Top, Update} from "./parts.js" */
-/** @import {Access, Token} from "./access.js" */
+/** @import {Access, Source, Token} from "./access.js" */
 /** @import {Item} from "./attention.js" */
 /** @import {Connections} from "./connections.js" */
 /** @import {Share} from "./shares.js" */
@@ -27,24 +28,45 @@ import { showWorkloads } from "./workloads.js";
  * @typedef {{name: string, declared: boolean, limits: Limits, usage: Limits, users: number, finding: Finding, problems: number,
  *   reservations?: {disk: Reservation, memory: Reservation}}} Account
  * @typedef {{name: string, memory: boolean, messages?: number, bytes?: number}} ListedStream
- * @typedef {Account & {streams: ListedStream[] | null, shares?: Share[], grants: Access[], tokens: Token[], workloads: Workload[] | null,
- *   connections: Connections | null, missing: string[]}} Page
+ * @typedef {Account & {streams: ListedStream[] | null, shares?: Share[], grants: Access[], sources: Source[] | null, tokens: Token[],
+ *   workloads: Workload[] | null, connections: Connections | null, missing: string[]}} Page
  * @typedef {{list: StreamList | null, attention: Item[], readable: string[], has_grant: boolean, sites?: Site[]}} Figures
  */
 
-const sections = ["usage", "attention", "streams", "account-consumers", "graphs", "sites", "shares", "grants", "tokens", "workloads", "connections"];
+/**
+ * The tabs, by the end of their address. That address is ACCOUNT//TAB, because ACCOUNT/NAME is a stream.
+ * @type {Record<string, {name: string, sections: string[], isForInspectors?: boolean}>}
+ */
+const tabs = {
+  "": { name: "Overview", sections: ["usage", "attention", "streams", "account-consumers", "graphs"] },
+  access: { name: "Access", sections: ["grants", "shares"] },
+  review: { name: "Who can…", sections: review.sections, isForInspectors: true },
+  tokens: { name: "Tokens", sections: ["tokens", "workloads"] },
+  connections: { name: "Connections", sections: ["connections", "sites"] },
+};
+let shown = { account: "", tab: "" };
 /** The two halves of the page, which arrive separately. @type {Page | undefined} */
 let page;
 /** @type {Update<Figures> | undefined} */
 let figures;
 
-/** @param {HTMLElement} main @param {string} name */
-export function show(main, name) {
+/** @param {HTMLElement} main @param {string} name @param {string} tab @param {Top} top */
+export function show(main, name, tab, top) {
+  const hadFocus = isFocusInTabs();
+  shown = { account: name, tab: Object.hasOwn(tabs, tab) ? tab : "" };
   page = undefined;
   figures = undefined;
-  forgetPlaces(...sections);
-  layOut(main, ...sections);
+  forgetPlaces(...tabs[shown.tab].sections);
+  layOut(main, "tabs", "unavailable", ...tabs[shown.tab].sections);
+  drawTabs(top, hadFocus);
   consumers.begin(name, "");
+  if (shown.tab === "review") review.begin(name);
+}
+
+/** @param {Top} top @param {boolean} [hadFocus] */
+function drawTabs(top, hadFocus) {
+  const offered = Object.entries(tabs).filter(([, tab]) => top.inspects || !tab.isForInspectors);
+  showTabs("Views of the account", offered.map(([to, { name }]) => [`accounts/${shown.account}${to && "//" + to}`, name, to === shown.tab]), hadFocus);
 }
 
 /** Returns the use of one limit, in words and as a bar. @param {Account} account @param {keyof Limits} resource */
@@ -64,16 +86,20 @@ export function heard({ data, fault }, top) {
   const isFirst = !page;
   page = data;
   if (!page) consumers.cancel();
-  if (!page) return unavailable("This account is not available.", fault, ...sections);
+  // The review stays, because its form is drawn only once.
+  if (!page) return unavailable("This account is not available.", fault, "unavailable", ...shown.tab === "review" ? [] : tabs[shown.tab].sections);
+  put(hiddenSection("unavailable"));
+  drawTabs(top);
   put(tiles("usage", [["Disk, all replicas", usage(page, "disk")], ["Memory, all replicas", usage(page, "memory")], ["Streams", usage(page, "streams")],
     ["Consumers of one stream", usage(page, "consumers")], ["Connections", usage(page, "connections")]]));
   drawFigures(page);
   if (isFirst && figures) heardFigures(figures);
   showShares(page.shares ?? [], page.name, top);
-  showGrants(page.grants, page.name, top);
+  showGrants(page, page.name, top);
   showTokens(page, page.name, top);
-  showWorkloads(page.workloads ?? [], page.name, top);
+  showWorkloads(page, page.name, top);
   if (page.connections) showConnections(page.connections, top, { ofAccount: true });
+  else put(el("div", { id: "connections", class: "nothing" }, "Only admins and auditors can see the connections."));
 }
 
 /** @param {Update<Figures>} update */
@@ -84,7 +110,7 @@ export function heardFigures(update) {
     if (page) drawFigures(page);
   };
   const list = update.data?.list;
-  if (page && list?.total) return consumers.refresh(list.revision, drawNewest);
+  if (page && list?.total && !shown.tab) return consumers.refresh(list.revision, drawNewest);
   consumers.cancel();
   drawNewest();
   put(hiddenSection("account-consumers"));

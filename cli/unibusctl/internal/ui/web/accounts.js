@@ -12,11 +12,11 @@ import { showIssuers } from "./workloads.js";
 /** @param {Top} top */
 export const forbidden = top => !top.accounts;
 
-/** @param {HTMLElement} main @param {string} at nothing, ACCOUNT, or ACCOUNT/STREAM with a view */
-export function show(main, at) {
+/** @param {HTMLElement} main @param {string} at nothing, ACCOUNT, ACCOUNT//TAB, or ACCOUNT/STREAM with a view @param {Top} top */
+export function show(main, at, top) {
   const [name, streamName, view] = at.split("/");
-  if (streamName) stream.show(main, name, streamName, view ?? "");
-  else if (name) account.show(main, name);
+  if (streamName) stream.show(main, name, streamName, view ?? "", top);
+  else if (name) account.show(main, name, view ?? "", top);
   else layOut(main, "accounts", "issuers");
 }
 
@@ -24,7 +24,7 @@ export function show(main, at) {
 export function heard(update, top) {
   if (update.is === "account") account.heard(update, top);
   if (update.is === "account-figures") account.heardFigures(update);
-  if (update.is === "stream") stream.heard(update);
+  if (update.is === "stream") stream.heard(update, top);
   if (update.is === "issuers") showIssuers(update.data ?? []);
   if (update.is !== "accounts") return;
   if (update.data) draw(update.data, top);

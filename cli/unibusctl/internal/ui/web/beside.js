@@ -3,6 +3,7 @@ import { el, put, cmd, ask, field, choice, hooks, doubt, suggest, sentence, when
 import { act } from "./call.js";
 import { here } from "./here.js";
 import { memberLists } from "./members.js";
+import { previewMembership } from "./membership.js";
 import { describeTopics, readTopics, topicFields } from "./topics.js";
 import { get } from "./write.js";
 
@@ -65,15 +66,17 @@ const ends = at => field("Expires", choice("for", { 0: "never", 8: "in 8 hours",
 function add() {
   const { room, top } = here;
   const user = suggest(el("input", { name: "user", required: true, autocomplete: "off" }), act("people").catch(() => []));
-  ask({
+  const request = form => ({ room, user: form.elements.user.value.trim(), role: form.elements.role.value, for: +form.elements.for.value, ...readTopics(form) });
+  const box = ask({
     title: "Add a member to " + room, yes: "Add",
     text: `${top.admin ? "" : "They get an invitation first. "}A former member keeps the limits on their topics, unless you set others.`,
     fields: [field("Name", user), field("Role", choice("role", { reader: "reader", writer: "writer", owner: "owner" }, "writer")), ends(), ...(here.about.encrypted ? [] : topicFields())],
     act: async (form, out) => {
-      const change = await act("add", { room, user: form.elements.user.value.trim(), role: form.elements.role.value, for: +form.elements.for.value, ...readTopics(form) });
+      const change = await act("add", request(form));
       if (change.invited) { out.replaceChildren(el("p", {}, "They are invited, and become a member once they accept.")); return true; }
     },
   });
+  previewMembership(box, request);
 }
 
 function member(m, may) {
@@ -81,17 +84,21 @@ function member(m, may) {
   const self = m.nkey === top.nkey;
   if (self) return ask({ title: `Leave ${room}?`, text: "Only an owner or an admin can bring you back.", yes: "Leave", keep: "Stay", bad: true, act: async () => { await act("remove", { room, user: m.nkey }); location.hash = "#/rooms"; } });
   const how = choice("role", { reader: "reader", writer: "writer", owner: "owner", "": "none: remove from the room" }, m.role);
-  ask({
+  const request = form => {
+    const hours = form.elements.for.value, ranks = Object.keys(does);
+    // only a role above the permanent one can have an end
+    const until = hours === "" && ranks.indexOf(how.value) > ranks.indexOf(m.afterwards) ? m.expires_at : undefined;
+    return { room, user: m.nkey, role: how.value, for: +hours, until, ...readTopics(form, m.topics) };
+  };
+  const box = ask({
     title: `${m.handle} in ${room}`, yes: "Change",
     text: m.by_group && "They have access through a single sign-on group. A change that does not expire makes the membership permanent, unless it changes only the topics.",
     fields: [field("Role", how), ends(m.expires_at), ...(here.about.encrypted ? [] : topicFields(m.topics))],
     act: async (form, out) => {
-      const hours = form.elements.for.value, ranks = Object.keys(does);
-      // only a role above the permanent one can have an end
-      const until = hours === "" && ranks.indexOf(how.value) > ranks.indexOf(m.afterwards) ? m.expires_at : undefined;
-      const change = await (how.value ? act("add", { room, user: m.nkey, role: how.value, for: +hours, until, ...readTopics(form, m.topics) }) : act("remove", { room, user: m.nkey }));
+      const change = await (how.value ? act("add", request(form)) : act("remove", { room, user: m.nkey }));
       const left = [hooks(change), doubt(change)].filter(Boolean);
       if (left.length) { out.replaceChildren(...left); return true; }
     },
   });
+  previewMembership(box, request);
 }

@@ -3,7 +3,8 @@ import { put, trouble } from "./dom.js";
 import { act } from "./call.js";
 import { ago, count, el, failures, foreign, graph, pager, periodOf, perSecond, ratesOf, rowLink, smallGraph, soft, table } from "./parts.js";
 import { intentOf } from "./faults.js";
-import { conditionPlate, historyOf, pointsOf, streamPage } from "./streams.js";
+import { withGaps } from "./gaps.js";
+import { conditionPlate, historyOf, pointsOf, sampleInterval, streamPage } from "./streams.js";
 import { offerUnacked } from "./unacked.js";
 
 /** @import {Column, Point} from "./parts.js" */
@@ -78,7 +79,7 @@ const period = () => periodOf(shownStream ? pointsOf(historyOf(shownStream), "by
 
 /**
  * Returns a consumer's samples up to the present value. The nodes take them together with those of its stream.
- * @param {number} present
+ * @param {number} present NaN if it is unknown
  * @param {number[]} [samples]
  * @returns {Point[]}
  */
@@ -88,11 +89,14 @@ function timed(present, samples = []) {
   const times = historyOf(shownStream).map(sample => Date.parse(sample.at));
   /** @type {Point[]} */
   const points = times.map((at, i) => [at, i === times.length - 1 ? present : samples[i - skipped]]);
-  return points.filter(([, value]) => value !== undefined);
+  return withGaps(points.filter(([, value]) => value !== undefined), sampleInterval);
 }
 
+/** An unavailable consumer still has its last known figures. @param {Consumer} c @param {number} figure */
+const ifCurrent = (c, figure) => c.condition === "unavailable" ? NaN : figure;
+
 /** @param {Consumer} c */
-const backlogOf = c => timed(c.pending + c.unacked, c.backlog);
+const backlogOf = c => timed(ifCurrent(c, c.pending + c.unacked), c.backlog);
 
 /** @param {unknown[]} content */
 function section(...content) {
@@ -157,6 +161,6 @@ function graphsOf(c) {
   if (!c.durable) return el("p", { class: "soft" }, "The nodes keep no history of an ephemeral consumer.");
   return [
     graph(["Backlog of ", foreign(c.name), c.unacked > 0 && ", pending and unacked"], backlogOf(c), count, period()),
-    graph(["Deliveries per second of ", foreign(c.name)], ratesOf(timed(c.deliveries, c.delivery_history)), perSecond, period()),
+    graph(["Deliveries per second of ", foreign(c.name)], ratesOf(timed(ifCurrent(c, c.deliveries), c.delivery_history)), perSecond, period()),
   ];
 }

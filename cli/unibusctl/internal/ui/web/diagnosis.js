@@ -1,4 +1,4 @@
-// Why a user's programs work or fail: their last refusals and disconnects, accounts, credentials and connections.
+// A user's accounts and credentials, and why their programs work or fail: connections, refusals and disconnects.
 import { cmd, put, sentence, trouble, when } from "./dom.js";
 import { code, count, el, foreign, forgetPlaces, hiddenSection, soft } from "./parts.js";
 import { showGrants, showTokens } from "./access.js";
@@ -17,7 +17,7 @@ import { showWorkloads } from "./workloads.js";
  *   grants: Access[], tokens: Token[], workloads: Workload[] | null, connections: Connections, unlisted: number}} Diagnosis
  */
 
-const sections = ["refusals", "disconnects", "violations", "grants", "tokens", "workloads", "connections"];
+const sections = ["grants", "tokens", "workloads", "connections", "refusals", "disconnects", "violations"];
 const maxIncidents = 6;
 /** Continues a sentence that begins with the user's name. */
 let state = "";
@@ -28,8 +28,8 @@ export function reset() {
   put(el("div", { id: "diagnosis", class: "console", hidden: true }));
 }
 
-/** @param {string} handle */
-export const summary = handle => [foreign(handle), state && ` ${state}.`];
+/** @param {string} handle @param {string} [status] replaces the state of the user's connections */
+export const summary = (handle, status) => [foreign(handle), (status || state) && ` ${status || state}.`];
 
 /** @param {Update<Diagnosis>} update @param {Top} top */
 export function heard({ data, fault }, top) {
@@ -40,9 +40,9 @@ export function heard({ data, fault }, top) {
   put(incidents("refusals", "Last refused logins", data.refusals ?? [], none));
   put(incidents("disconnects", "Last disconnects", data.disconnects ?? [], none));
   put(violations(data.logs));
-  showGrants(data.grants, "", top);
+  showGrants(data, "", top);
   showTokens(data, "", top);
-  showWorkloads(data.workloads ?? [], "", top);
+  showWorkloads(data, "", top);
   showConnections(data.connections, top, { ofUser: true, unlisted: data.unlisted });
 }
 

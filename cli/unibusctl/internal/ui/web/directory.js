@@ -1,6 +1,7 @@
 // All rooms of the cluster with their members, and without their messages.
 import { when } from "./dom.js";
 import { count, el, foreign, forgetPlaces, headline, layOut, plural, rowLink, showList, sizeOf, soft, unavailable } from "./parts.js";
+import { statePlate, userStateOf } from "./status.js";
 import { describeTopics } from "./topics.js";
 
 /** @import {Top, Update} from "./parts.js" */
@@ -8,7 +9,8 @@ import { describeTopics } from "./topics.js";
 /**
  * @typedef {{room: string, status: string, durable: boolean, encrypted: boolean, description: string, reserved: number, created_at: string,
  *   retention: {state?: boolean, jobs?: boolean} | null}} Room
- * @typedef {{handle: string, nkey: string, role: string, machine?: boolean, hook?: string, expires_at?: string, topics?: Topics}} Member
+ * @typedef {{handle: string, nkey: string, role: string, machine?: boolean, hook?: string, expires_at?: string, topics?: Topics,
+ *   user_status: string, user_expired?: boolean}} Member
  * @typedef {{rooms?: (Room & {members: number})[], room?: Room & {members: Member[] | null}}} Page
  */
 
@@ -60,7 +62,7 @@ function showMembers(room, members, isMember) {
   showList({
     id: "directory", title: "Members", rows: members, words: m => `${m.handle} ${m.role}`, empty: "The room has no members.",
     columns: [
-      { title: "Member", sort: m => m.hook ?? m.handle, cell: m => [rowLink("people/" + m.handle, m.hook ?? m.handle), m.hook ? soft(" hook") : m.machine && soft(" machine")] },
+      { title: "Member", sort: m => m.hook ?? m.handle, cell: m => [rowLink("people/" + m.handle, m.hook ?? m.handle), m.hook ? soft(" hook") : m.machine && soft(" machine"), " ", statePlate(userStateOf(m))] },
       { title: "Role", sort: m => m.role, cell: m => m.role + (m.expires_at ? " until " + when(m.expires_at) : "") },
       { title: "Topics", class: "text", cell: m => m.topics ? describeTopics(m.topics) : "all" },
     ],

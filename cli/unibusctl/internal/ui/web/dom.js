@@ -105,16 +105,16 @@ export function ask({ title, text, fields = [], yes, bad, keep = "Cancel", act }
   const no = el("button", { class: "btn", type: "button" }, keep);
   const said = el("div", {});
   const form = el("form", {}, el("h2", {}, title), text && el("p", {}, text), fields, said, el("div", { class: "row" }, go, no));
-  const box = el("dialog", { class: "ask" }, form);
+  const box = el("dialog", { class: "ask", "aria-label": title }, form), opener = document.activeElement?.id;
   no.onclick = () => box.close();
-  box.onclose = () => box.remove();
+  box.onclose = () => { box.remove(); if (opener && document.activeElement === document.body) document.getElementById(opener)?.focus(); };
   form.onsubmit = async e => {
     e.preventDefault();
     go.disabled = true; said.replaceChildren();
     try {
       const left = await act(form, said);
       if (!left) box.close(); else { go.remove(); no.textContent = "Done"; no.focus(); }
-    } catch (fault) { said.replaceChildren(trouble(fault)); }
+    } catch (fault) { said.replaceChildren(trouble(fault)); said.scrollIntoView({ block: "nearest" }); }
     go.disabled = false;
   };
   document.body.append(box);

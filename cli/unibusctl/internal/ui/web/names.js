@@ -6,7 +6,7 @@ import { kindOf, streamPage } from "./streams.js";
 
 /** @import {Fault} from "./parts.js" */
 /**
- * @typedef {{kind: string, name: string, account?: string, machine?: boolean}} Item
+ * @typedef {{kind: string, name: string, account?: string, machine?: boolean, state?: string}} Item
  * @typedef {[name: string, kind: string, href: string]} Place
  */
 
@@ -21,9 +21,10 @@ let loading;
 let sought = "";
 
 /** @param {Item} item @returns {Place} */
-function placeOf({ kind, name, account = "", machine }) {
+function placeOf({ kind, name, account = "", machine, state = "active" }) {
   if (kind === "stream") return [`${account}/${name}`, kindOf({ name, memory: false }), "#/" + streamPage(account, name)];
-  return kind === "account" ? [name, kind, "#/accounts/" + name] : [name, machine ? "machine user" : kind, "#/people/" + name];
+  if (kind === "account") return [name, kind, "#/accounts/" + name];
+  return [name, (machine ? "machine user" : kind) + (state === "active" ? "" : ", " + state), "#/people/" + name];
 }
 
 /** Returns the names from the last call of load. */

@@ -2,7 +2,8 @@
 import { choice, cmd, field, when } from "./dom.js";
 import { act } from "./call.js";
 import { ask, button, code, el, lifetime, openChoice, reveal, tokenLifetimes, valueOf } from "./parts.js";
-import { permissionFields, side } from "./permissions.js";
+import { describeChoice, permissionFields } from "./permissions.js";
+import { livePreview, side } from "./preview.js";
 import { remark, showEffect } from "./rights.js";
 
 /** @import {Rights} from "./rights.js" */
@@ -17,21 +18,23 @@ export const onboardButton = (accounts, kind) => accounts.length > 0 && button("
 /** @param {string[]} accounts */
 function onboard(accounts) {
   const name = /** @type {HTMLInputElement} */ (el("input", { name: "user", required: true, autocomplete: "off", autocapitalize: "off", placeholder: "such as billing" }));
-  const fields = permissionFields(() => name.value.trim());
+  const fields = permissionFields();
+  const preview = livePreview("permissions-preview", async () => describeChoice(fields.read(), name.value.trim()));
   const isOnly = accounts.length === 1;
-  name.oninput = fields.refreshSoon;
+  preview.follow(name, fields.element);
   ask({
     title: "Onboard a service" + (isOnly ? " in " + accounts[0] : ""), yes: "Create service",
     text: "This adds a machine user for your application, and creates a token that it can log in with.",
     fields: [
       field("Username", name), !isOnly && field("Account", openChoice("account", Object.fromEntries(accounts.map(a => [a, a])))),
-      fields.element, field("Token expires", choice("hours", tokenLifetimes, "2160")),
+      fields.element, preview.element, field("Token expires", choice("hours", tokenLifetimes, "2160")),
     ],
     act: async (form, out) => {
       const service = await act("onboard", {
         account: isOnly ? accounts[0] : valueOf(form, "account"), user: name.value.trim(), permissions: fields.read(), ...lifetime(valueOf(form, "hours")),
       });
       fields.element.remove();
+      preview.element.remove();
       return reveal(form, out, describe(service));
     },
   });

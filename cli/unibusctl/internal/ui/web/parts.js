@@ -1,5 +1,6 @@
 // What the pages of the console share: tables that are searched, sorted and paged, figures, and graphs.
 import * as dom from "./dom.js";
+import { runsOf } from "./gaps.js";
 import { sortableHeading, sortRows } from "./sorting.js";
 
 /** @import {Order, Sorting, SortKey} from "./sorting.js" */
@@ -109,6 +110,20 @@ export function unavailable(text, fault, ...ids) {
 /** @param {string[]} nodes @param {string} what is not known */
 export const silentNodes = (nodes, what) => nodes.length > 0 && el("p", { class: "soft", role: "status" }, `${nodes.join(" and ")} did not answer: ${what}.`);
 
+/**
+ * Shows the links between the views of a page. If the keyboard was on one, pass hadFocus to put it on the current one.
+ * @param {string} label
+ * @param {[page: string, name: string, isCurrent: boolean][]} views
+ * @param {boolean} [hadFocus]
+ */
+export function showTabs(label, views, hadFocus) {
+  const tabs = dom.put(el("nav", { id: "tabs", class: "tabs", "aria-label": label },
+    views.map(([page, name, isCurrent]) => el("a", { href: "#/" + page, "aria-current": isCurrent && "page" }, name))));
+  if (hadFocus) tabs?.querySelector("[aria-current]")?.focus();
+}
+
+export const isFocusInTabs = () => Boolean(document.activeElement?.closest("#tabs"));
+
 /** Returns the links between the pages about users. @param {string} current */
 export function userTabs(current) {
   const pages = { people: "Users", fleets: "Fleets", connections: "Connections" };
@@ -140,11 +155,16 @@ export function forgetPlaces(...ids) {
   for (const id of ids) places.delete(id);
 }
 
+/** Makes a list start at its first page when it is next drawn. @param {string} id */
+export function showFirstPage(id) {
+  Object.assign(places.get(id) ?? {}, { page: 0 });
+}
+
 /**
  * Shows a section with one page of a list. A longer list gets a search field, and buttons for the other pages.
  * @template T
  * @param {{id: string, title: string, rows: T[], columns: Column<T>[], words?: (row: T) => string, empty: unknown, beside?: unknown,
- *   below?: unknown}} list words are what a search looks at; without them there is no search field
+ *   below?: unknown, searchLabel?: string}} list words are what a search looks at; without them there is no search field
  */
 export function showList(list) {
   const { id, title, rows, words } = list;
@@ -156,14 +176,14 @@ export function showList(list) {
   place.page = Math.max(0, Math.min(place.page, Math.ceil(found.length / rowsPerPage) - 1));
   const first = place.page * rowsPerPage;
   const shown = found.slice(first, first + rowsPerPage);
-  const label = "Search " + title.toLowerCase();
+  const label = list.searchLabel ?? "Search " + title.toLowerCase();
   /** @param {{target: HTMLInputElement}} e */
   const oninput = e => move(id, { search: e.target.value, page: 0 });
   const isSearchable = words && (rows.length > 10 || place.search !== "");
   /** @type {Sorting} */
   const sorting = { id, columns: list.columns.filter(c => c.sort).map(c => c.title), order: place.order, onsort: order => move(id, { order, page: 0 }) };
   dom.put(el("section", { id, class: "part", "aria-label": title },
-    el("header", {}, el("h2", {}, title), list.beside,
+    el("header", {}, el("h2", {}, title.replace(invisible, "\ufffd")), list.beside,
       isSearchable && el("input", { id: id + "-search", type: "search", placeholder: label, "aria-label": label, autocomplete: "off", value: place.search, oninput })),
     shown.length ? table(list.columns, shown, sorting) : el("div", { class: "nothing" }, rows.length ? "Nothing matches." : list.empty),
     pager(id, { offset: first, total: found.length }, rowsPerPage, offset => move(id, { page: offset / rowsPerPage })),
@@ -212,7 +232,7 @@ export function pager(id, { offset, total }, size, go) {
     turn("Previous", Math.max(0, offset - size), offset === 0), turn("Next", offset + size, offset + size >= total));
 }
 
-/** @typedef {[at: number, value: number]} Point */
+/** @typedef {[at: number, value: number]} Point the value is NaN where there is no data */
 
 /** @typedef {[begin: number, end: number]} Period */
 
@@ -222,20 +242,30 @@ export const periodOf = points => [points.at(0)?.[0] ?? 0, points.at(-1)?.[0] ??
 /** @param {Period} period */
 const lengthOf = ([begin, end]) => dom.lasts(end - begin);
 
+/** @param {Point[]} points */
+const peakOf = points => Math.max(0, ...runsOf(points).flat().map(p => p[1]));
+
 /** @param {Point[]} points at least two @param {Period} period @param {string} label @param {number} [top] the value at the upper edge */
-function curve(points, [begin, end], label, top = 1.1 * Math.max(...points.map(p => p[1])) || 1) {
+function curve(points, [begin, end], label, top = 1.1 * peakOf(points) || 1) {
   /** @param {number} at */
   const xOf = at => Math.round(600 * (at - begin) / (end - begin || 1));
-  const line = points.map(([at, value], i) => `${i ? "L" : "M"}${xOf(at)} ${(99 - 98 * value / top).toFixed(1)}`).join("");
+  /** A line of no length draws a dot for a single reading. @param {Point[]} run */
+  const lineOf = run => run.map(([at, value], i) => `${i ? "L" : "M"}${xOf(at)} ${(99 - 98 * value / top).toFixed(1)}`).join("") + "h0";
+  const runs = runsOf(points);
   return svg("svg", { class: "rate", viewBox: "0 0 600 100", preserveAspectRatio: "none", role: "img", "aria-label": label },
-    svg("path", { class: "area", d: `${line}V100H${xOf(points[0][0])}Z` }), svg("path", { d: line }));
+    svg("path", { class: "area", d: runs.map(run => `${lineOf(run)}V100H${xOf(run[0][0])}Z`).join("") }), svg("path", { d: runs.map(lineOf).join("") }));
 }
 
-/** Returns how fast a counter has risen, per second. The first rate also stands at the start of its period. @param {Point[]} counts @returns {Point[]} */
+/**
+ * Returns how fast a counter has risen, per second. The first rate also stands at the start of its period. The rate is
+ * unknown where the counter went back.
+ * @param {Point[]} counts
+ * @returns {Point[]}
+ */
 export function ratesOf(counts) {
   const rising = counts.filter(([at], i) => !i || at > counts[i - 1][0]);
   /** @type {Point[]} */
-  const rates = rising.slice(1).map(([at, n], i) => [at, 1000 * Math.max(0, n - rising[i][1]) / (at - rising[i][0])]);
+  const rates = rising.slice(1).map(([at, n], i) => [at, n < rising[i][1] ? NaN : 1000 * (n - rising[i][1]) / (at - rising[i][0])]);
   return rates.length ? [[rising[0][0], rates[0][1]], ...rates] : [];
 }
 
@@ -266,8 +296,9 @@ export function axisTop(most, base) {
 export function graph(title, points, format, period = periodOf(points)) {
   const name = el("span", {}, title);
   if (points.length < 2) return el("section", { class: "part" }, el("h2", {}, name), el("p", { class: "soft measuring" }, "Measuring. The graph needs two readings."));
-  const most = Math.max(...points.map(p => p[1]));
-  const summary = `now ${format(points[points.length - 1][1])}, at most ${format(most)}`;
+  const most = peakOf(points);
+  const newest = points[points.length - 1][1];
+  const summary = `now ${Number.isNaN(newest) ? "unknown" : format(newest)}, at most ${format(most)}`;
   const top = axisTop(most, format === sizeOf ? 1024 : 1000);
   return el("section", { class: "part" }, el("h2", {}, name, " ", el("small", {}, summary)),
     el("div", { class: "plot" },

@@ -1,28 +1,31 @@
 // The people page. Admins see all users, and who is connected. Others see their own
 // access.
-import { $, el, put, cmd, lock, ask, field, choice, trouble, hooks, when, size } from "./dom.js";
+import { $, el, put, cmd, lock, ask, trouble, hooks, when, size } from "./dom.js";
 import { act } from "./call.js";
 import { consequences, previewRevoke } from "./consequences.js";
 import * as diagnosis from "./diagnosis.js";
+import { inviteButton } from "./invite.js";
 import { userTabs } from "./parts.js";
 import { showRights } from "./rights.js";
+import { editUser } from "./roles.js";
 import { describeTopics } from "./topics.js";
-import { groupsOf, hasExpired, nameOf, showUsers } from "./users.js";
+import { lossOfAccess, secretsSection, userFacts } from "./user.js";
+import { nameOf, showUsers } from "./users.js";
 
-let top, all, one = "", detail;
+let top, all, one = "", detail, missing;
 let proof; // the last change: what was done to whom, and its result
 
-export const places = () => (all?.users ?? []).map(u => [u.handle, "user", "#/people/" + u.handle]);
+export const places = () => (all?.users ?? []).map(u => [u.handle, u.state === "active" ? "user" : "user, " + u.state, "#/people/" + u.handle]);
 
 export function show(main, who, head) {
   top = head;
   if (!main.classList.contains("people")) {
     main.className = "page people";
-    main.replaceChildren(el("div", { id: "tabs", hidden: true }), el("header", { id: "verdict", class: "verdict" }), el("section", { id: "users", class: "part" }, el("p", { class: "soft" }, "Loading…")), el("div", { id: "diagnosis", class: "console", hidden: true }), el("aside", { id: "person", class: "person", hidden: true }));
+    main.replaceChildren(el("div", { id: "tabs", hidden: true }), el("header", { id: "verdict", class: "verdict" }), el("div", { id: "user-filters", hidden: true }), el("section", { id: "users", class: "part" }, el("p", { class: "soft" }, "Loading…")), el("aside", { id: "person", class: "person", hidden: true }), el("div", { id: "secrets", hidden: true }), el("div", { id: "diagnosis", class: "console", hidden: true }));
   }
-  if (who !== one) { one = who; detail = undefined; if (proof?.who !== who) proof = undefined; }
+  if (who !== one) { one = who; detail = missing = undefined; if (proof?.who !== who) proof = undefined; }
   diagnosis.reset();
-  if (all) users();
+  if (all && !one) users();
   person();
 }
 
@@ -33,8 +36,8 @@ export function heard(e, head) {
     run(proof.what, proof.who, proof.key);
   }
   if (e.is === "people") e.data ? (all = e.data, users(), person()) : unknown(e.fault);
-  if (e.is === "person") { detail = e.data; person(e.fault); }
-  if (e.is === "diagnosis") { diagnosis.heard(e, top); if (all && one) users(); }
+  if (e.is === "person") { detail = e.data; missing = e.fault; person(); }
+  if (e.is === "diagnosis") { diagnosis.heard(e, top); if (one && top.inspects) verdict(); }
   if (e.is === "mine") mine(e.data, e.fault);
 }
 
@@ -47,11 +50,11 @@ function unknown(fault) {
 
 function users() {
   put(userTabs("people"));
-  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, one ? diagnosis.summary(one) : all.say), top.admin && !one && el("button", { id: "invite", class: "btn main", onclick: invite }, "Invite a user")));
+  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, all.say), top.admin && inviteButton(top)));
   showUsers(all.users, [
     all.missing.length > 0 && el("p", { class: "soft" }, `${all.missing.join(" and ")} did not answer: who is connected there is not known.`),
     el("h2", {}, "Invites"),
-    all.invites.length ? el("table", {}, el("tbody", {}, all.invites.map(i => el("tr", {}, el("td", {}, el("bdi", {}, i.reusable ? `${i.reusable.handles} (${i.uses || 0} of ${i.reusable.max_uses} uses)` : i.handle || "any name"), el("small", {}, i.rooms.length ? " into " + i.rooms.map(r => r.room).join(", ") : ""),
+    all.invites.length ? el("table", {}, el("tbody", {}, all.invites.map(i => el("tr", {}, el("td", {}, el("bdi", {}, i.reusable ? `${i.reusable.handles} (${i.uses || 0} of ${i.reusable.max_uses} uses)` : i.handle || "any name"), el("small", {}, i.role !== "member" && " as " + i.role, i.rooms.length ? " into " + i.rooms.map(r => r.room).join(", ") : ""),
       i.grants?.map(g => el("div", {}, "account " + g.app_account, " ", showRights(g.rights)))),
       el("td", { class: "soft" }, i.state !== "open" ? el("bdi", {}, i.state) : (i.uses ? "" : "not used yet, ") + "valid until " + when(i.expires_at)), el("td", {}, top.admin && el("button", { id: "withdraw-" + i.id, class: "btn small bad", onclick: e => withdraw(e.target, i.id) }, "Withdraw")))))) :
       el("p", { class: "soft" }, "None is open.")]);
@@ -62,49 +65,33 @@ async function withdraw(button, id) {
   await act("withdraw", { id }).catch(fault => { button.after(trouble(fault)); button.disabled = false; });
 }
 
-function invite() {
-  const rooms = top.rooms.filter(r => r.role === "owner" || top.admin);
-  const boxes = rooms.map(r => el("label", {}, el("input", { type: "checkbox", name: "rooms", value: r.room }), " " + r.room));
-  const seek = rooms.length > 12 && el("input", { type: "search", placeholder: "Find a room", "aria-label": "Find a room", oninput: () => { for (const b of boxes) b.hidden = !b.textContent.includes(seek.value.trim().toLowerCase()) && !$("input", b).checked; } });
-  ask({
-    title: "Invite a user", yes: "Create invite", text: "You get a command to send them. It works once, within a day.",
-    fields: [field("Name, if you choose it", el("input", { name: "handle", autocomplete: "off" })), field("Role", choice("role", { member: "a member", auditor: "an auditor", admin: "an admin" }, "member")),
-      boxes.length > 0 && el("fieldset", {}, el("legend", {}, "They can write in"), seek, boxes)],
-    act: async (form, out) => {
-      const into = [...form.querySelectorAll("[name=rooms]:checked")].map(b => ({ room: b.value, role: "writer" }));
-      const made = await act("invite", { handle: form.elements.handle.value.trim(), role: form.elements.role.value, rooms: into });
-      for (const f of form.querySelectorAll(".field, fieldset, form > p")) f.remove();
-      out.replaceChildren(el("p", {}, "Send them this line over a channel that you trust. It is shown only now, and valid until " + when(made.until) + "."), cmd(made.line));
-      return true;
-    },
-  });
+function person() {
+  const d = detail;
+  const box = el("aside", { id: "person", class: "person", "aria-label": one, hidden: !one, data: one ? { open: "" } : {} });
+  if (one) {
+    if (top.inspects) put(userTabs("people"));
+    verdict();
+    box.append(el("a", { class: "back", href: "#/people" }, "‹ Users"), el("header", {}, el("h2", {}, d ? nameOf(d) : el("bdi", {}, one))));
+  }
+  if (missing && !proof) box.append(trouble(missing));
+  if (d && !proof) box.append(userFacts(d));
+  if (proof) box.append(proven());
+  else if (top.admin && d && d.status !== "revoked") box.append(el("div", { id: "acts", class: "row" },
+    !d.hook && el("button", { id: "edit-user", class: "btn", onclick: () => editUser(detail) }, "Change role or expiry"),
+    d.nkey !== top.nkey && [d.status === "suspended" ? el("button", { id: "resume", class: "btn", onclick: () => run("resume", one, detail.nkey) }, "Resume") : el("button", { id: "suspend", class: "btn", onclick: () => run("suspend", one, detail.nkey) }, "Suspend"),
+      el("button", { id: "revoke", class: "btn bad", onclick: revoke }, "Revoke")]));
+  put(box);
+  put(secretsSection(proof ? undefined : d));
 }
 
-function person(fault) {
-  const u = all?.users.find(u => u.handle === one), d = detail, here = u?.on ?? [];
-  const box = el("aside", { id: "person", class: "person", "aria-label": one, hidden: !one, data: one ? { open: "" } : {} });
-  if (one) box.append(el("a", { class: "back", href: "#/people" }, "‹ Users"), el("header", {}, el("h2", {}, u ? nameOf(u) : el("bdi", {}, one)),
-    d && el("p", { class: "soft" }, `${{ admin: "Admin", auditor: "Auditor" }[d.role] ?? "Member"} since ${when(d.created_at)}.` + (d.expires_at ? ` Access ${hasExpired(d) ? "expired" : "expires"} ${when(d.expires_at)}.` : ""))));
-  if (fault && !proof) box.append(trouble(fault));
-  if (d && !proof) {
-    const row = (title, ...what) => el("div", {}, el("dt", {}, title), el("dd", {}, what));
-    box.append(el("dl", {}, row("Connected", here.length ? [here.slice(0, 3).map(c => el("div", {}, `${c.server} from ${c.address}`, el("small", {}, " ", el("bdi", {}, c.client)))), here.length > 3 && `and ${here.length - 3} more`] : "no"),
-      row("Rooms", d.rooms.length ? d.rooms.map(r => el("div", {}, r.room, el("small", {}, " " + { reader: "reader", writer: "writer", owner: "owner" }[r.role], r.topics && ", " + describeTopics(r.topics)), r.encrypted && [" ", lock()])) : "none"),
-      d.account && row("Single sign-on", "signed in " + when(d.account.signed_in_at), el("small", {}, " ", el("bdi", {}, groupsOf(d.account)))),
-      row("Key", el("code", {}, d.nkey.slice(0, 4) + " " + d.nkey.slice(4, 8) + " … " + d.nkey.slice(-4)),
-        d.key_disabled && [" ", el("span", { id: "key-disabled", class: "plate" }, "disabled"), el("small", { class: "remark" }, "Logs in only with tokens or workload logins.")])));
-  }
-  if (proof) box.append(proven());
-  else if (top.admin && d && d.nkey !== top.nkey && d.status !== "revoked") box.append(el("div", { id: "acts", class: "row" },
-    d.status === "suspended" ? el("button", { id: "resume", class: "btn", onclick: () => run("resume", one, d.nkey) }, "Resume") : el("button", { id: "suspend", class: "btn", onclick: () => run("suspend", one, d.nkey) }, "Suspend"),
-    el("button", { id: "revoke", class: "btn bad", onclick: revoke }, "Revoke")));
-  put(box);
+function verdict() {
+  put(el("header", { id: "verdict", class: "verdict" }, el("h1", {}, diagnosis.summary(detail?.handle ?? one, detail && lossOfAccess(detail)))));
 }
 
 function revoke() {
-  const on = all?.users.find(u => u.handle === one)?.on?.length ?? 0, who = one, key = detail.nkey, plural = (n, what) => `${n} ${what}${n === 1 ? "" : "s"}`;
+  const who = one, key = detail.nkey;
   ask({
-    title: `Revoke ${who} permanently?`, text: `This closes ${plural(on, "connection")} and takes ${plural(detail.rooms.length, "room")} away. Only suspending can be undone.`,
+    title: `Revoke ${who} permanently?`, text: "This closes their connections and ends all their access. Only suspending can be undone. Any secrets that you need to replace stay listed on their page.",
     fields: [previewRevoke({ user: key })],
     yes: "Revoke " + who, keep: "Keep", bad: true, act: async () => { run("revoke", who, key); },
   });
@@ -156,9 +143,9 @@ function proven() {
   const out = el("div", { id: "acts", role: "status" }, el("h2", {}, !c ? `${doing[what]} ${who}` : `${who} ${done[what]}${sure ? "." : silent.size ? `, but ${[...silent].join(" and ")} ${silent.size > 1 ? "are" : "is"} unreachable.` : ", but not every service has confirmed it."}`),
     el("p", {}, state),
     c?.kept && el("p", {}, "An admin replaced their key, which is not revoked."),
-    hooks(c), consequences(c?.notes),
     el("div", { class: "bus proof" }, stations), el("ul", { class: "steps" }, steps.map(([what, how]) => el("li", {}, el("span", {}, what), el("span", {}, how)))),
-    c && el("div", { class: "row" }, !sure && el("button", { class: "btn", onclick: () => run(what, who, key) }, "Retry"), el("button", { id: "back", class: "btn", onclick: () => { proof = undefined; what === "revoke" ? location.hash = "#/people" : person(); } }, "Done")));
+    c && el("div", { class: "row" }, !sure && el("button", { class: "btn", onclick: () => run(what, who, key) }, "Retry"), el("button", { id: "back", class: "btn", onclick: () => { proof = undefined; person(); } }, "Done")),
+    hooks(c), consequences(c?.notes));
   $(".proof", out).style.setProperty("--stations", top.names.length || 1);
   return out;
 }

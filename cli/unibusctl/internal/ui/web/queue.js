@@ -1,6 +1,7 @@
 // One queue: its figures and graphs, its dead letters, and what an owner can do about them.
 import { cmd, put, trouble } from "./dom.js";
 import { act } from "./call.js";
+import { withGaps } from "./gaps.js";
 import { age, ask, button, count, dangerButton, el, failures, foreign, graph, headline, layOut, periodOf, perSecond, plural, soft, table, tiles, unavailable } from "./parts.js";
 import { payload } from "./payload.js";
 
@@ -18,6 +19,8 @@ import { payload } from "./payload.js";
  * @typedef {{jobs?: number[], all?: boolean, confirm?: boolean}} Selection
  */
 
+/** A queue is sampled less often while its page is closed, because the rooms take turns. */
+const slowestSampling = 30e3;
 const sections = ["figures", "graphs", "letters"];
 const maxNamedJobs = 5;
 
@@ -57,8 +60,8 @@ function draw(q) {
   put(tiles("figures", [["Waiting", count(q.waiting)], ["Oldest", age(q.oldest_at)], ["Running", count(q.running)], ["Idle workers", count(q.idle_workers)],
     ["Retrying", count(q.delayed)], ["Dead letters", failures(q.dead_letters)], ["Lost jobs", failures(q.lost_jobs)]]));
   put(el("div", { id: "graphs", class: "figures" },
-    graph("Waiting jobs", q.history.map(s => [s.at, s.waiting]), count),
-    graph("Deliveries per second", q.history.slice(1).map(s => [s.at, s.rate]), perSecond, periodOf(q.history.map(s => [s.at, s.waiting])))));
+    graph("Waiting jobs", withGaps(q.history.map(s => [s.at, s.waiting]), slowestSampling), count),
+    graph("Deliveries per second", withGaps(q.history.slice(1).map(s => [s.at, s.rate]), slowestSampling), perSecond, periodOf(q.history.map(s => [s.at, s.waiting])))));
   drawLetters(q);
 }
 

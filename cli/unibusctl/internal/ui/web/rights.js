@@ -3,7 +3,7 @@ import { code, el, foreign } from "./parts.js";
 
 /**
  * @typedef {{publish: string, subscribe: string, streams: string}} Effect
- * @typedef {{summary: string, groups: {label: string, values: string[]}[] | null, effective: Effect, warnings: string[] | null}} Rights
+ * @typedef {{name: string, summary: string, groups: {label: string, values: string[]}[] | null, effective: Effect, warnings: string[] | null}} Rights
  */
 
 /** Returns a remark below a cell's content. @param {string} text @param {boolean} [isWarning] */

@@ -1,26 +1,30 @@
 // One stream or bucket of an application account: its figures, its consumers with graphs, and the way to its messages.
 import { put, trouble } from "./dom.js";
-import { ago, count, el, foreign, graph, headline, hiddenSection, layOut, perSecond, plural, ratesOf, sizeOf, soft, tiles } from "./parts.js";
+import { ago, count, el, foreign, graph, headline, hiddenSection, isFocusInTabs, layOut, perSecond, plural, ratesOf, showTabs, sizeOf, soft, tiles } from "./parts.js";
 import * as consumers from "./consumers.js";
 import { particularsOf } from "./faults.js";
+import * as review from "./review.js";
 import * as stored from "./stored.js";
 import { againstLimit, gaps, historyOf, isBucket, kindOf, measured, pointsOf, replicas, retentionOf, streamPage } from "./streams.js";
 
-/** @import {Update} from "./parts.js" */
+/** @import {Top, Update} from "./parts.js" */
 /** @import {Coverage, Stream} from "./streams.js" */
 /** @typedef {{stream: Stream | null, coverage: Coverage | null, has_grant: boolean}} Page */
 
 const figureSections = ["account-consumers", "unacked", "consumer-graphs", "graphs"];
-/** The view is "messages", "subjects", or "" for the consumers. */
+/** The view is "messages", "subjects", "review", or "" for the consumers. */
 let shown = { account: "", name: "", view: "" };
 let hasBegunReading = false;
 
-/** @param {HTMLElement} main @param {string} account @param {string} name @param {string} view */
-export function show(main, account, name, view) {
-  shown = { account, name, view: view === "messages" || view === "subjects" ? view : "" };
+/** @param {HTMLElement} main @param {string} account @param {string} name @param {string} view @param {Top} top */
+export function show(main, account, name, view, top) {
+  const hadFocus = isFocusInTabs();
+  shown = { account, name, view: ["messages", "subjects", "review"].includes(view) ? view : "" };
   hasBegunReading = false;
-  layOut(main, "usage", "policy", "tabs", ...shown.view ? ["stored"] : figureSections);
+  layOut(main, "usage", "policy", "tabs", ...view === "review" ? review.sections : shown.view ? ["stored"] : figureSections);
+  drawTabs(top, hadFocus);
   consumers.begin(account, name);
+  if (view === "review") review.begin(account, name);
 }
 
 /** The conditions of a stream that come before those of its consumers. @type {Record<string, string>} */
@@ -45,8 +49,9 @@ function stateOf(s) {
   return isBucket(s.name) ? `has ${plural(s.messages, "revision")} of ${plural(s.subjects, "key")}` : `has ${plural(s.messages, "message")} and ${plural(s.consumers, "consumer")}`;
 }
 
-/** @param {Update<Page>} update */
-export function heard(update) {
+/** @param {Update<Page>} update @param {Top} top */
+export function heard(update, top) {
+  drawTabs(top);
   /** @param {Page | undefined} data */
   const drawNewest = (data = update.data) => {
     draw({ ...update, data });
@@ -70,13 +75,12 @@ function draw({ data: page, fault }) {
     for (const id of ["usage", ...figureSections]) put(hiddenSection(id)); // old figures would look current
     put(el("div", { id: "policy" }, page ? whyNoFigures(page) : trouble(fault)));
   }
-  drawTabs();
   if (stream && !view) {
     put(el("div", { id: "graphs", class: "figures" },
       graph("New messages per second", ratesOf(pointsOf(historyOf(stream), "last_seq")), perSecond),
       graph("Size", pointsOf(historyOf(stream), "bytes"), sizeOf)));
   }
-  if (!page || !view) return;
+  if (!page || !view || view === "review") return;
   if (!page.has_grant) stored.showNoGrant(account);
   else if (!hasBegunReading) stored.begin(account, name, view);
   hasBegunReading = page.has_grant;
@@ -99,9 +103,10 @@ function drawFigures(s, coverage) {
   put(el("div", { id: "policy" }, el("p", { class: "soft" }, `${kind[0].toUpperCase() + kind.slice(1)}. ${retentionOf(s)}`), particularsOf(s), coverage && gaps(coverage)));
 }
 
-function drawTabs() {
+/** @param {Top} top @param {boolean} [hadFocus] */
+function drawTabs(top, hadFocus) {
   const { account, name, view } = shown;
-  const views = isBucket(name) ? { "": "Consumers", subjects: "Keys", messages: "History" } : { "": "Consumers", messages: "Messages", subjects: "Subjects" };
-  put(el("nav", { id: "tabs", class: "tabs", "aria-label": "Views of the stream" }, Object.entries(views).map(([to, label]) =>
-    el("a", { href: `#/${streamPage(account, name)}${to && "/" + to}`, "aria-current": to === view && "page" }, label))));
+  const views = Object.entries(isBucket(name) ? { "": "Consumers", subjects: "Keys", messages: "History" } : { "": "Consumers", messages: "Messages", subjects: "Subjects" });
+  if (top.inspects) views.push(["review", "Who can…"]);
+  showTabs("Views of the stream", views.map(([to, label]) => [streamPage(account, name) + (to && "/" + to), label, to === view]), hadFocus);
 }

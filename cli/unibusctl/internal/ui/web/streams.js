@@ -1,5 +1,6 @@
 // The streams and buckets of application accounts as tables, each against its own limits.
 import { lasts } from "./dom.js";
+import { withGaps } from "./gaps.js";
 import { ago, count, el, foreign, gauge, plural, rowLink, sizeOf, soft, table } from "./parts.js";
 
 /** @import {Column, Point} from "./parts.js" */
@@ -110,8 +111,11 @@ export function gaps({ missing, incomplete }) {
   return sentences.length > 0 && el("p", { class: "soft", role: "status" }, sentences.join(" "));
 }
 
+/** How often the nodes add a sample to a history, in milliseconds. */
+export const sampleInterval = 60e3;
+
 /** @param {Sample[]} history @param {"bytes" | "last_seq" | "max_pending"} figure @returns {Point[]} */
-export const pointsOf = (history, figure) => history.map(sample => [Date.parse(sample.at), sample[figure]]);
+export const pointsOf = (history, figure) => withGaps(history.map(sample => [Date.parse(sample.at), sample[figure]]), sampleInterval);
 
 /** Returns the nodes' sample of each minute, and the present figures. @param {Stream} stream @returns {Sample[]} */
 export const historyOf = stream => [...(stream.history ?? []).filter(s => Date.parse(s.at) < Date.parse(stream.measured_at) - 5000), { ...stream, at: stream.measured_at }];

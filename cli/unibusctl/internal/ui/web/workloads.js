@@ -1,9 +1,11 @@
 // Workload logins, with which pods and CI jobs connect, and the issuers of their tokens.
 import { put } from "./dom.js";
 import { ago, ask, code, count, dangerButton, el, hiddenSection, showList, soft } from "./parts.js";
-import { change, ownerColumn } from "./access.js";
+import { ownerColumn } from "./access.js";
+import { change } from "./consequences.js";
 import { labelled, remark } from "./rights.js";
 
+/** @import {Access} from "./access.js" */
 /** @import {Column, Top} from "./parts.js" */
 /**
  * @typedef {{id: string, name: string, nkey: string, handle: string, app_account: string, issuer: string, audience: string,
@@ -19,10 +21,10 @@ const ruleOf = login => labelled([
   { label: "claims", values: (login.claims ?? []).map(c => `${c.name}=${c.value}`).filter(text => text !== "sub=unibus:any") }, // see bus.WorkloadRule.StoredClaims
 ]);
 
-/** @param {Workload[]} logins @param {string} account the one whose page is shown, if any @param {Top} top */
-export function showWorkloads(logins, account, top) {
-  if (!logins.length) return put(hiddenSection("workloads"));
-  const owner = ownerColumn(account, top);
+/** @param {{workloads: Workload[] | null, grants: Access[]}} page @param {string} account the one whose page is shown, if any @param {Top} top */
+export function showWorkloads({ workloads: logins, grants }, account, top) {
+  if (!logins?.length) return put(hiddenSection("workloads"));
+  const owner = ownerColumn(account, top, grants);
   /** @type {Column<Workload>[]} */
   const columns = [
     { ...owner, cell: w => [owner.cell(w), " ", soft(w.name), " ", w.ended && el("span", { class: "plate" }, w.ended.replaceAll("_", " "))] },

@@ -1,0 +1,102 @@
+package ui
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// periodView is a span of time in which a user's access stays the same, with its account permissions described.
+type periodView struct {
+	bus.AccessPeriod
+	Described *rightsView `json:"described,omitempty"` // nil for a room
+}
+
+// accessComparison is a user's present and future access to an account or room, before and after a change.
+type accessComparison struct {
+	Before  []periodView        `json:"before"`
+	After   []periodView        `json:"after"`
+	Implied []bus.ImpliedAccess `json:"implied"`
+
+	// ChangesLaterFrom is set if the change also alters the permissions that follow a temporary grant.
+	ChangesLaterFrom *time.Time `json:"changes_later_from,omitempty"`
+}
+
+// previewGrant returns what grantAccount would do with the same request. It changes nothing.
+func previewGrant(ctx context.Context, s *server, in actionRequest) (any, error) {
+	change, err := in.grantChange(s.now())
+	if err != nil {
+		return nil, err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return compareAccess(s.API.PreviewGrant(ctx, in.Account, in.User, change))
+}
+
+// previewMember returns what adding a member to a room, or changing their role, would do. It changes nothing.
+func previewMember(ctx context.Context, s *server, in actionRequest) (any, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return compareAccess(s.API.PreviewMember(ctx, in.Room, in.User, in.memberGrant(s.now())))
+}
+
+// compareAccess converts the result of one of the API's previews for display.
+func compareAccess(preview bus.AccessPreview, err error) (accessComparison, error) {
+	if reason, _ := bus.ReasonOf(err); reason == bus.ReasonNoRoute {
+		err = bus.E(bus.Conflict, "this node's release is too old to show the resulting access in advance, so check it afterwards")
+	}
+	if err != nil {
+		return accessComparison{}, err
+	}
+
+	return accessComparison{
+		Before: describePeriods(preview.Before), After: describePeriods(preview.After), Implied: preview.Implied,
+		ChangesLaterFrom: firstChangedLaterPeriod(preview),
+	}, nil
+}
+
+// firstChangedLaterPeriod returns the start of the first future period that keeps its start but gets other account
+// permissions, or nil if there is none.
+func firstChangedLaterPeriod(preview bus.AccessPreview) *time.Time {
+	for _, before := range preview.Before {
+		if before.From == nil || before.Rights == nil {
+			continue
+		}
+		isChanged := func(after bus.AccessPeriod) bool {
+			return after.From != nil && after.From.Equal(*before.From) && after.Rights != nil && !after.Rights.Equal(*before.Rights)
+		}
+		if slices.ContainsFunc(preview.After, isChanged) {
+			return before.From
+		}
+	}
+	return nil
+}
+
+func describePeriods(periods []bus.AccessPeriod) []periodView {
+	views := []periodView{}
+	for _, period := range periods {
+		view := periodView{AccessPeriod: period}
+		if period.Rights != nil {
+			view.Described = new(describePermissions(*period.Rights))
+		}
+		views = append(views, view)
+	}
+	return views
+}
+
+// periodsOf returns a grant and the grants that follow it, in the form that a preview uses.
+func periodsOf(g bus.GrantInfo) []bus.AccessPeriod {
+	periods := []bus.AccessPeriod{{
+		ExpiresAt: g.ExpiresAt, ByGroup: g.GrantedBy == bus.SSOActor, Rights: &g.AccountRights, MaxConnections: g.MaxConnections,
+	}}
+	for next := g.Afterwards; next != nil; next = next.Afterwards {
+		periods = append(periods, bus.AccessPeriod{
+			From: periods[len(periods)-1].ExpiresAt, ExpiresAt: next.ExpiresAt, ByGroup: next.ByGroup,
+			Rights: &next.AccountRights, MaxConnections: next.MaxConnections,
+		})
+	}
+	return periods
+}

@@ -1,0 +1,153 @@
+package ui
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/grantcheck"
+	"unibus.internal/cli/unibusctl/internal/streamclient"
+	"unibus.internal/cli/unibusctl/internal/term"
+)
+
+const (
+	streamSettingsTimeout = 20 * time.Second // for the streams of one account
+	reviewTimeout         = time.Minute
+)
+
+// accessReview lists who can read, write or delete the messages on a subject or in a stream.
+type accessReview struct {
+	grantcheck.Review
+	Warnings []string          `json:"warnings"`
+	Invitees map[string]string `json:"invitees"` // by invite ID: see inviteeName
+}
+
+// reviewAccess answers the question in the request, like "unibusctl acl who-can". It changes nothing.
+func reviewAccess(ctx context.Context, s *server, in actionRequest) (any, error) {
+	ctx, cancel := context.WithTimeout(ctx, reviewTimeout)
+	defer cancel()
+	if err := validateQuestion(in.Question); err != nil {
+		return nil, err
+	}
+
+	// The API lists only a member's own grants, so it would look as if nobody else had access.
+	me, err := s.API.Me(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if !me.Role.MayInspect() {
+		return nil, bus.E(bus.Forbidden, "only admins and auditors can see other users' access")
+	}
+
+	list, err := s.API.AppAccounts(ctx, bus.AppAccountQuery{}) // shares involve the other accounts too
+	if err != nil {
+		return nil, err
+	}
+	if !slices.ContainsFunc(list.Accounts, func(a bus.AppAccountInfo) bool { return a.Name == in.Account && a.Declared }) {
+		return nil, bus.E(bus.NotFound, "no server has the account %s", in.Account)
+	}
+	records, err := s.loadAccessRecords(ctx)
+	if err != nil {
+		return nil, err
+	}
+
+	streamsOf := func(account bus.AppAccountInfo) grantcheck.Streams {
+		var subjects []string
+		if account.Name == in.Account {
+			subjects = []string{in.Question.Subject}
+		}
+		return s.loadStreamSettings(ctx, account, account.Declared && len(list.Missing) == 0, me.Grants, subjects)
+	}
+	inquiry, err := grantcheck.NewInquiry(grantcheck.Cluster{Accounts: list.Accounts, StreamsOf: streamsOf}, in.Account, in.Question)
+	if err != nil {
+		return nil, err
+	}
+
+	review := accessReview{Review: inquiry.Review(records), Warnings: reviewWarnings(inquiry, list.Missing), Invitees: map[string]string{}}
+	for _, invite := range records.Invites {
+		if isInviteOpen(invite, records.Now) {
+			review.Invitees[invite.ID] = inviteeName(invite)
+		}
+	}
+	return review, nil
+}
+
+// validateQuestion returns an error unless q has a verb, and either a subject or the name of one stream.
+func validateQuestion(q grantcheck.Question) error {
+	switch {
+	case !grantcheck.IsVerb(string(q.Verb)):
+		return bus.E(bus.Invalid, "choose read, write or delete")
+	case (q.Subject == "") == (q.Stream == ""):
+		return bus.E(bus.Invalid, "enter either a subject or a stream")
+	case q.Subject != "" && !streamclient.IsSubjectFilter(q.Subject):
+		return bus.E(bus.Invalid, "%q is not a valid subject", q.Subject)
+	case q.Stream != "" && !streamclient.IsName(q.Stream):
+		return bus.E(bus.Invalid, "%q is not a valid stream name", q.Stream)
+	}
+	return nil
+}
+
+// reviewWarnings says why an answer may be misleading. silentNodes are the nodes that didn't list their accounts.
+func reviewWarnings(inquiry *grantcheck.Inquiry, silentNodes []string) (warnings []string) {
+	if warning := grantcheck.ForeignWildcardWarning(inquiry.Subject); warning != "" {
+		warnings = append(warnings, warning)
+	}
+	if inquiry.Problem != nil {
+		warnings = append(warnings, fmt.Sprintf(`can't read all stream settings (%s), so answers that depend on them are "possibly".`,
+			term.Printable(inquiry.Problem.Error())))
+	}
+	if len(silentNodes) > 0 {
+		warnings = append(warnings, strings.Join(silentNodes, " and ")+" didn't respond, so any share that is only configured there isn't included.")
+	}
+	return warnings
+}
+
+// loadAccessRecords reads everything that can give somebody access to an account.
+func (s *server) loadAccessRecords(ctx context.Context) (r grantcheck.Records, err error) {
+	r.Now = s.now()
+	if r.Users, err = s.API.AllUsers(ctx, bus.UserQuery{}); err != nil {
+		return r, err
+	}
+	if r.Grants, err = s.API.Grants(ctx, bus.GrantQuery{}); err != nil {
+		return r, err
+	}
+	if r.Tokens, err = s.API.LoginTokens(ctx, "" /* all users */); err != nil {
+		return r, err
+	}
+	if r.Invites, err = s.API.Invites(ctx); err != nil {
+		return r, err
+	}
+	if r.Workloads, err = s.loadWorkloads(ctx, "" /* all users */); err != nil {
+		return r, err
+	}
+	r.Groups, err = s.loadGroups(ctx)
+	return r, err
+}
+
+// loadStreamSettings returns the names of an account's streams, and as many of their settings as the user's own grants
+// let it read. hasAllNodes is true if every node answered the query that returned account.
+func (s *server) loadStreamSettings(
+	ctx context.Context, account bus.AppAccountInfo, hasAllNodes bool, ownGrants []bus.GrantInfo, subjects []string,
+) grantcheck.Streams {
+	ctx, cancel := context.WithTimeout(ctx, streamSettingsTimeout)
+	defer cancel()
+
+	streams := grantcheck.NamedStreams(account, hasAllNodes && len(account.Streams) == account.Usage.Streams)
+	if i := slices.IndexFunc(ownGrants, func(g bus.GrantInfo) bool { return g.Account == account.Name }); i >= 0 {
+		streams.ReadSettings(ctx, s.Bus, ownGrants[i], subjects)
+	} else {
+		streams.Problem = fmt.Errorf("you have no access to account %s yourself", account.Name)
+	}
+	if streams.Problem == nil {
+		return streams
+	}
+
+	// The statistics need no grant. Without them, the answers that depend on counters remain "possibly".
+	if list, _ := s.loadStreams(ctx, bus.AppFiguresQuery{Account: account.Name, Limit: bus.MaxAppFigures}); list != nil {
+		streams.RuleOutCounters(list.Streams)
+	}
+	return streams
+}

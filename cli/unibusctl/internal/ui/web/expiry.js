@@ -1,0 +1,35 @@
+// The form field in which an admin chooses how long access lasts.
+import { field } from "./dom.js";
+import { el } from "./parts.js";
+
+/** @typedef {{for?: number, permanent?: boolean, until?: string}} Expiry see actionRequest.expiry in actions.go; empty: unchanged */
+
+/** Each value is a number of hours, 0 for no expiry, or "date". */
+const choices = [["8", "for 8 hours"], ["24", "for a day"], ["168", "for a week"], ["720", "for 30 days"], ["date", "until a date…"], ["0", "with no expiry"]];
+
+/**
+ * Returns the field, and a function that reads it.
+ * @param {string} label
+ * @param {string} [emptyChoice] the text of a first choice that sets nothing; without one, access has no expiry at first
+ */
+export function expiryField(label, emptyChoice) {
+  const options = emptyChoice ? [["", emptyChoice], ...choices] : choices;
+  const select = /** @type {HTMLSelectElement} */ (el("select", { name: "hours" }, options.map(([value, text]) => el("option", { value }, text))));
+  select.value = emptyChoice ? "" : "0";
+
+  const date = /** @type {HTMLInputElement} */ (el("input", { name: "until", type: "datetime-local" }));
+  const dateField = field("Until, in your time zone", date);
+  const showDate = () => {
+    date.required = select.value === "date";
+    dateField.hidden = !date.required;
+  };
+  select.addEventListener("change", showDate);
+  showDate();
+
+  /** @returns {Expiry} */
+  function read() {
+    if (select.value === "date") return date.value ? { until: new Date(date.value).toISOString() } : {};
+    return { for: Number(select.value), permanent: select.value === "0" };
+  }
+  return { element: el("div", { class: "pair" }, field(label, select), dateField), select, read };
+}

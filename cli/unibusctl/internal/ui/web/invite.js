@@ -1,0 +1,96 @@
+// The form that invites a person, with the accounts and rooms that they get when they join.
+import { choice, cmd, field, when } from "./dom.js";
+import { act } from "./call.js";
+import { expiryField } from "./expiry.js";
+import { ask, button, el, reveal, valueOf } from "./parts.js";
+import { describeChoice, permissionFields } from "./permissions.js";
+import { livePreview } from "./preview.js";
+import { remark } from "./rights.js";
+import { roleChoices } from "./roles.js";
+import { readTopics, topicFields } from "./topics.js";
+
+/** @import {Top} from "./parts.js" */
+
+/** A longer list of checkboxes gets a search field. */
+const maxUnsearched = 12;
+
+/** @param {Top} top @param {string} [account] is selected at first */
+export const inviteButton = (top, account) => button("invite", "Invite a user", () => invite(top, account), account ? "" : "main");
+
+/** @param {string} name of the form field @param {string} legend @param {string[]} values @param {string} [checked] */
+function checkboxes(name, legend, values, checked) {
+  const boxes = values.map(value => el("label", {}, el("input", { type: "checkbox", name, value, checked: value === checked }), " " + value));
+  const label = "Search " + name;
+  /** @param {{target: HTMLInputElement}} e */
+  const oninput = e => boxes.forEach((box, i) => {
+    box.hidden = !values[i].includes(e.target.value.trim().toLowerCase()) && !box.querySelector(":checked");
+  });
+  return el("fieldset", { id: "invite-" + name, hidden: !values.length }, el("legend", {}, legend),
+    values.length > maxUnsearched && el("input", { type: "search", placeholder: label, "aria-label": label, oninput }), boxes);
+}
+
+/** @param {HTMLElement} part @param {string} name */
+const checkedIn = (part, name) => [...part.querySelectorAll(`[name=${name}]:checked`)].map(box => /** @type {HTMLInputElement} */ (box).value);
+
+/** Returns the fields for accounts and their permissions. @param {HTMLInputElement} username @param {string} [account] is selected at first */
+function accountFields(username, account) {
+  const list = el("div", {}, el("p", { class: "soft" }, "Loading the accounts…"));
+  const permissions = permissionFields();
+  const preview = livePreview("permissions-preview", async () => describeChoice(permissions.read(), username.value.trim()));
+  const isDefault = /** @type {HTMLInputElement} */ (el("input", { type: "checkbox", name: "default" }));
+  const defaultField = el("label", {}, isDefault, " Use this account when they log in with only an nkey (not with rooms)");
+  const details = el("div", { class: "permissions" }, permissions.element, preview.element, defaultField);
+  preview.follow(username, permissions.element);
+
+  const chosen = () => checkedIn(list, "accounts");
+  function showDetails() {
+    details.hidden = !chosen().length;
+    permissions.mode.required = !details.hidden;
+    defaultField.hidden = chosen().length !== 1;
+  }
+  list.addEventListener("change", showDetails);
+  showDetails();
+
+  act("names").then((/** @type {{kind: string, name: string}[]} */ items) => {
+    list.replaceChildren(checkboxes("accounts", "Accounts that they can use", items.filter(i => i.kind === "account").map(i => i.name), account));
+    showDetails();
+  }, () => list.replaceChildren(remark("couldn't load the accounts, so this invite can't grant any.", true)));
+
+  const read = () => ({ accounts: chosen(), permissions: permissions.read(), default_account: isDefault.checked && !defaultField.hidden ? chosen()[0] : "" });
+  return { elements: [list, details], read };
+}
+
+/** Returns the fields for rooms, with the role and topics in them. @param {string[]} rooms */
+function roomFields(rooms) {
+  const list = checkboxes("rooms", "Rooms that they join", rooms);
+  const details = el("div", { class: "pair", hidden: true },
+    field("Role in these rooms", choice("room_role", { reader: "reader", writer: "writer", owner: "owner" }, "writer")), topicFields());
+  list.addEventListener("change", () => { details.hidden = !checkedIn(list, "rooms").length; });
+
+  /** @param {HTMLFormElement} form */
+  const read = form => checkedIn(list, "rooms").map(room => ({ room, role: valueOf(form, "room_role"), ...readTopics(form) }));
+  return { elements: [list, details], read };
+}
+
+/** @param {Top} top @param {string} [account] */
+function invite(top, account) {
+  const username = /** @type {HTMLInputElement} */ (el("input", { name: "handle", autocomplete: "off", autocapitalize: "off" }));
+  const accounts = accountFields(username, account);
+  const rooms = roomFields(top.rooms.map(r => r.room));
+  const expiry = expiryField("After joining, they have access");
+  const parts = el("div", { class: "permissions" },
+    el("div", { class: "pair" }, field("Username (leave empty to let them choose)", username), field("Role", choice("role", roleChoices, "member"))),
+    accounts.elements, rooms.elements,
+    el("div", { class: "pair" }, expiry.element, field("The invite can be used", choice("valid_for", { 1: "for an hour", 24: "for a day", 168: "for a week", 720: "for 30 days" }, "24"))));
+  ask({
+    title: "Invite a user", yes: "Create invite", text: "You get a command to send them, which works once.", fields: [parts],
+    act: async (form, out) => {
+      const made = await act("invite", {
+        handle: username.value.trim(), role: valueOf(form, "role"), valid_for: Number(valueOf(form, "valid_for")), rooms: rooms.read(form),
+        ...accounts.read(), ...expiry.read(),
+      });
+      parts.remove();
+      return reveal(form, out, el("p", {}, `Send them this line over a channel that you trust. It is shown only now, and valid until ${when(made.until)}.`), cmd(made.line));
+    },
+  });
+}

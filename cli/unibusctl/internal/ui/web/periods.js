@@ -1,0 +1,61 @@
+// A user's access to an account or room over time, before and after a change.
+import { sentence, when } from "./dom.js";
+import { el, foreign } from "./parts.js";
+import { side } from "./preview.js";
+import { remark, showEffect } from "./rights.js";
+import { describeTopics } from "./topics.js";
+
+/** @import {Fault} from "./parts.js" */
+/** @import {Rights} from "./rights.js" */
+/** @import {Topics} from "./topics.js" */
+/**
+ * @typedef {{from?: string, expires_at?: string, by_group?: boolean, described?: Rights, max_connections?: number, role?: string,
+ *   topics?: Topics, through?: string, invited?: boolean}} Period see periodView in access_preview.go
+ * @typedef {{before: Period[], after: Period[], implied: {text: string}[] | null, changes_later_from?: string}} Comparison
+ */
+
+/** @param {string} time @param {string} name @param {unknown[]} details */
+const showPeriod = (time, name, ...details) => el("div", { class: "period" }, el("p", {}, time + ": ", el("b", {}, foreign(name))), details);
+
+/** @param {Period} period */
+function conditionsOf(period) {
+  const conditions = [
+    period.topics && describeTopics(period.topics), period.max_connections && `at most ${period.max_connections} connections`,
+    period.by_group && "while in their single sign-on group", period.through && "while in room " + period.through, period.invited && "once they accept",
+  ].filter(Boolean);
+  return conditions.length > 0 && remark(sentence(conditions.join("; ")));
+}
+
+/** @param {Period} period */
+const nameOf = ({ role, described }) => role ?? described?.name ?? "";
+
+/** @param {Period} period */
+function timeOf({ from, expires_at: end }) {
+  if (from) return end ? `Then, until ${when(end)}` : "Then, with no expiry";
+  return end ? "Until " + when(end) : "With no expiry";
+}
+
+/** Shows each period, and the times without access between and after them. @param {Period[]} periods */
+export function showPeriods(periods) {
+  if (!periods.length) return el("p", {}, "No access");
+  const shown = periods.map((period, i) => {
+    const previousEnd = periods[i - 1]?.expires_at;
+    const followsGap = period.from && (!previousEnd || Date.parse(period.from) > Date.parse(previousEnd));
+    return [followsGap && showPeriod("Until " + when(period.from), "no access"),
+      showPeriod(timeOf(period), nameOf(period), conditionsOf(period), period.described && showEffect(period.described))];
+  });
+  return [shown, periods.at(-1)?.expires_at && showPeriod("Then", "no access")];
+}
+
+/** @param {string} text */
+const warning = text => el("div", { class: "whole-row" }, remark(text, true));
+
+/** @param {Comparison} comparison */
+export const showComparison = ({ before, after, implied, changes_later_from: laterFrom }) => [
+  laterFrom && warning(`this also changes the permissions that apply after the current ones expire (${when(laterFrom)}).`),
+  implied?.map(({ text }) => warning(`the user will ${text}.`)),
+  side("Before", showPeriods(before)), side("After", showPeriods(after)),
+];
+
+/** Says why there is no preview. @param {Fault} fault */
+export const showFault = fault => el("p", { class: "remark warn whole-row" }, foreign(sentence(fault.say)));

@@ -1,0 +1,41 @@
+// The part of a form that shows what saving it would do, and keeps up with its fields.
+import { el } from "./parts.js";
+
+const typingPause = 200;
+
+/**
+ * Returns an element that shows the result of render, and the functions that update it. A late result is dropped.
+ * @param {string} id
+ * @param {() => Promise<unknown>} render
+ */
+export function livePreview(id, render) {
+  const element = el("div", { id, class: "comparison", "aria-live": "polite" });
+  let requests = 0;
+  let typing = 0;
+
+  async function refresh() {
+    clearTimeout(typing);
+    const mine = ++requests;
+    element.setAttribute("aria-busy", "true");
+    const content = await render();
+    if (mine !== requests) return;
+    element.removeAttribute("aria-busy");
+    element.replaceChildren(...el("div", {}, content).childNodes);
+  }
+
+  function refreshSoon() {
+    clearTimeout(typing);
+    requests++;
+    element.setAttribute("aria-busy", "true");
+    typing = window.setTimeout(refresh, typingPause);
+  }
+
+  /** Updates the preview whenever a field inside one of the parts changes. @param {HTMLElement[]} parts */
+  function follow(...parts) {
+    for (const part of parts) part.addEventListener("input", refreshSoon, { capture: true });
+  }
+  return { element, refresh, follow };
+}
+
+/** Returns one column of a preview. @param {string} title @param {unknown[]} content */
+export const side = (title, ...content) => el("div", {}, el("h3", {}, title), content);

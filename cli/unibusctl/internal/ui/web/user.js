@@ -1,0 +1,61 @@
+// The top of a user's page: their status, role and rooms, and the secrets that they still know after leaving.
+import { lock, trouble, when } from "./dom.js";
+import { consequences } from "./consequences.js";
+import { el, foreign, hiddenSection, soft } from "./parts.js";
+import { remark } from "./rights.js";
+import { statePlate } from "./status.js";
+import { describeTopics } from "./topics.js";
+import { groupsOf } from "./users.js";
+
+/** @import {Note} from "./consequences.js" */
+/** @import {Fault} from "./parts.js" */
+/** @import {Topics} from "./topics.js" */
+/** @import {SingleSignOn} from "./users.js" */
+/**
+ * @typedef {{room: string, role: string, encrypted: boolean, topics?: Topics, expires_at?: string, afterwards?: string}} Membership
+ * @typedef {{handle: string, nkey: string, revision: number, role: string, role_group?: string, state: string, created_at: string,
+ *   expires_at: string | null, revoked_at: string | null, rotated_to: string | null, key_disabled?: boolean, rooms: Membership[],
+ *   account?: SingleSignOn, secrets: Note[] | null, secrets_fault?: Fault}} UserDetail see userPage in user_page.go
+ */
+
+/** Continues a sentence that begins with the username. It returns "" for an active user. @param {UserDetail} user */
+export function lossOfAccess(user) {
+  if (user.rotated_to) return "has a new key, and this one is revoked";
+  if (user.state === "expired") return "has expired, and can't log in";
+  return user.state === "active" ? "" : `is ${user.state}, and can't log in`;
+}
+
+/** @param {UserDetail} user */
+function expiryOf({ state, expires_at: end }) {
+  if (!end) return "never";
+  return state === "expired" ? "expired " + when(end) : when(end);
+}
+
+/** @param {Membership} m */
+const showMembership = m => el("div", {}, m.room, " ", el("small", {}, m.role, m.topics && ", " + describeTopics(m.topics),
+  m.expires_at && ` until ${when(m.expires_at)}`, m.afterwards && ", then " + m.afterwards), m.encrypted && [" ", lock()]);
+
+/** @param {string} title @param {unknown[]} content */
+const fact = (title, ...content) => el("div", {}, el("dt", {}, title), el("dd", {}, content));
+
+/** @param {UserDetail} user */
+export function userFacts(user) {
+  const isRevoked = user.state === "revoked";
+  return el("dl", { class: "facts" },
+    fact("Status", statePlate(user.state) || "active", remark(isRevoked && user.revoked_at ? "since " + when(user.revoked_at) : "joined " + when(user.created_at))),
+    fact(isRevoked ? "Former role" : "Role", user.role, user.role_group && remark("through the group " + user.role_group)),
+    !isRevoked && fact("Access expires", expiryOf(user)),
+    user.account && fact("Single sign-on groups", foreign(groupsOf(user.account)), remark("signed in " + when(user.account.signed_in_at))),
+    fact("Key", el("code", {}, `${user.nkey.slice(0, 4)} ${user.nkey.slice(4, 8)} … ${user.nkey.slice(-4)}`),
+      user.key_disabled && [" ", el("span", { id: "key-disabled", class: "plate" }, "disabled"), remark("Logs in only with tokens or workload logins.")]),
+    !isRevoked && fact("Rooms", user.rooms.length ? el("div", { class: "memberships" }, user.rooms.map(showMembership)) : soft("none")));
+}
+
+/** Returns the section that lists what a user without access may still know. @param {UserDetail | undefined} user */
+export function secretsSection(user) {
+  if (!user || user.state === "active" || user.rotated_to) return hiddenSection("secrets");
+  const title = user.state === "revoked" ? "Secrets that still need replacing" : "Secrets to replace if this user has left";
+  const none = el("div", { class: "nothing" }, "None. unibus knows of no working secret that this user created or saw.");
+  return el("section", { id: "secrets", class: "part", "aria-label": title }, el("h2", {}, title),
+    user.secrets_fault ? trouble(user.secrets_fault) : consequences(user.secrets) || none);
+}
