@@ -1,7 +1,9 @@
 package ui
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"time"
 
 	"unibus.internal/bus"
@@ -22,6 +24,7 @@ func (s *server) loadAccessSources(ctx context.Context, account bus.AppAccount) 
 	if err != nil {
 		return nil, err
 	}
+	slices.SortFunc(groups, func(a, b bus.SSOGroup) int { return cmp.Compare(a.Group, b.Group) })
 	for _, group := range groups {
 		for _, granted := range group.Accounts {
 			if granted.Account == account {

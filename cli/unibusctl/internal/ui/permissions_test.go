@@ -71,3 +71,27 @@ func TestAllFiguresAreOfOneRevision(t *testing.T) {
 		t.Errorf("got %d entries of revision %q: %v", len(all), revision, err)
 	}
 }
+
+// Only read-only access is described as publishing no messages.
+func TestReadOnlyWording(t *testing.T) {
+	withSubscription, err := bus.ReadOnlyRightsWith(bus.AccountRights{Subscribe: bus.SubjectPatterns{Allow: []string{"orders.>"}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	withPublishing := bus.ReadOnlyRights()
+	withPublishing.Publish.Allow = []string{"orders.>"}
+
+	for _, tt := range []struct {
+		rights                   bus.AccountRights
+		name, publish, subscribe string
+	}{
+		{bus.ReadOnlyRights(), "read-only", "no messages, only requests to read", "only the replies"},
+		{withSubscription, "read-only", "no messages, only requests to read", "orders.>"},
+		{withPublishing, "custom", "orders.>, requests to JetStream", "_INBOX.ann.>"},
+	} {
+		got := describePermissions(tt.rights.For("ann"))
+		if got.Name != tt.name || got.Effective.Publish != tt.publish || !strings.Contains(got.Effective.Subscribe, tt.subscribe) {
+			t.Errorf("%s is described as %s: %+v", tt.rights, got.Name, got.Effective)
+		}
+	}
+}

@@ -79,7 +79,7 @@ export function showGrants({ grants, sources }, account, top) {
   if (top.admin) columns.push({ title: "", class: "acts", cell: r => !("kind" in r) && grantButtons(r) });
   showList({
     id: "grants", title: !account ? "Accounts" : top.inspects ? "Who has access" : "Your access", rows: [...sources ?? [], ...grants], columns,
-    searchLabel: account ? "Search names and permissions" : undefined,
+    searchLabel: account ? "Search this list" : undefined,
     words: r => ("kind" in r ? `${r.name} ${r.kind} ` : `${r.handle} ${r.app_account} ${userStateOf(r)} `) + r.rights.summary,
     beside: top.admin && account !== "" && [inviteButton(top, account), onboardButton([account]), button("grant", "Grant access", () => grantAccess(account, grants))],
     empty: account ? "Nobody may use this account yet." : [el("p", {}, "No grant for an application account."),

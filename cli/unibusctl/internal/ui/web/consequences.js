@@ -24,12 +24,13 @@ export function consequences(notes) {
     else items.push({ note, steps: [] });
   }
 
-  const warnings = items.filter(({ note }) => note.warning).length;
-  const isLong = warnings > maxUnfolded;
-  return el("div", { class: "consequences" },
-    isLong && el("p", {}, el("b", {}, `${plural(warnings, "credential")} need your attention.`), " Select one to see its steps."),
-    items.map(({ note, steps }) => steps.length ?
-      el("details", { open: !isLong }, el("summary", {}, textOf(note)), steps.map(showNote)) : el("div", {}, showNote(note))));
+  const warnings = items.filter(({ note }) => note.warning);
+  const isLong = warnings.length > maxUnfolded;
+  const heading = el("p", {}, el("b", {}, `${plural(warnings.length, "credential")} need your attention.`), " Select one to see its steps.");
+  return el("div", { class: "consequences" }, items.map(item => [
+    isLong && item === warnings[0] && heading,
+    item.steps.length ? el("details", { open: !isLong }, el("summary", {}, textOf(item.note)), item.steps.map(showNote)) : el("div", {}, showNote(item.note)),
+  ]));
 }
 
 /** Makes a change, and keeps the dialog open if a node has not confirmed it, or if there is more to say. @param {HTMLElement} out @param {string} action @param {object} about */

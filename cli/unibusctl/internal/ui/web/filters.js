@@ -7,7 +7,7 @@ import { el } from "./parts.js";
 
 /** @type {Record<string, Filter>} */
 const filters = {
-  status: { label: "Status", all: "all except revoked", valuesOf: u => [u.state], values: ["active", "suspended", "expired", "revoked"] },
+  status: { label: "Status", all: "not revoked", valuesOf: u => [u.state], values: ["active", "suspended", "expired", "revoked"] },
   role: { label: "Role", all: "all", valuesOf: u => [u.role], values: ["admin", "auditor", "member"] },
   account: { label: "Account", all: "all", valuesOf: u => u.accounts },
   group: { label: "Group", all: "all", valuesOf: u => u.account?.groups ?? [] },

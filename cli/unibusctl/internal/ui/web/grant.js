@@ -72,11 +72,12 @@ export function editPermissions(grant) {
   const preview = livePreview("permissions-preview", async () => compare(read()));
   preview.follow(fields.element, expiry.element);
   preview.refresh();
-  const parts = el("div", { class: "permissions" }, fields.element, expiry.element, remark(temporaryAccessHint), preview.element,
+  const parts = el("div", { class: "permissions" },
+    grant.granted_by === "sso" && remark("this access comes from a single sign-on group. If you allow more than the group does, the user keeps the access after leaving the group.", true),
+    fields.element, expiry.element, remark(temporaryAccessHint), preview.element,
     remark(`If you change anything, the user's connections to ${account} are closed, and get the new permissions when they reconnect. Their tokens stay valid.`));
   ask({
-    title: `Edit the access of ${handle} to ${account}`, yes: "Save",
-    fields: [grant.granted_by === "sso" && remark("this access comes from a single sign-on group. If you allow more than the group does, the user keeps the access after leaving the group.", true), parts],
+    title: `Edit the access of ${handle} to ${account}`, yes: "Save", fields: [parts],
     act: async (_, out) => {
       const done = await act("edit-permissions", { ...read(), shown: grant.rights.summary });
       parts.remove();

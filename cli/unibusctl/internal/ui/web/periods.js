@@ -1,7 +1,7 @@
 // A user's access to an account or room over time, before and after a change.
 import { sentence, when } from "./dom.js";
 import { el, foreign } from "./parts.js";
-import { side } from "./preview.js";
+import { pinnedWarning, side } from "./preview.js";
 import { remark, showEffect } from "./rights.js";
 import { describeTopics } from "./topics.js";
 
@@ -47,13 +47,10 @@ export function showPeriods(periods) {
   return [shown, periods.at(-1)?.expires_at && showPeriod("Then", "no access")];
 }
 
-/** @param {string} text */
-const warning = text => el("div", { class: "whole-row" }, remark(text, true));
-
 /** @param {Comparison} comparison */
 export const showComparison = ({ before, after, implied, changes_later_from: laterFrom }) => [
-  laterFrom && warning(`this also changes the permissions that apply after the current ones expire (${when(laterFrom)}).`),
-  implied?.map(({ text }) => warning(`the user will ${text}.`)),
+  laterFrom && pinnedWarning(`this also changes the permissions that apply after the current ones expire (${when(laterFrom)}).`),
+  implied?.map(({ text }) => pinnedWarning(`the user will ${text}.`)),
   side("Before", showPeriods(before)), side("After", showPeriods(after)),
 ];
 

@@ -1,10 +1,12 @@
 // The part of a form that shows what saving it would do, and keeps up with its fields.
 import { el } from "./parts.js";
+import { remark } from "./rights.js";
 
 const typingPause = 200;
 
 /**
  * Returns an element that shows the result of render, and the functions that update it. A late result is dropped.
+ * Any pinned warnings in the result appear next to the dialog's buttons, where they can't scroll out of view.
  * @param {string} id
  * @param {() => Promise<unknown>} render
  */
@@ -21,6 +23,10 @@ export function livePreview(id, render) {
     if (mine !== requests) return;
     element.removeAttribute("aria-busy");
     element.replaceChildren(...el("div", {}, content).childNodes);
+
+    const buttons = element.closest("form")?.querySelector(":scope > .row");
+    for (const old of buttons?.querySelectorAll(".pinned") ?? []) old.remove();
+    buttons?.prepend(...element.querySelectorAll(".pinned"));
   }
 
   function refreshSoon() {
@@ -36,6 +42,9 @@ export function livePreview(id, render) {
   }
   return { element, refresh, follow };
 }
+
+/** Returns a warning that the user must see before saving. @param {string} text */
+export const pinnedWarning = text => el("div", { class: "pinned", role: "alert" }, remark(text, true));
 
 /** Returns one column of a preview. @param {string} title @param {unknown[]} content */
 export const side = (title, ...content) => el("div", {}, el("h3", {}, title), content);

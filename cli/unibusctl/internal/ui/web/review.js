@@ -71,7 +71,7 @@ function draw(question, review) {
     empty: "Nobody has this permission.", below: review.notes.map(note => remark(note)),
     columns: [
       { title: "Name", class: "name", sort: h => h.name, cell: h => nameOf(h, review) },
-      { title: "Kind", sort: h => h.kind, cell: h => kinds[h.kind] ?? h.kind },
+      { title: "Kind", class: "kind", sort: h => h.kind, cell: h => kinds[h.kind] ?? h.kind },
       { title: "Answer", sort: h => h.answer, cell: h => h.answer === "yes" ? "yes" : el("span", { class: "plate warn" }, h.answer) },
       { title: "How", class: "text", sort: h => h.how, cell: h => foreign(h.how) },
       { title: "Tokens", class: "n wide", sort: loginsOf, cell: h => h.kind === "user" ? count(loginsOf(h)) : soft("–") },

@@ -5,7 +5,7 @@ import { change, consequences } from "./consequences.js";
 import { expiryField } from "./expiry.js";
 import { ask, el } from "./parts.js";
 import { showFault, showPeriods } from "./periods.js";
-import { livePreview, side } from "./preview.js";
+import { livePreview, pinnedWarning, side } from "./preview.js";
 import { remark } from "./rights.js";
 
 /** @import {Expiry} from "./expiry.js" */
@@ -38,7 +38,7 @@ export function editUser(user) {
     const isChanged = role.value !== user.role || end !== user.expires_at;
     return [
       side("Before", showRole(user.role, user.expires_at)), side("After", showRole(role.value, end)),
-      isChanged && end && el("div", { class: "whole-row" }, remark(`at the expiry, ${user.handle} loses all access, not just this role.`, true)),
+      isChanged && end && pinnedWarning(`at the expiry, ${user.handle} loses all access, not just this role.`),
       isChanged && await act("preview-user", read()).then(notes => notes?.length > 0 && el("div", { class: "whole-row" }, consequences(notes)), showFault),
     ];
   });

@@ -54,6 +54,7 @@ export function userFacts(user) {
 /** Returns the section that lists what a user without access may still know. @param {UserDetail | undefined} user */
 export function secretsSection(user) {
   if (!user || user.state === "active" || user.rotated_to) return hiddenSection("secrets");
+  if (user.state !== "revoked" && !user.secrets?.length && !user.secrets_fault) return hiddenSection("secrets");
   const title = user.state === "revoked" ? "Secrets that still need replacing" : "Secrets to replace if this user has left";
   const none = el("div", { class: "nothing" }, "None. unibus knows of no working secret that this user created or saw.");
   return el("section", { id: "secrets", class: "part", "aria-label": title }, el("h2", {}, title),

@@ -48,7 +48,7 @@ export function showUsers(users, below) {
     columns: [
       { title: "Name", cell: nameCell, sort: u => u.hook?.split("/")[1] ?? u.handle },
       { title: "Status", cell: statusOf, sort: u => `${u.state} ${u.expires_at ?? "never"}` },
-      { title: "Role", cell: u => u.state === "revoked" ? soft("was " + u.role) : u.role, sort: u => u.role },
+      { title: "Role", class: "narrow", cell: u => u.state === "revoked" ? soft("was " + u.role) : u.role, sort: u => u.role },
       { title: "Accounts", class: "wide text", cell: u => u.accounts.join(", ") || soft("–"), sort: u => u.accounts.join() },
       { title: "Groups", class: "wide text", cell: u => u.account ? foreign(groupsOf(u.account)) : soft("–"), sort: u => u.account?.groups?.join() },
       { title: "Last seen", class: "wide", cell: lastSeenOf, sort: u => u.connected ? -Number.MAX_SAFE_INTEGER : byAge(u.last_seen) },
