@@ -117,7 +117,7 @@ func (u *uiSuite) addStaff(t *testing.T, n int) {
 	})
 }
 
-// taskRun is one admin's way through the four tasks.
+// taskRun is an admin's way through one task.
 type taskRun struct {
 	console
 	inputDevice
@@ -132,15 +132,18 @@ func (s *companySuite) checkTasksByKeyboard(t *testing.T) {
 	s.checkTasks(t, "keyboard", "erin", "frank", func(c console, p *browser.Page) inputDevice { return keyboard{c, p} })
 }
 
-// checkTasks starts on the overview, and from there uses only the device.
+// checkTasks starts each task on the overview, and from there uses only the device.
 func (s *companySuite) checkTasks(t *testing.T, deviceName, colleague, leaver string, newDevice func(console, *browser.Page) inputDevice) {
 	tokens := s.addAdminWithTokens(t, leaver, 10)
 	page, _ := s.page(t, s.alice)
 	page.SetViewport(laptop)
 	c := inFront(t, page)
-	c.see("All 3 nodes are healthy.")
+	c.Wait(consoleTimeout, `location.hash === "#/cluster"`)
 	run := func(task string) taskRun {
-		return taskRun{c, newDevice(c, page), s.stepPictures(t, page, deviceName+"-"+task)}
+		c.load("cluster", "All 3 nodes are healthy.")
+		r := taskRun{c, newDevice(c, page), s.stepPictures(t, page, deviceName+"-"+task)}
+		r.picture()
+		return r
 	}
 
 	joined := s.inviteColleague(t, run("1-invite"), colleague)
@@ -162,7 +165,6 @@ func (s *companySuite) addAdminWithTokens(t *testing.T, name string, n int) (ids
 }
 
 func (s *companySuite) inviteColleague(t *testing.T, r taskRun, name string) *team.Person {
-	r.picture()
 	r.press(`#nav [href="#/people"]`)
 	r.see("1 to 25 of 3")
 	r.picture()
@@ -189,15 +191,11 @@ func (s *companySuite) inviteColleague(t *testing.T, r taskRun, name string) *te
 	return colleague
 }
 
-// openUser goes from the list of users to the page of one.
+// openUser finds a user in the list, and opens their page.
 func (r taskRun) openUser(name string) {
 	r.t.Helper()
 	r.press(`#nav [href="#/people"]`)
 	r.see("active users")
-	if r.Eval(`document.querySelector("#users-search").value`) != "" {
-		r.Eval(`location.reload(); true`) // forgets the previous search
-		r.see("1 to 25 of 3")
-	}
 	r.picture()
 	r.write("#users-search", name)
 	r.wantTexts("#users .grid tbody th bdi", name)
@@ -271,9 +269,9 @@ func (s *companySuite) offboard(t *testing.T, r taskRun, leaver string, tokens [
 	r.picture()
 	r.press("dialog[open] .main")
 	r.see("Confirmed on all nodes")
+	r.wantTexts("h1", leaver+" is revoked, and can't log in.")
 	r.picture()
 	r.press("#back")
-	r.wantTexts("h1", leaver+" is revoked, and can't log in.")
 	r.wantCount("#secrets details", len(tokens))
 	r.picture()
 	r.press("#secrets summary")

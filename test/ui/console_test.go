@@ -59,6 +59,14 @@ func (c console) visit(place, text string) {
 	c.see(text)
 }
 
+// load is like visit, but loads the page again, as a bookmark does.
+func (c console) load(place, text string) {
+	c.t.Helper()
+	c.Eval("window.isOld = true; location.hash = " + quoteJS("#/"+place) + "; location.reload(); true")
+	c.Wait(consoleTimeout, "!window.isOld")
+	c.see(text)
+}
+
 func (c console) see(text string) {
 	c.t.Helper()
 	c.WaitForText(consoleTimeout, text)

@@ -80,7 +80,7 @@ func (s *companySuite) checkRoleAndExpiry(t *testing.T) {
 
 	c.visit("people/staff-200", "No grant for an application account.")
 	c.click("#edit-user")
-	c.fillDialog("hours", "date", "until", time.Now().AddDate(0, 2, 0).Format("2006-01-02T12:00"))
+	c.fillDialog("hours", "date", "until", time.Now().AddDate(0, 2, 0).Format("2006-01-02T15:04"))
 	c.confirm()
 	if at := s.showUser(t, "staff-200").ExpiresAt; at == nil || (time.Until(*at)-61*24*time.Hour).Abs() > 4*24*time.Hour {
 		t.Errorf("the user expires at %v", at)
@@ -94,10 +94,11 @@ func (s *companySuite) checkLaterPermissions(t *testing.T) {
 	c.visit("people/staff-010", "publish:orders.>")
 	c.click("#grants [id^=edit-]")
 	c.wantTexts(previewedPeriods, "full", "custom", "full", "custom")
-	c.wantCount("#permissions-preview .warn", 0)
+	c.wantCount("dialog .pinned", 0)
 
 	c.fillDialog("mode", "read-only")
 	c.see("this also changes the permissions that apply after the current ones expire")
+	c.wantCount("dialog form > .row .pinned", 1)
 	const laterPublishing = "dialog .comparison .period:last-child dl > :first-child dd"
 	c.wantTexts(laterPublishing, "orders.>", "nothing")
 	s.checkLook(t, s.admin, "edit-later-permissions", 900)
@@ -165,9 +166,7 @@ func (s *companySuite) checkAccountTabs(t *testing.T) {
 		{"//tokens", "Tokens", "Login tokens"},
 		{"//connections", "Connections", "checkout"},
 	} {
-		c.Eval("window.isOld = true; location.hash = " + quoteJS("#/accounts/shop"+tab.address) + "; location.reload(); true")
-		c.Wait(consoleTimeout, "!window.isOld")
-		c.see(tab.text)
+		c.load("accounts/shop"+tab.address, tab.text)
 		c.wantTexts("#tabs [aria-current]", tab.name)
 		c.Wait(consoleTimeout, `document.querySelector("h1").textContent.startsWith("shop has") && document.documentElement.scrollHeight < 2500`)
 		s.checkLook(t, s.admin, "account-tab"+strings.Replace(tab.address, "//", "-", 1), 800)
