@@ -10,6 +10,9 @@ incoming=$base/incoming
 volatile=$(echo "$base" | sed 's|^/var/lib/|/run/|') # also works on a full disk
 self=/etc/unibus/node.env
 etc=${self%/*}
+data_dir=/var/lib/unibus
+# shellcheck disable=SC2034 # for survivor.sh
+data_copy=/var/tmp/unibus-copy
 
 fault() {
 	printf 'fault %s\n' "$*"
@@ -420,7 +423,7 @@ empty() {
 
 # stored: prints the directory of the server's store, if it holds anything.
 stored() {
-	[ -z "$(ls -A /var/lib/unibus/jetstream/jetstream 2>/dev/null)" ] || echo "store /var/lib/unibus"
+	[ -z "$(ls -A "$data_dir/jetstream/jetstream" 2>/dev/null)" ] || echo "store $data_dir"
 }
 
 # store VERB STREAM: changes what the check of the store knows about one replica. Root
