@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # fleet.sh has the variables
-# Two machines are lost, and the cluster is rebuilt from the third, by "Replace two dead nodes" in docs/operate/replace-a-node.md.
-# fleet.sh sources this file.
+# Two machines are lost, and the cluster is rebuilt from the third, by "Replace two nodes manually" in
+# docs/operate/replace-a-node.md. fleet.sh sources this file.
 
 # shellcheck source=/dev/null
 source "$repo/test/fleet/replace.sh"
@@ -36,6 +36,9 @@ scenario() {
 	on 3 'sudo systemctl stop unibus.target && sudo cp -aT /var/lib/unibus /var/tmp/unibus-copy.part'
 	on 3 'sudo mv -T /var/tmp/unibus-copy.part /var/tmp/unibus-copy'
 	does deploy stage --node n1 --node n2 --yes
+	said 'cluster replace n1 root@10.77.0.1 n2 root@10.77.0.2'
+	declines 'could outvote n3' deploy start --node n1 --node n2 --yes
+	declines 'could outvote n3' deploy start --node n1 --yes
 	start_too_early
 	for n in 1 2; do
 		on $n "sed -i '/^ROUTES/{n;p;s/@[^:]*:/@10.77.0.$n:/}' $routes_file"

@@ -49,6 +49,8 @@ func DeployCommand(a *cmdutil.App) *cli.Command {
 					"waits up to a minute for the nodes to be ready.\n\n" +
 					"Services that are already running aren't restarted. To pick up new binaries or settings, restart them one\n" +
 					"node at a time.\n\n" +
+					"The command won't start two empty nodes if the third has data, because they could outvote it. Use\n" +
+					"`unibusctl cluster replace` for that.\n\n" +
 					"   unibusctl deploy start --yes",
 			}),
 			deployNodesCommand(a, deploy.Status, cli.Command{

@@ -129,7 +129,7 @@ func setupThreeNodes(t *testing.T) (o Options, dir string) {
 	write(0o700, `#!/bin/sh
 for word; do host=$last; last=$word; done
 export NODE="`+dir+`/${host#*@}"
-sed -e "s|^base=.*|base=$NODE|" -e "s|^self=.*|self=$NODE/node.env|" | sh -s
+sed -e "s|^base=.*|base=$NODE|" -e "s|^self=.*|self=$NODE/node.env|" -e "s|^data_dir=.*|data_dir=$NODE/data|" | sh -s
 `, "bin", "ssh")
 	write(0o700, `#!/bin/sh
 [ ! -e "$NODE/full" ] || { echo "cp: No space left on device" >&2; exit 1; }

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
@@ -92,6 +93,10 @@ func (h *host) fileChanges() []fileChange {
 // nextCommand returns the least disruptive command that activates the staged files, as a suggestion for the operator.
 // Call it before the files are installed.
 func (d *deployment) nextCommand() string {
+	if empty := d.emptyBesideSurvivor(); empty != nil {
+		return string(remote.ReplaceBothCommand(empty[0], empty[1]))
+	}
+
 	var needRestart []nodeReport
 	needsStart, needsAccountsFirst := false, false
 	for _, h := range d.selected {
@@ -121,6 +126,20 @@ func (d *deployment) nextCommand() string {
 		return bus.Command("unibusctl deploy start --inventory %s --yes", d.inventory.Path) + "; on nodes that are running: " + activate
 	}
 	return activate
+}
+
+// emptyBesideSurvivor returns the two nodes that have no data, if the third node of the cluster has. Otherwise it
+// returns nil.
+func (d *deployment) emptyBesideSurvivor() (empty []*remote.Host) {
+	for _, h := range d.allNodes {
+		if h.err == nil && h.level == 0 {
+			empty = append(empty, h.Host)
+		}
+	}
+	if len(d.allNodes) != stream.Replicas || len(empty) != 2 || d.level == 0 {
+		return nil
+	}
+	return empty
 }
 
 // printPlan prints, for each node, the files that differ and the systemd units that need a restart. For `deploy plan`,

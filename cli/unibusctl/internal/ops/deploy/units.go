@@ -19,14 +19,22 @@ import (
 )
 
 // Start starts the unibus systemd units on the selected nodes, enables them at boot, and prints their state. Without
-// --yes it is a dry run.
+// --yes it is a dry run. It doesn't start two empty nodes that could outvote the third.
 func Start(ctx context.Context, c *term.Console, o Options) error {
 	d, err := newDeployment(c, o)
 	if err != nil {
 		return err
 	}
+
+	plan := func(ctx context.Context) (operation.Plan, error) {
+		var starting []string
+		for _, h := range d.selected {
+			starting = append(starting, h.Name)
+		}
+		return operation.Plan{Act: d.startUnits}, remote.CheckEmptyStart(ctx, c, d.allHosts, starting...)
+	}
+
 	// The action name is empty, because a cluster that hasn't started has no audit log.
-	plan := func(context.Context) (operation.Plan, error) { return operation.Plan{Act: d.startUnits}, nil }
 	if err := d.runOperation(ctx, "", c.Yes, plan); err != nil {
 		return err
 	}

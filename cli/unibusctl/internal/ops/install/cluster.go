@@ -161,11 +161,6 @@ func (c *Cluster) CheckPrograms() error {
 // steps while the hosts are locked. It fails instead if a host has changed since Inspect. Nothing is written to the
 // audit log, which doesn't exist yet.
 func (c *Cluster) Run(ctx context.Context, show func(), question string, steps func(context.Context) error) error {
-	var hosts []*remote.Host
-	for _, m := range c.Machines {
-		hosts = append(hosts, m.Host)
-	}
-
 	inspectedStates := c.machineStates()
 	act := func(ctx context.Context, lock remote.Lock) error {
 		c.lock = lock
@@ -182,7 +177,14 @@ func (c *Cluster) Run(ctx context.Context, show func(), question string, steps f
 		return operation.Plan{Show: show, Question: question, Act: act}, err
 	}
 
-	return operation.Run(ctx, c.Console, operation.Operation{Hosts: hosts, Plan: plan})
+	return operation.Run(ctx, c.Console, operation.Operation{Hosts: c.hosts(), Plan: plan})
+}
+
+func (c *Cluster) hosts() (hosts []*remote.Host) {
+	for _, m := range c.Machines {
+		hosts = append(hosts, m.Host)
+	}
+	return hosts
 }
 
 // machineStates returns a string for each host that changes if the host is replaced or its node starts.
@@ -213,9 +215,16 @@ func Silent(c *term.Console) *term.Console {
 
 // Start starts the nodes that have never run, and waits until all are ready.
 func (c *Cluster) Start(ctx context.Context) error {
-	// A host has a JetStream store once its node has run. Run the "start" script on the others, under the
-	// installation's lock.
+	// A host has a JetStream store once its node has run, unless it has lost its disk since.
 	neverStarted := slices.DeleteFunc(slices.Clone(c.Machines), hasStore)
+	var starting []string
+	for _, m := range neverStarted {
+		starting = append(starting, m.Host.Name)
+	}
+	if err := remote.CheckEmptyStart(ctx, c.Console, c.hosts(), starting...); err != nil {
+		return err
+	}
+
 	_, err := nodes.MapConcurrently(neverStarted, func(m *remote.Machine) (remote.ScriptOutput, error) { return c.lock.On(m.Host).Change(ctx, "start") })
 	if err != nil {
 		return err

@@ -32,6 +32,10 @@ func AcceptDisk(ctx context.Context, c *term.Console, node string, o rollout.Opt
 			return plan, err // without details, there is nothing to accept
 		}
 
+		if err := r.checkMayStart(ctx); err != nil {
+			return plan, err
+		}
+
 		change := fmt.Sprintf("let %s go on with the files that it finds now", node)
 		return operation.Plan{
 			Show: func() {
@@ -54,4 +58,17 @@ func AcceptDisk(ctx context.Context, c *term.Console, node string, o rollout.Opt
 	}
 	c.Infof("Next, once node %s is serving again: unibusctl cluster check --deep", node)
 	return c.PrintResult(acceptDiskResult{node, details, true /* Done */}, "%s goes on with the files that it finds now", node)
+}
+
+// checkMayStart returns an error if accepting the disk would start one of two empty nodes that could outvote the third.
+func (r *nodeRepair) checkMayStart(ctx context.Context) error {
+	if r.host.IsLocal() { // its store can't be examined over ssh
+		return nil
+	}
+
+	state, err := r.host.StoreState(ctx)
+	if err != nil || !state.IsStarted { // a stopped node stays stopped
+		return err
+	}
+	return remote.CheckEmptyStart(ctx, r.Console, r.all, r.host.Name)
 }

@@ -65,7 +65,7 @@ func findJoining(all []nodeFacts) (*nodeFacts, error) {
 		case n.Joins:
 			return nil, bus.E(bus.Conflict, "nodes %s and %s would start without data at the same time, which can lose all data in the cluster",
 				name, n.Host.Name).
-				WithHint("add one node to the inventory at a time. If two nodes are lost: unibusctl help replace-a-node")
+				WithHint("add one node to the inventory at a time. If both are lost: %s", remote.ReplaceBothCommand(all[i].Host, n.Host))
 		case n.downReason != "":
 			return nil, unhealthyError(name, n.Host.Name+": "+n.downReason)
 		}
@@ -75,7 +75,7 @@ func findJoining(all []nodeFacts) (*nodeFacts, error) {
 
 func unhealthyError(joining, why string) error {
 	return bus.E(bus.Unavailable, "node %s cannot join while another node is unhealthy: %s", joining, why).
-		WithHint("unibusctl cluster status. If two nodes are lost: unibusctl help replace-a-node")
+		WithHint("unibusctl cluster status. If two nodes are lost, replace both together: unibusctl cluster replace NODE HOST NODE HOST")
 }
 
 // checkJoin returns an error if the joining host must not start as a node, for example because the node it replaces is
