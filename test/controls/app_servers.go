@@ -28,6 +28,16 @@ var appServerControls = []Control{
 		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestNodeJoinsOnlyBesideServingOnes", WantMessage: "unhealthy"}},
 	},
 	{
+		"start-two-empty", "two empty nodes start beside the one with data, and outvote it",
+		[]Edit{{"cli/unibusctl/internal/ops/remote/empty_start.go", "isProtected && states[i].HasOwnRoute", "true"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/deploy", Name: "TestStartRejectsTwoEmptyNodesBesideASurvivor", WantMessage: "want a rejection: true"}},
+	},
+	{
+		"replace-two-losses", "a replacement of two nodes reports success although a stream came back empty",
+		[]Edit{{"cli/unibusctl/internal/ops/survivor/streams.go", "case current.LastSeq < p.LastSeq:", "case false:"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/survivor", Name: "TestFindLosses", WantMessage: "ends at message 0"}},
+	},
+	{
 		"join-agreed-programs", "one node chooses what a new node runs",
 		[]Edit{{"cli/unibusctl/internal/ops/deploy/join.go", `return !slices.Contains(filesByNode[name], f)`, "return false"}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/deploy", Name: "TestNewNodeGetsOnlyAgreedPrograms", WantMessage: "has added a file"}},

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/ops/survivor"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
@@ -21,6 +22,8 @@ func clusterReplaceCommand(a *cmdutil.App) *cli.Command {
 	var o applyOptions
 	var lost string
 	var given inventory.Node
+	var second survivor.Successor
+	var acceptsLosses bool
 	flags := []cli.Flag{
 		&cli.StringFlag{
 			Name: "name", Usage: "`NAME` of the new node; default: the old node's name", Action: cmdutil.ParseInto(&given.Name, parseNode),
@@ -37,27 +40,54 @@ func clusterReplaceCommand(a *cmdutil.App) *cli.Command {
 		&cli.BoolFlag{Name: "move", Usage: "move a running NODE, stopping it once the new host is prepared", Destination: &o.MovesRunningNode},
 		&cli.BoolFlag{
 			Name:        "discard-last-copies",
-			Usage:       "with --yes or --move: continue even though streams stored only on NODE will be lost",
+			Usage:       "with --yes or --move: continue even though the streams listed in the plan will be lost or emptied",
 			Destination: &o.DiscardsLastCopies,
 		},
+		&cli.BoolFlag{
+			Name:        "accept-losses",
+			Usage:       "with two nodes: finish even though the final check finds that streams have lost messages",
+			Destination: &acceptsLosses,
+		},
 		term.DryRunFlag(&o.DryRun),
-		&cli.BoolFlag{Name: "programs", Usage: "also install this release's binaries, or those in --bin, on all nodes", Destination: &o.InstallsPrograms},
+		&cli.BoolFlag{
+			Name:        "programs",
+			Usage:       "also install this release's binaries, or those in --bin, on all nodes; with two nodes, only on the new ones",
+			Destination: &o.InstallsPrograms,
+		},
 		overwriteFlag(&o.Overwrite),
 		skipChecksFlag(&o.SkipsChecks),
 	}
 	return &cli.Command{
-		Name: "replace", ArgsUsage: "NODE HOST", Usage: "replace a failed node, or move a node to another host",
+		Name: "replace", ArgsUsage: "NODE HOST [NODE] [HOST]", Usage: "replace failed nodes, or move a node to another host",
 		Description: "Installs a replacement for NODE on HOST, an ssh login in the form [USER@]HOST. The new host can reuse the\n" +
 			"old address. It gets the same binaries as the other nodes, and copies their data while they keep serving.\n\n" +
 			"The other nodes must be healthy. The old node must be off and stay off, unless you use --move to move a\n" +
 			"running node. The plan lists any streams that exist only on NODE, because they will be lost.\n\n" +
+			"If two nodes or their disks are lost, name both. The new hosts must have the old addresses, and you must\n" +
+			"run the release that the third node has. The command stops that node, which empties its memory streams,\n" +
+			"and makes a copy of its data. It then starts all three, and checks that they have every file stream that\n" +
+			"the third node had.\n\n" +
 			"If the command is interrupted, run it again.\n\n" +
 			"   unibusctl cluster replace n3 root@host4\n" +
 			"   unibusctl cluster replace n3 root@host4 --name n4\n" +
-			"   unibusctl cluster replace n3 root@host4 --move",
-		Flags:  append(flags, append(o.flags(), o.programFlags()...)...),
-		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&lost, parseNode), cmdutil.StringArg(&given.SSH)),
-		Action: func(c *cli.Context) error { return runClusterReplace(c.Context, a, o, lost, given) },
+			"   unibusctl cluster replace n3 root@host4 --move\n" +
+			"   unibusctl cluster replace n1 root@host1 n2 root@host2",
+		Flags: append(flags, append(o.flags(), o.programFlags()...)...),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&lost, parseNode), cmdutil.StringArg(&given.SSH),
+			cmdutil.ParseInto(&second.Node, parseNode), cmdutil.StringArg(&second.Login)),
+		Action: func(c *cli.Context) error {
+			switch {
+			case second.Node == "" && acceptsLosses:
+				return term.Usagef("--accept-losses applies only when two nodes are replaced")
+			case second.Node == "":
+				return runClusterReplace(c.Context, a, o, lost, given)
+			case second.Login == "":
+				return term.MissingError("HOST")
+			case given.Name != "" || given.Public != "" || given.Private != "" || o.MovesRunningNode:
+				return term.Usagef("--name, --public, --private and --move can't be used when two nodes are replaced")
+			}
+			return runClusterReplaceTwo(c.Context, a, o, [2]survivor.Successor{{Node: lost, Login: given.SSH}, second}, acceptsLosses)
+		},
 	}
 }
 
@@ -68,10 +98,8 @@ func parseNodeAddress(s string) (string, error) {
 	return s, nil
 }
 
-// runClusterReplace implements `cluster replace`. It replaces the node called lostName with a new host in a draft of
-// the inventory, and applies that draft. requested has the new host's ssh login, and any name or addresses from the
-// flags.
-func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lostName string, requested inventory.Node) (err error) {
+// resolveForReplace finds the cluster's directory, and rejects a cluster on one machine.
+func (o *applyOptions) resolveForReplace(a *cmdutil.App) error {
 	if err := o.resolve(a, target.Deployed); err != nil {
 		return err
 	}
@@ -79,6 +107,36 @@ func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lost
 		return bus.E(bus.Conflict, "directory %s contains a cluster on one machine, and this command can't replace the nodes "+
 			"of such a cluster", o.dir()).
 			WithHint("to move the cluster to three hosts, see: unibusctl local grow --help")
+	}
+	return nil
+}
+
+// runClusterReplaceTwo implements `cluster replace` for two lost nodes.
+func runClusterReplaceTwo(ctx context.Context, a *cmdutil.App, o applyOptions, successors [2]survivor.Successor, acceptsLosses bool) error {
+	if err := o.resolveForReplace(a); err != nil {
+		return err
+	}
+	options, _, err := o.rolloutOptions(a)
+	if err != nil {
+		return err
+	}
+
+	// The new nodes get the operator's binaries. One node alone isn't trusted to supply them.
+	return survivor.Replace(ctx, &a.Console, survivor.Options{
+		Successors: successors, Cluster: options.Options, Files: o.Options, Sources: o.Sources,
+		DryRun: o.DryRun, SkipsChecks: o.SkipsChecks, AllowsOtherPrograms: o.InstallsPrograms, AcceptsLosses: acceptsLosses,
+
+		// Without --yes, the operator sees the memory streams before confirming, so no extra flag is needed.
+		EmptiesMemoryStreams: o.DiscardsLastCopies || !a.Yes,
+	})
+}
+
+// runClusterReplace implements `cluster replace` for one node. It replaces the node called lostName with a new host in
+// a draft of the inventory, and applies that draft. requested has the new host's ssh login, and any name or addresses
+// from the flags.
+func runClusterReplace(ctx context.Context, a *cmdutil.App, o applyOptions, lostName string, requested inventory.Node) (err error) {
+	if err := o.resolveForReplace(a); err != nil {
+		return err
 	}
 
 	if o.Draft, err = inventory.Open(o.Inventory); err != nil {

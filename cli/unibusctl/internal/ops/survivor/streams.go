@@ -1,0 +1,166 @@
+package survivor
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+)
+
+// requestTimeout limits one request for a server's streams.
+const requestTimeout = 20 * time.Second
+
+// memoryGroupPattern matches the name of a memory stream's Raft group. Asking for the streams' configurations instead
+// would let applications make the response as large as they like.
+var memoryGroupPattern = regexp.MustCompile(`^S-R[0-9]+M-`)
+
+// serverStore describes one server's replicas, in all accounts.
+type serverStore struct {
+	isDisabled bool               // the server runs without JetStream
+	readAt     time.Time          // by the server's clock
+	replicas   map[string]replica // by ACCOUNT/STREAM, or by the plain name for unibus's own streams
+}
+
+// replica is one server's copy of a stream.
+type replica struct {
+	Messages  uint64    `json:"messages"`
+	FirstSeq  uint64    `json:"first_seq"`
+	FirstTime time.Time `json:"first_ts"`
+	LastSeq   uint64    `json:"last_seq"`
+
+	isInMemory bool
+	isApp      bool // it belongs to an application account
+}
+
+// readStore asks the server of node n for its replicas. It needs no quorum.
+func readStore(ctx context.Context, reach nodes.Reach, n inventory.Node) (serverStore, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	reach.NATS = []string{n.NATSURL()}
+	nc, err := reach.DialSys(ctx)
+	if err != nil {
+		return serverStore{}, err
+	}
+	defer nc.Close()
+
+	const request = `{"accounts":true,"streams":true,"raft":true,"limit":1000000}` // the limit is for accounts
+	response, err := nc.RequestWithContext(ctx, "$SYS.REQ.SERVER."+nc.ConnectedServerId()+".JSZ", []byte(request))
+	if err != nil {
+		return serverStore{}, bus.E(bus.Unavailable, "the server of %s did not list its streams: %w", n.Name, err)
+	}
+	return parseStore(response.Data)
+}
+
+// parseStore decodes a server's response to a JSZ request.
+func parseStore(data []byte) (serverStore, error) {
+	var response struct {
+		Data *struct {
+			Now      time.Time `json:"now"`
+			Disabled bool      `json:"disabled"`
+			Accounts []struct {
+				Name    string `json:"name"`
+				Streams []struct {
+					Name  string  `json:"name"`
+					Group string  `json:"stream_raft_group"`
+					State replica `json:"state"`
+				} `json:"stream_detail"`
+			} `json:"account_details"`
+		} `json:"data"`
+	}
+	if err := json.Unmarshal(data, &response); err != nil || response.Data == nil {
+		return serverStore{}, bus.E(bus.Unavailable, "a server sent no readable list of its streams: %.80q", data)
+	}
+
+	store := serverStore{isDisabled: response.Data.Disabled, readAt: response.Data.Now, replicas: map[string]replica{}}
+	for _, account := range response.Data.Accounts {
+		appAccount, isApp := bus.AppAccountOf(account.Name)
+		for _, s := range account.Streams {
+			name := s.Name
+			if isApp {
+				name = bus.AppStream{Account: appAccount, Name: s.Name}.FullName()
+			}
+
+			s.State.isApp = isApp
+			s.State.isInMemory = memoryGroupPattern.MatchString(s.Group)
+			store.replicas[name] = s.State
+		}
+	}
+	return store, nil
+}
+
+// memoryStreams returns the sorted names of the applications' memory streams.
+func (s serverStore) memoryStreams() []string {
+	names := []string{}
+	for name, r := range s.replicas {
+		if r.isApp && r.isInMemory {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// record holds how far each of the survivor's file streams had got before the new nodes started. Its keys are those of
+// serverStore.replicas.
+type record map[string]position
+
+// position is the end of a stream at some time.
+type position struct {
+	LastSeq uint64    `json:"last_seq"`
+	At      time.Time `json:"at"`
+}
+
+// add records the file streams in store. It never forgets a stream or lowers its position, so that a repeated command
+// can't hide a loss.
+func (r record) add(store serverStore) {
+	for name, current := range store.replicas {
+		if recorded, isKnown := r[name]; !current.isInMemory && (!isKnown || current.LastSeq > recorded.LastSeq) {
+			r[name] = position{LastSeq: current.LastSeq, At: store.readAt}
+		}
+	}
+}
+
+// findLosses compares the servers' replicas, by node, with the record. It describes each stream that is gone, or that
+// has a replica which lacks recorded messages.
+//
+// It doesn't compare the numbers of messages, because limits and consumers remove messages as soon as the cluster works.
+func (r record) findLosses(stores map[string]serverStore) []string {
+	losses := []string{}
+	for _, name := range slices.Sorted(maps.Keys(r)) {
+		if loss := r[name].describeLoss(name, stores); loss != "" {
+			losses = append(losses, loss)
+		}
+	}
+	return losses
+}
+
+// describeLoss says how the named stream falls short of p, or returns "" if it doesn't.
+func (p position) describeLoss(name string, stores map[string]serverStore) string {
+	exists := false
+	for _, node := range slices.Sorted(maps.Keys(stores)) {
+		current, hasReplica := stores[node].replicas[name]
+		exists = exists || hasReplica
+
+		switch {
+		case !hasReplica: // the stream may have fewer than three replicas
+		case current.LastSeq < p.LastSeq:
+			return fmt.Sprintf("%s ends at message %d on %s, but had reached %d", name, current.LastSeq, node, p.LastSeq)
+		case current.Messages > 0 && current.FirstSeq <= p.LastSeq && current.FirstTime.After(p.At):
+			// A recorded sequence number now belongs to a newer message, so applications have refilled an emptied stream.
+			return fmt.Sprintf("%s has started again from message %d on %s", name, current.FirstSeq, node)
+		}
+	}
+
+	if !exists {
+		return name + " no longer exists"
+	}
+	return ""
+}
