@@ -145,6 +145,7 @@ func (c *Cluster) waitHealthyAndRollOutConf(ctx context.Context) error {
 			continue
 		}
 
+		c.warnOfEmptiedStreams(ctx, node)
 		c.Infof("Restarting the server of %s with the edited settings.", node)
 		c.natsConfEdit.hasRestarted = true
 		delete(c.natsConfEdit.lastGoodByNode, node)

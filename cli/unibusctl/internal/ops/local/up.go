@@ -294,6 +294,15 @@ func (c *Cluster) stopOutdated(ctx context.Context) error {
 	if err := c.checkSettings(outdated); err != nil {
 		return err
 	}
+
+	var stoppingServers []string
+	for _, n := range c.localNodes() {
+		if slices.Contains(outdated, processKey(n.Name, natsServer)) {
+			stoppingServers = append(stoppingServers, n.Name)
+		}
+	}
+	c.warnOfEmptiedStreams(ctx, stoppingServers...)
+
 	c.Infof("Restarting %d of the processes, because their binary or configuration has changed.", len(outdated))
 	return c.stop(ctx, outdated)
 }

@@ -48,6 +48,7 @@ func RecoverStream(ctx context.Context, c *term.Console, node, name string, o ro
 		}
 
 		return operation.Plan{
+			Show: func() { r.WarnOfJointRestart(ctx) },
 			Question: fmt.Sprintf("recover %s from two nodes? Data stored only on the third node will be lost, "+
 				"and the bus will be unavailable during a restart", name),
 			Terms:   reachableNodes,

@@ -166,23 +166,38 @@ func WarnOfRestart(c *term.Console, list bus.AppAccountList, node string) {
 // restartWarnings returns warnings about the streams whose only replica is on the node. During a restart, file streams
 // are unavailable, and memory streams lose their messages.
 func restartWarnings(list bus.AppAccountList, node string) (warnings []string) {
-	var onDisk, inMemory []bus.AppStream
-	for _, s := range singleReplicas(list, node) {
-		if s.Memory {
-			inMemory = append(inMemory, s)
-		} else {
-			onDisk = append(onDisk, s)
-		}
-	}
-
+	onDisk := slices.DeleteFunc(singleReplicas(list, node), func(s bus.AppStream) bool { return s.Memory })
 	if len(onDisk) > 0 {
 		warnings = append(warnings, fmt.Sprintf("%s has the only replica of %s: unavailable while it restarts", node, nodes.NameStreams(onDisk)))
 	}
-	if len(inMemory) > 0 {
-		warnings = append(warnings,
-			fmt.Sprintf("%s has the only replica of %s, in memory: a restart loses those messages", node, nodes.NameStreams(inMemory)))
+	return append(warnings, memoryWarnings(list, node)...)
+}
+
+// memoryWarnings returns a warning that names the memory streams whose only replica is on the node, if there are any.
+func memoryWarnings(list bus.AppAccountList, node string) []string {
+	inMemory := slices.DeleteFunc(singleReplicas(list, node), func(s bus.AppStream) bool { return !s.Memory })
+	if len(inMemory) == 0 {
+		return nil
 	}
-	return warnings
+	return []string{fmt.Sprintf("%s has the only replica of %s, in memory: a restart loses those messages", node, nodes.NameStreams(inMemory))}
+}
+
+// WarnOfJointRestart names the memory streams that are emptied if all running servers restart together. It needs no
+// quorum. If the servers can't be asked, it says so.
+func (g *HealthGate) WarnOfJointRestart(ctx context.Context) {
+	list, err := g.SurveyAccounts(ctx)
+	if err != nil {
+		g.Infof("WARNING: the restart can empty every memory stream, and they cannot be listed: %v", err)
+		return
+	}
+
+	var inMemory []bus.AppStream
+	for _, a := range list.Accounts {
+		inMemory = append(inMemory, slices.DeleteFunc(a.Streams, func(s bus.AppStream) bool { return !s.Memory })...)
+	}
+	if len(inMemory) > 0 {
+		g.Infof("WARNING: the restart can empty these memory streams: %s", nodes.NameStreams(inMemory))
+	}
 }
 
 // FindLastCopies returns the application streams that node h holds, and for which no other node is known to have a

@@ -62,3 +62,19 @@ func TestRemovableAccounts(t *testing.T) {
 		}
 	}
 }
+
+func TestRestartNamesOnlyTheMemoryStreamsThatItEmpties(t *testing.T) {
+	list := shopWith(
+		bus.AppStream{Account: "shop", Name: "CACHE", Nodes: []string{"n1"}, Memory: true, SingleReplica: true},
+		bus.AppStream{Account: "shop", Name: "FILE", Nodes: []string{"n1"}, SingleReplica: true},
+		bus.AppStream{Account: "shop", Name: "SHARED", Nodes: []string{"n1", "n2", "n3"}, Memory: true},
+	)
+
+	want := []string{"n1 has the only replica of shop/CACHE, in memory: a restart loses those messages"}
+	if got := memoryWarnings(list, "n1"); !slices.Equal(got, want) {
+		t.Errorf("the warnings for n1 are %q", got)
+	}
+	if got := memoryWarnings(list, "n2"); got != nil {
+		t.Errorf("the warnings for n2 are %q", got)
+	}
+}

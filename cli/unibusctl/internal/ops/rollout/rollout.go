@@ -89,6 +89,9 @@ func WaitHealthy(ctx context.Context, c *term.Console, o Options) (OpenGate, err
 
 	running, _ := g.SurveyAccounts(ctx) // needed only for a warning, so ignore errors
 	g.WarnOfDuplicates(ctx, running)
+	for _, node := range g.nodeNames() { // the operator is about to restart one of them
+		g.warn(memoryWarnings(running, node)...)
+	}
 	return OpenGate{Nodes: len(g.inventory.Nodes), Warnings: warnings, Conditions: g.listConditions(ctx)}, nil
 }
 
@@ -221,6 +224,9 @@ func (g *HealthGate) checkPlan(ctx context.Context, hosts []*remote.Host, result
 	}
 	running, err := g.SurveyAccounts(ctx)
 	if err != nil {
+		if verb != "reload" {
+			g.Infof("WARNING: cannot list the memory streams with one replica, which the restarts will empty: %v", err)
+		}
 		return running, nil // the readiness check reports the problem, and rollNode checks again
 	}
 
