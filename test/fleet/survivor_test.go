@@ -11,3 +11,13 @@ func TestFleetIsRebuiltFromOneNode(t *testing.T) {
 	tier.Long(t, tier.Alone)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=survivor")
 }
+
+func TestFleetReplacesTwoNodes(t *testing.T) {
+	tier.Long(t, tier.Alone)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=replace-two")
+}
+
+func TestFleetReplacesTwoNodesTenTimes(t *testing.T) {
+	tier.Long(t, tier.Alone, tier.Rotation)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=replace-two", "FLEET_ROUNDS=10")
+}
