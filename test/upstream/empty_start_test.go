@@ -14,8 +14,8 @@ import (
 )
 
 // An empty server takes the number of its routes as the size of the cluster. In unibus, a node has routes only to the other two, so
-// two empty nodes can elect a leader that knows no streams. If this test fails, "Replace two dead nodes" in
-// docs/operate/replace-a-node.md may no longer need its temporary third route.
+// two empty nodes can elect a leader that knows no streams. If this test fails, package survivor in unibusctl may no longer
+// need its temporary third route.
 func TestEmptyServersWithTwoRoutesElectALeader(t *testing.T) {
 	tier.Long(t)
 	r := loseTwoServers(t)
