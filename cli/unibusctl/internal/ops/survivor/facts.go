@@ -106,6 +106,30 @@ func checkSpace(node string, store, storeCopy remote.Disk, needsCopy bool) error
 	return nil
 }
 
+// checkCopy returns an error if the copy that an earlier run made is older than store, the survivor's current data.
+// That run may be long past, and starting again from its copy would then lose everything since.
+func (s survivorFacts) checkCopy(store serverStore) error {
+	if !s.HasCopy() || !store.hadQuorumAfter(s.CopiedAt) {
+		return nil
+	}
+	return bus.E(bus.Conflict, "node %s has newer data than its copy in %s, which was made at %s",
+		s.Name, remote.StoreCopy, s.CopiedAt.UTC().Format(time.RFC3339)).
+		WithHint("if you are starting again from that copy, put it back first: unibusctl help replace-a-node. " +
+			"Otherwise, move the copy elsewhere, and repeat the command to make a new one")
+}
+
+// checkKeys returns an error if the new nodes would get other keys or CAs than the survivor has. The nodes might then
+// be unable to connect, and without a quorum nothing could correct that.
+func (f facts) checkKeys() error {
+	for _, c := range f.divergence.Changes {
+		if kind := c.Item.Kind(); kind == applied.Key || kind == applied.CA {
+			return bus.E(bus.Conflict, "the new nodes need the keys that %s has, but your files have this change: %s", f.survivor.Name, c.Text).
+				WithHint("use the keys that are currently installed on %s, and make the change after the replacement", f.survivor.Name)
+		}
+	}
+	return nil
+}
+
 // checkConsent returns an error if the run would do something that needs a flag which o lacks.
 func (f facts) checkConsent(o Options) error {
 	if programs := f.divergence.Programs; len(programs) > 0 && !o.AllowsOtherPrograms {

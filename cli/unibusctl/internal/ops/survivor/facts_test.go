@@ -3,7 +3,9 @@ package survivor
 import (
 	"strings"
 	"testing"
+	"time"
 
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
@@ -87,6 +89,29 @@ func TestCheckSpace(t *testing.T) {
 
 	store.FreeBytes = minFreeBytes - 1
 	assertError(t, checkSpace("n3", store, remote.Disk{FreeBytes: 11 * gib}, false /* needsCopy */), "With a full disk")
+}
+
+// A replacement that was never finished leaves its record and its copy behind, perhaps until the next failure.
+func TestOutdatedCopyIsRejected(t *testing.T) {
+	s := afterFailure().survivor
+	writtenAt := func(at time.Time, isApp bool) serverStore {
+		return storeWith(map[string]replica{"stream": {Messages: 1, LastTime: at, isApp: isApp}})
+	}
+	earlier, later := recordedAt.Add(-time.Minute), recordedAt.Add(time.Minute)
+	assertError(t, s.checkCopy(writtenAt(later, false /* isApp */)), "") // there is no copy yet
+
+	s.CopiedAt = recordedAt
+	assertError(t, s.checkCopy(writtenAt(earlier, false /* isApp */)), "")
+	assertError(t, s.checkCopy(writtenAt(later, true /* isApp */)), "")
+	assertError(t, s.checkCopy(writtenAt(later, false /* isApp */)), "n3 has newer data than its copy")
+}
+
+func TestOtherKeysAreRejected(t *testing.T) {
+	for kind, want := range map[applied.Kind]string{applied.Account: "", applied.Key: "need the keys that n3 has", applied.CA: "need the keys that n3 has"} {
+		f := afterFailure()
+		f.divergence.Changes = []applied.Change{{Item: applied.Item(kind + " name")}}
+		assertError(t, f.checkKeys(), want)
+	}
 }
 
 func TestMemoryStreamsNeedConsent(t *testing.T) {

@@ -37,6 +37,13 @@ func (r *replacement) gatherFacts(ctx context.Context) (facts, error) {
 		return f, err
 	}
 
+	// Don't stop a server that couldn't start again. This function fails if the configuration on disk is invalid.
+	if f.restartsSurvivor() {
+		if _, err := r.survivor.Run(ctx, "digest"); err != nil {
+			return f, err
+		}
+	}
+
 	// A server that isn't running has already lost its memory streams.
 	if f.survivor.IsServerRunning {
 		store, err := r.waitForSurvivor(ctx, answerTimeout)
@@ -47,6 +54,9 @@ func (r *replacement) gatherFacts(ctx context.Context) (facts, error) {
 			return f, err
 		}
 		if f.restartsSurvivor() {
+			if err := f.survivor.checkCopy(store); err != nil {
+				return f, err
+			}
 			f.memoryStreams = store.memoryStreams()
 		}
 	}
@@ -55,7 +65,10 @@ func (r *replacement) gatherFacts(ctx context.Context) (facts, error) {
 		return f, err
 	}
 	f.divergence, err = deploy.CheckStageBeside(ctx, r.Console, r.stageOptions(unstarted), r.options.Sources, r.survivor)
-	return f, err
+	if err != nil {
+		return f, err
+	}
+	return f, f.checkKeys()
 }
 
 // readStates asks each node about its store. All three must respond.

@@ -18,7 +18,8 @@ import (
 )
 
 const (
-	pollInterval = time.Second
+	pollInterval   = time.Second
+	reportInterval = 30 * time.Second
 	// compareTimeout is how long the replicas may take to reach their recorded positions in a healthy cluster.
 	compareTimeout = time.Minute
 )
@@ -169,6 +170,9 @@ func (r *replacement) startSurvivor(ctx context.Context, lock remote.Lock, f fac
 		return bus.E(bus.Conflict, "node %s has no working replica of the users and permissions, so the new nodes were not started", r.survivor.Name).
 			WithHint("to start again from a copy or a backup: unibusctl help replace-a-node")
 	}
+	if err := f.survivor.checkCopy(store); err != nil { // the plan couldn't check this if the server was stopped
+		return err
+	}
 	recorded.add(store)
 	return r.saveRecord(ctx, lock, recorded)
 }
@@ -291,12 +295,14 @@ func (r *replacement) lossError(losses []string) error {
 		WithHint("to start again from the copy: unibusctl help replace-a-node. To keep the cluster as it is, repeat the command with --accept-losses")
 }
 
-// poll calls check until it succeeds. After limit, or --timeout if that is set, it returns the latest error.
+// poll calls check until it succeeds. After limit, or --timeout if that is set, it returns the latest error. During a
+// long wait, it prints that error regularly.
 func (r *replacement) poll(ctx context.Context, limit time.Duration, check func(context.Context) error) error {
 	ctx, cancel := r.WithTimeout(ctx, limit)
 	defer cancel()
 
 	var lastErr error
+	reportedAt := r.Now()
 	for {
 		err := check(ctx)
 		if err == nil {
@@ -304,6 +310,10 @@ func (r *replacement) poll(ctx context.Context, limit time.Duration, check func(
 		}
 		if lastErr == nil || !nodes.IsDoneOrExpired(ctx) { // a check that the timeout cut short would give a misleading reason
 			lastErr = err
+		}
+		if r.Now().Sub(reportedAt) >= reportInterval {
+			r.Infof("still waiting: %v", lastErr)
+			reportedAt = r.Now()
 		}
 		if stream.Pause(ctx, pollInterval) != nil {
 			return lastErr

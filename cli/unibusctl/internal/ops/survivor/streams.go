@@ -34,9 +34,11 @@ type replica struct {
 	FirstSeq  uint64    `json:"first_seq"`
 	FirstTime time.Time `json:"first_ts"`
 	LastSeq   uint64    `json:"last_seq"`
+	LastTime  time.Time `json:"last_ts"`
 
 	isInMemory bool
-	isApp      bool // it belongs to an application account
+	isApp      bool     // it belongs to an application account
+	peers      []string // the other nodes that should have a replica, as far as this server knows
 }
 
 // readStore asks the server of node n for its replicas. It needs no quorum.
@@ -68,9 +70,14 @@ func parseStore(data []byte) (serverStore, error) {
 			Accounts []struct {
 				Name    string `json:"name"`
 				Streams []struct {
-					Name  string  `json:"name"`
-					Group string  `json:"stream_raft_group"`
-					State replica `json:"state"`
+					Name    string  `json:"name"`
+					Group   string  `json:"stream_raft_group"`
+					State   replica `json:"state"`
+					Cluster struct {
+						Replicas []struct {
+							Name string `json:"name"`
+						} `json:"replicas"`
+					} `json:"cluster"`
 				} `json:"stream_detail"`
 			} `json:"account_details"`
 		} `json:"data"`
@@ -90,6 +97,9 @@ func parseStore(data []byte) (serverStore, error) {
 
 			s.State.isApp = isApp
 			s.State.isInMemory = memoryGroupPattern.MatchString(s.Group)
+			for _, peer := range s.Cluster.Replicas {
+				s.State.peers = append(s.State.peers, peer.Name)
+			}
 			store.replicas[name] = s.State
 		}
 	}
@@ -106,6 +116,27 @@ func (s serverStore) memoryStreams() []string {
 	}
 	slices.Sort(names)
 	return names
+}
+
+// hadQuorumAfter reports whether the server was part of a working cluster after t. It looks only at unibus's own
+// streams, because an application's stream with one replica needs no quorum.
+func (s serverStore) hadQuorumAfter(t time.Time) bool {
+	for _, r := range s.replicas {
+		if !r.isApp && r.Messages > 0 && r.LastTime.After(t) {
+			return true
+		}
+	}
+	return false
+}
+
+// isExpected reports whether any of the servers counts on node for a replica of the named stream.
+func isExpected(stores map[string]serverStore, name, node string) bool {
+	for _, store := range stores {
+		if slices.Contains(store.replicas[name].peers, node) {
+			return true
+		}
+	}
+	return false
 }
 
 // record holds how far each of the survivor's file streams had got before the new nodes started. Its keys are those of
@@ -150,6 +181,8 @@ func (p position) describeLoss(name string, stores map[string]serverStore) strin
 		exists = exists || hasReplica
 
 		switch {
+		case !hasReplica && isExpected(stores, name, node):
+			return fmt.Sprintf("%s is missing on %s", name, node)
 		case !hasReplica: // the stream may have fewer than three replicas
 		case current.LastSeq < p.LastSeq:
 			return fmt.Sprintf("%s ends at message %d on %s, but had reached %d", name, current.LastSeq, node, p.LastSeq)

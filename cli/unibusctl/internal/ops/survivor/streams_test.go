@@ -21,7 +21,7 @@ func TestParseStore(t *testing.T) {
 			{"name": "KV_UNIBUS_users", "state": {"messages": 2, "first_seq": 3, "last_seq": 7}},
 			{"name": "VOLATILE", "stream_raft_group": "S-R3M-a", "state": {"last_seq": 1}}]},
 		{"name": "APP_shop", "stream_detail": [
-			{"name": "ORDERS", "stream_raft_group": "S-R3F-b", "state": {"last_seq": 20}},
+			{"name": "ORDERS", "stream_raft_group": "S-R3F-b", "state": {"last_seq": 20}, "cluster": {"replicas": [{"name": "n1"}]}},
 			{"name": "CACHE", "stream_raft_group": "S-R1M-c", "state": {"last_seq": 5}}]}]}}`))
 	if err != nil {
 		t.Fatal(err)
@@ -29,6 +29,10 @@ func TestParseStore(t *testing.T) {
 
 	if got := store.memoryStreams(); !slices.Equal(got, []string{"shop/CACHE"}) {
 		t.Errorf("the applications' memory streams are %q", got)
+	}
+
+	if got := store.replicas["shop/ORDERS"].peers; !slices.Equal(got, []string{"n1"}) {
+		t.Errorf("the peers of shop/ORDERS are %q", got)
 	}
 
 	recorded := record{}
@@ -77,6 +81,7 @@ func TestFindLosses(t *testing.T) {
 		{"written to since", everywhere(replica{Messages: 30, FirstSeq: 1, FirstTime: earlier, LastSeq: 30}), ""},
 		{"consumed since", everywhere(replica{FirstSeq: 21, LastSeq: 20}), ""},
 		{"only newer messages are left", everywhere(replica{Messages: 1, FirstSeq: 21, FirstTime: later, LastSeq: 21}), ""},
+		{"not copied yet", map[string]replica{"n3": {LastSeq: 20, peers: []string{"n1", "n2"}}}, "is missing on n1"},
 		{"deleted", nil, "no longer exists"},
 		{"emptied", everywhere(replica{}), "ends at message 0 on n1, but had reached 20"},
 		{"empty on a new node", map[string]replica{"n1": intact, "n2": {}, "n3": intact}, "ends at message 0 on n2"},
