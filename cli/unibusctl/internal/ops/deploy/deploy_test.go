@@ -112,7 +112,7 @@ const stagedBackupID = "20200301T120000.000Z"
 
 // setupThreeNodes returns the options for three nodes on which a stage has replaced one
 // file. Each node is a directory in dir, in which the real node.sh runs. The disk
-// of a node is full while its directory contains a file "full".
+// of a node is full while its directory contains a file "full". A file "off" makes the node unreachable.
 func setupThreeNodes(t *testing.T) (o Options, dir string) {
 	t.Helper()
 	dir = t.TempDir()
@@ -129,6 +129,7 @@ func setupThreeNodes(t *testing.T) (o Options, dir string) {
 	write(0o700, `#!/bin/sh
 for word; do host=$last; last=$word; done
 export NODE="`+dir+`/${host#*@}"
+[ ! -e "$NODE/off" ] || { echo "ssh: connect to host ${host#*@} port 22: No route to host" >&2; exit 255; }
 sed -e "s|^base=.*|base=$NODE|" -e "s|^self=.*|self=$NODE/node.env|" -e "s|^data_dir=.*|data_dir=$NODE/data|" | sh -s
 `, "bin", "ssh")
 	write(0o700, `#!/bin/sh

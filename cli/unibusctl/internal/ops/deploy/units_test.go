@@ -10,12 +10,14 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func TestStartRejectsTwoEmptyNodesBesideASurvivor(t *testing.T) {
 	for _, tt := range []struct {
 		name                         string
 		withData, withOwnRoute, only []string
+		withCheckpoint, unreachable  []string
 		isRejected                   bool
 	}{
 		{name: "a new cluster"},
@@ -26,6 +28,8 @@ func TestStartRejectsTwoEmptyNodesBesideASurvivor(t *testing.T) {
 		{name: "two empty nodes", withData: []string{"n3"}, isRejected: true},
 		{name: "one after the other", withData: []string{"n3"}, only: []string{"n1"}, isRejected: true},
 		{name: "one lacks its third route", withData: []string{"n3"}, withOwnRoute: []string{"n1"}, isRejected: true},
+		{name: "a new cluster whose third host is off", unreachable: []string{"n3"}, only: []string{"n1", "n2"}},
+		{name: "two lost disks, and the survivor is off", unreachable: []string{"n3"}, withCheckpoint: []string{"n2"}, isRejected: true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			o, dir := setupThreeNodes(t)
@@ -46,11 +50,29 @@ func TestStartRejectsTwoEmptyNodesBesideASurvivor(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+			for _, node := range tt.withCheckpoint {
+				stateDir := filepath.Join(dir, node, "data-membership")
+				if err := errors.Join(os.MkdirAll(stateDir, 0o700), os.WriteFile(filepath.Join(stateDir, "newest.json"), nil, 0o600)); err != nil {
+					t.Fatal(err)
+				}
+			}
+			for _, node := range tt.unreachable {
+				if err := os.WriteFile(filepath.Join(dir, node, "off"), nil, 0o600); err != nil {
+					t.Fatal(err)
+				}
+			}
 
 			// A dry run makes the same check, and needs no installed units.
 			console := quietConsole()
 			console.Yes = false
+			var stderr strings.Builder
+			console.Err = term.NewScreen(&stderr)
 			err := Start(t.Context(), console, o)
+
+			wantsWarning := len(tt.unreachable) > 0 && !tt.isRejected
+			if strings.Contains(stderr.String(), "can't be reached") != wantsWarning {
+				t.Errorf("want a warning: %t, got %q", wantsWarning, &stderr)
+			}
 
 			const wantHint = "unibusctl cluster replace n1 root@n1 n2 root@n2"
 			busErr, isBusErr := errors.AsType[*bus.Error](err)

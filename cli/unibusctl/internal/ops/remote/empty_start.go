@@ -16,6 +16,9 @@ type StoreState struct {
 	HasStore   bool // nats-server has run with this disk
 	HasStreams bool // the store has at least one stream, so the node has been part of a working cluster
 
+	// HasCheckpoint means that the membership service remembers a working cluster. That outlasts a lost data disk.
+	HasCheckpoint bool
+
 	IsStarted       bool // unibus.target is active
 	IsServerRunning bool
 
@@ -29,7 +32,7 @@ func (h *Host) StoreState(ctx context.Context) (StoreState, error) {
 	output, err := h.Run(ctx, "store_state")
 	routes, _ := strconv.Atoi(output.Get("routes")) // 0 if unibus isn't installed
 	return StoreState{
-		HasStore: output.Get("store") != "", HasStreams: output.Get("streams") != "",
+		HasStore: output.Get("store") != "", HasStreams: output.Get("streams") != "", HasCheckpoint: output.Get("checkpoint") != "",
 		IsStarted: output.Get("target") != "", IsServerRunning: output.Get("server") != "",
 		HasOwnRoute: routes >= stream.Replicas,
 	}, err
@@ -39,7 +42,8 @@ func (h *Host) StoreState(ctx context.Context) (StoreState, error) {
 // the cluster's data. all holds every node. Nodes that both have their own route may start, and so may those of a new
 // cluster, where no node has data.
 //
-// If the third node can't be asked, the cluster may well be new, so CheckEmptyStart only prints a warning.
+// If the third node can't be asked, and neither of the others remembers a cluster, the cluster may well be new.
+// CheckEmptyStart then only prints a warning.
 func CheckEmptyStart(ctx context.Context, c *term.Console, all []*Host, starting ...string) error {
 	if len(all) != stream.Replicas { // in a larger cluster, two nodes are no majority
 		return nil
@@ -56,14 +60,16 @@ func CheckEmptyStart(ctx context.Context, c *term.Console, all []*Host, starting
 
 	var empty []*Host
 	var third *Host
-	isProtected := true
+	isProtected, mayBeNew := true, true
 	for i, h := range all {
 		if states[i] == nil || states[i].HasStreams {
 			third = h
+			mayBeNew = mayBeNew && states[i] == nil
 			continue
 		}
 		empty = append(empty, h)
 		isProtected = isProtected && states[i].HasOwnRoute
+		mayBeNew = mayBeNew && !states[i].HasCheckpoint
 	}
 
 	startsEmptyNode := slices.ContainsFunc(empty, func(h *Host) bool { return slices.Contains(starting, h.Name) })
@@ -71,7 +77,7 @@ func CheckEmptyStart(ctx context.Context, c *term.Console, all []*Host, starting
 		return nil
 	}
 
-	if states[slices.Index(all, third)] == nil {
+	if mayBeNew {
 		c.WarnAlways("nodes %s and %s have no data, and %s can't be reached. Unless this is a new cluster, don't run both: "+
 			"they would outvote %[3]s, and every stream would be lost. See: unibusctl help replace-a-node", empty[0].Name, empty[1].Name, third.Name)
 		return nil

@@ -10,6 +10,7 @@ store_state() {
 		echo "streams yes"
 		break
 	done
+	[ ! -e "$data_dir-membership/newest.json" ] || echo "checkpoint yes"
 	! systemctl --quiet is-active unibus.target || echo "target active"
 	! systemctl --quiet is-active unibus-nats.service || echo "server active"
 	[ ! -f "$etc/nats/conf.d/secrets.conf" ] || echo "routes $(grep -c '^ *"nats-route://' "$etc/nats/conf.d/secrets.conf")"
