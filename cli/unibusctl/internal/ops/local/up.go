@@ -97,6 +97,9 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	if err := c.checkPortsFree(plannedNodes(c.inventory, o.Host, o.Ports)); err != nil {
 		return nil, err
 	}
+	if err := c.checkEmptyStart(); err != nil {
+		return nil, err
+	}
 	isBrandNew := c.isBrandNew(o) // ask before the keys are generated
 	if err := c.saveOptionsAndConfigure(ctx, o); err != nil {
 		return nil, err
