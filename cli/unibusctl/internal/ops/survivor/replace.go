@@ -36,13 +36,13 @@ type Options struct {
 
 // Result is the JSON output of a replacement.
 type Result struct {
-	Survivor      string   `json:"survivor"`
-	Replaced      []string `json:"replaced"`
-	Warnings      []string `json:"warnings"`
-	MemoryStreams []string `json:"memory_streams"` // those that this run empties
-	Compared      int      `json:"compared"`       // the number of file streams in the survivor's record
-	Losses        []string `json:"losses"`         // the differences from that record that the operator has accepted
-	Done          bool     `json:"done"`           // false: only a plan
+	Survivor      string   `json:"survivor" doc:"The node that had the data."`
+	Replaced      []string `json:"replaced" doc:"The two new nodes."`
+	Warnings      []string `json:"warnings" doc:"The warnings in the plan."`
+	MemoryStreams []string `json:"memory_streams" doc:"The memory streams that this run empties, as ACCOUNT/STREAM."`
+	Compared      int      `json:"compared" doc:"How many of the survivor's file streams the final check looked for, including unibus's own."`
+	Losses        []string `json:"losses" doc:"The streams that failed the final check. This is empty unless you passed --accept-losses."`
+	Done          bool     `json:"done" doc:"False for a dry run."`
 }
 
 // replacement is one run of Replace.
