@@ -19,7 +19,8 @@ start_too_early() {
 	step "two empty machines have elected a leader without the survivor"
 
 	for n in 1 2; do on $n 'systemctl stop unibus.target && rm -rf /var/lib/unibus/* /var/lib/unibus-membership/*'; done
-	on 3 "sudo sh -c 'test -d /var/tmp/unibus-copy/jetstream && rm -rf /var/lib/unibus/* && cp -a /var/tmp/unibus-copy/. /var/lib/unibus'"
+	on 3 "sudo sh -c 'test -d /var/tmp/unibus-copy/jetstream && rm -rf /var/lib/unibus/* /var/lib/unibus-membership/newest.json &&
+		cp -a /var/tmp/unibus-copy/. /var/lib/unibus'"
 	on 3 'sudo systemctl start --no-block unibus.target'
 }
 
