@@ -59,7 +59,7 @@ function permissionsOf(grant) {
 const sourceName = ({ kind, name, state = "open" }) => [foreign(name), " ", el("span", { class: "plate" }, kind), state !== "open" && remark(state)];
 
 /** @param {Source} source */
-const sourceExpiry = source => soft(source.expires_at ? "can join until " + when(source.expires_at) : "while in the group");
+const sourceExpiry = source => soft(source.expires_at ? "if not used by " + when(source.expires_at) : "on leaving the group");
 
 /** @param {Access} grant */
 const grantButtons = grant => !hasEnded(grant) && [
