@@ -144,7 +144,7 @@ SCREENSHOT_TESTS = TestUI|TestUIAdminTasks|TestUIMonth|TestUIQueues|TestUIStream
 .PHONY: screenshots
 screenshots: needs-ui ## [area] Retake every screenshot in docs/images, including the README's
 	cd docs/images && for name in *.png; do rm -f "$(BIN)/pictures/$$name"; done
-	cd test && $(CLEAN_ENV) $(TOOLS_ENV) UNIBUS_TIER=long go test -count=1 -timeout 1h -run '^($(SCREENSHOT_TESTS))$$' ./ui
+	cd test && $(CLEAN_ENV) $(TOOLS_ENV) UNIBUS_TIER=long go test -count=1 -v -parallel 1 -timeout 1h -run '^($(SCREENSHOT_TESTS))$$' ./ui
 	cd docs/images && for name in *.png; do cp "$(BIN)/pictures/$$name" . || exit; done
 
 # Most areas need only make tools.
