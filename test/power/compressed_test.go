@@ -17,6 +17,21 @@ import (
 func TestCompressedStreamsSurviveCrash(t *testing.T) {
 	tier.Long(t, tier.Disk)
 	t.Parallel()
+	t.Run("nodes", func(t *testing.T) { crashCompressedStreams(t, (*world).kill, (*world).cutPower) })
+
+	// If the services survive, each server makes a catch-up run between the store check and its real start.
+	t.Run("servers", func(t *testing.T) {
+		crashCompressedStreams(t, func(w *world, nodes ...int) {
+			for _, i := range nodes {
+				w.Kill(i, cluster.NATS)
+			}
+		})
+	})
+}
+
+// crashCompressedStreams applies each crash to all nodes of a new cluster. The small stream has room for two crashes.
+func crashCompressedStreams(t *testing.T, crashes ...func(w *world, nodes ...int)) {
+	t.Helper()
 	w := newAccountWorld(t, cluster.Options{}, 1)
 	config := jetstream.StreamConfig{Name: "LARGE", Replicas: 3, Compression: jetstream.S2Compression, Discard: jetstream.DiscardNew}
 	large := appLog{appStream: w.addStream(shop, config)}
@@ -32,17 +47,11 @@ func TestCompressedStreamsSurviveCrash(t *testing.T) {
 	}
 	store(3)
 
-	// If the services survive, each server makes a catch-up run between the store check and its real start.
-	killServers := func(nodes ...int) {
-		for _, i := range nodes {
-			w.Kill(i, cluster.NATS)
-		}
-	}
-	for _, crash := range []func(nodes ...int){w.kill, w.cutPower, killServers} {
+	for _, crash := range crashes {
 		w.causeSnapshots(byRestart)
 		store(11) // more than a small block
 		w.verify()
-		crash(w.Nodes()...)
+		crash(w, w.Nodes()...)
 		w.bootAndServe(w.Nodes()...)
 		store(2)
 	}

@@ -77,6 +77,14 @@ func TestApplyWithOlderNodes(t *testing.T) {
 		restartNodes(w.World, new(atomic.Int64), node)
 	}
 
+	// The nodes learn of each other's features from periodic reports.
+	cluster.WaitFor(t, time.Minute, "the plan to be possible", func() error {
+		if r := w.CLI("apply", file, "--prune=1", "--json"); r.Code != 0 || strings.Contains(r.Stdout, `"blocked"`) {
+			return fmt.Errorf("%+v", r)
+		}
+		return nil
+	})
+
 	w.WaitForLogin(people["dan"], 1)
 	dan := w.ConnectRaw(1, people["dan"])
 	w.Want(0, "apply "+file+" --prune=1 --yes")
