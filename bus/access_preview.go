@@ -12,7 +12,7 @@ type AccessPreview struct {
 	Before []AccessPeriod `json:"before" doc:"The user's current and future access, as periods in time order. Outside these periods they have no access."`
 	After  []AccessPeriod `json:"after" doc:"The periods of access that the user would have if the request were carried out."`
 
-	Implied []ImpliedAccess `json:"implied" doc:"Access that the user would gain through defaults, although the request doesn't ask for it explicitly."`
+	Implied []ImpliedAccess `json:"implied" doc:"Extra access that the user would get because the request omits a setting. For example, omitting the expiry can make a temporary role permanent."`
 }
 
 // AccessPeriod is a span of time in which a user's access to an application account or a room stays the same.
@@ -25,14 +25,14 @@ type AccessPeriod struct {
 	MaxConnections ConnectionLimit `json:"max_connections,omitempty" doc:"The most connections that the user may open to the application account. If omitted, only the account's own limit applies."`
 
 	Role    RoomRole          `json:"role,omitempty" doc:"The user's role in the room. Omitted for an application account."`
-	Topics  *TopicPermissions `json:"topics,omitempty" doc:"The topics that the user is restricted to in the room. If omitted, they may use all topics."`
-	Through RoomID            `json:"through,omitempty" doc:"Another room that this role depends on. The role ends when the user leaves that room."`
+	Topics  *TopicPermissions `json:"topics,omitempty" doc:"The topics (message labels, such as deploy.web) that the user is restricted to in the room. If omitted, they may use all topics."`
+	Through RoomID            `json:"through,omitempty" doc:"Set if the user got this role automatically by being a member of another room. This is that room's ID, and leaving it ends the role."`
 	Invited bool              `json:"invited,omitempty" doc:"True if the user must accept an invitation to the room before they get the role."`
 }
 
 // ImpliedAccess is something that a request gives without naming it, because a default fills in what it omits.
 type ImpliedAccess struct {
-	Kind ImpliedKind `json:"kind" doc:"The kind of extra access: permissions, outlasts_group (it continues after the user leaves their group), permanent or role. Later releases may add more."`
+	Kind ImpliedKind `json:"kind" doc:"The kind of extra access: permissions (more subjects), outlasts_group (it continues after the user leaves their single sign-on group), permanent (a temporary role stops expiring) or role (a higher role). Later releases may add more."`
 	Text string      `json:"text" doc:"A description for people, worded to follow the phrase 'the user will'."`
 }
 

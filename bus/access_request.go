@@ -59,5 +59,5 @@ type AccessRequestInfo struct {
 	Why       string    `json:"why" doc:"The reason that the user gave."`
 	At        time.Time `json:"at" doc:"When the request was made."`
 	ExpiresAt time.Time `json:"expires_at" doc:"When the access would expire if the request were approved now."`
-	Through   RoomID    `json:"through,omitempty" doc:"Set if the request was approved automatically because the user belongs to this other room."`
+	Through   RoomID    `json:"through,omitempty" doc:"If the request was approved automatically, the ID of the other room whose membership qualified the user."`
 }

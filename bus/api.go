@@ -67,6 +67,6 @@ type BatchResponses struct {
 // BatchResponse is the response to one request in a batch.
 type BatchResponse struct {
 	Status int    `json:"status"`
-	Effect string `json:"effect,omitempty" doc:"The value of the response's Unibus-Effect header. The value none means that nothing was changed."`
+	Effect string `json:"effect,omitempty" doc:"The Unibus-Effect header that this request would have returned on its own. If it is none, the request certainly changed nothing."`
 	Body   []byte `json:"body" doc:"The response's JSON body, encoded as base64."`
 }

@@ -24,14 +24,14 @@ type ConnectionInfo struct {
 	InBytes       int64     `json:"in_bytes" doc:"The number of bytes received from the client."`
 	OutBytes      int64     `json:"out_bytes"`
 	PendingBytes  int64     `json:"pending_bytes" doc:"The bytes that the server has buffered, waiting for the client to read them."`
-	Line          bool      `json:"line" doc:"True if this is an extra connection that the client opened just for publishing to durable rooms."`
+	Line          bool      `json:"line" doc:"True if this is an extra connection that bypasses NATS, which the client opened for faster publishing to rooms that store their messages."`
 
-	Account AppAccount `json:"app_account,omitempty" doc:"The application account. Omitted if the client is connected to the rooms."`
+	Account AppAccount `json:"app_account,omitempty" doc:"The application account. Omitted if the client is connected to the built-in NATS account that holds the rooms."`
 	Token   string     `json:"token_id,omitempty" doc:"The login token that the client used. Omitted if it logged in with an nkey."`
 	Leaf    bool       `json:"leaf_node,omitempty" doc:"True if this is a NATS leaf node connection. The leaf node's own clients aren't listed."`
 
-	Workload string `json:"workload_login,omitempty" doc:"The name of the workload login that accepted the client."`
-	Instance string `json:"instance,omitempty" doc:"For a workload login, the pod or CI run that connected, such as 'pod shop/billing-7d9f'."`
+	Workload string `json:"workload_login,omitempty" doc:"If a pod or CI job logged in with a token from its platform, the name of the rule (workload login) that accepted it."`
+	Instance string `json:"instance,omitempty" doc:"If the client logged in with a token from its platform, the pod or CI run that it is, such as 'pod shop/billing-7d9f'."`
 }
 
 // ConnectionList lists open connections, sorted by server and cid. The connections to
@@ -47,13 +47,13 @@ type ConnectionList struct {
 type Cluster struct {
 	Node  string        `json:"node" doc:"The node that responded."`
 	Nodes []ClusterNode `json:"nodes"`
-	Size  int           `json:"size,omitempty" doc:"The number of nodes in the cluster, if known. The nodes list omits any that haven't reported since the responding node started."`
+	Size  int           `json:"size,omitempty" doc:"The number of nodes in the cluster, if known. This can be more than the entries in the nodes field, which only lists nodes that the responding node has heard from since it started."`
 
 	// Level is the cluster's storage format. While it is below NewestLevel, an upgrade is unfinished: the cluster
 	// writes in the older format, so that any node can be rolled back.
-	Level       int      `json:"level" doc:"The cluster's storage format version. If it is lower than newest_level, an upgrade is unfinished and the nodes can still be rolled back."`
+	Level       int      `json:"level" doc:"The cluster's storage format version. If it is lower than newest_level, the newest that this node supports, an upgrade is unfinished and the nodes can still be rolled back."`
 	NewestLevel int      `json:"newest_level" doc:"The newest storage format version that the responding node supports."`
-	Older       []string `json:"older" doc:"Services that run a release too old for newest_level."`
+	Older       []string `json:"older" doc:"Services that must be upgraded before the cluster can switch to the newest storage format version (newest_level)."`
 
 	Limits []Limit `json:"limits" doc:"Capacity limits and their usage. Limits for individual rooms and users are only listed once they are 25% used."`
 
@@ -118,7 +118,7 @@ type ClusterNode struct {
 
 	Rates *NodeRates `json:"rates,omitempty" doc:"The current message rates. Omitted until the node has taken two measurements."`
 
-	Notice    *NodeFault `json:"notice,omitempty" doc:"The warning that the node reports in /healthz while it remains in service."`
+	Notice    *NodeFault `json:"notice,omitempty" doc:"A warning from the node's /healthz response, about a problem that doesn't stop it from serving requests."`
 	RoutePort int        `json:"route_port,omitempty" doc:"The port on which the node's nats-server accepts connections from the other servers."`
 
 	// Notices lists the problems that the node's services report in its /healthz, including Notice. Older nodes omit it.
@@ -128,20 +128,20 @@ type ClusterNode struct {
 	Copying *CopyProgress `json:"copying,omitempty" doc:"Present while the node is copying replicas from the other nodes."`
 	// Starting is true after a restart, until the node has found out which replicas its server must copy. A node
 	// reports this only about itself.
-	Starting bool `json:"starting,omitempty" doc:"True if the node has restarted and doesn't know yet which replicas it must copy. Only reported for the responding node."`
+	Starting bool `json:"starting,omitempty" doc:"True if the node has just restarted, and is still working out which stream replicas it must copy from the other nodes. Only reported for the node that answered your request."`
 
 	// Features lists the additions to the node's API that no storage format level implies, such as ReplaceMemberFeature.
 	// It is empty if this node or the responding one is of an earlier release.
-	Features []string `json:"features,omitempty" doc:"Optional API features that the node supports, such as replace-member. Empty if this node or the responding one runs an older release."`
+	Features []string `json:"features,omitempty" doc:"Optional API features that the node supports, such as replace-member. Empty if this node, or the one that answered your request, runs a release too old to report them."`
 }
 
 // NodeRates holds the messages per second that users sent in the ten seconds before At, without the traffic of unibus
 // itself. The rates of all nodes add up to the rates of the cluster.
 type NodeRates struct {
 	At       time.Time     `json:"at"`
-	Plain    float64       `json:"plain" doc:"The total rate of all non-durable rooms, measured slightly earlier. Only one node reports it."`
-	Durable  float64       `json:"durable" doc:"The total rate of messages stored in the durable rooms that this node leads."`
-	Rooms    []MessageRate `json:"rooms" doc:"The 20 busiest durable rooms that this node leads."`
+	Plain    float64       `json:"plain" doc:"The messages per second, across the whole cluster, in rooms that don't store messages. Only one node reports it, so that it is counted once. It is slightly older than the other rates."`
+	Durable  float64       `json:"durable" doc:"The total rate of messages stored in the rooms whose JetStream streams this node leads."`
+	Rooms    []MessageRate `json:"rooms" doc:"The message rates of the 20 busiest rooms whose JetStream streams this node leads."`
 	Accounts []MessageRate `json:"accounts" doc:"The rate at which clients send to this node in each application account, including JetStream API calls and acks."`
 }
 

@@ -15,22 +15,22 @@ type HookInfo struct {
 	CreatedBy string           `json:"created_by"` // nkey, or "direct"
 	ExpiresAt *time.Time       `json:"expires_at"`
 	Secrets   []HookSecretInfo `json:"secrets" doc:"The secrets that are still valid, newest first, without their values. Empty if the webhook has expired."`
-	Signed    bool             `json:"signed,omitempty" doc:"True if senders can authenticate by signing the request body."`
+	Signed    bool             `json:"signed,omitempty" doc:"True if senders can authenticate to the webhook by signing the request body, instead of sending its secret."`
 	Reads     bool             `json:"reads,omitempty" doc:"True if this is a read token, which can read the room but can't publish."`
 	// Stopped reports that the read token is invalid until it is renewed, because the user who saw it has lost access.
-	Stopped  bool   `json:"stopped,omitempty" doc:"True if this read token won't work until it is renewed, because a user who was shown its secret has lost access."`
+	Stopped  bool   `json:"stopped,omitempty" doc:"True if this token for reading the room was disabled because a user who knows its secret has lost access. Renew it to get a new secret that works."`
 	Revision uint64 `json:"revision"`
 
 	ExpectSeconds int64 `json:"expect_seconds,omitempty" doc:"An alert is raised if the webhook receives nothing for this many seconds."` // see Hook.ExpectSeconds
 
 	// SeenThrough is set only in a list of the credentials that a user may know, if the user has not seen this secret themselves.
-	SeenThrough Handle `json:"seen_through,omitempty" doc:"The machine user that was shown the secret, if the user in question may know it only because they may have that machine's private key."`
+	SeenThrough Handle `json:"seen_through,omitempty" doc:"Only set when listing the secrets that a person may know. It names the service account that was shown this webhook's secret. The person wasn't shown it, but may have that account's private key."`
 }
 
 // HookSecretInfo describes one secret of a webhook: who was shown it, and when it expires.
 type HookSecretInfo struct {
-	SeenBy string     `json:"seen_by" doc:"The public nkey of the user who was shown the secret, or the word direct if the operator key was used."`
-	Handle Handle     `json:"handle"` // handle of the user in SeenBy, if there is one
+	SeenBy string     `json:"seen_by" doc:"The public nkey of the user who was shown the secret, or 'direct' if an operator bypassed this API with the cluster's emergency key."`
+	Handle Handle     `json:"handle" doc:"The username of the user who was shown the secret."` // handle of the user in SeenBy, if there is one
 	MadeAt time.Time  `json:"made_at"`
 	Until  *time.Time `json:"until" doc:"When the secret expires, or null if it never does."`
 }
@@ -38,6 +38,6 @@ type HookSecretInfo struct {
 // HookCreated is a hook with its newest secret. The secret is returned only once.
 type HookCreated struct {
 	Hook   HookInfo `json:"hook"`
-	Secret string   `json:"secret" doc:"The webhook's secret, starting with ubh_. Anyone who has it can publish as the webhook or, for a read token, read the room."`
+	Secret string   `json:"secret" doc:"The webhook's secret, starting with ubh_. Anyone who has it can publish to the webhook's room over HTTP. If it was created as a read token, they can read the room instead."`
 	Change Change   `json:"change"`
 }

@@ -27,20 +27,20 @@ type InviteInfo struct {
 	Until     *time.Time `json:"access_until,omitempty" doc:"When the new user's access expires, if the invite sets a fixed time."`
 	CreatedAt time.Time  `json:"created_at"`
 	CreatedBy string     `json:"created_by"` // nkey of the admin, or "direct"
-	UsedBy    *UserKey   `json:"used_by"`
+	UsedBy    *UserKey   `json:"used_by" doc:"The public key, in hex, of the user who registered with this single-use invite, or null if nobody has."`
 	Dead      string     `json:"dead,omitempty" doc:"Why an unused invite is no longer valid, for example because its creator was revoked."`
 	Revision  uint64     `json:"revision"`
 
 	// Reusable is absent for an invite that works once. A reusable invite stays open when Uses has reached its limit. If it
 	// was taken over, CreatedBy is the admin who did that, and TakenOverFrom the one before.
-	Reusable      *InviteReuse `json:"reusable,omitempty" doc:"The settings of a reusable invite. Omitted for a single-use invite."`
+	Reusable      *InviteReuse `json:"reusable,omitempty" doc:"The settings of a reusable invite, which lets many hosts register with one token. Omitted for a single-use invite."`
 	Uses          int          `json:"uses,omitempty" doc:"How many hosts have joined with a reusable invite."`
 	TakenOverFrom string       `json:"taken_over_from,omitempty" doc:"The invite's previous owner, if another admin has taken it over. In that case, created_by is the new owner."`
 
 	Accounts       []AccountAccess `json:"app_accounts,omitempty" doc:"The application accounts that each user who joins is given access to."`
 	DefaultAccount AppAccount      `json:"default_app_account,omitempty" doc:"The account that the new user connects to when they log in with only their nkey."` // see User.DefaultAccount
 
-	IsAuditor bool `json:"auditor,omitempty" doc:"True if the new user becomes an auditor. The role field then says member, unless your client lists auditor in the Unibus-Features request header."` // see AuditorFeature
+	IsAuditor bool `json:"auditor,omitempty" doc:"True if the new user becomes an auditor. Auditors can inspect access, but not change it. For compatibility with older clients, the role field shows them as member unless the Unibus-Features request header lists auditor."` // see AuditorFeature
 }
 
 // InvitedRoom names a room that a new user joins by redeeming an invite, and the user's role in that room.
@@ -48,7 +48,7 @@ type InvitedRoom struct {
 	Room RoomID   `json:"room"`
 	Role RoomRole `json:"role"`
 
-	Topics *TopicPermissions `json:"topics,omitempty" doc:"The topics that the user is restricted to. If omitted, they may use all topics."`
+	Topics *TopicPermissions `json:"topics,omitempty" doc:"The topics (message labels, such as deploy.web) that the user is restricted to. If omitted, they may use all topics."`
 }
 
 // InviteCreated is a new invite with its token. The token is returned only once.

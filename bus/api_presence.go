@@ -15,9 +15,9 @@ const (
 // RoomPresence says which members of a room are connected, and when the others were last seen. Only owners of the room get it.
 type RoomPresence struct {
 	Room    RoomID           `json:"room"`
-	At      time.Time        `json:"at" doc:"When the nodes listed their connections."`
-	Since   *time.Time       `json:"since" doc:"When the nodes started tracking presence, or null if they haven't yet."`
-	Silent  []string         `json:"silent" doc:"The nodes that didn't respond."`
+	At      time.Time        `json:"at" doc:"When the nodes were asked which of the room's members are connected."`
+	Since   *time.Time       `json:"since" doc:"When the nodes started recording when users were last online, or null if they haven't yet."`
+	Silent  []string         `json:"silent" doc:"The nodes that didn't respond, so members who are connected to them can't be detected."`
 	Members []MemberPresence `json:"members"`
 }
 

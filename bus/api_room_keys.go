@@ -6,27 +6,27 @@ import "time"
 // may have changed them, so clients must verify them before use: see package seal.
 type RoomKeys struct {
 	Room    RoomID  `json:"room"`
-	Creator UserKey `json:"creator"`
+	Creator UserKey `json:"creator" doc:"The public key, in hex, of the user who created the room."`
 	// Epoch is the newest key generation, or 0 if the room has no key yet. An incomplete epoch is visible only to owners,
 	// and to admins who can appoint an owner.
-	Epoch         uint64        `json:"epoch" doc:"The version number of the newest room key, or 0 if there is none yet. A partly written version is only visible to owners and admins."`
-	RekeyRequired bool          `json:"rekey_required" doc:"True if an owner must create a new room key."`
-	Why           []RekeyReason `json:"why" doc:"The reasons why the room needs a new key."`
+	Epoch         uint64        `json:"epoch" doc:"The newest version number of the key that encrypts the room's messages, or 0 if there is none yet. If creating a version was interrupted, only owners and admins see that version."`
+	RekeyRequired bool          `json:"rekey_required" doc:"True if an owner must replace the key that encrypts the room's messages, for example because a member has left."`
+	Why           []RekeyReason `json:"why" doc:"The reasons why the key that encrypts the room's messages must be replaced."`
 	// Waiting lists the members who are missing from the newest signed member list, or have a lower role in it.
-	Waiting []WaitingMember `json:"waiting" doc:"Members who are missing from the newest signed member list, or have a lower role in it."`
-	Epochs  []RoomEpoch     `json:"epochs" doc:"The versions of the room key, oldest first."`
+	Waiting []WaitingMember `json:"waiting" doc:"Members who were added or promoted after the room's current encryption key was created, and are waiting for an owner to make that take effect."`
+	Epochs  []RoomEpoch     `json:"epochs" doc:"The versions of the key that encrypts the room's messages, oldest first."`
 	Next    uint64          `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. It is 0 on the last page."`
 	// Begin is the epoch at which a new client may start verifying, because no admin appointed an owner up to that epoch.
 	// 0 means the first epoch.
-	Begin uint64 `json:"begin,omitempty" doc:"The key version from which a new client can start verifying, because no admin appointed an owner before it. 0 means the first version."`
+	Begin uint64 `json:"begin,omitempty" doc:"A shortcut for new clients, which otherwise verify the owners' signatures on every version of the room's key. The server suggests starting at this version, and claims that no admin appointed an owner up to it. 0 means start at the first."`
 }
 
 // RoomEpoch is one key generation (epoch) of an encrypted room. It contains the signed member list, and the room key
 // encrypted for the caller.
 type RoomEpoch struct {
-	Epoch     uint64    `json:"epoch" doc:"The version number of the room key."`
-	Roster    []byte    `json:"roster" doc:"The signed member list for this version of the key."`
-	Envelope  []byte    `json:"envelope,omitempty" doc:"The room key, encrypted for the caller. Omitted if the caller wasn't given this version."`
+	Epoch     uint64    `json:"epoch" doc:"The version number of the key that encrypts the room's messages. It increases each time the key is replaced."`
+	Roster    []byte    `json:"roster" doc:"The list of members who received this version of the room's encryption key, signed by a room owner so that servers can't add anyone."`
+	Envelope  []byte    `json:"envelope,omitempty" doc:"This version of the key to the room's messages, encrypted so that only you can read it. Omitted if you weren't given this version."`
 	CreatedAt time.Time `json:"created_at"`
 }
 
@@ -48,8 +48,8 @@ const (
 // RekeyReason is a reason for a new key, with the member whom it concerns. User is nil
 // if the reason concerns no single member.
 type RekeyReason struct {
-	Why  RekeyCause `json:"why" doc:"A code for the reason. For example, old means that the room key is 30 days old."`
-	User *UserKey   `json:"user" doc:"The member that the reason is about, if there is one."`
+	Why  RekeyCause `json:"why" doc:"A code for why the room's encryption key must be replaced, such as departed (a member left) or old (the key is 30 days old)."`
+	User *UserKey   `json:"user" doc:"The member whose departure or other change means that the room's encryption key must be replaced, if there is one."`
 }
 
 // WaitingMember is a member of an encrypted room who is waiting for the next room key. The newest signed member list omits
@@ -58,12 +58,12 @@ type WaitingMember struct {
 	User   UserKey  `json:"sign_pub"`
 	Handle Handle   `json:"handle"`
 	Role   RoomRole `json:"role"`
-	Has    RoomRole `json:"has,omitempty" doc:"The member's role in the newest signed member list. Omitted if they aren't in that list."`
-	Key    bool     `json:"key" doc:"True if the member has published an encryption key, which they need in order to receive the room key."`
+	Has    RoomRole `json:"has,omitempty" doc:"The role that the member has in the encrypted room for now, according to the member list that an owner last signed. Omitted if they aren't in that list yet."`
+	Key    bool     `json:"key" doc:"True if the member has published an encryption key, without which owners can't send them the key to the room's messages."`
 
 	// Admission is an owner's signed permission to give the member the room key. It has not been verified: see package
 	// seal.
-	Admission []byte `json:"admission,omitempty" doc:"An owner's signed permission to give the member the room key. The server hasn't verified it, so the client must."`
+	Admission []byte `json:"admission,omitempty" doc:"A statement, signed by a room owner, that this member may be given the key to the room's encrypted messages. The server hasn't checked the signature, so verify it before you share the key."`
 }
 
 // MemberKey describes an active room member and the public key with which room keys are encrypted for that member.

@@ -15,20 +15,20 @@ type UserInfo struct {
 	ExpiresAt *time.Time `json:"expires_at"`
 	CreatedAt time.Time  `json:"created_at"`
 	RevokedAt *time.Time `json:"revoked_at"`
-	Budget    int        `json:"budget,omitempty" doc:"The user's quota, as a multiple of the default limits for a member. 0 means the default."`
+	Budget    int        `json:"budget,omitempty" doc:"A multiplier for the user's limits on rooms, storage and write requests per day. For example, 2 doubles the default limits. 0 means the default."`
 	Hook      string     `json:"hook,omitempty" doc:"If the user is a webhook, its room and name, as ROOM/NAME."`
-	Expired   bool       `json:"expired,omitempty" doc:"True if expires_at has passed. In that case, status can still be active."`
-	Account   *Account   `json:"account,omitempty" doc:"The user's single sign-on identity. Ordinary members can only see their own."`
+	Expired   bool       `json:"expired,omitempty" doc:"True if the user's access has expired. Check this as well as the status field, which stays active after an expiry."`
+	Account   *Account   `json:"account,omitempty" doc:"The user's single sign-on identity. Only shown to admins, auditors and the user concerned."`
 	Machine   bool       `json:"machine,omitempty"` // the user is a host or program
-	Invite    string     `json:"invite,omitempty" doc:"The ID of the reusable invite that the user joined with."`
+	Invite    string     `json:"invite,omitempty" doc:"If the user registered with a reusable invite (one token for many hosts), that invite's ID."`
 	Revision  uint64     `json:"revision"`
 
-	DefaultAccount AppAccount `json:"default_app_account,omitempty" doc:"The account that the user connects to when they log in with only their nkey. Ordinary members can only see their own."` // see User.DefaultAccount; visible only to admins and the user
+	DefaultAccount AppAccount `json:"default_app_account,omitempty" doc:"The account that the user connects to when they log in with only their nkey. Only shown to admins, auditors and the user concerned."` // see User.DefaultAccount; visible only to admins and the user
 
-	KeyDisabled bool `json:"key_disabled,omitempty" doc:"True if this machine user's key is disabled, so it can only log in with login tokens or workload logins."`
+	KeyDisabled bool `json:"key_disabled,omitempty" doc:"True if this service account can't log in with its nkey. It must use a token instead, from unibus or from a trusted platform such as Kubernetes."`
 
 	RoleGroup string `json:"role_group,omitempty" doc:"The single sign-on group that makes the user an auditor."`
-	IsAuditor bool   `json:"auditor,omitempty" doc:"True if the user is an auditor. The role field then says member, unless your client lists auditor in the Unibus-Features request header."` // see AuditorFeature
+	IsAuditor bool   `json:"auditor,omitempty" doc:"True if the user is an auditor. Auditors can inspect access, but not change it. For compatibility with older clients, the role field shows them as member unless the Unibus-Features request header lists auditor."` // see AuditorFeature
 }
 
 // UserDetail is one user with their rooms and keys.
@@ -41,7 +41,7 @@ type UserDetail struct {
 	Invitations []RoomInvitation `json:"invitations" doc:"The user's pending invitations to rooms."`
 	Consent     Consent          `json:"consent" doc:"The room invitations that the user accepts automatically."`
 
-	Grants []GrantInfo `json:"grants,omitempty" doc:"The user's access to application accounts. Ordinary members can only see their own."`
+	Grants []GrantInfo `json:"grants,omitempty" doc:"The user's access to application accounts. Only shown to admins, auditors and the user concerned."`
 
 	GroupLimits []GroupLimit `json:"group_limits,omitempty" doc:"Restrictions that admins have placed on the access that the user gets from single sign-on groups."`
 }
@@ -51,7 +51,7 @@ type RoomInvitation struct {
 	Room      RoomID    `json:"room"`
 	Role      RoomRole  `json:"role"`
 	By        UserKey   `json:"by" doc:"The user who sent the invitation."`
-	Handle    Handle    `json:"by_handle"`
+	Handle    Handle    `json:"by_handle" doc:"The username of the user who sent the invitation."`
 	At        time.Time `json:"at"`
 	Durable   bool      `json:"durable"`
 	Encrypted bool      `json:"encrypted"`
@@ -64,7 +64,7 @@ type RoomGrant struct {
 	Durable   bool     `json:"durable"`
 	Encrypted bool     `json:"encrypted"`
 
-	Topics *TopicPermissions `json:"topics,omitempty" doc:"The topics that the user is restricted to, with {handle} replaced by their username. Omitted if they may use all topics."`
+	Topics *TopicPermissions `json:"topics,omitempty" doc:"The topics (message labels, such as deploy.web) that the user is restricted to, with any {handle} placeholder in the patterns replaced by their username. Omitted if they may use all topics."`
 
 	// These two are set only in a [UserDetail].
 	ExpiresAt  *time.Time `json:"expires_at,omitempty" doc:"When the role expires, if it is temporary. Only included in a user's details."`
@@ -75,13 +75,13 @@ type RoomGrant struct {
 type AccessInfo struct {
 	User      UserInfo      `json:"user"`
 	Admitted  bool          `json:"admitted" doc:"True if the user can connect now. If false, no permissions are listed."`
-	Reason    string        `json:"reason" doc:"Why the user can or can't connect: active, suspended, revoked, expired, too_many_rooms or no_grant (no access to their default account)."`
-	Publish   []SubjectRule `json:"publish" doc:"The subjects that the user may publish to when connected to the rooms."`
-	Subscribe []SubjectRule `json:"subscribe" doc:"The subjects that the user may subscribe to when connected to the rooms."`
+	Reason    string        `json:"reason" doc:"Why the user can or can't connect: active, suspended, revoked, expired, too_many_rooms (their permissions don't fit in a login response) or no_grant (no access to the account that they connect to by default)."`
+	Publish   []SubjectRule `json:"publish" doc:"The subjects that the user may publish to when connected to the NATS account that holds the rooms, rather than to an application account."`
+	Subscribe []SubjectRule `json:"subscribe" doc:"The subjects that the user may subscribe to when connected to the NATS account that holds the rooms, rather than to an application account."`
 	Rooms     []RoomGrant   `json:"rooms"`
 
 	// Grants lists the user's application accounts. Publish and Subscribe do not apply there.
-	Grants []GrantInfo `json:"grants,omitempty" doc:"The user's access to application accounts, where the publish and subscribe lists don't apply."`
+	Grants []GrantInfo `json:"grants,omitempty" doc:"The application accounts that the user can access, each with its own permissions. The publish and subscribe fields next to this one only cover rooms."`
 }
 
 // SubjectRule is one NATS subject that a user may publish or subscribe to. Room and Role name the membership that allows
@@ -90,7 +90,7 @@ type SubjectRule struct {
 	Subject string   `json:"subject"`
 	Room    RoomID   `json:"room,omitempty" doc:"The room whose membership gives this permission. Omitted for permissions that every user has."`
 	Role    RoomRole `json:"role,omitempty"`
-	Queue   string   `json:"queue,omitempty" doc:"If any rules for a subject specify a queue group, subscriptions to that subject must use one of those groups."`
+	Queue   string   `json:"queue,omitempty" doc:"The NATS queue group that the user may subscribe in. If a subject is listed with queue groups, the user can only subscribe to it in one of them."`
 }
 
 // FormerName is a previous handle of a renamed user. It stays reserved for that user.
@@ -107,8 +107,8 @@ type KeyRotation = KeyGiven
 // KeyGiven is the older name of [KeyRotation]. New code should use KeyRotation. The type is defined under this name
 // because the released API of other packages refers to it.
 type KeyGiven struct {
-	By     string    `json:"by" doc:"The public nkey of the admin who replaced the key, or the word direct if the operator key was used."`
-	Handle Handle    `json:"by_handle,omitempty"`
+	By     string    `json:"by" doc:"The public nkey of the admin who replaced the key, or 'direct' if an operator bypassed this API with the cluster's emergency key."`
+	Handle Handle    `json:"by_handle,omitempty" doc:"The username of the admin who replaced the key."`
 	At     time.Time `json:"at"`
 }
 

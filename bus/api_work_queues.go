@@ -10,7 +10,7 @@ type QueueStatus struct {
 	Paused bool   `json:"paused"`
 
 	Waiting  uint64     `json:"waiting" doc:"The number of jobs that a worker could take now."`
-	Returned int        `json:"returned" doc:"How many of the waiting jobs have been delivered before."`
+	Returned int        `json:"returned" doc:"How many of the waiting jobs were given to a worker before, but came back to the queue unfinished."`
 	OldestAt *time.Time `json:"oldest_at" doc:"When the oldest waiting job was stored, or null if none is waiting."`
 	Running  int        `json:"running" doc:"The number of jobs that workers are processing."`
 	Delayed  int        `json:"delayed" doc:"The number of failed jobs that are waiting for a retry delay to pass."`
@@ -41,10 +41,10 @@ type JobInfo struct {
 	Job    uint64    `json:"job" doc:"The job's original sequence number, which stays the same when it is retried."`
 	Topic  string    `json:"topic"`
 	NKey   string    `json:"nkey" doc:"The public nkey of the user who published the job."`
-	Handle Handle    `json:"handle,omitempty"` // of its sender; absent if that is no user
+	Handle Handle    `json:"handle,omitempty" doc:"The username of the user who published the job."` // of its sender; absent if that is no user
 	Size   int       `json:"size" doc:"The size of the payload, in bytes."`
-	Time   time.Time `json:"time" doc:"When this record of the job was stored."`
-	Seq    uint64    `json:"seq" doc:"The sequence number of this particular record, which may be the original job, a retry or a dead letter."`
+	Time   time.Time `json:"time" doc:"When this copy of the job (the original, a retry or the record of its failure) was stored in the room."`
+	Seq    uint64    `json:"seq" doc:"The sequence number of the room message that holds this copy of the job. A job is stored again as a new message when it fails permanently or is manually retried."`
 }
 
 // UnfinishedJob is a job that a queue has not finished.
@@ -57,15 +57,15 @@ type UnfinishedJob struct {
 type JobList struct {
 	QueueStatus
 	// Jobs omits delivered jobs whose worker hasn't reported on them yet.
-	Jobs []UnfinishedJob `json:"jobs" doc:"The unfinished jobs, oldest first. A delivered job is omitted until its worker reports on it."`
+	Jobs []UnfinishedJob `json:"jobs" doc:"The queue's unfinished jobs, oldest first. A job that was just delivered is missing until its worker reports its status."`
 }
 
 // DeadLetter describes a job that has failed permanently.
 type DeadLetter struct {
 	JobInfo
 	Deliveries int    `json:"deliveries" doc:"How many times the job was delivered."`
-	Reason     string `json:"reason" doc:"Why the job failed: 'max deliveries' or 'terminated', followed by the worker's own reason if it gave one."`                                                                    // see DeadLetterReasonHeader
-	Omitted    string `json:"omitted,omitempty" doc:"The part of the original job that was too large to store with the dead letter: headers or payload."` // see DeadLetterOmittedHeader
+	Reason     string `json:"reason" doc:"Why the job failed: 'max deliveries' or 'terminated', followed by the worker's own reason if it gave one."`                       // see DeadLetterReasonHeader
+	Omitted    string `json:"omitted,omitempty" doc:"The part of the failed job's message that was too large to copy into this record of its failure: headers or payload."` // see DeadLetterOmittedHeader
 }
 
 // DeadLetterList is a page of the dead letters that nobody has retried or discarded, oldest first.
@@ -106,15 +106,15 @@ func (s DeadLetterSelection) Validate() error {
 type DeadLetterResult struct {
 	Done []uint64 `json:"done" doc:"The jobs that this request retried or discarded."`
 	// Undelayed jobs were named in a retry while they waited for their next attempt, which is now due.
-	Undelayed []uint64 `json:"undelayed,omitempty" doc:"Jobs that were waiting for a retry delay, and will now run without waiting."`
+	Undelayed []uint64 `json:"undelayed,omitempty" doc:"Requested jobs that hadn't failed permanently, but were waiting for their next automatic retry. That retry now happens immediately."`
 	// Unconfirmed jobs are retried only with DeadLetterSelection.Confirm: their sender is revoked, or their headers are lost.
-	Unconfirmed []SkippedJob `json:"unconfirmed" doc:"Jobs that weren't retried because their sender was revoked or their headers were lost. To retry them anyway, set confirm."`
+	Unconfirmed []SkippedJob `json:"unconfirmed" doc:"Jobs that weren't retried because their headers were lost, or because their sender was revoked and they may have been sent with a stolen key. To retry them anyway, repeat the request with confirm set."`
 	// Refused jobs cannot be retried: their payload is lost, or somebody has deleted them.
 	Refused []SkippedJob `json:"refused" doc:"Jobs that can't be retried, because their payload was lost or they were deleted."`
 
 	// If After is not 0, the request ran out of time. Repeat it with these two values in DeadLetterSelection.
-	After   uint64 `json:"after" doc:"If this isn't 0, the request ran out of time. To continue, repeat it with the returned values of after and through."`
-	Through uint64 `json:"through" doc:"The sequence number of the last dead letter that the request covers. Send it back with after to continue."`
+	After   uint64 `json:"after" doc:"If this isn't 0, the request ran out of time after reaching this sequence number. To continue, repeat it with the after and through values from this response."`
+	Through uint64 `json:"through" doc:"The sequence number at which the request stops looking for failed jobs. If it ran out of time, send this value again when you continue, so that jobs that failed since aren't included."`
 }
 
 // SkippedJob is a job whose dead letter stays.
@@ -137,12 +137,12 @@ const (
 type ConsumerInfo struct {
 	Name   string       `json:"name"` // as its clients know it
 	Kind   ConsumerKind `json:"kind" doc:"The type of consumer: queue, durable or ephemeral."`
-	NKey   string       `json:"nkey" doc:"The public nkey of the user who owns the consumer. Empty for a queue."`
-	Handle Handle       `json:"handle,omitempty"`
+	NKey   string       `json:"nkey" doc:"The public nkey of the user who owns the consumer. Empty for a work queue, which is shared between workers."`
+	Handle Handle       `json:"handle,omitempty" doc:"The username of the user who owns the consumer."`
 
 	Lag     uint64     `json:"lag" doc:"The number of messages that haven't been delivered yet."`
 	Unacked int        `json:"unacked" doc:"The number of messages that were delivered but haven't been acknowledged."`
-	LastAt  *time.Time `json:"last_at" doc:"When a message was last delivered, or null if none was since the consumer's leader last changed."`
+	LastAt  *time.Time `json:"last_at" doc:"When a message was last delivered, or null if there has been no delivery since the consumer's leader last changed."`
 	// Silent is true if the consumer has not responded, for example during an election. Its kind and statistics are
 	// then unknown.
 	Silent bool `json:"silent,omitempty" doc:"True if JetStream didn't respond about the consumer, for example during an election. Its kind and statistics are then unknown."`

@@ -26,9 +26,9 @@ type AppCoverage struct {
 	// A stream or consumer that only these nodes have is listed as unavailable, if it was seen before.
 	Missing []string `json:"missing" doc:"Nodes with no current statistics, because they are down, have just started or run an older release. Streams and consumers stored only on them are listed as unavailable."`
 	// Incomplete names the accounts with more streams or consumers, or larger settings, than a node reads.
-	Incomplete []AppAccount `json:"incomplete" doc:"Accounts whose statistics are incomplete, because they have more streams, consumers or configuration than a node will read."`
+	Incomplete []AppAccount `json:"incomplete" doc:"Accounts whose statistics are incomplete. A node limits how much it collects from each account, and these have too many streams or consumers, or too much configuration."`
 
-	Revision string `json:"revision,omitempty" doc:"The version of the cached statistics. Two responses about the same accounts with the same revision are based on the same data."`
+	Revision string `json:"revision,omitempty" doc:"Identifies the snapshot of cached statistics behind this response. If it is the same in two responses about the same accounts, the statistics weren't refreshed in between."`
 }
 
 // AppStreamList lists streams of application accounts, the worst first.
@@ -37,7 +37,7 @@ type AppStreamList struct {
 	Total   int             `json:"total" doc:"The number of matching streams, before offset and limit are applied."`
 	AppCoverage
 
-	History []AppStreamSample `json:"history,omitempty" doc:"Recent totals for all of the account's streams, in which last_seq counts new messages. Only included if the query selects just an account."`
+	History []AppStreamSample `json:"history,omitempty" doc:"Recent samples of the statistics, summed over all of the account's streams. The increase in last_seq between samples is the number of new messages. Only included if the request specifies an account but no stream."`
 }
 
 // AppConsumerList lists consumers of application accounts, the worst first.
@@ -130,9 +130,9 @@ type AppStreamInfo struct {
 	MaxPending         uint64 `json:"max_pending" doc:"The largest number of undelivered messages that any of the stream's durable consumers has."`
 
 	Faults    []AppCondition        `json:"faults,omitempty" doc:"All of the stream's own problems, most serious first. Its consumers' problems aren't included."`
-	Unmatched uint64                `json:"unmatched,omitzero" doc:"For a work queue stream, the number of messages that match no consumer. The real number may be higher."`
-	Lost      uint64                `json:"lost,omitzero" doc:"How many messages that matched no consumer were deleted by the retention limits. Only losses that the nodes observed are counted."`
-	LostAt    time.Time             `json:"lost_at,omitzero" doc:"When the lost count last increased."`
+	Unmatched uint64                `json:"unmatched,omitzero" doc:"For a stream with workqueue retention, a lower bound on the number of messages that no consumer's filter matches, and that nobody will therefore process."`
+	Lost      uint64                `json:"lost,omitzero" doc:"How many messages the stream's retention limits deleted while no consumer's filter matched them, so that nobody processed them. The nodes detect this by polling, so the real number may be higher."`
+	LostAt    time.Time             `json:"lost_at,omitzero" doc:"When messages were last seen to be dropped without having been processed."`
 	Origins   []AppOrigin           `json:"origins,omitempty" doc:"The streams that this stream mirrors or sources, up to 50, with the least healthy first."`
 	Vanished  []AppVanishedConsumer `json:"vanished,omitempty" doc:"Durable consumers that disappeared while they still had messages to process, up to 10, newest first."`
 	Overload  AppOverload           `json:"overload,omitzero" doc:"Present if the stream's queue of incoming messages filled up in the last 15 minutes."`
@@ -146,9 +146,9 @@ type AppStreamInfo struct {
 // AppOverload is what the nodes have seen of the queue in which messages wait until a stream stores them. While that queue is
 // full, nats-server drops new messages.
 type AppOverload struct {
-	Queued int       `json:"queued" doc:"The largest number of messages observed in the queue."`
-	SeenAt time.Time `json:"seen_at" doc:"When the queue was last observed filling up."`
-	FullAt time.Time `json:"full_at,omitzero" doc:"When the queue was last observed at its message limit."`
+	Queued int       `json:"queued" doc:"The largest number of incoming messages that were seen waiting for the stream to store them."`
+	SeenAt time.Time `json:"seen_at" doc:"When incoming messages were last seen piling up because the stream couldn't store them fast enough."`
+	FullAt time.Time `json:"full_at,omitzero" doc:"When the stream's queue of messages waiting to be stored was last seen full, which makes nats-server drop new messages."`
 }
 
 // AppOrigin is a stream that another one mirrors or sources.
@@ -157,7 +157,7 @@ type AppOrigin struct {
 	Mirror      bool         `json:"mirror" doc:"True if the stream is mirrored, and false if it is used as a source."`
 	External    bool         `json:"external" doc:"True if the origin stream is in another account or at a remote site."`
 	Condition   AppCondition `json:"condition" doc:"The state of the copying: ok, behind, silent (no contact with the origin) or diverged (the mirror no longer matches it)."`
-	Lag         uint64       `json:"lag" doc:"How many messages remained to be copied when the latest one arrived."`
+	Lag         uint64       `json:"lag" doc:"How many messages the mirror or source was behind its origin stream, as of the last message that it copied."`
 	SilentSince time.Time    `json:"silent_since,omitzero" doc:"When contact with the origin stream was lost."`
 	ErrorCode   int          `json:"error_code,omitzero" doc:"The JetStream error code from the last attempt to reach the origin stream, such as 10059 if it doesn't exist."`
 
@@ -177,7 +177,7 @@ type AppVanishedConsumer struct {
 // AppRepeats describes a period in which a consumer redelivered the same messages many times.
 type AppRepeats struct {
 	Deliveries uint64    `json:"deliveries"`
-	Messages   uint64    `json:"messages" doc:"An upper bound on the number of distinct messages that were redelivered."`
+	Messages   uint64    `json:"messages" doc:"At most this many different messages were involved in the burst of redeliveries."`
 	Since      time.Time `json:"since"`
 	Until      time.Time `json:"until"`
 }
@@ -191,9 +191,9 @@ const (
 // AppIntent holds the behaviour that the metadata of a consumer or stream declares as intended, so that it isn't
 // reported as a problem. A stream's intent also applies to its consumers, unless they declare their own.
 type AppIntent struct {
-	MaxRestSeconds  int64  `json:"max_rest_seconds,omitzero" doc:"How long messages may wait for an application before a problem is reported. It is set by the metadata key unibus.max_rest."`
-	LossesIntended  bool   `json:"losses_intended,omitzero" doc:"True if the metadata key unibus.losses marks lost messages as expected. They are still counted, but aren't reported as a problem."`
-	InvalidMetadata string `json:"invalid_metadata,omitzero" doc:"The metadata key (unibus.max_rest or unibus.losses) whose value is invalid, and is therefore ignored."`
+	MaxRestSeconds  int64  `json:"max_rest_seconds,omitzero" doc:"How long messages may wait unprocessed before unibus reports a problem. Applications that only read occasionally, such as batch jobs, set it with the JetStream metadata key unibus.max_rest."`
+	LossesIntended  bool   `json:"losses_intended,omitzero" doc:"True if the application has declared, with the JetStream metadata key unibus.losses, that it expects some messages to be dropped unprocessed. They are still counted, but aren't reported as a problem."`
+	InvalidMetadata string `json:"invalid_metadata,omitzero" doc:"Applications can adjust unibus's warnings with the JetStream metadata keys unibus.max_rest and unibus.losses. If one has an invalid value, it is ignored and named here."`
 }
 
 // AppStreamSample holds the statistics of a stream at one point in time.
@@ -215,7 +215,7 @@ type AppConsumerInfo struct {
 	Durable   bool         `json:"durable" doc:"False for an ephemeral consumer, such as a key-value watcher."`
 	Push      bool         `json:"push" doc:"True for a push consumer, and false for a pull consumer."`
 	Connected bool         `json:"connected" doc:"True if an application is subscribed to the consumer or has a pull request open."`
-	Paused    bool         `json:"paused,omitzero" doc:"True if the consumer is paused, even if its condition field reports lost messages instead."`
+	Paused    bool         `json:"paused,omitzero" doc:"True if the consumer is paused. The condition field only shows the most serious problem, so it may not mention the pause."`
 	Leader    string       `json:"leader"`
 
 	Pending     uint64 `json:"pending" doc:"The number of messages that haven't been delivered yet."`
@@ -223,20 +223,20 @@ type AppConsumerInfo struct {
 	MaxUnacked  int    `json:"max_unacked" doc:"The consumer's max_ack_pending setting. Delivery stops when this many messages are unacknowledged. 0 means no limit."`
 	Redelivered int    `json:"redelivered" doc:"The number of unacknowledged messages that were delivered more than once, including those that reached max_deliver."`
 	Deliveries  uint64 `json:"deliveries" doc:"The total number of deliveries since the consumer was created, including redeliveries."`
-	Lost        uint64 `json:"lost" doc:"How many messages were dropped from the consumer's backlog without being acknowledged. Only losses that the nodes observed are counted."`
-	GivenUp     uint64 `json:"given_up,omitzero" doc:"How many of the lost messages reached the max_deliver limit."`
-	Expired     uint64 `json:"expired,omitzero" doc:"How many of the lost messages were delivered, but deleted by retention limits before an ack. Lost messages counted in neither expired nor given_up were never delivered."`
+	Lost        uint64 `json:"lost" doc:"How many messages were dropped from the consumer's backlog without being acknowledged. The nodes detect this by polling, so the real number may be higher."`
+	GivenUp     uint64 `json:"given_up,omitzero" doc:"How many messages JetStream stopped redelivering because they reached max_deliver without an ack. They are included in the lost field's total."`
+	Expired     uint64 `json:"expired,omitzero" doc:"How many messages were delivered, but then deleted by the stream's retention limits before they were acknowledged. They are included in the lost field's total."`
 	AppIntent
 
 	Repeats *AppRepeats `json:"repeats,omitempty" doc:"The most recent burst of redeliveries, if there was one in the last 15 minutes."`
 
 	LastDeliveryAt time.Time `json:"last_delivery_at,omitzero" doc:"When the consumer last delivered a message. Omitted if it has delivered none since its server started."`
 	LastAckAt      time.Time `json:"last_ack_at,omitzero"`
-	StalledSince   time.Time `json:"stalled_since,omitzero" doc:"When the consumer stopped making progress. Only present while it is stalled, which can also be the case while it is losing messages."`
-	LostAt         time.Time `json:"lost_at,omitzero" doc:"When the lost count last increased."`
+	StalledSince   time.Time `json:"stalled_since,omitzero" doc:"When the consumer stopped making progress. Omitted unless it is currently stalled."`
+	LostAt         time.Time `json:"lost_at,omitzero" doc:"When messages were last seen to be dropped without having been processed."`
 	MeasuredAt     time.Time `json:"measured_at"`
 
 	Backlog []uint64 `json:"backlog,omitempty" doc:"The number of undelivered and unacknowledged messages, sampled once a minute for up to an hour, oldest first. Only included for durable consumers, if the query selects a stream."`
 
-	DeliveryHistory []uint64 `json:"delivery_history,omitempty" doc:"The consumer's delivery count at the time of each sample in backlog."`
+	DeliveryHistory []uint64 `json:"delivery_history,omitempty" doc:"The consumer's total number of deliveries, sampled once a minute at the same times as the backlog field."`
 }

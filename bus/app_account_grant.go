@@ -338,18 +338,18 @@ type GrantInfo struct {
 	ExpiresAt *time.Time `json:"expires_at"`
 	Default   bool       `json:"default" doc:"True if this is the account that the user connects to when they log in with only their nkey."` // this is the user's default account: see User.DefaultAccount
 	GrantedAt time.Time  `json:"granted_at"`
-	GrantedBy string     `json:"granted_by" doc:"The public nkey of the admin who granted the access, or one of the words direct (the operator key), sso and invite."`
+	GrantedBy string     `json:"granted_by" doc:"The public nkey of the admin who granted the access, or else 'sso' (a single sign-on group), 'invite', or 'direct' (an operator who bypassed this API with the cluster's emergency key)."`
 
-	UserExpired bool `json:"user_expired,omitempty" doc:"True if the user's access to the cluster has expired. In that case, user_status can still be active."`
+	UserExpired bool `json:"user_expired,omitempty" doc:"True if the user's access to the whole cluster has expired. Check this as well as user_status, which stays active after an expiry."`
 
 	MaxConnections ConnectionLimit `json:"max_connections,omitempty" doc:"The most connections that the user may open to the account. If omitted, only the account's own limit applies."`
 
 	Limited        bool       `json:"limited,omitempty" doc:"True if the access comes from a single sign-on group, but an admin has restricted it for this user. The restriction ends at expires_at."`
 	OverrulesGroup bool       `json:"overrules_group,omitempty" doc:"True if the user was granted the account directly, which overrides the access that they get from a single sign-on group."`
-	Afterwards     *NextGrant `json:"afterwards,omitempty" doc:"The access that the user will have after expires_at. If omitted, they will have none."`
+	Afterwards     *NextGrant `json:"afterwards,omitempty" doc:"The access to the account that the user falls back to when this temporary access expires. If omitted, they will have none."`
 
 	// Ended is set for a grant that is revoked or has expired: see GrantQuery.All. With Limited, the rights are only limits.
-	Ended bool `json:"ended,omitempty" doc:"Set if the grant was revoked or has expired."`
+	Ended bool `json:"ended,omitempty" doc:"Set if the user's access to the account was revoked or has expired."`
 }
 
 // NextGrant is what a user has in an application account when their present grant has expired.

@@ -8,7 +8,7 @@ type AppAccountList struct {
 	Missing []string `json:"missing" doc:"Nodes that didn't respond. Their connections aren't counted, and streams stored only on them aren't listed."`
 	// Leftovers lists the grants, tokens and other records that still refer to accounts which no server has. It is
 	// absent if the query names a user.
-	Leftovers []AppAccountLeftovers `json:"leftovers,omitempty" doc:"Grants, tokens and other records that refer to accounts that no longer exist on any server. Only shown to admins and auditors."`
+	Leftovers []AppAccountLeftovers `json:"leftovers,omitempty" doc:"User permissions, tokens and other records that refer to accounts that no longer exist on any server. Only shown to admins and auditors."`
 }
 
 // AppAccountQuery selects application accounts. Users who aren't admins get only the accounts that they may use.
@@ -20,16 +20,16 @@ type AppAccountQuery struct {
 // AppAccountInfo is the state of an application account.
 type AppAccountInfo struct {
 	Name      AppAccount       `json:"name"`
-	Declared  bool             `json:"declared" doc:"True if the account exists on at least one server. If false, only grants that refer to it remain."`
+	Declared  bool             `json:"declared" doc:"True if the account exists on at least one server. If false, the account is only listed because users are still recorded as having access to it."`
 	MissingOn []string         `json:"missing_on" doc:"Nodes whose server doesn't have the account, although another server does."`
 	Limits    AppAccountLimits `json:"limits"`
 	Usage     AppAccountLimits `json:"usage" doc:"Current usage of each limit. For consumers, this is the count on the stream that has the most."`
-	Users     int              `json:"users" doc:"The number of users who have access to the account, among those selected by the query."`
+	Users     int              `json:"users" doc:"The number of users who have access to the account. If the request filters by user, only matching users are counted."`
 	Streams   []AppStream      `json:"streams"`
 	// Reservations is about ten seconds old. It is nil if a node has not reported its part, and with direct access.
-	Reservations *AppReservations `json:"reservations,omitempty" doc:"The space reserved by the account's streams, as of about ten seconds ago. Not available if a node hasn't reported."`
+	Reservations *AppReservations `json:"reservations,omitempty" doc:"The disk space and memory that the account's streams reserve with max_bytes, as of about ten seconds ago. Not available if any node's statistics are missing."`
 	// Shares are those from and to this account that any server has.
-	Shares []AppShareInfo `json:"shares,omitempty" doc:"The exports from and imports to this account."`
+	Shares []AppShareInfo `json:"shares,omitempty" doc:"The subjects, services and consumers that this account exports to other accounts, or imports from them."`
 	// Leaves is set if any server allows leaf nodes in this account.
 	Leaves *LeafSettings `json:"leaves,omitempty" doc:"The settings that a leaf node needs to connect. Only present if the account allows leaf nodes."`
 	// StrictWildcards is set if every running server is nats-server 2.15.4 or later. See [SubjectPermissions.DecideIn].

@@ -5,17 +5,17 @@ package bus
 // is sorted.
 type AppAccountLeftovers struct {
 	Account  AppAccount `json:"app_account"`
-	Grants   []Handle   `json:"grants,omitempty" doc:"Users who have access to the account other than through a configured single sign-on group. Revoked users are included, because they would get it back with a new key."`
+	Grants   []Handle   `json:"grants,omitempty" doc:"Users who are still recorded as having access to the removed account, apart from those who get it from a single sign-on group. Revoked users are included, because giving them a new key would restore their access."`
 	Tokens   []string   `json:"tokens,omitempty" doc:"The IDs of the account's login tokens that are still valid."`
-	Defaults []Handle   `json:"defaults,omitempty" doc:"Users who have this account as their default account."`
-	Invites  []string   `json:"invites,omitempty" doc:"The IDs of open reusable invites that give access to the account."`
+	Defaults []Handle   `json:"defaults,omitempty" doc:"Users who are still set to connect to the removed account when they log in with only their nkey."`
+	Invites  []string   `json:"invites,omitempty" doc:"The IDs of reusable (multi-host) invites that still work, and give new users access to the removed account."`
 	Groups   []string   `json:"groups,omitempty" doc:"The single sign-on groups that give access to the account."`
 
-	Workloads []string `json:"workload_logins,omitempty" doc:"The account's workload logins, each written as 'NAME of MACHINE'. A workload login stops working when its machine user loses access to the account."`
+	Workloads []string `json:"workload_logins,omitempty" doc:"The rules that let pods or CI jobs log in to the removed account, each written as 'RULE of USER'. A rule stops working when its user loses access to the account."`
 
 	// Grants and invites that have ended give no access by themselves.
-	EndedGrants  []Handle `json:"ended_grants,omitempty" doc:"Users who no longer have access, but would get their previous permissions back if granted the account again without explicit permissions."`
-	EndedInvites []string `json:"ended_invites,omitempty" doc:"The IDs of reusable invites that are no longer valid, but would give access to the account if they were renewed."`
+	EndedGrants  []Handle `json:"ended_grants,omitempty" doc:"Users whose access to the account has ended, but whose old permissions are still stored. Giving them access again without specifying permissions would restore the old ones."`
+	EndedInvites []string `json:"ended_invites,omitempty" doc:"The IDs of reusable (multi-host) invites that no longer work, but would give access to the removed account again if an admin renewed them."`
 }
 
 // HasOnlyEnded reports whether l contains nothing but grants and invites that have ended.

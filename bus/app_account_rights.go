@@ -91,12 +91,12 @@ func (p SubjectPatterns) includes(other SubjectPatterns) bool {
 // Presets, Responses and Inbox need the mode [AccountPatterns] and storage level 10. Each counts as an allow list:
 // presets for both directions, responses for publishing, and an inbox for subscribing.
 type AccountRights struct {
-	Mode      AccountMode     `json:"mode" doc:"The level of access: unrestricted, subscribing only, or restricted by the other fields (patterns)."`
+	Mode      AccountMode     `json:"mode" doc:"The kind of access to the account: unrestricted, subscribing only, or patterns (limited by the publish, subscribe and presets fields)."`
 	Publish   SubjectPatterns `json:"publish,omitzero" doc:"The subjects that the user may publish to. Only used if mode is patterns."`
 	Subscribe SubjectPatterns `json:"subscribe,omitzero" doc:"The subjects that the user may subscribe to. Only used if mode is patterns."`
 
-	Presets   []Preset  `json:"presets,omitempty" doc:"Named sets of permissions, such as read-bucket:carts. If any are set, the user may only do what the presets and the allow lists permit."`
-	Responses Responses `json:"responses,omitzero" doc:"Lets the user reply to requests on any reply subject, like allow_responses in nats-server. All other publishing must then be allowed explicitly."`
+	Presets   []Preset  `json:"presets,omitempty" doc:"Built-in permission sets, such as read-bucket:carts for reading the key-value bucket carts. If any are set, the user may only use what they permit, plus the subjects allowed in publish and subscribe."`
+	Responses Responses `json:"responses,omitzero" doc:"Lets the user reply to requests on any reply subject, like allow_responses in nats-server. Once this is set, the user can only publish other messages to subjects that are explicitly allowed."`
 
 	// Inbox is the prefix that the user's applications must give their inboxes, or empty for the default. See
 	// [PrivateInbox].

@@ -51,10 +51,10 @@ type AppShare struct {
 type AppShareInfo struct {
 	AppShare
 	// MissingOn names the nodes whose server lacks the share, although another has it: it is being added or removed.
-	MissingOn []string `json:"missing_on" doc:"Nodes whose server doesn't have the share although another does, because it is still being added or removed."`
+	MissingOn []string `json:"missing_on" doc:"Nodes whose nats-server doesn't have this export between accounts, although another node's does, because it is still being added or removed."`
 	// Warnings describe side effects that aren't obvious: an [IndirectShare], or that the importer's acks delete
 	// messages.
-	Warnings []string `json:"warnings,omitempty" doc:"Side effects of the share that aren't obvious, for example that the importer's acks delete messages."`
+	Warnings []string `json:"warnings,omitempty" doc:"Side effects of this export between accounts, for example that acks from the importing account delete messages from the exporting account's stream."`
 }
 
 // ParseShare parses and validates a share between two accounts, written as a row of the inventory (the cluster's

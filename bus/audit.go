@@ -37,12 +37,12 @@ type AuditEntry struct {
 	At       time.Time `json:"at"`
 	Kind     AuditKind `json:"kind"`
 	Action   string    `json:"action" doc:"What was done, such as user.add, room.member.remove or connect."`
-	Actor    string    `json:"actor,omitempty" doc:"The public nkey of the user who acted, or the word direct if the operator key was used."`
+	Actor    string    `json:"actor,omitempty" doc:"The public nkey of the user who acted, or 'direct' if an operator bypassed this API with the cluster's emergency key."`
 	User     string    `json:"user,omitempty" doc:"The public nkey of the affected user."`
 	Room     RoomID    `json:"room,omitempty"` // the affected room
 	From     string    `json:"from,omitempty" doc:"The caller's network address."`
-	Request  string    `json:"request,omitempty" doc:"The request ID. The entries for an attempt and its outcome have the same ID."`
-	Result   string    `json:"result" doc:"The outcome of the action. Empty in an entry that records an attempt."`
+	Request  string    `json:"request,omitempty" doc:"The ID of the API request. A change is logged twice, when it is attempted and when its outcome is known, and both entries have this ID."`
+	Result   string    `json:"result" doc:"The outcome of the action. Empty if this entry was written before the action ran, in which case a later entry has the outcome."`
 	Code     Code      `json:"code,omitempty" doc:"The error code, if the action was rejected or failed."`
 	Revision uint64    `json:"revision,omitempty"`
 	Detail   string    `json:"detail,omitempty" doc:"A short description for people."`
@@ -57,7 +57,7 @@ type AuditEntry struct {
 type AuditRecord struct {
 	AuditEntry
 	Seq      uint64 `json:"seq" doc:"The sequence number of the block (a batch of entries) that contains this entry."`
-	Index    int    `json:"index" doc:"The entry's position within its block."`
+	Index    int    `json:"index" doc:"The entry's position within the batch of entries (block) that it was stored in."`
 	Instance string `json:"instance" doc:"The process that wrote the entry, such as membership-n1, authcallout-n2 or unibusctl-direct."`
 }
 
@@ -71,8 +71,8 @@ type AuditBlock struct {
 // AuditBlocks is a page of blocks in order, with the current first and last sequence numbers of the audit log.
 type AuditBlocks struct {
 	Blocks []AuditBlock `json:"blocks"`
-	First  uint64       `json:"first" doc:"The sequence number of the oldest block in the audit log."`
-	Last   uint64       `json:"last" doc:"The sequence number of the newest block in the audit log."`
+	First  uint64       `json:"first" doc:"The JetStream sequence number of the oldest block (batch of entries) in the audit log."`
+	Last   uint64       `json:"last" doc:"The JetStream sequence number of the newest block (batch of entries) in the audit log."`
 }
 
 // AuditReport is the result of verifying the whole audit log.
@@ -83,19 +83,19 @@ type AuditReport struct {
 	Dropped     uint64           `json:"dropped" doc:"The number of entries that the services reported being unable to write."`
 	Chains      []AuditChain     `json:"chains"`
 	Checkpoints int              `json:"checkpoints" doc:"The number of checkpoints, which are periodic signatures over the log so far."`
-	Signers     []string         `json:"signers" doc:"The public nkeys that signed the checkpoints."`
-	Unsigned    int              `json:"unsigned" doc:"The number of blocks that aren't covered by a signature yet."`
+	Signers     []string         `json:"signers" doc:"The public nkeys that made the audit log's periodic signatures (checkpoints)."`
+	Unsigned    int              `json:"unsigned" doc:"The number of blocks (batches of entries) that the log's periodic signatures don't cover yet."`
 	Findings    []AuditFinding   `json:"findings"`
 	FirstSeq    uint64           `json:"first_seq"`
 	LastSeq     uint64           `json:"last_seq"`
-	Kept        []AuditRetention `json:"kept" doc:"How far back each of the audit log's streams goes."`
+	Kept        []AuditRetention `json:"kept" doc:"How much history each of the JetStream streams that store the audit log contains."`
 
 	// UntrustedSigners are the nkeys that have signed a checkpoint, but aren't trusted. Each is either a former key of
 	// the cluster or a forger's. Nodes of earlier releases don't list them.
-	UntrustedSigners []string `json:"untrusted_signers,omitempty" doc:"Keys that signed a checkpoint but aren't trusted. Each is either a previous key of the cluster or a sign of forgery."`
+	UntrustedSigners []string `json:"untrusted_signers,omitempty" doc:"Keys that signed part of the audit log, but aren't among the keys that this check trusts. Each is either a previous key of the cluster or a sign of forgery."`
 
 	// Notes are observations that do not affect OK, such as a writer whose clock went back.
-	Notes []AuditFinding `json:"notes,omitempty" doc:"Observations that don't affect ok, such as a node's clock going backwards."`
+	Notes []AuditFinding `json:"notes,omitempty" doc:"Oddities that don't count as tampering, such as a node's clock going backwards."`
 }
 
 // AuditRetention describes the retention of one stream of the audit log. The stream must contain all entries since its
@@ -112,16 +112,16 @@ type AuditKept struct {
 
 // AuditChain summarizes the hash-linked audit log blocks that one program instance has written.
 type AuditChain struct {
-	Instance string `json:"instance" doc:"The process that wrote the blocks, such as membership-n1."`
-	First    uint64 `json:"first" doc:"The number of the oldest block that is still stored."`
-	Last     uint64 `json:"last" doc:"The number of the newest block."`
-	Head     string `json:"head" doc:"The hash of the newest block, in hex."`
+	Instance string `json:"instance" doc:"The service process that wrote this part of the audit log, such as membership-n1."`
+	First    uint64 `json:"first" doc:"The number of the oldest stored block (batch of audit log entries) from this process, which numbers its blocks consecutively."`
+	Last     uint64 `json:"last" doc:"The number of the newest block (batch of audit log entries) from this process, which numbers its blocks consecutively."`
+	Head     string `json:"head" doc:"The hash of the newest block (batch of audit log entries) that this process wrote, in hex."`
 }
 
 // AuditFinding is one integrity problem in the audit log, with its position.
 type AuditFinding struct {
-	Seq      uint64 `json:"seq" doc:"The sequence number of the affected block, or 0 if the problem isn't about a stored block."`
-	Instance string `json:"instance" doc:"The process that wrote the affected block."`
-	N        uint64 `json:"n" doc:"The block's number among those written by the same process."`
+	Seq      uint64 `json:"seq" doc:"The JetStream sequence number of the block (batch of audit log entries) that has the problem, or 0 if the problem isn't in a stored block."`
+	Instance string `json:"instance" doc:"The service process, such as membership-n1, that wrote the block (batch of audit log entries) in which the problem was found."`
+	N        uint64 `json:"n" doc:"The number of the block (batch of audit log entries) that has the problem. Each process numbers the blocks that it writes consecutively."`
 	Problem  string `json:"problem"`
 }

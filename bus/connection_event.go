@@ -33,7 +33,7 @@ type ConnectionEvent struct {
 	Address string `json:"address"`
 	Client  string `json:"client,omitempty" doc:"The connection name that the client chose. Treat it as untrusted text."`
 
-	Unverified bool `json:"unverified,omitempty" doc:"True if the client presented this user's public key or token ID without proving that it is the user."`
+	Unverified bool `json:"unverified,omitempty" doc:"True if the client claimed to be this user, by public key or token ID, but didn't prove it. The attempt may have come from someone else."`
 	Routine    bool `json:"routine,omitempty" doc:"True if the event is normal, such as a client closing its own connection."`
 	Recovered  bool `json:"recovered,omitempty" doc:"True if the user has successfully connected to the same account since this event."`
 }
@@ -57,10 +57,10 @@ type ConnectionEventList struct {
 // appear only in the servers' logs.
 type UserDiagnosis struct {
 	User   UserInfo         `json:"user"`
-	Grants []GrantInfo      `json:"grants" doc:"The user's access to application accounts, including the last grant for each account that they no longer have."`
+	Grants []GrantInfo      `json:"grants" doc:"The user's access to application accounts, including accounts that they have lost access to, with the permissions that they last had there."`
 	Tokens []LoginTokenInfo `json:"tokens" doc:"The user's login tokens, including expired and revoked ones."`
 
-	Workloads []WorkloadInfo `json:"workload_logins,omitempty" doc:"The user's workload logins, including those that no longer work."`
+	Workloads []WorkloadInfo `json:"workload_logins,omitempty" doc:"The rules (workload logins) that let pods or CI jobs log in as this user, including those that no longer work."`
 
 	Connections     []ConnectionInfo `json:"connections" doc:"The user's open connections. If there are more than 100, those with the most pending bytes are listed."`
 	ConnectionCount int              `json:"connection_count"`

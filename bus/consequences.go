@@ -16,26 +16,26 @@ type UserAccess struct {
 	Rooms  []RoomGrant      `json:"rooms,omitempty"`
 	Grants []GrantInfo      `json:"grants,omitempty"`
 	Tokens []LoginTokenInfo `json:"tokens,omitempty" doc:"The user's own login tokens."`
-	Seen   Credentials      `json:"seen" doc:"Other users' credentials that this user created or was shown, using their current key or an earlier one."`
+	Seen   Credentials      `json:"seen" doc:"Other users' keys and tokens whose secrets this user may know, because they created or were shown them. This includes what they did before replacing their own key."`
 
-	Workloads []WorkloadInfo `json:"workload_logins,omitempty" doc:"The user's own workload logins."`
+	Workloads []WorkloadInfo `json:"workload_logins,omitempty" doc:"The rules (workload logins) that let pods or CI jobs log in as this user with a token from their platform."`
 }
 
 // Credentials lists things that have a secret, without the secrets.
 type Credentials struct {
-	Keys    []UserInfo       `json:"keys,omitempty" doc:"Users whose private keys are among these credentials."`
+	Keys    []UserInfo       `json:"keys,omitempty" doc:"Users whose private keys count as credentials in this list, for example because the person under review generated them."`
 	Tokens  []LoginTokenInfo `json:"tokens,omitempty"`
-	Hooks   []HookInfo       `json:"hooks,omitempty" doc:"Webhooks and read tokens whose secrets are among these credentials."`
+	Hooks   []HookInfo       `json:"hooks,omitempty" doc:"Webhooks and read tokens (secrets for publishing to or reading a room over HTTP), listed without the secrets themselves."`
 	Invites []InviteInfo     `json:"invites,omitempty"`
 
 	// Workload logins and issuers have no secret, but their creator may have specified a repository or keys that they
 	// control.
-	Workloads []WorkloadInfo `json:"workload_logins,omitempty" doc:"Workload logins have no secret, but their creator may have pointed them at a repository that they control."`
-	Issuers   []IssuerName   `json:"issuers,omitempty" doc:"Issuers have no secret, but their creator may have supplied signing keys that they control."`
+	Workloads []WorkloadInfo `json:"workload_logins,omitempty" doc:"Rules that let pods or CI jobs log in with their platform's token. They contain no secret, but whoever created one could still log in if it trusts a repository that they control."`
+	Issuers   []IssuerName   `json:"issuers,omitempty" doc:"Trusted token issuers, such as Kubernetes clusters, that the user configured. If the user supplied their own signing keys, they could still forge the issuer's tokens and log in."`
 
 	// UnmarkedUsers were invited or added by the user, and aren't marked as machines. No record says whether they are
 	// people with keys of their own, or applications whose key the user generated.
-	UnmarkedUsers []Handle `json:"unmarked_users,omitempty" doc:"Users that this user invited or added, who aren't marked as machine users but may be applications."`
+	UnmarkedUsers []Handle `json:"unmarked_users,omitempty" doc:"Users that the person under review invited or added, and who aren't marked as service accounts. If any is really an application, that person may have generated and kept its private key."`
 }
 
 // Consequences describes the effects of a change on one user.
@@ -47,7 +47,7 @@ type Consequences struct {
 	Narrows bool `json:"narrows,omitempty" doc:"True if the user loses a permission, or keeps one for less time."`
 
 	// LosesAccess is set if the user could use the bus, and now cannot, or is a member whose last room or grant has gone.
-	LosesAccess bool `json:"loses_access,omitempty" doc:"True if the user can no longer use the cluster, or is a member who lost their last room or account."`
+	LosesAccess bool `json:"loses_access,omitempty" doc:"True if the user can no longer use the cluster, or is an ordinary user who has no rooms or application accounts left."`
 
 	// Ended lists the credentials that worked before the change and never work again, even if the change is undone. Each
 	// token in it says why it has ended.
@@ -56,18 +56,18 @@ type Consequences struct {
 	// Left lists the credentials in UserAccess.Seen that still work, and that give more than the user has after the
 	// change, or will have after their expiry. It does not depend on the user's earlier rights, so a repeated revoke
 	// lists the same credentials again.
-	Left Credentials `json:"left,omitzero" doc:"Credentials that the user created or was shown, and that still work after the change."`
+	Left Credentials `json:"left,omitzero" doc:"Credentials that still work after the change, and whose secrets the user may know because they created or were shown them. Consider replacing them."`
 
 	// Expiring lists the credentials that work now, and will end permanently at an expiry of the user or of a grant
 	// that the change sets or brings forward.
 	Expiring Credentials `json:"expiring,omitzero" doc:"Credentials that will stop working at the new expiry time of the user or their account access."`
 
 	// StillEnded lists the workload logins that have ended with an earlier grant for an account that the user now gets again.
-	StillEnded []WorkloadInfo `json:"still_ended,omitempty" doc:"Workload logins that stopped working when the user previously lost access to the account. Granting access again doesn't restore them."`
+	StillEnded []WorkloadInfo `json:"still_ended,omitempty" doc:"Rules for logging in from pods or CI jobs (workload logins) that stopped working when the user previously lost access to the account. Giving the user access again doesn't restore them."`
 
 	// LeftIn lists the application accounts in which the user loses permissions. What the user has set up there keeps
 	// running regardless: streams with their schedules and republishing, and push consumers.
-	LeftIn []AppAccount `json:"left_in,omitempty" doc:"Accounts in which the user loses permissions, but anything that they set up, such as a stream's republishing or a push consumer, keeps running."`
+	LeftIn []AppAccount `json:"left_in,omitempty" doc:"Application accounts in which the user loses permissions. Review them, because anything that the user set up there, such as a push consumer, keeps running and may still send data out."`
 }
 
 // GrantDiff is the change of one user's access to one application account.

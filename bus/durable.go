@@ -159,7 +159,7 @@ func (m StoredMessage) ToReceived(room RoomID, by Handle, hook HookName, next ui
 // MinAgeSeconds keeps a flood from evicting recent messages: if MaxBytes is reached and all messages are younger than
 // that, the room rejects new messages instead. MaxMessages deletes messages of any age.
 type Retention struct {
-	MinAgeSeconds int64 `json:"min_age_seconds,omitempty" doc:"Messages younger than this aren't deleted to stay within max_bytes. The room rejects new messages instead. 0 selects the default."`
+	MinAgeSeconds int64 `json:"min_age_seconds,omitempty" doc:"Protects recent messages when the room is full (max_bytes). If making space would delete messages younger than this, new messages are rejected instead. 0 selects the default."`
 	MaxAgeSeconds int64 `json:"max_age_seconds" doc:"Messages older than this are deleted. 0 means no limit."`
 	MaxBytes      int64 `json:"max_bytes" doc:"The most space that the room's messages can use on each node. 0 selects the default."`
 	MaxMessages   int64 `json:"max_messages" doc:"The most messages that the room keeps, regardless of their age. 0 means no limit."`
@@ -176,7 +176,7 @@ type Retention struct {
 	// Jobs makes the room a job room, which never drops an unfinished job. It removes a job when every queue that takes
 	// it has finished it, and rejects new messages when it is full. A durable room can become a job room, and cannot
 	// change back. It requires storage level 9.
-	Jobs bool `json:"jobs,omitempty" doc:"If true, the room keeps each job until all its queues have finished it, and rejects new messages when it is full. This can't be turned off again."`
+	Jobs bool `json:"jobs,omitempty" doc:"If true, the room keeps each message until all its work queues have processed it. When full, it rejects new messages instead of deleting old ones. This can't be turned off again."`
 }
 
 // The bounds of a Retention.

@@ -21,15 +21,15 @@ const (
 type Forward struct {
 	V      int        `json:"v"`
 	Room   RoomID     `json:"room"`
-	User   UserKey    `json:"user"`
+	User   UserKey    `json:"user" doc:"The public key, in hex, of the user that the forwarding process logs in as."`
 	Name   HookName   `json:"name"`
 	Next   uint64     `json:"next" doc:"The sequence number of the first message that hasn't been forwarded yet."`
-	At     time.Time  `json:"at,omitzero" doc:"The timestamp of the last message before next, if there is one."`
-	Holder string     `json:"holder" doc:"The process that is running the forwarder, as HOST/PROCESS. Empty after a clean stop."`
-	Since  time.Time  `json:"since" doc:"When the current process took over the forwarder."`
+	At     time.Time  `json:"at,omitzero" doc:"The timestamp of the last room message that was forwarded to the other system, if there is one."`
+	Holder string     `json:"holder" doc:"The process that is currently forwarding the room's messages to the other system, as HOST/PROCESS. Empty if it shut down normally and no other has taken over."`
+	Since  time.Time  `json:"since" doc:"When the current process took over forwarding the room's messages to the other system."`
 	Stuck  *time.Time `json:"stuck,omitempty" doc:"When forwarding started to fail. Omitted while it works."`
-	Why    string     `json:"why,omitempty" doc:"The most recent error from the destination. Empty for an encrypted room."`
-	Ended  bool       `json:"ended,omitempty" doc:"True if the forwarder was removed."`
+	Why    string     `json:"why,omitempty" doc:"The most recent error from the system that the messages are forwarded to. Empty for an encrypted room, because an error could reveal a message's contents."`
+	Ended  bool       `json:"ended,omitempty" doc:"True if the forwarder (a process that delivers a room's messages to another system) was removed."`
 }
 
 // Validate checks that the stored state of a forwarder is well formed. No access decision depends on it.
@@ -63,8 +63,8 @@ const (
 type ForwardInfo struct {
 	Forward
 	Handle   Handle    `json:"handle"`
-	Seen     time.Time `json:"seen" doc:"When the forwarder last reported in."`
-	Is       string    `json:"is" doc:"The forwarder's state: works, stuck (the destination rejects messages) or unheld (not running on any host)."`
+	Seen     time.Time `json:"seen" doc:"When the process that forwards the room's messages to another system last saved its progress."`
+	Is       string    `json:"is" doc:"Whether the room's messages are reaching the system that they are forwarded to: works, stuck (the destination rejects messages) or unheld (not running on any host)."`
 	Revision uint64    `json:"revision"`
 }
 

@@ -41,7 +41,7 @@ type Issuer struct {
 
 	// Cluster is a random ID that the first issuer of a cluster gets, and the later ones copy. Each audience contains it, so that a
 	// token for staging is useless in production, even if both have the same access file.
-	Cluster string `json:"cluster" doc:"A random ID for this unibus cluster. It is part of every workload login's audience, so tokens for one cluster don't work on another."`
+	Cluster string `json:"cluster" doc:"A random ID for this unibus cluster. Tokens from the issuer must include it in their audience (aud claim), so that a token meant for one cluster doesn't work on another."`
 
 	ChangedAt time.Time `json:"changed_at" doc:"When an admin last changed the issuer. Automatic key downloads don't count as changes."`
 	ChangedBy string    `json:"changed_by"` // nkey of the admin, or "direct"
@@ -123,7 +123,7 @@ func checkIssuerURL(s string) error {
 // IssuerInfo describes an issuer.
 type IssuerInfo struct {
 	Issuer
-	Logins int `json:"workload_logins" doc:"The number of active workload logins that use this issuer."`
+	Logins int `json:"workload_logins" doc:"The number of active rules (workload logins) that let pods or CI jobs log in with this issuer's tokens."`
 
 	// Only the membership services know how the last fetch went, so they are absent with --direct.
 	FetchedAt  *time.Time `json:"fetched_at,omitempty" doc:"When the signing keys were last downloaded successfully, as far as the responding node knows."`

@@ -135,10 +135,10 @@ const EncryptionKeySize = 1184 + 32
 // key, so no server can replace it. N numbers the user's successive encryption keys. A client rejects a key with a lower N
 // than it has already seen.
 type EncryptionKey struct {
-	N         uint64    `json:"n" doc:"The key's version number, starting at 1. Clients reject a key with a lower number than one they have already seen."`
+	N         uint64    `json:"n" doc:"The key's version number, starting at 1. Clients reject a lower number than they have already seen for this user, so that a server can't bring back an old key."`
 	Public    []byte    `json:"public" doc:"The combined ML-KEM-768 and X25519 public key."`
 	CreatedAt time.Time `json:"created_at"` // with a precision of milliseconds
-	Signature []byte    `json:"signature" doc:"A signature made with the user's identity key, so that a server can't substitute another key."`
+	Signature []byte    `json:"signature" doc:"A signature of this encryption key, made with the key that the user logs in with, so that a server can't substitute another key."`
 }
 
 // encryptionKeyDomain is the domain separation prefix for the signature of an EncryptionKey. Neither a NATS nonce nor an

@@ -199,11 +199,11 @@ type LoginTokenInfo struct {
 
 	// EndsAt is set if the token works, but will end before its own expiry, because its grant or its user expires.
 	// EndsWith says which of the two. See End.
-	EndsAt   *time.Time `json:"ends_at,omitempty" doc:"When the token will stop working. Only present if its user, or their access to the account, expires before the token does."`
-	EndsWith TokenBound `json:"ends_with,omitempty" doc:"What expires at ends_at: user (the user) or grant (their access to the account)."`
+	EndsAt   *time.Time `json:"ends_at,omitempty" doc:"Set if the token will stop working before its own expiry time, because its user, or their access to the account, expires first. This is that earlier time."`
+	EndsWith TokenBound `json:"ends_with,omitempty" doc:"Why the token will stop working before its own expiry time: user (its user expires first) or grant (the user's access to the account does)."`
 
 	// LastUsed is roughly when a connection last had the token. It is null if the nodes know of none, and with --direct.
-	LastUsed *time.Time `json:"last_used" doc:"When the token was last used, which can be five minutes out of date. It is null if no use is known, or if you bypass the API with the operator key."`
+	LastUsed *time.Time `json:"last_used" doc:"When the token was last used, which can be five minutes out of date. It is null if no use is known. Only the API tracks this, so it is also null in the output of unibusctl --direct."`
 }
 
 // LoginTokenCreated is a new login token with its secret, which is returned only once.

@@ -38,7 +38,7 @@ type NodeFault struct {
 	What string `json:"what"`
 	Next string `json:"next"`
 
-	Code   FaultCode `json:"code,omitempty" doc:"A stable code for the problem. Use it in scripts, because the wording of what may change. Older releases may omit it."`
+	Code   FaultCode `json:"code,omitempty" doc:"A stable code for the problem. Use it in scripts, because the problem's description may be reworded. Older releases may omit it."`
 	Stream string    `json:"stream,omitempty"` // with a Code that is about one stream
 }
 

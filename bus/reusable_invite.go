@@ -23,7 +23,7 @@ const (
 // InviteReuse holds the settings of a reusable invite, with which many hosts enrol themselves. It needs storage level 8.
 type InviteReuse struct {
 	// MaxUses is how many handles the invite creates at most. Revoking a host frees no use, and reclaiming a handle takes none.
-	MaxUses int `json:"max_uses" doc:"The most usernames that the invite can create. Revoking a host doesn't free up a use, and reusing a username doesn't take one."`
+	MaxUses int `json:"max_uses" doc:"The most hosts that can register with the invite, counted by distinct username. Revoked hosts still count. A host that takes over an existing username doesn't add to the count."`
 	// Handles is the pattern of those handles: a prefix and a star, such as "web-*".
 	Handles string `json:"handles" doc:"The pattern that the hosts' usernames must match: a prefix followed by a star, such as web-*."`
 	// ReclaimAfter is the number of seconds that a host must have been absent before a new key can have its handle. 0 means never.

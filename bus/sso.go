@@ -45,17 +45,17 @@ type SSOSettings struct {
 	Redirect     string `json:"redirect,omitempty" doc:"The OIDC redirect URI. The default is http://127.0.0.1/."`
 	ClientSecret string `json:"client_secret,omitempty" doc:"The OIDC client secret, for providers that require one even for public clients. It isn't confidential, because every client can read it."`
 	CA           string `json:"ca,omitempty" maxLength:"16384" doc:"The CA certificates (PEM) to trust when connecting to the identity provider. If omitted, the system CAs are used."`
-	NoReplace    bool   `json:"no_replace,omitempty" doc:"If true, users can't replace a lost key by signing in again."`
+	NoReplace    bool   `json:"no_replace,omitempty" doc:"Normally, a user who has lost their private key can register a new one by signing in again. If true, they can't."`
 
 	// Previous lists the issuers and clients that were configured earlier. It is stored from storage level 8 on. In a
 	// request, nil keeps the stored list unless Issuer or Client changes.
-	Previous []SSOProvider `json:"previous,omitzero" doc:"The issuers and client IDs that were configured earlier. If omitted, the saved list is kept, unless you are changing issuer or client."`
+	Previous []SSOProvider `json:"previous,omitzero" doc:"The OIDC issuers and client IDs that were configured earlier, which existing users may still be linked to. If an update omits this, the saved list is kept, unless the update also changes the OIDC issuer or client ID."`
 	// Userinfo makes nodes read the groups from the provider's userinfo endpoint if the ID token has none. Clients then send their
 	// access token to the nodes. It is stored from storage level 8 on. In a request, nil keeps the stored value unless Issuer or
 	// Client changes.
 	//
 	// It is a setting rather than an automatic fallback, because the access token may also be valid for other services.
-	Userinfo *bool `json:"userinfo,omitempty" doc:"If true, groups are also read from the provider's userinfo endpoint. If omitted, the saved value is kept, unless you are changing issuer or client."`
+	Userinfo *bool `json:"userinfo,omitempty" doc:"If true, groups are also read from the provider's userinfo endpoint. If an update omits this, the saved value is kept, unless the update also changes the OIDC issuer or client ID."`
 }
 
 // UsesUserinfo reports whether Userinfo is set and true.
@@ -79,7 +79,7 @@ func (s SSOSettings) ClientConfig() SSOClientConfig {
 type SSOProvider struct {
 	Issuer string `json:"issuer"`
 	Client string `json:"client"`
-	Same   bool   `json:"same_provider" doc:"True if people still have the same OIDC subject as under these earlier settings, so their accounts, revocations and suspensions carry over."`
+	Same   bool   `json:"same_provider" doc:"True if people's IDs (the sub claim) are the same under this earlier OIDC issuer and client ID as under the current ones. They are then recognised as the same users, and stay revoked or suspended if they were."`
 }
 
 // PreviousOf finds the earlier identity provider that a user's single sign-on identity belongs to. It searches
@@ -99,11 +99,11 @@ type SSOGroup struct {
 	Rooms []InvitedRoom `json:"rooms"`
 
 	// Accounts is stored from storage level 9 on. In a request, nil keeps the group's stored list unless Issuer or Client changes.
-	Accounts []AccountAccess `json:"app_accounts,omitzero" doc:"The application accounts that the group's members can use. If omitted, the saved list is kept, unless you are changing issuer or client."`
+	Accounts []AccountAccess `json:"app_accounts,omitzero" doc:"The application accounts that the group's members can use. If an update omits this, the saved list is kept, unless the update also changes the OIDC issuer or client ID."`
 
 	// Role is Auditor if the group gives that role, from storage level 9 on. In a request, Member removes it, and "" keeps the
 	// group's stored role unless Issuer or Client changes.
-	Role Role `json:"role,omitempty" doc:"Set to auditor to make the group's members auditors, or member for no special role. If omitted, the saved value is kept, unless you are changing issuer or client."`
+	Role Role `json:"role,omitempty" doc:"Set to auditor to make the group's members auditors, or member for no special role. If an update omits this, the saved value is kept, unless the update also changes the OIDC issuer or client ID."`
 }
 
 // AccountsOf returns the application accounts that a member of the given single sign-on groups gets. Permissions aren't
@@ -307,14 +307,14 @@ type Account struct {
 	Subject    string    `json:"subject" doc:"The person's ID at the identity provider (the sub claim)."`
 	Groups     []string  `json:"groups" doc:"The groups in the person's newest token. Only groups that are configured in unibus are listed."`
 	SignedInAt time.Time `json:"signed_in_at" doc:"When the person last signed in interactively."`
-	SeenAt     time.Time `json:"seen_at" doc:"When the newest token that contained a configured group was issued."`
+	SeenAt     time.Time `json:"seen_at" doc:"When the identity provider last issued this person an ID token that listed a group with access to unibus."`
 
 	// LacksAt is the issue time of a token, newer than SeenAt, that contained none of the configured groups. If Groups is
 	// still not empty, that token had no groups claim at all. The provider then seemed misconfigured, so the user's access
 	// is left to expire.
-	LacksAt *time.Time `json:"lacks_at,omitempty" doc:"When a later token that contained none of the configured groups was issued. If groups isn't empty, that token had no groups claim at all, and the user's access is left to expire."`
+	LacksAt *time.Time `json:"lacks_at,omitempty" doc:"Set if the person's latest ID token listed none of the groups that give access to unibus. This is when that token was issued. If it had no groups claim at all, the provider may be misconfigured, so the user keeps their access until it expires."`
 	// Until is an expiry that an admin has set. Signing in does not extend access beyond it.
-	Until *time.Time `json:"until,omitempty" doc:"An expiry time set by an admin. Signing in doesn't extend access beyond it."`
+	Until *time.Time `json:"until,omitempty" doc:"A final expiry time for the user's access, set by an admin. Signing in normally extends access, but never beyond this time."`
 }
 
 // Validate checks that the account's issuer, client, subject, SignedInAt and SeenAt are set.
@@ -369,13 +369,13 @@ type SSOOffer struct {
 	Issuer       string `json:"issuer"`
 	ClientID     string `json:"client_id"`
 	Redirect     string `json:"redirect"`
-	Renews       bool   `json:"renews" doc:"True if the client must keep refreshing its token, because access would otherwise expire before the next sign-in is due."`
-	Challenge    string `json:"challenge" doc:"A value to include when computing the OIDC nonce, and to send to POST /v1/enroll. It is valid for an hour."`
+	Renews       bool   `json:"renews" doc:"True if each ID token only gives access for part of the time between interactive sign-ins. The client must then keep refreshing its ID token to keep its access."`
+	Challenge    string `json:"challenge" doc:"A string that is valid for an hour. Hash it into the OIDC nonce as described in GET /sso, and then send it to POST /v1/enroll with the ID token."`
 	Scopes       string `json:"scopes,omitempty"`
 	Params       string `json:"params,omitempty"`
 	ClientSecret string `json:"client_secret,omitempty"`
 	CA           string `json:"ca,omitempty"`
-	Userinfo     bool   `json:"userinfo,omitempty" doc:"True if the client must send its OAuth access token as well as its ID token."`
+	Userinfo     bool   `json:"userinfo,omitempty" doc:"True if the client must send its OAuth access token as well as its ID token, so that unibus can read the user's groups from the provider's userinfo endpoint."`
 }
 
 // AllowsEndpoint reports whether it is safe to send tokens to, or read keys from, a URL in the identity provider's

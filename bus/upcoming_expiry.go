@@ -7,7 +7,7 @@ import "time"
 type UpcomingExpiry struct {
 	Kind      ExpiryKind `json:"kind"`
 	ExpiresAt time.Time  `json:"expires_at"`
-	Soon      bool       `json:"soon" doc:"True if it should be renewed now. This is never set for access that was granted for less than two weeks."`
+	Soon      bool       `json:"soon" doc:"True if the expiry is close enough that you should renew now. Access that was given for less than two weeks is assumed to be temporary on purpose, and is never flagged."`
 	What      string     `json:"what" doc:"A one-sentence description of what will expire."`
 	Next      string     `json:"next" doc:"The command that renews or replaces the expiring item."`
 	User      Handle     `json:"user,omitempty"`

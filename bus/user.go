@@ -238,10 +238,10 @@ type Quota = Budget
 // Budget is the older name of [Quota]. New code should use Quota. The type is defined under this name because the released
 // API of other packages refers to it.
 type Budget struct {
-	Rooms    QuotaUsage `json:"rooms" doc:"Rooms that the user has created, including archived ones."`
-	Hooks    QuotaUsage `json:"hooks" doc:"Webhooks that the user has created, including revoked ones."`
-	Changes  QuotaUsage `json:"changes" doc:"Changes that the user made through the responding node in the last 24 hours."`
-	Reserved QuotaUsage `json:"reserved_bytes" doc:"The space reserved on each node for the user's durable rooms."`
+	Rooms    QuotaUsage `json:"rooms" doc:"Rooms that the user has created. An archived room counts until its messages are purged."`
+	Hooks    QuotaUsage `json:"hooks" doc:"Webhooks that the user has created. Revoked ones don't count."`
+	Changes  QuotaUsage `json:"changes" doc:"The user's write requests, which are limited per day. Each node counts only the requests that it handles, and the count falls gradually over 24 hours."`
+	Reserved QuotaUsage `json:"reserved_bytes" doc:"The disk space set aside on each node for the message history of the user's rooms."`
 	Stored   QuotaUsage `json:"stored_bytes" doc:"The total size of the files in the user's rooms."`
 }
 

@@ -9,7 +9,7 @@ import (
 
 // QueueSettings are the settings of a work queue that an admin can configure.
 type QueueSettings struct {
-	Topics        []string `json:"topics" maxItems:"16" doc:"The topics whose messages become jobs in this queue. You can use the wildcards * and >."`
+	Topics        []string `json:"topics" maxItems:"16" doc:"The topics (message labels, such as deploy.web) that select which of the room's messages this queue gives to its workers. You can use the wildcards * and >."`
 	MaxDeliver    int      `json:"max_deliver" doc:"How many times a job is delivered before it is recorded as failed (a dead letter), or -1 for no limit."`
 	AckWaitMillis int64    `json:"ack_wait_ms" doc:"How long to wait for a worker to respond, in milliseconds, before its job is given to another worker."`
 	MaxAckPending int      `json:"max_ack_pending" doc:"The maximum number of jobs that can be in progress at the same time."`
@@ -74,7 +74,7 @@ func (s QueueSettings) Equal(other QueueSettings) bool {
 type ConfiguredQueue struct {
 	Name string `json:"name"`
 	QueueSettings
-	Custom     bool   `json:"custom" doc:"True if a NATS client has configured options that these settings can't represent, such as a backoff or a filter by sender."`
+	Custom     bool   `json:"custom" doc:"True if the queue's JetStream consumer was given options, by a NATS client, that this API can't show or set, such as a backoff or a filter by sender."`
 	Unfinished uint64 `json:"unfinished" doc:"The number of jobs that are waiting or in progress."`
 	Deliveries uint64 `json:"deliveries,omitempty" doc:"The total number of job deliveries to workers, including retries."`
 }
@@ -82,7 +82,7 @@ type ConfiguredQueue struct {
 // ConsumerUsage says how much of the limits on the rooms' consumers is used. A work queue counts as a consumer. The
 // limits are those of the responding node.
 type ConsumerUsage struct {
-	MaxPerUser int `json:"max_per_user" doc:"The most consumers that one user may have. This counts their own consumers, and the queues in rooms that they own or that count against their quota."`
+	MaxPerUser int `json:"max_per_user" doc:"The most JetStream consumers that one user may have in rooms. Their own consumers count, and so does each work queue in a room that they own or whose storage is charged to them."`
 	MaxPerRoom int `json:"max_per_room"`
 	MaxTotal   int `json:"max_total"`
 
@@ -97,5 +97,5 @@ type RoomConsumers struct {
 	Queues    int    `json:"queues"`
 	Own       int    `json:"own" doc:"The number of consumers in the room that belong to the caller."`
 	Owned     bool   `json:"owned" doc:"True if the caller is an owner of the room."`
-	Charged   bool   `json:"charged" doc:"True if the room's storage counts against the caller's quota."`
+	Charged   bool   `json:"charged" doc:"True if the room's storage counts against your quota. Its work queues then count towards your consumer limit too."`
 }

@@ -29,7 +29,7 @@ const (
 type WorkloadRule struct {
 	Issuer  IssuerName `json:"issuer"`
 	Account AppAccount `json:"app_account"`
-	Claims  []Claim    `json:"claims" doc:"The claims that a token must contain, each with exactly the given value. The special claim sub=unibus:any matches every token."`
+	Claims  []Claim    `json:"claims" doc:"The claims that a token must contain, each with exactly the given value. If sub=unibus:any is listed, it is a placeholder that requires nothing, and only the other claims are checked."`
 
 	MaxSessionSeconds int64 `json:"max_session_seconds,omitempty" doc:"After this many seconds, the connection is closed and the client must log in again with a valid token. If omitted, the usual connection lifetime applies."`
 }
@@ -85,8 +85,8 @@ type WorkloadLogin struct {
 	NotBefore time.Time  `json:"not_before" doc:"Tokens that were issued before this time are rejected."`
 	CreatedAt time.Time  `json:"created_at"`
 	CreatedBy string     `json:"created_by"` // nkey of the admin, or "direct"
-	Ended     TokenEnd   `json:"ended,omitempty" doc:"Why the workload login has permanently stopped working. Omitted while it works."`
-	EndedAt   *time.Time `json:"ended_at,omitempty" doc:"When the workload login was recorded as no longer working. Omitted after a restore from backup."`
+	Ended     TokenEnd   `json:"ended,omitempty" doc:"Why this rule for logging in from pods or CI jobs has permanently stopped working. Omitted while it works."`
+	EndedAt   *time.Time `json:"ended_at,omitempty" doc:"When this rule for logging in from pods or CI jobs stopped working. Omitted if it still works, or was restored from a backup."`
 }
 
 func (w WorkloadLogin) validate() error {
@@ -200,9 +200,9 @@ type WorkloadTest struct {
 	Detail   string   `json:"detail,omitempty" doc:"A one-sentence explanation of the failure."`
 	Hint     string   `json:"hint,omitempty"`
 
-	Temporary bool `json:"temporary,omitempty" doc:"True if the failure is temporary. A real connection would be closed rather than rejected, so that the client retries."`
+	Temporary bool `json:"temporary,omitempty" doc:"True if the token failed for a temporary reason. A real client would be disconnected without an authorization error, so that it keeps retrying."`
 
-	Login    *WorkloadInfo `json:"workload_login,omitempty" doc:"The workload login that matches the token's audience."`
+	Login    *WorkloadInfo `json:"workload_login,omitempty" doc:"The login rule (workload login) that the token was checked against, which its aud claim selects."`
 	Instance string        `json:"instance,omitempty" doc:"The pod or CI run that the token identifies."`
-	Claims   []Claim       `json:"claims,omitempty" doc:"The token's claims that you can use in a workload login's rule."`
+	Claims   []Claim       `json:"claims,omitempty" doc:"The tested token's claims that you can require in a rule for logging in from pods or CI jobs (a workload login)."`
 }

@@ -30,7 +30,7 @@ type RoomKeyStatus struct {
 	// reports whether this user created the room.
 	Owner         bool                `json:"owner" doc:"True if you can create the next key."`
 	RekeyRequired bool                `json:"rekey_required"`
-	Why           []bus.RekeyReason   `json:"why" doc:"The reasons why the room needs a new key."`
+	Why           []bus.RekeyReason   `json:"why" doc:"The reasons why the key that encrypts the room's messages must be replaced."`
 	Waiting       []bus.WaitingMember `json:"waiting" doc:"Members whose new role won't take effect until an owner signs the member list again."`
 	Promised      int                 `json:"promised" doc:"How many of the waiting members an owner has already approved."`
 	Appointed     []Appointed         `json:"appointed" doc:"Owners that an admin has appointed since you confirmed the fingerprint. If there are any, the exit code is 1."`

@@ -98,15 +98,17 @@ func accessRequestOperations() []operation {
 		writeOperation(operationSpec{
 			id: "askForAccess", method: http.MethodPost, path: "/v1/requests", tag: "rooms",
 			summary: "Request temporary access to a room",
-			detail: "The room's owners have 12 hours to approve the request, by adding you as a member with `asked: true`. It " +
-				"is approved immediately if you belong to the room named in the target room's `grant_to` setting. The " +
+			detail: "The room's owners have 12 hours to approve the request, by calling `PUT " +
+				"/v1/rooms/{room}/members/{user}` with `asked: true`. A room can also trust the members of another room, " +
+				"which it names in its `grant_to` setting. If you are one of them, your request is approved immediately. The " +
 				"response doesn't reveal whether the room exists. You can make five requests in 12 hours.",
 			body: createAccessRequest{"ops", bus.Writer, 7200, "restore db1"}, errors: []int{http.StatusConflict},
 		}, http.StatusOK, admin.AccessRequestCreate, (*api).requestAccess),
 		readOperation(operationSpec{
 			id: "listRequests", method: http.MethodGet, path: "/v1/requests", tag: "rooms", summary: "List requests for access to rooms",
 			detail: "Admins and auditors see the requests for all rooms, and other users see those for their own rooms. A " +
-				"request with a `through` field was approved automatically, and is listed while that access lasts. " + notFoundNote,
+				"room can automatically approve requests from the members of another room. Such a request names that other " +
+				"room in `through`, and stays listed until the access expires. " + notFoundNote,
 			response: askedAnswer{[]bus.AccessRequestInfo{example, autoApproved}}, errors: []int{http.StatusNotFound},
 		}, meShow, (*api).listAccessRequests),
 		writeOperation(operationSpec{

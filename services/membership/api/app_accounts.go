@@ -65,9 +65,10 @@ func appAccountOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
 			id: "listAppAccounts", method: http.MethodGet, path: "/v1/app-accounts", tag: "cluster", summary: "List the application accounts",
-			detail: "Admins and auditors see every account. Other users see the accounts that they can access, and only see an " +
-				"account's streams if they have full or read-only access. If a node doesn't respond, it is listed in " +
-				"`missing`, and the counts exclude its connections and any streams stored only on it.",
+			detail: "These are the NATS accounts that your applications use. Admins and auditors see every account. Other " +
+				"users see the accounts that they can access, but only see the streams of those in which they have " +
+				"unrestricted or read-only permissions. If a node doesn't respond, it is listed in `missing`, and the counts " +
+				"exclude its connections and any streams stored only on it.",
 			response: bus.AppAccountList{Accounts: []bus.AppAccountInfo{shop}, Missing: []string{}},
 			errors:   []int{http.StatusForbidden, http.StatusNotFound},
 		}, loginList, (*api).listAppAccounts),

@@ -87,9 +87,9 @@ func newAttention(items []bus.AttentionItem, coverage bus.AppCoverage) bus.Atten
 
 // appStatsOperations returns the routes for the statistics of streams and consumers in application accounts.
 func appStatsOperations() []operation {
-	const visibilityNote = "Admins and auditors see every account, and other users see those in which they have full or " +
-		"read-only access. The statistics are cached (see `measured_at`), and never include subjects, " +
-		"keys, headers or payloads."
+	const visibilityNote = "Admins and auditors see every account, and other users see the accounts in which they have " +
+		"unrestricted or read-only permissions. The statistics are cached, and `measured_at` gives their age. They never " +
+		"reveal the subjects, keys, headers or payloads of messages."
 
 	// These are the example responses for the OpenAPI document.
 	at := time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
@@ -127,8 +127,9 @@ func appStatsOperations() []operation {
 		queryOperation(operationSpec{
 			id: "listAttention", method: http.MethodGet, path: "/v1/attention", tag: "cluster",
 			summary: "List application problems, upcoming expiries and remote sites",
-			detail: "Problems in application accounts are listed with the most serious first. Admins and auditors see all " +
-				"upcoming expiries, while other users see only their own. " + visibilityNote,
+			detail: "Returns stream and consumer problems (most serious first), access and credentials that will expire, " +
+				"and the status of leaf nodes. Admins and auditors see all expiries, while other users see only their " +
+				"own. " + visibilityNote,
 			response: bus.Attention{Items: []bus.AttentionItem{stalled}, Total: 1, AppCoverage: coverage},
 		}, appStatsList, (*api).listAttention),
 	}

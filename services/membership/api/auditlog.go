@@ -102,8 +102,8 @@ func auditOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
 			id: "listAudit", method: http.MethodGet, path: "/v1/audit", tag: "audit", summary: "Read the audit log",
-			detail: "Requires the admin or auditor role. Within a page, the oldest entry comes first. A cursor that was " +
-				"returned with `access=true` only works with `access=true`. " + pagingNote,
+			detail: "Requires the admin or auditor role. Within a page, the oldest entry comes first. Pass `access=true` " +
+				"to list only the entries that changed someone's access, and keep it the same for every page. " + pagingNote,
 			response: auditAnswer{[]bus.AuditRecord{exampleRecord}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, auditList, (*api).listAudit),
 		queryOperation(operationSpec{
@@ -120,14 +120,17 @@ func auditOperations() []operation {
 		queryOperation(operationSpec{
 			id: "listRoomAudit", method: http.MethodGet, path: "/v1/rooms/{room}/audit", tag: "audit",
 			summary: "Read the audit log entries for a room",
-			detail: "Available to the room's owners, admins and auditors. Only completed changes are listed, without the " +
-				"callers' network addresses. Pagination works as in `GET /v1/audit`. " + notFoundNote,
+			detail: "Available to the room's owners, admins and auditors. It lists the changes that were made to the room, " +
+				"but not failed or denied attempts, or the network addresses that requests came from. Pagination works as in " +
+				"`GET /v1/audit`. " + notFoundNote,
 			response: auditAnswer{[]bus.AuditRecord{exampleRecord}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, roomAudit, (*api).listRoomAudit),
 		queryOperation(operationSpec{
 			id: "verifyAudit", method: http.MethodGet, path: "/v1/audit/verify", tag: "audit", summary: "Check the audit log for tampering",
-			detail: "Requires the admin or auditor role. The responding node verifies the whole log. If you don't trust that " +
-				"node, run `unibusctl audit verify --direct` instead.",
+			detail: "Requires the admin or auditor role. The responding node verifies the whole log. If you don't trust " +
+				"that node, run `unibusctl audit verify --direct` instead, which reads the log from NATS and verifies it on " +
+				"your own machine. " +
+				"Add `--signer` with the key that you trust, because otherwise it accepts any signer.",
 			response: auditReportAnswer{exampleReport}, errors: []int{http.StatusForbidden}, timeout: bus.AuditVerifyTimeout,
 		}, auditVerify, (*api).verifyAudit),
 	}

@@ -367,14 +367,14 @@ func isDigits(s string) bool { return strings.Trim(s, "0123456789") == "" }
 // blobOperations returns the routes for files.
 func blobOperations() []operation {
 	errs := []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
-	const membersOnlyNote = "Users who aren't members get status 404, even if they are admins."
+	const membersOnlyNote = "Users who aren't members of the room get status 404, even if they are admins."
 
 	put := newOperation[putBlobRequest, bus.BlobChange](operationSpec{
 		id: "putBlob", method: http.MethodPut, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs", summary: "Upload a file",
 		detail: "Available to the room's writers and owners. The upload atomically replaces any file with the same name. " +
-			"Nothing is stored unless the body matches `Content-Length` and `Content-Digest`. If an identical file " +
-			"already exists, you get status 200 with `already: true`. Send `Expect: 100-continue` to avoid uploading " +
-			"the body in that case. " + membersOnlyNote,
+			"Nothing is stored unless the body matches `Content-Length` and `Content-Digest`. If an identical file already " +
+			"exists, you get status 200 with `already: true`. Send `Expect: 100-continue` to find that out before you " +
+			"upload the body. " + membersOnlyNote,
 		response: exampleBlobChange, errors: errs,
 	}, blobPut, []int{http.StatusOK, http.StatusCreated}, (*api).putBlob)
 	put.streamsBody = true

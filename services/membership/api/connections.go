@@ -51,9 +51,9 @@ func connectionOperations() []operation {
 		queryOperation(operationSpec{
 			id: "listConnections", method: http.MethodGet, path: "/v1/connections", tag: "connections",
 			summary: "List open NATS connections",
-			detail: "Requires the admin or auditor role. Connections are sorted by server and connection ID. The first page is " +
-				"current, but later pages can be 5 seconds old. Servers that don't respond are listed in `missing`, and " +
-				"their connections are omitted. " + pagingNote,
+			detail: "Requires the admin or auditor role. Connections are sorted by server and connection ID. The first " +
+				"page is current, but later pages are cached, and can be 5 seconds old. Servers that don't respond are " +
+				"listed in `missing`, and their connections are omitted. " + pagingNote,
 			response: example, errors: errors,
 		}, connectionList, (*api).listConnections),
 		queryOperation(operationSpec{

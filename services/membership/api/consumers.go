@@ -74,15 +74,17 @@ func consumerOperations() []operation {
 		queryOperation(operationSpec{
 			id: "listConsumers", method: http.MethodGet, path: "/v1/rooms/{room}/consumers", tag: "queues",
 			summary: "List a room's consumers and their backlogs",
-			detail: "Available to the room's owners. The list includes work queues, and the durable and ephemeral consumers " +
-				"that members have created.",
+			detail: "Available to the room's owners. These are the JetStream consumers that read the room's stored " +
+				"messages: one for each shared work queue, plus the durable and ephemeral consumers that members have " +
+				"created for themselves.",
 			response: consumersResponse{"ops", []bus.ConsumerInfo{example}}, errors: queueErrors, timeout: queueTimeout,
 		}, consumerList, onDurableRoom((*api).listConsumers)),
 		writeOperation(operationSpec{
 			id: "deleteConsumer", method: http.MethodDelete, path: "/v1/rooms/{room}/consumers/{consumer}", tag: "queues",
 			summary: "Delete a queue or a member's consumer",
-			detail: "Available to the room's owners. The consumer's position is lost, but the room's messages are kept. The " +
-				"member can create the consumer again.",
+			detail: "Available to the room's owners. This deletes the JetStream consumer behind a work queue or a member's " +
+				"subscription, along with its record of which messages were processed. The room's messages are kept. A " +
+				"member can create their consumer again.",
 			response: deleteConsumerResponse{true},
 		}, http.StatusOK, consumerDelete, onDurableRoom((*api).deleteConsumer)),
 	}

@@ -126,8 +126,8 @@ func diagnosisOperations() []operation {
 		queryOperation(operationSpec{
 			id: "listConnectionEvents", method: http.MethodGet, path: "/v1/connection-events", tag: "connections",
 			summary: "List recent rejected logins and disconnects",
-			detail: "Requires the admin or auditor role. Events are listed newest first, and are kept in memory for up to a " +
-				"week. A user's events are combined into one if they have the same reason, account and token.",
+			detail: "Requires the admin or auditor role. Events are listed newest first, and are kept in memory for up to " +
+				"a week. Repeats with the same user, reason, NATS account and login token are listed once, with a count.",
 			response: bus.ConnectionEventList{Events: []bus.ConnectionEvent{refusal}, Total: 1, KnownSince: at}, errors: errors,
 		}, connectionList, (*api).listConnectionEvents),
 	}

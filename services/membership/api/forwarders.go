@@ -81,7 +81,7 @@ func (p *forwarderPath) target(c *caller) target { return c.topicTarget(p.Room) 
 
 type forwardAnswer struct {
 	Forward bus.ForwardInfo `json:"forward"`
-	Now     time.Time       `json:"now" doc:"The current time on the responding node. Use it instead of your own clock, which may be wrong."`
+	Now     time.Time       `json:"now" doc:"The current time on the responding node. Compare the other timestamps in the response with this, rather than with your own clock, which may differ."`
 }
 
 // getForwarder returns the stored state of one of the caller's forwarders, the workers that deliver a room's messages
@@ -98,7 +98,7 @@ type saveForwarderRequest struct {
 	Next     uint64     `json:"next" minimum:"1" doc:"The sequence number of the first message that hasn't been forwarded yet."`
 	At       *time.Time `json:"at,omitempty" doc:"The timestamp of the last message before next. Omit it if there is no such message."`
 	Holder   string     `json:"holder,omitempty" maxLength:"100" doc:"The process that is currently running the forwarder. Omit it to record that the process has stopped."`
-	Since    time.Time  `json:"since" doc:"When the current process took over the forwarder."`
+	Since    time.Time  `json:"since" doc:"When the current process took over forwarding the room's messages to the other system."`
 	Stuck    *time.Time `json:"stuck,omitempty" doc:"When the destination started rejecting messages. Omit it while forwarding works."`
 	Why      string     `json:"why,omitempty" maxLength:"300" doc:"The most recent error from the destination."`
 	Ended    bool       `json:"ended,omitempty" doc:"Set to true to remove the forwarder."`
@@ -167,24 +167,26 @@ func forwarderOperations() []operation {
 	return []operation{
 		queryOperation(operationSpec{
 			id: "listForwards", method: http.MethodGet, path: "/v1/forwards", tag: "forwards", summary: "List forwarders",
-			detail: "A forwarder delivers a room's messages to another system. Admins and auditors see the forwarders of all " +
-				"rooms, and other users see those of their own rooms. " + notFoundNote,
+			detail: "A forwarder is a client process that delivers a room's messages to another system. Admins and " +
+				"auditors see the forwarders of all rooms, and other users see those of their own rooms. " + notFoundNote,
 			response: forwardsAnswer{[]bus.ForwardInfo{example}}, errors: errors,
 		}, meShow, (*api).listForwarders),
 		queryOperation(operationSpec{
 			// A stale response is harmless here, because the next change is a compare-and-set.
 			id: "showForward", method: http.MethodGet, path: path, tag: "forwards",
 			summary: "Show one of your forwarders", leaseOnly: true,
-			detail: "Returns the forwarder's position in the room, and the process that is running it. If the forwarder " +
-				"doesn't exist yet, its `revision` is 0. " + notFoundNote,
+			detail: "A forwarder is a client process that delivers a room's messages to another system. Returns the next " +
+				"message that it has to deliver, and which process is running it. If it has never saved its state, you get " +
+				"an empty record with `revision` 0. " + notFoundNote,
 			response: forwardAnswer{example, exampleTime},
 			errors:   errors,
 		}, forwardSave, (*api).getForwarder),
 		queryOperation(operationSpec{
 			id: "keepForward", method: http.MethodPut, path: path, tag: "forwards",
 			summary: "Save the state of one of your forwarders", leaseOnly: true,
-			detail: "Records the forwarder's position and the process that is running it. The update only succeeds if " +
-				"`revision` is current, so you get status 409 if another process saved first. " + notFoundNote,
+			detail: "A forwarder is a client process that delivers a room's messages to another system. This records how " +
+				"far it has got and which process is running it, so that another can take over. Send the `revision` that you " +
+				"last read. You get status 409 if another process has saved since. " + notFoundNote,
 			body:     saveForwarderRequest{Next: 4712, At: &exampleTime, Holder: "mon1/3f9c", Since: exampleTime},
 			response: forwardAnswer{example, exampleTime}, errors: errors,
 		}, forwardSave, (*api).saveForwarder),

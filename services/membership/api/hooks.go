@@ -94,8 +94,8 @@ func hookOperations() []operation {
 	return []operation{
 		readOperation(operationSpec{
 			id: "listHooks", method: http.MethodGet, path: "/v1/hooks", tag: "hooks", summary: "List webhooks and read tokens",
-			detail: "Admins and auditors see those of all rooms, and other users see those of their own rooms. Secrets aren't " +
-				"included. " + notFoundNote,
+			detail: "A webhook publishes to one room over HTTP, and a read token reads one. Admins and auditors see those " +
+				"of all rooms, and other users see those of their own rooms. Their secrets aren't included. " + notFoundNote,
 			response: hooksAnswer{[]bus.HookInfo{exampleHook}}, errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, meShow, (*api).listHooks), // meShow needs no special role; listHooks checks each room itself
 		writeOperation(operationSpec{
@@ -108,13 +108,16 @@ func hookOperations() []operation {
 		writeOperation(operationSpec{
 			id: "renewHook", method: http.MethodPost, path: "/v1/rooms/{room}/hooks/{hook}/renew", tag: "hooks",
 			summary: "Replace the secret of a webhook or read token",
-			detail:  "Available to the room's owners and to admins. The old secret keeps working for one hour. " + notFoundNote,
-			body:    map[string]any{"expires_in_seconds": 31536000}, response: exampleHookCreated,
+			detail: "Available to the room's owners and to admins. The secret is the bearer token for publishing to or " +
+				"reading the room over HTTP. The old one keeps working for one hour, so that you have time to update its " +
+				"clients. " + notFoundNote,
+			body: map[string]any{"expires_in_seconds": 31536000}, response: exampleHookCreated,
 		}, http.StatusOK, admin.HookRenew, (*api).renewHook),
 		writeOperation(operationSpec{
 			id: "revokeHook", method: http.MethodDelete, path: "/v1/rooms/{room}/hooks/{hook}", tag: "hooks",
 			summary: "Revoke a webhook or read token",
-			detail:  "Available to the room's owners and to admins. Its name can then be reused. " + auditNote + " " + notFoundNote,
+			detail: "Available to the room's owners and to admins. Its secret can no longer be used to publish to or read " +
+				"the room over HTTP, and its name can be reused. " + auditNote + " " + notFoundNote,
 		}, http.StatusOK, admin.HookRevoke, func(_ *api, ctx context.Context, c *caller, in *hookPath) (bus.Change, error) {
 			return c.admin.RevokeHook(ctx, in.Room, in.Hook)
 		}),

@@ -151,9 +151,10 @@ func inviteOperations() []operation {
 		enrollOperation(operationSpec{
 			id: enrollOperationID, method: http.MethodPost, path: "/v1/enroll", tag: "invites",
 			summary: "Register as a user with an invite or single sign-on",
-			detail: "Sign this request with the key that you want to register. If the invite or ID token isn't accepted, you " +
-				"get the same 401 response whatever the cause. If the request is interrupted, send it again to finish " +
-				"registering. An existing user can send a refreshed `id_token` to extend their access, even after it has expired.",
+			detail: "Sign this request with the key that you want to register. Include an invite token from an admin, or " +
+				"an OIDC ID token. If it isn't accepted, you get status 401, which doesn't reveal why. If the request is " +
+				"interrupted, send it again to finish registering. Access through single sign-on lasts a limited time. To " +
+				"extend it, even after it has expired, send this request with a newer `id_token`.",
 			body: enrollRequest{Token: exampleToken, Handle: "bob"}, response: exampleChange,
 			errors: []int{http.StatusForbidden, http.StatusConflict},
 		}),

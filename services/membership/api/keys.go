@@ -125,10 +125,11 @@ func keyOperations() []operation {
 	epoch := writeOperation(operationSpec{
 		id: "newEpoch", method: http.MethodPost, path: "/v1/rooms/{room}/epochs", tag: "keys",
 		summary: "Create a new key version (epoch) for an encrypted room",
-		detail: "Available to the room's owners. The member list (`roster`) must be signed with your current key or one " +
-			"that you have replaced. You get status 409 if someone else has already created this version, or if the " +
-			"list doesn't match the room's current members, roles and encryption keys. If the request is interrupted, " +
-			"send it again unchanged. The body can be up to 4 MiB. " + notFoundNote,
+		detail: "Available to the room's owners. Use this to replace the key that encrypts the room's messages, for " +
+			"example after a member leaves. In `roster`, send the list of members who receive the new key, signed with " +
+			"your current or an earlier login key. You get status 409 if someone else has already created this version, or " +
+			"if the list doesn't match the room's current members, roles and encryption keys. If the request is " +
+			"interrupted, send it again unchanged. The body can be up to 4 MiB. " + notFoundNote,
 		body: newEpochRequest{Roster: []byte("roster"), Envelopes: [][]byte{[]byte("envelope")}},
 	}, http.StatusOK, roomRekey, (*api).createEpoch)
 	epoch.maxBodySize = maxEpochBodySize
@@ -137,9 +138,11 @@ func keyOperations() []operation {
 		queryOperation(operationSpec{
 			id: "roomKeys", method: http.MethodGet, path: "/v1/rooms/{room}/keys", tag: "keys",
 			summary: "Get an encrypted room's keys and signed member lists",
-			detail: "Available to the room's members and to admins. Returns each version (epoch) of the room key, oldest " +
-				"first, encrypted for you. Clients must verify the response as described in docs/design/encryption.md. To " +
-				"get the next page, pass the response's `next` as `after`, until `next` is 0. " + notFoundNote,
+			detail: "Available to the room's members and to admins. Returns each version (epoch) of the key that encrypts " +
+				"the room's messages, oldest first, with an owner's signed list of who received it. The keys are encrypted " +
+				"so that only you can read them. A compromised server could forge the response, so clients must verify it as " +
+				"described in docs/design/encryption.md. To get the next page, pass the response's `next` as `after`, until " +
+				"`next` is 0. " + notFoundNote,
 			response: roomKeysAnswer{bus.RoomKeys{
 				Room: "ops", Creator: exampleAlice, Epoch: 1, Begin: 1, RekeyRequired: true,
 				Why:     []bus.RekeyReason{{Why: bus.RekeyDeparted, User: new(exampleAlice)}},
@@ -162,8 +165,9 @@ func keyOperations() []operation {
 		writeOperation(operationSpec{
 			id: "grantKeys", method: http.MethodPut, path: "/v1/rooms/{room}/keys/{user}", tag: "keys",
 			summary: "Give a member earlier versions of a room's key",
-			detail: "This lets the member decrypt older messages. The room's owners can do this for any member, and other " +
-				"members only for themselves. " + notFoundNote,
+			detail: "An encrypted room's key is replaced from time to time, so a member needs the earlier versions to " +
+				"decrypt older messages. The room's owners can do this for any member, and other members only for " +
+				"themselves. " + notFoundNote,
 			body: grantKeysRequest{Envelopes: []grantedKey{{Epoch: 1, Envelope: []byte("envelope")}}},
 		}, http.StatusOK, roomGrant, (*api).grantKeys),
 	}

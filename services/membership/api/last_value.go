@@ -57,9 +57,10 @@ func lastMessageOperation() operation {
 	return queryOperation(operationSpec{
 		id: "lastMessage", method: http.MethodGet, path: "/v1/rooms/{room}/last", tag: "rooms",
 		summary: "Read the newest message on a topic",
-		detail: "Available to the room's members. Returns the newest stored message on the topic from any sender, or an " +
-			"empty list. Every message that was acknowledged before this request is taken into account. Requires " +
-			"storage format version 8 or later. " + notFoundNote,
+		detail: "Available to the room's members. A topic is a label on a message, such as `deploy.web`. Returns a list " +
+			"containing the newest stored message on the topic from any sender, or an empty list. The result is never " +
+			"older than a publish that was acknowledged before this request. The cluster's storage format version (`level` " +
+			"in `GET /v1/cluster`) must be 8 or later. " + notFoundNote,
 		response: lastMessageResponse{"ops", []bus.StoredMessage{exampleMessage}},
 		errors:   []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},
 	}, roomMessages, (*api).lastMessage)

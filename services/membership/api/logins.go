@@ -214,27 +214,29 @@ func loginOperations() []operation {
 		writeOperation(operationSpec{
 			id: "revokeAccount", method: http.MethodDelete, path: "/v1/users/{user}/grants/{account}", tag: "users",
 			summary: "Revoke a user's access to an application account",
-			detail: "Requires the admin role. The user's login tokens for the account are revoked, and their connections to it " +
-				"are closed. This also overrides any access that they get from single sign-on groups. " + auditNote,
+			detail: "Requires the admin role. The user's login tokens for the account are revoked, and their connections " +
+				"to it are closed. The user loses access even if one of their single sign-on groups would give it to " +
+				"them. " + auditNote,
 		}, http.StatusOK, admin.AccountRevoke, (*api).revokeAccount),
 		readOperation(operationSpec{
 			id: "listGrants", method: http.MethodGet, path: "/v1/grants", tag: "users", summary: "List users' access to application accounts",
-			detail: "Admins and auditors see every user's grants, and other users see their own. The list is sorted by public " +
-				"key. " + pagingNote,
+			detail: "Each entry gives one user access to one NATS account. Admins and auditors see every user's entries, " +
+				"and other users see their own. The list is sorted by the user's public key. " + pagingNote,
 			response: grantsAnswer{[]bus.GrantInfo{grant}, ""}, errors: notFound,
 		}, loginList, (*api).listGrants),
 		writeOperation(operationSpec{
 			id: "createLoginToken", method: http.MethodPost, path: "/v1/users/{user}/tokens", tag: "users", summary: "Create a login token",
-			detail: "Users can create tokens for themselves, and admins can create them for machine users. Save the secret in " +
-				"the response, because you can't retrieve it later. The token only works for NATS connections, not for " +
-				"this API.",
+			detail: "A login token is a secret that a NATS client logs in with instead of an nkey. Users can create tokens " +
+				"for themselves, and admins can create them for machine users (service accounts). Save the secret in the " +
+				"response, because you can't retrieve it later. The token only works for NATS connections, not for this API.",
 			body:     map[string]any{"app_account": token.Account, "name": token.Name},
 			response: tokenCreatedAnswer{bus.LoginTokenCreated{LoginTokenInfo: token, Token: "ubt_" + token.ID + "_..."}},
 		}, http.StatusCreated, admin.TokenCreate, (*api).createToken),
 		queryOperation(operationSpec{
 			id: "listLoginTokens", method: http.MethodGet, path: "/v1/tokens", tag: "users", summary: "List login tokens",
-			detail: "Admins and auditors see every user's tokens, and other users see their own. Expired and revoked tokens " +
-				"are included, but secrets aren't. " + pagingNote,
+			detail: "A login token is a secret that a NATS client logs in with instead of an nkey. Admins and auditors see " +
+				"every user's tokens, and other users see their own. Expired and revoked tokens are included, but secrets " +
+				"aren't. " + pagingNote,
 			response: tokensAnswer{[]bus.LoginTokenInfo{token}, ""}, errors: notFound,
 		}, loginList, (*api).listTokens),
 		writeOperation(operationSpec{

@@ -25,9 +25,10 @@ func machineCheckOperation() operation {
 	return queryOperation(operationSpec{
 		id: "checkMachineSetup", method: http.MethodPost, path: "/v1/machines/check", tag: "users",
 		summary: "Check whether a machine user could be set up",
-		detail: "Requires the admin role. This is a dry run of the requests that set a machine user's role, expiry, rooms " +
-			"and account access. It changes nothing, and returns the error that the first failing request would get. " +
-			"It doesn't check whether the username is available or the accounts exist on the servers.",
+		detail: "Requires the admin role. A machine user is a service account for a host or application. This is a dry " +
+			"run of the requests that set its role, expiry, rooms and account access. It changes nothing, and returns the " +
+			"error that the first failing request would get. It doesn't check whether the username is available or the " +
+			"accounts exist on the servers.",
 		body:     map[string]any{"handle": "billing", "app_accounts": []string{"shop"}},
 		response: checkMachineResponse{Accepted: true},
 		errors:   []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},

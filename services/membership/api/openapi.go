@@ -27,8 +27,8 @@ func operations() []operation {
 
 // These sentences end the descriptions of several routes.
 const (
-	notFoundNote = "If you aren't allowed to see the room, you get the same 404 response as if it didn't exist."
-	auditNote    = "This request succeeds even if it can't be recorded in the audit log."
+	notFoundNote = "A room that you aren't allowed to see returns status 404, as if it didn't exist."
+	auditNote    = "So that an audit log outage can't block it, this request succeeds even if it can't be logged."
 	pagingNote   = "To get the next page, pass the response's `next` as the `after` parameter, until `next` is empty."
 )
 

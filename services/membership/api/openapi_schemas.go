@@ -5,42 +5,44 @@ package api
 
 // commonFieldDescriptions describes the fields whose JSON name means the same in many types. A doc tag takes precedence.
 var commonFieldDescriptions = map[string]string{
-	"already":    "True if nothing needed to change.",
-	"changed_by": "The public nkey of the admin who made the last change, or the word direct if the operator key was used.",
-	"created_by": "The creator's public nkey, or the word direct if the operator key was used.",
-	"machine":    "True if the user is a host or application rather than a person.",
-	"nkey":       "The user's public key, in NATS nkey format.",
-	"revision":   "The record's version number, which increases whenever it changes.",
-	"v":          "The version of the record's storage format.",
+	"already": "True if nothing needed to change.",
+	"changed_by": "The public nkey of the admin who made the last change, or 'direct' if an operator bypassed this API " +
+		"with the cluster's emergency key.",
+	"created_by": "The creator's public nkey, or 'direct' if an operator bypassed this API with the cluster's " +
+		"emergency key.",
+	"machine":  "True if the user is a host or application rather than a person.",
+	"nkey":     "The user's public key, in NATS nkey format.",
+	"revision": "The version number of the stored record, which increases whenever the record changes.",
+	"v":        "The version of the format in which unibus stores this record. Clients can ignore it.",
 }
 
 // schemaDescriptions describes each schema, by its name in the OpenAPI document.
 var schemaDescriptions = map[string]string{
 	"AccessAnswer": "A response that contains a user's NATS permissions.",
-	"AccessInfo": "The NATS subjects that a user can use, and the room memberships and account grants that give them " +
-		"access.",
+	"AccessInfo": "The NATS subjects that a user can use, and the room memberships and access to application accounts " +
+		"that these permissions come from.",
 	"AccessPeriod": "A period of time during which a user's access to a room or application account stays the same.",
-	"AccessPreview": "How a request would change one user's access to a room or application account. It assumes that the " +
-		"user stays active, and stays in their single sign-on groups.",
+	"AccessPreview": "How a request would change one user's access to a room or application account. Future access is " +
+		"predicted on the assumption that the user isn't suspended or revoked, and stays in their single sign-on groups.",
 	"AccessRequestInfo": "A user's request for temporary access to a room.",
 	"Account": "A user's identity at the single sign-on provider. A person is identified by issuer, client and " +
 		"subject, not by name or email address.",
 	"AccountAccess": "An application account, and the permissions in it that a single sign-on group or an invite gives.",
-	"AccountRights": "A user's permissions in an application account. They guard against mistakes, but don't isolate the " +
-		"account's users from each other, because anyone who can use JetStream can make it read and write on " +
-		"their behalf.",
+	"AccountRights": "A user's permissions in an application account. They guard against mistakes, but don't isolate " +
+		"the account's users from each other. Anyone who can use the JetStream API can get around them, for example by " +
+		"creating a stream that captures a denied subject.",
 	"AppAccountInfo": "An application account (a NATS account for your applications), with its limits, usage, streams and " +
 		"shares.",
-	"AppAccountLeftovers": "The grants, tokens and other records that still refer to a removed application account. They would " +
-		"apply to a new account with the same name.",
+	"AppAccountLeftovers": "The user permissions, tokens and other records that still refer to a removed application " +
+		"account. If you create a new account with the same name, they will give access to it.",
 	"AppAccountLimits": "The resource limits of an application account, or its current usage of them. The values apply to the " +
 		"whole cluster.",
 	"AppAccountList":  "A list of application accounts, sorted by name.",
 	"AppConsumerInfo": "The health and statistics of a JetStream consumer in an application account.",
 	"AppConsumerList": "A page of JetStream consumers in application accounts, with the most serious problems first.",
 	"AppOrigin":       "A stream that another stream mirrors or uses as a source, and how well the copying is going.",
-	"AppOverload": "How full a stream's queue of incoming messages has been. While that queue is full, nats-server drops " +
-		"new messages.",
+	"AppOverload": "How full nats-server's internal queue of messages waiting to be written to a stream has been. " +
+		"While that queue is full, nats-server drops new messages.",
 	"AppRepeats":      "A period in which a consumer redelivered the same messages many times.",
 	"AppReservation":  "The disk space or memory that an account's streams need, in bytes, counting every replica.",
 	"AppReservations": "The disk space and memory that an application account's streams need.",
@@ -59,11 +61,11 @@ var schemaDescriptions = map[string]string{
 	"AuditAnswer": "A page of audit log entries.",
 	"AuditBlock": "A batch of audit log entries, exactly as it is stored in JetStream. docs/design/audit.md describes " +
 		"the format.",
-	"AuditBlocks": "A page of raw audit log blocks, oldest first.",
-	"AuditChain": "A summary of the audit log blocks that one process has written. Each block contains the hash of the " +
-		"previous one.",
+	"AuditBlocks": "A page of audit log blocks (batches of entries) exactly as they are stored, oldest first.",
+	"AuditChain": "A summary of the audit log blocks (batches of entries) that one process has written. Each block " +
+		"contains the hash of the previous one, so that tampering can be detected.",
 	"AuditFinding":      "An integrity problem that was found in the audit log, and where it is.",
-	"AuditKept":         "How far back one of the audit log's streams goes.",
+	"AuditKept":         "How much history one of the JetStream streams that store the audit log contains.",
 	"AuditRecord":       "An audit log entry, and its position in the log.",
 	"AuditReport":       "The result of checking the whole audit log for tampering.",
 	"AuditReportAnswer": "A response that contains the result of checking the audit log.",
@@ -80,13 +82,15 @@ var schemaDescriptions = map[string]string{
 	"BudgetAnswer": "A response that contains the caller's quota.",
 	"Change": "The result of changing a user, room, membership or credential. It reports whether the change is in " +
 		"effect on every node, and how many connections were closed.",
-	"CheckMachineResponse": "Confirmation that the machine user could be set up as requested.",
-	"Claim":                "One claim of a JSON Web Token, as a name and value.",
-	"Cluster":              "The status of all nodes, as known to the node that responded.",
+	"CheckMachineResponse": "The result of a successful dry run of setting up a machine user (a service account for a " +
+		"host or application).",
+	"Claim":   "One claim of a JSON Web Token, as a name and value.",
+	"Cluster": "The status of all nodes, as known to the node that responded.",
 	"ClusterNode": "The status of one node. Its measurements can be ten seconds old or, if it has stopped reporting, are " +
 		"the last ones received.",
-	"ConfiguredQueue":     "A work queue's settings and job counts, as shown to admins and auditors.",
-	"ConnectionEvent":     "One or more rejected logins, or disconnects, that have the same user, reason, account and token.",
+	"ConfiguredQueue": "A work queue's settings and job counts, as shown to admins and auditors.",
+	"ConnectionEvent": "A rejected login or a disconnect. Repeats with the same user, reason, NATS account and login " +
+		"token are combined into one event.",
 	"ConnectionEventList": "A list of rejected logins and disconnects, newest first.",
 	"ConnectionInfo": "An open NATS connection. The client chooses the values of name, lang and version, so don't trust " +
 		"them.",
@@ -100,63 +104,73 @@ var schemaDescriptions = map[string]string{
 	"ConsumersResponse": "A list of a room's consumers.",
 	"CopyProgress": "A node's progress in copying stream replicas from the other nodes, for example after its disk was " +
 		"replaced.",
-	"Credentials":       "A list of keys, tokens, webhooks and invites, without their secrets.",
-	"CredentialsAnswer": "A response that contains a user's access and the credentials that they may know.",
-	"DeadLetter":        "The record of a job that has failed permanently.",
-	"DeadLetterList":    "A page of permanently failed jobs that nobody has retried or discarded, oldest first.",
-	"DeadLetterResult": "The result of retrying or discarding failed jobs. If a job isn't in any of the lists, it hadn't " +
-		"failed or was already dealt with.",
+	"Credentials": "A list of keys, tokens, webhooks and invites, without their secrets.",
+	"CredentialsAnswer": "A response that contains a user's access, and the keys and tokens whose secrets they may " +
+		"know because they created or were shown them.",
+	"DeadLetter":     "The record of a job (a message in a work queue) that has failed, and won't be retried automatically.",
+	"DeadLetterList": "A page of permanently failed jobs that nobody has retried or discarded, oldest first.",
+	"DeadLetterResult": "The result of retrying or discarding failed jobs. A requested job that doesn't appear in the " +
+		"result either hadn't failed, or was already retried or discarded.",
 	"DeleteConsumerResponse": "The result of deleting a consumer.",
 	"EncryptionKey":          "The public key that other users use to send this user the keys to encrypted rooms.",
-	"EndedGrantTo": "A room's rule for approving access requests automatically, which no longer applies because the user " +
-		"who set it lost the permission to do so.",
+	"EndedGrantTo": "A rule that automatically approved requests to join a room. Such a rule depends on the authority " +
+		"of the user who set it, so it ended when that user lost the right to manage the room.",
 	"FormerName":        "A renamed user's previous username, which stays reserved for them.",
 	"FormerNamesAnswer": "A list of the previous usernames of renamed users.",
-	"ForwardAnswer":     "A response that contains one forwarder and the node's current time.",
-	"ForwardInfo":       "The position and health of a forwarder, which delivers a room's messages to another system.",
-	"ForwardsAnswer":    "A list of forwarders.",
-	"Gap":               "A range of message sequence numbers, including both ends.",
-	"GrantDiff":         "How one user's access to one application account changes.",
-	"GrantInfo":         "A grant, which gives a user access to an application account.",
-	"GrantsAnswer":      "A page of grants, each of which gives a user access to an application account.",
-	"GroupLimit": "A restriction that an admin has placed on the access that a user gets to an account through single " +
-		"sign-on groups. It is kept even while no group gives access.",
-	"HookCreated":           "A new or renewed webhook, with its secret. You can't retrieve the secret again.",
-	"HookInfo":              "A webhook or read token, without its secrets.",
-	"HookSecretInfo":        "Who was shown one of a webhook's secrets, and when that secret expires.",
-	"HooksAnswer":           "A list of webhooks and read tokens.",
-	"ImpliedAccess":         "Access that a request would give through a default value, without asking for it explicitly.",
-	"Inspection":            "The result of testing single sign-on settings with an ID token.",
-	"InviteCreated":         "A new or renewed invite, with its secret token. You can't retrieve the token again.",
-	"InviteCreatedAnswer":   "A response that contains an invite and its secret token.",
-	"InviteInfo":            "An invite that lets someone register as a user, without its secret token.",
-	"InviteReuse":           "The settings of a reusable invite, which lets many hosts register themselves.",
-	"InviteTakenOverAnswer": "The result of taking ownership of a reusable invite.",
+	"ForwardAnswer": "A response that contains the saved state of a forwarder (a process that delivers a room's " +
+		"messages to another system), and the node's current time.",
+	"ForwardInfo":    "The position and health of a forwarder, which delivers a room's messages to another system.",
+	"ForwardsAnswer": "A list of forwarders, which are processes that deliver a room's messages to another system.",
+	"Gap":            "A range of message sequence numbers, including both ends.",
+	"GrantDiff":      "How one user's access to one application account changes.",
+	"GrantInfo":      "A grant, which gives a user access to an application account.",
+	"GrantsAnswer":   "A page of grants, each of which gives a user access to an application account.",
+	"GroupLimit": "An admin's cap on one user's access to an application account, which overrides what their single " +
+		"sign-on groups would give them. It stays in place if they leave those groups, and applies again if they rejoin.",
+	"HookCreated": "A new or renewed webhook, with its secret. You can't retrieve the secret again.",
+	"HookInfo": "A webhook or read token, which lets an HTTP client publish to or read one room. Its secrets aren't " +
+		"included.",
+	"HookSecretInfo": "Who was shown one of a webhook's secrets, and when that secret expires.",
+	"HooksAnswer":    "A list of webhooks and read tokens, which let HTTP clients publish to or read a room.",
+	"ImpliedAccess": "Extra access that a user would get because a request omits a setting. For example, omitting the " +
+		"expiry can make a temporary role permanent.",
+	"Inspection":          "The result of testing single sign-on settings with an ID token.",
+	"InviteCreated":       "A new or renewed invite, with its secret token. You can't retrieve the token again.",
+	"InviteCreatedAnswer": "A response that contains an invite and its secret token.",
+	"InviteInfo":          "An invite, which lets someone register as a user. Its secret token isn't included.",
+	"InviteReuse":         "The settings of a reusable invite, which lets many hosts register themselves.",
+	"InviteTakenOverAnswer": "The result of becoming the owner of a reusable (multi-host) invite, so that it keeps " +
+		"working after its previous owner stops being an admin.",
 	"InviteWithdrawnAnswer": "The result of withdrawing an invite.",
 	"InvitedRoom":           "A room that a user joins through an invite or a single sign-on group, and their role in it.",
 	"InvitesAnswer":         "A list of invites, newest first.",
-	"IssuerInfo":            "A platform, such as Kubernetes or GitHub Actions, whose tokens are trusted for workload logins.",
-	"IssuerKey":             "A public key for verifying the tokens of an issuer.",
-	"IssuersAnswer":         "A list of trusted token issuers.",
-	"JobList":               "A work queue's statistics, and its oldest unfinished jobs.",
-	"KeyGiven":              "A record that someone else, such as an admin, replaced a user's key.",
-	"LastMessageResponse":   "A response that contains the newest message on a topic.",
-	"LeafSettings":          "The settings that a NATS leaf node needs in order to connect to the cluster.",
-	"Limit":                 "A capacity limit, its current usage, and a forecast of when it will be reached.",
-	"LinkFault": "A network link between two nodes that is down or congested. If it is congested, the delayed messages " +
-		"are those sent by the node in the from field.",
+	"IssuerInfo": "A platform, such as Kubernetes or GitHub Actions, whose tokens its pods or CI jobs can use to log " +
+		"in to NATS.",
+	"IssuerKey": "A public key for verifying the tokens of an issuer.",
+	"IssuersAnswer": "A list of the platforms, such as Kubernetes or GitHub Actions, whose tokens can be used to log " +
+		"in.",
+	"JobList": "A work queue's statistics, and its oldest unfinished jobs.",
+	"KeyGiven": "A record that a user's key was replaced by someone else, such as an admin. Whoever created the new " +
+		"key could impersonate the user.",
+	"LastMessageResponse": "A response that contains the newest message on a topic.",
+	"LeafSettings":        "The settings that a NATS leaf node needs in order to connect to the cluster.",
+	"Limit":               "A capacity limit, its current usage, and a forecast of when it will be reached.",
+	"LinkFault": "A network link between two nodes that is down or congested. Congestion has a direction: it delays " +
+		"the traffic that the node named in the from field sends to the other one.",
 	"LoginTokenCreated": "A new login token, with its secret. You can't retrieve the secret again.",
-	"LoginTokenInfo":    "A token that a NATS client can log in with, without its secret.",
+	"LoginTokenInfo":    "A token that a NATS client can log in with instead of an nkey. Its secret isn't included.",
 	"MemberInfo":        "A member of a room, and their role in it.",
-	"MemberKey":         "An active member of a room, and the public key used to send them room keys.",
-	"MemberKeysAnswer":  "A list of the public encryption keys of a room's members.",
-	"MemberPresence": "Whether a room member is connected to the cluster, and when they were last seen. Any connection " +
-		"counts, whichever rooms it uses.",
-	"MembersAnswer":   "A list of a room's members.",
-	"MessageHeader":   "One header of a message, as a name and value.",
-	"MessageRate":     "The number of messages per second in a room or application account.",
-	"MessagesAnswer":  "A page of a room's stored messages, with information about any gaps in their sequence numbers.",
-	"NextGrant":       "The access that a user will have to an application account after their current grant expires.",
+	"MemberKey": "An active member of a room, and the public key with which owners send them the key to the room's " +
+		"encrypted messages.",
+	"MemberKeysAnswer": "A list of the public encryption keys of a room's members.",
+	"MemberPresence": "Whether a room member is connected to the cluster, and when they were last seen. A member " +
+		"counts as connected even if they aren't using this room.",
+	"MembersAnswer":  "A list of a room's members.",
+	"MessageHeader":  "One header of a message, as a name and value.",
+	"MessageRate":    "The number of messages per second in a room or application account.",
+	"MessagesAnswer": "A page of a room's stored messages, with information about any gaps in their sequence numbers.",
+	"NextGrant": "The access that a user will have to an application account after their current, temporary access " +
+		"expires.",
 	"NodeCertificate": "The expiry time of one of a node's TLS certificates.",
 	"NodeFault":       "A current or imminent problem on a node, and the command that fixes it.",
 	"NodeMemory":      "The memory usage and limit of a node's nats-server, in bytes. A limit of 0 means unlimited.",
@@ -173,17 +187,21 @@ var schemaDescriptions = map[string]string{
 	"QueueSettingsResponse": "A list of a room's work queues and their settings.",
 	"QueueStatus": "A work queue's job counts. The returned, running and delayed counts rely on reports from workers, so " +
 		"they can be briefly inaccurate.",
-	"QueuesResponse":   "A list of a room's work queues and their job counts.",
-	"RekeyReason":      "A reason why an encrypted room needs a new key.",
-	"Remains":          "The invites, rooms and settings that are affected when a user loses access.",
-	"Responder":        "A machine user that is allowed to answer requests in a room.",
-	"RespondersAnswer": "A list of the machine users that can answer a request on a topic.",
-	"Responses": "Permission to reply to requests, like allow_responses in nats-server. The requester chooses the " +
-		"reply subject, and deny rules don't apply to it.",
+	"QueuesResponse": "A list of a room's work queues and their job counts.",
+	"RekeyReason": "A reason to replace the key that encrypts a room's messages, for example that a member who knows " +
+		"it has left.",
+	"Remains": "What a user leaves behind on losing access: invites and approval rules of theirs that stop working, " +
+		"and rooms that no longer have an owner.",
+	"Responder": "A machine user (service account) that is allowed to answer requests in a room.",
+	"RespondersAnswer": "A list of the machine users (service accounts) that are allowed to answer requests on one of " +
+		"a room's topics.",
+	"Responses": "Permission to reply to requests, like allow_responses in nats-server. Deny rules don't apply to " +
+		"replies, so a requester can make the user publish to a denied subject by choosing it as the reply subject.",
 	"Retention": "The storage limits of a room that stores messages. When a limit is reached, the room normally " +
 		"deletes its oldest messages.",
-	"RoomAnswer":     "A response that contains one room and its members.",
-	"RoomConsumers":  "The number of consumers in one room, and whether they count towards the caller's limit.",
+	"RoomAnswer": "A response that contains one room and its members.",
+	"RoomConsumers": "The number of consumers in one room, and whether they count towards the limit on how many " +
+		"consumers you may have.",
 	"RoomDetail":     "A room's settings, and the list of its members.",
 	"RoomEpoch":      "One version (epoch) of an encrypted room's key, with the signed list of members who received it.",
 	"RoomGrant":      "An active room that a user belongs to, and their role in it.",
@@ -211,11 +229,10 @@ var schemaDescriptions = map[string]string{
 	"SubjectRule":        "A NATS subject that a user may publish or subscribe to, and the room membership that allows it.",
 	"TokenCreatedAnswer": "A response that contains a new login token and its secret.",
 	"TokensAnswer":       "A page of login tokens, without their secrets.",
-	"TopicPermissions": "The topics that a member is restricted to within a room. Patterns can use the NATS wildcards * and " +
-		">, and {handle} stands for the member's username.",
-	"UnfinishedJob": "A job in a work queue that is waiting, running or due to be retried.",
-	"UpcomingExpiry": "A token, grant, certificate or other credential that is in use, and will expire unless someone " +
-		"renews it.",
+	"TopicPermissions": "The topics (message labels, such as deploy.web) that a member is restricted to within a room. " +
+		"Patterns can use the NATS wildcards * and >, and {handle} stands for the member's username.",
+	"UnfinishedJob":  "A job in a work queue that is waiting, running or due to be retried.",
+	"UpcomingExpiry": "A token, certificate or user's access that is in use, and will expire unless someone renews it.",
 	"UserAccess": "A user's rooms, account grants and credentials. The lists can include entries that have expired or " +
 		"been revoked.",
 	"UserAnswer": "A response that contains one user.",
@@ -224,10 +241,11 @@ var schemaDescriptions = map[string]string{
 		"recent rejected logins and disconnects.",
 	"UserInfo":    "A user's public key, username, role and status.",
 	"UsersAnswer": "A page of users, sorted by public key.",
-	"WaitingMember": "A member of an encrypted room whose new membership or role won't take effect until an owner creates " +
-		"the next room key.",
+	"WaitingMember": "A member of an encrypted room whose new membership or role won't take effect until an owner " +
+		"replaces the room's encryption key, and signs a member list that includes the change.",
 	"WorkloadInfo": "A workload login, which is a rule that lets pods or CI jobs connect as a machine user with a token " +
 		"from their platform.",
-	"WorkloadTest":    "Whether a platform's token would be accepted for a workload login, and if not, why.",
-	"WorkloadsAnswer": "A page of workload logins.",
+	"WorkloadTest": "Whether a pod or CI job could log in with a given token from its platform, and if not, why.",
+	"WorkloadsAnswer": "A page of workload logins, which are rules that let pods or CI jobs log in with a token from " +
+		"their platform.",
 }

@@ -62,9 +62,10 @@ func webhookOpenAPI(schemas *schemaBuilder, hasSecretInPath bool) jsonObject {
 	topic := stringParameter("query", "topic", "The topic to publish to, instead of the webhook's default topic.")
 	post := jsonObject{
 		"operationId": "postToHook", "tags": []string{"hooks"}, "summary": "Publish a message through a webhook",
-		"description": "Stores the request body as a message in the webhook's room. For a JSON body, the message is the `text` " +
-			"field or the output of the webhook's template. For a form, it is the `payload` or `text` field. Long " +
-			"messages are truncated, by default at about 1 MiB. See docs/rooms/webhooks.md.",
+		"description": "A webhook is a secret for publishing to one room (a members-only channel) over HTTP. Send it as " +
+			"a bearer token, and the request body is stored as a message. For a JSON body, the message is the `text` " +
+			"field, unless the webhook was created with a template that formats the JSON. For a form, it is the `payload` " +
+			"or `text` field. Long messages are truncated, by default at about 1 MiB. See docs/rooms/webhooks.md.",
 		"security": []jsonObject{{"hookSecret": []string{}}}, "parameters": []jsonObject{topic},
 		"requestBody": jsonObject{"required": true, "content": jsonObject{
 			"text/plain":                        jsonObject{"schema": jsonObject{"type": "string"}, "example": "backup done"},
@@ -97,9 +98,9 @@ func webhookOpenAPI(schemas *schemaBuilder, hasSecretInPath bool) jsonObject {
 func readOpenAPI() jsonObject {
 	return jsonObject{"get": jsonObject{
 		"operationId": "readRoom", "tags": []string{"hooks"}, "summary": "Read a room's messages with a read token",
-		"description": "Returns up to 1,000 messages or about 1 MiB, and waits for a new message if there are none. The last line " +
-			"of the response has a `next` field. Save it, and pass it as `from` in your next request, to any node. " +
-			"See docs/rooms/webhooks.md.",
+		"description": "A read token is a bearer token for reading one room over HTTP. Returns up to 1,000 messages or " +
+			"about 1 MiB, and waits for a new message if there are none. The last line of the response has a `next` field. " +
+			"Save it, and pass it as `from` in your next request, to any node. See docs/rooms/webhooks.md.",
 		"security": []jsonObject{{"hookSecret": []string{}}},
 		"parameters": []jsonObject{
 			stringParameter("query", "from", "The value of `next` from your previous response. Omit it or use 0 to start at "+

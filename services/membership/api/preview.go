@@ -27,8 +27,9 @@ func grantPreviewOperation() operation {
 	return queryOperation(operationSpec{
 		id: "previewGrant", method: http.MethodPost, path: "/v1/users/{user}/grants/{account}/preview", tag: "users",
 		summary: "Preview giving a user access to an application account",
-		detail: "Requires the admin role. This is a dry run of `PUT /v1/users/{user}/grants/{account}`, with the same body " +
-			"and errors. It returns the user's current and future access to the account, before and after the change.",
+		detail: "Requires the admin role. This is a dry run of `PUT /v1/users/{user}/grants/{account}`, with the same " +
+			"body and errors. It returns two timelines of the user's access to the account: one without the change, and " +
+			"one with it.",
 		body: map[string]any{"max_connections": 2},
 		response: bus.AccessPreview{
 			Handle: "alice", Account: "shop", Before: []bus.AccessPeriod{},
@@ -43,9 +44,9 @@ func memberPreviewOperation() operation {
 	return queryOperation(operationSpec{
 		id: "previewMember", method: http.MethodPost, path: "/v1/rooms/{room}/members/{user}/preview", tag: "rooms",
 		summary: "Preview adding a member or changing their role",
-		detail: "Available to the room's owners and to admins. This is a dry run of `PUT /v1/rooms/{room}/members/{user}`, " +
-			"with the same body and errors. It returns the user's current and future access to the room, before and " +
-			"after the change. " + notFoundNote,
+		detail: "Available to the room's owners and to admins. This is a dry run of `PUT " +
+			"/v1/rooms/{room}/members/{user}`, with the same body and errors. It returns two timelines of the user's " +
+			"access to the room: one without the change, and one with it. " + notFoundNote,
 		body: setMemberRequest{Role: bus.Writer},
 		response: bus.AccessPreview{
 			Handle: "alice", Room: "ops", Before: []bus.AccessPeriod{{Role: bus.Reader}}, After: []bus.AccessPeriod{{Role: bus.Writer}},

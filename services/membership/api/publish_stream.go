@@ -96,10 +96,10 @@ func publishStreamOpenAPI() jsonObject {
 	}
 	return jsonObject{"get": jsonObject{
 		"operationId": "openLine", "tags": []string{"rooms"}, "summary": "Open a dedicated connection for publishing to durable rooms",
-		"description": "Upgrades an HTTP/1.1 connection to a binary protocol for publishing to rooms that store messages. It is " +
-			"optional, because you can also publish over NATS. You get status 403 if you can't publish to any such " +
-			"room, and 409 if you reached a different node or a proxy terminates TLS. docs/design/protocol.md " +
-			"specifies the protocol.",
+		"description": "Upgrades an HTTP/1.1 connection to a binary protocol that bypasses NATS, for faster publishing " +
+			"to rooms that store messages. You get status 403 if you can't publish to any such room. The request is signed " +
+			"for one node and one TLS connection, so you get 409 if it reaches another node or a proxy terminates TLS. In " +
+			"that case, publish over NATS instead. docs/design/protocol.md specifies the protocol.",
 		"parameters": []jsonObject{
 			stringParameter("query", "binding", "32 bytes of keying material exported from this TLS connection (RFC 5705) with "+
 				"the label `EXPERIMENTAL unibus line`, in unpadded base64url."),

@@ -87,7 +87,8 @@ func queueSettingsOperations() []operation {
 		queryOperation(operationSpec{
 			id: "getConsumerUsage", method: http.MethodGet, path: "/v1/consumer-usage", tag: "queues",
 			summary: "Show how many consumers the rooms have, and the limits",
-			detail:  "Requires the admin or auditor role. Use it to check whether new queues will fit before you create them.",
+			detail: "Requires the admin or auditor role. Each work queue in a room uses a JetStream consumer, and the " +
+				"number of consumers is limited. Use this route to check that new queues will fit before you create them.",
 			response: bus.ConsumerUsage{MaxPerUser: 200, MaxPerRoom: 500, MaxTotal: 2000, Total: 3, Rooms: []bus.RoomConsumers{
 				{Room: "builds", Consumers: 3, Queues: 2, Owned: true, Charged: true},
 			}},
@@ -95,12 +96,14 @@ func queueSettingsOperations() []operation {
 		}, queueSettings, (*api).getConsumerUsage),
 		writeOperation(operationSpec{
 			id: "setQueue", method: http.MethodPut, path: path + "/{queue}", tag: "queues", summary: "Create a queue, or change its settings",
-			detail: "Requires the admin role. An existing queue keeps its position in the room's messages.",
-			body:   example, response: queueChangeResponse{},
+			detail: "Requires the admin role. A queue distributes a room's messages among workers. Changing its settings " +
+				"doesn't reset its record of which messages were processed.",
+			body: example, response: queueChangeResponse{},
 		}, http.StatusOK, queueSet, onDurableRoom((*api).setQueue)),
 		writeOperation(operationSpec{
 			id: "deleteQueue", method: http.MethodDelete, path: path + "/{queue}", tag: "queues", summary: "Delete a queue",
-			detail:   "Requires the admin role. The queue's position is lost, but the room's messages are kept.",
+			detail: "Requires the admin role. A queue distributes a room's messages among workers. Its record of which " +
+				"messages were processed is lost, but the messages themselves are kept.",
 			response: queueChangeResponse{},
 		}, http.StatusOK, queueDelete, onDurableRoom((*api).deleteQueue)),
 	}

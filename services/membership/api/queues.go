@@ -188,14 +188,15 @@ var queueErrors = []int{http.StatusForbidden, http.StatusNotFound, http.StatusCo
 func queueOperations() []operation {
 	const (
 		path        = "/v1/rooms/{room}/queues/{queue}"
-		membersNote = "Available to room members who have access to all topics. "
+		membersNote = "Available to room members who aren't restricted to some of the room's topics (message labels). "
 		ownersNote  = "Available to the room's owners. "
 	)
 
 	// repeatNote ends the descriptions of the two routes that retry or discard dead letters.
-	const repeatNote = " It is safe to repeat the request, because jobs that were already dealt with are ignored. If " +
-		"the response's `after` isn't 0, the request ran out of time, so send it again with the returned " +
-		"`after` and `through`. Requires storage format version 9 or later."
+	const repeatNote = " Jobs that were already retried or discarded are ignored, so repeating the request is safe. If " +
+		"the response's `after` isn't 0, the request ran out of time. To continue, send it again with the response's " +
+		"`after` and `through`, which mark the range that remains. The cluster's storage format version (`level` in `GET " +
+		"/v1/cluster`) must be 9 or later."
 
 	// These are the examples for the OpenAPI document.
 	at := exampleMember.AddedAt
@@ -225,12 +226,14 @@ func queueOperations() []operation {
 			"Returns how many jobs are waiting, running, due to be retried and permanently failed.", status),
 			queueShow, onDurableRoom((*api).showQueue)),
 		queryOperation(readSpec("listJobs", path+"/jobs", "List a queue's oldest unfinished jobs",
-			"A job that has been delivered only appears once its worker has reported on it.",
+			"A job is a room message that the queue gives to one worker. A job that was just delivered is missing from the "+
+				"list until its worker reports its status.",
 			bus.JobList{QueueStatus: status, Jobs: []bus.UnfinishedJob{{JobInfo: job, State: bus.JobWaiting}}}),
 			queueShow, onDurableRoom((*api).listJobs)),
 		queryOperation(readSpec("listDeadLetters", path+"/dead-letters", "List a queue's permanently failed jobs (dead letters)",
-			"Returns those that nobody has retried or discarded, oldest first. To get a job's payload, read the room's "+
-				"message with the sequence number in `seq`.",
+			"A job is a room message that a work queue gave to a worker. Returns the failed jobs that nobody has retried "+
+				"or discarded, oldest first. To get a job's payload, read the room's message whose sequence number is the "+
+				"entry's `seq`.",
 			bus.DeadLetterList{
 				Room: "builds", Queue: "resize", Total: 1, DeadLetters: []bus.DeadLetter{{JobInfo: job, Deliveries: 5, Reason: "max deliveries"}},
 			}), queueShow, onDurableRoom((*api).listDeadLetters)),
@@ -243,15 +246,18 @@ func queueOperations() []operation {
 			"The queue's workers start receiving jobs again automatically.",
 			nil, pauseResponse{}), http.StatusOK, queueResume, onDurableRoom(setPaused(queueResume))),
 		writeOperation(writeSpec("purgeQueue", path+"/purge", "Drop all of a queue's unfinished jobs",
-			"Other queues still receive these jobs, and dead letters are kept. Running jobs continue, but aren't "+
-				"retried if they fail.", nil, purgeResponse{5}),
+			"The room's other queues still process the same messages, and the records of permanently failed jobs (dead "+
+				"letters) are kept. Running jobs continue, but aren't retried if they fail.", nil, purgeResponse{5}),
 			http.StatusOK, queuePurge, onDurableRoom((*api).purgeQueue)),
 		writeOperation(writeSpec("retryDeadLetters", path+"/dead-letters/retry", "Retry permanently failed jobs (dead letters)",
-			"Either list the jobs in `jobs`, or set `all`. The jobs are only retried in this queue. If the response "+
-				"lists jobs in `unconfirmed`, you must set `confirm` to retry them."+repeatNote, selection, result),
+			"Either list the sequence numbers of the jobs (the queue's messages) in `jobs`, or set `all`. The room's other "+
+				"queues don't receive the retries. A job is skipped and listed in `unconfirmed` if its headers were lost, or "+
+				"if its sender has been revoked, because it may have been sent with a stolen key. Set `confirm` to retry it "+
+				"anyway."+repeatNote, selection, result),
 			http.StatusOK, queueRetry, onDurableRoom(resolveDeadLetters(queueRetry))),
 		writeOperation(writeSpec("discardDeadLetters", path+"/dead-letters/discard", "Discard permanently failed jobs (dead letters)",
-			"Either list the jobs in `jobs`, or set `all`."+repeatNote, selection, result),
+			"Either list the sequence numbers of the jobs (the queue's messages) in `jobs`, or set `all`."+repeatNote,
+			selection, result),
 			http.StatusOK, queueDiscard, onDurableRoom(resolveDeadLetters(queueDiscard))),
 	}
 }

@@ -54,8 +54,9 @@ func responderOperations() []operation {
 		readOperation(operationSpec{
 			id: "listResponders", method: http.MethodGet, path: "/v1/rooms/{room}/responders", tag: "rooms",
 			summary: "List the machine users that can answer a request on a topic",
-			detail: "Available to admins, auditors and room members who have access to all topics. Returns the active machine " +
-				"users that can publish in the room and subscribe to the topic, whether or not they are connected.",
+			detail: "Available to admins, auditors and room members who aren't restricted to some of the room's topics " +
+				"(message labels). Returns the active machine users (service accounts) that are allowed both to receive " +
+				"requests on the topic and to publish replies in the room, whether or not they are connected.",
 			response: respondersAnswer{[]responder{{exampleMember.NKey, "web-1"}}},
 			errors:   []int{http.StatusForbidden, http.StatusNotFound},
 		}, memberList, (*api).listResponders),

@@ -87,24 +87,27 @@ func reusableInviteOperations() []operation {
 		writeOperation(operationSpec{
 			id: "takeOverInvite", method: http.MethodPost, path: "/v1/invites/{id}/take-over", tag: "invites",
 			summary: "Take ownership of a reusable invite",
-			detail: "Requires the admin role. An invite stops working when its owner stops being an admin, so take it over " +
-				"before that person leaves. You can't take over an invite that is already invalid.",
+			detail: "Requires the admin role. A reusable invite lets many hosts register with one token. It stops working " +
+				"when the admin who owns it loses the admin role, so take it over before that person leaves. You can't take " +
+				"over an invite that is already invalid.",
 			response: inviteTakenOverAnswer{reusable, false},
 		}, http.StatusOK, admin.InviteTakeOver, (*api).takeOverInvite),
 		writeOperation(operationSpec{
 			id: "renewInvite", method: http.MethodPost, path: "/v1/invites/{id}/renew", tag: "invites",
 			summary: "Replace a reusable invite's token",
-			detail: "Requires the admin role. The old token stops working, and the invite now stays valid only while you " +
-				"remain an admin. Hosts that already joined keep their access, and can be re-enrolled with the new token. " +
-				"You can also renew an invite that is no longer valid.",
+			detail: "Requires the admin role. A reusable invite lets many hosts register with one token. The old token " +
+				"stops working, but hosts that already joined keep their access, and can register again with the new one. " +
+				"You become the invite's owner, so it stops working if you stop being an admin. You can also use this to " +
+				"reactivate an invite that is no longer valid.",
 			body:     map[string]any{"expires_in_seconds": 7776000},
 			response: inviteCreatedAnswer{bus.InviteCreated{InviteInfo: reusable, Token: string(exampleToken)}},
 		}, http.StatusOK, admin.InviteRenew, (*api).renewInvite),
 		writeOperation(operationSpec{
 			id: "revokeInviteUsers", method: http.MethodPost, path: "/v1/invites/{id}/revoke-users", tag: "invites",
 			summary: "Withdraw a reusable invite and revoke everyone who joined with it",
-			detail: "Requires the admin role. The users' connections are closed. Any who have since become admins aren't " +
-				"revoked. If you get status 503, send the request again. " + auditNote,
+			detail: "Requires the admin role. Use this if the token of a reusable invite, which many hosts can register " +
+				"with, has leaked. The revoked users' connections are closed. Users who have since become admins aren't " +
+				"revoked. If you get status 503, send the request again to finish. " + auditNote,
 		}, http.StatusOK, admin.InviteWithdraw, (*api).revokeInviteUsers),
 	}
 }

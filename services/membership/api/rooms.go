@@ -54,7 +54,7 @@ type roomAnswer struct {
 	Room        bus.RoomDetail `json:"room"`
 	MemberCount int            `json:"member_count,omitempty" doc:"The number of current members, not counting webhooks."`
 
-	Topics *bus.TopicPermissions `json:"topics,omitempty" doc:"The topics that the caller is restricted to in this room, with {handle} replaced by their username."`
+	Topics *bus.TopicPermissions `json:"topics,omitempty" doc:"The topics that the caller is restricted to in this room, with any {handle} placeholder in the patterns replaced by their username."`
 }
 
 func (r roomAnswer) revision() uint64 { return r.Room.Revision }
@@ -131,7 +131,7 @@ type createRoomRequest struct {
 	Retention   *bus.Retention `json:"retention,omitempty" doc:"The storage limits for a durable room. You can change them later, except that state is fixed and jobs can't be turned off."`
 	Owner       userName       `json:"owner,omitempty" doc:"The room's first owner, if it isn't the caller. Only admins can set this."`
 
-	RestrictQueues bool `json:"restrict_queues,omitempty" doc:"If true, members with the reader role can only join NATS queue groups whose names start with their own nkey."`
+	RestrictQueues bool `json:"restrict_queues,omitempty" doc:"If true, members with the reader role can only join NATS queue groups whose names start with their own nkey. This stops them from joining the workers' group and taking its messages."`
 }
 
 func (r *createRoomRequest) target(c *caller) target {
@@ -214,7 +214,7 @@ type patchRoomRequest struct {
 	Retention   *bus.Retention `json:"retention,omitempty" doc:"New storage limits for a durable room. Lowering a limit immediately deletes the oldest messages."`
 	GrantTo     *string        `json:"grant_to,omitempty" doc:"Another room that the caller belongs to. Access requests from its members are approved automatically. Send an empty string to turn this off."`
 
-	RestrictQueues *bool `json:"restrict_queues,omitempty" doc:"If true, members with the reader role can only join NATS queue groups whose names start with their own nkey. Turning this on closes their connections."`
+	RestrictQueues *bool `json:"restrict_queues,omitempty" doc:"If true, members with the reader role can only join NATS queue groups whose names start with their own nkey. This stops them from joining the workers' group and taking its messages. Turning this on closes their connections."`
 }
 
 // check validates the name of the grant_to room, and rejects a request that changes nothing.
@@ -274,12 +274,12 @@ type messagesAnswer struct {
 	Room      bus.RoomID          `json:"room"`
 	Messages  []bus.StoredMessage `json:"messages"`
 	Hidden    []uint64            `json:"hidden" doc:"The sequence numbers of messages that were deliberately deleted."`
-	Last      uint64              `json:"last" doc:"With newest=true, the sequence number of the room's newest message, even if it is no longer stored."`
+	Last      uint64              `json:"last" doc:"If the request had the parameter newest=true, the sequence number of the room's newest message, even if it is no longer stored."`
 	Lost      []history.Gap       `json:"lost" doc:"Ranges of sequence numbers whose messages the cluster has lost."`
-	State     bool                `json:"state,omitempty" doc:"True if the room keeps only the latest values or unfinished jobs. Gaps in the sequence numbers are then replaced values or finished jobs."`
-	ExpiredTo uint64              `json:"expired_to,omitempty" doc:"Messages up to this sequence number have expired or been deleted. Only set if the room is empty or filtered is true."`
+	State     bool                `json:"state,omitempty" doc:"True if the room deletes messages once a newer value replaces them, or once its work queues have processed them. Gaps in the sequence numbers are then expected, and don't mean data loss."`
+	ExpiredTo uint64              `json:"expired_to,omitempty" doc:"Messages up to this sequence number have expired or been deleted. Only set if you can't tell this from the first message returned, because the room is empty or the results are filtered by topic."`
 	Filtered  bool                `json:"filtered,omitempty" doc:"True if the results are filtered by the topic parameter or the caller's topic permissions, so gaps in the sequence numbers are expected."`
-	Through   uint64              `json:"through,omitempty" doc:"If filtered is true, the page contains every matching message up to this sequence number."`
+	Through   uint64              `json:"through,omitempty" doc:"If the results are filtered by topic, how far the server searched: the page contains every matching message up to this sequence number."`
 }
 
 // listMessages returns a page of a durable room's stored messages. It includes only the topics that the query selects
@@ -510,8 +510,8 @@ func roomOperations() []operation {
 	return []operation{
 		writeOperation(operationSpec{
 			id: "createRoom", method: http.MethodPost, path: "/v1/rooms", tag: "rooms", summary: "Create a room",
-			detail: "Any user can create a room, and becomes its owner. A room's ID can never be reused, even after the room " +
-				"is archived.",
+			detail: "A room is a members-only message channel. Any user can create one, and becomes its owner. A room's ID " +
+				"can never be reused, even after the room is archived (closed permanently).",
 			body: createRoomRequest{Room: "ops", Description: "what happens on the machines"},
 		}, http.StatusCreated, admin.RoomCreate, (*api).createRoom),
 		readOperation(operationSpec{
@@ -546,8 +546,9 @@ func roomOperations() []operation {
 			summary: "Read a room's stored messages",
 			detail: "Available to the room's members, even after the room is archived. Admins must join the room first. " +
 				"Messages are sorted by sequence number. To get the next page, pass the last sequence number as `after`, " +
-				"until a page is empty. A gap in the sequence numbers means that a message was deleted (see `hidden`), was " +
-				"lost (see `lost`) or has expired. A new message can take a moment to appear. " + notFoundNote,
+				"until a page is empty. A gap in the sequence numbers means that a message was deliberately deleted (listed " +
+				"in `hidden`), was lost by the cluster (listed in `lost`) or has expired. A new message can take a moment to " +
+				"appear. " + notFoundNote,
 			response: messagesAnswer{
 				Room: "ops", Messages: []bus.StoredMessage{exampleMessage}, Hidden: []uint64{}, Lost: []history.Gap{{First: 7, Last: 9}},
 			},
@@ -560,9 +561,10 @@ func roomOperations() []operation {
 			id: "hideMessage", method: http.MethodDelete, path: "/v1/rooms/{room}/messages/{seq}", tag: "rooms",
 			summary: "Delete a stored message",
 			detail: "Available to the message's sender, the room's owners and admins. Use it if someone has published a " +
-				"password by mistake, for example. Deleting a job also deletes its retries and dead letters. The message " +
-				"immediately disappears from responses, subscriptions and new backups, and is erased from disk by the time " +
-				"in `gone_by`. Clients that already received it, and older backups, still have it. " + auditNote + " " + notFoundNote,
+				"password by mistake, for example. If the message is a job in a work queue, the copies made when it failed " +
+				"or was retried are deleted too. The message immediately disappears from responses, subscriptions and new " +
+				"backups, and is erased from disk by the time in the response's `gone_by` field. Clients that already " +
+				"received it, and older backups, still have it. " + auditNote + " " + notFoundNote,
 			response: exampleChange, errors: writeErrors,
 		}, roomShow, []int{http.StatusOK, http.StatusAccepted}, (*api).hideMessage),
 		readOperation(operationSpec{
@@ -574,10 +576,10 @@ func roomOperations() []operation {
 		writeOperation(operationSpec{
 			id: "setMember", method: http.MethodPut, path: "/v1/rooms/{room}/members/{user}", tag: "rooms",
 			summary: "Add a member, or change their role",
-			detail: "Available to the room's owners and to admins. If an owner adds a user who doesn't accept the invitation " +
-				"automatically (see `PUT /v1/me/consent`), the response has `invited: true`, and the user must accept " +
-				"before they become a member. An owner can add or promote the same user at most three times in ten " +
-				"minutes. " + notFoundNote,
+			detail: "Available to the room's owners and to admins. If an owner adds a user who doesn't accept the " +
+				"invitation automatically (see `PUT /v1/me/consent`), the response has `invited: true`, and the user must " +
+				"accept before they become a member. There is a rate limit: an owner can add or promote the same user at " +
+				"most three times in ten minutes. " + notFoundNote,
 			body: setMemberRequest{Role: bus.Writer}, leaseOnly: true,
 		}, http.StatusOK, admin.MemberSet, (*api).setMember),
 		memberPreviewOperation(),

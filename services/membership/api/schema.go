@@ -118,10 +118,10 @@ const maxTextLength = 1024 // limit of a free text; the handler may have a stric
 
 // scalarSchemas has the schemas of types without fields or items.
 var scalarSchemas = map[reflect.Type]schema{
-	reflect.TypeFor[bus.UserKey]():          stringSchema(`^[0-9a-f]{64}$`, "An Ed25519 public key, in hex."),
+	reflect.TypeFor[bus.UserKey]():          stringSchema(`^[0-9a-f]{64}$`, "The Ed25519 public key that identifies a user, in hex."),
 	reflect.TypeFor[bus.Handle]():           stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "A username."),
-	reflect.TypeFor[bus.RoomID]():           stringSchema(`^[a-z0-9][a-z0-9-]{0,31}$`, "A room ID."),
-	reflect.TypeFor[bus.HookName]():         stringSchema(`^[a-z0-9][a-z0-9_-]{0,31}$`, "The name of a webhook or forwarder, which is unique within its room."),
+	reflect.TypeFor[bus.RoomID]():           stringSchema(`^[a-z0-9][a-z0-9-]{0,31}$`, "The ID of a room (a members-only message channel)."),
+	reflect.TypeFor[bus.HookName]():         stringSchema(`^[a-z0-9][a-z0-9_-]{0,31}$`, "The name of a webhook (which publishes to a room) or a forwarder (which relays a room's messages). It is unique within the room."),
 	reflect.TypeFor[userName]():             stringSchema(`^([a-z][a-z0-9_-]{0,31}|[0-9a-f]{64}|U[A-Z2-7]{55})$`, "A user, identified by username, hex public key or nkey."),
 	reflect.TypeFor[topicFilter]():          stringSchema(`^(([A-Za-z0-9_-]{1,64}|\*)\.){0,15}([A-Za-z0-9_-]{1,64}|\*|>)$`, "Only include this topic. You can use the wildcards * and >."),
 	reflect.TypeFor[publicKeyParam]():       stringSchema(`^([0-9a-f]{64}|U[A-Z2-7]{55})$`, "An Ed25519 public key, in hex or as an nkey."),
@@ -145,8 +145,8 @@ var scalarSchemas = map[reflect.Type]schema{
 	reflect.TypeFor[revisionTag]():        stringSchema(`^("[1-9][0-9]{0,17}"|\*)$`, "The ETag that you last read. The request fails if the record has changed since."),
 	reflect.TypeFor[inviteID]():           stringSchema(`^[0-9a-f]{16}$`, "The invite's ID."),
 	reflect.TypeFor[loginTokenID]():       stringSchema(`^[0-9a-f]{16}$`, "The login token's ID."),
-	reflect.TypeFor[bus.AppAccount]():     stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "The name of an application account."),
-	reflect.TypeFor[bus.IssuerName]():     stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "The name of a token issuer."),
+	reflect.TypeFor[bus.AppAccount]():     stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "The name of an application account (a NATS account for your applications)."),
+	reflect.TypeFor[bus.IssuerName]():     stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "The name of a token issuer: a trusted platform, such as Kubernetes, whose tokens can be used to log in."),
 	reflect.TypeFor[workloadName]():       stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "The name of a workload login, which is unique for its machine user."),
 	reflect.TypeFor[bus.ShareKind]():      enumSchema("", bus.ShareSubjects, bus.ShareService, bus.ShareConsumer),
 	reflect.TypeFor[bus.AccountMode]():    enumSchema("", bus.AccountFull, bus.AccountSubscribeOnly, bus.AccountPatterns),

@@ -87,10 +87,10 @@ func ssoOfferOpenAPI(schemas *schemaBuilder) jsonObject {
 	return jsonObject{"get": jsonObject{
 		"operationId": "offerSignIn", "tags": []string{"sso"}, "summary": "Get the settings for signing in with single sign-on",
 		"security": []jsonObject{}, "responses": responses,
-		"description": "Returns the identity provider's settings and a challenge that is valid for an hour. The request needs no " +
-			"signature. When you sign in, set the OIDC nonce to the base64url-encoded SHA-256 hash of three strings " +
-			"joined by zero bytes: `unibus/v1/sso`, your public key in hex, and the challenge. You get status 404 if " +
-			"single sign-on is off.",
+		"description": "Returns the identity provider's settings and a challenge string that is valid for an hour. You " +
+			"can call this without authenticating. When you sign in, tie the ID token to your key by setting the OIDC " +
+			"nonce to the base64url-encoded SHA-256 hash of three strings joined by zero bytes: `unibus/v1/sso`, your " +
+			"public key in hex, and the challenge. You get status 404 if single sign-on is off.",
 	}}
 }
 
@@ -180,9 +180,9 @@ func ssoOperations() []operation {
 		writeOperation(operationSpec{
 			id: "setSSO", method: http.MethodPut, path: "/v1/sso", tag: "sso", summary: "Change the single sign-on settings",
 			detail: "Requires the admin role. The response is sent once the change has been applied to all single sign-on " +
-				"users. If the request is interrupted, send it again. When you change `issuer` or `client`, list the " +
-				"earlier values in `previous`. Otherwise you get status 400 if a revoked, suspended or removed user could " +
-				"sign in again as a new user.",
+				"users. If the request is interrupted, send it again. Users are recognised by OIDC issuer and client ID, so " +
+				"changing `issuer` or `client` could let a revoked, suspended or removed user sign in as a new user. If so, " +
+				"you get status 400 until you list the earlier values in `previous`.",
 			body: ssoRequest{example},
 		}, http.StatusOK, admin.SSOSet, func(_ *api, ctx context.Context, c *caller, in *ssoRequest) (bus.Change, error) {
 			if err := c.checkGroupRightsNotDropped(in.SSO); err != nil {

@@ -342,23 +342,26 @@ func userOperations() []operation {
 		}, meShow, (*api).getMe),
 		queryOperation(operationSpec{
 			id: "showBudget", method: http.MethodGet, path: "/v1/me/budget", tag: "users", summary: "Show your quota",
-			detail: "Returns your current usage and limits. A limit of 0 means unlimited, which is the case for admins. Each " +
-				"node keeps its own count of your changes. An admin can raise your limits with `PATCH /v1/users/{user}`.",
+			detail: "The quota limits your rooms, webhooks, storage and write requests per day. Returns the usage and " +
+				"limit of each. A limit of 0 means unlimited, which is the case for admins. Write requests (`changes`) are " +
+				"counted separately on each node, so that figure covers only the node that responds. An admin can raise your " +
+				"limits with `PATCH /v1/users/{user}`.",
 			response: budgetAnswer{exampleBudget},
 		}, meShow, (*api).getMyQuota),
 		writeOperation(operationSpec{
 			id: "setEncryptionKey", method: http.MethodPut, path: "/v1/me/encryption-key", tag: "users",
 			summary: "Publish your encryption key",
-			detail: "Owners of encrypted rooms use this public key to send you room keys. It must be signed with your identity " +
-				"key, and have a higher version number than your previous encryption key.",
+			detail: "Owners of end-to-end encrypted rooms use this public key to send you the keys that decrypt their " +
+				"messages. It must be signed with the key that you log in with, and have a higher version number than your " +
+				"previous encryption key.",
 			body: exampleEncryptionKey, errors: []int{http.StatusForbidden, http.StatusConflict},
 		}, http.StatusOK, meEncryptionKey, (*api).setEncryptionKey),
 		writeOperation(operationSpec{
 			id: "setConsent", method: http.MethodPut, path: "/v1/me/consent", tag: "users",
 			summary: "Choose which room invitations you accept automatically",
-			detail: "The users that you list can add you to any room, and you can be added to the rooms that you list, without " +
-				"an invitation. Admins can always add you. In all other cases, you must accept an invitation first. The " +
-				"lists replace your previous ones.",
+			detail: "Normally, a room's owner can only invite you, and you must accept to become a member. Send a list of " +
+				"users and a list of rooms: invitations from those users, or to those rooms, are accepted automatically. The " +
+				"lists replace your previous ones. Admins can always add you without asking.",
 			body:   consentRequest{Users: []userName{"alice"}, Rooms: []bus.RoomID{"ops"}},
 			errors: []int{http.StatusNotFound, http.StatusConflict},
 		}, http.StatusOK, meConsent, (*api).setConsent),
@@ -384,8 +387,9 @@ func userOperations() []operation {
 		}, userList, (*api).listFormerNames),
 		readOperation(operationSpec{
 			id: "showUser", method: http.MethodGet, path: "/v1/users/{user}", tag: "users", summary: "Show a user",
-			detail: "Admins and auditors can see any user. Other users can see themselves, and can see other active users " +
-				"without their rooms. They get status 404 for an inactive user.",
+			detail: "Admins and auditors can see any user. Ordinary users can see their own details. They can also look up " +
+				"any active user, but don't see which rooms that user is in. Looking up an inactive user gives them status " +
+				"404.",
 			response: userAnswer{exampleDetail}, errors: []int{http.StatusNotFound},
 		}, userShow, (*api).getUser),
 		writeOperation(operationSpec{
@@ -398,9 +402,10 @@ func userOperations() []operation {
 		writeOperation(operationSpec{
 			id: "revokeUser", method: http.MethodPost, path: "/v1/users/{user}/revoke", tag: "users",
 			summary: "Revoke a user permanently",
-			detail: "Requires the admin role. If you give a username, that person's newest key is revoked. If you give a key, " +
-				"it is revoked along with any keys that the user replaced it with. A replacement key that an admin " +
-				"registered stays valid, and is reported in `kept`. " + auditNote,
+			detail: "Requires the admin role. Identify the user by username, which revokes their newest key, or by public " +
+				"key. If the user has replaced that key themselves, the replacements are revoked too, because a thief could " +
+				"have made them. If an admin replaced it, the new key stays valid, and the response lists it in " +
+				"`kept`. " + auditNote,
 		}, http.StatusOK, admin.UserRevoke, func(_ *api, ctx context.Context, c *caller, in *revokeRequest) (bus.Change, error) {
 			return c.admin.RevokeUser(ctx, string(in.User), in.OnlyThisKey)
 		}),
@@ -434,9 +439,9 @@ func userOperations() []operation {
 		queryOperation(operationSpec{
 			id: "listCredentials", method: http.MethodGet, path: "/v1/users/{user}/credentials", tag: "users",
 			summary: "List a user's access and the credentials that they may know",
-			detail: "Available to admins, auditors and the user concerned. Only admins and auditors can see the contents of " +
-				"`seen`, which lists other users' credentials that this user created or was shown. Secrets aren't " +
-				"included.",
+			detail: "Available to admins, auditors and the user concerned. Use it to find out what to replace when someone " +
+				"leaves. The `seen` field lists other users' keys and tokens that this user created or was shown, and is " +
+				"only filled in for admins and auditors. The secrets themselves aren't included.",
 			response: credentialsAnswer{bus.UserAccess{User: exampleUser, Rooms: []bus.RoomGrant{exampleGrant}}}, errors: notFound,
 		}, userAccess, (*api).listCredentials),
 	}

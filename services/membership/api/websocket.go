@@ -153,9 +153,10 @@ func webSocketOpenAPI() jsonObject {
 	return jsonObject{"get": jsonObject{
 		"operationId": "openWebSocket", "tags": []string{"cluster"}, "summary": "Connect to NATS over WebSocket",
 		"security": []jsonObject{}, "responses": responses,
-		"description": "Upgrades an HTTP/1.1 connection to a WebSocket that carries the NATS protocol. The request isn't signed. " +
-			"Instead, the client must log in to NATS within 5 seconds, with an nkey, a login token or a workload " +
-			"token. You get status 403 if the Origin header isn't listed in the node's UNIBUS_BROWSER_ORIGINS setting, " +
-			"and 404 if WebSocket is disabled.",
+		"description": "Upgrades an HTTP/1.1 connection to a WebSocket that carries the NATS protocol. Unlike most API " +
+			"requests, this one needs no signature. Instead, the client must log in to NATS within 5 seconds, with an " +
+			"nkey, a token that unibus issued, or a token from a trusted platform such as Kubernetes. You get status 403 " +
+			"if the Origin header isn't listed in the node's UNIBUS_BROWSER_ORIGINS setting, and 404 if WebSocket is " +
+			"disabled.",
 	}}
 }

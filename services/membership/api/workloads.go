@@ -103,44 +103,50 @@ func workloadOperations() []operation {
 	return []operation{
 		readOperation(operationSpec{
 			id: "listIssuers", method: http.MethodGet, path: "/v1/issuers", tag: "users", summary: "List the trusted token issuers",
-			detail: "Requires the admin or auditor role. An issuer is a platform, such as Kubernetes or GitHub Actions, whose " +
-				"tokens can be used for workload logins.",
+			detail: "Requires the admin or auditor role. An issuer is a platform, such as Kubernetes or GitHub Actions, " +
+				"whose tokens its pods or CI jobs can use to log in to NATS.",
 			response: issuersAnswer{[]bus.IssuerInfo{{Issuer: issuer, Logins: 1}}}, errors: forbidden,
 		}, issuerList, (*api).listIssuers),
 		writeOperation(operationSpec{
 			id: "setIssuer", method: http.MethodPut, path: "/v1/issuers/{issuer}", tag: "users", summary: "Add or update a token issuer",
-			detail: "Requires an admin whose access has no expiry date. You can't change the issuer's URL while workload " +
-				"logins use it. Existing connections stay open.",
+			detail: "Requires an admin whose access has no expiry date. An issuer is a platform, such as Kubernetes, whose " +
+				"tokens pods or CI jobs can log in with. You can't change its URL while any login rule (workload login) " +
+				"refers to it. Updating an issuer doesn't close existing connections.",
 			body: map[string]any{"url": issuer.URL},
 		}, http.StatusOK, admin.IssuerSet, (*api).setIssuer),
 		writeOperation(operationSpec{
 			id: "removeIssuer", method: http.MethodDelete, path: "/v1/issuers/{issuer}", tag: "users", summary: "Remove a token issuer",
-			detail: "Requires the admin role. You must first revoke all the workload logins that use the issuer.",
+			detail: "Requires the admin role. An issuer is a trusted platform, such as Kubernetes. You must first revoke " +
+				"all its workload logins, which are the rules that let pods or CI jobs log in with its tokens.",
 		}, http.StatusOK, admin.IssuerRemove, (*api).removeIssuer),
 		readOperation(operationSpec{
 			id: "listWorkloadLogins", method: http.MethodGet, path: "/v1/workloads", tag: "users", summary: "List workload logins",
-			detail: "Admins and auditors see every user's workload logins, and other users see their own. Those that no longer " +
-				"work are included. " + pagingNote,
+			detail: "A workload login is a rule that lets pods or CI jobs log in as a given user with a token from their " +
+				"platform. Admins and auditors see every user's rules, and other users see their own. Rules that no longer " +
+				"work, such as revoked ones, are included. " + pagingNote,
 			response: workloadsAnswer{[]bus.WorkloadInfo{login}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, loginList, (*api).listWorkloadLogins),
 		writeOperation(operationSpec{
 			id: "setWorkloadLogin", method: http.MethodPut, path: "/v1/users/{user}/workloads/{name}", tag: "users",
 			summary: "Create or update a workload login",
-			detail: "Requires the admin role. A workload login lets pods or CI jobs connect as a machine user with a token " +
-				"from their platform. The required claims must include `sub`, or the platform's ID for the project: " +
-				"`repository_id`, `project_id`, `oidc.circleci.com/project-id` or `pipeline_id`. If you change the rule, " +
-				"connections that logged in under the old rule are closed.",
+			detail: "Requires the admin role. A workload login is a rule that lets pods or CI jobs connect as a machine " +
+				"user (service account) with a token from their platform. It lists the claims that the token must have. To " +
+				"identify the workload, these must include `sub`, or the platform's ID for the project: `repository_id`, " +
+				"`project_id`, `oidc.circleci.com/project-id` or `pipeline_id`. If you change the rule, connections that " +
+				"logged in under the old rule are closed.",
 			body: map[string]any{"issuer": rule.Issuer, "app_account": rule.Account, "claims": rule.Claims},
 		}, http.StatusOK, admin.WorkloadSet, (*api).setWorkloadLogin),
 		writeOperation(operationSpec{
 			id: "revokeWorkloadLogin", method: http.MethodDelete, path: "/v1/users/{user}/workloads/{name}", tag: "users",
 			summary: "Revoke a workload login",
-			detail:  "Requires the admin role. Connections that used the workload login are closed. " + auditNote,
+			detail: "Requires the admin role. A workload login is a rule that lets pods or CI jobs log in with a token " +
+				"from their platform. Connections that logged in under this rule are closed. " + auditNote,
 		}, http.StatusOK, admin.WorkloadRevoke, (*api).revokeWorkloadLogin),
 		readOperation(operationSpec{
 			id: "testWorkloadToken", method: http.MethodPost, path: "/v1/workloads/test", tag: "users",
 			summary: "Test whether a platform's token would be accepted",
-			detail: "Requires the admin role. Reports which checks the token passes, and the first one that it fails. No " +
+			detail: "Requires the admin role. Use it to find out why a pod or CI job can't log in with the token from its " +
+				"platform, such as Kubernetes. Reports which checks the token passes, and the first one that it fails. No " +
 				"connection is made, and the token is neither stored nor logged.",
 			body: map[string]any{"token": "eyJ..."}, errors: forbidden,
 			response: bus.WorkloadTest{
