@@ -40,7 +40,9 @@ type controller struct {
 
 	samplesSinceChange, fastLogins, samplesSinceOverload int // fastLogins counts consecutive fast test logins
 
-	recentOpened [endWhenQuietAfter]int // new connections in each of the latest samples, as a ring buffer
+	// recentDemand is a ring buffer for the latest samples. It holds each one's new connections, less the quietLimit at
+	// that time.
+	recentDemand [endWhenQuietAfter]int
 }
 
 // observe updates the allowed rate of new connections with the next sample of the server's load. Pacing (limiting that
@@ -55,12 +57,10 @@ func (c *controller) observe(s sample) {
 		return
 	}
 
-	// Update the counters. fastLogins counts the consecutive samples with a fast test login, and recentOpened is a ring
-	// buffer of the new connections per sample.
 	c.samplesSinceChange++
 	c.fastLogins = countUnlessReset(c.fastLogins, s.loginTime > fastLogin)
 	c.samplesSinceOverload = countUnlessReset(c.samplesSinceOverload, s.isOverloaded)
-	c.recentOpened[c.samplesSinceOverload%len(c.recentOpened)] = s.opened
+	c.recentDemand[c.samplesSinceOverload%len(c.recentDemand)] = s.opened - c.quietLimit()
 
 	if c.isQuiet() || c.samplesSinceOverload >= endAfter {
 		*c = controller{maxRate: c.maxRate} // stop pacing
@@ -103,13 +103,19 @@ func (c *controller) waitForBacklog(resumeRate int) {
 // isQuiet reports whether clients have stopped using the allowed connection rate: there has been no overload for a
 // while, and they use only a small part of it. It takes an average, because health checks and monitoring open
 // connections in small bursts.
+//
+// Each sample is compared with the rate that applied to it. Otherwise the seconds spent at the minimum rate would look
+// quiet as soon as the rate rises, and pacing would stop in the middle of a storm.
 func (c *controller) isQuiet() bool {
 	total := 0
-	for _, n := range c.recentOpened {
+	for _, n := range c.recentDemand {
 		total += n
 	}
-	return c.samplesSinceOverload >= endWhenQuietAfter && total/len(c.recentOpened) < max(c.rate/4, pacing.MinRate/2) // average connections per sample
+	return c.samplesSinceOverload >= endWhenQuietAfter && total < 0
 }
+
+// quietLimit returns the number of new connections per sample below which the current rate counts as unused.
+func (c *controller) quietLimit() int { return max(c.rate/4, pacing.MinRate/2) }
 
 func (c *controller) setRate(rate int) {
 	c.rate = min(c.maxRate, max(pacing.MinRate, rate))

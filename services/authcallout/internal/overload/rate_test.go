@@ -39,19 +39,19 @@ func TestRateSearchesForTheCapacity(t *testing.T) {
 type recovery struct {
 	seconds   int
 	abandoned int // logins that pacing let in, but whose clients timed out
+	stranded  int // clients that were still waiting when pacing stopped
 	rates     []int
 }
 
-// simulateRecovery paces a node that handles capacity logins a second, until all clients are back. It starts with a
-// backlog of three seconds. Clients use up any rate, and time out if they would wait for two seconds. A new rate takes
-// effect half a second late.
-func simulateRecovery(maxRate, capacity, clients int) (r recovery) {
+// simulateRecovery paces a node that handles capacity logins a second, until all clients are back or pacing stops.
+// Clients use up any rate, and time out if they would wait for two seconds. A new rate takes effect half a second late.
+func simulateRecovery(maxRate, capacity, clients int, backlog time.Duration) (r recovery) {
 	const steps = 10 // per second
 	c := controller{maxRate: maxRate}
 	c.observe(sample{loginTime: lateAfter, isOverloaded: true})
-	backlog, appliedRate := 3*time.Second, c.rate
+	appliedRate := c.rate
 
-	for ; clients > 0 && r.seconds < endAfter; r.seconds++ {
+	for ; clients > 0 && c.isActive; r.seconds++ {
 		opened := 0
 		for step := range steps {
 			if step == steps/2 {
@@ -70,6 +70,7 @@ func simulateRecovery(maxRate, capacity, clients int) (r recovery) {
 		c.observe(sample{opened: opened, loginTime: min(backlog, lateAfter)})
 		r.rates = append(r.rates, c.rate)
 	}
+	r.stranded = clients
 	return r
 }
 
@@ -78,16 +79,28 @@ func simulateRecovery(maxRate, capacity, clients int) (r recovery) {
 func TestRecoveryUsesTheNodesCapacity(t *testing.T) {
 	for capacity, maxAbandoned := range map[int]int{40: 400, 100: 200, 230: 460, 600: 1200, 2000: 4000, 5000: 10_000} {
 		clients := 20 * capacity // 23 seconds of work, with the backlog
-		r := simulateRecovery(pacing.MaxRate, capacity, clients)
-		if r.seconds > 35 || r.abandoned > maxAbandoned {
+		r := simulateRecovery(pacing.MaxRate, capacity, clients, 3*time.Second)
+		if r.stranded > 0 || r.seconds > 35 || r.abandoned > maxAbandoned {
 			t.Errorf("capacity %d: want at most 35 seconds and %d abandoned logins, got %+v", capacity, maxAbandoned, r)
+		}
+	}
+}
+
+// Few clients get in while the server works off its backlog. However long that takes, it must not look like the end of
+// the storm, or the waiting clients would all get in at once and overload the node again.
+func TestPacingOutlastsALongBacklog(t *testing.T) {
+	for _, capacity := range []int{100, 460, 2000} {
+		for backlog := time.Second; backlog <= 40*time.Second; backlog += time.Second {
+			if r := simulateRecovery(pacing.MaxRate, capacity, 20*capacity, backlog); r.stranded > 0 {
+				t.Errorf("capacity %d, backlog of %s: pacing stopped too early: %+v", capacity, backlog, r)
+			}
 		}
 	}
 }
 
 func TestExplicitRateIsACeiling(t *testing.T) {
 	for _, maxRate := range []int{20, 60, 500} {
-		if r := simulateRecovery(maxRate, 5000, 10_000); slices.Max(r.rates) != maxRate {
+		if r := simulateRecovery(maxRate, 5000, 10_000, 3*time.Second); slices.Max(r.rates) != maxRate {
 			t.Errorf("with a limit of %d, the rates are %v", maxRate, r.rates)
 		}
 	}
