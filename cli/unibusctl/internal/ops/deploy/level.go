@@ -31,8 +31,8 @@ var levelMarkers = map[stream.Level]string{
 // backups.
 var recordReaders = []string{programPaths["unibus-authcallout"], programPaths["unibus-membership"], programPaths["unibusctl"]}
 
-// programLevel returns the newest storage format level that a binary can read, among the levels that this build knows.
-func programLevel(program []byte) stream.Level {
+// ProgramLevel returns the newest storage format level that a binary can read, among the levels that this build knows.
+func ProgramLevel(program []byte) stream.Level {
 	level := stream.NewestLevel
 	for level > stream.FirstLevel && !bytes.Contains(program, []byte(levelMarkers[level])) {
 		level--
@@ -47,7 +47,7 @@ func levelsOf(files []remote.File) programLevels {
 	levels := programLevels{}
 	for _, f := range files {
 		if slices.Contains(recordReaders, f.Name) {
-			levels[f.Name] = programLevel(f.Data)
+			levels[f.Name] = ProgramLevel(f.Data)
 		}
 	}
 	return levels
@@ -67,7 +67,7 @@ func inspectNodePrograms(ctx context.Context, h *remote.Host, backup string) (le
 	levels = programLevels{}
 	for _, line := range output.All("marks") {
 		program, foundMarkers, _ := strings.Cut(line, " ")
-		levels[program] = programLevel([]byte(foundMarkers))
+		levels[program] = ProgramLevel([]byte(foundMarkers))
 	}
 	return levels, programVersions{unibus: output.Get("version"), server: natsversion.Parse(output.Get("server"))}, err
 }

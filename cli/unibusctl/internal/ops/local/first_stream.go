@@ -3,11 +3,14 @@ package local
 import (
 	"context"
 	"errors"
+	"fmt"
+	"os"
 	"time"
 
 	"unibus.internal/bus/files"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/localfile"
+	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 )
 
 // This file spares a brand-new cluster the wait for old leases.
@@ -47,6 +50,9 @@ func (c *Cluster) createStreams(ctx context.Context) (created time.Time, err err
 	ctx, cancel := context.WithTimeout(ctx, firstStreamTimeout)
 	defer cancel()
 
+	if err := c.checkServicesReadNewestLevel(); err != nil {
+		return time.Time{}, err
+	}
 	if err := c.waitForServers(ctx); err != nil {
 		return time.Time{}, err
 	}
@@ -69,6 +75,21 @@ func (c *Cluster) createStreams(ctx context.Context) (created time.Time, err err
 		return time.Time{}, errors.New("the stream of users has been used before")
 	}
 	return users.CachedInfo().Created, nil
+}
+
+// checkServicesReadNewestLevel returns an error if a service's binary couldn't read the streams that this command
+// creates. That can happen if unibusctl has been updated, but uses the services of an installed older release.
+func (c *Cluster) checkServicesReadNewestLevel() error {
+	for _, s := range []service{authcallout, membership} {
+		program, err := os.ReadFile(c.programs[s])
+		if err != nil {
+			return err
+		}
+		if deploy.ProgramLevel(program) < stream.NewestLevel {
+			return fmt.Errorf("%s uses an older storage format than unibusctl", c.programs[s])
+		}
+	}
+	return nil
 }
 
 // waitForServers waits until every nats-server is healthy. It fails immediately if one isn't running.

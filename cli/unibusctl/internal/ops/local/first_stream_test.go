@@ -2,6 +2,8 @@ package local
 
 import (
 	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
@@ -24,6 +26,25 @@ func TestOnlyAnUnusedDirectoryIsBrandNew(t *testing.T) {
 		c.prepare(cluster, &options)
 		if got := cluster.isBrandNew(options); got != c.want {
 			t.Errorf("%s: brand-new is %t, want %t", name, got, c.want)
+		}
+	}
+}
+
+// Services from an older release couldn't read the streams that unibusctl creates, so they have to create their own.
+func TestOlderServicesCreateTheirOwnStreams(t *testing.T) {
+	current, err := os.Executable() // the test binary knows every storage format
+	must(t, err)
+	older := filepath.Join(t.TempDir(), "older")
+	must(t, os.WriteFile(older, []byte(`json:"leaf_node,omitempty"`), 0o600)) // the marker of level 11
+
+	cluster := &Cluster{programs: map[service]string{authcallout: current, membership: current}}
+	must(t, cluster.checkServicesReadNewestLevel())
+
+	for _, s := range []service{authcallout, membership} {
+		cluster.programs = map[service]string{authcallout: current, membership: current}
+		cluster.programs[s] = older
+		if _, err := cluster.createStreams(t.Context()); err == nil || !strings.Contains(err.Error(), "older storage format") {
+			t.Errorf("with an older %s service, creating the streams returned %v", s, err)
 		}
 	}
 }
