@@ -42,7 +42,8 @@ machine_programs() {
 machine_pacing() {
 	if [ ! -x /usr/sbin/nft ]; then
 		echo "pacing no-nft"
-	elif ! /usr/sbin/nft --check 'table inet unibus_check { chain c { limit rate over 1/second counter; }; }' >/dev/null 2>&1; then
+	elif ! /usr/sbin/nft --check 'table inet unibus_check { set s { type ipv4_addr; flags dynamic, timeout; timeout 1s; };
+		chain c { update @s { ip saddr limit rate over 1/second } counter; }; }' >/dev/null 2>&1; then
 		echo "pacing no-kernel"
 	elif ! systemctl --quiet is-active unibus-pace.path; then
 		echo "pacing no-unit"
