@@ -18,6 +18,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/change"
 	"unibus.internal/bus/lease"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/selftest"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -222,6 +223,10 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, prob
 		}
 	}
 
+	if err := c.waitForOldLeases(ctx, live); err != nil {
+		return err
+	}
+
 	// Let the two active users connect for the duration of the checks.
 	until := c.Now().Add(probeAccessTTL)
 	results, err := nodes.MapConcurrently([]probeUser{probes.member, probes.nonMember}, func(u probeUser) (bus.Change, error) {
@@ -247,6 +252,27 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, prob
 	c.addOKOrError("cluster", "callouts", "systemctl status unibus-authcallout unibus-membership, on that node", // the hint if it fails
 		"every service with a lease acknowledged a change: "+results[0].Callouts+" callouts", err) // the text if it passes; Callouts is a count such as "3/3"
 	return nil
+}
+
+// waitForOldLeases waits while the users' stream is so young that changes to it wait for leases from an earlier stream.
+// That is normal right after `local up` or a repair, but the "callouts" check would report it as a failure.
+func (c *checker) waitForOldLeases(ctx context.Context, live *admin.Live) error {
+	lookupCtx, cancel := context.WithTimeout(ctx, c.stepTimeout(ackTimeout))
+	defer cancel()
+
+	// The "bucket" check reports a failed lookup.
+	if users, err := stream.JetStream(live.Conn).Stream(lookupCtx, stream.Name(stream.Users)); err == nil {
+		if wait := oldLeasesLeft(c.Now().Sub(users.CachedInfo().Created)); wait > 0 {
+			return stream.Pause(ctx, wait)
+		}
+	}
+	return nil
+}
+
+// oldLeasesLeft returns how much longer the changes to a users' stream of this age wait for old leases. The age is
+// negative if this host's clock is behind, which must not keep doctor waiting for longer.
+func oldLeasesLeft(age time.Duration) time.Duration {
+	return max(0, lease.MaxLease+stream.ClockTolerance-max(0, age))
 }
 
 // checkCalloutLeases records one result per node: whether its auth callout service holds a lease. A lease is a recent

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 )
@@ -60,6 +61,17 @@ func TestPermissionsAreTriedAtOnce(t *testing.T) {
 		got := fmt.Sprint(new(checker).tryPermissions(t.Context(), nc, tc.allowed, tc.forbidden))
 		if got != tc.want || pings.Load() != 1 {
 			t.Errorf("%q after %d round trips, want %q after one", got, pings.Load(), tc.want)
+		}
+	}
+}
+
+// doctor waits only for a young stream, and a wrong clock can't prolong that wait.
+func TestOldLeasesLeft(t *testing.T) {
+	for age, want := range map[time.Duration]time.Duration{
+		2 * time.Second: 10 * time.Second, 12 * time.Second: 0, time.Hour: 0, -time.Hour: 12 * time.Second,
+	} {
+		if got := oldLeasesLeft(age); got != want {
+			t.Errorf("at an age of %s, doctor waits for %s, want %s", age, got, want)
 		}
 	}
 }
