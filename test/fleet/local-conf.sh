@@ -123,10 +123,11 @@ fatal_edit() {
 	for command in "${reloading_commands[@]:1}"; do
 		before=$(loads 2 3)
 		add_line "$fatal"
-		if [[ $command == 'cluster reload' ]]; then # it has no access to the node's files and log
-			run_command 3 "$command"
-		else
-			run_command 1 "$command"
+		case $command in
+		'cluster rollout reload') run_command 1 "$command" ;;
+		*) run_command 3 "$command" ;; # these ask for the reload over NATS, and get no answer
+		esac
+		if [[ $command != 'cluster reload' ]]; then # it has no access to the node's files and log
 			said 'local.conf failed on n1' 'error connecting to syslog'
 		fi
 		[[ $(loads 2 3) == "$before" ]] || fail "$command has reached a second server"
