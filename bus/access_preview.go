@@ -5,12 +5,12 @@ import "time"
 // AccessPreview shows what a request would do to one user's access to an application account or a room. It assumes that
 // the user stays in their single sign-on groups, and doesn't consider the user's own status and expiry.
 type AccessPreview struct {
-	Handle  Handle     `json:"handle"`
-	Account AppAccount `json:"app_account,omitempty"`
-	Room    RoomID     `json:"room,omitempty"`
+	Handle  Handle     `json:"handle" doc:"The username of the user whose access the previewed request would change."`
+	Account AppAccount `json:"app_account,omitempty" doc:"The application account that the previewed request gives access to. Omitted if it is about a room."`
+	Room    RoomID     `json:"room,omitempty" doc:"The ID of the room that the previewed request gives access to. Omitted if it is about an application account."`
 
-	Before []AccessPeriod `json:"before" doc:"The user's current and future access, as periods in time order. Outside these periods they have no access."`
-	After  []AccessPeriod `json:"after" doc:"The periods of access that the user would have if the request were carried out."`
+	Before []AccessPeriod `json:"before" doc:"The user's access without the previewed change, as a list of periods from now on, in time order. Outside these periods they have no access."`
+	After  []AccessPeriod `json:"after" doc:"The user's access with the previewed change, as a list of periods from now on, in time order."`
 
 	Implied []ImpliedAccess `json:"implied" doc:"Extra access that the user would get because the request omits a setting. For example, omitting the expiry can make a temporary role permanent."`
 }
@@ -21,10 +21,10 @@ type AccessPeriod struct {
 	ExpiresAt *time.Time `json:"expires_at,omitempty" doc:"When the period ends. Omitted if it never ends."`
 	ByGroup   bool       `json:"by_group,omitempty" doc:"True if the access comes from a single sign-on group, and ends when the user leaves that group."`
 
-	Rights         *AccountRights  `json:"rights,omitempty" doc:"The user's permissions. Only present for an application account."`
+	Rights         *AccountRights  `json:"rights,omitempty" doc:"The user's permissions in the application account during this period. Omitted if the period is about a room."`
 	MaxConnections ConnectionLimit `json:"max_connections,omitempty" doc:"The most connections that the user may open to the application account. If omitted, only the account's own limit applies."`
 
-	Role    RoomRole          `json:"role,omitempty" doc:"The user's role in the room. Omitted for an application account."`
+	Role    RoomRole          `json:"role,omitempty" doc:"The user's role in the room during this period. Omitted if the period is about an application account."`
 	Topics  *TopicPermissions `json:"topics,omitempty" doc:"The topics (message labels, such as deploy.web) that the user is restricted to in the room. If omitted, they may use all topics."`
 	Through RoomID            `json:"through,omitempty" doc:"Set if the user got this role automatically by being a member of another room. This is that room's ID, and leaving it ends the role."`
 	Invited bool              `json:"invited,omitempty" doc:"True if the user must accept an invitation to the room before they get the role."`
@@ -33,7 +33,7 @@ type AccessPeriod struct {
 // ImpliedAccess is something that a request gives without naming it, because a default fills in what it omits.
 type ImpliedAccess struct {
 	Kind ImpliedKind `json:"kind" doc:"The kind of extra access: permissions (more subjects), outlasts_group (it continues after the user leaves their single sign-on group), permanent (a temporary role stops expiring) or role (a higher role). Later releases may add more."`
-	Text string      `json:"text" doc:"A description for people, worded to follow the phrase 'the user will'."`
+	Text string      `json:"text" doc:"A human-readable description of the extra access, worded to complete a sentence that starts with 'the user will'."`
 }
 
 // ImpliedKind classifies an [ImpliedAccess]. Later releases may add more kinds.

@@ -51,13 +51,13 @@ func (r AccessRequest) Duration() time.Duration {
 
 // AccessRequestInfo is an access request as the members of the room see it.
 type AccessRequestInfo struct {
-	Room      RoomID    `json:"room"`
-	SignPub   UserKey   `json:"sign_pub"`
-	Handle    Handle    `json:"handle"`
-	Role      RoomRole  `json:"role"`
-	Seconds   int64     `json:"seconds" doc:"How long the requested access would last."`
-	Why       string    `json:"why" doc:"The reason that the user gave."`
+	Room      RoomID    `json:"room" doc:"The ID of the room that the user wants access to."`
+	SignPub   UserKey   `json:"sign_pub" doc:"The public key, in hex, of the user who requested access."`
+	Handle    Handle    `json:"handle" doc:"The username of the user who requested access."`
+	Role      RoomRole  `json:"role" doc:"The role in the room that the user asked for."`
+	Seconds   int64     `json:"seconds" doc:"How many seconds the requested access would last."`
+	Why       string    `json:"why" doc:"The reason that the user gave for requesting access."`
 	At        time.Time `json:"at" doc:"When the request was made."`
 	ExpiresAt time.Time `json:"expires_at" doc:"When the access would expire if the request were approved now."`
-	Through   RoomID    `json:"through,omitempty" doc:"If the request was approved automatically, the ID of the other room whose membership qualified the user."`
+	Through   RoomID    `json:"through,omitempty" doc:"A room can automatically approve requests from the members of another room. If that happened, this is the other room's ID."`
 }

@@ -8,12 +8,12 @@ type Problem struct {
 	Type      string `json:"type" doc:"The kind of error, as urn:unibus:error: followed by an error code such as not_found."`
 	Title     string `json:"title"`
 	Status    int    `json:"status"`
-	Detail    string `json:"detail,omitempty" doc:"A description for people. Don't match on it, because its wording may change."`
+	Detail    string `json:"detail,omitempty" doc:"A human-readable description of the error. Don't match on it, because its wording may change."`
 	Hint      string `json:"hint,omitempty" doc:"A command that may help to fix the problem."`
 	RequestID string `json:"request_id,omitempty"`
 
 	Reason ErrorReason `json:"reason,omitempty" doc:"A stable code for the cause, such as no_quorum or room_archived. Only some errors have one."`
-	Room   RoomID      `json:"room,omitempty" doc:"The room that the error is about."`
+	Room   RoomID      `json:"room,omitempty" doc:"The ID of the room that the error is about, if any."`
 }
 
 // ProblemType is the part of Problem.Type before the code.

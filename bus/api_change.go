@@ -8,21 +8,21 @@ const UnknownNodes = "unknown nodes (their list cannot be read)"
 // Change is the result of a write to users, rooms or memberships. It reports how many services have confirmed that they
 // no longer use the previous state, and how many connections with outdated permissions were closed.
 type Change struct {
-	What      string   `json:"what" doc:"A description of the change. If nothing changed, it starts with already_ and the existing state, as in already_revoked. The state is a role, revoked, suspended, active, rotated, archived, removed, invited, declined, granted or left. The generic form is already_so."`
-	Revision  uint64   `json:"revision"`
+	What      string   `json:"what" doc:"A description of the change, such as 'revoked alice'. If nothing changed, it starts with already_ and the existing state, as in already_revoked. That state is a role's name, revoked, suspended, active, rotated, archived, removed, invited, declined, granted or left. Otherwise, it starts with already_so."`
+	Revision  uint64   `json:"revision" doc:"The version number of the record, such as a user or room membership, that the request changed or found already as requested."`
 	Already   bool     `json:"already" doc:"True if things were already as requested. The cluster still checks that this is in effect on every node, so you can repeat a request to confirm it."`
-	Holders   int      `json:"holders" doc:"The number of services on the nodes that had users' permissions cached, and therefore had to acknowledge the change before it counted as being in effect."`
+	Holders   int      `json:"holders" doc:"The number of services on the nodes that had users' permissions cached, and therefore had to acknowledge the change before it counted as being in effect. It is 0 if you only disconnected a client, which changes no permissions."`
 	Expired   []string `json:"expired" doc:"Services on the nodes that didn't acknowledge the change. The request waited until their cached copy of users' permissions expired, so they can't act on the old ones."`
 	Callouts  string   `json:"callouts" doc:"How many of the running auth callout services (one per node, which approves NATS logins) confirmed that they applied the change, such as 2/3."`
-	Closed    int      `json:"closed" doc:"The number of client connections that were closed."`
+	Closed    int      `json:"closed" doc:"The number of client connections that this request closed."`
 	Servers   string   `json:"servers,omitempty" doc:"How many NATS servers confirmed that they disconnected the clients who lost access, such as 3/3. Omitted if nobody lost access."`
 	ElapsedMS int64    `json:"elapsed_ms" doc:"The milliseconds from saving the change until the nodes confirmed that it was in effect."`
 	Verified  bool     `json:"verified" doc:"True if the cluster confirmed the change. If false, it was saved but may not be in effect on every node, so repeat the request."`
 	Waiting   []string `json:"waiting,omitempty" doc:"Services on the nodes that haven't acknowledged the change yet, and may still be using the old permissions."`
 	Unproven  []string `json:"unproven,omitempty" doc:"Nodes whose nats-server didn't confirm that it disconnected the clients who lost access. Any such connections are closed when the node responds again."`
 	Invited   bool     `json:"invited,omitempty" doc:"True if the user was only invited to the room, and must accept before they become a member."`
-	Ended     *UserKey `json:"ended,omitempty" doc:"If you asked to revoke a key that the user had already replaced, the newer key that was revoked instead."`
-	Kept      *UserKey `json:"kept,omitempty" doc:"If you asked to revoke a key that an admin had already replaced, the newer key, which stays valid."`
+	Ended     *UserKey `json:"ended,omitempty" doc:"A public key that was revoked although the request didn't name it. If you revoked a key that its user had already replaced, this is their newer key. If a registration replaced a user's key, this is the old one."`
+	Kept      *UserKey `json:"kept,omitempty" doc:"Set if you asked to revoke a user's key, but an admin had already replaced it. This is the newer public key, which stays valid."`
 
 	// Congestion describes a congested network link that has probably delayed the confirmation of this change.
 	Congestion string `json:"congestion,omitempty" doc:"A congested network link that probably explains why the nodes were slow to confirm that they had applied the change."`
@@ -69,16 +69,16 @@ type Remains struct {
 // EndedGrantTo identifies a room's grant_to setting, which automatically approves access requests from the members of
 // another room. The setting is no longer valid, because the user who made it has lost the right to do so.
 type EndedGrantTo struct {
-	Room    RoomID `json:"room"`
-	GrantTo RoomID `json:"grant_to" doc:"The other room that the ended rule trusted: its members used to get their requests for access approved automatically."`
+	Room    RoomID `json:"room" doc:"The ID of the room whose access requests the rule used to approve automatically."`
+	GrantTo RoomID `json:"grant_to" doc:"The ID of the trusted room. Until the rule ended, its members' requests to join the room in the room field were approved automatically."`
 }
 
 // OpenInvitation is an invitation to a room that the invited user has neither accepted nor declined.
 type OpenInvitation struct {
-	Room   RoomID   `json:"room"`
-	User   UserKey  `json:"sign_pub"`
-	Handle Handle   `json:"handle"`
-	Role   RoomRole `json:"role"`
+	Room   RoomID   `json:"room" doc:"The ID of the room that the user was invited to."`
+	User   UserKey  `json:"sign_pub" doc:"The invited user's public key, in hex."`
+	Handle Handle   `json:"handle" doc:"The invited user's username."`
+	Role   RoomRole `json:"role" doc:"The role in the room that the invitation offers."`
 
 	ExpiresAt *time.Time `json:"expires_at,omitempty"` // expiry of the role; absent if it is permanent
 }

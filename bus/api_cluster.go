@@ -7,9 +7,9 @@ import "time"
 type ConnectionInfo struct {
 	Server        string    `json:"server" doc:"The node that the client is connected to."`
 	CID           uint64    `json:"cid" doc:"The nats-server connection ID, which is unique on that server until it restarts."`
-	SignPub       UserKey   `json:"sign_pub"`
-	NKey          string    `json:"nkey"`
-	Handle        Handle    `json:"handle"`
+	SignPub       UserKey   `json:"sign_pub" doc:"The public key, in hex, of the user that the client is logged in as."`
+	NKey          string    `json:"nkey" doc:"The public nkey of the user that the client is logged in as."`
+	Handle        Handle    `json:"handle" doc:"The username that the client is logged in as."`
 	Machine       bool      `json:"machine,omitempty"`
 	Suspended     bool      `json:"suspended" doc:"True if the user is suspended. The connection receives no messages until they are resumed."`
 	Address       string    `json:"address"` // host:port
@@ -26,12 +26,12 @@ type ConnectionInfo struct {
 	PendingBytes  int64     `json:"pending_bytes" doc:"The bytes that the server has buffered, waiting for the client to read them."`
 	Line          bool      `json:"line" doc:"True if this is an extra connection that bypasses NATS, which the client opened for faster publishing to rooms that store their messages."`
 
-	Account AppAccount `json:"app_account,omitempty" doc:"The application account. Omitted if the client is connected to the built-in NATS account that holds the rooms."`
-	Token   string     `json:"token_id,omitempty" doc:"The login token that the client used. Omitted if it logged in with an nkey."`
+	Account AppAccount `json:"app_account,omitempty" doc:"The application account that the client is connected to. Omitted if it is connected to the built-in NATS account that holds the rooms."`
+	Token   string     `json:"token_id,omitempty" doc:"The ID of the login token that the client used. Omitted if it logged in with an nkey."`
 	Leaf    bool       `json:"leaf_node,omitempty" doc:"True if this is a NATS leaf node connection. The leaf node's own clients aren't listed."`
 
 	Workload string `json:"workload_login,omitempty" doc:"If a pod or CI job logged in with a token from its platform, the name of the rule (workload login) that accepted it."`
-	Instance string `json:"instance,omitempty" doc:"If the client logged in with a token from its platform, the pod or CI run that it is, such as 'pod shop/billing-7d9f'."`
+	Instance string `json:"instance,omitempty" doc:"If the client logged in with a token from a platform such as Kubernetes, the pod or CI run that the token identifies, such as 'pod shop/billing-7d9f'."`
 }
 
 // ConnectionList lists open connections, sorted by server and cid. The connections to
@@ -45,7 +45,7 @@ type ConnectionList struct {
 
 // Cluster is the state of all nodes, as far as one node knows it.
 type Cluster struct {
-	Node  string        `json:"node" doc:"The node that responded."`
+	Node  string        `json:"node" doc:"The name of the node that answered this request."`
 	Nodes []ClusterNode `json:"nodes"`
 	Size  int           `json:"size,omitempty" doc:"The number of nodes in the cluster, if known. This can be more than the entries in the nodes field, which only lists nodes that the responding node has heard from since it started."`
 
@@ -78,7 +78,7 @@ type LinkFault struct {
 	From    string    `json:"from"`
 	To      string    `json:"to"`
 	State   LinkState `json:"state"`
-	DelayMS int64     `json:"delay_ms,omitempty" doc:"The round-trip time of a congested link."`
+	DelayMS int64     `json:"delay_ms,omitempty" doc:"The round-trip time of a congested link, in milliseconds."`
 }
 
 // NodeStatus is the state of a node, as another node sees it.
@@ -100,8 +100,8 @@ type ClusterNode struct {
 	Why          string            `json:"why" doc:"The reason for the node's status, if it isn't serving."`
 	Faults       []NodeFault       `json:"faults" doc:"The node's serious problems."`
 	Warnings     []NodeFault       `json:"warnings" doc:"Problems that don't take the node out of service."`
-	HeardMS      int64             `json:"heard_ms" doc:"The time since the node last reported its status."`
-	AheadMS      int64             `json:"ahead_ms" doc:"How far the node's clock is ahead of the responding node's, after allowing for network delay."`
+	HeardMS      int64             `json:"heard_ms" doc:"The milliseconds since the node last reported its status."`
+	AheadMS      int64             `json:"ahead_ms" doc:"How many milliseconds the node's clock is ahead of the responding node's, after allowing for network delay."`
 	Server       string            `json:"server" doc:"The node's nats-server version."`
 	MetaLeader   bool              `json:"meta_leader" doc:"True if the node is the JetStream meta leader."`
 	Replicas     int               `json:"replicas" doc:"The number of streams that have a replica on the node."`
@@ -116,7 +116,7 @@ type ClusterNode struct {
 	SingleReplicas     []string `json:"single_replicas" doc:"Up to 20 application streams whose only replica is on this node, each as ACCOUNT/STREAM."`
 	SingleReplicaCount int      `json:"single_replica_count"`
 
-	Rates *NodeRates `json:"rates,omitempty" doc:"The current message rates. Omitted until the node has taken two measurements."`
+	Rates *NodeRates `json:"rates,omitempty" doc:"The messages per second that users are sending through this node. Omitted until the node has taken two measurements."`
 
 	Notice    *NodeFault `json:"notice,omitempty" doc:"A warning from the node's /healthz response, about a problem that doesn't stop it from serving requests."`
 	RoutePort int        `json:"route_port,omitempty" doc:"The port on which the node's nats-server accepts connections from the other servers."`
@@ -125,7 +125,7 @@ type ClusterNode struct {
 	Notices []NodeFault `json:"notices,omitempty" doc:"All the problems that the node's services report in /healthz. Older releases omit this field."`
 
 	// Copying is set while the node copies replicas from the others. Warnings then has one with the code FaultCopying.
-	Copying *CopyProgress `json:"copying,omitempty" doc:"Present while the node is copying replicas from the other nodes."`
+	Copying *CopyProgress `json:"copying,omitempty" doc:"The node's progress in copying stream replicas from the other nodes. Omitted unless it is doing so."`
 	// Starting is true after a restart, until the node has found out which replicas its server must copy. A node
 	// reports this only about itself.
 	Starting bool `json:"starting,omitempty" doc:"True if the node has just restarted, and is still working out which stream replicas it must copy from the other nodes. Only reported for the node that answered your request."`

@@ -5,7 +5,7 @@ import "time"
 // RoomKeys contains the stored keys of an encrypted room, for one member. The servers
 // may have changed them, so clients must verify them before use: see package seal.
 type RoomKeys struct {
-	Room    RoomID  `json:"room"`
+	Room    RoomID  `json:"room" doc:"The ID of the encrypted room that these keys belong to."`
 	Creator UserKey `json:"creator" doc:"The public key, in hex, of the user who created the room."`
 	// Epoch is the newest key generation, or 0 if the room has no key yet. An incomplete epoch is visible only to owners,
 	// and to admins who can appoint an owner.
@@ -18,7 +18,7 @@ type RoomKeys struct {
 	Next    uint64          `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. It is 0 on the last page."`
 	// Begin is the epoch at which a new client may start verifying, because no admin appointed an owner up to that epoch.
 	// 0 means the first epoch.
-	Begin uint64 `json:"begin,omitempty" doc:"A shortcut for new clients, which otherwise verify the owners' signatures on every version of the room's key. The server suggests starting at this version, and claims that no admin appointed an owner up to it. 0 means start at the first."`
+	Begin uint64 `json:"begin,omitempty" doc:"The key version (epoch) at which a new client may start verifying the owners' signatures, instead of checking every version. Doing so trusts the server's claim that no admin appointed an owner up to that version. 0 means start at the first."`
 }
 
 // RoomEpoch is one key generation (epoch) of an encrypted room. It contains the signed member list, and the room key
@@ -55,9 +55,9 @@ type RekeyReason struct {
 // WaitingMember is a member of an encrypted room who is waiting for the next room key. The newest signed member list omits
 // the member, or gives them a lower role than they have now.
 type WaitingMember struct {
-	User   UserKey  `json:"sign_pub"`
-	Handle Handle   `json:"handle"`
-	Role   RoomRole `json:"role"`
+	User   UserKey  `json:"sign_pub" doc:"The waiting member's public login key, in hex."`
+	Handle Handle   `json:"handle" doc:"The waiting member's username."`
+	Role   RoomRole `json:"role" doc:"The role that the member was given, which takes effect when an owner replaces the room's encryption key."`
 	Has    RoomRole `json:"has,omitempty" doc:"The role that the member has in the encrypted room for now, according to the member list that an owner last signed. Omitted if they aren't in that list yet."`
 	Key    bool     `json:"key" doc:"True if the member has published an encryption key, without which owners can't send them the key to the room's messages."`
 
@@ -68,9 +68,9 @@ type WaitingMember struct {
 
 // MemberKey describes an active room member and the public key with which room keys are encrypted for that member.
 type MemberKey struct {
-	SignPub       UserKey        `json:"sign_pub"`
-	Handle        Handle         `json:"handle"`
-	Role          RoomRole       `json:"role"`
+	SignPub       UserKey        `json:"sign_pub" doc:"The Ed25519 public key that the member logs in with, in hex. This isn't their encryption key."`
+	Handle        Handle         `json:"handle" doc:"The member's username."`
+	Role          RoomRole       `json:"role" doc:"The member's role in this room."`
 	EncryptionKey *EncryptionKey `json:"encryption_key" doc:"The member's public encryption key, or null if they haven't published one."`
 }
 

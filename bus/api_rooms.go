@@ -4,7 +4,7 @@ import "time"
 
 // RoomInfo is one room.
 type RoomInfo struct {
-	Room        RoomID     `json:"room"`
+	Room        RoomID     `json:"room" doc:"The room's ID."`
 	Status      RoomStatus `json:"status"`
 	Durable     bool       `json:"durable" doc:"True if the room stores its messages."`
 	Encrypted   bool       `json:"encrypted"`
@@ -18,7 +18,7 @@ type RoomInfo struct {
 	PurgeAt     *time.Time `json:"purge_at" doc:"When an archived room's messages and files will be deleted automatically, or null if they won't be."`
 	GrantTo     RoomID     `json:"grant_to,omitempty" doc:"The ID of another, trusted room. When one of its members requests temporary access to this room, the request is approved automatically."`
 	Members     int        `json:"members" doc:"The number of current members."`
-	Revision    uint64     `json:"revision"`
+	Revision    uint64     `json:"revision" doc:"The version number of the room's record, which increases whenever its settings change."`
 
 	DurableSince *time.Time `json:"durable_since,omitempty" doc:"When the room started storing messages. Omitted unless this was turned on after the room was created."`
 
@@ -33,14 +33,14 @@ type RoomDetail struct {
 
 // MemberInfo describes one member of a room. A revoked user is still listed, with UserStatus Revoked, but has no access.
 type MemberInfo struct {
-	SignPub    UserKey          `json:"sign_pub"`
-	NKey       string           `json:"nkey"`
-	Handle     Handle           `json:"handle"`
-	Role       RoomRole         `json:"role"`
+	SignPub    UserKey          `json:"sign_pub" doc:"The Ed25519 public key that identifies the member, in hex."`
+	NKey       string           `json:"nkey" doc:"The member's public key, in NATS nkey format."`
+	Handle     Handle           `json:"handle" doc:"The member's username."`
+	Role       RoomRole         `json:"role" doc:"The member's role in this room."`
 	Status     MembershipStatus `json:"status"`
 	UserStatus Status           `json:"user_status" doc:"The user's status in the cluster. Revoked users are still listed as members, but have no access."`
 	Expired    bool             `json:"user_expired,omitempty" doc:"True if the user's access to the whole cluster has expired. Check this as well as user_status, which stays active after an expiry."`
-	KeyGiven   *KeyRotation     `json:"key_given,omitempty" doc:"Present if someone else, such as an admin, replaced the member's key. Whoever created the new key could impersonate the member."`
+	KeyGiven   *KeyRotation     `json:"key_given,omitempty" doc:"Who replaced the member's login key, if it was someone else, such as an admin. Whoever created the new key could impersonate the member."`
 	Hook       HookName         `json:"hook,omitempty" doc:"The webhook's name, if this member is a webhook."`
 	Machine    bool             `json:"machine,omitempty"` // the member is a host or program
 	AddedAt    time.Time        `json:"added_at"`
@@ -50,7 +50,7 @@ type MemberInfo struct {
 	Through    RoomID           `json:"through,omitempty" doc:"Set if the user got a temporary role automatically by being a member of another room. This is that room's ID, and leaving it ends the role."`
 	ByGroup    bool             `json:"by_group,omitempty" doc:"True if the role comes from a single sign-on group, so the member loses it if they leave that group."`
 	ByRequest  bool             `json:"by_request,omitempty" doc:"True if the member joined by requesting temporary access. If the room sends alerts to its members' phones, such members don't get them."`
-	Revision   uint64           `json:"revision"`
+	Revision   uint64           `json:"revision" doc:"The version number of this membership's record, which increases whenever the membership changes."`
 
 	UserExpiresAt *time.Time `json:"user_expires_at,omitempty" doc:"When the user's access to the whole cluster expires, if it does."`
 

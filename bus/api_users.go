@@ -7,10 +7,10 @@ import (
 
 // UserInfo is one user, as the API describes them.
 type UserInfo struct {
-	SignPub   UserKey    `json:"sign_pub"`
+	SignPub   UserKey    `json:"sign_pub" doc:"The Ed25519 public key that identifies this user, in hex."`
 	NKey      string     `json:"nkey"`
-	Handle    Handle     `json:"handle"`
-	Role      Role       `json:"role"`
+	Handle    Handle     `json:"handle" doc:"The user's username."`
+	Role      Role       `json:"role" doc:"This user's role in the cluster, which is separate from their roles in rooms."`
 	Status    Status     `json:"status"`
 	ExpiresAt *time.Time `json:"expires_at"`
 	CreatedAt time.Time  `json:"created_at"`
@@ -21,13 +21,13 @@ type UserInfo struct {
 	Account   *Account   `json:"account,omitempty" doc:"The user's single sign-on identity. Only shown to admins, auditors and the user concerned."`
 	Machine   bool       `json:"machine,omitempty"` // the user is a host or program
 	Invite    string     `json:"invite,omitempty" doc:"If the user registered with a reusable invite (one token for many hosts), that invite's ID."`
-	Revision  uint64     `json:"revision"`
+	Revision  uint64     `json:"revision" doc:"The version number of the user's record, which increases whenever the user is changed."`
 
 	DefaultAccount AppAccount `json:"default_app_account,omitempty" doc:"The account that the user connects to when they log in with only their nkey. Only shown to admins, auditors and the user concerned."` // see User.DefaultAccount; visible only to admins and the user
 
 	KeyDisabled bool `json:"key_disabled,omitempty" doc:"True if this service account can't log in with its nkey. It must use a token instead, from unibus or from a trusted platform such as Kubernetes."`
 
-	RoleGroup string `json:"role_group,omitempty" doc:"The single sign-on group that makes the user an auditor."`
+	RoleGroup string `json:"role_group,omitempty" doc:"If the user is an auditor because they belong to a single sign-on group, that group's name."`
 	IsAuditor bool   `json:"auditor,omitempty" doc:"True if the user is an auditor. Auditors can inspect access, but not change it. For compatibility with older clients, the role field shows them as member unless the Unibus-Features request header lists auditor."` // see AuditorFeature
 }
 
@@ -36,10 +36,10 @@ type UserDetail struct {
 	UserInfo
 	Rooms         []RoomGrant    `json:"rooms"`
 	EncryptionKey *EncryptionKey `json:"encryption_key" doc:"The public key used to send this user the keys to encrypted rooms, or null if they haven't published one."`
-	RotatedTo     *UserKey       `json:"rotated_to" doc:"The new key that replaced this one, and inherited its username, role and rooms."`
+	RotatedTo     *UserKey       `json:"rotated_to" doc:"If this user's key has been replaced, the new public key, in hex, which inherited the username, role and rooms."`
 
 	Invitations []RoomInvitation `json:"invitations" doc:"The user's pending invitations to rooms."`
-	Consent     Consent          `json:"consent" doc:"The room invitations that the user accepts automatically."`
+	Consent     Consent          `json:"consent" doc:"The user's setting for accepting room invitations automatically: a list of users and a list of rooms. Invitations from those users, or to those rooms, are accepted without asking."`
 
 	Grants []GrantInfo `json:"grants,omitempty" doc:"The user's access to application accounts. Only shown to admins, auditors and the user concerned."`
 
@@ -48,9 +48,9 @@ type UserDetail struct {
 
 // RoomInvitation is a room into which somebody has invited a user.
 type RoomInvitation struct {
-	Room      RoomID    `json:"room"`
-	Role      RoomRole  `json:"role"`
-	By        UserKey   `json:"by" doc:"The user who sent the invitation."`
+	Room      RoomID    `json:"room" doc:"The ID of the room that the user is invited to."`
+	Role      RoomRole  `json:"role" doc:"The role that the user will have in the room if they accept."`
+	By        UserKey   `json:"by" doc:"The public key, in hex, of the user who sent the invitation."`
 	Handle    Handle    `json:"by_handle" doc:"The username of the user who sent the invitation."`
 	At        time.Time `json:"at"`
 	Durable   bool      `json:"durable"`
@@ -59,8 +59,8 @@ type RoomInvitation struct {
 
 // RoomGrant is one active room of which a user is a member.
 type RoomGrant struct {
-	Room      RoomID   `json:"room"`
-	Role      RoomRole `json:"role"`
+	Room      RoomID   `json:"room" doc:"The ID of the room that the user is a member of."`
+	Role      RoomRole `json:"role" doc:"The user's role in this room."`
 	Durable   bool     `json:"durable"`
 	Encrypted bool     `json:"encrypted"`
 
@@ -89,14 +89,14 @@ type AccessInfo struct {
 type SubjectRule struct {
 	Subject string   `json:"subject"`
 	Room    RoomID   `json:"room,omitempty" doc:"The room whose membership gives this permission. Omitted for permissions that every user has."`
-	Role    RoomRole `json:"role,omitempty"`
+	Role    RoomRole `json:"role,omitempty" doc:"The user's role in the room whose membership gives this permission."`
 	Queue   string   `json:"queue,omitempty" doc:"The NATS queue group that the user may subscribe in. If a subject is listed with queue groups, the user can only subscribe to it in one of them."`
 }
 
 // FormerName is a previous handle of a renamed user. It stays reserved for that user.
 type FormerName struct {
 	Handle Handle  `json:"handle" doc:"The previous username."`
-	User   UserKey `json:"sign_pub"` // the newest key of that person
+	User   UserKey `json:"sign_pub" doc:"The current public key, in hex, of the user who had this username."` // the newest key of that person
 	Now    Handle  `json:"now" doc:"The user's current username."`
 }
 

@@ -5,7 +5,7 @@ import "time"
 // QueueStatus is the backlog of a work queue. nats-server has one count for all jobs that are delivered and unfinished. The
 // nodes divide that count by what the workers report, so Returned, Running and Delayed can be wrong for a moment.
 type QueueStatus struct {
-	Room   RoomID `json:"room"`
+	Room   RoomID `json:"room" doc:"The ID of the room that the work queue belongs to."`
 	Name   string `json:"name"`
 	Paused bool   `json:"paused"`
 
@@ -70,7 +70,7 @@ type DeadLetter struct {
 
 // DeadLetterList is a page of the dead letters that nobody has retried or discarded, oldest first.
 type DeadLetterList struct {
-	Room        RoomID       `json:"room"`
+	Room        RoomID       `json:"room" doc:"The ID of the room that the work queue belongs to."`
 	Queue       string       `json:"queue"`
 	Total       int          `json:"total"`
 	DeadLetters []DeadLetter `json:"dead_letters"`

@@ -34,16 +34,16 @@ type AppCoverage struct {
 // AppStreamList lists streams of application accounts, the worst first.
 type AppStreamList struct {
 	Streams []AppStreamInfo `json:"streams"`
-	Total   int             `json:"total" doc:"The number of matching streams, before offset and limit are applied."`
+	Total   int             `json:"total" doc:"The number of streams that match the request's filters, across all pages."`
 	AppCoverage
 
-	History []AppStreamSample `json:"history,omitempty" doc:"Recent samples of the statistics, summed over all of the account's streams. The increase in last_seq between samples is the number of new messages. Only included if the request specifies an account but no stream."`
+	History []AppStreamSample `json:"history,omitempty" doc:"Recent samples of the statistics, summed over all of the account's streams. The increase in last_seq between samples is the number of new messages. Only included if the request has the app_account parameter, but not stream."`
 }
 
 // AppConsumerList lists consumers of application accounts, the worst first.
 type AppConsumerList struct {
 	Consumers []AppConsumerInfo `json:"consumers"`
-	Total     int               `json:"total" doc:"The number of matching consumers, before offset and limit are applied."`
+	Total     int               `json:"total" doc:"The number of consumers that match the request's filters, across all pages."`
 	AppCoverage
 }
 
@@ -93,10 +93,10 @@ func (c AppCondition) NeedsAttention() bool { return c != AppOK && c != AppPause
 // AppStreamInfo holds the statistics of a stream, bucket or object store. Sizes are in bytes, and a limit of 0 means
 // none.
 type AppStreamInfo struct {
-	Account   AppAccount    `json:"app_account"`
+	Account   AppAccount    `json:"app_account" doc:"The application account that contains the stream."`
 	Name      string        `json:"name"`
 	Kind      AppStreamKind `json:"kind" doc:"Whether this is an ordinary stream, a key-value bucket or an object store."`
-	Condition AppCondition  `json:"condition" doc:"The most serious problem of the stream or its consumers, or ok if there is none."`
+	Condition AppCondition  `json:"condition" doc:"A code for the most serious problem of the stream or its consumers, or ok if there is none."`
 	CreatedAt time.Time     `json:"created_at"`
 
 	Memory        bool   `json:"memory" doc:"True if the stream is stored in memory instead of on disk."`
@@ -129,7 +129,7 @@ type AppStreamInfo struct {
 	RepeatingConsumers int    `json:"repeating_consumers,omitzero" doc:"The number of consumers that keep redelivering the same messages."`
 	MaxPending         uint64 `json:"max_pending" doc:"The largest number of undelivered messages that any of the stream's durable consumers has."`
 
-	Faults    []AppCondition        `json:"faults,omitempty" doc:"All of the stream's own problems, most serious first. Its consumers' problems aren't included."`
+	Faults    []AppCondition        `json:"faults,omitempty" doc:"Codes for all of the stream's own problems, most serious first. Its consumers' problems aren't included."`
 	Unmatched uint64                `json:"unmatched,omitzero" doc:"For a stream with workqueue retention, a lower bound on the number of messages that no consumer's filter matches, and that nobody will therefore process."`
 	Lost      uint64                `json:"lost,omitzero" doc:"How many messages the stream's retention limits deleted while no consumer's filter matched them, so that nobody processed them. The nodes detect this by polling, so the real number may be higher."`
 	LostAt    time.Time             `json:"lost_at,omitzero" doc:"When messages were last seen to be dropped without having been processed."`
@@ -140,7 +140,7 @@ type AppStreamInfo struct {
 
 	MeasuredAt time.Time `json:"measured_at"`
 
-	History []AppStreamSample `json:"history,omitempty" doc:"One sample per minute for up to an hour, oldest first. Only included if the query selects this stream."`
+	History []AppStreamSample `json:"history,omitempty" doc:"Samples of the stream's statistics, one per minute for up to an hour, oldest first. Only included if the request's stream parameter names this stream."`
 }
 
 // AppOverload is what the nodes have seen of the queue in which messages wait until a stream stores them. While that queue is
@@ -154,14 +154,14 @@ type AppOverload struct {
 // AppOrigin is a stream that another one mirrors or sources.
 type AppOrigin struct {
 	Name        string       `json:"name"`
-	Mirror      bool         `json:"mirror" doc:"True if the stream is mirrored, and false if it is used as a source."`
+	Mirror      bool         `json:"mirror" doc:"True if the copying stream is a mirror of this origin stream, and false if it uses it as a source."`
 	External    bool         `json:"external" doc:"True if the origin stream is in another account or at a remote site."`
 	Condition   AppCondition `json:"condition" doc:"The state of the copying: ok, behind, silent (no contact with the origin) or diverged (the mirror no longer matches it)."`
 	Lag         uint64       `json:"lag" doc:"How many messages the mirror or source was behind its origin stream, as of the last message that it copied."`
 	SilentSince time.Time    `json:"silent_since,omitzero" doc:"When contact with the origin stream was lost."`
 	ErrorCode   int          `json:"error_code,omitzero" doc:"The JetStream error code from the last attempt to reach the origin stream, such as 10059 if it doesn't exist."`
 
-	Site     Handle `json:"site,omitempty" doc:"The remote site (leaf node) that holds the origin stream."`
+	Site     Handle `json:"site,omitempty" doc:"The username of the remote site (leaf node) that holds the origin stream."`
 	SiteAway bool   `json:"site_away,omitzero" doc:"True if the remote site that holds the origin stream is disconnected, or has only just reconnected."`
 }
 
@@ -177,7 +177,7 @@ type AppVanishedConsumer struct {
 // AppRepeats describes a period in which a consumer redelivered the same messages many times.
 type AppRepeats struct {
 	Deliveries uint64    `json:"deliveries"`
-	Messages   uint64    `json:"messages" doc:"At most this many different messages were involved in the burst of redeliveries."`
+	Messages   uint64    `json:"messages" doc:"An upper bound on how many different messages the consumer kept redelivering during this period."`
 	Since      time.Time `json:"since"`
 	Until      time.Time `json:"until"`
 }
@@ -207,12 +207,12 @@ type AppStreamSample struct {
 
 // AppConsumerInfo holds the statistics of a consumer.
 type AppConsumerInfo struct {
-	Account   AppAccount   `json:"app_account"`
+	Account   AppAccount   `json:"app_account" doc:"The application account that contains the consumer."`
 	Stream    string       `json:"stream"`
 	Name      string       `json:"name"`
-	Condition AppCondition `json:"condition" doc:"The consumer's most serious problem, or ok if it has none."`
+	Condition AppCondition `json:"condition" doc:"A code for the consumer's most serious problem, or ok if it has none."`
 	CreatedAt time.Time    `json:"created_at"`
-	Durable   bool         `json:"durable" doc:"False for an ephemeral consumer, such as a key-value watcher."`
+	Durable   bool         `json:"durable" doc:"True for a durable consumer, and false for an ephemeral one, such as a key-value watcher."`
 	Push      bool         `json:"push" doc:"True for a push consumer, and false for a pull consumer."`
 	Connected bool         `json:"connected" doc:"True if an application is subscribed to the consumer or has a pull request open."`
 	Paused    bool         `json:"paused,omitzero" doc:"True if the consumer is paused. The condition field only shows the most serious problem, so it may not mention the pause."`
@@ -236,7 +236,7 @@ type AppConsumerInfo struct {
 	LostAt         time.Time `json:"lost_at,omitzero" doc:"When messages were last seen to be dropped without having been processed."`
 	MeasuredAt     time.Time `json:"measured_at"`
 
-	Backlog []uint64 `json:"backlog,omitempty" doc:"The number of undelivered and unacknowledged messages, sampled once a minute for up to an hour, oldest first. Only included for durable consumers, if the query selects a stream."`
+	Backlog []uint64 `json:"backlog,omitempty" doc:"The number of undelivered and unacknowledged messages, sampled once a minute for up to an hour, oldest first. Only included for durable consumers, if the request has the stream parameter."`
 
-	DeliveryHistory []uint64 `json:"delivery_history,omitempty" doc:"The consumer's total number of deliveries, sampled once a minute at the same times as the backlog field."`
+	DeliveryHistory []uint64 `json:"delivery_history,omitempty" doc:"A list of samples of the consumer's total number of deliveries, taken once a minute at the same times as those in the backlog field."`
 }

@@ -16,7 +16,7 @@ const (
 
 // AccountAccess is an application account and the permissions in it, as granted by a single sign-on group or an invite.
 type AccountAccess struct {
-	Account AppAccount `json:"app_account"`
+	Account AppAccount `json:"app_account" doc:"The application account (a NATS account for your applications) that these permissions apply to."`
 	AccountRights
 }
 
@@ -332,8 +332,8 @@ func (c GrantChange) Validate(now time.Time) error {
 // GrantInfo is a user's access to an application account, as the API describes it.
 type GrantInfo struct {
 	AccountAccess
-	NKey      string     `json:"nkey"`
-	Handle    Handle     `json:"handle"`
+	NKey      string     `json:"nkey" doc:"The public nkey of the user who is given access to the account."`
+	Handle    Handle     `json:"handle" doc:"The username of the user who is given access to the account."`
 	Status    Status     `json:"user_status"`
 	ExpiresAt *time.Time `json:"expires_at"`
 	Default   bool       `json:"default" doc:"True if this is the account that the user connects to when they log in with only their nkey."` // this is the user's default account: see User.DefaultAccount

@@ -19,12 +19,12 @@ type AppAccountQuery struct {
 
 // AppAccountInfo is the state of an application account.
 type AppAccountInfo struct {
-	Name      AppAccount       `json:"name"`
+	Name      AppAccount       `json:"name" doc:"The application account's name."`
 	Declared  bool             `json:"declared" doc:"True if the account exists on at least one server. If false, the account is only listed because users are still recorded as having access to it."`
-	MissingOn []string         `json:"missing_on" doc:"Nodes whose server doesn't have the account, although another server does."`
+	MissingOn []string         `json:"missing_on" doc:"Nodes whose nats-server doesn't have this account, although another node's does."`
 	Limits    AppAccountLimits `json:"limits"`
-	Usage     AppAccountLimits `json:"usage" doc:"Current usage of each limit. For consumers, this is the count on the stream that has the most."`
-	Users     int              `json:"users" doc:"The number of users who have access to the account. If the request filters by user, only matching users are counted."`
+	Usage     AppAccountLimits `json:"usage" doc:"How much of each of its resource limits the account is using. For consumers, this is the count on the stream that has the most."`
+	Users     int              `json:"users" doc:"The number of users who have access to the account. If the request has the user parameter, only that user is counted. Unless you are an admin or auditor, only you are."`
 	Streams   []AppStream      `json:"streams"`
 	// Reservations is about ten seconds old. It is nil if a node has not reported its part, and with direct access.
 	Reservations *AppReservations `json:"reservations,omitempty" doc:"The disk space and memory that the account's streams reserve with max_bytes, as of about ten seconds ago. Not available if any node's statistics are missing."`
@@ -38,11 +38,11 @@ type AppAccountInfo struct {
 
 // AppStream is a stream of an application account. Key-value buckets and object stores are streams too.
 type AppStream struct {
-	Account       AppAccount `json:"account"`
+	Account       AppAccount `json:"account" doc:"The application account that contains the stream."`
 	Name          string     `json:"name"`
 	Memory        bool       `json:"memory" doc:"True if the stream is stored in memory instead of on disk."`
 	SingleReplica bool       `json:"single_replica" doc:"True if the stream has only one replica, so it is unavailable while that node is down, and is lost if its disk fails."`
-	Nodes         []string   `json:"nodes" doc:"The nodes that reported having a replica."`
+	Nodes         []string   `json:"nodes" doc:"The nodes that reported having a replica of the stream."`
 	Leader        string     `json:"leader" doc:"The node that leads the stream. Empty during an election or without a quorum."`
 	Messages      uint64     `json:"messages"`
 	Bytes         uint64     `json:"bytes" doc:"The size of one replica, in bytes."`

@@ -10,7 +10,7 @@ const HubDomain = "hub"
 type LeafSettings struct {
 	Addresses  []string `json:"addresses" doc:"The address (host:port) on which each node accepts leaf node connections."`
 	MaxPayload int64    `json:"max_payload" doc:"The maximum message size, in bytes. A leaf node that sends a larger message is disconnected."`
-	CA         string   `json:"ca,omitempty" doc:"The CA certificates that a leaf node must trust, in PEM format. Only included if the request selects one account."`
+	CA         string   `json:"ca,omitempty" doc:"The CA certificates that a leaf node must trust, in PEM format. Only included if the request has the app_account parameter."`
 }
 
 // MayBeLeaf reports whether u may connect a leaf node to account at now. Only an active machine user with full access

@@ -4,12 +4,12 @@ package bus
 // remain when the account is removed from the servers, and would apply to a new account with the same name. Each list
 // is sorted.
 type AppAccountLeftovers struct {
-	Account  AppAccount `json:"app_account"`
+	Account  AppAccount `json:"app_account" doc:"The name of the removed application account."`
 	Grants   []Handle   `json:"grants,omitempty" doc:"Users who are still recorded as having access to the removed account, apart from those who get it from a single sign-on group. Revoked users are included, because giving them a new key would restore their access."`
-	Tokens   []string   `json:"tokens,omitempty" doc:"The IDs of the account's login tokens that are still valid."`
+	Tokens   []string   `json:"tokens,omitempty" doc:"The IDs of login tokens for the removed account that are still valid."`
 	Defaults []Handle   `json:"defaults,omitempty" doc:"Users who are still set to connect to the removed account when they log in with only their nkey."`
 	Invites  []string   `json:"invites,omitempty" doc:"The IDs of reusable (multi-host) invites that still work, and give new users access to the removed account."`
-	Groups   []string   `json:"groups,omitempty" doc:"The single sign-on groups that give access to the account."`
+	Groups   []string   `json:"groups,omitempty" doc:"The single sign-on groups that are still configured to give access to the removed account."`
 
 	Workloads []string `json:"workload_logins,omitempty" doc:"The rules that let pods or CI jobs log in to the removed account, each written as 'RULE of USER'. A rule stops working when its user loses access to the account."`
 

@@ -36,9 +36,9 @@ const maxShareTextLength = 100
 // imports. It is part of the servers' configuration, and needs no grant in the exporting account. Shares can be
 // compared with ==.
 type AppShare struct {
-	From AppAccount `json:"from" doc:"The exporting account."`
-	To   AppAccount `json:"to" doc:"The importing account."`
-	Kind ShareKind  `json:"kind"`
+	From AppAccount `json:"from" doc:"The application account that exports the subjects, service or consumer."`
+	To   AppAccount `json:"to" doc:"The application account that imports the subjects, service or consumer."`
+	Kind ShareKind  `json:"kind" doc:"What is shared: subjects (the importing account receives what the exporting one publishes), service (it sends requests, and gets one response to each) or consumer (it reads from one of the exporting account's JetStream consumers)."`
 
 	Subject string `json:"subject,omitempty" doc:"The shared subject pattern, as it appears in the exporting account. Only used when sharing subjects or a service."`
 	As      string `json:"as,omitempty" doc:"The subject pattern in the importing account, if it differs from the exported one."`

@@ -19,12 +19,12 @@ type AttentionItem struct {
 	Kind     AttentionKind `json:"kind"`
 	Urgent   bool          `json:"urgent" doc:"True if messages are being lost or rejected, or an application can't work."`
 	What     string        `json:"what" doc:"A one-sentence description of the problem."`
-	Next     string        `json:"next" doc:"A command that shows more details."`
-	Account  AppAccount    `json:"app_account,omitempty"`
+	Next     string        `json:"next" doc:"A suggested next step, usually a command that shows more about the problem or fixes it."`
+	Account  AppAccount    `json:"app_account,omitempty" doc:"The application account that the problem is in, if any."`
 	Stream   string        `json:"stream,omitempty"`
 	Consumer string        `json:"consumer,omitempty" doc:"The affected consumer. If several are affected, this is the one with the most serious problem."`
-	User     Handle        `json:"user,omitempty"`
-	Room     RoomID        `json:"room,omitempty"`
+	User     Handle        `json:"user,omitempty" doc:"The username of the user that the problem involves, if any, such as one whose logins are rejected or who asked to delete a stream."`
+	Room     RoomID        `json:"room,omitempty" doc:"If the problem is a room membership, webhook or read token that will soon expire, the ID of its room."`
 }
 
 // AttentionKind says what an AttentionItem is about. Later releases may add kinds.

@@ -38,17 +38,17 @@ type AuditEntry struct {
 	Kind     AuditKind `json:"kind"`
 	Action   string    `json:"action" doc:"What was done, such as user.add, room.member.remove or connect."`
 	Actor    string    `json:"actor,omitempty" doc:"The public nkey of the user who acted, or 'direct' if an operator bypassed this API with the cluster's emergency key."`
-	User     string    `json:"user,omitempty" doc:"The public nkey of the affected user."`
-	Room     RoomID    `json:"room,omitempty"` // the affected room
-	From     string    `json:"from,omitempty" doc:"The caller's network address."`
+	User     string    `json:"user,omitempty" doc:"The public nkey of the user that the logged action affected."`
+	Room     RoomID    `json:"room,omitempty" doc:"The ID of the room that the logged action affected, if any."` // the affected room
+	From     string    `json:"from,omitempty" doc:"The network address that the logged request or connection came from."`
 	Request  string    `json:"request,omitempty" doc:"The ID of the API request. A change is logged twice, when it is attempted and when its outcome is known, and both entries have this ID."`
 	Result   string    `json:"result" doc:"The outcome of the action. Empty if this entry was written before the action ran, in which case a later entry has the outcome."`
 	Code     Code      `json:"code,omitempty" doc:"The error code, if the action was rejected or failed."`
-	Revision uint64    `json:"revision,omitempty"`
-	Detail   string    `json:"detail,omitempty" doc:"A short description for people."`
+	Revision uint64    `json:"revision,omitempty" doc:"The version number of the record, such as a user or room membership, that the logged action changed."`
+	Detail   string    `json:"detail,omitempty" doc:"A short, human-readable description of the logged action."`
 
 	// Only the entries about a stream have Account and Stream. See also IsAboutAccount.
-	Account AppAccount `json:"app_account,omitempty"`
+	Account AppAccount `json:"app_account,omitempty" doc:"If the logged action affected a stream, the application account that contains it. Other entries mention accounts only in the detail field."`
 	Stream  string     `json:"stream,omitempty"` // chosen by an application, so display it only as text
 }
 
@@ -107,7 +107,7 @@ type AuditRetention = AuditKept
 type AuditKept struct {
 	Stream          string     `json:"stream"`
 	Oldest          *time.Time `json:"oldest" doc:"The time of the oldest stored entry, or null if the stream is empty."`
-	PromisedSeconds int64      `json:"promised_seconds" doc:"How long entries are meant to be kept."`
+	PromisedSeconds int64      `json:"promised_seconds" doc:"How many seconds this stream is meant to keep audit log entries for."`
 }
 
 // AuditChain summarizes the hash-linked audit log blocks that one program instance has written.

@@ -96,16 +96,16 @@ func (n BlobName) IsLegacyName() bool {
 // BlobInfo is one file of a room. Its size and hash are those of the stored bytes,
 // which are encrypted in an encrypted room.
 type BlobInfo struct {
-	Name      BlobName  `json:"name"`
+	Name      BlobName  `json:"name" doc:"The file's name, which is unique within its room."`
 	Size      int64     `json:"size" doc:"The file's size, in bytes."`
 	SHA256    string    `json:"sha256"` // 64 lower-case hex digits
 	CreatedAt time.Time `json:"created_at"`
-	CreatedBy string    `json:"created_by"` // nkey of the user who stored it
+	CreatedBy string    `json:"created_by" doc:"The public nkey of the user who uploaded the file."` // nkey of the user who stored it
 }
 
 // BlobList lists the files of a room, with the room's limits.
 type BlobList struct {
-	Room     RoomID     `json:"room"`
+	Room     RoomID     `json:"room" doc:"The ID of the room whose files are listed."`
 	Blobs    []BlobInfo `json:"blobs"` // sorted by name
 	Bytes    int64      `json:"bytes" doc:"The total size of the room's files."`
 	MaxBytes int64      `json:"max_bytes"`
@@ -114,7 +114,7 @@ type BlobList struct {
 
 // BlobChange is the result of storing or deleting a file.
 type BlobChange struct {
-	Room    RoomID   `json:"room"`
+	Room    RoomID   `json:"room" doc:"The ID of the room that the file was uploaded to or deleted from."`
 	Blob    BlobInfo `json:"blob"`
 	Already bool     `json:"already" doc:"True if an identical file was already stored, or there was no file to delete."`
 }

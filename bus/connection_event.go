@@ -16,10 +16,10 @@ const (
 // display it only as text.
 type ConnectionEvent struct {
 	Kind    ConnectionEventKind `json:"kind" doc:"The type of event: refusal (a rejected login) or disconnect."`
-	NKey    string              `json:"nkey,omitempty" doc:"The user's public nkey. Omitted if the credential doesn't belong to any user."`
-	Handle  Handle              `json:"handle,omitempty"`
+	NKey    string              `json:"nkey,omitempty" doc:"The public nkey of the user whose login was rejected or who was disconnected. Omitted if the credential doesn't belong to any user."`
+	Handle  Handle              `json:"handle,omitempty" doc:"The username of the user whose login was rejected or who was disconnected, if known."`
 	Machine bool                `json:"machine,omitempty"`
-	Account AppAccount          `json:"app_account,omitempty"`
+	Account AppAccount          `json:"app_account,omitempty" doc:"The application account that the client was connected to or tried to log in to, if any."`
 	Token   string              `json:"token_id,omitempty"`
 	Reason  string              `json:"reason" doc:"A short code for the cause, such as token_ended or slow_consumer. Later releases may add more."`
 	Explanation
@@ -49,7 +49,7 @@ type ConnectionEventQuery struct {
 // ConnectionEventList lists refusals and disconnects, the newest first.
 type ConnectionEventList struct {
 	Events     []ConnectionEvent `json:"events"`
-	Total      int               `json:"total" doc:"The number of matching events. Only the newest 500 are listed."`
+	Total      int               `json:"total" doc:"The number of events that match the request's filters. Only the newest 500 are listed."`
 	KnownSince time.Time         `json:"known_since" doc:"When the recorded history begins. Earlier events are unknown."`
 }
 

@@ -23,7 +23,7 @@ type UserAccess struct {
 
 // Credentials lists things that have a secret, without the secrets.
 type Credentials struct {
-	Keys    []UserInfo       `json:"keys,omitempty" doc:"Users whose private keys count as credentials in this list, for example because the person under review generated them."`
+	Keys    []UserInfo       `json:"keys,omitempty" doc:"Users whose private keys are affected: either the user's own key, if a change invalidates it, or those of service accounts that the user added, and whose keys they may have kept."`
 	Tokens  []LoginTokenInfo `json:"tokens,omitempty"`
 	Hooks   []HookInfo       `json:"hooks,omitempty" doc:"Webhooks and read tokens (secrets for publishing to or reading a room over HTTP), listed without the secrets themselves."`
 	Invites []InviteInfo     `json:"invites,omitempty"`
@@ -31,11 +31,11 @@ type Credentials struct {
 	// Workload logins and issuers have no secret, but their creator may have specified a repository or keys that they
 	// control.
 	Workloads []WorkloadInfo `json:"workload_logins,omitempty" doc:"Rules that let pods or CI jobs log in with their platform's token. They contain no secret, but whoever created one could still log in if it trusts a repository that they control."`
-	Issuers   []IssuerName   `json:"issuers,omitempty" doc:"Trusted token issuers, such as Kubernetes clusters, that the user configured. If the user supplied their own signing keys, they could still forge the issuer's tokens and log in."`
+	Issuers   []IssuerName   `json:"issuers,omitempty" doc:"The names of trusted token issuers, such as Kubernetes clusters, that the user configured. If the user supplied their own signing keys, they could still forge the issuer's tokens and log in."`
 
 	// UnmarkedUsers were invited or added by the user, and aren't marked as machines. No record says whether they are
 	// people with keys of their own, or applications whose key the user generated.
-	UnmarkedUsers []Handle `json:"unmarked_users,omitempty" doc:"Users that the person under review invited or added, and who aren't marked as service accounts. If any is really an application, that person may have generated and kept its private key."`
+	UnmarkedUsers []Handle `json:"unmarked_users,omitempty" doc:"The usernames of users that this person invited or added, and who aren't marked as service accounts. If one is really an application, the person may have kept its private key. Most are people with their own keys, so an entry here with nothing else listed needn't be a problem."`
 }
 
 // Consequences describes the effects of a change on one user.
@@ -72,7 +72,7 @@ type Consequences struct {
 
 // GrantDiff is the change of one user's access to one application account.
 type GrantDiff struct {
-	Account AppAccount `json:"app_account"`
+	Account AppAccount `json:"app_account" doc:"The application account in which the user's access changes."`
 	Before  *GrantInfo `json:"before,omitempty" doc:"The user's access before the change. Omitted if they had none."`
 	After   *GrantInfo `json:"after,omitempty" doc:"The user's access after the change. Omitted if they lose it entirely."`
 

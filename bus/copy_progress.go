@@ -8,7 +8,7 @@ const FaultCopying FaultCode = "copying"
 // CopyProgress shows how much of its data a node has while it copies replicas from its peers, for example after a disk
 // was replaced. Until it finishes, those streams have no replica to spare.
 type CopyProgress struct {
-	Bytes      uint64 `json:"bytes" doc:"How much data the node has so far."`
+	Bytes      uint64 `json:"bytes" doc:"How many bytes of its stream replicas the node has so far."`
 	TotalBytes uint64 `json:"total_bytes" doc:"The total size of the node's replicas, according to the other nodes."`
 }
 

@@ -9,7 +9,7 @@ import (
 // Limit is a capacity limit and its current usage.
 type Limit struct {
 	Name  string     `json:"name" doc:"A stable identifier for the limit, such as 'rooms' or 'memory n1'."`
-	What  string     `json:"what" doc:"A description of the limit for people."`
+	What  string     `json:"what" doc:"A human-readable description of what is limited."`
 	Used  int64      `json:"used"`
 	Limit int64      `json:"limit"`
 	Full  *time.Time `json:"full_at" doc:"When the limit will be reached at the recent rate of growth. It is null if that will never happen or isn't known yet."`

@@ -20,9 +20,9 @@ const (
 // share it.
 type Forward struct {
 	V      int        `json:"v"`
-	Room   RoomID     `json:"room"`
+	Room   RoomID     `json:"room" doc:"The ID of the room whose messages are forwarded to another system."`
 	User   UserKey    `json:"user" doc:"The public key, in hex, of the user that the forwarding process logs in as."`
-	Name   HookName   `json:"name"`
+	Name   HookName   `json:"name" doc:"The name of the forwarder, which is a process that delivers a room's messages to another system."`
 	Next   uint64     `json:"next" doc:"The sequence number of the first message that hasn't been forwarded yet."`
 	At     time.Time  `json:"at,omitzero" doc:"The timestamp of the last room message that was forwarded to the other system, if there is one."`
 	Holder string     `json:"holder" doc:"The process that is currently forwarding the room's messages to the other system, as HOST/PROCESS. Empty if it shut down normally and no other has taken over."`
@@ -62,10 +62,10 @@ const (
 // ForwardInfo is a forwarder as the API describes it.
 type ForwardInfo struct {
 	Forward
-	Handle   Handle    `json:"handle"`
+	Handle   Handle    `json:"handle" doc:"The username that the forwarding process logs in as."`
 	Seen     time.Time `json:"seen" doc:"When the process that forwards the room's messages to another system last saved its progress."`
-	Is       string    `json:"is" doc:"Whether the room's messages are reaching the system that they are forwarded to: works, stuck (the destination rejects messages) or unheld (not running on any host)."`
-	Revision uint64    `json:"revision"`
+	Is       string    `json:"is" doc:"The forwarder's status: works (the room's messages are reaching the other system), stuck (that system rejects them) or unheld (no process is running the forwarder)."`
+	Revision uint64    `json:"revision" doc:"The version number of the forwarder's saved state, or 0 if it has never been saved. Send it with the next save, which fails if another process has saved since."`
 }
 
 // Status returns a forwarder's status: without a worker, stalled, or active. seen is when its record was last updated.

@@ -32,7 +32,7 @@ const IssuerVersion = 1
 // gives no access by itself: see WorkloadLogin. It requires storage level 10.
 type Issuer struct {
 	V    int        `json:"v"`
-	Name IssuerName `json:"name"`
+	Name IssuerName `json:"name" doc:"The name that an admin gave this token issuer (a trusted platform, such as Kubernetes)."`
 	URL  string     `json:"url" doc:"The issuer's URL, which must match the iss claim of its tokens."`
 	CA   string     `json:"ca,omitempty" doc:"The CA certificates (PEM) to trust when downloading the issuer's signing keys. If omitted, the nodes use their system CAs."`
 

@@ -188,11 +188,11 @@ func (n NewLoginToken) Validate() error {
 type LoginTokenInfo struct {
 	ID        string     `json:"id"`
 	Name      string     `json:"name,omitempty"`
-	NKey      string     `json:"nkey"` // of its user
-	Handle    Handle     `json:"handle"`
+	NKey      string     `json:"nkey" doc:"The public nkey of the user that a client logs in as with this token."` // of its user
+	Handle    Handle     `json:"handle" doc:"The username that a client logs in as with this token."`
 	Account   AppAccount `json:"app_account,omitempty" doc:"The application account that the token logs in to. Omitted for a token that accesses rooms."`
 	CreatedAt time.Time  `json:"created_at"`
-	CreatedBy string     `json:"created_by"` // nkey of the user or of an admin, or "direct"
+	CreatedBy string     `json:"created_by" doc:"The public nkey of the user or admin who created the token, or 'direct' if an operator bypassed this API with the cluster's emergency key."` // nkey of the user or of an admin, or "direct"
 	ExpiresAt *time.Time `json:"expires_at"`
 	Ended     TokenEnd   `json:"ended,omitempty" doc:"Why the token no longer works. Omitted while it works."`
 	Leaf      bool       `json:"leaf_node,omitempty" doc:"True if the token is for a NATS leaf node connection. Ordinary clients can't use such a token."`

@@ -5,7 +5,7 @@ import "time"
 // SiteStatus describes a remote site: a machine user whose login token connects a NATS leaf node to an application account.
 type SiteStatus struct {
 	Name    Handle     `json:"site" doc:"The name of the remote site, which is the username that its leaf node logs in with."`
-	Account AppAccount `json:"app_account"`
+	Account AppAccount `json:"app_account" doc:"The application account that the site's leaf node connects to."`
 	State   SiteState  `json:"state" doc:"The site's state: linked (connected), away (disconnected), or unknown if the node that it may be connected to isn't reporting."`
 	Since   time.Time  `json:"since,omitzero" doc:"When the site connected or, if it is disconnected, when it was last seen. Omitted if it has never connected."`
 	Links   int        `json:"links" doc:"The number of open leaf node connections. A site with three servers has three."`

@@ -303,7 +303,7 @@ func isLoopback(host string) bool {
 // addresses do not.
 type Account struct {
 	Issuer     string    `json:"issuer"`
-	Client     string    `json:"client" doc:"The OIDC client ID."`
+	Client     string    `json:"client" doc:"The OIDC client ID that unibus used when this person signed in."`
 	Subject    string    `json:"subject" doc:"The person's ID at the identity provider (the sub claim)."`
 	Groups     []string  `json:"groups" doc:"The groups in the person's newest token. Only groups that are configured in unibus are listed."`
 	SignedInAt time.Time `json:"signed_in_at" doc:"When the person last signed in interactively."`

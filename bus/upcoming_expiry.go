@@ -10,9 +10,9 @@ type UpcomingExpiry struct {
 	Soon      bool       `json:"soon" doc:"True if the expiry is close enough that you should renew now. Access that was given for less than two weeks is assumed to be temporary on purpose, and is never flagged."`
 	What      string     `json:"what" doc:"A one-sentence description of what will expire."`
 	Next      string     `json:"next" doc:"The command that renews or replaces the expiring item."`
-	User      Handle     `json:"user,omitempty"`
-	Account   AppAccount `json:"app_account,omitempty"`
-	Room      RoomID     `json:"room,omitempty"`
+	User      Handle     `json:"user,omitempty" doc:"The username of the user whose access or login token will expire. Omitted for other kinds of expiry."`
+	Account   AppAccount `json:"app_account,omitempty" doc:"If a user's access to an application account, or a login token for one, will expire, that account's name."`
+	Room      RoomID     `json:"room,omitempty" doc:"If a room membership, webhook or read token will expire, the ID of its room."`
 }
 
 // ExpiryKind says what expires. Later releases may add kinds.

@@ -238,11 +238,11 @@ type Quota = Budget
 // Budget is the older name of [Quota]. New code should use Quota. The type is defined under this name because the released
 // API of other packages refers to it.
 type Budget struct {
-	Rooms    QuotaUsage `json:"rooms" doc:"Rooms that the user has created. An archived room counts until its messages are purged."`
-	Hooks    QuotaUsage `json:"hooks" doc:"Webhooks that the user has created. Revoked ones don't count."`
-	Changes  QuotaUsage `json:"changes" doc:"The user's write requests, which are limited per day. Each node counts only the requests that it handles, and the count falls gradually over 24 hours."`
-	Reserved QuotaUsage `json:"reserved_bytes" doc:"The disk space set aside on each node for the message history of the user's rooms."`
-	Stored   QuotaUsage `json:"stored_bytes" doc:"The total size of the files in the user's rooms."`
+	Rooms    QuotaUsage `json:"rooms" doc:"The usage and limit for the number of rooms that the user has created. An archived room counts until its messages are purged."`
+	Hooks    QuotaUsage `json:"hooks" doc:"The usage and limit for the number of webhooks that the user has created. Revoked ones don't count."`
+	Changes  QuotaUsage `json:"changes" doc:"The usage and limit for the user's write requests per day. Each node counts only the requests that it handles, and the count falls gradually over 24 hours."`
+	Reserved QuotaUsage `json:"reserved_bytes" doc:"The usage and limit for the disk space that is set aside on each node for the message history of the user's rooms."`
+	Stored   QuotaUsage `json:"stored_bytes" doc:"The usage and limit for the total size of the files in the user's rooms."`
 }
 
 // QuotaUsage is the usage and limit of one resource in a Budget. A Limit of 0 means that there is no limit.

@@ -92,7 +92,7 @@ type ConsumerUsage struct {
 
 // RoomConsumers counts the consumers of one room, and says which of them count against the caller's limit.
 type RoomConsumers struct {
-	Room      RoomID `json:"room"`
+	Room      RoomID `json:"room" doc:"The ID of the room whose consumers are counted."`
 	Consumers int    `json:"consumers" doc:"The number of consumers in the room, counting queues and every member's own consumers."`
 	Queues    int    `json:"queues"`
 	Own       int    `json:"own" doc:"The number of consumers in the room that belong to the caller."`

@@ -27,8 +27,8 @@ const (
 // WorkloadRule specifies which tokens of a platform, such as Kubernetes or a CI service, can log in as a machine user,
 // and to which account.
 type WorkloadRule struct {
-	Issuer  IssuerName `json:"issuer"`
-	Account AppAccount `json:"app_account"`
+	Issuer  IssuerName `json:"issuer" doc:"The name of the trusted platform (token issuer), such as a Kubernetes cluster, whose tokens this rule accepts."`
+	Account AppAccount `json:"app_account" doc:"The application account that pods or CI jobs connect to under this rule."`
 	Claims  []Claim    `json:"claims" doc:"The claims that a token must contain, each with exactly the given value. If sub=unibus:any is listed, it is a placeholder that requires nothing, and only the other claims are checked."`
 
 	MaxSessionSeconds int64 `json:"max_session_seconds,omitempty" doc:"After this many seconds, the connection is closed and the client must log in again with a valid token. If omitted, the usual connection lifetime applies."`
@@ -84,7 +84,7 @@ type WorkloadLogin struct {
 
 	NotBefore time.Time  `json:"not_before" doc:"Tokens that were issued before this time are rejected."`
 	CreatedAt time.Time  `json:"created_at"`
-	CreatedBy string     `json:"created_by"` // nkey of the admin, or "direct"
+	CreatedBy string     `json:"created_by" doc:"The public nkey of the admin who created this login rule, or 'direct' if an operator bypassed this API with the cluster's emergency key."` // nkey of the admin, or "direct"
 	Ended     TokenEnd   `json:"ended,omitempty" doc:"Why this rule for logging in from pods or CI jobs has permanently stopped working. Omitted while it works."`
 	EndedAt   *time.Time `json:"ended_at,omitempty" doc:"When this rule for logging in from pods or CI jobs stopped working. Omitted if it still works, or was restored from a backup."`
 }
@@ -175,8 +175,8 @@ func (u User) OldestWorkloadToken(w WorkloadLogin) time.Time {
 // WorkloadInfo describes a workload login. Its Ended and NotBefore also reflect what has happened to its machine.
 type WorkloadInfo struct {
 	WorkloadLogin
-	NKey   string `json:"nkey"` // of its machine
-	Handle Handle `json:"handle"`
+	NKey   string `json:"nkey" doc:"The public nkey of the machine user (service account) that pods or CI jobs log in as under this rule."` // of its machine
+	Handle Handle `json:"handle" doc:"The username of the machine user (service account) that pods or CI jobs log in as under this rule."`
 }
 
 // WorkloadInfo returns the description of w, a workload login of u.

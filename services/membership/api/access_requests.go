@@ -108,7 +108,7 @@ func accessRequestOperations() []operation {
 			id: "listRequests", method: http.MethodGet, path: "/v1/requests", tag: "rooms", summary: "List requests for access to rooms",
 			detail: "Admins and auditors see the requests for all rooms, and other users see those for their own rooms. A " +
 				"room can automatically approve requests from the members of another room. Such a request names that other " +
-				"room in `through`, and stays listed until the access expires. " + notFoundNote,
+				"room in `through`, and stays listed until the access expires. " + roomFilterNote,
 			response: askedAnswer{[]bus.AccessRequestInfo{example, autoApproved}}, errors: []int{http.StatusNotFound},
 		}, meShow, (*api).listAccessRequests),
 		writeOperation(operationSpec{

@@ -67,8 +67,9 @@ func connectionOperations() []operation {
 		writeOperation(operationSpec{
 			id: "kickConnections", method: http.MethodDelete, path: "/v1/users/{user}/connections", tag: "connections",
 			summary: "Close a user's connections",
-			detail: "Requires the admin role. You can close all of the user's connections, those to one server, or a single " +
-				"connection. The user keeps their access, so their clients can reconnect.",
+			detail: "Requires the admin role. By default, all of the user's connections are closed. Pass the `server` query " +
+				"parameter to close only those to one node, and add `cid` to close a single connection. " +
+				"The user keeps their access, so their clients can reconnect.",
 			response: exampleKick, errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, http.StatusOK, admin.ConnectionKick, func(_ *api, ctx context.Context, c *caller, in *kickRequest) (bus.Change, error) {
 			return c.admin.Kick(ctx, string(in.User), string(in.Server), in.CID)

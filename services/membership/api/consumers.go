@@ -9,7 +9,7 @@ import (
 )
 
 type consumersResponse struct {
-	Room      bus.RoomID         `json:"room"`
+	Room      bus.RoomID         `json:"room" doc:"The ID of the room whose consumers are listed."`
 	Consumers []bus.ConsumerInfo `json:"consumers"`
 }
 

@@ -168,7 +168,7 @@ func forwarderOperations() []operation {
 		queryOperation(operationSpec{
 			id: "listForwards", method: http.MethodGet, path: "/v1/forwards", tag: "forwards", summary: "List forwarders",
 			detail: "A forwarder is a client process that delivers a room's messages to another system. Admins and " +
-				"auditors see the forwarders of all rooms, and other users see those of their own rooms. " + notFoundNote,
+				"auditors see the forwarders of all rooms, and other users see those of their own rooms. " + roomFilterNote,
 			response: forwardsAnswer{[]bus.ForwardInfo{example}}, errors: errors,
 		}, meShow, (*api).listForwarders),
 		queryOperation(operationSpec{

@@ -95,7 +95,7 @@ func hookOperations() []operation {
 		readOperation(operationSpec{
 			id: "listHooks", method: http.MethodGet, path: "/v1/hooks", tag: "hooks", summary: "List webhooks and read tokens",
 			detail: "A webhook publishes to one room over HTTP, and a read token reads one. Admins and auditors see those " +
-				"of all rooms, and other users see those of their own rooms. Their secrets aren't included. " + notFoundNote,
+				"of all rooms, and other users see those of their own rooms. Their secrets aren't included. " + roomFilterNote,
 			response: hooksAnswer{[]bus.HookInfo{exampleHook}}, errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, meShow, (*api).listHooks), // meShow needs no special role; listHooks checks each room itself
 		writeOperation(operationSpec{

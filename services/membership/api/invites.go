@@ -21,7 +21,7 @@ type inviteCreatedAnswer struct {
 
 type inviteWithdrawnAnswer struct {
 	Invite  bus.InviteInfo `json:"invite"`
-	Already bool           `json:"already"`
+	Already bool           `json:"already" doc:"True if the invite had already been withdrawn, so nothing changed."`
 }
 
 type createInviteRequest struct {

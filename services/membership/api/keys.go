@@ -45,7 +45,7 @@ func (a *api) getRoomKeys(ctx context.Context, c *caller, in *roomKeysRequest) (
 }
 
 type memberKeysAnswer struct {
-	Room    bus.RoomID      `json:"room"`
+	Room    bus.RoomID      `json:"room" doc:"The ID of the room whose members' encryption keys are listed."`
 	Members []bus.MemberKey `json:"members"`
 }
 

@@ -22,7 +22,7 @@ func (q *lastMessageQuery) check(*caller) error {
 func (q *lastMessageQuery) target(c *caller) target { return c.topicTarget(q.Room, q.Topic) }
 
 type lastMessageResponse struct {
-	Room     bus.RoomID          `json:"room"`
+	Room     bus.RoomID          `json:"room" doc:"The ID of the room that the message was read from."`
 	Messages []bus.StoredMessage `json:"messages" doc:"The newest message on the topic, or an empty list if there is none."`
 }
 
@@ -57,7 +57,8 @@ func lastMessageOperation() operation {
 	return queryOperation(operationSpec{
 		id: "lastMessage", method: http.MethodGet, path: "/v1/rooms/{room}/last", tag: "rooms",
 		summary: "Read the newest message on a topic",
-		detail: "Available to the room's members. A topic is a label on a message, such as `deploy.web`. Returns a list " +
+		detail: "Available to the room's members. A topic is a label on a message, such as `deploy.web`. " +
+			"Pass it in the `topic` query parameter. Returns a list " +
 			"containing the newest stored message on the topic from any sender, or an empty list. The result is never " +
 			"older than a publish that was acknowledged before this request. The cluster's storage format version (`level` " +
 			"in `GET /v1/cluster`) must be 8 or later. " + notFoundNote,

@@ -27,9 +27,11 @@ func operations() []operation {
 
 // These sentences end the descriptions of several routes.
 const (
-	notFoundNote = "A room that you aren't allowed to see returns status 404, as if it didn't exist."
-	auditNote    = "So that an audit log outage can't block it, this request succeeds even if it can't be logged."
-	pagingNote   = "To get the next page, pass the response's `next` as the `after` parameter, until `next` is empty."
+	notFoundNote   = "If you aren't allowed to see the room in the path, you get status 404, as if it didn't exist."
+	roomFilterNote = "To list only one room's entries, pass its ID in the `room` query parameter. If you aren't allowed " +
+		"to see that room, you get status 404, as if it didn't exist."
+	auditNote  = "So that an audit log outage can't block it, this request succeeds even if it can't be logged."
+	pagingNote = "To get the next page, pass the response's `next` as the `after` parameter, until `next` is empty."
 )
 
 // openAPITags lists the groups of routes.

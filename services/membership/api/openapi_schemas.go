@@ -95,8 +95,8 @@ var schemaDescriptions = map[string]string{
 	"ConnectionInfo": "An open NATS connection. The client chooses the values of name, lang and version, so don't trust " +
 		"them.",
 	"ConnectionList": "A page of open NATS connections, sorted by server and connection ID.",
-	"Consent": "The room invitations that a user accepts automatically: any that come from one of these users, or " +
-		"are for one of these rooms.",
+	"Consent": "A user's setting for accepting room invitations automatically. An invitation is accepted without " +
+		"asking if it comes from one of the listed users, or is for one of the listed rooms.",
 	"Consequences": "The side effects of a change on one user's permissions and credentials.",
 	"ConsumerInfo": "A JetStream consumer that reads a room's stored messages.",
 	"ConsumerUsage": "How many consumers the rooms have, compared with the responding node's limits. Each work queue " +

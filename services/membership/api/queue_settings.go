@@ -11,7 +11,7 @@ import (
 )
 
 type queueSettingsResponse struct {
-	Room   bus.RoomID            `json:"room"`
+	Room   bus.RoomID            `json:"room" doc:"The ID of the room whose work queues are listed."`
 	Queues []bus.ConfiguredQueue `json:"queues"`
 }
 

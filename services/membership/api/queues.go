@@ -68,7 +68,7 @@ func (p *queuePath) auditEntry() bus.AuditEntry {
 }
 
 type queuesResponse struct {
-	Room   bus.RoomID        `json:"room"`
+	Room   bus.RoomID        `json:"room" doc:"The ID of the room whose work queues are listed."`
 	Queues []bus.QueueStatus `json:"queues"`
 }
 

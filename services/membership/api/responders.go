@@ -20,8 +20,8 @@ type respondersAnswer struct {
 // responder is much shorter than bus.MemberInfo, because a client fetches this list before each request to many
 // machines.
 type responder struct {
-	NKey   string     `json:"nkey"`
-	Handle bus.Handle `json:"handle"`
+	NKey   string     `json:"nkey" doc:"The public nkey of the machine user that may answer requests."`
+	Handle bus.Handle `json:"handle" doc:"The username of the machine user that may answer requests."`
 }
 
 func (q *respondersQuery) check(*caller) error {
@@ -55,8 +55,9 @@ func responderOperations() []operation {
 			id: "listResponders", method: http.MethodGet, path: "/v1/rooms/{room}/responders", tag: "rooms",
 			summary: "List the machine users that can answer a request on a topic",
 			detail: "Available to admins, auditors and room members who aren't restricted to some of the room's topics " +
-				"(message labels). Returns the active machine users (service accounts) that are allowed both to receive " +
-				"requests on the topic and to publish replies in the room, whether or not they are connected.",
+				"(message labels). Pass a topic in the `topic` query parameter. " +
+				"Returns the active machine users (service accounts) that are allowed both to receive " +
+				"requests on that topic and to publish replies in the room, whether or not they are connected.",
 			response: respondersAnswer{[]responder{{exampleMember.NKey, "web-1"}}},
 			errors:   []int{http.StatusForbidden, http.StatusNotFound},
 		}, memberList, (*api).listResponders),

@@ -17,7 +17,7 @@ const reclaimRetryAfter = 10 * time.Second
 
 type inviteTakenOverAnswer struct {
 	Invite  bus.InviteInfo `json:"invite"`
-	Already bool           `json:"already"`
+	Already bool           `json:"already" doc:"True if you already owned the invite, so nothing changed."`
 }
 
 func (a *api) takeOverInvite(ctx context.Context, c *caller, in *invitePath) (inviteTakenOverAnswer, error) {

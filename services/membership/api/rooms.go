@@ -60,7 +60,7 @@ type roomAnswer struct {
 func (r roomAnswer) revision() uint64 { return r.Room.Revision }
 
 type membersAnswer struct {
-	Room    bus.RoomID       `json:"room"`
+	Room    bus.RoomID       `json:"room" doc:"The ID of the room whose members are listed."`
 	Members []bus.MemberInfo `json:"members"`
 }
 
@@ -271,7 +271,7 @@ type listMessagesQuery struct {
 func (q *listMessagesQuery) target(c *caller) target { return c.topicTarget(q.Room, q.readTopics...) }
 
 type messagesAnswer struct {
-	Room      bus.RoomID          `json:"room"`
+	Room      bus.RoomID          `json:"room" doc:"The ID of the room that the messages were read from."`
 	Messages  []bus.StoredMessage `json:"messages"`
 	Hidden    []uint64            `json:"hidden" doc:"The sequence numbers of messages that were deliberately deleted."`
 	Last      uint64              `json:"last" doc:"If the request had the parameter newest=true, the sequence number of the room's newest message, even if it is no longer stored."`
@@ -279,7 +279,7 @@ type messagesAnswer struct {
 	State     bool                `json:"state,omitempty" doc:"True if the room deletes messages once a newer value replaces them, or once its work queues have processed them. Gaps in the sequence numbers are then expected, and don't mean data loss."`
 	ExpiredTo uint64              `json:"expired_to,omitempty" doc:"Messages up to this sequence number have expired or been deleted. Only set if you can't tell this from the first message returned, because the room is empty or the results are filtered by topic."`
 	Filtered  bool                `json:"filtered,omitempty" doc:"True if the results are filtered by the topic parameter or the caller's topic permissions, so gaps in the sequence numbers are expected."`
-	Through   uint64              `json:"through,omitempty" doc:"If the results are filtered by topic, how far the server searched: the page contains every matching message up to this sequence number."`
+	Through   uint64              `json:"through,omitempty" doc:"If the request's topic parameter or your topic permissions filter the results, how far the server searched: the page contains every matching message up to this sequence number."`
 }
 
 // listMessages returns a page of a durable room's stored messages. It includes only the topics that the query selects
@@ -537,7 +537,8 @@ func roomOperations() []operation {
 			id: "archiveRoom", method: http.MethodDelete, path: "/v1/rooms/{room}", tag: "rooms",
 			summary: "Archive a room permanently",
 			detail: "Available to the room's owners and to admins. Nobody can publish to an archived room. Its members can " +
-				"still read its messages and files, unless you delete them with `messages=purge`. " + auditNote + " " + notFoundNote,
+				"still read its messages and files, unless you delete them with the query parameter `messages=purge`. " +
+				auditNote + " " + notFoundNote,
 		}, http.StatusOK, admin.RoomArchive, func(_ *api, ctx context.Context, c *caller, in *archiveRoomRequest) (bus.Change, error) {
 			return c.admin.ArchiveRoom(ctx, in.Room, in.Messages == "purge")
 		}),

@@ -68,7 +68,7 @@ type hookResponse struct {
 }
 
 type publishAck struct {
-	Room      bus.RoomID `json:"room"`
+	Room      bus.RoomID `json:"room" doc:"The ID of the room in which the message was stored."`
 	Seq       uint64     `json:"seq" doc:"The message's sequence number in the room."`
 	Duplicate bool       `json:"duplicate,omitempty" doc:"True if the same alert notification was already stored, so this one was dropped."`
 }
