@@ -130,10 +130,10 @@ function follow(mine) {
 function proven() {
   const { what, who, key, change: c, fault, far } = proof;
   if (fault) return el("div", { id: "acts", role: "status" }, trouble(fault), el("button", { class: "btn", onclick: () => { proof = undefined; person(); } }, "Back"));
-  const silent = new Set(c ? c.unproven : top.names.filter(n => far[n] === "down")), sure = c?.verified, ends = what === "revoke";
+  const silent = new Set(c ? c.unproven : top.names.filter(n => far[n] === "down")), sure = c?.verified;
   const stations = top.names.map(n => {
     const is = silent.has(n) ? "down" : c ? "done" : far[n] ?? "wait";
-    return el("div", { class: "node", data: { is } }, el("b", { class: "disc" }, n), el("p", { class: "is" }, el("b", {}, { wait: "waiting", down: "unreachable", done: ends ? "user disconnected" : "confirmed" }[is])));
+    return el("div", { class: "node", data: { is } }, el("b", { class: "disc" }, n), el("p", { class: "is" }, el("b", {}, { wait: "waiting", down: "unreachable", done: "confirmed" }[is])));
   });
   const steps = c ? [["Stored", "revision " + c.revision], ["Services confirmed", `${c.holders - (c.expired?.length ?? 0)} of ${c.holders}`], c.servers && ["Servers without open connections", c.servers], c.servers && ["Connections closed", c.closed]].filter(Boolean) : [["Stored", Object.values(far).includes("done") ? "yes" : "…"], ["Services confirmed", "…"]];
   const state = sure ? `Confirmed on all nodes in ${c.elapsed_ms} ms.` :
