@@ -365,7 +365,12 @@ func (s *shopSuite) checkDeletedStream(t *testing.T) {
 
 // checkIncidents comes late, because a consumer counts as stalled only after a minute.
 func (s *shopSuite) checkIncidents(t *testing.T) {
-	noFailure(t, s.js.DeleteStream(t.Context(), oddStream)) // for the pictures
+	// Keep the odd name out of the pictures. The page names the last stream that was deleted.
+	noFailure(t, s.js.DeleteStream(t.Context(), oddStream))
+	_, err := s.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "IMPORT"})
+	noFailure(t, err)
+	noFailure(t, s.js.DeleteStream(t.Context(), "IMPORT"))
+
 	c := inFront(t, s.adminPage)
 	c.visit("cluster", "Needs attention")
 	for _, link := range []string{"accounts/shop/PAYMENTS", "accounts/shop/ORDERS", "happened/24///shop/delete"} {
@@ -384,6 +389,7 @@ func (s *shopSuite) checkIncidents(t *testing.T) {
 	s.checkLook(t, s.adminPage, "stream", 1000)
 	c.visit("accounts/shop", "300.0 MiB reserved")
 	c.see("5 of 5")
+	c.wantCount("#streams tbody tr", 6)
 	c.wantTexts("#streams tbody tr:last-child th", "KV_carts")
 	s.checkLook(t, s.adminPage, "account", 1000)
 }
