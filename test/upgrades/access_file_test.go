@@ -3,6 +3,8 @@ package upgrades
 import (
 	"encoding/json"
 	"fmt"
+	"net/http"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -75,15 +77,8 @@ func TestApplyWithOlderNodes(t *testing.T) {
 		}
 		wantRoles("bob writer/writer, cat writer/reader, dan writer/writer")
 		restartNodes(w.World, new(atomic.Int64), node)
+		waitForUpgradeReports(w, node)
 	}
-
-	// The nodes learn of each other's features from periodic reports.
-	cluster.WaitFor(t, time.Minute, "the plan to be possible", func() error {
-		if r := w.CLI("apply", file, "--prune=1", "--json"); r.Code != 0 || strings.Contains(r.Stdout, `"blocked"`) {
-			return fmt.Errorf("%+v", r)
-		}
-		return nil
-	})
 
 	w.WaitForLogin(people["dan"], 1)
 	dan := w.ConnectRaw(1, people["dan"])
@@ -96,4 +91,30 @@ func TestApplyWithOlderNodes(t *testing.T) {
 	restartNodes(w.World, new(atomic.Int64), 1)
 	team.NoError(t, w.ConnectRaw(1, people["dan"]).Pub(bus.RoomSubject("ops", people["dan"].Key(), "news"), "", ""))
 	w.Want(0, "apply "+file+" --prune=1 --check")
+}
+
+// waitForUpgradeReports waits until the first upgraded nodes have heard from all nodes, and know that exactly those can
+// replace a membership.
+func waitForUpgradeReports(w team.GrantWorld, upgraded int) {
+	w.T.Helper()
+	for i := 1; i <= upgraded; i++ {
+		cluster.WaitReady(w.T, time.Minute, "all reports on "+w.Node(i), func() error {
+			var status bus.Cluster
+			w.API(i, w.Admin).Want(w.T, http.StatusOK, "GET", "/v1/cluster", nil).Decode(w.T, &status)
+
+			responding, withFeature := 0, 0
+			for _, n := range status.Nodes {
+				if n.Status != bus.NodeUnresponsive {
+					responding++
+				}
+				if slices.Contains(n.Features, bus.ReplaceMemberFeature) {
+					withFeature++
+				}
+			}
+			if responding != len(w.Nodes()) || withFeature != upgraded {
+				return fmt.Errorf("%d nodes respond, and %d are upgraded", responding, withFeature)
+			}
+			return nil
+		})
+	}
 }

@@ -80,7 +80,7 @@ func TestEstimateFollowsTheSchedule(t *testing.T) {
 func TestCPUTimeOfChildProcessesIsRecorded(t *testing.T) {
 	s := newSample(t, `func TestBusy(t *testing.T) {
 	tier.Long(t)
-	child, _ := os.StartProcess("/bin/sh", []string{"sh", "-c", "ulimit -t 2; while :; do :; done"}, &os.ProcAttr{})
+	child, _ := os.StartProcess("/bin/sh", []string{"sh", "-c", "ulimit -t 3; while :; do :; done"}, &os.ProcAttr{})
 	child.Wait()
 }`)
 	s.expect(runner{}, nil, "")
@@ -89,8 +89,8 @@ func TestCPUTimeOfChildProcessesIsRecorded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer h.file.Close() //nolint:errcheck // it was only read
-	if cpu := h.all[0].CPUSeconds; cpu < 1.9 {
+	defer h.file.Close()                     //nolint:errcheck // it was only read
+	if cpu := h.all[0].CPUSeconds; cpu < 2 { // the kernel enforces the limit from samples, which overestimate on a busy machine
 		t.Errorf("recorded %.1f CPU seconds, want at least 2", cpu)
 	}
 }

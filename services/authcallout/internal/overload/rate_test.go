@@ -19,14 +19,22 @@ func TestRateSearchesForTheCapacity(t *testing.T) {
 		loginTime time.Duration
 		want      int
 	}{
-		{20, late, 20}, {20, slow, 20}, {20, fast, 200}, // the first backlog
-		{20, fast, 200},                    // the firewall hasn't applied the rate yet
-		{150, fast, 300}, {300, fast, 600}, // doubling
-		{5000, fast, 1200},                // connections to other ports don't speed it up
-		{1200, late, 20}, {20, fast, 600}, // too high
-		{600, fast, 600}, {600, fast, 800}, // smaller steps
-		{800, slow, 800}, {800, slow, 640},
-		{100, fast, 640}, {100, fast, 640}, {100, fast, 640}, // an unused rate stays
+		{20, late, 20},
+		{20, slow, 20},
+		{20, fast, 200}, // the first backlog
+		{20, fast, 200}, // the firewall hasn't applied the rate yet
+		{150, fast, 300},
+		{300, fast, 600},   // doubling
+		{5000, fast, 1200}, // connections to other ports don't speed it up
+		{1200, late, 20},
+		{20, fast, 600}, // too high
+		{600, fast, 600},
+		{600, fast, 800}, // smaller steps
+		{800, slow, 800},
+		{800, slow, 640},
+		{100, fast, 640},
+		{100, fast, 640},
+		{100, fast, 640}, // an unused rate stays
 	} {
 		c.observe(sample{opened: step.opened, loginTime: step.loginTime})
 		if c.rate != step.want {

@@ -42,7 +42,7 @@ type Run struct {
 	Store      Store
 
 	// Guard protects the server with the given pid from a swapped disk and a wrong clock, by killing it. It runs in
-	// its own goroutine.
+	// its own goroutine, and should return when the server exits.
 	Guard func(pid int)
 
 	ServerLog io.Writer

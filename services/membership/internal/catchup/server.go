@@ -25,6 +25,8 @@ const (
 	routeTimeout = 3 * time.Second
 	// stopTimeout is how long the server may take to exit after SIGTERM, before it is killed.
 	stopTimeout = 15 * time.Second
+	// guardTimeout is how long the guard may take to return after the server has exited. It may hang on a faulty disk.
+	guardTimeout = time.Second
 
 	pollInterval = 20 * time.Millisecond
 	// healthInterval is longer, because the server logs a warning for each failed health check.
@@ -66,7 +68,7 @@ func (r Run) runServer(ctx context.Context) (Result, error) {
 		r.Log.Error("cannot start the catch-up run", "err", err)
 		return Failed, nil
 	}
-	go r.Guard(server.Process.Pid)
+	defer r.startGuard(server.Process.Pid)()
 
 	// Wait for the metadata, but no longer than the server runs.
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -85,6 +87,23 @@ func (r Run) runServer(ctx context.Context) (Result, error) {
 		return Failed, fmt.Errorf("%w: %w", ErrUncleanExit, err)
 	}
 	return result, nil
+}
+
+// startGuard guards the server with the given pid in the background. Call wait after the server has exited, so that the
+// guard can log why it killed it before this process ends.
+func (r Run) startGuard(pid int) (wait func()) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		r.Guard(pid)
+	}()
+
+	return func() {
+		select {
+		case <-done:
+		case <-time.After(guardTimeout):
+		}
+	}
 }
 
 // waitForMetadata waits until the starting server, which lists its ports in portsDir, has applied the cluster's

@@ -186,7 +186,7 @@ func (c *clusterInit) run(ctx context.Context) error {
 	// Warn before the confirmation, while the operator can still choose other binaries. Nodes that have started keep
 	// the binaries that they have.
 	if !c.cluster.HasStarted() {
-		if err := c.files.Sources.WarnOfSourceBuild(ctx, &a.Console); err != nil {
+		if err := c.files.WarnOfSourceBuild(ctx, &a.Console); err != nil {
 			return err
 		}
 	}
