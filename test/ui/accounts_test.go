@@ -151,7 +151,7 @@ func TestUIAuditor(t *testing.T) {
 		{"accounts/shop//connections", "checkout"},
 		{"accounts/shop//access", "Who has access"},
 		{"accounts/shop//tokens", "laptop"},
-		{"people/bob", "Access expires"},
+		{"people/bob", "Login expires"},
 		{"fleets", "web-*"},
 		{"connections", "checkout"},
 		{"directory/secrets", "Only members see its messages"},
@@ -161,13 +161,13 @@ func TestUIAuditor(t *testing.T) {
 		c.visit(view[0], view[1])
 		c.wantCount("main button:not([data-copy], .sort)", 0)
 	}
-	c.visit("people/audrey", "Access expires")
+	c.visit("people/audrey", "Login expires")
 	c.wantTexts("#person dl > :nth-child(2) dd", "auditor")
 	c.visit("happened", "alice granted bob an application account")
 	c.visit("rooms/secrets/topics", "You are not in this room.")
 	for action, about := range map[string]dict{
 		"payloads": {"room": "secrets", "queue": "jobs", "jobs": []int{1}},
-		"grant":    {"account": "shop", "user": "audrey"},
+		"grant":    {"account": "shop", "user": "audrey", "permissions": dict{"mode": "full"}},
 		"token":    {"account": "shop", "user": "bob"},
 		"close":    {"user": "bob", "node": "n1", "cid": 1},
 	} {

@@ -41,6 +41,8 @@ func TestUIAdminTasks(t *testing.T) {
 		{"keyboard", s.checkTasksByKeyboard},
 		{"role and expiry", s.checkRoleAndExpiry},
 		{"later permissions", s.checkLaterPermissions},
+		{"saving early", s.checkSavingEarly},
+		{"ended grant", s.checkEndedGrant},
 		{"room preview", s.checkRoomPreview},
 		{"invite choices", s.checkInviteChoices},
 		{"account tabs", s.checkAccountTabs},
@@ -179,6 +181,7 @@ func (s *companySuite) inviteColleague(t *testing.T, r taskRun, name string) *te
 	r.picture()
 	r.press("dialog[open] .main")
 	token := regexp.MustCompile(`ubi_\S+`).FindString(r.text("dialog .cmd code"))
+	r.wantTexts("#invited dd", name, "member", "shop (read-only)", "with no expiry")
 	r.picture()
 	r.press("dialog[open] .row .btn")
 
@@ -217,9 +220,10 @@ func (s *companySuite) promoteForADay(t *testing.T, r taskRun, colleague *team.P
 	r.picture()
 	r.press("dialog[open] .main")
 	r.see("The permissions are saved.")
+	r.see("From tomorrow")
 	r.picture()
 	r.press("dialog[open] .row .btn")
-	r.see("from tomorrow")
+	r.wantTexts("#grants tbody .narrow", "never") // only the promotion expires
 	r.picture()
 
 	grant := s.showUser(t, colleague.Name).Grants[0]
@@ -245,11 +249,23 @@ func (s *companySuite) findReaders(t *testing.T, r taskRun, colleague string) {
 	r.see("Who can read pay.salary")
 	r.picture()
 
+	// The colleague is promoted for a day, but can still read afterwards.
+	timeLimit := fmt.Sprintf(`#review tr:has([href="#/people/%s"]) td:nth-of-type(3)`, colleague)
+	r.wantTexts(timeLimit, "no expiry")
+
 	readers := s.whoCan(t, "read", "pay.salary")
 	r.wantTexts(reviewedNames, readers...)
 	if all := strings.Join(readers, " "); !strings.Contains(all, colleague) || !strings.Contains(all, "dev") || strings.Contains(all, "staff-") {
 		t.Errorf("the readers are %s", all)
 	}
+
+	r.choose("#question [name=verb]", "write")
+	r.press("#question .main")
+	r.see("Who can write pay.salary")
+	if got := r.text(timeLimit); !strings.HasPrefix(got, "until tomorrow") {
+		t.Errorf("%s can write %s", colleague, got)
+	}
+	r.picture()
 }
 
 // whoCan returns the names that "unibusctl acl who-can" lists for the account shop.
@@ -264,12 +280,19 @@ func (s *companySuite) whoCan(t *testing.T, question ...string) (names []string)
 
 func (s *companySuite) offboard(t *testing.T, r taskRun, leaver string, tokens []string) {
 	r.openUser(leaver)
+	r.see("and 7 more") // applications whose tokens they know
 	r.press("#revoke")
-	r.see("10 credentials need your attention.")
+	r.see("10 credentials that this user may know stay valid")
 	r.picture()
 	r.press("dialog[open] .main")
 	r.see("Confirmed on all nodes")
-	r.wantTexts("h1", leaver+" is revoked, and can't log in.")
+	r.wantTexts("h1", leaver+" is revoked, but may know 10 credentials that still work.")
+	var owners []string
+	for i := range tokens {
+		owners = append(owners, fmt.Sprintf("job-%c%d", leaver[0], i))
+	}
+	r.wantTexts("#acts summary b", owners...)
+	r.Wait(consoleTimeout, isUnderPointer+`(document.querySelector("#acts .still-valid"))`) // without scrolling
 	r.picture()
 	r.press("#back")
 	r.wantCount("#secrets details", len(tokens))

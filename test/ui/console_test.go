@@ -72,8 +72,10 @@ func (c console) see(text string) {
 	c.WaitForText(consoleTimeout, text)
 }
 
+// click waits for any preview in the open dialog, as a person would, and then clicks an element.
 func (c console) click(css string) {
 	c.t.Helper()
+	c.Wait(consoleTimeout, `!document.querySelector("dialog[open] [aria-busy]")`)
 	c.Wait(consoleTimeout, fmt.Sprintf("(e => !!e && (e.click(), true))(document.querySelector(%s))", quoteJS(css)))
 }
 

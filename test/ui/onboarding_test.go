@@ -163,7 +163,7 @@ func (s *teamSuite) checkUserPages(t *testing.T) {
 	c.see("1 to 25 of 111")
 	c.click("#users-next")
 	c.click("#users .grid a")
-	c.see("Access expires")
+	c.see("Login expires")
 	c.click("#person .back")
 	c.see("26 to 50 of 111")
 	c.fill("#users-search", "")

@@ -107,6 +107,46 @@ func (s *companySuite) checkLaterPermissions(t *testing.T) {
 	c.wantTexts(laterPublishing, "orders.>", "nothing")
 }
 
+// checkSavingEarly saves a form before its preview has arrived. That works only if the preview has no warning.
+func (s *companySuite) checkSavingEarly(t *testing.T) {
+	s.runAs(t, s.alice, "account", "grant", "shop", "staff-011", "--full", "--expires", "2h")
+	c := inFront(t, s.admin)
+	chooseAndSave := func(user, mode string) {
+		c.visit("people/"+user, user+" is not connected.")
+		c.click("#grants [id^=edit-]")
+		c.see("After")
+		c.Eval(fmt.Sprintf(`(form => {
+			form.elements.mode.value = %s;
+			form.elements.mode.dispatchEvent(new Event("input"));
+			form.requestSubmit();
+		})(document.querySelector("dialog[open] form"))`, quoteJS(mode)))
+	}
+
+	chooseAndSave("staff-011", "subscribe-only")
+	c.see("this also changes the permissions that apply after the current ones expire")
+	c.wantTexts("dialog[open] .main:enabled", "Save")
+	if grant := s.showUser(t, "staff-011").Grants[0]; grant.Mode != bus.AccountFull {
+		t.Errorf("the form has saved %v before showing its warning", grant)
+	}
+	c.click("dialog[open] .row .btn:not(.main)")
+
+	chooseAndSave("staff-012", "subscribe-only")
+	c.see("The permissions are saved.")
+}
+
+// checkEndedGrant extends a grant that another admin has just ended. That must not create one with full access.
+func (s *companySuite) checkEndedGrant(t *testing.T) {
+	s.runAs(t, s.alice, "account", "grant", "stats", "staff-100", "--subscribe-only")
+	c := inFront(t, s.admin)
+	c.visit("accounts/stats//access", "staff-100")
+	c.click("#grant")
+	c.fillDialog("user", "staff-100", "hours", "24")
+	c.see("Until tomorrow")
+	s.runAs(t, s.alice, "account", "revoke", "stats", "staff-100", "--yes")
+	c.click("dialog[open] .main")
+	c.see("so choose their permissions")
+}
+
 func (s *companySuite) checkRoomPreview(t *testing.T) {
 	s.AddRoom("ops", s.alice, bus.RoomOptions{})
 	s.Join("ops", s.bob, bus.Reader)
@@ -162,7 +202,7 @@ func (s *companySuite) checkAccountTabs(t *testing.T) {
 	for _, tab := range []struct{ address, name, text string }{
 		{"", "Overview", "Streams and buckets"},
 		{"//access", "Access", "Who has access"},
-		{"//review", "Who can…", "Check access"},
+		{"//review", "Access review", "Check access"},
 		{"//tokens", "Tokens", "Login tokens"},
 		{"//connections", "Connections", "checkout"},
 	} {
@@ -275,7 +315,7 @@ func (s *companySuite) checkAuditorChangesNothing(t *testing.T) {
 	for _, view := range [][2]string{
 		{"people", "1 to 25 of 3"},
 		{"people/bob", "Last refused logins"},
-		{"people/dave", "credentials need your attention"},
+		{"people/dave", "credentials that this user may know"},
 		{"accounts/shop//access", "grace"},
 		{"accounts/stats//tokens", "job-d1"},
 		{"accounts/shop//connections", "checkout"},

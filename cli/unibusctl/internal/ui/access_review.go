@@ -23,6 +23,10 @@ type accessReview struct {
 	grantcheck.Review
 	Warnings []string          `json:"warnings"`
 	Invitees map[string]string `json:"invitees"` // by invite ID: see inviteeName
+
+	// Until says when a user's access ends, or by when an invite must be used. It is keyed by the holder's name, and
+	// lacks those who have no time limit.
+	Until map[string]time.Time `json:"until"`
 }
 
 // reviewAccess answers the question in the request, like "unibusctl acl who-can". It changes nothing.
@@ -67,12 +71,72 @@ func reviewAccess(ctx context.Context, s *server, in actionRequest) (any, error)
 	}
 
 	review := accessReview{Review: inquiry.Review(records), Warnings: reviewWarnings(inquiry, list.Missing), Invitees: map[string]string{}}
+	review.Until = accessEnds(inquiry, records)
 	for _, invite := range records.Invites {
 		if isInviteOpen(invite, records.Now) {
 			review.Invitees[invite.ID] = inviteeName(invite)
+			review.Until[invite.ID] = invite.ExpiresAt
 		}
 	}
 	return review, nil
+}
+
+// accessEnds returns, by username, the time after which a user no longer has the access in question. It leaves out those
+// who keep it.
+func accessEnds(inquiry *grantcheck.Inquiry, records grantcheck.Records) map[string]time.Time {
+	grantsOf := map[string][]bus.GrantInfo{}
+	for _, g := range records.Grants {
+		grantsOf[g.NKey] = append(grantsOf[g.NKey], g)
+	}
+
+	ends := map[string]time.Time{}
+	for _, u := range records.Users {
+		if u.Status != bus.Active {
+			continue
+		}
+		end := grantedUntil(inquiry, u.Handle, grantsOf[u.NKey])
+		if u.ExpiresAt != nil && (end == nil || u.ExpiresAt.Before(*end)) {
+			end = u.ExpiresAt
+		}
+		if end != nil {
+			ends[string(u.Handle)] = *end
+		}
+	}
+	return ends
+}
+
+// grantedUntil returns the time after which none of a user's grants gives the access in question, or nil if there is no
+// such time. An expiry doesn't count if the permissions that follow it give the access too.
+func grantedUntil(inquiry *grantcheck.Inquiry, user bus.Handle, grants []bus.GrantInfo) (end *time.Time) {
+	var expiries []time.Time
+	for _, g := range grants {
+		for _, period := range periodsOf(g) {
+			if period.ExpiresAt != nil {
+				expiries = append(expiries, *period.ExpiresAt)
+			}
+		}
+	}
+	slices.SortFunc(expiries, time.Time.Compare)
+
+	for _, at := range slices.Backward(expiries) {
+		if inquiry.Answer(user, grantsAt(grants, at)).Verdict != grantcheck.No {
+			break
+		}
+		end = &at
+	}
+	return end
+}
+
+// grantsAt returns the permissions that will apply at a future time.
+func grantsAt(grants []bus.GrantInfo, at time.Time) grantcheck.Grants {
+	future := grantcheck.Grants{}
+	for _, g := range grants {
+		periods := periodsOf(g)
+		if i := slices.IndexFunc(periods, func(p bus.AccessPeriod) bool { return p.ExpiresAt == nil || p.ExpiresAt.After(at) }); i >= 0 {
+			future[g.Account] = *periods[i].Rights
+		}
+	}
+	return future
 }
 
 // validateQuestion returns an error unless q has a verb, and either a subject or the name of one stream.

@@ -206,6 +206,18 @@ func grantAccount(ctx context.Context, s *server, in actionRequest) (bus.Change,
 	if err != nil {
 		return bus.Change{}, err
 	}
+
+	// The API gives full access if a new grant has no permissions. That would happen if the grant that the form wants
+	// to keep has ended since the form was opened.
+	if change.Rights == nil {
+		grants, err := s.API.Grants(ctx, bus.GrantQuery{Account: in.Account, User: in.User})
+		if err != nil {
+			return bus.Change{}, err
+		}
+		if len(grants) == 0 {
+			return bus.Change{}, bus.E(bus.Invalid, "this user has no access to %s at the moment, so choose their permissions", in.Account)
+		}
+	}
 	return s.API.GrantAccount(ctx, in.Account, in.User, change)
 }
 

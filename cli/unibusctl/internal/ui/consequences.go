@@ -11,7 +11,7 @@ import (
 // explainedChange is an access change with a description of its consequences.
 type explainedChange struct {
 	bus.Change
-	Notes []consequence.Note `json:"notes"`
+	Notes []namedNote `json:"notes"`
 }
 
 // accessChangeWithNotes wraps a web UI action that changes one user's access. It adds notes to the result that explain
@@ -37,7 +37,7 @@ func accessChangeWithNotes(action func(context.Context, *server, actionRequest) 
 			consequences.Ended.Hooks = nil
 		}
 
-		return explainedChange{change, consequence.Describe(consequences)}, err
+		return explainedChange{change, describeConsequences(consequences)}, err
 	})
 }
 
@@ -56,5 +56,5 @@ func previewRevoke(ctx context.Context, s *server, in actionRequest) (any, error
 		current.Seen = bus.Credentials{}
 		edit = consequence.RevokeAccount(in.Account)
 	}
-	return consequence.Describe(consequence.Predict(current, edit, s.now())), nil
+	return describeConsequences(consequence.Predict(current, edit, s.now())), nil
 }

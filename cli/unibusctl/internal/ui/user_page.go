@@ -28,13 +28,13 @@ type userPage struct {
 	bus.UserDetail
 	State userState `json:"state"`
 
-	// Secrets lists the working credentials that a revoked, suspended or expired user may know, with the steps that
-	// replace them. SecretsError says why the list is unknown.
-	Secrets      []consequence.Note `json:"secrets"`
-	SecretsError *errorResponse     `json:"secrets_fault,omitempty"`
+	// Secrets lists the working credentials of others that the user may know, with the steps that replace them.
+	// SecretsError says why the list is unknown.
+	Secrets      []namedNote    `json:"secrets"`
+	SecretsError *errorResponse `json:"secrets_fault,omitempty"`
 }
 
-// loadUserPage returns a user's details and, if they have lost their access, the secrets that still need replacing.
+// loadUserPage returns a user's details and the secrets that need replacing when they leave.
 func (s *server) loadUserPage(ctx context.Context, user string) (any, error) {
 	detail, err := s.API.User(ctx, user)
 	if err != nil {
@@ -42,7 +42,7 @@ func (s *server) loadUserPage(ctx context.Context, user string) (any, error) {
 	}
 
 	page := userPage{UserDetail: detail, State: stateOf(detail.UserInfo, s.now())}
-	if page.State == stateActive || detail.RotatedTo != nil { // a replaced key's secrets are listed with the newest key
+	if detail.RotatedTo != nil { // a replaced key's secrets are listed with the newest key
 		return page, nil
 	}
 
@@ -50,7 +50,7 @@ func (s *server) loadUserPage(ctx context.Context, user string) (any, error) {
 		page.SecretsError = newErrorResponse(err)
 	} else {
 		left := consequence.Predict(userAccess, consequence.Revoke, s.now()).Left
-		page.Secrets = consequence.Describe(bus.Consequences{Left: left})
+		page.Secrets = describeConsequences(bus.Consequences{Left: left})
 	}
 	return page, nil
 }
@@ -72,7 +72,7 @@ func previewUserEdit(ctx context.Context, s *server, in actionRequest) (any, err
 	if err != nil {
 		return nil, err
 	}
-	return consequence.Describe(consequence.Predict(current, consequence.Patch(in.userPatch(s.now())), s.now())), nil
+	return describeConsequences(consequence.Predict(current, consequence.Patch(in.userPatch(s.now())), s.now())), nil
 }
 
 // editUser changes a user's role or expiry, like "unibusctl user set".

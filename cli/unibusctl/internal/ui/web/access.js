@@ -50,9 +50,9 @@ function permissionsOf(grant) {
   const remarks = [
     state !== "active" && "can't be used while the user is " + state, grant.granted_by === "sso" && "through a group", grant.default && "default account",
     grant.max_connections && `at most ${grant.max_connections} connections`,
-    ...grant.periods.slice(1).map(p => `from ${when(p.from)}: ${p.described?.summary}` + (p.expires_at ? ", until " + when(p.expires_at) : "")),
   ].filter(Boolean);
-  return [showRights(grant.rights), remarks.length > 0 && remark(remarks.join("; "))];
+  const later = grant.periods.slice(1).map(p => el("div", { class: "later" }, el("b", {}, `From ${when(p.from)}: `), foreign(p.described?.summary ?? "")));
+  return [showRights(grant.rights), later, remarks.length > 0 && remark(remarks.join("; "))];
 }
 
 /** @param {Source} source */
@@ -61,27 +61,34 @@ const sourceName = ({ kind, name, state = "open" }) => [foreign(name), " ", el("
 /** @param {Source} source */
 const sourceExpiry = source => soft(source.expires_at ? "if not used by " + when(source.expires_at) : "on leaving the group");
 
+/** Returns when the user loses all access to the account, which may be after their current permissions expire. @param {Access} grant */
+const endOf = grant => grant.periods.at(-1)?.expires_at ?? null;
+
+/** Updates a grant's row without waiting for the next poll. @type {(saved: Access) => void} */
+let showSaved = () => {};
+
 /** @param {Access} grant */
 const grantButtons = grant => !hasEnded(grant) && [
-  button(`edit-${grant.nkey}-${grant.app_account}`, "Edit", () => editPermissions(grant), "small"),
+  button(`edit-${grant.nkey}-${grant.app_account}`, "Change permissions", () => editPermissions(grant, saved => showSaved(saved)), "small"),
   dangerButton(`end-${grant.nkey}-${grant.app_account}`, "End access", () => endAccess(grant))];
 
 /** @param {{grants: Access[], sources?: Source[] | null}} page @param {string} account the one whose page is shown, if any @param {Top} top */
 export function showGrants({ grants, sources }, account, top) {
+  showSaved = saved => showGrants({ grants: grants.map(g => g.nkey === saved.nkey && g.app_account === saved.app_account ? saved : g), sources }, account, top);
   const owner = ownerColumn(account, top, grants);
   /** @type {Column<Access | Source>[]} */
   const columns = [
     { title: account ? "Name" : owner.title, class: owner.class, sort: r => "kind" in r ? r.name : owner.sort?.(r), cell: r => "kind" in r ? sourceName(r) : owner.cell(r) },
     { title: "Permissions", class: "text", sort: r => r.rights.summary, cell: r => "kind" in r ? showRights(r.rights) : permissionsOf(r) },
-    { title: "Expires", class: "narrow", sort: r => "kind" in r || hasEnded(r) ? null : byTime(r.expires_at),
-      cell: r => "kind" in r ? sourceExpiry(r) : hasEnded(r) ? soft("–") : expiry(r.expires_at) },
+    { title: "Expires", class: "narrow", sort: r => "kind" in r || hasEnded(r) ? null : byTime(endOf(r)),
+      cell: r => "kind" in r ? sourceExpiry(r) : hasEnded(r) ? soft("–") : expiry(endOf(r)) },
   ];
   if (top.admin) columns.push({ title: "", class: "acts", cell: r => !("kind" in r) && grantButtons(r) });
   showList({
     id: "grants", title: !account ? "Accounts" : top.inspects ? "Who has access" : "Your access", rows: [...sources ?? [], ...grants], columns,
     searchLabel: account ? "Search this list" : undefined,
     words: r => ("kind" in r ? `${r.name} ${r.kind} ` : `${r.handle} ${r.app_account} ${userStateOf(r)} `) + r.rights.summary,
-    beside: top.admin && account !== "" && [inviteButton(top, account), onboardButton([account]), button("grant", "Grant access", () => grantAccess(account, grants))],
+    beside: top.admin && account !== "" && [inviteButton(top, account), onboardButton([account]), button("grant", "Grant access", () => grantAccess(account, grants.filter(g => !hasEnded(g))))],
     empty: account ? "Nobody may use this account yet." : [el("p", {}, "No grant for an application account."),
       top.admin && el("p", {}, "To give access, open an ", el("a", { href: "#/accounts" }, "account"), " and choose its Access tab.")],
   });
@@ -110,7 +117,7 @@ export function showTokens({ tokens, grants }, account, top) {
   showList({
     id: "tokens", title: "Login tokens", rows: tokens, columns, words: t => `${t.handle} ${t.name ?? ""} ${t.id} ${t.ended ?? ""}`,
     beside: account !== "" && grants.some(mayChange) && button("new-token", "Create a token", () => createToken(account, top)),
-    empty: account ? "A login token lets a NATS application connect without an nkey." : "None.",
+    empty: account ? "A login token lets a NATS application connect without an nkey." : "None of their own. A token that they created for an application is listed on that application's page.",
   });
 }
 

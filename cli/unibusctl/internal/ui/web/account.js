@@ -40,7 +40,7 @@ import { showWorkloads } from "./workloads.js";
 const tabs = {
   "": { name: "Overview", sections: ["usage", "attention", "streams", "account-consumers", "graphs"] },
   access: { name: "Access", sections: ["grants", "shares"] },
-  review: { name: "Who can…", sections: review.sections, isForInspectors: true },
+  review: { name: "Access review", sections: review.sections, isForInspectors: true },
   tokens: { name: "Tokens", sections: ["tokens", "workloads"] },
   connections: { name: "Connections", sections: ["connections", "sites"] },
 };

@@ -2,17 +2,32 @@
 import { cmd, doubt, sentence } from "./dom.js";
 import { act } from "./call.js";
 import { el, foreign, plural } from "./parts.js";
+import { remark } from "./rights.js";
 
-/** @typedef {{say: string, next?: string, warning?: boolean, step?: boolean}} Note a step belongs to the warning before it */
+/**
+ * @typedef {{say: string, next?: string, warning?: boolean, step?: boolean, owner?: string, brief?: string}} Note see namedNote in
+ *   named_notes.go; a step belongs to the warning before it
+ */
 
-/** With more warnings than this, their steps are folded away. */
+/** With more credentials than this, their steps are folded away. */
 const maxUnfolded = 3;
 
-/** @param {Note} note */
-const textOf = note => [note.warning && el("b", {}, "Warning. "), foreign(sentence(note.say + (note.next ? ":" : "")))];
+/** Returns the owner of each credential that stays valid. @param {Note[] | null | undefined} notes */
+export const ownersIn = notes => (notes ?? []).flatMap(note => note.owner ?? []);
+
+/** @param {string} owner */
+const showOwner = owner => [el("b", {}, foreign(owner)), ": "];
 
 /** @param {Note} note */
-const showNote = note => [el("p", {}, textOf(note)), note.next && cmd(note.next)];
+const textOf = note => foreign(sentence(note.say + (note.next ? ":" : "")));
+
+/** @param {Note} note */
+const showNote = note => [el("p", {}, note.owner ? showOwner(note.owner) : note.warning && el("b", {}, "Warning. "), textOf(note)), note.next && cmd(note.next)];
+
+/** @param {number} total @param {boolean} isFolded */
+const credentialsWarning = (total, isFolded) => el("p", { class: "still-valid" },
+  el("b", {}, `Warning: ${plural(total, "credential")} that this user may know ${total === 1 ? "stays valid until you replace it" : "stay valid until you replace them"}.`),
+  isFolded && " Select one to see its steps.");
 
 /** Returns the notes of a change, or false if it has none. @param {Note[] | null | undefined} notes */
 export function consequences(notes) {
@@ -24,20 +39,20 @@ export function consequences(notes) {
     else items.push({ note, steps: [] });
   }
 
-  const warnings = items.filter(({ note }) => note.warning);
-  const isLong = warnings.length > maxUnfolded;
-  const heading = el("p", {}, el("b", {}, `${plural(warnings.length, "credential")} need your attention.`), " Select one to see its steps.");
-  return el("div", { class: "consequences" }, items.map(item => [
-    isLong && item === warnings[0] && heading,
-    item.steps.length ? el("details", { open: !isLong }, el("summary", {}, textOf(item.note)), item.steps.map(showNote)) : el("div", {}, showNote(item.note)),
-  ]));
+  const total = ownersIn(notes).length;
+  const isFolded = total > maxUnfolded && notes.some(note => note.step);
+  return el("div", { class: "consequences" }, total > 0 && credentialsWarning(total, isFolded), items.map(({ note, steps }) => {
+    if (!steps.length) return el("div", {}, showNote(note));
+    const summary = el("summary", {}, showOwner(note.owner ?? ""), foreign(note.brief ?? ""));
+    return el("details", { open: !isFolded }, summary, el("p", {}, textOf(note)), steps.map(showNote));
+  }));
 }
 
 /** Makes a change, and keeps the dialog open if a node has not confirmed it, or if there is more to say. @param {HTMLElement} out @param {string} action @param {object} about */
 export async function change(out, action, about) {
   const done = await act(action, about);
-  // Before a revoke, the dialog has already shown all notes except the warnings.
-  const notes = action === "ungrant" ? done.notes?.filter((/** @type {Note} */ note) => note.warning) : done.notes;
+  // Before a revoke, the dialog has already shown all notes except the warnings and their steps.
+  const notes = action === "ungrant" ? done.notes?.filter((/** @type {Note} */ note) => note.warning || note.step) : done.notes;
   const left = [consequences(notes), doubt(done)].filter(Boolean);
   out.replaceChildren(...left);
   return left.length > 0;
@@ -48,9 +63,9 @@ export async function change(out, action, about) {
  * @param {{user: string, account?: string}} about
  */
 export function previewRevoke(about) {
-  const box = el("div", { "aria-live": "polite" });
+  const box = el("div", { "aria-live": "polite" }, el("p", { class: "soft checking" }, "Checking for side effects…"));
   act("preview", about).then(
-    notes => box.append(consequences(notes) || ""),
-    () => box.append(el("p", { class: "soft" }, "Could not load the side effects of this change.")));
+    notes => box.replaceChildren(...[consequences(notes) || []].flat()),
+    () => box.replaceChildren(remark("couldn't check for side effects. This user may know credentials that stay valid.", true)));
   return box;
 }

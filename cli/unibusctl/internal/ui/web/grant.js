@@ -60,8 +60,8 @@ export function grantAccess(account, grants) {
   });
 }
 
-/** @param {Access} grant */
-export function editPermissions(grant) {
+/** @param {Access} grant @param {(saved: Access) => void} onSaved */
+export function editPermissions(grant, onSaved) {
   const { handle, nkey: user, app_account: account } = grant;
   const fields = permissionFields();
   fields.startFrom(grant.form);
@@ -77,9 +77,10 @@ export function editPermissions(grant) {
     fields.element, expiry.element, remark(temporaryAccessHint), preview.element,
     remark(`If you change anything, the user's connections to ${account} are closed, and get the new permissions when they reconnect. Their tokens stay valid.`));
   ask({
-    title: `Edit the access of ${handle} to ${account}`, yes: "Save", fields: [parts],
+    title: `Change the permissions of ${handle} in ${account}`, yes: "Save", fields: [parts],
     act: async (_, out) => {
       const done = await act("edit-permissions", { ...read(), shown: grant.rights.summary });
+      if (done.grant) onSaved(done.grant);
       parts.remove();
       out.replaceChildren(describeEdit(grant, done.grant), doubt(done) || "");
       return true;

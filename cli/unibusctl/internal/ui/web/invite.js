@@ -2,7 +2,7 @@
 import { choice, cmd, field, when } from "./dom.js";
 import { act } from "./call.js";
 import { expiryField } from "./expiry.js";
-import { ask, button, el, reveal, valueOf } from "./parts.js";
+import { ask, button, el, foreign, reveal, valueOf } from "./parts.js";
 import { describeChoice, permissionFields } from "./permissions.js";
 import { livePreview } from "./preview.js";
 import { remark } from "./rights.js";
@@ -10,6 +10,7 @@ import { roleChoices } from "./roles.js";
 import { readTopics, topicFields } from "./topics.js";
 
 /** @import {Top} from "./parts.js" */
+/** @import {Form} from "./permissions.js" */
 
 /** A longer list of checkboxes gets a search field. */
 const maxUnsearched = 12;
@@ -38,7 +39,8 @@ function accountFields(username, account) {
   const permissions = permissionFields();
   const preview = livePreview("permissions-preview", async () => describeChoice(permissions.read(), username.value.trim()));
   const isDefault = /** @type {HTMLInputElement} */ (el("input", { type: "checkbox", name: "default" }));
-  const defaultField = el("label", {}, isDefault, " Use this account when they log in with only an nkey (not with rooms)");
+  const defaultField = el("label", {}, isDefault, " Make this their default account",
+    remark("Their NATS clients then connect to it without having to name it. You can't combine this with rooms."));
   const details = el("div", { class: "permissions" }, permissions.element, preview.element, defaultField);
   preview.follow(username, permissions.element);
 
@@ -72,6 +74,20 @@ function roomFields(rooms) {
   return { elements: [list, details], read };
 }
 
+/**
+ * Says who an invite is for, and what it gives them.
+ * @param {{handle: string, role: string, accounts: string[], permissions: Form | null, rooms: {room: string, role: string}[]}} request
+ * @param {string} duration such as "for a day"
+ */
+function describeInvite({ handle, role, accounts, permissions, rooms }, duration) {
+  const mode = permissions?.mode === "patterns" ? "custom" : permissions?.mode;
+  const rows = [
+    ["For", handle || "whoever uses it first"], ["Cluster role", role], ["Accounts", accounts.map(name => `${name} (${mode})`).join(", ")],
+    ["Rooms", rooms.map(r => `${r.room} (${r.role})`).join(", ")], ["Access", duration],
+  ];
+  return el("dl", { id: "invited", class: "effect" }, rows.map(([name, text]) => text !== "" && el("div", {}, el("dt", {}, name), el("dd", {}, foreign(text)))));
+}
+
 /** @param {Top} top @param {string} [account] */
 function invite(top, account) {
   const username = /** @type {HTMLInputElement} */ (el("input", { name: "handle", autocomplete: "off", autocapitalize: "off" }));
@@ -79,18 +95,21 @@ function invite(top, account) {
   const rooms = roomFields(top.rooms.map(r => r.room));
   const expiry = expiryField("After joining, they have access");
   const parts = el("div", { class: "permissions" },
-    el("div", { class: "pair" }, field("Username (leave empty to let them choose)", username), field("Role", choice("role", roleChoices, "member"))),
+    el("div", { class: "pair" }, field("Username (leave empty to let them choose)", username), field("Cluster role", choice("role", roleChoices, "member"))),
     accounts.elements, rooms.elements,
     el("div", { class: "pair" }, expiry.element, field("The invite can be used", choice("valid_for", { 1: "for an hour", 24: "for a day", 168: "for a week", 720: "for 30 days" }, "24"))));
   ask({
     title: "Invite a user", yes: "Create invite", text: "You get a command to send them, which works once.", fields: [parts],
     act: async (form, out) => {
-      const made = await act("invite", {
+      const request = {
         handle: username.value.trim(), role: valueOf(form, "role"), valid_for: Number(valueOf(form, "valid_for")), rooms: rooms.read(form),
         ...accounts.read(), ...expiry.read(),
-      });
+      };
+      const duration = request.until ? "until " + when(request.until) : expiry.select.selectedOptions[0].text;
+      const made = await act("invite", request);
       parts.remove();
-      return reveal(form, out, el("p", {}, `Send them this line over a channel that you trust. It is shown only now, and valid until ${when(made.until)}.`), cmd(made.line));
+      return reveal(form, out, describeInvite(request, duration),
+        el("p", {}, `Send them this line over a channel that you trust. It is shown only now, and valid until ${when(made.until)}.`), cmd(made.line));
     },
   });
 }

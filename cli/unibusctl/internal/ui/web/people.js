@@ -2,7 +2,7 @@
 // access.
 import { $, el, put, cmd, lock, ask, trouble, hooks, when, size } from "./dom.js";
 import { act } from "./call.js";
-import { consequences, previewRevoke } from "./consequences.js";
+import { consequences, ownersIn, previewRevoke } from "./consequences.js";
 import * as diagnosis from "./diagnosis.js";
 import { inviteButton } from "./invite.js";
 import { userTabs } from "./parts.js";
@@ -77,7 +77,7 @@ function person() {
   if (d && !proof) box.append(userFacts(d));
   if (proof) box.append(proven());
   else if (top.admin && d && d.status !== "revoked") box.append(el("div", { id: "acts", class: "row" },
-    !d.hook && el("button", { id: "edit-user", class: "btn", onclick: () => editUser(detail) }, "Change role or expiry"),
+    !d.hook && el("button", { id: "edit-user", class: "btn", onclick: () => editUser(detail) }, "Edit cluster role or login expiry"),
     d.nkey !== top.nkey && [d.status === "suspended" ? el("button", { id: "resume", class: "btn", onclick: () => run("resume", one, detail.nkey) }, "Resume") : el("button", { id: "suspend", class: "btn", onclick: () => run("suspend", one, detail.nkey) }, "Suspend"),
       el("button", { id: "revoke", class: "btn bad", onclick: revoke }, "Revoke")]));
   put(box);
@@ -143,9 +143,9 @@ function proven() {
   const out = el("div", { id: "acts", role: "status" }, el("h2", {}, !c ? `${doing[what]} ${who}` : `${who} ${done[what]}${sure ? "." : silent.size ? `, but ${[...silent].join(" and ")} ${silent.size > 1 ? "are" : "is"} unreachable.` : ", but not every service has confirmed it."}`),
     el("p", {}, state),
     c?.kept && el("p", {}, "An admin replaced their key, which is not revoked."),
+    hooks(c), consequences(c?.notes),
     el("div", { class: "bus proof" }, stations), el("ul", { class: "steps" }, steps.map(([what, how]) => el("li", {}, el("span", {}, what), el("span", {}, how)))),
-    c && el("div", { class: "row" }, !sure && el("button", { class: "btn", onclick: () => run(what, who, key) }, "Retry"), el("button", { id: "back", class: "btn", onclick: () => { proof = undefined; person(); } }, "Done")),
-    hooks(c), consequences(c?.notes));
+    c && el("div", { class: "row" }, !sure && el("button", { class: "btn", onclick: () => run(what, who, key) }, "Retry"), el("button", { id: "back", class: "btn", onclick: () => { proof = undefined; person(); } }, c.hooks || ownersIn(c.notes).length ? "Show what is left to replace" : "Done")));
   $(".proof", out).style.setProperty("--stations", top.names.length || 1);
   return out;
 }

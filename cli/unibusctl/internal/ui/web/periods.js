@@ -54,5 +54,8 @@ export const showComparison = ({ before, after, implied, changes_later_from: lat
   side("Before", showPeriods(before)), side("After", showPeriods(after)),
 ];
 
-/** Says why there is no preview. @param {Fault} fault */
-export const showFault = fault => el("p", { class: "remark warn whole-row" }, foreign(sentence(fault.say)));
+/** Says why there is no preview. Unless the input is at fault, saving may still work, so it warns. @param {Fault} fault */
+export function showFault(fault) {
+  if (["invalid", "not_found"].includes(fault.code)) return el("p", { class: "remark warn whole-row" }, foreign(sentence(fault.say)));
+  return pinnedWarning(`there is no preview. ${sentence(fault.say)}`);
+}

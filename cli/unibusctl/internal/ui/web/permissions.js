@@ -33,7 +33,8 @@ export function permissionFields() {
     el("p", { class: "remark whole-row" }, "Enter one subject pattern per line, such as ", code("orders.>"), ". To block a direction completely, deny ", code(">"), "."),
     field("Replies per request, to any subject (COUNT/TIME)", texts.responses),
     el("label", {}, inbox, " Receive replies only in a private inbox"));
-  const caution = remark("Read-only access protects against mistakes, but a malicious client can still write. Give an untrusted reader a separate account.");
+  const caution = remark("A read-only user can't publish to your subjects. However, a malicious one can overwrite data indirectly, by having JetStream " +
+    "send a reply to a subject that a stream or bucket stores. Give an untrusted reader a separate account.");
   let currentInbox = "";
 
   /** @returns {Form | null} null if nothing is selected */

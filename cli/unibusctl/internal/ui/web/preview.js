@@ -4,9 +4,22 @@ import { remark } from "./rights.js";
 
 const typingPause = 200;
 
+/** The previews whose forms were submitted while they were still loading. @type {WeakSet<Element>} */
+const awaited = new WeakSet();
+
+// A form isn't saved until its preview has arrived, because the preview may contain a warning.
+addEventListener("submit", e => {
+  const loading = /** @type {HTMLElement} */ (e.target).querySelector(".comparison[aria-busy]");
+  if (!loading) return;
+  e.preventDefault();
+  e.stopPropagation();
+  awaited.add(loading);
+}, { capture: true });
+
 /**
  * Returns an element that shows the result of render, and the functions that update it. A late result is dropped.
- * Any pinned warnings in the result appear next to the dialog's buttons, where they can't scroll out of view.
+ * Any pinned warnings in the result appear next to the dialog's buttons, where they can't scroll out of view. If the
+ * form was submitted in the meantime, it is saved only if there is no such warning.
  * @param {string} id
  * @param {() => Promise<unknown>} render
  */
@@ -19,19 +32,23 @@ export function livePreview(id, render) {
     clearTimeout(typing);
     const mine = ++requests;
     element.setAttribute("aria-busy", "true");
-    const content = await render();
+    const content = await render().catch(() => pinnedWarning("couldn't show what this change would do."));
     if (mine !== requests) return;
     element.removeAttribute("aria-busy");
     element.replaceChildren(...el("div", {}, content).childNodes);
 
-    const buttons = element.closest("form")?.querySelector(":scope > .row");
+    const form = element.closest("form");
+    const warnings = element.querySelectorAll(".pinned");
+    const buttons = form?.querySelector(":scope > .row");
     for (const old of buttons?.querySelectorAll(".pinned") ?? []) old.remove();
-    buttons?.prepend(...element.querySelectorAll(".pinned"));
+    buttons?.prepend(...warnings);
+    if (awaited.delete(element) && !warnings.length && element.closest("dialog[open]")) form?.requestSubmit();
   }
 
   function refreshSoon() {
     clearTimeout(typing);
     requests++;
+    awaited.delete(element);
     element.setAttribute("aria-busy", "true");
     typing = window.setTimeout(refresh, typingPause);
   }

@@ -1,5 +1,5 @@
 // The access review: who can read, write or delete a subject or stream.
-import { choice, field, put, trouble } from "./dom.js";
+import { choice, field, put, trouble, when } from "./dom.js";
 import { act } from "./call.js";
 import { count, el, foreign, forgetPlaces, hiddenSection, rowLink, showList, soft, valueOf } from "./parts.js";
 import { remark } from "./rights.js";
@@ -8,7 +8,8 @@ import { remark } from "./rights.js";
 /**
  * @typedef {{verb: string, subject?: string, stream?: string}} Question
  * @typedef {{kind: string, name: string, answer: string, how: string, tokens?: number, workload_logins?: number}} Holder
- * @typedef {{who: Holder[], notes: string[], warnings: string[] | null, invitees: Record<string, string>}} Review see access_review.go
+ * @typedef {{who: Holder[], notes: string[], warnings: string[] | null, invitees: Record<string, string>,
+ *   until: Record<string, string>}} Review see access_review.go
  */
 
 export const sections = ["question", "review-warnings", "review"];
@@ -56,6 +57,14 @@ function nameOf({ kind, name }, review) {
   return kind === "account" ? rowLink(`accounts/${name}//access`, name) : foreign(name);
 }
 
+/** @param {Holder} holder @param {Review} review */
+function timeLimitOf({ kind, name }, { until }) {
+  if (kind === "group") return soft("while in the group");
+  if (kind === "invite") return soft("if used by " + when(until[name]));
+  if (kind !== "user") return soft("–");
+  return Object.hasOwn(until, name) ? "until " + when(until[name]) : soft("no expiry");
+}
+
 /** @param {Holder} holder */
 const loginsOf = ({ tokens = 0, workload_logins: workloads = 0 }) => tokens + workloads;
 
@@ -73,6 +82,7 @@ function draw(question, review) {
       { title: "Name", class: "name", sort: h => h.name, cell: h => nameOf(h, review) },
       { title: "Kind", class: "kind", sort: h => h.kind, cell: h => kinds[h.kind] ?? h.kind },
       { title: "Answer", sort: h => h.answer, cell: h => h.answer === "yes" ? "yes" : el("span", { class: "plate warn" }, h.answer) },
+      { title: "Time limit", cell: h => timeLimitOf(h, review) },
       { title: "How", class: "text", sort: h => h.how, cell: h => foreign(h.how) },
       { title: "Tokens", class: "n wide", sort: loginsOf, cell: h => h.kind === "user" ? count(loginsOf(h)) : soft("–") },
     ],

@@ -45,12 +45,14 @@ export function editUser(user) {
   preview.follow(role, expiry.element);
   preview.refresh();
 
-  const parts = el("div", { class: "permissions" }, field("Role", role), expiry.element,
-    remark("To give someone more access to one account for a while, choose Edit next to that account instead."),
+  const parts = el("div", { class: "permissions" },
+    el("p", {}, `This applies to the whole cluster. To promote ${user.handle} in one account, even just for a day, cancel and choose `,
+      el("b", {}, "Change permissions"), " next to that account."),
+    field("Cluster role", role), expiry.element,
     user.account && remark("This user signs in with single sign-on, so their access also ends if they stop signing in or leave their groups."),
     user.role_group && remark(`Their current role comes from the group ${user.role_group}.`), preview.element);
   ask({
-    title: `Change the role or expiry of ${user.handle}`, yes: "Save", fields: [parts],
+    title: `Edit the cluster role or login expiry of ${user.handle}`, yes: "Save", fields: [parts],
     act: async (_, out) => {
       const hasMoreToSay = await change(out, "edit-user", read());
       if (hasMoreToSay) parts.replaceChildren(el("p", { role: "status" }, "The change is saved."));

@@ -107,6 +107,6 @@ function drawFigures(s, coverage) {
 function drawTabs(top, hadFocus) {
   const { account, name, view } = shown;
   const views = Object.entries(isBucket(name) ? { "": "Consumers", subjects: "Keys", messages: "History" } : { "": "Consumers", messages: "Messages", subjects: "Subjects" });
-  if (top.inspects) views.push(["review", "Who can…"]);
+  if (top.inspects) views.push(["review", "Access review"]);
   showTabs("Views of the stream", views.map(([to, label]) => [streamPage(account, name) + (to && "/" + to), label, to === view]), hadFocus);
 }

@@ -1,7 +1,7 @@
 // The top of a user's page: their status, role and rooms, and the secrets that they still know after leaving.
 import { lock, trouble, when } from "./dom.js";
-import { consequences } from "./consequences.js";
-import { el, foreign, hiddenSection, soft } from "./parts.js";
+import { consequences, ownersIn } from "./consequences.js";
+import { el, foreign, hiddenSection, plural, soft } from "./parts.js";
 import { remark } from "./rights.js";
 import { statePlate } from "./status.js";
 import { describeTopics } from "./topics.js";
@@ -18,11 +18,18 @@ import { groupsOf } from "./users.js";
  *   account?: SingleSignOn, secrets: Note[] | null, secrets_fault?: Fault}} UserDetail see userPage in user_page.go
  */
 
+const maxNamedOwners = 3;
+
 /** Continues a sentence that begins with the username. It returns "" for an active user. @param {UserDetail} user */
 export function lossOfAccess(user) {
   if (user.rotated_to) return "has a new key, and this one is revoked";
-  if (user.state === "expired") return "has expired, and can't log in";
-  return user.state === "active" ? "" : `is ${user.state}, and can't log in`;
+  if (user.state === "active") return "";
+
+  const state = user.state === "expired" ? "has expired" : "is " + user.state;
+  const known = ownersIn(user.secrets).length;
+  if (user.secrets_fault) return state + ", but may know credentials that still work";
+  if (known) return `${state}, but may know ${plural(known, "credential")} that still ${known === 1 ? "works" : "work"}`;
+  return state + ", and can't log in";
 }
 
 /** @param {UserDetail} user */
@@ -38,16 +45,27 @@ const showMembership = m => el("div", {}, m.room, " ", el("small", {}, m.role, m
 /** @param {string} title @param {unknown[]} content */
 const fact = (title, ...content) => el("div", {}, el("dt", {}, title), el("dd", {}, content));
 
+/** Summarizes the credentials of others that an active user may know. @param {UserDetail} user */
+function knownCredentials({ secrets, secrets_fault: fault }) {
+  const title = "May also know";
+  if (fault) return fact(title, "couldn't be checked");
+  const owners = ownersIn(secrets);
+  const names = [...new Set(owners)];
+  const others = names.length > maxNamedOwners ? ` and ${names.length - maxNamedOwners} more` : "";
+  return owners.length > 0 && fact(title, plural(owners.length, "credential"), remark("of " + names.slice(0, maxNamedOwners).join(", ") + others));
+}
+
 /** @param {UserDetail} user */
 export function userFacts(user) {
   const isRevoked = user.state === "revoked";
   return el("dl", { class: "facts" },
     fact("Status", statePlate(user.state) || "active", remark(isRevoked && user.revoked_at ? "since " + when(user.revoked_at) : "joined " + when(user.created_at))),
-    fact(isRevoked ? "Former role" : "Role", user.role, user.role_group && remark("through the group " + user.role_group)),
-    !isRevoked && fact("Access expires", expiryOf(user)),
+    fact(isRevoked ? "Former role" : "Cluster role", user.role, user.role_group && remark("through the group " + user.role_group)),
+    !isRevoked && fact("Login expires", expiryOf(user)),
     user.account && fact("Single sign-on groups", foreign(groupsOf(user.account)), remark("signed in " + when(user.account.signed_in_at))),
     fact("Key", el("code", {}, `${user.nkey.slice(0, 4)} ${user.nkey.slice(4, 8)} … ${user.nkey.slice(-4)}`),
       user.key_disabled && [" ", el("span", { id: "key-disabled", class: "plate" }, "disabled"), remark("Logs in only with tokens or workload logins.")]),
+    user.state === "active" && knownCredentials(user),
     !isRevoked && fact("Rooms", user.rooms.length ? el("div", { class: "memberships" }, user.rooms.map(showMembership)) : soft("none")));
 }
 
