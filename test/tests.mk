@@ -140,7 +140,7 @@ ui: ## [area] The page of unibusctl ui in a real Chromium and Firefox on live cl
 	@$(MAKE) --no-print-directory soak AREA=$@
 
 # Each picture in docs/images is taken by one of these tests, under the same name.
-SCREENSHOT_TESTS = TestUI|TestUIAdminTasks|TestUIMonth|TestUIQueues|TestUIStreams
+SCREENSHOT_TESTS = TestUIAdminTasks|TestUIStreams
 .PHONY: screenshots
 screenshots: needs-ui ## [area] Retake every screenshot in docs/images, including the README's
 	cd docs/images && for name in *.png; do rm -f "$(BIN)/pictures/$$name"; done
