@@ -203,6 +203,7 @@ type AppStreamSample struct {
 	Bytes      uint64    `json:"bytes"`
 	LastSeq    uint64    `json:"last_seq"`
 	MaxPending uint64    `json:"max_pending"`
+	Incomplete bool      `json:"incomplete,omitzero" doc:"True if some of the account's consumers couldn't be read, so max_pending may be too low."`
 }
 
 // AppConsumerInfo holds the statistics of a consumer.

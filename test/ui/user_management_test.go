@@ -363,4 +363,10 @@ func (s *companySuite) checkGraphGaps(t *testing.T) {
 			t.Errorf("%s: the values and rates have %v lines, want %s", history, got, want)
 		}
 	}
+
+	const backlogs = `import("/streams.js").then(streams => streams.largestBacklogOf([[0, false], [0, true], [7, true]]
+		.map(([n, incomplete], minute) => ({ at: new Date(minute * 60e3).toISOString(), max_pending: n, incomplete }))).map(p => p[1]).join())`
+	if got := s.admin.Eval(backlogs); got != "0,NaN,7" {
+		t.Errorf("the backlogs of a complete and two incomplete samples are %v", got)
+	}
 }

@@ -22,3 +22,27 @@ func TestAccountHistoryCountsNewMessages(t *testing.T) {
 		}
 	}
 }
+
+// A sample says if consumers may be missing from it, so that its backlog of 0 isn't mistaken for a measurement.
+func TestSamplesOfPartialPollsAreMarked(t *testing.T) {
+	history := &samples{}
+	for minute, tt := range []struct {
+		account accountStats
+		want    bool
+	}{
+		{accountStats{}, false},
+		{accountStats{isIncomplete: true}, true},
+		{accountStats{nodesWithoutPoll: []string{"n2"}}, true},
+		{accountStats{}, false},
+	} {
+		stats := &mergedStats{
+			accounts: map[bus.AppAccount]*accountStats{"shop": &tt.account},
+			streams:  []*bus.AppStreamInfo{{Account: "shop", Name: "A"}},
+		}
+		history = history.withSample(stats, time.Unix(int64(60*minute), 0))
+		ofAccount, ofStream := history.accounts["shop"][minute], history.streams[streamKey{"shop", "A"}][minute]
+		if ofAccount.Incomplete != tt.want || ofStream.Incomplete != tt.want {
+			t.Errorf("minute %d: the account has %+v, and its stream %+v", minute, ofAccount, ofStream)
+		}
+	}
+}

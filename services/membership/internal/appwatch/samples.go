@@ -47,7 +47,7 @@ func (s series) values() []uint64 {
 func (s *samples) upToNow(account bus.AppAccount, stats *mergedStats) []bus.AppStreamSample {
 	streams := slices.DeleteFunc(slices.Clone(stats.streams),
 		func(info *bus.AppStreamInfo) bool { return info.Account != account })
-	all := s.extendAccounts(streams)[account]
+	all := s.extendAccounts(streams, stats)[account]
 	if n := len(all); n > 1 && all[n-1].At.Sub(all[n-2].At) < pollInterval/2 { // too close together to compute a rate
 		all = slices.Delete(all, n-2, n-1)
 	}
@@ -63,11 +63,12 @@ func (s *samples) withSample(stats *mergedStats, now time.Time) *samples {
 	}
 
 	// The fields are the time, and the samples of streams, consumers and accounts.
-	next := &samples{now, map[streamKey][]bus.AppStreamSample{}, make(map[consumerKey]consumerSamples, len(s.consumers)), s.extendAccounts(stats.streams)}
+	next := &samples{now, map[streamKey][]bus.AppStreamSample{}, make(map[consumerKey]consumerSamples, len(s.consumers)), s.extendAccounts(stats.streams, stats)}
 	for _, info := range stats.streams {
 		key := streamKey{info.Account, info.Name}
 		next.streams[key] = appendSample(s.streams[key], bus.AppStreamSample{
 			At: info.MeasuredAt, Messages: info.Messages, Bytes: info.Bytes, LastSeq: info.LastSeq, MaxPending: info.MaxPending,
+			Incomplete: stats.mayLackConsumers(info.Account),
 		})
 	}
 
@@ -85,13 +86,13 @@ func (s *samples) withSample(stats *mergedStats, now time.Time) *samples {
 //
 // An account has no sequence numbers, so its samples use LastSeq as a counter of all messages stored since its first
 // sample. It rises just like a stream's LastSeq, and so gives the message rate.
-func (s *samples) extendAccounts(streams []*bus.AppStreamInfo) map[bus.AppAccount][]bus.AppStreamSample {
+func (s *samples) extendAccounts(streams []*bus.AppStreamInfo, stats *mergedStats) map[bus.AppAccount][]bus.AppStreamSample {
 	accounts := map[bus.AppAccount][]bus.AppStreamSample{}
 	for _, info := range streams {
 		// At an account's first stream, append its new sample. The sums start at zero, and the counter at its previous
 		// value.
 		if accounts[info.Account] == nil {
-			var initial bus.AppStreamSample
+			initial := bus.AppStreamSample{Incomplete: stats.mayLackConsumers(info.Account)}
 			if earlier := s.accounts[info.Account]; len(earlier) > 0 {
 				initial.LastSeq = earlier[len(earlier)-1].LastSeq
 			}
@@ -114,6 +115,13 @@ func (s *samples) extendAccounts(streams []*bus.AppStreamInfo) map[bus.AppAccoun
 		}
 	}
 	return accounts
+}
+
+// mayLackConsumers reports whether a node's poll of the account is partial or hasn't arrived. A node that has stopped
+// reporting doesn't count, because its consumers are taken from its last report.
+func (m *mergedStats) mayLackConsumers(account bus.AppAccount) bool {
+	a := m.accounts[account]
+	return a != nil && (a.isIncomplete || len(a.nodesWithoutPoll) > 0)
 }
 
 // appendSample returns a copy of earlier with newest added, keeping at most maxSamples values.

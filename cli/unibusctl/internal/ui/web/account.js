@@ -11,7 +11,7 @@ import * as consumers from "./consumers.js";
 import * as review from "./review.js";
 import { showShares } from "./shares.js";
 import { showSites } from "./sites.js";
-import { gaps, kindOf, measured, pointsOf, streamColumns, streamPage } from "./streams.js";
+import { gaps, kindOf, largestBacklogOf, measured, pointsOf, streamColumns, streamPage } from "./streams.js";
 import { showWorkloads } from "./workloads.js";
 
 /** @import {Finding, Top, Update} from "./parts.js" */
@@ -132,7 +132,7 @@ function drawFigures(account) {
   put(attention.length ? el("section", { id: "attention", class: "attention", "aria-label": "Needs attention" }, itemList(attention)) : hiddenSection("attention"));
   put(list?.total ? el("div", { id: "graphs", class: "figures" },
     graph("New messages per second", ratesOf(pointsOf(history, "last_seq")), perSecond),
-    graph("Largest consumer backlog", pointsOf(history, "max_pending"), count)) : hiddenSection("graphs"));
+    graph("Largest consumer backlog", largestBacklogOf(history), count)) : hiddenSection("graphs"));
   showSites(sites);
   if (list) showStreams(account, list);
   else if (figures) showStreamNames(account, figures);

@@ -18,7 +18,7 @@ import { ago, count, el, foreign, gauge, plural, rowLink, sizeOf, soft, table } 
  *   origins?: Origin[], vanished?: Vanished[], unmatched?: number, lost?: number}} Stream
  * @typedef {{measured_at?: string, revision?: string, missing: string[] | null, incomplete: string[] | null}} Coverage
  * @typedef {Coverage & {streams: Stream[], total: number, history?: Sample[]}} StreamList
- * @typedef {{at: string, bytes: number, last_seq: number, max_pending: number}} Sample
+ * @typedef {{at: string, bytes: number, last_seq: number, max_pending: number, incomplete?: boolean}} Sample
  */
 
 /** How grave each condition of a stream or consumer is. @type {Record<string, string>} */
@@ -116,6 +116,9 @@ export const sampleInterval = 60e3;
 
 /** @param {Sample[]} history @param {"bytes" | "last_seq" | "max_pending"} figure @returns {Point[]} */
 export const pointsOf = (history, figure) => withGaps(history.map(sample => [Date.parse(sample.at), sample[figure]]), sampleInterval);
+
+/** Returns the largest backlog over time. If consumers were missing from a sample, its 0 means "unknown". @param {Sample[]} history */
+export const largestBacklogOf = history => pointsOf(history.map(s => s.incomplete && !s.max_pending ? { ...s, max_pending: NaN } : s), "max_pending");
 
 /** Returns the nodes' sample of each minute, and the present figures. @param {Stream} stream @returns {Sample[]} */
 export const historyOf = stream => [...(stream.history ?? []).filter(s => Date.parse(s.at) < Date.parse(stream.measured_at) - 5000), { ...stream, at: stream.measured_at }];
