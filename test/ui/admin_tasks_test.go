@@ -223,7 +223,8 @@ func (s *companySuite) promoteForADay(t *testing.T, r taskRun, colleague *team.P
 	r.see("From tomorrow")
 	r.picture()
 	r.press("dialog[open] .row .btn")
-	r.wantTexts("#grants tbody .narrow", "never") // only the promotion expires
+	r.wantTexts("#grants tbody .narrow > .soft", "never") // only the promotion expires
+	r.see("but changes tomorrow")
 	r.picture()
 
 	grant := s.showUser(t, colleague.Name).Grants[0]
@@ -252,6 +253,7 @@ func (s *companySuite) findReaders(t *testing.T, r taskRun, colleague string) {
 	// The colleague is promoted for a day, but can still read afterwards.
 	timeLimit := fmt.Sprintf(`#review tr:has([href="#/people/%s"]) td:nth-of-type(3)`, colleague)
 	r.wantTexts(timeLimit, "no expiry")
+	r.see("unless they sign in again") // ida and zoe use single sign-on
 
 	readers := s.whoCan(t, "read", "pay.salary")
 	r.wantTexts(reviewedNames, readers...)

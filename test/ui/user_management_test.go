@@ -130,7 +130,7 @@ func (s *companySuite) checkSavingEarly(t *testing.T) {
 	}
 	c.click("dialog[open] .row .btn:not(.main)")
 
-	chooseAndSave("staff-012", "subscribe-only")
+	chooseAndSave("staff-012", "full")
 	c.see("The permissions are saved.")
 }
 

@@ -26,7 +26,12 @@ type accessReview struct {
 
 	// Until says when a user's access ends, or by when an invite must be used. It is keyed by the holder's name, and
 	// lacks those who have no time limit.
-	Until map[string]time.Time `json:"until"`
+	Until map[string]timeLimit `json:"until"`
+}
+
+type timeLimit struct {
+	At          time.Time `json:"at"`
+	IsRenewable bool      `json:"renewable"` // the user can extend it by signing in with single sign-on
 }
 
 // reviewAccess answers the question in the request, like "unibusctl acl who-can". It changes nothing.
@@ -75,7 +80,7 @@ func reviewAccess(ctx context.Context, s *server, in actionRequest) (any, error)
 	for _, invite := range records.Invites {
 		if isInviteOpen(invite, records.Now) {
 			review.Invitees[invite.ID] = inviteeName(invite)
-			review.Until[invite.ID] = invite.ExpiresAt
+			review.Until[invite.ID] = timeLimit{At: invite.ExpiresAt}
 		}
 	}
 	return review, nil
@@ -83,13 +88,13 @@ func reviewAccess(ctx context.Context, s *server, in actionRequest) (any, error)
 
 // accessEnds returns, by username, the time after which a user no longer has the access in question. It leaves out those
 // who keep it.
-func accessEnds(inquiry *grantcheck.Inquiry, records grantcheck.Records) map[string]time.Time {
+func accessEnds(inquiry *grantcheck.Inquiry, records grantcheck.Records) map[string]timeLimit {
 	grantsOf := map[string][]bus.GrantInfo{}
 	for _, g := range records.Grants {
 		grantsOf[g.NKey] = append(grantsOf[g.NKey], g)
 	}
 
-	ends := map[string]time.Time{}
+	ends := map[string]timeLimit{}
 	for _, u := range records.Users {
 		if u.Status != bus.Active {
 			continue
@@ -99,7 +104,7 @@ func accessEnds(inquiry *grantcheck.Inquiry, records grantcheck.Records) map[str
 			end = u.ExpiresAt
 		}
 		if end != nil {
-			ends[string(u.Handle)] = *end
+			ends[string(u.Handle)] = timeLimit{At: *end, IsRenewable: u.Account != nil && end == u.ExpiresAt}
 		}
 	}
 	return ends

@@ -64,6 +64,9 @@ const sourceExpiry = source => soft(source.expires_at ? "if not used by " + when
 /** Returns when the user loses all access to the account, which may be after their current permissions expire. @param {Access} grant */
 const endOf = grant => grant.periods.at(-1)?.expires_at ?? null;
 
+/** @param {Access} grant */
+const grantExpiry = grant => [expiry(endOf(grant)), grant.periods.length > 1 && remark(`but changes ${when(grant.expires_at)}`)];
+
 /** Updates a grant's row without waiting for the next poll. @type {(saved: Access) => void} */
 let showSaved = () => {};
 
@@ -81,7 +84,7 @@ export function showGrants({ grants, sources }, account, top) {
     { title: account ? "Name" : owner.title, class: owner.class, sort: r => "kind" in r ? r.name : owner.sort?.(r), cell: r => "kind" in r ? sourceName(r) : owner.cell(r) },
     { title: "Permissions", class: "text", sort: r => r.rights.summary, cell: r => "kind" in r ? showRights(r.rights) : permissionsOf(r) },
     { title: "Expires", class: "narrow", sort: r => "kind" in r || hasEnded(r) ? null : byTime(endOf(r)),
-      cell: r => "kind" in r ? sourceExpiry(r) : hasEnded(r) ? soft("–") : expiry(endOf(r)) },
+      cell: r => "kind" in r ? sourceExpiry(r) : hasEnded(r) ? soft("–") : grantExpiry(r) },
   ];
   if (top.admin) columns.push({ title: "", class: "acts", cell: r => !("kind" in r) && grantButtons(r) });
   showList({

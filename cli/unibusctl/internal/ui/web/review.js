@@ -9,7 +9,7 @@ import { remark } from "./rights.js";
  * @typedef {{verb: string, subject?: string, stream?: string}} Question
  * @typedef {{kind: string, name: string, answer: string, how: string, tokens?: number, workload_logins?: number}} Holder
  * @typedef {{who: Holder[], notes: string[], warnings: string[] | null, invitees: Record<string, string>,
- *   until: Record<string, string>}} Review see access_review.go
+ *   until: Record<string, {at: string, renewable: boolean}>}} Review see access_review.go
  */
 
 export const sections = ["question", "review-warnings", "review"];
@@ -60,9 +60,10 @@ function nameOf({ kind, name }, review) {
 /** @param {Holder} holder @param {Review} review */
 function timeLimitOf({ kind, name }, { until }) {
   if (kind === "group") return soft("while in the group");
-  if (kind === "invite") return soft("if used by " + when(until[name]));
+  if (kind === "invite") return soft("if used by " + when(until[name]?.at));
   if (kind !== "user") return soft("–");
-  return Object.hasOwn(until, name) ? "until " + when(until[name]) : soft("no expiry");
+  if (!Object.hasOwn(until, name)) return soft("no expiry");
+  return ["until " + when(until[name].at), until[name].renewable && remark("unless they sign in again")];
 }
 
 /** @param {Holder} holder */
