@@ -203,7 +203,7 @@ type LoginTokenInfo struct {
 	EndsWith TokenBound `json:"ends_with,omitempty" doc:"Why the token will stop working before its own expiry time: user (its user expires first) or grant (the user's access to the account does)."`
 
 	// LastUsed is roughly when a connection last had the token. It is null if the nodes know of none, and with --direct.
-	LastUsed *time.Time `json:"last_used" doc:"When the token was last used, which can be five minutes out of date. It is null if no use is known. Only the API tracks this, so it is also null in the output of unibusctl --direct."`
+	LastUsed *time.Time `json:"last_used" doc:"When the token was last used, which can be five minutes out of date. It is null if no use is known. Only the API tracks this, so it is also null when a command is run with --direct."`
 }
 
 // LoginTokenCreated is a new login token with its secret, which is returned only once.
