@@ -38,12 +38,15 @@ func TestLargeResponsesAndSlowRestores(t *testing.T) {
 		{Key: "store.ops.a.t", Revision: 7, At: time.Now().Add(-time.Hour), Value: []byte("one")},
 		{Key: "store.ops.a.t", Revision: 9, At: time.Now(), Value: []byte("two")},
 	}
-	restore, err := history.BeginRestore(ctx, nc, "ops",
-		bus.Retention{}, stream.Extent{Messages: 2, FirstSeq: 7, LastSeq: 9}, stream.NewestLevel)
-	if err == nil {
-		err = restore.Write(ctx, said[0])
-	}
-	if err != nil {
+
+	// In their first seconds, the servers replace duplicate routes, and briefly consider each other offline.
+	var restore *history.Restore
+	cluster.WaitFor(t, cluster.Patience, "the restore to begin", func() (err error) {
+		restore, err = history.BeginRestore(ctx, nc, "ops",
+			bus.Retention{}, stream.Extent{Messages: 2, FirstSeq: 7, LastSeq: 9}, stream.NewestLevel)
+		return err
+	})
+	if err := restore.Write(ctx, said[0]); err != nil {
 		t.Fatal(err)
 	}
 	paused := time.Now()
