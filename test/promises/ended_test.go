@@ -55,7 +55,7 @@ var amendments = map[string][]amendment{
 	cluster.Release10b: {completedPrefix, completedCommand},
 	cluster.Release11:  {completedPrefix, completedCommand},
 	cluster.Release12: {
-		completedPrefix, completedCommand,
+		completedPrefix, completedCommand, lineThatNeverFits,
 		{"test/accounts/shares_test.go", `account stats", "local account add stats"`, `account stats", "account add stats"`, hiddenInHints},
 		{"test/accounts/shares_test.go", `the share", "local share remove`, `the share", "share remove`, hiddenInHints},
 		{"test/nodes/local_restore_test.go", `shFails("local account add"`, `shFails("account add"`, hiddenInHints},
@@ -80,6 +80,17 @@ var completedPrefix = amendment{
 }
 
 var completedCommand = amendment{completedPrefix.file, "stdout '^convert$'", "stdout '^show$'", completedPrefix.reason}
+
+var lineThatNeverFits = amendment{
+	"test/rooms/publish_errors_test.go", `pub.Stdin, pub.Stderr = strings.NewReader(strings.Repeat("x", 300_000)+"\n"), stderr`,
+	`tooLarge := w.CLICommand(nil, "room", "pub", room, "-")
+	tooLarge.Stdin = strings.NewReader(strings.Repeat("x", 300_000) + "\n")
+	if out, err := tooLarge.CombinedOutput(); err == nil || !strings.Contains(string(out), "larger than a quarter") {
+		t.Errorf("a line that can never fit: %v: %s", err, out)
+	}
+	pub.Stdin, pub.Stderr = strings.NewReader(strings.Repeat(strings.Repeat("x", 200_000)+"\n", 4)), stderr`,
+	"room pub retried a line that was too large for the room forever, and now fails immediately",
+}
 
 var listAlias = amendment{
 	"cli/unibusctl/testdata/script/api.txtar", "exits 2 unibusctl user ls\n", "exits 2 unibusctl user lisst\n",

@@ -115,9 +115,9 @@ func (w *world) fullShareIsNamed(t *testing.T) {
 		t.Errorf("one more: %s: %v", bus.CodeOf(err), err)
 	}
 
-	// room pub reports why it is waiting, and continues when there is space.
+	// room pub reports why it is waiting, and continues when there is space. Each node's quota holds only one of these lines.
 	pub, stderr := w.CLICommand(nil, "room", "pub", room, "-"), new(cluster.Buffer)
-	pub.Stdin, pub.Stderr = strings.NewReader(strings.Repeat("x", 300_000)+"\n"), stderr
+	pub.Stdin, pub.Stderr = strings.NewReader(strings.Repeat(strings.Repeat("x", 200_000)+"\n", 4)), stderr
 	noError(t, pub.Start())
 	cluster.WaitFor(t, time.Minute, "a warning", func() error {
 		if output := stderr.String(); !strings.Contains(output, "--max-bytes SIZE; still trying") {
