@@ -871,7 +871,9 @@ func (f *schemaFuzz) sendAndCheck(t *testing.T, c *fuzzCase) {
 	probe := !strings.HasPrefix(c.op.path, "/v1/")
 	if probe { // with another method the path is an unknown one
 		client.Signer = nil
-		c.unknown = c.method != c.op.method && (c.method != http.MethodHead || c.op.id != "healthz")
+		isHealthProbe := slices.Contains([]string{"/healthz", "/readyz", "/livez"}, c.op.path) &&
+			(c.method == http.MethodHead || c.method == http.MethodOptions)
+		c.unknown = c.method != c.op.method && !isHealthProbe
 	}
 	r, err := client.Send(t.Context(), q)
 	if err != nil {
