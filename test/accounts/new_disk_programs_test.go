@@ -19,6 +19,9 @@ const (
 	eventInterval = 3 * time.Second
 	// eventBacklog is how many messages every consumer leaves waiting, so that a new replica has some to skip.
 	eventBacklog = 3
+	// eventSlowness is how many intervals a slow consumer waits between messages. It is long enough for the consumer to
+	// move to a new replica while it still needs a message that the replica has dropped.
+	eventSlowness = 30
 )
 
 // eventPrograms publish to interest and work-queue streams and consume from them, until the test ends.
@@ -52,11 +55,17 @@ func startEventPrograms(t *testing.T, js jetstream.JetStream, streams int) *even
 		createStream(t, js, config, 0)
 		names = append(names, config.Name)
 		p.confirmed[config.Name] = map[string]uint64{}
-		p.addReader(config.Name, jetstream.ConsumerConfig{Durable: "all"}, 1)
+	}
+
+	// An empty server replays these steps in order, and drops the messages that it copies before their consumers exist.
+	// Creating all streams first gives it time to do that, even on a fast machine.
+	for i, name := range names {
+		p.addReader(name, jetstream.ConsumerConfig{Durable: "all"}, 1)
 		if i%2 == 0 {
-			p.addReader(config.Name, jetstream.ConsumerConfig{Durable: "slow", DeliverPolicy: jetstream.DeliverNewPolicy}, 10)
+			p.addReader(name, jetstream.ConsumerConfig{Durable: "slow", DeliverPolicy: jetstream.DeliverNewPolicy}, eventSlowness)
 		}
 	}
+
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
 	for _, name := range names {

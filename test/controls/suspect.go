@@ -60,6 +60,8 @@ var doubtControls = []Control{
 			{doubtDir + "/tracker.go", "if mayHaveSkipped || ", "if false && mayHaveSkipped || "},
 			// The counts would find the same replicas.
 			{doubtDir + "/comparison.go", "return bothPeersHaveMore || trustedPeersStillHaveMore", "return false && (bothPeersHaveMore || trustedPeersStillHaveMore)"},
+			// They would also make the node hand over its consumers to a peer that has more messages.
+			{doubtDir + "/comparison.go", "if hasMoreMessages &&", "if false && hasMoreMessages &&"},
 		},
 		[]Test{{Dir: accountsDir, Name: "TestNewDiskLosesNoMessage", WantMessage: "has skipped the confirmed messages"}},
 	},
