@@ -97,10 +97,13 @@ storm() {
 	for n in 1 2; do on "$n" 'systemctl kill --kill-whom=main -s STOP unibus-nats'; done
 	kill_system 3
 	for n in 1 2; do within 20 is_pacing "$n"; done
-	for n in 1 2; do on "$n" 'systemctl kill --kill-whom=main -s CONT unibus-nats'; done
-	step "pacing has started"
-	[[ $(nft_on 1 list table inet firewall) == "$operator_rules" ]] || fail "the operator's rules have changed"
+	# Every client may be waiting in the kernel's accept queue by now, so exceed the rate with connections of our own.
+	# shellcheck disable=SC2016 # for the inner shell
+	operator bash -c 'for i in $(seq 40); do timeout 1 bash -c "exec 3<>/dev/tcp/10.77.0.1/4250" & done; wait'
 	within 10 rules_have 1 'counter packets [1-9]'
+	for n in 1 2; do on "$n" 'systemctl kill --kill-whom=main -s CONT unibus-nats'; done
+	step "pacing has started, and drops connections above its rate"
+	[[ $(nft_on 1 list table inet firewall) == "$operator_rules" ]] || fail "the operator's rules have changed"
 	within 20 reports_overload
 	within 60 all_connected
 	step "all clients are back"
