@@ -104,7 +104,7 @@ func plausibleSettings() map[string]plausibleSetting {
 		"operator":                 {value: `"DIR/operator.jwt"`, cause: staticAccounts},
 		"port":                     {value: "4222", cause: byChance},
 		"prof_port":                {value: "6060", cause: "profiler"},
-		"proxies":                  {value: "{ trusted: [] }", cause: "crashes the server"},
+		"proxies":                  {value: "placeholder", cause: "crashes the server"}, // rejected by name; a valid value would be harmful
 		"resolver":                 {value: "MEMORY", cause: staticAccounts},
 		"resolver_pinned_accounts": {value: "[" + account + "]", cause: resolver},
 		"resolver_preload":         {value: "{ " + account + `: "eyJ0" }`, cause: resolver},

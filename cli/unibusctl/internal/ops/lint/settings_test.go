@@ -107,7 +107,7 @@ func TestSettlingRivalKeysNeedsRestart(t *testing.T) {
 
 func TestRemovingProxiesNeedsRestart(t *testing.T) {
 	base := newFixture(t)
-	if EffectsOf(base.renderWith(t, "proxies { trusted: [] }", "").dir, base.renderWith(t, "", "").dir).ReloadRisk == "" {
+	if EffectsOf(base.renderWith(t, "proxies: placeholder", "").dir, base.renderWith(t, "", "").dir).ReloadRisk == "" {
 		t.Error("the server would be reloaded")
 	}
 }
