@@ -7,6 +7,8 @@ import (
 	"os"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"unibus.internal/bus/files"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -22,8 +24,12 @@ import (
 // The command identifies that stream to the membership services by its creation time. Nothing is stored, so a restarted
 // service and any recreated stream wait as usual.
 
-// firstStreamTimeout limits each wait for a new cluster's streams. A longer wait would cost more time than it saves.
-const firstStreamTimeout = 10 * time.Second
+const (
+	// firstStreamTimeout limits the creation of a new cluster's streams. A longer wait would cost more time than it saves.
+	firstStreamTimeout = 10 * time.Second
+	// fileStoreTimeout allows for a second election of the leader of the stream for files.
+	fileStoreTimeout = 30 * time.Second
+)
 
 // isBrandNew reports whether the cluster has no keys yet, and has never had a configuration or a process. A cluster that
 // is created for a restore doesn't count. The caller must hold the cluster's lock.
@@ -112,9 +118,9 @@ func (c *Cluster) waitForServers(ctx context.Context) error {
 }
 
 // waitForFileStore waits until a new cluster's membership services have created the stream for files, which their health
-// doesn't depend on. Otherwise an upload right after `local up` could fail.
+// doesn't depend on. Otherwise an upload or `local status` right after `local up` could fail.
 func (c *Cluster) waitForFileStore(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, firstStreamTimeout)
+	ctx, cancel := context.WithTimeout(ctx, fileStoreTimeout)
 	defer cancel()
 
 	nc, err := c.operatorEndpoints().Dial(ctx, c.seedFile("membership-bus"), "_INBOX_membership")
@@ -123,11 +129,33 @@ func (c *Cluster) waitForFileStore(ctx context.Context) error {
 	}
 	defer nc.Close()
 
-	return poll(ctx, func() error {
+	err = poll(ctx, func() error {
 		// A request is never answered if the stream has no leader yet.
 		lookupCtx, cancel := context.WithTimeout(ctx, probeTimeout)
 		defer cancel()
-		_, err := stream.JetStream(nc).Stream(lookupCtx, files.Stream)
-		return err
+		store, err := stream.JetStream(nc).Stream(lookupCtx, files.Stream)
+		if err != nil {
+			return err
+		}
+		return checkReplicasCurrent(store.CachedInfo().Cluster)
 	})
+	if err != nil {
+		return err
+	}
+
+	// A server reports itself as unhealthy until it has applied what the new stream's leader sent.
+	return c.waitForServers(ctx)
+}
+
+// checkReplicasCurrent returns an error unless a stream has a leader, and all other replicas have caught up with it.
+func checkReplicasCurrent(group *jetstream.ClusterInfo) error {
+	if group == nil || group.Leader == "" {
+		return errors.New("the stream has no leader")
+	}
+	for _, replica := range group.Replicas {
+		if !replica.Current {
+			return fmt.Errorf("the replica on %s hasn't caught up", replica.Name)
+		}
+	}
+	return nil
 }
