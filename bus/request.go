@@ -237,7 +237,8 @@ func (g MemberGrant) validateAfterwards() error {
 		return E(Invalid, "the role after the expiry must be lower than %s", g.Role)
 	}
 
-	// Both roles share the topics. A reader's record with publish patterns would be unreadable.
+	// The same topics apply after the expiry, so they must be valid for that role too. For example, a reader's record
+	// with publish patterns would be unreadable.
 	return g.Topics.Validate(g.Afterwards)
 }
 

@@ -58,8 +58,8 @@ type Config struct {
 	// Unrecorded, if not nil, is called when the audit entry that precedes a change cannot be written. proceeds reports
 	// whether the change is made anyway.
 	Unrecorded func(attempt bus.AuditEntry, proceeds bool, err error)
-	// Delayed, if not nil, keeps such an entry queued for up to 30 s, and is called after Unrecorded. result receives nil
-	// once the entry is stored, or else the error. Delayed must not block.
+	// If Delayed is set, Live keeps trying to write that entry for up to auditRetryTimeout, and calls Delayed after
+	// Unrecorded. result receives nil once the entry is stored, or else the final error. Delayed must not block.
 	Delayed func(attempt bus.AuditEntry, proceeds bool, result <-chan error)
 	// Changed is called with each committed change, and the time from its write to its confirmation. It may be nil.
 	Changed func(c bus.Change, took time.Duration)

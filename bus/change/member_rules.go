@@ -217,7 +217,7 @@ func takesResponsibility(state access.State, grant grantCommand, old, next bus.M
 		return false
 	}
 
-	// A grant with a role after its expiry gives the permanent part of the membership too.
+	// A grant with Afterwards also sets the permanent role, so the caller must be entitled to give permanent access.
 	if grant.Afterwards != "" {
 		return mayGrantUntil(state, grant, nil /* no end */, grant.Role == bus.Owner /* givesControl */) == nil
 	}

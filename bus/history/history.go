@@ -131,8 +131,8 @@ func EnsureUnlessLost(
 }
 
 // Reconcile is like EnsureUnlessLost, but for background work, which may act on an outdated room record. If the stream
-// has a higher limit than retention, Reconcile calls mayLower with the stream's configuration, and keeps that limit
-// unless the result is true.
+// has a higher limit than retention, Reconcile calls mayLower with the stream's configuration, and lowers the limit only
+// if mayLower returns true.
 func Reconcile(
 	ctx context.Context, nc *nats.Conn, state access.State, room bus.RoomID, retention bus.Retention, deleted bus.Sequences,
 	level stream.Level, hasSeenStream bool, mayLower func(current jetstream.StreamConfig) bool,
@@ -246,7 +246,7 @@ func ensureStream(
 	// one, and neither kind gets a lower size limit.
 	want = adjustToKeepMessages(want, current)
 
-	// Third, lower no limit unless the caller is sure.
+	// Third, keep the stream's higher limits if opts.mayLower doesn't allow lowering them.
 	if kept, isHigher := mergeLimits(want, current); isHigher && opts.mayLower != nil && !opts.mayLower(current) {
 		want = kept
 	}

@@ -14,9 +14,10 @@ import (
 // This file decides when which service writes a barrier. It makes no requests.
 // docs/design/leases.md explains why services share one barrier record.
 //
-// The services take turns in a fixed line, because an elected writer would itself need a lease. They send their tokens
-// unasked, because polling for them would wake every process. Each service reads the result from the stream itself: a
-// republished record could be forged, and would hide that the stream had been recreated.
+// To renew its lease, each service publishes a random token, and one service writes all the tokens in one record. The
+// writer is chosen by a fixed order, because an elected writer would itself need a lease. It doesn't poll for the tokens,
+// because that would wake every process. Each service reads the record from the stream itself: a republished record
+// could be forged, and would hide that the stream had been recreated.
 
 const (
 	// renewInterval is the interval at which a service requests a lease renewal. bus.UntilNextTick aligns the requests.

@@ -2,18 +2,18 @@ package lease
 
 import "time"
 
-// This file delays a starting service's first lease until a running service has counted the same records.
+// This file delays a starting service's first lease until a running service has confirmed the records that it loaded.
 //
-// A lost record lowers the sum of revisions (see loss.go), but a newer record that no barrier has counted yet raises it
-// by more. A starting service has no earlier table to compare with, so only the next barrier of a running service can
-// reveal such a loss.
+// Each barrier contains the sum of the revisions of its writer's records. A View with a smaller sum is missing a record
+// (see loss.go). But a record written after that barrier raises the View's sum, and can hide the loss. A starting service
+// has no earlier table to compare with, so only the next barrier of a running service can reveal such a loss.
 
 // maxFirstLeaseDelay limits the delay, because the sums may never match while access changes follow each other without
 // a pause.
 const maxFirstLeaseDelay = MaxLease
 
-// updateFirstLeaseDelay reports whether this service must still wait for another service to count its records. Once the
-// wait has ended, it never resumes. The caller holds mu.
+// updateFirstLeaseDelay reports whether this service must still wait for another service's barrier to confirm its
+// records. If not, it ends the wait permanently. The caller holds mu.
 //
 // A waiting service writes no barriers. Otherwise it could become the writer of the shared barriers, and the running
 // services would never write their sum. Other starting services would also rely on its unchecked sum.
@@ -30,8 +30,9 @@ func (v *View) updateFirstLeaseDelay(now time.Time) (mustWait bool) {
 	return false
 }
 
-// hasUncountedRecords reports whether d has records that the newest barrier of a service hasn't counted. It is false if
-// that barrier has no sum, as in an early release or after a reported loss, because waiting would then reveal nothing.
+// hasUncountedRecords reports whether d's sum of revisions exceeds the one in the newest barrier that a service has
+// written. It is false if that barrier has no sum, as in an early release or after a reported loss, because waiting
+// would then reveal nothing.
 func (d *viewData) hasUncountedRecords() bool {
 	return d.lastServiceSum != 0 && d.lastServiceSum < d.RevisionSum()
 }

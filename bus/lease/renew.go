@@ -171,7 +171,7 @@ func (v *View) keepLease(ctx context.Context) {
 		v.mu.Lock()
 		now := v.cfg.Now()
 		v.watchFeed(now, server)               // restarts the consumer if it has stalled
-		step := renewStep{wait: renewInterval} // just sleep until the records are loaded and counted
+		step := renewStep{wait: renewInterval} // just sleep until the records are loaded and confirmed: see first_lease.go
 		if v.isFeedLive && !v.updateFirstLeaseDelay(now) {
 			step = v.barriers.nextStep(now)
 		}

@@ -278,7 +278,8 @@ func (s replicaSummary) hasLessThan(o replicaSummary) bool {
 		return s.reports == 0
 	}
 
-	// An old message that only s has kept adds gaps too, so gaps don't count against a replica with more messages.
+	// If only s has kept an old message, the deleted messages after it count as gaps. So ignore the gaps of a replica that
+	// has more messages.
 	hasMoreMessages := s.messages.low > o.messages.high
 	return s.messages.high < o.messages.low || (s.gaps.low > o.gaps.high && !hasMoreMessages)
 }

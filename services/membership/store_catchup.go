@@ -16,7 +16,7 @@ const (
 	// nats-server. It is EX_TEMPFAIL.
 	exitCheckAgain = 75
 
-	// catchUpExitTimeout is how long "store admit" waits for the server of an earlier catch-up run to exit.
+	// catchUpExitTimeout is how long "store check" and "store admit" wait for the server of an earlier catch-up run to exit.
 	catchUpExitTimeout = 30 * time.Second
 )
 
@@ -42,8 +42,8 @@ func (d diskCommands) catchUp(ctx context.Context, store *storecheck.Store, serv
 	return 0
 }
 
-// waitForCatchUpExit returns an error unless the store is free of any catch-up run's server within catchUpExitTimeout.
-// Such a server can outlive the command that waited for it.
+// waitForCatchUpExit waits until no nats-server from a catch-up run is using the store, and returns an error after
+// catchUpExitTimeout. Such a server can outlive the command that started it.
 func (d diskCommands) waitForCatchUpExit(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, catchUpExitTimeout)
 	defer cancel()

@@ -184,7 +184,8 @@ func maintainBlobStore(ctx context.Context, log *slog.Logger, svc components) {
 		lastErr     string
 	)
 
-	// The View doesn't know the cluster's level until it has loaded, and the store would be created for the oldest one.
+	// Wait for the View to load. Until then it doesn't know the cluster's storage format level, and the file store would
+	// be created in the oldest format.
 	if svc.view.WaitLease(ctx) != nil {
 		return
 	}

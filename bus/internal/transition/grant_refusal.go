@@ -46,10 +46,10 @@ func (c Change) SuggestedFlags(u bus.User, account bus.AppAccount) []string {
 	}
 
 	flags := []string{"--read-only"}
-	if former.Mode != bus.AccountFull && !former.LimitsGroup { // a limit on groups lists no permissions to return to
+	if former.Mode != bus.AccountFull && !former.LimitsGroup { // LimitsGroup only caps what groups give, so there is nothing to restore
 		flags = grants.flagsFor(bus.AccountGrant{AccountAccess: former.AccountAccess, MaxConnections: former.MaxConnections})
 	}
-	if former.ExpiresAt != nil { // the access was temporary, so the admin must choose for how long it returns
+	if former.ExpiresAt != nil { // the access was temporary, so the admin must choose a new expiry
 		flags = append(flags, "--expires", "TIME")
 	}
 	return flags

@@ -26,8 +26,8 @@ type delayedAudit struct {
 	pending int // waiting entries of changes that were made anyway
 }
 
-// checkPreviousRun counts a failure if the service's previous run stopped with such an entry waiting. Call it before
-// the first call to watch.
+// checkPreviousRun counts a failure if the service's previous run made a change, but stopped before its audit entry was
+// stored. Call it before the first call to watch.
 func (d *delayedAudit) checkPreviousRun() {
 	if d.stateDir != "" && os.Remove(filepath.Join(d.stateDir, pendingAuditFile)) == nil {
 		d.log.Error("the service stopped before a change was written to the audit log; look for an earlier \"attempt not recorded\"")

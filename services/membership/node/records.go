@@ -67,8 +67,9 @@ func (n *Node) countRecords(ctx context.Context) {
 // count again without barriers. It allows for two failed counts.
 const recountGracePeriod = 3 * statsInterval
 
-// mayComeFromBarriersLocked reports whether leftover barriers could explain d. They can't explain lag or a missing
-// replica, and only KV buckets have them. The users bucket is always compared without them. The caller holds mu.
+// mayComeFromBarriersLocked reports whether the difference d could be caused by barriers (short-lived synchronization
+// writes) that a killed server has kept. They can't explain lag or a missing replica, and only KV buckets have them. The
+// users bucket is always compared without them. The caller holds mu.
 func (n *Node) mayComeFromBarriersLocked(d replica.Difference) bool {
 	if d.Lags || indicatesDamage(d) {
 		return false
@@ -92,7 +93,8 @@ func (n *Node) trackBucketDifferencesLocked(differences []replica.Difference) {
 	n.bucketDiffersSince = since
 }
 
-// awaitsRecountLocked reports whether d may still turn out to come from barriers. The caller holds mu.
+// awaitsRecountLocked reports whether d should go unreported for now, because leftover barriers could explain it and
+// recountGracePeriod hasn't passed. The caller holds mu.
 func (n *Node) awaitsRecountLocked(d replica.Difference) bool {
 	since, isTracked := n.bucketDiffersSince[d.Stream]
 	return n.mayComeFromBarriersLocked(d) && (!isTracked || n.cfg.Now().Sub(since) < recountGracePeriod)

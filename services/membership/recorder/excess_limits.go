@@ -12,8 +12,9 @@ import (
 
 // This file decides when a recorder may lower the limits of a room's stream to those in the room's record.
 //
-// A stream's limits are raised before the record's, and a service that has been frozen has an outdated record. So one
-// reading of higher limits doesn't show that they are wrong, and lowering them would delete messages.
+// A stream with higher limits than its record (an "excess") isn't necessarily wrong. A request raises the stream's limits
+// before the record's, and a service that has been frozen has an outdated record. Lowering the limits in either case
+// could delete messages.
 
 // excessGracePeriod is how long a stream must have had the same excess before a recorder removes it. It is longer than
 // a request to change a room can take.

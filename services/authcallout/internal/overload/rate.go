@@ -40,8 +40,8 @@ type controller struct {
 
 	samplesSinceChange, fastLogins, samplesSinceOverload int // fastLogins counts consecutive fast test logins
 
-	// recentDemand is a ring buffer for the latest samples. It holds each one's new connections, less the quietLimit at
-	// that time.
+	// recentDemand is a ring buffer with one entry for each recent sample: the number of new connections minus the
+	// quietLimit at that time. A negative sum means that clients are hardly using the allowed rate.
 	recentDemand [endWhenQuietAfter]int
 }
 

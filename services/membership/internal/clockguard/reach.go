@@ -12,8 +12,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file tests whether the guard could ask the other nodes for the time. It otherwise asks only when the clock is in
-// doubt, so a blocked port or an untrusted certificate would go unnoticed until then.
+// This file periodically tests that the guard can ask the other nodes for the time. The guard otherwise asks only when it
+// suspects the local clock, so a blocked port or an untrusted certificate would go unnoticed until then.
 
 const (
 	// reachInterval is how often the guard tests its connections to the other nodes.

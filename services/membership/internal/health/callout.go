@@ -100,7 +100,7 @@ func (c *Checker) recordCallout(serverID string, evidence calloutEvidence) (isCo
 		c.cfg.Log.Error("nats-server rejects logins without asking the auth service; this node leaves service")
 	}
 
-	// If the same server has just failed, the counted message may have been the local auth service's response to
-	// another server. So wait for a second check.
+	// If an earlier check found this server without an auth callout, the counted message may have been the local auth
+	// service's response to another server. So it takes a second check to confirm the callout.
 	return evidence == calloutUsed && !isSameServer
 }

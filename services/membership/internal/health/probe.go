@@ -108,8 +108,8 @@ type streamObservation struct {
 }
 
 // updated returns the observation after a probe has produced report. Only a stream with a leader clears an error,
-// because a replica without one may have outdated settings. Without an error, bucketProblem judges a silent or
-// leaderless stream by the time since it was last healthy.
+// because a replica without one may have outdated settings. An unresponsive or leaderless stream sets no error:
+// bucketProblem reports it once lastHealthyAt is too old.
 func (o streamObservation) updated(report stream.Health, hasNodeStarted bool, now time.Time) streamObservation {
 	isMisconfigured := report.Replicas != 0 && report.Err != nil // the replica count is 0 if the stream didn't respond
 	isDeleted := report.Absent && hasNodeStarted

@@ -1,6 +1,7 @@
 package storecheck
 
-// This file answers the questions that decide whether a store gets a catch-up run. It changes no files.
+// This file implements catchup.Store, which package catchup uses to decide whether to skip its run of nats-server. It
+// changes no files.
 
 // CountRaftGroups returns the number of replicated streams and consumers in the store, plus one for the metadata. It
 // returns 0 for a new store.
