@@ -78,7 +78,8 @@ func (p *planner) applyGroupRooms(snapshot *userSnapshot, groupRoles map[bus.Roo
 			current = activeMembership{membership{topics: p.formerTopics(roomID, snapshot.User.Handle)}, true /* isByGroup */}
 		}
 
-		// Leave a member who was added manually, and a user who was removed manually or is otherwise unable to join.
+		// Groups don't affect a member who was added manually, or a user who was removed manually or is otherwise
+		// unable to join.
 		if current.isByGroup && (isMember || p.mayJoinByGroup(snapshot.User, roomID)) {
 			snapshot.setMembership(roomID, current.withGroupRole(role))
 		}

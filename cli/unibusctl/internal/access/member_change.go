@@ -13,8 +13,8 @@ type memberChange struct {
 	current activeMembership // a user who isn't a member has no role, but may have the topics of an earlier membership
 	want    membership
 
-	// keepsGroup is true if a membership from single sign-on groups should go on depending on them. want then has the
-	// groups' role as its permanent one.
+	// keepsGroup is true if a membership that comes from single sign-on groups should still depend on them after the
+	// change. The permanent role in want is then the groups' role.
 	keepsGroup bool
 	// endsPromotion is true if a temporary role must end, even though want has the same permanent role.
 	endsPromotion bool
@@ -28,9 +28,9 @@ func (c memberChange) leavesGroup() bool { return c.current.isByGroup && !c.keep
 
 // requests returns the requests that make the change, in order. It returns none if there is no difference.
 //
-// An ordinary request sets either the permanent role or a temporary one on top of it. Nodes of earlier releases accept
-// only those, so a request with Replace is used only if they can't make the change, or would disconnect the member on
-// the way. If hasOlderNodes is true, such a disconnect is accepted.
+// An ordinary request sets either the permanent role or a temporary one on top of it, and a request with Replace sets
+// both at once. Nodes of earlier releases accept only ordinary requests, so Replace is used only if those can't make
+// the change, or would briefly disconnect the member. If hasOlderNodes is true, such a disconnect is accepted.
 func (c memberChange) requests(hasOlderNodes bool) []bus.MemberGrant {
 	want, current := c.want, c.current
 	permanentRole := want.permanentRole()
@@ -39,7 +39,8 @@ func (c memberChange) requests(hasOlderNodes bool) []bus.MemberGrant {
 	setsPermanentRole := permanentRole != "" &&
 		(permanentRole != current.permanentRole() || c.changesTopics() || c.leavesGroup() || hasUnwantedPromotion)
 
-	// No ordinary request removes a permanent role, or takes a membership over from the groups while it sets the topics.
+	// An ordinary request can't remove a permanent role. Nor can it detach a membership from the groups while it keeps
+	// their role and changes the topics.
 	dropsPermanentRole := permanentRole == "" && (current.permanentRole() != "" || c.leavesGroup())
 	wouldStayInGroup := c.leavesGroup() && permanentRole == current.permanentRole() && c.changesTopics()
 
@@ -87,9 +88,9 @@ func (c memberChange) newPermanentRequest() bus.MemberGrant {
 	return request
 }
 
-// onTopOf returns m for a member whose single sign-on groups give groupRole, which may be empty. A temporary role is
-// followed by the groups' role, or adds nothing if it is the same. ok is false if m has another permanent role or a
-// lower temporary one, so that the membership can't stay with the groups.
+// onTopOf combines m with groupRole, the role that the member's single sign-on groups give, which may be empty. A
+// temporary role is followed by groupRole, or adds nothing if it is the same. ok is false if m has a different
+// permanent role or a lower temporary one, because the membership then can't depend on the groups.
 func (m membership) onTopOf(groupRole bus.RoomRole) (_ membership, ok bool) {
 	switch {
 	case m.permanentRole() != "":

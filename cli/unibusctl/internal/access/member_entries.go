@@ -7,7 +7,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// This file reads a room's member list in an access file, and handles the members that it doesn't grant anything.
+// This file parses a room's member list in an access file. It also handles entries that grant nothing, and members who
+// have no entry.
 
 // memberEntry is what a user's entry in a room's member list gives from now on. Its role is empty if the entry has
 // expired, and leaves no role behind.

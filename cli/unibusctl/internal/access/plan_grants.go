@@ -129,7 +129,8 @@ func (p *planner) planGrant(key grantKey, entry Grant, current bus.GrantInfo) {
 		p.noteIfExpiryLacksTime(entry.Expires) // a bare date is easily misread, so the plan explains it
 	}
 
-	// A limit on a group's grant gives nothing itself, so it stops matching the entry if the file narrows the group.
+	// A limited grant only narrows what the user's single sign-on groups give. If the file narrows those groups, the
+	// grant may no longer provide everything in the user's entry.
 	groupsGiveNow, isGivenNow := groupPermissions(p.SSO, p.users[username], key.account)
 	groupsWillGive, willBeGiven := groupPermissions(p.plannedSSO, p.users[username], key.account)
 	groupsChange := isGivenNow != willBeGiven || !groupsGiveNow.Equal(groupsWillGive)

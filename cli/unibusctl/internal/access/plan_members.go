@@ -61,8 +61,9 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, entry mem
 		}
 	}
 
-	// A membership stays with the groups if the entry agrees with their role. But if the file also changes that role,
-	// a step would race with the change. So the membership then stays with the groups only if no step is needed.
+	// A membership keeps depending on the user's single sign-on groups if the entry agrees with the role that they
+	// give. But if the file also changes that role, a step would race with that change. In that case, the membership
+	// keeps depending on the groups only if it needs no step.
 	if want, agrees := entry.onTopOf(groupRole); change.current.isByGroup && agrees {
 		inGroup := memberChange{change.current.withGroupRole(groupRole), want, true /* keepsGroup */, change.endsPromotion}
 		keepsGroupRole := groupRole != "" && groupRole == change.current.permanentRole()
@@ -213,13 +214,14 @@ func (p *planner) addMemberStep(
 	p.setLastStepWidens(widens)
 	p.recordEffectOn(username, "room "+string(room.Room), func(u *userSnapshot) { u.setMembership(room.Room, after) })
 
-	// A change of the groups would alter a membership that they gave, or add the user. But no group adds a user with a
-	// default account, who can't join a room until another step has removed that.
+	// Run this step before any change to the single sign-on groups, if that could alter the membership or add the user.
+	// Groups never add a user with a default account, who can't join a room until another step has removed that
+	// default.
 	mayBeAddedByGroup := change.current.role == "" && user.DefaultAccount == "" && p.plannedGroupRole(room.Room, username, change.current) != ""
 	p.lastStep().precedesGroupChange = change.current.isByGroup || mayBeAddedByGroup
 
-	// Record until when the step adds access, which must not outlast the caller's own. A membership has one set of
-	// topics, so new ones stay with a permanent role.
+	// Record how long the added access lasts, because it must not outlast the caller's own. A membership's roles share
+	// one set of topics, so wider topics never expire if the member has a permanent role.
 	switch {
 	case leavesGroup, gainsPermanentRole, widensTopics && after.permanentRole() != "":
 		p.recordDelegation(room.Room, nil /* no end */)

@@ -102,7 +102,8 @@ func (p *planner) checkConsumerLimits() {
 		return
 	}
 
-	// A caller who has reached their limit can't create a queue even in somebody else's room, so they need one to spare.
+	// A caller who has reached their limit can't create a queue even in somebody else's room. So if the plan creates
+	// any such queue, count one extra consumer against the caller.
 	check("the cluster", total, usage.MaxTotal)
 	check(string(p.Caller)+" and the rooms that they own", callerTotal+min(createdForOthers, 1), usage.MaxPerUser)
 }

@@ -157,8 +157,9 @@ func describeKnownCredentials(known bus.Credentials) (notes []Note) {
 	return append(notes, DescribeUnmarkedUsers("This user", known.UnmarkedUsers)...)
 }
 
-// DescribeUnmarkedUsers returns a note about the users that someone invited or added, and that may be applications. who
-// starts the sentence. It isn't a warning, because most such users are people, who stay on the list.
+// DescribeUnmarkedUsers returns a note about users that someone invited or added, and that may be applications although
+// they aren't marked as machine users. who starts the sentence. The note isn't a warning, because most such users are
+// people with keys of their own.
 func DescribeUnmarkedUsers(who string, users []bus.Handle) []Note {
 	if len(users) == 0 {
 		return nil

@@ -6,7 +6,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// Verdict is ordered so that min means "and", and max means "or".
+// Verdict says whether a client has some access. The values are ordered so that min means "and", and max means "or".
 type Verdict int
 
 // The verdicts. See the package comment for what they promise.
@@ -31,7 +31,7 @@ func yesIf(condition bool) Verdict {
 // yesOrPossibly returns Yes if condition is true, and otherwise Possibly.
 func yesOrPossibly(condition bool) Verdict { return max(Possibly, yesIf(condition)) }
 
-// Answer is a verdict with one way to do it.
+// Answer is a verdict, together with one way in which the client can get the access, such as creating a consumer.
 type Answer struct {
 	Verdict Verdict `json:"answer" doc:"Either yes or possibly."`
 	How     string  `json:"how,omitempty" doc:"How they can get the access."`
@@ -45,8 +45,8 @@ type Answer struct {
 	Through bus.AppAccount `json:"through_account,omitempty" doc:"The other account in which the route starts, if any. The remedy then applies to that account."`
 }
 
-// keepBest offers a way to do something. That way needs all the conditions, so it is as certain as the weakest of them,
-// and of its own verdict. It replaces a only if it is more certain than a.
+// keepBest replaces a with way if way is more certain. A way works only if all its conditions hold, so its verdict is
+// first lowered to that of the weakest condition.
 func (a *Answer) keepBest(way Answer, conditions ...Verdict) {
 	for _, condition := range conditions {
 		way.Verdict = min(way.Verdict, condition)
@@ -56,36 +56,37 @@ func (a *Answer) keepBest(way Answer, conditions ...Verdict) {
 	}
 }
 
-// as returns the same way under another description.
+// as returns a copy of a with how as its description.
 func (a Answer) as(how string) Answer {
 	a.How = how
 	return a
 }
 
-// byPublishing returns the way called how, which is open if the client can publish to any of the subjects.
+// byPublishing answers whether the client can publish to any of the subjects. how becomes the answer's description.
 func (c client) byPublishing(how string, subjects ...string) Answer {
 	return byAnyOf(how, "deny publishing to ", subjects, func(subject string) Verdict { return c.canPublish(subject) })
 }
 
-// byReceiving returns the way called how, which is open if the client can receive any of the subjects.
+// byReceiving answers whether the client can receive any of the subjects. how becomes the answer's description.
 func (c client) byReceiving(how string, subjects ...string) Answer {
 	return byAnyOf(how, "deny subscribing to ", subjects, c.canReceive)
 }
 
-// byPerforming returns the way called how, which is open if the client may request any of the operations on a stream.
+// byPerforming answers whether the client may request any of the operations on a stream. how becomes the answer's
+// description.
 func (c client) byPerforming(how, stream string, operations ...operation) Answer {
 	return c.byPublishing(how, withPrefix(apiPrefix, endpointsOf(stream, operations...))...)
 }
 
-// byCallingWithFilter returns the way called how, which is open if the client can get at the messages on subject through
-// an API endpoint that takes a subject filter at its end.
+// byCallingWithFilter answers whether the client can reach the messages on subject through an API endpoint that ends in
+// a subject filter. how becomes the answer's description.
 func (c client) byCallingWithFilter(how, endpoint, subject string) Answer {
 	// Denying only subject wouldn't be enough, because the client could ask for a wildcard that includes it.
 	return Answer{Verdict: c.canCallAPIWithFilter(endpoint, subject), How: how, Remedy: "deny publishing to " + apiPrefix + endpoint + ".>"}
 }
 
-// byAnyOf returns the way called how, which is open if canUse accepts any of the subjects. Its remedy is remedyPrefix,
-// followed by the accepted subjects.
+// byAnyOf returns an answer with the best verdict that canUse gives any of the subjects, and with how as its
+// description. The remedy is remedyPrefix, followed by the subjects whose verdict isn't No.
 func byAnyOf(how, remedyPrefix string, subjects []string, canUse func(subject string) Verdict) Answer {
 	best := No
 	var usable []string

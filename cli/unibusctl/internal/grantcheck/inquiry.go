@@ -151,7 +151,7 @@ func (in *Inquiry) Answer(user bus.Handle, grants Grants) (answer Answer) {
 	return answer
 }
 
-// clientIn returns the client that a user is in an account. hasGrant is false if they can't log in there.
+// clientIn returns a client with the user's permissions in an account. hasGrant is false if they can't log in there.
 func (in *Inquiry) clientIn(account bus.AppAccountInfo, user bus.Handle, grants Grants) (c client, hasGrant bool) {
 	permissions, hasGrant := grants[account.Name]
 	if !hasGrant {

@@ -12,10 +12,12 @@ import (
 // This file follows the messages in question through shares. A share is an export from the account share.From, which
 // the account share.To imports.
 //
-// On our side of a share, the other account is like a client with the permissions that the share amounts to. On its own
-// side, a new trace shows which of its users can use those permissions, and which further shares lead on from there.
+// In the account that has the messages ("our" account), the other account is modelled as a client that may use only the
+// shared subjects. In the other account, a new trace shows which of its users can use those subjects, and which further
+// shares carry the messages on.
 
-// maxLandings limits how many landings an inquiry follows exactly through one share.
+// maxLandings limits how many landings an inquiry follows individually through one share. Any further ones are widened
+// to all subjects.
 const maxLandings = 64
 
 // crossing is a share through which another account has the access in question.
@@ -40,7 +42,8 @@ type linkedTrace struct {
 	certainty Verdict // how certain it is that access to these messages is the access in question
 }
 
-// landing is where a share leads to in the other account, and what a user must do there.
+// landing is the subjects or stream that a share leads to in the other account. A user who can read or write there, as
+// verb says, has the access in question.
 type landing struct {
 	verb Verb // Read or Write
 	location
@@ -138,8 +141,8 @@ func subjectsOfShare(share bus.AppShare, name bus.AppAccount) (ours, theirs stri
 	return share.ImportedAs(), share.Subject, share.Kind == bus.ShareSubjects
 }
 
-// shareClient returns the client that the other account amounts to, if only subject of a share is considered. An account
-// that sends messages is like a publisher, and one that receives them is like a subscriber.
+// shareClient models the account at the other end of a share as a client that may use only subject. An account that
+// sends messages is like a publisher, and one that receives them is like a subscriber.
 func (t *trace) shareClient(share bus.AppShare, subject string) client {
 	permissions := subscribeOnlyPermissions(subject)
 	if _, _, isInbound := subjectsOfShare(share, t.account.Name); isInbound {
@@ -152,8 +155,8 @@ func (t *trace) shareClient(share bus.AppShare, subject string) client {
 	return c
 }
 
-// sharedConsumerClient returns the client of the exporting account that user, a client of the importing account, amounts
-// to. It has those subjects of a shared consumer that user may use.
+// sharedConsumerClient models user, a client of the importing account, as a client of the exporting account. The result
+// may use only those subjects of the shared consumer that user may use.
 func sharedConsumerClient(share bus.AppShare, user client) client {
 	c := client{ownInbox: "_INBOX." + bus.HandlePlaceholder + ".>", strictWildcards: true, hasOtherInbox: user.canGetReplies() != No}
 	c.Responses = user.Responses

@@ -25,8 +25,9 @@ func (t *trace) answerThroughSites(c client) (answer Answer) {
 	return answer
 }
 
-// byAckingAtSite returns the way of fetching from a site's pull consumer with the acknowledgement +NXT. Ack subjects
-// cross the link, so it counts the permission for any stream that the cluster doesn't have.
+// byAckingAtSite answers whether the client can fetch from a site's pull consumer with the acknowledgement +NXT. Ack
+// subjects cross the leaf node connection, so permission to acknowledge for any stream that the cluster doesn't have is
+// enough.
 func (t *trace) byAckingAtSite(c client) Answer {
 	for _, s := range t.streams {
 		if s.Name != wildcardName {

@@ -87,7 +87,7 @@ func byUnknownSettings(how string) Answer {
 	return Answer{Verdict: Possibly, How: how, Remedy: unknownRemedy}
 }
 
-// byOverhearing returns the way of reading the messages that other clients fetch.
+// byOverhearing answers whether the client can read the messages that other clients fetch.
 func (c client) byOverhearing() Answer {
 	return Answer{
 		Verdict: c.canOverhearReplies(), How: overhearingHow,
@@ -95,13 +95,14 @@ func (c client) byOverhearing() Answer {
 	}
 }
 
-// bySettingUpStream returns a way that needs a stream with settings of the client's choice.
+// bySettingUpStream answers whether the client can create or update a stream, and so choose its settings. The verdict
+// is at most Possibly.
 func (c client) bySettingUpStream(how string) (answer Answer) {
 	answer.keepBest(c.byPerforming(how, wildcardName, createStream, updateStream), Possibly)
 	return answer
 }
 
-// byResponding returns a way that needs the permission to respond to a request on any subject.
+// byResponding answers whether the client may respond to requests, which lets it publish to any reply subject.
 func (c client) byResponding(how string) Answer {
 	return Answer{Verdict: c.canRespond(), How: how, Remedy: "remove the permission to send responses, and use the preset serve instead"}
 }
@@ -191,8 +192,8 @@ func (c consumer) listensToAcks() bool {
 	return c.Config.AckPolicy != "none" && c.Config.AckPolicy != "flow_control"
 }
 
-// byConsuming returns the way of receiving the messages of an existing consumer of the stream, by push or by pull.
-// getsReplies says whether the client can receive replies, which pulling needs.
+// byConsuming answers whether the client can receive the messages of an existing consumer of the stream, by push or by
+// pull. getsReplies says whether the client can receive replies, which pulling needs.
 func (s streamPart) byConsuming(c client, consumer consumer, getsReplies Verdict) (answer Answer) {
 	how := "consuming from " + s.describeConsumer(consumer)
 
@@ -251,7 +252,7 @@ func (t *trace) answerPublish(c client, entryPoints []location) Answer {
 	return a
 }
 
-// byPublishingAt returns the way of publishing to one of the core NATS subjects among the locations.
+// byPublishingAt answers whether the client can publish to any of the core NATS subjects among the locations.
 func (c client) byPublishingAt(locations []location) (a Answer) {
 	for _, l := range locations {
 		if l.stage == published {
@@ -320,8 +321,8 @@ func (t *trace) answerDeleteFrom(c client, part streamPart) (answer Answer) {
 	return answer
 }
 
-// byRemovingThrough returns the way of making a consumer finish with its messages. That removes them from a stream with
-// interest or work-queue retention.
+// byRemovingThrough answers whether the client can make a consumer acknowledge, skip or give up its messages. That
+// removes them from a stream with interest or work-queue retention.
 func (s streamPart) byRemovingThrough(c client, consumer consumer) (answer Answer) {
 	how := "consuming from " + s.describeConsumer(consumer)
 	receiving := s.byConsuming(c, consumer, c.canGetReplies()).as(how)

@@ -8,7 +8,7 @@ import (
 )
 
 // loadUsersLastSeen returns the latest known activity of users, by nkey. The API reports it only for login tokens, for
-// single sign-on, and for the members of the caller's own rooms, so a user may have been active more recently.
+// single sign-on, and for the members of rooms that the caller owns, so a user may have been active more recently.
 func (s *server) loadUsersLastSeen(ctx context.Context, users []bus.UserInfo) map[string]*time.Time {
 	seen := map[string]*time.Time{}
 	record := func(nkey string, at *time.Time) {

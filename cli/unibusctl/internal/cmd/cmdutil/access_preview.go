@@ -14,8 +14,8 @@ import (
 // This file shows a user's access before and after a command: for --dry-run, and whenever the command gives access that
 // its flags don't name.
 
-// IsAttended reports whether a person at a terminal can be asked for confirmation. It is for commands that scripts may
-// run without --yes, and that must not prompt those.
+// IsAttended reports whether a person at a terminal can be asked for confirmation. Commands use it for prompts that
+// must not block a script, even one that runs without --yes.
 func IsAttended(a *App) bool { return !a.Yes && a.CanConfirm() && a.IsPretty() }
 
 // ConfirmImpliedAccess warns of each preview in which the user gains access that the command doesn't name, and shows

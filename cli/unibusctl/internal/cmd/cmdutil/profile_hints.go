@@ -59,8 +59,9 @@ func (a *App) profileFor(s term.Suggestion) string {
 		return typed
 	}
 
-	// A command with an inventory prefers the one in the working directory, and any other follows the selected profile.
-	// If those are different clusters, a suggestion of the other kind would switch between them.
+	// A command that takes --inventory prefers the inventory in the working directory, while other commands use the
+	// selected profile. If those are different clusters, suggesting one kind of command from the other would switch
+	// clusters.
 	if !s.Accepts("inventory") || s.Name == "doctor" { // doctor follows the profile unless it is given an inventory
 		return a.inventoryProfile
 	}

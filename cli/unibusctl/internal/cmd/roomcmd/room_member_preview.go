@@ -81,7 +81,7 @@ func checkRoomAdd(ctx context.Context, a *cmdutil.App, o roomAddOptions) error {
 				return noteNothingChanged(o.users, user, err)
 			}
 
-			// Defaults can only add to an existing membership unexpectedly.
+			// The flags' defaults can give unexpected access only if the user is already a member or invited.
 			mayImplyAccess := o.mayImplyAccess() && request.current.Status != ""
 			if !mayImplyAccess && !hasSeveralUsers {
 				continue

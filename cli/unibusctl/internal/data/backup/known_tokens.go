@@ -14,8 +14,9 @@ import (
 // This file finds the login tokens that a restore would revive although someone who has left may know them. They may
 // have been replaced and revoked since the backup, for exactly that reason.
 
-// KnownTokens returns the login tokens that a restore with o would revive, and that are known to a user who has left.
-// That is a user in o.Revoked, or one without access in the backup or in any of current, the cluster's present records.
+// KnownTokens returns the login tokens that a restore with o would revive, and that are known to a user who has left. A
+// user has left if they are in o.Revoked, or have no access according to the backup or to current. current holds the
+// running cluster's records, if they are available.
 func (r *Restorable) KnownTokens(o Options, now time.Time, current ...access.State) (known []rescue.RestoredToken) {
 	if !o.ReviveTokens.All && len(o.ReviveTokens.IDs) == 0 {
 		return nil

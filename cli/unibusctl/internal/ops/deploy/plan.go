@@ -128,8 +128,8 @@ func (d *deployment) nextCommand() string {
 	return activate
 }
 
-// emptyBesideSurvivor returns the two nodes that have no data, if the third node of the cluster has. Otherwise it
-// returns nil.
+// emptyBesideSurvivor returns the two nodes without data in a three-node cluster whose third node has data. In any
+// other case it returns nil.
 func (d *deployment) emptyBesideSurvivor() (empty []*remote.Host) {
 	for _, h := range d.allNodes {
 		if h.err == nil && h.level == 0 {

@@ -50,8 +50,8 @@ func ReadServerConf(ctx context.Context, h *remote.Host, running sys.Varz) (*Ser
 		return s, nil
 	}
 
-	// Nothing keeps the local.conf that was loaded. But if it is unchanged, then together with the loaded generated
-	// files it has the digest that the server reports.
+	// The node keeps no copy of the local.conf that was loaded. But if that file is unchanged, then together with the
+	// loaded generated files it produces the digest that the server reports.
 	scriptArgs := []string{"trial"}
 	for name, data := range replaced {
 		scriptArgs = append(scriptArgs, name, base64.StdEncoding.EncodeToString(data))

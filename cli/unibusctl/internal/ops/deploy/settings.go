@@ -14,8 +14,8 @@ import (
 // This file installs an edit of nats.conf separately from all other files, so that it can be tried on one node and
 // rolled back without undoing anything else.
 
-// settingsFiles are the files that an edit of nats.conf changes. The main file follows its spelling of the generated
-// settings, and node.conf contains a digest of the others.
+// settingsFiles are the files that an edit of nats.conf changes. The main file spells some generated settings as
+// nats.conf does, so that the operator's values replace them. node.conf contains a digest of the other files.
 var settingsFiles = []string{nodeconf.CommonConf, nodeconf.MainConf, nodeconf.NodeConf}
 
 func (s *Staging) hostNamed(node string) *host {

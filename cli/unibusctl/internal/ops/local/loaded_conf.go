@@ -43,8 +43,9 @@ func (c *Cluster) saveLoadedConf(node string) {
 	}
 }
 
-// ensureLoadedConfs takes the generated configuration for the loaded one, on nodes that an earlier release has started.
-// Call it before regenerating the files. A cluster without profile.json hasn't finished its first start.
+// ensureLoadedConfs creates loadedDir for nodes that lack it because an earlier release started them. It assumes that
+// their servers loaded the files on disk, so call it before regenerating those. It skips a cluster without
+// profile.json, which hasn't finished its first start.
 func (c *Cluster) ensureLoadedConfs() {
 	for _, n := range c.localNodes() {
 		if !localfile.Exists(c.loadedDir(n.Name)) && localfile.Exists(c.path("profile.json")) {

@@ -85,8 +85,8 @@ func (c *Cluster) revertUntriedNATSConf() error {
 // holdBackConfEditOnRunning makes the running servers keep their last working nats.conf, so that an edit can be tried
 // on them one at a time later. A stopped server starts with the edit, which may be what repairs it.
 //
-// On the repaired nodes, the edit removes a critical finding that may be why the cluster doesn't work. They neither keep
-// their previous file nor ever go back to it.
+// repaired lists the nodes on which the edit removes a critical finding, which may be why the cluster doesn't work.
+// Those nodes get the edit immediately, and are never rolled back to their previous file.
 func (c *Cluster) holdBackConfEditOnRunning(repaired []string) error {
 	for _, node := range repaired {
 		if err := c.saveWorkingConf(node); err != nil {
@@ -138,7 +138,8 @@ func (c *Cluster) waitHealthyAndRollOutConf(ctx context.Context) error {
 			break
 		}
 
-		// A node that isn't allowed to start doesn't count in the health check, but the cluster can't lose another.
+		// The health check skips a node that its disk or clock check has kept from starting. Don't risk losing a second
+		// node to an edited local.conf, which can't be rolled back.
 		hasLocalConfEdit := slices.Contains(c.natsConfEdit.localConfNodes, node)
 		if hasLocalConfEdit && len(c.runningServers()) < len(c.localNodes()) {
 			c.WarnAlways("the server of %s keeps its previous local.conf while another server is stopped", node)

@@ -19,8 +19,8 @@ func CommonText(commonConf []byte) string {
 	return strings.TrimSpace(string(bytes.TrimPrefix(commonConf, introduction)))
 }
 
-// CommonFileLine converts a line number in a node's CommonConf to the line of the operator's file at path. The result
-// isn't positive for the generated lines at the top.
+// CommonFileLine converts a line number in a node's CommonConf to the line of the operator's file at path. It returns 0
+// for the generated lines at the top.
 func CommonFileLine(path string, line int) int {
 	const headerLines = 2
 	introductionLines := bytes.Count(bytes.TrimSpace(renderTemplate(CommonConf, nodeConfig{})), []byte("\n")) + 1

@@ -39,8 +39,8 @@ func (h *Host) StoreState(ctx context.Context) (StoreState, error) {
 }
 
 // CheckEmptyStart returns an error if starting the named nodes could let two empty nodes outvote the third, which has
-// the cluster's data. all holds every node. Nodes that both have their own route may start, and so may those of a new
-// cluster, where no node has data.
+// the cluster's data. all holds every node. Two empty nodes may start if each has a route to itself (see
+// StoreState.HasOwnRoute), or if no node has data, as in a new cluster.
 //
 // If the third node can't be asked, and neither of the others remembers a cluster, the cluster may well be new.
 // CheckEmptyStart then only prints a warning.

@@ -37,7 +37,8 @@ func (r *replacement) gatherFacts(ctx context.Context) (facts, error) {
 		return f, err
 	}
 
-	// Don't stop a server that couldn't start again. This function fails if the configuration on disk is invalid.
+	// Don't stop a server that couldn't start again. The node script's "digest" command fails if the configuration on
+	// disk is invalid.
 	if f.restartsSurvivor() {
 		if _, err := r.survivor.Run(ctx, "digest"); err != nil {
 			return f, err

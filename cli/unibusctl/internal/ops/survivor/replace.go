@@ -68,8 +68,8 @@ func Replace(ctx context.Context, c *term.Console, o Options) error {
 		return err
 	}
 
-	// The audit log records it like the replacement of one node. But `cluster apply` can't finish it, so its note has
-	// another name.
+	// The audit log records this operation like the replacement of one node. But `cluster apply` can't finish it, so
+	// the reminder that an interrupted run leaves behind is filed under another name (NotedAs).
 	err = operation.Run(ctx, c, operation.Operation{
 		Action: "cluster.apply", NotedAs: "cluster.replace", Hosts: r.hosts, Log: o.Files.Log, OnlyPlans: o.DryRun, Plan: r.plan,
 	})

@@ -129,7 +129,8 @@ func (s serverStore) hadQuorumAfter(t time.Time) bool {
 	return false
 }
 
-// isExpected reports whether any of the servers counts on node for a replica of the named stream.
+// isExpected reports whether any of the servers lists node as a peer of the named stream, so that it should have a
+// replica.
 func isExpected(stores map[string]serverStore, name, node string) bool {
 	for _, store := range stores {
 		if slices.Contains(store.replicas[name].peers, node) {
