@@ -207,18 +207,36 @@ func grantAccount(ctx context.Context, s *server, in actionRequest) (bus.Change,
 		return bus.Change{}, err
 	}
 
-	// The API gives full access if a new grant has no permissions. That would happen if the grant that the form wants
-	// to keep has ended since the form was opened.
 	if change.Rights == nil {
 		grants, err := s.API.Grants(ctx, bus.GrantQuery{Account: in.Account, User: in.User})
 		if err != nil {
 			return bus.Change{}, err
 		}
-		if len(grants) == 0 {
-			return bus.Change{}, bus.E(bus.Invalid, "this user has no access to %s at the moment, so choose their permissions", in.Account)
+		if change, err = keepPermissions(change, in.Account, grants); err != nil {
+			return bus.Change{}, err
 		}
 	}
 	return s.API.GrantAccount(ctx, in.Account, in.User, change)
+}
+
+// keepPermissions makes sure that a change without permissions can't give full access, which is the API's default for a
+// first grant. grants holds the user's current grant for the account, if they have one.
+func keepPermissions(change bus.GrantChange, account bus.AppAccount, grants []bus.GrantInfo) (bus.GrantChange, error) {
+	if len(grants) == 0 {
+		return change, bus.E(bus.Invalid, "this user has no access to %s at the moment, so choose their permissions", account)
+	}
+
+	// The API remembers a direct grant's permissions, even if that grant ends before the change arrives.
+	if grants[0].GrantedBy != bus.SSOActor {
+		return change, nil
+	}
+
+	// It forgets a group's permissions when the user leaves the group, so send them explicitly.
+	if !change.Expires {
+		return change, bus.E(bus.Invalid, "nothing would change, so choose other permissions or an expiry")
+	}
+	change.Rights = &grants[0].AccountRights
+	return change, nil
 }
 
 // grantChange returns the change of a grant that the request asks for.
