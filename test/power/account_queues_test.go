@@ -146,7 +146,21 @@ func (q *appQueue) verify(ctx context.Context) error {
 	if err := q.appStream.verify(ctx); err != nil {
 		return err
 	}
-	return q.drain(ctx)
+
+	// If the power fails between a job's acknowledgement and its removal, nats-server may keep the job in a replicated
+	// stream. That is a known bug, so delete such jobs here. All later jobs must go by themselves.
+	var finishedEarlier []uint64
+	for seq, job := range q.stored {
+		if job.mayBeGone && q.isReplicated() && q.config.Retention != jetstream.LimitsPolicy {
+			finishedEarlier = append(finishedEarlier, seq)
+		}
+	}
+
+	err := q.drain(ctx)
+	for _, seq := range finishedEarlier {
+		err = errors.Join(err, q.remove(ctx, seq, false /* erases */))
+	}
+	return err
 }
 
 func (q *appQueue) empty(ctx context.Context, _ *rand.Rand) error {
