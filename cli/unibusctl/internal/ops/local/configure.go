@@ -1,7 +1,9 @@
 package local
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 
@@ -105,7 +107,11 @@ func createDirOnce(dir string, fill func(dir string) error) error {
 
 // renewCertificates replaces the local nodes' certificates if they expire soon, and makes nats-server reload them. The
 // membership service notices the new files automatically.
-func (c *Cluster) renewCertificates() error {
+func (c *Cluster) renewCertificates(ctx context.Context) error {
+	if err := c.reviewLocalConfEdits(ctx); err != nil {
+		return fmt.Errorf("certificates can't be renewed: %w", err)
+	}
+
 	for _, n := range c.localNodes() {
 		if _, err := c.pki().Ensure(c.issuer(), c.inventory, n); err != nil {
 			return err

@@ -98,7 +98,7 @@ func TestCertificatesAreRenewed(t *testing.T) {
 		isRenewed bool
 	}{{300, false}, {380, true}} {
 		c.Now = func() time.Time { return time.Now().AddDate(0, 0, tt.days) }
-		must(t, c.renewCertificates())
+		must(t, c.renewCertificates(t.Context()))
 		if isRenewed := !bytes.Equal(read(), first); isRenewed != tt.isRenewed {
 			t.Errorf("after %d days: renewed is %t", tt.days, isRenewed)
 		}
@@ -108,6 +108,24 @@ func TestCertificatesAreRenewed(t *testing.T) {
 	must(t, c.configure())
 	if bytes.Equal(read(), second) {
 		t.Error("up keeps an expired certificate")
+	}
+}
+
+// An automatic renewal reloads the servers, so it must not load a local.conf that local up rejects.
+func TestRenewalLoadsNoRejectedLocalConf(t *testing.T) {
+	c := configuredCluster(t)
+	server := exec.CommandContext(t.Context(), "sleep", "600")
+	must(t, server.Start())
+	t.Cleanup(func() { _ = server.Wait() })
+	running, _, err := inspectProcess(server.Process.Pid)
+	must(t, err)
+	c.state.Processes = map[string]process{processKey("n2", natsServer): running}
+	c.saveLoadedConf("n2")
+	must(t, c.renewCertificates(t.Context()))
+
+	must(t, os.WriteFile(c.localConfFile("n2"), []byte("allow_non_tls: true\n"), 0o600))
+	if err := c.renewCertificates(t.Context()); err == nil || !strings.Contains(err.Error(), "allow_non_tls") {
+		t.Errorf("got %v, want an error about allow_non_tls", err)
 	}
 }
 
