@@ -187,7 +187,7 @@ func memoryWarnings(list bus.AppAccountList, node string) []string {
 func (g *HealthGate) WarnOfJointRestart(ctx context.Context) {
 	list, err := g.SurveyAccounts(ctx)
 	if err != nil {
-		g.Infof("WARNING: the restart can empty every memory stream, and they cannot be listed: %v", err)
+		g.WarnAlways("the restart can empty every memory stream, and they cannot be listed: %v", err)
 		return
 	}
 
@@ -196,7 +196,7 @@ func (g *HealthGate) WarnOfJointRestart(ctx context.Context) {
 		inMemory = append(inMemory, slices.DeleteFunc(a.Streams, func(s bus.AppStream) bool { return !s.Memory })...)
 	}
 	if len(inMemory) > 0 {
-		g.Infof("WARNING: the restart can empty these memory streams: %s", nodes.NameStreams(inMemory))
+		g.WarnAlways("the restart can empty these memory streams: %s", nodes.NameStreams(inMemory))
 	}
 }
 

@@ -225,7 +225,7 @@ func (g *HealthGate) checkPlan(ctx context.Context, hosts []*remote.Host, result
 	running, err := g.SurveyAccounts(ctx)
 	if err != nil {
 		if verb != "reload" {
-			g.Infof("WARNING: cannot list the memory streams with one replica, which the restarts will empty: %v", err)
+			g.WarnAlways("cannot list the memory streams with one replica, which the restarts will empty: %v", err)
 		}
 		return running, nil // the readiness check reports the problem, and rollNode checks again
 	}
