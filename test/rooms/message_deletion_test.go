@@ -38,6 +38,32 @@ func (r *roomsWorld) testDeletedMessageIsErasedFromDisk(t *testing.T) {
 	})
 }
 
+// A client repeats a slow request on another node, so two deletions of one message can overlap. Neither may then report
+// that the message doesn't exist.
+func (r *roomsWorld) testOverlappingDeletionsAllSucceed(t *testing.T) {
+	const messages, clients = 10, 4
+	r.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "twice", "durable": true})
+	room := r.OpenRoom(t, r.Admin, "twice")
+	for range messages {
+		if _, err := room.Publish(t.Context(), "x", []byte("a mistake")); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	var deletions sync.WaitGroup
+	for range clients {
+		api := r.SDK(t, r.Admin)
+		deletions.Go(func() {
+			for seq := uint64(1); seq <= messages; seq++ {
+				if _, err := api.DeleteMessage(t.Context(), "twice", seq); err != nil {
+					t.Errorf("deleting message %d: %v", seq, err)
+				}
+			}
+		})
+	}
+	deletions.Wait()
+}
+
 // No node may return a deleted message, and no file of the room may contain it. A subscriber must not report
 // it as lost.
 func (r *roomsWorld) testDeletedMessageIsNotDelivered(t *testing.T) {

@@ -47,6 +47,7 @@ func TestRooms(t *testing.T) {
 		{"retention applies at once", r.testRetentionAppliesAtOnce},
 		{"subscribe from any cursor", r.testSubscribeFromAnyCursor},
 		{"deleted message is not delivered", r.testDeletedMessageIsNotDelivered},
+		{"overlapping deletions all succeed", r.testOverlappingDeletionsAllSucceed},
 		{"recreated stream keeps sequence", r.testRecreatedStreamKeepsSequence},
 		{"pub and sub commands", r.testPubAndSubCommands},
 		{"text and order are preserved", r.testTextAndOrderArePreserved},

@@ -357,8 +357,10 @@ func (a *api) hideMessage(x *exchange, in *messagePath) error {
 	}
 
 	sender, job, err := a.findSender(x.r.Context(), room, in.Seq)
-	if bus.CodeOf(err) == bus.NotFound && room.Hidden.Has(in.Seq) {
-		// The message is already deleted. Every member can see that, and may repeat the request to confirm the change.
+
+	// Every member can see that a message is already deleted, and may repeat the request to confirm the change. Use the
+	// room's current record, because an earlier attempt of this request may have finished during the lookup.
+	if current, _, _ := a.view.State().Room(in.Room); bus.CodeOf(err) == bus.NotFound && current.Hidden.Has(in.Seq) {
 		sender = c.key
 		err = nil
 	}
