@@ -306,7 +306,7 @@ func (l *Live) writeAttempt(ctx context.Context, entry bus.AuditEntry) (result <
 	case err = <-done:
 		done <- err // the write has ended, so this is also the final outcome
 	case <-waitCtx.Done():
-		err = bus.E(bus.Unavailable, "the audit has not confirmed the entry yet: %w", waitCtx.Err())
+		err = bus.E(bus.Unavailable, "the audit log has not confirmed the entry yet: %w", waitCtx.Err())
 	}
 	return done, err
 }

@@ -134,7 +134,7 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	stringFlag(&c.storeReport, "store-report", "UNIBUS_STORE_REPORT", "",
 		"file in which unibus-store.service reports corrupt replicas. The systemd unit sets this. If unset, the service receives no corruption reports")
 	parsedFlag("first-stream", "UNIBUS_FIRST_STREAM", "",
-		"creation time of a new cluster's first stream of users, whose changes need not wait for older leases. "+
+		"creation time of a new cluster's users stream, so that its first changes need not wait for earlier leases. "+
 			"unibusctl local up sets this. Never set it yourself", parseInto(&c.firstStream, parseFirstStream))
 	stringFlag(&c.adminListen, "admin-listen", "UNIBUS_ADMIN_LISTEN", "127.0.0.1:9470", "loopback address for metrics and profiling")
 

@@ -9,7 +9,7 @@ import (
 
 type appAccountsQuery struct {
 	Account bus.AppAccount `query:"app_account"`
-	User    userName       `query:"user" doc:"Only list the accounts that this user can access. For non-admins, the list is always that of the caller."`
+	User    userName       `query:"user" doc:"Only list the accounts that this user can access. Callers other than admins and auditors always get their own accounts."`
 }
 
 func (q *appAccountsQuery) target(c *caller) target { return (&loginsQuery{User: q.User}).target(c) }

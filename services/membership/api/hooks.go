@@ -16,7 +16,7 @@ type hooksAnswer struct {
 
 type listHooksQuery struct {
 	Room   bus.RoomID `query:"room" doc:"Only include this room."`
-	SeenBy userName   `query:"seen_by" doc:"Only list webhooks for which this user was shown a secret that is still valid. Requires the admin role."`
+	SeenBy userName   `query:"seen_by" doc:"Only list webhooks for which this user was shown a secret that is still valid. Requires the admin or auditor role."`
 }
 
 // listHooks returns the webhooks that match the query, from the rooms in which the caller may list them. Only admins

@@ -73,7 +73,8 @@ func newMetrics(reg prometheus.Registerer, dropped func() uint64) *metrics {
 			"by",
 			"address", "key", "concurrency", "nonces"),
 		auditFailed: counter("unibus_audit_failed_total",
-			"Changes whose audit log entry could not be stored within 30 seconds. Such a change is rejected unless it removes access."),
+			"Changes whose audit log entry may be missing, because it wasn't stored within 30 seconds or before the service stopped. "+
+				"A change whose entry is late is rejected unless it removes access."),
 		auditDropped: counter("unibus_audit_suppressed_total",
 			"Rejected requests left out of the audit log because the same user key caused too many."),
 		confirmDuration: histogramVec("unibus_proof_duration_seconds",

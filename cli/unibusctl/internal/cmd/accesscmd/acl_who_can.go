@@ -24,8 +24,8 @@ func aclWhoCanCommand(a *cmdutil.App) *cli.Command {
 		Description: "Lists the users, single sign-on groups, open invites, leaf nodes and other accounts that have access to messages " +
 			"in an application account, either directly or through JetStream, shares and sites. If you give a wildcard or --stream, the list includes " +
 			"everyone who has access to at least one matching message. You must be an admin or auditor.\n\n" +
-			"The answer is \"possibly\" if it needs a deliberate request, or depends on something that the command can't check. You get more definite answers if " +
-			"you have access to the account yourself, because the command can then read the stream settings.\n\n" +
+			"The answer is \"possibly\" if the access needs a specially crafted request, or depends on something that the command " +
+			"can't check. You get more definite answers if you have access to the account yourself, because the command can then read the stream settings.\n\n" +
 			"   unibusctl acl who-can read pay.salary --account shop\n" +
 			"   unibusctl acl who-can delete --stream ORDERS --account shop",
 		Flags: []cli.Flag{
