@@ -107,15 +107,21 @@ func (r *reporter) printFailure(id testID) {
 	delete(r.pending, id)
 }
 
-// lastMessages returns the last lines that a test logged, without those of package cluster.
+// lastMessages returns the last lines that a test logged, without those of package cluster. It shortens long messages, so
+// that a log which the test prints at its end can't hide the error.
 func lastMessages(output []string) []string {
-	const maxLines = 15
+	const maxLines, maxLinesPerMessage = 30, 12
 	var lines []string
+	lineInMessage := 0
 	for _, line := range output {
 		if clusterLog.MatchString(line) || strings.HasPrefix(line, "--- FAIL") {
 			break
 		}
-		if !waitTime.MatchString(line) {
+
+		if lineInMessage++; logLine.MatchString(line) {
+			lineInMessage = 1
+		}
+		if !waitTime.MatchString(line) && lineInMessage <= maxLinesPerMessage {
 			lines = append(lines, fmt.Sprintf("%.300s", strings.TrimSuffix(line, "\n")))
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -67,5 +68,13 @@ func TestA(t *testing.T) {
 }`)
 	if want := "| TestA:\n|     a_test.go:5: wrong result\n"; !strings.HasSuffix(got, want) {
 		t.Errorf("want the end %q:\n%s", want, got)
+	}
+}
+
+func TestLongLogDoesNotHideTheError(t *testing.T) {
+	messages := lastMessages(slices.Concat(
+		[]string{"    a_test.go:5: wrong result\n", "    a_test.go:3: the log:\n"}, slices.Repeat([]string{"        noise\n"}, 100)))
+	if messages[0] != "    a_test.go:5: wrong result" {
+		t.Errorf("got %q", messages)
 	}
 }
