@@ -134,7 +134,8 @@ func checkEndedMembership(w team.GrantWorld) {
 	wantEnded()
 
 	w.AddUser("next")
-	w.Want(1, add+" next --subscribe a", "the change of left was refused", "next is writer")
+	w.Want(1, add+" next --subscribe a", "nothing was changed", "the change for left would fail")
+	w.WaitInRooms(w.T, "next", "")
 	w.Want(0, add)
 	w.WaitInRooms(w.T, "left", "jobs:writer")
 }

@@ -172,7 +172,7 @@ func (g *giteaSuite) checkChromiumLogin(t *testing.T) {
 	g.WaitInRooms(t, "ann", "sso-alerts:reader sso-ops:writer")
 	page := browser.ServeUI(t, g.Cluster, g.Admin.SeedFile(t)).Open(t, b, g.Admin.Name)
 	browser.Navigate(page, "people")
-	page.WaitForText(10*time.Second, "SSO groups: company:oncall")
+	page.WaitForText(10*time.Second, "\tcompany:oncall\t") // a cell of the table, rather than an option of the filter
 	browser.Navigate(page, "people/ann")
 	page.WaitForText(10*time.Second, "signed in")
 	// Gitea's own scripts log an error when they start slowly.
