@@ -9,8 +9,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -124,12 +122,13 @@ func oneNodeKilled(t *testing.T, c *cluster.Cluster, w *team.World, p *team.Pers
 			return err
 		})
 		t.Logf("kill n%d, the %s", lost, v.what)
-		stop := keepServing(t, c, otherNodes(c, lost)...)
+		group := usersRaftGroup(t, ops)
+		f := &failover{t: t, c: c, survivors: otherNodes(c, lost)}
+		stop := f.keepServing()
 		w.WaitForLogin(p, otherNodes(c, lost)...)
 		c.Kill(lost)
-		admitting := keepAdmitting(t, w, p, otherNodes(c, lost)...)
-		cluster.WaitWithin(t, tier.Limit(failoverTimeout, cluster.StartTimeout), "a write without the "+v.what,
-			func() error { return writeProbeRecord(ops) })
+		admitting := f.keepAdmitting(w, p)
+		f.waitForWrite(ops, group, "a write without the "+v.what)
 		for _, leader := range []func(context.Context, *cluster.Cluster) (int, error){team.MetaLeader, team.UsersLeader} {
 			cluster.WaitFor(t, cluster.StartTimeout, "another "+v.what, func() error {
 				now, err := leader(t.Context(), c)
@@ -143,7 +142,7 @@ func oneNodeKilled(t *testing.T, c *cluster.Cluster, w *team.World, p *team.Pers
 		// leases that only the two of them have proven.
 		cluster.Hold(t, quorumLossTimeout, "writes with one node down", func() error {
 			if err := writeProbeRecord(ops); err != nil {
-				reportGap(t, "a write with one node down: %v", err)
+				f.reportGap("a write with one node down: %v", err)
 			}
 			return nil
 		})
@@ -154,6 +153,7 @@ func oneNodeKilled(t *testing.T, c *cluster.Cluster, w *team.World, p *team.Pers
 		c.StartNode(lost)
 		waitRecovered(t, c)
 		stop()
+		f.checkNoGap()
 		for _, s := range []cluster.Service{cluster.Authcallout, cluster.Membership} {
 			if log := c.LogTail(lost, s, 1000); strings.Contains(log, "has lost records") {
 				t.Errorf("%s of n%d blames a replica that only had to catch up:\n%s", s, lost, log)
@@ -422,74 +422,6 @@ func waitForStoreOfFiles(t *testing.T, c *cluster.Cluster) {
 			return nil
 		})
 	}
-}
-
-// reportGap reports that a healthy node has not served for a moment, which fails a timed run.
-func reportGap(t *testing.T, format string, args ...any) {
-	t.Helper()
-	t.Logf(format, args...)
-	if tier.IsTimed() {
-		t.Fail()
-	}
-}
-
-// keepServing asks the nodes for their health, as a load balancer would, until stop is
-// called. Any answer but 200 is a gap.
-func keepServing(t *testing.T, c *cluster.Cluster, nodes ...int) (stop func()) {
-	ctx, cancel := context.WithCancel(t.Context())
-	var asking sync.WaitGroup
-	for _, i := range nodes {
-		asking.Go(func() {
-			tick := time.NewTicker(200 * time.Millisecond)
-			defer tick.Stop()
-			for {
-				if err := c.Healthy(ctx, i); err != nil && ctx.Err() == nil {
-					reportGap(t, "n%d stopped serving: %v", i, err)
-				}
-				select {
-				case <-ctx.Done():
-					return
-				case <-tick.C:
-				}
-			}
-		})
-	}
-	return func() { cancel(); asking.Wait() }
-}
-
-// keepAdmitting connects p to each node again and again until stop is called, which
-// returns the number of connections. Any refusal fails the test, and silence is a gap.
-func keepAdmitting(t *testing.T, w *team.World, p *team.Person, nodes ...int) (stop func() int64) {
-	ctx, cancel := context.WithCancel(t.Context())
-	began, every := time.Now(), 100*time.Millisecond
-	if cluster.Full {
-		every = 25 * time.Millisecond
-	}
-	var count atomic.Int64
-	var asking sync.WaitGroup
-	for _, i := range nodes {
-		asking.Go(func() {
-			tick := time.NewTicker(every)
-			defer tick.Stop()
-			for {
-				switch v, err := w.TryLogin(i, p); v {
-				case team.LoginAccepted:
-					count.Add(1)
-				case team.LoginTimedOut:
-					reportGap(t, "n%d: %s, %s after the node was killed: %v", i, v, time.Since(began).Round(time.Millisecond), err)
-				case team.LoginDenied:
-					t.Errorf("n%d: %s, %s after the node was killed: %v", i, v, time.Since(began).Round(time.Millisecond), err)
-					return
-				}
-				select {
-				case <-ctx.Done():
-					return
-				case <-tick.C:
-				}
-			}
-		})
-	}
-	return func() int64 { cancel(); asking.Wait(); return count.Load() }
 }
 
 func otherNodes(c *cluster.Cluster, but int) (nodes []int) {
