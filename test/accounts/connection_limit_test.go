@@ -19,7 +19,7 @@ import (
 // With 450 of an account's 500 places in use, all clients are back within 15 s of a crash, whether the node stays down or returns at
 // once. No server sends any of them an error, and those of the other nodes notice nothing.
 func TestCrashedNodeLocksNobodyOut(t *testing.T) {
-	tier.Long(t, tier.Timed)
+	tier.Long(t, tier.Timed, tier.Heavy) // hundreds of clients log in at once
 	t.Parallel()
 	w := startShop(t, "connections=500", cluster.Options{Long: true})
 	token, _ := w.token(w.program, "--account", "shop")

@@ -11,9 +11,9 @@ const (
 	oneCore = 1000
 
 	// sharedLoad is how much of each CPU the running jobs may use on average. The rest absorbs their bursts.
-	sharedLoad = 750
+	sharedLoad = 900
 	// timedLoad is the same limit for jobs that check promised times, which only hold on a host that is mostly idle.
-	timedLoad = 400
+	timedLoad = 600
 
 	// maxJobsPerCPU limits the memory that idle clusters use.
 	maxJobsPerCPU = 5

@@ -24,14 +24,14 @@ func TestJobsStartWhileTheirCPUUseFits(t *testing.T) {
 		want int
 	}{
 		{job{name: "idle"}, 10},
-		{job{name: "light"}, 7},
+		{job{name: "light"}, 9},
 		{job{name: "busy"}, 2},
 		{job{name: "saturating"}, 1},
 		{job{name: "unmeasured"}, 6},
 		{job{name: "idle", isHeavy: true}, 1},
 		{job{name: "idle", class: alone}, 1},
-		{job{name: "light", class: timed}, 4},
-		{job{name: "unmeasured", class: timed}, 3},
+		{job{name: "light", class: timed}, 6},
+		{job{name: "unmeasured", class: timed}, 4},
 	} {
 		queue := []try{{job: c.job}}
 		var running []try
