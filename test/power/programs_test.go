@@ -136,12 +136,15 @@ func (w *world) tryWrites(all []program) map[string]error {
 // slow stream from a dead one.
 func (w *world) waitWritable(since time.Time) {
 	w.t.Helper()
+	servingSince := time.Now()
 	open := slices.Clone(w.programs.all)
-	var last []program
+	writableAt := map[string]time.Time{}
 	w.waitFor(2*serveTimeout, "every stream of the accounts to take a write", func() error {
 		w.wantNoVerdict()
-		last = slices.Clone(open)
 		faults := w.tryWrites(open)
+		for _, p := range open {
+			writableAt[p.stream().name()] = time.Now()
+		}
 		open = slices.DeleteFunc(open, func(p program) bool { return faults[p.stream().name()] == nil })
 		var err error
 		for _, name := range slices.Sorted(maps.Keys(faults)) {
@@ -149,8 +152,15 @@ func (w *world) waitWritable(since time.Time) {
 		}
 		return err
 	})
-	for _, p := range last {
-		name, took := p.stream().name(), time.Since(since).Round(time.Second)
+
+	for _, p := range w.programs.all {
+		// A mirror that has a leader before its origin does waits 40 seconds before it asks again. So its time only begins
+		// when the nodes serve.
+		name, began := p.stream().name(), since
+		if p.stream().config.Mirror != nil {
+			began = servingSince
+		}
+		took := writableAt[name].Sub(began).Round(time.Second)
 		if took > serveTimeout/2 {
 			w.t.Logf("%s has taken its first write after %s", name, took)
 		}
