@@ -21,7 +21,7 @@ const timesHeader = `# The seconds that each job took on two cores, and the CPU 
 
 // These figures are typical, and stand in for those that haven't been measured.
 const (
-	typicalLoad      = 300
+	typicalLoad      = 280
 	typicalTime      = 130 * time.Second
 	typicalFleetTime = 7 * time.Minute
 )
