@@ -383,9 +383,11 @@ func (m *monitored) checkMetricsExposed(t *testing.T) {
 			slices.Sort(want)
 			slices.Sort(got)
 			for _, name := range want {
-				// This cluster has no company accounts, no streams in its application account, no refused machine, and no backups.
+				// This cluster has no company accounts, no streams in its application account, no refused machine, no
+				// remote sites and no backups.
 				isOptional := strings.HasPrefix(name, "unibus_account") || strings.HasPrefix(name, "unibus_app_") ||
-					strings.HasPrefix(name, "unibus_machine_") || strings.HasPrefix(name, "unibus_backup_")
+					strings.HasPrefix(name, "unibus_machine_") || strings.HasPrefix(name, "unibus_backup_") ||
+					strings.HasPrefix(name, "unibus_site_")
 				if !slices.Contains(got, name) && !isOptional && !slices.Contains(leaderMetrics, name) {
 					t.Errorf("%s of n%d does not show %s", s, i, name)
 				}
