@@ -11,6 +11,9 @@ const (
 	lateAfter = time.Second
 	// burstSize is the number of new connections in one sample that starts the test logins.
 	burstSize = 100
+	// backgroundDecay is how much of sampler.background is forgotten in each sample. A steady load on other ports is
+	// therefore examined again after ten samples.
+	backgroundDecay = burstSize / 10
 	// testLoginSamples is for how many samples the test logins continue after a burst or an overload.
 	testLoginSamples = 10
 )
@@ -28,6 +31,7 @@ type sampler struct {
 	logIn     func()
 
 	testLoginsLeft int             // for how many more samples to make test logins
+	background     int             // size of the last burst that turned out to be for other ports, decaying over time
 	latePeers      map[string]bool // remote addresses at the previous test login; nil unless that was late
 }
 
@@ -37,6 +41,7 @@ type sampler struct {
 func (s *sampler) take(opened int, isRecovering bool) sample {
 	// Make test logins only for a while after a burst of connections to the client port, or during a recovery.
 	s.testLoginsLeft = max(0, s.testLoginsLeft-1)
+	s.background = max(0, s.background-backgroundDecay)
 	if isRecovering || s.isBurst(opened) {
 		s.testLoginsLeft = testLoginSamples
 	}
@@ -69,11 +74,19 @@ func (s *sampler) take(opened int, isRecovering bool) sample {
 // isBurst reports whether opened, the number of new connections to any port of the host, is a reason to start or
 // continue the test logins. To start them, the client port must have many connections too.
 func (s *sampler) isBurst(opened int) bool {
-	if opened < burstSize {
+	if isAlreadyTesting := s.testLoginsLeft > 0; isAlreadyTesting {
+		return opened >= burstSize
+	}
+
+	// Listing the peers is expensive, so don't repeat it every second because another port is busy.
+	if opened < s.background+burstSize {
 		return false
 	}
-	isAlreadyTesting := s.testLoginsLeft > 0
-	return isAlreadyTesting || len(s.listPeers()) >= burstSize
+	if len(s.listPeers()) < burstSize {
+		s.background = opened
+		return false
+	}
+	return true
 }
 
 // timeLogin makes a test login, and returns how long it took. It stops waiting after lateAfter, and then returns that

@@ -145,6 +145,25 @@ func TestQuietNodeMakesNoTestLogins(t *testing.T) {
 	}
 }
 
+// A busy port of another service rarely makes the node list all sockets, and doesn't delay the detection of a storm.
+func TestBusyOtherPortIsExaminedRarely(t *testing.T) {
+	peers, listings, logins := map[string]bool{}, 0, 0
+	s := sampler{listPeers: func() map[string]bool { listings++; return peers }, logIn: func() { logins++ }}
+	for range 55 {
+		s.take(500, false)
+	}
+	if listings != 6 || logins != 0 {
+		t.Errorf("%d listings and %d test logins in 55 samples, want 6 and 0", listings, logins)
+	}
+
+	for peer := range 100 {
+		peers[fmt.Sprint(peer)] = true
+	}
+	if s.take(600, false); logins != 1 {
+		t.Errorf("%d test logins after a burst on the client port, want 1", logins)
+	}
+}
+
 // The real kernel shows a connection even if the server is too busy to accept it.
 func TestKernelCountsUnacceptedConnections(t *testing.T) {
 	procNet := os.DirFS(ProcNet)
