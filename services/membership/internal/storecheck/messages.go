@@ -270,6 +270,12 @@ func (in *inspection) checkLastMessages(files *messageFiles) (err error) {
 	// To report damage, leave out the third source. A replica that is catching up may have had messages in its blocks
 	// that it hadn't synced yet, and a crash can lose those.
 	expectedLastSeq = min(expectedLastSeq, max(files.indexLastSeq, in.SyncedSeq))
+
+	// A running server may still have the index from before its start, which includes the messages that it dropped for
+	// the replay. If the leader's snapshot has ended that replay early, the server is copying them.
+	if !in.serverStopped && files.indexLastSeq <= in.ReplayEndSeq {
+		expectedLastSeq = min(expectedLastSeq, max(in.ReplayStartSeq, in.SyncedSeq))
+	}
 	if expectedLastSeq > files.highestSeq {
 		in.findings = append(in.findings, damage{
 			part: PartMessages, description: fmt.Sprintf("its messages end at %d, and had reached %d", files.highestSeq, expectedLastSeq),

@@ -143,6 +143,28 @@ func TestLeadersSnapshotMayInterruptAReplay(t *testing.T) {
 	}
 }
 
+// A server that stopped cleanly leaves an index with its last message, and doesn't update that file when it drops messages for
+// the replay. The index is then no sign of a loss, unless the server stops again and would trust it.
+func TestIndexFromBeforeAnInterruptedReplay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t, "")
+		f.index(30)
+		f.check()
+		w := newWatcher(f.open())
+		w.checkAll(t.Context())
+
+		f.edit(f.stream("msgs/3.blk"), keepRecords(5, 10))
+		f.snapshot(90, 1, 90)
+		f.remove(f.raft("msgs"))
+		if notices := w.checkAll(t.Context()).Notices; len(notices) > 0 {
+			t.Errorf("while the server runs: %+v", notices)
+		}
+		if notice := f.check(); notice.Stream == "" {
+			t.Error("no damage is reported before the next start")
+		}
+	})
+}
+
 func TestPutBackOfAHeldReplicaSurvivesAnInterruption(t *testing.T) {
 	f := newFixture(t, "")
 	f.check()
