@@ -31,7 +31,7 @@ type sampler struct {
 	logIn     func()
 
 	testLoginsLeft int             // for how many more samples to make test logins
-	background     int             // size of the last burst that turned out to be for other ports, decaying over time
+	background     int             // new connections per sample that were last found to be for other ports; it decays
 	latePeers      map[string]bool // remote addresses at the previous test login; nil unless that was late
 }
 
@@ -41,7 +41,7 @@ type sampler struct {
 func (s *sampler) take(opened int, isRecovering bool) sample {
 	// Make test logins only for a while after a burst of connections to the client port, or during a recovery.
 	s.testLoginsLeft = max(0, s.testLoginsLeft-1)
-	s.background = max(0, s.background-backgroundDecay)
+	s.background = max(0, min(s.background-backgroundDecay, opened))
 	if isRecovering || s.isBurst(opened) {
 		s.testLoginsLeft = testLoginSamples
 	}

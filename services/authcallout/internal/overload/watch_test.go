@@ -164,6 +164,20 @@ func TestBusyOtherPortIsExaminedRarely(t *testing.T) {
 	}
 }
 
+func TestEarlierSpikeOnAnotherPortHidesNoStorm(t *testing.T) {
+	peers, logins := map[string]bool{}, 0
+	s := sampler{listPeers: func() map[string]bool { return peers }, logIn: func() { logins++ }}
+	s.take(5000, false)
+	s.take(0, false)
+
+	for peer := range 100 {
+		peers[fmt.Sprint(peer)] = true
+	}
+	if s.take(100, false); logins != 1 {
+		t.Errorf("%d test logins, want 1", logins)
+	}
+}
+
 // The real kernel shows a connection even if the server is too busy to accept it.
 func TestKernelCountsUnacceptedConnections(t *testing.T) {
 	procNet := os.DirFS(ProcNet)
