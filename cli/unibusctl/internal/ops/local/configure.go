@@ -1,12 +1,12 @@
 package local
 
 import (
-	"context"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
+	"slices"
 
+	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
@@ -107,11 +107,9 @@ func createDirOnce(dir string, fill func(dir string) error) error {
 
 // renewCertificates replaces the local nodes' certificates if they expire soon, and makes nats-server reload them. The
 // membership service notices the new files automatically.
-func (c *Cluster) renewCertificates(ctx context.Context) error {
-	if err := c.reviewLocalConfEdits(ctx); err != nil {
-		return fmt.Errorf("certificates can't be renewed: %w", err)
-	}
-
+func (c *Cluster) renewCertificates() error {
+	edited := c.serversWithEditedLocalConf()
+	var blocked error
 	for _, n := range c.localNodes() {
 		if _, err := c.pki().Ensure(c.issuer(), c.inventory, n); err != nil {
 			return err
@@ -121,17 +119,25 @@ func (c *Cluster) renewCertificates(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		changes, err := remote.Install(files, c.path(n.Name, "etc"), false /* dryRun */)
-		if err != nil {
+
+		// A reload would also load an edited local.conf, unchecked. In that case, only find out whether a renewal is due.
+		isBlocked := slices.Contains(edited, n.Name)
+		changes, err := remote.Install(files, c.path(n.Name, "etc"), isBlocked /* dryRun */)
+		switch {
+		case err != nil:
 			return err
+		case len(changes) == 0:
+			continue
+		case isBlocked:
+			blocked = bus.E(bus.Conflict, "the certificates of %s expire soon, but were not renewed, because that would load your edit of %s",
+				n.Name, c.localConfFile(n.Name)).WithHint("undo the edit, or apply it by restarting the service or container that runs the cluster")
+			continue
 		}
 
-		if len(changes) > 0 {
-			c.Infof("renewed the certificates of %s", n.Name)
-			if err := c.reloadServer(n.Name); err != nil {
-				return err
-			}
+		c.Infof("renewed the certificates of %s", n.Name)
+		if err := c.reloadServer(n.Name); err != nil {
+			return err
 		}
 	}
-	return nil
+	return blocked
 }

@@ -94,15 +94,6 @@ func (c *Cluster) serversWithEditedLocalConf() (names []string) {
 	return names
 }
 
-// reviewLocalConfEdits returns an error if a reload would load an edited local.conf that local up rejects.
-func (c *Cluster) reviewLocalConfEdits(ctx context.Context) error {
-	if len(c.serversWithEditedLocalConf()) == 0 {
-		return nil
-	}
-	_, err := c.reviewServerConfs(ctx)
-	return err
-}
-
 // checkNoLocalConfEdit returns an error if a reload would load an edited local.conf. Commands that change the inventory
 // reload all servers at once, so a bad file could stop them all.
 func (c *Cluster) checkNoLocalConfEdit() error {

@@ -98,7 +98,7 @@ func TestCertificatesAreRenewed(t *testing.T) {
 		isRenewed bool
 	}{{300, false}, {380, true}} {
 		c.Now = func() time.Time { return time.Now().AddDate(0, 0, tt.days) }
-		must(t, c.renewCertificates(t.Context()))
+		must(t, c.renewCertificates())
 		if isRenewed := !bytes.Equal(read(), first); isRenewed != tt.isRenewed {
 			t.Errorf("after %d days: renewed is %t", tt.days, isRenewed)
 		}
@@ -111,8 +111,8 @@ func TestCertificatesAreRenewed(t *testing.T) {
 	}
 }
 
-// An automatic renewal reloads the servers, so it must not load a local.conf that local up rejects.
-func TestRenewalLoadsNoRejectedLocalConf(t *testing.T) {
+// An automatic renewal reloads the servers, so it must skip one whose local.conf has been edited, and say so.
+func TestRenewalLoadsNoEditedLocalConf(t *testing.T) {
 	c := configuredCluster(t)
 	server := exec.CommandContext(t.Context(), "sleep", "600")
 	must(t, server.Start())
@@ -121,11 +121,17 @@ func TestRenewalLoadsNoRejectedLocalConf(t *testing.T) {
 	must(t, err)
 	c.state.Processes = map[string]process{processKey("n2", natsServer): running}
 	c.saveLoadedConf("n2")
-	must(t, c.renewCertificates(t.Context()))
-
 	must(t, os.WriteFile(c.localConfFile("n2"), []byte("allow_non_tls: true\n"), 0o600))
-	if err := c.renewCertificates(t.Context()); err == nil || !strings.Contains(err.Error(), "allow_non_tls") {
-		t.Errorf("got %v, want an error about allow_non_tls", err)
+	must(t, c.renewCertificates()) // nothing is due yet
+
+	c.Now = func() time.Time { return time.Now().AddDate(0, 0, 380) }
+	for range 2 { // the renewal stays due
+		if err := c.renewCertificates(); err == nil || !strings.Contains(err.Error(), "n2 expire soon, but were not renewed") {
+			t.Errorf("got %v, want a refusal for n2", err)
+		}
+	}
+	if edited := c.serversWithEditedLocalConf(); len(edited) != 1 {
+		t.Errorf("the servers with an unloaded edit are %v, want n2", edited)
 	}
 }
 

@@ -148,7 +148,7 @@ func (c *Cluster) keepRunning(ctx context.Context) {
 			err := errors.Join(c.loadInventory(), c.restartExited(backoffs)) // if the inventory is invalid, the previous one stays in use
 			if c.Now().Sub(renewedAt) > renewInterval {
 				renewedAt = c.Now()
-				err = errors.Join(err, c.renewCertificates(ctx))
+				err = errors.Join(err, c.renewCertificates())
 			}
 			return err
 		})
