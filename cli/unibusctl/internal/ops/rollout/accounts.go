@@ -158,8 +158,13 @@ func singleReplicas(list bus.AppAccountList, node string) (streams []bus.AppStre
 
 // WarnOfRestart warns about the single-replica streams that a restart of the node's server interrupts or empties.
 func WarnOfRestart(c *term.Console, list bus.AppAccountList, node string) {
+	losses := memoryWarnings(list, node)
 	for _, warning := range restartWarnings(list, node) {
-		c.Infof("WARNING: %s", warning)
+		if slices.Contains(losses, warning) {
+			c.WarnAlways("%s", warning)
+		} else {
+			c.Infof("WARNING: %s", warning)
+		}
 	}
 }
 
