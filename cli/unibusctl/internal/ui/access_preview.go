@@ -26,13 +26,13 @@ type accessComparison struct {
 
 // previewGrant returns what grantAccount would do with the same request. It changes nothing.
 func previewGrant(ctx context.Context, s *server, in actionRequest) (any, error) {
-	change, err := in.grantChange(s.now())
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+
+	change, err := s.requestedGrant(ctx, in)
 	if err != nil {
 		return nil, err
 	}
-
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
 	return compareAccess(s.API.PreviewGrant(ctx, in.Account, in.User, change))
 }
 

@@ -202,21 +202,25 @@ func sortTokens(all []bus.LoginTokenInfo) []bus.LoginTokenInfo {
 // grantAccount grants a user access to an application account, or changes their grant. Like unibusctl account grant, it
 // changes only what the form specifies.
 func grantAccount(ctx context.Context, s *server, in actionRequest) (bus.Change, error) {
-	change, err := in.grantChange(s.now())
+	change, err := s.requestedGrant(ctx, in)
 	if err != nil {
 		return bus.Change{}, err
 	}
-
-	if change.Rights == nil {
-		grants, err := s.API.Grants(ctx, bus.GrantQuery{Account: in.Account, User: in.User})
-		if err != nil {
-			return bus.Change{}, err
-		}
-		if change, err = keepPermissions(change, in.Account, grants); err != nil {
-			return bus.Change{}, err
-		}
-	}
 	return s.API.GrantAccount(ctx, in.Account, in.User, change)
+}
+
+// requestedGrant returns the change to send to the API for the form that grants access.
+func (s *server) requestedGrant(ctx context.Context, in actionRequest) (bus.GrantChange, error) {
+	change, err := in.grantChange(s.now())
+	if err != nil || change.Rights != nil {
+		return change, err
+	}
+
+	grants, err := s.API.Grants(ctx, bus.GrantQuery{Account: in.Account, User: in.User})
+	if err != nil {
+		return change, err
+	}
+	return keepPermissions(change, in.Account, grants)
 }
 
 // keepPermissions makes sure that a change without permissions can't give full access, which is the API's default for a
