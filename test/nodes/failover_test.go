@@ -22,7 +22,6 @@ type failover struct {
 	c         *cluster.Cluster
 	survivors []int
 	hasGap    atomic.Bool // a survivor has not served for a moment
-	wasTied   bool        // the survivors tied in the election for the users' stream
 }
 
 // reportGap reports that a survivor has not served for a moment.
@@ -32,16 +31,11 @@ func (f *failover) reportGap(format string, args ...any) {
 	f.hasGap.Store(true)
 }
 
-// checkNoGap fails a timed run if there was a gap. After a tied election, the manual allows for one, so the run has
-// shown nothing and is repeated.
+// checkNoGap fails a timed run if there was a gap.
 func (f *failover) checkNoGap() {
 	f.t.Helper()
-	switch {
-	case !f.hasGap.Load() || !tier.IsTimed():
-	case f.wasTied:
-		tier.GiveUp(f.t, "the election was tied")
-	default:
-		f.t.Error("a surviving node has stopped serving, although the election was not tied")
+	if f.hasGap.Load() && tier.IsTimed() {
+		f.t.Error("a surviving node has stopped serving for a moment")
 	}
 }
 
@@ -64,13 +58,18 @@ func usersRaftGroup(t *testing.T, ops *nats.Conn) (group string) {
 // Meanwhile, it watches the election of the stream's Raft group for a tie.
 func (f *failover) waitForWrite(ops *nats.Conn, group, what string) {
 	f.t.Helper()
-	began := time.Now()
+	began, wasTied := time.Now(), false
 	cluster.WaitWithin(f.t, cluster.StartTimeout, what, func() error {
-		f.wasTied = f.wasTied || f.isTied(group)
+		wasTied = wasTied || f.isTied(group)
 		return writeProbeRecord(ops)
 	})
 	if took := time.Since(began); took > failoverTimeout {
 		f.reportGap("%s took %s", what, took.Round(time.Millisecond))
+	}
+
+	// After a tie, the manual allows for a gap, so this run can show nothing. It is repeated.
+	if wasTied && f.hasGap.Load() && tier.IsTimed() {
+		tier.GiveUp(f.t, "the election was tied")
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -148,19 +149,25 @@ func (q *appQueue) verify(ctx context.Context) error {
 	}
 
 	// If the power fails between a job's acknowledgement and its removal, nats-server may keep the job in a replicated
-	// stream. That is a known bug, so delete such jobs here. All later jobs must go by themselves.
+	// stream. That is a known bug, so delete the last few finished jobs here. All others must go by themselves.
+	const maxLeftovers = 3
 	var finishedEarlier []uint64
 	for seq, job := range q.stored {
 		if job.mayBeGone && q.isReplicated() && q.config.Retention != jetstream.LimitsPolicy {
 			finishedEarlier = append(finishedEarlier, seq)
 		}
 	}
+	slices.Sort(finishedEarlier)
 
-	err := q.drain(ctx)
-	for _, seq := range finishedEarlier {
-		err = errors.Join(err, q.remove(ctx, seq, false /* erases */))
+	if err := q.drain(ctx); err != nil {
+		return err
 	}
-	return err
+	for _, seq := range finishedEarlier[max(0, len(finishedEarlier)-maxLeftovers):] {
+		if err := q.remove(ctx, seq, false /* erases */); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (q *appQueue) empty(ctx context.Context, _ *rand.Rand) error {
