@@ -48,8 +48,12 @@ const (
 	ownershipUnknown     ownership = iota
 	ownershipHeld                  // no other worker can have received the job
 	ownershipMaybeLost             // another worker may have it, or may have finished it
-	ownershipJobFinished           // the queue no longer waits for a result
+	ownershipJobFinished           // the queue's leader no longer waits for a result
+	ownershipJobUnknown            // the queue hasn't delivered the job, because it has been recreated since
 )
+
+// isOver reports whether the queue expects no result for the job.
+func (o ownership) isOver() bool { return o == ownershipJobFinished || o == ownershipJobUnknown }
 
 // claim tracks a worker's hold on one job, from its delivery until its result is reported or abandoned.
 type claim struct {
@@ -238,6 +242,9 @@ func (c *claim) checkOwnership(ctx context.Context) (ownership, error) {
 	latest := c.newestDelivery()
 	settings := q.cachedSettings()
 
+	if err == nil && c.job.storedSeq > info.Delivered.Stream {
+		return ownershipJobUnknown, nil
+	}
 	if err == nil && !mayAwaitResult(info, c.job.storedSeq) {
 		return ownershipJobFinished, nil
 	}
@@ -313,11 +320,14 @@ func (c *claim) attemptReport(ctx context.Context) (canRetry bool, err error) {
 	}
 
 	// Ask who has the job now. Only the first attempt at an Ack skips this. A repeated Ack asks just to learn whether
-	// the earlier one got through.
+	// the queue still knows the job.
 	if jobResult.kind != resultAck || isRetry {
 		owned, err := c.checkOwnership(ctx)
 		switch {
-		case owned == ownershipJobFinished && isRetry: // an earlier attempt got through
+		// The leader shows a job as finished before it has replicated that. Only its response to an Ack is proof, so send
+		// the Ack again.
+		case jobResult.kind == resultAck && owned == ownershipJobFinished:
+		case owned.isOver() && isRetry: // an earlier attempt got through, or no longer matters
 			c.close(true /* isReported */)
 			return false, nil
 		// An Ack is always sent, and a Nak or Term is if the job is still ours. Both go on below.
@@ -363,7 +373,7 @@ func (c *claim) classifyFailure(ctx context.Context, failure error) (canRetry bo
 // lateResultError returns the error for a Nak or Term that comes too late, because another worker may have the job. A
 // Term is kept while the job is unfinished, and reported if the job is redelivered to this worker.
 func (c *claim) lateResultError(r result, owned ownership) error {
-	if r.kind == resultNak || owned == ownershipJobFinished {
+	if r.kind == resultNak || owned.isOver() {
 		c.close(false /* isReported */)
 	}
 	return bus.E(bus.Conflict, "the worker has lost contact for too long during job %d: %w", c.job.Seq, errLateResult)

@@ -242,7 +242,7 @@ func (w *worker) handle(c, previous *claim) {
 	// answer is "unknown" and the job runs. reportCtx is the last of the worker's contexts to end, so the check also
 	// works during a shutdown.
 	job := c.job
-	if owned, _ := c.checkOwnership(w.reportCtx); owned == ownershipMaybeLost || owned == ownershipJobFinished {
+	if owned, _ := c.checkOwnership(w.reportCtx); owned == ownershipMaybeLost || owned.isOver() {
 		return
 	}
 
