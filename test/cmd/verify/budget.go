@@ -18,7 +18,7 @@ type budget struct {
 
 var (
 	gateBudget = budget{
-		target: "make verify", total: 60 * time.Minute, reserve: 8 * time.Minute,
+		target: "make verify", total: 60 * time.Minute, reserve: 6 * time.Minute,
 		advice: "remove a job from " + gateFile,
 	}
 	fullBudget = budget{
