@@ -7,8 +7,6 @@ import (
 	"os"
 	"time"
 
-	"github.com/nats-io/nats.go/jetstream"
-
 	"unibus.internal/bus/files"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -137,7 +135,17 @@ func (c *Cluster) waitForFileStore(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		return checkReplicasCurrent(store.CachedInfo().Cluster)
+
+		group := store.CachedInfo().Cluster
+		if group == nil || group.Leader == "" {
+			return errors.New("the stream has no leader")
+		}
+		for _, replica := range group.Replicas {
+			if !replica.Current {
+				return fmt.Errorf("the replica on %s hasn't caught up", replica.Name)
+			}
+		}
+		return nil
 	})
 	if err != nil {
 		return err
@@ -145,17 +153,4 @@ func (c *Cluster) waitForFileStore(ctx context.Context) error {
 
 	// A server reports itself as unhealthy until it has applied what the new stream's leader sent.
 	return c.waitForServers(ctx)
-}
-
-// checkReplicasCurrent returns an error unless a stream has a leader, and all other replicas have caught up with it.
-func checkReplicasCurrent(group *jetstream.ClusterInfo) error {
-	if group == nil || group.Leader == "" {
-		return errors.New("the stream has no leader")
-	}
-	for _, replica := range group.Replicas {
-		if !replica.Current {
-			return fmt.Errorf("the replica on %s hasn't caught up", replica.Name)
-		}
-	}
-	return nil
 }
