@@ -324,9 +324,10 @@ func (c *claim) attemptReport(ctx context.Context) (canRetry bool, err error) {
 	if jobResult.kind != resultAck || isRetry {
 		owned, err := c.checkOwnership(ctx)
 		switch {
-		// The leader shows a job as finished before it has replicated that. Only its response to an Ack is proof, so send
-		// the Ack again.
-		case jobResult.kind == resultAck && owned == ownershipJobFinished:
+		// The leader shows a job as finished before it has replicated that. Only its response to the result is proof, so
+		// send it again, unless another worker may have been the one that finished the job.
+		case owned == ownershipJobFinished && jobResult.kind == resultAck:
+		case owned == ownershipJobFinished && isRetry && c.isCertainlyOwned(q.cachedSettings().ackWait):
 		case owned.isOver() && isRetry: // an earlier attempt got through, or no longer matters
 			c.close(true /* isReported */)
 			return false, nil

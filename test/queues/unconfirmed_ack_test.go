@@ -19,6 +19,17 @@ import (
 func TestAckWithoutQuorumIsNotConfirmed(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
+	checkResultNeedsQuorum(t, (*sdk.Job).Ack)
+}
+
+func TestTermWithoutQuorumIsNotConfirmed(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	checkResultNeedsQuorum(t, func(job *sdk.Job, ctx context.Context) error { return job.Term(ctx, "not an image") })
+}
+
+// checkResultNeedsQuorum checks that finish fails while the job's queue has no quorum, and succeeds once it has one again.
+func checkResultNeedsQuorum(t *testing.T, finish func(*sdk.Job, context.Context) error) {
 	w := newWorld(t, cluster.Options{Long: true})
 	room := w.addRoom("jobs", bus.Retention{})
 	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "work", AckWait: time.Minute}))(t)
@@ -51,12 +62,12 @@ func TestAckWithoutQuorumIsNotConfirmed(t *testing.T) {
 	w.Term(follower)
 	attempt, cancel := context.WithTimeout(t.Context(), 12*time.Second)
 	defer cancel()
-	if err := job.Ack(attempt); err == nil {
-		t.Error("an acknowledgement that only the leader has was confirmed")
+	if err := finish(job, attempt); err == nil {
+		t.Error("a result that only the leader has was confirmed")
 	}
 
 	w.StartNode(follower)
-	cluster.WaitFor(t, 2*time.Minute, "a confirmed acknowledgement", func() error { return job.Ack(t.Context()) })
+	cluster.WaitFor(t, 2*time.Minute, "a confirmed result", func() error { return finish(job, t.Context()) })
 	heal()
 	waitForQueue(t, queue, "no jobs", isDrained)
 }
