@@ -158,24 +158,26 @@ func singleReplicas(list bus.AppAccountList, node string) (streams []bus.AppStre
 
 // WarnOfRestart warns about the single-replica streams that a restart of the node's server interrupts or empties.
 func WarnOfRestart(c *term.Console, list bus.AppAccountList, node string) {
-	losses := memoryWarnings(list, node)
-	for _, warning := range restartWarnings(list, node) {
-		if slices.Contains(losses, warning) {
-			c.WarnAlways("%s", warning)
-		} else {
-			c.Infof("WARNING: %s", warning)
-		}
+	for _, warning := range outageWarnings(list, node) {
+		c.Infof("WARNING: %s", warning)
+	}
+	warnOfMemoryLoss(c, list, node)
+}
+
+// warnOfMemoryLoss warns about the memory streams that a restart of the node's server empties, even with --quiet.
+func warnOfMemoryLoss(c *term.Console, list bus.AppAccountList, node string) {
+	for _, warning := range memoryWarnings(list, node) {
+		c.WarnAlways("%s", warning)
 	}
 }
 
-// restartWarnings returns warnings about the streams whose only replica is on the node. During a restart, file streams
-// are unavailable, and memory streams lose their messages.
-func restartWarnings(list bus.AppAccountList, node string) (warnings []string) {
+// outageWarnings returns a warning that names the file streams whose only replica is on the node, if there are any.
+func outageWarnings(list bus.AppAccountList, node string) []string {
 	onDisk := slices.DeleteFunc(singleReplicas(list, node), func(s bus.AppStream) bool { return s.Memory })
-	if len(onDisk) > 0 {
-		warnings = append(warnings, fmt.Sprintf("%s has the only replica of %s: unavailable while it restarts", node, nodes.NameStreams(onDisk)))
+	if len(onDisk) == 0 {
+		return nil
 	}
-	return append(warnings, memoryWarnings(list, node)...)
+	return []string{fmt.Sprintf("%s has the only replica of %s: unavailable while it restarts", node, nodes.NameStreams(onDisk))}
 }
 
 // memoryWarnings returns a warning that names the memory streams whose only replica is on the node, if there are any.

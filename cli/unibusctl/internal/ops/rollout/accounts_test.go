@@ -2,11 +2,13 @@ package rollout
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func shopWith(streams ...bus.AppStream) bus.AppAccountList {
@@ -76,5 +78,20 @@ func TestRestartNamesOnlyTheMemoryStreamsThatItEmpties(t *testing.T) {
 	}
 	if got := memoryWarnings(list, "n2"); got != nil {
 		t.Errorf("the warnings for n2 are %q", got)
+	}
+}
+
+func TestQuietHidesOutagesButNotLosses(t *testing.T) {
+	list := shopWith(
+		bus.AppStream{Account: "shop", Name: "CACHE", Nodes: []string{"n1"}, Memory: true, SingleReplica: true},
+		bus.AppStream{Account: "shop", Name: "FILE", Nodes: []string{"n1"}, SingleReplica: true},
+	)
+
+	for _, isQuiet := range []bool{false, true} {
+		var stderr strings.Builder
+		WarnOfRestart(&term.Console{Err: term.NewScreen(&stderr), Quiet: isQuiet}, list, "n1")
+		if got := stderr.String(); !strings.Contains(got, "shop/CACHE") || strings.Contains(got, "shop/FILE") == isQuiet {
+			t.Errorf("with Quiet set to %t, the warnings are %q", isQuiet, got)
+		}
 	}
 }

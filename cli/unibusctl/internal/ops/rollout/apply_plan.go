@@ -532,7 +532,7 @@ func (f clusterFacts) nodeWarnings(n nodeFacts, step Step) []string {
 	case n.runningDigest == "": // the server doesn't respond, so its clients are unknown
 	case slices.Contains(step.Restart, natsUnit):
 		warnf("%s closes its %s for the restart; clients move to the other nodes", step.Node, connections)
-		warnings = append(warnings, restartWarnings(f.accounts, step.Node)...)
+		warnings = slices.Concat(warnings, outageWarnings(f.accounts, step.Node), memoryWarnings(f.accounts, step.Node))
 	case n.Trial.ClosesAllClients:
 		warnf("%s closes its %s at the reload; clients reconnect", step.Node, connections)
 	case slices.Contains(step.Restart, "unibus-membership"):

@@ -246,7 +246,9 @@ func (g *HealthGate) waitForGate(ctx context.Context, exceptNode string) (warnin
 		// seconds, and access changes wait for that lease.
 		if status.waitReason == "" {
 			if err = g.runDoctor(ctx, exceptNode); err == nil {
-				g.warn(status.warnings...)
+				for _, warning := range status.warnings {
+					g.Infof("WARNING: %s", warning)
+				}
 				return status.warnings, nil
 			}
 			status.waitReason = err.Error()
@@ -279,12 +281,6 @@ func (g *HealthGate) timeoutError(last readinessStatus, isAdvancing bool) error 
 	}
 	return bus.E(bus.Unavailable, "%s: %s", outcome, cmp.Or(last.timeoutReason, last.waitReason)).
 		WithHint("unibusctl doctor --inventory %s", g.inventory.Path)
-}
-
-func (g *HealthGate) warn(warnings ...string) {
-	for _, warning := range warnings {
-		g.Infof("WARNING: %s", warning)
-	}
 }
 
 // runDoctor runs the checks of `unibusctl doctor`, and returns an error for the first failure that isn't caused by

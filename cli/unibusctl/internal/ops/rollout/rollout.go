@@ -90,7 +90,7 @@ func WaitHealthy(ctx context.Context, c *term.Console, o Options) (OpenGate, err
 	running, _ := g.SurveyAccounts(ctx) // needed only for a warning, so ignore errors
 	g.WarnOfDuplicates(ctx, running)
 	for _, node := range g.nodeNames() { // the operator is about to restart one of them
-		g.warn(memoryWarnings(running, node)...)
+		warnOfMemoryLoss(g.Console, running, node)
 	}
 	return OpenGate{Nodes: len(g.inventory.Nodes), Warnings: warnings, Conditions: g.listConditions(ctx)}, nil
 }
