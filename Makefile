@@ -61,7 +61,7 @@ certificates:
 
 binaries: ours
 ifdef WITH_SERVER
-	install '$(WITH_SERVER)' $(BIN)/nats-server
+	install -C '$(WITH_SERVER)' $(BIN)/nats-server
 else
 	$(call install,$(BIN),nats-server,github.com/nats-io/nats-server/v2,github.com/nats-io/nats-server/v2,$(NATS_SERVER_VERSION))
 endif

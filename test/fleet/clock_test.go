@@ -8,6 +8,6 @@ import (
 )
 
 func TestFleetGuardsItsClocks(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Fleet)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=clock", "FLEET_SKEWED="+cluster.BinariesWithClockSkew(t, ""))
 }

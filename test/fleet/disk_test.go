@@ -8,6 +8,6 @@ import (
 )
 
 func TestFleetNeedsItsDisks(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Fleet)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=disk")
 }

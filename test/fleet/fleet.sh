@@ -52,17 +52,30 @@ for program in systemd-nspawn mmdebstrap ip nft mkfs.ext4 ssh ssh-keygen; do
 	command -v "$program" >/dev/null || skip "there is no $program: make fleet installs it"
 done
 
+# cached DIR COMMAND...: runs the command, which must create DIR, unless that exists. Another scenario may want the same
+# directory, so this waits for its turn.
+cached() {
+	local dir=$1
+	shift
+	mkdir -p "$cache"
+	{
+		flock 9
+		[[ -d $dir ]] || "$@"
+	} 9>"$dir.lock"
+}
+
 # base_system [SUITE PACKAGE]
 base_system() {
 	local suite=${1:-bookworm}
-	local base=$cache/$suite-1
-	[[ -d $base ]] && return
-	mkdir -p "$cache"
+	cached "$cache/$suite-1" bootstrap "$suite" "$cache/$suite-1" "$packages${2:+,$2}"
+}
+
+# bootstrap SUITE DIR PACKAGES
+bootstrap() {
 	step "mmdebstrap, once"
-	rm -rf "$base.new"
-	mmdebstrap --variant=minbase --include="$packages${2:+,$2}" "$suite" "$base.new" >"$cache/mmdebstrap.log" 2>&1 ||
-		skip "mmdebstrap failed: $(tail -n 1 "$cache/mmdebstrap.log")"
-	mv "$base.new" "$base"
+	rm -rf "$2.new"
+	mmdebstrap --variant=minbase --include="$3" "$1" "$2.new" >"$2.log" 2>&1 || skip "mmdebstrap failed: $(tail -n 1 "$2.log")"
+	mv "$2.new" "$2"
 }
 
 [[ ${1:-} != --base ]] || { base_system; exit; }

@@ -1,7 +1,7 @@
 // Package fleet lets the long test targets run the scripts of this folder, and record them like any other test.
 //
-// Each scenario runs alone. Linux can share the CPUs equally between sessions, and each service of the booted systems has
-// its own session, so together they can stall other tests' clusters for seconds.
+// A scenario runs only beside another scenario. Linux can share the CPUs equally between sessions, and each service of the
+// booted systems has its own session, so together they can stall other tests' clusters for seconds.
 package fleet
 
 import (
@@ -12,41 +12,41 @@ import (
 )
 
 func TestFleet(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Fleet)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=life")
 }
 
 func TestFleetFollowsThePages(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Fleet)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=pages")
 }
 
 func TestFleetGrowsFromOneMachine(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Fleet)
 	cluster.Make(t, "grow")
 }
 
 func TestFleetReplacesNodes(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Fleet)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=replace")
 }
 
 func TestFleetUpgradesByPackages(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Fleet)
 	cluster.Make(t, "fleet", "FLEET_FROM="+cluster.Release12)
 }
 
 func TestFleetBackups(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Fleet)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=backups")
 }
 
 func TestFleetServesATeam(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Fleet)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=team")
 }
 
 func TestFleetSurvivesFailedCatchUpRuns(t *testing.T) {
-	tier.Long(t, tier.Alone)
+	tier.Long(t, tier.Fleet)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=catch-up")
 }

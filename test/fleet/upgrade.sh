@@ -8,24 +8,27 @@
 # older COMMIT: builds the programs and the package of a commit, once, and prints their
 # directory.
 older() {
-	local dir=$cache/packages-$1 module
-	if [[ ! -d $dir ]]; then
-		rm -rf "$dir.new"
-		mkdir -p "$dir.new/bin/tools"
-		git clone -q --shared --no-checkout "$repo" "$dir.new/tree"
-		git -C "$dir.new/tree" checkout -q "$1" # its package has the time of the commit
-		for module in cli/unibusctl services/membership services/authcallout; do
-			(cd "$dir.new/tree/$module" && GOWORK=off CGO_ENABLED=0 go build -trimpath -buildvcs=false -ldflags "-w -X main.version=$1" -o "$dir.new/bin/" .) ||
-				fail "commit $1 does not build"
-		done
-		mv "$dir.new/bin/membership" "$dir.new/bin/unibus-membership" 2>/dev/null || true
-		mv "$dir.new/bin/authcallout" "$dir.new/bin/unibus-authcallout" 2>/dev/null || true
-		cp "$repo/bin/nats-server" "$dir.new/bin/"
-		cp "$repo/bin/tools/nfpm" "$dir.new/bin/tools/"
-		GOWORK=off "$dir.new/tree/deploy/package/build.sh" "$dir.new/bin" "$dir.new" "$1" "$repo/bin/tools/nfpm" >/dev/null || fail "commit $1 makes no package"
-		mv "$dir.new" "$dir"
-	fi
-	echo "$dir"
+	cached "$cache/packages-$1" build_release "$1" "$cache/packages-$1"
+	echo "$cache/packages-$1"
+}
+
+# build_release COMMIT DIR
+build_release() {
+	local dir=$2 module
+	rm -rf "$dir.new"
+	mkdir -p "$dir.new/bin/tools"
+	git clone -q --shared --no-checkout "$repo" "$dir.new/tree"
+	git -C "$dir.new/tree" checkout -q "$1" # its package has the time of the commit
+	for module in cli/unibusctl services/membership services/authcallout; do
+		(cd "$dir.new/tree/$module" && GOWORK=off CGO_ENABLED=0 go build -trimpath -buildvcs=false -ldflags "-w -X main.version=$1" -o "$dir.new/bin/" .) ||
+			fail "commit $1 does not build"
+	done
+	mv "$dir.new/bin/membership" "$dir.new/bin/unibus-membership" 2>/dev/null || true
+	mv "$dir.new/bin/authcallout" "$dir.new/bin/unibus-authcallout" 2>/dev/null || true
+	cp "$repo/bin/nats-server" "$dir.new/bin/"
+	cp "$repo/bin/tools/nfpm" "$dir.new/bin/tools/"
+	GOWORK=off "$dir.new/tree/deploy/package/build.sh" "$dir.new/bin" "$dir.new" "$1" "$repo/bin/tools/nfpm" >/dev/null || fail "commit $1 makes no package"
+	mv "$dir.new" "$dir"
 }
 
 # as_release COMMAND...: runs a command with the programs and units of FLEET_FROM.

@@ -47,6 +47,8 @@ type Option string
 const (
 	// Alone is for a test that saturates the host or measures a ratio. No other job runs beside it.
 	Alone Option = "Alone"
+	// Fleet is for a test that boots systems, which can stall other clusters. It runs only beside one other such test.
+	Fleet Option = "Fleet"
 	// Heavy is for a test that is busy for much longer or in much larger bursts than most. At least one CPU is reserved
 	// for it, whatever its average use, and it runs without LightEnv.
 	Heavy Option = "Heavy"

@@ -35,6 +35,8 @@ func newJob(d declaration) job {
 	switch {
 	case d.has(tier.Alone):
 		j.class = alone
+	case d.has(tier.Fleet):
+		j.class = fleet
 	case j.isTimed:
 		j.class = timed
 	}

@@ -18,6 +18,9 @@ const (
 	// maxJobsPerCPU limits the memory that idle clusters use.
 	maxJobsPerCPU = 5
 
+	// maxFleetJobs limits how many scenarios boot their systems at once.
+	maxFleetJobs = 2
+
 	// maxOvertaken is how many jobs of other classes may be kept waiting. A soak orders its jobs by their last pass and
 	// stops at a time limit, so without this bound it could spend every night on one class.
 	maxOvertaken = 20
@@ -29,6 +32,7 @@ type class int
 const (
 	shared class = iota
 	timed
+	fleet
 	alone // runs with no other job, even of this class
 )
 
@@ -57,6 +61,9 @@ func (s scheduler) next(queue, running []try) int {
 		return 0
 	}
 	if len(queue) == 0 || len(running) >= s.maxJobs || running[0].class == alone {
+		return -1
+	}
+	if running[0].class == fleet && len(running) >= maxFleetJobs {
 		return -1
 	}
 

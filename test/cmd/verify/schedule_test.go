@@ -30,6 +30,8 @@ func TestJobsStartWhileTheirCPUUseFits(t *testing.T) {
 		{job{name: "unmeasured"}, 6},
 		{job{name: "idle", isHeavy: true}, 1},
 		{job{name: "idle", class: alone}, 1},
+		{job{name: "idle", class: fleet}, 2},
+		{job{name: "saturating", class: fleet}, 1},
 		{job{name: "light", class: timed}, 6},
 		{job{name: "unmeasured", class: timed}, 4},
 	} {
