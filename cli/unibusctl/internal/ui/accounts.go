@@ -209,7 +209,7 @@ func grantAccount(ctx context.Context, s *server, in actionRequest) (bus.Change,
 	return s.API.GrantAccount(ctx, in.Account, in.User, change)
 }
 
-// requestedGrant returns the change to send to the API for the form that grants access.
+// requestedGrant returns the change to send to the API for a form that grants access or changes it.
 func (s *server) requestedGrant(ctx context.Context, in actionRequest) (bus.GrantChange, error) {
 	change, err := in.grantChange(s.now())
 	if err != nil || change.Rights != nil {

@@ -118,7 +118,7 @@ type editedGrant struct {
 // the request sets one. It first checks that the grant is still the one that the form showed, so that a form that was
 // left open doesn't undo another admin's change.
 func editPermissions(ctx context.Context, s *server, in actionRequest) (edited editedGrant, err error) {
-	change, err := in.grantChange(s.now())
+	change, err := s.requestedGrant(ctx, in)
 	if err != nil {
 		return edited, err
 	}
