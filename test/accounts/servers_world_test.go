@@ -156,8 +156,20 @@ func startLocal(t *testing.T) localCluster {
 	l := localCluster{t: t, bin: cluster.Binaries(t), home: cluster.TempDir(t), portBase: cluster.ReservePorts(t)}
 	l.dir = filepath.Join(l.home, "run")
 	t.Cleanup(func() { l.run(0, "local down") })
+	t.Cleanup(l.printLogsIfFailed)
 	l.run(0, "local up")
 	return l
+}
+
+func (l localCluster) printLogsIfFailed() {
+	if !l.t.Failed() {
+		return
+	}
+
+	files, _ := filepath.Glob(filepath.Join(l.dir, "*", "log", "*.log"))
+	for _, file := range files {
+		l.t.Logf("--- %s ---\n%s", file, cluster.Tail(file, 100))
+	}
 }
 
 // turnOffCatchUp lets later starts of a node leave its replicas incomplete.
