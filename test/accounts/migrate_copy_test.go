@@ -382,6 +382,8 @@ func TestMigrateCopyFaults(t *testing.T) {
 		fillStream(s.t, s.old, jetstream.StreamConfig{Name: "FITS", MaxBytes: 1 << 20}, 1)
 		s.migrate("copy --final --stream BIG --stream FITS", 1, "account small is too small", "disk=")
 		s.migrate("copy --final --stream RESERVES --stream MEMORY", 1, "it needs at least disk=10MB memory=7MB")
+		fillStream(s.t, s.old, jetstream.StreamConfig{Name: "POPULAR", MaxConsumers: 900}, 1)
+		s.migrate("copy --final --stream POPULAR", 1, "--consumers=900")
 		if _, err := s.here.Stream(s.t.Context(), "FITS"); !errors.Is(err, jetstream.ErrStreamNotFound) {
 			s.t.Errorf("a refused run has written something: %v", err)
 		}

@@ -54,6 +54,11 @@ func requiredLimits(streams []*StreamReport, usage jsapi.AccountInfo) jsapi.Acco
 		usage.Disk += report.Bytes * int64(report.Replicas)
 		needs.Consumers = max(needs.Consumers, int64(report.Consumers))
 
+		// The server rejects a stream whose max_consumers exceeds the account's limit. A renamed stream loses that setting.
+		if report.As == "" {
+			needs.Consumers = max(needs.Consumers, int64(report.saved.settings.MaxConsumers))
+		}
+
 		// A stream that replaces an empty one is already counted in usage. One that is restored under another name (As)
 		// gets no max_bytes, and so reserves nothing.
 		if !report.replacesEmpty {

@@ -103,6 +103,15 @@ func TestAccountPartIsChecked(t *testing.T) {
 	}
 }
 
+func TestRestoreNeedsTheConsumerLimitOfItsStreams(t *testing.T) {
+	for newName, want := range map[string]int64{"": 1000, "COPY": 0} {
+		report := &StreamReport{Action: ActionWrite, As: newName, saved: &savedStream{settings: jsapi.StreamConfig{MaxConsumers: 1000}}}
+		if got := requiredLimits([]*StreamReport{report}, jsapi.AccountInfo{}).Consumers; got != want {
+			t.Errorf("restored as %q, the stream needs a limit of %d, want %d", newName, got, want)
+		}
+	}
+}
+
 func TestLimitsThatARestoreNeeds(t *testing.T) {
 	report := func(action string, bytes, maxBytes int64, replicas, consumers int) *StreamReport {
 		return &StreamReport{

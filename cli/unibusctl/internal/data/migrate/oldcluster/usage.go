@@ -55,15 +55,16 @@ type Usage struct {
 type Stream struct {
 	Account string `json:"-"` // set for a login of the system account
 	Config  struct {
-		Name      string          `json:"name"`
-		Subjects  []string        `json:"subjects"`
-		Storage   string          `json:"storage"`
-		Replicas  int             `json:"num_replicas"`
-		MaxBytes  int64           `json:"max_bytes"`
-		Persist   string          `json:"persist_mode"`
-		Placement *Placement      `json:"placement"`
-		Mirror    *jsapi.Origin   `json:"mirror"`
-		Sources   []*jsapi.Origin `json:"sources"`
+		Name         string          `json:"name"`
+		Subjects     []string        `json:"subjects"`
+		Storage      string          `json:"storage"`
+		Replicas     int             `json:"num_replicas"`
+		MaxBytes     int64           `json:"max_bytes"`
+		MaxConsumers int             `json:"max_consumers"`
+		Persist      string          `json:"persist_mode"`
+		Placement    *Placement      `json:"placement"`
+		Mirror       *jsapi.Origin   `json:"mirror"`
+		Sources      []*jsapi.Origin `json:"sources"`
 	} `json:"config"`
 	State jsapi.StreamState `json:"state"`
 }

@@ -63,11 +63,13 @@ func (p *planner) planLimits(a *Account) {
 		base.Memory = cmp.Or(p.toThreeReplicaSize(oldEffective.Memory, a.old.Limits.Memory), base.Memory)
 	}
 
-	// The consumer limit applies to each stream.
+	// The consumer limit applies to each stream. The server rejects a stream whose max_consumers exceeds it.
 	maxConsumers := 0
 	for _, s := range a.streams {
 		maxConsumers = max(maxConsumers, s.State.Consumers)
+		base.Consumers = max(base.Consumers, s.Config.MaxConsumers)
 	}
+
 	// All accounts together may have half of a server's connections. Raise the account's share to at least twice its
 	// number of applications, to allow for those that aren't connected at the moment.
 	defaultConnections := min(applimit.Defaults().Connections, defaultMaxConnections/2/len(p.Accounts))

@@ -180,6 +180,20 @@ func TestPlans(t *testing.T) {
 	}
 }
 
+func TestConsumerLimitCoversTheSettingsOfStreams(t *testing.T) {
+	stream := oldcluster.Stream{Account: "A"}
+	stream.Config.Name, stream.Config.MaxConsumers = "ORDERS", 1000
+
+	p, err := planOf(t, `accounts {A {jetstream: on, users: [{user: u}]}}`,
+		Options{Usage: []oldcluster.Usage{{IsSystem: true, Streams: []oldcluster.Stream{stream}}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := describe(t, p); !strings.Contains(got, "consumers=1000") {
+		t.Errorf("the plan is: %s", got)
+	}
+}
+
 // The limits hold three replicas of what the streams have or reserve, and stay below the alert at 80 %.
 func TestLimitsFitTheUsage(t *testing.T) {
 	usage := oldcluster.Usage{IsSystem: true, Connections: []oldcluster.Connection{

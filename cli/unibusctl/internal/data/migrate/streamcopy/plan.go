@@ -287,7 +287,8 @@ func (r *run) checkLimitsAndPlanUploads(ctx context.Context) error {
 	copies := r.jobsAt(stepCopy)
 	for _, j := range copies {
 		add(j.old, j.targetReplicas())
-		maxConsumers = max(maxConsumers, int64(len(j.old.consumers)))
+		// The server rejects a stream whose max_consumers exceeds the account's limit, even if it has no consumers.
+		maxConsumers = max(maxConsumers, int64(len(j.old.consumers)), int64(j.old.Config.MaxConsumers))
 	}
 
 	// The minimum limits cover what the streams store now, and what they reserve with max_bytes.
