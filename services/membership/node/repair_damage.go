@@ -261,11 +261,8 @@ func (n *Node) damagedStreamsLocked(node string) (streams []string) {
 // if there is none. The caller must hold mu.
 func (n *Node) healthyPeerLocked(name string) string {
 	for _, p := range n.allNodes {
-		// A peer reports the status of some of its replicas. One that it doesn't mention is taken to be good.
-		status, hasStatus := n.recovery.peers[p.Node].Copies[name]
 		isLive := p.Node != n.cfg.Node && n.isReportingLocked(p.Node)
-		canLead := !hasStatus || status.State == replicaGood
-		if isLive && canLead && !slices.Contains(n.damagedStreamsLocked(p.Node), name) {
+		if isLive && n.canPeerLeadLocked(p.Node, name) && !slices.Contains(n.damagedStreamsLocked(p.Node), name) {
 			return p.Node
 		}
 	}
@@ -274,6 +271,13 @@ func (n *Node) healthyPeerLocked(name string) string {
 
 func (n *Node) isReportingLocked(node string) bool {
 	return slices.ContainsFunc(n.allNodes, func(p peer) bool { return p.Node == node && n.cfg.Now().Sub(p.lastSeen) < reportTTL })
+}
+
+// canPeerLeadLocked reports whether a peer's replica of the named stream is in a state to take over. A peer reports the
+// status of only some of its replicas, and one that it doesn't mention is taken to be good.
+func (n *Node) canPeerLeadLocked(node, name string) bool {
+	status, hasStatus := n.recovery.peers[node].Copies[name]
+	return !hasStatus || status.State == replicaGood
 }
 
 // successors returns the node that should lead each of unibus's own streams whose local replica is corrupt or missing

@@ -1,6 +1,8 @@
 package node
 
 import (
+	"encoding/json"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -10,6 +12,7 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/storecheck"
+	"unibus.internal/services/membership/internal/suspect"
 )
 
 func TestRestartForDamageWaitsForTheOthers(t *testing.T) {
@@ -63,6 +66,25 @@ func TestLeadershipGoesToAnUndamagedNode(t *testing.T) {
 	n.differences = []replica.Difference{{Stream: "ROOM_ops", Node: "n3"}}
 	if got := n.healthyPeerLocked("ROOM_ops"); got != "" {
 		t.Errorf("all are damaged, and %q gets the leadership", got)
+	}
+}
+
+// A leader that keeps handing over to a replica that is still being copied would interrupt that copy forever.
+func TestSuspectLeaderWaitsForAReplicaThatIsBeingCopied(t *testing.T) {
+	orders := suspect.Stream{Account: "shop", Name: "ORDERS"}
+	if err := json.Unmarshal([]byte(`{"replicas": [{"name": "n2", "current": true}, {"name": "n3", "current": true}]}`), &orders.Group); err != nil {
+		t.Fatal(err)
+	}
+
+	for state, want := range map[replicaState][]string{replicaGood: {"n3"}, replicaSetAside: nil, replicaStalled: nil} {
+		n := &Node{cfg: Config{Node: "n1", Now: time.Now}}
+		n.recovery.peers = map[string]peerReport{
+			"n2": {recoveryReport: recoveryReport{Doubted: []string{"shop/ORDERS"}}},
+			"n3": {recoveryReport: recoveryReport{Copies: replicaSet{"shop/ORDERS": {State: state}}}},
+		}
+		if got := n.chooseSuccessorsLocked(orders, suspect.Comparison{}, true /* isSuspect */); !slices.Equal(got, want) {
+			t.Errorf("the replica on n3 is %s, and the successors are %v, want %v", state, got, want)
+		}
 	}
 }
 

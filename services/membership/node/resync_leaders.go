@@ -39,13 +39,15 @@ func (n *Node) chooseSuccessorsLocked(s suspect.Stream, comparison suspect.Compa
 	if fuller := comparison.FullerPeer(); !isSuspect && fuller != "" {
 		return []string{fuller}
 	}
-
-	// One filter handles the last two cases.
-	shouldDrop := func(node string) bool {
-		return !isSuspect || // second case: drop every node
-			node == n.cfg.Node || !n.isReplicaTrustedLocked(node, s.ID()) // third case: keep the trusted peers
+	if !isSuspect {
+		return nil
 	}
-	nodes := slices.DeleteFunc(s.Group.PeerNames(), shouldDrop)
+
+	// Raft calls a peer current even while it waits for its messages. It can't win the election, and each attempt would
+	// interrupt its copy.
+	nodes := slices.DeleteFunc(s.Group.PeerNames(), func(node string) bool {
+		return node == n.cfg.Node || !n.isReplicaTrustedLocked(node, s.ID()) || !n.canPeerLeadLocked(node, s.ID())
+	})
 	comparison.SortFullestFirst(nodes)
 	return nodes
 }
