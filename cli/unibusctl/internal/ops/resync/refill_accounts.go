@@ -186,7 +186,7 @@ func checkComparedWithPeers(node string, s bus.AppStream, c compare.AppCompariso
 	case c.Replicas > 0 && c.Replicas < stream.Replicas: // a replica count of 0 means unknown
 		return errFewReplicas
 	case c.Compared == compare.NotCompared, c.ReadFailed:
-		return bus.E(bus.Unavailable, "the replicas of stream %s cannot be compared, so none was replaced: %s", s.FullName(), c.Why).
+		return bus.E(bus.Unavailable, "the replicas of stream %s cannot be compared: %s", s.FullName(), c.Why).
 			WithHint("unibusctl account show %s", s.Account)
 	case !hasComparedPeers(node, c):
 		return bus.E(bus.Unavailable, "cannot replace this node's replica of %s: two other replicas must agree first, "+

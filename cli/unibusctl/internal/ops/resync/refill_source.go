@@ -45,13 +45,18 @@ func differencesFromSource(source, node string, c compare.AppComparison) (toRepa
 }
 
 // findStreamDamageWithRetry compares the node's replica of the stream with the others, by calling findStreamDamage.
-// If the operator chose a source node, it retries for a while when a node is unavailable. That is expected then: once
-// one of two incomplete replicas has been resynced, the other node restarts to repair its own.
+// It retries for a while if the cluster is unavailable when that is expected:
+//
+//   - If the operator chose a source node: once one of two incomplete replicas has been resynced, the other node restarts
+//     to repair its own.
+//   - After the replica was replaced: a leader that may be missing messages hands over to the new replica.
 func (s *streamRefill) findStreamDamageWithRetry(ctx context.Context) (refillResult, error) {
+	mayRetry := s.Source != "" || s.isReplaced
+
 	var log rollout.WaitLog
 	for deadline := s.Now().Add(sourceRetryTimeout); ; {
 		result, err := s.findStreamDamage(ctx)
-		if s.Source == "" || bus.CodeOf(err) != bus.Unavailable ||
+		if !mayRetry || bus.CodeOf(err) != bus.Unavailable ||
 			s.Now().After(deadline) || stream.Pause(ctx, pollInterval) != nil {
 			return result, err
 		}

@@ -73,6 +73,8 @@ type streamRefill struct {
 	name     string
 	seedFile string
 
+	isReplaced bool // the node has been restarted with its replica set aside
+
 	// usesDamagedFiles is set if the node refused to clear its warning because its server still uses corrupt files.
 	// Trying to clear the warning is the only way to learn that a matching replica still needs a restart.
 	usesDamagedFiles bool
@@ -143,6 +145,7 @@ func (s *streamRefill) planReplace(ctx context.Context, result refillResult) ope
 			if err := lock.On(s.host).ReplaceReplica(ctx, s.name); err != nil {
 				return err
 			}
+			s.isReplaced = true
 			if result.Unverified, err = s.verifyReplaced(ctx, lock); err != nil {
 				return err
 			}
