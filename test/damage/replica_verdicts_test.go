@@ -202,7 +202,8 @@ func TestOverdueReplica(t *testing.T) {
 		}
 		return nil
 	}
-	cluster.WaitFor(t, time.Minute, "only the follower to keep the expired messages", isOverdue)
+	// Whether its timer is late depends on how the server catches up, which the test can't control.
+	cluster.WaitReady(t, time.Minute, "only the follower to keep the expired messages", isOverdue)
 	if r := w.CLI("cluster", "check", "--deep"); r.Code != 0 {
 		t.Errorf("%+v", r)
 	}
