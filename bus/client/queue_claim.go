@@ -289,7 +289,8 @@ func (c *claim) report(ctx context.Context) error {
 // but a later one may succeed.
 //
 // If the worker has been out of contact, the job may have gone to another worker. An Ack is still sent then, because
-// the work is done. A Nak or Term is not, because it would disturb the other worker.
+// the work is done. A Nak or Term is not, because it would disturb the other worker. An unconfirmed result is sent again
+// under the same rule, even if the queue already shows the job as finished.
 func (c *claim) attemptReport(ctx context.Context) (canRetry bool, err error) {
 	c.mu.Lock()
 	jobResult := c.result

@@ -35,24 +35,8 @@ func checkResultNeedsQuorum(t *testing.T, finish func(*sdk.Job, context.Context)
 	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "work", AckWait: time.Minute}))(t)
 	consumer := must(w.roomsAccount().Consumer(timeout(t), "ROOM_jobs", "jobs~shared-work"))(t)
 
-	// Take a job, and keep its handler running.
 	publish(t, room, "work", "one")
-	jobs := make(chan *sdk.Job, 1)
-	ctx, stopWorker := context.WithCancel(t.Context())
-	var worker sync.WaitGroup
-	defer worker.Wait()
-	defer stopWorker()
-	worker.Go(func() {
-		if err := queue.Consume(ctx, sdk.ConsumeOptions{}, func(job *sdk.Job) { jobs <- job; <-ctx.Done() }); err != nil {
-			t.Errorf("the worker has ended: %v", err)
-		}
-	})
-	var job *sdk.Job
-	select {
-	case job = <-jobs:
-	case <-time.After(cluster.Patience):
-		t.Fatal("the job has not arrived")
-	}
+	job := holdJob(t, queue)
 
 	// Cut one of the queue's followers off, and stop the other. The cluster itself keeps its quorum.
 	group := consumer.CachedInfo().Cluster
@@ -70,4 +54,45 @@ func checkResultNeedsQuorum(t *testing.T, finish func(*sdk.Job, context.Context)
 	cluster.WaitFor(t, 2*time.Minute, "a confirmed result", func() error { return finish(job, t.Context()) })
 	heal()
 	waitForQueue(t, queue, "no jobs", isDrained)
+}
+
+// A worker sends its Term until the servers respond, so they must respond even if the job is gone.
+func TestTermOfARemovedJobIsConfirmed(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	w := newWorld(t, cluster.Options{})
+	room := w.addRoom("jobs", bus.Retention{MaxMessages: 1})
+
+	// With a short ack wait, the progress reports are so frequent that the worker doesn't ask whether it still owns the job.
+	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "work", Topics: []string{"work"}, AckWait: 2 * time.Second}))(t)
+	publish(t, room, "work", "one")
+	job := holdJob(t, queue)
+
+	publish(t, room, "other", "this displaces the job")
+	waitForQueue(t, queue, "no jobs", isDrained)
+	if err := job.Term(t.Context(), "not an image"); bus.CodeOf(err) == bus.Unavailable {
+		t.Error(err)
+	}
+}
+
+// holdJob takes the queue's next job, and keeps its handler running until the test ends.
+func holdJob(t *testing.T, queue *sdk.Queue) *sdk.Job {
+	t.Helper()
+	ctx := t.Context()
+	jobs := make(chan *sdk.Job, 1)
+	var worker sync.WaitGroup
+	t.Cleanup(worker.Wait)
+	worker.Go(func() {
+		if err := queue.Consume(ctx, sdk.ConsumeOptions{}, func(job *sdk.Job) { jobs <- job; <-ctx.Done() }); err != nil {
+			t.Errorf("the worker has ended: %v", err)
+		}
+	})
+
+	select {
+	case job := <-jobs:
+		return job
+	case <-time.After(cluster.Patience):
+		t.Fatal("the job has not arrived")
+		return nil
+	}
 }

@@ -140,11 +140,14 @@ func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) e
 	// According to the server, the job isn't in progress: it is over, or was never delivered. Store nothing.
 	//
 	// "Over" includes a job that ran out of delivery attempts and is still waiting for its dead letter. A +TERM would
-	// erase the server's last trace of that job, and it would never get one. So forward the +TERM only if the dead
-	// letter exists.
+	// erase the server's last trace of that job, and it would never get one. So forward the +TERM only if the job isn't
+	// waiting for one.
 	if t.seq <= finishedThrough(info) || t.seq > info.Delivered.Stream {
-		stored, err := hasDeadLetter(ctx, api, t.queueID, t.seq)
-		if stored {
+		isSettled, err := hasDeadLetter(ctx, api, t.queueID, t.seq)
+		if err == nil && !isSettled && t.seq <= info.Delivered.Stream {
+			isSettled, err = isJobRemoved(ctx, api, t.queueID, t.seq)
+		}
+		if isSettled {
 			t.forward()
 		}
 		return err
@@ -275,6 +278,12 @@ func (s *Service) storeExhausted(
 func hasDeadLetter(ctx context.Context, api serverAPI, id queueID, seq uint64) (bool, error) {
 	m, err := api.getMessage(ctx, id.room, messageQuery{Last: systemSubject(id.room, deadLetterTopic(id.name, seq))})
 	return m != nil, err
+}
+
+// isJobRemoved reports whether a delivered job is no longer in the room's stream, so that no dead letter can be made.
+func isJobRemoved(ctx context.Context, api serverAPI, id queueID, seq uint64) (bool, error) {
+	job, err := api.getMessageWithRecheck(ctx, id.room, messageQuery{Seq: seq})
+	return err == nil && job == nil, err
 }
 
 // storeDeadLetter publishes the dead letter for a failed job, unless one already exists or none is needed. isRemoved
