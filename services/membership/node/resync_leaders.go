@@ -43,10 +43,11 @@ func (n *Node) chooseSuccessorsLocked(s suspect.Stream, comparison suspect.Compa
 		return nil
 	}
 
-	// Raft calls a peer current even while it waits for its messages. It can't win the election, and each attempt would
-	// interrupt its copy.
 	nodes := slices.DeleteFunc(s.Group.PeerNames(), func(node string) bool {
-		return node == n.cfg.Node || !n.isReplicaTrustedLocked(node, s.ID()) || !n.canPeerLeadLocked(node, s.ID())
+		// Skip a peer that is still copying messages. Raft may call it current, but it can't win the election, and each
+		// attempt would interrupt its copy.
+		isCopying := !n.canPeerLeadLocked(node, s.ID()) || comparison.IsCatchingUp(node)
+		return node == n.cfg.Node || isCopying || !n.isReplicaTrustedLocked(node, s.ID())
 	})
 	comparison.SortFullestFirst(nodes)
 	return nodes

@@ -130,6 +130,14 @@ func (c Comparison) FullerPeer() string {
 	return ""
 }
 
+// IsCatchingUp reports whether the newest counts show that the replica on a peer isn't current, and hasn't reached the
+// end of the local one. During an election no replica is current, so that alone would say nothing.
+func (c Comparison) IsCatchingUp(node string) bool {
+	return len(c.Local) > 0 && c.anyPeer(func(p Peer) bool {
+		return p.Node == node && p.History.Newest().IsBehind && p.History.Newest().LastSeq < c.Local.Newest().LastSeq
+	})
+}
+
 // SortFullestFirst sorts the candidates for taking over a stream's leadership from this node, best first. A node goes
 // last if it is likely to be missing messages that the other peer has. Otherwise the order is kept.
 //

@@ -17,6 +17,18 @@ func standingOf(seconds int, own Counts, peers ...Counts) Comparison {
 	return Compare("n3", all, Expiry{}, trustAll)
 }
 
+func TestOnlyAPeerThatTrailsIsCatchingUp(t *testing.T) {
+	electing, copying := holding(1, 10, 10), Counts{IsBehind: true}
+	electing.IsBehind = true
+
+	comparison := standingOf(2, electing, electing, copying)
+	for node, want := range map[string]bool{"n1": false, "n2": true, "without counts": false} {
+		if got := comparison.IsCatchingUp(node); got != want {
+			t.Errorf("%s is catching up: %t, want %t", node, got, want)
+		}
+	}
+}
+
 // A replica is short only against both others. Against one it lets the fuller lead, and that one warns.
 func TestStanding(t *testing.T) {
 	whole, less, least := holding(1, 10, 10), holding(5, 6, 10), holding(9, 2, 10)
