@@ -54,8 +54,12 @@ func (s *streamRefill) findStreamDamageWithRetry(ctx context.Context) (refillRes
 	mayRetry := s.Source != "" || s.isReplaced
 
 	var log rollout.WaitLog
-	for deadline := s.Now().Add(sourceRetryTimeout); ; {
+	var deadline time.Time
+	for {
 		result, err := s.findStreamDamage(ctx)
+		if deadline.IsZero() { // the first attempt may have waited for a long copy
+			deadline = s.Now().Add(sourceRetryTimeout)
+		}
 		if !mayRetry || bus.CodeOf(err) != bus.Unavailable ||
 			s.Now().After(deadline) || stream.Pause(ctx, pollInterval) != nil {
 			return result, err

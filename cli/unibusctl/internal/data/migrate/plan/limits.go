@@ -64,10 +64,10 @@ func (p *planner) planLimits(a *Account) {
 	}
 
 	// The consumer limit applies to each stream. The server rejects a stream whose max_consumers exceeds it.
-	maxConsumers := 0
+	maxConsumers, highestSetting := 0, 0
 	for _, s := range a.streams {
 		maxConsumers = max(maxConsumers, s.State.Consumers)
-		base.Consumers = max(base.Consumers, s.Config.MaxConsumers)
+		highestSetting = max(highestSetting, min(s.Config.MaxConsumers, maxAccountCount))
 	}
 
 	// All accounts together may have half of a server's connections. Raise the account's share to at least twice its
@@ -80,7 +80,7 @@ func (p *planner) planLimits(a *Account) {
 	a.Limits = bus.AppAccountLimits{
 		Disk: min(base.Disk, maxStorageLimit), Memory: min(base.Memory, maxAccountMemory),
 		Streams:     chooseCountLimit(len(a.streams), oldEffective.Streams, base.Streams),
-		Consumers:   chooseCountLimit(maxConsumers, oldEffective.Consumers, base.Consumers),
+		Consumers:   max(chooseCountLimit(maxConsumers, oldEffective.Consumers, base.Consumers), highestSetting),
 		Connections: chooseCountLimit(len(a.connections), oldEffective.Connections, defaultConnections),
 	}
 	keepOptionalLimits(a)
