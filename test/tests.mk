@@ -162,10 +162,10 @@ needs-manual: site
 	$(call need,chromium mosquitto_pub)
 	@mkdir -p $(BIN)/pictures
 
-# Two scenarios run at once, so build their packages first, in the directory that cluster.Make uses.
+# The long targets run two scenarios at once, so build their packages first, in the directory that cluster.Make uses.
 needs-fleet: fleet-base
 	$(call want,sshfs)
-	@$(MAKE) --no-print-directory package BIN=$(BIN)/scripts WITH_SERVER='$(TESTED_SERVER)'
+	@$(if $(TESTED_SERVER),$(MAKE) --no-print-directory package BIN=$(BIN)/scripts WITH_SERVER='$(TESTED_SERVER)')
 	@test/tools.sh conda $(TOOLS) minio $(MINIO_VERSION) minio-server
 
 needs-backup:
