@@ -14,6 +14,7 @@ const (
 	RestartToRecoverText = "its nats-server must restart to recover a stream"
 	LacksStreamsPrefix   = "its store lacks "
 	ReplicaFailsFormat   = "its replica of %s does not work: %s"
+	AwaitsPeersSuffix    = "it waits until both other nodes serve"
 	ClockWrongPrefix     = "its clock is "
 	NoServerText         = "not connected to the own nats-server"
 	AcceptDiskCommand    = "unibusctl cluster accept-disk"

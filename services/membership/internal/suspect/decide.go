@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/storecheck"
 )
 
@@ -114,7 +115,7 @@ func Decide(f Facts) Decision {
 	case !f.PeersServing && f.PeersDownFor < peerReportDelay: // the peers' reports may just not have arrived yet
 		return Decision{Status: f.newStatus("it asks the other nodes", waitCommand, true /* blocksRestarts */)}
 	case !f.PeersServing: // a peer is down
-		return Decision{Status: f.newStatus("it waits until both other nodes serve", statusCommand,
+		return Decision{Status: f.newStatus(condition.AwaitsPeersSuffix, statusCommand,
 			f.IsEmptyStart || f.PeersDownFor < peerTimeout /* blocksRestarts */)}
 	case awaitsVerdicts:
 		return Decision{Status: f.waitingStatus("it compares them")}

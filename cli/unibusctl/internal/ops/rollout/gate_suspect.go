@@ -1,13 +1,16 @@
 package rollout
 
 import (
+	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/internal/condition"
 )
 
 // This file keeps a rollout from restarting the next node while another node has suspect replicas, which may be missing
@@ -57,14 +60,18 @@ func (w *comparisonWait) evaluate(health []nodes.Health, exceptNode string, isSt
 	}
 
 	// Find the first node that is still comparing. It decides the result, and all nodes share one timer.
+	areAllReady := nodes.CountReady(health) == len(health)
 	for _, n := range health {
+		// A node stops asking the others to wait while a peer is down, and needs a few seconds to notice that it is back.
+		isAboutToCompare := areAllReady && n.Doubts != nil && strings.HasSuffix(n.Doubts.What, condition.AwaitsPeersSuffix)
+
 		switch {
-		case n.Node == exceptNode, !n.IsComparing:
+		case n.Node == exceptNode, !n.IsComparing && !isAboutToCompare:
 			continue
 		case w.since.IsZero(): // the wait begins
 			w.since = now
 		case now.Sub(w.since) >= comparisonTimeout:
-			return "", n.Node + " has not been able to compare all its replicas with those of the other nodes" // stop waiting, and warn
+			return "", cmp.Or(warning, n.Node+" has not been able to compare all its replicas with those of the other nodes") // stop waiting
 		}
 		return n.Node + " compares its replicas with those of the other nodes", "" // keep waiting
 	}

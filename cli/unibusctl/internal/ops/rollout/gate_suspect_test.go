@@ -27,6 +27,24 @@ func TestGateWaitsForAnEmptyStart(t *testing.T) {
 	}
 }
 
+// A node that is missing messages repairs itself as soon as it notices that a dead peer is back.
+func TestGateWaitsUntilANodeNoticesThatItsPeerIsBack(t *testing.T) {
+	doubts := &nodes.Doubts{What: "2 of its replicas may lack messages; it waits until both other nodes serve"}
+	began := time.Unix(1000, 0)
+	for _, c := range []struct {
+		isPeerBack bool
+		after      time.Duration
+		isClosed   bool
+	}{{false, 0, false}, {true, 0, true}, {true, time.Minute, false}} {
+		health := []nodes.Health{{Node: "n1", Ready: true}, {Node: "n2", Ready: c.isPeerBack}, {Node: "n3", Ready: true, Doubts: doubts}}
+		wait := comparisonWait{since: began}
+		why, warning := wait.evaluate(health, "n2", false /* isStrict */, began.Add(c.after))
+		if (why != "") != c.isClosed || (!c.isClosed && warning != health[2].DescribeDoubts()) {
+			t.Errorf("%+v: closed for %q, warning %q", c, why, warning)
+		}
+	}
+}
+
 // The gate waits until the nodes have compared their replicas after an absence. If they cannot, it warns after a minute.
 func TestGateWaitsForAComparison(t *testing.T) {
 	health := []nodes.Health{{Node: "n1"}, {Node: "n3", IsComparing: true}}
