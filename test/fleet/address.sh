@@ -31,7 +31,7 @@ two_at_once_are_refused() {
 	ends 1 alice cluster apply --yes
 	said 'addresses of n2 and n3 in one run'
 	edit alice 's/private=10.88.0.1\([23]\)/private=10.88.0.\1/'
-	[[ $(certificates && state_of 1 2 3) == "$before" ]] || fail "a refused change has changed something"
+	is_same "$before" "$(certificates && state_of 1 2 3)" || fail "a refused change has changed something"
 	step "two new addresses at once are refused"
 }
 

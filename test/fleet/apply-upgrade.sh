@@ -67,7 +67,7 @@ older_programs() {
 	said "unibus-authcallout for n1 $level" 'knows levels up to 9'
 	ends 1 ann cluster apply --bin mixed "${units[@]}" --yes --overwrite
 	said "$level"
-	[[ $(state_of 1 2 3) == "$before" ]] || fail "a refused program has changed a node"
+	is_same "$before" "$(state_of 1 2 3)" || fail "a refused program has changed a node"
 
 	# The older unibusctl knows none of the guards.
 	sed '/^SHARE_1/d' "$work/nodes.env" >"$work/other.env"

@@ -61,7 +61,7 @@ older_directory() {
 	rm "$work/bob/cluster/nodes.env.seen"
 	ends 1 bob cluster apply --yes
 	said 'does not say what it has seen' --overwrite
-	[[ $(state_of 1 2 3) == "$before" ]] || fail "an older directory has changed a node"
+	is_same "$before" "$(state_of 1 2 3)" || fail "an older directory has changed a node"
 
 	ends 0 bob cluster fetch
 	grep -q streams=30 "$work/bob/cluster/nodes.env.before-fetch" || fail "the fetch has lost an edit"
@@ -136,7 +136,7 @@ renewed_and_rotated() {
 	stage 1 bob --yes
 	ends 1 bob pki renew --dir pki --inventory nodes.env --sys-seed secrets/sys.nk --all --yes
 	said 'would undo it'
-	[[ $(state_of 1 2 3) == "$before" ]] || fail "older keys have changed a node"
+	is_same "$before" "$(state_of 1 2 3)" || fail "older keys have changed a node"
 	step "renewals and rotations are no drift, and older keys do not undo them"
 }
 
@@ -147,7 +147,7 @@ refused_beforehand() {
 	edit bob 's/=fleet/=other/'
 	ends 1 bob cluster apply --yes
 	said 'the name of the cluster cannot change'
-	[[ $(state_of 1 2 3) == "$before" ]] || fail "a refused change has reached a node"
+	is_same "$before" "$(state_of 1 2 3)" || fail "a refused change has reached a node"
 
 	# A script that starts from a new checkout has no seen file.
 	copy_directory alice bob

@@ -113,7 +113,7 @@ operator_clock() {
 	before=$(state_of 1 2 3)
 	ends 1 alice pki renew --all --yes
 	said 'clock is 1h ahead of the nodes'
-	[[ $(state_of 1 2 3) == "$before" ]] || fail "a node was changed"
+	is_same "$before" "$(state_of 1 2 3)" || fail "a node was changed"
 	for n in 1 2; do mv "$work/n$n/root/usr/bin/date"{.real,}; done
 	ends 0 alice pki renew --all --yes
 	step "certificates are renewed only if most nodes agree with the operator's clock"

@@ -119,7 +119,7 @@ while_a_node_stops() {
 	power_off 2
 	within 60 ends 0 alice --direct user list
 	for i in "${!commands_that_ask[@]}"; do confirms_in_vain "op$i" 'n2|changed since that plan'; done
-	[[ $(state_of 1 3) == "$before" ]] || fail "a node was changed"
+	is_same "$before" "$(state_of 1 3)" || fail "a node was changed"
 	step "nothing changes under another run's lock, or after a node has stopped"
 }
 

@@ -29,15 +29,19 @@ all_have_loaded() {
 	for n in 1 2 3; do has_loaded "$n" "$1" || fail "n$n has not loaded $1"; done
 }
 
-# state_of N...: prints all that a command could change on these nodes.
+# state_of N...: prints all that a command could change on these nodes. The clock guard writes clock-reach.json itself
+# when another node is down.
 state_of() {
 	local n
 	for n; do
-		as_root "$n" 'find /etc/unibus /usr/sbin/unibus-* -type f -printf "%p %i %T@\n" | sort
+		as_root "$n" 'find /etc/unibus /usr/sbin/unibus-* -type f ! -name clock-reach.json -printf "%p %i %T@\n" | sort
 			curl -s http://127.0.0.1:8222/varz | grep config_load_time
 			systemctl show -P InvocationID unibus-nats unibus-authcallout unibus-membership'
 	done
 }
+
+# is_same BEFORE AFTER: compares two results of state_of, and prints any difference.
+is_same() { diff <(echo "$1") <(echo "$2") >&2; }
 
 write_inventory() {
 	laptop "$1" true

@@ -67,7 +67,7 @@ unwritable_paths() {
 	done
 	ends 1 alice deploy stage --yes
 	said 'cannot write'
-	[[ $(state_of 1 2 3) == "$before" ]] || fail "an unwritable path has reached a node"
+	is_same "$before" "$(state_of 1 2 3)" || fail "an unwritable path has reached a node"
 	step "paths that the unit cannot write change no node"
 }
 
