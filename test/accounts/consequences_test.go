@@ -108,12 +108,12 @@ func (w consequenceWorld) testAuditedGrants() {
 	}
 	flags := "--allow-publish " + strings.Join(patterns, " --allow-publish ")
 	w.run(w.Admin, "account grant shop wide %s", flags)
-	w.run(w.Admin, "--direct account grant shop wide --expires 2030-01-02T03:04:05Z")
-	want := "account shop, allow publish " + strings.Join(patterns, " ") + ", deny subscribe audit.>, at most 5 connections, until 2030-01-02T03:04:05Z; narrower"
+	w.run(w.Admin, "--direct account grant shop wide --expires 2090-01-02T03:04:05Z")
+	want := "account shop, allow publish " + strings.Join(patterns, " ") + ", deny subscribe audit.>, at most 5 connections, until 2090-01-02T03:04:05Z; narrower"
 	w.waitForOutcome("account.grant --user wide", want)
 	w.waitForOutcome("account.grant --user wide --access", want)
-	w.run(w.Admin, "user set wide --expires 2031-01-02T03:04:05Z")
-	w.waitForOutcome("user.set --user wide", "expiry 2031-01-02T03:04:05Z")
+	w.run(w.Admin, "user set wide --expires 2091-01-02T03:04:05Z")
+	w.waitForOutcome("user.set --user wide", "expiry 2091-01-02T03:04:05Z")
 	w.run(w.Admin, "audit verify")
 }
 

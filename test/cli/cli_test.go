@@ -439,7 +439,7 @@ func checkArgumentsHonored(t *testing.T, direct, api *adminMode) {
 		{"", "room members typed --json", 0, `"handle": "admin"`},
 		{"", "room set typed --max-age 0.5s", 2, "whole seconds only"},
 		{"", "room accept --auto-from user:nobody", 1, "no user nobody"},
-		{"", "user set typed --expires 2027-01-05T18:00Z --dry-run", 0, "2027-01-05T18:00:00Z"},
+		{"", "user set typed --expires 2090-01-05T18:00Z --dry-run", 0, "2090-01-05T18:00:00Z"},
 		{"", "user set typed --expires 2020-01-01 --dry-run", 1, "an expiry is in the future"},
 		{"", "user set typed --handle admin --dry-run", 1, "handle admin is taken"},
 		{`{"room":"typed","text":"a"}{"room":"typed","text":"b"}` + "\n" + `{"room":"typed","text":null}` + "\n" + strings.Repeat("x", 7<<20) + "\n" + `{"room":"typed","text":"whole"}`, "room pipe --json typed", 0, `"seq":1}`},
