@@ -52,7 +52,8 @@ func checkApplyAndExport(t *testing.T, y *adminMode) {
 		fmt.Fprintf(&text, "  file-%d: {members: {%s: owner, %s: writer, %s: reader until 2090-01-01, file-later: reader}}\n",
 			n, people[n].Name, people[(n+1)%users].Name, people[(n+2)%users].Name)
 	}
-	fmt.Fprintf(&text, "  file-alerts: {durable: true, members: {%s: owner}, hooks: {backup: {expires: 2090-01-01}}}\n", people[0].Name)
+	fmt.Fprintf(&text, "  file-alerts: {durable: true, members: {%s: owner}, hooks: {backup: {expires: %s}}}\n",
+		people[0].Name, time.Now().AddDate(1, 0, 0).Format(time.DateOnly))
 	file := write("access.yaml", text.String())
 	run(0, "nothing was changed", "apply", file)
 	run(1, "changes are needed", "apply", file, "--check")
