@@ -194,6 +194,7 @@ func (w *world) checkDeadLetters(t *testing.T) {
 }
 
 // A writer cannot make the nodes publish a dead letter for a message that is not an unfinished job, or publish one twice.
+// Nor do terminations with the impossible sequence number 0 delay a real one.
 func (w *world) checkForgedTerminations(t *testing.T) {
 	room := w.addRoom("forged", bus.Retention{})
 	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "jobs"}))(t)
@@ -207,7 +208,7 @@ func (w *world) checkForgedTerminations(t *testing.T) {
 	consumer := must(js.Consumer(timeout(t), "ROOM_forged", "shared-jobs"))(t)
 	nextStock(t, consumer)
 	bad := nextStock(t, consumer)
-	for _, seq := range []uint64{done, chat, waiting} {
+	for _, seq := range append(make([]uint64, 500), done, chat, waiting) {
 		tokens := strings.Split(bad.Reply(), ".")
 		tokens[5] = strconv.FormatUint(seq, 10)
 		check(t, js.Conn().Publish(strings.Join(tokens, "."), []byte("+TERM")))

@@ -140,11 +140,14 @@ func (s *Service) terminate(ctx context.Context, api serverAPI, t termination) e
 	// According to the server, the job isn't in progress: it is over, or was never delivered. Store nothing.
 	//
 	// "Over" includes a job that ran out of delivery attempts and is still waiting for its dead letter. A +TERM would
-	// erase the server's last trace of that job, and it would never get one. So forward the +TERM only if the job isn't
-	// waiting for one.
+	// erase the server's last trace of that job, and it would never get one. So forward the +TERM only if the dead letter
+	// exists, or the job has left the stream.
 	if t.seq <= finishedThrough(info) || t.seq > info.Delivered.Stream {
+		// The server rejects a lookup of message 0, and retrying that would delay the terminations of other rooms.
+		wasDelivered := t.seq > 0 && t.seq <= info.Delivered.Stream
+
 		isSettled, err := hasDeadLetter(ctx, api, t.queueID, t.seq)
-		if err == nil && !isSettled && t.seq <= info.Delivered.Stream {
+		if err == nil && !isSettled && wasDelivered {
 			isSettled, err = isJobRemoved(ctx, api, t.queueID, t.seq)
 		}
 		if isSettled {
