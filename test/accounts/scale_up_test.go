@@ -205,7 +205,7 @@ func repairTwoIncompleteReplicas(t *testing.T, allowsTTL bool) {
 	others := nodesBeside(holder)
 	l.run(3, "cluster gate", holder+" has the only complete copy of shop/EVENTS", "cluster refill "+others[0]+refill+holder)
 	l.run(0, "cluster gate --ignore-incomplete-replicas")
-	l.run(1, "cluster refill "+holder+refill+others[0]+" --yes", "nothing was copied")
+	l.run(1, "cluster refill "+holder+refill+others[0]+" --yes", "is not a safe source")
 	for _, node := range others {
 		l.run(0, "cluster refill "+node+refill+holder+" --yes", node+" has the same messages in shop/EVENTS as "+holder)
 	}

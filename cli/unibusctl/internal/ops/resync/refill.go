@@ -226,11 +226,10 @@ func (r *nodeRepair) requirePeersReady(ctx context.Context, node string) error {
 
 		// In a check that the timeout cut short, healthy nodes also appear to be down.
 		if !n.Reached && nodes.IsDoneOrExpired(ctx) {
-			return bus.E(bus.Unavailable, "the time limit ran out before the other nodes could be checked, so %s was not refilled", node).
+			return bus.E(bus.Unavailable, "the time limit ran out before the nodes other than %s could be checked", node).
 				WithHint("repeat the command with a longer --timeout")
 		}
-		return bus.E(bus.Unavailable, "a refill copies a node's data from the other nodes, but "+
-			"node %s is not ready, so %s cannot be refilled: %s", name, node, n.Error).
+		return bus.E(bus.Unavailable, "a refill of %s needs both other nodes, but node %s is not ready: %s", node, name, n.Error).
 			WithHint("unibusctl cluster status")
 	}
 	return nil
@@ -334,10 +333,7 @@ func checkReplicasLost(
 			func(f sys.StoreFault) bool { return f.Kind == sys.FaultMissingStream && f.Stream == name })
 		hasWorkingReplica := hasReplica && !isBroken
 		if !answered || peerCount < stream.Replicas-1 || hasWorkingReplica {
-			return bus.E(bus.Unavailable,
-				"node %s did not answer in time when asked about stream %s. The node's data may be intact, so its store was not changed",
-				node, name).
-				WithHint("repeat the command when the cluster is less busy")
+			return errNoAnswerAbout(node, name)
 		}
 	}
 	return nil
@@ -370,4 +366,10 @@ func collectDifferences(node string, comparisons []replica.Comparison) (refillRe
 		}
 	}
 	return result, nil
+}
+
+// errNoAnswerAbout returns the error for a node that didn't report on its replica of the named stream.
+func errNoAnswerAbout(node, name string) error {
+	return bus.E(bus.Unavailable, "node %s did not answer in time when asked about stream %s. Its replica may be intact", node, name).
+		WithHint("repeat the command when the cluster is less busy")
 }

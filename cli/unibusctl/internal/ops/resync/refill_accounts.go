@@ -193,10 +193,7 @@ func checkComparedWithPeers(node string, s bus.AppStream, c compare.AppCompariso
 			"but only the replicas on %s could be compared", c.Stream,
 			strings.Join(c.Nodes, " and ")).WithHint("unibusctl account show %s", s.Account)
 	case !slices.Contains(c.Nodes, node) && !isStuck:
-		return bus.E(bus.Unavailable, "node %s did not answer in time when asked about stream %s. The node's data may be intact, "+
-			"so its store was not changed",
-			node, c.Stream).
-			WithHint("repeat the command when the cluster is less busy")
+		return errNoAnswerAbout(node, c.Stream)
 	}
 	return nil
 }

@@ -35,8 +35,7 @@ func differencesFromSource(source, node string, c compare.AppComparison) (toRepa
 		case d.Holder == source, d.Node == node, isBehindSource: // the copy brings node messages that it lacks
 			toRepair = append(toRepair, d)
 		case d.Node == "", d.Node == source: // source is missing messages, or it is unclear which replica is
-			return nil, bus.E(bus.Conflict, "nothing was copied from node %s, because that node's replica of stream %s may be "+
-				"incomplete too: %s",
+			return nil, bus.E(bus.Conflict, "node %s is not a safe source, because its replica of stream %s may be incomplete too: %s",
 				source, c.Stream, d.Found).
 				WithHint("unibusctl cluster check --deep")
 		}
@@ -56,8 +55,9 @@ func (s *streamRefill) findStreamDamageWithRetry(ctx context.Context) (refillRes
 	var log rollout.WaitLog
 	var deadline time.Time
 	for {
+		began := s.Now()
 		result, err := s.findStreamDamage(ctx)
-		if deadline.IsZero() { // the first attempt may have waited for a long copy
+		if deadline.IsZero() || s.Now().Sub(began) > sourceRetryTimeout { // any attempt may wait for a long copy
 			deadline = s.Now().Add(sourceRetryTimeout)
 		}
 		if !mayRetry || bus.CodeOf(err) != bus.Unavailable ||

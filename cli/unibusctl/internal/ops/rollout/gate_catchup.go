@@ -53,7 +53,7 @@ func catchUpStatus(node string, faultsByNode map[string][]sys.StoreFault) (backl
 	faults, answered := faultsByNode[node]
 	if !answered {
 		return "", bus.E(bus.Unavailable, "nats-server on %s is not running, so its JetStream store can't be checked. "+
-			"The store may be intact, and was not erased", node).
+			"The store may be intact", node).
 			WithHint("on %s: systemctl start unibus.target; then the same command", node)
 	}
 
@@ -78,7 +78,7 @@ func (g *HealthGate) WaitForAppReplica(ctx context.Context, id copyprogress.Repl
 			reason = "the servers do not answer: " + err.Error()
 		}
 		if reason != "" {
-			return false, bus.E(bus.Unavailable, "%s. The JetStream store on node %s may be intact, so it was not erased",
+			return false, bus.E(bus.Unavailable, "%s. The JetStream store on node %s can't be checked, and may be intact",
 				reason, id.Node).WithHint("unibusctl cluster status")
 		}
 
