@@ -1,7 +1,6 @@
 package rollout
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -53,13 +52,14 @@ func (g *HealthGate) checkComparisons(ctx context.Context, status readinessStatu
 //
 //   - A node has suspect replicas (which may be missing messages), and asks the others to wait. With isStrict, it
 //     needn't ask. Otherwise suspect replicas only cause a warning.
-//   - A node is still comparing its replicas with its peers'. After comparisonTimeout, that becomes a warning.
+//   - A node is still comparing its replicas with its peers', or is about to because a peer has just returned. After
+//     comparisonTimeout, that becomes a warning.
 func (w *comparisonWait) evaluate(health []nodes.Health, exceptNode string, isStrict bool, now time.Time) (waitReason, warning string) {
 	if waitReason, warning = checkSuspectReplicas(health, exceptNode, isStrict); waitReason != "" {
 		return waitReason, ""
 	}
 
-	// Find the first node that is still comparing. It decides the result, and all nodes share one timer.
+	// Find the first node that hasn't finished comparing. It decides the result, and all nodes share one timer.
 	areAllReady := nodes.CountReady(health) == len(health)
 	for _, n := range health {
 		// A node stops asking the others to wait while a peer is down, and needs a few seconds to notice that it is back.
@@ -70,8 +70,11 @@ func (w *comparisonWait) evaluate(health []nodes.Health, exceptNode string, isSt
 			continue
 		case w.since.IsZero(): // the wait begins
 			w.since = now
-		case now.Sub(w.since) >= comparisonTimeout:
-			return "", cmp.Or(warning, n.Node+" has not been able to compare all its replicas with those of the other nodes") // stop waiting
+		case now.Sub(w.since) < comparisonTimeout: // the wait continues
+		case n.Doubts != nil:
+			return "", n.DescribeDoubts()
+		default:
+			return "", n.Node + " has not been able to compare all its replicas with those of the other nodes"
 		}
 		return n.Node + " compares its replicas with those of the other nodes", "" // keep waiting
 	}

@@ -1,6 +1,7 @@
 package rollout
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -42,6 +43,16 @@ func TestGateWaitsUntilANodeNoticesThatItsPeerIsBack(t *testing.T) {
 		if (why != "") != c.isClosed || (!c.isClosed && warning != health[2].DescribeDoubts()) {
 			t.Errorf("%+v: closed for %q, warning %q", c, why, warning)
 		}
+	}
+}
+
+// One node's suspect replicas must not hide that another node couldn't compare its own.
+func TestGateWarnsOfTheNodeThatItStoppedWaitingFor(t *testing.T) {
+	health := []nodes.Health{{Node: "n2", Doubts: &nodes.Doubts{What: "2 of its replicas may lack messages"}}, {Node: "n3", IsComparing: true}}
+	wait := comparisonWait{since: time.Unix(1000, 0)}
+	why, warning := wait.evaluate(health, "n1", false /* isStrict */, wait.since.Add(time.Minute))
+	if why != "" || !strings.HasPrefix(warning, "n3 has not been able to compare") {
+		t.Errorf("closed for %q, warning %q", why, warning)
 	}
 }
 
