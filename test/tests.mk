@@ -163,6 +163,7 @@ needs-manual: site
 	@mkdir -p $(BIN)/pictures
 
 # The long targets run two scenarios at once, so build their packages first, in the directory that cluster.Make uses.
+# Only they set TESTED_SERVER.
 needs-fleet: fleet-base
 	$(call want,sshfs)
 	@$(if $(TESTED_SERVER),$(MAKE) --no-print-directory package BIN=$(BIN)/scripts WITH_SERVER='$(TESTED_SERVER)')

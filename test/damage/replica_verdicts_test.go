@@ -194,6 +194,15 @@ func TestOverdueReplica(t *testing.T) {
 	w.Resume(follower)
 	w.WaitHealthy(cluster.StartTimeout)
 
+	cluster.WaitFor(t, time.Minute, "both replicas to have a message", func() error {
+		timely, _, err1 := replicaOn(t, w, 1, "ops")
+		late, _, err2 := replicaOn(t, w, follower, "ops")
+		if timely.Messages == 0 || late.Messages == 0 {
+			return errors.Join(fmt.Errorf("n1 has %+v, and the follower %+v", timely, late), err1, err2)
+		}
+		return nil
+	})
+
 	isOverdue := func() error {
 		timely, _, err1 := replicaOn(t, w, 1, "ops")
 		late, _, err2 := replicaOn(t, w, follower, "ops")

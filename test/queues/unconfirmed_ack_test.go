@@ -70,7 +70,9 @@ func TestTermOfARemovedJobIsConfirmed(t *testing.T) {
 
 	publish(t, room, "other", "this displaces the job")
 	waitForQueue(t, queue, "no jobs", isDrained)
-	if err := job.Term(t.Context(), "not an image"); bus.CodeOf(err) == bus.Unavailable {
+
+	// If a progress report was late, the worker asks after all, finds the job gone, and reports a conflict.
+	if err := job.Term(t.Context(), "not an image"); err != nil && bus.CodeOf(err) != bus.Conflict {
 		t.Error(err)
 	}
 }

@@ -86,6 +86,16 @@ func TestSuspectLeaderWaitsForAReplicaThatIsBeingCopied(t *testing.T) {
 			t.Errorf("the replica on n3 is %s, and the successors are %v, want %v", state, got, want)
 		}
 	}
+
+	// The counts show a copy even if the peer reports nothing about its replica.
+	counts := suspect.Comparison{
+		Local: suspect.History{{Counts: suspect.Counts{LastSeq: 10}}},
+		Peers: []suspect.Peer{{Node: "n3", History: suspect.History{{Counts: suspect.Counts{LastSeq: 4, IsBehind: true}}}}},
+	}
+	n := &Node{cfg: Config{Node: "n1", Now: time.Now}}
+	if got := n.chooseSuccessorsLocked(orders, counts, true /* isSuspect */); !slices.Equal(got, []string{"n2"}) {
+		t.Errorf("n3 is catching up, and the successors are %v, want only n2", got)
+	}
 }
 
 // With two damaged nodes no single one is to blame, and the warning must not disappear.

@@ -131,7 +131,7 @@ func (c Comparison) FullerPeer() string {
 }
 
 // IsCatchingUp reports whether the newest counts show that the replica on a peer isn't current, and hasn't reached the
-// end of the local one. During an election no replica is current, so that alone would say nothing.
+// end of the local one. IsBehind alone isn't enough, because every replica has it during an election.
 func (c Comparison) IsCatchingUp(node string) bool {
 	return len(c.Local) > 0 && c.anyPeer(func(p Peer) bool {
 		return p.Node == node && p.History.Newest().IsBehind && p.History.Newest().LastSeq < c.Local.Newest().LastSeq
