@@ -49,7 +49,7 @@ within() {
 	shift
 	until "$@" >"$work/said" 2>&1; do
 		((SECONDS < end)) || fail "not in time: $*: $(<"$work/said")"
-		read -r -t 0.2 <> <(:) || true
+		sleep 0.2
 	done
 }
 

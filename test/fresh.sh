@@ -23,7 +23,7 @@ await() {
 	local end=$((SECONDS + 300))
 	until grep -qF -- "$2" "$1"; do
 		((SECONDS < end)) || fail "no \"$2\" in: $(<"$1")"
-		read -r -t 0.2 <> <(:) || true
+		sleep 0.2
 	done
 }
 

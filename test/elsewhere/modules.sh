@@ -18,7 +18,7 @@ heard() {
 	local pid=$! end=$((SECONDS + 55))
 	until grep -qx 'hello: hi all' "$work/said" 2>/dev/null; do
 		((SECONDS < end)) || fail "the program says: $(<"$work/said")"
-		read -r -t 0.2 <> <(:) || true
+		sleep 0.2
 	done
 	kill "$pid" || fail "the program ends by itself: $(<"$work/said")"
 	wait "$pid" || true

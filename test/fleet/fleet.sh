@@ -122,7 +122,7 @@ within() {
 	shift
 	until out=$("$@" 2>&1); do
 		((SECONDS < end)) || { echo "$out" >&2; fail "not in time: $*"; }
-		read -r -t 0.5 <> <(:) || true
+		sleep 0.5
 	done
 }
 
@@ -315,7 +315,7 @@ comes_up() {
 	local end=$((SECONDS + 270))
 	until on "$1" true 2>/dev/null; do
 		((SECONDS < end)) && kill -0 "${pids[$1]}" 2>/dev/null || return 1
-		read -r -t 0.5 <> <(:) || true
+		sleep 0.5
 	done
 }
 

@@ -27,14 +27,12 @@ joins() {
 	as "$1" "${words[@]}" >"$work/said" 2>&1 || fail "$1 cannot join: $(<"$work/said")"
 }
 
-pause() { read -r -t "$1" <> <(:) || true; }
-
 # count NAME: prints NAME-1, NAME-2 and so on, ten a second, until the file stop exists.
 count() {
 	local i=0
 	until [[ -e $work/stop || ! -d $work ]]; do
 		echo "$1-$((++i))"
-		pause 0.1
+		sleep 0.1
 	done
 }
 
@@ -118,7 +116,7 @@ grow() {
 	# Carol starts a new command for each message, with the addresses that her profile has then.
 	count carol | while read -r text && [[ ! -e $work/stop ]]; do
 		as carol unibusctl pub ops "$text" >/dev/null 2>>"$work/repeater.err" && echo "$text"
-		pause 1
+		sleep 1
 	done >"$work/repeated" &
 	repeater=$!
 	goes_on

@@ -153,7 +153,7 @@ kill_when() {
 	run=$!
 	until [[ -s $work/init.log ]] && "$@"; do
 		kill -0 "$run" 2>/dev/null || fail "ended before $*: $(<"$work/init.log")"
-		read -r -t 0.02 <> <(:) || true
+		sleep 0.02
 	done
 	kill -KILL -- "-$(<"$work/init.pid")"
 	! wait "$run" || fail "was not killed at $*"

@@ -39,7 +39,7 @@ start_traffic() {
 			number=$((number + 1))
 			! in_shop pub --jetstream orders.new "order $number" || echo "order $number" >>"$work/acknowledged"
 			at_site pub --jetstream sales.store7.till "sale $number" || true
-			read -r -t 2 <> <(:) || true
+			sleep 2
 		done
 		echo "$number" >"$work/stopped"
 	) >"$work/traffic.log" 2>&1 &
