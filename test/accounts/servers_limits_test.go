@@ -22,7 +22,7 @@ import (
 // An account that has filled its disk, memory, streams, consumers and connections, and floods the JetStream API, stops no login,
 // revoke or existing room. At full size it has 1,000 consumers. The log has the figures of the threat model.
 func TestFullAccountStopsNothing(t *testing.T) {
-	tier.Long(t, tier.Timed)
+	tier.Long(t, tier.Timed, tier.Alone) // the floods saturate the machine
 	t.Parallel()
 	const streams, connections = 20, 40
 	consumers := 5
