@@ -63,6 +63,9 @@ func findEnds(before bus.UserAccess, state access.State) (ends []string) {
 		}
 	}
 	for _, h := range before.Seen.Hooks {
+		if h.SeenThrough != "" {
+			continue // a machine user's read token depends on that user's access, and is checked with that user
+		}
 		held, _ := access.HeldSince(state, u.Key, access.Right{Room: h.Room}, h.Secrets[0].MadeAt)
 		if room, _, _ := state.Room(h.Room); h.Reads && !h.Stopped && (!held || room.Status != bus.RoomActive) {
 			ends = append(ends, "read token "+string(h.Handle))
