@@ -26,7 +26,9 @@ const (
 	subscribeInbox
 	subscribeOther
 
-	allRights = subscribeOther<<1 - 1
+	allRights       = subscribeOther<<1 - 1
+	publishRights   = publishOrder | publishCancel | publishOther
+	subscribeRights = allRights &^ publishRights
 )
 
 var sampleSubjects = [...]string{"publish orders.new", "publish orders.cancel", "publish x", "subscribe hr.pay", "subscribe _INBOX.1", "subscribe x"}
@@ -102,6 +104,16 @@ func (t terms) limitedBy(other terms) terms {
 
 func (t terms) or(other terms) terms {
 	return terms{t.rights | other.rights, max(t.connections, other.connections)}
+}
+
+// isWithinEither reports whether a and b justify t. unibus doesn't piece a pattern together from two grants, so one of them
+// must allow all that t publishes, and one all that it subscribes to. Only full access justifies full access.
+func (t terms) isWithinEither(a, b terms) bool {
+	isAllowedByOne := func(rights rightSet) bool { return rights&^a.rights == 0 || rights&^b.rights == 0 }
+	if t.rights == allRights && !isAllowedByOne(allRights) {
+		return false
+	}
+	return a.or(b).covers(t) && isAllowedByOne(t.rights&publishRights) && isAllowedByOne(t.rights&subscribeRights)
 }
 
 func (t terms) String() string {
@@ -231,7 +243,7 @@ func (s shopAccess) prolongsUnnamed(req grantRequest) bool {
 		for _, group := range []role{s.byGroup, none} {
 			was, is := s.at(p.until), next.at(p.until)
 			was.byGroup, is.byGroup = group, group
-			if p.until < req.until && !allowed.or(was.terms()).covers(is.terms()) {
+			if p.until < req.until && !is.terms().isWithinEither(allowed, was.terms()) {
 				return true
 			}
 		}
