@@ -35,7 +35,7 @@ var departures = []struct {
 
 // Limits are raised and interest consumers are added while a node is stopped, crashed or emptied. No replica comes back incomplete.
 func TestCatchUpRunKeepsReplicasComplete(t *testing.T) {
-	tier.Long(t, tier.Timed) // on a busy machine, the run's three seconds aren't enough
+	tier.Long(t, tier.Timed) // on a busy machine, the run's attempts may all time out
 	t.Parallel()
 	s := startShortSite(t, cluster.Options{})
 

@@ -31,6 +31,9 @@ const (
 	SlowLoad    Result = "slow_load"
 	Interrupted Result = "interrupted"
 	Failed      Result = "failed"
+
+	// behindLeader is a timeout after the server had found the metadata leader. It is recorded as TimedOut.
+	behindLeader Result = "behind_leader"
 )
 
 // Reason explains to an operator why a start with this result is unprotected.

@@ -16,10 +16,13 @@ import (
 
 const (
 	// maxRaftGroups is the most replicated streams and consumers for which a run is worth trying. A larger store isn't
-	// current within routeTimeout, and would only be loaded twice.
+	// current within routeTimeout, and would only be loaded again.
 	maxRaftGroups = 300
 	// retryInterval is how long runs are skipped after one has failed, so that a crash loop doesn't get slower.
 	retryInterval = time.Minute
+	// attemptWindow is how long after a run's start another attempt may begin. A small store gets three attempts, and
+	// one that is slow to load gets only one.
+	attemptWindow = 8 * time.Second
 	// dialTimeout limits the search for another running node.
 	dialTimeout = 2 * time.Second
 )
@@ -62,7 +65,7 @@ func (r Run) Do(ctx context.Context) (err error) {
 		r.save(record{Result: Interrupted, FailedAt: began})
 
 		rec = record{}
-		if rec.Result, err = r.runServer(ctx); rec.Result != Current {
+		if rec.Result, err = r.runAttempts(ctx); rec.Result != Current {
 			rec.FailedAt = time.Now() // not began, because a slow run can take all of retryInterval
 		}
 	}
@@ -76,6 +79,23 @@ func (r Run) Do(ctx context.Context) (err error) {
 			"result", rec.Result, "why", rec.Result.Reason(), "took", took)
 	}
 	return err
+}
+
+// runAttempts runs the server, and starts it again if it only needs more time. The server needs two heartbeats from the
+// metadata leader, and an idle leader's heartbeats can be two seconds apart, so routeTimeout is often too short. A
+// restart resets the election timers that limit routeTimeout, and keeps what the server has received.
+func (r Run) runAttempts(ctx context.Context) (Result, error) {
+	began := time.Now()
+	for {
+		result, err := r.runServer(ctx)
+		if result != behindLeader {
+			return result, err
+		}
+		if time.Since(began) > attemptWindow {
+			return TimedOut, nil
+		}
+		r.Log.Info("restarting the server of the catch-up run, because it hasn't applied all the metadata yet")
+	}
 }
 
 // reasonToSkip returns why there should be no run, or "" if there should be one. failedAt is when the last run

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"os/exec"
@@ -114,7 +115,12 @@ func waitForMetadata(ctx context.Context, portsDir string) Result {
 		monitorURL = readMonitorURL(portsDir)
 		return monitorURL != ""
 	})
-	isCurrent := func(ctx context.Context) bool { return isMetadataCurrent(ctx, monitorURL) }
+
+	hasFoundLeader := false
+	isCurrent := func(ctx context.Context) bool {
+		hasFoundLeader = hasFoundLeader || knowsMetadataLeader(ctx, monitorURL)
+		return isMetadataCurrent(ctx, monitorURL)
+	}
 
 	switch {
 	case hasLoaded && pollFor(ctx, routeTimeout, healthInterval, isCurrent):
@@ -125,6 +131,8 @@ func waitForMetadata(ctx context.Context, portsDir string) Result {
 		return Interrupted
 	case !hasLoaded:
 		return SlowLoad
+	case hasFoundLeader:
+		return behindLeader
 	}
 	return TimedOut
 }
@@ -162,16 +170,34 @@ func readMonitorURL(portsDir string) string {
 }
 
 func isMetadataCurrent(ctx context.Context, monitorURL string) bool {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, monitorURL+"/healthz?js-meta-only=true", nil)
+	_, ok := get(ctx, monitorURL+"/healthz?js-meta-only=true")
+	return ok
+}
+
+func knowsMetadataLeader(ctx context.Context, monitorURL string) bool {
+	var report struct {
+		Meta struct {
+			Leader string `json:"leader"`
+		} `json:"meta_cluster"`
+	}
+	body, ok := get(ctx, monitorURL+"/jsz")
+	return ok && json.Unmarshal(body, &report) == nil && report.Meta.Leader != ""
+}
+
+// get requests a monitoring endpoint, and reports whether it responded with status 200.
+func get(ctx context.Context, url string) (body []byte, ok bool) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
-		return false
+		return nil, false
 	}
 
 	// Use no proxy, and leave no connection open that could delay the server's shutdown.
 	response, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(request)
 	if err != nil {
-		return false
+		return nil, false
 	}
-	_ = response.Body.Close()
-	return response.StatusCode == http.StatusOK
+	defer response.Body.Close() //nolint:errcheck // it is only read
+
+	body, err = io.ReadAll(response.Body)
+	return body, err == nil && response.StatusCode == http.StatusOK
 }
