@@ -88,7 +88,8 @@ func startNetwork(t testing.TB, subnet, nodes int) *network {
 // create sets up a bridge, and for each node a network namespace that is connected to the bridge by a veth pair.
 func (nw *network) create(nodes int) error {
 	for _, args := range [][]string{
-		{"link", "add", nw.bridge(), "type", "bridge"},
+		// Without its own hardware address, a bridge borrows that of a port, and changes it when that port is cut.
+		{"link", "add", nw.bridge(), "address", "02:00:00:00:00:fe", "type", "bridge"},
 		{"addr", "add", nw.host(Outside) + "/24", "dev", nw.bridge()},
 		{"link", "set", nw.bridge(), "up"},
 	} {
@@ -138,8 +139,10 @@ func (nw *network) host(i int) string {
 // that it receives from them. With CutBoth, this process can't reach the node either.
 func (nw *network) cut(i int, how Cut) error {
 	switch how {
-	case CutBoth: // detach the node from the bridge, so that it doesn't see its link go down
-		return runIP("link", "set", nw.vethName(i), "nomaster")
+	case CutBoth:
+		// Detach the node from the bridge, so that it doesn't see its link go down. With ARP, the detached link would
+		// respond for this process's address, and accept the node's packets.
+		return runIP("link", "set", nw.vethName(i), "nomaster", "arp", "off")
 	case CutOut:
 		return nw.forEachPeer(i, func(j int) error { return nw.blackhole("add", i, j) })
 	case CutIn:
@@ -152,7 +155,7 @@ func (nw *network) cut(i int, how Cut) error {
 func (nw *network) heal(i int, how Cut) error {
 	switch how {
 	case CutBoth:
-		return runIP("link", "set", nw.vethName(i), "master", nw.bridge())
+		return runIP("link", "set", nw.vethName(i), "master", nw.bridge(), "arp", "on")
 	case CutOut:
 		return nw.forEachPeer(i, func(j int) error { return nw.blackhole("del", i, j) })
 	case CutIn:

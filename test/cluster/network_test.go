@@ -74,6 +74,52 @@ func TestNetworkCutAndHeal(t *testing.T) {
 	}
 }
 
+// Nothing that an isolated node sends reaches this process, but the other node's packets still do.
+func TestCutAlsoIsolatesANodeFromThisProcess(t *testing.T) {
+	requireNamespaces(t)
+	w := startNetwork(t, (ReservePorts(t)-firstBlock)/blockSize, 2)
+	listener, err := net.ListenPacket("udp", net.JoinHostPort(w.host(Outside), "0"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = listener.Close() }()
+
+	send := func(from int, text string) error {
+		conn, err := w.dial(t.Context(), from, "udp", listener.LocalAddr().String())
+		if err != nil {
+			return err
+		}
+		_, err = conn.Write([]byte(text))
+		return errors.Join(err, conn.Close())
+	}
+	wantReceived := func(want string) {
+		t.Helper()
+		buf := make([]byte, 100)
+		_ = listener.SetReadDeadline(time.Now().Add(Patience))
+		if n, _, err := listener.ReadFrom(buf); err != nil || string(buf[:n]) != want {
+			t.Fatalf("received %q and %v, want %q", buf[:n], err, want)
+		}
+	}
+
+	for isolated, other := range map[int]int{1: 2, 2: 1} {
+		// The nodes learn the bridge's hardware address before the cut.
+		for _, node := range []int{isolated, other} {
+			if err := send(node, "before"); err != nil {
+				t.Fatal(err)
+			}
+			wantReceived("before")
+		}
+
+		if err := errors.Join(w.cut(isolated, CutBoth), send(isolated, "isolated"), send(other, "other")); err != nil {
+			t.Fatal(err)
+		}
+		wantReceived("other")
+		if err := w.heal(isolated, CutBoth); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
 // A killed test leaves its network behind. The next test removes it.
 func TestStaleNetworkIsRemoved(t *testing.T) {
 	requireNamespaces(t)
