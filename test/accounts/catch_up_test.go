@@ -2,6 +2,7 @@ package accounts
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -165,6 +166,12 @@ func (s shortSite) changeDuringAbsence(round int) nodeReturn {
 	departure.leave(s, node)
 	changeAndPublish(t, streams, 10)
 	r := s.watchReturn(node, js)
+	eventually(t, "the node to run all streams and consumers", func(ctx context.Context) error {
+		if got, want := s.countRaftGroups(ctx, node), s.countRaftGroups(ctx, other); got != want || want == 0 {
+			return fmt.Errorf("it runs %d of %d", got, want)
+		}
+		return nil
+	})
 
 	// Nothing has been repaired yet, because the node isn't restarted until waitHealthy.
 	for _, c := range streams {
@@ -182,6 +189,14 @@ func (s shortSite) changeDuringAbsence(round int) nodeReturn {
 
 	s.waitHealthy()
 	return r
+}
+
+// countRaftGroups returns how many of the account's replicated streams and consumers a node runs, or 0 if it doesn't respond.
+func (s shortSite) countRaftGroups(ctx context.Context, node int) int {
+	var groupsByAccount map[string]map[string]any
+	body, _ := s.Monitor(ctx, node, "/raftz?acc=APP_shop")
+	_ = json.Unmarshal(body, &groupsByAccount)
+	return len(groupsByAccount["APP_shop"])
 }
 
 // watchReturn starts a stopped node, and watches the other nodes through js until its server has caught up.

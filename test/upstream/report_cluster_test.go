@@ -120,6 +120,20 @@ func (c reportCluster) kill(server int) {
 	_ = c.cmds[server].Wait() // it reports the signal
 }
 
+// readMonitor decodes the response of a server's monitoring endpoint into result.
+func (c reportCluster) readMonitor(ctx context.Context, server int, path string, result any) error {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+c.address(monitorPorts+server)+path, nil)
+	if err != nil {
+		return err
+	}
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = response.Body.Close() }()
+	return json.NewDecoder(response.Body).Decode(result)
+}
+
 // replicaState is what a server has of a stream.
 type replicaState struct {
 	Messages int `json:"messages"`
@@ -129,16 +143,6 @@ type replicaState struct {
 
 // readReplica reads a server's own state of a stream from its /jsz.
 func (c reportCluster) readReplica(ctx context.Context, server int, stream string) (replicaState, error) {
-	url := "http://" + c.address(monitorPorts+server) + "/jsz?streams=true&config=true"
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
-	if err != nil {
-		return replicaState{}, err
-	}
-	response, err := http.DefaultClient.Do(request)
-	if err != nil {
-		return replicaState{}, err
-	}
-	defer func() { _ = response.Body.Close() }()
 	var jsz struct {
 		Accounts []struct {
 			Streams []struct {
@@ -148,7 +152,7 @@ func (c reportCluster) readReplica(ctx context.Context, server int, stream strin
 			} `json:"stream_detail"`
 		} `json:"account_details"`
 	}
-	if err := json.NewDecoder(response.Body).Decode(&jsz); err != nil {
+	if err := c.readMonitor(ctx, server, "/jsz?streams=true&config=true", &jsz); err != nil {
 		return replicaState{}, err
 	}
 	for _, account := range jsz.Accounts {

@@ -81,17 +81,21 @@ func (r Run) Do(ctx context.Context) (err error) {
 	return err
 }
 
-// runAttempts runs the server, and starts it again if it only needs more time. The server needs two heartbeats from the
-// metadata leader, and an idle leader's heartbeats can be two seconds apart, so routeTimeout is often too short. A
-// restart resets the election timers that limit routeTimeout, and keeps what the server has received.
+// runAttempts runs the server, and starts it again if it only needs more time.
+//
+// A server that has missed changes needs two heartbeats from the metadata leader. They can be two seconds apart, so
+// routeTimeout is often too short. A restart resets the election timers that limit routeTimeout. The server keeps the
+// changes that it has received, and then needs only one heartbeat.
 func (r Run) runAttempts(ctx context.Context) (Result, error) {
 	began := time.Now()
 	for {
 		result, err := r.runServer(ctx)
-		if result != behindLeader {
+		switch {
+		case result != behindLeader:
 			return result, err
-		}
-		if time.Since(began) > attemptWindow {
+		case ctx.Err() != nil:
+			return Interrupted, nil
+		case time.Since(began) > attemptWindow:
 			return TimedOut, nil
 		}
 		r.Log.Info("restarting the server of the catch-up run, because it hasn't applied all the metadata yet")

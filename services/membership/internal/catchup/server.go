@@ -2,14 +2,10 @@ package catchup
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"net/http"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
 	"syscall"
 	"time"
@@ -20,10 +16,12 @@ import (
 const (
 	// loadTimeout is how long the server may take to load its store and open its listeners.
 	loadTimeout = time.Minute
-	// routeTimeout is how long the server may run after that. Never raise it to 4 seconds, nats-server's shortest
-	// election timeout. The server's streams hear no leader during the run, so they would then raise their Raft terms,
-	// and the healthy leaders would step down after the real start.
-	routeTimeout = 3 * time.Second
+	// routeTimeout is how long the server may run after that, and replayTimeout how much longer if it is still replaying
+	// its metadata. Keep their sum below 4 seconds, nats-server's shortest election timeout. The server's streams hear no
+	// leader during the run, so they would then raise their Raft terms, and the healthy leaders would step down after the
+	// real start.
+	routeTimeout  = 3 * time.Second
+	replayTimeout = 700 * time.Millisecond
 	// stopTimeout is how long the server may take to exit after SIGTERM, before it is killed.
 	stopTimeout = 15 * time.Second
 	// guardTimeout is how long the guard may take to return after the server has exited. It may hang on a faulty disk.
@@ -79,10 +77,10 @@ func (r Run) runServer(ctx context.Context) (Result, error) {
 		exited <- server.Wait()
 		cancel(errServerExited)
 	}()
-	result := waitForMetadata(ctx, portsDir)
+	m := &monitor{portsDir: portsDir}
+	result := waitForMetadata(ctx, m)
 
-	// Signals fail only if the server has already exited.
-	_ = server.Process.Signal(syscall.SIGTERM)
+	r.stopServer(ctx, server.Process, m)
 	defer time.AfterFunc(stopTimeout, func() { _ = server.Process.Kill() }).Stop()
 	if err := <-exited; err != nil {
 		return Failed, fmt.Errorf("%w: %w", ErrUncleanExit, err)
@@ -107,23 +105,12 @@ func (r Run) startGuard(pid int) (wait func()) {
 	}
 }
 
-// waitForMetadata waits until the starting server, which lists its ports in portsDir, has applied the cluster's
-// current metadata.
-func waitForMetadata(ctx context.Context, portsDir string) Result {
-	monitorURL := ""
-	hasLoaded := pollFor(ctx, loadTimeout, pollInterval, func(context.Context) bool {
-		monitorURL = readMonitorURL(portsDir)
-		return monitorURL != ""
-	})
-
-	hasFoundLeader := false
-	isCurrent := func(ctx context.Context) bool {
-		hasFoundLeader = hasFoundLeader || knowsMetadataLeader(ctx, monitorURL)
-		return isMetadataCurrent(ctx, monitorURL)
-	}
+// waitForMetadata waits until the starting server has applied the cluster's current metadata.
+func waitForMetadata(ctx context.Context, m *monitor) Result {
+	hasLoaded := pollFor(ctx, loadTimeout, pollInterval, func(context.Context) bool { return m.isListening() })
 
 	switch {
-	case hasLoaded && pollFor(ctx, routeTimeout, healthInterval, isCurrent):
+	case hasLoaded && pollFor(ctx, routeTimeout, healthInterval, m.isMetadataCurrent):
 		return Current
 	case errors.Is(context.Cause(ctx), errServerExited):
 		return Failed
@@ -131,10 +118,26 @@ func waitForMetadata(ctx context.Context, portsDir string) Result {
 		return Interrupted
 	case !hasLoaded:
 		return SlowLoad
-	case hasFoundLeader:
+	case m.hasFoundLeader:
 		return behindLeader
 	}
 	return TimedOut
+}
+
+// stopServer tells the server to exit. If it is still replaying its metadata after replayTimeout, it is killed, because
+// a clean stop would then save the metadata without some consumers, and the server would never get them back.
+func (r Run) stopServer(ctx context.Context, server *os.Process, m *monitor) {
+	if errors.Is(context.Cause(ctx), errServerExited) {
+		return
+	}
+
+	// Signals fail only if the server has already exited.
+	if pollFor(context.WithoutCancel(ctx), replayTimeout, healthInterval, m.canStopCleanly) {
+		_ = server.Signal(syscall.SIGTERM)
+		return
+	}
+	r.Log.Warn("killing the server of the catch-up run, because it may still be replaying its metadata")
+	_ = server.Kill()
 }
 
 // pollFor calls isDone until it returns true, and reports whether it did within timeout. The timeout also cancels a
@@ -149,55 +152,4 @@ func pollFor(ctx context.Context, timeout, interval time.Duration, isDone func(c
 		}
 	}
 	return true
-}
-
-// readMonitorURL returns the URL of the server's monitoring listener, or "" if the server hasn't written its ports
-// file yet. The server writes that file as soon as all its listeners are open, including the one for routes.
-func readMonitorURL(portsDir string) string {
-	files, _ := os.ReadDir(portsDir)
-	if len(files) == 0 {
-		return ""
-	}
-
-	var ports struct {
-		Monitoring []string `json:"monitoring"`
-	}
-	data, _ := os.ReadFile(filepath.Join(portsDir, files[0].Name()))
-	if json.Unmarshal(data, &ports) != nil || len(ports.Monitoring) == 0 {
-		return "" // the file may be partly written
-	}
-	return ports.Monitoring[0]
-}
-
-func isMetadataCurrent(ctx context.Context, monitorURL string) bool {
-	_, ok := get(ctx, monitorURL+"/healthz?js-meta-only=true")
-	return ok
-}
-
-func knowsMetadataLeader(ctx context.Context, monitorURL string) bool {
-	var report struct {
-		Meta struct {
-			Leader string `json:"leader"`
-		} `json:"meta_cluster"`
-	}
-	body, ok := get(ctx, monitorURL+"/jsz")
-	return ok && json.Unmarshal(body, &report) == nil && report.Meta.Leader != ""
-}
-
-// get requests a monitoring endpoint, and reports whether it responded with status 200.
-func get(ctx context.Context, url string) (body []byte, ok bool) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
-	if err != nil {
-		return nil, false
-	}
-
-	// Use no proxy, and leave no connection open that could delay the server's shutdown.
-	response, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(request)
-	if err != nil {
-		return nil, false
-	}
-	defer response.Body.Close() //nolint:errcheck // it is only read
-
-	body, err = io.ReadAll(response.Body)
-	return body, err == nil && response.StatusCode == http.StatusOK
 }

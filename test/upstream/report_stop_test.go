@@ -1,0 +1,99 @@
+package upstream
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/tier"
+)
+
+// A server that is stopped while it replays its metadata permanently forgets consumers.
+//
+// Steps: create replicated streams with one consumer each, kill s2, and start it. Send it SIGTERM as soon as it has
+// started its first stream, and start it again.
+//
+// Expected: s2 runs all the consumers. Actual: some or all are missing, although s2 reports itself as healthy.
+//
+// Source: in jetstream_cluster.go, processConsumerAssignment does nothing during a shutdown. monitorCluster then ends the
+// replay with a snapshot of the assignments in memory, and compacts the log.
+//
+// Package catchup avoids such a stop. It relies on /healthz not mentioning the "meta leader" until the replay has ended.
+func TestStopDuringMetadataReplayLosesConsumers(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	c := startReportCluster(t)
+
+	// The replay is short, so the signal may come too late. Each round makes it longer.
+	const streamsPerRound = 30
+	for streams := 0; streams < 5*streamsPerRound; {
+		for range streamsPerRound {
+			name := fmt.Sprint("S", streams)
+			c.putStream(jetstream.StreamConfig{Name: name})
+			c.putConsumer(name, "")
+			streams++
+		}
+		c.retry("s2 to run all streams and consumers", func(ctx context.Context) error {
+			if groups := c.countRaftGroups(ctx, 2); groups != 2*streams {
+				return fmt.Errorf("it has %d Raft groups", groups)
+			}
+			return nil
+		})
+
+		c.kill(2)
+		c.restart(2)
+		healthDuringReplay := c.waitForFirstStream(2)
+		c.stop(2)
+
+		c.restart(2)
+		c.retry("s2 to be healthy", func(ctx context.Context) error {
+			if problem := c.metadataProblem(ctx, 2); problem != "" {
+				return errors.New(problem)
+			}
+			return nil
+		})
+		if groups := c.countRaftGroups(t.Context(), 2); groups < 2*streams {
+			t.Logf("s2 runs %d of %d streams and consumers", groups, 2*streams)
+			if healthDuringReplay == "" || strings.Contains(healthDuringReplay, "meta leader") {
+				t.Errorf("during the replay, /healthz said %q", healthDuringReplay)
+			}
+			return
+		}
+	}
+	t.Error("s2 has kept its consumers every time")
+}
+
+// waitForFirstStream waits until a starting server runs a stream, and returns its metadataProblem at that moment.
+func (c reportCluster) waitForFirstStream(server int) string {
+	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
+	defer cancel()
+
+	for c.countRaftGroups(ctx, server) == 0 {
+		if cluster.Wait(ctx, time.Millisecond); ctx.Err() != nil {
+			tier.GiveUp(c.t, "s%d has started no stream", server)
+		}
+	}
+	return c.metadataProblem(ctx, server)
+}
+
+// countRaftGroups returns how many replicated streams and consumers a server runs, or 0 if it doesn't respond.
+func (c reportCluster) countRaftGroups(ctx context.Context, server int) int {
+	var groupsByAccount map[string]map[string]any
+	_ = c.readMonitor(ctx, server, "/raftz?acc=BUS", &groupsByAccount)
+	return len(groupsByAccount["BUS"])
+}
+
+// metadataProblem returns why a server's metadata isn't current, or "" if it is.
+func (c reportCluster) metadataProblem(ctx context.Context, server int) string {
+	var health struct{ Error string }
+	if err := c.readMonitor(ctx, server, "/healthz?js-meta-only=true", &health); err != nil {
+		return err.Error()
+	}
+	return health.Error
+}
