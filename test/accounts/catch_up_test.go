@@ -166,12 +166,7 @@ func (s shortSite) changeDuringAbsence(round int) nodeReturn {
 	departure.leave(s, node)
 	changeAndPublish(t, streams, 10)
 	r := s.watchReturn(node, js)
-	eventually(t, "the node to run all streams and consumers", func(ctx context.Context) error {
-		if got, want := s.countRaftGroups(ctx, node), s.countRaftGroups(ctx, other); got != want || want == 0 {
-			return fmt.Errorf("it runs %d of %d", got, want)
-		}
-		return nil
-	})
+	s.waitForRaftGroups(node, s.countRaftGroups(t.Context(), other))
 
 	// Nothing has been repaired yet, because the node isn't restarted until waitHealthy.
 	for _, c := range streams {
@@ -197,6 +192,16 @@ func (s shortSite) countRaftGroups(ctx context.Context, node int) int {
 	body, _ := s.Monitor(ctx, node, "/raftz?acc=APP_shop")
 	_ = json.Unmarshal(body, &groupsByAccount)
 	return len(groupsByAccount["APP_shop"])
+}
+
+func (s shortSite) waitForRaftGroups(node, want int) {
+	s.t.Helper()
+	eventually(s.t, s.Node(node)+" to run all streams and consumers", func(ctx context.Context) error {
+		if got := s.countRaftGroups(ctx, node); got != want {
+			return fmt.Errorf("it runs %d of %d", got, want)
+		}
+		return nil
+	})
 }
 
 // watchReturn starts a stopped node, and watches the other nodes through js until its server has caught up.
