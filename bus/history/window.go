@@ -2,8 +2,11 @@ package history
 
 import (
 	"context"
+	"errors"
 
 	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus/stream"
 )
 
 // These limit how much of a restore may be unacknowledged. Messages are limited as well as chunks, because the server
@@ -21,6 +24,7 @@ type chunkWindow struct {
 	responses *nats.Subscription
 	inFlight  []uint64 // for each chunk without a response, the number of messages up to its end
 	stored    uint64   // the same for the last acknowledged chunk
+	hasBegun  bool     // the first chunk has been sent
 }
 
 func openChunkWindow(nc *nats.Conn, subject string) (*chunkWindow, error) {
@@ -34,6 +38,11 @@ func (w *chunkWindow) close() { _ = w.responses.Unsubscribe() }
 // flight, so an error may belong to an earlier chunk. messages is the total number of messages in the archive up to the
 // end of this chunk.
 func (w *chunkWindow) send(ctx context.Context, chunk []byte, messages uint64) error {
+	if !w.hasBegun {
+		w.hasBegun = true
+		return w.sendFirst(ctx, chunk, messages)
+	}
+
 	for w.isFull(messages) {
 		if err := w.receiveResponse(ctx); err != nil {
 			return err
@@ -41,6 +50,24 @@ func (w *chunkWindow) send(ctx context.Context, chunk []byte, messages uint64) e
 	}
 	w.inFlight = append(w.inFlight, messages)
 	return w.nc.PublishRequest(w.subject, w.responses.Subject, chunk)
+}
+
+// sendFirst sends the first chunk and waits for its response. It retries while there is no responder, because the
+// stream's leader can announce the chunk subject before its subscription has reached the other servers.
+func (w *chunkWindow) sendFirst(ctx context.Context, chunk []byte, messages uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, chunkAckTimeout)
+	defer cancel()
+
+	for {
+		m, err := w.nc.RequestWithContext(ctx, w.subject, chunk)
+		if err == nil {
+			w.stored = messages
+			_, err = decodeRestoreResponse(m.Data)
+		}
+		if !errors.Is(err, nats.ErrNoResponders) || stream.Pause(ctx, pollInterval) != nil {
+			return err
+		}
+	}
 }
 
 func (w *chunkWindow) isFull(messages uint64) bool {
