@@ -59,10 +59,19 @@ var amendments = map[string][]amendment{
 		{"test/accounts/shares_test.go", `account stats", "local account add stats"`, `account stats", "account add stats"`, hiddenInHints},
 		{"test/accounts/shares_test.go", `the share", "local share remove`, `the share", "share remove`, hiddenInHints},
 		{"test/nodes/local_restore_test.go", `shFails("local account add"`, `shFails("account add"`, hiddenInHints},
+		{"test/nodes/features_test.go", `"write js_ack_fc_v2: false in "+file`, `file+", and run the command again: js_ack_fc_v2: false"`, rewordedHint},
+		{"test/nodes/features_test.go", `"remove it from "+file`, `file+", and run the command again: remove it"`, rewordedHint},
+		{
+			"test/cli/cli_test.go", `2027-01-05T18:00Z --dry-run", 0, "2027-01-05T18:00:00Z"`, `2099-01-05T18:00Z --dry-run", 0, "2099-01-05T18:00:00Z"`,
+			"the example of a future expiry has passed",
+		},
 	},
 }
 
-const hiddenInHints = "hints on stderr now suggest account and share, because the forms under local are hidden"
+const (
+	hiddenInHints = "hints on stderr now suggest account and share, because the forms under local are hidden"
+	rewordedHint  = "the hint on stderr has the same advice in other words"
+)
 
 type amendment struct {
 	file, before, after string // before occurs once in the file
