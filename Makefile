@@ -74,12 +74,6 @@ BUILD_NATS = tmp=$$(mktemp -d); trap 'rm -rf $$tmp' EXIT; cd $$tmp; \
 	go mod edit -require github.com/nats-io/natscli@$(NATSCLI_VERSION) -require github.com/nats-io/nats-server/v2@$(NATS_SERVER_VERSION); \
 	$(LESS_GC) go build -mod=mod -o $(BIN)/nats github.com/nats-io/natscli/nats
 
-# The nats-server of a release. Go fetches the toolchain that it needs, for this one program.
-SHIPPED := $(TOOLS)/shipped/nats-server
-.PHONY: shipped-server
-shipped-server:
-	GOTOOLCHAIN=$(SHIPPED_NATS_GO) GOBIN=$(dir $(SHIPPED)) go install github.com/nats-io/nats-server/v2@$(SHIPPED_NATS_VERSION)
-
 ours:
 	@mkdir -p $(BIN)
 	cd cli/unibusctl && $(GO_BUILD) -o $(BIN)/unibusctl .
@@ -200,10 +194,11 @@ check-lint: check-tools
 check-modules:
 	@for m in $(MODULES); do echo "build $$m"; (cd $$m && go build ./... && go mod tidy -diff) || exit; done
 	@grep -q 'nats-io/nats-server/v2 $(NATS_SERVER_VERSION)' cli/unibusctl/go.mod || { echo "cli/unibusctl/go.mod: nats-server is not at $(NATS_SERVER_VERSION) (tools.mk)"; exit 1; }
-	@[[ $(basename $(NATS_SERVER_VERSION)) == $(basename $(SHIPPED_NATS_VERSION)) ]] || { echo "tools.mk: the two versions of nats-server differ in more than their patch"; exit 1; }
+	@grep -q 'nats-io/nkeys v0\.' bus/go.mod || { echo "bus/go.mod: keep nkeys at v0, see bus/internal/nkey"; exit 1; }
 	@tmp=$$(mktemp -d); trap 'rm -rf $$tmp' EXIT; \
 		git ls-files -z '*go.mod' '*go.sum' go.work '*.go' | xargs -0 cp --parents -t $$tmp; cd $$tmp; \
 		GOWORK=$$tmp/go.work go work sync; \
+		go -C bus mod edit -require="$$(go -C $(CURDIR)/bus list -m github.com/nats-io/nkeys | tr ' ' @)"; \
 		for m in $(MODULES); do diff -u $(CURDIR)/$$m/go.mod $$m/go.mod || { echo "versions differ between modules: GOWORK= go work sync"; exit 1; }; done
 
 check-config: build
@@ -239,9 +234,9 @@ check-tree: check-needs
 	@! git grep -nIE '(^|[^[:alnum:]_.<>-])/(work|root|home/[a-z]+|Users)/' -- ':!Makefile' || { echo "paths of a machine in the tree"; exit 1; }
 
 .PHONY: vulnerabilities
-vulnerabilities: shipped-server ## [release] Look up the known vulnerabilities of the programs, built as for a release; it needs the internet
+vulnerabilities: ## [release] Look up the known vulnerabilities of the programs, built as for a release; it needs the internet
 	@rm -rf $(BIN)/scanned
-	GOTOOLCHAIN=$(GO_VERSION) $(MAKE) --no-print-directory build BIN=$(BIN)/scanned WITH_SERVER=$(SHIPPED)
+	GOTOOLCHAIN=$(GO_VERSION) $(MAKE) --no-print-directory build BIN=$(BIN)/scanned
 	$(call install,$(TOOLS),govulncheck,golang.org/x/vuln/cmd/govulncheck,golang.org/x/vuln,$(GOVULNCHECK_VERSION))
 	@bad=; for program in unibusctl unibus-membership unibus-authcallout nats-server nats; do \
 		echo "scan $$program"; $(TOOLS)/govulncheck -mode binary $(BIN)/scanned/$$program || bad+=" $$program"; done; \

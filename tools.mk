@@ -1,19 +1,15 @@
 # The version of every program that is not ours, in this place only. GO_VERSION builds releases,
 # and everything else takes the Go of the machine.
-GO_VERSION            := go1.26.12
-# The nats-server of a release, of make verify and of make soak, and the Go that builds it.
-SHIPPED_NATS_VERSION  := v2.15.4
-SHIPPED_NATS_GO       := go1.27.5
-# That of make up and make test: the newest that Go 1.26 builds. unibusctl reads configurations
-# with its parser. make check compares that, and that the two differ only in their patch.
-NATS_SERVER_VERSION   := v2.15.3
+GO_VERSION            := go1.27.5
+# unibusctl reads configurations with this server's parser, so make check compares the version with its go.mod.
+NATS_SERVER_VERSION   := v2.15.4
 NATSCLI_VERSION       := v0.5.1
-GOLANGCI_LINT_VERSION := v2.15.0
+GOLANGCI_LINT_VERSION := v2.16.0
 GOFUMPT_VERSION       := v0.12.0
 GOVULNCHECK_VERSION   := v1.11.0
 NATS_EXPORTER_VERSION := v0.20.2
 CYCLONEDX_VERSION     := v1.10.0
-NFPM_VERSION          := v2.48.0
+NFPM_VERSION          := v2.49.2
 # Real proxies and a real ntfy, for tests.
 FORGE                 := caddy=2.11.2 ntfy=2.17.0 traefik=3.6.12
 ETCD_VERSION          := 3.4.16

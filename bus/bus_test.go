@@ -13,6 +13,8 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/nkey"
+	"unibus.internal/bus/internal/nkey/nkeytest"
 )
 
 // lowOrderPoints lists all encodings of the points of order 1, 2, 4 and 8, canonical and
@@ -40,11 +42,8 @@ func TestLowOrderKeysAreRejected(t *testing.T) {
 			t.Errorf("%s: %v, want invalid", h, err)
 		}
 		raw, _ := hex.DecodeString(h)
-		n, err := nkeys.Encode(nkeys.PrefixByteUser, raw)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := bus.ParseUserKey(string(n)); bus.CodeOf(err) != bus.Invalid {
+		n := nkey.EncodePublic(nkeys.PrefixByteUser, raw)
+		if _, err := bus.ParseUserKey(n); bus.CodeOf(err) != bus.Invalid {
 			t.Errorf("%s as nkey: %v, want invalid", h, err)
 		}
 	}
@@ -120,7 +119,7 @@ func TestNodesKeyAndHandleAreReserved(t *testing.T) {
 }
 
 func TestUserKeyParsesHexAndNKey(t *testing.T) {
-	kp, _ := nkeys.CreateUser()
+	kp, _ := nkeytest.NewPair(nkeys.PrefixByteUser)
 	pub, _ := kp.PublicKey()
 	k, err := bus.ParseUserKey(pub)
 	if err != nil {

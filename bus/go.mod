@@ -1,13 +1,13 @@
 module unibus.internal/bus
 
-go 1.26.0
+go 1.27.0
 
 require (
 	filippo.io/edwards25519 v1.2.0
 	github.com/coder/websocket v1.8.17
 	github.com/coreos/go-oidc/v3 v3.22.0
 	github.com/go-jose/go-jose/v4 v4.1.9
-	github.com/klauspost/compress v1.21.0
+	github.com/klauspost/compress v1.21.1
 	github.com/nats-io/nats.go v1.56.0
 	github.com/nats-io/nkeys v0.4.18
 	github.com/nats-io/nuid v1.0.1

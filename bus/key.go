@@ -11,6 +11,8 @@ import (
 
 	"filippo.io/edwards25519"
 	"github.com/nats-io/nkeys"
+
+	"unibus.internal/bus/internal/nkey"
 )
 
 // UserKey identifies a user: it is the 32 bytes of their ed25519 public key. Storage
@@ -27,7 +29,7 @@ func ParseUserKey(s string) (UserKey, error) {
 	case len(s) == 64 && s == strings.ToLower(s):
 		raw, err = hex.DecodeString(s)
 	case len(s) == 56 && s[0] == 'U':
-		raw, err = nkeys.Decode(nkeys.PrefixByteUser, []byte(s))
+		raw, err = nkey.DecodeUser(s)
 	}
 
 	// Input in neither format leaves raw empty.
@@ -104,11 +106,7 @@ func (k UserKey) Hex() string { return hex.EncodeToString(k[:]) }
 
 // NKey returns the encoding for NATS: U and 55 characters of base32.
 func (k UserKey) NKey() string {
-	b, err := nkeys.Encode(nkeys.PrefixByteUser, k[:])
-	if err != nil { // impossible: prefix and length are always right
-		return ""
-	}
-	return string(b)
+	return nkey.EncodePublic(nkeys.PrefixByteUser, k[:])
 }
 
 // String returns NKey.

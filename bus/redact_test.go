@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/nats-io/nkeys"
+
+	"unibus.internal/bus/internal/nkey/nkeytest"
 )
 
 func TestRedactSecrets(t *testing.T) {
@@ -19,7 +21,7 @@ func TestRedactSecrets(t *testing.T) {
 		"AGE-SECRET-KEY-1" + strings.Repeat("Q", 58), "eyJhbGciOiJub25lIn0.eyJzdWIiOiJhbm4ifQ.c2lnbmF0dXJl",
 	}
 	for _, kind := range []nkeys.PrefixByte{nkeys.PrefixByteUser, nkeys.PrefixByteAccount, nkeys.PrefixByteCurve} {
-		pair, err := nkeys.CreatePair(kind)
+		pair, err := nkeytest.NewPair(kind)
 		if err != nil {
 			t.Fatal(err)
 		}

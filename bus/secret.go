@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"github.com/nats-io/nkeys"
+
+	"unibus.internal/bus/internal/nkey"
 )
 
 // maxSecretFileSize is the largest size of a file with a secret, in bytes.
@@ -120,7 +122,7 @@ func ReadSeed(path string) (nkeys.KeyPair, error) {
 	defer clear(data)
 
 	seed := bytes.TrimSpace(data)
-	kind, _, err := nkeys.DecodeSeed(seed)
+	kind, _, err := nkey.DecodeSeed(seed)
 	switch {
 	case err != nil:
 		return nil, E(Invalid, "%s holds no nkey seed: expected a single line starting with SU", path).

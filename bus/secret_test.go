@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/nats-io/nkeys"
+
+	"unibus.internal/bus/internal/nkey/nkeytest"
 )
 
 // A file that others can read is refused, except in the credentials directory of
@@ -16,7 +18,7 @@ import (
 // quotes its content.
 func TestReadSeed(t *testing.T) {
 	dir := t.TempDir()
-	pair, err := nkeys.CreateUser()
+	pair, err := nkeytest.NewPair(nkeys.PrefixByteUser)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -24,7 +26,7 @@ func TestReadSeed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	account, err := nkeys.CreateAccount()
+	account, err := nkeytest.NewPair(nkeys.PrefixByteAccount)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,13 +6,15 @@ import (
 	"testing"
 
 	"github.com/nats-io/nkeys"
+
+	"unibus.internal/bus/internal/nkey/nkeytest"
 )
 
 // Senders parses each key once, refuses every key that ParseRoomSubject refuses, and
 // has a limited size.
 func TestSenders(t *testing.T) {
 	var s Senders
-	kp, _ := nkeys.CreateUser()
+	kp, _ := nkeytest.NewPair(nkeys.PrefixByteUser)
 	pub, _ := kp.PublicKey()
 	k, err := ParseUserKey(pub)
 	if err != nil {
@@ -47,7 +49,7 @@ func TestSenders(t *testing.T) {
 
 // BenchmarkSenders measures the time to find out who sent a message.
 func BenchmarkSenders(b *testing.B) {
-	kp, _ := nkeys.CreateUser()
+	kp, _ := nkeytest.NewPair(nkeys.PrefixByteUser)
 	pub, _ := kp.PublicKey()
 	subject := "feed.ops." + pub + ".a.b"
 	b.Run("unknown", func(b *testing.B) {

@@ -60,7 +60,7 @@ test-slow: tools report slow-programs ## [commit] What make test leaves to .ci/r
 
 # Three releases, and the programs with controls.Points.
 slow-programs: binaries
-	@cd test && $(CLEAN_ENV) UNIBUS_TEST_SERVER='$(TESTED_SERVER)' go test -count=1 -vet=off -timeout 30m -run '^TestProgramsOfSlowTestsBuild$$' ./cluster
+	@cd test && $(CLEAN_ENV) UNIBUS_TEST_SERVER='$(abspath $(SERVER))' go test -count=1 -vet=off -timeout 30m -run '^TestProgramsOfSlowTestsBuild$$' ./cluster
 
 test-race: race-units race-clusters ## [commit] The race detector: in the unit tests, and in the services and unibusctl of some clusters
 
@@ -115,7 +115,7 @@ RUNNER = $(BIN)/verify-runner -results '$(abspath $(RESULTS))' -area '$(AREA)' -
 	$(if $(JOBS),-jobs $(JOBS)) $(if $(LIST),-list) $(if $(TIMES),-times) $(if $(filter test-full,$@),-full) \
 	$(if $(filter soak,$@),-soak '$(FOR)')
 # Otherwise the first jobs would all wait for one compiler, and count that as their own time.
-BEFORE_JOBS = $(if $(SERVER),,shipped-server) $(if $(AREA)$(value ONLY),binaries,slow-programs) TESTED_SERVER='$(or $(abspath $(SERVER)),$(SHIPPED))'
+BEFORE_JOBS = $(if $(AREA)$(value ONLY),binaries,slow-programs)
 
 .PHONY: verify test-full soak clients controls monitoring programs sso ui upstream
 verify: ## [release] The release gate: the jobs of test/gate.txt, within 60 minutes; it resumes (AREA=FOLDER, ONLY=REGEXP, LIST=1, SERVER=FILE)
@@ -163,10 +163,9 @@ needs-manual: site
 	@mkdir -p $(BIN)/pictures
 
 # The long targets run two scenarios at once, so build their packages first, in the directory that cluster.Make uses.
-# Only they set TESTED_SERVER.
 needs-fleet: fleet-base
 	$(call want,sshfs)
-	@$(if $(TESTED_SERVER),$(MAKE) --no-print-directory package BIN=$(BIN)/scripts WITH_SERVER='$(TESTED_SERVER)')
+	@$(MAKE) --no-print-directory package $(if $(SERVER),BIN=$(BIN)/scripts WITH_SERVER='$(abspath $(SERVER))')
 	@test/tools.sh conda $(TOOLS) minio $(MINIO_VERSION) minio-server
 
 needs-backup:

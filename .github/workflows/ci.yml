@@ -24,7 +24,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged # the tests boot systems, and mount disks
     steps:
       - uses: actions/checkout@v6
@@ -61,7 +61,7 @@ jobs:
       contents: read
       actions: read # to download the previous night's results
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       options: --privileged # the tests boot systems, and mount disks
     steps:
       - uses: actions/checkout@v6
@@ -120,6 +120,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-go@v6
         with:
-          go-version: "1.26" # make fetches the toolchains of a release, which tools.mk names
+          go-version: "1.27" # make fetches the toolchain of a release, which tools.mk names
           cache: false
       - run: make vulnerabilities

@@ -16,6 +16,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/nkey"
 	"unibus.internal/bus/stream"
 )
 
@@ -40,7 +41,7 @@ func newChainBuilder(t testing.TB) *chainBuilder {
 
 func auditKey(t testing.TB, fill byte) (nkeys.KeyPair, string) {
 	t.Helper()
-	kp, err := nkeys.FromRawSeed(nkeys.PrefixByteUser, bytes.Repeat([]byte{fill}, 32))
+	kp, err := nkeys.FromSeed(nkey.EncodeSeed(nkeys.PrefixByteUser, bytes.Repeat([]byte{fill}, 32)))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -31,6 +31,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/nkey"
 	"unibus.internal/bus/sig"
 )
 
@@ -40,10 +41,7 @@ func newIdentity(t testing.TB) *sig.Identity {
 	if _, err := rand.Read(raw); err != nil {
 		t.Fatal(err)
 	}
-	seed, err := nkeys.EncodeSeed(nkeys.PrefixByteUser, raw)
-	if err != nil {
-		t.Fatal(err)
-	}
+	seed := nkey.EncodeSeed(nkeys.PrefixByteUser, raw)
 	id, err := sig.ParseIdentity(seed)
 	if err != nil {
 		t.Fatal(err)

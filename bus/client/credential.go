@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/nkey"
 	"unibus.internal/bus/internal/secrets"
 	"unibus.internal/bus/sig"
 )
@@ -50,9 +51,9 @@ type Credential struct {
 // FormatCredential encodes a user's nkey seed (SU...) and the addresses and CA certificates of p as a one-line
 // credential. Keep the result secret, because it contains the seed. All errors have the code bus.Invalid.
 func FormatCredential(p Profile, seed []byte) (string, error) {
-	seedType, key, err := nkeys.DecodeSeed(bytes.TrimSpace(seed))
+	seedType, key, err := nkey.DecodeSeed(bytes.TrimSpace(seed))
 	defer clear(key)
-	if err != nil || seedType != nkeys.PrefixByteUser || len(key) != ed25519.SeedSize {
+	if err != nil || seedType != nkeys.PrefixByteUser {
 		return "", bus.E(bus.Invalid, "a credential needs the seed of a user (SU...)")
 	}
 	if len(p.APIURLs) == 0 || len(p.NATSURLs) == 0 {
@@ -172,10 +173,7 @@ func decodeCredential(rawSeed, rest []byte) (*Credential, error) {
 		profile.CA = bus.SystemCA
 	}
 
-	seed, err := nkeys.EncodeSeed(nkeys.PrefixByteUser, rawSeed)
-	if err != nil {
-		return nil, malformed
-	}
+	seed := nkey.EncodeSeed(nkeys.PrefixByteUser, rawSeed)
 	defer clear(seed)
 	id, err := sig.ParseIdentity(seed)
 	if err != nil {

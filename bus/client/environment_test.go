@@ -14,12 +14,13 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/nkey/nkeytest"
 )
 
 // The error names a variable that is missing or whose file does not exist.
 func TestEnvironment(t *testing.T) {
 	f := newFakeNode(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte(`{"user":{"rooms":[]}}`)) })
-	pair, err := nkeys.CreateUser()
+	pair, err := nkeytest.NewPair(nkeys.PrefixByteUser)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -75,7 +76,7 @@ func TestEnvironment(t *testing.T) {
 // Environment uses the values of the profile, and variables override them. A profile
 // still works after its directory has been moved.
 func TestProfile(t *testing.T) {
-	pair, err := nkeys.CreateUser()
+	pair, err := nkeytest.NewPair(nkeys.PrefixByteUser)
 	if err != nil {
 		t.Fatal(err)
 	}

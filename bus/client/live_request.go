@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/nkey"
 )
 
 // maxRequestTimeout is the longest that a live request can last. After that, the nodes stop forwarding its responses.
@@ -245,7 +245,7 @@ func (r *liveRequest) toMessage(m *nats.Msg) Message {
 	if name := m.Header.Get(bus.ResponderHeader); name != "" {
 		// The node that forwarded the response has validated the key. Doing so again would be most of the cost of a
 		// response.
-		if key, err := nkeys.Decode(nkeys.PrefixByteUser, []byte(name)); err == nil && len(key) == len(response.Sender) {
+		if key, err := nkey.DecodeUser(name); err == nil {
 			response.Sender = bus.UserKey(key)
 		}
 	}

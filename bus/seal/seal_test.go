@@ -19,6 +19,7 @@ import (
 	"golang.org/x/crypto/chacha20poly1305"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/nkey"
 	"unibus.internal/bus/sig"
 )
 
@@ -36,8 +37,7 @@ type testUser struct {
 func newTestUser(t testing.TB, name string) testUser {
 	t.Helper()
 	raw := sha256.Sum256([]byte("unibus test identity " + name))
-	seed, err := nkeys.EncodeSeed(nkeys.PrefixByteUser, raw[:])
-	must(t, err)
+	seed := nkey.EncodeSeed(nkeys.PrefixByteUser, raw[:])
 	id, err := sig.ParseIdentity(seed)
 	must(t, err)
 	p := testUser{Identity: id, seed: string(seed)}

@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/nkey"
 )
 
 // Signer signs with an identity. *Identity implements it. Another implementation may
@@ -30,8 +31,8 @@ type Identity struct {
 // ParseIdentity reads the content of an identity file: one nkey seed SU..., with
 // white space around it. Its errors never quote the seed.
 func ParseIdentity(seed []byte) (*Identity, error) {
-	prefix, raw, err := nkeys.DecodeSeed(bytes.TrimSpace(seed))
-	if err != nil || len(raw) != ed25519.SeedSize {
+	prefix, raw, err := nkey.DecodeSeed(bytes.TrimSpace(seed))
+	if err != nil {
 		return nil, bus.E(bus.Invalid, "this is not an nkey seed: expected a single line starting with SU").
 			WithHint("unibusctl identity new --out FILE")
 	}

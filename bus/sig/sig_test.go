@@ -26,6 +26,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/internal/nkey"
 	"unibus.internal/bus/sig"
 )
 
@@ -166,10 +167,7 @@ func TestEd25519VectorOfTheRFC(t *testing.T) {
 	const want = "wqcAqbmYJ2ji2glfAMaRy4gruYYnx2nEFN2HN6jrnDnQCK1u02Gb04v9EDgwUPiu4A0w6vuQv5lIp5WPpBKRCw=="
 	private := decode(t, "MC4CAQAwBQYDK2VwBCIEIJ+DYvh6SEqVTm50DFtMDoQikTmiCqirVv9mWG9qfSnF")
 	public := decode(t, "MCowBQYDK2VwAyEAJrQLj5P/89iXES9+vFgrIy29clF9CC/oPPsw3c5D0bs=")
-	seed, err := nkeys.EncodeSeed(nkeys.PrefixByteUser, private[len(private)-32:])
-	if err != nil {
-		t.Fatal(err)
-	}
+	seed := nkey.EncodeSeed(nkeys.PrefixByteUser, private[len(private)-32:])
 	id, err := sig.ParseIdentity(seed)
 	if err != nil {
 		t.Fatal(err)
@@ -409,7 +407,7 @@ func TestOneShapeOnly(t *testing.T) {
 		"the key is short":           func(a *attempt) { a.keyid = a.keyid[:55] },
 		"the key is long":            func(a *attempt) { a.keyid += "A" },
 		"the key is of another":      func(a *attempt) { a.keyid = "U" + strings.Repeat("A", 55) },
-		"the key of a server":        func(a *attempt) { b, _ := nkeys.Encode(nkeys.PrefixByteServer, key[:]); a.keyid = string(b) },
+		"the key of a server":        func(a *attempt) { a.keyid = nkey.EncodePublic(nkeys.PrefixByteServer, key[:]) },
 		"the key is empty":           func(a *attempt) { a.keyid = "" },
 		"the algorithm in capitals":  func(a *attempt) { a.alg = "Ed25519" },
 		"another algorithm":          func(a *attempt) { a.alg = "hmac-sha256" },
@@ -683,13 +681,10 @@ func TestKeysThatAnyoneCouldSignForSignNoRequest(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		nkey, err := nkeys.Encode(nkeys.PrefixByteUser, raw)
-		if err != nil {
-			t.Fatal(err)
-		}
+		keyid := nkey.EncodePublic(nkeys.PrefixByteUser, raw)
 		for i := range 32 { // order 8: one message in eight
 			a := honest(id)
-			a.keyid, a.nonce = string(nkey), fmt.Sprintf("AAECAwQFBgcICQoLDA0O%02d", i)
+			a.keyid, a.nonce = keyid, fmt.Sprintf("AAECAwQFBgcICQoLDA0O%02d", i)
 			m := a.sign(t, id)
 			if ed25519.Verify(raw, []byte(a.base+`"@signature-params": `+a.params), forged) {
 				worked++
@@ -1004,10 +999,7 @@ func TestIdentity(t *testing.T) {
 			t.Errorf("prints as %q", text)
 		}
 	}
-	account, err := nkeys.EncodeSeed(nkeys.PrefixByteAccount, make([]byte, 32))
-	if err != nil {
-		t.Fatal(err)
-	}
+	account := nkey.EncodeSeed(nkeys.PrefixByteAccount, make([]byte, 32))
 	for _, bad := range []string{
 		"", "SU", all.Key, all.Seed[:57], all.Seed + "A", all.Seed + "\n" + all.Seed,
 		strings.ToLower(all.Seed), string(account),

@@ -7,13 +7,15 @@ import (
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
+
+	"unibus.internal/bus/internal/nkey/nkeytest"
 )
 
 // TestNKeyOptionSignsOnlyNonces: a service signs only a nonce for a server. The same key
 // signs the checkpoints of the audit, and a hostile server could send one as its
 // nonce.
 func TestNKeyOptionSignsOnlyNonces(t *testing.T) {
-	kp, err := nkeys.CreateUser()
+	kp, err := nkeytest.NewPair(nkeys.PrefixByteUser)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -80,7 +80,7 @@ for arch in "$host" $([[ $host == arm64 ]] && echo amd64 || echo arm64); do
 	build cli/unibusctl linux "$arch" "$bin/unibusctl"
 	build services/membership linux "$arch" "$bin/unibus-membership"
 	build services/authcallout linux "$arch" "$bin/unibus-authcallout"
-	GOTOOLCHAIN=$(pinned SHIPPED_NATS_GO) fetch github.com/nats-io/nats-server/v2 SHIPPED_NATS_VERSION "$arch" "$bin"
+	fetch github.com/nats-io/nats-server/v2 NATS_SERVER_VERSION "$arch" "$bin"
 	fetch github.com/nats-io/natscli/nats NATSCLI_VERSION "$arch" "$bin"
 	deploy/package/build.sh "$bin" "$out" "$version" "$tools/nfpm" "$arch" "$work/unibus-$plain-linux-$host/bin"
 	deploy/package/notices.sh "$bin"/* >"$work/$name/NOTICES.txt"

@@ -31,7 +31,7 @@ const (
 // already grant themselves access. It also leaves no extra secret to distribute or lose, and the key is replaced
 // together with its parent.
 func Derive(parentSeed []byte) (nkeys.KeyPair, error) {
-	_, material, err := nkeys.DecodeSeed(parentSeed)
+	_, _, material, err := nkeys.DecodeSeed(parentSeed)
 	if err != nil {
 		return nil, errors.New("cannot derive the backup login: invalid seed")
 	}
@@ -43,7 +43,7 @@ func Derive(parentSeed []byte) (nkeys.KeyPair, error) {
 	}
 	defer clear(raw)
 
-	return nkeys.FromRawSeed(nkeys.PrefixByteUser, raw)
+	return nkeys.FromRawSeed(nkeys.PrefixByteUser, nkeys.AlgEd25519, raw)
 }
 
 // Connect connects to an application account with the key that [Read] derives from o.SeedFile. It ignores o.Inbox and

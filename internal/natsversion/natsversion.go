@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"os/exec"
-	"strconv"
 	"strings"
 	"time"
 )
@@ -13,10 +12,6 @@ import (
 // Tested is the minor version whose files the store check can read. Their formats are internal to the server, so raise
 // it only after test/upstream and the corruption tests have passed with the new version.
 const Tested = "2.15"
-
-// shippedPatch is the patch number of the nats-server in a release, which is SHIPPED_NATS_VERSION in tools.mk. A build
-// from source can have an older one, if the newest needs a newer Go than unibus does.
-const shippedPatch = 4
 
 // runTimeout limits nats-server --version, which normally takes milliseconds.
 const runTimeout = 20 * time.Second
@@ -58,18 +53,4 @@ func Warnings(version string) []string {
 			"especially in interest streams after a disk or node is replaced",
 		"backups also depend on the server's formats: run unibusctl backup now and unibusctl backup drill after the change",
 	}
-}
-
-// SourceBuildWarning returns a warning if version is an earlier patch release than the nats-server in a unibus release.
-// It returns "" for any other version, including an unknown one.
-func SourceBuildWarning(version string) string {
-	suffix, isTested := strings.CutPrefix(version, Tested+".")
-	patch, err := strconv.Atoi(suffix)
-	if !isTested || err != nil || patch >= shippedPatch {
-		return ""
-	}
-
-	return fmt.Sprintf("this installs nats-server %s, as builds from source do, but unibus releases include %s.%d. "+
-		"The older server has more bugs that affect stored messages and permissions. For production, use a release, "+
-		`or see "If you build from source" in: unibusctl help install`, version, Tested, shippedPatch)
 }

@@ -10,7 +10,7 @@ import (
 
 func newKey(t testing.TB) (key nkeys.KeyPair, public string) {
 	t.Helper()
-	key, err := nkeys.CreateUser()
+	key, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	if err != nil {
 		t.Fatal(err)
 	}

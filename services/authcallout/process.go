@@ -433,7 +433,7 @@ func (p *process) reportStatus(ctx context.Context) {
 // It returns nil if the test passes. It also returns nil if ctx is canceled, which happens only at shutdown, when the
 // caller no longer reads the result.
 func (p *process) verifyCallout(ctx context.Context) error {
-	unknownUser, err := nkeys.CreateUser()
+	unknownUser, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	if err != nil {
 		return err
 	}

@@ -49,8 +49,8 @@ func TestUnansweredProbeIsNotADenial(t *testing.T) {
 		}
 	}()
 
-	issuer, _ := nkeys.CreateAccount()
-	curve, _ := nkeys.CreateCurveKeys()
+	issuer, _ := nkeys.CreateAccount(nkeys.AlgEd25519)
+	curve, _ := nkeys.CreateCurveKeys(nkeys.AlgX25519)
 	seed, _ := issuer.Seed()
 	secret, _ := curve.Seed()
 	keys, err := callout.ParseKeys(seed, secret)
@@ -62,7 +62,7 @@ func TestUnansweredProbeIsNotADenial(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := &process{cfg: config{natsURL: "tls://" + ln.Addr().String(), caFile: ca}, service: service}
-	unknownUser, _ := nkeys.CreateUser()
+	unknownUser, _ := nkeys.CreateUser(nkeys.AlgEd25519)
 	pub, _ := unknownUser.PublicKey()
 	for _, want := range []bool{false, true} {
 		if admitted, refused := p.probe(pub, unknownUser); admitted || refused != want {

@@ -266,7 +266,7 @@ func seedOf(t *testing.T, c *cluster.Cluster, name string) nkeys.KeyPair {
 // servers must refuse each attempt. No auth service answers, so most refusals come only after
 // authorization.timeout.
 func testUnlistedKeysAreDenied(t *testing.T, c *cluster.Cluster) {
-	outsider, err := nkeys.CreateUser()
+	outsider, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -20,7 +20,7 @@ type jwtSigner struct {
 }
 
 func newJWTSigner(t *testing.T, kind nkeys.PrefixByte) jwtSigner {
-	pair, err := nkeys.CreatePair(kind)
+	pair, err := nkeys.CreatePair(kind, nkeys.AlgEd25519)
 	noError(t, err)
 	public, err := pair.PublicKey()
 	noError(t, err)

@@ -57,7 +57,7 @@ type oldUser struct {
 
 func newKeyUser(t *testing.T, name string) oldUser {
 	t.Helper()
-	key, err := nkeys.CreateUser()
+	key, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	noError(t, err)
 	return oldUser{name: name, key: key}
 }

@@ -831,7 +831,7 @@ func seededPerson(rng *rand.Rand) *team.Person {
 	for i := range raw {
 		raw[i] = byte(rng.Uint32())
 	}
-	seed, err := nkeys.EncodeSeed(nkeys.PrefixByteUser, raw)
+	seed, err := nkeys.EncodeSeed(nkeys.PrefixByteUser, nkeys.AlgEd25519, raw)
 	if err != nil {
 		panic(err)
 	}

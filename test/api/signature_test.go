@@ -64,7 +64,7 @@ func serverSide(t testing.TB, req *http.Request) (*http.Request, []byte) {
 func TestSignatureInterop(t *testing.T) {
 	t.Parallel()
 	n := external.NewScript(t, signatureScript)
-	pair, err := nkeys.CreateUser()
+	pair, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	if err != nil {
 		t.Fatal(err)
 	}

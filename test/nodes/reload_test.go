@@ -204,7 +204,7 @@ func checkReloadDisconnects(t *testing.T, w *team.World) {
 		return nc
 	}
 	here, elsewhere := connect(1), connect(2)
-	stranger, err := nkeys.CreateUser()
+	stranger, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -66,7 +66,7 @@ func (a *accessChanges) step(ctx context.Context, random *rand.Rand) error {
 }
 
 func (a *accessChanges) add(ctx context.Context) error {
-	pair, err := nkeys.CreateUser()
+	pair, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	if err != nil {
 		return err
 	}

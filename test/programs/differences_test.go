@@ -151,7 +151,7 @@ func (s *site) tryLogin(e *echo) (isAdmitted bool) {
 // writeCreds writes a creds file with the machine's seed, and the JWT of another NATS system.
 func (a *account) writeCreds() (file string) {
 	a.t.Helper()
-	issuer, err := nkeys.CreateAccount()
+	issuer, err := nkeys.CreateAccount(nkeys.AlgEd25519)
 	a.must(err)
 	claims, err := jwt.NewUserClaims(a.machine.Key().NKey()).Encode(issuer)
 	a.must(err)

@@ -397,7 +397,7 @@ func (w *encryptedWorld) secrets(t *testing.T) map[string][]byte {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, raw, err := nkeys.DecodeSeed(seed)
+		_, _, raw, err := nkeys.DecodeSeed(seed)
 		if err != nil {
 			t.Fatal(err)
 		}

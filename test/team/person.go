@@ -25,7 +25,7 @@ type Person struct {
 // NewPerson returns a person with a new key, who is not registered.
 func NewPerson(t testing.TB, name string) *Person {
 	t.Helper()
-	pair, err := nkeys.CreateUser()
+	pair, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	if err != nil {
 		t.Fatal(err)
 	}

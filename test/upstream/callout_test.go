@@ -22,7 +22,7 @@ type calloutServer struct {
 
 func startWithCallout(t *testing.T) calloutServer {
 	t.Helper()
-	issuer, err := nkeys.CreateAccount()
+	issuer, err := nkeys.CreateAccount(nkeys.AlgEd25519)
 	if err != nil {
 		t.Fatal(err)
 	}

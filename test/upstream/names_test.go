@@ -118,7 +118,7 @@ func TestFailoverChecksTheFirstName(t *testing.T) {
 // connections that could stay, and their clients get no new rooms until they reconnect.
 func TestServersShowTags(t *testing.T) {
 	t.Parallel()
-	issuer, err := nkeys.CreateAccount()
+	issuer, err := nkeys.CreateAccount(nkeys.AlgEd25519)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -159,7 +159,7 @@ func TestServersShowTags(t *testing.T) {
 		t.Fatal(err)
 	}
 	// A client sends a JWT with tags of its own, and names them in each text that it chooses.
-	self, err := nkeys.CreateUser()
+	self, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	if err != nil {
 		t.Fatal(err)
 	}

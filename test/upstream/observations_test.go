@@ -73,7 +73,7 @@ func TestReasonsOfDisconnects(t *testing.T) {
 // Only the log tells of a permission violation. If its wording changes, unibusctl logs finds none (serverlog).
 func TestViolationsInTheLog(t *testing.T) {
 	t.Parallel()
-	pair, err := nkeys.CreateUser()
+	pair, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	if err != nil {
 		t.Fatal(err)
 	}

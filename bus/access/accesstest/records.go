@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/internal/nkey/nkeytest"
 	"unibus.internal/bus/stream"
 )
 
@@ -42,7 +43,7 @@ func (r *Records) Put(revision uint64, key string, value []byte) {
 // Key generates a new user key.
 func Key(t *testing.T) bus.UserKey {
 	t.Helper()
-	kp, err := nkeys.CreateUser()
+	kp, err := nkeytest.NewPair(nkeys.PrefixByteUser)
 	if err != nil {
 		t.Fatal(err)
 	}

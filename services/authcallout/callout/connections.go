@@ -115,8 +115,8 @@ func (t *connTable) add(srv *server, reported sys.Connection, now time.Time) *co
 // decodeUserKey converts the nkey in a server's report, and returns the zero key if it is malformed. It does not
 // validate the key further, because that was done when the user was registered.
 func decodeUserKey(nkey []byte) (k bus.UserKey) {
-	raw, err := nkeys.Decode(nkeys.PrefixByteUser, nkey)
-	if err == nil && len(raw) == len(k) {
+	alg, raw, err := nkeys.Decode(nkeys.PrefixByteUser, nkey)
+	if err == nil && alg == nkeys.AlgEd25519 && len(raw) == len(k) {
 		copy(k[:], raw)
 	}
 	return k

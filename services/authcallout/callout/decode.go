@@ -163,8 +163,8 @@ func (d *requestDecoder) sharedKey(keys *Keys, serverKey string) (*[32]byte, err
 		return cached, nil
 	}
 
-	raw, err := nkeys.Decode(nkeys.PrefixByteCurve, []byte(serverKey))
-	if err != nil || len(raw) != 32 {
+	alg, raw, err := nkeys.Decode(nkeys.PrefixByteCurve, []byte(serverKey))
+	if err != nil || alg != nkeys.AlgX25519 || len(raw) != 32 {
 		return nil, errors.New("the server's curve key is malformed")
 	}
 	var peer, shared [32]byte
@@ -205,8 +205,8 @@ func verifyToken(token []byte) (*jwt.AuthorizationRequestClaims, error) {
 		return nil, errors.New("the claims are not a JSON object")
 	}
 
-	signer, err := nkeys.Decode(nkeys.PrefixByteServer, []byte(claims.Issuer))
-	if err != nil || len(signer) != ed25519.PublicKeySize {
+	alg, signer, err := nkeys.Decode(nkeys.PrefixByteServer, []byte(claims.Issuer))
+	if err != nil || alg != nkeys.AlgEd25519 || len(signer) != ed25519.PublicKeySize {
 		return nil, errors.New("the issuer is not a server key")
 	}
 	sig, err := base64.RawURLEncoding.AppendDecode(nil, parts[2])

@@ -154,7 +154,7 @@ func TestVerifyClientRejectsInvalidProof(t *testing.T) {
 	}
 	forged := s.requestParts(t)
 	lowOrder(forged)
-	low, err := nkeys.Decode(nkeys.PrefixByteUser, []byte(forged.natsClaim("connect_opts")["nkey"].(string)))
+	_, low, err := nkeys.Decode(nkeys.PrefixByteUser, []byte(forged.natsClaim("connect_opts")["nkey"].(string)))
 	must(t, err)
 	if !ed25519.Verify(low, []byte(clientNonce), rawSignature(t, forged.natsClaim("connect_opts")["sig"].(string))) {
 		t.Fatal("the forgery with a key of low order does not verify, so it tests nothing")

@@ -32,7 +32,11 @@ type testKeyPair struct {
 func newTestKeyPair(t testing.TB, prefix nkeys.PrefixByte, number byte) testKeyPair {
 	t.Helper()
 	raw := bytes.Repeat([]byte{number}, ed25519.SeedSize)
-	seed, err := nkeys.EncodeSeed(prefix, raw)
+	alg := nkeys.AlgEd25519
+	if prefix == nkeys.PrefixByteCurve {
+		alg = nkeys.AlgX25519
+	}
+	seed, err := nkeys.EncodeSeed(prefix, alg, raw)
 	must(t, err)
 	var kp nkeys.KeyPair
 	if prefix == nkeys.PrefixByteCurve {

@@ -56,12 +56,12 @@ func ParseKeys(issuerSeed, curveSeed []byte) (Keys, error) {
 	issuerSeed = bytes.TrimSpace(issuerSeed)
 	curveSeed = bytes.TrimSpace(curveSeed)
 
-	prefix, raw, err := nkeys.DecodeSeed(issuerSeed)
-	if err != nil || prefix != nkeys.PrefixByteAccount {
+	prefix, alg, raw, err := nkeys.DecodeSeed(issuerSeed)
+	if err != nil || prefix != nkeys.PrefixByteAccount || alg != nkeys.AlgEd25519 {
 		return Keys{}, bus.E(bus.Invalid, "the issuer seed is not an account seed (SA...)")
 	}
 	private := ed25519.NewKeyFromSeed(raw)
-	public, err := nkeys.Encode(nkeys.PrefixByteAccount, private.Public().(ed25519.PublicKey))
+	public, err := nkeys.Encode(nkeys.PrefixByteAccount, nkeys.AlgEd25519, private.Public().(ed25519.PublicKey))
 	if err != nil {
 		return Keys{}, bus.E(bus.Internal, "issuer: %w", err)
 	}
@@ -76,8 +76,8 @@ func ParseKeys(issuerSeed, curveSeed []byte) (Keys, error) {
 	}
 
 	keys := Keys{Issuer: IssuerKey{string(public), private}, Curve: CurveKey{Public: curvePublic}}
-	_, curveRaw, err := nkeys.DecodeSeed(curveSeed)
-	if err != nil {
+	_, alg, curveRaw, err := nkeys.DecodeSeed(curveSeed)
+	if err != nil || alg != nkeys.AlgX25519 {
 		return Keys{}, bus.E(bus.Invalid, "the xkey seed is not a curve seed (SX...)")
 	}
 	copy(keys.Curve.private[:], curveRaw)

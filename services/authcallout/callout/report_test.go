@@ -15,11 +15,11 @@ import (
 
 // A probe is refused like any client, but only one with a proof is left out of the log, the audit log and the reports.
 func TestProbesAreNoRefusals(t *testing.T) {
-	trusted, err := nkeys.CreateUser()
+	trusted, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	must(t, err)
 	public, err := trusted.PublicKey()
 	must(t, err)
-	stranger, err := nkeys.CreateUser()
+	stranger, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	must(t, err)
 	for name, c := range map[string]struct {
 		clientName, result string

@@ -15,7 +15,7 @@ import (
 // room.
 func TestRotationValidatesAdmissions(t *testing.T) {
 	identity := func() *sig.Identity {
-		pair, err := nkeys.CreateUser()
+		pair, err := nkeys.CreateUser(nkeys.AlgEd25519)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -17,7 +17,7 @@ import (
 
 func newKey(t *testing.T) bus.UserKey {
 	t.Helper()
-	kp, err := nkeys.CreateUser()
+	kp, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,7 +14,7 @@ func reportOf(t *testing.T, tests string) (text string, passed bool) {
 	t.Helper()
 	dir := t.TempDir()
 	for name, text := range map[string]string{
-		"go.mod":    "module sample\ngo 1.26\n",
+		"go.mod":    "module sample\ngo 1.27\n",
 		"a_test.go": "package sample\nimport \"testing\"\n" + tests,
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {

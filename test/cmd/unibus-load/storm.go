@@ -69,7 +69,7 @@ func runConnectStorm(ctx context.Context, identity, urls, ca string, userCount, 
 func deriveUserKeys(seed []byte, n int) (keys []nkeys.KeyPair, err error) {
 	for i := range n {
 		raw := sha256.Sum256(binary.BigEndian.AppendUint64(slices.Clone(seed), uint64(i)))
-		kp, err := nkeys.FromRawSeed(nkeys.PrefixByteUser, raw[:])
+		kp, err := nkeys.FromRawSeed(nkeys.PrefixByteUser, nkeys.AlgEd25519, raw[:])
 		if err != nil {
 			return nil, err
 		}

@@ -25,9 +25,6 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// shippedServer is where the Makefile builds the nats-server of a release.
-const shippedServer = "bin/tools/shipped/nats-server"
-
 func main() {
 	if err := run(); err != nil {
 		fmt.Fprintln(os.Stderr, "verify:", err)
@@ -45,7 +42,7 @@ func run() (err error) {
 	flag.Func("soak", "run any job, and start none after this `TIME`, such as 90m or 8h", r.setSoakTime)
 	areas := flag.String("area", "", "select these `AREAS`, separated by spaces")
 	only := flag.String("only", "", "select the jobs whose names match `REGEXP`")
-	server := flag.String("server", "", "test this nats-server `FILE` in place of the shipped one; its results are kept apart")
+	server := flag.String("server", "", "test this nats-server `FILE` in place of the pinned one; its results are kept apart")
 	writeTimes := flag.Bool("times", false, "at the end, write the measured times into "+timesFile)
 	printAreas := flag.Bool("areas", false, "only print the areas of the selected jobs")
 	patternOf := flag.String("pattern", "", "only print the pattern for go test -run that selects the tests of `TIER`")
@@ -91,8 +88,7 @@ func run() (err error) {
 // useServer chooses the nats-server of the tests. Its path is absolute, because each test runs in the directory of its package.
 func (r *runner) useServer(file string) (err error) {
 	if file == "" {
-		r.server, err = filepath.Abs(filepath.Join(r.root, shippedServer))
-		return err
+		return nil // the tests use the version in tools.mk
 	}
 	if r.server, err = filepath.Abs(file); err != nil {
 		return err

@@ -44,8 +44,8 @@ func newSample(t *testing.T, tests string) *sample {
 	t.Helper()
 	t.Parallel()
 	s := &sample{t: t, root: t.TempDir(), commit: "first"}
-	writeFile(t, filepath.Join(s.root, "test", "go.mod"), "module unibus.internal/test\ngo 1.26\n")
-	writeFile(t, filepath.Join(s.root, "go.work"), "go 1.26\nuse ./test\n")
+	writeFile(t, filepath.Join(s.root, "test", "go.mod"), "module unibus.internal/test\ngo 1.27\n")
+	writeFile(t, filepath.Join(s.root, "go.work"), "go 1.27\nuse ./test\n")
 	if err := os.CopyFS(filepath.Join(s.root, "test", "tier"), os.DirFS("../../tier")); err != nil {
 		t.Fatal(err)
 	}

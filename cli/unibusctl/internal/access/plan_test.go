@@ -20,7 +20,7 @@ func testState(t *testing.T) (State, map[string]string) {
 	t.Helper()
 	keys := map[string]string{}
 	key := func(name string) bus.UserKey {
-		pair, err := nkeys.CreateUser()
+		pair, err := nkeys.CreateUser(nkeys.AlgEd25519)
 		if err != nil {
 			t.Fatal(err)
 		}

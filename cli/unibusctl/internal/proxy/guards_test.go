@@ -169,7 +169,7 @@ func newCertificate(t *testing.T) (_ tls.Certificate, ca string) {
 }
 
 func writeCredential(t *testing.T, address, ca string) (file string) {
-	pair, err := nkeys.CreateUser()
+	pair, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	must(t, err)
 	seed, err := pair.Seed()
 	must(t, err)

@@ -63,7 +63,7 @@ func (s *testServer) advanceClock(d time.Duration) {
 
 func newTestServer(t *testing.T) *testServer {
 	t.Helper()
-	pair, err := nkeys.CreateUser()
+	pair, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -100,7 +100,7 @@ func (s *server) checkNewService(ctx context.Context, username bus.Handle, accou
 
 // newDiscardedKey returns a new public key whose private key nobody keeps, for a machine user that logs in only with tokens.
 func (s *server) newDiscardedKey() (bus.UserKey, error) {
-	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, s.Rand)
+	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, nkeys.AlgEd25519, s.Rand)
 	if err != nil {
 		return bus.UserKey{}, fmt.Errorf("cannot generate a key: %w", err)
 	}

@@ -92,7 +92,7 @@ func TestCheckClientLine(t *testing.T) {
 // Whatever a client sends, the server gets one line with the key or login token that the bridge will check, and no other
 // credential.
 func FuzzClientLine(f *testing.F) {
-	pair, _ := nkeys.FromRawSeed(nkeys.PrefixByteUser, make([]byte, 32))
+	pair, _ := nkeys.FromRawSeed(nkeys.PrefixByteUser, nkeys.AlgEd25519, make([]byte, 32))
 	key, _ := pair.PublicKey()
 	f.Add([]byte(`CONNECT {"nkey":"x","NKEY":"` + key + `","sig":"s","pass":"p","name":"a\r\nb"}` + "\r\n"))
 	f.Add([]byte(`CONNECT {"nkey":"` + key + `","sig":"s","auth_token":"secret"}` + "\r\n"))

@@ -14,7 +14,7 @@ import (
 
 func newRequesterKey(t testing.TB) bus.UserKey {
 	t.Helper()
-	pair, err := nkeys.FromRawSeed(nkeys.PrefixByteUser, make([]byte, 32))
+	pair, err := nkeys.FromRawSeed(nkeys.PrefixByteUser, nkeys.AlgEd25519, make([]byte, 32))
 	if err != nil {
 		t.Fatal(err)
 	}

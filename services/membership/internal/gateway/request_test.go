@@ -105,7 +105,7 @@ func TestAckPathAllocatesNothing(t *testing.T) {
 // Whatever a user sends, what the gateway would pass on names one stream of a room, and a consumer of that user or room,
 // and delivers only into the user's inbox.
 func FuzzRequest(f *testing.F) {
-	pair, _ := nkeys.FromRawSeed(nkeys.PrefixByteUser, make([]byte, 32))
+	pair, _ := nkeys.FromRawSeed(nkeys.PrefixByteUser, nkeys.AlgEd25519, make([]byte, 32))
 	nkey, _ := pair.PublicKey()
 	user, err := bus.ParseUserKey(nkey)
 	if err != nil {

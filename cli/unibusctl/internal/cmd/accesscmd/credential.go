@@ -200,7 +200,7 @@ func newCredential(a *cmdutil.App) (key bus.UserKey, credential string, err erro
 		return key, "", cmdutil.MissingCAError()
 	}
 
-	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, a.Rand)
+	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, nkeys.AlgEd25519, a.Rand)
 	if err != nil {
 		return key, "", fmt.Errorf("cannot generate a key: %w", err)
 	}

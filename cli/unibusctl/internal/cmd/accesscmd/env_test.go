@@ -15,7 +15,7 @@ import (
 func TestEnvMakesOnlyCAFilesAbsolute(t *testing.T) {
 	dir := t.TempDir()
 	t.Chdir(dir)
-	key, _ := nkeys.CreateUser()
+	key, _ := nkeys.CreateUser(nkeys.AlgEd25519)
 	seed, _ := key.Seed()
 	if err := os.WriteFile("user.nk", seed, 0o600); err != nil {
 		t.Fatal(err)

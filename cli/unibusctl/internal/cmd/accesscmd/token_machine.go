@@ -133,7 +133,7 @@ func createTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 
 	// Every user needs a key, but this machine logs in only with tokens. So generate a key, discard its seed, and have
 	// it marked as disabled if the cluster supports that.
-	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, a.Rand)
+	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, nkeys.AlgEd25519, a.Rand)
 	if err != nil {
 		return fmt.Errorf("cannot generate a key: %w", err)
 	}

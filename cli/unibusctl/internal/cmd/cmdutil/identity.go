@@ -13,7 +13,7 @@ import (
 // MakeIdentity generates a user key, writes its seed to path ("-" for stdout), and returns the public key. With force
 // it replaces an existing file, after saving a backup of it.
 func MakeIdentity(a *App, path string, force bool) (bus.UserKey, error) {
-	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, a.Rand)
+	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, nkeys.AlgEd25519, a.Rand)
 	if err != nil {
 		return bus.UserKey{}, fmt.Errorf("cannot generate a key: %w", err)
 	}

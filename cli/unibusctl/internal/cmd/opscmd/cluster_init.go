@@ -183,14 +183,6 @@ func (c *clusterInit) run(ctx context.Context) error {
 		return err
 	}
 
-	// Warn before the confirmation, while the operator can still choose other binaries. Nodes that have started keep
-	// the binaries that they have.
-	if !c.cluster.HasStarted() {
-		if err := c.files.WarnOfSourceBuild(ctx, &a.Console); err != nil {
-			return err
-		}
-	}
-
 	// Show the plan and, once it is confirmed, install.
 	steps, err := c.steps()
 	if err != nil {

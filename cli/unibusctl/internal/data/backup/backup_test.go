@@ -231,7 +231,7 @@ func newBackupVector(t *testing.T, dir string) (v backupVector) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	signer, err := nkeys.CreateUser()
+	signer, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -270,7 +270,7 @@ func newBackupVector(t *testing.T, dir string) (v backupVector) {
 // backupFixture writes a backup, signed by the given key.
 func backupFixture(t *testing.T) (path, signer string, key *age.X25519Identity) {
 	t.Helper()
-	pair, err := nkeys.CreateUser()
+	pair, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -340,7 +340,7 @@ func TestBackupSignature(t *testing.T) {
 		try(fmt.Sprintf("cut at %d", n), whole[:n], signer)
 	}
 	try("longer", append(bytes.Clone(whole), '\n'), signer)
-	other, _ := nkeys.CreateUser()
+	other, _ := nkeys.CreateUser(nkeys.AlgEd25519)
 	otherSigner, _ := other.PublicKey()
 	try("signed by somebody else", whole, otherSigner)
 	try("no signer", whole, "")
@@ -397,7 +397,7 @@ func TestBackupWriteIsAtomic(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	pair, _ := nkeys.CreateUser()
+	pair, _ := nkeys.CreateUser(nkeys.AlgEd25519)
 	snap := vectorSnapshot()
 	if _, _, err := (Target{Path: path}).saveToFile(snapshotInfo{snap.At, stream.NewestLevel}, snapshotSources(snap),
 		[]age.Recipient{key.Recipient()}, pair); bus.CodeOf(err) != bus.Conflict {

@@ -123,7 +123,7 @@ func TestDeclaredBackupLeavesTenthFree(t *testing.T) {
 func TestCheckDecryptable(t *testing.T) {
 	key, _ := age.GenerateHybridIdentity()
 	other, _ := age.GenerateHybridIdentity()
-	signer, _ := nkeys.CreateUser()
+	signer, _ := nkeys.CreateUser(nkeys.AlgEd25519)
 	var file bytes.Buffer
 	sources := appliedSources(map[string][]byte{"large": make([]byte, 1<<20)}, time.Now())
 	if _, _, err := writeBackup(&file, snapshotInfo{time.Now(), stream.NewestLevel}, sources, []age.Recipient{key.Recipient()}, signer); err != nil {

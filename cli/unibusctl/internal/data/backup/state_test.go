@@ -73,7 +73,7 @@ func (c *oneUserCluster) Cut(ctx context.Context) (lease.Snapshot, error) {
 // result; the file is uploaded in any case.
 func (c *oneUserCluster) run(during func() error) (StateResult, error) {
 	key, err := age.GenerateX25519Identity()
-	signer, err2 := nkeys.CreateUser()
+	signer, err2 := nkeys.CreateUser(nkeys.AlgEd25519)
 	if err := errors.Join(err, err2); err != nil {
 		c.t.Fatal(err)
 	}

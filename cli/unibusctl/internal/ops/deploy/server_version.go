@@ -4,14 +4,12 @@ import (
 	"bytes"
 	"context"
 	"debug/buildinfo"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsversion"
 )
 
@@ -54,27 +52,4 @@ func (d *deployment) warnOfUntestedServer() {
 	for _, warning := range natsversion.Warnings(d.serverVersion) {
 		d.WarnAlways("%s", warning)
 	}
-}
-
-// WarnOfSourceBuild prints a warning if s would install an older nats-server than the one in a unibus release.
-func (s Sources) WarnOfSourceBuild(ctx context.Context, console *term.Console) error {
-	programs, _, err := s.commonFiles()
-	if err != nil {
-		return err
-	}
-	return warnOfOlderServer(ctx, console, programs)
-}
-
-// warnOfOlderServer prints a warning if the nats-server among programs is older than the one in a unibus release.
-func warnOfOlderServer(ctx context.Context, console *term.Console, programs []remote.File) error {
-	workDir, err := os.MkdirTemp("", "unibus-deploy-")
-	if err != nil {
-		return fmt.Errorf("cannot create a working directory: %w", err)
-	}
-	defer os.RemoveAll(workDir) //nolint:errcheck // the mode is 0700, and the system cleans its temporary directory
-
-	if warning := natsversion.SourceBuildWarning(readServerVersion(ctx, programs, workDir)); warning != "" {
-		console.WarnAlways("%s", warning)
-	}
-	return nil
 }

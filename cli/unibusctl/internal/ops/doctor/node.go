@@ -133,7 +133,7 @@ func (c *checker) checkAPI(ctx context.Context, n *targetNode) {
 
 // checkRejectsUnauthenticated checks that the server rejects a client without a key, and one with an unregistered key.
 func (c *checker) checkRejectsUnauthenticated(n *targetNode) {
-	kp, _ := nkeys.CreateUser() // the system always has randomness
+	kp, _ := nkeys.CreateUser(nkeys.AlgEd25519) // the system always has randomness
 	pub, _ := kp.PublicKey()
 	c.checkConnectionRefused(n, "deny.anonymous", "unibusctl config check --dir /etc/unibus, on the node")
 	c.checkConnectionRefused(n, "deny.unknown", "journalctl -u unibus-authcallout, on the node", nats.Nkey(pub, kp.Sign))

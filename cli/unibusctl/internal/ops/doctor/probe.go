@@ -53,14 +53,14 @@ func deriveProbe(seedFile, purpose string) (p probeUser, err error) {
 	if err != nil {
 		return p, err
 	}
-	_, rawSeed, err := nkeys.DecodeSeed([]byte(strings.TrimSpace(string(seedText))))
+	_, _, rawSeed, err := nkeys.DecodeSeed([]byte(strings.TrimSpace(string(seedText))))
 	if err != nil {
 		return p, bus.E(bus.Invalid, "%s holds no seed", seedFile)
 	}
 
 	// These steps can't fail, because any 32 bytes are a valid seed.
 	derived, _ := hkdf.Key(sha256.New, rawSeed, nil, "unibus/v1/doctor/"+purpose, 32)
-	seed, _ := nkeys.EncodeSeed(nkeys.PrefixByteUser, derived)
+	seed, _ := nkeys.EncodeSeed(nkeys.PrefixByteUser, nkeys.AlgEd25519, derived)
 	p.keyPair, _ = nkeys.FromSeed(seed)
 	pub, _ := p.keyPair.PublicKey()
 	p.key, err = bus.ParseUserKey(pub)

@@ -262,7 +262,7 @@ func faultCases() []faultCase {
 			l.replaceInFile(accountsConf, `"`+l.publicKey("issuer")+`"`, `"`+l.seedOf("issuer")+`"`)
 		}, critical, accountsConf, "holds a secret seed"},
 		{"issuer of another cluster", func(l *fixture) {
-			l.replaceInFile(accountsConf, `"`+l.publicKey("issuer")+`"`, `"`+must(must(nkeys.CreateAccount())(l.t).PublicKey())(l.t)+`"`)
+			l.replaceInFile(accountsConf, `"`+l.publicKey("issuer")+`"`, `"`+must(must(nkeys.CreateAccount(nkeys.AlgEd25519))(l.t).PublicKey())(l.t)+`"`)
 		}, critical, accountsConf, "auth_callout.issuer is not the public key of"},
 		{"no xkey", func(l *fixture) {
 			l.replaceInFile(accountsConf, `xkey:    "`+l.publicKey("xkey")+`"`, "")

@@ -670,7 +670,7 @@ func (l *linter) checkValues() {
 }
 
 func isSeed(text string) bool {
-	_, _, err := nkeys.DecodeSeed([]byte(text))
+	_, _, _, err := nkeys.DecodeSeed([]byte(text))
 	return err == nil
 }
 

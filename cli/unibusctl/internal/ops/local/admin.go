@@ -71,7 +71,7 @@ func (c *Cluster) bootstrap(ctx context.Context, noAdmin bool) (wasEmpty bool, l
 // saved before the key is registered, because an admin whose seed is lost is useless.
 func (c *Cluster) loadOrCreateAdminKey() (bus.UserKey, error) {
 	if !localfile.Exists(c.adminSeedFile()) {
-		pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, c.Rand)
+		pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, nkeys.AlgEd25519, c.Rand)
 		if err != nil {
 			return bus.UserKey{}, fmt.Errorf("cannot generate a key: %w", err)
 		}

@@ -62,7 +62,7 @@ func deriveGatewaySeed(dir string) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot derive the key file %s: %w", gatewayKeyFile, err)
 	}
-	seed, err := nkeys.EncodeSeed(nkeys.PrefixByteUser, raw)
+	seed, err := nkeys.EncodeSeed(nkeys.PrefixByteUser, nkeys.AlgEd25519, raw)
 	return append(seed, '\n'), err
 }
 

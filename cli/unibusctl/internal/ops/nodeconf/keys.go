@@ -54,7 +54,7 @@ func (k Key) NextFile() string { return pki.GenerationPath(k.File(), "next") }
 // Public returns the public key for seed. It returns an error if seed is not of k's nkey type.
 func (k Key) Public(seed []byte) (string, error) {
 	seed = bytes.TrimSpace(seed)
-	if got, _, err := nkeys.DecodeSeed(seed); err != nil || got != k.Prefix {
+	if got, alg, _, err := nkeys.DecodeSeed(seed); err != nil || got != k.Prefix || alg != algorithmOf(k.Prefix) {
 		return "", fmt.Errorf("does not hold one %s seed (S%c...)", k.Prefix, 'A'+rune(k.Prefix>>3)) // the prefix's first base32 letter
 	}
 	pair, err := nkeys.FromSeed(seed)
@@ -140,7 +140,7 @@ func makePrivateDir(dir string) error {
 
 // makeKey generates an nkey of the given type, writes its seed to path, and returns its public key.
 func makeKey(path string, prefix nkeys.PrefixByte, random io.Reader, force bool) (public string, err error) {
-	pair, err := nkeys.CreatePairWithRand(prefix, random)
+	pair, err := nkeys.CreatePairWithRand(prefix, algorithmOf(prefix), random)
 	if err != nil {
 		return "", fmt.Errorf("cannot generate a key: %w", err)
 	}
@@ -255,4 +255,12 @@ func readRequiredSecret(path, dir string) ([]byte, error) {
 			"without a recovery file: unibusctl config recover --secrets %s --inventory nodes.env --node n1", dir)
 	}
 	return data, err
+}
+
+// algorithmOf returns the algorithm of the cluster's keys of one kind. The services can't use post-quantum keys.
+func algorithmOf(prefix nkeys.PrefixByte) nkeys.Alg {
+	if prefix == nkeys.PrefixByteCurve {
+		return nkeys.AlgX25519
+	}
+	return nkeys.AlgEd25519
 }

@@ -25,7 +25,7 @@ func newTestForwarder(t *testing.T, command string) (f *Forwarder, out *bytes.Bu
 	t.Helper()
 	out = &bytes.Buffer{}
 	c := &term.Console{Out: term.NewScreen(out), Err: term.NewScreen(out), Now: time.Now, Getenv: func(string) string { return "" }}
-	pair, err := nkeys.CreateUser()
+	pair, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	if err != nil {
 		t.Fatal(err)
 	}

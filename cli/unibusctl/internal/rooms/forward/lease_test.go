@@ -60,7 +60,7 @@ func TestForwarderKeepsItsCursorAcrossARestore(t *testing.T) {
 	store := &cursorStore{}
 	server := httptest.NewTLSServer(store)
 	defer server.Close()
-	pair, _ := nkeys.CreateUser()
+	pair, _ := nkeys.CreateUser(nkeys.AlgEd25519)
 	public, _ := pair.PublicKey()
 	key, _ := bus.ParseUserKey(public)
 	roots := x509.NewCertPool()

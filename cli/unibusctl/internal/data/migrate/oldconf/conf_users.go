@@ -87,7 +87,7 @@ func (r *reader) readUsers(list value, defaults *Permissions, account string) (u
 			case "pass", "password": // passwords are never kept
 			case "nkey":
 				user.Login = LoginNKey
-				if user.NKey = r.text(field); !nkeys.IsValidPublicUserKey(user.NKey) {
+				if user.NKey = r.text(field); !nkeys.IsValidPublicUserKey(user.NKey) || nkeys.Algorithm(user.NKey) != nkeys.AlgEd25519 {
 					r.fail(field, "nkey must be the public key of a user, which begins with U and has 56 characters")
 				}
 			case "permission", "permissions", "authorization":

@@ -37,7 +37,7 @@ func readJWTs(texts ...string) *reader {
 // A claim that a later release of NATS has added is named, a limit on a login is kept, and a JWT that
 // was altered is refused.
 func TestJWTs(t *testing.T) {
-	key, _ := nkeys.CreateAccount()
+	key, _ := nkeys.CreateAccount(nkeys.AlgEd25519)
 	account := selfSigned(t, key, "account", `,"colour":"red","limits":{"subs":-1,"conn":-1}`)
 	r := readJWTs(account, selfSigned(t, key, "user", `,"src":["10.0.0.0/8"],"subs":-1,"payload":1048576`))
 	if r.err != nil || len(r.Settings) != 1 || r.Settings[0] != (Setting{"accounts.colour", "test.jwt", r.Accounts[0].ID, true}) {
@@ -56,7 +56,7 @@ func TestJWTs(t *testing.T) {
 func FuzzJWTs(f *testing.F) {
 	f.Add(`,"exports":[{"subject":"a.>","token_req":true}],"imports":[{"subject":"a.b","token":"x"}],"limits":{"tiered_limits":{"R1":{}}}`,
 		`,"pub":{"allow":["{{tag(a)}}"]},"resp":{"max":1},"tags":["a:b"]`)
-	key, _ := nkeys.CreateAccount()
+	key, _ := nkeys.CreateAccount(nkeys.AlgEd25519)
 	f.Fuzz(func(t *testing.T, account, user string) {
 		readJWTs(selfSigned(t, key, "account", account), selfSigned(t, key, "user", user))
 		readJWTs(account)

@@ -75,8 +75,8 @@ func TestPlanContinuesTheEarlierOne(t *testing.T) {
 
 // A key is not kept if a creds file with it is known to be withdrawn. If that cannot be known, the plan says so.
 func TestRevokedKeysAreNotKept(t *testing.T) {
-	account, _ := nkeys.CreateAccount()
-	removedSigner, _ := nkeys.CreateAccount()
+	account, _ := nkeys.CreateAccount(nkeys.AlgEd25519)
+	removedSigner, _ := nkeys.CreateAccount(nkeys.AlgEd25519)
 	accountKey, _ := account.PublicKey()
 	key := bus.RandomPublicKey().NKey()
 	sign := func(signer nkeys.KeyPair, subject string, issuedAt int, fields string) string {

@@ -104,7 +104,7 @@ type Case struct {
 // with the addresses of all nodes and with only one, and both as an admin and anonymously.
 func Run(t *testing.T, check func(*testing.T, Case)) {
 	t.Helper()
-	key, err := nkeys.CreateUser()
+	key, err := nkeys.CreateUser(nkeys.AlgEd25519)
 	if err != nil {
 		t.Fatal(err)
 	}
