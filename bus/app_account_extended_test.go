@@ -315,7 +315,7 @@ func TestComparisonsFollowDeliveries(t *testing.T) {
 // Responses widen a grant, and a diff says when a direction closes.
 func TestConsequencesOfExtendedRights(t *testing.T) {
 	holding := func(text string) UserAccess {
-		return UserAccess{Grants: []GrantInfo{{AccountAccess: AccountAccess{Account: "shop", AccountRights: rightsOfText(t, text)}}}}
+		return UserAccess{Grants: []GrantInfo{{Account: "shop", AccountRights: rightsOfText(t, text)}}}
 	}
 	for _, c := range [][3]string{
 		{"pub a", "pub a, responses 1/2m", "+[1 response within 2m to any subject that a caller names] -[] wider=true narrower=false"},

@@ -10,7 +10,7 @@ func TestConsequencesOfAnException(t *testing.T) {
 	now := time.Now()
 	subscribeOnly, full := AccountRights{Mode: AccountSubscribeOnly}, AccountRights{Mode: AccountFull}
 	with := func(rights AccountRights, afterwards *NextGrant) UserAccess {
-		g := GrantInfo{AccountAccess: AccountAccess{Account: "shop", AccountRights: rights}, Afterwards: afterwards}
+		g := GrantInfo{Account: "shop", AccountRights: rights, Afterwards: afterwards}
 		if afterwards != nil {
 			g.ExpiresAt = new(now.Add(time.Hour))
 		}

@@ -48,7 +48,7 @@ func TestConsequencesOfGrants(t *testing.T) {
 		rights := AccountRights{Mode: AccountPatterns, Publish: SubjectPatterns{Allow: []string{"a.>", "b.>"}}}
 		return UserAccess{
 			User:   UserInfo{SignPub: key, Handle: "m", Role: Member, Status: Active, Machine: true},
-			Grants: []GrantInfo{{AccountAccess: AccountAccess{Account: "shop", AccountRights: rights}}},
+			Grants: []GrantInfo{{Account: "shop", AccountRights: rights}},
 			Tokens: []LoginTokenInfo{
 				{ID: "own", Account: "shop", CreatedBy: key.NKey()},
 				{ID: "given", Account: "shop", CreatedBy: "direct"},
@@ -71,7 +71,7 @@ func TestConsequencesOfGrants(t *testing.T) {
 			a.Grants[0].ExpiresAt = new(now.Add(time.Hour))
 		}},
 		{"widens; shop +[until 2027-01-01T01:00:00Z then full] -[]", func(a *UserAccess) {
-			a.Grants[0].ExpiresAt, a.Grants[0].Afterwards = new(now.Add(time.Hour)), &NextGrant{AccountRights: AccountRights{Mode: AccountFull}}
+			a.Grants[0].ExpiresAt, a.Grants[0].Afterwards = new(now.Add(time.Hour)), &NextGrant{Mode: AccountFull}
 		}},
 		{"narrows; shop +[through a group] -[]", func(a *UserAccess) { a.Grants[0].GrantedBy = SSOActor }},
 		{"shop +[default] -[]", func(a *UserAccess) { a.Grants[0].Default = true }},

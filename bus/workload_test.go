@@ -126,10 +126,10 @@ func FuzzIssuerKeys(f *testing.F) {
 // its creator loses access.
 func TestConsequencesForWorkloads(t *testing.T) {
 	now := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
-	login := WorkloadInfo{WorkloadLogin: WorkloadLogin{ID: "1", Name: "k8s", WorkloadRule: WorkloadRule{Account: "shop"}}}
+	login := WorkloadInfo{ID: "1", Name: "k8s", Account: "shop"}
 	before := UserAccess{
 		User:      UserInfo{SignPub: RandomPublicKey(), Role: Admin, Status: Active, Machine: true},
-		Grants:    []GrantInfo{{AccountAccess: AccountAccess{Account: "shop", AccountRights: AccountRights{Mode: AccountFull}}}},
+		Grants:    []GrantInfo{{Account: "shop", Mode: AccountFull}},
 		Workloads: []WorkloadInfo{login}, Seen: Credentials{Workloads: []WorkloadInfo{login}, Issuers: []IssuerName{"prod"}},
 	}
 	for name, c := range map[string]struct {
@@ -160,8 +160,8 @@ func TestWorkloadsAndExpiries(t *testing.T) {
 	machine := func(userEnd, grantEnd *time.Time, next *NextGrant) UserAccess {
 		return UserAccess{
 			User:      UserInfo{Status: Active, Machine: true, ExpiresAt: userEnd},
-			Grants:    []GrantInfo{{AccountAccess: AccountAccess{Account: "shop", AccountRights: full}, ExpiresAt: grantEnd, Afterwards: next}},
-			Workloads: []WorkloadInfo{{WorkloadLogin: WorkloadLogin{ID: "1", WorkloadRule: WorkloadRule{Account: "shop"}}}},
+			Grants:    []GrantInfo{{Account: "shop", AccountRights: full, ExpiresAt: grantEnd, Afterwards: next}},
+			Workloads: []WorkloadInfo{{ID: "1", Account: "shop"}},
 		}
 	}
 	lasting := machine(nil, nil, nil)

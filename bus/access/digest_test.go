@@ -12,10 +12,11 @@ import (
 
 func TestDigestIgnoresOnlyRoutineWrites(t *testing.T) {
 	now := time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
-	sso := bus.SSO{V: 1, SSOSettings: bus.SSOSettings{
+	sso := bus.SSO{
+		V:      1,
 		Issuer: "https://id.example.org", Client: "unibus", Lasts: 3600,
 		SignIn: 86400,
-	}}
+	}
 	keys := []bus.UserKey{accesstest.Key(t), accesstest.Key(t), accesstest.Key(t)}
 	type records struct {
 		plain, signedIn, probe bus.User

@@ -12,8 +12,8 @@ import (
 // digestOfMember returns the digest of a session of a group's member who has these limits.
 func digestOfMember(group, limits bus.AccountRights) string {
 	a := Access{User: bus.User{}.WithAccountGrants([]bus.AccountGrant{
-		{AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: group}, GrantedBy: bus.SSOActor},
-		{AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: limits}, LimitsGroup: true},
+		{Account: "shop", AccountRights: group, GrantedBy: bus.SSOActor},
+		{Account: "shop", AccountRights: limits, LimitsGroup: true},
 	})}
 	part, _ := a.ForLogin(Login{Account: "shop"}, time.Time{})
 	return part.rightsDigest()

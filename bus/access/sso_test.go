@@ -16,7 +16,8 @@ const day = 24 * time.Hour
 // ssoSettings returns SSO settings in which the group oncall grants ops and alerts, and the group dev grants read
 // access to ops.
 func ssoSettings() bus.SSO {
-	return bus.SSO{V: 1, SSOSettings: bus.SSOSettings{
+	return bus.SSO{
+		V:      1,
 		Issuer: "https://id.example.org", Client: "unibus", Lasts: 3 * 24 * 3600, SignIn: 30 * 24 * 3600,
 		Groups: []bus.SSOGroup{
 			{Group: "oncall", Rooms: []bus.InvitedRoom{
@@ -26,7 +27,7 @@ func ssoSettings() bus.SSO {
 			}},
 			{Group: "dev", Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Reader}}},
 		},
-	}}
+	}
 }
 
 // ssoFixture has one user, ann, who signed in at T with the group oncall.

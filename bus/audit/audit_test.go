@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -85,9 +86,7 @@ func (c *chainBuilder) addBlock(instance string, actions ...string) {
 func (c *chainBuilder) addCheckpoint(instance string) {
 	c.t.Helper()
 	heads := map[string]blockRef{}
-	for name, h := range c.heads {
-		heads[name] = h
-	}
+	maps.Copy(heads, c.heads)
 	c.append(block[json.RawMessage]{Instance: instance, Heads: heads, Signer: c.public}, c.signer)
 }
 
@@ -350,9 +349,7 @@ func TestVerifyNotesAClockThatWentBack(t *testing.T) {
 
 func (c *chainBuilder) copyHeads() map[string]blockRef {
 	out := map[string]blockRef{}
-	for k, v := range c.heads {
-		out[k] = v
-	}
+	maps.Copy(out, c.heads)
 	return out
 }
 

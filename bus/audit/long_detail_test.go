@@ -12,7 +12,7 @@ import (
 // The outcome of a grant keeps the largest rights that a user can have. No other entry grows, and none outgrows a block.
 func TestLongDetail(t *testing.T) {
 	now := time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)
-	largest := bus.AccountAccess{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountPatterns}}
+	largest := bus.AccountAccess{Account: "shop", Mode: bus.AccountPatterns}
 	for bus.ValidateAccountAccess([]bus.AccountAccess{largest}) == nil || largest.Publish.IsZero() {
 		largest.Publish.Allow = append(largest.Publish.Allow, strings.Repeat("<", 100)+".>")
 	}

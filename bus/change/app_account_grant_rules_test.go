@@ -47,7 +47,7 @@ func TestRebuiltHostKeepsLimitsOfGrants(t *testing.T) {
 		{had: "b.>"},
 		{had: "a.>", isRevoked: true},
 	} {
-		old := bus.AccountGrant{AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: allow(c.had)}}
+		old := bus.AccountGrant{Account: "shop", AccountRights: allow(c.had)}
 		if c.isRevoked {
 			old.EndedAt, old.RevokedBy = &now, "direct"
 		}
@@ -155,7 +155,7 @@ func TestHigherConnectionLimitIsWider(t *testing.T) {
 // groupMember returns a user of single sign-on whose group has shop in full.
 func groupMember() bus.User {
 	return bus.User{Key: bus.RandomPublicKey(), Status: bus.Active, Account: &bus.Account{}}.WithAccountGrants([]bus.AccountGrant{
-		{AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}}, GrantedBy: bus.SSOActor},
+		{Account: "shop", Mode: bus.AccountFull, GrantedBy: bus.SSOActor},
 	})
 }
 

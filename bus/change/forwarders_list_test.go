@@ -10,7 +10,7 @@ import (
 // The forwarder of a user who has lost the room stays listed until another user runs one of that name there.
 func TestOrphanedForwarderIsListedUntilReplaced(t *testing.T) {
 	forwarder := func(room bus.RoomID, name bus.HookName, handle bus.Handle) bus.ForwardInfo {
-		return bus.ForwardInfo{Forward: bus.Forward{Room: room, Name: name}, Handle: handle}
+		return bus.ForwardInfo{Room: room, Name: name, Handle: handle}
 	}
 	all := []bus.ForwardInfo{
 		forwarder("ops", "call", "gone"), forwarder("ops", "call", "new"), forwarder("ops", "call", "other"),

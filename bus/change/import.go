@@ -141,7 +141,7 @@ func (s *Store) ImportMember(ctx context.Context, id bus.RoomID, userKey bus.Use
 
 		// Build the membership. It doesn't start from nothing, because any topic limits that the user had in this room
 		// under a former key carry over.
-		grant := grantCommand{MemberGrant: bus.MemberGrant{Role: role}, caller: a.caller, room: id, user: userKey}
+		grant := grantCommand{Role: role, caller: a.caller, room: id, user: userKey}
 		startingPoint := transition.Current(state, id, userKey)
 		membership := transitionsBy(a.caller, state).Add(startingPoint, role, nil /* no expiry */)
 

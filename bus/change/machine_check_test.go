@@ -15,7 +15,7 @@ func TestMachineCheckAgreesWithStore(t *testing.T) {
 	topics := &bus.TopicPermissions{Subscribe: strings.Split("abcdefghijklmnop", "")}
 	rooms := func(n int, role bus.RoomRole, topics *bus.TopicPermissions) (list []bus.MachineRoom) {
 		for i := range n {
-			list = append(list, bus.MachineRoom{InvitedRoom: bus.InvitedRoom{Room: bus.RoomID(fmt.Sprint("r", i)), Role: role, Topics: topics}})
+			list = append(list, bus.MachineRoom{Room: bus.RoomID(fmt.Sprint("r", i)), Role: role, Topics: topics})
 		}
 		return list
 	}

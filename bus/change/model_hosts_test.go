@@ -132,7 +132,7 @@ func enrolHost(r *run, s step) *plan {
 		func() error { return r.joinFleet(i.token, k, who, s.n, false) },
 		func() {
 			i.uses++
-			r.people[who] = person{exists: true, expiry: r.expiryOf(i.history.creator), host: host{fleet: number}}
+			r.people[who] = person{exists: true, expiry: r.expiryOf(i.history.creator), fleet: number}
 			r.keys[who] = k
 			r.people[who].machine, r.people[who].shop = true, shopAccess{}.rebuilt(i.shop)
 			if !r.rooms[i.room].archived {
@@ -157,7 +157,7 @@ func rebuildHost(r *run, s step) *plan {
 		func() {
 			r.rotateKey(who, k)
 			p := &r.people[who]
-			*p = person{exists: true, expiry: min(old.ownExpiry(), r.expiryOf(i.history.creator)), host: host{fleet: number}}
+			*p = person{exists: true, expiry: min(old.ownExpiry(), r.expiryOf(i.history.creator)), fleet: number}
 			p.machine, p.shop = true, old.shop.rebuilt(i.shop)
 			for room := range p.rooms {
 				p.rooms[room] = roomAccess{removedByHand: old.rooms[room].removedByHand, topics: old.rooms[room].topics}

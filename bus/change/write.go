@@ -179,8 +179,7 @@ func (a *Attempt) publish(ctx context.Context, bucket, key string, msg *nats.Msg
 	if errors.Is(err, nats.ErrMaxPayload) {
 		return 0, tooLargeError(key, err)
 	}
-	var apiErr *jetstream.APIError
-	if errors.As(err, &apiErr) {
+	if _, ok := errors.AsType[*jetstream.APIError](err); ok {
 		return 0, bus.E(bus.Unavailable, "the cluster refused the write of %s: %w", key, err)
 	}
 	return 0, bus.E(bus.Unavailable, "%s: the write of %s was not confirmed and may or may not be stored: %w",

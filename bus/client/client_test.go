@@ -819,7 +819,7 @@ func TestMethodsSendDocumentedRequests(t *testing.T) {
 		{func(ctx context.Context) error {
 			_, err := c.CreateRoom(ctx, bus.NewRoom{
 				Room: "r", Owner: "a",
-				RoomOptions: bus.RoomOptions{Durable: true, Encrypted: true, Description: "d"},
+				Durable: true, Encrypted: true, Description: "d",
 			})
 			return err
 		}, "POST /v1/rooms", `{"description":"d","durable":true,"encrypted":true,"owner":"a","room":"r"}`, ""},

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"math"
 	"net"
 	"net/http"
@@ -635,9 +636,7 @@ func (c *cluster) newHTTPRequest(ctx context.Context, i int, r request) (req *ht
 		return nil, "", bus.E(bus.Invalid, "cannot make a request for %.20q %.100q: %w", r.method, r.path, err)
 	}
 
-	for k, v := range r.header {
-		req.Header[k] = v
-	}
+	maps.Copy(req.Header, r.header)
 	req.Header.Set("Accept", "application/json, application/problem+json")
 
 	// Tell the node which newer features this client understands.

@@ -64,7 +64,7 @@ func ExampleRoom_Publish() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	newRoom := bus.NewRoom{Room: "deploys", RoomOptions: bus.RoomOptions{Durable: true}}
+	newRoom := bus.NewRoom{Room: "deploys", Durable: true}
 	if _, err := cfg.API.CreateRoom(ctx, newRoom); err != nil {
 		log.Fatal(err)
 	}
@@ -109,7 +109,7 @@ func ExampleRoom_PublishAsync() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	newRoom := bus.NewRoom{Room: "samples", RoomOptions: bus.RoomOptions{Durable: true}}
+	newRoom := bus.NewRoom{Room: "samples", Durable: true}
 	if _, err := cfg.API.CreateRoom(ctx, newRoom); err != nil {
 		log.Fatal(err)
 	}
@@ -149,7 +149,7 @@ func ExampleRoom_Subscribe() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	newRoom := bus.NewRoom{Room: "logs", RoomOptions: bus.RoomOptions{Durable: true}}
+	newRoom := bus.NewRoom{Room: "logs", Durable: true}
 	if _, err := cfg.API.CreateRoom(ctx, newRoom); err != nil {
 		log.Fatal(err)
 	}
@@ -194,7 +194,7 @@ func ExampleFromCursor() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	newRoom := bus.NewRoom{Room: "jobs", RoomOptions: bus.RoomOptions{Durable: true}}
+	newRoom := bus.NewRoom{Room: "jobs", Durable: true}
 	if _, err := cfg.API.CreateRoom(ctx, newRoom); err != nil {
 		log.Fatal(err)
 	}
@@ -288,7 +288,7 @@ func ExampleQueue_Consume() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	newRoom := bus.NewRoom{Room: "images", RoomOptions: bus.RoomOptions{Durable: true}}
+	newRoom := bus.NewRoom{Room: "images", Durable: true}
 	if _, err := cfg.API.CreateRoom(ctx, newRoom); err != nil {
 		log.Fatal(err)
 	}
@@ -411,7 +411,7 @@ func ExampleNewKeys() {
 	if _, err := keys.PublishEncryptionKey(ctx); err != nil {
 		log.Fatal(err)
 	}
-	newRoom := bus.NewRoom{Room: "credentials", RoomOptions: bus.RoomOptions{Durable: true, Encrypted: true}}
+	newRoom := bus.NewRoom{Room: "credentials", Durable: true, Encrypted: true}
 	if _, err := cfg.API.CreateRoom(ctx, newRoom); err != nil {
 		log.Fatal(err)
 	}
@@ -458,7 +458,7 @@ func ExampleClient_PutBlob() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	newRoom := bus.NewRoom{Room: "reports", RoomOptions: bus.RoomOptions{Durable: true}}
+	newRoom := bus.NewRoom{Room: "reports", Durable: true}
 	if _, err := cfg.API.CreateRoom(ctx, newRoom); err != nil {
 		log.Fatal(err)
 	}
@@ -505,7 +505,7 @@ func ExampleClient_GetBlob_encrypted() {
 	if _, err := keys.PublishEncryptionKey(ctx); err != nil {
 		log.Fatal(err)
 	}
-	newRoom := bus.NewRoom{Room: "contracts", RoomOptions: bus.RoomOptions{Durable: true, Encrypted: true}}
+	newRoom := bus.NewRoom{Room: "contracts", Durable: true, Encrypted: true}
 	if _, err := cfg.API.CreateRoom(ctx, newRoom); err != nil {
 		log.Fatal(err)
 	}

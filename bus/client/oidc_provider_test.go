@@ -98,7 +98,7 @@ func newRefreshFixture(t *testing.T, token http.HandlerFunc) *refreshFixture {
 	t.Cleanup(f.Close)
 	session := SSOSession{
 		V: 1, User: f.Key(), Refresh: "old", Ends: ends,
-		Provider: Provider{Issuer: provider.URL, ClientID: "unibus", ClientSecret: "secret", TokenURL: provider.URL},
+		Issuer: provider.URL, ClientID: "unibus", ClientSecret: "secret", TokenURL: provider.URL,
 	}
 	if err := session.Save(f.file); err != nil {
 		t.Fatal(err)

@@ -26,10 +26,10 @@ func TestPublishStreamFallsBackToSubjects(t *testing.T) {
 		"it works": {serves: true, answer: func(_ net.Conn, out *lines.Outbox, _ int64, m lines.Message,
 			store func(string) uint64,
 		) {
-			out.Put(lines.Ack{ID: m.ID, Recorded: bus.Recorded{Seq: store(m.Header[bus.MessageIDHeader][0]), Leader: "n2"}})
+			out.Put(lines.Ack{ID: m.ID, Seq: store(m.Header[bus.MessageIDHeader][0]), Leader: "n2"})
 		}},
 		"it refuses": {answer: func(_ net.Conn, out *lines.Outbox, _ int64, m lines.Message, _ func(string) uint64) {
-			out.Put(lines.Ack{ID: m.ID, Recorded: bus.Recorded{Code: bus.Conflict, Detail: "full"}})
+			out.Put(lines.Ack{ID: m.ID, Code: bus.Conflict, Detail: "full"})
 		}},
 		"it freezes": {answer: func(net.Conn, *lines.Outbox, int64, lines.Message, func(string) uint64) {}},
 		"it stores, and hangs": {answer: func(_ net.Conn, _ *lines.Outbox, _ int64, m lines.Message, store func(string) uint64) {

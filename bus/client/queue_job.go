@@ -64,9 +64,7 @@ func (q *Queue) newJob(m *nats.Msg, notBefore time.Time) *Job {
 
 	count := int(meta.NumDelivered)
 	job := &Job{
-		Message: Message{
-			Room: room, Sender: sender, Topic: topic, Data: m.Data, Header: m.Header, Seq: meta.Sequence.Stream, Time: meta.Timestamp.UTC(),
-		},
+		Room: room, Sender: sender, Topic: topic, Data: m.Data, Header: m.Header, Seq: meta.Sequence.Stream, Time: meta.Timestamp.UTC(),
 		Deliveries: count, queue: q, storedSeq: meta.Sequence.Stream,
 		delivery: delivery{ackSubject: m.Reply, count: count, number: meta.Sequence.Consumer, notBefore: notBefore},
 	}

@@ -314,5 +314,5 @@ func (a *alertmanagerPayload) unparsedAlert() (Alert, bool) {
 }
 
 func newOmittedAlert(summary string) Alert {
-	return Alert{Says: omittedAlertName + ": " + summary, Firing: true, About: About{Name: omittedAlertName, Summary: summary}}
+	return Alert{Says: omittedAlertName + ": " + summary, Firing: true, Name: omittedAlertName, Summary: summary}
 }

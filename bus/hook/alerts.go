@@ -215,7 +215,7 @@ func parseSingleAlert(document []byte) (a Alert, ok bool) {
 		return Alert{
 			ID: "monitor " + payload.Monitor.ID.String(), Says: singleLine(payload.Monitor.Name + ": " + beat.Msg),
 			Firing: *beat.Status == down, Restarts: *beat.Status == down && isChange,
-			About: About{Name: singleLine(payload.Monitor.Name), Summary: singleLine(beat.Msg)},
+			Name: singleLine(payload.Monitor.Name), Summary: singleLine(beat.Msg),
 		}, true
 
 	// A GitHub security alert.
@@ -224,10 +224,8 @@ func parseSingleAlert(document []byte) (a Alert, ok bool) {
 		summary := cmp.Or(payload.Alert.Advisory.Summary, payload.Alert.Rule.Description, payload.Alert.Secret, "an alert")
 		return Alert{
 			ID: payload.Alert.URL, Says: singleLine(summary + " " + payload.Alert.URL), Firing: !isResolved,
-			About: About{
-				Name: singleLine(summary), Severity: cmp.Or(payload.Alert.Advisory.Severity, payload.Alert.Rule.Severity),
-				Links: []string{singleLine(payload.Alert.URL)},
-			},
+			Name: singleLine(summary), Severity: cmp.Or(payload.Alert.Advisory.Severity, payload.Alert.Rule.Severity),
+			Links: []string{singleLine(payload.Alert.URL)},
 		}, true
 	}
 	return a, false

@@ -118,7 +118,7 @@ func readSimpleReport(topic string, text, document []byte) Report {
 		rest = ""
 	}
 	firstLine = bus.Truncate(strings.TrimSpace(firstLine), maxDescriptionBytes)
-	alert := Alert{Says: firstLine, Firing: true, About: About{Name: firstLine, Description: singleLine(bus.Truncate(rest, maxDescriptionBytes))}}
+	alert := Alert{Says: firstLine, Firing: true, Name: firstLine, Description: singleLine(bus.Truncate(rest, maxDescriptionBytes))}
 
 	// healthchecks.io sends only "NAME is down" and "NAME is up". Both get the same ID, so that the second resolves the
 	// first.

@@ -428,7 +428,7 @@ func TestAStopReleasesTheLeaseAfterTheLastWrite(t *testing.T) {
 func TestNodesIncludeThoseWithoutReplica(t *testing.T) {
 	hs := holderSet{}
 	for i, instance := range []string{"authcallout-n1", "authcallout-n4", "membership-n4", "unibusctl-desk"} {
-		hs[string(rune('a'+i))] = &holderState{leaseClaim: leaseClaim{Instance: instance}}
+		hs[string(rune('a'+i))] = &holderState{Instance: instance}
 	}
 	if got := hs.withServiceNodes([]string{"n1", "n2", "n3"}); !slices.Equal(got, []string{"n1", "n2", "n3", "n4"}) {
 		t.Errorf("of four nodes %q must answer", got)

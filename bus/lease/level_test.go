@@ -56,10 +56,10 @@ func TestUpgradeListsOldAndMissingServices(t *testing.T) {
 		"a1_12": "membership-n1", "a2_12": "authcallout-n1",
 		"a3": "membership-n2", "a4_12": "authcallout-n2",
 	} {
-		v.holders[boot] = &holderState{leaseClaim: leaseClaim{Instance: instance, Boot: boot, Lease: MaxLease}, lastBarrierAt: c.t}
+		v.holders[boot] = &holderState{Instance: instance, Boot: boot, Lease: MaxLease, lastBarrierAt: c.t}
 	}
 	v.holders["a5"] = &holderState{
-		leaseClaim:    leaseClaim{Instance: "membership-n3", Boot: "a5", Lease: MaxLease},
+		Instance: "membership-n3", Boot: "a5", Lease: MaxLease,
 		lastBarrierAt: c.t.Add(-time.Minute),
 	}
 	got := v.Upgrade([]string{"n1", "n2", "n3"})

@@ -1,6 +1,7 @@
 package rescue
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -153,9 +154,7 @@ func TestRestoreHooks(t *testing.T) {
 	}
 	again := newRecordFixture(t)
 	for part, rs := range p.writes {
-		for key, r := range rs {
-			again.records[part][key] = r
-		}
+		maps.Copy(again.records[part], rs)
 	}
 	delete(again.records[PartUsers], keys["kept"].Hex())
 	if p := mustPlan(t, backup, again, RestoreOptions{Merge: true, Revoked: []bus.UserKey{ann}}); p.skipReason(PartUsers,

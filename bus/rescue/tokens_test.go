@@ -27,7 +27,7 @@ var (
 
 func shopGrant(mode bus.AccountMode) bus.AccountGrant {
 	rights := bus.AccountRights{Mode: mode}
-	return bus.AccountGrant{AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: rights}, GrantedAt: beforeBackup, GrantedBy: "direct"}
+	return bus.AccountGrant{Account: "shop", AccountRights: rights, GrantedAt: beforeBackup, GrantedBy: "direct"}
 }
 
 // tokenFixture is a backup with an admin, and a machine with tokens. The admin has created the token for the account.

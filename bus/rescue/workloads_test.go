@@ -16,7 +16,7 @@ func TestRestoreEndsWorkloadLogins(t *testing.T) {
 	machine := bus.User{V: bus.UserVersion, Key: bus.RandomPublicKey(), Handle: "billing", Role: bus.Member, Status: bus.Active, Machine: true}
 	value, err := json.Marshal(machine.WithWorkloadLogins([]bus.WorkloadLogin{{
 		ID: "9f86d081884c7d65", Name: "k8s",
-		WorkloadRule: bus.WorkloadRule{Issuer: "prod", Account: "shop", Claims: []bus.Claim{{Name: "sub", Value: "billing"}}},
+		Issuer: "prod", Account: "shop", Claims: []bus.Claim{{Name: "sub", Value: "billing"}},
 	}}))
 	if err != nil {
 		t.Fatal(err)

@@ -64,10 +64,8 @@ func (f *configFixture) mustRun(code int, args ...string) string {
 	f.t.Helper()
 	var stdout, stderr bytes.Buffer
 	a := &cmdutil.App{
-		Console: term.Console{
-			In: strings.NewReader(""), Out: term.NewScreen(&stdout), Err: term.NewScreen(&stderr),
-			Getenv: func(string) string { return "" }, Now: time.Now,
-		}, Rand: rand.Reader,
+		In: strings.NewReader(""), Out: term.NewScreen(&stdout), Err: term.NewScreen(&stderr),
+		Getenv: func(string) string { return "" }, Now: time.Now, Rand: rand.Reader,
 	}
 	if got := runCommandLine(f.t.Context(), a, args); got != code {
 		f.t.Fatalf("unibusctl %s: exit %d, want %d\n%s%s", strings.Join(args, " "), got, code, &stdout, &stderr)

@@ -41,10 +41,10 @@ func main() {
 	// ignores ctx.
 	context.AfterFunc(ctx, stop)
 
-	a := &cmdutil.App{Console: term.Console{
+	a := &cmdutil.App{
 		In: os.Stdin, Out: term.NewScreen(os.Stdout), Err: term.NewScreen(os.Stderr),
-		Getenv: os.Getenv, Now: time.Now, Version: version,
-	}, Rand: rand.Reader, Environ: os.Environ()}
+		Getenv: os.Getenv, Now: time.Now, Version: version, Rand: rand.Reader, Environ: os.Environ(),
+	}
 
 	ctx, endLogins := remote.ShareLogins(ctx) // all calls to a node share one ssh connection
 	code := runCommandLine(ctx, a, os.Args[1:])

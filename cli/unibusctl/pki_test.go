@@ -61,10 +61,8 @@ func newIssuedPKIFixture(t *testing.T) *pkiFixture {
 func (f *pkiFixture) run(args ...string) (code int, out, errs string) {
 	var stdout, stderr bytes.Buffer
 	a := &cmdutil.App{
-		Console: term.Console{
-			In: strings.NewReader(""), Out: term.NewScreen(&stdout), Err: term.NewScreen(&stderr),
-			Getenv: func(string) string { return "" }, Now: func() time.Time { return f.now },
-		}, Rand: rand.Reader,
+		In: strings.NewReader(""), Out: term.NewScreen(&stdout), Err: term.NewScreen(&stderr),
+		Getenv: func(string) string { return "" }, Now: func() time.Time { return f.now }, Rand: rand.Reader,
 	}
 	code = runCommandLine(f.t.Context(), a, append([]string{"pki"}, args...))
 	return code, stdout.String(), stderr.String()
@@ -222,11 +220,9 @@ func TestPKIStatusInterrupted(t *testing.T) {
 		}
 	}()
 	a := &cmdutil.App{
-		Console: term.Console{
-			In: strings.NewReader(""), Out: term.NewScreen(new(bytes.Buffer)),
-			Err: term.NewScreen(new(bytes.Buffer)), Getenv: func(string) string { return "" },
-			Now: func() time.Time { return l.now },
-		}, Rand: rand.Reader,
+		In: strings.NewReader(""), Out: term.NewScreen(new(bytes.Buffer)),
+		Err: term.NewScreen(new(bytes.Buffer)), Getenv: func(string) string { return "" },
+		Now: func() time.Time { return l.now }, Rand: rand.Reader,
 	}
 	if code := runCommandLine(ctx, a, []string{"pki", "status", "--connect", silent.Addr().String()}); code != term.ExitInterrupted {
 		t.Errorf("exit %d, want %d", code, term.ExitInterrupted)

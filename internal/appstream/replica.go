@@ -89,9 +89,7 @@ var singleGroupPattern = regexp.MustCompile(`^S-R1[FM]-`)
 // replica converts a server's JSZ entry for one of the account's streams to a Replica.
 func (d streamDetail) replica(account bus.AppAccount) Replica {
 	r := Replica{
-		AppStream: bus.AppStream{
-			Account: account, Name: d.Name, Memory: memoryGroupPattern.MatchString(d.Group), Messages: d.State.Messages, Bytes: d.State.Bytes,
-		},
+		Account: account, Name: d.Name, Memory: memoryGroupPattern.MatchString(d.Group), Messages: d.State.Messages, Bytes: d.State.Bytes,
 		State: d.State.ReplicaState, Created: d.Created, Group: d.Group, OldestAt: d.State.OldestAt,
 	}
 	// The entry names the stream's Raft group twice. d.Group is always set, and shows the replica count: a name like

@@ -11,11 +11,11 @@ import (
 func TestFloodOfRefusalsIsBounded(t *testing.T) {
 	var r Reporter
 	for i := range 10_000 {
-		r.NoteRefusal(Refusal{Login: Login{Reason: "anonymous"}, Address: fmt.Sprint("2001:db8::", i)})
-		r.NoteRefusal(Refusal{Login: Login{User: "U1", Reason: "revoked"}, Address: fmt.Sprint("2001:db8::", i)})
+		r.NoteRefusal(Refusal{Reason: "anonymous", Address: fmt.Sprint("2001:db8::", i)})
+		r.NoteRefusal(Refusal{User: "U1", Reason: "revoked", Address: fmt.Sprint("2001:db8::", i)})
 	}
 	for i := range 10_000 {
-		r.NoteRefusal(Refusal{Login: Login{User: fmt.Sprintf("U%055d", i), Reason: "revoked"}, Client: strings.Repeat("\x00", 64)})
+		r.NoteRefusal(Refusal{User: fmt.Sprintf("U%055d", i), Reason: "revoked", Client: strings.Repeat("\x00", 64)})
 		r.NoteClosing(Closing{Server: strings.Repeat("N", 56), CID: uint64(i), Reason: "token_ended"})
 	}
 	batch := r.Take()

@@ -1,5 +1,7 @@
 package jsapi
 
+import "maps"
+
 import "encoding/json"
 
 // Fields is a JSON object, or the changes to one.
@@ -15,9 +17,7 @@ func WithFields(object json.RawMessage, changes Fields) json.RawMessage {
 	for name, value := range existing {
 		merged[name] = value
 	}
-	for name, value := range changes {
-		merged[name] = value
-	}
+	maps.Copy(merged, changes)
 
 	encoded, _ := json.Marshal(merged) // can't fail: the values are constants, or were decoded from JSON
 	return encoded

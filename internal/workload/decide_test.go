@@ -56,7 +56,7 @@ func newSite(claims ...bus.Claim) site {
 	key := func(id, algorithm string, public any) bus.IssuerKey {
 		return bus.IssuerKey{ID: id, Algorithm: algorithm, Public: must(x509.MarshalPKIXPublicKey(public))}
 	}
-	grant := bus.AccountGrant{AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}}}
+	grant := bus.AccountGrant{Account: "shop", Mode: bus.AccountFull}
 	return site{
 		issuer: bus.Issuer{V: bus.IssuerVersion, Name: "prod", URL: issuerURL, Keys: []bus.IssuerKey{
 			key("ec", "", ecKey.Public()), key("ed", "", edKey.Public()), key("rsa", "RS256", rsaKey().Public()),

@@ -121,7 +121,7 @@ func (c *churnWorld) cycleMember(ctx context.Context, n int) error {
 // cycleRoom creates a durable room and archives it with its messages.
 func (c *churnWorld) cycleRoom(ctx context.Context, n int) error {
 	id := bus.RoomID(fmt.Sprintf("room-%d", n))
-	if _, err := c.admin.CreateRoom(ctx, bus.NewRoom{Room: id, RoomOptions: bus.RoomOptions{Durable: n%4 == 0}}); err != nil {
+	if _, err := c.admin.CreateRoom(ctx, bus.NewRoom{Room: id, Durable: n%4 == 0}); err != nil {
 		return err
 	}
 	_, err := c.admin.ArchiveRoom(ctx, id, true)

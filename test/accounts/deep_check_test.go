@@ -3,6 +3,7 @@ package accounts
 import (
 	"context"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -87,9 +88,7 @@ func fillBlocks(t *testing.T, js jetstream.JetStream, config jetstream.StreamCon
 		eventually(t, "a message", func(ctx context.Context) error {
 			m := nats.NewMsg(subject)
 			m.Data = []byte(strings.Repeat("x", 1000))
-			for name, values := range header {
-				m.Header[name] = values
-			}
+			maps.Copy(m.Header, header)
 			_, err := js.PublishMsg(ctx, m, jetstream.WithMsgID(fmt.Sprint(n)))
 			return err
 		})

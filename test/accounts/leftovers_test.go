@@ -68,9 +68,11 @@ func (w loginWorld) checkExpiringMachines() {
 		}
 	}
 	soon := new(now.Add(3 * day))
-	grant := bus.AccountGrant{GrantedAt: now.Add(-87 * day), GrantedBy: "direct", ExpiresAt: soon}
-	grant.Account = "billing"
-	grant.Mode = bus.AccountFull
+	grant := bus.AccountGrant{
+		GrantedAt: now.Add(-87 * day), GrantedBy: "direct", ExpiresAt: soon,
+		Account: "billing",
+		Mode:    bus.AccountFull,
+	}
 	users := []bus.User{
 		old("ci", true, soon), old("intern", false, soon), old("invoices", true, nil).WithAccountGrants([]bus.AccountGrant{grant}),
 	}
@@ -157,7 +159,7 @@ func (w loginWorld) checkLeftovers() {
 			Groups: []bus.SSOGroup{{Group: "sales", Rooms: []bus.InvitedRoom{}, Accounts: append([]bus.AccountAccess{}, accounts...)}},
 		}})
 	}
-	setGroups(bus.AccountAccess{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}})
+	setGroups(bus.AccountAccess{Account: "shop", Mode: bus.AccountFull})
 	all := []string{
 		"stay valid: ann, robbed, web", "login tokens: " + token, "default account it is: web", "reusable invites: " + invite,
 		"single sign-on: sales", "ended grants: former", "ended invites: " + withdrawn,

@@ -832,7 +832,7 @@ func (w *insiderWorld) secrets(t *testing.T) {
 	secrets := w.allSecrets(t)
 	find := func(where string, text []byte) {
 		for name, s := range secrets {
-			if i := bytes.Index(text, s); i >= 0 {
+			if found := bytes.Contains(text, s); found {
 				t.Errorf("%s holds %s", where, name)
 			}
 		}

@@ -58,7 +58,7 @@ func newBackupSite(t *testing.T, o cluster.Options) *backupSite {
 	t.Helper()
 	w := team.Start(t, o)
 	w.WriteAdminSeed(w.Admin)
-	s := &backupSite{StateBackup: team.StateBackup{World: w, WorkDir: t.TempDir()}, offsite: t.TempDir(), signer: team.PublicKey(t, w.Seed("membership-ctrl"))}
+	s := &backupSite{World: w, WorkDir: t.TempDir(), offsite: t.TempDir(), signer: team.PublicKey(t, w.Seed("membership-ctrl"))}
 	s.KeyFile, s.nightly = filepath.Join(s.WorkDir, "backup.key"), filepath.Join(s.WorkDir, "nightly.backup")
 	s.CopyCommand = fmt.Sprintf(`cat >'%s'/"$UNIBUS_BACKUP_NAME"`, s.offsite)
 	s.UnitEnv = map[string]string{"TMPDIR": filepath.Join(s.WorkDir, "missing")} // like a full disk, it takes no file
@@ -398,8 +398,8 @@ func TestStateBackupAtLevel7(t *testing.T) {
 	c := cluster.Start(t,
 		cluster.Options{Authcallout: true, Membership: true, Bin: cluster.Released(t, "3126b621")})
 	s := &backupSite{
-		StateBackup: team.StateBackup{World: team.Open(t, c), WorkDir: t.TempDir(), UnitProgram: filepath.Join(cluster.Binaries(t), "unibusctl")},
-		offsite:     t.TempDir(),
+		World: team.Open(t, c), WorkDir: t.TempDir(), UnitProgram: filepath.Join(cluster.Binaries(t), "unibusctl"),
+		offsite: t.TempDir(),
 	}
 	s.KeyFile = filepath.Join(s.WorkDir, "backup.key")
 	s.CopyCommand = fmt.Sprintf(`cat >'%s'/"$UNIBUS_BACKUP_NAME"`, s.offsite)

@@ -56,8 +56,8 @@ func (b *bench) grantShop() map[*team.Person]string {
 	tokens := map[*team.Person]string{}
 	now := time.Now().UTC()
 	grant := bus.AccountGrant{
-		AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}},
-		GrantedAt:     now, GrantedBy: b.Admin.Key().NKey(),
+		Account: "shop", Mode: bus.AccountFull,
+		GrantedAt: now, GrantedBy: b.Admin.Key().NKey(),
 	}
 	b.BulkLoad(func(put team.Put) {
 		for _, p := range b.users {

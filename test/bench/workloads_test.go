@@ -66,7 +66,7 @@ func (b *bench) addWorkloadLogins(issuer *external.Issuer) map[*team.Person]stri
 			u.Machine = true
 			login := bus.WorkloadLogin{
 				ID: fmt.Sprintf("%016x", n), Name: "main", Audience: stored.Audience(u.Handle, "main"), NotBefore: time.Now().Add(-time.Minute),
-				WorkloadRule: bus.WorkloadRule{Issuer: "ci", Account: "shop", Claims: []bus.Claim{{Name: "repository_id", Value: "74"}}},
+				Issuer: "ci", Account: "shop", Claims: []bus.Claim{{Name: "repository_id", Value: "74"}},
 			}
 			tokens[p] = issuer.Token(login.Audience, external.GitHubClaims())
 			put(stream.Users, p.Key().Hex(), u.WithWorkloadLogins([]bus.WorkloadLogin{login}))

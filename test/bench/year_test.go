@@ -245,7 +245,7 @@ func (y *year) runIncident(day int) {
 		}
 	}
 	if !y.retry("make a room for an incident", func(ctx context.Context) error {
-		_, err := owner.api.CreateRoom(ctx, bus.NewRoom{Room: id, RoomOptions: bus.RoomOptions{Durable: true, Retention: keep}})
+		_, err := owner.api.CreateRoom(ctx, bus.NewRoom{Room: id, Durable: true, Retention: keep})
 		if bus.CodeOf(err) == bus.Conflict && strings.Contains(err.Error(), "exists") { // the first answer was lost
 			return nil
 		}

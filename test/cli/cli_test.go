@@ -220,7 +220,7 @@ type cliStep struct {
 func stepArgs(words string) func(*adminMode) []string {
 	return func(y *adminMode) []string {
 		var out []string
-		for _, f := range strings.Fields(words) {
+		for f := range strings.FieldsSeq(words) {
 			for _, w := range regexp.MustCompile(`@[a-z0-9]+`).FindAllString(f, -1) {
 				f = strings.Replace(f, w, y.name(w[1:]), 1)
 			}

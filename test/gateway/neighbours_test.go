@@ -84,7 +84,7 @@ func testQuotaAfterLeaving(t *testing.T, w *world) {
 	p := w.AddUser("hoarder")
 	api := w.SDK(t, p)
 	for n, id := range []bus.RoomID{"first", "second"} {
-		must(api.CreateRoom(t.Context(), bus.NewRoom{Room: id, RoomOptions: bus.RoomOptions{Durable: true}}))(t)
+		must(api.CreateRoom(t.Context(), bus.NewRoom{Room: id, Durable: true}))(t)
 		room := w.OpenRoom(t, p, id)
 		must(room.CreateQueue(t.Context(), sdk.QueueConfig{Name: "a"}))(t)
 		_, err := room.CreateQueue(t.Context(), sdk.QueueConfig{Name: "b"})

@@ -58,7 +58,7 @@ func (b *appBucket) step(ctx context.Context, random *rand.Rand) error {
 
 // set replaces the confirmed revision of a key, or creates the key. ttl is that of a new key alone.
 func (b *appBucket) set(ctx context.Context, key string, data []byte, ttl time.Duration) error {
-	v := appValue{appMessage: appMessage{data: data, ttl: ttl, sentAt: time.Now()}}
+	v := appValue{data: data, ttl: ttl, sentAt: time.Now()}
 	err := call(ctx, func(ctx context.Context) (err error) {
 		if was := b.values[key]; was.data != nil {
 			v.revision, err = b.kv.Update(ctx, key, data, was.revision)

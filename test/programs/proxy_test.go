@@ -87,8 +87,8 @@ func startProxied(t *testing.T, o cluster.Options) proxied {
 	o.Long = true
 	a := startAccountWith(t, o)
 	d := proxied{
-		differential: differential{account: a, unibus: a.site(), bare: a.startBareSite()},
-		tokenFile:    filepath.Join(t.TempDir(), "token"),
+		account: a, unibus: a.site(), bare: a.startBareSite(),
+		tokenFile: filepath.Join(t.TempDir(), "token"),
 	}
 	a.must(os.WriteFile(d.tokenFile, []byte(a.token), 0o600))
 	d.proxy = team.StartTokenProxy(t, a.Cluster, accountName, d.tokenFile)

@@ -145,8 +145,8 @@ func randomMember(random patterns.Random) storedMember {
 	var next *bus.AccountGrant
 	for day := random.IntN(4); day > 0; day-- {
 		g := bus.AccountGrant{
-			AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: randomRights(random).For("b")},
-			GrantedBy:     "direct", LimitsGroup: random.IntN(4) > 0, Afterwards: next,
+			Account: "shop", AccountRights: randomRights(random).For("b"),
+			GrantedBy: "direct", LimitsGroup: random.IntN(4) > 0, Afterwards: next,
 		}
 		if next != nil || random.IntN(3) == 0 {
 			g.ExpiresAt = new(start.AddDate(0, 0, day))

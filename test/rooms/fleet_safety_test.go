@@ -138,7 +138,7 @@ func (w *world) requestsGoInBatches(t *testing.T) {
 		}
 	}
 	running, most := 0, 0
-	for _, event := range strings.Fields(request(operator, "cmd.{handle}.count --all --batch 2", 0, ": ok\n", "4 of 4 machines responded")) {
+	for event := range strings.FieldsSeq(request(operator, "cmd.{handle}.count --all --batch 2", 0, ": ok\n", "4 of 4 machines responded")) {
 		running += map[string]int{"+": 1, "-": -1}[event]
 		most = max(most, running)
 	}

@@ -180,7 +180,7 @@ func checkFileReservation(t *testing.T, w *world) {
 		}
 	}
 	wantRefusal(put("large", 66), "STORAGE_GB")
-	_, err = api.CreateRoom(ctx, bus.NewRoom{Room: "d", RoomOptions: bus.RoomOptions{Durable: true}})
+	_, err = api.CreateRoom(ctx, bus.NewRoom{Room: "d", Durable: true})
 	wantRefusal(err, "STORAGE_GB")
 	if _, err := api.ArchiveRoom(ctx, "c", true); err != nil {
 		t.Fatal(err)

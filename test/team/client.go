@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"testing"
 	"time"
@@ -123,9 +124,7 @@ func (c *Client) Build(ctx context.Context, req Request) (*http.Request, error) 
 	if req.Body != nil {
 		r.Header.Set("Content-Type", "application/json")
 	}
-	for name, values := range req.Header {
-		r.Header[name] = values
-	}
+	maps.Copy(r.Header, req.Header)
 	if req.Host != "" {
 		r.Host = req.Host
 	}

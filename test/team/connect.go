@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"strings"
 	"sync"
 	"testing"
@@ -317,9 +318,7 @@ func (w *World) OpenRoom(t testing.TB, p *Person, id bus.RoomID) *sdk.Room {
 func PublishDurable(nc *nats.Conn, room bus.RoomID, p *Person, topic, id, text string, header nats.Header) (bus.Recorded, error) {
 	m := nats.NewMsg(bus.RoomSubject(room, p.key, topic))
 	m.Data = []byte(text)
-	for k, v := range header {
-		m.Header[k] = v
-	}
+	maps.Copy(m.Header, header)
 	if id != "" {
 		m.Header.Set(bus.MessageIDHeader, id)
 	}

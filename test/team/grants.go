@@ -55,7 +55,7 @@ func (w GrantWorld) SetUpGroups() {
 	provider := httptest.NewServer(http.NotFoundHandler())
 	w.T.Cleanup(provider.Close)
 
-	full := []bus.AccountAccess{{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}}}
+	full := []bus.AccountAccess{{Account: "shop", Mode: bus.AccountFull}}
 	w.Must(change.SetSSO(w.T.Context(), w.Store, bus.SSOSettings{
 		Issuer: provider.URL, Client: "unibus", Lasts: 86400, SignIn: 86400,
 		Groups: []bus.SSOGroup{{Group: "dev", Rooms: []bus.InvitedRoom{}, Accounts: full}, {Group: "staff", Rooms: []bus.InvitedRoom{}}},

@@ -20,9 +20,11 @@ func (w *World) AddOldMachine(name string, account bus.AppAccount, remaining tim
 	token.CreatedAt, token.CreatedBy = createdAt, "direct"
 	token.ExpiresAt = &expiresAt
 
-	grant := bus.AccountGrant{GrantedAt: createdAt, GrantedBy: "direct"}
-	grant.Account = account
-	grant.Mode = bus.AccountFull
+	grant := bus.AccountGrant{
+		GrantedAt: createdAt, GrantedBy: "direct",
+		Account: account,
+		Mode:    bus.AccountFull,
+	}
 	machine := bus.User{
 		V: bus.UserVersion, Key: NewPerson(w.T, name).Key(), Handle: bus.Handle(name),
 		Role: bus.Member, Status: bus.Active, Machine: true, CreatedAt: createdAt,

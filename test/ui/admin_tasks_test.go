@@ -69,7 +69,7 @@ func newCompanySuite(t *testing.T) *companySuite {
 	noFailure(t, err)
 	settings.Groups = append(settings.Groups, bus.SSOGroup{
 		Group: markup, Rooms: []bus.InvitedRoom{},
-		Accounts: []bus.AccountAccess{{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountSubscribeOnly}}},
+		Accounts: []bus.AccountAccess{{Account: "shop", Mode: bus.AccountSubscribeOnly}},
 	})
 	s.Must(change.SetSSO(t.Context(), s.Store, settings.SSOSettings))
 	world.SignIn(team.NewPerson(t, "ida"), "dev")

@@ -58,7 +58,7 @@ func TestLargeResponsesAndSlowRestores(t *testing.T) {
 	var rooms []bus.Room
 	for i := range 30 {
 		id := bus.RoomID(fmt.Sprintf("r%d", i))
-		d, err := json.Marshal(bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: id, Blobs: []bus.StoredBlob{{BlobInfo: bus.BlobInfo{Name: bus.BlobName(strings.Repeat("n", 400_000)), Size: 1000}}}})
+		d, err := json.Marshal(bus.BlobDirectory{V: bus.BlobDirectoryVersion, Room: id, Blobs: []bus.StoredBlob{{Name: bus.BlobName(strings.Repeat("n", 400_000)), Size: 1000}}})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -14,6 +14,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"os"
 	"slices"
@@ -132,9 +133,7 @@ func (c *Conn) Connect(fields map[string]any) error {
 		"verbose": false, "pedantic": false, "lang": "wire", "version": "1", "protocol": 1,
 		"headers": true, "no_responders": true, "tls_required": true,
 	}
-	for k, v := range fields {
-		all[k] = v
-	}
+	maps.Copy(all, fields)
 	b, err := json.Marshal(all)
 	if err != nil {
 		return err

@@ -196,7 +196,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	// A user with read-only access to an application account, and with only some topics of a room.
 	agent := user("agent")
 	agent.Grants = &[]bus.AccountGrant{{
-		AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: bus.ReadOnlyRights().For(agent.Handle)}, GrantedAt: past, GrantedBy: "direct",
+		Account: "shop", AccountRights: bus.ReadOnlyRights().For(agent.Handle), GrantedAt: past, GrantedBy: "direct",
 	}}
 	limited := member(ops, agent, bus.Writer)
 	limited.Topics = &bus.TopicPermissions{Subscribe: []string{"cmd.{handle}.>", "cmd.all.>"}, Publish: []string{"status.{handle}.>"}}
@@ -213,7 +213,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	rights.Subscribe.Allow = []string{"prices.> workers"}
 	rights.Inbox = "_INBOX." + string(application.Handle)
 	application.Grants = &[]bus.AccountGrant{{
-		AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: rights}, ExpiresAt: &future, GrantedAt: past, GrantedBy: "direct",
+		Account: "shop", AccountRights: rights, ExpiresAt: &future, GrantedAt: past, GrantedBy: "direct",
 		MaxConnections: 7,
 	}}
 	_, token := bus.GenerateLoginToken()
@@ -226,7 +226,7 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	application.Workloads = &[]bus.WorkloadLogin{{ // this login has ended, because a restore changes every login that still works
 		ID: "9f86d081884c7d65", Name: "k8s", Audience: "unibus://5e884898da280471/program/k8s", NotBefore: past, CreatedAt: past,
 		CreatedBy: "direct", Ended: bus.TokenRevoked, EndedAt: &past,
-		WorkloadRule: bus.WorkloadRule{Issuer: "prod", Account: "shop", Claims: []bus.Claim{{Name: "sub", Value: "program"}}},
+		Issuer: "prod", Account: "shop", Claims: []bus.Claim{{Name: "sub", Value: "program"}},
 	}}
 
 	// A membership that comes from a single sign-on group, and one that was removed from the encrypted room.

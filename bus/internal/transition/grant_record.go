@@ -116,7 +116,7 @@ func Sequence(g bus.AccountGrant) []bus.AccountGrant {
 }
 
 func fullGrant(account bus.AppAccount) bus.AccountGrant {
-	return bus.AccountGrant{AccountAccess: bus.AccountAccess{Account: account, AccountRights: bus.AccountRights{Mode: bus.AccountFull}}}
+	return bus.AccountGrant{Account: account, Mode: bus.AccountFull}
 }
 
 // allowsAllOf reports whether g allows every subject that other allows, and as many connections.

@@ -19,7 +19,7 @@ func TestResponsesInCredentials(t *testing.T) {
 		Mode: bus.AccountPatterns, Responses: bus.NewResponses(3, time.Minute), Subscribe: bus.SubjectPatterns{Allow: []string{"a.* q"}},
 	}
 	a := s.access(t)
-	a.User = a.User.WithAccountGrants([]bus.AccountGrant{{AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: rights}}})
+	a.User = a.User.WithAccountGrants([]bus.AccountGrant{{Account: "shop", AccountRights: rights}})
 	a, _ = a.ForKey("shop", testTime)
 	m, expires := newTestMinter(t, s.keys), testTime.Add(time.Second)
 	reply, err := m.admitToApp(c, req, a, expires)

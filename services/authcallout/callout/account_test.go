@@ -15,7 +15,7 @@ func TestAdmitToApp(t *testing.T) {
 	c, req := s.validRequest(t)
 	inAccount := func(account bus.AppAccount, rights bus.AccountRights) *access.Access {
 		a := s.access(t, access.Grant{Room: "ops", Role: bus.Writer})
-		a.User = a.User.WithAccountGrants([]bus.AccountGrant{{AccountAccess: bus.AccountAccess{Account: account, AccountRights: rights}}})
+		a.User = a.User.WithAccountGrants([]bus.AccountGrant{{Account: account, AccountRights: rights}})
 		part, _ := a.ForKey(account, testTime)
 		return part
 	}

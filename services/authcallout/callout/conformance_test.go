@@ -73,10 +73,8 @@ func (f *keyFixture) wantResponse(t *testing.T, got *jwt.AuthorizationResponseCl
 	}
 	content.GenericFields = jwt.GenericFields{Type: "authorization_response", Version: 2}
 	want := &jwt.AuthorizationResponseClaims{
-		ClaimsData: jwt.ClaimsData{
-			Issuer: f.issuer.pub, Subject: f.session.pub, Audience: f.server.pub,
-			IssuedAt: testTime.Unix(), Expires: testTime.Unix() + lifetime, ID: wantID(t, got.ID),
-		},
+		Issuer: f.issuer.pub, Subject: f.session.pub, Audience: f.server.pub,
+		IssuedAt: testTime.Unix(), Expires: testTime.Unix() + lifetime, ID: wantID(t, got.ID),
 		AuthorizationResponse: content,
 	}
 	if !reflect.DeepEqual(got, want) {
@@ -223,21 +221,13 @@ func TestMintedAdmissions(t *testing.T) {
 					payload = 1024
 				}
 				want := &jwt.UserClaims{
-					ClaimsData: jwt.ClaimsData{
-						Issuer: g.issuer.pub, Subject: g.session.pub, Audience: "BUS", Name: me,
-						IssuedAt: testTime.Unix(), Expires: ends, ID: wantID(t, user.ID),
-					},
-					User: jwt.User{
-						UserPermissionLimits: jwt.UserPermissionLimits{
-							Permissions:            jwt.Permissions{Pub: tt.pub, Sub: jwt.Permission{Allow: tt.sub, Deny: tt.deny}},
-							Limits:                 jwt.Limits{NatsLimits: jwt.NatsLimits{Subs: 512 + 7*int64(len(tt.rooms)), Data: -1, Payload: payload}},
-							AllowedConnectionTypes: jwt.StringList{"STANDARD"},
-						},
-						GenericFields: jwt.GenericFields{
-							Type: "user", Version: 2,
-							Tags: append(jwt.TagList{first}, strings.Fields(tt.tags)...),
-						},
-					},
+					Issuer: g.issuer.pub, Subject: g.session.pub, Audience: "BUS", Name: me,
+					IssuedAt: testTime.Unix(), Expires: ends, ID: wantID(t, user.ID),
+					Pub: tt.pub, Sub: jwt.Permission{Allow: tt.sub, Deny: tt.deny},
+					NatsLimits:             jwt.NatsLimits{Subs: 512 + 7*int64(len(tt.rooms)), Data: -1, Payload: payload},
+					AllowedConnectionTypes: jwt.StringList{"STANDARD"},
+					Type:                   "user", Version: 2,
+					Tags: append(jwt.TagList{first}, strings.Fields(tt.tags)...),
 				}
 				if !reflect.DeepEqual(user, want) {
 					t.Errorf("the user is\n%+v, want\n%+v", user, want)

@@ -55,8 +55,8 @@ func (s *Service) slotRequest(authReq *authRequest, verdict decision) (_ connlim
 
 	grant, _ := verdict.access.User.GrantFor(granted.Account, s.cfg.Now())
 	return connlimit.Login{
-		Client:    connlimit.Client{Server: authReq.serverID, ID: authReq.clientID},
-		Holder:    connlimit.Holder{Account: granted.Account, User: verdict.access.User.Key},
+		Server: authReq.serverID, ID: authReq.clientID,
+		Account: granted.Account, User: verdict.access.User.Key,
 		UserLimit: int(grant.MaxConnections),
 		IsLeaf:    authReq.isLeaf(),
 	}, true

@@ -291,8 +291,7 @@ func TestParseKeys(t *testing.T) {
 		if err == nil {
 			t.Errorf("%s: accepted", name)
 		}
-		var e *bus.Error
-		if !errors.As(err, &e) {
+		if _, ok := errors.AsType[*bus.Error](err); !ok {
 			t.Errorf("%s: %v is no bus.Error", name, err)
 		}
 		for _, seed := range seeds {

@@ -19,7 +19,7 @@ func asShopMachine(a *access.Access, until *time.Time) *access.Access {
 	a.User.Machine = true
 	a.User.ExpiresAt = until
 	a.User = a.User.WithAccountGrants([]bus.AccountGrant{{
-		AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}},
+		Account: "shop", Mode: bus.AccountFull,
 	}})
 	return a
 }

@@ -287,8 +287,8 @@ func TestAccountSessionEndsWithoutHint(t *testing.T) {
 		w.cfg.TTL = 12 * time.Hour
 		a := w.access[w.user]
 		a.User = a.User.WithAccountGrants([]bus.AccountGrant{{
-			AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}},
-			GrantedAt:     a.User.CreatedAt, GrantedBy: "direct",
+			Account: "shop", Mode: bus.AccountFull,
+			GrantedAt: a.User.CreatedAt, GrantedBy: "direct",
 		}})
 		inShop, _ := a.ForLogin(access.Login{Account: "shop"}, time.Now())
 		w.connectWithAccess(1, inShop)

@@ -11,7 +11,7 @@ import (
 func (f *enforcerFixture) connectReplicas(t *testing.T, n int) (part *access.Access, cids []uint64) {
 	a := f.newAccess(t)
 	a.User = a.User.WithAccountGrants([]bus.AccountGrant{
-		{AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}}},
+		{Account: "shop", Mode: bus.AccountFull},
 	})
 	f.setAccess(a)
 	part, _ = a.ForLogin(access.Login{Account: "shop"}, testTime)

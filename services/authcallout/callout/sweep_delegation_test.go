@@ -62,7 +62,7 @@ func TestDelegatedSweepIsTakenOver(t *testing.T) {
 			places := connlimit.New()
 			holder := connlimit.Holder{Account: "shop", User: f.user}
 			places.NoteOpened(connlimit.Client{Server: "NA", ID: 7}, holder)
-			places.Admit(ctx, connlimit.Login{Client: connlimit.Client{Server: "NA", ID: 8}, Holder: holder, UserLimit: 1})
+			places.Admit(ctx, connlimit.Login{Server: "NA", ID: 8, Holder: holder, UserLimit: 1})
 			f.mu.Lock()
 			defer f.mu.Unlock()
 			f.table.connLimiter = places

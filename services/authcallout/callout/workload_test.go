@@ -28,12 +28,12 @@ func (v *workloadView) State() access.State      { return v.state }
 func newWorkloadView(t *testing.T) *workloadView {
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	public, err := x509.MarshalPKIXPublicKey(key.Public())
-	grant := bus.AccountGrant{AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}}}
+	grant := bus.AccountGrant{Account: "shop", Mode: bus.AccountFull}
 	machine := bus.User{V: bus.UserVersion, Key: bus.RandomPublicKey(), Handle: "deploy", Role: bus.Member, Status: bus.Active, Machine: true}.
 		WithAccountGrants([]bus.AccountGrant{grant}).
 		WithWorkloadLogins([]bus.WorkloadLogin{{
 			ID: "9f86d081884c7d65", Name: "main", Audience: "unibus://c/deploy/main",
-			WorkloadRule: bus.WorkloadRule{Issuer: "ci", Account: "shop", Claims: []bus.Claim{{Name: "repository_id", Value: "74"}}},
+			Issuer: "ci", Account: "shop", Claims: []bus.Claim{{Name: "repository_id", Value: "74"}},
 		}})
 	issuer := bus.Issuer{V: bus.IssuerVersion, Name: "ci", URL: "https://ci.example", Keys: []bus.IssuerKey{{ID: "one", Public: public}}}
 	table := access.NewTable(access.Keep{})

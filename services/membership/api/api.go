@@ -286,8 +286,8 @@ var routedMethods = []string{http.MethodGet, http.MethodPost, http.MethodPut, ht
 // its response.
 func fallbackOperation(respond func(x *exchange) error) *operation {
 	return &operation{
-		operationSpec: operationSpec{path: unmatchedRoute},
-		serve:         func(_ *api, x *exchange) error { return respond(x) },
+		path:  unmatchedRoute,
+		serve: func(_ *api, x *exchange) error { return respond(x) },
 	}
 }
 

@@ -58,7 +58,7 @@ func appAccountOperations() []operation {
 			{Account: "shop", Name: "ORDERS", Nodes: []string{"n1", "n2", "n3"}, Leader: "n2", Messages: 4096, Bytes: 1 << 20, Consumers: 2},
 		},
 		Shares: []bus.AppShareInfo{
-			{AppShare: bus.AppShare{From: "shop", To: "stats", Kind: bus.ShareSubjects, Subject: "orders.>"}, MissingOn: []string{}},
+			{From: "shop", To: "stats", Kind: bus.ShareSubjects, Subject: "orders.>", MissingOn: []string{}},
 		},
 		Reservations: &bus.AppReservations{Disk: bus.AppReservation{Reserved: 300 << 20}},
 	}

@@ -10,7 +10,7 @@ import (
 func TestMaySeeFigures(t *testing.T) {
 	now := time.Date(2027, 1, 31, 12, 0, 0, 0, time.UTC)
 	granted := func(account bus.AppAccount, mode bus.AccountMode, expiresAt *time.Time) bus.User {
-		access := bus.AccountAccess{Account: account, AccountRights: bus.AccountRights{Mode: mode}}
+		access := bus.AccountAccess{Account: account, Mode: mode}
 		return bus.User{}.WithAccountGrants([]bus.AccountGrant{{AccountAccess: access, ExpiresAt: expiresAt}})
 	}
 	for _, tt := range []struct {
@@ -26,7 +26,7 @@ func TestMaySeeFigures(t *testing.T) {
 		{"full rights that have expired", bus.Member, granted("shop", bus.AccountFull, new(now.Add(-time.Second))), false},
 		{"full rights in another account", bus.Member, granted("ci", bus.AccountFull, nil), false},
 		{"read-only", bus.Member, bus.User{}.WithAccountGrants([]bus.AccountGrant{
-			{AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: bus.ReadOnlyRights()}},
+			{Account: "shop", AccountRights: bus.ReadOnlyRights()},
 		}), true},
 		{"patterns", bus.Member, granted("shop", bus.AccountPatterns, nil), false},
 		{"subscribe only", bus.Member, granted("shop", bus.AccountSubscribeOnly, nil), false},

@@ -117,11 +117,9 @@ var (
 		N: 1, Public: make([]byte, bus.EncryptionKeySize), CreatedAt: exampleTime, Signature: make([]byte, 64),
 	}
 	exampleRecord = bus.AuditRecord{
-		AuditEntry: bus.AuditEntry{
-			At: exampleTime, Kind: bus.AuditOutcome, Action: admin.UserRevoke, Actor: exampleAlice.NKey(),
-			User: exampleAlice.NKey(),
-			From: "198.18.0.9", Request: "5f0c1f2e3d4c5b6a", Result: "ok", Revision: 13,
-		},
+		At: exampleTime, Kind: bus.AuditOutcome, Action: admin.UserRevoke, Actor: exampleAlice.NKey(),
+		User: exampleAlice.NKey(),
+		From: "198.18.0.9", Request: "5f0c1f2e3d4c5b6a", Result: "ok", Revision: 13,
 		Seq: 81, Instance: "membership-n1",
 	}
 	exampleReport = bus.AuditReport{

@@ -21,8 +21,8 @@ func TestMaskExtendedRights(t *testing.T) {
 	}{
 		embedded{[]bus.SSOGroup{{Accounts: []bus.AccountAccess{{AccountRights: preset}}}}},
 		[]bus.GrantInfo{
-			{AccountAccess: bus.AccountAccess{AccountRights: preset}},
-			{AccountAccess: bus.AccountAccess{AccountRights: plain}, Afterwards: &bus.NextGrant{AccountRights: preset}},
+			{AccountRights: preset},
+			{AccountRights: plain, Afterwards: &bus.NextGrant{AccountRights: preset}},
 		},
 	}
 	count := func(v any, mode string) int {
@@ -77,7 +77,7 @@ func TestOlderClientKeepsExtendedRights(t *testing.T) {
 		"subscribe-only replaces them": {false, responder, bus.AccountRights{Mode: bus.AccountSubscribeOnly}, false},
 		"the request has responses":    {false, responder, responder, false},
 	} {
-		client := &caller{rightsSupport: rightsSupport{knowsRights: c.knowsRights}}
+		client := &caller{knowsRights: c.knowsRights}
 		if err := client.checkRightsNotDropped("web", c.have, c.next); (err != nil) != c.isRefused {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -87,7 +87,7 @@ func TestOlderClientKeepsExtendedRights(t *testing.T) {
 // An older client cannot ask for an exception, so its expiry would end the presets that were to follow the present grant.
 func TestOlderClientKeepsLaterPresets(t *testing.T) {
 	now := time.Now()
-	lasting := bus.AccountGrant{AccountAccess: bus.AccountAccess{Account: "shop"}}
+	lasting := bus.AccountGrant{Account: "shop"}
 	exception := lasting
 	lasting.Mode, lasting.Presets = bus.AccountPatterns, []bus.Preset{"read-bucket:carts"}
 	exception.Mode, exception.ExpiresAt, exception.Afterwards = bus.AccountFull, new(now.Add(time.Hour)), &lasting
@@ -103,7 +103,7 @@ func TestOlderClientKeepsLaterPresets(t *testing.T) {
 		"only the expiry":              {grantRequest{ExpiresAt: later}, false, false},
 		"full for good":                {grantRequest{Rights: full, ExpiresAt: patchTime{set: true}}, false, false},
 	} {
-		client := &caller{rightsSupport: rightsSupport{knowsRights: c.knowsRights}}
+		client := &caller{knowsRights: c.knowsRights}
 		client.state.Now, c.request.Account = now, "shop"
 		if err := client.checkUserGrantNotDropped(u, &c.request); (err != nil) != c.isRefused {
 			t.Errorf("%s: %v", name, err)

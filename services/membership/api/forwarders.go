@@ -155,10 +155,8 @@ func (s *Server) UpdateForwarderMetrics(ctx context.Context) {
 // The workers coordinate everything else themselves.
 func forwarderOperations() []operation {
 	example := bus.ForwardInfo{
-		Forward: bus.Forward{
-			V: 1, Room: "alerts", User: exampleAlice, Name: "call", Next: 4712, At: exampleTime,
-			Holder: "mon1/3f9c", Since: exampleTime,
-		},
+		V: 1, Room: "alerts", User: exampleAlice, Name: "call", Next: 4712, At: exampleTime,
+		Holder: "mon1/3f9c", Since: exampleTime,
 		Handle: "alice", Seen: exampleTime, Is: bus.ForwarderActive, Revision: 15,
 	}
 

@@ -137,8 +137,8 @@ func timesIn(v reflect.Value) (all []time.Time) {
 		if v.Type() == reflect.TypeFor[patchTime]() {
 			return timesIn(reflect.ValueOf(v.Addr().Interface().(*patchTime).value))
 		}
-		for i := range v.NumField() {
-			all = append(all, timesIn(v.Field(i))...)
+		for _, field := range v.Fields() {
+			all = append(all, timesIn(field)...)
 		}
 	}
 	return all

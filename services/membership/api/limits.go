@@ -141,8 +141,8 @@ func clientAddress(r *http.Request, trusted []netip.Prefix) netip.Addr {
 	}
 
 	hops := strings.Split(strings.Join(r.Header.Values("X-Forwarded-For"), ","), ",")
-	for i := len(hops) - 1; i >= 0; i-- {
-		hop := parseAddress(strings.TrimSpace(hops[i]))
+	for _, text := range slices.Backward(hops) {
+		hop := parseAddress(strings.TrimSpace(text))
 		if !hop.IsValid() {
 			return peer // the addresses before it may be forged
 		}

@@ -193,8 +193,8 @@ func (a *api) revokeToken(ctx context.Context, c *caller, in *tokenPath) (bus.Ch
 func loginOperations() []operation {
 	rights := bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"orders.>", "_INBOX.>"}}}
 	grant := bus.GrantInfo{
-		AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: rights},
-		NKey:          exampleAlice.NKey(), Handle: "alice", Status: bus.Active, GrantedAt: exampleTime, GrantedBy: admin.Direct,
+		Account: "shop", AccountRights: rights,
+		NKey: exampleAlice.NKey(), Handle: "alice", Status: bus.Active, GrantedAt: exampleTime, GrantedBy: admin.Direct,
 	}
 	token := bus.LoginTokenInfo{
 		ID: "9f86d081884c7d65", Name: "minio", NKey: grant.NKey, Handle: grant.Handle, Account: grant.Account,

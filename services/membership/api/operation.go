@@ -15,7 +15,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
-	"unibus.internal/bus/change"
 	"unibus.internal/bus/files"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/sig"
@@ -316,8 +315,8 @@ func (a *api) applyChange(x *exchange, successStatus int, act action, apply func
 // adminAs returns an admin.Live that acts on behalf of the caller. check runs before every write.
 func (a *api) adminAs(c *caller, check func(state access.State) error) *admin.Live {
 	return a.admin.As(admin.Caller{
-		Caller: change.Caller{Name: c.key.NKey(), Key: c.key, Check: check},
-		From:   c.remoteAddr, Request: c.requestID,
+		Name: c.key.NKey(), Key: c.key, Check: check,
+		From: c.remoteAddr, Request: c.requestID,
 	})
 }
 

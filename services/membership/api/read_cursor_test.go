@@ -7,13 +7,12 @@ import (
 
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/stream"
-	"unibus.internal/services/membership/recorder"
 )
 
 // A reader learns at once that all its messages have expired, and its cursor moves past them.
 func TestReadReportsExpiryOfAllMessages(t *testing.T) {
 	state := access.NewTable(access.Keep{}).At(time.Now(), stream.NewestLevel)
-	found := readResult{Page: recorder.Page{ExpiredTo: 5}, after: 1}
+	found := readResult{ExpiredTo: 5, after: 1}
 	if !found.advances() || (readResult{after: 1}).advances() {
 		t.Error("a long poll must end when messages have expired, and only then")
 	}

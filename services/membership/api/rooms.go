@@ -156,7 +156,7 @@ func (r *createRoomRequest) resolve(c *caller) error {
 func (a *api) createRoom(ctx context.Context, c *caller, in *createRoomRequest) (bus.Change, error) {
 	room := bus.NewRoom{
 		Room: in.Room, Owner: string(in.Owner),
-		RoomOptions: bus.RoomOptions{Durable: in.Durable, Encrypted: in.Encrypted, Description: in.Description},
+		Durable: in.Durable, Encrypted: in.Encrypted, Description: in.Description,
 	}
 	room.RestrictQueues = in.RestrictQueues
 	if in.Retention != nil {

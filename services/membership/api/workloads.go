@@ -94,10 +94,11 @@ func workloadOperations() []operation {
 		ChangedAt: exampleTime, ChangedBy: admin.Direct,
 	}
 	rule := bus.WorkloadRule{Issuer: issuer.Name, Account: "shop", Claims: []bus.Claim{{Name: "sub", Value: "system:serviceaccount:shop:billing"}}}
-	login := bus.WorkloadInfo{NKey: exampleAlice.NKey(), Handle: "billing", WorkloadLogin: bus.WorkloadLogin{
+	login := bus.WorkloadInfo{
+		NKey: exampleAlice.NKey(), Handle: "billing",
 		ID: "9f86d081884c7d65", Name: "k8s", WorkloadRule: rule, Audience: issuer.Audience("billing", "k8s"),
 		NotBefore: exampleTime, CreatedAt: exampleTime, CreatedBy: admin.Direct,
-	}}
+	}
 
 	forbidden := []int{http.StatusForbidden}
 	return []operation{

@@ -52,7 +52,7 @@ func TestAppReservationsNeedEveryNode(t *testing.T) {
 	} {
 		n := &Node{
 			stats:    map[string]*peerStats{},
-			allNodes: []peer{{NodeReport: bus.NodeReport{Node: "n1"}}, {NodeReport: bus.NodeReport{Node: "n2"}}},
+			allNodes: []peer{{Node: "n1"}, {Node: "n2"}},
 		}
 		for _, text := range []string{own, other} {
 			var stats nodeStats

@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
 	"unibus.internal/internal/appstream"
 	"unibus.internal/internal/condition"
@@ -29,7 +28,7 @@ func TestReplicaCopiesOnlyWhileItAdvances(t *testing.T) {
 func TestLeaderlessStreamWarnsAfterAnElectionWouldHaveEnded(t *testing.T) {
 	now := time.Now()
 	replica := func(name, leader string) appstream.Replica {
-		return appstream.Replica{AppStream: bus.AppStream{Account: "shop", Name: name, Leader: leader}}
+		return appstream.Replica{Account: "shop", Name: name, Leader: leader}
 	}
 	c := appCollector{replicas: []appstream.Replica{replica("DEAD", ""), replica("ELSEWHERE", ""), replica("LED", "n2")}}
 	isLedElsewhere := func(r appstream.Replica) bool { return r.Name == "ELSEWHERE" }

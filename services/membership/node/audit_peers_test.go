@@ -17,8 +17,8 @@ func TestReturnOfTheFirstNodeIsAudited(t *testing.T) {
 		n := &Node{cfg: Config{Node: self, Audit: audit}, auditedStatus: map[string]bus.NodeStatus{}}
 		for _, silence := range []time.Duration{time.Hour, 0} {
 			n.auditPeerChanges(healthInput{now: now, operational: true, peers: []peer{
-				{NodeReport: bus.NodeReport{Node: "n1", Able: true}, lastSeen: now.Add(-silence)},
-				{NodeReport: bus.NodeReport{Node: other, Able: true}, lastSeen: now},
+				{Node: "n1", Able: true, lastSeen: now.Add(-silence)},
+				{Node: other, Able: true, lastSeen: now},
 			}})
 		}
 	}

@@ -3,17 +3,16 @@ package node
 import (
 	"testing"
 	"time"
-
-	"unibus.internal/bus"
 )
 
 func TestNoDelayIsAWrongClock(t *testing.T) {
 	isWrong := func(ahead, toPeers, fromPeers time.Duration) bool {
 		in := healthInput{now: testStart, node: "n1"}
 		for _, name := range []string{"n2", "n3"} {
-			p := peer{lastSeen: testStart, NodeReport: bus.NodeReport{
-				Node: name, Time: testStart.Add(-ahead - fromPeers), Ahead: map[string]int64{"n1": (ahead - toPeers).Milliseconds()},
-			}}
+			p := peer{
+				lastSeen: testStart,
+				Node:     name, Time: testStart.Add(-ahead - fromPeers), Ahead: map[string]int64{"n1": (ahead - toPeers).Milliseconds()},
+			}
 			p.updateClockOffset("n1", testStart)
 			in.peers = append(in.peers, p)
 		}
@@ -50,7 +49,7 @@ func TestOnlyARecentPeerConfirmsTheClock(t *testing.T) {
 		seen := testStart.Add(-c.age)
 		n := Node{
 			cfg:      Config{Node: "n1", Now: func() time.Time { return testStart }},
-			allNodes: []peer{{lastSeen: seen, NodeReport: bus.NodeReport{Node: c.node, Time: seen.Add(c.ahead)}}},
+			allNodes: []peer{{lastSeen: seen, Node: c.node, Time: seen.Add(c.ahead)}},
 		}
 		if n.IsClockConfirmed() != c.want {
 			t.Errorf("%+v: got the opposite", c)
@@ -72,7 +71,7 @@ func TestOnlyBothPeersContradictTheClock(t *testing.T) {
 		seen := testStart.Add(-c.age)
 		n := Node{cfg: Config{Node: "n1", Now: func() time.Time { return testStart }}}
 		for name, ahead := range map[string]time.Duration{"n1": time.Hour, "n2": c.n2, "n3": c.n3} {
-			n.allNodes = append(n.allNodes, peer{lastSeen: seen, NodeReport: bus.NodeReport{Node: name, Time: seen.Add(ahead)}})
+			n.allNodes = append(n.allNodes, peer{lastSeen: seen, Node: name, Time: seen.Add(ahead)})
 		}
 		if n.IsClockContradicted() != c.want {
 			t.Errorf("%+v: got the opposite", c)

@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus"
 	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/clockguard"
 )
@@ -33,7 +32,7 @@ func TestGuardThatCannotReachItsPeersIsReported(t *testing.T) {
 			now = testStart.Add(time.Duration(minute) * time.Minute)
 			n.allNodes = nil
 			for _, node := range []string{"n1", "n2", "n3"} {
-				n.allNodes = append(n.allNodes, peer{NodeReport: bus.NodeReport{Node: node}, lastSeen: now})
+				n.allNodes = append(n.allNodes, peer{Node: node, lastSeen: now})
 			}
 			if c.isN3Down {
 				n.allNodes[2].lastSeen = testStart.Add(-time.Minute)

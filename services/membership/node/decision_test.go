@@ -17,7 +17,7 @@ var testStart = time.Date(2026, 12, 17, 12, 0, 0, 0, time.UTC)
 func TestLeavingServiceNeedsPeerAgreement(t *testing.T) {
 	disk := []fault{{bus.NodeFault{What: "disk"}, true}}
 	healthy := func(name string, change func(*peer)) peer {
-		p := peer{NodeReport: bus.NodeReport{Node: name, Able: true, Grant: "n3"}, lastSeen: testStart, hasClockOffset: true}
+		p := peer{Node: name, Able: true, Grant: "n3", lastSeen: testStart, hasClockOffset: true}
 		if change != nil {
 			change(&p)
 		}
@@ -82,7 +82,7 @@ func TestAtMostOneNodeLeavesService(t *testing.T) {
 		}
 		nodes, cut := []*machine{}, [3][3]bool{}
 		for i := range 3 {
-			nodes = append(nodes, &machine{healthInput: healthInput{node: fmt.Sprintf("n%d", i+1), operational: true}})
+			nodes = append(nodes, &machine{node: fmt.Sprintf("n%d", i+1), operational: true})
 		}
 		for now := testStart; now.Before(testStart.Add(5 * time.Minute)); now = now.Add(step) {
 			for i, m := range nodes {
@@ -144,7 +144,7 @@ func TestAtMostOneNodeLeavesService(t *testing.T) {
 // node must wait until the first one knows that its grant has ended.
 func TestLeaveGrantRenewal(t *testing.T) {
 	report := func(node string, ill bool, at time.Time) peer {
-		p := peer{NodeReport: bus.NodeReport{Node: node, Able: !ill}, lastSeen: at, hasClockOffset: true}
+		p := peer{Node: node, Able: !ill, lastSeen: at, hasClockOffset: true}
 		if ill {
 			p.Faults = []bus.NodeFault{{What: "ill"}}
 		}

@@ -31,7 +31,7 @@ func TestOnlyEmptiedStreamsAreReported(t *testing.T) {
 				Log: slog.New(slog.DiscardHandler), Now: func() time.Time { return now }, Audit: func(bus.AuditEntry) { audited++ },
 			}}
 			apps := &appCollector{lastPollSucceeded: true, replicas: []replica{
-				{AppStream: bus.AppStream{Account: "shop", Name: "CACHE", Memory: true, SingleReplica: true}, Created: before},
+				{Account: "shop", Name: "CACHE", Memory: true, SingleReplica: true, Created: before},
 			}}
 			tt.edit(&apps.replicas[0])
 			w.check(t.Context(), "A", apps)

@@ -20,7 +20,7 @@ func TestFaultCodes(t *testing.T) {
 		if got := codeOf(bus.NodeFault{What: released}); got != code {
 			t.Errorf("%s: %q, want %q", released, got, code)
 		}
-		reworded := peer{NodeReport: bus.NodeReport{Faults: []bus.NodeFault{{Code: code, What: "other words"}}}}
+		reworded := peer{Faults: []bus.NodeFault{{Code: code, What: "other words"}}}
 		if hasFault(reworded, condition.RestartToRecover) != (code == "restart_to_recover") || keepsServerRunning(reworded) != (code == "lacks_streams") {
 			t.Errorf("%q is misunderstood in other words", code)
 		}

@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus"
 	"unibus.internal/bus/replica"
 	"unibus.internal/bus/sys"
 )
@@ -45,7 +44,7 @@ func TestLeftoverBarriersCauseNoWarning(t *testing.T) {
 				n.recordAndCompareStats(data)
 			}
 
-			n.allNodes = []peer{{NodeReport: bus.NodeReport{Node: "n3"}, lastSeen: now}}
+			n.allNodes = []peer{{Node: "n3", lastSeen: now}}
 			if firstWarning == 0 && len(n.Cluster().Nodes[0].Warnings) > 0 {
 				firstWarning = i + 1
 			}

@@ -35,7 +35,7 @@ func TestRestartForDamageWaitsForTheOthers(t *testing.T) {
 			now: now, node: "n2",
 			peers: []peer{
 				{NodeReport: c.other, lastSeen: now.Add(-c.heard)},
-				{NodeReport: bus.NodeReport{Node: "n4", Able: true}, lastSeen: now},
+				{Node: "n4", Able: true, lastSeen: now},
 			},
 		}
 		if got := f.mayRequestRestart(); got != c.want {
@@ -53,7 +53,7 @@ func TestLeadershipGoesToAnUndamagedNode(t *testing.T) {
 		stats: map[string]*peerStats{"n2": {nodeStats: nodeStats{Damage: damage}}},
 	}
 	for _, name := range []string{"n1", "n2", "n3"} {
-		n.allNodes = append(n.allNodes, peer{NodeReport: bus.NodeReport{Node: name}, lastSeen: now})
+		n.allNodes = append(n.allNodes, peer{Node: name, lastSeen: now})
 	}
 	if got := n.healthyPeerLocked("ROOM_ops"); got != "n3" {
 		t.Errorf("n2 is damaged too, and %q gets the leadership", got)
@@ -89,8 +89,8 @@ func TestSuspectLeaderWaitsForAReplicaThatIsBeingCopied(t *testing.T) {
 
 	// The counts show a copy even if the peer reports nothing about its replica.
 	counts := suspect.Comparison{
-		Local: suspect.History{{Counts: suspect.Counts{LastSeq: 10}}},
-		Peers: []suspect.Peer{{Node: "n3", History: suspect.History{{Counts: suspect.Counts{LastSeq: 4, IsBehind: true}}}}},
+		Local: suspect.History{{LastSeq: 10}},
+		Peers: []suspect.Peer{{Node: "n3", History: suspect.History{{LastSeq: 4, IsBehind: true}}}},
 	}
 	n := &Node{cfg: Config{Node: "n1", Now: time.Now}}
 	if got := n.chooseSuccessorsLocked(orders, counts, true /* isSuspect */); !slices.Equal(got, []string{"n2"}) {
@@ -105,7 +105,7 @@ func TestAllNodesWarnOfTwoDamagedReplicas(t *testing.T) {
 	for name, messages := range map[string]uint64{"n1": 10, "n2": 8, "n3": 5} {
 		r := replica.Report{"ROOM_ops": {Messages: messages, FirstSeq: 1, LastSeq: 10}}
 		n.stats[name] = &peerStats{lastSeen: now, reports: []replica.Report{r, r, r}}
-		n.allNodes = append(n.allNodes, peer{NodeReport: bus.NodeReport{Node: name}, lastSeen: now})
+		n.allNodes = append(n.allNodes, peer{Node: name, lastSeen: now})
 	}
 	n.differences = n.differencesLocked()
 	for _, c := range n.Cluster().Nodes {

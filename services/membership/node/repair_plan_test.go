@@ -135,7 +135,7 @@ func TestNodesRestartToRecoverInTurn(t *testing.T) {
 		"it restarts already":           {other: bus.NodeReport{Node: "n3", Faults: requests, Away: true}},
 	} {
 		f := healthInput{now: now, node: "n2", peers: []peer{
-			{NodeReport: c.other, lastSeen: now.Add(-c.heard)}, {NodeReport: bus.NodeReport{Node: "n4"}, lastSeen: now},
+			{NodeReport: c.other, lastSeen: now.Add(-c.heard)}, {Node: "n4", lastSeen: now},
 		}}
 		if got := f.isTurnToRecover(c.overridden); got != c.want {
 			t.Errorf("%s: n2 stops: %v", name, got)

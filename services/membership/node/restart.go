@@ -109,7 +109,7 @@ func restartRequest(code bus.FaultCode) []fault {
 		condition.RestartToCopy:    condition.RestartToCopyText,
 		condition.RestartToRecover: condition.RestartToRecoverText,
 	}[code]
-	return []fault{{NodeFault: bus.NodeFault{Code: code, What: what, Next: "unibusctl cluster wait"}, mustStop: true}}
+	return []fault{{Code: code, What: what, Next: "unibusctl cluster wait", mustStop: true}}
 }
 
 // isStoppingFor reports whether this node has already left service for the restart with this code.

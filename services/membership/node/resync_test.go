@@ -28,9 +28,9 @@ func TestPeersOfAnEmptyStart(t *testing.T) {
 		"out of service":  {report: &emptyStartReport{}, isAway: true},
 	} {
 		n := &Node{cfg: Config{Node: "n3"}, allNodes: []peer{
-			{NodeReport: bus.NodeReport{Node: "n1", Able: true, Away: c.isAway}, lastSeen: now.Add(-c.silence)},
-			{NodeReport: bus.NodeReport{Node: "n2", Able: true}, lastSeen: now},
-			{NodeReport: bus.NodeReport{Node: "n3", Able: true}, lastSeen: now},
+			{Node: "n1", Able: true, Away: c.isAway, lastSeen: now.Add(-c.silence)},
+			{Node: "n2", Able: true, lastSeen: now},
+			{Node: "n3", Able: true, lastSeen: now},
 		}}
 		n.recovery.peers = map[string]peerReport{
 			"n1": {recoveryReport: recoveryReport{EmptyStart: c.report}}, "n2": {recoveryReport: recoveryReport{EmptyStart: &emptyStartReport{}}},
@@ -47,8 +47,8 @@ func TestPeersOfAnEmptyStart(t *testing.T) {
 func TestWhichSurplusIsExplained(t *testing.T) {
 	started := time.Unix(1000, 0)
 	standing := func(otherFirst uint64) suspect.Comparison {
-		other := suspect.Peer{History: suspect.History{{Counts: suspect.Counts{FirstSeq: otherFirst, Messages: 70, LastSeq: 100}}}}
-		return suspect.Comparison{Local: suspect.History{{Counts: suspect.Counts{FirstSeq: 1, Messages: 100, LastSeq: 100}}}, Peers: []suspect.Peer{other, other}}
+		other := suspect.Peer{History: suspect.History{{FirstSeq: otherFirst, Messages: 70, LastSeq: 100}}}
+		return suspect.Comparison{Local: suspect.History{{FirstSeq: 1, Messages: 100, LastSeq: 100}}, Peers: []suspect.Peer{other, other}}
 	}
 	for name, c := range map[string]struct {
 		retention  string
@@ -99,9 +99,9 @@ func TestRepairEndsWithTheNextStats(t *testing.T) {
 		stats    *peerStats
 		wantWait bool
 	}{
-		"during the repair": {&peerStats{nodeStats: nodeStats{IsRepairing: true}, lastSeen: testStart}, true},
+		"during the repair": {&peerStats{IsRepairing: true, lastSeen: testStart}, true},
 		"after the repair":  {&peerStats{lastSeen: testStart}, false},
-		"outdated":          {&peerStats{nodeStats: nodeStats{IsRepairing: true}, lastSeen: testStart.Add(-time.Hour)}, false},
+		"outdated":          {&peerStats{IsRepairing: true, lastSeen: testStart.Add(-time.Hour)}, false},
 		"none":              {nil, false},
 	} {
 		n := &Node{cfg: Config{Node: "n1", Now: func() time.Time { return testStart }}, stats: map[string]*peerStats{"n1": c.stats}}

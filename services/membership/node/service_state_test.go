@@ -18,7 +18,7 @@ func TestApplyDecision(t *testing.T) {
 		Node: "n1", Now: time.Now, Log: slog.New(slog.DiscardHandler),
 		OnServiceChange: func(reason string) { changes = append(changes, reason) },
 	})
-	faults := []fault{{NodeFault: bus.NodeFault{Code: condition.WriteFailed, What: "disk full"}}}
+	faults := []fault{{Code: condition.WriteFailed, What: "disk full"}}
 	blocked := decision{faults: faults, stayReason: "n2 is down"}
 	stopped := bus.NodeFault{Code: condition.ServerHangs, What: "stopped"}
 

@@ -44,9 +44,9 @@ func TestUnavailableStreams(t *testing.T) {
 	n := &Node{cfg: Config{Node: "n1", Now: func() time.Time { return now }}, stats: map[string]*peerStats{}}
 	report := func(node string, age time.Duration) {
 		warning := bus.NodeFault{What: "its replica of ROOM_ops does not work: a cause", Next: refillCommand(node, "ROOM_ops")}
-		n.stats[node] = &peerStats{nodeStats: nodeStats{Idle: []string{"ROOM_ops"}, Warnings: []bus.NodeFault{warning}}, lastSeen: now.Add(-age)}
+		n.stats[node] = &peerStats{Idle: []string{"ROOM_ops"}, Warnings: []bus.NodeFault{warning}, lastSeen: now.Add(-age)}
 	}
-	n.allNodes = []peer{{NodeReport: bus.NodeReport{Node: "n1"}, lastSeen: now}}
+	n.allNodes = []peer{{Node: "n1", lastSeen: now}}
 	want := func(when string, streams int, next string) {
 		t.Helper()
 		warnings := n.Cluster().Nodes[0].Warnings

@@ -52,7 +52,7 @@ func TestWholeFramesCountAgainstTheMemoryLimit(t *testing.T) {
 	for range fit + 10 {
 		o.slots <- struct{}{}
 		o.queuedWG.Add(1)
-		lines.enqueue(&queuedMessage{conn: o, Message: Message{wireSize: frame}}, "ops")
+		lines.enqueue(&queuedMessage{conn: o, wireSize: frame}, "ops")
 	}
 	if got := len(busy.batch.waiting); got != fit {
 		t.Errorf("%d frames of 64 KiB wait, want %d", got, fit)

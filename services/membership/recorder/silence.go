@@ -146,10 +146,8 @@ func newSilenceMessage(u bus.User, lastMessageAt time.Time, last silenceAlert, n
 	status := "RESOLVED"
 	alert := hook.Alert{
 		ID: fmt.Sprintf("%s (hook=%s)", silenceAlertName, name), Firing: isSilent(u, lastMessageAt, now),
-		About: hook.About{
-			Name: silenceAlertName, Summary: "hook " + name + " sends again", Severity: "critical", Labels: map[string]string{"hook": name},
-			Since: last.since, Until: now,
-		},
+		Name: silenceAlertName, Summary: "hook " + name + " sends again", Severity: "critical", Labels: map[string]string{"hook": name},
+		Since: last.since, Until: now,
 	}
 
 	switch {

@@ -25,7 +25,7 @@ func (p *fakeProvider) idToken(t *testing.T, more map[string]any) string {
 }
 
 func (p *fakeProvider) verify(t *testing.T, v *Verifier, userinfo bool, in bus.SignIn) (access.Token, error) {
-	settings := bus.SSO{V: 1, SSOSettings: bus.SSOSettings{Issuer: p.URL, Client: "unibus", Userinfo: &userinfo}}
+	settings := bus.SSO{V: 1, Issuer: p.URL, Client: "unibus", Userinfo: &userinfo}
 	return v.VerifyToken(t.Context(), settings, 1, bus.RandomPublicKey(), in)
 }
 

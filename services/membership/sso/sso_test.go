@@ -96,7 +96,7 @@ func TestVerifyIDToken(t *testing.T) {
 	now := time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 	began := now
 	v := New(nodeKey{private}, func() time.Time { return now })
-	sso := bus.SSO{V: 1, SSOSettings: bus.SSOSettings{Issuer: c.URL, Client: "unibus"}}
+	sso := bus.SSO{V: 1, Issuer: c.URL, Client: "unibus"}
 	ann, eve := bus.RandomPublicKey(), bus.RandomPublicKey()
 	refreshed := func(in *bus.SignIn) { in.Challenge = "" }
 	for name, x := range map[string]struct {

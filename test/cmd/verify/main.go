@@ -33,7 +33,7 @@ func main() {
 }
 
 func run() (err error) {
-	r := runner{root: "..", out: os.Stdout, commit: currentCommit, scheduler: scheduler{cpus: runtime.NumCPU()}}
+	r := runner{root: "..", out: os.Stdout, commit: currentCommit, cpus: runtime.NumCPU()}
 	flag.StringVar(&r.resultsDir, "results", "../bin/verify", "`DIR` for results and logs")
 	flag.IntVar(&r.maxJobs, "jobs", maxJobsPerCPU*runtime.NumCPU(), "how many jobs run at the same time, at most")
 	flag.Uint64Var(&r.seed, "seed", tier.DefaultSeed, "the seed of the tests")

@@ -198,7 +198,7 @@ func first(t *testing.T) bool { return os.Mkdir(t.Name(), 0o700) == nil }
 func TestA(t *testing.T) { tier.Long(t); if first(t) { defer t.Log("the nodes' logs"); tier.GiveUp(t, "no leader") } }
 func TestB(t *testing.T) { tier.Long(t); if first(t) { t.Run("part", func(t *testing.T) { tier.GiveUp(t, "no port") }) } }`)
 	const report = `second try +\S+/TestA, because of\n +TestA: no leader\n.*\.log\nsecond try +\S+/TestB, because of\n +TestB/part: no port\n`
-	s.expect(runner{scheduler: scheduler{maxJobs: 4}}, nil, "", `inconclusive.*\ninconclusive.*\nstart.*\npassed.*\nstart.*\npassed`, report, "all jobs of test/gate.txt have passed")
+	s.expect(runner{maxJobs: 4}, nil, "", `inconclusive.*\ninconclusive.*\nstart.*\npassed.*\nstart.*\npassed`, report, "all jobs of test/gate.txt have passed")
 	s.expect(runner{listOnly: true}, nil, "", report)
 }
 
@@ -339,7 +339,7 @@ func TestAlone(t *testing.T) { tier.Long(t, tier.Alone); if ran(t); tier.IsTimed
 func TestTimed(t *testing.T) { tier.Quick(t, tier.Timed); if ran(t); !tier.IsTimed() { t.Fail() } }
 func TestBoth(t *testing.T) { tier.Long(t, tier.Timed, tier.Alone); if ran(t); !tier.IsTimed() { t.Fail() } }
 func TestShared(t *testing.T) { tier.Long(t); if ran(t); tier.IsTimed() { t.Fail() } }`)
-	s.expect(runner{scheduler: scheduler{maxJobs: 6}}, nil, "TestShared TestTimed TestAlone TestBoth",
+	s.expect(runner{maxJobs: 6}, nil, "TestShared TestTimed TestAlone TestBoth",
 		`passed +\S+/TestShared.*\nstart +\S+/TestTimed\npassed.*\nstart +\S+/TestAlone\npassed.*\nstart +\S+/TestBoth\npassed`)
 }
 

@@ -47,8 +47,8 @@ func TestJobsStartWhileTheirCPUUseFits(t *testing.T) {
 }
 
 func TestOnlyTheFirstJobOfTheRunningClassMayStart(t *testing.T) {
-	idle, saturating := try{job: job{name: "idle"}}, try{job: job{name: "saturating"}}
-	idleTimed, idleAlone := try{job: job{name: "idle", class: timed}}, try{job: job{name: "idle", class: alone}}
+	idle, saturating := try{name: "idle"}, try{name: "saturating"}
+	idleTimed, idleAlone := try{name: "idle", class: timed}, try{name: "idle", class: alone}
 	for name, c := range map[string]struct {
 		queue   []try
 		running try
@@ -99,11 +99,11 @@ func TestCPUTimeOfChildProcessesIsRecorded(t *testing.T) {
 
 func TestOnlyOrdinaryJobsRunLight(t *testing.T) {
 	for j, want := range map[try]bool{
-		{}:                          true,
-		{job: job{needsDisk: true}}: false,
-		{job: job{isHeavy: true}}:   false,
-		{job: job{class: timed}}:    false,
-		secondTry(job{}, 1):         false,
+		{}:                  true,
+		{needsDisk: true}:   false,
+		{isHeavy: true}:     false,
+		{class: timed}:      false,
+		secondTry(job{}, 1): false,
 	} {
 		if got := slices.Contains(new(runner).settings(j), "UNIBUS_LIGHT=1"); got != want {
 			t.Errorf("%+v runs light: %t, want %t", j, got, want)

@@ -114,7 +114,7 @@ func TestExportAccounts(t *testing.T) {
 	s.Grants = slices.Delete(s.Grants, 2, 3)
 	s.Grants[0].AccountRights = bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"*.new", ">"}}}
 	s.SSO = bus.SSOSettings{Issuer: "https://id.example.org", Client: "unibus", Lasts: 60, SignIn: 60, Groups: []bus.SSOGroup{{
-		Group: "dev", Accounts: []bus.AccountAccess{{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}}},
+		Group: "dev", Accounts: []bus.AccountAccess{{Account: "shop", Mode: bus.AccountFull}},
 	}}}
 	text, err := Export(s).Bytes()
 	if err != nil {

@@ -32,7 +32,7 @@ func inDays(n int) *time.Time { return new(testNow.Add(time.Duration(n) * 24 * t
 
 func newShop() *shop {
 	s := &shop{State{Now: testNow, Caller: "root", Level: stream.Level10}}
-	s.Rooms = []bus.RoomDetail{{RoomInfo: bus.RoomInfo{Room: "ops", Status: bus.RoomActive}}}
+	s.Rooms = []bus.RoomDetail{{Room: "ops", Status: bus.RoomActive}}
 	s.user("root").Role = bus.Admin
 	s.member("ops", "root", bus.Owner)
 	return s
@@ -55,7 +55,7 @@ func (s *shop) room(id bus.RoomID) *bus.RoomDetail {
 			return &s.Rooms[i]
 		}
 	}
-	s.Rooms = append(s.Rooms, bus.RoomDetail{RoomInfo: bus.RoomInfo{Room: id, Status: bus.RoomActive}})
+	s.Rooms = append(s.Rooms, bus.RoomDetail{Room: id, Status: bus.RoomActive})
 	return s.room(id)
 }
 

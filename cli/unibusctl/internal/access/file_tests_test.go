@@ -79,7 +79,7 @@ func TestFileTestsOfAccounts(t *testing.T) {
 // A "cannot" test fails if the user can reach the messages from another account, and says how to close that route.
 func TestFileTestsFollowShares(t *testing.T) {
 	s, _ := stateWithGrants(t)
-	share := []bus.AppShareInfo{{AppShare: bus.AppShare{From: "billing", To: "shop", Kind: bus.ShareSubjects, Subject: "pay.>"}}}
+	share := []bus.AppShareInfo{{From: "billing", To: "shop", Kind: bus.ShareSubjects, Subject: "pay.>"}}
 	s.DeclaredAccounts = map[bus.AppAccount]bus.AppAccountInfo{"shop": {Shares: share}, "billing": {Shares: share}}
 	s.readTestedStreams(t.Context(), func(_ context.Context, account bus.AppAccountInfo, _ bool, _ ...string) grantcheck.Streams {
 		return grantcheck.NamedStreams(account, true /* isComplete */)

@@ -26,8 +26,8 @@ func stateWithFleet(t *testing.T) State {
 		return bus.MemberInfo{SignPub: u.SignPub, Handle: u.Handle, Role: role, Status: bus.Present, UserStatus: bus.Active, Topics: topics}
 	}
 	s.Rooms = []bus.RoomDetail{{
-		RoomInfo: bus.RoomInfo{Room: "jobs", Status: bus.RoomActive, Durable: true},
-		Members:  []bus.MemberInfo{member(0, bus.Owner, nil), member(1, bus.Reader, nil), member(2, bus.Writer, topics)},
+		Room: "jobs", Status: bus.RoomActive, Durable: true,
+		Members: []bus.MemberInfo{member(0, bus.Owner, nil), member(1, bus.Reader, nil), member(2, bus.Writer, topics)},
 	}}
 	s.Invites = []bus.InviteInfo{{
 		ID: "aa", Status: bus.InviteOpen, Role: bus.Member, ExpiresAt: testNow.Add(time.Hour), Uses: 1,
@@ -36,7 +36,7 @@ func stateWithFleet(t *testing.T) State {
 	}}
 	s.Queues = map[bus.RoomID][]bus.ConfiguredQueue{"jobs": {
 		{Name: "backoff", QueueSettings: bus.DefaultQueueSettings("backoff"), Custom: true},
-		{Name: "mail", QueueSettings: bus.QueueSettings{Topics: []string{"m.*", "a"}, MaxDeliver: -1, AckWaitMillis: 1500, MaxAckPending: 1}},
+		{Name: "mail", Topics: []string{"m.*", "a"}, MaxDeliver: -1, AckWaitMillis: 1500, MaxAckPending: 1},
 		{Name: "resize", QueueSettings: bus.DefaultQueueSettings("resize"), Unfinished: 3},
 	}}
 	s.DeclaredAccounts = map[bus.AppAccount]bus.AppAccountInfo{"shop": {}, "fresh": {MissingOn: []string{"n3"}}}

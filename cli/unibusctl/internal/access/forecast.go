@@ -150,7 +150,7 @@ func (p *planner) initialSnapshot(username bus.Handle) userSnapshot {
 func (p *planner) buildInitialSnapshots() map[bus.Handle]*userSnapshot {
 	snapshots := map[bus.Handle]*userSnapshot{}
 	for username, u := range p.existingUsers {
-		snapshots[username] = &userSnapshot{UserAccess: bus.UserAccess{User: u}, memberships: map[bus.RoomID]activeMembership{}}
+		snapshots[username] = &userSnapshot{User: u, memberships: map[bus.RoomID]activeMembership{}}
 	}
 
 	// These lookups return a throwaway snapshot for a revoked user or an operator, so that callers needn't check.
@@ -172,7 +172,7 @@ func (p *planner) buildInitialSnapshots() map[bus.Handle]*userSnapshot {
 	// notes that a user is in such a room. The role is unknown, but no step changes it, so any role will do.
 	addPlaceholderMembership := func(snapshot *userSnapshot, id bus.RoomID) {
 		if _, isKnown := snapshot.memberships[id]; !isKnown {
-			snapshot.memberships[id] = activeMembership{membership: membership{role: bus.Reader}}
+			snapshot.memberships[id] = activeMembership{role: bus.Reader}
 		}
 	}
 

@@ -200,7 +200,7 @@ func snapshotOfGroup(g bus.SSOGroup) userSnapshot {
 			h.User.Role = g.Role
 		}
 		for _, r := range g.Rooms {
-			h.setMembership(r.Room, activeMembership{membership: membership{role: r.Role}})
+			h.setMembership(r.Room, activeMembership{role: r.Role})
 		}
 		for _, granted := range g.Accounts {
 			h.setGrant(bus.GrantInfo{AccountAccess: granted})

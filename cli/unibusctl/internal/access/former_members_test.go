@@ -51,7 +51,7 @@ func TestPlanOfReturningMembers(t *testing.T) {
 	raised.ExpiresAt, raised.Afterwards = inDays(1), bus.Writer
 
 	state := State{Now: testNow, Users: []bus.UserInfo{firstBob, secondBob, bob, oldHost, host, ann, cat, dan}}
-	state.addRoom(bus.RoomDetail{RoomInfo: bus.RoomInfo{Room: "ops", Status: bus.RoomActive}, Members: []bus.MemberInfo{
+	state.addRoom(bus.RoomDetail{Room: "ops", Status: bus.RoomActive, Members: []bus.MemberInfo{
 		member(secondBob, bus.Removed, bus.Writer, "db.>"), member(firstBob, bus.Removed, bus.Writer),
 		member(oldHost, bus.Invited, bus.Owner), byGroup, member(cat, bus.Present, bus.Reader), raised,
 	}})

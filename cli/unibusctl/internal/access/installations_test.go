@@ -20,9 +20,11 @@ func TestInstallationsStayApart(t *testing.T) {
 		bus.UserInfo{SignPub: device, Handle: "device", Role: bus.Member, Status: bus.Active, Machine: true})
 	for account, handles := range map[bus.AppAccount][]bus.Handle{"app": {"worker", "device", "bob"}, "empty": {"root"}, "office": {"bob"}} {
 		for _, h := range handles {
-			g := bus.GrantInfo{Handle: h}
-			g.Account = account
-			g.Mode = bus.AccountFull
+			g := bus.GrantInfo{
+				Handle:  h,
+				Account: account,
+				Mode:    bus.AccountFull,
+			}
 			s.Grants = append(s.Grants, g)
 		}
 	}

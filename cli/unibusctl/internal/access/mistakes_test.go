@@ -14,7 +14,7 @@ func fleetState(topics *bus.TopicPermissions) State {
 	host := bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: "web-1", Role: bus.Member, Status: bus.Active}
 	admin := bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: "ann", Role: bus.Admin, Status: bus.Active}
 	return State{Now: time.Now(), Users: []bus.UserInfo{admin, host}, Rooms: []bus.RoomDetail{{
-		RoomInfo: bus.RoomInfo{Room: "fleet", Status: bus.RoomActive},
+		Room: "fleet", Status: bus.RoomActive,
 		Members: []bus.MemberInfo{{
 			SignPub: host.SignPub, Handle: host.Handle, Role: bus.Writer, Status: bus.Present, UserStatus: bus.Active, Topics: topics,
 		}},

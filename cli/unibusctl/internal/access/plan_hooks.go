@@ -155,7 +155,8 @@ func (p *planner) planHookSecret(roomID bus.RoomID, request bus.NewHook, expiry 
 	}
 
 	plannedAt := time.Now()
-	p.steps = append(p.steps, phasedStep{phase: phaseIntegrations, Step: Step{
+	p.steps = append(p.steps, phasedStep{
+		phase:       phaseIntegrations,
 		Description: description.Released, Headline: description.Reworded,
 		ConflictKey: label, Secret: label, Widens: true,
 		Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
@@ -172,7 +173,7 @@ func (p *planner) planHookSecret(roomID bus.RoomID, request bus.NewHook, expiry 
 			}
 			return StepResult{Change: created.Change, Hook: &created}, err
 		},
-	}})
+	})
 }
 
 // pruneHooks plans to revoke a room's webhooks that its entry in the file doesn't list.

@@ -160,14 +160,15 @@ func (p *planner) planInvite(username bus.Handle, want User) {
 	}
 
 	// Steps with the same ConflictKey don't run concurrently. Secret names the invite whose token the step produces.
-	p.steps = append(p.steps, phasedStep{phase: phaseInvites, Step: Step{
+	p.steps = append(p.steps, phasedStep{
+		phase:       phaseInvites,
 		Description: description.Released, Headline: description.Reworded,
 		ConflictKey: string(username), Secret: inviteLabel(username), Widens: true, Details: describeInvite(invite),
 		Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 			created, err := a.CreateInvite(ctx, invite)
 			return StepResult{Change: bus.Change{Revision: created.Revision, Verified: true}, Invite: &created}, err
 		},
-	}})
+	})
 	p.recordInviteDelegation(invite, want.Expires)
 }
 

@@ -106,10 +106,11 @@ func (p *planner) warnIfLastOwnerLeaves(room bus.RoomDetail, entries map[bus.Han
 // planNewRoom adds the step that creates a room with the given owner. It records the room in the planner, and returns
 // it as it will be after that step.
 func (p *planner) planNewRoom(roomID bus.RoomID, owner bus.Handle, want Room) bus.RoomDetail {
-	request := bus.NewRoom{Room: roomID, Owner: p.users[owner].SignPub.NKey(), RoomOptions: bus.RoomOptions{
+	request := bus.NewRoom{
+		Room: roomID, Owner: p.users[owner].SignPub.NKey(),
 		Durable:   want.Durable,
 		Encrypted: want.Encrypted,
-	}}
+	}
 	if want.Description != nil {
 		request.Description = string(*want.Description)
 	}
@@ -130,14 +131,14 @@ func (p *planner) planNewRoom(roomID bus.RoomID, owner bus.Handle, want Room) bu
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.CreateRoom(ctx, request) })
 	p.setHeadline("create room %s, owned by %s", roomID, owner)
 	p.recordEffectOn(owner, "room "+string(roomID), func(u *userSnapshot) {
-		u.setMembership(roomID, activeMembership{membership: membership{role: bus.Owner}})
+		u.setMembership(roomID, activeMembership{role: bus.Owner})
 	})
 
 	// Let later steps see the new room.
-	room := bus.RoomDetail{RoomInfo: bus.RoomInfo{
+	room := bus.RoomDetail{
 		Room: roomID, Status: bus.RoomActive, Durable: want.Durable,
 		Encrypted: want.Encrypted, Description: request.Description,
-	}}
+	}
 	room.RestrictQueues = request.RestrictQueues
 	room.Members = []bus.MemberInfo{{Handle: owner, Role: bus.Owner, Status: bus.Present}}
 	p.rooms[roomID] = room

@@ -55,11 +55,11 @@ func testState(t *testing.T) (State, map[string]string) {
 	eve := member("eve", bus.Writer)
 	eve.ExpiresAt = &end
 	s.Rooms = []bus.RoomDetail{
-		{RoomInfo: bus.RoomInfo{Room: "ops", Status: bus.RoomActive, Durable: true}, Members: []bus.MemberInfo{member("ann", bus.Owner), member("bob", bus.Writer), eve}},
-		{RoomInfo: bus.RoomInfo{Room: "vault", Status: bus.RoomActive, Encrypted: true}, Members: []bus.MemberInfo{member("ann", bus.Owner)}},
-		{RoomInfo: bus.RoomInfo{Room: "plain", Status: bus.RoomActive}, Members: []bus.MemberInfo{member("ann", bus.Owner)}},
-		{RoomInfo: bus.RoomInfo{Room: "old", Status: bus.RoomArchived}},
-		{RoomInfo: bus.RoomInfo{Room: "alerts", Status: bus.RoomActive, Durable: true}},
+		{Room: "ops", Status: bus.RoomActive, Durable: true, Members: []bus.MemberInfo{member("ann", bus.Owner), member("bob", bus.Writer), eve}},
+		{Room: "vault", Status: bus.RoomActive, Encrypted: true, Members: []bus.MemberInfo{member("ann", bus.Owner)}},
+		{Room: "plain", Status: bus.RoomActive, Members: []bus.MemberInfo{member("ann", bus.Owner)}},
+		{Room: "old", Status: bus.RoomArchived},
+		{Room: "alerts", Status: bus.RoomActive, Durable: true},
 	}
 	s.Hooks = []bus.HookInfo{{Room: "alerts", Name: "backup", Topic: "backup", ExpiresAt: &end}}
 	pat := bus.InviteInfo{

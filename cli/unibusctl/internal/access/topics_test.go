@@ -13,7 +13,7 @@ func TestPlanOfTopics(t *testing.T) {
 	host := bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: "web-1", Role: bus.Member, Status: bus.Active}
 	admin := bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: "ann", Role: bus.Admin, Status: bus.Active}
 	state := State{Now: time.Now(), Users: []bus.UserInfo{admin, host}, Rooms: []bus.RoomDetail{{
-		RoomInfo: bus.RoomInfo{Room: "fleet", Status: bus.RoomActive},
+		Room: "fleet", Status: bus.RoomActive,
 		Members: []bus.MemberInfo{{
 			SignPub: host.SignPub, Handle: host.Handle, Role: bus.Writer, Status: bus.Present, UserStatus: bus.Active,
 			Topics: &bus.TopicPermissions{Subscribe: []string{"cmd.{handle}.>", "cmd.all.>"}, Publish: []string{"status.>"}},

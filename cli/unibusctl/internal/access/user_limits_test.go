@@ -19,7 +19,7 @@ func numberedEntries(n int, format string) string {
 // A plan accepts as much as the cluster does, and refuses one more. What the cluster has already counts.
 func TestPlanFindsLimits(t *testing.T) {
 	hasEndedGrant := func(s *shop) {
-		s.unplanned.endedGrants = map[bus.Handle][]bus.GrantInfo{"m": {{AccountAccess: bus.AccountAccess{Account: "old", AccountRights: fullRights}}}}
+		s.unplanned.endedGrants = map[bus.Handle][]bus.GrantInfo{"m": {{Account: "old", AccountRights: fullRights}}}
 	}
 	hasOtherPatterns := func(s *shop) { s.unplanned.patterns = map[bus.Handle]int{"m": 100} }
 	const room = "r%d: {members: {root: owner, m: {role: reader, subscribe: [a, b, c, d]}}}"

@@ -16,10 +16,11 @@ const testKeySet = `{"keys":[{"kty":"OKP","crv":"Ed25519","kid":"one","x":"O2onv
 func (s *shop) addWorkload() {
 	s.user("m").Machine = true
 	s.grant("m", fullRights)
-	s.Issuers = []bus.IssuerInfo{{Issuer: bus.Issuer{Name: "prod", URL: "https://k.example"}, Logins: 1}}
-	s.Workloads = []bus.WorkloadInfo{{Handle: "m", NKey: s.user("m").SignPub.NKey(), WorkloadLogin: bus.WorkloadLogin{
-		ID: "01", Name: "k8s", WorkloadRule: bus.WorkloadRule{Issuer: "prod", Account: "shop", Claims: []bus.Claim{{Name: "sub", Value: "a"}}},
-	}}}
+	s.Issuers = []bus.IssuerInfo{{Name: "prod", URL: "https://k.example", Logins: 1}}
+	s.Workloads = []bus.WorkloadInfo{{
+		Handle: "m", NKey: s.user("m").SignPub.NKey(),
+		ID: "01", Name: "k8s", Issuer: "prod", Account: "shop", Claims: []bus.Claim{{Name: "sub", Value: "a"}},
+	}}
 }
 
 func TestPlanOfWorkloads(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 // A return to the groups ends a token only if no group gives its account.
 func TestFollowGroupsEndsTokens(t *testing.T) {
 	key := bus.RandomPublicKey()
-	shop := bus.AccountAccess{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}}
+	shop := bus.AccountAccess{Account: "shop", Mode: bus.AccountFull}
 	for hasGroup, want := range map[bool]int{true: 0, false: 1} {
 		before := bus.UserAccess{
 			User:   bus.UserInfo{SignPub: key, Status: bus.Active, Account: &bus.Account{}},

@@ -158,8 +158,10 @@ func (t *trace) shareClient(share bus.AppShare, subject string) client {
 // sharedConsumerClient models user, a client of the importing account, as a client of the exporting account. The result
 // may use only those subjects of the shared consumer that user may use.
 func sharedConsumerClient(share bus.AppShare, user client) client {
-	c := client{ownInbox: "_INBOX." + bus.HandlePlaceholder + ".>", strictWildcards: true, hasOtherInbox: user.canGetReplies() != No}
-	c.Responses = user.Responses
+	c := client{
+		ownInbox: "_INBOX." + bus.HandlePlaceholder + ".>", strictWildcards: true, hasOtherInbox: user.canGetReplies() != No,
+		Responses: user.Responses,
+	}
 
 	allowIfUsable := func(exported, imported string) {
 		if user.canPublish(imported) == Yes {

@@ -215,8 +215,8 @@ func (l *commandLine) findFlag(flagText string) (depth int, flag cli.Flag) {
 		name = name[1:]
 	}
 
-	for depth := len(l.path) - 1; depth >= 0; depth-- {
-		for _, f := range l.path[depth].Flags {
+	for depth, v := range slices.Backward(l.path) {
+		for _, f := range v.Flags {
 			if slices.Contains(f.Names(), name) {
 				return depth, f
 			}

@@ -263,8 +263,7 @@ func (c *Console) ReportError(err error) int {
 		return code
 	}
 
-	var check *CheckResult
-	if errors.As(err, &check) {
+	if check, ok := errors.AsType[*CheckResult](err); ok {
 		if !c.JSON && check.Line != "" {
 			// The exit code carries the result even if this write fails.
 			_ = c.Printf("%s", bus.RedactSecrets(c.ForStdoutQuotingNodes(check.Text())))
@@ -281,13 +280,11 @@ func (c *Console) ReportError(err error) int {
 
 // errorHint returns the suggested next step that err carries, or "" if there is none.
 func (c *Console) errorHint(err error) string {
-	var usage *UsageError
-	if errors.As(err, &usage) {
+	if usage, ok := errors.AsType[*UsageError](err); ok {
 		return cmp.Or(usage.Next, c.Command+" --help")
 	}
 
-	var e *bus.Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*bus.Error](err); ok {
 		return e.Hint
 	}
 	return ""

@@ -65,7 +65,7 @@ func newAttentionItem(item bus.AttentionItem) attentionItem {
 
 	text := strings.TrimSuffix(term.Printable(item.What), ".")
 	label := cmp.Or(attentionLabels[item.Kind], "problem")
-	return attentionItem{finding: finding{Label: label, Text: text, IsBad: item.Urgent}, Page: page, User: item.User}
+	return attentionItem{Label: label, Text: text, IsBad: item.Urgent, Page: page, User: item.User}
 }
 
 // loadAttention returns the problems that the nodes have found in application accounts. It returns nil if the node runs

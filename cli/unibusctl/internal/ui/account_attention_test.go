@@ -8,7 +8,7 @@ import (
 
 // If something could not be checked, the overview says so, and never that all is well.
 func TestOverviewNamesWhatIsNotKnownOfAccounts(t *testing.T) {
-	accounts := []accountRow{{AppAccountInfo: bus.AppAccountInfo{Name: "shop", Declared: true}}}
+	accounts := []accountRow{{Name: "shop", Declared: true}}
 	for name, found := range map[string]*bus.Attention{
 		"an earlier release": nil,
 		"a silent node":      {AppCoverage: bus.AppCoverage{Missing: []string{"n2"}}},

@@ -156,7 +156,7 @@ func (s *server) loadAccountPage(ctx context.Context, name bus.AppAccount) (any,
 	}
 
 	account := list.Accounts[0]
-	page := accountPage{accountRow: accountRow{AppAccountInfo: account, Finding: worstAccountProblem(account)}, Missing: append([]string{}, list.Missing...)} // Missing lists the nodes that didn't respond
+	page := accountPage{AppAccountInfo: account, Finding: worstAccountProblem(account), Missing: append([]string{}, list.Missing...)} // Missing lists the nodes that didn't respond
 	if page.Grants, err = s.loadGrants(ctx, name); err != nil {
 		return nil, err
 	}

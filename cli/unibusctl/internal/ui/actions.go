@@ -165,8 +165,8 @@ var actionHandlers = map[string]actionFunc{
 			return bus.Change{}, err
 		}
 		change, err := s.API.CreateRoom(ctx, bus.NewRoom{
-			Room:        in.Room,
-			RoomOptions: bus.RoomOptions{Durable: in.Durable, Encrypted: in.Encrypted},
+			Room:    in.Room,
+			Durable: in.Durable, Encrypted: in.Encrypted,
 		})
 		if err == nil && in.Encrypted {
 			if _, err = s.Bus.Keys.PublishEncryptionKey(ctx); err == nil {

@@ -9,7 +9,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/bus/hook"
 	"unibus.internal/cli/unibusctl/internal/rooms/alerts"
 )
 
@@ -20,17 +19,16 @@ func TestGroupAlertsByName(t *testing.T) {
 	for i := range 150 {
 		all = append(all, alerts.Alert{
 			Seq: 5, At: begin.Add(time.Hour),
-			LastSeen: begin.Add(time.Duration(i) * time.Minute), About: hook.About{
-				Name: "PodCrash", Summary: "It crashes", Severity: "Warning", Labels: map[string]string{
-					"pod":   fmt.Sprint(i),
-					"space": "pay",
-				},
-				Since: begin.Add(time.Duration(150-i) * time.Second), Links: []string{"https://wiki.example.org"},
+			LastSeen: begin.Add(time.Duration(i) * time.Minute),
+			Name:     "PodCrash", Summary: "It crashes", Severity: "Warning", Labels: map[string]string{
+				"pod":   fmt.Sprint(i),
+				"space": "pay",
 			},
+			Since: begin.Add(time.Duration(150-i) * time.Second), Links: []string{"https://wiki.example.org"},
 		})
 	}
 	all[7].AckedBy = "bob"
-	all = append(all, alerts.Alert{Seq: 6, At: begin, LastSeen: begin, Text: "db1: timeout", About: hook.About{Name: "db1"}})
+	all = append(all, alerts.Alert{Seq: 6, At: begin, LastSeen: begin, Text: "db1: timeout", Name: "db1"})
 	out := groupByName(all)
 	if len(out) != 2 {
 		t.Fatalf("%d groups", len(out))

@@ -9,7 +9,7 @@ import (
 // A form that keeps a user's permissions must not leave them to the API's default of full access, even if the user's
 // grant ends before the request arrives.
 func TestKeptPermissionsNeverDefaultToFullAccess(t *testing.T) {
-	limited := bus.AccountAccess{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountSubscribeOnly}}
+	limited := bus.AccountAccess{Account: "shop", Mode: bus.AccountSubscribeOnly}
 	byGroup := []bus.GrantInfo{{AccountAccess: limited, GrantedBy: bus.SSOActor}}
 	direct := []bus.GrantInfo{{AccountAccess: limited, GrantedBy: "direct"}}
 	newExpiry := bus.GrantChange{Expires: true}

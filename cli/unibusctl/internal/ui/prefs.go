@@ -53,10 +53,9 @@ const maxDraftBytes = 64 << 10
 // openPrefs loads the web UI's preferences from path. A missing file isn't an error.
 func openPrefs(path string) (*prefsStore, error) {
 	p := &prefsStore{
-		path: path, prefsFile: prefsFile{
-			Read: map[bus.RoomID]uint64{}, Nodes: map[string]string{},
-			Drafts: map[bus.RoomID]string{}, Notify: map[bus.RoomID]bool{},
-		}, saved: true,
+		path: path,
+		Read: map[bus.RoomID]uint64{}, Nodes: map[string]string{},
+		Drafts: map[bus.RoomID]string{}, Notify: map[bus.RoomID]bool{}, saved: true,
 	}
 	p.dirtyDrafts = map[bus.RoomID]bool{}
 	p.dirtyNotify = map[bus.RoomID]bool{}

@@ -22,7 +22,7 @@ func TestOneVerdict(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s := &server{Options: Options{Reach: c.Reach}, authenticator: &authenticator{now: time.Now}, dataChanged: new(notifier), prefs: prefs}
+		s := &server{Reach: c.Reach, authenticator: &authenticator{now: time.Now}, dataChanged: new(notifier), prefs: prefs}
 		s.manager = newRoomManager(s)
 		if c.SeedFile != "" {
 			s.API = adminClient(t, c)

@@ -135,7 +135,7 @@ func (l *Limiter) tryReserve(login Login) Verdict {
 	usage := make([]serverUsage, 0, len(l.servers))
 	for _, s := range l.servers {
 		usage = append(usage, serverUsage{
-			counts:   counts{account: s.byAccount[login.Account], user: s.byHolder[login.Holder]},
+			account: s.byAccount[login.Account], user: s.byHolder[login.Holder],
 			isSilent: s.isSilent && s != loginServer, // the server that asks about this login is alive
 		})
 	}

@@ -3,8 +3,6 @@ package appwatch
 import (
 	"testing"
 	"time"
-
-	"unibus.internal/bus"
 )
 
 func TestConsumerAheadOfItsStream(t *testing.T) {
@@ -31,7 +29,7 @@ func TestConsumerAheadOfItsStream(t *testing.T) {
 			c.Delivered.StreamSeq += tt.step
 			r = evaluateConsumer("shop", s, c, r, r.MeasuredAt.Add(pollInterval))
 		}
-		leader := &streamRecord{AppStreamInfo: bus.AppStreamInfo{Leader: "n2", LastSeq: tt.leaderEnd, MeasuredAt: r.MeasuredAt}}
+		leader := &streamRecord{Leader: "n2", LastSeq: tt.leaderEnd, MeasuredAt: r.MeasuredAt}
 		if got := r.isAheadOf(leader); got != tt.want {
 			t.Errorf("%s: ahead is %t", name, got)
 		}

@@ -96,13 +96,11 @@ func evaluateConsumer(account bus.AppAccount, s *serverStream, c *serverConsumer
 // newConsumerRecord converts the server's data about consumer c of stream s into a record without history.
 func newConsumerRecord(account bus.AppAccount, s *serverStream, c *serverConsumer, now time.Time) *consumerRecord {
 	return &consumerRecord{
-		AppConsumerInfo: bus.AppConsumerInfo{
-			Account: account, Stream: s.Name, Name: c.Name, CreatedAt: c.Created, Leader: c.Group.Leader, MeasuredAt: now,
-			Durable: c.isDurable(), Push: bool(c.Config.Push), Connected: c.IsBound || c.WaitingPulls > 0, Paused: c.IsPaused,
-			Pending: c.Pending, Unacked: c.Unacked, MaxUnacked: max(c.Config.MaxUnacked, 0), Redelivered: c.Redelivered,
-			Deliveries: c.Delivered.Deliveries, LastDeliveryAt: c.Delivered.At, LastAckAt: c.AckFloor.At,
-			AppIntent: c.Config.Metadata.withDefaults(s.Config.Metadata).intent(),
-		},
+		Account: account, Stream: s.Name, Name: c.Name, CreatedAt: c.Created, Leader: c.Group.Leader, MeasuredAt: now,
+		Durable: c.isDurable(), Push: bool(c.Config.Push), Connected: c.IsBound || c.WaitingPulls > 0, Paused: c.IsPaused,
+		Pending: c.Pending, Unacked: c.Unacked, MaxUnacked: max(c.Config.MaxUnacked, 0), Redelivered: c.Redelivered,
+		Deliveries: c.Delivered.Deliveries, LastDeliveryAt: c.Delivered.At, LastAckAt: c.AckFloor.At,
+		AppIntent:       c.Config.Metadata.withDefaults(s.Config.Metadata).intent(),
 		IsSingleReplica: len(c.Group.Replicas) == 0, AckFloor: c.AckFloor.Deliveries, Position: c.Delivered.StreamSeq,
 	}
 }

@@ -57,8 +57,8 @@ func (c fastClock) convertAll(v reflect.Value) {
 	}
 	switch v.Kind() {
 	case reflect.Struct:
-		for i := range v.NumField() {
-			c.convertAll(v.Field(i))
+		for _, field := range v.Fields() {
+			c.convertAll(field)
 		}
 	case reflect.Slice:
 		for i := range v.Len() {

@@ -53,7 +53,7 @@ type siteTrio struct {
 
 func newSiteTrio(t *testing.T) siteTrio {
 	tr := siteTrio{newTrio(t), &heldSite{created: start}}
-	tr.sites = []KnownSite{{Site: sites.Site{Name: "store7", Account: "shop", NKey: "U7"}, LastSeen: start}}
+	tr.sites = []KnownSite{{Name: "store7", Account: "shop", NKey: "U7", LastSeen: start}}
 	tr.store(50)
 	tr.copyUpTo(50)
 	tr.linkTo("n1")

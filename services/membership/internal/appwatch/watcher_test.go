@@ -277,7 +277,7 @@ func TestSeriesAreBounded(t *testing.T) {
 func TestReportWithoutAPageIsDropped(t *testing.T) {
 	large := &accountPoll{}
 	for range 40_000 {
-		large.Consumers = append(large.Consumers, &consumerRecord{AppConsumerInfo: bus.AppConsumerInfo{Name: rand.Text()}})
+		large.Consumers = append(large.Consumers, &consumerRecord{Name: rand.Text()})
 	}
 	r := report{Accounts: map[bus.AppAccount]accountReport{"shop": {Poll: large}}}
 	if n := len(transmit(t, r).Accounts["shop"].Poll.Consumers); n != 40_000 {

@@ -85,7 +85,7 @@ func parseConnect(line []byte, clientAddr netip.Addr) (connectOptions, access.Cr
 		connectOptions
 		User     string `json:"user"`
 		Password string `json:"pass"`
-	}{connectOptions: connectOptions{Verbose: true, Pedantic: true, Echo: true}} // the defaults of the server
+	}{Verbose: true, Pedantic: true, Echo: true} // the defaults of the server
 	if !natswire.HasVerb(line, "CONNECT") || json.Unmarshal(line[len("CONNECT"):], &sent) != nil {
 		return connectOptions{}, access.Credential{}, rejection(refusedProtocol)
 	}

@@ -198,7 +198,7 @@ func (t *Tracker) HandleServerEvent(m *nats.Msg, e sys.Event) {
 	closed := event{
 		Kind: bus.Disconnect, Node: string(e.Node), Address: string(e.Host), Count: 1, Last: now,
 		Client: strings.Clone(bus.Truncate(client, maxClientName)), // a substring would keep the whole long text in memory
-		Login:  connreport.Login{User: string(e.User), Account: account, Token: strings.Clone(login.Token), Reason: reason},
+		User:   string(e.User), Account: account, Token: strings.Clone(login.Token), Reason: reason,
 	}
 	if isLeafEvent(t.state(), closed) {
 		closed.LinkStart = e.Start // when the leaf node connection began

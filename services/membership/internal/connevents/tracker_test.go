@@ -216,7 +216,7 @@ func TestLockedOutMachine(t *testing.T) {
 		f := newFixture(t)
 		u := accesstest.User(accesstest.Key(t), "billing")
 		u.Machine = true
-		full := bus.AccountAccess{Account: "shop", AccountRights: bus.AccountRights{Mode: bus.AccountFull}}
+		full := bus.AccountAccess{Account: "shop", Mode: bus.AccountFull}
 		u.Grants = &[]bus.AccountGrant{{AccountAccess: full, GrantedAt: f.records.T, GrantedBy: "direct"}}
 		revoked := addToken(&u, f.records.T.Add(-time.Hour), bus.TokenRevoked)
 		tt.change(&u, f.records.T)

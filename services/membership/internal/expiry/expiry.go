@@ -55,7 +55,7 @@ type Item struct {
 }
 
 func newItem(kind bus.ExpiryKind, h holder, fixCommand string) Item {
-	return Item{UpcomingExpiry: bus.UpcomingExpiry{Kind: kind, Next: fixCommand}, holder: h}
+	return Item{Kind: kind, Next: fixCommand, holder: h}
 }
 
 // NeedsAttentionOf reports whether viewer should be warned about the item. The caller has checked that viewer may see

@@ -13,7 +13,7 @@ func TestExpiringMachines(t *testing.T) {
 		return bus.User{Role: bus.Member, Status: bus.Active, Machine: true, CreatedAt: now.Add(-age), ExpiresAt: expiry}
 	}
 	grant := func(by string, age time.Duration, expiry *time.Time) bus.AccountGrant {
-		return bus.AccountGrant{AccountAccess: bus.AccountAccess{Account: "shop"}, GrantedBy: by, GrantedAt: now.Add(-age), ExpiresAt: expiry}
+		return bus.AccountGrant{Account: "shop", GrantedBy: by, GrantedAt: now.Add(-age), ExpiresAt: expiry}
 	}
 	granted := func(grants ...bus.AccountGrant) bus.User { return machine(400*day, nil).WithAccountGrants(grants) }
 	edit := func(u bus.User, change func(*bus.User)) bus.User { change(&u); return u }
@@ -64,7 +64,7 @@ func TestSiteNeedsAnotherLeafToken(t *testing.T) {
 	} {
 		u := bus.User{
 			Handle: "store7", Status: bus.Active, Machine: true,
-			Grants: &[]bus.AccountGrant{{AccountAccess: bus.AccountAccess{Account: "shop"}}},
+			Grants: &[]bus.AccountGrant{{Account: "shop"}},
 			Tokens: &[]bus.LoginToken{old, {ID: "new", Account: "shop", Leaf: isLeaf, CreatedAt: now}},
 		}
 		if got := replaceTokenCommand(u, old, now); got != want {

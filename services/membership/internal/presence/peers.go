@@ -72,7 +72,7 @@ func (t *Tracker) pagesAfter(c cursor) (pages []ledgerPage) {
 	seen := map[string]int64{}
 	for nkey, at := range changes.Seen {
 		if seen[nkey] = at; len(seen) == sightingsPerPage {
-			pages = append(pages, ledgerPage{snapshot: snapshot{Seen: seen}, Node: t.cfg.Node, Index: len(pages)})
+			pages = append(pages, ledgerPage{Seen: seen, Node: t.cfg.Node, Index: len(pages)})
 			seen = map[string]int64{}
 		}
 	}

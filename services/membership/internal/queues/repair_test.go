@@ -99,7 +99,7 @@ func TestRetryFilterIsHidden(t *testing.T) {
 func TestCountTerms(t *testing.T) {
 	filters := strings.Fields("a.* *.x *.*.y a.b.> c")
 	terms, ok := countTerms(filters)
-	for _, subject := range strings.Fields("a.x a.y b.x b.y a.b.y a.b.z.y a.c.y c d") {
+	for subject := range strings.FieldsSeq("a.x a.y b.x b.y a.b.y a.b.z.y a.c.y c d") {
 		count := int64(0)
 		for term, factor := range terms {
 			if wildcard.Overlaps(term, subject) {

@@ -26,9 +26,10 @@ func countUnfinished(info *jetstream.ConsumerInfo) uint64 {
 // bus.QueueSettings can't express.
 func describeSettings(id queueID, info *jetstream.ConsumerInfo) bus.ConfiguredQueue {
 	config := info.Config
-	queue := bus.ConfiguredQueue{Name: id.name, Unfinished: countUnfinished(info), QueueSettings: bus.QueueSettings{
+	queue := bus.ConfiguredQueue{
+		Name: id.name, Unfinished: countUnfinished(info),
 		Topics: []string{}, MaxDeliver: config.MaxDeliver, AckWaitMillis: config.AckWait.Milliseconds(), MaxAckPending: config.MaxAckPending,
-	}}
+	}
 
 	queue.Deliveries = info.Delivered.Consumer
 	queue.Custom = len(config.BackOff) > 0 || config.HeadersOnly || config.AckWait%time.Millisecond != 0

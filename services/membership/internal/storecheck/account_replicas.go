@@ -77,7 +77,7 @@ func (s *Store) findAccountReplicas(groups map[string]string) error {
 			id := streamID(account, name)
 			found[id] = true
 			if s.replicas[id] == nil {
-				s.replicas[id] = &replica{ledger: ledger{Stream: name, Account: account}}
+				s.replicas[id] = &replica{Stream: name, Account: account}
 			}
 		}
 	}

@@ -49,7 +49,7 @@ func (s *Store) checkConsumers(r *replica) (findings []damage, err error) {
 
 		// Reuse the Raft checks for streams. They work on an inspection of a replica, so present the consumer's Raft
 		// group as a replica without messages.
-		raftGroup := &replica{ledger: ledger{Group: groups[0]}, raftDir: filepath.Join(s.raftRoot(), groups[0])}
+		raftGroup := &replica{Group: groups[0], raftDir: filepath.Join(s.raftRoot(), groups[0])}
 		check := &consumerCheck{
 			inspection: &inspection{
 				replica: raftGroup, now: s.now(), serverStopped: true, shouldReread: rereadAll, allowsLogReset: r.isAppStream(),

@@ -108,7 +108,7 @@ func (s *Store) findReplicas() error {
 	// Add unibus's own streams that are new or have a new Raft group. Application streams are handled at the end.
 	for id, groupName := range groupByStream {
 		if r := s.replicas[id]; !IsAccountStream(id) && (r == nil || r.Group != groupName) {
-			s.replicas[id] = &replica{ledger: ledger{Stream: id, Account: s.groups[groupName].Metadata.Account, Group: groupName}}
+			s.replicas[id] = &replica{Stream: id, Account: s.groups[groupName].Metadata.Account, Group: groupName}
 		}
 	}
 

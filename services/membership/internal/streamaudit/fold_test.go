@@ -24,7 +24,7 @@ func newThreeNodes() *threeNodes {
 
 func (n *threeNodes) request(nkey, action, stream string) {
 	for _, f := range n.folders {
-		f.add(request{caller: caller{account: "shop", nkey: nkey, node: "n0"}, action: action, stream: stream}, n.now)
+		f.add(request{account: "shop", nkey: nkey, node: "n0", action: action, stream: stream}, n.now)
 	}
 }
 

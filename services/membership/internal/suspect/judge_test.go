@@ -62,7 +62,7 @@ func TestJudge(t *testing.T) {
 		"requested, short leader":   {func(in *input) { in.IsRequested, in.BetweenPeers, in.leader.IsTrusted = true, Certain, false }, NoSafeSource},
 	} {
 		in := input{
-			Suspect: Suspect{LastSuspectSeq: 10}, Comparison: Comparison{Local: busy(5), BetweenPeers: None}, JudgeOptions: JudgeOptions{ProtectConsumerPositions: true},
+			LastSuspectSeq: 10, Local: busy(5), BetweenPeers: None, ProtectConsumerPositions: true,
 			leader:   Peer{Node: "n1", History: busy(5), HasMore: None, HasFewer: None, IsTrusted: true},
 			follower: Peer{Node: "n2", History: busy(5), HasMore: None, HasFewer: None, IsTrusted: true},
 		}

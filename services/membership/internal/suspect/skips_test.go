@@ -20,7 +20,7 @@ func TestSkips(t *testing.T) {
 		"it skips, and hands over":  {[]seen{{"n3", 10, 10}, {"n1", 21, 11}}, SeqRange{11, 20}},
 		"its successor delivers":    {[]seen{{"n3", 10, 10}, {"n1", 15, 15}, {"n1", 30, 20}}, SeqRange{}},
 	} {
-		s := Suspect{Stream: Stream{Account: "shop", Name: "S"}, LostRange: SeqRange{11, 20}}
+		s := Suspect{Account: "shop", Name: "S", LostRange: SeqRange{11, 20}}
 		var leads SkipDetector
 		for _, at := range c.sightings {
 			consumer := Consumer{Name: "c", Group: Group{Name: "C-R3F", Leader: at.leader}}

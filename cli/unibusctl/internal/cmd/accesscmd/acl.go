@@ -463,8 +463,10 @@ func decideInRoom(info bus.AccessInfo, verb string, room bus.RoomID, topic strin
 	}
 
 	membership := info.Rooms[i]
-	answer := canIAnswer{Reason: fmt.Sprintf("%s of room %s", membership.Role, room)}
-	answer.Allowed = membership.Topics.MaySubscribe(topic)
+	answer := canIAnswer{
+		Reason:  fmt.Sprintf("%s of room %s", membership.Role, room),
+		Allowed: membership.Topics.MaySubscribe(topic),
+	}
 	if verb == "publish" {
 		answer.Allowed = membership.Role.MayPublish() && membership.Topics.MayPublish(topic)
 	}

@@ -222,7 +222,7 @@ func answerForUser(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, info 
 func reportVerdict(a *cmdutil.App, answer grantcheck.Answer, reason string) error {
 	codes := map[grantcheck.Verdict]int{grantcheck.Yes: term.ExitDone, grantcheck.No: term.ExitFailed, grantcheck.Possibly: term.ExitUnavailable}
 	result := canIAnswer{
-		SubjectDecision: bus.SubjectDecision{Allowed: answer.Verdict == grantcheck.Yes}, Reason: reason,
+		Allowed: answer.Verdict == grantcheck.Yes, Reason: reason,
 		Verdict: &answer.Verdict, Remedy: answer.Remedy, Through: answer.Through,
 	}
 	return a.ReportCheck(result, codes[answer.Verdict], answer.Verdict.String()+": "+reason)

@@ -11,7 +11,7 @@ import (
 
 func grantOfPatterns(handle bus.Handle, subscribe ...string) bus.GrantInfo {
 	rights := bus.AccountRights{Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Allow: subscribe}}
-	return bus.GrantInfo{AccountAccess: bus.AccountAccess{Account: "shop", AccountRights: rights}, Handle: handle, Status: bus.Active}
+	return bus.GrantInfo{Account: "shop", AccountRights: rights, Handle: handle, Status: bus.Active}
 }
 
 // can-i says no for a login that the auth service refuses, whatever the grant allows.

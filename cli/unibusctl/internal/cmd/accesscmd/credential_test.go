@@ -53,7 +53,7 @@ func TestUnfinishedMachineIsNoAdmin(t *testing.T) {
 	} {
 		a, _, _ := cmdtest.NewApp()
 		r := &stepRecorder{failAt: failAt}
-		s := machineSetup{backend: r, machineAccess: machineAccess{username: "ci", role: bus.Admin, rooms: []bus.InvitedRoom{{Room: "ops"}}}}
+		s := machineSetup{backend: r, username: "ci", role: bus.Admin, rooms: []bus.InvitedRoom{{Room: "ops"}}}
 		got := ""
 		if e, ok := errors.AsType[*bus.Error](s.run(t.Context(), a, nil)); ok {
 			got = e.Hint

@@ -35,7 +35,7 @@ func TestUnfinishedTokenMachineKeepsItsLimits(t *testing.T) {
 type newMachineBackend struct{ *stepRecorder }
 
 func (newMachineBackend) Me(context.Context) (bus.UserDetail, error) {
-	return bus.UserDetail{UserInfo: bus.UserInfo{Role: bus.Admin}}, nil
+	return bus.UserDetail{Role: bus.Admin}, nil
 }
 
 func (newMachineBackend) User(context.Context, string) (bus.UserDetail, error) {

@@ -26,7 +26,7 @@ func (exposedHookBackend) Hooks(_ context.Context, q bus.HookQuery) ([]bus.HookI
 
 // A dry run of a revoke lists the hooks that the real run would end, or leave.
 func TestDryRunRevokeListsHooks(t *testing.T) {
-	u := bus.UserDetail{UserInfo: bus.UserInfo{Handle: "mal", NKey: "UMAL"}}
+	u := bus.UserDetail{Handle: "mal", NKey: "UMAL"}
 	for revoke, want := range map[bool]string{true: "revoke hook backup of room alerts", false: "hook backup of room alerts stays"} {
 		if got, err := describeExposedHooks(t.Context(), exposedHookBackend{}, u,
 			revoke); err != nil || len(got) != 1 || !strings.HasPrefix(got[0], want) {

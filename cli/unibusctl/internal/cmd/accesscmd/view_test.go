@@ -58,10 +58,10 @@ func TestTerminalScreens(t *testing.T) {
 			}}})
 		},
 		"acl who-can": func(a *cmdutil.App) error {
-			return printWhoCan(a, whoCanResult{Review: grantcheck.Review{Holders: []grantcheck.Holder{
-				{Kind: "user", Name: "exporter", Tokens: 1, Answer: grantcheck.Answer{Verdict: grantcheck.Yes, How: "consuming from PAY/export"}},
-				{Kind: "invite", Name: "9f86d081884c7d65", Answer: grantcheck.Answer{Verdict: grantcheck.Possibly, How: "subscribing to pay.web-1, with the username web-1"}},
-			}}})
+			return printWhoCan(a, whoCanResult{Holders: []grantcheck.Holder{
+				{Kind: "user", Name: "exporter", Tokens: 1, Verdict: grantcheck.Yes, How: "consuming from PAY/export"},
+				{Kind: "invite", Name: "9f86d081884c7d65", Verdict: grantcheck.Possibly, How: "subscribing to pay.web-1, with the username web-1"},
+			}})
 		},
 		"user list": func(a *cmdutil.App) error {
 			return showUsers(a, []bus.UserInfo{ann, bob, cmdtest.User("contractor", bus.Member, bus.Suspended)})
@@ -74,10 +74,10 @@ func TestTerminalScreens(t *testing.T) {
 		},
 		"audit list": func(a *cmdutil.App) error {
 			record := func(kind bus.AuditKind, request, action, result, detail string) bus.AuditRecord {
-				return bus.AuditRecord{AuditEntry: bus.AuditEntry{
+				return bus.AuditRecord{
 					At: cmdtest.Now, Kind: kind, Request: request,
 					Action: action, Result: result, Actor: "ann", User: "bob", Detail: detail,
-				}}
+				}
 			}
 			return showAudit(a, []bus.AuditRecord{
 				record(bus.AuditAttempt, "1", "user.suspend", "", ""), record(bus.AuditOutcome, "1", "user.suspend", "ok", ""),

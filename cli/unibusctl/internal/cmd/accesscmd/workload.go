@@ -62,7 +62,7 @@ func workloadCreateCommand(a *cmdutil.App) *cli.Command {
 				Name: "account", Usage: "application `ACCOUNT` to connect to",
 				Action: cmdutil.ParseInto(&rule.Account, bus.ParseAppAccount),
 			},
-			&cmdutil.RepeatableFlag{GenericFlag: cli.GenericFlag{Name: "claim", Usage: "a claim that each token must have: `NAME=VALUE` (repeat)", Value: &claims}},
+			&cmdutil.RepeatableFlag{Name: "claim", Usage: "a claim that each token must have: `NAME=VALUE` (repeat)", Value: &claims},
 			&cli.StringFlag{
 				Name: "max-session", Usage: "close connections within this `DURATION`, so that clients must present a valid token again",
 				Action: cmdutil.ParseInto(&maxSession, bus.ParseSeconds),

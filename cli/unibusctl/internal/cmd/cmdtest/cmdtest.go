@@ -18,10 +18,10 @@ import (
 // stderr.
 func NewApp() (a *cmdutil.App, stdout, stderr *bytes.Buffer) {
 	stdout, stderr = new(bytes.Buffer), new(bytes.Buffer)
-	return &cmdutil.App{Console: term.Console{
+	return &cmdutil.App{
 		In: strings.NewReader(""), Out: term.NewScreen(stdout), Err: term.NewScreen(stderr),
 		Getenv: func(string) string { return "" },
-	}}, stdout, stderr
+	}, stdout, stderr
 }
 
 // CheckWidth fails the test if any line of screen is wider than 80 columns. what identifies the screen in the error.

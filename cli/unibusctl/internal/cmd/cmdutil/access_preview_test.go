@@ -24,7 +24,7 @@ func TestImpliedAccessWarnsAScript(t *testing.T) {
 	}
 
 	var stderr bytes.Buffer
-	a := &App{Console: term.Console{Err: term.NewScreen(&stderr)}}
+	a := &App{Err: term.NewScreen(&stderr)}
 	if err := ConfirmImpliedAccess(a, preview, bus.AccessPreview{Handle: "ann", Account: "shop"}); err != nil {
 		t.Fatal(err)
 	}
@@ -61,7 +61,7 @@ func TestFailedPreview(t *testing.T) {
 		"outage":     {bus.E(bus.Unavailable, "no quorum"), false, false},
 	} {
 		var stderr bytes.Buffer
-		a := &App{Console: term.Console{Err: term.NewScreen(&stderr)}}
+		a := &App{Err: term.NewScreen(&stderr)}
 		if err := TolerateFailedPreview(a, "bob", tt.err); (err == nil) != tt.continues || (stderr.Len() > 0) != tt.isWarning {
 			t.Errorf("%s: got %v and %q", name, err, &stderr)
 		}

@@ -10,7 +10,7 @@ import (
 // testApp is cmdtest.NewApp, which this package cannot import.
 func testApp() (a *App, out, errw *bytes.Buffer) {
 	out, errw = new(bytes.Buffer), new(bytes.Buffer)
-	return &App{Console: term.Console{
+	return &App{
 		In: strings.NewReader(""), Out: term.NewScreen(out), Err: term.NewScreen(errw), Getenv: func(string) string { return "" },
-	}}, out, errw
+	}, out, errw
 }

@@ -52,7 +52,7 @@ func ShowList[T any](a *App, list []T, header table.Row, row func(T) table.Row) 
 	}
 
 	// Remove the empty columns, from the right so that the remaining indexes stay valid.
-	for column := len(header) - 1; column >= 0; column-- {
+	for column := range slices.Backward(header) {
 		if slices.ContainsFunc(rows, func(r table.Row) bool { return fmt.Sprint(r[column]) != "" }) {
 			continue
 		}

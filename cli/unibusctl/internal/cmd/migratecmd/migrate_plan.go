@@ -99,11 +99,11 @@ func makePlanUntilInterrupt(ctx context.Context, a *cmdutil.App, o migratePlanOp
 func makeMigrationPlan(ctx context.Context, a *cmdutil.App, o migratePlanOptions) (*plan.Plan, error) {
 	options := plan.Options{Names: map[string]string{}, Dir: o.out}
 	for _, rename := range o.renames {
-		separator := strings.LastIndex(rename, "=") // the last one, because a certificate user's name also contains "="
-		if separator < 1 || separator == len(rename)-1 {
+		oldName, newName, found := strings.CutLast(rename, "=") // the last one, because a certificate user's name also contains "="
+		if !found || oldName == "" || newName == "" {
 			return nil, term.Usagef("--rename must have the form OLD=NEW, but got %s", wording.Quote(rename))
 		}
-		options.Names[rename[:separator]] = rename[separator+1:]
+		options.Names[oldName] = newName
 	}
 
 	logins, err := o.old.logins(a)

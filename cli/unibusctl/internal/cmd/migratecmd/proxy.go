@@ -53,9 +53,9 @@ func ProxyCommand(a *cmdutil.App) *cli.Command {
 				Name: "reject-last-msg-id", Destination: &options.RejectsLastMsgID,
 				Usage: "reject messages with the header Nats-Expected-Last-Msg-Id, which can permanently stop a replicated stream",
 			},
-			&cmdutil.RepeatableFlag{GenericFlag: cli.GenericFlag{
+			&cmdutil.RepeatableFlag{
 				Name: "listen", Value: &listen, Usage: "listen on `ADDRESS:PORT`; may be repeated (default " + proxy.DefaultAddress + ")",
-			}},
+			},
 			&cli.BoolFlag{
 				Name:        "no-advertise",
 				Usage:       "don't advertise an address to clients, for example if they connect through a tunnel",
@@ -75,10 +75,10 @@ func ProxyCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{
 				Name: "client-ca", TakesFile: true, Usage: "require client certificates signed by the CA in `FILE`", Destination: &listener.ClientCA,
 			},
-			&cmdutil.RepeatableFlag{GenericFlag: cli.GenericFlag{
+			&cmdutil.RepeatableFlag{
 				Name: "client-name", Value: &clientNames,
 				Usage: "accept client certificates for `NAME`: a common name, full subject, DNS name, email address or URI (repeat)",
-			}},
+			},
 			&cli.BoolFlag{
 				Name: "check", Usage: "test that the proxy running at --listen can log in; exit with code 0 if it works, and 1 otherwise", Destination: &check,
 			},

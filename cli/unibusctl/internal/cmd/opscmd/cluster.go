@@ -104,7 +104,7 @@ func ignoreIncompleteFlag(to *bool) cli.Flag {
 
 // resolve finds the cluster, and fills in the inventory path, the local cluster's directory and the audit log.
 func (o *rolloutOptions) resolve(a *cmdutil.App, scope target.Scope) error {
-	cluster, err := a.FindCluster(target.Request{Files: target.Files{Inventory: o.Inventory, LocalDir: o.Access.Local}, Scope: scope})
+	cluster, err := a.FindCluster(target.Request{Inventory: o.Inventory, LocalDir: o.Access.Local, Scope: scope})
 	if err != nil {
 		return err
 	}

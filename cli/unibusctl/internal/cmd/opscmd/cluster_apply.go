@@ -97,7 +97,7 @@ func (o applyOptions) rolloutOptions(a *cmdutil.App) (options rollout.ApplyOptio
 	options = rollout.ApplyOptions{
 		// How to reach the cluster. GateTimeout limits each wait for the cluster to be healthy. Live connects to the
 		// store of users and permissions, and waits out a leader election.
-		Options: rollout.Options{Inventory: o.Inventory, Access: access, Endpoints: o.endpoints(a, inv), GateTimeout: a.Timeout, Live: a.OpenPatiently},
+		Inventory: o.Inventory, Access: access, Endpoints: o.endpoints(a, inv), GateTimeout: a.Timeout, Live: a.OpenPatiently,
 		// What to install: Files locates the inventory, and Sources the keys and binaries. Lost and Moves are for
 		// `cluster replace`: the node to replace, and whether it may still be running.
 		Files: o.Options, Sources: o.Sources, Lost: o.Lost, Moves: o.MovesRunningNode, SkipsChecks: o.SkipsChecks,

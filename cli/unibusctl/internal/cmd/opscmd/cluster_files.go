@@ -126,7 +126,7 @@ func resolveGivenInventory(a *cmdutil.App, inventoryPath string, access *remote.
 	if inventoryPath == "" {
 		return nil
 	}
-	cluster, err := a.FindCluster(target.Request{Files: target.Files{Inventory: inventoryPath, LocalDir: access.Local}})
+	cluster, err := a.FindCluster(target.Request{Inventory: inventoryPath, LocalDir: access.Local})
 	if err == nil {
 		access.Local = cluster.LocalDir
 	}

@@ -451,7 +451,7 @@ func certificateFlags(o *certificateOptions) []cli.Flag {
 func (o certificateOptions) runWithTimeout(
 	ctx context.Context, a *cmdutil.App, do func(context.Context, rollout.CertificateOptions) error,
 ) (err error) {
-	cluster, err := a.FindCluster(target.Request{Files: target.Files{Inventory: o.Inventory, PKI: string(o.Dir), LocalDir: o.Access.Local}})
+	cluster, err := a.FindCluster(target.Request{Inventory: o.Inventory, PKI: string(o.Dir), LocalDir: o.Access.Local})
 	if err != nil {
 		return err
 	}

@@ -44,7 +44,7 @@ type clusterRestore struct {
 }
 
 func recoveryRestoreCommand(a *cmdutil.App) *cli.Command {
-	r := &clusterRestore{newOperator: newOperator{app: a}}
+	r := &clusterRestore{app: a}
 	r.options.Contents = backup.Contents{Messages: true, Files: true}
 	return &cli.Command{
 		Name: "restore", ArgsUsage: "FILE [HOST...]", Usage: "rebuild a lost cluster on new hosts from backups",

@@ -31,7 +31,7 @@ type takeover struct {
 }
 
 func recoveryUseCommand(a *cmdutil.App) *cli.Command {
-	t := &takeover{newOperator: newOperator{app: a}}
+	t := &takeover{app: a}
 	return &cli.Command{
 		Name: "use", ArgsUsage: "FILE", Usage: "set up this computer to manage a running cluster",
 		Description: "Sets up this computer to manage a running cluster, using a recovery file (an encrypted copy of the\n" +

@@ -114,7 +114,7 @@ type alertActionOptions struct {
 
 // alertActionCommand returns the subcommand that applies verb to alerts, such as `alert ack` or `alert snooze`.
 func alertActionCommand(a *cmdutil.App, verb alerts.Verb, usage, description string) *cli.Command {
-	o := alertActionOptions{Action: alerts.Action{Verb: verb}}
+	o := alertActionOptions{Verb: verb}
 	var firstArg string // a room, or an alert
 	flags := []cli.Flag{&cli.BoolFlag{Name: "all", Usage: "select every alert in the room that this command applies to", Destination: &o.all}}
 	if verb == alerts.Ack || verb == alerts.Snooze {
@@ -271,7 +271,7 @@ func alertTestCommand(a *cmdutil.App) *cli.Command {
 // roomAckCommand returns `room ack`, an older form of `alert ack`. When its output is piped, it prints only the
 // sequence number of the message that records the acknowledgement.
 func roomAckCommand(a *cmdutil.App) *cli.Command {
-	o := alertActionOptions{Action: alerts.Action{Verb: alerts.Ack}, all: true}
+	o := alertActionOptions{Verb: alerts.Ack, all: true}
 	return &cli.Command{
 		Name: "ack", ArgsUsage: "ROOM [NUMBER]", Usage: "acknowledge the alerts in a message (see also alert ack)",
 		Hidden: true, Category: term.Superseded,

@@ -68,7 +68,7 @@ func TestAlertOperands(t *testing.T) {
 		{alerts.Ack, "1 99", `room alerts: no open alert matches "99"`},
 		{alerts.Unack, "DiskFull", "room alerts has no alert that can be unacknowledged"},
 	} {
-		o := alertActionOptions{Action: alerts.Action{Verb: c.verb}, room: "alerts", all: c.line == "--all"}
+		o := alertActionOptions{Verb: c.verb, room: "alerts", all: c.line == "--all"}
 		o.alertArgs = slices.DeleteFunc(strings.Fields(c.line), func(word string) bool { return word == "--all" })
 		chosen, err := o.choose(open)
 		var seqs []uint64

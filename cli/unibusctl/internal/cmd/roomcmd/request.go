@@ -65,9 +65,9 @@ func RequestCommand(a *cmdutil.App) *cli.Command {
 				Name: "idle", Usage: "stop waiting after `DURATION` without a new response; with --count 0, the default is 1s",
 				Destination: &o.Idle,
 			},
-			&cmdutil.RepeatableFlag{GenericFlag: cli.GenericFlag{
+			&cmdutil.RepeatableFlag{
 				Name: "header", Aliases: []string{"H"}, Usage: "add a header, as `NAME:VALUE` (repeat)", Value: headerValue(o.Header),
-			}},
+			},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.Room, bus.ParseRoomID), cmdutil.ParseInto(&o.Topic, parseRequestTopic),
 			cmdutil.AppendArg(&textArgs, cmdutil.ParseString)),

@@ -226,7 +226,7 @@ func minimumParser(flag string, minimum int) func(string) (int, error) {
 }
 
 func parseRooms(s string) (rooms []bus.RoomID, err error) {
-	for _, name := range strings.Split(s, ",") {
+	for name := range strings.SplitSeq(s, ",") {
 		room, err := bus.ParseRoomID(strings.TrimSpace(name))
 		if err != nil {
 			return nil, err

@@ -86,8 +86,8 @@ func TestTerminalScreens(t *testing.T) {
 		},
 		"room forwarders": func(a *cmdutil.App) error {
 			return printForwarders(a, []bus.ForwardInfo{
-				{Forward: bus.Forward{Room: "alerts", Name: "chat", Next: 43, Holder: "n1/9f86d081"}, Handle: "ann", Is: bus.ForwarderActive},
-				{Forward: bus.Forward{Room: "alerts", Name: "mail", Next: 17}, Handle: "ann", Is: bus.ForwarderNoWorker, Seen: *cmdtest.Time(-time.Hour)},
+				{Room: "alerts", Name: "chat", Next: 43, Holder: "n1/9f86d081", Handle: "ann", Is: bus.ForwarderActive},
+				{Room: "alerts", Name: "mail", Next: 17, Handle: "ann", Is: bus.ForwarderNoWorker, Seen: *cmdtest.Time(-time.Hour)},
 			})
 		},
 		"queue create": func(a *cmdutil.App) error { return printCreatedQueue(a, fixtureQueues()[0], false) },

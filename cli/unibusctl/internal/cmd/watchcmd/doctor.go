@@ -56,7 +56,7 @@ func DoctorCommand(a *cmdutil.App) *cli.Command {
 			// If an inventory is given, take the cluster's addresses and keys from it. Otherwise they come from the
 			// profile.
 			if inventoryPath != "" {
-				if _, err := a.FindCluster(target.Request{Files: target.Files{Inventory: inventoryPath}}); err != nil {
+				if _, err := a.FindCluster(target.Request{Inventory: inventoryPath}); err != nil {
 					return err
 				}
 			}

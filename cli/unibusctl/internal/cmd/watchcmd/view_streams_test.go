@@ -28,7 +28,7 @@ func streamScreens() map[string]func(a *cmdutil.App) error {
 			return printAppStreams(a, bus.AppStreamList{Streams: []bus.AppStreamInfo{orders}, Total: 101})
 		},
 		"stream list, a dead node": func(a *cmdutil.App) error {
-			return printAppStreams(a, bus.AppStreamList{Streams: []bus.AppStreamInfo{odd}, Total: 1, AppCoverage: bus.AppCoverage{Missing: []string{"n3"}}})
+			return printAppStreams(a, bus.AppStreamList{Streams: []bus.AppStreamInfo{odd}, Total: 1, Missing: []string{"n3"}})
 		},
 		"stream show":               func(a *cmdutil.App) error { return printAppStream(a, streamDetail{orders, consumers}) },
 		"consumer list of accounts": func(a *cmdutil.App) error { return printAppConsumers(a, consumers) },

@@ -53,7 +53,7 @@ func TestStatusSaysWhatItHasNotSeen(t *testing.T) {
 	report.Nodes[1].HeardMS = 14_000
 	v := nodes.Assess(nodes.Evidence{Health: health, Report: report}, cmdtest.Now)
 	a, _, notes := cmdtest.NewApp()
-	noteUnchecked(a, v, &bus.Attention{AppCoverage: bus.AppCoverage{MeasuredAt: cmdtest.Now, Missing: []string{"n2", "n3"}}})
+	noteUnchecked(a, v, &bus.Attention{MeasuredAt: cmdtest.Now, Missing: []string{"n2", "n3"}})
 	noteLateReports(a, v, "n1")
 	const want = `Not checked: application accounts, backups and expiries. To include them, log in with a profile.
 Not checked: some streams and consumers, because there are no current statistics from n2.

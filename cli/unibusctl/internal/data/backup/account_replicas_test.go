@@ -108,8 +108,10 @@ func TestLeaderWithMoreMessagesIsNotOutvoted(t *testing.T) {
 		now.leader.State = jsapi.StreamState{Messages: 90, FirstSeq: 1, LastSeq: 100}
 		now.leader.Cluster = jsapi.Cluster{Leader: "n1", Replicas: []jsapi.Peer{{Node: "n2", Current: true}, {Node: "n3", Current: true}}}
 		for node, messages := range map[string]uint64{"n1": 90, "n2": followersHold[0], "n3": followersHold[1]} {
-			held := appstream.Replica{State: sys.ReplicaState{Messages: messages, FirstSeq: 1, LastSeq: 100}}
-			held.Bytes = 1000 * messages
+			held := appstream.Replica{
+				State: sys.ReplicaState{Messages: messages, FirstSeq: 1, LastSeq: 100},
+				Bytes: 1000 * messages,
+			}
 			now.replicas[node] = held
 		}
 		check := newCopyCheck(made, nil)

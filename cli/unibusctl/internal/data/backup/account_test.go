@@ -44,8 +44,8 @@ func accountRecords(t *testing.T, edit func(*savedStream)) []stream.Record {
 		}
 	}
 	saved := &savedStream{
-		StreamContents: StreamContents{Stream: "ORDERS", Extent: stream.Extent{Messages: 2, FirstSeq: 4, LastSeq: 9}},
-		SHA256:         sum.digest(), Config: json.RawMessage(`{"name":"ORDERS"}`),
+		Stream: "ORDERS", Messages: 2, FirstSeq: 4, LastSeq: 9,
+		SHA256: sum.digest(), Config: json.RawMessage(`{"name":"ORDERS"}`),
 	}
 	edit(saved)
 	description, err := json.Marshal(saved)
@@ -115,7 +115,7 @@ func TestRestoreNeedsTheConsumerLimitOfItsStreams(t *testing.T) {
 func TestLimitsThatARestoreNeeds(t *testing.T) {
 	report := func(action string, bytes, maxBytes int64, replicas, consumers int) *StreamReport {
 		return &StreamReport{
-			Action: action, StreamContents: StreamContents{Bytes: bytes, Replicas: replicas, Consumers: consumers},
+			Action: action, Bytes: bytes, Replicas: replicas, Consumers: consumers,
 			saved: &savedStream{settings: jsapi.StreamConfig{Removal: jsapi.Removal{MaxBytes: maxBytes}}},
 		}
 	}

@@ -62,9 +62,10 @@ func vectorSources() []partSource {
 		{Key: "store.ops." + alice + ".chat", Revision: 43, At: at.Add(time.Second), Value: []byte{}},
 	}
 	id := strings.Repeat("0f", 16)
-	blob, _ := json.Marshal(bus.StoredBlob{ID: id, BlobInfo: bus.BlobInfo{
+	blob, _ := json.Marshal(bus.StoredBlob{
+		ID:   id,
 		Name: "a.txt", Size: 5, SHA256: "2cf24dba5fb0a30e26e83b2ac5b9e29e1b161e5c1fa7425e73043362938b9824", CreatedAt: at, CreatedBy: alice,
-	}})
+	})
 	files := []stream.Record{
 		{Key: id + ".00000000", Revision: 1, At: at, Value: []byte("hello")},
 		{Key: id + ".file", Revision: 2, At: at, Value: blob},
@@ -156,7 +157,7 @@ func TestHoldsRooms(t *testing.T) {
 	} {
 		snap := vectorSnapshot()
 		snap.Part(rescue.PartRooms).Records[0].Value = []byte(`{"v":1,"room":"ops",` + more + `}`)
-		if got := (&Restorable{decodedBackup: decodedBackup{snap: snap}}).HasRoomData(); got != want {
+		if got := (&Restorable{snap: snap}).HasRoomData(); got != want {
 			t.Errorf("%s: %v", more, got)
 		}
 	}
@@ -216,7 +217,7 @@ func TestBackupVector(t *testing.T) {
 	room := *got.rooms[0]
 	room.blobs = nil
 	if w := (RoomContents{
-		Room: "ops", Extent: stream.Extent{Messages: 2, FirstSeq: 41, LastSeq: 44}, Files: 1,
+		Room: "ops", Messages: 2, FirstSeq: 41, LastSeq: 44, Files: 1,
 		Bytes: 5, streamBytes: 321,
 	}); len(got.rooms) != 1 || fmt.Sprint(room) != fmt.Sprint(w) {
 		t.Errorf("read %+v, want %+v", room, w)

@@ -35,7 +35,7 @@ func TestTokensKnownToDepartedUsers(t *testing.T) {
 	}
 
 	snap := &rescue.Snapshot{At: now, Level: stream.NewestLevel, Parts: []rescue.Part{{Name: rescue.PartUsers, Records: records}}}
-	backup := Restorable{decodedBackup: decodedBackup{snap: snap}}
+	backup := Restorable{snap: snap}
 	all := rescue.TokenChoice{All: true}
 	for _, c := range []struct {
 		options Options

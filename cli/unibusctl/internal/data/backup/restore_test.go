@@ -36,7 +36,7 @@ func TestAdminsAfterARestore(t *testing.T) {
 			if err != nil || len(snap.Users().Users()) != 1 {
 				t.Fatalf("the snapshot lacks the user: %v", err)
 			}
-			backup := Restorable{decodedBackup: decodedBackup{snap: snap}}
+			backup := Restorable{snap: snap}
 			if got := backup.Admins(tc.revoked, now); !slices.Equal(got, tc.want) {
 				t.Errorf("the admins are %v, want %v", got, tc.want)
 			}
@@ -59,7 +59,7 @@ func TestLoginTokensOfABackup(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	backup := Restorable{decodedBackup: decodedBackup{snap: snap}}
+	backup := Restorable{snap: snap}
 	want := []rescue.RestoredToken{{ID: "00000000000000a3", Name: "laptop", Handle: "ann"}}
 	if got := backup.LoginTokens(nil, now); !slices.Equal(got, want) {
 		t.Errorf("the tokens are %+v, want %+v", got, want)

@@ -131,10 +131,8 @@ func (r Report) SkippedRoomError() error {
 func (r *Restorable) reportWithoutRecords(o Options) Report {
 	return Report{
 		File: r.path, CreatedAt: r.CreatedAt, SHA256: r.Digest, DryRun: o.DryRun, Contents: []*RoomReport{}, Unknown: []PartCount{},
-		RestoreReport: rescue.RestoreReport{
-			Parts: []rescue.PartReport{}, Revoked: []bus.UserKey{},
-			Archived: []bus.RoomID{}, Skipped: []rescue.SkippedRecord{}, Hooks: []rescue.RestoredHook{},
-		},
+		Parts: []rescue.PartReport{}, Revoked: []bus.UserKey{},
+		Archived: []bus.RoomID{}, Skipped: []rescue.SkippedRecord{}, Hooks: []rescue.RestoredHook{},
 	}
 }
 
@@ -285,9 +283,10 @@ func (e *roomExtractor) convertMessage(r stream.Record) (extractedMessage, error
 		return extractedMessage{}, err
 	}
 
-	m := extractedMessage{Room: e.room, StoredMessage: bus.StoredMessage{
-		Seq: r.Revision, Time: r.At.UTC(), Sender: sender, NKey: sender.NKey(), Topic: topic, Headers: []bus.MessageHeader{}, Data: r.Value,
-	}}
+	m := extractedMessage{
+		Room: e.room,
+		Seq:  r.Revision, Time: r.At.UTC(), Sender: sender, NKey: sender.NKey(), Topic: topic, Headers: []bus.MessageHeader{}, Data: r.Value,
+	}
 
 	// nameOfUser returns the nkey if the username is unknown.
 	if name := e.nameOfUser(sender); name != m.NKey {

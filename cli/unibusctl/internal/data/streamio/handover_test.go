@@ -44,8 +44,10 @@ func TestManyMessagesGoToAPair(t *testing.T) {
 }
 
 func TestPairsShareTheSpareDisk(t *testing.T) {
-	s := Stream{Bytes: 30}
-	s.Messages = 2000
+	s := Stream{
+		Bytes:    30,
+		Messages: 2000,
+	}
 	spare := SpareDisk{Limit: 100, Needed: 50}
 	if got := fmt.Sprint(spare.ReservePair(s, 1), spare.ReservePair(s, 1), spare.ReservePair(s, 3)); got != "true false true" {
 		t.Error(got)

@@ -18,7 +18,7 @@ func TestWithPosition(t *testing.T) {
 		"A 4 a.* > a.b":     "A 9 a.* > a.b",
 		"$JS.ACK.A.c.1.4.4": "$JS.ACK.A.c.1.4.4",
 	} {
-		if got := newSourcePosition(jsapi.Origin{Selection: jsapi.Selection{Name: "A", Filter: "a.*"}}).withPosition(header(was), 9); !bytes.Equal(got, header(want)) {
+		if got := newSourcePosition(jsapi.Origin{Name: "A", Filter: "a.*"}).withPosition(header(was), 9); !bytes.Equal(got, header(want)) {
 			t.Errorf("%s: %q", was, got)
 		}
 	}
@@ -70,7 +70,7 @@ func TestSourceGoesOnWhereItWas(t *testing.T) {
 		carrier := Message{Seq: c.carrier, Header: []byte("NATS/1.0" + sourceHeader + cmp.Or(c.header, "A 40 > > a id") + "\r\n\r\n")}
 		var told *SourcePositions
 		if c.told > 0 {
-			told = &SourcePositions{c.toldAt, []jsapi.OriginPosition{{Selection: jsapi.Selection{Name: "B"}, Seq: 1}, {Selection: jsapi.Selection{Name: "A"}, Seq: c.told}}}
+			told = &SourcePositions{c.toldAt, []jsapi.OriginPosition{{Name: "B", Seq: 1}, {Name: "A", Seq: c.told}}}
 		}
 		w.Sources, _ = w.FindSources(told, func(each func(Message) error) error {
 			if c.carrier > 0 {

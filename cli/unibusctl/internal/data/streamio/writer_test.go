@@ -63,7 +63,7 @@ func TestOnlyConsumersThatCanExpireAreHeld(t *testing.T) {
 
 // A delayed job keeps the state that its server has told. Without one it comes at once, and a note says so.
 func TestDelayIsKeptOrNamed(t *testing.T) {
-	told := jsapi.ConsumerState{Position: jsapi.Position{Delivered: pair(1, 1)}, Pending: map[uint64]jsapi.PendingMessage{1: {Sequence: 1, Timestamp: 99}}}
+	told := jsapi.ConsumerState{Delivered: pair(1, 1), Pending: map[uint64]jsapi.PendingMessage{1: {Sequence: 1, Timestamp: 99}}}
 	for wantTimestamp, exact := range map[int64]map[string]jsapi.ConsumerState{99: {"c": told}, 0: nil} {
 		w := testWriter(t, `,"retention":"workqueue"`, `{"deliver_policy":"all"}`)
 		w.Consumers[0].Reached, w.Consumers[0].Unacknowledged = pair(1, 1), 1

@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus"
 	"unibus.internal/internal/appstream"
 	"unibus.internal/internal/jsapi"
 )
@@ -29,7 +28,7 @@ func sampled(leader string, replicas ...counts) (samples []replicaSet) {
 	for n := range uint64(10) {
 		set := replicaSet{}
 		for i, at := range replicas {
-			r := appstream.Replica{AppStream: bus.AppStream{Leader: leader}, Replicas: len(replicas), OldestAt: time.Unix(1000, 0)}
+			r := appstream.Replica{Leader: leader, Replicas: len(replicas), OldestAt: time.Unix(1000, 0)}
 			r.State.Messages, r.State.FirstSeq, r.State.LastSeq = at(n)
 			set[fmt.Sprint("n", i+1)] = r
 		}
@@ -92,7 +91,7 @@ func TestJudgeCounts(t *testing.T) {
 func TestCountDoubts(t *testing.T) {
 	now := time.Unix(1_000_000, 0)
 	info := func(isCurrent bool) *appStreamInfo {
-		i := &appStreamInfo{StreamInfo: jsapi.StreamInfo{Now: now}}
+		i := &appStreamInfo{Now: now}
 		i.Config.Removal = jsapi.Removal{MaxAge: time.Hour, AllowTTL: true, Retention: interestRetention}
 		i.Cluster.Leader = "n1"
 		i.Cluster.Replicas = []jsapi.Peer{{Node: "n2", Current: isCurrent}}

@@ -41,8 +41,8 @@ func TestWhyNotRead(t *testing.T) {
 		{limits(5 * time.Second), 0, stream.Level10, ""},
 		{jsapi.StreamConfig{}, 41, stream.Level10, "to spare"},
 		{jsapi.StreamConfig{MaxConsumers: 5}, 0, stream.Level10, "to spare"},
-		{jsapi.StreamConfig{Removal: jsapi.Removal{Retention: workQueueRetention}}, 0, stream.Level10, "work queue"},
-		{jsapi.StreamConfig{Removal: jsapi.Removal{Retention: interestRetention}}, 0, stream.Level10, "interest"},
+		{jsapi.StreamConfig{Retention: workQueueRetention}, 0, stream.Level10, "work queue"},
+		{jsapi.StreamConfig{Retention: interestRetention}, 0, stream.Level10, "interest"},
 		{jsapi.StreamConfig{}, 0, stream.Level9, "upgrade"},
 		{limits(time.Second), 0, stream.Level10, "consumer_limits"},
 	} {

@@ -77,7 +77,7 @@ func TestDeployFit(t *testing.T) {
 		for _, h := range hosts {
 			d.selected = append(d.selected, &host{Host: h, probe: &remote.Probe{
 				Name: h.Name, Arch: "x86_64", MachineID: "machine-" + h.Name,
-				Changes:   []remote.Change{{File: remote.File{Name: "node.env", Data: []byte("x")}}},
+				Changes:   []remote.Change{{Name: "node.env", Data: []byte("x")}},
 				FreeBytes: map[string]int64{"/usr": 200 * mib, "/etc": 200 * mib, "/var/lib": 200 * mib},
 			}})
 		}
@@ -344,7 +344,7 @@ func TestRollbackToAnOlderStage(t *testing.T) {
 
 // A running node could not restart without its configuration, so removing it requires --uninstall.
 func TestRollbackOfTheFirstStage(t *testing.T) {
-	h := &host{Host: &remote.Host{Node: inventory.Node{Name: "n1", SSH: "root@n1"}}}
+	h := &host{Host: &remote.Host{Name: "n1", SSH: "root@n1"}}
 	first := []fileChange{{"/etc/unibus/node.env", "remove"}, {"/usr/bin/unibusctl", "restore"}}
 	if err := h.checkKeepsConfig("unibus-nats", first); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("a running node: %v, want a conflict", err)
@@ -374,7 +374,7 @@ func TestStatusTellsSilentNodesFromStoppedOnes(t *testing.T) {
 
 func TestUnfitProgramsNameTheArchive(t *testing.T) {
 	const want = "unpack unibus-1.2.3-linux-arm64.tar.gz of the release, and add --bin unibus-1.2.3-linux-arm64/bin"
-	machines := []*remote.Machine{{Probe: remote.Probe{Arch: "aarch64"}, Host: &remote.Host{}}}
+	machines := []*remote.Machine{{Arch: "aarch64", Host: &remote.Host{}}}
 	for _, err := range []error{Sources{Bin: t.TempDir()}.CheckPrograms(machines, "v1.2.3"), checkArch("n1", "aarch64", "x86_64", "v1.2.3")} {
 		if e := new(bus.Error); !errors.As(err, &e) || e.Hint != want {
 			t.Errorf("%v, with the hint %q", err, e.Hint)

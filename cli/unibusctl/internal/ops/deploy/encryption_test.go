@@ -9,7 +9,7 @@ import (
 // A key is new only to a cluster that is seen to run without one. So neither a replacement nor a recovery stops at it.
 func TestEncryptionKeyIsNewOnlyToNodesWithoutIt(t *testing.T) {
 	deployed := func(conf string) *host {
-		return &host{installation: installation{installedFiles: map[string][]byte{nodeconf.NodeConf: []byte("#"), nodeconf.CommonConf: []byte(conf)}}}
+		return &host{installedFiles: map[string][]byte{nodeconf.NodeConf: []byte("#"), nodeconf.CommonConf: []byte(conf)}}
 	}
 	for name, c := range map[string]struct {
 		all  []*host

@@ -149,7 +149,7 @@ func (s *ServerConf) checkWith(ctx context.Context, c *term.Console, inv *invent
 // are in workDir.
 func newChange(h *remote.Host, inv *inventory.Inventory, workDir string) lint.Change {
 	return lint.Change{
-		Options:   lint.Options{Dir: filepath.Join(workDir, "etc"), Inventory: inv},
+		Dir: filepath.Join(workDir, "etc"), Inventory: inv,
 		LoadedDir: filepath.Join(workDir, "loaded"),
 		NATSConf:  filepath.Join(filepath.Dir(inv.Path), nodeconf.CommonFile), Etc: h.EtcDir, Node: h.Name,
 	}

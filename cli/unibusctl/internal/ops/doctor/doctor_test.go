@@ -56,7 +56,7 @@ func TestMembershipSeverity(t *testing.T) {
 		{`{"status":"faulty","node":"n1","error":"its store takes no writes; it stays in service: n2 does not serve"}`, term.Critical},
 	} {
 		answer = c.answer
-		v := &checker{Options: Options{Reach: nodes.Reach{CA: ca}, Now: time.Now}}
+		v := &checker{Reach: nodes.Reach{CA: ca}, Now: time.Now}
 		v.checkMembership(t.Context(), &targetNode{name: "n1", apiURL: api.URL})
 		if got := v.checks[0]; got.Name != "membership" || got.Status != c.want {
 			t.Errorf("%s: %+v, want %s", c.answer, got, c.want)

@@ -25,7 +25,7 @@ func TestPacingWithoutSSH(t *testing.T) {
 		"one machine":  {nodesAt("127.0.0.1", "127.0.0.1", "127.0.0.1"), "", "run the cluster on three hosts"},
 		"three hosts":  {nodesAt("192.0.2.1", "192.0.2.2", "192.0.2.3"), "ssh=USER@HOST is missing", ""},
 	} {
-		check := &checker{Options: Options{Inventory: c.inventory, ChecksPorts: true}, skipped: map[string]string{}}
+		check := &checker{Inventory: c.inventory, ChecksPorts: true, skipped: map[string]string{}}
 		check.connections.Store(manyConnections)
 		check.checkPacing(t.Context())
 		if (len(check.skipped) > 0) != (c.wantSkipped != "") || !strings.Contains(fmt.Sprint(check.skipped), c.wantSkipped) {

@@ -62,7 +62,7 @@ func TestOnlyEmptyAndOwnMachinesAreInstalled(t *testing.T) {
 		var owners []owner
 		for word := range strings.FieldsSeq(words) {
 			s := states[word]
-			machines = append(machines, &remote.Machine{Probe: remote.Probe{Name: s.name}, Host: &remote.Host{}, HasStore: s.hasStore})
+			machines = append(machines, &remote.Machine{Name: s.name, Host: &remote.Host{}, HasStore: s.hasStore})
 			owners = append(owners, s.owner)
 		}
 		switch err := checkOwners(machines, owners); {

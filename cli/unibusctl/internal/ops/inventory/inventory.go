@@ -548,7 +548,7 @@ func (n *Node) setField(key, value string) error {
 			}
 		}
 	case key == "ssh":
-		if at := strings.LastIndexByte(value, '@'); !sshPattern.MatchString(value) || (at >= 0 && IsPlaceholder(value[at+1:])) {
+		if _, host, hasUser := strings.CutLast(value, "@"); !sshPattern.MatchString(value) || (hasUser && IsPlaceholder(host)) {
 			return fmt.Errorf("ssh=%s is not [USER@]HOST", value)
 		}
 	default:

@@ -11,7 +11,7 @@ import (
 // review reviews the node's configuration against the one in loadedDir, without nats-server.
 func (f *fixture) review(loadedDir string) Verdict {
 	return Review(f.t.Context(), Change{
-		Options:   Options{Dir: f.dir, Inventory: f.inventory(), Now: f.now},
+		Dir: f.dir, Inventory: f.inventory(), Now: f.now,
 		LoadedDir: loadedDir, SkipsServer: true, NATSConf: filepath.Join(f.root, "nats.conf"), Etc: "/etc/unibus", Node: "n1",
 	})
 }

@@ -21,7 +21,7 @@ func TestOnlyAnUnusedDirectoryIsBrandNew(t *testing.T) {
 		"a recorded process": {func(c *Cluster, _ *UpOptions) { c.state.Processes = map[string]process{"n1/membership": {}} }, false},
 		"a planned restore":  {func(_ *Cluster, o *UpOptions) { o.NoAdmin = true }, false},
 	} {
-		cluster := &Cluster{Options: Options{Dir: t.TempDir()}}
+		cluster := &Cluster{Dir: t.TempDir()}
 		var options UpOptions
 		c.prepare(cluster, &options)
 		if got := cluster.isBrandNew(options); got != c.want {

@@ -62,7 +62,7 @@ func (c *Cluster) reviewServerConfs(ctx context.Context) (repaired []string, err
 	for _, n := range c.localNodes() {
 		etc := c.path(n.Name, "etc")
 		verdict := lint.Review(ctx, lint.Change{
-			Options:   lint.Options{Dir: etc, Inventory: c.inventory, Server: c.programs[natsServer], Now: c.Now()},
+			Dir: etc, Inventory: c.inventory, Server: c.programs[natsServer], Now: c.Now(),
 			LoadedDir: c.loadedDir(n.Name), SkipsServer: !hasServer, NATSConf: c.path(nodeconf.CommonFile), Etc: etc,
 		})
 		if verdict.Rejection != nil {

@@ -63,9 +63,9 @@ func consumerImports(s bus.AppShare) []natsImport {
 		apiCall("RESET", false /* manyResponses */), // a mirror uses this call to set where it resumes
 		// Acks and flow control. A final ">" would also match the longer ack format, which has other tokens in the
 		// positions of the stream and consumer names.
-		{natsExport: natsExport{kind: "service", subject: "$JS.ACK." + name + ".*.*.*.*.*"}},
-		{natsExport: natsExport{kind: "service", subject: "$JS.FC." + name + ".*"}},
-		{natsExport: natsExport{kind: "stream", subject: s.DeliverSubject()}},
+		{kind: "service", subject: "$JS.ACK." + name + ".*.*.*.*.*"},
+		{kind: "service", subject: "$JS.FC." + name + ".*"},
+		{kind: "stream", subject: s.DeliverSubject()},
 	}
 }
 

@@ -31,7 +31,7 @@ func TestEvaluateHealth(t *testing.T) {
 	up := Health{Node: "n1", Reached: true, Ready: true}
 	down := Health{URL: "https://n2:8470", Error: "no connection"}
 	sick := Health{Node: "n2", Reached: true, Error: "no lease"}
-	whole := StreamHealth{Health: stream.Health{Stream: "KV_UNIBUS_users", Leader: "n1", FollowersCurrent: stream.Replicas - 1}}
+	whole := StreamHealth{Stream: "KV_UNIBUS_users", Leader: "n1", FollowersCurrent: stream.Replicas - 1}
 	behind, broken := whole, whole
 	behind.FollowersCurrent--
 	broken.Error = "KV_UNIBUS_users has 1 replica"

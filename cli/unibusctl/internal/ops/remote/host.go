@@ -80,7 +80,7 @@ func HostAt(address string, access Access) (*Host, error) {
 	if !inventory.IsLogin(address) {
 		return nil, term.Usagef("the ssh login %s is not in the form [USER@]HOST", wording.Quote(address))
 	}
-	return &Host{Node: inventory.Node{Name: address, SSH: address}, EtcDir: EtcDir, State: State, transport: access.WithExplicitLogin()}, nil
+	return &Host{Name: address, SSH: address, EtcDir: EtcDir, State: State, transport: access.WithExplicitLogin()}, nil
 }
 
 // IsLocal reports whether the node is a local directory rather than a remote host. Such a node has no systemd units.

@@ -24,7 +24,7 @@ func TestRunLimitsNodeOutput(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Setenv("PATH", dir+string(os.PathListSeparator)+os.Getenv("PATH"))
-		h := &Host{Node: inventory.Node{Name: "n1", SSH: "root@n1"}}
+		h := &Host{Name: "n1", SSH: "root@n1"}
 		output, err := h.Run(t.Context(), "report")
 		if name == "stdout" && (bus.CodeOf(err) != bus.Unavailable || !strings.Contains(err.Error(), "more than 16 MiB")) {
 			t.Errorf("%s: %d lines, %.200v", name, len(output), err)
@@ -45,7 +45,7 @@ func TestSSHForwardsNothing(t *testing.T) {
 	if err := os.WriteFile(config, []byte("Host *\nForwardAgent yes\nForwardX11 yes\nRemoteForward 2222 localhost:22\nPermitLocalCommand yes\nTunnel yes\nRequestTTY force\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	h := &Host{Node: inventory.Node{Name: "n1", SSH: "root@n1"}, transport: Access{SSHConfig: config}}
+	h := &Host{Name: "n1", SSH: "root@n1", transport: Access{SSHConfig: config}}
 	said, err := exec.CommandContext(t.Context(), "ssh", append(h.sshOptions(), "-G", "--", h.SSH)...).Output()
 	if err != nil {
 		t.Fatal(err)
@@ -72,7 +72,7 @@ func TestSSHIgnoresRemoteCommand(t *testing.T) {
 	}
 
 	// With -G, ssh checks the command line and prints its settings instead of connecting.
-	h := &Host{Node: inventory.Node{Name: "n1", SSH: "root@n1"}, transport: Access{SSHConfig: config}}
+	h := &Host{Name: "n1", SSH: "root@n1", transport: Access{SSHConfig: config}}
 	output, err := exec.CommandContext(t.Context(), "ssh", append(h.sshOptions(), "-G", "--", h.SSH, "true")...).CombinedOutput()
 	if err != nil || strings.Contains(string(output), "tmux") {
 		t.Errorf("%v: %s", err, output)
@@ -135,7 +135,7 @@ func TestDiffFiles(t *testing.T) {
 // /var/lib, /usr and /etc are on one file system.
 func TestChangesRequireFreeSpace(t *testing.T) {
 	const mib = 1 << 20
-	h := &Host{Node: inventory.Node{Name: "n1"}}
+	h := &Host{Name: "n1"}
 	program := File{Name: "/usr/bin/unibusctl", Data: make([]byte, 10*mib)}
 	p := &Probe{
 		Changes:   []Change{{File: program, Target: program.Target(), Action: "create"}},
@@ -276,7 +276,7 @@ func hostWithFakeSSH(t *testing.T, shell string) *Host {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir+string(os.PathListSeparator)+os.Getenv("PATH"))
-	return &Host{Node: inventory.Node{Name: "n1", SSH: "root@n1"}}
+	return &Host{Name: "n1", SSH: "root@n1"}
 }
 
 // Run works with any login shell, whatever the shell's profile prints. If the login fails, the error includes the

@@ -45,7 +45,7 @@ func TestMachineCheck(t *testing.T) {
 		{"listens 109A", term.Critical, "port 4250"},
 		{"listens 109A\nstore /var/lib/unibus", term.OK, ""},
 	} {
-		m := &Machine{Host: &Host{Node: inventory.Node{Name: "n1", Ports: inventory.DefaultPorts()}, State: State}}
+		m := &Machine{Host: &Host{Name: "n1", Ports: inventory.DefaultPorts(), State: State}}
 		if err := m.parseFacts(strings.Split(c.facts+"\n"+fitMachineFacts, "\n"), time.Unix(1000, 0), time.Unix(1010, 0)); err != nil {
 			t.Fatal(err)
 		}

@@ -9,7 +9,7 @@ import (
 
 // Limits are compared with the machine, for three replicas and for the worst case.
 func TestSpaceWarnings(t *testing.T) {
-	m := &Machine{Host: &Host{Node: inventory.Node{Name: "n1"}}, MemoryBytes: 2 << 30, Store: Disk{FreeBytes: 71 << 30, UsedBytes: 5 << 30}}
+	m := &Machine{Host: &Host{Name: "n1"}, MemoryBytes: 2 << 30, Store: Disk{FreeBytes: 71 << 30, UsedBytes: 5 << 30}}
 	for limits, want := range map[string]string{
 		"disk=60GB memory=1GB": "",
 		"disk=180GB":           "n1 has 60.0 GiB of disk for accounts: enough for streams with three replicas (60.0 GiB), but those with fewer could take 180.0 GiB",

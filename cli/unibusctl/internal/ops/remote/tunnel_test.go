@@ -8,8 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
-
-	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 // useSSHScript puts a script in the place of ssh. $command is the remote command.
@@ -20,7 +18,7 @@ func useSSHScript(t *testing.T, script string) *Host {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
-	return &Host{Node: inventory.Node{Name: "n1", SSH: "n1.invalid"}}
+	return &Host{Name: "n1", SSH: "n1.invalid"}
 }
 
 // listenAndEcho returns the first four bytes of each connection, and closes it.

@@ -25,10 +25,10 @@ func matchingCluster() *clusterFacts {
 		accounts:  bus.AppAccountList{Accounts: []bus.AppAccountInfo{{Name: "shop"}}},
 	}
 	for _, name := range f.members {
-		h := &remote.Host{Node: inventory.Node{Name: name}}
+		h := &remote.Host{Name: name}
 		f.inventory.Nodes = append(f.inventory.Nodes, h.Node)
 		f.nodes = append(f.nodes, nodeFacts{
-			NodeState:     deploy.NodeState{Host: h, IsDeployed: true, Trial: deploy.Trial{Digest: "old"}},
+			Host: h, IsDeployed: true, Trial: deploy.Trial{Digest: "old"},
 			runningDigest: "old",
 			units:         []remote.Unit{{Name: natsUnit, State: "active"}, {Name: "unibus-membership", State: "active"}},
 		})
@@ -46,7 +46,7 @@ func (f *clusterFacts) change(item applied.Item, effect applied.Effect, marks ..
 }
 
 func (f *clusterFacts) switchOff(i int) *clusterFacts {
-	f.nodes[i] = nodeFacts{NodeState: deploy.NodeState{Host: f.nodes[i].Host, Err: errors.New("off")}, downReason: "off"}
+	f.nodes[i] = nodeFacts{Host: f.nodes[i].Host, Err: errors.New("off"), downReason: "off"}
 	return f
 }
 

@@ -7,12 +7,11 @@ import (
 	"testing"
 
 	"unibus.internal/bus/sys"
-	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 )
 
-func hostNamed(name string) *remote.Host { return &remote.Host{Node: inventory.Node{Name: name}} }
+func hostNamed(name string) *remote.Host { return &remote.Host{Name: name} }
 
 // The last of rows joins the cluster of n1, n2 and n3.
 func TestWhoMayJoin(t *testing.T) {
@@ -35,10 +34,10 @@ func TestWhoMayJoin(t *testing.T) {
 		"a move that loses":      {"n1 n2 n3", joinFacts{lostNode: "n3", oldHost: hostNamed("n3"), lostCopies: solo}, "SOLO, which would not move"},
 		"a move that may lose":   {"n1 n2 n3", joinFacts{lostNode: "n3", oldHost: hostNamed("n3"), lostCopies: solo, mayLoseData: true}, allowed},
 		"a living node":          {"n1 n2 n4", joinFacts{lostNode: "n3", signOfLife: "it runs"}, "n3 still answers"},
-		"a machine with data":    {"n1 n2 n3", joinFacts{lostNode: "n3", JoinState: remote.JoinState{HasStore: true}}, "has the data of a node"},
+		"a machine with data":    {"n1 n2 n3", joinFacts{lostNode: "n3", HasStore: true}, "has the data of a node"},
 		"apply refills a node":   {"n1 n2 n3", joinFacts{}, "n3 belongs to the cluster, but its host has no unibus data"},
 		"apply renames a node":   {"n1 n2 n4", joinFacts{}, "has no row"},
-		"apply forgets a node":   {"n1 n2 n4", joinFacts{JoinState: remote.JoinState{Replaces: "n3"}}, "was interrupted"},
+		"apply forgets a node":   {"n1 n2 n4", joinFacts{Replaces: "n3"}, "was interrupted"},
 		"the name of a member":   {"n1 n2 n3", joinFacts{lostNode: "n9"}, "already has a node named n3"},
 		"a second row is absent": {"n1 n4", joinFacts{lostNode: "n3"}, "n2 is a node of the cluster"},
 	} {
@@ -57,7 +56,7 @@ func TestWhoMayJoin(t *testing.T) {
 
 func TestNodeJoinsOnlyBesideServingOnes(t *testing.T) {
 	node := func(name string, joins bool, whyDown string) nodeFacts {
-		return nodeFacts{NodeState: deploy.NodeState{Host: hostNamed(name), Joins: joins}, downReason: whyDown}
+		return nodeFacts{Host: hostNamed(name), Joins: joins, downReason: whyDown}
 	}
 	for want, second := range map[string]nodeFacts{
 		"<nil>":                         node("n2", false, ""),

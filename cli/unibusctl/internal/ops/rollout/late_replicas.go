@@ -125,7 +125,7 @@ func (s replicaSurvey) laggingReplicas(exceptNode string) (lagging []laggingRepl
 			}
 			_, isBeingCopied := slices.BinarySearch(copyingStreams, f.Stream)
 			lagging = append(lagging, laggingReplica{
-				ReplicaID: copyprogress.ReplicaID{Node: node, Stream: f.Stream}, serverID: server.ID,
+				Node: node, Stream: f.Stream, serverID: server.ID,
 				group: peerPositions[f.Stream].Group, lastSeq: server.Replicas[f.Stream].LastSeq, nodeProgress: progress,
 				isCopying: isBeingCopied || f.Kind == sys.FaultCopying,
 				// A stream is leaderless if no server claims to lead it. That can be trusted only if no server is

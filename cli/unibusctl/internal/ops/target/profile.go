@@ -115,7 +115,7 @@ func (c *Cluster) FindProfile(getenv func(string) string) (name string) {
 // IsInOtherClusterDirectory reports whether the working directory has the inventory of a cluster other than that of p.
 func IsInOtherClusterDirectory(p client.Profile) bool {
 	inv, err := inventory.Read(inventory.FileName)
-	return err == nil && isForeign(p, &Cluster{Files: Files{Inventory: inventory.FileName}, Parsed: inv})
+	return err == nil && isForeign(p, &Cluster{Inventory: inventory.FileName, Parsed: inv})
 }
 
 // isForeign reports whether a profile is for a cluster other than c. It compares paths and addresses, because names and

@@ -133,7 +133,7 @@ func newSingleEvent(text, severity string) hook.Alert {
 	line, rest, _ := strings.Cut(strings.TrimSpace(text), "\n")
 	line = bus.Truncate(strings.TrimSpace(line), maxTextBytes)
 	rest = strings.Join(strings.Fields(bus.Truncate(rest, maxTextBytes)), " ")
-	return hook.Alert{Says: line, Firing: true, About: hook.About{Name: line, Description: rest, Severity: severity}}
+	return hook.Alert{Says: line, Firing: true, Name: line, Description: rest, Severity: severity}
 }
 
 // shortHash returns the first idLength hex digits of id's SHA-256 hash.

@@ -47,7 +47,7 @@ type testRoom struct {
 }
 
 func newTestRoom(t *testing.T) *testRoom {
-	return &testRoom{State: State{Pager: pagerKey}, t: t, clock: testStart}
+	return &testRoom{Pager: pagerKey, t: t, clock: testStart}
 }
 
 func (r *testRoom) publish(who bus.UserKey, all ...client.OutgoingMessage) (events []Event) {
@@ -409,7 +409,7 @@ func TestSeverityThreshold(t *testing.T) {
 		"none": {true, false, false}, "Info": {true, false, false}, "warning": {true, true, false},
 		"critical": {true, true, true}, "error": {true, true, true}, "": {true, true, true}, "dringend": {true, true, true},
 	} {
-		a := Alert{About: hook.About{Severity: label}}
+		a := Alert{Severity: label}
 		if got := [3]bool{a.ShouldPage(SeverityInfo), a.ShouldPage(DefaultThreshold), a.ShouldPage(SeverityCritical)}; got != want {
 			t.Errorf("%q rings %v, want %v", label, got, want)
 		}
@@ -426,11 +426,11 @@ func TestWhereAndLink(t *testing.T) {
 		"instance=db1 mountpoint=/var": {"instance": "db1", "job": "node", "mountpoint": "/var", "device": "sda"},
 		"":                             {"team": "ops"},
 	} {
-		if got := (Alert{About: hook.About{Labels: labels}}).Where(); got != want {
+		if got := (Alert{Labels: labels}).Where(); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
-	a := Alert{About: hook.About{Links: []string{"javascript:alert(1)", "https://wiki@evil.example", "/graph", "https://wiki.example.org/a"}}}
+	a := Alert{Links: []string{"javascript:alert(1)", "https://wiki@evil.example", "/graph", "https://wiki.example.org/a"}}
 	if a.Link() != "https://wiki.example.org/a" {
 		t.Errorf("the link is %q", a.Link())
 	}

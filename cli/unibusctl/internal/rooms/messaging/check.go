@@ -202,9 +202,10 @@ func (c *checker) prepareRoom(ctx context.Context) (cleanUp func() bool, err err
 	c.Room = bus.RoomID("check-" + c.runID)
 	reqCtx, cancel := c.WithTimeout(ctx, term.ChangeTimeout)
 	defer cancel()
-	room := bus.NewRoom{Room: c.Room, RoomOptions: bus.RoomOptions{
+	room := bus.NewRoom{
+		Room:    c.Room,
 		Durable: true, Encrypted: !c.Plain, Description: "unibusctl check", Retention: bus.Retention{MaxAgeSeconds: 3600},
-	}}
+	}
 	if _, err := c.session.API.CreateRoom(reqCtx, room); err != nil {
 		return nil, err
 	}

@@ -339,10 +339,11 @@ func (p *pager) announceRosterNotes(ctx context.Context) {
 
 	var deliveries []delivery
 	for user, lines := range linesByUser {
-		deliveries = append(deliveries, delivery{via: p.channels.channelsForStep(1), Notification: ntfy.Notification{
-			To: user, ID: newNotificationID(p.opts.Room, kindNote, p.now()), Title: string(p.opts.Room) + ": who is paged",
+		deliveries = append(deliveries, delivery{
+			via: p.channels.channelsForStep(1),
+			To:  user, ID: newNotificationID(p.opts.Room, kindNote, p.now()), Title: string(p.opts.Room) + ": who is paged",
 			Text: strings.Join(lines, "\n"),
-		}})
+		})
 	}
 	p.channels.sendAll(ctx, deliveries)
 }

@@ -107,11 +107,12 @@ func (p *pager) reportRecovery(ctx context.Context, o *outage) {
 	var deliveries []delivery
 	for _, user := range p.cachedRoster().pageable(p.now()) {
 		if notice := o.sentNotices[user]; notice != nil {
-			deliveries = append(deliveries, delivery{via: notice.via, Notification: ntfy.Notification{
-				To: user, ID: notice.id, Title: string(p.opts.Room) + ": the pager has the cluster again",
+			deliveries = append(deliveries, delivery{
+				via: notice.via,
+				To:  user, ID: notice.id, Title: string(p.opts.Room) + ": the pager has the cluster again",
 				Text: fmt.Sprintf("%s reaches the cluster again, after %s.", p.describeSelf(),
 					bus.BriefDuration(time.Since(o.since).Round(time.Second))),
-			}})
+			})
 		}
 	}
 

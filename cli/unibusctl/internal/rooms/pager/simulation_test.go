@@ -94,10 +94,12 @@ func newSimulation(t *testing.T, members roster, edits ...func(*Options)) *simul
 	t.Cleanup(server.Close)
 	u, _ := url.Parse(server.URL)
 	console := newConsole(io.Discard)
-	o := Options{Wait: 5 * time.Minute, MinSeverity: alerts.DefaultThreshold, ExecFrom: 1, Quota: 250, Ntfy: &ntfy.Server{URL: u}}
-	o.Room = "alerts"
-	o.Name = "call"
-	o.Forwarder = &forward.Forwarder{Console: console, Timeout: time.Minute}
+	o := Options{
+		Wait: 5 * time.Minute, MinSeverity: alerts.DefaultThreshold, ExecFrom: 1, Quota: 250, Ntfy: &ntfy.Server{URL: u},
+		Room:      "alerts",
+		Name:      "call",
+		Forwarder: &forward.Forwarder{Console: console, Timeout: time.Minute},
+	}
 	for _, edit := range edits {
 		edit(&o)
 	}

@@ -29,7 +29,7 @@ func TestWhatExplainsLackingMessages(t *testing.T) {
 		"consumed":              {`,"retention":"workqueue"`, 8, 3, 10, 2, "2 its consumers"},
 		"consumed, then purged": {`,"retention":"workqueue"`, 0, 11, 10, 2, "10 "},
 	} {
-		s := missingMessages{streamPair: streamPair{old: testStream(t, oldCreated, c.config), unibus: testStream(t, copyCreated, c.config)}}
+		s := missingMessages{old: testStream(t, oldCreated, c.config), unibus: testStream(t, copyCreated, c.config)}
 		s.unibus.Now = copyCreated
 		s.unibus.State = jsapi.StreamState{Messages: c.messages, Bytes: 500, FirstSeq: c.first, LastSeq: c.last}
 		s.unibus.consumers[0].Delivered.Consumer += c.deliveries

@@ -28,10 +28,12 @@ var (
 // testStream has ten messages, and a consumer that has acknowledged three.
 func testStream(t *testing.T, created time.Time, config string) *streamInfo {
 	t.Helper()
-	s := &streamInfo{StreamInfo: jsapi.StreamInfo{Created: created, State: jsapi.StreamState{Messages: 10, Bytes: 500, FirstSeq: 1, LastSeq: 10}}}
+	s := &streamInfo{Created: created, State: jsapi.StreamState{Messages: 10, Bytes: 500, FirstSeq: 1, LastSeq: 10}}
 	configure(t, s, config)
-	c := jsapi.ConsumerInfo{Name: "billing", Config: json.RawMessage(`{"durable_name":"billing"}`)}
-	c.Delivered = jsapi.SequencePair{Consumer: 3, Stream: 3}
+	c := jsapi.ConsumerInfo{
+		Name: "billing", Config: json.RawMessage(`{"durable_name":"billing"}`),
+		Delivered: jsapi.SequencePair{Consumer: 3, Stream: 3},
+	}
 	c.AckFloor = c.Delivered
 	s.consumers = []jsapi.ConsumerInfo{c}
 	return s
