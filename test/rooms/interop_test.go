@@ -175,9 +175,9 @@ func checkInteropKeys(t *testing.T, n *external.Script, v vectors) {
 			t.Errorf("they derive another encryption key of %s, or sign it otherwise", name)
 		}
 	}
-	var out struct{ Data []byte }
 	open := func(epoch int, to string, envelope []byte) []byte {
 		t.Helper()
+		var out struct{ Data []byte }
 		_, seed := v.identity(t, to)
 		n.MustCall(t, map[string]any{
 			"op": "open_envelope", "room": v.RoomKeys[epoch-1].Room, "roster": v.Rosters[epoch-1].Roster, "newest": v.Rosters[len(v.Rosters)-1].Roster,
@@ -210,6 +210,7 @@ func checkInteropKeys(t *testing.T, n *external.Script, v vectors) {
 	ask := func(q map[string]any) []byte {
 		t.Helper()
 		maps.Copy(q, ids)
+		var out struct{ Data []byte }
 		n.MustCall(t, q, &out)
 		return out.Data
 	}

@@ -74,6 +74,10 @@ func encode(prefix, key []byte) []byte {
 
 // decode returns the prefix and key in text, which together must have the given size.
 func decode(text []byte, size int) ([]byte, error) {
+	if len(text) != encoding.EncodedLen(size+checksumSize) { // the decoder would ignore one extra character
+		return nil, errMalformed
+	}
+
 	raw, err := encoding.AppendDecode(nil, text)
 	if err != nil || len(raw) != size+checksumSize || binary.LittleEndian.Uint16(raw[size:]) != checksum(raw[:size]) {
 		return nil, errMalformed
