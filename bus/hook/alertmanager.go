@@ -194,7 +194,9 @@ func (a *alertmanagerPayload) recordUnparsed(part []byte) {
 	if a.Unread == "" {
 		const maxExcerptBytes = 500
 		text := strings.ToValidUTF8(string(part[:min(len(part), maxExcerptBytes)]), "")
-		a.Unread = cmp.Or(singleLine(strings.TrimLeft(text, ", ")), "…")
+
+		// The excerpt is part of the message's ID, so it must not depend on where a Go version's decoder stops.
+		a.Unread = cmp.Or(singleLine(strings.TrimLeft(text, ",: ")), "…")
 	}
 }
 
