@@ -34,6 +34,10 @@ var secretFormats = []secretFormat{
 		[]string{"SUA", "SAA", "SOA", "SNA", "SCA", "SXA"},
 		regexp.MustCompile(`(^|[^A-Z2-7])S[UAONCX]A[A-Z2-7]{27,}`),
 	},
+	{ // a post-quantum nkey seed, which an operator may have from another NATS system
+		[]string{"SUPQ", "SAPQ", "SOPQ", "SNPQ", "SCPQ", "SXPQ"},
+		regexp.MustCompile(`(^|[^A-Z2-7])S[UAONCX]PQ[A-Z2-7]{26,}`),
+	},
 	{ // an invite
 		[]string{"ubi_", "UBI_"},
 		regexp.MustCompile(`(?i)ubi_[0-9a-f]{8,}_[a-z0-9]{8,}`),

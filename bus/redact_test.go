@@ -17,7 +17,7 @@ func TestRedactSecrets(t *testing.T) {
 	const key = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VwBCIEIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA\n-----END PRIVATE KEY-----"
 	secrets := []string{
 		key, "ubi_0123456789abcdef_abcdefghijklmnopqrstuvwxyz234567", NewHookSecret(), HookSigningKey(NewHookSecret()),
-		"ubc_" + strings.Repeat("abc234", 170),
+		"ubc_" + strings.Repeat("abc234", 170), "SUPQ2" + strings.Repeat("B", 56),
 		"AGE-SECRET-KEY-1" + strings.Repeat("Q", 58), "eyJhbGciOiJub25lIn0.eyJzdWIiOiJhbm4ifQ.c2lnbmF0dXJl",
 	}
 	for _, kind := range []nkeys.PrefixByte{nkeys.PrefixByteUser, nkeys.PrefixByteAccount, nkeys.PrefixByteCurve} {
