@@ -167,5 +167,5 @@ func (c credential) explainRejection(now time.Time) string {
 	}
 	return fmt.Sprintf("no workload login for account %s accepts the platform's token with the audience %.200s, "+
 		"sub %.200q and iss %.200q. An admin can find the cause with: unibusctl workload test FILE",
-		c.account, claims.Audience, claims.Subject, claims.Issuer)
+		c.account, string(claims.Audience), claims.Subject, claims.Issuer)
 }
