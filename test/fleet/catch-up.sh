@@ -89,7 +89,9 @@ unhealthy_server() {
 	logged 'the store must be checked again'
 	runs_the_real_server 'a crash of the first server is followed by the checks'
 
-	during_a_run 'kill -STOP $server'
+	# Wait for the end of the server's replay, because until then the run kills it without sending SIGTERM.
+	during_a_run 'until journalctl -u unibus-nats --after-cursor "$(cat /var/tmp/cursor)" | grep "Healthcheck failed.*meta leader" >/dev/null; do :; done
+		kill -STOP $server'
 	logged 'signal: killed' 25
 	runs_the_real_server 'a server that ignores SIGTERM is killed'
 

@@ -48,7 +48,8 @@ func TestStopDuringMetadataReplayLosesConsumers(t *testing.T) {
 
 		c.kill(2)
 		c.restart(2)
-		healthDuringReplay := c.waitForFirstStream(2)
+		c.waitForRaftGroups(2, 1)
+		healthDuringReplay := c.metadataProblem(t.Context(), 2)
 		c.stop(2)
 
 		c.restart(2)
@@ -69,17 +70,50 @@ func TestStopDuringMetadataReplayLosesConsumers(t *testing.T) {
 	t.Error("s2 has kept its consumers every time")
 }
 
-// waitForFirstStream waits until a starting server runs a stream, and returns its metadataProblem at that moment.
-func (c reportCluster) waitForFirstStream(server int) string {
+// The same stop is harmless once the replay has ended, while the server applies the changes that it has missed. The catch-up run
+// relies on that.
+func TestStopWhileApplyingMissedMetadataLosesNothing(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	c := startReportCluster(t)
+	c.putStream(jetstream.StreamConfig{Name: "FIRST"})
+	c.countMessages("FIRST", 0)
+	c.stop(2)
+
+	const streams = 60
+	for n := range streams {
+		name := fmt.Sprint("S", n)
+		c.putStream(jetstream.StreamConfig{Name: name})
+		c.putConsumer(name, "")
+	}
+	const groups = 1 + 2*streams
+
+	c.restart(2)
+	c.waitForRaftGroups(2, 2)
+	if c.countRaftGroups(t.Context(), 2) > streams {
+		tier.GiveUp(t, "s2 had started all its streams before it could be stopped")
+	}
+	c.stop(2)
+
+	c.restart(2)
+	cluster.WaitFor(t, time.Minute, "s2 to run all streams and consumers", func() error {
+		if got := c.countRaftGroups(t.Context(), 2); got != groups {
+			return fmt.Errorf("it runs %d of %d", got, groups)
+		}
+		return nil
+	})
+}
+
+// waitForRaftGroups returns as soon as a starting server runs at least this many streams and consumers.
+func (c reportCluster) waitForRaftGroups(server, groups int) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
 	defer cancel()
 
-	for c.countRaftGroups(ctx, server) == 0 {
+	for c.countRaftGroups(ctx, server) < groups {
 		if cluster.Wait(ctx, time.Millisecond); ctx.Err() != nil {
-			tier.GiveUp(c.t, "s%d has started no stream", server)
+			tier.GiveUp(c.t, "s%d has started too few streams", server)
 		}
 	}
-	return c.metadataProblem(ctx, server)
 }
 
 // countRaftGroups returns how many replicated streams and consumers a server runs, or 0 if it doesn't respond.

@@ -83,7 +83,10 @@ func (r Run) runServer(ctx context.Context) (Result, error) {
 	r.stopServer(ctx, server.Process, m)
 	defer time.AfterFunc(stopTimeout, func() { _ = server.Process.Kill() }).Stop()
 	if err := <-exited; err != nil {
-		return Failed, fmt.Errorf("%w: %w", ErrUncleanExit, err)
+		if result != Interrupted {
+			result = Failed
+		}
+		return result, fmt.Errorf("%w: %w", ErrUncleanExit, err)
 	}
 	return result, nil
 }
