@@ -69,6 +69,9 @@ linters:
               desc: only the auth service issues JWTs
         sys:
           files: ["**/bus/sys/**"]
+          list-mode: lax
+          allow:
+            - unibus.internal/bus/internal/nkey/nkeytest
           deny:
             - pkg: unibus.internal/bus/
               desc: bus/sys imports only the root package bus
@@ -160,6 +163,7 @@ linters:
           allow:
             - unibus.internal/bus/stream
             - unibus.internal/bus/replica
+            - unibus.internal/bus/internal/nkey # for the keys of its tests
           deny:
             - pkg: unibus.internal/bus/
               desc: bus/audit imports only bus, bus/stream and bus/replica

@@ -9,7 +9,7 @@ GOFUMPT_VERSION       := v0.12.0
 GOVULNCHECK_VERSION   := v1.11.0
 NATS_EXPORTER_VERSION := v0.20.2
 CYCLONEDX_VERSION     := v1.10.0
-NFPM_VERSION          := v2.49.2
+NFPM_VERSION          := v2.48.0
 # Real proxies and a real ntfy, for tests.
 FORGE                 := caddy=2.11.2 ntfy=2.17.0 traefik=3.6.12
 ETCD_VERSION          := 3.4.16
