@@ -5,7 +5,7 @@
 # says SKIP.
 set -euo pipefail
 
-command -v npm >/dev/null || { echo "SKIP javascript: there is no npm (Debian: apt-get install npm)"; exit 0; }
+command -v npm >/dev/null || { echo "SKIP javascript: there is no npm (it comes with Node.js 26)"; exit 0; }
 mkdir -p "$1"
 tools=$(cd "$1" && pwd)
 here=$(cd "$(dirname "$0")" && pwd)
@@ -26,7 +26,7 @@ mapfile -t sources < <(printf '%s\n' "${files[@]}" | grep -vE '^test/|/testdata/
 # tsc also checks the exempt files that a new one imports, and cannot be told not to. Each
 # finding begins with its file, and goes on in indented lines.
 status=0
-found=$("$tools/node_modules/.bin/tsc" --allowJs --checkJs --noEmit --strict --pretty false --skipLibCheck --target es2023 \
-	--module preserve --moduleDetection force --lib es2023,dom,dom.iterable --typeRoots "$tools/node_modules/@types" "${sources[@]}") || status=$?
+found=$("$tools/node_modules/.bin/tsc" --allowJs --checkJs --noEmit --strict --pretty false --skipLibCheck --target es2026 \
+	--module preserve --moduleDetection force --lib es2026,dom --typeRoots "$tools/node_modules/@types" --types node "${sources[@]}") || status=$?
 [[ $status == 0 || -n $found ]] || exit "$status"
 awk -F'(' 'NR == FNR { exempt[$0]; next } /^[^ ]/ { show = !($1 in exempt) } show { print; bad = 1 } END { exit bad }' "$here/exempt" - <<<"$found"
