@@ -4,10 +4,12 @@
 #        tools.sh forge DIR PROGRAM=VERSION...
 #        tools.sh modules DIR MODULE...
 #        tools.sh conda DIR PROGRAM VERSION [PACKAGE]
+#        tools.sh nodejs DIR
 # The programs of others that the Makefile's targets need, from Debian's packages.
 #
 # install: installs the packages of the programs that are missing, as root or by a
-# sudo that asks nothing. Elsewhere it names them in one line and fails.
+# sudo that asks nothing. Elsewhere it names them in one line and fails. Debian's Node.js is
+# too old, so node and npm are only checked.
 # unpack: puts prometheus, promtool, alertmanager, haproxy and nginx into DIR without installing them,
 # so that nothing is started and the system stays as it is. Where there is no
 # Debian it says SKIP and why, and ends with 0; tests then look in PATH.
@@ -15,10 +17,25 @@
 # Without micromamba it says SKIP.
 # modules: puts modules of npm into DIR. Without npm it says SKIP.
 # conda: puts a program of conda-forge into DIR. Without micromamba it says SKIP.
+# nodejs: puts node and npm of conda-forge into DIR, unless PATH has a recent enough Node.js.
 set -euo pipefail
 
+node_major=26
+
+# has_nodejs: true if PATH has npm, and Node.js in version node_major or later.
+has_nodejs() {
+	local version
+	command -v npm >/dev/null && version=$(node --version 2>/dev/null) || return 1
+	version=${version#v}
+	((${version%%.*} >= node_major))
+}
+
 install() {
-	local program missing=() packages=() sudo=() apt log
+	local program missing=() packages=() sudo=() apt log status=0
+	if [[ " $* " =~ \ (node|npm)\  ]] && ! has_nodejs; then
+		echo "missing: Node.js $node_major or later, with npm (run test/tools.sh nodejs DIR, and put DIR first in PATH)" >&2
+		status=1
+	fi
 	for program; do
 		command -v "$program" >/dev/null && continue
 		case $program in
@@ -26,7 +43,7 @@ install() {
 			[[ -e /usr/include/nats/nats.h ]] && continue
 			packages+=(libnats-dev)
 			;;
-		node) packages+=(nodejs) ;;
+		node | npm) continue ;; # checked above
 		javac) packages+=(default-jdk-headless) ;;
 		certificates) # without them go downloads nothing
 			[[ -e /etc/ssl/certs/ca-certificates.crt || ! -e /etc/debian_version ]] && continue
@@ -60,7 +77,7 @@ install() {
 		esac
 		missing+=("$program")
 	done
-	((${#missing[@]})) || return 0
+	((${#missing[@]})) || return $status
 	((EUID == 0)) || sudo=(sudo -n)
 	if ! command -v apt-get >/dev/null || ! "${sudo[@]}" true 2>/dev/null; then
 		echo "missing: ${missing[*]} (Debian, as root: apt-get install ${packages[*]})" >&2
@@ -69,6 +86,7 @@ install() {
 	echo "install ${packages[*]}"
 	apt=("${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300)
 	log=$("${apt[@]}" update 2>&1 && "${apt[@]}" install -y --no-install-recommends "${packages[@]}" 2>&1) || { echo "$log" >&2; return 1; }
+	return $status
 }
 
 unpack() {
@@ -144,6 +162,12 @@ conda() {
 	mkdir -p "$dir"
 	micromamba create -y -q -p "$dir/conda-$program-$version" -c conda-forge --override-channels "$package=$version" >/dev/null
 	ln -sfn "conda-$program-$version/bin/$program" "$dir/$program"
+}
+
+nodejs() {
+	! has_nodejs || return 0
+	conda "$1" node "$node_major" nodejs
+	[[ ! -x $1/node ]] || ln -sfn "conda-node-$node_major/bin/npm" "$1/npm"
 }
 
 "$@"

@@ -61,7 +61,7 @@ func InstallModules(t testing.TB, program string) string {
 	t.Helper()
 	for _, needed := range []string{"node", "npm"} {
 		if _, err := exec.LookPath(needed); err != nil {
-			t.Skipf("needs %s (Node.js 20 or newer): %v", needed, err)
+			t.Skipf("needs %s (Node.js 26 or newer): %v", needed, err)
 		}
 	}
 	lock, err := os.ReadFile(filepath.Join(filepath.Dir(program), "package-lock.json"))
@@ -101,7 +101,7 @@ func InstallModules(t testing.TB, program string) string {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, "npm", "ci", "--prefix", fresh, "--ignore-scripts", "--prefer-offline",
-		"--no-audit", "--no-fund").CombinedOutput()
+		"--engine-strict", "--no-audit", "--no-fund").CombinedOutput()
 	if err != nil && bytes.Contains(out, []byte("EINTEGRITY")) {
 		t.Fatalf("the modules are not those of package-lock.json: %s", out)
 	}
