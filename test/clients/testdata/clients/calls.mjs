@@ -68,6 +68,7 @@ const calls = {
   "direct.getBatch": () => first(jsm.direct.getBatch(stream, { seq: 1, batch: 2 })),
   "direct.getLastMessagesFor": () => first(jsm.direct.getLastMessagesFor(stream, { multi_last: [of] })),
   "consumers.add": () => jsm.consumers.add(stream, { durable_name: "new", ack_policy: "explicit" }),
+  "consumers.addOrUpdate": () => jsm.consumers.addOrUpdate(stream, { durable_name: "new", ack_policy: "explicit" }),
   "consumers.update": () => jsm.consumers.update(stream, "pull", { description: "changed" }),
   "consumers.info": () => jsm.consumers.info(stream, "pull"),
   "consumers.list": () => jsm.consumers.list(stream).next(),

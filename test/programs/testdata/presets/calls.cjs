@@ -188,6 +188,9 @@ const callsOfVersion3 = {
   publish: {
     startBatch: async (c) => (await c.js.startBatch("orders.new", bytes)).commit("orders.new", bytes),
   },
+  consume: {
+    "consumers.addOrUpdate": async (c) => (await c.manager()).consumers.addOrUpdate("ORDERS", { durable_name: "worker", ack_policy: "explicit" }),
+  },
   push: {
     getPushConsumer: async (c) => first((await c.js.consumers.getPushConsumer("ORDERS", "pushed")).consume()),
     async getBoundPushConsumer(c) {
