@@ -99,6 +99,7 @@ jobs:
           path: bin/verify
           run-id: ${{ steps.previous.outputs.result }}
           github-token: ${{ github.token }}
+      - run: test/tools.sh nodejs "$RUNNER_TEMP/nodejs" && echo "$RUNNER_TEMP/nodejs" >>"$GITHUB_PATH"
       - id: soak
         run: make soak FOR=4h
         timeout-minutes: 345
