@@ -33,6 +33,7 @@ func (b *blobWorld) testUploadsStreamThroughProxies(t *testing.T) {
 		by.URL = "https://" + external.BalancerName
 		by.HTTP = &http.Client{Transport: &http.Transport{
 			TLSClientConfig: trust, ExpectContinueTimeout: 10 * time.Second,
+			DisableKeepAlives: true, // as in the SDK; HAProxy closes a connection half a second after a refused upload
 			DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
 				return new(net.Dialer).DialContext(ctx, network, cluster.Loopback(port))
 			},
