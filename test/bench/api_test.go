@@ -32,7 +32,7 @@ type apiScale struct{ rounds, clients, sequential, concurrent int }
 
 // BenchmarkAPI measures the API of a live cluster. It compares the API with raw writes
 // on the same cluster, and with a service that does not authenticate requests. It
-// prints the figures of docs/reference/performance.md, and runs once, regardless of b.N.
+// runs once, regardless of b.N.
 func BenchmarkAPI(b *testing.B) {
 	runBenchAPI(b, apiScale{rounds: 5, clients: 32, sequential: 200, concurrent: 1600})
 }
