@@ -4,8 +4,11 @@
 # of cryptography, which shares nothing and takes twenty times as long under its
 # eyes. make check vets. Test binaries have no debug information, so none is compiled.
 RACE_FLAGS := -race -gcflags=all=-dwarf=false -gcflags=crypto/internal/...=-race=false
-# Nor does each of them wait a second before it exits.
-RACE     := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go test $(RACE_FLAGS) -vet=off
+# Code that the detector doesn't watch would use the size-specialized allocators. Those don't tell it when memory is reused, so it
+# would report false races.
+RACE_ENV := CGO_ENABLED=1 GOEXPERIMENT=nosizespecializedmalloc
+# Test binaries needn't wait a second before they exit.
+RACE     := $(RACE_ENV) GORACE=atexit_sleep_ms=0 go test $(RACE_FLAGS) -vet=off
 
 # Behind go test -json: prints failures, and one line for each reason to skip.
 REPORT := $(BIN)/testreport
@@ -67,8 +70,8 @@ test-race: race-units race-clusters ## [commit] The race detector: in the unit t
 # Only compiles, so that .ci/run can do that while other tests wait.
 .PHONY: race-compile
 race-compile:
-	@for m in $(UNITS); do (cd $$m && CGO_ENABLED=1 $(LESS_GC) go list $(RACE_FLAGS) -export -test ./... >/dev/null) || exit; done
-	@cd test && CGO_ENABLED=1 $(LESS_GC) go list $(RACE_FLAGS) -export -test $(RACING) >/dev/null
+	@for m in $(UNITS); do (cd $$m && $(RACE_ENV) $(LESS_GC) go list $(RACE_FLAGS) -export -test ./... >/dev/null) || exit; done
+	@cd test && $(RACE_ENV) $(LESS_GC) go list $(RACE_FLAGS) -export -test $(RACING) >/dev/null
 
 # The exhaustive tests run in one goroutine, so the race detector could find nothing in them.
 race-units: tools report
@@ -77,7 +80,7 @@ race-units: tools report
 # A service that has a race goes on, and so its test can pass. Each report is a file in RACES.
 RACES := $(BIN)/races
 RACING = $(call declaring,tier\..*tier\.Race)
-RACE_CLUSTERS = UNIBUS_TIER=slow UNIBUS_RACE=1 CGO_ENABLED=1 GORACE='atexit_sleep_ms=0 log_path=$(RACES)/report' go test $(RACE_FLAGS) -vet=off
+RACE_CLUSTERS = UNIBUS_TIER=slow UNIBUS_RACE=1 $(RACE_ENV) GORACE='atexit_sleep_ms=0 log_path=$(RACES)/report' go test $(RACE_FLAGS) -vet=off
 race-clusters: tools binaries report
 	@rm -rf $(RACES); mkdir $(RACES); bad=; $(MAKE) --no-print-directory race-run || bad=1; \
 		for found in $(RACES)/report.*; do [[ ! -e $$found ]] || { echo "FAIL $$found:"; cat $$found; bad=1; }; done; [[ -z $$bad ]]

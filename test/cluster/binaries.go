@@ -69,24 +69,27 @@ func Binaries(t testing.TB, edits ...controls.Edit) string {
 	return dir
 }
 
-// raceFlags are those of the Makefile, so that the programs reuse what was compiled for the unit tests.
-var raceFlags = []string{"-race", "-gcflags=all=-dwarf=false", "-gcflags=crypto/internal/...=-race=false"}
+// These are RACE_FLAGS and RACE_ENV of test/tests.mk, so that the programs reuse what was compiled for the unit tests.
+var (
+	raceFlags = []string{"-race", "-gcflags=all=-dwarf=false", "-gcflags=crypto/internal/...=-race=false"}
+	raceEnv   = []string{"CGO_ENABLED=1", "GOEXPERIMENT=nosizespecializedmalloc"}
+)
 
 // Build builds unibus's binaries into dir, and puts nats-server beside them. overlay is the file for go build -overlay,
 // which lets a test substitute edited source files (see controls.Overlay).
 func Build(dir, overlay string) error {
 	// The Makefile's GOFLAGS still apply, so the binaries are the same as those that make builds.
 	buildArgs := []string{"build", "-trimpath", "-buildvcs=false", "-ldflags=-w", "-overlay=" + overlay}
-	cgo := "CGO_ENABLED=0"
+	buildEnv := []string{"CGO_ENABLED=0"}
 	if tier.HasRaceDetector() {
 		buildArgs = append(buildArgs, raceFlags...)
-		cgo = "CGO_ENABLED=1"
+		buildEnv = raceEnv
 	}
 
 	for _, p := range programs {
 		cmd := goCommand(context.Background(), slices.Concat(buildArgs, []string{"-o", filepath.Join(dir, p.name), p.pkg})...)
 		cmd.Dir = filepath.Join(repositoryRoot(), p.module)
-		cmd.Env = append(os.Environ(), "GOWORK=off", cgo)
+		cmd.Env = slices.Concat(os.Environ(), []string{"GOWORK=off"}, buildEnv)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("build %s: %w\n%s", p.name, err, bytes.TrimSpace(out))
 		}
