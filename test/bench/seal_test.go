@@ -19,7 +19,7 @@ import (
 )
 
 // BenchmarkRekey measures on a live cluster how long another key takes in rooms of 100
-// and of 1,000 members. It prints the figures of docs/reference/performance.md, and runs once,
+// and of 1,000 members. It runs once,
 // regardless of b.N.
 func BenchmarkRekey(b *testing.B) {
 	w, out := newWorld(b, cluster.Options{}), table{os.Stdout}
