@@ -16,6 +16,14 @@ const (
 	LimitsBlock    = "limits"
 )
 
+// MaxCount is the highest value of a limit that counts something, such as streams or consumers.
+const MaxCount = 1_000_000
+
+// FitsNoAccount reports whether a stream's max_consumers setting is higher than any account's consumer limit can be.
+// nats-server rejects a stream whose setting exceeds that limit, so such a stream must be recreated without it. That
+// allows no additional consumers, because the account's lower limit applies to the stream.
+func FitsNoAccount(maxConsumers int) bool { return maxConsumers > MaxCount }
+
 // Limit describes one limit of application accounts.
 type Limit struct {
 	Key  string // its name in the inventory, as a flag, in JSON and in metrics

@@ -54,8 +54,9 @@ func requiredLimits(streams []*StreamReport, usage jsapi.AccountInfo) jsapi.Acco
 		usage.Disk += report.Bytes * int64(report.Replicas)
 		needs.Consumers = max(needs.Consumers, int64(report.Consumers))
 
-		// The server rejects a stream whose max_consumers exceeds the account's limit. A renamed stream loses that setting.
-		if report.As == "" {
+		// The server rejects a stream whose max_consumers exceeds the account's limit. The restore drops that setting
+		// if the stream is renamed, or if no account can have such a limit.
+		if report.As == "" && !applimit.FitsNoAccount(report.saved.settings.MaxConsumers) {
 			needs.Consumers = max(needs.Consumers, int64(report.saved.settings.MaxConsumers))
 		}
 

@@ -112,6 +112,25 @@ func TestRestoreNeedsTheConsumerLimitOfItsStreams(t *testing.T) {
 	}
 }
 
+func TestRestoreDropsAMaxConsumersThatNoAccountAllows(t *testing.T) {
+	for _, tt := range []struct {
+		setting   int
+		wantLimit int64
+		isDropped bool
+	}{{applimit.MaxCount, applimit.MaxCount, false}, {applimit.MaxCount + 1, 0, true}} {
+		report := &StreamReport{Action: ActionWrite, saved: &savedStream{settings: jsapi.StreamConfig{MaxConsumers: tt.setting}}}
+		if got := requiredLimits([]*StreamReport{report}, jsapi.AccountInfo{}).Consumers; got != tt.wantLimit {
+			t.Errorf("max_consumers %d needs a limit of %d, want %d", tt.setting, got, tt.wantLimit)
+		}
+
+		j := &streamJob{StreamReport: report, restorer: &accountRestorer{}}
+		j.resetWriter()
+		if (j.writer.Changes["max_consumers"] == -1) != tt.isDropped || (len(j.writer.Notes) == 1) != tt.isDropped {
+			t.Errorf("max_consumers %d: the changes are %v, and the notes %q", tt.setting, j.writer.Changes, j.writer.Notes)
+		}
+	}
+}
+
 func TestLimitsThatARestoreNeeds(t *testing.T) {
 	report := func(action string, bytes, maxBytes int64, replicas, consumers int) *StreamReport {
 		return &StreamReport{

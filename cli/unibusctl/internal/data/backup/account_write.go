@@ -11,6 +11,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/applimit"
 	"unibus.internal/internal/appstream"
 	"unibus.internal/internal/jsapi"
 )
@@ -119,6 +120,11 @@ func (j *streamJob) resetWriter() {
 	// As is set if the stream is restored under a new name, as a read-only copy.
 	if j.As != "" {
 		j.writer.Changes = readOnlyCopySettings(j.As)
+	}
+
+	if maxConsumers := j.saved.settings.MaxConsumers; applimit.FitsNoAccount(maxConsumers) {
+		j.writer.Changes["max_consumers"] = -1
+		j.writer.Notes = []string{fmt.Sprintf("it has no max_consumers any more, because no account can allow %d consumers", maxConsumers)}
 	}
 
 	// Drop the stream's placement if the servers don't have the original names and tags, as in a restore drill.

@@ -38,7 +38,7 @@ const (
 	defaultAccountsMemoryMB = 128
 	// maxAccountNumber bounds counts, and sizes in their unit. It keeps every sum far from an overflow, and a number of connections
 	// within nats-server's 32 bits.
-	maxAccountNumber = 1_000_000
+	maxAccountNumber = applimit.MaxCount
 	// MaxAccounts limits the number of accounts, because each server repeats the list in every connection event.
 	MaxAccounts = 100
 )

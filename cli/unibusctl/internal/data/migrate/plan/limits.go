@@ -19,7 +19,7 @@ const (
 	// These maximums keep the sums over all accounts valid in an inventory.
 	maxStorageLimit  = 10_000 * gigabyte
 	maxAccountMemory = 9 * gigabyte
-	maxAccountCount  = 1_000_000
+	maxAccountCount  = applimit.MaxCount
 
 	// The unibus nodes' default limits, which a nats.conf can override.
 	defaultMaxPayload       = megabyte
@@ -67,7 +67,9 @@ func (p *planner) planLimits(a *Account) {
 	maxConsumers, highestSetting := 0, 0
 	for _, s := range a.streams {
 		maxConsumers = max(maxConsumers, s.State.Consumers)
-		highestSetting = max(highestSetting, min(s.Config.MaxConsumers, maxAccountCount))
+		if !applimit.FitsNoAccount(s.Config.MaxConsumers) { // otherwise the copy drops the setting
+			highestSetting = max(highestSetting, s.Config.MaxConsumers)
+		}
 	}
 
 	// All accounts together may have half of a server's connections. Raise the account's share to at least twice its

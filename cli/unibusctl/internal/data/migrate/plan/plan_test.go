@@ -183,13 +183,15 @@ func TestPlans(t *testing.T) {
 func TestConsumerLimitCoversTheSettingsOfStreams(t *testing.T) {
 	stream := oldcluster.Stream{Account: "A"}
 	stream.Config.Name, stream.Config.MaxConsumers = "ORDERS", 1000
+	beyondAnyLimit := oldcluster.Stream{Account: "A"}
+	beyondAnyLimit.Config.Name, beyondAnyLimit.Config.MaxConsumers = "EVENTS", 2_000_000
 
 	p, err := planOf(t, `accounts {A {jetstream: on, users: [{user: u}]}}`,
-		Options{Usage: []oldcluster.Usage{{IsSystem: true, Streams: []oldcluster.Stream{stream}}}})
+		Options{Usage: []oldcluster.Usage{{IsSystem: true, Streams: []oldcluster.Stream{stream, beyondAnyLimit}}}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := describe(t, p); !strings.Contains(got, "consumers=1000") {
+	if got := describe(t, p); p.Accounts[0].Limits.Consumers != 1000 || !strings.Contains(got, "max_consumers above") {
 		t.Errorf("the plan is: %s", got)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldcluster"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
 	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/applimit"
 )
 
 // applyUsage assigns the streams and connections that were read from the old cluster to the planned accounts. It adds
@@ -175,6 +176,13 @@ func (p *planner) reportStreamChanges(a *Account) {
 			p.addFinding(Finding{
 				Kind: Change, Who: who, What: "A stream with three replicas cannot have persist_mode async, and so stores more slowly.",
 				Instead: "The copy drops it, except with --keep-replicas. If a program creates or updates the stream, remove it there too.",
+			})
+		}
+
+		if applimit.FitsNoAccount(s.Config.MaxConsumers) {
+			p.addFinding(Finding{
+				Kind: Change, Who: who, What: fmt.Sprintf("A stream cannot have a max_consumers above %d. The account's limit applies instead.", applimit.MaxCount),
+				Instead: "The copy drops it. If a program creates or updates the stream, remove it there too.",
 			})
 		}
 

@@ -287,8 +287,7 @@ func (r *run) checkLimitsAndPlanUploads(ctx context.Context) error {
 	copies := r.jobsAt(stepCopy)
 	for _, j := range copies {
 		add(j.old, j.targetReplicas())
-		// The server rejects a stream whose max_consumers exceeds the account's limit, even if it has no consumers.
-		maxConsumers = max(maxConsumers, int64(len(j.old.consumers)), int64(j.old.Config.MaxConsumers))
+		maxConsumers = max(maxConsumers, j.requiredConsumerLimit())
 	}
 
 	// The minimum limits cover what the streams store now, and what they reserve with max_bytes.
@@ -327,6 +326,17 @@ func (r *run) checkLimitsAndPlanUploads(ctx context.Context) error {
 		r.notes = append(r.notes, fmt.Sprintf("disk=%dMB leaves the headroom that a full stream needs to discard old messages", megabytes(disk.Needed())))
 	}
 	return nil
+}
+
+// requiredConsumerLimit returns the lowest consumer limit of an account that can hold the stream's copy.
+func (j *job) requiredConsumerLimit() int64 {
+	consumers := len(j.old.consumers)
+	if applimit.FitsNoAccount(j.old.Config.MaxConsumers) { // the copy drops the setting
+		return int64(consumers)
+	}
+
+	// The server rejects a stream whose max_consumers exceeds the account's limit, even if it has no consumers.
+	return int64(max(consumers, j.old.Config.MaxConsumers))
 }
 
 func megabytes(bytes int64) int64 { return (bytes + 1<<20 - 1) >> 20 }

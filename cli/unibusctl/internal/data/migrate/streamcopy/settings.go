@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/internal/applimit"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -74,6 +75,11 @@ func (j *job) chooseSettingChanges() jsapi.Fields {
 	if config.PersistMode == "async" && j.targetReplicas() > 1 {
 		changes["persist_mode"] = "default"
 		j.note("it has no persist_mode async any more, which needs a single replica")
+	}
+
+	if applimit.FitsNoAccount(config.MaxConsumers) {
+		changes["max_consumers"] = -1
+		j.note("it has no max_consumers any more, because no account can allow %d consumers", config.MaxConsumers)
 	}
 
 	j.addOriginChanges(changes)

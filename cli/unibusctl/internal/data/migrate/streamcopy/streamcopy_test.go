@@ -17,6 +17,7 @@ import (
 	"github.com/minio/highwayhash"
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
+	"unibus.internal/internal/applimit"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -217,6 +218,25 @@ func TestIsSnapshotHarmless(t *testing.T) {
 		isHarmless := func(v string) bool { return parseVersion(v).isSnapshotHarmless(s) }
 		if got := fmt.Sprint(isHarmless("2.9.10"), isHarmless("2.10.29"), isHarmless("2.15.3-RC.1")); got != want {
 			t.Errorf("%s: %s", config, got)
+		}
+	}
+}
+
+func TestCopyDropsAMaxConsumersThatNoAccountAllows(t *testing.T) {
+	for _, tt := range []struct {
+		setting, wantSetting int
+		wantLimit            int64
+		wantNotes            int
+	}{{applimit.MaxCount, applimit.MaxCount, applimit.MaxCount, 0}, {applimit.MaxCount + 1, -1, 1, 1}} {
+		j := &job{run: &run{}}
+		j.old = testStream(t, oldCreated, fmt.Sprintf(`,"max_consumers":%d`, tt.setting))
+		if got := j.requiredConsumerLimit(); got != tt.wantLimit {
+			t.Errorf("max_consumers %d needs a limit of %d, want %d", tt.setting, got, tt.wantLimit)
+		}
+
+		got := j.old.Config.With(j.chooseSettingChanges()).MaxConsumers
+		if got != tt.wantSetting || len(j.result.Notes) != tt.wantNotes {
+			t.Errorf("max_consumers %d becomes %d, want %d; the notes are %q", tt.setting, got, tt.wantSetting, j.result.Notes)
 		}
 	}
 }
