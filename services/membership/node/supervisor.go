@@ -13,6 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/condition"
+	"unibus.internal/services/membership/internal/catchup"
 )
 
 const (
@@ -26,9 +27,11 @@ const (
 	// frozenTimeout is how long a server must be completely unresponsive before this node stops it
 	// without the permission of its peers.
 	frozenTimeout = 20 * time.Second
-	// commandTimeout limits the stop and start commands. It is longer than a stop takes, because
+	// commandTimeout limits the stop command. It is longer than a stop takes, because
 	// the stop command kills the server after 2 s.
 	commandTimeout = 20 * time.Second
+	// startTimeout limits the start command. That of "unibusctl local" makes the catch-up run before it returns.
+	startTimeout = commandTimeout + catchup.MaxDuration
 	// releaseTimeout is how long to wait for this node's services to release their leases before its nats-server is
 	// stopped. If they take longer, the other nodes must wait for the leases to expire.
 	releaseTimeout = 2 * time.Second
@@ -179,7 +182,7 @@ func (s *supervisor) run(ctx context.Context) {
 // runCommand runs the operator's server command with action ("start" or "stop") as its last argument, and logs any
 // failure or output.
 func (s *supervisor) runCommand(ctx context.Context, action string) {
-	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeoutOf(action))
 	defer cancel()
 
 	args := append(slices.Clone(s.cfg.ServerCommand[1:]), action)
@@ -191,6 +194,14 @@ func (s *supervisor) runCommand(ctx context.Context, action string) {
 	} else if len(output) > 0 {
 		s.cfg.Log.Info("the command for this node's nats-server succeeded", "word", action, "said", string(output))
 	}
+}
+
+// timeoutOf returns how long the server command may take for action, which is "start" or "stop".
+func timeoutOf(action string) time.Duration {
+	if action == "start" {
+		return startTimeout
+	}
+	return commandTimeout
 }
 
 // peersAreServing reports whether two other nodes are serving. It queries their HTTPS APIs, because this node receives

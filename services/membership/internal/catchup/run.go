@@ -27,6 +27,10 @@ const (
 	dialTimeout = 2 * time.Second
 )
 
+// MaxDuration is the sum of a run's time limits. The last attempt begins within attemptWindow, and may wait for
+// stopTimeout twice: for the lock, and for its server to exit.
+const MaxDuration = dialTimeout + attemptWindow + loadTimeout + routeTimeout + replayTimeout + 2*stopTimeout + guardTimeout
+
 // ErrUncleanExit means that the server of a catch-up run crashed or was killed. The checks that precede a start must
 // be repeated, because its files may be torn, or a guard may have killed it.
 var ErrUncleanExit = errors.New("the nats-server of the catch-up run did not stop cleanly")
