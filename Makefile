@@ -191,15 +191,19 @@ check-style:
 check-lint: check-tools
 	@bad=; for m in $(MODULES); do echo "lint $$m"; (cd $$m && $(TOOLS)/golangci-lint run --config $(CURDIR)/.golangci.yml ./...) || bad+=" $$m"; done; [[ -z $$bad ]] || { echo "not clean:$$bad"; exit 1; }
 
+# `go work sync` also raises the SDK's nkeys to v1, so a second command takes it back. The version is the committed one,
+# because bus/go.mod may already have been raised.
+check-modules: SDK_NKEYS = $(shell git show HEAD:bus/go.mod | grep -o 'github.com/nats-io/nkeys v0\.[^ ]*' | tr ' ' @)
+check-modules: RESET_NKEYS = GOWORK=off go -C bus get $(or $(SDK_NKEYS),github.com/nats-io/nkeys@v0)
 check-modules:
 	@for m in $(MODULES); do echo "build $$m"; (cd $$m && go build ./... && go mod tidy -diff) || exit; done
 	@grep -q 'nats-io/nats-server/v2 $(NATS_SERVER_VERSION)' cli/unibusctl/go.mod || { echo "cli/unibusctl/go.mod: nats-server is not at $(NATS_SERVER_VERSION) (tools.mk)"; exit 1; }
-	@grep -q 'nats-io/nkeys v0\.' bus/go.mod || { echo "bus/go.mod: keep nkeys at v0, see bus/internal/nkey"; exit 1; }
+	@grep -q 'nats-io/nkeys v0\.' bus/go.mod || { echo "bus/go.mod: keep nkeys at v0 (see bus/internal/nkey): $(RESET_NKEYS)"; exit 1; }
 	@tmp=$$(mktemp -d); trap 'rm -rf $$tmp' EXIT; \
 		git ls-files -z '*go.mod' '*go.sum' go.work '*.go' | xargs -0 cp --parents -t $$tmp; cd $$tmp; \
 		GOWORK=$$tmp/go.work go work sync; \
 		go -C bus mod edit -require="$$(go -C $(CURDIR)/bus list -m github.com/nats-io/nkeys | tr ' ' @)"; \
-		for m in $(MODULES); do diff -u $(CURDIR)/$$m/go.mod $$m/go.mod || { echo "versions differ between modules: GOWORK= go work sync"; exit 1; }; done
+		for m in $(MODULES); do diff -u $(CURDIR)/$$m/go.mod $$m/go.mod || { echo "versions differ between modules: GOWORK= go work sync && $(RESET_NKEYS)"; exit 1; }; done
 
 check-config: build
 	@tmp=$$(mktemp -d); trap 'rm -rf $$tmp' EXIT; UNIBUS_RUN_DIR=$$tmp $(BIN)/unibus-local render; \
