@@ -30,13 +30,9 @@ var secretFormats = []secretFormat{
 		[]string{"PRIVATE KEY-----"},
 		regexp.MustCompile(`-----BEGIN [A-Z ]*PRIVATE KEY-----(?:[A-Za-z0-9+/=\s]|\\+(?:[nr]|x0[ad]))*(?:-----END [A-Z ]*PRIVATE KEY-----)?`),
 	},
-	{ // an nkey seed; the middle of a public key can look the same
-		[]string{"SUA", "SAA", "SOA", "SNA", "SCA", "SXA"},
-		regexp.MustCompile(`(^|[^A-Z2-7])S[UAONCX]A[A-Z2-7]{27,}`),
-	},
-	{ // a post-quantum nkey seed, which an operator may have from another NATS system
-		[]string{"SUPQ", "SAPQ", "SOPQ", "SNPQ", "SCPQ", "SXPQ"},
-		regexp.MustCompile(`(^|[^A-Z2-7])S[UAONCX]PQ[A-Z2-7]{26,}`),
+	{ // an nkey seed, also a post-quantum one (PQ) from another NATS system; the middle of a public key can look the same
+		[]string{"SUA", "SAA", "SOA", "SNA", "SCA", "SXA", "SUPQ", "SAPQ", "SOPQ", "SNPQ", "SCPQ", "SXPQ"},
+		regexp.MustCompile(`(^|[^A-Z2-7])S[UAONCX](?:A[A-Z2-7]|PQ)[A-Z2-7]{26,}`),
 	},
 	{ // an invite
 		[]string{"ubi_", "UBI_"},

@@ -1,8 +1,9 @@
 package jsapi
 
-import "maps"
-
-import "encoding/json"
+import (
+	"encoding/json"
+	"maps"
+)
 
 // Fields is a JSON object, or the changes to one.
 type Fields map[string]any

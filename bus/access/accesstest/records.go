@@ -8,11 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/nats-io/nkeys"
-
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
-	"unibus.internal/bus/internal/nkey/nkeytest"
 	"unibus.internal/bus/stream"
 )
 
@@ -41,24 +38,7 @@ func (r *Records) Put(revision uint64, key string, value []byte) {
 }
 
 // Key generates a new user key.
-func Key(t *testing.T) bus.UserKey {
-	t.Helper()
-	kp, err := nkeytest.NewPair(nkeys.PrefixByteUser)
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	pub, err := kp.PublicKey()
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	k, err := bus.ParseUserKey(pub)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return k
-}
+func Key(*testing.T) bus.UserKey { return bus.RandomPublicKey() }
 
 // Encode returns the JSON text of a record.
 func Encode(t *testing.T, v any) []byte {

@@ -215,8 +215,8 @@ func (l *commandLine) findFlag(flagText string) (depth int, flag cli.Flag) {
 		name = name[1:]
 	}
 
-	for depth, v := range slices.Backward(l.path) {
-		for _, f := range v.Flags {
+	for depth, command := range slices.Backward(l.path) {
+		for _, f := range command.Flags {
 			if slices.Contains(f.Names(), name) {
 				return depth, f
 			}
