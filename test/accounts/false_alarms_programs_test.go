@@ -115,6 +115,13 @@ func (p *churnProgram) mayShortenReplica(handle jetstream.Stream) bool {
 	return handle.CachedInfo().Config.Retention == jetstream.InterestPolicy && !p.areOutagesOver.Load()
 }
 
+// hasOneReplica reports whether only one server holds the stream. The settings alone don't tell, because the other
+// replicas stay for a moment after the stream has been scaled down.
+func hasOneReplica(handle jetstream.Stream) bool {
+	info := handle.CachedInfo()
+	return info.Config.Replicas == 1 && len(info.Cluster.Replicas) == 0
+}
+
 func (p *churnProgram) delete(ctx context.Context, s *churnStream, handle jetstream.Stream) error {
 	if p.mayShortenReplica(handle) {
 		return errNotApplicable
@@ -259,7 +266,7 @@ func (p *churnProgram) purge(ctx context.Context, s *churnStream, handle jetstre
 	)
 	// Only with one replica: with more, a crash after this purge makes the replicas differ, and the warning would be right: see
 	// TestReplaySkipsPurgeThatKeeps.
-	if handle.CachedInfo().Config.Replicas == 1 && p.random.IntN(2) == 0 {
+	if hasOneReplica(handle) && p.random.IntN(2) == 0 {
 		options = []jetstream.StreamPurgeOpt{jetstream.WithPurgeKeep(3)}
 	}
 	return try(ctx, func(ctx context.Context) error { return handle.Purge(ctx, options...) })
@@ -284,7 +291,7 @@ func (p *churnProgram) reconfigure(ctx context.Context, _ *churnStream, handle j
 	choice := p.random.IntN(6)
 	// Changes of settings are not entries in a stream's log. A replica that catches up or replays applies them at a different
 	// message than the other replicas. It then really has different messages, and the warning would be right.
-	if was.Replicas > 1 && !p.areOutagesOver.Load() {
+	if !hasOneReplica(handle) && !p.areOutagesOver.Load() {
 		choice = pickOne(p.random, 4, 6)
 	}
 	switch choice {
