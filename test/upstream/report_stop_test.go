@@ -53,12 +53,7 @@ func TestStopDuringMetadataReplayLosesConsumers(t *testing.T) {
 		c.stop(2)
 
 		c.restart(2)
-		c.retry("s2 to be healthy", func(ctx context.Context) error {
-			if problem := c.metadataProblem(ctx, 2); problem != "" {
-				return errors.New(problem)
-			}
-			return nil
-		})
+		c.waitForCurrentMetadata(2)
 		if groups := c.countRaftGroups(t.Context(), 2); groups < 2*streams {
 			t.Logf("s2 runs %d of %d streams and consumers", groups, 2*streams)
 			if healthDuringReplay == "" || strings.Contains(healthDuringReplay, "meta leader") {
@@ -71,11 +66,40 @@ func TestStopDuringMetadataReplayLosesConsumers(t *testing.T) {
 }
 
 // The same stop is harmless once the replay has ended, while the server applies the changes that it has missed. The catch-up run
-// relies on that.
-func TestStopWhileApplyingMissedMetadataLosesNothing(t *testing.T) {
+// relies on that. It isn't harmless with meta_compact_sync, which takes every snapshot from memory, so unibusctl rejects that setting.
+func TestStopWhileApplyingMissedMetadata(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	c := startReportCluster(t)
+
+	t.Run("loses nothing by default", func(t *testing.T) {
+		t.Parallel()
+		c := startReportCluster(t)
+		groups := c.stopWhileApplyingMissedMetadata()
+
+		cluster.WaitFor(t, time.Minute, "s2 to run all streams and consumers", func() error {
+			if got := c.countRaftGroups(t.Context(), 2); got != groups {
+				return fmt.Errorf("it runs %d of %d", got, groups)
+			}
+			return nil
+		})
+	})
+
+	t.Run("loses consumers with meta_compact_sync", func(t *testing.T) {
+		t.Parallel()
+		s := start(t, 3, "http: $MONITOR\njetstream { store_dir: '$STORE', sync_interval: always, meta_compact_sync: true }\n")
+		c := reportCluster{s, s.js(0)}
+		groups := c.stopWhileApplyingMissedMetadata()
+
+		c.waitForCurrentMetadata(2)
+		if c.countRaftGroups(t.Context(), 2) == groups {
+			t.Error("s2 has kept its consumers")
+		}
+	})
+}
+
+// stopWhileApplyingMissedMetadata creates streams and consumers while s2 is down, and restarts s2 while it's starting them. It
+// returns the number of streams and consumers in the cluster.
+func (c reportCluster) stopWhileApplyingMissedMetadata() (groups int) {
 	c.putStream(jetstream.StreamConfig{Name: "FIRST"})
 	c.countMessages("FIRST", 0)
 	c.stop(2)
@@ -86,19 +110,23 @@ func TestStopWhileApplyingMissedMetadataLosesNothing(t *testing.T) {
 		c.putStream(jetstream.StreamConfig{Name: name})
 		c.putConsumer(name, "")
 	}
-	const groups = 1 + 2*streams
 
 	c.restart(2)
 	c.waitForRaftGroups(2, 2)
-	if c.countRaftGroups(t.Context(), 2) > streams {
-		tier.GiveUp(t, "s2 had started all its streams before it could be stopped")
+	if c.countRaftGroups(c.t.Context(), 2) > streams {
+		tier.GiveUp(c.t, "s2 had started all its streams before it could be stopped")
 	}
 	c.stop(2)
 
 	c.restart(2)
-	cluster.WaitFor(t, time.Minute, "s2 to run all streams and consumers", func() error {
-		if got := c.countRaftGroups(t.Context(), 2); got != groups {
-			return fmt.Errorf("it runs %d of %d", got, groups)
+	return 1 + 2*streams
+}
+
+func (c reportCluster) waitForCurrentMetadata(server int) {
+	c.t.Helper()
+	c.retry(fmt.Sprintf("s%d to be healthy", server), func(ctx context.Context) error {
+		if problem := c.metadataProblem(ctx, server); problem != "" {
+			return errors.New(problem)
 		}
 		return nil
 	})

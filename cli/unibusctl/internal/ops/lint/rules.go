@@ -102,6 +102,7 @@ func forbiddenSettings() []forbiddenSetting {
 		{"store_dir", "the jetstream block already sets the directory, and the server would not start"},
 		{"no_header_support", "unibus needs message headers for every write"},
 		{"http_base_path", "the services would not find the monitor, and could not check their server"},
+		{"jetstream.meta_compact_sync", "a server that stops while it is catching up would permanently forget consumers"},
 		{"authorization.proxy_required", "no client could log in without a trusted proxy"},
 		{"no_system_account", "connections could neither be watched nor closed"},
 		{"authorization.users", "lets clients in past the auth callout"},

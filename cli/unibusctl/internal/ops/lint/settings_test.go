@@ -46,6 +46,7 @@ func TestOperatorSettings(t *testing.T) {
 		{"AUTHORIZATION { timeout: 30 }", "", term.Critical, "there is no auth_callout"},
 		{"Server_Metadata { region: eu }", "", term.Critical, "replaces the generated block"},
 		{"", "jetstream { store_dir: /x, sync: \"2m\"\nsync_interval: always, strict: true, max_file: 16GB }", term.Critical, "sync_interval sets the same as sync"},
+		{"", "jetstream { store_dir: /x, sync_interval: always, strict: true, Meta_Compact_Sync: true }", term.Critical, "forget consumers"},
 		{"feature_flags { js_ack_fc_v2: false, JS_SNAPSHOT_SOURCES: true }", "", term.Warning, "add js_snapshot_sources: true"},
 
 		// Limits.
