@@ -22,7 +22,7 @@ var (
 		advice: "remove a job from " + gateFile,
 	}
 	fullBudget = budget{
-		target: "make test-full", total: 9 * time.Hour, reserve: 20 * time.Minute,
+		target: "make test-full", total: 8 * time.Hour, reserve: 20 * time.Minute,
 		advice: "shorten or merge tests, or mark one that repeats another with tier.Rotation",
 	}
 )
