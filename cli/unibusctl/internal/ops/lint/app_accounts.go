@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/applimit"
@@ -162,8 +163,11 @@ func (l *linter) checkAppTotals(accounts sys.AppAccounts) {
 	const memoryPath = "jetstream.max_memory_store"
 	switch serverMemory, isSet := l.setting(memoryPath).number(); {
 	case !isSet:
-		l.addCritical(l.settingPos(memoryPath), "max_memory_store is not set, so the application accounts could take each other's memory",
-			"remove your own jetstream block, which replaces the generated one; "+hintRenderAgain)
+		fix := "remove your own jetstream block, which replaces the generated one; " + hintRenderAgain
+		if l.encryptionKey() != nil { // the server can't read its store without the key in that block
+			fix = "add the max_memory_store line from " + nodeconf.JetStreamConf + " to your own jetstream block"
+		}
+		l.addCritical(l.settingPos(memoryPath), "max_memory_store is not set, so the application accounts could take each other's memory", fix)
 	case memory >= serverMemory:
 		l.addCritical(l.settingPos(memoryPath), "max_memory_store is not above the sum of the application accounts' max_mem: one could take another's",
 			"raise "+inventory.AccountsMemoryKey+" in nodes.env; "+hintRenderAgain)

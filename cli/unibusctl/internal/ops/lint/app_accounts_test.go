@@ -43,6 +43,7 @@ func TestAppAccountRules(t *testing.T) {
 		{jetstreamConf, "26GB", "25GB", "may fill 72 % of max_file_store"}, // a third of the account's limit would fit
 		{jetstreamConf, "256MB", "128MB", "max_memory_store is not above"},
 		{jetstreamConf, "max_memory_store: 256MB", "", "remove your own jetstream block"},
+		{jetstreamConf, "max_memory_store: 256MB", "key: x", "add the max_memory_store line"},
 		{mainConf, "max_connections:   10000", "max_connections: 9999", "write max_connections: 10000"},
 	} {
 		l := base.render(t)

@@ -175,9 +175,13 @@ func (l *linter) fixFor(f term.Finding) string {
 
 	fix := f.Fix
 	for _, block := range l.conf.replaced {
-		value := l.setting(nodeconf.UsualName("", block.name))
+		name := nodeconf.UsualName("", block.name)
+		value := l.setting(name)
 		if value == nil || !nodeconf.IsGenerated(l.nameOf(term.Finding{File: block.oldPos.file})) || block.isGeneratedFeatureFlags(l.path(mainConf)) {
 			continue
+		}
+		if name == "jetstream" && l.encryptionKey() != nil {
+			continue // the server can't read its store without the key in that block
 		}
 		value.walk("", func(_ string, v *confValue) {
 			if v.pos == (confPos{f.File, f.Line}) {

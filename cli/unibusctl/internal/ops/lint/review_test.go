@@ -79,6 +79,20 @@ func TestReviewRecognizesABrokenConfiguration(t *testing.T) {
 	}
 }
 
+// The server can't read its store without the key, so no advice may be to remove the block that has it.
+func TestReviewKeepsTheBlockWithAnEncryptionKey(t *testing.T) {
+	const block = "jetstream { store_dir: /var/lib/unibus/jetstream, key: x, include jetstream.conf\n"
+	base := newFixture(t)
+	loaded, next := base.render(t), base.render(t)
+	loaded.appendToFile(nodeconf.CommonConf, block+"}\n")
+	next.appendToFile(nodeconf.CommonConf, block+"meta_compact_sync: true\n}\n")
+
+	err := next.review(loaded.dir).Rejection
+	if err == nil || !strings.Contains(err.Error(), "meta_compact_sync") || strings.Contains(err.Hint, "block") {
+		t.Errorf("got %+v, want advice to remove only the setting", err)
+	}
+}
+
 // A rejection points to the operator's file, not to the copy that was checked.
 func TestReviewLocatesTheEdit(t *testing.T) {
 	base := newFixture(t)
