@@ -30,7 +30,7 @@ const (
 	// commandTimeout limits the stop command. It is longer than a stop takes, because
 	// the stop command kills the server after 2 s.
 	commandTimeout = 20 * time.Second
-	// startTimeout limits the start command. That of "unibusctl local" makes the catch-up run before it returns.
+	// startTimeout limits the start command. In a local cluster, that command includes the catch-up run.
 	startTimeout = commandTimeout + catchup.MaxDuration
 	// releaseTimeout is how long to wait for this node's services to release their leases before its nats-server is
 	// stopped. If they take longer, the other nodes must wait for the leases to expire.

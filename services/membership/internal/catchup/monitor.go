@@ -60,7 +60,8 @@ func (m *monitor) isMetadataCurrent(ctx context.Context) bool {
 }
 
 // canStopCleanly reports whether the server's replay of its metadata has ended, or hasn't begun. The replay begins with
-// the first route. Stopping is safe after the replay only without meta_compact_sync, which unibusctl rejects.
+// the first route. Stopping is safe after the replay only without meta_compact_sync. unibusctl rejects that
+// setting, or warns about it if the server already has it.
 func (m *monitor) canStopCleanly(ctx context.Context) bool {
 	if m.hasReplayed || !m.isListening() {
 		return true

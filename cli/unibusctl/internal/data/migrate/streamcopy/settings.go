@@ -67,7 +67,8 @@ func (j *job) newWriter(changes jsapi.Fields) *streamio.Writer {
 }
 
 // chooseSettingChanges returns the settings that the finished copy gets in place of the old stream's: its replica count, no
-// placement, no server-generated metadata, and mirrors or sources that read other accounts through shares.
+// placement, no server-generated metadata, and mirrors or sources that read other accounts through shares. It also resets a
+// persist_mode or max_consumers that the copy can't have.
 func (j *job) chooseSettingChanges() jsapi.Fields {
 	config := j.old.Config
 	changes := jsapi.Fields{"num_replicas": j.targetReplicas(), "placement": nil, "metadata": withoutServerMetadata(config.Metadata)}
