@@ -65,12 +65,19 @@ var amendments = map[string][]amendment{
 			"test/cli/cli_test.go", `2027-01-05T18:00Z --dry-run", 0, "2027-01-05T18:00:00Z"`, `2099-01-05T18:00Z --dry-run", 0, "2099-01-05T18:00:00Z"`,
 			"the example of a future expiry has passed",
 		},
+		{"test/rooms/interop_test.go", "}, &out)\n\t\treturn out.Data\n", "}, &out)\nreturn bytes.Clone(out.Data)\n", reusedSlice},
+		{"test/rooms/interop_test.go", "q, &out)\n\t\treturn out.Data\n", "q, &out)\nreturn bytes.Clone(out.Data)\n", reusedSlice},
+		{
+			"test/rooms/proxies_test.go", "ExpectContinueTimeout:", "DisableKeepAlives: true, ExpectContinueTimeout:",
+			"since Go 1.27, HAProxy closes the connection of a refused upload later, so the test now connects as the SDK does",
+		},
 	},
 }
 
 const (
 	hiddenInHints = "hints on stderr now suggest account and share, because the forms under local are hidden"
 	rewordedHint  = "the hint on stderr has the same advice in other words"
+	reusedSlice   = "since Go 1.27, encoding/json overwrites the byte slice that the test had kept"
 )
 
 type amendment struct {
