@@ -174,6 +174,7 @@ func TestLinksLeadSomewhere(t *testing.T) {
 	pages := regexp.MustCompile(`\bdocs/[\w./-]+\.(md|json)\b`)
 	links := regexp.MustCompile(`\]\(([^):]*)\)`)
 	goCode := regexp.MustCompile("(?ms)^```go\n.*?^```$") // a generic function looks like a link
+	sitePages := regexp.MustCompile(`^\.\./\.\./(docs/.*|deploy/\w+/README\.md|\w+\.md)$`)
 	other := regexp.MustCompile(`[^\p{L}\p{N} _-]`)
 	headings := func(text string) map[string]bool {
 		found, block := map[string]bool{"": true}, false
@@ -219,6 +220,9 @@ func TestLinksLeadSomewhere(t *testing.T) {
 			// The old name of a moved page is a symbolic link. make site rejects links to it.
 			if moved, err := os.Readlink(target); err == nil {
 				t.Errorf("%s links to %s, which is now %s", strings.TrimPrefix(path, "../../"), file, moved)
+			}
+			if strings.HasPrefix(path, "../../docs/") && strings.HasSuffix(target, ".md") && !sitePages.MatchString(target) {
+				t.Errorf("%s links to %s, which make site doesn't include", strings.TrimPrefix(path, "../../"), file)
 			}
 			there, err := os.ReadFile(target)
 			if info, is := os.Stat(target); is == nil && info.IsDir() && anchor == "" {
