@@ -73,8 +73,11 @@ func (r *runner) runProgram(ctx context.Context, t try, program string, log io.W
 	if r.gate.has(t.name) {
 		timeout = gateTimeout
 	}
-	cmd := groupCommand(ctx, "go", "tool", "test2json", "-t", program, "-test.v=test2json", "-test.paniconexit0",
+	cmd, err := measuredCommand(ctx, "go", "tool", "test2json", "-t", program, "-test.v=test2json", "-test.paniconexit0",
 		"-test.parallel=4", "-test.timeout="+timeout.String(), "-test.run="+t.pattern)
+	if err != nil {
+		return err
+	}
 	cmd.Dir = filepath.Join(r.root, t.dir)
 	settings := r.settings(t)
 	cmd.Env = append(cmd.Environ(), settings...)
