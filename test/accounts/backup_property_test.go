@@ -171,13 +171,26 @@ func (r *randomStream) addConsumer() {
 }
 
 // fetch calls each for at most limit messages that a consumer has ready.
-func (r *randomStream) fetch(c *randomConsumer, limit int, each func(m jetstream.Msg, seq uint64)) {
+//
+// FetchNoWait wouldn't do, because it silently gives up after a second. On a busy machine, the server could then deliver
+// messages that the test never learns about.
+func (r *randomStream) fetch(c *randomConsumer, limit int, each func(m *nats.Msg, seq uint64)) {
 	r.t.Helper()
-	consumer, err := r.stream.Consumer(r.t.Context(), c.config.Durable)
+	_, err := r.stream.Consumer(r.t.Context(), c.config.Durable) // only a leader responds
 	noError(r.t, err)
-	batch, err := consumer.FetchNoWait(limit)
+
+	nc := r.js.Conn()
+	sub, err := nc.SubscribeSync(nc.NewInbox())
 	noError(r.t, err)
-	for m := range batch.Messages() {
+	defer func() { _ = sub.Unsubscribe() }()
+	subject := "$JS.API.CONSUMER.MSG.NEXT." + r.config.Name + "." + c.config.Durable
+	noError(r.t, nc.PublishRequest(subject, sub.Subject, fmt.Appendf(nil, `{"batch":%d,"no_wait":true}`, limit)))
+
+	for range limit {
+		m, err := sub.NextMsg(cluster.Patience)
+		if err != nil || m.Header.Get("Status") != "" { // no more messages are ready, or the leader has changed
+			return
+		}
 		meta, err := m.Metadata()
 		noError(r.t, err)
 		each(m, meta.Sequence.Stream)
@@ -193,13 +206,13 @@ func (r *randomStream) consume() {
 		// TestFollowersForgetTheLastValueOfASubject in test/upstream.
 		isLastPerSubject := c.config.DeliverPolicy == jetstream.DeliverLastPerSubjectPolicy
 		mayForgetPending := isLastPerSubject && r.config.Retention == jetstream.InterestPolicy && r.config.Replicas > 1
-		r.fetch(c, 1+r.random.IntN(3), func(m jetstream.Msg, seq uint64) {
+		r.fetch(c, 1+r.random.IntN(3), func(m *nats.Msg, seq uint64) {
 			c.had = append(c.had, seq)
 			if r.random.IntN(3) > 0 && !mayForgetPending {
 				c.unacknowledged = append(c.unacknowledged, seq)
 				return
 			}
-			noError(r.t, m.DoubleAck(r.t.Context()))
+			noError(r.t, m.AckSync(nats.AckWait(cluster.Patience)))
 			if c.config.AckPolicy == jetstream.AckAllPolicy {
 				c.unacknowledged = nil
 			}
@@ -272,7 +285,7 @@ func (r *randomStream) drain(c *randomConsumer, due []uint64) (got []uint64) {
 	cluster.WaitFor(r.t, 30*time.Second, "the messages of "+r.config.Name, func() error {
 		had := len(got)
 		for range 4 { // a fetch ends at a subject's last message if that has been deleted
-			r.fetch(c, 100, func(_ jetstream.Msg, seq uint64) { got = append(got, seq) })
+			r.fetch(c, 100, func(_ *nats.Msg, seq uint64) { got = append(got, seq) })
 		}
 		isLacking := slices.ContainsFunc(due, func(seq uint64) bool { return !slices.Contains(got, seq) })
 		if len(got) > had || isLacking {
