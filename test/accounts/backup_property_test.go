@@ -176,7 +176,7 @@ func (r *randomStream) addConsumer() {
 // messages that the test never learns about.
 func (r *randomStream) fetch(c *randomConsumer, limit int, each func(m *nats.Msg, seq uint64)) {
 	r.t.Helper()
-	_, err := r.stream.Consumer(r.t.Context(), c.config.Durable) // only a leader responds
+	_, err := r.stream.Consumer(r.t.Context(), c.config.Durable) // fails if the consumer is missing
 	noError(r.t, err)
 
 	nc := r.js.Conn()
@@ -188,7 +188,11 @@ func (r *randomStream) fetch(c *randomConsumer, limit int, each func(m *nats.Msg
 
 	for range limit {
 		m, err := sub.NextMsg(cluster.Patience)
-		if err != nil || m.Header.Get("Status") != "" { // no more messages are ready, or the leader has changed
+		if err != nil { // nobody answers during an election
+			r.t.Logf("a fetch from %s of %s has failed: %v", c.config.Durable, r.config.Name, err)
+			return
+		}
+		if m.Header.Get("Status") != "" { // no more messages are ready
 			return
 		}
 		meta, err := m.Metadata()
@@ -282,7 +286,7 @@ func (r *randomStream) dump() []string {
 // drain returns all that a consumer gets, which must include due.
 func (r *randomStream) drain(c *randomConsumer, due []uint64) (got []uint64) {
 	r.t.Helper()
-	cluster.WaitFor(r.t, 30*time.Second, "the messages of "+r.config.Name, func() error {
+	cluster.WaitFor(r.t, 3*cluster.Patience, "the messages of "+r.config.Name, func() error {
 		had := len(got)
 		for range 4 { // a fetch ends at a subject's last message if that has been deleted
 			r.fetch(c, 100, func(_ *nats.Msg, seq uint64) { got = append(got, seq) })

@@ -81,7 +81,7 @@ func (r *runner) runProgram(ctx context.Context, t try, program string, log io.W
 	cmd.Dir = filepath.Join(r.root, t.dir)
 	settings := r.settings(t)
 	cmd.Env = append(cmd.Environ(), settings...)
-	fmt.Fprintf(log, "commit %s, in %s: %s %s\n", res.Commit, cmd.Dir, strings.Join(settings, " "), cmd)
+	fmt.Fprintf(log, "commit %s, in %s: %s %s\n", res.Commit, cmd.Dir, strings.Join(settings, " "), strings.Join(cmd.Args[1:], " "))
 	events, err := cmd.StdoutPipe()
 	if err != nil {
 		return err

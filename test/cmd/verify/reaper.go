@@ -26,8 +26,8 @@ func init() {
 	os.Exit(code)
 }
 
-// measuredCommand is like groupCommand, but the command's CPU time includes that of detached processes, such as the
-// servers of "unibusctl local up". A process only counts if an ancestor waits for it, so the program runs under a reaper.
+// measuredCommand returns a command whose CPU time includes that of the detached processes that exit before it, such as
+// the servers of "unibusctl local up". A process only counts if an ancestor waits for it, so the program runs under a reaper.
 func measuredCommand(ctx context.Context, program string, args ...string) (*exec.Cmd, error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -39,7 +39,7 @@ func measuredCommand(ctx context.Context, program string, args ...string) (*exec
 	return cmd, nil
 }
 
-// reap runs a program and returns its exit code. Meanwhile, it also waits for every descendant whose parent has exited.
+// reap runs a program and returns its exit code. Meanwhile, it also collects the orphaned descendants that exit.
 func reap(program string, args ...string) (exitCode int, err error) {
 	if err := adoptOrphans(); err != nil {
 		return 0, err
@@ -54,7 +54,7 @@ func reap(program string, args ...string) (exitCode int, err error) {
 		var status syscall.WaitStatus
 		pid, err := syscall.Wait4(-1, &status, 0, nil)
 		switch {
-		case errors.Is(err, syscall.EINTR):
+		case errors.Is(err, syscall.EINTR): // a signal has interrupted the wait
 		case err != nil:
 			return 0, err
 		case pid != cmd.Process.Pid: // an orphan
