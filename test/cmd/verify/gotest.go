@@ -73,15 +73,17 @@ func (r *runner) runProgram(ctx context.Context, t try, program string, log io.W
 	if r.gate.has(t.name) {
 		timeout = gateTimeout
 	}
-	cmd, err := measuredCommand(ctx, "go", "tool", "test2json", "-t", program, "-test.v=test2json", "-test.paniconexit0",
+
+	// Let env apply the settings, because package tier would remove one of them from the reaper's own environment.
+	args := append(r.settings(t), "go", "tool", "test2json", "-t", program, "-test.v=test2json", "-test.paniconexit0",
 		"-test.parallel=4", "-test.timeout="+timeout.String(), "-test.run="+t.pattern)
+	cmd, err := measuredCommand(ctx, "env", args...)
 	if err != nil {
 		return err
 	}
 	cmd.Dir = filepath.Join(r.root, t.dir)
-	settings := r.settings(t)
-	cmd.Env = append(cmd.Environ(), settings...)
-	fmt.Fprintf(log, "commit %s, in %s: %s %s\n", res.Commit, cmd.Dir, strings.Join(settings, " "), strings.Join(cmd.Args[1:], " "))
+	fmt.Fprintf(log, "commit %s, in %s: %s\n", res.Commit, cmd.Dir, strings.Join(args, " "))
+
 	events, err := cmd.StdoutPipe()
 	if err != nil {
 		return err
