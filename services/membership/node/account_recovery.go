@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"unibus.internal/bus"
@@ -125,6 +126,9 @@ func (n *Node) describeRestartLossLocked() string {
 		"as described in " + accountsHelpCommand
 }
 
+// maxRaftRequests limits the concurrent requests for the Raft state of application streams.
+const maxRaftRequests = 16
+
 // addLiveAccountReplicas adds to live the local server's Raft state for the replicated application streams in ids,
 // which must be sorted. Streams that can't be read are left out, because a failure here must not delay the recovery of
 // rooms and users.
@@ -136,19 +140,34 @@ func addLiveAccountReplicas(ctx context.Context, monitor *sys.Monitor, ids []str
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	replicas, _ := appstream.LocalReplicas(ctx, monitor)
+
+	// Each stream needs a request. If they ran one by one, a busy server wouldn't get to the last streams in time, and
+	// their repair would take another restart.
+	var requests sync.WaitGroup
+	var mu sync.Mutex // guards live
+	slots := make(chan struct{}, maxRaftRequests)
 	for _, r := range replicas {
 		if _, isWanted := slices.BinarySearch(ids, r.FullName()); !isWanted || r.SingleReplica {
 			continue
 		}
 
-		groups, _ := readRaftGroups(ctx, monitor, r.Account.NATSAccount(), r.Group)
-		if group := groups[r.Group]; group != nil {
-			group.lastSeq = r.State.LastSeq
-			group.leader = r.Leader
-			group.account = r
-			live[r.FullName()] = group
-		}
+		slots <- struct{}{}
+		requests.Go(func() {
+			defer func() { <-slots }()
+
+			groups, _ := readRaftGroups(ctx, monitor, r.Account.NATSAccount(), r.Group)
+			if group := groups[r.Group]; group != nil {
+				group.lastSeq = r.State.LastSeq
+				group.leader = r.Leader
+				group.account = r
+
+				mu.Lock()
+				defer mu.Unlock()
+				live[r.FullName()] = group
+			}
+		})
 	}
+	requests.Wait()
 }
 
 // troubledAccountStreamsLocked returns up to maxNotices application streams whose local replica is corrupt, waiting for
