@@ -78,6 +78,8 @@ func (l *linter) checkRivalKeys() {
 		switch {
 		case r.earlier.name != r.later.name:
 			fix = hintRemoveAddress
+		case r.later.name == "jetstream" && l.encryptionKey() != nil: // the server can't read its store without the key
+			fix = "put your JetStream settings, including the encryption key, in one block, and spell its name jetstream"
 		case r.earlier.value.pos.file == at.file:
 			fix = "remove one of them"
 		case r.later.value.kind == confMap && r.later.name != featuresBlock:

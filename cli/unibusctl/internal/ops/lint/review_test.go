@@ -93,6 +93,23 @@ func TestReviewKeepsTheBlockWithAnEncryptionKey(t *testing.T) {
 	}
 }
 
+// A block with another spelling competes with the generated one. The advice keeps its key, and following it is accepted.
+func TestReviewKeepsTheEncryptionKeyOfARivalBlock(t *testing.T) {
+	const settings = " { store_dir: /var/lib/unibus/jetstream, key: x, include jetstream.conf }\n"
+	base := newFixture(t)
+	loaded, corrected := base.render(t), base.render(t)
+	loaded.appendToFile(nodeconf.CommonConf, "JetStream"+settings)
+	corrected.appendToFile(nodeconf.CommonConf, "jetstream"+settings)
+
+	warnings := strings.Join(loaded.review(loaded.dir).Warnings, "\n")
+	if !strings.Contains(warnings, "including the encryption key") || strings.Contains(warnings, "remove") {
+		t.Errorf("got %q, want advice to keep the key in one block", warnings)
+	}
+	if err := corrected.review(loaded.dir).Rejection; err != nil {
+		t.Errorf("after following the advice: %v", err)
+	}
+}
+
 // A rejection points to the operator's file, not to the copy that was checked.
 func TestReviewLocatesTheEdit(t *testing.T) {
 	base := newFixture(t)
