@@ -333,6 +333,7 @@ func runFinalAgain(s copySite) {
 	s.publish(s.here, "GROWS.here")
 	s.wantDone("--final", map[string]string{"GROWS": "unchanged", "EVENTS": "unchanged", "JOBS": "unchanged"})
 	s.migrate("check", 0, "6, last 6, 1 new")
+	s.migrate("copy --stream GROWS", 0, "has activated the copies of GROWS,")
 	for _, subject := range []string{"GROWS.old", "JOBS.old"} {
 		s.publish(s.old, subject)
 	}

@@ -258,6 +258,9 @@ func runMigrateCopy(ctx context.Context, a *cmdutil.App, m cmdutil.MemberClient,
 		a.Infof("the copy took %s. Next, run `unibusctl migrate check`, restart the old servers without JetStream, and only then start your applications", took)
 	case o.Final:
 		a.Infof("the copy took %s. Next, start the programs on unibus (point your applications at the new cluster), and run `unibusctl migrate check`", took)
+	case len(report.AlreadyActive) > 0:
+		a.Infof("the rehearsal took %s. An earlier --final run has activated the copies of %s, and they still accept and deliver messages. "+
+			"To finish any other streams, stop your applications and run this command with --final", took, strings.Join(report.AlreadyActive, ", "))
 	default:
 		a.Infof("the rehearsal took %s, and the copies are inert (they don't accept or deliver messages). To switch over, stop your "+
 			"applications and run this command with --final", took)

@@ -57,6 +57,11 @@ func (p streamPair) whyNotReplaceable() string {
 	return describeActivity(p.record.Copy, p.unibus) // an activated copy: "" unless it has been used since
 }
 
+// hasActivatedCopy reports whether the stream in unibus is a copy that a final run has activated.
+func (p streamPair) hasActivatedCopy() bool {
+	return p.unibus != nil && !p.unibus.isInactiveCopy() && p.record != nil && p.record.IsActive
+}
+
 // decide compares the two sides and returns the next step for the stream. isFinal is false in a rehearsal. If the step
 // is stepNone, action and reason give the stream's result.
 func (p streamPair) decide(isFinal bool) (next step, action Action, reason string) {
@@ -92,9 +97,8 @@ func (p streamPair) decide(isFinal bool) (next step, action Action, reason strin
 // run has activated its copy. isOldUnchanged says whether the old stream still matches the ledger. If the step is
 // stepNone, action and reason give the stream's result.
 func (p streamPair) decideForActive(isFinal, isOldUnchanged bool) (next step, action Action, reason string) {
-	isActivatedCopy := p.record != nil && p.record.IsActive
 	obstacle := p.whyNotReplaceable()
-	if !isActivatedCopy {
+	if !p.hasActivatedCopy() {
 		switch {
 		case obstacle != "":
 			return stepNone, Refused, "in unibus " + obstacle

@@ -94,6 +94,8 @@ type Report struct {
 	DowntimeMS int64 `json:"expected_downtime_ms,omitempty" doc:"After a complete rehearsal, the estimated downtime for the real migration."`
 	// IsLinked is set if a final run has found the old cluster linked to the account.
 	IsLinked bool `json:"linked,omitempty" doc:"After the final copy, true if your old cluster is connected to the account as a leaf node."`
+	// AlreadyActive lists the streams whose copies an earlier final run has activated, and that this run didn't change.
+	AlreadyActive []string `json:"-"`
 }
 
 // Err returns an error if the run didn't finish every stream. Its code is bus.Unavailable if simply running it again
@@ -160,6 +162,9 @@ func Copy(ctx context.Context, o Options) (Report, error) {
 	report.DowntimeMS = r.estimateDowntime(time.Since(prepared)).Milliseconds()
 	for _, j := range r.jobs {
 		report.Streams = append(report.Streams, j.result)
+		if j.step == stepNone && j.hasActivatedCopy() {
+			report.AlreadyActive = append(report.AlreadyActive, j.name())
+		}
 	}
 	return report, ctx.Err()
 }
