@@ -24,7 +24,8 @@ import (
 
 const (
 	commandTimeout = 3 * time.Minute
-	outputTimeout  = 30 * time.Second
+	// A busy node refreshes its stream statistics only once a minute. Until then, the lists end with a note on their age.
+	outputTimeout = 75 * time.Second
 	// An update has no expected output to wait for. It takes what has not changed for this time.
 	quietInterval = 2 * time.Second
 )
@@ -200,7 +201,7 @@ func (s *session) asShown(raw string) []string {
 }
 
 // queryPattern matches commands that only read, and whose output follows an earlier step with a delay.
-var queryPattern = regexp.MustCompile(`^unibusctl (status|history|(queue|alert|audit|conn) (list|info)|room (forwarders|members)) ?`)
+var queryPattern = regexp.MustCompile(`^unibusctl (status|history|(queue|alert|audit|conn|stream|consumer) (list|info)|room (forwarders|members)) ?`)
 
 func (s *session) perform(st *step) {
 	switch {
