@@ -86,3 +86,17 @@ func TestGateRefusesWrongRows(t *testing.T) {
 		}
 	}
 }
+
+func TestGateNamesTheTargetThatHasAJob(t *testing.T) {
+	tests, err := findTests("../../..")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for name, want := range map[string]string{"TestHooks$": "try make test-full", "TestYear$": "try make soak"} {
+		r := runner{root: "../../..", selection: only(name)}
+		if err := r.plan(planJobs(tests, controls.Table)); err == nil || !strings.HasSuffix(err.Error(), want) {
+			t.Errorf("%s: got error %v, want the advice %q", name, err, want)
+		}
+	}
+}

@@ -65,6 +65,9 @@ func run() (err error) {
 			return fmt.Errorf("ONLY: %w", err)
 		}
 	}
+	if err := checkResultsDir(context.Background(), r.resultsDir); err != nil {
+		return fmt.Errorf("RESULTS: %w", err)
+	}
 	if err := r.useServer(*server); err != nil {
 		return fmt.Errorf("SERVER: %w", err)
 	}

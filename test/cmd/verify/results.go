@@ -187,4 +187,15 @@ func currentCommit(ctx context.Context) (string, error) {
 	return commit, nil
 }
 
+// checkResultsDir rejects a directory whose files currentCommit would count as uncommitted changes.
+// Saving a result there would change the commit, so no job could ever pass.
+func checkResultsDir(ctx context.Context, dir string) error {
+	// Git exits with 0 for an ignored file, 1 for any other file in the checkout, and 128 for a file outside it.
+	err := exec.CommandContext(ctx, "git", "check-ignore", "--quiet", "--", filepath.Join(dir, "results.jsonl")).Run()
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == 1 {
+		return fmt.Errorf("results in %s would count as changes to the source: use a directory in bin/ or outside the checkout", dir)
+	}
+	return nil
+}
+
 func digestOf(content []byte) string { return fmt.Sprintf("%.4x", sha256.Sum256(content)) }

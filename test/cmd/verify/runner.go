@@ -69,7 +69,11 @@ func (r *runner) plan(all []job) (err error) {
 		}
 	}
 	if len(r.selected) == 0 {
-		return fmt.Errorf("%s has none of these jobs: make soak runs them", r.budget().target)
+		widerTarget := "make soak"
+		if slices.ContainsFunc(matching, func(j job) bool { return !j.isRotation }) {
+			widerTarget = fullBudget.target
+		}
+		return fmt.Errorf("%s has none of these jobs: try %s", r.budget().target, widerTarget)
 	}
 	return nil
 }
