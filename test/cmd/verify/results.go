@@ -33,7 +33,10 @@ func (s status) isGreen() bool { return s == passed || s == unavailable }
 // isFinal reports whether the gate runs the job again only after a change of the source.
 func (s status) isFinal() bool { return s.isGreen() || s == failed || s == stalled }
 
-// result is a line of results.jsonl.
+// resultsFile holds all saved results, in the results directory.
+const resultsFile = "results.jsonl"
+
+// result is a line of resultsFile.
 type result struct {
 	Job        string    `json:"job"`
 	Revision   string    `json:"revision,omitempty"` // of the job
@@ -61,7 +64,7 @@ func openHistory(dir string) (*history, error) {
 	if err := os.MkdirAll(dir, 0o750); err != nil {
 		return nil, err
 	}
-	file, err := os.OpenFile(filepath.Join(dir, "results.jsonl"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+	file, err := os.OpenFile(filepath.Join(dir, resultsFile), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, err
 	}
@@ -191,7 +194,7 @@ func currentCommit(ctx context.Context) (string, error) {
 // Saving a result there would change the commit, so no job could ever pass.
 func checkResultsDir(ctx context.Context, dir string) error {
 	// Git exits with 0 for an ignored file, 1 for any other file in the checkout, and 128 for a file outside it.
-	err := exec.CommandContext(ctx, "git", "check-ignore", "--quiet", "--", filepath.Join(dir, "results.jsonl")).Run()
+	err := exec.CommandContext(ctx, "git", "check-ignore", "--quiet", "--", filepath.Join(dir, resultsFile)).Run()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == 1 {
 		return fmt.Errorf("results in %s would count as changes to the source: use a directory in bin/ or outside the checkout", dir)
 	}
