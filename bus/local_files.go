@@ -4,15 +4,15 @@ import (
 	"bytes"
 	"cmp"
 	"crypto/x509"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"time"
-	"unicode/utf16"
-	"unicode/utf8"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
 // LoadRootCAs reads a pool of CA certificates from a PEM file. While a CA is being replaced, the file contains both the
@@ -93,55 +93,42 @@ func CertificateError(address string, err error) *Error {
 	return explained
 }
 
-// ReadText reads a text file and normalizes it with [NormalizeText]. Errors are those of [ReadFile], with the limit
-// [MaxFileSize].
+// ReadText reads a text file and decodes it with [DecodeText]. It returns the errors of [ReadFile], with the limit
+// [MaxFileSize], and those of DecodeText.
 func ReadText(path string) ([]byte, error) {
 	data, err := ReadFile(path, MaxFileSize)
-	return NormalizeText(data), err
+	if err != nil {
+		return nil, err
+	}
+	return DecodeText(path, data)
 }
 
-// NormalizeText converts the contents of a text file to UTF-8, without a byte order mark and with LF line endings. This
-// is needed because Notepad and PowerShell save byte order marks, UTF-16 and carriage returns. Every file of settings,
-// keys, users or rooms passes through NormalizeText, but message payloads do not.
+// DecodeText is [NormalizeText] for text that is about to be parsed. It returns an Invalid error if the text contains a
+// NUL character, as UTF-16 without a byte order mark does. The error begins with source, such as a file name or "stdin".
+func DecodeText(source string, data []byte) ([]byte, error) {
+	text := NormalizeText(data)
+	if bytes.IndexByte(text, 0) >= 0 {
+		clear(text) // it may be a secret
+		return nil, E(Invalid, "%s contains NUL bytes, so it is binary or UTF-16 without a byte order mark: save it as UTF-8", source)
+	}
+	return text, nil
+}
+
+// NormalizeText returns a copy of the contents of a text file as UTF-8, without a byte order mark and with LF line
+// endings. This is needed because Notepad and PowerShell save byte order marks, UTF-16 and carriage returns. Every file
+// of settings, keys, users or rooms passes through NormalizeText, but message payloads do not.
 //
-// The result may share the memory of data.
+// UTF-16 is recognized only by its byte order mark. Bytes that aren't valid UTF-8 are kept.
 func NormalizeText(data []byte) []byte {
-	if order := utf16Order(data); order != nil {
-		units := make([]uint16, len(data)/2)
-		for i := range units {
-			units[i] = order.Uint16(data[2*i:])
-		}
-		data = nil
-		for _, r := range utf16.Decode(units) {
-			data = utf8.AppendRune(data, r)
-		}
-	}
+	// The decoder can't fail: it replaces invalid UTF-16 with U+FFFD.
+	text, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), data)
+	defer clear(text) // it may be a secret, and ReplaceAll returns a copy
 
-	data = bytes.TrimPrefix(data, []byte("\uFEFF"))
-	switch {
-	case bytes.Contains(data, []byte("\r\n")):
-		data = bytes.ReplaceAll(data, []byte("\r\n"), []byte("\n"))
-	case !bytes.Contains(data, []byte("\n")): // classic Mac OS line endings
-		data = bytes.ReplaceAll(data, []byte("\r"), []byte("\n"))
+	lineEnding := "\r\n"
+	if !bytes.Contains(text, []byte("\n")) {
+		lineEnding = "\r" // classic Mac OS
 	}
-	return data
-}
-
-// utf16Order returns the byte order of UTF-16 data, or nil if data is not UTF-16. If there is no byte order mark, it looks
-// for a zero byte in the first character, which UTF-8 text never has.
-func utf16Order(data []byte) binary.ByteOrder {
-	if len(data) < 2 || len(data)%2 != 0 {
-		return nil
-	}
-
-	// Accept a byte order mark, or an ASCII character paired with a zero byte.
-	switch first, second := data[0], data[1]; {
-	case first == 0xff && second == 0xfe, first != 0 && first < 0x80 && second == 0:
-		return binary.LittleEndian
-	case first == 0xfe && second == 0xff, first == 0 && second != 0 && second < 0x80:
-		return binary.BigEndian
-	}
-	return nil
+	return bytes.ReplaceAll(text, []byte(lineEnding), []byte("\n"))
 }
 
 // OverwriteMount writes a file in place if the file is a mount point, and reports whether it is one. Containers get

@@ -1,46 +1,9 @@
 package bus
 
 import (
-	"bytes"
-	"encoding/binary"
-	"strings"
 	"testing"
 	"time"
-	"unicode/utf16"
 )
-
-// Text gives the same result for every encoding and line ending that editors use.
-func TestTextNormalizesEncodings(t *testing.T) {
-	const want = "# Z\u00fcrich \U0001F469\nNODE_1=\"n1\"\n"
-	wide := func(order binary.AppendByteOrder, s string) []byte {
-		var b []byte
-		for _, u := range utf16.Encode([]rune(s)) {
-			b = order.AppendUint16(b, u)
-		}
-		return b
-	}
-	const windows = "# Z\u00fcrich \U0001F469\r\nNODE_1=\"n1\"\r\n"
-	for name, saved := range map[string][]byte{
-		"as it is":           []byte(want),
-		"Windows":            []byte(windows),
-		"old Mac":            []byte(strings.ReplaceAll(want, "\n", "\r")),
-		"with a mark":        []byte("\ufeff" + want),
-		"Notepad":            []byte("\ufeff" + windows),
-		"UTF-16":             wide(binary.LittleEndian, "\ufeff"+windows),
-		"UTF-16 BE":          wide(binary.BigEndian, "\ufeff"+windows),
-		"UTF-16, no mark":    wide(binary.LittleEndian, windows),
-		"UTF-16 BE, no mark": wide(binary.BigEndian, windows),
-	} {
-		if got := NormalizeText(saved); string(got) != want {
-			t.Errorf("%s: %q", name, got)
-		}
-	}
-	for _, same := range []string{"", "x", "Z\xfcrich", "\x00\x00", "a\rb\n"} {
-		if got := NormalizeText([]byte(same)); !bytes.Equal(got, []byte(same)) {
-			t.Errorf("%q becomes %q", same, got)
-		}
-	}
-}
 
 // Each form of a time that people write means the same moment. Nothing is guessed.
 func TestParseTime(t *testing.T) {

@@ -25,7 +25,8 @@ const maxSecretFileSize = 64 << 10
 // is also allowed in a Kubernetes volume, whose group is the pod's own fsGroup. The mode is ignored on Windows, in
 // systemd's $CREDENTIALS_DIRECTORY, and in a container's /run/secrets.
 //
-// The caller must clear the bytes after use. If the file does not exist, the error is fs.ErrNotExist.
+// The contents are decoded with [DecodeText], and the caller must clear them after use. If the file does not exist, the
+// error is fs.ErrNotExist.
 func ReadSecret(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
@@ -56,10 +57,8 @@ func ReadSecret(path string) ([]byte, error) {
 		return nil, fmt.Errorf("read a secret: %w", err)
 	}
 
-	// A Windows editor may have saved the file in another encoding. Return a copy, so that the original can be cleared.
-	text := bytes.Clone(NormalizeText(data))
-	clear(data)
-	return text, nil
+	defer clear(data)
+	return DecodeText(path, data)
 }
 
 // checkSecretFileMode returns an Invalid error if the permissions of a secret file give other users access to it. Group

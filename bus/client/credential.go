@@ -109,7 +109,13 @@ func readCertificates(ca string) (der []byte, err error) {
 // ParseCredential decodes a credential, ignoring surrounding quotes and all white space. Errors have the code
 // bus.Invalid and never include any of the input, so they are safe to log.
 func ParseCredential(text []byte) (*Credential, error) {
-	joined := strings.Join(strings.Fields(string(bus.NormalizeText(text))), "")
+	decoded, err := bus.DecodeText("the credential", text)
+	if err != nil {
+		return nil, err
+	}
+	defer clear(decoded)
+
+	joined := strings.Join(strings.Fields(string(decoded)), "")
 	encoded, hasPrefix := strings.CutPrefix(strings.Trim(joined, `"'`), bus.CredentialPrefix)
 	if !hasPrefix {
 		return nil, notACredentialError(joined)

@@ -87,11 +87,13 @@ func TestDamagedCredentialIsRefused(t *testing.T) {
 	}
 	later := append([]byte{credentialVersion + 1}, make([]byte, 40)...)
 	later = binary.BigEndian.AppendUint32(later, crc32.ChecksumIEEE(later))
+	utf16WithoutMark := strings.Join(strings.Split(text, ""), "\x00") + "\x00"
 	for stored, want := range map[string]string{
 		"":                          "is empty",
 		"\"\"\n":                    "is empty",
 		text[10:]:                   "this is not a credential",
 		credentialSeed:              "this is not a credential",
+		utf16WithoutMark:            "save it as UTF-8",
 		"$CI_SECRET":                "the name of a variable",
 		"UNIBUS_CREDENTIAL=" + text: "other text before",
 		text + "\n" + text:          "cut off or altered",

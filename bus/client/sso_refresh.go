@@ -78,7 +78,7 @@ func (s *SSOSession) Save(file string) error {
 
 // ReadSignIn reads an SSOSession from file. The error wraps os.ErrNotExist if nobody has signed in with this profile.
 func ReadSignIn(file string) (s SSOSession, err error) {
-	data, err := bus.ReadFile(file, bus.MaxFileSize)
+	data, err := bus.ReadText(file)
 	if err == nil {
 		err = json.Unmarshal(data, &s)
 	}

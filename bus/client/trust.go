@@ -232,7 +232,7 @@ func (ft *fileTrust) read() ([]byte, error) {
 			ft.path).WithHint("chmod 600 %s", ft.path)
 	}
 
-	b, err := bus.ReadFile(ft.path, bus.MaxFileSize)
+	b, err := bus.ReadText(ft.path)
 	if err != nil {
 		return nil, bus.E(bus.Internal, "cannot read the trust store: %w", err)
 	}
