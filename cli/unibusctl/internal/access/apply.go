@@ -124,8 +124,6 @@ type applier struct {
 
 	isPreexistingInvite map[string]bool // by ID: the invite existed before this run
 	isInviteFromThisRun map[string]bool // by ID: this run created the invite
-
-	reworded map[string]string // see Plan
 }
 
 // Apply prints the steps that would bring the cluster to the state that f describes, and runs them if --yes was given. If a
@@ -284,7 +282,7 @@ func (a *applier) printLeftAlone() {
 			steps = steps[:min(len(steps), maxListedLeftAlone)]
 		}
 		for _, step := range steps {
-			a.Infof("* %s", a.forOutput(step))
+			a.Infof("* %s", step)
 		}
 		if more := len(a.result.LeftAlone) - len(steps); more > 0 {
 			a.Infof("and %d more, which --verbose lists", more)
@@ -299,7 +297,6 @@ func (a *applier) printLeftAlone() {
 // recordNotes copies everything from p except its steps into the applier and its result. It prints the notes and
 // warnings that no earlier plan of this run had.
 func (a *applier) recordNotes(p Plan) {
-	a.reworded = p.reworded // the terminal wording of the plan's texts
 	a.incomplete = p.Incomplete
 
 	// Copy into non-nil slices, so that they are encoded as [].
@@ -313,7 +310,7 @@ func (a *applier) recordNotes(p Plan) {
 	newWarnings := appendNew(&a.result.Warnings, p.Warnings)
 
 	for _, note := range newNotes {
-		note = a.CompleteCommands(a.forOutput(note))
+		note = a.CompleteCommands(note)
 		if !a.JSON {
 			a.Infof("%s", note)
 		}
@@ -321,12 +318,6 @@ func (a *applier) recordNotes(p Plan) {
 	for _, w := range newWarnings {
 		a.Infof("WARNING: %s", w)
 	}
-}
-
-// forOutput returns the wording of a note or step description that suits stdout. released is the original wording,
-// which pipes get. A terminal may get a newer one.
-func (a *applier) forOutput(released string) string {
-	return a.ForStdout(wording.Text{Released: released, Reworded: a.reworded[released]})
 }
 
 // appendNew appends to list the texts that it does not have yet, and returns only these new texts.
@@ -400,8 +391,7 @@ func (a *applier) printPlan(p Plan) error {
 // printNoChanges reports that the plan has no steps, and whether the cluster still differs from the file in some way.
 func (a *applier) printNoChanges() error {
 	if a.manualFixes > 0 {
-		line := wording.Textf("nothing to change by apply, but the state differs from the file in %s", wording.ReleasedCount(a.manualFixes, "place"))
-		return a.printLine("%s", a.ForStdout(line))
+		return a.printLine("nothing to change by apply, but the state differs from the file in %s", wording.Pluralize(a.manualFixes, "place"))
 	}
 	if a.awaitsInvitee { // part of the file concerns a user who was invited but hasn't joined
 		return a.printLine("nothing to change now: a part of the file waits until somebody has joined")

@@ -11,8 +11,7 @@ import (
 // This file finds what exists in the cluster but is not in the access file.
 
 // stepsPruneWouldAdd returns the descriptions of the steps that --prune would add to remove access. It runs the planner
-// again with that option, so the result can't differ from what --prune does. It also stores the wording of those steps
-// for a terminal in p.reworded.
+// again with that option, so the result can't differ from what --prune does.
 func (p *planner) stepsPruneWouldAdd() (descriptions []string) {
 	if p.opts.Prune {
 		return nil
@@ -31,7 +30,6 @@ func (p *planner) stepsPruneWouldAdd() (descriptions []string) {
 		plannedCount[s.Description]--
 		if s.Revokes && plannedCount[s.Description] < 0 {
 			descriptions = append(descriptions, s.Description)
-			p.reworded[s.Description] = s.Headline
 		}
 	}
 	return descriptions

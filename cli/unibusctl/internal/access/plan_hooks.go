@@ -13,7 +13,6 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/hook"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // planHooks plans the webhooks of one room, from the room's entry want in the access file. It creates those that the
@@ -56,9 +55,7 @@ func (p *planner) planHooks(roomID bus.RoomID, want Room) {
 		case expiry != nil && !expiry.After(p.Now):
 			continue // already expired
 		case entry.Reads: // a read token, which apply cannot create
-			p.addManualFix("%s: %s", wording.Reworded(
-				"hook %s is a read token, which an owner of room %s must create",
-				"hook %s reads room %s, so an owner of the room makes it", name, roomID),
+			p.addManualFix("%s: %s", fmt.Sprintf("hook %s is a read token, which an owner of room %s must create", name, roomID),
 				bus.Command("unibusctl hook create %s --name %s --read", roomID, name))
 			continue
 		}
@@ -138,9 +135,7 @@ func (p *planner) compareHook(current bus.HookInfo, entry Hook, want bus.NewHook
 	}
 
 	if entry.Expires != "" && !sameExpiry(current.ExpiresAt, expiry) {
-		p.addManualFix("%s: %s", wording.Reworded(
-			"the expiry of hook %s of room %s changes only with a new secret",
-			"the end of hook %s of room %s changes with its secret", name, roomID),
+		p.addManualFix("%s: %s", fmt.Sprintf("the expiry of hook %s of room %s changes only with a new secret", name, roomID),
 			bus.Command("unibusctl hook renew %s %s --expires %s", roomID, name, entry.Expires))
 	}
 }
@@ -149,15 +144,15 @@ func (p *planner) compareHook(current bus.HookInfo, entry Hook, want bus.NewHook
 // already, the step only gives it a new secret.
 func (p *planner) planHookSecret(roomID bus.RoomID, request bus.NewHook, expiry *time.Time, exists bool) {
 	label := hookLabel(roomID, request.Name)
-	description := wording.Reworded("create %s", "make %s", label) // the wording for terminals, and the older one that scripts rely on
+	description := fmt.Sprintf("create %s", label)
 	if expiry != nil {
-		description = wording.Textf("%s, until %s", description, expiry.Format(time.RFC3339))
+		description = fmt.Sprintf("%s, until %s", description, expiry.Format(time.RFC3339))
 	}
 
 	plannedAt := time.Now()
 	p.steps = append(p.steps, phasedStep{
 		phase:       phaseIntegrations,
-		Description: description.Released, Headline: description.Reworded,
+		Description: description,
 		ConflictKey: label, Secret: label, Widens: true,
 		Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 			if expiry != nil { // the steps before this one may have taken minutes

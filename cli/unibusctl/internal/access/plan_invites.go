@@ -11,7 +11,6 @@ import (
 	"unibus.internal/bus"
 	rules "unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // parseExpiresAfter returns how long an invited user's access lasts after joining, or 0 if u does not set expires_after.
@@ -147,13 +146,12 @@ func (p *planner) planInvite(username bus.Handle, want User) {
 	}
 	p.addInvitedAccounts(&invite)
 
-	// Reworded takes the wording for terminals, and then the older wording that scripts rely on.
-	description := wording.Reworded("invite %s as %s", "invite %s, %s", username, invite.Role)
+	description := fmt.Sprintf("invite %s as %s", username, invite.Role)
 	if invite.Until != nil {
-		description = wording.Textf("%s until %s", description, invite.Until.Format(time.RFC3339))
+		description = fmt.Sprintf("%s until %s", description, invite.Until.Format(time.RFC3339))
 	}
 	if invite.Access != 0 {
-		description = wording.Textf("%s for %s", description, want.ExpiresAfter)
+		description = fmt.Sprintf("%s for %s", description, want.ExpiresAfter)
 	}
 	if err := invite.Validate(); err != nil {
 		p.addProblem("%s: %v", username, err)
@@ -162,7 +160,7 @@ func (p *planner) planInvite(username bus.Handle, want User) {
 	// Steps with the same ConflictKey don't run concurrently. Secret names the invite whose token the step produces.
 	p.steps = append(p.steps, phasedStep{
 		phase:       phaseInvites,
-		Description: description.Released, Headline: description.Reworded,
+		Description: description,
 		ConflictKey: string(username), Secret: inviteLabel(username), Widens: true, Details: describeInvite(invite),
 		Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 			created, err := a.CreateInvite(ctx, invite)

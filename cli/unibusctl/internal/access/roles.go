@@ -2,9 +2,9 @@ package access
 
 import (
 	"cmp"
+	"fmt"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // mentionsAuditors reports whether f gives the role auditor to anybody.
@@ -44,13 +44,13 @@ func ownRole(u bus.UserInfo) bus.Role {
 }
 
 // describeRoleChange returns the description of the step that gives a user a role.
-func describeRoleChange(username bus.Handle, role bus.Role) wording.Text {
+func describeRoleChange(username bus.Handle, role bus.Role) string {
 	switch role {
 	case bus.Auditor:
-		return wording.Textf("make %s an auditor", username)
+		return fmt.Sprintf("make %s an auditor", username)
 	case bus.Admin:
-		return wording.Reworded("make %s an admin", "make %s a admin", username) // pipes keep the second wording, because scripts may match it
+		return fmt.Sprintf("make %s an admin", username)
 	default:
-		return wording.Textf("make %s a %s", username, role)
+		return fmt.Sprintf("make %s a %s", username, role)
 	}
 }

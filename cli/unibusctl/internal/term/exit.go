@@ -8,7 +8,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // The exit codes, which main.go explains.
@@ -29,8 +28,7 @@ var exitMeanings = map[int]string{
 }
 
 // ErrNotConfirmed is wrapped by the error for a change that is stored, but that some node may not have applied yet.
-// Scripts look for its released wording on stderr.
-var ErrNotConfirmed = wording.Reworded("saved, but not confirmed", "committed, not proven").Err()
+var ErrNotConfirmed = errors.New("saved, but not confirmed")
 
 // UsageError reports a command line that can't be run as written. Next is an optional hint, such as the correct
 // command.
@@ -68,19 +66,13 @@ func Usagef(format string, args ...any) error {
 // CheckResult is the result of a check command: a Nagios exit code (0 OK, 1 WARNING, 2 CRITICAL, 3 UNKNOWN) and one line
 // for stdout. With --json the command prints its own object instead of the line.
 type CheckResult struct {
-	Code     int
-	Line     string
-	Reworded string `json:"-"` // if set, a terminal shows it in place of Line
+	Code int
+	Line string
 }
 
-// NewCheckResult returns the result for a status line that may have both a released and a current wording.
-func NewCheckResult(s Severity, line wording.Text) CheckResult {
-	return CheckResult{Code: int(s), Line: line.Released, Reworded: line.Reworded}
-}
-
-// Text returns the line in both wordings.
-func (r *CheckResult) Text() wording.Text {
-	return wording.Text{Released: r.Line, Reworded: r.Reworded}
+// NewCheckResult returns the result for a status line of the given severity.
+func NewCheckResult(s Severity, line string) CheckResult {
+	return CheckResult{Code: int(s), Line: line}
 }
 
 func (r *CheckResult) Error() string { return r.Line }

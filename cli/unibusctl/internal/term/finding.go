@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Severity says how bad a finding is. Its number is the Nagios exit code.
@@ -44,19 +42,10 @@ type Finding struct {
 	Severity Severity `json:"severity"`
 	Problem  string   `json:"problem"`
 	Fix      string   `json:"fix"`
-	Reworded string   `json:"-"` // if set, a terminal shows it in place of Problem
 }
 
-// ProblemText returns the problem in both wordings.
-func (f Finding) ProblemText() wording.Text {
-	return wording.Text{Released: f.Problem, Reworded: f.Reworded}
-}
-
-// String returns the finding as one line, in the released wording that scripts rely on.
-func (f Finding) String() string { return f.Text().Released }
-
-// Text formats the finding as "FILE:LINE: SEVERITY: PROBLEM; fix: FIX". The severity is left out if it is critical.
-func (f Finding) Text() wording.Text {
+// String formats the finding as "FILE:LINE: SEVERITY: PROBLEM; fix: FIX". The severity is left out if it is critical.
+func (f Finding) String() string {
 	prefix := f.File
 	if f.Line > 0 {
 		prefix = fmt.Sprintf("%s:%d", f.File, f.Line)
@@ -64,7 +53,7 @@ func (f Finding) Text() wording.Text {
 	if f.Severity != Critical {
 		prefix += ": " + f.Severity.String()
 	}
-	return wording.Textf("%s: %s; fix: %s", prefix, f.ProblemText(), f.Fix)
+	return fmt.Sprintf("%s: %s; fix: %s", prefix, f.Problem, f.Fix)
 }
 
 // Findings is the result of one check.

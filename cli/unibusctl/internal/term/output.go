@@ -124,7 +124,7 @@ func (c *Console) Infof(format string, args ...any) {
 
 // Warn prints a non-fatal error on stderr, followed by its hint if it has one. With --quiet it prints nothing.
 func (c *Console) Warn(err error) {
-	c.Infof("WARNING: %s", c.forStderr(wording.ErrorText(err)))
+	c.Infof("WARNING: %v", err)
 	if next := c.errorHint(err); next != "" {
 		c.Infof("Try: %s", next)
 	}
@@ -151,10 +151,7 @@ func (c *Console) writeStderr(text string) {
 		text = strings.ReplaceAll(text, c.stdinSpoolPath, "stdin")
 	}
 
-	width, tty := c.Err.size()
-	if tty {
-		text = rewordNodePhrases(text) // update outdated phrases in text that came from a node
-	}
+	width, _ := c.Err.size()
 	_ = c.Err.print(wrapMessage(c.CompleteCommands(OneLine(text)), width) + "\n")
 }
 
@@ -266,12 +263,12 @@ func (c *Console) ReportError(err error) int {
 	if check, ok := errors.AsType[*CheckResult](err); ok {
 		if !c.JSON && check.Line != "" {
 			// The exit code carries the result even if this write fails.
-			_ = c.Printf("%s", bus.RedactSecrets(c.ForStdoutQuotingNodes(check.Text())))
+			_ = c.Printf("%s", bus.RedactSecrets(check.Line))
 		}
 		return code
 	}
 
-	c.printStderr("%s: %s", Program, c.forStderr(wording.ErrorText(err)))
+	c.printStderr("%s: %v", Program, err)
 	if next := c.errorHint(err); next != "" {
 		c.printStderr("Try: %s", next)
 	}

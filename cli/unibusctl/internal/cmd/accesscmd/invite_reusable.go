@@ -339,14 +339,11 @@ func runInviteTakeOver(ctx context.Context, a *cmdutil.App, id string) error {
 			return err
 		}
 
-		// Terminals show the first wording. Scripts get the second (Released), which must not change.
-		message := wording.Reworded("Took over invite %s.", "took over invite %s", id)
+		what := "took over invite " + id
 		if already {
-			message = wording.Reworded(
-				"No change: invite %s is yours.",
-				"already_so: invite %s is yours", id)
+			what = fmt.Sprintf("already_so: invite %s is yours", id)
 		}
-		return a.PrintResult(map[string]any{"what": message.Released, "already": already, "invite": info}, "%s", a.ForStdout(message))
+		return a.PrintResult(map[string]any{"what": what, "already": already, "invite": info}, "%s", cmdutil.FormatWhat(a, what))
 	})
 }
 

@@ -70,7 +70,7 @@ var changeRewrites = []struct {
 
 // pastTenseVerbPattern matches the first word of those change descriptions that may be capitalized. Others may start
 // with a username, which must keep its spelling.
-var pastTenseVerbPattern = regexp.MustCompile(`^(suspended|revoked|archived|purged|the) `)
+var pastTenseVerbPattern = regexp.MustCompile(`^(suspended|revoked|archived|purged|withdrew|took|the) `)
 
 // describeChange rewords the description of a change (bus.Change.What), whose form is fixed for scripts, as a sentence
 // for a terminal. The first matching pattern in changeRewrites supplies the wording.
@@ -86,6 +86,15 @@ func describeChange(what string) string {
 		return strings.ToUpper(what[:1]) + what[1:]
 	}
 	return what
+}
+
+// FormatWhat formats the description of a change (see bus.Change.What) for stdout: as a sentence at a terminal, and
+// otherwise unchanged.
+func FormatWhat(a *App, what string) string {
+	if !a.IsPretty() {
+		return what
+	}
+	return describeChange(what) + "."
 }
 
 // PrintChange prints the result of a change that the cluster has confirmed: as a sentence at a terminal, and otherwise

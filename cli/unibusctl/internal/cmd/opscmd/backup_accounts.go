@@ -16,7 +16,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
-	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/appstream"
 )
 
@@ -165,7 +164,7 @@ func listSavedStreams(a *cmdutil.App, accounts []*backup.AccountContents) {
 // operator still has to restore or check.
 func printRestoredStreams(a *cmdutil.App, report backup.Report) {
 	for _, s := range report.Streams {
-		a.Printf("%s", a.ForStdout(describeRestoredStream(s, report.DryRun)))
+		a.Printf("%s", describeRestoredStream(s, report.DryRun))
 		for _, c := range s.MissingConsumers {
 			a.WarnAlways("account %s: stream %s lacks the consumer %s, whose next message was %d when the backup was taken. To "+
 				"recreate the consumer at that position, run this as a user of the account:",
@@ -196,17 +195,15 @@ func printRestoredStreams(a *cmdutil.App, report backup.Report) {
 }
 
 // describeRestoredStream returns the line that reports a restore's result for one stream.
-func describeRestoredStream(s *backup.StreamReport, isDryRun bool) wording.Text {
+func describeRestoredStream(s *backup.StreamReport, isDryRun bool) string {
 	result := describeStreamResult(s, isDryRun)
 	if s.Action != backup.ActionSame {
-		return wording.Textf("%s %s", describeStream(s.Account, s.StreamContents), result)
+		return fmt.Sprintf("%s %s", describeStream(s.Account, s.StreamContents), result)
 	}
 
-	// The stream already existed with the same contents. The first wording is for terminals, and also says what was
-	// compared. The second is for scripts.
-	return wording.Reworded(
-		"account %s: stream %s: its %d messages are %[5]s. Compared: each message, and the names of %[4]d consumers",
-		"account %s: stream %s: %d messages, %d consumers %s", s.Account, s.Stream, s.Messages, s.Consumers, result)
+	// The stream already existed with the same contents, so say what was compared.
+	return fmt.Sprintf("account %s: stream %s: its %d messages are %s. Compared: each message, and the names of %d consumers",
+		s.Account, s.Stream, s.Messages, result, s.Consumers)
 }
 
 // describeStreamResult says what a restore did with a stream, such as "written as COPY, read back" or "skipped:

@@ -51,7 +51,7 @@ func backupNowCommand(a *cmdutil.App) *cli.Command {
 			if err != nil {
 				return err
 			}
-			return a.PrintResult(result, "%s", a.ForStdout(result.describe()))
+			return a.PrintResult(result, "%s", result.describe())
 		},
 	}
 }
@@ -71,9 +71,9 @@ type verifiedBackup struct {
 }
 
 // describe returns a one-line summary of the backups that were made, and of how far they were verified.
-func (v verifiedBackups) describe() wording.Text {
+func (v verifiedBackups) describe() string {
 	if len(v.Backups) == 0 {
-		return wording.Textf("made no full backup, because BACKUP_NODES names other nodes")
+		return "made no full backup, because BACKUP_NODES names other nodes"
 	}
 
 	verb := "made"
@@ -85,13 +85,12 @@ func (v verifiedBackups) describe() wording.Text {
 
 	switch {
 	case v.ReadBack:
-		return wording.Textf("%s; copied off the site, read back and compared", summary)
+		return fmt.Sprintf("%s; copied off the site, read back and compared", summary)
 	case v.Offsite:
-		// The first wording is for terminals. Scripts get the second, which they may already match.
-		return wording.Reworded("%s; your upload command succeeded, but nothing was read back from the "+
-			"destination to verify the copy", "%s; copied off the site", summary)
+		return fmt.Sprintf("%s; your upload command succeeded, but nothing was read back from the "+
+			"destination to verify the copy", summary)
 	}
-	return wording.Textf("%s; it stays on the site", summary)
+	return fmt.Sprintf("%s; it stays on the site", summary)
 }
 
 // makeVerifiedBackup makes each node, or those in files.Only, run its scheduled backups and uploads immediately, and

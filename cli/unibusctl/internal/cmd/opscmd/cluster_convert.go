@@ -92,6 +92,6 @@ func runClusterConvert(ctx context.Context, a *cmdutil.App, busSeed string) erro
 	}
 
 	// ReleasedCount formats a number with its noun, such as "3 rooms".
-	return a.Reportf("converted %s, %s and %s. Next: unibusctl cluster wait",
-		wording.ReleasedCount(result.Rooms, "room"), wording.ReleasedCount(result.Members, "member"), wording.ReleasedCount(result.Messages, "message"))
+	return a.Printf("converted %s, %s and %s. Next: unibusctl cluster wait",
+		wording.Pluralize(result.Rooms, "room"), wording.Pluralize(result.Members, "member"), wording.Pluralize(result.Messages, "message"))
 }

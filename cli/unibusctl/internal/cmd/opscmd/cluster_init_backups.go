@@ -91,6 +91,6 @@ func (c *clusterInit) makeFirstBackup(ctx context.Context) error {
 			"apply the change before retrying: unibusctl cluster apply", c.files.Inventory)
 		return err
 	}
-	c.app.Infof("%s", result.describe().Current()) // the current wording, as for a terminal
+	c.app.Infof("%s", result.describe())
 	return nil
 }

@@ -399,8 +399,8 @@ func printRepair(a *cmdutil.App, repair backup.Repair) error {
 	}
 
 	// The stream was recreated. ReleasedCount formats a number with its noun, such as "3 messages".
-	err := a.Reportf("made %s again: %s, sequences %d to %d, three replicas current, takes writes, in %d ms",
-		repair.Stream, wording.ReleasedCount(repair.Restored.Messages, "message"), repair.Restored.FirstSeq, repair.Restored.LastSeq, repair.ElapsedMS)
+	err := a.Printf("made %s again: %s, sequences %d to %d, three replicas current, takes writes, in %d ms",
+		repair.Stream, wording.Pluralize(repair.Restored.Messages, "message"), repair.Restored.FirstSeq, repair.Restored.LastSeq, repair.ElapsedMS)
 	if repair.Copy == "" { // it was recreated with --empty, so its data must come from a backup
 		a.Infof("Next: unibusctl --direct restore FILE --merge")
 		return err

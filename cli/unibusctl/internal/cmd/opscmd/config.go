@@ -298,7 +298,7 @@ func configCheckCommand(a *cmdutil.App) *cli.Command {
 
 			if !a.JSON {
 				for _, f := range findings {
-					a.Reportf("%s", f.Text())
+					a.Printf("%s", f)
 				}
 			}
 			if severity == term.OK && o.Inventory == nil && !a.JSON {

@@ -18,7 +18,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 func PKICommand(a *cmdutil.App) *cli.Command {
@@ -291,7 +290,7 @@ func pkiVerifyCommand(a *cmdutil.App) *cli.Command {
 
 			if !a.JSON {
 				for _, f := range report.Findings {
-					a.Reportf("%s", formatPKIFinding(f))
+					a.Printf("%s", formatPKIFinding(f))
 				}
 			}
 			if severity == term.OK && inv == nil && !a.JSON {
@@ -308,8 +307,8 @@ func pkiVerifyCommand(a *cmdutil.App) *cli.Command {
 }
 
 // formatPKIFinding formats a finding as "FILE: PROBLEM: FIX" for the pki commands, where FIX is the next command to run.
-func formatPKIFinding(f term.Finding) wording.Text {
-	return wording.Textf("%s: %s: %s", f.File, f.ProblemText(), f.Fix)
+func formatPKIFinding(f term.Finding) string {
+	return fmt.Sprintf("%s: %s: %s", f.File, f.Problem, f.Fix)
 }
 
 type pkiStatusOptions struct {
@@ -403,7 +402,7 @@ func runPKIStatus(ctx context.Context, a *cmdutil.App, o pkiStatusOptions) error
 	if err := printCertificates(&a.Console, severity, rows); err != nil {
 		return err
 	}
-	return new(term.NewCheckResult(severity, wording.Textf("PKI %s - %s", strings.ToUpper(severity.String()), pki.Summary(rows, severity))))
+	return new(term.NewCheckResult(severity, fmt.Sprintf("PKI %s - %s", strings.ToUpper(severity.String()), pki.Summary(rows, severity))))
 }
 
 // printCertificates prints a table of certificates. severity is the overall status, for the JSON output.
@@ -412,7 +411,7 @@ func printCertificates(c *term.Console, severity term.Severity, rows []pki.CertS
 	return term.PrintRows(c, map[string]any{"status": severity, "certificates": rows}, rows, header, func(cert pki.CertStatus) table.Row {
 		state := cert.Severity.String()
 		if cert.Note != "" {
-			state += ": " + c.ForStdout(cert.NoteText())
+			state += ": " + cert.Note
 		}
 		expires, timeLeft := "", ""
 		if len(cert.TrustedCAs) > 0 {

@@ -99,11 +99,11 @@ func printRekeyResult(a *cmdutil.App, result client.RekeyResult) error {
 		return a.Print(result, nil)
 	}
 	if result.Already {
-		a.Reportf("already_so: room %s needs no other key; epoch %d, %s", result.Room, result.Epoch, wording.ReleasedCount(result.Members, "member"))
+		a.Printf("already_so: room %s needs no other key; epoch %d, %s", result.Room, result.Epoch, wording.Pluralize(result.Members, "member"))
 		return nil
 	}
 
-	a.Reportf("room %s has epoch %d, of %s", result.Room, result.Epoch, wording.ReleasedCount(result.Members, "member"))
+	a.Printf("room %s has epoch %d, of %s", result.Room, result.Epoch, wording.Pluralize(result.Members, "member"))
 	for _, change := range result.Changes {
 		switch {
 		case change.Was == "":

@@ -112,11 +112,9 @@ func runClusterCheck(ctx context.Context, a *cmdutil.App, o clusterCheckOptions)
 		}
 	}
 
-	// A cluster on this machine needs other commands than a deployed one, so adapt those that the line suggests. The
-	// line has two wordings: Line for scripts, and Reworded for terminals.
+	// A cluster on this machine needs other commands than a deployed one, so adapt those that the line suggests.
 	rewriteHints := cmdutil.NewHintRewriter(a)
 	result.Line = rewriteHints("" /* no particular node */, result.Line)
-	result.Reworded = rewriteHints("" /* no particular node */, result.Reworded)
 
 	// The line of a deep check may say OK although the nodes report problems, so print those afterwards.
 	if !a.JSON {

@@ -194,10 +194,8 @@ func runConnKick(ctx context.Context, a *cmdutil.App, o connKickOptions) error {
 			}
 		}
 
-		// The plan has two wordings: "1 connection" for a terminal, and "1 connections", as in earlier releases, for
-		// scripts. ForStdout picks one.
-		plan := wording.Textf("close %s of %s", wording.ReleasedCount(len(details), "connection"), o.user)
-		if err := a.PrintPlan(a.ForStdout(plan), details...); err != nil {
+		plan := fmt.Sprintf("close %s of %s", wording.Pluralize(len(details), "connection"), o.user)
+		if err := a.PrintPlan(plan, details...); err != nil {
 			return err
 		}
 		return checkAllServersResponded(list)

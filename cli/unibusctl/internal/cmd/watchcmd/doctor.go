@@ -142,11 +142,9 @@ func runDoctor(ctx context.Context, a *cmdutil.App, o doctor.Options, inventoryP
 	}
 
 	// A cluster on this machine needs other commands than a deployed one, so adapt those that the checks suggest.
-	// Reworded is the terminal's version of Detail.
 	rewriteHints := cmdutil.NewHintRewriter(a)
 	for i, c := range diagnosis.Checks {
 		diagnosis.Checks[i].Detail = rewriteHints(c.Node, c.Detail)
-		diagnosis.Checks[i].Reworded = rewriteHints(c.Node, c.Reworded)
 		diagnosis.Checks[i].Hint = rewriteHints(c.Node, c.Hint)
 	}
 	if note := nodes.ExtraNodesNote(diagnosis.Nodes); note != "" && !a.JSON {
@@ -193,7 +191,7 @@ func printAllDoctorChecks(a *cmdutil.App, report doctor.Report, conditions []nod
 			if c.Status != term.OK {
 				guaranteeLabel = cmdutil.LabelForOutput(a, "not proven", "not verified")
 			}
-			detail := a.ForStdoutQuotingNodes(c.DetailText())
+			detail := c.Detail
 			line := fmt.Sprintf("%-7s %-8s %-17s %s (%s: %s)", statusWords[c.Status], c.Node, c.Name, detail, guaranteeLabel, c.Guarantee)
 			if c.Hint != "" {
 				line += "; next: " + c.Hint

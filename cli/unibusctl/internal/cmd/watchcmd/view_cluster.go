@@ -115,7 +115,7 @@ func reportIfNotServing(a *cmdutil.App, verdict nodes.Verdict, health []nodes.He
 		detail = "; " + verdict.Headline()
 		hint = suggestCommands(a, verdict, health)[0]
 	}
-	return bus.E(bus.Unavailable, "%w%s", verdict.DescribeReady().Err(), detail).WithHint("%s", bus.ShellLiteral(hint))
+	return bus.E(bus.Unavailable, "%s%s", verdict.DescribeReady(), detail).WithHint("%s", bus.ShellLiteral(hint))
 }
 
 // clusterSummary says in a sentence or two what the verdict means for users. attention may be nil.

@@ -83,7 +83,7 @@ func showFailedChecks(a *cmdutil.App, failed []doctor.Check, withRemedies bool) 
 		}
 
 		statusWord := map[term.Severity]string{term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}[first.Status]
-		err = errors.Join(err, a.PrintWrapped("%s %s %s: %s", statusWord, first.Node, name, a.ForStdoutQuotingNodes(first.DetailText())))
+		err = errors.Join(err, a.PrintWrapped("%s %s %s: %s", statusWord, first.Node, name, first.Detail))
 
 		nextHasSameHint := len(failed) > 0 && failed[0].Hint == first.Hint
 		if withRemedies && first.Hint != "" && !nextHasSameHint {

@@ -15,7 +15,6 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/applimit"
 	"unibus.internal/internal/jsapi"
 	"unibus.internal/internal/sites"
@@ -52,7 +51,6 @@ type StreamReport struct {
 
 	MissingConsumers []MissingConsumer `json:"missing_consumers,omitempty" doc:"For a stream that already exists, the consumers that are in the backup but not in the cluster."`
 
-	reworded            string // Reason as a terminal shows it, if Action is ActionFail
 	saved               *savedStream
 	sources             []streamio.SourcePosition
 	maxPayload          int    // the servers' max_payload
@@ -196,7 +194,6 @@ func (r *StreamReport) fail(err error) {
 	r.Action = ActionFail
 	r.Verified = false
 	r.Reason = withHint(err)
-	r.reworded = strings.Replace(r.Reason, err.Error(), wording.ErrorText(err).Current(), 1)
 }
 
 func (r *StreamReport) skip(format string, args ...any) {
@@ -371,9 +368,8 @@ func (r Report) StreamsError() error {
 	}
 
 	first := failed[0]
-	reason := wording.Text{Released: first.Reason, Reworded: first.reworded} // the reason in its wording for scripts and for terminals
-	return bus.E(bus.Unavailable, "%d application streams were not restored; the first is %s in account %s: %w",
-		len(failed), first.Stream, first.Account, reason.Err()).
+	return bus.E(bus.Unavailable, "%d application streams were not restored; the first is %s in account %s: %s",
+		len(failed), first.Stream, first.Account, first.Reason).
 		WithHint("stop the applications that use these streams, fix the cause, and repeat the restore with --account %s --replace-empty",
 			first.Account)
 }

@@ -233,9 +233,7 @@ func (j *streamJob) readBack(ctx context.Context) error {
 	case removesMessages:
 		j.Reason = describeRemoved(missing)
 	default:
-		// Reworded takes the wording for terminals, and then the older wording that scripts rely on.
-		return wording.Reworded("the restored stream is missing %d of the backup's %d messages",
-			"it lacks %d of the backup's %d messages", missing, j.Messages).Err()
+		return fmt.Errorf("the restored stream is missing %d of the backup's %d messages", missing, j.Messages)
 	}
 	return nil
 }

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -179,9 +178,7 @@ func (w *Writer) CheckPositions(existing []jsapi.ConsumerInfo) error {
 	for _, want := range w.Consumers {
 		i := slices.IndexFunc(existing, func(c jsapi.ConsumerInfo) bool { return c.Name == want.Name })
 		if i < 0 {
-			// Reworded takes the message's wording for terminals, and then the older wording that scripts rely on.
-			return wording.Reworded("consumer %s is missing from the new copy of the stream",
-				"the copy lacks its consumer %s", want.Name).Err()
+			return fmt.Errorf("consumer %s is missing from the new copy of the stream", want.Name)
 		}
 
 		// The delivery count must match too, unless a mirror or source reads from the consumer: the server restarts
@@ -189,9 +186,8 @@ func (w *Writer) CheckPositions(existing []jsapi.ConsumerInfo) error {
 		got, planned := existing[i], w.plannedStates[want.Name].Delivered
 		hasSameDeliveries := got.Delivered.Consumer == planned.Consumer || want.feedsMirrorOrSource()
 		if !hasSameDeliveries || !w.isAtPlannedPosition(got.Name, got.Position) {
-			return wording.Reworded("consumer %s is at message %d in the new copy of the stream, but should be at message %d",
-				"its consumer %s is at message %d in the copy, and should be at %d",
-				got.Name, got.Delivered.Stream, planned.Stream).Err()
+			return fmt.Errorf("consumer %s is at message %d in the new copy of the stream, but should be at message %d",
+				got.Name, got.Delivered.Stream, planned.Stream)
 		}
 	}
 	return nil

@@ -3,6 +3,7 @@ package streamio
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -31,8 +32,7 @@ const (
 	minPollInterval = 50 * time.Millisecond
 )
 
-var errCopyUnfinished = wording.Reworded("the stream's new replicas have stopped copying messages from the leader",
-	"its other replicas have stopped copying it").Err()
+var errCopyUnfinished = errors.New("the stream's new replicas have stopped copying messages from the leader")
 
 // pollLeaderUntil waits for a condition while followers copy the stream. It polls the stream's leader until check
 // accepts the stream's info, and returns that info. If the followers make no progress for CopyStallTimeout, it gives up

@@ -10,7 +10,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/longwork"
-	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/jsapi"
 )
 
@@ -127,8 +126,7 @@ func (c *Client) DeleteStream(ctx context.Context, name string) error {
 	return Retry(ctx, LeaderTimeout, func() error {
 		isListed, err := c.isListed(ctx, name)
 		if isListed {
-			return wording.Reworded("the existing stream with this name could not be deleted",
-				"cannot delete the stream that is there").Err()
+			return errors.New("the existing stream with this name could not be deleted")
 		}
 		return err
 	})

@@ -10,7 +10,6 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // WithAppReplicas combines verdict, which covers unibus's own streams, with the results for application streams, and
@@ -136,7 +135,5 @@ func (c AppComparison) evaluate() term.CheckResult {
 			first.Holder, c.Stream, "unibusctl help account-streams", discardCommand))
 	}
 
-	return term.NewCheckResult(term.Critical, wording.Reworded(
-		"CRITICAL: do not replace any replica of %s, because it may have the last copy; make a backup now: %s",
-		"CRITICAL: replace no replica of %s, because it may have the last copy; make a backup now: %s", c.Stream, first.Found))
+	return term.NewCheckResult(term.Critical, fmt.Sprintf("CRITICAL: do not replace any replica of %s, because it may have the last copy; make a backup now: %s", c.Stream, first.Found))
 }

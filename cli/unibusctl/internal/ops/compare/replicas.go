@@ -19,7 +19,6 @@ import (
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const (
@@ -240,11 +239,8 @@ func EvaluateReplicas(comparisons []replica.Comparison, err error) term.CheckRes
 	firstNode := func(byNode map[string]int) string { return slices.Sorted(maps.Keys(byNode))[0] }
 	switch {
 	case unattributedDamage != "":
-		// We can't tell which replica is right. This message has been reworded: a terminal gets the first text, and
-		// scripts keep the second.
-		return term.NewCheckResult(term.Critical, wording.Reworded(
-			"CRITICAL: do not empty any node, because it may have the last copy; make a backup now: %s",
-			"CRITICAL: empty no node, because it may have the last copy; make a backup now: %s", unattributedDamage))
+		// We can't tell which replica is right.
+		return term.NewCheckResult(term.Critical, fmt.Sprintf("CRITICAL: do not empty any node, because it may have the last copy; make a backup now: %s", unattributedDamage))
 	case len(damageByNode) > 1: // resyncing one node could copy the other's losses
 		return term.CheckResult{
 			Code: int(term.Critical),
@@ -278,8 +274,6 @@ func EvaluateReplicas(comparisons []replica.Comparison, err error) term.CheckRes
 func evaluateLag(lags []replica.Difference) term.CheckResult {
 	// Prefer a difference that identifies its node: an empty Node sorts lowest.
 	example := slices.MaxFunc(lags, func(a, b replica.Difference) int { return cmp.Compare(a.Node, b.Node) })
-	return term.NewCheckResult(term.Warning, wording.Reworded(
-		"WARNING: %s lags behind in %s, which need not mean damage; check again: unibusctl cluster check --deep",
-		"WARNING: %s lags behind in %s, which proves no damage; ask again: unibusctl cluster check --deep",
+	return term.NewCheckResult(term.Warning, fmt.Sprintf("WARNING: %s lags behind in %s, which need not mean damage; check again: unibusctl cluster check --deep",
 		cmp.Or(example.Node, "a replica"), example.Stream))
 }

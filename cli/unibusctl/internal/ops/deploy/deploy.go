@@ -294,8 +294,7 @@ func (d *deployment) checkFiles(ctx context.Context, h *host, inv *inventory.Inv
 				d.Infof("WARNING: the configuration of node %s could not be fully checked: %s", h.Name, finding.Problem)
 			}
 		case term.Critical:
-			// Current is the finding's wording for people.
-			return bus.E(bus.Invalid, "the configuration of node %s would not work: %s", h.Name, finding.Text().Current()).
+			return bus.E(bus.Invalid, "the configuration of node %s would not work: %s", h.Name, finding).
 				WithHint("correct it, then: unibusctl config render ... --node %s and config check", h.Name)
 		}
 	}

@@ -22,7 +22,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/probe"
 )
 
@@ -44,12 +43,6 @@ type Check struct {
 	Hint      string        `json:"next" doc:"A command that helps to fix the problem."`
 	TimedOut  bool          `json:"timed_out,omitempty"`
 	IsSilent  bool          `json:"-"` // the node's NATS server or API didn't respond
-	Reworded  string        `json:"-"` // if set, a terminal shows it in place of Detail
-}
-
-// DetailText returns the detail in both wordings: the released one that scripts may match, and the one for terminals.
-func (c Check) DetailText() wording.Text {
-	return wording.Text{Released: c.Detail, Reworded: c.Reworded}
 }
 
 // guaranteesByCheck maps each kind of check to the guarantee that it verifies. Every check needs an entry here.
@@ -189,16 +182,12 @@ type targetNode struct {
 	offersWebSocket       chan bool       // gets one value, from checkAPI
 }
 
+// addCheck records the result of a check. hint is dropped if the check is OK.
 func (c *checker) addCheck(severity term.Severity, node, check, hint, format string, args ...any) {
-	c.addRewordedCheck(severity, node, check, hint, wording.Textf(format, args...))
-}
-
-// addRewordedCheck records the result of a check whose detail may have two wordings. hint is dropped if the check is OK.
-func (c *checker) addRewordedCheck(severity term.Severity, node, check, hint string, detail wording.Text) {
 	if severity == term.OK {
 		hint = ""
 	}
-	c.add(Check{Status: severity, Node: node, Name: check, Detail: detail.Released, Reworded: detail.Reworded, Hint: hint})
+	c.add(Check{Status: severity, Node: node, Name: check, Detail: fmt.Sprintf(format, args...), Hint: hint})
 }
 
 // add records a check, after filling in its guarantee and reducing its detail to one line.
@@ -206,7 +195,6 @@ func (c *checker) add(check Check) {
 	kind, _, _ := strings.Cut(check.Name, " ") // a name can have an argument, as in "bucket KV_UNIBUS_users"
 	check.Guarantee = guaranteesByCheck()[kind]
 	check.Detail = term.OneLine(check.Detail)
-	check.Reworded = term.OneLine(check.Reworded)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.checks = append(c.checks, check)
@@ -294,18 +282,14 @@ func (c *checker) runChecks(ctx context.Context) {
 		if bus.CodeOf(err) == bus.Unavailable && !nodes.IsTimeout(err) {
 			hint += "; " + nodes.SlowLinkHint
 		}
-		c.addError(term.Critical, "cluster", "store", hint, wording.Reworded(
-			"cannot confirm that the control-plane state is current",
-			"the state cannot be proven current").Wrap(err))
+		c.addError(term.Critical, "cluster", "store", hint, fmt.Errorf("cannot confirm that the control-plane state is current: %w", err))
 		return
 	}
 	defer live.Close()
 
-	// Connecting has made a test write. Reworded takes one message in two wordings: the first for terminals, and the
-	// older one that scripts rely on.
-	c.addRewordedCheck(term.OK, "cluster", "store", "", wording.Reworded(
-		"a test write was stored by a quorum",
-		"a barrier was stored by a quorum"))
+	// Connecting has made a test write.
+	c.addCheck(term.OK, "cluster", "store", "",
+		"a test write was stored by a quorum")
 	c.checkRecords(live)
 
 	// These checks use live, so wait for them before the deferred Close.
@@ -320,9 +304,7 @@ func (c *checker) runChecks(ctx context.Context) {
 
 	// Group 3. The probes have their own connections, so they can go on after live is closed.
 	if err := c.registerProbeUsers(ctx, live, probes); err != nil {
-		c.addError(term.Unknown, "cluster", "probe", "unibusctl --direct user list", wording.Reworded(
-			"doctor cannot create its test users",
-			"the probe users cannot be prepared").Wrap(err))
+		c.addError(term.Unknown, "cluster", "probe", "unibusctl --direct user list", fmt.Errorf("doctor cannot create its test users: %w", err))
 		return
 	}
 	c.checkCalloutLeases(live.View.Holders())
@@ -376,7 +358,7 @@ func (c *checker) checkStreams(ctx context.Context) {
 		hint := bus.Command("unibusctl --direct cluster repair %s --dry-run", health.Stream)
 		err := writes[i].err
 		if err != nil {
-			err = wording.Reworded("accepts no writes", "takes no write").Wrap(err) // the first wording is for terminals, and the second for scripts
+			err = fmt.Errorf("accepts no writes: %w", err)
 		}
 		// The duration reveals a leader that is slow but reports no fault.
 		okDetail := fmt.Sprintf("a record was stored by a quorum in %d ms, led by %s", writes[i].took.Milliseconds(), health.Leader)
@@ -412,7 +394,7 @@ func (c *checker) checkStreamHealth(h stream.Health) {
 		hint = fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes %dMiB", h.Stream, limitMiB+min(limitMiB/4, maxGrowthMiB))
 		c.addCheck(term.Warning, "cluster", check, hint, "filled to %.0f %%; at 80 %% members can change nothing in it", 100*h.UsedFraction())
 	default:
-		c.addRewordedCheck(term.OK, "cluster", check, "", wording.Reworded("%s, settings correct", "%s, defined as it must be", summary))
+		c.addCheck(term.OK, "cluster", check, "", "%s, settings correct", summary)
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const (
@@ -47,10 +46,8 @@ func (c *checker) checkGrants(ctx context.Context, live *admin.Live) {
 	}
 	switch {
 	case len(violations) == 0:
-		// Reworded takes one message in two wordings: the first for terminals, and the older one that scripts rely on.
-		c.addRewordedCheck(term.OK, "cluster", "grants", "", wording.Reworded(
-			"no grant outlasts its creator's access",
-			"none outlasts the right of whoever made it"))
+		c.addCheck(term.OK, "cluster", "grants", "",
+			"no grant outlasts its creator's access")
 	case len(violations) > maxGrants:
 		c.addCheck(term.Warning, "cluster", "grants", "unibusctl doctor, after those above", "and %d more", len(violations)-maxGrants)
 	}

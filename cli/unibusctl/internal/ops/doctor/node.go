@@ -93,9 +93,7 @@ func (c *checker) tryHandshake(ctx context.Context, address string) error {
 	case ctx.Err() != nil:
 		return fmt.Errorf("no TLS handshake: %w", err)
 	default:
-		return wording.Reworded(
-			"its certificate is not trusted by --ca",
-			"its certificate is not good for --ca").Wrap(err)
+		return fmt.Errorf("its certificate is not trusted by --ca: %w", err)
 	}
 }
 
@@ -180,11 +178,10 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 	c.health = append(c.health, health)
 	c.mu.Unlock()
 
-	// Classify the response, the worst case first. Every case is Critical unless it says otherwise. Reworded takes one
-	// message in two wordings: the first for terminals, and the older one that scripts rely on.
+	// Classify the response, the worst case first. Every case is Critical unless it says otherwise.
 	severity := term.Critical
 	hint := "unibusctl cluster status"
-	var detail wording.Text
+	var detail string
 	switch {
 	case !health.Reached:
 		// Wrapping errNoResponse marks the node as silent in the report.
@@ -198,22 +195,22 @@ func (c *checker) checkMembership(ctx context.Context, n *targetNode) (isReady b
 		c.addError(severity, n.name, "membership", "systemctl status unibus-membership, on the node", err)
 		return false
 	case n.inventoryEntry != nil && health.Node != n.name: // the wrong node is at this address
-		detail = wording.Textf("another node answers there: %s", wording.Quote(health.Node))
+		detail = fmt.Sprintf("another node answers there: %s", wording.Quote(health.Node))
 	case !health.Ready:
-		detail = wording.Reworded("is not ready: %s", "may not serve: %s", health.Error)
+		detail = fmt.Sprintf("is not ready: %s", health.Error)
 	case health.Status != "ok": // the node has a fault, so a rollout must not take another node down now
-		detail = wording.Reworded("is serving despite a fault: %s", "serves in spite of a fault: %s", health.Error)
+		detail = fmt.Sprintf("is serving despite a fault: %s", health.Error)
 	case health.UnavailableStreams > 0: // the node is fine, but some streams have too few working replicas
-		detail = wording.Textf("serves, but %s", health.Error)
+		detail = fmt.Sprintf("serves, but %s", health.Error)
 	case health.Error != "": // a lesser problem
 		severity = term.Warning
-		detail = wording.Textf("serves, but %s", health.Error)
+		detail = fmt.Sprintf("serves, but %s", health.Error)
 	default:
 		severity = term.OK
-		detail = wording.Textf("healthz 200, %s", health.Version)
+		detail = fmt.Sprintf("healthz 200, %s", health.Version)
 	}
 
-	c.addRewordedCheck(severity, n.name, "membership", hint, detail)
+	c.addCheck(severity, n.name, "membership", hint, "%s", detail)
 	c.checkClock(ctx, n, health, offset)
 	return health.Ready
 }
@@ -235,7 +232,7 @@ func (c *checker) checkCertificate(ctx context.Context, n *targetNode, check str
 	hint := nodes.RenewCommand(n.name)
 	status := pki.PortCertStatus(presented, c.Now())
 	if status.Severity != term.OK {
-		c.addRewordedCheck(status.Severity, n.name, check, hint, status.NoteText())
+		c.addCheck(status.Severity, n.name, check, hint, "%s", status.Note)
 		return
 	}
 
@@ -274,34 +271,32 @@ func (c *checker) addRouteError(n *targetNode, check string, err error) {
 //   - if doctor runs on the node, the server's certificate for clients, which is from the client CA rather than the
 //     route CA.
 func (c *checker) checkRouteTLS(ctx context.Context, n *targetNode, port remote.Port) {
-	// attempts maps a label, for the error message, to the certificate to present. A label is a wording.Text, which can
-	// have two wordings: one for terminals, and an older one (Released) that scripts rely on.
-	attempts := map[wording.Text][]tls.Certificate{wording.Textf("no certificate"): nil}
+	// attempts maps a label, for the error message, to the certificate to present.
+	attempts := map[string][]tls.Certificate{"no certificate": nil}
 	if foreignCA, err := (pki.Issuer{Now: c.Now(), Rand: rand.Reader}).NewCA(pki.ClusterCA); err == nil {
 		// Make up a CA, and present its own self-signed certificate.
-		attempts[wording.Reworded("a certificate of another CA", "a certificate of another authority")] = []tls.Certificate{{Certificate: [][]byte{foreignCA.Cert.Raw}, PrivateKey: foreignCA.Key}}
+		attempts["a certificate of another CA"] = []tls.Certificate{{Certificate: [][]byte{foreignCA.Cert.Raw}, PrivateKey: foreignCA.Key}}
 	}
 	if c.Etc != "" && c.Node == n.name {
 		tlsDir := pki.LeafDir(filepath.Join(c.Etc, "tls"))
 		if pair, err := tls.LoadX509KeyPair(tlsDir.Cert(pki.ServerLeaf), tlsDir.Key(pki.ServerLeaf)); err == nil {
-			attempts[wording.Textf("a certificate of the client CA")] = []tls.Certificate{pair}
+			attempts["a certificate of the client CA"] = []tls.Certificate{pair}
 		}
 	}
 
 	// Try them all. Sorting the labels makes the reported error the same in every run.
-	labels := slices.SortedFunc(maps.Keys(attempts), func(x, y wording.Text) int { return strings.Compare(x.Released, y.Released) })
-	_, err := nodes.MapConcurrently(labels, func(label wording.Text) (_ struct{}, err error) {
+	labels := slices.Sorted(maps.Keys(attempts))
+	_, err := nodes.MapConcurrently(labels, func(label string) (_ struct{}, err error) {
 		if err = c.tryRoute(ctx, port, attempts[label]); err != nil {
-			err = wording.Textf("with %s", label).Wrap(err)
+			err = fmt.Errorf("with %s: %w", label, err)
 		}
 		return struct{}{}, err
 	})
 
 	switch {
 	case err == nil:
-		c.addRewordedCheck(term.OK, n.name, "route.tls", "", wording.Reworded(
-			"TLS only, and %d unauthenticated routes refused",
-			"TLS only, and %d strangers refused", len(attempts)))
+		c.addCheck(term.OK, n.name, "route.tls", "",
+			"TLS only, and %d unauthenticated routes refused", len(attempts))
 	case errors.As(err, new(violationError)): // the server accepted a route
 		c.addError(term.Critical, n.name, "route.tls",
 			"unibusctl config check --dir /etc/unibus, on the node: cluster { tls { verify: true } }", err)
@@ -349,9 +344,7 @@ func (c *checker) tryRoute(ctx context.Context, port remote.Port, certs []tls.Ce
 	if _, err := tlsConn.Read(make([]byte, 1)); err != nil {
 		return ignoreRejection(err)
 	}
-	return violationError{wording.Reworded(
-		"the server accepted the connection, which it must refuse",
-		"ADMITTED: the server continued the connection").Err()}
+	return violationError{errors.New("the server accepted the connection, which it must refuse")}
 }
 
 // ignoreRejection returns nil if err means that the server rejected a connection, which it does by closing it
@@ -426,9 +419,7 @@ func (c *checker) checkLoopback(ctx context.Context, n *targetNode) {
 		return
 	}
 	if len(exposed) == 0 {
-		c.addRewordedCheck(term.OK, n.name, "monitor.loopback", "", wording.Reworded(
-			"not reachable from other machines",
-			"not to be reached from outside"))
+		c.addCheck(term.OK, n.name, "monitor.loopback", "", "not reachable from other machines")
 		return
 	}
 

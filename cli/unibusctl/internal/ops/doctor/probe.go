@@ -22,7 +22,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/selftest"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 const (
@@ -133,30 +132,29 @@ func (c *checker) checkForwarders(ctx context.Context, live *admin.Live) {
 		return
 	}
 
-	var idle []wording.Text
+	var idle []string
 	for _, f := range forwarders {
 		if f.Is != bus.ForwarderActive { // Is holds the forwarder's status
-			idle = append(idle, wording.Textf("%s of %s in room %s %s", f.Name, f.Handle, f.Room, describeForwarderState(f.Is)))
+			idle = append(idle, fmt.Sprintf("%s of %s in room %s %s", f.Name, f.Handle, f.Room, describeForwarderState(f.Is)))
 		}
 	}
 
 	if len(idle) > 0 {
-		c.addCheck(term.Warning, "cluster", "forwards", "unibusctl room forwarders", "%s", wording.JoinTexts(idle, "; "))
+		c.addCheck(term.Warning, "cluster", "forwards", "unibusctl room forwarders", "%s", strings.Join(idle, "; "))
 		return
 	}
 
-	// The first wording is for terminals, and the second for scripts.
-	c.addRewordedCheck(term.OK, "cluster", "forwards", "", wording.Reworded("%d, all active", "%d, and all work", len(forwarders)))
+	c.addCheck(term.OK, "cluster", "forwards", "", "%d, all active", len(forwarders))
 }
 
-func describeForwarderState(state string) wording.Text {
+func describeForwarderState(state string) string {
 	switch state {
 	case bus.ForwarderStalled:
-		return wording.Reworded("is stalled", "is stuck")
+		return "is stalled"
 	case bus.ForwarderNoWorker:
-		return wording.Reworded("has no active worker", "is unheld")
+		return "has no active worker"
 	}
-	return wording.Textf("is %s", state)
+	return fmt.Sprintf("is %s", state)
 }
 
 // registerProbeUsers sets up what doctor needs for its test logins, and reuses whatever an earlier run has left. It
@@ -244,10 +242,7 @@ func (c *checker) registerProbeUsers(ctx context.Context, live *admin.Live, prob
 	slices.Sort(unresponsive)
 	unresponsive = slices.Compact(unresponsive)
 	if len(unresponsive) > 0 {
-		// Reworded takes one message in two wordings: the first for terminals, and the older one that scripts rely on.
-		err = wording.Reworded(
-			"access changes are delayed by %s",
-			"a change of access waits for %s", strings.Join(unresponsive, ", ")).Err()
+		err = fmt.Errorf("access changes are delayed by %s", strings.Join(unresponsive, ", "))
 	}
 	c.addOKOrError("cluster", "callouts", "systemctl status unibus-authcallout unibus-membership, on that node", // the hint if it fails
 		"every service with a lease acknowledged a change: "+results[0].Callouts+" callouts", err) // the text if it passes; Callouts is a count such as "3/3"
@@ -285,10 +280,8 @@ func (c *checker) checkCalloutLeases(holders []lease.Holder) {
 			continue
 		}
 
-		// This message has two wordings. A terminal shows the first, and scripts keep getting the older second one.
-		c.addRewordedCheck(term.Critical, n.name, "callout", "journalctl -u unibus-authcallout, on the node", wording.Reworded(
-			"the auth service of this node is down, or has no current list of users",
-			"no authcallout holds a lease on this node"))
+		c.addCheck(term.Critical, n.name, "callout", "journalctl -u unibus-authcallout, on the node",
+			"the auth service of this node is down, or has no current list of users")
 	}
 }
 
@@ -328,9 +321,7 @@ func (c *checker) runProbes(ctx context.Context, probes *probeSet) {
 func (c *checker) connectAs(url string, u probeUser) (*nats.Conn, error) {
 	nc, err := nats.Connect(url, c.natsOptions(nats.Nkey(u.key.NKey(), u.keyPair.Sign), nats.CustomInboxPrefix(bus.InboxPrefix(u.key)))...)
 	if err != nil {
-		return nil, wording.Reworded(
-			"doctor's test user cannot log in",
-			"the probe user is not admitted").Wrap(err)
+		return nil, fmt.Errorf("doctor's test user cannot log in: %w", err)
 	}
 	return nc, nil
 }
@@ -412,10 +403,7 @@ func (c *checker) tryPermissions(ctx context.Context, nc *nats.Conn, allowed, fo
 
 	rejections, err := sendProbes(ctx, nc, slices.Concat(allowed, forbidden))
 	if err != nil {
-		// Reworded takes one message in two wordings: the first for terminals, and the older one that scripts rely on.
-		return wording.Reworded(
-			"the permissions cannot be tested",
-			"the permissions cannot be tried").Wrap(err)
+		return fmt.Errorf("the permissions cannot be tested: %w", err)
 	}
 
 	var violations []string

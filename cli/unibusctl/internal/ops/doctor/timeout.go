@@ -8,7 +8,6 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // ApplyTimeLimit returns a context for the checks that is canceled after [Timeout], or after o.Reach.Timeout if that is
@@ -63,26 +62,22 @@ func (c *checker) addOKOrError(node, check, hint, okDetail string, err error) {
 // addError records a check that has failed with err. If the whole run is out of time, the check is recorded as unknown
 // instead, because a request that was cut short says nothing about the cluster.
 func (c *checker) addError(severity term.Severity, node, check, hint string, err error) {
-	result := Check{Status: severity, Node: node, Name: check, Hint: hint, IsSilent: errors.Is(err, errNoResponse)}
-	detail := wording.ErrorText(err)
+	result := Check{Status: severity, Node: node, Name: check, Detail: err.Error(), Hint: hint, IsSilent: errors.Is(err, errNoResponse)}
 
 	switch {
 	case errors.As(err, new(violationError)): // a wrong response counts, however late it is
 	case c.isOutOfTime():
 		result.Status = term.Unknown
 		result.IsSilent = false
-		detail = wording.Textf("no answer in time: the time limit of all checks has run out")
+		result.Detail = "no answer in time: the time limit of all checks has run out"
 		result.Hint = "a longer --timeout"
 		result.TimedOut = true
 	case nodes.IsTimeout(err):
 		// The request had its full time. Keep the severity, because this is what a frozen node looks like.
-		detail = wording.Textf("%s (no answer in time)", detail)
+		result.Detail += " (no answer in time)"
 		result.Hint += "; " + nodes.SlowLinkHint
 		result.TimedOut = true
 	}
 
-	// Scripts rely on the originally released wording, so it goes into Detail. Terminals show Reworded, if it is set.
-	result.Detail = detail.Released
-	result.Reworded = detail.Reworded
 	c.add(result)
 }

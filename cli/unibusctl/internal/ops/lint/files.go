@@ -157,8 +157,7 @@ func (l *linter) checkSeedFile(k nodeconf.Key, at confPos, effectIfMissing strin
 }
 
 // checkKeyInConfig checks that the nats-server configuration lists public, the public key of k, in the setting that
-// needs it. at is the position of k's seed file. Each finding has two wordings: the first for terminals, and the
-// second, which must not change, for scripts.
+// needs it. at is the position of k's seed file.
 func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 	switch k.Prefix {
 	case nkeys.PrefixByteAccount, nkeys.PrefixByteCurve:
@@ -166,9 +165,7 @@ func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 		v := l.setting(calloutPath + "." + k.Name)
 		valid := nkeys.IsValidPublicAccountKey(v.string()) || nkeys.IsValidPublicCurveKey(v.string())
 		if valid && v.text != public {
-			l.addFindingText(term.Critical, v.pos, wording.Reworded(
-				"auth_callout.%s is not the public key of %s: the server would reject every answer of the auth callout",
-				"auth_callout.%s is not the public key of %s: no answer of the callout would be believed",
+			l.addCritical(v.pos, fmt.Sprintf("auth_callout.%s is not the public key of %s: the server would reject every answer of the auth callout",
 				k.Name, at.file), hintRenderAgain)
 		}
 	default:
@@ -184,9 +181,7 @@ func (l *linter) checkKeyInConfig(k nodeconf.Key, at confPos, public string) {
 				return
 			}
 		}
-		l.addFindingText(term.Critical, at, wording.Reworded(
-			"its public key %s is not a user of account %s: the service cannot log in",
-			"its public key %s is no user of account %s: the service cannot log in",
+		l.addCritical(at, fmt.Sprintf("its public key %s is not a user of account %s: the service cannot log in",
 			public, account), hintRenderAgain)
 	}
 }

@@ -14,7 +14,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // mainConf is the path of the main configuration file in a node's directory.
@@ -53,17 +52,9 @@ type linter struct {
 	findings term.Findings
 }
 
+// addFinding records a finding. It redacts secrets and drops duplicates.
 func (l *linter) addFinding(s term.Severity, at confPos, problem, fix string) {
-	l.addFindingText(s, at, wording.Text{Released: problem}, fix)
-}
-
-// addFindingText records a finding whose problem may be worded differently for terminals and for scripts. It redacts
-// secrets and drops duplicates.
-func (l *linter) addFindingText(s term.Severity, at confPos, problem wording.Text, fix string) {
-	f := term.Finding{
-		File: at.file, Line: at.line, Severity: s, Fix: fix,
-		Problem: bus.RedactSecrets(problem.Released), Reworded: bus.RedactSecrets(problem.Reworded),
-	}
+	f := term.Finding{File: at.file, Line: at.line, Severity: s, Problem: bus.RedactSecrets(problem), Fix: fix}
 	if !slices.Contains(l.findings, f) {
 		l.findings = append(l.findings, f)
 	}

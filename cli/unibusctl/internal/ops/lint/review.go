@@ -82,7 +82,7 @@ func Review(ctx context.Context, c Change) (v Verdict) {
 
 	next.findings.Sort()
 	for _, f := range next.findings {
-		problem := withoutDirs.Replace(f.ProblemText().Current())
+		problem := withoutDirs.Replace(f.Problem)
 		switch {
 		case f.Severity == term.Unknown || !next.isAboutSettings(f):
 			v.Others = append(v.Others, f)

@@ -287,9 +287,6 @@ func accountsIn(root *confValue) (accounts []confField) {
 // checkAuthUsers checks auth_callout.auth_users, the list of users who bypass the auth callout. It must have exactly
 // the static users, which are those defined in the configuration's accounts. A service that is missing from it would be
 // sent to the callout, which denies it.
-//
-// Messages that use wording.Reworded have two wordings: the first for terminals, and the older one that scripts rely
-// on.
 func (l *linter) checkAuthUsers(staticUsers []staticUser) {
 	const path = calloutPath + ".auth_users"
 	authUsers := l.setting(path).list()
@@ -317,9 +314,7 @@ func (l *linter) checkAuthUsers(staticUsers []staticUser) {
 		isListed[entry.text] = true
 		switch hasThisKey := func(u staticUser) bool { return u.nkey == entry.text }; {
 		case !nkeys.IsValidPublicUserKey(entry.text):
-			l.addFindingText(term.Critical, entry.pos, wording.Reworded(
-				"auth_users lists %s, which is not a user's public key (U...)",
-				"auth_users lists %s, which is no user's public key (U...)",
+			l.addCritical(entry.pos, fmt.Sprintf("auth_users lists %s, which is not a user's public key (U...)",
 				wording.Quote(entry.text)), hintRenderAgain)
 		case !slices.ContainsFunc(staticUsers, hasThisKey):
 			l.addCritical(entry.pos, "auth_users lists "+entry.text+", which is in no account: nobody can connect with it",
@@ -330,9 +325,7 @@ func (l *linter) checkAuthUsers(staticUsers []staticUser) {
 	// Conversely, each static user must be in the list.
 	for _, u := range staticUsers {
 		if nkeys.IsValidPublicUserKey(u.nkey) && !isListed[u.nkey] {
-			l.addFindingText(term.Critical, u.pos, wording.Reworded(
-				"%s is not listed in auth_users: the auth callout would be asked for it, and refuse",
-				"%s is in no auth_users: the auth callout would be asked for it, and refuse",
+			l.addCritical(u.pos, fmt.Sprintf("%s is not listed in auth_users: the auth callout would be asked for it, and refuse",
 				u), "add its nkey to auth_callout.auth_users")
 		}
 	}
@@ -586,9 +579,7 @@ func (l *linter) checkRoutes() {
 
 	// Any remaining route leads to a host that isn't in the inventory.
 	for address := range routedPeers {
-		l.addFindingText(term.Critical, at, wording.Reworded(
-			"cluster.routes names %s, which is not a node of %s",
-			"cluster.routes names %s, which is no node of %s",
+		l.addCritical(at, fmt.Sprintf("cluster.routes names %s, which is not a node of %s",
 			address, l.inventory.Path), hintRenderAgain)
 	}
 }

@@ -18,7 +18,6 @@ import (
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // serverTimeout limits one run of nats-server, which normally takes milliseconds.
@@ -82,7 +81,7 @@ func (l *linter) validateReload(ctx context.Context, binary, file string) {
 	case err == nil:
 	case errors.As(err, &exitErr) && exitErr.ExitCode() == exitNeedsRestart:
 		reason, _, _ := strings.Cut(firstLine, ": old=") // the old and new values may be secrets
-		l.addFindingText(term.Warning, at, wording.Reworded("the server would refuse a reload: %s", "a reload is refused as a whole: %s", reason),
+		l.addFinding(term.Warning, at, fmt.Sprintf("the server would refuse a reload: %s", reason),
 			"restart the nodes one at a time: unibusctl cluster rollout restart")
 	default:
 		l.addFinding(term.Unknown, at, "a reload was not tried: "+cmp.Or(firstLine, err.Error()), "check the directory of --against by itself")

@@ -107,8 +107,6 @@ type Problem struct {
 	Runbook  string             `json:"runbook"`
 
 	IsOwnAnswer bool `json:"-"` // the problem repeats Health.Problem, from the node's own response
-
-	reworded string // if set, replaces String in a check's status line on a terminal
 }
 
 // String returns the problem's description, prefixed with the node's name if it concerns a single node. The description
@@ -215,7 +213,7 @@ func DescribeWait(health []Health, streams []StreamHealth, writes map[string]err
 	}
 
 	result := v.Check()
-	_, line, _ := strings.Cut(result.Text().Current(), ": ") // drop the "WARNING: " or similar prefix
+	_, line, _ := strings.Cut(result.Line, ": ") // drop the "WARNING: " or similar prefix
 	return line
 }
 
@@ -337,13 +335,11 @@ func (v Verdict) streamProblems(streams []StreamHealth, writeErrors map[string]e
 	}
 
 	for _, name := range slices.Sorted(maps.Keys(writeErrors)) {
-		what := wording.Reworded("stream %s accepts no writes: %v", "stream %s takes no write: %v", name, writeErrors[name]) // the current wording, and the released one that scripts rely on
 		problems = append(problems, Problem{
-			Kind:     ProblemBrokenStream,
-			Code:     condition.InternalStreamFails,
-			What:     what.Released,
-			reworded: what.Reworded,
-			Next:     bus.Command("unibusctl --direct cluster repair %s --dry-run", name),
+			Kind: ProblemBrokenStream,
+			Code: condition.InternalStreamFails,
+			What: fmt.Sprintf("stream %s accepts no writes: %v", name, writeErrors[name]),
+			Next: bus.Command("unibusctl --direct cluster repair %s --dry-run", name),
 		})
 	}
 	return problems

@@ -73,14 +73,12 @@ func (v Verdict) QuorumHint() string {
 }
 
 // DescribeReady says how many nodes are ready.
-func (v Verdict) DescribeReady() wording.Text {
-	return wording.Reworded("%d of %d nodes are ready", "%d of %d nodes may serve", v.Serving(), len(v.Nodes))
+func (v Verdict) DescribeReady() string {
+	return fmt.Sprintf("%d of %d nodes are ready", v.Serving(), len(v.Nodes))
 }
 
 // Check condenses the verdict into a Nagios exit code and a one-line status. The line has three sections: a headline
 // about the state of the cluster, the problems that the headline doesn't cover, and the advisories.
-//
-// Scripts parse the line, so the wording that they get must not change.
 func (v Verdict) Check() term.CheckResult {
 	brokenStreams := v.ProblemsOf(ProblemBrokenStream)
 
@@ -89,25 +87,24 @@ func (v Verdict) Check() term.CheckResult {
 	toList := v.additionalProblems()
 
 	// Choose the headline.
-	var parts []wording.Text
+	var parts []string
 	switch {
 	case v.State == Healthy:
 		parts = append(parts, v.DescribeReady())
 	case v.State == NoAnswer:
-		parts = append(parts, wording.Textf("no node answers: %s", v.describeMissing()))
+		parts = append(parts, fmt.Sprintf("no node answers: %s", v.describeMissing()))
 	case v.Serving() == 0:
-		// Terminals show the first wording. Scripts get the second.
-		parts = append(parts, wording.Reworded("no node is ready%s: %s", "no node may serve%s: %s", v.QuorumHint(), v.describeMissing()))
+		parts = append(parts, fmt.Sprintf("no node is ready%s: %s", v.QuorumHint(), v.describeMissing()))
 	case len(brokenStreams) > 0:
 		parts = append(parts, brokenStreams[0].withNext())
 
 		// The first broken stream stands for all of them. Every other kind of problem follows it.
 		toList = slices.DeleteFunc(slices.Clone(v.Problems), func(p Problem) bool { return p.Kind == ProblemBrokenStream })
 	case v.Outage != "":
-		parts = append(parts, wording.Textf("%s; next: %s", v.Outage, StatusCommand))
+		parts = append(parts, fmt.Sprintf("%s; next: %s", v.Outage, StatusCommand))
 		toList = v.Problems // this headline covers none of them
 	case len(v.Missing()) > 0:
-		parts = append(parts, wording.Textf("%s: %s", v.DescribeReady(), v.describeMissing()))
+		parts = append(parts, fmt.Sprintf("%s: %s", v.DescribeReady(), v.describeMissing()))
 	default: // there is no headline
 		toList = v.Problems
 	}
@@ -117,14 +114,14 @@ func (v Verdict) Check() term.CheckResult {
 		parts = append(parts, p.withNext())
 	}
 	if omitted := len(toList) - len(listed); omitted > 0 {
-		parts = append(parts, wording.Textf("and %d more", omitted))
+		parts = append(parts, fmt.Sprintf("and %d more", omitted))
 	}
 	for _, p := range v.Advisories {
-		parts = append(parts, wording.Textf("advisory: %s", p.withNext()))
+		parts = append(parts, fmt.Sprintf("advisory: %s", p.withNext()))
 	}
 
 	severity := v.State.Severity()
-	return term.NewCheckResult(severity, wording.Textf("%s: %s", strings.ToUpper(severity.String()), wording.JoinTexts(parts, "; ")))
+	return term.NewCheckResult(severity, fmt.Sprintf("%s: %s", strings.ToUpper(severity.String()), strings.Join(parts, "; ")))
 }
 
 // additionalProblems returns the problems that a status line lists after its headline: those of the links between
@@ -186,15 +183,15 @@ func (v Verdict) describeMissing() string {
 }
 
 // withNext returns the problem's description, followed by the suggested next step if there is one.
-func (p Problem) withNext() wording.Text {
-	what := wording.Text{Released: p.String(), Reworded: p.reworded} // Released is the wording for scripts, and Reworded the one for terminals
+func (p Problem) withNext() string {
+	what := p.String()
 	switch {
 	case p.Next == "":
 		return what
 	case len(p.Nodes) == 1 && p.Kind != ProblemCopying: // "WHAT: NEXT", the same format as the node's /healthz
-		return wording.Textf("%s: %s", what, p.Next)
+		return fmt.Sprintf("%s: %s", what, p.Next)
 	}
-	return wording.Textf("%s; next: %s", what, p.Next)
+	return fmt.Sprintf("%s; next: %s", what, p.Next)
 }
 
 // maxNamedStreams is how many streams a message lists by name.

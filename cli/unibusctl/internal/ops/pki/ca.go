@@ -22,7 +22,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // caLifetime and leafLifetime are the lifetimes of certificates. 397 days is the longest leaf lifetime that every TLS
@@ -327,7 +326,7 @@ func readPEM(path, kind string) ([][]byte, error) {
 	for len(bytes.TrimSpace(data)) > 0 {
 		block, rest := pem.Decode(data)
 		if block == nil {
-			return nil, wording.Reworded("is damaged, or not a PEM file", "is no PEM file, or damaged").Err() // the first wording is for terminals, and the second for scripts
+			return nil, errors.New("is damaged, or not a PEM file")
 		}
 		if block.Type != kind {
 			return nil, fmt.Errorf("holds a %s, not a %s", block.Type, kind)

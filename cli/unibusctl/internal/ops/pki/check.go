@@ -16,7 +16,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Remaining lifetimes below which a certificate's expiry is reported as a warning or as critical.
@@ -57,13 +56,6 @@ func (c *checker) addCritical(file, problem, fix string) {
 	c.addFinding(term.Critical, file, problem, fix)
 }
 
-// addCriticalText records a critical finding whose problem may be worded differently for terminals and for scripts.
-func (c *checker) addCriticalText(file string, problem wording.Text, fix string) {
-	c.Findings = append(c.Findings, term.Finding{
-		File: file, Problem: problem.Released, Reworded: problem.Reworded, Fix: fix, Severity: term.Critical,
-	})
-}
-
 // firstCritical returns the first critical finding, or nil.
 func (c *checker) firstCritical() *term.Finding {
 	for i, f := range c.Findings {
@@ -100,13 +92,13 @@ func (c *checker) checkCA(role CA) {
 	c.Files++
 	certs, err := ReadCerts(path)
 	if err != nil {
-		c.addCriticalText(path, wording.ErrorText(err), c.restoreHint(role))
+		c.addCritical(path, err.Error(), c.restoreHint(role))
 		return
 	}
 
 	for _, cert := range certs {
-		if problem, fix := c.caProblem(role, cert); !problem.IsEmpty() {
-			c.addCriticalText(path, problem, fix)
+		if problem, fix := c.caProblem(role, cert); problem != "" {
+			c.addCritical(path, problem, fix)
 			continue
 		}
 
@@ -137,7 +129,7 @@ func (c *checker) isInvalidSigner(role CA, cert *x509.Certificate) bool {
 
 // caProblem returns the reason why cert can't serve as the CA with the given role, and a hint for fixing that. problem
 // is empty if cert is suitable. Validity dates aren't checked.
-func (c *checker) caProblem(role CA, cert *x509.Certificate) (problem wording.Text, fix string) {
+func (c *checker) caProblem(role CA, cert *x509.Certificate) (problem string, fix string) {
 	certRole := subjectRole(cert)
 	if certRole == "" && role == ClientCA {
 		// unibus didn't create this certificate, but the client CA may be an imported one.
@@ -146,41 +138,35 @@ func (c *checker) caProblem(role CA, cert *x509.Certificate) (problem wording.Te
 
 	switch {
 	case certRole == string(role.other()):
-		return wording.Textf("holds the %s: clients and routes must never share one", role.other()), c.restoreHint(role)
+		return fmt.Sprintf("holds the %s: clients and routes must never share one", role.other()), c.restoreHint(role)
 	case certRole != string(role):
-		return wording.Textf("is not a %s of unibus (subject %s)", role, cert.Subject), c.restoreHint(role)
+		return fmt.Sprintf("is not a %s of unibus (subject %s)", role, cert.Subject), c.restoreHint(role)
 	case !cert.IsCA || cert.KeyUsage&x509.KeyUsageCertSign == 0:
-		return wording.Textf("cannot sign certificates"), c.restoreHint(role)
+		return "cannot sign certificates", c.restoreHint(role)
 	case cert.MaxPathLen != 0 || !cert.MaxPathLenZero:
-		// Terminals show the first wording. Scripts get the second, which must not change.
-		return wording.Reworded(
-			"may sign further CAs (no path length 0)",
-			"may make further authorities (no path length 0)"), c.restoreHint(role)
+		return "may sign further CAs (no path length 0)", c.restoreHint(role)
 	case !slices.Equal(cert.ExtKeyUsage, role.usage()):
-		return wording.Textf("is not limited to %s", usageNames(role.usage())), c.restoreHint(role)
+		return fmt.Sprintf("is not limited to %s", usageNames(role.usage())), c.restoreHint(role)
 	case cert.CheckSignatureFrom(cert) != nil:
-		return wording.Textf("is damaged: its signature is not its own"), c.restoreHint(role)
+		return "is damaged: its signature is not its own", c.restoreHint(role)
 	}
-	return wording.Text{}, ""
+	return "", ""
 }
 
 // externalCAProblem returns the reason why an imported CA certificate cannot serve as the client CA, or no text if it can.
 // Importing a CA lets existing clients keep trusting it. The CA may allow more key usages than unibus needs, because routes do
 // not trust it.
-func externalCAProblem(cert *x509.Certificate) wording.Text {
+func externalCAProblem(cert *x509.Certificate) string {
 	allowsServerAuth := func(u x509.ExtKeyUsage) bool { return u == x509.ExtKeyUsageServerAuth || u == x509.ExtKeyUsageAny }
 	switch {
 	case !cert.IsCA || (cert.KeyUsage != 0 && cert.KeyUsage&x509.KeyUsageCertSign == 0):
-		return wording.Textf("cannot sign certificates")
+		return "cannot sign certificates"
 	case !bytes.Equal(cert.RawIssuer, cert.RawSubject):
-		// Terminals show the first wording. Scripts get the second, which must not change.
-		return wording.Reworded(
-			"is signed by another CA, %s, which is the one that clients trust",
-			"is signed by another authority, %s, which is the one that clients trust", cert.Issuer)
+		return fmt.Sprintf("is signed by another CA, %s, which is the one that clients trust", cert.Issuer)
 	case len(cert.ExtKeyUsage)+len(cert.UnknownExtKeyUsage) > 0 && !slices.ContainsFunc(cert.ExtKeyUsage, allowsServerAuth):
-		return wording.Textf("cannot sign certificates of servers")
+		return "cannot sign certificates of servers"
 	}
-	return wording.Text{}
+	return ""
 }
 
 // checkCAKey checks the permissions of a CA's private key files, and that the current key matches one of certs. A
@@ -192,10 +178,7 @@ func (c *checker) checkCAKey(role CA, certs []*x509.Certificate) {
 		switch {
 		case !localfile.Exists(path):
 		case c.onNode:
-			// Terminals show the first wording. Scripts get the second, which must not change.
-			c.addCriticalText(path, wording.Reworded(
-				"is the key of a CA, which must not be on a node",
-				"is the key of an authority, and this is a node"), "move it to the PKI directory, off the node")
+			c.addCritical(path, "is the key of a CA, which must not be on a node", "move it to the PKI directory, off the node")
 		default:
 			c.checkKeyMode(path)
 		}
@@ -207,7 +190,7 @@ func (c *checker) checkCAKey(role CA, certs []*x509.Certificate) {
 	}
 	c.Files++ // the number of files checked
 	if err != nil {
-		c.addCriticalText(path, wording.ErrorText(err), c.restoreHint(role))
+		c.addCritical(path, err.Error(), c.restoreHint(role))
 		return
 	}
 
@@ -239,17 +222,17 @@ func (c *checker) checkLeaf(dir LeafDir, role LeafRole, n inventory.Node) *x509.
 
 	cert, err := ReadCert(certPath)
 	if err != nil {
-		c.addCriticalText(certPath, wording.ErrorText(err), fix)
+		c.addCritical(certPath, err.Error(), fix)
 	} else {
 		for _, problem := range c.leafProblems(cert, role, n) {
-			c.addCriticalText(certPath, problem, fix)
+			c.addCritical(certPath, problem, fix)
 		}
 		c.checkValidity(certPath, cert, c.renewHint(n.Name, role, cert))
 	}
 
 	key, err := readKey(keyPath)
 	if err != nil {
-		c.addCriticalText(keyPath, wording.ErrorText(err), fix)
+		c.addCritical(keyPath, err.Error(), fix)
 		return cert
 	}
 	c.checkKeyMode(keyPath)
@@ -261,42 +244,41 @@ func (c *checker) checkLeaf(dir LeafDir, role LeafRole, n inventory.Node) *x509.
 
 // leafProblems returns the reasons why cert isn't a correct certificate for node n in the given role. It checks the
 // subject, signer, key usages and host names, but not the validity dates.
-func (c *checker) leafProblems(cert *x509.Certificate, role LeafRole, n inventory.Node) (problems []wording.Text) {
+func (c *checker) leafProblems(cert *x509.Certificate, role LeafRole, n inventory.Node) (problems []string) {
 	if got := subjectRole(cert); got != string(role) {
-		problems = append(problems, wording.Textf("%s of unibus (subject %s)", describeWrongRole(role), cert.Subject))
+		problems = append(problems, fmt.Sprintf("%s of unibus (subject %s)", describeWrongRole(role), cert.Subject))
 	}
 	if got := cert.Subject.CommonName; got != n.Name {
-		problems = append(problems, wording.Textf("belongs to node %s, not %s", got, n.Name))
+		problems = append(problems, fmt.Sprintf("belongs to node %s, not %s", got, n.Name))
 	}
 	// If the CA is missing, no certificate can be verified, and that has already been reported.
 	if problem := c.chainProblem(cert, role.authority()); problem != "" && len(c.trustedCAs[role.authority()]) > 0 {
-		problems = append(problems, wording.Text{Released: problem})
+		problems = append(problems, problem)
 	}
 
-	// With wording.Reworded, terminals show the first wording, and scripts get the second, which must not change.
 	if cert.IsCA {
-		problems = append(problems, wording.Reworded("is itself a CA", "is itself an authority"))
+		problems = append(problems, "is itself a CA")
 	}
 	if !slices.Equal(cert.ExtKeyUsage, role.usage()) || len(cert.UnknownExtKeyUsage) > 0 {
-		problems = append(problems, wording.Textf("is good for %s, not for %s", usageNames(cert.ExtKeyUsage), usageNames(role.usage())))
+		problems = append(problems, fmt.Sprintf("is good for %s, not for %s", usageNames(cert.ExtKeyUsage), usageNames(role.usage())))
 	}
 
 	// Extra names are a problem only if there is an inventory to say which addresses the node has.
 	certNames := Names(cert)
 	wantNames := NodeNames(n, role)
 	if missing := subtract(wantNames, certNames); len(missing) > 0 {
-		problems = append(problems, wording.Textf("does not name %s", strings.Join(missing, ", ")))
+		problems = append(problems, fmt.Sprintf("does not name %s", strings.Join(missing, ", ")))
 	} else if extra := subtract(certNames, wantNames); len(extra) > 0 && c.inventory != "" {
-		problems = append(problems, wording.Textf("names %s, which %s does not give to %s", strings.Join(extra, ", "), c.inventory, n.Name))
+		problems = append(problems, fmt.Sprintf("names %s, which %s does not give to %s", strings.Join(extra, ", "), c.inventory, n.Name))
 	}
 	return problems
 }
 
-func describeWrongRole(wanted LeafRole) wording.Text {
+func describeWrongRole(wanted LeafRole) string {
 	if wanted == APILeaf {
-		return wording.Reworded("is not an API certificate", "is no api certificate")
+		return "is not an API certificate"
 	}
-	return wording.Reworded("is not a %s certificate", "is no %s certificate", wanted)
+	return fmt.Sprintf("is not a %s certificate", wanted)
 }
 
 // chainProblem checks that cert is signed by the CA with the given role and not by the other CA. It returns a description of

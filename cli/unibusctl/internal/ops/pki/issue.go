@@ -14,7 +14,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Init creates the client CA and the cluster CA in d. If importedClientCA is not nil, that existing CA becomes the
@@ -60,10 +59,10 @@ func ReadExternalCA(certFile, keyFile string) (*KeyPair, error) {
 	}
 	problem := externalCAProblem(cert)
 	if subjectRole(cert) == string(ClusterCA) {
-		problem = wording.Textf("is a %s: clients and routes must never share one", ClusterCA)
+		problem = fmt.Sprintf("is a %s: clients and routes must never share one", ClusterCA)
 	}
-	if !problem.IsEmpty() {
-		return nil, bus.E(bus.Invalid, "%s %w", certFile, problem.Err())
+	if problem != "" {
+		return nil, bus.E(bus.Invalid, "%s %s", certFile, problem)
 	}
 
 	data, err := bus.ReadSecret(keyFile)
@@ -118,7 +117,7 @@ func (d Dir) Signers(now time.Time) (map[CA]*KeyPair, error) {
 	check := &checker{dir: d, now: now}
 	check.checkCAs()
 	if f := check.firstCritical(); f != nil {
-		return nil, bus.E(bus.Invalid, "%s %s", f.File, f.ProblemText().Current()).WithHint("%s", bus.ShellLiteral(f.Fix))
+		return nil, bus.E(bus.Invalid, "%s %s", f.File, f.Problem).WithHint("%s", bus.ShellLiteral(f.Fix))
 	}
 
 	cas := map[CA]*KeyPair{}
@@ -169,7 +168,7 @@ func (d Dir) Issue(issuer Issuer, inventory string, nodes []inventory.Node, forc
 					cert := check.checkLeaf(dir, role, n)
 					if f := check.firstCritical(); f != nil {
 						return nil, warnings, bus.E(bus.Conflict, "the existing certificate %s failed verification, and was not replaced: %s %s", dir.Cert(role),
-							f.File, f.ProblemText().Current()).WithHint("%s", bus.ShellLiteral(f.Fix))
+							f.File, f.Problem).WithHint("%s", bus.ShellLiteral(f.Fix))
 					}
 					warnings = append(warnings, check.Findings...)
 					result.State = "kept"

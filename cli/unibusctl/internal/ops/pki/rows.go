@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/asn1"
+	"fmt"
 	"net"
 	"path/filepath"
 	"slices"
@@ -30,13 +31,7 @@ type CertStatus struct {
 	TrustedCAs []string      `json:"trusts,omitempty" doc:"For a route port, the CAs that it accepts."`
 	Note       string        `json:"note,omitempty" doc:"An explanation, if the status isn't ok."`
 
-	timeLeft     time.Duration
-	rewordedNote string
-}
-
-// NoteText returns the note in both of its wordings, for terminals and for scripts.
-func (c CertStatus) NoteText() wording.Text {
-	return wording.Text{Released: c.Note, Reworded: c.rewordedNote}
+	timeLeft time.Duration
 }
 
 // TimeLeft returns the time until the certificate expires, in days, or in hours below two
@@ -53,13 +48,12 @@ func newCertStatus(source string, cert *x509.Certificate, now time.Time) CertSta
 	}
 }
 
-func (c *CertStatus) addProblem(s term.Severity, note wording.Text) {
+func (c *CertStatus) addProblem(s term.Severity, note string) {
 	c.Severity = c.Severity.Worse(s)
 	if c.Note != "" {
-		note = wording.Textf("%s; %s", c.NoteText(), note)
+		note = fmt.Sprintf("%s; %s", c.Note, note)
 	}
-	c.Note = note.Released
-	c.rewordedNote = note.Reworded
+	c.Note = note
 }
 
 // CertStatuses returns the status of each certificate in a PKI directory, or in the tls directory of one node.
@@ -102,7 +96,7 @@ func CertStatuses(dir Dir, inventoryNodes []inventory.Node, now time.Time) []Cer
 		}
 		if cas, err := ReadCerts(dir.CACert(LeafRole(subjectRole(cert)).authority())); err == nil {
 			if violation := checkNameConstraints(cert, cas); violation != nil {
-				rows[len(rows)-1].addProblem(term.Critical, wording.Textf("is refused by clients: %v", violation)) // the row that was just added for path
+				rows[len(rows)-1].addProblem(term.Critical, fmt.Sprintf("is refused by clients: %v", violation)) // the row that was just added for path
 			}
 		}
 	}
@@ -116,7 +110,7 @@ func FileCertStatuses(path string, now time.Time) []CertStatus {
 	if err != nil {
 		role := strings.TrimSuffix(filepath.Base(path), ".crt")
 		row := CertStatus{Source: path, Role: role}
-		row.addProblem(term.Critical, wording.ErrorText(err))
+		row.addProblem(term.Critical, err.Error())
 		return []CertStatus{row}
 	}
 	var rows []CertStatus
@@ -133,10 +127,10 @@ func PortCertStatus(handshake *remote.Handshake, now time.Time) CertStatus {
 	row.TrustedCAs = subjectNames(handshake.AcceptedCAs)
 	host, _, _ := net.SplitHostPort(handshake.Address)
 	if err := handshake.Cert.VerifyHostname(host); err != nil {
-		row.addProblem(term.Critical, wording.Textf("does not name %s", host))
+		row.addProblem(term.Critical, fmt.Sprintf("does not name %s", host))
 	}
 	if handshake.CertRole != "" && row.Role != handshake.CertRole {
-		row.addProblem(term.Critical, wording.Textf("%s, as this port needs", describeWrongRole(LeafRole(handshake.CertRole))))
+		row.addProblem(term.Critical, fmt.Sprintf("%s, as this port needs", describeWrongRole(LeafRole(handshake.CertRole))))
 	}
 	return row
 }
@@ -162,7 +156,7 @@ func subjectNames(raw [][]byte) []string {
 func (c *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 	role := LeafRole(subjectRole(cert))
 	if !slices.Contains(LeafRoles(), role) {
-		c.addProblem(term.Critical, wording.Reworded("is not a certificate of unibus", "is no certificate of unibus"))
+		c.addProblem(term.Critical, "is not a certificate of unibus")
 		return
 	}
 
@@ -170,7 +164,7 @@ func (c *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 	check := &checker{dir: dir, now: now}
 	check.checkCAs()
 	if problem := check.chainProblem(cert, role.authority()); problem != "" {
-		c.addProblem(term.Critical, wording.Text{Released: problem})
+		c.addProblem(term.Critical, problem)
 		return
 	}
 
@@ -179,13 +173,13 @@ func (c *CertStatus) Compare(dir Dir, cert *x509.Certificate, now time.Time) {
 		certDir = LeafDir(dir)
 	}
 	if onDisk, err := ReadCert(certDir.Cert(role)); err == nil && !onDisk.Equal(cert) {
-		c.addProblem(term.Warning, wording.Textf("is not the one in %s: install that and reload", certDir.Cert(role)))
+		c.addProblem(term.Warning, fmt.Sprintf("is not the one in %s: install that and reload", certDir.Cert(role)))
 	}
 }
 
 // Summary returns a one-line summary of rows for a monitoring system. worst must be the worst severity in rows. Of the
 // certificates with that severity, the summary names the one that expires first.
-func Summary(rows []CertStatus, worst term.Severity) wording.Text {
+func Summary(rows []CertStatus, worst term.Severity) string {
 	var first *CertStatus
 	for i, r := range rows {
 		if r.Severity == worst && (first == nil || r.timeLeft < first.timeLeft) {
@@ -195,7 +189,7 @@ func Summary(rows []CertStatus, worst term.Severity) wording.Text {
 
 	// The result reads like "5 certificates, the first expires in 30 d (FILE)", or "FILE PROBLEM".
 	if worst == term.OK {
-		return wording.Textf("%s, the first expires in %s (%s)", wording.ReleasedCount(len(rows), "certificate"), formatDays(first.timeLeft), first.Source)
+		return fmt.Sprintf("%s, the first expires in %s (%s)", wording.Pluralize(len(rows), "certificate"), formatDays(first.timeLeft), first.Source)
 	}
-	return wording.Textf("%s %s", first.Source, first.NoteText())
+	return fmt.Sprintf("%s %s", first.Source, first.Note)
 }

@@ -11,7 +11,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // State is a snapshot of the certificates that one node stores on disk and serves on its ports.
@@ -120,12 +119,10 @@ func (s *State) CertStatuses(dir Dir, now time.Time) []CertStatus {
 		last := &rows[len(rows)-1]
 		if inPKIDir, err := ReadCerts(dir.CACert(role)); dir != "" && err == nil &&
 			!slices.EqualFunc(inPKIDir, s.trustedCAs[role], (*x509.Certificate).Equal) {
-			last.addProblem(term.Warning, wording.Textf("is not %s", dir.CACert(role)))
+			last.addProblem(term.Warning, fmt.Sprintf("is not %s", dir.CACert(role)))
 		}
 		if wasProbed && role == ClusterCA && !sameSubjects(s.acceptedCASubjects, s.trustedCAs[ClusterCA]) {
-			last.addProblem(term.Warning, wording.Reworded(
-				"the running server still trusts other CAs: reload it",
-				"the running server trusts others: reload it"))
+			last.addProblem(term.Warning, "the running server still trusts other CAs: reload it")
 		}
 	}
 
@@ -138,12 +135,10 @@ func (s *State) CertStatuses(dir Dir, now time.Time) []CertStatus {
 
 		row := newCertStatus(source(leafFile(role)), cert, now)
 		if inPKIDir, err := ReadCert(dir.Node(s.Node).Cert(role)); dir != "" && err == nil && !inPKIDir.Equal(cert) {
-			row.addProblem(term.Warning, wording.Textf("is not %s", dir.Node(s.Node).Cert(role)))
+			row.addProblem(term.Warning, fmt.Sprintf("is not %s", dir.Node(s.Node).Cert(role)))
 		}
 		if wasProbed && !cert.Equal(s.servedCerts[role]) {
-			row.addProblem(term.Warning, wording.Reworded(
-				"the node still presents another certificate: reload it",
-				"the node shows another one: reload it"))
+			row.addProblem(term.Warning, "the node still presents another certificate: reload it")
 		}
 		rows = append(rows, row)
 	}

@@ -101,7 +101,7 @@ func (g *HealthGate) checkNodes(ctx context.Context, exceptNode string) (readine
 	// A warning means that a node or a replica is missing, which is expected if exceptNode is down.
 	isExplained := verdict.Code == int(term.Warning) && isExceptNodeDown
 	if verdict.Code != int(term.OK) && !isExplained {
-		return readinessStatus{waitReason: nodes.DescribeWait(health, streams, writeErrors), timeoutReason: verdict.Text().Current()}, nil
+		return readinessStatus{waitReason: nodes.DescribeWait(health, streams, writeErrors), timeoutReason: verdict.Line}, nil
 	}
 
 	status := readinessStatus{
