@@ -59,9 +59,8 @@ const (
 type Head struct {
 	CreatedAt time.Time `json:"created_at"`
 	Signer    string    `json:"signer"`
-	// NamedIfIncomplete is set if the backup would have been given a different file name had it been incomplete. See
-	// [Prune].
-	NamedIfIncomplete bool `json:"named_if_incomplete,omitempty"`
+	// Scope is set only if the backup's file name would say so had a part been unreadable. See [Prune].
+	Scope *Scope `json:"scope,omitempty"`
 }
 
 // backupLine is one JSON line of a backup's decrypted payload.
@@ -196,7 +195,9 @@ func writeBackup(
 func (to Target) write(
 	w io.Writer, info snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
 ) (counts []PartCount, head Head, err error) {
-	head.NamedIfIncomplete = to.NameIfIncomplete // tells Prune that an incomplete backup would have had another name
+	if to.NameIfIncomplete {
+		head.Scope = &to.scope
+	}
 	head.CreatedAt = info.at
 	if head.Signer, err = signer.PublicKey(); err != nil {
 		return nil, head, err

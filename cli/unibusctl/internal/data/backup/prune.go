@@ -48,8 +48,8 @@ var (
 // named newest, and must be called only after that backup has been written and read back. It also deletes temporary
 // files of killed runs once they are an hour old.
 //
-// It keeps more than keep backups if that is needed to keep the newest complete one, which may have the only copy of a
-// stream. For example, with keep = 2 and the two newest backups incomplete, the third stays too.
+// An older backup stays until a newer one has everything that it was asked to include, because it may have the only
+// copy of a stream. For example, with keep = 2 and the two newest backups made without messages, the third stays too.
 func Prune(dir string, keep int, newest string, now time.Time) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -71,16 +71,18 @@ func Prune(dir string, keep int, newest string, now time.Time) ([]string, error)
 	}
 
 	// Go from newest to oldest. ReadDir has sorted the names, and therefore the times.
-	hasKeptComplete := !strings.HasSuffix(newest, incompleteSuffix)
+	var keptScopes []Scope
+	if scope, isProven := scopeOf(filepath.Join(dir, newest)); isProven {
+		keptScopes = append(keptScopes, scope)
+	}
 	for i, name := range slices.Backward(older) {
-		mayBeNewestComplete := !hasKeptComplete && !strings.HasSuffix(name, incompleteSuffix)
-		if mayBeNewestComplete {
-			// Keep this one, because its name doesn't say "incomplete". But an earlier release never put that in the
-			// name. Only if the file's header says that its name can be trusted is the search for a complete backup
-			// over.
-			hasKeptComplete = nameShowsCompleteness(filepath.Join(dir, name))
-		} else if len(older)-i >= keep { // len(older)-i backups, including the one named newest, are newer than this one
+		scope, isProven := scopeOf(filepath.Join(dir, name))
+		isSuperseded := strings.HasSuffix(name, incompleteSuffix) || slices.ContainsFunc(keptScopes, scope.isWithin)
+		newerCount := len(older) - i // includes the backup named newest
+		if isSuperseded && newerCount >= keep {
 			obsolete = append(obsolete, name)
+		} else if isProven {
+			keptScopes = append(keptScopes, scope)
 		}
 	}
 
@@ -95,9 +97,23 @@ func Prune(dir string, keep int, newest string, now time.Time) ([]string, error)
 	return removed, nil
 }
 
-// nameShowsCompleteness reports whether a backup's file name shows if it is complete. Earlier releases gave complete and
-// incomplete backups the same kind of name.
-func nameShowsCompleteness(path string) bool {
+// Scope says what a backup was asked to include besides the users and permissions.
+type Scope struct {
+	Messages    bool `json:"messages"`
+	Files       bool `json:"files"`
+	AllAccounts bool `json:"all_accounts"`
+}
+
+func (s Scope) isWithin(other Scope) bool {
+	return (other.Messages || !s.Messages) && (other.Files || !s.Files) && (other.AllAccounts || !s.AllAccounts)
+}
+
+// scopeOf returns the most that a backup may contain, and whether its header and name prove that it contains all of
+// that. Backups of rc.8 and earlier don't say what they lack.
+func scopeOf(path string) (_ Scope, isProven bool) {
 	head, err := ReadHead(path)
-	return err == nil && head.NamedIfIncomplete
+	if err != nil || head.Scope == nil {
+		return Scope{Messages: true, Files: true, AllAccounts: true}, false
+	}
+	return *head.Scope, !strings.HasSuffix(path, incompleteSuffix)
 }

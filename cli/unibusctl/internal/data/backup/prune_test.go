@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -9,9 +8,19 @@ import (
 	"time"
 )
 
-// Incomplete backups count towards --keep, but never displace the newest complete backup. The cases show a directory with one letter
-// for each file, oldest first: c is complete, i is incomplete, and u has a name that does not tell. A dot is a file that was removed.
+const completeHead = `{"scope":{"messages":true,"files":true,"all_accounts":true}}`
+
+// Incomplete and partial backups count towards --keep, but never displace one that has more. The cases show a directory with one letter
+// for each file, oldest first. A dot is a file that was removed.
 func TestPruneKeepsTheNewestCompleteBackup(t *testing.T) {
+	heads := map[rune]string{
+		'c': completeHead,
+		'i': completeHead,                   // but a stream couldn't be read
+		'u': `{"named_if_incomplete":true}`, // from rc.8, which also wrote this for a partial backup
+		'm': `{"scope":{"files":true}}`,     // without messages
+		'f': `{"scope":{"messages":true,"all_accounts":true}}`,
+		'a': `{"scope":{"messages":true,"files":true}}`, // without some account
+	}
 	for _, c := range []struct {
 		keep         int
 		before, want string
@@ -25,6 +34,14 @@ func TestPruneKeepsTheNewestCompleteBackup(t *testing.T) {
 		{2, "uuiii", "uu.ii"},
 		{2, "ucuii", ".cuii"},
 		{1, "uuic", "...c"},
+		{2, "ccmmm", ".c.mm"},
+		{1, "cfm", "cfm"},
+		{1, "caa", "c.a"},
+		{2, "mmmm", "..mm"},
+		{2, "aaiii", ".a.ii"},
+		{2, "aammm", ".a.mm"},
+		{2, "uummm", "uu.mm"},
+		{2, "cmfmcm", "....cm"},
 	} {
 		dir := t.TempDir()
 		now := time.Now()
@@ -34,8 +51,7 @@ func TestPruneKeepsTheNewestCompleteBackup(t *testing.T) {
 			if kind == 'i' {
 				path = incompleteName(path)
 			}
-			head := fmt.Sprintf("%s{\"named_if_incomplete\":%t}\nage", magic, kind != 'u')
-			if err := os.WriteFile(path, []byte(head), 0o600); err != nil {
+			if err := os.WriteFile(path, []byte(magic+heads[kind]+"\nage"), 0o600); err != nil {
 				t.Fatal(err)
 			}
 			paths = append(paths, path)

@@ -45,7 +45,7 @@ func TestScheduler(t *testing.T) {
 			case "stream":
 				to.accounts = []*AccountContents{{Omitted: []Omission{{Failed: true}}}}
 			}
-			return Summary{Accounts: to.accounts}, os.WriteFile(to.finalPath(), []byte(magic+`{"named_if_incomplete":true}`), 0o600)
+			return Summary{Accounts: to.accounts}, os.WriteFile(to.finalPath(), []byte(magic+completeHead), 0o600)
 		},
 		Upload: func(_ context.Context, name string, _ io.Reader, _ int64) error {
 			done = append(done, short(name))
