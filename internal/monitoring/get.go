@@ -1,5 +1,4 @@
-// Package monitoring reads the nats-server monitoring endpoints that [sys.Monitor] doesn't cover. These functions
-// belong with package sys, but that package is public, so a method added there could never be removed.
+// Package monitoring reads the nats-server monitoring endpoints that [sys.Monitor] doesn't cover.
 package monitoring
 
 import (

@@ -6,7 +6,8 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"strings"
+
+	"unibus.internal/internal/monitoring"
 )
 
 // monitor follows the progress of a run's server through its monitoring port.
@@ -40,17 +41,14 @@ func (m *monitor) isListening() bool {
 // isMetadataCurrent reports whether the server has applied the leader's metadata. It also updates hasReplayed and
 // hasFoundLeader.
 func (m *monitor) isMetadataCurrent(ctx context.Context) bool {
-	var health struct{ Status, Error string }
-	if !m.get(ctx, "/healthz?js-meta-only=true", &health) {
+	health, err := monitoring.ReadMetaHealth(ctx, m.url)
+	if err != nil {
 		return false
 	}
-	if health.Status == "ok" {
-		m.hasReplayed = true
+	m.hasReplayed = m.hasReplayed || health.HasReplayed()
+	if health.IsCurrent() {
 		return true
 	}
-
-	// Only after its replay does the server complain that it has no meta leader, or isn't current with it.
-	m.hasReplayed = m.hasReplayed || strings.Contains(health.Error, "meta leader")
 
 	var jetStream struct {
 		Meta struct{ Leader string } `json:"meta_cluster"`

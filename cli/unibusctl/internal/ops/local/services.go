@@ -144,7 +144,7 @@ func (c *Cluster) stopAll(ctx context.Context) error {
 func (c *Cluster) stop(ctx context.Context, keys []string) error {
 	var serviceKeys, serverKeys []string
 	for _, key := range keys {
-		if _, known := c.state.Processes[key]; known && strings.HasSuffix(key, "/"+string(natsServer)) {
+		if _, known := c.state.Processes[key]; known && isServerKey(key) {
 			serverKeys = append(serverKeys, key)
 		} else if known {
 			serviceKeys = append(serviceKeys, key)
@@ -163,9 +163,13 @@ func (c *Cluster) stop(ctx context.Context, keys []string) error {
 	return errors.Join(err, c.saveState())
 }
 
-// terminate sends SIGTERM to the processes with the given keys, and SIGKILL if they outlast the grace period. Once all
-// have exited, it removes them from the state.
+// terminate sends SIGTERM to the processes with the given keys, and SIGKILL if they outlast the grace period. A server
+// that may still be replaying its metadata gets only SIGKILL. Once all have exited, terminate removes them from the state.
 func (c *Cluster) terminate(ctx context.Context, keys []string, grace time.Duration) error {
+	if err := c.killReplayingServers(ctx, keys); err != nil {
+		return err
+	}
+
 	err := c.signalAndWait(ctx, keys, grace, syscall.SIGTERM, sigContinue) // a paused process must be continued to handle SIGTERM
 	if err != nil {
 		err = c.signalAndWait(ctx, keys, grace, syscall.SIGKILL)

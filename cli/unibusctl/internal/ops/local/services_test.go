@@ -3,6 +3,10 @@
 package local
 
 import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -10,6 +14,7 @@ import (
 	"syscall"
 	"testing"
 
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -132,5 +137,43 @@ func TestOutdatedSyntaxInUseIsAccepted(t *testing.T) {
 		for _, n := range c.localNodes() {
 			c.saveLoadedConf(n.Name)
 		}
+	}
+}
+
+// A server gets SIGTERM only if it confirms that it has replayed its metadata.
+func TestReplayingServerIsKilled(t *testing.T) {
+	for health, want := range map[string]syscall.Signal{
+		`{"status":"ok"}`: syscall.SIGTERM,
+		`{"status":"unavailable","error":"JetStream has not established contact with a meta leader"}`: syscall.SIGTERM,
+		`{"status":"unavailable","error":"JetStream is still recovering meta layer"}`:                 syscall.SIGKILL,
+		"": syscall.SIGKILL,
+	} {
+		t.Run(health, func(t *testing.T) {
+			t.Parallel()
+			monitor := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, health) }))
+			defer monitor.Close()
+			server := exec.Command("sleep", "1000")
+			must(t, server.Start())
+			p, _, err := inspectProcess(server.Process.Pid)
+			must(t, err)
+			p.Exe = "sleep"
+
+			c := configuredCluster(t)
+			must(t, c.loadState())
+			c.state.Ports = []inventory.Ports{{Monitor: int(netip.MustParseAddrPort(monitor.Listener.Addr().String()).Port())}}
+			c.state.Processes["n1/nats"] = p
+			must(t, poll(t.Context(), func() error { // the kernel renames a process at the end of its exec
+				if !p.isAlive() {
+					return os.ErrNotExist
+				}
+				return nil
+			}))
+			must(t, c.terminate(t.Context(), []string{"n1/nats"}, stopTimeout))
+
+			_ = server.Wait()
+			if status, _ := server.ProcessState.Sys().(syscall.WaitStatus); status.Signal() != want {
+				t.Errorf("the server was ended by %v, want %v", status.Signal(), want)
+			}
+		})
 	}
 }

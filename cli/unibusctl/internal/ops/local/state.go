@@ -72,6 +72,8 @@ func (s *state) recordStart(start pendingStart, p process) {
 
 func processKey(node string, s service) string { return node + "/" + string(s) }
 
+func isServerKey(key string) bool { return strings.HasSuffix(key, "/"+string(natsServer)) }
+
 func (c *Cluster) isRunning(node string, s service) bool {
 	return c.state.Processes[processKey(node, s)].isAlive()
 }

@@ -1,0 +1,39 @@
+package monitoring
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"strings"
+)
+
+// MetaHealth is a server's report on its JetStream metadata.
+type MetaHealth struct{ Status, Error string }
+
+// IsCurrent reports whether the server has applied the metadata leader's log.
+func (h MetaHealth) IsCurrent() bool { return h.Status == "ok" }
+
+// HasReplayed reports whether the server has finished replaying the metadata on its own disk. A server that is stopped
+// cleanly before then saves its metadata without some consumers, and never gets them back.
+func (h MetaHealth) HasReplayed() bool {
+	// Only after its replay does the server complain that it has no meta leader, or isn't current with it.
+	return h.IsCurrent() || strings.Contains(h.Error, "meta leader")
+}
+
+// ReadMetaHealth asks the monitoring port at baseURL, such as "http://127.0.0.1:8222", about the server's metadata.
+func ReadMetaHealth(ctx context.Context, baseURL string) (health MetaHealth, err error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, baseURL+"/healthz?js-meta-only=true", nil)
+	if err != nil {
+		return health, err
+	}
+
+	// Use no proxy, and leave no connection open that could delay the server's shutdown.
+	resp, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req)
+	if err != nil {
+		return health, err
+	}
+	defer func() { _ = resp.Body.Close() }()
+
+	err = json.NewDecoder(resp.Body).Decode(&health) // an unhealthy server responds with status 503 and the same fields
+	return health, err
+}
