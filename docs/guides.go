@@ -4,7 +4,7 @@ package docs
 import "embed"
 
 // Guides are the pages for people who use unibus, and for those who run it. The known limits are the only reference page among
-// them, because they complete the guarantees. Embedding a directory leaves out its symbolic links, which are the former paths of pages.
+// them, because they complete the guarantees.
 //
 //go:embed start operate programs access rooms reference/known-limits.md
 var Guides embed.FS

@@ -1,8 +1,7 @@
 """MkDocs hooks that build the site from the Markdown files of the repository, as they are.
 
-docs/X.md becomes X.html, README.md the index, docs/README.md contents.html, and other files keep their path. A symbolic link is the former
-path of a page, and forwards to the present one. The build fails for a link or anchor that leads nowhere, a page outside the
-navigation, and anything that a browser would load from another host.
+docs/X.md becomes X.html, README.md the index, docs/README.md contents.html, and other files keep their path. The build fails for a
+link or anchor that leads nowhere, a page outside the navigation, and anything that a browser would load from another host.
 """
 
 import json
@@ -22,7 +21,6 @@ DOCS = ROOT / "docs"
 UNLISTED: tuple[str, ...] = ("deploy/",)
 # The search leaves out the pages for contributors, so that it finds the guides first.
 UNSEARCHED: tuple[str, ...] = (*UNLISTED, "CONTRIBUTING.", "ARCHITECTURE.", "contributing/", "design/", "contents.")
-MOVED = {link.relative_to(DOCS): link.resolve().relative_to(DOCS) for link in DOCS.glob("*/*.md") if link.is_symlink()}
 
 CODE_BLOCK = re.compile(r"(^ *```.*?^ *```$)", re.M | re.S)
 LINK = re.compile(r"\[([^\]]*)\]\(([^):#]+)(#[^)]*)?\)")
@@ -60,8 +58,6 @@ def convert_page(page, source_dir):
             return None
         if not file.exists():
             raise PluginError(f"{page.relative_to(ROOT)} links to {target}, which does not exist")
-        if site_path(file) in MOVED:
-            raise PluginError(f"{page.relative_to(ROOT)} links to {target}, which is now docs/{MOVED[site_path(file)]}")
         if file.suffix != ".md":
             write_file(source_dir / site_path(file), file.read_bytes())
         return os.path.relpath(site_path(file), site_path(page).parent)
@@ -92,8 +88,7 @@ def on_pre_build(config):
         shutil.rmtree(old) if old.is_dir() else old.unlink()
     for pattern in PAGES:
         for page in sorted(ROOT.glob(pattern)):
-            if site_path(page) not in MOVED:
-                write_file(source_dir / site_path(page), convert_page(page, source_dir).encode())
+            write_file(source_dir / site_path(page), convert_page(page, source_dir).encode())
     shutil.copy(Path(__file__).with_name("site.css"), source_dir)
 
 
@@ -143,19 +138,6 @@ class PageLinks(HTMLParser):
                 (self.links if tag == "a" else self.resources).append(value)
 
 
-def write_forwarding_page(former, present):
-    """Without a web server, only a script can redirect and keep the anchor. A browser without scripts gets a link for each anchor."""
-    address = os.path.relpath(present, former.parent)
-    anchors = sorted(anchor for anchor in PageLinks(present).anchors if anchor and not anchor.startswith("__"))  # __ is the theme's
-    lines = [
-        '<!doctype html><html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width"><title>Moved</title>',
-        f"<script>location.replace({json.dumps(address)} + location.search + location.hash)</script>",
-        f'<p>This page is now <a href="{address}">{address}</a>.</p>',
-        *(f'<p id="{anchor}"><a href="{address}#{anchor}">{anchor}</a></p>' for anchor in anchors),
-    ]
-    write_file(former, "\n".join(lines).encode())
-
-
 def check_links(site):
     pages = {file: PageLinks(file) for file in sorted(site.rglob("*.html"))}
     problems = []
@@ -180,6 +162,4 @@ def on_post_build(config):
     for unused in [site / "404.html", *site.glob("sitemap.xml*"), *site.rglob("*.map")]:
         unused.unlink()
     shutil.rmtree(site / "assets/javascripts/lunr")
-    for former, present in MOVED.items():
-        write_forwarding_page(site / former.with_suffix(".html"), site / present.with_suffix(".html"))
     check_links(site)

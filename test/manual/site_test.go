@@ -4,18 +4,16 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"unibus.internal/test/browser"
-	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
 
-// The site works from files alone: its search puts the right page first, no page is wider than a phone, the former address
-// of a page leads to the same anchor of the present one, and nothing is loaded from a server.
+// The site works from files alone: its search puts the right page first, no page is wider than a phone, and nothing is
+// loaded from a server.
 func TestSite(t *testing.T) {
 	tier.Long(t)
 	site := os.Getenv("UNIBUS_SITE")
@@ -52,11 +50,6 @@ func TestSite(t *testing.T) {
 
 	files, _ := filepath.Glob(site + "/*/*.html")
 	page := b.Open(root+"index.html", phone)
-	for former, present := range movedPages(t) {
-		page.Do("Page.navigate", map[string]any{"url": root + former + "#an-anchor"})
-		page.Wait(time.Minute, fmt.Sprintf(`location.href == %q && !!document.querySelector("h1")`, root+present+"#an-anchor"))
-		files = slices.DeleteFunc(files, func(file string) bool { return file == filepath.Join(site, former) })
-	}
 	for _, file := range append(files, site+"/index.html") {
 		page.Do("Page.navigate", map[string]any{"url": "file://" + file})
 		page.Wait(time.Minute, fmt.Sprintf(`location.pathname == %q && document.readyState == "complete"`, file))
@@ -88,23 +81,4 @@ func takePicture(page *browser.Page, name string) {
 	if dir := os.Getenv("UNIBUS_PICTURES"); dir != "" {
 		page.Screenshot(filepath.Join(dir, "site-"+name+".png"))
 	}
-}
-
-// movedPages maps the former address of each page that has left a symbolic link to its present one.
-func movedPages(t *testing.T) map[string]string {
-	t.Helper()
-	moved := map[string]string{}
-	files, _ := filepath.Glob(cluster.RepositoryFile("docs/*/*.md"))
-	for _, file := range files {
-		address := func(name string) string {
-			return filepath.Join(filepath.Base(filepath.Dir(file)), strings.TrimSuffix(name, ".md")+".html")
-		}
-		if target, err := os.Readlink(file); err == nil {
-			moved[address(filepath.Base(file))] = address(target)
-		}
-	}
-	if len(moved) == 0 {
-		t.Error("no page has a former path")
-	}
-	return moved
 }
