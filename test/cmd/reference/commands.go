@@ -50,7 +50,7 @@ func parseManual(roff string) []*entry {
 func renderCommands(manual []*entry) string {
 	headings := map[string]string{
 		"GLOBAL FLAGS": "Global flags", "COMMANDS": "Commands", "ALIASES": "Aliases",
-		"DEPRECATED COMMANDS": "Deprecated commands", "EXIT STATUS": "Exit codes",
+		"EXIT STATUS": "Exit codes",
 	}
 	var page strings.Builder
 	for _, e := range manual {
