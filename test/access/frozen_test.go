@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -98,36 +97,6 @@ func TestFrozenNodeAndLostRecords(t *testing.T) {
 	})
 	t.Run("frozen node", func(t *testing.T) { (&world{w.In(t)}).checkLoginsWhileFrozen(frozenFor(), []int{1, 2}) })
 	t.Run("lost revoke", func(t *testing.T) { lostRevokeStopsAllNodes(t, &world{w.In(t)}) })
-}
-
-// TestFrozenNodeDuringUpgrade freezes services after each step of a rolling upgrade, on the configuration of
-// the older release. No login may be answered twice while nothing is frozen.
-func TestFrozenNodeDuringUpgrade(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	current := cluster.Binaries(t)
-	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})
-	for _, node := range []int{1, 3, 2} { // so the frozen one is old, and then new
-		w.Term(node, cluster.Authcallout)
-		w.SetBinary(node, cluster.Authcallout, current+"/unibus-authcallout")
-		w.StartNode(node)
-		w.WaitHealthy(time.Minute)
-		p := w.AddUser(fmt.Sprint("user", node))
-		w.WantLoginResult(team.LoginAccepted, p)
-		cluster.Hold(t, time.Second, "one answer to each login", func() error {
-			answers := 0
-			for _, i := range w.Nodes() {
-				answers += strings.Count(w.LogTail(i, cluster.Authcallout, 1000), "handle="+p.Name)
-			}
-			if answers > len(w.Nodes()) {
-				return fmt.Errorf("%d answers", answers)
-			}
-			return nil
-		})
-		t.Logf("n%d is upgraded", node)
-		w.checkLoginsWhileFrozen(5*time.Second, w.Nodes(), cluster.Authcallout)
-		w.checkLoginsWhileFrozen(5*time.Second, []int{1, 2})
-	}
 }
 
 // nodesExcept returns the nodes of the cluster without these.

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -72,15 +71,15 @@ func TestSweepsCoverAFailedAuthService(t *testing.T) {
 			})
 		},
 		"previous release": func(w *world) {
-			w.SetBinary(3, cluster.Authcallout, filepath.Join(cluster.Released(w.T, cluster.Release11), "unibus-authcallout"))
+			w.SetBinary(3, cluster.Authcallout, filepath.Join(cluster.Released(w.T, cluster.Release12b), "unibus-authcallout"))
 			w.Kill(3, cluster.Authcallout)
 			w.StartNode(3, cluster.Authcallout)
 			w.WaitHealthy(time.Minute)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cluster.Released(t, cluster.Release11) // build it before any connection can time out
-			w := newWorld(t, cluster.Options{Bin: cluster.BinariesAtLevel(t, stream.Level11), Long: true, Edit: dropConnectionEvents})
+			cluster.Released(t, cluster.Release12b) // build it before any connection can time out
+			w := newWorld(t, cluster.Options{Long: true, Edit: dropConnectionEvents})
 			revoked, expired, other := w.AddUser("revoked"), w.AddUser("expired"), w.AddUser("other")
 			cluster.Wait(t.Context(), 6*time.Second) // the services list all nodes just after they start
 			lost := []*wire.Conn{w.ConnectRaw(3, revoked), w.ConnectRaw(3, expired)}

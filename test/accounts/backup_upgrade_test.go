@@ -16,8 +16,8 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// A cluster whose secrets the last release has made gets its backup logins with the upgrade alone. A backup login is replaced
-// together with the key from which it is derived.
+// A cluster whose secrets predate backup logins gets those logins from the upgrade alone. A backup login is replaced together
+// with the key from which it is derived.
 func TestBackupLoginAfterUpgradeAndRotation(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -26,12 +26,9 @@ func TestBackupLoginAfterUpgradeAndRotation(t *testing.T) {
 	s.key = filepath.Join(s.dir, "backup.key")
 	s.want(t, 0, []string{"backup", "key", "--out", s.key})
 	s.want(t, 0, s.create("released.backup"))
-	w.Bin = cluster.Binaries(t)
-	w.RestartWithCurrentConfig()
+	w.Convert()
 	w.SetAccounts("shop")
-	s.want(t, 0, s.create("level8.backup"))
-	mustRun(t, w, "cluster", "rollout", "finish", "--yes")
-	cluster.WaitReady(t, time.Minute, "level 9", func() error {
+	cluster.WaitReady(t, time.Minute, "the grant", func() error {
 		if r := w.CLI("account", "grant", "shop", "bot"); r.Code != 0 {
 			return fmt.Errorf("%+v", r)
 		}
@@ -59,14 +56,13 @@ func TestBackupLoginAfterUpgradeAndRotation(t *testing.T) {
 	})
 }
 
-// With the auth services of the last release, a backup and a restore say what they may not do. A consumer in a backup of that
-// release begins at its start if its settings tell where that is, and otherwise the restore names it.
-func TestBackupsAcrossTheUpgradeFromLevel9(t *testing.T) {
+// A backup of level 9 restores after a conversion. Its consumers begin at their start if their settings tell where that is, and
+// otherwise the restore names them.
+func TestConsumersInBackupOfLevel9(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	ctx := t.Context()
-	released := cluster.Released(t, cluster.Release9)
-	s := startBackupSiteWith(t, cluster.Options{Bin: released, Accounts: []string{"shop"}})
+	s := startBackupSiteWith(t, cluster.Options{Bin: cluster.Released(t, cluster.Release9), Accounts: []string{"shop"}})
 	shop := s.enter(t, 1, "shop")
 	orders := fillNumbered(t, shop, jetstream.StreamConfig{Name: "ORDERS", Replicas: 3})
 	from, err := orders.GetMsg(ctx, 90)
@@ -85,18 +81,14 @@ func TestBackupsAcrossTheUpgradeFromLevel9(t *testing.T) {
 	changeStream(t, shop, fillNumbered(t, shop, jetstream.StreamConfig{Name: "SMALLER"}), func(c *jetstream.StreamConfig) { c.MaxMsgSize = 100 })
 	smaller := dumpStream(t, shop, "SMALLER")
 	s.mustCreate(t, "released.backup")
-	s.Term(3)
-	s.damageMessage(t, 3, "ORDERS", 50, flipBitInBlock)
-	s.startWithoutStoreCheck(t, 3)
-	makeLeader(t, shop, "ORDERS", 3)
 
-	s.Bin = cluster.Binaries(t)
-	s.want(t, 3, s.create("damaged.backup"), "n3 cannot read 1 of the messages that it counts", "the auth services are too old")
+	s.Convert()
+	shop = s.enter(t, 1, "shop")
 	for _, name := range []string{"ORDERS", "SMALLER"} {
 		noError(t, shop.DeleteStream(ctx, name))
 	}
-	s.want(t, 3, s.restore("released.backup", "--account", "shop"), "ORDERS: 100 messages, 3 consumers written, read back",
-		"consumer last begins with the first message of the stream", "it has its messages, but not all of its settings yet")
+	s.want(t, 0, s.restore("released.backup", "--account", "shop"), "ORDERS: 100 messages, 3 consumers written, read back",
+		"consumer last begins with the first message of the stream")
 	for want, config := range starts {
 		consumer, err := shop.Consumer(ctx, "ORDERS", config.Durable)
 		noError(t, err)
@@ -104,15 +96,13 @@ func TestBackupsAcrossTheUpgradeFromLevel9(t *testing.T) {
 			t.Errorf("consumer %s begins with %v, want message %d: %v", config.Durable, m, want, err)
 		}
 	}
-	s.RestartWithCurrentConfig()
-	s.want(t, 0, s.restoreStream("released.backup", "SMALLER"), "there already")
-	if now := dumpStream(t, s.enter(t, 1, "shop"), "SMALLER"); !slices.Equal(now, smaller) {
+	if now := dumpStream(t, shop, "SMALLER"); !slices.Equal(now, smaller) {
 		t.Errorf("%q, want %q", now[0], smaller[0])
 	}
 
 	// The last release reads what this one writes.
 	s.mustCreate(t, "today.backup")
-	s.Bin = released
+	s.Bin = cluster.Released(t, cluster.Release12b)
 	s.want(t, 0, s.read("verify", "today.backup"), "stream ORDERS: 100 messages, 3 consumers")
 }
 
@@ -123,7 +113,7 @@ func TestBackupsOfReleasesRestore(t *testing.T) {
 	for commit, hasAccounts := range map[string]bool{
 		cluster.Release6: false, cluster.Release7: false, cluster.Release8: false,
 		cluster.Release9: true, cluster.Release10: true, cluster.Release10b: true, cluster.Release11: true,
-		cluster.Release12: true,
+		cluster.Release12: true, cluster.Release12b: true,
 	} {
 		t.Run(commit, func(t *testing.T) {
 			options := cluster.Options{Bin: cluster.Released(t, commit)}

@@ -1,10 +1,8 @@
 package accounts
 
 import (
-	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -32,7 +30,6 @@ func TestConsequences(t *testing.T) {
 		{"off-boarding lists all that was made or seen", consequenceWorld.testOffBoarding},
 		{"commands name the tokens that they end", consequenceWorld.testEndedTokens},
 		{"what a user has set up goes on", consequenceWorld.testSetUpGoesOn},
-		{"the previous release verifies long entries", consequenceWorld.testOlderVerifier},
 		{"a restore", consequenceWorld.testRestore},
 	} {
 		t.Run(c.name, func(t *testing.T) { c.run(consequenceWorld{loginWorld{s.In(t), t}, s}) })
@@ -115,27 +112,6 @@ func (w consequenceWorld) testAuditedGrants() {
 	w.run(w.Admin, "user set wide --expires 2091-01-02T03:04:05Z")
 	w.waitForOutcome("user.set --user wide", "expiry 2091-01-02T03:04:05Z")
 	w.run(w.Admin, "audit verify")
-}
-
-func (w consequenceWorld) testOlderVerifier() {
-	older := filepath.Join(cluster.Released(w.t, cluster.Release9), "unibusctl")
-	file := filepath.Join(w.t.TempDir(), "audit.jsonl")
-	cluster.WaitFor(w.t, 3*time.Minute, "a checkpoint that covers the long entries", func() error {
-		var live struct{ Report bus.AuditReport }
-		decode(w.t, w.run(w.Admin, "audit verify --json").Stdout, &live)
-		if len(live.Report.Signers) == 0 {
-			return errors.New("there is none")
-		}
-		w.run(w.Admin, "audit export %s --once", file)
-		out, err := exec.CommandContext(w.t.Context(), older, "audit", "verify", "--signer", live.Report.Signers[0], file).CombinedOutput()
-		if err != nil {
-			return fmt.Errorf("%w: %s", err, out)
-		}
-		return nil
-	})
-	lines, err := os.ReadFile(file)
-	noError(w.t, err)
-	w.wantText(string(lines), "orders.region-299.")
 }
 
 // addAdmin adds an admin without an expiry.

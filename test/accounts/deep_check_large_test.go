@@ -125,7 +125,7 @@ func TestDeepCheckFindsOneMessageAmongMillions(t *testing.T) {
 	}
 	changed := messages - messages/10
 	now := cluster.Binaries(t)
-	w := startShop(t, "disk=3GB", cluster.Options{Bin: cluster.Released(t, cluster.Release10b), Long: true})
+	w := startShop(t, "disk=3GB", cluster.Options{Bin: cluster.Released(t, cluster.Release12b), Long: true})
 	w.fillLarge(messages)
 	w.stopNode(3)
 	changeMessage(t, w.StoreDir(3), changed)

@@ -16,17 +16,15 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// A power cut has left a stream without a leader on all nodes of level 9. Today's unibusctl says so, and its gate lets the upgrade
-// through that mends the stream.
+// A power cut has left a stream without a leader on all nodes. unibusctl says so, and its gate lets the restarts through that repair
+// the stream.
 func TestDeadStreamBlocksNoUpgrade(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	now := cluster.Binaries(t)
-	w := startShop(t, "", cluster.Options{Bin: cluster.Released(t, cluster.Release9), Long: true})
+	w := startShop(t, "", cluster.Options{Long: true})
 	createStream(t, w.jetStream(1), jetstream.StreamConfig{Name: "ORDERS", Replicas: 3}, 3)
 	w.killStream("DEAD")
 
-	w.Bin = now
 	run := func(code int, args string, words ...string) {
 		t.Helper()
 		wantOutput(t, w.CLI(strings.Fields(args)...), code, words...)
@@ -36,13 +34,8 @@ func TestDeadStreamBlocksNoUpgrade(t *testing.T) {
 	if r.Code != 1 || !strings.Contains(r.Line, "shop/DEAD has no leader") || !r.of("DEAD").Leaderless {
 		t.Errorf("the deep check: %+v", r)
 	}
-	if got := r.of("ORDERS"); got.Compared != "counts" || got.Why != "the upgrade is not finished" {
-		t.Errorf("a stream beside older nodes: %+v", got)
-	}
-	run(1, "cluster refill n2 --stream shop/ORDERS --yes", "needs a cluster of level 10", "cluster rollout finish")
 	run(1, "cluster refill n2 --anyway --yes", "the replicas of shop/DEAD on the other nodes do not work")
 
-	noError(t, w.Prepare(t.Context()))
 	for _, i := range w.Nodes() {
 		w.stopNode(i)
 		w.StartNode(i)
@@ -61,7 +54,8 @@ func (w shopWorld) killStream(name string) {
 		}
 		for _, i := range w.Nodes() {
 			meanwhile(i)
-			w.StartNode(i)
+			w.startUnchecked(i) // the check before a start would repair the stream
+			w.SetBinary(i, cluster.Membership, filepath.Join(w.Bin, "unibus-membership"))
 		}
 		w.waitForOutput(0, "cluster wait")
 	}

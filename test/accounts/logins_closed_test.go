@@ -441,24 +441,3 @@ func TestValidLoginsAreNotClosed(t *testing.T) {
 		w.wantStormAdmitted(tokenOf(token))
 	})
 }
-
-// In an upgrade, an auth service without a lease does not close the logins that the older release's auth services admit. The
-// configuration of that release lets it close logins.
-func TestLoginsAreClosedDuringUpgrade(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	current := cluster.Binaries(t)
-	w := startLoginWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release9), Env: unlimitedRate, Long: true, Quiet: true})
-	token, _ := w.token(w.granted("program"), "--account", "shop")
-	w.Term(1, cluster.Authcallout)
-	w.SetBinary(1, cluster.Authcallout, current+"/unibus-authcallout")
-	w.StartNode(1, cluster.Authcallout)
-	w.WaitHealthy(time.Minute)
-	w.withholdLease()
-	w.wantStormAdmitted(tokenOf(token))
-	w.Term(2, cluster.Authcallout)
-	w.Term(3, cluster.Authcallout)
-	for _, i := range w.Nodes() {
-		w.wantLoginClosed(i, tokenOf(token))
-	}
-}

@@ -241,31 +241,6 @@ func TestTwoNewDisksNeedAnOperator(t *testing.T) {
 	s.wantAllWhole()
 }
 
-// Nodes of level 10's release do not say whether they have begun empty. Beside them a node only warns, so that the upgrade can go
-// on, and it repairs itself afterwards.
-func TestNewDiskBesideEarlierRelease(t *testing.T) {
-	tier.Long(t, tier.Disk)
-	t.Parallel()
-	released := cluster.Released(t, cluster.Release10)
-	s := startNewDiskSite(t, atLevel10(t))
-	runOthersFrom := func(bin string) {
-		for _, i := range []int{1, 2} {
-			s.Term(i, cluster.Membership, cluster.Authcallout)
-			s.SetBinary(i, cluster.Membership, filepath.Join(bin, "unibus-membership"))
-			s.SetBinary(i, cluster.Authcallout, filepath.Join(bin, "unibus-authcallout"))
-			s.StartNode(i, cluster.Authcallout, cluster.Membership)
-			s.waitHealthy()
-		}
-	}
-	runOthersFrom(released)
-	s.names = createInterestStreams(t, s.js, jetstream.FileStorage)
-	s.emptyUntilShort(3)
-	s.waitForOutput(0, "cluster gate", "WARNING: n3", "another node runs an earlier release", "refill n3 --stream _interest_")
-	s.wantNoRestart("beside an earlier release")
-	runOthersFrom(s.Bin)
-	s.wantAllWhole()
-}
-
 // The successor of a forgotten node gets its replicas only some time after its start. It still compares them, and ends up whole.
 func TestSuccessorOfForgottenNodeLosesNoMessage(t *testing.T) {
 	tier.Long(t, tier.Disk)

@@ -197,7 +197,7 @@ func TestLocalAccounts(t *testing.T) {
 
 	// The commands that account add suggests give only read-only access.
 	const grantHint, tokenHint = "account grant shop USER --read-only", "token create NAME --account shop --read-only --expires never"
-	ctl(0, "local account add shop --disk 3GB", "added shop disk=3GB memory=128MB", grantHint, tokenHint)
+	ctl(0, "account add shop --disk 3GB", "added shop disk=3GB memory=128MB", grantHint, tokenHint)
 	ctl(0, "credential create viewer")
 	ctl(0, strings.Replace(grantHint, "USER", "viewer", 1))
 	ctl(0, strings.Replace(tokenHint, "NAME", "dashboard", 1))
@@ -205,11 +205,11 @@ func TestLocalAccounts(t *testing.T) {
 		ctl(0, "user show "+user, "read-only, private inbox _INBOX."+user)
 	}
 
-	ctl(0, "local account add shop --memory 200MB", "account shop disk=3GB memory=200MB")
-	ctl(2, "local account add ci --streams 0", "--streams must be a number from 1")
+	ctl(0, "account add shop --memory 200MB", "account shop disk=3GB memory=200MB")
+	ctl(2, "account add ci --streams 0", "--streams must be a number from 1")
 	settings := filepath.Join(l.dir, "nats.conf")
 	noError(t, os.WriteFile(settings, []byte("max_connections: 10000\n"), 0o600)) // otherwise it follows the accounts
-	ctl(1, "local account add ci --connections 4600 --yes", "they could lock out the rooms")
+	ctl(1, "account add ci --connections 4600 --yes", "they could lock out the rooms")
 	noError(t, os.Remove(settings))
 	if out := ctl(0, "account list", "0% of 3.0 GiB"); strings.Contains(out, "ci ") {
 		t.Errorf("a refused account is there:\n%s", out)
@@ -221,14 +221,14 @@ func TestLocalAccounts(t *testing.T) {
 
 	js := l.connectShop()
 	createStream(t, js, jetstream.StreamConfig{Name: "CACHE", Storage: jetstream.MemoryStorage}, 1)
-	ctl(1, "local account remove shop --yes", "account shop cannot be removed while it has streams: shop/CACHE")
+	ctl(1, "account remove shop --yes", "account shop cannot be removed while it has streams: shop/CACHE")
 
 	inventory := filepath.Join(l.dir, "nodes.env")
 	declared, err := os.ReadFile(inventory)
 	noError(t, err)
 	noError(t, os.WriteFile(inventory, regexp.MustCompile(`(?m)^ACCOUNT_.*\n`).ReplaceAll(declared, nil), 0o600))
 	ctl(1, "local up", "shop/CACHE")
-	ctl(1, "local account add ci", "shop/CACHE")
+	ctl(1, "account add ci", "shop/CACHE")
 	noError(t, os.WriteFile(inventory, declared, 0o600))
 
 	machines := filepath.Join(t.TempDir(), "nodes.env")
@@ -243,39 +243,24 @@ func TestLocalAccounts(t *testing.T) {
 	ctl(1, "local grow --inventory "+machines, "one replica would not move with its node: shop/CACHE")
 
 	noError(t, js.DeleteStream(t.Context(), "CACHE"))
-	ctl(0, "local account remove shop --yes", "removed account shop", "grants and their tokens that stay")
-	ctl(0, "local account add shop", "from an earlier account with this name")
+	ctl(0, "account remove shop --yes", "removed account shop", "grants and their tokens that stay")
+	ctl(0, "account add shop", "from an earlier account with this name")
 	if now := ctl(0, "local status"); now != processes {
 		t.Errorf("the processes were\n%s\nand are\n%s", processes, now)
 	}
 }
 
-// The level rises only when every server runs a configuration that lets the services watch accounts. An account that was declared
-// during the upgrade works from then on.
+// A cluster from before application accounts gets an account after its conversion, and the services enforce its grants.
 func TestAccountsAfterAnUpgrade(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	now := cluster.Binaries(t)
 	base := loginWorld{startWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release8), Long: true}), t}
 	w := shopWorld{base, base.AddUser("program")}
-	w.Bin = now
-	for _, i := range w.Nodes() {
-		w.Term(i, cluster.Authcallout, cluster.Membership)
-		w.StartNode(i)
-		w.WaitHealthy(time.Minute)
-	}
+	w.Convert()
 	w.waitForOutput(0, "account list", "There is no account")
-	w.waitForOutput(0, "cluster gate")
-	if r := team.RetryCommand(func() cluster.Result { return w.CLI("cluster", "rollout", "finish", "--yes") }); r.Code == 0 {
-		t.Fatalf("the level rises with the configuration of the release: %+v", r)
-	}
-	w.waitForOutput(1, "cluster rollout finish --yes", "the server of n1 runs an older one")
 
-	w.Accounts = []string{"shop"}
-	w.RestartWithCurrentConfig()
+	w.SetAccounts("shop")
 	w.waitForOutput(0, "account list", "shop")
-	w.waitForOutput(1, "account grant shop program", "level 9")
-	w.waitForOutput(0, "cluster rollout finish --yes")
 	w.waitForOutput(0, "account grant shop program")
 	createStream(t, w.jetStream(3), jetstream.StreamConfig{Name: "ORDERS", Replicas: 3}, 1)
 	w.waitForOutput(0, "account revoke shop program --yes", "closed 1, servers 3/3")

@@ -178,25 +178,3 @@ func TestNodeWithoutLeaseClosesAtTheBound(t *testing.T) {
 	w.WaitHealthy(time.Minute)
 	w.waitForDisconnect("orders", "lease_overdue")
 }
-
-// The auth service of the last release takes an open-ended session for an ordinary one: it neither closes it at once, nor keeps it.
-func TestReleaseRenewsOpenEndedSessions(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	released := cluster.Released(t, cluster.Release10b)
-	w := startLoginWorld(t, withShortTTL(atLevel10(t)))
-	token, _ := w.machine("orders")
-	conn := w.login(1, tokenOf(token))
-	began := time.Now()
-	w.SetBinary(1, cluster.Authcallout, released+"/unibus-authcallout")
-	w.restartAuthService(1)
-	w.WaitHealthy(time.Minute)
-	cluster.Hold(t, 40*time.Second-time.Since(began), "the session under the release", conn.Flush)
-	cluster.WaitFor(t, shortTTL, "the end of the session", func() error {
-		if conn.Flush() == nil {
-			return errors.New("it is open")
-		}
-		return nil
-	})
-	w.waitForDisconnect("orders", "session")
-}

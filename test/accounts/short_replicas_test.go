@@ -164,66 +164,13 @@ func TestTwoShortReplicasNeedAnOperator(t *testing.T) {
 	}
 }
 
-// During an upgrade, a node repairs its short replicas by the counts of the earlier release. That raises the limits of rooms while a
-// node is away, so they can be short too.
-func TestShortReplicasBesideEarlierRelease(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	released := cluster.Released(t, cluster.Release10b)
-	s := startShortSite(t, atLevel10(t))
-	for _, i := range []int{1, 2} {
-		s.Term(i, cluster.Membership, cluster.Authcallout)
-		s.SetBinary(i, cluster.Membership, filepath.Join(released, "unibus-membership"))
-		s.SetBinary(i, cluster.Authcallout, filepath.Join(released, "unibus-authcallout"))
-		s.StartNode(i, cluster.Authcallout, cluster.Membership)
-		s.waitHealthy()
-	}
-	var shortRooms []changedRoom
-	var streams []changedStream
-	for round := 0; len(shortRooms) == 0; round++ {
-		if round == 3 {
-			t.Fatal("all rooms were whole, every time")
-		}
-		rooms := s.prepareRooms(1, round, 4)
-		changed := s.allChanges(round, s.js)
-		s.Pause(3)
-		changeAndPublish(t, changed, 10)
-		for _, room := range rooms {
-			s.raiseAndPublish(1, room)
-		}
-		s.Resume(3)
-		streams = append(streams, changed...)
-		for _, room := range rooms {
-			if s.counts("BUS", room.stream)[2] < 10 {
-				shortRooms = append(shortRooms, room)
-			}
-		}
-	}
-	s.passGate()
-	s.wantRestarts(map[int]int{3: 1})
-	for _, c := range streams {
-		leadFrom(t, c.js, c.stream, c.consumer, "n3")
-		if lost := c.drain(t); len(lost) > 0 {
-			t.Errorf("the consumer of %s has skipped %v", c.stream, lost)
-		}
-	}
-	for _, room := range shortRooms {
-		s.leadRoomFrom(room, 3)
-		s.publishToRoom(room, 1)
-		if lost := room.drain(t); len(lost) > 0 {
-			t.Errorf("the consumer of %s has skipped %v", room.id, lost)
-		}
-	}
-	s.waitForOutput(0, "cluster check --deep")
-}
-
 // A node does not restart by itself while it has the only copy of a memory stream. The gate then warns, and names one command.
 func TestShortReplicaIsLeftToTheOperator(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	l := startLocal(t)
 	l.turnOffCatchUp()
-	l.run(0, "local account add shop --streams 100")
+	l.run(0, "account add shop --streams 100")
 	js := l.connectShop()
 	cache := jetstream.StreamConfig{Name: "CACHE", Storage: jetstream.MemoryStorage, Replicas: 1}
 	node := createStream(t, js, cache, 0)

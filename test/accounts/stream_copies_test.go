@@ -178,8 +178,60 @@ func TestOriginsAndReadersAreRestoredApart(t *testing.T) {
 	s.wantNextOrder(7, "REPORTS")
 }
 
-// The deep check finds a stream that release 10 has moved in, and the manual's repair keeps its source from repeating it. With that
-// release's backups and auth services, a restore names what it cannot keep.
+// A restore with a NATS tool gives a stream's replicas different creation times. The deep check finds that, and the manual's repair
+// keeps a stream that sources it from repeating its messages.
+func TestStreamWithTwoIdentitiesIsRepaired(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	s := startMove(t, cluster.Options{})
+	fillStream(t, s.here, jetstream.StreamConfig{Name: "ORDERS", Replicas: 3}, 5)
+	tool := &churnProgram{js: s.here}
+	snapshot, err := tool.takeSnapshot(t.Context(), "ORDERS")
+	noError(t, err)
+	s.delete("ORDERS")
+	noError(t, tool.restoreSnapshot(t.Context(), "ORDERS", snapshot))
+	reports := sourceOfOrders("REPORTS", jetstream.LimitsPolicy)
+	reports.Replicas = 3
+	createStream(t, s.here, reports, 0)
+	s.wantNextOrder(6, "REPORTS")
+	noError(t, s.stream(s.here, "REPORTS").DeleteMsg(t.Context(), 6))
+
+	s.want(t, 0, []string{"cluster", "gate"}, "a restart can repeat all its messages")
+	deep := []string{"cluster", "check", "--deep"}
+	s.want(t, 1, deep, "shop/ORDERS differ in their time of creation, so a restart can repeat all its messages", "opt_start_seq 7 for the source ORDERS of REPORTS")
+	s.setSourceStart("REPORTS", 7)
+	if r := s.want(t, 1, deep, "restart the nodes in turn"); strings.Contains(r.Stdout+r.Stderr, "first stop") {
+		t.Errorf("the check does not see the first step: %+v", r)
+	}
+	for _, node := range s.Nodes() {
+		s.Term(node)
+		s.StartNode(node)
+		s.WaitHealthy(2 * time.Minute)
+	}
+	s.here = s.enter(t, 1, "shop")
+	s.finishIdentityRepair()
+}
+
+func (s copySite) setSourceStart(reader string, seq uint64) {
+	s.t.Helper()
+	changeStream(s.t, s.here, s.stream(s.here, reader), func(c *jetstream.StreamConfig) { c.Sources[0].OptStartSeq = seq })
+}
+
+// finishIdentityRepair takes the manual's steps that follow the restart of all nodes. ORDERS must have had six messages, and REPORTS
+// must repeat none of them.
+func (s copySite) finishIdentityRepair() {
+	t := s.t
+	t.Helper()
+	makeLeader(t, s.here, "ORDERS", 1)
+	changeStream(t, s.here, s.stream(s.here, "ORDERS"), func(c *jetstream.StreamConfig) { c.Description = "repaired" })
+	s.wantOrdersUnderEachLeader(7, "REPORTS")
+	s.setSourceStart("REPORTS", 0)
+	s.wantOrdersUnderEachLeader(10, "REPORTS")
+	s.want(t, 0, []string{"cluster", "check", "--deep"})
+}
+
+// A stream that release 10 has moved in has two identities. The manual's repair works with the conversion as its restart. A restore
+// of that release's backup names what it cannot keep.
 func TestStreamsThatLevel10HasWritten(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -192,38 +244,16 @@ func TestStreamsThatLevel10HasWritten(t *testing.T) {
 	noError(t, s.stream(s.here, "REPORTS").DeleteMsg(t.Context(), 6))
 	s.mustCreate(t, "released.backup")
 
-	released, today := s.Bin, cluster.Binaries(t)
-	s.Bin = today
-	deep := []string{"cluster", "check", "--deep"}
-	s.want(t, 1, deep, "shop/ORDERS differ in their time of creation, so a restart can repeat all its messages", "opt_start_seq 7 for the source ORDERS of REPORTS")
-	s.want(t, 0, []string{"cluster", "gate"}, "a restart can repeat all its messages")
-	changeStream(t, s.here, s.stream(s.here, "REPORTS"), func(c *jetstream.StreamConfig) { c.Sources[0].OptStartSeq = 7 })
-	if r := s.want(t, 1, deep, "restart the nodes in turn"); strings.Contains(r.Stdout+r.Stderr, "first stop") {
-		t.Errorf("the check does not see the first step: %+v", r)
-	}
-	s.Bin = released
-	for _, node := range s.Nodes() {
-		s.Term(node)
-		s.StartNode(node)
-		s.WaitHealthy(2 * time.Minute)
-	}
-	s.Bin = today
+	s.setSourceStart("REPORTS", 7)
+	s.Convert()
 	s.here = s.enter(t, 1, "shop")
-	makeLeader(t, s.here, "ORDERS", 1)
-	changeStream(t, s.here, s.stream(s.here, "ORDERS"), func(c *jetstream.StreamConfig) { c.Description = "repaired" })
-	s.wantOrdersUnderEachLeader(7, "REPORTS")
-	changeStream(t, s.here, s.stream(s.here, "REPORTS"), func(c *jetstream.StreamConfig) { c.Sources[0].OptStartSeq = 0 })
-	s.wantOrdersUnderEachLeader(10, "REPORTS")
-	s.want(t, 0, deep)
+	s.finishIdentityRepair()
 
 	s.delete("REPORTS", "ORDERS")
 	s.want(t, 0, s.restore("released.backup", "--account", "shop"),
-		"it may get messages of ORDERS again that it has removed", "consumer billing can expire before the restore ends")
+		"it may get messages of ORDERS again that it has removed")
 	s.wantOrdersUnderEachLeader(8, "REPORTS") // 7 is the message that it had removed
-	s.want(t, 0, deep)
-	s.mustCreate(t, "today.backup")
-	s.Bin = released
-	s.want(t, 0, s.read("verify", "today.backup"), "stream REPORTS: 9 messages")
+	s.want(t, 0, []string{"cluster", "check", "--deep"})
 }
 
 // migrate check fails for messages that nothing can have removed, and names those that something can. A second copy is refused.

@@ -2,16 +2,12 @@ package accounts
 
 import (
 	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
-	"testing"
 	"time"
 
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
-	"unibus.internal/test/team"
-	"unibus.internal/test/tier"
 )
 
 const platformID = "0191e2f4-7c1a-4b6e-9d35-5a8c0f3b2e71"
@@ -99,31 +95,4 @@ func (w ciWorld) testPlatforms() {
 		}
 	}
 	w.run(1, "issuer add rke rke --keys "+bundle, "https://")
-}
-
-// The release before the newer owner claims reads a record with one, and admits nobody by it.
-func TestEarlierReleaseReadsWorkloadLogins(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	w := newCIWorld(startLoginWorld(t, atLevel10(t)))
-	w.admin("credential", "create", "mixed", "--account", "shop")
-	token := w.issuer.Token(w.createWorkload("mixed", "main", "--issuer ci --claim pipeline_id="+platformID),
-		external.Claims{"pipeline_id": platformID, "sub": "organization:acme"})
-	older := func(line, want string) string {
-		w.t.Helper()
-		cmd := w.CLICommand(nil, strings.Fields(line)...)
-		cmd.Path = filepath.Join(cluster.Released(w.t, cluster.Release10), "unibusctl")
-		out, err := cmd.Output()
-		if !strings.Contains(string(out), want) {
-			w.t.Errorf("the older unibusctl %s: %v, want %q in:\n%s", line, err, want, out)
-		}
-		return string(out)
-	}
-	older("--direct workload test --json "+w.writeFile("token", token), `"workload_claim"`)
-	older("--direct user set mixed --quota 2", "changed mixed")
-	w.run(0, "apply --check "+w.writeFile("access.yaml", older("access export", platformID)))
-	conns := w.loginEverywhere(tokenOf(token))
-	older("--direct workload revoke mixed main --yes", "closed 3")
-	team.WantClosed(w.t, conns...)
-	w.wantNoTokenInLogs()
 }

@@ -4,7 +4,6 @@ package accounts
 import (
 	"testing"
 
-	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 )
@@ -34,10 +33,4 @@ func noError(t testing.TB, err error) {
 	if err != nil {
 		t.Fatal(err)
 	}
-}
-
-// atLevel10 returns the options of a cluster in which the programs of a release of that level can run.
-func atLevel10(t *testing.T) cluster.Options {
-	t.Helper()
-	return cluster.Options{Bin: cluster.BinariesAtLevel(t, stream.Level10)}
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -26,7 +25,6 @@ func TestAlertsOfHooks(t *testing.T) {
 	w.As(w.Alice).Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "alerts", "durable": true})
 	w.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/bob", jsonObject{"role": "reader"})
 	t.Run("lifecycle", w.testLifecycle)
-	t.Run("level 7", w.testProgramsOfLevel7)
 	t.Run("storms", w.testStorms)
 	t.Run("watchdog", w.testWatchdog)
 	t.Run("silence", w.testSilence) // last, because it kills a node
@@ -84,13 +82,13 @@ func (w *alertWorld) testLifecycle(t *testing.T) {
 			`"labels":{"alertname":"Crash","severity":"warning","pod":"api-1","namespace":"pay"},"annotations":{"summary":"It crashes",`+
 			`"description":"Five restarts","runbook_url":"https://wiki.example.org/crash"}},{"status":"firing","labels":{"alertname":"Disk"}}]}`)
 	}
-	w.run(t, 1, "room ack alerts")
+	w.run(t, 1, "alert ack alerts Crash")
 	post("2026-01-01T00:00:00+0000")
 	all := w.alerts(t, "list")
 	if len(all) != 2 || all[1].Where != "pod=api-1 namespace=pay" || all[1].Description != "Five restarts" || len(all[1].Links) != 1 {
 		t.Fatalf("%+v", all)
 	}
-	w.run(t, 1, "room ack alerts 99")
+	w.run(t, 1, "alert ack alerts #99")
 	w.run(t, 2, "alert ack alerts")
 	w.want(t, "ack alerts "+all[1].ID, "Crash acknowledged alice")
 	w.want(t, "list alerts", "Disk firing, Crash acknowledged alice")
@@ -101,9 +99,7 @@ func (w *alertWorld) testLifecycle(t *testing.T) {
 	w.want(t, "snooze alerts --for 1s", "Disk snoozed alice")
 	post("2026-01-02T00:00:00+0000") // the next outage
 	w.waitForAlerts(t, "Disk firing, Crash firing")
-	if seq := w.run(t, 0, "room ack alerts"); seq != "5\n" {
-		t.Errorf("room ack prints %q", seq)
-	}
+	w.want(t, "ack alerts --all", "Disk acknowledged alice, Crash acknowledged alice")
 	w.want(t, "unack alerts disk", "Disk firing")
 	w.want(t, "resolve alerts --all", "Disk resolved alice, Crash resolved alice")
 
@@ -115,49 +111,6 @@ func (w *alertWorld) testLifecycle(t *testing.T) {
 	w.run(t, 0, fmt.Sprintf("room delete-message alerts %d --yes", seq))
 	w.want(t, "resolve alerts "+id, "Test alert from alice resolved alice")
 	w.want(t, "list", "")
-}
-
-// The pager of level 7 pages for a document that was too large for it and stops at today's acknowledgement, and the
-// acknowledgement of its room ack counts today.
-func (w *alertWorld) testProgramsOfLevel7(t *testing.T) {
-	w.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/bob", jsonObject{"role": "writer"})
-	old := func(args ...string) *exec.Cmd {
-		cmd := w.CLICommand(map[string]string{"UNIBUS_IDENTITY": w.Bob.SeedFile(t)}, args...)
-		cmd.Path = filepath.Join(cluster.Released(t, cluster.Release7), "unibusctl")
-		return cmd
-	}
-	calls := filepath.Join(t.TempDir(), "calls")
-	pager := old("room", "call", "alerts", "--exec", `echo "rings=$UNIBUS_RINGS open=$UNIBUS_OPEN" >> `+calls)
-	if err := pager.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _, _ = pager.Process.Kill(), pager.Wait() })
-	cluster.WaitReady(t, 30*time.Second, "the pager to work", func() error {
-		if out, err := old("room", "forwards", "alerts").Output(); !strings.Contains(string(out), "works") {
-			return fmt.Errorf("%s: %w", out, err)
-		}
-		return nil
-	})
-	waitForCall := func(want string) {
-		cluster.WaitFor(t, 30*time.Second, want, func() error {
-			if got, err := os.ReadFile(calls); !strings.HasSuffix(string(got), want+"\n") {
-				return fmt.Errorf("%q: %w", got, err)
-			}
-			return nil
-		})
-	}
-	secret := w.create(t, "old", 0).Secret
-	w.postUntilStored(t, 1, secret, "", stormDocument("firing", 50, 50_000))
-	waitForCall("rings=true open=50")
-	w.run(t, 0, "alert ack alerts Down")
-	waitForCall("rings=false open=0")
-	w.run(t, 0, "alert resolve alerts Down")
-	w.postUntilStored(t, 1, secret, "", "FIRING Disk")
-	if out, err := old("room", "ack", "alerts").CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	w.want(t, "list", "Disk acknowledged bob")
-	w.run(t, 0, "alert resolve alerts")
 }
 
 // stormDocument returns a document with n alerts, whose descriptions have this size.

@@ -34,7 +34,6 @@ func TestAuditor(t *testing.T) {
 			t.Errorf("the auditor has changed %s:\nbefore %s\nafter  %s", what, before[what], after)
 		}
 	}
-	t.Run("released client", w.testReleasedClient)
 	t.Run("many rooms", w.testManyRooms)
 	t.Run("the role ends", w.testRoleEnds)
 }
@@ -264,32 +263,6 @@ func (w *auditedWorld) testCommands(t *testing.T) {
 		covers := func(line string) bool { return strings.HasPrefix(line, command) || strings.HasPrefix(command, line) }
 		if !slices.ContainsFunc(listed, covers) {
 			t.Errorf("testdata/auditor.txt lacks %q", m[1])
-		}
-	}
-}
-
-// The unibusctl of each release works with an auditor, an auditor's invite and a group of auditors, and leaves them as they are.
-func (w *auditedWorld) testReleasedClient(t *testing.T) {
-	w.mustAdmin(t, "invite create --handle newcomer --role auditor")
-	w.AdminClient.Want(t, http.StatusOK, "PUT", "/v1/sso", jsonObject{"sso": bus.SSOSettings{
-		Issuer: "https://127.0.0.1:1", Client: "unibus", Lasts: 86400, SignIn: 86400,
-		Groups: []bus.SSOGroup{{Group: "security", Rooms: []bus.InvitedRoom{}, Role: bus.Auditor}},
-	}})
-	for n, release := range []string{cluster.Release7, cluster.Release8} {
-		old := cluster.Released(t, release)
-		exported := w.run(old, "", "access export").Stdout
-		w.writeFile(t, "older.yaml", regexp.MustCompile(`sign_in: \w+`).ReplaceAllString(exported, fmt.Sprintf("sign_in: %dd", n+2)))
-		for _, line := range []string{"user list", "user show audrey", "user set audrey --budget 2", "apply older.yaml", "apply older.yaml --check"} {
-			if r := w.run(old, "", line); r.Code != 0 {
-				t.Errorf("the released unibusctl %s (%s): %+v", line, release, r)
-			}
-		}
-		if r := w.run(old, w.seed, "audit list"); r.Code != 0 {
-			t.Errorf("the released unibusctl of an auditor (%s): %+v", release, r)
-		}
-		now := w.mustAdmin(t, "access export")
-		if strings.Count(now, "role: auditor") != 2 || !strings.Contains(now, "auditors:") || !strings.Contains(now, fmt.Sprintf("sign_in: %dd", n+2)) {
-			t.Errorf("after the released unibusctl (%s):\n%s", release, now)
 		}
 	}
 }

@@ -111,7 +111,7 @@ func (s *backupSite) changeAccess(t *testing.T) {
 	s.newUser = s.In(t).AddUser("newcomer")
 	for _, args := range []string{
 		"user revoke revoked", "user suspend suspended", "user set demoted --role member", "room remove ops removed",
-		"room hide ops 2", "room set short --max-messages 1", "room archive purged --messages purge",
+		"room delete-message ops 2", "room set short --max-messages 1", "room archive purged --messages purge",
 		"room set grown --durable", "room create fresh --durable",
 	} {
 		s.Want(t, 0, "", append(strings.Fields(args), "--yes")...)
@@ -388,32 +388,4 @@ func TestStateBackupThroughS3(t *testing.T) {
 	must(rclone("copyto", "offsite:unibus/nightly.backup", s.nightly))
 	s.Want(t, 0, "read back as they must be", s.restoreArgs(state)...)
 	s.checkRestored(t)
-}
-
-// TestStateBackupAtLevel7 runs the unit beside the services of the previous release. It must store
-// nothing in their cluster, and still copy only what has changed.
-func TestStateBackupAtLevel7(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	c := cluster.Start(t,
-		cluster.Options{Authcallout: true, Membership: true, Bin: cluster.Released(t, "3126b621")})
-	s := &backupSite{
-		World: team.Open(t, c), WorkDir: t.TempDir(), UnitProgram: filepath.Join(cluster.Binaries(t), "unibusctl"),
-		offsite: t.TempDir(),
-	}
-	s.KeyFile = filepath.Join(s.WorkDir, "backup.key")
-	s.CopyCommand = fmt.Sprintf(`cat >'%s'/"$UNIBUS_BACKUP_NAME"`, s.offsite)
-	s.Want(t, 0, "", "backup", "key", "--out", s.KeyFile)
-	s.Want(t, 0, "", "--direct", "bootstrap", "--handle", "admin", "--out", filepath.Join(c.Dir, "admin.nk"))
-	if r := s.RunTimer(t, 1, true); !strings.Contains(r.Stderr, "storage format version 7") {
-		t.Errorf("no word of the missing alert: %q", r.Stderr)
-	}
-	s.RunTimer(t, 1, false)
-	s.Want(t, 0, "", "room", "create", "ops")
-	s.RunTimer(t, 1, true)
-	if stored := s.CountRevisions(t, "UNIBUS_invites", "backup.*"); len(stored) > 0 {
-		t.Errorf("a cluster of level 7 stores %v", stored)
-	}
-	s.Want(t, 0, "rooms 1", "backup", "verify", s.newestBackup(t), "--signer",
-		team.PublicKey(t, c.Seed("membership-ctrl")), "--age-identity", s.KeyFile)
 }

@@ -3,10 +3,12 @@ package bench
 import (
 	"os"
 	"slices"
+
+	"unibus.internal/test/cluster"
 )
 
 // olderRelease is the commit that the benchmarks compare with.
-const olderRelease = "8d5e6b48"
+const olderRelease = cluster.Release12b
 
 // olderLabel ends the name of a row that measures the services of olderRelease, by which the command beside finds it.
 const olderLabel = ", older release"

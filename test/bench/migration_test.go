@@ -12,16 +12,13 @@ import (
 	"unibus.internal/test/team"
 )
 
-// baselineCommit is the commit whose programs are measured beside those of this one.
-const baselineCommit = "a62de10"
-
 // teamSize is the size of a team that is migrated by an access file or an import.
 type teamSize struct{ users, rooms, members int }
 
 func (s teamSize) times(n int) teamSize { return teamSize{n * s.users, n * s.rooms, n * s.members} }
 
 // BenchmarkFirstHour measures how long unibusctl apply and unibusctl import take for a
-// new team in a new cluster, beside the programs of an earlier commit, and for a team of ten
+// new team in a new cluster, beside the programs of olderRelease, and for a team of ten
 // times that size. The processor time counts all processes of a cluster, and unibusctl.
 func BenchmarkFirstHour(b *testing.B) {
 	one := teamSize{500, 200, 4000}
@@ -41,10 +38,10 @@ func BenchmarkFirstHour(b *testing.B) {
 			t.row(way.name+", "+name, "", "%s", m)
 			return m
 		}
-		before := in(baselineCommit, cluster.Released(b, baselineCommit), one)
+		before := in(olderRelease, cluster.Released(b, olderRelease), one)
 		now := in("this", "", one)
 		ten := in("tenfold", "", one.times(10))
-		t.row("  this / "+baselineCommit+": time, processor time", "<= 0.33", "%s", now.relativeTo(before))
+		t.row("  this / "+olderRelease+": time, processor time", "<= 1.1", "%s", now.relativeTo(before))
 		t.row("  tenfold / this: time, processor time", "<= 10", "%s", ten.relativeTo(now))
 	}
 }

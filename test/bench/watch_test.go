@@ -36,7 +36,7 @@ type watchedSide struct {
 func measureWatching(b *testing.B, streams, consumersEach, replicas int) {
 	user := team.NewPerson(b, "app")
 	ours := startWatchedSide(b, "", user)
-	older := startWatchedSide(b, cluster.Released(b, cluster.Release9), user)
+	older := startWatchedSide(b, cluster.Released(b, olderRelease), user)
 	out := table{os.Stdout}
 	out.head("%d streams and %d consumers, with %d replicas.", streams, streams*consumersEach, replicas)
 	began := time.Now()
@@ -79,7 +79,7 @@ func measureWatching(b *testing.B, streams, consumersEach, replicas int) {
 	})
 	messages := sized(10_000, 500)
 	rates := alternate(sized(9, 2), func() float64 { return ours.store(messages) }, func() float64 { return older.store(messages) })
-	out.ratioRow("JetStream, stored: this / "+cluster.Release9, "1 within the range", rates[0], rates[1])
+	out.ratioRow("JetStream, stored: this / "+olderRelease, "1 within the range", rates[0], rates[1])
 	// The clusters share the processors, so the background work of one slows both. Only their own processor time tells them apart.
 	used := func(s *watchedSide) float64 {
 		w := &world{s.World}
@@ -88,7 +88,7 @@ func measureWatching(b *testing.B, streams, consumersEach, replicas int) {
 	period := sized(20*time.Second, time.Second)
 	oursBefore, olderBefore := used(ours), used(older)
 	cluster.Wait(ctx, period)
-	out.row("processor time at rest, all nodes: this, "+cluster.Release9, "", "%.0f ms/s, %.0f ms/s",
+	out.row("processor time at rest, all nodes: this, "+olderRelease, "", "%.0f ms/s, %.0f ms/s",
 		(used(ours)-oursBefore)/period.Seconds(), (used(older)-olderBefore)/period.Seconds())
 }
 

@@ -256,7 +256,7 @@ func TestStreamWaitsForAnUnreachableNode(t *testing.T) {
 	w.repairAll()
 }
 
-// The release of level 8 sets a replica aside on all three nodes, and no node serves. New programs bring the cluster back.
+// The release of level 8 sets a replica aside on all three nodes, and no node serves. A conversion brings the cluster back.
 func TestUpgradeRecoversFromWrongVerdicts(t *testing.T) {
 	tier.Long(t, tier.Disk)
 	t.Parallel()
@@ -274,11 +274,7 @@ func TestUpgradeRecoversFromWrongVerdicts(t *testing.T) {
 		}
 		return nil
 	})
-	w.Bin = cluster.Binaries(t)
-	for _, i := range w.Nodes() {
-		w.Term(i)
-		w.startServers()
-	}
+	w.Convert()
 	w.waitRecovered()
 	w.waitSettled()
 	w.verify()

@@ -62,7 +62,6 @@ func TestTopicPermissions(t *testing.T) {
 	w.run(t, "denied topic", f.testDeniedTopic)
 	w.run(t, "requests", f.testRequests)
 	w.run(t, "commands", f.testCommands)
-	w.run(t, "older release", f.testOlderRelease)
 	w.run(t, "largest credential", testLargestCredential)
 	w.run(t, "narrowing", testNarrowing)
 	w.run(t, "real gaps", f.testRealGaps)
@@ -557,33 +556,6 @@ func (f *fleet) testCommands(t *testing.T, w *world) {
 	wantEqual(t, "after apply", []string{w.topicsOf("live", f.host)}, limitedHost)
 	if out := w.mustRun(t, "audit", "list", "--room", "live", "--json"); !strings.Contains(out, "subscribe cmd.{handle}.") {
 		t.Errorf("the audit log lacks the patterns: %s", out)
-	}
-}
-
-// The released unibusctl neither widens a limited membership, nor works with one as if it were whole.
-func (f *fleet) testOlderRelease(t *testing.T, w *world) {
-	old := cluster.Released(t, cluster.Release7)
-	w.limit(t, "live", f.host, hostTopics)
-	for _, command := range []string{"room history fleet", "room sub live --count 1", "room pub live --topic status.web-1.load 1"} {
-		if out, ok := w.runAs(t, old, f.host, strings.Fields(command)...); ok || !strings.Contains(out, "this client is too old") {
-			t.Errorf("the old unibusctl %s: %s", command, out)
-		}
-	}
-	exported, _ := w.runAs(t, old, w.Admin, "access", "export")
-	if !strings.Contains(exported, "web-1: limited") || strings.Contains(exported, "web-1: writer") {
-		t.Errorf("the old export:\n%s", exported)
-	}
-	w.AddRoom("next", w.Admin, bus.RoomOptions{})
-	whole := filepath.Join(t.TempDir(), "access.yaml")
-	must(0, os.WriteFile(whole, []byte("rooms:\n  live:\n    members:\n      web-1: writer\n"), 0o600))(t)
-	for _, command := range []string{
-		"room add live web-1", "room add live web-1 --role writer", "room add live web-1 --role owner",
-		"room add live web-1 --role owner --expires 1h", "apply --yes " + whole, "room move live next",
-		"--direct room add live web-1 --role writer",
-	} {
-		out, _ := w.runAs(t, old, w.Admin, strings.Fields(command)...)
-		t.Logf("the old unibusctl %s: %s", command, out)
-		wantEqual(t, "after the old "+command, []string{w.topicsOf("live", f.host), w.topicsOf("next", f.host)}, limitedHost, " , all topics")
 	}
 }
 

@@ -169,29 +169,3 @@ func (c fileCI) checkInvites(t *testing.T) {
 	c.run(t, 1, "access.yaml:5: ann is revoked permanently; to record that, write ann: {status: revoked}", "--check")
 	c.run(t, 0, "nothing to change", "--check", "ann: {}", "ann: {status: revoked}")
 }
-
-// Nodes of level 8 have no routes for queues, which export and apply say. With today's programs, a cluster of that level has queues
-// and invites in a file, and the plan refuses what needs level 9.
-func TestAccessFileDuringUpgrade(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	w := fileCI{fileWorld: newFileWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release8), Long: true})}
-	w.ci = w.RegisterViaAPI(t, "ci", bus.Admin)
-	w.ann = w.AddUser("ann")
-	w.AddRoom("builds", w.ann, bus.RoomOptions{Durable: true})
-	w.Bin = cluster.Binaries(t)
-	w.want(t, 0, "the file lacks queues", "access", "export")
-	w.run(t, 0, "queue resize of room builds is neither compared nor changed: the node is of an earlier release", "--yes")
-	w.run(t, 1, "differs from the file", "--check")
-	for _, n := range w.Nodes() {
-		w.Kill(n, cluster.Membership)
-		w.StartNode(n, cluster.Membership)
-		w.WaitHealthy(time.Minute)
-	}
-	w.run(t, 1, "account shop needs level 9", "--yes", "    uses: 5\n", "    uses: 5\n    accounts: {shop: full}\n")
-	w.run(t, 0, "+ create queue resize of room builds", "--yes")
-	w.run(t, 0, "the state matches the file", "--check --prune")
-	if _, err := w.OpenRoom(t, w.ann, "builds").CreateQueue(t.Context(), sdk.QueueConfig{Name: "resize", MaxDeliver: 3}); err != nil {
-		t.Errorf("the queue differs from that of an owner: %v", err)
-	}
-}

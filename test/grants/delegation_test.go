@@ -18,13 +18,12 @@ import (
 )
 
 // The release of level 7 stores grants that break the rules of delegation and continuity. After the
-// upgrade, grants that it revived are invalid, doctor lists exactly the bad grants, and doctor's
+// conversion, grants that it revived are invalid, doctor lists exactly the bad grants, and doctor's
 // commands remove them. The same steps then grant nothing.
 func TestDelegationAcrossAnUpgrade(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	old, now := cluster.Released(t, cluster.Release7), cluster.Binaries(t)
-	w := team.Start(t, cluster.Options{Bin: old, Long: true})
+	w := team.Start(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7), Long: true})
 	w.WriteAdminSeed(w.Admin)
 	provider := httptest.NewServer(http.NotFoundHandler()) // the test submits its tokens itself
 	defer provider.Close()
@@ -36,12 +35,7 @@ func TestDelegationAcrossAnUpgrade(t *testing.T) {
 	}
 	before.run(0, w.Admin, "user set @leaver --expires 30d") // after their grants, which are therefore valid
 
-	w.Bin = now
-	for _, i := range w.Nodes() {
-		w.Term(i, cluster.Authcallout, cluster.Membership)
-		w.StartNode(i)
-		w.WaitHealthy(time.Minute)
-	}
+	w.Convert()
 	before.checkStillInvalid()
 	commands := grantCommands(t, w)
 	if want := []string{
@@ -63,9 +57,6 @@ func TestDelegationAcrossAnUpgrade(t *testing.T) {
 		before.run(0, w.Admin, strings.TrimPrefix(command, "unibusctl "))
 	}
 
-	w.RestartWithCurrentConfig()
-	before.run(0, w.Admin, "cluster rollout finish --yes")
-	w.WaitHealthy(time.Minute)
 	after := &escalationAttempt{World: w, t: t, issuer: provider.URL, prefix: "new"}
 	after.attempt(1)
 	after.checkStillInvalid()
@@ -73,7 +64,7 @@ func TestDelegationAcrossAnUpgrade(t *testing.T) {
 		t.Errorf("doctor still proposes %q", left)
 	}
 
-	// At level 8, grant_to is permanently invalidated when the user who set it loses access.
+	// grant_to is permanently invalidated when the user who set it loses access.
 	output := after.run(0, w.Admin, "user suspend @leaver --yes")
 	after.run(0, w.Admin, "user resume @leaver")
 	if !strings.Contains(output, "unibusctl room set new-fair --grant-to new-mine") {

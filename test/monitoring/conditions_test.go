@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -168,45 +167,6 @@ func TestBriefAuditOutageLosesNoEntry(t *testing.T) {
 	m.suspendWithoutAudit(t, "lost")
 	crash()
 	m.waitForConditions(t, 1, condition.AuditIncomplete)
-}
-
-// While a cluster mixes this build with the last release without conditions, both versions of unibusctl report the warnings of all
-// three nodes, whichever node they ask.
-func TestWarningsInMixedCluster(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	old, now := cluster.Released(t, cluster.Release11), cluster.Binaries(t)
-	m := newMonitored(t, cluster.Options{Bin: old, Long: true})
-	m.WriteAdminSeed(m.Admin)
-	var warnings []string
-	for _, i := range m.Nodes() {
-		file := filepath.Join(m.Etc(i), "tls", "api.crt")
-		if err := cluster.WriteFile(file, []byte(fault.CertExpiringIn(t, m.World, file, 5*24*time.Hour)), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		m.Reload(i, cluster.Membership)
-		warnings = append(warnings, m.Node(i)+": its api certificate ends on")
-	}
-	for _, upgraded := range []int{1, 2} {
-		m.Bin = now
-		m.Term(upgraded, cluster.Membership, cluster.Authcallout)
-		m.StartNode(upgraded, cluster.Membership, cluster.Authcallout)
-		m.WaitHealthy(time.Minute)
-		m.waitForConditions(t, upgraded, condition.CertificateExpiring)
-		for _, m.Bin = range []string{old, now} {
-			for _, asked := range m.Nodes() {
-				m.waitForOutput(t, 1, "cluster check --api-url "+m.APIURL(asked), warnings...)
-			}
-		}
-	}
-
-	m.loseRoom(t, "orders")
-	for _, asked := range m.Nodes() {
-		for bin, code := range map[string]int{old: 1, now: 2} {
-			m.Bin = bin
-			m.waitForOutput(t, code, "cluster check --api-url "+m.APIURL(asked), "n1: "+lostRoomText, "n2: "+lostRoomText, "n3: "+lostRoomText)
-		}
-	}
 }
 
 const lostRoomText = "1 durable rooms have lost their stored messages"

@@ -8,7 +8,6 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"unibus.internal/bus"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
@@ -70,50 +69,6 @@ func (m *monitored) floodUntilFull(t *testing.T, p *watchedProgram, stream strin
 		}
 		if streams, _ := m.appStreams(t, node); streams[stream].Overload.FullAt.IsZero() {
 			return fmt.Errorf("%+v", streams[stream])
-		}
-		return nil
-	})
-}
-
-// The first upgraded node warns of a token that is used on another node, and of its own overloaded stream. The nodes of the
-// release read its reports as before.
-func TestWarningsBesideRelease(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	m := newMonitored(t, cluster.Options{Bin: cluster.Released(t, cluster.Release10b), Accounts: []string{"shop"}, Long: true})
-	program := m.startShopProgram(t, "shopper")
-	m.Bin = cluster.Binaries(t)
-	m.waitForWords(t, "doctor", "Not checked: what will expire")
-	if err := m.Prepare(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	program.addStream(jetstream.StreamConfig{Name: "FLOOD", Replicas: 1}, 1)
-	var upgraded int
-	cluster.WaitReady(t, time.Minute, "the stream's node", func() error {
-		streams, _ := m.appStreams(t, 1)
-		for _, upgraded = range m.Nodes() {
-			if m.Node(upgraded) == streams["FLOOD"].Leader {
-				return nil
-			}
-		}
-		cluster.Wait(t.Context(), time.Second)
-		return errors.New("it is not listed")
-	})
-	released := upgraded%3 + 1
-	m.connectWithToken(t, released, m.AddOldMachine("billing", "shop", twelveDays))
-	m.Term(upgraded, cluster.Membership, cluster.Authcallout)
-	m.Term(upgraded, cluster.NATS)
-	m.StartNode(upgraded)
-	m.WaitHealthy(cluster.StartTimeout)
-
-	m.floodUntilFull(t, program, "FLOOD", upgraded)
-	m.waitForWords(t, "status --api-url "+m.APIURL(upgraded), "shop/FLOOD is overloaded", "of billing for account shop expires in 12 days")
-	m.waitForWords(t, "status --verbose --api-url "+m.APIURL(released))
-	seen, _ := m.appStreams(t, upgraded)
-	cluster.WaitFor(t, time.Minute, "the same reading on a node of the release", func() error {
-		streams, _ := m.appStreams(t, released)
-		if s := streams["FLOOD"]; s.Condition != bus.AppOK || s.MeasuredAt.Before(seen["FLOOD"].MeasuredAt) {
-			return fmt.Errorf("%+v", s)
 		}
 		return nil
 	})

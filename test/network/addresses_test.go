@@ -6,7 +6,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -57,21 +56,6 @@ func TestMovedNodes(t *testing.T) {
 	w.Kill(1)
 	w.WaitHealthy(patience, 2, 3)
 	waitForDelivery(t, subscriber, "text-after", send)
-}
-
-// Today's client works with a cluster of level 7, which announces no addresses and has no WebSocket, and says so.
-func TestUpgradeClientFirst(t *testing.T) {
-	tier.Slow(t)
-	t.Parallel()
-	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})
-	m := w.newMachine()
-	token, pin := w.invite("early")
-	m.must("join", w.APIURL(1), token, "--ca-pin", pin, "--nats-url", w.NATSURL(1))
-	m.must("room", "pub", "kept", "hello")
-	if p := m.profile("early"); !slices.Equal(p.APIURLs, []string{w.APIURL(1)}) || p.WebSocket {
-		t.Errorf("the profile: %+v", p)
-	}
-	m.mustFail("too old for WebSocket", "room", "pub", "chat", "hello", "--nats-url", w.webSocketURL(1))
 }
 
 // profile save takes the install guide's addresses, also the one for IPv6, and refuses the IPv6

@@ -143,7 +143,7 @@ func TestLocalClusterOfARelease(t *testing.T) {
 	t.Parallel()
 	r := cluster.NewLocalRunner(t)
 	today := r.Bin
-	r.Bin = cluster.Released(t, cluster.Release7)
+	r.Bin = cluster.Released(t, cluster.Release12b)
 	r.Must(0, "up")
 	r.CLI(r.Home, 0, "", "room", "create", "ops", "--durable")
 	bob := joinLocal(r, "bob")
@@ -152,32 +152,31 @@ func TestLocalClusterOfARelease(t *testing.T) {
 
 	r.Bin = today
 	r.Must(0, "status")
-	r.CLI(r.Home, 0, "unibusctl cluster rollout finish", "local", "up")
+	r.CLI(r.Home, 0, "", "local", "up")
 	for name, p := range before {
 		if p.Alive() {
 			t.Errorf("%s of the release still runs", name)
 		}
 	}
-	r.CLI(r.Home, 0, "", "cluster", "rollout", "finish", "--yes")
 	r.CLI(bob, 0, "old-message", "history", "ops")
 	r.Env = slices.DeleteFunc(r.Env, func(v string) bool { return strings.HasPrefix(v, "UNIBUS_RUN_DIR=") })
 	r.CLI(r.Home, 0, "healthy", "local", "status") // it finds the cluster of the profile local
 	r.Env = append(r.Env, "UNIBUS_RUN_DIR="+r.Dir)
 }
 
-// Until the upgrade is finished, a single-machine cluster can return to the previous release by the manual's steps, and keeps
-// the messages that the newer release has stored.
+// A single-machine cluster can return to the previous release by the manual's steps, and keeps the messages that the newer
+// release has stored.
 func TestLocalClusterRollsBack(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	r := cluster.NewLocalRunner(t)
-	today, previous := r.Bin, cluster.Released(t, cluster.Release11)
+	today, previous := r.Bin, cluster.Released(t, cluster.Release12b)
 	r.Bin = previous
 	r.CLI(r.Home, 0, "", "local", "up")
 	r.CLI(r.Home, 0, "", "room", "create", "ops", "--durable")
 
 	r.Bin = today
-	r.CLI(r.Home, 0, "unibusctl cluster rollout finish", "local", "up")
+	r.CLI(r.Home, 0, "", "local", "up")
 	r.CLI(r.Home, 0, "", "room", "pub", "ops", "after-the-upgrade")
 	r.CLI(r.Home, 0, "", "local", "down")
 

@@ -29,27 +29,10 @@ func TestEmptiedAccountStreamsSurvivePowerCut(t *testing.T) {
 	w.wantRecovery()
 }
 
-// What TestEmptiedAccountStreamsSurvivePowerCut checks also holds in the middle of an upgrade, while the cluster has
-// this release's programs and the level of the last release.
-func TestEmptiedAccountStreamsSurviveAtLevel9(t *testing.T) {
-	tier.Long(t, tier.Disk)
-	t.Parallel()
-	now := cluster.Binaries(t)
-	w := newAccountWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release9)}, 1)
-	w.upgrade(now)
-	w.cutPowerAfterEmptying()
-	w.bootAndServe(w.Nodes()...)
-	w.wantRecovery()
-	if level := must(w.api.Cluster(w.timeout()))(t).Level; level != 9 {
-		t.Errorf("the cluster has level %d", level)
-	}
-}
-
-// The release of level 9 leaves such streams without a leader. The usual upgrade brings them back, with their confirmed jobs.
+// The release of level 9 leaves such streams without a leader. A conversion brings them back, with their confirmed jobs.
 func TestUpgradeRevivesEmptiedAccountStreams(t *testing.T) {
 	tier.Long(t, tier.Disk)
 	t.Parallel()
-	now := cluster.Binaries(t)
 	w := newAccountWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release9)}, 1)
 	dead := w.cutPowerAfterEmptying()
 	w.boot(w.Nodes()...)
@@ -63,7 +46,9 @@ func TestUpgradeRevivesEmptiedAccountStreams(t *testing.T) {
 		}
 		return nil
 	})
-	w.upgrade(now)
+	w.shutDown(w.Nodes()...)
+	w.Convert()
+	w.boot(w.Nodes()...)
 	w.waitServing(time.Now())
 	w.wantRecovery()
 }
@@ -77,25 +62,6 @@ func (w *world) wantRecovery() {
 	w.finish(1)
 	if w.halts > 0 {
 		w.t.Error("a healthy node has halted its server")
-	}
-}
-
-// upgrade does what cluster rollout upgrade does through systemd: it restarts one node after the other, each when the gate has
-// passed.
-func (w *world) upgrade(bin string) {
-	w.t.Helper()
-	w.Bin = bin
-	check(w.t, w.Prepare(w.t.Context()))
-	for _, i := range w.Nodes() {
-		began := time.Now()
-		r := w.CLI("cluster", "gate")
-		if r.Code != 0 {
-			w.t.Fatalf("the gate before %s: %+v", w.Node(i), r)
-		}
-		w.t.Logf("the gate before %s has passed after %s: %s", w.Node(i), time.Since(began).Round(time.Second), r.Stderr)
-		w.shutDown(i)
-		w.boot(i)
-		w.waitNodesServe()
 	}
 }
 

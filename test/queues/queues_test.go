@@ -341,21 +341,6 @@ func (w *world) checkEndOfAccess(t *testing.T) {
 	}
 }
 
-// A cluster of the previous release has no queues, and the error says what to do. Its backups stay restorable.
-func TestQueuesAtLevel7(t *testing.T) {
-	tier.Long(t)
-	t.Parallel()
-	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})
-	publish(t, w.addRoom("old", bus.Retention{}), "jobs", "a")
-	file, key := filepath.Join(t.TempDir(), "old.backup"), filepath.Join(t.TempDir(), "backup.key")
-	w.run(w.Admin, 0, "", "backup", "key", "--out", key)
-	w.run(w.Admin, 0, "", "--direct", "backup", "create", "--out", file, "--recipients-file", key+".pub")
-	w.Bin = cluster.Binaries(t)
-	w.run(w.owner, 1, "level 8, when an admin has upgraded all nodes\nTry: unibusctl cluster status", "queue", "create", "old", "jobs")
-	w.run(w.Admin, 0, "room old: 1 messages written", "backup", "drill", file, "--age-identity", key)
-	w.run(w.Admin, 0, "1 messages of 1 rooms", "--direct", "backup", "create", "--out", file+"2", "--recipients-file", key+".pub")
-}
-
 // overflowRoom publishes 12 jobs to a room that keeps 5, and returns the check that exactly 7 are reported as lost. A queue in
 // the same room whose jobs are all kept, and one that has finished its jobs, report nothing.
 func (w *world) overflowRoom(t *testing.T) func(*testing.T) {

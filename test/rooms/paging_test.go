@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"net/url"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -65,12 +64,19 @@ func (r *roomsWorld) testPagerEscalatesUntilAcknowledged(t *testing.T) {
 // startPager starts the pager as its systemd unit does.
 func (w *pagingWorld) startPager(t *testing.T) *external.Pager {
 	t.Helper()
+	return w.startPagerFrom(t, w.Bin)
+}
+
+// startPagerFrom starts the pager with the unibusctl in the directory bin.
+func (w *pagingWorld) startPagerFrom(t *testing.T, bin string) *external.Pager {
+	t.Helper()
 	unit := cluster.ReadRepositoryFile(t, "deploy/systemd/unibus-call@.service")
 	cmd := w.CLICommand(w.env, strings.Fields(regexp.MustCompile(`(?m)^ExecStart=\S+(.*)`).FindStringSubmatch(unit)[1])...)
 	settings, err := os.ReadFile(w.settings)
 	if err != nil {
 		t.Fatal(err)
 	}
+	cmd.Path = filepath.Join(bin, "unibusctl")
 	cmd.Env, cmd.Stdin = append(cmd.Env, "ROOM=pages"), bytes.NewReader(settings)
 	return external.StartPager(t, cmd)
 }
@@ -185,17 +191,9 @@ func (w *pagingWorld) checkGuestIsNotOnCall(t *testing.T) {
 // accepts the other's button. A suspended user is named, gets nothing more, and cannot acknowledge.
 func (w *pagingWorld) checkEscalationAcrossReleases(t *testing.T) {
 	ann, ben := w.phones["ann"], w.phones["ben"]
-	login := strings.Replace(w.ntfy.URL, "://", "://"+url.UserPassword("pager", external.NtfyPassword).String()+"@", 1)
-	cmd := w.CLICommand(w.env, "room", "call", "pages", "--ntfy", login, "--first", "oncall", "--wait", "10s")
-	cmd.Path = filepath.Join(cluster.Released(t, cluster.Release7), "unibusctl")
-	old := external.StartPager(t, cmd)
+	old := w.startPagerFrom(t, cluster.Released(t, cluster.Release12b))
 	old.AwaitOutput(t, "waiting to take over")
 
-	awaitOld := func(phone *external.Phone, since time.Time, text string) external.Notification { // its pages may make no sound
-		return phone.Await(t, since, "a page of the old pager", func(n external.Notification) bool {
-			return n.ID == "pages" && n.Priority == 5 && n.Message == text
-		})
-	}
 	awaitRecord := func() { // without it the next pager would begin with step 1 again
 		cluster.WaitFor(t, 30*time.Second, "the record of the page", func() error {
 			cluster.Wait(t.Context(), time.Second/4) // within the rate limit
@@ -211,14 +209,14 @@ func (w *pagingWorld) checkEscalationAcrossReleases(t *testing.T) {
 	first := ann.AwaitRing(t, start, "backup failed")
 	awaitRecord()
 	w.active.Kill()
-	awaitOld(ben, start, "backup failed")
+	ben.AwaitRing(t, start, "backup failed")
 	first.Press(t, "")
-	ann.AwaitSilent(t, start, "ann has it: backup failed")
+	ann.AwaitSilent(t, start, "Acknowledged by ann: backup failed")
 
 	w.active = w.startPager(t)
 	w.active.AwaitOutput(t, "waiting to take over")
 	start = w.alert(t, "disk full")
-	byOld := awaitOld(ann, start, "disk full")
+	byOld := ann.AwaitRing(t, start, "disk full")
 	awaitRecord()
 	old.Kill()
 	bens := ben.AwaitRing(t, start, "disk full")

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -96,40 +95,5 @@ func TestLiveRequestsSurviveNodeFaults(t *testing.T) {
 	wantResponses(free, "while the node is dead")
 	if n := twice.Load(); n > 0 {
 		t.Errorf("%d requests were delivered twice", n)
-	}
-}
-
-// In a cluster of the last release, live requests fail with the reason, and harm nothing else on the connection.
-// Room.Request works there, also with a responder of that release.
-func TestLiveRequestsBeforeLevel8(t *testing.T) {
-	tier.Slow(t)
-	t.Parallel()
-	w := newWorld(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7)})
-	w.WriteAdminSeed(w.Admin)
-	w.mustRun(t, "room", "create", "old")
-	pipe := w.startOnNode1(t, w.Admin, "room", "pipe", "--json", "old")
-	pipe.waitForLine("hearing")
-	room, err := w.Connect(t, w.Admin, func(cfg *sdk.DialConfig) { cfg.URLs = []string{w.NATSURL(1)} }).Room(timeoutContext(t), "old")
-	noError(t, err)
-
-	_, requestErr := room.RequestOne(timeoutContext(t), "ping", nil)
-	_, subscribeErr := room.SubscribeRequests(timeoutContext(t), sdk.ResponderOptions{}, func(sdk.Message) {})
-	for _, err := range []error{requestErr, subscribeErr} {
-		if bus.CodeOf(err) != bus.Conflict || !strings.Contains(err.Error(), "level 8") {
-			t.Errorf("got %v", err)
-		}
-	}
-
-	result := make(chan string, 1)
-	go func() {
-		m, err := room.Request(timeoutContext(t), "ping", []byte("the request"))
-		result <- fmt.Sprintf("%s %v", m.Data, err)
-	}()
-	pipe.waitForLine("the request")
-	_, rest, _ := strings.Cut(pipe.output.String(), `"Unibus-Request","value":"`)
-	id, _, _ := strings.Cut(rest, `"`)
-	pipe.send(`{"room":"old","topic":"_re.` + w.Admin.Key().NKey() + "." + id + `","text":"pong"}`)
-	if got := <-result; got != "pong <nil>" || strings.Count(pipe.output.String(), "the request") != 1 {
-		t.Errorf("Room.Request ends with %s; the responder has printed %s", got, pipe.output.String())
 	}
 }

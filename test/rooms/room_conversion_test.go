@@ -20,9 +20,6 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// firstRelease is the oldest released commit whose clients must keep working.
-const firstRelease = "a62de10"
-
 // receiveCounter counts how often one subscriber has received each text. Texts have no spaces.
 type receiveCounter struct {
 	name   string
@@ -72,7 +69,7 @@ func (s *sentLog) all() []string {
 }
 
 // TestPlainRoomBecomesDurableUnderLoad makes a plain room durable while 20 clients publish a hundred messages
-// a second to it. Two clients are from the first release. Each client must receive each message once and stay
+// a second to it. Two clients are from the last release. Each client must receive each message once and stay
 // connected. Messages of clients that start afterwards must be stored or rejected.
 func TestPlainRoomBecomesDurableUnderLoad(t *testing.T) {
 	tier.Slow(t, tier.Heavy)
@@ -106,7 +103,7 @@ func TestPlainRoomBecomesDurableUnderLoad(t *testing.T) {
 		p = w.AddUser(fmt.Sprintf("former-%d", len(args)))
 		w.Join(room, p, bus.Writer)
 		cmd := w.CLICommand(w.CLIEnv(p.SeedFile(t)), args...)
-		cmd.Path = filepath.Join(cluster.Released(t, firstRelease), "unibusctl")
+		cmd.Path = filepath.Join(cluster.Released(t, cluster.Release12b), "unibusctl")
 		read, in, err := os.Pipe()
 		noError(t, err)
 		cmd.Stdin = read
@@ -123,7 +120,7 @@ func TestPlainRoomBecomesDurableUnderLoad(t *testing.T) {
 	}
 	_, listen, _, lines := old("room", "sub", string(room))
 	_, speak, in, _ := old("room", "pub", string(room), "-")
-	former := newReceiveCounter("room sub of " + firstRelease)
+	former := newReceiveCounter("room sub of " + cluster.Release12b)
 	tallies = append(tallies, former)
 	listen()
 	speak()

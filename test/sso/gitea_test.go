@@ -52,7 +52,6 @@ func TestSSO(t *testing.T) {
 		{"amid sign-ins", c.checkRaces},
 		{"new keys", c.checkKeyRotation},
 		{"an outage", c.checkOutage},
-		{"the first release", c.checkOlderCLI},
 		{"a backup", c.checkBackup},
 	} {
 		t.Run(s.name, s.test)
@@ -528,32 +527,6 @@ func (g *giteaSuite) checkOutage(t *testing.T) {
 	g.WaitHealthy(time.Minute)
 	n.Run(t, 0, "", "room", "pub", "sso-ops", "still here")
 	n.Run(t, 3, "cannot be used", "join")
-}
-
-// checkOlderCLI uses unibusctl of the first release over the API. With --direct it refuses a cluster of
-// this level.
-func (g *giteaSuite) checkOlderCLI(t *testing.T) {
-	old := filepath.Join(cluster.Released(t, cluster.Release6), "unibusctl")
-	for _, x := range []struct {
-		code  int
-		words string
-		args  []string
-	}{
-		{0, "ole", []string{"user", "list"}},
-		{0, "sso-ops", []string{"user", "show", "ole"}},
-		{0, "", []string{"user", "set", "ole", "--budget", "2"}},
-		{3, "records of another build", []string{"--direct", "user", "list"}},
-	} {
-		cmd := g.CLICommand(nil, x.args...)
-		cmd.Path = old
-		out, _ := cmd.CombinedOutput()
-		if cmd.ProcessState.ExitCode() != x.code || !strings.Contains(string(out), x.words) {
-			t.Errorf("%v: exit %d: %s", x.args, cmd.ProcessState.ExitCode(), out)
-		}
-	}
-	if u, _, err := g.View.State().Find("ole"); err != nil || u.Account == nil {
-		t.Errorf("ole has lost the account: %v", err)
-	}
 }
 
 // checkBackup restores everything into a temporary server.

@@ -10,7 +10,6 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/test/browser"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
@@ -67,29 +66,6 @@ func TestUIOnboarding(t *testing.T) {
 		})
 	}
 	s.inBothBrowsers(t, s.checkOnboardAndEdit)
-}
-
-// Until the cluster has storage format version 12, a service is onboarded without disabling its key, and read-only access is
-// rejected before the username is taken.
-func TestUIOnboardingBeforeLevel12(t *testing.T) {
-	tier.Long(t)
-	f := newUISuite(t, cluster.Options{Accounts: []string{"shop"}, Bin: cluster.BinariesAtLevel(t, stream.Level11)})
-	page, _ := f.page(t, f.alice)
-	c := console{page.Tab, t}
-	c.Wait(consoleTimeout, `location.hash === "#/cluster"`)
-	c.visit("accounts/shop//access", "Who has access")
-	c.click("#onboard")
-	c.fillDialog("user", "billing", "mode", "read-only")
-	c.click("dialog[open] .main")
-	if fault := c.text("dialog .fault"); !strings.Contains(fault, "12") {
-		t.Errorf("the form says %q", fault)
-	}
-	c.fillDialog("mode", "full")
-	c.click("dialog[open] .main")
-	f.connectWithToken(t, c.text("#service-url code"), c.text("#service-token code"))
-	if user := f.showUser(t, "billing"); !user.Machine || user.KeyDisabled {
-		t.Errorf("the service is %+v", user)
-	}
 }
 
 func (c console) text(css string) string {
