@@ -127,13 +127,13 @@ func (w shopWorld) testConsumers() {
 	w.waitForShop("all consumers to be counted", func(i bus.AppAccountInfo) bool { return i.Usage.Consumers == defaultConsumers })
 }
 
-// An account that local account add has written holds a memory bucket of 16 MB with three replicas.
+// An account that account add has written holds a memory bucket of 16 MB with three replicas.
 func TestNewAccountHoldsAMemoryBucket(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	l := startLocal(t)
-	l.run(0, "local account add ci")
-	l.run(0, "local account add shop", "memory=128MB") // together they need more than the servers have started with
+	l.run(0, "account add ci")
+	l.run(0, "account add shop", "memory=128MB") // together they need more than the servers have started with
 	js := l.connectShop()
 	bucket := func(name string, megabytes int64) func(context.Context) error {
 		return func(ctx context.Context) error {

@@ -221,12 +221,12 @@ func TestLeftoversOnOneMachine(t *testing.T) {
 	t.Parallel()
 	l := startLocal(t)
 	ctl := l.run
-	ctl(0, "local account add shop")
+	ctl(0, "account add shop")
 	invite := "reusable invites: " + createInvite(t, func(args ...string) string { return ctl(0, strings.Join(args, " ")) }, "shop", "web-*")
-	ctl(0, "local account remove shop --yes", "a new account with the name shop would inherit", invite)
+	ctl(0, "account remove shop --yes", "a new account with the name shop would inherit", invite)
 	ctl(0, "account list", "no server has the account shop", invite)
 	ctl(1, "account show shop", invite)
-	ctl(0, "local account add shop", "from an earlier account with this name", invite)
+	ctl(0, "account add shop", "from an earlier account with this name", invite)
 
 	ctl(0, "local down")
 	inventory := filepath.Join(l.dir, "nodes.env")
@@ -236,7 +236,7 @@ func TestLeftoversOnOneMachine(t *testing.T) {
 	ctl(0, "local up", "a new account with the name shop would inherit", invite)
 
 	ctl(0, "local down")
-	ctl(0, "local account add shop")
+	ctl(0, "account add shop")
 	noError(t, os.WriteFile(filepath.Join(l.dir, "nats.conf"), []byte(`maps { "a.>": "b.>" }`+"\n"), 0o600))
 	ctl(1, "local up", "has mappings that unibus has not rendered", "nats.conf")
 	noError(t, os.Remove(filepath.Join(l.dir, "nats.conf")))

@@ -50,7 +50,7 @@ func checkSecondInstallation(l localCluster) {
 		"--rename worker=clerk": "account app is in use by worker",
 	} {
 		l.run(0, "migrate plan "+payrollConf+" --force --out "+out+" "+renames)
-		l.run(0, "local account import "+out+"/accounts.env")
+		l.run(0, "account import "+out+"/accounts.env")
 		l.run(1, "apply "+out+"/access.yaml --yes", refusal, "--rename")
 		l.run(1, "migrate tokens "+out+"/access.yaml --out "+out+"/tokens", "no token was created")
 	}

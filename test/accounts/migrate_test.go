@@ -203,7 +203,7 @@ func checkShopWorks(t *testing.T, connect func(user string) *nats.Conn) {
 func (m move) checkSecondRun(planArgs string) {
 	tokens := m.run(0, "token list")
 	m.run(0, "migrate plan "+planArgs+" --out "+m.files)
-	m.run(0, "local account import "+m.files+"/accounts.env")
+	m.run(0, "account import "+m.files+"/accounts.env")
 	m.run(0, "apply "+m.files+"/access.yaml --check")
 	issue := "migrate tokens " + m.files + "/access.yaml --out " + m.files + "/tokens"
 	m.run(0, issue, "carts.token", "KEY@HOST:PORT")
@@ -223,8 +223,8 @@ func (m move) checkSecondRun(planArgs string) {
 	noError(m.t, err)
 	writeOldFile(m.t, m.files, "accounts.env", strings.ReplaceAll(string(rows), "streams=20", "streams=30"))
 	m.run(1, "migrate plan "+planArgs+" --out "+m.files, "nothing was written")
-	m.run(2, "local account import "+m.files+"/accounts.env", "exists already")
-	m.run(0, "local account import "+m.files+"/accounts.env --yes", "streams=30")
+	m.run(2, "account import "+m.files+"/accounts.env", "exists already")
+	m.run(0, "account import "+m.files+"/accounts.env --yes", "streams=30")
 }
 
 func (m move) checkFiles(printed string) {

@@ -34,7 +34,7 @@ func TestTenNewDisksLoseNoMessage(t *testing.T) {
 
 func testNewDisks(l localCluster, disks int) {
 	t := l.t
-	l.run(0, "local account add shop --streams 100")
+	l.run(0, "account add shop --streams 100")
 	programs := startEventPrograms(t, l.connectShop(), 100)
 	for disk := range disks {
 		node := func(offset int) string { return fmt.Sprint("n", (disk+2+offset)%3+1) }
@@ -94,7 +94,7 @@ func TestRefillSkipsNoMessageOfInterestStreams(t *testing.T) {
 	t.Parallel()
 	l := startLocal(t)
 	l.turnOffCatchUp() // it could hide a refill that has lost the settings
-	l.run(0, "local account add shop --streams 100")
+	l.run(0, "account add shop --streams 100")
 	programs := startEventPrograms(t, l.connectShop(), 100)
 	programs.waitForBacklog()
 	l.run(0, "cluster refill n3 --anyway --yes", "refilled n3")
@@ -115,7 +115,7 @@ func TestNewDiskLeavesMemoryStreamToOperator(t *testing.T) {
 	t.Parallel()
 	l := startLocal(t)
 	l.turnOffCatchUp()
-	l.run(0, "local account add shop --streams 110")
+	l.run(0, "account add shop --streams 110")
 	js := l.connectShop()
 	cache := jetstream.StreamConfig{Name: "CACHE", Storage: jetstream.MemoryStorage, Replicas: 1}
 	node := createStream(t, js, cache, 0)

@@ -197,7 +197,7 @@ func TestRepairOfAnInterestStreamWithTTLs(t *testing.T) {
 
 func repairTwoIncompleteReplicas(t *testing.T, allowsTTL bool) {
 	l := startLocal(t)
-	l.run(0, "local account add shop")
+	l.run(0, "account add shop")
 	js := l.connectShop()
 	consumer, holder, last := l.scaleUpUnsafely(js, allowsTTL)
 

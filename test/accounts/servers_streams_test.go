@@ -127,7 +127,7 @@ func TestRefillKeepsLastCopies(t *testing.T) {
 	t.Parallel()
 	l := startLocal(t)
 	ctl := l.run
-	ctl(0, "local account add shop")
+	ctl(0, "account add shop")
 	js := l.connectShop()
 	owner := createStream(t, js, jetstream.StreamConfig{Name: "SINGLE"}, 5)
 	createStream(t, js, jetstream.StreamConfig{Name: "ORDERS", Replicas: 3}, 3)

@@ -47,14 +47,14 @@ func TestIndirectShareIsAnnounced(t *testing.T) {
 func checkSharesAskFirst(l localCluster) {
 	const rows = "ACCOUNT_1=shop ACCOUNT_2=stats ACCOUNT_3=other SHARE_1='" + serviceShare + "'\n"
 	importRows := func(more string) string {
-		return "local account import " + writeOldFile(l.t, l.t.TempDir(), "accounts.env", rows+more)
+		return "account import " + writeOldFile(l.t, l.t.TempDir(), "accounts.env", rows+more)
 	}
 	l.run(2, importRows("SHARE_2='from=shop to=other subjects=prices.>'"), indirectWarning, "needs --yes")
 	l.run(1, "account show shop", "there is no account")
 	l.run(0, importRows(""))
 	l.run(2, importRows("SHARE_2='from=shop to=other subjects=news.>'"), "exists already", "--rename")
 
-	const add = "local share add shop other --subjects "
+	const add = "share add shop other --subjects "
 	l.run(2, add+"prices.> --quiet", indirectWarning, "needs --yes")
 	l.run(0, add+"prices.> --yes", indirectWarning, "shared from")
 	l.run(0, add+"prices.>", "shared already")

@@ -331,22 +331,22 @@ func TestSharesOnOneMachine(t *testing.T) {
 	l := startLocal(t)
 	ctl := l.run
 	const share = "shop stats --subjects events.> "
-	ctl(0, "local account add shop")
-	ctl(1, "local share add "+share, "there is no account stats", "unibusctl account add stats --inventory ")
-	ctl(0, "local account add stats")
-	ctl(2, "local share add shop stats --subjects >", "could reach inboxes")
-	ctl(2, "local share add shop stats", "say what is shared")
-	ctl(0, "local share add "+share+"--as shop.>", "shared from=shop to=stats subjects=events.> as=shop.>")
-	ctl(0, "local share add "+share+"--as shop.>", "shared already")
-	ctl(1, "local share add shop stats --service shop.x", "overlaps")
+	ctl(0, "account add shop")
+	ctl(1, "share add "+share, "there is no account stats", "unibusctl account add stats")
+	ctl(0, "account add stats")
+	ctl(2, "share add shop stats --subjects >", "could reach inboxes")
+	ctl(2, "share add shop stats", "say what is shared")
+	ctl(0, "share add "+share+"--as shop.>", "shared from=shop to=stats subjects=events.> as=shop.>")
+	ctl(0, "share add "+share+"--as shop.>", "shared already")
+	ctl(1, "share add shop stats --service shop.x", "overlaps")
 
 	// What nats-server cannot load is not saved, or the next start would stop every node.
 	localConf := filepath.Join(l.dir, "n1", "etc", "nats", "conf.d", "local.conf")
 	rendered, err := os.ReadFile(localConf)
 	noError(t, errors.Join(err, os.WriteFile(localConf, []byte("no_such_setting: 1\n"), 0o600)))
-	ctl(1, "local share add shop stats --subjects unsaved.>", "nats-server refuses", "no_such_setting")
+	ctl(1, "share add shop stats --subjects unsaved.>", "nats-server refuses", "no_such_setting")
 	noError(t, os.WriteFile(localConf, rendered, 0o600))
-	ctl(1, "local share remove shop stats --subjects unsaved.> --yes", "there is no share")
+	ctl(1, "share remove shop stats --subjects unsaved.> --yes", "there is no share")
 
 	shop := l.connectShop()
 	ctl(0, "account grant stats admin")
@@ -360,13 +360,13 @@ func TestSharesOnOneMachine(t *testing.T) {
 		t.Errorf("it arrives on %s", m.Subject)
 	}
 	createStream(t, shop, jetstream.StreamConfig{Name: "JOBS", Retention: jetstream.InterestPolicy}, 0)
-	ctl(0, "local share add shop stats --consumer JOBS/a", "has interest retention: the acks of account stats delete", "_SHARE.shop.JOBS.a")
-	ctl(0, "local share add shop stats --consumer TYPO/a", "no server reports a stream TYPO")
+	ctl(0, "share add shop stats --consumer JOBS/a", "has interest retention: the acks of account stats delete", "_SHARE.shop.JOBS.a")
+	ctl(0, "share add shop stats --consumer TYPO/a", "no server reports a stream TYPO")
 	ctl(0, "local up")
-	ctl(1, "local account remove stats --yes", "while it has the share", "unibusctl share remove shop stats --consumer JOBS/a --inventory ")
-	ctl(0, "local share remove shop stats --consumer JOBS/a --yes", "ended on all nodes", "nats consumer rm JOBS a")
-	ctl(0, "local share remove "+share+"--yes", "ended on all nodes")
-	ctl(1, "local share remove "+share+"--yes", "there is no share")
+	ctl(1, "account remove stats --yes", "while it has the share", "unibusctl share remove shop stats --consumer JOBS/a")
+	ctl(0, "share remove shop stats --consumer JOBS/a --yes", "ended on all nodes", "nats consumer rm JOBS a")
+	ctl(0, "share remove "+share+"--yes", "ended on all nodes")
+	ctl(1, "share remove "+share+"--yes", "there is no share")
 	noError(t, shop.Conn().Publish("events.paid", nil))
 	noError(t, shop.Conn().Flush())
 	noError(t, stats.Publish("shop.own", nil))
@@ -375,14 +375,14 @@ func TestSharesOnOneMachine(t *testing.T) {
 	}
 
 	// An interrupted removal has changed only the inventory.
-	ctl(0, "local share add "+share)
+	ctl(0, "share add "+share)
 	inventory := filepath.Join(l.dir, "nodes.env")
 	editInventory := func(edit func(string) string) {
 		text, err := os.ReadFile(inventory)
 		noError(t, errors.Join(err, os.WriteFile(inventory, []byte(edit(string(text))), 0o600)))
 	}
 	editInventory(func(text string) string { return regexp.MustCompile(`SHARE_.*events.*`).ReplaceAllString(text, "") })
-	ctl(0, "local share remove "+share+"--yes", "ended on all nodes")
+	ctl(0, "share remove "+share+"--yes", "ended on all nodes")
 	if shown := ctl(0, "account show stats"); strings.Contains(shown, "events") {
 		t.Errorf("the servers still have the share:\n%s", shown)
 	}
@@ -390,13 +390,13 @@ func TestSharesOnOneMachine(t *testing.T) {
 		withSpace := strings.NewReplacer("DISK_GB=2", "DISK_GB=3", "MEMORY_MB=256", "MEMORY_MB=288").Replace(text)
 		return withSpace + "ACCOUNT_9=late SHARE_9='from=late to=stats subjects=late.>'\n"
 	})
-	ctl(1, "local account add shop", "not every server has the account late", "local up")
+	ctl(1, "account add shop", "not every server has the account late", "local up")
 
 	stats.Close()
 	shop.Conn().Close()
 	ctl(0, "local down")
-	ctl(0, "local share remove shop stats --consumer TYPO/a --yes")
-	ctl(0, "local share add shop stats --service prices.*")
+	ctl(0, "share remove shop stats --consumer TYPO/a --yes")
+	ctl(0, "share add shop stats --service prices.*")
 	ctl(0, "local up")
 	if shown := ctl(0, "account show stats", "prices.*", "late.>"); strings.Contains(shown, "TYPO") {
 		t.Errorf("an ended share is back:\n%s", shown)

@@ -28,7 +28,7 @@ func TestStoppedStreamIsReportedAndRecovered(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	l := startLocal(t)
-	l.run(0, "local account add shop")
+	l.run(0, "account add shop")
 	js := l.connectShop()
 
 	const consumed = 3

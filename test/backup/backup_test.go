@@ -489,7 +489,7 @@ func (b *backupSuite) checkRoomRestore(t *testing.T) {
 	b.run(t, 0, "wrote", "--direct", "backup", "create", "--out", file, "--recipients-file", b.key+".pub")
 	restore := []string{"--direct", "restore", file, "--age-identity", b.key, "--yes"}
 
-	b.run(t, 0, "", "room", "hide", "vault", "2", "--yes")
+	b.run(t, 0, "", "room", "delete-message", "vault", "2", "--yes")
 	b.run(t, 0, "", "room", "rm", "vault", "wrong.txt", "--yes")
 	r := b.run(t, 0, "room vault: 2 messages there already", append(restore, "--merge", "--dry-run")...)
 	if !strings.Contains(r.Stdout, "room vault: 1 files skipped: deleted here since") {

@@ -621,7 +621,7 @@ func (m *adminMode) checkBucketSummary(t *testing.T, args []string, r cluster.Re
 // checkInviteLifecycle creates, lists and withdraws an invite.
 func checkInviteLifecycle(t *testing.T, y *adminMode) {
 	t.Helper()
-	r := y.run("user", "invite", "--handle", y.name("carl"), "--room", y.name("ops")+":writer", "--expires", "2h", "--json")
+	r := y.run("invite", "create", "--handle", y.name("carl"), "--room", y.name("ops")+":writer", "--expires", "2h", "--json")
 	var made struct {
 		Invite bus.InviteCreated
 		Join   string

@@ -522,7 +522,7 @@ func (d *directSuite) checkDurableRooms(t *testing.T) {
 	wants("minutes", 7, 32<<20)
 	d.want(t, 0, "changed room minutes", "room", "set", "minutes", "--max-messages", "9")
 	wants("minutes", 9, 32<<20)
-	d.want(t, 1, "room minutes keeps no message 7", "room", "hide", "minutes", "7", "--yes")
+	d.want(t, 1, "room minutes keeps no message 7", "room", "delete-message", "minutes", "7", "--yes")
 	d.want(t, 0, "owned by owner", "room", "create", "vast", "--owner", "owner", "--durable", "--max-bytes", "4GiB")
 	d.want(t, 0, "owned by owner", "room", "create", "huge", "--owner", "owner", "--durable", "--max-bytes", "4GiB")
 	d.want(t, 1, "there is no space for the messages of room minutes", "room", "set", "minutes", "--max-bytes", "4GiB")

@@ -48,7 +48,6 @@ var oversizedInputs = map[string]string{
 	"audit verify ./huge --signer SIGNER":                    "a line is longer than 2 MiB",
 	"--direct bootstrap --handle ann --out ./huge":           aboveKeyLimit,
 	"account import ./huge":                                  aboveFileLimit,
-	"local account import ./huge":                            aboveFileLimit,
 	"migrate plan ./huge":                                    "at most 8 MiB",
 	"migrate tokens ./huge --out tokens":                     "is larger than 16 MiB",
 	"migrate check shop --from NATS_URL --from-creds ./huge": aboveFileLimit,
@@ -129,7 +128,7 @@ func TestOversizedFilesAreRejected(t *testing.T) {
 	home := func(name string) string { return filepath.Join(l.Home, name) }
 	for _, args := range [][]string{
 		{"local", "up"},
-		{"local", "account", "add", "shop"},
+		{"account", "add", "shop"},
 		{"room", "create", "ops", "--durable"},
 		{"room", "create", "secrets", "--encrypted"},
 		{"credential", "create", "app", "--account", "shop", "--out", home("app")},

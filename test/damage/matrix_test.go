@@ -122,7 +122,7 @@ func TestDamageStaysOnItsNode(t *testing.T) {
 	}
 	w.runRound(3, []damageCase{{kind: "truncate", file: fault.OlderBlock, stream: "ROOM_matrix"}})
 
-	w.cli(0, "", "room", "hide", "matrix", "3", "--yes")
+	w.cli(0, "", "room", "delete-message", "matrix", "3", "--yes")
 	cluster.WaitFor(t, time.Minute, "a deletion behind the back of unibus", func() error {
 		s, err := w.js("ROOM_matrix").Stream(t.Context(), "ROOM_matrix")
 		if err == nil {

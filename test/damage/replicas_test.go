@@ -141,7 +141,7 @@ func (d *damagedCluster) deleteWhileDown(refill []string) {
 	if err := json.Unmarshal([]byte(d.cli(0, "", secret+"\n", "--json", "room", "pub", "ops")), &output); err != nil || output.Seq == 0 {
 		d.T.Fatalf("%+v, %v", output, err)
 	}
-	hide := []string{"room", "hide", "ops", fmt.Sprint(output.Seq), "--yes"}
+	hide := []string{"room", "delete-message", "ops", fmt.Sprint(output.Seq), "--yes"}
 	d.Must(0, "kill", "n3")
 	d.cli(0, "n3 was down", "", hide...)
 	d.Must(0, "up")

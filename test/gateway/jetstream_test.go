@@ -91,7 +91,7 @@ func testStreams(t *testing.T, w *world) {
 	if r := c.call(t, "STREAM.MSG.GET.ROOM_news", `{"seq":3}`); !strings.Contains(string(r.raw), `"data":"dGhpcmQ="`) {
 		t.Errorf("a message by its number: %s", r.raw)
 	}
-	w.mustRun(t, "room", "hide", "news", "3", "--yes")
+	w.mustRun(t, "room", "delete-message", "news", "3", "--yes")
 	if _, err := s.GetMsg(ctx, 3); !errors.Is(err, jetstream.ErrMsgNotFound) {
 		t.Errorf("a deleted message: %v", err)
 	}

@@ -83,7 +83,7 @@ func TestLocalClusterRestoresAnAccount(t *testing.T) {
 	r := restoredFleet{cluster.NewLocalRunner(t)}
 	r.Must(0, "up")
 	r.sh("", `cp `+filepath.Join(r.Dir, "nodes.env")+` nodes.before
-		unibusctl local account add shop
+		unibusctl account add shop
 		unibusctl account grant shop admin
 		unibusctl token create --account shop >token`)
 	d := r.Describe()
@@ -97,7 +97,7 @@ func TestLocalClusterRestoresAnAccount(t *testing.T) {
 	r.CLI(r.Home, 0, "has no users", "local", "up", "--no-admin")
 	const restore = "unibusctl --direct restore full.backup --age-identity backup.key --yes --revive-tokens all"
 	r.shFails("unibusctl account add", restore)
-	r.sh("for account shop is revived", "unibusctl local account add shop && "+restore)
+	r.sh("for account shop is revived", "unibusctl account add shop && "+restore)
 	cluster.WaitFor(t, time.Minute, "the value", func() error {
 		if out, err := runShell(r.LocalRunner, kv+"get prices tea --raw"); out != "250" {
 			return fmt.Errorf("%q: %w", out, err)

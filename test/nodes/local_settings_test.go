@@ -24,7 +24,7 @@ func TestLocalUpRollsBackABadSetting(t *testing.T) {
 	before := r.Processes()
 	setConf(`log_file: "` + filepath.Join(r.Dir, "absent", "nats.log") + `"`)
 	r.CLI(r.Home, 1, "nats-server of n1 exited (server log: error opening file", "local", "up")
-	r.CLI(r.Home, 0, "does not apply your edit", "local", "account", "add", "shop")
+	r.CLI(r.Home, 0, "does not apply your edit", "account", "add", "shop")
 	r.CLI(r.Home, 0, "", "cluster", "wait")
 	for _, key := range []string{"n2/nats", "n3/nats"} {
 		if now := r.Processes()[key]; now.PID == 0 || now.PID != before[key].PID {
@@ -108,7 +108,7 @@ func TestLocalUpChecksEveryEdit(t *testing.T) {
 	// This line passes every check, but stops the server.
 	before = serverPIDs("n2", "n3")
 	writeLocalConfs(fmt.Sprintf("log_file: %q", filepath.Join(r.Dir, "absent", "nats.log")))
-	r.CLI(r.Home, 1, "has not loaded your edit", "local", "account", "add", "shop")
+	r.CLI(r.Home, 1, "has not loaded your edit", "account", "add", "shop")
 	up(1, "the edited local.conf failed on n1: nats-server of n1 exited (server log: error opening file")
 	up(1, "error opening file")
 	if serverPIDs("n2", "n3") != before {

@@ -45,7 +45,7 @@ func startMountedLocal(t *testing.T) *mountedLocal {
 	t.Cleanup(func() { _ = unix.Unmount(l.point, unix.MNT_DETACH) }) // the test may have done so
 	t.Cleanup(func() { l.ctl(0, "local down") })
 	l.ctl(0, "local up")
-	l.ctl(0, "local account add shop")
+	l.ctl(0, "account add shop")
 	l.ctl(0, "account grant shop admin")
 	tokenFile := filepath.Join(l.Home, "token")
 	l.ctl(0, "token create --account shop --out "+tokenFile)

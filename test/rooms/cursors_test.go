@@ -252,7 +252,7 @@ func (c *cursorWorld) testReadersSurviveKeyChanges(t *testing.T) {
 		noError(t, err)
 		return k
 	}
-	pager := c.start(t, admit("pager").SeedFile(t), "room", "call", id, "--from", "start", "--wait", "10s", "--exec", countAlertsCommand)
+	pager := c.start(t, admit("pager").SeedFile(t), "room", "pager", id, "--from", "start", "--wait", "10s", "--exec", countAlertsCommand)
 	forwarder := admit("forward").SeedFile(t)
 	readers := []*readerOutput{
 		c.start(t, forwarder, "room", "forward", id, "--from", "start", "--exec", "cat"),
@@ -418,7 +418,7 @@ func (c *cursorWorld) testExpiredAndLostMessagesAreReported(t *testing.T) {
 		t.Fatalf("a new room begins at %s", last)
 	}
 	publish(t, room, "m", 12)
-	c.run(t, "room", "hide", id, "5", "--yes")
+	c.run(t, "room", "delete-message", id, "5", "--yes")
 	service := c.serviceConn(t)
 	for _, seq := range []uint64{7, 8} {
 		noError(t, history.Remove(t.Context(), service, id, seq))
@@ -451,7 +451,7 @@ func (c *cursorWorld) testExpiredAndLostMessagesAreReported(t *testing.T) {
 		t.Errorf("the newest messages: %s%s", r.Stdout, r.Stderr)
 	}
 	c.webUI(t, seed, id).waitForTexts(t, lost)
-	c.start(t, seed, "room", "call", id, "--from", "1", "--exec", countAlertsCommand).waitForTexts(t, expired, lost, "open=7;")
+	c.start(t, seed, "room", "pager", id, "--from", "1", "--exec", countAlertsCommand).waitForTexts(t, expired, lost, "open=7;")
 
 	// The newest message vanishes too, so that no later one reveals the gap.
 	room = c.durableRoom(t, "tail")
@@ -536,7 +536,7 @@ func (c *cursorWorld) testForwarderWorksWithFullBucket(t *testing.T) {
 	first.waitForTexts(t, "is new")
 	first.waitForTexts(t, publish(t, room, "a", 1)...)
 	first.stop()
-	if f := c.CLI("room", "forwards", id, "--json").Stdout; !strings.Contains(f, `"next": 2`) ||
+	if f := c.CLI("room", "forwarders", id, "--json").Stdout; !strings.Contains(f, `"next": 2`) ||
 		strings.Contains(first.String(), "WARNING") {
 		t.Errorf("beside invites at their limit: %s%s", f, first.String())
 	}

@@ -298,7 +298,7 @@ func (w *world) stateRoomRefusesSettings(t *testing.T) {
 		"no limits of age":    {"room", "set", "fixed", "--max-age", "1d"},
 		"age or count":        {"room", "create", "counted", "--state", "--max-messages", "5"},
 		"cannot be encrypted": {"room", "create", "secret", "--state", "--encrypted"},
-		"has no alerts":       {"room", "ack", "fixed"},
+		"has no alerts":       {"alert", "ack", "fixed", "--all"},
 		"cannot expect":       {"hook", "create", "fixed", "nightly", "--expect", "1h"},
 	} {
 		if r := w.CLI(args...); r.Code == 0 || !strings.Contains(r.Stderr, text) {

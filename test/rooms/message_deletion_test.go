@@ -97,9 +97,9 @@ func (r *roomsWorld) testDeletedMessageIsNotDelivered(t *testing.T) {
 		t.Errorf("hidden again: %+v", again)
 	}
 	r.WriteAdminSeed(r.Admin)
-	if output := r.CLI("room", "hide", "leak", "5", "--yes"); output.Code != 0 ||
+	if output := r.CLI("room", "delete-message", "leak", "5", "--yes"); output.Code != 0 ||
 		!strings.Contains(output.Stdout, "the servers will have erased its data by") {
-		t.Errorf("room hide: exit %d: %s%s", output.Code, output.Stdout, output.Stderr)
+		t.Errorf("room delete-message: exit %d: %s%s", output.Code, output.Stdout, output.Stderr)
 	}
 	if last := r.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": r.Bob.SeedFile(t)}, nil, "room", "history", "leak",
 		"--limit", "1"); !strings.HasSuffix(last.Stdout, " x: 4\n") {

@@ -182,7 +182,7 @@ func (j *joinSuite) checkRefused(t *testing.T) {
 // that was made with --direct. Joining must work even if no context for the nats CLI
 // can be written.
 func (j *joinSuite) checkCAFile(t *testing.T) {
-	r := j.World.CLI("--direct", "user", "invite", "--handle", "frida")
+	r := j.World.CLI("--direct", "invite", "create", "--handle", "frida")
 	words := strings.Fields(r.Stdout)
 	if r.Code != 0 || len(words) < 4 || words[1] != "join" || !strings.Contains(r.Stderr, "the newcomer runs") {
 		t.Fatalf("exit %d: %s%s", r.Code, r.Stdout, r.Stderr)

@@ -105,12 +105,12 @@ func checkSSO(t *testing.T, w *team.World) {
 		laptop.Run(t, 0, "", "join")
 
 		end := time.Now().Add(time.Minute) // a refresh must not extend this
-		for _, args := range [][]string{{"--expires", end.UTC().Format(time.RFC3339)}, {"--no-account", "--expires", "never"}} {
+		for _, args := range [][]string{{"--expires", end.UTC().Format(time.RFC3339)}, {"--no-sso", "--expires", "never"}} {
 			if r := w.CLI(append([]string{"user", "set", "boris"}, args...)...); r.Code != 0 {
 				t.Fatalf("%v: %s", args, r.Stderr)
 			}
 			u, _, _ := w.In(t).CurrentView().State().Find("boris")
-			if ordinary := args[0] == "--no-account"; ordinary != (u.Account == nil) ||
+			if ordinary := args[0] == "--no-sso"; ordinary != (u.Account == nil) ||
 				ordinary != (u.ExpiresAt == nil) || (!ordinary && u.ExpiresAt.After(end)) {
 				t.Errorf("%v: %+v until %v", args, u.Account, u.ExpiresAt)
 			}

@@ -196,7 +196,7 @@ func (u *uiSuite) checkRooms(t *testing.T) {
 	if r := u.CLIEnvironment(hers, nil, "room", "history", "oncall", "--limit", "1", "--json"); json.Unmarshal([]byte(r.Stdout), &newest) != nil {
 		t.Fatalf("%+v", r)
 	}
-	if r := u.CLIEnvironment(hers, nil, "room", "hide", "oncall", fmt.Sprint(newest.Seq), "--yes"); r.Code != 0 {
+	if r := u.CLIEnvironment(hers, nil, "room", "delete-message", "oncall", fmt.Sprint(newest.Seq), "--yes"); r.Code != 0 {
 		t.Fatalf("%+v", r)
 	}
 	u.bobPage.Wait(10*time.Second, "!document.querySelector('#said').innerText.includes('hunter2')")

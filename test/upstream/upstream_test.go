@@ -181,7 +181,7 @@ func TestMembersAreKnownByAHash(t *testing.T) {
 	})
 }
 
-// A deletion overwrites the bytes on every server that is there. `room hide` relies on it.
+// A deletion overwrites the bytes on every server that is there. `room delete-message` relies on it.
 func TestDeletionOverwrites(t *testing.T) {
 	t.Parallel()
 	s := start(t, 3, "")

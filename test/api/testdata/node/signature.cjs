@@ -1,4 +1,4 @@
-// A client of the signature profile unibus-v1 (docs/reference/protocol.md section 7.1)
+// A client of the signature profile unibus-v1 (docs/design/protocol.md section 7.1)
 // that shares no code with unibus: npm http-message-signatures and node's own
 // crypto. TestSignatureInterop runs it.
 //

@@ -1,7 +1,7 @@
 // A member of rooms that shares no code with unibus: stock nats.js, node's own
 // crypto, and npm @noble/ciphers and @noble/post-quantum for XChaCha20-Poly1305
-// and X-Wing. It knows docs/reference/protocol.md (subjects, durable rooms),
-// docs/reference/encryption.md and the RFCs that these name, and nothing else. TestEncryptionInterop
+// and X-Wing. It knows docs/design/protocol.md (subjects, durable rooms),
+// docs/design/encryption.md and the RFCs that these name, and nothing else. TestEncryptionInterop
 // runs it.
 //
 //   node room.cjs MODULES
