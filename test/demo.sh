@@ -189,7 +189,7 @@ output
 grep -q "no quorum" "$work/out" || fail "the change does not say 'no quorum'"
 ((took < 3000)) || fail "the change was refused after $took ms, not within 3 s"
 ok "a change is refused with exit 3 after $took ms"
-refused "0 of 3 nodes may serve" unibusctl cluster status
+refused "0 of 3 nodes are ready" unibusctl cluster status
 cp "$work/out" "$work/status"
 grep -qE '^ *n1 +unavailable ' "$work/status" || { output >&2; fail "n1 still answers 200 at /healthz"; }
 ok "healthz of n1 answers 503"

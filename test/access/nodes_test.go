@@ -40,8 +40,8 @@ func TestFourthNodeCountsInProofs(t *testing.T) {
 			return nil
 		})
 	}
-	revoke(3, "not proven on n4", "--direct")
-	revoke(3, "not proven on n4")
+	revoke(3, "not confirmed on n4", "--direct")
+	revoke(3, "not confirmed on n4")
 	w.Resume(4, cluster.NATS)
 	revoke(0, "servers 4/4")
 	team.WantClosed(t, there)
@@ -50,7 +50,7 @@ func TestFourthNodeCountsInProofs(t *testing.T) {
 	}
 
 	w.Kill(4, cluster.NATS)
-	revoke(3, "not proven on n4", "--direct")
+	revoke(3, "not confirmed on n4", "--direct")
 	w.wantCLI(0, "forgot n4", "cluster", "forget", "n4", "--yes")
 	revoke(0, "servers 3/3")
 }

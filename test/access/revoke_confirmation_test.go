@@ -250,7 +250,7 @@ func (cw *confirmationWorld) testPausedServerIsNamed(t *testing.T) {
 	cw.Pause(3, cluster.NATS)
 	cluster.WaitFor(t, 30*time.Second, "a revoke beside a paused server", func() error { // the paused server may be the stream leader
 		r := cw.In(t).CLI("user", "revoke", "paused", "--yes")
-		for _, words := range []string{"committed, not proven on n3", "cluster forget n3", "servers 2/3"} {
+		for _, words := range []string{"saved, but not confirmed on n3", "cluster forget n3", "servers 2/3"} {
 			if r.Code != 3 || !strings.Contains(r.Stderr, words) {
 				return fmt.Errorf("exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 			}

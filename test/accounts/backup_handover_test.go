@@ -310,7 +310,7 @@ func TestUploadOutlastsTheSearchForOrphans(t *testing.T) {
 		_, _ = chunks.NextMsg(time.Second) // the output shows if the upload has ended too early
 		noError(t, chunks.Unsubscribe())
 	}
-	if err := restore.Wait(); err != nil || !strings.Contains(output.String(), "the servers have dropped it") {
+	if err := restore.Wait(); err != nil || !strings.Contains(output.String(), "a server deleted the consumer") {
 		t.Fatalf("%v: %s", err, output)
 	}
 	s.wantWhole(t, "shop", "LOG", 3, pairMessages+fillers)

@@ -69,7 +69,7 @@ func TestLoginsEndDuringFaults(t *testing.T) {
 				commands[v][4] = v.Key().NKey()
 			}
 			cluster.WaitFor(t, 2*time.Minute, v.Name+" beside the faulty node", func() error {
-				if r := w.CLI(commands[v]...); r.Code != 3 || !strings.Contains(r.Stderr, "not proven on n3") {
+				if r := w.CLI(commands[v]...); r.Code != 3 || !strings.Contains(r.Stderr, "not confirmed on n3") {
 					if r.Code == 0 {
 						t.Fatalf("%s counts as confirmed without n3: %+v", v.Name, r)
 					}

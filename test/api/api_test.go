@@ -522,7 +522,7 @@ func (a *apiWorld) testAccessRequestsNeedApproval(t *testing.T) {
 		return strings.ReplaceAll(c.What, room, "ROOM")
 	}
 	if there, nowhere := ask("restored"), ask("nothing"); there != nowhere ||
-		there != "asked to be writer of room ROOM for 2h, once an owner agrees" {
+		there != "requested 2h as writer in room ROOM; an owner has to approve" {
 		t.Errorf("%q, and for no room %q", there, nowhere)
 	}
 	list := func(c *openapi.Client) []bus.AccessRequestInfo {
@@ -567,7 +567,7 @@ func (a *apiWorld) testAccessRequestsNeedApproval(t *testing.T) {
 	alice.MustChange(t, "PATCH", "/v1/rooms/restored", jsonObject{"grant_to": "on-call"})
 	ask("restored") // too early; he asks again when he is on call
 	a.AdminClient.MustChange(t, "PUT", "/v1/rooms/on-call/members/carl", jsonObject{"role": "reader", "expires_at": soon})
-	if what := ask("restored"); !strings.HasPrefix(what, "carl is writer until ") {
+	if what := ask("restored"); !strings.HasPrefix(what, "carl is now writer in room ROOM until ") {
 		t.Errorf("a member of the other room: %q", what)
 	}
 	if at := end("restored"); at == nil || !at.Equal(soon) {

@@ -26,8 +26,8 @@ func (a *apiWorld) testBatchChecksEachRequest(t *testing.T) {
 		status int
 		says   string
 	}{
-		{ask("PUT", "/v1/rooms/batch/members/alice", jsonObject{"role": "writer"}), 200, "alice is writer of room batch"},
-		{ask("PUT", "/v1/rooms/batch/members/bob", jsonObject{"role": "reader"}), 200, "bob is reader of room batch"},
+		{ask("PUT", "/v1/rooms/batch/members/alice", jsonObject{"role": "writer"}), 200, "alice is now writer in room batch"},
+		{ask("PUT", "/v1/rooms/batch/members/bob", jsonObject{"role": "reader"}), 200, "bob is now reader in room batch"},
 		{ask("GET", "/v1/users?limit=1", nil), 200, `"next"`},
 		{ask("PUT", "/v1/rooms/batch/members/nobody", jsonObject{"role": "reader"}), 404, "nobody"},
 		{ask("PUT", "/v1/rooms/batch/members/alice", jsonObject{"role": "king"}), 400, "role"},

@@ -194,7 +194,7 @@ func TestConnections(t *testing.T) {
 	for i, flags := range [][]string{nil, {"--direct"}} {
 		node := []string{"n2", "n1"}[i]
 		r := w.In(t).CLI(append(slices.Clone(flags), "conn", "kick", "steady-0", "--server", node, "--yes")...)
-		if r.Code != 0 || !strings.Contains(r.Stdout, "closed 10 of steady-0") {
+		if r.Code != 0 || !strings.Contains(r.Stdout, "closed 10 connections of steady-0") {
 			t.Errorf("%v: exit %d: %s%s", flags, r.Code, r.Stdout, r.Stderr)
 		}
 		if got := len(team.ClosedIndexes(open)); got != 10*(i+1) {
@@ -223,7 +223,7 @@ func TestConnections(t *testing.T) {
 			if r.Code != 3 {
 				t.Fatalf("%v: exit %d: %s%s", flags, r.Code, r.Stdout, r.Stderr)
 			}
-			if !strings.Contains(r.Stderr, "not proven on n3") {
+			if !strings.Contains(r.Stderr, "not confirmed on n3") {
 				return fmt.Errorf("%v: %s%s", flags, r.Stdout, r.Stderr)
 			}
 			return nil

@@ -587,7 +587,7 @@ func (b *backupSuite) checkRepairOfSealedStream(t *testing.T) {
 	b.WaitForLogin(b.alice, b.Nodes()...)
 	b.WantLoginResult(team.LoginDenied, b.bob)
 	late := team.NewPerson(t, "late")
-	b.run(t, 0, "registered", "--direct", "user", "add", "--handle", "late", "--sign-pub", late.Key().NKey())
+	b.run(t, 0, "added user", "--direct", "user", "add", "--handle", "late", "--sign-pub", late.Key().NKey())
 	b.WaitForLogin(late, b.Nodes()...)
 	if !cluster.Full {
 		return
@@ -741,7 +741,7 @@ func (b *backupSuite) checkAllNodesWiped(t *testing.T) {
 	b.run(t, 0, "owned by alice", "--direct", "room", "create", "unused", "--owner", "alice", "--durable")
 	b.run(t, 0, "archived room unused", "--direct", "room", "archive", "unused", "--yes")
 	b.run(t, 0, "room grown", "room", "create", "grown")
-	b.run(t, 0, "changed room grown", "room", "set", "grown", "--durable")
+	b.run(t, 0, "updated room grown", "room", "set", "grown", "--durable")
 	ida := team.NewPerson(t, "ida")
 	b.AddSSOUser(t, ida, "grown")
 	b.file = filepath.Join(b.dir, "two.backup")
@@ -847,7 +847,7 @@ func (b *backupSuite) checkAllNodesWiped(t *testing.T) {
 	b.run(t, 1, "belongs to a revoked user", "--direct", "user", "add",
 		"--handle", "bob", "--sign-pub", team.NewPerson(t, "z").Key().NKey())
 	if p := team.NewPerson(t, "new"); true {
-		b.run(t, 0, "registered", "--direct", "user", "add", "--handle", "new", "--sign-pub", p.Key().NKey())
+		b.run(t, 0, "added user", "--direct", "user", "add", "--handle", "new", "--sign-pub", p.Key().NKey())
 		b.WaitForLogin(p, b.Nodes()...)
 	}
 	b.run(t, 1, "not empty", append(restore, "--yes")...)

@@ -62,25 +62,25 @@ func TestMissingBackupIsNoticed(t *testing.T) {
 
 	// The operator's own timer and the declared one each get every change.
 	s.RunTimer(t, 1, true)
-	s.RunJob(t, 1, "state", 0, "copied")
+	s.RunJob(t, 1, "state", 0, "accepted backup")
 	s.RunJob(t, 1, "state", 0, "nothing has changed")
 	s.Want(t, 0, "", "room", "create", "ops")
-	s.RunJob(t, 1, "state", 0, "copied")
+	s.RunJob(t, 1, "state", 0, "accepted backup")
 	s.RunTimer(t, 1, true)
 
 	// Nor does a node with a former command take a change from the present one.
 	s.Want(t, 0, "", "room", "create", "dev")
 	s.Declare(t, "cat >/dev/null")
-	s.RunJob(t, 2, "state", 0, "copied")
+	s.RunJob(t, 2, "state", 0, "accepted backup")
 	s.Declare(t, toSecond)
-	s.RunJob(t, 1, "state", 0, "copied")
+	s.RunJob(t, 1, "state", 0, "accepted backup")
 	s.Want(t, 0, "five minutes old is copied", "doctor")
 
 	// A changed inventory leaves the site by itself.
 	if err := os.WriteFile(filepath.Join(s.WorkDir, "applied.json"), []byte(`{"version":1,"nodes_env":"STORAGE_GB=32","items":{},"history":[{"revision":1}]}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s.RunJob(t, 1, "state", 0, "copied")
+	s.RunJob(t, 1, "state", 0, "accepted backup")
 	s.offsite = second
 	s.Want(t, 0, "applied 2", "backup", "verify", s.newestBackup(t), "--signer", s.signer, "--age-identity", s.KeyFile)
 

@@ -172,7 +172,7 @@ func (s *backupSite) checkFailingCommand(t *testing.T) {
 		!strings.Contains(r.Stderr, "exit status 7: the bucket is full") {
 		t.Errorf("exit %d: %s", r.Code, r.Stderr)
 	}
-	if r := s.In(t).CLI("doctor"); !strings.Contains(r.Stdout, "the oldest change that is not copied") {
+	if r := s.In(t).CLI("doctor"); !strings.Contains(r.Stdout, "the oldest change that is not backed up") {
 		t.Errorf("doctor: %s", r.Stdout)
 	}
 	s.RunTimer(t, 2, true)

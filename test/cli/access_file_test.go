@@ -69,7 +69,7 @@ func checkApplyAndExport(t *testing.T, y *adminMode) {
 	})
 	_ = cmd.Process.Kill()
 	_ = cmd.Wait()
-	if output := run(0, "file-later runs: unibusctl join", "apply", file, "--yes"); strings.Contains(output, "add "+people[0].Name+",") ||
+	if output := run(0, "file-later runs: unibusctl join", "apply", file, "--yes"); strings.Contains(output, "add user "+people[0].Name+" as ") ||
 		!strings.Contains(output, "its secret, which is not shown again: ubh_") {
 		t.Errorf("it began again, or made no hook:\n%s", output)
 	}

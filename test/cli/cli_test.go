@@ -114,7 +114,7 @@ func checkArchivedRooms(t *testing.T, y *adminMode) {
 		{0, "room show goes", "nothing: deleted"},
 		{0, "audit list --action room.purge --json", "messages purge, as the room says: 40s after it was archived"},
 		{1, "room set stays --purge-after 1s", "delete its messages and files at once"},
-		{0, "room set stays --purge-after 30d", "changed room stays"},
+		{0, "room set stays --purge-after 30d", "updated room stays"},
 		{1, "room set stays --max-bytes 64MiB", "is archived"},
 	} {
 		if r := y.run(strings.Fields(s.words)...); r.Code != s.code || !strings.Contains(r.Stdout+r.Stderr, s.wants) {
@@ -186,12 +186,12 @@ func (m *adminMode) run(args ...string) cluster.Result {
 }
 
 var (
-	varyingText       = regexp.MustCompile(`revision +\d+|in \d+ ms|\d+ of \d+ lease holders|\d{4}-\d\d-\d\d(T[0-9:.]+Z)?|ubi_[0-9a-f]{16}_[a-z2-7]{32}|\b[0-9a-f]{16}\b|given by (direct|admin)`)
+	varyingText       = regexp.MustCompile(`revision +\d+|in \d+ ms|\d+ of \d+ services|\d{4}-\d\d-\d\d(T[0-9:.]+Z)?|ubi_[0-9a-f]{16}_[a-z2-7]{32}|\b[0-9a-f]{16}\b|given by (direct|admin)`)
 	varyingJSON       = regexp.MustCompile(`"(revision|holders|elapsed_ms)": \d+|"callouts": "\d/\d"`)
 	bucketSummaryLine = regexp.MustCompile(`(?m)^KV_UNIBUS_users: leader=n[123] followers_current=\d/2 msgs=\d+\n`)
 	waitingLine       = regexp.MustCompile(`(?m)^(waiting for the lease of .*|loading: \d+ of \d+ records)\n`)
 	repeatedSpaces    = regexp.MustCompile(` {2,}`)
-	waitedSuffix      = regexp.MustCompile(`; waited out the lease of [^\n]*`)
+	waitedSuffix      = regexp.MustCompile(`; waited for the lease of [^\n]*`)
 )
 
 // maskOutput returns the output of a command without the parts that differ between two
@@ -253,9 +253,9 @@ func checkSameInBothModes(t *testing.T, ways ...*adminMode) {
 		}
 	}
 	steps := []cliStep{
-		{0, "registered", keyed("user add --handle @alice --sign-pub {alice}")},
+		{0, "added user", keyed("user add --handle @alice --sign-pub {alice}")},
 		{1, "already registered", keyed("user add --handle @alice --sign-pub {alice} --role admin")},
-		{0, "registered", keyed("user add --handle @bob --sign-pub {bob} --json")},
+		{0, "added user", keyed("user add --handle @bob --sign-pub {bob} --json")},
 		{1, "is taken by", keyed("user add --handle @bob --sign-pub {eve}")},
 		{1, "a handle is", keyed("user add --handle A --sign-pub {eve}")},
 		{0, "", stepArgs("user show @alice")},
@@ -267,14 +267,14 @@ func checkSameInBothModes(t *testing.T, ways ...*adminMode) {
 
 		{0, "would change", stepArgs("user set @alice --role admin --expires never --dry-run")},
 		{0, "role: member becomes admin", stepArgs("user set @alice --role admin --dry-run --json")},
-		{0, "changed", stepArgs("user set @alice --role admin")},
+		{0, "updated user", stepArgs("user set @alice --role admin")},
 		{0, "already_so", stepArgs("user set @alice --role admin")},
-		{0, "changed", stepArgs("user set @alice --role member --json")},
-		{0, "changed", stepArgs("user set @alice --handle @alicia")},
+		{0, "updated user", stepArgs("user set @alice --role member --json")},
+		{0, "updated user", stepArgs("user set @alice --handle @alicia")},
 		{1, "no user", stepArgs("user show @alice")},
-		{0, "changed", stepArgs("user set @alicia --handle @alice")},
-		{0, "changed", stepArgs("user set @alice --expires 30d")},
-		{0, "changed", stepArgs("user set @alice --expires never")},
+		{0, "updated user", stepArgs("user set @alicia --handle @alice")},
+		{0, "updated user", stepArgs("user set @alice --expires 30d")},
+		{0, "updated user", stepArgs("user set @alice --expires never")},
 		{1, "an expiry is in the future", stepArgs("user set @alice --expires 2001-01-01")},
 		{1, "is taken by", stepArgs("user set @alice --handle @bob")},
 
@@ -283,7 +283,7 @@ func checkSameInBothModes(t *testing.T, ways ...*adminMode) {
 		{0, "suspended", stepArgs("user list --status suspended")},
 		{0, `"status": "suspended"`, stepArgs("user list --status suspended --json")},
 		{1, "no: ", stepArgs("acl can-i @alice subscribe notice.x")},
-		{0, "active", stepArgs("user resume @alice")},
+		{0, "resumed", stepArgs("user resume @alice")},
 		{0, "already_active", stepArgs("user resume @alice")},
 		{0, "", stepArgs("user list --status suspended")},
 
@@ -291,13 +291,13 @@ func checkSameInBothModes(t *testing.T, ways ...*adminMode) {
 		{1, "exists already", stepArgs("room create @ops --owner @bob")},
 		{1, "no user nobody", stepArgs("room create @none --owner nobody")},
 		{0, "owned by", stepArgs("room create @kept --owner @alice --durable --encrypted --json")},
-		{0, "is reader of room", stepArgs("room add @ops @bob --role reader")},
+		{0, "is now reader in room", stepArgs("room add @ops @bob --role reader")},
 		{0, "already_reader", stepArgs("room add @ops @bob --role reader")},
 		{0, "already_reader", stepArgs("room add @ops @bob")},
-		{0, "is writer of room", keyed("room add @ops {bobhex} --role writer --json")},
+		{0, "is now writer in room", keyed("room add @ops {bobhex} --role writer --json")},
 		{0, "already_writer", stepArgs("room add @ops @bob --role reader --expires 8h")},
 		{0, "then writer again", stepArgs("room add @ops @bob --role owner --expires 8h")},
-		{0, "is writer of room", stepArgs("room add @ops @bob --role writer")},
+		{0, "is now writer in room", stepArgs("room add @ops @bob --role writer")},
 		{0, "already_owner", stepArgs("room add @ops @alice")},
 		{2, "without an owner", stepArgs("room add @ops @alice --role writer")},
 		{2, "without an owner", stepArgs("room remove @ops @alice")},
@@ -310,9 +310,9 @@ func checkSameInBothModes(t *testing.T, ways ...*adminMode) {
 		{0, `"description": "first"`, stepArgs("room show @ops --json")},
 		{1, "no room nowhere", stepArgs("room show nowhere")},
 		{1, "no room nowhere", stepArgs("room members nowhere")},
-		{0, "changed room", stepArgs("room set @ops --description second")},
+		{0, "updated room", stepArgs("room set @ops --description second")},
 		{0, "already_so", stepArgs("room set @ops --description second")},
-		{0, "changed room", stepArgs("room set @ops --description= --json")},
+		{0, "updated room", stepArgs("room set @ops --description= --json")},
 		{1, "description", stepArgs("room set @ops --description " + strings.Repeat("x", 201))},
 
 		{0, "writer of room", stepArgs("acl explain @bob")},
@@ -328,13 +328,13 @@ func checkSameInBothModes(t *testing.T, ways ...*adminMode) {
 		{0, "would give handle", keyed("user rotate @bob --sign-pub {bobsnew} --dry-run")},
 		{2, "needs --yes", keyed("user rotate @bob --sign-pub {bobsnew}")},
 		{1, "already registered", keyed("user rotate @bob --sign-pub {alice} --yes")},
-		{0, "rotated", keyed("user rotate @bob --sign-pub {bobsnew} --yes")},
+		{0, "revoked the old key", keyed("user rotate @bob --sign-pub {bobsnew} --yes")},
 		{0, "already_rotated", keyed("user rotate {bob} --sign-pub {bobsnew} --yes --json")},
 		{0, "ops", stepArgs("user show @bob")},
 		{0, "rotated to", keyed("user show {bob}")},
 		{0, "", stepArgs("room members @ops --all")},
 
-		{0, "is removed from room", stepArgs("room remove @ops @bob")},
+		{0, "removed ", stepArgs("room remove @ops @bob")},
 		{0, "already_removed", stepArgs("room remove @ops @bob")},
 		{1, "no such member", stepArgs("room remove @kept @bob")},
 
@@ -612,7 +612,7 @@ func checkConflictingChanges(t *testing.T, direct, api *adminMode) {
 // bucket, and that a write over the API does not, because the API does not know it.
 func (m *adminMode) checkBucketSummary(t *testing.T, args []string, r cluster.Result) {
 	t.Helper()
-	proven := strings.Contains(r.Stdout, "proven by") || strings.Contains(r.Stdout, `"verified"`)
+	proven := strings.Contains(r.Stdout, "acknowledged by") || strings.Contains(r.Stdout, `"verified"`)
 	if want := proven && m.flags != nil; bucketSummaryLine.MatchString(r.Stdout+r.Stderr) != want {
 		t.Errorf("unibusctl %s: line about the users bucket: %t, want %t\n%s%s", strings.Join(args, " "), !want, want, r.Stdout, r.Stderr)
 	}
@@ -642,7 +642,7 @@ func checkInviteLifecycle(t *testing.T, y *adminMode) {
 		{0, i.ID, []string{"invite", "list"}},
 		{0, `"status": "open"`, []string{"invite", "list", "--json"}},
 		{2, "needs --yes", []string{"invite", "withdraw", i.ID}},
-		{0, "withdrawn invite " + i.ID, []string{"invite", "withdraw", i.ID, "--yes"}},
+		{0, "withdrew invite " + i.ID, []string{"invite", "withdraw", i.ID, "--yes"}},
 		{0, "already_withdrawn invite " + i.ID, []string{"invite", "withdraw", i.ID, "--yes"}},
 		{0, `"status": "withdrawn"`, []string{"invite", "withdraw", i.ID, "--yes", "--json"}},
 	} {
@@ -803,7 +803,7 @@ func checkWithoutAuditLog(t *testing.T, direct, api *adminMode) {
 		}
 		for _, verb := range [][]string{{"user", "suspend", name}, {"user", "revoke", name, "--yes"}} {
 			r := y.run(verb...)
-			if r.Code != 0 || !strings.Contains(r.Stdout, "proven by") ||
+			if r.Code != 0 || !strings.Contains(r.Stdout, "acknowledged by") ||
 				strings.Contains(r.Stderr, "WARNING: the audit cannot be written") != (y == direct) {
 				t.Errorf("%v without an audit: exit %d: %s%s", verb, r.Code, r.Stdout, r.Stderr)
 			}
@@ -844,7 +844,7 @@ func checkSelfService(t *testing.T, y *adminMode) {
 		{0, "dora", "whoami"},
 		{0, dora.Key().Hex(), "whoami --json"},
 		{0, "owned by dora", "room create mine --description own"},
-		{0, "eric is invited to room mine as reader", "room add mine eric --role reader"},
+		{0, "invited eric to room mine as reader", "room add mine eric --role reader"},
 		{0, "mine", "room list"},
 		{0, "mine\t", "--timeout 30s room show m --generate-bash-completion"},
 		{0, "eric", "room members mine"},
@@ -859,12 +859,12 @@ func checkSelfService(t *testing.T, y *adminMode) {
 		{0, "eric", "user show eric"},
 		{0, "unibus-dora", "user context dora"},
 		{1, "not that of eric", "user context eric"},
-		{0, "eric is invited to room mine as owner", "room add mine eric --role owner"},
+		{0, "invited eric to room mine as owner", "room add mine eric --role owner"},
 		{0, "consent_given dora", "room accept --auto-from eric"},
 		{1, "no room closed", "room accept closed"},
-		{0, "dora is removed from room mine", "room leave mine --yes"},
+		{0, "removed dora from room mine", "room leave mine --yes"},
 		{1, "no room mine", "room show mine"},
-		{0, "rotated dora", "user rotate dora --yes --sign-pub " + next.Key().NKey()},
+		{0, "gave dora the new key", "user rotate dora --yes --sign-pub " + next.Key().NKey()},
 		{1, "", "whoami"},
 	} {
 		r := y.CLIEnvironment(as, nil, strings.Fields(s.line)...)
@@ -922,7 +922,7 @@ func checkDeadNodes(t *testing.T, y *adminMode) {
 	y.Kill(1, cluster.Membership)
 	p := team.NewPerson(t, "late")
 	if r := y.run("user", "add", "--handle", "late", "--sign-pub", p.Key().NKey()); r.Code != 0 ||
-		!strings.Contains(r.Stdout, "registered") {
+		!strings.Contains(r.Stdout, "added user") {
 		t.Errorf("with the first node's API dead: exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	y.Pause(2, cluster.Membership)

@@ -89,7 +89,7 @@ func (d *directSuite) want(t *testing.T, code int, words string, args ...string)
 func (d *directSuite) addUser(t *testing.T, name string) *team.Person {
 	t.Helper()
 	p := team.NewPerson(t, name)
-	d.want(t, 0, "registered", "user", "add", "--handle", name, "--sign-pub", p.Key().NKey())
+	d.want(t, 0, "added user", "user", "add", "--handle", name, "--sign-pub", p.Key().NKey())
 	return p
 }
 
@@ -311,7 +311,7 @@ func (d *directSuite) checkBadNames(t *testing.T) {
 	if after := d.listUsers(t); len(after) != len(before) {
 		t.Errorf("%d users became %d", len(before), len(after))
 	}
-	d.want(t, 0, "registered", "user", "add", "--handle", "a"+strings.Repeat("-", 31), "--sign-pub", key)
+	d.want(t, 0, "added user", "user", "add", "--handle", "a"+strings.Repeat("-", 31), "--sign-pub", key)
 }
 
 // checkBadKeys checks that weak keys, for which anybody can forge a signature, and malformed
@@ -351,7 +351,7 @@ func (d *directSuite) checkRevoke(t *testing.T) {
 			words = "already_revoked gone"
 		}
 		r := d.want(t, 0, words, "user", "revoke", spelling, "--yes")
-		if !strings.Contains(r.Stdout, "proven by") {
+		if !strings.Contains(r.Stdout, "acknowledged by") {
 			t.Errorf("revoke %d proves nothing: %s", n, r.Stdout)
 		}
 		for i, v := range d.TryLoginOnAllNodes(p) {
@@ -383,7 +383,7 @@ func (d *directSuite) checkLastAdmin(t *testing.T) {
 func (d *directSuite) checkMutualRevoke(t *testing.T) {
 	for n := range scaledRounds(6) {
 		other := team.NewPerson(t, fmt.Sprintf("admin%d", n))
-		d.want(t, 0, "registered", "user", "add", "--handle", other.Name, "--sign-pub", other.Key().NKey(), "--role", "admin")
+		d.want(t, 0, "added user", "user", "add", "--handle", other.Name, "--sign-pub", other.Key().NKey(), "--role", "admin")
 		results := d.runConcurrently(
 			[]string{"user", "revoke", d.Admin.Name, "--yes"},
 			[]string{"user", "revoke", other.Name, "--yes"},
@@ -415,7 +415,7 @@ func (d *directSuite) checkRooms(t *testing.T) {
 	))
 	winner := []string{"owner", "guest"}[won]
 
-	d.want(t, 0, "guest is writer of room den", "room", "add", "den", guest.Key().Hex(), "--role", "writer")
+	d.want(t, 0, "guest is now writer in room den", "room", "add", "den", guest.Key().Hex(), "--role", "writer")
 
 	var members struct {
 		Room    string
@@ -443,10 +443,10 @@ func (d *directSuite) checkRooms(t *testing.T) {
 		}
 	}
 	wantRoles(map[string]string{"owner": "owner present active", "guest": "writer present active"})
-	d.want(t, 0, "guest is removed from room den", "room", "remove", "den", "guest")
+	d.want(t, 0, "removed guest from room den", "room", "remove", "den", "guest")
 	wantRoles(map[string]string{"owner": "owner present active"})
 	wantRoles(map[string]string{"owner": "owner present active", "guest": "writer removed active"}, "--all")
-	d.want(t, 0, "guest is owner of room den", "room", "add", "den", "guest", "--role", "owner")
+	d.want(t, 0, "guest is now owner in room den", "room", "add", "den", "guest", "--role", "owner")
 	wantRoles(map[string]string{"owner": "owner present active", "guest": "owner present active"})
 
 	d.want(t, 0, "", "room", "create", "kept", "--owner", "owner", "--durable", "--encrypted")
@@ -520,7 +520,7 @@ func (d *directSuite) checkDurableRooms(t *testing.T) {
 	}
 	d.want(t, 0, "owned by owner", "room", "create", "minutes", "--owner", "owner", "--durable", "--max-messages", "7")
 	wants("minutes", 7, 32<<20)
-	d.want(t, 0, "changed room minutes", "room", "set", "minutes", "--max-messages", "9")
+	d.want(t, 0, "updated room minutes", "room", "set", "minutes", "--max-messages", "9")
 	wants("minutes", 9, 32<<20)
 	d.want(t, 1, "room minutes keeps no message 7", "room", "delete-message", "minutes", "7", "--yes")
 	d.want(t, 0, "owned by owner", "room", "create", "vast", "--owner", "owner", "--durable", "--max-bytes", "4GiB")
@@ -729,7 +729,7 @@ func (d *directSuite) checkPausedService(t *testing.T) {
 		t.Errorf("the revoke took %s with a silent lease of %s", took.Round(time.Millisecond), cluster.ShortLease)
 	}
 	if !strings.Contains(r.Stderr, "waiting for the lease of authcallout-n2") ||
-		!strings.Contains(r.Stdout, "waited out the lease of authcallout-n2") ||
+		!strings.Contains(r.Stdout, "waited for the lease of authcallout-n2") ||
 		strings.Contains(r.Stderr, "authcallout-n1") {
 		t.Errorf("it said:\n%s%s", r.Stdout, r.Stderr)
 	}
@@ -801,7 +801,7 @@ func (d *directSuite) checkInterruptedRevoke(t *testing.T) {
 	sent := time.Now()
 	_ = cmd.Wait()
 	if code := cmd.ProcessState.ExitCode(); code != 130 || time.Since(sent) > cluster.Patience ||
-		(!strings.Contains(output.String(), "committed, not proven") &&
+		(!strings.Contains(output.String(), "saved, but not confirmed") &&
 			!strings.Contains(output.String(), "the change may or may not have been made\nTry: unibusctl --direct user show cut shows it")) {
 		t.Errorf("exit %d, %s after SIGINT: %s", code, time.Since(sent).Round(time.Millisecond), output.String())
 	}
@@ -839,7 +839,7 @@ func (d *directSuite) checkFullStreams(t *testing.T) {
 	d.fillReservation(t)
 	p := d.addUser(t, "fits")
 	d.WaitForLogin(p, 1, 2, 3)
-	d.want(t, 0, "is writer of room den", "room", "add", "den", "fits")
+	d.want(t, 0, "is now writer in room den", "room", "add", "den", "fits")
 	d.want(t, 0, "revoked fits", "user", "revoke", "fits", "--yes")
 	for i, v := range d.TryLoginOnAllNodes(p) {
 		if v != team.LoginDenied {

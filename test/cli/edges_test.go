@@ -286,7 +286,7 @@ func (e *edgeSuite) checkOwnerRoles(t *testing.T) {
 	e.AddUser("carol")
 	e.AddUser("dave")
 	as := map[string]string{"UNIBUS_IDENTITY": e.Admin.SeedFile(t)}
-	if r := e.run(t, 0, "carol is reader", as, "room", "add", "keep", "carol", "dave", "--role", "reader"); !strings.Contains(r.Stdout, "dave is reader") {
+	if r := e.run(t, 0, "carol is now reader", as, "room", "add", "keep", "carol", "dave", "--role", "reader"); !strings.Contains(r.Stdout, "dave is now reader") {
 		t.Errorf("two at once: %s", r.Stdout)
 	}
 }

@@ -333,7 +333,7 @@ func (m *migration) checkBeforeFirstAdmin(t *testing.T) {
 	if r := m.CLI("bootstrap", "--handle", "boss", "--sign-pub", m.old.hex("boss")); r.Code != 2 {
 		t.Errorf("a bootstrap without the ops seed: exit %d", r.Code)
 	}
-	m.want(t, 0, "first admin boss", "bootstrap", "--handle", "boss", "--sign-pub", m.old.hex("boss"))
+	m.want(t, 0, "registered boss as the first admin", "bootstrap", "--handle", "boss", "--sign-pub", m.old.hex("boss"))
 	m.want(t, 1, "already bootstrapped", "bootstrap", "--handle", "alice", "--sign-pub", m.old.hex("alice"))
 	m.WaitForLogin(m.old.people["boss"], m.Nodes()...)
 }

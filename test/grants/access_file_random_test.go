@@ -217,7 +217,7 @@ func compareExports(t *testing.T, want, got map[string]string, notes []string) {
 		isNoted := slices.ContainsFunc(notes, func(note string) bool {
 			words := strings.FieldsFunc(note, func(r rune) bool { return strings.ContainsRune(" ,:", r) })
 			if isOfGroups := parts[0] == "accounts" && (len(parts) < 3 || parts[2] == "groups"); isOfGroups || parts[0] == "sso" {
-				return strings.Contains(note, "the provider of accounts stays as it is until")
+				return strings.Contains(note, "single sign-on is unchanged until")
 			}
 			if parts[0] == "users" {
 				return len(parts) == 3 && words[0] == parts[1] && slices.Contains(words, parts[2])

@@ -359,7 +359,7 @@ func (r *planRun) predictionOf(plan shownPlan) prediction {
 	p := prediction{outcomes: facts{}, byGroups: map[string]bool{}}
 	for _, step := range plan.Steps {
 		p.texts += step.What + "\n"
-		isOfGroups := strings.Contains(step.What, "company accounts")
+		isOfGroups := strings.Contains(step.What, "update the single sign-on settings")
 		set := func(fact, outcome string) { p.outcomes[fact], p.byGroups[fact] = outcome, isOfGroups }
 		for _, e := range step.Effects {
 			if isOfGroups {
@@ -403,14 +403,14 @@ func (p prediction) isInText(fact, before, after string) bool {
 	}
 	switch kind {
 	case "login":
-		return has("add %s,", "suspend %s\n", "revoke %s\n", "resume %s\n", "end the access of %s:")
+		return has("add user %s as ", "suspend %s\n", "revoke %s\n", "resume %s\n", "remove the expiry of %s\n", "set the expiry of %s to ")
 	case "role":
-		return has("add %s, " + after)
+		return has("add user %s as " + after)
 	case "hook":
 		return has("revoke hook %s ")
 	case "invite":
 		name = strings.TrimPrefix(before+after, "works for ")
-		return has("invite %s,", "withdraw the invite of %s\n") || (before == "" && p.endsInvites())
+		return has("invite %s as ", "withdraw the invite of %s\n") || (before == "" && p.endsInvites())
 	}
 	return false
 }

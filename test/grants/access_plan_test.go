@@ -101,7 +101,7 @@ func (w planWorld) checkTokensAreNamed(t *testing.T) {
 	w.run(t, 0, "nothing to change", fmt.Sprintf(grant, "b, a"), "--check")
 	w.run(t, 0, "|   - allow publish b\n|   + allow publish c\n", fmt.Sprintf(grant, "a, c"))
 
-	const file, ends = "users: {billing: {}}", "- mark billing as a person  [cannot be undone]\n|   ends for good: token "
+	const file, ends = "users: {billing: {}}", "- mark billing as a person  [cannot be undone]\n|   ends permanently: token "
 	if r := w.run(t, 0, ends+id, file); r.Stdout != "- mark billing as a person\n" {
 		t.Errorf("the pipe got %q", r.Stdout)
 	}

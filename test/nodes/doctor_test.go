@@ -134,8 +134,8 @@ func TestDoctor(t *testing.T) {
 		plant, mend        func(*testing.T)
 		node, check, words string
 	}{
-		{"wrong CA given", with("--ca", filepath.Join(c.PKI(), "cluster-ca.crt")), nil, nil, "n1", "nats.tls", "not good for --ca"},
-		{"wrong ops seed", with("--ops-seed", c.Seed("sys")), nil, nil, "cluster", "store", "cannot be proven current"},
+		{"wrong CA given", with("--ca", filepath.Join(c.PKI(), "cluster-ca.crt")), nil, nil, "n1", "nats.tls", "not trusted by --ca"},
+		{"wrong ops seed", with("--ops-seed", c.Seed("sys")), nil, nil, "cluster", "store", "cannot confirm that the control-plane state is current"},
 		{"wrong sys seed", with("--sys-seed", c.Seed("ops")), nil, nil, "n2", "listeners", "does not report"},
 		{"nodes swapped", with("--inventory", file("nodes.env", swapped)), nil, nil, "n2", "nats.tls", "another server"},
 		{"route port without TLS", with("--inventory", file("nodes.env", routeIsClient)), nil, nil, "n2", "route.tls", "uses plaintext"},
@@ -147,7 +147,7 @@ func TestDoctor(t *testing.T) {
 		{"bucket of one replica", usual, replicas(1), replicas(3), "cluster", "bucket KV_UNIBUS_room_keys", "num_replicas = 1"},
 		{
 			"callout stopped", usual, func(t *testing.T) { c.In(t).Term(2, cluster.Authcallout) },
-			func(t *testing.T) { c.In(t).StartNode(2); healthy(t) }, "n2", "callout", "no authcallout holds a lease",
+			func(t *testing.T) { c.In(t).StartNode(2); healthy(t) }, "n2", "callout", "the auth service of this node is down",
 		},
 		{
 			"callout killed", usual, func(t *testing.T) { c.In(t).Kill(3, cluster.Authcallout) },
@@ -168,7 +168,7 @@ func TestDoctor(t *testing.T) {
 		}, nil, "cluster", "records", "cannot be read"},
 		{
 			"bucket sealed", usual, func(t *testing.T) { team.EditStream(t, c.Ops(), "KV_UNIBUS_room_keys", team.SealStream) }, // last, because a stream cannot be unsealed
-			nil, "cluster", "write KV_UNIBUS_room_keys", "takes no write",
+			nil, "cluster", "write KV_UNIBUS_room_keys", "accepts no writes",
 		},
 	} {
 		t.Run(f.name, func(t *testing.T) {
@@ -335,7 +335,7 @@ func doctorWithoutQuorum(t *testing.T, c *cluster.Cluster, usual []string) {
 				return nil
 			})
 			d := runDoctor(t, c.In(t), usual...)
-			if d.Code != 2 || !d.HasFailure("cluster", "store", "cannot be proven current") ||
+			if d.Code != 2 || !d.HasFailure("cluster", "store", "cannot confirm that the control-plane state is current") ||
 				!d.HasFailure("n2", "nats.tls", f.words) || !d.HasFailure("n3", "nats.tls", f.words) {
 				t.Errorf("exit %d after %d ms\n%s", d.Code, d.Elapsed, strings.Join(d.Failures(), "\n"))
 			}

@@ -172,7 +172,7 @@ func TestConfigCheckPredictsReload(t *testing.T) {
 		t.Run(change.name, func(t *testing.T) {
 			configEditor{t, c}.edit(change.file, change.old, change.replacement)
 			r := configEditor{t, c}.check("--against", old)
-			if foretold := strings.Contains(r.Stdout, "a reload is refused as a whole"); foretold != change.refused {
+			if foretold := strings.Contains(r.Stdout, "the server would refuse a reload"); foretold != change.refused {
 				t.Errorf("foretold refused=%t, want %t\n%s", foretold, change.refused, r.Stdout)
 			}
 			if refused := reload(t, c, 1); refused != change.refused {

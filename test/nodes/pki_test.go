@@ -155,7 +155,7 @@ func TestAuthorities(t *testing.T) {
 	p.wantRefused(1, "the stage before is issue", p.stage("cluster", "retire")...)
 	both := p.swap(2, "cluster-ca.crt", filepath.Join(old, "cluster-ca.crt"))
 	p.wantRefused(1, "n2 does not trust unibus cluster-route CA", p.stage("cluster", "issue")...)
-	if r := p.status(); r.Code != 1 || !strings.Contains(r.Stdout, "the running server trusts others") {
+	if r := p.status(); r.Code != 1 || !strings.Contains(r.Stdout, "the running server still trusts other CAs") {
 		t.Errorf("n2 has another file than it runs: exit %d\n%s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	p.reload(2)
@@ -168,7 +168,7 @@ func TestAuthorities(t *testing.T) {
 	p.swap(3, "route.key", filepath.Join(old, "n3", "route.key"))
 	p.swap(3, "route.crt", filepath.Join(old, "n3", "route.crt"))
 	p.wantRefused(1, "n3 has on its disk a route certificate of unibus cluster-route CA", p.stage("cluster", "retire")...)
-	if r := p.status(); r.Code != 1 || !strings.Contains(r.Stdout, "the node shows another one") {
+	if r := p.status(); r.Code != 1 || !strings.Contains(r.Stdout, "the node still presents another certificate") {
 		t.Errorf("n3 has another certificate than it shows: exit %d\n%s%s", r.Code, r.Stdout, r.Stderr)
 	}
 	p.reload(3)

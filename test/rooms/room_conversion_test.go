@@ -276,7 +276,7 @@ func (w *world) testRoomMoveCopiesMembers(t *testing.T) {
 		}
 	}
 	if c := w.API(1, passer).Want(t, 200, "POST", "/v1/requests",
-		jsonObject{"room": "crew", "role": "writer", "seconds": 3600}).Change(t); !strings.HasPrefix(c.What, "passer is writer") {
+		jsonObject{"room": "crew", "role": "writer", "seconds": 3600}).Change(t); !strings.HasPrefix(c.What, "passer is now writer") {
 		t.Fatal(c.What)
 	}
 	received := newReceiveCounter("a member of the old room")

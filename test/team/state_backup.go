@@ -84,7 +84,7 @@ func (s *StateBackup) RunTimer(t *testing.T, node int, wantCopy bool) (r cluster
 		return nil
 	})
 
-	if strings.HasPrefix(r.Stdout, "copied unibus-") != wantCopy {
+	if strings.HasPrefix(r.Stdout, "your upload command accepted backup unibus-") != wantCopy {
 		t.Fatalf("n%d should copy: %v, and prints %q", node, wantCopy, r.Stdout+r.Stderr)
 	}
 	return r

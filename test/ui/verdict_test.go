@@ -72,7 +72,7 @@ func TestOneVerdictOnHealth(t *testing.T) {
 	agree(0, 0, "", "All 3 nodes are healthy.")
 
 	u.Kill(3)
-	agree(3, 1, "2 of 3 nodes may serve", "n3 is down. The cluster is still available.")
+	agree(3, 1, "2 of 3 nodes are ready", "n3 is down. The cluster is still available.")
 	// The manual's line for nightly reboots asks only about the other nodes.
 	team.MustSucceed(t, u.CLI("cluster", "wait", "--api-url", u.APIURL(1)+","+u.APIURL(2)))
 }
