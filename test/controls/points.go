@@ -6,20 +6,12 @@ import (
 )
 
 // Points let a test delay a program at one point and move its wall clock, by its
-// environment: UNIBUS_DELAY_REPLY=2s, UNIBUS_CLOCK_SKEW=-5s. A file PROGRAM.level sets the level of a
-// new cluster. One build has them all.
+// environment: UNIBUS_DELAY_REPLY=2s, UNIBUS_CLOCK_SKEW=-5s. One build has them all.
 var Points = slices.Concat(
 	[]Edit{
 		environment("bus/lease/view.go"),
 		{"bus/lease/view.go", "cfg.Now = time.Now", `skew, _ := time.ParseDuration(env.Getenv("UNIBUS_CLOCK_SKEW"))
 		cfg.Now = func() time.Time { return time.Now().Add(skew) }`},
-		environment("bus/stream/level.go"),
-		{"bus/stream/level.go", "return newClusterLevel, nil", `program, _ := env.Executable()
-		if text, err := env.ReadFile(program + ".level"); err == nil {
-			level, err := strconv.Atoi(string(text))
-			return Level(level), err
-		}
-		return newClusterLevel, nil`},
 		environment("services/membership/node/node.go"),
 		{"services/membership/node/node.go", "return now().Round(0)", `skew, _ := time.ParseDuration(env.Getenv("UNIBUS_CLOCK_SKEW"))
 	return now().Round(0).Add(skew)`},
