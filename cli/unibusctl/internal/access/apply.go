@@ -397,8 +397,7 @@ func (a *applier) printNoChanges() error {
 		return a.printLine("nothing to change now: a part of the file waits until somebody has joined")
 	}
 
-	// The cluster may have things that the file doesn't list. Don't mention that if scripts rely on the older output.
-	if hasMore := len(a.result.LeftAlone)+len(a.result.Unnamed) > 0; hasMore && !a.needsLegacyStdout() {
+	if len(a.result.LeftAlone)+len(a.result.Unnamed) > 0 {
 		return a.printLine("nothing to change, but the cluster has more than the file names")
 	}
 	return a.printLine("nothing to change: the state matches the file")

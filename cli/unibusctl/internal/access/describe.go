@@ -10,8 +10,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// This file prints the steps of a plan. A terminal gets all that is known about each step. A pipe gets only the lines that earlier
-// releases print, because scripts read them; if a step has more to say, its full form then goes to stderr.
+// This file prints the steps of a plan. A terminal gets all that is known about each step. A pipe gets a short form,
+// which scripts read; if a step has more to say, its full form then goes to stderr.
 
 const (
 	wideningMark     = "[widens access]"
@@ -40,10 +40,9 @@ func (a *applier) appendAndPrintStep(s Step) error {
 		return a.printLines(s.fullForm(effectLines))
 	}
 
-	// The short form, on stdout. For an access file of an old version, it is only the description, exactly as earlier
-	// releases printed it.
+	// The short form, on stdout.
 	if !a.JSON {
-		if err := a.printLines(s.pipeForm(a.needsLegacyStdout())); err != nil {
+		if err := a.printLines(s.pipeForm(a.pipesOnlyDescriptions())); err != nil {
 			return err
 		}
 	}
@@ -59,7 +58,7 @@ func (a *applier) appendAndPrintStep(s Step) error {
 			}
 			a.Infof("%s", line)
 		}
-	case !a.JSON && a.needsLegacyStdout(): // add the details that the legacy short form left out
+	case !a.JSON && a.pipesOnlyDescriptions():
 		a.printStepExtras(s)
 	}
 	return nil
@@ -69,12 +68,11 @@ func (a *applier) printLines(lines []string) error {
 	return a.PrintText(strings.Join(lines, "\n") + "\n")
 }
 
-// needsLegacyStdout reports whether stdout must look exactly as in the releases before fileVersion3. That is the case if stdout is a
-// pipe, and the file has a version that those releases can read.
-func (a *applier) needsLegacyStdout() bool { return !a.IsPretty() && a.file.Version < fileVersion3 }
+// pipesOnlyDescriptions reports whether the short form of a step is only its description, as the manual promises for
+// files of versions 1 and 2.
+func (a *applier) pipesOnlyDescriptions() bool { return a.file.Version < fileVersion3 }
 
-// printStepExtras prints on stderr whether a step widens access, and its details. It is used when stdout must omit
-// them, to look as in earlier releases: see needsLegacyStdout.
+// printStepExtras prints on stderr whether a step widens access, and its details, for a short form that omits them.
 func (a *applier) printStepExtras(s Step) {
 	if s.Widens {
 		a.Infof("%s %s", wideningMark, s.Description)
@@ -112,7 +110,7 @@ func (s Step) fullForm(effectLines []string) []string {
 		sign = "~ "
 	}
 
-	line := sign + term.OneLine(cmp.Or(s.Headline, s.Description))
+	line := sign + term.OneLine(cmp.Or(s.summary, s.Description))
 	if s.Widens {
 		line += "  " + wideningMark
 	}

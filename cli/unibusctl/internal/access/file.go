@@ -213,7 +213,10 @@ func parse(r io.Reader, root *yaml.Node) (f File, err error) {
 		return f, bus.E(bus.Invalid, "nothing was changed: cannot read the whole file: %w", err)
 	}
 
-	text = bus.NormalizeText(text)
+	if text, err = bus.DecodeText("the file", text); err != nil {
+		return f, bus.E(bus.Invalid, "nothing was changed: %w", err)
+	}
+
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
 	decoder.KnownFields(true)
 	if err := decoder.Decode(&f); err != nil && !errors.Is(err, io.EOF) {
@@ -421,8 +424,8 @@ func Export(s State) File {
 	exportAccounts(&f, s)
 	exportWorkloads(&f, s)
 
-	// Version 2 is the default, because earlier releases can read it. Some features need version 3; exportAccounts and
-	// exportWorkloads have raised it for theirs.
+	// Version 2 is the default. Some features need version 3; exportAccounts and exportWorkloads have raised it for
+	// theirs.
 	if f.mentionsQueuesOrInvites() || f.mentionsAuditors() {
 		f.Version = fileVersion3
 	}
@@ -506,7 +509,7 @@ func exportInvitedUsers(f *File, s State) {
 	for _, invite := range s.Invites {
 		_, isInFile := f.Users[invite.Handle]
 		isOpen := invite.Status == bus.InviteOpen && invite.ExpiresAt.After(s.Now)
-		if invite.Handle == "" || isInFile || !isOpen || s.isInviteInvalidated(invite) {
+		if invite.Handle == "" || isInFile || !isOpen || invite.Dead != "" {
 			continue
 		}
 

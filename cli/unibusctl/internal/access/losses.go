@@ -37,8 +37,7 @@ func (p *planner) findLosses() {
 			p.opts.Strict:              // with --strict, every loss is serious
 			p.lockedOut = append(p.lockedOut, string(username))
 		default:
-			// The user can still log in and ask for a room. Earlier releases applied such files without any flag, and
-			// they must keep working.
+			// The user can still log in and ask for a room. Applying such a file needs no flag.
 			p.leftWithLoginOnly = append(p.leftWithLoginOnly, string(username))
 		}
 	}

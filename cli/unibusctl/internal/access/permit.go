@@ -77,7 +77,7 @@ func (p permissionChecker) explainExcessDelegation(step *phasedStep, before, aft
 	table := rules.NewTable(rules.Keep{})
 	table.Put(stream.Record{Key: p.caller.SignPub.Hex(), Revision: 1, Value: record})
 	for _, delegation := range delegations {
-		if err := rules.MayDelegate(table.At(p.Now, p.Level), p.caller.SignPub.NKey(), delegation); err != nil {
+		if err := rules.MayDelegate(table.At(p.Now, stream.NewestLevel), p.caller.SignPub.NKey(), delegation); err != nil {
 			return err.Error()
 		}
 	}

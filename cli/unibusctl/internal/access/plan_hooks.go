@@ -144,9 +144,9 @@ func (p *planner) compareHook(current bus.HookInfo, entry Hook, want bus.NewHook
 // already, the step only gives it a new secret.
 func (p *planner) planHookSecret(roomID bus.RoomID, request bus.NewHook, expiry *time.Time, exists bool) {
 	label := hookLabel(roomID, request.Name)
-	description := fmt.Sprintf("create %s", label)
+	description := "create " + label
 	if expiry != nil {
-		description = fmt.Sprintf("%s, until %s", description, expiry.Format(time.RFC3339))
+		description += ", until " + expiry.Format(time.RFC3339)
 	}
 
 	plannedAt := time.Now()

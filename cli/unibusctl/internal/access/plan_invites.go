@@ -29,8 +29,8 @@ func parseExpiresAfter(u User) (time.Duration, error) {
 func (p *planner) planOpenInvite(invite bus.InviteInfo) {
 	username := invite.Handle
 	_, isInFile := p.file.Users[username]
-	isInvalidated := p.isInviteInvalidated(invite) // its creator is no longer an admin, or has changed keys
-	if isInvalidated && !isInFile {                // exports omit such an invite, and it can never work again
+	isInvalidated := invite.Dead != "" // for example, its creator is no longer an admin
+	if isInvalidated && !isInFile {    // exports omit such an invite, and it can never work again
 		return
 	}
 
@@ -83,7 +83,7 @@ func (p *planner) inviteContradictsFile(invite bus.InviteInfo) bool {
 		return true
 	case entry.Status == bus.Suspended ||
 		invite.Role != p.file.roleOf(entry, invite.Role) || // another role; an old file without one accepts an invited auditor
-		p.isInviteInvalidated(invite) || // its creator is no longer an admin with the same key
+		invite.Dead != "" || // for example, its creator is no longer an admin
 		slices.Contains(p.opts.LostSecrets, inviteLabel(invite.Handle)): // an earlier attempt lost its token
 		return true
 	}
@@ -148,10 +148,10 @@ func (p *planner) planInvite(username bus.Handle, want User) {
 
 	description := fmt.Sprintf("invite %s as %s", username, invite.Role)
 	if invite.Until != nil {
-		description = fmt.Sprintf("%s until %s", description, invite.Until.Format(time.RFC3339))
+		description += " until " + invite.Until.Format(time.RFC3339)
 	}
 	if invite.Access != 0 {
-		description = fmt.Sprintf("%s for %s", description, want.ExpiresAfter)
+		description += fmt.Sprintf(" for %s", want.ExpiresAfter)
 	}
 	if err := invite.Validate(); err != nil {
 		p.addProblem("%s: %v", username, err)

@@ -127,9 +127,8 @@ func (p *planner) planNewRoom(roomID bus.RoomID, owner bus.Handle, want Room) bu
 	if want.Durable {
 		conflictKey = p.nextThrottleKey()
 	}
-	p.addStep(phaseRooms, conflictKey, fmt.Sprintf("make room %s, owned by %s", roomID, owner), "",
+	p.addStep(phaseRooms, conflictKey, fmt.Sprintf("create room %s, owned by %s", roomID, owner), "",
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) { return a.CreateRoom(ctx, request) })
-	p.setHeadline("create room %s, owned by %s", roomID, owner)
 	p.recordEffectOn(owner, "room "+string(roomID), func(u *userSnapshot) {
 		u.setMembership(roomID, activeMembership{role: bus.Owner})
 	})
@@ -168,11 +167,10 @@ func (p *planner) planMakeDurable(room bus.RoomDetail, want Room) bus.RoomDetail
 	p.reservedBytes += retention.WithDefaults().MaxBytes // the disk space that the plan's new streams need on each node
 
 	// nextThrottleKey limits how many streams are created at a time.
-	p.addStep(phaseRooms, p.nextThrottleKey(), fmt.Sprintf("make room %s durable, for good", roomID), "",
+	p.addStep(phaseRooms, p.nextThrottleKey(), fmt.Sprintf("make room %s durable", roomID), "",
 		func(ctx context.Context, a admin.Admin) (bus.Change, error) {
 			return a.PatchRoom(ctx, roomID, patch)
 		})
-	p.setHeadline("make room %s durable", roomID) // shown on a terminal instead of the description
 	p.markIrreversible()
 
 	room.Durable = true

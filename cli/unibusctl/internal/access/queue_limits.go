@@ -42,8 +42,8 @@ func (s *State) readConsumerUsage(ctx context.Context, source Queues, f File) {
 	ctx, cancel := context.WithTimeout(ctx, queueReadTimeout)
 	defer cancel()
 
-	// Ignore errors. Neither a node of an earlier release nor a broken stream in some other room may keep a file from
-	// taking access away, and the cluster enforces the limits anyway.
+	// Ignore errors. Neither an rc.7 node, which lacks this route, nor a broken stream in some other room may keep a
+	// file from taking access away, and the cluster enforces the limits anyway.
 	if usage, err := source.ConsumerUsage(ctx); err == nil {
 		s.ConsumerUsage = &usage
 	}

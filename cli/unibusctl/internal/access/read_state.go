@@ -7,7 +7,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/selftest"
 )
 
@@ -141,9 +140,8 @@ func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
 		Cluster(ctx context.Context) (bus.Cluster, error)
 	})
 
-	// The status has the free storage and the nodes' features, which matter for rooms. It also has the storage format
-	// level, which matters if f uses newer features.
-	if needsStatus := len(f.Rooms) > 0 || f.Version >= fileVersion3 || f.mentionsDisabledKeys(); !needsStatus || !canReportStatus {
+	// The status has the free storage, the limit of queues and the nodes' features, which matter only for rooms.
+	if len(f.Rooms) == 0 || !canReportStatus {
 		return nil
 	}
 
@@ -151,11 +149,9 @@ func (s *State) readLimits(ctx context.Context, cluster Cluster, f File) error {
 	status, err := reporter.Cluster(ctx)
 	s.FreeBytes = freeRoomBytes(status)
 	s.MaxQueues = status.MaxQueuesPerRoom
-	s.Level = stream.Level(status.Level)
 	s.OlderNodes = findOlderNodes(status)
 
-	// A failure matters only if the free storage is needed. The level merely gives earlier error messages, and not
-	// knowing it must not block a plan that revokes access.
+	// A failure matters only if the free storage is needed. Otherwise it must not block a plan that revokes access.
 	if !s.mayReserveStorage(f) {
 		return nil
 	}
@@ -171,16 +167,6 @@ func findOlderNodes(status bus.Cluster) (names []string) {
 		}
 	}
 	return names
-}
-
-// mentionsDisabledKeys reports whether f uses key_disabled, which is valid in every version of the file.
-func (f File) mentionsDisabledKeys() bool {
-	for _, u := range f.Users {
-		if u.KeyDisabled != nil {
-			return true
-		}
-	}
-	return false
 }
 
 // mayReserveStorage reports whether f has a new durable room, or sets the retention of one.

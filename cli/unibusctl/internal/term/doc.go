@@ -4,8 +4,8 @@
 // Commands print through a [Console], which sends data to stdout and messages to stderr. To stop untrusted text from
 // controlling the terminal, all output passes through a [Screen], which replaces control characters.
 //
-// Scripts depend on piped stdout, so its format must not change between releases. Print a friendlier format only when
-// [Console.IsPretty] reports that stdout is a terminal.
+// Scripts depend on the tables, columns and identifiers of piped stdout, so those must not change between releases. Print
+// a friendlier layout only when [Console.IsPretty] reports that stdout is a terminal. A sentence has one wording everywhere.
 //
 // Keep cluster logic out of this package: it knows only about unibus's error types. Commands are declared with urfave/cli,
 // but are run by [Console.Run].

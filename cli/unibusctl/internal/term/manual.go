@@ -95,7 +95,7 @@ func (r *roffWriter) writeManual(root *cli.Command, syntax Syntax) {
 		"with the operator's key instead. You can give flags and arguments in any order. Use - as a file name for stdin " +
 		"or stdout, or ./- for a file with that name. Write times as 2027-01-31 or 2027-01-31T18:00Z, and durations as " +
 		"90m, 24h or 30d. Data goes to stdout (as JSON with --json), and messages go to stderr. Terminal output is a " +
-		"summary unless you add --verbose. Piped output keeps the same format across releases.")
+		"summary unless you add --verbose. Tables, columns and identifiers in piped output keep their format across releases.")
 
 	r.writeSection("GLOBAL FLAGS")
 	r.writeFlags(root.VisibleFlags())

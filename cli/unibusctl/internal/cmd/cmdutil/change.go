@@ -14,7 +14,7 @@ import (
 )
 
 // MakeChange applies one change, waits for its confirmation and prints the result. It then prints the replica status
-// of the users bucket, which scripts look for.
+// of the users bucket.
 func (a *App) MakeChange(ctx context.Context, do func(ctx context.Context, b Backend) (bus.Change, error)) error {
 	return a.ApplyChange(ctx, do, func(ctx context.Context, b Backend) { a.PrintNote(ReplicaStatusLine(ctx, b)) })
 }
@@ -173,12 +173,9 @@ func ExistingRecord(name string, revision uint64) bus.Change {
 	return bus.Change{What: "already_so: " + name + existsSuffix, Revision: revision, Already: true, Verified: true}
 }
 
-// formatChangeLine formats a confirmed change in the stable one-line form that scripts parse, such as "WHAT: revision
-// 42, proven by 6 of 6 lease holders in 12 ms; closed 1, servers 3/3".
-//
-// Lease holders are the services that must confirm a change, and c.Expired lists those that didn't respond. c.Servers,
-// such as "3/3", says on how many of the servers connections were checked and closed. It is empty if there was no need
-// to.
+// formatChangeLine formats a confirmed change as one line with all its details, such as "WHAT: revision 42, acknowledged
+// by 6 of 6 services in 12 ms; closed 1, servers 3/3". c.Servers says on how many of the servers connections were
+// checked and closed. It is empty if there was no need to.
 func formatChangeLine(c bus.Change) string {
 	// Connections were closed, but no service had to confirm anything. So the command changed no record, and there is
 	// no revision to report.
@@ -191,11 +188,7 @@ func formatChangeLine(c bus.Change) string {
 		return fmt.Sprintf("%s: revision %d", c.What, c.Revision)
 	}
 
-	line := fmt.Sprintf("%s: revision %d, proven by %d of %d lease holders in %d ms", c.What, c.Revision,
-		c.Holders-len(c.Expired), c.Holders, c.ElapsedMS)
-	if len(c.Expired) > 0 {
-		line += "; waited out the lease of " + strings.Join(c.Expired, ", ")
-	}
+	line := fmt.Sprintf("%s: revision %d, %s", c.What, c.Revision, describeAcknowledgements(c))
 	if c.Servers != "" {
 		line += fmt.Sprintf("; closed %d, servers %s", c.Closed, c.Servers)
 	}
@@ -203,4 +196,13 @@ func formatChangeLine(c bus.Change) string {
 		line += "; the servers will have erased its data by " + wording.FormatTime(c.GoneBy)
 	}
 	return line
+}
+
+// describeAcknowledgements says how many services have acknowledged a change, and names those that didn't respond.
+func describeAcknowledgements(c bus.Change) string {
+	text := fmt.Sprintf("acknowledged by %d of %d services in %d ms", c.Holders-len(c.Expired), c.Holders, c.ElapsedMS)
+	if len(c.Expired) > 0 {
+		text += "; waited for the lease of " + strings.Join(c.Expired, ", ") + " to expire"
+	}
+	return text
 }

@@ -7,7 +7,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/consequence"
 )
 
-// This file prints what a change does to a user. All of it goes to stderr, because stdout is frozen for scripts.
+// This file prints what a change does to a user.
 
 // PrintNotes prints the consequences of a change for a user, such as credentials that stop working.
 func PrintNotes(a *App, c bus.Consequences) {
@@ -28,10 +28,6 @@ func PrintConsequences(a *App, change bus.Change) {
 	if change.Consequences != nil {
 		consequences = *change.Consequences
 	}
-
-	// Left holds the credentials that the user has seen and that still work. Always take its tokens from change.Tokens,
-	// which nodes of every release send, while older ones send no Consequences.
-	consequences.Left.Tokens = change.Tokens
 
 	// The webhooks in change.Hooks are printed separately, so remove them from all three lists. SignPub is the key that
 	// identifies a webhook.
@@ -64,8 +60,7 @@ func printAccessLossImpact(a *App, change bus.Change) {
 		if invite.Reusable != nil { // a new invite couldn't be used to rebuild the hosts that joined with this one
 			next = bus.Command("unibusctl invite renew %s", invite.ID)
 		}
-		_ = a.PrintWrapped("their invite %s for %s is %s: %s", invite.ID, DescribeInvite(invite),
-			LabelForOutput(a, "dead", "invalidated"), next)
+		_ = a.PrintWrapped("their invite %s for %s is invalidated: %s", invite.ID, DescribeInvite(invite), next)
 	}
 
 	// Invitations offer an existing user membership in a room.

@@ -70,13 +70,12 @@ func (r SignedReports) BackupStatus() *bus.BackupStatus {
 func (r SignedReports) WarnOfFailure(a *App, isAnyReady bool) {
 	code := bus.CodeOf(r.clusterErr)
 	isInSummary := code == bus.Unavailable && a.IsBrief() && !isAnyReady
-	isOlderNode := bus.CodeOf(r.attentionErr) == bus.NotFound // older releases don't have this report
 
 	switch {
 	case isInSummary: // the command's summary already says that no node is ready
 	case r.clusterErr != nil && code != bus.Forbidden: // Forbidden is normal for users who aren't admins or auditors
 		a.Infof("WARNING: could not get the cluster's status from any node: %v", r.clusterErr)
-	case r.attentionErr != nil && isAnyReady && !isOlderNode:
+	case r.attentionErr != nil && isAnyReady:
 		a.Infof("WARNING: could not get the status of the application accounts from any node: %v", r.attentionErr)
 	}
 }

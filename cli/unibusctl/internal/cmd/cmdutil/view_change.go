@@ -13,76 +13,32 @@ import (
 // The view_*.go files format output for terminals. The stable formats for pipes and --json are defined next to each
 // command.
 
-// changeRewrites lists the patterns that reword bus.Change.What for display in a terminal. The field itself cannot be
-// reworded, because scripts parse it. The first matching pattern wins, and text after the match is kept.
-//
-// Nodes of any release send these texts, which are made in bus/change. The list is closed: give a new change one text that suits
-// both people and scripts.
-var changeRewrites = []struct {
-	what     *regexp.Regexp
-	sentence string
-}{
-	{regexp.MustCompile(`^first admin (\S+) is \S+`), "Registered $1 as the first admin"},
-	{regexp.MustCompile(`^(?:already_)?registered \S+ as (\S+), (\w+)`), "Added user $1 as $2"},
-	{regexp.MustCompile(`^active (\S+)$`), "Resumed $1"},
-	{regexp.MustCompile(`^already_(active|suspended|revoked) ([^ ,;]+)($|[,;])`), "No change: $2 is already $1$3"},
-	{regexp.MustCompile(`^rotated (\S+) from \S+ to \S+`), "Gave $1 the new key, and revoked the old one"},
-	{regexp.MustCompile(`^already_rotated (\S+) from \S+ to \S+`), "No change: $1 already has the new key"},
-	{regexp.MustCompile(`^changed (\S+): (\S+), (\w+), expires never`), "Updated user $2: $3, no expiry"},
-	{regexp.MustCompile(`^changed (\S+): (\S+), (\w+), expires`), "Updated user $2: $3 until"},
-	{regexp.MustCompile(`^changed room`), "Updated room"},
-	{regexp.MustCompile(`^changed the provider of accounts`), "Updated single sign-on"},
-	{regexp.MustCompile(`^already_so: room (\S+)$`), "No change: room $1 already has these settings"},
-	{regexp.MustCompile(`^already_so (\S+): .*`), "No change: $1 already has these settings"},
-	{regexp.MustCompile(`^room (\S+), owned by`), "Created room $1, owned by"},
-	{regexp.MustCompile(`^already_archived room (\S+)`), "No change: room $1 is already archived"},
-	{regexp.MustCompile(`^hidden message`), "Deleted message"},
-	{regexp.MustCompile(`^already_hidden (message .*)`), "No change: $1 is already deleted"},
-	{regexp.MustCompile(`^already_(reader|writer|owner) (\S+) in room`), "No change: $2 is already $1 in room"},
-	{regexp.MustCompile(`^(\S+) is (reader|writer|owner)(.*?),? of room (\S+)`), "$1 is now $2 in room $4$3"},
-	{regexp.MustCompile(`^(\S+) is invited to room (\S+) as (.*?),?, and in it once they accept`), "Invited $1 to room $2 as $3; they have to accept"},
-	{regexp.MustCompile(`^already_invited (\S+)`), "No change: $1 is already invited"},
-	{regexp.MustCompile(`^(\S+) is removed from`), "Removed $1 from"},
-	{regexp.MustCompile(`^already_removed (\S+) from`), "No change: $1 is not in"},
-	{regexp.MustCompile(`^asked to be (\w+) of room (\S+) for (\S+), once an owner agrees`), "Requested $3 as $1 in room $2; an owner has to approve"},
-	{regexp.MustCompile(`^(\S+) waits no more for access to room`), "Closed the request of $1 for room"},
-	{regexp.MustCompile(`^already_revoked (hook .*)`), "No change: $1 is already revoked"},
-	{regexp.MustCompile(`^granted account`), "Granted account"},
-	{regexp.MustCompile(`^already_granted account (\S+) to (\S+):`), "No change: $2 already has account $1:"},
-	{regexp.MustCompile(`^left account`), "Left account"},
-	{regexp.MustCompile(`^already_left account (\S+) of (\S+) .*`), "No change: no group gives $2 account $1"},
-	{regexp.MustCompile(`^revoked account (\S+) of (\S+)`), "Ended the access of $2 to account $1"},
-	{regexp.MustCompile(`^already_revoked account (\S+) of (\S+)`), "No change: $2 has no access to account $1"},
-	{regexp.MustCompile(`^already_revoked (token .*)`), "No change: $1 is already revoked"},
-	{regexp.MustCompile(`^already_revoked (workload login .*)`), "No change: $1 is already revoked"},
-	{regexp.MustCompile(`^already_(?:created )?(workload login .*|issuer .*)`), "No change: $1 already has these settings"},
-	{regexp.MustCompile(`^already_removed (issuer \S+)$`), "No change: $1 is already removed"},
-	{regexp.MustCompile(`^created workload`), "Created workload"},
-	{regexp.MustCompile(`^changed (workload login|issuer) `), "Updated $1 "},
-	{regexp.MustCompile(`^added issuer`), "Added issuer"},
-	{regexp.MustCompile(`^removed issuer`), "Removed issuer"},
-	{regexp.MustCompile(`^closed 1 of`), "Closed 1 connection of"},
-	{regexp.MustCompile(`^closed (\d+) of`), "Closed $1 connections of"},
-	{regexp.MustCompile(`^already_withdrawn (invite .*)`), "No change: $1 is already withdrawn"},
-	{regexp.MustCompile(`^withdrawn`), "Withdrew"},
-	{regexp.MustCompile(`^already_\w+:?`), "No change:"},
-}
+var (
+	// alreadyPattern matches the description of a request that changed nothing. It begins with a documented code, as in
+	// "already_revoked bob" and "already_removed: bob is not in room ops".
+	alreadyPattern = regexp.MustCompile(`^already_(\w+)(:?) ([^,;]*)(.*)`)
 
-// pastTenseVerbPattern matches the first word of those change descriptions that may be capitalized. Others may start
-// with a username, which must keep its spelling.
-var pastTenseVerbPattern = regexp.MustCompile(`^(suspended|revoked|archived|purged|withdrew|took|the) `)
+	// leadingVerbPattern matches the first word of those descriptions that may be capitalized. Others may start with a
+	// username, which must keep its spelling.
+	leadingVerbPattern = regexp.MustCompile(`^(added|archived|closed|created|deleted|ended|gave|granted|invited|left|` +
+		`purged|registered|removed|requested|resumed|revoked|suspended|the|took|updated|withdrew) `)
+)
 
-// describeChange rewords the description of a change (bus.Change.What), whose form is fixed for scripts, as a sentence
-// for a terminal. The first matching pattern in changeRewrites supplies the wording.
+// describeChange formats the description of a change (bus.Change.What) as the beginning of a sentence. It puts the code
+// of a request that changed nothing into words.
 func describeChange(what string) string {
-	for _, rewrite := range changeRewrites {
-		if match := rewrite.what.FindStringSubmatchIndex(what); match != nil {
-			return string(rewrite.what.ExpandString(nil, rewrite.sentence, what, match)) + what[match[1]:] // keep the text after the match
+	if match := alreadyPattern.FindStringSubmatch(what); match != nil {
+		state := match[1]
+		subject, rest := match[3], match[4]
+		if isSentence := match[2] == ":" || state == "so"; isSentence {
+			return "No change: " + subject + rest
 		}
+		return fmt.Sprintf("No change: %s is already %s%s", subject, state, rest)
 	}
 
-	// Otherwise just capitalize the text, but only if it starts with a known word. Any other may be a username.
-	if pastTenseVerbPattern.MatchString(what) {
+	_, rest, _ := strings.Cut(what, " ")
+	isUsername := strings.HasPrefix(rest, "is ") // a user may be named like a verb
+	if leadingVerbPattern.MatchString(what) && !isUsername {
 		return strings.ToUpper(what[:1]) + what[1:]
 	}
 	return what
@@ -98,7 +54,7 @@ func FormatWhat(a *App, what string) string {
 }
 
 // PrintChange prints the result of a change that the cluster has confirmed: as a sentence at a terminal, and otherwise
-// in the stable format for scripts.
+// as one line with all its details.
 func PrintChange(a *App, c bus.Change) error {
 	if !a.IsPretty() {
 		return a.Printf("%s", formatChangeLine(c))
@@ -121,11 +77,7 @@ func PrintChange(a *App, c bus.Change) error {
 	}
 
 	// With --verbose, add a line such as "Revision 42, acknowledged by 6 of 6 services in 12 ms".
-	details := fmt.Sprintf("Revision %d, acknowledged by %d of %d services in %d ms", c.Revision,
-		c.Holders-len(c.Expired), c.Holders, c.ElapsedMS)
-	if len(c.Expired) > 0 {
-		details += "; waited for the lease of " + strings.Join(c.Expired, ", ") + " to expire"
-	}
+	details := fmt.Sprintf("Revision %d, %s", c.Revision, describeAcknowledgements(c))
 	if c.Servers != "" {
 		details += "; connections checked on " + c.Servers + " servers"
 	}
@@ -174,8 +126,8 @@ func DescribeNewRoom(r bus.NewRoom) string {
 	return s
 }
 
-// LabelForOutput chooses between two names for the same thing. It returns terminalLabel, the current term, at a
-// terminal, and otherwise scriptLabel, the older term that scripts rely on.
+// LabelForOutput chooses the label of a row in a table. It returns terminalLabel at a terminal, and otherwise
+// scriptLabel, because the labels of piped tables are stable. Don't use it for sentences.
 func LabelForOutput(a *App, scriptLabel, terminalLabel string) string {
 	if a.IsPretty() {
 		return terminalLabel

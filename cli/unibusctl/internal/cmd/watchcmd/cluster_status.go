@@ -199,7 +199,7 @@ func printClusterProblems(a *cmdutil.App, verdict nodes.Verdict) error {
 // unfinishedUpgradeNote returns a reminder if an upgrade has not been finalized, or "".
 func unfinishedUpgradeNote(clusterReport *bus.Cluster) string {
 	switch {
-	case clusterReport.Level >= clusterReport.NewestLevel: // Level is the storage format level; an older release reports 0 for both
+	case clusterReport.Level >= clusterReport.NewestLevel: // Level is the storage format level
 		return ""
 	case len(clusterReport.Older) > 0:
 		return "The upgrade is under way: " + strings.Join(clusterReport.Older,

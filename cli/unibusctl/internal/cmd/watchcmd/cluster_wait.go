@@ -64,8 +64,8 @@ func runClusterWait(parent context.Context, a *cmdutil.App, required int) error 
 			}
 		}
 
-		// The first two cases are success, on a terminal and for scripts. The others choose the status to show while
-		// waiting.
+		// The first two cases are success: a summary at a terminal, and otherwise the status line of `cluster check`. The
+		// others choose the status to show while waiting.
 		readySummary := fmt.Sprintf("%d of %d nodes are ready", readyCount, len(health))
 		switch {
 		case readyCount-len(busyReasons) >= required && a.IsPretty():

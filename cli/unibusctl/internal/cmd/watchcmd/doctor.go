@@ -187,12 +187,11 @@ func printAllDoctorChecks(a *cmdutil.App, report doctor.Report, conditions []nod
 	if !a.JSON {
 		statusWords := map[term.Severity]string{term.OK: "OK", term.Warning: "WARN", term.Critical: "FAIL", term.Unknown: "UNKNOWN"}
 		for _, c := range report.Checks {
-			guaranteeLabel := cmdutil.LabelForOutput(a, "proves", "verified") // the wording for scripts, and then that for terminals
+			guaranteeLabel := "verified"
 			if c.Status != term.OK {
-				guaranteeLabel = cmdutil.LabelForOutput(a, "not proven", "not verified")
+				guaranteeLabel = "not verified"
 			}
-			detail := c.Detail
-			line := fmt.Sprintf("%-7s %-8s %-17s %s (%s: %s)", statusWords[c.Status], c.Node, c.Name, detail, guaranteeLabel, c.Guarantee)
+			line := fmt.Sprintf("%-7s %-8s %-17s %s (%s: %s)", statusWords[c.Status], c.Node, c.Name, c.Detail, guaranteeLabel, c.Guarantee)
 			if c.Hint != "" {
 				line += "; next: " + c.Hint
 			}

@@ -33,7 +33,7 @@ func noteAllExpiries(a *cmdutil.App, attention *bus.Attention) {
 // attention may be nil.
 func noteDoctorExpiries(a *cmdutil.App, attention *bus.Attention) {
 	if expiriesOf(attention) == nil {
-		a.Infof("Not checked: what will expire soon. This check needs your profile, and a ready node that runs this release.")
+		a.Infof("Not checked: what will expire soon. This check needs your profile, and a ready node.")
 		return
 	}
 

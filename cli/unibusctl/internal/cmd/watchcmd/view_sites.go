@@ -26,8 +26,8 @@ func showSites(a *cmdutil.App, attention *bus.Attention) error {
 	}))
 }
 
-// noteSites prints one line for each remote site when the output is piped. It prints on stderr, because stdout must
-// stay as in earlier releases. attention may be nil.
+// noteSites prints one line for each remote site when the output is piped. It prints on stderr, because the tables
+// on stdout are stable. attention may be nil.
 func noteSites(a *cmdutil.App, attention *bus.Attention) {
 	if attention == nil {
 		return

@@ -28,7 +28,7 @@ func conditionWords(c bus.AppCondition) string { return strings.ReplaceAll(strin
 // there are none.
 func streamStatus(s bus.AppStreamInfo) string {
 	var faults []string
-	for _, fault := range streamFaults(s) {
+	for _, fault := range s.Faults {
 		faults = append(faults, conditionWords(fault))
 	}
 
@@ -135,7 +135,7 @@ func printAppStream(a *cmdutil.App, detail streamDetail) error {
 		return a.Print(detail, nil)
 	}
 
-	// Piped output on stdout must stay as in earlier releases, so there the extra fields go to stderr.
+	// The rows of a piped table are stable, so there the extra fields go to stderr.
 	fields, extra := streamFields(a, detail.Stream), streamExtraFields(a, detail.Stream)
 	if a.IsPretty() {
 		fields, extra = append(fields, extra...), nil
@@ -221,9 +221,8 @@ func scaleUpAdvice(natsContext, streamName, retention string) []string {
 func streamAdvice(detail streamDetail) (lines []string) {
 	s := detail.Stream
 	natsContext := "unibus-" + string(s.Account)
-	faults := streamFaults(s)
-	isAtLimit := slices.Contains(faults, bus.AppFull) || slices.Contains(faults, bus.AppNearlyFull)
-	for _, fault := range faults {
+	isAtLimit := slices.Contains(s.Faults, bus.AppFull) || slices.Contains(s.Faults, bus.AppNearlyFull)
+	for _, fault := range s.Faults {
 		if advice := streamFaultAdvice(fault, s); advice != "" && !slices.Contains(lines, advice) {
 			lines = append(lines, advice)
 		}
@@ -381,7 +380,7 @@ func showAttention(a *cmdutil.App, attention *bus.Attention) (err error) {
 	return err
 }
 
-// noteAttention prints on stderr what needs attention. It is for pipes, where stdout must stay as earlier releases print it.
+// noteAttention prints on stderr what needs attention. It is for pipes, whose tables on stdout are stable.
 func noteAttention(a *cmdutil.App, attention *bus.Attention) {
 	for i, line := range attentionLines(a, attention) {
 		if i == 0 {

@@ -149,5 +149,5 @@ func (c *Client) NextMessage(ctx context.Context, name string, seq uint64) (Mess
 
 // UpdateStream replaces a stream's configuration.
 func (c *Client) UpdateStream(ctx context.Context, config jsapi.StreamConfig) error {
-	return c.update(ctx, "STREAM.UPDATE."+config.Name, config.Raw)
+	return c.Query(ctx, "STREAM.UPDATE."+config.Name, config.Raw, nil)
 }

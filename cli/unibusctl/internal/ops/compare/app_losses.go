@@ -45,7 +45,7 @@ func KnownLosses(
 		var report struct {
 			bus.NodeReport
 			Unrepaired    map[string]string `json:"unrepaired"`
-			IsUninspected bool              `json:"uninspected"` // earlier releases don't say
+			IsUninspected bool              `json:"uninspected"` // rc.7 nodes don't send it
 		}
 		if json.Unmarshal(msg.Data, &report) != nil {
 			continue

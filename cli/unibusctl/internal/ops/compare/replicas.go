@@ -50,7 +50,7 @@ func dialRoomsToCompare(ctx context.Context, r nodes.Reach, busSeed string) (*na
 }
 
 // checkUnibusStream compares the replicas of one of unibus's own streams. It uses pull requests, which the keys for
-// those streams are permitted to send in every release.
+// those streams are permitted to send.
 func checkUnibusStream(ctx context.Context, r nodes.Reach, nc *nats.Conn, name string) (replica.Comparison, error) {
 	return replica.Check(ctx, nc, name, replica.CheckOptions{MayPull: true, OnProgress: r.OnCompared})
 }

@@ -116,7 +116,7 @@ func (c *checker) addClockOffset(node string, offset offsetRange) {
 
 // hasWrongClock reports whether a node says that its peers disagree with its clock.
 func hasWrongClock(h nodes.Health) bool {
-	if h.Overview == nil { // releases up to storage format level 10 send no overview, nor does a node whose server is down
+	if h.Overview == nil { // a node whose server is down sends no overview
 		return h.HasCondition(condition.ClockWrong)
 	}
 	return slices.ContainsFunc(h.Overview.Nodes, func(n healthz.Node) bool { return n.Node == h.Node && n.WrongClock })

@@ -71,8 +71,7 @@ func (c *checker) offersWebSocket(ctx context.Context, n *targetNode) bool {
 	}
 	_ = resp.Body.Close()
 
-	// The endpoint responds with 400, because this isn't a handshake. Earlier releases respond with 401, and nodes with
-	// WebSocket disabled with 404.
+	// The endpoint responds with 400, because this isn't a handshake. A node with WebSocket disabled responds with 404.
 	return resp.StatusCode == http.StatusBadRequest
 }
 

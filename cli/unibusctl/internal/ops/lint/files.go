@@ -65,7 +65,7 @@ func (l *linter) checkEnvFile(path string) {
 	}
 
 	lineNumber := 0
-	for line := range strings.Lines(string(data)) {
+	for line := range strings.Lines(string(bus.NormalizeText(data))) {
 		lineNumber++
 		key, value, ok := strings.Cut(strings.TrimSpace(line), "=")
 		if !ok || strings.HasPrefix(key, "#") {
@@ -90,7 +90,7 @@ func (l *linter) keyNamesByPublicKey() map[string]string {
 	names := map[string]string{}
 	for _, k := range nodeconf.Keys() {
 		if data, err := bus.ReadFile(l.seedPath(k), bus.MaxFileSize); err == nil {
-			if public, err := k.Public(data); err == nil {
+			if public, err := k.Public(bus.NormalizeText(data)); err == nil {
 				names[public] = k.Name
 			}
 		}
@@ -104,7 +104,7 @@ func (l *linter) seedPath(k nodeconf.Key) string { return l.path("creds/" + k.Fi
 // reports the operator's emergency (break-glass) keys, which must not be on a node.
 func (l *linter) checkKeys() {
 	for _, k := range nodeconf.Keys() {
-		if k.Name == nodeconf.GatewayKey && l.predatesGateway() { // an older configuration has no such key, and checkMappings warns about that
+		if k.Name == nodeconf.GatewayKey && l.predatesGateway() { // an older configuration has no such key, which checkMappings reports
 			continue
 		}
 
@@ -149,7 +149,7 @@ func (l *linter) checkSeedFile(k nodeconf.Key, at confPos, effectIfMissing strin
 		l.addCritical(at, fmt.Sprintf("is a secret that others can read (mode %04o)", mode),
 			bus.Command("chmod 600 %s, and make a new one if others were on this machine", at.file))
 	}
-	if public, err = k.Public(data); err != nil {
+	if public, err = k.Public(bus.NormalizeText(data)); err != nil {
 		l.addCritical(at, err.Error(), "restore it from what config init made; "+hintRenderAgain)
 		return "", false
 	}

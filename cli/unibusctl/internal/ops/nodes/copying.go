@@ -23,8 +23,7 @@ func (h Health) overviewOf(node string) (healthz.Node, bool) {
 }
 
 // copyProgressOf returns a node's progress in copying replicas from its peers, or nil if it isn't copying. The node's
-// own response takes precedence, because its peers learn of the progress later, or not at all if they run an earlier
-// release.
+// own response takes precedence, because its peers learn of the progress later.
 func copyProgressOf(health []Health, node string) (progress *bus.CopyProgress) {
 	for _, h := range health {
 		entry, isKnown := h.overviewOf(node)

@@ -23,7 +23,7 @@ const quorum = stream.Replicas/2 + 1
 const StatusCommand = "unibusctl cluster status"
 
 // WaitCommand is the command that waits until the nodes have recovered on their own.
-const WaitCommand = "unibusctl cluster wait" // frozen text
+const WaitCommand = "unibusctl cluster wait"
 
 // Evidence is what a caller has learned about a cluster. Health is enough for a verdict on the nodes and their links.
 type Evidence struct {
@@ -39,11 +39,9 @@ type Evidence struct {
 	IsDeep bool
 }
 
-// NeedsReport reports whether it is worth fetching e.Report: either something is wrong, or the nodes run an earlier
-// release whose /healthz has no overview of the cluster.
+// NeedsReport reports whether it is worth fetching e.Report, because something is wrong and a node can say what.
 func (e Evidence) NeedsReport(now time.Time) bool {
-	hasOverview := slices.ContainsFunc(e.Health, func(h Health) bool { return h.Overview != nil })
-	return !e.IsDeep && CountReady(e.Health) > 0 && (!hasOverview || Assess(e, now).State != Healthy)
+	return !e.IsDeep && CountReady(e.Health) > 0 && Assess(e, now).State != Healthy
 }
 
 // ClusterState summarizes a cluster's health as the most serious state that applies.
@@ -144,7 +142,7 @@ type Verdict struct {
 // Assess evaluates the evidence about a cluster, and returns the state of the cluster and of each node, with a list of
 // all problems. It does no I/O, and doesn't modify the evidence.
 func Assess(e Evidence, now time.Time) Verdict {
-	overview := mergeOverviews(e, now)
+	overview := mergeOverviews(e.Health)
 	v := Verdict{
 		Nodes: assessNodes(e, overview, now), Problems: []Problem{},
 		Outage: describeOutage(e.Health), loginsFail: loginsFail(e.Health),

@@ -67,8 +67,8 @@ func isIssuedFor(pair *KeyPair, node string, role LeafRole, trusted []*x509.Cert
 
 // read returns a certificate with its key, or nil if one of them is missing or corrupt.
 func (d LeafDir) read(role LeafRole) *KeyPair {
-	cert, _ := bus.ReadFile(d.Cert(role), bus.MaxFileSize)
-	key, _ := bus.ReadFile(d.Key(role), bus.MaxFileSize)
+	cert, _ := bus.ReadText(d.Cert(role))
+	key, _ := bus.ReadText(d.Key(role))
 	return parseLeaf(cert, key)
 }
 

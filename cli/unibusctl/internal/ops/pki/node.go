@@ -135,7 +135,7 @@ func copyLeaf(from, to LeafDir, role LeafRole) error {
 }
 
 func copyFile(from, to string, mode fs.FileMode) error {
-	data, err := bus.ReadFile(from, bus.MaxFileSize)
+	data, err := bus.ReadText(from)
 	if err == nil {
 		err = os.MkdirAll(filepath.Dir(to), 0o700)
 	}

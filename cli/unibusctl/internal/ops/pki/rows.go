@@ -51,7 +51,7 @@ func newCertStatus(source string, cert *x509.Certificate, now time.Time) CertSta
 func (c *CertStatus) addProblem(s term.Severity, note string) {
 	c.Severity = c.Severity.Worse(s)
 	if c.Note != "" {
-		note = fmt.Sprintf("%s; %s", c.Note, note)
+		note = c.Note + "; " + note
 	}
 	c.Note = note
 }

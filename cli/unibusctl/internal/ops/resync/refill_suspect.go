@@ -13,19 +13,18 @@ import (
 const (
 	// suspectStreams is a special stream name that selects all of a node's replicas that may be missing messages.
 	suspectStreams = "_in_doubt_"
-	// interestStreams is the older name for suspectStreams. It is the one sent to nodes, because every release
-	// understands it.
+	// interestStreams is a synonym of suspectStreams, and the name that is sent to nodes.
 	interestStreams = "_interest_"
 )
 
 // planSuspectResync plans `cluster refill` for a node's suspect replicas, those that it can't confirm to be complete.
-// name is the special stream name that the operator gave for them: suspectStreams, or its older alias interestStreams.
+// name is the special stream name that the operator gave for them: suspectStreams, or its synonym interestStreams.
 // There are three plans:
 //
 //   - The node has suspect replicas. It restarts once and copies them all again. It compares them itself, and declines
 //     if that would lose messages.
-//   - It has none, and the operator used the older name. Nothing is changed.
-//   - It has none, and the operator used the current name. Its warnings about consumers that may have skipped messages
+//   - It has none, and the operator used the synonym. Nothing is changed.
+//   - It has none, and the operator used suspectStreams. Its warnings about consumers that may have skipped messages
 //     are cleared.
 func (r *nodeRepair) planSuspectResync(ctx context.Context, name string) (operation.Plan, error) {
 	node := r.host.Name
@@ -45,8 +44,7 @@ func (r *nodeRepair) planSuspectResync(ctx context.Context, name string) (operat
 	case health.Doubts != nil: // Doubts describes the node's suspect replicas
 		return r.planReplaceSuspects(ctx, result), nil
 	case name == interestStreams:
-		// Scripts may rely on the older name's message. It says that nothing was changed, so the warnings must stay
-		// too.
+		// A node suggests this name only for a resync, so the operator hasn't asked to clear the warnings.
 		return operation.Plan{Act: func(context.Context, remote.Lock) error {
 			return r.PrintResult(result, "%s reports no interest stream that its empty start has left in doubt: nothing was changed", node)
 		}}, nil
@@ -92,9 +90,6 @@ func (r *nodeRepair) planReplaceSuspects(ctx context.Context, result refillResul
 
 			result.Done = true
 			result.ElapsedMS = r.elapsedMS()
-			if result.Stream == interestStreams { // the older name keeps its original message, because scripts may rely on it
-				return r.PrintResult(result, "%s has copied its interest streams from the other nodes", node)
-			}
 			return r.PrintResult(result, "%s has copied its replicas that were in doubt from the other nodes", node)
 		},
 	}

@@ -25,9 +25,8 @@ const size = 3
 
 // cluster holds the responses that the simulated nodes give.
 type cluster struct {
-	health         map[int]*nodes.Health // by the number of each running node
-	report         bus.Cluster
-	isOlderRelease bool // simulate an earlier release, whose /healthz has no overview
+	health map[int]*nodes.Health // by the number of each running node
+	report bus.Cluster
 }
 
 // newCluster returns a healthy cluster with the nodes n1 to n3.
@@ -81,9 +80,7 @@ func (c *cluster) handler(i int) http.HandlerFunc {
 		}
 
 		health := *c.health[i]
-		if !c.isOlderRelease {
-			health.Overview = healthz.OverviewOf(c.report, time.Now())
-		}
+		health.Overview = healthz.OverviewOf(c.report, time.Now())
 
 		w.Header().Set("Content-Type", "application/json")
 		if !health.Ready {
@@ -122,11 +119,10 @@ func Run(t *testing.T, check func(*testing.T, Case)) {
 			reach.API = reach.API[:addressCount]
 			name := fmt.Sprintf("%s/%d addresses", f.Name, addressCount)
 			run(name+"/admin", Case{f, reach, seedFile})
-			if !c.isOlderRelease {
-				anonymous := Case{Fault: f, Reach: reach}
-				anonymous.Words = "" // only admins see the details
-				run(name+"/anybody", anonymous)
-			}
+
+			anonymous := Case{Fault: f, Reach: reach}
+			anonymous.Words = "" // only admins see the details
+			run(name+"/anybody", anonymous)
 		}
 	}
 }

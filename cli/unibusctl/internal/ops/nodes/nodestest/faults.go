@@ -70,9 +70,6 @@ func faults() []Fault {
 		{"a lost room behind another warning", nodes.StreamsFail, 2, 3, "in any words", func(c *cluster) {
 			c.notify(2, bus.NodeFault{Code: condition.AuthServiceDown, What: "first"}, bus.NodeFault{Code: condition.RoomLost, What: "in any words"})
 		}},
-		{"a lost room on an earlier release", nodes.StreamsFail, 2, 3, "have lost their stored messages", func(c *cluster) {
-			c.health[1].Error = "1 durable rooms have lost their stored messages and take no new ones: unibusctl cluster check --deep"
-		}},
 		{"a warning beside a dead node", nodes.NodeMissing, 1, 3, "n2: little space", func(c *cluster) {
 			c.kill(3)
 			c.node(2).Warnings = []bus.NodeFault{{Code: condition.DiskLow, What: "little space"}}
@@ -107,10 +104,6 @@ func faults() []Fault {
 		}},
 		{"a limit that is near", nodes.HasWarnings, 1, 0, "space for rooms: full", func(c *cluster) {
 			c.report.Limits = []bus.Limit{{What: "the space for rooms", Used: 9, Limit: 9, Full: new(time.Now())}}
-		}},
-		{"a dead node of an earlier release", nodes.NodeMissing, 1, 3, "n3", func(c *cluster) {
-			c.isOlderRelease = true
-			c.kill(3)
 		}},
 	}
 }
