@@ -231,8 +231,9 @@ func TestExportToStdoutResumesFromItsCursor(t *testing.T) {
 	}
 }
 
-func TestDecodeHandlesCompressionAndEncodings(t *testing.T) {
+func TestReaderHandlesCompressionAndEncodings(t *testing.T) {
 	const text = `{"seq":1,"detail":"größer 😀"}` + "\n" + `{"seq":2}` + "\n"
+	const unmarked = "the file is UTF-16 without a byte order mark: save it as UTF-8"
 	crlf := strings.ReplaceAll(text, "\n", "\r\n")
 	wide := func(order binary.AppendByteOrder, s string) (out []byte) {
 		for _, unit := range utf16.Encode([]rune(s)) {
@@ -246,22 +247,27 @@ func TestDecodeHandlesCompressionAndEncodings(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, c := range map[string]struct{ file, want string }{
-		"as written":          {text, text},
-		"gzip":                {zipped.String(), text},
-		"CRLF":                {crlf, text},
-		"byte order mark":     {"\uFEFF" + text, text},
-		"UTF-16":              {string(wide(binary.LittleEndian, "\uFEFF"+crlf)), text},
-		"UTF-16, big, bare":   {string(wide(binary.BigEndian, text)), text},
-		"blank last lines":    {text + "\n \r\n", text},
-		"no last line feed":   {strings.TrimSuffix(text, "\n"), text},
-		"being written":       {text + `{"seq":3,`, text + `{"seq":3,`},
-		"a blank line within": {text + "\n" + text, text + "\n" + text},
-		"gzip, cut off":       {zipped.String()[:zipped.Len()-9], "unexpected EOF"},
-		"xz":                  {"\xfd7zXZ\x00", "only gzip compression is supported: unpack the file with xzcat"},
-		"the cursor":          {"00000000000000000012\n", "this is an export's progress file, not an audit log: specify only the exported log files"},
+		"as written":              {text, text},
+		"gzip":                    {zipped.String(), text},
+		"CRLF":                    {crlf, text},
+		"byte order mark":         {"\uFEFF" + text, text},
+		"UTF-16":                  {string(wide(binary.LittleEndian, "\uFEFF"+crlf)), text},
+		"UTF-16, big":             {string(wide(binary.BigEndian, "\uFEFF"+text)), text},
+		"UTF-16, bare":            {string(wide(binary.LittleEndian, text)), unmarked},
+		"UTF-16, big, bare":       {string(wide(binary.BigEndian, text)), unmarked},
+		"appended after a mark":   {"\uFEFF" + crlf + text, text + text},
+		"invalid UTF-8":           {"\xff\n" + text, "\xff\n" + text},
+		"zeros after a power cut": {text + "\x00\x00", text + "\x00\x00"},
+		"blank last lines":        {text + "\n \r\n", text},
+		"no last line feed":       {strings.TrimSuffix(text, "\n"), text},
+		"being written":           {text + `{"seq":3,`, text + `{"seq":3,`},
+		"a blank line within":     {text + "\n" + text, text + "\n" + text},
+		"gzip, cut off":           {zipped.String()[:zipped.Len()-9], "unexpected EOF"},
+		"xz":                      {"\xfd7zXZ\x00", "only gzip compression is supported: unpack the file with xzcat"},
+		"the cursor":              {"00000000000000000012\n", "this is an export's progress file, not an audit log: specify only the exported log files"},
 	} {
 		var got []byte
-		lines, err := Decode(strings.NewReader(c.file))
+		lines, err := NewReader(strings.NewReader(c.file))
 		if err == nil {
 			got, err = io.ReadAll(lines)
 		}

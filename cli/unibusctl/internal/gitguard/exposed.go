@@ -121,6 +121,9 @@ func containsSecret(file string) bool {
 	if info, err := os.Lstat(file); err != nil || !info.Mode().IsRegular() || info.Size() > maxSecretBytes {
 		return false
 	}
-	text, err := bus.ReadText(file)
-	return err == nil && bus.ContainsSecret(string(text))
+
+	// ReadText would reject a binary file, which may contain a secret too. Without its NUL bytes, a secret in UTF-16 is
+	// found even if the file has no byte order mark.
+	data, err := bus.ReadFile(file, maxSecretBytes)
+	return err == nil && bus.ContainsSecret(strings.ReplaceAll(string(bus.NormalizeText(data)), "\x00", ""))
 }

@@ -85,6 +85,17 @@ func TestFindExposed(t *testing.T) {
 	}
 }
 
+func TestSecretIsFoundInAnyEncoding(t *testing.T) {
+	wide := strings.Join(strings.Split(key, ""), "\x00") + "\x00"
+	for _, text := range []string{"\uFEFF" + key, "\xff\xfe" + wide, wide, "\x00\x01\n" + key} {
+		file := filepath.Join(t.TempDir(), "key")
+		write(t, text, file)
+		if !containsSecret(file) {
+			t.Errorf("no secret is found in %q", text)
+		}
+	}
+}
+
 func TestFailureOfGitIsTold(t *testing.T) {
 	enterRepository(t)
 	write(t, key, "key")

@@ -261,8 +261,9 @@ func (s *Session) SaveCA(ctx context.Context) error {
 func (s *Session) writeCA(data []byte) error {
 	// --profile may name one of the user's own directories, where ca.crt is a common file name. Don't overwrite a
 	// different file there, unless the directory is already a profile.
-	if existing, err := bus.ReadText(s.Profile.CA); err == nil && !bytes.Equal(existing, data) &&
-		filepath.Dir(s.Profile.Dir) != client.ProfilesDir(s.Getenv) {
+	existing, err := bus.ReadFile(s.Profile.CA, bus.MaxFileSize) // the file may be binary
+	isOtherFile := err == nil && !bytes.Equal(bus.NormalizeText(existing), data)
+	if isOtherFile && filepath.Dir(s.Profile.Dir) != client.ProfilesDir(s.Getenv) {
 		if _, err := client.OpenProfile(s.Getenv, s.Profile.Dir); err != nil {
 			return bus.E(bus.Conflict, "file %s already exists, and is not the CA of this cluster",
 				s.Profile.CA).WithHint("--profile DIR, with another directory")

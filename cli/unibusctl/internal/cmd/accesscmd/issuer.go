@@ -78,7 +78,7 @@ func (o *issuerOptions) applyTo(c *cli.Context, s bus.IssuerSettings) (_ bus.Iss
 // readSettingFile reads the file that a flag names. It rejects an empty file, such as a failed command leaves behind,
 // because an empty setting would mean the default.
 func readSettingFile(flag, path string) (string, error) {
-	text, err := bus.ReadFile(path, bus.MaxFileSize)
+	text, err := bus.ReadText(path)
 	if err != nil {
 		return "", bus.E(bus.Invalid, "--%s: %w", flag, err)
 	}

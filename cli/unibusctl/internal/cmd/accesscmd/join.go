@@ -12,6 +12,8 @@ import (
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
@@ -170,7 +172,8 @@ func readInvite(a *cmdutil.App, s string) (string, error) {
 		return "", errJoinDirect
 	}
 	if s == "-" {
-		line, err := bufio.NewReader(io.LimitReader(a.Stdin(), 1<<10)).ReadString('\n')
+		text := transform.NewReader(a.Stdin(), unicode.BOMOverride(transform.Nop))
+		line, err := bufio.NewReader(io.LimitReader(text, 1<<10)).ReadString('\n')
 		if err != nil && !errors.Is(err, io.EOF) {
 			return "", fmt.Errorf("cannot read the invite: %w", err)
 		}

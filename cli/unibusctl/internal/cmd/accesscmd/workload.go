@@ -287,7 +287,7 @@ func workloadRevokeCommand(a *cmdutil.App) *cli.Command {
 // noteOutdatedWorkloads tells an admin who has resumed a machine user that its pods are locked out until they get new
 // tokens.
 func noteOutdatedWorkloads(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string) {
-	logins, _ := b.WorkloadLogins(ctx, user) // only for a note, and an older cluster has none
+	logins, _ := b.WorkloadLogins(ctx, user) // errors are ignored, because this is only for a note
 	if slices.ContainsFunc(logins, func(w bus.WorkloadInfo) bool { return w.Ended == "" }) && !a.JSON {
 		a.Infof("Pods that log in as %s need a token from after the suspension. Wait for their tokens to renew, or recreate the pods.", user)
 	}
@@ -337,9 +337,13 @@ func checkWorkloadAccount(ctx context.Context, a *cmdutil.App, result bus.Worklo
 // file was given by mistake, so that the secret is never sent to a node.
 func readWorkloadToken(a *cmdutil.App, name string) (string, error) {
 	const maxSize = 32 << 10
-	text, err := a.ReadFileOrStdin(name, maxSize)
+	data, err := a.ReadFileOrStdin(name, maxSize)
 	if err != nil {
 		return "", bus.E(bus.Invalid, "%w", err)
+	}
+	text, err := bus.DecodeText("the token file", data)
+	if err != nil {
+		return "", err
 	}
 
 	token := strings.TrimSpace(string(text))

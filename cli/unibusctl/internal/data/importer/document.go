@@ -15,6 +15,7 @@ import (
 	"unicode/utf8"
 
 	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/change"
@@ -89,7 +90,7 @@ func readDocuments(name string, from io.Reader) (*Documents, []lineError, error)
 	var lineErrors []lineError
 	lineByID := map[string]int{} // the line that defines each key, username, room and membership
 
-	lines := bufio.NewScanner(decodeText(from))
+	lines := bufio.NewScanner(transform.NewReader(from, unicode.BOMOverride(transform.Nop)))
 	lines.Buffer(nil, maxLineBytes)
 	lineNum := 0
 	for lines.Scan() && len(lineErrors) < maxLineErrors {
@@ -121,24 +122,6 @@ func readDocuments(name string, from io.Reader) (*Documents, []lineError, error)
 		return nil, nil, fmt.Errorf("cannot read import file %s: %w", name, err)
 	}
 	return d, lineErrors, nil
-}
-
-// decodeText converts UTF-16 to UTF-8 and drops a byte order mark. It recognizes the same encodings as bus.NormalizeText, but
-// converts while the caller reads, so the file can have any size.
-func decodeText(from io.Reader) io.Reader {
-	in := bufio.NewReader(from)
-	first, _ := in.Peek(len("\uFEFF")) // the next read returns any error
-	switch start := string(first); {
-	case start == "\uFEFF":
-		_, _ = in.Discard(len(start)) // cannot fail: the bytes are buffered
-	case len(start) < 2: // too short to tell
-	// Without a byte order mark, recognize UTF-16 by the zero byte in the first character.
-	case start[:2] == "\xfe\xff", start[0] == 0:
-		return unicode.UTF16(unicode.BigEndian, unicode.UseBOM).NewDecoder().Reader(in)
-	case start[:2] == "\xff\xfe", start[1] == 0:
-		return unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewDecoder().Reader(in)
-	}
-	return in
 }
 
 // parseLine parses line number n of an import file and adds its document to d. problems lists the line's errors. uniqueIDs
@@ -204,8 +187,8 @@ type fieldParser struct {
 // parseFields parses line as one flat JSON object. It is stricter than json.Unmarshal, which accepts "Role" for "role" and
 // takes the last of two roles.
 func parseFields(line []byte) (*fieldParser, error) {
-	if !utf8.Valid(line) {
-		return nil, errors.New("the line is not UTF-8")
+	if !utf8.Valid(line) || bytes.IndexByte(line, 0) >= 0 {
+		return nil, errors.New("the line is not UTF-8: save the file as UTF-8")
 	}
 	if line[0] != '{' || !json.Valid(line) {
 		return nil, errors.New("the line is not one complete JSON object; jq -c writes one per line")

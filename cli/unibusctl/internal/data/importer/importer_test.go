@@ -389,6 +389,11 @@ func TestDocumentsTolerateEditorEncodings(t *testing.T) {
 	if err != nil || len(refused) > 0 || len(docs.users) != 1 || docs.rooms[0].Description != "Störung\u00a0👩‍🔬" {
 		t.Errorf("UTF-16: %+v %v %v", docs, refused, err)
 	}
+
+	docs, refused, err = readDocuments("f", bytes.NewReader(wide[2:]))
+	if err != nil || len(docs.users) > 0 || !strings.Contains(fmt.Sprint(refused), "save the file as UTF-8") {
+		t.Errorf("UTF-16 without a byte order mark: %+v %v %v", docs, refused, err)
+	}
 }
 
 // If two lines have the same key, handle, room or membership, the file is

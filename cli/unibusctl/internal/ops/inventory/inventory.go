@@ -191,13 +191,18 @@ func unreadableInventoryError(err error) error {
 // Parse parses and validates the text of an inventory file. It doesn't read path, which it stores in the result and
 // uses in error messages.
 func Parse(path string, data []byte) (*Inventory, error) {
+	decoded, err := bus.DecodeText(path, data)
+	if err != nil {
+		return nil, err
+	}
+
 	p := &inventoryParser{
 		inv:      &Inventory{Path: path, StorageGB: minStorageGB},
 		nodeRows: map[int]assignment{}, accountRows: map[int]assignment{}, shareRows: map[int]assignment{}, lineOfKey: map[string]int{},
 		defaults: DefaultPorts(),
 	}
 
-	for i, text := range strings.Split(string(bus.NormalizeText(data)), "\n") {
+	for i, text := range strings.Split(string(decoded), "\n") {
 		assignments, err := splitAssignments(text)
 		if err != nil {
 			return nil, p.errorf(i+1, "%w", err)

@@ -7,7 +7,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"unicode/utf16"
+
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/localfile"
@@ -15,7 +17,8 @@ import (
 )
 
 // File is the text of an inventory that a command edits. Operators maintain that file by hand, so an edit changes only
-// the affected assignment, and preserves comments, order, line endings and encoding. Nothing is written before Save.
+// the affected assignment, and preserves comments, order and line endings. An edited file is always UTF-8.
+// Nothing is written before Save.
 type File struct {
 	Path     string
 	lines    []string // without their endings
@@ -29,7 +32,11 @@ func Open(path string) (*File, error) {
 	if err != nil {
 		return nil, unreadableInventoryError(err)
 	}
-	return &File{Path: path, lines: splitLines(data), original: data, onDisk: data}, nil
+	text, err := bus.DecodeText(path, data)
+	if err != nil {
+		return nil, err
+	}
+	return &File{Path: path, lines: splitLines(text), original: data, onDisk: data}, nil
 }
 
 func splitLines(data []byte) []string {
@@ -44,7 +51,8 @@ func (f *File) Bytes() []byte {
 	if slices.Equal(f.lines, splitLines(f.original)) {
 		return f.original
 	}
-	return encodeLike(f.original, f.lines)
+	ending := lineEndingOf(f.original)
+	return []byte(strings.Join(f.lines, ending) + ending)
 }
 
 // IsSaved reports whether all edits have been written to disk.
@@ -92,43 +100,16 @@ func (f *File) write() error {
 	return nil
 }
 
-// encodeLike joins lines into a file with the same line endings, byte order mark (BOM) and encoding (UTF-8 or UTF-16)
-// as original.
-func encodeLike(original []byte, lines []string) []byte {
-	// Removing the zero bytes makes ASCII text searchable even if it is in UTF-16.
-	withoutZeros := string(bytes.ReplaceAll(original, []byte{0}, nil))
-	ending := "\n"
+// lineEndingOf returns the ending that most lines of a text file have.
+func lineEndingOf(data []byte) string {
+	text, _, _ := transform.String(unicode.BOMOverride(transform.Nop), string(data)) // the decoder can't fail
 	switch {
-	case 2*strings.Count(withoutZeros, "\r\n") > strings.Count(withoutZeros, "\n"): // most lines end in CRLF
-		ending = "\r\n"
-	case strings.Contains(withoutZeros, "\r") && !strings.Contains(withoutZeros, "\n"):
-		ending = "\r"
+	case 2*strings.Count(text, "\r\n") > strings.Count(text, "\n"):
+		return "\r\n"
+	case strings.Contains(text, "\r") && !strings.Contains(text, "\n"):
+		return "\r"
 	}
-	text := strings.Join(lines, ending) + ending
-
-	hasLittleEndianBOM := strings.HasPrefix(withoutZeros, "\xff\xfe")
-	hasBigEndianBOM := strings.HasPrefix(withoutZeros, "\xfe\xff")
-	if hasLittleEndianBOM || hasBigEndianBOM || strings.HasPrefix(withoutZeros, "\uFEFF") {
-		text = "\uFEFF" + text
-	}
-
-	// Without a BOM, UTF-16 shows itself by the zero byte in the first character.
-	firstZero := bytes.IndexByte(original, 0)
-	isBigEndian := hasBigEndianBOM || firstZero == 0
-	isLittleEndian := hasLittleEndianBOM || firstZero == 1
-	if !isBigEndian && !isLittleEndian {
-		return []byte(text)
-	}
-
-	var encoded []byte
-	for _, unit := range utf16.Encode([]rune(text)) {
-		if isBigEndian {
-			encoded = append(encoded, byte(unit>>8), byte(unit))
-		} else {
-			encoded = append(encoded, byte(unit), byte(unit>>8))
-		}
-	}
-	return encoded
+	return "\n"
 }
 
 // span is a KEY=VALUE assignment with its position in the text.

@@ -62,7 +62,7 @@ func wantWritten(t *testing.T, f *File, want string) {
 	}
 }
 
-// Edits change their own words and nothing else, however the file was saved.
+// Edits change their own words and nothing else, however the file was saved. The result is UTF-8.
 func TestEditsKeepTheRestOfTheInventory(t *testing.T) {
 	crlf := strings.NewReplacer("\n", "\r\n").Replace
 	for name, encode := range map[string]func(string) string{
@@ -87,10 +87,28 @@ func TestEditsKeepTheRestOfTheInventory(t *testing.T) {
 			noError(t, f.ReplaceNode(inv.Nodes[0], Node{Name: "n4", SSH: "d", Public: "198.18.0.4"}))
 			wantWritten(t, f, encode(handWritten))
 			noError(t, f.Save())
-			wantWritten(t, f, encode(afterEdits))
+			want := crlf(afterEdits)
+			if name == "plain" {
+				want = afterEdits
+			}
+			wantWritten(t, f, want)
 			noError(t, f.Restore())
 			wantWritten(t, f, encode(handWritten))
 		})
+	}
+}
+
+func TestInventoryInUnmarkedUTF16IsRejected(t *testing.T) {
+	wide := strings.Join(strings.Split(handWritten, ""), "\x00") + "\x00"
+	path := filepath.Join(t.TempDir(), FileName)
+	noError(t, os.WriteFile(path, []byte(wide), 0o600))
+
+	_, openErr := Open(path)
+	_, parseErr := Parse(path, []byte(wide))
+	for _, err := range []error{openErr, parseErr} {
+		if !strings.Contains(fmt.Sprint(err), "save it as UTF-8") {
+			t.Errorf("got %v", err)
+		}
 	}
 }
 

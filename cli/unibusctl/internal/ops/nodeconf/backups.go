@@ -104,7 +104,7 @@ func ReadOffsiteSecrets(paths []string) (map[string][]byte, error) {
 				WithHint("get the missing file from the operator who added it, or from their recovery file")
 		case files[name] != nil:
 			return nil, bus.E(bus.Invalid, "two secret files for the backup command have the same name, %s", name)
-		case bytes.Contains(data, []byte("AGE-SECRET-KEY-")):
+		case bytes.Contains(bus.NormalizeText(data), []byte("AGE-SECRET-KEY-")):
 			return nil, bus.E(bus.Invalid, "file %s contains a decryption key, which must not be copied to the nodes", path).
 				WithHint("list only the credential files that the backup command needs to log in to the backup destination")
 		}

@@ -77,6 +77,8 @@ func (f *Forwarder) LoadCursor(room bus.RoomID) (next uint64, at time.Time, err 
 		return 0, at, bus.E(bus.Invalid, "the saved position (cursor) for room %s cannot be read: %w", room, err)
 	}
 
+	raw = bus.NormalizeText(raw)
+
 	// An empty file is created in advance for a container, which can only mount an existing file.
 	if len(bytes.TrimSpace(raw)) == 0 {
 		return 0, at, nil

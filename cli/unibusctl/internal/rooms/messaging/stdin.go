@@ -13,6 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
@@ -36,7 +37,7 @@ func (s *Session) readStdinLines(ctx context.Context, limit int) (lines <-chan s
 	go func() {
 		defer close(out)
 
-		in := stripBOM(bufio.NewReaderSize(s.Stdin(), 64<<10))
+		in := bufio.NewReaderSize(decodeLines(s.Stdin()), 64<<10)
 		for {
 			line, err := readLine(in, limit)
 			if err != nil && !errors.Is(err, io.EOF) { // the line may be incomplete
@@ -57,22 +58,18 @@ func (s *Session) readStdinLines(ctx context.Context, limit int) (lines <-chan s
 	return out, func() error { return cmp.Or(ctx.Err(), firstErr) }
 }
 
-// stripBOM removes a leading byte order mark, which is not part of the first message. If the mark indicates UTF-16,
-// which Notepad and PowerShell write, the returned reader converts the input to UTF-8.
-func stripBOM(in *bufio.Reader) *bufio.Reader {
-	// Peek at only one byte first, so that a short first line doesn't wait for more input. Every mark starts with 0xef
-	// or higher.
-	first, _ := in.Peek(1)
-	if len(first) == 0 || first[0] < 0xef {
-		return in
+// decodeLines returns stdin without a leading byte order mark, and converted to UTF-8 if the mark says UTF-16. Any
+// other input passes unchanged, even if it isn't valid UTF-8.
+func decodeLines(stdin io.Reader) io.Reader {
+	// The decoder waits for three bytes, which would hold back a first line such as "y\n" until the next one arrives.
+	// No mark contains a newline, so such input needs no decoder.
+	in := bufio.NewReader(stdin)
+	for _, size := range []int{1, 2} {
+		if head, err := in.Peek(size); err != nil || head[size-1] == '\n' {
+			return in
+		}
 	}
-
-	if mark, _ := in.Peek(len("\uFEFF")); string(mark) == "\uFEFF" {
-		_, _ = in.Discard(len(mark))
-	} else if strings.HasPrefix(string(mark), "\xff\xfe") || strings.HasPrefix(string(mark), "\xfe\xff") {
-		return bufio.NewReaderSize(unicode.UTF16(unicode.LittleEndian, unicode.ExpectBOM).NewDecoder().Reader(in), 64<<10)
-	}
-	return in
+	return transform.NewReader(in, unicode.BOMOverride(transform.Nop))
 }
 
 // readLine reads one line and removes its line ending. A line longer than limit bytes is consumed, and returned as a

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
@@ -62,6 +63,47 @@ func TestStdinInUTF16(t *testing.T) {
 		if _, more := <-lines; first.text != "hi" || second.text != "\u00e4" || more || readErr() != nil {
 			t.Errorf("%s: %q, %q, %v", name, first.text, second.text, readErr())
 		}
+	}
+}
+
+// Messages are bytes, so the decoder must not replace those that aren't UTF-8.
+func TestStdinKeepsInvalidUTF8(t *testing.T) {
+	for _, mark := range []string{"", "\ufeff"} {
+		for _, want := range []string{"\xff", "\xef\xbb", "caf\xe9 \xc3\x28 \xff\xfe", "h\x00i\x00"} {
+			session := &Session{Console: &term.Console{In: strings.NewReader(mark + want + "\n")}}
+			lines, readErr := session.readStdinLines(t.Context(), MaxMessageSize)
+			got := <-lines
+			if _, more := <-lines; got.text != want || more || readErr() != nil {
+				t.Errorf("%q: got %q, %v", mark+want, got.text, readErr())
+			}
+		}
+	}
+}
+
+// A line is delivered while stdin is still open, even if it is shorter than a byte order mark.
+func TestShortFirstLineIsNotHeldBack(t *testing.T) {
+	for _, want := range []string{"", "y", "\xff", "ok"} {
+		synctest.Test(t, func(t *testing.T) {
+			stdin, keyboard := io.Pipe()
+			defer keyboard.Close()
+			session := &Session{Console: &term.Console{In: stdin}}
+			lines, _ := session.readStdinLines(t.Context(), MaxMessageSize)
+			for _, b := range []byte(want + "\n") {
+				if _, err := keyboard.Write([]byte{b}); err != nil {
+					t.Fatal(err)
+				}
+			}
+
+			synctest.Wait()
+			select {
+			case got := <-lines:
+				if got.text != want {
+					t.Errorf("got %q, want %q", got.text, want)
+				}
+			default:
+				t.Errorf("%q is held back", want)
+			}
+		})
 	}
 }
 

@@ -149,7 +149,7 @@ func (l Login) String() string {
 
 // user returns the public key or the name of the login's user, if it has either.
 func (l Login) user() string {
-	text, _ := bus.ReadFile(cmp.Or(l.settings.Creds, l.settings.NKey), bus.MaxFileSize) // Connect reports an unreadable file
+	text, _ := bus.ReadText(cmp.Or(l.settings.Creds, l.settings.NKey)) // Connect reports an unreadable file
 	if pair, err := nkeys.ParseDecoratedUserNKey(text); err == nil {
 		public, _ := pair.PublicKey() // can't fail, because the pair was made from a seed
 		return public
@@ -227,16 +227,17 @@ func (l Login) options() ([]nats.Option, error) {
 	if path == "" {
 		return options, nil
 	}
-	text, err := bus.ReadFile(path, bus.MaxFileSize)
+	text, err := bus.ReadText(path)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "the credential for the old cluster cannot be read: %w", err)
 	}
 	if bytes.Contains(text, []byte("NATS USER JWT")) {
-		return append(options, nats.UserCredentials(path)), nil
+		return append(options, nats.UserCredentialBytes(text)), nil
 	}
-	option, err := nats.NkeyOptionFromSeed(path)
+	pair, err := nkeys.ParseDecoratedUserNKey(text)
 	if err != nil {
 		return nil, bus.E(bus.Invalid, "%s is neither a creds file nor a user nkey seed file", path)
 	}
-	return append(options, option), nil
+	public, _ := pair.PublicKey() // can't fail, because the pair was made from a seed
+	return append(options, nats.Nkey(public, pair.Sign)), nil
 }

@@ -7,6 +7,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nkeys"
+	"golang.org/x/text/encoding/unicode"
+
 	"unibus.internal/bus"
 )
 
@@ -42,6 +46,41 @@ func TestResolve(t *testing.T) {
 		}
 		if !strings.Contains(got, want) || strings.Contains(got, "hunter2") {
 			t.Errorf("%s: %s, want %s", from, got, want)
+		}
+	}
+}
+
+// PowerShell saves the output of nsc as UTF-16.
+func TestCredentialFilesSavedOnWindows(t *testing.T) {
+	const seed = "SUACSSL3UAHUDXKFSNVUZRF5UHPMWZ6BFDTJ7M6USDXIEDNPPQYYYCU3VY"
+	const creds = "-----BEGIN NATS USER JWT-----\r\neyJ0.eyJq.c2ln\r\n------END NATS USER JWT------\r\n\r\n" +
+		"-----BEGIN USER NKEY SEED-----\r\n" + seed + "\r\n------END USER NKEY SEED------\r\n"
+	pair, err := nkeys.FromSeed([]byte(seed))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, text := range []string{seed + "\r\n", creds} {
+		wide, _ := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(text)
+		for _, saved := range []string{text, "\uFEFF" + text, wide} {
+			var login Login
+			login.settings.Creds = filepath.Join(t.TempDir(), "old.creds")
+			if err := os.WriteFile(login.settings.Creds, []byte(saved), 0o600); err != nil {
+				t.Fatal(err)
+			}
+			options, err := login.options()
+			if err != nil {
+				t.Fatalf("%q: %v", saved, err)
+			}
+
+			var applied nats.Options
+			if err := options[len(options)-1](&applied); err != nil {
+				t.Fatalf("%q: %v", saved, err)
+			}
+			signature, err := applied.SignatureCB([]byte("nonce"))
+			if err != nil || pair.Verify([]byte("nonce"), signature) != nil {
+				t.Errorf("%q: the login can't sign: %v", saved, err)
+			}
 		}
 	}
 }

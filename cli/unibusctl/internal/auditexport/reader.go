@@ -13,11 +13,11 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// Decode returns a reader for the original text of an audit export that was compressed by logrotate or saved by a Windows
-// editor. It undoes gzip, UTF-16, a byte order mark, CRLF and trailing blank lines. None of these alters an entry, so the
-// result must still match the hashes exactly. For other formats it returns an error that names the format, so that they are
-// not mistaken for tampering.
-func Decode(file io.Reader) (io.Reader, error) {
+// NewReader returns a reader for the original text of an audit export that was compressed by logrotate or saved by a
+// Windows editor. It undoes gzip, a byte order mark and its encoding, CRLF and trailing blank lines. None of these
+// alters an entry, so the result must still match the hashes exactly. For other formats it returns an error that names
+// the format, so that they are not mistaken for tampering.
+func NewReader(file io.Reader) (io.Reader, error) {
 	in := bufio.NewReader(file)
 	if startsWith(in, "\x1f\x8b") {
 		unzipped, err := gzip.NewReader(in)
@@ -37,14 +37,9 @@ func Decode(file io.Reader) (io.Reader, error) {
 		}
 	}
 
-	// Recognize the text encoding by its byte order mark, or by the zero byte in the first "{".
-	switch {
-	case startsWith(in, "\xff\xfe"), startsWith(in, "{\x00"):
-		in = bufio.NewReader(transform.NewReader(in, unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewDecoder()))
-	case startsWith(in, "\xfe\xff"), startsWith(in, "\x00{"):
-		in = bufio.NewReader(transform.NewReader(in, unicode.UTF16(unicode.BigEndian, unicode.UseBOM).NewDecoder()))
-	case startsWith(in, "\xef\xbb\xbf"):
-		_, _ = in.Discard(len("\uFEFF")) // cannot fail: the bytes are buffered
+	in = bufio.NewReader(transform.NewReader(in, unicode.BOMOverride(transform.Nop)))
+	if startsWith(in, "{\x00\"") || startsWith(in, "\x00{") {
+		return nil, errors.New("the file is UTF-16 without a byte order mark: save it as UTF-8")
 	}
 
 	// Reject the file in which an export saves its position. That file starts with a sequence number padded to 20
