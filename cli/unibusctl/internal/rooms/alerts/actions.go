@@ -284,61 +284,9 @@ func (s *State) findBySeq(seqRange string) (out []*Alert) {
 // Messages returns the room messages that apply act to exactly the alerts in targets. Call it before Do, which changes
 // the alerts' state.
 //
-// Each message lists its alerts in a header. But older pagers (storage format level 7) read only the topic
-// ack.FIRST-LAST, which silences all alerts reported by the room's messages FIRST to LAST. So an acknowledgement or
-// resolution also uses that topic, wherever it silences no other alert.
-//
-// For example, messages 3, 5 and 8 each reported an alert, and we acknowledge those of 3 and 8. The result has the
-// topics ack.1-3 and ack.6-8. If message 3 had also reported an alert that must keep paging, its chosen alert would be
-// listed only in a header, which older pagers ignore.
+// Each message lists up to maxIDsPerMessage alerts in a header.
 func (s *State) Messages(act Action, targets []Alert) (out []client.OutgoingMessage) {
-	chosen := map[*Alert]bool{}
-	for _, a := range s.findOpenAlerts(targets) {
-		chosen[a] = true
-	}
-
-	// currentRange collects the chosen alerts for the next ack.FIRST-LAST topic, whose FIRST is rangeStart. headerOnly
-	// collects those that no such topic can cover.
-	var currentRange, headerOnly []*Alert
-	rangeStart := uint64(1)
-	flushRange := func() {
-		if len(currentRange) > 0 {
-			out = append(out, s.encodeAction(act, currentRange, fmt.Sprintf("%d-%d", rangeStart, currentRange[len(currentRange)-1].Seq))...)
-		}
-		currentRange = nil
-	}
-
-	// s.open is sorted by message. Each round of the outer loop handles one message, and the inner loop advances i over
-	// that message's alerts.
-	for i := 0; i < len(s.open); {
-		seq := s.open[i].Seq
-		mustStayOutOfRange := act.Verb != Ack && act.Verb != Resolve // other actions never use an ack topic
-		var chosenInMessage []*Alert
-		for ; i < len(s.open) && s.open[i].Seq == seq; i++ {
-			if a := &s.open[i]; chosen[a] {
-				chosenInMessage = append(chosenInMessage, a)
-			} else if a.AckedBy == "" && !a.AutoGranted {
-				mustStayOutOfRange = true // this alert wasn't chosen and still needs a response, so no range may cover it
-			}
-		}
-
-		if mustStayOutOfRange {
-			flushRange()
-			headerOnly = append(headerOnly, chosenInMessage...)
-			rangeStart = seq + 1
-		} else {
-			currentRange = append(currentRange, chosenInMessage...)
-		}
-	}
-
-	flushRange()
-	return append(out, s.encodeAction(act, headerOnly, "")...)
-}
-
-// encodeAction encodes an action on targets as room messages, each of which lists up to maxIDsPerMessage alerts. If
-// seqRange is not empty, the last message gets the topic ack.SEQRANGE, which older pagers understand.
-func (s *State) encodeAction(act Action, targets []*Alert, seqRange string) (out []client.OutgoingMessage) {
-	for chunk := range slices.Chunk(targets, maxIDsPerMessage) {
+	for chunk := range slices.Chunk(s.findOpenAlerts(targets), maxIDsPerMessage) {
 		selection := Selection{AsOf: s.lastSeq} // the selection excludes alerts that are reported after the newest message seen
 		for _, a := range chunk {
 			selection.IDs = append(selection.IDs, a.shortID)
@@ -356,10 +304,6 @@ func (s *State) encodeAction(act Action, targets []*Alert, seqRange string) (out
 		}
 		out = append(out, m)
 	}
-
-	if seqRange != "" {
-		out[len(out)-1].Topic = strings.TrimSuffix(topicAck+"."+seqRange+"."+act.By, ".") // for example, "ack.3-7.alice", or "ack.3-7" if act.By is empty
-	}
 	return out
 }
 
@@ -367,9 +311,9 @@ func (s *State) encodeAction(act Action, targets []*Alert, seqRange string) (out
 // [for DURATION]", or says "3 alerts of #FIRST to #LAST" for several. It does not quote the alerts, whose messages may
 // be deleted later.
 func describeAction(act Action, targets []*Alert) string {
-	subject := fmt.Sprintf("alert %s of #%d", targets[0].shortID, targets[0].Seq) // frozen text
+	subject := fmt.Sprintf("alert %s of #%d", targets[0].shortID, targets[0].Seq)
 	if len(targets) > 1 {
-		subject = fmt.Sprintf("%d alerts of #%d", len(targets), targets[0].Seq) // frozen text
+		subject = fmt.Sprintf("%d alerts of #%d", len(targets), targets[0].Seq)
 		if last := targets[len(targets)-1].Seq; last != targets[0].Seq {
 			subject += fmt.Sprintf(" to #%d", last)
 		}
@@ -384,7 +328,7 @@ func describeAction(act Action, targets []*Alert) string {
 
 // Past returns the verb in the past tense.
 func (v Verb) Past() string {
-	return map[Verb]string{Ack: "acknowledged", Unack: "unacknowledged", Resolve: "resolved", Snooze: "snoozed"}[v] // frozen text
+	return map[Verb]string{Ack: "acknowledged", Unack: "unacknowledged", Resolve: "resolved", Snooze: "snoozed"}[v]
 }
 
 // TestMessage returns a message that raises a test alert, for checking that paging works.

@@ -16,7 +16,7 @@ import (
 )
 
 // Topics of the messages about alerts. WHICH is the sequence number of the message that reported an alert, or
-// FIRST-LAST for all unacknowledged alerts in that range.
+// FIRST-LAST for all unacknowledged alerts in that range. unibusctl writes no ack topics, but rooms may store them.
 //
 //	alert, alert.>       a message that triggers a page, like the alerts that a hook reports
 //	alert.VERB           with the headers of an action, that action of the sender: see actions.go

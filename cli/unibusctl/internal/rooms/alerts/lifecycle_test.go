@@ -357,7 +357,7 @@ func TestTextsOfOtherMonitors(t *testing.T) {
 	r.want(post("alert", "Backup failed\nRESOLVED 3 of 10 hosts"), "Backup failed fired", "Backup failed firing")
 }
 
-// An action covers exactly the chosen alerts. Its topics, which are all that a pager of level 7 reads, never cover more.
+// An action covers exactly the chosen alerts.
 func TestActionNamesItsAlerts(t *testing.T) {
 	r := newTestRoom(t)
 	for _, names := range [][]string{{"A/1"}, {"A/2", "B/1"}, {"A/3"}, {"B/2"}, {"A/4"}, {"A/5"}} {
@@ -371,7 +371,7 @@ func TestActionNamesItsAlerts(t *testing.T) {
 	for _, m := range out {
 		topics = append(topics, m.Topic)
 	}
-	if want := []string{"ack.1-1", "ack.3-3", "ack.5-6", "alert.ack"}; !slices.Equal(topics, want) {
+	if want := []string{"alert.ack"}; !slices.Equal(topics, want) {
 		t.Errorf("the topics are %q, want %q", topics, want)
 	}
 	r.publish(bob, out...)
