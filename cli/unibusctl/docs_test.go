@@ -217,10 +217,6 @@ func TestLinksLeadSomewhere(t *testing.T) {
 			if file != "" {
 				target = filepath.Join(filepath.Dir(path), file)
 			}
-			// The old name of a moved page is a symbolic link. make site rejects links to it.
-			if moved, err := os.Readlink(target); err == nil {
-				t.Errorf("%s links to %s, which is now %s", strings.TrimPrefix(path, "../../"), file, moved)
-			}
 			if strings.HasPrefix(path, "../../docs/") && strings.HasSuffix(target, ".md") && !sitePages.MatchString(target) {
 				t.Errorf("%s links to %s, which make site doesn't include", strings.TrimPrefix(path, "../../"), file)
 			}

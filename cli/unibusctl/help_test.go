@@ -1,7 +1,6 @@
 package main
 
 import (
-	"maps"
 	"os"
 	"regexp"
 	"slices"
@@ -92,55 +91,49 @@ func TestHelpGroupsEveryCommand(t *testing.T) {
 // Every guess runs the command that the user means, with these flags and arguments.
 func TestGuessedCommandsRun(t *testing.T) {
 	for line, want := range map[string]string{
-		"status":                             "cluster status",
-		"health -o json":                     "cluster status",
-		"account info":                       "whoami",
-		"account info --json":                "whoami",
-		"account info shop":                  "account show shop",
-		"get nodes":                          "cluster status",
-		"node ls":                            "cluster status",
-		"cluster info":                       "cluster status",
-		"version":                            "version",
-		"pub ops hi":                         "room pub ops hi",
-		"--json pub ops status":              "room pub ops status",
-		"sub ops -f":                         "room sub --follow=true ops",
-		"logs ops":                           "room history ops",
-		"stream ls":                          "stream list",
-		"streams":                            "stream list",
-		"kv ls":                              "stream list",
-		"consumer report ORDERS":             "consumer list ORDERS",
-		"ack alerts 7":                       "room ack alerts 7",
-		"ls":                                 "room list",
-		"ls users":                           "user list",
-		"pub users hi":                       "room pub users hi",
-		"user ls":                            "user list",
-		"users --role admin":                 "user list --role=admin",
-		"rooms create ops":                   "room create ops",
-		"get users":                          "user list",
-		"get user bob":                       "user show bob",
-		"get room ops":                       "room show ops",
-		"room get ops plan.pdf":              "room get ops plan.pdf",
-		"describe room ops":                  "room show ops",
-		"room info ls":                       "room show ls",
-		"create room ops --retention 7d":     "room create --max-age=7d ops",
-		"add room ops":                       "room create ops",
-		"room add ops bob":                   "room add ops bob",
-		"room edit ops --retention=7d":       "room set --max-age=7d ops",
-		"suspend user bob":                   "user suspend bob",
-		"user rm bob":                        "user revoke bob",
-		"hook rm alerts backup":              "hook revoke alerts backup",
-		"invite rm 0123456789abcdef":         "invite withdraw 0123456789abcdef",
-		"invite create bob --room ops":       "invite create --handle=bob",
-		"user add bob UA":                    "user add --handle=bob --sign-pub=UA",
-		"user create --handle bob UA":        "user add --handle=bob --sign-pub=UA",
-		"webhook add alerts backup":          "hook create --name=backup alerts",
-		"identity new bob.nk":                "identity new --out=bob.nk",
-		"context ls":                         "profile list",
-		"room admit ops bob":                 "room approve ops bob",
-		"room refuse ops bob":                "room deny ops bob",
-		"room hide ops 7":                    "room delete-message ops 7",
-		"room forwards":                      "room forwarders",
-		"room call alerts --ntfy https://n1": "room pager --ntfy=https://n1 alerts",
+		"status":                         "cluster status",
+		"health -o json":                 "cluster status",
+		"account info":                   "whoami",
+		"account info --json":            "whoami",
+		"account info shop":              "account show shop",
+		"get nodes":                      "cluster status",
+		"node ls":                        "cluster status",
+		"cluster info":                   "cluster status",
+		"version":                        "version",
+		"pub ops hi":                     "room pub ops hi",
+		"--json pub ops status":          "room pub ops status",
+		"sub ops -f":                     "room sub --follow=true ops",
+		"logs ops":                       "room history ops",
+		"stream ls":                      "stream list",
+		"streams":                        "stream list",
+		"kv ls":                          "stream list",
+		"consumer report ORDERS":         "consumer list ORDERS",
+		"ls":                             "room list",
+		"ls users":                       "user list",
+		"pub users hi":                   "room pub users hi",
+		"user ls":                        "user list",
+		"users --role admin":             "user list --role=admin",
+		"rooms create ops":               "room create ops",
+		"get users":                      "user list",
+		"get user bob":                   "user show bob",
+		"get room ops":                   "room show ops",
+		"room get ops plan.pdf":          "room get ops plan.pdf",
+		"describe room ops":              "room show ops",
+		"room info ls":                   "room show ls",
+		"create room ops --retention 7d": "room create --max-age=7d ops",
+		"add room ops":                   "room create ops",
+		"room add ops bob":               "room add ops bob",
+		"room edit ops --retention=7d":   "room set --max-age=7d ops",
+		"suspend user bob":               "user suspend bob",
+		"user rm bob":                    "user revoke bob",
+		"hook rm alerts backup":          "hook revoke alerts backup",
+		"invite rm 0123456789abcdef":     "invite withdraw 0123456789abcdef",
+		"invite create bob --room ops":   "invite create --handle=bob",
+		"user add bob UA":                "user add --handle=bob --sign-pub=UA",
+		"user create --handle bob UA":    "user add --handle=bob --sign-pub=UA",
+		"webhook add alerts backup":      "hook create --name=backup alerts",
+		"identity new bob.nk":            "identity new --out=bob.nk",
+		"context ls":                     "profile list",
 	} {
 		a, _, _ := testApp()
 		root, got := rootCommand(a), ""
@@ -269,9 +262,7 @@ func TestSyntaxMatchesTheCommands(t *testing.T) {
 	}
 
 	syntax, screens := commandSyntax(), helpScreens(t)
-	others := maps.Clone(syntax.Aliases)
-	maps.Copy(others, syntax.Deprecated)
-	for name, target := range others {
+	for name, target := range syntax.Aliases {
 		if screens[name] != "" || screens[target] == "" {
 			t.Errorf("%q is a command, or %q is none", name, target)
 		}

@@ -96,7 +96,7 @@ func TestHintsCanBeFollowed(t *testing.T) {
 		t.Skip("exhaustive")
 	}
 
-	checked, renamed := 0, commandSyntax().Deprecated
+	checked := 0
 	check := func(where, text string) {
 		for _, command := range strings.Split(text, term.Program+" ")[1:] {
 			if end := hintEndPattern.FindStringIndex(command); end != nil {
@@ -110,9 +110,6 @@ func TestHintsCanBeFollowed(t *testing.T) {
 				continue
 			}
 			checked++
-			if name := strings.Join(words[:min(2, len(words))], " "); renamed[name] != "" && !strings.Contains(where, "roomcmd/room_request.go") { // its table output is frozen for scripts
-				t.Errorf("%s: %s is now %s", where, name, renamed[name])
-			}
 			why := parseErrorFor(words, true)
 			for last := len(words) - 1; last > 0 && strings.Contains(why, "argument") && proseWordPattern.MatchString(words[last]); last-- { // drop trailing prose after the command
 				words = words[:last]
@@ -163,16 +160,15 @@ func TestMessagesNameRealFlags(t *testing.T) {
 	})
 }
 
-// supersededPattern matches the building blocks, and the commands whose job a newer one does. cluster rollout restart and finish, and
-// cluster check --deep, have no successor.
+// supersededPattern matches the building blocks, and the commands whose job a newer one does. cluster rollout restart and finish,
+// cluster convert and cluster check --deep have no successor.
 var supersededPattern = regexp.MustCompile(`\b(deploy (?:plan|stage|start|status)|rollout (?:upgrade|reload)|` +
-	`cluster (?:reload|gate|wait|convert|check(?: --deep)?)|config init|pki (?:init|issue)|local (?:account|share)|kv-replicas|` +
-	`cluster replicas|user invite|room ack|identity convert)\b`)
+	`cluster (?:reload|gate|wait|check(?: --deep)?)|config init|pki (?:init|issue))\b`)
 
 // supersededExceptions lists the files whose messages may name such commands, and why.
 var supersededExceptions = []struct{ commands, files, why string }{
 	{
-		"config init, pki init, pki issue, deploy stage, deploy start, rollout upgrade, rollout reload, cluster reload, cluster convert",
+		"config init, pki init, pki issue, deploy stage, deploy start, rollout upgrade, rollout reload, cluster reload",
 		"opscmd/config.go opscmd/config_rotate.go opscmd/pki.go deploy/plan.go rollout/rollout.go rollout/reload.go opscmd/cluster_convert.go",
 		"a building block names its own input or next step",
 	},
@@ -183,7 +179,6 @@ var supersededExceptions = []struct{ commands, files, why string }{
 	{"deploy status", "install/cluster.go", "status needs a profile, which cluster init has not made yet"},
 	{"pki init, pki issue", "pki/hints.go pki/node.go", "pki renew needs running nodes and existing CAs"},
 	{"pki init", "pki/rotate.go", "it names the cause, not the remedy"},
-	{"cluster convert", "bus/stream/level.go", "nothing else opens such data"},
 	{"cluster check", "bus/rescue/repair.go", "with --direct it writes to every stream, and names the frozen one"},
 	{
 		"cluster wait",
@@ -201,8 +196,6 @@ var supersededExceptions = []struct{ commands, files, why string }{
 	{"deploy stage", "deploy/settings.go", "only it installs nats.conf together with changes that depend on it"},
 	{"deploy plan", "local/hint.go", "it replaces that hint"},
 	{"config init, pki init", "cmdutil/profile_hints.go", "it lists the commands that need no profile"},
-	{"room ack, user invite", "syntax.go", "it defines their aliases and arguments"},
-	{"kv-replicas", "cmdutil/settings.go", "it defines the flag"},
 }
 
 var groupFolderPattern = regexp.MustCompile(`^internal/(cmd|ops|data)/`)
@@ -253,7 +246,7 @@ func TestEverydayHelpNamesTheNewestCommand(t *testing.T) {
 		return false
 	}
 	for name, screen := range helpScreens(t) {
-		if name == "help --all" || isBuildingBlock(name) || isSuperseded(name) {
+		if name == "help --all" || isBuildingBlock(name) {
 			continue
 		}
 		for _, command := range supersededPattern.FindAllString(strings.Join(strings.Fields(screen), " "), -1) {

@@ -43,10 +43,6 @@ func (s *Session) inspect(ctx context.Context, node Node, settings bus.SSOSettin
 	}
 
 	status, header, response, err := node.API.Do(ctx, http.MethodPost, "/v1/sso/test", body)
-	if status == http.StatusNotFound {
-		return inspection{}, bus.E(bus.Conflict, "cannot test single sign-on: "+
-			"the node's release does not support this test").WithHint("unibusctl help upgrade")
-	}
 	if err == nil {
 		err = client.ErrorOf(status, header, response)
 	}

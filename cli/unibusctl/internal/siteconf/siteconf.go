@@ -38,7 +38,7 @@ type Site struct {
 
 // ReadCA returns the CA certificate that a site should trust, or nil for the system's CAs. It prefers the CA that the
 // cluster sent. The admin's own setting (UNIBUS_CA) may be for a load balancer, so it is used only if the cluster sent
-// none, as with --direct or an earlier release.
+// none, as with --direct.
 func ReadCA(cluster bus.LeafSettings, setting string) ([]byte, error) {
 	if cluster.CA != "" {
 		return []byte(cluster.CA), nil

@@ -68,14 +68,10 @@ func newAttentionItem(item bus.AttentionItem) attentionItem {
 	return attentionItem{Label: label, Text: text, IsBad: item.Urgent, Page: page, User: item.User}
 }
 
-// loadAttention returns the problems that the nodes have found in application accounts. It returns nil if the node runs
-// an earlier release that doesn't report them.
+// loadAttention returns the problems that the nodes have found in application accounts.
 func (s *server) loadAttention(ctx context.Context) (*bus.Attention, error) {
 	problems, err := s.API.Attention(ctx)
-	switch {
-	case err != nil && bus.CodeOf(err) == bus.NotFound:
-		return nil, nil
-	case err != nil:
+	if err != nil {
 		return nil, err
 	}
 	return &problems, nil
@@ -97,8 +93,7 @@ func (s *server) loadAccountAttention(ctx context.Context) (any, error) {
 		return accountsOverview{attention: accountAttention(nil, problems)}, err
 	}
 
-	// problems is nil if loading failed, or if the node is too old to report any. The streams are skipped then, and err
-	// is returned as it is.
+	// problems is nil if loading failed. The streams are skipped then, and err is returned as it is.
 	page, problems, err := s.loadAccounts(ctx)
 	var worst *bus.AppStreamList
 	if problems != nil {
@@ -110,8 +105,8 @@ func (s *server) loadAccountAttention(ctx context.Context) (any, error) {
 }
 
 // accountAttention builds the web UI's list of problems with application accounts. It combines the problems that the
-// nodes have reported with each account's own Finding, and lists what couldn't be checked. reported is nil if a node is
-// too old to report problems.
+// nodes have reported with each account's own Finding, and lists what couldn't be checked. reported is nil if the
+// problems couldn't be loaded.
 func accountAttention(accounts []accountRow, reported *bus.Attention) attention {
 	out := attention{Items: []attentionItem{}, IsComplete: true, Unknown: []string{}}
 	hasReportedProblem := map[bus.AppAccount]bool{}
@@ -137,7 +132,7 @@ func accountAttention(accounts []accountRow, reported *bus.Attention) attention 
 	switch {
 	case len(accounts) == 0: // nothing to check
 	case reported == nil:
-		out.Unknown = append(out.Unknown, "Not checked: the streams and consumers of accounts, because a node runs an earlier release.")
+		out.Unknown = append(out.Unknown, "Not checked: the streams and consumers of accounts, because their statistics couldn't be loaded.")
 	default:
 		out.Unknown = append(out.Unknown, describeGaps(reported.AppCoverage)...)
 	}

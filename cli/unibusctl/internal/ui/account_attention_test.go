@@ -10,7 +10,7 @@ import (
 func TestOverviewNamesWhatIsNotKnownOfAccounts(t *testing.T) {
 	accounts := []accountRow{{Name: "shop", Declared: true}}
 	for name, found := range map[string]*bus.Attention{
-		"an earlier release": nil,
+		"a failed request":   nil,
 		"a silent node":      {AppCoverage: bus.AppCoverage{Missing: []string{"n2"}}},
 		"too many consumers": {AppCoverage: bus.AppCoverage{Incomplete: []bus.AppAccount{"shop"}}},
 	} {

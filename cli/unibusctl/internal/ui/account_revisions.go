@@ -13,8 +13,7 @@ import (
 const maxLoadAttempts = 3
 
 // loadUntilConsistent calls load until it reports that its responses come from the same revision of the statistics.
-// After maxLoadAttempts, it accepts the last result. Nodes of earlier releases send no revision, so their responses
-// always match.
+// After maxLoadAttempts, it accepts the last result.
 func loadUntilConsistent(load func() (isConsistent bool, err error)) error {
 	for range maxLoadAttempts {
 		if isConsistent, err := load(); isConsistent || err != nil {

@@ -35,8 +35,8 @@ func (rm *roomManager) grantFor(account bus.AppAccount) (bus.GrantInfo, bool) {
 	return bus.GrantInfo{}, false
 }
 
-// loadStreams returns the statistics of the streams that match q. The list is nil if the node runs an earlier release,
-// or doesn't know the account yet.
+// loadStreams returns the statistics of the streams that match q. The list is nil if the node doesn't know
+// the account yet.
 func (s *server) loadStreams(ctx context.Context, q bus.AppFiguresQuery) (*bus.AppStreamList, error) {
 	list, err := s.API.AppStreams(ctx, q)
 	switch {
@@ -51,7 +51,7 @@ func (s *server) loadStreams(ctx context.Context, q bus.AppFiguresQuery) (*bus.A
 
 // accountStats is the part of an account's page that the nodes measure in the background.
 type accountStats struct {
-	List      *bus.AppStreamList `json:"list"` // nil if the user may not see it, or the node runs an earlier release
+	List      *bus.AppStreamList `json:"list"` // nil if the user may not see it, or the node doesn't know the account yet
 	Attention []attentionItem    `json:"attention"`
 	Readable  []string           `json:"readable"` // the streams that a limited grant allows by name
 	HasGrant  bool               `json:"has_grant"`

@@ -26,7 +26,7 @@ func accessChangeWithNotes(action func(context.Context, *server, actionRequest) 
 		}
 
 		// consequences.Left lists the credentials that the user knows and that still work. Take its tokens from
-		// change.Tokens, because nodes of every release fill that in, while older ones send no Consequences.
+		// change.Tokens, which is also filled in for changes that have no Consequences.
 		consequences.Left.Tokens = change.Tokens
 
 		// Avoid mentioning webhooks twice. change.Hooks lists the webhooks whose secret the user has seen, and the page

@@ -84,7 +84,7 @@ func TestRatesKeepTheirPast(t *testing.T) {
 		{Status: bus.NodeServing, Rates: &bus.NodeRates{
 			Plain: 1, Durable: 30, Rooms: []bus.MessageRate{{Name: "ops", PerSecond: 20}}, Accounts: []bus.MessageRate{{Name: "shop", PerSecond: 4}},
 		}},
-		{Status: bus.NodeServing}, // of an earlier release
+		{Status: bus.NodeServing}, // without rates
 	}}
 	rates := ratesView{}.withReport(cluster, consoleNow)
 	want := []rateSource{{"all plain rooms", 3}, {"room ops", 20}, {"other durable rooms", 10}, {"account shop", 5}}

@@ -25,8 +25,8 @@ type diagnosisPage struct {
 	Unlisted    int                   `json:"unlisted"` // number of further connections
 }
 
-// loadDiagnosis returns a user's connections, recent connection problems, grants and tokens. It returns nil if the node
-// runs an earlier release, or if the user doesn't exist, which the rest of the page reports.
+// loadDiagnosis returns a user's connections, recent connection problems, grants and tokens. It returns nil if the user
+// doesn't exist, which the rest of the page reports.
 func (s *server) loadDiagnosis(ctx context.Context, user string) (any, error) {
 	diagnosis, err := s.API.DiagnoseUser(ctx, user)
 	switch {

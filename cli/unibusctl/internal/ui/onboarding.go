@@ -74,7 +74,7 @@ func (s *server) checkNewService(ctx context.Context, username bus.Handle, accou
 	}
 
 	err := s.API.CheckMachineSetup(ctx, bus.MachineSetup{Handle: username, Accounts: []bus.AppAccount{account}, Rights: &permissions})
-	if err != nil && bus.CodeOf(err) != bus.NotFound { // a node of an earlier release doesn't have this check
+	if err != nil {
 		return err
 	}
 
@@ -112,25 +112,17 @@ func (s *server) newDiscardedKey() (bus.UserKey, error) {
 	return bus.ParseUserKey(public)
 }
 
-// addMachine registers a machine user, disables its key if the cluster supports that, and grants it access. isConfirmed reports
-// whether every node has confirmed the grant.
+// addMachine registers a machine user, disables its key, and grants it access. isConfirmed reports whether every node
+// has confirmed the grant.
 func (s *server) addMachine(
 	ctx context.Context, key bus.UserKey, username bus.Handle, account bus.AppAccount, permissions bus.AccountRights,
 ) (isConfirmed bool, err error) {
-	canDisableKey, err := s.API.CanDisableKeys(ctx)
-	if err != nil {
-		return false, err
-	}
-
 	if _, err := s.API.AddUser(ctx, key, username, bus.Member); err != nil {
 		return false, err
 	}
 
-	if _, err := s.API.PatchUser(ctx, key.NKey(), bus.UserPatch{Machine: new(true), DisableKey: canDisableKey}); err != nil {
-		fixCommand := bus.Command("unibusctl user set %s --machine", username)
-		if canDisableKey {
-			fixCommand += " --no-key"
-		}
+	if _, err := s.API.PatchUser(ctx, key.NKey(), bus.UserPatch{Machine: new(true), DisableKey: true}); err != nil {
+		fixCommand := bus.Command("unibusctl user set %s --machine --no-key", username)
 		return false, bus.E(bus.CodeOf(err), "user %s was added without access, and couldn't be marked as a machine user: %w", username, err).
 			WithHint("run `%s`, then use \"Grant access\" and \"Create a token\" on the account's page", bus.ShellLiteral(fixCommand))
 	}

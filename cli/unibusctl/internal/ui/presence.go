@@ -19,8 +19,7 @@ func (rm *roomManager) isOwner(id bus.RoomID) bool {
 	return rm.me != nil && slices.ContainsFunc(rm.me.Rooms, func(g bus.RoomGrant) bool { return g.Room == id && g.Role == bus.Owner })
 }
 
-// loadPresence returns which of a room's members are connected. The result is empty if the user doesn't own the room,
-// or the cluster is too old to track presence.
+// loadPresence returns which of a room's members are connected. The result is empty if the user doesn't own the room.
 func (s *server) loadPresence(ctx context.Context, id bus.RoomID) (any, error) {
 	out := presenceSection{Members: map[string]bus.MemberPresence{}, Silent: []string{}}
 	if !s.manager.isOwner(id) {
@@ -29,7 +28,7 @@ func (s *server) loadPresence(ctx context.Context, id bus.RoomID) (any, error) {
 
 	report, err := s.API.Presence(ctx, id)
 
-	// The API gives these errors if the cluster is too old, or the user no longer owns the room.
+	// The API gives these errors if the room was archived, or the user no longer owns it.
 	if code := bus.CodeOf(err); code == bus.NotFound || code == bus.Conflict || code == bus.Forbidden {
 		return out, nil
 	}

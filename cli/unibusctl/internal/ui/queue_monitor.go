@@ -157,7 +157,7 @@ func (m *queueMonitor) readRoom(ctx context.Context, grant bus.RoomGrant, previo
 	if errors.Is(ctx.Err(), context.Canceled) { // the tab has navigated away, which says nothing about the room
 		return
 	}
-	if code := bus.CodeOf(result.err); code == bus.NotFound || code == bus.Conflict { // archived, or the cluster has no queues yet
+	if code := bus.CodeOf(result.err); code == bus.NotFound || code == bus.Conflict { // the user has left the room, or it was archived
 		result.err = nil
 	}
 

@@ -26,7 +26,7 @@ func reportPermissions(a *cmdutil.App, granted bus.AccountAccess, fromFlags bus.
 		a.Infof("Read-only access protects against mistakes. If you don't trust a reader, give them a separate account.")
 	}
 	// Warn if only one of publishing and subscribing is restricted. direction names the unrestricted one. A script that
-	// just adds a deny rule gets no warning, as in earlier releases.
+	// just adds a deny rule gets no warning.
 	if direction, warning := grantcheck.OpenDirection(granted.AccountRights); direction != "" &&
 		(a.IsInteractive() || !hasOnlyDenies(fromFlags)) {
 		a.Infof("WARNING: account %s: %s. To restrict that too, use %s.", granted.Account, warning, map[string]string{

@@ -138,7 +138,7 @@ func readAccessRecords(ctx context.Context, a *cmdutil.App, b cmdutil.Backend) (
 	if r.Invites, err = b.Invites(ctx); err != nil {
 		return r, err
 	}
-	if r.Workloads, err = b.WorkloadLogins(ctx, ""); err != nil && bus.CodeOf(err) != bus.NotFound { // older nodes have none
+	if r.Workloads, err = b.WorkloadLogins(ctx, ""); err != nil {
 		return r, err
 	}
 

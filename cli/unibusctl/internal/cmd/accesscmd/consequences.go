@@ -15,7 +15,7 @@ import (
 func previewChange(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string, edit consequence.Edit, adjust func(*bus.Consequences)) {
 	before, err := b.UserAccess(ctx, user)
 	switch code := bus.CodeOf(err); {
-	case code == bus.NotFound || code == bus.Forbidden: // the change itself will report this, or the node is too old for previews
+	case code == bus.NotFound || code == bus.Forbidden: // the change itself will report this
 		return
 	case err != nil:
 		a.Infof("WARNING: could not determine which logins and other access this change affects: %v", err)

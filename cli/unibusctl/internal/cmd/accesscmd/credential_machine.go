@@ -133,22 +133,10 @@ func (m *machineAccess) dryRunOnCluster(ctx context.Context, a *cmdutil.App, b c
 	if err != nil {
 		return err
 	}
-	err = b.CheckMachineSetup(ctx, bus.MachineSetup{
+	return b.CheckMachineSetup(ctx, bus.MachineSetup{
 		Handle: m.username, Replace: replace, Role: m.role, Expires: patch.Expires, ExpiresAt: patch.ExpiresAt,
 		Rooms: m.memberships(), Accounts: m.accounts, Rights: m.change.Rights, Amend: m.change.Amend,
 	})
-
-	// The caller has already checked that the user and the rooms exist, so NotFound means that the node is too old to
-	// have this API.
-	if isOlderNode := bus.CodeOf(err) == bus.NotFound; !isOlderNode {
-		return err
-	}
-
-	if replace && len(m.rooms)+len(m.accounts) > 0 {
-		a.WarnAlways("the new credential's access to rooms and accounts can't be checked in advance, because this node's release is too " +
-			"old. The old credential will be revoked even if granting that access fails")
-	}
-	return nil
 }
 
 func (m *machineAccess) memberships() (rooms []bus.MachineRoom) {

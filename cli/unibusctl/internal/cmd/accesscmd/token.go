@@ -337,8 +337,10 @@ func describeTokenEnd(end bus.TokenEnd) string {
 // noteEndedTokens tells an admin who has resumed a user that the user's old login tokens stay invalid. It says nothing
 // unless the suspension ended a token and no valid token is left.
 func noteEndedTokens(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string) {
-	tokens, _ := b.LoginTokens(ctx, user)                                                                              // errors are ignored: this is only for a note, and an older cluster has no tokens
-	endedIndex := slices.IndexFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == bus.TokenInterrupted }) // TokenInterrupted is how a suspension ends a token
+	tokens, _ := b.LoginTokens(ctx, user) // errors are ignored, because this is only for a note
+
+	// A suspension ends a token with TokenInterrupted.
+	endedIndex := slices.IndexFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == bus.TokenInterrupted })
 	hasValid := slices.ContainsFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == "" })
 	if endedIndex < 0 || hasValid || a.JSON {
 		return

@@ -126,19 +126,15 @@ func createTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 	if err := m.checkNewMachine(ctx, a, b); err != nil {
 		return markIfConflict(err)
 	}
-	canDisableKey, err := b.CanDisableKeys(ctx) // false for an older cluster
-	if err != nil {
-		return err
-	}
 
 	// Every user needs a key, but this machine logs in only with tokens. So generate a key, discard its seed, and have
-	// it marked as disabled if the cluster supports that.
+	// it marked as disabled.
 	pair, err := nkeys.CreatePairWithRand(nkeys.PrefixByteUser, nkeys.AlgEd25519, a.Rand)
 	if err != nil {
 		return fmt.Errorf("cannot generate a key: %w", err)
 	}
 	defer pair.Wipe()
-	setup := machineSetup{machineAccess: m, backend: b, disablesKey: canDisableKey}
+	setup := machineSetup{machineAccess: m, backend: b, disablesKey: true}
 	if setup.key, err = cmdutil.UserKeyOf(pair); err != nil {
 		return err
 	}
@@ -172,10 +168,7 @@ func createTokenMachine(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 // requested. For example: "unibusctl user set billing --machine; unibusctl account grant shop billing; then repeat the
 // command".
 func (s *machineSetup) finishTokenMachineHint() bus.ShellLiteral {
-	markCommand := bus.Command("unibusctl user set %s --machine", s.username)
-	if s.disablesKey {
-		markCommand += " --no-key"
-	}
+	markCommand := bus.Command("unibusctl user set %s --machine --no-key", s.username)
 	grantCommand := bus.Command("unibusctl account grant %s %s", s.accounts[0], s.username) + s.permissionFlags
 	lastStep := "then repeat the command"
 	if s.permissionFlags != "" {

@@ -48,8 +48,6 @@ func (newMachineBackend) AppAccounts(context.Context, bus.AppAccountQuery) (bus.
 
 func (newMachineBackend) CheckMachineSetup(context.Context, bus.MachineSetup) error { return nil }
 
-func (newMachineBackend) CanDisableKeys(context.Context) (bool, error) { return true, nil }
-
 func (b newMachineBackend) GrantAccount(context.Context, bus.AppAccount, string, bus.GrantChange) (bus.Change, error) {
 	return b.step("grant")
 }

@@ -22,7 +22,7 @@ func confirmDisablingKey(ctx context.Context, a *cmdutil.App, o userSetOptions) 
 			if err != nil {
 				return err
 			}
-			if err := validateDisabledKey(ctx, b, u.UserInfo, o.patch); err != nil {
+			if err := validateDisabledKey(u.UserInfo, o.patch); err != nil {
 				return err
 			}
 			previewChange(ctx, a, b, u.NKey, consequence.Patch(o.patch), nil)
@@ -38,9 +38,8 @@ func confirmDisablingKey(ctx context.Context, a *cmdutil.App, o userSetOptions) 
 }
 
 // validateDisabledKey returns an error if the cluster would reject the patch p for a reason to do with a disabled key:
-// p disables the key of a user who needs it, p makes an admin of a user whose key is disabled, or the cluster is too
-// old to disable keys.
-func validateDisabledKey(ctx context.Context, b cmdutil.Backend, u bus.UserInfo, p bus.UserPatch) error {
+// p disables the key of a user who needs it, or makes an admin of a user whose key is disabled.
+func validateDisabledKey(u bus.UserInfo, p bus.UserPatch) error {
 	isMachine := u.Machine
 	if p.Machine != nil {
 		isMachine = *p.Machine
@@ -60,16 +59,7 @@ func validateDisabledKey(ctx context.Context, b cmdutil.Backend, u bus.UserInfo,
 		return bus.E(bus.Conflict, "can't disable the key of %s, because single sign-on needs it to renew their access", u.Handle).
 			WithHint("unibusctl user set %s --no-sso --no-key", u.Handle)
 	}
-	return requireKeyDisablingSupport(ctx, b)
-}
-
-func requireKeyDisablingSupport(ctx context.Context, b cmdutil.Backend) error {
-	isSupported, err := b.CanDisableKeys(ctx)
-	if err != nil || isSupported {
-		return err
-	}
-	return bus.E(bus.Conflict, "disabling a key needs a cluster of level 12, so you must finish the upgrade first").
-		WithHint("unibusctl cluster rollout finish")
+	return nil
 }
 
 // printKeyConnections lists the open connections that logged in with u's key.

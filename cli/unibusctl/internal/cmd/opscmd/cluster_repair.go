@@ -35,7 +35,6 @@ func clusterReplicasCommand(a *cmdutil.App) *cli.Command {
 	var number string
 	return &cli.Command{
 		Name: "replicas", ArgsUsage: "3", Usage: "scale unibus's internal streams to three replicas",
-		Hidden: true, Category: term.Superseded,
 		Description: "Raises each of unibus's internal streams to three replicas, then checks that it has a leader and two\n" +
 			"up-to-date followers, and accepts writes. You must use --direct, which logs in with the operator key.\n\n" +
 			"If any other setting of a stream differs from what unibus expects, the command fails without changing\n" +
@@ -115,9 +114,7 @@ func runClusterAccept(ctx context.Context, a *cmdutil.App) error {
 	if err := operation.Run(ctx, &a.Console, operation.Operation{Plan: plan}); err != nil {
 		return err
 	}
-	return a.PrintResult(map[string]any{"accepted": true}, "accepted: the services %s within seconds. Next: unibusctl cluster wait",
-		// The second word is for terminals. Scripts get the older wording.
-		cmdutil.LabelForOutput(a, "decide again", "resume"))
+	return a.PrintResult(map[string]any{"accepted": true}, "accepted: the services resume within seconds. Next: unibusctl cluster wait")
 }
 
 // planAccept returns the plan for `cluster accept`. The services block access when they detect that recent user and

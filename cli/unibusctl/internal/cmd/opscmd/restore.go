@@ -383,11 +383,9 @@ func printRestore(a *cmdutil.App, report backup.Report) error {
 	defer warnOfEnabledKeys(a, report.EnabledKeys)
 
 	// EnabledKeys lists only those who were machine users in the backup. Someone may have become one later, and had
-	// their key disabled. So add a general note if the cluster supports disabling keys.
-	if report.CanDisableKeys {
-		defer a.Infof("A restore can re-enable any key that you disabled after the backup was made, even if its user wasn't a machine " +
-			"user in the backup. To disable such a key again, run `unibusctl user set USER --machine --no-key`.")
-	}
+	// their key disabled. So add a general note.
+	defer a.Infof("A restore can re-enable any key that you disabled after the backup was made, even if its user wasn't a machine " +
+		"user in the backup. To disable such a key again, run `unibusctl user set USER --machine --no-key`.")
 	if !a.JSON && !report.DryRun {
 		defer explainLostChanges(a, report)
 	}

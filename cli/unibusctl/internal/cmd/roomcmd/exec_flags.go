@@ -27,7 +27,7 @@ func execTimeoutFlag(to *time.Duration, byDefault time.Duration) cli.Flag {
 // resolveExecTimeout sets *limit, the timeout of the --exec command, unless --exec-timeout has set it. It falls back to
 // the --timeout flag, then to execTimeoutVariable, and then to byDefault.
 func resolveExecTimeout(a *cmdutil.App, limit *time.Duration, byDefault time.Duration) (err error) {
-	// For compatibility, the global --timeout flag sets this limit too. Its environment variables don't count, because
+	// The global --timeout flag sets this limit too. Its environment variables don't count, because
 	// they are meant for network calls, often those of another application.
 	if a.SettingSource("timeout") == "flag --timeout" {
 		*limit = cmp.Or(*limit, a.Timeout)

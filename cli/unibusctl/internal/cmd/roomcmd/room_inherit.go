@@ -3,6 +3,7 @@ package roomcmd
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/urfave/cli/v2"
 
@@ -36,7 +37,7 @@ func roomInheritCommand(a *cmdutil.App) *cli.Command {
 				}
 
 				if len(results) == 0 {
-					a.Printf("already_so: %s has no key of an encrypted room that you do not have", oldKey.Key().NKey())
+					return a.Printf("%s", cmdutil.FormatWhat(a, fmt.Sprintf("already_so: %s has no key of an encrypted room that you do not have", oldKey.Key().NKey())))
 				}
 				for _, r := range results {
 					if err := a.Printf("%s", cmdutil.DescribeInheritResult(r)); err != nil {

@@ -99,8 +99,9 @@ func printRekeyResult(a *cmdutil.App, result client.RekeyResult) error {
 		return a.Print(result, nil)
 	}
 	if result.Already {
-		a.Printf("already_so: room %s needs no other key; epoch %d, %s", result.Room, result.Epoch, wording.Pluralize(result.Members, "member"))
-		return nil
+		what := fmt.Sprintf("already_so: room %s needs no other key; epoch %d, %s",
+			result.Room, result.Epoch, wording.Pluralize(result.Members, "member"))
+		return a.Printf("%s", cmdutil.FormatWhat(a, what))
 	}
 
 	a.Printf("room %s has epoch %d, of %s", result.Room, result.Epoch, wording.Pluralize(result.Members, "member"))

@@ -84,8 +84,8 @@ func roomRequestsCommand(a *cmdutil.App) *cli.Command {
 
 				return term.PrintRows(&a.Console, map[string]any{"requests": requests}, requests,
 					table.Row{"room", "user", "role", "for", "asked", "why", "next"}, func(r bus.AccessRequestInfo) table.Row {
-						nextStep := bus.Command("unibusctl room admit %s %s", r.Room, r.Handle) // scripts rely on the former command name
-						if r.Through != "" {                                                    // approved automatically
+						nextStep := bus.Command("unibusctl room approve %s %s", r.Room, r.Handle)
+						if r.Through != "" { // approved automatically
 							nextStep = "is in until " + wording.FormatTime(&r.ExpiresAt) + ", as a member of " + string(r.Through)
 						}
 						return table.Row{

@@ -79,7 +79,7 @@ func printQueue(a *cmdutil.App, q client.QueueInfo) error {
 	fields.Add("Topics", strings.Join(q.Topics, ", "))
 	fields.Add("Waiting", waiting)
 	fields.Add("Active", fmt.Sprintf("%d of at most %d", q.InProgress, q.MaxAckPending))
-	if a.IsPretty() { // piped output must stay as in earlier releases
+	if a.IsPretty() { // scripts rely on the columns of piped output
 		fields.Add("Running", q.Running) // the active jobs that a worker currently has
 	}
 	fields.Add("Idle workers", q.IdleWorkers)

@@ -87,7 +87,6 @@ func (r *Restorable) drillInto(
 
 	// Drop the warnings that don't apply, because no user or site can connect to the temporary servers.
 	report.EnabledKeys = nil
-	report.CanDisableKeys = false
 	report.UncheckedSites = nil
 	return report, err
 }

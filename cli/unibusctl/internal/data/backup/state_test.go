@@ -64,7 +64,7 @@ func (c *oneUserCluster) Snapshot(context.Context) (*rescue.Snapshot, error) {
 	return snap, nil
 }
 
-func (c *oneUserCluster) Cut(ctx context.Context) (lease.Snapshot, error) {
+func (c *oneUserCluster) Records(ctx context.Context) (lease.Snapshot, error) {
 	snap, err := c.Snapshot(ctx)
 	return lease.Snapshot{State: snap.Users(), LastSeq: c.userRevision}, err
 }
@@ -185,16 +185,6 @@ func TestUploadStopsAHangingCommand(t *testing.T) {
 	}.Upload(t.Context(), "a.state", []byte("x"))
 	if err == nil || !strings.Contains(err.Error(), "stopped after 200ms") {
 		t.Error(err)
-	}
-}
-
-func TestFileCursorLeavesOtherFilesAlone(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "notes")
-	if err := os.WriteFile(path, []byte(`{"v":1,"room":"ops"}`), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := FileCursor(path).Load(t.Context()); bus.CodeOf(err) != bus.Invalid {
-		t.Errorf("another file is taken for a cursor: %v", err)
 	}
 }
 

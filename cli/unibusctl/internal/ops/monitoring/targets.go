@@ -66,8 +66,6 @@ func (t *Target) scrapeOnce(ctx context.Context, transport *http.Transport, secr
 	t.IsRefused = resp.StatusCode == http.StatusUnauthorized
 	switch {
 	case resp.StatusCode == http.StatusOK:
-	case t.IsRefused && resp.Header.Get("WWW-Authenticate") != scrape.Challenge: // only a release that serves metrics there sends this challenge
-		t.Error = "its release has no metrics on the API's port, so upgrade it"
 	case t.IsRefused:
 		t.Error = "it does not accept the secret: check that membership can read " + scrape.AccessFile + " beside its client CA"
 	case resp.StatusCode == http.StatusBadGateway:

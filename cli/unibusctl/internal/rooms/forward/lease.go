@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -146,9 +145,7 @@ func (l *Lease) acquire(ctx context.Context, firstCursor func(context.Context) (
 			if isActive, err := l.takeOverIfFree(ctx, &standby, record, firstCursor); isActive || err != nil {
 				return err
 			}
-		case code == bus.NotFound && l.isConfirmedNonMember(ctx): // the user isn't a member of the room, so retrying can't help
-			return err
-		case code == bus.Unavailable, code == bus.NotFound: // for a member, NotFound means that all nodes run an older release
+		case code == bus.Unavailable:
 			// The active worker can't have renewed its lease either. Backdate the takeover timer so that it runs out
 			// requestTimeout from now, which gives that worker time to renew after the outage.
 			standby.unchangedSince = time.Now().Add(requestTimeout - takeoverTimeout)
@@ -216,15 +213,6 @@ func (l *Lease) takeOverIfFree(
 		l.WarnAlways("forwarder %s cannot start yet: %v", l.Name, err)
 	}
 	return false, nil
-}
-
-// isConfirmedNonMember reports whether the cluster confirms that the user is not a member of the room. Admins and
-// auditors can open such a room, and would otherwise wait forever for its lease.
-func (l *Lease) isConfirmedNonMember(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	me, err := l.API.Me(ctx)
-	return err == nil && !slices.ContainsFunc(me.Rooms, func(g bus.RoomGrant) bool { return g.Room == l.Room })
 }
 
 // tryAcquire tries to make this process the forwarder's active worker, by writing its own ID into record, the lease

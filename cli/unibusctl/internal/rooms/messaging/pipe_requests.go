@@ -36,7 +36,6 @@ type pipeLine struct {
 func parsePipeLine(line string, out *client.OutgoingMessage) (in pipeLine, err error) {
 	// Decode into in. The last argument points out its embedded part, whose text and data fields are checked.
 	if err := decodeStrictly(line, &in, &in.outgoingLine); err != nil {
-		// A pipe prints this message to applications, so its wording must stay as released.
 		return in, bus.E(bus.Invalid, "a line of stdin is no message: %w", err).WithHint(exampleLine)
 	}
 

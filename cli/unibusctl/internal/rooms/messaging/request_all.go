@@ -61,12 +61,6 @@ func (s *Session) loadExpectedResponders(ctx context.Context, o RequestOptions) 
 	defer cancel()
 
 	machines, err := s.API.Responders(ctx, o.Room, o.Topic)
-	if bus.CodeOf(err) == bus.NotFound {
-		// NotFound means that the cluster is too old to have this API route. If the room didn't exist, the caller's
-		// withRoom would report that first.
-		return nil, bus.E(bus.Conflict, "--all needs a cluster of level 8 (storage format version): %w", err).
-			WithHint("upgrade the nodes, and then run: unibusctl cluster rollout finish")
-	}
 	if err != nil {
 		return nil, err
 	}

@@ -12,9 +12,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// A request reaches everybody who subscribes to its topic, and no header could keep other clients or earlier
-// releases from running it. So a request that goes to a few machines at a time uses a separate topic for each
-// machine, and the servers enforce who may read it.
+// A request reaches everybody who subscribes to its topic, and no header could keep other clients from
+// running it. So a request that goes to a few machines at a time uses a separate topic for each machine,
+// and the servers enforce who may read it.
 
 // maxBatch limits the requests that are open at once.
 const maxBatch = 500

@@ -48,7 +48,7 @@ func (s *scheduler) buttonPayload(shown []alertGroup, now time.Time) (payload st
 		}
 	}
 
-	// Prefer a range of sequence numbers, FIRST-LAST, which pagers of earlier releases understand. The range must
+	// Prefer a range of sequence numbers, FIRST-LAST, because it is shorter than a list of IDs. The range must
 	// contain no other alert. It must also have no gap that a late message could fill, since messages from different
 	// senders can arrive out of order. There is no gap below s.next.
 	inRange := filter(s.open, func(t *trackedAlert) bool { return first <= t.Seq && t.Seq <= last })

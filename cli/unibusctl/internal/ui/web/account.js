@@ -148,7 +148,7 @@ function showStreams(account, list) {
   });
 }
 
-/** Lists what is known without the figures: for a limited grant, and on a node of an earlier release. @param {Page} account @param {Update<Figures>} update */
+/** Lists what is known without the figures: for a limited grant, and if the node doesn't know the account yet. @param {Page} account @param {Update<Figures>} update */
 function showStreamNames(account, { data, fault }) {
   /** @type {ListedStream[]} */
   const rows = account.streams?.length ? account.streams : (data?.readable ?? []).map(name => ({ name, memory: false }));

@@ -88,7 +88,7 @@ function draw({ data: page, fault }) {
 
 /** @param {Page} page */
 function whyNoFigures({ coverage }) {
-  if (!coverage) return el("p", { class: "soft" }, "Only admins, auditors and users with full access can see its statistics and consumers. The nodes must also run this release.");
+  if (!coverage) return el("p", { class: "soft" }, "Only admins, auditors and users with full access can see its statistics and consumers.");
   return [el("p", {}, "It was deleted, or is too new to have statistics. ", el("a", { href: `#/happened/24///${shown.account}/delete` }, "The audit log"), " says who has deleted a stream."), gaps(coverage)];
 }
 

@@ -54,7 +54,7 @@ export function replicas(stream) {
   return [names.map(node => [node === stream.leader ? el("b", {}, node, el("span", { class: "sr" }, " (leader)")) : node, " "]), replicaPlate(stream)];
 }
 
-/** A node of an earlier release sends only the worst. @param {Stream} stream */
+/** Returns all faults of a stream, or its condition if it has none. @param {Stream} stream */
 const conditionsOf = stream => stream.faults ?? [stream.condition];
 
 /**
