@@ -14,17 +14,13 @@ func (c *Client) RequestAccess(ctx context.Context, r bus.AccessRequest) (bus.Ch
 	in := nonZeroParams("seconds", r.Seconds, "why", r.Why)
 	in["room"] = r.Room
 	in["role"] = r.Role
-	return requestJSON[bus.Change](ctx, c,
-		request{method: http.MethodPost, apiPath: pathOf("/v1/requests"), idempotent: true, retryOn404: true}, in)
+	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, pathOf("/v1/requests"), in)
 }
 
 // AccessRequests returns the access requests for a room, or for all of the caller's rooms if id is empty. Requests with
 // Through set were approved automatically.
 func (c *Client) AccessRequests(ctx context.Context, id bus.RoomID) ([]bus.AccessRequestInfo, error) {
-	out, err := requestJSON[struct{ Requests []bus.AccessRequestInfo }](ctx, c, request{
-		method:  http.MethodGet,
-		apiPath: pathOf("/v1/requests").withQuery("room", id), idempotent: true, retryOn404: true,
-	}, nil)
+	out, err := getJSON[struct{ Requests []bus.AccessRequestInfo }](ctx, c, pathOf("/v1/requests").withQuery("room", id))
 	return out.Requests, err
 }
 
@@ -54,6 +50,5 @@ func (c *Client) RequestedGrant(ctx context.Context, id bus.RoomID, user string)
 func (c *Client) DenyAccessRequest(ctx context.Context, id bus.RoomID, user string) (bus.Change, error) {
 	room := roomPath(id)
 	path := apiPath{room.path + "/requests/" + user, memberPath(id, user).err}
-	return requestJSON[bus.Change](ctx, c,
-		request{method: http.MethodDelete, apiPath: path, idempotent: true, retryOn404: true}, nil)
+	return sendIdempotent[bus.Change](ctx, c, http.MethodDelete, path, nil)
 }

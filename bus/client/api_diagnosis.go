@@ -8,7 +8,7 @@ import (
 
 // DiagnoseUser helps explain why a user can't connect. It returns their account grants, login tokens and connections,
 // and the reasons for recent rejected logins and disconnects. Admins and auditors can query any user, and others only
-// themselves. Nodes that are too old to support it return bus.NotFound.
+// themselves.
 func (c *Client) DiagnoseUser(ctx context.Context, user string) (bus.UserDiagnosis, error) {
 	return getJSON[bus.UserDiagnosis](ctx, c, userPath(user).join("/diagnosis"))
 }

@@ -113,25 +113,20 @@ func (c *Client) RotateUser(ctx context.Context, user string, to bus.UserKey) (b
 }
 
 // ReplaceKey moves a user to a new key, like RotateUser, and also carries over their access to encrypted rooms.
-// admissions is the result of Keys.Successor. If the service is too old to accept admissions, ReplaceKey falls back to
-// RotateUser, and an owner of each room must then admit the new key.
+// admissions is the result of Keys.Successor.
 func (c *Client) ReplaceKey(
 	ctx context.Context, user string, to bus.UserKey, admissions map[bus.RoomID][]byte,
 ) (bus.Change, error) {
-	list := []map[string]any{}
+	if len(admissions) == 0 {
+		return c.RotateUser(ctx, user, to)
+	}
+
+	var list []map[string]any
 	for _, id := range slices.Sorted(maps.Keys(admissions)) {
 		list = append(list, map[string]any{"room": id, "admission": admissions[id]})
 	}
-
-	if len(list) > 0 {
-		change, err := sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/rotate"),
-			map[string]any{"sign_pub": to, "admissions": list})
-		if bus.CodeOf(err) != bus.Invalid { // Invalid means that the service is too old
-			return change, err
-		}
-	}
-
-	return c.RotateUser(ctx, user, to)
+	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/rotate"),
+		map[string]any{"sign_pub": to, "admissions": list})
 }
 
 // Access returns a user's NATS permissions and the reasons for them.
@@ -141,19 +136,14 @@ func (c *Client) Access(ctx context.Context, user string) (bus.AccessInfo, error
 }
 
 // UserAccess returns a user's current access. Pass it to bus.ConsequencesOf to preview the effects of a change. For
-// admins and auditors, the result also lists the credentials that the user has created or seen. Nodes from releases
-// with storage format version 9 or earlier return bus.NotFound.
+// admins and auditors, the result also lists the credentials that the user has created or seen.
 func (c *Client) UserAccess(ctx context.Context, user string) (bus.UserAccess, error) {
 	out, err := getJSON[struct{ Access bus.UserAccess }](ctx, c, userPath(user).join("/credentials"))
 	return out.Access, err
 }
 
 // FormerNames returns the previous usernames of renamed users. These names remain reserved. Only admins may call it.
-// Nodes that are too old to support it return an empty list.
 func (c *Client) FormerNames(ctx context.Context) ([]bus.FormerName, error) {
 	out, err := getJSON[struct{ Names []bus.FormerName }](ctx, c, pathOf("/v1/names"))
-	if bus.CodeOf(err) == bus.NotFound {
-		return nil, nil
-	}
 	return out.Names, err
 }

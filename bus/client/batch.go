@@ -24,8 +24,8 @@ const (
 )
 
 // EnableBatching makes the Client combine concurrent calls into one HTTP request, which costs the cluster much less.
-// Each call returns when its whole batch is complete. It is meant for admins who make many changes at once. If a node
-// is too old for batches, the calls are sent one at a time.
+// Each call returns when its whole batch is complete. It is meant for admins who make many changes at once. Other users'
+// calls are sent one at a time.
 func (c *Client) EnableBatching() {
 	c.batcher.CompareAndSwap(nil, &batcher{
 		cluster: c.cluster, unbatchedLock: make(chan struct{}, 1),
@@ -163,7 +163,7 @@ func (b *batch) sendWhenReady(ctx context.Context) {
 	b.responses, b.err = b.send(ctx)
 }
 
-// send sends the batch and returns one response per request. It returns nil and no error if the node doesn't accept
+// send sends the batch and returns one response per request. It returns nil and no error if the user may not send
 // batches, in which case batching is disabled for a while and the requests must be sent separately.
 func (b *batch) send(ctx context.Context) ([]*response, error) {
 	apiCluster := b.batcher.cluster
@@ -187,7 +187,7 @@ func (b *batch) send(ctx context.Context) ([]*response, error) {
 	}
 
 	switch {
-	case resp.status == http.StatusNotFound, resp.status == http.StatusForbidden: // an older node, or the user isn't an admin
+	case resp.status == http.StatusForbidden: // the user isn't an admin
 		b.batcher.mu.Lock()
 		b.batcher.disabledUntil = apiCluster.now().Add(batchRetryInterval)
 		b.batcher.mu.Unlock()

@@ -61,12 +61,12 @@ func TestBatchingCombinesRequests(t *testing.T) {
 	}
 }
 
-// A node of an older release gets the calls one after the other.
-func TestBatchingFallsBackOnOldNode(t *testing.T) {
+// The calls of a user who may not send batches are sent one after the other.
+func TestBatchingFallsBackWhenForbidden(t *testing.T) {
 	var now, most atomic.Int64
 	f := newFakeNode(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/v1/batch" {
-			writeProblem(w, http.StatusNotFound, bus.NotFound, "there is no such route", "")
+			writeProblem(w, http.StatusForbidden, bus.Forbidden, "only admins may send batches", "")
 			return
 		}
 		for n := now.Add(1); n > most.Load(); {

@@ -498,18 +498,13 @@ func TestWorkingNodeIsPreferred(t *testing.T) {
 	}
 }
 
-// A node of an older build lacks the forwarder routes. The client tries the other nodes, and returns
-// NotFound only if none has them.
-func TestForwarderRoutesSkipOldNodes(t *testing.T) {
+func TestForwarderRoutes(t *testing.T) {
 	t.Parallel()
-	old := newFakeNode(t, func(w http.ResponseWriter, _ *http.Request) {
-		writeProblem(w, http.StatusNotFound, bus.NotFound, "there is no such route", "GET /openapi.json lists them")
-	})
-	now := newFakeNode(t, func(w http.ResponseWriter, _ *http.Request) {
+	node := newFakeNode(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		_, _ = io.WriteString(w, `{"forward":{"next":7,"revision":3},"now":"2027-01-01T00:00:00Z","forwards":[{"next":7}]}`)
 	})
-	c := newClient(t, old.URL, now.URL)
+	c := newClient(t, node.URL)
 	f, at, err := c.Forwarder(t.Context(), "alerts", "call")
 	if err != nil || f.Revision != 3 || at.Year() != 2027 {
 		t.Errorf("%+v at %s, %v", f, at, err)
@@ -519,9 +514,6 @@ func TestForwarderRoutesSkipOldNodes(t *testing.T) {
 	}
 	if all, err := c.Forwarders(t.Context(), ""); err != nil || len(all) != 1 {
 		t.Errorf("%+v, %v", all, err)
-	}
-	if _, _, err := newClient(t, old.URL).Forwarder(t.Context(), "alerts", "call"); bus.CodeOf(err) != bus.NotFound {
-		t.Errorf("only old nodes: %v", err)
 	}
 }
 

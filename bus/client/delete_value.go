@@ -66,7 +66,7 @@ func (c *Client) listValues(ctx context.Context, id bus.RoomID, topic string) (s
 
 		pageStart := query.After
 		for _, m := range page.Messages {
-			if m.Topic == topic && m.Seq <= newest.Seq { // older nodes ignore the topic filter
+			if m.Topic == topic && m.Seq <= newest.Seq {
 				sequences = append(sequences, m.Seq)
 			}
 			query.After = m.Seq

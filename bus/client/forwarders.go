@@ -33,18 +33,15 @@ func (c *Client) forwarderRequest(
 	ctx context.Context, method string, id bus.RoomID, name bus.HookName, body any,
 ) (bus.ForwardInfo, time.Time, error) {
 	path := roomPath(id).join("/forwards/").joinName(name)
-	out, err := requestJSON[struct {
+	out, err := sendIdempotent[struct {
 		Forward bus.ForwardInfo
 		Now     time.Time
-	}](ctx, c, request{method: method, apiPath: path, idempotent: true, retryOn404: true}, body)
+	}](ctx, c, method, path, body)
 	return out.Forward, out.Now, err
 }
 
 // Forwarders lists the forwarders of a room, or of all rooms of the caller if id is empty.
 func (c *Client) Forwarders(ctx context.Context, id bus.RoomID) ([]bus.ForwardInfo, error) {
-	out, err := requestJSON[struct{ Forwards []bus.ForwardInfo }](ctx, c, request{
-		method:  http.MethodGet,
-		apiPath: pathOf("/v1/forwards").withQuery("room", id), idempotent: true, retryOn404: true,
-	}, nil)
+	out, err := getJSON[struct{ Forwards []bus.ForwardInfo }](ctx, c, pathOf("/v1/forwards").withQuery("room", id))
 	return out.Forwards, err
 }

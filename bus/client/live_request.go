@@ -153,14 +153,6 @@ func errEncryptedRequests(room bus.RoomID) error {
 	return bus.E(bus.Invalid, "room %s is encrypted, and live requests are not: use another room, or Room.Request of the Go SDK", room)
 }
 
-// hintFinishUpgrade suggests cluster status first, because a client cannot tell an unfinished upgrade from one that has not begun.
-const hintFinishUpgrade = "unibusctl cluster status; an admin finishes an upgrade with: unibusctl cluster rollout finish"
-
-func errNoLiveRequests() error {
-	return bus.E(bus.Conflict, "the servers do not allow live requests yet: they begin when the upgrade to level 8 is complete").
-		WithHint(hintFinishUpgrade)
-}
-
 // sendUntilDelivered sends the request and returns the first response. It resends only if the request certainly reached
 // no responder, for example while the node service that forwards requests is restarting.
 func (r *liveRequest) sendUntilDelivered(ctx context.Context) (Message, error) {
@@ -173,7 +165,7 @@ func (r *liveRequest) sendUntilDelivered(ctx context.Context) (Message, error) {
 
 		// A denial may be temporary, if the user has only just been allowed to write.
 		if errors.Is(err, errDenied) {
-			if err := c.permanentDenialError(ctx, r.room.id, started); err != nil {
+			if err := c.checkWriteDenied(r.room.id, started, true /* denied */); err != nil {
 				return Message{}, err
 			}
 			canRetry = true
@@ -274,21 +266,4 @@ func (c *Conn) publishLive(ctx context.Context, m *nats.Msg) (denied <-chan stru
 		return nil, bus.E(bus.Invalid, "the name of a header has a character that NATS does not allow")
 	}
 	return denied, err
-}
-
-// permanentDenialError finds out why the server denied a live request in room, or a subscription to such requests. started is
-// when the caller first tried. It returns an error if the cluster does not support live requests or the user may not
-// write in the room, and nil if a retry may succeed.
-func (c *Conn) permanentDenialError(ctx context.Context, room bus.RoomID, started time.Time) error {
-	// Only a cluster that supports live requests lets a connection subscribe to the probe subject.
-	isUnsupported, err := c.isSubscriptionDenied(ctx, serviceProbeSubject)
-	switch {
-	case err != nil:
-		return err
-	case isUnsupported:
-		return errNoLiveRequests()
-	}
-
-	// A denial is final only if the user really lacks permission to write.
-	return c.checkWriteDenied(room, started, true /* denied */)
 }

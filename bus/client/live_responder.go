@@ -16,9 +16,6 @@ import (
 )
 
 const (
-	// serviceProbeSubject is used to detect whether the cluster supports queues and live requests. A connection may
-	// subscribe to it only if it has the permissions that storage format version 8 introduced.
-	serviceProbeSubject = "$SRV._probe"
 	// maxQueueNameLength is the maximum length of a queue group name. It leaves room for a name that begins with an
 	// nkey.
 	maxQueueNameLength = 128
@@ -109,9 +106,9 @@ func (r *Room) awaitResponderPermission(ctx context.Context, topic string) error
 			return err
 		}
 
-		// The subscription was denied. Give up if the cluster has no live requests, or if the user really isn't a
-		// writer. A new permission is given a grace period, counted from started.
-		if err := r.conn.permanentDenialError(ctx, r.id, started); err != nil {
+		// The subscription was denied. Give up if the user really isn't a writer. A new permission is given a grace
+		// period, counted from started.
+		if err := r.conn.checkWriteDenied(r.id, started, true /* denied */); err != nil {
 			return err
 		}
 		if !sleep(ctx, retry.next()) {

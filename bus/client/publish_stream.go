@@ -56,8 +56,7 @@ const (
 var errStreamLost = errors.New("the publish stream to the node is closed or silent")
 
 // errStreamUnsupported means that a publish stream to the wanted node cannot be opened at an API address. Possible
-// causes: the address leads to a different node, the node is too old, a proxy terminates TLS, or the user may not write
-// in any room.
+// causes: the address leads to a different node, a proxy terminates TLS, or the user may not write in any room.
 var errStreamUnsupported = errors.New("cannot open a publish stream at this address")
 
 // streamPool holds a Conn's publish streams: direct connections to nodes that bypass NATS (see package line). They are

@@ -42,7 +42,7 @@ func TestPublishStreamFallsBackToSubjects(t *testing.T) {
 		"it talks nonsense": {answer: func(conn net.Conn, _ *lines.Outbox, _ int64, _ lines.Message, _ func(string) uint64) {
 			_, _ = conn.Write(make([]byte, 100))
 		}},
-		"an older node":   {status: http.StatusNotFound},
+		"another server":  {status: http.StatusNotFound},
 		"a load balancer": {status: http.StatusConflict},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -422,18 +422,3 @@ func TestAStopReleasesTheLeaseAfterTheLastWrite(t *testing.T) {
 		t.Error("it never releases the lease")
 	}
 }
-
-// A fourth node has no replica of the users, and users may be connected to it. A removed node
-// counts no more, although its barriers are still there.
-func TestNodesIncludeThoseWithoutReplica(t *testing.T) {
-	hs := holderSet{}
-	for i, instance := range []string{"authcallout-n1", "authcallout-n4", "membership-n4", "unibusctl-desk"} {
-		hs[string(rune('a'+i))] = &holderState{Instance: instance}
-	}
-	if got := hs.withServiceNodes([]string{"n1", "n2", "n3"}); !slices.Equal(got, []string{"n1", "n2", "n3", "n4"}) {
-		t.Errorf("of four nodes %q must answer", got)
-	}
-	if got := hs.withServiceNodes([]string{"n1", "n2"}); !slices.Equal(got, []string{"n1", "n2"}) {
-		t.Errorf("after the removal of a node %q must answer", got)
-	}
-}

@@ -14,8 +14,7 @@ import (
 )
 
 // AppAccountsKey is the key of a server's metadata that lists its application accounts. A server reports an account's
-// limits only to the clients of that account, so its configuration repeats them here. A configuration from before
-// storage format level 9 lacks the key.
+// limits only to the clients of that account, so its configuration repeats them here.
 const AppAccountsKey = "unibus_accounts"
 
 // AppAccounts are the application accounts of one server's configuration.
@@ -76,7 +75,7 @@ func (all AppAccounts) String() string {
 }
 
 // AppAccountsIn returns the accounts that a server's metadata lists, and skips unreadable entries. It returns nil only
-// if the configuration is from before storage format level 9.
+// if the metadata lacks [AppAccountsKey].
 func AppAccountsIn(metadata map[string]string) AppAccounts {
 	list, ok := metadata[AppAccountsKey]
 	if !ok {
@@ -99,7 +98,7 @@ func AppAccountsIn(metadata map[string]string) AppAccounts {
 
 // RequestAppAccounts asks the servers of the named nodes for their application accounts. nc must be in the
 // control-plane account, CTRL. The result omits a node that hasn't answered within 2 s, and has nil for a node whose
-// configuration is from before storage format level 9.
+// metadata lacks [AppAccountsKey].
 func RequestAppAccounts(ctx context.Context, nc *nats.Conn, nodes []string) (map[string]AppAccounts, error) {
 	servers, err := requestMetadata(ctx, nc, membersSubject, nodes)
 	return accountsOf(servers), err

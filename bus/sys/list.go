@@ -20,7 +20,7 @@ const (
 	// publish there.
 	SuspendedAccount = "WAIT"
 	// AppEventsSubject has the connect and disconnect events of the application accounts, as sys.app.<name>.<event> in
-	// account CTRL. Only the configurations from storage format level 9 on let the services subscribe to it.
+	// account CTRL.
 	AppEventsSubject = "sys.app.*.*"
 )
 

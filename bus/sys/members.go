@@ -3,7 +3,6 @@ package sys
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -11,16 +10,11 @@ import (
 
 const (
 	// membersSubject is the subject on which account CTRL asks all servers for the cluster's members. accounts.conf maps it to
-	// $SYS.REQ.SERVER.PING.STATSZ. The services of every release may publish to it, so with an older accounts.conf the request
-	// fails at once instead of timing out.
+	// $SYS.REQ.SERVER.PING.STATSZ.
 	membersSubject = "unibus.ask.servers.statsz"
 	// membersTimeout is the longest wait for the answer of the cluster's leader.
 	membersTimeout = time.Second
 )
-
-// ErrNoMembers is returned by RequestMembers if the servers use the accounts.conf of an older release, which does not support
-// the request.
-var ErrNoMembers = errors.New("accounts.conf does not let the services ask for the members of the cluster")
 
 // Members are the servers of a cluster, including dead ones. A server is a member from its first
 // start until an operator removes it (RemovePeer).
@@ -51,8 +45,6 @@ func RequestMembers(ctx context.Context, nc *nats.Conn, expectedSize int) (Membe
 	for {
 		m, err := sub.NextMsgWithContext(ctx)
 		switch {
-		case errors.Is(err, nats.ErrNoResponders):
-			return Members{}, ErrNoMembers
 		case err != nil && largest.Size > 0: // no leader answered, as during an election, so return only the size
 			return largest, nil
 		case err != nil:
