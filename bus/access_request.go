@@ -12,7 +12,7 @@ const (
 )
 
 // AccessRequest is a user's request for temporary access to a room. The room need not exist. Requests are stored in the
-// user's record from storage level 7 on. A request also serves as the user's consent to be added to the room: see
+// user's record. A request also serves as the user's consent to be added to the room: see
 // access.GrantForRequest.
 type AccessRequest struct {
 	Room    RoomID    `json:"room"`

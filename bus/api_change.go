@@ -40,8 +40,7 @@ type Change struct {
 	// Workload is the workload login that the request has set.
 	Workload *WorkloadInfo `json:"workload_login,omitempty" doc:"The workload login (a rule that lets pods or CI jobs log in with their platform's token) that was created or changed."`
 
-	// Consequences is set after a change to a user, their key or a grant, and after a login token is revoked. Nodes at
-	// storage level 9 or earlier do not set it.
+	// Consequences is set after a change to a user, their key or a grant, and after a login token is revoked.
 	Consequences *Consequences `json:"consequences,omitempty" doc:"The side effects of the change on the user's permissions and credentials, such as tokens that stop working."`
 
 	// UnerasedOn lists the nodes that may keep a deleted message on disk until they are wiped and resynced.
@@ -56,8 +55,7 @@ type Change struct {
 // bus or a role in a room. A nil *AccessLossImpact means that nothing is affected.
 type AccessLossImpact = Remains
 
-// Remains is the older name of [AccessLossImpact]. New code should use AccessLossImpact. The type is defined under this
-// name because the released API of other packages refers to it.
+// Remains is the name of [AccessLossImpact] in the OpenAPI document, whose schemas are named after the Go types.
 type Remains struct {
 	Invites     []InviteInfo     `json:"invites,omitempty" doc:"Unused invites that the user created for registering new users. They no longer work, because their creator has lost access."`
 	Invitations []OpenInvitation `json:"invitations,omitempty" doc:"Pending room invitations that the user sent. They can no longer be accepted, because their sender has lost access."`

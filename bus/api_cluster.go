@@ -121,7 +121,7 @@ type ClusterNode struct {
 	Notice    *NodeFault `json:"notice,omitempty" doc:"A warning from the node's /healthz response, about a problem that doesn't stop it from serving requests."`
 	RoutePort int        `json:"route_port,omitempty" doc:"The port on which the node's nats-server accepts connections from the other servers."`
 
-	// Notices lists the problems that the node's services report in its /healthz, including Notice. Older nodes omit it.
+	// Notices lists the problems that the node's services report in its /healthz, including Notice.
 	Notices []NodeFault `json:"notices,omitempty" doc:"All the problems that the node's services report in /healthz. Older releases omit this field."`
 
 	// Copying is set while the node copies replicas from the others. Warnings then has one with the code FaultCopying.

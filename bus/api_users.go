@@ -104,8 +104,7 @@ type FormerName struct {
 // impersonate the member.
 type KeyRotation = KeyGiven
 
-// KeyGiven is the older name of [KeyRotation]. New code should use KeyRotation. The type is defined under this name
-// because the released API of other packages refers to it.
+// KeyGiven is the name of [KeyRotation] in the OpenAPI document, whose schemas are named after the Go types.
 type KeyGiven struct {
 	By     string    `json:"by" doc:"The public nkey of the admin who replaced the key, or 'direct' if an operator bypassed this API with the cluster's emergency key."`
 	Handle Handle    `json:"by_handle,omitempty" doc:"The username of the admin who replaced the key."`
@@ -115,7 +114,7 @@ type KeyGiven struct {
 // RotatedByName returns a display name for whoever rotated the key.
 func (g KeyGiven) RotatedByName() string {
 	if g.By == SSOActor {
-		return "a sign-in with their company account"
+		return "a single sign-on login"
 	}
 	return cmp.Or(string(g.Handle), g.By)
 }

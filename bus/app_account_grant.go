@@ -67,23 +67,23 @@ type AccountGrant struct {
 	GrantedAt time.Time  `json:"granted_at"`
 	GrantedBy string     `json:"granted_by"` // nkey of the admin, "direct", SSOActor or InviteActor
 
-	// MaxConnections is stored from storage level 10 on. The grant of a group has none.
+	// MaxConnections limits the user's connections to the account. The grant of a group has no limit.
 	MaxConnections ConnectionLimit `json:"max_connections,omitempty"`
 
 	// EndedAt is when the grant was revoked, or when its expiry was recorded. An ended grant stays in the record, so
 	// that a later grant starts from its limits. If RevokedBy is set, neither a group nor an invite can grant the
-	// account again. From storage level 10 on, a temporary grant that replaces a revoked grant keeps its RevokedBy, so
+	// account again. A temporary grant that replaces a revoked grant keeps its RevokedBy, so
 	// the revocation applies again at the expiry.
 	EndedAt   *time.Time `json:"ended_at,omitempty"`
 	RevokedBy string     `json:"revoked_by,omitempty"`
 
 	// LimitsGroup marks a user's own grant that gives nothing by itself: the user has what both this grant and
 	// their groups allow. The grant stays while no group gives the account, so nobody sheds their limits by
-	// leaving a group. It is stored from level 10 on.
+	// leaving a group.
 	LimitsGroup bool `json:"limits_group,omitempty"`
 
 	// Afterwards is the user's own grant that takes the place of this one at ExpiresAt. If this grant is a temporary exception
-	// to one that has ended, Afterwards is that grant, with EndedAt set. It is stored from level 10 on.
+	// to one that has ended, Afterwards is that grant, with EndedAt set.
 	Afterwards *AccountGrant `json:"afterwards,omitempty"`
 }
 
@@ -266,7 +266,7 @@ func (u User) validateLogins() error {
 //   - One that sets only limits or deny rules on a grant that has ended.
 //   - One that changes a temporary exception, and extends permissions that it does not mention.
 //
-// From storage level 10 on, a request for a user who has the account through a single sign-on group only limits what
+// A request for a user who has the account through a single sign-on group only limits what
 // the group grants, so the user still loses the account when they leave the group. They get an independent grant only
 // if the request grants more than the group does, or sets an expiry without Temporary. An expiry never lifts a
 // revocation or a limit.
@@ -281,12 +281,12 @@ type GrantChange struct {
 	// replace the present ones if Rights has any.
 	Amend bool
 
-	// MaxConnections replaces the grant's limit, and 0 removes it. A limit needs storage level 10.
+	// MaxConnections replaces the grant's limit, and 0 removes it.
 	MaxConnections *ConnectionLimit
 
 	// Temporary makes the named rights and limit an exception until ExpiresAt. If they exceed the user's present
 	// grant, that grant applies again afterwards; without Temporary it is replaced. Temporary has no effect without
-	// ExpiresAt, or below storage level 10.
+	// ExpiresAt.
 	Temporary bool
 
 	// FollowGroups resets a single sign-on user to whatever their groups grant, now and later, which may be nothing. It

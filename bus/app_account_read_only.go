@@ -22,7 +22,7 @@ const (
 )
 
 // ReadOnlyRights returns the permissions of a read-only user, who can inspect streams and get stored messages, but can't publish
-// or create consumers. Clients must use the user's private inbox. The cluster must have storage level 12.
+// or create consumers. Clients must use the user's private inbox.
 //
 // These permissions protect against mistakes. A malicious client can still write to a stream by choosing a reply subject.
 //
@@ -86,7 +86,7 @@ func (r AccountRights) IsReadOnly() bool {
 	return isReadOnly
 }
 
-// HasReadStreamPreset reports whether r contains a read-stream preset, which needs storage level 12.
+// HasReadStreamPreset reports whether r contains a read-stream preset.
 func (r AccountRights) HasReadStreamPreset() bool {
 	return slices.ContainsFunc(r.Presets, func(p Preset) bool { return strings.HasPrefix(string(p), readStreamKind+":") })
 }

@@ -88,7 +88,7 @@ func (p SubjectPatterns) includes(other SubjectPatterns) bool {
 // AccountRights holds a user's permissions in an application account. Patterns protect against mistakes, but do not
 // isolate the users of one account: anyone who may use JetStream can make it read and write on their behalf.
 //
-// Presets, Responses and Inbox need the mode [AccountPatterns] and storage level 10. Each counts as an allow list:
+// Presets, Responses and Inbox need the mode [AccountPatterns]. Each counts as an allow list:
 // presets for both directions, responses for publishing, and an inbox for subscribing.
 type AccountRights struct {
 	Mode      AccountMode     `json:"mode" doc:"The kind of access to the account: unrestricted, subscribing only, or patterns (limited by the publish, subscribe and presets fields)."`
@@ -103,7 +103,7 @@ type AccountRights struct {
 	Inbox string `json:"private_inbox,omitempty" doc:"Restricts the user to a private inbox prefix, _INBOX.{handle}, where {handle} is their username. They can't subscribe to other inboxes."`
 }
 
-// IsExtended reports whether r has presets, responses, a private inbox, a queue group or {handle}, all of which need storage level 10.
+// IsExtended reports whether r has presets, responses, a private inbox, a queue group or {handle}.
 func (r AccountRights) IsExtended() bool {
 	isExtended := func(pattern string) bool { return hasQueue(pattern) || hasPlaceholder(pattern) }
 	return r.limitsPublishing() || r.limitsSubscribing() || slices.ContainsFunc(r.patterns(), isExtended)

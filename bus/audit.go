@@ -102,8 +102,7 @@ type AuditReport struct {
 // creation, or at least those of the last PromisedSeconds.
 type AuditRetention = AuditKept
 
-// AuditKept is the older name of [AuditRetention]. New code should use AuditRetention. The type is defined under this name
-// because the released API of other packages refers to it.
+// AuditKept is the name of [AuditRetention] in the OpenAPI document, whose schemas are named after the Go types.
 type AuditKept struct {
 	Stream          string     `json:"stream"`
 	Oldest          *time.Time `json:"oldest" doc:"The time of the oldest stored entry, or null if the stream is empty."`

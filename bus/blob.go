@@ -86,8 +86,8 @@ func SuggestBlobName(rejected string) string {
 	return suggestion
 }
 
-// IsLegacyName reports whether services older than storage level 7 accept the file name: see stream.Level. They can read a
-// room's file directory only if its names consist of ASCII letters, digits, some punctuation and inner spaces.
+// IsLegacyName reports whether the name has at most 128 bytes, and consists of ASCII letters, digits, some punctuation
+// and inner spaces. unibus doesn't require this of a file name.
 func (n BlobName) IsLegacyName() bool {
 	return n != "" && len(n) <= 128 && isAlphanumericOr(string(n), "_+=@,~-. ") &&
 		!strings.ContainsRune("+=@,~-. ", rune(n[0])) && !strings.ContainsRune(". ", rune(n[len(n)-1]))

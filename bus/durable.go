@@ -165,17 +165,17 @@ type Retention struct {
 	MaxMessages   int64 `json:"max_messages" doc:"The most messages that the room keeps, regardless of their age. 0 means no limit."`
 
 	// ArchivedSeconds is how long messages and files are kept after the room is archived. 0 keeps them until somebody
-	// purges them. It requires storage level 7.
+	// purges them.
 	ArchivedSeconds int64 `json:"archived_seconds,omitempty" doc:"How long messages and files are kept after the room is archived. 0 keeps them until someone deletes them."`
 
 	// State makes the room a state room, which keeps only the newest message for each sender and topic. Such a room
 	// deletes no other messages, and rejects writes when it is full. State is set when the room is created, and never
-	// changes. It requires storage level 8.
+	// changes.
 	State bool `json:"state,omitempty" doc:"If true, the room keeps only the newest message for each sender and topic, and rejects writes when it is full. This can only be set when the room is created."`
 
 	// Jobs makes the room a job room, which never drops an unfinished job. It removes a job when every queue that takes
 	// it has finished it, and rejects new messages when it is full. A durable room can become a job room, and cannot
-	// change back. It requires storage level 9.
+	// change back.
 	Jobs bool `json:"jobs,omitempty" doc:"If true, the room keeps each message until all its work queues have processed it. When full, it rejects new messages instead of deleting old ones. This can't be turned off again."`
 }
 

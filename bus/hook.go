@@ -53,15 +53,14 @@ type Hook struct {
 	Secrets  []HookSecret `json:"secrets"`            // newest first
 
 	// Signed lets applications also authenticate a message by signing it, as GitHub and Gitea do. The URL then needs no
-	// secret, but the record contains the verification key. It requires storage level 7.
+	// secret, but the record contains the verification key.
 	Signed bool `json:"signed,omitempty"`
 
-	// Reads makes the hook a read token: its secret can read the room, and cannot post. Such a hook has no topic, so
-	// builds that do not know this field reject the record instead of allowing writes. It requires storage level 7.
+	// Reads makes the hook a read token: its secret can read the room, and cannot post. Such a hook has no topic.
 	Reads bool `json:"reads,omitempty"`
 
 	// ExpectSeconds is the longest expected gap between two messages from the hook. After a longer silence, the nodes
-	// publish an alert in the hook's room. 0 disables the alert. It requires storage level 8.
+	// publish an alert in the hook's room. 0 disables the alert.
 	ExpectSeconds int64 `json:"expect_seconds,omitempty"`
 }
 

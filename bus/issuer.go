@@ -29,7 +29,7 @@ const (
 const IssuerVersion = 1
 
 // Issuer is the record of a platform, such as Kubernetes or a CI service, that signs tokens for its pods or jobs. It
-// gives no access by itself: see WorkloadLogin. It requires storage level 10.
+// gives no access by itself: see WorkloadLogin.
 type Issuer struct {
 	V    int        `json:"v"`
 	Name IssuerName `json:"name" doc:"The name that an admin gave this token issuer (a trusted platform, such as Kubernetes)."`

@@ -253,8 +253,7 @@ type NewInvite struct {
 
 	Reusable *InviteReuse // nil for an invite that works once
 
-	// Accounts are granted to each user who joins. Unless the invite is reusable, they need storage level 12. DefaultAccount is
-	// empty or one of them: see User.DefaultAccount.
+	// Accounts are granted to each user who joins. DefaultAccount is empty or one of them: see User.DefaultAccount.
 	Accounts       []AccountAccess
 	DefaultAccount AppAccount
 }
@@ -379,7 +378,6 @@ type ConnectionQuery struct {
 
 	Account AppAccount // select only connections to this application account
 	// Subject selects only connections with a subscription that matches it. It may contain wildcards, and requires Account.
-	// Services of earlier releases reject it with an Invalid error.
 	Subject string
 }
 
@@ -398,15 +396,13 @@ type AuditQuery struct {
 	After  string    // cursor: the next value of the previous page
 	Limit  int       // largest number of entries in the page, at most 500; 0 means 100
 
-	// Newest selects the newest entries, and pages go backwards. Each page still has its oldest entry first. Services of
-	// earlier releases reject it with an Invalid error.
+	// Newest selects the newest entries, and pages go backwards. Each page still has its oldest entry first.
 	Newest bool
 
 	// Access queries the audit log's second stream, which has a longer retention and contains only the access changes that
 	// took effect.
 	Access bool
 
-	// Account selects the entries about an application account: see AuditEntry.IsAboutAccount. Services of earlier releases
-	// reject it with an Invalid error.
+	// Account selects the entries about an application account: see AuditEntry.IsAboutAccount.
 	Account AppAccount
 }

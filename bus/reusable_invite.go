@@ -20,7 +20,7 @@ const (
 	maxHandlePrefix = 24
 )
 
-// InviteReuse holds the settings of a reusable invite, with which many hosts enrol themselves. It needs storage level 8.
+// InviteReuse holds the settings of a reusable invite, with which many hosts enrol themselves.
 type InviteReuse struct {
 	// MaxUses is how many handles the invite creates at most. Revoking a host frees no use, and reclaiming a handle takes none.
 	MaxUses int `json:"max_uses" doc:"The most hosts that can register with the invite, counted by distinct username. Revoked hosts still count. A host that takes over an existing username doesn't add to the count."`

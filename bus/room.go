@@ -100,38 +100,36 @@ type Room struct {
 	ArchivedAt  *time.Time `json:"archived_at,omitempty"`
 	Retention   Retention  `json:"retention,omitzero"` // for a durable room; a zero field means its default
 	Purged      bool       `json:"purged,omitempty"`   // the room is archived, and its messages and files must be deleted
-	// Returns, together with Purged, marks a room that is being restored, so its data must not be deleted. It requires
-	// storage level 7.
+	// Returns, together with Purged, marks a room that is being restored, so its data must not be deleted.
 	Returns  bool              `json:"returns,omitempty"`
 	Hidden   Sequences         `json:"hidden,omitempty"`   // messages that were deleted individually
-	Payer    UserKey           `json:"payer,omitzero"`     // the user who last raised the room's size limit; from level 7 on
-	Unerased *UnerasedMessages `json:"unerased,omitempty"` // deleted messages that may remain on some node's disk; from level 7 on
-	// Begun indicates that the room's stream was created before this record, so a missing stream means data loss. It
-	// requires storage level 7.
+	Payer    UserKey           `json:"payer,omitzero"`     // the user who last raised the room's size limit
+	Unerased *UnerasedMessages `json:"unerased,omitempty"` // deleted messages that may remain on some node's disk
+	// Begun indicates that the room's stream was created before this record, so a missing stream means data loss.
 	Begun bool `json:"begun,omitempty"`
-	// GrantTo names another room whose members' access requests are approved automatically. It requires storage level 7.
+	// GrantTo names another room whose members' access requests are approved automatically.
 	// It isn't transitive: if room A names B, and B names C, the members of C gain nothing in A.
 	GrantTo RoomID `json:"grant_to,omitempty"`
 
 	// GrantToBy and GrantToAt record who set GrantTo (an nkey or "direct") and when. GrantTo stays valid only while that
-	// user remains an owner of the room or an admin, without interruption. They require storage level 8.
+	// user remains an owner of the room or an admin, without interruption.
 	GrantToBy string     `json:"grant_to_by,omitempty"`
 	GrantToAt *time.Time `json:"grant_to_at,omitempty"`
 
 	// DurableSince is when a plain room was made durable, or nil if it never changed. Clients may keep using such a room
-	// as a plain one. It requires storage level 7.
+	// as a plain one.
 	DurableSince *time.Time `json:"durable_since,omitempty"`
 
 	// ReservedQueue indicates that the services that store the room's messages use the reserved queue group: see
-	// RecorderQueue. From storage level 8 on, it is set together with DurableSince.
+	// RecorderQueue. It is set together with DurableSince, but records from before storage level 8 lack it.
 	ReservedQueue bool `json:"reserved_queue,omitempty"`
 
 	// RestrictQueues lets readers join only their own queue groups, so that they cannot take messages away from workers:
-	// see OwnQueues. It requires storage level 8.
+	// see OwnQueues.
 	RestrictQueues bool `json:"restrict_queues,omitempty"`
 
 	// Holds is the number of bytes that an archived room's stream reserves after it has been shrunk to fit its contents.
-	// It is 0 until then. It requires storage level 7.
+	// It is 0 until then.
 	Holds int64 `json:"holds,omitempty"`
 }
 
@@ -139,8 +137,7 @@ type Room struct {
 // the time. A node that rejoins may catch up without overwriting them.
 type UnerasedMessages = Unerased
 
-// Unerased is the older name of [UnerasedMessages]. New code should use UnerasedMessages. The type is defined under this
-// name because the released API of other packages refers to it.
+// Unerased is the same type as [UnerasedMessages].
 type Unerased map[string]Sequences
 
 // Validate checks the record's version, room ID, status and set of deleted messages (Hidden).
@@ -204,7 +201,7 @@ type Membership struct {
 	AddedBy   string           `json:"added_by,omitempty"` // nkey of the user who added or invited them, or "direct"
 	RemovedAt *time.Time       `json:"removed_at"`         // when an absent user last left the room; null if they were never in it
 	// RemovedBy is who removed the user manually, possibly the user themselves. A manual removal overrides single sign-on
-	// groups. It requires storage level 7.
+	// groups.
 	RemovedBy string `json:"removed_by,omitempty"`
 
 	// ExpiresAt is the expiry of a temporary role. From then on the member has the role Afterwards. If that is empty,
@@ -218,16 +215,14 @@ type Membership struct {
 
 	// Answers is the time of the newest access request that this membership approved. If the approval was automatic,
 	// Through is the grant_to room whose members are approved; the temporary role ends when the user leaves that room.
-	// Both require storage level 7.
 	Answers *time.Time `json:"answers,omitempty"`
 	Through RoomID     `json:"through,omitempty"`
 	// Assigned indicates that the temporary role was given without an access request, even though Answers is set. It is
-	// needed because Answers is never cleared. It requires storage level 8.
+	// needed because Answers is never cleared.
 	Assigned bool `json:"assigned,omitempty"`
 
 	// Topics limits the member to some topics, in a temporary role as in the permanent one. It is nil if the member has
-	// the whole room. TopicsChangedAt is when an earlier membership of the user last got other topics. Both require
-	// storage level 8.
+	// the whole room. TopicsChangedAt is when an earlier membership of the user last got other topics.
 	Topics          *TopicPermissions `json:"topics,omitempty"`
 	TopicsChangedAt *time.Time        `json:"topics_changed_at,omitempty"`
 
@@ -294,8 +289,8 @@ func (m Membership) At(now time.Time) Membership {
 }
 
 // IsByRequest reports whether the member's temporary role comes from an access request, as opposed to an on-call shift.
-// Below storage level 8, it also returns true for an assigned temporary role if an earlier request by the user for this
-// room was approved.
+// A record from before storage level 8 lacks Assigned, so its on-call shift counts as a request if an earlier request by
+// the user for this room was approved.
 func (m Membership) IsByRequest() bool {
 	approved := m.Answers != nil && !m.Assigned
 	return m.ExpiresAt != nil && (m.Through != "" || approved)

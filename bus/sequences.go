@@ -13,8 +13,7 @@ import (
 type Sequences string
 
 // The maximum encoded lengths, in bytes, of the Sequences in a room's record. MaxDeletedSetBytes applies to the set of
-// deleted messages, and fits about 6,000 non-adjacent ones. Below storage level 7, MaxSequences applies to that set too.
-// All sets of a room must fit into one 64 KiB record.
+// deleted messages, and fits about 6,000 non-adjacent ones. All sets of a room must fit into one 64 KiB record.
 const (
 	MaxSequences       = 4 << 10
 	MaxDeletedSetBytes = 40 << 10

@@ -18,8 +18,7 @@ import (
 // registered that way, and in Membership.AddedBy of memberships granted by a group.
 const SSOActor = "sso"
 
-// SSO is the record of the single sign-on (OIDC) settings. The bucket UNIBUS_users stores it under the key sso. It
-// requires storage level 7.
+// SSO is the record of the single sign-on (OIDC) settings. The bucket UNIBUS_users stores it under the key sso.
 type SSO struct {
 	V int `json:"v"`
 	SSOSettings
@@ -47,11 +46,11 @@ type SSOSettings struct {
 	CA           string `json:"ca,omitempty" maxLength:"16384" doc:"The CA certificates (PEM) to trust when connecting to the identity provider. If omitted, the system CAs are used."`
 	NoReplace    bool   `json:"no_replace,omitempty" doc:"Normally, a user who has lost their private key can register a new one by signing in again. If true, they can't."`
 
-	// Previous lists the issuers and clients that were configured earlier. It is stored from storage level 8 on. In a
+	// Previous lists the issuers and clients that were configured earlier. In a
 	// request, nil keeps the stored list unless Issuer or Client changes.
 	Previous []SSOProvider `json:"previous,omitzero" doc:"The OIDC issuers and client IDs that were configured earlier, which existing users may still be linked to. If an update omits this, the saved list is kept, unless the update also changes the OIDC issuer or client ID."`
 	// Userinfo makes nodes read the groups from the provider's userinfo endpoint if the ID token has none. Clients then send their
-	// access token to the nodes. It is stored from storage level 8 on. In a request, nil keeps the stored value unless Issuer or
+	// access token to the nodes. In a request, nil keeps the stored value unless Issuer or
 	// Client changes.
 	//
 	// It is a setting rather than an automatic fallback, because the access token may also be valid for other services.
@@ -98,10 +97,10 @@ type SSOGroup struct {
 	Group string        `json:"group"`
 	Rooms []InvitedRoom `json:"rooms"`
 
-	// Accounts is stored from storage level 9 on. In a request, nil keeps the group's stored list unless Issuer or Client changes.
+	// In a request, nil Accounts keeps the group's stored list unless Issuer or Client changes.
 	Accounts []AccountAccess `json:"app_accounts,omitzero" doc:"The application accounts that the group's members can use. If an update omits this, the saved list is kept, unless the update also changes the OIDC issuer or client ID."`
 
-	// Role is Auditor if the group gives that role, from storage level 9 on. In a request, Member removes it, and "" keeps the
+	// Role is Auditor if the group gives that role. In a request, Member removes it, and "" keeps the
 	// group's stored role unless Issuer or Client changes.
 	Role Role `json:"role,omitempty" doc:"Set to auditor to make the group's members auditors, or member for no special role. If an update omits this, the saved value is kept, unless the update also changes the OIDC issuer or client ID."`
 }
@@ -363,8 +362,7 @@ func (a Account) LastTokenTime() time.Time {
 // SSOClientConfig has the public settings that a client needs to sign in.
 type SSOClientConfig = SSOOffer
 
-// SSOOffer is the older name of [SSOClientConfig]. New code should use SSOClientConfig. The type is defined under this
-// name because the released API of other packages refers to it.
+// SSOOffer is the name of [SSOClientConfig] in the OpenAPI document, whose schemas are named after the Go types.
 type SSOOffer struct {
 	Issuer       string `json:"issuer"`
 	ClientID     string `json:"client_id"`
@@ -397,7 +395,7 @@ type SignIn struct {
 	Replace   bool   `json:"replace,omitempty"` // this key replaces the account's key on another machine
 
 	// AccessToken lets a node read the groups from the provider's userinfo endpoint. Set it only if SSOClientConfig.Userinfo is
-	// true: the token may be valid for other services too, and older nodes reject the field.
+	// true, because the token may be valid for other services too.
 	AccessToken string `json:"access_token,omitempty"`
 }
 

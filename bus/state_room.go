@@ -18,7 +18,7 @@ func (r Room) withRetention(next Retention) (Room, error) {
 			WithHint("unibusctl room create NEW --state")
 	}
 
-	// Keep these flags even if next omits them, because clients of earlier releases don't know them.
+	// Keep these flags even if next omits them, because a client may send only the limits.
 	next.State = r.Retention.State
 	next.Jobs = next.Jobs || r.Retention.Jobs
 	if err := next.Validate(); err != nil {

@@ -1,7 +1,7 @@
 package bus
 
 // This file defines the subjects on which users reach the gateway, the service that checks their JetStream calls and live
-// requests. They require storage level 8. The subject mappings of account BUS insert the node's name, and the server
+// requests. The subject mappings of account BUS insert the node's name, and the server
 // checks permissions on the mapped subject: see docs/design/protocol.md.
 
 // JetStreamPrefix returns the API prefix that a user sets in a JetStream client, in place of $JS.API.

@@ -2,7 +2,7 @@ package bus
 
 import "strings"
 
-// This file defines the subjects and headers of live requests, which begin at level 8.
+// This file defines the subjects and headers of live requests.
 //
 // Requester and responder both use ask.<room>.<U>.<topic...>, but a request does not go there directly. The server
 // maps it to asking.<node>.<room>.<U>.<topic...>, and the gateway publishes it again with a reply subject of its own.

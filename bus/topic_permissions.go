@@ -7,7 +7,7 @@ import (
 	"unibus.internal/bus/internal/wildcard"
 )
 
-// TopicPermissions limits a membership to some topics of its room. It requires storage level 8.
+// TopicPermissions limits a membership to some topics of its room.
 //
 // It is used as a pointer, and nil allows every topic. An empty list allows no topic in that direction. A pattern consists
 // of dot-separated tokens: * matches any one token, a final > matches one or more, and {handle} is the member's handle.

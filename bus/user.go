@@ -77,7 +77,7 @@ const (
 	Member Role = "member"
 	Admin  Role = "admin"
 
-	// Auditor is a member who also sees what an admin sees, and gains no right to change anything. It requires storage level 9.
+	// Auditor is a member who also sees what an admin sees, and gains no right to change anything.
 	Auditor Role = "auditor"
 )
 
@@ -140,30 +140,30 @@ type User struct {
 
 	Consent *Consent `json:"consent,omitempty"` // nil if the user must accept every invitation
 
-	// Asks are the user's access requests within AccessRequestTTL, the newest last. They require storage level 7. Read
+	// Asks are the user's access requests within AccessRequestTTL, the newest last. Read
 	// them with Requests. The field is a pointer so that User stays comparable.
 	Asks *[]AccessRequest `json:"asks,omitempty"`
 
 	// Machine marks a host or program. It changes no permissions: lists show machines apart from people, and they are
-	// never paged. It requires storage level 8.
+	// never paged.
 	Machine bool `json:"machine,omitempty"`
 
 	// KeyDisabled means that the key of a machine can neither connect to NATS nor sign API requests, so the machine logs in only
-	// with tokens and workload logins. Only an admin who replaces the key can undo this. It requires storage level 12.
+	// with tokens and workload logins. Only an admin who replaces the key can undo this.
 	KeyDisabled bool `json:"key_disabled,omitempty"`
 
-	Enrollment *Enrollment `json:"enrollment,omitempty"` // nil unless a reusable invite enrolled the user; from level 8 on
+	Enrollment *Enrollment `json:"enrollment,omitempty"` // nil unless a reusable invite enrolled the user
 
 	Hook *Hook `json:"hook,omitempty"` // nil if the user is not a hook
 
-	Account *Account `json:"account,omitempty"` // single sign-on account; from level 7 on
+	Account *Account `json:"account,omitempty"` // single sign-on account
 
-	// Grants and Tokens are the user's access to application accounts, and their login tokens. They require storage level 9.
+	// Grants and Tokens are the user's access to application accounts, and their login tokens.
 	// Read them with AccountGrants and LoginTokens. The fields are pointers so that User stays comparable.
 	Grants *[]AccountGrant `json:"grants,omitempty"`
 	Tokens *[]LoginToken   `json:"tokens,omitempty"`
 
-	// Workloads are a machine's workload logins. They require storage level 10. Read them with WorkloadLogins.
+	// Workloads are a machine's workload logins. Read them with WorkloadLogins.
 	Workloads *[]WorkloadLogin `json:"workload_logins,omitempty"`
 
 	// DefaultAccount is the application account that the user connects to, instead of the rooms, when logging in with only
@@ -235,8 +235,7 @@ func (u User) ExpiredAt(now time.Time) bool { return u.ExpiresAt != nil && !now.
 // Quota is a person's quota and its usage, across all keys that they have had. An admin has no limits.
 type Quota = Budget
 
-// Budget is the older name of [Quota]. New code should use Quota. The type is defined under this name because the released
-// API of other packages refers to it.
+// Budget is the name of [Quota] in the OpenAPI document, whose schemas are named after the Go types.
 type Budget struct {
 	Rooms    QuotaUsage `json:"rooms" doc:"The usage and limit for the number of rooms that the user has created. An archived room counts until its messages are purged."`
 	Hooks    QuotaUsage `json:"hooks" doc:"The usage and limit for the number of webhooks that the user has created. Revoked ones don't count."`

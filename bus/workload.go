@@ -71,7 +71,7 @@ func (r WorkloadRule) Terms() []string {
 }
 
 // WorkloadLogin is the part of a machine's record that lets pods or jobs connect as that machine, with their platform's token in
-// place of a secret. It requires storage level 10.
+// place of a secret.
 type WorkloadLogin struct {
 	// ID is recorded in each session of the login. A changed rule gets a new ID, which closes the connections
 	// that the old rule has admitted.

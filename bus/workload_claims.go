@@ -106,9 +106,8 @@ func (r WorkloadRule) requiredValue(name string) string {
 	return ""
 }
 
-// anySubject is a placeholder claim for stored rules that have none of the claims sub, repository_id and project_id.
-// Without it, the first release with storage level 10 could not read the user's record. That release takes the
-// placeholder literally, and so accepts no token under such a rule.
+// anySubject is a placeholder claim in stored rules that have none of the claims sub, repository_id and project_id. It
+// requires nothing of a token.
 var anySubject = Claim{Name: subjectClaim, Value: "unibus:any"}
 
 func isCircleCIOrBuildkiteClaim(owner Claim) bool {

@@ -66,8 +66,8 @@ func TestRuleNamesItsOwner(t *testing.T) {
 
 const testUUID = "0191e2f4-7c1a-4b6e-9d35-5a8c0f3b2e71"
 
-// Every stored rule has one of the owner claims that the first release of level 10 demands, and means what was asked for.
-func TestStoredRuleSuitsLevel10(t *testing.T) {
+// Every stored rule has one of the claims sub, repository_id and project_id, and means what was asked for.
+func TestStoredRuleHasAnOwnerClaim(t *testing.T) {
 	for _, name := range ownerClaims {
 		asked := WorkloadRule{Claims: []Claim{{name, testUUID}}}
 		stored := WorkloadRule{Claims: asked.StoredClaims()}

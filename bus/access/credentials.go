@@ -29,8 +29,8 @@ func ReadCredential(f ConnectFields) (c Credential, reason string) {
 	var keyFromText string
 
 	// A client can put a token, an account name or a public key into its URL. Client libraries pass the parts of a URL
-	// on in different fields, so classify the text in all three by its form. Other text is ignored, for compatibility
-	// with releases that had neither tokens nor account names.
+	// on in different fields, so classify the text in all three by its form. Other text is ignored, because a client
+	// with an nkey may also send a user name or password.
 	for _, text := range []string{f.Token, f.Password, f.User} {
 		text = strings.TrimSpace(text) // applications send the whole content of a file, with its final newline
 		_, isToken := bus.LoginTokenID(text)

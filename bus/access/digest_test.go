@@ -51,13 +51,13 @@ func TestDigestIgnoresOnlyRoutineWrites(t *testing.T) {
 			revision++
 			table.Put(stream.Record{Key: key, Revision: revision, Value: accesstest.Encode(t, v)})
 		}
-		if broken := table.At(now, stream.Level8).UnreadableRecords(); len(broken) > 0 {
+		if broken := table.At(now, stream.NewestLevel).UnreadableRecords(); len(broken) > 0 {
 			t.Fatal(broken)
 		}
 		if r.other != nil {
 			table.Put(stream.Record{Key: "other", Revision: 1, Value: r.other})
 		}
-		return access.Digest(table.At(now, stream.Level8))
+		return access.Digest(table.At(now, stream.NewestLevel))
 	}
 	before, later, earlier := digest(func(*records) {}), now.Add(time.Minute), now.Add(-time.Minute)
 	for name, c := range map[string]struct {

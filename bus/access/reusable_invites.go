@@ -29,7 +29,6 @@ type ReusableInvite struct {
 	Until     *time.Time        `json:"access_until,omitempty"`   // expiry of that access, as an alternative to Access
 	CreatedAt time.Time         `json:"created_at"`
 
-	// These fields require storage format level 9: see bus.NewInvite.
 	Accounts       []bus.AccountAccess `json:"app_accounts,omitempty"`
 	DefaultAccount bus.AppAccount      `json:"default_app_account,omitempty"`
 
@@ -39,8 +38,8 @@ type ReusableInvite struct {
 	HeldSince     time.Time `json:"held_since"`
 	TakenOverFrom string    `json:"taken_over_from,omitempty"`
 
-	// SeenBy lists the admins who may have been shown the current token. From storage format level 10 on, the list is
-	// stored when another admin takes the invite over or renews it.
+	// SeenBy lists the admins who may have been shown the current token. The list is stored when another admin
+	// takes the invite over or renews it. Records from before storage format level 10 lack it.
 	SeenBy []string `json:"seen_by,omitempty"`
 
 	// RevokingSince is set while the users of a withdrawn invite are being revoked. If that is interrupted, a node finishes it.

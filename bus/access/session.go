@@ -61,11 +61,11 @@ func (a *Access) CredentialExpiry() (expiry int64) {
 //   - "@<newest revision>:<credential expiry>". The auth service puts a plus sign before the expiry if the session has
 //     no maximum age.
 //   - "<room>=<code>" for each room, followed by any topic limits (see encodeTopics). The code is r for a reader or w
-//     for a writer. From storage format level 8 on, it is q or v respectively if the user may join only their own queue
-//     groups. It has the prefix d in a durable room, or g if the room was made durable after its creation.
-//   - "+account:<name>:<digest of the permissions>" and "+token:<ID>", if they apply (from level 9 on).
-//   - "+workload:<ID>:<issue time>:<maximum session length>:<pod or run>", if it applies (from level 10 on).
-//   - "+gateway", if the user may make JetStream calls and requests in rooms (from level 8 on).
+//     for a writer. It is q or v respectively if the user may join only their own queue groups. It has the prefix d
+//     in a durable room, or g if the room was made durable after its creation.
+//   - "+account:<name>:<digest of the permissions>" and "+token:<ID>", if they apply.
+//   - "+workload:<ID>:<issue time>:<maximum session length>:<pod or run>", if it applies.
+//   - "+gateway", if the user may make JetStream calls and requests in rooms.
 func (a *Access) Tags() []string {
 	tags := []string{fmt.Sprintf("@%d:%d", a.Newest, a.CredentialExpiry())}
 	for _, g := range a.Rooms {

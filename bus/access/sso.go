@@ -243,7 +243,7 @@ func checkSignInAllowed(sso bus.SSO, u bus.User, t Token) error {
 		return bus.E(bus.Forbidden, "%s is suspended", u.Handle).WithHint("an admin runs: unibusctl user resume %s", u.Handle)
 	case u.Account != nil && !linked && u.Account.BelongsTo(sso.SSOSettings):
 		return bus.E(bus.Conflict, "user %s is already linked to another account at the identity provider", u.Handle).
-			WithHint("to unlink that account, an admin runs: unibusctl user set %s --no-account", u.Handle)
+			WithHint("to unlink that account, an admin runs: unibusctl user set %s --no-sso", u.Handle)
 	case t.SignedIn.IsZero() && !linked: // a refreshed token can't link an account
 		return signInAgainError()
 	}
@@ -399,7 +399,7 @@ func GroupMembershipChanges(s State, u bus.User, reductions bool) (changes []bus
 		}
 
 		current := transition.Current(s, id, u.Key)
-		updated, isChanged := transition.New(bus.SSOActor, s.Now, s.Level).FollowGroups(current, roles[id])
+		updated, isChanged := transition.New(bus.SSOActor, s.Now).FollowGroups(current, roles[id])
 		isReduced := current.Status == bus.Present && roles[id].Rank() < current.PermanentRole().Rank()
 		if isChanged && isReduced == reductions {
 			changes = append(changes, updated)

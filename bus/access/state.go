@@ -236,11 +236,7 @@ func (s State) Raw() iter.Seq[stream.Record] {
 }
 
 // ExpiredMembership is a temporary membership that has expired, but whose record has not been updated yet.
-type ExpiredMembership = EndedShift
-
-// EndedShift is the released name of [ExpiredMembership], which new code should use. The type is defined under this
-// name because the released API of other packages refers to it.
-type EndedShift struct {
+type ExpiredMembership struct {
 	Room bus.RoomID
 	User bus.UserKey
 	At   time.Time

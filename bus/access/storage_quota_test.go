@@ -24,7 +24,6 @@ func TestPayer(t *testing.T) {
 		put(t, w.view, w.rev, access.RoomKey("team"), encode(t, r))
 	}
 	leaves := func(k bus.UserKey) { w.putMember(k, func(m *bus.Membership) { m.Status = bus.Removed }) }
-	w.view.Level = 7
 	for _, step := range []struct {
 		what   string
 		change func()
@@ -37,7 +36,6 @@ func TestPayer(t *testing.T) {
 		{"the admin is revoked", func() { w.putUser(admin, func(u *bus.User) { u.Status = bus.Revoked }) }, w.ann},
 		{"ann has left", func() { leaves(w.ann) }, bob},
 		{"nobody is an owner", func() { leaves(bob) }, admin},
-		{"an older release is beside", func() { w.view.Level = 6 }, w.ann},
 	} {
 		step.change()
 		got := w.view.State().Payer("team")

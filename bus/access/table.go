@@ -86,11 +86,7 @@ var (
 
 // UnreadableRecord identifies a record that cannot be decoded, which denies access for its own key. Bucket and Key are as the
 // nats kv commands show them.
-type UnreadableRecord = Broken
-
-// Broken is the released name of [UnreadableRecord], which new code should use. The type is defined under this
-// name because the released API of other packages refers to it.
-type Broken struct {
+type UnreadableRecord struct {
 	Bucket   string
 	Key      string
 	Revision uint64
@@ -486,3 +482,6 @@ func unmarshal(r stream.Record, into any) error {
 	}
 	return json.Unmarshal(r.Value, into)
 }
+
+// Broken is [UnreadableRecord].
+type Broken = UnreadableRecord

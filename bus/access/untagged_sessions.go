@@ -7,10 +7,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// This file evaluates sessions without tags, which the auth services of the first release create. It can be removed
-// when no cluster has such a service any more, together with the matching exception in services/authcallout. The
-// permissions of these sessions are unknown, so they are closed when their user may have lost any permission since they
-// began.
+// This file evaluates sessions whose tags are missing or can't be parsed. The permissions of these sessions are
+// unknown, so they are closed when their user may have lost any permission since they began.
 
 // mayHaveLostRightDuring reports whether a session whose credential doesn't list its permissions must be closed, because the
 // user may have lost one since it started. The caller has checked that the user may connect.

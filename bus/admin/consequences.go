@@ -151,7 +151,7 @@ func (l *Live) credentialsSeenBy(ctx context.Context, state access.State, k bus.
 // after is the user's access after the change, and consequences says how it differs from before.
 func describeGrant(after bus.UserAccess, account bus.AppAccount, consequences bus.Consequences, now time.Time) string {
 	// The permissions are "no access", unless the loop finds a grant.
-	parts := []string{"account " + string(account), "no access"} // frozen text: other releases match this wording
+	parts := []string{"account " + string(account), "no access"} // AuditEntry.IsAboutAccount parses this text
 	for _, grant := range after.Grants {
 		if grant.Account != account {
 			continue
@@ -208,7 +208,7 @@ func withEndedTokens(detail string, tokens []bus.LoginTokenInfo) string {
 // It says what access u still has there at now, and which login tokens and workload logins the expiry has invalidated.
 func describeExpiredGrants(u bus.User, accounts []bus.AppAccount, now time.Time) string {
 	// Start with the names, as in "account shop stats". Sprint gives "[shop stats]", and Trim removes the brackets.
-	text := "account " + strings.Trim(fmt.Sprint(accounts), "[]") // frozen text: other releases match this wording
+	text := "account " + strings.Trim(fmt.Sprint(accounts), "[]") // AuditEntry.IsAboutAccount parses this text
 	var endedLogins bus.Credentials
 
 	for _, account := range accounts {

@@ -24,7 +24,7 @@ const (
 // servers do not have.
 func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user string, request bus.GrantChange) (bus.Change, error) {
 	// Describe the request for the audit log.
-	words := []string{fmt.Sprintf("account %.32s", account)} // frozen text
+	words := []string{fmt.Sprintf("account %.32s", account)} // AuditEntry.IsAboutAccount parses this text
 	if request.Amend {
 		words = append(words, "amend")
 	}
@@ -68,7 +68,7 @@ func describeExpiry(t *time.Time) string {
 // login token whose secret they have seen, so the result's Tokens lists those tokens for the account.
 func (l *Live) RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error) {
 	var key bus.UserKey
-	detail := fmt.Sprintf("account %.32s", account) // frozen text
+	detail := fmt.Sprintf("account %.32s", account) // AuditEntry.IsAboutAccount parses this text
 	result, err := l.changeGrant(ctx, AccountRevoke, user, account, detail, func(k bus.UserKey) (change.Result, error) {
 		key = k
 		return l.Store.RevokeAccount(ctx, account, k)

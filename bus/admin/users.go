@@ -128,13 +128,13 @@ func (l *Live) PatchUser(ctx context.Context, user string, patch bus.UserPatch) 
 		words = append(words, "handle", string(*patch.Handle))
 	}
 	if patch.Role != nil {
-		words = append(words, "role", string(*patch.Role)) // frozen text
+		words = append(words, "role", string(*patch.Role)) // access.Violations searches stored entries for this word
 	}
 	switch {
 	case patch.Expires && patch.ExpiresAt == nil:
-		words = append(words, "expiry never") // frozen text
+		words = append(words, "expiry never") // access.Violations searches stored entries for this word
 	case patch.Expires:
-		words = append(words, "expiry", patch.ExpiresAt.UTC().Format(time.RFC3339)) // frozen text
+		words = append(words, "expiry", patch.ExpiresAt.UTC().Format(time.RFC3339)) // access.Violations searches stored entries for this word
 	}
 	if patch.Machine != nil {
 		words = append(words, "machine", strconv.FormatBool(*patch.Machine))

@@ -12,22 +12,8 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// A service of an older level would drop the new fields of a user.
-func TestLoginsNeedLevel9(t *testing.T) {
-	state := access.NewTable(access.Keep{}).At(time.Now(), stream.Level8)
-	u := bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}
-	_, grantErr := grantAccount(state, "direct", u, "shop", bus.GrantChange{})
-	_, tokenErr := addLoginToken(state, u.Key.NKey(), u, bus.LoginToken{}, bus.NewLoginToken{})
-	groups := bus.SSOSettings{Groups: []bus.SSOGroup{{Accounts: []bus.AccountAccess{{Account: "shop"}}}}}
-	for what, err := range map[string]error{"grant": grantErr, "token": tokenErr, "group": checkSSOLevel(state, groups, bus.SSOSettings{})} {
-		if err == nil || !strings.Contains(err.Error(), "level 9") {
-			t.Errorf("a %s at level 8: %v", what, err)
-		}
-	}
-}
-
 func rebuildHost(former bus.User, invited bus.AccountRights, now time.Time) bus.User {
-	c := transition.New(bus.InviteActor, now, stream.Level10)
+	c := transition.New(bus.InviteActor, now)
 	return c.GrantToHost(bus.User{}, []bus.AccountAccess{{Account: "shop", AccountRights: invited}}, former)
 }
 
@@ -61,7 +47,7 @@ func TestRebuiltHostKeepsLimitsOfGrants(t *testing.T) {
 
 // A user at the limit gets a new token in place of one that has ended, and never in place of one that works.
 func TestLoginTokenLimit(t *testing.T) {
-	state := access.NewTable(access.Keep{}).At(time.Now(), stream.Level9)
+	state := access.NewTable(access.Keep{}).At(time.Now(), stream.NewestLevel)
 	u := bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}
 	add := func(n bus.NewLoginToken) (err error) {
 		_, token := bus.GenerateLoginToken()
@@ -85,7 +71,7 @@ func TestLoginTokenLimit(t *testing.T) {
 // limitedUser returns a user whose grant for shop allows 5 connections, at level 10.
 func limitedUser(t *testing.T) (access.State, bus.User) {
 	t.Helper()
-	state := access.NewTable(access.Keep{}).At(time.Now(), stream.Level10)
+	state := access.NewTable(access.Keep{}).At(time.Now(), stream.NewestLevel)
 	u, err := grantAccount(state, "direct", bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}, "shop", limitTo(5))
 	if err != nil {
 		t.Fatal(err)
@@ -95,18 +81,6 @@ func limitedUser(t *testing.T) (access.State, bus.User) {
 
 func limitTo(limit bus.ConnectionLimit) bus.GrantChange {
 	return bus.GrantChange{MaxConnections: &limit}
-}
-
-// A service of level 9 would not hold the limit, and would drop it when it rewrites the user.
-func TestConnectionLimitNeedsLevel10(t *testing.T) {
-	state := access.NewTable(access.Keep{}).At(time.Now(), stream.Level9)
-	u := bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}
-	if _, err := grantAccount(state, "direct", u, "shop", limitTo(5)); err == nil || !strings.Contains(err.Error(), "level 10") {
-		t.Errorf("a limit at level 9: %v", err)
-	}
-	if _, err := grantAccount(state, "direct", u, "shop", limitTo(0)); err != nil {
-		t.Errorf("no limit at level 9: %v", err)
-	}
 }
 
 // Only a command that names the limit changes it. It outlasts other changes, a revoke, and the rebuilding of a host.
@@ -171,47 +145,9 @@ func TestConnectionLimitLeavesGroupGrant(t *testing.T) {
 	}
 }
 
-// At level 9 nothing is stored that an older service would misread. A change that is safe only with the fields of level 10 is
-// refused, but narrowing a grant still works.
-func TestLaterGrantsNeedLevel10(t *testing.T) {
-	state := access.NewTable(access.Keep{}).At(time.Now(), stream.Level9)
-	must := func(u bus.User, err error) bus.User {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-		return u
-	}
-	subscribeOnly := bus.GrantChange{Rights: &bus.AccountRights{Mode: bus.AccountSubscribeOnly}}
-	soon := state.Now.Add(time.Hour)
-	exception := bus.GrantChange{Rights: &bus.AccountRights{Mode: bus.AccountFull}, Expires: true, ExpiresAt: &soon, Temporary: true}
-	program := must(grantAccount(state, "direct", bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}, "shop", subscribeOnly))
-	for name, c := range map[string]struct {
-		user      bus.User
-		change    bus.GrantChange
-		isRefused bool
-	}{
-		"an expiry over a revoke":    {must(revokeAccount(state, "direct", groupMember(), "shop")), exception, true},
-		"an expiry over a limit":     {must(grantAccount(state, "direct", groupMember(), "shop", subscribeOnly)), exception, true},
-		"a limit for a member":       {groupMember(), subscribeOnly, false},
-		"a limit under an expiry":    {must(grantAccount(state, "direct", groupMember(), "shop", bus.GrantChange{Expires: true, ExpiresAt: &soon})), subscribeOnly, false},
-		"an exception without group": {program, exception, false},
-		"a revoke without group":     {must(revokeAccount(state, "direct", program, "shop")), exception, false},
-	} {
-		u, err := grantAccount(state, "direct", c.user, "shop", c.change)
-		own, _ := u.OwnGrant("shop", state.Now)
-		switch {
-		case c.isRefused != (err != nil), err != nil && !strings.Contains(err.Error(), "level 10"):
-			t.Errorf("%s: %v", name, err)
-		case err == nil && (own.LimitsGroup || own.Afterwards != nil || own.RevokedBy != ""):
-			t.Errorf("%s stores %+v", name, own)
-		}
-	}
-}
-
 // Exceptions to exceptions cannot fill a user's record, neither by their number nor by their patterns.
 func TestGrantsInSequenceAreBounded(t *testing.T) {
-	state := access.NewTable(access.Keep{}).At(time.Now(), stream.Level10)
+	state := access.NewTable(access.Keep{}).At(time.Now(), stream.NewestLevel)
 	for patterns, want := range map[int]int{1: 4, 50: 2} {
 		u, accepted := bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}, 0
 		for n := range 6 {
@@ -235,7 +171,7 @@ func TestGrantsInSequenceAreBounded(t *testing.T) {
 func TestExceptionKeepsRevokedRights(t *testing.T) {
 	start := time.Now()
 	at := func(d time.Duration) access.State {
-		return access.NewTable(access.Keep{}).At(start.Add(d), stream.Level10)
+		return access.NewTable(access.Keep{}).At(start.Add(d), stream.NewestLevel)
 	}
 	must := func(u bus.User, err error) bus.User {
 		t.Helper()

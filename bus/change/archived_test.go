@@ -7,14 +7,12 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
-	"unibus.internal/bus/stream"
 )
 
 // An archived room is purged only after the retention period that its owners set. Its other settings cannot change.
 func TestArchivedRoomIsPurgedAfterRetention(t *testing.T) {
 	s, r, alice := newTestStore(t)
 	r.beforeWrite = func(int, string) error { return nil }
-	r.Level = stream.Level7
 	archived := s.State().Now.Add(-48 * time.Hour)
 	room := bus.Room{
 		V: bus.RoomVersion, ID: "log", Status: bus.RoomArchived, ArchivedAt: &archived, Creator: alice,
@@ -80,11 +78,6 @@ func TestPlainRoomBecomesDurable(t *testing.T) {
 		_, err := s.PatchRoom(t.Context(), id, bus.RoomPatch{Durable: true, Retention: &bus.Retention{MaxBytes: 2 << 20}})
 		return err
 	}
-	r.Level = stream.FirstLevel
-	if err := grow("ops"); bus.CodeOf(err) != bus.Conflict {
-		t.Errorf("beside older services: %v", err)
-	}
-	r.Level = stream.Level7
 	if err := grow("sealed"); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("an encrypted one: %v", err)
 	}

@@ -12,7 +12,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/change"
-	"unibus.internal/bus/stream"
 )
 
 // describeUser returns what the API says about user k now.
@@ -220,36 +219,27 @@ func TestMachinesSeenByAnAdmin(t *testing.T) {
 	}
 }
 
-// A take-over keeps the token of a reusable invite, so its creator still knows it. From level 10 on the record says exactly who does.
+// A take-over keeps the token of a reusable invite, so its creator still knows it. A renewal replaces the token.
 func TestWhoKnowsTheTokenOfAnInvite(t *testing.T) {
 	const ann, bob = 1, 2
-	for level, want := range map[stream.Level][]bool{
-		stream.Level9:  {true, true, false, true},
-		stream.Level10: {true, true, true, false},
-	} {
-		f := newFleet(t, 1)
-		f.cluster.Level = level
-		f.addAdmin(ann)
-		f.addAdmin(bob)
-		var got []bool
-		look := func() { got = append(got, len(f.describeUser(t, f.keys[root]).Seen.Invites) == 1) }
-		takeOver := func(who int) {
-			_, _, err := f.storeFor(who).TakeOverInvite(f.ctx, f.invite.ID)
-			f.must(err)
-		}
-		look()
-		takeOver(ann)
-		look()
-		takeOver(bob)
-		look()
-		takeOver(root)
-		f.must(errorOf(f.storeFor(ann).RenewInvite(f.ctx, f.invite.ID, bus.InviteRenewal{})))
-		look()
-		if !slices.Equal(got, want) {
-			t.Errorf("level %d: the creator counts as knowing it: %v, want %v", level, got, want)
-		}
-		if stored, _, _ := access.InviteByID(f.cluster.State(), f.invite.ID); level < stream.Level10 && stored.SeenBy != nil {
-			t.Errorf("level %d stores %q", level, stored.SeenBy)
-		}
+	f := newFleet(t, 1)
+	f.addAdmin(ann)
+	f.addAdmin(bob)
+	var got []bool
+	look := func() { got = append(got, len(f.describeUser(t, f.keys[root]).Seen.Invites) == 1) }
+	takeOver := func(who int) {
+		_, _, err := f.storeFor(who).TakeOverInvite(f.ctx, f.invite.ID)
+		f.must(err)
+	}
+	look()
+	takeOver(ann)
+	look()
+	takeOver(bob)
+	look()
+	takeOver(root)
+	f.must(errorOf(f.storeFor(ann).RenewInvite(f.ctx, f.invite.ID, bus.InviteRenewal{})))
+	look()
+	if want := []bool{true, true, true, false}; !slices.Equal(got, want) {
+		t.Errorf("the creator counts as knowing it: %v, want %v", got, want)
 	}
 }

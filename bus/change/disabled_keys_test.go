@@ -19,20 +19,18 @@ func TestDisablingKeyIsRestricted(t *testing.T) {
 	for name, c := range map[string]struct {
 		was   bus.User
 		patch bus.UserPatch
-		level stream.Level
 		want  string
 	}{
-		"a machine":       {machine, disable, stream.Level12, "<nil>"},
-		"before level 12": {machine, disable, stream.Level11, "needs a cluster of level 12"},
-		"a person":        {bus.User{Role: bus.Member}, disable, stream.Level12, "not a machine user"},
-		"an admin":        {bus.User{Role: bus.Admin, Machine: true}, disable, stream.Level12, "an admin needs a key"},
-		"single sign-on":  {bus.User{Role: bus.Member, Machine: true, Account: &bus.Account{}}, disable, stream.Level12, "single sign-on"},
+		"a machine":      {machine, disable, "<nil>"},
+		"a person":       {bus.User{Role: bus.Member}, disable, "not a machine user"},
+		"an admin":       {bus.User{Role: bus.Admin, Machine: true}, disable, "an admin needs a key"},
+		"single sign-on": {bus.User{Role: bus.Member, Machine: true, Account: &bus.Account{}}, disable, "single sign-on"},
 		"a later promotion": {
-			bus.User{Role: bus.Member, Machine: true, KeyDisabled: true}, bus.UserPatch{Role: new(bus.Admin)}, stream.Level12, "can't become an admin",
+			bus.User{Role: bus.Member, Machine: true, KeyDisabled: true}, bus.UserPatch{Role: new(bus.Admin)}, "can't become an admin",
 		},
 	} {
-		state := access.NewTable(access.Keep{}).At(time.Now(), c.level)
-		if err := checkDisabledKey(state, c.was, applyUserPatch(c.was, c.patch, state)); !strings.Contains(fmt.Sprint(err), c.want) {
+		state := access.NewTable(access.Keep{}).At(time.Now(), stream.NewestLevel)
+		if err := checkDisabledKey(c.was, applyUserPatch(c.was, c.patch, state)); !strings.Contains(fmt.Sprint(err), c.want) {
 			t.Errorf("%s: got %v, want %q", name, err, c.want)
 		}
 	}

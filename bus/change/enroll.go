@@ -144,7 +144,7 @@ func (s *Store) Enroll(ctx context.Context, plan *EnrollmentPlan) (Result, error
 
 	// The summary of a change that had no effect begins with "already_".
 	if nothingWritten {
-		res.What = "already_" + res.What // frozen text: other releases match this wording
+		res.What = "already_" + res.What // unibusctl join strips this prefix
 	}
 
 	if plan.replaces.Handle == "" {
@@ -154,7 +154,7 @@ func (s *Store) Enroll(ctx context.Context, plan *EnrollmentPlan) (Result, error
 	// The host has replaced another key, whose connections must be closed. If err is set, closeStaleConnections only
 	// returns it.
 	res.Ended = plan.replaces.Key                                                     // the key that was revoked
-	res.What = fmt.Sprintf("%s, in place of the key %s", res.What, plan.replaces.Key) // frozen text
+	res.What = fmt.Sprintf("%s, in place of the key %s", res.What, plan.replaces.Key) // unibusctl join matches this wording
 	return writes.closeStaleConnections(ctx, res, err, plan.replaces.Key)
 }
 

@@ -188,7 +188,7 @@ func newHostRecord(state access.State, invite access.ReusableInvite, key bus.Use
 	}
 
 	// Add the invite's application accounts.
-	host = transition.New(bus.InviteActor, state.Now, state.Level).GrantToHost(host, invite.Accounts, decision.replaces.User)
+	host = transition.New(bus.InviteActor, state.Now).GrantToHost(host, invite.Accounts, decision.replaces.User)
 
 	// An invite gives access either until a fixed time (invite.Until, used above) or for a number of seconds
 	// (invite.Access).

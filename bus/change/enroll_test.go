@@ -97,10 +97,8 @@ func TestReusableInviteGrantsNoPower(t *testing.T) {
 		"reserved for unibus":  func(i *bus.NewInvite) { i.Reusable.Handles = "hook-*" },
 		"10s to 365d":          func(i *bus.NewInvite) { i.Reusable.ReclaimAfter = -1 },
 		"not be longer than":   func(i *bus.NewInvite) { i.Reusable.ExpireAbsent = 60 },
-		"level 8":              func(*bus.NewInvite) { f.cluster.Level = stream.Level7 },
 	} {
 		i := newHostInvite(1)
-		f.cluster.Level = stream.Level8
 		edit(&i)
 		if _, err := f.store.CreateInvite(f.ctx, i); err == nil || !strings.Contains(err.Error(), words) {
 			t.Errorf("%s: %v", words, err)
@@ -272,9 +270,11 @@ func TestJoinDoesNotScanInvites(t *testing.T) {
 	choose := func(handle bus.Handle) error {
 		return errorOf(f.store.RedeemInvite(f.ctx, invite("").Token, bus.RandomPublicKey(), handle))
 	}
-	f.cluster.Level = stream.Level7
+
+	// Before storage format level 8, a reservation didn't list its invites.
 	invite("older")
-	f.cluster.Level = stream.Level8
+	f.cluster.Overwrite(stream.Handles, "older", `{"v":1,"user":"","handle":"older"}`)
+
 	f.must(choose("first"))
 	scans := f.cluster.Scans
 	one, two := invite("newer"), invite("newer")

@@ -4,7 +4,6 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 )
 
 func newReaderInvite() bus.NewInvite {
@@ -31,20 +30,6 @@ func TestPersonalInviteGrantsAccounts(t *testing.T) {
 	if _, _, isGranted := join(); isGranted {
 		t.Error("joining again has undone the revocation")
 	}
-}
-
-// A service of level 11 would register the user without the accounts.
-func TestPersonalInviteAccountsNeedLevel12(t *testing.T) {
-	f, invite := newFleet(t, 1), newReaderInvite()
-	f.cluster.Level = stream.Level11
-	invite.Accounts[0].AccountRights = bus.AccountRights{Mode: bus.AccountFull}
-	wantRefusal(t, errorOf(f.store.CreateInvite(f.ctx, invite)), bus.Conflict, "grants an account needs a cluster of level 12")
-	f.must(errorOf(f.store.CreateInvite(f.ctx, bus.NewInvite{Role: bus.Member})))
-
-	invite.Reusable = &bus.InviteReuse{MaxUses: 1, Handles: "web-*"}
-	f.must(errorOf(f.store.CreateInvite(f.ctx, invite)))
-	invite.Accounts = newReaderInvite().Accounts
-	wantRefusal(t, errorOf(f.store.CreateInvite(f.ctx, invite)), bus.Conflict, "read-stream preset need a cluster of level 12")
 }
 
 func TestPersonalInviteRejectsAnotherUsersInbox(t *testing.T) {

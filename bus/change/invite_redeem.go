@@ -140,5 +140,5 @@ func (i invite) applyTo(state access.State, u bus.User) bus.User {
 		u.ExpiresAt = new(u.CreatedAt.Add(time.Duration(i.Access) * time.Second))
 	}
 	u.DefaultAccount = i.DefaultAccount
-	return transition.New(i.CreatedBy, state.Now, state.Level).GrantToHost(u, i.Accounts, bus.User{} /* no previous holder of the username */)
+	return transition.New(i.CreatedBy, state.Now).GrantToHost(u, i.Accounts, bus.User{} /* no previous holder of the username */)
 }

@@ -82,9 +82,9 @@ func decideGrant(state access.State, grant grantCommand) (next bus.Membership, i
 	return next, false, err
 }
 
-// transitionsBy returns the helper that changes membership records, with c as the author and state's time and level.
+// transitionsBy returns the helper that changes membership records, with c as the author and state's time.
 func transitionsBy(c Caller, state access.State) transition.Change {
-	return transition.New(c.Name, state.Now, state.Level)
+	return transition.New(c.Name, state.Now)
 }
 
 // applyGrant returns the membership old as changed by grant. It doesn't check whether the caller may make the change.

@@ -8,7 +8,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/change"
-	"unibus.internal/bus/stream"
 )
 
 func (f *fleet) grant(by int, id bus.RoomID, who int, g bus.MemberGrant) error {
@@ -72,22 +71,6 @@ func TestGroupsKeepLimits(t *testing.T) {
 	f.must(f.grant(ann, "ops", cat, bus.MemberGrant{Role: bus.Reader, AllTopics: true}))
 	f.signInWith(cat, "leads")
 	f.wantMember("ops", cat, "present owner, all topics")
-}
-
-// A service of level 8 would mishandle a limited membership from a group, so none is stored, and no limit is lost either.
-func TestGroupsLimitNobodyAtLevel8(t *testing.T) {
-	f := newFleet(t, 1)
-	f.cluster.Level = stream.Level8
-	limited := bus.MemberGrant{Role: bus.Writer, Topics: &bus.TopicPermissions{Subscribe: []string{"a"}}}
-	f.signInWith(cat, "devs")
-	wantRefusal(t, f.grant(ann, "ops", cat, limited), bus.Conflict, "level 9")
-	f.must(f.grant(ann, "ops", cat, bus.MemberGrant{Role: bus.Writer}))
-	f.must(f.grant(ann, "ops", cat, limited))
-
-	limited.ExpiresAt = new(f.cluster.State().Now.Add(time.Second))
-	f.must(f.grant(root, "ops", bob, limited))
-	f.signInWith(bob, "devs")
-	f.wantMember("ops", bob, "removed writer, subscribe a")
 }
 
 // A sign-in succeeds even if the limits that a group would bring back no longer fit.

@@ -27,7 +27,6 @@ import (
 type Memory struct {
 	jetstream.JetStream
 	Store *Store // acts as the operator
-	Level stream.Level
 	// FailIn counts down with each write, and the one that brings it to 0 fails.
 	FailIn int
 	Scans  int // how often a whole bucket was read
@@ -39,10 +38,10 @@ type Memory struct {
 	sequence uint64
 }
 
-// NewMemory returns an empty cluster of the newest level.
+// NewMemory returns an empty cluster.
 func NewMemory(now time.Time) *Memory {
 	m := &Memory{
-		Level: stream.NewestLevel, table: access.NewTable(access.Keep{EncryptionKeys: true}),
+		table:    access.NewTable(access.Keep{EncryptionKeys: true}),
 		messages: map[string]stream.Message{},
 	}
 	log, clock := slog.New(slog.DiscardHandler), func() time.Time { return m.State().Now }
@@ -131,10 +130,20 @@ func (m *Memory) latestRecords(_ context.Context, bucket string) iter.Seq2[strea
 	}
 }
 
+// Overwrite replaces the value of an existing record that isn't an access record, and keeps its revision.
+func (m *Memory) Overwrite(bucket, key, value string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	subject := stream.Subject(bucket, key)
+	message := m.messages[subject]
+	message.Data = []byte(value)
+	m.messages[subject] = message
+}
+
 func (m *Memory) State() access.State {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.table.At(m.now, m.Level)
+	return m.table.At(m.now, stream.NewestLevel)
 }
 
 func (m *Memory) Access(k bus.UserKey) (*access.Access, error) { return m.State().Access(k) }

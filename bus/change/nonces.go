@@ -50,6 +50,6 @@ func (s *Store) ConsumeNonce(ctx context.Context, key bus.UserKey, nonce string)
 	case errors.As(err, &apiErr):
 		return bus.E(bus.Unavailable, "the nonce cannot be recorded: %w", err)
 	}
-	// Clients up to storage format level 10 recognize this error by its first words.
-	return bus.E(bus.Unavailable, "no quorum: the nonce was not recorded within the time limit: %w", err).WithReason(bus.ReasonNoQuorum) // frozen text
+	return bus.E(bus.Unavailable, "no quorum: the nonce was not recorded within the time limit: %w", err).
+		WithReason(bus.ReasonNoQuorum)
 }

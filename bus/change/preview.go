@@ -7,7 +7,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/internal/transition"
-	"unibus.internal/bus/stream"
 )
 
 // This file shows what a request would do to a user's access. It runs the functions that decide the real change, and
@@ -41,7 +40,7 @@ func PreviewFirstGrant(account bus.AppAccount, username bus.Handle, request bus.
 	}
 
 	user := bus.User{Handle: username}
-	transitions := transition.New("" /* author */, now, stream.NewestLevel)
+	transitions := transition.New("" /* author */, now)
 	updated, err := transitions.Grant(user, account, request)
 	if err != nil {
 		return bus.AccessPreview{}, err

@@ -184,28 +184,16 @@ func TestRotationKeepsArchivedRooms(t *testing.T) {
 	}
 }
 
-// Concurrent changes of a user's memberships always share a write condition, even while some services still write at
-// the previous level.
+// Concurrent changes of a user's memberships share a message ID, even in different rooms.
 func TestMembershipWritesShareACondition(t *testing.T) {
 	s, r, alice := newTestStore(t)
 	newest := r.put(access.MemberKey("den", alice), newMembership(s, "den", alice, bus.Writer))
-	_, own, _ := s.State().Membership("ops", alice)
-	all := "$KV.UNIBUS_users.member.*." + alice.Hex()
-	follows := fmt.Sprintf("%s %d", alice.Hex()[:32], newest)
-	for _, step := range []struct {
-		level stream.Level
-		after time.Duration
-		want  writeCondition
-	}{
-		{6, time.Hour, writeCondition{newest, all, ""}},
-		{7, 0, writeCondition{newest, all, follows}},
-		{7, 13 * time.Second, writeCondition{newest, all, follows}},
-		{7, 2 * time.Second, writeCondition{own, "", follows}},
-	} {
-		r.Level, r.T = step.level, r.T.Add(step.after)
+	for _, id := range []bus.RoomID{"ops", "den", "other"} {
+		_, own, _ := s.State().Membership(id, alice)
+		want := writeCondition{revision: own, dedupID: fmt.Sprintf("%s %d", alice.Hex()[:32], newest)}
 		a := s.newAttempt()
-		if _, cond := a.beginMembershipWrite(t.Context(), "ops", alice); cond != step.want {
-			t.Errorf("level %d, %s later: %+v, want %+v", step.level, step.after, cond, step.want)
+		if _, cond := a.beginMembershipWrite(t.Context(), id, alice); cond != want {
+			t.Errorf("room %s: %+v, want %+v", id, cond, want)
 		}
 		a.End()
 	}
@@ -264,7 +252,6 @@ func TestMemberLimitOnDeletedMessages(t *testing.T) {
 	bob := newKey(t)
 	r.put(bob.Hex(), goodUser(bob, "bob"))
 	room := bus.Room{V: bus.RoomVersion, ID: "log", Status: bus.RoomActive, Creator: alice, Durable: true}
-	r.Level = stream.Level7
 	room.Hidden = "1"
 	seq := uint64(3)
 	for ; len(room.Hidden) < bus.MaxDeletedSetBytes/2; seq += 2 {
@@ -312,7 +299,6 @@ func TestOfflineNodeKeepsDeletedMessageUntilResync(t *testing.T) {
 		{"n3 filled", 2, nil, "n3", ""},
 		{"n3 filled, known by its id", 4, nil, "", ""},
 	} {
-		r.Level = stream.Level7
 		if step.refill != "" {
 			if err := s.MarkRefilled(t.Context(), step.refill); err != nil {
 				t.Fatal(err)

@@ -2,11 +2,11 @@ package change
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
-	"unibus.internal/bus/stream"
 )
 
 // A token without a groups claim removes no membership before the user record is written. Otherwise each of many
@@ -47,10 +47,6 @@ func TestSetSSOWithAnotherIssuer(t *testing.T) {
 		t.Errorf("without an entry: %v after %d writes", err, r.writes)
 	}
 	to.Previous = []bus.SSOProvider{{Issuer: was.Issuer, Client: was.Client, Same: true}}
-	if _, err := SetSSO(t.Context(), s, to); bus.CodeOf(err) != bus.Conflict || r.writes != 0 {
-		t.Errorf("at level 7: %v after %d writes", err, r.writes)
-	}
-	r.Level = stream.Level8
 	if _, err := SetSSO(t.Context(), s, to); err != nil {
 		t.Fatal(err)
 	}
@@ -61,8 +57,8 @@ func TestSetSSOWithAnotherIssuer(t *testing.T) {
 	}
 }
 
-// Services of level 7 know neither userinfo nor nested claims, and clients of that level must not erase the setting.
-func TestSetSSOWithSettingsOfLevel8(t *testing.T) {
+// A client that omits the userinfo setting must not erase it.
+func TestSetSSOKeepsOmittedUserinfo(t *testing.T) {
 	s, r, _ := newTestStore(t)
 	setUpSSO(t, s, r)
 	was, _ := access.SSO(s.State())
@@ -73,16 +69,9 @@ func TestSetSSOWithSettingsOfLevel8(t *testing.T) {
 		is, _ := access.SSO(s.State())
 		return is, err
 	}
-	if _, err := set("", new(true)); bus.CodeOf(err) != bus.Conflict {
-		t.Errorf("userinfo at level 7: %v", err)
-	}
-	if _, err := set("realm_access.roles", nil); bus.CodeOf(err) != bus.Conflict {
-		t.Errorf("a nested claim at level 7: %v", err)
-	}
 	if is, err := set("https://corp.example/groups", new(false)); err != nil || is.Userinfo != nil {
-		t.Errorf("a URL as the claim at level 7: %+v, %v", is, err)
+		t.Errorf("a URL as the claim: %+v, %v", is, err)
 	}
-	r.Level = stream.Level8
 	for _, x := range []struct {
 		userinfo *bool
 		want     bool
@@ -90,5 +79,18 @@ func TestSetSSOWithSettingsOfLevel8(t *testing.T) {
 		if is, err := set("realm_access.roles", x.userinfo); err != nil || is.UsesUserinfo() != x.want {
 			t.Errorf("%+v, %v, want userinfo %t", is, err, x.want)
 		}
+	}
+}
+
+func TestGroupRejectsAnotherUsersInbox(t *testing.T) {
+	s, r, _ := newTestStore(t)
+	setUpSSO(t, s, r)
+	was, _ := access.SSO(s.State())
+	to := was.SSOSettings
+	rights := bus.AccountRights{Mode: bus.AccountPatterns, Inbox: "_INBOX.billing"}
+	to.Groups = []bus.SSOGroup{{Group: "dev", Accounts: []bus.AccountAccess{{Account: "shop", AccountRights: rights}}}}
+	_, err := SetSSO(t.Context(), s, to)
+	if bus.CodeOf(err) != bus.Invalid || !strings.Contains(err.Error(), "the private inbox of a group") {
+		t.Errorf("another user's inbox: %v", err)
 	}
 }

@@ -16,7 +16,6 @@ import (
 
 // setUpSSO configures an SSO provider whose group oncall grants access to the room ops.
 func setUpSSO(t *testing.T, s *Store, r *fakeStream) (token func(groups ...string) access.Token) {
-	r.Level = ssoLevel
 	r.beforeWrite = func(int, string) error { return nil }
 	s.core.servers.conn = connectToStubServer(t)
 	is := bus.SSOSettings{
@@ -147,14 +146,5 @@ func TestSignInRaces(t *testing.T) {
 				t.Errorf("bob is %s, %v", membershipSummary(s, bob), err)
 			}
 		})
-	}
-}
-
-// SSO cannot be configured until all services support it.
-func TestSetSSORequiresLevel7(t *testing.T) {
-	s, r, _ := newTestStore(t)
-	r.Level = ssoLevel - 1
-	if _, err := SetSSO(t.Context(), s, bus.SSOSettings{}); bus.CodeOf(err) != bus.Conflict || r.writes != 0 {
-		t.Errorf("%v after %d writes", err, r.writes)
 	}
 }

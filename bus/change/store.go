@@ -50,10 +50,9 @@ type storeCore struct {
 	queuedWrites   atomic.Uint64                           // see writesPerPause
 	scannedInvites atomic.Pointer[map[bus.Handle][]string] // see scanInvitesOnce
 
-	mu             sync.Mutex
-	keyLocks       map[string]*keyLock
-	bucketUsage    map[string]usageSample // last measurement of each stream
-	dedupOnlyAfter time.Time              // when the grace period of trackDedupRollout ends
+	mu          sync.Mutex
+	keyLocks    map[string]*keyLock
+	bucketUsage map[string]usageSample // last measurement of each stream
 }
 
 // stateView is the part of lease.View that a Store uses.
@@ -273,7 +272,7 @@ type Unproven struct {
 }
 
 func (u *Unproven) Error() string {
-	return fmt.Sprintf("committed at revision %d, not proven: still waiting for %s", u.Revision, u.Waiting[0].Instance)
+	return fmt.Sprintf("committed at revision %d, not confirmed: still waiting for %s", u.Revision, u.Waiting[0].Instance)
 }
 
 // maxRaceRetries is how often withRetry repeats a change that has lost a race.

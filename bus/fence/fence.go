@@ -21,7 +21,7 @@ import (
 )
 
 // The subject prefixes of fence requests and responses. They are under unibus.ask, which every process that renews a lease may
-// use, even with the NATS configuration of an earlier release.
+// use.
 const (
 	requestPrefix  = "unibus.ask.gateway-"
 	responsePrefix = "unibus.ask.fenced."

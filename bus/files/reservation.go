@@ -12,9 +12,9 @@ import (
 	"unibus.internal/bus/stream"
 )
 
-// nats-server reserves a stream's whole size limit, so from storage format level 8 on, that limit follows the size of
-// the files. Any node may change it at any time, without a lock. This is safe because the stream rejects writes when it
-// is full, and a lower limit deletes nothing. A write that finds the stream full enlarges it and tries again.
+// nats-server reserves a stream's whole size limit, so that limit follows the size of the files. Any node may change it
+// at any time, without a lock. This is safe because the stream rejects writes when it is full, and a lower limit deletes
+// nothing. A write that finds the stream full enlarges it and tries again.
 
 const (
 	// reservationStep is the unit in which the stream reserves space, in bytes.
@@ -29,7 +29,7 @@ const (
 // supportsAutoResize reports whether a Store may change the size limit of the file stream, whose configuration is c. It may
 // not if an operator has set the limit manually.
 func supportsAutoResize(c jetstream.StreamConfig) bool {
-	if level, err := stream.LevelOf(c); err != nil || level < stream.Level8 { // earlier releases never enlarge it
+	if level, err := stream.LevelOf(c); err != nil || level < stream.Level8 { // Bootstrap hasn't raised its level yet
 		return false
 	}
 
@@ -81,11 +81,8 @@ func (s *Store) checkSpace(ctx context.Context, size int64) error {
 // where that limit is set, which the stream's configuration c shows.
 func limitError(c jetstream.StreamConfig, limit int64) *bus.Error {
 	e := bus.E(bus.Conflict, "the cluster has no space for this file: total file storage is limited to %d MiB", limit>>20)
-	switch level, _ := stream.LevelOf(c); {
-	case supportsAutoResize(c):
+	if supportsAutoResize(c) {
 		return e.WithHint("unibusctl room rm ROOM FILE; or ask an operator to raise UNIBUS_FILE_STORAGE on every node")
-	case level < stream.Level8:
-		return e.WithHint("unibusctl room rm ROOM FILE; or an operator runs unibusctl cluster rollout finish, and raises UNIBUS_FILE_STORAGE")
 	}
 	return e.WithHint("unibusctl room rm ROOM FILE; or ask an operator to raise max_bytes of stream %s, which was set manually", Stream)
 }

@@ -122,9 +122,6 @@ func (s *Store) restoreBatch(ctx context.Context, roomID bus.RoomID, blobs []bus
 func (s *Store) newBatch(ctx context.Context, roomID bus.RoomID, blobs []bus.StoredBlob) (batch uploadBatch, _ error) {
 	var totalBytes int64
 	for _, blob := range blobs {
-		if err := s.checkNameAllowed(blob.Name); err != nil {
-			return nil, err
-		}
 		totalBytes += blob.Size
 	}
 	if err := s.checkSpace(ctx, totalBytes); err != nil {

@@ -26,7 +26,7 @@ func TestWhichLimitsAreRaised(t *testing.T) {
 		"becomes a job room": {keep{MaxMessages: 5}, keep{Jobs: true}, keep{}, true},
 		"a larger job room":  {keep{Jobs: true, MaxBytes: mib}, keep{Jobs: true, MaxBytes: 2 * mib}, keep{Jobs: true, MaxBytes: mib}, false},
 	} {
-		config := func(r keep) jetstream.StreamConfig { return Stream("ops", r, stream.Level10) }
+		config := func(r keep) jetstream.StreamConfig { return Stream("ops", r, stream.NewestLevel) }
 		got, isRaised := withHigherLimits(config(c.was), config(c.next))
 		if !reflect.DeepEqual(got, config(c.want)) || isRaised != c.isRaised {
 			t.Errorf("%s: raised %v to %+v", name, isRaised, got)

@@ -228,7 +228,7 @@ func sortRank(a alertmanagerAlert) int {
 func (a alertmanagerAlert) formatLine() string {
 	line := strings.ToUpper(a.Status) + " " + a.describe() + ", since " + a.StartsAt.UTC().Format(time.DateTime) + " UTC"
 	if a.Status == statusResolved { // Prometheus also sends this when it stops, so the problem may still exist
-		line += ", no longer reported since " + a.EndsAt.UTC().Format(time.DateTime) + " UTC" // frozen text
+		line += ", no longer reported since " + a.EndsAt.UTC().Format(time.DateTime) + " UTC" // alerts.go parses this in stored messages
 	}
 	return line
 }

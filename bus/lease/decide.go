@@ -47,8 +47,8 @@ func (v *View) Recheck(decide func(state access.State) error) error {
 	// Check the lease afterwards, in case the process was paused during the decision. cfg.Lease is 0 for a View that is
 	// configured without a lease.
 	if v.cfg.Lease != 0 && !v.IsLeaseValid(leaseExpiry) {
-		return bus.E(bus.Unavailable, "this node cannot decide now: %s", v.Fault()). // frozen text
-												WithReason(bus.ReasonNoQuorum).WithHint("unibusctl cluster status")
+		return bus.E(bus.Unavailable, "this node cannot decide now: %s", v.Fault()).
+			WithReason(bus.ReasonNoQuorum).WithHint("unibusctl cluster status")
 	}
 	return err
 }

@@ -37,11 +37,10 @@ func newLossFixture(t *testing.T) *lossFixture {
 	}}
 }
 
-func (f *lossFixture) newView(level stream.Level, m PersistedState) *View {
+func (f *lossFixture) newView(m PersistedState) *View {
 	v, _ := newTestView(f.t)
 	v.cfg.Now = f.clock.now
 	v.lossDetector.PersistedState = m
-	v.levels = levelState{inMetadata: level, confirmedLevel: level}
 	return v
 }
 
@@ -88,12 +87,12 @@ func (f *lossFixture) newRollbackRecord(revision uint64, of rollbackRecord) stre
 func TestLostRecordsEndTheLease(t *testing.T) {
 	for name, find := range map[string]func(s *lossFixture, complete *View) *View{
 		"the sum of a barrier": func(s *lossFixture, complete *View) *View {
-			v := s.newView(8, PersistedState{})
+			v := s.newView(PersistedState{})
 			s.load(v, s.withoutRevoke(s.barrierRecordFrom(complete, 10)))
 			return v
 		},
 		"a later barrier": func(s *lossFixture, complete *View) *View {
-			v := s.newView(8, PersistedState{})
+			v := s.newView(PersistedState{})
 			s.load(v, s.withoutRevoke())
 			if err := v.applyRecord(s.barrierRecordFrom(complete, 10), ""); err != nil {
 				s.t.Fatal(err)
@@ -109,19 +108,19 @@ func TestLostRecordsEndTheLease(t *testing.T) {
 			if err := json.Unmarshal(encode(s.t, complete.PersistedState()), &m); err != nil {
 				s.t.Fatal(err)
 			}
-			v := s.newView(8, m)
+			v := s.newView(m)
 			s.load(v, s.withoutRevoke())
 			return v
 		},
 		"the memory of another service": func(s *lossFixture, complete *View) *View {
-			v := s.newView(8, PersistedState{})
+			v := s.newView(PersistedState{})
 			handlePosition(v, &nats.Msg{Data: encode(s.t, positionMessage{Checkpoint: complete.lossDetector.Checkpoint})})
 			s.load(v, s.withoutRevoke())
 			return v
 		},
 	} {
 		s := newLossFixture(t)
-		complete := s.newView(8, PersistedState{})
+		complete := s.newView(PersistedState{})
 		s.load(complete, s.records)
 		if s.load(complete, s.records); !s.getsLease(complete) {
 			t.Fatalf("%s: complete data: %s", name, complete.Fault())
@@ -142,12 +141,12 @@ func TestLostRecordsEndTheLease(t *testing.T) {
 // any source are ignored, but a new loss is detected.
 func TestALossLastsUntilItIsAccepted(t *testing.T) {
 	s := newLossFixture(t)
-	complete, finder := s.newView(8, PersistedState{}), s.newView(8, PersistedState{})
+	complete, finder := s.newView(PersistedState{}), s.newView(PersistedState{})
 	s.load(complete, s.records)
 	late, memory := s.barrierRecordFrom(complete, 13), complete.PersistedState()
 	s.load(finder, s.withoutRevoke(s.barrierRecordFrom(complete, 10)))
 	loss := *finder.unreportedLoss()
-	restarted := s.newView(8, PersistedState{})
+	restarted := s.newView(PersistedState{})
 	if s.load(restarted, s.withoutRevoke(s.newRollbackRecord(11, loss))); s.getsLease(restarted) ||
 		!strings.Contains(restarted.Fault(), "access records are lost") {
 		t.Errorf("after a restart: %q", restarted.Fault())
@@ -158,42 +157,26 @@ func TestALossLastsUntilItIsAccepted(t *testing.T) {
 		complete.newBarrierRecord().Sum != 0 {
 		t.Errorf("a service that has the lost record does not reload, or goes on demanding it: %v", err)
 	}
-	for name, v := range map[string]*View{"complete": complete, "finder": finder, "restarted": restarted, "was off": s.newView(8, memory)} {
+	for name, v := range map[string]*View{"complete": complete, "finder": finder, "restarted": restarted, "was off": s.newView(memory)} {
 		if s.load(v, s.withoutRevoke(accepted, late)); !s.getsLease(v) {
 			t.Errorf("%s: after the acceptance: %s", name, v.Fault())
 		}
 	}
-	again := s.newView(8, finder.PersistedState())
+	again := s.newView(finder.PersistedState())
 	if s.load(again, []stream.Record{s.records[2], accepted, late}); s.getsLease(again) {
 		t.Error("an earlier acceptance covers a new loss")
-	}
-}
-
-// Older releases run alongside this one until level 8. The first release has no rollback records, so at its level the
-// barriers carry the proof.
-func TestALossIsStoredInTheFormatOfTheLevel(t *testing.T) {
-	for _, level := range []stream.Level{6, 7} {
-		s := newLossFixture(t)
-		complete, v := s.newView(level, PersistedState{}), s.newView(level, PersistedState{})
-		s.load(complete, s.records)
-		s.load(v, s.withoutRevoke(s.barrierRecordFrom(complete, 10)))
-		stated := v.unreportedLoss()
-		if s.getsLease(v) || (stated != nil) != (level == 7) || (stated != nil && stated.Damage) ||
-			v.newBarrierRecord().Sum != 17 || complete.PersistedState().Checkpoint != (Checkpoint{}) {
-			t.Errorf("level %d: %q, states %+v, writes %+v, keeps %+v", level, v.Fault(), stated, v.newBarrierRecord(), complete.PersistedState())
-		}
 	}
 }
 
 // A checkpoint from further on in the stream, or from another stream, says nothing about these data.
 func TestCheckpointIgnoresLaggingReplica(t *testing.T) {
 	s := newLossFixture(t)
-	complete := s.newView(8, PersistedState{})
+	complete := s.newView(PersistedState{})
 	s.load(complete, s.records)
 	ahead := complete.lossDetector.Checkpoint
 	foreign := Checkpoint{Place: StreamPosition{Created: s.clock.t, Seq: 1}, Sum: 1000}
 	for _, c := range []Checkpoint{ahead, foreign} {
-		v := s.newView(8, PersistedState{Checkpoint: c})
+		v := s.newView(PersistedState{Checkpoint: c})
 		if s.load(v, s.records[:1]); !s.getsLease(v) {
 			t.Errorf("%+v: %s", c, v.Fault())
 		}

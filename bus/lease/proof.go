@@ -67,7 +67,7 @@ type Proven struct {
 type Unproven struct{ Waiting []Holder }
 
 func (u *Unproven) Error() string {
-	return fmt.Sprintf("not proven: still waiting for %s", u.Waiting[0].Instance)
+	return fmt.Sprintf("not confirmed: still waiting for %s", u.Waiting[0].Instance)
 }
 
 // Proofs subscribes to the acknowledgements of changes that this process writes, and returns their collector.

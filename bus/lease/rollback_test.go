@@ -17,20 +17,17 @@ func TestRollbackEndsLease(t *testing.T) {
 		seen           uint64 // before the barrier began
 		meanwhile      uint64 // told by another service while the barrier was under way
 		stored         uint64
-		level          stream.Level
 		another, since bool // another stream; an operator has accepted a rollback since
 		lost           bool
 	}{
-		{name: "healthy", seen: 100, stored: 101, level: 7},
-		{name: "two nodes with old data", seen: 100, stored: 41, level: 7, lost: true},
-		{name: "one record is lost", seen: 100, stored: 100, level: 7, lost: true},
-		{name: "a barrier that is older than what another has seen", seen: 100, meanwhile: 110, stored: 105, level: 7},
-		{name: "a stream that was made again", seen: 100, stored: 2, level: 7, another: true},
-		{name: "accepted while this node was off", seen: 100, stored: 42, level: 7, since: true},
-		{name: "before the upgrade is finished", seen: 100, stored: 41, level: 6},
+		{name: "healthy", seen: 100, stored: 101},
+		{name: "two nodes with old data", seen: 100, stored: 41, lost: true},
+		{name: "one record is lost", seen: 100, stored: 100, lost: true},
+		{name: "a barrier that is older than what another has seen", seen: 100, meanwhile: 110, stored: 105},
+		{name: "a stream that was made again", seen: 100, stored: 2, another: true},
+		{name: "accepted while this node was off", seen: 100, stored: 42, since: true},
 	} {
 		v, c := newTestView(t)
-		v.levels.inMetadata = x.level
 		of := v.data.created
 		if x.another {
 			of = of.Add(-time.Hour)
@@ -53,7 +50,7 @@ func TestRollbackEndsLease(t *testing.T) {
 		barrier := func(revision uint64) {
 			t.Helper()
 			r := barrierRecord{
-				V: x.level,
+				V: stream.NewestLevel,
 				Claims: []leaseClaim{{
 					Instance: v.Instance(), Boot: v.barriers.self.Boot, Lease: v.cfg.Lease,
 					Token: "mine",
@@ -142,7 +139,6 @@ func TestRollbackDetectedFromNewestRecord(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		v.levels.inMetadata = 7
 		prove(201)
 		if _, held := v.Lease(); held == x.lost || x.lost != strings.Contains(v.Fault(), "n3 remembers") {
 			t.Errorf("%s: lease %v, %q", x.name, held, v.Fault())

@@ -20,7 +20,7 @@ import (
 
 // cursorSubject is where the state backup cursor is stored. It is in the invites bucket, which no
 // backup contains, because a restored cluster has not been backed up yet. Its key has two tokens,
-// so older builds do not mistake it for an invite.
+// so that it isn't mistaken for an invite.
 var cursorSubject = stream.Subject(stream.Invites, "backup.state")
 
 // Position is a sequence number in a stream, with the stream's creation time. It is meaningless once the stream has been
@@ -95,9 +95,9 @@ func LoadStateCursor(ctx context.Context, nc *nats.Conn) (StateCursor, error) {
 	return cursor, nil
 }
 
-// StoreStateCursor saves the state backup cursor c with a compare-and-set, and returns its new revision. The cluster
-// must be at storage format level 8 or later. It returns a bus.Conflict error if the stored cursor is no longer at
-// c.Revision, and a bus.Unavailable error if the write fails otherwise.
+// StoreStateCursor saves the state backup cursor c with a compare-and-set, and returns its new revision. It returns
+// a bus.Conflict error if the stored cursor is no longer at c.Revision, and a bus.Unavailable error if the write fails
+// otherwise.
 func StoreStateCursor(ctx context.Context, nc *nats.Conn, c StateCursor) (uint64, error) {
 	data, err := json.Marshal(c)
 	if err != nil {

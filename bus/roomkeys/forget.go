@@ -41,8 +41,7 @@ func PruneKeys(ctx context.Context, store *change.Store, room bus.Room, findOlde
 		return 0, nil
 	}
 	// List the candidates before looking at the content. A restore writes messages before their keys, so the messages
-	// of every listed key are then already there. The list is empty below storage format level 7, where deleting a
-	// record would let its earlier revision reappear.
+	// of every listed key are then already there.
 	keysToDelete, err := change.Keys(ctx, store, stream.RoomKeys, filter)
 	if err == nil && !room.MustPurge() && len(keysToDelete) > 0 {
 		var oldestContent OldestContent

@@ -24,11 +24,13 @@ type epochBuilder struct {
 	owner   testSigner
 	members []seal.Member
 	rosters []*seal.Roster
+
+	storesPlain bool // store epochs in the format of storage level 6
 }
 
 func newEpochBuilder(t *testing.T, members int) *epochBuilder {
 	p := &epochBuilder{
-		fakeRecords: fakeRecords{memBucket{}, access.State{Now: time.Now(), Level: 7}}, t: t,
+		fakeRecords: fakeRecords{memBucket{}, access.State{Now: time.Now()}}, t: t,
 		owner: testSigner(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))),
 	}
 	p.members = []seal.Member{{User: p.owner.Key(), Role: bus.Owner, N: 1}}
@@ -75,6 +77,9 @@ func (b *epochBuilder) addEpoch(appointed bool) *epochRecord {
 	b.must(err)
 	e, err := stored.newEpochRecord(b.t.Context(), roster, newest)
 	b.must(err)
+	if b.storesPlain {
+		e.V, e.Roster, e.Delta, e.Ordinary = versionPlain, roster.Bytes(), nil, 0
+	}
 	value, err := json.Marshal(e)
 	b.must(err)
 	b.put(kvEntry{epochKey("vault", e.Epoch), value})
@@ -82,7 +87,7 @@ func (b *epochBuilder) addEpoch(appointed bool) *epochRecord {
 	return e
 }
 
-// Rosters round-trip byte for byte, also across a level upgrade, and are stored in a fraction of their size.
+// Rosters round-trip byte for byte, also after some in the plain format, and are stored in a fraction of their size.
 func TestRostersAreStoredAsDeltas(t *testing.T) {
 	if testing.Short() {
 		t.Skip("exhaustive")
@@ -92,14 +97,9 @@ func TestRostersAreStoredAsDeltas(t *testing.T) {
 	const early = 5
 	var stored, whole int
 	for epoch := 1; epoch <= fullRosterInterval+early; epoch++ {
-		if p.state.Level = 7; epoch <= early {
-			p.state.Level = stream.FirstLevel
-		}
+		p.storesPlain = epoch <= early
 		p.members[1+random.IntN(len(p.members)-1)] = p.randomMember()
 		e := p.addEpoch(false)
-		if epoch <= early && (e.V != 1 || e.Delta != nil || e.Ordinary != 0) {
-			t.Fatalf("the first level cannot read %+v", e)
-		}
 		stored, whole = stored+len(e.Roster)+len(e.Delta), whole+len(e.roster.Bytes())
 	}
 	if stored > whole/8 {
@@ -146,15 +146,13 @@ func TestNewestAfterARestore(t *testing.T) {
 	}
 }
 
-// A new member's first epoch is never later than an appointment, even one from before the level upgrade.
+// A new member's first epoch is never later than an appointment, even one in an epoch of the plain format.
 func TestNewcomersBeginBeforeEveryAppointment(t *testing.T) {
 	for appointed, want := range map[int][]uint64{0: {64, 72, 73}, 30: {29, 29, 29}, 68: {64, 67, 67}, 72: {64, 71, 71}} {
 		p := newEpochBuilder(t, 1)
 		var got []uint64
 		for epoch := 1; epoch <= 73; epoch++ {
-			if p.state.Level = 7; epoch <= 70 {
-				p.state.Level = stream.FirstLevel
-			}
+			p.storesPlain = epoch <= 70
 			if e := p.addEpoch(epoch == appointed); epoch > 70 {
 				got = append(got, e.Ordinary)
 			}
@@ -165,17 +163,17 @@ func TestNewcomersBeginBeforeEveryAppointment(t *testing.T) {
 	}
 }
 
-// Everybody gets their own envelope and no other, at each level, and also as a grant.
+// Everybody gets their own envelope and no other, in each format, and also as a grant.
 func TestEachMemberGetsOwnEnvelope(t *testing.T) {
 	envelope := func(k bus.UserKey) []byte { return bytes.Repeat(k[:], seal.EnvelopeSize)[:seal.EnvelopeSize] }
-	for level, records := range map[stream.Level]int{stream.FirstLevel: 35, 7: 3} {
+	for version, records := range map[int]int{versionPlain: 35, versionCompact: 3} {
 		p := newEpochBuilder(t, 35)
-		p.state.Level = level
+		p.storesPlain = version == versionPlain
 		e := p.addEpoch(false)
 		has := func(k bus.UserKey, want []byte) {
 			t.Helper()
 			if got, err := newEpochStore(p, "vault").getEnvelope(t.Context(), e, k); err != nil || !bytes.Equal(got, want) {
-				t.Errorf("level %d: %s gets %d bytes that are not the right %d: %v", level, k, len(got), len(want), err)
+				t.Errorf("version %d: %s gets %d bytes that are not the right %d: %v", version, k, len(got), len(want), err)
 			}
 		}
 		var envelopes [][]byte
@@ -189,7 +187,7 @@ func TestEachMemberGetsOwnEnvelope(t *testing.T) {
 		}
 		entries := e.envelopeEntries(envelopes)
 		if len(entries) != records {
-			t.Errorf("level %d: %d records, want %d", level, len(entries), records)
+			t.Errorf("version %d: %d records, want %d", version, len(entries), records)
 		}
 		for _, stored := range entries {
 			p.put(stored)
@@ -200,7 +198,7 @@ func TestEachMemberGetsOwnEnvelope(t *testing.T) {
 		has(p.randomMember().User, nil)
 		p.put(kvEntry{entries[0].key, entries[0].value[:9]})
 		if _, err := newEpochStore(p, "vault").getEnvelope(t.Context(), e, e.roster.Members[0].User); bus.CodeOf(err) != bus.Internal {
-			t.Errorf("level %d: a record that is cut off: %v", level, err)
+			t.Errorf("version %d: a record that is cut off: %v", version, err)
 		}
 	}
 }

@@ -802,7 +802,7 @@ func TestBeforeFirstRelease(t *testing.T) {
 
 func makeVectors(t *testing.T) vectors {
 	alice, bob, root := newTestUser(t, "alice"), newTestUser(t, "bob"), newTestUser(t, "root")
-	v := vectors{Note: "See docs/reference/encryption.md. Bytes are base64, hashes and sign_pub hex.", Users: map[string]vectorUser{}}
+	v := vectors{Note: "See docs/design/encryption.md. Bytes are base64, hashes and sign_pub hex.", Users: map[string]vectorUser{}}
 	for name, p := range map[string]testUser{"alice": alice, "bob": bob, "root": root} {
 		seed, err := p.Derive(appendU64([]byte(domainIdentity), 1))
 		must(t, err)

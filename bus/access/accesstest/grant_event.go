@@ -5,7 +5,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/transition"
-	"unibus.internal/bus/stream"
 )
 
 // A GrantEvent is one change to a user's application account grants. The zero value records the expiry of grants that
@@ -23,7 +22,7 @@ type GrantEvent struct {
 // Apply returns u after the event, using the same transitions as a real cluster. It exists so that tests in other
 // modules can reach the internal transition package.
 func (e GrantEvent) Apply(u bus.User, now time.Time) (bus.User, error) {
-	change := transition.New("direct", now, stream.NewestLevel) // "direct" is the actor name of an operator
+	change := transition.New("direct", now) // "direct" is the actor name of an operator
 	switch {
 	case e.Grant != nil && e.Grant.FollowGroups:
 		return change.ReturnToGroups(u, e.Account), nil

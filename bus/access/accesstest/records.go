@@ -24,7 +24,7 @@ type Records struct {
 func New(*testing.T) *Records {
 	return &Records{
 		access.NewTable(access.Keep{EncryptionKeys: true}), time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC),
-		stream.FirstLevel,
+		stream.NewestLevel,
 	}
 }
 

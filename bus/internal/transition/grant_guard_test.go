@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 )
 
 var (
@@ -15,7 +14,7 @@ var (
 )
 
 func inHours(n int) Change {
-	return New("admin", time.Date(2030, 1, 1, n, 0, 0, 0, time.UTC), stream.Level10)
+	return New("admin", time.Date(2030, 1, 1, n, 0, 0, 0, time.UTC))
 }
 
 func amending(r bus.AccountRights) bus.GrantChange { return bus.ChangeRights(&r, false) }

@@ -22,14 +22,13 @@ type grantState struct {
 	baseline    *bus.AccountGrant // what a later grant would start from: see baselineGrant
 
 	revokedBy string // who has revoked the account, even if a temporary grant overrides that revocation
-	usesSSO   bool
 }
 
 // grantsOf collects what u's record says about one application account, at the time of the change. Access has two
 // sources: a direct grant, such as an admin's, and single sign-on groups. The result describes each source, and the
 // effective access that they give together.
 func (c Change) grantsOf(u bus.User, account bus.AppAccount) grantState {
-	s := grantState{account: account, usesSSO: u.Kind().UsesSSO()}
+	s := grantState{account: account}
 	if direct, ok := u.OwnGrant(account, c.At); ok {
 		s.lastDirect = &direct // set even if the grant has ended
 		s.revokedBy = direct.RevokedBy

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 )
 
 func presets(names ...bus.Preset) bus.AccountRights {
@@ -45,7 +44,7 @@ func TestAmendExtendedRights(t *testing.T) {
 
 		"preset call:a, deny subscribe $JS.> $KV.> $O.>, " + bus.DefaultInboxTerm: {{Mode: bus.AccountSubscribeOnly}, presets("call:a")},
 	} {
-		c, u := New("admin", time.Now(), stream.Level10), bus.User{Handle: "bob"}
+		c, u := New("admin", time.Now()), bus.User{Handle: "bob"}
 		for _, named := range steps {
 			u = mustGrant(t, c, u, bus.ChangeRights(&named, false))
 		}
@@ -59,7 +58,7 @@ func TestGroupsAndInvitesFillInTheHandle(t *testing.T) {
 	rights := mayPublish([]string{"status.{handle}"}, nil)
 	rights.Presets, rights.Inbox = []bus.Preset{"write-bucket:home-{handle}"}, bus.PrivateInbox
 	given := []bus.AccountAccess{{Account: "shop", AccountRights: rights}}
-	c := New("admin", time.Now(), stream.Level10)
+	c := New("admin", time.Now())
 	for _, u := range []bus.User{c.SetGroupGrants(bus.User{Handle: "bob"}, given), c.GrantToHost(bus.User{Handle: "bob"}, given, bus.User{})} {
 		if got, _ := u.GrantFor("shop", c.At); got.String() != "preset write-bucket:home-bob, allow publish status.bob, private inbox _INBOX.bob" {
 			t.Errorf("bob has %s", got.AccountRights)
@@ -85,7 +84,7 @@ func TestExtendedRightsKeepTheRules(t *testing.T) {
 	}
 	pick := func() bus.AccountRights { return commands[random.IntN(len(commands))] }
 	isSame := func(a, b bus.AccountRights) bool { return findExcess(a, b) == "" && findExcess(b, a) == "" }
-	c := New("admin", time.Now(), stream.Level10)
+	c := New("admin", time.Now())
 	expiry := c.At.Add(time.Hour)
 	for range 2000 {
 		group := amendRights(amendRights(pick(), pick()), pick())
