@@ -59,17 +59,17 @@ func TestApplyPrintsFleetTokenOnlyOnRequest(t *testing.T) {
 	}
 }
 
-// For a file that earlier releases read, a pipe gets what these releases print, and stderr the rest. A file of
+// For a file of version 1 or 2, a pipe gets only the list of changes, and stderr the rest. A file of
 // version 3 gets all on stdout.
 func TestApplyKeepsPipedOutputOfOlderFiles(t *testing.T) {
 	run := newStaticAPIRunner(t, http.StatusOK, "application/json", `{"user":{"handle":"root"},`+
 		`"users":[{"handle":"root","role":"admin","status":"active"},{"handle":"carol","role":"member","status":"active"}]}`)
 	const leftAlone = "--prune would:\n* suspend carol\n"
 	for _, c := range []struct{ text, stdout, stderr string }{
-		{"version: 2\nusers: {root: {role: admin}}", "nothing to change: the state matches the file\n", leftAlone},
+		{"version: 2\nusers: {root: {role: admin}}", "nothing to change, but the cluster has more than the file names\n", leftAlone},
 		{"version: 3\nusers: {root: {role: admin}}", "nothing to change, but the cluster has more than the file names\n", leftAlone},
-		{"version: 2\nusers: {zoe: {}}", "+ invite zoe, member\n", "[widens access] invite zoe, member\n"},
-		{"version: 3\nusers: {zoe: {}}", "+ invite zoe, member  [widens access]\n", ""},
+		{"version: 2\nusers: {zoe: {}}", "+ invite zoe as member\n", "[widens access] invite zoe as member\n"},
+		{"version: 3\nusers: {zoe: {}}", "+ invite zoe as member  [widens access]\n", ""},
 	} {
 		if code, out, errw := run("apply", writeTestFile(t, "access.yaml", c.text)); code != term.ExitDone || out != c.stdout || !strings.Contains(errw, c.stderr) {
 			t.Errorf("%s: exit %d: %q %q", c.text, code, out, errw)

@@ -147,7 +147,7 @@ func TestPKIStatusOfLivePorts(t *testing.T) {
 	}
 
 	mixed := startTLSListener(t, "127.0.0.1", n1, pki.RouteLeaf, natsGreeting, &tls.Config{})
-	if out := l.mustRun(2, "status", "--connect", mixed); !strings.Contains(out, "is no server certificate, as this port needs") {
+	if out := l.mustRun(2, "status", "--connect", mixed); !strings.Contains(out, "is not a server certificate, as this port needs") {
 		t.Error(out)
 	}
 	elsewhere := startTLSListener(t, "127.0.0.2", n1, pki.APILeaf, "", &tls.Config{})

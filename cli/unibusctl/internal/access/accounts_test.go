@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 )
 
 // stateWithGrants is testState with grants. For the account shop, bob has full access, carl may subscribe and has it as his default
@@ -76,7 +75,7 @@ func TestPlanAccounts(t *testing.T) {
 		},
 		"new user with a default": {
 			file:  v3 + "users: {new: {key: " + keys["new"] + ", default_account: shop}}\naccounts: {shop: {users: {new: full}}}",
-			steps: []string{"+add new, member", "+grant account shop to new: full, as their default"},
+			steps: []string{"+add user new as member", "+grant account shop to new: full, as their default"},
 		},
 		"default removed":       {file: v3 + "users: {carl: {}}", steps: []string{"+remove the default account shop of carl"}},
 		"default without grant": {file: v3 + "users: {root: {role: admin, default_account: shop}}"},
@@ -142,7 +141,6 @@ func TestPlanConnectionLimits(t *testing.T) {
 	s, _ := stateWithGrants(t)
 	s.Grants = slices.Delete(s.Grants, 2, 3)
 	s.Grants[0].MaxConnections = 5
-	s.Level = stream.Level10
 	users := func(entries string) string { return "version: 3\naccounts: {shop: {users: {" + entries + "}}}" }
 	exported, err := Export(s).Bytes()
 	if err != nil || !strings.Contains(string(exported), "bob: {access: full, max_connections: 5}") {
@@ -169,9 +167,5 @@ func TestPlanConnectionLimits(t *testing.T) {
 		if (err != nil) != (c.wrong != "") || !strings.Contains(fmt.Sprint(err), c.wrong) || strings.Join(steps, "\n") != c.step {
 			t.Errorf("%s: steps %q, error %v; want %q, %q", c.file, steps, err, c.step, c.wrong)
 		}
-	}
-	s.Level = stream.Level9
-	if _, err := planSteps(users("ann: {access: full, max_connections: 2}"), s, Options{}); !strings.Contains(fmt.Sprint(err), "needs level 10") {
-		t.Errorf("at level 9: %v", err)
 	}
 }

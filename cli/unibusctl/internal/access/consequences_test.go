@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -31,7 +30,7 @@ func publishing(patterns ...string) bus.AccountRights {
 func inDays(n int) *time.Time { return new(testNow.Add(time.Duration(n) * 24 * time.Hour)) }
 
 func newShop() *shop {
-	s := &shop{State{Now: testNow, Caller: "root", Level: stream.Level10}}
+	s := &shop{State{Now: testNow, Caller: "root"}}
 	s.Rooms = []bus.RoomDetail{{Room: "ops", Status: bus.RoomActive}}
 	s.user("root").Role = bus.Admin
 	s.member("ops", "root", bus.Owner)
@@ -368,7 +367,6 @@ func TestPlanOfLaterGrants(t *testing.T) {
 		"no expiry":    {file: entry("access: full, then: {access: subscribe-only}"), want: "...`then` requires `expires`"},
 		"nothing less": {file: entry("access: subscribe-only, expires: 2027-01-01, then: {access: full}"), want: "...the `then` grant must drop at least one"},
 		"no rights":    {file: entry("access: full, expires: 2027-01-01, then: {}"), want: "...then: the entry needs access"},
-		"level 9":      {file: entry(raised), state: func(s *shop) { s.Level = stream.Level9 }, want: "...needs level 10"},
 		"of a group":   {file: shopSSO + "groups: {dev: {}}}\naccounts: {shop: {groups: {dev: {access: full, then: {access: full}}}}}", want: "...cannot have an expiry"},
 	})
 }
@@ -582,7 +580,7 @@ func TestRenamesAreExplained(t *testing.T) {
 	})
 }
 
-// A pipe gets the lines that earlier releases print, and stderr what they lack. With --verbose, stderr gets every step.
+// A pipe gets only the descriptions of steps, and stderr what they lack. With --verbose, stderr gets every step.
 func TestPipeKeepsItsLines(t *testing.T) {
 	s := newShop()
 	s.grant("m", publishing("a", "b"))

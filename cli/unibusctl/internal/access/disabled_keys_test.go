@@ -2,16 +2,11 @@ package access
 
 import (
 	"testing"
-
-	"unibus.internal/bus/stream"
 )
 
 // A file can disable a key, but no file enables one.
 func TestPlanOfDisabledKeys(t *testing.T) {
-	base := func(s *shop) {
-		s.Level = stream.Level12
-		s.user("m").Machine = true
-	}
+	base := func(s *shop) { s.user("m").Machine = true }
 	disabled := func(s *shop) { s.user("m").KeyDisabled = true }
 	const disable = "users: {m: {key: @m, machine: true, key_disabled: true}}"
 	checkScreens(t, base, map[string]screenCase{
@@ -26,6 +21,5 @@ func TestPlanOfDisabledKeys(t *testing.T) {
 		"a promotion":      {file: "users: {m: {key: @m, machine: true, role: admin}}", state: disabled, want: "...can't be an admin"},
 		"a person":         {file: "users: {m: {key: @m, key_disabled: true}}", want: "...only for a user with machine: true"},
 		"without a key":    {file: "users: {n: {machine: true, key_disabled: true}}", want: "...key_disabled needs `key` or `generate_key`"},
-		"level 11":         {file: disable, state: func(s *shop) { s.Level = stream.Level11 }, want: "...needs level 12"},
 	})
 }

@@ -7,14 +7,13 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 )
 
 // stateWithFleet has the admin ann, bob, who reads the durable room jobs, and the host web-1. Its invite is webEntry. The room has
 // the idle queue mail, resize with unfinished jobs, and a queue with a backoff.
 func stateWithFleet(t *testing.T) State {
 	t.Helper()
-	s := State{Now: testNow, Caller: "ann", Level: stream.Level9}
+	s := State{Now: testNow, Caller: "ann"}
 	for _, h := range []bus.Handle{"ann", "bob", "web-1"} {
 		s.Users = append(s.Users, bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: h, Role: bus.Member, Status: bus.Active})
 	}
@@ -211,11 +210,6 @@ func TestPlanReusableInvites(t *testing.T) {
 			old: webEntry, new: webEntry + "accounts: {fresh: {users: {bob: full}}}",
 			want: "nothing was changed: a.yaml:12: account fresh has not reached n3 yet: unibusctl cluster apply",
 		},
-		"level 8": {
-			old: "uses: 9", new: "uses: 9, accounts: {shop: full}", state: func(s *State) { s.Level = stream.Level8 },
-			want: refused + "account shop needs level 9, and the cluster has level 8 (its storage format version). " +
-				"To finish the upgrade, run: unibusctl cluster rollout finish",
-		},
 	})
 }
 
@@ -232,7 +226,7 @@ func TestPlanTellsTheTruth(t *testing.T) {
 			{Group: "dev", Rooms: []bus.InvitedRoom{{Room: "jobs", Role: bus.Writer}}},
 		}}
 	}
-	const sso, ssoStep = "sso: {issuer: 'https://id.example.org', client: c, sign_in: 1m, groups: ", "-change what company accounts open, and for how long"
+	const sso, ssoStep = "sso: {issuer: 'https://id.example.org', client: c, sign_in: 1m, groups: ", "-update the single sign-on settings"
 	checkPlans(t, map[string]planCase{
 		"a deleted member": {old: ", bob: reader", want: "alone: remove bob from room jobs"},
 		"a deleted room":   {old: fleetFile, new: "users: {ann: {role: admin}}", want: "alone: suspend bob\nalone: room jobs"},
@@ -241,13 +235,13 @@ func TestPlanTellsTheTruth(t *testing.T) {
 			want:  "nothing was changed: a.yaml:2: bob is revoked permanently; to record that, write bob: {status: revoked}",
 		},
 		"raised by hand": {state: raised, want: "bob is writer of room jobs until 2026-12-24T00:00:00Z, which the file does not say\nalone: make bob reader of room jobs"},
-		"an invite":      {old: "bob: {}}\nrooms:\n  jobs:\n    durable: true\n    members: {", new: "bob: {}, zoe: {}}\nrooms:\n  jobs:\n    durable: true\n    members: {zoe: reader, ", want: "+invite zoe, member!\nroom jobs: reader"},
-		"an admin":       {old: "bob: {}", new: "bob: {key: @bob, role: admin}", want: "+make bob a admin!"},
+		"an invite":      {old: "bob: {}}\nrooms:\n  jobs:\n    durable: true\n    members: {", new: "bob: {}, zoe: {}}\nrooms:\n  jobs:\n    durable: true\n    members: {zoe: reader, ", want: "+invite zoe as member!\nroom jobs: reader"},
+		"an admin":       {old: "bob: {}", new: "bob: {key: @bob, role: admin}", want: "+make bob an admin!"},
 		"an auditor":     {old: "bob: {}", new: "bob: {key: @bob, role: auditor}", want: "+make bob an auditor!"},
-		"a quota":        {old: "bob: {}", new: "bob: {budget: 2, machine: true}", want: "+set the budget of bob to 2\n+mark bob as a machine"},
+		"a quota":        {old: "bob: {}", new: "bob: {budget: 2, machine: true}", want: "+set the quota multiplier of bob to 2\n+mark bob as a machine"},
 		"resumed":        {old: "bob: {}", new: "bob: {status: active}", state: func(s *State) { s.Users[1].Status = bus.Suspended }, want: "+resume bob!"},
-		"longer":         {old: "bob: {}", new: "bob: {expires: never}", state: soon, want: "+end the access of bob: never!"},
-		"shorter":        {old: "bob: {}", new: "bob: {expires: 2026-12-25T00:00Z}", state: soon, want: "-end the access of bob: 2026-12-25T00:00:00Z"},
+		"longer":         {old: "bob: {}", new: "bob: {expires: never}", state: soon, want: "+remove the expiry of bob!"},
+		"shorter":        {old: "bob: {}", new: "bob: {expires: 2026-12-25T00:00Z}", state: soon, want: "-set the expiry of bob to 2026-12-25T00:00:00Z"},
 		"a higher role":  {old: "bob: reader", new: "bob: writer", want: "+make bob writer of room jobs!"},
 		"fewer topics":   {old: "bob: reader", new: "bob: {role: reader, subscribe: [a.b]}", state: limited, want: "-make bob reader of room jobs (subscribe a.b)"},
 		"other topics":   {old: "bob: reader", new: "bob: {role: reader, subscribe: [b]}", state: limited, want: "+make bob reader of room jobs (subscribe b)!"},
@@ -257,7 +251,7 @@ func TestPlanTellsTheTruth(t *testing.T) {
 		"a shorter shift": {
 			old: "bob: reader", new: "bob: writer until 2026-12-23 then reader", state: raised, want: "+make bob writer until 2026-12-23T00:00:00Z of room jobs",
 		},
-		"a hook":  {old: "    queues:", new: "    hooks: {ci: {}}\n    queues:", want: "+make hook ci of room jobs!"},
+		"a hook":  {old: "    queues:", new: "    hooks: {ci: {}}\n    queues:", want: "+create hook ci of room jobs!"},
 		"a grant": {old: "invites:", new: "accounts: {shop: {users: {bob: full}}}\ninvites:", want: "+grant account shop to bob: full!"},
 		"a default without a grant": {
 			old: "bob: {}}\nrooms:\n  jobs:\n    durable: true\n    members: {ann: owner, bob: reader}", state: func(s *State) { s.Rooms[0].Members = s.Rooms[0].Members[:1] },

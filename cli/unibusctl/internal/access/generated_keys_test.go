@@ -16,10 +16,10 @@ func TestGenerateKey(t *testing.T) {
 		bus.UserInfo{SignPub: generateKey(), Handle: "half", Role: bus.Member, Status: bus.Active},
 		bus.UserInfo{SignPub: bus.RandomPublicKey(), Handle: "host", Role: bus.Member, Status: bus.Active, Machine: true})
 	for entry, want := range map[string]string{
-		"web: {generate_key: true, machine: true}":                  "add web, member, with a key that nobody holds; mark web as a machine; ",
+		"web: {generate_key: true, machine: true}":                  "add user web as member, with a key that nobody holds; mark web as a machine; ",
 		"done: {generate_key: true, machine: true}":                 "",
 		"half: {generate_key: true, machine: true}":                 "mark half as a machine; ",
-		"web: {machine: true}":                                      "invite web, member; ",
+		"web: {machine: true}":                                      "invite web as member; ",
 		"web: {generate_key: true, machine: true, status: revoked}": "",
 		"bob: {generate_key: true, machine: true}":                  "error: bob already exists with their own key",
 		"host: {generate_key: true, machine: true}":                 "error: host already exists with their own key",

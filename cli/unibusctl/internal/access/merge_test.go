@@ -19,7 +19,7 @@ func TestMergeFiles(t *testing.T) {
 			"grant account shop to ann: full; grant account shop to bob: full",
 		},
 		"a user of another file": {
-			[]string{"rooms: {ops: {members: {zoe: reader}}}", "users: {zoe: {}}\ntests: {zoe: can subscribe ops}"}, "invite zoe, member",
+			[]string{"rooms: {ops: {members: {zoe: reader}}}", "users: {zoe: {}}\ntests: {zoe: can subscribe ops}"}, "invite zoe as member",
 		},
 		"a user":    {[]string{"users: {ann: {}}", "users: {bob: {}}", "users:\n  zoe: {}\n  bob: {}"}, "c:3: user bob is already defined at b:1"},
 		"a room":    {[]string{"rooms: {ops: {}}", "\nrooms: {ops: {}}"}, "b:2: room ops is already defined at a:1"},

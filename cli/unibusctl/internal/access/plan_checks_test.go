@@ -17,7 +17,7 @@ func TestPlanCountsQueues(t *testing.T) {
 		{"c: {}", 3, false, true},
 		{"c: {}, d: {}", 3, false, false},
 		{"c: {}, d: {}", 3, true, true},
-		{"c: {}, d: {}", 0, false, true}, // an older node
+		{"c: {}, d: {}", 0, false, true}, // the limit is unknown
 		{"a: {}, b: {}", 1, false, true}, // the limit was lowered
 	} {
 		s := newShop()

@@ -89,21 +89,21 @@ func TestPlan(t *testing.T) {
 		"takes come first": {
 			file: "users: {new: {key: @new}, bob: {status: revoked}, ann: {}}\nrooms: {ops: {durable: true, members: {new: reader, ann: reader, bob: writer}}}",
 			steps: []string{
-				"-make ann a member", "-revoke bob", "-make ann reader of room ops", "add new, member",
+				"-make ann a member", "-revoke bob", "-make ann reader of room ops", "add user new as member",
 				"make new reader of room ops",
 			},
 		},
 		"by invite": {
 			file:  "users: {zoe: {expires: 2027-01-22}}\nrooms: {ops: {durable: true, members: {zoe: writer}}, lab: {members: {zoe: owner}}}",
-			steps: []string{"invite zoe, member until 2027-01-22T00:00:00Z"}, notes: "room lab waits",
+			steps: []string{"invite zoe as member until 2027-01-22T00:00:00Z"}, notes: "room lab waits",
 		},
-		"an invited admin":        {file: "users: {pat: {role: admin}}", steps: append(slices.Clip(withdrawn), "invite pat, admin")},
-		"an invited writer":       {file: "users: {pat: {}}\nrooms: {ops: {durable: true, members: {pat: writer}}}", steps: append(slices.Clip(withdrawn), "invite pat, member")},
-		"invited for a time":      {file: "users: {pat: {expires: 2027-01-22}}", steps: append(slices.Clip(withdrawn), "invite pat, member until 2027-01-22T00:00:00Z")},
-		"invited, now by key":     {file: "users: {pat: {key: @new}}", steps: append(slices.Clip(withdrawn), "add pat, member")},
+		"an invited admin":        {file: "users: {pat: {role: admin}}", steps: append(slices.Clip(withdrawn), "invite pat as admin")},
+		"an invited writer":       {file: "users: {pat: {}}\nrooms: {ops: {durable: true, members: {pat: writer}}}", steps: append(slices.Clip(withdrawn), "invite pat as member")},
+		"invited for a time":      {file: "users: {pat: {expires: 2027-01-22}}", steps: append(slices.Clip(withdrawn), "invite pat as member until 2027-01-22T00:00:00Z")},
+		"invited, now by key":     {file: "users: {pat: {key: @new}}", steps: append(slices.Clip(withdrawn), "add user pat as member")},
 		"invited no more":         {file: "users: {pat: {status: revoked}}", steps: withdrawn},
 		"invited too early":       {file: "users: {pat: {status: suspended}, zoe: {status: suspended}}\nrooms: {ops: {durable: true, members: {pat: reader}}}\ntests: {pat: cannot subscribe ops}", steps: withdrawn},
-		"a new room":              {file: "rooms: {lab: {description: x, members: {bob: owner, carl: reader}}}", steps: []string{"make room lab, owned by bob", "make carl reader of room lab"}},
+		"a new room":              {file: "rooms: {lab: {description: x, members: {bob: owner, carl: reader}}}", steps: []string{"create room lab, owned by bob", "make carl reader of room lab"}},
 		"an encrypted room":       {file: "rooms: {vault: {encrypted: true, members: {bob: reader}}}", steps: []string{"make bob reader of room vault"}, notes: "an owner of room vault (ann) gives bob its key: unibusctl room rekey vault --admit bob"},
 		"a shift":                 {file: "rooms: {ops: {durable: true, members: {carl: writer until 2026-12-23T06:00Z}}}", steps: []string{"make carl writer until 2026-12-23T06:00:00Z of room ops"}},
 		"that is there":           {file: "rooms: {ops: {durable: true, members: {eve: writer until 2026-12-23T04:00Z}}}"},
@@ -117,10 +117,10 @@ func TestPlan(t *testing.T) {
 		"oneself":                 {file: "users: {root: {status: suspended}}", wrong: "--prune=1 allows it, and also suspends"},
 		"oneself, meant":          {file: "users: {root: {status: revoked}, bob: {status: suspended}}", o: Options{MaxLosingAccess: 2}, steps: []string{"-suspend bob", "-revoke root"}},
 		"the last admin":          {file: "users: {root: {}, ann: {}}", o: Options{MaxLosingAccess: 9}, wrong: "no admin would be left"},
-		"another admin":           {file: "users: {root: {}, ann: {}, bob: {key: @bob, role: admin}}", steps: []string{"make bob a admin", "-make ann a member", "-make root a member"}},
+		"another admin":           {file: "users: {root: {}, ann: {}, bob: {key: @bob, role: admin}}", steps: []string{"make bob an admin", "-make ann a member", "-make root a member"}},
 		"all by tomorrow":         {file: "users: {ann: {role: admin, expires: 2026-12-23}, bob: {expires: 2026-12-23}, carl: {expires: 2026-12-23}, eve: {expires: 2026-12-23}}", wrong: "--prune=4 allows it, and also suspends"},
-		"all by next week":        {file: "users: {bob: {expires: 2026-12-30}, carl: {expires: 2026-12-30}, eve: {expires: 2026-12-30}, ann: {role: admin, expires: 2026-12-30}}", notes: "a date ends access as that day begins, in UTC: for access through 2026-12-30, write the next day", steps: []string{"-end the access of ann: 2026-12-30T00:00:00Z", "-end the access of bob: 2026-12-30T00:00:00Z", "-end the access of carl: 2026-12-30T00:00:00Z", "-end the access of eve: 2026-12-30T00:00:00Z"}},
-		"over before it is":       {file: "users: {zoe: {expires: 2026-12-01}, yan: {key: @new, expires: 2026-12-01T06:00Z}, bob: {status: revoked}}\nrooms: {ops: {durable: true, members: {zoe: writer}}, lab: {members: {zoe: owner}}}\ntests: {zoe: cannot publish ops}", steps: []string{"-revoke bob"}, notes: "zoe is not let in: their access ended at 2026-12-01T00:00:00Z"},
+		"all by next week":        {file: "users: {bob: {expires: 2026-12-30}, carl: {expires: 2026-12-30}, eve: {expires: 2026-12-30}, ann: {role: admin, expires: 2026-12-30}}", notes: "a date ends access as that day begins, in UTC: for access through 2026-12-30, write the next day", steps: []string{"-set the expiry of ann to 2026-12-30T00:00:00Z", "-set the expiry of bob to 2026-12-30T00:00:00Z", "-set the expiry of carl to 2026-12-30T00:00:00Z", "-set the expiry of eve to 2026-12-30T00:00:00Z"}},
+		"over before it is":       {file: "users: {zoe: {expires: 2026-12-01}, yan: {key: @new, expires: 2026-12-01T06:00Z}, bob: {status: revoked}}\nrooms: {ops: {durable: true, members: {zoe: writer}}, lab: {members: {zoe: owner}}}\ntests: {zoe: cannot publish ops}", steps: []string{"-revoke bob"}, notes: "zoe is not added: their access expired at 2026-12-01T00:00:00Z"},
 		"over for a member":       {file: "users: {bob: {expires: 2026-12-01}, carl: {status: revoked}}", steps: []string{"-suspend bob", "-revoke carl"}, notes: "the access of bob ended at 2026-12-01T00:00:00Z"},
 		"over and active":         {file: "users: {bob: {status: active, expires: 2026-12-01}}", wrong: "bob: status: active contradicts expires"},
 		"back from the dead":      {file: "users: {gone: {}}", wrong: "gone is revoked permanently"},
@@ -133,11 +133,11 @@ func TestPlan(t *testing.T) {
 		"a test that fails":       {file: "users: {bob: {status: revoked}}\ntests: {ann: can publish ops, bob: can publish ops}", wrong: `"bob: can publish ops" fails`},
 		"what a file gives":       {file: "users: {}\nrooms: {ops: {durable: true, members: {carl: reader}}}\ntests: {carl: [can subscribe ops, can publish ops]}", wrong: `"carl: can publish ops" fails`},
 		"hooks as they are":       {file: "rooms: {alerts: {durable: true, hooks: {backup: {expires: 2026-12-23T04:00Z}}}}"},
-		"a new hook":              {file: "rooms: {alerts: {durable: true, hooks: {backup: {}, grafana: {expires: 2027-12-01}}}}", steps: []string{"make hook grafana of room alerts, until 2027-12-01T00:00:00Z"}},
+		"a new hook":              {file: "rooms: {alerts: {durable: true, hooks: {backup: {}, grafana: {expires: 2027-12-01}}}}", steps: []string{"create hook grafana of room alerts, until 2027-12-01T00:00:00Z"}},
 		"a hook that reads":       {file: "rooms: {alerts: {durable: true, hooks: {tickets: {reads: true}}}}", notes: "unibusctl hook create alerts --name tickets --read"},
 		"one that reads by topic": {file: "rooms: {alerts: {durable: true, hooks: {tickets: {reads: true, topic: x}}}}", wrong: "a read token cannot have a topic"},
 		"a later end":             {file: "rooms: {alerts: {durable: true, hooks: {backup: {expires: never}}}}", notes: "unibusctl hook renew alerts backup --expires never"},
-		"lost secrets":            {file: "users: {pat: {}}\nrooms: {alerts: {durable: true, hooks: {backup: {}}}}", o: Options{LostSecrets: []string{"the invite of pat", "hook backup of room alerts"}}, steps: append(slices.Clip(withdrawn), "make hook backup of room alerts", "invite pat, member")},
+		"lost secrets":            {file: "users: {pat: {}}\nrooms: {alerts: {durable: true, hooks: {backup: {}}}}", o: Options{LostSecrets: []string{"the invite of pat", "hook backup of room alerts"}}, steps: append(slices.Clip(withdrawn), "create hook backup of room alerts", "invite pat as member")},
 		"a hook in vault":         {file: "rooms: {vault: {encrypted: true, hooks: {backup: {}}}}", wrong: "cannot have hooks"},
 		"an admin by name":        {file: "users: {bob: {role: admin}}", wrong: "bob exists already, and a name makes nobody an admin"},
 		"a name that was chosen":  {file: "users: {eve: {}}\nrooms: {vault: {encrypted: true, members: {eve: reader}}}", wrong: "eve chose this username"},
@@ -154,7 +154,7 @@ func TestPlan(t *testing.T) {
 		"a broken template":       {file: "rooms: {alerts: {durable: true, hooks: {a: {template: '{{.x'}}}}", wrong: "hook a of room alerts"},
 		"a former name":           {file: "users: {idina: {}}", wrong: "idina is a former name of ann"},
 		"a test of nobody":        {file: "tests: {ann: cannot publish opps}", wrong: "names a user or a room that does not exist"},
-		"becomes durable":         {file: "rooms: {plain: {durable: true, members: {ann: owner}}}", steps: []string{"make room plain durable, for good"}},
+		"becomes durable":         {file: "rooms: {plain: {durable: true, members: {ann: owner}}}", steps: []string{"make room plain durable"}},
 		"sealed and durable":      {file: "rooms: {vault: {durable: true, encrypted: true, members: {ann: owner}}}", wrong: "cannot be converted to the type in the file"},
 	} {
 		for who, key := range keys {
@@ -329,7 +329,7 @@ func TestTestsNameTheirRooms(t *testing.T) {
 }
 
 // New durable rooms must fit into the storage of each node, and into what all rooms and files
-// may reserve. Older nodes do not tell the second limit.
+// may reserve.
 func TestSpaceLeft(t *testing.T) {
 	node := func(limit, reserved uint64) bus.ClusterNode {
 		return bus.ClusterNode{Space: bus.NodeSpace{Limit: limit << 20, Reserved: reserved << 20}}

@@ -19,7 +19,7 @@ func TestPlanOfRestrictQueues(t *testing.T) {
 		"version: 2\nrooms: {ops: {durable: true, grant_to: plain}}":   nil,
 		"rooms: {ops: {durable: true, restrict_queues: false}}":        {"let the readers of room ops join any queue group"},
 		"rooms: {plain: {restrict_queues: true}}":                      {"-restrict the queue groups of room plain; its readers reconnect"},
-		"rooms: {zoo: {restrict_queues: true, members: {ann: owner}}}": {"make room zoo, owned by ann"},
+		"rooms: {zoo: {restrict_queues: true, members: {ann: owner}}}": {"create room zoo, owned by ann"},
 	} {
 		if p, err := planOf(file, s, Options{}); err != nil || !slices.Equal(stepsOf(p), want) {
 			t.Errorf("%s:\n%q, %v, want %q", file, stepsOf(p), err, want)

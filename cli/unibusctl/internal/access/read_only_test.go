@@ -8,25 +8,20 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 )
 
 func TestPlanReadOnly(t *testing.T) {
 	s, _ := stateWithGrants(t)
 	for _, c := range []struct {
-		level       stream.Level
 		entry, want string
 	}{
-		{stream.Level12, "read-only", "[-grant account shop to bob: read-only, private inbox _INBOX.bob]"},
-		{stream.Level12, "{access: read-only, presets: [read-bucket:carts]}", "read-only, preset read-bucket:carts, private inbox"},
-		{stream.Level12, "{access: read-only, publish: {allow: [orders.>]}}", "can't be combined with permission to publish"},
-		{stream.Level11, "read-only", "needs level 12"},
-		{stream.Level11, "{access: full, expires: 2030-01-01, then: {access: read-only}}", "needs level 12"},
+		{"read-only", "[-grant account shop to bob: read-only, private inbox _INBOX.bob]"},
+		{"{access: read-only, presets: [read-bucket:carts]}", "read-only, preset read-bucket:carts, private inbox"},
+		{"{access: read-only, publish: {allow: [orders.>]}}", "can't be combined with permission to publish"},
 	} {
-		s.Level = c.level
 		steps, err := planSteps("version: 3\naccounts: {shop: {users: {bob: "+c.entry+"}}}", s, Options{})
 		if got := fmt.Sprint(steps, err); !strings.Contains(got, c.want) {
-			t.Errorf("%s at level %d: got %s, want %s", c.entry, c.level, got, c.want)
+			t.Errorf("%s: got %s, want %s", c.entry, got, c.want)
 		}
 	}
 }
@@ -34,7 +29,6 @@ func TestPlanReadOnly(t *testing.T) {
 // stateWithInvitedReader is stateWithGrants with an open invite that gives zoe read-only access to shop, as her default account.
 func stateWithInvitedReader(t *testing.T) State {
 	s, _ := stateWithGrants(t)
-	s.Level = stream.Level12
 	s.Invites = []bus.InviteInfo{{
 		ID: "9f86d081884c7d65", Status: bus.InviteOpen, Role: bus.Member, Handle: "zoe", CreatedBy: "direct", ExpiresAt: testNow.Add(time.Hour),
 		Accounts: []bus.AccountAccess{{Account: "shop", AccountRights: bus.ReadOnlyRights()}}, DefaultAccount: "shop",
@@ -66,7 +60,7 @@ func TestPlanInvitedAccounts(t *testing.T) {
 	const (
 		zoe      = "version: 3\nusers: {root: {role: admin}, zoe: {default_account: shop}}\n"
 		withdraw = "withdraw the invite of zoe"
-		invite   = "invite zoe, member"
+		invite   = "invite zoe as member"
 		reader   = "account shop: read-only, private inbox _INBOX.{handle}"
 	)
 	shop := func(entry string) string { return "accounts: {shop: {users: {zoe: " + entry + "}}}" }
@@ -86,9 +80,6 @@ func TestPlanInvitedAccounts(t *testing.T) {
 		"no default":        {file: "version: 3\nusers: {zoe: {}}\n" + shop("read-only"), want: []string{withdraw, invite, reader}},
 		"with an expiry":    {file: zoe + shop("{access: read-only, expires: 2030-01-01}"), awaits: true, want: []string{withdraw, invite}},
 		"pruned":            {file: zoe + "accounts: {shop: {}}", prune: true, want: []string{withdraw, invite}},
-		"level 11": {
-			file: zoe + shop("full"), edit: func(s *State) { noInvite(s); s.Level = stream.Level11 }, awaits: true, want: []string{invite},
-		},
 	} {
 		s := stateWithInvitedReader(t)
 		if c.edit != nil {

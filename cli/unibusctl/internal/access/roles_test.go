@@ -25,7 +25,7 @@ func stateWithAuditors(t *testing.T) (State, map[string]string) {
 func TestPlanAuditors(t *testing.T) {
 	s, keys := stateWithAuditors(t)
 	const v3, sso = "version: 3\n", "sso: {issuer: 'https://id.example.org', client: unibus, groups: {security: {}}"
-	const changesGroups = "-change what company accounts open, and for how long"
+	const changesGroups = "-update the single sign-on settings"
 	for name, c := range map[string]struct {
 		file  string
 		steps []string

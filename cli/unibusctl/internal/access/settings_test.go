@@ -45,7 +45,7 @@ func stepsOf(p Plan) (steps []string) {
 }
 
 func TestPlanOfSettings(t *testing.T) {
-	const stop = "-stop letting the members of room plain into room ops"
+	const stop = "-stop approving requests for room ops from members of plain"
 	for file, want := range map[string]struct {
 		steps       []string
 		differences int
@@ -55,7 +55,7 @@ func TestPlanOfSettings(t *testing.T) {
 		"users: {bob: {}, pat: {}}\nrooms: {ops: {durable: true, members: {carl: writer}}, alerts: {durable: true, hooks: {backup: {}}}}": {
 			note: "room ops lets the members of room plain in, which the file does not say",
 		},
-		"version: 2\nusers: {bob: {}}\nrooms: {ops: {durable: true}}":       {steps: []string{"-set the budget of bob to 1", stop}},
+		"version: 2\nusers: {bob: {}}\nrooms: {ops: {durable: true}}":       {steps: []string{"-set the quota multiplier of bob to 1", stop}},
 		"version: 2\nrooms: {alerts: {durable: true, hooks: {backup: {}}}}": {differences: 1, note: "differs in topic, template, signed"},
 		"version: 2\nrooms: {ops: {durable: true, grant_to: plain, members: {carl: writer}}}": {
 			steps: []string{"make carl writer of room ops"}, // he is only invited
@@ -63,9 +63,9 @@ func TestPlanOfSettings(t *testing.T) {
 		"version: 4\nusers: {bob: {}}": {err: "the file has version 4"},
 
 		"rooms: {ops: {durable: true, grant_to: ''}}":     {steps: []string{stop}},
-		"rooms: {ops: {durable: true, grant_to: alerts}}": {steps: []string{stop, "let the members of room alerts into room ops when they ask"}},
+		"rooms: {ops: {durable: true, grant_to: alerts}}": {steps: []string{stop, "approve requests for room ops from members of alerts"}},
 		"rooms: {plain: {grant_to: zoo}, zoo: {members: {ann: owner}}}": {
-			steps: []string{"make room zoo, owned by ann", "let the members of room zoo into room plain when they ask"},
+			steps: []string{"create room zoo, owned by ann", "approve requests for room plain from members of zoo"},
 		},
 		"rooms: {plain: {grant_to: old}}":                  {err: "archived or does not exist"},
 		"rooms: {plain: {grant_to: plain}}":                {err: "names the room itself"},
@@ -80,11 +80,11 @@ func TestPlanOfSettings(t *testing.T) {
 		"rooms: {ops: {durable: true, retention: {max_age: 1s}}}":     {err: "the maximum age of messages must be from 120 seconds"},
 		"rooms: {plain: {retention: {max_age: 1d}}}":                  {err: "write durable: true"},
 
-		"users: {carl: {budget: 2}}":                                          {steps: []string{"set the budget of carl to 2"}},
+		"users: {carl: {budget: 2}}":                                          {steps: []string{"set the quota multiplier of carl to 2"}},
 		"users: {carl: {budget: 0}}":                                          {err: "the quota multiplier must be 1 to"},
-		"users: {zoe: {expires_after: 30d}}":                                  {steps: []string{"invite zoe, member for 30d"}},
+		"users: {zoe: {expires_after: 30d}}":                                  {steps: []string{"invite zoe as member for 30d"}},
 		"users: {zoe: {expires_after: 30d, expires: 2030-01-01}}":             {err: "not both"},
-		"users: {pat: {expires_after: 1d}}":                                   {steps: []string{"-withdraw the invite of pat", "-withdraw the invite of pat", "invite pat, member for 1d"}},
+		"users: {pat: {expires_after: 1d}}":                                   {steps: []string{"-withdraw the invite of pat", "-withdraw the invite of pat", "invite pat as member for 1d"}},
 		"rooms: {plain: {members: {bob: invited as writer}}}":                 {note: "adds nobody"},
 		"rooms: {plain: {members: {bob: writer through ops}}}":                {note: "adds nobody"},
 		"rooms: {ops: {durable: true, members: {carl: writer}}}":              {note: "carl is invited to room ops, and has not accepted yet"},
@@ -126,7 +126,7 @@ func TestExportNoticesNewGrantTo(t *testing.T) {
 		t.Errorf("the same state: %q, notes %q, error %v", stepsOf(p), p.Notes, err)
 	}
 	s.Rooms[4].GrantTo = "plain"
-	want := []string{"-stop letting the members of room plain into room alerts"}
+	want := []string{"-stop approving requests for room alerts from members of plain"}
 	if p, err := planOf(string(text), s, Options{}); err != nil || !slices.Equal(stepsOf(p), want) {
 		t.Errorf("after room set --grant-to: %q, error %v", stepsOf(p), err)
 	}

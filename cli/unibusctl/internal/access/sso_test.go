@@ -49,7 +49,7 @@ func TestSSOSection(t *testing.T) {
 		return strings.Join(steps, "; "), p
 	}
 	for text, want := range map[string]string{
-		head + "  groups: {oncall: {ops: writer}}\n":                                            "let people in by their accounts at https://id.example.org",
+		head + "  groups: {oncall: {ops: writer}}\n":                                            "enable single sign-on with https://id.example.org",
 		head + "  groups: {oncall: {vault: writer}}\n":                                          "which is encrypted",
 		head + "  groups: {oncall: {old: writer}}\n":                                            "which is archived",
 		head + "  groups: {oncall: {nowhere: writer}}\n":                                        "which does not exist",
@@ -60,8 +60,8 @@ func TestSSOSection(t *testing.T) {
 		"sso: {client: unibus}\n":                                                               "issuer is missing",
 		"sso: {issuer: none}\n":                                                                 "",
 		head + "  params: nonce=1\n":                                                            "params",
-		head + "  groups: {oncall: {fresh: reader}}\nrooms: {fresh: {members: {ann: owner}}}\n": "make room fresh, owned by ann; let people in by their accounts at https://id.example.org",
-		head + "  groups: {oncall: {later: reader}}\nusers: {ida: {}}\nrooms: {later: {members: {ida: owner}}}\n": "invite ida, member",
+		head + "  groups: {oncall: {fresh: reader}}\nrooms: {fresh: {members: {ann: owner}}}\n": "create room fresh, owned by ann; enable single sign-on with https://id.example.org",
+		head + "  groups: {oncall: {later: reader}}\nusers: {ida: {}}\nrooms: {later: {members: {ida: owner}}}\n": "invite ida as member",
 	} {
 		if got, _ := plan(text, Options{}); !strings.Contains(got, want) || (want == "" && got != "") {
 			t.Errorf("%s: %q, not %q", text, got, want)
@@ -86,7 +86,7 @@ func TestSSOSection(t *testing.T) {
 	if got, _ := plan(string(out), Options{Prune: true}); got != "" {
 		t.Errorf("the exported file changes %q", got)
 	}
-	if got, p := plan("sso: {issuer: none}\n", Options{}); got != "let nobody in by a company account any more" ||
+	if got, p := plan("sso: {issuer: none}\n", Options{}); got != "disable single sign-on" ||
 		!slices.ContainsFunc(p.Steps, func(s Step) bool { return s.Revokes }) {
 		t.Errorf("no provider: %q", got)
 	}

@@ -1,13 +1,13 @@
 package access
 
 import (
+	"encoding/binary"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 )
 
 const testKeySet = `{"keys":[{"kty":"OKP","crv":"Ed25519","kid":"one","x":"O2onvM62pC1io6jQKm8Nc2UyFXcd4kOmOsBIoYtZ2ik"}]}`
@@ -60,7 +60,6 @@ func TestPlanOfWorkloads(t *testing.T) {
 		"anybody":       {nil, login("ref: main"), Options{}, "...anybody with a token"},
 		"a name":        {nil, login("sub: 'repo:a/b:pull_request'"), Options{}, "...a stranger could get"},
 		"no value":      {nil, login("sub: a, ref: "), Options{}, "...ref has no value"},
-		"level 9":       {func(s *shop) { fresh(s); s.Level = stream.Level9 }, issuer, Options{}, "...needs level 10"},
 		"a temporary admin": {
 			func(s *shop) { s.user("root").ExpiresAt = inDays(3) }, login("sub: b"), Options{}, "...blocked: you may not make all of these changes",
 		},
@@ -103,6 +102,41 @@ func TestKeysFromAFile(t *testing.T) {
 		}
 		if err == nil && (want != "" || !strings.Contains(string(f.Issuers["prod"].Keys), `"kid":"one"`)) {
 			t.Errorf("%q: %+v", content, f.Issuers)
+		}
+	}
+}
+
+// A key set, and an access file with an issuer's CA, work as Notepad and PowerShell save them.
+func TestIssuerFilesFromWindows(t *testing.T) {
+	const ca = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n"
+	const file = "version: 3\nissuers:\n  prod:\n    url: https://k.example\n    keys: jwks.json\n    ca: |\n" +
+		"      -----BEGIN CERTIFICATE-----\n      MIIB\n      -----END CERTIFICATE-----\n"
+	dir := t.TempDir()
+	parse := func(keys, file string) (File, error) {
+		if err := os.WriteFile(filepath.Join(dir, "jwks.json"), []byte(keys), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return ParseNamed(filepath.Join(dir, "access.yaml"), strings.NewReader(file))
+	}
+
+	withMark := func(text string) string { return "\ufeff" + strings.ReplaceAll(text, "\n", "\r\n") }
+	for name, encode := range map[string]func(string) string{
+		"UTF-8":     withMark,
+		"UTF-16 LE": func(text string) string { return encodeUTF16(binary.LittleEndian, withMark(text)) },
+		"UTF-16 BE": func(text string) string { return encodeUTF16(binary.BigEndian, withMark(text)) },
+	} {
+		f, err := parse(encode(testKeySet+"\n"), encode(file))
+		if issuer := f.Issuers["prod"]; err != nil || !strings.Contains(string(issuer.Keys), `"kid":"one"`) || issuer.CA != ca {
+			t.Errorf("%s: %+v, %v", name, issuer, err)
+		}
+	}
+
+	// UTF-16 without a byte order mark is rejected with the fix.
+	_, keysErr := parse(encodeUTF16(binary.LittleEndian, testKeySet), file)
+	_, fileErr := parse(testKeySet, encodeUTF16(binary.LittleEndian, file))
+	for _, err := range []error{keysErr, fileErr} {
+		if err == nil || !strings.Contains(err.Error(), "save it as UTF-8") {
+			t.Errorf("without a byte order mark: %v", err)
 		}
 	}
 }

@@ -26,7 +26,7 @@ func testTree() *cli.Command {
 				{Name: "add", Flags: []cli.Flag{
 					&cli.StringFlag{Name: "handle", Required: true},
 					&cli.StringSliceFlag{Name: "room"},
-					&cli.IntFlag{Name: "budget"},
+					&cli.IntFlag{Name: "quota"},
 				}},
 			},
 		}},
@@ -47,8 +47,8 @@ func TestArgumentOrder(t *testing.T) {
 		"user revoke user":                      "unibusctl user revoke -- user",
 		"user revoke alice \u2013yes":           revoke, // as a word processor writes --yes
 		"user add --handle h \u2014room=a":      "unibusctl user add --handle=h --room=a",
-		"user add --handle 007 --budget 0100":   "unibusctl user add --handle=007 --budget=100",
-		"user add --handle h --budget 0x10":     "unibusctl user add --handle=h --budget=0x10",
+		"user add --handle 007 --quota 0100":    "unibusctl user add --handle=007 --quota=100",
+		"user add --handle h --quota 0x10":      "unibusctl user add --handle=h --quota=0x10",
 		"user revoke a --timeout 5s":            "unibusctl --timeout=5s user revoke -- a",
 		"user add --json --handle=-x":           "unibusctl --json user add --handle=-x",
 		"user add --room a --handle h --room b": "unibusctl user add --room=a --handle=h --room=b",

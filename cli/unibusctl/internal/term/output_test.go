@@ -185,3 +185,19 @@ func TestJSONKeepsItsValue(t *testing.T) {
 		}
 	}
 }
+
+// A terminal and a pipe get the same words, for an error and for the line of a check.
+func TestMessagesHaveOneWording(t *testing.T) {
+	var out strings.Builder
+	for _, screen := range []Screen{NewTerminalScreen(&out, 80), NewScreen(&out)} {
+		out.Reset()
+		console := &Console{Out: screen, Err: screen}
+		code := console.ReportError(bus.E(bus.Unavailable, "revoked bob: %w on n3", ErrNotConfirmed))
+		console.ReportError(new(NewCheckResult(OK, "OK: 3 of 3 nodes are ready")))
+
+		const want = "unibusctl: revoked bob: saved, but not confirmed on n3\nOK: 3 of 3 nodes are ready\n"
+		if out.String() != want || code != ExitUnavailable {
+			t.Errorf("%q with exit code %d, want %q", &out, code, want)
+		}
+	}
+}

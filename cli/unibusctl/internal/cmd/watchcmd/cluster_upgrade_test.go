@@ -14,11 +14,10 @@ func TestStatusRemindsOfAnUnfinishedUpgrade(t *testing.T) {
 		report *bus.Cluster
 		want   string
 	}{
-		"unfinished":       {&bus.Cluster{Level: 8, NewestLevel: 9}, "unibusctl cluster rollout finish"},
-		"under way":        {&bus.Cluster{Level: 8, NewestLevel: 9, Older: []string{"membership-n2"}}, "unibusctl cluster apply --programs"},
-		"finished":         {&bus.Cluster{Level: 9, NewestLevel: 9}, ""},
-		"an older release": {&bus.Cluster{}, ""},
-		"no report":        {nil, ""},
+		"unfinished": {&bus.Cluster{Level: 12, NewestLevel: 13}, "unibusctl cluster rollout finish"},
+		"under way":  {&bus.Cluster{Level: 12, NewestLevel: 13, Older: []string{"membership-n2"}}, "unibusctl cluster apply --programs"},
+		"finished":   {&bus.Cluster{Level: 13, NewestLevel: 13}, ""},
+		"no report":  {nil, ""},
 	} {
 		a, stdout, stderr := cmdtest.NewApp()
 		printClusterNotes(a, nil, c.report)

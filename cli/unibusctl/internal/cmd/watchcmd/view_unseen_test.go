@@ -7,6 +7,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/internal/condition"
 )
 
 // A repair by the nodes is called that, and its next step is to wait. One that needs an operator, or whose node has died, is not.
@@ -18,7 +19,7 @@ func TestStatusDuringARepair(t *testing.T) {
 		next     string
 	}{
 		{
-			nodes.Health{Reached: true, Error: "this node has left service: " + restart},
+			nodes.Health{Reached: true, Code: condition.RestartToCopy, Error: "this node has left service: " + restart},
 			"n3 is restarting its server for an automatic repair", nodes.WaitCommand,
 		},
 		{
@@ -34,7 +35,7 @@ func TestStatusDuringARepair(t *testing.T) {
 		health, report := cmdtest.Cluster(0)
 		health[2] = c.own
 		health[2].Node = "n3"
-		report.Nodes[2].Faults = []bus.NodeFault{{What: restart, Next: nodes.StatusCommand}} // as an earlier release has it
+		report.Nodes[2].Faults = []bus.NodeFault{{Code: condition.RestartToCopy, What: restart, Next: nodes.StatusCommand}}
 		v := nodes.Assess(nodes.Evidence{Health: health, Report: report}, cmdtest.Now)
 		a, out, _ := cmdtest.NewApp()
 		if next := suggestCommands(a, v, health)[0]; !strings.Contains(v.Headline(), c.headline) || !strings.HasPrefix(next, c.next) {

@@ -24,7 +24,6 @@ func TestManyMessagesGoToAPair(t *testing.T) {
 		"few messages":    {edit: func(w *Writer) { w.Messages-- }, want: "1 limits [$UNIBUS.unused.S] map[mark:1]"},
 		"in memory":       {config: `,"storage":"memory"`, want: "1 limits [$UNIBUS.unused.S] map[mark:1]"},
 		"never synced":    {config: `,"num_replicas":1,"persist_mode":"async"`, want: "1 limits [s] map[]"},
-		"without rights":  {edit: func(w *Writer) { w.permissions = permissions{} }, want: "3 limits [s] map[]"},
 		"an early reader": {edit: func(w *Writer) { w.HasEarlyReader = true }, want: "1 limits [$UNIBUS.unused.S] map[mark:1]", isTold: true},
 		"no room":         {`,"num_replicas":1`, func(w *Writer) { w.SingleReplicaReason = NoSpaceForPair }, "1 limits [s] map[]", true},
 	} {

@@ -11,10 +11,10 @@ import (
 	"unibus.internal/internal/jsapi"
 )
 
-// testWriter has all rights, and a stream with three replicas that ends with message 10.
+// testWriter has a stream with three replicas that ends with message 10.
 func testWriter(t *testing.T, config string, consumers ...string) *Writer {
 	t.Helper()
-	w := &Writer{Mark: Mark{"mark", "1"}, Changes: jsapi.Fields{}, permissions: permissions{true, true}, mayHaveUploaded: true}
+	w := &Writer{Mark: Mark{"mark", "1"}, Changes: jsapi.Fields{}, mayHaveUploaded: true}
 	w.LastSeq = 10
 	if err := json.Unmarshal([]byte(`{"name":"S","subjects":["s"],"retention":"limits","num_replicas":3`+config+`}`), &w.Config); err != nil {
 		t.Fatal(err)
@@ -38,7 +38,6 @@ func TestInterimSettings(t *testing.T) {
 		"a work queue":    {config: `,"retention":"workqueue"`, want: "1 workqueue [$UNIBUS.unused.S] true"},
 		"with schedules":  {config: `,"allow_msg_schedules":true`, want: "1 limits [s] true"},
 		"one replica":     {config: `,"retention":"interest","num_replicas":1`, want: "1 interest [s] false"},
-		"without rights":  {edit: func(w *Writer) { w.permissions = permissions{} }, want: "3 limits [s] false"},
 	} {
 		w := testWriter(t, c.config, `{}`)
 		if c.edit != nil {

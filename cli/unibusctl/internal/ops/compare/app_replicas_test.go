@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"unibus.internal/bus/replica"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/jsapi"
 )
@@ -34,19 +33,17 @@ func TestWhyNotRead(t *testing.T) {
 	for _, c := range []struct {
 		config    jsapi.StreamConfig
 		consumers int
-		level     stream.Level
 		want      string
 	}{
-		{jsapi.StreamConfig{MaxConsumers: -1}, 40, stream.Level10, ""},
-		{limits(5 * time.Second), 0, stream.Level10, ""},
-		{jsapi.StreamConfig{}, 41, stream.Level10, "to spare"},
-		{jsapi.StreamConfig{MaxConsumers: 5}, 0, stream.Level10, "to spare"},
-		{jsapi.StreamConfig{Retention: workQueueRetention}, 0, stream.Level10, "work queue"},
-		{jsapi.StreamConfig{Retention: interestRetention}, 0, stream.Level10, "interest"},
-		{jsapi.StreamConfig{}, 0, stream.Level9, "upgrade"},
-		{limits(time.Second), 0, stream.Level10, "consumer_limits"},
+		{jsapi.StreamConfig{MaxConsumers: -1}, 40, ""},
+		{limits(5 * time.Second), 0, ""},
+		{jsapi.StreamConfig{}, 41, "to spare"},
+		{jsapi.StreamConfig{MaxConsumers: 5}, 0, "to spare"},
+		{jsapi.StreamConfig{Retention: workQueueRetention}, 0, "work queue"},
+		{jsapi.StreamConfig{Retention: interestRetention}, 0, "interest"},
+		{limits(time.Second), 0, "consumer_limits"},
 	} {
-		if got := reasonNotToRead(c.config, c.consumers, 50, c.level); (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
+		if got := reasonNotToRead(c.config, c.consumers, 50); (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
 			t.Errorf("%+v: %q", c, got)
 		}
 	}

@@ -16,7 +16,7 @@ func healthWith(node string, n3 healthz.Node) Health {
 	return Health{Node: node, Reached: true, Ready: true, Overview: &healthz.Overview{Size: 3, Nodes: all}}
 }
 
-// A node's own word about its copy counts, beside nodes of an earlier release and against an older report.
+// A node's own word about its copy counts, before its peers know of it and against an older report.
 func TestCopyBesideOtherNodes(t *testing.T) {
 	copying := healthz.Node{Problems: 1, Copying: &bus.CopyProgress{Bytes: 12 << 30, TotalBytes: 100 << 30}}
 	const warning = "WARNING: n3 is copying, 12.0 of 100.0 GiB; next: unibusctl cluster wait --timeout 1h"
@@ -24,9 +24,9 @@ func TestCopyBesideOtherNodes(t *testing.T) {
 		e    Evidence
 		want string
 	}{
-		"n1 is older":       {Evidence{Health: []Health{healthWith("n1", healthz.Node{}), healthWith("n3", copying)}}, warning},
+		"n1 is behind":      {Evidence{Health: []Health{healthWith("n1", healthz.Node{}), healthWith("n3", copying)}}, warning},
 		"a deep check":      {Evidence{Health: []Health{healthWith("n1", copying)}, IsDeep: true}, warning},
-		"it has just ended": {Evidence{Health: []Health{healthWith("n1", copying), healthWith("n3", healthz.Node{})}}, "OK: 3 of 3 nodes may serve"},
+		"it has just ended": {Evidence{Health: []Health{healthWith("n1", copying), healthWith("n3", healthz.Node{})}}, "OK: 3 of 3 nodes are ready"},
 	} {
 		if got := Assess(c.e, time.Now()).Check().Line; got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
@@ -48,7 +48,7 @@ func TestReplicaWarnings(t *testing.T) {
 		"a certificate": {healthz.Node{Problems: 1, Unrelated: 1}, "", nil},
 		"a copy":        {healthz.Node{Problems: 1, Copying: &bus.CopyProgress{}}, "", nil},
 		"the next node": {healthz.Node{Problems: 1}, "n3", nil},
-		"a short replica, or any of an earlier release": {
+		"a short replica": {
 			healthz.Node{Problems: 1}, "", []string{"n3 reports 1 problem that may be about its replicas; next: unibusctl cluster status"},
 		},
 	} {

@@ -25,7 +25,7 @@ import (
 )
 
 // The code is that of the worst problem, and the line names it. A cluster is
-// critical if no node may serve or a stream refuses writes. One missing node or
+// critical if no node is ready or a stream refuses writes. One missing node or
 // replica is a warning.
 func TestEvaluateHealth(t *testing.T) {
 	up := Health{Node: "n1", Reached: true, Ready: true}
@@ -48,8 +48,8 @@ func TestEvaluateHealth(t *testing.T) {
 		{"a node is down", []Health{up, down}, []StreamHealth{whole}, nil, 1, "https://n2:8470: no connection"},
 		{"a replica is behind", []Health{up, up}, []StreamHealth{behind}, nil, 1, "followers_current=1/2"},
 		{"a stream is wrong", []Health{up, down}, []StreamHealth{broken}, nil, 2, "has 1 replica"},
-		{"a write is refused", []Health{up, up}, []StreamHealth{whole}, refused, 2, "KV_UNIBUS_handles takes no write: no quorum"},
-		{"no node may serve", []Health{sick, down}, nil, nil, 2, "n2: no lease"},
+		{"a write is refused", []Health{up, up}, []StreamHealth{whole}, refused, 2, "KV_UNIBUS_handles accepts no writes: no quorum"},
+		{"no node is ready", []Health{sick, down}, nil, nil, 2, "n2: no lease"},
 		{"two of three, and one may be empty", []Health{sick, sick, down}, nil, nil, 2, "start the third node too"},
 		{"no node answers", []Health{down, down}, nil, nil, 3, "no node answers"},
 	} {

@@ -365,7 +365,7 @@ func TestVerify(t *testing.T) {
 				signer := must(readKey(key))(f.t)
 				f.writePair(must(f.issuer().sign(&template, signer, f.ca(ClusterCA)))(f.t), file, key)
 			},
-			2, "PKI/n1/route.crt: is itself an authority",
+			2, "PKI/n1/route.crt: is itself a CA",
 		},
 		{
 			"a leaf under the CA's name",
@@ -437,7 +437,7 @@ func TestVerify(t *testing.T) {
 		{
 			"server and api swapped",
 			func(f *fixture) { f.replaceLeaf(ClientCA, APILeaf, ServerLeaf, "n1", n1Names()) },
-			2, "PKI/n1/server.crt: is no server certificate of unibus",
+			2, "PKI/n1/server.crt: is not a server certificate of unibus",
 		},
 		{
 			"another node's certificate",
@@ -470,7 +470,7 @@ func TestVerify(t *testing.T) {
 				file := f.dir.Node("n1").Cert(ServerLeaf)
 				f.requireNoError(os.Truncate(file, must(os.Stat(file))(f.t).Size()/2))
 			},
-			2, "PKI/n1/server.crt: is no PEM file, or damaged",
+			2, "PKI/n1/server.crt: is damaged, or not a PEM file",
 		},
 		{
 			"a key where the certificate should be",
@@ -559,7 +559,7 @@ func TestVerifyOnANode(t *testing.T) {
 	f.requireNoError(os.Chmod(LeafDir(dir).Key(APILeaf), 0o640))
 	f.copy(f.dir.CAKey(ClientCA), Dir(dir).CAKey(ClientCA))
 	if code, out := f.verifyDir(dir, nil); code != 2 ||
-		!strings.Contains(out, "client-ca.key: is the key of an authority, and this is a node") {
+		!strings.Contains(out, "client-ca.key: is the key of a CA, which must not be on a node") {
 		t.Error(out)
 	}
 }
