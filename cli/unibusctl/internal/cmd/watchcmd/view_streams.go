@@ -257,7 +257,7 @@ func streamAdvice(detail streamDetail) (lines []string) {
 	if isAtLimit {
 		lines = append(lines, "To raise its limit: "+bus.Command("nats --context %s stream edit %s -- %s", natsContext, nearestLimitFlag(s), s.Name))
 	}
-	if slices.Contains(faults, bus.AppOverloaded) && s.Replicas == 1 && !s.Memory {
+	if slices.Contains(s.Faults, bus.AppOverloaded) && s.Replicas == 1 && !s.Memory {
 		lines = append(lines, scaleUpAdvice(natsContext, s.Name, s.Retention)...)
 	}
 	return lines
