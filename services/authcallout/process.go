@@ -483,9 +483,8 @@ func (p *process) verifyCallout(ctx context.Context) error {
 }
 
 // maxProbes and maxProbeInterval bound the test connections with which verifyCallout checks the local server at
-// startup. The first probe usually reaches this instance. Retries are needed if another instance takes the request: one
-// of an older release has priority, and on a busy host any may take over. The first pauses are short, and all fifty
-// probes take 8 s.
+// startup. The first probe usually reaches this instance. Retries are needed if another instance takes the request, as
+// it may on a busy host. The first pauses are short, and all fifty probes take 8 s.
 const (
 	maxProbes        = 50
 	maxProbeInterval = 200 * time.Millisecond

@@ -12,7 +12,7 @@ import (
 // auditRecorder is an Auditor that keeps the entries.
 type auditRecorder struct{ entries []bus.AuditEntry }
 
-func (r *auditRecorder) Note(e bus.AuditEntry) { r.entries = append(r.entries, e) }
+func (r *auditRecorder) RecordAsync(e bus.AuditEntry) { r.entries = append(r.entries, e) }
 
 // TestDecisionsAreAudited: each answer gives one entry with its reason and the
 // proven key. An unanswered request gives none.

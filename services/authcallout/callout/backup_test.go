@@ -34,7 +34,7 @@ func connectAsBackup(t *testing.T, g *serviceFixture, keys BackupKeys, account s
 
 type notedEntries []bus.AuditEntry
 
-func (n *notedEntries) Note(e bus.AuditEntry) { *n = append(*n, e) }
+func (n *notedEntries) RecordAsync(e bus.AuditEntry) { *n = append(*n, e) }
 
 func TestBackupKeyHasOnlyItsRights(t *testing.T) {
 	snapshot := []string{

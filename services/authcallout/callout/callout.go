@@ -342,8 +342,7 @@ func (s *Service) handleJob(ctx context.Context, job authJob) {
 		return
 	}
 	if job.isStandby {
-		// Skip a connection that is already admitted: an older release has answered, or another instance's claim is
-		// late.
+		// Skip a connection that is already admitted, because another instance's claim is late or lost.
 		if s.dispatch.admittedConns.has(responseKey{authReq.serverID, authReq.clientID}) {
 			return
 		}

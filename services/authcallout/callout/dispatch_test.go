@@ -1,7 +1,6 @@
 package callout
 
 import (
-	"fmt"
 	"testing"
 	"time"
 
@@ -13,9 +12,9 @@ import (
 
 func replySubject(server, id string) string { return "$SYS._INBOX." + sys.PeerID(server) + "." + id }
 
-func testHolders(level int, nodes ...string) (out []lease.Holder) {
+func testHolders(nodes ...string) (out []lease.Holder) {
 	for _, n := range nodes {
-		out = append(out, lease.Holder{Service: "authcallout", Node: n, Boot: fmt.Sprint("b00t_", level)},
+		out = append(out, lease.Holder{Service: "authcallout", Node: n},
 			lease.Holder{Service: "membership", Node: n})
 	}
 	return out
@@ -28,12 +27,11 @@ func TestStandbyOrderPrefersLocalNode(t *testing.T) {
 		holders      []lease.Holder
 		want         map[string]int
 	}{
-		{"all run", "n2", testHolders(8, "n1", "n2", "n3"), map[string]int{"n2": 0, "n3": 1, "n1": 2}},
-		{"the own one has no lease", "n2", testHolders(8, "n1", "n3"), map[string]int{"n1": 0, "n3": 1}},
+		{"all run", "n2", testHolders("n1", "n2", "n3"), map[string]int{"n2": 0, "n3": 1, "n1": 2}},
+		{"the own one has no lease", "n2", testHolders("n1", "n3"), map[string]int{"n1": 0, "n3": 1}},
 		{"alone, before its own barrier is seen", "n3", nil, map[string]int{"n1": 0}},
-		{"beside an older release", "n2", append(testHolders(8, "n1", "n2"), testHolders(7, "n3")...), map[string]int{"n2": 1, "n1": 2}},
-		{"its own earlier boot was older", "n1", testHolders(7, "n1"), map[string]int{"n1": 0}},
-		{"seven nodes", "n1", testHolders(8, "n1", "n2", "n3", "n4", "n5", "n6", "n7"), map[string]int{"n1": 0, "n4": 3, "n7": 3}},
+		{"its own earlier boot", "n1", testHolders("n1"), map[string]int{"n1": 0}},
+		{"seven nodes", "n1", testHolders("n1", "n2", "n3", "n4", "n5", "n6", "n7"), map[string]int{"n1": 0, "n4": 3, "n7": 3}},
 	} {
 		for self, want := range x.want {
 			if got := newStandbyOrder(self, x.holders).rankFor(replySubject(x.server, "x")); got != want {
@@ -54,7 +52,7 @@ func newDispatchFixture(t *testing.T) *dispatchFixture {
 	g := &dispatchFixture{serviceFixture: newServiceFixture(t)}
 	s := g.service
 	s.cfg.Node, s.joined = "n1", true
-	s.dispatch.leaseHolders = func() []lease.Holder { return testHolders(8, "n1", "n2", "n3") }
+	s.dispatch.leaseHolders = func() []lease.Holder { return testHolders("n1", "n2", "n3") }
 	s.dispatch.publish = func(_ string, reply []byte) error { g.claims = append(g.claims, string(reply)); return nil }
 	s.dispatch.afterFunc = func(_ time.Duration, f func()) { g.timers = append(g.timers, f) }
 	return g
@@ -96,7 +94,7 @@ func TestStalledWorkersPublishNoClaims(t *testing.T) {
 	g.want(t, "nothing has left the queue for a second", 3, 2)
 }
 
-// An older release sends no claims. A second answer would be audited twice, and its hold would
+// A claim can be late or lost. A second answer would be audited twice, and its hold would
 // delay changes until it expires.
 func TestAStandbySkipsAnAdmittedConnection(t *testing.T) {
 	g := newServiceFixture(t)

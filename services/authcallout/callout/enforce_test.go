@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"net"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -23,7 +22,6 @@ import (
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/access/accesstest"
 	"unibus.internal/bus/lease"
-	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 )
 
@@ -67,7 +65,7 @@ func (v *fakeView) State() access.State {
 }
 
 func (v *fakeView) Lease() (time.Time, bool) { return time.Time{}, v.hasLease }
-func (v *fakeView) Complete() bool           { return !v.incomplete }
+func (v *fakeView) IsLoaded() bool           { return !v.incomplete }
 func (v *fakeView) Holders() []lease.Holder  { return v.holders }
 
 // enforcerFixture is an Enforcer with a fakeView. It has one user, who is in room ops, and records the requests to servers and
@@ -118,7 +116,7 @@ func newEnforcerFixture(t *testing.T) *enforcerFixture {
 
 // calloutHolder returns a lease holder for the auth service on that node.
 func calloutHolder(node string) lease.Holder {
-	return lease.Holder{Service: "authcallout", Node: node, Boot: "1_" + strconv.Itoa(int(stream.NewestLevel))}
+	return lease.Holder{Service: "authcallout", Node: node}
 }
 
 func (f *enforcerFixture) newAccess(t *testing.T, rooms ...access.Grant) *access.Access {

@@ -84,11 +84,9 @@ func TestConnOpenedDuringGrantGetsHint(t *testing.T) {
 	})
 }
 
-// One instance sends the hints for a node: the one on that node, or else the first by name. Instances of the first
-// release know only the users they admitted, so they are skipped.
+// One instance sends the hints for a node: the one on that node, or else the first by name.
 func TestOneNotifierPerNode(t *testing.T) {
-	first := lease.Holder{Service: "authcallout", Node: "n0", Boot: "6f0c2a9be4d1773a"}
-	all := []lease.Holder{first, calloutHolder("n3"), calloutHolder("n2"), {Service: "membership", Node: "n1", Boot: "1_7"}}
+	all := []lease.Holder{calloutHolder("n3"), calloutHolder("n2"), {Service: "membership", Node: "n1"}}
 	w := newEnforcerFixture(t)
 	for node, want := range map[string]string{"n3": "n3", "n2": "n2", "n1": "n2", "n0": "n2", "": "n2"} {
 		for _, n := range []string{"n0", "n1", "n2", "n3"} {
@@ -98,7 +96,7 @@ func TestOneNotifierPerNode(t *testing.T) {
 			}
 		}
 	}
-	if w.holders = all[3:]; w.isNotifierFor("n3") {
+	if w.holders = all[2:]; w.isNotifierFor("n3") {
 		t.Error("speaks without a lease")
 	}
 }

@@ -42,9 +42,9 @@ func isAdminMigration(user bus.User, login access.Login, clientName string, limi
 	return !isLimited && user.Role == bus.Admin && clientName == backuplogin.MoveClientName
 }
 
-// markOpenEnded puts a plus sign before the expiry in the first of a credential's tags. No server reports how long a credential
-// lasts, and the instance that has issued it may be of another release, or have other settings. Every release reads the number
-// alike with that sign, whereas an unknown tag would make earlier ones close the connection.
+// markOpenEnded puts a plus sign before the expiry in the first of a credential's tags. The mark is needed because no
+// server reports how long a credential lasts, and the instance that issued it may have other settings. The sign doesn't
+// change the number, whereas an unknown tag would make an auth service of rc.7 close the connection.
 func markOpenEnded(tags []string) { tags[0] = strings.Replace(tags[0], ":", ":+", 1) }
 
 // isMarkedOpenEnded reports whether a JSON list of tags has the mark of markOpenEnded.

@@ -88,7 +88,7 @@ func decideClose(login undecidedLogin) closeStep {
 		return rejectLogin
 	case cannotClose:
 		return giveUp
-	case login.state == loginNotQueried: // ask first: claims and connect events can be late or lost, and the first releases send no claims
+	case login.state == loginNotQueried: // ask first: claims and connect events can be late or lost
 		return queryServer
 	}
 	return closeLogin

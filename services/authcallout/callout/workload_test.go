@@ -44,7 +44,7 @@ func newWorkloadView(t *testing.T) *workloadView {
 		}
 		table.Put(stream.Record{Key: name, Revision: 1, Value: value})
 	}
-	return &workloadView{state: table.At(time.Unix(2000, 0), stream.Level10), hasLease: true, key: key}
+	return &workloadView{state: table.At(time.Unix(2000, 0), stream.NewestLevel), hasLease: true, key: key}
 }
 
 func (v *workloadView) sign(keyID string, repository, expiry int) string {
