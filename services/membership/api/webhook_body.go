@@ -13,6 +13,8 @@ import (
 	"unicode/utf8"
 
 	"golang.org/x/text/encoding/htmlindex"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/hook"
@@ -152,34 +154,23 @@ func decompress(encoding string, body []byte, bodyTruncated bool) (text []byte, 
 	return text, truncated || bodyTruncated, nil
 }
 
-// hasEncodingMarker reports whether text begins with a byte order mark, or with a UTF-16 character that has a zero
-// byte.
-func hasEncodingMarker(text []byte) bool {
-	if len(text) < 2 {
-		return false
-	}
-	hasBOM := text[0] >= 0xfe || bytes.HasPrefix(text, []byte("\ufeff"))
-	return hasBOM || text[0] == 0 || text[1] == 0
-}
-
-// toUTF8 converts text from the declared charset, which may be "", to UTF-8 without a byte order mark. It recognizes
-// UTF-16 even if the sender doesn't declare it.
+// toUTF8 converts text from the declared charset, which may be "", to UTF-8. A byte order mark overrides the charset,
+// and is removed.
 func toUTF8(charset string, text []byte) ([]byte, error) {
-	if hasEncodingMarker(text) {
-		return bus.NormalizeText(text), nil
-	}
+	var decoder transform.Transformer = transform.Nop
 
 	// Text that is valid UTF-8 is taken as such, whatever the declared charset, unless that is UTF-16.
 	claimsUTF16 := strings.HasPrefix(strings.ToLower(charset), "utf-16")
-	if charset == "" || (!claimsUTF16 && utf8.Valid(text)) {
-		return text, nil
+	if claimsUTF16 || (charset != "" && !utf8.Valid(text)) {
+		encoding, err := htmlindex.Get(charset)
+		if err != nil {
+			return nil, bus.E(bus.Invalid, "the body has the charset %.20q: send it in UTF-8", charset)
+		}
+		decoder = encoding.NewDecoder()
 	}
 
-	encoding, err := htmlindex.Get(charset)
+	text, _, err := transform.Bytes(unicode.BOMOverride(decoder), text)
 	if err != nil {
-		return nil, bus.E(bus.Invalid, "the body has the charset %.20q: send it in UTF-8", charset)
-	}
-	if text, err = encoding.NewDecoder().Bytes(text); err != nil {
 		return nil, bus.E(bus.Invalid, "the body is not valid in its declared charset %.20q: %w", charset, err)
 	}
 	return text, nil

@@ -43,7 +43,7 @@ func Load(certFile, keyFile, caFile string, log *slog.Logger) (*Certificates, er
 // Reload reads the certificate and key again and starts serving them. If the file contains no chain, the issuing CA is
 // appended. On an error, the previous certificate stays in use.
 func (c *Certificates) Reload() error {
-	pair, err := tls.LoadX509KeyPair(c.certFile, c.keyFile)
+	pair, err := readKeyPair(c.certFile, c.keyFile)
 	if err != nil {
 		return fmt.Errorf("certificate %s: %w", c.certFile, err)
 	}
@@ -58,10 +58,23 @@ func (c *Certificates) Reload() error {
 	return nil
 }
 
+// readKeyPair reads a PEM certificate chain and its key, in any encoding that bus.ReadText accepts.
+func readKeyPair(certFile, keyFile string) (tls.Certificate, error) {
+	certPEM, err := bus.ReadText(certFile)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	keyPEM, err := bus.ReadText(keyFile)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	return tls.X509KeyPair(certPEM, keyPEM)
+}
+
 // withIssuer returns a DER chain of leaf and the CA in caFile that signed it. If no CA in the file signed leaf, the
 // chain contains only leaf.
 func withIssuer(leaf *x509.Certificate, caFile string) ([][]byte, error) {
-	rest, err := os.ReadFile(caFile)
+	rest, err := bus.ReadText(caFile)
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the CA: %w", err)
 	}
@@ -81,7 +94,7 @@ func withIssuer(leaf *x509.Certificate, caFile string) ([][]byte, error) {
 // ClientCA returns the certificates in the node's CA file as PEM, or "" if the file is unreadable. During a CA rotation, they include
 // both the old and the new CA. Anything else in the file is left out, in case it is a key.
 func (c *Certificates) ClientCA() string {
-	rest, _ := os.ReadFile(c.caFile)
+	rest, _ := bus.ReadText(c.caFile)
 	var certificates []byte
 	for {
 		var block *pem.Block

@@ -13,6 +13,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"golang.org/x/text/encoding/unicode"
 )
 
 // A CA file of another cluster cuts the services off from their own nats-server. The node says
@@ -67,5 +69,35 @@ func TestForeignCAIsReported(t *testing.T) {
 		if why := c.CAMismatch(); (why != "") != (ca == other) {
 			t.Errorf("with the CA %s: %q", ca.Subject.CommonName, why)
 		}
+	}
+
+	t.Run("files saved on Windows", func(t *testing.T) {
+		caFile := write("client-ca.crt", "CERTIFICATE", own.Raw)
+		for _, file := range []string{certFile, keyFile, caFile} {
+			saveAsUTF16(t, file)
+		}
+		c, err := Load(certFile, keyFile, caFile, slog.New(slog.DiscardHandler))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if why := c.CAMismatch(); why != "" || c.ClientCA() == "" {
+			t.Errorf("mismatch %q, client CA %q", why, c.ClientCA())
+		}
+	})
+}
+
+// saveAsUTF16 rewrites a text file as PowerShell saves it: in UTF-16, with a byte order mark.
+func saveAsUTF16(t *testing.T, file string) {
+	t.Helper()
+	text, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	text, err = unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().Bytes(text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(file, text, 0o600); err != nil {
+		t.Fatal(err)
 	}
 }
