@@ -7,12 +7,6 @@ set -euo pipefail
 if [[ -n ${1:-} ]]; then PATH=$PATH:$(cd "$1" && pwd); fi
 cd "$(dirname "$0")"
 
-# The rules of earlier releases stay in use, so the headings that they link to must stay too.
-while IFS='#' read -r page anchor; do
-	headings=$(sed -nE 's/.*<a id="([^"]*)".*/\1/p; /^#+ /{s/^#+ //; s/[^A-Za-z0-9 _-]//g; s/ /-/g; p}' "../../$page")
-	grep -qixF -- "$anchor" <<<"$headings" || { echo "released alerts link to $page#$anchor, which is gone" >&2; exit 1; }
-done <released-links.txt
-
 if ! command -v promtool >/dev/null; then
 	echo "SKIP monitoring: there is no promtool (Debian: apt-get install prometheus)"
 	exit 0

@@ -1180,7 +1180,7 @@ tests:
               summary: "n1 is failing to store more than half of the messages it receives for durable rooms"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
   # A lost room with a publisher pages once, also after its repair (c1). It hides no other failure (c2).
-  # An older release has no condition for the room, so its rejected messages still page (c3).
+  # If no condition reports the room, its rejected messages still page (c3).
   - interval: 15s
     input_series:
       - series: 'unibus_node_condition{cluster="c1",node="n1",condition="room_lost",severity="critical",alert="UnibusNodeAtRisk"}'
@@ -1228,31 +1228,31 @@ tests:
   # A faulty node, as the others hear it, and one that will be.
   - interval: 15s
     input_series:
-      - series: 'unibus_node_faults{cluster="c1",node="n1",peer="n3"}'
+      - series: 'unibus_node_condition{cluster="c1",node="n1",peer="n3",condition="write_failed",severity="critical",alert="UnibusNodeFaulty"}'
         values: '0x8 1x20 0x100'
-      - series: 'unibus_node_faults{cluster="c1",node="n2",peer="n3"}'
+      - series: 'unibus_node_condition{cluster="c1",node="n2",peer="n3",condition="write_failed",severity="critical",alert="UnibusNodeFaulty"}'
         values: '0x8 1x20 0x100'
-      - series: 'unibus_node_warnings{cluster="c1",node="n1",peer="n2"}'
-        values: '0x4 2x200'
+      - series: 'unibus_node_condition{cluster="c1",node="n1",peer="n2",condition="unclassified",severity="warning",alert="UnibusNodeAtRisk"}'
+        values: '0x4 1x200'
     alert_rule_test:
       - {eval_time: 2m, alertname: UnibusNodeFaulty, exp_alerts: []}
       - eval_time: 4m
         alertname: UnibusNodeFaulty
         exp_alerts:
-          - exp_labels: {cluster: c1, peer: n3, severity: critical}
+          - exp_labels: {cluster: c1, peer: n3, condition: write_failed, severity: critical}
             exp_annotations:
-              summary: "n3 reports a problem: run unibusctl status for details"
-              runbook_url: docs/operate/conditions.md#unclassified
+              summary: "n3 reports write_failed: run unibusctl status for details"
+              runbook_url: docs/operate/conditions.md#write_failed
       - {eval_time: 20m, alertname: UnibusNodeFaulty, exp_alerts: []}
       - {eval_time: 5m, alertname: UnibusNodeAtRisk, exp_alerts: []}
       - eval_time: 10m
         alertname: UnibusNodeAtRisk
         exp_alerts:
-          - exp_labels: {cluster: c1, peer: n2, severity: warning}
+          - exp_labels: {cluster: c1, peer: n2, condition: unclassified, severity: warning}
             exp_annotations:
-              summary: "n2 reports a problem: run unibusctl status for details"
+              summary: "n2 reports unclassified: run unibusctl status for details"
               runbook_url: docs/operate/conditions.md#unclassified
-  # Each condition fires once, although two nodes report it, an older node counts it, or another rule covers it.
+  # Each condition fires once, although two nodes report it, or another rule covers it.
   - interval: 15s
     input_series:
       - series: 'unibus_node_condition{cluster="c1",node="n1",condition="room_lost",severity="critical",alert="UnibusNodeAtRisk"}'
@@ -1266,12 +1266,6 @@ tests:
       - series: 'unibus_node_condition{cluster="c1",node="n1",peer="n3",condition="write_failed",severity="critical",alert="UnibusNodeFaulty"}'
         values: '1x80'
       - series: 'unibus_node_condition{cluster="c1",node="n1",peer="n1",condition="certificate_expiring",severity="warning",alert="UnibusCertificateExpiring"}'
-        values: '1x80'
-      - series: 'unibus_node_warnings{cluster="c1",node="n3",peer="n1"}'
-        values: '1x80'
-      - series: 'unibus_node_warnings{cluster="c1",node="n3",peer="n2"}'
-        values: '1x80'
-      - series: 'unibus_node_faults{cluster="c1",node="n3",peer="n3"}'
         values: '1x80'
       - series: 'unibus_recorder_unrecorded_rooms{cluster="c1",node="n1"}'
         values: '1x80'

@@ -92,14 +92,12 @@ groups:
       - alert: UnibusNodeFaulty
         expr: >-
           max by (cluster, peer, condition) (unibus_node_condition{alert="UnibusNodeFaulty"} and present_over_time(unibus_node_condition[65s])) > 0
-          or (max by (cluster, peer) (unibus_node_faults and present_over_time(unibus_node_faults[65s])) > 0
-          unless on (cluster, peer) present_over_time(unibus_node_condition[65s]))
         for: 15s
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.peer $labels.cluster }} reports {{ or $labels.condition `a problem` }}: run unibusctl status for details"
-          runbook_url: docs/operate/conditions.md#{{ or $labels.condition `unclassified` }}
+          summary: "{{ or $labels.peer $labels.cluster }} reports {{ $labels.condition }}: run unibusctl status for details"
+          runbook_url: docs/operate/conditions.md#{{ $labels.condition }}
 
       # No delay: the node has confirmed the finding, and keeps it until an operator has repaired it.
       - alert: UnibusReplicaDamaged
@@ -131,18 +129,16 @@ groups:
           runbook_url: docs/operate/when-something-is-wrong.md#a-stream-does-not-work
 
       # One alert per condition, so that silencing one hides no other. The label "alert" leaves out the
-      # conditions that another rule covers. Older releases export only a count, which is the fallback.
+      # conditions that another rule covers.
       - alert: UnibusNodeAtRisk
         expr: >-
           max by (cluster, peer, condition) (unibus_node_condition{alert="UnibusNodeAtRisk", severity="warning"} and present_over_time(unibus_node_condition[65s])) > 0
-          or (max by (cluster, peer) (unibus_node_warnings and present_over_time(unibus_node_warnings[65s])) > 0
-          unless on (cluster, peer) present_over_time(unibus_node_condition[65s]))
         for: 5m
         labels:
           severity: warning
         annotations:
-          summary: "{{ or $labels.peer $labels.cluster }} reports {{ or $labels.condition `a problem` }}: run unibusctl status for details"
-          runbook_url: docs/operate/conditions.md#{{ or $labels.condition `unclassified` }}
+          summary: "{{ or $labels.peer $labels.cluster }} reports {{ $labels.condition }}: run unibusctl status for details"
+          runbook_url: docs/operate/conditions.md#{{ $labels.condition }}
 
       - alert: UnibusNodeAtRisk
         expr: >-
@@ -151,8 +147,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ or $labels.peer $labels.cluster }} reports {{ or $labels.condition `a problem` }}: run unibusctl status for details"
-          runbook_url: docs/operate/conditions.md#{{ or $labels.condition `unclassified` }}
+          summary: "{{ or $labels.peer $labels.cluster }} reports {{ $labels.condition }}: run unibusctl status for details"
+          runbook_url: docs/operate/conditions.md#{{ $labels.condition }}
 
       # No "for": such a listener is never harmless, and appears only with a restart.
       - alert: UnibusForeignListener
@@ -693,7 +689,7 @@ groups:
     rules:
       # Not one that fails beside many that are stored: senders repeat what was not
       # stored, and an election is over in seconds. Messages to a lost room don't count if
-      # UnibusNodeAtRisk has reported that room, which older releases cannot do.
+      # UnibusNodeAtRisk has reported that room.
       - alert: UnibusMessagesNotStored
         expr: >-
           sum by (cluster, node) (increase(unibus_recorder_refused_total{why=~"unavailable|not_sent|no_leader|not_stored|unknown"}[5m])
