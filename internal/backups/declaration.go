@@ -30,7 +30,7 @@ type Declaration struct {
 	Recipients   []string `json:"recipients"`
 
 	// Place is the backup destination. It is set if unibus generated Command, which then checks that each copy exists
-	// after writing it. A release that doesn't know this field runs the same command.
+	// after writing it.
 	Place    string `json:"place,omitempty"`
 	IsSpread bool   `json:"spread,omitempty"` // the nodes' backups are spread evenly over the interval
 

@@ -53,7 +53,6 @@ const (
 	RestartForDamage    bus.FaultCode = "restart_for_damage"
 	RestartToCopy       bus.FaultCode = "restart_after_empty_start"
 	RestartToRecover    bus.FaultCode = "restart_to_recover"
-	RestartAfterWait    bus.FaultCode = "restart_after_wait"
 
 	AuthCalloutMissing    bus.FaultCode = "auth_callout_missing"
 	AuthServiceDown       bus.FaultCode = "auth_service_down"
@@ -123,7 +122,6 @@ var table = []Row{
 	{RestartForDamage, Critical, FaultAlert, AboutReplica, "nats-server must restart to replace a corrupt replica"},
 	{RestartToCopy, Critical, FaultAlert, AboutReplica, "nats-server must restart to copy incomplete replicas again"},
 	{RestartToRecover, Critical, FaultAlert, AboutReplica, "nats-server must restart to recover a stream"},
-	{RestartAfterWait, Critical, FaultAlert, AboutReplica, "nats-server must restart to finish starting a replica"},
 
 	// Access and the audit log
 	{AuthCalloutMissing, Critical, "UnibusNotReady", 0, "nats-server rejects every user without asking the auth service"},

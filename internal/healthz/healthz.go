@@ -31,12 +31,11 @@ type Node struct {
 	Problems int            `json:"problems,omitempty"` // the number of its faults and warnings
 	Notice   *bus.NodeFault `json:"notice,omitempty"`   // also shown to anyone by the node's own /healthz
 
-	Conditions []condition.Active `json:"conditions,omitempty"` // its notices, faults and warnings; older releases omit it
+	Conditions []condition.Active `json:"conditions,omitempty"` // its notices, faults and warnings
 
 	WrongClock bool `json:"wrong_clock,omitempty"` // it has condition.ClockWrong
 
-	// Unrelated is how many of the Problems don't concern a replica. Earlier releases omit it, so any of their problems
-	// might.
+	// Unrelated is how many of the Problems don't concern a replica.
 	Unrelated int               `json:"unrelated,omitempty"`
 	Copying   *bus.CopyProgress `json:"copying,omitempty"`  // counted as one of the Problems
 	Starting  bool              `json:"starting,omitempty"` // see bus.ClusterNode

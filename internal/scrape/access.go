@@ -23,8 +23,7 @@ const (
 	AuthcalloutPath = "/metrics/authcallout"
 )
 
-// Challenge is the WWW-Authenticate header of a rejected scrape. Releases that serve no metrics on the API port send a
-// different one.
+// Challenge is the WWW-Authenticate header of a rejected scrape.
 const Challenge = `Bearer realm="metrics"`
 
 // Access is the content of AccessFile. Its zero value allows nothing.

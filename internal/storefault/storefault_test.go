@@ -8,7 +8,7 @@ import (
 func TestMatches(t *testing.T) {
 	for message, want := range map[string]bool{
 		InUse.Errorf("in other words").Error():              true,
-		"the server still uses the damaged files of ROOM_a": true,
+		"the server still uses the damaged files of ROOM_a": false,
 		NotWaiting.Errorf("stream %s", InUse).Error():       false,
 	} {
 		if got := InUse.Matches(errors.New("n1: " + message)); got != want {

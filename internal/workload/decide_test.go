@@ -76,7 +76,7 @@ func (s site) state() access.State {
 	table.Put(stream.Record{Key: access.IssuerRecordKey("prod"), Revision: 1, Value: must(json.Marshal(s.issuer))})
 	machine := s.machine.WithWorkloadLogins([]bus.WorkloadLogin{s.login})
 	table.Put(stream.Record{Key: machine.Key.Hex(), Revision: 2, Value: must(json.Marshal(machine))})
-	return table.At(now, stream.Level10)
+	return table.At(now, stream.NewestLevel)
 }
 
 // claimsOf returns the claims of a valid token of a GitHub workflow, with changes. nil removes one.

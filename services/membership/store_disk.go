@@ -9,13 +9,12 @@ import (
 	"strings"
 	"time"
 
-	"unibus.internal/internal/condition"
 	"unibus.internal/services/membership/internal/clockguard"
 	"unibus.internal/services/membership/internal/storedisk"
 )
 
 // acceptDiskHint is the command that the log suggests. It has a placeholder, because the node's name isn't known here.
-const acceptDiskHint = condition.AcceptDiskCommand + " NODE"
+const acceptDiskHint = "unibusctl cluster accept-disk NODE"
 
 // diskCommands implements the "unibus-membership store" subcommands that decide whether nats-server may run. Each
 // returns its exit code.

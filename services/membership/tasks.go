@@ -184,8 +184,7 @@ func maintainBlobStore(ctx context.Context, log *slog.Logger, svc components) {
 		lastErr     string
 	)
 
-	// Wait for the View to load. Until then it doesn't know the cluster's storage format level, and the file store would
-	// be created in the oldest format.
+	// Until the View has a lease, the cluster's storage format level is unknown, and the data may await `cluster convert`.
 	if svc.view.WaitLease(ctx) != nil {
 		return
 	}

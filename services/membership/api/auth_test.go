@@ -25,6 +25,7 @@ import (
 	"unibus.internal/bus/change"
 	"unibus.internal/bus/lease"
 	"unibus.internal/services/membership/internal/forecast"
+	"unibus.internal/services/membership/internal/health"
 )
 
 // newTestServer returns a complete server without a nats-server, so it never has
@@ -51,7 +52,7 @@ func newTestServer(t *testing.T, edit func(*Config)) (*Server, *prometheus.Regis
 	log := slog.New(slog.DiscardHandler)
 	reg := prometheus.NewRegistry()
 	cfg := Config{
-		Health: NewHealth(HealthConfig{
+		Health: health.New(health.Config{
 			Node: "n1", View: view, Conn: nc, Log: log, Now: time.Now,
 			OutOfServiceReason: func() string { return "" }, DegradedReason: func() string { return "" },
 			Notices: func() []bus.NodeFault { return nil }, CauseCode: func() bus.FaultCode { return "" },

@@ -87,7 +87,7 @@ func validateObject(d *json.Decoder, s *schema, label string) error {
 		fieldSchema := s.Properties[name]
 		switch {
 		case fieldSchema == nil:
-			return bus.E(bus.Invalid, "%s has an unknown field; known are %s", label, // frozen text
+			return bus.E(bus.Invalid, "%s has an unknown field; known are %s", label,
 				strings.Join(slices.Sorted(maps.Keys(s.Properties)), ", ")).WithReason(bus.ReasonUnknownField)
 		case seen[name]:
 			return invalidf("%s has the field %s twice", label, name)

@@ -85,8 +85,8 @@ type forwardAnswer struct {
 }
 
 // getForwarder returns the stored state of one of the caller's forwarders, the workers that deliver a room's messages
-// elsewhere. It succeeds even if the forwarder does not exist. A 404 would be ambiguous: older nodes return it for this
-// route, and the client must not mistake that for a new forwarder.
+// elsewhere. It succeeds even if the forwarder does not exist, so that a client can't mistake another 404, such as
+// that of a missing room, for a new forwarder.
 func (a *api) getForwarder(ctx context.Context, c *caller, in *forwarderPath) (forwardAnswer, error) {
 	f, err := change.LoadForwarder(ctx, c.admin.Store, in.Room, c.key, in.Name)
 	return forwardAnswer{f, c.state.Now.UTC()}, err

@@ -263,5 +263,5 @@ func authorizeRoomContent(user principal, t target, roleSuffices bool) error {
 }
 
 func roomNotFound(id bus.RoomID) error {
-	return bus.E(bus.NotFound, "no room %s", id).WithRoomReason(bus.ReasonNoRoom, id).WithHint("unibusctl room list") // frozen text
+	return bus.E(bus.NotFound, "no room %s", id).WithRoomReason(bus.ReasonNoRoom, id).WithHint("unibusctl room list")
 }

@@ -69,7 +69,7 @@ func newProblem(err error, requestID string) (bus.Problem, http.Header) {
 	p := bus.Problem{Title: http.StatusText(status), Status: status, RequestID: requestID}
 	switch e := new(bus.Error); {
 	case code == bus.Unauthenticated:
-		p.Detail = "a signed request of an active user is needed" // frozen text
+		p.Detail = "a signed request of an active user is needed"
 		p.Reason = bus.ReasonKeyRefused
 		p.RequestID = ""
 		header.Set("WWW-Authenticate", "Signature")

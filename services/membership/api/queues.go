@@ -195,8 +195,7 @@ func queueOperations() []operation {
 	// repeatNote ends the descriptions of the two routes that retry or discard dead letters.
 	const repeatNote = " Jobs that were already retried or discarded are ignored, so repeating the request is safe. If " +
 		"the response's `after` isn't 0, the request ran out of time. To continue, send it again with the response's " +
-		"`after` and `through`, which mark the range that remains. The cluster's storage format version (`level` in `GET " +
-		"/v1/cluster`) must be 9 or later."
+		"`after` and `through`, which mark the range that remains."
 
 	// These are the examples for the OpenAPI document.
 	at := exampleMember.AddedAt

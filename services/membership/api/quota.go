@@ -11,6 +11,7 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/files"
 	"unibus.internal/bus/lease"
+	"unibus.internal/services/membership/internal/plural"
 )
 
 // This file enforces member quotas. The number of rooms, their reserved space and their files are computed
@@ -154,7 +155,7 @@ func (m *quotaManager) chargeChange(c *caller, act action, bodySize int) error {
 func quotaExceededError(code bus.Code, u bus.User, what string) *bus.Error {
 	return bus.E(code, "the budget of %s is used up: %s", u.Handle, what).
 		WithHint("check your quota with `unibusctl whoami`; an admin can raise it "+
-			"with: unibusctl user set %s --budget %d", u.Handle, 2*max(u.Budget, 1))
+			"with: unibusctl user set %s --quota %d", u.Handle, 2*max(u.Budget, 1))
 }
 
 // lockQuota locks the quota of payer, the user who is charged, so that checking and using it is atomic. Before calling
@@ -199,7 +200,7 @@ func (m *quotaManager) checkRoomQuota(
 					"create the room; to add space, an operator can raise STORAGE_GB in nodes.env")
 		case !quota.Rooms.Allows(newRooms):
 			return quotaExceededError(bus.Conflict, payer,
-				fmt.Sprintf("%d rooms made; purged ones do not count", quota.Rooms.Used))
+				plural.Count(quota.Rooms.Used, "room")+" made; purged ones do not count")
 		case !quota.Reserved.Allows(chargedBytes):
 			return quotaExceededError(bus.Conflict, payer,
 				fmt.Sprintf("durable rooms reserve %d MiB of %d; archiving a room frees its space within a minute",

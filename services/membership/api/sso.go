@@ -54,7 +54,7 @@ func (m *authMiddleware) buildSSOOffer(x *exchange) (bus.SSOOffer, error) {
 		return bus.SSOOffer{}, err
 	}
 	if provider.Issuer == "" {
-		return bus.SSOOffer{}, bus.E(bus.NotFound, "nobody signs in with a company account here").
+		return bus.SSOOffer{}, bus.E(bus.NotFound, "single sign-on is not configured on this cluster").
 			WithHint("ask an admin for an invite: unibusctl invite create")
 	}
 

@@ -55,8 +55,8 @@ type readQuery struct {
 }
 
 // parseReadQuery parses the query parameters of GET /read: from (the cursor), wait (the long poll's duration) and at
-// (the cursor's timestamp). Unknown parameters and an invalid at produce a warning instead of an error, because clients
-// written for earlier releases may send them.
+// (the cursor's timestamp). Unknown parameters and an invalid at produce a warning instead of an error, so that the
+// reader keeps receiving messages.
 func parseReadQuery(query url.Values) (q readQuery, err error) {
 	q.wait = defaultReadWait
 	if s := query.Get("from"); s == "new" {

@@ -19,8 +19,8 @@ var leaderlessStreamsDesc = prometheus.NewDesc("unibus_app_account_leaderless_st
 	"Streams of an application account that have a replica on this node, and have had no leader for 30 s.", []string{"app_account"}, nil)
 
 // accountCounts is a node's message with the counts of its application replicas. It is separate from nodeStats, so that
-// applications can't make the stats too large. It uses the same subject, but has no "node" field, so earlier releases
-// ignore it.
+// applications can't make the stats too large. It uses the same subject, and is told apart by having no "node"
+// field.
 type accountCounts struct {
 	Node     string                    `json:"accounts_of"`
 	Replicas map[string]suspect.Counts `json:"account_replicas"` // by countsKey

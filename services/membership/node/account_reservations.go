@@ -82,7 +82,7 @@ func sumReplicas(replicas []json.RawMessage) *bus.AppReservations {
 }
 
 // AppReservations returns an account's reserved and used storage, summed over the latest stats of all nodes. It returns
-// nil while any node's share is unknown, as it is if that node runs an earlier release.
+// nil while any node's share is unknown.
 func (n *Node) AppReservations(account bus.AppAccount) *bus.AppReservations {
 	n.mu.Lock()
 	defer n.mu.Unlock()

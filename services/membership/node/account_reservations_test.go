@@ -47,7 +47,7 @@ func TestAppReservationsNeedEveryNode(t *testing.T) {
 		`{"node":"n2","reservations":{"shop":{"disk":{"reserved":20,"unreserved":2}}}}`: {Reserved: 30, Unreserved: 3, Filling: true},
 		`{"node":"n2","reservations":{}}`:                                               {Reserved: 10, Unreserved: 1, Filling: true},
 		`{"node":"n2","reservations":{"shop":null}}`:                                    nil,
-		`{"node":"n2"}`:                   nil, // an earlier release
+		`{"node":"n2"}`:                   nil, // it has not measured
 		`{"node":"n3","reservations":{}}`: nil, // n2 is silent
 	} {
 		n := &Node{

@@ -80,7 +80,7 @@ func (in healthInput) clockFault() (bool, fault) {
 	}
 	return true, fault{bus.NodeFault{
 		Code: condition.ClockWrong,
-		What: fmt.Sprintf(condition.ClockWrongPrefix+"%s %s %s",
+		What: fmt.Sprintf("its clock is %s %s %s",
 			nearest.Abs().Round(time.Second), direction, strings.Join(peers, " and ")),
 		Next: bus.Command(clockCommand, in.node),
 	}, true /* mustStop */}

@@ -55,7 +55,7 @@ func conditionValues(cluster bus.Cluster, unavailable []string) map[conditionSer
 	}
 
 	for _, p := range cluster.Nodes {
-		// This series always exists, so that the alert rules can tell a healthy node from a release without this metric.
+		// This series always exists, so that a healthy node can be told from one about which nothing is known.
 		set(p.Node, condition.Lookup(condition.Unclassified), 0)
 		switch p.Status {
 		case bus.NodeUnresponsive:

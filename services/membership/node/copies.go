@@ -54,16 +54,16 @@ type replicaStatus struct {
 
 // recoveryReport is the part of a health report that is about the recovery of streams.
 type recoveryReport struct {
-	Recovers bool                     `json:"recovers,omitempty"` // the node takes part in recovery; false for earlier releases
+	Recovers bool                     `json:"recovers,omitempty"` // the node takes part in recovery, because it runs a store check
 	Troubled []string                 `json:"troubled,omitempty"` // the streams whose replicas this node asks its peers to describe
 	Copies   map[string]replicaStatus `json:"copies,omitempty"`   // by stream
 
-	EmptyStart  *emptyStartReport `json:"empty_start,omitempty"` // nil in the reports of earlier releases
-	Doubted     []string          `json:"doubted,omitempty"`     // the streams whose replica is a suspect for a reason other than an empty start
-	IsRepairing bool              `json:"repairing,omitempty"`   // the node expects to resync its suspects automatically
+	EmptyStart  emptyStartReport `json:"empty_start"`         // rc.7 and rc.8 suspend some repairs if it is absent
+	Doubted     []string         `json:"doubted,omitempty"`   // the streams whose replica is a suspect for a reason other than an empty start
+	IsRepairing bool             `json:"repairing,omitempty"` // the node expects to resync its suspects automatically
 }
 
-// wireReport is a health report as it is published. Earlier releases read only its first part.
+// wireReport is a health report as it is published.
 type wireReport struct {
 	bus.NodeReport
 	recoveryReport

@@ -20,6 +20,6 @@ func (n *Node) DiskFault() bus.NodeFault {
 		return bus.NodeFault{}
 	}
 
-	next := bus.Command(condition.AcceptDiskCommand+" %s", n.cfg.Node)
+	next := bus.Command("unibusctl cluster accept-disk %s", n.cfg.Node)
 	return bus.NodeFault{Code: condition.DiskRefused, What: blocker.Summary() + ": " + next, Next: next}
 }

@@ -1,28 +1,35 @@
 package node
 
 import (
+	"strings"
 	"testing"
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/condition"
 )
 
-// Nodes understand each other's faults by code, and those of level 10 by the words of that release.
+// Nodes understand each other's faults by code, whatever their wording.
 func TestFaultCodes(t *testing.T) {
-	for released, code := range map[string]bus.FaultCode{
-		"its nats-server must restart to set damaged files aside":         "restart_for_damage",
-		"its nats-server must restart to finish the start of a replica":   "restart_after_wait",
-		"its nats-server must restart to copy its interest streams again": "restart_after_empty_start",
-		"its nats-server must restart to recover a stream":                "restart_to_recover",
-		"its store lacks ROOM_ops":                                        "lacks_streams",
-		"its store takes no writes":                                       "unclassified",
+	for _, code := range []bus.FaultCode{
+		"restart_for_damage", "restart_after_empty_start", "restart_to_recover", "lacks_streams", "unclassified",
 	} {
-		if got := codeOf(bus.NodeFault{What: released}); got != code {
-			t.Errorf("%s: %q, want %q", released, got, code)
+		p := peer{Faults: []bus.NodeFault{{Code: code, What: "any words"}}}
+		if hasFault(p, condition.RestartToRecover) != (code == "restart_to_recover") || keepsServerRunning(p) != (code == "lacks_streams") {
+			t.Errorf("%q is misunderstood", code)
 		}
-		reworded := peer{Faults: []bus.NodeFault{{Code: code, What: "other words"}}}
-		if hasFault(reworded, condition.RestartToRecover) != (code == "restart_to_recover") || keepsServerRunning(reworded) != (code == "lacks_streams") {
-			t.Errorf("%q is misunderstood in other words", code)
+		if got := isPermitRequest(p.Faults[0]); got != (code == "restart_for_damage" || code == "restart_after_empty_start") {
+			t.Errorf("%q asks for a permit: %v", code, got)
+		}
+	}
+}
+
+// The web UI finds the host on which to run a command by this suffix.
+func TestCommandsEndWithTheirHost(t *testing.T) {
+	h := serverHealth{node: "n1", writeFailedAt: testStart, hangingSince: testStart.Add(-hangTimeout)}
+	faults := h.faults(testStart)
+	for _, next := range []string{faults[0].Next, faults[1].Next, bus.Command(clockCommand, "n1")} {
+		if !strings.HasSuffix(next, ", on n1") {
+			t.Errorf("%q does not end with the host", next)
 		}
 	}
 }

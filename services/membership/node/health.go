@@ -143,11 +143,11 @@ func (h *serverHealth) faults(now time.Time) (faults []fault) {
 	// other nodes have and this server has never heard of. They are listed only if the server reports none itself.
 	resyncCommand := bus.Command("unibusctl cluster refill %s", h.node)
 	if !h.missingSince.IsZero() && now.Sub(h.missingSince) >= missingStreamTimeout {
-		add(condition.LacksStreams, false /* mustStop */, resyncCommand, condition.LacksStreamsPrefix+"%s", h.missingStreams)
+		add(condition.LacksStreams, false /* mustStop */, resyncCommand, "its store lacks %s", h.missingStreams)
 	}
 	if len(h.unknownStreams) > 0 && h.missingSince.IsZero() {
 		add(condition.LacksStreams, false /* mustStop */, resyncCommand,
-			condition.LacksStreamsPrefix+"%s", strings.Join(h.unknownStreams, ", "))
+			"its store lacks %s", strings.Join(h.unknownStreams, ", "))
 	}
 	return faults
 }

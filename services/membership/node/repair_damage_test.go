@@ -17,7 +17,7 @@ import (
 
 func TestRestartForDamageWaitsForTheOthers(t *testing.T) {
 	now := time.Now()
-	asks := []bus.NodeFault{{What: condition.RestartForDamageText}}
+	asks := []bus.NodeFault{{Code: condition.RestartForDamage}}
 	for name, c := range map[string]struct {
 		other bus.NodeReport
 		heard time.Duration

@@ -118,7 +118,7 @@ func TestPlanNeverGivesUpTheNewestLog(t *testing.T) {
 
 func TestNodesRestartToRecoverInTurn(t *testing.T) {
 	now := time.Now()
-	requests := []bus.NodeFault{{What: condition.RestartToRecoverText}}
+	requests := []bus.NodeFault{{Code: condition.RestartToRecover}}
 	for name, c := range map[string]struct {
 		other      bus.NodeReport
 		heard      time.Duration
@@ -131,7 +131,7 @@ func TestNodesRestartToRecoverInTurn(t *testing.T) {
 		"it requests, and comes first":  {other: bus.NodeReport{Node: "n1", Faults: requests}},
 		"it requests, and comes second": {other: bus.NodeReport{Node: "n3", Faults: requests}, want: true},
 		"it leaves for its clock":       {other: bus.NodeReport{Node: "n3", Faults: []bus.NodeFault{{What: "its clock"}}, Away: true}},
-		"it lacks a stream":             {other: bus.NodeReport{Node: "n3", Faults: []bus.NodeFault{{What: condition.LacksStreamsPrefix}}, Away: true}, want: true},
+		"it lacks a stream":             {other: bus.NodeReport{Node: "n3", Faults: []bus.NodeFault{{Code: condition.LacksStreams}}, Away: true}, want: true},
 		"it restarts already":           {other: bus.NodeReport{Node: "n3", Faults: requests, Away: true}},
 	} {
 		f := healthInput{now: now, node: "n2", peers: []peer{
@@ -140,5 +140,21 @@ func TestNodesRestartToRecoverInTurn(t *testing.T) {
 		if got := f.isTurnToRecover(c.overridden); got != c.want {
 			t.Errorf("%s: n2 stops: %v", name, got)
 		}
+	}
+}
+
+// A recovery needs no permit from the peers, so only the pause keeps it from restarting the server during a conversion.
+func TestPausedRepairsRequestNoRestart(t *testing.T) {
+	n := &Node{cfg: Config{Node: "n1", ServerCommand: []string{"server"}, Now: time.Now}}
+	n.recovery.restartNeeds = []restartNeed{{stream: "ROOM_ops"}}
+
+	n.PauseRepairs()
+	if faults := n.restartFaults(&healthInput{now: time.Now()}); len(faults) > 0 {
+		t.Errorf("while paused: %+v", faults)
+	}
+
+	n.ResumeRepairs()
+	if faults := n.restartFaults(&healthInput{now: time.Now()}); len(faults) != 1 || faults[0].Code != condition.RestartToRecover {
+		t.Errorf("after the pause: %+v", faults)
 	}
 }

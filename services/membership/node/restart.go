@@ -53,8 +53,7 @@ func (need restartNeed) code() bus.FaultCode {
 // isPermitRequest reports whether a fault is a request for a repair restart that needs the peers' permit. A recovery
 // needs none, because it's possible that no node can serve until it has happened.
 func isPermitRequest(f bus.NodeFault) bool {
-	code := codeOf(f)
-	return condition.IsRepairRestart(code) && code != condition.RestartToRecover
+	return condition.IsRepairRestart(f.Code) && f.Code != condition.RestartToRecover
 }
 
 // restartFaults asks for a server restart if a repair needs one. A node asks by reporting a fault about itself, which
@@ -66,6 +65,9 @@ func isPermitRequest(f bus.NodeFault) bool {
 // stop.
 func (n *Node) restartFaults(in *healthInput) []fault {
 	if len(n.cfg.ServerCommand) == 0 { // this node can't restart its server
+		return nil
+	}
+	if n.areRepairsPaused.Load() {
 		return nil
 	}
 
@@ -105,9 +107,9 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 // restartRequest returns the fault that asks for the kind of repair restart given by code.
 func restartRequest(code bus.FaultCode) []fault {
 	what := map[bus.FaultCode]string{
-		condition.RestartForDamage: condition.RestartForDamageText,
-		condition.RestartToCopy:    condition.RestartToCopyText,
-		condition.RestartToRecover: condition.RestartToRecoverText,
+		condition.RestartForDamage: "its nats-server must restart to set damaged files aside",
+		condition.RestartToCopy:    "its nats-server must restart to copy streams again",
+		condition.RestartToRecover: "its nats-server must restart to recover a stream",
 	}[code]
 	return []fault{{Code: code, What: what, Next: "unibusctl cluster wait", mustStop: true}}
 }
@@ -162,13 +164,13 @@ func (n *Node) isPeerCatchingUp() bool {
 
 // hasFault reports whether a peer reports a fault with this code.
 func hasFault(p peer, code bus.FaultCode) bool {
-	return slices.ContainsFunc(p.Faults, func(f bus.NodeFault) bool { return codeOf(f) == code })
+	return slices.ContainsFunc(p.Faults, func(f bus.NodeFault) bool { return f.Code == code })
 }
 
 // keepsServerRunning reports whether a faulty peer's server keeps running when the peer leaves service. That is so only
 // if all its faults are missing streams.
 func keepsServerRunning(p peer) bool {
-	stopsServer := func(f bus.NodeFault) bool { return codeOf(f) != condition.LacksStreams }
+	stopsServer := func(f bus.NodeFault) bool { return f.Code != condition.LacksStreams }
 	return len(p.Faults) > 0 && !slices.ContainsFunc(p.Faults, stopsServer)
 }
 

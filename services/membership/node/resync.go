@@ -416,10 +416,6 @@ func (n *Node) describePeersLocked(store *storecheck.ResyncState, now time.Time)
 		}
 
 		emptyStart := n.recovery.peers[p.Node].EmptyStart
-		if emptyStart == nil { // an earlier release doesn't report this
-			facts.HasOlderPeer = true
-			continue
-		}
 
 		// emptyStart.At is when the peer's store was last empty. HasDoubts means that the peer may still be missing
 		// messages because of that.
@@ -572,7 +568,7 @@ func (n *Node) Doubts() (status *suspect.Status, isComparing bool) {
 // addSuspectsLocked adds to a health report which of this node's replicas its peers must not trust.
 func (n *Node) addSuspectsLocked(report *recoveryReport) {
 	result := n.resyncResultLocked()
-	report.EmptyStart = &emptyStartReport{At: n.storeReport.Resync.OrDefault().At, HasDoubts: result.hasEmptyStartSuspects}
+	report.EmptyStart = emptyStartReport{At: n.storeReport.Resync.OrDefault().At, HasDoubts: result.hasEmptyStartSuspects}
 	report.Doubted = result.suspectIDs[:min(len(result.suspectIDs), maxReportedSuspects)]
 	report.IsRepairing = result.isResyncing()
 }

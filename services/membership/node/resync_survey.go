@@ -51,8 +51,7 @@ func (n *Node) compareWithPeersLocked(key, streamID string, expiry suspect.Expir
 // trusted if it is corrupt or reported as a suspect, or if its node started with an empty disk and may still be missing
 // messages. Room streams aren't affected by an empty disk.
 func (n *Node) isReplicaTrustedLocked(node, streamID string) bool {
-	start := n.recovery.peers[node].EmptyStart
-	mayBeIncomplete := start != nil && start.HasDoubts && !suspect.IsRoomStream(streamID)
+	mayBeIncomplete := n.recovery.peers[node].EmptyStart.HasDoubts && !suspect.IsRoomStream(streamID)
 	return !mayBeIncomplete && !slices.Contains(n.unfitToLeadLocked(node), streamID)
 }
 

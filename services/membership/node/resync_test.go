@@ -13,19 +13,18 @@ import (
 // Another node is a source only if it serves, and says that its store is older and in no doubt.
 func TestPeersOfAnEmptyStart(t *testing.T) {
 	now := time.Unix(1000, 0)
-	type facts struct{ serve, isEmpty, isNewer, isOlderRelease bool }
+	type facts struct{ serve, isEmpty, isNewer bool }
 	for name, c := range map[string]struct {
-		report  *emptyStartReport
+		report  emptyStartReport
 		silence time.Duration
 		isAway  bool
 		want    facts
 	}{
-		"older store":     {report: &emptyStartReport{At: now.Add(-time.Hour)}, want: facts{serve: true}},
-		"in doubt":        {report: &emptyStartReport{HasDoubts: true}, want: facts{serve: true, isEmpty: true}},
-		"newer store":     {report: &emptyStartReport{At: now.Add(time.Hour)}, want: facts{serve: true, isEmpty: true, isNewer: true}},
-		"earlier release": {want: facts{serve: true, isOlderRelease: true}},
-		"silent":          {report: &emptyStartReport{}, silence: reportTTL},
-		"out of service":  {report: &emptyStartReport{}, isAway: true},
+		"older store":    {report: emptyStartReport{At: now.Add(-time.Hour)}, want: facts{serve: true}},
+		"in doubt":       {report: emptyStartReport{HasDoubts: true}, want: facts{serve: true, isEmpty: true}},
+		"newer store":    {report: emptyStartReport{At: now.Add(time.Hour)}, want: facts{serve: true, isEmpty: true, isNewer: true}},
+		"silent":         {report: emptyStartReport{}, silence: reportTTL},
+		"out of service": {report: emptyStartReport{}, isAway: true},
 	} {
 		n := &Node{cfg: Config{Node: "n3"}, allNodes: []peer{
 			{Node: "n1", Able: true, Away: c.isAway, lastSeen: now.Add(-c.silence)},
@@ -33,10 +32,10 @@ func TestPeersOfAnEmptyStart(t *testing.T) {
 			{Node: "n3", Able: true, lastSeen: now},
 		}}
 		n.recovery.peers = map[string]peerReport{
-			"n1": {recoveryReport: recoveryReport{EmptyStart: c.report}}, "n2": {recoveryReport: recoveryReport{EmptyStart: &emptyStartReport{}}},
+			"n1": {recoveryReport: recoveryReport{EmptyStart: c.report}}, "n2": {recoveryReport: recoveryReport{EmptyStart: emptyStartReport{}}},
 		}
 		f, isNewer := n.describePeersLocked(&storecheck.ResyncState{At: now}, now)
-		if got := (facts{f.PeersServing, f.PeerStartedEmpty, isNewer, f.HasOlderPeer}); got != c.want {
+		if got := (facts{f.PeersServing, f.PeerStartedEmpty, isNewer}); got != c.want {
 			t.Errorf("%s: %+v, want %+v", name, got, c.want)
 		}
 	}

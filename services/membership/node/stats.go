@@ -48,7 +48,7 @@ type nodeStats struct {
 	Certificates []bus.NodeCertificate `json:"certificates"`
 	Messages     []int64               `json:"messages"`
 	Rates        *bus.NodeRates        `json:"rates,omitempty"`
-	Flow         *traffic.Flow         `json:"flow,omitempty"` // nil if the node has not measured, or runs an earlier release
+	Flow         *traffic.Flow         `json:"flow,omitempty"` // nil if the node has not measured
 
 	RecordCounts []replica.Report          `json:"records,omitempty"` // the newest counts of the records in its users bucket
 	Damage       []storecheck.DamageNotice `json:"damage,omitempty"`
@@ -59,14 +59,14 @@ type nodeStats struct {
 	SingleReplicas     []string `json:"single_replicas,omitempty"` // see bus.ClusterNode
 	SingleReplicaCount int      `json:"single_replica_count,omitempty"`
 
-	Reservations accountReservations `json:"reservations"` // nil if the node has not measured, or runs an earlier release
+	Reservations accountReservations `json:"reservations"` // nil if the node has not measured
 
-	Config loadedconf.Config `json:"config,omitzero"`  // zero in the same cases
+	Config loadedconf.Config `json:"config,omitzero"`  // zero if the node has not measured
 	Notice *bus.NodeFault    `json:"notice,omitempty"` // see bus.ClusterNode
 
 	Notices []bus.NodeFault `json:"notices,omitempty"` // see bus.ClusterNode
 
-	// Advisories are separate from Warnings, because a node of an earlier release raises an alert for every warning.
+	// Advisories are separate from Warnings, because they must not raise an alert or change an exit code.
 	Advisories []bus.NodeFault `json:"advisories,omitempty"`
 }
 

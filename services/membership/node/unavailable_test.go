@@ -43,7 +43,7 @@ func TestUnavailableStreams(t *testing.T) {
 	now := time.Now()
 	n := &Node{cfg: Config{Node: "n1", Now: func() time.Time { return now }}, stats: map[string]*peerStats{}}
 	report := func(node string, age time.Duration) {
-		warning := bus.NodeFault{What: "its replica of ROOM_ops does not work: a cause", Next: refillCommand(node, "ROOM_ops")}
+		warning := replicaFailure("ROOM_ops", "a cause", refillCommand(node, "ROOM_ops"))
 		n.stats[node] = &peerStats{Idle: []string{"ROOM_ops"}, Warnings: []bus.NodeFault{warning}, lastSeen: now.Add(-age)}
 	}
 	n.allNodes = []peer{{Node: "n1", lastSeen: now}}

@@ -9,7 +9,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 )
 
 const (
@@ -27,8 +26,7 @@ func header(pairs ...string) nats.Header {
 	return h
 }
 
-// A stream gets only the headers of the allow-list, within the limits, and ids only together with their sender. Before
-// level 8 nothing that earlier releases took is refused, except for conditions, which those would ignore.
+// A stream gets only the headers of the allow-list, within the limits, and ids only together with their sender.
 func TestStoredHeaders(t *testing.T) {
 	sender := newKey(t)
 	me := sender.NKey() + ":"
@@ -47,22 +45,22 @@ func TestStoredHeaders(t *testing.T) {
 	byTopic := header(expectTopic, "0", expectSubject, "store.ops.*.a.b")
 	withID := header("Unibus-Msg-Id", "a.b:C_1-", "Nats-Msg-Id", me+"a.b:C_1-")
 	hashed := header("Nats-Msg-Id", me+"sha256=c8687a08aa5d6ed2044328fa6a697ab8")
-	for name, c := range map[string]struct{ in, want, wantAt7 nats.Header }{ // nil: refused
-		"none":                 {nil, none, none},
-		"ours":                 {header("Unibus-A", "b c"), header("Unibus-A", "b c"), header("Unibus-A", "b c")},
-		"others'":              {header("Status", "503", "unibus-a", "b", "X-Nats-A", "c"), none, none},
-		"kept":                 {kept, kept, none},
-		"kept, malformed":      {header("tracestate", "a", "tracestate", "b", "Content-Type", "\x00"), none, none},
-		"kept, without space":  {fullAndTraced, full, full},
-		"an id":                {header("Unibus-Msg-Id", "a.b:C_1-", "Nats-Msg-Id", "other"), withID, withID},
-		"a stock id":           {header("Nats-Msg-Id", "7"), header("Nats-Msg-Id", me+"7"), header("Nats-Msg-Id", me+"7")},
-		"any text as stock id": {header("Nats-Msg-Id", "a b"), hashed, hashed},
-		"this stream":          {header("Nats-Expected-Stream", "ROOM_ops"), none, none},
-		"a sequence":           {header(expectSeq, "7"), header(expectSeq, "7"), nil},
-		"a topic's sequence":   {byTopic, byTopic, nil},
-		"a rollup":             {header("Nats-Rollup", "all"), nil, none},
-		"a last id":            {header("Nats-Expected-Last-Msg-Id", "7"), nil, none},
-		"another case":         {header("nats-expected-last-sequence", "7"), nil, none},
+	for name, c := range map[string]struct{ in, want nats.Header }{ // nil: refused
+		"none":                 {nil, none},
+		"ours":                 {header("Unibus-A", "b c"), header("Unibus-A", "b c")},
+		"others'":              {header("Status", "503", "unibus-a", "b", "X-Nats-A", "c"), none},
+		"kept":                 {kept, kept},
+		"kept, malformed":      {header("tracestate", "a", "tracestate", "b", "Content-Type", "\x00"), none},
+		"kept, without space":  {fullAndTraced, full},
+		"an id":                {header("Unibus-Msg-Id", "a.b:C_1-", "Nats-Msg-Id", "other"), withID},
+		"a stock id":           {header("Nats-Msg-Id", "7"), header("Nats-Msg-Id", me+"7")},
+		"any text as stock id": {header("Nats-Msg-Id", "a b"), hashed},
+		"this stream":          {header("Nats-Expected-Stream", "ROOM_ops"), none},
+		"a sequence":           {header(expectSeq, "7"), header(expectSeq, "7")},
+		"a topic's sequence":   {byTopic, byTopic},
+		"a rollup":             {header("Nats-Rollup", "all"), nil},
+		"a last id":            {header("Nats-Expected-Last-Msg-Id", "7"), nil},
+		"another case":         {header("nats-expected-last-sequence", "7"), nil},
 		"another stream":       {in: header("Nats-Expected-Stream", "ROOM_other")},
 		"a negative sequence":  {in: header(expectSeq, "-1")},
 		"an empty sequence":    {in: header(expectTopic, "")},
@@ -79,11 +77,9 @@ func TestStoredHeaders(t *testing.T) {
 		"too many":             {in: many},
 		"too long":             {in: header("Unibus-A", strings.Repeat("x", bus.MaxHeaderBytes))},
 	} {
-		for level, want := range map[stream.Level]nats.Header{stream.Level8: c.want, stream.Level7: c.wantAt7} {
-			got, err := storedHeaders("ops", sender, c.in, level)
-			if (want == nil && bus.CodeOf(err) != bus.Invalid) || (want != nil && (err != nil || fmt.Sprint(got) != fmt.Sprint(want))) {
-				t.Errorf("%s at level %d: %v %v, want %v", name, level, got, err, want)
-			}
+		got, err := storedHeaders("ops", sender, c.in)
+		if (c.want == nil && bus.CodeOf(err) != bus.Invalid) || (c.want != nil && (err != nil || fmt.Sprint(got) != fmt.Sprint(c.want))) {
+			t.Errorf("%s: %v %v, want %v", name, got, err, c.want)
 		}
 	}
 }
@@ -95,7 +91,7 @@ func FuzzStoredHeaders(f *testing.F) {
 	f.Add("traceſtate", "a", "Nats-TTL", "1s")
 	sender := bus.SystemKey()
 	f.Fuzz(func(t *testing.T, name1, value1, name2, value2 string) {
-		got, err := storedHeaders("ops", sender, header(name1, value1, name2, value2), stream.Level8)
+		got, err := storedHeaders("ops", sender, header(name1, value1, name2, value2))
 		if err != nil {
 			return
 		}

@@ -112,7 +112,7 @@ func restoreHint(id bus.RoomID) string {
 }
 
 // detectSequenceReset records a stream reset if seq, the sequence just assigned to p, is not above the last sequence
-// known when p was sent. A reset means that an older release recreated a lost stream, or that the stream was rolled
+// known when p was sent. A reset means that a lost stream was recreated, or that the stream was rolled
 // back. The caller must hold mu.
 func (r *Recorder) detectSequenceReset(p *pendingMessage, seq uint64) {
 	if seq <= p.lastSeqAtSend && p.room.lastSeq >= p.lastSeqAtSend { // otherwise the reset was already recorded
@@ -130,7 +130,7 @@ func (r *Recorder) recordSequenceReset(room *room, seq uint64) {
 }
 
 // wasRecreatedEmpty reports whether a room's lost stream has been replaced by an empty one. Operator
-// commands never do that, but an older release does, and so does a service that never saw the room.
+// commands never do that, but a service that never saw the room does.
 func (r *Recorder) wasRecreatedEmpty(ctx context.Context, room *room) bool {
 	r.mu.Lock()
 	isLost := room.loss.streamLost

@@ -100,7 +100,7 @@ func (r *Recorder) publishToStream(room *room, m Message, onResult func(bus.Reco
 			"the room is encrypted and only accepts encrypted messages: send it with unibusctl room pub or the Go SDK")
 	}
 
-	header, err := storedHeaders(room.id, m.Sender, m.Header, r.cfg.View.Level())
+	header, err := storedHeaders(room.id, m.Sender, m.Header)
 	isJobRoom := room.isJobRoom.Load()
 
 	// A dead letter or retry that unibus itself stores is exempt from the limits on headers.

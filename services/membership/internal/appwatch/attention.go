@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/applimit"
+	"unibus.internal/services/membership/internal/plural"
 )
 
 // Attention lists the problems in the application accounts that the caller may see. It also returns how complete the
@@ -218,8 +219,8 @@ func consumersItem(consumers []*consumerRecord) bus.AttentionItem {
 		item.Kind = bus.AttentionConsumerRepeating
 		item.Urgent = false
 		problem = "repeats its work"
-		if r := c.Repeats; r != nil { // nodes of earlier releases forward the condition without these details
-			problem += fmt.Sprintf(": %d deliveries of at most %d messages", r.Deliveries, r.Messages)
+		if r := c.Repeats; r != nil {
+			problem += fmt.Sprintf(": %d deliveries of at most %s", r.Deliveries, plural.Count(r.Messages, "message"))
 		}
 	default: // bus.AppBehind
 		item.Kind = bus.AttentionConsumerBehind

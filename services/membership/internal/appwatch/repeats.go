@@ -74,10 +74,9 @@ func (r *consumerRecord) updateRepeats(c *serverConsumer, last *consumerRecord) 
 }
 
 // isComparableWith reports whether the positions in r and last can be compared. A consumer reset moves the position
-// back, and nodes of earlier releases don't send it.
+// back.
 func (r *consumerRecord) isComparableWith(last *consumerRecord) bool {
-	hasPosition := !last.MeasuredAt.IsZero() && (last.Position > 0 || last.Deliveries == 0)
-	return hasPosition && r.Position >= last.Position && r.Deliveries >= last.Deliveries
+	return !last.MeasuredAt.IsZero() && r.Position >= last.Position && r.Deliveries >= last.Deliveries
 }
 
 // isRepeating reports whether tally shows a consumer that finishes its messages, but only after many redeliveries.

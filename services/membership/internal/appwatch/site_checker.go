@@ -51,8 +51,7 @@ func (c *siteChecker) checkDueSites(ctx context.Context) {
 	hasSites := len(c.knownSites) > 0
 	c.mu.Unlock()
 
-	// MayAskSites is false while some auth service runs a release that doesn't permit requests to sites.
-	if !hasSites || !c.cfg.MayAskSites() {
+	if !hasSites {
 		c.disconnectExcept(nil)
 		return
 	}

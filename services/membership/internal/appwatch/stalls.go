@@ -7,8 +7,7 @@ import "time"
 
 // inactivity is a period in which a consumer has had messages, but no sign of an application.
 type inactivity struct {
-	Since      time.Time `json:"since"`
-	Deliveries uint64    `json:"deliveries,omitzero"` // at the start; read only by nodes of the first release with storage format level 10
+	Since time.Time `json:"since"`
 }
 
 // retryPeriod is a period in which a consumer has kept redelivering messages, and none was finished.
@@ -28,7 +27,7 @@ func (r *consumerRecord) updateStall(c *serverConsumer, last *consumerRecord) {
 	hasProgressed := last.Wait.Since.IsZero() || r.hasFinishedSince(last)
 	r.Wait = last.Wait
 	if hasProgressed || r.Deliveries != last.Deliveries || r.hasSentProgressOrNakSince(last) || r.isAskingForMoreInVain() {
-		r.Wait = inactivity{r.MeasuredAt, r.Deliveries}
+		r.Wait = inactivity{Since: r.MeasuredAt}
 	}
 
 	// The application can declare in the consumer's metadata (AppIntent) how long messages may wait. If it holds a

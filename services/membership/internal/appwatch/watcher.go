@@ -35,9 +35,7 @@ type Config struct {
 	// WriteError returns the error that has stopped this node's replica of a stream, or "", without a request.
 	WriteError func(account bus.AppAccount, stream string) string
 	// Sites returns the remote sites, without a request.
-	Sites func() []KnownSite
-	// MayAskSites reports whether every auth service runs a release that permits requests to sites.
-	MayAskSites func() bool
+	Sites       func() []KnownSite
 	DialAccount func(bus.AppAccount) (*nats.Conn, error)
 	Log         *slog.Logger
 	Now         func() time.Time

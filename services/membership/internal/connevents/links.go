@@ -23,7 +23,7 @@ func explainLinkFailure(reason string) (explanation bus.Explanation, isFailure b
 		explanation.Advice = "Delete that message from the site's stream, and give the site the cluster's max_payload."
 	case reasonSlowConsumer:
 		explanation.Summary = "the site read too slowly, and lost the messages that waited for it"
-		explanation.Advice = "Subscribe to fewer subjects at the site. If it mirrors or sources a stream, see the steps for a slow link in unibusctl help site-streams."
+		explanation.Advice = "Subscribe to fewer subjects at the site. If it mirrors or sources a stream, see the steps for a slow link in unibusctl help leaf-nodes."
 	case "duplicate_remote_leafnode_connection":
 		explanation.Summary = "a server with the same name has replaced the link"
 		explanation.Advice = "If this repeats, two servers have the same server_name. Give each its own."

@@ -168,7 +168,7 @@ func (g *Gateway) checkWriter(user bus.UserKey, room bus.RoomID) (*bus.TopicPerm
 		return nil, bus.E(bus.Invalid, "room %s is encrypted, and live requests do not support encryption: use "+
 			"another room, or Room.Request in the Go SDK", room)
 	}
-	return nil, bus.E(bus.Forbidden, "you may not write into room %s", room).WithRoomReason(bus.ReasonNoRoom, room) // frozen text
+	return nil, bus.E(bus.Forbidden, "you may not write into room %s", room).WithRoomReason(bus.ReasonNoRoom, room)
 }
 
 // publishLive publishes a relayed request or response, and converts a failure to a bus.Error.

@@ -10,7 +10,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/access/accesstest"
-	"unibus.internal/bus/stream"
 )
 
 // The lowest role for each call is written by hand. Whoever has less is refused, and so is everybody who is not admitted.
@@ -48,10 +47,9 @@ func TestDecide(t *testing.T) {
 			want("the owner of a plain room", with(access.Grant{Role: bus.Owner}), "ops", errNotDurable)
 			want("the owner of an encrypted room", with(access.Grant{Role: bus.Owner, Durable: true, Encrypted: true}), "ops", errEncrypted)
 			for who, change := range map[string]func(*access.Access){
-				"a suspended owner":   func(a *access.Access) { a.User.Status = bus.Suspended },
-				"a revoked owner":     func(a *access.Access) { a.User.Status = bus.Revoked },
-				"an expired owner":    func(a *access.Access) { a.User.ExpiresAt = new(time.Now().Add(-time.Second)) },
-				"an owner at level 7": func(a *access.Access) { a.Gateway = false },
+				"a suspended owner": func(a *access.Access) { a.User.Status = bus.Suspended },
+				"a revoked owner":   func(a *access.Access) { a.User.Status = bus.Revoked },
+				"an expired owner":  func(a *access.Access) { a.User.ExpiresAt = new(time.Now().Add(-time.Second)) },
 			} {
 				a := with(owner)
 				change(a)
@@ -61,7 +59,7 @@ func TestDecide(t *testing.T) {
 	}
 }
 
-// records are the durable room ops, the plain room chat, and the user ann, at level 8.
+// records are the durable room ops, the plain room chat, and the user ann.
 type records struct {
 	*accesstest.Records
 	t        *testing.T
@@ -71,7 +69,6 @@ type records struct {
 
 func newRecords(t *testing.T) *records {
 	r := &records{Records: accesstest.New(t), t: t, ann: accesstest.Key(t)}
-	r.Level = stream.Level8
 	r.putUser(accesstest.User(r.ann, "ann"))
 	r.putRoom("ops", bus.RoomActive)
 	r.putRoom("chat", bus.RoomActive)

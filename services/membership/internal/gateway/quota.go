@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/jsapi"
+	"unibus.internal/services/membership/internal/plural"
 )
 
 // ConsumerLimits holds the limits on the number of JetStream consumers. Each consumer is a Raft group, which costs
@@ -56,7 +57,8 @@ func (g *Gateway) checkQuotas(ctx context.Context, user bus.UserKey, room bus.Ro
 	case isFull && name.isShared():
 		return quotaError("a room has at most %d shared consumers", limits.PerOwner)
 	case isFull:
-		return quotaError("you may have %d consumers in a room; delete one, or wait until an ephemeral one expires", limits.PerOwner)
+		return quotaError("you may have %s in a room; delete one, or wait until an ephemeral one expires",
+			plural.Count(limits.PerOwner, "consumer"))
 	case len(inRoom) >= limits.PerRoom:
 		return quotaError("a room has at most %d consumers", limits.PerRoom)
 	}

@@ -17,7 +17,7 @@ import (
 const nodeCheck = "node"
 
 // Notices returns the problems that this node's services have found and that do not stop it from serving. Outages come first,
-// because older clients show only the first notice. The messages appear in the public /healthz, so they name no room or account.
+// because the error field of /healthz has room for only one. The messages appear in the public /healthz, so they name no room or account.
 func (c *Checker) Notices() (out []bus.NodeFault) {
 	const statusCommand = "unibusctl cluster status"
 	add := func(code bus.FaultCode, nextCommand, format string, args ...any) {

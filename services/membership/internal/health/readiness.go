@@ -9,7 +9,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
-	"unibus.internal/internal/condition"
 	"unibus.internal/internal/healthz"
 )
 
@@ -58,7 +57,7 @@ func (c *Checker) checks() []readinessCheck {
 		{"start", startupProblem},
 		{"drain", failureReasonIf(c.draining, "draining")},
 		{nodeCheck, failureReasonIf(outOfServiceReason != "", "this node has left service: "+outOfServiceReason)},
-		{healthz.ReasonNoServer, failureReasonIf(!c.connected, condition.NoServerText)},
+		{healthz.ReasonNoServer, failureReasonIf(!c.connected, "not connected to the own nats-server")},
 		{"lease", failureReasonIf(!hasLease, "no lease: "+noLeaseReason)},
 		{"buckets", c.bucketProblem(now)},
 		{"users", c.usersProblem(lastUserSeq)},

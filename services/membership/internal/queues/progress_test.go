@@ -115,7 +115,7 @@ func TestClassifyJobs(t *testing.T) {
 		info := infoAt(10, 20, c.pending)
 		info.NumWaiting = c.idle
 		info.Delivered.Last = new(noon.Add(-c.lastDelivery))
-		counts := classifyJobs(info, c.attempts, true, noon).counts
+		counts := classifyJobs(info, c.attempts, noon).counts
 		if got := fmt.Sprint(counts[bus.JobWaiting], counts[bus.JobRunning], counts[bus.JobDelayed]); got != c.want {
 			t.Errorf("%s: got %s, want %s", name, got, c.want)
 		}

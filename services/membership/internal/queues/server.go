@@ -259,7 +259,7 @@ func (a serverAPI) countJobs(ctx context.Context, room bus.RoomID, filters []str
 	// |A| + |B| - |A and B|. terms maps each filter to the factor by which its count is multiplied.
 	terms, ok := countTerms(filters)
 
-	// Only filters from an earlier release can need too many terms. Count all messages then: the result may be too
+	// Only filters that an earlier release stored can need too many terms. Count all messages then: the result may be too
 	// high, but never makes it look as if jobs were lost.
 	if !ok {
 		terms = map[string]int64{">": 1}

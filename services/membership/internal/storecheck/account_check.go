@@ -22,7 +22,6 @@ const (
 // accountsCheck holds the state and budgets that Check shares between all replicas in application accounts.
 type accountsCheck struct {
 	orders        Orders
-	reportDamage  bool      // see supportsAccountNotices
 	thoroughUntil time.Time // unchanged blocks are re-read only until this time
 
 	changedBudget, unchangedBudget int64         // bytes left for reading changed and unchanged blocks
@@ -32,7 +31,7 @@ type accountsCheck struct {
 func (a *accountsCheck) mayRead(file fileInfo) bool { return spend(&a.changedBudget, file.Size) }
 
 func (a *accountsCheck) mayReread(b *block) bool {
-	return a.reportDamage && time.Now().Before(a.thoroughUntil) && spend(&a.unchangedBudget, b.File.Size)
+	return time.Now().Before(a.thoroughUntil) && spend(&a.unchangedBudget, b.File.Size)
 }
 
 // spend charges the cost of reading a file of the given size to budget. It returns false if the budget was already used
@@ -52,7 +51,7 @@ func (s *Store) checkAccounts(
 	ctx context.Context, orders Orders, notices map[string]DamageNotice, thoroughUntil time.Time,
 ) (changed []DamageNotice, err error) {
 	shared := &accountsCheck{
-		orders: orders, reportDamage: s.supportsAccountNotices(orders), thoroughUntil: thoroughUntil,
+		orders: orders, thoroughUntil: thoroughUntil,
 		changedBudget: startReadLimit, unchangedBudget: startReadLimit, // bytes that may be read, in changed and unchanged blocks
 	}
 
@@ -102,9 +101,8 @@ func (c *replicaCheck) runForAccount(shared *accountsCheck) error {
 		return err
 	}
 
-	// Corrupt files stay in use if the cluster can't report damage yet, or if the stream has too few replicas or no
-	// Raft log.
-	if !shared.reportDamage || !r.isRepairable() || r.raftDir == "" {
+	// Corrupt files stay in use if the stream has too few replicas or no Raft log.
+	if !r.isRepairable() || r.raftDir == "" {
 		return c.keepAccountReplica(result, shared)
 	}
 
@@ -158,7 +156,7 @@ func (c *replicaCheck) repairAccountReplica(result *inspection, shared *accounts
 // replica for the server's start.
 func (c *replicaCheck) keepAccountReplica(result *inspection, shared *accountsCheck) error {
 	isSettled := c.replica.App.Replicas > 0 // Replicas is 0 while the stream is being scaled
-	if shared.reportDamage && isSettled {
+	if isSettled {
 		if err := c.storeNotice(c.notice.takeUnrepairedFindings(result)); err != nil {
 			return err
 		}

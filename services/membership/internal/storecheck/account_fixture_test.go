@@ -5,20 +5,16 @@ import (
 	"encoding/binary"
 	"fmt"
 	"os"
-	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/klauspost/compress/s2"
-
-	"unibus.internal/bus/stream"
 )
 
-// newAccountFixture returns a store at level 10 whose stream is in the account shop, as its server leaves it after a clean stop:
+// newAccountFixture returns a store whose stream is in the account shop, as its server leaves it after a clean stop:
 // the snapshot and the index have all 30 messages, and the log is empty.
 func newAccountFixture(t *testing.T, config string) *fixture {
 	f := newFixtureIn(t, "APP_shop", `,"Created":"2026-01-01T00:00:00Z"`+config)
-	f.setLevel(stream.Level10)
 	f.snapshot(30, 1, 30)
 	f.logAfterSnapshot()
 	f.age(f.stream("meta.inf"), f.stream("msgs/1.blk"), f.stream("msgs/2.blk"), f.stream("msgs/3.blk"))
@@ -31,12 +27,6 @@ func newSingleFixture(t *testing.T, config string) *fixture {
 	f := newAccountFixture(t, `,"num_replicas":1`+config)
 	f.remove(f.raft(""))
 	return f
-}
-
-func (f *fixture) setLevel(level stream.Level) {
-	f.must(WriteOrders(OrdersPath(f.open().reportPath), Orders{Level: level}))
-	f.remove(filepath.Join(f.open().stateDir, "level"))
-	f.open().supportsAccountNotices(Orders{Level: level})
 }
 
 // age makes files an hour older than those that are written next.

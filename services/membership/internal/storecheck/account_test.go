@@ -9,8 +9,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"unibus.internal/bus/stream"
 )
 
 func withoutBlock(number int) func(*fixture) {
@@ -139,30 +137,7 @@ func TestUploadedDamageIsNotProven(t *testing.T) {
 	}
 }
 
-func TestAccountsHaveNoNoticesBeforeLevel10(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f := newAccountFixture(t, "")
-		f.setLevel(stream.Level9)
-		f.edit(f.stream("msgs/2.blk"), flipBit)
-		w := newWatcher(f.open())
-		if _, n := f.watch(w); n != (DamageNotice{}) || f.check() != (DamageNotice{}) || !exists(f.stream("msgs/2.blk")) {
-			t.Fatalf("%+v", n)
-		}
-		if err := f.open().MarkForQuarantine(t.Context(), f.id()); err == nil || !strings.Contains(err.Error(), "level 10") {
-			t.Errorf("mark: %v", err)
-		}
-		if names, _ := listDir(f.open().ledgerDir()); len(names) > 0 {
-			t.Errorf("an earlier release would read %v", names)
-		}
-		f.setLevel(stream.Level10)
-		f.must(WriteOrders(OrdersPath(f.open().reportPath), Orders{Level: stream.FirstLevel})) // of a service that has no quorum yet
-		if _, n := f.watch(w); n.State != StateInUse {
-			t.Errorf("after the finish: %+v", n)
-		}
-	})
-}
-
-// The end of an emptied stream is marked at every level, but only if the replica is known to have had that end.
+// The end of an emptied stream is marked only if the replica is known to have had that end.
 func TestEndOfAnEmptiedAccountStream(t *testing.T) {
 	for name, c := range map[string]struct {
 		change   func(*fixture)
@@ -178,13 +153,10 @@ func TestEndOfAnEmptiedAccountStream(t *testing.T) {
 			f.check()
 			f.dropAllBlocks(nil)
 		}, true},
-		"nothing knows":    {func(f *fixture) { f.remove(f.stream("msgs/index.db")); f.dropAllBlocks(nil) }, false},
-		"it was copying":   {func(f *fixture) { f.check(); f.snapshot(90, 40, 90); f.dropAllBlocks(nil) }, false},
-		"no newer block":   {func(f *fixture) { f.check(); f.dropAllBlocks(nil); withoutBlock(4)(f) }, false},
-		"its block is cut": {func(f *fixture) { f.check(); f.write(f.stream("msgs/3.blk"), nil) }, false},
+		"nothing knows":  {func(f *fixture) { f.remove(f.stream("msgs/index.db")); f.dropAllBlocks(nil) }, false},
+		"it was copying": {func(f *fixture) { f.check(); f.snapshot(90, 40, 90); f.dropAllBlocks(nil) }, false},
 	} {
 		f := newAccountFixture(t, `,"retention":"interest"`)
-		f.setLevel(stream.Level9)
 		c.change(f)
 		n := f.check()
 		if _, highest := f.blocks(); n != (DamageNotice{}) || (highest >= 30) != c.isMarked {
@@ -192,6 +164,22 @@ func TestEndOfAnEmptiedAccountStream(t *testing.T) {
 		}
 		if exists(f.stream("msgs/index.db")) {
 			t.Errorf("%s: the index stays, and the server would believe it", name)
+		}
+	}
+}
+
+// A replica that has lost its end isn't taken for an emptied one: it is set aside, and its end isn't marked.
+func TestLostEndOfAnAccountStreamIsDamage(t *testing.T) {
+	for name, lose := range map[string]func(*fixture){
+		"no newer block":   func(f *fixture) { f.dropAllBlocks(nil); withoutBlock(4)(f) },
+		"its block is cut": func(f *fixture) { f.write(f.stream("msgs/3.blk"), nil) },
+	} {
+		f := newAccountFixture(t, `,"retention":"interest"`)
+		f.check()
+		lose(f)
+		n := f.check()
+		if _, highest := f.blocks(); n.State != StateQuarantined || highest >= 30 || exists(f.stream("msgs/index.db")) {
+			t.Errorf("%s: %+v, and the blocks end at %d", name, n, highest)
 		}
 	}
 }
@@ -323,7 +311,7 @@ func TestCheckOfAnAccountIsBounded(t *testing.T) {
 		s := f.open()
 		f.must(s.findReplicas())
 		c := &replicaCheck{Store: s, replica: s.replicaOf(f.id()), shouldReread: rereadAll}
-		f.must(c.runForAccount(&accountsCheck{reportDamage: true, changedBudget: 1}))
+		f.must(c.runForAccount(&accountsCheck{changedBudget: 1}))
 		if blocks := c.replica.Blocks; c.notice != (DamageNotice{}) || len(blocks) != 2 || blocks[0].Index != 2 {
 			t.Fatalf("%+v, after reading %+v", c.notice, blocks)
 		}

@@ -35,9 +35,6 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 		if r == nil {
 			return nil // the server creates a missing replica when it starts
 		}
-		if r.isAppStream() && !s.supportsAccountNotices(s.readOrders()) {
-			return fmt.Errorf("a replica of %s cannot be replaced before level %d of the storage format", name, stream.Level10)
-		}
 		if !r.isRepairable() {
 			return fmt.Errorf("%s has fewer than %d replicas, so this one cannot be replaced", name, stream.Replicas)
 		}
@@ -89,7 +86,7 @@ func (s *Store) MarkForQuarantine(ctx context.Context, name string) error {
 func (s *Store) Override(ctx context.Context, name string) error {
 	return s.updateNotice(ctx, name, func(n DamageNotice, _ *replica) error {
 		if !n.AwaitsReplacement() {
-			return storefault.NotWaiting.Errorf("this node's replica of %s does not wait for another node", name) // frozen text
+			return storefault.NotWaiting.Errorf("this node's replica of %s does not wait for another node", name)
 		}
 		n.OverriddenAt = s.now().UTC()
 		return s.saveNotice(n)
@@ -106,7 +103,7 @@ func (s *Store) Clear(ctx context.Context, name string) error {
 
 	return s.updateNotice(ctx, name, func(notice DamageNotice, r *replica) error {
 		if notice.State == StateInUse && r != nil {
-			return storefault.InUse.Errorf("the server still uses the damaged files of %s: systemctl restart unibus-nats", name) // frozen text
+			return storefault.InUse.Errorf("the server still uses the damaged files of %s: systemctl restart unibus-nats", name)
 		}
 
 		if r != nil {

@@ -14,8 +14,7 @@ import (
 
 func (s *Store) ledgerDir() string { return filepath.Join(s.stateDir, "ledger") }
 
-// accountLedgerDir is separate from ledgerDir, where a release before storage format level 10 would mistake such a
-// ledger for a room's.
+// accountLedgerDir holds the ledgers of application streams, whose names can be the same as those of unibus's own.
 func (s *Store) accountLedgerDir() string { return filepath.Join(s.stateDir, "account-ledger") }
 
 // ledgerPath returns the file for the ledger of the stream with the given ID. An application stream gets a directory,

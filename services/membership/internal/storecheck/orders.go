@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/bus/stream"
 	"unibus.internal/internal/atomicfile"
 )
 
@@ -48,7 +47,6 @@ const (
 // Orders is what the membership service tells the check.
 type Orders struct {
 	ServerVersion string           `json:"server_version,omitempty"`
-	Level         stream.Level     `json:"level,omitempty"`   // the cluster has at least this storage format level
 	Streams       map[string]Order `json:"streams,omitempty"` // by ID
 
 	Resync *ResyncOrder `json:"empty_start,omitempty"`

@@ -19,7 +19,7 @@ import (
 const (
 	// SuspectStreams stands for all suspect replicas, wherever a command takes the name of a stream.
 	SuspectStreams = "_in_doubt_"
-	// InterestStreams is an older, released alias for SuspectStreams.
+	// InterestStreams is a synonym of SuspectStreams. The unibusctl of rc.7 and rc.8 sends only this name.
 	InterestStreams = "_interest_"
 )
 

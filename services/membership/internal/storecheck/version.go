@@ -19,7 +19,7 @@ func IsKnownServer(version string) bool { return natsversion.IsTested(version) }
 // checkServerVersion returns an error if the server that last ran on this store has a version that the check doesn't
 // know. It also saves the version from the orders.
 func (s *Store) checkServerVersion(orders Orders) error {
-	version := s.persistValue("server-version", orders.ServerVersion)
+	version := s.rememberServerVersion(orders.ServerVersion)
 	if !versionPattern.MatchString(version) || IsKnownServer(version) { // a damaged version file must not stop the checks
 		return nil
 	}
@@ -33,20 +33,19 @@ func (s *Store) knowsServerFileFormat(ctx context.Context, orders Orders) bool {
 	return s.checkServerVersion(orders) == nil || IsKnownServer(natsversion.OfBinary(ctx, s.ServerBinary))
 }
 
-// persistValue keeps a value, such as the server version, that comes from the nodes' repair orders. The orders are lost
-// in a reboot, so it saves the value in the named file in the store, and returns it. If value is empty, it saves
-// nothing and returns the stored value.
-func (s *Store) persistValue(name, value string) string {
-	path := filepath.Join(s.stateDir, name)
+// rememberServerVersion saves the server version from the nodes' repair orders in the store, because the orders are lost
+// in a reboot, and returns it. If version is empty, it saves nothing and returns the stored one.
+func (s *Store) rememberServerVersion(version string) string {
+	path := filepath.Join(s.stateDir, "server-version")
 	stored, _ := os.ReadFile(path) // missing before the first orders
-	if value == "" || value == string(stored) {
+	if version == "" || version == string(stored) {
 		return string(stored)
 	}
 
 	if s.mkdir(s.stateDir) == nil {
-		_ = atomicfile.Write(path, []byte(value), 0o600, atomicfile.SyncFile) // on error, the next check tries again
+		_ = atomicfile.Write(path, []byte(version), 0o600, atomicfile.SyncFile) // on error, the next check tries again
 	}
-	return value
+	return version
 }
 
 type unknownServerError string

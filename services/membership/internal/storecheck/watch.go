@@ -219,7 +219,7 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	w.confirmFindings(ctx, suspects, notices, &errs)
 
 	// Do the same for application streams, and drop the notices of deleted streams.
-	errs = append(errs, w.checkAccounts(ctx, orders, notices, began)...)
+	errs = append(errs, w.checkAccounts(ctx, notices, began)...)
 	errs = append(errs, w.dropObsoleteNotices(notices)...)
 
 	// Save the changed notices. One that can't be saved stays in memory, and is tried again in the next check.

@@ -1,8 +1,7 @@
 // Package streamaudit records in the audit log who asked to delete or purge a stream in an application account.
 //
 // nats-server forwards every JetStream API call to the SYS account, with a header that identifies the caller. accounts.conf
-// exports copies of delete and purge calls to CTRL, the services' account. An older accounts.conf must be regenerated and
-// reloaded before anything is recorded.
+// exports copies of delete and purge calls to CTRL, the services' account.
 //
 // A server only exports calls that reach it from another server. So the node that the client is connected to doesn't
 // see the request, but all other nodes do (feed.go, request.go). Of those nodes, the one whose name sorts first writes

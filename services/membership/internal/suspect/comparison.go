@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus/stream"
+	"unibus.internal/services/membership/internal/plural"
 )
 
 // This file compares the local replica of one stream with all others.
@@ -212,7 +213,7 @@ type SeqRange struct{ First, Last uint64 }
 // String describes how many messages each replica holds, for logs and warnings.
 func (c Comparison) String() string {
 	describe := func(node string, h History) string {
-		return fmt.Sprintf("%s holds %d messages up to %d", node, h.Newest().Messages, h.Newest().LastSeq)
+		return fmt.Sprintf("%s holds %s up to %d", node, plural.Count(h.Newest().Messages, "message"), h.Newest().LastSeq)
 	}
 
 	var parts []string

@@ -74,7 +74,7 @@ func (h History) Newest() Reading { return h[len(h)-1] }
 
 func (h History) isCurrent() bool { return len(h) > 0 && !h.Newest().IsBehind }
 
-// Histories holds the recent readings of the replicas on all nodes. Every release publishes periodic counts every ten
+// Histories holds the recent readings of the replicas on all nodes. Every node publishes periodic counts every ten
 // seconds. While a replica needs comparing, the nodes also publish a [Round] every second.
 //
 // The zero value is ready for use. Histories is not safe for concurrent use.

@@ -28,7 +28,7 @@ const (
 	MaxRestartsPerDay = 3
 
 	statusCommand    = "unibusctl cluster status"
-	waitCommand      = "unibusctl cluster wait" // frozen text
+	waitCommand      = "unibusctl cluster wait" // by this command, unibusctl recognises a repair that needs no operator
 	deepCheckCommand = "unibusctl cluster check --deep"
 )
 
@@ -44,7 +44,6 @@ type Facts struct {
 	PeersServing     bool          // both peers are in service
 	PeersDownFor     time.Duration // how long PeersServing has been false
 	PeerStartedEmpty bool          // a peer has suspects from an empty start, or started empty during this node's resync
-	HasOlderPeer     bool          // a peer runs an earlier release, which doesn't report empty starts
 
 	IsRequested         bool // an operator has asked for the resync, and will restart the server
 	RequestAge          time.Duration
@@ -208,8 +207,6 @@ func (f Facts) restartBlocker() string {
 		return "its server has already restarted for that"
 	case f.RestartsInLastDay >= MaxRestartsPerDay:
 		return fmt.Sprintf("its server has already restarted for that %d times in a day", f.RestartsInLastDay)
-	case f.HasOlderPeer:
-		return "another node runs an earlier release"
 	case f.HasOnlyCopyInMemory:
 		return "a restart would lose a memory stream with one replica"
 	case !f.HasSpace:

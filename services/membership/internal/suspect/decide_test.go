@@ -27,7 +27,6 @@ func TestDecide(t *testing.T) {
 		"never listed":          {func(f *Facts) { f.IsListComplete, f.WaitedFor = false, time.Hour }, "warns"},
 		"a peer is down":        {func(f *Facts) { f.PeersServing, f.PeersDownFor = false, time.Hour }, "waits warns"},
 		"two empty nodes":       {func(f *Facts) { f.PeerStartedEmpty, f.WaitedFor = true, time.Hour }, "waits warns command"},
-		"an earlier release":    {func(f *Facts) { f.HasOlderPeer = true }, "warns command"},
 		"a second restart":      {func(f *Facts) { f.HasRestarted = true }, "warns command"},
 		"a memory stream":       {func(f *Facts) { f.HasOnlyCopyInMemory = true }, "warns command"},
 		"no space":              {func(f *Facts) { f.HasSpace = false }, "warns command"},
@@ -77,7 +76,7 @@ func TestDecide(t *testing.T) {
 }
 
 // By this command, unibusctl recognises a repair that needs no operator. If this test fails, restore the text.
-func TestFrozenWaitCommand(t *testing.T) {
+func TestWaitCommandIsTheOneThatUnibusctlMatches(t *testing.T) {
 	if waitCommand != "unibusctl cluster wait" {
 		t.Errorf("it was reworded to %q", waitCommand)
 	}

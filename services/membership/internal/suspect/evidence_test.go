@@ -75,7 +75,7 @@ func TestLacks(t *testing.T) {
 	}
 }
 
-// An earlier release publishes its counts every ten seconds, without positions. They still convict a short replica.
+// The periodic counts come every ten seconds, without positions. They still convict a short replica.
 func TestPeriodicCountsAreWitnesses(t *testing.T) {
 	var h Histories
 	for second := range 41 {

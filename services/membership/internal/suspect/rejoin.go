@@ -38,8 +38,7 @@ func (r *RejoinCheck) IsCompared(key string, comparison Comparison, expectedPeer
 		r.advancedAt = local[n-1].To
 	}
 
-	// The second sign: a loss looks likely, and more readings will soon confirm or refute it. That takes longer with a
-	// peer of an earlier release, which sends readings less often.
+	// The second sign: a loss looks likely, and more readings will soon confirm or refute it.
 	if comparison.IsUnsettled() {
 		r.unsettledAt = comparison.Local.Newest().To
 	}

@@ -14,7 +14,7 @@ import (
 // MaxCounts limits the number of replicas in one message, to keep it below the servers' max_payload.
 const MaxCounts = 5000
 
-// Round is a message with one node's counts for all of its replicas. Earlier releases ignore it.
+// Round is a message with one node's counts for all of its replicas.
 type Round struct {
 	Node     string            `json:"round_of"`
 	ServerID string            `json:"server_id"`
