@@ -9,8 +9,8 @@ import (
 	"unibus.internal/bus"
 )
 
-// A build opens streams of every level that it knows, and no others. The first release checks these metadata, so it
-// opens only a cluster of its own level.
+// A build recognises the streams of every level that it knows. It opens only a cluster whose users stream has a level at which it
+// runs, while the other streams may still have an older one.
 func TestLevels(t *testing.T) {
 	users := FirstLevel.Definition("KV_UNIBUS_users")
 	if users.Metadata["unibus-layout"] != "2" || Level7.Definition("KV_UNIBUS_users").Metadata["unibus-layout"] != "7" {
@@ -21,8 +21,12 @@ func TestLevels(t *testing.T) {
 	}
 	for level := FirstLevel; level <= NewestLevel; level++ {
 		for _, s := range level.Definitions() {
-			if is, err := LevelOf(s); is != level || err != nil || Check(s) != nil {
-				t.Errorf("%s of level %d is taken for %d: %v, %v", s.Name, level, is, err, Check(s))
+			if is, err := LevelOf(s); is != level || err != nil {
+				t.Errorf("%s of level %d is taken for %d: %v", s.Name, level, is, err)
+			}
+			needsConversion := s.Name == "KV_UNIBUS_users" && level < 12
+			if err := Check(s); (err != nil) != needsConversion || (err != nil && !strings.Contains(err.Error(), "cluster convert")) {
+				t.Errorf("%s of level %d: %v", s.Name, level, err)
 			}
 		}
 	}

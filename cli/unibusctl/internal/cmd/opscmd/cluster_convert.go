@@ -7,26 +7,24 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/data/convert"
-	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 func clusterConvertCommand(a *cmdutil.App) *cli.Command {
 	var source backupSource
 	var busSeed string
 	return &cli.Command{
-		Name: "convert", ArgsUsage: "[FILE]", Usage: "convert the data of a pre-release build (3fdae2c)",
-		Hidden: true, Category: term.Superseded,
-		Description: "Converts data written by the pre-release build 3fdae2c to the current format. This can't be undone, so\n" +
-			"copy the data first.\n\n" +
-			"To convert in place, stop the old build's services, start this release's NATS servers on the same data,\n" +
-			"and run the command. Users, rooms, messages, files, invites and the audit log are kept.\n\n" +
-			"To import a backup from that build instead, pass it as FILE. Backups don't include invites or the old\n" +
-			"audit log.\n\n" +
-			"If the command is interrupted, run it again to continue.\n\n" +
+		Name: "convert", ArgsUsage: "[FILE]", Usage: "convert the data of rc.6 or earlier to the current storage format",
+		Description: "Converts data that is too old for this release, whose nodes accept no clients until then. This can't be\n" +
+			"undone. Stop every node, copy its data and start this release before you run the command. For the steps,\n" +
+			"see `unibusctl help older-releases`.\n\n" +
+			"Users, permissions, messages, files, invites and the audit log are kept. If the command is interrupted,\n" +
+			"run it again to continue.\n\n" +
+			"To import a backup from before the first release instead, pass it as FILE. Such a backup doesn't include\n" +
+			"invites or the audit log. Later backups need only `unibusctl restore`.\n\n" +
 			"   unibusctl --direct cluster convert\n" +
 			"   unibusctl --direct cluster convert unibus.backup --signer U... --age-identity backup.key",
 		Flags:  append(backupReadFlags(&source), cmdutil.BusSeedFlag(&busSeed)),
@@ -49,8 +47,8 @@ func clusterConvertCommand(a *cmdutil.App) *cli.Command {
 
 const convertTimeout = 4 * time.Hour
 
-// runClusterConvert implements `cluster convert`. After asking for confirmation, it converts the data of a pre-release
-// build in place. busSeed is the value of --bus-seed.
+// runClusterConvert implements `cluster convert`. After asking for confirmation, it converts the data of an earlier
+// release in place. busSeed is the value of --bus-seed.
 func runClusterConvert(ctx context.Context, a *cmdutil.App, busSeed string) error {
 	// Limit the total time with a timer that cancels ctx. A deadline on ctx wouldn't do, because it replaces the short
 	// default timeout of each request. A request that is sent during a leader election is never answered, and would
@@ -90,8 +88,5 @@ func runClusterConvert(ctx context.Context, a *cmdutil.App, busSeed string) erro
 	case result.Already:
 		return a.Printf("nothing is left to convert")
 	}
-
-	// ReleasedCount formats a number with its noun, such as "3 rooms".
-	return a.Printf("converted %s, %s and %s. Next: unibusctl cluster wait",
-		wording.Pluralize(result.Rooms, "room"), wording.Pluralize(result.Members, "member"), wording.Pluralize(result.Messages, "message"))
+	return a.Printf("converted the data to storage format version %d. Next: unibusctl cluster wait", stream.OldestRunnableLevel)
 }
