@@ -68,10 +68,10 @@ want_client='/usr/bin/unibusctl
 /usr/lib/sysusers.d/unibusctl.conf
 /usr/lib/tmpfiles.d/unibusctl.conf'
 
-# The scripts only query systemd, and restart pagers and forwarders. What they print is advice.
+# The scripts only query systemd, and restart pagers and forwarders. What they print, such as numbered steps, is advice.
 scripts() {
 	local said
-	if said=$(grep -hvE '^\s*(echo|printf) ' "$@" |
+	if said=$(grep -hvE '^\s*(echo|printf) |"[1-9]\. ' "$@" |
 		grep -oE '(systemctl( --quiet)? +[a-z-]+( "[$]unit")?|deb-systemd|invoke-rc\.d|(^|\s)service +unibus)' |
 		grep -vE '^systemctl( --quiet)? +(daemon-reload|is-active|list-units|try-restart "[$]unit")$'); then
 		fail "a script says: $said"

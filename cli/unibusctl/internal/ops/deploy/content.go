@@ -46,13 +46,6 @@ var programPaths = map[string]string{
 	"nats-server":        "/usr/lib/unibus/nats-server",
 }
 
-// stateBackupDropinDir is the drop-in directory of the state backup unit, which the first releases do not have.
-const stateBackupDropinDir = "/usr/lib/systemd/system/unibus-backup-state.service.d"
-
-// declaredBackupDropinDir is the drop-in directory of the scheduled backup unit, which releases up to level 10 do not
-// have.
-const declaredBackupDropinDir = "/usr/lib/systemd/system/unibus-backup@.service.d"
-
 // unitFileKinds maps glob patterns under Sources.Units to the directories on a node in which the matching systemd files are
 // installed.
 var unitFileKinds = []struct{ pattern, dir string }{
@@ -60,8 +53,8 @@ var unitFileKinds = []struct{ pattern, dir string }{
 	{"unibus-authcallout.service.d/*.conf", "/usr/lib/systemd/system/unibus-authcallout.service.d"},
 	{"unibus-membership.service.d/*.conf", "/usr/lib/systemd/system/unibus-membership.service.d"},
 	{"unibus-backup.service.d/*.conf", "/usr/lib/systemd/system/unibus-backup.service.d"},
-	{"unibus-backup-state.service.d/*.conf", stateBackupDropinDir},
-	{"unibus-backup@.service.d/*.conf", declaredBackupDropinDir},
+	{"unibus-backup-state.service.d/*.conf", "/usr/lib/systemd/system/unibus-backup-state.service.d"},
+	{"unibus-backup@.service.d/*.conf", "/usr/lib/systemd/system/unibus-backup@.service.d"},
 	{"*.path", "/usr/lib/systemd/system"},
 	{"*.target", "/usr/lib/systemd/system"},
 	{"*.timer", "/usr/lib/systemd/system"},
@@ -137,7 +130,7 @@ func (s Sources) findUnits(bin string) (units fs.FS, dir string) {
 }
 
 // readUnits reads the systemd files of the release to deploy, and names each by its path on a node. binDir holds the
-// release's binaries, next to which the files may be found. It returns an error if a required kind of file is missing.
+// release's binaries, next to which the files may be found. It returns an error if a kind of file is missing.
 func (s Sources) readUnits(binDir string) (files []remote.File, err error) {
 	units, dir := s.findUnits(binDir)
 
@@ -148,12 +141,7 @@ func (s Sources) readUnits(binDir string) (files []remote.File, err error) {
 			return nil, fmt.Errorf("cannot find the systemd unit files: %w", err)
 		}
 
-		// Every kind is required, with one exception. Older releases lack two of the backup services, and so their
-		// drop-in directories too. Those drop-ins are optional unless their service was found: x.service owns
-		// x.service.d. Services are read first, so it would be in files by now.
-		ownsThisDir := func(f remote.File) bool { return f.Name+".d" == kind.dir }
-		isOptional := (kind.dir == stateBackupDropinDir || kind.dir == declaredBackupDropinDir) && !slices.ContainsFunc(files, ownsThisDir)
-		if len(names) == 0 && !isOptional {
+		if len(names) == 0 {
 			return nil, bus.E(bus.NotFound, "cannot find the systemd unit files: there is no %s",
 				filepath.Join(dir, kind.pattern)).WithHint("set --units DIR to the " +
 				"deploy/systemd directory of a release")

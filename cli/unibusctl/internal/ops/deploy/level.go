@@ -78,7 +78,7 @@ func parseStoreLevel(output remote.ScriptOutput) stream.Level {
 	if err != nil {
 		return 0
 	}
-	return max(stream.Level(level), stream.FirstLevel) // the first release wrote a lower number
+	return max(stream.Level(level), stream.FirstLevel) // the first release wrote a lower number, and the build before it none
 }
 
 // checkLevel returns an error if one of the binaries can't read data at the cluster's storage format level. Otherwise

@@ -97,6 +97,10 @@ func (d *deployment) nextCommand() string {
 		return string(remote.ReplaceBothCommand(empty[0], empty[1]))
 	}
 
+	if NeedsConversion(d.level) {
+		return "if you have a copy of the data: " + bus.Command("unibusctl deploy start --inventory %s --yes", d.inventory.Path)
+	}
+
 	var needRestart []nodeReport
 	needsStart, needsAccountsFirst := false, false
 	for _, h := range d.selected {

@@ -175,6 +175,9 @@ func (d *deployment) prepare(ctx context.Context, sources Sources) (err error) {
 	if err := d.readNodes(ctx); err != nil {
 		return err
 	}
+	if err := d.checkConverted(ctx); err != nil {
+		return err
+	}
 
 	// If a node has newer certificates than the operator's PKI directory, copy them there.
 	if err := d.adoptCertificates(pki.Dir(sources.PKI)); err != nil {
@@ -337,7 +340,7 @@ func (h *host) restartsNotCoveredByReload() []string {
 }
 
 // checkNodesCanRun returns an error if the nodes couldn't run with the new files. It checks the hosts, the storage
-// format levels of the binaries, the backup units, the local clock, and the secrets and CAs.
+// format levels of the binaries, the local clock, and the secrets and CAs.
 func (d *deployment) checkNodesCanRun(ctx context.Context, sources Sources) error {
 	if err := d.preflight(); err != nil {
 		return err
@@ -350,12 +353,6 @@ func (d *deployment) checkNodesCanRun(ctx context.Context, sources Sources) erro
 		}
 		if err := checkLevel(d.level, h.keptPrograms, "on "+h.Name, "unibusctl cluster apply --programs"); err != nil {
 			return err
-		}
-
-		if sources.KeepsPrograms && h.isDeployed() {
-			if err := h.CheckBackupUnits(ctx, d.inventory); err != nil {
-				return err
-			}
 		}
 	}
 

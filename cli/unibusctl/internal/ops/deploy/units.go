@@ -47,6 +47,12 @@ func Start(ctx context.Context, c *term.Console, o Options) error {
 		return nil
 	}
 
+	if NeedsConversion(storedLevel(ctx, d.allHosts)) {
+		c.WarnAlways("the nodes accept no clients until their data is converted, which can't be undone. If you have no copy of " +
+			"the data yet, see unibusctl help older-releases. Next: unibusctl --direct cluster convert")
+		return d.reportUnits(ctx)
+	}
+
 	isReady := len(d.selected) == len(d.allNodes) && d.waitUntilServing(ctx) // a subset of the nodes may have no quorum
 	if err := d.reportUnits(ctx); err != nil {
 		return err

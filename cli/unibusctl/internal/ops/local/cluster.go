@@ -49,7 +49,8 @@ type Cluster struct {
 	natsConfEdit  confEdit
 	firstStream   time.Time // creation time of the users' stream, if this command created it for a brand-new cluster
 
-	maxPayloadAtStart int // before this command changed the configuration; 0 for a new cluster
+	awaitsConversion  bool // this command starts the cluster on data that must be converted
+	maxPayloadAtStart int  // before this command changed the configuration; 0 for a new cluster
 }
 
 // Open returns the local cluster in o.Dir, or in the default directory. The cluster need not exist yet, and nothing is

@@ -27,6 +27,10 @@ func (c *Cluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) er
 				WithHint("make the change in the inventory of the three-host cluster instead. See unibusctl help declare-accounts")
 		}
 
+		if err := c.checkConverted(ctx); err != nil {
+			return err
+		}
+
 		c.Heading = c.inventory.Heading()
 
 		// Release the cluster's lock while waiting for the operator to answer a question.
@@ -125,12 +129,6 @@ func (c *Cluster) applyDraft(ctx context.Context, draft *inventoryedit.Draft) er
 		return c.applyFile(ctx, draft.File)
 	}
 
-	// applyFile checks that the cluster's storage format supports shares, but only in the second step. Check now, so
-	// that a failure doesn't leave the edit half applied.
-	if err := c.checkSharesSupported(ctx, draft.AddedShares()); err != nil {
-		return err
-	}
-
 	// Apply the new accounts with the old shares, and then with the new shares.
 	for _, shares := range [][]bus.AppShare{draft.Before.Shares, draft.Shares} {
 		step, err := inventory.Open(draft.File.Path)
@@ -179,7 +177,7 @@ func (c *Cluster) applyFile(ctx context.Context, file *inventory.File) error {
 // checkAccountChanges returns an error if the cluster can't safely switch to the accounts and shares in inv, for
 // example because someone deleted the line of an account that still has streams.
 func (c *Cluster) checkAccountChanges(ctx context.Context, inv *inventory.Inventory) error {
-	return cmp.Or(c.checkAccountsKept(ctx, inv.AccountNames()), c.checkSharesSupported(ctx, c.addedShares()), c.checkShareOrder(ctx))
+	return cmp.Or(c.checkAccountsKept(ctx, inv.AccountNames()), c.checkShareOrder(ctx))
 }
 
 // saveAndRender makes file the cluster's inventory, and regenerates the nodes' configuration from it. If the inventory

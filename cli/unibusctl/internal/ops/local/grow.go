@@ -71,6 +71,9 @@ func (c *Cluster) Grow(ctx context.Context, o GrowOptions) (result GrowResult, e
 	if err != nil {
 		return result, err
 	}
+	if err := c.checkConverted(ctx); err != nil {
+		return result, err
+	}
 	c.Heading = g.target.Heading()
 	if err := g.checkNoSingleReplicas(ctx); err != nil {
 		return result, err

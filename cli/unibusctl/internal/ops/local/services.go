@@ -41,10 +41,6 @@ func (c *Cluster) start(node string, svc service, extraEnv ...assignment) error 
 		}
 		delete(c.state.Guards, node) // the previous server's guard may still be exiting
 		c.saveLoadedConf(node)
-	} else if c.needsStoreGuard(node) {
-		// The server is already running without a guard, because an earlier release started it. The guard needs to know
-		// which disk the store is on. The store's "admit" command records that, and its verdict doesn't matter here.
-		_ = c.runStoreCommand(node, "admit")
 	}
 
 	p, err := c.launchRecorded(node, svc, cmd, digest)
@@ -225,6 +221,9 @@ func (c *Cluster) withNode(ctx context.Context, node string, work func() error) 
 // Restart stops the processes of one node, and starts them again. It does not wait until they are healthy.
 func (c *Cluster) Restart(ctx context.Context, node string) error {
 	return c.withNode(ctx, node, func() error {
+		if err := c.checkConverted(ctx); err != nil {
+			return err
+		}
 		c.warnOfEmptiedStreams(ctx, node)
 		return c.restartNode(ctx, node)
 	})

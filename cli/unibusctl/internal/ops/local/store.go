@@ -88,6 +88,9 @@ func (c *Cluster) stopStoreWatch(node string) {
 // EmptyStore restarts a node with an empty JetStream store, and deletes the old one.
 func (c *Cluster) EmptyStore(ctx context.Context, node string) error {
 	return c.withNode(ctx, node, func() error {
+		if err := c.checkConverted(ctx); err != nil {
+			return err
+		}
 		if err := c.stop(ctx, nodeProcessKeys(node)); err != nil {
 			return err
 		}
@@ -112,6 +115,10 @@ func (c *Cluster) EmptyStore(ctx context.Context, node string) error {
 // the other nodes.
 func (c *Cluster) ReplaceReplica(ctx context.Context, node, stream string) error {
 	return c.withNode(ctx, node, func() error {
+		if err := c.checkConverted(ctx); err != nil {
+			return err
+		}
+
 		// Mark the replica, so that the store check quarantines it when the node starts again.
 		if err := c.runStoreCommand(node, "mark", stream); err != nil {
 			return err

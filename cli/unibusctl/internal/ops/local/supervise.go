@@ -42,6 +42,9 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 	var leaveRunning map[string]process // the processes that the cleanup must not stop
 	err = c.withLock(ctx, func() error {
 		leaveRunning = maps.Clone(c.state.Processes) // the cluster may already be running in the background
+		if err := c.checkLevelBeforeUp(ctx); err != nil {
+			return err
+		}
 		if supervisorLock, err = c.lockSupervisor(); err != nil {
 			return err
 		}
@@ -64,7 +67,10 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 	// Phase 2: wait until the cluster is healthy. If phase 1 failed, finishOrAbortUp passes its error on.
 	if len(c.localNodes()) > 0 {
 		var started Started
-		if started, err = c.finishOrAbortUp(ctx, o, startedKeys, err); err == nil {
+		started, err = c.finishOrAbortUp(ctx, o, startedKeys, err)
+		if err == nil && c.awaitsConversion { // keep running, because the conversion needs the servers
+			c.Warn(c.conversionError(waitingOutcome))
+		} else if err == nil {
 			err = ready(started)
 		}
 	}

@@ -48,6 +48,9 @@ func (c *Cluster) Up(ctx context.Context, o UpOptions) (started Started, err err
 
 	var startedKeys []string
 	err = c.withLock(ctx, func() error {
+		if err := c.checkLevelBeforeUp(ctx); err != nil {
+			return err
+		}
 		if err := c.checkNotSupervised(); err != nil {
 			return err
 		}
@@ -56,6 +59,9 @@ func (c *Cluster) Up(ctx context.Context, o UpOptions) (started Started, err err
 	})
 
 	started, err = c.finishOrAbortUp(ctx, o, startedKeys, err)
+	if err == nil && c.awaitsConversion {
+		return started, c.conversionError(waitingOutcome)
+	}
 
 	// Even a healthy cluster is an error if an edit of nats.conf was rolled back, or a server wasn't allowed to start.
 	return started, cmp.Or(err, c.natsConfEdit.failure, cmp.Or(c.listStartRefusals()...))
@@ -142,24 +148,15 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 // finishOrAbortUp is the second half of `local up`. The first half has launched the processes in startedKeys, or failed
 // partway with startErr.
 //
-// Normally, this waits until the cluster is healthy, applies any edit of nats.conf, and sets up the admin. After
-// startErr, it skips all that and returns the error. Either way, if the user has interrupted the command, it stops the
-// processes that were launched.
+// Normally, this runs finishUp. After startErr, it skips that and returns the error. Either way, if the user has
+// interrupted the command, it stops the processes that were launched.
 //
 // The caller must not hold the cluster's lock. A node that finds corruption needs the lock to restart its server, and
 // can't become healthy until then.
 func (c *Cluster) finishOrAbortUp(ctx context.Context, o UpOptions, startedKeys []string, startErr error) (started Started, err error) {
 	err = startErr
 	if err == nil {
-		err = c.waitHealthyAndRollOutConf(ctx)
-	}
-	if err == nil {
-		err = c.withLock(ctx, func() error {
-			if started, err = c.finishStart(ctx, o); err != nil {
-				return err
-			}
-			return c.flushPendingAudit(ctx)
-		})
+		started, err = c.finishUp(ctx, o)
 	}
 
 	// Clean up after an interrupt. That must work even if the inventory is invalid.
@@ -171,6 +168,25 @@ func (c *Cluster) finishOrAbortUp(ctx context.Context, o UpOptions, startedKeys 
 	}
 
 	started.IsUnchanged = len(startedKeys) == 0 && !started.IsNew && !c.natsConfEdit.hasRestarted
+	return started, err
+}
+
+// finishUp waits until the cluster is healthy, applies any edit of nats.conf, and sets up the admin. For data that must
+// be converted first, it only prepares the conversion.
+func (c *Cluster) finishUp(ctx context.Context, o UpOptions) (started Started, err error) {
+	if c.awaitsConversion {
+		return started, c.prepareConversion(ctx)
+	}
+	if err := c.waitHealthyAndRollOutConf(ctx); err != nil {
+		return started, err
+	}
+
+	err = c.withLock(ctx, func() error {
+		if started, err = c.finishStart(ctx, o); err != nil {
+			return err
+		}
+		return c.flushPendingAudit(ctx)
+	})
 	return started, err
 }
 
@@ -188,11 +204,11 @@ func (c *Cluster) Render(ctx context.Context, o UpOptions) error {
 func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) error {
 	// An existing cluster's inventory may have been edited by hand, so validate it first.
 	if c.inventory != nil {
-		// Reject edits that remove an account with streams, or add shares or leaf nodes that the cluster can't support.
+		// Reject edits that remove an account with streams, or add leaf nodes on a port that is taken.
 		if err := c.checkAccountsKept(ctx, c.inventory.AccountNames()); err != nil {
 			return err
 		}
-		if err := cmp.Or(c.checkSharesSupported(ctx, c.addedShares()), c.checkNewLeafListener(ctx, c.inventory)); err != nil {
+		if err := c.checkNewLeafListener(c.inventory); err != nil {
 			return err
 		}
 		c.warnOfEditedShares()

@@ -23,11 +23,20 @@ applied_state() {
 	done
 }
 
-# store_level: prints the level of the data. It reads the store, because the cluster may be down.
+# store_level: prints the level of the data. It reads the store, because the cluster may be down. The
+# package's preinstall.sh makes the same test.
 store_level() {
 	[ -f "$etc/nats/node.conf" ] || return 0
-	grep -ahso '"unibus-layout": *"[0-9]*"' "$(storedir)"/jetstream/CTRL/streams/KV_UNIBUS_users/meta.inf |
-		sed 's/.*"\([0-9]*\)"$/level \1/'
+	users=$(storedir)/jetstream/CTRL/streams/KV_UNIBUS_users/meta.inf
+	service=/usr/sbin/unibus-membership
+	[ -f "$users" ] || return 0
+	if grep -qaF unibus-layout "$users"; then
+		grep -aho '"unibus-layout": *"[0-9]*"' "$users" | sed 's/.*"\([0-9]*\)"$/level \1/'
+	elif grep -qaF KV_UNIBUS_users "$users"; then
+		echo "level 5"
+	elif [ -f "$service" ] && ! grep -qaF 'json:"key_disabled,' "$service"; then
+		echo "level 11" # at most: the store is encrypted, but its service lacks the mark of level 12
+	fi
 }
 
 marks_in() { LC_ALL=C grep -aoF -e "$2" "$1" | sort -u | tr '\n' ' '; }

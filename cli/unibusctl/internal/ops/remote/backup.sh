@@ -28,14 +28,8 @@ backup_sandbox() {
 	)
 }
 
-# backup_units: says whether this node has a release without declared backups.
-backup_units() {
-	[ -f "$backup_template" ] || [ ! -f /usr/lib/systemd/system/unibus.target ] || echo "release old"
-}
-
 # backup_start JOB: starts a backup, which goes on if the connection breaks.
 backup_start() {
-	[ -f "$backup_template" ] || fault "its release is too old for declared backups: upgrade it"
 	[ -s /etc/unibus/backup.json ] || fault "it has no declaration of backups yet: unibusctl cluster apply"
 	backup_timers start
 	systemctl start --no-block "unibus-backup@$1.service"

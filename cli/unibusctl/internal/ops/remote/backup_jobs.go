@@ -8,7 +8,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/longwork"
-	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 )
 
 // OffsiteSecretsFile is the file on a node that holds all the files of BACKUP_SECRETS, as JSON. A deployment never
@@ -22,21 +21,6 @@ const (
 	BackupJobFullNow  = "full-now"
 	BackupJobStateNow = "state-now"
 )
-
-// CheckBackupUnits returns an error if the inventory schedules backups, but the node's release is too old and would
-// silently make none.
-func (h *Host) CheckBackupUnits(ctx context.Context, inv *inventory.Inventory) error {
-	// A node of a local cluster has no systemd units to run backups.
-	if !inv.Backup.IsDeclared() || h.IsLocal() {
-		return nil
-	}
-	output, err := h.Run(ctx, "backup_units") // the node script reports whether its release has the backup units
-	if err == nil && output.Get("release") == "old" {
-		return bus.E(bus.Conflict, "the inventory %s schedules backups, but the release on %s is too old to run them", inv.Path, h.Name).
-			WithHint("upgrade the nodes: unibusctl cluster apply --programs")
-	}
-	return err
-}
 
 // RunBackupJob starts a backup job on the node and waits for it to finish. It also starts any backup timers that were
 // stopped. It doesn't need the deployment lock: the timers can start the same job at any time, and a backup that takes

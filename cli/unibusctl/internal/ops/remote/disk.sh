@@ -4,7 +4,7 @@
 # disk_show: prints why the server must not start on the files that it finds, or nothing.
 disk_show() {
 	said=$(runuser -u unibus-nats -- /usr/sbin/unibus-membership store show-disk 2>&1) ||
-		fault "cannot look at the disk, perhaps because the node has an older release: $(printf '%s\n' "$said" | tail -n 1)"
+		fault "cannot look at the disk: $(printf '%s\n' "$said" | tail -n 1)"
 	[ -z "$said" ] || printf '%s\n' "$said" | sed 's/^/disk /'
 }
 

@@ -151,7 +151,6 @@ func TestPlanRefuses(t *testing.T) {
 		"n4 is a node of the cluster":       matchingCluster().with(func(f *clusterFacts) { f.members = append(f.members, "n4") }),
 		"n3 rejects the configuration":      matchingCluster().with(func(f *clusterFacts) { f.nodes[2].Trial.Invalid = "a typo" }),
 		"n2 has an earlier release":         matchingCluster().with(func(f *clusterFacts) { f.nodes[1].HasOlderPrograms = true }),
-		"need level 10":                     matchingCluster().with(addAccountWithShare).with(func(f *clusterFacts) { f.level = stream.Level9 }),
 		"while it has streams": matchingCluster().with(func(f *clusterFacts) {
 			f.inventory.Accounts = nil
 			f.accounts.Accounts[0].Streams = []bus.AppStream{{Account: "shop", Name: "CACHE", Memory: true}}

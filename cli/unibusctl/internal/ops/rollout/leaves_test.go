@@ -31,9 +31,8 @@ func TestPlanForLeaves(t *testing.T) {
 		t.Errorf("%+v, %v", p, err)
 	}
 	for want, f := range map[string]*clusterFacts{
-		"need storage format version 11": allowingLeaves().with(func(f *clusterFacts) { f.level = stream.Level10 }),
-		"port 7422 of n2":                allowingLeaves().with(func(f *clusterFacts) { f.nodes[1].listening = []int{7422} }),
-		"needs all nodes":                allowingLeaves().switchOff(2),
+		"port 7422 of n2": allowingLeaves().with(func(f *clusterFacts) { f.nodes[1].listening = []int{7422} }),
+		"needs all nodes": allowingLeaves().switchOff(2),
 		"cannot both allow": allowingLeaves().with(func(f *clusterFacts) {
 			f.nodes[0].runningMetadata = map[string]string{sys.AppSharesKey: "from=shop to=hq subjects=a"}
 		}),

@@ -151,7 +151,7 @@ func reloadWithAccounts(
 	inventory.WarnOfIndirectShares(c, sharesAnywhere(before), sharesOn(after, node))
 	WarnOfDeletions(ctx, c, reach, allNodes, inventory.SharesNotIn(sharesAnywhere(before), sharesOn(after, node)))
 
-	return result, cmp.Or(checkNoAccountLost(node, before, after), checkLoadedShares(ctx, open, reach, node, before, after))
+	return result, cmp.Or(checkNoAccountLost(node, before, after), checkLoadedShares(node, before, after))
 }
 
 // formatReloadResult returns a line that says how long a reload took and how many clients it disconnected.

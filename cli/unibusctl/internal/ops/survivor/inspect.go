@@ -170,7 +170,7 @@ func (r *replacement) checkHosts(ctx context.Context, f facts) error {
 // checkDiskAccepted returns an error if an installed node wouldn't start with its current disk. Its old disk may only
 // be unmounted, and still have the data.
 func checkDiskAccepted(ctx context.Context, h *remote.Host) error {
-	details, _ := h.DescribeDisk(ctx) // this fails on older releases, and the node makes the same check when it starts
+	details, _ := h.DescribeDisk(ctx) // if this fails, the node still makes the same check when it starts
 	if len(details) == 0 {
 		return nil
 	}

@@ -1,0 +1,131 @@
+package local
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/internal/monitoring"
+)
+
+// This file handles data that this release can't serve until `cluster convert` has run. A running cluster is left alone.
+// A stopped one is started, because the conversion needs its servers, and its services then wait.
+
+// needsConversion reports whether the local nodes have data at a storage format level that must be converted.
+func (c *Cluster) needsConversion(ctx context.Context) bool {
+	var highest stream.Level
+	for _, n := range c.localNodes() {
+		users := c.readUsersStream(ctx, n)
+		if users.Name == "" {
+			continue
+		}
+		level, err := stream.LevelOf(users)
+		if err != nil { // a later release's level, which the services report
+			return false
+		}
+		highest = max(highest, level)
+	}
+	return deploy.NeedsConversion(highest)
+}
+
+// readUsersStream returns the configuration of a node's users stream, or the zero value if it is unknown.
+func (c *Cluster) readUsersStream(ctx context.Context, n inventory.Node) (users jetstream.StreamConfig) {
+	name := stream.Name(stream.Users)
+	data, err := os.ReadFile(filepath.Join(c.storeDir(n.Name), "jetstream", "CTRL", "streams", name, "meta.inf"))
+	if err != nil || json.Unmarshal(data, &users) == nil || !c.isRunning(n.Name, natsServer) {
+		return users
+	}
+
+	// The store is encrypted, so only its server can read it.
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	var jsz struct {
+		Accounts []struct {
+			Streams []struct{ Config jetstream.StreamConfig } `json:"stream_detail"`
+		} `json:"account_details"`
+	}
+	monitor, err := monitorOf(n)
+	if err != nil || monitoring.Get(ctx, monitor, "/jsz?acc=CTRL&streams=true&config=true", &jsz) != nil {
+		return users
+	}
+	for _, account := range jsz.Accounts {
+		for _, s := range account.Streams {
+			if s.Config.Name == name {
+				return s.Config
+			}
+		}
+	}
+	return users
+}
+
+// checkConverted returns an error, after printing the steps that help, if the cluster's data must be converted.
+func (c *Cluster) checkConverted(ctx context.Context) error {
+	if !c.needsConversion(ctx) {
+		return nil
+	}
+	return c.conversionError("No process was stopped")
+}
+
+// checkLevelBeforeUp sets c.awaitsConversion. It returns an error if the data must be converted and the cluster is
+// running, because restarting it with this release would end its service.
+func (c *Cluster) checkLevelBeforeUp(ctx context.Context) error {
+	c.awaitsConversion = c.needsConversion(ctx)
+	if !c.awaitsConversion {
+		return nil
+	}
+	if slices.ContainsFunc(slices.Collect(maps.Values(c.state.Processes)), process.isAlive) || c.checkNotSupervised() != nil {
+		return c.conversionError("No process was stopped")
+	}
+	return nil
+}
+
+// prepareConversion waits until the servers that `local up` has started are ready for `cluster convert`, and saves the
+// profile that the command needs.
+func (c *Cluster) prepareConversion(ctx context.Context) error {
+	if err := c.saveProfile(); err != nil {
+		return err
+	}
+
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.Timeout, healthyTimeout))
+	defer cancel()
+	return poll(ctx, func() error {
+		for _, n := range c.runningServers() {
+			health, err := monitoring.ReadMetaHealth(ctx, loopbackURL("http", n.Ports.Monitor))
+			if err != nil {
+				return bus.E(bus.Unavailable, "%s: %w", processKey(n.Name, natsServer), err)
+			}
+			if !health.IsCurrent() {
+				return bus.E(bus.Unavailable, "%s: %s", processKey(n.Name, natsServer), health.Error)
+			}
+		}
+		return nil
+	})
+}
+
+const waitingOutcome = "The nodes are running, but accept no clients until then. The earlier release can still run the data"
+
+func (c *Cluster) conversionError(outcome string) error {
+	stop := string(c.withDir("unibusctl local down"))
+	start := "Start this release, whose nodes then wait: " + string(c.withDir("unibusctl local up"))
+	if c.checkNotSupervised() != nil {
+		stop = "systemctl stop unibus-local, or stop the container or foreground command"
+		start = "Start it in the same way with this release, whose nodes then wait"
+	}
+
+	return deploy.ConversionError(c.Console, outcome,
+		"Copy the data, unless you already have, because it is your only way back. First stop the cluster: "+stop,
+		"Then copy its directory: "+bus.Command("cp -a %s %s", c.Dir, c.Dir+".old"),
+		start,
+		"Convert the data: "+bus.Command("unibusctl --profile %s --direct cluster convert", c.Dir),
+		"Check the result: "+bus.Command("unibusctl --profile %s cluster wait", c.Dir))
+}
