@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # shellcheck disable=SC2154 # fleet.sh has the variables
-# A cluster that a release without records has installed is upgraded and managed with cluster apply, under load.
+# A cluster that a release without records has installed is converted, and then managed with cluster apply under load.
 # fleet.sh sources this file. FLEET_LEVEL9_BIN may name the programs of level 9, which are otherwise built.
 
 # shellcheck source=/dev/null
@@ -13,8 +13,9 @@ scenario() {
 	local was units=(--units "$repo/deploy/systemd")
 	was=$(older b70c1212)
 	install_release
-	checking=$was/bin load_begins
-	upgrade_and_manage
+	convert
+	load_begins
+	manage
 	older_programs
 	load_ends
 	on 2 'grep -qx "max_connections: 9000" /etc/unibus/nats/conf.d/local.conf' || fail "local.conf is lost"
@@ -33,6 +34,7 @@ install_release() {
 	release deploy stage --inventory nodes.env --secrets secrets --pki pki --units "$was/tree/deploy/systemd" --yes
 	on 2 'echo "max_connections: 9000" >>/etc/unibus/nats/conf.d/local.conf'
 	release deploy start --inventory nodes.env --yes
+	local bin=$was/bin # for ctl, because only the release's own unibusctl opens its data
 	ctl cluster wait >/dev/null 2>&1
 	ctl --direct bootstrap --handle admin --out "$work/admin.nk" >/dev/null
 	ctl identity new --out "$work/alice.nk" >/dev/null 2>&1
@@ -41,15 +43,21 @@ install_release() {
 	step "installed by the older release"
 }
 
-upgrade_and_manage() {
+convert() {
+	local n
 	ends 1 ann cluster fetch
 	said 'no record yet'
-	ends 1 ann cluster apply --dry-run
-	said 'has an earlier release' 'cluster apply --programs'
-	unsaid 'replace unibus'
-	ends 0 ann cluster apply --programs "${units[@]}" --yes --timeout 5m
-	said 'the nodes have b70c1212' 'replace unibus-membership'
-	step "upgraded"
+	ends 1 ann cluster apply --programs "${units[@]}" --yes
+	said 'must be converted'
+	for n in 1 2 3; do as_root "$n" 'systemctl stop unibus.target unibus-nats'; done
+	ends 0 ann deploy stage "${units[@]}" --yes
+	ends 0 ann deploy start --yes
+	ctl --direct cluster convert --yes >/dev/null 2>&1
+	ctl cluster wait >/dev/null 2>&1
+	step "converted"
+}
+
+manage() {
 	append ann 'ACCOUNT_2="stats disk=1GB"' 'SHARE_1="from=shop to=stats subjects=orders.>"'
 	ends 0 ann cluster apply --yes
 	said 'works on all 3 nodes'

@@ -33,7 +33,12 @@ func TestFleetReplacesNodes(t *testing.T) {
 
 func TestFleetUpgradesByPackages(t *testing.T) {
 	tier.Long(t, tier.Fleet)
-	cluster.Make(t, "fleet", "FLEET_FROM="+cluster.Release12)
+	cluster.Make(t, "fleet", "FLEET_FROM="+cluster.Release12b)
+}
+
+func TestFleetConvertsLevel11(t *testing.T) {
+	tier.Long(t, tier.Fleet)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=convert", "FLEET_FROM="+cluster.Release11)
 }
 
 func TestFleetBackups(t *testing.T) {

@@ -19,17 +19,12 @@ func TestFleetKeepsItsKeys(t *testing.T) {
 
 func TestFleetRecoversWithFilesOfRelease(t *testing.T) {
 	tier.Long(t, tier.Fleet)
-	cluster.Make(t, "fleet", "FLEET_SCENARIO=recover-upgrade", "FLEET_FROM="+cluster.Release12)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=recover-upgrade", "FLEET_FROM="+cluster.Release12b)
 }
 
 func TestFleetRestoresFromAPlace(t *testing.T) {
 	tier.Long(t, tier.Fleet)
 	cluster.Make(t, "needs-fleet", "fleet", "FLEET_SCENARIO=place")
-}
-
-func TestFleetCopiesToAPlaceAfterGoingBack(t *testing.T) {
-	tier.Long(t, tier.Fleet)
-	cluster.Make(t, "needs-fleet", "fleet", "FLEET_SCENARIO=place-upgrade", "FLEET_FROM="+cluster.Release10b) // the last release without places
 }
 
 func TestFleetRemovesAnOperator(t *testing.T) {

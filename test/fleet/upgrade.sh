@@ -130,8 +130,9 @@ remove() {
 	step "removed from every node, without a trace"
 }
 
-upgrade() {
-	local was old n
+# install_older_packages: installs a cluster from the package of FLEET_FROM, whose path it puts into old.
+install_older_packages() {
+	local was n
 	was=$(older "$FLEET_FROM")
 	old=$(find "$was" -maxdepth 1 -name 'unibus_*.deb')
 	disk op
@@ -140,6 +141,7 @@ upgrade() {
 	for n in 1 2 3; do
 		node "$n" "echo 'APT::Get::Assume-Yes \"true\";' >/etc/apt/apt.conf.d/yes; apt-get install ./${old##*/}"
 	done
+	local bin=$was/bin # for ctl, because only the release's own unibusctl opens its data
 	ctl deploy stage --yes --inventory "$work/nodes.env" --ssh-config "$work/ssh_config" --secrets "$work/secrets" --pki "$work/pki" \
 		--bin "$was/bin" --units "$was/tree/deploy/systemd" >"$work/said" 2>&1 || fail "the older release: $(<"$work/said")"
 	deploy start --yes >/dev/null
@@ -157,7 +159,12 @@ upgrade() {
 	ctl room create ops >/dev/null
 	ctl room add ops alice --role writer >/dev/null
 	step "three nodes and the operator's machine have the package of commit $FLEET_FROM"
-	checking=$was/bin load_begins
+}
+
+upgrade() {
+	local old n
+	install_older_packages
+	checking=$(older "$FLEET_FROM")/bin load_begins
 
 	says Prepare ''
 	desk "$line"

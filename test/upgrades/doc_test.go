@@ -1,2 +1,2 @@
-// Package upgrades tests upgrades from each released storage format version, and rollbacks.
+// Package upgrades tests the conversion of every release's data, rolling upgrades and rollbacks.
 package upgrades

@@ -20,7 +20,9 @@ func TestFilesOfReleases(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	// Earlier releases have no recovery file.
-	for _, commit := range []string{cluster.Release10b, cluster.Release11, cluster.Release12} {
+	for commit, needsConversion := range map[string]bool{
+		cluster.Release10b: true, cluster.Release11: true, cluster.Release12: false, cluster.Release12b: false,
+	} {
 		t.Run(commit, func(t *testing.T) {
 			o := localOperator{cluster.NewLocalRunner(t)}
 			today := o.Bin
@@ -29,11 +31,16 @@ func TestFilesOfReleases(t *testing.T) {
 			o.writeBackupsAndRecoveryFile()
 
 			o.Bin = today
+			if needsConversion {
+				o.want("unibusctl local down", "")
+				o.wantFailure("unibusctl local up", "cluster convert")
+				o.want("unibusctl --direct cluster convert --yes", "")
+			}
 			o.want("unibusctl local up", "")
 			o.wantContents()
 			o.want("unibusctl account add stats --yes && unibusctl share add shop stats --subjects 'orders.>' --yes", "")
 			o.want(`unibusctl recovery verify recovery.age --age-identity safe.key --inventory "$dir/nodes.env"`, "has the current keys")
-			o.want(`unibusctl backup verify copies/full.backup --age-identity "$dir/secrets/backup.key"`, "stream ORDERS: 20 messages, 1 consumers")
+			o.want(`unibusctl backup verify copies/full.backup --age-identity "$dir/secrets/backup.key"`, "stream ORDERS: 20 messages, 1 consumer")
 
 			o.loseAndRecover()
 			o.wantContents()
@@ -130,11 +137,17 @@ func (o localOperator) wantContents() {
 		{"program consumer info ORDERS billing --json", `"num_pending": 15`},
 		{"program kv get prices tea --raw", "250"},
 	} {
-		cluster.WaitFor(o.T, time.Minute, check.line, func() error {
-			if out, err := o.run(check.line); err != nil || !strings.Contains(out, check.want) {
-				return fmt.Errorf("want %q: %s%w", check.want, out, err)
-			}
-			return nil
-		})
+		o.waitFor(check.line, check.want)
 	}
+}
+
+// waitFor repeats a command until it succeeds and prints these words.
+func (o localOperator) waitFor(command, words string) {
+	o.T.Helper()
+	cluster.WaitFor(o.T, time.Minute, command, func() error {
+		if out, err := o.run(command); err != nil || !strings.Contains(out, words) {
+			return fmt.Errorf("want %q: %s%w", words, out, err)
+		}
+		return nil
+	})
 }

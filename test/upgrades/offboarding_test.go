@@ -25,16 +25,14 @@ import (
 func TestOffboardingWithoutOutage(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	old, now := cluster.Released(t, cluster.Release11), cluster.Binaries(t)
-	w := offboardingWorld{team.GrantWorld{World: team.Start(t, cluster.Options{Bin: old, Long: true, Accounts: []string{"shop"}}), T: t}}
-	w.WriteAdminSeed(w.Admin)
+	// rc.6 left a working key with each machine user that it added for a token.
+	old := cluster.Released(t, cluster.Release11)
+	world := startWithAdmin(t, cluster.Options{Bin: old, Long: true, Authcallout: true, Membership: true, Accounts: []string{"shop"}})
+	w := offboardingWorld{team.GrantWorld{World: world, T: t}}
 	ann := w.RegisterViaAPI(t, "ann", bus.Admin)
 	tokens := map[string]string{"billing": w.runAs(ann, "token create billing --account shop --expires never")}
 
-	w.Bin = now
-	w.RestartWithCurrentConfig()
-	w.Want(0, "cluster rollout finish --yes")
-	waitForDisabledKeys(w.GrantWorld)
+	w.Convert()
 	tokens["shipping"] = w.runAs(ann, "token create shipping --account shop --name prod --expires 30d")
 	orders, deploy := team.NewPerson(t, "orders"), team.NewPerson(t, "deploy")
 	w.runAs(ann, "user add --handle orders --machine --sign-pub "+orders.Key().NKey())
