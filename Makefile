@@ -103,7 +103,7 @@ demo: up ## [run] Walk through the system on the local cluster
 include test/tests.mk
 
 # The build that make bench measures beside this one, by its own benchmarks.
-OLDER ?= 8d5e6b48
+OLDER ?= 2d9b0ef5f
 ROUNDS ?= 3
 SMALL ?=
 bench: ## [measure] Measure a real cluster beside bare servers, RabbitMQ and an older build (SMALL=1 ROUNDS=1: only try it)

@@ -13,7 +13,7 @@ RACE     := $(RACE_ENV) GORACE=atexit_sleep_ms=0 go test $(RACE_FLAGS) -vet=off
 # Behind go test -json: prints failures, and one line for each reason to skip.
 REPORT := $(BIN)/testreport
 
-.PHONY: test test-slow test-race test-clusters test-units race-units race-clusters report slow-programs fresh upgrade convert bench fuzz
+.PHONY: test test-slow test-race test-clusters test-units race-units race-clusters report slow-programs fresh bench fuzz
 # The clusters mostly wait, and that is time for the unit tests. These yield, because a server that gets no
 # processor for a second loses its lease. For the same reason no cluster starts before its test is compiled.
 test: binaries report ## [commit] Unit tests whose code has changed, and the main paths on real clusters; needs only Go (ALL=1: more, and no cache)
@@ -92,13 +92,6 @@ race-run:
 
 fresh: ## [commit] make up, the README's example and make test in a new clone with an empty home (AS=nobody, FROM=archive)
 	@test/fresh.sh
-
-TESTS ?= .
-upgrade: tools ## [long] The test suite of the newest release, with today's programs (TESTS=TestCLI for one test)
-	$(IN_TEST) UNIBUS_FORMER='$(TESTS)' go test -count=1 -v -timeout 70m -run '^TestSuiteOfNewestRelease$$' ./promises
-
-convert: build tools ## [long] The data and the backup of the build before the first release, opened by today's programs
-	@test/convert.sh $(BIN)
 
 # Debian and conda-forge have no Dex, nats.py, nats-pure or jnats. DEX is the path of a dex binary. NATS_PY lists
 # directories with the packages nats and nkeys, as PYTHONPATH does. NATS_RB lists those with the gems nats-pure and

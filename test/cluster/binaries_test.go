@@ -72,7 +72,7 @@ func TestProgramsOfSlowTestsBuild(t *testing.T) {
 	tier.Slow(t)
 	t.Run("today", func(t *testing.T) { wantPrograms(t, Binaries(t)) })
 	t.Run("points", func(t *testing.T) { wantPrograms(t, Binaries(t, controls.Points...)) })
-	for _, commit := range []string{Release6, Release7, Release12} {
+	for _, commit := range []string{Release7, Release11, Release12b} {
 		t.Run(commit, func(t *testing.T) { wantPrograms(t, Released(t, commit)) })
 	}
 }

@@ -11,14 +11,12 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// Scripts find every command, flag, alias and exit code of unibusctl, and need not say
-// more than before.
+// Scripts find every documented command, flag, alias and exit code of unibusctl, and need not say more than before.
 func TestCommands(t *testing.T) {
 	tier.Slow(t)
-	eachRelease(t, func(t *testing.T, r release) {
-		r.check(t, "unibusctl",
-			commandFacts(run(t, r.bin(t), "unibusctl", "manual")), commandFacts(run(t, today.bin(t), "unibusctl", "manual")))
-	})
+	t.Parallel()
+	old, now := run(t, baseline.bin(t), "unibusctl", "manual"), run(t, today.bin(t), "unibusctl", "manual")
+	wantPromisesKept(t, "unibusctl", commandFacts(old), commandFacts(now))
 }
 
 // run returns everything that a program prints.
@@ -39,7 +37,7 @@ var (
 	choicePattern  = regexp.MustCompile(`^[a-z][a-z-]*$`)
 )
 
-// commandFacts reads the manual page of unibusctl.
+// commandFacts reads the manual page of unibusctl. It leaves out the hidden duplicates, which the command reference doesn't show.
 func commandFacts(manual string) facts {
 	f := newFacts()
 	lines := strings.Split(strings.ReplaceAll(manual, `\-`, "-"), "\n")
@@ -53,12 +51,15 @@ func commandFacts(manual string) facts {
 			if section == "GLOBAL FLAGS" {
 				command = f.promise("unibusctl")
 			}
+		case strings.HasPrefix(section, "SUPERSEDED"): // the hidden duplicates
 		case macro == ".SS":
 			name, arguments, _ := strings.Cut(text, " [flags]")
 			command = f.promise("%s", name)
 			f.addArguments(command, arguments)
 		case macro == ".B" && section == "EXIT STATUS":
 			f.promise("exit code %s", text)
+		case macro == ".B" && section == "ALIASES":
+			f.promise("%s means %s", f.promise("alias %s", text), lines[i+1])
 		case macro == ".B" && command != "":
 			f.addFlag(command, text, lines[i+1])
 		}
@@ -124,6 +125,13 @@ register a public key
 .TP
 .B "\-\-role member|admin"
 what they may do ($UNIBUS_ROLE) (default member)
+.SH ALIASES
+.TP
+.B "enrol"
+user add
+.SH SUPERSEDED COMMANDS AND FLAGS
+.SS "unibusctl user invite [flags]"
+create an invite
 .SH EXIT STATUS
 .TP
 .B "2"
@@ -135,11 +143,14 @@ wrong usage
 	}
 	old := commandFacts(page)
 	for what, c := range map[string]struct{ change, to, want string }{
-		"another command":      {".SH EXIT", ".SS \"unibusctl user list [flags]\"\nlist\n.TP\n.B \"\\-\\-all\"\nall (required)\n.SH EXIT", ""},
+		"another command":      {".SH ALIASES", ".SS \"unibusctl user list [flags]\"\nlist\n.TP\n.B \"\\-\\-all\"\nall (required)\n.SH ALIASES", ""},
 		"one more choice":      {"member|admin", "member|auditor|admin", ""},
 		"an optional argument": {"NAME", "[NAME] [MORE...]", ""},
 		"a repeated argument":  {"NAME", "NAME...", ""},
 		"a removed command":    {"user add", "user new", "gone: unibusctl user add"},
+		"a hidden duplicate":   {"user invite", "user other", ""},
+		"a command's alias":    {"enrol", "enlist", "gone: alias enrol"},
+		"an alias's meaning":   {"\nuser add\n", "\nuser set\n", "gone: alias enrol means user add"},
 		"a removed flag":       {`\-\-role`, `\-\-right`, "gone: unibusctl user add --role"},
 		"a removed alias":      {`\-j, `, "", "gone: unibusctl -j"},
 		"a value":              {`\-\-json`, `\-\-json FORMAT`, "gone: unibusctl --json takes no value"},

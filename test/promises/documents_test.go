@@ -12,11 +12,12 @@ import (
 // What the reference pages list stays, and under the same names. Other tests compare these
 // pages with what the programs print.
 func TestPages(t *testing.T) {
-	eachRelease(t, func(t *testing.T, r release) {
-		r.check(t, "metrics.md", metricFacts(r.readPage(t, r.metrics)), metricFacts(today.readPage(t, today.metrics)))
-		r.check(t, "commands.md",
-			r.schemas(t).fields(r.readPage(t, r.commands)), today.schemas(t).fields(today.readPage(t, today.commands)))
-	})
+	t.Parallel()
+	metrics := func(r release) facts { return metricFacts(r.readPage(t, metricsPage)) }
+	wantPromisesKept(t, "metrics.md", metrics(baseline), metrics(today))
+
+	fields := func(r release) facts { return r.schemas(t).fields(r.readPage(t, jsonOutputPage)) }
+	wantPromisesKept(t, "json-output.md", fields(baseline), fields(today))
 }
 
 var (
@@ -69,7 +70,7 @@ type schemas map[string]json.RawMessage
 func (r release) schemas(t *testing.T) schemas {
 	t.Helper()
 	var doc struct{ Components struct{ Schemas schemas } }
-	if err := json.Unmarshal([]byte(r.readPage(t, r.openAPI)), &doc); err != nil {
+	if err := json.Unmarshal([]byte(r.readPage(t, openAPIPage)), &doc); err != nil {
 		t.Fatal(err)
 	}
 	return doc.Components.Schemas
@@ -105,24 +106,21 @@ func (s schemas) outlineFields(text string) (names []string) {
 	return names
 }
 
-// fields reads the JSON fields in json-output.md by the first command of their heading, so
-// that another command may join it.
+// fields reads the JSON fields in json-output.md, for each command in the heading of their section.
 func (s schemas) fields(page string) facts {
 	f := newFacts()
 	for heading, text := range sections(page) {
-		switch heading { // earlier releases had these sections on the same page
-		case "Commands":
-			continue // lists command names, which TestCommands checks
-		case "Terminals and pipes":
-			heading = "version" // the only command whose JSON it describes
-		}
-		command, _, _ := strings.Cut(heading, " | ")
-		command, _, _ = strings.Cut(command, ", ")
+		names := s.outlineFields(text)
 		for _, m := range fieldPattern.FindAllStringSubmatch(text, -1) {
-			f.promise("%s prints %s", command, m[1]+m[2]+m[3])
+			names = append(names, m[1]+m[2]+m[3])
 		}
-		for _, name := range s.outlineFields(text) {
-			f.promise("%s prints %s", command, name)
+
+		for command := range strings.SplitSeq(heading, ", ") {
+			command, _, _ = strings.Cut(command, " | ")
+			f.promise("%s", command)
+			for _, name := range names {
+				f.promise("%s prints %s", command, name)
+			}
 		}
 	}
 	return f

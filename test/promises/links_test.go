@@ -6,33 +6,28 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-
-	"unibus.internal/bus/stream"
 )
 
-// Released alerts and units name files of the repository or of /usr/share/doc. A page that moves leaves a symbolic link there.
+// The baseline's alerts and units stay in use after an upgrade, so their links to the manual must keep working.
 func TestLinksOfAlertsAndUnits(t *testing.T) {
-	eachRelease(t, func(t *testing.T, r release) {
-		if r.level < stream.Level7 { // its manual had another layout
-			return
+	t.Parallel()
+	targets, checked := today.linkTargets(t), 0
+	err := fs.WalkDir(os.DirFS(baseline.tree(t)), "deploy", func(path string, d fs.DirEntry, err error) error {
+		// released-links.txt has the links of still older alerts.
+		if err != nil || d.IsDir() || strings.HasSuffix(path, ".md") || d.Name() == "released-links.txt" {
+			return err
 		}
-		targets, checked := today.linkTargets(t), 0
-		err := fs.WalkDir(os.DirFS(r.tree(t)), "deploy", func(path string, d fs.DirEntry, err error) error {
-			if err != nil || d.IsDir() || strings.HasSuffix(path, ".md") {
-				return err
+		for _, link := range manualLinkPattern.FindAllString(baseline.readFile(t, path), -1) {
+			checked++
+			if !targets.promised[link] {
+				t.Errorf("%s links to %s, which is gone", path, link)
 			}
-			for _, link := range manualLinkPattern.FindAllString(r.readFile(t, path), -1) {
-				checked++
-				if !targets.promised[link] {
-					t.Errorf("%s links to %s, which is gone", path, link)
-				}
-			}
-			return nil
-		})
-		if err != nil || checked < 10 {
-			t.Errorf("%d links were checked: %v", checked, err)
 		}
+		return nil
 	})
+	if err != nil || checked < 10 {
+		t.Errorf("%d links were checked: %v", checked, err)
+	}
 }
 
 var (

@@ -11,9 +11,9 @@ import (
 // Programs that use the API without our SDK find the same routes, may send the same
 // requests, and get the same fields.
 func TestAPI(t *testing.T) {
-	eachRelease(t, func(t *testing.T, r release) {
-		r.check(t, "openapi.json", routeFacts(t, []byte(r.readPage(t, r.openAPI))), routeFacts(t, []byte(today.readPage(t, today.openAPI))))
-	})
+	t.Parallel()
+	routes := func(r release) facts { return routeFacts(t, []byte(r.readPage(t, openAPIPage))) }
+	wantPromisesKept(t, "openapi.json", routes(baseline), routes(today))
 }
 
 // schema is the part of JSON Schema that openapi.json uses.

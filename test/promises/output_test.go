@@ -16,7 +16,7 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// The unibusctl of each release works with today's cluster, and today's prints the same JSON
+// The baseline's unibusctl works with today's cluster, and today's prints the same JSON
 // fields and ends with the same exit codes. Each runs this script, with its own names in
 // place of %, and the last value that was printed in a field in place of {FIELD}. A line
 // ends with its exit code if that is not 0.
@@ -52,7 +52,7 @@ room put %-room %-bob.nk --name key
 room files %-room
 room get %-room key %-copy
 room rm %-room key
-room hide %-room 1
+room delete-message %-room 1
 hook create %-room --name backup
 hook list %-room
 hook renew %-room backup
@@ -85,25 +85,17 @@ profile list
 func TestOutput(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	releases[0].bin(t) // skips before a cluster starts
+	baseline.bin(t) // skips before a cluster starts
 	w := team.Start(t, cluster.Options{})
 	w.WriteAdminSeed(w.Admin)
 	w.AddRoom("ops", w.Admin, bus.RoomOptions{})
 	keepRoomBusy(t, w)
-	old := map[release]map[string]facts{}
-	for _, r := range releases {
-		if r.isLeftToSoak() && !cluster.Full {
-			continue
-		}
-		old[r] = printedFields(t, w, r.bin(t), "old"+r.name)
+	old, now := printedFields(t, w, baseline.bin(t), "old"), printedFields(t, w, w.Bin, "new")
+	for line, was := range old {
+		wantOnlyDeliberateBreaks(t, "unibusctl "+line, brokenPromises(was, now[line]))
 	}
-	now := printedFields(t, w, w.Bin, "new")
-	for r, lines := range old {
-		for line, was := range lines {
-			r.compare(t, "unibusctl "+line, brokenPromises(was, now[line]))
-		}
-	}
-	listed := today.schemas(t).outlineFields(today.readPage(t, today.commands))
+
+	listed := today.schemas(t).outlineFields(today.readPage(t, jsonOutputPage))
 	for line := range now {
 		if strings.HasPrefix(line, "api ") || line == "access export" { // other pages have these
 			continue

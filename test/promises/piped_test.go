@@ -12,14 +12,12 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
 
-// Scripts read what commands print into a pipe, with or without --json. So the same command
-// lines print the same text on a cluster of a release and on one of today. What a terminal
-// shows, and stderr, may change. Releases promise this from level 7 on.
+// Scripts read what commands print into a pipe. So the same command lines print the same tables, columns and identifiers on a
+// cluster of the baseline and on one of today. Sentences, stderr and what a terminal shows may change.
 func TestPipedOutput(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
@@ -33,35 +31,25 @@ func TestPipedOutputOfLocalCluster(t *testing.T) {
 	comparePiped(t, "piped-local.txt", runPipedLocally)
 }
 
-// comparePiped runs a script of testdata with today's programs, and with those of each release that knows its first step.
+// comparePiped runs a script of testdata with the baseline's programs and with today's, and compares what they print.
 func comparePiped(t *testing.T, script string, runOn func(*testing.T, release, []step) [][]string) {
 	t.Helper()
 	steps, _ := readPipedScript(t, script)
-	releases[0].tree(t) // skips before a cluster starts
-	now := runOn(t, today, steps)
-	for _, r := range releases {
-		if r.isBefore(steps[0].since) {
-			continue
+	old, now := runOn(t, baseline, steps), runOn(t, today, steps)
+	for i, s := range steps {
+		if !s.json {
+			wantOnlyDeliberateBreaks(t, "stdout of unibusctl "+s.line, missingLines(old[i], now[i], s.unordered))
 		}
-		t.Run(r.commit, func(t *testing.T) {
-			r.requireFullUnlessNewest(t)
-			for i, old := range runOn(t, r, steps) {
-				if s := steps[i]; !s.json {
-					r.compare(t, fmt.Sprintf("stdout of unibusctl %s", s.line), missingLines(old, now[i], s.unordered))
-				}
-			}
-		})
 	}
 }
 
 func TestPipedScriptHasEveryCommand(t *testing.T) {
-	tier.Slow(t)
 	t.Parallel()
 	steps, skipped := readPipedScript(t, "piped.txt")
 	local, _ := readPipedScript(t, "piped-local.txt")
 	steps = append(steps, local...)
-	manual := strings.ReplaceAll(run(t, newest.bin(t), "unibusctl", "manual"), `\-`, "-")
-	for _, command := range matches(`(?m)^\.SS "unibusctl (.*) \[flags\]`, manual) {
+	documented, _, _ := strings.Cut(baseline.readPage(t, "reference/commands.md"), "\n## Deprecated commands")
+	for _, command := range matches(`(?m)^### unibusctl (.*)`, documented) {
 		compared := slices.ContainsFunc(steps, func(s step) bool { return !s.json && strings.HasPrefix(s.line+" ", command+" ") })
 		if compared == slices.Contains(skipped, command) {
 			t.Errorf("testdata/piped.txt and piped-local.txt must either run or skip %q", command)
@@ -71,17 +59,15 @@ func TestPipedScriptHasEveryCommand(t *testing.T) {
 
 // step is a command line of a script, whose form testdata/piped.txt describes.
 type step struct {
-	line            string
-	since           release // the first that runs it
-	code, head      int
-	json, unordered bool
+	line                       string
+	code, head                 int
+	json, unordered, sentences bool
 }
 
 func readPipedScript(t *testing.T, script string) (steps []step, skipped []string) {
 	t.Helper()
-	var since release
 	for line := range strings.Lines(today.readFile(t, "test/promises/testdata/"+script)) {
-		line, note, _ := strings.Cut(strings.TrimSpace(line), " # ")
+		line, notes, _ := strings.Cut(strings.TrimSpace(line), " # ")
 		if line == "" || line[0] == '#' {
 			continue
 		}
@@ -90,20 +76,33 @@ func readPipedScript(t *testing.T, script string) (steps []step, skipped []strin
 			skipped = append(skipped, command)
 			continue
 		}
-		if name, ok := strings.CutPrefix(line, "release "); ok {
-			since = releaseNamed(t, name)
-			continue
-		}
-		s := step{since: since, unordered: note == "unordered"}
-		s.line, s.json = strings.CutPrefix(line, "json ")
-		if head, ok := strings.CutPrefix(note, "head "); ok {
-			s.head, _ = strconv.Atoi(head)
-		} else {
-			s.code, _ = strconv.Atoi(note) // any other note leaves 0
-		}
-		steps = append(steps, s)
+		steps = append(steps, parseStep(t, line, notes))
 	}
 	return steps, skipped
+}
+
+func parseStep(t *testing.T, line, notes string) step {
+	t.Helper()
+	var s step
+	s.line, s.json = strings.CutPrefix(line, "json ")
+	for note := range strings.SplitSeq(notes, ", ") {
+		var err error
+		switch head, isHead := strings.CutPrefix(note, "head "); {
+		case note == "": // the line has no notes
+		case note == "unordered":
+			s.unordered = true
+		case note == "sentences":
+			s.sentences = true
+		case isHead:
+			s.head, err = strconv.Atoi(head)
+		default:
+			s.code, err = strconv.Atoi(note)
+		}
+		if err != nil {
+			t.Fatalf("%s: unknown note %q", line, note)
+		}
+	}
+	return s
 }
 
 // pipedFiles are in the working directory of the script.
@@ -119,11 +118,7 @@ var pipedFiles = map[string]string{
 // runPiped runs steps with the programs of a release on a new cluster.
 func runPiped(t *testing.T, r release, steps []step) (printed [][]string) {
 	t.Helper()
-	o := cluster.Options{Bin: r.bin(t), Authcallout: true, Membership: true, Long: true}
-	if r.level >= stream.Level9 {
-		o.Accounts = []string{"shop consumers=50"} // account show prints it, and its default has risen
-	}
-	c := cluster.Start(t, o)
+	c := cluster.Start(t, cluster.Options{Bin: r.bin(t), Authcallout: true, Membership: true, Long: true, Accounts: []string{"shop"}})
 	defer func() {
 		for _, i := range c.Nodes() {
 			c.Kill(i)
@@ -156,7 +151,7 @@ func runIn(dir string, cmd *exec.Cmd) cluster.Result {
 	return cluster.Result{Stdout: string(stdout), Stderr: stderr.String(), Code: cmd.ProcessState.ExitCode()}
 }
 
-// runSteps runs the steps that a release knows in a new working directory, and returns the masked lines that each has printed.
+// runSteps runs steps in a new working directory, and returns the masked lines that each has printed.
 // values has pairs of a placeholder and its value.
 func (r release) runSteps(
 	t *testing.T, steps []step, clusterDir string, values []string, unibusctl func(dir string, args []string) cluster.Result,
@@ -170,16 +165,13 @@ func (r release) runSteps(
 	}
 	paths := strings.NewReplacer(clusterDir, "DIR", dir, "DIR")
 	for _, s := range steps {
-		if r.isBefore(s.since) {
-			break
-		}
 		args := append(strings.Fields(strings.NewReplacer(values...).Replace(s.line)), "--yes")
 		if s.json {
 			args = append(args, "--json")
 		}
 		got := unibusctl(dir, args)
 		if got.Code != s.code {
-			t.Errorf("release %s: unibusctl %s: exit code %d, want %d\n%s%s", r.name, s.line, got.Code, s.code, got.Stdout, got.Stderr)
+			t.Errorf("release %s: unibusctl %s: exit code %d, want %d\n%s%s", r, s.line, got.Code, s.code, got.Stdout, got.Stderr)
 		}
 		if v := any(nil); s.json && json.Unmarshal([]byte(got.Stdout), &v) == nil {
 			newFacts().addShape("", v, func(field, value string) { values = append([]string{"{" + field + "}", value}, values...) })
@@ -187,6 +179,9 @@ func (r release) runSteps(
 		lines := maskedLines(paths.Replace(got.Stdout))
 		if s.head > 0 {
 			lines = lines[:min(s.head, len(lines))]
+		}
+		if s.sentences {
+			lines = withoutSentences(lines)
 		}
 		printed = append(printed, lines)
 	}
@@ -219,6 +214,40 @@ func maskedLines(stdout string) (lines []string) {
 		lines = append(lines, strings.TrimRight(line, " \n"))
 	}
 	return lines
+}
+
+// noChangePattern matches the documented start of a sentence which says that nothing had to change.
+var noChangePattern = regexp.MustCompile(
+	`^already_(owner|writer|reader|revoked|suspended|active|rotated|archived|removed|invited|declined|granted|left)?`)
+
+// withoutSentences returns masked lines without their prose, which is any cell of three or more words. A line that is only prose
+// is dropped. In a table, the cell keeps its place.
+func withoutSentences(lines []string) (kept []string) {
+	const sentence = "SENTENCE"
+	for _, line := range lines {
+		cells := strings.Split(line, "  ")
+		for i, cell := range cells {
+			if state := noChangePattern.FindString(cell); state != "" {
+				cells[i] = state
+			} else if len(strings.Fields(cell)) >= 3 {
+				cells[i] = sentence
+			}
+		}
+
+		line = strings.Join(cells, "  ")
+		if text := strings.TrimSpace(line); text != sentence && text != "" {
+			kept = append(kept, line)
+		}
+	}
+	return kept
+}
+
+func TestWithoutSentences(t *testing.T) {
+	const stdout = "already_active ann\nadded user ann\n\nubi_secret\nSTATUS  CHECK    DETAIL\nok      streams  all are there\n  run it again\n"
+	want := []string{"already_active", "SECRET", "STATUS  CHECK  DETAIL", "ok  streams  SENTENCE"}
+	if got := withoutSentences(maskedLines(stdout)); !slices.Equal(got, want) {
+		t.Errorf("%q", got)
+	}
 }
 
 // missingLines returns what a script that reads the old output misses in the new one. An output of

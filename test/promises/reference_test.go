@@ -85,8 +85,7 @@ func TestSettingsAreDocumented(t *testing.T) {
 func TestCommandsAreDocumented(t *testing.T) {
 	t.Parallel()
 	listed := matches(`(?m)^### unibusctl (.*)`, cluster.ReadRepositoryFile(t, "docs/reference/commands.md"))
-	current, _, _ := strings.Cut(todaysManual(t), ".SH SUPERSEDED") // the reference omits the hidden commands
-	wantSameItems(t, "commands", matches(`(?m)^\.SS "unibusctl (.*) \[flags\]`, current), listed)
+	wantSameItems(t, "commands", matches(`(?m)^\.SS "unibusctl (.*) \[flags\]`, todaysManual(t)), listed)
 }
 
 func TestExitCodesAreDocumented(t *testing.T) {

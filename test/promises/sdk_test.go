@@ -8,56 +8,52 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
 	"golang.org/x/exp/apidiff"
 	"golang.org/x/tools/go/packages"
 
-	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
 
-// Programs that import any package of the module bus compile against today's, and find
-// the same fields in JSON.
+const rootPackage = "unibus.internal/bus"
+
+// sdkPackages are the packages that applications import. The root package also has server code.
+var sdkPackages = []string{rootPackage, rootPackage + "/client", rootPackage + "/seal", rootPackage + "/sig"}
+
+// Programs that use the baseline's public Go names compile against today's, and find the same fields in JSON.
 func TestPackages(t *testing.T) {
 	tier.Slow(t)
-	eachRelease(t, func(t *testing.T, r release) {
-		patterns := []string{"./..."}
-		if r.commit == cluster.Release6 { // docs/operate/pre-releases.md says where the contents of its other packages went
-			patterns = []string{".", "./client", "./sig", "./seal"}
-		}
-		old, now := r.importablePackages(t, patterns...), today.importablePackages(t, patterns...)
-		for path, was := range old {
-			if is, ok := now[path]; ok {
-				r.compare(t, path, incompatibilities(was, is))
-			} else {
-				r.compare(t, path, []string{"the package is gone"})
-			}
-		}
-	})
+	t.Parallel()
+	old, now := baseline.loadSDK(t), today.loadSDK(t)
+	public := findPublicNames(old, baseline.deprecatedNames(t), baseline.documentedRootNames(t))
+	for _, path := range sdkPackages {
+		isUnprotected := func(problem string) bool { return !public.isAffectedBy(path, problem) }
+		wantOnlyDeliberateBreaks(t, path, slices.DeleteFunc(incompatibilities(old[path], now[path]), isUnprotected))
+	}
 }
 
-// importablePackages returns those packages of the module bus that another module can import, by path.
-func (r release) importablePackages(t *testing.T, patterns ...string) map[string]*types.Package {
+// loadSDK returns the types of sdkPackages, by path.
+func (r release) loadSDK(t *testing.T) map[string]*types.Package {
 	t.Helper()
 	all, err := packages.Load(&packages.Config{
 		Context: t.Context(), Dir: filepath.Join(r.tree(t), "bus"), Env: append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0"),
 		Mode: packages.NeedName | packages.NeedTypes,
-	}, patterns...)
-	if err != nil || len(all) < 4 {
+	}, sdkPackages...)
+	if err != nil || len(all) != len(sdkPackages) {
 		t.Fatalf("%d packages: %v", len(all), err)
 	}
-	out := map[string]*types.Package{}
+
+	byPath := map[string]*types.Package{}
 	for _, p := range all {
 		if len(p.Errors) > 0 {
 			t.Fatalf("%s: %v", p.PkgPath, p.Errors)
 		}
-		if p.Name != "main" && !strings.Contains(p.PkgPath+"/", "/internal/") {
-			out[p.PkgPath] = p.Types
-		}
+		byPath[p.PkgPath] = p.Types
 	}
-	return out
+	return byPath
 }
 
 // incompatibilities returns what a program written for the old package misses in the new one.
@@ -99,19 +95,25 @@ func jsonNames(p *types.Package) facts {
 	return f
 }
 
-func parse(t *testing.T, source string) *types.Package {
+// parse checks the source of a package that imports nothing but the given package, which may be nil.
+func parse(t *testing.T, path, source string, imported *types.Package) (*types.Package, *ast.File) {
 	t.Helper()
 	files := token.NewFileSet()
-	file, err := parser.ParseFile(files, "p.go", source, 0)
+	file, err := parser.ParseFile(files, "p.go", source, parser.ParseComments)
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := new(types.Config).Check("p", files, []*ast.File{file}, nil)
+	config := types.Config{Importer: onePackage{imported}}
+	p, err := config.Check(path, files, []*ast.File{file}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return p
+	return p, file
 }
+
+type onePackage struct{ *types.Package }
+
+func (o onePackage) Import(string) (*types.Package, error) { return o.Package, nil }
 
 func TestIncompatible(t *testing.T) {
 	const old = "package p\n const Most = 8\n type User struct { Name string `json:\"name\"`; Age int `json:\"age\"` }\n func Find(name string) (User, error) { return User{}, nil }\n"
@@ -124,7 +126,9 @@ func TestIncompatible(t *testing.T) {
 		"another name in JSON":  {`"age"`, `"years"`, `gone: User.Age is "age" in JSON`},
 		"missing if empty":      {`"age"`, `"age,omitempty"`, "gone: User.Age is always in JSON"},
 	} {
-		got := incompatibilities(parse(t, old), parse(t, strings.Replace(old, c.change, c.to, 1)))
+		was, _ := parse(t, "p", old, nil)
+		is, _ := parse(t, "p", strings.Replace(old, c.change, c.to, 1), nil)
+		got := incompatibilities(was, is)
 		if strings.Join(got, "; ") != c.want {
 			t.Errorf("%s: %q", what, got)
 		}

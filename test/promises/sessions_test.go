@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/patterns"
 	"unibus.internal/test/tier"
@@ -34,9 +33,8 @@ type mintedSession struct {
 	Minted bus.SubjectPermissions
 }
 
-// For any stored record, today's code chooses the group and computes the session's digest as the code of each release of level 10 does.
-// Otherwise their services would close each other's sessions during an upgrade. The credentials differ only from those of the first
-// such release, and only in the lookup of streams, which exceeds neither a group nor the limits of its member.
+// For any stored record, today's code chooses the group and computes the session's digest like each release that can run beside it.
+// Otherwise their services would close each other's sessions during an upgrade.
 func TestSessionsOfRelease(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
@@ -51,26 +49,14 @@ func TestSessionsOfRelease(t *testing.T) {
 	}
 	now := today.mintSessions(t, members)
 	checkLookups(t, members, now)
-	for _, r := range releases {
-		if r.level >= stream.Level10 {
-			t.Run(r.commit, func(t *testing.T) { r.compareSessions(t, members, now) })
+	eachRelease(t, []release{cluster.Release12, cluster.Release12b}, func(t *testing.T, r release) {
+		for i, was := range r.mintSessions(t, members) {
+			if !reflect.DeepEqual(was, now[i]) {
+				record, _ := json.Marshal(members[i])
+				t.Fatalf("%s\nthe release: %+v\ntoday:       %+v", record, was, now[i])
+			}
 		}
-	}
-}
-
-func (r release) compareSessions(t *testing.T, members []storedMember, now []mintedSession) {
-	r.requireFullUnlessNewest(t)
-	for i, was := range r.mintSessions(t, members) {
-		is := now[i]
-		hasLostLookup := allowsLookup(was.Minted) && !allowsLookup(is.Minted)
-		if r.commit == cluster.Release10 && !hasLostLookup {
-			was, is = was.withoutLookup(), is.withoutLookup()
-		}
-		if !reflect.DeepEqual(was, is) {
-			record, _ := json.Marshal(members[i])
-			t.Fatalf("%s\nthe release: %+v\ntoday:       %+v", record, was, is)
-		}
-	}
+	})
 }
 
 // checkLookups checks that a limited member may look up streams only if both their group and their limits allow it.
@@ -102,14 +88,6 @@ func checkLookups(t *testing.T, members []storedMember, sessions []mintedSession
 
 func allowsLookup(p bus.SubjectPermissions) bool {
 	return p.Decide(bus.SubjectUse{Publish: true, Subject: bus.StreamLookupSubject}).Allowed
-}
-
-func (s mintedSession) withoutLookup() mintedSession {
-	without := func(list []string) []string {
-		return slices.DeleteFunc(append([]string{}, list...), func(pattern string) bool { return pattern == bus.StreamLookupSubject })
-	}
-	s.Minted.Publish = bus.SubjectPatterns{Allow: without(s.Minted.Publish.Allow), Deny: without(s.Minted.Publish.Deny)}
-	return s
 }
 
 func (r release) mintSessions(t *testing.T, members []storedMember) (sessions []mintedSession) {

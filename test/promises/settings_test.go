@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
 
@@ -16,17 +17,18 @@ import (
 // program reads.
 func TestSettings(t *testing.T) {
 	tier.Slow(t)
-	read := func(t *testing.T, r release) facts {
+	t.Parallel()
+	read := func(r release) facts {
 		f := newFacts()
 		for _, s := range []string{"unibus-membership", "unibus-authcallout"} {
 			f.addServiceHelp(s, run(t, r.bin(t), s, "-h"))
 		}
-		for _, module := range []string{"bus", "cli", "services"} {
+		for _, module := range []string{"bus", "cli", "internal", "services"} {
 			f.addVariables(t, filepath.Join(r.tree(t), module))
 		}
 		return f
 	}
-	eachRelease(t, func(t *testing.T, r release) { r.check(t, "settings", read(t, r), read(t, today)) })
+	wantPromisesKept(t, "settings", read(baseline), read(today))
 }
 
 // addServiceHelp reads what a service prints with -h.
@@ -39,11 +41,10 @@ func (f facts) addServiceHelp(name, help string) {
 
 var settingPattern = regexp.MustCompile(`"(UNIBUS_[A-Z_]+)"`)
 
-// addVariables finds the environment variables in the source of programs. Only test builds of
-// the first commit had package guard.
+// addVariables finds the environment variables in the source of programs.
 func (f facts) addVariables(t *testing.T, dir string) {
 	t.Helper()
-	for _, v := range settingPattern.FindAllStringSubmatch(source(t, dir, "guard/"), -1) {
+	for _, v := range settingPattern.FindAllStringSubmatch(source(t, dir), -1) {
 		f.promise("$%s", v[1])
 	}
 }
@@ -68,12 +69,21 @@ func source(t *testing.T, dir string, except ...string) string {
 	return all.String()
 }
 
-// An inventory with every released key still makes the same settings for
-// people, programs and services on the nodes.
+// An inventory is stored data, so it makes the same settings on the nodes as it did with any release.
 func TestInventory(t *testing.T) {
 	tier.Slow(t)
-	eachRelease(t, func(t *testing.T, r release) {
-		r.check(t, "config render", renderedFacts(t, r.bin(t)), renderedFacts(t, today.bin(t)))
+	t.Parallel()
+	releases := []release{
+		cluster.Release6, cluster.Release7, cluster.Release8, cluster.Release9, cluster.Release10, cluster.Release10b,
+		cluster.Release11, cluster.Release12, cluster.Release12b,
+	}
+	now := renderedFacts(t, today.bin(t))
+	eachRelease(t, releases, func(t *testing.T, r release) {
+		old := renderedFacts(t, r.bin(t))
+		requireFacts(t, old)
+		for _, problem := range brokenPromises(old, now) {
+			t.Errorf("config render: %s", problem)
+		}
 	})
 }
 

@@ -1,0 +1,97 @@
+package promises
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+// A deliberateBreak is a change that a program written for the baseline must follow.
+type deliberateBreak struct {
+	step     string   // the upgrade step, in the words of NEWS.md
+	findings []string // what the comparisons would report, if they notice the change
+}
+
+// deliberateBreaks lists the breaks since the baseline. A finding that no longer occurs fails its comparison.
+var deliberateBreaks = []deliberateBreak{
+	{"`room admit` with `room approve`", []string{
+		"unibusctl: gone: unibusctl room admit",
+		`stdout of unibusctl room requests: gone: "ops  cat  writer  Nh  TIME  outage  unibusctl room admit ops cat"`,
+	}},
+	{"`room refuse` with `room deny`", []string{"unibusctl: gone: unibusctl room refuse"}},
+	{"`room hide` with `room delete-message`", []string{"unibusctl: gone: unibusctl room hide"}},
+	{"`room call` with `room pager`", []string{"unibusctl: gone: unibusctl room call"}},
+	{"`room forwards` with `room forwarders`", []string{
+		"unibusctl: gone: unibusctl room forwards",
+		"json-output.md: gone: room forwards",
+	}},
+	{"`local account` with `account`", []string{
+		"json-output.md: gone: local prints accounts",
+		"json-output.md: gone: local prints added",
+		"json-output.md: gone: local prints leaves",
+		"json-output.md: gone: local prints limits",
+		"json-output.md: gone: local prints removed",
+	}},
+	{"`local share` with `share`", []string{
+		"json-output.md: gone: local prints as",
+		"json-output.md: gone: local prints consumer",
+		"json-output.md: gone: local prints from",
+		"json-output.md: gone: local prints kind",
+		"json-output.md: gone: local prints share",
+		"json-output.md: gone: local prints shares",
+		"json-output.md: gone: local prints stream",
+		"json-output.md: gone: local prints subject",
+		"json-output.md: gone: local prints to",
+	}},
+	{"`--budget` with `--quota`", []string{"unibusctl: gone: unibusctl user set --budget"}},
+	{"`--no-account` with `--no-sso`", []string{"unibusctl: gone: unibusctl user set --no-account"}},
+	{"drop `--kv-replicas`", []string{`stdout of unibusctl env: gone: "kv-replicas  N  default"`}},
+
+	// The baseline's manual calls all piped output stable. The scripts in testdata mark the commands that print sentences.
+	{"switch to `--json`", nil},
+}
+
+// Whoever upgrades learns from the release notes what to do about each break.
+func TestBreaksHaveUpgradeSteps(t *testing.T) {
+	news := strings.Join(strings.Fields(today.readFile(t, "NEWS.md")), " ")
+	for _, b := range deliberateBreaks {
+		if b.step == "" || !strings.Contains(news, b.step) {
+			t.Errorf("NEWS.md must name the upgrade step %q", b.step)
+		}
+	}
+}
+
+// wantOnlyDeliberateBreaks fails the test for each problem that deliberateBreaks doesn't list, and for each listed finding that
+// isn't among the problems. The findings of a comparison begin with its name.
+func wantOnlyDeliberateBreaks(t *testing.T, comparison string, problems []string) {
+	t.Helper()
+	var listed []string
+	for _, b := range deliberateBreaks {
+		for _, finding := range b.findings {
+			if problem, ok := strings.CutPrefix(finding, comparison+": "); ok {
+				listed = append(listed, problem)
+			}
+		}
+	}
+
+	unlisted := without(problems, listed)
+	for _, problem := range unlisted {
+		t.Errorf("%s: %s", comparison, problem)
+	}
+	if len(unlisted) > 0 {
+		t.Logf("programs written for %s rely on this. If the break is deliberate, list it with its upgrade step in breaks_test.go", baseline)
+	}
+
+	for _, problem := range listed {
+		if !slices.Contains(problems, problem) {
+			t.Errorf("breaks_test.go lists %q, which doesn't occur: remove it", comparison+": "+problem)
+		}
+	}
+}
+
+// wantPromisesKept compares the facts of the baseline with today's, and accepts only deliberate breaks.
+func wantPromisesKept(t *testing.T, comparison string, old, now facts) {
+	t.Helper()
+	requireFacts(t, old)
+	wantOnlyDeliberateBreaks(t, comparison, brokenPromises(old, now))
+}
