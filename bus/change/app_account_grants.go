@@ -1,6 +1,7 @@
 package change
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"reflect"
@@ -34,24 +35,33 @@ func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, userKe
 		if !hasAccess {
 			// The request has handed the decision back to the user's groups, and they don't give this account. The
 			// summary says so.
-			return loginChange{updated, fmt.Sprintf("left account %s of %s to their groups, which do not give it", account, user.Handle), true /* disconnect */}, grantErr
+			return loginChange{
+				user: updated, disconnect: true,
+				summary:        fmt.Sprintf("left account %s of %s to their groups, which do not give it", account, user.Handle),
+				alreadySummary: fmt.Sprintf("already_left: no group gives %s account %s", user.Handle, account),
+			}, grantErr
 		}
 
-		// For example: "granted account shop to alice: <permissions>, until <time>, as their default".
-		summary := fmt.Sprintf("granted account %s to %s: %s", account, user.Handle, newGrant.AccountRights)
+		// For example: "<permissions>, until <time>, as their default".
+		terms := newGrant.AccountRights.String()
 		if newGrant.MaxConnections != 0 {
-			summary += ", " + newGrant.MaxConnections.String()
+			terms += ", " + newGrant.MaxConnections.String()
 		}
 		if newGrant.ExpiresAt != nil {
-			summary += ", until " + formatExpiry(newGrant.ExpiresAt)
+			terms += ", until " + formatExpiry(newGrant.ExpiresAt)
 		}
 		if updated.DefaultAccount == account {
-			summary += ", as their default"
+			terms += ", as their default"
 		}
 
-		// The last field, disconnect, makes updateLogins look for connections with outdated permissions. Those can
-		// exist if the user already had a grant, directly or from a group, or if their default account changes.
-		return loginChange{updated, summary, hadDirectGrant || request.Default || oldGrant.IsByGroup() /* disconnect */}, grantErr
+		return loginChange{
+			user:           updated,
+			summary:        fmt.Sprintf("granted account %s to %s: %s", account, user.Handle, terms),
+			alreadySummary: fmt.Sprintf("already_granted: %s already has account %s: %s", user.Handle, account, terms),
+			// Connections with outdated permissions can exist if the user already had a grant, directly or from a
+			// group, or if their default account changes.
+			disconnect: hadDirectGrant || request.Default || oldGrant.IsByGroup(),
+		}, grantErr
 	})
 }
 
@@ -61,7 +71,11 @@ func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, userKe
 func (s *Store) RevokeAccount(ctx context.Context, account bus.AppAccount, k bus.UserKey) (Result, error) {
 	return s.updateLogins(ctx, k, func(state access.State, u bus.User) (loginChange, error) {
 		next, err := revokeAccount(state, s.caller.Name, u, account)
-		return loginChange{next, fmt.Sprintf("revoked account %s of %s", account, u.Handle), true /* disconnect */}, err
+		return loginChange{
+			user: next, disconnect: true,
+			summary:        fmt.Sprintf("ended the access of %s to account %s", u.Handle, account),
+			alreadySummary: fmt.Sprintf("already_revoked: %s has no access to account %s", u.Handle, account),
+		}, err
 	})
 }
 
@@ -83,7 +97,7 @@ func (s *Store) ExpiredGrants() map[bus.UserKey][]bus.AppAccount {
 func (s *Store) ExpireGrants(ctx context.Context, k bus.UserKey) (Result, error) {
 	return s.updateLogins(ctx, k, func(state access.State, u bus.User) (loginChange, error) {
 		next, _ := transition.ExpireGrants(u, state.Now)
-		return loginChange{next, "expired grants of " + string(u.Handle), true /* disconnect */}, nil
+		return loginChange{user: next, summary: "expired grants of " + string(u.Handle), disconnect: true}, nil
 	})
 }
 
@@ -91,6 +105,8 @@ func (s *Store) ExpireGrants(ctx context.Context, k bus.UserKey) (Result, error)
 type loginChange struct {
 	user    bus.User // the record to write
 	summary string   // becomes Result.What
+	// alreadySummary becomes Result.What if the user is unchanged. The default is summary with the prefix "already_".
+	alreadySummary string
 	// disconnect makes updateLogins check every server for stale connections, even if nothing has changed. Repeating a
 	// command then confirms it.
 	disconnect bool
@@ -118,13 +134,12 @@ func (s *Store) updateLogins(
 		written := markEndedLogins(oldUser, decision.user, state.Now)
 		res, err := a.writeAndConfirm(ctx, userKey.Hex(), written, cond)
 
-		// The record is written even if nothing has changed, to confirm it again. The summary (What) then begins with
-		// "already_".
+		// The record is written even if nothing has changed, to confirm it again.
 		res.Already = reflect.DeepEqual(oldUser, decision.user)
 		res.OldUser, res.NewUser = oldUser, written
 		res.What = decision.summary
 		if res.Already {
-			res.What = "already_" + res.What
+			res.What = cmp.Or(decision.alreadySummary, "already_"+decision.summary)
 		}
 
 		// Look for connections to close if the decision asks for that, or the user has lost a grant or a way to log in.

@@ -287,7 +287,7 @@ func (s *Store) Kick(ctx context.Context, user bus.UserKey, node string, cid uin
 		}
 	}
 
-	res.What = fmt.Sprintf("closed %d of %s", res.Closed, record.Handle)
+	res.What = fmt.Sprintf("closed %s of %s", countOf(res.Closed, "connection"), record.Handle)
 	res.Elapsed = s.core.now().Sub(state.Now)
 	return res, nil
 }

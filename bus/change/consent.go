@@ -95,7 +95,7 @@ func (s *Store) AcceptRoom(ctx context.Context, id bus.RoomID, userKey bus.UserK
 
 		res, err := a.putMembership(ctx, membership, cond, releaseInviter)
 		res.Already = isAlreadyMember
-		res.What = fmt.Sprintf("%s is %s of room %s", state.NameOf(userKey), membership.Role, id)
+		res.What = fmt.Sprintf("%s is now %s in room %s", state.NameOf(userKey), membership.Role, id)
 		if isAlreadyMember {
 			res.What = fmt.Sprintf("already_%s %s in room %s", membership.Role, state.NameOf(userKey), id)
 		}

@@ -84,7 +84,7 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, userKey bus.User
 		old, revision, _ := state.Membership(id, userKey)
 		name := state.NameOf(userKey)
 		if isRepeated { // the user already has this invitation
-			what := fmt.Sprintf("already_invited %s to room %s", name, id)
+			what := fmt.Sprintf("already_invited: %s is already invited to room %s", name, id)
 			return Result{Already: true, Invited: true, Revision: revision, What: what}, nil
 		}
 
@@ -111,11 +111,11 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, userKey bus.User
 func describeGrant(name string, m bus.Membership, isUnchanged bool) string {
 	switch {
 	case m.Status == bus.Invited:
-		return fmt.Sprintf("%s is invited to room %s as %s, and in it once they accept%s", name, m.Room, formatRole(m), formatTopics(m))
+		return fmt.Sprintf("invited %s to room %s as %s%s%s; they have to accept", name, m.Room, m.Role, formatTerm(m), formatTopics(m))
 	case isUnchanged:
 		return fmt.Sprintf("already_%s %s in room %s%s", m.Role, name, m.Room, formatTopics(m))
 	}
-	return fmt.Sprintf("%s is %s of room %s%s", name, formatRole(m), m.Room, formatTopics(m))
+	return fmt.Sprintf("%s is now %s in room %s%s%s", name, m.Role, m.Room, formatTerm(m), formatTopics(m))
 }
 
 // holdRequest keeps an access request for room id valid while it is being approved. Until release is called, changes to
@@ -129,16 +129,16 @@ func (a *Attempt) holdRequest(state access.State, id bus.RoomID, requester bus.U
 	return func() { releaseRequester(); releaseGrantor() }
 }
 
-// formatRole formats m's role and expiry for the middle of a sentence: "writer", "writer until TIME", or "writer until
-// TIME, then reader again," if an earlier role returns at the expiry.
-func formatRole(m bus.Membership) string {
+// formatTerm returns "" for a permanent role, " until TIME" for a temporary one, and " until TIME, then reader again" if
+// an earlier role returns at the expiry.
+func formatTerm(m bus.Membership) string {
 	switch {
 	case m.ExpiresAt == nil:
-		return string(m.Role)
+		return ""
 	case m.Afterwards == "":
-		return fmt.Sprintf("%s until %s", m.Role, formatExpiry(m.ExpiresAt))
+		return " until " + formatExpiry(m.ExpiresAt)
 	}
-	return fmt.Sprintf("%s until %s, then %s again,", m.Role, formatExpiry(m.ExpiresAt), m.Afterwards)
+	return fmt.Sprintf(" until %s, then %s again", formatExpiry(m.ExpiresAt), m.Afterwards)
 }
 
 // RemoveMember removes a user from a room, or cancels their invitation to it. An invited user also calls it to decline.
@@ -168,9 +168,9 @@ func (s *Store) RemoveMember(ctx context.Context, id bus.RoomID, userKey bus.Use
 		wasRemoved := membership.Status == bus.Removed
 		res, err := a.putMembership(ctx, transitionsBy(a.caller, state).Remove(membership), cond)
 		res.Already = wasRemoved
-		res.What = fmt.Sprintf("%s is removed from room %s", state.NameOf(userKey), id)
+		res.What = fmt.Sprintf("removed %s from room %s", state.NameOf(userKey), id)
 		if wasRemoved {
-			res.What = fmt.Sprintf("already_removed %s from room %s", state.NameOf(userKey), id)
+			res.What = fmt.Sprintf("already_removed: %s is not in room %s", state.NameOf(userKey), id)
 		}
 		return a.closeStaleConnections(ctx, res, err, userKey)
 	})

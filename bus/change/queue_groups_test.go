@@ -17,14 +17,13 @@ func TestRoomMadeDurableUsesReservedQueue(t *testing.T) {
 	}
 }
 
-func TestQueuesCanBeRestricted(t *testing.T) {
+func TestNewRoomCanRestrictQueues(t *testing.T) {
 	s, r, alice := newTestStore(t)
 	r.beforeWrite = func(int, string) error { return nil }
 	restrict := bus.RoomOptions{RestrictQueues: true}
-	_, set := s.PatchRoom(t.Context(), "ops", bus.RoomPatch{RestrictQueues: new(true)})
 	_, create := s.CreateRoom(t.Context(), "new", alice, restrict)
 	_, imported := s.ImportRoom(t.Context(), ImportedRoom{ID: "old", Creator: alice, RoomOptions: restrict})
-	for id, err := range map[bus.RoomID]error{"ops": set, "new": create, "old": imported} {
+	for id, err := range map[bus.RoomID]error{"new": create, "old": imported} {
 		if room, _, _ := s.State().Room(id); err != nil || !room.RestrictQueues {
 			t.Errorf("room %s: %+v, %v", id, room, err)
 		}
@@ -39,7 +38,7 @@ func TestRecorderQueueNeverChanges(t *testing.T) {
 		DurableSince: new(s.State().Now),
 	}
 	room, err := applyRoomPatch(s.State(), room, bus.RoomPatch{Durable: true, RestrictQueues: new(true)})
-	if got := bus.RecorderQueue(room); err != nil || got != "recorder" {
+	if got := bus.RecorderQueue(room); err != nil || got != "recorder" || !room.RestrictQueues {
 		t.Errorf("recorders use %q: %v", got, err)
 	}
 }

@@ -239,7 +239,7 @@ func TestUnfinishedRotationIsAnError(t *testing.T) {
 			return nil
 		}
 		c, err := ToChange(s.RotateUser(ctx, alice, newKey(t)))
-		if bus.CodeOf(err) != want || c.Verified || (err == nil && !strings.HasPrefix(c.What, "rotated alice")) {
+		if bus.CodeOf(err) != want || c.Verified || (err == nil && !strings.HasPrefix(c.What, "gave alice the new key")) {
 			t.Errorf("interrupted at write %d: %+v, %v; want %q", last, c, err, want)
 		}
 	}

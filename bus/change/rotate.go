@@ -43,7 +43,8 @@ func (s *Store) RotateUserWithAdmissions(ctx context.Context, oldKey, newKey bus
 		if err != nil {
 			return Result{}, a.unfinishedRotationError(oldKey, err)
 		}
-		summary := fmt.Sprintf("rotated %s from %s to %s", a.State().NameOf(newKey), oldKey, newKey)
+		name := a.State().NameOf(newKey)
+		summary := fmt.Sprintf("gave %s the new key %s, and revoked the old key %s", name, newKey, oldKey)
 		copied, err := a.copyMemberships(ctx, oldKey, newKey, admissions)
 		if err != nil {
 			return Result{What: summary}, a.unfinishedRotationError(oldKey, err)
@@ -64,7 +65,7 @@ func (s *Store) RotateUserWithAdmissions(ctx context.Context, oldKey, newKey bus
 		res.Already = wasFinished && copied == 0
 		res.What = summary
 		if res.Already { // a repeated call that had nothing left to do
-			res.What = "already_" + res.What
+			res.What = fmt.Sprintf("already_rotated: %s already has the new key %s, in place of %s", name, newKey, oldKey)
 		}
 		return a.closeStaleConnections(ctx, res, err, oldKey)
 	})
