@@ -11,8 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// Superseded is the Category of a hidden command that remains only for existing scripts. The man page lists such commands
-// in a section of their own, which the compatibility tests compare with earlier releases.
+// Superseded is the Category of a hidden command that remains only for existing scripts.
 const Superseded = "superseded"
 
 // ManualCommand returns the hidden command that prints the unibusctl(1) man page for the packages. The man page and the
@@ -103,12 +102,6 @@ func (r *roffWriter) writeManual(root *cli.Command, syntax Syntax) {
 	r.writeCommands(root.Name, root.Subcommands)
 	r.writeAliases(root, syntax)
 
-	r.writeSection("SUPERSEDED COMMANDS AND FLAGS")
-	r.writeText("These keep working for existing scripts, but the help doesn't list them.")
-	r.writeSuperseded(root.Name, root.Subcommands)
-	r.writeLine(`.SS "%s [flags]"`, root.Name)
-	r.writeFlags(slices.DeleteFunc(slices.Clone(root.Flags), func(f cli.Flag) bool { return slices.Contains(root.VisibleFlags(), f) }))
-
 	r.writeSection("EXIT STATUS")
 	for _, code := range slices.Sorted(maps.Keys(exitMeanings)) {
 		r.writeItem(strconv.Itoa(code), exitMeanings[code])
@@ -136,22 +129,13 @@ func (r *roffWriter) writeFlags(flags []cli.Flag) {
 	}
 }
 
-// writeAliases writes the manual's sections on command aliases and deprecated commands. Each deprecated command is documented
-// with its flags, because scripts still use it.
+// writeAliases writes the manual's section on command aliases.
 func (r *roffWriter) writeAliases(root *cli.Command, syntax Syntax) {
 	r.writeSection("ALIASES")
 	for _, name := range slices.Sorted(maps.Keys(syntax.Aliases)) {
 		if target := lookupCommand(root, syntax.Aliases[name]); target == nil || !target.Hidden {
 			r.writeItem(name, syntax.Aliases[name])
 		}
-	}
-
-	r.writeSection("DEPRECATED COMMANDS")
-	for _, name := range slices.Sorted(maps.Keys(syntax.Deprecated)) {
-		c := lookupCommand(root, syntax.Deprecated[name])
-		r.writeLine(`.SS "%s"`, roffEscaper.Replace(strings.TrimSpace(root.Name+" "+name+" [flags] "+c.ArgsUsage)))
-		r.writeText("deprecated alias of " + root.Name + " " + syntax.Deprecated[name])
-		r.writeFlags(c.Flags)
 	}
 }
 
@@ -161,17 +145,6 @@ func (r *roffWriter) writeCommands(parentName string, commands []*cli.Command) {
 	for _, c := range commands {
 		if !c.Hidden {
 			r.writeCommand(parentName+" "+c.Name, c)
-		}
-	}
-}
-
-// writeSuperseded is like writeCommands, but writes only the superseded commands.
-func (r *roffWriter) writeSuperseded(parentName string, commands []*cli.Command) {
-	for _, c := range commands {
-		if c.Category == Superseded {
-			r.writeCommand(parentName+" "+c.Name, c)
-		} else {
-			r.writeSuperseded(parentName+" "+c.Name, c.Subcommands)
 		}
 	}
 }

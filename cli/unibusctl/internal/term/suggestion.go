@@ -138,7 +138,7 @@ func enterSuggestedCommand(line *commandLine, syntax Syntax, word string) bool {
 
 	alias := line.commandPath(word)
 	target, err := parseLine(line.path[0], append([]string{"help"},
-		strings.Fields(cmp.Or(syntax.BareAliases[alias], syntax.Aliases[alias], syntax.Deprecated[alias]))...))
+		strings.Fields(cmp.Or(syntax.BareAliases[alias], syntax.Aliases[alias]))...))
 	if err != nil || len(target.path) == 1 {
 		return false
 	}

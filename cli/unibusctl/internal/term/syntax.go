@@ -20,9 +20,6 @@ type Syntax struct {
 	// BareAliases is like Aliases, but applies only if the alias is followed by nothing but flags that its command
 	// accepts or has a hint for. It then takes precedence.
 	BareAliases map[string]string
-	// Deprecated maps a command's former name to its current one. The former name still works, but only the manual page lists
-	// it.
-	Deprecated map[string]string
 	// PositionalFlags maps a command to those of its flags whose values may also be given as extra positional arguments.
 	PositionalFlags map[string][]string
 	// FileVerbs maps a command to the subcommand that runs if a path is given instead of a subcommand.
@@ -79,14 +76,13 @@ func (l *commandLine) expandAlias(word string, rest []string) (argv []string, ok
 		return append([]string{verb, word}, rest...), true
 	}
 
-	// Step 2: An alias or a deprecated name: "room admit" means "room approve". An alias can have two words, as in "get
-	// nodes". A bare alias applies only if nothing but flags follows it.
+	// Step 2: An alias: "users" means "user list". An alias can have two words, as in "get nodes". A bare alias applies
+	// only if nothing but flags follows it.
 	if len(rest) > 0 && l.syntax.Aliases[l.commandPath(word, rest[0])] != "" {
 		word = word + " " + rest[0]
 		rest = rest[1:]
 	}
-	if target := cmp.Or(l.bareAlias(word, rest), l.syntax.Aliases[l.commandPath(word)],
-		l.syntax.Deprecated[l.commandPath(word)]); target != "" {
+	if target := cmp.Or(l.bareAlias(word, rest), l.syntax.Aliases[l.commandPath(word)]); target != "" {
 		// target is a complete command path, so restart at the root command. Keep the root's flags, which are the
 		// global ones. The command groups in between have none.
 		l.path = l.path[:1]

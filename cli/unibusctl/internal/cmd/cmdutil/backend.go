@@ -32,8 +32,6 @@ type Backend interface {
 	PreviewGrant(ctx context.Context, account bus.AppAccount, user string, c bus.GrantChange) (bus.AccessPreview, error)
 	// PreviewMember returns a user's access before and after AdmitMember, without changing anything.
 	PreviewMember(ctx context.Context, id bus.RoomID, user string, g bus.MemberGrant) (bus.AccessPreview, error)
-	// CanDisableKeys reports whether the cluster's storage format level allows bus.UserPatch.DisableKey.
-	CanDisableKeys(ctx context.Context) (bool, error)
 	// FormerNames returns the previous usernames of renamed users, for --dry-run.
 	FormerNames(ctx context.Context) ([]bus.FormerName, error)
 	Close()

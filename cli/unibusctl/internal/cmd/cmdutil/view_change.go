@@ -134,5 +134,3 @@ func LabelForOutput(a *App, scriptLabel, terminalLabel string) string {
 	}
 	return scriptLabel
 }
-
-func PermanentlyLabel(a *App) string { return LabelForOutput(a, "for good", "permanently") }
