@@ -120,7 +120,7 @@ func TestCommandsSendNoExtraRequests(t *testing.T) {
 func TestUnconfirmedChangeExits3(t *testing.T) {
 	run := newStaticAPIRunner(t, http.StatusAccepted, "application/json",
 		`{"what":"revoked alice","revision":9,"expired":[],"verified":false,"waiting":["authcallout-n3"]}`)
-	const wantStderr = "unibusctl: revoked alice: committed, not proven: revision 9, still waiting for authcallout-n3\nTry: repeat unibusctl user revoke to confirm it\n"
+	const wantStderr = "unibusctl: revoked alice: saved, but not confirmed: revision 9, still waiting for authcallout-n3\nTry: repeat unibusctl user revoke to confirm it\n"
 	code, out, errw := run("user", "revoke", "alice", "--yes")
 	if code != term.ExitUnavailable || errw != wantStderr || out != "" {
 		t.Errorf("exit %d: %q %q", code, out, errw)
@@ -131,7 +131,7 @@ func TestUnconfirmedChangeExits3(t *testing.T) {
 		t.Errorf("with --json: exit %d: %q %q", code, out, errw)
 	}
 	code, out, errw = run("api", "POST", "/v1/users/alice/revoke")
-	if code != term.ExitUnavailable || !strings.Contains(out, `"waiting":["authcallout-n3"]`) || !strings.Contains(errw, "not proven") {
+	if code != term.ExitUnavailable || !strings.Contains(out, `"waiting":["authcallout-n3"]`) || !strings.Contains(errw, "not confirmed") {
 		t.Errorf("api: exit %d: %q %q", code, out, errw)
 	}
 	for _, tt := range []struct{ command, missing, next string }{
@@ -242,8 +242,8 @@ func TestFailedApplyStillPrintsSecrets(t *testing.T) {
 		switch {
 		case r.Method == http.MethodGet:
 			_, _ = io.WriteString(w, `{"user":{"handle":"root"}}`)
-		case r.URL.Path == "/v1/batch": // emulate a node of an older release
-			w.WriteHeader(http.StatusNotFound)
+		case r.URL.Path == "/v1/batch": // the client then sends each request separately
+			w.WriteHeader(http.StatusForbidden)
 		case invites == 0:
 			invites++
 			_, _ = io.WriteString(w, `{"invite":{"handle":"yan","token":"ubi_1"}}`)

@@ -20,7 +20,7 @@ func outputOf(t *testing.T, args ...string) string {
 func TestRemovedSpellingsAreUsageErrors(t *testing.T) {
 	for _, line := range []string{
 		"room admit ops bob", "room refuse ops bob", "room hide ops 7", "room forwards", "room call alerts",
-		"room ack alerts 7", "ack alerts 7", "user invite --handle bob", "user invite bob", "identity convert UA",
+		"room ack alerts 7", "ack ops 7", "user invite --handle bob", "user invite bob", "identity convert UA",
 		"local account add shop", "local share add shop stats --service prices.*",
 		"user set bob --budget 2", "user set bob --no-account", "--kv-replicas 3 version",
 	} {

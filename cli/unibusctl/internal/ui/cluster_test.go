@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/internal/healthz"
 )
 
 // The page summarises the state of the cluster in one sentence. Each problem has the
@@ -24,6 +25,14 @@ func TestBuildClusterView(t *testing.T) {
 	notReady := func(n, why string) nodes.Health {
 		return nodes.Health{Node: n, URL: "https://" + n + ":8470", Reached: true, Error: why}
 	}
+	noServer := notReady("n2", "not connected to the own nats-server")
+	noServer.Reason = healthz.ReasonNoServer
+	peerDown := bus.Cluster{Nodes: []bus.ClusterNode{
+		{Node: "n1", Status: bus.NodeServing},
+		{Node: "n2", Status: bus.NodeUnresponsive},
+	}}
+	missesPeer := healthy("n1")
+	missesPeer.Overview = healthz.OverviewOf(peerDown, time.Now())
 	sickDisk := &bus.Cluster{Node: "n1", Nodes: []bus.ClusterNode{
 		{Node: "n1", Status: bus.NodeServing, MetaLeader: true},
 		{Node: "n2", Status: bus.NodeServing},
@@ -63,10 +72,10 @@ func TestBuildClusterView(t *testing.T) {
 			health: []nodes.Health{healthy("n1"), dead("n2"), healthy("n3")},
 			say:    "n2 is down. The cluster is still available.", is: "ok down ok", on: "n2", next: "sudo systemctl start unibus.target",
 		},
-		"a server": {health: []nodes.Health{
-			healthy("n1"), notReady("n2", "not connected to the own nats-server"),
-			healthy("n3"),
-		}, say: "n2 is down. The cluster is still available.", is: "ok down ok", on: "n2", next: "sudo systemctl start unibus-nats"},
+		"a server": {
+			health: []nodes.Health{healthy("n1"), noServer, healthy("n3")},
+			say:    "n2 is down. The cluster is still available.", is: "ok down ok", on: "n2", next: "sudo systemctl start unibus-nats",
+		},
 		"on this machine": {
 			health: []nodes.Health{healthy("n1"), dead("n2"), healthy("n3")}, local: true,
 			say: "n2 is down. The cluster is still available.", is: "ok down ok", next: "unibusctl local up",
@@ -110,11 +119,8 @@ func TestBuildClusterView(t *testing.T) {
 			say: "No node answers.", is: "down down down", next: "unibusctl local up", off: true,
 		},
 		"one of the nodes": {
-			health: []nodes.Health{healthy("n1")},
-			known: &bus.Cluster{Nodes: []bus.ClusterNode{
-				{Node: "n1", Status: bus.NodeServing},
-				{Node: "n2", Status: bus.NodeUnresponsive},
-			}}, say: "n2 is down. The cluster is still available.", is: "ok down", on: "n2", next: "sudo systemctl start unibus.target",
+			health: []nodes.Health{missesPeer}, known: &peerDown,
+			say: "n2 is down. The cluster is still available.", is: "ok down", on: "n2", next: "sudo systemctl start unibus.target",
 		},
 	} {
 		p := buildClusterView(c.health, c.known, time.Now(), c.local)

@@ -45,8 +45,8 @@ func TestTerminalScreens(t *testing.T) {
 		return func(a *cmdutil.App) error { return cmdutil.PrintChange(a, c) }
 	}
 	all := map[string]func(a *cmdutil.App) error{
-		"room add":           change(cmdtest.Change("bob is writer of room ops", 0)),
-		"room add, one down": change(cmdtest.Change("bob is writer of room ops", 1)),
+		"room add":           change(cmdtest.Change("bob is now writer in room ops", 0)),
+		"room add, one down": change(cmdtest.Change("bob is now writer in room ops", 1)),
 		"room create":        change(cmdtest.Change(cmdutil.DescribeNewRoom(bus.NewRoom{Room: "ops"}), 0)),
 		"pub":                func(a *cmdutil.App) error { return a.Printf("%s", messaging.Receipt("alerts", 42)) },
 		"history": func(a *cmdutil.App) error {

@@ -478,7 +478,7 @@ func TestBackupKeep(t *testing.T) {
 		"unibus-20261121T030000Z.backup", "unibus-20261122T030000Z.backup", "unibus-20261123T030000Z.backup", "unibus-20261125T100000Z.backup",
 		"unibus-before-upgrade.backup", "notes.txt", ".unibus-20261120T030000Z.backup123", ".unibus-20261125T095900Z.backup77",
 	} {
-		if err := os.WriteFile(filepath.Join(dir, name), nil, 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(magic+completeHead+"\nage"), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		at := now

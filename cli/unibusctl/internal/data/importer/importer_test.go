@@ -350,7 +350,7 @@ func TestDocuments(t *testing.T) {
 		whole + whole:      "the line is not one complete JSON object; jq -c writes one per line",
 		whole[:50]:         "the line is not one complete JSON object; jq -c writes one per line",
 		"[" + whole + "]":  "the line is not one complete JSON object; jq -c writes one per line",
-		"{\"a\":\"\xff\"}": "the line is not UTF-8",
+		"{\"a\":\"\xff\"}": "the line is not UTF-8: save the file as UTF-8",
 		strings.Repeat(" ", maxLineBytes+1) + whole: "the line has more than 16384 bytes",
 	} {
 		_, refused, err := readDocuments("f", strings.NewReader(in))
