@@ -13,7 +13,7 @@ import (
 const RelayInterval = 5 * time.Second
 
 // RelaySubject carries a JSON list of bus.NodeFault from a node's auth service to its membership service, which reports them. It
-// has the form unibus.ask.*.*, which the accounts.conf of every release allows.
+// has the form unibus.ask.*.*, which accounts.conf allows.
 func RelaySubject(node string) string { return "unibus.ask.conditions." + node }
 
 // Relay keeps the last list received on RelaySubject until it expires. The zero value is ready, and safe for concurrent use.

@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// Subject carries the reports. It has the form unibus.ask.*.*, which every release's accounts.conf allows for the
+// Subject carries the reports. It has the form unibus.ask.*.*, which accounts.conf allows for the
 // services in account CTRL.
 const Subject = "unibus.ask.conn-report.v1"
 

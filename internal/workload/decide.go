@@ -40,7 +40,7 @@ func IsTemporary(reason string) bool {
 }
 
 // KeyRequestPrefix, followed by an issuer's name, is the subject in account CTRL on which an auth service reports that
-// it has seen an unknown signing key. It has the form unibus.ask.*.*, which every release's accounts.conf allows.
+// it has seen an unknown signing key. It has the form unibus.ask.*.*, which accounts.conf allows.
 const KeyRequestPrefix = "unibus.ask.issuer-keys."
 
 // Verdict is the decision about a token.

@@ -9,7 +9,7 @@ import (
 	"unibus.internal/bus/sys"
 )
 
-// connzSubject is the name in account CTRL of $SYS.REQ.SERVER.PING.CONNZ. The configuration of every release allows
+// connzSubject is the name in account CTRL of $SYS.REQ.SERVER.PING.CONNZ. accounts.conf allows
 // this request, as well as kicks.
 const connzSubject = "sys.connz"
 

@@ -55,7 +55,7 @@ func TestOverload(t *testing.T) {
 	}
 }
 
-// The verdict outlasts the burst and the leader, and ends after 15 minutes. The reading has a condition that earlier releases know.
+// The verdict outlasts the burst and the leader, and ends after 15 minutes. The merge adds it to the readings.
 func TestOverloadIsRemembered(t *testing.T) {
 	tr := newTrio(t)
 	tr.replicate("n1")

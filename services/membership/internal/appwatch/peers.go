@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// reportPrefix is followed by the name of the sender. The subject has the form unibus.ask.*.*, which every release's accounts.conf
+// reportPrefix is followed by the name of the sender. The subject has the form unibus.ask.*.*, which accounts.conf
 // allows.
 const reportPrefix = "unibus.ask.figures."
 

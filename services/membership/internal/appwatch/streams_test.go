@@ -158,7 +158,7 @@ func TestMirrorConditions(t *testing.T) {
 			t.Errorf("%s: %+v", tt.name, list.Streams[0])
 		}
 		if sent := tr.watchers["n2"].pollers["shop"].lastPoll.Streams[0].Condition; sent != bus.AppOK {
-			t.Errorf("%s: a node of an earlier release would get the condition %s", tt.name, sent)
+			t.Errorf("%s: the report has the condition %s, which only the merge may add", tt.name, sent)
 		}
 	}
 }

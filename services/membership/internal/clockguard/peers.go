@@ -58,7 +58,7 @@ func (g Guard) queryPeers(ctx context.Context) (readings []peerClock) {
 	return readings
 }
 
-// queryPeer compares the local clock with a peer's, using the Date header of /healthz, which every release sends. It
+// queryPeer compares the local clock with a peer's, using the Date header of /healthz. It
 // returns an error if there is no usable response.
 func (g Guard) queryPeer(ctx context.Context, url string, roots *x509.CertPool) (*peerClock, error) {
 	var sentAt time.Time

@@ -18,7 +18,7 @@ import (
 )
 
 // A node requests its peers' events on requestPrefix, and receives them on responsePrefix. Its name follows either
-// prefix. The subjects have the form unibus.ask.*.*, which every release's accounts.conf allows.
+// prefix. The subjects have the form unibus.ask.*.*, which accounts.conf allows.
 const (
 	requestPrefix  = "unibus.ask.conn-events."
 	responsePrefix = "unibus.ask.conn-history."

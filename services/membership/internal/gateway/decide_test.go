@@ -48,6 +48,7 @@ func TestDecide(t *testing.T) {
 			want("the owner of an encrypted room", with(access.Grant{Role: bus.Owner, Durable: true, Encrypted: true}), "ops", errEncrypted)
 			for who, change := range map[string]func(*access.Access){
 				"a suspended owner": func(a *access.Access) { a.User.Status = bus.Suspended },
+				"a hook":            func(a *access.Access) { a.Gateway = false },
 				"a revoked owner":   func(a *access.Access) { a.User.Status = bus.Revoked },
 				"an expired owner":  func(a *access.Access) { a.User.ExpiresAt = new(time.Now().Add(-time.Second)) },
 			} {

@@ -22,7 +22,7 @@ import (
 )
 
 const (
-	// statusPrefix, followed by an issuer's name, is the subject for its fetch status. Every release's accounts.conf
+	// statusPrefix, followed by an issuer's name, is the subject for its fetch status. accounts.conf
 	// allows unibus.ask.*.*.
 	statusPrefix = "unibus.ask.issuer-status."
 	// statusInterval is how often the primary repeats each status, for a node that has restarted.

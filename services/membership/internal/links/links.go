@@ -1,6 +1,6 @@
 // Package links detects broken and congested network links between nodes.
 //
-// It uses only the health reports that nodes of every release already exchange, so it adds no traffic. Each report
+// It uses only the health reports that the nodes already exchange, so it adds no traffic. Each report
 // lists the peers that the node hears from. For each peer, it gives an offset: how far the peer's timestamps are from
 // the node's own clock. An offset is the network delay plus the difference between the two clocks. Adding the offsets
 // from both ends of a link cancels out the clock difference and gives the round-trip time.

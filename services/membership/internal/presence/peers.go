@@ -11,7 +11,7 @@ import (
 )
 
 // The membership services fetch each other's ledgers on these subjects, which end in the ID of the request. They have the
-// form unibus.ask.*.*, which every release's accounts.conf allows.
+// form unibus.ask.*.*, which accounts.conf allows.
 const (
 	requestPrefix  = "unibus.ask.presence."
 	responsePrefix = "unibus.ask.sightings."
