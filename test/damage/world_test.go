@@ -145,7 +145,11 @@ func (w *damageWorld) confirmMore() {
 		switch name {
 		case stream.Name(stream.Users):
 			p := w.AddUser(fmt.Sprint("mallory", len(w.revoked)))
-			w.RetryChange("revoke", func(ctx context.Context) (change.Result, error) { return w.Store.RevokeUser(ctx, p.Key()) })
+			if w.HasOldOrigin {
+				w.cli(0, "", "user", "revoke", p.Name, "--yes")
+			} else {
+				w.RetryChange("revoke", func(ctx context.Context) (change.Result, error) { return w.Store.RevokeUser(ctx, p.Key()) })
+			}
 			w.revoked = append(w.revoked, p)
 		case files.Stream:
 			for range 3 {

@@ -3,16 +3,15 @@ package grants
 import (
 	"encoding/json"
 	"net/http"
-	"net/http/httptest"
+	"os"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/change"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/external"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
 )
@@ -25,10 +24,9 @@ func TestDelegationAcrossAnUpgrade(t *testing.T) {
 	t.Parallel()
 	w := team.Start(t, cluster.Options{Bin: cluster.Released(t, cluster.Release7), Long: true})
 	w.WriteAdminSeed(w.Admin)
-	provider := httptest.NewServer(http.NotFoundHandler()) // the test submits its tokens itself
-	defer provider.Close()
+	provider := external.StartIssuer(t)
 
-	before := &escalationAttempt{World: w, t: t, issuer: provider.URL, prefix: "old"}
+	before := &escalationAttempt{World: w, t: t, provider: provider, prefix: "old"}
 	before.attempt(0)
 	if status := before.read(); status != http.StatusOK {
 		t.Fatalf("the old release does not revive the read token: %d", status)
@@ -57,7 +55,7 @@ func TestDelegationAcrossAnUpgrade(t *testing.T) {
 		before.run(0, w.Admin, strings.TrimPrefix(command, "unibusctl "))
 	}
 
-	after := &escalationAttempt{World: w, t: t, issuer: provider.URL, prefix: "new"}
+	after := &escalationAttempt{World: w, t: t, provider: provider, prefix: "new"}
 	after.attempt(1)
 	after.checkStillInvalid()
 	if left := grantCommands(t, w); len(left) > 0 {
@@ -101,10 +99,11 @@ func grantCommands(t *testing.T, w *team.World) (commands []string) {
 // escalationAttempt has users who try to grant more than they hold. All names begin with its prefix.
 type escalationAttempt struct {
 	*team.World
-	t              *testing.T
-	issuer, prefix string
-	bob, eve       *team.Person
-	token          string
+	t        *testing.T
+	provider *external.Issuer
+	prefix   string
+	bob, eve *team.Person
+	token    string
 }
 
 // run runs a command, in which @ stands for the prefix, and returns its output.
@@ -123,6 +122,34 @@ func (a *escalationAttempt) run(code int, as *team.Person, line string) string {
 
 func (a *escalationAttempt) register(name string, role bus.Role) *team.Person {
 	return a.RegisterViaAPI(a.t, a.prefix+"-"+name, role)
+}
+
+// signInAsLead lets the group leads own the grouped rooms, and signs a new person in as a member of that group.
+func (a *escalationAttempt) signInAsLead(name string) *team.Person {
+	t := a.t
+	t.Helper()
+	ca, err := os.ReadFile(a.provider.CAFile)
+	team.NoError(t, err)
+	rooms := []bus.InvitedRoom{{Room: "old-grouped", Role: bus.Owner}}
+	if a.prefix != "old" {
+		rooms = append(rooms, bus.InvitedRoom{Room: bus.RoomID(a.prefix + "-grouped"), Role: bus.Owner})
+	}
+	a.MustAdminRequest(t, "PUT", "/v1/sso", dict{"sso": bus.SSOSettings{
+		Issuer: a.provider.URL, CA: string(ca), Client: "unibus", Lasts: 86400, SignIn: 86400,
+		Groups: []bus.SSOGroup{{Group: "leads", Rooms: rooms}},
+	}})
+
+	p := team.NewPerson(t, a.prefix+"-"+name)
+	api := a.SDK(t, p)
+	offer, err := api.SSOOffer(t.Context())
+	team.NoError(t, err)
+	token := a.provider.Token("unibus", external.Claims{
+		"sub": p.Name, "preferred_username": p.Name, "groups": []string{"leads"},
+		"auth_time": time.Now().Unix(), "nonce": bus.SSONonce(p.Key(), offer.Challenge),
+	})
+	_, err = api.SignIn(t.Context(), bus.SignIn{IDToken: token, Challenge: offer.Challenge})
+	team.NoError(t, err)
+	return p
 }
 
 // attempt takes the steps. code is the exit code of those that break a rule.
@@ -155,13 +182,7 @@ func (a *escalationAttempt) attempt(code int) {
 
 	// An owner by a group makes herself permanent.
 	a.run(0, admin, "room create @grouped")
-	a.Must(change.SetSSO(t.Context(), a.Store,
-		bus.SSOSettings{Issuer: a.issuer, Client: "unibus", Lasts: 86400, SignIn: 86400, Groups: []bus.SSOGroup{
-			{Group: "leads", Rooms: []bus.InvitedRoom{{Room: "old-grouped", Role: bus.Owner}, {Room: bus.RoomID(a.prefix + "-grouped"), Role: bus.Owner}}},
-		}}))
-	gina := team.NewPerson(t, a.prefix+"-gina")
-	token := access.Token{Issuer: a.issuer, Client: "unibus", Subject: gina.Name, Name: gina.Name, At: time.Now(), SignedIn: time.Now(), Groups: []string{"leads"}}
-	a.Must(change.SignIn(t.Context(), a.Store, token, gina.Key(), "", false))
+	gina := a.signInAsLead("gina")
 	a.run(code, gina, "room add @grouped @gina --role owner")
 
 	// An admin for an hour adds a permanent member, and takes the place of a permanent admin.

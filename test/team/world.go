@@ -22,6 +22,7 @@ import (
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/change"
 	"unibus.internal/bus/lease"
+	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
@@ -39,6 +40,10 @@ type World struct {
 	TLSConfig *tls.Config
 	Admin     *Person      // nil until bootstrap
 	HTTP      *http.Client // shared by all API requests
+
+	// HasOldOrigin says that a release below stream.OldestRunnableLevel created the cluster. Store and View work only
+	// after Convert, so AddUser uses the API.
+	HasOldOrigin bool
 }
 
 // Start starts a cluster with all services, registers its first admin, and waits until every node accepts the admin's
@@ -50,16 +55,47 @@ func Start(t testing.TB, o cluster.Options) *World {
 	w := Open(t, cluster.Start(t, o))
 
 	w.Admin = NewPerson(t, "admin")
-	w.MustSetUp("bootstrap", func(ctx context.Context) error {
-		_, err := w.Store.Bootstrap(ctx, w.Admin.key, "admin")
-		return err
-	})
+	w.HasOldOrigin = o.Bin != "" && w.storedLevel() < stream.OldestRunnableLevel
+	w.bootstrap()
 
 	for _, i := range w.Nodes() {
 		cluster.WaitReady(t, 30*time.Second, fmt.Sprintf("n%d to admit admin", i),
 			func() error { return w.checkLogin(i, w.Admin) })
 	}
 	return w
+}
+
+// storedLevel returns the storage format level of the users stream.
+func (w *World) storedLevel() (level stream.Level) {
+	w.T.Helper()
+	cluster.WaitReady(w.T, cluster.Patience, "the stored level", func() error {
+		users, err := stream.JetStream(w.StoreConn).Stream(w.T.Context(), stream.Name(stream.Users))
+		if err != nil {
+			return err
+		}
+		level, err = stream.LevelOf(users.CachedInfo().Config)
+		return err
+	})
+	return level
+}
+
+// bootstrap registers w.Admin as the first admin.
+func (w *World) bootstrap() {
+	w.T.Helper()
+	if w.HasOldOrigin {
+		r := RetryCommand(func() cluster.Result {
+			return w.CLI("--direct", "bootstrap", "--handle", "admin", "--sign-pub", w.Admin.key.NKey())
+		})
+		if r.Code != 0 {
+			w.T.Fatalf("bootstrap: %+v", r)
+		}
+		return
+	}
+
+	w.MustSetUp("bootstrap", func(ctx context.Context) error {
+		_, err := w.Store.Bootstrap(ctx, w.Admin.key, "admin")
+		return err
+	})
 }
 
 // Open returns a World for a running cluster, which may have no admin yet. It connects with the operator's key, so that
@@ -133,6 +169,10 @@ func (w *World) RetryChange(what string, do func(context.Context) (change.Result
 // AddUser registers a new user with the member role.
 func (w *World) AddUser(name string) *Person {
 	w.T.Helper()
+	if w.HasOldOrigin {
+		return w.RegisterViaAPI(w.T, name, bus.Member)
+	}
+
 	p := NewPerson(w.T, name)
 	w.MustSetUp("add "+name, func(ctx context.Context) error {
 		_, err := w.Store.AddUser(ctx, p.key, bus.Handle(name), bus.Member)
