@@ -34,6 +34,7 @@ func TestAuditor(t *testing.T) {
 			t.Errorf("the auditor has changed %s:\nbefore %s\nafter  %s", what, before[what], after)
 		}
 	}
+	t.Run("without the feature", w.testClientWithoutFeature)
 	t.Run("many rooms", w.testManyRooms)
 	t.Run("the role ends", w.testRoleEnds)
 }
@@ -282,5 +283,14 @@ func (w *auditedWorld) testRoleEnds(t *testing.T) {
 		if r := w.API(i, w.auditor).DoWithRetry(t, "GET", "/v1/users", nil); r.Status != http.StatusForbidden {
 			t.Errorf("n%d: %.200s", i, r)
 		}
+	}
+}
+
+// A client that doesn't send bus.AuditorFeature sees an auditor as a member, so that it meets no role that it doesn't know.
+func (w *auditedWorld) testClientWithoutFeature(t *testing.T) {
+	var shown struct{ User bus.UserInfo }
+	w.AdminClient.Want(t, http.StatusOK, "GET", "/v1/users/audrey", nil).Decode(t, &shown)
+	if shown.User.Role != bus.Member || !shown.User.IsAuditor {
+		t.Errorf("a client without the feature sees %+v", shown.User)
 	}
 }

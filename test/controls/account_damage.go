@@ -28,11 +28,6 @@ var accountDamageControls = []Control{
 		[]Test{{Dir: storeCheck, Name: "TestAccountRemovalIsNoDamage"}},
 	},
 	{
-		"account-notice-level", "an older node gets a notice that it takes for one about a room",
-		[]Edit{{storeCheck + "/account_replicas.go", "stream.Level(level) >= stream.Level10", "stream.Level(level) >= stream.Level9"}},
-		[]Test{{Dir: storeCheck, Name: "TestAccountsHaveNoNoticesBeforeLevel10"}},
-	},
-	{
 		"account-last-copy", "the only replica of a stream is set aside",
 		[]Edit{{storeCheck + "/account_check.go", `if !shared.reportDamage || !r.isRepairable() || r.raftDir == "" {`, "if !shared.reportDamage {"}},
 		[]Test{{Dir: storeCheck, Name: "TestSingleReplicaIsOnlyReported"}},

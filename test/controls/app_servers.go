@@ -105,9 +105,4 @@ var appServerControls = []Control{
 		[]Edit{{"bus/app_account_reservations.go", "left := limit - r.Reserved - AppHeadroom", "left := limit - r.Reserved"}},
 		[]Test{{Dir: "bus", Name: "TestAppReservationJudgesHeadroom"}},
 	},
-	{
-		"app-finish", "the level rises while a server hides the connections of accounts from the auth service",
-		[]Edit{{ctlDir + "/internal/ops/rollout/accounts.go", "case accounts == nil:", "case accounts == nil && false:"}},
-		[]Test{{Dir: accountsDir, Name: "TestAccountsAfterAnUpgrade", WantMessage: "the level rises with the configuration of the release"}},
-	},
 }

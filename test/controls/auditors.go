@@ -18,19 +18,14 @@ var auditorControls = []Control{
 		[]Test{{Dir: "test/api", Name: "TestAuditor/routes", WantMessage: "reveals"}},
 	},
 	{
-		"auditor-older-client", "a released unibusctl exports a file that it cannot apply",
+		"auditor-older-client", "a client that doesn't know auditors exports a file that it cannot apply",
 		[]Edit{{"services/membership/api/auditors.go", "u.Role == bus.Auditor && !c.knowsAuditors", "false"}},
-		[]Test{{Dir: "test/api", Name: "TestAuditor/released_client", WantMessage: "the released unibusctl"}},
+		[]Test{{Dir: "test/api", Name: "TestAuditor/without_the_feature", WantMessage: "a client without the feature sees"}},
 	},
 	{
 		"auditor-delegation", "an admin with an expiry makes a permanent auditor",
 		[]Edit{{"bus/access/delegation.go", "!oldUser.Role.Includes(newUser.Role)", "newUser.Role == bus.Admin && oldUser.Role != bus.Admin"}},
 		[]Test{{Dir: "bus/change", Name: "TestAccessCases"}},
-	},
-	{
-		"auditor-level", "a service of level 8 denies an auditor all access",
-		[]Edit{{"bus/change/roles.go", "stream.Level9", "stream.Level8"}},
-		[]Test{{Dir: "bus/change", Name: "TestAuditorsNeedLevel9"}},
 	},
 	{
 		"routine-actor", "an admin hides a change among the entries of doctor, which the audit log's screens leave out",

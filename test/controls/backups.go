@@ -94,7 +94,7 @@ var backupControls = []Control{
 	},
 	{
 		"restore-identity", "a stream that sources a restored one copies everything again when leaders change",
-		[]Edit{{streamIODir + "/interim.go", "return w.finalConfig().Replicas > 1 && w.permissions.canUpdateStreams", "return false"}},
+		[]Edit{{streamIODir + "/interim.go", "return w.finalConfig().Replicas > 1", "return false"}},
 		[]Test{{Dir: "test/accounts", Name: "TestStreamIsMovedInAndRestored", WantMessage: "want the new order"}},
 	},
 	{
@@ -139,7 +139,7 @@ var backupControls = []Control{
 	},
 	{
 		"backup-keep", "incomplete backups displace the last complete one",
-		[]Edit{{"cli/unibusctl/internal/data/backup/prune.go", "hasKeptComplete := !strings.HasSuffix(newest, incompleteSuffix)", "hasKeptComplete := true"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/prune.go", "slices.ContainsFunc(keptScopes, scope.isWithin)", "true"}},
 		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestPruneKeepsTheNewestCompleteBackup"}},
 	},
 	{

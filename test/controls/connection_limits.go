@@ -43,11 +43,6 @@ var connectionLimitControls = []Control{
 		[]Test{{Dir: "test/accounts", Name: "TestGrantConnectionLimit", WantMessage: "admits a login beyond the limit"}},
 	},
 	{
-		"limit-level", "a service of level 9 ignores a grant's limit, and drops it when it rewrites the user",
-		[]Edit{{grantRules, `stream.Level10, "a grant's limit`, `stream.Level9, "a grant's limit`}},
-		[]Test{{Dir: "bus/change", Name: "TestConnectionLimitNeedsLevel10"}},
-	},
-	{
 		"limit-stays", "a command that does not name a grant's limit lifts it",
 		[]Edit{{grantTransitions, " MaxConnections: base.MaxConnections,", ""}},
 		[]Test{{Dir: "bus/change", Name: "TestConnectionLimitStaysUnlessNamed"}},

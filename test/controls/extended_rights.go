@@ -51,11 +51,6 @@ var extendedRightsControls = []Control{
 		[]Test{{Dir: "bus", Name: "TestIntersectLeaksNothingNew"}},
 	},
 	{
-		"extended-rights-level", "a service of level 9 takes a grant with only responses for another one",
-		[]Edit{{"bus/change/app_account_grant_rules.go", "request.Rights != nil && request.Rights.IsExtended()", "false"}},
-		[]Test{{Dir: "bus/change", Name: "TestExtendedRightsNeedLevel10"}},
-	},
-	{
 		"extended-rights-masked", "an older unibusctl exports a grant without its presets",
 		[]Edit{{"services/membership/api/extended_rights.go", `v.FieldByName("Mode").SetString(string(bus.AccountExtended))`, ""}},
 		[]Test{{Dir: "services/membership/api", Name: "TestMaskExtendedRights"}},

@@ -80,9 +80,4 @@ var grantControls = []Control{
 		[]Edit{{grantRules, "if transition.HoldsGroupsBack(", "if false && transition.HoldsGroupsBack("}},
 		[]Test{accessCases},
 	},
-	{
-		"grant-later-level", "a service of level 9 takes the limits of a group's member for a permanent grant",
-		[]Edit{{grantTransitions, "LaterGrantsLevel = stream.Level10", "LaterGrantsLevel = stream.Level9"}},
-		[]Test{{Dir: "bus/change", Name: "TestLaterGrantsNeedLevel10"}},
-	},
 }

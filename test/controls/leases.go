@@ -34,7 +34,7 @@ var leases = []Control{
 	},
 	{
 		"every-member", "a revoke calls itself proven while the user reads on a node without a replica",
-		[]Edit{{"bus/lease/nodes.go", "case errors.Is(err, sys.ErrNoMembers):", "case true || errors.Is(err, sys.ErrNoMembers):"}},
+		[]Edit{before("bus/lease/nodes.go", "nodes := slices.Concat(peers, members.Names)", "return peers, nil")},
 		[]Test{{Dir: "test/access", Name: "TestFourthNodeCountsInProofs", WantMessage: "calls itself proven while n4 is silent"}},
 	},
 	{

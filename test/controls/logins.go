@@ -63,11 +63,6 @@ var loginControls = []Control{
 		[]Test{{Dir: "bus/access", Name: "TestRoomsAndDefaultAccountFailClosed"}},
 	},
 	{
-		"account-level", "a service of level 8 drops a grant when it rewrites the user",
-		[]Edit{{"bus/change/app_account_grant_rules.go", "cmp.Or(requireLevel(state, stream.Level9", "cmp.Or(requireLevel(state, stream.Level8"}},
-		[]Test{{Dir: "bus/change", Name: "TestLoginsNeedLevel9"}},
-	},
-	{
 		"token-secret", "the public ID of a token is enough to log in",
 		[]Edit{{"services/authcallout/callout/login.go", " || !token.Matches(claimed.Token)", ""}},
 		[]Test{{Dir: "test/accounts", Name: "TestLogins/credential_chooses_the_account", WantMessage: "a wrong secret is admitted"}},

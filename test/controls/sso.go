@@ -17,9 +17,4 @@ var singleSignOn = []Control{
 		[]Edit{{"bus/client/sso_refresh.go", "if config.Userinfo && ", "if "}},
 		[]Test{{Dir: "bus/client", Name: "TestAccessTokenIsSentOnlyForUserinfo"}},
 	},
-	{
-		"sso-level", "a node of level 7 reads settings that it does not understand",
-		[]Edit{{"bus/change/sso.go", "checkSSOLevel(state, settings, current.SSOSettings); err != nil {", "checkSSOLevel(state, settings, current.SSOSettings); false {"}},
-		[]Test{{Dir: "bus/change", Name: "TestSetSSOWithSettingsOfLevel8"}},
-	},
 }
