@@ -133,7 +133,7 @@ func TestNewDiskLeavesMemoryStreamToOperator(t *testing.T) {
 	l.run(2, command, "needs --yes")
 	wantMessages(t, js, "CACHE", 1)
 
-	l.run(0, command+" --yes", "has copied its interest streams")
+	l.run(0, command+" --yes", "has copied its replicas that were in doubt")
 	l.run(0, "cluster check --deep")
 	for _, name := range names {
 		moveLeader(t, js, name, node)

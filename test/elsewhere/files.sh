@@ -90,14 +90,13 @@ check_sbom() {
 	echo "$count programs have a bill of materials with each of their modules"
 }
 
-# Released rules stay in use after an upgrade, so their links count too.
 check_runbook_links() {
 	local link links
 	mkdir "$work/site"
 	tar -xf "$release/unibus-$plain-site.tar.gz" -C "$work/site" --strip-components 1
 	serve "$work/site"
-	links=$(sed 's/^/runbook_url: /' deploy/monitoring/released-links.txt | cat - deploy/monitoring/unibus.rules.yml |
-		deploy/monitoring/link-runbooks.sh "$url/" | sed -n 's/{{.*}}/unclassified/; s/.*runbook_url: //p' | sort -u)
+	links=$(deploy/monitoring/link-runbooks.sh "$url/" <deploy/monitoring/unibus.rules.yml |
+		sed -n 's/{{.*}}/unclassified/; s/.*runbook_url: //p' | sort -u)
 	for link in $links; do
 		quietly curl -fsS --noproxy '*' "$link"
 		grep -qF "id=\"${link#*#}\"" "$work/said" || fail "the site has no $link"

@@ -221,7 +221,7 @@ func alertRules(t testing.TB) (rules []alertRule) {
 			r.summary = value
 		case "runbook_url":
 			// TestEveryConditionHasARunbook checks the other anchors that this template yields.
-			r.runbook = strings.Replace(value, "{{ or $labels.condition `unclassified` }}", "unclassified", 1)
+			r.runbook = strings.Replace(value, "{{ $labels.condition }}", "unclassified", 1)
 		}
 	}
 	return rules
@@ -232,7 +232,7 @@ func alertRules(t testing.TB) (rules []alertRule) {
 func isHeading(t *testing.T, link string) bool {
 	page, anchor, _ := strings.Cut(link, "#")
 	for line := range strings.Lines(cluster.ReadRepositoryFile(t, page)) {
-		if line == `<a id="`+anchor+"\"></a>\n" { // the released anchor of a renamed heading
+		if line == `<a id="`+anchor+"\"></a>\n" { // the former anchor of a renamed heading
 			return true
 		}
 		if h, ok := strings.CutPrefix(line, "#"); ok {

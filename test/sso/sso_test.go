@@ -38,7 +38,7 @@ func checkSSO(t *testing.T, w *team.World) {
 	w.WriteAdminSeed(w.Admin)
 	c := external.NewOIDCProvider(t)
 	ann := w.NewNewcomer(t)
-	ann.Join(t, 1, "nobody signs in with a company account here")
+	ann.Join(t, 1, "single sign-on is not configured")
 	w.ApplyProvider(t, c.Issuer, "  params: prompt=consent\n  sign_in: 1h\n  lasts: 10s\n")
 
 	c.SetNextUser(t, "1", "Ann.Berg", "oncall")
@@ -120,7 +120,7 @@ func checkSSO(t *testing.T, w *team.World) {
 	t.Run("by an address", func(t *testing.T) { checkPastedRedirect(t, w, c) })
 	t.Run("nobody any more", func(t *testing.T) {
 		w.ApplySSO(t, "  issuer: none\n")
-		w.NewNewcomer(t).Join(t, 1, "nobody signs in with a company account here")
+		w.NewNewcomer(t).Join(t, 1, "single sign-on is not configured")
 	})
 	t.Run("the provider moves", func(t *testing.T) { checkProviderChange(t, w, c) })
 }
