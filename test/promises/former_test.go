@@ -31,7 +31,17 @@ func TestFormerSDK(t *testing.T) {
 
 // scriptAmendments change the lines of the baseline's scripts that check a deliberate break, or something that isn't promised, such
 // as help, a sentence or a hidden command.
-var scriptAmendments = []controls.Edit{}
+var scriptAmendments = []controls.Edit{
+	// These lines use hidden commands and flags that are gone.
+	{File: scriptDir + "api.txtar", Old: "unibusctl user invite --expires 10s", New: "unibusctl invite create --expires 10s"},
+	{File: scriptDir + "manual.txtar", Old: `stdout '^\.B "\\-\\-kv\\-replicas 3"'`},
+	{File: scriptDir + "identity.txtar", Old: `exec unibusctl identity convert d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a
+stdout '^nkey +U[A-Z2-7]{55}$'
+exits 0 unibusctl identity convert D75A980182B10AB7D54BFED3C964073A0EE172F3DAA62325AF021A68F707511A
+exits 1 unibusctl identity convert UABC`},
+	{File: scriptDir + "identity.txtar", Old: "unibusctl identity convert 0100", New: "unibusctl user add --handle john --sign-pub 0100"},
+	{File: scriptDir + "identity.txtar", Old: "unibusctl identity convert eeff", New: "unibusctl user add --handle john --sign-pub eeff"},
+}
 
 const scriptDir = "cli/unibusctl/testdata/script/"
 
