@@ -29,7 +29,7 @@ var accountDamageControls = []Control{
 	},
 	{
 		"account-last-copy", "the only replica of a stream is set aside",
-		[]Edit{{storeCheck + "/account_check.go", `if !shared.reportDamage || !r.isRepairable() || r.raftDir == "" {`, "if !shared.reportDamage {"}},
+		[]Edit{{storeCheck + "/account_check.go", `if !r.isRepairable() || r.raftDir == "" {`, "if false {"}},
 		[]Test{{Dir: storeCheck, Name: "TestSingleReplicaIsOnlyReported"}},
 	},
 	{
