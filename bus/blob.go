@@ -182,9 +182,6 @@ type BlobLimits struct {
 	Count int
 }
 
-// DefaultBlobLimits returns the per-room file limits that apply unless the service is configured otherwise.
-func DefaultBlobLimits() BlobLimits { return BlobLimits{Bytes: 2 << 30, Count: 1000} }
-
 // MaxBlobCount is the upper bound for BlobLimits.Count. It exists because a single record lists all files of a room.
 const MaxBlobCount = 1000
 

@@ -482,6 +482,3 @@ func unmarshal(r stream.Record, into any) error {
 	}
 	return json.Unmarshal(r.Value, into)
 }
-
-// Broken is [UnreadableRecord].
-type Broken = UnreadableRecord

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/change"
 	"unibus.internal/bus/stream"
 )
 
@@ -175,25 +174,6 @@ func (s *Store) HasDirectorySince(ctx context.Context, roomID bus.RoomID, at tim
 		return false, s.wrapStoreError(err, "the blob store cannot be read now")
 	}
 	return blobStream.CachedInfo().Created.Before(at), nil
-}
-
-// BeginRestored starts the upload of a file from a backup. It is like Begin, but keeps the file's original creation time.
-// End the upload with FinishRestored or Abort. For more than one file, [Store.Restore] is faster.
-func (s *Store) BeginRestored(ctx context.Context, id bus.RoomID, info bus.BlobInfo) (*Upload, error) {
-	u, err := s.begin(ctx, id, info)
-	if err == nil {
-		u.keepCreatedAt = true
-	}
-	return u, err
-}
-
-// FinishRestored commits the upload of a restored file, then reads the file back to verify its digest. It fails if the
-// room already has a file with that name.
-func (u *Upload) FinishRestored(ctx context.Context) error {
-	if _, err := u.Commit(ctx, change.Caller{}, true /* fail if the name exists */); err != nil {
-		return err
-	}
-	return u.store.verifyRestored(ctx, u.room, []bus.StoredBlob{u.info})
 }
 
 // abortError wraps an error from the callback or from a corrupt file, which aborts Save.

@@ -283,29 +283,6 @@ func (m *Monitor) Routez(ctx context.Context) (r Routez, err error) {
 	return r, m.get(ctx, "/routez", &r)
 }
 
-// ReceivedMessages reads from /accstatz how many messages the server has received from the
-// clients of an account, services included.
-func (m *Monitor) ReceivedMessages(ctx context.Context, account string) (int64, error) {
-	var response struct {
-		Accounts []struct {
-			Name     string `json:"acc"`
-			Received struct {
-				Messages int64 `json:"msgs"`
-			} `json:"received"`
-		} `json:"account_statz"`
-	}
-
-	if err := m.get(ctx, "/accstatz?unused=true", &response); err != nil {
-		return 0, err
-	}
-	for _, a := range response.Accounts {
-		if a.Name == account {
-			return a.Received.Messages, nil
-		}
-	}
-	return 0, fmt.Errorf("/accstatz does not list account %s", account)
-}
-
 // Read decodes the JSON response for a path of the monitoring port, such as /connz?limit=1.
 func (m *Monitor) Read(ctx context.Context, path string, into any) error {
 	return m.get(ctx, path, into)
