@@ -24,15 +24,6 @@ type EnvFile struct {
 	Ignored     []int // numbers of the lines that are neither assignments nor comments
 }
 
-// Values returns the last value of each name.
-func (f EnvFile) Values() map[string]string {
-	values := map[string]string{}
-	for _, a := range f.Assignments {
-		values[a.Name] = a.Value
-	}
-	return values
-}
-
 // ParseEnvFile parses NAME=VALUE lines using the quoting rules of systemd's EnvironmentFile, without expanding variables.
 // Unlike systemd, it accepts a byte order mark, UTF-16 and an "export" prefix. Errors never quote the file, because it contains
 // secrets.

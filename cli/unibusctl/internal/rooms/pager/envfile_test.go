@@ -74,3 +74,12 @@ func FuzzParseEnvFile(f *testing.F) {
 		}
 	})
 }
+
+// Values returns the last value of each name.
+func (f EnvFile) Values() map[string]string {
+	values := map[string]string{}
+	for _, a := range f.Assignments {
+		values[a.Name] = a.Value
+	}
+	return values
+}
