@@ -266,11 +266,12 @@ func TestInvalidatedInviteIsReplaced(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for by, steps := range map[string]int{"direct": 0, keys["ann"]: 0, keys["bob"]: 2, keys["gone"]: 2, keys["new"]: 2} {
-		s.Invites = s.Invites[:1]
-		s.Invites[0].CreatedBy = by
+	s.Invites = s.Invites[:1]
+	s.Invites[0].CreatedBy = keys["ann"]
+	for dead, steps := range map[string]int{"": 0, "ann, who made it, is no admin": 2} {
+		s.Invites[0].Dead = dead
 		if p, err := MakePlan(f, s, Options{}); err != nil || len(p.Steps) != steps {
-			t.Errorf("made by %s: %+v %v, want %d steps", by, p.Steps, err, steps)
+			t.Errorf("dead %q: %+v %v, want %d steps", dead, p.Steps, err, steps)
 		}
 	}
 }

@@ -11,9 +11,6 @@ import (
 	"github.com/urfave/cli/v2"
 )
 
-// Superseded is the Category of a hidden command that remains only for existing scripts.
-const Superseded = "superseded"
-
 // ManualCommand returns the hidden command that prints the unibusctl(1) man page for the packages. The man page and the
 // help use the same command tree, so they always agree.
 func (c *Console) ManualCommand(root func() *cli.Command) *cli.Command {

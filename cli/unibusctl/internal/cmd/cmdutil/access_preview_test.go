@@ -51,7 +51,7 @@ func TestPreviewWarnsOfTypingMistakes(t *testing.T) {
 
 // A change goes ahead without a preview only if the node is too old for one, or will reject the change anyway.
 func TestFailedPreview(t *testing.T) {
-	noRoute := bus.E(bus.NotFound, "there is no such route")
+	noRoute := bus.E(bus.NotFound, "there is no such route").WithReason(bus.ReasonNoRoute)
 	for name, tt := range map[string]struct {
 		err                  error
 		continues, isWarning bool

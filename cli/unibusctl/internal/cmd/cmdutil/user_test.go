@@ -20,7 +20,7 @@ func TestLeftoverGrantsAreListed(t *testing.T) {
 	printAccessLossImpact(a, bus.Change{})
 	printAccessLossImpact(a, left)
 	for _, want := range []string{
-		"9f86d081884c7d65 for member zoe is dead", "unibusctl room add ops bob --role reader", "unibusctl room add lab USER --role owner",
+		"9f86d081884c7d65 for member zoe is invalidated", "unibusctl room add ops bob --role reader", "unibusctl room add lab USER --role owner",
 	} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("%q is missing in:\n%s", want, out)

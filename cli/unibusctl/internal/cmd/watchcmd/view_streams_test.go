@@ -14,11 +14,15 @@ import (
 // streamScreens returns the screens about the streams and consumers of accounts. One name tries to clear the terminal.
 func streamScreens() map[string]func(a *cmdutil.App) error {
 	orders := bus.AppStreamInfo{
-		Account: "shop", Name: "ORDERS", Condition: bus.AppFull, Retention: "limits", Discard: "new", MaxBytes: 10 << 20, Reserved: 30 << 20,
+		Account: "shop", Name: "ORDERS", Condition: bus.AppFull, Faults: []bus.AppCondition{bus.AppFull},
+		Retention: "limits", Discard: "new", MaxBytes: 10 << 20, Reserved: 30 << 20,
 		Messages: 6046, Bytes: 10 << 20, PercentFull: 99, Subjects: 3, LastAt: *cmdtest.Time(-time.Minute),
 		Replicas: 3, CurrentReplicas: 3, Nodes: []string{"n1", "n2", "n3"}, Leader: "n2", Consumers: 2, StalledConsumers: 1,
 	}
-	odd := bus.AppStreamInfo{Account: "shop", Name: "A\x1b[2J;rm", Condition: bus.AppUnavailable, Replicas: 1, Nodes: []string{"n3"}}
+	odd := bus.AppStreamInfo{
+		Account: "shop", Name: "A\x1b[2J;rm", Condition: bus.AppUnavailable, Faults: []bus.AppCondition{bus.AppUnavailable},
+		Replicas: 1, Nodes: []string{"n3"},
+	}
 	consumers := bus.AppConsumerList{Total: 2, Consumers: []bus.AppConsumerInfo{
 		{Account: "shop", Stream: "ORDERS", Name: "billing", Condition: bus.AppStalled, Pending: 6046},
 		{Account: "shop", Stream: "ORDERS", Name: "mail", Condition: bus.AppIdle, Deliveries: 6046, LastDeliveryAt: *cmdtest.Time(-time.Minute)},

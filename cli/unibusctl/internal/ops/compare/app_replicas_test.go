@@ -92,7 +92,7 @@ func TestWithAppReplicas(t *testing.T) {
 			2,
 			"CRITICAL: the replica of shop/$X on n3 is damaged; fix: unibusctl cluster refill n3 --stream 'shop/$X'",
 		},
-		{ok, []AppComparison{differing(3, onN3, replica.Difference{Node: "n1"})}, 2, "CRITICAL: replace no replica of shop/$X"},
+		{ok, []AppComparison{differing(3, onN3, replica.Difference{Node: "n1"})}, 2, "CRITICAL: do not replace any replica of shop/$X"},
 		{ok, []AppComparison{differing(3, replica.Difference{Holder: "n1"})}, 2, "CRITICAL: only n1 has some messages of shop/$X; a backup may leave"},
 		{ok, []AppComparison{differing(2, replica.Difference{Holder: "n1"})}, 2, "CRITICAL: the two replicas of shop/$X differ"},
 	} {

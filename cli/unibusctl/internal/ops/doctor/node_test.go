@@ -5,6 +5,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/internal/condition"
 	"unibus.internal/internal/healthz"
 )
 
@@ -16,7 +17,7 @@ func TestWrongClockIsKnownByItsCode(t *testing.T) {
 	}{
 		{nodes.Health{Node: "n1", Error: "room timeclock has lost messages", Overview: overview}, false},
 		{nodes.Health{Node: "n2", Error: "in other words", Overview: overview}, true},
-		{nodes.Health{Node: "n3", Error: "its clock is 5s ahead of n1 and n2"}, true},
+		{nodes.Health{Node: "n3", Code: condition.ClockWrong, Error: "its clock is 5s ahead of n1 and n2"}, true},
 	} {
 		if hasWrongClock(c.health) != c.want {
 			t.Errorf("%s: want %t", c.health.Error, c.want)

@@ -540,7 +540,7 @@ func must[T any](v T, err error) func(t *testing.T) T {
 
 // The services read a seed with a byte order mark, so it is no finding.
 func TestSeedFromWindows(t *testing.T) {
-	f := newFixture(t)
+	f := newFixture(t).render(t)
 	path := filepath.Join(f.dir, "creds", nodeconf.Key{Name: nodeconf.GatewayKey}.File())
 	writeFile(t, path, "\uFEFF"+strings.TrimSpace(string(must(os.ReadFile(path))(t)))+"\r\n", 0o600)
 	if l := f.check(true); len(l.findings) > 0 {

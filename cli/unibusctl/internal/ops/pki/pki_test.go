@@ -320,7 +320,7 @@ func TestVerify(t *testing.T) {
 				deep := selfSigned(f, ClusterCA, f.ca(ClusterCA), func(c *x509.Certificate) { c.MaxPathLen, c.MaxPathLenZero = 1, false })
 				f.writePair(deep, f.dir.CACert(ClusterCA), f.dir.CAKey(ClusterCA))
 			},
-			2, "PKI/cluster-ca.crt: may make further authorities",
+			2, "PKI/cluster-ca.crt: may sign further CAs",
 		},
 		{
 			"a client CA for every purpose",
