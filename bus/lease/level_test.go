@@ -11,6 +11,7 @@ import (
 // over from an aborted upgrade.
 func TestLevelNeedsMetadataAndBarrier(t *testing.T) {
 	v, c := newTestView(t)
+	v.levels = levelState{inMetadata: 6, confirmedLevel: 6} // a raise needs two known levels, and only the newest is runnable
 	see := func(level stream.Level, loading bool) stream.Level {
 		r := barrierRecord{V: level, Claims: []leaseClaim{{Instance: "membership-n2", Boot: "other_7", Lease: MaxLease, Token: "t"}}}
 		if _, err := v.recordHolders(stream.Record{
@@ -63,7 +64,7 @@ func TestUpgradeListsOldAndMissingServices(t *testing.T) {
 		lastBarrierAt: c.t.Add(-time.Minute),
 	}
 	got := v.Upgrade([]string{"n1", "n2", "n3"})
-	if len(got.Older) != 1 || got.Older[0] != "membership-n2" || len(got.Away) != 1 || got.Away[0] != "n3" || got.Level != 6 {
+	if len(got.Older) != 1 || got.Older[0] != "membership-n2" || len(got.Away) != 1 || got.Away[0] != "n3" || got.Level != 12 {
 		t.Errorf("%+v", got)
 	}
 	if known := (Holder{Boot: newBootID()}).MaxLevel(); known != stream.NewestLevel {
