@@ -24,7 +24,7 @@ try_every_method() {
 	for n in 1 2 3; do
 		node "$n" "! apt-get install ./${package##*/}"
 		said '1. Copy the data' 'nothing was installed'
-		node "$n" 'test -z "$(dpkg --audit)"'
+		node "$n" '! dpkg --audit | grep .'
 	done
 	refused 'unibusctl cluster apply --programs --yes'
 	refused 'unibusctl cluster rollout upgrade --yes'
