@@ -211,7 +211,6 @@ func bootstrap(ctx context.Context, log *slog.Logger, svc components) {
 		})
 		if err == nil {
 			log.Info("buckets verified")
-			svc.node.ResumeRepairs()
 			svc.health.SetStartupStep("")
 			return
 		}
@@ -221,28 +220,8 @@ func bootstrap(ctx context.Context, log *slog.Logger, svc components) {
 		}
 		log.Error("buckets are not ready; trying again", "err", err)
 		svc.health.SetStartupStep(health.ErrorWithHint(err))
-		if bus.CodeOf(err) == bus.Conflict { // only an operator can correct a stream with a wrong definition, so retry slowly
-			if hasUnrunnableLevel(ctx, svc.ctrlConn) {
-				svc.node.PauseRepairs()
-			}
+		if bus.CodeOf(err) == bus.Conflict { // only an operator can convert old data or correct a stream, so retry slowly
 			_ = stream.Pause(ctx, 5*time.Second)
 		}
 	}
-}
-
-// hasUnrunnableLevel reports whether the cluster's data has a storage format level at which this release doesn't run.
-// It returns false if the level can't be read, because a repair may be needed to read it.
-func hasUnrunnableLevel(ctx context.Context, nc *nats.Conn) bool {
-	js, err := jetstream.New(nc)
-	if err != nil {
-		return false
-	}
-
-	ctx, cancel := context.WithTimeout(ctx, taskTimeout)
-	defer cancel()
-	level, err := stream.ClusterLevel(ctx, js)
-	if err != nil {
-		return bus.CodeOf(err) == bus.Conflict // a level that this release doesn't know
-	}
-	return level < stream.OldestRunnableLevel
 }

@@ -142,19 +142,3 @@ func TestNodesRestartToRecoverInTurn(t *testing.T) {
 		}
 	}
 }
-
-// A recovery needs no permit from the peers, so only the pause keeps it from restarting the server during a conversion.
-func TestPausedRepairsRequestNoRestart(t *testing.T) {
-	n := &Node{cfg: Config{Node: "n1", ServerCommand: []string{"server"}, Now: time.Now}}
-	n.recovery.restartNeeds = []restartNeed{{stream: "ROOM_ops"}}
-
-	n.PauseRepairs()
-	if faults := n.restartFaults(&healthInput{now: time.Now()}); len(faults) > 0 {
-		t.Errorf("while paused: %+v", faults)
-	}
-
-	n.ResumeRepairs()
-	if faults := n.restartFaults(&healthInput{now: time.Now()}); len(faults) != 1 || faults[0].Code != condition.RestartToRecover {
-		t.Errorf("after the pause: %+v", faults)
-	}
-}

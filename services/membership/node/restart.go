@@ -67,9 +67,6 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 	if len(n.cfg.ServerCommand) == 0 { // this node can't restart its server
 		return nil
 	}
-	if n.areRepairsPaused.Load() {
-		return nil
-	}
 
 	// The urgent kind. Report the fault for announceTime, so that the peers see the restart coming. Then wait for this
 	// node's turn, because the nodes restart one at a time.
