@@ -1,7 +1,6 @@
 package deploy
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"path"
@@ -15,7 +14,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // readOperatorFiles sets d.wantedItems to the configuration in the operator's directory, as named items that can be
@@ -78,22 +76,6 @@ func withCAs(items applied.Items, dir pki.Dir) (applied.Items, error) {
 		updated[applied.CA.Item(ca.Name())] = applied.Digest(bundle)
 	}
 	return updated, nil
-}
-
-// CheckSeen returns an error if deploying the operator's files would undo a change that their directory hasn't seen. It
-// is the check that Stage makes, and ignores nodes that don't respond.
-func CheckSeen(ctx context.Context, c *term.Console, o Options, sources Sources) error {
-	d, err := newDeployment(c, o)
-	if err != nil {
-		return err
-	}
-	if err := d.readNodes(ctx); err != nil {
-		return err
-	}
-	if err := d.readOperatorFiles(sources, nil /* programs */); err != nil {
-		return err
-	}
-	return d.checkNoUnseenChanges(sources)
 }
 
 // checkNoUnseenChanges returns an error if the run would undo a change that the operator's directory hasn't seen. That
