@@ -127,14 +127,15 @@ func (l *Live) PatchUser(ctx context.Context, user string, patch bus.UserPatch) 
 	if patch.Handle != nil {
 		words = append(words, "handle", string(*patch.Handle))
 	}
+	// access.Violations searches the stored entries for "role admin" and "expiry".
 	if patch.Role != nil {
-		words = append(words, "role", string(*patch.Role)) // access.Violations searches stored entries for this word
+		words = append(words, "role", string(*patch.Role))
 	}
 	switch {
 	case patch.Expires && patch.ExpiresAt == nil:
-		words = append(words, "expiry never") // access.Violations searches stored entries for this word
+		words = append(words, "expiry never")
 	case patch.Expires:
-		words = append(words, "expiry", patch.ExpiresAt.UTC().Format(time.RFC3339)) // access.Violations searches stored entries for this word
+		words = append(words, "expiry", patch.ExpiresAt.UTC().Format(time.RFC3339))
 	}
 	if patch.Machine != nil {
 		words = append(words, "machine", strconv.FormatBool(*patch.Machine))

@@ -111,7 +111,8 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, userKey bus.User
 func describeGrant(name string, m bus.Membership, isUnchanged bool) string {
 	switch {
 	case m.Status == bus.Invited:
-		return fmt.Sprintf("invited %s to room %s as %s%s%s; they have to accept", name, m.Room, m.Role, formatTerm(m), formatTopics(m))
+		return fmt.Sprintf("invited %s to room %s as %s%s%s; they have to accept",
+			name, m.Room, m.Role, formatTerm(m), formatTopics(m))
 	case isUnchanged:
 		return fmt.Sprintf("already_%s %s in room %s%s", m.Role, name, m.Room, formatTopics(m))
 	}

@@ -76,11 +76,13 @@ func (d *decryptor) checkOrder(sender bus.UserKey, m seal.Message, err error) ([
 		d.deleted -= deleted
 		if deleted > 0 { // still an alert, because nobody can prove that the deletion was authorized
 			userKeys.raiseAlert(d.roomKeys.roomID, sender,
-				bus.E(bus.NotFound, "%d messages of %s were deleted, according to the servers", deleted, sender))
+				bus.E(bus.NotFound, pluralForm(deleted, "%d message of %s was deleted, according to the servers",
+					"%d messages of %s were deleted, according to the servers"), deleted, sender))
 		}
 		if order.Missing > deleted {
 			userKeys.raiseAlert(d.roomKeys.roomID, sender,
-				bus.E(bus.Unavailable, "%d messages of %s have not arrived", order.Missing-deleted, sender))
+				bus.E(bus.Unavailable, pluralForm(order.Missing-deleted, "%d message of %s has not arrived",
+					"%d messages of %s have not arrived"), order.Missing-deleted, sender))
 		}
 	case order.Late:
 		userKeys.raiseAlert(d.roomKeys.roomID, sender, bus.E(bus.Conflict, "message %d from %s arrived out of order", m.Counter, sender))
@@ -155,4 +157,12 @@ func (d *decryptor) checkFreshness(sender bus.UserKey, m seal.Message) error {
 			WithHint("check the clocks on the sender's host and on this one")
 	}
 	return nil
+}
+
+// pluralForm returns singular if n is 1, and otherwise plural.
+func pluralForm[N int | uint64](n N, singular, plural string) string {
+	if n == 1 {
+		return singular
+	}
+	return plural
 }

@@ -885,12 +885,12 @@ func TestKeysReportDeletedMessages(t *testing.T) {
 		told         []string
 	}{
 		{0, 0, nil},
-		{1, 1, []string{"1 messages of " + alice.Key().NKey() + " were deleted, according to the servers"}},
+		{1, 1, []string{"1 message of " + alice.Key().NKey() + " was deleted, according to the servers"}},
 		{3, 1, []string{
-			"1 messages of " + alice.Key().NKey() + " were deleted, according to the servers",
+			"1 message of " + alice.Key().NKey() + " was deleted, according to the servers",
 			"2 messages of " + alice.Key().NKey() + " have not arrived",
 		}},
-		{1, 0, []string{"1 messages of " + alice.Key().NKey() + " have not arrived"}},
+		{1, 0, []string{"1 message of " + alice.Key().NKey() + " has not arrived"}},
 	} {
 		for range c.left {
 			_, err := alice.seal(t, "x")

@@ -289,7 +289,9 @@ func (s *Subscription) reportCounts() {
 }
 
 func errUndecryptable(room bus.RoomID, n uint64) error {
-	return bus.E(bus.Invalid, "%d messages of room %s cannot be decrypted, and are left out", n, room).
+	format := pluralForm(n, "%d message of room %s cannot be decrypted, and is left out",
+		"%d messages of room %s cannot be decrypted, and are left out")
+	return bus.E(bus.Invalid, format, n, room).
 		WithHint("unibusctl room check %s", room)
 }
 

@@ -228,7 +228,8 @@ func sortRank(a alertmanagerAlert) int {
 func (a alertmanagerAlert) formatLine() string {
 	line := strings.ToUpper(a.Status) + " " + a.describe() + ", since " + a.StartsAt.UTC().Format(time.DateTime) + " UTC"
 	if a.Status == statusResolved { // Prometheus also sends this when it stops, so the problem may still exist
-		line += ", no longer reported since " + a.EndsAt.UTC().Format(time.DateTime) + " UTC" // alerts.go parses this in stored messages
+		// alerts.go parses this wording in stored messages.
+		line += ", no longer reported since " + a.EndsAt.UTC().Format(time.DateTime) + " UTC"
 	}
 	return line
 }
