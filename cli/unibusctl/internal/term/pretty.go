@@ -8,7 +8,8 @@ import (
 	"strings"
 )
 
-// NewTerminalScreen returns a Screen that prints to w what a terminal of this width would show.
+// NewTerminalScreen returns a Screen that prints to w what a terminal of this width would show. With a width
+// of 0, the Screen asks w whether it is a terminal, and how wide.
 func NewTerminalScreen(w io.Writer, width int) Screen { return Screen{w: w, width: width} }
 
 // IsPretty reports whether stdout is a terminal and --json is off. Only then may a command deviate from its stable

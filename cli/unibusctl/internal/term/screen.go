@@ -25,7 +25,7 @@ type Screen struct {
 }
 
 // NewScreen returns a Screen that prints to w.
-func NewScreen(w io.Writer) Screen { return Screen{w: w} }
+func NewScreen(w io.Writer) Screen { return NewTerminalScreen(w, 0 /* ask w */) }
 
 // print sanitizes text and writes it. With --watch, the first print of each refresh also clears the terminal.
 func (s Screen) print(text string) error {
