@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
