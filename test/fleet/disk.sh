@@ -12,7 +12,7 @@ data_disks='' older_release=yes
 
 scenario() {
 	local was
-	was=$(older 94523d4f)
+	was=$(older 8d5e6b48)
 	as_root 2 'mkdir /srv/disk /var/lib/unibus'
 	mount_disk
 	as_root 3 'mkdir /srv/disk /var/lib/unibus; echo "/srv/disk /var/lib/unibus none bind" >>/etc/fstab; systemctl daemon-reload; mount -a'

@@ -296,6 +296,7 @@ func describeJoin(r join.Result) string {
 	if registered, oldKey, ok := strings.Cut(what, ", in place of the key "); ok && r.User.Invite != "" {
 		return fmt.Sprintf("%s, who is now connected to %s; the host's old key %s is revoked", registered, r.Server, oldKey)
 	}
+	what, _, _ = strings.Cut(what, ", with the key ") // the table below has the key
 	return fmt.Sprintf("%s, who is now connected to %s", what, r.Server)
 }
 

@@ -1,6 +1,7 @@
 package opscmd
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -63,20 +64,21 @@ func printReadinessPassed(a *cmdutil.App, gate rollout.OpenGate, elapsed time.Du
 	// An outage such as a lost room doesn't fail the check, because stopping a node makes it no worse.
 	outageIndex := slices.IndexFunc(gate.Conditions, func(p nodes.Problem) bool { return condition.Lookup(p.Code).Is(condition.Outage) })
 
-	// The first three messages are for a terminal, and the others for scripts.
+	var verdict string
 	switch {
-	case a.IsPretty() && allReplicasCurrent && len(gate.Conditions) > 0:
-		return a.PrintWrapped("All %d nodes are serving, and every replica is current: one node can be taken down.", gate.Nodes)
-	case a.IsPretty() && allReplicasCurrent:
-		return a.PrintWrapped("All %d nodes are healthy, and every replica is current: one node can be taken down.", gate.Nodes)
-	case a.IsPretty():
-		return a.PrintWrapped("All %d nodes serve, but not every replica is known to be current. Read the warning before you take a node down.",
-			gate.Nodes)
 	case outageIndex >= 0:
 		problems := append([]string{condition.Lookup(gate.Conditions[outageIndex].Code).Summary}, gate.Warnings...)
-		return a.PrintResult(result, "open: all of %d nodes serve, but %s", gate.Nodes, strings.Join(problems, "; "))
-	case allReplicasCurrent:
-		return a.PrintResult(result, "open: all of %d nodes serve, every stream is current and takes writes, doctor finds nothing broken", gate.Nodes)
+		verdict = fmt.Sprintf("All %d nodes are serving, but %s.", gate.Nodes, strings.Join(problems, "; "))
+	case !allReplicasCurrent:
+		verdict = fmt.Sprintf("All %d nodes are serving, but not every replica is known to be current: %s.", gate.Nodes, strings.Join(gate.Warnings, "; "))
+	case len(gate.Conditions) > 0:
+		verdict = fmt.Sprintf("All %d nodes are serving, and every replica is current: one node can be taken down.", gate.Nodes)
+	default:
+		verdict = fmt.Sprintf("All %d nodes are healthy, and every replica is current: one node can be taken down.", gate.Nodes)
 	}
-	return a.PrintResult(result, "open: all of %d nodes serve, doctor finds nothing broken, but %s", gate.Nodes, strings.Join(gate.Warnings, "; "))
+
+	if a.IsPretty() {
+		return a.PrintWrapped("%s", verdict)
+	}
+	return a.PrintResult(result, "open: %s", verdict)
 }

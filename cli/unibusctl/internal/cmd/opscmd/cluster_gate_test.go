@@ -22,7 +22,7 @@ func TestOpenGateSaysOnlyWhatItHasSeen(t *testing.T) {
 			}
 		}
 		shown := strings.Join(strings.Fields(screen.String()+out.String()), " ")
-		for _, claim := range []string{"every replica is current", "can be taken down", "every stream is current"} {
+		for _, claim := range []string{"every replica is current", "can be taken down"} {
 			if strings.Contains(shown, claim) != (warnings == nil) {
 				t.Errorf("with the warnings %q: %s", warnings, shown)
 			}
@@ -36,7 +36,7 @@ func TestOpenGateReportsAnOutage(t *testing.T) {
 	gate := rollout.OpenGate{Nodes: 3, Conditions: []nodes.Problem{{Code: condition.DiskLow}, {Code: condition.RoomLost}}}
 
 	err := printReadinessPassed(a, gate, 0)
-	const want = "open: all of 3 nodes serve, but a durable room has lost its stream and rejects messages\n"
+	const want = "open: All 3 nodes are serving, but a durable room has lost its stream and rejects messages.\n"
 	if err != nil || stdout.String() != want {
 		t.Errorf("got %q and %v, want %q", stdout, err, want)
 	}

@@ -526,9 +526,6 @@ func (r *replicaSearch) moveLeader(ctx context.Context, leader string, found gap
 	client := r.saver.client
 	err := client.Call(ctx, "STREAM.LEADER.STEPDOWN."+r.name,
 		jsapi.Fields{"placement": jsapi.Fields{"preferred": found.betterNode}}, nil)
-	if errors.Is(err, streamio.ErrNoResponse) { // a server does not respond to a forbidden request
-		err = errors.New("no server responds, or the auth services are too old to allow it")
-	}
 	if err == nil {
 		err = streamio.Retry(ctx, streamio.LeaderTimeout, func() error {
 			var info jsapi.StreamInfo
