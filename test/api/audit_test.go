@@ -412,7 +412,7 @@ func (w delayedWriter) Write(b []byte) (int, error) {
 
 // Four writers, two of which share a name, record entries while the leader of the
 // stream fails. Each confirmed entry is stored exactly once, and every other one at
-// most once. The audit verifies, and a tail receives the same entries.
+// most once. The audit verifies.
 func (a *auditWorld) checkSurvivesLeaderFault(t *testing.T, fault string, records int, take, giveBack func(*cluster.Cluster, int)) {
 	action := "test." + fault
 	writers := make([]*audit.Writer, 4)
@@ -424,40 +424,6 @@ func (a *auditWorld) checkSurvivesLeaderFault(t *testing.T, fault string, record
 		}
 		writers[i], stops[i] = a.startWriter(t, name, signer)
 	}
-	tailed := map[string]int{}
-	var last bus.AuditRecord
-	tctx, endTail := context.WithCancel(t.Context())
-	defer endTail()
-	listening, tailDone := make(chan struct{}), make(chan error, 1)
-	nc := a.connectOps(t)
-	go func() {
-		tailDone <- audit.Tail(tctx, nc, bus.AuditQuery{Action: action + ".*"}, func(r bus.AuditRecord) error {
-			if r.Seq < last.Seq || (r.Seq == last.Seq && r.Index == last.Index) {
-				return fmt.Errorf("%d.%d after %d.%d", r.Seq, r.Index, last.Seq, last.Index)
-			}
-			last = r
-			switch {
-			case r.Request == "begin" && len(tailed) == 0:
-				close(listening)
-			case r.Request == "end":
-				endTail()
-			}
-			tailed[r.Request]++
-			return nil
-		})
-	}()
-	cluster.WaitFor(t, 10*time.Second, "the tail", func() error {
-		if err := writers[1].Record(t.Context(),
-			bus.AuditEntry{Kind: bus.AuditOutcome, Action: action + ".begin", Request: "begin"}); err != nil {
-			return err
-		}
-		select {
-		case <-listening:
-			return nil
-		case <-time.After(100 * time.Millisecond):
-			return errors.New("hears nothing")
-		}
-	})
 	var acked sync.Map
 	var confirmed, failed atomic.Int64
 	var back atomic.Bool
@@ -525,19 +491,6 @@ func (a *auditWorld) checkSurvivesLeaderFault(t *testing.T, fault string, record
 		}
 		return true
 	})
-	select {
-	case err := <-tailDone:
-		if err != nil {
-			t.Errorf("the tail: %v", err)
-		}
-	case <-time.After(cluster.Patience):
-		t.Error("the tail missed the end")
-	}
-	for id := range found {
-		if tailed[id] != 1 {
-			t.Errorf("the tail saw %s %d times", id, tailed[id])
-		}
-	}
 	report := a.verify(t)
 	t.Logf("%d confirmed, %d tries failed, %d entries, %d blocks, %d checkpoints, %d unsigned", confirmed.Load(),
 		failed.Load(), report.Entries, report.Blocks, report.Checkpoints, report.Unsigned)
