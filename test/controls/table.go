@@ -237,7 +237,7 @@ var core = []Control{
 	// Open connections
 	{
 		"kick", "a revoked user stays connected",
-		[]Edit{before("services/authcallout/callout/enforce.go", "e.notifyOtherUsers(change)", "e.afterUnlock = append(e.afterUnlock, func() { done(lease.Enforced{}) })\nreturn")},
+		[]Edit{before("services/authcallout/callout/enforce.go", "e.notifyOtherUsers(change)", "e.afterUnlock = append(e.afterUnlock, func() { done(lease.EnforcementResult{}) })\nreturn")},
 		[]Test{{Dir: "test/access", Name: "TestEnforce/suspend_closes_connections", WantMessage: "is alive 1s after the change returned"}},
 	},
 	{
@@ -816,7 +816,7 @@ var core = []Control{
 	},
 	{
 		"only-frozen", "a repair loses a revoke that was written during the copy",
-		[]Edit{{"bus/rescue/repair.go", "case StreamFrozen:", "case StreamFrozen, StreamWrites:"}},
+		[]Edit{{"bus/rescue/repair.go", "case StreamFrozen:", "case StreamFrozen, StreamWritable:"}},
 		[]Test{{Dir: "bus/rescue", Name: "TestRepairable"}},
 	},
 
