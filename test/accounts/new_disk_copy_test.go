@@ -100,7 +100,7 @@ func TestNewDiskOverSlowLinkFailsNoWrite(t *testing.T) {
 	copied := time.Since(began)
 	opened := <-gate
 	t.Logf("the copy took %s, and the gate opened after %s:\n%s%s", copied, time.Since(began), opened.Stderr, opened.Stdout)
-	wantOutput(t, opened, 0, "n3 is copying ", "every stream is current")
+	wantOutput(t, opened, 0, "n3 is copying ", "and every replica is current")
 	if strings.Contains(opened.Stderr, "CRITICAL") || strings.Contains(opened.Stderr, "repair") {
 		t.Error("the gate has raised an alarm while it waited")
 	}
