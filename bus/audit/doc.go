@@ -5,7 +5,7 @@
 //
 // Each running service uses a [Writer] to append blocks of entries to its own hash chain. The membership service signs
 // checkpoints that cover all the chains. Access changes are also copied to a second stream with longer retention. Use
-// [Read] or [Tail] to get entries, and [Verify] to check both streams for tampering.
+// [Read] to get entries, and [Verify] to check both streams for tampering.
 //
 // If an action must be audited, call [Writer.Record] first, and don't perform the action if it returns an error. Record
 // normally waits until a quorum has stored the entry. However, if the entry is a repeat or its actor is over quota,

@@ -49,7 +49,7 @@ func readNewest(ctx context.Context, nc *nats.Conn, q query) (records []bus.Audi
 		}
 
 		// Collect the batch's matching entries. The callback returns false to stop reading.
-		err := readMessages(ctx, nc, q.stream, config, false /* tail */, func(m stream.Message) bool {
+		err := readMessages(ctx, nc, q.stream, config, func(m stream.Message) bool {
 			// The first batch is exempt from the time limit.
 			timedOut = batchSize > initialBatchBlocks && time.Since(started) > maxPageTime
 			if timedOut || m.Sequence > batchEnd {

@@ -199,7 +199,7 @@ func Read(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, keys KeyRes
 	blocksRead := 0
 	resumeAfter := q.cursor // the cursor for the next page
 	stoppedEarly := false
-	err = readMessages(ctx, nc, q.stream, q.consumerConfig(), false /* tail */, func(m stream.Message) bool {
+	err = readMessages(ctx, nc, q.stream, q.consumerConfig(), func(m stream.Message) bool {
 		// Add the block's matching entries. The first reason to stop is an entry that doesn't fit on the page. The
 		// inner callback then returns false, and so does forEachRecord.
 		stoppedEarly = !q.forEachRecord(m, func(r bus.AuditRecord) bool {
@@ -256,42 +256,12 @@ func Blocks(ctx context.Context, nc *nats.Conn, after uint64) (bus.AuditBlocks, 
 		DeliverPolicy: nats.DeliverByStartSequencePolicy, OptStartSeq: after + 1,
 		FilterSubject: mainStream.chainFilter(),
 	}
-	err = readMessages(ctx, nc, mainStream, config, false /* tail */, func(m stream.Message) bool {
+	err = readMessages(ctx, nc, mainStream, config, func(m stream.Message) bool {
 		page.Blocks = append(page.Blocks, bus.AuditBlock{Seq: m.Sequence, Subject: m.Subject, Data: m.Data})
 		size += len(m.Data)
 		return size < maxPageBytes && time.Since(started) < maxPageTime
 	})
 	return page, err
-}
-
-// Tail follows the audit log and calls each for every entry that matches wanted. It starts at the query's cursor or Since
-// time, or with new entries if neither is set. It stops when ctx is done or each returns an error. After a cluster
-// failure, it resumes without missing entries. wanted.User and wanted.Actor must be nkeys.
-func Tail(ctx context.Context, nc *nats.Conn, wanted bus.AuditQuery, each func(bus.AuditRecord) error) error {
-	q, err := newQuery(wanted, nil)
-	if err != nil {
-		return err
-	}
-
-	config := q.consumerConfig()
-	if q.cursor.Seq == 0 && q.Since.IsZero() {
-		info, err := streamInfo(ctx, nc, q.stream)
-		if err != nil {
-			return err
-		}
-		config.DeliverPolicy = nats.DeliverByStartSequencePolicy
-		config.OptStartSeq = info.State.LastSeq + 1
-	}
-
-	// readMessages fails only when ctx is canceled, which is the normal way to stop, so its error is ignored.
-	var callbackErr error
-	_ = readMessages(ctx, nc, q.stream, config, true /* tail */, func(m stream.Message) bool {
-		return q.forEachRecord(m, func(r bus.AuditRecord) bool {
-			callbackErr = each(r)
-			return callbackErr == nil
-		})
-	})
-	return callbackErr
 }
 
 // Heads returns the creation time of the audit stream, and a reference to the newest block of each service instance,
@@ -323,10 +293,10 @@ func Heads(ctx context.Context, nc *nats.Conn) (created time.Time, heads []strea
 }
 
 // readMessages calls handle with the messages of an audit stream, in order and without gaps, until handle returns
-// false. If tail is true it waits for new messages; otherwise it stops after the last stored one. After a cluster
-// failure it resumes where it was. It returns an error only if ctx is canceled first.
+// false. It stops after the last stored one. After a cluster failure it resumes where it was.
+// It returns an error only if ctx is canceled first.
 func readMessages(
-	ctx context.Context, nc *nats.Conn, source auditStream, config nats.ConsumerConfig, tail bool, handle func(stream.Message) bool,
+	ctx context.Context, nc *nats.Conn, source auditStream, config nats.ConsumerConfig, handle func(stream.Message) bool,
 ) error {
 	readOnce := func() error {
 		openCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
@@ -337,11 +307,7 @@ func readMessages(
 		}
 		defer reader.Close()
 
-		messages := reader.Stored(ctx)
-		if tail {
-			messages = reader.Messages(ctx)
-		}
-		for m, err := range messages {
+		for m, err := range reader.Stored(ctx) {
 			if err != nil {
 				return err
 			}
