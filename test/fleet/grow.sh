@@ -46,7 +46,7 @@ shop() { as ada nats --context unibus-shop --timeout 20s "$@"; }
 
 fill_interest_streams() {
 	local n
-	node 1 'sudo -u unibus-local unibusctl local account add shop --streams 50'
+	node 1 'sudo -u unibus-local unibusctl account add shop --streams 50'
 	as ada unibusctl account grant shop ada >/dev/null
 	as ada unibusctl account context shop >/dev/null
 	for n in $(seq $interest_streams); do

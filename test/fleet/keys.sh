@@ -32,7 +32,7 @@ expiring_company_ca() {
 	company_ca expiring 5
 	company_ca SUCCESSOR 3000
 	company_ca intermediate 3000 -CA SUCCESSOR.crt -CAkey SUCCESSOR.key
-	refuses "signed by another authority" alice pki rotate-ca --authority client --stage trust "${of_pki[@]}" --yes \
+	refuses "signed by another CA" alice pki rotate-ca --authority client --stage trust "${of_pki[@]}" --yes \
 		--client-ca intermediate.crt --client-ca-key intermediate.key
 	for stage in trust issue retire; do
 		prints "recovery file is outdated" alice pki rotate-ca --authority client --stage "$stage" "${of_pki[@]}" --yes \

@@ -64,11 +64,11 @@ bucket_mistakes() {
 commands() {
 	local copy='rclone --config rclone.conf rcat --s3-no-check-bucket --s3-no-head --size $UNIBUS_BACKUP_BYTES'
 	alice backup declare --yes --backup-secret "$work/edited/rclone.conf" --backup-command "$copy"' offsite:writable/$UNIBUS_BACKUP_NAME'
-	prints '; copied off the site' alice backup now --node n2
+	prints 'your upload command succeeded' alice backup now --node n2
 	within 30 prints 'nothing was read back' alice status
 	prints n2.backup alice backup list --backups offsite:writable --backup-secret "$work/rclone.conf"
 	alice backup declare --yes --backup-command 'mkdir /tmp; cat >$UNIBUS_BACKUP_NAME; '"$copy"' offsite:writable/$UNIBUS_BACKUP_NAME <$UNIBUS_BACKUP_NAME'
-	prints '; copied off the site' alice backup now --node n2
+	prints 'your upload command succeeded' alice backup now --node n2
 	never_fired 'alertname=~".*Backup.*"'
 	step "a command copies with credentials that only write, and status says that nothing was read back"
 	alice backup declare --yes --backup-command "$copy"' offsite/writable/$UNIBUS_BACKUP_NAME'

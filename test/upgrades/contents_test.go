@@ -11,7 +11,7 @@ import (
 	"unibus.internal/test/team"
 )
 
-const auditCommand = "audit list --limit 0 --json"
+const auditCommand = "audit list --limit 100000 --json"
 
 // contents has the output of commands that show what a cluster stores, by command line.
 type contents map[string]string

@@ -173,7 +173,7 @@ func describeStreams(ctx context.Context, accounts []jetstream.JetStream) (strin
 func TestConvertWithLostStream(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
-	w := startWithAdmin(t, cluster.Options{Bin: cluster.Released(t, cluster.Release11), Long: true, Authcallout: true, Membership: true})
+	w := startWithAdmin(t, cluster.Options{Bin: cluster.Released(t, cluster.Release11), Long: true})
 	ann := addUser(w, "ann")
 	lost := stream.Name(stream.Nonces)
 	team.NoError(t, stream.Delete(t.Context(), w.Ops(), lost))

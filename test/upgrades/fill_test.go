@@ -27,7 +27,7 @@ import (
 // the level knows. Each returned function checks that some of it is still there, and works.
 func startRelease(t *testing.T, commit string, level stream.Level) (w *team.World, checks []func()) {
 	t.Helper()
-	options := cluster.Options{Bin: cluster.Released(t, commit), Long: true, Authcallout: true, Membership: true}
+	options := cluster.Options{Bin: cluster.Released(t, commit), Long: true}
 	if level >= stream.Level9 {
 		options.Accounts = []string{"shop", "stats"}
 	}
@@ -64,10 +64,8 @@ func startRelease(t *testing.T, commit string, level stream.Level) (w *team.Worl
 
 func startWithAdmin(t *testing.T, options cluster.Options) *team.World {
 	t.Helper()
-	w := team.Open(t, cluster.Start(t, options))
-	w.Admin = team.NewPerson(t, "admin")
+	w := team.Start(t, options)
 	w.WriteAdminSeed(w.Admin)
-	mustRun(w, "--direct", "bootstrap", "--handle", "admin", "--sign-pub", w.Admin.Key().NKey())
 	return w
 }
 

@@ -27,7 +27,7 @@ func TestOffboardingWithoutOutage(t *testing.T) {
 	t.Parallel()
 	// rc.6 left a working key with each machine user that it added for a token.
 	old := cluster.Released(t, cluster.Release11)
-	world := startWithAdmin(t, cluster.Options{Bin: old, Long: true, Authcallout: true, Membership: true, Accounts: []string{"shop"}})
+	world := startWithAdmin(t, cluster.Options{Bin: old, Long: true, Accounts: []string{"shop"}})
 	w := offboardingWorld{team.GrantWorld{World: world, T: t}}
 	ann := w.RegisterViaAPI(t, "ann", bus.Admin)
 	tokens := map[string]string{"billing": w.runAs(ann, "token create billing --account shop --expires never")}
