@@ -74,8 +74,9 @@ func decodeAll(t *testing.T, text string) (values []any) {
 	return values
 }
 
-// volatileFields change without a change to the stored data.
-var volatileFields = []string{}
+// volatileFields change although the contents stay the same: a rewritten record gets a new revision, an archived room gives back its
+// reserved space, and the others describe connections.
+var volatileFields = []string{"revision", "reserved", "last_used", "diagnosis"}
 
 // missingValues describes each value in want that got doesn't have at the same path. Lists must have the same length, unless mayGrow.
 func missingValues(path string, want, got any, mayGrow bool) (differences []string) {

@@ -1,7 +1,6 @@
 package upgrades
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -15,6 +14,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/internal/monitoring"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -81,11 +82,11 @@ func TestConvertFromEveryRelease(t *testing.T) {
 func convertWithInterruptions(t *testing.T, w *team.World) {
 	t.Helper()
 	wantWaiting(t, w)
-	accounts := []jetstream.JetStream{stream.JetStream(w.Ops()), stream.JetStream(team.ConnectRoomsAccount(t, w.Cluster))}
+	js := stream.JetStream(w.Ops())
 
 	interruptions := 0
-	for changes := 1; convertUntilKilled(t, w, accounts, changes); changes++ {
-		if _, err := stream.ClusterLevel(t.Context(), accounts[0]); err == nil {
+	for changes := 1; convertUntilKilled(t, w, changes); changes++ {
+		if _, err := stream.ClusterLevel(t.Context(), js); err == nil {
 			break // it was killed after its last step
 		}
 		interruptions++
@@ -118,13 +119,13 @@ func wantWaiting(t *testing.T, w *team.World) {
 	}
 }
 
-// convertUntilKilled runs `cluster convert`, and kills it after the given number of changes to the accounts' streams. It returns
+// convertUntilKilled runs `cluster convert`, and kills it after the given number of changes to the streams. It returns
 // false if the command has succeeded before then.
-func convertUntilKilled(t *testing.T, w *team.World, accounts []jetstream.JetStream, changes int) bool {
+func convertUntilKilled(t *testing.T, w *team.World, changes int) bool {
 	t.Helper()
 	var last string
 	cluster.WaitReady(t, cluster.StartTimeout, "the list of streams", func() (err error) {
-		last, err = describeStreams(t.Context(), accounts)
+		last, err = describeStreams(w)
 		return err
 	})
 
@@ -144,7 +145,7 @@ func convertUntilKilled(t *testing.T, w *team.World, accounts []jetstream.JetStr
 			return err != nil
 		case <-time.After(2 * time.Millisecond):
 		}
-		if current, err := describeStreams(t.Context(), accounts); err == nil && current != last {
+		if current, err := describeStreams(w); err == nil && current != last {
 			last = current
 			changes--
 		}
@@ -154,16 +155,25 @@ func convertUntilKilled(t *testing.T, w *team.World, accounts []jetstream.JetStr
 	return true
 }
 
-// describeStreams returns a text that changes when a stream is created or deleted, or gets another level or size limit.
-func describeStreams(ctx context.Context, accounts []jetstream.JetStream) (string, error) {
+// describeStreams returns a text that changes when a stream on n2 is created or deleted, or gets another level or size limit.
+func describeStreams(w *team.World) (string, error) {
+	monitor, err := sys.NewMonitor(w.MonitorURL(2))
+	if err != nil {
+		return "", err
+	}
+	var jsz struct {
+		Accounts []struct {
+			Streams []struct{ Config jetstream.StreamConfig } `json:"stream_detail"`
+		} `json:"account_details"`
+	}
+	if err := monitoring.Get(w.T.Context(), monitor, "/jsz?streams=true&config=true", &jsz); err != nil {
+		return "", err
+	}
+
 	var lines []string
-	for _, js := range accounts {
-		list := js.ListStreams(ctx)
-		for s := range list.Info() {
+	for _, account := range jsz.Accounts {
+		for _, s := range account.Streams {
 			lines = append(lines, fmt.Sprint(s.Config.Name, s.Config.Metadata["unibus-layout"], s.Config.MaxBytes))
-		}
-		if err := list.Err(); err != nil {
-			return "", err
 		}
 	}
 	return strings.Join(slices.Sorted(slices.Values(lines)), "\n"), nil
