@@ -7,7 +7,7 @@ import (
 )
 
 // Presence returns which members of a room are connected, and when the others were last seen. Only owners of the room
-// may call it. It needs storage format version 8 or later, and takes two seconds while a node is down.
+// may call it. It takes two seconds while a node is down.
 func (c *Client) Presence(ctx context.Context, id bus.RoomID) (bus.RoomPresence, error) {
 	return getJSON[bus.RoomPresence](ctx, c, roomPath(id).join("/presence"))
 }

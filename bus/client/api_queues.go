@@ -68,7 +68,7 @@ func (c *Client) PurgeQueue(ctx context.Context, room bus.RoomID, queue string) 
 // its next attempt, it runs immediately.
 //
 // The call may make several requests. If one fails, it returns the progress so far along with the error, and is safe to
-// call again. It requires storage format version 9 or later.
+// call again.
 func (c *Client) RetryDeadLetters(ctx context.Context, room bus.RoomID, queue string, which bus.DeadLetterSelection) (bus.DeadLetterResult, error) {
 	return c.resolveDeadLetters(ctx, queuePath(room, queue).join("/dead-letters/retry"), which)
 }

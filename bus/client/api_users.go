@@ -113,7 +113,8 @@ func (c *Client) RotateUser(ctx context.Context, user string, to bus.UserKey) (b
 }
 
 // ReplaceKey moves a user to a new key, like RotateUser, and also carries over their access to encrypted rooms.
-// admissions is the result of Keys.Successor.
+// admissions is the result of Keys.Successor. If they are rejected, for example because there are too many for one request,
+// the key is still replaced, since it may have leaked. An owner of each room must then admit the new key.
 func (c *Client) ReplaceKey(
 	ctx context.Context, user string, to bus.UserKey, admissions map[bus.RoomID][]byte,
 ) (bus.Change, error) {
@@ -125,8 +126,12 @@ func (c *Client) ReplaceKey(
 	for _, id := range slices.Sorted(maps.Keys(admissions)) {
 		list = append(list, map[string]any{"room": id, "admission": admissions[id]})
 	}
-	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/rotate"),
+	change, err := sendIdempotent[bus.Change](ctx, c, http.MethodPost, userPath(user).join("/rotate"),
 		map[string]any{"sign_pub": to, "admissions": list})
+	if bus.CodeOf(err) == bus.Invalid {
+		return c.RotateUser(ctx, user, to)
+	}
+	return change, err
 }
 
 // Access returns a user's NATS permissions and the reasons for them.

@@ -88,7 +88,7 @@
 //	})
 //	response, err := room.RequestOne(ctx, "upper", []byte("ping")) // RequestMany collects many
 //
-// Live requests aren't available in encrypted rooms, or before storage format version 8. In those cases, use
+// Live requests aren't available in encrypted rooms. There, use
 // [Room.Request], which works everywhere but publishes the request to all members. [Room.Reply] answers both kinds of
 // request, always within the same room.
 //

@@ -17,8 +17,7 @@ import (
 var ErrTopicChanged = errors.New("the topic has another newest message")
 
 // LastMessage returns the newest stored message of a topic in a durable room, from any sender, or nil if there is none.
-// It makes one request, and sees every message that was acknowledged before the call. The cluster must be at storage
-// format version 8 or later.
+// It makes one request, and sees every message that was acknowledged before the call.
 func (c *Client) LastMessage(ctx context.Context, id bus.RoomID, topic string) (*bus.StoredMessage, error) {
 	topic, err := bus.ParseTopic(topic)
 	if err != nil {
@@ -39,7 +38,6 @@ func (r *Room) Last(ctx context.Context, topic string) (m Message, found bool, e
 		return Message{}, false, err
 	}
 
-	r.honorsConditions.Store(true) // a cluster that can answer this request also supports conditional publishing
 	if stored == nil {
 		return Message{}, false, nil
 	}
@@ -66,21 +64,15 @@ func (r *Room) CompareAndPublish(ctx context.Context, topic string, data []byte,
 }
 
 // addCondition adds headers to m so that it is stored only if the topic's newest message has the sequence number
-// lastSeq. It returns an error if the room or the cluster does not support conditions.
+// lastSeq. It returns an error if the room does not support conditions.
 func (r *Room) addCondition(ctx context.Context, m *nats.Msg, topic string, lastSeq uint64) error {
 	if r.encrypted { // readers would report a rejected message as withheld by the servers
 		return bus.E(bus.Invalid, "room %s is encrypted, and does not support conditional messages", r.id)
 	}
-	// Before storage format version 8, nodes would ignore the condition. Last succeeds only from that version on, and
-	// only in durable rooms, so call it once as a test.
-	if !r.honorsConditions.Load() {
-		if _, _, err := r.Last(ctx, topic); err != nil {
+	if !r.durable {
+		if _, _, err := r.Last(ctx, topic); err != nil { // it fails if the room still isn't durable
 			return err
 		}
-	}
-
-	// Last has shown that the room is durable, but this Room was opened before it became so.
-	if !r.durable {
 		return bus.E(bus.Conflict, "room %s has become durable since it was opened: connect again", r.id)
 	}
 

@@ -83,9 +83,8 @@ func (r *Room) RequestOne(ctx context.Context, topic string, data []byte) (respo
 // from now if that is later.
 //
 // The iterator yields a bus.Unavailable error if no response arrives in time, or immediately if there are no responders
-// (see ErrNoResponders). It yields bus.Forbidden if the user may not write to the room, bus.Invalid in an encrypted
-// room, and bus.Conflict if the cluster is below storage format version 8. In the last two cases, use the Request
-// method instead.
+// (see ErrNoResponders). It yields bus.Forbidden if the user may not write to the room, and bus.Invalid in an
+// encrypted room, where you must use the Request method instead.
 func (r *Room) RequestMany(ctx context.Context, topic string, data []byte, opts RequestOptions) iter.Seq2[Message, error] {
 	return func(yield func(Message, error) bool) {
 		ctx, cancel := context.WithTimeout(ctx, maxRequestTimeout)

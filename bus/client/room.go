@@ -60,8 +60,7 @@ type Room struct {
 	leader        atomic.Value  // the name of the node that leads the room's stream; nil: unknown
 	lastAckedSend latestTime    // when the newest acknowledged message was last published over NATS
 
-	honorsConditions atomic.Bool // the cluster is known to support conditional messages: see addCondition
-	topicsInFlight   sync.Map    // in a state room, the *PublishFuture of each topic: see lockTopic
+	topicsInFlight sync.Map // in a state room, the *PublishFuture of each topic: see lockTopic
 
 	expectsFreshIDs atomic.Bool                      // the next message with a caller-supplied ID is probably not a duplicate
 	requests        replyWaiters[Message]            // calls of Request that wait for a reply
