@@ -149,7 +149,7 @@ func TestMessagesNameRealFlags(t *testing.T) {
 	a, _, _ := testApp()
 	collect(rootCommand(a))
 	guesses := commandSyntax().Hints
-	foreign := regexp.MustCompile(`\b(nats|nats-server|unibus-membership|curl|prometheus|systemctl|journalctl) .*`)
+	foreign := regexp.MustCompile(`\b(nats|nats-server|unibus-membership|curl|prometheus|systemctl|journalctl|tar) .*`)
 	flag := regexp.MustCompile(`[a-z,;:] --([a-z][a-z-]*)`)
 	forEachMessage(t, func(where, text string) {
 		for _, m := range flag.FindAllStringSubmatch(foreign.ReplaceAllString(text, ""), -1) {
@@ -175,6 +175,7 @@ var supersededExceptions = []struct{ commands, files, why string }{
 	{"deploy stage", "operation/log.go rollout/apply_facts.go bus/stream/bootstrap.go", "cluster apply needs a cluster that answers and takes writes"},
 	{"deploy stage", "pki/state.go", "a node with a damaged certificate may be down, and cluster apply restarts nothing then"},
 	{"deploy stage, deploy start", "opscmd/cluster_init.go", "it continues an installation that was begun by hand"},
+	{"deploy stage, deploy start, cluster wait", "deploy/conversion.go local/conversion.go", "a conversion needs a stopped cluster, and takes a while"},
 	{"deploy plan", "deploy/guard.go", "no other command shows how the files on a node differ"},
 	{"deploy status", "install/cluster.go", "status needs a profile, which cluster init has not made yet"},
 	{"pki init, pki issue", "pki/hints.go pki/node.go", "pki renew needs running nodes and existing CAs"},
@@ -191,7 +192,7 @@ var supersededExceptions = []struct{ commands, files, why string }{
 	{
 		"cluster gate, config init, deploy plan, deploy stage, rollout upgrade, rollout reload",
 		"opscmd/cluster_finish.go doctor/gateway.go lint/files.go lint/rules.go nodeconf/secrets.go services/membership/internal/gateway/gateway.go",
-		"released output into a pipe or JSON has these words",
+		"they name the step that made a file, or that a node on its own needs",
 	},
 	{"deploy stage", "deploy/settings.go", "only it installs nats.conf together with changes that depend on it"},
 	{"deploy plan", "local/hint.go", "it replaces that hint"},

@@ -556,7 +556,7 @@ func (w *encryptedWorld) testEncryptedRoomCommands(t *testing.T) {
 	}
 	want(alice, 0, "room desk", "room", "create", "desk", "--encrypted", "--durable")
 	want(alice, 0, "OK", "room", "check", "desk")
-	want(alice, 0, "bert is invited", "room", "add", "desk", "bert")
+	want(alice, 0, "invited bert", "room", "add", "desk", "bert")
 	want(alice, 0, "invited", "room", "members", "desk")
 	want(bob, 0, "room accept desk", "whoami")
 	want(bob, 0, "you wait for the room's key", "room", "accept", "desk")
@@ -589,7 +589,7 @@ func (w *encryptedWorld) testEncryptedRoomCommands(t *testing.T) {
 	want(alice, 0, "removed", "room", "remove", "desk", "bert")
 	want(alice, 0, "OK", "room", "check", "desk") // the removal made the next key
 	want(alice, 0, "already_so", "room", "rekey", "desk")
-	want(alice, 0, "bert is invited", "room", "add", "desk", "bert")
+	want(alice, 0, "invited bert", "room", "add", "desk", "bert")
 	want(bob, 0, "has ended", "room", "decline", "desk")
 	want(alice, 0, "already_so", "room", "rekey", "desk") // a declined invitation needs no new key
 	if info, err := os.Stat(seeds[alice] + ".trust"); err != nil || info.Mode().Perm() != 0o600 {

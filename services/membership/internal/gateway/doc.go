@@ -6,7 +6,7 @@
 // room: the gateway deletes the user's consumers and cancels pending pulls on shared consumers.
 //
 // The gateway needs a lease, a quorum's confirmation that the node's access data is current. Without one, it rejects
-// everything except acks. It only connects at storage format version 8 or later, and guarantees the following:
+// everything except acks. It guarantees the following:
 //
 //  1. It replies only to the caller's inbox, and never forwards a header or body that it hasn't parsed.
 //  2. It fences a room before its node acknowledges a member's removal. When a user's topic permissions change, it does the same

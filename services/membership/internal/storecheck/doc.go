@@ -32,8 +32,7 @@
 //
 // Streams in application accounts are identified as ACCOUNT/STREAM and handled more cautiously (account_*.go). The
 // ledger keeps no sample messages for them, only definite corruption counts, and the startup check reads a limited
-// amount of their data. Files are never moved if the stream has fewer than three replicas. Crash repair works at every
-// storage format version, but a DamageNotice for such a stream requires version 10.
+// amount of their data. Files are never moved if the stream has fewer than three replicas.
 //
 // The package also resyncs replicas whose files are intact, but which may be missing messages. See [ResyncState].
 package storecheck

@@ -246,7 +246,7 @@ func faultCases() []faultCase {
 		{"seed missing", func(l *fixture) { _ = os.Remove(filepath.Join(l.dir, "creds/issuer.nk")) }, critical, "creds/issuer.nk", "is missing"},
 		{"seed of another kind", func(l *fixture) { l.copyFile(l.file("secrets/ops.nk"), "creds/issuer.nk") }, critical, "creds/issuer.nk", "does not hold one account seed"},
 		{"seed of another user", func(l *fixture) { l.copyFile(l.file("secrets/ops.nk"), "creds/membership-ctrl.nk") }, critical, accountsConf, "may publish anything"},
-		{"service in the wrong account", func(l *fixture) { l.copyFile(l.file("secrets/authcallout-bus.nk"), "creds/membership-ctrl.nk") }, critical, "creds/membership-ctrl.nk", "is no user of account CTRL"},
+		{"service in the wrong account", func(l *fixture) { l.copyFile(l.file("secrets/authcallout-bus.nk"), "creds/membership-ctrl.nk") }, critical, "creds/membership-ctrl.nk", "is not a user of account CTRL"},
 		{"break glass on a node", func(l *fixture) { writeFile(l.t, filepath.Join(l.dir, "creds/ops.nk"), l.seedOf("ops"), 0o600) }, critical, "creds/ops.nk", "break-glass key"},
 		{"leafnodes", add(nodeconf.LocalConf, "leafnodes { port: 7422 }\n"), critical, nodeconf.LocalConf, "leafnodes is set"},
 		{"websocket", add(nodeconf.LocalConf, "websocket { port: 8080, no_tls: true }\n"), critical, nodeconf.LocalConf, "websocket is set"},
@@ -279,7 +279,7 @@ func faultCases() []faultCase {
 		},
 		{"static user missing in auth_users", func(l *fixture) {
 			l.replaceInFile(accountsConf, `      "`+l.publicKey("sys")+`"`, "")
-		}, critical, accountsConf, "is in no auth_users"},
+		}, critical, accountsConf, "is not listed in auth_users"},
 		{"auth_user of no account", func(l *fixture) {
 			l.replaceInFile(accountsConf, `      { nkey: "`+l.publicKey("sys")+`" }`, "")
 		}, critical, accountsConf, "which is in no account"},
@@ -305,7 +305,7 @@ func faultCases() []faultCase {
 		{"another cluster's name", edit(clusterConf, `name: "unibus"`, `name: "other"`), critical, clusterConf, `cluster.name is "other"`},
 		{"route to itself", edit(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.1:6250"), critical, nodeconf.SecretsConf, "lists this node itself"},
 		{"route missing", edit(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.3:6250"), critical, nodeconf.SecretsConf, "does not name n2"},
-		{"route to a stranger", edit(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.9:6250"), critical, nodeconf.SecretsConf, "which is no node"},
+		{"route to a stranger", edit(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.9:6250"), critical, nodeconf.SecretsConf, "which is not a node"},
 		{"wrong port", edit(nodeconf.NodeConf, "0.0.0.0:4250", "0.0.0.0:4222"), critical, nodeconf.NodeConf, "says port 4250"},
 		{"include missing", func(l *fixture) { _ = os.Remove(filepath.Join(l.dir, nodeconf.LocalConf)) }, critical, mainConf, "does not exist"},
 		{"variable missing", edit(nodeconf.NodeConf, "CLUSTER_CA:", "CLUSTERCA:"), critical, mainConf, "nothing defines $CLUSTER_CA"},

@@ -100,7 +100,7 @@ func requireAlertRoom(r *client.Room) error {
 		return nil
 	}
 	return bus.E(bus.Conflict, "room %s is not durable (it stores no messages), so it has no alerts", r.ID()).
-		WithHint("unibusctl room set %s --durable", r.ID())
+		WithRoomReason(bus.ReasonNotDurable, r.ID()).WithHint("unibusctl room set %s --durable", r.ID())
 }
 
 // ListAlerts returns the open alerts of each room. now returns the estimated time of the cluster.
