@@ -619,7 +619,7 @@ func (d *directSuite) checkRoomLimit(t *testing.T) {
 		t.Errorf("the refused room has a stream, which nobody deletes: %v", err)
 	}
 	d.WaitForLogin(p, 1, 2, 3) // the permissions for all rooms fit into the credentials
-	d.want(t, 0, "is removed", "room", "remove", "busy0", "busy", "--yes")
+	d.want(t, 0, "removed busy", "room", "remove", "busy0", "busy", "--yes")
 	d.want(t, 0, "is writer", "room", "add", "den", "busy")
 }
 

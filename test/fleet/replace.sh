@@ -81,7 +81,7 @@ declare_accounts() {
 	within 20 status_has 'that its disk has for them'
 	does account remove huge --yes
 	cmp "$inventory" "$work/declared.env" || fail "the commands have left a trace in the inventory"
-	[[ $(head -n 1 "$inventory") == $'\xef\xbb\xbf# saved by Notepad\r' ]] || fail "the first line has changed"
+	[[ $(head -n 1 "$inventory") == $'# saved by Notepad\r' ]] || fail "the first line has changed"
 	! grep -v $'\r$' "$inventory" || fail "these lines have another ending"
 	does share remove shop stats --subjects 'events.>' --yes
 	declines shop/ORDERS account remove shop --yes

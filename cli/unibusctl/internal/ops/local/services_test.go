@@ -142,15 +142,18 @@ func TestOutdatedSyntaxInUseIsAccepted(t *testing.T) {
 
 // A server gets SIGTERM only if it confirms that it has replayed its metadata.
 func TestReplayingServerIsKilled(t *testing.T) {
-	for health, want := range map[string]syscall.Signal{
-		`{"status":"ok"}`: syscall.SIGTERM,
-		`{"status":"unavailable","error":"JetStream has not established contact with a meta leader"}`: syscall.SIGTERM,
-		`{"status":"unavailable","error":"JetStream is still recovering meta layer"}`:                 syscall.SIGKILL,
-		"": syscall.SIGKILL,
+	for name, test := range map[string]struct {
+		health string
+		want   syscall.Signal
+	}{
+		"current":   {`{"status":"ok"}`, syscall.SIGTERM},
+		"alone":     {`{"status":"unavailable","error":"JetStream has not established contact with a meta leader"}`, syscall.SIGTERM},
+		"replaying": {`{"status":"unavailable","error":"JetStream is still recovering meta layer"}`, syscall.SIGKILL},
+		"silent":    {"", syscall.SIGKILL},
 	} {
-		t.Run(health, func(t *testing.T) {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			monitor := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, health) }))
+			monitor := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, test.health) }))
 			defer monitor.Close()
 			server := exec.Command("sleep", "1000")
 			must(t, server.Start())
@@ -171,8 +174,8 @@ func TestReplayingServerIsKilled(t *testing.T) {
 			must(t, c.terminate(t.Context(), []string{"n1/nats"}, stopTimeout))
 
 			_ = server.Wait()
-			if status, _ := server.ProcessState.Sys().(syscall.WaitStatus); status.Signal() != want {
-				t.Errorf("the server was ended by %v, want %v", status.Signal(), want)
+			if status, _ := server.ProcessState.Sys().(syscall.WaitStatus); status.Signal() != test.want {
+				t.Errorf("the server was ended by %v, want %v", status.Signal(), test.want)
 			}
 		})
 	}

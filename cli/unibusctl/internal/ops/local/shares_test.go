@@ -14,26 +14,29 @@ import (
 
 var ordersShare = bus.AppShare{From: "shop", To: "stats", Kind: bus.ShareSubjects, Subject: "orders.>"}
 
-// A stopped cluster gets a share only if a node has noted level 10, and a refusal leaves the inventory as it was.
-func TestStoppedClusterGetsSharesFromLevel10(t *testing.T) {
+// A stopped cluster gets a share only if its data needs no conversion, and a refusal leaves the inventory as it was.
+func TestStoppedClusterGetsSharesOnceConverted(t *testing.T) {
 	c := configuredCluster(t)
 	for _, name := range []bus.AppAccount{"shop", "stats"} {
 		putAccount(t, c, name, nil)
 	}
 	must(t, c.saveState())
-	levelFile := filepath.Join(c.storeDir("n2"), "jetstream", "_unibus", "level")
-	must(t, os.MkdirAll(filepath.Dir(levelFile), 0o700))
-	must(t, os.WriteFile(levelFile, []byte("9\n"), 0o600))
+	users := filepath.Join(c.storeDir("n2"), "jetstream", "CTRL", "streams", "KV_UNIBUS_users", "meta.inf")
+	must(t, os.MkdirAll(filepath.Dir(users), 0o700))
 	add := func(d *inventoryedit.Draft) error {
 		_, err := d.AddShare(ordersShare)
 		return err
 	}
-	if err := c.Change(t.Context(), add); !strings.Contains(fmt.Sprint(err), "need storage format version 10") || len(c.inventory.Shares) > 0 {
-		t.Errorf("at level 9: %v, and the shares %v", err, c.inventory.Shares)
+
+	for _, level := range []string{"", "2", "11"} {
+		must(t, os.WriteFile(users, fmt.Appendf(nil, `{"name":"KV_UNIBUS_users","metadata":{"unibus-layout":%q}}`, level), 0o600))
+		if err := c.Change(t.Context(), add); !strings.Contains(fmt.Sprint(err), "must be converted") || len(c.inventory.Shares) > 0 {
+			t.Errorf("at level %q: %v, and the shares %v", level, err, c.inventory.Shares)
+		}
 	}
-	must(t, os.WriteFile(levelFile, []byte("10\n"), 0o600))
+	must(t, os.WriteFile(users, []byte(`{"name":"KV_UNIBUS_users","metadata":{"unibus-layout":"12"}}`), 0o600))
 	if err := c.Change(t.Context(), add); err != nil || len(c.inventory.Shares) != 1 {
-		t.Errorf("at level 10: %v, and the shares %v", err, c.inventory.Shares)
+		t.Errorf("at level 12: %v, and the shares %v", err, c.inventory.Shares)
 	}
 }
 
