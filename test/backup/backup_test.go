@@ -421,7 +421,17 @@ func (b *backupSuite) checkScheduledBackup(t *testing.T) {
 		t.Errorf("left are %v", names)
 	}
 	// The key of the nodes has signed it, which lies beside the ops key.
-	b.run(t, 0, "signed by", "backup", "verify", filepath.Join(dir, names[len(names)-1]))
+	complete := filepath.Join(dir, names[len(names)-1])
+	b.run(t, 0, "signed by", "backup", "verify", complete)
+
+	// A partial backup doesn't displace it.
+	cluster.WaitFor(t, time.Minute, "a backup whose name has a later second", func() error {
+		if r := b.CLI("--direct", "backup", "create", "--dir", dir, "--keep", "1", "--without-messages", "--recipients-file", b.key+".pub"); r.Code != 0 {
+			return fmt.Errorf("%+v", r)
+		}
+		return nil
+	})
+	b.run(t, 0, "signed by", "backup", "verify", complete)
 }
 
 // checkBadFilesRefused checks that a damaged file, or one with another signer, is refused as a

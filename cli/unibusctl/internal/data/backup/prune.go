@@ -96,24 +96,3 @@ func Prune(dir string, keep int, newest string, now time.Time) ([]string, error)
 	}
 	return removed, nil
 }
-
-// Scope says what a backup was asked to include besides the users and permissions.
-type Scope struct {
-	Messages    bool `json:"messages"`
-	Files       bool `json:"files"`
-	AllAccounts bool `json:"all_accounts"`
-}
-
-func (s Scope) isWithin(other Scope) bool {
-	return (other.Messages || !s.Messages) && (other.Files || !s.Files) && (other.AllAccounts || !s.AllAccounts)
-}
-
-// scopeOf returns the most that a backup may contain, and whether its header and name prove that it contains all of
-// that. Backups of rc.8 and earlier don't say what they lack.
-func scopeOf(path string) (_ Scope, isProven bool) {
-	head, err := ReadHead(path)
-	if err != nil || head.Scope == nil {
-		return Scope{Messages: true, Files: true, AllAccounts: true}, false
-	}
-	return *head.Scope, !strings.HasSuffix(path, incompleteSuffix)
-}

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-const completeHead = `{"scope":{"messages":true,"files":true,"all_accounts":true}}`
+const completeHead = `{"scope":{"messages":true,"files":true}}`
 
 // Incomplete and partial backups count towards --keep, but never displace one that has more. The cases show a directory with one letter
 // for each file, oldest first. A dot is a file that was removed.
@@ -18,8 +18,9 @@ func TestPruneKeepsTheNewestCompleteBackup(t *testing.T) {
 		'i': completeHead,                   // but a stream couldn't be read
 		'u': `{"named_if_incomplete":true}`, // from rc.8, which also wrote this for a partial backup
 		'm': `{"scope":{"files":true}}`,     // without messages
-		'f': `{"scope":{"messages":true,"all_accounts":true}}`,
-		'a': `{"scope":{"messages":true,"files":true}}`, // without some account
+		'f': `{"scope":{"messages":true}}`,
+		'a': `{"scope":{"messages":true,"files":true,"skipped":"a"}}`, // without some account
+		'b': `{"scope":{"messages":true,"files":true,"skipped":"b"}}`, // without another
 	}
 	for _, c := range []struct {
 		keep         int
@@ -37,6 +38,8 @@ func TestPruneKeepsTheNewestCompleteBackup(t *testing.T) {
 		{2, "ccmmm", ".c.mm"},
 		{1, "cfm", "cfm"},
 		{1, "caa", "c.a"},
+		{1, "abab", "..ab"},
+		{1, "abc", "..c"},
 		{2, "mmmm", "..mm"},
 		{2, "aaiii", ".a.ii"},
 		{2, "aammm", ".a.mm"},
