@@ -200,6 +200,7 @@ linters:
             - unibus.internal/cli/unibusctl/internal/ops/pki # join checks the CA
             - unibus.internal/internal/applimit
             - unibus.internal/internal/condition # only a table of codes
+            - unibus.internal/internal/healthz # only the types of a public response
             - unibus.internal/internal/jsapi
             - unibus.internal/internal/wildcard
           deny:

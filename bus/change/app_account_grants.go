@@ -43,7 +43,7 @@ func (s *Store) GrantAccount(ctx context.Context, account bus.AppAccount, userKe
 		}
 
 		// For example: "<permissions>, until <time>, as their default".
-		terms := newGrant.AccountRights.String()
+		terms := newGrant.String()
 		if newGrant.MaxConnections != 0 {
 			terms += ", " + newGrant.MaxConnections.String()
 		}

@@ -203,6 +203,9 @@ func (v *View) runFeed(ctx context.Context, reqTimeout time.Duration, isUrgent b
 	level, err := stream.LevelOf(info.Config)
 	if err == nil {
 		err = stream.Check(info.Config)
+		if level < stream.OldestRunnableLevel {
+			v.setTooOld(err)
+		}
 	}
 	if err != nil {
 		return "", fmt.Errorf("%w: %w", errUntrusted, err)

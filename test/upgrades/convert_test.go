@@ -151,7 +151,7 @@ func convertUntilKilled(t *testing.T, w *team.World, changes int) bool {
 		}
 	}
 	_ = cmd.Process.Kill()
-	<-exited
+	t.Logf("cluster convert: %v", <-exited)
 	return true
 }
 

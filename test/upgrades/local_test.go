@@ -27,6 +27,7 @@ func TestConvertFromLevel11(t *testing.T) {
 	for _, command := range []string{"local up", "local up --foreground", "local restart n1", "account add stats --yes"} {
 		o.wantFailure("unibusctl "+command, "No process was stopped")
 	}
+	o.wantFailure("unibusctl --direct user list --timeout 5s", "cluster convert")
 	o.wantFailure("unibusctl --direct cluster convert --yes", "still running")
 	for name, p := range processes {
 		if !p.Alive() {

@@ -70,7 +70,7 @@ func runClusterConvert(ctx context.Context, a *cmdutil.App, busSeed string) erro
 		return err
 	}
 
-	if err := a.Confirm("convert the cluster's data to the current storage format? You can only undo this if you have made a copy"); err != nil {
+	if err := a.Confirm("convert the data? Only a copy of it can undo this"); err != nil {
 		return err
 	}
 	roomsConn, err := cmdutil.DialMembership(a, busSeed)(ctx)
@@ -88,5 +88,6 @@ func runClusterConvert(ctx context.Context, a *cmdutil.App, busSeed string) erro
 	case result.Already:
 		return a.Printf("nothing is left to convert")
 	}
-	return a.Printf("converted the data to storage format version %d. Next: unibusctl cluster wait", stream.OldestRunnableLevel)
+	return a.Printf("converted the data to storage format version %d. The nodes notice that within a few seconds. Next: unibusctl cluster wait",
+		stream.OldestRunnableLevel)
 }

@@ -395,7 +395,7 @@ func printRepair(a *cmdutil.App, repair backup.Repair) error {
 		return err
 	}
 
-	// The stream was recreated. ReleasedCount formats a number with its noun, such as "3 messages".
+	// The stream was recreated.
 	err := a.Printf("made %s again: %s, sequences %d to %d, three replicas current, takes writes, in %d ms",
 		repair.Stream, wording.Pluralize(repair.Restored.Messages, "message"), repair.Restored.FirstSeq, repair.Restored.LastSeq, repair.ElapsedMS)
 	if repair.Copy == "" { // it was recreated with --empty, so its data must come from a backup

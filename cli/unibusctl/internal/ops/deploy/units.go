@@ -48,7 +48,7 @@ func Start(ctx context.Context, c *term.Console, o Options) error {
 	}
 
 	if NeedsConversion(storedLevel(ctx, d.allHosts)) {
-		c.WarnAlways("the nodes accept no clients until their data is converted, which can't be undone. If you have no copy of " +
+		c.WarnAlways("nodes with this release accept no clients until their data is converted, which can't be undone. If you have no copy of " +
 			"the data yet, see unibusctl help older-releases. Next: unibusctl --direct cluster convert")
 		return d.reportUnits(ctx)
 	}

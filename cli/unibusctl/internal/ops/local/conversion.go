@@ -9,8 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/nats-io/nats.go/jetstream"
-
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
@@ -21,6 +19,12 @@ import (
 // This file handles data that this release can't serve until `cluster convert` has run. A running cluster is left alone.
 // A stopped one is started, because the conversion needs its servers, and its services then wait.
 
+// streamConfig has the fields of a stream's configuration that show its storage format level.
+type streamConfig struct {
+	Name     string
+	Metadata map[string]string
+}
+
 // needsConversion reports whether the local nodes have data at a storage format level that must be converted.
 func (c *Cluster) needsConversion(ctx context.Context) bool {
 	var highest stream.Level
@@ -29,7 +33,7 @@ func (c *Cluster) needsConversion(ctx context.Context) bool {
 		if users.Name == "" {
 			continue
 		}
-		level, err := stream.LevelOf(users)
+		level, err := stream.ClusterLevelIn(users.Metadata)
 		if err != nil { // a later release's level, which the services report
 			return false
 		}
@@ -39,9 +43,9 @@ func (c *Cluster) needsConversion(ctx context.Context) bool {
 }
 
 // readUsersStream returns the configuration of a node's users stream, or the zero value if it is unknown.
-func (c *Cluster) readUsersStream(ctx context.Context, n inventory.Node) (users jetstream.StreamConfig) {
+func (c *Cluster) readUsersStream(ctx context.Context, n inventory.Node) (users streamConfig) {
 	name := stream.Name(stream.Users)
-	data, err := os.ReadFile(filepath.Join(c.storeDir(n.Name), "jetstream", "CTRL", "streams", name, "meta.inf"))
+	data, err := os.ReadFile(c.usersStreamFile(n.Name))
 	if err != nil || json.Unmarshal(data, &users) == nil || !c.isRunning(n.Name, natsServer) {
 		return users
 	}
@@ -51,7 +55,7 @@ func (c *Cluster) readUsersStream(ctx context.Context, n inventory.Node) (users 
 	defer cancel()
 	var jsz struct {
 		Accounts []struct {
-			Streams []struct{ Config jetstream.StreamConfig } `json:"stream_detail"`
+			Streams []struct{ Config streamConfig } `json:"stream_detail"`
 		} `json:"account_details"`
 	}
 	monitor, err := monitorOf(n)
@@ -68,12 +72,21 @@ func (c *Cluster) readUsersStream(ctx context.Context, n inventory.Node) (users 
 	return users
 }
 
+func (c *Cluster) usersStreamFile(node string) string {
+	return filepath.Join(c.storeDir(node), "jetstream", "CTRL", "streams", stream.Name(stream.Users), "meta.inf")
+}
+
+func (c *Cluster) hasEncryptedStore(n inventory.Node) bool {
+	data, err := os.ReadFile(c.usersStreamFile(n.Name))
+	return err == nil && !json.Valid(data)
+}
+
 // checkConverted returns an error, after printing the steps that help, if the cluster's data must be converted.
 func (c *Cluster) checkConverted(ctx context.Context) error {
 	if !c.needsConversion(ctx) {
 		return nil
 	}
-	return c.conversionError("No process was stopped")
+	return c.refuseOldData()
 }
 
 // checkLevelBeforeUp sets c.awaitsConversion. It returns an error if the data must be converted and the cluster is
@@ -84,18 +97,30 @@ func (c *Cluster) checkLevelBeforeUp(ctx context.Context) error {
 		return nil
 	}
 	if slices.ContainsFunc(slices.Collect(maps.Values(c.state.Processes)), process.isAlive) || c.checkNotSupervised() != nil {
-		return c.conversionError("No process was stopped")
+		return c.refuseOldData()
 	}
 	return nil
 }
 
-// prepareConversion waits until the servers that `local up` has started are ready for `cluster convert`, and saves the
-// profile that the command needs.
-func (c *Cluster) prepareConversion(ctx context.Context) error {
-	if err := c.saveProfile(); err != nil {
+// checkLevelAfterStart sets c.awaitsConversion for an encrypted store, whose level is unknown until its server runs. If
+// the data must be converted, it returns once the servers and the admin's profile are ready for that.
+func (c *Cluster) checkLevelAfterStart(ctx context.Context) error {
+	if !c.awaitsConversion && !slices.ContainsFunc(c.localNodes(), c.hasEncryptedStore) {
+		return nil
+	}
+	if err := c.waitForMetadata(ctx); err != nil {
 		return err
 	}
 
+	c.awaitsConversion = c.awaitsConversion || c.needsConversion(ctx)
+	if !c.awaitsConversion {
+		return nil
+	}
+	return c.saveProfile()
+}
+
+// waitForMetadata waits until every running server knows the cluster's streams.
+func (c *Cluster) waitForMetadata(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.Timeout, healthyTimeout))
 	defer cancel()
 	return poll(ctx, func() error {
@@ -112,20 +137,31 @@ func (c *Cluster) prepareConversion(ctx context.Context) error {
 	})
 }
 
-const waitingOutcome = "The nodes are running, but accept no clients until then. The earlier release can still run the data"
+// refuseOldData returns the error for a command that would have restarted processes on unconverted data.
+func (c *Cluster) refuseOldData() error {
+	return deploy.ConversionError(c.Console, "No process was stopped", c.conversionSteps()...)
+}
 
-func (c *Cluster) conversionError(outcome string) error {
+// waitingError returns the error for a cluster that has been started, and now waits for its conversion.
+func (c *Cluster) waitingError() error {
+	c.Infof("The nodes are waiting. If you have already copied the data, continue with step 4 below.")
+	return deploy.ConversionError(c.Console,
+		"The nodes are running, but accept no clients until then. The earlier release can still run the data", c.conversionSteps()...)
+}
+
+func (c *Cluster) conversionSteps() []string {
 	stop := string(c.withDir("unibusctl local down"))
-	start := "Start this release, whose nodes then wait: " + string(c.withDir("unibusctl local up"))
+	start := "Start this release, which exits with code 1 while its nodes wait: " + string(c.withDir("unibusctl local up"))
 	if c.checkNotSupervised() != nil {
 		stop = "systemctl stop unibus-local, or stop the container or foreground command"
 		start = "Start it in the same way with this release, whose nodes then wait"
 	}
 
-	return deploy.ConversionError(c.Console, outcome,
-		"Copy the data, unless you already have, because it is your only way back. First stop the cluster: "+stop,
-		"Then copy its directory: "+bus.Command("cp -a %s %s", c.Dir, c.Dir+".old"),
+	return []string{
+		"Copy the data, which is your only way back. First stop the cluster: " + stop,
+		"Then copy its directory: " + bus.Command("cp -a %s %s", c.Dir, c.Dir+".old"),
 		start,
-		"Convert the data: "+bus.Command("unibusctl --profile %s --direct cluster convert", c.Dir),
-		"Check the result: "+bus.Command("unibusctl --profile %s cluster wait", c.Dir))
+		"Convert the data: " + bus.Command("unibusctl --profile %s --direct cluster convert", c.Dir),
+		"Check the result: " + bus.Command("unibusctl --profile %s cluster wait", c.Dir),
+	}
 }

@@ -69,7 +69,7 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 		var started Started
 		started, err = c.finishOrAbortUp(ctx, o, startedKeys, err)
 		if err == nil && c.awaitsConversion { // keep running, because the conversion needs the servers
-			c.Warn(c.conversionError(waitingOutcome))
+			c.Warn(c.waitingError())
 		} else if err == nil {
 			err = ready(started)
 		}

@@ -60,7 +60,7 @@ func (c *Cluster) Up(ctx context.Context, o UpOptions) (started Started, err err
 
 	started, err = c.finishOrAbortUp(ctx, o, startedKeys, err)
 	if err == nil && c.awaitsConversion {
-		return started, c.conversionError(waitingOutcome)
+		return started, c.waitingError()
 	}
 
 	// Even a healthy cluster is an error if an edit of nats.conf was rolled back, or a server wasn't allowed to start.
@@ -174,8 +174,8 @@ func (c *Cluster) finishOrAbortUp(ctx context.Context, o UpOptions, startedKeys 
 // finishUp waits until the cluster is healthy, applies any edit of nats.conf, and sets up the admin. For data that must
 // be converted first, it only prepares the conversion.
 func (c *Cluster) finishUp(ctx context.Context, o UpOptions) (started Started, err error) {
-	if c.awaitsConversion {
-		return started, c.prepareConversion(ctx)
+	if err := c.checkLevelAfterStart(ctx); err != nil || c.awaitsConversion {
+		return started, err
 	}
 	if err := c.waitHealthyAndRollOutConf(ctx); err != nil {
 		return started, err

@@ -23,20 +23,23 @@ applied_state() {
 	done
 }
 
-# store_level: prints the level of the data. It reads the store, because the cluster may be down. The
-# package's preinstall.sh makes the same test.
+# users_stream: prints a text with the configuration of the users stream, or nothing if that is unknown. It
+# prefers the store, because the cluster may be down. The package's preinstall.sh makes the same test.
+users_stream() {
+	users=$(storedir)/jetstream/CTRL/streams/KV_UNIBUS_users/meta.inf
+	[ -f "$users" ] || return 0
+	! grep -aF -e KV_UNIBUS_users -e unibus-layout "$users" || return 0
+	# Only its server can read an encrypted store.
+	port=$(sed -n 's/^http: *".*:\([0-9]*\)"$/\1/p' "$etc/nats/node.conf" 2>/dev/null)
+	# shellcheck disable=SC2016 # for bash
+	timeout 10 bash -c 'exec 3<>"/dev/tcp/127.0.0.1/$0" && printf "GET $1 HTTP/1.0\r\n\r\n" >&3 && cat <&3' \
+		"$port" '/jsz?acc=CTRL&streams=true&config=true' 2>/dev/null || true
+}
+
+# store_level: prints the level of the data. The build before the first release recorded none.
 store_level() {
 	[ -f "$etc/nats/node.conf" ] || return 0
-	users=$(storedir)/jetstream/CTRL/streams/KV_UNIBUS_users/meta.inf
-	service=/usr/sbin/unibus-membership
-	[ -f "$users" ] || return 0
-	if grep -qaF unibus-layout "$users"; then
-		grep -aho '"unibus-layout": *"[0-9]*"' "$users" | sed 's/.*"\([0-9]*\)"$/level \1/'
-	elif grep -qaF KV_UNIBUS_users "$users"; then
-		echo "level 5"
-	elif [ -f "$service" ] && ! grep -qaF 'json:"key_disabled,' "$service"; then
-		echo "level 11" # at most: the store is encrypted, but its service lacks the mark of level 12
-	fi
+	users_stream | sed -n -e 's/.*"unibus-layout": *"\([0-9]*\)".*/level \1/p' -e 's/.*KV_UNIBUS_users.*/level 5/p' | sort -k 2n | tail -n 1
 }
 
 marks_in() { LC_ALL=C grep -aoF -e "$2" "$1" | sort -u | tr '\n' ' '; }

@@ -85,7 +85,7 @@ func TestShortFirstLineIsNotHeldBack(t *testing.T) {
 	for _, want := range []string{"", "y", "\xff", "ok"} {
 		synctest.Test(t, func(t *testing.T) {
 			stdin, keyboard := io.Pipe()
-			defer keyboard.Close()
+			defer func() { _ = keyboard.Close() }()
 			session := &Session{Console: &term.Console{In: stdin}}
 			lines, _ := session.readStdinLines(t.Context(), MaxMessageSize)
 			for _, b := range []byte(want + "\n") {
