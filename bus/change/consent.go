@@ -97,7 +97,7 @@ func (s *Store) AcceptRoom(ctx context.Context, id bus.RoomID, userKey bus.UserK
 		res.Already = isAlreadyMember
 		res.What = fmt.Sprintf("%s is now %s in room %s", state.NameOf(userKey), membership.Role, id)
 		if isAlreadyMember {
-			res.What = fmt.Sprintf("already_%s %s in room %s", membership.Role, state.NameOf(userKey), id)
+			res.What = fmt.Sprintf("already_%s: %s is already %[1]s in room %[3]s", membership.Role, state.NameOf(userKey), id)
 		}
 		return res, err
 	})

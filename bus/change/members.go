@@ -106,15 +106,14 @@ func (s *Store) AdmitMember(ctx context.Context, id bus.RoomID, userKey bus.User
 }
 
 // describeGrant returns a one-line summary of a grant that has given the user called name the membership m, such as
-// "ann is writer of room ops". If isUnchanged is set, the summary starts with "already_", as in "already_writer ann in
-// room ops".
+// "ann is now writer in room ops". If isUnchanged is set, the summary starts with "already_" and the role.
 func describeGrant(name string, m bus.Membership, isUnchanged bool) string {
 	switch {
 	case m.Status == bus.Invited:
 		return fmt.Sprintf("invited %s to room %s as %s%s%s; they have to accept",
 			name, m.Room, m.Role, formatTerm(m), formatTopics(m))
 	case isUnchanged:
-		return fmt.Sprintf("already_%s %s in room %s%s", m.Role, name, m.Room, formatTopics(m))
+		return fmt.Sprintf("already_%s: %s is already %[1]s in room %[3]s%s", m.Role, name, m.Room, formatTopics(m))
 	}
 	return fmt.Sprintf("%s is now %s in room %s%s%s", name, m.Role, m.Room, formatTerm(m), formatTopics(m))
 }

@@ -63,7 +63,7 @@ func TestTerminalOutput(t *testing.T) {
 		{admin, "room add log bob --expires 8h", 0, `^WARNING: --expires has no effect.*\nNo change: bob is already writer in room log\.\n$`},
 		{admin, "room members log", 0, `^HANDLE +ROLE +STATUS +PRESENCE +AGE\n`},
 		{admin, "room forwarders", 0, `^No forwarders\.`},
-		{admin, "user add dan " + team.NewPerson(t, "dan").Key().NKey(), 0, `^Added user dan as member `},
+		{admin, "user add dan " + team.NewPerson(t, "dan").Key().NKey(), 0, `^Added user dan as member, with the key\s`},
 		{bob, "room create own", 0, `^Created plain room own`},
 		{bob, "room add own admin", 0, `^Invited admin to room own`},
 		{admin, "pub own hi", 1, `you are invited to room own.*\nTry: unibusctl room accept own\n$`},

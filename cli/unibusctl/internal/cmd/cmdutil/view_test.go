@@ -17,7 +17,7 @@ func TestChangesReadAsSentences(t *testing.T) {
 		"already_revoked bob": "No change: bob is already revoked",
 		"already_revoked bob, with the key UB that replaced UA": "No change: bob is already revoked, with the key UB that replaced UA",
 		"already_revoked hook backup of room log":               "No change: hook backup of room log is already revoked",
-		"already_writer bob in room ops":                        "No change: bob in room ops is already writer",
+		"already_writer: bob is already writer in room ops":     "No change: bob is already writer in room ops",
 		"already_removed: bob is not in room ops":               "No change: bob is not in room ops",
 		"already_so: room ops exists":                           "No change: room ops exists",
 		"already_so bob: member, expires never":                 "No change: bob: member, expires never",
