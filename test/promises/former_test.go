@@ -21,7 +21,14 @@ import (
 func TestFormerSDK(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
-	cmd := exec.CommandContext(t.Context(), "go", "test", "-count=1", "-vet=off", "-timeout=60m", "-run", "^TestSDK$", "./rooms")
+	overlay, err := controls.Overlay(baseline.tree(t), t.TempDir(), []controls.Edit{
+		{File: "test/rooms/room_conversion_test.go", Old: `"passer is writer"`, New: `"passer is now writer"`}, // a sentence isn't promised
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	cmd := exec.CommandContext(t.Context(), "go", "test", "-count=1", "-vet=off", "-timeout=60m", "-overlay", overlay, "-run", "^TestSDK$", "./rooms")
 	cmd.Dir = filepath.Join(baseline.tree(t), "test")
 	cmd.Env = append(os.Environ(), cluster.ProgramsEnv+"="+today.bin(t), "GOWORK=off", "CGO_ENABLED=0", "UNIBUS_FULL=", tier.Env+"=")
 	if out, err := cmd.CombinedOutput(); err != nil {
