@@ -37,15 +37,17 @@ func (c *Cluster) StartCurrentRelease() {
 func (c *Cluster) Convert() {
 	c.t.Helper()
 	c.StartCurrentRelease()
-	WaitFor(c.t, StartTimeout, "the conversion", func() error {
-		r := c.CLI("--direct", "cluster", "convert", "--yes")
-		if r.Code == 3 { // the nodes may first have to repair a stream
-			return errors.New(r.Stderr)
-		}
-		if r.Code != 0 {
-			c.t.Fatalf("cluster convert: %+v", r)
-		}
-		return nil
-	})
+	WaitFor(c.t, StartTimeout, "the conversion", c.TryConvert)
 	c.WaitHealthy(StartTimeout)
+}
+
+// TryConvert runs `cluster convert`, and returns an error if that should be repeated. It gives up soon, so that the test can restart
+// a server that has stopped to repair a stream.
+func (c *Cluster) TryConvert() error {
+	c.t.Helper()
+	r := c.CLI("--direct", "cluster", "convert", "--yes", "--timeout", "25s")
+	if r.Code != 0 {
+		return errors.New(r.Stderr)
+	}
+	return nil
 }

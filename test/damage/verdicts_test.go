@@ -274,7 +274,10 @@ func TestUpgradeRecoversFromWrongVerdicts(t *testing.T) {
 		}
 		return nil
 	})
-	w.Convert()
+	w.killAll()
+	w.Bin = cluster.Binaries(t)
+	team.NoError(t, w.Prepare(t.Context()))
+	w.wait(3*time.Minute, "the conversion", w.TryConvert)
 	w.waitRecovered()
 	w.waitSettled()
 	w.verify()

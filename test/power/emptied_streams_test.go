@@ -47,8 +47,9 @@ func TestUpgradeRevivesEmptiedAccountStreams(t *testing.T) {
 		return nil
 	})
 	w.shutDown(w.Nodes()...)
-	w.Convert()
+	w.StartCurrentRelease()
 	w.boot(w.Nodes()...)
+	w.waitFor(2*serveTimeout, "the conversion", w.TryConvert)
 	w.waitServing(time.Now())
 	w.wantRecovery()
 }

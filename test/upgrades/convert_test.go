@@ -190,7 +190,7 @@ func TestConvertWithLostStream(t *testing.T) {
 
 	w.StartCurrentRelease()
 	mustRun(w, "--direct", "cluster", "convert", "--yes")
-	mustRun(w, "--direct", "cluster", "repair", lost, "--yes")
+	mustRun(w, "--direct", "cluster", "repair", lost, "--empty", "--yes")
 	w.WaitHealthy(cluster.StartTimeout)
 	w.WaitForLogin(ann, 1)
 }
