@@ -129,6 +129,9 @@ type User struct {
 	// invitations from before that time stay invalid.
 	InterruptedAt *time.Time `json:"interrupted_at,omitempty"`
 
+	// SecretsKeptAt is when an admin chose to keep the secrets that this former user knows. It needs storage level 13.
+	SecretsKeptAt *time.Time `json:"secrets_kept_at,omitempty"`
+
 	// AdminSince is when the user was last promoted to admin. Invites and other grants that they made before then stay
 	// invalid. It is nil if there has been no promotion at storage level 8 or later.
 	AdminSince *time.Time `json:"admin_since,omitempty"`

@@ -57,7 +57,7 @@ func TestRaisedSettings(t *testing.T) {
 	if got := configAtLevel(FirstLevel.Definition(Name(RoomKeys)), NewestLevel); got.MaxBytes != 640<<20 {
 		t.Errorf("the keys of rooms, whose size nobody has chosen, get %d MiB", got.MaxBytes>>20)
 	}
-	if got := configAtLevel(jetstream.StreamConfig{Name: "KV_UNIBUS_handles"}, NewestLevel); got.Metadata["unibus-layout"] != "12" {
+	if got := configAtLevel(jetstream.StreamConfig{Name: "KV_UNIBUS_handles"}, NewestLevel); got.Metadata["unibus-layout"] != "13" {
 		t.Errorf("a stream without metadata gets %v", got.Metadata)
 	}
 }

@@ -58,7 +58,7 @@ var (
 		What: "closed 2 connections of alice", Revision: 12, Expired: []string{}, Callouts: "0/0", Closed: 2, Servers: "3/3",
 		ElapsedMS: 3, Verified: true,
 	}
-	exampleCluster = bus.Cluster{Node: "n1", Level: 12, NewestLevel: 12, Older: []string{}, Limits: []bus.Limit{
+	exampleCluster = bus.Cluster{Node: "n1", Level: 13, NewestLevel: 13, Older: []string{}, Limits: []bus.Limit{
 		{
 			Name: bus.LimitRooms, What: "the space for durable rooms and files", Used: 6 << 30, Limit: 9 << 30,
 			Full: &exampleTime, Next: "unibusctl room list",
