@@ -125,7 +125,7 @@ func rootCommand(a *cmdutil.App) *cli.Command { return newRootCommand(a, allComm
 // newRootCommand returns the root of the command tree. It first wraps every command's action, so that the command runs
 // its Before and flag actions, and ends by warning about secret files that Git doesn't ignore.
 func newRootCommand(a *cmdutil.App, commands []*cli.Command) *cli.Command {
-	cmdutil.InstallParsers(a, commands)
+	cmdutil.InstallParsers(commands)
 	cmdutil.InstallGitWarnings(a, commands)
 	return &cli.Command{
 		Name:        term.Program,

@@ -151,7 +151,7 @@ func (s *backupSite) restoreArgs(state string, more ...string) []string {
 
 func (s *backupSite) checkOlderRefused(t *testing.T) {
 	s.Want(t, 1, "is older than the backup", s.restoreArgs(s.newestBackup(t), "--merge")...)
-	s.Want(t, 2, "--state-backup is empty", s.restoreArgs("", "--merge")...)
+	s.Want(t, 2, "--state-backup has an empty value", s.restoreArgs("", "--merge")...)
 	s.Want(t, 1, "signed by", s.restoreArgs(s.newestBackup(t), "--merge", "--state-signer", s.unchanged.Key().NKey())...)
 }
 

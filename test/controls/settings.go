@@ -48,11 +48,8 @@ var settings = []Control{
 		[]Test{{Dir: "cli/unibusctl/internal/access", Name: "TestEmptyFilesAndValuesAreRefused"}},
 	},
 	{
-		"empty-flag", "an unset variable in a script gives access without an end",
-		[]Edit{
-			{"cli/unibusctl/internal/cmd/accesscmd/invite.go", "cmdutil.ParseInto(&invite.Access, bus.ParseSeconds)", "cmdutil.SkipIfEmpty(cmdutil.ParseInto(&invite.Access, bus.ParseSeconds))"},
-			{"cli/unibusctl/internal/cmd/roomcmd/hook.go", "cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever)", "cmdutil.SkipIfEmpty(cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever))"},
-		},
+		"empty-flag", "an unset variable in a script selects every token",
+		[]Edit{{"cli/unibusctl/internal/term/empty_values.go", `strings.TrimSpace(value) == "" &&`, `value == "never given" &&`}},
 		[]Test{{Dir: "cli/unibusctl", Name: "TestScripts"}},
 	},
 	{

@@ -114,6 +114,10 @@ func (c *Console) Run(ctx context.Context, root *cli.Command, argv []string, bef
 	case line.version:
 		return c.PrintVersion()
 	}
+
+	if err := line.rejectEmptyValues(); err != nil {
+		return err
+	}
 	return runCommand(ctx, c, line, before)
 }
 

@@ -22,6 +22,8 @@ type Syntax struct {
 	BareAliases map[string]string
 	// PositionalFlags maps a command to those of its flags whose values may also be given as extra positional arguments.
 	PositionalFlags map[string][]string
+	// MayBeEmpty maps a command to those of its flags, and optional arguments, for which the empty value has a meaning.
+	MayBeEmpty map[string][]string
 	// FileVerbs maps a command to the subcommand that runs if a path is given instead of a subcommand.
 	FileVerbs map[string]string
 	// Hints maps commands and flags that do not exist, but that users often try, to the error to show. A key is a command, a

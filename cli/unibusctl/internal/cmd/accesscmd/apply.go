@@ -76,9 +76,6 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 				return term.Usagef("there is no file %s. If you meant this number as the value of --prune, use an equals sign: --prune=%s",
 					files[i], files[i])
 			}
-			if c.IsSet("secrets-out") && secretsOut == "" { // an unset variable would put the secrets into the log
-				return term.Usagef("--secrets-out needs a file name, or - to print the secrets")
-			}
 
 			// Tell package access how to print secrets, notes and commands.
 			o.ShowTokens = secretsOut == "-"

@@ -50,14 +50,14 @@ func JoinCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{
 				Name: "handle", Usage: "`NAME` to use as your username, if the invite doesn't set one; can be a hostname with --retry, " +
 					"--invite-file or UNIBUS_INVITE",
-				Action: cmdutil.SkipIfEmpty(func(c *cli.Context, name string) error {
+				Action: func(c *cli.Context, name string) error {
 					// A script may pass a hostname, which is turned into a valid username. A person must give a valid
 					// one.
 					if isUnattended(a, c) {
 						return cmdutil.ParseInto(&session.Handle, join.HandleOfHost)(c, name)
 					}
 					return cmdutil.ParseInto(&session.Handle, bus.ParseHandle)(c, name)
-				}),
+				},
 			},
 			&cli.StringFlag{
 				Name: "out", TakesFile: true,
@@ -70,11 +70,11 @@ func JoinCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{
 				Name:   "admin",
 				Usage:  "public `KEY` of the admin who invited you; you will trust them to appoint a new owner if an encrypted room has none",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&session.Admin, cmdutil.ParsePastedKey)),
+				Action: cmdutil.ParseInto(&session.Admin, cmdutil.ParsePastedKey),
 			},
 			&cli.StringFlag{
 				Name: "name", Usage: "`NAME` of the nats context; default unibus-<username>",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&session.Context, join.ParseContextName)),
+				Action: cmdutil.ParseInto(&session.Context, join.ParseContextName),
 			},
 			&cli.BoolFlag{
 				Name: "select", Usage: "make this the default context of the nats CLI, even if it already has one",

@@ -101,8 +101,6 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 				return term.Usagef("a login token needs either --account ACCOUNT or --rooms")
 			case o.user == "" && !hasMachine && a.Settings.Direct:
 				return term.Usagef("with --direct, you must specify the machine user: add --user USER")
-			case c.IsSet("out") && o.out == "":
-				return term.Usagef("--out needs the name of a file")
 			}
 
 			if hasMachine {
@@ -253,11 +251,11 @@ func tokenListCommand(a *cmdutil.App) *cli.Command {
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name: "user", Usage: "only tokens that belong to `USER`",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
+				Action: cmdutil.ParseInto(&o.user, cmdutil.ParseUserName),
 			},
 			&cli.StringFlag{
 				Name: "account", Usage: "only tokens for `ACCOUNT`",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.account, bus.ParseAppAccount)),
+				Action: cmdutil.ParseInto(&o.account, bus.ParseAppAccount),
 			},
 		},
 		Action: func(c *cli.Context) error { return runTokenList(c.Context, a, o) },

@@ -173,15 +173,15 @@ func workloadListCommand(a *cmdutil.App) *cli.Command {
 		Flags: []cli.Flag{
 			&cli.StringFlag{
 				Name: "user", Usage: "only logins that belong to `USER`",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&f.user, cmdutil.ParseUserName)),
+				Action: cmdutil.ParseInto(&f.user, cmdutil.ParseUserName),
 			},
 			&cli.StringFlag{
 				Name: "account", Usage: "only logins for `ACCOUNT`",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&f.account, bus.ParseAppAccount)),
+				Action: cmdutil.ParseInto(&f.account, bus.ParseAppAccount),
 			},
 			&cli.StringFlag{
 				Name: "issuer", Usage: "only logins that use `ISSUER`",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&f.issuer, bus.ParseIssuerName)),
+				Action: cmdutil.ParseInto(&f.issuer, bus.ParseIssuerName),
 			},
 		},
 		Action: func(c *cli.Context) error {

@@ -1,7 +1,6 @@
 package cmdutil
 
 import (
-	"errors"
 	"slices"
 	"strconv"
 	"strings"
@@ -22,9 +21,9 @@ import (
 
 // InstallParsers wraps each command's Action so that it first runs Before and the flag actions. cli.Command.Run would do
 // this, but unibusctl does not use it.
-func InstallParsers(a *App, commands []*cli.Command) {
+func InstallParsers(commands []*cli.Command) {
 	for _, command := range commands {
-		InstallParsers(a, command.Subcommands)
+		InstallParsers(command.Subcommands)
 		run := command.Action
 		command.Action = func(c *cli.Context) error {
 			if command.Before != nil {
@@ -38,8 +37,10 @@ func InstallParsers(a *App, commands []*cli.Command) {
 				if isString && !c.IsSet(stringFlag.Name) && stringFlag.Value == "" {
 					continue // neither given nor defaulted, so there is nothing to parse
 				}
-				if err := parseFlag(a, c, f); err != nil {
-					return err
+				if actionable, ok := f.(cli.ActionableFlag); ok {
+					if err := actionable.RunAction(c); err != nil {
+						return err
+					}
 				}
 			}
 
@@ -52,26 +53,6 @@ func InstallParsers(a *App, commands []*cli.Command) {
 	}
 }
 
-// parseFlag runs the action of flag f, if it has one, and warns if that ignores an empty value.
-func parseFlag(a *App, c *cli.Context, f cli.Flag) error {
-	actionable, ok := f.(cli.ActionableFlag)
-	if !ok {
-		return nil
-	}
-
-	err := actionable.RunAction(c)
-	if errors.Is(err, errEmptyValue) {
-		warnOfEmptyFlag(a, f.Names()[0])
-		return nil
-	}
-	return err
-}
-
-// warnOfEmptyFlag warns, even with --quiet, that a flag is ignored. The usual cause is an unset variable in a script.
-func warnOfEmptyFlag(a *App, name string) {
-	a.WarnAlways("--%s has an empty value, so it is ignored", name)
-}
-
 // ValueParser parses one argument or flag value.
 type ValueParser = func(c *cli.Context, s string) error
 
@@ -80,35 +61,6 @@ func ParseInto[T any](to *T, parse func(string) (T, error)) ValueParser {
 	return func(_ *cli.Context, s string) (err error) {
 		*to, err = parse(s)
 		return err
-	}
-}
-
-// errEmptyValue tells parseFlag to ignore a flag, and to warn about that.
-var errEmptyValue = errors.New("the value is empty")
-
-// SkipIfEmpty wraps a flag's parser so that an empty value is ignored with a warning. Filter flags use it, unless the
-// command changes what they select: see RejectIfEmpty.
-func SkipIfEmpty(parse ValueParser) ValueParser {
-	return func(c *cli.Context, s string) error {
-		if s == "" {
-			return errEmptyValue
-		}
-		return parse(c, s)
-	}
-}
-
-// TextFilter returns the parser of a filter flag that takes any text. It ignores an empty value with a warning.
-func TextFilter(to *string) ValueParser { return SkipIfEmpty(StringArg(to)) }
-
-// RejectIfEmpty returns the parser of a flag that limits what a command changes. It rejects an empty value, because an
-// unset variable in a script would otherwise select everything.
-func RejectIfEmpty(flag string, to *string) ValueParser {
-	return func(_ *cli.Context, s string) error {
-		if s == "" {
-			return term.Usagef("%s has an empty value. To select everything, omit the flag", flag)
-		}
-		*to = s
-		return nil
 	}
 }
 

@@ -50,21 +50,13 @@ func backupReadFlags(source *backupSource) []cli.Flag {
 		&cli.StringFlag{
 			Name: "age-identity", TakesFile: true,
 			Usage:  "decrypt the backup with the key in `FILE`, such as secrets/backup.key",
-			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&source.keys, readIdentities)),
+			Action: cmdutil.ParseInto(&source.keys, readIdentities),
 		},
 	}
 }
 
-// fileArg returns the parser for the FILE argument. It rejects an empty value, so that an unset variable in a script
-// doesn't select the newest backup.
-func (s *backupSource) fileArg() cmdutil.ValueParser {
-	return cmdutil.ParseInto(&s.path, func(path string) (string, error) {
-		if path == "" {
-			return "", term.Usagef("the argument FILE is empty: specify a backup, or omit the argument to use the newest one")
-		}
-		return path, nil
-	})
-}
+// fileArg returns the parser for the FILE argument.
+func (s *backupSource) fileArg() cmdutil.ValueParser { return cmdutil.StringArg(&s.path) }
 
 // isCatalogBackupName reports whether word is a backup name as shown by `backup list`, rather than a local file.
 func isCatalogBackupName(word string) bool {

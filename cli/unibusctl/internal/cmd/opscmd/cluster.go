@@ -152,7 +152,7 @@ func clusterRolloutCommand(a *cmdutil.App) *cli.Command {
 			Name: name, Usage: usage,
 			Description: description + "\n\n   unibusctl cluster rollout " + name + " --inventory nodes.env --yes",
 			Flags: append(gateFlags(&o),
-				&cli.StringFlag{Name: "from", Usage: "resume from `NODE`, skipping the nodes before it", Action: cmdutil.RejectIfEmpty("--from", &o.From)}),
+				&cli.StringFlag{Name: "from", Usage: "resume from `NODE`, skipping the nodes before it", Destination: &o.From}),
 			Action: func(c *cli.Context) error {
 				if err := o.resolve(a, target.Deployed); err != nil {
 					return err

@@ -2,7 +2,6 @@ package opscmd
 
 import (
 	"context"
-	"slices"
 
 	"github.com/urfave/cli/v2"
 
@@ -59,7 +58,7 @@ func clusterFetchCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// fromFlag returns the --from flag, which collects ssh logins. Empty values are ignored.
+// fromFlag returns the --from flag, which collects ssh logins.
 func fromFlag(logins *[]string) cli.Flag {
 	parse := func(login string) (string, error) {
 		if !inventory.IsLogin(login) {
@@ -69,9 +68,7 @@ func fromFlag(logins *[]string) cli.Flag {
 	}
 	return &cli.StringSliceFlag{
 		Name: "from", Usage: "connect to a node over ssh as `USER@HOST`, and try the same user on the other nodes (repeat)",
-		Action: func(c *cli.Context, values []string) error {
-			return cmdutil.ParseIntoList(logins, parse)(c, slices.DeleteFunc(values, func(v string) bool { return v == "" }))
-		},
+		Action: cmdutil.ParseIntoList(logins, parse),
 	}
 }
 

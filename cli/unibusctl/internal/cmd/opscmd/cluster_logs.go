@@ -47,15 +47,15 @@ func clusterLogsCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl logs --user billing --since 2d --inventory nodes.env",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
-				Name: "user", Usage: "show only entries for `USER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
+				Name: "user", Usage: "show only entries for `USER`", Action: cmdutil.ParseInto(&o.user, cmdutil.ParseUserName),
 			},
 			&cli.StringFlag{
 				Name: "account", Usage: "show only entries for the application account `ACCOUNT`",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.account, bus.ParseAppAccount)),
+				Action: cmdutil.ParseInto(&o.account, bus.ParseAppAccount),
 			},
 			&cli.StringFlag{
 				Name: "since", Value: "1h", Usage: "show entries since `TIME`: a timestamp, or a duration such as 90m or 30d",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.since, a.ParsePastTime)),
+				Action: cmdutil.ParseInto(&o.since, a.ParsePastTime),
 			},
 			cmdutil.InventoryFlag(&o.Inventory),
 			cmdutil.SSHConfigFlag(&o.Access),

@@ -282,7 +282,7 @@ func configCheckCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{
 				Name: "inventory", TakesFile: true,
 				Usage:  "compare names, ports and addresses with `nodes.env`",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.Inventory, inventory.Read)),
+				Action: cmdutil.ParseInto(&o.Inventory, inventory.Read),
 			},
 			&cli.StringFlag{Name: "against", Usage: "compare with the currently running configuration in `DIR`", Destination: &o.RunningDir},
 			&cli.StringFlag{

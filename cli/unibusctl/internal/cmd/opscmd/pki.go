@@ -206,9 +206,6 @@ func pkiIssueCommand(a *cmdutil.App) *cli.Command {
 			},
 		},
 		Action: func(c *cli.Context) error {
-			if c.IsSet("node") && only == "" { // an empty variable in a script must not mean all nodes
-				return term.Usagef("--node needs the name of a node")
-			}
 			if dir != "" && inventory == "" {
 				return term.Usagef("--inventory is missing: set it together with --dir, or omit both to use the cluster directory")
 			}

@@ -209,7 +209,7 @@ func (s *recoverySource) flags() []cli.Flag {
 		passphraseFileFlag("", &s.passphraseFile),
 		&cli.StringFlag{
 			Name: "age-identity", TakesFile: true, Usage: "decrypt the recovery file with the age private key in `FILE`",
-			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&s.identities, readIdentities)),
+			Action: cmdutil.ParseInto(&s.identities, readIdentities),
 		},
 	}
 }

@@ -78,8 +78,8 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 					Problem: "FILE is missing: specify a backup, or choose what to restore with --account NAME --stream NAME, or --room ROOM",
 					Next:    "unibusctl restore --help; for a lost cluster: unibusctl recovery restore --help",
 				}
-			case c.IsSet("stream") && (onlyStream == "" || !c.IsSet("account")):
-				return term.Usagef("--stream needs a stream name, and must be used with --account")
+			case c.IsSet("stream") && !c.IsSet("account"):
+				return term.Usagef("--stream must be used with --account")
 			case c.IsSet("as") && (onlyStream == "" || o.Accounts.As == onlyStream):
 				return term.Usagef("--as needs --stream, and the two names must differ: --as restores a copy of that stream under a new name")
 			case c.IsSet("account"):

@@ -99,7 +99,7 @@ func hookCreateCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{
 				Name: "template", TakesFile: true,
 				Usage:  "Go text/template `FILE` that converts incoming JSON to message text",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&newHook.Template, readTemplate)),
+				Action: cmdutil.ParseInto(&newHook.Template, readTemplate),
 			},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID)),

@@ -53,7 +53,7 @@ func queueConfigFlags(cfg *client.QueueConfig, showDefaults bool) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringSliceFlag{
 			Name: "topic", Usage: withDefault("take jobs published under `TOPIC`; * and > are wildcards (repeat)", "NAME and NAME.>"),
-			Action: cmdutil.ParseIntoList(&cfg.Topics, parseQueueTopic),
+			Action: cmdutil.ParseIntoList(&cfg.Topics, cmdutil.ParseString),
 		},
 		&cli.StringFlag{
 			Name: "max-deliver", Usage: withDefault("give up on a job after `N|unlimited` delivery attempts", "5"),
@@ -68,13 +68,6 @@ func queueConfigFlags(cfg *client.QueueConfig, showDefaults bool) []cli.Flag {
 			Action: cmdutil.ParseInto(&cfg.MaxAckPending, cmdutil.NumberParser("--max-pending", 1, 10_000)),
 		},
 	}
-}
-
-func parseQueueTopic(s string) (string, error) {
-	if s == "" {
-		return "", term.Usagef("--topic needs a topic, but its value is empty")
-	}
-	return s, nil
 }
 
 func parseMaxDeliver(s string) (int, error) {

@@ -53,7 +53,7 @@ func roomForwardCommand(a *cmdutil.App) *cli.Command {
 			"For failover, run the same command as the same user on two hosts. One is active, and the other takes\n" +
 			"over if it stops.\n\n" +
 			"   unibusctl room forward ops --exec 'curl -fsS --data-binary @- https://ntfy.example.org/ops'",
-		Flags: append(forwarderFlags(a, &opts, "forward"), topicFlag(cmdutil.RejectIfEmpty("--topic", &opts.Topic)),
+		Flags: append(forwarderFlags(a, &opts, "forward"), topicFlag(&opts.Topic),
 			&cli.StringFlag{
 				Name: "exec", Required: true,
 				Usage: "shell `COMMAND` that gets each message on stdin; retried until it succeeds", Destination: &opts.Forwarder.Command,
@@ -88,7 +88,7 @@ func roomForwardersCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{
 				Name:   "remove",
 				Usage:  "delete your forwarder `NAME` in ROOM and its saved position; stop its processes first",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&nameToRemove, bus.ParseHookName)),
+				Action: cmdutil.ParseInto(&nameToRemove, bus.ParseHookName),
 			},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&room, bus.ParseRoomID)),

@@ -42,7 +42,7 @@ func roomRekeyCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{
 				Name:   "appointment",
 				Usage:  "become an owner with the `uba_...` token that a trusted admin created with room appoint",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&o.Appointment, client.ParseAppointment)),
+				Action: cmdutil.ParseInto(&o.Appointment, client.ParseAppointment),
 			},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.room, bus.ParseRoomID)),

@@ -19,8 +19,8 @@ import (
 
 const fromUsage = "`now|start|SEQUENCE|TIME|DURATION`: where to start, such as 42, 2027-01-31T12:00Z, or 10m for ten minutes ago"
 
-func topicFlag(parse cmdutil.ValueParser) cli.Flag {
-	return &cli.StringFlag{Name: "topic", Usage: "only messages with this `TOPIC`; * and > are wildcards, as in NATS", Action: parse}
+func topicFlag(to *string) cli.Flag {
+	return &cli.StringFlag{Name: "topic", Usage: "only messages with this `TOPIC`; * and > are wildcards, as in NATS", Destination: to}
 }
 
 type roomPubOptions struct {
@@ -125,7 +125,7 @@ func roomSubCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl room sub ops --from 10m --follow --topic 'log.>'\n" +
 			"   unibusctl room sub ops --state ops.cursor --exec 'curl -fsS --data-binary @- https://ntfy.example.org/ops'",
 		Flags: []cli.Flag{
-			topicFlag(cmdutil.TextFilter(&opts.Topic)),
+			topicFlag(&opts.Topic),
 			&cli.StringFlag{Name: "from", Value: "now", Usage: fromUsage, Action: cmdutil.ParseInto(&opts.From, a.ParseFrom)},
 			&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "keep waiting for new messages after " +
 				"printing the stored ones", Destination: &opts.Follow},
@@ -145,8 +145,6 @@ func roomSubCommand(a *cmdutil.App) *cli.Command {
 			switch {
 			case opts.Count < 0:
 				return term.Usagef("--count must be 0 or more")
-			case forwarder.Command != "" && c.IsSet("topic") && opts.Topic == "":
-				return term.Usagef("with --exec, --topic must not be empty. To run the command for every message, omit --topic")
 			case forwarder.Command != "":
 				opts.Forwarder = &forwarder
 				if err := resolveExecTimeout(a, &forwarder.Timeout, execTimeout); err != nil {
@@ -217,19 +215,19 @@ func roomHistoryCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl room history ops --from 1h --json\n" +
 			"   unibusctl room history ops --grep 'certificate n2' --since 14d --until 7d --by carol",
 		Flags: []cli.Flag{
-			topicFlag(cmdutil.TextFilter(&filter.Topic)),
+			topicFlag(&filter.Topic),
 			&cli.StringFlag{Name: "grep", Usage: "only messages containing all these `WORDS`, ignoring case; also " +
-				"searches alert details", Action: cmdutil.TextFilter(&filter.Words)},
-			&cli.StringFlag{Name: "by", Usage: "only messages sent by `HANDLE`, a username or hook name", Action: cmdutil.TextFilter(&filter.Sender)},
+				"searches alert details", Destination: &filter.Words},
+			&cli.StringFlag{Name: "by", Usage: "only messages sent by `HANDLE`, a username or hook name", Destination: &filter.Sender},
 			&cli.StringFlag{
 				Name: "since", Usage: "only messages since this `TIME`, or this long ago",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&filter.Since, a.ParsePastTime)),
+				Action: cmdutil.ParseInto(&filter.Since, a.ParsePastTime),
 			},
 			&cli.StringFlag{
 				Name: "until", Usage: "only messages before this `TIME`, or this long ago",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&filter.Until, a.ParsePastTime)),
+				Action: cmdutil.ParseInto(&filter.Until, a.ParsePastTime),
 			},
-			&cli.StringFlag{Name: "from", Usage: fromUsage, Action: cmdutil.SkipIfEmpty(cmdutil.ParseIntoNew(&from, a.ParseFrom))},
+			&cli.StringFlag{Name: "from", Usage: fromUsage, Action: cmdutil.ParseIntoNew(&from, a.ParseFrom)},
 			&cli.IntFlag{Name: "limit", Value: 100, Usage: "print at most `N` messages; 0 prints all", Destination: &limit},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, bus.ParseRoomID)),

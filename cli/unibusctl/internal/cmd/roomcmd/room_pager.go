@@ -86,7 +86,7 @@ func roomPagerCommand(a *cmdutil.App) *cli.Command {
 	flags := append(forwarderFlags(a, &p.ForwarderOptions, "call"),
 		&cli.StringFlag{
 			Name: "link", Usage: "print the subscription link for the phone of `USER`, send it a confirmation request, and exit",
-			Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&p.link, bus.ParseHandle)),
+			Action: cmdutil.ParseInto(&p.link, bus.ParseHandle),
 		},
 		&cli.StringFlag{
 			Name: "env-file", TakesFile: true, Destination: &p.envFile,
@@ -148,8 +148,7 @@ func (p *pagerCommand) configure(a *cmdutil.App, c *cli.Context) error {
 	for _, spec := range p.settings() {
 		value := c.String(spec.flag)
 		sourceVariable := "" // empty unless the value comes from a variable
-		hasFlag := c.IsSet(spec.flag) && value != ""
-		if !hasFlag && getVariable(spec.variable) != "" {
+		if !c.IsSet(spec.flag) && getVariable(spec.variable) != "" {
 			value = getVariable(spec.variable)
 			sourceVariable = spec.variable
 		}

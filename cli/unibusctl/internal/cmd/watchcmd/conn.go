@@ -38,25 +38,25 @@ func connListCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl conn list --account shop --subject orders.new",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
-				Name: "user", Usage: "show only connections from `USER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.User, cmdutil.ParseUserName)),
+				Name: "user", Usage: "show only connections from `USER`", Action: cmdutil.ParseInto(&q.User, cmdutil.ParseUserName),
 			},
 			&cli.StringFlag{
 				Name: "room", Usage: "show only connections from current members of `ROOM`",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Room, bus.ParseRoomID)),
+				Action: cmdutil.ParseInto(&q.Room, bus.ParseRoomID),
 			},
 			&cli.StringFlag{
 				Name: "account", Usage: "show only connections to the application account `ACCOUNT`",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Account, bus.ParseAppAccount)),
+				Action: cmdutil.ParseInto(&q.Account, bus.ParseAppAccount),
 			},
 			&cli.StringFlag{
-				Name: "subject", Usage: "show only connections that are subscribed to `SUBJECT`; requires --account", Action: cmdutil.TextFilter(&q.Subject),
+				Name: "subject", Usage: "show only connections that are subscribed to `SUBJECT`; requires --account", Destination: &q.Subject,
 			},
-			&cli.StringFlag{Name: "server", Usage: "show only connections to `NODE`", Action: cmdutil.TextFilter(&q.Server)},
+			&cli.StringFlag{Name: "server", Usage: "show only connections to `NODE`", Destination: &q.Server},
 			&cli.BoolFlag{Name: "busiest", Usage: "measure traffic for 5 seconds, and show the ten connections that transfer the most bytes"},
 		},
 		Action: func(c *cli.Context) error {
-			if c.IsSet("subject") && (q.Subject == "" || q.Account == "") {
-				return term.Usagef("--subject needs a subject, and --account ACCOUNT to say which account it is in")
+			if q.Subject != "" && q.Account == "" {
+				return term.Usagef("--subject needs --account ACCOUNT to say which account it is in")
 			}
 			if c.Bool("busiest") {
 				return runConnBusiest(c.Context, a, q)
@@ -164,9 +164,7 @@ func connKickCommand(a *cmdutil.App) *cli.Command {
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&o.user, cmdutil.ParseUserName)),
 		Action: func(c *cli.Context) error {
-			switch { // an empty variable in a script must not select all connections
-			case c.IsSet("server") && o.server == "":
-				return term.Usagef("--server needs the name of a node")
+			switch {
 			case c.IsSet("cid") && o.cid == 0:
 				return term.Usagef("--cid needs the number of a connection, as shown by unibusctl conn list")
 			case o.cid != 0 && o.server == "":

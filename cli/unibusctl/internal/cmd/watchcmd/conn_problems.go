@@ -24,15 +24,15 @@ func connProblemsCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl conn problems --account shop --since 10m",
 		Flags: []cli.Flag{
 			&cli.StringFlag{
-				Name: "user", Usage: "show only entries for `USER`", Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.User, cmdutil.ParseUserName)),
+				Name: "user", Usage: "show only entries for `USER`", Action: cmdutil.ParseInto(&q.User, cmdutil.ParseUserName),
 			},
 			&cli.StringFlag{
 				Name: "account", Usage: "show only entries for the application account `ACCOUNT`",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Account, bus.ParseAppAccount)),
+				Action: cmdutil.ParseInto(&q.Account, bus.ParseAppAccount),
 			},
 			&cli.StringFlag{
 				Name: "since", Value: "24h", Usage: "show entries since `TIME`: a timestamp, or a duration such as 90m or 7d",
-				Action: cmdutil.SkipIfEmpty(cmdutil.ParseInto(&q.Since, a.ParsePastTime)),
+				Action: cmdutil.ParseInto(&q.Since, a.ParsePastTime),
 			},
 			&cli.BoolFlag{Name: "all", Usage: "include normal disconnects, such as a client closing its connection", Destination: &q.All},
 		},
