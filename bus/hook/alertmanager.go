@@ -25,7 +25,8 @@ const (
 	maxAlerts = 20_000
 	// omittedAlertName is the name of the placeholder alert for alerts that are missing from a report.
 	omittedAlertName = "AlertsOmitted"
-	// truncationNote is the line that the API prepends to a body that it has truncated.
+	// truncationNote is the line that rc.8 and earlier put before a body that they had truncated. Rooms may still store
+	// such messages.
 	truncationNote = "[cut: this is the beginning of a larger document]\n"
 )
 
@@ -54,7 +55,7 @@ type alertmanagerAlert struct {
 // parseAlertmanager parses an Alertmanager webhook payload, which may be truncated. It returns nil if body is not such a
 // payload.
 func parseAlertmanager(body []byte) *alertmanagerPayload {
-	body = bytes.TrimPrefix(body, []byte(truncationNote)) // the API adds this note to a body that it has truncated
+	body = bytes.TrimPrefix(body, []byte(truncationNote))
 	d := json.NewDecoder(bytes.NewReader(body))
 	if open, _ := d.Token(); open != json.Delim('{') {
 		return nil

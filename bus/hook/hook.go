@@ -24,8 +24,6 @@ import (
 	"slices"
 	"strings"
 	"time"
-
-	"unibus.internal/bus"
 )
 
 // Message is the message that a hook sends to its room.
@@ -40,10 +38,6 @@ type Message struct {
 	report Report
 }
 
-// maxTemplateInput is the size of the largest alert document that is passed to a template. The limit exists because the
-// decoded document takes many times its size in memory.
-const maxTemplateInput = 2 << 20
-
 // Read converts a webhook request body into a message for topic, rendered with the template t. t may be nil. A failing
 // template does not lose the message: the text is then the error, followed by the text that Read produces without a
 // template.
@@ -57,7 +51,7 @@ func Read(topic string, body []byte, t *Template) Message {
 
 	// The ID depends only on the alerts, so that the same notification from two Alertmanager instances is stored once.
 	m := Message{Text: payload.formatText(), Original: body, ID: contentID(topic, "alerts", payload.dedupeParts()...), Alerts: true, report: payload.report()}
-	if t != nil && len(body) <= maxTemplateInput {
+	if t != nil {
 		if document, isJSON := decodeObject(body); isJSON {
 			flattenLabels(document, false /* allStrings */)
 			m.applyTemplate(t, document, body)
@@ -134,25 +128,13 @@ func contentID(topic, kind string, parts ...[]byte) string {
 	return hex.EncodeToString(sum.Sum(nil))
 }
 
-// Payload encodes the message for storage in a room, in at most maxSize bytes. original is the offset of the original
-// document in data, or 0 if data does not contain it. If the message is too long, Payload first omits the document and
-// then truncates the text. It appends a note about this to the text.
-func (m Message) Payload(maxSize int) (data []byte, original int) {
-	switch fullSize := len(m.Text) + 1 + len(m.Original); {
-	case m.Original == nil && len(m.Text) <= maxSize:
+// payload returns the message's body as a room stores it: the text, and then the sender's document, if there is one.
+// documentOffset is where that document starts in data, or 0.
+func (m Message) payload() (data []byte, documentOffset int) {
+	if m.Original == nil {
 		return []byte(m.Text), 0
-	case m.Original != nil && fullSize <= maxSize:
-		return slices.Concat([]byte(m.Text), []byte("\n"), m.Original), len(m.Text) + 1
 	}
-
-	// The message is too long. Drop the document, and truncate the text too if necessary.
-	text := m.Text
-	note := fmt.Sprintf("\n[cut: the document of %d bytes does not fit into a message]", len(m.Original))
-	if len(text)+len(note) > maxSize || m.Original == nil {
-		note = fmt.Sprintf("\n[cut: this is the beginning of %d bytes]", len(text))
-		text = bus.Truncate(text, maxSize-len(note))
-	}
-	return []byte(text + note), 0
+	return slices.Concat([]byte(m.Text), []byte("\n"), m.Original), len(m.Text) + 1
 }
 
 // dedupeParts returns the parts of the payload that are hashed into the message ID for deduplication. It omits fields that

@@ -1,7 +1,6 @@
 package hook
 
 import (
-	"bytes"
 	"errors"
 	"os"
 	"runtime"
@@ -134,21 +133,12 @@ func TestReturned(t *testing.T) {
 }
 
 func TestPayload(t *testing.T) {
-	whole := Message{Text: "disk full", Original: []byte(`{"a":1}`)}
-	data, at := whole.Payload(100)
+	data, at := Message{Text: "disk full", Original: []byte(`{"a":1}`)}.payload()
 	if string(data[:at]) != "disk full\n" || string(data[at:]) != `{"a":1}` {
 		t.Errorf("%q at %d", data, at)
 	}
-	if data, at := (Message{Text: "x"}).Payload(1); string(data) != "x" || at != 0 {
+	if data, at := (Message{Text: "x"}).payload(); string(data) != "x" || at != 0 {
 		t.Errorf("%q at %d", data, at)
-	}
-	long := Message{Text: strings.Repeat("ü", 500), Original: bytes.Repeat([]byte("x"), 5000)}
-	for _, maxSize := range []int{100, 101, 1000, 1100} {
-		data, at := long.Payload(maxSize)
-		if len(data) > maxSize || at != 0 || !strings.Contains(string(data), "[cut: ") ||
-			strings.ToValidUTF8(string(data), "") != string(data) {
-			t.Errorf("%d: %d bytes at %d: %.200q", maxSize, len(data), at, data)
-		}
 	}
 }
 

@@ -2,11 +2,9 @@ package hook
 
 import (
 	"bytes"
-	"cmp"
 	"compress/gzip"
 	"encoding/base64"
 	"encoding/json"
-	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -36,7 +34,7 @@ const AlertsHeader = bus.HeaderPrefix + "Alerts"
 const (
 	reportInline    = "inline:" // the packed report follows in the header
 	reportInPayload = "payload" // the message holds the sender's complete document or text
-	reportPacked    = "packed"  // the packed report replaces the sender's document
+	reportPacked    = "packed"  // the packed report replaces the sender's document; written only by rc.8 and earlier
 )
 
 const (
@@ -152,74 +150,32 @@ func (m Message) WithoutWatchdog() Message {
 	return m
 }
 
-// Encode prepares a webhook message for storage in a room. data is the body, of at most maxSize bytes: the text, and
-// then usually a JSON document, which starts at documentOffset (0 if there is none).
+// Encode prepares a webhook message for storage in a room. data is the whole body, however large: the text, and then
+// usually a JSON document, which starts at documentOffset (0 if there is none).
 //
-// header is the value for [AlertsHeader]. It is empty if the message reports no alerts. Otherwise it tells readers
-// where to find the alerts, in order of preference:
-//   - reportInline: in the header itself, as a packed (compressed) report.
-//   - reportInPayload: in the sender's own document or text, if that fits into data uncut.
-//   - reportPacked: in a packed report that replaces the sender's document. If even that is too large, some alerts are
-//     dropped, and a placeholder alert gives their number.
-func (m Message) Encode(maxSize int) (data []byte, documentOffset int, header string) {
-	data, documentOffset = m.Payload(maxSize)         // the text and the sender's document, cut to fit
+// header is the value for [AlertsHeader]. It is empty if the message reports no alerts. Otherwise it contains the packed
+// (compressed) report or, if that is too large for a header, tells readers to parse the body.
+func (m Message) Encode() (data []byte, documentOffset int, header string) {
+	data, documentOffset = m.payload()
 	if len(m.report.Alerts)+len(m.report.Ends) == 0 { // no firing or resolved alerts
 		return data, documentOffset, ""
 	}
 
-	// Nothing was cut if data includes the sender's document, or if there is no document and the whole text fits.
-	payloadHasAllAlerts := documentOffset > 0 || (m.Original == nil && len(m.Text) <= maxSize)
-
 	// Don't bother packing several alerts whose body is over 64 times the header's size limit. They are unlikely to
 	// compress that well.
-	if payloadHasAllAlerts && len(data) > 64*maxInlineBytes && len(m.report.Alerts) > 1 {
+	if len(data) > 64*maxInlineBytes && len(m.report.Alerts) > 1 {
 		return data, documentOffset, reportInPayload
 	}
 
 	packed := packReport(m.report) // "" if the report is too large to pack
-	switch {
-	case packed != "" && len(packed) <= maxInlineBytes:
-		return data, documentOffset, reportInline + packed
-	case payloadHasAllAlerts:
+	if packed == "" || len(packed) > maxInlineBytes {
 		return data, documentOffset, reportInPayload
 	}
-	// Neither the header nor the body can hold the alerts as they are, so build a new body: a short text and the packed
-	// report. The text gets only a quarter of maxSize, because an alert storm is reported again with each change, and
-	// must not fill the room.
-	text, _ := m.Payload(maxSize / 4)
-
-	// While the report doesn't fit beside the text and 64 bytes of JSON wrapper, shorten it. For 100 alerts, try all
-	// 100 without their descriptions, then 50, 25 and so on.
-	for keep := len(m.report.Alerts); keep > 0 && (packed == "" || len(packed) > maxSize-len(text)-64); keep /= 2 {
-		packed = packReport(m.report.shorten(keep))
-	}
-	if packed == "" || len(packed) > maxSize-len(text)-64 { // not even one alert fits, so keep none
-		packed = packReport(m.report.shorten(0))
-	}
-
-	document, _ := json.Marshal(packedDocument{packed}) // encoding a string cannot fail
-	return slices.Concat(text, []byte("\n"), document), len(text) + 1, reportPacked
+	return data, documentOffset, reportInline + packed
 }
 
-// shorten returns a copy of the report with only n alerts, preferring firing ones, and without descriptions. If it drops a
-// firing alert, it adds a placeholder alert.
-func (r Report) shorten(n int) Report {
-	sorted := slices.Clone(r.Alerts)
-	rank := map[bool]int{true: 0, false: 1}
-	slices.SortStableFunc(sorted, func(a, b Alert) int { return cmp.Compare(rank[a.Firing], rank[b.Firing]) })
-
-	r.Alerts = sorted[:n:n]
-	for i := range r.Alerts {
-		r.Alerts[i].Description = ""
-	}
-	if n < len(sorted) && sorted[n].Firing {
-		r.Alerts = append(r.Alerts, newOmittedAlert(fmt.Sprintf("%d more alerts do not fit into a message of this room", len(sorted)-n)))
-	}
-	return r
-}
-
-// packedDocument is the JSON object that is stored instead of a webhook document that is too long. It contains the
-// compressed Report.
+// packedDocument is the JSON object that rc.8 and earlier stored instead of a webhook document that was too long. It
+// contains the compressed Report.
 type packedDocument struct {
 	Report string `json:"unibus_alerts"`
 }

@@ -13,10 +13,10 @@ import (
 )
 
 // storeAndRead returns what a reader gets from the message that is stored for a body.
-func storeAndRead(t *testing.T, topic, body string, template *Template, maxSize int) Report {
+func storeAndRead(t *testing.T, topic, body string, template *Template) Report {
 	t.Helper()
-	data, original, header := Read(topic, []byte(body), template).Encode(maxSize)
-	if err := bus.CheckHeaders(map[string][]string{AlertsHeader: {header}}); err != nil || len(data) > maxSize {
+	data, original, header := Read(topic, []byte(body), template).Encode()
+	if err := bus.CheckHeaders(map[string][]string{AlertsHeader: {header}}); err != nil {
 		t.Fatalf("%d bytes, %v", len(data), err)
 	}
 	text, document := bus.SplitOriginal(strconv.Itoa(original), data)
@@ -42,28 +42,36 @@ func TestReportKeepsDetails(t *testing.T) {
 		Labels: map[string]string{"k8s.pod.name": "api-1", "severity": "warning"}, Since: time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC),
 		Links: []string{"https://wiki.example.org/crash", "https://prom.example.org/graph"},
 	}
-	r := storeAndRead(t, "am", body, mustParse(t, "RESOLVED everything"), 1<<20)
+	r := storeAndRead(t, "am", body, mustParse(t, "RESOLVED everything"))
 	if len(r.Alerts) != 1 || !r.Alerts[0].Firing || !reflect.DeepEqual(r.Alerts[0].About, want) || !r.Reminds {
 		t.Errorf("%+v", r)
 	}
 }
 
-// However large a document is, each alert is kept, or one more alert says that some are left out.
+// However large a document is, it is stored whole, and each of its alerts is read.
 func TestLargeDocumentsKeepTheirAlerts(t *testing.T) {
-	for _, c := range []struct {
-		alerts, maxSize, want int
-		omits                 bool
-	}{{100, 1 << 20, 100, false}, {300, 1 << 20, 300, false}, {300, 64 << 10, 300, false}, {300, 8 << 10, 75, true}} {
-		r := storeAndRead(t, "am", stormPayload(c.alerts), nil, c.maxSize)
+	for _, n := range []int{10, 100, 1500} {
+		body := stormPayload(n)
+		if data, at, _ := Read("am", []byte(body), nil).Encode(); string(data[at:]) != body {
+			t.Errorf("%d alerts: %d of %d bytes are stored", n, len(data)-at, len(body))
+		}
+
 		ids := map[string]bool{}
-		for _, a := range r.Alerts {
-			if a.Firing && a.Name == "Down" {
-				ids[a.ID] = true
-			}
+		for _, a := range storeAndRead(t, "am", body, nil).Alerts {
+			ids[a.ID] = true
 		}
-		if omits := r.Alerts[len(r.Alerts)-1].Name == omittedAlertName; len(ids) != c.want || omits != c.omits {
-			t.Errorf("%+v: %d alerts, and says that some are omitted: %t", c, len(ids), omits)
+		if len(ids) != n {
+			t.Errorf("%d of %d alerts are read", len(ids), n)
 		}
+	}
+}
+
+// Earlier releases stored a packed report in place of a document that was too large.
+func TestPackedReportOfAnEarlierReleaseIsRead(t *testing.T) {
+	document := `{"unibus_alerts":"H4sIAAAAAAACA6tWSsxJLSopVrKKrlbKTFGyUnLJLM5W0lEqSa0oQfDyEnNTYbza2FoApO8YnzYAAAA="}`
+	r := ReadReport("am", "packed", []byte("FIRING Di\n[cut: this is the beginning of 900000 bytes]"), []byte(document))
+	if len(r.Alerts) != 1 || r.Alerts[0].Name != "Disk" || !r.Alerts[0].Firing {
+		t.Errorf("%+v", r)
 	}
 }
 
@@ -100,7 +108,7 @@ func TestSloppyDocumentsPage(t *testing.T) {
 		body := strings.Replace(`{"groupKey":"g","truncatedAlerts":0,"alerts":[{"status":"firing","labels":{"alertname":"Disk","host":"db1"},`+
 			`"startsAt":"2027-01-01T10:00:00Z"}]}`, c.from, c.to, 1)
 		var names []string
-		all := storeAndRead(t, "am", body, nil, 1<<20).Alerts
+		all := storeAndRead(t, "am", body, nil).Alerts
 		for _, a := range all {
 			if a.Firing {
 				names = append(names, a.Name)
@@ -111,7 +119,7 @@ func TestSloppyDocumentsPage(t *testing.T) {
 		}
 	}
 	for _, body := range []string{`{"alerts":["a"],"text":"hi"}`, `{"groupKey":"g","alerts":[]}`, `{"receiver":"ann",`, "{"} {
-		if r := storeAndRead(t, "am", body, nil, 1<<20); r.Alerts != nil {
+		if r := storeAndRead(t, "am", body, nil); r.Alerts != nil {
 			t.Errorf("%s: %+v", body, r)
 		}
 	}
@@ -125,7 +133,7 @@ func TestDamagedReportPages(t *testing.T) {
 	}
 }
 
-// Whatever a sender posts, the message fits, and its reader gets as many alerts as the webhook has accepted.
+// Whatever a sender posts, its reader gets as many alerts as the webhook has accepted.
 func FuzzReport(f *testing.F) {
 	for _, body := range []string{firingPayload, firingPayload[:300], "TRIGGERED: a", "a is up", `{"alerts":[{}],"groupKey":1}`} {
 		f.Add(body)
@@ -133,7 +141,7 @@ func FuzzReport(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body string) {
 		ReadReport("alert", body, []byte(body), []byte(body))
 		want := len(Read("alert", []byte(body), nil).report.Alerts)
-		if got := len(storeAndRead(t, "alert", body, nil, 1<<20).Alerts); got != want {
+		if got := len(storeAndRead(t, "alert", body, nil).Alerts); got != want {
 			t.Errorf("%d alerts, want %d", got, want)
 		}
 	})

@@ -123,17 +123,25 @@ func stormDocument(status string, n, size int) string {
 	return fmt.Sprintf(`{"receiver":"unibus","status":%q,"alerts":[%s],"groupKey":"g"}`, status, strings.Join(all, ","))
 }
 
-// Each alert of a document of 3 MB counts. Of one beyond the limit the first ones do, and another one stands for the rest.
+// Each alert of a large document counts. A document beyond the limit is rejected, and the same storm pages if the sender
+// limits it with max_alerts.
 func (w *alertWorld) testStorms(t *testing.T) {
 	secret := w.create(t, "storm", 0).Secret
-	w.postUntilStored(t, 1, secret, "", stormDocument("firing", 3000, 900))
+	w.postUntilStored(t, 1, secret, "", stormDocument("firing", 3000, 10))
 	if acked := w.alerts(t, "ack alerts Down"); len(acked) != 3000 {
 		t.Errorf("%d alerts are acknowledged", len(acked))
 	}
 	w.run(t, 1, "alert ack alerts --all")
-	w.postUntilStored(t, 2, secret, "", stormDocument("resolved", 3000, 900))
-	w.postUntilStored(t, 3, secret, "", stormDocument("firing", 200, 50_000))
-	if all := w.alerts(t, "resolve alerts --all"); len(all) != 168 || all[167].Name != "AlertsOmitted" {
+	w.postUntilStored(t, 2, secret, "", stormDocument("resolved", 3000, 10))
+
+	for _, n := range []int{1500, 3000} { // beyond the room's limit, and beyond that of a request
+		status, answer := w.post(t, 3, secret, "", stormDocument("firing", n, 900))
+		if status != http.StatusRequestEntityTooLarge || !strings.Contains(answer, "max_alerts") {
+			t.Errorf("%d alerts get %d %s", n, status, answer)
+		}
+	}
+	w.postUntilStored(t, 3, secret, "", strings.Replace(stormDocument("firing", 300, 900), "{", `{"truncatedAlerts":2700,`, 1))
+	if all := w.alerts(t, "resolve alerts --all"); len(all) != 301 || all[300].Name != "AlertsOmitted" {
 		t.Errorf("%d alerts: %.300s", len(all), summarizeAlerts(all))
 	}
 }

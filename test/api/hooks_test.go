@@ -718,7 +718,7 @@ func (h *hookWorld) readAll(t *testing.T, dir, source string) {
 }
 
 // If a hook sends more than it may, the excess is refused, and stored when the program
-// repeats it. A message that is too large is cut, and its text says so.
+// repeats it. A large message is stored whole or rejected.
 func (h *hookWorld) testExcessPostsAreRateLimited(t *testing.T) {
 	made := h.create(t, "storm", 0)
 	refused := 0
@@ -740,9 +740,15 @@ func (h *hookWorld) testExcessPostsAreRateLimited(t *testing.T) {
 	if refused == 0 {
 		t.Error("nothing was beyond what a hook may send")
 	}
-	seq := h.postUntilStored(t, 2, made.Secret, "", `{"text":"many alerts","more":"`+strings.Repeat("y", 1300<<10)+`"}`)
-	history, err := h.OpenRoom(t, h.Bob, "alerts").History(t.Context(), sdk.MessageQuery{After: seq - 1, Limit: 1})
-	if err != nil || len(history) != 1 || !bytes.HasPrefix(history[0].Data, []byte("many alerts\n[cut: ")) {
+	document := func(size int) string { return `{"text":"many alerts","more":"` + strings.Repeat("y", size) + `"}` }
+	seq := h.postUntilStored(t, 2, made.Secret, "", document(100<<10))
+	for _, body := range []string{document(1300 << 10), strings.Repeat("y", 1_500_000), strings.Repeat("y", 3<<20)} {
+		if status, answer := h.post(t, 2, made.Secret, "", body); status != http.StatusRequestEntityTooLarge {
+			t.Errorf("an oversized message of %d bytes gets %d %s", len(body), status, answer)
+		}
+	}
+	history, err := h.OpenRoom(t, h.Bob, "alerts").History(t.Context(), sdk.MessageQuery{After: seq - 1, Limit: 10})
+	if err != nil || len(history) != 1 || string(history[0].Data) != "many alerts\n"+document(100<<10) {
 		t.Errorf("%d messages, %v", len(history), err)
 	}
 	// The newest messages include the newest one, however large the ones before it

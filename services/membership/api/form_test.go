@@ -9,7 +9,7 @@ import (
 	"testing/iotest"
 )
 
-// A form that is larger than a webhook keeps still delivers its text, or is refused with the cause.
+// A form that is larger than a webhook keeps still delivers its whole text, or is refused with the cause.
 func TestLargeFormKeepsItsText(t *testing.T) {
 	const multipart, end = "multipart/form-data; boundary=x", "--x--\r\n"
 	part := func(name, value string) string {
@@ -20,21 +20,19 @@ func TestLargeFormKeepsItsText(t *testing.T) {
 	for name, tt := range map[string]struct {
 		coding, kind, body string
 		want, refused      string
-		truncated          bool
 	}{
-		"text first":            {kind: multipart, body: text + file + end, want: "disk full"},
-		"text last":             {kind: multipart, body: file + text + end, want: "disk full"},
-		"payload wins":          {kind: multipart, body: part("payload", "p") + file + text + end, want: "p"},
-		"long text":             {kind: multipart, body: part("text", large) + end, want: large[:maxHookBodySize], truncated: true},
-		"only a file":           {kind: multipart, body: file + end, want: large[:maxHookBodySize], truncated: true},
-		"no text":               {kind: multipart, body: file + part("a", "b") + end, refused: "2 fields"},
-		"no end":                {kind: multipart, body: text[:len(text)-2], refused: "cannot be read"},
-		"compressed":            {coding: "gzip", kind: multipart, body: gzipString(t, text+file+end), want: "disk full"},
-		"compressed, text last": {coding: "gzip", kind: multipart, body: gzipString(t, file+text+end), refused: "send that field first"},
-		"URL-encoded, cut in an escape": {
-			kind: "application/x-www-form-urlencoded", body: "payload=" + large[:maxHookBodySize-10] + "%20more",
-			want: large[:maxHookBodySize-10], truncated: true,
-		},
+		"text first":           {kind: multipart, body: text + file + end, want: "disk full"},
+		"text last":            {kind: multipart, body: file + text + end, want: "disk full"},
+		"payload wins":         {kind: multipart, body: part("payload", "p") + file + text + end, want: "p"},
+		"long text":            {kind: multipart, body: part("text", large) + end, refused: "larger than 2 MiB"},
+		"only a file":          {kind: multipart, body: file + end, refused: "larger than 2 MiB"},
+		"no text":              {kind: multipart, body: file + part("a", "b") + end, refused: "2 fields"},
+		"no end":               {kind: multipart, body: text[:len(text)-2], refused: "cannot be read"},
+		"compressed":           {coding: "gzip", kind: multipart, body: gzipString(t, text+part("file", "x")+end), want: "disk full"},
+		"compressed and large": {coding: "gzip", kind: multipart, body: gzipString(t, text+file+end), refused: "larger than 2 MiB"},
+		"URL-encoded":          {kind: "application/x-www-form-urlencoded", body: "payload=" + large, refused: "larger than 2 MiB"},
+		"no form":              {body: large, refused: "larger than 2 MiB"},
+		"at the limit":         {body: large[1:], want: large[1:]},
 	} {
 		h := http.Header{"Content-Type": {tt.kind}, "Content-Encoding": {tt.coding}}
 		source := strings.NewReader(tt.body)
@@ -42,10 +40,10 @@ func TestLargeFormKeepsItsText(t *testing.T) {
 		if err != nil || source.Len() != 0 {
 			t.Fatalf("%s: %d bytes are unread: %v", name, source.Len(), err)
 		}
-		got, truncated, err := body.text(h)
-		if string(got) != tt.want || truncated != tt.truncated || (err == nil) != (tt.refused == "") ||
+		got, err := body.text(h)
+		if string(got) != tt.want || (err == nil) != (tt.refused == "") ||
 			(err != nil && !strings.Contains(err.Error(), tt.refused)) {
-			t.Errorf("%s: %.20q of %d bytes, truncated %t, %v", name, got, len(got), truncated, err)
+			t.Errorf("%s: %.20q of %d bytes, %v", name, got, len(got), err)
 		}
 	}
 }

@@ -65,7 +65,7 @@ func webhookOpenAPI(schemas *schemaBuilder, hasSecretInPath bool) jsonObject {
 		"description": "A webhook is a secret for publishing to one room (a members-only channel) over HTTP. Send it as " +
 			"a bearer token, and the request body is stored as a message. For a JSON body, the message is the `text` " +
 			"field, unless the webhook was created with a template that formats the JSON. For a form, it is the `payload` " +
-			"or `text` field. Long messages are truncated, by default at about 1 MiB. See docs/rooms/webhooks.md.",
+			"or `text` field. A message can have about 1 MiB by default. See docs/rooms/webhooks.md.",
 		"security": []jsonObject{{"hookSecret": []string{}}}, "parameters": []jsonObject{topic},
 		"requestBody": jsonObject{"required": true, "content": jsonObject{
 			"text/plain":                        jsonObject{"schema": jsonObject{"type": "string"}, "example": "backup done"},
@@ -78,6 +78,7 @@ func webhookOpenAPI(schemas *schemaBuilder, hasSecretInPath bool) jsonObject {
 			}}},
 			"400": textResponse("The message is empty or can't be decoded, or the topic is invalid."),
 			"404": textResponse("The secret or signature is wrong, or the webhook has expired or been revoked."),
+			"413": textResponse("The message is too large for the room, so nothing was stored. The body gives the limit."),
 			"503": jsonObject{"description": "Retry, or try another node. The Unibus-Reason header gives the cause, and the body is empty."},
 		},
 	}

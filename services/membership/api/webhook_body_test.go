@@ -3,6 +3,7 @@ package api
 import (
 	"bytes"
 	"compress/gzip"
+	"errors"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -51,8 +52,8 @@ func TestDecodeHookBody(t *testing.T) {
 		"fields":                {"", "multipart/form-data; boundary=x", part("a", "b") + part("c", "d") + "--x--\r\n", "", "2 fields"},
 	} {
 		h := http.Header{"Content-Type": {tt.kind}, "Content-Encoding": {tt.coding}}
-		text, truncated, err := decodeHookBody(h, []byte(tt.body), false)
-		if string(text) != tt.want || truncated || (tt.refused == "") != (err == nil) {
+		text, err := decodeHookBody(h, []byte(tt.body))
+		if string(text) != tt.want || (tt.refused == "") != (err == nil) {
 			t.Errorf("%s: %q, %v", what, text, err)
 		}
 		if err != nil && (bus.CodeOf(err) != bus.Invalid || !strings.Contains(err.Error(), tt.refused)) {
@@ -60,9 +61,8 @@ func TestDecodeHookBody(t *testing.T) {
 		}
 	}
 	bomb := gzipString(t, strings.Repeat("x", maxHookBodySize+1))
-	if text, truncated, err := decodeHookBody(http.Header{"Content-Encoding": {"gzip"}}, []byte(bomb),
-		false); len(text) != maxHookBodySize || !truncated || err != nil {
-		t.Errorf("%d bytes, cut %v, %v", len(text), truncated, err)
+	if text, err := decodeHookBody(http.Header{"Content-Encoding": {"gzip"}}, []byte(bomb)); !errors.Is(err, errHookBodyTooLarge) {
+		t.Errorf("%d bytes, %v", len(text), err)
 	}
 }
 

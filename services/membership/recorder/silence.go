@@ -124,7 +124,7 @@ func (w *SilenceWatcher) checkHook(ctx context.Context, u bus.User, cached *watc
 
 	if lastAlert.needsUpdate(u, cached.lastMessageAt, now) {
 		m := newSilenceMessage(u, cached.lastMessageAt, lastAlert, now)
-		data, _, report := m.Encode(bus.MaxHeaderBytes)
+		data, _, report := m.Encode()
 		result := r.Publish(ctx, u.Hook.Room, Message{
 			Sender: bus.SystemKey(), RateKey: bus.SystemKey(), Topic: topic, Data: data, fromSystem: true,
 			Header: nats.Header{bus.MessageIDHeader: {m.ID}, hook.AlertsHeader: {report}},

@@ -72,7 +72,7 @@ func (r *testRoom) say(who bus.UserKey, topic, text string) []Event {
 
 // post stores the body of a webhook.
 func (r *testRoom) post(who bus.UserKey, topic, body string) []Event {
-	data, original, report := hook.Read(topic, []byte(body), nil).Encode(1 << 20)
+	data, original, report := hook.Read(topic, []byte(body), nil).Encode()
 	header := nats.Header{}
 	if original > 0 {
 		header.Set(bus.OriginalHeader, strconv.Itoa(original))
