@@ -22,7 +22,7 @@ const (
 	lateCheckInterval = time.Minute
 )
 
-var errLateResult = errors.New("it may have gone to another worker, so this result is not reported")
+var errLateResult = errors.New("it may have gone to another worker, so this result is not confirmed")
 
 // resultKind says how a handler has finished a job.
 type resultKind int
@@ -156,6 +156,7 @@ func (c *claim) absorbRedelivery(d delivery) bool {
 	switch {
 	case c.result.kind == resultNak: // this delivery is the retry that the Nak has asked for
 		c.isClosed = true
+		c.isReported = true
 		return false
 	case c.isClosed:
 		// If the result was reported and the delivery count has risen, the server sent this redelivery just before the
@@ -189,10 +190,14 @@ func (c *claim) setResultIfOpen(r result) bool {
 	return !c.isClosed
 }
 
-func (c *claim) resultIsNak() bool {
+// nakOutcome reports whether the job's result is a Nak. If so, err is nil only if the servers have it.
+func (c *claim) nakOutcome() (isNak bool, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.result.kind == resultNak
+	if c.result.kind == resultNak && !c.isReported {
+		err = bus.E(bus.Conflict, "job %d was not handed back in time: %w", c.job.Seq, errLateResult)
+	}
+	return c.result.kind == resultNak, err
 }
 
 // endHandling stops the progress reports after the handler has returned. If the handler set no result, it closes the
@@ -329,7 +334,7 @@ func (c *claim) attemptReport(ctx context.Context) (canRetry bool, err error) {
 		// send it again, unless another worker may have been the one that finished the job.
 		case owned == ownershipJobFinished && jobResult.kind == resultAck:
 		case owned == ownershipJobFinished && isRetry && c.isCertainlyOwned(q.cachedSettings().ackWait):
-		case owned.isOver() && isRetry: // an earlier attempt got through, or no longer matters
+		case owned == ownershipJobUnknown && jobResult.kind == resultAck: // the queue that delivered the job is gone
 			c.close(true /* isReported */)
 			return false, nil
 		// An Ack is always sent, and a Nak or Term is if the job is still ours. Both go on below.

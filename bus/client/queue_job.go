@@ -140,11 +140,14 @@ func (j *Job) Ack(ctx context.Context) error {
 }
 
 // Nak returns the job to the queue for immediate redelivery. This delivery still counts towards QueueConfig.MaxDeliver.
+//
+// A nil error means that the queue's leader has received the Nak. nats-server responds without waiting for the other
+// nodes, so if that leader fails, the job may be delivered again after QueueConfig.AckWait instead.
 func (j *Job) Nak(ctx context.Context) error {
 	return j.finish(ctx, result{kind: resultNak, body: "-NAK"})
 }
 
-// NakWithDelay hands the job back, to be delivered again after delay.
+// NakWithDelay hands the job back, to be delivered again after delay. As with Nak, only the queue's leader confirms it.
 func (j *Job) NakWithDelay(ctx context.Context, delay time.Duration) error {
 	return j.finish(ctx, result{kind: resultNak, body: fmt.Sprintf(`-NAK {"delay":%d}`, max(delay, 0)), delay: delay})
 }
@@ -182,8 +185,10 @@ func (j *Job) finish(ctx context.Context, r result) error {
 
 	// The claim is closed. If it had a Nak already, the job may be with another worker by now, whom a second Nak would
 	// disturb.
-	if j.claim != nil && r.kind == resultNak && j.claim.resultIsNak() {
-		return nil
+	if j.claim != nil && r.kind == resultNak {
+		if isNak, err := j.claim.nakOutcome(); isNak {
+			return err
+		}
 	}
 
 	// In all other cases, send the result directly. Any reply confirms it.
