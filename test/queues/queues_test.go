@@ -36,6 +36,7 @@ func TestQueues(t *testing.T) {
 		{"roles", (*world).checkRoles},
 		{"refused rooms and settings", (*world).checkRefusals},
 		{"dead letters", (*world).checkDeadLetters},
+		{"topic changes", (*world).checkTopicChanges},
 		{"forged terminations", (*world).checkForgedTerminations},
 		{"exit codes of a command", (*world).checkExitCodes},
 		{"long jobs and signals", (*world).checkLongJobs},

@@ -65,6 +65,13 @@ func (g *Gateway) attemptCreation(ctx context.Context, user bus.UserKey, call *a
 		config = config.asUpdateOf(&existing.Config)
 	}
 
+	// For the action "create", the server itself rejects any difference from an existing consumer.
+	if name.isShared() && existing != nil && call.create.Action != "create" {
+		if err := checkTopicChange(name, config, existing); err != nil {
+			return nil, err
+		}
+	}
+
 	// A shared consumer is a job queue, which needs some settings of unibus's own.
 	if name.isShared() {
 		if config, err = g.completeQueueConfig(ctx, call.room, name, config, existing); err != nil {

@@ -94,6 +94,18 @@ func (f Filters) SelectsSame(other Filters) bool {
 	return slices.Equal(sorted(f), sorted(other))
 }
 
+// Covers reports whether each filter of other is contained in one of f's filters.
+func (f Filters) Covers(other Filters) bool {
+	own := append(slices.Clip(f.Subjects), f.Subject)
+	for _, filter := range append(slices.Clip(other.Subjects), other.Subject) {
+		isCovered := slices.ContainsFunc(own, func(pattern string) bool { return pattern != "" && wildcard.Covers(pattern, filter) })
+		if filter != "" && !isCovered {
+			return false
+		}
+	}
+	return true
+}
+
 // ChangedAfter returns f with metadata saying that the queue's filters were changed when the room's last sequence
 // number was last.
 func (f Filters) ChangedAfter(last uint64) Filters {
