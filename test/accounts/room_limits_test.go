@@ -154,7 +154,7 @@ func (s limitSetter) Ensure(ctx context.Context, _ bus.RoomID, retention bus.Ret
 }
 
 // After an unconfirmed increase, a room's stream can contain more than the limits in the room's record allow. A backup that is taken
-// then must still be restorable.
+// then must still be restorable, and the restore reports the messages that remain within the limits.
 func TestRoomAboveItsLimitsIsRestored(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -192,5 +192,6 @@ func TestRoomAboveItsLimitsIsRestored(t *testing.T) {
 	mustRun(t, s.World, "backup", "key", "--out", b.key)
 	b.want(t, 0, b.create("rooms.backup"))
 	b.want(t, 0, b.read("drill", "rooms.backup", "--nats-server", filepath.Join(s.Bin, "nats-server")),
-		"the restore worked", "r0-0: 11 messages written", "r0-1: 9 messages written")
+		"the restore worked", "r0-0: 2 messages written", "r0-0: its retention limits have dropped 9 older messages",
+		"r0-1: 5 messages written")
 }

@@ -99,7 +99,16 @@ func (r *contentRestorer) write(ctx context.Context) error {
 	if current != nil {
 		close(current.records)
 	}
-	return cmp.Or(err, waitUntilAtMost(0))
+	if err := cmp.Or(err, waitUntilAtMost(0)); err != nil {
+		return err
+	}
+
+	for _, report := range r.reports {
+		if report.Action == ActionWrite && report.Reason != "" {
+			r.logf("room %s: %s. To read them, use `unibusctl backup extract`", report.Room, report.Reason)
+		}
+	}
+	return nil
 }
 
 // mustRunSequentially reports whether previous must be finished before next starts. Requests for files would time out
@@ -135,7 +144,7 @@ func (r *contentRestorer) startWriter(ctx context.Context, report *RoomReport) *
 }
 
 // writeMessages creates a room's stream and fills it with messages from the backup, except those that users have
-// deleted.
+// deleted. It leaves the number of messages that the room keeps in report.Count.
 func (r *contentRestorer) writeMessages(ctx context.Context, report *RoomReport, messages <-chan stream.Record) error {
 	// dropStream is set if the room already has a stream, which is empty or left over from an interrupted restore.
 	if report.dropStream != nil {
@@ -165,7 +174,8 @@ func (r *contentRestorer) writeMessages(ctx context.Context, report *RoomReport,
 	}
 	defer restore.Abandon()
 
-	var bytes int64 // only for estimating the timeout below, so deleted messages may count too
+	var bytes int64      // only for estimating the timeout below, so deleted messages may count too
+	var written []uint64 // sequence numbers, ascending
 	for m := range messages {
 		bytes += recordBytes(m)
 		if hidden.Has(m.Revision) { // Revision is the message's sequence number
@@ -174,14 +184,45 @@ func (r *contentRestorer) writeMessages(ctx context.Context, report *RoomReport,
 		if err := restore.Write(ctx, m); err != nil {
 			return err
 		}
+		written = append(written, m.Revision)
 	}
 
 	// Allow time to replicate the stream and to read it back. Then apply the room's real limits, if they are lower.
 	defer longwork.Allow(ctx, 2*streamio.TransferTimeout(bytes))()
-	if err := restore.Finish(ctx); err != nil || raisedRetention == retention {
+	if err := restore.Finish(ctx); err != nil {
 		return err
 	}
-	return history.Ensure(ctx, r.rooms.nc, report.Room, retention, hidden, r.rooms.view.Level())
+	if raisedRetention != retention {
+		if err := history.Ensure(ctx, r.rooms.nc, report.Room, retention, hidden, r.rooms.view.Level()); err != nil {
+			return err
+		}
+	}
+	return r.subtractDropped(ctx, report, written)
+}
+
+// subtractDropped corrects report for the messages that the room's limits on age, count and size have dropped. written
+// has the sequence numbers of the restored messages.
+func (r *contentRestorer) subtractDropped(ctx context.Context, report *RoomReport, written []uint64) error {
+	var firstSeq uint64
+	err := retryDuringElection(ctx, func(ctx context.Context) error {
+		s, err := stream.Find(ctx, stream.JetStream(r.rooms.nc), bus.RoomStream(report.Room))
+		if err != nil {
+			return err
+		}
+		firstSeq = s.CachedInfo().State.FirstSeq
+		return nil
+	})
+	if err != nil {
+		return bus.E(bus.Unavailable, "the messages of room %s are restored, but cannot be counted: %w", report.Room, err).
+			WithHint("repeat the command to continue")
+	}
+
+	// The limits drop the oldest messages. The stream's own count won't do, because it may include new ones by now.
+	if dropped, _ := slices.BinarySearch(written, firstSeq); dropped > 0 {
+		report.Count -= uint64(dropped)
+		report.Reason = "its retention limits have dropped " + wording.Pluralize(dropped, "older message")
+	}
+	return nil
 }
 
 // retentionToFit raises retention so that it fits all of a room's messages in the backup. Otherwise the stream would drop messages
