@@ -236,3 +236,17 @@ func checkFilesLackText(dir, part, text string) error {
 	}
 	return err
 }
+
+// Deleting the message that announces a file doesn't delete the file, so the command must say so, and only then.
+func (r *roomsWorld) testDeletedMessageLeavesItsFile(t *testing.T) {
+	room := r.OpenRoom(t, r.Alice, "other")
+	for topic, isFile := range map[string]bool{"file": true, "text": false} {
+		seq, err := room.Publish(timeoutContext(t), topic, []byte("passwords.txt"))
+		noError(t, err)
+		got := r.CLIEnvironment(map[string]string{"UNIBUS_IDENTITY": r.Alice.SeedFile(t)}, nil,
+			"room", "delete-message", "other", fmt.Sprint(seq), "--yes")
+		if got.Code != 0 || strings.Contains(got.Stderr, "unibusctl room rm other") != isFile {
+			t.Errorf("topic %s: %+v", topic, got)
+		}
+	}
+}

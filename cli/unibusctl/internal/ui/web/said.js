@@ -244,7 +244,8 @@ function hide(m) {
   const room = here.room;
   ask({
     title: "Delete this message permanently?", yes: "Delete", keep: "Keep", bad: true,
-    text: "The room no longer shows it, and the servers overwrite its data. Members who have received it, and older backups, still have it. If it contains a password, change the password.",
+    text: "The room no longer shows it, and the servers overwrite its data. Members who have received it, and older backups, still have it. If it contains a password, change the password."
+      + (m.topic === "file" ? ` The file itself stays in the room, where members can still download it. To delete the file, run unibusctl room rm ${room} with its name.` : ""),
     act: async () => { await act("hide", { room, seq: m.seq }); drop(m); },
   });
 }
