@@ -6,12 +6,21 @@ import (
 	"encoding/json"
 	"slices"
 	"strings"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/internal/quorum"
 	"unibus.internal/bus/stream"
 )
+
+// forwarderRecord is a forwarder as it is stored.
+type forwarderRecord struct {
+	bus.Forward
+	// Seen is when a worker last saved the forwarder. Only RefreshForwarders sets it, from storage level 13 on. Without
+	// it, that time is the one at which the record was written.
+	Seen time.Time `json:"seen,omitzero"`
+}
 
 func forwardKey(f bus.Forward) string {
 	return string(f.Room) + "." + f.User.Hex() + "." + string(f.Name)
@@ -58,7 +67,7 @@ func SaveForwarder(ctx context.Context, s *Store, forwarder bus.Forward, revisio
 		oldKeyRecord.Ended = true
 		_, _ = a.Write(ctx, stream.Forwards, forwardKey(oldKeyRecord.Forward), oldKeyRecord.Forward, oldKeyRecord.Revision)
 	}
-	return forwardInfo(s, forwarder, stream.Message{Sequence: revision, At: a.now()}), err
+	return forwardInfo(s, forwarderRecord{Forward: forwarder}, stream.Message{Sequence: revision, At: a.now()}), err
 }
 
 // inheritedForwarder returns forwarder f's record if that is still stored under a former key of its user, and has the
@@ -106,8 +115,8 @@ func LoadForwarder(ctx context.Context, s *Store, room bus.RoomID, user bus.User
 // returns the first one that it finds, or f itself with revision 0 if there is none.
 func findForwarder(ctx context.Context, s *Store, f bus.Forward) (bus.ForwardInfo, error) {
 	for _, key := range keyHistory(s.State(), f.User) {
-		stored := bus.Forward{Room: f.Room, User: key, Name: f.Name}
-		msg, err := s.Last(ctx, stream.Forwards, forwardKey(stored))
+		stored := forwarderRecord{Room: f.Room, User: key, Name: f.Name}
+		msg, err := s.Last(ctx, stream.Forwards, forwardKey(stored.Forward))
 		switch {
 		case err != nil:
 			return bus.ForwardInfo{}, bus.E(bus.Unavailable, "%s: read of forwarder %s: %w", quorum.Fault(err), f.Name, err)
@@ -118,41 +127,58 @@ func findForwarder(ctx context.Context, s *Store, f bus.Forward) (bus.ForwardInf
 			return forwardInfo(s, stored, *msg), nil
 		}
 	}
-	return forwardInfo(s, f, stream.Message{}), nil
+	return forwardInfo(s, forwarderRecord{Forward: f}, stream.Message{}), nil
 }
 
 // forwardInfo returns f with its user's name and its status. m is the stream message that stores f, and is zero if
 // there is none.
-func forwardInfo(s *Store, f bus.Forward, m stream.Message) bus.ForwardInfo {
+func forwardInfo(s *Store, f forwarderRecord, m stream.Message) bus.ForwardInfo {
 	state := s.State()
 	u, _, _ := state.User(f.User)
-	return bus.ForwardInfo{
-		// Seen is when the record was last written, and Is holds the status.
-		Forward: f, Handle: u.Handle, Seen: m.At.UTC(), Is: f.Status(m.At, state.Now),
-		Revision: m.Sequence,
-	}
+	seen := cmp.Or(f.Seen, m.At).UTC()
+	return bus.ForwardInfo{Forward: f.Forward, Handle: u.Handle, Seen: seen, Is: f.Status(seen, state.Now), Revision: m.Sequence}
 }
 
 // ListForwarders returns the forwarders of all active rooms, sorted by room and name. It omits removed forwarders.
 func ListForwarders(ctx context.Context, s *Store) ([]bus.ForwardInfo, error) {
 	all, err := listAllForwarders(ctx, s)
 	state := s.State()
-	all = slices.DeleteFunc(all, func(f bus.ForwardInfo) bool {
+	all = slices.DeleteFunc(currentForwarders(state, all), func(f bus.ForwardInfo) bool {
 		room, _, _ := state.Room(f.Room)
-		return f.Ended || room.Status != bus.RoomActive
+		return room.Status != bus.RoomActive
 	})
-
-	// A forwarder is orphaned if its user is revoked or has left the room. Omit those that have been replaced.
-	all = withoutReplaced(all, func(f bus.ForwardInfo) bool {
-		user, _, _ := state.User(f.User)
-		m, _, _ := state.Membership(f.Room, f.User)
-		return user.Status == bus.Revoked || m.Status != bus.Present
-	})
+	all = withoutReplaced(all, func(f bus.ForwardInfo) bool { return isOrphaned(state, f) })
 
 	slices.SortFunc(all, func(a, b bus.ForwardInfo) int {
 		return cmp.Or(cmp.Compare(a.Room, b.Room), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Handle, b.Handle))
 	})
 	return all, err
+}
+
+// currentForwarders returns one record for each forwarder that hasn't been removed. If key rotations have left several,
+// that is the one under the newest key, as in LoadForwarder.
+func currentForwarders(state access.State, all []bus.ForwardInfo) []bus.ForwardInfo {
+	isStored := map[string]bool{}
+	for _, f := range all {
+		isStored[forwardKey(f.Forward)] = true
+	}
+
+	return slices.DeleteFunc(slices.Clone(all), func(f bus.ForwardInfo) bool {
+		keys := keyHistory(state, state.NewestKey(f.User))
+		newerKeys := keys[:max(0, slices.Index(keys, f.User))]
+		return f.Ended || slices.ContainsFunc(newerKeys, func(key bus.UserKey) bool {
+			return isStored[forwardKey(bus.Forward{Room: f.Room, User: key, Name: f.Name})]
+		})
+	})
+}
+
+// isOrphaned reports whether a forwarder's user is revoked or has left the room. A user who merely has a new key can
+// still run the forwarder.
+func isOrphaned(state access.State, f bus.ForwardInfo) bool {
+	key := state.NewestKey(f.User)
+	user, _, _ := state.User(key)
+	m, _, _ := state.Membership(f.Room, key)
+	return user.Status == bus.Revoked || m.Status != bus.Present
 }
 
 // withoutReplaced returns all without the orphaned forwarders that have been replaced, that is, for which a forwarder
@@ -189,8 +215,8 @@ func listAllForwarders(ctx context.Context, s *Store) ([]bus.ForwardInfo, error)
 		}
 
 		// Skip records that have disappeared, are invalid, or are stored under the wrong key.
-		var f bus.Forward
-		if msg != nil && json.Unmarshal(msg.Data, &f) == nil && key == forwardKey(f) && f.Validate() == nil {
+		var f forwarderRecord
+		if msg != nil && json.Unmarshal(msg.Data, &f) == nil && key == forwardKey(f.Forward) && f.Validate() == nil {
 			forwarders = append(forwarders, forwardInfo(s, f, *msg))
 		}
 	}

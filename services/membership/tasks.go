@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/admin"
+	"unibus.internal/bus/change"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/stream"
 	"unibus.internal/services/membership/internal/health"
@@ -55,8 +56,13 @@ func runEvery(ctx context.Context, interval time.Duration, do func()) {
 	}
 }
 
-// runReconciler finishes interrupted rotations of user keys at random intervals, until ctx is canceled. Only the
-// primary node does the work, but it is harmless if two nodes do so at once.
+// forwarderRefreshAge is the age at which the record of a stopped forwarder is rewritten. It is far below the month
+// after which the record would expire, so that the position also survives a long shutdown of the cluster.
+const forwarderRefreshAge = 24 * time.Hour
+
+// runReconciler finishes interrupted rotations of user keys, and keeps the positions of stopped forwarders from expiring.
+// It runs at random intervals, until ctx is canceled. Only the primary node does the work, but it is harmless if two
+// nodes do so at once.
 func runReconciler(ctx context.Context, log *slog.Logger, svc components) {
 	for stream.Pause(ctx, reconcileInterval+rand.N(reconcileInterval)) == nil {
 		if !svc.mayPurge() { // true only on the primary node, and only if another node agrees with its clock
@@ -65,6 +71,9 @@ func runReconciler(ctx context.Context, log *slog.Logger, svc components) {
 		opCtx, cancel := context.WithTimeout(ctx, taskTimeout)
 		if err := svc.store.Reconcile(opCtx); err != nil {
 			log.Warn("cannot finish interrupted changes", "err", err)
+		}
+		if err := change.RefreshForwarders(opCtx, svc.store, forwarderRefreshAge); err != nil {
+			log.Warn("cannot refresh the positions of stopped forwarders", "err", err)
 		}
 		cancel()
 	}

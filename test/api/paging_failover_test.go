@@ -49,7 +49,7 @@ func (h *hookWorld) testPagingSurvivesFailovers(t *testing.T) {
 	}
 	env := map[string]string{"UNIBUS_IDENTITY": caller.SeedFile(t)}
 	settings := server.WritePagerSettings(t, "FIRST=", "QUOTA=0", "WAIT="+escalationDelay.String())
-	call := []string{"room", "pager", "alerts", "--env-file", settings}
+	call := []string{"room", "pager", "alerts", "--from", "now", "--env-file", settings}
 	var link struct{ Page string }
 	if res := h.CLIEnvironment(env, nil, append(call, "--link", "ann", "--json")...); json.Unmarshal([]byte(res.Stdout), &link) != nil {
 		t.Fatalf("%+v", res)

@@ -63,7 +63,7 @@ start_workers() {
 	quietly as_root "cp -r ~bob/.config/unibus/bob /var/lib/unibus-forward/ops
 		chown -R unibus-forward: /var/lib/unibus-forward/ops
 		mkdir /etc/unibus/forward /etc/unibus/call
-		printf '%s\n' UNIBUS_PROFILE=/var/lib/unibus-forward/ops \"COMMAND='cat >>/var/lib/unibus-forward/ops/got'\" >/etc/unibus/forward/ops.env
+		printf '%s\n' UNIBUS_PROFILE=/var/lib/unibus-forward/ops 'FLAGS=--from now' \"COMMAND='cat >>/var/lib/unibus-forward/ops/got'\" >/etc/unibus/forward/ops.env
 		echo COMMAND=true >/etc/unibus/call/ops.env
 		systemctl start unibus-forward@ops unibus-call@ops"
 	workers_run

@@ -26,6 +26,7 @@ type backupWorld struct {
 	*world
 	file, key string
 	leaver    *team.Person // has a push consumer, and is removed after the backup
+	rotated   *team.Person // has a forwarder that was saved under an earlier key
 }
 
 // listenerConfig is what the reader's program sends at each start.
@@ -80,8 +81,15 @@ func (b *backupWorld) setUp(t *testing.T) {
 	must(b.stock(b.leaver).CreatePushConsumer(timeout(t), "ROOM_jobs", jetstream.ConsumerConfig{
 		Durable: "pushed", DeliverSubject: bus.InboxPrefix(b.leaver.Key()) + ".pushed",
 	}))(t)
-	_, _, err := b.SDK(t, b.writer).UpdateForwarder(timeout(t), "jobs", "mail", bus.Forward{Next: 5, Since: time.Now(), Holder: "m1/1"}, 0)
-	check(t, err)
+
+	// Two users have a forwarder of the same name, and one of them gets a new key while it is stopped.
+	b.rotated = b.AddUser("rotated")
+	b.Join("jobs", b.rotated, bus.Reader)
+	for _, p := range []*team.Person{b.writer, b.rotated} {
+		_, _, err := b.SDK(t, p).UpdateForwarder(timeout(t), "jobs", "mail", bus.Forward{Next: 5, Since: time.Now(), Holder: "m1/1"}, 0)
+		check(t, err)
+	}
+	b.rotated = b.rotate(b.Admin, b.rotated)
 }
 
 func (b *backupWorld) restore(words string, flags ...string) cluster.Result {
@@ -93,7 +101,7 @@ func (b *backupWorld) restore(words string, flags ...string) cluster.Result {
 // A backup with the key of a node has the cursors, and an entry in the audit log.
 func (b *backupWorld) checkNightlyBackup(t *testing.T) {
 	b.run(b.Admin, 0, "", "backup", "key", "--out", b.key)
-	b.run(b.Admin, 0, "consumers 5, forwarders 1", "backup", "create", "--membership-seed", b.Seed("membership-ctrl"),
+	b.run(b.Admin, 0, "consumers 5, forwarders 2", "backup", "create", "--membership-seed", b.Seed("membership-ctrl"),
 		"--out", b.file, "--recipients-file", b.key+".pub")
 	b.run(b.Admin, 0, `"instance": "unibusctl-backup"`, "audit", "list", "--action", "backup.create", "--json")
 	b.run(b.Admin, 0, "", "audit", "verify")
@@ -171,12 +179,14 @@ func (b *backupWorld) checkAllNodesLost(t *testing.T) {
 	b.WaitHealthy(90 * time.Second)
 	b.restore("room jobs: 4 consumers would be written", "--dry-run")
 	b.restore("room jobs: 3 consumers written", "--revoked", "leaver")
-	b.restore("room jobs: 1 forwarders there already", "--revoked", "leaver")
+	b.restore("room jobs: 2 forwarders there already", "--revoked", "leaver")
 	b.WaitForLogin(b.reader, b.Nodes()...)
 	b.wantPositions(t, 7, 4)
 	b.run(b.reader, 0, "work in room empty", "queue", "info", "empty", "work")
-	if f, _, err := b.SDK(t, b.writer).Forwarder(timeout(t), "jobs", "mail"); err != nil || f.Next != 5 || f.Holder != "" {
-		t.Errorf("the forwarder is %+v: %v", f, err)
+	for _, p := range []*team.Person{b.writer, b.rotated} {
+		if f, _, err := b.SDK(t, p).Forwarder(timeout(t), "jobs", "mail"); err != nil || f.Next != 5 || f.Holder != "" {
+			t.Errorf("the forwarder of %s is %+v: %v", p.Name, f, err)
+		}
 	}
 }
 

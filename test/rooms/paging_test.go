@@ -149,7 +149,7 @@ func (w *pagingWorld) checkStatusNeedsAConfirmedPhone(t *testing.T) {
 func (w *pagingWorld) checkStatusNeedsTheLogin(t *testing.T) {
 	try := func(name bus.HookName, setting string, words ...string) {
 		file := w.ntfy.WritePagerSettings(t, setting)
-		p := external.StartPager(t, w.CLICommand(w.env, "room", "pager", "pages", "--name", string(name), "--env-file", file))
+		p := external.StartPager(t, w.CLICommand(w.env, "room", "pager", "pages", "--name", string(name), "--from", "now", "--env-file", file))
 		defer p.Kill()
 		w.awaitStatus(t, name, bus.ForwarderStalled, words...)
 	}

@@ -58,9 +58,11 @@ func TestRooms(t *testing.T) {
 		{"removal closes publish stream", r.testRemovalClosesPublishStream},
 		{"archive keeps messages until purge", r.testArchiveKeepsMessagesUntilPurge},
 		{"deleted message is erased from disk", r.testDeletedMessageIsErasedFromDisk},
+		{"deleting a file's message says that the file stays", r.testDeletedMessageLeavesItsFile},
 		{"pipe matches documentation", r.testPipeMatchesDocumentation},
 		{"pipe drops archived rooms", r.testPipeDropsArchivedRooms},
 		{"forwarder delivers every message", r.testForwarderDeliversEveryMessage},
+		{"forwarder keeps its backlog", r.testForwarderKeepsItsBacklog},
 		{"pager escalates until acknowledged", r.testPagerEscalatesUntilAcknowledged},
 	} {
 		t.Run(s.name, s.test)

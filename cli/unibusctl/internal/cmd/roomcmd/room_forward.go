@@ -20,14 +20,17 @@ import (
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
-// forwarderFlags returns the flags that room forward and room pager share.
-func forwarderFlags(a *cmdutil.App, opts *messaging.ForwarderOptions, defaultName string) []cli.Flag {
+// forwarderFlags returns the flags that room forward and room pager share. defaultFrom may be empty.
+func forwarderFlags(a *cmdutil.App, opts *messaging.ForwarderOptions, defaultName, defaultFrom string) []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
 			Name: "name", Value: defaultName, Usage: "`NAME` to save progress under; use different names to run several independently in one room",
 			Action: cmdutil.ParseInto(&opts.Name, bus.ParseHookName),
 		},
-		&cli.StringFlag{Name: "from", Value: "now", Usage: fromUsage + "; only on the first run", Action: cmdutil.ParseInto(&opts.From, a.ParseFrom)},
+		&cli.StringFlag{
+			Name: "from", Value: defaultFrom, Usage: fromUsage + "; ignored once a position is saved",
+			Action: cmdutil.ParseInto(&opts.From, a.ParseFrom),
+		},
 	}
 }
 
@@ -50,10 +53,11 @@ func roomForwardCommand(a *cmdutil.App) *cli.Command {
 		Name: "forward", ArgsUsage: "ROOM", Usage: "run a forwarder: pipe each message to a command",
 		Description: "Runs the --exec command at least once for each message in a durable room. It works like `unibusctl room\n" +
 			"sub --exec`, but saves its position in the cluster.\n\n" +
+			"If no position is saved and the room already has messages, you must choose where to start with --from.\n\n" +
 			"For failover, run the same command as the same user on two hosts. One is active, and the other takes\n" +
 			"over if it stops.\n\n" +
-			"   unibusctl room forward ops --exec 'curl -fsS --data-binary @- https://ntfy.example.org/ops'",
-		Flags: append(forwarderFlags(a, &opts, "forward"), topicFlag(&opts.Topic),
+			"   unibusctl room forward ops --from now --exec 'curl -fsS --data-binary @- https://example.org/inbox'",
+		Flags: append(forwarderFlags(a, &opts, "forward", "" /* defaultFrom */), topicFlag(&opts.Topic),
 			&cli.StringFlag{
 				Name: "exec", Required: true,
 				Usage: "shell `COMMAND` that gets each message on stdin; retried until it succeeds", Destination: &opts.Forwarder.Command,

@@ -118,12 +118,13 @@ func roomSubCommand(a *cmdutil.App) *cli.Command {
 			"To run a command for each message, use --exec. It gets the text on stdin, and UNIBUS_ROOM, UNIBUS_TOPIC,\n" +
 			"UNIBUS_SENDER, UNIBUS_SENDER_KEY, UNIBUS_SEQ and UNIBUS_TIME in its environment. The command must\n" +
 			"succeed before the next message is processed. In a durable room, add --state FILE to resume after a\n" +
-			"restart, so that every message is processed at least once.\n\n" +
+			"restart, so that every message is processed at least once. If FILE has no position yet and the room\n" +
+			"already has messages, you must choose where to start with --from.\n\n" +
 			"Exits with code 1 if you are no longer a member, or code 3 if messages were dropped because the output\n" +
 			"was read too slowly.\n\n" +
 			"   unibusctl room sub ops\n" +
 			"   unibusctl room sub ops --from 10m --follow --topic 'log.>'\n" +
-			"   unibusctl room sub ops --state ops.cursor --exec 'curl -fsS --data-binary @- https://ntfy.example.org/ops'",
+			"   unibusctl room sub ops --state ops.cursor --from now --exec 'curl -fsS --data-binary @- https://example.org/inbox'",
 		Flags: []cli.Flag{
 			topicFlag(&opts.Topic),
 			&cli.StringFlag{Name: "from", Value: "now", Usage: fromUsage, Action: cmdutil.ParseInto(&opts.From, a.ParseFrom)},
@@ -147,6 +148,9 @@ func roomSubCommand(a *cmdutil.App) *cli.Command {
 				return term.Usagef("--count must be 0 or more")
 			case forwarder.Command != "":
 				opts.Forwarder = &forwarder
+				if !c.IsSet("from") { // with --state, the default must not skip a backlog
+					opts.From = messaging.From{}
+				}
 				if err := resolveExecTimeout(a, &forwarder.Timeout, execTimeout); err != nil {
 					return err
 				}

@@ -83,7 +83,9 @@ func roomPagerCommand(a *cmdutil.App) *cli.Command {
 	// running.
 	p.Forwarder = &forward.Forwarder{Console: &a.Console, Environ: cmdutil.CommandEnviron(), MayOverlap: true}
 
-	flags := append(forwarderFlags(a, &p.ForwarderOptions, "call"),
+	// A pager reads its whole backlog before it acts, and pages only for the alerts that are still open. So it can safely
+	// begin at the start, whereas refusing to run without --from would page nobody.
+	flags := append(forwarderFlags(a, &p.ForwarderOptions, "call", "start"),
 		&cli.StringFlag{
 			Name: "link", Usage: "print the subscription link for the phone of `USER`, send it a confirmation request, and exit",
 			Action: cmdutil.ParseInto(&p.link, bus.ParseHandle),

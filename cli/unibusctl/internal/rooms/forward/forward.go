@@ -12,8 +12,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"strconv"
-	"strings"
 	"time"
 
 	"unibus.internal/bus"
@@ -30,13 +28,6 @@ const (
 	warnBackoff = time.Second
 	// deletedCheckTimeout limits the request that checks whether a message was deleted.
 	deletedCheckTimeout = 10 * time.Second
-	// truncateAfter is how long the command may keep rejecting a message before the forwarder tries a version truncated to
-	// about maxTruncatedBytes. ntfy accepts 4,095 bytes of UTF-8, and chat services often 2,000 characters.
-	truncateAfter     = 5 * time.Second
-	maxTruncatedBytes = 1000
-	// truncateWindow is the period after a truncation in which other rejected messages are truncated without waiting. A burst
-	// of long messages therefore delays an alert no more than a single one does.
-	truncateWindow = 10 * time.Second
 )
 
 // Forwarder runs a command for each message. Deliver and the methods for the cursor are not safe for concurrent use.
@@ -51,8 +42,7 @@ type Forwarder struct {
 	// IsDeleted reports whether a stored message has been deleted. It may be nil.
 	IsDeleted func(ctx context.Context, seq uint64) (bool, error)
 
-	processes     supervisor.Supervisor
-	lastTruncated time.Time // when the command last rejected a message but accepted its truncated version
+	processes supervisor.Supervisor
 }
 
 // storedCursor is the JSON content of CursorFile: see client.FromCursor.
@@ -88,8 +78,8 @@ func (f *Forwarder) LoadCursor(room bus.RoomID) (next uint64, at time.Time, err 
 	switch err := json.Unmarshal(raw, &cursor); {
 	case err != nil || cursor.Next == 0:
 		return 0, at, bus.E(bus.Invalid,
-			"state file %s contains no cursor (saved position), so forwarding can't resume. To start again with new messages only, "+
-				"skipping any backlog, move the file away", f.CursorFile).
+			"state file %s contains no cursor (saved position), so forwarding can't resume. Move the file away, "+
+				"and then choose where to start with --from", f.CursorFile).
 			WithHint("mv %s %s", f.CursorFile, f.CursorFile+".old")
 	case cursor.Room != room:
 		return 0, at, bus.E(bus.Conflict,
@@ -119,6 +109,8 @@ func (f *Forwarder) SaveCursor(room bus.RoomID, next uint64, at time.Time) error
 // Deliver runs the command for m, retrying until it succeeds, and then saves the cursor. It gives up on a message that
 // has been deleted in the meantime. It returns an error only if ctx is canceled.
 func (f *Forwarder) Deliver(ctx context.Context, m client.Message, sender string) error {
+	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data) // a webhook's message may have the original document after its text
+
 	isRetry := false
 	start := time.Now()
 	err := f.retry(ctx, m, "forwarded", func() error {
@@ -136,7 +128,7 @@ func (f *Forwarder) Deliver(ctx context.Context, m client.Message, sender string
 		}
 		isRetry = true
 
-		err := f.attemptDelivery(ctx, m, sender, time.Since(start) >= truncateAfter)
+		err := f.runCommand(ctx, m, sender, text)
 
 		// Record in the lease whether delivery is stalled, but ignore brief failures.
 		if f.Lease != nil && (err == nil || time.Since(start) > warnBackoff) {
@@ -154,57 +146,6 @@ func (f *Forwarder) Deliver(ctx context.Context, m client.Message, sender string
 
 	// If saving fails, as on a full disk, retry only the save, so that the command doesn't get the message twice.
 	return f.retry(ctx, m, "stored as forwarded", func() error { return f.SaveCursor(m.Room, m.Next, m.Time) })
-}
-
-// attemptDelivery runs the command for m. If that fails, the command may be rejecting m for its length. So
-// attemptDelivery then tries a truncated version, provided that m has been failing for a while (keepsFailing) or
-// another message had to be truncated recently.
-func (f *Forwarder) attemptDelivery(ctx context.Context, m client.Message, sender string, keepsFailing bool) error {
-	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data) // a webhook's message may have the original document after its text
-	truncated := truncate(m, text)
-	recentlyTruncated := time.Since(f.lastTruncated) < truncateWindow
-
-	err := f.runCommand(ctx, m, sender, text)
-	mayTruncate := truncated != nil && (recentlyTruncated || keepsFailing)
-	if err == nil || ctx.Err() != nil || !mayTruncate {
-		return err
-	}
-
-	// If the truncated version fails too, the destination is at fault, and delivery stays blocked.
-	if f.runCommand(ctx, m, sender, truncated, "UNIBUS_CUT=1") != nil {
-		return err
-	}
-
-	// Only the truncated version got through. Try the full message once more, in case the destination has just
-	// recovered and the length wasn't the problem.
-	if !recentlyTruncated && f.runCommand(ctx, m, sender, text) == nil {
-		return nil
-	}
-
-	f.lastTruncated = time.Now()
-	f.Infof("WARNING: only the beginning of message %d of room %s is forwarded: %v", m.Seq, m.Room, err)
-	f.PrintFailureOutput(fmt.Sprint("message ", m.Seq), err)
-	return nil
-}
-
-// truncate returns a shortened, valid UTF-8 version of text, which is the text of message m. If it cuts anything off,
-// it appends a note such as "[the beginning of 9000 bytes: unibusctl room history ...]", with the command that shows
-// the whole message. It returns nil if the result would equal text.
-func truncate(m client.Message, text []byte) []byte {
-	valid := strings.ToValidUTF8(string(text), "\uFFFD")
-	prefix := bus.Truncate(valid, maxTruncatedBytes)
-	if prefix == string(text) {
-		return nil
-	}
-
-	if prefix != valid {
-		prefix += fmt.Sprintf("\n[the beginning of %d bytes", len(text))
-		if m.Seq > 0 {
-			prefix += bus.Command(": unibusctl room history %s --from %s --limit 1", m.Room, strconv.FormatUint(m.Seq, 10))
-		}
-		prefix += "]"
-	}
-	return []byte(prefix)
 }
 
 var errDeleted = errors.New("the message was deleted")

@@ -176,54 +176,35 @@ func TestDeletedMessageIsSkipped(t *testing.T) {
 	}
 }
 
-// A rejected message is truncated after some seconds. Further ones are truncated at once, so that thirty of them
-// delay an alert no more than one does.
-func TestRejectedMessageIsTruncated(t *testing.T) {
+// A destination that rejects a message gets the same bytes in every attempt, and the cursor waits for it. That holds even
+// if the destination would accept a shorter text, or valid UTF-8.
+func TestRejectedMessageStaysWhole(t *testing.T) {
 	t.Parallel()
-	f, out, m := newTestForwarder(t, `text=$(cat); test ${#text} -le 1200 && printf '%s|' "$UNIBUS_CUT" "$text" >> "$GOT"`)
-	got := filepath.Join(t.TempDir(), "got")
-	f.Environ = append(f.Environ, "GOT="+got)
-	m.Data = []byte(strings.Repeat("ü", 2500))
-	start := time.Now()
-	for range 30 {
-		if err := f.Deliver(t.Context(), m, "alice"); err != nil {
-			t.Fatal(err)
-		}
-	}
-	m.Data = []byte("disk full")
-	if err := f.Deliver(t.Context(), m, "alice"); err != nil || time.Since(start) > 20*truncateAfter { // not 30 times
-		t.Errorf("%v after %s", err, time.Since(start))
-	}
-	text, err := os.ReadFile(got)
-	want := "1|" + strings.Repeat("ü", 500) + "\n[the beginning of 5000 bytes: unibusctl room history ops --from 7 --limit 1]|"
-	if err != nil || string(text) != strings.Repeat(want, 30)+"|disk full|" {
-		t.Errorf("%v: %.1200q", err, text)
-	}
-	if !strings.Contains(out.String(), "only the beginning of message 7 of room ops is forwarded: exit status 1") {
-		t.Errorf("nobody is told: %.200s", out)
-	}
-}
+	f, _, m := newTestForwarder(t, `size=$(wc -c); echo $size >> "$SIZES"; test $size -le 1200`)
+	sizes := filepath.Join(t.TempDir(), "sizes")
+	f.Environ = append(f.Environ, "SIZES="+sizes)
+	m.Data = []byte("\xff" + strings.Repeat("x", 2999))
 
-func TestTruncate(t *testing.T) {
-	for text, want := range map[string]string{
-		"disk full": "", "a\xffb": "a\uFFFDb",
-		strings.Repeat("x", 1001): strings.Repeat("x", 1000) + "\n[the beginning of 1001 bytes]", // in a room that stores nothing
-	} {
-		if got := truncate(client.Message{Room: "ops"}, []byte(text)); string(got) != want {
-			t.Errorf("%.20q: %q", text, got)
+	// The delays before the eleventh attempt add up to ten seconds.
+	const attempts = 11
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	retries := 0
+	f.IsDeleted = func(context.Context, uint64) (bool, error) {
+		if retries++; retries == attempts-1 {
+			cancel()
 		}
+		return false, nil
 	}
-}
+	if err := f.Deliver(ctx, m, "alice"); !errors.Is(err, context.Canceled) {
+		t.Errorf("a rejected message counts as forwarded: %v", err)
+	}
 
-// A target that recovers just before the truncated attempt also gets the whole message.
-func TestRecoveredTargetGetsWholeMessage(t *testing.T) {
-	t.Parallel()
-	f, out, m := newTestForwarder(t, `if test -n "$UNIBUS_CUT"; then touch "$UP"; else test -e "$UP" && wc -c; fi`)
-	f.Environ = append(f.Environ, "UP="+filepath.Join(t.TempDir(), "up"))
-	m.Data = []byte(strings.Repeat("x", 5000))
-	if err := f.Deliver(t.Context(), m, "alice"); err != nil || !strings.Contains(out.String(), "5000\n") ||
-		strings.Contains(out.String(), "only the beginning") {
-		t.Errorf("%v: %.300s", err, out)
+	if got, err := os.ReadFile(sizes); err != nil || string(got) != strings.Repeat("3000\n", attempts) {
+		t.Errorf("the attempts had these sizes: %q, %v", got, err)
+	}
+	if next, _, err := f.LoadCursor("ops"); next != 0 || err != nil {
+		t.Errorf("the cursor has moved to %d: %v", next, err)
 	}
 }
 

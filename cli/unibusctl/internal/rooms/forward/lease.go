@@ -230,7 +230,7 @@ func (l *Lease) tryAcquire(
 	previousWorker := record.Holder
 	hasNoStoredCursor := record.Revision == 0 || record.Ended // the record doesn't exist, or the forwarder was removed
 
-	// Case 2 happens when the cluster is restored, because backups contain no cursors.
+	// Case 2 happens when the cluster is restored, until the backup's cursors are written, or if the backup lacks this one.
 	canRecoverCursor := record.Revision == 0 && l.lastSeenCursor.Next > 0 && !l.lastSeenCursor.Ended
 
 	// In case 3, call firstCursor only once and keep the result. Otherwise a start such as "now" would move with each

@@ -123,7 +123,7 @@ func TestRecipeForNtfy(t *testing.T) {
 	}
 }
 
-// The chat recipe posts one message with the sender's text, and neutralises mentions.
+// The chat recipe posts one message with the sender's text, neutralises mentions, and keeps within a chat's size limit.
 func TestRecipeForAChat(t *testing.T) {
 	requirePrograms(t, "jq", "curl")
 	bodies := make(chan string, 1)
@@ -132,8 +132,8 @@ func TestRecipeForAChat(t *testing.T) {
 		bodies <- string(data)
 	}))
 	defer web.Close()
-	mustDeliver(t, strings.ReplaceAll(recipeFromDocs(t, "forwarders.md", "a chat"), "https://chat.example.org", web.URL),
-		"disk", injectionText)
+	command := strings.ReplaceAll(recipeFromDocs(t, "forwarders.md", "a chat"), "https://chat.example.org", web.URL)
+	mustDeliver(t, command, "disk", injectionText)
 	body := <-bodies
 	var received struct{ Text string }
 	if err := json.Unmarshal([]byte(body), &received); err != nil {
@@ -142,6 +142,13 @@ func TestRecipeForAChat(t *testing.T) {
 	if want := "alice: Störung &lt;!channel> &lt;@\u2060U1> @\u2060all &amp; more\n.\n"; !strings.HasPrefix(received.Text,
 		want) || strings.Contains(received.Text, "<") || !strings.HasSuffix(received.Text, "$(id)") {
 		t.Errorf("the chat gets %q", received.Text)
+	}
+
+	// An ampersand grows the most when it is escaped.
+	const mattermostLimit = 16383
+	mustDeliver(t, command, "disk", strings.Repeat("&", 100_000))
+	if err := json.Unmarshal([]byte(<-bodies), &received); err != nil || len(received.Text) < 3000 || len(received.Text) > mattermostLimit {
+		t.Errorf("the chat gets %d bytes of a long message: %v", len(received.Text), err)
 	}
 }
 

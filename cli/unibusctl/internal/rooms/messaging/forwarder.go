@@ -2,6 +2,7 @@ package messaging
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"unibus.internal/bus"
@@ -14,7 +15,7 @@ import (
 type ForwarderOptions struct {
 	Room      bus.RoomID
 	Name      bus.HookName
-	From      From   // start position of a new forwarder without a cursor file
+	From      From   // start position if none is saved; if zero, the room must then be empty
 	Topic     string // only messages under this topic
 	WorkerID  string // unique name of this process
 	Forwarder *forward.Forwarder
@@ -65,9 +66,7 @@ func (s *Session) WithLease(
 				if err != nil {
 					return 0, time.Time{}, err
 				}
-				ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
-				defer cancel()
-				return r.Cursor(ctx, from.start)
+				return s.firstCursor(ctx, r, from)
 			}, func(ctx context.Context, next uint64, at time.Time) error {
 				// Callback 2 runs while this process holds the lease.
 				return work(ctx, r, next, at)
@@ -75,4 +74,31 @@ func (s *Session) WithLease(
 		})
 		return started, err
 	})
+}
+
+// firstCursor returns the position at which a forwarder without a saved position starts.
+//
+// Such a forwarder may be new, or may have lost its position, and only the user knows which of the stored messages it has
+// delivered. So if from is the zero value, it is an error for the room to have any.
+func (s *Session) firstCursor(ctx context.Context, r *client.Room, from From) (next uint64, at time.Time, err error) {
+	ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
+	defer cancel()
+
+	next, at, err = r.Cursor(ctx, from.start) // the zero value is the end of the room
+	if err != nil || from.text != "" {
+		return next, at, err
+	}
+
+	oldest, _, err := s.API.Messages(ctx, r.ID(), client.MessageQuery{Limit: 1})
+	if err != nil {
+		return 0, time.Time{}, err
+	}
+	if len(oldest) > 0 && oldest[0].Seq < next {
+		return 0, time.Time{}, &term.UsageError{
+			Problem: fmt.Sprintf("the forwarder has no saved position, and room %s already has messages (%d to %d), so you must say where to start",
+				r.ID(), oldest[0].Seq, next-1),
+			Next: "add --from start to forward them all, --from SEQUENCE to begin with one of them, or --from now to skip them",
+		}
+	}
+	return next, at, nil
 }

@@ -22,7 +22,7 @@ import (
 // SubscribeOptions selects the messages that Subscribe prints or forwards to a command.
 type SubscribeOptions struct {
 	Room      bus.RoomID
-	From      From
+	From      From // may be zero for a Forwarder: see Session.firstCursor
 	Topic     string
 	Follow    bool               // continue with new messages
 	Count     int                // stop after this many messages; 0: never
@@ -85,7 +85,7 @@ func (s *Session) subscribeOnce(ctx context.Context, opts SubscribeOptions) (sta
 		handle := func(m client.Message) error { return s.printMessage(m, names.lookupSender(ctx, m.Sender)) }
 		if forwarder != nil {
 			handle = forwardHandler(ctx, r, forwarder, names)
-			if from.start, err = s.resumeCursor(ctx, r, forwarder, savedNext, savedAt, from.start); err != nil {
+			if from.start, err = s.resumeCursor(ctx, r, forwarder, savedNext, savedAt, from); err != nil {
 				return err
 			}
 		}
@@ -172,20 +172,18 @@ func (s *Session) consume(
 // there is no cursor yet, it resolves from to a cursor and saves that before returning.
 func (s *Session) resumeCursor(
 	ctx context.Context, r *client.Room, f *forward.Forwarder, next uint64, at time.Time,
-	from client.StartPosition) (client.StartPosition, error,
-) {
+	from From,
+) (client.StartPosition, error) {
 	switch {
 	case f.CursorFile == "":
-		return from, nil
+		return from.start, nil
 	case !r.Durable():
 		s.Infof("WARNING: room %s does not store messages, so messages that are sent while this command is not running are not forwarded", r.ID())
-		return from, nil
+		return from.start, nil
 	case next == 0: // no cursor has been saved yet
-		ctx, cancel := s.WithTimeout(ctx, term.ReadTimeout)
-		defer cancel()
 		var err error
-		if next, at, err = r.Cursor(ctx, from); err != nil {
-			return from, err
+		if next, at, err = s.firstCursor(ctx, r, from); err != nil {
+			return from.start, err
 		}
 	}
 	// Always save, to detect an unwritable file before the first message.
