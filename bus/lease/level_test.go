@@ -54,8 +54,8 @@ func TestLevelNeedsMetadataAndBarrier(t *testing.T) {
 func TestUpgradeListsOldAndMissingServices(t *testing.T) {
 	v, c := newTestView(t)
 	for boot, instance := range map[string]string{
-		"a1_12": "membership-n1", "a2_12": "authcallout-n1",
-		"a3": "membership-n2", "a4_12": "authcallout-n2",
+		"a1_13": "membership-n1", "a2_13": "authcallout-n1",
+		"a3": "membership-n2", "a4_13": "authcallout-n2",
 	} {
 		v.holders[boot] = &holderState{Instance: instance, Boot: boot, Lease: MaxLease, lastBarrierAt: c.t}
 	}

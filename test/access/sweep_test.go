@@ -78,8 +78,15 @@ func TestSweepsCoverAFailedAuthService(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			cluster.Released(t, cluster.Release12b) // build it before any connection can time out
-			w := newWorld(t, cluster.Options{Long: true, Edit: dropConnectionEvents})
+			options := cluster.Options{Long: true, Edit: dropConnectionEvents}
+			if name == "previous release" { // it runs only until the upgrade is finished
+				options.Bin = cluster.Released(t, cluster.Release12b)
+			}
+			w := newWorld(t, options)
+			if options.Bin != "" {
+				w.StartCurrentRelease()
+				w.WaitHealthy(cluster.StartTimeout)
+			}
 			revoked, expired, other := w.AddUser("revoked"), w.AddUser("expired"), w.AddUser("other")
 			cluster.Wait(t.Context(), 6*time.Second) // the services list all nodes just after they start
 			lost := []*wire.Conn{w.ConnectRaw(3, revoked), w.ConnectRaw(3, expired)}
