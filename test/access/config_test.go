@@ -93,7 +93,7 @@ func staticUsers() []staticUser {
 		name: "membership-ctrl",
 		publish: append([]string{
 			"$JS.FC.KV_UNIBUS_users.c.x", "$JS.API.INFO", "$SYS.REQ.USER.INFO",
-			"unibus.audit.membership-n3", "unibus.access.membership-n3", "unibus.audit.unibusctl-backup",
+			"unibus.audit.membership-n3", "unibus.access.membership-n3", "unibus.audit.unibusctl-backup", "unibus.state.*",
 		}, enforcement...),
 		subscribe: []string{"_INBOX_membership.>", "unibus.ack.*.*", "unibus.ask.*.*", "$SYS.ACCOUNT.BUS.*", "sys.app.*.*"},
 		cannotPub: append([]string{
