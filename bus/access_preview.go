@@ -11,8 +11,6 @@ type AccessPreview struct {
 
 	Before []AccessPeriod `json:"before" doc:"The user's access without the previewed change, as a list of periods from now on, in time order. Outside these periods they have no access."`
 	After  []AccessPeriod `json:"after" doc:"The user's access with the previewed change, as a list of periods from now on, in time order."`
-
-	Implied []ImpliedAccess `json:"implied" doc:"Extra access that the user would get because the request omits a setting. For example, omitting the expiry can make a temporary role permanent."`
 }
 
 // AccessPeriod is a span of time in which a user's access to an application account or a room stays the same.
@@ -29,23 +27,3 @@ type AccessPeriod struct {
 	Through RoomID            `json:"through,omitempty" doc:"Set if the user got this role automatically by being a member of another room. This is that room's ID, and leaving it ends the role."`
 	Invited bool              `json:"invited,omitempty" doc:"True if the user must accept an invitation to the room before they get the role."`
 }
-
-// ImpliedAccess is something that a request gives without naming it, because a default fills in what it omits.
-type ImpliedAccess struct {
-	Kind ImpliedKind `json:"kind" doc:"The kind of extra access: permissions (more subjects), outlasts_group (it continues after the user leaves their single sign-on group), permanent (a temporary role stops expiring) or role (a higher role). Later releases may add more."`
-	Text string      `json:"text" doc:"A human-readable description of the extra access, worded to complete a sentence that starts with 'the user will'."`
-}
-
-// ImpliedKind classifies an [ImpliedAccess]. Later releases may add more kinds.
-type ImpliedKind string
-
-// The kinds of implied access.
-const (
-	ImpliedPermissions   ImpliedKind = "permissions"    // subjects of an application account
-	ImpliedOutlastsGroup ImpliedKind = "outlasts_group" // the access no longer ends with a single sign-on group
-	ImpliedPermanent     ImpliedKind = "permanent"      // a temporary role in a room gives way to a permanent one
-
-	// ImpliedRole is a promotion to the default role. Every request has a role, so only a client that has filled in the
-	// default can report this kind.
-	ImpliedRole ImpliedKind = "role"
-)

@@ -256,20 +256,19 @@ func (u User) validateLogins() error {
 }
 
 // GrantChange is a request to give a user access to an application account, or to change their grant. Whatever it omits
-// stays unchanged. For a user without a grant, the defaults are permanent access with their former permanent
-// permissions, or else full access.
+// stays unchanged. A request without permissions, a limit or an expiry gives a user without a grant permanent access,
+// with their former permanent permissions or else full access.
 //
-// These requests are rejected with a Conflict error:
+// Any other request must name all the access that it adds, or it is rejected with a Conflict error whose hint has the
+// commands that do. In particular:
 //
-//   - One that would add any other permission or time without specifying it. The error's hint has the command that
-//     does.
-//   - One that sets only limits or deny rules on a grant that has ended.
-//   - One that changes a temporary exception, and extends permissions that it does not mention.
+//   - A user without access needs Rights that restrict both directions, or allow the pattern ">". See [GrantExactly].
+//   - Read-only or subscribe-only Rights need Replace to allow what the user's earlier permissions didn't.
+//   - A request that changes a temporary exception can't extend permissions that it does not mention.
 //
-// A request for a user who has the account through a single sign-on group only limits what
-// the group grants, so the user still loses the account when they leave the group. They get an independent grant only
-// if the request grants more than the group does, or sets an expiry without Temporary. An expiry never lifts a
-// revocation or a limit.
+// A request for a user who has the account through a single sign-on group only limits what the group grants, so the
+// user still loses the account when they leave the group. To give them an independent grant, or more than the group
+// does, set Expires. An expiry never lifts a revocation or a limit.
 type GrantChange struct {
 	Rights    *AccountRights
 	Expires   bool       // set the expiry to ExpiresAt
@@ -280,6 +279,9 @@ type GrantChange struct {
 	// present allow list of its direction, and a deny list is added to the present denies. Presets, responses and an inbox
 	// replace the present ones if Rights has any.
 	Amend bool
+
+	// Replace lets read-only or subscribe-only Rights lift the user's earlier restrictions, such as deny rules.
+	Replace bool
 
 	// MaxConnections replaces the grant's limit, and 0 removes it.
 	MaxConnections *ConnectionLimit
@@ -307,6 +309,10 @@ func (c GrantChange) Validate(now time.Time) error {
 	if c.FollowGroups && c != (GrantChange{FollowGroups: true}) {
 		return E(Invalid,
 			"when resetting a user to their groups' access, you can't also set permissions, an expiry, a limit or a default account")
+	}
+
+	if c.Replace && (c.Rights == nil || c.Amend) {
+		return E(Invalid, "replace needs rights, and can't be combined with amend")
 	}
 
 	if c.MaxConnections != nil {

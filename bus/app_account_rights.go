@@ -276,7 +276,9 @@ func (r AccountRights) possibleResponses() Responses {
 }
 
 // Equal reports whether r and other have the same mode, and the same patterns, presets, responses and inbox, in any order.
+// An allow list of only ">" equals a missing one that allows everything.
 func (r AccountRights) Equal(other AccountRights) bool {
+	r, other = r.WithImplicitAllowAll(), other.WithImplicitAllowAll()
 	hasSamePatterns := r.Publish.equal(other.Publish) && r.Subscribe.equal(other.Subscribe)
 	return r.Mode == other.Mode && hasSamePatterns && areSamePatterns(r.Presets, other.Presets) && r.Responses == other.Responses &&
 		r.Inbox == other.Inbox

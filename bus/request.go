@@ -171,6 +171,9 @@ type MemberGrant struct {
 	Role RoomRole
 	// ExpiresAt makes the role temporary. When it expires, the user returns to their permanent role, or leaves the
 	// room. Nil means that the role is permanent.
+	//
+	// Without Replace, a grant fails with a Conflict error if it would make a temporary or single sign-on membership
+	// permanent, or if it has an expiry and the member's permanent role is at least as high.
 	ExpiresAt *time.Time
 	Admission []byte // for an encrypted room: an owner's signed consent that the user gets the room's key (package seal)
 	// Asked makes the grant the approval of the user's access request. The user need not accept an invitation, and gets

@@ -56,6 +56,9 @@ func decideGrant(state access.State, grant grantCommand) (next bus.Membership, i
 	if err := checkMayGrantIncrease(state, grant, old, next); err != nil {
 		return next, false, err
 	}
+	if err := checkTermIsNamed(state, grant, old, next); err != nil {
+		return next, false, err
+	}
 
 	if takesResponsibility(state, grant, old, next) {
 		next = transitionsBy(grant.caller, state).Adopt(next) // the caller becomes the membership's grantor

@@ -42,9 +42,9 @@ func (s *Store) SetMember(ctx context.Context, id bus.RoomID, k bus.UserKey, rol
 //
 // For an existing member:
 //
-//   - A temporary grant never reduces a permanent role. Repeating it updates its expiry.
-//   - A permanent grant replaces a role that came from a single sign-on group, so leaving the group no longer removes
-//     it. The exception is a grant that repeats that role only to change the topics.
+//   - A temporary grant must be for a role above the permanent one. Repeating it updates its expiry.
+//   - A permanent grant is rejected if it would make a temporary role, or one from a single sign-on group, permanent.
+//     It may repeat a group's role to change only the topics.
 //   - Topic limits stay as they are unless the grant specifies others. That goes for former members too.
 //
 // With grant.Replace, only the last of these rules applies: the member gets exactly the roles in the grant.

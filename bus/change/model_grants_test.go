@@ -251,6 +251,33 @@ func (s shopAccess) prolongsUnnamed(req grantRequest) bool {
 	return false
 }
 
+// givesUnnamed reports whether req is refused, because the person would get rights that it does not name, or keep them without
+// their groups.
+func (s shopAccess) givesUnnamed(req grantRequest, now modelTime) bool {
+	if hasExpiry := req.until != 0 && req.until != never; req.role == none && !req.isLimit() && !hasExpiry {
+		return false // it names the whole account
+	}
+	next := s.granted(req)
+	if s.terms().isAccess() && !s.hasOwn() && req.until == 0 && next.hasOwn() {
+		return true
+	}
+
+	named := req.role.rightSet()
+	if req.role == none && req.until != 0 {
+		named = s.terms().rights
+	}
+	for _, p := range slices.Concat([]period{{until: now}}, s.list(), next.list()) {
+		allowed := terms{connections: unlimited}
+		if req.until == 0 || p.until < req.until {
+			allowed.rights = named
+		}
+		if p.until != never && !next.at(p.until).terms().isWithinEither(allowed, s.at(p.until).terms()) {
+			return true
+		}
+	}
+	return false
+}
+
 func (s shopAccess) isKnown() bool { return s.periods[0].isAccess() || s.last.isAccess() }
 
 func (s shopAccess) groupExceeds(t terms) bool { return !s.isRevoked && !t.covers(s.byGroup.terms()) }
@@ -302,7 +329,7 @@ func (req grantRequest) change() bus.GrantChange {
 	var c bus.GrantChange
 	switch {
 	case req.role != none:
-		c = bus.ChangeRights(new(req.role.rights()), true)
+		c = bus.GrantExactly(req.role.rights())
 	case req.denies == publishCancel:
 		c = bus.ChangeRights(&bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Deny: []string{"orders.cancel"}}}, false)
 	case req.denies == subscribeHR:
@@ -515,7 +542,7 @@ func grantShop(r *run, s step) *plan {
 	if stored := len(is.list()); req.until != 0 && (stored > 4 || (is.keepsLast && stored == 4)) { // TestGrantsInSequenceAreBounded
 		return nil
 	}
-	isNamed := !p.shop.needsRights(req) && !p.shop.prolongsUnnamed(req)
+	isNamed := !p.shop.needsRights(req) && !p.shop.prolongsUnnamed(req) && !p.shop.givesUnnamed(req, r.now)
 	return &plan{
 		fmt.Sprintf("%s grants shop to %s %s", names[s.by], names[s.who], req.describe(r.now)),
 		isNamed && r.mayWidenUntil(s, is.widensUntil(p.shop, r.now)) && (!req.isDefault || !r.hasRooms(s.who)),
@@ -531,7 +558,7 @@ func replaceCredential(r *run, s step) *plan {
 		return nil
 	}
 	req, _ := r.requestOf(s)
-	if p.shop.hasEnded() { // CheckMachineSetup refuses that
+	if p.shop.hasEnded() || p.shop.givesUnnamed(req, r.now) { // CheckMachineSetup refuses that
 		return nil
 	}
 	return &plan{

@@ -134,11 +134,11 @@ func addMember(r *run, s step) *plan {
 	has := seat.has(s.role, until)
 	return &plan{
 		fmt.Sprintf("%s adds %s to %s as %s %s", names[s.by], names[s.who], rooms[s.room], s.role, s.minutes.describe()),
-		!p.shop.isDefault && (s.role != owner || seat.topics == allTopics) &&
+		!p.shop.isDefault && (s.role != owner || seat.topics == allTopics) && (until == never || s.role > seat.permanent) &&
 			((has && !makesPermanent) || r.mayGrant(s.by, s.room, until, p.expiry, makesPermanent || s.role == owner)),
 		func() error {
 			return errorOf(r.storeFor(s.by).AdmitMember(r.ctx, rooms[s.room], r.keys[s.who],
-				bus.MemberGrant{Role: s.role.roomRole(), ExpiresAt: until.time()}))
+				bus.MemberGrant{Role: s.role.roomRole(), ExpiresAt: until.time(), Replace: until == never}))
 		},
 		func() {
 			i := seat.invitation

@@ -75,10 +75,12 @@ func (r *run) grantTopics(s step, role role, until modelTime) *plan {
 	outlasted := until != never && (seat.permanent != none || seat.byGroup) && to != seat.topics
 	limitsItself := s.by == s.who && !p.admin && to != seat.topics && to != allTopics
 	return &plan{
-		allowed: !outlasted && !limitsItself && (!gains || r.mayGrant(s.by, s.room, until, p.expiry, makesPermanent)),
+		allowed: (until == never || role > seat.permanent) && !outlasted && !limitsItself && (!gains || r.mayGrant(s.by, s.room, until, p.expiry, makesPermanent)),
 		do: func() error {
-			return errorOf(r.storeFor(s.by).AdmitMember(r.ctx, rooms[s.room], r.keys[s.who],
-				bus.MemberGrant{Role: role.roomRole(), ExpiresAt: until.time(), Topics: to.permissions(), AllTopics: to == allTopics}))
+			return errorOf(r.storeFor(s.by).AdmitMember(r.ctx, rooms[s.room], r.keys[s.who], bus.MemberGrant{
+				Role: role.roomRole(), ExpiresAt: until.time(), Topics: to.permissions(), AllTopics: to == allTopics,
+				Replace: until == never && !staysInGroup,
+			}))
 		},
 		apply: func() {
 			r.grantRole(s.who, s.room, role, until, seat.throughAfter(role, until))

@@ -29,34 +29,27 @@ func (s *Store) PreviewGrant(account bus.AppAccount, userKey bus.UserKey, reques
 	if err != nil {
 		return bus.AccessPreview{}, err
 	}
-	return compareGrants(transitionsBy(s.caller, state), user, updated, account, request), nil
+	return compareGrants(user, updated, account, state.Now), nil
 }
 
 // PreviewFirstGrant returns the access that request would give to a user who doesn't exist yet. It needs no cluster,
-// and so doesn't check whether the cluster would accept the request.
+// and so only rejects a request that is invalid or gives access which it doesn't name.
 func PreviewFirstGrant(account bus.AppAccount, username bus.Handle, request bus.GrantChange, now time.Time) (bus.AccessPreview, error) {
 	if err := request.Validate(now); err != nil {
 		return bus.AccessPreview{}, err
 	}
 
-	user := bus.User{Handle: username}
-	transitions := transition.New("" /* author */, now)
-	updated, err := transitions.Grant(user, account, request)
+	request.ExpiresAt = truncateTime(request.ExpiresAt) // as in the record
+	user, err := transition.New("" /* author */, now).GrantNamedToNewUser(username, account, request)
 	if err != nil {
 		return bus.AccessPreview{}, err
 	}
-	return compareGrants(transitions, user, updated, account, request), nil
+	return compareGrants(bus.User{Handle: username}, user, account, now), nil
 }
 
-// compareGrants builds the preview of request, which turns the user record old into next.
-func compareGrants(transitions transition.Change, old, next bus.User, account bus.AppAccount, request bus.GrantChange) bus.AccessPreview {
-	request.ExpiresAt = truncateTime(request.ExpiresAt) // as in the record
-	return bus.AccessPreview{
-		Handle: old.Handle, Account: account,
-		Before:  grantPeriods(old, account, transitions.At),
-		After:   grantPeriods(next, account, transitions.At),
-		Implied: transitions.ImpliedByGrant(old, next, account, request),
-	}
+// compareGrants builds the preview of a request that turns the user record old into next.
+func compareGrants(old, next bus.User, account bus.AppAccount, now time.Time) bus.AccessPreview {
+	return bus.AccessPreview{Handle: old.Handle, Account: account, Before: grantPeriods(old, account, now), After: grantPeriods(next, account, now)}
 }
 
 // grantPeriods returns u's access to account from now on.
@@ -84,10 +77,7 @@ func (s *Store) PreviewMember(id bus.RoomID, userKey bus.UserKey, grant bus.Memb
 
 	user, _, _ := state.User(userKey)
 	old, _ := state.Invitation(transition.Current(state, id, userKey)) // an invitation that is no longer valid counts as declined
-	return bus.AccessPreview{
-		Handle: user.Handle, Room: id,
-		Before: membershipPeriods(old), After: membershipPeriods(next), Implied: transition.ImpliedByMembership(old, next, grant),
-	}, nil
+	return bus.AccessPreview{Handle: user.Handle, Room: id, Before: membershipPeriods(old), After: membershipPeriods(next)}, nil
 }
 
 // planMembership makes the checks of Store.AdmitMember, and returns the membership that it would write.

@@ -18,7 +18,7 @@ func TestPreviewGrantAgreesWithStore(t *testing.T) {
 		{Rights: &bus.AccountRights{Mode: bus.AccountSubscribeOnly}},
 		{Rights: full, Expires: true, ExpiresAt: inOneHour, Temporary: true},
 		{Rights: denyOrders, Amend: true},
-		{Rights: new(bus.ReadOnlyRights())},
+		bus.GrantExactly(bus.ReadOnlyRights()),
 		{MaxConnections: new(bus.ConnectionLimit(2))},
 		{FollowGroups: true}, // rejected, because the user has no single sign-on
 	}
@@ -55,7 +55,7 @@ func TestPreviewGrantAgreesWithStore(t *testing.T) {
 	}
 }
 
-// The preview of a membership includes the role that follows a temporary one, and reports a role that becomes permanent.
+// The preview of a membership includes the role that follows a temporary one, and fails as the request would.
 func TestPreviewMember(t *testing.T) {
 	s := newWorkloadSite(t)
 	store := s.cluster.Store
@@ -67,15 +67,14 @@ func TestPreviewMember(t *testing.T) {
 	promotion := bus.MemberGrant{Role: bus.Writer, ExpiresAt: inOneHour}
 	promoted := []bus.AccessPeriod{{Role: bus.Writer, ExpiresAt: inOneHour}, {Role: bus.Reader, From: inOneHour}}
 	want := bus.AccessPreview{
-		Handle: "billing", Room: "ops", Before: []bus.AccessPeriod{{Role: bus.Reader}}, After: promoted, Implied: []bus.ImpliedAccess{},
+		Handle: "billing", Room: "ops", Before: []bus.AccessPeriod{{Role: bus.Reader}}, After: promoted,
 	}
 	if got, err := store.PreviewMember("ops", s.machine, promotion); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("a promotion: got %+v, %v", got, err)
 	}
 
 	s.must(store.AdmitMember(t.Context(), "ops", s.machine, promotion))
-	got, err := store.PreviewMember("ops", s.machine, bus.MemberGrant{Role: bus.Writer})
-	if err != nil || !reflect.DeepEqual(got.Before, promoted) || len(got.Implied) != 1 || got.Implied[0].Kind != bus.ImpliedPermanent {
+	if got, err := store.PreviewMember("ops", s.machine, bus.MemberGrant{Role: bus.Writer}); !isUnnamedAccess(err) {
 		t.Errorf("a permanent role: got %+v, %v", got, err)
 	}
 }

@@ -11,7 +11,7 @@ import (
 // GrantAccount would reject it. It changes nothing. Only admins may call it. A node that is too old to support it
 // returns an error with the reason [bus.ReasonNoRoute].
 func (c *Client) PreviewGrant(ctx context.Context, account bus.AppAccount, user string, change bus.GrantChange) (bus.AccessPreview, error) {
-	return sendIdempotent[bus.AccessPreview](ctx, c, http.MethodPost, grantPath(account, user).join("/preview"), grantBody(change))
+	return sendGrant[bus.AccessPreview](ctx, c, http.MethodPost, grantPath(account, user).join("/preview"), change)
 }
 
 // PreviewMember returns a user's access to a room before and after g, or the error with which AdmitMember would reject

@@ -22,6 +22,8 @@
 // period of access that wasn't requested (see grant_guard.go). Revocations, expiries, sign-ins and enrollments are
 // never rejected.
 //
+// An admin's request goes through GrantNamed, which also rejects access that comes only from a default (see unnamed.go).
+//
 // # Never widen access without approval
 //
 // Access may only increase at the request of someone who is allowed to grant it. This includes increases that take

@@ -68,14 +68,20 @@ func (s grantState) flagsFor(wanted bus.AccountGrant) []string {
 		}
 	}
 
+	// Read-only and subscribe-only access lift the user's restrictions only together with --full.
+	if isNamedMode(wanted.AccountRights) && s.isRestrictedFrom(wanted.AccountRights) {
+		flags = append(flags, "--full")
+	}
+
 	// Always name a mode. Without one, the patterns below would amend the user's existing permissions. With --full,
 	// they start from full access instead, and narrow it.
 	switch extra, isReadOnly := wanted.CutReadOnly(); {
 	case isReadOnly:
 		flags = append(flags, "--read-only")
 		wanted.AccountRights = extra
-	case wanted.Mode == bus.AccountSubscribeOnly:
+	case wanted.IsSubscribeOnly():
 		flags = append(flags, "--subscribe-only")
+		wanted.AccountRights = bus.AccountRights{}
 	default:
 		flags = append(flags, "--full")
 	}

@@ -22,10 +22,11 @@ type grantPath struct {
 
 type grantRequest struct {
 	grantPath
-	Rights    *bus.AccountRights `json:"rights" doc:"The permissions to grant. If omitted, the user keeps their current or most recent permissions in the account, or gets full access if they never had any."`
+	Rights    *bus.AccountRights `json:"rights" doc:"The permissions to grant. To open a direction that has no other allow patterns, allow >. If omitted, the user keeps their permissions. A user without access then gets their most recent permissions or else full access, but only if the request sets no limit or expiry."`
 	ExpiresAt patchTime          `json:"expires_at" doc:"When the access expires, or null for no expiry. If omitted, an existing grant keeps its expiry, and a new one never expires."`
 	Default   bool               `json:"default,omitempty" doc:"Makes this the account that the user connects to when they log in with only their nkey. Rejected if the user is a member of any room."`
 	Amend     bool               `json:"amend,omitempty" doc:"Set to true to merge rights into the existing permissions: an allow list replaces the current one, and deny patterns are added."`
+	Replace   bool               `json:"replace,omitempty" doc:"Set to true to let read-only or subscribe-only rights lift the user's earlier restrictions, such as deny patterns."`
 
 	MaxConnections *int `json:"max_connections,omitempty" minimum:"0" maximum:"1000000" doc:"The most connections that the user may open to the account, or 0 for no limit. If omitted, the limit is unchanged."`
 
@@ -45,7 +46,7 @@ func (a *api) grantAccount(ctx context.Context, c *caller, in *grantRequest) (bu
 func (r *grantRequest) change() bus.GrantChange {
 	return bus.GrantChange{
 		Rights: r.Rights, Expires: r.ExpiresAt.set, ExpiresAt: r.ExpiresAt.value, Default: r.Default, Amend: r.Amend, // Expires: whether the request sets the expiry at all
-		MaxConnections: (*bus.ConnectionLimit)(r.MaxConnections), Temporary: r.Temporary, FollowGroups: r.FollowGroups,
+		MaxConnections: (*bus.ConnectionLimit)(r.MaxConnections), Temporary: r.Temporary, FollowGroups: r.FollowGroups, Replace: r.Replace,
 	}
 }
 
@@ -207,7 +208,8 @@ func loginOperations() []operation {
 			id: "grantAccount", method: http.MethodPut, path: "/v1/users/{user}/grants/{account}", tag: "users",
 			summary: "Give a user access to an application account",
 			detail: "Requires the admin role. Settings that you omit stay unchanged. If the user's permissions change, their " +
-				"connections to the account are closed. Lowering `max_connections` doesn't close existing connections.",
+				"connections to the account are closed. Lowering `max_connections` doesn't close existing connections. A request " +
+				"that would give access which it doesn't name is rejected with status 409 and the reason `unnamed_access`.",
 			body: map[string]any{"rights": rights, "expires_at": nil},
 		}, http.StatusOK, admin.AccountGrant, (*api).grantAccount),
 		grantPreviewOperation(),

@@ -130,10 +130,8 @@ var schemaDescriptions = map[string]string{
 	"HookCreated": "A new or renewed webhook, with its secret. You can't retrieve the secret again.",
 	"HookInfo": "A webhook or read token, which lets an HTTP client publish to or read one room. Its secrets aren't " +
 		"included.",
-	"HookSecretInfo": "Who was shown one of a webhook's secrets, and when that secret expires.",
-	"HooksAnswer":    "A list of webhooks and read tokens, which let HTTP clients publish to or read a room.",
-	"ImpliedAccess": "Extra access that a user would get because a request omits a setting. For example, omitting the " +
-		"expiry can make a temporary role permanent.",
+	"HookSecretInfo":      "Who was shown one of a webhook's secrets, and when that secret expires.",
+	"HooksAnswer":         "A list of webhooks and read tokens, which let HTTP clients publish to or read a room.",
 	"Inspection":          "The result of testing single sign-on settings with an ID token.",
 	"InviteCreated":       "A new or renewed invite, with its secret token. You can't retrieve the token again.",
 	"InviteCreatedAnswer": "A response that contains an invite and its secret token.",

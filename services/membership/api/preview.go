@@ -30,11 +30,10 @@ func grantPreviewOperation() operation {
 		detail: "Requires the admin role. This is a dry run of `PUT /v1/users/{user}/grants/{account}`, with the same " +
 			"body and errors. It returns two timelines of the user's access to the account: one without the change, and " +
 			"one with it.",
-		body: map[string]any{"max_connections": 2},
+		body: map[string]any{"rights": bus.AccountRights{Mode: bus.AccountFull}, "max_connections": 2},
 		response: bus.AccessPreview{
 			Handle: "alice", Account: "shop", Before: []bus.AccessPeriod{},
-			After:   []bus.AccessPeriod{{Rights: &bus.AccountRights{Mode: bus.AccountFull}, MaxConnections: 2}},
-			Implied: []bus.ImpliedAccess{{Kind: bus.ImpliedPermissions, Text: "be able to use every subject, and delete any stream"}},
+			After: []bus.AccessPeriod{{Rights: &bus.AccountRights{Mode: bus.AccountFull}, MaxConnections: 2}},
 		},
 		errors: previewErrors(),
 	}, grantPreview, (*api).previewGrant)
@@ -50,7 +49,6 @@ func memberPreviewOperation() operation {
 		body: setMemberRequest{Role: bus.Writer},
 		response: bus.AccessPreview{
 			Handle: "alice", Room: "ops", Before: []bus.AccessPeriod{{Role: bus.Reader}}, After: []bus.AccessPeriod{{Role: bus.Writer}},
-			Implied: []bus.ImpliedAccess{},
 		},
 		errors: previewErrors(), leaseOnly: true,
 	}, memberPreview, (*api).previewMember)

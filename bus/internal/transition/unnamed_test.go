@@ -1,14 +1,15 @@
 package transition
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
 	"unibus.internal/bus"
 )
 
-// A grant request reports exactly the access that it gives without naming it.
-func TestImpliedByGrant(t *testing.T) {
+// A grant request is rejected exactly if it gives access without naming it, and the hint then offers a way to name it.
+func TestGrantNamed(t *testing.T) {
 	c := inHours(0)
 	nobody := bus.User{Handle: "bob"}
 	with := func(request bus.GrantChange) bus.User { return mustGrant(t, c, nobody, request) }
@@ -26,7 +27,7 @@ func TestImpliedByGrant(t *testing.T) {
 	readsOrders, _ := bus.ReadOnlyRightsWith(maySubscribe(orders, nil))
 	twoConnections := bus.GrantChange{MaxConnections: new(bus.ConnectionLimit(2))}
 	hidesStream := amending(mayPublish(nil, []string{"$JS.API.STREAM.MSG.GET.HR"}))
-	const outlasts = "keep this access after leaving their single sign-on group"
+	const outlasts = "keep access after leaving their single sign-on group"
 
 	for name, tt := range map[string]struct {
 		user    bus.User
@@ -40,11 +41,28 @@ func TestImpliedByGrant(t *testing.T) {
 		"a preset":                 {nobody, amending(presets("read-bucket:carts")), ""},
 		"first read-only access":   {nobody, readOnly, ""},
 
-		"only a limit":     {nobody, twoConnections, "be able to use every subject, and delete any stream"},
-		"only an expiry":   {nobody, expiresAt(1), "be able to use every subject, and delete any stream"},
+		"only a limit":     {nobody, twoConnections, "be able to use every subject and delete any stream"},
+		"only an expiry":   {nobody, expiresAt(1), "be able to use every subject and delete any stream"},
 		"only a deny rule": {nobody, amending(mayPublish(nil, orders)), "be able to publish and subscribe to every subject that isn't denied"},
 		"only subscribing": {nobody, amending(maySubscribe(orders, nil)), "be able to publish to every subject that isn't denied"},
 		"only publishing":  {nobody, amending(mayPublish(orders, nil)), "be able to subscribe to every subject that isn't denied"},
+
+		"one direction replaces": {
+			nobody, bus.GrantChange{Rights: new(maySubscribe(orders, nil))}, "be able to publish to every subject that isn't denied",
+		},
+		"a replacement opens a direction": {
+			with(amending(onlyPublishes)), bus.GrantChange{Rights: new(mayPublish(orders, nil))}, "be able to subscribe to every subject that isn't denied",
+		},
+		"a replacement prolongs a direction": {
+			with(untilHour(1, fullRights)),
+			bus.GrantChange{Rights: new(maySubscribe(orders, nil)), Expires: true},
+			"be able to publish to every subject that isn't denied from 2030-01-01T01:00:00Z",
+		},
+		"a named direction":        {nobody, bus.GrantExactly(maySubscribe(orders, nil)), ""},
+		"named read-only access":   {with(amending(onlyPublishes)), bus.GrantExactly(bus.ReadOnlyRights()), ""},
+		"repeating a stored grant": {with(amending(mayPublish(orders, nil))), bus.GrantChange{Rights: new(mayPublish(orders, nil))}, ""},
+		"renewing a stored grant":  {with(untilHour(1, mayPublish(orders, nil))), untilHour(2, mayPublish(orders, nil)), ""},
+		"renewing an ended grant":  {c.RevokeGrant(with(amending(onlyPublishes)), "shop"), expiresAt(1), "be able to publish to orders.>"},
 
 		"limit on a grant":         {with(bus.GrantChange{}), twoConnections, ""},
 		"deny rule on a grant":     {with(bus.GrantChange{}), amending(mayPublish(nil, orders)), ""},
@@ -66,21 +84,50 @@ func TestImpliedByGrant(t *testing.T) {
 
 		"limit on a group":   {inGroup(nobody, fullRights), readOnly, ""},
 		"beyond a group":     {inGroup(nobody, onlyPublishes), bus.GrantChange{Rights: &fullRights}, outlasts},
-		"read-only in group": {inGroup(nobody, onlyPublishes), readOnly, "be able to read every stream in the account; " + outlasts},
+		"read-only in group": {inGroup(nobody, onlyPublishes), readOnly, "be able to read every stream in the account"},
 		"later permissions begin earlier": {
 			mustGrant(t, c, with(amending(presets("publish:b"))), untilHour(5, presets("publish:a"))), expiresAt(1),
 			"be able to publish to b from 2030-01-01T01:00:00Z",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var texts []string
-			for _, implied := range c.ImpliedByGrant(tt.user, mustGrant(t, c, tt.user, tt.request), "shop", tt.request) {
-				texts = append(texts, implied.Text)
+			_, err := c.GrantNamed(tt.user, "shop", tt.request)
+			if tt.want == "" {
+				if err != nil {
+					t.Fatal(err)
+				}
+				return
 			}
-			if got := strings.Join(texts, "; "); got != tt.want {
-				t.Errorf("got %q, want %q", got, tt.want)
+
+			rejection, _ := errors.AsType[*bus.Error](err)
+			if rejection == nil || !strings.Contains(rejection.Msg, "bob would "+tt.want+", which") {
+				t.Fatalf("got %v, want %q", err, tt.want)
+			}
+			t.Log(rejection.Hint)
+			if strings.Count(rejection.Hint, ": unibusctl account ") < 2 && name != "read-only widens" {
+				t.Errorf("the hint offers no choice: %q", rejection.Hint)
 			}
 		})
+	}
+}
+
+// The error lists the flags for each thing that the admin may have meant, the narrowest first.
+func TestUnnamedAccessHints(t *testing.T) {
+	c := inHours(0)
+	twoConnections := bus.GrantChange{MaxConnections: new(bus.ConnectionLimit(2))}
+
+	_, limitErr := c.GrantNamed(bus.User{Handle: "bob"}, "shop", twoConnections)
+	_, newUserErr := c.GrantNamedToNewUser("bob", "shop", amending(mayPublish([]string{"orders.>"}, nil)))
+	for err, want := range map[error]string{
+		limitErr: "for read-only access: unibusctl account grant shop bob --read-only --max-connections 2; " +
+			"to allow that: unibusctl account grant shop bob --full --max-connections 2",
+		newUserErr: "to allow nothing else: use the flags --allow-publish 'orders.>' --deny-subscribe '>'; " +
+			"to also allow replies: use the flags --allow-publish 'orders.>' --private-inbox; " +
+			"to allow that: use the flags --full --allow-publish 'orders.>'",
+	} {
+		if rejection, _ := errors.AsType[*bus.Error](err); rejection == nil || rejection.Hint != want {
+			t.Errorf("got %#v, want the hint %q", rejection, want)
+		}
 	}
 }
 
