@@ -14,11 +14,8 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// impliedWarning begins the warning about access that a command's flags don't name.
-const impliedWarning = "WARNING: this gives more access than the flags name"
-
-// A command that gives access which its flags don't name says so first, and --dry-run shows the result without changing
-// anything.
+// A command that would give access which its flags don't name is rejected, and --dry-run shows the result without
+// changing anything.
 func TestAccessPreview(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -31,8 +28,7 @@ func TestAccessPreview(t *testing.T) {
 		name  string
 		check func(team.GrantWorld)
 	}{
-		{"known traps", checkTrapsWarn},
-		{"terminal", checkTerminalAsksFirst},
+		{"known traps", checkTrapsAreRejected},
 		{"later periods", checkDryRunShowsLaterPeriods},
 		{"new users", checkDryRunAddsNobody},
 		{"several users", checkSeveralUsersAreCheckedFirst},
@@ -54,28 +50,32 @@ func dryRun(w team.GrantWorld, line string) []bus.AccessPreview {
 	return plan.Access
 }
 
-// checkTrapsWarn runs each command that the known limits list as leaving more access than expected, and some that name
-// all that they give. USER stands for a new user.
-func checkTrapsWarn(w team.GrantWorld) {
+// checkTrapsAreRejected runs commands that would leave more access than they name, and some that name all that they give.
+// USER stands for a new user.
+func checkTrapsAreRejected(w team.GrantWorld) {
 	for i, c := range []struct {
-		setup, command string
-		inGroup        bool
-		want           bus.ImpliedKind
+		setup, command      string
+		inGroup, isRejected bool
 	}{
-		{"", "account grant shop USER --max-connections 2", false, bus.ImpliedPermissions},
-		{"", "--direct account grant shop USER --deny-publish payments.>", false, bus.ImpliedPermissions},
-		{"", "account grant shop USER --allow-subscribe orders.>", false, bus.ImpliedPermissions},
-		{"account grant shop USER --full --deny-publish $JS.API.STREAM.MSG.GET.HR", "account grant shop USER --read-only", false, bus.ImpliedPermissions},
-		{"room add ops USER --role reader", "room add ops USER --expires 1h", false, bus.ImpliedRole},
-		{"room add ops USER --expires 1h", "room add ops USER --role reader", false, bus.ImpliedPermanent},
-		{"", "token create USER-app --account shop --deny-publish payments.>", false, bus.ImpliedPermissions},
-		{"", "credential create USER-app --account shop --allow-subscribe orders.>", false, bus.ImpliedPermissions},
-		{"", "invite create --account shop --deny-publish payments.>", false, bus.ImpliedPermissions},
+		{"", "account grant shop USER --max-connections 2", false, true},
+		{"", "--direct account grant shop USER --deny-publish payments.>", false, true},
+		{"", "account grant shop USER --allow-subscribe orders.> --yes", false, true},
+		{"account grant shop USER --full --deny-publish $JS.API.STREAM.MSG.GET.HR", "account grant shop USER --read-only", false, true},
+		{"room add ops USER --role reader", "room add ops USER --expires 1h", false, true},
+		{"room add ops USER --expires 1h", "room add ops USER --role reader", false, true},
+		{"", "token create USER-app --account shop --deny-publish payments.>", false, true},
+		{"", "credential create USER-app --account shop --allow-subscribe orders.>", false, true},
+		{"", "invite create --account shop --deny-publish payments.>", false, true},
 
-		{"", "account grant shop USER --full --max-connections 2", false, ""},
-		{"account grant shop USER", "account grant shop USER --deny-publish payments.>", false, ""},
-		{"", "account grant shop USER --read-only", true, ""},
-		{"room add ops USER --role reader", "room add ops USER --role writer --expires 1h", false, ""},
+		{"", "account grant shop USER --full --max-connections 2", false, false},
+		{"account grant shop USER", "account grant shop USER --deny-publish payments.>", false, false},
+		{"", "account grant shop USER --read-only", true, false},
+		{"room add ops USER --role reader", "room add ops USER --role writer --expires 1h", false, false},
+		{
+			"token create USER-app --account shop --full --allow-subscribe orders.>",
+			"token create USER-app --account shop --allow-subscribe orders.>", false, false,
+		},
+		{"credential create USER-app --account shop --full --allow-subscribe orders.>", "credential create USER-copy --like USER-app", false, false},
 	} {
 		name := fmt.Sprint("user", i)
 		if person := w.AddUser(name); c.inGroup {
@@ -84,15 +84,15 @@ func checkTrapsWarn(w team.GrantWorld) {
 		if c.setup != "" {
 			w.Want(0, strings.ReplaceAll(c.setup, "USER", name))
 		}
-		command := strings.ReplaceAll(c.command, "USER", name)
 
-		var kind bus.ImpliedKind
-		if implied := dryRun(w, command)[0].Implied; len(implied) > 0 {
-			kind = implied[0].Kind
-		}
-		r := runLine(w, command+" --quiet")
-		if kind != c.want || r.Code != 0 || strings.Contains(r.Stderr, impliedWarning) != (c.want != "") || strings.Contains(r.Stdout, "WARNING") {
-			w.T.Errorf("%s: the dry run reports %q, want %q, and the command gives %+v", command, kind, c.want, r)
+		command := strings.ReplaceAll(c.command, "USER", name)
+		for _, line := range []string{command + " --dry-run", command} {
+			if !c.isRejected {
+				w.Want(0, line)
+				continue
+			}
+			w.Want(1, line, "nothing was changed", "Try: ")
+			w.Want(1, "user show "+name+"-app")
 		}
 	}
 
@@ -116,21 +116,6 @@ func runAtTerminal(w team.GrantWorld, line, input string) (screen string, code i
 	cmd.Stdin = strings.NewReader(input)
 	out, _ := cmd.Output() // the exit code is returned
 	return strings.ReplaceAll(string(out), "\r\n", "\n"), cmd.ProcessState.ExitCode()
-}
-
-// checkTerminalAsksFirst answers the prompt at a real terminal, first with no and then with yes.
-func checkTerminalAsksFirst(w team.GrantWorld) {
-	key := team.KeyOfPerson(w.AddUser("tess"))
-	for _, c := range []struct {
-		answer, wantRights string
-		wantCode           int
-	}{{"n", "refused", 1}, {"y", team.ShopSubjects, 0}} {
-		screen, code := runAtTerminal(w, "account grant shop tess --max-connections 2", c.answer+"\n")
-		if code != c.wantCode || !strings.Contains(screen, "Before: no access") {
-			w.T.Errorf("the answer %s gives exit code %d:\n%s", c.answer, code, screen)
-		}
-		w.WaitForRights(key, c.wantRights)
-	}
 }
 
 // checkDryRunShowsLaterPeriods restricts a user during a temporary promotion, which also narrows what follows it.

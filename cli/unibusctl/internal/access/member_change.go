@@ -18,6 +18,8 @@ type memberChange struct {
 	keepsGroup bool
 	// endsPromotion is true if a temporary role must end, even though want has the same permanent role.
 	endsPromotion bool
+	// isInvitedTemporarily is true if the user hasn't accepted an invitation to a temporary role yet.
+	isInvitedTemporarily bool
 }
 
 func (c memberChange) changesTopics() bool {

@@ -36,6 +36,7 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, entry mem
 		change.current = activeMembershipOf(member)
 	case isMember:
 		change.current.topics = member.Topics
+		change.isInvitedTemporarily = member.ExpiresAt != nil
 	default:
 		change.current.topics = p.formerTopics(room.Room, username)
 		p.topics[membershipKey(room.Room, username)] = change.current.topics
@@ -65,7 +66,7 @@ func (p *planner) planMember(room bus.RoomDetail, username bus.Handle, entry mem
 	// give. But if the file also changes that role, a step would race with that change. In that case, the membership
 	// keeps depending on the groups only if it needs no step.
 	if want, agrees := entry.onTopOf(groupRole); change.current.isByGroup && agrees {
-		inGroup := memberChange{change.current.withGroupRole(groupRole), want, true /* keepsGroup */, change.endsPromotion}
+		inGroup := memberChange{current: change.current.withGroupRole(groupRole), want: want, keepsGroup: true, endsPromotion: change.endsPromotion}
 		keepsGroupRole := groupRole != "" && groupRole == change.current.permanentRole()
 		if keepsGroupRole || len(inGroup.requests(false /* hasOlderNodes */)) == 0 {
 			change = inGroup
@@ -204,6 +205,11 @@ func (p *planner) addMemberStep(
 	description := fmt.Sprintf("make %s %s of room %s", username, roles, room.Room)
 	if change.want.specifiesTopics() && !change.want.topics.Equal(before.topics) {
 		description += " (" + formatTopics(change.want.topics) + ")"
+	}
+
+	// An entry without an expiry names a permanent role, which a request for a temporary or group member does with Replace.
+	if request.ExpiresAt == nil && !after.isByGroup && (before.isByGroup || before.until != nil || change.isInvitedTemporarily) {
+		request.Replace = true
 	}
 
 	user := p.users[username]

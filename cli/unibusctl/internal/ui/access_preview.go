@@ -16,9 +16,8 @@ type periodView struct {
 
 // accessComparison is a user's present and future access to an account or room, before and after a change.
 type accessComparison struct {
-	Before  []periodView        `json:"before"`
-	After   []periodView        `json:"after"`
-	Implied []bus.ImpliedAccess `json:"implied"`
+	Before []periodView `json:"before"`
+	After  []periodView `json:"after"`
 
 	// ChangesLaterFrom is set if the change also alters the permissions that follow a temporary grant.
 	ChangesLaterFrom *time.Time `json:"changes_later_from,omitempty"`
@@ -53,7 +52,7 @@ func compareAccess(preview bus.AccessPreview, err error) (accessComparison, erro
 	}
 
 	return accessComparison{
-		Before: describePeriods(preview.Before), After: describePeriods(preview.After), Implied: preview.Implied,
+		Before: describePeriods(preview.Before), After: describePeriods(preview.After),
 		ChangesLaterFrom: firstChangedLaterPeriod(preview),
 	}, nil
 }

@@ -87,7 +87,7 @@ func (r actionRequest) expiry(now time.Time) (at *time.Time, isSet bool) {
 // memberGrant returns the membership of a room that the request asks for.
 func (r actionRequest) memberGrant(now time.Time) bus.MemberGrant {
 	expiresAt, _ := r.expiry(now)
-	return bus.MemberGrant{Role: bus.RoomRole(r.Role), ExpiresAt: expiresAt, Topics: r.Topics, AllTopics: r.AllTopics}
+	return bus.MemberGrant{Role: bus.RoomRole(r.Role), ExpiresAt: expiresAt, Topics: r.Topics, AllTopics: r.AllTopics, Replace: r.Permanent}
 }
 
 // actionFunc handles one kind of POST request from the browser. ctx is canceled when the browser closes the request, unless

@@ -22,6 +22,8 @@ type permissionsForm struct {
 	DenySubscribe  string `json:"deny_subscribe"`
 	Responses      string `json:"responses"` // see bus.ParseResponses
 	Inbox          string `json:"inbox"`     // see bus.AccountRights.Inbox
+
+	Lift string `json:"lift,omitempty"` // not empty: see bus.GrantChange.Replace
 }
 
 // fillPermissionsForm returns a form that produces the permissions r if it is saved unchanged.

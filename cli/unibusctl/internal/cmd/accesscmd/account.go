@@ -46,7 +46,7 @@ func (f *permissionFlagSet) flags() []cli.Flag {
 	}
 
 	return []cli.Flag{
-		&cli.BoolFlag{Name: "full", Usage: "allow all subjects, including JetStream", Destination: &f.full},
+		&cli.BoolFlag{Name: "full", Usage: "allow everything that the other flags don't restrict, and drop earlier restrictions", Destination: &f.full},
 		&cli.BoolFlag{
 			Name: "read-only", Usage: "allow only inspecting streams and getting stored messages; implies --private-inbox",
 			Destination: &f.readOnly,
@@ -106,46 +106,37 @@ func (f *permissionFlagSet) commandLine() (line string) {
 // flags choose one of four kinds of access:
 //   - Exactly what the detail flags allow: subject patterns, --preset, --allow-responses and --private-inbox.
 //   - --read-only, to which the detail flags can add.
-//   - --full. If there are detail flags too, those determine the result, and --full only tells the caller to replace
-//     the user's permissions instead of amending them.
-//   - --subscribe-only, which can't be combined with any other.
+//   - --subscribe-only, which can't be combined with detail flags.
+//   - --full alone. With any of the others, --full names whatever they leave open.
 func (f *permissionFlagSet) permissions() (*bus.AccountRights, error) {
-	var candidates []bus.AccountRights
 	fromDetailFlags := bus.AccountRights{Mode: bus.AccountPatterns, Publish: f.publish, Subscribe: f.subscribe, Presets: f.presets, Responses: f.responses}
 	if f.privateInbox {
 		fromDetailFlags.Inbox = bus.PrivateInbox
 	}
 
-	if f.readOnly {
-		return f.readOnlyPermissions(fromDetailFlags)
-	}
-
-	// Collect the kinds that the flags ask for. There can be two only if --subscribe-only is one of them.
 	hasDetailFlags := !f.publish.IsZero() || !f.subscribe.IsZero() || fromDetailFlags.IsExtended() // IsExtended covers presets, responses and a private inbox
-	if f.full && !hasDetailFlags {
-		candidates = append(candidates, bus.AccountRights{Mode: bus.AccountFull})
+	switch {
+	case f.readOnly:
+		return f.readOnlyPermissions(fromDetailFlags)
+	case f.subscribeOnly && hasDetailFlags:
+		return nil, term.Usagef("--subscribe-only can't be combined with other permission flags: remove subject patterns, --preset, " +
+			"--allow-responses or --private-inbox")
+	case f.subscribeOnly:
+		return &bus.AccountRights{Mode: bus.AccountSubscribeOnly}, nil
+	case hasDetailFlags && f.full:
+		return new(fromDetailFlags.WithExplicitAllowAll()), fromDetailFlags.Validate()
+	case hasDetailFlags:
+		return &fromDetailFlags, fromDetailFlags.Validate()
+	case f.full:
+		return &bus.AccountRights{Mode: bus.AccountFull}, nil
 	}
-	if f.subscribeOnly {
-		candidates = append(candidates, bus.AccountRights{Mode: bus.AccountSubscribeOnly})
-	}
-	if hasDetailFlags {
-		candidates = append(candidates, fromDetailFlags)
-	}
-
-	switch len(candidates) {
-	case 0:
-		return nil, nil
-	case 1:
-		return &candidates[0], candidates[0].Validate()
-	}
-	return nil, term.Usagef("--subscribe-only can't be combined with other permission flags: remove --full, subject patterns, --preset, " +
-		"--allow-responses or --private-inbox")
+	return nil, nil
 }
 
 // readOnlyPermissions returns the permissions of --read-only, combined with extra from the other flags.
 func (f *permissionFlagSet) readOnlyPermissions(extra bus.AccountRights) (*bus.AccountRights, error) {
-	if f.full || f.subscribeOnly {
-		return nil, term.Usagef("--read-only can't be combined with --full or --subscribe-only. To let a read-only user subscribe " +
+	if f.subscribeOnly {
+		return nil, term.Usagef("--read-only can't be combined with --subscribe-only. To let a read-only user subscribe " +
 			"to live messages, add --allow-subscribe PATTERN")
 	}
 	permissions, err := bus.ReadOnlyRightsWith(extra)
@@ -159,7 +150,10 @@ func (f *permissionFlagSet) readOnlyPermissions(extra bus.AccountRights) (*bus.A
 // it. Otherwise, a read-only user could still publish as before.
 func (f *permissionFlagSet) grantChange() (bus.GrantChange, error) {
 	permissions, err := f.permissions()
-	return bus.ChangeRights(permissions, f.full || f.readOnly), err
+	if err == nil && f.full {
+		return bus.GrantExactly(*permissions), nil
+	}
+	return bus.ChangeRights(permissions, f.readOnly), err
 }
 
 type accountGrantOptions struct {
@@ -176,23 +170,24 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 	var o accountGrantOptions
 	return &cli.Command{
 		Name: "grant", ArgsUsage: "ACCOUNT USER", Usage: "give a user access to an account, or change their permissions",
-		Description: "Lets USER connect to an application account. By default, a new grant allows every subject and never expires. If " +
+		Description: "Lets USER connect to an application account. Without flags, a new grant allows every subject and never expires. If " +
 			"the user already has a grant, only the settings you specify change.\n\n" +
-			"To see the user's access before and after without changing it, add --dry-run. If the user would gain access that " +
-			"your flags don't name, the command shows this first, and asks for confirmation in a terminal.\n\n" +
+			"If the user would gain access that your flags don't name, the command changes nothing, and shows the flags for what " +
+			"you may have meant. To see the user's access before and after without changing it, add --dry-run.\n\n" +
 			"To let someone inspect streams and get stored messages, use --read-only, which replaces their earlier permissions. " +
+			"If those didn't let them read every stream, also add --full. " +
 			"They can't create consumers, so `nats stream view` won't work. To list or watch a bucket's keys, they also need " +
 			"--preset read-bucket:BUCKET, and for live messages, --allow-subscribe. Read-only access protects against " +
 			"mistakes: give an untrusted reader a separate account.\n\n" +
 			"To restrict subjects, use NATS subject patterns. The allow flags replace the existing allow lists, the deny " +
 			"flags add to the deny lists, and --full clears all earlier patterns. Publishing and subscribing are restricted " +
-			"separately, so set both: a user with only --allow-subscribe can still delete streams. Patterns guard against " +
-			"mistakes, but don't isolate the users of an account from each other.\n\n" +
+			"separately, so for a new grant set both, or add --full to allow everything that you don't restrict. Patterns guard " +
+			"against mistakes, but don't isolate the users of an account from each other.\n\n" +
 			"To give a user more permissions temporarily, add --expires. When that time is up, the user's previous permissions " +
 			"apply again.\n\n" +
 			"When a user reaches --max-connections, new connections are closed and existing ones stay open.\n\n" +
 			"If the user has access through a single sign-on group and you only narrow their permissions, the access stays tied to the " +
-			"group and ends when they leave it.\n\n" +
+			"group and ends when they leave it. To give them more than the group does, add --expires, which can be never.\n\n" +
 			"For common tasks, use --preset instead of writing patterns. The presets you specify replace any earlier ones:\n" +
 			"  publish:SUBJECT         consume:STREAM/CONSUMER\n" +
 			"  read-bucket:BUCKET      write-bucket:BUCKET\n" +
@@ -203,7 +198,7 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl account grant shop carol --read-only\n" +
 			"   unibusctl account grant shop web --preset read-bucket:carts --private-inbox\n" +
 			"   unibusctl account grant shop bob --subscribe-only --expires 8h\n" +
-			"   unibusctl account grant shop web --default --deny-publish '$JS.API.STREAM.DELETE.>'",
+			"   unibusctl account grant shop web --default --full --deny-publish '$JS.API.STREAM.DELETE.>'",
 		Flags: append(o.permissions.flags(),
 			&cli.StringFlag{
 				Name: "expires", Usage: "when the grant expires: a `TIME`, a duration (8h, 30d) or never",
@@ -238,6 +233,7 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			}
 			o.change.Rights = flagChange.Rights
 			o.change.Amend = flagChange.Amend
+			o.change.Replace = flagChange.Replace
 
 			if o.change.FollowGroups && (o.expires != nil || o.change != bus.GrantChange{FollowGroups: true}) { // any other field that is set came from another flag
 				return term.Usagef("--follow-groups can't be combined with other flags. Run the command with only --follow-groups, then " +
@@ -245,9 +241,6 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			}
 			if o.dryRun {
 				return printGrantPlan(c.Context, a, o)
-			}
-			if err := confirmGrant(c.Context, a, o); err != nil {
-				return err
 			}
 			if o.change.FollowGroups {
 				if err := confirmEndedLogins(c.Context, a, o.user, consequence.FollowGroups(o.account),

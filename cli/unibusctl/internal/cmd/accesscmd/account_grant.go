@@ -55,20 +55,6 @@ func printGrantPlan(ctx context.Context, a *cmdutil.App, o accountGrantOptions) 
 	return cmdutil.PrintAccessPlan(a, fmt.Sprintf("grant account %s to %s", o.account, preview.Handle), details, preview)
 }
 
-// confirmGrant warns if "account grant" would give access that its flags don't name, and asks a person at a terminal to
-// confirm it.
-func confirmGrant(ctx context.Context, a *cmdutil.App, o accountGrantOptions) error {
-	if asksForDefault := o.change.Rights == nil && o.change.MaxConnections == nil && o.expires == nil; asksForDefault {
-		return nil
-	}
-
-	preview, err := o.preview(ctx, a)
-	if err != nil {
-		return cmdutil.TolerateFailedPreview(a, o.user, err)
-	}
-	return cmdutil.ConfirmImpliedAccess(a, preview)
-}
-
 // runAccountGrant creates or changes a user's grant for an account. It then prints what the result does not show: when
 // the grant expires, and which grant follows it.
 func runAccountGrant(ctx context.Context, a *cmdutil.App, o accountGrantOptions) error {

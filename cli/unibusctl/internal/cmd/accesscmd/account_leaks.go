@@ -26,8 +26,10 @@ func reportPermissions(a *cmdutil.App, granted bus.AccountAccess, fromFlags bus.
 		a.Infof("Read-only access protects against mistakes. If you don't trust a reader, give them a separate account.")
 	}
 	// Warn if only one of publishing and subscribing is restricted. direction names the unrestricted one. A script that
-	// just adds a deny rule gets no warning.
-	if direction, warning := grantcheck.OpenDirection(granted.AccountRights); direction != "" &&
+	// just adds a deny rule gets no warning, and neither does a command that names the open direction.
+	direction, warning := grantcheck.OpenDirection(granted.AccountRights)
+	allowedByFlags := map[string][]string{"publish": fromFlags.Publish.Allow, "subscribe": fromFlags.Subscribe.Allow}[direction]
+	if direction != "" && !slices.Contains(allowedByFlags, ">") &&
 		(a.IsInteractive() || !hasOnlyDenies(fromFlags)) {
 		a.Infof("WARNING: account %s: %s. To restrict that too, use %s.", granted.Account, warning, map[string]string{
 			"publish": "--allow-publish PATTERN or --deny-publish '>'",

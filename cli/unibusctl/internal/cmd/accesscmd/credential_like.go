@@ -88,7 +88,10 @@ func (m *machineAccess) copyRooms(ctx context.Context, a *cmdutil.App, b cmdutil
 
 // copyOfGrant returns the request that gives another user the grant g.
 func copyOfGrant(g bus.GrantInfo) bus.GrantChange {
-	change := bus.GrantChange{Rights: &g.AccountRights, Expires: g.ExpiresAt != nil, ExpiresAt: g.ExpiresAt, Default: g.Default}
+	change := bus.GrantExactly(g.AccountRights)
+	change.Expires = g.ExpiresAt != nil
+	change.ExpiresAt = g.ExpiresAt
+	change.Default = g.Default
 	if g.MaxConnections != 0 {
 		change.MaxConnections = &g.MaxConnections
 	}

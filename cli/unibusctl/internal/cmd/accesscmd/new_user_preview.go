@@ -31,7 +31,7 @@ func previewFirstGrants(a *cmdutil.App, username bus.Handle, accounts []bus.AppA
 func previewFirstMembership(username bus.Handle, room bus.MachineRoom) bus.AccessPreview {
 	return bus.AccessPreview{
 		Handle: cmp.Or(username, bus.HandlePlaceholder), Room: room.Room, Before: []bus.AccessPeriod{},
-		After: []bus.AccessPeriod{{Role: room.Role, Topics: room.Topics, ExpiresAt: room.ExpiresAt}}, Implied: []bus.ImpliedAccess{},
+		After: []bus.AccessPeriod{{Role: room.Role, Topics: room.Topics, ExpiresAt: room.ExpiresAt}},
 	}
 }
 
@@ -91,40 +91,22 @@ func previewCredential(ctx context.Context, a *cmdutil.App, o credentialOptions,
 		// The cluster accepts changes to a revoked user only once they have the new key.
 		a.WarnAlways("the resulting access can't be shown in advance, because user %s is revoked", o.username)
 		return nil, nil
-	case o.dryRun:
-		return nil, cmdutil.ExplainDryRunError(err)
 	}
-	return nil, cmdutil.TolerateFailedPreview(a, string(o.username), err)
+	return nil, cmdutil.ExplainDryRunError(err)
 }
 
 // printCredentialPlan prints what "credential create" would do, for --dry-run.
-func printCredentialPlan(a *cmdutil.App, o credentialOptions, existing *bus.UserDetail, previews []bus.AccessPreview) error {
+func printCredentialPlan(ctx context.Context, a *cmdutil.App, o credentialOptions, existing *bus.UserDetail) error {
+	previews, err := previewCredential(ctx, a, o, existing)
+	if err != nil {
+		return err
+	}
+
 	what := fmt.Sprintf("create machine user %s (%s) and its credential", o.username, cmp.Or(o.role, bus.Member))
 	if existing != nil {
 		what = fmt.Sprintf("give %s (%s) a new credential, and revoke the old one", o.username, cmp.Or(o.role, existing.Role))
 	}
 	return cmdutil.PrintAccessPlan(a, what, nil /* details */, previews...)
-}
-
-// confirmTokenAccess warns if "token create" would give a new machine user access that the flags don't name, and asks a
-// person at a terminal to confirm it.
-func confirmTokenAccess(ctx context.Context, a *cmdutil.App, m machineAccess) error {
-	if m.username == "" {
-		return nil
-	}
-	previews, err := m.previewNewMachine(a)
-	if err != nil || len(previews[0].Implied) == 0 { // a token is for one account
-		return err
-	}
-
-	// An existing user's access doesn't change.
-	_, err = cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.UserDetail, error) {
-		return b.User(ctx, string(m.username))
-	})
-	if isNew := bus.CodeOf(err) == bus.NotFound; !isNew {
-		return err
-	}
-	return cmdutil.ConfirmImpliedAccess(a, previews...)
 }
 
 // printTokenPlan prints what "token create" would do, for --dry-run.

@@ -120,9 +120,6 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 			if err := confirmSimilarMachine(c.Context, a, o.machine.username); err != nil {
 				return err
 			}
-			if err := confirmTokenAccess(c.Context, a, o.machine); err != nil {
-				return err
-			}
 			if isLeaf {
 				return runLeafTokenCreate(c.Context, a, o)
 			}

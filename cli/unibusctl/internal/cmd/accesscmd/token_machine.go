@@ -97,7 +97,9 @@ func (m *machineAccess) checkSamePermissions(a *cmdutil.App, existing bus.UserDe
 	if m.change.Rights == nil {
 		return nil
 	}
-	previews, err := m.previewNewMachine(a)
+
+	// The flags give the existing user nothing, so they needn't name everything that they describe.
+	previews, err := previewFirstGrants(a, m.username, m.accounts, bus.GrantExactly(*m.change.Rights))
 	if err != nil {
 		return err
 	}

@@ -14,9 +14,9 @@ import (
 )
 
 // confirmSimilarMachine asks for confirmation before "token create" adds a machine user whose name looks like a typo of
-// an existing one. A script that captures the output is never asked, even if it was started from a terminal.
+// an existing one. It also asks if the token goes to a pipe or a file, as long as the input is a terminal.
 func confirmSimilarMachine(ctx context.Context, a *cmdutil.App, name bus.Handle) error {
-	if name == "" || a.Yes || !a.CanAsk() || !a.IsPretty() {
+	if name == "" || a.Yes || !a.CanAsk() {
 		return nil
 	}
 

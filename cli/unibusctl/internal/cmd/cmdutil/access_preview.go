@@ -11,47 +11,17 @@ import (
 	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
-// This file shows a user's access before and after a command: for --dry-run, and whenever the command gives access that
-// its flags don't name.
+// This file shows a user's access before and after a command, for --dry-run.
 
 // IsAttended reports whether a person at a terminal can be asked for confirmation. Commands use it for prompts that
 // must not block a script, even one that runs without --yes.
 func IsAttended(a *App) bool { return !a.Yes && a.CanConfirm() && a.IsPretty() }
-
-// ConfirmImpliedAccess warns of each preview in which the user gains access that the command doesn't name, and shows
-// their access before and after. It then asks a person at a terminal whether to continue. A script just continues.
-func ConfirmImpliedAccess(a *App, previews ...bus.AccessPreview) error {
-	var plan []string
-	for _, preview := range previews {
-		if len(preview.Implied) == 0 {
-			continue
-		}
-
-		if IsAttended(a) {
-			plan = append(plan, "WARNING: "+describeImplied(preview))
-			plan = append(plan, describePreview(preview)...)
-			continue
-		}
-		a.WarnAlways("%s", describeImplied(preview))
-		for _, line := range describePreview(preview) {
-			a.Infof("%s", line)
-		}
-	}
-
-	if len(plan) == 0 {
-		return nil
-	}
-	return a.ConfirmPlan(plan, "give this access?")
-}
 
 // PrintAccessPlan prints the result of --dry-run for a command that gives access. what is a phrase that follows
 // "would". details are further lines, which come before the previews.
 func PrintAccessPlan(a *App, what string, details []string, previews ...bus.AccessPreview) error {
 	details = append([]string{}, details...) // JSON has [] rather than null
 	for _, preview := range previews {
-		if len(preview.Implied) > 0 {
-			a.WarnAlways("%s", describeImplied(preview))
-		}
 		for _, warning := range permissionWarnings(preview) {
 			a.Infof("WARNING: account %s: %s", preview.Account, warning)
 		}
@@ -90,33 +60,9 @@ func ExplainDryRunError(err error) error {
 		WithHint("upgrade the cluster: unibusctl help upgrade")
 }
 
-// TolerateFailedPreview decides whether a command can make its change although the preview of user's access has failed
-// with err. It returns nil if so, and otherwise err.
-func TolerateFailedPreview(a *App, user string, err error) error {
-	switch {
-	case IsPreviewUnsupported(err):
-		a.WarnAlways("this node's release is too old to show the resulting access in advance. Check it afterwards: %s",
-			bus.Command("unibusctl user show %s", user))
-		return nil
-	case IsRejection(err): // the change itself fails in the same way, which the audit log then records
-		return nil
-	}
-	return err
-}
-
 // IsRejection reports whether err is the cluster's decision against a request, as opposed to a failure to decide.
 func IsRejection(err error) bool {
 	return slices.Contains([]bus.Code{bus.NotFound, bus.Forbidden, bus.Invalid, bus.Conflict}, bus.CodeOf(err))
-}
-
-// describeImplied returns a sentence about the access in preview that the command doesn't name.
-func describeImplied(preview bus.AccessPreview) string {
-	var texts []string
-	for _, implied := range preview.Implied {
-		texts = append(texts, implied.Text)
-	}
-	return fmt.Sprintf("this gives more access than the flags name: in %s, %s will %s.",
-		previewTarget(preview), previewUser(preview), strings.Join(texts, ", and will "))
 }
 
 // describePreview returns a heading, and a line each for the access before and after.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/urfave/cli/v2"
 
@@ -21,7 +20,7 @@ type roomAddOptions struct {
 	users     []string
 	role      bus.RoomRole
 	roleIsSet bool              // whether --role was given; otherwise a member keeps their role
-	expires   *cmdutil.Deadline // set for a temporary membership
+	expires   *cmdutil.Deadline // nil without --expires
 	topics    cmdutil.TopicFlags
 	allTopics bool
 	dryRun    bool
@@ -37,28 +36,28 @@ func roomAddCommand(a *cmdutil.App) *cli.Command {
 			"invitation to accept with `unibusctl room accept`. In an encrypted room, they then receive the key as\n" +
 			"soon as an owner is online. An owner can add the same user at most three times in ten minutes.\n\n" +
 			"For temporary access, use --expires. When it expires, the user returns to their permanent role, or\n" +
-			"leaves the room if they had none. A temporary role never lowers a permanent one. If you use --expires\n" +
-			"without --role, a temporary member keeps their role and anyone else becomes a writer. Using --role\n" +
-			"without --expires makes the role permanent.\n\n" +
+			"leaves the room if they had none. A temporary role must be higher than the permanent one. To make a\n" +
+			"temporary or single sign-on membership permanent, use --expires never.\n\n" +
 			"To limit a member to certain topics, use --subscribe and --publish. These flags replace all previous topic limits: with " +
 			"only --subscribe the member can't publish, and with only --publish they can't subscribe. If you set neither flag, the user " +
 			"keeps any topic limits they had in this room, even if they have since left it. To add a former member back with new limits, " +
 			"you must also set --role.\n\n" +
-			"To see each user's access before and after without changing it, add --dry-run. If a member would gain a role or time " +
-			"that your flags don't name, the command shows this first, and asks for confirmation in a terminal.\n\n" +
+			"To see each user's access before and after without changing it, add --dry-run.\n\n" +
+			"Several users are changed one at a time. If an outage stops the command partway, it lists the unchanged users, so " +
+			"run it again for them.\n\n" +
 			"   unibusctl room add ops alice --role writer\n" +
 			"   unibusctl room add oncall bob --role writer --expires 8h\n" +
 			"   unibusctl room add fleet web-1 --subscribe 'cmd.{handle}.>'",
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringFlag{
 				Name: "role", Value: string(bus.Writer),
-				Usage:  "`reader|writer|owner`; an existing member keeps their role if you omit both this and --expires",
+				Usage:  "`reader|writer|owner`; an existing member keeps their role if you omit this",
 				Action: cmdutil.ParseInto(&o.role, bus.ParseRoomRole),
 			},
 			&cli.StringFlag{
 				Name:   "expires",
-				Usage:  "make the membership temporary: until this `TIME`, or for a duration (8h, 3d)",
-				Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadline),
+				Usage:  "when the role expires: a `TIME`, a duration (8h, 3d) or never",
+				Action: cmdutil.ParseIntoNew(&o.expires, a.ParseDeadlineOrNever),
 			},
 		}, o.topics.Flags(), []cli.Flag{
 			&cli.BoolFlag{Name: "all-topics", Usage: "remove the topic limits set by --subscribe and --publish", Destination: &o.allTopics},
@@ -92,91 +91,32 @@ func runRoomAdd(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user str
 	}
 
 	// Only a permanent role below owner can demote a permanent owner. A temporary role leaves the permanent one in place.
-	if o.roleIsSet && o.expires == nil && o.role != bus.Owner {
+	if o.roleIsSet && request.grant.ExpiresAt == nil && o.role != bus.Owner {
 		if err := confirmIfLastOwner(a, request.ownersAndUser, o.room, user); err != nil {
 			return bus.Change{}, err
 		}
 	}
 
-	change, err := addMember(ctx, a, b, o.room, user, request.grant)
-	if err != nil {
-		return change, err
-	}
-
-	// Warn if the membership's duration isn't what the user may expect.
-	if o.expires != nil && change.Already { // nothing changed, so --expires may have had no effect
-		warnIfPermanent(ctx, a, b, o.room, user)
-	}
-	if formerEnd := describeRemovedExpiry(request.current, request.grant); formerEnd != "" {
-		a.WarnAlways("%s is now a permanent member: the membership no longer ends %s", user, formerEnd)
-	}
-	return change, nil
+	return addMember(ctx, a, b, o.room, user, request.grant)
 }
 
-// warnIfPermanent warns that --expires had no effect if the user's membership in the room is permanent. --expires never
-// shortens a permanent role.
-func warnIfPermanent(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, id bus.RoomID, user string) {
-	members, _ := cmdutil.OwnersAndUser(ctx, b, id, user, false /* include former members */) // the change has succeeded, so an error only skips the warning
-	if member := cmdutil.FindMember(members, user); member.Role != "" && member.ExpiresAt == nil {
-		a.WarnAlways("--expires has no effect: %s is a permanent %s of this room already. For a temporary membership, first run: %s",
-			user, member.Role, bus.Command("unibusctl room remove %s %s", id, user))
-	}
-}
-
-// describeRemovedExpiry supports a warning of `room add`. A grant without an expiry makes a temporary membership
-// permanent, which someone who only wanted to change the role may not expect.
-//
-// If grant does that to the current membership, the result completes the sentence "the membership no longer ends ...",
-// for example with "at 2030-01-31T12:00:00Z". Otherwise the result is "".
-func describeRemovedExpiry(current bus.MemberInfo, grant bus.MemberGrant) string {
-	changesTopics := grant.Topics != nil || grant.AllTopics
-
-	// permanentRole is the role that the member has without a time limit, or "" if they leave the room at the expiry.
-	permanentRole := current.Role
-	if current.ExpiresAt != nil {
-		permanentRole = current.Afterwards
-	}
-
-	// A membership can end in three ways: with a single sign-on group, with the membership in another room, or at a set
-	// time.
-	switch {
-	case current.Status != bus.Present, grant.ExpiresAt != nil: // there is no membership yet, or the grant has an expiry itself
-		return ""
-	case current.ByGroup && changesTopics && grant.Role == permanentRole: // the cluster keeps the tie to the group if only the topics change
-		return ""
-	case current.ByGroup: // any other grant cuts that tie
-		return "with their single sign-on group"
-	case permanentRole != "": // the member would have stayed in the room anyway
-		return ""
-	case current.Through != "": // Through names the other room
-		return fmt.Sprintf("when they leave room %s", current.Through)
-	}
-
-	// The member has no permanent role, so ExpiresAt is set.
-	return "at " + current.ExpiresAt.UTC().Format(time.RFC3339)
-}
-
-// memberRequest is what `room add` asks of the cluster for one user, and the memberships that it is based on. Those are
-// zero if they weren't looked up.
+// memberRequest is what `room add` asks of the cluster for one user, and the memberships that it is based on.
 type memberRequest struct {
 	grant         bus.MemberGrant
-	current       bus.MemberInfo // the user's membership or invitation, if any
-	ownersAndUser []bus.MemberInfo
+	ownersAndUser []bus.MemberInfo // nil if they weren't looked up
 }
 
-// buildMemberRequest works out the role, expiry and topics that `room add` requests for a user. What the flags omit
-// comes from the user's current membership:
-//   - --role and --expires: both are used as given.
-//   - Only --expires: a temporary member keeps their role, and anyone else gets the default role.
-//   - Only --role: the role is permanent.
-//   - Neither: a member keeps their role and expiry, and a new member gets the default role.
+// buildMemberRequest works out the role, expiry and topics that `room add` requests for a user. Without --role, a member
+// keeps their role, and also their expiry unless --expires is set. Anybody else gets the default role.
 func buildMemberRequest(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string, o roomAddOptions) (r memberRequest, err error) {
 	r.grant = bus.MemberGrant{Role: o.role /* --role, or the default */, Topics: o.topics.Permissions(), AllTopics: o.allTopics}
 	if o.expires != nil {
 		if r.grant.ExpiresAt, err = o.expires.ResolveTime(ctx, a, b); err != nil {
 			return r, err
 		}
-		if o.roleIsSet { // there is nothing to fill in
+		r.grant.Replace = r.grant.ExpiresAt == nil // --expires never
+
+		if o.roleIsSet && r.grant.ExpiresAt != nil { // there is nothing to fill in, and no owner to demote
 			return r, r.grant.Topics.Validate(r.grant.Role)
 		}
 	}
@@ -187,19 +127,15 @@ func buildMemberRequest(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 	if err != nil && !o.roleIsSet && !cmdutil.IsRejection(err) {
 		return r, err
 	}
-	if err := o.checkTopicOnlyChange(r.ownersAndUser, user, r.grant.ExpiresAt); err != nil {
+	if err := o.checkOmittedRole(r.ownersAndUser, user, r.grant.ExpiresAt); err != nil {
 		return r, err
 	}
 
-	r.current = cmdutil.FindMember(r.ownersAndUser, user)
-	switch {
-	case o.expires != nil: // only --expires
-		if r.current.ExpiresAt != nil { // a temporary member
-			r.grant.Role = r.current.Role
+	if current := cmdutil.FindMember(r.ownersAndUser, user); current.Role != "" && !o.roleIsSet {
+		r.grant.Role = current.Role
+		if o.expires == nil {
+			r.grant.ExpiresAt = current.ExpiresAt
 		}
-	case r.current.Role != "" && !o.roleIsSet: // neither flag, and the user is a member
-		r.grant.Role = r.current.Role
-		r.grant.ExpiresAt = r.current.ExpiresAt
 	}
 	return r, r.grant.Topics.Validate(r.grant.Role)
 }

@@ -164,6 +164,9 @@ func (r roomMove) memberGrant(m bus.MemberInfo, direct bool) (grant bus.MemberGr
 		skipReason = "they are " + status
 	}
 
+	// The copy of a permanent role is meant to outlast a temporary or single sign-on membership in the new room.
+	grant.Replace = grant.ExpiresAt == nil && (inNewRoom.ExpiresAt != nil || inNewRoom.ByGroup)
+
 	switch {
 	case skipReason == "" && m.Afterwards != "": // Afterwards is the permanent role behind a temporary one
 		return grant, fmt.Sprintf("%s becomes %s: their temporary role %s is not copied", m.DisplayName(), grant.Role, m.Role)

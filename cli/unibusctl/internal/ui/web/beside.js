@@ -60,8 +60,8 @@ function hook(h) {
 }
 
 // ends asks when a role ends, in hours from now. For a role that has an end already, the
-// default is "", which keeps that end.
-const ends = at => field("Expires", choice("for", { 0: "never", 8: "in 8 hours", 24: "in 24 hours", ...(at && { "": when(at) + ", as now" }) }, at ? "" : "0"));
+// default is "", which keeps that end. now describes it.
+const ends = now => field("Expires", choice("for", { 0: "never", 8: "in 8 hours", 24: "in 24 hours", ...(now && { "": now + ", as now" }) }, now ? "" : "0"));
 
 function add() {
   const { room, top } = here;
@@ -84,16 +84,17 @@ function member(m, may) {
   const self = m.nkey === top.nkey;
   if (self) return ask({ title: `Leave ${room}?`, text: "Only an owner or an admin can bring you back.", yes: "Leave", keep: "Stay", bad: true, act: async () => { await act("remove", { room, user: m.nkey }); location.hash = "#/rooms"; } });
   const how = choice("role", { reader: "reader", writer: "writer", owner: "owner", "": "none: remove from the room" }, m.role);
+  const end = m.expires_at ? when(m.expires_at) : m.by_group ? "with their group" : "";
   const request = form => {
     const hours = form.elements.for.value, ranks = Object.keys(does);
     // only a role above the permanent one can have an end
     const until = hours === "" && ranks.indexOf(how.value) > ranks.indexOf(m.afterwards) ? m.expires_at : undefined;
-    return { room, user: m.nkey, role: how.value, for: +hours, until, ...readTopics(form, m.topics) };
+    return { room, user: m.nkey, role: how.value, for: +hours, until, permanent: hours === "0" && !!end, ...readTopics(form, m.topics) };
   };
   const box = ask({
     title: `${m.handle} in ${room}`, yes: "Change",
-    text: m.by_group && "They have access through a single sign-on group. A change that does not expire makes the membership permanent, unless it changes only the topics.",
-    fields: [field("Role", how), ends(m.expires_at), ...(here.about.encrypted ? [] : topicFields(m.topics))],
+    text: m.by_group && "They have access through a single sign-on group. To give them another role, choose when it expires.",
+    fields: [field("Role", how), ends(end), ...(here.about.encrypted ? [] : topicFields(m.topics))],
     act: async (form, out) => {
       const change = await (how.value ? act("add", request(form)) : act("remove", { room, user: m.nkey }));
       const left = [hooks(change), doubt(change)].filter(Boolean);

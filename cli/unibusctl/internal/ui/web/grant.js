@@ -32,7 +32,7 @@ function compare(request) {
 /** For an existing grant, the form sends no permissions unless the admin chooses some. @param {string} account @param {Access[]} grants */
 export function grantAccess(account, grants) {
   const [user, names] = userInput();
-  const fields = permissionFields();
+  const fields = permissionFields({ forExistingUser: true });
   const expiry = expiryField("For how long", "choose…");
   expiry.select.required = true;
   const findGrant = () => grants.find(g => g.handle === user.value.trim().toLowerCase() || g.nkey === user.value.trim());
@@ -63,7 +63,7 @@ export function grantAccess(account, grants) {
 /** @param {Access} grant @param {(saved: Access) => void} onSaved */
 export function editPermissions(grant, onSaved) {
   const { handle, nkey: user, app_account: account } = grant;
-  const fields = permissionFields();
+  const fields = permissionFields({ forExistingUser: true });
   fields.startFrom(grant.form);
   fields.choose(grant.form.mode);
   const expiry = expiryField("For how long", `unchanged (${grant.expires_at ? "until " + when(grant.expires_at) : "no expiry"})`);

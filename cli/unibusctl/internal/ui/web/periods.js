@@ -11,7 +11,7 @@ import { describeTopics } from "./topics.js";
 /**
  * @typedef {{from?: string, expires_at?: string, by_group?: boolean, described?: Rights, max_connections?: number, role?: string,
  *   topics?: Topics, through?: string, invited?: boolean}} Period see periodView in access_preview.go
- * @typedef {{before: Period[], after: Period[], implied: {text: string}[] | null, changes_later_from?: string}} Comparison
+ * @typedef {{before: Period[], after: Period[], changes_later_from?: string}} Comparison
  */
 
 /** @param {string} time @param {string} name @param {unknown[]} details */
@@ -48,9 +48,8 @@ export function showPeriods(periods) {
 }
 
 /** @param {Comparison} comparison */
-export const showComparison = ({ before, after, implied, changes_later_from: laterFrom }) => [
+export const showComparison = ({ before, after, changes_later_from: laterFrom }) => [
   laterFrom && pinnedWarning(`this also changes the permissions that apply after the current ones expire (${when(laterFrom)}).`),
-  implied?.map(({ text }) => pinnedWarning(`the user will ${text}.`)),
   side("Before", showPeriods(before)), side("After", showPeriods(after)),
 ];
 

@@ -22,7 +22,7 @@ const patternFields = { allow_publish: "Allow publishing to", allow_subscribe: "
 const control = (tag, props) => /** @type {never} */ (el(tag, { autocomplete: "off", autocapitalize: "off", ...props }));
 
 /** Returns the fields for choosing permissions. Nothing is selected at first. */
-export function permissionFields() {
+export function permissionFields({ forExistingUser = false } = {}) {
   const mode = openChoice("mode", modes);
   const texts = Object.fromEntries(["presets", ...Object.keys(patternFields)].map(name => [name, control("textarea", { name, rows: 2 })]));
   texts.responses = control("input", { name: "responses", placeholder: "such as 1/2m" });
@@ -30,17 +30,19 @@ export function permissionFields() {
   const custom = el("div", { class: "custom" },
     el("div", { class: "whole-row" }, field("Presets, one per line", texts.presets), el("p", { class: "remark" }, presets.map(p => [code(p), " "]))),
     Object.entries(patternFields).map(([name, label]) => field(label, texts[name])),
-    el("p", { class: "remark whole-row" }, "Enter one subject pattern per line, such as ", code("orders.>"), ". To block a direction completely, deny ", code(">"), "."),
+    el("p", { class: "remark whole-row" }, "Enter one subject pattern per line, such as ", code("orders.>"), ". To open or block a direction completely, allow or deny ", code(">"), "."),
     field("Replies per request, to any subject (COUNT/TIME)", texts.responses),
     el("label", {}, inbox, " Receive replies only in a private inbox"));
   const caution = remark("A read-only user can't publish to your subjects. However, a malicious one can overwrite data indirectly, by having JetStream " +
     "send a reply to a subject that a stream or bucket stores. Give an untrusted reader a separate account.");
+  const lift = control("input", { name: "lift", type: "checkbox" });
+  const liftLabel = el("label", {}, lift, " Also allow what this user's earlier permissions didn't");
   let currentInbox = "";
 
   /** @returns {Form | null} null if nothing is selected */
   const read = () => mode.value ? {
     mode: mode.value, ...Object.fromEntries(Object.entries(texts).map(([name, text]) => [name, text.value])),
-    inbox: inbox.checked ? currentInbox || "_INBOX.{handle}" : "",
+    inbox: inbox.checked ? currentInbox || "_INBOX.{handle}" : "", lift: lift.checked && !liftLabel.hidden ? "yes" : "",
   } : null;
 
   /** @param {string} value one of modes, or "" for none */
@@ -48,6 +50,7 @@ export function permissionFields() {
     mode.value = value;
     custom.hidden = value !== "patterns";
     caution.hidden = value !== "read-only";
+    liftLabel.hidden = !forExistingUser || !["read-only", "subscribe-only"].includes(value);
   }
   mode.onchange = () => choose(mode.value);
   choose("");
@@ -59,7 +62,7 @@ export function permissionFields() {
     for (const [name, text] of Object.entries(texts)) text.value = form?.[name] ?? "";
     inbox.checked = currentInbox !== "";
   }
-  return { element: el("div", { class: "permissions" }, field("Permissions", mode), caution, custom), mode, read, choose, startFrom };
+  return { element: el("div", { class: "permissions" }, field("Permissions", mode), liftLabel, caution, custom), mode, read, choose, startFrom };
 }
 
 /**
