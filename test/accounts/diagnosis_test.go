@@ -195,7 +195,7 @@ func (w loginWorld) testMistypedTokensAreExplained() {
 }
 
 func (w loginWorld) testConnectionLimitIsExplained() {
-	secret, _ := w.machine("leaky", "--max-connections", "1")
+	secret, _ := w.machine("leaky", "--full", "--max-connections", "1")
 	w.login(1, tokenOf(secret)).KeepAlive()
 	w.wantClosedLogins("grant_full", tokenOf(secret), 1)
 	if e := w.waitForEvent("leaky", bus.Refusal, "grant_full"); !strings.Contains(e.Next, "account grant shop leaky --max-connections") {

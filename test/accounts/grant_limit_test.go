@@ -22,7 +22,7 @@ func TestGrantConnectionLimit(t *testing.T) {
 	t.Parallel()
 	s := startBackupSite(t, "shop connections=10", "billing")
 	w := loginWorld{s.World, t}
-	leaky := w.granted("leaky", "--max-connections", "3")
+	leaky := w.granted("leaky", "--full", "--max-connections", "3")
 	w.admin("account", "grant", "billing", "leaky")
 	token, _ := w.token(leaky, "--account", "shop")
 
@@ -87,7 +87,7 @@ func TestGrantConnectionLimitOutlastsEvents(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			const limit = 2
 			w := w.in(t)
-			p := w.granted(name, "--max-connections", fmt.Sprint(limit))
+			p := w.granted(name, "--full", "--max-connections", fmt.Sprint(limit))
 			p = event(w, p, w.openConnections(limit, keyInShop(p), 1, 2))
 			w.waitUntilCounted(0)
 			conns := w.openConnections(limit, keyInShop(p), 2, 3)
@@ -127,7 +127,7 @@ func TestGrantConnectionLimitOutlastsEvents(t *testing.T) {
 			return nil
 		})
 		w.waitUntilClosed(conns)
-		w.admin("account", "grant", "shop", p.Name, "--expires", "1h")
+		w.admin("account", "grant", "shop", p.Name)
 		return p
 	})
 }

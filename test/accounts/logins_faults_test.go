@@ -168,7 +168,7 @@ func TestInviteGrantsAccount(t *testing.T) {
 	w := startLoginWorld(t, cluster.Options{})
 	var made struct{ Invite bus.InviteCreated }
 	decode(t, w.admin("invite", "create", "--uses", "5", "--handles", "web-*", "--account", "shop", "--default",
-		"--allow-publish", "metrics.>", "--expire-absent", "10s", "--json"), &made)
+		"--full", "--allow-publish", "metrics.>", "--expire-absent", "10s", "--json"), &made)
 	present, absent := team.NewPerson(t, "web-present"), team.NewPerson(t, "web-absent")
 	for _, host := range []*team.Person{present, absent} {
 		w.API(1, host).Want(t, 201, "POST", "/v1/enroll", map[string]any{"token": made.Invite.Token, "handle": host.Name})

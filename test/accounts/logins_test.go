@@ -143,7 +143,7 @@ func (w loginWorld) testDefaultAccount() {
 
 func (w loginWorld) testRights() {
 	watcher := w.granted("watcher", "--subscribe-only")
-	clerk := w.granted("clerk", "--allow-publish", "orders.>", "--deny-publish", "orders.old", "--deny-subscribe", "audit.>")
+	clerk := w.granted("clerk", "--full", "--allow-publish", "orders.>", "--deny-publish", "orders.old", "--deny-subscribe", "audit.>")
 	for _, c := range []struct {
 		p             *team.Person
 		verb, subject string
@@ -177,7 +177,7 @@ func (w loginWorld) testRights() {
 	if err := w.login(1, keyInShop(watcher)).Pub("orders.new", "", "x"); err == nil {
 		w.t.Error("a deny pattern lets a subscriber publish")
 	}
-	w.admin("account", "grant", "shop", "watcher", "--subscribe-only")
+	w.admin("account", "grant", "shop", "watcher", "--full", "--subscribe-only")
 	// A command that names only the expiry keeps the limits, and so does a new grant after a revoke.
 	w.admin("account", "grant", "shop", "watcher", "--expires", "1h")
 	w.admin("account", "revoke", "shop", "watcher", "--yes")
@@ -386,7 +386,7 @@ func TestLoginsExpire(t *testing.T) {
 	w := startLoginWorld(t, cluster.Options{})
 	guest := w.granted("guest")
 	program := w.granted("program")
-	extended := w.granted("extended", "--expires", "15s")
+	extended := w.granted("extended", "--full", "--expires", "15s")
 	ofGuest, _ := w.token(guest, "--account", "shop")
 	brief, _ := w.token(program, "--account", "shop", "--expires", "15s")
 	successor, _ := w.token(program, "--account", "shop")

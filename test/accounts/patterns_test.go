@@ -105,7 +105,7 @@ func (w loginWorld) testFinalStar() {
 
 func (w loginWorld) testLeakWarnings() {
 	const warning = "the pattern orders.* also lets a subscription to orders.> receive orders.*.*"
-	leaking := []string{"--allow-subscribe", "orders.*", "--allow-subscribe", "orders.*.created"}
+	leaking := []string{"--full", "--allow-subscribe", "orders.*", "--allow-subscribe", "orders.*.created"}
 	leaky := w.AddUser("leaky")
 	for _, command := range []string{"account grant shop leaky", "credential create m --account shop", "invite create --uses 2 --handles h-* --account shop"} {
 		wantOutput(w.t, w.as(w.Admin, append(strings.Fields(command), leaking...)...), 0, warning)
@@ -182,6 +182,7 @@ func rightsAsFlags(r bus.AccountRights) (flags []string) {
 	if r.Mode != bus.AccountPatterns {
 		return []string{"--" + string(r.Mode)}
 	}
+	flags = []string{"--full"}
 	for flag, list := range map[string][]string{
 		"--allow-publish": r.Publish.Allow, "--deny-publish": r.Publish.Deny,
 		"--allow-subscribe": r.Subscribe.Allow, "--deny-subscribe": r.Subscribe.Deny,
@@ -261,7 +262,7 @@ func (w loginWorld) testOwnTraffic(s *backupSite) {
 	limited := map[string]func(string) bool{
 		"with an inbox":       w.listen(w.granted("inbox", "--allow-publish", "orders.>", "--allow-subscribe", "_INBOX.>"), "_INBOX.>"),
 		"with subscribe-only": w.listen(w.granted("watcher", "--subscribe-only"), ">"),
-		"limited in sending":  w.listen(w.granted("clerk", "--allow-publish", "orders.>"), "_INBOX.>", "$JS.SNAPSHOT.>"),
+		"limited in sending":  w.listen(w.granted("clerk", "--full", "--allow-publish", "orders.>"), "_INBOX.>", "$JS.SNAPSHOT.>"),
 	}
 	s.want(t, 0, s.create("own.backup"))
 	cluster.WaitFor(t, cluster.Patience, "a comparison of the messages", func() error {

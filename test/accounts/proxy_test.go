@@ -104,7 +104,7 @@ func (w loginWorld) proxyTakesAnyLogin() {
 }
 
 func (w loginWorld) proxyKeepsRightsAndLimits() {
-	p := w.startProxy("limited", "--deny-publish", "secret")
+	p := w.startProxy("limited", "--full", "--deny-publish", "secret")
 	w.admin("account", "grant", "shop", "limited", "--max-connections", "1")
 	nc := p.Connect(ignoreErrors())
 	noError(w.t, nc.Publish("secret", nil))

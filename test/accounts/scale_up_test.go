@@ -26,7 +26,7 @@ func TestInterestStreamKeepsItsReplicas(t *testing.T) {
 	w := startLoginWorld(t, cluster.Options{Long: true})
 	plain := w.startProxy("owner")
 	owner := jetStreamOf(t, plain.Connect())
-	for user, rights := range map[string][]string{"full": nil, "blind": {"--deny-publish", "$JS.API.STREAM.INFO.>"}} {
+	for user, rights := range map[string][]string{"full": nil, "blind": {"--full", "--deny-publish", "$JS.API.STREAM.INFO.>"}} {
 		p := team.StartProxy(t, "--account", "shop", "--credential", w.addShopMachine(user, rights...), "--replicas", "3")
 		js := jetStreamOf(t, p.Connect())
 		for replicas := 1; replicas <= 3; replicas++ {

@@ -43,7 +43,7 @@ func TestMachinesOutlastSessions(t *testing.T) {
 	host := w.AddUser("host")
 	w.admin("user", "set", "host", "--machine")
 	inRooms := w.startStockProgram(team.KeyOfPerson(host))
-	endingToken, _ := w.machine("ending", "--expires", "150s")
+	endingToken, _ := w.machine("ending", "--full", "--expires", "150s")
 	ending := w.login(3, tokenOf(endingToken))
 	ending.KeepAlive()
 	extendedToken, _ := w.machine("extended")

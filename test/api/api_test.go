@@ -236,7 +236,9 @@ func (a *apiWorld) testGrantsAndTokens(t *testing.T) {
 	const grant, tokens = "/v1/users/shopper/grants/shop", "/v1/users/shopper/tokens"
 	user.Want(t, http.StatusConflict, "POST", tokens, jsonObject{"app_account": "shop"})
 	a.AdminClient.Want(t, http.StatusBadRequest, "PUT", grant, jsonObject{"rights": jsonObject{"mode": "patterns"}})
-	a.AdminClient.Want(t, http.StatusOK, "POST", grant+"/preview", jsonObject{"max_connections": 2})
+	a.AdminClient.Want(t, http.StatusConflict, "PUT", grant, jsonObject{"rights": jsonObject{"mode": "patterns", "subscribe": jsonObject{"allow": []string{"a"}}}})
+	a.AdminClient.Want(t, http.StatusConflict, "POST", grant+"/preview", jsonObject{"max_connections": 2})
+	a.AdminClient.Want(t, http.StatusOK, "POST", grant+"/preview", jsonObject{"rights": jsonObject{"mode": "full"}, "max_connections": 2})
 	user.Want(t, http.StatusForbidden, "POST", grant+"/preview", jsonObject{})
 	a.AdminClient.MustChange(t, "PUT", grant, jsonObject{"rights": jsonObject{"mode": "subscribe-only"}})
 	user.Want(t, http.StatusBadRequest, "POST", tokens, jsonObject{})

@@ -295,7 +295,7 @@ func checkSameInBothModes(t *testing.T, ways ...*adminMode) {
 		{0, "already_reader", stepArgs("room add @ops @bob --role reader")},
 		{0, "already_reader", stepArgs("room add @ops @bob")},
 		{0, "is now writer in room", keyed("room add @ops {bobhex} --role writer --json")},
-		{0, "already_writer", stepArgs("room add @ops @bob --role reader --expires 8h")},
+		{1, "is a permanent writer", stepArgs("room add @ops @bob --role reader --expires 8h")},
 		{0, "then writer again", stepArgs("room add @ops @bob --role owner --expires 8h")},
 		{0, "is now writer in room", stepArgs("room add @ops @bob --role writer")},
 		{0, "already_owner", stepArgs("room add @ops @alice")},

@@ -60,7 +60,7 @@ func TestTerminalOutput(t *testing.T) {
 		{admin, "history log", 0, `^\S+ #1 admin: deploy begins\n$`},
 		{admin, "history vault", 1, `cannot become durable.*unibusctl room move --help\n$`},
 		{admin, "room add log bob", 0, `^bob is now writer in room log `},
-		{admin, "room add log bob --expires 8h", 0, `^WARNING: --expires has no effect.*\nNo change: bob is already writer in room log\.\n$`},
+		{admin, "room add log bob --expires 8h", 1, `bob is a permanent writer(?s:.*)room remove log bob`},
 		{admin, "room members log", 0, `^HANDLE +ROLE +STATUS +PRESENCE +AGE\n`},
 		{admin, "room forwarders", 0, `^No forwarders\.`},
 		{admin, "user add dan " + team.NewPerson(t, "dan").Key().NKey(), 0, `^Added user dan as member, with the key\s`},

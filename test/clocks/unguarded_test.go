@@ -166,7 +166,7 @@ func TestFastClockPurgesNothing(t *testing.T) {
 	tier.Long(t)
 	w := startWithUnguardedLeader(t)
 	w.addUserAndRooms()
-	w.run("account grant shop temp --expires 30m")
+	w.run("account grant shop temp --full --expires 30m")
 	w.run("room add ops temp --role reader --expires 30m")
 	rooms := stream.JetStream(team.ConnectRoomsAccount(t, w.Cluster))
 

@@ -95,7 +95,7 @@ func runFaults(t *testing.T, faults ...clockFault) {
 }
 
 func (w *world) runFault(f clockFault, subjects []string) {
-	w.run("account grant shop temp --expires 30m")
+	w.run("account grant shop temp --full --expires 30m")
 	w.run("room add ops temp --role reader --expires 30m")
 	w.wantTemporaryAccess()
 	leader := map[bool]int{true: 3, false: 2}[f.isLeader]

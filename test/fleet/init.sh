@@ -92,7 +92,7 @@ token_gives_no_access_back() {
 	refuses 'account grant' "${again[@]}"
 	refuses 'no server has the account' laptop alice unibusctl token create typo --account shpo
 	refuses typo laptop alice unibusctl user show typo
-	prints 'limited access' laptop alice unibusctl token create orders --account shop --allow-publish 'orders.>'
+	prints 'limited access' laptop alice unibusctl token create orders --account shop --allow-publish 'orders.>' --private-inbox
 	prints 'orders.>' laptop alice unibusctl user show orders
 	step "token create adds only a new machine"
 }

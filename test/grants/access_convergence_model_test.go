@@ -180,13 +180,13 @@ func (l accountLevel) rights() bus.AccountRights {
 		subscribesOnly: {Mode: bus.AccountSubscribeOnly},
 		publishesA:     {Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"a.>"}}},
 		fullAccess:     {Mode: bus.AccountFull},
-	}[l]
+	}[l].WithExplicitAllowAll()
 }
 
 func (l accountLevel) entry() dict {
 	return map[accountLevel]dict{
 		subscribesOnly: {"access": "subscribe-only"},
-		publishesA:     {"publish": dict{"allow": []string{"a.>"}}},
+		publishesA:     {"publish": dict{"allow": []string{"a.>"}}, "subscribe": dict{"allow": []string{">"}}},
 		fullAccess:     {"access": "full"},
 	}[l]
 }

@@ -276,6 +276,7 @@ func (c *convergenceRun) changeMemberByHand(r *convergenceRound, u *convergenceU
 	role := pick(random, bus.Reader, bus.Writer, bus.Owner)
 	end := pick(random, endsNever, endsDuringTest, endsNextWeek)
 	grant := bus.MemberGrant{Role: role, ExpiresAt: end.time(r.expiry), Topics: pickTopics(random, role, role).permissions()}
+	grant.Replace = end == endsNever && grant.Topics == nil
 	err := c.tryChange(func(ctx context.Context) (change.Result, error) {
 		return c.Store.AdmitMember(ctx, r.room, u.Key(), grant)
 	})
@@ -297,7 +298,8 @@ func (c *convergenceRun) changeGrantByHand(r *convergenceRound, u *convergenceUs
 	rights, end := pickLevel(random).rights(), pick(random, endsNever, endsDuringTest, endsNextWeek)
 	u.wasAboutToExpire[inAccount] = u.wasAboutToExpire[inAccount] || end == endsDuringTest
 
-	request := bus.GrantChange{Rights: &rights, ExpiresAt: end.time(r.expiry)}
+	request := bus.GrantExactly(rights)
+	request.ExpiresAt = end.time(r.expiry)
 	request.Expires = request.ExpiresAt != nil
 	request.Temporary = request.Expires
 	err := c.tryChange(func(ctx context.Context) (change.Result, error) {

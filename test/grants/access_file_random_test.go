@@ -271,7 +271,7 @@ func (a *randomAdmin) topics() string {
 }
 
 func (a *randomAdmin) rights() string {
-	return a.pick("--full", "--subscribe-only", "--allow-publish orders.> --deny-subscribe audit.*")
+	return a.pick("--full", "--full --subscribe-only", "--full --allow-publish orders.> --deny-subscribe audit.*")
 }
 
 func (a *randomAdmin) addUser(t *testing.T) {

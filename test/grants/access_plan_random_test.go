@@ -143,7 +143,8 @@ func (r *planRun) changeByHand() {
 	r.try(func(ctx context.Context) (res change.Result, err error) {
 		switch r.IntN(16) {
 		case 0, 1, 2:
-			c := bus.GrantChange{Rights: new(oneOf(r, planRights...)), ExpiresAt: r.someExpiry()}
+			c := bus.GrantExactly(oneOf(r, planRights...))
+			c.ExpiresAt = r.someExpiry()
 			c.Expires, c.Temporary = c.ExpiresAt != nil, r.IntN(2) == 0
 			return r.Store.GrantAccount(ctx, account, k, c)
 		case 3:
@@ -186,7 +187,7 @@ func entryAt(file dict, path ...any) dict {
 }
 
 func (r *planRun) someGrant() dict {
-	rights := oneOf(r, planRights...)
+	rights := oneOf(r, planRights...).WithExplicitAllowAll()
 	if rights.Mode != bus.AccountPatterns {
 		return dict{"access": rights.Mode}
 	}

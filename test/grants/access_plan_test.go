@@ -94,7 +94,7 @@ func (w planWorld) checkPruneLimit(t *testing.T) {
 }
 
 func (w planWorld) checkTokensAreNamed(t *testing.T) {
-	const grant = "accounts: {shop: {users: {billing: {publish: {allow: [%s]}}}}}"
+	const grant = "accounts: {shop: {users: {billing: {publish: {allow: [%s]}, subscribe: {allow: ['>']}}}}}"
 	key := team.NewPerson(t, "billing").Key().NKey()
 	w.run(t, 0, "", "users: {billing: {key: "+key+", machine: true}}\n"+fmt.Sprintf(grant, "a, b"), "--yes")
 	id, _ := bus.LoginTokenID(strings.TrimSpace(w.must(t, "token", "create", "--account", "shop", "--user", "billing")))
@@ -113,7 +113,7 @@ func (w planWorld) checkTokensAreNamed(t *testing.T) {
 
 func (w planWorld) checkSSOUsers(t *testing.T) {
 	sso := fmt.Sprintf("sso: {issuer: '%s', client: unibus, groups: {dev: {}}}\n", w.issuer)
-	w.run(t, 0, "", sso+"accounts: {shop: {groups: {dev: {publish: {allow: [a, b]}}}}}", "--yes")
+	w.run(t, 0, "", sso+"accounts: {shop: {groups: {dev: {publish: {allow: [a, b]}, subscribe: {allow: ['>']}}}}}", "--yes")
 	ann, bob, impostor := team.NewPerson(t, "ann"), team.NewPerson(t, "bob"), team.NewPerson(t, "zoe")
 	for _, p := range []*team.Person{ann, bob, impostor} {
 		w.In(t).RetryChange("sign in", func(ctx context.Context) (change.Result, error) { return w.signIn(ctx, p, "dev") })

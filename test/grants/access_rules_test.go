@@ -255,7 +255,8 @@ func TestRoomAddChangesOnlyWhatItNames(t *testing.T) {
 	run("(subscribe db.>)", "room add secrets bob --role reader --expires 1h")
 	runQuietly("room add secrets bob --expires 2h")
 	wantRole(bob, bus.Reader)
-	run("bob is now a permanent member: the membership no longer ends at 2", "room add secrets bob --role reader")
+	w.want(t, 1, "permanently instead of until 2", strings.Fields("room add secrets bob --role reader")...)
+	runQuietly("room add secrets bob --role reader --expires never")
 
 	provider := httptest.NewServer(http.NotFoundHandler()) // the test makes the tokens itself
 	t.Cleanup(provider.Close)
@@ -273,7 +274,8 @@ func TestRoomAddChangesOnlyWhatItNames(t *testing.T) {
 	signIn("staff")
 	wantRole(ann, "")
 	signIn("staff", "db")
-	run("no longer ends with their single sign-on group", "room add secrets ann --role reader")
+	w.want(t, 1, "after leaving their single sign-on group", strings.Fields("room add secrets ann --role reader")...)
+	runQuietly("room add secrets ann --role reader --expires never")
 	run("db.>", "room add secrets ann")
 	signIn("staff")
 	wantRole(ann, bus.Reader)

@@ -53,7 +53,7 @@ func waitForAudit(w team.GrantWorld, action, words string) {
 
 func checkTwoExceptions(w team.GrantWorld) {
 	const lasting = "; then allow publish orders.new"
-	key := keyOfCredential(w, w.Want(0, "credential create twice --account shop --allow-publish orders.new"))
+	key := keyOfCredential(w, w.Want(0, "credential create twice --account shop --full --allow-publish orders.new"))
 	w.Want(0, "token create --account shop --user twice")
 	w.Want(0, "account grant shop twice --allow-publish orders.> --expires 2h")
 	if out := w.Want(0, "account grant shop twice --full --expires 1h --json"); strings.Contains(out, `"expiring"`) || strings.Contains(out, `"narrows":true`) {
@@ -75,7 +75,7 @@ func checkTwoExceptions(w team.GrantWorld) {
 
 func checkProlongedException(w team.GrantWorld) {
 	const grant = "account grant shop longer "
-	key := keyOfCredential(w, w.Want(0, "credential create longer --account shop --allow-publish orders.new"))
+	key := keyOfCredential(w, w.Want(0, "credential create longer --account shop --full --allow-publish orders.new"))
 	w.Want(0, grant+"--full --expires 1h")
 	for _, flags := range []string{"--deny-publish secret --expires 5h", "--max-connections 9 --expires never", "--allow-subscribe a --expires 5h"} {
 		w.Want(1, grant+flags, "their exception ends at")
@@ -153,7 +153,7 @@ func checkHiddenDeny(w team.GrantWorld) {
 	giveGroup(w, "subscribe-only")
 	gil := w.AddMember("gil")
 	w.Want(0, "account grant shop gil --deny-publish orders.cancel")
-	w.Want(0, "account grant shop gil --allow-publish orders.>")
+	w.Want(0, "account grant shop gil --allow-publish orders.> --expires never")
 	w.WaitForRights(team.KeyOfPerson(gil), "orders.new")
 }
 
@@ -186,7 +186,7 @@ func checkStoppedProgram(w team.GrantWorld) {
 }
 
 func checkFormerMember(w team.GrantWorld) {
-	giveGroup(w, "{publish: {allow: [orders.>]}}")
+	giveGroup(w, "{publish: {allow: [orders.>]}, subscribe: {allow: ['>']}}")
 	dee := w.AddMember("dee")
 	w.Want(0, "account grant shop dee --deny-publish orders.cancel")
 	w.SignIn(dee, "staff")
@@ -202,7 +202,7 @@ func checkFormerMember(w team.GrantWorld) {
 
 // The handles are the first tokens of the subjects that WaitForRights tries.
 func checkRenamedMember(w team.GrantWorld) {
-	giveGroup(w, `{publish: {allow: ["{handle}.>"]}}`)
+	giveGroup(w, `{publish: {allow: ["{handle}.>"]}, subscribe: {allow: ['>']}}`)
 	p := w.AddMember("payments")
 	w.Want(1, "user set payments --handle orders", "would let them publish to orders.>", "account revoke shop payments")
 	w.Want(0, "account grant shop payments --deny-publish {handle}.cancel")
@@ -236,7 +236,7 @@ func checkOverlappingLimit(w team.GrantWorld) {
 	giveGroup(w, "full")
 	eve := w.AddMember("eve")
 	w.Want(0, "account grant shop eve --allow-publish *.new")
-	giveGroup(w, "{publish: {allow: [orders.>]}}")
+	giveGroup(w, "{publish: {allow: [orders.>]}, subscribe: {allow: ['>']}}")
 	w.WaitForRights(team.KeyOfPerson(eve), "orders.new")
 }
 

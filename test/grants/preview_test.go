@@ -91,7 +91,7 @@ func checkTrapsAreRejected(w team.GrantWorld) {
 				w.Want(0, line)
 				continue
 			}
-			w.Want(1, line, "nothing was changed", "Try: ")
+			w.Want(1, line, "because", "Try: ")
 			w.Want(1, "user show "+name+"-app")
 		}
 	}

@@ -242,9 +242,9 @@ func checkReadOnlySubscriber(w team.GrantWorld, owner jetstream.JetStream) {
 
 func checkGrantingReadOnly(w team.GrantWorld, _ jetstream.JetStream) {
 	writer := grantNew(w, "writer", "--allow-publish", "orders.>", "--preset", "consume:JOBS/worker")
-	w.Want(0, "account grant shop writer --read-only", "read-only, private inbox _INBOX.writer", "can read all streams")
+	w.Want(0, "account grant shop writer --full --read-only", "read-only, private inbox _INBOX.writer", "can read all streams")
 	w.WaitForRights(team.KeyOfPerson(writer), "")
-	w.Want(2, "account grant shop writer --read-only --full", "can't be combined")
+	w.Want(2, "account grant shop writer --read-only --subscribe-only", "can't be combined")
 	w.Want(2, "account grant shop writer --read-only --allow-publish orders.>", "can't be combined")
 	w.Want(0, "token create dashboard --account shop --read-only")
 	w.Want(0, "acl can-i dashboard read --stream JOBS", "yes")

@@ -96,7 +96,7 @@ func (c candidates) add(w team.GrantWorld, account string, flags []string, isDef
 	name := fmt.Sprint(account, "-", len(c))
 	w.T.Logf("%s: %q", name, flags)
 	person := w.AddUser(name)
-	grant := append([]string{"account", "grant", account, name}, flags...)
+	grant := append([]string{"account", "grant", account, name, "--full"}, flags...)
 	team.MustSucceed(w.T, team.RetryCommand(func() cluster.Result { return w.CLI(grant...) }))
 	c[name] = candidate{flags, isDefinite, probe(person)}
 	return c[name]

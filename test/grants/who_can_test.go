@@ -129,7 +129,7 @@ func checkQuestionsAboutOneUser(w team.GrantWorld, _ jetstream.JetStream) {
 		"by deleting stream PAY")
 
 	const deletes = "purge and delete all streams"
-	w.Want(0, "token create watcher --account shop --allow-subscribe orders.>", "Publish: everything", deletes, "--deny-publish '>'")
+	w.Want(0, "token create watcher --account shop --full --allow-subscribe orders.>", "Publish: everything", deletes)
 	w.Want(1, "acl can-i watcher publish orders.new", "only about rooms")
 	for _, command := range []string{"user show watcher", "acl explain watcher", "account show shop"} {
 		w.Want(0, command+" --json", "effective_permissions", deletes)

@@ -72,7 +72,7 @@ func (w world) checkClusterKeys() {
 
 func (w world) checkWhoGetsAToken() {
 	out := " --leaf --out " + filepath.Join(w.T.TempDir(), "site")
-	w.clientToken("limited", "shop", "--deny-publish $JS.API.STREAM.DELETE.>")
+	w.clientToken("limited", "shop", "--full --deny-publish $JS.API.STREAM.DELETE.>")
 	w.Want(0, "account grant shop admin")
 	w.Want(1, "token create limited --account shop"+out, "limited rights")
 	w.Want(1, "token create --user admin --account shop"+out, "only a machine")
@@ -134,7 +134,7 @@ func (w world) checkMappings() {
 	for i, rights := range []string{"--deny-publish $JS.API.> --deny-publish $KV.>", "--allow-publish $JS.hub.>"} {
 		c, err := w.DialRaw(1, patience)
 		must(t, err)
-		must(t, c.Connect(map[string]any{"auth_token": w.clientToken(fmt.Sprint("client", i), "shop", rights)}))
+		must(t, c.Connect(map[string]any{"auth_token": w.clientToken(fmt.Sprint("client", i), "shop", "--full", rights)}))
 		for _, call := range []string{"INFO", "STREAM.DELETE.KV_prices", "CONSUMER.CREATE.KV_prices", "DIRECT.GET.KV_prices", "$KV.prices.tea"} {
 			if err := c.Pub("$JS.hub.API."+call, "reply", ""); !errors.Is(err, wire.ErrDenied) {
 				t.Errorf("with %s, a client may call %s: %v", rights, call, err)

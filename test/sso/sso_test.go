@@ -97,7 +97,7 @@ func checkSSO(t *testing.T, w *team.World) {
 		if output, _ := io.ReadAll(received); live.Wait() != nil || !strings.Contains(string(output), " unibus unibus.key-replaced.") {
 			t.Errorf("a room that stores nothing heard %q", output)
 		}
-		if r := w.CLI("room", "add", "sso-alerts", "boris", "--role", "owner"); r.Code != 0 {
+		if r := w.CLI("room", "add", "sso-alerts", "boris", "--role", "owner", "--expires", "never"); r.Code != 0 {
 			t.Fatalf("an owner: %s", r.Stderr)
 		}
 		laptop.Run(t, 0, "", "hook", "create", "sso-alerts", "--name", "disks") // nobody refreshes his access now

@@ -231,7 +231,7 @@ func (s *teamSuite) checkRejectedOnboarding(t *testing.T) {
 		{"mistake", "", "Enter at least one preset or subject pattern."},
 		{"mistake", "<img/src=x>", `Invalid pattern "<img/src=x>"`},
 	} {
-		c.fillDialog("user", tt.user, "mode", "patterns", "allow_publish", tt.allow)
+		c.fillDialog("user", tt.user, "mode", "patterns", "allow_publish", tt.allow, "allow_subscribe", tt.allow)
 		c.click("dialog[open] .main")
 		c.Wait(consoleTimeout, `!!document.querySelector("dialog .fault")?.textContent.includes(`+quoteJS(tt.want)+`) && !document.querySelector("img")`)
 	}

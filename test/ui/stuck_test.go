@@ -206,7 +206,7 @@ func (s *stuckSuite) checkSkipGuards(t *testing.T) {
 	const show, skip = "consumer show shop/MAIL sender", "consumer skip shop/MAIL sender 1"
 	s.wantPiped(t, s.alice, show, 1, "only for users with a grant")
 	reader, worker := s.RegisterViaAPI(t, "reader", bus.Member), s.RegisterViaAPI(t, "worker", bus.Member)
-	s.runAs(t, s.alice, "account", "grant", "shop", "reader", "--allow-publish", "$JS.API.>")
+	s.runAs(t, s.alice, "account", "grant", "shop", "reader", "--full", "--allow-publish", "$JS.API.>")
 	s.wantPiped(t, reader, show, 0, "Message: 1 ", "You can't skip")
 	s.wantPiped(t, reader, skip+" --yes", 1, "$JS.ACK.MAIL.sender")
 	s.runAs(t, s.alice, "account", "grant", "shop", "worker", "--preset", "consume:MAIL/sender", "--private-inbox")

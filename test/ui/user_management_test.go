@@ -268,7 +268,7 @@ func (s *companySuite) checkDialogsFit(t *testing.T) {
 		{"demote", "people/" + longName, "#edit-user", "10 credentials", []string{"role", "member"}},
 		{"end-access", "people/" + longName, "#grants .acts .bad", "that the user created", nil},
 		{"edit", "people/" + longName, "#grants [id^=edit-]", "After", []string{"mode", "patterns", "allow_publish", manyPatterns}},
-		{"grant", "accounts/shop//access", "#grant", "After", []string{"user", longName, "mode", "patterns", "allow_publish", manyPatterns}},
+		{"grant", "accounts/shop//access", "#grant", "After", []string{"user", longName, "mode", "patterns", "allow_publish", manyPatterns, "deny_subscribe", ">"}},
 		{"onboard", "accounts/shop//access", "#onboard", "What this allows", []string{"mode", "patterns", "allow_publish", manyPatterns}},
 		{"invite", "accounts/shop//access", "#invite", "What this allows", []string{"mode", "patterns", "allow_publish", manyPatterns}},
 		{"token", "accounts/shop//tokens", "#new-token", "Create a login token", nil},
