@@ -46,7 +46,7 @@ func unnamedTermError(state access.State, grant grantCommand, old bus.Membership
 		hint = "for a temporary role: " + roomAddCommand(state, grant, expires) + "; " + hint
 	}
 
-	return bus.E(bus.Conflict, "nothing was changed, because %s would be %s of room %s %s, which the request doesn't name. "+
+	return bus.E(bus.Conflict, "no role was given, because %s would be %s of room %s %s, which the request doesn't name. "+
 		"Say how long the role lasts (in the API, with expires_at or replace)", state.NameOf(grant.user), grant.Role, grant.room, howLong).
 		WithReason(bus.ReasonUnnamedAccess).WithHint("%s", bus.ShellLiteral(hint))
 }
@@ -54,7 +54,7 @@ func unnamedTermError(state access.State, grant grantCommand, old bus.Membership
 // ineffectiveExpiryError returns the error for a temporary grant of a role that old includes permanently.
 func ineffectiveExpiryError(state access.State, grant grantCommand, old bus.Membership) error {
 	name := state.NameOf(grant.user)
-	return bus.E(bus.Conflict, "nothing was changed, because %s is a permanent %s of room %s, and would stay so after the expiry. "+
+	return bus.E(bus.Conflict, "the expiry was not set, because %s is a permanent %s of room %s, and would stay so after the expiry. "+
 		"Only a higher role can be temporary, unless you remove the member first (or set replace in the API)", name, old.PermanentRole(), grant.room).
 		WithReason(bus.ReasonUnnamedAccess).
 		WithHint("to make the membership temporary: unibusctl room remove %s %s && %s", grant.room, name,

@@ -48,7 +48,7 @@ func namedGroupAccounts(group bus.SSOGroup, stored bus.SSOSettings) ([]bus.Accou
 
 		switch unnamed := UnnamedAccess(granted.AccountRights, held...); {
 		case unnamed != "":
-			return nil, bus.E(bus.Conflict, "nothing was changed, because in account %s, group %s would be able to %s, which the request doesn't name",
+			return nil, bus.E(bus.Conflict, "no access was granted, because in account %s, group %s would be able to %s, which the request doesn't name",
 				granted.Account, group.Group, unnamed).
 				WithReason(bus.ReasonUnnamedAccess).WithHint("for both publish and subscribe, allow some subjects, or allow or deny the pattern >")
 		case len(held) > 0 && held[0].Equal(granted.AccountRights):

@@ -44,7 +44,7 @@ func (c Change) grantOrSuggest(u bus.User, account bus.AppAccount, request bus.G
 	if u.Handle == bus.HandlePlaceholder {
 		name = "the new user"
 	}
-	return u, bus.E(bus.Conflict, "nothing was changed, because in account %s, %s would %s, which the request doesn't name. %s",
+	return u, bus.E(bus.Conflict, "no access was granted, because in account %s, %s would %s, which the request doesn't name. %s",
 		account, name, unnamed.text, unnamed.advice).
 		WithReason(bus.ReasonUnnamedAccess).WithHint("%s", joinAlternatives(c.alternatives(u, account, request, *unnamed), describe))
 }

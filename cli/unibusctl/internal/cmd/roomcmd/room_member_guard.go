@@ -37,7 +37,7 @@ func (o roomAddOptions) checkOmittedRole(members []bus.MemberInfo, user string, 
 			user, o.room).
 			WithHint("to add them again: unibusctl room add %s %s %s", o.room, user, o.flagsWithRole(role, newExpiry))
 	case hasEnded && o.expires != nil && former.Role.Rank() < o.role.Rank():
-		return bus.E(bus.Conflict, "nothing was changed, because %s was a %s of room %s and would return as a %s, which the command doesn't name",
+		return bus.E(bus.Conflict, "no access was granted, because %s was a %s of room %s and would return as a %s, which the command doesn't name",
 			user, former.Role, o.room, o.role).
 			WithHint("for their former role: unibusctl room add %s %s %s; to allow that: unibusctl room add %s %s %s",
 				o.room, user, o.flagsWithRole(former.Role, newExpiry), o.room, user, o.flagsWithRole(o.role, newExpiry))
