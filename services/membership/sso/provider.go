@@ -23,20 +23,22 @@ import (
 
 // provider is what a node has learned from the identity provider's configuration.
 type provider struct {
-	keys     *oidc.RemoteKeySet
-	userinfo *userinfoClient
+	keys      *oidc.RemoteKeySet        // fetches the keys at first use, and again when none of them has signed a token
+	newKeySet func() *oidc.RemoteKeySet // returns a replacement for keys that has cached nothing
+	userinfo  *userinfoClient
 }
 
 // cachedProvider is the provider for one revision of the settings.
 type cachedProvider struct {
 	revision  uint64
 	expiresAt time.Time
+	keysSince time.Time // when provider.keys was created
 	provider
 }
 
 // loadProvider returns the identity provider's keys and userinfo client. It refetches the provider's configuration when
-// the revision of the settings changes, and after providerCacheTTL. Only one fetch runs at a time, with a delay after a
-// failure, because any client can send tokens.
+// the revision of the settings changes, and after providerCacheTTL. It forgets the keys after keyCacheTTL. Only one
+// fetch runs at a time, with a delay after a failure, because any client can send tokens.
 func (v *Verifier) loadProvider(ctx context.Context, settings bus.SSOSettings, revision uint64) (provider, error) {
 	select {
 	case v.fetchLock <- struct{}{}:
@@ -47,6 +49,10 @@ func (v *Verifier) loadProvider(ctx context.Context, settings bus.SSOSettings, r
 
 	now := v.now()
 	if v.cached.revision == revision && now.Before(v.cached.expiresAt) {
+		if now.Sub(v.cached.keysSince).Abs() >= keyCacheTTL { // a clock that was set back must not prolong a key
+			v.cached.keys = v.cached.newKeySet()
+			v.cached.keysSince = now
+		}
 		return v.cached.provider, nil
 	}
 	if v.failedRevision == revision && now.Sub(v.failedAt) < providerRetryDelay {
@@ -61,7 +67,7 @@ func (v *Verifier) loadProvider(ctx context.Context, settings bus.SSOSettings, r
 		return provider{}, err
 	}
 
-	v.cached = cachedProvider{revision, now.Add(providerCacheTTL), fetched}
+	v.cached = cachedProvider{revision: revision, expiresAt: now.Add(providerCacheTTL), keysSince: now, provider: fetched}
 	return fetched, nil
 }
 
@@ -73,14 +79,15 @@ func discover(ctx context.Context, settings bus.SSOSettings) (provider, error) {
 		return provider{}, err
 	}
 
-	// The HTTP client for the configuration and the keys is rate limited, so that forged tokens can't make us flood the
-	// provider. After a burst, it allows one request every 5 s (providerTimeout). dropUnusableKeys is applied to each
-	// response body.
-	ctx = oidc.ClientContext(ctx, &http.Client{
-		Timeout:   providerTimeout,
-		Transport: &limitedTransport{transport, rate.NewLimiter(rate.Every(providerTimeout), providerBurst), dropUnusableKeys},
-	})
-	oidcProvider, err := oidc.NewProvider(ctx, settings.Issuer)
+	// The HTTP clients for the configuration and the keys are rate limited, so that forged tokens can't make us flood the
+	// provider. Each key set has its own limit, so that they can't block its first fetch either.
+	withNewClient := func() context.Context {
+		return oidc.ClientContext(ctx, &http.Client{
+			Timeout:   providerTimeout,
+			Transport: &limitedTransport{transport, rate.NewLimiter(rate.Every(providerTimeout), providerBurst), dropUnusableKeys},
+		})
+	}
+	oidcProvider, err := oidc.NewProvider(withNewClient(), settings.Issuer)
 	if err != nil {
 		return provider{}, err
 	}
@@ -93,9 +100,8 @@ func discover(ctx context.Context, settings bus.SSOSettings) (provider, error) {
 		return provider{}, errors.New("the provider's OpenID configuration has no https URL for its signing keys")
 	}
 
-	// The result has two parts. The first is the client for the keys, which uses the HTTP client in ctx. The second is
-	// the userinfo client.
-	return provider{oidc.NewRemoteKeySet(ctx, doc.Keys), &userinfoClient{
+	newKeySet := func() *oidc.RemoteKeySet { return oidc.NewRemoteKeySet(withNewClient(), doc.Keys) }
+	return provider{keys: newKeySet(), newKeySet: newKeySet, userinfo: &userinfoClient{
 		// Userinfo requests are rate limited per user, in limiters.
 		provider: oidcProvider, isEndpointAllowed: config.AllowsEndpoint(oidcProvider.UserInfoEndpoint()), limiters: map[string]*rate.Limiter{},
 		http: &http.Client{

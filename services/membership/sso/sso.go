@@ -30,13 +30,15 @@ const (
 	challengePrefix = "unibus/v1/sso-challenge\x00"
 	// maxClockSkew is how far the clock of the provider, or of another node, may be ahead of ours.
 	maxClockSkew = 2 * time.Minute
-	// providerCacheTTL is how long the provider's signing keys are cached. A withdrawn key stays valid for
-	// that long.
+	// providerCacheTTL is how long the provider's configuration is cached.
 	providerCacheTTL = time.Hour
+	// keyCacheTTL is how long the provider's signing keys are cached, and so how long a withdrawn key stays valid. A longer
+	// time would gain little, because nobody can sign in while the provider is down.
+	keyCacheTTL = 10 * time.Second
 	// providerTimeout limits one request to the provider, and maxResponseSize its response.
 	providerTimeout    = 5 * time.Second
 	providerRetryDelay = 2 * time.Second // after a failure
-	providerBurst      = 8               // requests for its configuration and keys; then one per providerTimeout
+	providerBurst      = 8               // requests for its keys within keyCacheTTL; then one per providerTimeout
 	maxResponseSize    = 1 << 20
 )
 

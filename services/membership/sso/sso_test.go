@@ -63,8 +63,8 @@ func newFakeProvider(t *testing.T) *fakeProvider {
 		}
 		c.keyRequests.Add(1)
 		_ = json.NewEncoder(w).Encode(map[string]any{"keys": append(slices.Clone(c.otherKeys), map[string]string{
-			"kty": "RSA", "use": "sig", "alg": "RS256", "kid": *c.keyID.Load(), "n": base64URL(key.N.Bytes()),
-			"e": base64URL(big.NewInt(int64(key.E)).Bytes()),
+			"kty": "RSA", "use": "sig", "alg": "RS256", "kid": *c.keyID.Load(), "n": base64URL(c.key.N.Bytes()),
+			"e": base64URL(big.NewInt(int64(c.key.E)).Bytes()),
 		})})
 	}))
 	t.Cleanup(c.Close)
