@@ -196,6 +196,10 @@ func (s *requestShape) bind(r *http.Request, body []byte, dest any) error {
 			}
 			continue
 		}
+		// An unset variable in a script must not turn a filter off. Only the cursor is empty for the first page.
+		if p.location == "query" && p.name != "after" && values[0] == "" {
+			return invalidf("%s has an empty value: give it one, or omit the parameter", p.name)
+		}
 		if err := p.parseInto(destStruct.FieldByIndex(p.fieldIndex), values[0]); err != nil {
 			return err
 		}

@@ -215,3 +215,17 @@ func TestQuery(t *testing.T) {
 		}
 	}
 }
+
+// An empty filter doesn't select everything. An empty cursor selects the first page.
+func TestEmptyQueryParameters(t *testing.T) {
+	type query struct {
+		Stream string `query:"stream"`
+		After  string `query:"after"`
+	}
+	s := newRequestShape(reflect.TypeFor[query]())
+	for text, isValid := range map[string]bool{"stream=ORDERS&after=": true, "stream=": false, "stream": false} {
+		if err := s.bind(httptest.NewRequest("GET", "/v1/app-streams?"+text, nil), nil, &query{}); (err == nil) != isValid {
+			t.Errorf("%s: %v", text, err)
+		}
+	}
+}
