@@ -13,10 +13,10 @@ func workloadExplanations() map[string]Explanation {
 		},
 		"workload_issuer": {"the token is from another issuer than its workload login names", "Test the token.", testCommand},
 		"workload_unknown_key": {
-			"unknown key: the issuer has no key with the token's ID",
-			"Retry in a minute. If the issuer's keys were added manually, an admin must update them.", "unibusctl issuer list",
+			"unknown key: none of the issuer's known keys has signed the token",
+			"A new or replaced key works in a minute. If the issuer's keys were added manually, an admin must update them.", "unibusctl issuer list",
 		},
-		"workload_signature": {"the issuer has not signed the token", "The token was altered, or is from another cluster.", testCommand},
+		"workload_signature": {"the issuer has not signed the token", "Test the token: its workload login may also have ended.", testCommand},
 		"workload_claim":     {"a claim of the token differs from its workload login", "Test the token to see which claim.", testCommand},
 		"workload_ended":     {"the workload login has ended, or has another rule", "If the login is gone, recreate it or stop the client.", listCommand},
 		"workload_restored":  {"the workload login has ended with a restore", "Apply the access file, or create the login again.", listCommand},

@@ -1,6 +1,7 @@
 package bus
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/x509"
 	"slices"
@@ -79,6 +80,13 @@ func (i Issuer) HasSettings(s IssuerSettings) bool {
 // HasKeys reports whether the issuer has exactly these keys, which must be sorted by ID.
 func (i Issuer) HasKeys(keys []IssuerKey) bool {
 	return slices.EqualFunc(i.Keys, keys, IssuerKey.equal)
+}
+
+// KeysMissingFrom returns the issuer's keys that would be withdrawn if it got newKeys instead.
+func (i Issuer) KeysMissingFrom(newKeys []IssuerKey) []IssuerKey {
+	return slices.DeleteFunc(slices.Clone(i.Keys), func(old IssuerKey) bool {
+		return slices.ContainsFunc(newKeys, func(k IssuerKey) bool { return k.ID == old.ID && bytes.Equal(k.Public, old.Public) })
+	})
 }
 
 // IssuerSettings are the settings of an issuer that an admin configures.

@@ -64,7 +64,8 @@ func (a *Access) CredentialExpiry() (expiry int64) {
 //     for a writer. It is q or v respectively if the user may join only their own queue groups. It has the prefix d
 //     in a durable room, or g if the room was made durable after its creation.
 //   - "+account:<name>:<digest of the permissions>" and "+token:<ID>", if they apply.
-//   - "+workload:<ID>:<issue time>:<maximum session length>:<pod or run>", if it applies.
+//   - "+workload:<ID>:<issue time>:<maximum session length>[/<key fingerprint>/<issuer revision>]:<pod or run>", if it
+//     applies.
 //   - "+gateway", if the user may make JetStream calls and requests in rooms.
 func (a *Access) Tags() []string {
 	tags := []string{fmt.Sprintf("@%d:%d", a.Newest, a.CredentialExpiry())}
@@ -185,6 +186,8 @@ func (s State) Exceeds(session Session, current *Access) bool {
 	mayConnect, _ := current.Admitted(s.Now)
 	scoped, _ := current.ForLogin(session.Login, s.Now) // the part of the access that applies to this session's kind of login
 	switch {
+	case s.hasLostSigner(current.User, session): // a workload's token was signed with a key that is now withdrawn
+		return true
 	// Another service authorized the session from records that haven't arrived here yet, so there is nothing to compare
 	// it with.
 	case session.isNewerThanLocalRecords(current, s.Now):

@@ -45,6 +45,11 @@ func (s State) Issuer(name bus.IssuerName) (bus.Issuer, bool) {
 	return *i, true
 }
 
+// IssuerRevision returns the revision of an issuer's record, or 0 if there is none.
+func (s State) IssuerRevision(name bus.IssuerName) uint64 {
+	return s.table.find(IssuerRecordKey(name)).revision
+}
+
 // Issuers returns all readable issuer records, including removed ones, sorted by name.
 func (s State) Issuers() (all []bus.Issuer) {
 	for e := range withPrefix(s.table.records, issuerKeyPrefix) {
@@ -104,21 +109,25 @@ type WorkloadSession struct {
 	IssuedAt int64  // Unix time
 	Seconds  int64  // see bus.WorkloadRule.MaxSessionSeconds
 	Instance string // the pod or run; it must need no escaping in JSON
+
+	Signer Signer // zero if the connection logged in before stream.Level13
 }
 
 const workloadTagPrefix = "+workload:"
 
 func (w WorkloadSession) tag() string {
-	return fmt.Sprintf("%s%s:%d:%d:%s", workloadTagPrefix, w.ID, w.IssuedAt, w.Seconds, w.Instance)
+	return fmt.Sprintf("%s%s:%d:%d%s:%s", workloadTagPrefix, w.ID, w.IssuedAt, w.Seconds, w.Signer.tagSuffix(), w.Instance)
 }
 
-// readWorkloadTag parses "<ID>:<issue time>:<seconds>:<instance>", the text that follows workloadTagPrefix in a
-// session's tag. An unreadable time counts as the oldest possible time, so the connection is closed.
+// readWorkloadTag parses "<ID>:<issue time>:<seconds>[/<signer>]:<instance>", the text that follows workloadTagPrefix
+// in a session's tag. An unreadable time counts as the oldest possible time, so the connection is closed.
 func readWorkloadTag(text string) (w WorkloadSession) {
 	var issuedAt, seconds string
 	w.ID, text, _ = strings.Cut(text, ":")
 	issuedAt, text, _ = strings.Cut(text, ":")
 	seconds, w.Instance, _ = strings.Cut(text, ":")
+	seconds, signer, _ := strings.Cut(seconds, "/")
+	w.Signer = readSigner(signer)
 	w.IssuedAt, _ = strconv.ParseInt(issuedAt, 10, 64)
 	w.Seconds, _ = strconv.ParseInt(seconds, 10, 64)
 	return w

@@ -37,6 +37,14 @@ type DisconnectResult struct {
 // res and err are the results of the change. If err is not nil, both are returned unchanged. Otherwise it returns res
 // updated with the outcome, and an *Unproven error if it couldn't wait for every service.
 func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err error, users ...bus.UserKey) (Result, error) {
+	return a.closeStaleConnectionsAnd(ctx, res, err, users, func(access.Session) bool { return false })
+}
+
+// closeStaleConnectionsAnd does the work of closeStaleConnections, and also closes those of the users' connections for
+// which alsoClose returns true.
+func (a *Attempt) closeStaleConnectionsAnd(
+	ctx context.Context, res Result, err error, users []bus.UserKey, alsoClose func(access.Session) bool,
+) (Result, error) {
 	if err != nil {
 		return res, err
 	}
@@ -47,7 +55,7 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 	defer a.holdCaller()
 
 	// Close the connections.
-	lists := a.sweepServers(ctx, &res, users)
+	lists := a.sweepServers(ctx, &res, users, alsoClose)
 	resForFence := res
 
 	// A service may keep admitting users from its cached records until its lease expires, so the change has waited for
@@ -63,7 +71,7 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 			return res, &Unproven{res, []lease.Holder{hiddenHolders}}
 		}
 
-		a.sweepServers(ctx, &res, users)
+		a.sweepServers(ctx, &res, users, alsoClose)
 
 		// The overlooked lease could belong to a membership service, which would then have missed the change.
 		// confirmFence acts only if such a service is known to have missed it, so list a placeholder as unresponsive
@@ -85,8 +93,8 @@ func (a *Attempt) closeStaleConnections(ctx context.Context, res Result, err err
 }
 
 // sweepServers lists the users' connections on every server, and closes those with permissions that the user no longer
-// has. It records the outcome in res.Swept, and returns the servers' lists.
-func (a *Attempt) sweepServers(ctx context.Context, res *Result, users []bus.UserKey) sys.ConnectionLists {
+// has, or that alsoClose selects. It records the outcome in res.Swept, and returns the servers' lists.
+func (a *Attempt) sweepServers(ctx context.Context, res *Result, users []bus.UserKey, alsoClose func(access.Session) bool) sys.ConnectionLists {
 	// The servers can filter by only one user. The zero key lists the connections of all users.
 	userFilter := bus.UserKey{}
 	if len(users) == 1 {
@@ -127,7 +135,8 @@ func (a *Attempt) sweepServers(ctx context.Context, res *Result, users []bus.Use
 		// Compare the permissions that the connection got at login, which are recorded in its tags, with the user's
 		// current access. A connection is authorized a little before it starts, so backdate its session by the longest
 		// such delay.
-		return state.Exceeds(access.ReadSession(conn.Tags, conn.Start, conn.IsSuspended()).StartedEarlier(maxSessionStartDelay), currentAccess)
+		session := access.ReadSession(conn.Tags, conn.Start, conn.IsSuspended()).StartedEarlier(maxSessionStartDelay)
+		return state.Exceeds(session, currentAccess) || alsoClose(session)
 	})
 	return lists
 }

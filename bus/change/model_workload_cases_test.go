@@ -118,7 +118,8 @@ func TestIssuerKeepsItsLogins(t *testing.T) {
 	s.must(s.cluster.Store.RevokeWorkloadLogin(t.Context(), s.machine, "k8s"))
 	s.must(s.cluster.Store.RemoveIssuer(t.Context(), "prod"))
 	s.wantError("no issuer prod")(s.cluster.Store.SetWorkloadLogin(t.Context(), s.machine, "k8s", s.rule, false))
-	s.wantError("modified while its keys were being fetched")(s.cluster.Store.StoreFetchedKeys(t.Context(), first, []bus.IssuerKey{{ID: "late"}}))
+	late := change.FetchedKeys{Issuer: first, Revision: s.cluster.State().IssuerRevision("prod"), Keys: []bus.IssuerKey{{ID: "late"}}}
+	s.wantError("modified while its keys were being fetched")(s.cluster.Store.StoreFetchedKeys(t.Context(), late))
 	s.must(s.cluster.Store.SetIssuer(t.Context(), "github", other, false))
 	s.rule.Issuer = "github"
 	s.wantError("a stranger could get a matching token")(s.cluster.Store.SetWorkloadLogin(t.Context(), s.machine, "k8s", s.rule, false))

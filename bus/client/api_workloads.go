@@ -28,6 +28,16 @@ func (c *Client) SetIssuer(ctx context.Context, name bus.IssuerName, s bus.Issue
 	return sendIdempotent[bus.Change](ctx, c, http.MethodPut, issuerPath(name), in)
 }
 
+// FetchIssuerKeys makes a node download an issuer's signing keys now. Once the change is confirmed, no node accepts a key
+// that the issuer has withdrawn, and the connections that logged in with one are closed. If the download fails, the
+// error has the code bus.Conflict.
+//
+// Only admins may call it. The request is retried if its response is lost.
+func (c *Client) FetchIssuerKeys(ctx context.Context, name bus.IssuerName) (bus.Change, error) {
+	issuer := issuerPath(name)
+	return sendIdempotent[bus.Change](ctx, c, http.MethodPost, apiPath{issuer.path + "/fetch", issuer.err}, nil)
+}
+
 // RemoveIssuer removes a token issuer. It fails if an active workload login still uses the issuer. Only admins may call
 // it. The request is retried if its response is lost.
 func (c *Client) RemoveIssuer(ctx context.Context, name bus.IssuerName) (bus.Change, error) {

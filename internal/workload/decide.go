@@ -99,16 +99,17 @@ func Decide(state access.State, jwt string) (v Verdict) {
 	disabledReason := v.Machine.WorkloadEnd(v.Workload, state.Now)
 
 	// Check the signature.
-	if v = v.checkSignature(t, issuer); v.Reason == UnknownKey && disabledReason != "" && disabledReason != bus.TokenRestored {
+	key, err := findSigningKey(t, issuer)
+	if err != nil && disabledReason != "" && disabledReason != bus.TokenRestored {
 		// UnknownKey would make the node fetch the issuer's keys again, in case there is a new one. That is pointless
 		// for a login that is disabled for good, so report a plain bad signature instead.
-		return v.fail(Signature, "%s, and the workload login has ended", v.Detail)
+		return v.fail(Signature, "%v, and the workload login has ended", err)
 	}
-	if v.Reason != "" {
-		return v
+	if err != nil { // a forged token looks the same as one whose key is new, or has replaced a key with the same ID
+		return v.fail(UnknownKey, "%v", err)
 	}
 
-	if v = v.checkClaims(t); v.Reason != "" {
+	if v = v.checkClaims(t, state.SignerOf(issuer.Name, key)); v.Reason != "" {
 		return v
 	}
 
@@ -128,33 +129,24 @@ func (v Verdict) fail(reason, format string, args ...any) Verdict {
 	return v
 }
 
-// checkSignature verifies the token's signature, and returns v with a rejection reason if that fails. It uses only the
-// keys in the issuer's record, and ignores any key or URL in the token's header.
-func (v Verdict) checkSignature(t token, issuer bus.Issuer) Verdict {
+// findSigningKey returns the issuer's key that has signed the token, or an error that says why there is none. It uses
+// only the keys in the issuer's record, and ignores any key or URL in the token's header.
+func findSigningKey(t token, issuer bus.Issuer) (bus.IssuerKey, error) {
 	header := t.signed.Signatures[0].Header
-	keyIndex := slices.IndexFunc(issuer.Keys, func(k bus.IssuerKey) bool { return k.ID == header.KeyID })
-	switch {
-	case keyIndex >= 0:
-		return v.checkSignedBy(t, issuer, issuer.Keys[keyIndex])
+	var key bus.IssuerKey
+	switch i := slices.IndexFunc(issuer.Keys, func(k bus.IssuerKey) bool { return k.ID == header.KeyID }); {
+	case i >= 0:
+		key = issuer.Keys[i]
 	case header.KeyID != "":
-		return v.fail(UnknownKey, "issuer %s has no key %.200q", issuer.Name, header.KeyID)
+		return key, fmt.Errorf("issuer %s has no key %.200q", issuer.Name, header.KeyID)
 	case len(issuer.Keys) != 1: // trying every key would let anyone make a node verify many signatures
-		return v.fail(UnknownKey, "the token names no key, and issuer %s has %d", issuer.Name, len(issuer.Keys))
+		return key, fmt.Errorf("the token names no key, and issuer %s has %d", issuer.Name, len(issuer.Keys))
+	default: // the token names no key, so try the issuer's only key
+		key = issuer.Keys[0]
 	}
 
-	// The token names no key, so try the issuer's only key.
-	if v = v.checkSignedBy(t, issuer, issuer.Keys[0]); v.Reason != "" {
-		v.Reason = UnknownKey // the issuer may have replaced its only key
-	}
-	return v
-}
-
-// checkSignedBy verifies the token's signature with one of the issuer's keys, and returns v with a rejection reason if
-// that fails.
-func (v Verdict) checkSignedBy(t token, issuer bus.Issuer, key bus.IssuerKey) Verdict {
-	header := t.signed.Signatures[0].Header
 	if key.Algorithm != "" && key.Algorithm != header.Algorithm {
-		return v.fail(Signature, "the token is signed with %s, and key %q is for %s", header.Algorithm, key.ID, key.Algorithm)
+		return key, fmt.Errorf("the token is signed with %s, and key %q is for %s", header.Algorithm, key.ID, key.Algorithm)
 	}
 
 	publicKey, err := x509.ParsePKIXPublicKey(key.Public)
@@ -162,21 +154,21 @@ func (v Verdict) checkSignedBy(t token, issuer bus.Issuer, key bus.IssuerKey) Ve
 		_, err = t.signed.Verify(publicKey)
 	}
 	if err != nil {
-		return v.fail(Signature, "key %q of issuer %s has not signed this token", key.ID, issuer.Name)
+		return key, fmt.Errorf("key %q of issuer %s has not signed this token", key.ID, issuer.Name)
 	}
-	return v
+	return key, nil
 }
 
 // checkClaims compares the token's claims with those that the workload login requires, and returns v with a rejection
-// reason if they differ. The token's signature must already have been verified.
-func (v Verdict) checkClaims(t token) Verdict {
+// reason if they differ. signer is the key with which the token's signature has been verified.
+func (v Verdict) checkClaims(t token, signer access.Signer) Verdict {
 	// The owner claim, such as the repository, is one that a stranger on the same platform can't get. If it matches,
 	// the token really comes from the workload's owner, so fill in v.Login even if the token is then rejected for its
 	// other claims.
 	owner, hasOwner := v.Workload.OwnerClaim()
 	if v.IsFromOwner = hasOwner && t.claim(owner.Name) == owner.Value; v.IsFromOwner {
 		v.Login = access.Login{Account: v.Workload.Account, Workload: access.WorkloadSession{
-			ID: v.Workload.ID, IssuedAt: t.issuedAt.Unix(), Seconds: v.Workload.MaxSessionSeconds, Instance: t.instance(),
+			ID: v.Workload.ID, IssuedAt: t.issuedAt.Unix(), Seconds: v.Workload.MaxSessionSeconds, Instance: t.instance(), Signer: signer,
 		}}
 	}
 

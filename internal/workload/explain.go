@@ -96,7 +96,7 @@ func (v Verdict) hint(state access.State) string {
 			// The issuer's keys were entered manually, so they aren't fetched automatically.
 			return bus.Command("if the issuer has new keys: unibusctl issuer set %s --keys FILE", issuer.Name)
 		}
-		return bus.Command("unibusctl issuer show %s", v.Workload.Issuer)
+		return bus.Command("if the issuer has new keys: unibusctl issuer set %s --fetch", v.Workload.Issuer)
 	case Issuer, Signature:
 		return "unibusctl issuer list"
 	case Claim, Ended, Restored: // a claim doesn't match, or the workload login is no longer valid

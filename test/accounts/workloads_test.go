@@ -34,7 +34,7 @@ type ciWorld struct {
 func newCIWorld(w loginWorld) ciWorld {
 	w.t.Helper()
 	issuer := external.StartIssuer(w.t)
-	w.run(0, "issuer add ci "+issuer.URL+" --issuer-ca "+issuer.CAFile, "fetched its 1 key")
+	w.run(0, "issuer add ci "+issuer.URL+" --issuer-ca "+issuer.CAFile, "fetched its keys")
 	return ciWorld{w, issuer}
 }
 
@@ -72,6 +72,7 @@ func TestWorkloadLogins(t *testing.T) {
 		{"only the account", ciWorld.testOnlyTheAccount},
 		{"wrong tokens", ciWorld.testWrongTokens},
 		{"revoke", ciWorld.testRevoke},
+		{"replaced key", ciWorld.testReplacedKey},
 		{"suspension", ciWorld.testSuspension},
 		{"key and grant", ciWorld.testKeyAndGrant},
 		{"grant expiry", ciWorld.testGrantExpiry},

@@ -183,6 +183,7 @@ func newSchemaFuzz(t *testing.T, seed uint64) *schemaFuzz {
 	f.AdminClient.MustChange(t, "PUT", "/v1/users/alice/grants/shop", jsonObject{})
 	f.addWorkloadLogin(t, "pods")
 	f.AdminClient.MustChange(t, "PUT", "/v1/issuers/unused", jsonObject{"url": unreachableIssuer})
+	f.addReachableIssuer(t, "reachable")
 	f.Doc.Succeeded = map[string]bool{} // only what the fuzzer reaches counts
 	paths := f.Doc.Raw["paths"].(map[string]any)
 	for _, path := range slices.Sorted(maps.Keys(paths)) {
@@ -678,6 +679,9 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 	case "issuer":
 		if c.op.id == "removeIssuer" && first {
 			return "unused"
+		}
+		if c.op.id == "fetchIssuerKeys" && first {
+			return "reachable"
 		}
 	case "name":
 		switch {

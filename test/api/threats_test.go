@@ -398,6 +398,7 @@ func (th *threatWorld) testRoutePermissionsByRole(t *testing.T) {
 		{"DELETE", "/v1/users/m-guest/workloads/k8s", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 404}},
 		{"POST", "/v1/machines/check", func(*team.Person) any { return jsonObject{"handle": "x"} }, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"POST", "/v1/workloads/test", func(*team.Person) any { return jsonObject{"token": "x"} }, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
+		{"POST", "/v1/issuers/prod/fetch", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 409}},
 		{"DELETE", "/v1/issuers/prod", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"DELETE", "/v1/users/m-guest/grants/shop", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},
 		{"GET", "/v1/users/m-guest/diagnosis", nil, [8]int{401, 401, 403, 403, 403, 403, 403, 200}},

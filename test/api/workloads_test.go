@@ -2,10 +2,12 @@ package api
 
 import (
 	"net/http"
+	"os"
 	"strings"
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/test/external"
 )
 
 const unreachableIssuer = "https://127.0.0.1:1"
@@ -22,6 +24,17 @@ func (a *apiWorld) addWorkloadLogin(t *testing.T, machine string) bus.Change {
 	a.AdminClient.MustChange(t, "PUT", "/v1/users/"+machine+"/grants/shop", jsonObject{})
 	a.AdminClient.MustChange(t, "PUT", "/v1/issuers/prod", jsonObject{"url": unreachableIssuer})
 	return a.AdminClient.MustChange(t, "PUT", "/v1/users/"+machine+"/workloads/k8s", workloadRule("prod"))
+}
+
+// addReachableIssuer adds an issuer whose keys the nodes can fetch.
+func (a *apiWorld) addReachableIssuer(t *testing.T, name string) {
+	t.Helper()
+	issuer := external.StartIssuer(t)
+	ca, err := os.ReadFile(issuer.CAFile)
+	if err != nil {
+		t.Fatal(err)
+	}
+	a.AdminClient.MustChange(t, "PUT", "/v1/issuers/"+name, jsonObject{"url": issuer.URL, "ca": string(ca)})
 }
 
 // An admin gives a machine a workload login, which others do not see. Its issuer stays as long as it does.
@@ -46,5 +59,10 @@ func (a *apiWorld) testWorkloadLogins(t *testing.T) {
 	a.As(a.Bob).Want(t, http.StatusForbidden, "POST", "/v1/machines/check", setup)
 	a.AdminClient.Want(t, http.StatusConflict, "DELETE", "/v1/issuers/prod", nil)
 	a.AdminClient.MustChange(t, "DELETE", "/v1/users/pods/workloads/k8s", nil)
+	a.AdminClient.Want(t, http.StatusConflict, "POST", "/v1/issuers/prod/fetch", nil) // the issuer is unreachable
 	a.AdminClient.MustChange(t, "DELETE", "/v1/issuers/prod", nil)
+
+	a.addReachableIssuer(t, "reachable")
+	a.AdminClient.MustChange(t, "POST", "/v1/issuers/reachable/fetch", nil)
+	a.AdminClient.MustChange(t, "DELETE", "/v1/issuers/reachable", nil)
 }

@@ -51,7 +51,7 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-only-key", "a token that names no key logs in without a valid signature",
-		[]Edit{{workloadDecide, "v.Reason = UnknownKey //", `v.Reason = "" //`}},
+		[]Edit{{workloadDecide, "key = issuer.Keys[0]", "return issuer.Keys[0], nil"}},
 		explainsTokens,
 	},
 	{
@@ -91,7 +91,7 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-live-rule", "tokens for a revoked login cause fetches, and their clients try for ever",
-		[]Edit{{workloadDecide, `v.Reason == UnknownKey && disabledReason != "" &&`, `false && disabledReason != "" &&`}},
+		[]Edit{{workloadDecide, `err != nil && disabledReason != "" &&`, `false && disabledReason != "" &&`}},
 		explainsTokens,
 	},
 	{
@@ -113,6 +113,31 @@ var workloadControls = []Control{
 		"workload-fetch-bound", "anybody makes the nodes flood an issuer",
 		[]Edit{{issuerKeysDir + "/schedule.go", "case age < minFetchInterval:", "case false:"}},
 		[]Test{{Dir: issuerKeysDir, Name: "TestFetchesAreBounded"}},
+	},
+	{
+		"workload-replaced-key", "a new key with a known ID is never fetched, and its clients give up",
+		[]Edit{{workloadDecide, `v.fail(UnknownKey, "%v", err)`, `v.fail(Signature, "%v", err)`}},
+		explainsTokens,
+	},
+	{
+		"workload-withdrawn-key", "a connection that logged in with a leaked key stays open",
+		[]Edit{{"bus/access/workload_signers.go", "return !isKeyOnItsWay && ", "return false && !isKeyOnItsWay && "}},
+		[]Test{{Dir: "bus/change", Name: "TestSessionEndsWithItsKey"}},
+	},
+	{
+		"workload-slow-fetch", "a slow download brings back a withdrawn key",
+		[]Edit{{"bus/change/issuer_keys.go", "fetched.Revision && !isAlready", "fetched.Revision && false"}},
+		[]Test{{Dir: "bus/change", Name: "TestSlowFetchRevivesNoKey"}},
+	},
+	{
+		"workload-key-during-login", "a login is approved after the withdrawal of its key was confirmed",
+		[]Edit{{calloutDir + "/callout.go", "if out.allow && s.hasLostSigner(", "if false && s.hasLostSigner("}},
+		[]Test{{Dir: calloutDir, Name: "TestKeyWithdrawnDuringLogin"}},
+	},
+	{
+		"sso-withdrawn-key", "a key that the identity provider has withdrawn signs people in for an hour",
+		[]Edit{{"services/membership/sso/provider.go", ".Abs() >= keyCacheTTL {", ".Abs() >= providerCacheTTL {"}},
+		[]Test{{Dir: "services/membership/sso", Name: "TestReplacedKey"}},
 	},
 	{
 		"workload-fetch-tls", "somebody on the network chooses an issuer's keys",

@@ -28,7 +28,8 @@ type Issuer struct {
 	Mux      *http.ServeMux
 	Fetches  atomic.Int64 // of its keys
 
-	key *rsa.PrivateKey
+	key  atomic.Pointer[rsa.PrivateKey] // signs new tokens
+	keys atomic.Pointer[[]byte]         // the published key set
 }
 
 // IssuerKeyID is the ID of the key of every Issuer.
@@ -38,24 +39,33 @@ const IssuerKeyID = "first"
 func StartIssuer(t testing.TB) *Issuer {
 	t.Helper()
 	dir := t.TempDir()
-	i := &Issuer{CAFile: filepath.Join(dir, "ca.crt"), KeysFile: filepath.Join(dir, "jwks.json"), Mux: http.NewServeMux(), key: newRSAKey(t)}
+	i := &Issuer{CAFile: filepath.Join(dir, "ca.crt"), KeysFile: filepath.Join(dir, "jwks.json"), Mux: http.NewServeMux()}
 	server := httptest.NewTLSServer(i.Mux)
 	t.Cleanup(server.Close)
 	i.URL = server.URL
-	keys, err := json.Marshal(jose.JSONWebKeySet{Keys: []jose.JSONWebKey{{Key: i.key.Public(), KeyID: IssuerKeyID, Algorithm: "RS256", Use: "sig"}}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	writePrivateFile(t, i.KeysFile, keys)
+	i.ReplaceKey(t)
 	writePrivateFile(t, i.CAFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}))
 	i.Mux.HandleFunc("/.well-known/openid-configuration", func(w http.ResponseWriter, _ *http.Request) {
 		_ = json.NewEncoder(w).Encode(map[string]string{"issuer": i.URL, "jwks_uri": i.URL + "/keys"})
 	})
 	i.Mux.HandleFunc("/keys", func(w http.ResponseWriter, _ *http.Request) {
 		i.Fetches.Add(1)
-		_, _ = w.Write(keys)
+		_, _ = w.Write(*i.keys.Load())
 	})
 	return i
+}
+
+// ReplaceKey withdraws the issuer's key, and publishes a new one with the same ID, also in KeysFile.
+func (i *Issuer) ReplaceKey(t testing.TB) {
+	t.Helper()
+	key := newRSAKey(t)
+	keys, err := json.Marshal(jose.JSONWebKeySet{Keys: []jose.JSONWebKey{{Key: key.Public(), KeyID: IssuerKeyID, Algorithm: "RS256", Use: "sig"}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	writePrivateFile(t, i.KeysFile, keys)
+	i.key.Store(key)
+	i.keys.Store(&keys)
 }
 
 func newRSAKey(t testing.TB) *rsa.PrivateKey {
@@ -88,7 +98,7 @@ func (i *Issuer) TokenWithKeyID(keyID, audience string, claims ...Claims) string
 	}
 	// None of these fails for an RSA key and plain values.
 	payload, _ := json.Marshal(all)
-	signer, _ := jose.NewSigner(jose.SigningKey{Algorithm: jose.RS256, Key: i.key}, (&jose.SignerOptions{}).WithType("JWT").WithHeader("kid", keyID))
+	signer, _ := jose.NewSigner(jose.SigningKey{Algorithm: jose.RS256, Key: i.key.Load()}, (&jose.SignerOptions{}).WithType("JWT").WithHeader("kid", keyID))
 	signed, _ := signer.Sign(payload)
 	token, _ := signed.CompactSerialize()
 	return token

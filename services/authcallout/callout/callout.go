@@ -54,6 +54,7 @@ import (
 	"unibus.internal/bus/lease"
 	"unibus.internal/internal/connreport"
 	"unibus.internal/internal/probe"
+	"unibus.internal/internal/workload"
 	"unibus.internal/services/authcallout/internal/connlimit"
 )
 
@@ -479,6 +480,9 @@ func (s *Service) evaluate(identity Request) decision {
 
 	userAccess, err := s.view.Access(identity.User)
 	userAccess, out := decideLogin(identity, userAccess, err, s.cfg.Now())
+	if out.allow && s.hasLostSigner(identity, userAccess.User) {
+		out = closeOutcome(workload.UnknownKey, nil)
+	}
 	return decision{userAccess, leaseExpiry, out}
 }
 

@@ -50,6 +50,12 @@ func (s *Service) identifyWorkload(authReq *authRequest, claimed access.Credenti
 	return identity, workloadOutcome(verdict.Reason), false
 }
 
+// hasLostSigner reports whether the key that signed a workload's token was withdrawn after identifyWorkload verified it.
+// The login had no hold then, so the withdrawal may already be confirmed.
+func (s *Service) hasLostSigner(identity Request, machine bus.User) bool {
+	return identity.workload.ID != "" && s.view.State().IsSignerWithdrawn(machine, identity.workload)
+}
+
 // describeWorkload describes the workload login, and the pod or run if the token has identified one. It is empty for
 // other logins.
 func (r Request) describeWorkload() string {
@@ -104,6 +110,8 @@ func (s *Service) requestKeys(issuer bus.IssuerName) {
 		_ = s.dispatch.publish(workload.KeyRequestPrefix+string(issuer), nil) // the client's next attempt repeats it
 	}
 }
+
+func (c *connection) isWorkload() bool { return c.Login.Workload.ID != "" }
 
 // longestSession returns the time after which c must log in again: ttl, or the limit of its workload login if that is shorter.
 func (c *connection) longestSession(ttl time.Duration) time.Duration {

@@ -88,3 +88,20 @@ func TestIdentifyWorkload(t *testing.T) {
 		t.Errorf("without a lease: %s", got)
 	}
 }
+
+// A login is not approved if its key was withdrawn between the verification of its token and the decision.
+func TestKeyWithdrawnDuringLogin(t *testing.T) {
+	view := newWorkloadView(t)
+	s := &Service{view: view, cfg: Config{Now: func() time.Time { return view.state.Now }}}
+	identity, _, _ := s.identify(&authRequest{clientKind: "Client", clientType: "nats", password: view.sign("one", 74, 3000), user: "x"})
+	if got := s.evaluate(identity).outcome; !got.allow {
+		t.Errorf("with a trusted key: %+v", got)
+	}
+
+	identity.workload.Signer = view.state.SignerOf("ci", bus.IssuerKey{ID: "one", Public: []byte("withdrawn")})
+	if got := s.evaluate(identity).outcome; got.allow || !got.closeConn {
+		t.Errorf("with a withdrawn key: %+v", got)
+	}
+}
+
+func (v *workloadView) Access(k bus.UserKey) (*access.Access, error) { return v.state.Access(k) }

@@ -28,6 +28,13 @@ func (a *api) setIssuer(ctx context.Context, c *caller, in *setIssuerRequest) (b
 	return c.admin.SetIssuer(ctx, in.Issuer, bus.IssuerSettings{URL: in.URL, CA: in.CA, Keys: in.Keys}, in.Replace)
 }
 
+func (a *api) fetchIssuerKeys(ctx context.Context, c *caller, in *issuerPath) (bus.Change, error) {
+	if a.issuerKeys == nil {
+		return bus.Change{}, bus.E(bus.Unavailable, "this node doesn't fetch the keys of issuers")
+	}
+	return a.issuerKeys.FetchNow(ctx, c.admin, in.Issuer)
+}
+
 func (a *api) removeIssuer(ctx context.Context, c *caller, in *issuerPath) (bus.Change, error) {
 	return c.admin.RemoveIssuer(ctx, in.Issuer)
 }
@@ -112,9 +119,16 @@ func workloadOperations() []operation {
 			id: "setIssuer", method: http.MethodPut, path: "/v1/issuers/{issuer}", tag: "users", summary: "Add or update a token issuer",
 			detail: "Requires an admin whose access has no expiry date. An issuer is a platform, such as Kubernetes, whose " +
 				"tokens pods or CI jobs can log in with. You can't change its URL while any login rule (workload login) " +
-				"refers to it. Updating an issuer doesn't close existing connections.",
+				"refers to it. If you leave a key out of `keys`, the connections that logged in with it are closed.",
 			body: map[string]any{"url": issuer.URL},
 		}, http.StatusOK, admin.IssuerSet, (*api).setIssuer),
+		writeOperation(operationSpec{
+			id: "fetchIssuerKeys", method: http.MethodPost, path: "/v1/issuers/{issuer}/fetch", tag: "users",
+			summary: "Fetch a token issuer's signing keys now",
+			detail: "Requires the admin role. Use it after an issuer, such as Kubernetes, has withdrawn a signing key. The " +
+				"node downloads the current keys, every node stops accepting any others, and the connections that logged in " +
+				"with those are closed. If the download fails, you get status 409 and the previous keys stay in use.",
+		}, http.StatusOK, admin.IssuerSet, (*api).fetchIssuerKeys),
 		writeOperation(operationSpec{
 			id: "removeIssuer", method: http.MethodDelete, path: "/v1/issuers/{issuer}", tag: "users", summary: "Remove a token issuer",
 			detail: "Requires the admin role. An issuer is a trusted platform, such as Kubernetes. You must first revoke " +

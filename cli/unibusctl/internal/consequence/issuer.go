@@ -1,9 +1,7 @@
 package consequence
 
 import (
-	"bytes"
 	"fmt"
-	"slices"
 	"strings"
 
 	"unibus.internal/bus"
@@ -18,13 +16,11 @@ func DescribeWithdrawnKeys(current bus.IssuerInfo, next bus.IssuerSettings) stri
 		return ""
 	}
 
-	withdrawn := slices.DeleteFunc(slices.Clone(current.Keys), func(old bus.IssuerKey) bool {
-		return slices.ContainsFunc(newKeys, func(k bus.IssuerKey) bool { return k.ID == old.ID && bytes.Equal(k.Public, old.Public) })
-	})
+	withdrawn := current.KeysMissingFrom(newKeys)
 	if len(withdrawn) == 0 {
 		return ""
 	}
 
-	return fmt.Sprintf("tokens signed with key %s stop working for %s of issuer %s",
+	return fmt.Sprintf("tokens signed with key %s stop working for %s of issuer %s, and their connections are closed",
 		strings.Join(bus.IssuerKeyIDs(withdrawn), " or "), wording.Pluralize(current.Logins, "workload login"), current.Name)
 }

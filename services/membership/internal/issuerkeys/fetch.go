@@ -83,6 +83,8 @@ func get(ctx context.Context, client *http.Client, address string) ([]byte, erro
 	if err != nil {
 		return nil, err
 	}
+	request.Header.Set("Cache-Control", "no-cache") // a cache on the way could still have a withdrawn key
+
 	response, err := client.Do(request)
 	if err != nil {
 		return nil, err

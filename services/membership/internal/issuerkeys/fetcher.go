@@ -1,12 +1,11 @@
 // Package issuerkeys refreshes the public keys that verify workload tokens, such as those Kubernetes issues to pods. One
-// node, the primary, downloads each issuer's keys and stores any changes. Logins never wait for a download, and if one
-// fails, the previous keys stay in use.
+// node, the primary, downloads each issuer's keys and stores any changes. Any node also does so at an admin's request.
+// Logins never wait for a download, and if one fails, the previous keys stay in use.
 package issuerkeys
 
 import (
 	"context"
 	"encoding/json"
-	"fmt"
 	"log/slog"
 	"strings"
 	"sync"
@@ -17,7 +16,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
-	"unibus.internal/bus/change"
 	"unibus.internal/internal/workload"
 )
 
@@ -30,9 +28,6 @@ const (
 	checkInterval  = time.Second
 	storeTimeout   = 30 * time.Second
 	maxErrorLength = 300
-
-	// keysAction is the audit log action for keys that a fetch has changed.
-	keysAction = "issuer.keys"
 )
 
 // Config configures a Fetcher.
@@ -102,7 +97,7 @@ func (f *Fetcher) Run(ctx context.Context) {
 		now := f.cfg.Admin.Now()
 		for _, issuer := range issuers {
 			if f.claimIfDue(issuer, now) { // in parallel, so that an unresponsive issuer doesn't delay the others
-				running.Go(func() { f.refresh(ctx, issuer, now) })
+				running.Go(func() { f.refresh(ctx, issuer.Name) })
 			}
 		}
 
@@ -126,17 +121,19 @@ func (f *Fetcher) claimIfDue(issuer bus.Issuer, now time.Time) bool {
 	return true
 }
 
-// refresh downloads an issuer's signing keys and stores them if they have changed. It then records the outcome and
-// sends it to the other nodes.
-func (f *Fetcher) refresh(ctx context.Context, issuer bus.Issuer, startedAt time.Time) {
-	keys, err := fetchKeys(ctx, issuer)
-	if err == nil && !issuer.HasKeys(keys) {
-		err = f.store(ctx, issuer, keys)
-	}
-	if ctx.Err() != nil {
-		return
-	}
+// refresh makes a scheduled fetch, which claimIfDue has marked as running.
+func (f *Fetcher) refresh(ctx context.Context, name bus.IssuerName) {
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout+storeTimeout)
+	defer cancel()
+	_, _ = f.update(ctx, request{issuer: name, actor: f.cfg.Admin}) // update logs and announces a failure
 
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	delete(f.isRunning, name)
+}
+
+// recordOutcome notes how a fetch that began at startedAt has ended, and sends that to the other nodes.
+func (f *Fetcher) recordOutcome(issuer bus.Issuer, startedAt time.Time, err error) {
 	previous, _ := f.statusOf(issuer)
 	outcome := fetchStatus{
 		Issuer: issuer.Name, ChangedAt: issuer.ChangedAt, StartedAt: startedAt,
@@ -146,31 +143,19 @@ func (f *Fetcher) refresh(ctx context.Context, issuer bus.Issuer, startedAt time
 	if err != nil {
 		result = "failed"
 		outcome.FetchedAt = previous.FetchedAt
-		outcome.Error = bus.Truncate(bus.RedactSecrets(err.Error()), maxErrorLength)
+		outcome.Error = describeError(err)
 		f.cfg.Log.Warn("cannot fetch the keys of an issuer; the former ones stay", "issuer", issuer.Name, "err", outcome.Error)
 	}
 	f.fetches.WithLabelValues(result).Inc()
 
 	f.mu.Lock()
 	f.statuses[issuer.Name] = outcome
-	delete(f.isRunning, issuer.Name)
 	f.mu.Unlock()
 	f.announce(issuer)
 }
 
-// store saves an issuer's new signing keys, and records the change in the audit log.
-func (f *Fetcher) store(ctx context.Context, issuer bus.Issuer, keys []bus.IssuerKey) error {
-	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
-	defer cancel()
-
-	entry := bus.AuditEntry{Detail: fmt.Sprintf("issuer %s, keys %s", issuer.Name, strings.Join(bus.IssuerKeyIDs(keys), " "))}
-	_, err := f.cfg.Admin.Change(ctx, keysAction, entry, func() (change.Result, error) {
-		return f.cfg.Admin.Store.StoreFetchedKeys(ctx, issuer, keys)
-	})
-	if err != nil {
-		return fmt.Errorf("the new keys cannot be stored: %w", err)
-	}
-	return nil
+func describeError(err error) string {
+	return bus.Truncate(bus.RedactSecrets(err.Error()), maxErrorLength)
 }
 
 // statusOf returns the outcome of the last fetch for issuer. It returns false if no fetch has finished with the

@@ -3,16 +3,16 @@ package accesscmd
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
+	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -45,7 +45,7 @@ func (o *issuerOptions) flags() []cli.Flag {
 			Destination: &o.keysFile,
 		},
 		&cli.StringFlag{
-			Name: "issuer-ca", TakesFile: true, Usage: "PEM `FILE` with the CA to trust when fetching keys; default: the nodes' system CAs",
+			Name: "issuer-ca", TakesFile: true, Usage: "PEM `FILE` with the CA to trust when fetching keys; default: system, the nodes' own CAs",
 			Destination: &o.caFile,
 		},
 	}
@@ -63,10 +63,10 @@ func (o *issuerOptions) applyTo(c *cli.Context, s bus.IssuerSettings) (_ bus.Iss
 	case c.IsSet("keys"):
 		s.CA = ""
 		s.Keys, err = readSettingFile("keys", o.keysFile)
+	case o.caFile == bus.SystemCA:
+		s.CA = ""
 	case c.IsSet("issuer-ca"):
 		s.CA, err = readSettingFile("issuer-ca", o.caFile)
-	case o.fetch:
-		s.CA = ""
 	}
 	if o.fetch { // without stored keys, the nodes fetch them
 		s.Keys = ""
@@ -112,7 +112,7 @@ func issuerAddCommand(a *cmdutil.App) *cli.Command {
 			if err != nil {
 				return err
 			}
-			return setIssuer(c.Context, a, o.name, settings, false /* replace */)
+			return setIssuer(c.Context, a, o, settings, false /* replace */)
 		},
 	}
 }
@@ -120,14 +120,17 @@ func issuerAddCommand(a *cmdutil.App) *cli.Command {
 func issuerSetCommand(a *cmdutil.App) *cli.Command {
 	var o issuerOptions
 	return &cli.Command{
-		Name: "set", ArgsUsage: "ISSUER", Usage: "replace an issuer's keys, or change how they are fetched",
+		Name: "set", ArgsUsage: "ISSUER", Usage: "replace an issuer's keys, or fetch them now",
 		Description: "Updates a token issuer, for example after it has rotated its signing keys. Only the settings you specify " +
-			"change. Existing connections stay open, even if you remove the key that signed their token.\n\n" +
-			"   unibusctl issuer set prod --keys jwks.json\n" +
-			"   unibusctl issuer set prod --fetch --issuer-ca ca.crt",
+			"change.\n\n" +
+			"If a key has leaked, withdraw it at the issuer, then use --fetch. If the nodes can't reach the issuer, supply the " +
+			"remaining keys with --keys. When the command succeeds, no node accepts the withdrawn key, and the connections that " +
+			"logged in with it are closed.\n\n" +
+			"   unibusctl issuer set prod --fetch\n" +
+			"   unibusctl issuer set prod --keys jwks.json",
 		Flags: append(o.flags(),
 			&cli.BoolFlag{
-				Name: "fetch", Usage: "have the nodes fetch the keys, trusting their system CAs unless you add --issuer-ca",
+				Name: "fetch", Usage: "fetch the keys from the issuer now, and keep them up to date from then on",
 				Destination: &o.fetch,
 			},
 			&cli.StringFlag{
@@ -153,7 +156,7 @@ func issuerSetCommand(a *cmdutil.App) *cli.Command {
 			if err := confirmWithdrawnKeys(a, current, settings); err != nil {
 				return err
 			}
-			return setIssuer(c.Context, a, o.name, settings, true /* replace */)
+			return setIssuer(c.Context, a, o, settings, true /* replace */)
 		},
 	}
 }
@@ -166,47 +169,43 @@ func confirmWithdrawnKeys(a *cmdutil.App, current bus.IssuerInfo, next bus.Issue
 	return warnAndConfirm(a, warning, fmt.Sprintf("replace the keys of issuer %s?", current.Name))
 }
 
-// setIssuer creates an issuer, or updates it if replace is set. If the nodes have to fetch its keys, it waits for their
-// first attempt, except with --direct.
-func setIssuer(ctx context.Context, a *cmdutil.App, name bus.IssuerName, s bus.IssuerSettings, replace bool) error {
-	err := a.MakeChange(ctx, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
-		return b.SetIssuer(ctx, name, s, replace)
+// setIssuer creates an issuer, or updates it if replace is set. Unless s has the keys, it then has a node fetch them, so
+// that a withdrawn key stops working now, and a wrong URL shows before the first login.
+func setIssuer(ctx context.Context, a *cmdutil.App, o issuerOptions, s bus.IssuerSettings, replace bool) error {
+	name := o.name
+	return a.MakeChange(ctx, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
+		saved, err := b.SetIssuer(ctx, name, s, replace)
+		if err != nil || s.Keys != "" {
+			return saved, err
+		}
+
+		api, usesAPI := b.(*client.Client)
+		switch {
+		case !usesAPI && o.fetch:
+			return saved, keysNotFetchedError(name, errors.New("--direct can't ask a node to fetch them"))
+		case !usesAPI: // the nodes fetch the keys when they see new settings
+			return saved, nil
+		}
+
+		fetched, err := api.FetchIssuerKeys(ctx, name)
+		if reason, _ := bus.ReasonOf(err); reason == bus.ReasonNoRoute {
+			err = errors.New("the node that answered runs an older release, which can't fetch them on request")
+		}
+		if err != nil {
+			return saved, keysNotFetchedError(name, err)
+		}
+
+		if !saved.Already {
+			fetched.What = saved.What + " and fetched its keys"
+			fetched.Already = false
+		}
+		return fetched, nil
 	})
-	if err != nil || s.Keys != "" || a.Settings.Direct {
-		return err
-	}
-	return reportFirstFetch(ctx, a, name)
 }
 
-const (
-	// firstFetchTimeout is a little longer than a node waits for an issuer.
-	firstFetchTimeout = 15 * time.Second
-	firstFetchPause   = 300 * time.Millisecond
-)
-
-// reportFirstFetch waits for the nodes to fetch an issuer's keys, so that a wrong URL shows now and not at the first login.
-func reportFirstFetch(ctx context.Context, a *cmdutil.App, name bus.IssuerName) error {
-	for deadline := a.Now().Add(firstFetchTimeout); ; {
-		issuer, err := findIssuer(ctx, a, name)
-		switch {
-		case err != nil:
-			return err
-		case issuer.FetchError != "":
-			return bus.E(bus.Unavailable, "issuer %s was saved, but the nodes cannot fetch its keys (they will try again every minute): %s",
-				name, issuer.FetchError).
-				WithHint("if the nodes can't reach the issuer, supply its keys yourself: unibusctl issuer set %s --keys FILE", name)
-		case issuer.FetchedAt != nil:
-			a.Infof("The nodes have fetched its %s.", wording.Pluralize(len(issuer.Keys), "key"))
-			return nil
-		case a.Now().After(deadline):
-			return bus.E(bus.Unavailable, "token issuer %s was saved, but no node has fetched its keys yet",
-				name).WithHint("unibusctl issuer show %s", name)
-		}
-
-		if err := stream.Pause(ctx, firstFetchPause); err != nil {
-			return err
-		}
-	}
+func keysNotFetchedError(name bus.IssuerName, cause error) error {
+	return bus.E(bus.Unavailable, "issuer %s was saved, but its keys weren't updated, so any earlier keys may still work: %s", name, cause.Error()).
+		WithHint("fix that and run unibusctl issuer set %s --fetch, or supply the keys yourself: unibusctl issuer set %s --keys FILE", name, name)
 }
 
 func listIssuers(ctx context.Context, a *cmdutil.App) ([]bus.IssuerInfo, error) {
