@@ -119,7 +119,7 @@ func TestApplyLeavesOneInvite(t *testing.T) {
 			}
 			_, _ = fmt.Fprintf(w, `{"user":{"handle":"root"},"invite":%s}`, own)
 		})
-		code, out, errw := run("apply", file, "--yes", "--json")
+		code, out, errw := run("apply", file, "--yes", "--json", "--secrets-out=-")
 		close(withdrawn)
 		staysOpen := want == ""
 		if got := <-withdrawn; got != want || (code == term.ExitDone) != staysOpen || strings.Contains(out, "ubi_1") != staysOpen {

@@ -257,7 +257,7 @@ func TestFailedApplyStillPrintsSecrets(t *testing.T) {
 	if err := os.WriteFile(file, []byte("users: {yan: {}, zoe: {}}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	code, out, errw := run("apply", file, "--yes", "--json")
+	code, out, errw := run("apply", file, "--yes", "--json", "--secrets-out=-")
 	var made access.ApplyResult
 	if err := json.Unmarshal([]byte(out), &made); err != nil || code != term.ExitFailed || !made.Applied || len(made.Steps) != 1 ||
 		len(made.Joins) != 1 || !strings.Contains(made.Joins[0].Join, "ubi_1") || !strings.Contains(errw, "1 change was made") {
@@ -344,7 +344,7 @@ func TestApplyReplacesALostSecret(t *testing.T) {
 	if err := os.WriteFile(file, []byte("users: {zoe: {}}\nrooms: {alerts: {durable: true, hooks: {backup: {}}}}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if code, out, errw := run("apply", file, "--yes"); code != term.ExitDone || !strings.Contains(out,
+	if code, out, errw := run("apply", file, "--yes", "--secrets-out=-"); code != term.ExitDone || !strings.Contains(out,
 		"ubh_2") || !strings.Contains(out, "- withdraw the invite of zoe") || !strings.Contains(out, "ubi_2") {
 		t.Errorf("exit %d: %q %q", code, out, errw)
 	}

@@ -199,9 +199,8 @@ func (h *hookWorld) testPrintedCurlCommandWorks(t *testing.T) {
 	files := filepath.Join(t.TempDir(), "hook")
 	as := map[string]string{"UNIBUS_IDENTITY": h.Alice.SeedFile(t)}
 	r := h.CLIEnvironment(as, nil, "hook", "create", "alerts", "--name", "backup", "--expires", "365d", "--out", files)
-	url := strings.TrimSpace(r.Stdout)
 	token, err := os.ReadFile(files + ".token")
-	if r.Code != 0 || err != nil || url != h.APIURL(1)+"/hooks/"+strings.TrimSpace(string(token)) {
+	if r.Code != 0 || err != nil || strings.Contains(r.Stdout+r.Stderr, strings.TrimSpace(string(token))) {
 		t.Fatalf("exit %d, %v\n%s%s", r.Code, err, r.Stdout, r.Stderr)
 	}
 	h.secrets = append(h.secrets, strings.TrimSpace(string(token)))
@@ -209,7 +208,7 @@ func (h *hookWorld) testPrintedCurlCommandWorks(t *testing.T) {
 		t.Errorf("%v %v", info, err)
 	}
 	line := ""
-	for l := range strings.Lines(r.Stderr) {
+	for l := range strings.Lines(r.Stdout) {
 		if strings.Contains(l, "curl ") {
 			line = strings.Replace(l, h.APIURL(1), "https://127.0.0.1:1", 1)
 		}

@@ -57,7 +57,8 @@ func checkApplyAndExport(t *testing.T, y *adminMode) {
 	file := write("access.yaml", text.String())
 	run(0, "nothing was changed", "apply", file)
 	run(1, "changes are needed", "apply", file, "--check")
-	cmd := y.CLICommand(nil, append(append([]string{}, y.flags...), "apply", file, "--yes")...)
+	run(1, "nothing was changed", "apply", file, "--yes") // the secrets have no destination
+	cmd := y.CLICommand(nil, append(append([]string{}, y.flags...), "apply", file, "--yes", "--secrets-out=-")...)
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -69,7 +70,7 @@ func checkApplyAndExport(t *testing.T, y *adminMode) {
 	})
 	_ = cmd.Process.Kill()
 	_ = cmd.Wait()
-	if output := run(0, "file-later runs: unibusctl join", "apply", file, "--yes"); strings.Contains(output, "add user "+people[0].Name+" as ") ||
+	if output := run(0, "file-later runs: unibusctl join", "apply", file, "--yes", "--secrets-out=-"); strings.Contains(output, "add user "+people[0].Name+" as ") ||
 		!strings.Contains(output, "its secret, which is not shown again: ubh_") {
 		t.Errorf("it began again, or made no hook:\n%s", output)
 	}
@@ -94,7 +95,7 @@ func checkApplyAndExport(t *testing.T, y *adminMode) {
 	run(1, "would lose all their access", "apply", write("few.yaml", "users: {"+y.Admin.Name+": {role: admin}}\n"), "--yes", "--prune")
 	run(1, `"file-1: cannot publish file-0" fails`, "apply", write("tested.yaml", "tests: {file-1: cannot publish file-0}\n"))
 	output := run(0, "", "apply",
-		write("less.yaml", "users: {file-0: {status: revoked}, file-new: {}}\nrooms: {file-0: {members: {file-1: reader}}}\n"), "--yes")
+		write("less.yaml", "users: {file-0: {status: revoked}, file-new: {}}\nrooms: {file-0: {members: {file-1: reader}}}\n"), "--yes", "--secrets-out=-")
 	if first, given := strings.Index(output, "- revoke file-0"), strings.Index(output, "+ "); first < 0 || given < first {
 		t.Errorf("what takes away does not come first:\n%s", output)
 	}

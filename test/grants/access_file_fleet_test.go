@@ -161,7 +161,7 @@ func (c fileCI) checkInvites(t *testing.T) {
 	c.must(t, "user", "rotate", "ci", rotated.Key().NKey(), "--yes")
 	c.ci = rotated
 	c.WaitForLogin(rotated, 1, 2, 3)
-	c.run(t, 0, "for a new token: unibusctl invite renew "+line.Invite.ID, "--yes", narrower...)
+	c.run(t, 0, "for a new token: unibusctl invite renew "+line.Invite.ID, "--yes --secrets-out "+secrets, narrower...)
 	c.run(t, 0, "--revoke-users", "--yes --prune-invites")
 	c.In(t).WantLoginResult(team.LoginAccepted, host)
 

@@ -78,6 +78,6 @@ func (u *uiSuite) checkHookSecrets(t *testing.T) {
 	if secret, err := os.ReadFile(out + ".token"); err != nil || !strings.HasPrefix(string(secret), "ubh_") {
 		t.Errorf("the file has no secret: %v", err)
 	}
-	u.wantPiped(t, u.alice, "hook create ops piped --out "+out+"2", 0, "/hooks/ubh_")
+	u.wantPiped(t, u.alice, "hook create ops piped --out "+out+"2", 0, "@"+out+"2.auth", "!ubh_")
 	u.wantAtTerminal(t, u.alice, "hook create ops shown", "", 0, "/hooks/ubh_")
 }

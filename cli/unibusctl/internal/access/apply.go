@@ -142,6 +142,10 @@ func Apply(ctx context.Context, con *term.Console, cluster Cluster, f File, o Ap
 		return err
 	}
 
+	if a.Yes && !a.Check && plan.Obstacle == nil {
+		plan.Obstacle = a.checkSecretsHaveDestination(plan)
+	}
+
 	// Only print the plan for --check, without --yes, or if it can't be applied (Refusal or Obstacle says why).
 	if a.Check || !a.Yes || plan.Refusal != nil || plan.Obstacle != nil {
 		return a.printPlan(plan)
@@ -406,6 +410,11 @@ func (a *applier) printNoChanges() error {
 // applyPlan runs the steps of a plan, one stage after another. If parent is canceled, it finishes the steps that have
 // started.
 func (a *applier) applyPlan(parent context.Context, p Plan) (err error) {
+	// A later round can need a secret that the first plan didn't, if somebody else has changed the cluster.
+	if obstacle := a.checkSecretsHaveDestination(p); obstacle != nil {
+		return obstacle
+	}
+
 	// Prepare the function that formats join commands, in case a step creates an invite.
 	if len(p.Steps) > 0 {
 		if a.joinCommand, err = a.Join(parent); err != nil {

@@ -153,7 +153,7 @@ func (p *planner) planHookSecret(roomID bus.RoomID, request bus.NewHook, expiry 
 	p.steps = append(p.steps, phasedStep{
 		phase:       phaseIntegrations,
 		Description: description,
-		ConflictKey: label, Secret: label, Widens: true,
+		ConflictKey: label, Secret: label, showsSecret: true, Widens: true,
 		Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 			if expiry != nil { // the steps before this one may have taken minutes
 				request.TTL = hookTTL(*expiry, p.Now.Add(time.Since(plannedAt)))

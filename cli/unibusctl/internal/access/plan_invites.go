@@ -161,7 +161,7 @@ func (p *planner) planInvite(username bus.Handle, want User) {
 	p.steps = append(p.steps, phasedStep{
 		phase:       phaseInvites,
 		Description: description,
-		ConflictKey: string(username), Secret: inviteLabel(username), Widens: true, Details: describeInvite(invite),
+		ConflictKey: string(username), Secret: inviteLabel(username), showsSecret: true, Widens: true, Details: describeInvite(invite),
 		Do: func(ctx context.Context, a admin.Admin) (StepResult, error) {
 			created, err := a.CreateInvite(ctx, invite)
 			return StepResult{Change: bus.Change{Revision: created.Revision, Verified: true}, Invite: &created}, err
@@ -237,6 +237,7 @@ func (p *planner) predictReplacedInvites() {
 		if cause == nil {
 			continue
 		}
+		cause.showsSecret = true
 		cause.Remarks = append(cause.Remarks, fmt.Sprintf("a new invite then replaces %s, whom the file names", replacement.Secret))
 		if replacement.isForbidden {
 			p.blockAsForbidden(fmt.Sprintf("the step %q ends %s, and you may not replace it: it would give access beyond your own expiry",

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 
 	"unibus.internal/bus"
 )
@@ -23,6 +24,18 @@ type storedSecret struct {
 	Join   *appliedJoin   `json:"join,omitempty"`
 	Hook   *appliedHook   `json:"hook,omitempty"`
 	Invite *appliedInvite `json:"invite,omitempty"`
+}
+
+// checkSecretsHaveDestination returns an error if applying p would print a secret into a log, although the caller hasn't
+// asked for that. Some CI systems run their jobs in a terminal, but they all set the variable CI.
+func (a *applier) checkSecretsHaveDestination(p Plan) *bus.Error {
+	isWatchedByPerson := a.IsStdoutTerminal() && a.Getenv("CI") == ""
+	i := slices.IndexFunc(p.Steps, func(s Step) bool { return s.showsSecret })
+	if i < 0 || isWatchedByPerson || a.Secrets != nil || a.ShowTokens {
+		return nil
+	}
+	return bus.E(bus.Invalid, "the step %q creates a secret, and the output may be going to a log", p.Steps[i].Description).
+		WithHint("add --secrets-out FILE to save new secrets in a private file, or --secrets-out - to print them")
 }
 
 func (a *applier) storeSecret(s storedSecret) error {

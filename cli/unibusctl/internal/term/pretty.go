@@ -14,9 +14,12 @@ func NewTerminalScreen(w io.Writer, width int) Screen { return Screen{w: w, widt
 
 // IsPretty reports whether stdout is a terminal and --json is off. Only then may a command deviate from its stable
 // output format, on which scripts rely.
-func (c *Console) IsPretty() bool {
+func (c *Console) IsPretty() bool { return c.IsStdoutTerminal() && !c.JSON }
+
+// IsStdoutTerminal reports whether stdout is a terminal.
+func (c *Console) IsStdoutTerminal() bool {
 	_, tty := c.Out.size()
-	return tty && !c.JSON
+	return tty
 }
 
 // IsBrief reports whether to print the short terminal format: IsPretty is true and --verbose is off.

@@ -35,6 +35,8 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			"doesn't touch rooms or accounts that the file omits.\n\n" +
 			"A user's entry in a room or account describes all their access to it. With --prune, temporary promotions and on-call " +
 			"shifts that aren't in the file end too.\n\n" +
+			"New invites and webhooks have secrets, which are printed only in a terminal. In a script or CI job, a plan that " +
+			"creates one needs --secrets-out.\n\n" +
 			"Changes that remove access are made first. If the command is interrupted, run it again to continue.\n\n" +
 			"   unibusctl apply access.yaml\n   unibusctl apply access.yaml --yes\n   unibusctl apply access/*.yaml --check --prune --strict",
 		Flags: []cli.Flag{

@@ -74,8 +74,8 @@ func hookCreateCommand(a *cmdutil.App) *cli.Command {
 		Description: "Creates a webhook that lets an HTTP client publish to a durable room. Keep the URL private, because it\n" +
 			"contains the hook's secret.\n\n" +
 			"For Alertmanager, save the secret with --out FILE, and set credentials_file to FILE.token in its\n" +
-			"configuration. When you use --out in a terminal, the secret isn't printed. The exception is a hook created with --signed, " +
-			"whose signing secret isn't saved in the files.\n\n" +
+			"configuration. With --out FILE, no secret is printed. For a hook created with --signed, the signing secret is " +
+			"saved in FILE.signing.\n\n" +
 			"   unibusctl hook create alerts alertmanager --expires 365d --out hook\n" +
 			"   unibusctl hook create alerts tickets --read --out tickets\n" +
 			"   unibusctl hook create alerts backup --expect 26h --out backup",
@@ -138,7 +138,7 @@ func runHookCreate(ctx context.Context, a *cmdutil.App, o hookOptions, newHook b
 		return err
 	}
 
-	for _, file := range secretFiles(o.out) {
+	for _, file := range secretFiles(o.out, newHook.Signed) {
 		if localfile.Exists(file) {
 			return bus.E(bus.Conflict, "output file %s exists already, and may contain the secret of another hook", file).
 				WithHint("choose another name with --out, or move the existing file")
@@ -255,10 +255,14 @@ func hookListCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// secretFiles returns the paths of the files that --out writes.
-func secretFiles(out string) []string {
-	if out == "" || out == "-" {
+// secretFiles returns the paths of the files that --out writes: for the secret, for its HTTP header and, if the hook is
+// signed, for the signing secret.
+func secretFiles(out string, isSigned bool) []string {
+	switch {
+	case out == "" || out == "-":
 		return nil
+	case isSigned:
+		return []string{out + ".token", out + ".auth", out + ".signing"}
 	}
 	return []string{out + ".token", out + ".auth"}
 }
@@ -282,27 +286,14 @@ func issueHookSecret(
 			return err
 		}
 
-		// With --out FILE, save the secret both bare and as an HTTP header. The curl example then reads the header from
-		// its file.
-		header := cmdutil.BearerHeaderPrefix + created.Secret
-		if files := secretFiles(o.out); files != nil {
-			for i, text := range []string{created.Secret, header} {
-				if err := localfile.ReplaceSecret(files[i], []byte(text+"\n")); err != nil {
-					return bus.E(bus.Invalid, "the hook was created, but its secret is lost: %w", err).
-						WithHint("unibusctl hook renew %s %s", created.Hook.Room, created.Hook.Name)
-				}
-			}
-			header = "@" + files[1]
-		}
-
-		switch {
+		switch files := secretFiles(o.out, created.Hook.Signed); {
 		case secretOut != nil:
 			_, err = fmt.Fprintln(secretOut, created.Secret)
 			a.Infof("hook %s of room %s, %s", created.Hook.Name, created.Hook.Room, describeHookExpiry(created.Hook.ExpiresAt))
-		case o.out != "" && a.IsPretty() && !created.Hook.Signed: // the files don't contain a signed hook's signing secret
-			err = printSavedHook(a, created, secretFiles(o.out))
+		case files != nil:
+			err = saveSecret(a, created, files)
 		default:
-			err = printSecret(a, created, header)
+			err = printSecret(a, created)
 		}
 
 		// Print the state of the replicas as a note, because stdout is reserved for the secret or URL.
@@ -317,20 +308,40 @@ func issueHookSecret(
 	})
 }
 
-// printSavedHook shows how to use a hook whose secret is in files, without leaving the secret in the terminal's scrollback.
-func printSavedHook(a *cmdutil.App, created bus.HookCreated, files []string) error {
+// saveSecret writes a new webhook secret to files, the result of secretFiles, and shows how to use the hook. It prints
+// no secret in any format, because the output may go to a log.
+func saveSecret(a *cmdutil.App, created bus.HookCreated, files []string) error {
 	h := created.Hook
-	_, curl := cmdutil.HookURLAndCurl(a, created, "@"+files[1])
-	a.Infof("Saved the secret in %s.", strings.Join(files, " and "))
+	contents := []string{created.Secret, cmdutil.BearerHeaderPrefix + created.Secret, bus.HookSigningKey(created.Secret)}
+	for i, file := range files {
+		if err := localfile.ReplaceSecret(file, []byte(contents[i]+"\n")); err != nil {
+			return bus.E(bus.Invalid, "the hook was created, but its secret is lost: %w", err).WithHint("unibusctl hook renew %s %s", h.Room, h.Name)
+		}
+	}
+
+	url, curl := cmdutil.HookURLAndCurl(a, created, "@"+files[1])
+	if a.JSON {
+		out := map[string]any{"hook": h, "change": created.Change, "files": files, "curl": curl}
+		if h.Signed {
+			out["signed_url"] = signedURL(url, created)
+		}
+		return a.Print(out, nil)
+	}
+
+	a.Infof("Saved the secret in %s and %s.", files[0], files[1])
+	if h.Signed {
+		a.Infof("It is for hook %s of room %s, %s. In the webhook settings of GitHub, Gitea or Forgejo, enter the secret in %s and this URL:",
+			h.Name, h.Room, describeHookExpiry(h.ExpiresAt), files[2])
+		return a.Printf("%s", signedURL(url, created))
+	}
 	a.Infof("It is for hook %s of room %s, %s. To try it:", h.Name, h.Room, describeHookExpiry(h.ExpiresAt))
 	return a.Printf("%s", curl)
 }
 
-// printSecret prints a new webhook secret, with instructions that suit the kind of hook. header is the authorization
-// header for the curl example.
-func printSecret(a *cmdutil.App, created bus.HookCreated, header string) (err error) {
+// printSecret prints a new webhook secret, with instructions that suit the kind of hook.
+func printSecret(a *cmdutil.App, created bus.HookCreated) (err error) {
 	h := created.Hook
-	url, curl := cmdutil.HookURLAndCurl(a, created, header)
+	url, curl := cmdutil.HookURLAndCurl(a, created, cmdutil.BearerHeaderPrefix+created.Secret)
 
 	switch {
 	case a.JSON:
