@@ -35,6 +35,9 @@ type Change struct {
 	// but has seen the secrets of these tokens.
 	Tokens []LoginTokenInfo `json:"tokens,omitempty" doc:"Login tokens that the user who lost access had created for machine users (service accounts). They still work and the user may know their secrets, so consider replacing them."`
 
+	// KnownSecrets is set after a user is revoked or suspended: see DepartedUser.Undecided.
+	KnownSecrets *Credentials `json:"known_secrets,omitempty" doc:"After a user is revoked or suspended, the keys, tokens, webhooks and invites that they know, that still work, and that no admin has chosen to keep. The user isn't locked out until this is empty. Older releases omit this field."`
+
 	Remains *AccessLossImpact `json:"remains,omitempty" doc:"What the user left behind on losing access: invites and approval rules of theirs that stopped working, and rooms that now have no owner."`
 
 	// Workload is the workload login that the request has set.

@@ -25,6 +25,8 @@ type HookInfo struct {
 
 	// SeenThrough is set only in a list of the credentials that a user may know, if the user has not seen this secret themselves.
 	SeenThrough Handle `json:"seen_through,omitempty" doc:"Only set when listing the secrets that a person may know. It names the service account that was shown this webhook's secret. The person wasn't shown it, but may have that account's private key."`
+	// SeenOnlyOld is set in the same lists, if the user knows only a secret that a renewal has replaced.
+	SeenOnlyOld bool `json:"seen_only_old,omitempty" doc:"Only set when listing the secrets that a person may know. True if the webhook has been renewed, and the person knows only an old secret that will soon expire."`
 }
 
 // HookSecretInfo describes one secret of a webhook: who was shown it, and when it expires.

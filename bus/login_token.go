@@ -72,9 +72,8 @@ func (t LoginToken) Matches(secret string) bool {
 
 // GenerateLoginToken returns a new secret with 160 random bits, and a record with its ID and hash.
 func GenerateLoginToken() (secret string, t LoginToken) {
-	id := secrets.NewID()
-	secret = loginTokenPrefix + id + "_" + secrets.New()
-	return secret, LoginToken{ID: id, SHA256: hashLoginToken(secret)}
+	secret = loginTokenPrefix + secrets.NewID() + "_" + secrets.New()
+	return secret, LoginTokenFor(secret)
 }
 
 // hashLoginToken returns the SHA-256 of secret. It needs no salt or stretching, because the secret is random.
@@ -196,6 +195,10 @@ type LoginTokenInfo struct {
 	ExpiresAt *time.Time `json:"expires_at"`
 	Ended     TokenEnd   `json:"ended,omitempty" doc:"Why the token no longer works. Omitted while it works."`
 	Leaf      bool       `json:"leaf_node,omitempty" doc:"True if the token is for a NATS leaf node connection. Ordinary clients can't use such a token."`
+
+	InboxPrefix string `json:"inbox_prefix,omitempty" doc:"The inbox prefix that a client must set to receive replies. Only present if the user has a private inbox in the account."`
+
+	Successor string `json:"successor,omitempty" doc:"If the token has been rotated, the ID of the working token that replaces it."`
 
 	// EndsAt is set if the token works, but will end before its own expiry, because its grant or its user expires.
 	// EndsWith says which of the two. See End.

@@ -129,8 +129,10 @@ type User struct {
 	// invitations from before that time stay invalid.
 	InterruptedAt *time.Time `json:"interrupted_at,omitempty"`
 
-	// SecretsKeptAt is when an admin chose to keep the secrets that this former user knows. It needs storage level 13.
+	// KeptSecrets identifies the secrets that this former user knows, and that an admin chose at SecretsKeptAt to leave in
+	// use. Both fields need storage level 13. KeptSecrets is a pointer so that User stays comparable.
 	SecretsKeptAt *time.Time `json:"secrets_kept_at,omitempty"`
+	KeptSecrets   *[]string  `json:"kept_secrets,omitempty"`
 
 	// AdminSince is when the user was last promoted to admin. Invites and other grants that they made before then stay
 	// invalid. It is nil if there has been no promotion at storage level 8 or later.

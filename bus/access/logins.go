@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -220,10 +221,15 @@ func nextGrant(periods []bus.GrantPeriod) *bus.NextGrant {
 func TokenInfo(u bus.User, t bus.LoginToken, now time.Time) bus.LoginTokenInfo {
 	info := bus.LoginTokenInfo{
 		ID: t.ID, Name: t.Name, NKey: u.Key.NKey(), Handle: u.Handle, Account: t.Account, Leaf: t.Leaf,
-		CreatedAt: t.CreatedAt, CreatedBy: t.CreatedBy, ExpiresAt: t.ExpiresAt, Ended: u.TokenEnd(t, now),
+		CreatedAt: t.CreatedAt, CreatedBy: t.CreatedBy, ExpiresAt: t.ExpiresAt, Ended: u.TokenEnd(t, now), Successor: u.WorkingSuccessor(t, now),
 	}
 	if info.Ended == "" {
 		info.EndsAt, info.EndsWith = u.EarlyTokenEnd(t, now)
+
+		// A prefix that is needed only after a temporary exception works during it too.
+		for _, period := range u.GrantPeriods(t.Account, now) {
+			info.InboxPrefix = cmp.Or(info.InboxPrefix, period.Inbox)
+		}
 	}
 	return info
 }

@@ -195,7 +195,7 @@ func (l *Live) Close() { l.close() }
 // entries. Otherwise an attacker who stops the audit log could prevent every revocation.
 var accessRemovingActions = []string{
 	UserRevoke, UserSuspend, RoomArchive, RoomHide, MemberRemove, MemberExpire,
-	InviteWithdraw, HookRevoke, AccountRevoke, AccountExpire, TokenRevoke, WorkloadRevoke, IssuerRemove,
+	InviteWithdraw, HookRevoke, HookEndOldSecret, AccountRevoke, AccountExpire, TokenRevoke, WorkloadRevoke, IssuerRemove,
 }
 
 // ErrUnrecorded is wrapped by the bus.Unavailable error that is returned when a change was not made because the audit log
@@ -356,6 +356,11 @@ func (l *Live) Change(
 	// (Left means left behind).
 	if result.Consequences != nil {
 		result.Tokens = result.Consequences.Left.Tokens
+	}
+
+	if action == UserRevoke || action == UserSuspend {
+		departed, _ := change.Departed(l.View.State(), userKey) // empty if the person has access with a newer key
+		result.KnownSecrets = &departed.Undecided
 	}
 	return result, nil
 }

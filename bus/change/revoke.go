@@ -92,6 +92,9 @@ func markRevoked(state access.State, u *bus.User) bool {
 	u.Status = bus.Revoked
 	u.RevokedAt = timestampOf(state)
 	u.Becomes = "" // cancels an unfinished rotation to this key
+
+	// Keeping secrets during a suspension says nothing about keeping them for good.
+	u.SecretsKeptAt, u.KeptSecrets = nil, nil
 	return true
 }
 

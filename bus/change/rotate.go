@@ -153,6 +153,7 @@ func successorRecord(oldUser bus.User, newKey bus.UserKey, createdBy string, now
 	next.EncryptionKey = nil
 	next.RevokedAt = nil
 	next.RotatedTo = nil
+	next.SecretsKeptAt, next.KeptSecrets = nil, nil
 	next.Tokens = nil // a thief of the old key may have created them
 
 	// KeyDisabled forbids logging in with the key. A user must not escape that by rotating their own key, so it is

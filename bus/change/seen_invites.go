@@ -3,6 +3,7 @@ package change
 import (
 	"context"
 	"slices"
+	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
@@ -17,8 +18,12 @@ func (s *Store) InvitesSeenBy(ctx context.Context, state access.State, k bus.Use
 		seen = withValidity(state, slices.DeleteFunc(seen, func(i bus.InviteInfo) bool { return i.CreatedBy != k.NKey() }))
 	}
 
-	// Add the reusable invites. The user may have seen a token while they had another key.
-	person := state.Person(k)
+	return usableInvites(append(seen, reusableInvitesSeenBy(state, k)...), state.Now), err
+}
+
+// reusableInvitesSeenBy returns the reusable invites that depend on the permissions of user k, or whose token k may know.
+func reusableInvitesSeenBy(state access.State, k bus.UserKey) (seen []bus.InviteInfo) {
+	person := state.Person(k) // the user may have seen a token while they had another key
 	isTheirs := func(actor string) bool {
 		key, err := bus.ParseUserKey(actor)
 		return err == nil && person.HasKey(key)
@@ -28,13 +33,16 @@ func (s *Store) InvitesSeenBy(ctx context.Context, state access.State, k bus.Use
 			seen = append(seen, reusableInviteInfo(state, i, revision))
 		}
 	}
+	return seen
+}
 
-	// Drop the invites that can't be used any more.
-	seen = slices.DeleteFunc(seen, func(i bus.InviteInfo) bool {
-		return i.Status != bus.InviteOpen || i.Dead != "" || !state.Now.Before(i.ExpiresAt)
+// usableInvites returns the invites that can still be used at now, newest first. It modifies the given slice.
+func usableInvites(invites []bus.InviteInfo, now time.Time) []bus.InviteInfo {
+	invites = slices.DeleteFunc(invites, func(i bus.InviteInfo) bool {
+		return i.Status != bus.InviteOpen || i.Dead != "" || !now.Before(i.ExpiresAt)
 	})
-	slices.SortFunc(seen, compareNewestFirst)
-	return seen, err
+	slices.SortFunc(invites, compareNewestFirst)
+	return invites
 }
 
 // whoMayKnowToken returns the admins who may have been shown the current token of a reusable invite.

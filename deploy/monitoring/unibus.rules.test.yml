@@ -970,6 +970,21 @@ tests:
               summary: "an application's login token or other access in c1 expires soon. Run unibusctl status for details"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
       - {eval_time: 15m, alertname: UnibusLoginTokenExpiring, exp_alerts: []}
+  # A revoked user knows a working secret, which is then replaced.
+  - interval: 15s
+    input_series:
+      - series: 'unibus_departed_users_with_secrets{cluster="c1",node="n1"}'
+        values: '0x4 1x60 0x40'
+    alert_rule_test:
+      - {eval_time: 5m, alertname: UnibusDepartedUserKnowsSecrets, exp_alerts: []}
+      - eval_time: 15m
+        alertname: UnibusDepartedUserKnowsSecrets
+        exp_alerts:
+          - exp_labels: {cluster: c1, severity: warning}
+            exp_annotations:
+              summary: "a revoked, suspended or expired user of c1 knows a secret that still works. Run unibusctl user secrets for details"
+              runbook_url: docs/operate/when-something-is-wrong.md#someone-who-has-left-knows-a-working-secret
+      - {eval_time: 20m, alertname: UnibusDepartedUserKnowsSecrets, exp_alerts: []}
   # A consumer is positioned beyond the end of its stream.
   - interval: 1m
     input_series:

@@ -653,6 +653,16 @@ groups:
           summary: "an application's login token or other access in {{ $labels.cluster }} expires soon. Run unibusctl status for details"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
+      # The delay gives an admin who has just revoked someone time to end or keep the secrets.
+      - alert: UnibusDepartedUserKnowsSecrets
+        expr: max by (cluster) (unibus_departed_users_with_secrets and present_over_time(unibus_departed_users_with_secrets[65s])) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "a revoked, suspended or expired user of {{ $labels.cluster }} knows a secret that still works. Run unibusctl user secrets for details"
+          runbook_url: docs/operate/when-something-is-wrong.md#someone-who-has-left-knows-a-working-secret
+
       # A failed fetch is repeated each minute. The former keys stay, so logins fail only once the issuer signs with a new one.
       - alert: UnibusIssuerUnreachable
         expr: max by (cluster) (unibus_issuers_failing and present_over_time(unibus_issuers_failing[65s])) > 0

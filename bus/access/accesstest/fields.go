@@ -113,6 +113,8 @@ var Fields = []Field{
 	{"User.CreatedBy", droppedHistory, droppedHistory, Kept, unaffected, droppedHistory},
 	{"User.RevokedAt", droppedEnded, droppedHistory, Kept, unaffected, boundToKey},
 	{"User.InterruptedAt", droppedHistory, droppedHistory, Kept, unaffected, Kept},
+	{"User.SecretsKeptAt", droppedEnded, droppedHistory, Kept, unaffected, boundToKey},
+	{"User.KeptSecrets", droppedEnded, droppedHistory, Kept, unaffected, boundToKey},
 	{"User.AdminSince", droppedHistory, droppedHistory, Kept, unaffected, Kept},
 	{"User.EncryptionKey", droppedPersonal, droppedPersonal, Kept, unaffected, boundToKey},
 	{"User.Budget", Kept, notImportable, Kept, unaffected, Kept},

@@ -62,6 +62,8 @@ func NewSamples(t *testing.T, prefix string, now time.Time, ca string) Samples {
 	// A suspended machine user, who also carries most of the optional fields.
 	paused.Status = bus.Suspended
 	paused.InterruptedAt = &past
+	paused.SecretsKeptAt = &past
+	paused.KeptSecrets = &[]string{"9f86d081884c7d65"}
 	paused.ExpiresAt = &future
 	paused.Budget = 3 // quota multiplier
 	paused.Machine = true

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/services/membership/internal/appwatch"
+	"unibus.internal/services/membership/internal/departed"
 )
 
 // maxAttentionItems is the largest number of items in one response.
@@ -68,7 +69,11 @@ func (a *api) listAppConsumers(_ context.Context, c *caller, in *appFiguresQuery
 func (a *api) listAttention(ctx context.Context, c *caller, _ *struct{}) (bus.Attention, error) {
 	streamItems, coverage := a.appStats.Attention(c.statsVisibility()) // coverage says how recent and complete the statistics are
 	expiries, expiryItems := a.listExpiries(c)
-	attention := newAttention(slices.Concat(streamItems, a.clientAttentionItems(ctx, c), expiryItems), coverage)
+	var secretItems []bus.AttentionItem
+	if c.isAdminOrAuditor() {
+		secretItems = departed.AttentionItems(c.state)
+	}
+	attention := newAttention(slices.Concat(streamItems, a.clientAttentionItems(ctx, c), expiryItems, secretItems), coverage)
 
 	attention.Expiries = expiries[:min(len(expiries), maxExpiries)]
 	attention.ExpiryTotal = len(expiries)

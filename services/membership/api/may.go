@@ -131,13 +131,13 @@ func checkPermission(who principal, act action, t target) error {
 	switch act {
 	case meShow, meEncryptionKey, meConsent, userShow, roomList, publishStreamOpen, admin.AccessRequestCreate:
 		return nil // these concern the caller, or show only what the caller may see
-	case userList, admin.UserAdd, admin.UserSet, admin.UserRevoke, admin.UserSuspend, admin.UserResume,
+	case userList, admin.UserAdd, admin.UserSet, admin.UserRevoke, admin.UserSuspend, admin.UserResume, admin.UserKeepSecrets,
 		connectionList, admin.ConnectionKick, admin.InviteCreate, inviteList, admin.InviteWithdraw, admin.InviteTakeOver,
 		admin.InviteRenew, admin.AccountGrant, grantPreview, admin.AccountRevoke,
 		issuerList, admin.IssuerSet, admin.IssuerRemove, admin.WorkloadSet, admin.WorkloadRevoke, workloadTest, machineCheck,
 		roomListAll, auditList, auditVerify, clusterShow, ssoShow, ssoTest, admin.SSOSet:
 		return forbidUnless(who.role == bus.Admin, "only an admin may do this")
-	case admin.UserRotate, userAccess, loginList, admin.TokenCreate, admin.TokenRevoke:
+	case admin.UserRotate, userAccess, loginList, admin.TokenCreate, admin.TokenRotate, admin.TokenRevoke:
 		// The Store checks that an admin creates tokens only for machines.
 		return forbidUnless(who.role == bus.Admin || who.key == t.user, "only an admin may do this for another user")
 	case appStatsList:
@@ -180,7 +180,8 @@ func checkPermission(who principal, act action, t target) error {
 			return nil
 		}
 		return forbidUnless(t.callerRole == bus.Owner, "only an owner of the room may do this")
-	case roomAudit, admin.RoomSet, admin.RoomArchive, admin.MemberSet, memberPreview, admin.HookCreate, admin.HookRenew, admin.HookRevoke:
+	case roomAudit, admin.RoomSet, admin.RoomArchive, admin.MemberSet, memberPreview, admin.HookCreate, admin.HookRenew, admin.HookRevoke,
+		admin.HookEndOldSecret:
 		return authorizeRoomManagement(who, t, t.callerRole == bus.Owner)
 	case admin.RoomHide: // users may delete their own messages, even without permission to write
 		return authorizeRoomManagement(who, t, t.callerRole == bus.Owner || who.key == t.user)

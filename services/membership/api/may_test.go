@@ -56,6 +56,11 @@ var mayTable = map[action]string{
 	admin.UserSignIn:     "f     f     f      f      f      f        f", // as for inviteRedeem
 	admin.UserRotate:     "y     f     f      f      f      f        y",
 	userAccess:           "y     f     f      f      f      f        y",
+
+	admin.UserKeepSecrets:  "y     f     f      f      f      f        f",
+	admin.TokenRotate:      "y     f     f      f      f      f        y",
+	admin.HookEndOldSecret: "y     y     f      f      n      n        f",
+
 	// this depends on the owner of the new room: see the targets
 	admin.RoomCreate:          "y     f     f      f      f      f        y",
 	roomShow:                  "y     y     y      y      n      n        y",

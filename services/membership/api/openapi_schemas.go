@@ -127,7 +127,10 @@ var schemaDescriptions = map[string]string{
 	"GrantsAnswer":   "A page of grants, each of which gives a user access to an application account.",
 	"GroupLimit": "An admin's cap on one user's access to an application account, which overrides what their single " +
 		"sign-on groups would give them. It stays in place if they leave those groups, and applies again if they rejoin.",
-	"HookCreated": "A new or renewed webhook, with its secret. You can't retrieve the secret again.",
+	"HookCreated":    "A new or renewed webhook, with its secret. You can't retrieve the secret again.",
+	"DepartedAnswer": "A list of the people who have lost access, but may know credentials that still work.",
+	"DepartedUser":   "A revoked, suspended or expired user, with the working credentials that they created or saw.",
+	"RotatedToken":   "A login token that has been rotated, and its successor. You can't retrieve the successor's secret again.",
 	"HookInfo": "A webhook or read token, which lets an HTTP client publish to or read one room. Its secrets aren't " +
 		"included.",
 	"HookSecretInfo":      "Who was shown one of a webhook's secrets, and when that secret expires.",

@@ -405,7 +405,8 @@ func userOperations() []operation {
 			detail: "Requires the admin role. Identify the user by username, which revokes their newest key, or by public " +
 				"key. If the user has replaced that key themselves, the replacements are revoked too, because a thief could " +
 				"have made them. If an admin replaced it, the new key stays valid, and the response lists it in " +
-				"`kept`. " + auditNote,
+				"`kept`. The revocation isn't complete while the response's `known_secrets` lists anything: replace or end those " +
+				"secrets, or keep them with `POST /v1/users/{user}/keep-secrets`. " + auditNote,
 		}, http.StatusOK, admin.UserRevoke, func(_ *api, ctx context.Context, c *caller, in *revokeRequest) (bus.Change, error) {
 			return c.admin.RevokeUser(ctx, string(in.User), in.OnlyThisKey)
 		}),

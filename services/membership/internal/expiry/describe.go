@@ -54,16 +54,11 @@ func replaceTokenCommand(u bus.User, t bus.LoginToken, now time.Time) string {
 		}
 	}
 
-	if t.Leaf {
-		return bus.Command("unibusctl token create %s --account %s --leaf --expires never --out DIR", u.Handle, t.Account)
+	switch {
+	case t.Leaf:
+		return bus.Command("unibusctl token rotate %s --expires never --out DIR", t.ID)
+	case !u.Kind().IsMachine(): // a person must rotate their own token
+		return bus.Command("unibusctl token rotate %s, as %s", t.ID, u.Handle)
 	}
-
-	target := bus.ShellLiteral("--rooms")
-	if t.Account != "" {
-		target = bus.ShellLiteral(bus.Command("--account %s", t.Account))
-	}
-	if !u.Kind().IsMachine() { // a person must create their own token
-		return bus.Command("unibusctl token create %s, as %s", target, u.Handle)
-	}
-	return bus.Command("unibusctl token create %s --user %s --expires never", target, u.Handle)
+	return bus.Command("unibusctl token rotate %s --expires never", t.ID)
 }

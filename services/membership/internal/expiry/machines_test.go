@@ -59,7 +59,7 @@ func TestExpiringMachines(t *testing.T) {
 func TestSiteNeedsAnotherLeafToken(t *testing.T) {
 	old := bus.LoginToken{ID: "old", Account: "shop", Leaf: true, CreatedAt: now.Add(-day), ExpiresAt: in(day)}
 	for isLeaf, want := range map[bool]string{
-		false: "unibusctl token create store7 --account shop --leaf --expires never --out DIR",
+		false: "unibusctl token rotate old --expires never --out DIR",
 		true:  "unibusctl token revoke old, once its program has a newer token",
 	} {
 		u := bus.User{

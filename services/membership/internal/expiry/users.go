@@ -12,6 +12,10 @@ import (
 // only another minute.
 var doctorPattern = regexp.MustCompile(`^doctor-[0-9a-f]{8}-(in|out)$`)
 
+// rotatedUseWindow is how long a rotated token counts as in use after its last connection. The time of that connection
+// can be five minutes out of date.
+const rotatedUseWindow = 15 * time.Minute
+
 // addUser adds to the list of upcoming expiries everything of u's that will expire: login tokens, the user itself,
 // account grants and room memberships. It skips users who are inactive or can't connect.
 func (l *lister) addUser(u bus.User) {
@@ -63,9 +67,15 @@ func (l *lister) addTokens(u bus.User) {
 			continue
 		}
 
+		// A rotated token is meant to expire, which matters only while an application still uses it.
+		lastSeen := l.presence.TokenLastSeen(t.ID)
+		if u.WorkingSuccessor(t, now) != "" && now.Sub(lastSeen) > rotatedUseWindow {
+			continue
+		}
+
 		item := newUserItem(bus.ExpiryOfToken, u, replaceTokenCommand(u, t, now))
 		item.Account = t.Account
-		use := l.usageOf(u, l.presence.TokenLastSeen(t.ID))
+		use := l.usageOf(u, lastSeen)
 		l.add(item, validity{t.CreatedAt, *t.ExpiresAt, use}, describeToken(u, t))
 	}
 }

@@ -1,0 +1,40 @@
+package bus
+
+import "time"
+
+// DepartedUser is a revoked, suspended or expired user, with the credentials that they may know and that still work.
+type DepartedUser struct {
+	User UserInfo    `json:"user"`
+	Left Credentials `json:"left" doc:"Everything that the user created or saw, and that still works."`
+
+	// Undecided is the part of Left that keeps the user's removal from being complete.
+	Undecided Credentials `json:"undecided" doc:"The keys, tokens, webhooks and invites in left that no admin has chosen to keep. Each needs to be replaced, ended or kept."`
+}
+
+// AttentionKnownSecrets is the kind of attention item for a DepartedUser with undecided secrets.
+const AttentionKnownSecrets AttentionKind = "known_secrets"
+
+// ReasonKeepNeedsUpgrade is the reason why a cluster can't store the decision to keep secrets: its upgrade to storage
+// format version 13 isn't finished.
+const ReasonKeepNeedsUpgrade ErrorReason = "keep_needs_upgrade"
+
+// SecretsIn returns the credentials in c that have a secret: keys, tokens, webhooks and invites.
+func SecretsIn(c Credentials) Credentials {
+	return Credentials{Keys: c.Keys, Tokens: c.Tokens, Hooks: c.Hooks, Invites: c.Invites}
+}
+
+// CountSecrets returns the number of credentials in c that have a secret.
+func CountSecrets(c Credentials) int {
+	return len(c.Keys) + len(c.Tokens) + len(c.Hooks) + len(c.Invites)
+}
+
+// OldSecretEnd returns when the last secret that a renewal of the webhook has replaced stops working. It returns nil if
+// only the newest secret works.
+func OldSecretEnd(h HookInfo) (end *time.Time) {
+	for i, secret := range h.Secrets {
+		if i == 1 || (i > 1 && expiresLater(secret.Until, end)) {
+			end = secret.Until
+		}
+	}
+	return end
+}
