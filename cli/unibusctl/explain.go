@@ -126,8 +126,8 @@ func explainUsage(a *cmdutil.App, usage *term.UsageError, err error) error {
 			"token for an application",
 			"unibusctl invite create --help, or unibusctl token create NAME --account ACCOUNT")
 	case command == "user rotate" && isMissing("--sign-pub"):
-		return withExplanation("'user rotate' replaces a user's key. To replace a login token instead, create a new one and then revoke the old one",
-			"unibusctl token create NAME --account ACCOUNT; then unibusctl token revoke ID")
+		return withExplanation("'user rotate' replaces a user's key. To replace a login token instead, use 'token rotate'",
+			"unibusctl token rotate ID")
 	}
 	return err
 }

@@ -6,6 +6,7 @@
 //	1    rejected or failed, for example because a username, room ID or key is invalid
 //	2    usage: unknown command or flag, missing or extra argument; nothing was done
 //	3    the cluster is unavailable or hasn't confirmed the change (no quorum, or a timeout); try again
+//	4    a user was removed, but knows working secrets that are neither ended nor kept
 //	130  interrupted (SIGINT, SIGTERM, SIGHUP)
 //
 // Commands named "check" are for monitoring systems. Their exit codes are 0 OK, 1

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // Note is one thing that a person should know about a change. It reads the same before the change and after it.
@@ -69,7 +70,7 @@ func describeGrants(diffs []bus.GrantDiff) (notes []Note) {
 // Each note starts with prefix, such as "Ends permanently".
 func describeEnded(prefix string, ended bus.Credentials) (notes []Note) {
 	for _, t := range ended.Tokens {
-		notes = append(notes, Note{Text: prefix + ": " + describeToken(t)})
+		notes = append(notes, Note{Text: prefix + ": " + DescribeToken(t)})
 	}
 	for _, w := range ended.Workloads {
 		notes = append(notes, Note{Text: prefix + ": " + w.String()})
@@ -148,6 +149,11 @@ func describeKnownCredentials(known bus.Credentials) (notes []Note) {
 		if hook.SeenThrough != "" {
 			howKnown = fmt.Sprintf("with the key of %s, this user may have seen", hook.SeenThrough)
 		}
+		if hook.SeenOnlyOld {
+			warn("", "%s an old secret of %s %s of room %s. It has been renewed, and that secret stops working at %s", howKnown, kind,
+				hook.Name, hook.Room, wording.FormatTime(bus.OldSecretEnd(hook)))
+			continue
+		}
 		warn(renewHookCommand(hook), "%s the secret of %s %s of room %s, which stays valid. Replace it", howKnown, kind, hook.Name, hook.Room)
 	}
 
@@ -189,8 +195,8 @@ func renewInviteCommand(i bus.InviteInfo) string {
 	return bus.Command("unibusctl invite renew %s", i.ID)
 }
 
-// describeToken identifies a login token in words, such as "login token ID (NAME) of bob for account shop".
-func describeToken(t bus.LoginTokenInfo) string {
+// DescribeToken identifies a login token in words, such as "login token ID (NAME) of bob for account shop".
+func DescribeToken(t bus.LoginTokenInfo) string {
 	name, target := "", "the rooms"
 	if t.Name != "" {
 		name = " (" + term.Printable(t.Name) + ")"

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // This file has the steps that replace a credential which a former admin may know. The new credential always works before the
@@ -13,14 +14,27 @@ import (
 // describeTokenReplacement returns notes for an admin who is taking away a user's access. They warn that the user may
 // still know t, a machine user's login token, and list the steps that replace it without an outage.
 func describeTokenReplacement(t bus.LoginTokenInfo) []Note {
-	warning := fmt.Sprintf("this user has seen the %s, which stays valid", describeToken(t))
+	warning := fmt.Sprintf("this user has seen the %s, which stays valid", DescribeToken(t))
 	if t.CreatedBy == t.NKey { // the machine user created the token itself
-		warning = fmt.Sprintf("this user may know the %s, which was created with that machine's key and stays valid", describeToken(t))
+		warning = fmt.Sprintf("this user may know the %s, which was created with that machine's key and stays valid", DescribeToken(t))
+	}
+
+	revoke := bus.Command("unibusctl token revoke %s", t.ID)
+	if t.Successor != "" {
+		return []Note{
+			{Text: fmt.Sprintf("%s until %s. It has been rotated to token %s", warning, wording.FormatTime(t.End()), t.Successor), IsWarning: true},
+			{Text: "Once the application has switched, you can end the old token early", Command: revoke, IsStep: true},
+		}
+	}
+
+	rotate := bus.Command("unibusctl token rotate %s", t.ID)
+	if t.Leaf {
+		rotate += bus.Command(" --out %s-new", t.Handle)
 	}
 	return []Note{
 		{Text: warning + ". To replace it without an outage, follow these steps", IsWarning: true},
-		{Text: "1. Create a second token", Command: CreateTokenCommand(t), IsStep: true},
-		{Text: "2. Switch the application to it, then revoke the old one", Command: bus.Command("unibusctl token revoke %s", t.ID), IsStep: true},
+		{Text: "1. Create its successor", Command: rotate, IsStep: true},
+		{Text: "2. Switch the application to it. The old token expires a day after step 1, or you can end it early", Command: revoke, IsStep: true},
 	}
 }
 

@@ -16,6 +16,7 @@ func TestStepsOverlapOldAndNewCredentials(t *testing.T) {
 		Tokens: []bus.LoginTokenInfo{
 			{ID: "01", Handle: "orders", Name: "prod", CreatedAt: created, ExpiresAt: new(created.AddDate(0, 0, 30))},
 			{ID: "02", Handle: "site", Account: "edge", Leaf: true},
+			{ID: "03", Handle: "mailer", Successor: "04"},
 		},
 	}
 	var got []string
@@ -25,10 +26,11 @@ func TestStepsOverlapOldAndNewCredentials(t *testing.T) {
 		}
 	}
 	want := []string{
-		"unibusctl token create --user orders --rooms --name prod --expires 30d",
+		"unibusctl token rotate 01",
 		"unibusctl token revoke 01",
-		"unibusctl token create --user site --account edge --expires never --leaf --out site-new",
+		"unibusctl token rotate 02 --out site-new",
 		"unibusctl token revoke 02",
+		"unibusctl token revoke 03",
 		"unibusctl credential create orders-2 --like orders",
 		"unibusctl user set orders --no-key",
 		"unibusctl credential create orders --replace",

@@ -12,23 +12,29 @@ import (
 
 // The exit codes, which main.go explains.
 const (
-	ExitDone        = 0
-	ExitFailed      = 1
-	ExitUsage       = 2
-	ExitUnavailable = 3
-	ExitInterrupted = 130
+	ExitDone         = 0
+	ExitFailed       = 1
+	ExitUsage        = 2
+	ExitUnavailable  = 3
+	ExitKnowsSecrets = 4
+	ExitInterrupted  = 130
 )
 
 var exitMeanings = map[int]string{
-	ExitDone:        "done",
-	ExitFailed:      "refused or failed",
-	ExitUsage:       "wrong usage; nothing was done",
-	ExitUnavailable: "not ready or not proven: no quorum, no answer in time. The same line again makes sense",
-	ExitInterrupted: "interrupted",
+	ExitDone:         "done",
+	ExitFailed:       "refused or failed",
+	ExitUsage:        "wrong usage; nothing was done",
+	ExitUnavailable:  "not ready or not proven: no quorum, no answer in time. The same line again makes sense",
+	ExitKnowsSecrets: "the user was removed, but knows secrets that still work: replace, end or keep them",
+	ExitInterrupted:  "interrupted",
 }
 
 // ErrNotConfirmed is wrapped by the error for a change that is stored, but that some node may not have applied yet.
 var ErrNotConfirmed = errors.New("saved, but not confirmed")
+
+// ErrKnowsSecrets is wrapped by the error for a user who has been removed, but knows working secrets that are neither
+// ended nor kept.
+var ErrKnowsSecrets = errors.New("knows secrets that still work")
 
 // UsageError reports a command line that can't be run as written. Next is an optional hint, such as the correct
 // command.
@@ -99,6 +105,8 @@ func ExitCode(err error) int {
 		return ExitUsage
 	case bus.CodeOf(err) == bus.Unavailable, errors.Is(err, context.DeadlineExceeded):
 		return ExitUnavailable
+	case errors.Is(err, ErrKnowsSecrets):
+		return ExitKnowsSecrets
 	}
 	return ExitFailed
 }

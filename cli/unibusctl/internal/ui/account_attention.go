@@ -40,6 +40,7 @@ var attentionLabels = map[bus.AttentionKind]string{
 	"link_failing":                 "link failing",
 	bus.AttentionStreamRemoved:     "removed",
 	bus.AttentionExpiring:          "expiring",
+	bus.AttentionKnownSecrets:      "secrets",
 }
 
 // newAttentionItem converts a problem that the nodes report into its web UI form, with a link to the most relevant

@@ -268,6 +268,11 @@ var actionHandlers = map[string]actionFunc{
 	"unacked":    readStream(readUnackedMessage),
 	"skip":       readStream(skipMessage),
 
+	"rotate-token":        accessChange(rotateToken),
+	"preview-end-secrets": previewEndSecrets,
+	"end-secrets":         accessChange(endSecrets),
+	"keep-secrets":        accessChange(keepSecrets),
+
 	"names":            listNames,
 	"onboard":          accessChange(onboardService),
 	"permissions":      previewPermissions,

@@ -6,12 +6,15 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/cli/unibusctl/internal/offboard"
 )
 
 // explainedChange is an access change with a description of its consequences.
 type explainedChange struct {
 	bus.Change
 	Notes []namedNote `json:"notes"`
+
+	Undecided int `json:"undecided"` // after a revocation, the number of working secrets that the user knows and no admin has kept
 }
 
 // accessChangeWithNotes wraps a web UI action that changes one user's access. It adds notes to the result that explain
@@ -19,6 +22,8 @@ type explainedChange struct {
 func accessChangeWithNotes(action func(context.Context, *server, actionRequest) (bus.Change, error)) actionFunc {
 	return accessChange(func(ctx context.Context, s *server, in actionRequest) (explainedChange, error) {
 		change, err := action(ctx, s, in)
+
+		undecided := bus.CountSecrets(offboard.UndecidedAfter(change))
 
 		var consequences bus.Consequences
 		if change.Consequences != nil {
@@ -37,7 +42,7 @@ func accessChangeWithNotes(action func(context.Context, *server, actionRequest) 
 			consequences.Ended.Hooks = nil
 		}
 
-		return explainedChange{change, describeConsequences(consequences)}, err
+		return explainedChange{change, describeConsequences(consequences), undecided}, err
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/cli/unibusctl/internal/offboard"
 )
 
 // userState is a user's status, or "expired" for an active user whose access has expired.
@@ -32,6 +33,11 @@ type userPage struct {
 	// SecretsError says why the list is unknown.
 	Secrets      []namedNote    `json:"secrets"`
 	SecretsError *errorResponse `json:"secrets_fault,omitempty"`
+
+	// For a user without access, Known is the number of working secrets that they know, and Undecided the number that no
+	// admin has kept.
+	Known     int `json:"known"`
+	Undecided int `json:"undecided"`
 }
 
 // loadUserPage returns a user's details and the secrets that need replacing when they leave.
@@ -46,13 +52,31 @@ func (s *server) loadUserPage(ctx context.Context, user string) (any, error) {
 		return page, nil
 	}
 
-	if userAccess, err := s.API.UserAccess(ctx, detail.NKey); err != nil {
+	known, err := s.loadKnownSecrets(ctx, page)
+	if err != nil {
 		page.SecretsError = newErrorResponse(err)
-	} else {
-		left := consequence.Predict(userAccess, consequence.Revoke, s.now()).Left
-		page.Secrets = describeConsequences(bus.Consequences{Left: left})
+		return page, nil
 	}
+	page.Secrets = describeConsequences(bus.Consequences{Left: known.Left})
+	page.Known = bus.CountSecrets(known.Left)
+	page.Undecided = bus.CountSecrets(known.Undecided)
 	return page, nil
+}
+
+// loadKnownSecrets returns the working credentials that the page's user may know.
+func (s *server) loadKnownSecrets(ctx context.Context, page userPage) (bus.DepartedUser, error) {
+	if page.State != stateActive {
+		departed, err := offboard.FindDeparted(ctx, s.API, page.NKey, s.now())
+		if err != nil {
+			return bus.DepartedUser{}, err
+		}
+		if len(departed) > 0 {
+			return departed[0], nil
+		}
+	}
+
+	userAccess, err := s.API.UserAccess(ctx, page.NKey)
+	return bus.DepartedUser{Left: consequence.Predict(userAccess, consequence.Revoke, s.now()).Left}, err
 }
 
 // userPatch returns the change of role and expiry that the request asks for. It applies only to the version of the user

@@ -23,7 +23,7 @@ import (
 // ApplyCommand returns the "apply" command, which makes the cluster match one or more access files.
 func ApplyCommand(a *cmdutil.App) *cli.Command {
 	var files []string
-	var secretsOut string
+	var secretsOut, secretsDecision string
 	var o access.ApplyOptions
 	var prune pruneFlag
 	return &cli.Command{
@@ -37,6 +37,8 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			"shifts that aren't in the file end too.\n\n" +
 			"New invites and webhooks have secrets, which are printed only in a terminal. In a script or CI job, a plan that " +
 			"creates one needs --secrets-out.\n\n" +
+			"If a user that the file revokes, or that --prune suspends, knows working secrets of applications, the command makes all its " +
+			"changes and then exits with code 4. Replace those secrets, or add --secrets end or --secrets keep.\n\n" +
 			"Changes that remove access are made first. If the command is interrupted, run it again to continue.\n\n" +
 			"   unibusctl apply access.yaml\n   unibusctl apply access.yaml --yes\n   unibusctl apply access/*.yaml --check --prune --strict",
 		Flags: []cli.Flag{
@@ -54,6 +56,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 				Usage: "reject a file that omits an existing room, an account with grants, or single sign-on; also count people who " +
 					"lose their last room towards the --prune limit",
 			},
+			cmdutil.SecretsFlag(&secretsDecision),
 			&cli.BoolFlag{Name: "prune-queues", Usage: "with --prune: also delete queues that have unfinished jobs", Destination: &o.PruneQueues},
 			&cli.BoolFlag{
 				Name: "prune-invites", Destination: &o.PruneInvites,
@@ -139,7 +142,8 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			o.AfterWrite = func(ctx context.Context) string { return cmdutil.ReplicaStatusLine(ctx, b) }
 
 			a.PrintHeading()
-			return access.Apply(c.Context, &a.Console, b, accessFile, o)
+			err = access.Apply(c.Context, &a.Console, b, accessFile, o)
+			return settleAppliedSecrets(c.Context, a, b, accessFile, o, secretsDecision, err)
 		},
 	}
 }

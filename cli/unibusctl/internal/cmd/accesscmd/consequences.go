@@ -2,7 +2,6 @@ package accesscmd
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"unibus.internal/bus"
@@ -79,29 +78,3 @@ func confirmEndedLogins(ctx context.Context, a *cmdutil.App, user string, edit c
 // omitKnownCredentials removes from a preview the credentials that the user knows and that stay valid. It is for
 // changes that do not off-board a user, and for those whose result lists only some of these credentials.
 func omitKnownCredentials(c *bus.Consequences) { c.Left = bus.Credentials{} }
-
-// omitHooks removes from a preview the hooks that the user has seen, for a command that prints them itself.
-func omitHooks(c *bus.Consequences) {
-	c.Left.Hooks = slices.DeleteFunc(c.Left.Hooks, isSeenDirectly)
-	c.Ended.Hooks = nil
-}
-
-// showHooksAsRevoked adjusts a preview for "user revoke --hooks". That command revokes the webhooks and read tokens
-// whose secret the user has seen directly, so they move from the credentials that stay valid (c.Left) to those that end
-// (c.Ended).
-func showHooksAsRevoked(c *bus.Consequences) {
-	for _, h := range c.Left.Hooks {
-		if isSeenDirectly(h) {
-			c.Ended.Hooks = append(c.Ended.Hooks, h)
-		}
-	}
-	c.Left.Hooks = slices.DeleteFunc(c.Left.Hooks, isSeenDirectly)
-
-	// A revoked read token can't be renewed. Clear Reads, so that it is described like any other hook, without the
-	// advice to renew it.
-	for i := range c.Ended.Hooks {
-		c.Ended.Hooks[i].Reads = false
-	}
-}
-
-func isSeenDirectly(h bus.HookInfo) bool { return h.SeenThrough == "" }

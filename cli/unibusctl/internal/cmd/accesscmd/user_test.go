@@ -14,27 +14,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// exposedHookBackend is a fake backend with one hook, whose secret the user has seen.
-type exposedHookBackend struct{ cmdutil.Backend }
-
-func (exposedHookBackend) Hooks(_ context.Context, q bus.HookQuery) ([]bus.HookInfo, error) {
-	if q.SeenBy != "UMAL" {
-		return nil, nil
-	}
-	return []bus.HookInfo{{Room: "alerts", Name: "backup"}}, nil
-}
-
-// A dry run of a revoke lists the hooks that the real run would end, or leave.
-func TestDryRunRevokeListsHooks(t *testing.T) {
-	u := bus.UserDetail{Handle: "mal", NKey: "UMAL"}
-	for revoke, want := range map[bool]string{true: "revoke hook backup of room alerts", false: "hook backup of room alerts stays"} {
-		if got, err := describeExposedHooks(t.Context(), exposedHookBackend{}, u,
-			revoke); err != nil || len(got) != 1 || !strings.HasPrefix(got[0], want) {
-			t.Errorf("--hooks=%t: %q, %v", revoke, got, err)
-		}
-	}
-}
-
 // A user whose expiry has passed on the cluster's clock is shown as expired.
 func TestEffectiveStatusUsesClusterClock(t *testing.T) {
 	a, _, _ := cmdtest.NewApp()
@@ -78,7 +57,7 @@ func TestDryRunOnAWrongClock(t *testing.T) {
 	a.Now = func() time.Time { return now }
 	a.ClockOffset.Store(int64(-time.Hour))
 	for at, future := range map[time.Time]bool{now.Add(-50 * time.Minute): true, now.Add(-70 * time.Minute): false} {
-		if err := validateUserChange(t.Context(), a, exposedHookBackend{}, bus.UserInfo{},
+		if err := validateUserChange(t.Context(), a, openInviteBackend{}, bus.UserInfo{},
 			bus.UserPatch{Expires: true, ExpiresAt: &at}, false); (err == nil) != future {
 			t.Errorf("an expiry at %s: %v", at, err)
 		}

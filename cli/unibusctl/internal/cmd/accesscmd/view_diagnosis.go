@@ -149,6 +149,9 @@ func describeTokenState(a *cmdutil.App, t bus.LoginTokenInfo) string {
 // describeOpenConnection describes a connection on one line: its account, server, age, origin and state.
 func describeOpenConnection(a *cmdutil.App, c bus.ConnectionInfo) string {
 	parts := []string{fmt.Sprintf("to %s on %s for %s", cmp.Or(string(c.Account), "rooms"), c.Server, cmdutil.AgeOf(a, c.Since)), "from " + c.Address}
+	if c.Token != "" {
+		parts = append(parts, "token "+c.Token)
+	}
 	if c.Leaf {
 		parts = append(parts, "the link of a leaf node")
 	}

@@ -7,7 +7,6 @@ import (
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/consequence"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/join"
 )
@@ -52,10 +51,14 @@ func TestTerminalScreens(t *testing.T) {
 			}}, nil)
 		},
 		"user secrets": func(a *cmdutil.App) error {
-			return printUserSecrets(a, []consequence.DepartedUser{{User: cmdtest.User("carl", bus.Admin, bus.Revoked), Left: bus.Credentials{
+			left := bus.Credentials{
 				Tokens: []bus.LoginTokenInfo{{ID: "9f86d081884c7d65", Handle: "billing"}}, Keys: []bus.UserInfo{{Handle: "orders"}},
-				Hooks: []bus.HookInfo{{Name: "ci", Room: "ops"}}, UnmarkedUsers: []bus.Handle{"bob", "deploy-bot"},
-			}}})
+				Hooks: []bus.HookInfo{{Name: "ci", Room: "ops"}}, Issuers: []bus.IssuerName{"prod"}, UnmarkedUsers: []bus.Handle{"bob", "deploy-bot"},
+			}
+			undecided := bus.Credentials{Tokens: left.Tokens, Hooks: left.Hooks}
+			departed := []bus.DepartedUser{{User: cmdtest.User("carl", bus.Admin, bus.Revoked), Left: left, Undecided: undecided}}
+			defer adviseOnDeparted(a, departed)
+			return printUserSecrets(a, departed)
 		},
 		"acl who-can": func(a *cmdutil.App) error {
 			return printWhoCan(a, whoCanResult{Holders: []grantcheck.Holder{

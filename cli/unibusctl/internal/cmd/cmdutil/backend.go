@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/admin"
+	"unibus.internal/cli/unibusctl/internal/offboard"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -20,6 +21,7 @@ type Backend interface {
 	// RenewInvite gives a reusable invite a new token.
 	RenewInvite(ctx context.Context, id string, r bus.InviteRenewal) (bus.InviteCreated, error)
 	loginBackend
+	offboard.Cluster
 	workloadBackend
 	// Me returns the user of --identity.
 	Me(ctx context.Context) (bus.UserDetail, error)
@@ -45,6 +47,7 @@ type loginBackend interface {
 	Grants(ctx context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error)
 	CreateLoginToken(ctx context.Context, user string, n bus.NewLoginToken) (bus.LoginTokenCreated, error)
 	LoginTokens(ctx context.Context, user string) ([]bus.LoginTokenInfo, error)
+	RotateLoginToken(ctx context.Context, id string, r bus.TokenRotation) (bus.RotatedToken, error)
 	RevokeLoginToken(ctx context.Context, id string) (bus.Change, error)
 }
 

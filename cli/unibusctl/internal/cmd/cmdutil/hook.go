@@ -62,5 +62,5 @@ func PrintExposedHooks(a *App, c bus.Change) {
 	if !canStillPost {
 		return
 	}
-	_ = a.PrintWrapped("An old secret works for another hour. unibusctl hook revoke ends a hook at once, and user revoke --hooks ends all whose secret the user knows")
+	_ = a.PrintWrapped("After a renewal, the old secret works for another hour. To end a hook at once, run unibusctl hook revoke")
 }

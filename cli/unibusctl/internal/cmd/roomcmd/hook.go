@@ -213,7 +213,8 @@ func hookListCommand(a *cmdutil.App) *cli.Command {
 	var q bus.HookQuery
 	return &cli.Command{
 		Name: "list", ArgsUsage: "[ROOM]", Usage: "list hooks, their expiry and who has seen their secrets",
-		Description: "Lists the webhooks in ROOM, or all that you have permission to see. Secrets are not shown.\n\n" +
+		Description: "Lists the webhooks in ROOM, or all that you have permission to see. Secrets are not shown. For a hook " +
+			"that has just been renewed, the list says when its old secret stops working.\n\n" +
 			"   unibusctl hook list alerts",
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&q.Room, bus.ParseRoomID)),
 		Action: func(c *cli.Context) error {
@@ -232,7 +233,7 @@ func hookListCommand(a *cmdutil.App) *cli.Command {
 			}
 
 			return term.PrintRows(&a.Console, map[string]any{"hooks": hooks}, hooks,
-				table.Row{"room", "name", "topic", "expires", "secret seen by"}, func(h bus.HookInfo) table.Row {
+				table.Row{"room", "name", "topic", "expires", "secret seen by", "old secret ends"}, func(h bus.HookInfo) table.Row {
 					seenBy := []string{}
 					expires := wording.FormatTime(h.ExpiresAt)
 					topic := h.Topic
@@ -249,7 +250,7 @@ func hookListCommand(a *cmdutil.App) *cli.Command {
 					} else if h.Stopped { // a read token stops working when the user who saw its secret loses access
 						expires = "stopped, because who has seen the secret has lost the room: " + renewCommand
 					}
-					return table.Row{h.Room, h.Name, topic, expires, strings.Join(seenBy, ", ")}
+					return table.Row{h.Room, h.Name, topic, expires, strings.Join(seenBy, ", "), wording.FormatTime(bus.OldSecretEnd(h))}
 				})
 		},
 	}

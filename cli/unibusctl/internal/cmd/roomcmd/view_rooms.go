@@ -191,6 +191,10 @@ func showHooks(a *cmdutil.App, hooks []bus.HookInfo) error {
 			advice = append(advice, fmt.Sprintf("Hook %s is stopped, because a former member knows its secret: %s", h.Name, renewCommand))
 		}
 
+		if end := bus.OldSecretEnd(h); end != nil {
+			advice = append(advice, fmt.Sprintf("Hook %s has been renewed. Its old secret works until %s.", h.Name, wording.FormatTime(end)))
+		}
+
 		seenBy := cmdutil.JoinEach(h.Secrets, func(s bus.HookSecretInfo) string { return cmp.Or(string(s.Handle), cmdutil.ShortKey(s.SeenBy)) })
 		expects := ""
 		if h.ExpectSeconds > 0 {

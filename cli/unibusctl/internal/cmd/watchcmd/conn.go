@@ -28,7 +28,7 @@ func connListCommand(a *cmdutil.App) *cli.Command {
 	var q bus.ConnectionQuery
 	return &cli.Command{
 		Name: "list", Usage: "list the open connections on all nodes",
-		Description: "Shows who is connected to each node. Add --verbose for traffic: IN counts messages from the client, and\n" +
+		Description: "Shows who is connected to each node, and with which login token. Add --verbose for traffic: IN counts messages from the client, and\n" +
 			"OUT counts messages to it. Some connections are only used to publish to rooms that store messages. These are marked " +
 			"\"publish stream\", or \"line\" if you use --verbose.\n\n" +
 			"To see who is subscribed to a subject, add --account and --subject. This doesn't find clients that read the subject " +
@@ -115,11 +115,11 @@ func printConnections(a *cmdutil.App, list bus.ConnectionList) error {
 		return showConnections(a, list.Connections)
 	}
 	return term.PrintRows(&a.Console, list, list.Connections,
-		table.Row{"user", "server", "cid", "since", "address", "client", "in", "out", "subs"},
+		table.Row{"user", "server", "cid", "since", "address", "client", "in", "out", "subs", "token"},
 		func(c bus.ConnectionInfo) table.Row {
 			return table.Row{
 				connectionUserLabel(c), c.Server, c.CID, wording.FormatTime(&c.Since), c.Address, cmdutil.DescribeClient(c),
-				formatTraffic(c.InMsgs, c.InBytes), formatTraffic(c.OutMsgs, c.OutBytes), c.Subscriptions,
+				formatTraffic(c.InMsgs, c.InBytes), formatTraffic(c.OutMsgs, c.OutBytes), c.Subscriptions, c.Token,
 			}
 		})
 }
@@ -210,11 +210,22 @@ func runConnKick(ctx context.Context, a *cmdutil.App, o connKickOptions) error {
 }
 
 func showConnections(a *cmdutil.App, list []bus.ConnectionInfo) error {
-	return cmdutil.ShowList(a, list, table.Row{"user", "node", "cid", "age", "address", "client"}, func(c bus.ConnectionInfo) table.Row {
+	header := table.Row{"user", "node", "cid", "age", "address", "client"}
+	const tokenColumn = 5 // before the client, which a narrow terminal cuts off
+	hasTokens := slices.ContainsFunc(list, func(c bus.ConnectionInfo) bool { return c.Token != "" })
+	if hasTokens {
+		header = slices.Insert(header, tokenColumn, "token")
+	}
+
+	return cmdutil.ShowList(a, list, header, func(c bus.ConnectionInfo) table.Row {
 		clientName := strings.Replace(cmdutil.DescribeClient(c), "(line)", "(publish stream)", 1)
 		if c.Leaf { // put it first, because a narrow terminal cuts off the end
 			clientName = strings.TrimSpace("(leaf node) " + clientName)
 		}
-		return table.Row{cmdutil.ShortKey(connectionUserLabel(c)), c.Server, c.CID, cmdutil.AgeOf(a, c.Since), c.Address, clientName}
+		row := table.Row{cmdutil.ShortKey(connectionUserLabel(c)), c.Server, c.CID, cmdutil.AgeOf(a, c.Since), c.Address, clientName}
+		if hasTokens {
+			row = slices.Insert(row, tokenColumn, any(c.Token))
+		}
+		return row
 	})
 }

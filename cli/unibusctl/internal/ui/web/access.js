@@ -1,5 +1,5 @@
 // Grants and login tokens: those of one account by user, or those of one user by account.
-import { choice, cmd, field, when } from "./dom.js";
+import { choice, cmd, doubt, field, when } from "./dom.js";
 import { act } from "./call.js";
 import { ago, ask, button, dangerButton, el, foreign, lifetime, reveal, rowLink, showList, soft, tokenLifetimes, valueOf } from "./parts.js";
 import { change, previewRevoke } from "./consequences.js";
@@ -20,7 +20,7 @@ import { statePlate, userStateOf } from "./status.js";
  *   limited?: boolean}} Access
  * @typedef {{kind: string, name: string, rights: Rights, state?: string, expires_at?: string}} Source a group or an open invite
  * @typedef {{id: string, name?: string, nkey: string, handle: string, app_account?: string, expires_at: string | null,
- *   last_used: string | null, ended?: string, ends_at?: string, leaf_node?: boolean}} Token
+ *   last_used: string | null, ended?: string, ends_at?: string, leaf_node?: boolean, successor?: string}} Token
  */
 
 /** @param {string | null} at */
@@ -102,6 +102,7 @@ const tokenName = t => [
   t.name ? foreign(t.name) : soft("–"), " ",
   t.ended && el("span", { class: "plate" }, t.ended.replaceAll("_", " ")),
   t.leaf_node && remark("for a leaf node"),
+  t.successor && !t.ended && remark("rotated to " + t.successor),
 ];
 
 /** @param {{tokens: Token[], grants: Access[]}} page @param {string} account the one whose page is shown, if any @param {Top} top */
@@ -116,7 +117,11 @@ export function showTokens({ tokens, grants }, account, top) {
     { title: "Expires", class: "wide", sort: t => t.ended ? null : byTime(t.ends_at ?? t.expires_at), cell: t => t.ended ? soft("–") : expiry(t.ends_at ?? t.expires_at) },
     { title: "Last used", class: "wide", sort: t => byAge(t.last_used), cell: t => ago(t.last_used) },
   ];
-  if (tokens.some(mayChange)) columns.push({ title: "", class: "acts", cell: t => mayChange(t) && !t.ended && dangerButton("revoke-" + t.id, "Revoke", () => revokeToken(t)) });
+  /** @param {Token} t */
+  const actions = t => [
+    !t.successor && button("rotate-" + t.id, "Rotate", () => rotateToken(t), "small"), " ", dangerButton("revoke-" + t.id, "Revoke", () => revokeToken(t)),
+  ];
+  if (tokens.some(mayChange)) columns.push({ title: "", class: "acts", cell: t => mayChange(t) && !t.ended && actions(t) });
   showList({
     id: "tokens", title: "Login tokens", rows: tokens, columns, words: t => `${t.handle} ${t.name ?? ""} ${t.id} ${t.ended ?? ""}`,
     beside: account !== "" && grants.some(mayChange) && button("new-token", "Create a token", () => createToken(account, top)),
@@ -134,6 +139,16 @@ function endAccess({ handle, nkey: user, app_account: account }) {
   });
 }
 
+/**
+ * Shows a new token in place of the form that has made it.
+ * @param {HTMLFormElement} form
+ * @param {HTMLElement} out
+ * @param {{handle: string, token: string}} made
+ * @param {unknown[]} more
+ */
+const revealToken = (form, out, made, ...more) => reveal(form, out,
+  el("p", {}, `This is shown only now. To connect as ${made.handle}, use it as the NATS client's token or password, or put it in the URL.`), cmd(made.token), more);
+
 /** @param {string} account @param {Top} top */
 function createToken(account, top) {
   ask({
@@ -142,7 +157,30 @@ function createToken(account, top) {
       field("Expires", choice("hours", tokenLifetimes, "2160"))],
     act: async (form, out) => {
       const made = await act("token", { account, user: valueOf(form, "user") || top.nkey, text: valueOf(form, "name"), ...lifetime(valueOf(form, "hours")) });
-      return reveal(form, out, el("p", {}, `This is shown only now. To connect as ${made.handle}, use it as the NATS client's token or password, or put it in the URL.`), cmd(made.token));
+      return revealToken(form, out, made);
+    },
+  });
+}
+
+/** How long a rotated token keeps working, by the number of hours. */
+const overlaps = { 0: "no longer", 1: "1 hour", 24: "1 day", 168: "7 days" };
+
+/** @param {Token} token */
+function rotateToken(token) {
+  const title = `Rotate the token ${token.name ?? token.id} of ${token.handle}`;
+  if (token.leaf_node) {
+    ask({
+      title, text: "A leaf node needs its token in a configuration file, so run this command:", yes: "OK", act: async () => false,
+      fields: [cmd(`unibusctl token rotate ${token.id} --out ${token.handle}-new`)],
+    });
+    return;
+  }
+  ask({
+    title, yes: "Rotate", text: "This creates a successor with the same access. When the old token ends, its connections are closed.",
+    fields: [field("The old token works for", choice("hours", overlaps, "24"))],
+    act: async (form, out) => {
+      const { token: made, old, change: done } = await act("rotate-token", { id: token.id, for: Number(valueOf(form, "hours")) });
+      return revealToken(form, out, made, el("p", {}, old.ended ? "The old token no longer works." : `The old token works until ${when(old.ends_at ?? old.expires_at)}.`), doubt(done));
     },
   });
 }

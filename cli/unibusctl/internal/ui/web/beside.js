@@ -31,7 +31,7 @@ export function beside() {
     about.appointed?.length > 0 && el("div", { class: "fault", role: "alert" }, about.appointed.map(a => el("p", {}, el("bdi", {}, a.admin), " has appointed ", el("bdi", {}, a.owner), ` as an owner, ${when(a.at)}. They can read all messages sent since then.`)),
       el("p", {}, "Ask them why. If this was intended, run:"), cmd(about.verify))],
     about.durable && !about.encrypted && (may || about.hooks.length > 0) && [el("h2", {}, "Webhooks"),
-      el("ul", {}, about.hooks.map(h => el("li", {}, may ? el("button", { id: "hook-" + h.name, class: "btn add", onclick: () => hook(h) }, h.name, reads(h), expired(h) && el("small", {}, el("b", {}, "expired"))) : el("span", {}, h.name, reads(h), expired(h) && el("small", {}, el("b", {}, "expired")))))),
+      el("ul", {}, about.hooks.map(h => el("li", {}, may ? el("button", { id: "hook-" + h.name, class: "btn add", onclick: () => hook(h) }, h.name, reads(h), oldSecret(h), expired(h) && el("small", {}, el("b", {}, "expired"))) : el("span", {}, h.name, reads(h), oldSecret(h), expired(h) && el("small", {}, el("b", {}, "expired")))))),
       may && el("button", { id: "new-hook", class: "btn add", onclick: () => hook() }, "Add a webhook")],
     el("h2", {}, limits ? "Your topics" : "Files"),
     limits ? el("p", { class: "soft" }, `You ${describeTopics(limits)}.`) : about.files.length ? el("ul", {}, about.files.map(f => el("li", {}, el("button", { id: "file-" + f.name, class: "btn add", onclick: e => get(e.currentTarget, f.name) }, el("bdi", {}, f.name), el("small", {}, size(f.size)))))) : el("p", { class: "soft" }, "None yet"),
@@ -39,6 +39,9 @@ export function beside() {
 }
 
 const reads = h => h.reads && el("small", {}, h.stopped ? " read token, stopped: a user who knew its secret has left" : " read token");
+
+// oldSecret says when the secret that the last renewal has replaced stops working.
+const oldSecret = h => h.secrets?.[1]?.until && el("small", {}, " old secret ends " + when(h.secrets[1].until));
 
 // hook creates a hook, or changes h if it is given. The secret is shown once.
 function hook(h) {

@@ -9,7 +9,7 @@ import { byAge } from "./sorting.js";
 /**
  * @typedef {{server: string, cid: number, nkey: string, handle: string, address: string, since: string, name: string, lang: string,
  *   version: string, subscriptions: number, in_msgs: number, out_msgs: number, in_bytes: number, out_bytes: number, line: boolean,
- *   suspended: boolean, pending_bytes: number, app_account?: string, workload?: string, instance?: string, leaf_node?: boolean}} Connection
+ *   suspended: boolean, pending_bytes: number, app_account?: string, token?: string, workload?: string, instance?: string, leaf_node?: boolean}} Connection
  * @typedef {{connections: Connection[], missing: string[]}} Connections
  */
 
@@ -43,6 +43,7 @@ const clientOf = c => [
   foreign(c.name), " ",
   c.leaf_node ? el("span", { class: "plate" }, "leaf node") : el("small", {}, foreign(c.line ? "publish stream" : `${c.lang} ${c.version}`)),
   c.instance && remark(c.instance),
+  c.token && remark("token " + c.token),
 ];
 
 /** What waits for a client that reads too slowly. @param {Connection} c */
@@ -73,7 +74,7 @@ export function showConnections({ connections, missing }, top, { ofAccount, ofUs
   showList({
     id: "connections", title: "Connections", columns, empty: ofUser ? "None is open." : "Nobody is connected.",
     rows: connections.toSorted((a, b) => Number(b.pending_bytes >= slowBytes) - Number(a.pending_bytes >= slowBytes)),
-    words: c => `${c.handle} ${c.name} ${c.server} ${c.address} ${c.app_account ?? ""} ${c.instance ?? ""} ${c.leaf_node ? "leaf node" : ""}`,
+    words: c => `${c.handle} ${c.name} ${c.server} ${c.address} ${c.app_account ?? ""} ${c.instance ?? ""} ${c.token ?? ""} ${c.leaf_node ? "leaf node" : ""}`,
     below: [silentNodes(missing, "its connections are not listed"), unlisted > 0 && el("p", { class: "soft" }, `And ${count(unlisted)} more.`)],
   });
 }

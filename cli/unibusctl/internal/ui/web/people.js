@@ -8,6 +8,7 @@ import { inviteButton } from "./invite.js";
 import { userTabs } from "./parts.js";
 import { showRights } from "./rights.js";
 import { editUser } from "./roles.js";
+import { secretButtons } from "./secrets.js";
 import { describeTopics } from "./topics.js";
 import { lossOfAccess, secretsSection, userFacts } from "./user.js";
 import { nameOf, showUsers } from "./users.js";
@@ -81,7 +82,7 @@ function person() {
     d.nkey !== top.nkey && [d.status === "suspended" ? el("button", { id: "resume", class: "btn", onclick: () => run("resume", one, detail.nkey) }, "Resume") : el("button", { id: "suspend", class: "btn", onclick: () => run("suspend", one, detail.nkey) }, "Suspend"),
       el("button", { id: "revoke", class: "btn bad", onclick: revoke }, "Revoke")]));
   put(box);
-  put(secretsSection(proof ? undefined : d));
+  put(secretsSection(proof ? undefined : d, top.admin));
 }
 
 function verdict() {
@@ -91,7 +92,7 @@ function verdict() {
 function revoke() {
   const who = one, key = detail.nkey;
   ask({
-    title: `Revoke ${who} permanently?`, text: "This closes their connections and ends all their access. Only suspending can be undone. Any secrets that you need to replace stay listed on their page.",
+    title: `Revoke ${who} permanently?`, text: "This closes their connections and ends all their access. Only suspending can be undone. Afterwards, you can replace, end or keep any secrets that they know.",
     fields: [previewRevoke({ user: key })],
     yes: "Revoke " + who, keep: "Keep", bad: true, act: async () => { run("revoke", who, key); },
   });
@@ -140,9 +141,11 @@ function proven() {
     !c && silent.size ? "A node that does not answer may use the old permissions for up to 10 s." :
     !c ? "Every auth service gets the change" + (what === "resume" ? "." : ", and closes the user's connections.") :
     what === "resume" ? "" : "Connections to nodes that have not confirmed the change may still be open." + (again(what) ? " This page will check again when all nodes are reachable." : "");
-  const out = el("div", { id: "acts", role: "status" }, el("h2", {}, !c ? `${doing[what]} ${who}` : `${who} ${done[what]}${sure ? "." : silent.size ? `, but ${[...silent].join(" and ")} ${silent.size > 1 ? "are" : "is"} unreachable.` : ", but not every service has confirmed it."}`),
+  const knowsSecrets = what === "revoke" && c?.undecided > 0;
+  const out = el("div", { id: "acts", role: "status" }, el("h2", {}, !c ? `${doing[what]} ${who}` : `${who} ${done[what]}${sure ? (knowsSecrets ? ", but knows secrets that still work." : ".") : silent.size ? `, but ${[...silent].join(" and ")} ${silent.size > 1 ? "are" : "is"} unreachable.` : ", but not every service has confirmed it."}`),
     el("p", {}, state),
     c?.kept && el("p", {}, "An admin replaced their key, which is not revoked."),
+    knowsSecrets && secretButtons({ handle: who, nkey: key }, true, () => { proof = undefined; person(); }),
     hooks(c), consequences(c?.notes),
     el("div", { class: "bus proof" }, stations), el("ul", { class: "steps" }, steps.map(([what, how]) => el("li", {}, el("span", {}, what), el("span", {}, how)))),
     c && el("div", { class: "row" }, !sure && el("button", { class: "btn", onclick: () => run(what, who, key) }, "Retry"), el("button", { id: "back", class: "btn", onclick: () => { proof = undefined; person(); } }, c.hooks || ownersIn(c.notes).length ? "Show what is left to replace" : "Done")));

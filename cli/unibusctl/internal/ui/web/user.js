@@ -3,6 +3,7 @@ import { lock, trouble, when } from "./dom.js";
 import { consequences, ownersIn } from "./consequences.js";
 import { el, foreign, hiddenSection, plural, soft } from "./parts.js";
 import { remark } from "./rights.js";
+import { secretButtons } from "./secrets.js";
 import { statePlate } from "./status.js";
 import { describeTopics } from "./topics.js";
 import { groupsOf } from "./users.js";
@@ -15,7 +16,7 @@ import { groupsOf } from "./users.js";
  * @typedef {{room: string, role: string, encrypted: boolean, topics?: Topics, expires_at?: string, afterwards?: string}} Membership
  * @typedef {{handle: string, nkey: string, revision: number, role: string, role_group?: string, state: string, created_at: string,
  *   expires_at: string | null, revoked_at: string | null, rotated_to: string | null, key_disabled?: boolean, rooms: Membership[],
- *   account?: SingleSignOn, secrets: Note[] | null, secrets_fault?: Fault}} UserDetail see userPage in user_page.go
+ *   account?: SingleSignOn, secrets: Note[] | null, secrets_fault?: Fault, known: number, undecided: number}} UserDetail see userPage in user_page.go
  */
 
 const maxNamedOwners = 3;
@@ -69,12 +70,15 @@ export function userFacts(user) {
     !isRevoked && fact("Rooms", user.rooms.length ? el("div", { class: "memberships" }, user.rooms.map(showMembership)) : soft("none")));
 }
 
-/** Returns the section that lists what a user without access may still know. @param {UserDetail | undefined} user */
-export function secretsSection(user) {
+/** Returns the section that lists what a user without access may still know. @param {UserDetail | undefined} user @param {boolean} isAdmin */
+export function secretsSection(user, isAdmin) {
   if (!user || user.state === "active" || user.rotated_to) return hiddenSection("secrets");
   if (user.state !== "revoked" && !user.secrets?.length && !user.secrets_fault) return hiddenSection("secrets");
-  const title = user.state === "revoked" ? "Secrets that still need replacing" : "Secrets to replace if this user has left";
+  const isKept = user.known > 0 && user.undecided === 0;
+  const openTitle = user.state === "revoked" ? "Secrets that still need replacing" : "Secrets to replace if this user has left";
+  const title = isKept ? "Secrets that an admin has chosen to keep" : openTitle;
   const none = el("div", { class: "nothing" }, "None. unibus knows of no working secret that this user created or saw.");
   return el("section", { id: "secrets", class: "part", "aria-label": title }, el("h2", {}, title),
-    user.secrets_fault ? trouble(user.secrets_fault) : consequences(user.secrets) || none);
+    user.secrets_fault ? trouble(user.secrets_fault) : consequences(user.secrets) || none,
+    isAdmin && user.known > 0 && secretButtons(user, user.undecided > 0));
 }
