@@ -73,7 +73,9 @@ type RoomOptions struct {
 	Description string
 	Retention   Retention // for a durable room
 
-	RestrictQueues bool // see Room.RestrictQueues
+	// OpenQueues lets every member join any NATS queue group, and so take messages away from the room's workers. By
+	// default, a new room has [Room.RestrictQueues].
+	OpenQueues bool
 
 	// Begun indicates that the durable room's stream already exists. Only the services and unibusctl --direct set it; the
 	// API does not accept it.

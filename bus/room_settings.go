@@ -52,7 +52,7 @@ func (r RoomInfo) Settings() RoomSettings {
 // Settings returns the settings of a room that is created with these options.
 func (o RoomOptions) Settings() RoomSettings {
 	return Room{
-		Durable: o.Durable, Encrypted: o.Encrypted, Description: o.Description, Retention: o.Retention, RestrictQueues: o.RestrictQueues,
+		Durable: o.Durable, Encrypted: o.Encrypted, Description: o.Description, Retention: o.Retention, RestrictQueues: !o.OpenQueues,
 	}.Settings()
 }
 

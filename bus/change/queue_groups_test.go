@@ -17,12 +17,12 @@ func TestRoomMadeDurableUsesReservedQueue(t *testing.T) {
 	}
 }
 
-func TestNewRoomCanRestrictQueues(t *testing.T) {
+func TestNewRoomRestrictsQueues(t *testing.T) {
 	s, r, alice := newTestStore(t)
 	r.beforeWrite = func(int, string) error { return nil }
-	restrict := bus.RoomOptions{RestrictQueues: true}
-	_, create := s.CreateRoom(t.Context(), "new", alice, restrict)
-	_, imported := s.ImportRoom(t.Context(), ImportedRoom{ID: "old", Creator: alice, RoomOptions: restrict})
+	var defaults bus.RoomOptions
+	_, create := s.CreateRoom(t.Context(), "new", alice, defaults)
+	_, imported := s.ImportRoom(t.Context(), ImportedRoom{ID: "old", Creator: alice, RoomOptions: defaults})
 	for id, err := range map[bus.RoomID]error{"new": create, "old": imported} {
 		if room, _, _ := s.State().Room(id); err != nil || !room.RestrictQueues {
 			t.Errorf("room %s: %+v, %v", id, room, err)

@@ -567,7 +567,7 @@ func testLargestCredential(t *testing.T, w *world) {
 	}
 	for n := range bus.MaxTopicPatternsPerUser / bus.MaxTopicPatterns {
 		room := bus.RoomID(fmt.Sprintf("%032d", n))
-		w.AddRoom(room, w.Admin, bus.RoomOptions{RestrictQueues: true})
+		w.AddRoom(room, w.Admin, bus.RoomOptions{})
 		must(api.PatchRoom(t.Context(), room, bus.RoomPatch{Durable: true, Retention: &bus.Retention{MaxBytes: 1 << 20}}))(t)
 		w.limit(t, room, p, topics)
 	}

@@ -131,7 +131,7 @@ func (w *world) wantEachStoredOnce(t *testing.T, room bus.RoomID, writer *team.P
 // A queue group of users that happens to be called recorder works in a plain room.
 func (w *world) recorderQueueIsClosed(t *testing.T) {
 	const room = "growing"
-	w.AddRoom(room, w.Admin, bus.RoomOptions{})
+	w.AddRoom(room, w.Admin, bus.RoomOptions{OpenQueues: true})
 	writer, reader := w.addMember(room, "writer", bus.Writer), w.addMember(room, "reader", bus.Reader)
 	early := w.stockClient(t, 1, reader)
 	if !joinsQueue(t, early, bus.RoomSubscribe(room), "recorder") {
@@ -174,7 +174,7 @@ func (w *world) oldRecorderQueueIsClosed(t *testing.T) {
 // others, and the workers get every job.
 func (w *world) restrictedQueues(t *testing.T) {
 	const room, jobs = "jobs", 50
-	w.AddRoom(room, w.Admin, bus.RoomOptions{})
+	w.AddRoom(room, w.Admin, bus.RoomOptions{OpenQueues: true})
 	worker, reader := w.addMember(room, "worker", bus.Writer), w.addMember(room, "reader", bus.Reader)
 	all, own := bus.RoomSubscribe(room), reader.Key().NKey()
 	working, before := w.stockClient(t, 1, worker), w.stockClient(t, 2, reader)
@@ -210,9 +210,9 @@ func (w *world) restrictedQueues(t *testing.T) {
 		t.Error("the restriction stays after it was switched off")
 	}
 
-	w.mustRun(t, "room", "create", "stored-jobs", "--durable", "--restrict-queues")
+	w.mustRun(t, "room", "create", "stored-jobs", "--durable")
 	if joinsQueue(t, w.stockClient(t, 3, w.addMember("stored-jobs", "reader", bus.Reader)), bus.FeedSubscribe("stored-jobs"), "workers") {
-		t.Error("a reader joins the workers of a durable room")
+		t.Error("a reader joins the workers of a new durable room")
 	}
 }
 

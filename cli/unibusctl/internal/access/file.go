@@ -102,7 +102,7 @@ type Room struct {
 	Queues  map[string]Queue             `yaml:"queues,omitempty" json:"queues,omitempty"` // from fileVersion3 on
 
 	// RestrictQueues sets whether the room restricts its queue groups. In every file version, nil leaves the setting
-	// unchanged, because turning it off grants access.
+	// of an existing room unchanged, and restricts a new room.
 	RestrictQueues *bool `yaml:"restrict_queues,omitempty" json:"restrict_queues,omitempty"`
 }
 

@@ -115,7 +115,7 @@ func (p *planner) planNewRoom(roomID bus.RoomID, owner bus.Handle, want Room) bu
 		request.Description = string(*want.Description)
 	}
 	request.Retention = p.desiredRetention(bus.RoomInfo{Room: roomID}, want)
-	request.RestrictQueues = want.RestrictQueues != nil && *want.RestrictQueues
+	request.OpenQueues = want.RestrictQueues != nil && !*want.RestrictQueues
 	if err := request.Validate(); err != nil {
 		p.addProblem("room %s: %v", roomID, err)
 	}
@@ -138,7 +138,7 @@ func (p *planner) planNewRoom(roomID bus.RoomID, owner bus.Handle, want Room) bu
 		Room: roomID, Status: bus.RoomActive, Durable: want.Durable,
 		Encrypted: want.Encrypted, Description: request.Description,
 	}
-	room.RestrictQueues = request.RestrictQueues
+	room.RestrictQueues = !request.OpenQueues
 	room.Members = []bus.MemberInfo{{Handle: owner, Role: bus.Owner, Status: bus.Present}}
 	p.rooms[roomID] = room
 	p.roles[roomID] = map[bus.Handle]bus.RoomRole{owner: bus.Owner}

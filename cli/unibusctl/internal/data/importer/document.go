@@ -151,9 +151,10 @@ func (d *Documents) parseLine(line []byte, n int) (uniqueIDs, problems []string)
 		r.Durable = fields.takeBool("durable")
 		r.Encrypted = fields.takeBool("encrypted")
 		r.Description = takeString(fields, "description", bus.ParseDescription)
-		if _, given := fields.remaining["restrict_queues"]; given { // optional, because older documents lack it
-			r.RestrictQueues = fields.takeBool("restrict_queues")
-		}
+
+		// Older documents lack this field, and the readers of their rooms keep the queue groups that they use.
+		_, isGiven := fields.remaining["restrict_queues"]
+		r.OpenQueues = !isGiven || !fields.takeBool("restrict_queues")
 		d.rooms = append(d.rooms, r)
 		uniqueIDs = []string{"the room " + string(r.ID)}
 	case "member":
