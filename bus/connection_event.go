@@ -2,20 +2,25 @@ package bus
 
 import "time"
 
-// ConnectionEventKind says whether a client's login was rejected, or its connection was closed.
+// ConnectionEventKind says whether a client's login was rejected, its connection was closed, or it gets no replies.
 type ConnectionEventKind string
 
 // The kinds of a ConnectionEvent.
 const (
 	Refusal    ConnectionEventKind = "refusal"
 	Disconnect ConnectionEventKind = "disconnect"
+	Stall      ConnectionEventKind = "stall" // the connection is still open
 )
+
+// NoRepliesReason is the reason of an event about a client that has sent messages and received none, while its user has
+// a private inbox. Such a client has usually not set its inbox prefix.
+const NoRepliesReason = "no_replies"
 
 // ConnectionEvent summarizes the rejected logins, or the disconnects, of one user that have the same reason, account
 // and token. The nodes keep these events in memory for at most a week. The client chooses the value of Client, so
 // display it only as text.
 type ConnectionEvent struct {
-	Kind    ConnectionEventKind `json:"kind" doc:"The type of event: refusal (a rejected login) or disconnect."`
+	Kind    ConnectionEventKind `json:"kind" doc:"The type of event: refusal (a rejected login), disconnect, or stall (an open connection that receives no replies)."`
 	NKey    string              `json:"nkey,omitempty" doc:"The public nkey of the user whose login was rejected or who was disconnected. Omitted if the credential doesn't belong to any user."`
 	Handle  Handle              `json:"handle,omitempty" doc:"The username of the user whose login was rejected or who was disconnected, if known."`
 	Machine bool                `json:"machine,omitempty"`
@@ -68,6 +73,7 @@ type UserDiagnosis struct {
 
 	Refusals    []ConnectionEvent `json:"refusals" doc:"The user's rejected logins, newest first."`
 	Disconnects []ConnectionEvent `json:"disconnects" doc:"The user's disconnects, newest first."`
+	Stalls      []ConnectionEvent `json:"stalls,omitempty" doc:"The user's open connections that receive no replies, usually because the client hasn't set its inbox prefix."`
 	KnownSince  time.Time         `json:"known_since" doc:"When the recorded history begins. Earlier rejected logins and disconnects are unknown."`
 }
 

@@ -23,7 +23,7 @@ func (e ConnectionEvent) Explain() Explanation {
 	}
 	switch {
 	case isKnown: // already found
-	case e.Kind == Disconnect:
+	case e.Kind == Disconnect, e.Kind == Stall:
 		explanation, isKnown = disconnectExplanations()[e.Reason]
 	case e.Reason == "token" && e.Token != "":
 		// The token's ID is known, so it is the secret that is wrong.
@@ -153,6 +153,11 @@ func disconnectExplanations() map[string]Explanation {
 		"slow_consumer": {
 			"slow consumer: the client read too slowly, and lost the messages that waited for it",
 			"Make its handler faster, share the work in a queue group, or read from a stream with a pull consumer.", "",
+		},
+		NoRepliesReason: {
+			"the client sent messages but received none, as happens without its inbox prefix",
+			"If its requests time out, set that inbox prefix in the client. A client that expects no replies needs no change.",
+			"unibusctl help account-rights",
 		},
 		"narrowed": {"the user lost a right that the connection had", "It can reconnect with fewer permissions.", "unibusctl audit list --user {user} --access"},
 		"kicked":   {"the connection was closed on request, as by conn kick", "The client can reconnect.", "unibusctl audit list --user {user} --action connection.kick"},

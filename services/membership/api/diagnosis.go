@@ -45,6 +45,8 @@ func (a *api) diagnoseUser(ctx context.Context, c *caller, in *userPath) (bus.Us
 		return diagnosis, err
 	}
 
+	diagnosis.Stalls = connevents.Stalls(c.state, open.Connections)
+
 	// The list is truncated, so put the connections with the largest backlog first.
 	slices.SortStableFunc(open.Connections, func(x, y bus.ConnectionInfo) int { return cmp.Compare(y.PendingBytes, x.PendingBytes) })
 	diagnosis.ConnectionCount = len(open.Connections)
@@ -89,15 +91,28 @@ type connectionEventsQuery struct {
 	All     bool           `query:"all" doc:"Also list routine events, such as a client closing its own connection."`
 }
 
-// listConnectionEvents returns the recent rejected logins and disconnects that match the query.
-func (a *api) listConnectionEvents(_ context.Context, c *caller, in *connectionEventsQuery) (list bus.ConnectionEventList, err error) {
+// listConnectionEvents returns the stalled connections, and the recent rejected logins and disconnects, that match the
+// query.
+func (a *api) listConnectionEvents(ctx context.Context, c *caller, in *connectionEventsQuery) (list bus.ConnectionEventList, err error) {
 	q := connevents.Query{Account: in.Account, Since: in.Since, All: in.All}
 	if in.User != "" {
 		if q.Keys, err = c.state.KeysOf(string(in.User)); err != nil {
 			return list, err
 		}
 	}
-	return a.connEvents.Find(c.state, q, maxListedEvents), nil
+
+	list = a.connEvents.Find(c.state, q, maxListedEvents)
+	if !connevents.HasPrivateInboxes(c.state) {
+		return list, nil
+	}
+
+	// Ignore an error: the recorded events are needed most when the servers don't respond.
+	open, _ := c.admin.Connections(ctx, bus.ConnectionQuery{User: string(in.User), Account: in.Account})
+	stalls := connevents.Stalls(c.state, open.Connections)
+	list.Total += len(stalls)
+	list.Events = slices.Insert(list.Events, 0, stalls...)
+	list.Events = list.Events[:min(len(list.Events), maxListedEvents)]
+	return list, nil
 }
 
 // diagnosisOperations returns the routes that explain why applications fail to connect.
@@ -127,7 +142,8 @@ func diagnosisOperations() []operation {
 			id: "listConnectionEvents", method: http.MethodGet, path: "/v1/connection-events", tag: "connections",
 			summary: "List recent rejected logins and disconnects",
 			detail: "Requires the admin or auditor role. Events are listed newest first, and are kept in memory for up to " +
-				"a week. Repeats with the same user, reason, NATS account and login token are listed once, with a count.",
+				"a week. Repeats with the same user, reason, NATS account and login token are listed once, with a count. " +
+				"Open connections that receive no replies come first.",
 			response: bus.ConnectionEventList{Events: []bus.ConnectionEvent{refusal}, Total: 1, KnownSince: at}, errors: errors,
 		}, connectionList, (*api).listConnectionEvents),
 	}

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -91,7 +92,7 @@ func (s *session) run(ctx context.Context, node *nodeConn) {
 	s.filter = nodeFilter{
 		info:      s.buildInfo(node.facts),
 		wantsInfo: s.options.Protocol > 0,
-		onError:   func(e serverError) { s.proxy.log.warn(nodeErrors, "node %s reports: %.300s", s.link.address, e) },
+		onError:   s.reportNodeError,
 	}
 	if s.proxy.options.RaisesReplicas {
 		s.replicaRaiser = newReplicaRaiser(s.proxy.log) // rewrites JetStream requests to ask for three replicas
@@ -206,6 +207,17 @@ func (i ignoringErrors) Write(data []byte) (int, error) {
 
 func (s *session) reportClientError(err error) {
 	s.proxy.log.warn(programErrors, "closed a connection from %s: %v", addressOf(s.socket.RemoteAddr()).Addr(), err)
+}
+
+// reportNodeError logs an error that a node has sent to the client. Each client has a random inbox, so a denied one is
+// logged by its cause instead of its subject.
+func (s *session) reportNodeError(e serverError) {
+	if strings.HasPrefix(string(e), `Permissions Violation for Subscription to "_INBOX.`) {
+		s.proxy.log.warn(nodeErrors, "an application gets no replies, because the proxy's user may not subscribe to its inbox. Set the "+
+			"application's inbox prefix to the one that `unibusctl user show USER` lists, or see unibusctl help proxy")
+		return
+	}
+	s.proxy.log.warn(nodeErrors, "node %s reports: %.300s", s.link.address, e)
 }
 
 func (s *session) closeClient() { _ = s.socket.Close() }

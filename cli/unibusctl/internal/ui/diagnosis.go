@@ -60,6 +60,9 @@ func describeUserState(d bus.UserDiagnosis, now time.Time) string {
 	// nothing about a user who is connected.
 	isRelevantRejection := func(e bus.ConnectionEvent) bool { return isUnresolved(e) && (!e.Unverified || d.ConnectionCount == 0) }
 
+	if len(d.Stalls) > 0 {
+		return "gets no replies: " + d.Stalls[0].Summary
+	}
 	if i := slices.IndexFunc(d.Refusals, isRelevantRejection); i >= 0 {
 		return "was refused: " + d.Refusals[i].Summary
 	}

@@ -204,6 +204,12 @@ func (t *Tracker) HandleServerEvent(m *nats.Msg, e sys.Event) {
 		closed.LinkStart = e.Start // when the leaf node connection began
 	}
 
+	if rights, isPrivate := privateInboxRights(t.state(), key, account); isPrivate && reason == "client_closed" &&
+		readTraffic(m.Data, now.Sub(e.Start)).lacksReplies(rights) {
+		closed.Reason = bus.NoRepliesReason
+		closed.Detail = rights.Inbox
+	}
+
 	// The server doesn't say why it kicked a client, so wait for the auth service's report.
 	if reason == reasonKicked {
 		t.kicks.addKick(connID{string(e.Server), e.CID}, closed)

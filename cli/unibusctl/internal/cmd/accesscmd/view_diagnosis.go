@@ -37,11 +37,12 @@ func printDiagnosedUser(a *cmdutil.App, u bus.UserDetail, diagnosis bus.UserDiag
 		return a.PrintFields(diagnosisFields(a, diagnosis))
 	}
 
-	// A pipe. Report rejected logins, disconnects of a slow consumer, and unexpected disconnects of a leaf node, if
-	// they are recent.
-	for _, event := range slices.Concat(diagnosis.Refusals, diagnosis.Disconnects) {
+	// A pipe. Report missing replies, rejected logins, disconnects of a slow consumer, and unexpected disconnects of a
+	// leaf node, if they are recent.
+	for _, event := range slices.Concat(diagnosis.Stalls, diagnosis.Refusals, diagnosis.Disconnects) {
 		isLeafLink := slices.ContainsFunc(diagnosis.Tokens, func(t bus.LoginTokenInfo) bool { return t.Leaf && t.ID == event.Token })
-		isProblem := event.Kind == bus.Refusal || event.Reason == "slow_consumer" || (isLeafLink && !event.Routine)
+		losesMessages := event.Reason == "slow_consumer" || event.Reason == bus.NoRepliesReason
+		isProblem := event.Kind == bus.Refusal || losesMessages || (isLeafLink && !event.Routine)
 		if isProblem && cmdutil.ClusterNow(a).Sub(event.Last) < cmdutil.RecentProblemAge {
 			a.Infof("%s", term.OneLine(fmt.Sprintf("%s: %s. %s %s", cmdutil.EventLabel(event), cmdutil.DescribeEvent(a, event), event.Advice, event.Next)))
 		}
@@ -100,10 +101,10 @@ func diagnosisFields(a *cmdutil.App, d bus.UserDiagnosis) (fields cmdutil.FieldL
 		}
 	}
 
-	// Rejected logins, and then disconnects. Each event gets its own label, so "Earlier" labels only the line that
+	// Stalls, rejected logins, and then disconnects. Each event gets its own label, so "Earlier" labels only the line that
 	// counts the older ones left out. explained keeps the same advice from being printed twice.
 	explained := map[bus.Explanation]bool{}
-	for _, events := range [][]bus.ConnectionEvent{d.Refusals, disconnects} {
+	for _, events := range [][]bus.ConnectionEvent{d.Stalls, d.Refusals, disconnects} {
 		addTruncatedList(a, &fields, "Earlier", events, len(events), bus.Command("unibusctl conn problems --user %s --since 7d", user),
 			func(e bus.ConnectionEvent) { cmdutil.AddEvent(a, &fields, e, explained) })
 	}

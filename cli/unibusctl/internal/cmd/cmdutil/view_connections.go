@@ -37,10 +37,14 @@ const (
 )
 
 func EventLabel(e bus.ConnectionEvent) string {
-	if e.Kind == bus.Refusal {
+	switch e.Kind {
+	case bus.Refusal:
 		return "Refused"
+	case bus.Stall:
+		return "No replies"
+	default:
+		return "Disconnected"
 	}
-	return "Disconnected"
 }
 
 // AddEvent adds a rejected login or a disconnect to f. It also adds the event's advice, unless shownAdvice says that

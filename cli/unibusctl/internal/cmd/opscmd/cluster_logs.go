@@ -109,6 +109,8 @@ func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) e
 		return !matchesUser || (o.account != "" && e.Account != o.account)
 	})
 
+	addMissingInboxPrefixes(ctx, a, report.Entries)
+
 	if err := printServerLogs(a, report, usernames, o); err != nil {
 		return err
 	}
@@ -117,6 +119,31 @@ func runClusterLogs(ctx context.Context, a *cmdutil.App, o clusterLogsOptions) e
 		return bus.E(bus.Unavailable, "the results are incomplete, because the log of node %s couldn't be read", strings.Join(report.Missing, ", "))
 	}
 	return nil
+}
+
+// addMissingInboxPrefixes sets InboxPrefix in the entries about a client that was denied an inbox, if its user has a
+// private one. Logs are needed most when the cluster is down, so it ignores a failed lookup.
+func addMissingInboxPrefixes(ctx context.Context, a *cmdutil.App, entries []serverlog.Entry) {
+	isDeniedInbox := func(e serverlog.Entry) bool {
+		return e.Kind == serverlog.Subscribe && e.Handle != "" && e.Account != "" && strings.HasPrefix(e.Subject, "_INBOX.")
+	}
+	if !slices.ContainsFunc(entries, isDeniedInbox) {
+		return
+	}
+
+	grants, _ := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) ([]bus.GrantInfo, error) {
+		return b.Grants(ctx, bus.GrantQuery{})
+	})
+	prefixes := map[[2]string]string{}
+	for _, g := range grants {
+		prefixes[[2]string{g.NKey, string(g.Account)}] = g.Inbox
+	}
+
+	for i, e := range entries {
+		if prefix := prefixes[[2]string{e.NKey, string(e.Account)}]; isDeniedInbox(e) && !strings.HasPrefix(e.Subject, prefix+".") {
+			entries[i].InboxPrefix = prefix
+		}
+	}
 }
 
 // fetchUsernames returns the username for each user's nkey, so that logs can show names. userFilter is the value of
@@ -248,6 +275,8 @@ func describeLogEntry(e serverlog.Entry) string {
 		return term.OneLine("may not publish to " + e.Subject)
 	case e.Kind == serverlog.Reply:
 		return term.OneLine("may not ask for replies on " + e.Subject)
+	case e.InboxPrefix != "":
+		return term.OneLine(fmt.Sprintf("must set the inbox prefix %s: may not subscribe to %s", e.InboxPrefix, e.Subject))
 	case e.Queue != "":
 		return term.OneLine(fmt.Sprintf("may not subscribe to %s in queue group %s", e.Subject, e.Queue))
 	}

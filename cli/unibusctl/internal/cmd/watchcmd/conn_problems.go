@@ -17,8 +17,8 @@ func connProblemsCommand(a *cmdutil.App) *cli.Command {
 	var q bus.ConnectionEventQuery
 	return &cli.Command{
 		Name: "problems", Usage: "show rejected logins and dropped connections, with fixes",
-		Description: "Use this to find out why a client can't connect or keeps disconnecting. Events are listed newest first,\n" +
-			"and include logins with an unknown key or token. The nodes keep them in memory for up to a week.\n\n" +
+		Description: "Use this to find out why a client can't connect, keeps disconnecting or gets no replies. Events are listed\n" +
+			"newest first, and include logins with an unknown key or token. The nodes keep them in memory for up to a week.\n\n" +
 			"For publish and subscribe permission violations, use `unibusctl logs`.\n\n" +
 			"   unibusctl conn problems\n" +
 			"   unibusctl conn problems --account shop --since 10m",

@@ -39,6 +39,7 @@ type Entry struct {
 	Subject     string `json:"subject,omitempty"`
 	Queue       string `json:"queue,omitempty"`
 	Stream      string `json:"stream,omitempty"`
+	InboxPrefix string `json:"missing_inbox_prefix,omitempty" doc:"The inbox prefix that the client must set. Only present if it was denied an inbox other than its user's private one."`
 
 	Count int       `json:"count" doc:"How often the error was logged between the times first and last."`
 	First time.Time `json:"first"`
