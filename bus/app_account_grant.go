@@ -356,6 +356,8 @@ type GrantInfo struct {
 
 	// Ended is set for a grant that is revoked or has expired: see GrantQuery.All. With Limited, the rights are only limits.
 	Ended bool `json:"ended,omitempty" doc:"Set if the user's access to the account was revoked or has expired."`
+
+	Revoked bool `json:"revoked,omitempty" doc:"Set, along with ended, if the access was revoked rather than having expired."`
 }
 
 // NextGrant is what a user has in an application account when their present grant has expired.

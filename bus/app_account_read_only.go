@@ -16,10 +16,7 @@ const ReadAllStreams Preset = readStreamKind + ":*"
 // see the mode of permissions that contain this preset as [AccountExtended].
 const ReadStreamFeature = "read-stream"
 
-const (
-	readStreamKind = "read-stream"
-	anyQueueGroup  = "> >" // matches every queue subscription, but no plain one
-)
+const readStreamKind = "read-stream"
 
 // ReadOnlyRights returns the permissions of a read-only user, who can inspect streams and get stored messages, but can't publish
 // or create consumers. Clients must use the user's private inbox.
@@ -29,7 +26,7 @@ const (
 // To make an existing user read-only, don't set [GrantChange.Amend], which would keep the subjects that they can publish to.
 func ReadOnlyRights() AccountRights {
 	return AccountRights{
-		Mode: AccountPatterns, Presets: []Preset{ReadAllStreams}, Inbox: PrivateInbox, Subscribe: SubjectPatterns{Deny: []string{anyQueueGroup}},
+		Mode: AccountPatterns, Presets: []Preset{ReadAllStreams}, Inbox: PrivateInbox, Subscribe: SubjectPatterns{Deny: []string{AnyQueueGroup}},
 	}
 }
 
@@ -69,13 +66,13 @@ func (r AccountRights) readOnlyConflict() string {
 // [ReadOnlyRights]. Otherwise it returns r and false. It is the inverse of [ReadOnlyRightsWith].
 func (r AccountRights) CutReadOnly() (extra AccountRights, isReadOnly bool) {
 	// Read-only access consists of a preset, a private inbox and a rule that denies all queue groups.
-	hasReadOnlyParts := slices.Contains(r.Presets, ReadAllStreams) && r.Inbox != "" && slices.Contains(r.Subscribe.Deny, anyQueueGroup)
+	hasReadOnlyParts := slices.Contains(r.Presets, ReadAllStreams) && r.Inbox != "" && slices.Contains(r.Subscribe.Deny, AnyQueueGroup)
 	if r.Mode != AccountPatterns || !hasReadOnlyParts || r.readOnlyConflict() != "" {
 		return r, false
 	}
 
 	r.Presets = selectWhere(r.Presets, func(p Preset) bool { return p != ReadAllStreams })
-	r.Subscribe.Deny = selectWhere(r.Subscribe.Deny, func(pattern string) bool { return pattern != anyQueueGroup })
+	r.Subscribe.Deny = selectWhere(r.Subscribe.Deny, func(pattern string) bool { return pattern != AnyQueueGroup })
 	r.Inbox = ""
 	return r, true
 }

@@ -91,7 +91,7 @@ func (p SubjectPatterns) includes(other SubjectPatterns) bool {
 // Presets, Responses and Inbox need the mode [AccountPatterns]. Each counts as an allow list:
 // presets for both directions, responses for publishing, and an inbox for subscribing.
 type AccountRights struct {
-	Mode      AccountMode     `json:"mode" doc:"The kind of access to the account: unrestricted, subscribing only, or patterns (limited by the publish, subscribe and presets fields)."`
+	Mode      AccountMode     `json:"mode" doc:"The kind of access to the account: unrestricted, subscribing only, or patterns (limited by the publish, subscribe and presets fields). A new subscribe-only grant is stored as patterns that also deny queue groups."`
 	Publish   SubjectPatterns `json:"publish,omitzero" doc:"The subjects that the user may publish to. Only used if mode is patterns."`
 	Subscribe SubjectPatterns `json:"subscribe,omitzero" doc:"The subjects that the user may subscribe to. Only used if mode is patterns."`
 
@@ -100,7 +100,7 @@ type AccountRights struct {
 
 	// Inbox is the prefix that the user's applications must give their inboxes, or empty for the default. See
 	// [PrivateInbox].
-	Inbox string `json:"private_inbox,omitempty" doc:"Restricts the user to a private inbox prefix, _INBOX.{handle}, where {handle} is their username. They can't subscribe to other inboxes."`
+	Inbox string `json:"private_inbox,omitempty" doc:"Restricts the user to a private inbox prefix, _INBOX.{handle}, where {handle} is their username. They can't subscribe to other inboxes. This is the default for a new grant with presets, unless subscribe allows _INBOX.>."`
 }
 
 // IsExtended reports whether r has presets, responses, a private inbox, a queue group or {handle}.
@@ -198,7 +198,9 @@ func (r AccountRights) validateInbox() error {
 		if readableInboxes, readsInboxes := wildcard.Intersect(widestSubscription(pattern), anyInbox); readsInboxes &&
 			!wildcard.Covers(r.Inboxes(), readableInboxes) {
 			return E(Invalid, "a private inbox can't be combined with the subscribe pattern %s, which reads the inboxes of others",
-				quoteInput(pattern))
+				quoteInput(pattern)).
+				WithHint("narrow the pattern. To let presets use the shared inbox instead, where they can read all replies, allow subscribing to %s",
+					SharedInbox)
 		}
 	}
 	return nil
@@ -276,9 +278,10 @@ func (r AccountRights) possibleResponses() Responses {
 }
 
 // Equal reports whether r and other have the same mode, and the same patterns, presets, responses and inbox, in any order.
-// An allow list of only ">" equals a missing one that allows everything.
+// An allow list of only ">" equals a missing one that allows everything, and
+// [AccountRights.WithSharedAccessNamed] makes no difference.
 func (r AccountRights) Equal(other AccountRights) bool {
-	r, other = r.WithImplicitAllowAll(), other.WithImplicitAllowAll()
+	r, other = r.WithImplicitAllowAll().withoutSharedAccessNames(), other.WithImplicitAllowAll().withoutSharedAccessNames()
 	hasSamePatterns := r.Publish.equal(other.Publish) && r.Subscribe.equal(other.Subscribe)
 	return r.Mode == other.Mode && hasSamePatterns && areSamePatterns(r.Presets, other.Presets) && r.Responses == other.Responses &&
 		r.Inbox == other.Inbox

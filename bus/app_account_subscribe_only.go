@@ -6,13 +6,13 @@ import "slices"
 // join queue groups, and so take messages away from their workers. A new grant gets [SubscribeOnlyRights] instead.
 
 // AnyQueueGroup is the subscribe pattern that matches every queue subscription, but no plain one.
-const AnyQueueGroup = anyQueueGroup
+const AnyQueueGroup = "> >"
 
 // SubscribeOnlyRights returns the permissions of a user who can subscribe to live messages, but can't publish, use
 // JetStream, read replies or join a queue group.
 func SubscribeOnlyRights() AccountRights {
 	r := subscribeOnlyWithQueueGroups()
-	r.Subscribe.Deny = append(r.Subscribe.Deny, anyQueueGroup)
+	r.Subscribe.Deny = append(r.Subscribe.Deny, AnyQueueGroup)
 	return r
 }
 
@@ -29,7 +29,7 @@ func SubscribeOnlyRightsWith(extra AccountRights) (AccountRights, error) {
 	subscribe := extra.Subscribe
 	hasOnlySubscribePatterns := extra.Publish.IsZero() && !extra.limitsPublishing() && !extra.limitsSubscribing()
 
-	switch queueGroups := []string{anyQueueGroup}; {
+	switch queueGroups := []string{AnyQueueGroup}; {
 	case !hasOnlySubscribePatterns: // rejected below
 	case subscribe.IsZero():
 		return AccountRights{Mode: AccountSubscribeOnly}, nil
@@ -39,7 +39,7 @@ func SubscribeOnlyRightsWith(extra AccountRights) (AccountRights, error) {
 		return SubscribeOnlyRights(), nil
 	}
 	return AccountRights{}, E(Invalid, "permission mode subscribe-only can't be combined with other permissions, except for the "+
-		"subscribe pattern '%s', which allows or denies queue groups", anyQueueGroup)
+		"subscribe pattern '%s', which allows or denies queue groups", AnyQueueGroup)
 }
 
 // IsSubscribeOnly reports whether r is subscribe-only access, with or without queue groups.
@@ -55,5 +55,5 @@ func (r AccountRights) IsSubscribeOnly() bool {
 
 // IsSubscribeOnlyWithQueueGroups reports whether r is subscribe-only access that lets the user join queue groups.
 func (r AccountRights) IsSubscribeOnlyWithQueueGroups() bool {
-	return r.IsSubscribeOnly() && !slices.Contains(r.Subscribe.Deny, anyQueueGroup)
+	return r.IsSubscribeOnly() && !slices.Contains(r.Subscribe.Deny, AnyQueueGroup)
 }

@@ -17,7 +17,12 @@ const DefaultInboxTerm = "default inbox (can read everybody's replies)"
 // subscribe audit.>". It abbreviates the parts of [ReadOnlyRights] as "read-only", but still names the inbox, because
 // clients must set it.
 func (r AccountRights) String() string {
-	if r.Mode != AccountPatterns {
+	switch {
+	case r.IsSubscribeOnlyWithQueueGroups():
+		return string(AccountSubscribeOnly) + " (with queue groups)"
+	case r.IsSubscribeOnly():
+		return string(AccountSubscribeOnly)
+	case r.Mode != AccountPatterns:
 		return string(r.Mode)
 	}
 	if extra, isReadOnly := r.CutReadOnly(); isReadOnly {
@@ -31,9 +36,15 @@ func (r AccountRights) String() string {
 }
 
 // Terms describes the permissions as a list with one entry for each preset or pattern, such as "allow publish
-// orders.>". Permissions without patterns are described by their mode. Unlike String, it abbreviates nothing.
+// orders.>". Permissions without patterns are described by their mode. Unlike String, it spells out read-only
+// access.
 func (r AccountRights) Terms() []string {
-	if r.Mode != AccountPatterns {
+	switch {
+	case r.IsSubscribeOnlyWithQueueGroups():
+		return []string{string(AccountSubscribeOnly), "join queue groups"}
+	case r.IsSubscribeOnly():
+		return []string{string(AccountSubscribeOnly)}
+	case r.Mode != AccountPatterns:
 		return []string{string(r.Mode)}
 	}
 	return r.describe(func(label string, values []string) (terms []string) {
@@ -60,7 +71,7 @@ func (r AccountRights) describe(format func(words string, values []string) []str
 	add("preset", presets)
 	add("allow publish", r.Publish.Allow)
 	add("deny publish", r.Publish.Deny)
-	add("allow subscribe", r.Subscribe.Allow)
+	add("allow subscribe", r.withoutSharedAccessNames().Subscribe.Allow) // DefaultInboxTerm describes the shared inbox
 	add("deny subscribe", r.Subscribe.Deny)
 
 	if !r.Responses.IsZero() {
@@ -91,7 +102,7 @@ func quoteQueued(patterns []string) []string {
 // reveal. Without an allow list, r may allow every subject that it doesn't deny. next may have no allow list either,
 // and yet be restricted to what its presets, responses or private inbox imply.
 func (r AccountRights) implicitLossTerms(next AccountRights) (terms []string) {
-	if r.Mode != AccountPatterns || next.Mode != AccountPatterns {
+	if r.Mode != AccountPatterns || next.Mode != AccountPatterns || r.IsSubscribeOnly() || next.IsSubscribeOnly() {
 		return nil
 	}
 
@@ -106,10 +117,14 @@ func (r AccountRights) implicitLossTerms(next AccountRights) (terms []string) {
 }
 
 // Warnings returns a message for each subscribe pattern that delivers more subjects than it matches (see
-// [PatternLeak]), and for each preset that can't work because of a deny rule.
+// [PatternLeak]), and for each preset or queue group that can't work because of a deny rule.
 func (r AccountRights) Warnings() (warnings []string) {
 	for _, leak := range r.CredentialPermissions().Leaks() { // a pattern such as orders.* that also delivers longer subjects
 		warnings = append(warnings, leak.String())
+	}
+
+	if queued := selectWhere(r.Subscribe.Allow, hasQueue); len(queued) > 0 && slices.Contains(r.Subscribe.Deny, AnyQueueGroup) {
+		warnings = append(warnings, fmt.Sprintf("the pattern %q needs to join a queue group, which the grant denies", queued[0]))
 	}
 
 	for _, preset := range r.Presets {
@@ -125,8 +140,8 @@ func (r AccountRights) Warnings() (warnings []string) {
 		warnIfDenied("publish to", publish, r.Publish.Deny)
 		warnIfDenied("subscribe to", subscribe, r.Subscribe.ignoringQueueGroups().Deny)
 
-		// The rule that denies all queue groups may be left over from read-only access.
-		if strings.HasPrefix(string(preset), "serve:") && slices.Contains(r.Subscribe.Deny, anyQueueGroup) {
+		// The rule that denies all queue groups may be left over from read-only or subscribe-only access.
+		if strings.HasPrefix(string(preset), "serve:") && slices.Contains(r.Subscribe.Deny, AnyQueueGroup) {
 			warnings = append(warnings, fmt.Sprintf("the preset %s usually needs to join a queue group, which the grant denies", preset))
 		}
 	}

@@ -392,7 +392,7 @@ func (c accessChange) accountsLosingAccess() (accounts []AppAccount) {
 			return k.Account == grant.Account && k.Includes(grant.AccountRights)
 		})
 		losesPermissions := isRevoked || isDeactivated || c.bringsUserExpiryForward() || !keepsPermissions
-		if losesPermissions && grant.Mode != AccountSubscribeOnly {
+		if losesPermissions && !grant.IsSubscribeOnly() {
 			accounts = append(accounts, grant.Account)
 		}
 	}

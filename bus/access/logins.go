@@ -174,7 +174,7 @@ func GrantInfos(u bus.User, now time.Time, includeEnded bool) (infos []bus.Grant
 			AccountAccess: grant.AccountAccess, NKey: u.Key.NKey(), Handle: u.Handle, Status: u.Status, ExpiresAt: grant.ExpiresAt,
 			Default: u.DefaultAccount == grant.Account, GrantedAt: grant.GrantedAt, GrantedBy: grant.GrantedBy, Ended: hasEnded,
 			MaxConnections: grant.MaxConnections, Limited: grant.LimitsGroup, // a group's grant, narrowed by limits set for this user
-			UserExpired: u.ExpiredAt(now),
+			UserExpired: u.ExpiredAt(now), Revoked: hasEnded && grant.RevokedBy != "",
 		}
 		if !hasEnded {
 			// OverrulesGroup marks a direct grant for an account that one of the user's groups also gives.

@@ -19,7 +19,7 @@ func (l *Live) PreviewGrant(ctx context.Context, account bus.AppAccount, user st
 	if err := l.checkAccountDeclared(ctx, account, u.Key); err != nil && !request.FollowGroups {
 		return bus.AccessPreview{}, err
 	}
-	return l.Store.PreviewGrant(account, u.Key, request)
+	return l.Store.PreviewGrant(account, u.Key, l.withGrantDefaults(account, user, request))
 }
 
 // PreviewMember returns a user's access to a room before and after grant, or the error with which AdmitMember would

@@ -39,6 +39,8 @@ func (a LiveAccounts) SSO(context.Context) (bus.SSO, error) {
 
 // SetSSO changes the single sign-on settings, and describes the new ones in the audit log.
 func (a LiveAccounts) SetSSO(ctx context.Context, settings bus.SSOSettings) (bus.Change, error) {
+	settings = a.Live.withGroupDefaults(settings)
+
 	detail := fmt.Sprintf("issuer %s client %s groups %d", settings.Issuer, settings.Client, len(settings.Groups))
 	for _, p := range settings.Previous {
 		detail += fmt.Sprintf(", previous %s client %s same_provider %t", p.Issuer, p.Client, p.Same)

@@ -217,6 +217,8 @@ func (l *Live) Kick(ctx context.Context, user, server string, cid uint64) (bus.C
 
 // CreateInvite creates an invite. Its token is returned only once.
 func (l *Live) CreateInvite(ctx context.Context, invite bus.NewInvite) (created bus.InviteCreated, err error) {
+	invite.Accounts = bus.AccountsWithDefaults(invite.Accounts)
+
 	// Describe the invite for the audit log.
 	detail := "role " + string(invite.Role)
 	if invite.Handle != "" {

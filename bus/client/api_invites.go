@@ -15,6 +15,7 @@ import (
 //
 // The request is not retried. If the response is lost, the invite remains unused until it expires.
 func (c *Client) CreateInvite(ctx context.Context, i bus.NewInvite) (bus.InviteCreated, error) {
+	i.Accounts = bus.AccountsWithDefaults(i.Accounts) // during an upgrade, a node that lacks these defaults may answer
 	in := nonZeroParams("handle", i.Handle, "rooms", i.Rooms, "expires_in_seconds", i.TTL, "access_seconds", i.Access,
 		"access_until", i.Until, "app_accounts", i.Accounts, "default_app_account", i.DefaultAccount)
 	in["role"] = i.Role

@@ -11,6 +11,10 @@ import (
 // GrantAccount would reject it. It changes nothing. Only admins may call it. A node that is too old to support it
 // returns an error with the reason [bus.ReasonNoRoute].
 func (c *Client) PreviewGrant(ctx context.Context, account bus.AppAccount, user string, change bus.GrantChange) (bus.AccessPreview, error) {
+	change, err := c.withGrantDefaults(ctx, account, user, change)
+	if err != nil {
+		return bus.AccessPreview{}, err
+	}
 	return sendGrant[bus.AccessPreview](ctx, c, http.MethodPost, grantPath(account, user).join("/preview"), change)
 }
 

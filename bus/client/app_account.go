@@ -7,6 +7,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -18,9 +19,12 @@ var errNoNonce = bus.E(bus.Forbidden, "the server cannot be trusted: it asked th
 // ConnectAccount opens an ordinary NATS connection to an application account. The user must have been granted access to
 // that account.
 //
-// You can get cfg from [Environment]. Only its URLs, TLS, CAFile, Identity and Name fields are used. The servers close
-// every session after some hours, so the connection is set to reconnect indefinitely. Any options that you pass
+// You can get cfg from [Environment]. Only its URLs, TLS, CAFile, Identity, Name and API fields are used. The servers
+// close every session after some hours, so the connection is set to reconnect indefinitely. Any options that you pass
 // override these settings.
+//
+// If the user has a private inbox in the account, ConnectAccount gets its prefix from cfg.API and sets it. If the
+// application can't reach the API, pass nats.CustomInboxPrefix yourself, or its requests will time out.
 //
 // If a node stops responding, the connection moves to another one: it pings every 5 seconds, and gives up on a write
 // that makes no progress for 10 seconds. To allow more time on a congested link, pass nats.PingInterval and
@@ -51,7 +55,32 @@ func ConnectAccount(cfg DialConfig, account bus.AppAccount, options ...nats.Opti
 		defaults = append(defaults, nats.ClientTLSConfig(nil, func() (*x509.CertPool, error) { return bus.LoadRootCAs(cfg.CAFile) }))
 	}
 
-	return nats.Connect(strings.Join(cfg.URLs, ","), slices.Concat(defaults, options, []nats.Option{limitBlockedWrites})...)
+	return nats.Connect(strings.Join(cfg.URLs, ","), slices.Concat(defaults, options, []nats.Option{
+		useGrantedInbox(cfg.API, account), limitBlockedWrites,
+	})...)
+}
+
+// inboxLookupTimeout limits how long an unreachable API delays ConnectAccount.
+const inboxLookupTimeout = 10 * time.Second
+
+// useGrantedInbox returns a nats.Option that sets the prefix of the user's private inbox in account, unless an earlier
+// option has set a prefix. api may be nil.
+func useGrantedInbox(api *Client, account bus.AppAccount) nats.Option {
+	return func(o *nats.Options) error {
+		if api == nil || o.InboxPrefix != "" {
+			return nil
+		}
+
+		ctx, cancel := context.WithTimeout(context.Background(), inboxLookupTimeout) //nolint:forbidigo // nats.go passes no context
+		defer cancel()
+		me, _ := api.Me(ctx) // an application without a private inbox must connect even if the API is unreachable
+		for _, grant := range me.Grants {
+			if grant.Account == account {
+				o.InboxPrefix = grant.InboxPrefix()
+			}
+		}
+		return nil
+	}
 }
 
 // limitBlockedWrites is a nats.Option that closes the connection if a write makes no progress for writeTimeout. It does

@@ -81,6 +81,9 @@ func (s grantState) flagsFor(wanted bus.AccountGrant) []string {
 		wanted.AccountRights = extra
 	case wanted.IsSubscribeOnly():
 		flags = append(flags, "--subscribe-only")
+		if wanted.IsSubscribeOnlyWithQueueGroups() && !wanted.NeedsDefaults() {
+			add("allow-subscribe", bus.AnyQueueGroup)
+		}
 		wanted.AccountRights = bus.AccountRights{}
 	default:
 		flags = append(flags, "--full")

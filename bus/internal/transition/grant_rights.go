@@ -18,10 +18,11 @@ func isAmendment(request bus.GrantChange) bool {
 }
 
 // opensInbox reports whether amendment lifts the rule that denies inboxes, under which no reply would arrive. A private
-// inbox does, and opens only itself. A preset lifts only the rule that subscribe-only mode implies, and not one that a
-// grant lists explicitly.
+// inbox does, and opens only itself. A preset lifts only the rule that subscribe-only access implies, and not one that an
+// admin has listed.
 func opensInbox(existing, amendment bus.AccountRights) bool {
-	return amendment.Inbox != "" || (amendment.UsesDefaultInbox() && existing.Mode == bus.AccountSubscribeOnly)
+	isRuleImplied := existing.Mode == bus.AccountSubscribeOnly || existing.Equal(bus.SubscribeOnlyRights())
+	return amendment.Inbox != "" || (amendment.UsesDefaultInbox() && isRuleImplied)
 }
 
 // amendRights returns rights, a user's permissions in an application account, modified by those that a command
@@ -48,6 +49,10 @@ func amendRights(rights, amendment bus.AccountRights) bus.AccountRights {
 	if amendment.Inbox != "" { // a private inbox replaces the inboxes that the user could read before
 		isInbox := func(pattern string) bool { return strings.HasPrefix(pattern, "_INBOX.") }
 		rights.Subscribe.Allow = slices.DeleteFunc(slices.Clone(rights.Subscribe.Allow), isInbox)
+	}
+
+	if slices.Contains(amendment.Subscribe.Allow, anyInbox) { // and naming the shared inbox replaces a private one
+		rights.Inbox = ""
 	}
 
 	rights.Inbox = cmp.Or(amendment.Inbox, rights.Inbox)

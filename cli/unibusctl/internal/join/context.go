@@ -47,7 +47,7 @@ func (n *NATSContext) SetPrefixesFor(u bus.UserInfo, grants ...bus.GrantInfo) {
 	// grant has an account, so none matches for a user of the rooms.
 	for _, g := range grants {
 		if g.Account == u.DefaultAccount {
-			n.InboxPrefix = g.Inbox
+			n.InboxPrefix = g.InboxPrefix()
 		}
 	}
 }
@@ -149,7 +149,7 @@ func (n NATSContext) Write(con *term.Console, owner, name string, makeDefault bo
 // writes.
 func (n NATSContext) ForAccount(con *term.Console, user bus.Handle, grant bus.GrantInfo) (_ NATSContext, label string) {
 	// With an nkey, the token field names the account to log in to.
-	n = NATSContext{URL: n.URL, CA: n.CA, NKey: n.NKey, Token: grant.Account.NATSAccount(), InboxPrefix: grant.Inbox}
+	n = NATSContext{URL: n.URL, CA: n.CA, NKey: n.NKey, Token: grant.Account.NATSAccount(), InboxPrefix: grant.InboxPrefix()}
 
 	label = string(grant.Account)
 	if label == string(user) || label == "ops" || label == "sys" { // `user context` uses these labels

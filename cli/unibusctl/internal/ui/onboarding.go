@@ -54,7 +54,7 @@ func onboardService(ctx context.Context, s *server, in actionRequest) (service o
 			WithHint("unibusctl token create %s --account %s", username, in.Account)
 	}
 
-	permissions = permissions.For(username) // fill in the {handle} placeholder
+	permissions = permissions.WithDefaults().For(username) // fill in the {handle} placeholder
 	service.Rights = describePermissions(permissions)
 	service.Inbox = permissions.Inbox
 	service.URL = nodes.WithoutUserinfo(strings.Join(s.Bus.URLs, ","))

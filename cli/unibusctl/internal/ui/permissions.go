@@ -32,6 +32,9 @@ func fillPermissionsForm(r bus.AccountRights) permissionsForm {
 	if extra, isReadOnly := r.CutReadOnly(); isReadOnly && isEmpty(extra) { // read-only access is stored as patterns, so recognize it
 		mode = readOnlyMode
 	}
+	if r.IsSubscribeOnly() { // so is subscribe-only access, whose queue groups stay as they are
+		mode = string(bus.AccountSubscribeOnly)
+	}
 	return permissionsForm{
 		Mode: mode, Presets: joinLines(r.Presets), Responses: r.Responses.Text(), Inbox: r.Inbox,
 		AllowPublish: joinLines(r.Publish.Allow), DenyPublish: joinLines(r.Publish.Deny),
@@ -89,10 +92,15 @@ func (f *permissionsForm) parse() (permissions bus.AccountRights, err error) {
 	return permissions, permissions.Validate()
 }
 
-// previewPermissions describes what the permissions form would allow. It doesn't contact the cluster.
+// previewPermissions describes what the permissions form would allow a new user. It doesn't contact the cluster.
 func previewPermissions(_ context.Context, _ *server, in actionRequest) (any, error) {
 	permissions, err := in.Permissions.parse()
 	if err != nil {
+		return nil, err
+	}
+
+	permissions = permissions.WithDefaults()
+	if err := permissions.Validate(); err != nil {
 		return nil, err
 	}
 

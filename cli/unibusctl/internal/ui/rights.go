@@ -30,6 +30,13 @@ func describePermissions(r bus.AccountRights) rightsView {
 		view.Warnings = append(view.Warnings, warning)
 	}
 
+	if r.IsSubscribeOnlyWithQueueGroups() {
+		view.Warnings = append(view.Warnings, "this user can join queue groups, and take messages away from their workers")
+	}
+	if r.IsSubscribeOnly() {
+		return view
+	}
+
 	add := func(label string, values ...string) {
 		if len(values) > 0 {
 			view.Groups = append(view.Groups, rightsGroup{label, values})
@@ -71,6 +78,8 @@ func permissionsName(r bus.AccountRights) string {
 	switch {
 	case r.IsReadOnly():
 		return readOnlyMode
+	case r.IsSubscribeOnly():
+		return string(bus.AccountSubscribeOnly)
 	case r.Mode == bus.AccountPatterns:
 		return "custom"
 	}

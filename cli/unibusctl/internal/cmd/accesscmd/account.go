@@ -51,13 +51,16 @@ func (f *permissionFlagSet) flags() []cli.Flag {
 			Name: "read-only", Usage: "allow only inspecting streams and getting stored messages; implies --private-inbox",
 			Destination: &f.readOnly,
 		},
-		&cli.BoolFlag{Name: "subscribe-only", Usage: "allow subscribing only, which rules out requests and JetStream", Destination: &f.subscribeOnly},
+		&cli.BoolFlag{
+			Name: "subscribe-only", Usage: "allow subscribing only, which rules out requests, JetStream and queue groups",
+			Destination: &f.subscribeOnly,
+		},
 		&cli.StringSliceFlag{
 			Name: "preset", Usage: "allow only what the task `KIND:TARGET` needs, such as read-bucket:carts (repeat)",
 			Action: cmdutil.ParseIntoList(&f.presets, bus.ParsePreset),
 		},
 		&cli.BoolFlag{
-			Name: "private-inbox", Usage: "receive replies only under _INBOX.<username>; clients must set this inbox prefix",
+			Name: "private-inbox", Usage: "receive replies only under _INBOX.<username>, as new grants with presets do; clients must set this prefix",
 			Destination: &f.privateInbox,
 		},
 		&cli.StringFlag{
@@ -106,7 +109,7 @@ func (f *permissionFlagSet) commandLine() (line string) {
 // flags choose one of four kinds of access:
 //   - Exactly what the detail flags allow: subject patterns, --preset, --allow-responses and --private-inbox.
 //   - --read-only, to which the detail flags can add.
-//   - --subscribe-only, which can't be combined with detail flags.
+//   - --subscribe-only, to which they can only add or deny queue groups.
 //   - --full alone. With any of the others, --full names whatever they leave open.
 func (f *permissionFlagSet) permissions() (*bus.AccountRights, error) {
 	fromDetailFlags := bus.AccountRights{Mode: bus.AccountPatterns, Publish: f.publish, Subscribe: f.subscribe, Presets: f.presets, Responses: f.responses}
@@ -118,11 +121,13 @@ func (f *permissionFlagSet) permissions() (*bus.AccountRights, error) {
 	switch {
 	case f.readOnly:
 		return f.readOnlyPermissions(fromDetailFlags)
-	case f.subscribeOnly && hasDetailFlags:
-		return nil, term.Usagef("--subscribe-only can't be combined with other permission flags: remove subject patterns, --preset, " +
-			"--allow-responses or --private-inbox")
 	case f.subscribeOnly:
-		return &bus.AccountRights{Mode: bus.AccountSubscribeOnly}, nil
+		permissions, err := bus.SubscribeOnlyRightsWith(fromDetailFlags)
+		if err != nil {
+			return nil, term.Usagef("--subscribe-only can't be combined with other permission flags, except --allow-subscribe '> >' or " +
+				"--deny-subscribe '> >' for queue groups: remove other subject patterns, --preset, --allow-responses or --private-inbox")
+		}
+		return &permissions, nil
 	case hasDetailFlags && f.full:
 		return new(fromDetailFlags.WithExplicitAllowAll()), fromDetailFlags.Validate()
 	case hasDetailFlags:
@@ -146,14 +151,14 @@ func (f *permissionFlagSet) readOnlyPermissions(extra bus.AccountRights) (*bus.A
 	return &permissions, err
 }
 
-// grantChange returns what the flags do to an existing grant. Most flags amend it, but --full and --read-only replace
-// it. Otherwise, a read-only user could still publish as before.
+// grantChange returns what the flags do to an existing grant. Most flags amend it, but --full, --read-only and
+// --subscribe-only replace it. Otherwise, a read-only user could still publish as before.
 func (f *permissionFlagSet) grantChange() (bus.GrantChange, error) {
 	permissions, err := f.permissions()
 	if err == nil && f.full {
 		return bus.GrantExactly(*permissions), nil
 	}
-	return bus.ChangeRights(permissions, f.readOnly), err
+	return bus.ChangeRights(permissions, f.readOnly || f.subscribeOnly), err
 }
 
 type accountGrantOptions struct {
@@ -194,9 +199,12 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			"  read-objects:STORE      write-objects:STORE\n" +
 			"  serve:NAME[/SUBJECT]    call:NAME[/SUBJECT]\n" +
 			"  read-stream:STREAM\n\n" +
+			"With presets, a new grant receives replies in a private inbox, whose prefix its clients must set. If they can't, add " +
+			"--allow-subscribe '_INBOX.>', which lets them read all clients' replies. To let a subscribe-only user join queue " +
+			"groups, add --allow-subscribe '> >'.\n\n" +
 			"   unibusctl account grant shop alice\n" +
 			"   unibusctl account grant shop carol --read-only\n" +
-			"   unibusctl account grant shop web --preset read-bucket:carts --private-inbox\n" +
+			"   unibusctl account grant shop web --preset read-bucket:carts\n" +
 			"   unibusctl account grant shop bob --subscribe-only --expires 8h\n" +
 			"   unibusctl account grant shop web --default --full --deny-publish '$JS.API.STREAM.DELETE.>'",
 		Flags: append(o.permissions.flags(),
@@ -250,7 +258,7 @@ func accountGrantCommand(a *cmdutil.App) *cli.Command {
 			}
 
 			if err = runAccountGrant(c.Context, a, o); err == nil {
-				reportUserPermissions(c.Context, a, o.user, o.change.Rights, o.account)
+				reportInboxPrefixes(a, reportUserPermissions(c.Context, a, o.user, o.change.Rights, o.account)...)
 			}
 			return err
 		},
@@ -369,6 +377,8 @@ func describeAccountAccess(granted bus.AccountAccess) string {
 	switch {
 	case granted.IsReadOnly():
 		extent = "read-only"
+	case granted.IsSubscribeOnly():
+		extent = "subscribe-only"
 	case granted.Mode == bus.AccountPatterns:
 		extent = "restricted"
 	}

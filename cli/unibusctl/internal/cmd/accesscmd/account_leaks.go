@@ -14,7 +14,7 @@ import (
 // likely mistakes. fromFlags holds just the permissions on the command line. It prints nothing for other kinds of
 // grant.
 func reportPermissions(a *cmdutil.App, granted bus.AccountAccess, fromFlags bus.AccountRights) {
-	if granted.Mode != bus.AccountPatterns {
+	if granted.Mode != bus.AccountPatterns || granted.IsSubscribeOnly() {
 		return
 	}
 
@@ -42,8 +42,7 @@ func reportPermissions(a *cmdutil.App, granted bus.AccountAccess, fromFlags bus.
 }
 
 // warnOfPermissionPitfalls warns about patterns that deliver more than they seem to, and presets that a deny rule
-// breaks. It also points out a missing inbox or a required inbox prefix, either of which makes an application's
-// requests time out.
+// breaks. It also points out a missing inbox, which makes an application's requests time out.
 func warnOfPermissionPitfalls(a *cmdutil.App, granted bus.AccountAccess) {
 	for _, warning := range grantcheck.Warnings(granted.AccountRights) {
 		a.Infof("WARNING: account %s: %s", granted.Account, warning)
@@ -52,9 +51,6 @@ func warnOfPermissionPitfalls(a *cmdutil.App, granted bus.AccountAccess) {
 		a.Infof("WARNING: account %s: these permissions allow no replies to reach the user, so requests and JetStream calls will time "+
 			"out. If the application needs them, allow a reply inbox with --private-inbox. If the user's access comes from a single sign-on "+
 			"group, change the group instead, or the user would keep the access after leaving it. See: unibusctl help account-rights", granted.Account)
-	}
-	if granted.Inbox != "" {
-		a.Infof("In account %s, programs must set the inbox prefix %s, or their requests time out.", granted.Account, granted.Inbox)
 	}
 }
 
@@ -68,11 +64,13 @@ func lacksInbox(r bus.AccountRights) bool {
 	return len(r.Publish.Allow) > 0 && len(r.Subscribe.Allow) > 0 && !slices.ContainsFunc(subscribe.Allow, mayMatchInbox)
 }
 
-// reportUserPermissions prints what a user's grants for the accounts really allow, after a command has changed them. It
-// does nothing unless fromFlags, the permissions on the command line, has subject patterns.
-func reportUserPermissions(ctx context.Context, a *cmdutil.App, user string, fromFlags *bus.AccountRights, accounts ...bus.AppAccount) {
+// reportUserPermissions prints what a user's grants for the accounts really allow, after a command has changed them, and
+// returns those grants. It does nothing unless fromFlags, the permissions on the command line, has subject patterns.
+func reportUserPermissions(
+	ctx context.Context, a *cmdutil.App, user string, fromFlags *bus.AccountRights, accounts ...bus.AppAccount,
+) (reported []bus.AccountAccess) {
 	if fromFlags == nil || fromFlags.Mode != bus.AccountPatterns {
-		return
+		return nil
 	}
 
 	// Read the whole grants, because they keep the patterns that the command didn't mention. The change is already
@@ -87,5 +85,7 @@ func reportUserPermissions(ctx context.Context, a *cmdutil.App, user string, fro
 			granted = g.AccountAccess
 		}
 		reportPermissions(a, granted, *fromFlags)
+		reported = append(reported, granted)
 	}
+	return reported
 }

@@ -88,7 +88,7 @@ func (m *machineAccess) copyRooms(ctx context.Context, a *cmdutil.App, b cmdutil
 
 // copyOfGrant returns the request that gives another user the grant g.
 func copyOfGrant(g bus.GrantInfo) bus.GrantChange {
-	change := bus.GrantExactly(g.AccountRights)
+	change := bus.GrantExactly(g.WithSharedAccessNamed())
 	change.Expires = g.ExpiresAt != nil
 	change.ExpiresAt = g.ExpiresAt
 	change.Default = g.Default

@@ -18,7 +18,7 @@ import (
 func previewFirstGrants(a *cmdutil.App, username bus.Handle, accounts []bus.AppAccount, request bus.GrantChange) ([]bus.AccessPreview, error) {
 	var previews []bus.AccessPreview
 	for _, account := range accounts {
-		preview, err := change.PreviewFirstGrant(account, cmp.Or(username, bus.HandlePlaceholder), request, cmdutil.ClusterNow(a))
+		preview, err := change.PreviewFirstGrant(account, cmp.Or(username, bus.HandlePlaceholder), request.WithDefaults(account), cmdutil.ClusterNow(a))
 		if err != nil {
 			return nil, err
 		}

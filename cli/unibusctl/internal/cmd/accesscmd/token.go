@@ -179,13 +179,21 @@ func createToken(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o token
 		o.token.Permanent = o.token.TTL == 0 // --expires never
 	}
 
-	return b.CreateLoginToken(ctx, o.user, o.token)
+	created, err = b.CreateLoginToken(ctx, o.user, o.token)
+	if err == nil && created.InboxPrefix == "" && created.Account != "" { // a node of the previous release omits the prefix
+		created.InboxPrefix = lookUpInboxPrefix(ctx, b, o.user, created.Account)
+	}
+	return created, err
 }
 
 // deliverToken writes a new token's secret to file if toFile is set, and otherwise to stdout, which gets nothing else.
 func deliverToken(a *cmdutil.App, created bus.LoginTokenCreated, file string, toFile bool) error {
 	summary := fmt.Sprintf("Created token %s of %s for %s, %s", created.ID, created.Handle, tokenTarget(created.LoginTokenInfo),
 		describeTokenExpiry(created.LoginTokenInfo))
+	if !a.JSON {
+		defer printInboxSetting(a, created.InboxPrefix)
+	}
+
 	if toFile {
 		// Without the line feed, a shell's read of the file would fail.
 		if err := localfile.Create(file, []byte(created.Token+"\n"), 0o600); err != nil {

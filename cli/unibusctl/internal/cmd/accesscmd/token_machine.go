@@ -92,14 +92,15 @@ func waitForMachineSetup(
 }
 
 // checkSamePermissions returns an error if there are permission flags, and the existing user doesn't have exactly the
-// permissions that they would give a new user.
+// permissions that they describe. Flags that don't mention the inbox or the queue groups accept the user's.
 func (m *machineAccess) checkSamePermissions(a *cmdutil.App, existing bus.UserDetail) error {
 	if m.change.Rights == nil {
 		return nil
 	}
 
 	// The flags give the existing user nothing, so they needn't name everything that they describe.
-	previews, err := previewFirstGrants(a, m.username, m.accounts, bus.GrantExactly(*m.change.Rights))
+	described := bus.GrantExactly(*m.change.Rights).WithDefaults(m.accounts[0], existing.Grants...).Rights
+	previews, err := previewFirstGrants(a, m.username, m.accounts, bus.GrantExactly(described.WithSharedAccessNamed()))
 	if err != nil {
 		return err
 	}

@@ -96,9 +96,12 @@ func runWorkloadCreate(ctx context.Context, a *cmdutil.App, ref workloadRef, rul
 	}
 
 	var created *bus.WorkloadInfo
+	var inboxPrefix string
 	err := a.MakeChange(ctx, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
 		change, err := b.SetWorkloadLogin(ctx, ref.user, ref.name, rule, replace)
-		created = change.Workload
+		if created = change.Workload; created != nil {
+			inboxPrefix = lookUpInboxPrefix(ctx, b, ref.user, created.Account)
+		}
 		return change, err
 	})
 
@@ -111,6 +114,7 @@ func runWorkloadCreate(ctx context.Context, a *cmdutil.App, ref workloadRef, rul
 	if wait := created.NotBefore.Sub(cmdutil.ClusterNow(a)); wait > 0 {
 		a.Infof("Because of an earlier revocation or suspension, only tokens issued from %s onwards are accepted.", wording.FormatTime(&created.NotBefore))
 	}
+	printInboxSetting(a, inboxPrefix)
 	return cmp.Or(err, a.Printf("Audience: %s", created.Audience))
 }
 

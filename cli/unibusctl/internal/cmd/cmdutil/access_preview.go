@@ -137,7 +137,7 @@ func describePeriod(period bus.AccessPeriod) string {
 // describeRights describes account permissions. Unlike their String method, it spells out that a missing allow list
 // allows every subject.
 func describeRights(rights bus.AccountRights) string {
-	if rights.Mode != bus.AccountPatterns {
+	if rights.Mode != bus.AccountPatterns || rights.IsSubscribeOnly() {
 		return rights.String()
 	}
 

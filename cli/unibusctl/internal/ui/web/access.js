@@ -143,11 +143,12 @@ function endAccess({ handle, nkey: user, app_account: account }) {
  * Shows a new token in place of the form that has made it.
  * @param {HTMLFormElement} form
  * @param {HTMLElement} out
- * @param {{handle: string, token: string}} made
+ * @param {{handle: string, token: string, inbox_prefix?: string}} made
  * @param {unknown[]} more
  */
 const revealToken = (form, out, made, ...more) => reveal(form, out,
-  el("p", {}, `This is shown only now. To connect as ${made.handle}, use it as the NATS client's token or password, or put it in the URL.`), cmd(made.token), more);
+  el("p", {}, `This is shown only now. To connect as ${made.handle}, use it as the NATS client's token or password, or put it in the URL.`), cmd(made.token),
+  made.inbox_prefix && el("div", { id: "token-inbox" }, el("p", {}, "Also set this inbox prefix in the client, or its requests time out."), cmd(made.inbox_prefix)), more);
 
 /** @param {string} account @param {Top} top */
 function createToken(account, top) {

@@ -10,7 +10,7 @@ import { remark, showEffect } from "./rights.js";
 
 const modes = {
   "read-only": "Read-only: inspect streams and read stored messages",
-  "subscribe-only": "Subscribe only: live messages, without JetStream",
+  "subscribe-only": "Subscribe only: live messages, without JetStream or queue groups",
   patterns: "Custom: presets and subject patterns",
   full: "Full: everything, including deleting streams",
 };
@@ -32,7 +32,8 @@ export function permissionFields({ forExistingUser = false } = {}) {
     Object.entries(patternFields).map(([name, label]) => field(label, texts[name])),
     el("p", { class: "remark whole-row" }, "Enter one subject pattern per line, such as ", code("orders.>"), ". To open or block a direction completely, allow or deny ", code(">"), "."),
     field("Replies per request, to any subject (COUNT/TIME)", texts.responses),
-    el("label", {}, inbox, " Receive replies only in a private inbox"));
+    el("label", {}, inbox, " Receive replies only in a private inbox"),
+    el("p", { class: "remark whole-row" }, "A new grant with presets gets a private inbox anyway. To let it read all clients' replies instead, allow subscribing to ", code("_INBOX.>"), "."));
   const caution = remark("A read-only user can't publish to your subjects. However, a malicious one can overwrite data indirectly, by having JetStream " +
     "send a reply to a subject that a stream or bucket stores. Give an untrusted reader a separate account.");
   const lift = control("input", { name: "lift", type: "checkbox" });
