@@ -23,6 +23,9 @@ func TestFormerSDK(t *testing.T) {
 	t.Parallel()
 	overlay, err := controls.Overlay(baseline.tree(t), t.TempDir(), []controls.Edit{
 		{File: "test/rooms/room_conversion_test.go", Old: `"passer is writer"`, New: `"passer is now writer"`}, // a sentence isn't promised
+
+		// The test sets up its users with server code, which must accept today's storage format. The SDK never reads that format.
+		{File: "bus/stream/level.go", Old: "NewestLevel = Level12", New: "NewestLevel = Level12 + 1"},
 	})
 	if err != nil {
 		t.Fatal(err)
