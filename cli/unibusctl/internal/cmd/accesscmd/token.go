@@ -26,7 +26,7 @@ func TokenCommand(a *cmdutil.App) *cli.Command {
 			"either to one application account or to that user's rooms. Clients can send it as a token, as a password or in " +
 			"the server URL.\n\n" +
 			"For HTTP clients, see `unibusctl hook --help`.",
-		Subcommands: []*cli.Command{tokenCreateCommand(a), tokenListCommand(a), tokenRevokeCommand(a)},
+		Subcommands: []*cli.Command{tokenCreateCommand(a), tokenListCommand(a), tokenRotateCommand(a), tokenRevokeCommand(a)},
 	}
 }
 
@@ -54,7 +54,7 @@ func tokenCreateCommand(a *cmdutil.App) *cli.Command {
 			"must match them.\n\nA machine user that is added this way has its key disabled, so it can't " +
 			"log in with an nkey or use the HTTP API.\n\nTo create a token for yourself, omit MACHINE.\n\n" +
 			"Tokens expire after 90 days by default and aren't renewed automatically. Use --expires never for a service that must stay " +
-			"connected.\n\nTo rotate a token, create a second one, deploy it, and then revoke the first.\n\n" +
+			"connected.\n\nTo replace a token, use `unibusctl token rotate`.\n\n" +
 			"   unibusctl token create billing --account shop --expires never\n   unibusctl token create --account shop --name laptop\n" +
 			"   unibusctl token create store7 --account shop --leaf --expires never --out store7\n" +
 			"   unibusctl token create --account shop --user minio --expires 365d --out minio.token",
@@ -188,17 +188,30 @@ func createToken(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o token
 
 // deliverToken writes a new token's secret to file if toFile is set, and otherwise to stdout, which gets nothing else.
 func deliverToken(a *cmdutil.App, created bus.LoginTokenCreated, file string, toFile bool) error {
+	if !toFile {
+		return reportToken(a, created, "" /* no file */)
+	}
+	if err := saveToken(file, created.Token); err != nil {
+		return err
+	}
+	return reportToken(a, created, file)
+}
+
+// saveToken writes a token's secret to a new file.
+func saveToken(file, secret string) error {
+	return localfile.Create(file, []byte(secret+"\n"), 0o600) // without the line feed, a shell's read of the file would fail
+}
+
+// reportToken describes a new token and the settings that its client needs. It prints the secret, unless that has been
+// saved in file.
+func reportToken(a *cmdutil.App, created bus.LoginTokenCreated, file string) error {
 	summary := fmt.Sprintf("Created token %s of %s for %s, %s", created.ID, created.Handle, tokenTarget(created.LoginTokenInfo),
 		describeTokenExpiry(created.LoginTokenInfo))
 	if !a.JSON {
 		defer printInboxSetting(a, created.InboxPrefix)
 	}
 
-	if toFile {
-		// Without the line feed, a shell's read of the file would fail.
-		if err := localfile.Create(file, []byte(created.Token+"\n"), 0o600); err != nil {
-			return err
-		}
+	if file != "" {
 		if a.JSON {
 			return a.Print(map[string]any{"token": created.LoginTokenInfo, "file": file}, nil)
 		}
@@ -285,11 +298,11 @@ func runTokenList(ctx context.Context, a *cmdutil.App, o tokenListOptions) error
 	if a.IsBrief() {
 		return showTokens(a, tokens)
 	}
-	header := table.Row{"id", "user", "account", "name", "status", "expires", "last used"}
+	header := table.Row{"id", "user", "account", "name", "status", "expires", "last used", "successor"}
 	return term.PrintRows(&a.Console, map[string]any{"tokens": tokens}, tokens, header, func(t bus.LoginTokenInfo) table.Row {
 		return table.Row{
 			t.ID, t.Handle, cmp.Or(string(t.Account), roomsLabel), t.Name, cmp.Or(string(t.Ended), "valid"),
-			wording.FormatTime(t.End()), wording.FormatTime(t.LastUsed),
+			wording.FormatTime(t.End()), wording.FormatTime(t.LastUsed), cmp.Or(t.Successor, "-"),
 		}
 	})
 }
@@ -307,6 +320,9 @@ func showTokens(a *cmdutil.App, tokens []bus.LoginTokenInfo) error {
 		}
 		if t.EndsWith != "" { // the expiry is that of the grant or the user, not the token's own
 			expires += " (" + string(t.EndsWith) + ")"
+		}
+		if t.Successor != "" && t.Ended == "" {
+			expires += " (rotated)"
 		}
 
 		lastUsed := "never"
@@ -366,7 +382,7 @@ func tokenRevokeCommand(a *cmdutil.App) *cli.Command {
 			"The command waits until every node has closed the token's connections. You can safely run it again to confirm " +
 			"this.\n\n" +
 			"   unibusctl token revoke 9f86d081884c7d65 --yes",
-		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, parseTokenID)),
+		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&id, tokenIDParser("revoke"))),
 		Action: func(c *cli.Context) error {
 			return a.PromptAndMakeChange(c.Context, tokenRevokeQuestion(c.Context, a, id),
 				func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) { return b.RevokeLoginToken(ctx, id) })
@@ -374,12 +390,14 @@ func tokenRevokeCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// parseTokenID parses the ID of a login token. If somebody has pasted the whole token, the error shows the ID without
-// repeating the secret.
-func parseTokenID(s string) (string, error) {
-	s = strings.TrimSpace(s)
-	if id, isToken := bus.LoginTokenID(s); isToken {
-		return "", bus.E(bus.Invalid, "give the token's ID, not its secret").WithHint("unibusctl token revoke %s", id)
+// tokenIDParser returns the parser of the ID argument of "token VERB". If somebody has pasted the whole token, its error
+// shows the ID without repeating the secret.
+func tokenIDParser(verb string) func(string) (string, error) {
+	return func(s string) (string, error) {
+		s = strings.TrimSpace(s)
+		if id, isToken := bus.LoginTokenID(s); isToken {
+			return "", bus.E(bus.Invalid, "give the token's ID, not its secret").WithHint("unibusctl token %s %s", verb, id)
+		}
+		return bus.ParseLoginTokenID(s)
 	}
-	return bus.ParseLoginTokenID(s)
 }
