@@ -1,6 +1,7 @@
 package change
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -29,7 +30,8 @@ type Memory struct {
 	Store *Store // acts as the operator
 	// FailIn counts down with each write, and the one that brings it to 0 fails.
 	FailIn int
-	Scans  int // how often a whole bucket was read
+	Scans  int          // how often a whole bucket was read
+	Level  stream.Level // the storage format level; 0 means the newest
 
 	mu       sync.Mutex
 	now      time.Time
@@ -143,7 +145,7 @@ func (m *Memory) Overwrite(bucket, key, value string) {
 func (m *Memory) State() access.State {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.table.At(m.now, stream.NewestLevel)
+	return m.table.At(m.now, cmp.Or(m.Level, stream.NewestLevel))
 }
 
 func (m *Memory) Access(k bus.UserKey) (*access.Access, error) { return m.State().Access(k) }

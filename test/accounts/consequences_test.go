@@ -172,12 +172,15 @@ func (w consequenceWorld) testOffBoarding() {
 	r = w.run(w.Admin, "account revoke shop ann --yes")
 	w.wantText(r.Stderr, "credential create orders --replace", "credential create ci --replace", "token revoke "+token, "!"+taken)
 
-	r = w.run(w.Admin, "user revoke ann --hooks --yes")
+	r = w.as(w.Admin, "user", "revoke", "ann", "--yes")
+	wantOutput(w.t, r, 4)
 	w.wantText(r.Stderr, left...)
-	w.wantText(r.Stderr, "!hook")
-	w.wantText(r.Stdout, once, own, "hook posts of room ops", "hook reads of room ops", "!credential")
+	w.wantText(r.Stdout, hooks...)
+	w.wantText(r.Stdout, once, own, "!credential")
+	w.run(w.Admin, "hook revoke ops posts --yes")
+	w.run(w.Admin, "hook revoke ops reads --yes")
 	var again bus.Change
-	decode(w.t, w.run(w.Admin, "--direct user revoke ann --yes --json").Stdout, &again)
+	decode(w.t, w.run(w.Admin, "--direct user revoke ann --secrets keep --yes --json").Stdout, &again)
 	if l := again.Consequences.Left; len(l.Keys) != 2 || len(l.Tokens) != 1 || len(l.Invites) != 1 || len(l.Hooks) != 0 || len(again.Tokens) != 1 {
 		w.t.Errorf("a repeated revoke leaves %+v", l)
 	}

@@ -178,6 +178,7 @@ func (a *apiWorld) testUserActionsTakeEffect(t *testing.T) {
 		}
 	}
 	a.As(carol).Want(t, http.StatusUnauthorized, "GET", "/v1/me", nil)
+	a.AdminClient.MustChange(t, "POST", "/v1/users/carol/keep-secrets", nil)
 
 	dave := a.Add(t, "dave")
 	a.AdminClient.MustChange(t, "PATCH", "/v1/users/dave",
@@ -268,6 +269,15 @@ func (a *apiWorld) testGrantsAndTokens(t *testing.T) {
 	if len(own.Accounts) != 1 || len(foreign.Accounts) != 0 {
 		t.Errorf("the user of an account sees %+v, and somebody else %+v", own, foreign)
 	}
+	rotate := "/v1/tokens/" + made.Token.ID + "/rotate"
+	a.As(a.Bob).Want(t, http.StatusNotFound, "POST", rotate, jsonObject{})
+	a.AdminClient.Want(t, http.StatusForbidden, "POST", rotate, jsonObject{}) // a person's token
+	user.Want(t, http.StatusBadRequest, "POST", rotate, jsonObject{"secret": made.Token.Token})
+	user.Want(t, http.StatusOK, "POST", rotate, jsonObject{"overlap_seconds": 60})
+	user.Want(t, http.StatusConflict, "POST", rotate, jsonObject{})
+	user.Want(t, http.StatusForbidden, "GET", "/v1/departed-users", nil)
+	a.AdminClient.Want(t, http.StatusOK, "GET", "/v1/departed-users", nil)
+	a.AdminClient.Want(t, http.StatusConflict, "POST", "/v1/users/shopper/keep-secrets", nil)
 	a.As(a.Bob).Want(t, http.StatusNotFound, "DELETE", "/v1/tokens/"+made.Token.ID, nil)
 	user.MustChange(t, "DELETE", "/v1/tokens/"+made.Token.ID, nil)
 	a.AdminClient.MustChange(t, "DELETE", grant, nil)
@@ -454,6 +464,7 @@ func (a *apiWorld) testHookLifecycle(t *testing.T) {
 		bytes.Contains(listed.Body, []byte(bus.HookPrefix)) {
 		t.Errorf("listed: %s", listed)
 	}
+	owner.MustChange(t, "DELETE", "/v1/rooms/hooked/hooks/cron/old-secrets", nil)
 	if owner.MustChange(t, "DELETE", "/v1/rooms/hooked/hooks/cron", nil); !owner.MustChange(t, "DELETE",
 		"/v1/rooms/hooked/hooks/cron", nil).Already {
 		t.Error("a hook is revoked twice")

@@ -73,9 +73,10 @@ type schemaFuzz struct {
 	ops          []*fuzzOp
 	people       map[string]*team.Person
 	victims      []*team.Person
-	tokens       []string     // of open invites
-	invites      []string     // ids of other open invites
-	reusable     []string     // ids of a reusable invite to take over, of one to withdraw, and of one to renew
+	tokens       []string // of open invites
+	invites      []string // ids of other open invites
+	reusable     []string // ids of a reusable invite to take over, of one to withdraw, and of one to renew
+	rotatedToken string
 	loginToken   string       // id of a token of alice
 	sealer       *team.Person // owns the room vault, which is encrypted
 	epoch        jsonObject   // the body that creates the next epoch of vault
@@ -180,6 +181,10 @@ func newSchemaFuzz(t *testing.T, seed uint64) *schemaFuzz {
 	var token struct{ Token bus.LoginTokenCreated }
 	alice.Want(t, http.StatusCreated, "POST", "/v1/users/alice/tokens", jsonObject{"rooms": true}).Decode(t, &token)
 	f.loginToken = token.Token.ID
+	f.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/users/admin/tokens", jsonObject{"rooms": true}).Decode(t, &token)
+	f.rotatedToken = token.Token.ID
+	f.Add(t, "departed")
+	f.AdminClient.MustChange(t, "POST", "/v1/users/departed/revoke", nil)
 	f.AdminClient.MustChange(t, "PUT", "/v1/users/alice/grants/shop", jsonObject{})
 	f.addWorkloadLogin(t, "pods")
 	f.AdminClient.MustChange(t, "PUT", "/v1/issuers/unused", jsonObject{"url": unreachableIssuer})
@@ -659,6 +664,8 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 			list = []string{"victim-0", f.victims[0].Key().Hex(), "nobody"}
 		case "suspendUser", "resumeUser":
 			list = []string{"victim-1", "victim-2", f.victims[2].Key().NKey(), "victim-0"}
+		case "keepSecrets":
+			list = []string{"departed", "bob", "nobody"}
 		case "rotateUser":
 			list = []string{"victim-3", f.victims[4].Key().Hex()}
 		case "changeUser":
@@ -701,7 +708,7 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 		switch {
 		case (first || rng.IntN(2) == 0) && (strings.Contains(c.op.path, "/queue") || strings.Contains(c.op.path, "/consumers")):
 			return "lab"
-		case first && (strings.Contains(c.op.path, "/blobs") || strings.HasSuffix(c.op.id, "Hook") || c.op.id == "hideMessage"): // the admin is not a member of the others
+		case first && (strings.Contains(c.op.path, "/blobs") || strings.Contains(c.op.path, "/hooks") || c.op.id == "hideMessage"): // the admin is not a member of the others
 			return "lab"
 		case c.op.id == "createRoom":
 			return fmt.Sprintf("room-%d", c.i)
@@ -737,7 +744,7 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 	case "consumer":
 		return "shared-deleted"
 	case "hook":
-		return map[string]string{"renewHook": "renewed", "revokeHook": "revoked"}[c.op.id]
+		return map[string]string{"renewHook": "renewed", "endOldHookSecrets": "renewed", "revokeHook": "revoked"}[c.op.id]
 	case "seq":
 		return int64(1 + rng.IntN(3))
 	case "handle":
@@ -756,7 +763,14 @@ func (f *schemaFuzz) existingValue(rng *rand.Rand, c *fuzzCase, name string) any
 		return "web-*"
 	case "max_uses":
 		return int64(1 + rng.IntN(9))
+	case "secret":
+		if c.op.id == "rotateLoginToken" {
+			return bus.NewSuccessorToken(f.rotatedToken)
+		}
 	case "id":
+		if c.op.id == "rotateLoginToken" {
+			return f.rotatedToken
+		}
 		if c.op.id == "revokeLoginToken" {
 			return f.loginToken
 		}

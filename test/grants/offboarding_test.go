@@ -23,6 +23,7 @@ func TestOffboardingReview(t *testing.T) {
 	w.WriteAdminSeed(w.Admin)
 
 	t.Run("secrets", func(t *testing.T) { checkSecretsOfDepartedUsers(team.GrantWorld{World: w.In(t), T: t}) })
+	t.Run("terminal", func(t *testing.T) { checkTerminalAsks(team.GrantWorld{World: w.In(t), T: t}) })
 	t.Run("limits", func(t *testing.T) { checkLimitsAreShown(team.GrantWorld{World: w.In(t), T: t}) })
 }
 
@@ -83,7 +84,7 @@ func checkSecretsOfDepartedUsers(w team.GrantWorld) {
 	w.Want(0, "user set stays --handle renamed --yes")
 	wantSecrets()
 
-	w.Want(0, "user revoke leaver --yes", "deploy-bot")
+	w.Want(4, "user revoke leaver --yes", "deploy-bot")
 	w.Want(0, "user suspend paused --yes")
 	wantSecrets("leaver: token of app-of-leaver", "leaver: unmarked deploy-bot", "paused: token of app-of-paused")
 	w.Want(0, "user set deploy-bot --machine")
@@ -106,7 +107,7 @@ func checkSecretsOfDepartedUsers(w team.GrantWorld) {
 	}
 
 	// It also knows who has left since the backup.
-	w.Want(0, "user revoke renamed --yes")
+	w.Want(4, "user revoke renamed --yes")
 	w.Want(0, restore+" --dry-run --json", tokenIDs["stays"]+" of app-of-stays")
 
 	for _, id := range tokenIDs {

@@ -61,6 +61,7 @@ func alertFaults() []alertFault {
 		{"eighty clients with one key", nil, []string{"UnibusUserCrowded"}, tooManyConnections},
 		{"a user replaces their key", nil, []string{"UnibusKeysReplaced"}, keyReplaced},
 		{"a login token in its last week", []string{"UnibusLoginTokenExpiring"}, nil, loginTokenExpiring},
+		{"a revoked admin who knows a token", []string{"UnibusDepartedUserKnowsSecrets"}, nil, departedUserKnowsToken},
 		{"an issuer that cannot be reached", []string{"UnibusIssuerUnreachable"}, nil, issuerUnreachable},
 		{"a machine with a revoked token", []string{"UnibusMachineLoginsRefused"}, nil, machineRefused},
 		{"a request sent nine times", nil, []string{"UnibusReplayedRequests"}, requestReplayed},
