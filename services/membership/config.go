@@ -129,7 +129,7 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 		"maximum total size of files in all rooms, in MiB or GiB. Files and durable rooms share the space set by STORAGE_GB in "+
 			"nodes.env. Use the same value on every node", parseInto(&c.fileStorage, parseFileStorage))
 	stringFlag(&c.stateDir, "state-dir", "UNIBUS_STATE_DIR", getenv("STATE_DIRECTORY"),
-		"directory where the node records the latest access change, so that it can detect a rollback to old data. Defaults to "+
+		"directory where the node keeps its state backups, and records the latest access change to detect a rollback. Defaults to "+
 			"systemd's state directory. Never use nats-server's data directory")
 	stringFlag(&c.storeReport, "store-report", "UNIBUS_STORE_REPORT", "",
 		"file in which unibus-store.service reports corrupt replicas. The systemd unit sets this. If unset, the service receives no corruption reports")

@@ -35,6 +35,7 @@ import (
 	"unibus.internal/services/membership/internal/partition"
 	"unibus.internal/services/membership/internal/presence"
 	"unibus.internal/services/membership/internal/queues"
+	"unibus.internal/services/membership/internal/statekeeper"
 	"unibus.internal/services/membership/internal/streamaudit"
 	"unibus.internal/services/membership/node"
 	"unibus.internal/services/membership/recorder"
@@ -65,6 +66,7 @@ type components struct {
 	issuerKeys    *issuerkeys.Fetcher
 	connEvents    *connevents.Tracker
 	backups       *backupwatch.Monitor
+	stateKeeper   *statekeeper.Keeper
 	streamAudit   *streamaudit.Recorder
 	view          *lease.View
 	store         *change.Store
@@ -124,6 +126,7 @@ func serve(ctx context.Context, cfg config, log *slog.Logger, svc components) in
 		svc.view.Run(leaseCtx)
 	})
 	background.Go(func() { saveCheckpoints(workCtx, cfg.stateDir, log, svc.view.PersistedState) })
+	background.Go(func() { svc.stateKeeper.Run(workCtx, svc.ctrlConn) })
 	background.Go(func() { runReconciler(workCtx, log, svc) })
 	background.Go(func() { expireMemberships(workCtx, log, svc) })
 	background.Go(func() { expireGrants(workCtx, log, svc) })
