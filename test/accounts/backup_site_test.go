@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -96,6 +97,10 @@ func (s *backupSite) createThroughPipe(t *testing.T, file string, parts []int64,
 }
 
 func (s *backupSite) restore(file string, more ...string) []string {
+	needsNoStatement := func(flag string) bool { return flag == "--account" || flag == "--room" || flag == "--revoked" }
+	if !slices.ContainsFunc(more, needsNoStatement) {
+		more = append([]string{"--revoked", "none"}, more...)
+	}
 	return append([]string{"--direct", "restore", filepath.Join(s.dir, file), "--age-identity", s.key, "--yes"}, more...)
 }
 
@@ -123,7 +128,7 @@ func (s *backupSite) loseAllDisks(t *testing.T) {
 	c := s.In(t)
 	for _, i := range c.Nodes() {
 		c.Kill(i)
-		noError(t, os.RemoveAll(filepath.Join(c.NodeDir(i), "state")))
+		team.EraseDisk(t, c.Cluster, i)
 	}
 	for _, i := range c.Nodes() {
 		c.StartNode(i)

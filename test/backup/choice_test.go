@@ -108,7 +108,8 @@ func TestRecoveryFromAnUntidyDestination(t *testing.T) {
 	}
 
 	ctl(0, "", "local", "up", "--no-admin")
-	ctl(0, "are lost", "--direct", "restore", chosen.File, "--state-backup", chosen.State.File, "--age-identity", key, "--yes")
+	ctl(0, "are lost", "--direct", "restore", chosen.File, "--state-backup", chosen.State.File, "--age-identity", key,
+		"--revoked", "none", "--yes")
 	cluster.WaitFor(t, time.Minute, "carol to read the restored room", func() error {
 		out, err := l.CLICommand(l.Home, "history", "ops", "--identity", home("carol.nk")).CombinedOutput()
 		if err != nil || !strings.Contains(string(out), "after the clocks were corrected") {

@@ -63,7 +63,7 @@ func TestBackupThroughASlowLink(t *testing.T) {
 		w.StartNode(i)
 	}
 	w.WaitHealthy(2 * time.Minute)
-	team.MustSucceed(t, link.CLI("restore", backup, "--age-identity", key, "--yes"))
+	team.MustSucceed(t, link.CLI("restore", backup, "--age-identity", key, "--revoked", "none", "--yes"))
 
 	nc = team.ConnectRoomsAccount(t, w.Cluster)
 	for id, want := range rooms {

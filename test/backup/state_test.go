@@ -200,9 +200,7 @@ func (s *backupSite) loseSite(t *testing.T) {
 		if c.Alive(i) {
 			c.Kill(i)
 		}
-		if err := os.RemoveAll(filepath.Join(c.NodeDir(i), "state")); err != nil {
-			t.Fatal(err)
-		}
+		team.EraseDisk(t, c.Cluster, i)
 	}
 	for _, i := range c.Nodes() {
 		c.StartNode(i)
@@ -217,7 +215,8 @@ func (s *backupSite) restore(t *testing.T) {
 	s.loseSite(t)
 	s.RunTimer(t, 1, false) // the empty cluster must not write the newest file
 	state := s.newestBackup(t)
-	s.Want(t, 0, "room purged: 3 messages skipped", s.restoreArgs(state)...)
+	s.Want(t, 1, "--revoked none", s.restoreArgs(state)...)
+	s.Want(t, 0, "room purged: 3 messages skipped", s.restoreArgs(state, "--revoked", "none")...)
 	s.Want(t, 0, " 0 records written", s.restoreArgs(state)...)
 	s.checkRestored(t)
 	s.Want(t, 0, "the last change", "room", "show", "ops")
@@ -386,6 +385,6 @@ func TestStateBackupThroughS3(t *testing.T) {
 	state := filepath.Join(s.WorkDir, "newest.state")
 	must(rclone("copyto", "offsite:unibus/state/"+slices.Max(names), state))
 	must(rclone("copyto", "offsite:unibus/nightly.backup", s.nightly))
-	s.Want(t, 0, "read back as they must be", s.restoreArgs(state)...)
+	s.Want(t, 0, "read back as they must be", s.restoreArgs(state, "--revoked", "none")...)
 	s.checkRestored(t)
 }

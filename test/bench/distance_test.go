@@ -85,7 +85,7 @@ func measureDistance(b *testing.B, name string, c *cluster.Cluster, payloadBytes
 	file := filepath.Join(b.TempDir(), "unibus.backup")
 	seconds(c.CLI, []string{"backup", "key", "--out", key})
 	compare(1, func() { must(b, os.RemoveAll(file)) }, "backup", "create", "--out", file, "--recipients-file", key+".pub")
-	compare(2, func() { emptyCluster(b, c) }, "restore", file, "--age-identity", key, "--yes")
+	compare(2, func() { emptyCluster(b, c) }, "restore", file, "--age-identity", key, "--revoked", "none", "--yes")
 }
 
 func emptyCluster(b *testing.B, c *cluster.Cluster) {

@@ -126,6 +126,7 @@ var Table = slices.Concat(
 	patternControls,
 	extendedRightsControls,
 	recoveryControls,
+	removedAccessControls,
 )
 
 var core = []Control{

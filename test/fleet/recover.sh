@@ -78,7 +78,7 @@ last_changes() {
 	bob account add late --yes
 	# The first call may only wait for a run that the timer has begun.
 	on 1 'systemctl start unibus-backup@state.service && systemctl start unibus-backup@state.service'
-	refuses "have the cluster already" with_file bob restore "$safe/first.age" --backups "$work/offsite" --handle bob
+	refuses "have the cluster already" with_file bob restore "$safe/first.age" --backups "$work/offsite" --handle bob --revoked none
 	step "after the last full backup, a user is revoked and an account is added"
 }
 
@@ -96,7 +96,7 @@ lose_everything() {
 }
 
 # Each node gets another address.
-restore=(restore "$safe/first.age" root@10.77.0.2 deploy@10.77.0.3 root@10.77.0.4 --backups "$work/offsite" --handle alice)
+restore=(restore "$safe/first.age" root@10.77.0.2 deploy@10.77.0.3 root@10.77.0.4 --backups "$work/offsite" --handle alice --revoked none)
 
 # kill_at_step NUMBER: kills the restore when it begins that step.
 kill_at_step() {

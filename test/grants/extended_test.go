@@ -236,7 +236,7 @@ func checkExtendedRightsOutlastRestore(w team.GrantWorld) {
 		w.StartNode(i)
 	}
 	w.WaitHealthy(2 * time.Minute)
-	w.Want(0, "--direct restore "+backup+" --yes --age-identity "+key)
+	w.Want(0, "--direct restore "+backup+" --revoked none --yes --age-identity "+key)
 	w.WaitForRights(team.KeyOfPerson(next), "orders.new")
 	w.Want(0, "user show kept", "preset publish:orders.new", `"jobs q"`, "3 responses within 1m", "private inbox _INBOX.kept")
 	w.Want(0, "apply --check "+w.WriteFile(before))

@@ -178,7 +178,7 @@ func (r *roundTrips) backup(t *testing.T, name string) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return []string{"--direct", "restore", file, "--age-identity", key, "--signer", signer, "--yes"}
+	return []string{"--direct", "restore", file, "--age-identity", key, "--signer", signer, "--revoked", "none", "--yes"}
 }
 
 func keptByRestore(f accesstest.Field) bool { return f.Restore == accesstest.Kept }

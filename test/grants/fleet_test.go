@@ -409,7 +409,8 @@ func (w fleetWorld) checkBackup(t *testing.T) {
 	empty := cluster.Start(t, cluster.Options{Authcallout: true, Membership: true})
 	restored := fleetWorld{team.Open(t, empty)}
 	restored.WriteAdminSeed(w.Admin)
-	restored.want(t, 0, "", "--direct", "restore", file, "--age-identity", key, "--signer", team.PublicKey(t, w.Seed("ops")), "--yes")
+	restored.want(t, 0, "", "--direct", "restore", file, "--age-identity", key, "--signer", team.PublicKey(t, w.Seed("ops")),
+		"--revoked", "none", "--yes")
 	restored.WaitForLogin(host, 1, 2, 3)
 	if c, err := restored.SDK(t, host).Enroll(t.Context(), invite.Token, ""); err != nil || !c.Already {
 		t.Errorf("the host joins again: %+v, %v", c, err)

@@ -256,14 +256,12 @@ func checkGrantsOutlastEvents(w team.GrantWorld) {
 	}
 	for _, i := range w.Nodes() {
 		w.Kill(i)
-		if err := os.RemoveAll(filepath.Join(w.NodeDir(i), "state")); err != nil {
-			w.T.Fatal(err)
-		}
+		team.EraseDisk(w.T, w.Cluster, i)
 	}
 	for _, i := range w.Nodes() {
 		w.StartNode(i)
 	}
 	w.WaitHealthy(2 * time.Minute)
-	w.Want(0, restore)
+	w.Want(0, restore+" --revoked none")
 	wantUnchanged()
 }

@@ -90,5 +90,5 @@ func (c localCluster) loseAndRestore(dir string) {
 		must(c.T, os.RemoveAll(filepath.Join(c.Dir, node)))
 	}
 	c.Must(0, "up", "--no-admin")
-	c.run(0, fmt.Sprintf("--direct restore %s --age-identity %s --revive-tokens all --yes", backup, key), "")
+	c.run(0, fmt.Sprintf("--direct restore %s --age-identity %s --revoked none --revive-tokens all --yes", backup, key), "")
 }

@@ -58,7 +58,7 @@ func TestLocalClusterRestore(t *testing.T) {
 		unibusctl room add fleet web-1 --subscribe 'cmd.{handle}.>'`)
 	r.sh("", r.joinLine("two", "web-2"))
 	r.sh("", `unibusctl --direct backup state --recipients-file backup.key.pub --exec 'cat >newest.state'`)
-	const restore = "unibusctl --direct restore full.backup --age-identity backup.key --yes"
+	const restore = "unibusctl --direct restore full.backup --age-identity backup.key --revoked none --yes"
 
 	r.loseAllBut("secrets", "pki", "nodes.env", "admin.nk")
 	r.CLI(r.Home, 0, "has no users", "local", "up", "--no-admin")
@@ -95,7 +95,7 @@ func TestLocalClusterRestoresAnAccount(t *testing.T) {
 	r.loseAllBut("secrets", "pki", "admin.nk")
 	r.sh("", "cp nodes.before "+filepath.Join(r.Dir, "nodes.env"))
 	r.CLI(r.Home, 0, "has no users", "local", "up", "--no-admin")
-	const restore = "unibusctl --direct restore full.backup --age-identity backup.key --yes --revive-tokens all"
+	const restore = "unibusctl --direct restore full.backup --age-identity backup.key --revoked none --yes --revive-tokens all"
 	r.shFails("unibusctl account add", restore)
 	r.sh("for account shop is revived", "unibusctl account add shop && "+restore)
 	cluster.WaitFor(t, time.Minute, "the value", func() error {

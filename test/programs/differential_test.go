@@ -182,7 +182,7 @@ func (d differential) restore() {
 	d.start(1, 2, 3)
 	d.WaitHealthy(time.Minute)
 	d.outlast(45 * time.Second)
-	d.administer("--direct", "restore", backup, "--age-identity", key, "--revive-tokens", "all", "--yes")
+	d.administer("--direct", "restore", backup, "--age-identity", key, "--revoked", "none", "--revive-tokens", "all", "--yes")
 	d.compare("a restore")
 }
 

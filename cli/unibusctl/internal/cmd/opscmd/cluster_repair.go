@@ -176,6 +176,7 @@ type clusterRepairOptions struct {
 	sysSeed, busSeed             string
 	empty, dryRun                bool
 	reviveTokens                 *rescue.TokenChoice // nil: the operator has not chosen
+	statement                    backup.Statement
 }
 
 func clusterRepairCommand(a *cmdutil.App) *cli.Command {
@@ -203,6 +204,7 @@ func clusterRepairCommand(a *cmdutil.App) *cli.Command {
 				Destination: &o.sourceFile,
 			},
 			reviveTokensFlag(&tokens),
+			revokedFlag(&o.statement),
 			&cli.BoolFlag{Name: "empty", Usage: "recreate a lost stream with no data", Destination: &o.empty},
 			cmdutil.SysSeedFlag(&o.sysSeed),
 			cmdutil.BusSeedFlag(&o.busSeed),
@@ -218,6 +220,8 @@ func clusterRepairCommand(a *cmdutil.App) *cli.Command {
 			switch {
 			case o.reviveTokens != nil && o.sourceFile == "":
 				return term.Usagef("--revive-tokens needs --from FILE, because it only applies to tokens restored from a saved copy")
+			case o.statement.IsGiven && o.sourceFile == "":
+				return term.Usagef("--revoked needs --from FILE, because it only applies to records restored from a saved copy")
 			case o.empty && (o.saveFile != "" || o.sourceFile != ""):
 				return term.Usagef("--empty cannot be combined with --save or --from")
 			case isRoomStream && !o.dryRun && !o.empty:
@@ -326,7 +330,7 @@ func runClusterRepair(ctx context.Context, a *cmdutil.App, o clusterRepairOption
 	case o.empty:
 		err = repair.RecreateEmpty(ctx, &a.Console, nc)
 	case o.saveFile == "": // --from
-		err = repair.Recreate(ctx, &a.Console, nc, o.sourceFile, o.reviveTokens)
+		err = repair.Recreate(ctx, &a.Console, nc, o.sourceFile, o.reviveTokens, o.statement)
 		if err != nil {
 			for _, t := range repair.Tokens {
 				a.Infof("restoring the stream from its saved copy failed; the copy has %s", describeRestoredToken(t))

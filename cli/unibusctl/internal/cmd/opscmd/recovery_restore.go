@@ -54,9 +54,11 @@ func recoveryRestoreCommand(a *cmdutil.App) *cli.Command {
 			"The new hosts download the backups from the cluster's backup destination (BACKUP_PLACE). Messages come\n" +
 			"from the newest complete backup. Users, permissions and nodes.env come from the newest backup of any\n" +
 			"kind.\n\n" +
+			"No backup can show who lost access after it was uploaded. Preview the restore with --dry-run to see that\n" +
+			"time, and then name those users with --revoked USER, or pass --revoked none.\n\n" +
 			"After you confirm the plan, the command installs the nodes, restores the data, makes you an admin, tests\n" +
 			"the cluster and takes a new backup. If it is interrupted, run it again.\n\n" +
-			"   unibusctl recovery restore recovery.age root@bus1 root@bus2 root@bus3 --handle alice",
+			"   unibusctl recovery restore recovery.age root@bus1 root@bus2 root@bus3 --handle alice --revoked none",
 		Flags: slices.Concat(r.location.flags(), []cli.Flag{
 			&cli.StringFlag{
 				Name: "backup", TakesFile: true,
@@ -68,7 +70,7 @@ func recoveryRestoreCommand(a *cmdutil.App) *cli.Command {
 				Name: "signer", Usage: "also accept backups signed by the cluster's old public key `U...` (repeat)",
 				Action: cmdutil.ParseIntoList(&r.signers, cmdutil.ParseString),
 			},
-			revokedFlag(&r.options.Revoked),
+			revokedFlag(&r.options.Statement),
 			reviveTokensFlag(&r.options.ReviveTokens),
 			&cli.BoolFlag{
 				Name: "files-only", Usage: "only write the keys and nodes.env, so that you can edit nodes.env first", Destination: &r.filesOnly,
@@ -104,6 +106,12 @@ func (r *clusterRestore) run(ctx context.Context) error {
 	// gets the keys.
 	if len(r.logins) == 0 && !r.filesOnly && !localfile.Exists(r.files.Inventory) {
 		return term.Usagef("no hosts were given: name the empty machines to restore onto, with one USER@HOST argument for each node")
+	}
+	if !r.options.IsGiven && !r.dryRun && !r.filesOnly {
+		return &term.UsageError{
+			Problem: "--revoked is missing: access that was removed after the lost cluster's last upload would work again",
+			Next:    "to see the time of that upload, add --dry-run. Then " + backup.StatementHint,
+		}
 	}
 	if err := r.loadProgress(); err != nil {
 		return err
@@ -314,7 +322,7 @@ func (r *clusterRestore) describePlan() (summary string, details []string) {
 	}
 
 	details = append(details, r.describeBackups()...)
-	add("keys that were revoked later work again, unless --revoked names them")
+	add("%s", describeStatement(r.options.Statement))
 	switch tokens := r.options.ReviveTokens; {
 	case tokens.All:
 		add("all login tokens work again, also those that were revoked later")

@@ -167,6 +167,9 @@ func (r *clusterRestore) restoreData(ctx context.Context) error {
 	a := r.app
 	busSeed := filepath.Join(r.files.Secrets, cmdutil.MembershipBusSeedFile)
 	err := withStoredData(ctx, a, a.Endpoints().DialOps, busSeed, func(ctx context.Context, live *admin.Live, rooms *backup.Rooms) error {
+		if err := r.backup.UseEvidence(ctx, &a.Console, live, r.options); err != nil { // the hosts may be the old ones
+			return err
+		}
 		report, err := restoreInto(ctx, a, live, rooms, r.backup.Restorable, r.options)
 		if err != nil {
 			return err

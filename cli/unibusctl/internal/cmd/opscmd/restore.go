@@ -41,10 +41,10 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 			"under another name.\n\n" +
 			"To restore one room's messages and files into a running cluster, use --room. This works even if the room\n" +
 			"was purged.\n\n" +
-			"To restore everything into an empty cluster, pass FILE without --account or --room. Changes made after the backup are lost, " +
-			"including revocations. If any users were revoked or given a new key after the backup, pass them to --revoked so that their " +
-			"old keys don't work again. If you have a newer state backup (users, rooms, members and room keys), add\n" +
-			"--state-backup.\n\n" +
+			"To restore everything into an empty cluster, pass FILE without --account or --room. Users, rooms and members come from " +
+			"the state backups on the nodes' own disks if those are newer, so that removed access stays removed.\n\n" +
+			"If the nodes have no such state backups, for example on new hosts, you must say who has lost access since the backup, with " +
+			"--revoked USER or --revoked none. If you have a newer off-site state backup, add --state-backup too.\n\n" +
 			"Users who are revoked in either the cluster or the backup stay revoked. A username that is already in use stays with its " +
 			"current user. The backup's login tokens are listed, but they won't work unless you use --revive-tokens.\n\n" +
 			"   unibusctl restore --account shop --stream ORDERS\n" +
@@ -53,7 +53,11 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 		Flags: slices.Concat(backupReadFlags(&source), source.searchFlags(), stateBackupFlags(&source), contentFlags(&o.Contents, &o.Accounts), []cli.Flag{
 			cmdutil.BusSeedFlag(&busSeed),
 			mergeFlag(&o.Merge),
-			revokedFlag(&o.Revoked),
+			revokedFlag(&o.Statement),
+			&cli.StringSliceFlag{
+				Name: "ignore-backup", Usage: "don't use the nodes' state backup `NAME`; revocations recorded only there are lost (repeat)",
+				Action: cmdutil.ParseIntoList(&o.Ignored, cmdutil.ParseString),
+			},
 			reviveTokensFlag(&o.ReviveTokens),
 			&cli.StringFlag{Name: "room", Usage: "restore only the messages and files of `ROOM`", Action: cmdutil.ParseInto(&room, bus.ParseRoomID)},
 			&cli.StringFlag{
@@ -83,18 +87,18 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 			case c.IsSet("as") && (onlyStream == "" || o.Accounts.As == onlyStream):
 				return term.Usagef("--as needs --stream, and the two names must differ: --as restores a copy of that stream under a new name")
 			case c.IsSet("account"):
-				for _, other := range []string{"room", "merge", "revoked", "revive-tokens", "state-backup", "skip-account", "without-messages"} {
+				for _, other := range []string{"room", "merge", "revoked", "ignore-backup", "revive-tokens", "state-backup", "skip-account", "without-messages"} {
 					if c.IsSet(other) {
 						return term.Usagef("--account restores the streams of one account and nothing else, so it can't be combined with --%s", other)
 					}
 				}
 				return runRestoreAccount(c.Context, a, source, account, onlyStream, o)
-			case c.IsSet("room") && (o.Merge || len(o.Revoked) > 0):
+			case c.IsSet("room") && (o.Merge || o.IsGiven):
 				return term.Usagef("--room doesn't restore users, so it can't be combined with --merge or --revoked")
 			case c.IsSet("room") && c.IsSet("revive-tokens"):
 				return term.Usagef("--room doesn't restore users, so it can't be combined with --revive-tokens")
-			case c.IsSet("room") && source.statePath != "":
-				return term.Usagef("--room doesn't restore users, so it can't be combined with --state-backup")
+			case c.IsSet("room") && (source.statePath != "" || len(o.Ignored) > 0):
+				return term.Usagef("--room doesn't restore users, so it can't be combined with --state-backup or --ignore-backup")
 			case c.IsSet("room"):
 				return runRestoreRoom(c.Context, a, source, room, o, busSeed)
 			}
@@ -114,6 +118,13 @@ func runRestore(ctx context.Context, a *cmdutil.App, source backupSource, o back
 		return err
 	}
 	defer opened.Close()
+
+	err = withStoredData(ctx, a, a.Endpoints().DialOps, "" /* no room data */, func(ctx context.Context, live *admin.Live, _ *backup.Rooms) error {
+		return opened.UseEvidence(ctx, &a.Console, live, o)
+	})
+	if err != nil {
+		return err
+	}
 	if err := opened.CheckUsersExist(o.Revoked); err != nil { // the users that --revoked names must be in the backup
 		return err
 	}
@@ -133,9 +144,7 @@ func runRestore(ctx context.Context, a *cmdutil.App, source backupSource, o back
 
 	warnOfKnownTokens(a, opened.KnownTokens(o, a.Now()))
 	if !o.DryRun {
-		if err := a.Confirm(fmt.Sprintf("restore the cluster's data as it was at %s? Keys that were revoked or replaced since then "+
-			"will work again, unless you list them with --revoked",
-			opened.StateAt().UTC().Format(time.RFC3339))); err != nil {
+		if err := a.Confirm(fmt.Sprintf("restore the cluster's data as it was at %s?", opened.StateAt().UTC().Format(time.RFC3339))); err != nil {
 			return err
 		}
 	}
@@ -358,14 +367,6 @@ func mergeFlag(to *bool) cli.Flag {
 	return &cli.BoolFlag{Name: "merge", Usage: "restore into a cluster that already has data, adding only what is missing", Destination: to}
 }
 
-func revokedFlag(to *[]string) cli.Flag {
-	return &cli.StringSliceFlag{
-		Name:   "revoked",
-		Usage:  "deny access to `USER` (username or key), who was revoked or got a new key after the backup (repeat)",
-		Action: cmdutil.ParseIntoList(to, cmdutil.ParseString),
-	}
-}
-
 // skipRoomDataHint is the hint for an operator who lacks the seed of account BUS.
 const skipRoomDataHint = "to skip messages and files, add --without-messages --without-files"
 
@@ -384,8 +385,10 @@ func printRestore(a *cmdutil.App, report backup.Report) error {
 
 	// EnabledKeys lists only those who were machine users in the backup. Someone may have become one later, and had
 	// their key disabled. So add a general note.
-	defer a.Infof("A restore can re-enable any key that you disabled after the backup was made, even if its user wasn't a machine " +
-		"user in the backup. To disable such a key again, run `unibusctl user set USER --machine --no-key`.")
+	if !report.Current {
+		defer a.Infof("A restore can re-enable any key that you disabled after the backup was made, even if its user wasn't a machine " +
+			"user in the backup. To disable such a key again, run `unibusctl user set USER --machine --no-key`.")
+	}
 	if !a.JSON && !report.DryRun {
 		defer explainLostChanges(a, report)
 	}
@@ -397,6 +400,11 @@ func printRestore(a *cmdutil.App, report backup.Report) error {
 // are newer than messages and files.
 func explainLostChanges(a *cmdutil.App, report backup.Report) {
 	until := report.CreatedAt
+	if report.Current {
+		a.Infof("messages and files stored after %s are lost. Users and permissions are the newest that the nodes had",
+			until.UTC().Format(time.RFC3339))
+		return
+	}
 	if s := report.StateBackup; s != nil {
 		a.Infof("messages and files stored after %s are lost", until.UTC().Format(time.RFC3339))
 		until = s.CreatedAt

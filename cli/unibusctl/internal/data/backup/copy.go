@@ -54,23 +54,29 @@ func SaveCopy(
 // the file is a copy of the named stream. It may be called repeatedly.
 func OpenCopy(path, name string) rescue.Copy {
 	return func(each func(stream.Record) error) error {
-		f, err := os.Open(path)
-		if err != nil {
-			return fmt.Errorf("cannot read the saved copy of the stream: %w", err)
-		}
-		defer f.Close() //nolint:errcheck // nothing was written
-
-		checkName := func(p rescue.Part) error {
-			if p.Name != name {
-				return bus.E(bus.Invalid, "file %s is a copy of stream %s, not of stream %s", path, wording.Quote(p.Name), name)
-			}
-			return nil
-		}
-		_, counts, err := scanLines(f,
-			lineHandler{onPartBegin: checkName, onRecord: func(_ string, r stream.Record) error { return each(r) }})
-		if err == nil && len(counts) != 1 {
-			err = bus.E(bus.Invalid, "file %s is not a copy of a stream", path)
-		}
+		_, err := scanCopy(path, name, each)
 		return err
 	}
+}
+
+// scanCopy calls each for the records in a copy of the named stream, and returns when the copy was saved.
+func scanCopy(path, name string, each func(stream.Record) error) (savedAt time.Time, _ error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return savedAt, fmt.Errorf("cannot read the saved copy of the stream: %w", err)
+	}
+	defer f.Close() //nolint:errcheck // nothing was written
+
+	checkName := func(p rescue.Part) error {
+		if p.Name != name {
+			return bus.E(bus.Invalid, "file %s is a copy of stream %s, not of stream %s", path, wording.Quote(p.Name), name)
+		}
+		return nil
+	}
+	info, counts, err := scanLines(f,
+		lineHandler{onPartBegin: checkName, onRecord: func(_ string, r stream.Record) error { return each(r) }})
+	if err == nil && len(counts) != 1 {
+		err = bus.E(bus.Invalid, "file %s is not a copy of a stream", path)
+	}
+	return info.at, err
 }

@@ -14,7 +14,7 @@ import (
 type StateFile struct {
 	File      string    `json:"file"`
 	CreatedAt time.Time `json:"created_at"`
-	SHA256    string    `json:"sha256"`
+	SHA256    string    `json:"sha256" doc:"Empty for the nodes' own state backup."`
 }
 
 // stateOverlay records that Overlay replaced a backup's records with those of a newer state backup.
@@ -34,11 +34,20 @@ func (r *Restorable) Overlay(state *Restorable) error {
 		return err
 	}
 
-	r.state = &stateOverlay{StateFile: StateFile{state.path, state.CreatedAt, state.Digest}}
-	r.snap = snap
 	if state.applied != nil {
 		r.applied = state.applied // the configuration files from which the cluster was installed
 	}
+	r.useNewerRecords(StateFile{state.path, state.CreatedAt, state.Digest}, snap)
+	return nil
+}
+
+// useNewerRecords replaces the records to be restored with snap, which comes from the given state backup.
+func (r *Restorable) useNewerRecords(from StateFile, snap *rescue.Snapshot) {
+	if r.state == nil {
+		r.state = &stateOverlay{}
+	}
+	r.state.StateFile = from
+	r.snap = snap
 
 	// Drop the contents of rooms that no longer exist, and report them as skipped.
 	kept := map[bus.RoomID]bool{}
@@ -60,7 +69,6 @@ func (r *Restorable) Overlay(state *Restorable) error {
 		}
 		return true
 	})
-	return nil
 }
 
 // StateAt returns when the control-plane records to be restored were backed up.

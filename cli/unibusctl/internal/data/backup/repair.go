@@ -92,10 +92,16 @@ func (r *Repair) SaveAndRecreate(
 
 // Recreate recreates a missing stream from the earlier copy at path, after the operator confirms. A copy of the users
 // stream may contain login tokens that were revoked later, so revive selects the tokens that may work again. It may be
-// nil if the copy has no login tokens.
-func (r *Repair) Recreate(ctx context.Context, con *term.Console, nc *nats.Conn, path string, revive *rescue.TokenChoice) (err error) {
+// nil if the copy has no login tokens. Like a restore, Recreate uses newer records if the cluster has any, and otherwise
+// needs the operator's statement.
+func (r *Repair) Recreate(
+	ctx context.Context, con *term.Console, nc *nats.Conn, path string, revive *rescue.TokenChoice, statement Statement,
+) error {
 	started := con.Now()
-	records := OpenCopy(path, r.Stream)
+	records, err := updatedCopy(ctx, con, nc, path, r.Stream, statement)
+	if err != nil {
+		return err
+	}
 
 	if r.Stream == stream.Name(stream.Users) {
 		if records, r.Tokens, err = withChosenTokens(records, revive, started); err != nil {
@@ -106,11 +112,13 @@ func (r *Repair) Recreate(ctx context.Context, con *term.Console, nc *nats.Conn,
 				con.WarnAlways("%s", DescribeKnownToken(t))
 			}
 		}
-		con.WarnAlways("if you disabled the key of a machine user after this copy was made, that key will work again. Disable it again " +
-			"afterwards with `unibusctl user set USER --no-key`.")
+		if statement.IsGiven {
+			con.WarnAlways("if you disabled the key of a machine user after this copy was made, that key may work again. Disable it again " +
+				"afterwards with `unibusctl user set USER --no-key`.")
+		}
 	}
 
-	if err := con.Confirm(fmt.Sprintf("recreate stream %s from file %s? Everything written since that copy was made will be lost",
+	if err := con.Confirm(fmt.Sprintf("recreate stream %s from file %s? Anything written since that copy was made may be lost",
 		r.Stream, path)); err != nil {
 		return err
 	}

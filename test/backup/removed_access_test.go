@@ -1,0 +1,158 @@
+package backup
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
+)
+
+// Access that was removed after a backup stays removed when the users stream is lost and restored. Without the nodes'
+// state backups, the restore changes nothing until the operator makes a statement, and still follows the audit log.
+func TestRestoreKeepsAccessRemoved(t *testing.T) {
+	tier.Quick(t)
+	t.Parallel()
+	w := startRemovals(t)
+	w.removeAccess()
+
+	team.NoError(t, w.DeleteStream("KV_UNIBUS_users"))
+	w.run(0, "", "--direct cluster repair users --empty --yes")
+
+	name := filepath.Base(team.NodeStateFiles(t, w.Cluster, 1)[0])
+	w.run(1, "--revoked none", w.restore+" --merge --ignore-backup "+name)
+	if users := w.run(0, "", "--direct user list --json").Stdout; strings.Contains(users, "stays") {
+		t.Fatalf("the rejected restore has written users: %s", users)
+	}
+	fromLog := w.run(0, "--revoked none", w.restore+" --merge --dry-run --ignore-backup "+name).Stderr
+	for _, want := range []string{
+		"the key of revoked is revoked", "the key of replaced is revoked", "suspended is suspended", "demoted is suspended",
+		"the membership of removed in room ops is left out",
+	} {
+		if !strings.Contains(fromLog, want) || strings.Contains(fromLog, "stays") {
+			t.Errorf("the audit log alone doesn't lead to %q:\n%s", want, fromLog)
+		}
+	}
+
+	w.run(0, name, w.restore+" --merge")
+	w.wantAccessRemoved()
+}
+
+// The nodes' state backups also outlast the loss of all JetStream stores, of one whole node, and a second loss. A repair
+// from an old copy of the users stream follows them too.
+func TestRepeatedLossesKeepAccessRemoved(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	w := startRemovals(t)
+	saved := filepath.Join(t.TempDir(), "users.copy")
+	team.EditStream(t, w.Ops(), "KV_UNIBUS_users", team.SealStream)
+	w.run(0, "", "--direct cluster repair users --yes --save "+saved)
+	w.WaitHealthy(time.Minute)
+	w.removeAccess()
+
+	team.NoError(t, w.DeleteStream("KV_UNIBUS_users"))
+	w.run(0, "", "--direct cluster repair users --yes --from "+saved)
+	w.wantAccessRemoved()
+
+	w.run(0, "", "--direct room remove ops stays --yes")
+	w.loseStores(func() { team.EraseDisk(t, w.Cluster, 3) })
+	w.run(0, "the newest that the nodes had", w.restore)
+	w.wantAccessRemoved()
+	if members := w.run(0, "", "--direct room members ops --json").Stdout; strings.Contains(members, `"stays"`) {
+		t.Errorf("a member who was removed after the repair is back: %s", members)
+	}
+
+	// One node may have been away, so its word isn't enough.
+	w.loseStores(func() { team.EraseDisk(t, w.Cluster, 2); team.EraseDisk(t, w.Cluster, 3) })
+	w.run(1, "--revoked none", w.restore)
+	w.run(0, "", w.restore+" --revoked none")
+	w.wantAccessRemoved()
+}
+
+// removals is a cluster with a backup, and with a user for each way of losing access.
+type removals struct {
+	*team.World
+	t       *testing.T
+	people  map[string]*team.Person
+	newKey  *team.Person
+	restore string
+}
+
+func startRemovals(t *testing.T) *removals {
+	w := &removals{World: team.Start(t, cluster.Options{Lease: cluster.ShortLease}), t: t, people: map[string]*team.Person{}}
+	w.WriteAdminSeed(w.Admin)
+	w.AddRoom("ops", w.Admin, bus.RoomOptions{})
+	for _, name := range []string{"stays", "revoked", "replaced", "suspended", "removed"} {
+		w.people[name] = w.AddUser(name)
+		w.Join("ops", w.people[name], bus.Writer)
+	}
+	w.people["demoted"] = w.RegisterViaAPI(t, "demoted", bus.Admin)
+	w.newKey = team.NewPerson(t, "replaced")
+
+	key, file := filepath.Join(t.TempDir(), "key"), filepath.Join(t.TempDir(), "old.backup")
+	w.run(0, "", "backup key --out "+key)
+	w.run(0, "", fmt.Sprintf("--direct backup create --out %s --recipients-file %s.pub", file, key))
+	w.restore = fmt.Sprintf("--direct restore %s --age-identity %s --yes", file, key)
+	return w
+}
+
+func (w *removals) run(code int, words, line string) cluster.Result {
+	w.t.Helper()
+	r := team.RetryCommand(func() cluster.Result { return w.CLI(strings.Fields(line)...) })
+	if r.Code != code || !strings.Contains(r.Stdout+r.Stderr, words) {
+		w.t.Fatalf("unibusctl %s: exit %d, want %d and %q:\n%s%s", line, r.Code, code, words, r.Stdout, r.Stderr)
+	}
+	return r
+}
+
+func (w *removals) removeAccess() {
+	w.t.Helper()
+	for _, line := range []string{
+		"user rotate replaced --sign-pub " + w.newKey.Key().NKey(), "user suspend suspended", "user set demoted --role member",
+		"room remove ops removed", "user revoke revoked",
+	} {
+		w.run(0, "", "--direct "+line+" --yes")
+	}
+}
+
+// loseStores restarts all nodes without their JetStream stores. It calls meanwhile while they are stopped.
+func (w *removals) loseStores(meanwhile func()) {
+	w.t.Helper()
+	for _, i := range w.Nodes() {
+		w.Term(i, cluster.Membership)
+	}
+	for _, i := range w.Nodes() {
+		w.Kill(i, cluster.Authcallout, cluster.NATS)
+		team.NoError(w.t, os.RemoveAll(filepath.Join(w.NodeDir(i), "state")))
+	}
+	meanwhile()
+	for _, i := range w.Nodes() {
+		w.StartNode(i)
+	}
+	w.WaitHealthy(2 * time.Minute)
+}
+
+func (w *removals) wantAccessRemoved() {
+	w.t.Helper()
+	w.WaitForLogin(w.people["stays"], w.Nodes()...)
+	w.WaitForLogin(w.newKey, w.Nodes()...)
+	w.WantLoginResult(team.LoginDenied, w.people["revoked"])
+	w.WantLoginResult(team.LoginDenied, w.people["replaced"])
+	for name, want := range map[string]string{"stays": "active member", "suspended": "suspended member", "demoted": "active member"} {
+		var shown struct{ User struct{ Status, Role string } }
+		team.NoError(w.t, json.Unmarshal([]byte(w.run(0, "", "--direct user show --json "+name).Stdout), &shown))
+		if got := shown.User.Status + " " + shown.User.Role; got != want {
+			w.t.Errorf("%s is restored as %s, want %s", name, got, want)
+		}
+	}
+	if members := w.run(0, "", "--direct room members ops --json").Stdout; strings.Contains(members, `"removed"`) {
+		w.t.Errorf("the removed member is back: %s", members)
+	}
+}

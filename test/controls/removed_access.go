@@ -1,0 +1,30 @@
+package controls
+
+// removedAccessControls guard against a restore that brings back access which was removed after the backup.
+var removedAccessControls = []Control{
+	{
+		"restore-statement", "a restore brings back old records without evidence or the operator's statement",
+		[]Edit{{"cli/unibusctl/internal/data/backup/evidence.go", "if r.update.Current || o.IsGiven ||", "if true || o.IsGiven ||"}},
+		[]Test{{Dir: "test/backup", Name: "TestRestoreKeepsAccessRemoved", WantMessage: "exit 0, want 1"}},
+	},
+	{
+		"restore-node-state", "a restore ignores the nodes' newer records",
+		[]Edit{{"bus/rescue/evidence.go", "hasChanged = records.overwriteWith(state) || hasChanged", ""}},
+		[]Test{{Dir: "bus/rescue", Name: "TestEvidence", WantMessage: "two nodes: bob"}},
+	},
+	{
+		"restore-one-node", "a node that was away vouches for outdated records",
+		[]Edit{{"bus/rescue/evidence.go", "newest.Created) > stream.Replicas/2", "newest.Created) > 0"}},
+		[]Test{{Dir: "bus/rescue", Name: "TestEvidence", WantMessage: "one node: bob"}},
+	},
+	{
+		"restore-audit-log", "a restore ignores a revocation in the audit log",
+		[]Edit{{"bus/rescue/evidence_log.go", `if entry.Result == "failed" ||`, `if entry.Result != "" ||`}},
+		[]Test{{Dir: "bus/rescue", Name: "TestEvidence", WantMessage: "a logged revocation: bob"}},
+	},
+	{
+		"node-state-lease", "the records of a cluster that was rolled back replace a node's newer state backup",
+		[]Edit{{"services/membership/internal/statekeeper/keeper.go", "|| !isCurrent ||", "|| (!isCurrent && false) ||"}},
+		[]Test{{Dir: "services/membership/internal/statekeeper", Name: "TestKeptFiles", WantMessage: "want 2"}},
+	},
+}
