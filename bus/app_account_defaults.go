@@ -112,6 +112,11 @@ func (c GrantChange) WithDefaults(account AppAccount, grants ...GrantInfo) Grant
 		grant = grants[i]
 	}
 
+	// A private inbox would lift an admin's rule that denies all inboxes, which an amendment must keep.
+	if c.Amend && c.Rights.Mode == AccountPatterns && slices.Contains(grant.Subscribe.Deny, SharedInbox) && !grant.IsSubscribeOnly() {
+		return c
+	}
+
 	// The application is set up for the lasting permissions, so they count before a temporary exception.
 	held := grant.HeldRights()
 	slices.Reverse(held)

@@ -24,6 +24,7 @@ func TestDefaultsOfGrantRequests(t *testing.T) {
 	}
 	silent, private := calling(""), calling(PrivateInbox)
 	full, subscribeOnly := AccountRights{Mode: AccountFull}, AccountRights{Mode: AccountSubscribeOnly}
+	muted := AccountRights{Mode: AccountPatterns, Presets: []Preset{"call:a"}, Subscribe: SubjectPatterns{Deny: []string{"_INBOX.>"}}}
 	serving := AccountRights{Mode: AccountPatterns, Presets: []Preset{"serve:a"}}
 
 	for name, c := range map[string]struct {
@@ -45,6 +46,8 @@ func TestDefaultsOfGrantRequests(t *testing.T) {
 		"patterns with the user's inbox":   {has(publishing("_INBOX.web.>")), silent, calling("_INBOX.web", "_INBOX.web.>")},
 		"shared after an exception":        {has(full, silent), silent, silent},
 		"shared only as an exception":      {has(silent, calling("_INBOX.web")), silent, calling("_INBOX.web")},
+		"all inboxes stay denied":          {has(muted), silent, silent},
+		"a preset after subscribe-only":    {has(SubscribeOnlyRights()), silent, private},
 		"a renewal":                        {ended(silent, false), silent, silent},
 		"after a revocation":               {ended(silent, true), silent, private},
 		"first subscribe-only access":      {GrantInfo{}, subscribeOnly, SubscribeOnlyRights()},
