@@ -106,7 +106,8 @@ func (s rightsSupport) maskInPlace(v reflect.Value) {
 	case !s.hasUnknownRights(v):
 		return
 	case v.Type() == reflect.TypeFor[bus.AccountRights]():
-		v.FieldByName("Mode").SetString(string(bus.AccountExtended))
+		rights, _ := reflect.TypeAssert[bus.AccountRights](v)
+		v.Set(reflect.ValueOf(maskedRights(rights)))
 		return
 	case v.Kind() == reflect.Pointer:
 		clone := reflect.New(v.Type().Elem())
@@ -119,6 +120,21 @@ func (s rightsSupport) maskInPlace(v reflect.Value) {
 	for _, part := range childValues(v) {
 		s.maskInPlace(part)
 	}
+}
+
+// maskedRights returns what a client sees of permissions that it doesn't understand. Subscribe-only access keeps the
+// mode with which it was requested, because sending that back changes nothing.
+func maskedRights(rights bus.AccountRights) bus.AccountRights {
+	if rights.IsSubscribeOnly() {
+		return bus.AccountRights{Mode: bus.AccountSubscribeOnly}
+	}
+	rights.Mode = bus.AccountExtended
+	return rights
+}
+
+// canRead reports whether the client sees r as it is, or as the equivalent mode subscribe-only.
+func (s rightsSupport) canRead(r bus.AccountRights) bool {
+	return s.understands(r) || r.IsSubscribeOnly()
 }
 
 // childValues returns the values directly inside v that JSON encodes: a pointer's target, a slice's elements or a
@@ -146,7 +162,7 @@ func childValues(v reflect.Value) (children []reflect.Value) {
 // with plain subject patterns, which would silently drop them. The other modes, such as full access, state the whole
 // result explicitly, so they may replace anything. holder names the user or group in the error.
 func (c *caller) checkRightsNotDropped(holder string, current, next bus.AccountRights) error {
-	if c.understands(current) || next.Mode != bus.AccountPatterns || !c.understands(next) {
+	if c.canRead(current) || next.Mode != bus.AccountPatterns || !c.understands(next) {
 		return nil
 	}
 	return clientTooOldError(holder, current)
@@ -193,7 +209,7 @@ func (c *caller) checkUserGrantNotDropped(u bus.User, in *grantRequest) error {
 	for _, period := range u.GrantPeriods(in.Account, c.state.Now) {
 		if dropsFutureGrants && period.From.After(c.state.Now) &&
 			!period.IsByGroup() && // it is the user's own grant, not one that comes from a single sign-on group
-			!c.understands(period.AccountRights) {
+			!c.canRead(period.AccountRights) {
 			return clientTooOldError(string(u.Handle), period.AccountRights)
 		}
 	}

@@ -110,3 +110,12 @@ func TestOlderClientKeepsLaterPresets(t *testing.T) {
 		}
 	}
 }
+
+// A client that doesn't know queue groups still reads back the mode subscribe-only that it has granted.
+func TestOlderClientSeesSubscribeOnlyMode(t *testing.T) {
+	granted := []bus.GrantInfo{{AccountRights: bus.SubscribeOnlyRights()}}
+	seen, _ := rightsSupport{}.maskUnknownRights(granted).([]bus.GrantInfo)
+	if seen[0].Mode != bus.AccountSubscribeOnly || seen[0].Validate() != nil || granted[0].Mode != bus.AccountPatterns {
+		t.Errorf("the client sees %+v of %+v", seen, granted)
+	}
+}
