@@ -15,7 +15,7 @@ func TestIntersectRights(t *testing.T) {
 		return r
 	}
 	for want, pair := range map[string][2]AccountRights{
-		"subscribe-only":                          {{Mode: AccountFull}, {Mode: AccountSubscribeOnly}},
+		"subscribe-only (with queue groups)":      {{Mode: AccountFull}, {Mode: AccountSubscribeOnly}},
 		"allow publish a.>, deny publish a.b":     {publish("a.>", ""), publish("", "a.b")},
 		"allow publish a.b.>, deny publish a.b.c": {publish("a.>", "a.b.c"), publish("a.b.>", "")},
 		"deny publish >":                          {publish("a.*", ""), publish("*.b", "")},

@@ -40,8 +40,12 @@ func TestEveryRoomSettingIsCompared(t *testing.T) {
 				&Room{Durable: isDurable}, &RoomInfo{Durable: isDurable}, &RoomOptions{Durable: isDurable},
 			} {
 				field := reflect.ValueOf(room).Elem().FieldByName(choice.Name)
-				if _, isOptions := room.(*RoomOptions); isOptions && !field.IsValid() { // it can only be set later
+				_, isOptions := room.(*RoomOptions)
+				if isOptions && !field.IsValid() { // it can only be set later
 					continue
+				}
+				if !isOptions && choice.Name == "OpenQueues" { // a room stores the opposite
+					field = reflect.ValueOf(room).Elem().FieldByName("RestrictQueues")
 				}
 				before := room.Settings()
 				setField(t, field)

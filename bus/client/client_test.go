@@ -807,14 +807,14 @@ func TestMethodsSendDocumentedRequests(t *testing.T) {
 		{func(ctx context.Context) error {
 			_, err := c.CreateRoom(ctx, bus.NewRoom{Room: "r"})
 			return err
-		}, "POST /v1/rooms", `{"room":"r"}`, ""},
+		}, "POST /v1/rooms", `{"restrict_queues":true,"room":"r"}`, ""},
 		{func(ctx context.Context) error {
 			_, err := c.CreateRoom(ctx, bus.NewRoom{
 				Room: "r", Owner: "a",
 				Durable: true, Encrypted: true, Description: "d",
 			})
 			return err
-		}, "POST /v1/rooms", `{"description":"d","durable":true,"encrypted":true,"owner":"a","room":"r"}`, ""},
+		}, "POST /v1/rooms", `{"description":"d","durable":true,"encrypted":true,"owner":"a","restrict_queues":true,"room":"r"}`, ""},
 		{func(ctx context.Context) error {
 			_, err := c.PatchRoom(ctx, "r", bus.RoomPatch{Description: new(string), Revision: 2})
 			return err

@@ -94,7 +94,7 @@ func (w consequenceWorld) testAuditedGrants() {
 	w.granted("narrow", "--subscribe-only")
 	w.granted("wide", "--subscribe-only")
 	w.run(w.Admin, "account grant shop narrow --deny-subscribe audit.>")
-	w.waitForOutcome("account.grant --user narrow", "account shop, deny publish >, deny subscribe $JS.> $KV.> $O.> _INBOX.> audit.>; narrower")
+	w.waitForOutcome("account.grant --user narrow", "account shop, deny publish >, deny subscribe $JS.> $KV.> $O.> _INBOX.> \"> >\" audit.>; narrower")
 	r := w.run(w.Admin, "account grant shop wide --full --deny-subscribe audit.> --max-connections 5")
 	w.wantText(r.Stderr, "Removed from the grant: subscribe-only.", "Added to the grant: deny subscribe audit.>, at most 5 connections.")
 	w.waitForOutcome("account.grant --user wide", "account shop, deny subscribe audit.>, at most 5 connections; wider; narrower")

@@ -179,9 +179,13 @@ func (w loginWorld) testCanIInAccount(full *team.Person) {
 }
 
 func rightsAsFlags(r bus.AccountRights) (flags []string) {
-	if r.Mode != bus.AccountPatterns {
-		return []string{"--" + string(r.Mode)}
+	if r.Mode == bus.AccountFull {
+		return []string{"--full"}
 	}
+	if r.Mode == bus.AccountSubscribeOnly {
+		return []string{"--full", "--subscribe-only", "--allow-subscribe", bus.AnyQueueGroup}
+	}
+	r = r.WithSharedAccessNamed()
 	flags = []string{"--full"}
 	for flag, list := range map[string][]string{
 		"--allow-publish": r.Publish.Allow, "--deny-publish": r.Publish.Deny,

@@ -52,12 +52,12 @@ var extendedRightsControls = []Control{
 	},
 	{
 		"extended-rights-masked", "an older unibusctl exports a grant without its presets",
-		[]Edit{{"services/membership/api/extended_rights.go", `v.FieldByName("Mode").SetString(string(bus.AccountExtended))`, ""}},
+		[]Edit{{"services/membership/api/extended_rights.go", "rights.Mode = bus.AccountExtended", ""}},
 		[]Test{{Dir: "services/membership/api", Name: "TestMaskExtendedRights"}},
 	},
 	{
 		"extended-rights-kept", "an older unibusctl replaces presets that it cannot show",
-		[]Edit{{"services/membership/api/extended_rights.go", "c.understands(current)", "true"}},
+		[]Edit{{"services/membership/api/extended_rights.go", "c.canRead(current)", "true"}},
 		[]Test{{Dir: "services/membership/api", Name: "TestOlderClientKeepsExtendedRights"}},
 	},
 }

@@ -125,6 +125,7 @@ var Table = slices.Concat(
 	webUIControls,
 	patternControls,
 	extendedRightsControls,
+	limitedDefaultsControls,
 	recoveryControls,
 	removedAccessControls,
 )

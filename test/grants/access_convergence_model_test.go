@@ -177,7 +177,7 @@ func (l accountLevel) abilities() abilities {
 
 func (l accountLevel) rights() bus.AccountRights {
 	return map[accountLevel]bus.AccountRights{
-		subscribesOnly: {Mode: bus.AccountSubscribeOnly},
+		subscribesOnly: bus.SubscribeOnlyRights(),
 		publishesA:     {Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"a.>"}}},
 		fullAccess:     {Mode: bus.AccountFull},
 	}[l].WithExplicitAllowAll()

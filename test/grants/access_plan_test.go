@@ -139,7 +139,7 @@ func (w planWorld) checkLaterGrant(t *testing.T) {
 	w.must(t, "account", "revoke", "shop", "oncall", "--yes")
 	w.want(t, 0, "then subscribe-only", "apply", exported, "--yes")
 	w.wantRights(t, "oncall", "full")
-	if g, _ := w.user(t, "oncall").GrantFor("shop", time.Now().Add(72*time.Hour)); g.Mode != bus.AccountSubscribeOnly {
+	if g, _ := w.user(t, "oncall").GrantFor("shop", time.Now().Add(72*time.Hour)); !g.Equal(bus.SubscribeOnlyRights()) {
 		t.Errorf("after the expiry: %+v", g)
 	}
 }

@@ -129,7 +129,8 @@ func checkResponses(w team.GrantWorld) {
 
 // Each change closes the connection before the command returns, also one that leaves the patterns as they are.
 func checkSessionsEndWithRights(w team.GrantWorld) {
-	p := grantNew(w, "worker", "--preset", "write-bucket:a", "--allow-responses", "5/1m", "--allow-subscribe", "jobs", "--allow-subscribe", "q")
+	p := grantNew(w, "worker", "--preset", "write-bucket:a", "--allow-responses", "5/1m", "--allow-subscribe", "jobs", "--allow-subscribe", "q",
+		"--allow-subscribe", "_INBOX.>")
 	for _, change := range [][]string{
 		{"--allow-responses", "1/1m"}, {"--allow-responses", "1/1s"}, {"--preset", "read-bucket:a"}, {"--private-inbox"}, {"--allow-subscribe", "jobs q"},
 	} {
@@ -150,13 +151,14 @@ func checkSessionsEndWithRights(w team.GrantWorld) {
 func checkPresetsInWords(w team.GrantWorld) {
 	const exposed = "default inbox (can read everybody's replies)"
 	p := w.AddUser("reader")
-	w.Want(0, "account grant shop reader --preset read-bucket:carts --preset call:prices", "preset read-bucket:carts call:prices", exposed)
+	w.Want(0, "account grant shop reader --preset read-bucket:carts --preset call:prices --allow-subscribe _INBOX.>",
+		"preset read-bucket:carts call:prices", exposed)
 	for _, command := range []string{"account show shop", "user show reader", "acl explain reader", "audit list --action account.grant"} {
 		w.Want(0, command, "preset read-bucket:carts", exposed)
 	}
 	w.Want(1, "acl can-i reader publish $JS.API.STREAM.DELETE.KV_carts --account shop")
 	w.Want(0, "account grant shop reader --private-inbox", "must set the inbox prefix _INBOX.reader")
-	w.Want(1, "account grant shop reader --allow-subscribe _INBOX.>", "reads the inboxes of others")
+	w.Want(1, "account grant shop reader --allow-subscribe _INBOX.other.>", "reads the inboxes of others")
 	w.Want(0, "account grant shop reader --deny-publish $JS.FC.>", "WARNING", "read-bucket:carts needs")
 
 	home := w.T.TempDir()

@@ -170,7 +170,7 @@ func checkRenamedProgram(w team.GrantWorld) {
 func checkStoppedProgram(w team.GrantWorld) {
 	key := keyOfCredential(w, w.Want(0, "credential create frozen --account shop --preset publish:orders.new"))
 	w.Want(0, "account grant shop frozen --deny-publish >")
-	const named = "account grant shop frozen --full --preset publish:orders.new --allow-publish payments.new"
+	const named = "account grant shop frozen --full --preset publish:orders.new --allow-publish payments.new --private-inbox"
 	w.Want(1, "account grant shop frozen --allow-publish payments.new", "would let frozen publish to orders.new", named)
 	w.Want(1, "--direct account grant shop frozen --allow-publish payments.new", named)
 	w.WaitForRights(key, "")
@@ -179,7 +179,7 @@ func checkStoppedProgram(w team.GrantWorld) {
 
 	w.Want(0, "account grant shop frozen --deny-subscribe _INBOX.>")
 	w.Want(0, "account grant shop frozen --preset publish:orders.cancel", "which the grant denies")
-	w.Want(1, "acl can-i frozen subscribe _INBOX.a --account shop")
+	w.Want(1, "acl can-i frozen subscribe _INBOX.frozen.a --account shop")
 
 	w.Want(0, "credential create muted --account shop --preset serve:prices --deny-subscribe >")
 	w.Want(1, "account grant shop muted --private-inbox", "would let muted subscribe to prices")

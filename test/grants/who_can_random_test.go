@@ -40,8 +40,8 @@ func randomGrantFlags(random *rand.Rand, extra ...string) (flags []string, isPre
 	p := flagPicker{random: random}
 	if random.IntN(4) == 0 {
 		p.add("--preset", 1+random.IntN(3), samplePresets...)
-		if random.IntN(3) > 0 {
-			p.flags = append(p.flags, "--private-inbox")
+		if random.IntN(3) == 0 {
+			p.flags = append(p.flags, "--allow-subscribe", "_INBOX.>")
 		}
 		return p.flags, true
 	}
@@ -130,7 +130,7 @@ func checkRandomGrants(w team.GrantWorld, owner jetstream.JetStream) {
 	try([]string{"--read-only", "--preset", "read-bucket:carts"}, true)
 	try([]string{"--read-only", "--allow-subscribe", "chat.>", "--deny-publish", "$JS.API.STREAM.MSG.GET.JOBS"}, true)
 	try([]string{"--subscribe-only"}, false)
-	try([]string{"--preset", "call:chat"}, true)
+	try([]string{"--preset", "call:chat", "--allow-subscribe", "_INBOX.>"}, true)
 	for _, preset := range samplePresets {
 		try([]string{"--preset", preset, "--private-inbox"}, true)
 	}

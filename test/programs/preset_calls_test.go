@@ -78,7 +78,8 @@ func checkDeniedLookup(a *account) {
 func checkSharedConsumer(a *account) {
 	a.must(errorOf(a.jetStream().CreateConsumer(a.t.Context(), "ORDERS", jetstream.ConsumerConfig{Durable: "to-stats"})))
 	a.administer("account", "grant", "stats", "app", "--preset", "consume:ORDERS/to-stats")
-	u := presetUser{node: presetNode, token: strings.TrimSpace(a.administer("token", "create", "--account", "stats", "--user", "app"))}
+	token := strings.TrimSpace(a.administer("token", "create", "--account", "stats", "--user", "app"))
+	u := presetUser{node: presetNode, token: token, inbox: "_INBOX.app"}
 	consume := func(c *goClient) error {
 		js := need(jetstream.NewWithAPIPrefix(c.js.Conn(), "$JS.shop.API"))
 		return need(need(js.Consumer(c.ctx, "ORDERS", "to-stats")).Next()).DoubleAck(c.ctx)

@@ -94,7 +94,8 @@ func addPresetUser(a *account, inbox, job string, rights ...string) presetUser {
 	grant := append([]string{"account", "grant", string(accountName), name}, rights...)
 	if inbox == "private" {
 		u.inbox = "_INBOX." + name
-		grant = append(grant, "--private-inbox")
+	} else if job != "serve" { // a service receives no replies
+		grant = append(grant, "--allow-subscribe", "_INBOX.>")
 	}
 	if job == "serve" {
 		u.node = serviceNode

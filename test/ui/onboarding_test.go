@@ -258,7 +258,6 @@ func (s *teamSuite) checkPresetService(t *testing.T) {
 	c.fillDialog("account", "shop", "mode", "patterns", "hours", "0")
 	s.admin.Click("dialog [name=presets]")
 	s.admin.Type("publish:size.2000")
-	s.admin.Click("dialog [name=inbox]")
 	c.wantTexts(previewedEffect, "What this allows", "size.2000", "_INBOX.intake.>", onlyWrites)
 	s.checkLook(t, s.admin, "onboard", 900)
 	s.admin.Click("dialog[open] .main")
@@ -335,9 +334,9 @@ func (s *teamSuite) checkOutdatedForm(t *testing.T) {
 		s.runAs(t, s.alice, strings.Fields(want.command)...)
 		c.click("dialog[open] .main")
 		c.see("Nothing was saved")
-		got := []bus.AccountMode{}
+		got := []string{}
 		for _, g := range s.showUser(t, "host-250").Grants {
-			got = append(got, g.Mode)
+			got = append(got, g.String())
 		}
 		if fmt.Sprint(got) != want.grants {
 			t.Errorf("after unibusctl %s, the grants are %v", want.command, got)

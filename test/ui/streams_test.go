@@ -242,7 +242,7 @@ func (s *shopSuite) checkLimitedGrants(t *testing.T) {
 	}
 
 	// A new expiry leaves the presets and responses as they are.
-	grant("--preset", "consume:ORDERS/billing", "--allow-subscribe", "prices.get workers", "--allow-responses", "1/2m")
+	grant("--preset", "consume:ORDERS/billing", "--allow-subscribe", "prices.get workers", "--allow-subscribe", "_INBOX.>", "--allow-responses", "1/2m")
 	admin := inFront(t, s.adminPage)
 	admin.visit("accounts/shop//access", "prices.get in queue group workers")
 	admin.see("can read everybody's replies")

@@ -87,10 +87,10 @@ func TestFormerRightsAreThoseThatLast(t *testing.T) {
 		user bus.User
 		want string
 	}{
-		"an expired grant":               {expired, "subscribe-only"},
-		"an exception after it":          {mustGrant(t, c, expired, untilHour(3, fullRights)), "subscribe-only"},
+		"an expired grant":               {expired, "subscribe-only (with queue groups)"},
+		"an exception after it":          {mustGrant(t, c, expired, untilHour(3, fullRights)), "subscribe-only (with queue groups)"},
 		"other rights after it":          {mustGrant(t, c, expired, untilHour(3, presets("call:a"))), ""},
-		"a member's revoked exception":   {c.RevokeGrant(excepted, "shop"), "subscribe-only"},
+		"a member's revoked exception":   {c.RevokeGrant(excepted, "shop"), "subscribe-only (with queue groups)"},
 		"a former member's exception":    {withoutGroups(excepted), ""},
 		"a former member's limit":        {limited, ""},
 		"the same with a revoke as well": {c.RevokeGrant(limited, "shop"), ""},

@@ -20,7 +20,7 @@ const (
 
 var (
 	fullRights    = bus.AccountRights{Mode: bus.AccountFull}
-	readingRights = bus.AccountRights{Mode: bus.AccountSubscribeOnly}
+	readingRights = bus.SubscribeOnlyRights()
 )
 
 func publishing(patterns ...string) bus.AccountRights {
@@ -31,7 +31,7 @@ func inDays(n int) *time.Time { return new(testNow.Add(time.Duration(n) * 24 * t
 
 func newShop() *shop {
 	s := &shop{State{Now: testNow, Caller: "root"}}
-	s.Rooms = []bus.RoomDetail{{Room: "ops", Status: bus.RoomActive}}
+	s.Rooms = []bus.RoomDetail{{Room: "ops", Status: bus.RoomActive, RestrictQueues: true}}
 	s.user("root").Role = bus.Admin
 	s.member("ops", "root", bus.Owner)
 	return s
@@ -54,7 +54,7 @@ func (s *shop) room(id bus.RoomID) *bus.RoomDetail {
 			return &s.Rooms[i]
 		}
 	}
-	s.Rooms = append(s.Rooms, bus.RoomDetail{Room: id, Status: bus.RoomActive})
+	s.Rooms = append(s.Rooms, bus.RoomDetail{Room: id, Status: bus.RoomActive, RestrictQueues: true})
 	return s.room(id)
 }
 

@@ -96,14 +96,15 @@ type Room struct {
 	Retention   *Retention `yaml:"retention,omitempty,flow" json:"retention,omitempty"` // nil: unchanged
 	// GrantTo is the room whose members' access requests are approved automatically. An empty ID means no room; for nil, see
 	// settingOrDefault.
-	GrantTo *bus.RoomID                  `yaml:"grant_to,omitempty" json:"grant_to,omitempty"`
-	Members largeMap[bus.Handle, Member] `yaml:"members,omitempty" json:"members,omitempty"` // role of each member, in the format described at membership
-	Hooks   map[bus.HookName]Hook        `yaml:"hooks,omitempty" json:"hooks,omitempty"`
-	Queues  map[string]Queue             `yaml:"queues,omitempty" json:"queues,omitempty"` // from fileVersion3 on
+	GrantTo *bus.RoomID `yaml:"grant_to,omitempty" json:"grant_to,omitempty"`
 
 	// RestrictQueues sets whether the room restricts its queue groups. In every file version, nil leaves the setting
 	// of an existing room unchanged, and restricts a new room.
 	RestrictQueues *bool `yaml:"restrict_queues,omitempty" json:"restrict_queues,omitempty"`
+
+	Members largeMap[bus.Handle, Member] `yaml:"members,omitempty" json:"members,omitempty"` // role of each member, in the format described at membership
+	Hooks   map[bus.HookName]Hook        `yaml:"hooks,omitempty" json:"hooks,omitempty"`
+	Queues  map[string]Queue             `yaml:"queues,omitempty" json:"queues,omitempty"` // from fileVersion3 on
 }
 
 // Hook is one webhook's entry in an access file. Only Expires can change after the webhook is created.

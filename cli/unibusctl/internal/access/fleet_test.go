@@ -25,7 +25,7 @@ func stateWithFleet(t *testing.T) State {
 		return bus.MemberInfo{SignPub: u.SignPub, Handle: u.Handle, Role: role, Status: bus.Present, UserStatus: bus.Active, Topics: topics}
 	}
 	s.Rooms = []bus.RoomDetail{{
-		Room: "jobs", Status: bus.RoomActive, Durable: true,
+		Room: "jobs", Status: bus.RoomActive, Durable: true, RestrictQueues: true,
 		Members: []bus.MemberInfo{member(0, bus.Owner, nil), member(1, bus.Reader, nil), member(2, bus.Writer, topics)},
 	}}
 	s.Invites = []bus.InviteInfo{{

@@ -14,7 +14,7 @@ func TestSilentEntriesGetDefaultsOrKeepTheirAccess(t *testing.T) {
 accounts:
   shop:
     users:
-      ann: {presets: [call:b], expires: 2999-01-01, then: subscribe-only}
+      ann: {presets: [call:b], expires: 2999-01-01, then: {access: subscribe-only}}
     groups:
       dev: {presets: [call:b]}
 invites:

@@ -11,7 +11,8 @@ func TestPlanOfRestrictQueues(t *testing.T) {
 	s := clusterWithSettings(t)
 	s.Rooms[0].RestrictQueues = true // ops
 	exported, err := Export(s).Bytes()
-	if err != nil || strings.Count(string(exported), "restrict_queues: true") != 1 {
+	if err != nil || strings.Count(string(exported), "restrict_queues: true") != 1 ||
+		strings.Count(string(exported), "restrict_queues: false") != len(s.Rooms)-1 {
 		t.Fatalf("%s%v", exported, err)
 	}
 	for file, want := range map[string][]string{
@@ -24,5 +25,18 @@ func TestPlanOfRestrictQueues(t *testing.T) {
 		if p, err := planOf(file, s, Options{}); err != nil || !slices.Equal(stepsOf(p), want) {
 			t.Errorf("%s:\n%q, %v, want %q", file, stepsOf(p), err, want)
 		}
+	}
+}
+
+// A file that doesn't mention restrict_queues restricts a new room, and leaves an unrestricted one as it is, with a note.
+func TestSilentFileRestrictsOnlyNewRooms(t *testing.T) {
+	file, err := Parse(strings.NewReader("rooms: {plain: {}, zoo: {members: {ann: owner}}}"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := runPlanner(file, clusterWithSettings(t), Options{})
+	isNoted := slices.ContainsFunc(p.notes, func(note string) bool { return strings.Contains(note, "doesn't name that: plain.") })
+	if !p.rooms["zoo"].RestrictQueues || len(p.steps) != 1 || !isNoted {
+		t.Errorf("room %+v, %d steps, notes %q", p.rooms["zoo"], len(p.steps), p.notes)
 	}
 }

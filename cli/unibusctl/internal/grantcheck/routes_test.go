@@ -293,7 +293,9 @@ func TestWarningsAboutTypingMistakes(t *testing.T) {
 		{subscribe(">", "hr.> pay.>"), `"hr.> pay.>" denies hr.> only in the queue group pay.>`},
 		{subscribe(">", "jobs workers"), ""},
 		{subscribe("hr.> pay.>", "a"), "allows hr.> only in the queue group"},
-		{subscribe("orders.> workers", "> >"), ""},
+		{subscribe("orders.> workers", "a"), ""},
+		{subscribe("orders.>", "> >"), ""},
+		{subscribe("orders.> workers", "> >"), "needs to join a queue group"},
 		{subscribe("lang.c#", "lang.c++"), ""},
 		{bus.ReadOnlyRights(), ""},
 	} {

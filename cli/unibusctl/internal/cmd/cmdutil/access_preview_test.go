@@ -16,7 +16,7 @@ func TestPreviewShowsEveryPeriod(t *testing.T) {
 		Handle: "bob", Account: "shop",
 		After: []bus.AccessPeriod{
 			{Rights: &denyOrders, ExpiresAt: hour(1)},
-			{Rights: &bus.AccountRights{Mode: bus.AccountSubscribeOnly}, From: hour(2), ExpiresAt: hour(3), ByGroup: true},
+			{Rights: new(bus.SubscribeOnlyRights()), From: hour(2), ExpiresAt: hour(3), ByGroup: true},
 		},
 	}
 
