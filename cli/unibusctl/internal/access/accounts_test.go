@@ -119,7 +119,7 @@ func TestExportAccounts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, line := range []string{"version: 3", "carl: {access: subscribe-only, subscribe: {allow: ['> >']}}", "default_account: shop", "bob: {publish: {allow: ['*.new', '>']}}", "dev: full"} {
+	for _, line := range []string{"version: 3", "carl: {access: subscribe-only, subscribe: {allow: ['> >']}}", "default_account: shop", "bob: {publish: {allow: ['*.new', '>']}, subscribe: {allow: ['>']}}", "dev: full"} {
 		if !strings.Contains(string(text), line) {
 			t.Errorf("no %q in:\n%s", line, text)
 		}

@@ -174,7 +174,7 @@ func TestFileTestsFollowTheServers(t *testing.T) {
 func TestPlanWarnsOfLeaks(t *testing.T) {
 	s, sso := stateWithGroup(t, bus.AccountRights{Mode: bus.AccountFull})
 	for allow, want := range map[string]int{"[orders.*, orders.eu.>]": 3, "[orders.*, _INBOX.>]": 0} {
-		grant := "{subscribe: {allow: " + allow + "}}"
+		grant := "{publish: {allow: ['>']}, subscribe: {allow: " + allow + "}}"
 		f, err := Parse(strings.NewReader("version: 3\n" + sso + "accounts: {shop: {users: {bob: " + grant + "}, groups: {dev: " + grant + "}}}\n" +
 			"invites: [{handles: web-*, uses: 2, accounts: {shop: " + grant + "}}]"))
 		if err != nil {

@@ -8,8 +8,8 @@ import (
 // A plan says what a member of two groups loses, and who that is. It is silent if one group has all that the other gives.
 func TestPlanWarnsOfGroupLosses(t *testing.T) {
 	for analysts, want := range map[string][]string{
-		"{publish: {allow: [reports]}}":        {"in account shop, a member of analysts and dev loses the grant of dev: allow publish carts; today that is ann"},
-		"{publish: {allow: [reports, carts]}}": nil,
+		"{publish: {allow: [reports]}, subscribe: {allow: ['>']}}":        {"in account shop, a member of analysts and dev loses the grant of dev: allow publish carts; today that is ann"},
+		"{publish: {allow: [reports, carts]}, subscribe: {allow: ['>']}}": nil,
 	} {
 		s := newShop()
 		s.signIn("ann", publishing("carts"))

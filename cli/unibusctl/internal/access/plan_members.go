@@ -208,7 +208,8 @@ func (p *planner) addMemberStep(
 	}
 
 	// An entry without an expiry names a permanent role, which a request for a temporary or group member does with Replace.
-	if request.ExpiresAt == nil && !after.isByGroup && (before.isByGroup || before.until != nil || change.isInvitedTemporarily) {
+	isTemporary := before.until != nil || change.isInvitedTemporarily
+	if request.ExpiresAt == nil && (leavesGroup || (isTemporary && gainsPermanentRole)) {
 		request.Replace = true
 	}
 

@@ -182,14 +182,14 @@ func TestPlanOfGroupMemberWithEntry(t *testing.T) {
 		"lower role":          {group: bus.Owner, has: "owner", entry: "reader until SOON", requests: "replace with reader until SOON"},
 		"temporary topics":    {group: bus.Reader, has: "reader", entry: "writer until SOON, publish a", isDenied: true, says: "cannot have other topics"},
 
-		"group leaves, role stays": {group: bus.Writer, newGroup: "none", has: "writer", entry: "writer", requests: "writer; change groups"},
+		"group leaves, role stays": {group: bus.Writer, newGroup: "none", has: "writer", entry: "writer", requests: "replace with writer; change groups"},
 		"group leaves, topics come": {
 			group: bus.Writer, newGroup: "none", has: "writer", entry: "writer until SOON, publish a",
 			requests: "replace with writer until SOON, publish a; change groups",
 		},
 		"group leaves after expiry": {group: bus.Writer, newGroup: "none", has: "writer", entry: "writer until PAST", requests: "change groups"},
 		"group catches up":          {group: bus.Reader, newGroup: bus.Writer, has: "reader", entry: "writer", requests: "change groups"},
-		"group overtakes":           {group: bus.Reader, newGroup: bus.Owner, has: "reader", entry: "reader", requests: "reader; change groups"},
+		"group overtakes":           {group: bus.Reader, newGroup: bus.Owner, has: "reader", entry: "reader", requests: "replace with reader; change groups"},
 	} {
 		t.Run(name, c.check)
 	}
