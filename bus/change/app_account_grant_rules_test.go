@@ -72,7 +72,9 @@ func TestLoginTokenLimit(t *testing.T) {
 func limitedUser(t *testing.T) (access.State, bus.User) {
 	t.Helper()
 	state := access.NewTable(access.Keep{}).At(time.Now(), stream.NewestLevel)
-	u, err := grantAccount(state, "direct", bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}, "shop", limitTo(5))
+	request := limitTo(5)
+	request.Rights = &bus.AccountRights{Mode: bus.AccountFull}
+	u, err := grantAccount(state, "direct", bus.User{Key: bus.RandomPublicKey(), Status: bus.Active}, "shop", request)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -155,6 +157,7 @@ func TestGrantsInSequenceAreBounded(t *testing.T) {
 			for i := range patterns {
 				rights.Publish.Allow = append(rights.Publish.Allow, fmt.Sprintf("%050d.%050d", n, i))
 			}
+			rights = rights.WithExplicitAllowAll()
 			c := bus.GrantChange{Rights: &rights, Expires: true, ExpiresAt: new(state.Now.Add(time.Duration(9-n) * time.Hour)), Temporary: true}
 			if next, err := grantAccount(state, "direct", u, "shop", c); err == nil {
 				u = next

@@ -320,7 +320,9 @@ func TestRebuiltHostStaysNarrowed(t *testing.T) {
 			f, k := newFleet(t, 1), bus.RandomPublicKey()
 			old := f.addHost("web-1")
 			f.must(errorOf(f.store.AdmitMember(f.ctx, "ops", old, grant)))
-			f.must(errorOf(f.store.AdmitMember(f.ctx, "ops", old, bus.MemberGrant{Role: bus.Writer, ExpiresAt: new(startTime.Add(time.Hour))})))
+			if grant.Role == bus.Reader { // only a higher role can be temporary
+				f.must(errorOf(f.store.AdmitMember(f.ctx, "ops", old, bus.MemberGrant{Role: bus.Writer, ExpiresAt: new(startTime.Add(time.Hour))})))
+			}
 			f.cluster.FailIn = failIn
 			_, _ = f.join(k, "web-1")
 			f.cluster.FailIn = 0

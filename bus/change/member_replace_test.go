@@ -59,7 +59,7 @@ func TestReplaceDoesNotReturnMemberToGroup(t *testing.T) {
 	f := newFleet(t, 1)
 	f.signInWith(cat, "leads")
 	end := f.cluster.State().Now.Add(time.Hour)
-	f.must(f.grant(root, "ops", cat, bus.MemberGrant{Role: bus.Reader}))
+	f.must(f.grant(root, "ops", cat, bus.MemberGrant{Role: bus.Reader, Replace: true}))
 	f.must(f.grant(root, "ops", cat, bus.MemberGrant{Role: bus.Owner, ExpiresAt: &end}))
 	f.must(f.grant(cat, "ops", cat, bus.MemberGrant{Role: bus.Owner, ExpiresAt: &end, Replace: true}))
 

@@ -112,9 +112,10 @@ func newMembership(s *Store, id bus.RoomID, k bus.UserKey, role bus.RoomRole) bu
 	return transitionsBy(s.caller, s.State()).Add(bus.Membership{Room: id, User: k}, role, nil)
 }
 
-// An owner who is removed while being granted a temporary role ends up with only the temporary role.
+// A member who is removed while being granted a temporary role ends up with only the temporary role.
 func TestTemporaryGrantDoesNotUndoRemoval(t *testing.T) {
 	s, r, alice := newTestStore(t)
+	r.put(access.MemberKey("ops", alice), newMembership(s, "ops", alice, bus.Reader))
 	r.beforeWrite = func(write int, _ string) error {
 		if write > 1 {
 			return nil

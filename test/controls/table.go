@@ -106,6 +106,7 @@ var Table = slices.Concat(
 	cursors,
 	loginControls,
 	grantControls,
+	unnamedAccessControls,
 	closedLoginControls,
 	sessionControls,
 	overloadControls,

@@ -121,7 +121,7 @@ func checkResponses(w team.GrantWorld) {
 	w.Want(0, "acl can-i responder-0 subscribe prices.get --account shop --queue workers")
 	w.Want(0, "acl explain responder-0", "respond", "also a denied one", "prices.> workers")
 	w.Want(2, "account grant shop responder-0 --subscribe-only --allow-responses 1/2m", "can't be combined")
-	w.Want(0, "account grant shop responder-0 --subscribe-only")
+	w.Want(0, "account grant shop responder-0 --full --subscribe-only")
 	if shown := w.Want(0, "user show responder-0"); strings.Contains(shown, "responses") {
 		w.T.Errorf("subscribe-only keeps the responses: %s", shown)
 	}

@@ -59,7 +59,7 @@ func expireGrant(w team.GrantWorld, user, flags string) {
 func checkShortGrantOverRevoke(w team.GrantWorld) {
 	ann := w.AddMember("ann")
 	w.Want(0, "account revoke shop ann --yes")
-	w.Want(0, "account grant shop ann --allow-publish orders.new --expires 1h")
+	w.Want(0, "account grant shop ann --full --allow-publish orders.new --expires 1h")
 	w.WaitForRights(team.KeyOfPerson(ann), "orders.new")
 	expireGrant(w, "ann", "")
 	w.WaitForRights(team.KeyOfPerson(ann), "refused")
@@ -80,7 +80,7 @@ func checkShortGrantOverRevoke(w team.GrantWorld) {
 
 func checkShortGrantOverLasting(w team.GrantWorld) {
 	bob := w.AddUser("bob")
-	w.Want(0, "account grant shop bob --allow-publish orders.>")
+	w.Want(0, "account grant shop bob --full --allow-publish orders.>")
 	token := strings.TrimSpace(w.Want(0, "token create --account shop --identity "+bob.SeedFile(w.T)))
 	w.Want(0, "account grant shop bob --full --expires 1h", "user bob will have these permissions: allow publish orders.>")
 	w.Want(0, "account grant shop bob --deny-publish orders.cancel")
@@ -161,7 +161,7 @@ func keyOfCredential(w team.GrantWorld, text string) nats.Option {
 
 func checkReplacedCredential(w team.GrantWorld) {
 	w.Want(0, "room create builds")
-	w.Want(0, "credential create ci --room builds:reader --account shop --allow-publish orders.>")
+	w.Want(0, "credential create ci --room builds:reader --account shop --full --allow-publish orders.>")
 	next := w.Want(0, "credential create ci --replace --yes --room builds --account shop --deny-publish orders.cancel",
 		"allow publish orders.>, deny publish orders.cancel")
 	w.WaitForRights(keyOfCredential(w, next), "orders.new")
@@ -213,7 +213,7 @@ func checkGrantsOutlastEvents(w team.GrantWorld) {
 	w.AddMember("fay")
 	gus := w.AddUser("gus")
 	w.Want(0, "account grant shop fay --deny-publish orders.cancel")
-	w.Want(0, "account grant shop gus --allow-publish orders.new")
+	w.Want(0, "account grant shop gus --full --allow-publish orders.new")
 	w.Want(0, "account grant shop gus --full --expires 1h")
 	seed := filepath.Join(w.T.TempDir(), "fay.nk")
 	var identity struct{ NKey string }

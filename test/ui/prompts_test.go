@@ -58,7 +58,8 @@ func (u *uiSuite) checkTokenPrompts(t *testing.T) {
 	}
 	u.wantAtTerminal(t, u.alice, create+"payrol", "n", 1, "Did you mean payroll?")
 	u.wantAtTerminal(t, u.alice, create+"payrol", "y", 0, "Did you mean payroll?", "Created token")
-	for _, rest := range []string{"payroll", "payroll2", "payrolls --yes", "pyaroll >/dev/null"} {
+	u.wantAtTerminal(t, u.alice, create+"pyaroll >/dev/null", "n", 1, "Did you mean payroll?")
+	for _, rest := range []string{"payroll", "payroll2", "payrolls --yes"} {
 		u.wantAtTerminal(t, u.alice, create+rest, "", 0, noQuestion)
 	}
 	u.wantPiped(t, u.alice, create+"paytoll", 0, noQuestion)
