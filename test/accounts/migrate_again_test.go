@@ -50,12 +50,17 @@ func checkSecondInstallation(l localCluster) {
 		"--rename worker=clerk": "account app is in use by worker",
 	} {
 		l.run(0, "migrate plan "+payrollConf+" --force --out "+out+" "+renames)
-		l.run(0, "account import "+out+"/accounts.env")
+		if strings.Contains(renames, "payroll") {
+			l.run(0, "account import "+out+"/accounts.env")
+		} else {
+			l.run(1, "account import "+out+"/accounts.env --yes", "account app was migrated with another plan", "--merge app")
+		}
 		l.run(1, "apply "+out+"/access.yaml --yes", refusal, "--rename")
 		l.run(1, "migrate tokens "+out+"/access.yaml --out "+out+"/tokens", "no token was created")
 	}
 	l.run(0, "apply --check --prune "+writeOldFile(t, t.TempDir(), "before.yaml", before))
 
+	l.run(0, "account remove payroll --yes") // it belongs to the plan in out
 	payroll := l.moveAccess(payrollConf + " --rename $G=payroll --rename worker=clerk")
 	l.run(0, "apply --check "+site.files+"/access.yaml "+payroll.files+"/access.yaml")
 	worker := oldUser{name: "worker"}
@@ -68,11 +73,16 @@ func checkSecondInstallation(l localCluster) {
 
 	writeOldFile(t, filepath.Dir(siteConf), "nats.conf", strings.Replace(conf, "worker", "successor", 1))
 	l.run(0, "migrate plan "+siteConf+" --force --out "+site.files, "Who:   worker")
+	l.run(0, "account import "+site.files+"/accounts.env")
 	l.run(0, "apply "+site.files+"/access.yaml --yes", "suspend worker")
 	token, err := os.ReadFile(site.files + "/tokens/worker.token")
 	noError(t, err)
 	site.wantNoAccess("", nats.Token(strings.TrimSpace(string(token))))
 	payroll.connect(worker)
+
+	third := writeOldFile(t, t.TempDir(), "nats.conf", conf)
+	l.run(2, "migrate plan "+third+" --merge payroll", "names no account of this plan")
+	l.moveAccess(third + " --merge app --rename worker=guest").connect(worker)
 }
 
 // checkDepartedUsers revokes, deletes and reissues creds files between two plans, and reissues one before the first.

@@ -78,16 +78,16 @@ func testMove(t *testing.T, server string) {
 	copyStreams := "migrate copy shop --from " + old.url()
 	w.Want(0, copyStreams+" --yes")
 	w.Want(0, copyStreams) // only the grant was a question
-	w.Want(2, copyStreams+" --final", "both would store", "needs --yes")
+	w.Want(1, copyStreams+" --final --yes", "both would store", "--linked")
 	publishOrder(t, web, 3)
 	wantOrders(t, web, 2) // the copy is still inert
-	w.Want(0, copyStreams+" --final --yes", "both would store", "restart the old servers without JetStream")
+	w.Want(0, copyStreams+" --final --linked", "restart the old servers without JetStream")
 	w.Want(0, "migrate check shop --from "+old.url(), "unibus has all that the old cluster has")
 	old.restartWith(strings.NewReplacer(oldJetStream, "", "jetstream: enabled", hubMappings).Replace(old.conf))
 
 	billing = old.connect()
 	waitForRequests(t, billing, web)
-	w.Want(1, copyStreams+" --final --yes", "both logins lead to the same stream")
+	w.Want(1, copyStreams+" --final --linked", "both logins lead to the same stream")
 	publishOrder(t, web, 4)
 	publishOrder(t, billing, 5)
 	takeOrder(t, billing, 2)

@@ -3,7 +3,6 @@ package access
 import (
 	"bytes"
 	"crypto/sha256"
-	"fmt"
 	"maps"
 	"slices"
 
@@ -18,6 +17,7 @@ import (
 type Installation struct {
 	Sources  []string         `yaml:"sources,omitempty" json:"sources,omitempty"` // only for migrate plan
 	Accounts []bus.AppAccount `yaml:"accounts,omitempty" json:"accounts,omitempty"`
+	Merge    []bus.AppAccount `yaml:"merge,omitempty" json:"merge,omitempty"`       // those of Accounts that others may use too
 	LeftOut  []string         `yaml:"left_out,omitempty" json:"left_out,omitempty"` // public keys that an earlier plan may have kept
 }
 
@@ -68,9 +68,12 @@ func (p *planner) planInstallations() {
 		p.setErrorLocation("installations", id)
 		migratedUsers := p.findMigratedUsers(id)
 		for _, account := range p.file.Installations[id].Accounts {
+			if slices.Contains(p.file.Installations[id].Merge, account) {
+				continue
+			}
 			if other, isTaken := installationByAccount[account]; isTaken && other != id {
 				p.addProblem("two installations that you are migrating both have an account %.40s: run `unibusctl migrate plan` again for "+
-					"one of them with --rename OLD=NEW", account)
+					"one of them with --rename OLD=NEW, or with --merge %.40[1]s to share the account", account)
 			}
 			installationByAccount[account] = id
 			p.checkAccountSharing(account, migratedUsers)
@@ -125,20 +128,16 @@ func (p *planner) findMigratedUsers(installationID string) map[bus.Handle]bool {
 	return migrated
 }
 
-// defaultMigratedAccount is what migrate plan calls the account of every server that has none.
-const defaultMigratedAccount bus.AppAccount = "app"
-
 // checkAccountSharing guards against mixing two NATS installations in one account by accident, as when both are
 // migrated into an account of the same name. migratedUsers are the existing users from the installation that is being
 // migrated.
 //
 // It looks for outsiders: users who have a grant for the account, but are neither migratedUsers nor listed for it in
-// the file. Depending on who they are, it records a problem that blocks the plan, or only a warning or note.
+// the file. They block a plan that adds users to the account.
 func (p *planner) checkAccountSharing(account bus.AppAccount, migratedUsers map[bus.Handle]bool) {
 	hasMigrationBegun := slices.ContainsFunc(p.Grants, func(g bus.GrantInfo) bool { return g.Account == account && migratedUsers[g.Handle] })
 	usersToAdd := maps.Clone(p.file.Accounts[account].Users) // the loop removes those who have a grant already
 	var outsiders []string
-	isUsedByOtherMigration := false
 
 	for _, g := range p.Grants {
 		if g.Account != account {
@@ -152,26 +151,17 @@ func (p *planner) checkAccountSharing(account bus.AppAccount, migratedUsers map[
 		mayBeOutsider := u.Machine || (u.Role != bus.Admin && !hasMigrationBegun)
 		if exists && mayBeOutsider && !migratedUsers[g.Handle] && !p.file.hasGrant(account, g.Handle) {
 			outsiders = append(outsiders, string(g.Handle))
-
-			// An outsider seems to come from another migration if it has a generated key, or if it is a machine user
-			// in the account that migrations use by default.
-			isUsedByOtherMigration = isUsedByOtherMigration || IsGeneratedKey(u.SignPub) || (u.Machine && account == defaultMigratedAccount)
 		}
 	}
 
 	slices.Sort(outsiders)
 	switch {
 	case len(outsiders) == 0: // nobody else uses the account
-	// The file adds users, and there is no sign of another migration. Only warn, because an admin may have prepared the
-	// account on purpose. There is no way to be sure: a migrated user who kept their key looks like any other.
-	case len(usersToAdd) > 0 && !isUsedByOtherMigration:
-		p.warnings = append(p.warnings, fmt.Sprintf("the new users will share account %s with %s from outside the NATS installation "+
-			"being migrated. To keep them apart, run `unibusctl migrate plan` again with --rename OLD=NEW", account, formatNameList(outsiders)))
-	// The file adds users to what seems to be another installation's account. Block the plan.
+	// A migrated user who kept their key looks like any other, so every outsider may be from another installation.
 	case len(usersToAdd) > 0:
 		p.addProblem("account %s is in use by %s from outside the NATS installation being migrated. To use a separate account, run "+
 			"`unibusctl migrate plan` again with --rename OLD=NEW (OLD is '$G' if it had no accounts). To share the account, "+
-			"list those users under it in the file", account, formatNameList(outsiders))
+			"run it with --merge %[1]s", account, formatNameList(outsiders))
 	// The file adds nobody. The outsiders may be left over from an earlier run of this migration, so mention them,
 	// unless --prune removes their grants anyway.
 	case !p.opts.Prune:

@@ -18,7 +18,9 @@ func TestInstallationsStayApart(t *testing.T) {
 		bus.UserInfo{SignPub: generateKey(keyPrefixOf("site")...), Handle: "worker", Role: bus.Member, Status: bus.Active, Machine: true},
 		bus.UserInfo{SignPub: formerKey, Handle: "device", Role: bus.Member, Status: bus.Revoked, Machine: true},
 		bus.UserInfo{SignPub: device, Handle: "device", Role: bus.Member, Status: bus.Active, Machine: true})
-	for account, handles := range map[bus.AppAccount][]bus.Handle{"app": {"worker", "device", "bob"}, "empty": {"root"}, "office": {"bob"}} {
+	for account, handles := range map[bus.AppAccount][]bus.Handle{
+		"app": {"worker", "device", "bob"}, "empty": {"root"}, "office": {"bob"}, "plant": {"device"},
+	} {
 		for _, h := range handles {
 			g := bus.GrantInfo{
 				Handle:  h,
@@ -35,7 +37,10 @@ func TestInstallationsStayApart(t *testing.T) {
 		{"a new user", site, "app", "worker device= hr", "add user hr|!suspend"},
 		{"same account", "pay: {accounts: [app]}", "app", "hr", "refused|account app is in use by bob, device, worker|--rename"},
 		{"a common key", "pay: {accounts: [app]}", "app", "hr device=", "refused|in use by worker"},
-		{"an account of people", "pay: {accounts: [office]}", "office", "hr", "add user hr|warnings: [the new users will share account office with bob"},
+		{"an account of people", "pay: {accounts: [office]}", "office", "hr", "refused|account office is in use by bob|--merge office"},
+		{"an account of kept keys", "pay: {accounts: [plant]}", "plant", "hr", "refused|account plant is in use by device"},
+		{"merged on purpose", "pay: {accounts: [plant], merge: [plant]}", "plant", "hr", "add user hr|!suspend|!revoke"},
+		{"merged in one run", site + ", xpay: {accounts: [app], merge: [app]}", "app", "worker device=", "0 steps"},
 		{"a kept key in app", site, "app", "worker hr", "refused|in use by device"},
 		{"same machine", "pay: {accounts: [empty]}", "empty", "worker", "refused|has worker from another installation|--rename"},
 		{"both in one run", site + ", pay: {accounts: [app]}", "app", "worker device=", "refused|two installations"},

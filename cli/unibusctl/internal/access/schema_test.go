@@ -32,6 +32,7 @@ var fieldHelp = map[reflect.Type]map[string]string{
 	reflect.TypeFor[Installation](): {
 		"sources":  "By these, a later plan in this directory recognizes the installation.",
 		"accounts": "Its accounts. They are not joined with accounts of the same names that others use.",
+		"merge":    "Those of its accounts that it may share with users from elsewhere.",
 		"left_out": "Public keys that must not log in. A machine with one is suspended, unless the file names it.",
 	},
 	reflect.TypeFor[User](): {

@@ -65,6 +65,10 @@ func migrateCopyCommand(a *cmdutil.App) *cli.Command {
 			"   unibusctl migrate copy shop --from nats://app:PASSWORD@old:4222 --final",
 		Flags: append(sides.flags(),
 			&cli.BoolFlag{Name: "final", Usage: "do the final copy and activate the streams; stop your applications first", Destination: &o.Final},
+			&cli.BoolFlag{
+				Name: "linked", Destination: &o.AcceptsLink,
+				Usage: "activate the streams although the old cluster is linked as a leaf node, so that both sides store each message",
+			},
 			&cli.StringSliceFlag{
 				Name: "keep-replicas", Usage: "keep the original replica count for stream `NAME` (repeat); use all to select every stream",
 				Action: cmdutil.ParseIntoList(&o.KeepReplicas, streamio.ParseStreamName),
@@ -145,9 +149,7 @@ func openAccount(a *cmdutil.App, m cmdutil.MemberClient, account bus.AppAccount)
 	return streamio.NewClient(dial), ledger, err
 }
 
-// readAccountInto fetches the unibus account's settings, and sets o.Shares from them. If the account allows leaf nodes,
-// the old cluster may be linked to it, so it also sets o.ConfirmLink, which asks the user before a final copy in that
-// case.
+// readAccountInto fetches the unibus account's settings, and sets o.Shares and o.AllowsLeaves from them.
 func readAccountInto(ctx context.Context, a *cmdutil.App, o *streamcopy.Options) error {
 	list, err := cmdutil.QueryBackend(ctx, a, func(ctx context.Context, b cmdutil.Backend) (bus.AppAccountList, error) {
 		return b.AppAccounts(ctx, bus.AppAccountQuery{Account: o.Account})
@@ -158,18 +160,9 @@ func readAccountInto(ctx context.Context, a *cmdutil.App, o *streamcopy.Options)
 		for _, share := range info.Shares {
 			o.Shares = append(o.Shares, share.AppShare)
 		}
-		if info.Leaves != nil {
-			o.ConfirmLink = func() error { return confirmLinkedCopy(a, o.Account) }
-		}
+		o.AllowsLeaves = info.Leaves != nil
 	}
 	return err
-}
-
-func confirmLinkedCopy(a *cmdutil.App, account bus.AppAccount) error {
-	a.WarnAlways("the old cluster is linked to account %s as a leaf node, so after this copy both would store and "+
-		"acknowledge each message. Keep the applications that use these streams stopped on both clusters until you "+
-		"have restarted the old servers without JetStream. See: unibusctl help migration", account)
-	return a.Confirm("activate the copied streams even though the clusters are linked?")
 }
 
 // ensureGrant returns nil if the caller has full access to the account. An admin who has no grant for it is offered a
@@ -197,7 +190,8 @@ func ensureGrant(ctx context.Context, a *cmdutil.App, account bus.AppAccount) er
 	}
 	return a.WithBackend(ctx, term.ChangeTimeout, func(ctx context.Context, b cmdutil.Backend) error {
 		until := a.Now().Add(migrationGrantDuration).UTC().Truncate(time.Second)
-		if _, err := b.GrantAccount(ctx, account, me.NKey, bus.GrantChange{Expires: true, ExpiresAt: &until}); err != nil {
+		request := bus.GrantChange{Rights: &bus.AccountRights{Mode: bus.AccountFull}, Expires: true, ExpiresAt: &until}
+		if _, err := b.GrantAccount(ctx, account, me.NKey, request); err != nil {
 			return err
 		}
 		a.Infof("granted account %s to %s until %s", account, me.Handle, wording.FormatTime(&until))

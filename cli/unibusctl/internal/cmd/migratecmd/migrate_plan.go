@@ -19,6 +19,7 @@ type migratePlanOptions struct {
 	files   []string
 	old     oldClusterFlags
 	renames cmdutil.WholeValues
+	merges  []bus.AppAccount
 	out     string
 	force   bool
 }
@@ -40,6 +41,10 @@ func migratePlanCommand(a *cmdutil.App) *cli.Command {
 			&wholeValuesFlag{cli.GenericFlag{
 				Name: "rename", Value: &o.renames, Usage: "rename an account or user, as `OLD=NEW`; OLD can also be a public key or ACCOUNT/USER",
 			}},
+			&cli.StringSliceFlag{
+				Name: "merge", Usage: "share the unibus account `NAME`, and its data, with those who already use it (repeat)",
+				Action: cmdutil.ParseIntoList(&o.merges, bus.ParseAppAccount),
+			},
 		),
 		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&o.files, cmdutil.ParseString)),
 		Action: func(c *cli.Context) error {
@@ -97,7 +102,7 @@ func makePlanUntilInterrupt(ctx context.Context, a *cmdutil.App, o migratePlanOp
 // makeMigrationPlan reads the old configuration files, and the streams and connections that each --from login can see,
 // and plans their migration.
 func makeMigrationPlan(ctx context.Context, a *cmdutil.App, o migratePlanOptions) (*plan.Plan, error) {
-	options := plan.Options{Names: map[string]string{}, Dir: o.out}
+	options := plan.Options{Names: map[string]string{}, Merges: o.merges, Dir: o.out}
 	for _, rename := range o.renames {
 		oldName, newName, found := strings.CutLast(rename, "=") // the last one, because a certificate user's name also contains "="
 		if !found || oldName == "" || newName == "" {

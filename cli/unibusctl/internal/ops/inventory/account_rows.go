@@ -39,7 +39,7 @@ func (r *AccountRows) AddLoaded(metadata map[string]string) {
 func (r AccountRows) Bytes() []byte {
 	var b bytes.Buffer
 	for i, a := range r.Accounts {
-		fmt.Fprintf(&b, "ACCOUNT_%d=%q\n", i+1, a.Row())
+		fmt.Fprintf(&b, "ACCOUNT_%d=%q\n", i+1, a.fileRow())
 	}
 	for i, s := range r.Shares {
 		fmt.Fprintf(&b, "SHARE_%d=%q\n", i+1, s)

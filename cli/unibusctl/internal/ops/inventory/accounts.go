@@ -23,7 +23,8 @@ type Account struct {
 	Name         bus.AppAccount
 	Limits       bus.AppAccountLimits
 	AllowsLeaves bool
-	Line         int // line of the account's row, for error messages
+	Installation string // the ID of the NATS installation that the account was migrated from, or ""
+	Line         int    // line of the account's row, for error messages
 }
 
 // The inventory's keys for the disk space and memory that each node reserves for all application accounts together. The
@@ -39,7 +40,7 @@ const (
 	// maxAccountNumber bounds counts, and sizes in their unit. It keeps every sum far from an overflow, and a number of connections
 	// within nats-server's 32 bits.
 	maxAccountNumber = applimit.MaxCount
-	// MaxAccounts limits the number of accounts, because each server repeats the list in every connection event.
+	// MaxAccounts limits the number of accounts, because the services often read the whole list from each server.
 	MaxAccounts = 100
 )
 
@@ -117,7 +118,7 @@ func parseAccountSize(key, value string) (int64, error) {
 	return n, nil
 }
 
-// Row formats the account as the value of an ACCOUNT_<number> line in the inventory file.
+// Row formats the account's name and the settings that the servers get, as in an ACCOUNT_<number> line.
 func (a Account) Row() string {
 	words := []string{string(a.Name)}
 	for _, limit := range applimit.Of(a.Limits) {
@@ -127,6 +128,17 @@ func (a Account) Row() string {
 		words = append(words, LeavesKey+"=on")
 	}
 	return strings.Join(words, " ")
+}
+
+// installationKey is the key of [Account.Installation] in an account's row.
+const installationKey = "installation"
+
+// fileRow formats the whole value of the account's line in the inventory file.
+func (a Account) fileRow() string {
+	if a.Installation == "" {
+		return a.Row()
+	}
+	return a.Row() + " " + installationKey + "=" + a.Installation
 }
 
 // parseAccount parses the value of an ACCOUNT_<number> line, "name key=value ...". Omitted limits get their defaults.
@@ -152,6 +164,10 @@ func parseAccount(row string) (Account, error) {
 			return a, fmt.Errorf("%s: %s is given twice", a.Name, key)
 		}
 		seenKeys[key] = true
+		if key == installationKey {
+			a.Installation = value
+			continue
+		}
 		if err := a.Set(key, value); err != nil {
 			return a, fmt.Errorf("%s: %w", a.Name, err)
 		}

@@ -310,8 +310,8 @@ func (f *File) declareAccounts(accounts []Account) error {
 			f.Delete(row.key)
 			continue
 		}
-		if remaining[i].Row() != existing.Row() {
-			if err := f.editRow(row, existing.Row(), remaining[i].Row()); err != nil {
+		if remaining[i].fileRow() != existing.fileRow() {
+			if err := f.editRow(row, existing.fileRow(), remaining[i].fileRow()); err != nil {
 				return err
 			}
 		}
@@ -319,7 +319,7 @@ func (f *File) declareAccounts(accounts []Account) error {
 	}
 
 	for _, a := range remaining {
-		if err := f.addRow("ACCOUNT_", a.Row()); err != nil {
+		if err := f.addRow("ACCOUNT_", a.fileRow()); err != nil {
 			return err
 		}
 	}

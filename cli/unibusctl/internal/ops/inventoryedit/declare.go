@@ -3,6 +3,7 @@
 package inventoryedit
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -35,6 +36,9 @@ type Draft struct {
 	Before                *inventory.Inventory // the inventory before the edit
 
 	Edit applied.Edit // complete only once the function Edit has returned
+
+	// KeepsAccessOf names added accounts that may get the access that is already stored for their names.
+	KeepsAccessOf []bus.AppAccount
 
 	console *term.Console
 	cluster Cluster
@@ -229,10 +233,12 @@ func (d *Draft) RemoveShare(ctx context.Context, s bus.AppShare) error {
 // account. It removes nothing, and importing the same rows again changes nothing.
 func (d *Draft) Import(rows inventory.AccountRows) error {
 	// Put the rows into the draft. AskFor records that the command named an item, even if the inventory already has it.
-	// An account that allows leaf nodes keeps allowing them.
 	for _, a := range rows.Accounts {
+		if err := d.checkSameInstallation(a); err != nil {
+			return err
+		}
 		d.AskFor(applied.Account, string(a.Name))
-		d.Accounts = append(d.accountsWithout(a.Name), d.preserveLeafAccess(a))
+		d.Accounts = append(d.accountsWithout(a.Name), d.withExistingSettings(a))
 	}
 	for _, s := range rows.Shares {
 		d.AskFor(applied.Share, s.String())
@@ -245,17 +251,32 @@ func (d *Draft) Import(rows inventory.AccountRows) error {
 		return err
 	}
 	for _, a := range rows.Accounts {
-		if err := d.confirmExistingAccount(d.preserveLeafAccess(a)); err != nil {
+		if err := d.confirmExistingAccount(d.withExistingSettings(a)); err != nil {
 			return err
 		}
 	}
 	return d.confirmIndirectShares()
 }
 
-// preserveLeafAccess returns the imported account a, adjusted to allow leaf nodes if the existing account of that name
-// does.
-func (d *Draft) preserveLeafAccess(a inventory.Account) inventory.Account {
-	a.AllowsLeaves = a.AllowsLeaves || slices.Contains(d.Before.LeafAccounts(), a.Name)
+// checkSameInstallation returns an error if an account with the imported one's name was migrated from another NATS
+// installation. A plan that merges the account on purpose names no installation for it.
+func (d *Draft) checkSameInstallation(imported inventory.Account) error {
+	existing, _ := d.Before.Account(imported.Name)
+	if imported.Installation == "" || existing.Installation == "" || imported.Installation == existing.Installation {
+		return nil
+	}
+	return bus.E(bus.Conflict, "nothing was imported: account %s was migrated with another plan, and the two installations would share "+
+		"its messages and streams", imported.Name).
+		WithHint("run unibusctl migrate plan again with --rename OLD=NEW (OLD is '$G' if it had no accounts), or with --merge %s to "+
+			"share the account. For the same installation, use the earlier plan's directory as --out", imported.Name)
+}
+
+// withExistingSettings returns the imported account a, with the existing account's permission for leaf nodes and its
+// installation, if it has them.
+func (d *Draft) withExistingSettings(a inventory.Account) inventory.Account {
+	existing, _ := d.Before.Account(a.Name)
+	a.AllowsLeaves = a.AllowsLeaves || existing.AllowsLeaves
+	a.Installation = cmp.Or(existing.Installation, a.Installation)
 	return a
 }
 

@@ -35,7 +35,7 @@ func (p *Plan) Files() ([]File, error) {
 	rows := inventory.AccountRows{Shares: p.Shares}
 	var names []bus.AppAccount
 	for _, a := range p.Accounts {
-		rows.Accounts = append(rows.Accounts, inventory.Account{Name: a.Name, Limits: a.Limits})
+		rows.Accounts = append(rows.Accounts, inventory.Account{Name: a.Name, Limits: a.Limits, Installation: p.ownerOf(a.Name)})
 		names = append(names, a.Name)
 	}
 

@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 // planInstallation builds the access file's record of the old NATS installation that is being migrated. "unibusctl
@@ -45,6 +46,12 @@ func (p *planner) planInstallation() error {
 	for _, a := range p.Accounts {
 		installation.Accounts = append(installation.Accounts, a.Name)
 	}
+	for _, name := range p.opts.Merges {
+		if !slices.Contains(installation.Accounts, name) {
+			return term.Usagef("--merge %s names no account of this plan: use the account's name in unibus", name)
+		}
+	}
+	installation.Merge = slices.Compact(slices.Sorted(slices.Values(p.opts.Merges)))
 	p.installations = map[string]access.Installation{id: installation}
 	return nil
 }
@@ -162,4 +169,15 @@ func (p *planner) reportReplacedPlan(earlier access.File) {
 		What:    "The earlier plan does not name these sources, and so counts as that of another installation. Its programs keep their access.",
 		Instead: "To end that of one: unibusctl user suspend USER",
 	})
+}
+
+// ownerOf returns the installation's ID, with which "account import" keeps other installations out of the account. It
+// returns "" if the account is merged on purpose.
+func (p *Plan) ownerOf(account bus.AppAccount) string {
+	for id, installation := range p.installations { // there is only one
+		if !slices.Contains(installation.Merge, account) {
+			return id
+		}
+	}
+	return ""
 }

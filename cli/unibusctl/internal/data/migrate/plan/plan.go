@@ -113,6 +113,8 @@ type Options struct {
 	// Names maps the old names or public keys of accounts and users to their new names. A user's key may be
 	// ACCOUNT/USER.
 	Names map[string]string
+	// Merges names the accounts, by their new names, that may already be in use by others.
+	Merges []bus.AppAccount
 	// Usage holds the streams and connections that each login to the old cluster could see.
 	Usage []oldcluster.Usage
 	// Dir is the directory for the plan's files, or "" if they won't be written. If it has an earlier plan for the same

@@ -18,10 +18,10 @@ const (
 	linkProbeInterval = 250 * time.Millisecond
 )
 
-// checkLeafLink asks for confirmation before a final run if the old cluster is connected to the unibus account as a
+// checkLeafLink rejects a final run without AcceptsLink if the old cluster is connected to the unibus account as a
 // leaf node. The old streams and their active copies would then both get each new message.
 func (r *run) checkLeafLink(ctx context.Context) (err error) {
-	if !r.Final || len(r.jobs) == 0 || r.ConfirmLink == nil { // ConfirmLink is nil if the account allows no leaf nodes
+	if !r.Final || len(r.jobs) == 0 || !r.AllowsLeaves {
 		return nil
 	}
 
@@ -30,8 +30,11 @@ func (r *run) checkLeafLink(ctx context.Context) (err error) {
 	case err != nil:
 		return bus.E(bus.Unavailable, "cannot find out whether the old cluster is linked to account %s: %w", r.Account, err).
 			WithHint("repeat the command")
-	case r.isLinked:
-		return r.ConfirmLink()
+	case r.isLinked && !r.AcceptsLink:
+		return bus.E(bus.Conflict, "no stream was activated: the old cluster is linked to account %s as a leaf node, so both would "+
+			"store and acknowledge each message", r.Account).
+			WithHint("stop the applications that use these streams on both clusters, and repeat the command with --linked. " +
+				"Keep them stopped until you have restarted the old servers without JetStream. See: unibusctl help migration")
 	}
 	return nil
 }

@@ -47,9 +47,9 @@ type Options struct {
 	// that these streams mirror or source.
 	Shares       []bus.AppShare
 	OpenExporter func(context.Context, bus.AppAccount) (Exporter, error)
-	// ConfirmLink is called before a final run changes anything, if the two sides are connected as leaf node and hub.
-	// An error from it stops the run. It is nil for an account that allows no leaf nodes.
-	ConfirmLink func() error
+	// AllowsLeaves says that the unibus account allows leaf nodes, so the old cluster may be linked to it. A final run
+	// rejects linked sides before it changes anything, unless AcceptsLink is set.
+	AllowsLeaves, AcceptsLink bool
 	// Progress is called with the bytes copied so far, Done with each stream's result, and Log with the reason why a
 	// stream will take long. They are never called concurrently.
 	Progress func(done, total int64)
