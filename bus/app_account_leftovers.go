@@ -1,7 +1,7 @@
 package bus
 
 // AppAccountLeftovers lists the grants, tokens and other records that refer to an application account by name. They
-// remain when the account is removed from the servers, and would apply to a new account with the same name. Each list
+// remain when the account is removed from the servers, and keep a new account from getting the same name. Each list
 // is sorted.
 type AppAccountLeftovers struct {
 	Account  AppAccount `json:"app_account" doc:"The name of the removed application account."`
@@ -16,9 +16,4 @@ type AppAccountLeftovers struct {
 	// Grants and invites that have ended give no access by themselves.
 	EndedGrants  []Handle `json:"ended_grants,omitempty" doc:"Users whose access to the account has ended, but whose old permissions are still stored. Giving them access again without specifying permissions would restore the old ones."`
 	EndedInvites []string `json:"ended_invites,omitempty" doc:"The IDs of reusable (multi-host) invites that no longer work, but would give access to the removed account again if an admin renewed them."`
-}
-
-// HasOnlyEnded reports whether l contains nothing but grants and invites that have ended.
-func (l AppAccountLeftovers) HasOnlyEnded() bool {
-	return len(l.Grants)+len(l.Tokens)+len(l.Defaults)+len(l.Invites)+len(l.Groups) == 0
 }

@@ -13,7 +13,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// AppAccountsKey is the key of a server's metadata that lists its application accounts. A server reports an account's
+// AppAccountsKey is the account list (see [ListKeys]) with a server's application accounts. A server reports an account's
 // limits only to the clients of that account, so its configuration repeats them here.
 const AppAccountsKey = "unibus_accounts"
 
@@ -65,7 +65,7 @@ func parseLimits(text string) (l bus.AppAccountLimits, ok bool) {
 }
 
 // String returns the value of [AppAccountsKey]: NAME:DISK:MEMORY:STREAMS:CONSUMERS:CONNECTIONS for each account, with sizes in
-// MiB. It is short because the server repeats its metadata in every event.
+// MiB.
 func (all AppAccounts) String() string {
 	var words []string
 	for _, name := range slices.Sorted(maps.Keys(all)) {
@@ -100,7 +100,7 @@ func AppAccountsIn(metadata map[string]string) AppAccounts {
 // control-plane account, CTRL. The result omits a node that hasn't answered within 2 s, and has nil for a node whose
 // metadata lacks [AppAccountsKey].
 func RequestAppAccounts(ctx context.Context, nc *nats.Conn, nodes []string) (map[string]AppAccounts, error) {
-	servers, err := requestMetadata(ctx, nc, membersSubject, nodes)
+	servers, err := requestMetadata(ctx, nc, controlSubjects(), nodes)
 	return accountsOf(servers), err
 }
 
@@ -110,17 +110,4 @@ func accountsOf(servers map[string]map[string]string) map[string]AppAccounts {
 		out[node] = AppAccountsIn(metadata)
 	}
 	return out
-}
-
-// requestMetadata sends a request on subject to all servers, and returns the metadata of each of the named nodes that
-// responds, by node name.
-func requestMetadata(ctx context.Context, nc *nats.Conn, subject string, nodes []string) (map[string]map[string]string, error) {
-	metadataByNode := map[string]map[string]string{}
-	err := requestAll(ctx, nc, map[string]string{subject: ""}, func(resp serverResponse[struct{}]) (enough bool) {
-		if slices.Contains(nodes, resp.Server.Name) {
-			metadataByNode[resp.Server.Name] = resp.Server.Metadata
-		}
-		return len(metadataByNode) == len(nodes)
-	})
-	return metadataByNode, err
 }

@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// The keys of a server's metadata that list the accounts which allow leaf nodes, and the leaf listeners of all nodes. A
+// The account lists with the accounts which allow leaf nodes, and the leaf listeners of all nodes. A
 // configuration without such an account lacks both.
 const (
 	LeafAccountsKey  = "unibus_leaves"

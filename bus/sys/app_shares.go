@@ -11,7 +11,7 @@ import (
 	"unibus.internal/bus"
 )
 
-// AppSharesKey is the key of a server's metadata that lists its shares between application accounts. A configuration without
+// AppSharesKey is the account list with a server's shares between application accounts. A configuration without
 // shares lacks it.
 const AppSharesKey = "unibus_shares"
 
@@ -39,7 +39,7 @@ func AppSharesIn(metadata map[string]string) (shares []bus.AppShare) {
 // RequestAppShares returns the sorted list of shares (exports between application accounts) that any of the named nodes
 // has, and the number of servers that responded within 2 s. nc must be in the control-plane account, CTRL.
 func RequestAppShares(ctx context.Context, nc *nats.Conn, nodes []string) (shares []bus.AppShare, responded int, err error) {
-	servers, err := requestMetadata(ctx, nc, membersSubject, nodes)
+	servers, err := requestMetadata(ctx, nc, controlSubjects(), nodes)
 	for _, info := range sharesOf(servers) {
 		shares = append(shares, info.AppShare)
 	}

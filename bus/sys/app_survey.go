@@ -27,21 +27,26 @@ type AppSurvey struct {
 }
 
 // appSubjects are the subjects of the requests to all servers.
-type appSubjects struct{ statsz, jsz, connz string }
+type appSubjects struct{ statsz, lists, jsz, connz string }
 
-// subjects returns the monitoring subjects for s.Conn. The control-plane account imports them under other names.
+// controlSubjects returns the names under which the control-plane account imports the monitoring subjects.
+func controlSubjects() appSubjects {
+	return appSubjects{membersSubject, ListsSubject, "sys.jsz", listSubject}
+}
+
+// subjects returns the monitoring subjects for s.Conn.
 func (s AppSurvey) subjects() appSubjects {
 	if s.IsSystem {
 		const ping = "$SYS.REQ.SERVER.PING."
-		return appSubjects{ping + "STATSZ", ping + "JSZ", ping + "CONNZ"}
+		return appSubjects{ping + "STATSZ", systemListsSubject, ping + "JSZ", ping + "CONNZ"}
 	}
-	return appSubjects{membersSubject, "sys.jsz", listSubject}
+	return controlSubjects()
 }
 
 // Run returns the application accounts that any server has, with their limits, usage and streams, but without their
 // users. It waits up to 4 s for a server that doesn't answer, and then lists it as missing.
 func (s AppSurvey) Run(ctx context.Context) (bus.AppAccountList, error) {
-	servers, err := requestMetadata(ctx, s.Conn, s.subjects().statsz, s.Nodes)
+	servers, err := requestMetadata(ctx, s.Conn, s.subjects(), s.Nodes)
 	if err != nil {
 		return bus.AppAccountList{}, err
 	}

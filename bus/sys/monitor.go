@@ -22,7 +22,8 @@ type (
 		Start          time.Time         `json:"start"`
 		ConfigLoadTime time.Time         `json:"config_load_time"`
 		ConfigDigest   string            `json:"config_digest"` // sha256:HEX
-		Metadata       map[string]string `json:"metadata"`
+		Metadata       map[string]string `json:"metadata"`      // including the account lists
+		ShowsLists     bool              `json:"-"`             // every account can read those lists
 		FeatureFlags   map[string]bool   `json:"feature_flags"` // all that the server knows, including those at their default
 
 		MaxPayload int    `json:"max_payload"` // bytes
@@ -51,6 +52,7 @@ type (
 		CertNotAfter time.Time `json:"tls_cert_not_after"` // expiry of the client port's certificate
 		Cluster      struct {
 			Name         string    `json:"name"`
+			Port         int       `json:"cluster_port"`
 			CertNotAfter time.Time `json:"tls_cert_not_after"`
 		} `json:"cluster"`
 
@@ -164,8 +166,14 @@ func NewMonitor(base string) (*Monitor, error) {
 // Address returns HOST:PORT.
 func (m *Monitor) Address() string { return strings.TrimPrefix(m.base, "http://") }
 
-// Varz reads /varz.
-func (m *Monitor) Varz(ctx context.Context) (v Varz, err error) { return v, m.get(ctx, "/varz", &v) }
+// Varz reads /varz, and then the account lists. During a reload, those can be newer than the rest.
+func (m *Monitor) Varz(ctx context.Context) (v Varz, err error) {
+	if err := m.get(ctx, "/varz", &v); err != nil {
+		return v, err
+	}
+	err = m.readListsInto(ctx, &v)
+	return v, err
+}
 
 // Jsz reads /jsz with accounts, without streams.
 func (m *Monitor) Jsz(ctx context.Context) (j Jsz, err error) {

@@ -34,7 +34,7 @@ type serverResponse[T any] struct {
 	} `json:"error"`
 }
 
-// RequestVarz asks the server with the given ID for its VARZ. It waits until ctx is canceled.
+// RequestVarz asks the server with the given ID for its VARZ and account lists. It waits until ctx is canceled.
 func RequestVarz(ctx context.Context, nc *nats.Conn, id string) (Varz, error) {
 	m, err := nc.RequestWithContext(ctx, "$SYS.REQ.SERVER."+id+".VARZ", nil)
 	if err != nil {
@@ -44,7 +44,8 @@ func RequestVarz(ctx context.Context, nc *nats.Conn, id string) (Varz, error) {
 	if err := json.Unmarshal(m.Data, &resp); err != nil || resp.Data == nil {
 		return Varz{}, fmt.Errorf("no VARZ in %.80q", m.Data)
 	}
-	return *resp.Data, nil
+	err = requestListsInto(ctx, nc, resp.Data)
+	return *resp.Data, err
 }
 
 // Reload makes the server with the given ID reload its configuration, and waits for the response until ctx is done
@@ -273,8 +274,13 @@ func requestAll[T any](ctx context.Context, nc *nats.Conn, requests map[string]s
 
 	waitCtx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
+	openRequests := len(requests)
 	for {
 		m, err := sub.NextMsgWithContext(waitCtx)
+		if errors.Is(err, nats.ErrNoResponders) && openRequests > 1 { // the other requests may still be answered
+			openRequests--
+			continue
+		}
 		if err != nil {
 			return ctx.Err() // nil if only our own timeout has passed
 		}

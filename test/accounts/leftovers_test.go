@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/test/cluster"
@@ -37,7 +39,7 @@ func (w loginWorld) addMachine(name string) {
 
 func (w loginWorld) checkTokenEnds() {
 	w.addMachine("brief")
-	w.admin("account", "grant", "billing", "brief", "--expires", "2d")
+	w.admin("account", "grant", "billing", "brief", "--full", "--expires", "2d")
 	w.waitForOutput(0, "token create --account billing --user brief", "when its grant expires")
 	wantEnd := func(left time.Duration, with bus.TokenBound) {
 		w.t.Helper()
@@ -84,7 +86,7 @@ func (w loginWorld) checkExpiringMachines() {
 	})
 	w.addMachine("task")
 	w.admin("user", "set", "task", "--expires", "3d", "--yes")
-	w.admin("account", "grant", "billing", "task", "--expires", "2d")
+	w.admin("account", "grant", "billing", "task", "--full", "--expires", "2d")
 	wantExpiring := func(machines int) {
 		w.t.Helper()
 		cluster.WaitFor(w.t, patience, fmt.Sprintf("%d expiring machines", machines), func() error {
@@ -134,14 +136,12 @@ func createInvite(t *testing.T, run func(args ...string) string, account, handle
 func (w loginWorld) checkLeftovers() {
 	t := w.t
 	env, writeInventory := sshNodes(t, w.World)
-	rollout := func(args string, words ...string) string {
+	rollout := func(code int, args string, words ...string) {
 		t.Helper()
 		writeInventory()
-		r := w.CLIEnvironment(env, nil, strings.Fields("cluster rollout "+args)...)
-		if !hasOutput(r, 0, words) {
-			t.Fatalf("rollout %s does not name the leftovers %q: %+v", args, words, r)
+		if r := w.CLIEnvironment(env, nil, strings.Fields("cluster rollout "+args)...); !hasOutput(r, code, words) {
+			t.Fatalf("rollout %s does not name the leftovers %q with exit code %d: %+v", args, words, code, r)
 		}
-		return r.Stderr
 	}
 	_, token := w.token(w.granted("ann"), "--account", "shop")
 	w.granted("web", "--default")
@@ -161,19 +161,18 @@ func (w loginWorld) checkLeftovers() {
 	}
 	setGroups(bus.AccountAccess{Account: "shop", Mode: bus.AccountFull})
 	all := []string{
-		"stay valid: ann, robbed, web", "login tokens: " + token, "default account it is: web", "reusable invites: " + invite,
-		"single sign-on: sales", "ended grants: former", "ended invites: " + withdrawn,
+		"grants: ann, robbed, web", "login tokens: " + token, "default account of: web", "invites: " + invite,
+		"single sign-on groups: sales", "ended grants: former", "ended invites: " + withdrawn,
 	}
-	if r := w.CLI("account", "list"); strings.Contains(r.Stderr, "inherit") {
+	if r := w.CLI("account", "list"); strings.Contains(r.Stderr, "reserved for") {
 		t.Errorf("a declared account has leftovers: %s", r.Stderr)
 	}
 
 	w.waitForOutput(0, "acl can-i ann publish x --account shop", "yes")
 
 	w.RenderAccounts("billing")
-	rollout("reload", append(all, "a new account with the name shop would inherit")...)
-	rollout("reload --yes", all...)
-	w.waitForOutput(0, "account list", append(all, "no server has the account shop")...)
+	rollout(0, "reload --yes")
+	w.waitForOutput(0, "account list", "names stay reserved")
 	w.waitForOutput(0, "--direct account show shop", all...)
 	w.waitForOutput(1, "acl can-i ann publish x --account shop", "no server has the account shop")
 	w.waitForOutput(0, "acl explain ann", "No server has account shop")
@@ -193,52 +192,89 @@ func (w loginWorld) checkLeftovers() {
 		t.Errorf("a member sees the leftovers of others: %+v", r)
 	}
 
-	w.RenderAccounts("billing", "shop", "fresh")
-	if said := rollout("reload", append(all, "account shop inherits from an earlier account")...); strings.Contains(said, "fresh") {
-		t.Errorf("an account with a new name inherits: %s", said)
-	}
-	if r := w.CLI("cluster", "reload", "--yes"); !hasOutput(r, 0, all) || strings.Count(r.Stderr, "inherits from") != 1 {
-		t.Errorf("cluster reload does not name the leftovers once: %+v", r)
+	// An operator who installs the files without ssh is stopped when they are generated.
+	inventory, err := os.ReadFile(w.Inventory())
+	noError(t, err)
+	edited := writeOldFile(t, t.TempDir(), "nodes.env", string(inventory)+"ACCOUNT_9=shop\n")
+	render := fmt.Sprintf("config render --dry-run --inventory %s --secrets %s --pki %s --node n1 --out %s", edited, w.Secrets(), w.PKI(), w.Etc(1))
+	w.run(1, render, append(all, "--keep-access shop")...)
+	w.run(0, render+" --keep-access shop")
+
+	w.RenderAccounts("billing", "fresh")
+	rollout(0, "reload --yes")
+	w.RenderAccounts("billing", "fresh", "shop")
+	for _, args := range []string{"reload", "reload --yes", "restart --yes"} {
+		rollout(1, args, all...)
 	}
 
-	// The manual's steps leave nothing that gives access.
-	setGroups()
-	w.admin("invite", "withdraw", invite, "--yes")
-	for _, user := range []string{"ann", "robbed", "web"} {
-		w.admin("account", "revoke", "shop", user, "--yes")
-	}
-	w.admin("user", "set", "web", "--no-default-account", "--yes")
-	w.RenderAccounts("billing")
-	rollout("reload --yes", "ended grants: ann, former, robbed, web")
-	if r := w.CLI("account", "list"); !hasOutput(r, 0, []string{"would inherit: shop"}) || strings.Contains(r.Stderr, "WARNING") {
-		t.Errorf("after the manual's steps: %+v", r)
-	}
+	// This command can't see the files, and stops after the first node.
+	w.run(1, "cluster reload --yes", append(all, "not reloaded: n2, n3")...)
 }
 
-// On one machine the leftovers are named too: by the two commands, after an edit of the inventory, and at the next start.
+// The credentials of a removed account can't open a new one, and no account can learn the names of the others.
+func TestAccountsStayApart(t *testing.T) {
+	tier.Quick(t)
+	t.Parallel()
+	l := startLocal(t)
+	l.run(0, "account add shop")
+	l.run(0, "account add secret-client")
+	l.run(0, "account add unused")
+	l.run(0, "share add secret-client unused --subjects hidden.>")
+	nc := l.connectShop().Conn()
+
+	// The server describes itself in its reports and in message traces.
+	trace := subscribe(t, nc, "trace")
+	noError(t, nc.PublishMsg(&nats.Msg{Subject: "traced", Header: nats.Header{"Nats-Trace-Dest": {"trace"}}}))
+	seen := string(nextMessage(t, trace).Data)
+	for _, subject := range []string{"$SYS.REQ.ACCOUNT.PING.CONNZ", "$SYS.REQ.ACCOUNT.PING.STATZ", "$SYS.REQ.USER.INFO", "$JS.API.INFO"} {
+		m, err := nc.Request(subject, nil, patience)
+		noError(t, err)
+		seen += string(m.Data)
+	}
+	if !strings.Contains(seen, "unibus_config") || regexp.MustCompile("secret-client|unused|hidden").MatchString(seen) {
+		t.Errorf("an account learns of the others, or the test misses the metadata: %s", seen)
+	}
+	l.run(0, "account list", "secret-client")
+	l.run(0, "share remove secret-client unused --subjects hidden.> --yes")
+
+	l.run(0, "account remove shop --yes")
+	l.run(1, "account add shop --yes", "grants: admin", "login tokens: ", "account add shop --keep-access")
+	l.run(1, "account import "+writeOldFile(t, t.TempDir(), "accounts.env", "ACCOUNT_1=shop")+" --yes", "grants: admin")
+	l.run(0, "account add shop --keep-access")
+	l.run(0, "acl can-i admin publish a --account shop")
+
+	l.run(0, "account remove unused --yes")
+	l.run(0, "account add unused")
+}
+
+// A single-use invite reserves the name too. An edited inventory is checked as well, even if the cluster was stopped.
 func TestLeftoversOnOneMachine(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	l := startLocal(t)
-	ctl := l.run
-	ctl(0, "account add shop")
-	invite := "reusable invites: " + createInvite(t, func(args ...string) string { return ctl(0, strings.Join(args, " ")) }, "shop", "web-*")
-	ctl(0, "account remove shop --yes", "a new account with the name shop would inherit", invite)
-	ctl(0, "account list", "no server has the account shop", invite)
-	ctl(1, "account show shop", invite)
-	ctl(0, "account add shop", "from an earlier account with this name", invite)
+	l.run(0, "account add shop")
+	var created struct{ Invite bus.InviteInfo }
+	decode(t, l.run(0, "invite create bob --account shop --full --json"), &created)
+	invite := "invites: " + created.Invite.ID
+	l.run(0, "account remove shop --yes")
+	l.run(1, "account add shop", invite)
 
-	ctl(0, "local down")
 	inventory := filepath.Join(l.dir, "nodes.env")
 	declared, err := os.ReadFile(inventory)
 	noError(t, err)
-	noError(t, os.WriteFile(inventory, regexp.MustCompile(`(?m)^ACCOUNT_.*\n`).ReplaceAll(declared, nil), 0o600))
-	ctl(0, "local up", "a new account with the name shop would inherit", invite)
+	addRows := func(rows string) { noError(t, os.WriteFile(inventory, []byte(string(declared)+rows+"\n"), 0o600)) }
+	addRows("ACCOUNT_1=shop")
+	l.run(1, "local up", invite)
+	l.run(0, "local down")
+	l.run(1, "local up", "without the new accounts", invite)
+	l.run(1, "account show shop", "there is no account shop")
+	l.run(0, "account add shop --keep-access")
+	l.run(0, "account show shop")
 
-	ctl(0, "local down")
-	ctl(0, "account add shop")
-	noError(t, os.WriteFile(filepath.Join(l.dir, "nats.conf"), []byte(`maps { "a.>": "b.>" }`+"\n"), 0o600))
-	ctl(1, "local up", "has mappings that unibus has not rendered", "nats.conf")
-	noError(t, os.Remove(filepath.Join(l.dir, "nats.conf")))
-	ctl(0, "local up", "from an earlier account with this name", invite)
+	l.run(0, "local down")
+	l.run(3, "account add stats", "without checking whether old credentials would open it")
+	addRows("ACCOUNT_1=shop ACCOUNT_2=stats SHARE_1='from=shop to=stats subjects=orders.>'")
+	l.run(0, "local up")
+	l.run(0, "share list", "orders.>")
+	l.run(0, "local up", "There was nothing to do")
 }

@@ -145,7 +145,7 @@ func TestRolloutOfAccounts(t *testing.T) {
 		return nil
 	})
 	team.WantOpen(t, inRooms...)
-	w.waitForOutput(0, "account list", "not declared", "no server has the account shop")
+	w.waitForOutput(0, "account list", "not declared", "names stay reserved")
 	w.waitForOutput(0, "account revoke shop program --yes")
 	if out := w.admin("account", "list"); strings.Contains(out, "shop") {
 		t.Errorf("an account without servers and grants is listed:\n%s", out)
@@ -243,8 +243,9 @@ func TestLocalAccounts(t *testing.T) {
 	ctl(1, "local grow --inventory "+machines, "one replica would not move with its node: shop/CACHE")
 
 	noError(t, js.DeleteStream(t.Context(), "CACHE"))
-	ctl(0, "account remove shop --yes", "removed account shop", "grants and their tokens that stay")
-	ctl(0, "account add shop", "from an earlier account with this name")
+	ctl(0, "account remove shop --yes", "removed account shop")
+	ctl(1, "account add shop", "already stored for this name")
+	ctl(0, "account add shop --keep-access")
 	if now := ctl(0, "local status"); now != processes {
 		t.Errorf("the processes were\n%s\nand are\n%s", processes, now)
 	}

@@ -24,7 +24,7 @@ var leftoverControls = []Control{
 		[]Test{{Dir: "services/membership/recorder", Name: "TestShareFollowsThePerson"}},
 	},
 	{
-		"leftover-invites", "the invite of a removed account enrols hosts into a new one, and nobody was warned",
+		"leftover-invites", "the invite of a removed account enrols hosts into a new one",
 		[]Edit{{"bus/admin/app_account_leftovers.go", "leftovers.addInvite(state, invite)", "_ = invite"}},
 		[]Test{{Dir: accountsDir, Name: "TestNothingOutlivesItsReason/removed_account", WantMessage: "does not name the leftovers"}},
 	},

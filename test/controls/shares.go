@@ -14,7 +14,7 @@ var shareControls = []Control{
 	},
 	{
 		"share-by-hand", "a share that is typed into a node's files passes config check",
-		[]Edit{{ctlDir + "/internal/ops/lint/shares.go", "edited || !rendered ||", "(false && edited) || !rendered ||"}},
+		[]Edit{{ctlDir + "/internal/ops/lint/shares.go", "if !l.isRenderedIn(list.file, l.setting(list.path)) {", "if false {"}},
 		[]Test{{Dir: ctlDir + "/internal/ops/lint", Name: "TestSharesAreOnlyAsRendered"}},
 	},
 	{

@@ -35,7 +35,7 @@ func TestLeafBesideEachShare(t *testing.T) {
 		},
 		Edit: func(l *cluster.Layout) error {
 			external.EditSiteFile(t, l.Etc(1), "nats/conf.d/accounts.conf", ", max_leafnodes: 0", "")
-			external.EditSiteFile(t, l.Etc(1), "nats/node.conf", `unibus_leaves: "shop"`, `unibus_leaves: "farm shop"`)
+			external.EditSiteFile(t, l.Etc(1), "nats/conf.d/account-lists.conf", `unibus_leaves: "=shop"`, `unibus_leaves: "=farm+shop"`)
 			return nil
 		},
 	})

@@ -120,7 +120,7 @@ func TestLocalChangesAreConfirmedAndAudited(t *testing.T) {
 	run(0, "pki renew --all --yes", "")
 
 	run(0, "local down", "")
-	run(0, "account add stopped", "")
+	run(0, "account add stopped --keep-access", "")
 	addRow("ACCOUNT_9=edited")
 	run(0, "local up", "")
 	waitForAudit(r, "add account shop", "remove account ci", "raise account stats", "add the share from account shop",

@@ -24,6 +24,9 @@ func (a *api) listAppAccounts(ctx context.Context, c *caller, in *appAccountsQue
 	// Add details; err is checked afterwards. account is a copy, but its Shares slice and Leaves pointer are shared
 	// with list, so changes through them take effect.
 	for i, account := range list.Accounts {
+		if !c.isAdminOrAuditor() {
+			dropIndirectWarnings(account.Shares)
+		}
 		if account.Declared { // the account exists on a server, and isn't just named in leftover grants
 			list.Accounts[i].Reservations = a.reservations(account.Name)
 			a.addShareWarnings(account.Shares)
@@ -45,6 +48,14 @@ func (a *api) listAppAccounts(ctx context.Context, c *caller, in *appAccountsQue
 		}
 	}
 	return list, nil
+}
+
+// dropIndirectWarnings removes the warnings that shares come with from the servers' lists. They describe how one share
+// combines with another, and so name a third account and its subjects.
+func dropIndirectWarnings(shares []bus.AppShareInfo) {
+	for i := range shares {
+		shares[i].Warnings = nil
+	}
 }
 
 // appAccountOperations returns the route for the state of application accounts.

@@ -50,7 +50,7 @@ func (l *Limiter) TryAdmit(login Login) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
-	age := time.Since(l.ensureServer(login.Server).respondedAt) // of what is known about the server's limits
+	age := time.Since(l.ensureServer(login.Server).limitsCheckedAt) // of what is known about the server's limits
 	if age > refreshAge {
 		l.schedulePing()
 	}
@@ -76,7 +76,7 @@ func (l *Limiter) Admit(ctx context.Context, login Login) Verdict {
 	// Once the login's own server has reported its limits, decide as soon as a slot is free or all relevant servers
 	// have responded.
 	for ctx.Err() == nil {
-		if hasFreshLimits := l.ensureServer(login.Server).lastResponse > countBeforePing; hasFreshLimits {
+		if hasFreshLimits := l.ensureServer(login.Server).lastLimitsResponse > countBeforePing; hasFreshLimits {
 			if verdict := l.tryReserve(login); verdict == Fits || len(l.awaitedServers(login, countBeforePing)) == 0 {
 				return verdict
 			}

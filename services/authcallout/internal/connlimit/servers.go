@@ -1,7 +1,6 @@
 package connlimit
 
 import (
-	"encoding/json"
 	"maps"
 	"time"
 
@@ -15,7 +14,7 @@ import (
 
 const (
 	// pingSubject asks all servers for their STATSZ, in account CTRL. A server answers that on a queue of its own, and so not
-	// behind long lists of streams or connections. Each response has the server's metadata.
+	// behind long lists of streams or connections. Each response identifies the server's configuration.
 	pingSubject = "unibus.ask.servers.statsz"
 	// minPingInterval bounds the work that the clients of a full account cause by trying again.
 	minPingInterval = 50 * time.Millisecond
@@ -29,11 +28,15 @@ type server struct {
 	byAccount map[bus.AppAccount]int
 	byHolder  map[Holder]int
 
-	accountLimits sys.AppAccounts // from the server's metadata; nil until it has responded
-	leafAccounts  []bus.AppAccount
-	respondedAt   time.Time
-	lastResponse  uint64 // the value of Limiter.responseCount at its last response
-	isSilent      bool   // a login has waited for it in vain, and it has not responded since
+	accountLimits      sys.AppAccounts // from the server's account lists; nil until it has sent them
+	leafAccounts       []bus.AppAccount
+	configDigest       string    // of the configuration that those lists belong to
+	limitsCheckedAt    time.Time // when a response last showed that they are current
+	lastLimitsResponse uint64    // the value of Limiter.responseCount at that response
+
+	respondedAt  time.Time
+	lastResponse uint64 // the value of Limiter.responseCount at its last response
+	isSilent     bool   // a login has waited for it in vain, and it has not responded since
 }
 
 // Watch lets the Limiter ask the servers over control, a connection to account CTRL. Call it before the first login.
@@ -42,7 +45,10 @@ func (l *Limiter) Watch(control *nats.Conn) error {
 	if _, err := control.Subscribe(inbox, func(m *nats.Msg) { l.handleResponse(m.Data) }); err != nil {
 		return bus.E(bus.Unavailable, "cannot subscribe to the servers' limits of connections: %w", err)
 	}
-	l.ping = func() { _ = control.PublishRequest(pingSubject, inbox, nil) } // a failure looks like a ping that no server answers
+	l.ping = func() { // a failure looks like a ping that no server answers
+		_ = control.PublishRequest(sys.ListsSubject, inbox, nil)
+		_ = control.PublishRequest(pingSubject, inbox, nil)
+	}
 	return nil
 }
 
@@ -63,20 +69,15 @@ func (l *Limiter) schedulePing() {
 	})
 }
 
-// handleResponse records a server's response to a ping, which has its account limits, and wakes up the logins that are
+// handleResponse records a server's response to a ping, which may have its account limits, and wakes up the logins that are
 // waiting. A late response counts too, such as that of a frozen server that runs again.
 func (l *Limiter) handleResponse(data []byte) {
-	var response struct {
-		Server struct {
-			ID       string            `json:"id"`
-			Metadata map[string]string `json:"metadata"`
-		} `json:"server"`
-	}
-	if json.Unmarshal(data, &response) != nil || response.Server.ID == "" {
+	response, ok := sys.ParseServerMetadata(data)
+	if !ok {
 		return
 	}
 
-	accountLimits := sys.AppAccountsIn(response.Server.Metadata)
+	accountLimits := sys.AppAccountsIn(response.Metadata)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
@@ -84,12 +85,22 @@ func (l *Limiter) handleResponse(data []byte) {
 	maps.DeleteFunc(l.servers, func(_ string, s *server) bool { return len(s.slots) == 0 && time.Since(s.respondedAt) > forgetAfter })
 
 	l.responseCount++
-	srv := l.ensureServer(response.Server.ID)
-	srv.accountLimits = accountLimits
-	srv.leafAccounts = sys.LeafAccountsIn(response.Server.Metadata)
+	srv := l.ensureServer(response.ID)
 	srv.respondedAt = time.Now()
 	srv.lastResponse = l.responseCount
 	srv.isSilent = false
+
+	// A busy server sends its lists late. Its quick response confirms the known ones, unless the configuration has changed.
+	digest := response.Metadata[sys.ConfigDigestKey]
+	if response.IsComplete {
+		srv.accountLimits = accountLimits
+		srv.leafAccounts = sys.LeafAccountsIn(response.Metadata)
+		srv.configDigest = digest
+	}
+	if digest == srv.configDigest {
+		srv.limitsCheckedAt = srv.respondedAt
+		srv.lastLimitsResponse = l.responseCount
+	}
 
 	close(l.nextResponse)
 	l.nextResponse = make(chan struct{})

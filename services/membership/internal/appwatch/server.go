@@ -148,12 +148,10 @@ var (
 type monitorSource struct{ monitor *sys.Monitor }
 
 // accounts returns the limits of each application account, and its number of connections to the local server. The
-// limits are read from the server's metadata.
+// limits are read from the server's account lists.
 func (m monitorSource) accounts(ctx context.Context) (sys.AppAccounts, map[bus.AppAccount]int, error) {
-	var varz struct {
-		Metadata map[string]string `json:"metadata"`
-	}
-	if err := monitoring.Get(ctx, m.monitor, "/varz", &varz); err != nil {
+	varz, err := m.monitor.Varz(ctx)
+	if err != nil {
 		return nil, nil, err
 	}
 	limits := sys.AppAccountsIn(varz.Metadata)

@@ -50,6 +50,7 @@ type reloadWatch struct {
 	Config
 	serverWithoutListener string            // ID of a server without a leaf listener; only a restart changes that
 	appliedMetadata       map[string]string // of the configuration that all connections follow; nil if unknown
+	appliedLoadTime       time.Time         // when the server loaded that configuration
 }
 
 // check closes the local server's leaf node connections that a configuration reload has made outdated, or whose account
@@ -67,6 +68,12 @@ func (w *reloadWatch) check(ctx context.Context, serverID string) error {
 	if varz.Leaf.Port == 0 {
 		w.serverWithoutListener = serverID
 		return nil
+	}
+
+	// The account lists are read after the load time, so they may belong to a reload that hasn't finished. Act on them
+	// only once its time is known, or the connections from just before it would stay open.
+	if w.appliedMetadata != nil && varz.ConfigLoadTime.Equal(w.appliedLoadTime) {
+		varz.Metadata = w.appliedMetadata
 	}
 
 	// Select the connections from before the last reload in the accounts whose settings changed, and any in an account
@@ -93,6 +100,7 @@ func (w *reloadWatch) check(ctx context.Context, serverID string) error {
 	}
 
 	w.appliedMetadata = varz.Metadata
+	w.appliedLoadTime = varz.ConfigLoadTime
 	return nil
 }
 

@@ -10,13 +10,13 @@ import (
 	"unibus.internal/internal/condition"
 )
 
-// accountz lists the accounts that a server has actually loaded. Its metadata, which comes from another file, only
-// declares them.
+// accountz lists the accounts that a server has actually loaded. Its account lists, which come from another file,
+// only declare them.
 type accountz struct {
 	Accounts []string `json:"accounts"`
 }
 
-// compareAccounts stores in r.last the differences between the application accounts that the server's metadata declares
+// compareAccounts stores in r.last the differences between the application accounts that the server's account lists declare
 // and those that it has loaded.
 func (r *Reader) compareAccounts(declared sys.AppAccounts, loaded accountz) {
 	var mismatches []string
@@ -39,11 +39,18 @@ func (r *Reader) compareAccounts(declared sys.AppAccounts, loaded accountz) {
 }
 
 // CheckAccounts returns a warning if the server's loaded accounts differ from those it declares, as happens after an
-// older accounts.conf is restored.
-func (c Config) CheckAccounts() []bus.NodeFault {
-	if len(c.mismatches) == 0 {
-		return nil
+// older accounts.conf is restored. It also warns if a finished upgrade has left the account lists public.
+func (c Config) CheckAccounts() (warnings []bus.NodeFault) {
+	if len(c.mismatches) > 0 {
+		what := "its server has other accounts than it declares: it " + strings.Join(limitDifferences(c.mismatches), ", ")
+		next := applyCommand + "; if the warning stays: unibusctl cluster reload"
+		warnings = append(warnings, bus.NodeFault{Code: condition.ConfigDiffers, What: what, Next: next})
 	}
-	what := "its server has other accounts than it declares: it " + strings.Join(limitDifferences(c.mismatches), ", ")
-	return []bus.NodeFault{{Code: condition.ConfigDiffers, What: what, Next: applyCommand + "; if the warning stays: unibusctl cluster reload"}}
+	if c.showsListsNeedlessly {
+		warnings = append(warnings, bus.NodeFault{
+			Code: condition.ConfigDiffers, Next: "unibusctl cluster rollout finish --yes",
+			What: "its configuration is from before the upgrade was finished, and shows each account the names and limits of the others",
+		})
+	}
+	return warnings
 }

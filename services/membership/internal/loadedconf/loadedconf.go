@@ -43,15 +43,12 @@ type Config struct {
 	AccountsDisk   int64             `json:"-"` // the sum of the accounts' limits, in bytes
 	AccountsMemory int64             `json:"-"`
 
-	mismatches []string // between the accounts that the server's metadata declares and those it has loaded
+	mismatches           []string // between the accounts that the server's lists declare and those it has loaded
+	showsListsNeedlessly bool     // see trackPublicLists
 }
 
 type varz struct {
-	Metadata   map[string]string `json:"metadata"`
-	MaxPayload int               `json:"max_payload"`
-	Cluster    struct {
-		Port int `json:"cluster_port"`
-	} `json:"cluster"`
+	sys.Varz
 
 	revision int // not from the server
 }
@@ -61,18 +58,21 @@ type Reader struct {
 	last           Config
 	changedAt      time.Time
 	seenMismatches []string
+	needlessSince  time.Time // see trackPublicLists
 }
 
 // Read returns the server's configuration, or the last known one if the server does not respond. The result also says
-// how the accounts that the server has loaded differ from those that its metadata declares.
+// how the accounts that the server has loaded differ from those that its account lists declare.
 func (r *Reader) Read(ctx context.Context, server *sys.Monitor, now time.Time) Config {
-	var v varz
+	v, err := server.Varz(ctx)
 	var loaded accountz
-	if monitoring.Get(ctx, server, "/varz", &v) == nil && monitoring.Get(ctx, server, "/accountz", &loaded) == nil {
-		v.revision = readRevision()
-		r.update(v, now)
-		r.compareAccounts(sys.AppAccountsIn(v.Metadata), loaded)
+	if err != nil || monitoring.Get(ctx, server, "/accountz", &loaded) != nil {
+		return r.last
 	}
+
+	r.update(varz{Varz: v, revision: readRevision()}, now)
+	r.compareAccounts(sys.AppAccountsIn(v.Metadata), loaded)
+	r.trackPublicLists(v.ShowsLists && len(sys.AppAccountsIn(v.Metadata)) > 1 && readLevel(ctx, server) >= stream.Level13, now)
 	return r.last
 }
 

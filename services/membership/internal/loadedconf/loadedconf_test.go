@@ -54,6 +54,22 @@ func TestCompare(t *testing.T) {
 	}
 }
 
+// Public account lists are reported only once the command that finishes an upgrade has had time to remove them.
+func TestPublicListsAreReportedAfterAWhile(t *testing.T) {
+	var r Reader
+	start := time.Now()
+	for _, step := range []struct {
+		after      time.Duration
+		isNeedless bool
+		warnings   int
+	}{{0, false, 0}, {time.Hour, true, 0}, {time.Hour + time.Minute, true, 1}, {2 * time.Hour, false, 0}, {3 * time.Hour, true, 0}} {
+		r.trackPublicLists(step.isNeedless, start.Add(step.after))
+		if got := r.last.CheckAccounts(); len(got) != step.warnings {
+			t.Errorf("after %s: %v", step.after, got)
+		}
+	}
+}
+
 func TestCheckMemory(t *testing.T) {
 	c := loadedFor(0, both, "", 1)
 	for limit, warnings := range map[int64]int{0: 0, 1 << 30: 0, 1 << 20: 1} {

@@ -14,7 +14,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
+	"unibus.internal/cli/unibusctl/internal/ops/leftovers"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/applimit"
@@ -73,34 +73,30 @@ func formatFraction(used, limit int64) string {
 	return fmt.Sprintf("%d%% of %s", used*100/max(limit, 1), wording.FormatSize(limit))
 }
 
-// warnAboutAccounts prints the warnings for a list of accounts, including those about leftovers: the grants and invites
-// that remain for accounts that no server has.
+// warnAboutAccounts prints the warnings for a list of accounts, and names the removed accounts that records still refer to.
 func warnAboutAccounts(a *cmdutil.App, list bus.AppAccountList) {
+	var reserved []string
+	for _, left := range list.Leftovers {
+		reserved = append(reserved, string(left.Account))
+	}
 	for _, account := range list.Accounts {
-		// Accounts with leftovers get their warning below.
-		if !slices.ContainsFunc(list.Leftovers, func(leftovers bus.AppAccountLeftovers) bool { return leftovers.Account == account.Name }) {
+		if !slices.Contains(reserved, string(account.Name)) {
 			warnAboutAccount(a, account)
 		}
 	}
 
-	// No command removes inactive grants, so accounts that have only those get one line and no warning.
-	var inactiveOnly []string
-	for _, leftovers := range list.Leftovers {
-		if leftovers.HasOnlyEnded() {
-			inactiveOnly = append(inactiveOnly, string(leftovers.Account))
-		} else {
-			warnAboutLeftovers(a, leftovers)
-		}
-	}
-	if len(inactiveOnly) > 0 {
-		a.Infof("These removed accounts still have inactive grants or invites, which a new account with the same name would inherit: %s.",
-			strings.Join(inactiveOnly, ", "))
+	if len(reserved) > 0 {
+		a.Infof("No server has these accounts, and their names stay reserved for the access that is stored for them: %s.",
+			strings.Join(reserved, ", "))
 	}
 }
 
-func warnAboutLeftovers(a *cmdutil.App, leftovers bus.AppAccountLeftovers) {
-	a.Infof("WARNING: no server has the account %s, but access to it is still configured. A new account with this name would inherit:", leftovers.Account)
-	rollout.PrintLeftovers(&a.Console, leftovers)
+// printLeftovers lists the records that refer to an account that no server has.
+func printLeftovers(a *cmdutil.App, left bus.AppAccountLeftovers) {
+	a.Infof("No server has the account %s. Its name stays reserved, because these records refer to it:", left.Account)
+	for _, kind := range leftovers.Describe(left) {
+		a.Infof("- %s", kind)
+	}
 }
 
 // warnAboutAccount warns if an account is missing on some or all servers, or if its streams reserve most of its disk or
@@ -108,8 +104,7 @@ func warnAboutLeftovers(a *cmdutil.App, leftovers bus.AppAccountLeftovers) {
 func warnAboutAccount(a *cmdutil.App, account bus.AppAccountInfo) {
 	switch {
 	case !account.Declared:
-		a.Infof("WARNING: no server has the account %s, but users still have grants for it. These will work again if you add the "+
-			"account. To list them: %s",
+		a.Infof("WARNING: no server has the account %s, but users still have grants for it. To list them: %s",
 			account.Name, bus.Command("unibusctl account show %s", account.Name))
 	case len(account.MissingOn) > 0:
 		a.Infof("WARNING: account %s is missing on %s: to add the "+
@@ -175,8 +170,8 @@ func runAccountShow(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, name
 	if err != nil {
 		return err
 	}
-	for _, leftovers := range list.Leftovers {
-		warnAboutLeftovers(a, leftovers)
+	for _, left := range list.Leftovers {
+		printLeftovers(a, left)
 	}
 	if len(list.Accounts) == 0 {
 		return bus.E(bus.NotFound, "there is no account %s, or you don't have permission to see it", name).WithHint("unibusctl account list")

@@ -184,27 +184,36 @@ func warnOfUnknownOperatorKeys(a *cmdutil.App, secretsDir string, accountsConf [
 func configRenderCommand(a *cmdutil.App) *cli.Command {
 	var node nodeconf.Node
 	var files target.Files
-	var out string
-	var dryRun bool
+	var o renderOptions
 	return &cli.Command{
 		Name: "render", Usage: "generate the configuration files for one node",
 		Description: "Generates the contents of a node's /etc/unibus in the --out directory: nats/, tls/, creds/ and the\n" +
 			"services' environment files.\n\n" +
 			"Only files that have changed are written and listed. Your own settings in nats/conf.d/local.conf are\n" +
 			"never overwritten.\n\n" +
+			"If the inventory has an account that the files in --out lack, the command asks the cluster whether old\n" +
+			"credentials would open it.\n\n" +
 			"   unibusctl config render --node n1 --out n1 --etc /etc/unibus",
 		Flags: []cli.Flag{
 			cmdutil.InventoryFlag(&files.Inventory), secretsFlag(&files.Secrets), pkiSourceFlag(&files.PKI),
 			&cli.StringFlag{Name: "node", Required: true, Usage: "name of the `NODE`", Destination: &node.Name},
-			&cli.StringFlag{Name: "out", Required: true, Usage: "directory in which to write the files", Destination: &out},
+			&cli.StringFlag{Name: "out", Required: true, Usage: "directory in which to write the files", Destination: &o.outDir},
 			&cli.StringFlag{
 				Name:  "etc",
 				Usage: "path at which the files will be installed on the node (default: --out)", Destination: &node.Etc,
 			},
 			&cli.StringFlag{Name: "state", Value: "/var/lib/unibus", Usage: "where the node keeps its data", Destination: &node.State},
-			&cli.BoolFlag{Name: "dry-run", Usage: "list the files that would change, without writing them", Destination: &dryRun},
+			&cli.BoolFlag{Name: "dry-run", Usage: "list the files that would change, without writing them", Destination: &o.dryRun},
+			&cli.StringFlag{
+				Name: "level", Usage: "the cluster's storage format `VERSION` (default: that of the files in --out, or else the newest)",
+				Action: cmdutil.ParseInto(&o.level, parseRenderLevel),
+			},
+			&cli.StringSliceFlag{
+				Name: keepAccessFlag, Usage: "let the access that is stored for the name `ACCOUNT` open the added account (repeat)",
+				Action: cmdutil.ParseIntoList(&o.keepsAccessOf, bus.ParseAppAccount),
+			},
 		},
-		Action: func(*cli.Context) (err error) {
+		Action: func(c *cli.Context) (err error) {
 			if files.Inventory == "" || files.Secrets == "" || files.PKI == "" { // with all three, the profile doesn't matter
 				if files, err = findClusterFiles(a, files); err != nil {
 					return err
@@ -216,19 +225,17 @@ func configRenderCommand(a *cmdutil.App) *cli.Command {
 			}
 			node.Secrets = files.Secrets
 			node.PKI = pki.Dir(files.PKI)
-			node.Etc = cmp.Or(node.Etc, out)
-			return runConfigRender(a, node, out, dryRun)
+			node.Etc = cmp.Or(node.Etc, o.outDir)
+			if node, err = o.followEarlierFiles(c.Context, a, node, files); err != nil {
+				return err
+			}
+			return runConfigRender(a, node, o.outDir, o.dryRun)
 		},
 	}
 }
 
 // runConfigRender generates a node's configuration files, writes those that have changed to outDir, and lists them.
 func runConfigRender(a *cmdutil.App, node nodeconf.Node, outDir string, dryRun bool) error {
-	// Keep the JetStream limits of an earlier rendering, because a reload can't lower them.
-	if previousConf, err := bus.ReadFile(filepath.Join(outDir, nodeconf.JetStreamConf), bus.MaxFileSize); err == nil {
-		node.Inventory = nodeconf.KeepSpace(node.Inventory, previousConf)
-	}
-
 	files, err := node.Files()
 	if err != nil {
 		return err

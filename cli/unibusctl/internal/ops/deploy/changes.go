@@ -120,10 +120,10 @@ func (d *deployment) changesOn(h *host, runningMetadata map[string]string) []app
 		current = record.Items
 	}
 
-	// Then correct that from the node's actual files: the text of nats.conf, and the accounts and shares, which
-	// node.conf lists as metadata.
+	// Then correct that from the node's actual files: the text of nats.conf, and the accounts and shares in
+	// the account lists.
 	current = current.WithNATSConf(string(h.installedFiles[nodeconf.CommonConf]))
-	changes := d.diffToWanted(current.WithMetadata(nodeconf.DeclaredMetadata(h.installedFiles[nodeconf.NodeConf])))
+	changes := d.diffToWanted(current.WithMetadata(nodeconf.DeclaredMetadata(h.installedFiles)))
 	changes = append(changes, d.backupChanges(record)...)
 
 	// A changed setting also changes the generated files, which needn't be listed again. But if the templates have
@@ -153,7 +153,7 @@ func (d *deployment) changesOn(h *host, runningMetadata map[string]string) []app
 	// Without a record, the templates are unknown. Assume that the changes so far explain just the files that hold
 	// settings.
 	if record == nil && len(changes) > 0 {
-		explainedFiles := []string{"accounts.conf", "node.conf", "jetstream.conf", "common.conf"}
+		explainedFiles := []string{"accounts.conf", "account-lists.conf", "node.conf", "jetstream.conf", "common.conf"}
 		changedFiles = slices.DeleteFunc(changedFiles, func(name string) bool { return slices.Contains(explainedFiles, name) })
 	}
 

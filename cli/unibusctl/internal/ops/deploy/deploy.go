@@ -34,6 +34,8 @@ type Options struct {
 	Operator  string          // the name to record; defaults to remote.Operator
 	Successor string          // the node whose new host replaces a lost one, for Prepare
 	Log       *operation.Log  // may be nil
+
+	KeepsAccessOf []bus.AppAccount // added accounts that may get the access that is stored for their names
 }
 
 // deployment is one run of a command over the selected nodes.
@@ -209,6 +211,9 @@ func (d *deployment) planStage(ctx context.Context, sources Sources, willInstall
 	if err == nil {
 		err = d.checkServerConfs(ctx)
 	}
+	if err == nil {
+		err = d.checkNewAccounts(ctx, d.inventory.AccountNames(), d.storedStreams())
+	}
 	return operation.Plan{Changes: d.auditedTexts(changes...), Act: install}, err
 }
 
@@ -245,6 +250,7 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, sharedFiles []remo
 	files, err := nodeconf.Node{
 		Inventory: inv, Name: h.Name, Secrets: sources.Secrets, PKI: cmp.Or(d.pendingPKI, pki.Dir(sources.PKI)),
 		Etc: h.EtcDir, State: h.State, Common: h.previousNATSConf,
+		ShowsLists: nodeconf.MustShowLists(d.level, h.installedFiles[nodeconf.NodeConf]),
 	}.Files()
 	if err != nil {
 		return err

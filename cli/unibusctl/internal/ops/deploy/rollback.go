@@ -49,7 +49,7 @@ type rollback struct {
 
 	reports []nodeReport
 	// unsafeErr is the reason to reject the rollback, or nil. It concerns the first node that would lose its
-	// configuration or an account, or couldn't read its data.
+	// configuration or an account, get a removed account back, or couldn't read its data.
 	unsafeErr error
 }
 
@@ -92,6 +92,9 @@ func (r *rollback) plan(ctx context.Context) (operation.Plan, error) {
 			r.unsafeErr = cmp.Or(h.checkKeepsConfig(response.Get("runs"), changes), checkKeepsAccounts(response)) // "runs" names a running unit, if any
 		}
 		r.unsafeErr = cmp.Or(r.unsafeErr, r.checkRestoredPrograms(ctx, h))
+		if r.unsafeErr == nil {
+			r.unsafeErr = r.checkReturningAccounts(ctx, response)
+		}
 	}
 	// If the nodes' latest backups differ, the last deployment may have reached only some nodes. The others would go
 	// back further, perhaps to before their installation. But it may also have been interrupted and resumed, which
@@ -198,17 +201,34 @@ func (h *host) checkKeepsConfig(runningUnit string, changes []fileChange) error 
 }
 
 // checkKeepsAccounts returns an error if a rollback would restore a configuration that lacks an account with streams.
-// entries is the node's description of that rollback, including the accounts.conf that it would restore.
+// entries is the node's description of that rollback.
 func checkKeepsAccounts(entries remote.ScriptOutput) error {
-	encoded := entries.Get("accounts")
-	if encoded == "" { // the rollback doesn't change accounts.conf
-		return nil
+	accounts, isChanged, err := restoredAccounts(entries)
+	if err != nil || !isChanged {
+		return err
 	}
+	return remote.CheckAccountsKept(accounts, entries.AppStreams())
+}
+
+// checkReturningAccounts returns an error if a rollback would bring back a removed account that old credentials open.
+// entries is the node's description of that rollback.
+func (r *rollback) checkReturningAccounts(ctx context.Context, entries remote.ScriptOutput) error {
+	accounts, _, err := restoredAccounts(entries)
+	if err != nil {
+		return err
+	}
+	return r.checkNewAccounts(ctx, accounts, entries.AppStreams())
+}
+
+// restoredAccounts returns the application accounts in the accounts.conf that a rollback would restore. isChanged is
+// false if it restores none.
+func restoredAccounts(entries remote.ScriptOutput) (accounts []bus.AppAccount, isChanged bool, err error) {
+	encoded := entries.Get("accounts")
 	text, err := base64.StdEncoding.DecodeString(encoded)
 	if err != nil {
-		return bus.E(bus.Internal, "cannot decode the previous accounts.conf received from the node")
+		return nil, false, bus.E(bus.Internal, "cannot decode the previous accounts.conf received from the node")
 	}
-	return remote.CheckAccountsKept(nodeconf.DeclaredAccounts(text), entries.AppStreams())
+	return nodeconf.DeclaredAccounts(text), encoded != "", nil
 }
 
 // withResumeHint adds to err the commands that resume the rollback on the remaining nodes. Each command names the

@@ -16,7 +16,6 @@ import (
 )
 
 const (
-	accountsListPath = "server_metadata." + sys.AppAccountsKey
 	// appEvents are the events of all application accounts, as the services subscribe to them.
 	appEvents = "sys.app.*.*"
 	// maxConnectionsFraction is the part of a server's connections that application accounts may take together. The rest is for
@@ -81,9 +80,7 @@ func (l *linter) checkAppIsolation(name bus.AppAccount, block *confValue) {
 func (l *linter) checkAppLimits(name bus.AppAccount, block *confValue) (limits bus.AppAccountLimits, ok bool) {
 	ok = true
 
-	// The server's metadata has an entry that lists each account's declared limits. The parser for it takes a whole
-	// metadata map, so wrap the entry in one.
-	declaredLimits := sys.AppAccountsIn(map[string]string{sys.AppAccountsKey: l.setting(accountsListPath).string()})[name]
+	declaredLimits := sys.AppAccountsIn(l.accountLists())[name]
 	for _, limit := range applimit.All() {
 		configured, isNumber := block.lookup(limit.Block + "." + limit.Setting).number()
 		isSet := isNumber && configured > 0 // to the server, 0 streams or consumers means any number
@@ -102,7 +99,7 @@ func (l *linter) checkAppLimits(name bus.AppAccount, block *confValue) (limits b
 }
 
 // declaredValue converts a limit in the server's configuration back to the value that the operator declared in the
-// inventory. That is the value listed in the server's metadata, if the configured value was derived from it. Otherwise
+// inventory. That is the value in the account lists, if the configured value was derived from it. Otherwise
 // it is the configured value itself, as for connection limits that were rendered at storage format level 9.
 func declaredValue(limit applimit.Limit, configured, listed int64) int64 {
 	if configured == limit.ServerValue(listed) {
@@ -183,13 +180,14 @@ func (l *linter) checkAppTotals(accounts sys.AppAccounts) {
 	}
 }
 
-// checkAccountsList checks that the application accounts and limits in the configuration match the list in the server's
-// metadata and, if there is one, the inventory.
+// checkAccountsList checks that the application accounts and limits in the configuration match the account
+// lists and, if there is one, the inventory.
 func (l *linter) checkAccountsList(configured sys.AppAccounts) {
-	if got := l.setting(accountsListPath).string(); got != configured.String() {
-		l.addCritical(l.settingPos(accountsListPath),
+	list := l.accountList(sys.AppAccountsKey)
+	if list.text != configured.String() {
+		l.addCritical(l.settingPos(list.path),
 			fmt.Sprintf("%s is %q, and the accounts are %q: grants, metrics and the removal of an account rely on it",
-				accountsListPath, got, configured), hintRenderAgain)
+				sys.AppAccountsKey, list.text, configured), hintRenderAgain)
 		return
 	}
 
@@ -201,7 +199,7 @@ func (l *linter) checkAccountsList(configured sys.AppAccounts) {
 		declared[a.Name] = a.Limits
 	}
 	if !maps.Equal(declared, configured) {
-		l.addCritical(l.settingPos(accountsListPath),
+		l.addCritical(l.settingPos(list.path),
 			fmt.Sprintf("the application accounts are %q, and %s says %q", configured, l.inventory.Path, declared), hintRenderAgain)
 	}
 }

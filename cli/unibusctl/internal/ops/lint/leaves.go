@@ -9,12 +9,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 )
 
-const leafAccountsPath = "server_metadata." + sys.LeafAccountsKey
-
-// leafAccounts returns the accounts that allow leaf nodes according to the server's metadata.
-func (l *linter) leafAccounts() []bus.AppAccount {
-	return sys.LeafAccountsIn(map[string]string{sys.LeafAccountsKey: l.setting(leafAccountsPath).string()})
-}
+// leafAccounts returns the accounts that allow leaf nodes according to the account lists.
+func (l *linter) leafAccounts() []bus.AppAccount { return sys.LeafAccountsIn(l.accountLists()) }
 
 // checkLeafNodes checks the settings for NATS leaf nodes. It accepts only the leafnodes block that unibus generated,
 // because any other could define users who bypass the auth callout. If leaf nodes are enabled, it also checks that they
@@ -27,7 +23,8 @@ func (l *linter) checkLeafNodes() {
 	}
 
 	leafAccounts := l.leafAccounts()
-	at := l.settingPos(leafAccountsPath)
+	list := l.accountList(sys.LeafAccountsKey)
+	at := l.settingPos(list.path)
 	if l.inventory != nil && !slices.Equal(leafAccounts, l.inventory.LeafAccounts()) {
 		l.addCritical(at, fmt.Sprintf("the accounts that allow leaf nodes are %q, and %s says %q",
 			leafAccounts, l.inventory.Path, l.inventory.LeafAccounts()), hintRenderAgain)
@@ -36,8 +33,8 @@ func (l *linter) checkLeafNodes() {
 		return
 	}
 
-	if !l.isRenderedIn(nodeconf.NodeConf, l.setting(leafAccountsPath)) {
-		l.addCritical(at, leafAccountsPath+" is not as unibus has rendered it",
+	if !l.isRenderedIn(list.file, l.setting(list.path)) {
+		l.addCritical(at, sys.LeafAccountsKey+" is not as unibus has rendered it",
 			"write leaves=on into the account's row in nodes.env; "+hintRenderAgain)
 	}
 	if domain := l.setting("jetstream.domain"); domain != nil {

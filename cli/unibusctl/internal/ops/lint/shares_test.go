@@ -55,8 +55,9 @@ func TestSharesAreOnlyAsRendered(t *testing.T) {
 		{accountsConf, `to: "shop.todo.>"`, `to: "$KV.prices.>"`, "APP_stats has imports"},
 		{accountsConf, `to: "shop.todo.>"`, `to: "shop.todo.>", allow_trace: true`, "APP_stats has imports"},
 		{accountsConf, imported, "", "APP_stats lacks imports"},
-		{nodeconf.NodeConf, "service=prices.*", "service=prices.>", "unibus_shares is not as unibus has rendered it"},
-		{nodeconf.NodeConf, "unibus_shares:", "hidden:", "APP_shop has exports"},
+		{nodeconf.ListsConf, "service=prices%2E%2A", "service=prices%2E%3E", "unibus_shares is not as unibus has rendered it"},
+		{nodeconf.ListsConf, "unibus_shares:", "hidden:", "APP_shop has exports"},
+		{nodeconf.ListsConf, "unibus_shares:", `"a.>": "b.>"` + "\nunibus_shares:", "AUTH has mappings"},
 	} {
 		path := filepath.Join(node.dir, c.file)
 		rendered := string(must(os.ReadFile(path))(t))

@@ -51,8 +51,8 @@ func (r accountRule) sameAs(other accountRule) bool {
 // checkSharing looks for exports, imports and subject mappings that could leak messages between accounts. It generates
 // the ones that this node should have, as `config render` would, and reports any others in the configuration.
 func (l *linter) checkSharing() {
-	// Generate and parse the expected accounts. That needs the declared shares, which are read from the server's
-	// metadata. If that list is invalid, validateAndListShares reports it too.
+	// Generate and parse the expected accounts. That needs the declared shares, which are read from the account
+	// lists. If that list is invalid, validateAndListShares reports it too.
 	node, isNameValid := l.nodeName()
 	accounts := slices.Sorted(maps.Keys(l.appAccounts()))
 	parsed, err := conf.Parse(nodeconf.RenderAccounts(node, accounts, l.leafAccounts(), l.validateAndListShares()))
@@ -64,7 +64,7 @@ func (l *linter) checkSharing() {
 	// Bring the parsed text into the same form as the real configuration, and extract the rules from both. An empty
 	// confFile will do for that.
 	expected := accountRulesIn(new(confFile).toConfValue("" /* path */, "" /* key */, parsed))
-	actual := accountRulesIn(l.conf.root)
+	actual := slices.DeleteFunc(accountRulesIn(l.conf.root), accountRule.isAccountList)
 	for _, rule := range actual {
 		// Skip a rule that is expected, or whose line already has a critical finding. Also skip the mappings of the
 		// account BUS if the node's name is wrong, because they contain that name.

@@ -78,11 +78,6 @@ func (c *Cluster) runningAppStreams(ctx context.Context, n inventory.Node) ([]bu
 // reloadAccounts makes the running servers reload their configuration, and waits until each has the inventory's
 // accounts and shares.
 func (c *Cluster) reloadAccounts(ctx context.Context) error {
-	want := sys.AppAccounts{}
-	for _, a := range c.inventory.Accounts {
-		want[a.Name] = a.Limits
-	}
-
 	// Reload all servers at once, because a server discards the subscriptions that its peers announce for an account
 	// that it doesn't have yet.
 	running := c.runningServers()
@@ -100,11 +95,10 @@ func (c *Cluster) reloadAccounts(ctx context.Context) error {
 			return err
 		}
 
+		want := nodeconf.DeclaredMetadata(c.renderedLists(n))
 		err = poll(ctx, func() error {
 			varz, err := monitor.Varz(ctx)
-			isLoaded := maps.Equal(sys.AppAccountsIn(varz.Metadata), want) && slices.Equal(sys.AppSharesIn(varz.Metadata), c.inventory.Shares) &&
-				slices.Equal(sys.LeafAccountsIn(varz.Metadata), c.inventory.LeafAccounts())
-			if err == nil && !isLoaded {
+			if err == nil && !maps.Equal(varz.Metadata, want) {
 				err = errors.New(reloadFailure(lastLines(c.logFile(n.Name, natsServer), reloadLogLines)))
 			}
 			return err

@@ -38,7 +38,7 @@ func (c *Cluster) changesNotYetGenerated(inv *inventory.Inventory) ([]applied.Ch
 	// Reconstruct what the nodes have: the wanted configuration, but with the accounts, shares and nats.conf from the
 	// generated files.
 	wanted := files.Items(inv)
-	rendered := wanted.WithMetadata(nodeconf.DeclaredMetadata(readNodeFile(nodeconf.NodeConf))).WithNATSConf(string(readNodeFile(nodeconf.CommonConf)))
+	rendered := wanted.WithMetadata(nodeconf.DeclaredMetadata(c.renderedLists(c.localNodes()[0]))).WithNATSConf(string(readNodeFile(nodeconf.CommonConf)))
 	return applied.Diff(rendered, wanted), nil
 }
 

@@ -49,6 +49,10 @@ type Cluster struct {
 	natsConfEdit  confEdit
 	firstStream   time.Time // creation time of the users' stream, if this command created it for a brand-new cluster
 
+	withheldAccounts []bus.AppAccount // in the inventory file, but not in inventory: see leftovers.go
+	acceptedAccounts []bus.AppAccount // new accounts that this command may add without another check
+	accountRefusal   error            // why the start has left withheldAccounts out
+
 	awaitsConversion  bool // this command starts the cluster on data that must be converted
 	maxPayloadAtStart int  // before this command changed the configuration; 0 for a new cluster
 }

@@ -1,6 +1,7 @@
 package local
 
 import (
+	"context"
 	"errors"
 	"io/fs"
 	"os"
@@ -58,6 +59,7 @@ func (c *Cluster) configureKeepingLimits(installedLimits []byte) error {
 		return err
 	}
 
+	level := c.readLevel(context.Background()) // limits its own wait
 	for _, n := range c.localNodes() {
 		// Give the node valid certificates.
 		if _, err := c.pki().Ensure(c.issuer(), c.inventory, n); err != nil {
@@ -72,6 +74,7 @@ func (c *Cluster) configureKeepingLimits(installedLimits []byte) error {
 		files, err := nodeconf.Node{
 			Inventory: nodeconf.KeepSpace(c.inventory, installedLimits), Name: n.Name, Secrets: c.path("secrets"), PKI: c.pki(),
 			Etc: etc, State: c.path(n.Name, "state"), ListenHost: saved.Listen, Common: c.natsConfEdit.lastGoodByNode[n.Name],
+			ShowsLists: nodeconf.MustShowLists(level, c.renderedLists(n)[nodeconf.NodeConf]),
 		}.Files()
 		if err != nil {
 			return err

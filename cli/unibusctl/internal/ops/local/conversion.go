@@ -27,7 +27,11 @@ type streamConfig struct {
 
 // needsConversion reports whether the local nodes have data at a storage format level that must be converted.
 func (c *Cluster) needsConversion(ctx context.Context) bool {
-	var highest stream.Level
+	return deploy.NeedsConversion(c.readLevel(ctx))
+}
+
+// readLevel returns the storage format level of the local nodes' data, or 0 if it is unknown.
+func (c *Cluster) readLevel(ctx context.Context) (highest stream.Level) {
 	for _, n := range c.localNodes() {
 		users := c.readUsersStream(ctx, n)
 		if users.Name == "" {
@@ -35,11 +39,11 @@ func (c *Cluster) needsConversion(ctx context.Context) bool {
 		}
 		level, err := stream.ClusterLevelIn(users.Metadata)
 		if err != nil { // a later release's level, which the services report
-			return false
+			return 0
 		}
 		highest = max(highest, level)
 	}
-	return deploy.NeedsConversion(highest)
+	return highest
 }
 
 // readUsersStream returns the configuration of a node's users stream, or the zero value if it is unknown.

@@ -10,7 +10,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -18,15 +17,9 @@ import (
 // It returns once every running server has the change. It implements inventoryedit.Cluster.
 func (c *Cluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) error) error {
 	return c.withLock(ctx, func() error {
-		if c.inventory == nil {
-			return c.noClusterError()
+		if err := c.checkAllNodesLocal(); err != nil {
+			return err
 		}
-		if len(c.localNodes()) < len(c.inventory.Nodes) {
-			return bus.E(bus.Conflict, "nodes of the local cluster in %s have moved to separate hosts, "+
-				"which this command cannot configure", c.Dir).
-				WithHint("make the change in the inventory of the three-host cluster instead. See unibusctl help declare-accounts")
-		}
-
 		if err := c.checkConverted(ctx); err != nil {
 			return err
 		}
@@ -42,6 +35,7 @@ func (c *Cluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) er
 		if err != nil {
 			return err
 		}
+		c.acceptedAccounts = draft.KeepsAccessOf
 		if err := c.confirmRemovals(ctx, draft); err != nil {
 			return err
 		}
@@ -66,6 +60,19 @@ func (c *Cluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) er
 		c.warnOfSpace(draft.Before)
 		return nil
 	})
+}
+
+// checkAllNodesLocal returns an error unless the cluster exists, and none of its nodes has moved to another host.
+func (c *Cluster) checkAllNodesLocal() error {
+	if c.inventory == nil {
+		return c.noClusterError()
+	}
+	if len(c.localNodes()) < len(c.inventory.Nodes) {
+		return bus.E(bus.Conflict, "nodes of the local cluster in %s have moved to separate hosts, "+
+			"which this command cannot configure", c.Dir).
+			WithHint("make the change in the inventory of the three-host cluster instead. See unibusctl help declare-accounts")
+	}
+	return nil
 }
 
 // Loaded returns the accounts and shares that the running servers have loaded. It implements inventoryedit.Cluster.
@@ -108,9 +115,6 @@ func (c *Cluster) confirmRemovals(ctx context.Context, d *inventoryedit.Draft) e
 			return err
 		}
 
-		if !c.Yes { // show the grants and invites that would be left behind, before asking
-			rollout.WarnOfLeftovers(ctx, c.Console, c.Live, c.operatorEndpoints(), rollout.AccountChanges{Removed: []bus.AppAccount{name}})
-		}
 		if err := c.Confirm(fmt.Sprintf("remove account %s, and close its connections?", name)); err != nil {
 			return err
 		}
@@ -168,16 +172,16 @@ func (c *Cluster) applyFile(ctx context.Context, file *inventory.File) error {
 		return err
 	}
 
-	if err := c.markStillUpToDate(digestsBefore); err != nil {
-		return err
-	}
-	return c.warnOfLeftoverGrants(ctx) // grants and invites that added accounts inherit, or removed ones leave behind
+	return c.markStillUpToDate(digestsBefore)
 }
 
 // checkAccountChanges returns an error if the cluster can't safely switch to the accounts and shares in inv, for
 // example because someone deleted the line of an account that still has streams.
 func (c *Cluster) checkAccountChanges(ctx context.Context, inv *inventory.Inventory) error {
-	return cmp.Or(c.checkAccountsKept(ctx, inv.AccountNames()), c.checkShareOrder(ctx))
+	if err := cmp.Or(c.checkAccountsKept(ctx, inv.AccountNames()), c.checkShareOrder(ctx)); err != nil {
+		return err
+	}
+	return c.checkNewAccounts(ctx, inv)
 }
 
 // saveAndRender makes file the cluster's inventory, and regenerates the nodes' configuration from it. If the inventory
@@ -199,8 +203,6 @@ func (c *Cluster) saveAndRender(ctx context.Context, file *inventory.File) (err 
 		return err
 	}
 
-	accountsBefore := c.renderedAccounts()
-
 	// Generate the configuration and validate it. That includes any edit of nats.conf, which this command must not
 	// apply. So the last call regenerates the files with the last nats.conf that worked.
 	if err = c.configure(); err == nil {
@@ -213,9 +215,7 @@ func (c *Cluster) saveAndRender(ctx context.Context, file *inventory.File) (err 
 		c.inventory = previous
 		return errors.Join(err, file.Restore(), c.configureKeepingLimits(previousLimits))
 	}
-
-	// Note which accounts were added or removed, so that a later step can warn about their leftover grants and invites.
-	return c.rememberChangedAccounts(accountsBefore)
+	return nil
 }
 
 // warnOfSpace warns if the accounts' disk limits have been raised since before, and exceed the free space on this host,

@@ -20,6 +20,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/leftovers"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
@@ -81,6 +82,12 @@ func (c *Cluster) Grow(ctx context.Context, o GrowOptions) (result GrowResult, e
 	// The audit log moves with the nodes, so try both the local and the new addresses.
 	endpoints := c.operatorEndpoints()
 	endpoints.NATS = append(endpoints.NATS, nodes.Reach{}.ForInventory(g.target).NATS...)
+	check := c.leftoversCheck()
+	check.Reach = endpoints
+	if err := check.Run(ctx, leftovers.Added(c.inventory.AccountNames(), g.target.AccountNames())); err != nil {
+		return result, err
+	}
+
 	op := operation.Operation{Action: "cluster.grow", Hosts: g.hosts, Log: c.Log.At(endpoints), OnlyPlans: !c.Yes, Plan: g.plan}
 	if err := operation.Run(ctx, c.Console, op); err != nil {
 		return result, err

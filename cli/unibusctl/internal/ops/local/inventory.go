@@ -120,6 +120,7 @@ func (c *Cluster) loadInventory() error {
 	}
 
 	c.inventory = inv
+	c.withholdNewAccounts()
 	return nil
 }
 

@@ -7,64 +7,89 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/localfile"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/leftovers"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 )
 
-// renderedAccounts returns the application accounts in the generated configuration of the first local node.
-func (c *Cluster) renderedAccounts() []bus.AppAccount {
-	if c.inventory == nil || len(c.localNodes()) == 0 {
+// Whether old credentials would open a new account can be checked only while the cluster runs. So an account that was
+// added to the inventory by hand is withheld: it is left out of c.inventory, and therefore out of the generated files,
+// until it has passed the check.
+
+// newAccounts returns the accounts in inv that the generated configuration lacks. It returns none for a cluster that
+// has never run, or whose generated files are lost, because that is being installed or recovered.
+func (c *Cluster) newAccounts(inv *inventory.Inventory) []bus.AppAccount {
+	i := slices.IndexFunc(inv.Nodes, isLocal)
+	if i < 0 || !localfile.Exists(c.path(stateFile)) {
 		return nil
 	}
-	text, _ := os.ReadFile(c.path(c.localNodes()[0].Name, "etc", nodeconf.AccountsConf)) // missing before the first start
-	return nodeconf.DeclaredAccounts(text)
+	rendered, err := os.ReadFile(c.path(inv.Nodes[i].Name, "etc", nodeconf.AccountsConf))
+	if err != nil {
+		return nil
+	}
+	return leftovers.Added(nodeconf.DeclaredAccounts(rendered), inv.AccountNames())
 }
 
-// rememberChangedAccounts records in the state file which accounts the generated configuration has gained or lost since
-// before. Their leftovers, such as grants and invites, can be read only while the cluster runs, so a later command may
-// have to report them.
-func (c *Cluster) rememberChangedAccounts(before []bus.AppAccount) error {
-	after := c.renderedAccounts()
-
-	// Keep the names that are in only one of the two lists, and aren't recorded yet.
-	changed := slices.DeleteFunc(slices.Concat(before, after), func(name bus.AppAccount) bool {
-		return slices.Contains(before, name) == slices.Contains(after, name) || slices.Contains(c.state.ChangedAccounts, name)
-	})
-	hasNeverRun := !localfile.Exists(c.path(stateFile))
-	if len(changed) == 0 || hasNeverRun {
-		return nil
-	}
-
-	c.state.ChangedAccounts = append(c.state.ChangedAccounts, changed...)
-	return c.saveState()
-}
-
-// warnOfLeftoverGrants warns about the grants, invites and other data that recently added accounts inherit, or that removed
-// accounts leave behind. It then clears the list that rememberChangedAccounts recorded. The cluster must be running.
-func (c *Cluster) warnOfLeftoverGrants(ctx context.Context) error {
-	if len(c.state.ChangedAccounts) == 0 {
-		return nil
-	}
-
-	var changes rollout.AccountChanges
-	for _, name := range c.state.ChangedAccounts {
-		if _, isDeclared := c.inventory.Account(name); isDeclared {
-			changes.Added = append(changes.Added, name)
-		} else {
-			changes.Removed = append(changes.Removed, name)
-		}
-	}
-
+func (c *Cluster) leftoversCheck() leftovers.Check {
+	check := leftovers.Check{Open: c.Live, Reach: c.operatorEndpoints(), Kept: c.acceptedAccounts}
 	for _, n := range c.localNodes() {
-		stored, err := remote.StoredAppStreams(c.storeDir(n.Name))
-		if err != nil {
-			return err
-		}
-		changes.Stored = append(changes.Stored, stored...)
+		stored, _ := remote.StoredAppStreams(c.storeDir(n.Name)) // an unreadable store exempts no account
+		check.Stored = append(check.Stored, stored...)
+	}
+	return check
+}
+
+// checkNewAccounts returns an error if old credentials would open an account that inv adds, or if the cluster can't say.
+func (c *Cluster) checkNewAccounts(ctx context.Context, inv *inventory.Inventory) error {
+	return c.leftoversCheck().Run(ctx, c.newAccounts(inv))
+}
+
+// withholdNewAccounts removes the unchecked new accounts and their shares from c.inventory, and lists them in
+// c.withheldAccounts. The file is unchanged.
+func (c *Cluster) withholdNewAccounts() {
+	c.withheldAccounts = c.newAccounts(c.inventory)
+	if len(c.withheldAccounts) == 0 {
+		return
 	}
 
-	rollout.WarnOfLeftovers(ctx, c.Console, c.Live, c.operatorEndpoints(), changes)
-	c.state.ChangedAccounts = nil
-	return c.saveState()
+	c.withheldAccounts = c.leftoversCheck().Unchecked(c.withheldAccounts)
+	c.inventory.Accounts = slices.DeleteFunc(c.inventory.Accounts, func(a inventory.Account) bool {
+		return slices.Contains(c.withheldAccounts, a.Name)
+	})
+	c.inventory.Shares = slices.DeleteFunc(c.inventory.Shares, func(s bus.AppShare) bool {
+		return slices.ContainsFunc(c.withheldAccounts, s.Involves)
+	})
+}
+
+// acceptWithheldAccounts checks the withheld accounts, and puts them back into c.inventory if all of them pass. The
+// cluster must be running.
+func (c *Cluster) acceptWithheldAccounts(ctx context.Context) error {
+	if err := c.leftoversCheck().Run(ctx, c.withheldAccounts); err != nil {
+		return err
+	}
+	c.acceptedAccounts = append(c.acceptedAccounts, c.withheldAccounts...)
+	return c.loadInventory()
+}
+
+// addWithheldAccounts restarts the healthy cluster's servers with the accounts that its start has withheld. If those
+// are rejected, the cluster keeps running without them, and c.accountRefusal says why.
+func (c *Cluster) addWithheldAccounts(ctx context.Context, o UpOptions) error {
+	// Another start would try a failed edit of nats.conf again. That failure is reported first.
+	if len(c.withheldAccounts) == 0 || c.natsConfEdit.failure != nil {
+		return nil
+	}
+
+	err := c.withLock(ctx, func() error {
+		if c.accountRefusal = c.acceptWithheldAccounts(ctx); c.accountRefusal != nil {
+			c.Infof("The cluster is running, but without the new accounts in %s.", c.InventoryFile())
+			return nil
+		}
+		_, err := c.startAll(ctx, o)
+		return err
+	})
+	if err != nil || c.accountRefusal != nil {
+		return err
+	}
+	return c.waitHealthyAndRollOutConf(ctx)
 }

@@ -38,8 +38,7 @@ type state struct {
 	Supervisor process            `json:"supervisor,omitzero"`
 	Pending    pendingStart       `json:"pending,omitzero"`
 
-	ChangedAccounts []bus.AppAccount `json:"changed_accounts,omitempty"` // see rememberChangedAccounts
-	Unaudited       []string         `json:"unaudited,omitempty"`        // see auditLater
+	Unaudited []string `json:"unaudited,omitempty"` // see auditLater
 }
 
 // pendingStart describes a process that may already run, although its pid is not saved yet.

@@ -82,6 +82,9 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 		if c.natsConfEdit.failure != nil { // an edit of nats.conf was rolled back
 			c.Warn(c.natsConfEdit.failure)
 		}
+		if c.accountRefusal != nil {
+			c.Warn(c.accountRefusal)
+		}
 		for _, refusal := range c.listStartRefusals() { // servers that a disk or clock check kept from starting; the other nodes serve clients meanwhile
 			c.Warn(refusal)
 		}

@@ -63,8 +63,9 @@ func (c *Cluster) Up(ctx context.Context, o UpOptions) (started Started, err err
 		return started, c.waitingError()
 	}
 
-	// Even a healthy cluster is an error if an edit of nats.conf was rolled back, or a server wasn't allowed to start.
-	return started, cmp.Or(err, c.natsConfEdit.failure, cmp.Or(c.listStartRefusals()...))
+	// Even a healthy cluster is an error if an edit of nats.conf was rolled back, a new account was rejected, or a server
+	// wasn't allowed to start.
+	return started, cmp.Or(err, c.natsConfEdit.failure, c.accountRefusal, cmp.Or(c.listStartRefusals()...))
 }
 
 // prepareDir creates the cluster's directory, after checking that its path is usable, that the binaries are installed,
@@ -180,6 +181,9 @@ func (c *Cluster) finishUp(ctx context.Context, o UpOptions) (started Started, e
 	if err := c.waitHealthyAndRollOutConf(ctx); err != nil {
 		return started, err
 	}
+	if err := c.addWithheldAccounts(ctx, o); err != nil {
+		return started, err
+	}
 
 	err = c.withLock(ctx, func() error {
 		if started, err = c.finishStart(ctx, o); err != nil {
@@ -204,6 +208,11 @@ func (c *Cluster) Render(ctx context.Context, o UpOptions) error {
 func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) error {
 	// An existing cluster's inventory may have been edited by hand, so validate it first.
 	if c.inventory != nil {
+		// A running cluster can check its new accounts now, which saves a second restart.
+		if len(c.withheldAccounts) > 0 && len(c.runningServers()) > len(c.inventory.Nodes)/2 {
+			_ = c.acceptWithheldAccounts(ctx) // addWithheldAccounts tries again, and reports the error
+		}
+
 		// Reject edits that remove an account with streams, or add leaf nodes on a port that is taken.
 		if err := c.checkAccountsKept(ctx, c.inventory.AccountNames()); err != nil {
 			return err
@@ -245,13 +254,10 @@ func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) erro
 		}
 	}
 
-	// Regenerate the configuration. Note which accounts that adds or removes, to warn later about their leftover grants
-	// and invites.
-	accountsBefore := c.renderedAccounts()
 	if err := c.configure(); err != nil {
 		return err
 	}
-	return cmp.Or(c.auditLater(pending), c.rememberChangedAccounts(accountsBefore))
+	return c.auditLater(pending)
 }
 
 // checkPortsFree returns an error if another process holds a port that the planned local nodes need. It runs before
@@ -401,9 +407,7 @@ func (c *Cluster) finishStart(ctx context.Context, o UpOptions) (started Started
 	}
 
 	c.warnOfSitePayload(ctx)
-
-	// Warn about grants and invites that belong to accounts which were just added or removed.
-	return started, c.warnOfLeftoverGrants(ctx)
+	return started, nil
 }
 
 func (c *Cluster) allMovedError() error {

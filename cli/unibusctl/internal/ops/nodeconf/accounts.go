@@ -1,6 +1,7 @@
 package nodeconf
 
 import (
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -43,7 +44,8 @@ func RenderAccounts(node string, accounts, leafAccounts []bus.AppAccount, shares
 	for _, name := range accounts {
 		config.Accounts = append(config.Accounts, inventory.Account{Name: name, AllowsLeaves: slices.Contains(leafAccounts, name)})
 	}
-	return string(renderTemplate(AccountsConf, config))
+	// The result must parse without other files.
+	return strings.Replace(string(renderTemplate(AccountsConf, config)), `include "`+path.Base(ListsConf)+`"`, "", 1)
 }
 
 // limitSettings formats an account's declared limits for one block of its nats-server configuration. For the

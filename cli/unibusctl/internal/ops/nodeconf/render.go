@@ -55,6 +55,8 @@ type Node struct {
 	ListenHost string
 	// Common is rendered in place of CommonFile, unless it is nil.
 	Common *string
+	// ShowsLists copies the account lists into the server's metadata: see [MustShowLists].
+	ShowsLists bool
 }
 
 // Files generates everything that belongs in the node's configuration directory: rendered templates, certificates,
@@ -83,6 +85,7 @@ func (node Node) Files() ([]remote.File, error) {
 		return nil, err
 	}
 	config := newNodeConfig(inv, n, clusterSecrets, node.Etc, node.State)
+	config.ShowsLists = node.ShowsLists
 	if node.ListenHost != "" {
 		config.Listen = hostPort(node.ListenHost, n.Ports.NATS)
 		config.LeafListen = hostPort(node.ListenHost, n.Ports.LeafPort())
@@ -167,7 +170,8 @@ type nodeConfig struct {
 	Caps             storageLimits
 
 	Accounts     []inventory.Account // application accounts
-	AccountsList string              // Accounts, formatted for the server's metadata
+	AccountsList string              // Accounts, formatted as an account list
+	ShowsLists   bool
 	Shares       []bus.AppShare
 	Server       serverLimits
 
@@ -225,7 +229,7 @@ func newServerLimits(inv *inventory.Inventory) serverLimits {
 	}
 }
 
-// formatAccounts formats the accounts and their limits for the server's metadata.
+// formatAccounts formats the accounts and their limits as an account list.
 func formatAccounts(accounts []inventory.Account) string {
 	all := sys.AppAccounts{}
 	for _, a := range accounts {
@@ -367,7 +371,7 @@ func TemplateNames() (names []string) {
 }
 
 func renderTemplate(name string, c nodeConfig) []byte {
-	funcs := template.FuncMap{"limitSettings": limitSettings}
+	funcs := template.FuncMap{"limitSettings": limitSettings, "encodeList": sys.EncodeList}
 	t := template.Must(template.New(path.Base(name)).Funcs(funcs).Option("missingkey=error").ParseFS(templates, "templates/"+name))
 	var b bytes.Buffer
 	if err := t.Execute(&b, c); err != nil {

@@ -2,24 +2,12 @@ package nodeconf
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sys"
 )
-
-var sharesListPattern = regexp.MustCompile(`(?m)^\s*` + sys.AppSharesKey + `: "(.*)"$`)
-
-// DeclaredShares returns the shares in the text of a rendered NodeConf.
-func DeclaredShares(text []byte) []bus.AppShare {
-	m := sharesListPattern.FindSubmatch(text)
-	if m == nil {
-		return nil
-	}
-	return sys.AppSharesIn(map[string]string{sys.AppSharesKey: string(m[1])})
-}
 
 // natsExport is one entry in an account's exports in the nats-server configuration.
 type natsExport struct {
@@ -115,5 +103,5 @@ func (c nodeConfig) Imports(account bus.AppAccount) (items []string) {
 	return items
 }
 
-// SharesList returns the shares for the server's metadata.
+// SharesList returns the shares as an account list.
 func (c nodeConfig) SharesList() string { return sys.FormatAppShares(c.Shares) }

@@ -74,6 +74,9 @@ func PlanApply(ctx context.Context, c *term.Console, o ApplyOptions) (*ApplyRun,
 
 	a.Plan, err = makePlan(a.facts)
 	a.Refusal = cmp.Or(a.Refusal, err)
+	if a.Refusal == nil {
+		a.Refusal = a.checkNewAccounts(ctx)
+	}
 	return a, nil
 }
 
@@ -110,21 +113,12 @@ func (a *ApplyRun) IsClusterStopped() bool { return a.facts.isClusterDown }
 // AwaitsFinish reports whether the cluster still writes the format of an earlier release.
 func (a *ApplyRun) AwaitsFinish() bool { return a.facts.level < stream.NewestLevel }
 
-// WarnOfAccess prints warnings about side effects of the planned changes to accounts and shares (exports between
+// WarnOfAccess prints warnings about side effects of the planned changes to shares (exports between
 // accounts) that the operator may not expect.
 func (a *ApplyRun) WarnOfAccess(ctx context.Context) {
 	if a.facts.isClusterDown {
 		return // the running accounts are unknown
 	}
-
-	// An added account may inherit grants and streams from an earlier one with the same name, and a removed account
-	// leaves its grants behind.
-	var changes AccountChanges
-	changes.addDiff(accountNames(a.facts.accounts), a.inventory.AccountNames())
-	for _, n := range a.facts.nodes {
-		changes.Stored = append(changes.Stored, n.Streams...) // the streams on the nodes' disks
-	}
-	WarnOfLeftovers(ctx, a.Console, a.Live, a.endpoints, changes)
 
 	added := a.facts.addedShares()
 

@@ -124,8 +124,8 @@ func reloadEach(ctx context.Context, c *term.Console, reach nodes.Reach, open do
 }
 
 // reloadWithAccounts reloads one server, and checks the effect on its application accounts and shares (exports between
-// accounts). This command can't read the node's files, so it notices a removed account only afterwards. It then returns
-// an error, so that the caller stops before the other nodes lose the account too.
+// accounts). This command can't read the node's files, so it notices a removed or reused account only afterwards. It
+// then returns an error, so that the caller stops before the other nodes follow.
 func reloadWithAccounts(
 	ctx context.Context, c *term.Console, reach nodes.Reach, open doctor.OpenLiveFunc, node string, allNodes []string,
 ) (reloadResult, error) {
@@ -142,16 +142,15 @@ func reloadWithAccounts(
 		return result, err
 	}
 
-	// Warn about side effects of the accounts and shares that the reload has added or removed, such as grants that
-	// still refer to a removed account.
-	var changes AccountChanges
-	changes.addDiff(accountNames(before), accountNames(after))
-	WarnOfLeftovers(ctx, c, open, reach, changes)
+	// Warn about side effects of the accounts and shares that the reload has added.
 	warnOfLateAccounts(c, node, before, after)
 	inventory.WarnOfIndirectShares(c, sharesAnywhere(before), sharesOn(after, node))
 	WarnOfDeletions(ctx, c, reach, allNodes, inventory.SharesNotIn(sharesAnywhere(before), sharesOn(after, node)))
 
-	return result, cmp.Or(checkNoAccountLost(node, before, after), checkLoadedShares(node, before, after))
+	if err := cmp.Or(checkNoAccountLost(node, before, after), checkLoadedShares(node, before, after)); err != nil {
+		return result, err
+	}
+	return result, checkLoadedAccounts(ctx, open, reach, before, after)
 }
 
 // formatReloadResult returns a line that says how long a reload took and how many clients it disconnected.

@@ -1,0 +1,75 @@
+package opscmd
+
+import (
+	"context"
+	"path/filepath"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/bus/sys"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/localfile"
+	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/local"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
+)
+
+// hideAccountLists removes the account lists from the servers' metadata, where only the services of earlier releases
+// need them. The level has been raised by then, so a failure is a warning with the remaining steps, and the nodes
+// report it until those are done. control is a connection to the control-plane account.
+func hideAccountLists(ctx context.Context, a *cmdutil.App, control *nats.Conn, nodeNames []string) {
+	showing, _ := sys.NodesShowingLists(ctx, control, nodeNames) // a node that couldn't be asked is included
+	if len(showing) == 0 {
+		return
+	}
+
+	err := regenerateConfiguration(ctx, a)
+	if showing, _ = sys.NodesShowingLists(ctx, control, nodeNames); len(showing) == 0 {
+		a.Infof("The servers were reloaded, and no longer show an account the names and limits of the others.")
+		return
+	}
+
+	if err != nil {
+		a.WarnAlways("the servers' configuration could not be updated: %v", err)
+	}
+	a.WarnAlways("on %s, each account may still see the names and limits of the others. To end that, update the configuration:",
+		strings.Join(showing, ", "))
+	a.Infof("- over ssh: run unibusctl cluster apply in the cluster directory")
+	a.Infof("- on a single machine: run unibusctl local up, or restart the service or container")
+	a.Infof("- without ssh: generate and install each node's files again, adding --level %d to config render. Then run unibusctl cluster reload",
+		stream.NewestLevel)
+}
+
+// regenerateConfiguration renders the nodes' files for the cluster's current level, and reloads the servers. It applies
+// none of the operator's pending edits.
+func regenerateConfiguration(ctx context.Context, a *cmdutil.App) error {
+	files := clusterFiles{Inventory: a.Getenv("UNIBUS_INVENTORY")}
+	if err := files.resolve(a, target.AnyCluster); err != nil {
+		return err
+	}
+
+	// The current directory may belong to another cluster than the profile does.
+	usedKey, usedErr := cmdutil.ReadKey(a.Settings.OpsSeed)
+	directoryKey, directoryErr := cmdutil.ReadKey(filepath.Join(files.Secrets, "ops.nk"))
+	if usedErr != nil || directoryErr != nil || usedKey != directoryKey {
+		return bus.E(bus.NotFound, "the cluster directory, with nodes.env and this cluster's keys, was not found")
+	}
+
+	if local.IsInventory(files.Inventory) {
+		cluster, err := openLocalCluster(a, filepath.Dir(files.Inventory), !a.Cluster.IsNamed /* isInUse */)
+		if err != nil {
+			return err
+		}
+		return cluster.Regenerate(ctx)
+	}
+
+	// Leave the files alone if another tool installs them.
+	if !localfile.Exists(applied.SeenPath(files.Inventory)) {
+		return bus.E(bus.NotFound, "%s has never been applied to the nodes over ssh from this directory", files.Inventory)
+	}
+	isGenerated := func(c applied.Change) bool { return c.Item.Kind() == applied.Templates }
+	return applyCluster(ctx, a, applyOptions{clusterFiles: files, IsChangeAllowed: isGenerated, NoResult: true})
+}

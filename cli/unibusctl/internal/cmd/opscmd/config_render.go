@@ -1,0 +1,53 @@
+package opscmd
+
+import (
+	"context"
+	"path/filepath"
+	"strconv"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/ops/leftovers"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/target"
+	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
+)
+
+// renderOptions are the options of `config render` that don't describe the node.
+type renderOptions struct {
+	outDir        string
+	dryRun        bool
+	level         stream.Level // 0 if it wasn't given
+	keepsAccessOf []bus.AppAccount
+}
+
+func parseRenderLevel(text string) (stream.Level, error) {
+	n, err := strconv.Atoi(text)
+	if level := stream.Level(n); err == nil && stream.OldestRunnableLevel <= level && level <= stream.NewestLevel {
+		return level, nil
+	}
+	return 0, term.Usagef("--level must be from %d to %d, not %s", stream.OldestRunnableLevel, stream.NewestLevel, wording.Quote(text))
+}
+
+// followEarlierFiles returns node adjusted to the files that an earlier run has left in the output directory, which
+// stand for what the node runs now. It returns an error if old credentials would open an account that they lack.
+func (o renderOptions) followEarlierFiles(ctx context.Context, a *cmdutil.App, node nodeconf.Node, files target.Files) (nodeconf.Node, error) {
+	readEarlier := func(name string) []byte {
+		text, _ := bus.ReadFile(filepath.Join(o.outDir, name), bus.MaxFileSize) // missing in the first run
+		return text
+	}
+
+	node.Inventory = nodeconf.KeepSpace(node.Inventory, readEarlier(nodeconf.JetStreamConf)) // a reload can't lower the limits
+	node.ShowsLists = nodeconf.MustShowLists(o.level, readEarlier(nodeconf.NodeConf))
+
+	earlierAccounts := readEarlier(nodeconf.AccountsConf)
+	if len(earlierAccounts) == 0 {
+		return node, nil
+	}
+	check := leftovers.Check{
+		Open: a.OpenPatiently, Reach: files.Reach(node.Inventory), Kept: o.keepsAccessOf, KeepAdvice: "add --" + keepAccessFlag + " %s",
+	}
+	return node, check.Run(ctx, leftovers.Added(nodeconf.DeclaredAccounts(earlierAccounts), node.Inventory.AccountNames()))
+}

@@ -1,0 +1,79 @@
+package rollout
+
+import (
+	"context"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/doctor"
+	"unibus.internal/cli/unibusctl/internal/ops/leftovers"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+)
+
+func accountNames(list bus.AppAccountList) (names []bus.AppAccount) {
+	for _, a := range list.Accounts {
+		names = append(names, a.Name)
+	}
+	return names
+}
+
+// checkNewAccounts returns an error if old credentials would open an account that the inventory adds.
+func (a *ApplyRun) checkNewAccounts(ctx context.Context) error {
+	existing := accountNames(a.facts.accounts)
+	if a.facts.isClusterDown {
+		existing = a.staging.InstalledAccounts()
+	}
+
+	check := leftovers.Check{Open: a.Live, Reach: a.endpoints, Kept: a.options.Files.KeepsAccessOf}
+	for _, n := range a.facts.nodes {
+		check.Stored = append(check.Stored, n.Streams...)
+	}
+	if err := check.Run(ctx, leftovers.Added(existing, a.inventory.AccountNames())); err != nil {
+		return err
+	}
+	a.checkedAccounts = a.inventory.AccountNames()
+	return nil
+}
+
+// checkNewAccountsOn returns an error if old credentials would open an account that the configuration on node h's disk
+// adds to the running ones.
+func (g *HealthGate) checkNewAccountsOn(ctx context.Context, h *remote.Host, running bus.AppAccountList) error {
+	files, err := h.Read(ctx, nodeconf.AccountsConf)
+	if err != nil {
+		return err
+	}
+	added := leftovers.Added(accountNames(running), nodeconf.DeclaredAccounts(files[nodeconf.AccountsConf]))
+	if len(added) == 0 {
+		return nil
+	}
+
+	stored, err := h.StoredAppStreams(ctx)
+	if err != nil {
+		return err
+	}
+	return leftovers.Check{Open: g.Live, Reach: g.endpoints, Stored: stored, Kept: g.checkedAccounts}.Run(ctx, added)
+}
+
+// checkLoadedAccounts returns an error if a reload has added an account that has stored access, or if that can't be
+// ruled out. It is for commands that can't read the node's files beforehand.
+func checkLoadedAccounts(ctx context.Context, open doctor.OpenLiveFunc, reach nodes.Reach, before, after bus.AppAccountList) error {
+	added := leftovers.Added(accountNames(before), accountNames(after))
+	if len(added) == 0 {
+		return nil
+	}
+
+	live, err := open(ctx, reach)
+	if err != nil {
+		return bus.E(bus.Unavailable, "cannot check whether old credentials open the added account %s: %w", added[0], err)
+	}
+	defer live.Close()
+	found, err := live.RecordsOfAccounts(ctx, added)
+	if err != nil || len(found) == 0 {
+		return err
+	}
+	return bus.E(bus.Conflict, "the reload has added account %s, and access that was already stored for this name now applies to it (%s). "+
+		"Remove the account from the node's configuration and reload again, or repeat the command to keep that access",
+		found[0].Account, strings.Join(leftovers.Describe(found[0]), "; "))
+}
