@@ -115,6 +115,7 @@ var Table = slices.Concat(
 	appServerControls,
 	figuresControls,
 	leftoverControls,
+	separateAccountControls,
 	shareControls,
 	connectionLimitControls,
 	leafControls,
