@@ -375,7 +375,9 @@ func (c *convergenceRun) writeFile(current *convergenceRound, omitsAllTopics boo
 // the file is corrected and applied again.
 func (c *convergenceRun) applyFile(r *convergenceRound, omitsAllTopics bool) {
 	run := func(file, flag string) cluster.Result {
-		result := team.RetryCommand(func() cluster.Result { return c.CLI("apply", file, "--prune=100", "--skip-issuer-check", flag) })
+		result := team.RetryCommand(func() cluster.Result {
+			return c.CLI("apply", file, "--prune=100", "--skip-issuer-check", "--secrets-out=-", flag)
+		})
 		r.logf("apply %s: exit %d\n%s%s", flag, result.Code, result.Stdout, result.Stderr)
 		return result
 	}

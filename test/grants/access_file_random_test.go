@@ -156,7 +156,7 @@ func (w fileWorld) applyAsPlanned(t *testing.T, file string, flags ...string) (n
 	plan := w.apply(t, file, flags...)
 	t.Logf("%d steps; %q", len(plan.Steps), plan.Notes)
 	// A step whose response is lost is missing from the output, so that run proves nothing.
-	run := w.In(t).CLI(append([]string{"apply", file, "--json", "--yes"}, flags...)...)
+	run := w.In(t).CLI(append([]string{"apply", file, "--json", "--yes", "--secrets-out=-"}, flags...)...)
 	var done applyResult
 	if err := json.Unmarshal([]byte(run.Stdout), &done); err != nil || run.Code != 0 {
 		t.Fatalf("apply: exit %d, %v\n%s%s", run.Code, err, run.Stdout, run.Stderr)

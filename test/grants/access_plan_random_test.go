@@ -444,7 +444,7 @@ func (r *planRun) checkRound() {
 	run := func(more ...string) cluster.Result {
 		return team.RetryCommand(func() cluster.Result { return r.CLI(slices.Concat(args, more)...) })
 	}
-	shown, done := run(), run("--yes")
+	shown, done := run(), run("--yes", "--secrets-out=-")
 	after := r.readFacts()
 	defer func() {
 		if t.Failed() {

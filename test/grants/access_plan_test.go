@@ -35,7 +35,7 @@ func newPlanWorld(t *testing.T) planWorld {
 // run applies a file of version 3.
 func (w planWorld) run(t *testing.T, code int, words, text string, flags ...string) cluster.Result {
 	t.Helper()
-	return w.want(t, code, words, append([]string{"apply", writeAccessFile(t, "version: 3\n"+text), "--skip-issuer-check"}, flags...)...)
+	return w.want(t, code, words, append([]string{"apply", writeAccessFile(t, "version: 3\n"+text), "--skip-issuer-check", "--secrets-out=-"}, flags...)...)
 }
 
 func (w planWorld) signIn(ctx context.Context, p *team.Person, groups ...string) (change.Result, error) {
@@ -206,7 +206,7 @@ func (w planWorld) checkConcurrentRuns(t *testing.T) {
 		var runs [3]cluster.Result
 		var wg sync.WaitGroup
 		for i := range runs {
-			wg.Go(func() { runs[i] = w.In(t).CLI("apply", file, "--yes") })
+			wg.Go(func() { runs[i] = w.In(t).CLI("apply", file, "--yes", "--secrets-out=-") })
 		}
 		wg.Wait()
 		invites, err := w.Store.Invites(t.Context())

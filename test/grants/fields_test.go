@@ -222,7 +222,7 @@ func (r *roundTrips) exportAndApply(t *testing.T) {
 		renames = append(renames, u.Key.NKey(), want.Users[i].Key.NKey())
 	}
 	r.MustRun(t, "apply", r.write(t, "off.yaml", "sso: {issuer: none}"), "--yes")
-	t.Log(r.MustRun(t, "apply", r.write(t, "renamed.yaml", strings.NewReplacer(renames...).Replace(exported)), "--yes").Stdout)
+	t.Log(r.MustRun(t, "apply", r.write(t, "renamed.yaml", strings.NewReplacer(renames...).Replace(exported)), "--yes", "--secrets-out=-").Stdout)
 	compareFields(t, r.World, want.All(), func(f accesstest.Field) bool { return f.Export == accesstest.Kept })
 	for _, m := range want.Members {
 		ordinary := m.Status == bus.Present && m.Through == "" && m.AddedBy != bus.SSOActor
