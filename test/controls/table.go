@@ -111,6 +111,7 @@ var Table = slices.Concat(
 	sessionControls,
 	overloadControls,
 	workloadControls,
+	scriptControls,
 	credentialControls,
 	appServerControls,
 	figuresControls,

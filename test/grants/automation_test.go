@@ -88,14 +88,14 @@ func checkParallelAuditWriters(w team.GrantWorld) {
 	w.Want(0, "audit verify")
 }
 
-// wantAlready runs a command that must succeed. It fails the test unless the JSON result says that there was nothing to
-// do exactly if already is set, and there is a warning exactly if warns is set.
-func wantAlready(w team.GrantWorld, line string, already, warns bool) {
+// wantAlready runs a command that must succeed without a warning. It fails the test unless the JSON result says that there
+// was nothing to do exactly if already is set.
+func wantAlready(w team.GrantWorld, line string, already bool) {
 	w.T.Helper()
 	r := runLine(w, line+" --json")
 	var change bus.Change
 	team.NoError(w.T, json.Unmarshal([]byte(team.MustSucceed(w.T, r)), &change))
-	if change.Already != already || strings.Contains(r.Stderr, "WARNING") != warns {
+	if change.Already != already || strings.Contains(r.Stderr, "WARNING") {
 		w.T.Errorf("%s: got %+v", line, r)
 	}
 }
@@ -103,23 +103,33 @@ func wantAlready(w team.GrantWorld, line string, already, warns bool) {
 func checkUserAddIfNotExists(w team.GrantWorld) {
 	key := team.NewPerson(w.T, "ann").Key().NKey()
 	add := "user add ann " + key
-	wantAlready(w, add+" --machine --if-not-exists", false /* already */, false /* warns */)
-	wantAlready(w, add+" --machine --if-not-exists", true /* already */, false /* warns */)
-	wantAlready(w, add+" --role admin --if-not-exists --direct", true /* already */, true /* warns */)
+	wantAlready(w, add+" --machine --if-not-exists", false /* already */)
+	wantAlready(w, add+" --machine --if-not-exists", true /* already */)
+	w.Want(1, add+" --machine --role admin --if-not-exists --direct", "has the role member instead of admin")
+	w.Want(1, add+" --if-not-exists", "is a machine user")
 	w.Want(0, "user show ann --json", `"role": "member"`)
 
 	w.Want(1, add)
 	w.Want(1, "user add ann "+team.NewPerson(w.T, "other").Key().NKey()+" --if-not-exists")
 	w.Want(1, "user add bea "+key+" --if-not-exists")
+	w.Want(0, "user suspend ann --yes")
+	w.Want(1, add+" --machine --if-not-exists", "is suspended")
 	w.Want(0, "user revoke ann --yes")
-	w.Want(1, add+" --if-not-exists")
+	w.Want(1, add+" --machine --if-not-exists", "is revoked")
 }
 
 func checkRoomCreateIfNotExists(w team.GrantWorld) {
 	const create = "room create log --durable --retention 30d"
-	wantAlready(w, create+" --if-not-exists", false /* already */, false /* warns */)
-	wantAlready(w, create+" --if-not-exists", true /* already */, false /* warns */)
-	wantAlready(w, "room create log --if-not-exists", true /* already */, true /* warns */)
+	wantAlready(w, create+" --if-not-exists", false /* already */)
+	wantAlready(w, create+" --if-not-exists", true /* already */)
+	wantAlready(w, "room create log --durable --if-not-exists --direct", true /* already */)
+	w.Want(1, "room create log --if-not-exists", "it is a durable room instead of a plain room")
+	w.Want(1, "room create log --durable --retention 7d --if-not-exists", "its --max-age is 30d instead of 7d")
+
+	w.AddUser("squatter")
+	w.Want(0, "room create taken --owner squatter")
+	w.Want(1, "room create taken --if-not-exists", "isn't one of its owners")
+	wantAlready(w, "room create taken --owner squatter --if-not-exists", true /* already */)
 
 	w.Want(1, create)
 	w.Want(1, create+" --encrypted --if-not-exists")

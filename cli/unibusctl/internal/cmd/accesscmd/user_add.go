@@ -3,10 +3,13 @@ package accesscmd
 import (
 	"context"
 	"fmt"
+	"strings"
+	"time"
 
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 )
 
@@ -45,7 +48,7 @@ func userAddCommand(a *cmdutil.App) *cli.Command {
 				Destination: &o.isMachine,
 			},
 			&cli.BoolFlag{
-				Name: "if-not-exists", Usage: "succeed without changing anything if a user has this name and key already",
+				Name: "if-not-exists", Usage: "succeed without changing anything if an active user matches all the other flags",
 				Destination: &o.ifNotExists,
 			},
 		},
@@ -64,34 +67,60 @@ func userAddCommand(a *cmdutil.App) *cli.Command {
 	}
 }
 
-// acceptExistingUser implements --if-not-exists, after adding a user has failed with conflict. If a user who isn't
-// revoked has the name and the key, it returns a result that says so, and warns of any differences. Otherwise it
-// returns an error.
+// acceptExistingUser implements --if-not-exists, after adding a user has failed with conflict. If the command would
+// have added the user who exists, it returns a result that says so. Otherwise it returns an error with the differences.
 func acceptExistingUser(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o userAddOptions, conflict error) (bus.Change, error) {
-	u, err := b.User(ctx, o.key.NKey())
-	switch {
-	case bus.CodeOf(err) == bus.NotFound: // another key has the name
+	u, err := readSettledUser(ctx, a, b, o)
+	if bus.CodeOf(err) == bus.NotFound { // another key has the name
 		return bus.Change{}, conflict
-	case err != nil:
+	}
+	if err != nil {
 		return bus.Change{}, err
-	case u.Handle != o.handle || u.Status == bus.Revoked:
-		return bus.Change{}, conflict
 	}
 
-	warn := func(difference string) {
-		a.WarnAlways("user %s %s, and wasn't changed. See: %s", u.Handle, difference, bus.Command("unibusctl user show %s", u.Handle))
+	if differences := o.differencesOf(u, effectiveStatus(a, u)); len(differences) > 0 {
+		return bus.Change{}, bus.E(bus.Conflict, "user %s exists already, but %s", u.Handle, strings.Join(differences, ", and ")).
+			WithHint("correct the flags or the user: unibusctl user show %s", u.Handle)
 	}
-	if status := effectiveStatus(a, u.UserInfo); status != string(bus.Active) {
-		warn("is " + status)
+	return cmdutil.ExistingRecord("user "+string(u.Handle), u.Revision), nil
+}
+
+// readSettledUser returns the user with the key o.key. Adding a machine user takes two changes, so if the same command
+// on another host may be between them, it waits for the second.
+func readSettledUser(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, o userAddOptions) (bus.UserInfo, error) {
+	const markTimeout, pollInterval = 10 * time.Second, 200 * time.Millisecond
+	for {
+		u, err := b.User(ctx, o.key.NKey())
+		if err != nil || !o.isMachine || u.Machine || cmdutil.ClusterNow(a).Sub(u.CreatedAt).Abs() > markTimeout {
+			return u.UserInfo, err
+		}
+		if err := stream.Pause(ctx, pollInterval); err != nil {
+			return u.UserInfo, err
+		}
+	}
+}
+
+// differencesOf describes how u, whose status is given, differs from the user that o asks for.
+func (o userAddOptions) differencesOf(u bus.UserInfo, status string) (differences []string) {
+	if u.Handle != o.handle {
+		differences = append(differences, "isn't called "+string(o.handle))
+	}
+	if status != string(bus.Active) {
+		differences = append(differences, "is "+status)
 	}
 	if u.Role != o.role {
-		warn(fmt.Sprintf("has the role %s instead of %s", u.Role, o.role))
+		differences = append(differences, fmt.Sprintf("has the role %s instead of %s", u.Role, o.role))
 	}
-	if o.isMachine && !u.Machine {
-		warn("isn't marked as a machine user")
+	if u.Machine && !o.isMachine {
+		differences = append(differences, "is a machine user")
 	}
-
-	return cmdutil.ExistingRecord("user "+string(u.Handle), u.Revision), nil
+	if !u.Machine && o.isMachine {
+		differences = append(differences, "isn't a machine user")
+	}
+	if u.KeyDisabled {
+		differences = append(differences, "its key is disabled")
+	}
+	return differences
 }
 
 // markAddedMachine marks a user who was just added as a machine, and returns the result of both changes.

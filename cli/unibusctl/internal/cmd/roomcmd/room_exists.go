@@ -2,17 +2,20 @@ package roomcmd
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
+	"time"
+
+	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 )
 
-// acceptExistingRoom implements --if-not-exists, after the creation of a room has failed with conflict. If the room
-// exists and can serve as the wanted one, it returns a result that says so, and warns of any differences. Otherwise it
-// returns an error.
-func acceptExistingRoom(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, wanted bus.NewRoom, conflict error) (bus.Change, error) {
+// acceptExistingRoom implements --if-not-exists, after the creation of a room has failed with conflict. If the room is
+// what the command line c asks for, it returns a result that says so. Otherwise it returns an error with the differences.
+func acceptExistingRoom(ctx context.Context, c *cli.Context, b cmdutil.Backend, wanted bus.NewRoom, conflict error) (bus.Change, error) {
 	room, err := b.Room(ctx, wanted.Room)
 	switch {
 	case bus.CodeOf(err) == bus.NotFound: // the room is somebody else's, or the conflict has another cause
@@ -21,25 +24,76 @@ func acceptExistingRoom(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, 
 		return bus.Change{}, err
 	case room.Status != bus.RoomActive:
 		return bus.Change{}, conflict
-	case wanted.Encrypted && !room.Encrypted: // a script would go on to send secrets there
-		return bus.Change{}, bus.E(bus.Conflict, "room %s exists already, but isn't encrypted", room.Room).
-			WithHint("unibusctl room show %s", room.Room)
 	}
 
-	var differences []string
-	for _, difference := range room.Settings().Compare(wanted.Settings()) {
-		if difference.Setting != bus.SettingGrantTo { // room create has no flag for it
-			differences = append(differences, string(difference.Setting))
+	// Without --owner, the command asks for a room that the caller owns.
+	owner := wanted.Owner
+	if owner == "" {
+		me, err := b.Me(ctx)
+		if err != nil {
+			return bus.Change{}, err
 		}
+		owner = string(me.Handle)
 	}
-	isWantedOwner := func(m bus.MemberInfo) bool { return m.Role == bus.Owner && cmdutil.MemberMatches(m, wanted.Owner) }
-	if wanted.Owner != "" && !slices.ContainsFunc(room.Members, isWantedOwner) {
-		differences = append(differences, "owner")
+
+	differences := roomDifferences(room.Settings(), wanted.Settings(), c.IsSet)
+	if !slices.ContainsFunc(room.Members, func(m bus.MemberInfo) bool { return m.Role == bus.Owner && cmdutil.MemberMatches(m, owner) }) {
+		differences = append(differences, owner+" isn't one of its owners (--owner)")
 	}
 	if len(differences) > 0 {
-		a.WarnAlways("room %s wasn't changed, and differs from the flags in: %s. See: %s",
-			room.Room, strings.Join(differences, ", "), bus.Command("unibusctl room show %s", room.Room))
+		return bus.Change{}, bus.E(bus.Conflict, "room %s exists already, but %s", room.Room, strings.Join(differences, ", and ")).
+			WithHint("correct the flags or the room: unibusctl room show %s", room.Room)
+	}
+	return cmdutil.ExistingRecord("room "+string(room.Room), room.Revision), nil
+}
+
+// roomDifferences describes how an existing room differs from the wanted one. The kind of room and its encryption always
+// count. Other settings count only if hasFlag says that they were given, because owners adjust them later.
+func roomDifferences(existing, wanted bus.RoomSettings, hasFlag func(name string) bool) (differences []string) {
+	if describeKind(existing) != describeKind(wanted) {
+		return []string{fmt.Sprintf("it is %s instead of %s", describeKind(existing), describeKind(wanted))}
 	}
 
-	return cmdutil.ExistingRecord("room "+string(room.Room), room.Revision), nil
+	for _, s := range []struct {
+		flag             string
+		existing, wanted any
+	}{
+		{"description", fmt.Sprintf("%q", existing.Description), fmt.Sprintf("%q", wanted.Description)},
+		{"restrict-queues", existing.RestrictQueues, wanted.RestrictQueues},
+		{"max-age", describeAge(existing.Retention.MaxAgeSeconds), describeAge(wanted.Retention.MaxAgeSeconds)},
+		{"min-age", describeAge(existing.Retention.MinAgeSeconds), describeAge(wanted.Retention.MinAgeSeconds)},
+		{"purge-after", describeAge(existing.Retention.ArchivedSeconds), describeAge(wanted.Retention.ArchivedSeconds)},
+		{"max-bytes", existing.Retention.MaxBytes, wanted.Retention.MaxBytes},
+		{"max-messages", existing.Retention.MaxMessages, wanted.Retention.MaxMessages},
+	} {
+		if hasFlag(s.flag) && s.existing != s.wanted {
+			differences = append(differences, fmt.Sprintf("its --%s is %v instead of %v", s.flag, s.existing, s.wanted))
+		}
+	}
+	return differences
+}
+
+// describeKind returns a phrase such as "a durable room with encryption".
+func describeKind(s bus.RoomSettings) string {
+	kind := "a plain room"
+	switch {
+	case s.Retention.State:
+		kind = "a state room"
+	case s.Retention.Jobs:
+		kind = "a job room"
+	case s.Durable:
+		kind = "a durable room"
+	}
+
+	if s.Encrypted {
+		return kind + " with encryption"
+	}
+	return kind
+}
+
+func describeAge(seconds int64) string {
+	if seconds == 0 {
+		return "0"
+	}
+	return bus.BriefDuration(time.Duration(seconds) * time.Second)
 }
