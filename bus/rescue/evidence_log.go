@@ -94,13 +94,13 @@ func (records accessRecords) applyEntry(entry bus.AuditEntry) string {
 	switch entry.Action {
 	case admin.UserRevoke, admin.UserRotate, admin.InviteReclaim, admin.HookRevoke:
 		return records.revoke(user.Hex(), entry.At)
-	case admin.UserSuspend, admin.UserSet, admin.UserExpire, admin.UserSignIn, admin.AccountRevoke, admin.HookRenew:
+	case admin.UserSuspend, admin.UserSet, admin.UserExpire, admin.UserSignIn, admin.AccountRevoke, admin.HookRenew, admin.HookEndOldSecret:
 		return records.suspend(user, entry.At)
 	case admin.AccountGrant:
 		if strings.Contains(entry.Detail, "; narrower") {
 			return records.suspend(user, entry.At)
 		}
-	case admin.TokenRevoke:
+	case admin.TokenRevoke, admin.TokenRotate:
 		return records.revokeToken(user, subjectOf(entry))
 	case admin.MemberSet, admin.MemberRemove:
 		if u, isUser := userIn(records[user.Hex()]); isUser {
