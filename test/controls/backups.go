@@ -178,6 +178,11 @@ var backupControls = []Control{
 		[]Test{{Dir: "cli/unibusctl/internal/auditexport", Name: "TestExportLeavesNeighboursAlone"}},
 	},
 	{
+		"partial-backup", "a drill or recovery takes a backup without messages for a complete one",
+		[]Edit{{"cli/unibusctl/internal/data/backup/scope.go", "if !s.Messages {", "if false {"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/recovery", Name: "TestPartialBackupsArePassedOver", WantMessage: "the messages come from"}},
+	},
+	{
 		"special-files", "root replaces /dev/null by a file with a secret",
 		[]Edit{{"cli/unibusctl/internal/localfile/pending.go", "if isSpecialFile(path) {", "if false {"}},
 		[]Test{{Dir: "cli/unibusctl/internal/localfile", Name: "TestWriteFileReplacesNoPipeOrStream"}},

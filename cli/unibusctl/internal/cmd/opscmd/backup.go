@@ -201,11 +201,10 @@ func runBackupCreate(ctx context.Context, a *cmdutil.App, o backupCreateOptions,
 			return err
 		}
 
-		omitted := omittedFromBackup(summary, o.contents, o.accounts) // what the backup lacks, or "" if it is complete
-		auditBackup(ctx, a, live, summary, omitted, o.membershipSeed != "" /* isMembershipKey */)
+		auditBackup(ctx, a, live, summary, o.membershipSeed != "" /* isMembershipKey */)
 
 		// Only a complete backup counts for status and alerts.
-		if omitted == "" {
+		if summary.Omits() == "" {
 			host, _ := os.Hostname()
 			created := &bus.BackupInfo{CreatedAt: summary.CreatedAt, Host: host, Bytes: summary.Bytes}
 			updateBackupRecord(ctx, a, live, func(r *backups.Record) { r.Created = created })

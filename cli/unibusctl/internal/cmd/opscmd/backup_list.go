@@ -154,7 +154,7 @@ func (s *backupSearch) sources(a *cmdutil.App) (sources []recovery.Source, _ err
 // listedBackup is one row of backup list.
 type listedBackup struct {
 	Name      string        `json:"name"`
-	Kind      recovery.Kind `json:"kind" doc:"One of full, incomplete and state."`
+	Kind      recovery.Kind `json:"kind" doc:"One of full, incomplete and state. An incomplete backup is missing data that was left out or couldn't be read."`
 	CreatedAt time.Time     `json:"created_at"`
 	Bytes     int64         `json:"bytes"`
 	Where     []string      `json:"where" doc:"The nodes and off-site destination that have the file."`

@@ -459,7 +459,7 @@ func printRestoreReport(a *cmdutil.App, report backup.Report) error {
 		a.Printf("restored the backup of %s: %s written, %d read back as they must be, in %d ms",
 			report.CreatedAt.UTC().Format(time.RFC3339), wording.Pluralize(report.Written(), "record"), report.Verified, report.ElapsedMS)
 		if s := report.StateBackup; s != nil {
-			a.Printf("users, rooms, members and room keys are those of %s, taken %s", s.File, s.CreatedAt.UTC().Format(time.RFC3339))
+			a.Printf("users, rooms and members are those of %s, taken %s", s.File, s.CreatedAt.UTC().Format(time.RFC3339))
 		}
 	}
 	return err

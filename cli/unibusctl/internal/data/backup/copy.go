@@ -47,7 +47,7 @@ func SaveCopy(
 	if err != nil {
 		return extent, err
 	}
-	return extent, commitFile(f.Name(), path)
+	return extent, commitFile(f, path)
 }
 
 // OpenCopy returns a function that iterates over the records in a file written by SaveCopy. The function fails unless

@@ -12,7 +12,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"time"
@@ -59,7 +58,7 @@ const (
 type Head struct {
 	CreatedAt time.Time `json:"created_at"`
 	Signer    string    `json:"signer"`
-	// Scope is set only if the backup's file name would say so had a part been unreadable. See [Prune].
+	// Scope is nil in state backups, and in backups of rc.8 and earlier.
 	Scope *Scope `json:"scope,omitempty"`
 }
 
@@ -195,9 +194,7 @@ func writeBackup(
 func (to Target) write(
 	w io.Writer, info snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
 ) (counts []PartCount, head Head, err error) {
-	if to.NameIfIncomplete {
-		head.Scope = &to.scope
-	}
+	head.Scope = to.scope
 	head.CreatedAt = info.at
 	if head.Signer, err = signer.PublicKey(); err != nil {
 		return nil, head, err
@@ -266,7 +263,7 @@ func (to Target) saveToFile(
 		return nil, nil, fmt.Errorf("the new backup in directory %s cannot be read back: %w", dir, err)
 	}
 	defer written.Close()
-	return counts, written, commitFile(f.Name(), to.finalPath())
+	return counts, written, commitFile(f, to.finalPath())
 }
 
 // writeToStdout writes a backup to to.Stdout. The returned File only describes the backup and cannot be read.
@@ -338,13 +335,13 @@ func (w *diskReserveWriter) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// commitFile hard-links the finished file to path and syncs the directory. It returns a bus.Conflict error if path exists.
-func commitFile(finished, path string) error {
-	switch err := os.Link(finished, path); {
-	case errors.Is(err, fs.ErrExist):
+// commitFile moves the finished file to path and syncs the directory. It returns a bus.Conflict error if path exists.
+func commitFile(finished *localfile.PendingFile, path string) error {
+	switch err := localfile.Commit(finished, path, false /* force */); {
+	case bus.CodeOf(err) == bus.Conflict:
 		return bus.E(bus.Conflict, "output file %s exists already, and was not overwritten", path).WithHint("choose another name")
 	case err != nil:
-		return fmt.Errorf("cannot write file %s: %w", path, err)
+		return err
 	}
 	return atomicfile.SyncDir(filepath.Dir(path))
 }

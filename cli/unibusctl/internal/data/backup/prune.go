@@ -13,7 +13,8 @@ import (
 
 const (
 	backupSuffix     = ".backup"
-	incompleteSuffix = ".incomplete" + backupSuffix
+	incompleteSuffix = ".incomplete" + backupSuffix // a part couldn't be read
+	partialSuffix    = ".partial" + backupSuffix    // the operator has left something out
 	timeInName       = "20060102T150405Z"
 
 	abandonedAfter = time.Hour // the age at which a temporary file is assumed to be from a killed run
@@ -40,7 +41,7 @@ func incompleteName(name string) string {
 // backupNamePattern matches the files that `backup create --dir` writes; --keep removes no others.
 // tempFilePattern matches the temporary file of a killed run.
 var (
-	backupNamePattern = regexp.MustCompile(`^unibus-[0-9]{8}T[0-9]{6}Z(\.incomplete)?\.backup$`)
+	backupNamePattern = regexp.MustCompile(`^unibus-[0-9]{8}T[0-9]{6}Z(\.incomplete|\.partial)?\.backup$`)
 	tempFilePattern   = regexp.MustCompile(`^\.unibus-[0-9]{8}T[0-9]{6}Z\.backup[0-9]+$`)
 )
 

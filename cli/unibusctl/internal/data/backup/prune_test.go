@@ -15,9 +15,10 @@ const completeHead = `{"scope":{"messages":true,"files":true}}`
 func TestPruneKeepsTheNewestCompleteBackup(t *testing.T) {
 	heads := map[rune]string{
 		'c': completeHead,
-		'i': completeHead,                   // but a stream couldn't be read
-		'u': `{"named_if_incomplete":true}`, // from rc.8, which also wrote this for a partial backup
-		'm': `{"scope":{"files":true}}`,     // without messages
+		'i': completeHead,                                              // but a stream couldn't be read
+		'u': `{"named_if_incomplete":true}`,                            // from rc.8, which also wrote this for a partial backup
+		'm': `{"scope":{"files":true}}`,                                // without messages
+		'o': `{"scope":{"messages":true,"files":true,"unnamed":true}}`, // from --out, so a stream may have been unreadable
 		'f': `{"scope":{"messages":true}}`,
 		'a': `{"scope":{"messages":true,"files":true,"skipped":"a"}}`, // without some account
 		'b': `{"scope":{"messages":true,"files":true,"skipped":"b"}}`, // without another
@@ -36,6 +37,7 @@ func TestPruneKeepsTheNewestCompleteBackup(t *testing.T) {
 		{2, "ucuii", ".cuii"},
 		{1, "uuic", "...c"},
 		{2, "ccmmm", ".c.mm"},
+		{1, "coo", "coo"},
 		{1, "cfm", "cfm"},
 		{1, "caa", "c.a"},
 		{1, "abab", "..ab"},
@@ -53,6 +55,9 @@ func TestPruneKeepsTheNewestCompleteBackup(t *testing.T) {
 			path := filepath.Join(dir, FileName(now.AddDate(0, 0, day)))
 			if kind == 'i' {
 				path = incompleteName(path)
+			}
+			if kind == 'm' {
+				path = strings.TrimSuffix(path, backupSuffix) + partialSuffix
 			}
 			if err := os.WriteFile(path, []byte(magic+heads[kind]+"\nage"), 0o600); err != nil {
 				t.Fatal(err)

@@ -213,7 +213,9 @@ type storedBackup struct {
 	size int64
 }
 
-func (b storedBackup) isComplete() bool { return !strings.HasSuffix(b.name, incompleteSuffix) }
+func (b storedBackup) isComplete() bool {
+	return !strings.HasSuffix(b.name, incompleteSuffix) && !strings.HasSuffix(b.name, partialSuffix)
+}
 
 func (b storedBackup) info(node string) *bus.BackupInfo {
 	if b.name == "" {

@@ -19,6 +19,43 @@ type Scope struct {
 	Files    bool `json:"files"`
 	// Skipped is the same for backups that skip the same accounts, and empty if none was skipped.
 	Skipped string `json:"skipped,omitempty"`
+	// Unnamed is set if the operator chose the file's name, which therefore doesn't say whether a part was unreadable.
+	Unnamed bool `json:"unnamed,omitempty"`
+}
+
+// Omits describes what a backup with this scope leaves out, such as "messages and files". It returns "" if it leaves out
+// nothing. A backup is complete if it omits nothing and every part could be read.
+func (s Scope) Omits() string {
+	var omitted []string
+	if !s.Messages {
+		omitted = append(omitted, "messages")
+	}
+	if !s.Files {
+		omitted = append(omitted, "files")
+	}
+	if s.Messages && s.Skipped != "" {
+		omitted = append(omitted, "some streams of accounts")
+	}
+	return strings.Join(omitted, " and ")
+}
+
+// Omits describes what a backup that [Create] has just written is missing. It returns "" for a complete backup.
+func (s Summary) Omits() string {
+	scope := s.scope
+	if s.IncompleteError() != nil {
+		scope.Skipped = "unreadable"
+	}
+	return scope.Omits()
+}
+
+// findScope returns what the backup was asked to include. Backups of rc.8 and earlier don't say, but one that has durable
+// rooms and no part for their messages must have left them out.
+func (r *Restorable) findScope() Scope {
+	if r.Scope != nil {
+		return *r.Scope
+	}
+	hasMessages := slices.ContainsFunc(r.counts, func(p PartCount) bool { return strings.HasPrefix(p.Part, messagesPartPrefix) })
+	return Scope{Messages: hasMessages || len(r.durableRooms()) == 0, Files: true}
 }
 
 func newScope(want Contents, skipped []bus.AppAccount, signer Signer) (Scope, error) {
@@ -50,5 +87,5 @@ func scopeOf(path string) (_ Scope, isProven bool) {
 	if err != nil || head.Scope == nil {
 		return Scope{Messages: true, Files: true}, false
 	}
-	return *head.Scope, !strings.HasSuffix(path, incompleteSuffix)
+	return *head.Scope, !head.Scope.Unnamed && !strings.HasSuffix(path, incompleteSuffix)
 }

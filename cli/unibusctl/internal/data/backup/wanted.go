@@ -26,14 +26,14 @@ func (r *Restorable) Lacks(w Wanted) string {
 		if _, err := r.roomContents(w.Room); err != nil {
 			return fmt.Sprintf("it has no messages and no files of room %s", w.Room)
 		}
-		return ""
+		return describeScope(Scope{Messages: r.scope.Messages, Files: r.scope.Files}) // skipped accounts don't affect a room
 	}
 
 	if failed := r.describeFailures(w); len(failed) > 0 {
 		return "it is incomplete, and lacks " + wording.JoinFirst(failed, 3, len(failed))
 	}
 	if w.Account == "" {
-		return ""
+		return describeScope(r.scope)
 	}
 
 	selected, err := r.selectStreams(w.Account, w.Stream)
@@ -50,6 +50,14 @@ func (r *Restorable) Lacks(w Wanted) string {
 		}
 	}
 	return ""
+}
+
+// describeScope explains what a backup was told to leave out. It returns "" if there is nothing.
+func describeScope(s Scope) string {
+	if s.Omits() == "" {
+		return ""
+	}
+	return "it was made without " + s.Omits()
 }
 
 // FindSimilar returns the name of a room, account or stream in the backup of which the name in w may be a misspelling.

@@ -152,13 +152,9 @@ func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choi
 	//   - files that were already rejected
 	//   - backups that would lack the same thing as a rejected one. If that one was unreadable instead (Err), then
 	//     another copy may still be fine.
-	wantsAll := wanted == backup.Wanted{}
 	isWorthTrying := func(b *Candidate) bool {
 		return b.Kind != State && !slices.ContainsFunc(choice.PassedOver, func(rejected Rejection) bool {
-			// Copies of one backup lack the same things. If everything is wanted, all incomplete backups count as alike
-			// too, because a node that is down for a long time leaves many of them.
-			hasSameContents := rejected.Name == b.Name || (wantsAll && rejected.Kind == Incomplete && b.Kind == Incomplete)
-			return rejected.Candidate == b || (rejected.Err == nil && hasSameContents)
+			return rejected.Candidate == b || (rejected.Err == nil && b.lacksSameAs(rejected.Candidate, wanted))
 		})
 	}
 
@@ -201,6 +197,22 @@ func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choi
 		}
 	}
 	return choice, cmp.Or(ctx.Err(), c.noChoiceError(choice.PassedOver))
+}
+
+// lacksSameAs reports whether c can be expected to lack what a rejected backup did. Frequent small backups, or a node
+// that is down for a long time, leave many such files, which must not use up the search.
+func (c *Candidate) lacksSameAs(rejected *Candidate, wanted backup.Wanted) bool {
+	// Until a backup is fetched, its name only shows that something was left out. A much larger file may lack less.
+	isUnfetchedPartial := c.scope == nil && strings.HasSuffix(c.Name, partialSuffix)
+	omitsTheSame := c.omits() == rejected.omits()
+	if isUnfetchedPartial {
+		omitsTheSame = rejected.omits() != "" && c.Bytes < 2*rejected.Bytes
+	}
+
+	if wanted == (backup.Wanted{}) {
+		return c.Name == rejected.Name || (omitsTheSame && c.Kind == Incomplete && rejected.Kind == Incomplete)
+	}
+	return c.Name == rejected.Name || (omitsTheSame && rejected.hasNoMessages())
 }
 
 // FutureDated returns the names of the backups that are dated in the future.
@@ -338,8 +350,12 @@ func (c *Catalog) chooseMessages(ctx context.Context, name string) (Choice, erro
 		return choice, err
 	}
 
-	// No backup is complete, so settle for the newest valid one.
-	if i := slices.IndexFunc(rejected, isUsable); i >= 0 && bus.CodeOf(err) == bus.NotFound {
+	// No backup is complete, so settle for the newest valid one, preferably with messages.
+	i := slices.IndexFunc(rejected, func(r Rejection) bool { return isUsable(r) && !r.hasNoMessages() })
+	if i < 0 {
+		i = slices.IndexFunc(rejected, isUsable)
+	}
+	if i >= 0 && bus.CodeOf(err) == bus.NotFound {
 		choice, err = c.Open(ctx, rejected[i].Name)
 		choice.PassedOver = rejected[:i]
 		return choice, err

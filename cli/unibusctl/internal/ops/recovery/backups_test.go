@@ -2,6 +2,7 @@ package recovery
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/base64"
@@ -34,6 +35,8 @@ type contents struct {
 	user      bus.Status // of the only user, an admin; there is none if it is empty
 	revision  int        // of that user's record
 	audit     int        // the length of the audit log
+	scope     string     // the header's scope, as JSON; empty in a backup of rc.8
+	padding   int        // bytes that stand for messages
 	clusterID int        // the year in which the cluster was created, after 2020
 }
 
@@ -41,9 +44,10 @@ type contents struct {
 func (d directory) backupWith(at time.Time, signerFile string, c contents) []byte {
 	signer := must(bus.ReadSeed(filepath.Join(d.secrets, signerFile)))
 	var file bytes.Buffer
-	fmt.Fprintf(&file, "unibus-backup 1\n"+`{"created_at":%q,"signer":%q}`+"\n", at.Format(time.RFC3339), must(signer.PublicKey()))
+	fmt.Fprintf(&file, "unibus-backup 1\n"+`{"created_at":%q,"signer":%q,"scope":%s}`+"\n",
+		at.Format(time.RFC3339), must(signer.PublicKey()), cmp.Or(c.scope, "null"))
 	w := must(age.Encrypt(&file, d.backupKey.Recipient()))
-	fmt.Fprintf(w, `{"unibus_snapshot":1,"at":%q}`+"\n", at.Format(time.RFC3339))
+	fmt.Fprintf(w, `{"unibus_snapshot":1,"at":%q,"padding":%q}`+"\n", at.Format(time.RFC3339), strings.Repeat("x", c.padding))
 	records := map[string]string{}
 	if c.user != "" {
 		key := must(bus.ParseUserKey(must(must(bus.ReadSeed(filepath.Join(d.secrets, "sys.nk"))).PublicKey())))

@@ -31,7 +31,7 @@ type Source interface {
 	Fetch(ctx context.Context, name string, w io.Writer) error
 }
 
-// Kind is the type of a backup, according to its name.
+// Kind is the type of a backup, according to its name and, once it is fetched, its header.
 type Kind string
 
 const (
@@ -40,11 +40,14 @@ const (
 	Full       Kind = "full"
 )
 
+// partialSuffix ends the name of a backup from which the operator has left something out.
+const partialSuffix = ".partial.backup"
+
 func kindOf(name string) Kind {
 	switch {
 	case strings.HasSuffix(name, ".state"):
 		return State
-	case strings.HasSuffix(name, ".incomplete.backup"):
+	case strings.HasSuffix(name, ".incomplete.backup"), strings.HasSuffix(name, partialSuffix):
 		return Incomplete
 	}
 	return Full
@@ -59,9 +62,10 @@ type Candidate struct {
 	CreatedAt time.Time // from its header, or from its name until it is fetched
 	Signer    string
 
-	namedAt  time.Time // zero if its name contains no time
-	source   Source    // nil for a local file
-	path     string    // empty until it is fetched
+	scope    *backup.Scope // nil until it is fetched, and if its header doesn't say
+	namedAt  time.Time     // zero if its name contains no time
+	source   Source        // nil for a local file
+	path     string        // empty until it is fetched
 	fetchErr error
 }
 
@@ -94,16 +98,31 @@ func timeOfName(name string) (time.Time, error) {
 	return time.Parse(timeInName, timeInNamePattern.FindString(filepath.Base(name)))
 }
 
-// readHead sets c's date and signer from the file's header. If there is no header, as after a failed upload, c is
+// readHead sets c's date, signer and scope from the file's header. If there is no header, as after a failed upload, c is
 // unchanged.
 func (c *Candidate) readHead() error {
 	head, err := backup.ReadHead(c.path)
 	if err == nil {
 		c.CreatedAt = head.CreatedAt
 		c.Signer = head.Signer
+		c.scope = head.Scope
+	}
+	if c.Kind == Full && c.omits() != "" {
+		c.Kind = Incomplete
 	}
 	return err
 }
+
+// omits describes what the backup's header says was left out. It returns "" if that is nothing, or unknown.
+func (c *Candidate) omits() string {
+	if c.scope == nil {
+		return ""
+	}
+	return c.scope.Omits()
+}
+
+// hasNoMessages reports whether the backup's header says that all messages were left out.
+func (c *Candidate) hasNoMessages() bool { return c.scope != nil && !c.scope.Messages }
 
 // readCandidate describes a local file. If neither its header nor its name provides a date, the modification time is used.
 func readCandidate(path string) (*Candidate, error) {
