@@ -208,7 +208,7 @@ func TestWrongGuessesGetAHint(t *testing.T) {
 		"user add a --publish x":   "Try: unibusctl token create NAME --account ACCOUNT",
 		"user add billing":         "unibusctl token create NAME --account ACCOUNT",
 		"user creds billing":       "Try: unibusctl token create NAME --account ACCOUNT",
-		"user rotate billing":      "then unibusctl token revoke ID",
+		"user rotate billing":      "Try: unibusctl token rotate ID",
 		"logs -n 20":               "Try: unibusctl cluster logs --since",
 		"logs --tail=20 --json":    "unibusctl cluster logs --since",
 		"logs --limit 20":          "Try: unibusctl cluster logs --since",

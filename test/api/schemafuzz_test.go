@@ -576,6 +576,10 @@ func (f *schemaFuzz) object(rng *rand.Rand, c *fuzzCase, schema map[string]any) 
 		if c.i < len(f.ops) {
 			out = map[string]any{"rooms": true}
 		}
+	case "rotateLoginToken":
+		if c.i < len(f.ops) {
+			out = map[string]any{}
+		}
 	case "checkMachineSetup":
 		if c.i < len(f.ops) {
 			out = map[string]any{"handle": "checked"}

@@ -195,7 +195,8 @@ first_operator_leaves() {
 	does alice --direct token create spare --account shop --out spare.token
 	does alice --direct invite create carol
 	for n in 1 3 4; do as_root "$n" 'userdel -f alice' 2>/dev/null; done
-	does bob user revoke alice --yes
+	ends 4 bob user revoke alice --yes # she knows the token of app
+	does bob user secrets alice --keep
 	for stage in trust issue retire; do
 		does bob config rotate ops --stage "$stage" --inventory nodes.env --secrets secrets --pki pki --yes
 		does bob cluster apply --yes --timeout 5m

@@ -39,7 +39,8 @@ func TestExpiriesAreAnnounced(t *testing.T) {
 
 	m.connectWithToken(t, 2, old)
 	connectedAt := time.Now()
-	const replace = "token create --account shop --user billing --expires never"
+	id, _ := bus.LoginTokenID(old)
+	replace := "token rotate " + id + " --expires never"
 	for _, command := range []string{"status", "doctor"} {
 		m.waitForWords(t, command, "1 thing needs attention", "of billing for account shop expires in 12 days", replace)
 	}
@@ -60,7 +61,6 @@ func TestExpiriesAreAnnounced(t *testing.T) {
 	})
 
 	m.connectWithToken(t, 2, m.waitForWords(t, replace))
-	id, _ := bus.LoginTokenID(old)
 	m.waitForWords(t, "status", "token revoke "+id)
 	m.waitForWords(t, "token revoke --yes "+id)
 	if found := m.attentionOn(t, 1, m.Admin); hasItem(found, bus.AttentionExpiring) {

@@ -57,9 +57,18 @@ func TestUILoginToken(t *testing.T) {
 		c.wantTexts("#streams tbody tr > :nth-child(-n+2)", "KV_prices", "key-value bucket")
 
 		c.visit("accounts/"+account+"//tokens", "laptop")
-		c.click("#tokens .acts button")
+		c.click("#tokens .acts [id^=rotate-]")
+		c.fillDialog("hours", "0")
+		c.click("dialog[open] .main")
+		c.see("The old token no longer works.")
+		login[len(login)-1] = fmt.Sprint(c.Eval(`document.querySelector("dialog code").textContent`))
+		c.click("dialog[open] .row .btn")
+		c.wantTexts("#tokens tbody td:nth-child(2)", "laptop", "laptop expired")
+		cli.Must(append(login, "kv", "ls")...)
+
+		c.click("#tokens .acts .bad")
 		c.confirm()
-		c.wantTexts("#tokens tbody td:nth-child(2)", "laptop revoked")
+		c.wantTexts("#tokens tbody td:nth-child(2)", "laptop expired", "laptop revoked")
 		if r := cli.Run(append(login, "kv", "ls")...); r.Code == 0 || !strings.Contains(r.Stderr, "Authorization Violation") {
 			t.Errorf("with a revoked token: %+v", r)
 		}
@@ -199,7 +208,15 @@ func TestUIOffBoarding(t *testing.T) {
 		c.click("#revoke")
 		seeAll()
 		c.confirm()
-		c.see(name + " is revoked.")
+		c.see(name + " is revoked, but knows secrets that still work.")
 		seeAll()
+
+		c.click("#keep-secrets")
+		c.confirm()
+		c.see("Secrets that an admin has chosen to keep")
+		c.click("#end-secrets")
+		c.see("Disable the key of machine " + machine + ", and close 0 connections.")
+		c.confirm()
+		c.see("unibus knows of no working secret")
 	})
 }
