@@ -14,14 +14,14 @@ import (
 func forwarderWorld(t *testing.T, names ...bus.Handle) (*Memory, []bus.UserKey) {
 	t.Helper()
 	m := NewMemory(time.Date(2026, 11, 23, 12, 0, 0, 0, time.UTC))
-	storeRecord(t, m, access.RoomKey("ops"), bus.Room{V: 1, ID: "ops", Status: bus.RoomActive, Durable: true})
+	storeRecord(t, m, access.RoomKey("ops"), bus.Room{V: bus.RoomVersion, ID: "ops", Status: bus.RoomActive, Durable: true, Creator: newKey(t)})
 
 	var keys []bus.UserKey
 	for _, name := range names {
 		key := newKey(t)
 		keys = append(keys, key)
 		storeRecord(t, m, key.Hex(), goodUser(key, name))
-		storeRecord(t, m, access.MemberKey("ops", key), bus.Membership{V: 1, Room: "ops", User: key, Role: bus.Reader, Status: bus.Present})
+		storeRecord(t, m, access.MemberKey("ops", key), bus.Membership{V: bus.MembershipVersion, Room: "ops", User: key, Role: bus.Reader, Status: bus.Present})
 	}
 	return m, keys
 }
