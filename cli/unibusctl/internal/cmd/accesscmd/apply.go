@@ -89,7 +89,9 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			// After a step that takes access from a user, warn of what still works: webhooks whose secret they know,
 			// other credentials that they have seen (Left), and accounts in which things they set up keep running
 			// (LeftIn). The plan has already shown the step's other consequences.
+			secrets := appliedSecrets{decision: secretsDecision}
 			o.PrintExposedHooks = func(c bus.Change) {
+				secrets.note(c)
 				cmdutil.PrintExposedHooks(a, c)
 				if all := c.Consequences; all != nil {
 					c.Consequences = &bus.Consequences{Left: all.Left, LeftIn: all.LeftIn}
@@ -143,7 +145,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 
 			a.PrintHeading()
 			err = access.Apply(c.Context, &a.Console, b, accessFile, o)
-			return settleAppliedSecrets(c.Context, a, b, accessFile, o, secretsDecision, err)
+			return secrets.settle(c.Context, a, b, accessFile, o, err)
 		},
 	}
 }

@@ -6,21 +6,32 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/access"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
+	"unibus.internal/cli/unibusctl/internal/offboard"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-// settleAppliedSecrets finishes a run of "apply" that ended with applyErr. It deals with the secrets known to the users
-// that the file revokes, or that --prune suspends. decision is the value of --secrets.
-func settleAppliedSecrets(
-	ctx context.Context, a *cmdutil.App, b cmdutil.Backend, f access.File, o access.ApplyOptions, decision string, applyErr error,
-) error {
+// appliedSecrets deals with the secrets known to the users that an access file revokes, or that --prune suspends.
+type appliedSecrets struct {
+	decision     string // the value of --secrets
+	hasUndecided bool   // a step has removed a user who knows a secret
+}
+
+// note takes note of the result of one step.
+func (s *appliedSecrets) note(c bus.Change) {
+	if c.Consequences != nil && c.Consequences.LosesAccess && bus.CountSecrets(offboard.UndecidedAfter(c)) > 0 {
+		s.hasUndecided = true
+	}
+}
+
+// settle finishes a run of "apply" that ended with applyErr, and returns the command's error.
+func (s *appliedSecrets) settle(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, f access.File, o access.ApplyOptions, applyErr error) error {
 	// While a node is down, the removals are in effect but not confirmed, and the secrets can be ended all the same.
-	isApplied := applyErr == nil || (term.ExitCode(applyErr) == term.ExitUnavailable && decision != "")
+	isApplied := applyErr == nil || (term.ExitCode(applyErr) == term.ExitUnavailable && s.decision != "")
 	if !isApplied || !a.Yes || o.Check || ctx.Err() != nil || !mayRemoveUsers(f, o.Prune) {
 		return applyErr
 	}
 
-	err := cmdutil.SettleDeparted(ctx, a, b, decision, func(u bus.UserInfo) bool {
+	err := cmdutil.SettleDeparted(ctx, a, b, s.decision, func(u bus.UserInfo) bool {
 		entry, isInFile := f.Users[u.Handle]
 		if isInFile {
 			return entry.Status == bus.Revoked && u.Status == bus.Revoked
@@ -28,10 +39,13 @@ func settleAppliedSecrets(
 		return o.Prune && u.Kind().MayBePruned() && u.Status != bus.Active
 	})
 
-	// Only admins can remove users. A caller who may not list them is a room's owner, or has just resigned.
+	// A caller who may not list the users is a room's owner, who has removed none, or an admin who has just resigned.
 	if code := bus.CodeOf(err); term.ExitCode(err) == term.ExitFailed && (code == bus.Forbidden || code == bus.Unauthenticated) {
-		a.Infof("If the file has removed users, an admin should check which secrets they know: unibusctl user secrets")
-		return applyErr
+		err = nil
+		if s.hasUndecided {
+			err = bus.E(bus.Forbidden, "a removed user %w, and you are no longer an admin", term.ErrKnowsSecrets).
+				WithHint("ask an admin to run: unibusctl user secrets")
+		}
 	}
 	return cmdutil.FirstByExitCode(applyErr, err)
 }

@@ -161,7 +161,7 @@ func PrintSecretsInUse(ctx context.Context, a *App, known bus.Credentials) {
 		connections := secret.ConnectionsIn(list.Connections)
 		a.Infof("- %s, and close %s", secret.Action, wording.Pluralize(len(connections), "connection"))
 		for _, c := range connections[:min(len(connections), MaxShownPerList)] {
-			a.Infof("    %s from %s", DescribeClient(c), c.Address)
+			a.Infof("  Used by %s from %s", DescribeClient(c), c.Address)
 		}
 	}
 

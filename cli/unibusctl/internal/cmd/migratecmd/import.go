@@ -16,6 +16,7 @@ import (
 func ImportCommand(a *cmdutil.App) *cli.Command {
 	var o importer.Options
 	var dryRun bool
+	var secrets string
 	return &cli.Command{
 		Name: "import", Usage: "import users, rooms and members from another system", ArgsUsage: "FILE",
 		Description: "Creates users, rooms and memberships from FILE, or from stdin if FILE is -. You must use --direct, which\n" +
@@ -48,6 +49,7 @@ func ImportCommand(a *cmdutil.App) *cli.Command {
 				Name: "partial", Usage: "with --yes: skip conflicting records and import the rest",
 				Destination: &o.Partial,
 			},
+			cmdutil.SecretsFlag(&secrets),
 			term.DryRunFlag(&dryRun),
 		},
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&o.File)),
@@ -70,7 +72,10 @@ func ImportCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 			defer d.Close()
-			return importer.Run(c.Context, &a.Console, d.Live, docs, o)
+			if err := importer.Run(c.Context, &a.Console, d.Live, docs, o); err != nil || !o.Write {
+				return err
+			}
+			return cmdutil.SettleDeparted(c.Context, a, d, secrets, docs.Revokes)
 		},
 	}
 }

@@ -38,6 +38,13 @@ type Documents struct {
 	members []memberDocument
 }
 
+// Revokes reports whether u is revoked, and the file says so too.
+func (d *Documents) Revokes(u bus.UserInfo) bool {
+	return u.Status == bus.Revoked && slices.ContainsFunc(d.users, func(line userDocument) bool {
+		return line.Status == bus.Revoked && (line.Key == u.SignPub || line.Handle == u.Handle)
+	})
+}
+
 // The parsed lines of an import file. In each document type, line is the 1-based line number.
 type (
 	userDocument struct {
