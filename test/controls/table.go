@@ -113,6 +113,7 @@ var Table = slices.Concat(
 	workloadControls,
 	scriptControls,
 	credentialControls,
+	secretControls,
 	appServerControls,
 	figuresControls,
 	leftoverControls,

@@ -354,7 +354,7 @@ func (w fleetWorld) checkCreatorLeaves(t *testing.T) {
 	w.want(t, 1, "only an admin", "invite", "take-over", kept.ID, "--identity", host.SeedFile(t))
 	w.want(t, 1, "only an admin", "invite", "withdraw", kept.ID, "--revoke-users", "--yes", "--identity", host.SeedFile(t))
 	w.want(t, 0, "took over", "invite", "take-over", kept.ID)
-	r := w.want(t, 0, lost.ID, "user", "revoke", "ann", "--yes")
+	r := w.want(t, 4, lost.ID, "user", "revoke", "ann", "--yes")
 	if strings.Contains(r.Stdout+r.Stderr, "their invite "+kept.ID) || !strings.Contains(r.Stderr, "may know the token of invite "+kept.ID) {
 		t.Errorf("the revoke must say that ann knows the invite that was taken over, and not that it ends: %s%s", r.Stdout, r.Stderr)
 	}
