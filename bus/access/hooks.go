@@ -151,6 +151,12 @@ func (s State) HooksWithKnownSecret(k bus.UserKey, id bus.RoomID) []bus.HookInfo
 	}
 
 	seenHooks, _ := s.Hooks(bus.HookQuery{Room: id, SeenBy: k.NKey()}) // only an unknown username causes an error, and this is a key
+	person := s.Person(k)
+	for i, h := range seenHooks {
+		newestViewer, err := bus.ParseUserKey(h.Secrets[0].SeenBy)
+		seenHooks[i].SeenOnlyOld = err != nil || !person.HasKey(newestViewer)
+	}
+
 	return slices.DeleteFunc(seenHooks, func(h bus.HookInfo) bool {
 		if h.Reads {
 			return !h.Stopped // keep a read token only if it has become invalid

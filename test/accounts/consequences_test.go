@@ -180,7 +180,7 @@ func (w consequenceWorld) testOffBoarding() {
 	w.run(w.Admin, "hook revoke ops posts --yes")
 	w.run(w.Admin, "hook revoke ops reads --yes")
 	var again bus.Change
-	decode(w.t, w.run(w.Admin, "--direct user revoke ann --secrets keep --yes --json").Stdout, &again)
+	decode(w.t, w.run(w.Admin, "--direct user revoke ann --known-secrets keep --yes --json").Stdout, &again)
 	if l := again.Consequences.Left; len(l.Keys) != 2 || len(l.Tokens) != 1 || len(l.Invites) != 1 || len(l.Hooks) != 0 || len(again.Tokens) != 1 {
 		w.t.Errorf("a repeated revoke leaves %+v", l)
 	}

@@ -444,7 +444,7 @@ func (h *hookWorld) testRevokedSecretIsRejected(t *testing.T) {
 }
 
 // When a user loses access, unibusctl lists the hooks whose secret they have seen. The
-// flag --secrets end revokes these hooks too.
+// flag --known-secrets end revokes these hooks too.
 func (h *hookWorld) testRevokeListsExposedHooks(t *testing.T) {
 	carol := h.Add(t, "carol")
 	h.AdminClient.MustChange(t, "PUT", "/v1/rooms/alerts/members/carol", jsonObject{"role": "owner"})
@@ -456,7 +456,7 @@ func (h *hookWorld) testRevokeListsExposedHooks(t *testing.T) {
 		{"apply", "-", "--yes"},
 		{"room", "remove", "alerts", "carol"},
 		{"user", "suspend", "carol"},
-		{"user", "revoke", "carol", "--secrets", "keep", "--yes"},
+		{"user", "revoke", "carol", "--known-secrets", "keep", "--yes"},
 	} {
 		if r := h.CLIEnvironment(as, strings.NewReader(file), args...); r.Code != 0 ||
 			!strings.Contains(r.Stdout, "unibusctl hook renew alerts carols") {
@@ -464,7 +464,7 @@ func (h *hookWorld) testRevokeListsExposedHooks(t *testing.T) {
 		}
 	}
 	h.postUntilStored(t, 1, made.Secret, "", "still there")
-	if r := h.CLI("--direct", "user", "revoke", "carol", "--secrets", "end", "--yes"); r.Code != 0 ||
+	if r := h.CLI("--direct", "user", "revoke", "carol", "--known-secrets", "end", "--yes"); r.Code != 0 ||
 		!strings.Contains(r.Stderr, "Revoked hook carols") {
 		t.Errorf("exit %d: %s%s", r.Code, r.Stdout, r.Stderr)
 	}

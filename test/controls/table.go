@@ -114,6 +114,7 @@ var Table = slices.Concat(
 	scriptControls,
 	credentialControls,
 	secretControls,
+	roomLossControls,
 	appServerControls,
 	figuresControls,
 	leftoverControls,

@@ -96,13 +96,13 @@ func checkRevokeNeedsDecision(w team.GrantWorld) {
 	byToken, byKey := connectWith(w, nats.Token(token)), connectWith(w, team.KeyOfPerson(orders))
 
 	// Without a decision, ann is revoked but nothing else.
-	w.Want(4, "user revoke ann --yes", "revoked ann", "token rotate "+id, "--secrets end")
+	w.Want(4, "user revoke ann --yes", "revoked ann", "token rotate "+id, "--known-secrets end")
 	w.API(3, ann).Want(w.T, http.StatusUnauthorized, "GET", "/v1/me", nil)
 	w.Want(4, "--direct user revoke ann --yes --json", `"known_secrets"`)
 	wantReported(w, "ann")
 	w.Want(0, "user secrets ann", "undecided", "close 1 connection", "till")
 
-	w.Want(0, "user revoke ann --secrets keep --yes")
+	w.Want(0, "user revoke ann --known-secrets keep --yes")
 	w.Want(0, "user revoke ann --yes")
 	w.Want(0, "user secrets", "kept")
 	wantReported(w)
@@ -110,7 +110,7 @@ func checkRevokeNeedsDecision(w team.GrantWorld) {
 
 	// Ending them spares a secret that has already been replaced.
 	w.Want(0, "hook renew ops renewed")
-	w.Want(0, "user revoke ann --secrets end --yes")
+	w.Want(0, "user revoke ann --known-secrets end --yes")
 	wantLockedOut(w, byToken, nats.Token(token))
 	wantLockedOut(w, byKey, team.KeyOfPerson(orders))
 	hooks, err := w.SDK(w.T, w.Admin).Hooks(w.T.Context(), bus.HookQuery{Room: "ops"})
@@ -158,7 +158,7 @@ func checkApplyNeedsDecision(w team.GrantWorld) {
 	w.Want(4, apply, "suspend cat")
 	w.Want(4, apply, "user secrets cat") // a retry finds nothing to change, but mustn't succeed
 	team.NoError(w.T, nc.Flush())
-	w.Want(0, apply+" --secrets end")
+	w.Want(0, apply+" --known-secrets end")
 	wantLockedOut(w, nc, nats.Token(token))
 	w.Want(0, apply)
 }

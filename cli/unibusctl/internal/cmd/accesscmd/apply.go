@@ -38,7 +38,7 @@ func ApplyCommand(a *cmdutil.App) *cli.Command {
 			"New invites and webhooks have secrets, which are printed only in a terminal. In a script or CI job, a plan that " +
 			"creates one needs --secrets-out.\n\n" +
 			"If a user that the file revokes, or that --prune suspends, knows working secrets of applications, the command makes all its " +
-			"changes and then exits with code 4. Replace those secrets, or add --secrets end or --secrets keep.\n\n" +
+			"changes and then exits with code 4. Replace those secrets, or add --known-secrets end or --known-secrets keep.\n\n" +
 			"Changes that remove access are made first. If the command is interrupted, run it again to continue.\n\n" +
 			"   unibusctl apply access.yaml\n   unibusctl apply access.yaml --yes\n   unibusctl apply access/*.yaml --check --prune --strict",
 		Flags: []cli.Flag{

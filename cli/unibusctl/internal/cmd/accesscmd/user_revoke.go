@@ -16,7 +16,7 @@ import (
 
 type userRevokeOptions struct {
 	user                string
-	secrets             string // the value of --secrets, or ""
+	secrets             string // the value of --known-secrets, or ""
 	onlyThisKey, dryRun bool
 }
 
@@ -30,11 +30,11 @@ func userRevokeCommand(a *cmdutil.App) *cli.Command {
 			"If USER is a username, their current key is revoked. If it is a public key, any keys that the user rotated to " +
 			"from that key are revoked too, so a thief can't keep access by rotating a stolen key.\n\n" +
 			"The user may also know keys, tokens and webhook secrets that they created for applications. After the revocation, the " +
-			"command lists these and asks whether to end or keep them. With --yes or in a script, add --secrets end or --secrets keep, " +
+			"command lists these and asks whether to end or keep them. With --yes or in a script, add --known-secrets end or --known-secrets keep, " +
 			"or the command exits with code 4 until you have replaced them.\n\n" +
 			"The command waits until every node rejects the user. You can safely run it again to confirm this.\n\n" +
 			"   unibusctl user revoke alice\n" +
-			"   unibusctl user revoke alice --secrets end --yes",
+			"   unibusctl user revoke alice --known-secrets end --yes",
 		Flags: []cli.Flag{
 			cmdutil.SecretsFlag(&o.secrets),
 			&cli.BoolFlag{

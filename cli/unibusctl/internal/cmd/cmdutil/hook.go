@@ -2,6 +2,7 @@ package cmdutil
 
 import (
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/wording"
 )
 
 // BearerHeaderPrefix is the start of the HTTP header that carries a webhook's secret.
@@ -53,6 +54,11 @@ func PrintExposedHooks(a *App, c bus.Change) {
 		renew := bus.Command("unibusctl hook renew %s %s", hook.Room, hook.Name)
 		if hook.Reads { // a read token, which stops working when a user who knows it loses access
 			_ = a.PrintWrapped("WARNING: hook %s reads room %s no more, because the user knows its secret: %s", hook.Name, hook.Room, renew)
+			continue
+		}
+		if hook.SeenOnlyOld {
+			_ = a.PrintWrapped("WARNING: the user knows an old secret of hook %s of room %s, which works until %s", hook.Name, hook.Room,
+				wording.FormatTime(bus.OldSecretEnd(hook)))
 			continue
 		}
 		canStillPost = true

@@ -19,22 +19,22 @@ import (
 
 // This file has what the commands that remove people share: each needs a decision about the secrets that they know.
 
-// The values of --secrets.
+// The values of --known-secrets.
 const (
 	EndSecrets  = "end"
 	KeepSecrets = "keep"
 )
 
-// SecretsFlag returns the flag --secrets, which stores EndSecrets or KeepSecrets in decision.
+// SecretsFlag returns the flag --known-secrets, which stores EndSecrets or KeepSecrets in decision.
 func SecretsFlag(decision *string) cli.Flag {
 	return &cli.StringFlag{
-		Name: "secrets", Action: ParseInto(decision, OneOf("--secrets", EndSecrets, KeepSecrets)),
+		Name: "known-secrets", Action: ParseInto(decision, OneOf("--known-secrets", EndSecrets, KeepSecrets)),
 		Usage: "`end|keep` the keys, tokens and webhook secrets of applications that a removed user knows; ending them stops those " +
 			"applications",
 	}
 }
 
-// DecideSecrets carries out decision, the value of --secrets, for the secrets that user knows. It returns the changes
+// DecideSecrets carries out decision, the value of --known-secrets, for the secrets that user knows. It returns the changes
 // that it made, and what the user knows afterwards if it has ended any. onlyUndecided spares the secrets that were kept
 // before. If a secret is neither ended nor kept, the error causes exit code 3 or 4.
 func DecideSecrets(ctx context.Context, a *App, b Backend, user, decision string, onlyUndecided bool) (offboard.EndResult, error) {
@@ -131,7 +131,7 @@ func KnownSecretsError(users ...string) error {
 		problem = fmt.Errorf("%w, as do %s", problem, strings.Join(users[1:], ", "))
 	}
 	return bus.E(bus.Conflict, "%w", problem).WithHint("replace them as unibusctl user secrets %s shows, or repeat the command with "+
-		"--secrets end or --secrets keep", users[0])
+		"--known-secrets end or --known-secrets keep", users[0])
 }
 
 // FirstByExitCode returns the first of errs with exit code 3, because "not confirmed" takes precedence over known
