@@ -115,7 +115,7 @@ func TestOlderClientKeepsLaterPresets(t *testing.T) {
 func TestOlderClientSeesSubscribeOnlyMode(t *testing.T) {
 	granted := []bus.GrantInfo{{AccountRights: bus.SubscribeOnlyRights()}}
 	seen, _ := rightsSupport{}.maskUnknownRights(granted).([]bus.GrantInfo)
-	if seen[0].Mode != bus.AccountSubscribeOnly || seen[0].Validate() != nil || granted[0].Mode != bus.AccountPatterns {
+	if seen[0].Mode != bus.AccountSubscribeOnly || seen[0].AccountRights.Validate() != nil || granted[0].Mode != bus.AccountPatterns {
 		t.Errorf("the client sees %+v of %+v", seen, granted)
 	}
 }

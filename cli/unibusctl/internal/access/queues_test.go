@@ -12,7 +12,7 @@ func TestPlanOfRestrictQueues(t *testing.T) {
 	s.Rooms[0].RestrictQueues = true // ops
 	exported, err := Export(s).Bytes()
 	if err != nil || strings.Count(string(exported), "restrict_queues: true") != 1 ||
-		strings.Count(string(exported), "restrict_queues: false") != len(s.Rooms)-1 {
+		strings.Count(string(exported), "restrict_queues: false") != 3 {
 		t.Fatalf("%s%v", exported, err)
 	}
 	for file, want := range map[string][]string{

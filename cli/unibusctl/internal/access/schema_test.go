@@ -68,7 +68,7 @@ var fieldHelp = map[reflect.Type]map[string]string{
 		"members":         "Members by handle.",
 		"hooks":           "Webhooks and read tokens by name.",
 		"queues":          "Work queues by name.",
-		"restrict_queues": "Readers cannot join the queue groups of writers. Default: unchanged.",
+		"restrict_queues": "Readers cannot join the queue groups of writers. Default: unchanged, and true for a new room.",
 	},
 	reflect.TypeFor[Retention](): {
 		"max_bytes":    "A size, such as 64MiB.",
@@ -123,7 +123,7 @@ var fieldHelp = map[reflect.Type]map[string]string{
 
 		"presets":       "The jobs that the user may do, such as read-bucket:carts. They may then do only these, and what the allow lists name.",
 		"responses":     "COUNT/TIME, such as 1/2m: the user may respond to any subject that a caller names, and publish only what is allowed.",
-		"private_inbox": "Replies arrive only below _INBOX.HANDLE, which programs must set as their inbox prefix.",
+		"private_inbox": "Replies arrive only below _INBOX.HANDLE, which programs must set as their inbox prefix. Default: true for a new grant with presets.",
 
 		"max_connections": "The most connections of this user to the account. Not for groups and invites. Default: no limit.",
 

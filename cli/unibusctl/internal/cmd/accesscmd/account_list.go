@@ -260,7 +260,10 @@ func showAccountUsers(a *cmdutil.App, grants []bus.GrantInfo) error {
 		if g.Default {
 			notes = append(notes, "default")
 		}
-		if g.Mode == bus.AccountPatterns && !a.IsPretty() { // a pipe has no width limit, so the patterns stay on the user's line
+		if g.IsSubscribeOnlyWithQueueGroups() {
+			notes = append(notes, "with queue groups")
+		}
+		if g.Mode == bus.AccountPatterns && !g.IsSubscribeOnly() && !a.IsPretty() { // a pipe has no width limit, so the patterns stay on the user's line
 			notes = append(notes, g.String())
 		}
 		if g.Afterwards != nil { // last, because all that follows "then" describes the later grant
@@ -270,6 +273,9 @@ func showAccountUsers(a *cmdutil.App, grants []bus.GrantInfo) error {
 		rights := string(g.Mode)
 		if g.IsReadOnly() && a.IsPretty() { // scripts rely on the mode's name
 			rights = "read-only"
+		}
+		if g.IsSubscribeOnly() {
+			rights = string(bus.AccountSubscribeOnly)
 		}
 		return table.Row{g.Handle, rights, cmdutil.ExpiresIn(a, g.ExpiresAt), strings.Join(notes, ", ")}
 	})
@@ -287,7 +293,7 @@ func showAccountPatterns(a *cmdutil.App, grants []bus.GrantInfo) error {
 	usersBySet := map[string][]string{}
 	rightsBySet := map[string]bus.AccountRights{}
 	for _, g := range grants {
-		if g.Mode != bus.AccountPatterns {
+		if g.Mode != bus.AccountPatterns || g.IsSubscribeOnly() {
 			continue
 		}
 		patternSet := g.String()
