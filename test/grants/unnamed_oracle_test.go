@@ -100,7 +100,7 @@ func (f commandFlags) namesInAccount(a ability, s situation, before outlook) boo
 	case f.has("expires") && slices.Contains(before.now(), a): // an expiry prolongs what the user has
 		return true
 	case a == "connect":
-		return namesPermissions
+		return namesPermissions || f.has("private-inbox") // the user can receive in that inbox
 	}
 	return f.listsSubject(direction, subject, len(before.now()) > 0)
 }

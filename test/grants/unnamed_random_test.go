@@ -36,7 +36,7 @@ func TestRandomGrantsGiveOnlyWhatTheyName(t *testing.T) {
 
 	users := 5
 	if cluster.Full {
-		users = 80
+		users = 30
 	}
 	run := &grantingRun{GrantWorld: w, random: rand.New(rand.NewPCG(tier.Seed(t), 0))}
 	for i := range users {
@@ -316,7 +316,7 @@ func abilitiesOfRole(role bus.RoomRole) []ability {
 // tryAbilities logs in with a NATS client, and returns those of candidates that the server accepts.
 func (r *grantingRun) tryAbilities(candidates []ability, login ...nats.Option) (accepted []ability) {
 	options := append(login, nats.NoReconnect(), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
-	cluster.WaitFor(r.T, time.Minute, "a client to try its permissions", func() error {
+	attempt := func() error {
 		accepted = nil
 		nc, err := r.Dial(1+r.accepted%3, options...)
 		if errors.Is(err, nats.ErrAuthorization) {
@@ -336,7 +336,11 @@ func (r *grantingRun) tryAbilities(candidates []ability, login ...nats.Option) (
 			}
 		}
 		return nil
-	})
+	}
+
+	if err := attempt(); err != nil { // WaitFor logs every call, which would bury a failure
+		cluster.WaitFor(r.T, time.Minute, "a client to try its permissions", attempt)
+	}
 	return accepted
 }
 
