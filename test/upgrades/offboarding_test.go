@@ -51,8 +51,8 @@ func TestOffboardingWithoutOutage(t *testing.T) {
 
 	advice := team.RetryCommand(func() cluster.Result { return w.CLI("user", "revoke", "ann", "--yes") })
 	t.Log(advice.Stderr)
-	if advice.Code != 0 || strings.Contains(advice.Stderr, "key of machine shipping") {
-		t.Fatalf("user revoke must succeed, and must not list a key that token create has disabled: %+v", advice)
+	if advice.Code != 4 || strings.Contains(advice.Stderr, "key of machine shipping") {
+		t.Fatalf("user revoke must report the known secrets, but must not list a key that token create has disabled: %+v", advice)
 	}
 	w.followSteps(advice.Stderr, services)
 	if again := w.CLI("user", "revoke", "ann", "--yes"); again.Code != 0 || strings.Contains(again.Stderr, "WARNING") {
@@ -97,7 +97,7 @@ func (w offboardingWorld) followSteps(advice string, services map[string]*runnin
 		words := strings.Fields(command)
 		replaced := services[words[len(words)-1]]
 		switch strings.Join(words[:2], " ") {
-		case "token create":
+		case "token rotate":
 			newToken = strings.TrimSpace(w.Want(0, command))
 		case "token revoke":
 			replaced.switchTo(nats.Token(newToken))

@@ -48,8 +48,10 @@ func testRollingUpgrade(t *testing.T, release string) {
 		t.Errorf("gone: %q\nnew: %q", linesMissingFrom(before, after), linesMissingFrom(after, before))
 	}
 
+	checkFinished := tryLevel13(team.GrantWorld{World: w, T: t})
 	mustRun(w, "cluster", "rollout", "finish", "--yes")
 	wantLevel(t, w, stream.NewestLevel)
+	checkFinished()
 	for _, check := range checks {
 		check()
 	}
