@@ -1,6 +1,8 @@
 package accounts
 
 import (
+	"errors"
+	"strings"
 	"testing"
 
 	"github.com/nats-io/nats.go"
@@ -89,5 +91,22 @@ func TestWithdrawnSigningKeyDuringUpgrade(t *testing.T) {
 	w.run(0, "issuer set ci --fetch", "closed 3")
 	team.WantClosed(t, conns...)
 	w.wantLoginClosed(1, leaked)
-	w.loginEverywhere(tokenOf(j.token()))
+
+	// A node that can't be checked is named, and the others still close their connections.
+	leaked = tokenOf(j.token())
+	conns = w.loginEverywhere(leaked)
+	w.Kill(3)
+	w.issuer.ReplaceKey(t)
+	cluster.WaitFor(t, patience, "a change that n3 hasn't confirmed", func() error {
+		r := w.CLI("issuer", "set", "ci", "--fetch")
+		if r.Code == 0 {
+			t.Fatalf("success without n3: %s", r.Stdout)
+		}
+		if r.Code != 3 || !strings.Contains(r.Stderr, " on n3") {
+			return errors.New(r.Stderr)
+		}
+		return nil
+	})
+	team.WantClosed(t, conns[:2]...)
+	w.wantLoginClosed(2, leaked)
 }
