@@ -45,7 +45,8 @@ func TestRollbackChecksAReturningAccount(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	writeIn(t, strings.Replace(string(ssh), "| sh -s", `-e "s|/etc/unibus|$NODE|g" | sh -s`, 1), dir, "bin", "ssh")
+	const redirected = `-e "s|/etc/unibus|$NODE|g" | sh -s | sed "s|^content $NODE|content /etc/unibus|"`
+	writeIn(t, strings.Replace(string(ssh), "| sh -s", redirected, 1), dir, "bin", "ssh")
 
 	node := filepath.Join(dir, "n3")
 	writeIn(t, `JETSTREAM_DIR: "`+node+`/store"`+"\n", node, "nats", "node.conf")
