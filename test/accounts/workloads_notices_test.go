@@ -18,7 +18,7 @@ func (w ciWorld) testGrantExpiry() {
 	const login = "workload login main of expiring for account shop"
 	j := w.newJob("expiring")
 	file := w.writeFile("access.yaml", "version: 3\naccounts: {shop: {users: {expiring: {access: full, expires: 2099-01-01}}}}\n")
-	w.run(0, "apply "+file, "ends permanently at the expiry: "+login)
+	w.run(0, "apply "+file, "ends for good at the expiry: "+login)
 	w.run(0, "account grant shop expiring --expires 5s", "Ends when their access expires: "+login)
 	w.waitForWords(2*time.Minute, "audit list --user expiring --action account.expire", "ended workload login main")
 	w.run(0, "account grant shop expiring", login+" ended with the earlier grant", "workload show expiring main")

@@ -221,7 +221,9 @@ func (w ciWorld) testWrongTokens() {
 		})
 	}
 	for what, token := range strangers {
-		send(what, 60, func(int) string { return token })
+		for range 6 { // in parallel, because a login with a bad signature is closed only after a delay
+			send(what, 10, func(int) string { return token })
+		}
 	}
 	for sender := range 30 {
 		send("an unknown key", 3, func(n int) string {
