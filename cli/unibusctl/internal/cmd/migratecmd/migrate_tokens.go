@@ -44,9 +44,6 @@ func migrateTokensCommand(a *cmdutil.App) *cli.Command {
 		},
 		Before: cmdutil.ParseArgs(cmdutil.AppendArg(&o.files, cmdutil.ParseString)),
 		Action: func(c *cli.Context) error {
-			if o.out == "" {
-				return term.Usagef("--out needs the name of a directory")
-			}
 			o.hasExpires = c.IsSet("expires")
 			return runMigrateTokens(c.Context, a, o)
 		},

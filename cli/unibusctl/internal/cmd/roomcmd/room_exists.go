@@ -91,9 +91,14 @@ func describeKind(s bus.RoomSettings) string {
 	return kind
 }
 
+// describeAge formats an age as the flags accept it, such as 30d or 10m.
 func describeAge(seconds int64) string {
-	if seconds == 0 {
+	const day = 24 * 60 * 60
+	switch {
+	case seconds == 0:
 		return "0"
+	case seconds%day == 0:
+		return fmt.Sprintf("%dd", seconds/day)
 	}
 	return bus.BriefDuration(time.Duration(seconds) * time.Second)
 }
