@@ -36,7 +36,7 @@ type ServerConf struct {
 func ReadServerConf(ctx context.Context, h *remote.Host, running sys.Varz) (*ServerConf, error) {
 	// The generated files contain their own digest, which the server reports in its metadata. If they were replaced
 	// since it loaded them, the node finds the loaded ones in its backups.
-	generatedDigest := running.Metadata["unibus_config"]
+	generatedDigest := running.Metadata[sys.ConfigDigestKey]
 	output, err := h.Run(ctx, "settings_files", generatedDigest)
 	if err != nil {
 		return nil, err

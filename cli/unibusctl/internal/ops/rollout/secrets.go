@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
@@ -68,7 +69,7 @@ func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *remote.Host, wa
 		return err
 	}
 	i := slices.IndexFunc(files, func(f remote.File) bool { return f.Name == nodeconf.NodeConf })
-	if digest := varz.Metadata["unibus_config"]; digest == "" || !strings.Contains(string(files[i].Data), digest) {
+	if digest := varz.Metadata[sys.ConfigDigestKey]; digest == "" || !strings.Contains(string(files[i].Data), digest) {
 		return bus.E(bus.Conflict, "cannot continue the key rotation: the server of %s does not run the previous stage yet (it has not "+
 			"loaded that stage's configuration)", h.Name).WithHint(hint)
 	}
