@@ -222,7 +222,7 @@ func (s *lostSite) wantRestored(t *testing.T, account, name string) {
 func (s *lostSite) restoreAll(t *testing.T) {
 	r := s.want(t, 0, s.restoreSite(t), "not in the backup: stream CACHE")
 	again := s.want(t, 0, s.restoreSite(t), ": 0 records written")
-	if strings.Count(r.Stdout, "written, read back") != len(s.before) || strings.Count(again.Stdout, "consumers there already") != len(s.before) {
+	if strings.Count(r.Stdout, "written, read back") != len(s.before) || strings.Count(again.Stdout, "are there already") != len(s.before) {
 		t.Errorf("first:\n%s\nsecond:\n%s", r.Stdout, again.Stdout)
 	}
 	for stream := range s.before {
