@@ -122,7 +122,7 @@ func (o localOperator) loseAndRecover() {
 		cp admin.nk "$dir"
 		unibusctl local up --no-admin
 		unibusctl --direct restore copies/full.backup --state-backup copies/newest.state --age-identity "$dir/secrets/backup.key" \
-			--revive-tokens all --yes`, "")
+			--revoked none --revive-tokens all --yes`, "")
 }
 
 // wantContents checks all that fillCluster has stored, and that mallory stays out.
