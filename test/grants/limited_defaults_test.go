@@ -158,3 +158,26 @@ func checkSDKSetsInboxPrefix(w team.GrantWorld) {
 		return err
 	})
 }
+
+// During an upgrade, nodes of the previous release answer requests and logins. Today's unibusctl gets the same defaults
+// from them, and they enforce the stored grants.
+func TestOlderNodesGiveLimitedDefaults(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	now := cluster.Binaries(t)
+	w := team.GrantWorld{World: team.Start(t, cluster.Options{Bin: cluster.Released(t, cluster.Release12b), Accounts: []string{"shop"}}), T: t}
+	w.WriteAdminSeed(w.Admin)
+	app := grantNew(w, "old-app", "--preset", "call:prices")
+
+	w.Bin = now // only for commands: the nodes keep running
+	wantReach(w, grantNew(w, "logger", "--preset", "publish:logs.>"), othersNothing)
+	wantReach(w, grantNew(w, "watcher", "--subscribe-only"), othersNothing)
+	w.Want(0, "token create web --account shop --preset call:prices --json", `"_INBOX.web"`)
+	w.Want(0, "invite create guest --account shop --preset call:prices")
+	w.Want(0, "invite list --json", bus.PrivateInbox)
+	w.Want(0, "room create jobs")
+	w.Want(0, "room show jobs --json", "restrict_queues")
+
+	w.Want(0, "account grant shop old-app --preset call:prices --preset call:stock")
+	wantReach(w, app, othersReplies)
+}
