@@ -136,6 +136,17 @@ func TestLargestResponseFitsMaxPayload(t *testing.T) {
 		t.Errorf("the answer has %d bytes", len(reply))
 	}
 	t.Logf("%d bytes", len(reply))
+
+	// A reader of rooms that restrict queue groups, as new ones do, has three rules for each subject.
+	for i, room := range rooms {
+		rooms[i] = access.Grant{Room: room.Room, Role: bus.Reader, Durable: true, Grown: true, OwnQueuesOnly: true}
+	}
+	reply, err = newTestMinter(t, s.keys).admit(c, req, s.access(t, rooms...), testTime.Add(responseTTL))
+	must(t, err)
+	if len(reply) > 900<<10 {
+		t.Errorf("the answer for a reader has %d bytes", len(reply))
+	}
+	t.Logf("%d bytes for a reader", len(reply))
 }
 
 // TestResponsesAreEncrypted: an answer is encrypted, and two equal answers have
