@@ -55,11 +55,30 @@ func (p *planner) checkGroupIsNamed(group bus.SSOGroup) {
 	}
 
 	for _, granted := range group.Accounts {
+		entry, isInFile := p.file.Accounts[granted.Account].Groups[group.Group]
+		permissions, err := entry.permissions()
+		if !isInFile || err != nil { // the group keeps this account unchanged, or planSSO reports the error
+			continue
+		}
+
 		var held []bus.AccountRights
 		if i := slices.IndexFunc(current, func(a bus.AccountAccess) bool { return a.Account == granted.Account }); i >= 0 {
 			held = append(held, current[i].AccountRights)
 		}
 		p.setErrorLocation("accounts", granted.Account, "groups", group.Group)
-		p.checkAccessIsNamed(granted.Account, "group "+group.Group, granted.AccountRights, held...)
+		p.checkAccessIsNamed(granted.Account, "group "+group.Group, permissions, held...)
 	}
+}
+
+// withExplicitAllowAll returns a copy of settings in which each group names the directions that it leaves open.
+func withExplicitAllowAll(settings bus.SSOSettings) bus.SSOSettings {
+	settings.Groups = slices.Clone(settings.Groups)
+	for i, group := range settings.Groups {
+		accounts := slices.Clone(group.Accounts)
+		for n := range accounts {
+			accounts[n].AccountRights = accounts[n].WithExplicitAllowAll()
+		}
+		settings.Groups[i].Accounts = accounts
+	}
+	return settings
 }
