@@ -101,7 +101,7 @@ func (w planWorld) checkTokensAreNamed(t *testing.T) {
 	w.run(t, 0, "nothing to change", fmt.Sprintf(grant, "b, a"), "--check")
 	w.run(t, 0, "|   - allow publish b\n|   + allow publish c\n", fmt.Sprintf(grant, "a, c"))
 
-	const file, ends = "users: {billing: {}}", "- mark billing as a person  [cannot be undone]\n|   ends permanently: token "
+	const file, ends = "users: {billing: {}}", "- mark billing as a person  [cannot be undone]\n|   ends for good: token "
 	if r := w.run(t, 0, ends+id, file); r.Stdout != "- mark billing as a person\n" {
 		t.Errorf("the pipe got %q", r.Stdout)
 	}
@@ -120,7 +120,7 @@ func (w planWorld) checkSSOUsers(t *testing.T) {
 	}
 	w.run(t, 1, "zoe uses single sign-on", "users: {zoe: {}}\naccounts: {ci: {users: {zoe: full}}}", "--yes")
 
-	w.must(t, "account", "grant", "shop", "ann", "--full")
+	w.must(t, "account", "grant", "shop", "ann", "--full", "--expires", "never")
 	limits := sso + "accounts: {shop: {groups: {dev: {publish: {allow: [b, a]}}}, users: {bob: {publish: {allow: [a]}}}}}"
 	w.run(t, 0, "- grant account shop to bob", limits, "--yes")
 	w.run(t, 0, "nothing to change", limits, "--check")

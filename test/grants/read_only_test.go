@@ -253,7 +253,7 @@ func checkGrantingReadOnly(w team.GrantWorld, _ jetstream.JetStream) {
 	w.Want(0, "invite create dave --account shop --read-only")
 	exported := w.Want(0, "access export", "writer: read-only", "dashboard: read-only", "dave: read-only")
 	w.Want(0, "apply --check --prune "+w.WriteFile(exported))
-	w.Want(0, "apply --yes "+w.WriteFile(strings.ReplaceAll(exported, "dave:", "erin:")), "account shop: read-only")
+	w.Want(0, "apply --yes --secrets-out=- "+w.WriteFile(strings.ReplaceAll(exported, "dave:", "erin:")), "account shop: read-only")
 	w.Want(0, "access export", "erin: read-only")
 }
 
