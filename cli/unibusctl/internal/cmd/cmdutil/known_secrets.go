@@ -91,7 +91,7 @@ func PrintSecretChanges(a *App, changes []bus.Change) {
 }
 
 // SettleDeparted finishes a command that has removed people, and that never prompts. It carries out decision, the value
-// of --secrets, for the undecided secrets of the users that isRemoved selects. Without a decision, it returns an error
+// of --known-secrets, for the undecided secrets of the users that isRemoved selects. Without a decision, it returns an error
 // with exit code 4 if there are any. Users that an earlier run has removed count too, so that a retry hides nothing.
 func SettleDeparted(ctx context.Context, a *App, b Backend, decision string, isRemoved func(bus.UserInfo) bool) error {
 	readCtx, cancel := a.WithTimeout(ctx, DepartedTimeout)
