@@ -51,6 +51,11 @@ exits 0 unibusctl identity convert D75A980182B10AB7D54BFED3C964073A0EE172F3DAA62
 exits 1 unibusctl identity convert UABC`},
 	{File: scriptDir + "identity.txtar", Old: "unibusctl identity convert 0100", New: "unibusctl user add --handle john --sign-pub 0100"},
 	{File: scriptDir + "identity.txtar", Old: "unibusctl identity convert eeff", New: "unibusctl user add --handle john --sign-pub eeff"},
+
+	// An empty flag is now a usage error.
+	{File: scriptDir + "empty_values.txtar", Old: "1 unibusctl invite create --expires-after ''", New: "2 unibusctl invite create --expires-after ''"},
+	{File: scriptDir + "empty_values.txtar", Old: "1 unibusctl hook create ops --name h --expires ''", New: "2 unibusctl hook create ops --name h --expires ''"},
+	{File: scriptDir + "empty_values.txtar", Old: "1 unibusctl hook renew ops h --expires ''", New: "2 unibusctl hook renew ops h --expires ''"},
 }
 
 const scriptDir = "cli/unibusctl/testdata/script/"

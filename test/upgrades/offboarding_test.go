@@ -36,7 +36,7 @@ func TestOffboardingWithoutOutage(t *testing.T) {
 	tokens["shipping"] = w.runAs(ann, "token create shipping --account shop --name prod --expires 30d")
 	orders, deploy := team.NewPerson(t, "orders"), team.NewPerson(t, "deploy")
 	w.runAs(ann, "user add --handle orders --machine --sign-pub "+orders.Key().NKey())
-	w.runAs(ann, "account grant shop orders --default --deny-publish payments.>")
+	w.runAs(ann, "account grant shop orders --default --full --deny-publish payments.>")
 	tokens["mailer"] = w.runAs(orders, "token create --account shop --expires never")
 	w.runAs(ann, "user add --handle deploy --machine --role admin --sign-pub "+deploy.Key().NKey())
 	tokens["search"] = w.runAs(deploy, "token create search --account shop")
