@@ -10,6 +10,9 @@ import (
 	"unibus.internal/bus/change"
 )
 
+// SignInReplacesKey is in the audit detail of a sign-in that was asked to replace the user's earlier key.
+const SignInReplacesKey = ", in place of the key on another machine"
+
 // Accounts administers single sign-on (OIDC). [LiveAccounts] and client.Client implement it.
 type Accounts interface {
 	// SSO returns the single sign-on settings. Issuer is empty if SSO is off.
@@ -71,7 +74,7 @@ func (a LiveAccounts) SignIn(
 		action = UserRenew
 	}
 	if replace {
-		detail += ", in place of the key on another machine"
+		detail += SignInReplacesKey
 	}
 
 	entry := bus.AuditEntry{User: key.NKey(), Detail: detail}

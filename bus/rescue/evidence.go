@@ -17,6 +17,7 @@ import (
 // Evidence is what a cluster still knows about its records after it has lost them.
 type Evidence struct {
 	States     []NodeState
+	IsPartial  bool             // the operator has left out a state backup, which may be the newest
 	Log        []bus.AuditEntry // the audit log's access changes since the backup, oldest first
 	LogCreated time.Time        // when that log began
 }
@@ -52,14 +53,18 @@ func (s *Snapshot) UpdatedBy(e Evidence) (*Snapshot, Update) {
 	}
 	if len(later) > 0 {
 		newest := later[len(later)-1]
-		update.Current = countNodes(later, newest.Created) > stream.Replicas/2
+		update.Current = !e.IsPartial && countNodes(later, newest.Created) > stream.Replicas/2
 		if hasChanged {
 			update.NodeState = newest.Name()
 			at = newest.At
 		}
 	}
 
-	update.Ended = append(records.keepRevocations(e.States), records.applyLog(e, s.newestPosition(later))...)
+	revoked := records.keepRevocations(e.States)
+	logged := records.applyLog(e, s.newestPosition(later), update.Current)
+	update.Ended = append(revoked, logged...)
+	update.Current = update.Current && len(logged) == 0 // nodes that have missed one change may have missed more
+
 	updated := s.withAccessRecords(records)
 	updated.At, updated.Level = at, level
 	return updated, update

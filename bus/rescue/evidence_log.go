@@ -71,10 +71,11 @@ func (p logPosition) includes(entry bus.AuditEntry, logCreated time.Time) bool {
 	return entry.Revision <= p.revision && entry.At.Before(p.at.Add(maxOutcomeDelay))
 }
 
-// applyLog ends the access that the entries of e.Log after the position known may have removed.
-func (records accessRecords) applyLog(e Evidence, known logPosition) (ended []EndedAccess) {
+// applyLog ends the access that the entries of e.Log after the position known may have removed. A change that
+// is logged as failed may still have been stored, so it counts unless the records are known to be current.
+func (records accessRecords) applyLog(e Evidence, known logPosition, isCurrent bool) (ended []EndedAccess) {
 	for _, entry := range e.Log {
-		if entry.Result == "failed" || known.includes(entry, e.LogCreated) {
+		if (isCurrent && entry.Result == "failed") || known.includes(entry, e.LogCreated) {
 			continue
 		}
 		if what := records.applyEntry(entry); what != "" {
@@ -94,7 +95,12 @@ func (records accessRecords) applyEntry(entry bus.AuditEntry) string {
 	switch entry.Action {
 	case admin.UserRevoke, admin.UserRotate, admin.InviteReclaim, admin.HookRevoke:
 		return records.revoke(user.Hex(), entry.At)
-	case admin.UserSuspend, admin.UserSet, admin.UserExpire, admin.UserSignIn, admin.AccountRevoke, admin.HookRenew, admin.HookEndOldSecret:
+	case admin.UserSignIn:
+		if entry.User != entry.Actor && strings.Contains(entry.Detail, admin.SignInReplacesKey) {
+			return records.revoke(user.Hex(), entry.At)
+		}
+		return records.suspend(user, entry.At)
+	case admin.UserSuspend, admin.UserSet, admin.UserExpire, admin.AccountRevoke, admin.HookRenew, admin.HookEndOldSecret:
 		return records.suspend(user, entry.At)
 	case admin.AccountGrant:
 		if strings.Contains(entry.Detail, "; narrower") {

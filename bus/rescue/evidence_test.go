@@ -43,6 +43,12 @@ func TestEvidence(t *testing.T) {
 		return []bus.AuditEntry{{At: backup.At.Add(after), Action: action, User: bob.NKey(), Room: "ops", Revision: revision, Result: "ok"}}
 	}
 
+	failed := logged(admin.UserRevoke, 0, 2*time.Hour)
+	failed[0].Result = "failed"
+	newMachine := logged(admin.UserSignIn, 9, time.Hour)
+	newMachine[0].Detail = "account bob" + admin.SignInReplacesKey
+	current := state(0, 9, bus.Active, "n1", "n2")
+
 	for name, c := range map[string]struct {
 		Evidence
 		want string
@@ -69,8 +75,12 @@ func TestEvidence(t *testing.T) {
 		"a log whose clock is behind":    {Evidence{Log: logged(admin.UserSuspend, 9, -time.Second)}, "suspended member unproven"},
 		"a change that the backup has":   {Evidence{Log: logged(admin.UserSet, 2, time.Second)}, "active member unproven"},
 		"the log of a rebuilt cluster":   {Evidence{Log: logged(admin.UserSet, 2, 2*time.Second), LogCreated: backup.At.Add(1)}, "suspended member unproven"},
-		"a change that the nodes have":   {Evidence{States: state(0, 9, bus.Active, "n1", "n2"), Log: logged(admin.UserSet, 9, time.Hour)}, "active member current"},
-		"a change that the nodes lack":   {Evidence{States: state(0, 9, bus.Active, "n1", "n2"), Log: logged(admin.UserRevoke, 10, time.Hour)}, "revoked member current"},
+		"a change that the nodes have":   {Evidence{States: current, Log: logged(admin.UserSet, 9, time.Hour)}, "active member current"},
+		"a change that the nodes lack":   {Evidence{States: current, Log: logged(admin.UserRevoke, 10, time.Hour)}, "revoked member unproven"},
+		"an ignored state backup":        {Evidence{States: current, IsPartial: true}, "active member unproven"},
+		"a revocation that timed out":    {Evidence{Log: failed}, "revoked member unproven"},
+		"a failure that the nodes show":  {Evidence{States: current, Log: failed}, "active member current"},
+		"a sign-in with a new key":       {Evidence{Log: newMachine}, "revoked member unproven"},
 		"a change that only adds access": {Evidence{Log: logged(admin.TokenCreate, 9, time.Hour)}, "active member unproven"},
 	} {
 		updated, update := backup.UpdatedBy(c.Evidence)

@@ -27,6 +27,7 @@ func TestRestoreKeepsAccessRemoved(t *testing.T) {
 	w.run(0, "", "--direct cluster repair users --empty --yes")
 
 	name := filepath.Base(team.NodeStateFiles(t, w.Cluster, 1)[0])
+	w.run(1, "no node has a state backup called", w.restore+" --merge --ignore-backup mistyped")
 	w.run(1, "--revoked none", w.restore+" --merge --ignore-backup "+name)
 	if users := w.run(0, "", "--direct user list --json").Stdout; strings.Contains(users, "stays") {
 		t.Fatalf("the rejected restore has written users: %s", users)

@@ -19,7 +19,7 @@ var removedAccessControls = []Control{
 	},
 	{
 		"restore-audit-log", "a restore ignores a revocation in the audit log",
-		[]Edit{{"bus/rescue/evidence_log.go", `if entry.Result == "failed" ||`, `if entry.Result != "" ||`}},
+		[]Edit{{"bus/rescue/evidence_log.go", `if (isCurrent && entry.Result == "failed") ||`, `if entry.Result != "" ||`}},
 		[]Test{{Dir: "bus/rescue", Name: "TestEvidence", WantMessage: "a logged revocation: bob"}},
 	},
 	{

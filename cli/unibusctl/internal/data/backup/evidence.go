@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
 	"unibus.internal/internal/nodestate"
 )
 
@@ -94,7 +95,14 @@ func gatherEvidence(
 		return rescue.Evidence{}, err
 	}
 
-	evidence := rescue.Evidence{States: slices.DeleteFunc(states, func(s rescue.NodeState) bool {
+	for _, name := range ignored {
+		if !slices.ContainsFunc(states, func(s rescue.NodeState) bool { return s.Name() == name }) {
+			return rescue.Evidence{}, bus.E(bus.NotFound, "nothing was restored, because no node has a state backup called %s", wording.Quote(name)).
+				WithHint("to see the name, run the command with --dry-run and without --ignore-backup")
+		}
+	}
+
+	evidence := rescue.Evidence{IsPartial: len(ignored) > 0, States: slices.DeleteFunc(states, func(s rescue.NodeState) bool {
 		return s.Created.Equal(present) || slices.Contains(ignored, s.Name())
 	})}
 	err = evidence.ReadLog(ctx, nc, since, present)
