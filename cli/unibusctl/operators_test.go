@@ -73,7 +73,7 @@ var operatorCommands = map[string]operatorCommand{
 	"cluster rollout upgrade": {"", findsIt, locks},
 	"config check":            {"", onlyReadsFile, changesNoNode},
 	"config recover":          {"--node n1", findsIt, changesNoNode},
-	"config render":           {"--node n1 --out none --dry-run", findsIt, changesNoNode},
+	"config render":           {"--node n1 --out none --dry-run --keep-access shop --keep-access stats --keep-access idle", findsIt, changesNoNode},
 	"config rotate":           {"issuer --stage trust", findsIt, changesNoNode},
 	"deploy plan":             {"", findsIt, changesNoNode},
 	"deploy rollback":         {"", findsIt, locks},

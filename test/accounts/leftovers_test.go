@@ -196,9 +196,11 @@ func (w loginWorld) checkLeftovers() {
 	inventory, err := os.ReadFile(w.Inventory())
 	noError(t, err)
 	edited := writeOldFile(t, t.TempDir(), "nodes.env", string(inventory)+"ACCOUNT_9=shop\n")
-	render := fmt.Sprintf("config render --dry-run --inventory %s --secrets %s --pki %s --node n1 --out %s", edited, w.Secrets(), w.PKI(), w.Etc(1))
-	w.run(1, render, append(all, "--keep-access shop")...)
-	w.run(0, render+" --keep-access shop")
+	render := fmt.Sprintf("config render --dry-run --inventory %s --secrets %s --pki %s --node n1 --out ", edited, w.Secrets(), w.PKI())
+	for _, out := range []string{w.Etc(1), t.TempDir()} {
+		w.run(1, render+out, append(all, "--keep-access shop")...)
+		w.run(0, render+out+" --keep-access shop")
+	}
 
 	w.RenderAccounts("billing", "fresh")
 	rollout(0, "reload --yes")

@@ -2,8 +2,6 @@ package cluster
 
 import (
 	"context"
-	"os"
-	"path/filepath"
 	"time"
 
 	"unibus.internal/bus/sys"
@@ -23,13 +21,6 @@ func (c *Cluster) SetAccounts(rows ...string) {
 func (c *Cluster) RenderAccounts(rows ...string) {
 	c.t.Helper()
 	c.Accounts = append([]string{}, rows...)
-
-	// Without the earlier file, config render doesn't ask the cluster about added accounts, so a test can stage any.
-	for _, i := range c.Nodes() {
-		if err := os.Remove(filepath.Join(c.Etc(i), "nats", "conf.d", "accounts.conf")); err != nil {
-			c.t.Fatal(err)
-		}
-	}
 	if err := c.Prepare(c.t.Context()); err != nil {
 		c.t.Fatal(err)
 	}

@@ -176,8 +176,22 @@ func (l *Layout) prepareNode(ctx context.Context, i int) error {
 	if err := os.MkdirAll(filepath.Join(l.NodeDir(i), "log"), 0o700); err != nil {
 		return err
 	}
-	return l.unibusctl(ctx, "config", "render", "--inventory", l.Inventory(), "--secrets", l.Secrets(), "--pki", l.PKI(),
-		"--node", name, "--out", l.Etc(i), "--state", filepath.Join(l.NodeDir(i), "state"))
+	render := []string{
+		"config", "render", "--inventory", l.Inventory(), "--secrets", l.Secrets(), "--pki", l.PKI(),
+		"--node", name, "--out", l.Etc(i), "--state", filepath.Join(l.NodeDir(i), "state"),
+	}
+
+	// With --keep-access, the cluster isn't asked about added accounts, so a test can stage any.
+	var keep []string
+	for _, row := range l.Accounts {
+		account, _, _ := strings.Cut(row, " ")
+		keep = append(keep, "--keep-access", account)
+	}
+	err = l.unibusctl(ctx, slices.Concat(render, keep)...)
+	if err != nil && strings.Contains(err.Error(), "keep-access") { // rc.8 and earlier have no such flag
+		return l.unibusctl(ctx, render...)
+	}
+	return err
 }
 
 // inventory returns the contents of nodes.env, which lists the cluster's nodes, application accounts and shares.

@@ -192,7 +192,7 @@ func configRenderCommand(a *cmdutil.App) *cli.Command {
 			"Only files that have changed are written and listed. Your own settings in nats/conf.d/local.conf are\n" +
 			"never overwritten.\n\n" +
 			"If the inventory has an account that the files in --out lack, the command asks the cluster whether old\n" +
-			"credentials would open it.\n\n" +
+			"credentials would open it. For a cluster that doesn't run yet, name each account with --keep-access.\n\n" +
 			"   unibusctl config render --node n1 --out n1 --etc /etc/unibus",
 		Flags: []cli.Flag{
 			cmdutil.InventoryFlag(&files.Inventory), secretsFlag(&files.Secrets), pkiSourceFlag(&files.PKI),

@@ -32,7 +32,8 @@ func parseRenderLevel(text string) (stream.Level, error) {
 }
 
 // followEarlierFiles returns node adjusted to the files that an earlier run has left in the output directory, which
-// stand for what the node runs now. It returns an error if old credentials would open an account that they lack.
+// stand for what the node runs now. It returns an error if old credentials would open an account that they lack. An
+// empty directory lacks all accounts, because nothing in it shows that the cluster is new.
 func (o renderOptions) followEarlierFiles(ctx context.Context, a *cmdutil.App, node nodeconf.Node, files target.Files) (nodeconf.Node, error) {
 	readEarlier := func(name string) []byte {
 		text, _ := bus.ReadFile(filepath.Join(o.outDir, name), bus.MaxFileSize) // missing in the first run
@@ -43,11 +44,20 @@ func (o renderOptions) followEarlierFiles(ctx context.Context, a *cmdutil.App, n
 	node.ShowsLists = nodeconf.MustShowLists(o.level, readEarlier(nodeconf.NodeConf))
 
 	earlierAccounts := readEarlier(nodeconf.AccountsConf)
-	if len(earlierAccounts) == 0 {
-		return node, nil
-	}
+	added := leftovers.Added(nodeconf.DeclaredAccounts(earlierAccounts), node.Inventory.AccountNames())
 	check := leftovers.Check{
 		Open: a.OpenPatiently, Reach: files.Reach(node.Inventory), Kept: o.keepsAccessOf, KeepAdvice: "add --" + keepAccessFlag + " %s",
 	}
-	return node, check.Run(ctx, leftovers.Added(nodeconf.DeclaredAccounts(earlierAccounts), node.Inventory.AccountNames()))
+	err := check.Run(ctx, added)
+	if len(earlierAccounts) > 0 || bus.CodeOf(err) != bus.Unavailable {
+		return node, err
+	}
+
+	var flags []string
+	for _, name := range check.Unchecked(added) {
+		flags = append(flags, "--"+keepAccessFlag, string(name))
+	}
+	return node, bus.E(bus.Unavailable, "%w", err).
+		WithHint("run this where it can reach the cluster, or set --out to the node's earlier files. If you are installing or "+
+			"restoring the cluster, add %s", flags)
 }
