@@ -174,6 +174,11 @@ func (s grantState) namedByReplacement(request bus.GrantChange) bus.AccountRight
 		return listedRights(rights)
 	}
 
+	// For a user who is subscribe-only already, a request that lists the queue groups adds nothing else.
+	if s.effective != nil && s.effective.IsSubscribeOnly() && rights.IsSubscribeOnlyWithQueueGroups() && !rights.NeedsDefaults() {
+		return rights
+	}
+
 	// Read-only and subscribe-only access sound like restrictions, so an admin may not expect them to add anything, or to
 	// drop a deny rule.
 	switch extra, isReadOnly := rights.CutReadOnly(); {

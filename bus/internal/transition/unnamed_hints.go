@@ -95,8 +95,12 @@ func (c Change) guessAlternatives(s grantState, request bus.GrantChange, unnamed
 			requested.Inbox = bus.PrivateInbox
 			amendOrReplace("to also allow replies", requested)
 		}
-	default:
-		if readOnly, err := bus.ReadOnlyRightsWith(requested); err == nil && !slices.Contains(readOnly.Publish.Deny, ">") {
+	case slices.Contains(requested.Publish.Deny, ">"):
+		if requested.Subscribe.IsZero() {
+			guess("to only allow live messages", bus.GrantChange{Rights: new(bus.SubscribeOnlyRights())})
+		}
+	case !slices.Contains(requested.Subscribe.Deny, ">"): // that rule would block a read-only user's replies
+		if readOnly, err := bus.ReadOnlyRightsWith(requested); err == nil {
 			guess("for read-only access", bus.GrantChange{Rights: &readOnly})
 		}
 	}

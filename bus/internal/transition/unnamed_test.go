@@ -27,6 +27,8 @@ func TestGrantNamed(t *testing.T) {
 	readsOrders, _ := bus.ReadOnlyRightsWith(maySubscribe(orders, nil))
 	twoConnections := bus.GrantChange{MaxConnections: new(bus.ConnectionLimit(2))}
 	hidesStream := amending(mayPublish(nil, []string{"$JS.API.STREAM.MSG.GET.HR"}))
+	watcher := bus.GrantChange{Rights: new(bus.SubscribeOnlyRights())}
+	worker := bus.GrantChange{Rights: new(subscribeOnly.WithSharedAccessNamed())}
 	const outlasts = "keep access after leaving their single sign-on group"
 
 	for name, tt := range map[string]struct {
@@ -72,6 +74,11 @@ func TestGrantNamed(t *testing.T) {
 		"a later expiry":           {with(untilHour(1, onlyPublishes)), expiresAt(2), ""},
 		"a named promotion":        {with(amending(onlyPublishes)), untilHour(1, fullRights), ""},
 
+		"named queue groups": {with(watcher), worker, ""},
+		"queue groups drop a deny rule": {
+			with(amending(maySubscribe(nil, orders))), worker, "be able to subscribe to every subject that isn't denied",
+		},
+
 		"read-only widens":            {with(amending(onlyPublishes)), readOnly, "be able to read every stream in the account"},
 		"read-only drops a deny rule": {with(hidesStream), readOnly, "be able to read every stream in the account"},
 		"read-only after revocation":  {c.RevokeGrant(with(hidesStream), "shop"), readOnly, "be able to read every stream in the account"},
@@ -111,6 +118,19 @@ func TestGrantNamed(t *testing.T) {
 	}
 }
 
+// Giving queue groups to a temporary subscribe-only user doesn't widen the permissions that follow.
+func TestQueueGroupsKeepLaterPermissions(t *testing.T) {
+	c := inHours(0)
+	onlyNews := mayPublish(nil, []string{">"})
+	onlyNews.Subscribe.Allow = []string{"news"}
+	u := mustGrant(t, c, mustGrant(t, c, bus.User{Handle: "bob"}, amending(onlyNews)), untilHour(1, bus.SubscribeOnlyRights()))
+
+	u, err := c.GrantNamed(u, "shop", bus.GrantChange{Rights: new(subscribeOnly.WithSharedAccessNamed())})
+	if later, _ := u.GrantFor("shop", inHours(2).At); err != nil || !onlyNews.Includes(later.AccountRights) {
+		t.Errorf("got %v, and later %v", err, later)
+	}
+}
+
 // The error lists the flags for each thing that the admin may have meant, the narrowest first.
 func TestUnnamedAccessHints(t *testing.T) {
 	c := inHours(0)
@@ -118,7 +138,13 @@ func TestUnnamedAccessHints(t *testing.T) {
 
 	_, limitErr := c.GrantNamed(bus.User{Handle: "bob"}, "shop", twoConnections)
 	_, newUserErr := c.GrantNamedToNewUser("bob", "shop", amending(mayPublish([]string{"orders.>"}, nil)))
+	_, noPublishingErr := c.GrantNamedToNewUser("bob", "shop", amending(mayPublish(nil, []string{">"})))
+	_, noSubscribingErr := c.GrantNamedToNewUser("bob", "shop", amending(bus.AccountRights{
+		Mode: bus.AccountPatterns, Subscribe: bus.SubjectPatterns{Deny: []string{">"}},
+	}))
 	for err, want := range map[error]string{
+		noPublishingErr:  "to only allow live messages: use the flags --subscribe-only; to allow that: use the flags --full --deny-publish '>'",
+		noSubscribingErr: "to allow that: use the flags --full --deny-subscribe '>'",
 		limitErr: "for read-only access: unibusctl account grant shop bob --read-only --max-connections 2; " +
 			"to allow that: unibusctl account grant shop bob --full --max-connections 2",
 		newUserErr: "to allow nothing else: use the flags --allow-publish 'orders.>' --deny-subscribe '>'; " +
