@@ -45,6 +45,19 @@ func TestLimitedServiceWorksFromPrintedSettings(t *testing.T) {
 			t.Fatal("the service gets replies in the shared inbox")
 		}
 		wantInboxProblem(a, s)
+
+		// Healthy publishers are reported in the same way, so they must not push a rejected login out of the list.
+		if nc, err := nats.Connect(s.printed(a, `URL: (.*)`), nats.Token("wrong"), nats.RootCAs(s.printed(a, `CA: +(.*)`))); err == nil {
+			nc.Close()
+			t.Fatal("a wrong token logs in")
+		}
+		cluster.WaitFor(t, waitTimeout, "the rejected login before the open connection", func() error {
+			problems := a.administer("conn", "problems")
+			if earlier, _, found := strings.Cut(problems, "No replies:"); !found || !strings.Contains(earlier, "Refused:") {
+				return errors.New(problems)
+			}
+			return nil
+		})
 	})
 	t.Run("nats.js", func(t *testing.T) {
 		a := shared.in(t)

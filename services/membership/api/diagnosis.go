@@ -91,7 +91,7 @@ type connectionEventsQuery struct {
 	All     bool           `query:"all" doc:"Also list routine events, such as a client closing its own connection."`
 }
 
-// listConnectionEvents returns the stalled connections, and the recent rejected logins and disconnects, that match the
+// listConnectionEvents returns the recent rejected logins and disconnects, and the stalled connections, that match the
 // query.
 func (a *api) listConnectionEvents(ctx context.Context, c *caller, in *connectionEventsQuery) (list bus.ConnectionEventList, err error) {
 	q := connevents.Query{Account: in.Account, Since: in.Since, All: in.All}
@@ -110,7 +110,7 @@ func (a *api) listConnectionEvents(ctx context.Context, c *caller, in *connectio
 	open, _ := c.admin.Connections(ctx, bus.ConnectionQuery{User: string(in.User), Account: in.Account})
 	stalls := connevents.Stalls(c.state, open.Connections)
 	list.Total += len(stalls)
-	list.Events = slices.Insert(list.Events, 0, stalls...)
+	list.Events = append(list.Events, stalls...) // last, because healthy publishers look the same and must not hide a rejected login
 	list.Events = list.Events[:min(len(list.Events), maxListedEvents)]
 	return list, nil
 }
@@ -143,7 +143,7 @@ func diagnosisOperations() []operation {
 			summary: "List recent rejected logins and disconnects",
 			detail: "Requires the admin or auditor role. Events are listed newest first, and are kept in memory for up to " +
 				"a week. Repeats with the same user, reason, NATS account and login token are listed once, with a count. " +
-				"Open connections that receive no replies come first.",
+				"Open connections that receive no replies come last.",
 			response: bus.ConnectionEventList{Events: []bus.ConnectionEvent{refusal}, Total: 1, KnownSince: at}, errors: errors,
 		}, connectionList, (*api).listConnectionEvents),
 	}

@@ -96,7 +96,7 @@ func showConnectionProblems(a *cmdutil.App, list bus.ConnectionEventList, since 
 	case list.Total == 0:
 		a.Infof("no refused logins or lost connections since %s", wording.FormatTime(&since))
 	case list.Total > len(events):
-		a.Infof("%d older events are not shown: filter with --user or --account", list.Total-len(events))
+		a.Infof("%d more events are not shown: filter with --user or --account", list.Total-len(events))
 	}
 	return nil
 }
