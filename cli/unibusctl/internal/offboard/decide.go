@@ -54,7 +54,7 @@ func End(ctx context.Context, c Cluster, user string, o EndOptions) (result EndR
 	}
 }
 
-// readDeparted returns what user still knows, which is nothing if they have access.
+// readDeparted returns what user still knows. It fails if they have access, for example with a newer key.
 func readDeparted(ctx context.Context, c Cluster, user string, o EndOptions) (*bus.DepartedUser, error) {
 	ctx, cancel := context.WithTimeout(ctx, o.Timeout)
 	defer cancel()
@@ -64,7 +64,7 @@ func readDeparted(ctx context.Context, c Cluster, user string, o EndOptions) (*b
 	case err != nil:
 		return nil, err
 	case len(departed) == 0:
-		return &bus.DepartedUser{}, nil
+		return nil, bus.E(bus.Conflict, "the user still has access, so replace or revoke each secret separately")
 	}
 	return &departed[0], nil
 }

@@ -67,6 +67,19 @@ func TestEndSparesTheCallersKey(t *testing.T) {
 	}
 }
 
+// activeUserNode answers for a user who has access, as after the revocation of a key that an admin has replaced.
+type activeUserNode struct{ Cluster }
+
+func (activeUserNode) DepartedUsers(context.Context, string) ([]bus.DepartedUser, error) {
+	return nil, nil
+}
+
+func TestEndFailsForUserWithAccess(t *testing.T) {
+	if _, err := End(t.Context(), activeUserNode{}, "ann", EndOptions{Timeout: time.Minute, Now: time.Now}); bus.CodeOf(err) != bus.Conflict {
+		t.Errorf("nothing was ended, but the result is: %v", err)
+	}
+}
+
 func TestOldNodeLeavesSecretsUndecided(t *testing.T) {
 	left := bus.Credentials{Tokens: []bus.LoginTokenInfo{{ID: "token"}}, Issuers: []bus.IssuerName{"prod"}}
 	if got := UndecidedAfter(bus.Change{Consequences: &bus.Consequences{Left: left}}); len(got.Tokens) != 1 || len(got.Issuers) != 0 {

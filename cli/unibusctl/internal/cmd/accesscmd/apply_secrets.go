@@ -12,7 +12,7 @@ import (
 
 // appliedSecrets deals with the secrets known to the users that an access file revokes, or that --prune suspends.
 type appliedSecrets struct {
-	decision     string // the value of --secrets
+	decision     string // the value of --known-secrets
 	hasUndecided bool   // a step has removed a user who knows a secret
 }
 

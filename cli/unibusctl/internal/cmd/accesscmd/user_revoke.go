@@ -88,8 +88,10 @@ func runUserRevoke(ctx context.Context, a *cmdutil.App, o userRevokeOptions) err
 			return change, err
 		}
 
+		// Left also has the secrets that were kept, but lacks any that the user created during the revocation.
 		undecided = offboard.UndecidedAfter(change)
-		if o.secrets != "" && change.Consequences != nil && bus.CountSecrets(change.Consequences.Left) > 0 {
+		mustEndLeft := o.secrets == cmdutil.EndSecrets && change.Consequences != nil && bus.CountSecrets(change.Consequences.Left) > 0
+		if mustEndLeft || (o.secrets != "" && bus.CountSecrets(undecided) > 0) {
 			// Each secret gets a timeout of its own, so don't pass changeCtx.
 			decided, secretsErr = cmdutil.DecideSecrets(ctx, a, b, o.user, o.secrets, false /* onlyUndecided */)
 			change = withDecision(change, decided, secretsErr)
@@ -108,9 +110,11 @@ func runUserRevoke(ctx context.Context, a *cmdutil.App, o userRevokeOptions) err
 // results of ending or keeping the secrets.
 func withDecision(change bus.Change, decided offboard.EndResult, err error) bus.Change {
 	switch after := decided.After; {
-	case after != nil && after.User.Handle != "": // they were ended
+	case after != nil: // they were ended
 		change.KnownSecrets = &after.Undecided
-		change.Consequences.Left = after.Left
+		if change.Consequences != nil {
+			change.Consequences.Left = after.Left
+		}
 		change.Tokens = after.Left.Tokens
 		change.Hooks = slices.DeleteFunc(change.Hooks, func(h bus.HookInfo) bool {
 			isLeft := slices.ContainsFunc(after.Left.Hooks, func(left bus.HookInfo) bool { return left.SignPub == h.SignPub })
