@@ -72,9 +72,9 @@ func LoginTokenFor(secret string) LoginToken {
 	return LoginToken{ID: id, SHA256: hashLoginToken(secret)}
 }
 
-// TokenSuccessors returns the tokens that rotations of u's token t, and of its successors, have created, oldest first.
+// tokenSuccessors returns the tokens that rotations of u's token t, and of its successors, have created, oldest first.
 // Some may have ended.
-func (u User) TokenSuccessors(t LoginToken) (successors []LoginToken) {
+func (u User) tokenSuccessors(t LoginToken) (successors []LoginToken) {
 	tokens := u.LoginTokens()
 	later := tokens[slices.IndexFunc(tokens, func(other LoginToken) bool { return other.ID == t.ID })+1:]
 	if len(later) == 0 {
@@ -92,9 +92,18 @@ func (u User) TokenSuccessors(t LoginToken) (successors []LoginToken) {
 	return successors
 }
 
+// NewestRotation returns the last successor of u's token t, even if that has ended, or t itself if it has none. A rotation
+// shortens the old token's life, so only this token shows the lifetime that was chosen.
+func (u User) NewestRotation(t LoginToken) LoginToken {
+	if successors := u.tokenSuccessors(t); len(successors) > 0 {
+		return successors[len(successors)-1]
+	}
+	return t
+}
+
 // WorkingSuccessor returns the ID of the newest successor of u's token t that works at now, or "" if there is none.
 func (u User) WorkingSuccessor(t LoginToken, now time.Time) string {
-	for _, successor := range slices.Backward(u.TokenSuccessors(t)) {
+	for _, successor := range slices.Backward(u.tokenSuccessors(t)) {
 		if u.TokenEnd(successor, now) == "" {
 			return successor.ID
 		}

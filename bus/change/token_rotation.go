@@ -11,7 +11,7 @@ import (
 )
 
 // RotateLoginToken gives user k's login token a successor, whose secret is request.Secret, and sets the time at which
-// the old token expires. One write does both. Repeating a request changes nothing, and confirms the change again.
+// the old token expires. One write does both. Repeating a request confirms the change again, and can only shorten the overlap.
 func (s *Store) RotateLoginToken(ctx context.Context, k bus.UserKey, id string, request bus.TokenRotation) (Result, error) {
 	if err := request.Validate(id); err != nil {
 		return Result{}, err
@@ -42,9 +42,18 @@ func rotateLoginToken(state access.State, creator string, user bus.User, id stri
 		return user, TokenNotFoundError(id)
 	}
 
+	overlap := bus.DefaultTokenOverlap
+	if request.Overlap != nil {
+		overlap = *request.Overlap
+	}
+	shortened := withTokenEndingBy(user, id, timestampOf(state).Add(overlap))
+
 	successor := bus.LoginTokenFor(request.Secret)
 	if stored, exists := user.LoginToken(successor.ID); exists && stored.Matches(request.Secret) && user.TokenEnd(stored, state.Now) == "" {
-		return user, nil // a repeated request
+		if request.Overlap == nil { // a repeated request keeps the first one's overlap, unless it names its own
+			return user, nil
+		}
+		return shortened, nil
 	}
 	if err := checkRotatable(state, user, old, successor.ID); err != nil {
 		return user, err
@@ -52,15 +61,10 @@ func rotateLoginToken(state access.State, creator string, user bus.User, id stri
 
 	settings := bus.NewLoginToken{Account: old.Account, Name: old.Name, Leaf: old.Leaf, TTL: request.TTL, Permanent: request.Permanent}
 	if request.TTL == 0 && !request.Permanent {
-		settings.TTL = originalLifetime(user, old)
+		settings.TTL = lifetimeOf(user.NewestRotation(old))
 		settings.Permanent = settings.TTL == 0
 	}
-
-	overlap := bus.DefaultTokenOverlap
-	if request.Overlap != nil {
-		overlap = *request.Overlap
-	}
-	return addLoginToken(state, creator, withTokenEndingBy(user, id, timestampOf(state).Add(overlap)), successor, settings)
+	return addLoginToken(state, creator, shortened, successor, settings)
 }
 
 // checkRotatable returns an error unless user's token old may get a successor with the ID successorID.
@@ -68,7 +72,8 @@ func checkRotatable(state access.State, user bus.User, old bus.LoginToken, succe
 	// Replacing the first successor here could lock out an application that already has it.
 	if existing := user.WorkingSuccessor(old, state.Now); existing != "" {
 		return bus.E(bus.Conflict, "token %s of %s has already been rotated, and its successor is %s", old.ID, user.Handle, existing).
-			WithHint("only if the successor's secret is lost: unibusctl token rotate %s --overlap 0s", existing)
+			WithHint("to end the old token now: unibusctl token revoke %s; only if the successor's secret is lost: "+
+				"unibusctl token rotate %s --overlap 0s", old.ID, existing)
 	}
 	if end := user.TokenEnd(old, state.Now); end != "" && end != bus.TokenExpired {
 		return bus.E(bus.Conflict, "token %s of %s can't be rotated, because it no longer works (%s)", old.ID, user.Handle, end).
@@ -80,12 +85,8 @@ func checkRotatable(state access.State, user bus.User, old bus.LoginToken, succe
 	return nil
 }
 
-// originalLifetime returns the lifetime with which user's token t was created, or 0 if it had no expiry.
-func originalLifetime(user bus.User, t bus.LoginToken) time.Duration {
-	// An earlier rotation, whose successor has been revoked, has shortened t. The last successor still has the lifetime.
-	if successors := user.TokenSuccessors(t); len(successors) > 0 {
-		t = successors[len(successors)-1]
-	}
+// lifetimeOf returns the time from t's creation to its expiry, or 0 if it has no expiry.
+func lifetimeOf(t bus.LoginToken) time.Duration {
 	if t.ExpiresAt == nil {
 		return 0
 	}

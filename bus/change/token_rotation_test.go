@@ -144,6 +144,28 @@ func TestRotationHasOneSuccessor(t *testing.T) {
 	}
 }
 
+// An admin who learns of a leak during the overlap repeats the command with a shorter one.
+func TestRepeatedRotationShortensOverlap(t *testing.T) {
+	w := newSecretsWorld(t)
+	id := w.createToken(w.Store, bus.NewLoginToken{Permanent: true})
+	secret := bus.NewSuccessorToken(id)
+	w.mustRotate(id, bus.TokenRotation{Secret: secret, Overlap: new(7 * 24 * time.Hour)})
+
+	w.mustRotate(id, bus.TokenRotation{Secret: secret})
+	w.wait(2 * bus.DefaultTokenOverlap)
+	if _, end := w.token(id); end != "" {
+		t.Errorf("a repetition without an overlap has ended the old token: %s", end)
+	}
+
+	successor := w.mustRotate(id, bus.TokenRotation{Secret: secret, Overlap: new(time.Duration(0))})
+	if _, end := w.token(id); end == "" {
+		t.Error("the old token still works")
+	}
+	if _, end := w.token(successor); end != "" {
+		t.Errorf("the successor has ended: %s", end)
+	}
+}
+
 func TestRejectedRotationChangesNothing(t *testing.T) {
 	w := newSecretsWorld(t)
 	var ids []string

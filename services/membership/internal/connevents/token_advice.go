@@ -22,7 +22,7 @@ func adviseOnToken(e bus.ConnectionEvent, u bus.User, now time.Time) bus.Explana
 	if !isKnown || (e.Reason != "token_ended" && e.Reason != "token") { // only a token that has ended or had the wrong secret needs replacing
 		return explanation
 	}
-	explanation.Next += lifetimeFlag(oldToken)
+	explanation.Next += lifetimeFlag(u.NewestRotation(oldToken))
 	if u.TokenEnd(oldToken, now) == "" { // "" means that the token still works, so the client sent a wrong secret
 		return explanation
 	}

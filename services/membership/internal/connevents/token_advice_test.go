@@ -46,6 +46,21 @@ func TestTokenAdviceFitsTheUsersTokens(t *testing.T) {
 	}
 }
 
+// A rotation shortens the old token's life, which the advice must not pass on to a new token.
+func TestTokenAdviceAfterARotation(t *testing.T) {
+	now := time.Unix(1_800_000_000, 0)
+	old := bus.LoginToken{ID: "00000000000000a1", CreatedAt: now.Add(-time.Hour), ExpiresAt: &now}
+	successor := bus.LoginTokenFor(bus.NewSuccessorToken(old.ID))
+	successor.CreatedAt = now
+
+	u := accesstest.User(accesstest.Key(t), "billing").WithLoginTokens([]bus.LoginToken{old, successor})
+	e := bus.ConnectionEvent{Kind: bus.Refusal, Reason: "token_ended", Handle: u.Handle, Token: old.ID}
+	e.Explanation = e.Explain()
+	if x := adviseOnToken(e, u, now); !strings.HasSuffix(x.Next, " --expires never") {
+		t.Errorf("%+v", x)
+	}
+}
+
 // A token that takes the place of a disabled key is permanent, like the key.
 func TestTokenAdviceAfterADisabledKey(t *testing.T) {
 	e := bus.ConnectionEvent{Kind: bus.Refusal, Reason: "key_disabled", Handle: "billing", Account: "shop"}

@@ -358,7 +358,8 @@ func describeTokenEnd(end bus.TokenEnd) string {
 func noteEndedTokens(ctx context.Context, a *cmdutil.App, b cmdutil.Backend, user string) {
 	tokens, _ := b.LoginTokens(ctx, user) // errors are ignored, because this is only for a note
 
-	// A suspension ends a token with TokenInterrupted.
+	// A suspension ends a token with TokenInterrupted. Take the newest, because a rotation has shortened any before it.
+	slices.SortStableFunc(tokens, func(x, y bus.LoginTokenInfo) int { return y.CreatedAt.Compare(x.CreatedAt) })
 	endedIndex := slices.IndexFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == bus.TokenInterrupted })
 	hasValid := slices.ContainsFunc(tokens, func(t bus.LoginTokenInfo) bool { return t.Ended == "" })
 	if endedIndex < 0 || hasValid || a.JSON {
