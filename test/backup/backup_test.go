@@ -191,6 +191,8 @@ func (b *backupSuite) checkUnreadableRoom(t *testing.T) {
 	if strings.Contains(r.Stdout, "messages of") {
 		t.Errorf("a backup without messages: %s", r.Stdout)
 	}
+	b.run(t, 0, "not a complete backup: it was made without messages and files",
+		"--direct", "restore", out, "--age-identity", b.key, "--merge", "--dry-run")
 	b.Must(b.Store.ArchiveRoom(t.Context(), "lost", true))
 }
 
