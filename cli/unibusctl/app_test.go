@@ -125,7 +125,12 @@ func TestCommandNamesAreValidArguments(t *testing.T) {
 			if strings.HasPrefix(word, "-") && word != "-" {
 				line = slices.Concat(path, []string{"--"}, want)
 			}
-			if err := a.Run(t.Context(), root, line, nil); err != nil || !slices.Equal(got, want) {
+			err := a.Run(t.Context(), root, line, nil)
+			mayBeRejected := strings.TrimSpace(word) == "" && strings.Contains(at.ArgsUsage, "[") // a blank optional argument
+			if mayBeRejected && term.ExitCode(err) == term.ExitUsage && got == nil {
+				continue
+			}
+			if err != nil || !slices.Equal(got, want) {
 				t.Fatalf("%q: the command gets %q, %v %s", line, got, err, errw)
 			}
 		}

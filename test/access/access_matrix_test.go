@@ -22,6 +22,7 @@ type userRights struct {
 	*team.Person
 	publish   []string // subject prefixes
 	subscribe []string // exact subscriptions, and everything they cover
+	onlyReads []string // subject prefixes on which they can't join a queue group
 }
 
 func (r userRights) mayPublish(subject string) bool {
@@ -34,6 +35,10 @@ func (r userRights) maySubscribe(subject string) bool {
 	return slices.ContainsFunc(r.subscribe, func(s string) bool {
 		return subject == s || (strings.HasPrefix(subject, strings.TrimSuffix(s, ">")) && subject != strings.TrimSuffix(s, ">"))
 	})
+}
+
+func (r userRights) mayJoinQueue(subject string) bool {
+	return r.maySubscribe(subject) && !slices.ContainsFunc(r.onlyReads, func(prefix string) bool { return strings.HasPrefix(subject, prefix) })
 }
 
 // forbiddenSubjects lists subjects that nobody in the matrix may use.
@@ -70,8 +75,10 @@ func createMatrixUsers(w *world) []userRights {
 		}
 		return r
 	}
+	reader := own(alice, []string{"ops"}, []string{"room.ops.>", "room.dev.>"})
+	reader.onlyReads = []string{"room.dev."}
 	return []userRights{
-		own(alice, []string{"ops"}, []string{"room.ops.>", "room.dev.>"}),
+		reader,
 		own(bob, []string{"ops", "dev"}, []string{"room.ops.>", "room.dev.>"}),
 		own(carol, []string{"log"}, []string{"feed.log.>"}),
 		own(dora, []string{"log"}, []string{"feed.log.>"}),
@@ -114,17 +121,17 @@ func TestAccessMatrix(t *testing.T) {
 	for n, r := range all {
 		c := w.ConnectRaw(n%3+1, r.Person)
 		sid := 0
-		try := func(verb, subject, queue string) {
+		try := func(verb, subject, queue string, allowed bool) {
 			sid++
 			id := fmt.Sprint(sid)
-			cell(r, verb, subject, r.maySubscribe(subject), c.Sub(subject, queue, id))
+			cell(r, verb, subject, allowed, c.Sub(subject, queue, id))
 			if err := c.Unsub(id); err != nil {
 				t.Fatal(err)
 			}
 		}
 		for _, s := range matrixSubjects(all) {
-			try("subscribes to", s, "")
-			try("queue-subscribes to", s, "q")
+			try("subscribes to", s, "", r.maySubscribe(s))
+			try("queue-subscribes to", s, "q", r.mayJoinQueue(s))
 			if !strings.ContainsAny(s, "*>") && !strings.HasSuffix(s, ".") {
 				cell(r, "publishes to", s, r.mayPublish(s), c.Pub(s, "", "x"))
 				cell(r, "requests", s, r.mayPublish(s), c.Pub(s, bus.InboxPrefix(r.Key())+".r", "x"))

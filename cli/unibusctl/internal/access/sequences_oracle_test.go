@@ -93,7 +93,8 @@ func (o oracle) try(r bus.AccountRights, limit bus.ConnectionLimit) abilities {
 
 func trySamples(p bus.SubjectPermissions) abilities {
 	a := mayConnect
-	if !p.Responses.IsZero() || p.Publish.IsZero() {
+	publishesAnywhere := len(p.Publish.Deny) == 0 && (len(p.Publish.Allow) == 0 || slices.Contains(p.Publish.Allow, ">"))
+	if !p.Responses.IsZero() || publishesAnywhere {
 		a |= mayRespond
 	}
 	for i, name := range abilityNames {

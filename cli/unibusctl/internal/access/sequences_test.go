@@ -117,7 +117,7 @@ func (g grantStep) change(now time.Time) bus.GrantChange {
 		if !g.replaces {
 			g.rights.Mode = bus.AccountPatterns
 		}
-		c = bus.ChangeRights(&g.rights, g.rights.Mode == bus.AccountFull)
+		c = bus.ChangeRights(&g.rights, g.replaces)
 	}
 	c.MaxConnections, c.Expires = g.limit, g.hours != 0
 	if c.Expires && g.hours != forGood {
