@@ -55,6 +55,6 @@ export const showComparison = ({ before, after, changes_later_from: laterFrom })
 
 /** Says why there is no preview. Unless the input is at fault, saving may still work, so it warns. @param {Fault} fault */
 export function showFault(fault) {
-  if (["invalid", "not_found"].includes(fault.code)) return el("p", { class: "remark warn whole-row" }, foreign(sentence(fault.say)));
+  if (["invalid", "not_found", "conflict"].includes(fault.code)) return el("p", { class: "remark warn whole-row" }, foreign(sentence(fault.say)));
   return pinnedWarning(`there is no preview. ${sentence(fault.say)}`);
 }
