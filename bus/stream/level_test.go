@@ -30,7 +30,7 @@ func TestLevels(t *testing.T) {
 			}
 		}
 	}
-	users.Metadata = map[string]string{"unibus-layout": "13"}
+	users.Metadata = map[string]string{"unibus-layout": "14"}
 	if err := Check(users); bus.CodeOf(err) != bus.Conflict {
 		t.Errorf("a cluster of a later release is opened: %v", err)
 	}

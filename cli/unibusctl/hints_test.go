@@ -194,6 +194,7 @@ var supersededExceptions = []struct{ commands, files, why string }{
 		"opscmd/cluster_finish.go doctor/gateway.go lint/files.go lint/rules.go nodeconf/secrets.go services/membership/internal/gateway/gateway.go",
 		"they name the step that made a file, or that a node on its own needs",
 	},
+	{"cluster reload", "opscmd/cluster_finish_lists.go", "cluster apply needs ssh"},
 	{"deploy stage", "deploy/settings.go", "only it installs nats.conf together with changes that depend on it"},
 	{"deploy plan", "local/hint.go", "it replaces that hint"},
 	{"config init, pki init", "cmdutil/profile_hints.go", "it lists the commands that need no profile"},

@@ -391,8 +391,11 @@ func (e *enforceWorld) testTemporaryMembershipExpires(t *testing.T) {
 	kept := e.ConnectRawToAllNodes(longer)
 
 	end := time.Now().Add(12 * time.Second).UTC().Truncate(time.Millisecond) // a slow machine must be ready before it
-	for _, p := range []*team.Person{fresh, reader, back, owner} {
+	for _, p := range []*team.Person{fresh, reader, back} {
 		admit(p, end)
+	}
+	if _, err := e.Store.AdmitMember(t.Context(), "ops", owner.Key(), bus.MemberGrant{Role: bus.Writer, ExpiresAt: &end}); bus.CodeOf(err) != bus.Conflict {
+		t.Errorf("an expiry that can't end a permanent owner's access gives %v", err)
 	}
 	e.cli(t, "room", "add", "ops", "shift-new")
 	kept = append(kept, e.ConnectRawToAllNodes(owner)...)

@@ -134,8 +134,8 @@ func givenBy(group string) ([]bus.AccountAccess, abilities) {
 		rights := publishing("status.{handle}.>")
 		rights.Presets = []bus.Preset{"read-bucket:carts"}
 		return []bus.AccountAccess{{Account: "shop", AccountRights: rights}}, logins | mayReadCarts | allInboxes | mayReportAnn | mayAdminAnn
-	case "viewers":
-		return []bus.AccountAccess{{Account: "shop", AccountRights: readingRights}}, logins | listening
+	case "viewers": // with queue groups, which an allow pattern includes, and which no ability tells apart
+		return []bus.AccountAccess{{Account: "shop", Mode: bus.AccountSubscribeOnly}}, logins | listening
 	}
 	return nil, 0
 }

@@ -274,7 +274,7 @@ func faultCases() []faultCase {
 		{"mapping to another node", edit(accountsConf, `"js.$1.n1.>"`, `"js.$1.n2.>"`), critical, accountsConf, "does not map js.*.>"},
 		{"mapping missing", edit(accountsConf, `"asked.*.*.>": "ask.$1.$2.>"`, ""), critical, accountsConf, "has no mapping of asked"},
 		{
-			"further mapping", edit(accountsConf, "mappings: {", "mappings: {\n\"room.a.>\": \"room.b.>\""),
+			"further mapping", edit(accountsConf, "# the JetStream API of a user", `"room.a.>": "room.b.>"`),
 			critical, accountsConf, "permissions would be checked on another subject",
 		},
 		{"static user missing in auth_users", func(l *fixture) {
