@@ -143,8 +143,9 @@ linters:
           deny:
             - pkg: github.com/nats-io/nats.go/jetstream
               desc: use bus/stream, or a package that builds on it
+        # bus/rescue, which only those two use, reads the actions that bus/admin logs.
         admin:
-          files: ["!**/bus/admin/**", "!**/services/membership/**", "!**/cli/unibusctl/**", "!**/test/**"]
+          files: ["!**/bus/{admin,rescue}/**", "!**/services/membership/**", "!**/cli/unibusctl/**", "!**/test/**"]
           deny:
             - pkg: unibus.internal/bus/admin
               desc: only the membership service and unibusctl use bus/admin

@@ -22,59 +22,59 @@ type SeenIndex struct {
 
 // NewSeenIndex indexes the credentials in s that still work, and all machine users.
 func NewSeenIndex(s State) *SeenIndex {
-	x := &SeenIndex{
+	index := &SeenIndex{
 		state: s, machines: map[string][]UserRevision{}, unmarked: map[string][]bus.User{}, tokens: map[string][]bus.LoginTokenInfo{},
 		workloads: map[string][]bus.WorkloadInfo{}, issuers: map[string][]bus.IssuerName{}, hooks: map[string][]bus.HookInfo{},
 	}
-	x.addUsers()
-	x.addLogins()
-	x.addHooks()
-	return x
+	index.addUsers()
+	index.addLogins()
+	index.addHooks()
+	return index
 }
 
-func (x *SeenIndex) addUsers() {
-	for u := range UsersAfter(x.state, "") {
+func (index *SeenIndex) addUsers() {
+	for u := range UsersAfter(index.state, "") {
 		switch kind := u.Kind(); {
 		case kind.IsMachine(): // even if it is revoked, because what was created with its key may still work
-			creator := x.state.creatorOfKey(u.User)
-			x.machines[creator] = append(x.machines[creator], u)
+			creator := index.state.creatorOfKey(u.User)
+			index.machines[creator] = append(index.machines[creator], u)
 		case !kind.IsHook() && !kind.UsesSSO() && u.Status != bus.Revoked:
-			creator := x.state.creatorOfKey(u.User)
-			x.unmarked[creator] = append(x.unmarked[creator], u.User)
+			creator := index.state.creatorOfKey(u.User)
+			index.unmarked[creator] = append(index.unmarked[creator], u.User)
 		}
 	}
 }
 
-func (x *SeenIndex) addLogins() {
-	now := x.state.Now
-	for _, u := range x.state.UsersWithLogins() {
+func (index *SeenIndex) addLogins() {
+	now := index.state.Now
+	for _, u := range index.state.UsersWithLogins() {
 		for _, t := range u.LoginTokens() {
 			if u.TokenEnd(t, now) == "" {
-				x.tokens[t.CreatedBy] = append(x.tokens[t.CreatedBy], TokenInfo(u, t, now))
+				index.tokens[t.CreatedBy] = append(index.tokens[t.CreatedBy], TokenInfo(u, t, now))
 			}
 		}
 	}
 
-	for _, w := range x.state.WorkloadLogins() {
+	for _, w := range index.state.WorkloadLogins() {
 		if w.Ended == "" {
-			x.workloads[w.CreatedBy] = append(x.workloads[w.CreatedBy], w)
+			index.workloads[w.CreatedBy] = append(index.workloads[w.CreatedBy], w)
 		}
 	}
-	for _, issuer := range x.state.Issuers() {
+	for _, issuer := range index.state.Issuers() {
 		if !issuer.Removed {
-			x.issuers[issuer.ChangedBy] = append(x.issuers[issuer.ChangedBy], issuer.Name)
+			index.issuers[issuer.ChangedBy] = append(index.issuers[issuer.ChangedBy], issuer.Name)
 		}
 	}
 }
 
-func (x *SeenIndex) addHooks() {
-	hooks, _ := x.state.Hooks(bus.HookQuery{}) // only an unknown user causes an error
+func (index *SeenIndex) addHooks() {
+	hooks, _ := index.state.Hooks(bus.HookQuery{}) // only an unknown user causes an error
 	for _, hook := range hooks {
-		if room, _, _ := x.state.Room(hook.Room); room.Status != bus.RoomActive {
+		if room, _, _ := index.state.Room(hook.Room); room.Status != bus.RoomActive {
 			continue
 		}
 		for _, secret := range hook.Secrets {
-			x.hooks[secret.SeenBy] = append(x.hooks[secret.SeenBy], hook)
+			index.hooks[secret.SeenBy] = append(index.hooks[secret.SeenBy], hook)
 		}
 	}
 }
@@ -88,36 +88,36 @@ func SeenBy(s State, k bus.UserKey) bus.Credentials { return NewSeenIndex(s).See
 // have set up for an application without marking them as machines.
 //
 // It lists no invites, because most of them aren't part of the State.
-func (x *SeenIndex) SeenBy(k bus.UserKey) (seen bus.Credentials) {
-	userKeys := x.state.keyAndFormerKeys(k)
-	person := x.state.Person(k) // recognizes all of the user's own keys, even those newer than k
+func (index *SeenIndex) SeenBy(k bus.UserKey) (seen bus.Credentials) {
+	userKeys := index.state.keyAndFormerKeys(k)
+	person := index.state.Person(k) // recognizes all of the user's own keys, even those newer than k
 
 	// The user may have kept the key of any machine user that they added. So whatever was created or seen with such a
 	// key counts too.
 	userAndMachineKeys := maps.Clone(userKeys)
-	for _, u := range x.machinesAddedBy(person, userKeys) {
+	for _, u := range index.machinesAddedBy(person, userKeys) {
 		userAndMachineKeys[u.Key.NKey()] = true
 		if u.Status != bus.Revoked && !u.KeyDisabled {
-			seen.Keys = append(seen.Keys, x.state.UserInfo(u))
+			seen.Keys = append(seen.Keys, index.state.UserInfo(u))
 		}
 	}
 
 	for _, nkey := range slices.Sorted(maps.Keys(userAndMachineKeys)) {
-		for _, u := range x.unmarked[nkey] {
+		for _, u := range index.unmarked[nkey] {
 			if !person.HasKey(u.Key) {
 				seen.UnmarkedUsers = append(seen.UnmarkedUsers, u.Handle)
 			}
 		}
-		for _, t := range x.tokens[nkey] {
-			if holder, _ := x.state.TokenHolder(t.ID); !person.HasKey(holder.Key) {
+		for _, t := range index.tokens[nkey] {
+			if holder, _ := index.state.TokenHolder(t.ID); !person.HasKey(holder.Key) {
 				seen.Tokens = append(seen.Tokens, t)
 			}
 		}
-		for _, hook := range x.hooks[nkey] {
+		for _, hook := range index.hooks[nkey] {
 			seen.Hooks = append(seen.Hooks, withHowSeen(hook, userKeys, userAndMachineKeys))
 		}
-		seen.Workloads = append(seen.Workloads, x.workloads[nkey]...)
-		seen.Issuers = append(seen.Issuers, x.issuers[nkey]...)
+		seen.Workloads = append(seen.Workloads, index.workloads[nkey]...)
+		seen.Issuers = append(seen.Issuers, index.issuers[nkey]...)
 	}
 	return sortedCredentials(seen)
 }
@@ -178,11 +178,11 @@ func KeysHeldBy(s State, person Person) map[string]bool {
 // machinesAddedBy returns the machine users whose key was registered by one of nkeys, which are person's keys, or by
 // another such machine user. It includes keys that are now revoked or disabled, because what was created with them may
 // still work.
-func (x *SeenIndex) machinesAddedBy(person Person, nkeys map[string]bool) (added []UserRevision) {
+func (index *SeenIndex) machinesAddedBy(person Person, nkeys map[string]bool) (added []UserRevision) {
 	// Search breadth first, with creators as the queue. Each machine has one creator, and none of person's keys is added
 	// to the queue, so no creator is visited twice.
 	for creators := slices.Sorted(maps.Keys(nkeys)); len(creators) > 0; creators = creators[1:] {
-		for _, u := range x.machines[creators[0]] {
+		for _, u := range index.machines[creators[0]] {
 			if nkey := u.Key.NKey(); !person.HasKey(u.Key) && !nkeys[nkey] {
 				added = append(added, u)
 				creators = append(creators, nkey)

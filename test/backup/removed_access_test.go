@@ -77,8 +77,8 @@ func TestRepeatedLossesKeepAccessRemoved(t *testing.T) {
 	w.wantAccessRemoved()
 }
 
-// removals is a cluster with a backup, and with a user for each way of losing access.
-type removals struct {
+// removalsWorld is a cluster with a backup, and with a user for each way of losing access.
+type removalsWorld struct {
 	*team.World
 	t       *testing.T
 	people  map[string]*team.Person
@@ -86,8 +86,8 @@ type removals struct {
 	restore string
 }
 
-func startRemovals(t *testing.T) *removals {
-	w := &removals{World: team.Start(t, cluster.Options{Lease: cluster.ShortLease}), t: t, people: map[string]*team.Person{}}
+func startRemovals(t *testing.T) *removalsWorld {
+	w := &removalsWorld{World: team.Start(t, cluster.Options{Lease: cluster.ShortLease}), t: t, people: map[string]*team.Person{}}
 	w.WriteAdminSeed(w.Admin)
 	w.AddRoom("ops", w.Admin, bus.RoomOptions{})
 	for _, name := range []string{"stays", "revoked", "replaced", "suspended", "removed"} {
@@ -104,7 +104,7 @@ func startRemovals(t *testing.T) *removals {
 	return w
 }
 
-func (w *removals) run(code int, words, line string) cluster.Result {
+func (w *removalsWorld) run(code int, words, line string) cluster.Result {
 	w.t.Helper()
 	r := team.RetryCommand(func() cluster.Result { return w.CLI(strings.Fields(line)...) })
 	if r.Code != code || !strings.Contains(r.Stdout+r.Stderr, words) {
@@ -113,7 +113,7 @@ func (w *removals) run(code int, words, line string) cluster.Result {
 	return r
 }
 
-func (w *removals) removeAccess() {
+func (w *removalsWorld) removeAccess() {
 	w.t.Helper()
 	for _, line := range []string{
 		"user rotate replaced --sign-pub " + w.newKey.Key().NKey(), "user suspend suspended", "user set demoted --role member",
@@ -124,7 +124,7 @@ func (w *removals) removeAccess() {
 }
 
 // loseStores restarts all nodes without their JetStream stores. It calls meanwhile while they are stopped.
-func (w *removals) loseStores(meanwhile func()) {
+func (w *removalsWorld) loseStores(meanwhile func()) {
 	w.t.Helper()
 	for _, i := range w.Nodes() {
 		w.Term(i, cluster.Membership)
@@ -140,7 +140,7 @@ func (w *removals) loseStores(meanwhile func()) {
 	w.WaitHealthy(2 * time.Minute)
 }
 
-func (w *removals) wantAccessRemoved() {
+func (w *removalsWorld) wantAccessRemoved() {
 	w.t.Helper()
 	w.WaitForLogin(w.people["stays"], w.Nodes()...)
 	w.WaitForLogin(w.newKey, w.Nodes()...)

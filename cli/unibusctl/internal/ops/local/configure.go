@@ -30,7 +30,9 @@ func (c *Cluster) loadOptions() (o savedOptions, err error) {
 
 // configure creates any missing keys and certificates, and generates the configuration of the local nodes. It changes
 // no file if its input is unchanged.
-func (c *Cluster) configure() error { return c.configureKeepingLimits(c.installedJetStreamConf()) }
+func (c *Cluster) configure(ctx context.Context) error {
+	return c.configureKeepingLimits(ctx, c.installedJetStreamConf())
+}
 
 // installedJetStreamConf returns the text of the file with the servers' storage limits, which is the same for all
 // nodes. It is empty before the first start.
@@ -45,7 +47,7 @@ func (c *Cluster) installedJetStreamConf() []byte {
 // configureKeepingLimits creates any missing keys and certificates, and writes the configuration of the local nodes.
 // installedLimits is the text of the JetStream limits that the servers have now. The new limits won't be lower, because
 // a reload can't lower them.
-func (c *Cluster) configureKeepingLimits(installedLimits []byte) error {
+func (c *Cluster) configureKeepingLimits(ctx context.Context, installedLimits []byte) error {
 	saved, err := c.loadOptions()
 	if err != nil {
 		return err
@@ -59,7 +61,7 @@ func (c *Cluster) configureKeepingLimits(installedLimits []byte) error {
 		return err
 	}
 
-	level := c.readLevel(context.Background()) // limits its own wait
+	level := c.readLevel(ctx)
 	for _, n := range c.localNodes() {
 		// Give the node valid certificates.
 		if _, err := c.pki().Ensure(c.issuer(), c.inventory, n); err != nil {

@@ -205,15 +205,15 @@ func (c *Cluster) saveAndRender(ctx context.Context, file *inventory.File) (err 
 
 	// Generate the configuration and validate it. That includes any edit of nats.conf, which this command must not
 	// apply. So the last call regenerates the files with the last nats.conf that worked.
-	if err = c.configure(); err == nil {
+	if err = c.configure(ctx); err == nil {
 		_, err = c.reviewServerConfs(ctx)
-		err = cmp.Or(err, c.checkNoLocalConfEdit(), c.revertUntriedNATSConf())
+		err = cmp.Or(err, c.checkNoLocalConfEdit(), c.revertUntriedNATSConf(ctx))
 	}
 	if err != nil {
 		// Undo everything. Pass the earlier JetStream limits, because configure would keep the higher ones that it has
 		// just written.
 		c.inventory = previous
-		return errors.Join(err, file.Restore(), c.configureKeepingLimits(previousLimits))
+		return errors.Join(err, file.Restore(), c.configureKeepingLimits(ctx, previousLimits))
 	}
 	return nil
 }

@@ -476,7 +476,7 @@ func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 				old.Ports.Monitor, node, c.path(stateFile)), c.writeNodeRows(oldRows))
 		}
 
-		if err := c.reloadRoutes(); err != nil {
+		if err := c.reloadRoutes(ctx); err != nil {
 			return err
 		}
 		return cmp.Or(c.saveProfile(), c.writeDescription())
@@ -485,13 +485,13 @@ func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 
 // reloadRoutes regenerates the configuration after a node has moved, and makes the local servers reload it. Services
 // that were up to date still count as such, because they pick up everything that a move changes without a restart.
-func (c *Cluster) reloadRoutes() error {
+func (c *Cluster) reloadRoutes(ctx context.Context) error {
 	digestsBefore, err := c.digests()
 	if err != nil {
 		return err
 	}
 
-	if err := c.configure(); err != nil {
+	if err := c.configure(ctx); err != nil {
 		return err
 	}
 	for _, n := range c.localNodes() {

@@ -105,7 +105,7 @@ func TestCertificatesAreRenewed(t *testing.T) {
 	}
 	second := read()
 	c.Now = func() time.Time { return time.Now().AddDate(3, 0, 0) }
-	must(t, c.configure())
+	must(t, c.configure(t.Context()))
 	if bytes.Equal(read(), second) {
 		t.Error("up keeps an expired certificate")
 	}

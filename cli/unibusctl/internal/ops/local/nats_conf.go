@@ -75,11 +75,11 @@ func (c *Cluster) ensureLastGoodNATSConfs() (err error) {
 
 // revertUntriedNATSConf regenerates the configuration with the last working nats.conf, for each node that hasn't yet been
 // healthy with the operator's edited one.
-func (c *Cluster) revertUntriedNATSConf() error {
+func (c *Cluster) revertUntriedNATSConf(ctx context.Context) error {
 	if c.natsConfEdit.lastGoodByNode = c.lastGoodNATSConfsIfEdited(); len(c.natsConfEdit.lastGoodByNode) == 0 {
 		return nil
 	}
-	return c.configure()
+	return c.configure(ctx)
 }
 
 // holdBackConfEditOnRunning makes the running servers keep their last working nats.conf, so that an edit can be tried
@@ -87,7 +87,7 @@ func (c *Cluster) revertUntriedNATSConf() error {
 //
 // repaired lists the nodes on which the edit removes a critical finding, which may be why the cluster doesn't work.
 // Those nodes get the edit immediately, and are never rolled back to their previous file.
-func (c *Cluster) holdBackConfEditOnRunning(repaired []string) error {
+func (c *Cluster) holdBackConfEditOnRunning(ctx context.Context, repaired []string) error {
 	for _, node := range repaired {
 		if err := c.saveWorkingConf(node); err != nil {
 			return err
@@ -99,15 +99,15 @@ func (c *Cluster) holdBackConfEditOnRunning(repaired []string) error {
 	if len(c.natsConfEdit.lastGoodByNode) == 0 {
 		return nil
 	}
-	return c.configure()
+	return c.configure(ctx)
 }
 
 // withdrawConfEdit cleans up after an edit of nats.conf has failed. Nodes that already ran well with the edit keep it.
 // The others get their last working nats.conf back.
-func (c *Cluster) withdrawConfEdit() error {
+func (c *Cluster) withdrawConfEdit(ctx context.Context) error {
 	// Regenerate the files. That also lists the reverted nodes in lastGoodByNode. If there are none, nothing has
 	// changed, and there is nothing to save.
-	if err := c.revertUntriedNATSConf(); err != nil || len(c.natsConfEdit.lastGoodByNode) == 0 {
+	if err := c.revertUntriedNATSConf(ctx); err != nil || len(c.natsConfEdit.lastGoodByNode) == 0 {
 		return err
 	}
 
@@ -150,7 +150,7 @@ func (c *Cluster) waitHealthyAndRollOutConf(ctx context.Context) error {
 		c.Infof("Restarting the server of %s with the edited settings.", node)
 		c.natsConfEdit.hasRestarted = true
 		delete(c.natsConfEdit.lastGoodByNode, node)
-		if err = c.restartServersAfter(ctx, c.configure, node); err == nil {
+		if err = c.restartServersAfter(ctx, func() error { return c.configure(ctx) }, node); err == nil {
 			err = c.verifyConfOrRollBack(ctx, node)
 		}
 		if err != nil && hasLocalConfEdit {
@@ -181,7 +181,7 @@ func (c *Cluster) verifyConfOrRollBack(ctx context.Context, nodeNames ...string)
 
 	healthErr = c.explainFailure(healthErr, nodeNames...)
 	c.Infof("Restoring the previous nats.conf on %s.", strings.Join(nodeNames, ", "))
-	if err = c.restartServersAfter(context.WithoutCancel(ctx), c.withdrawConfEdit, nodeNames...); err == nil {
+	if err = c.restartServersAfter(context.WithoutCancel(ctx), func() error { return c.withdrawConfEdit(ctx) }, nodeNames...); err == nil {
 		err = c.waitHealthy(ctx)
 	}
 	if err != nil {

@@ -130,7 +130,7 @@ func TestOutdatedSyntaxInUseIsAccepted(t *testing.T) {
 		isAccepted bool
 	}{{"ping_interval: 30", false}, {"ping_interval: 30", true}, {"ping_interval: 40", false}} {
 		must(t, c.writeFile("nats.conf", []byte(step.text)))
-		must(t, c.configure())
+		must(t, c.configure(t.Context()))
 		if _, err := c.reviewServerConfs(t.Context()); (err == nil) != step.isAccepted {
 			t.Errorf("%+v: %v", step, err)
 		}

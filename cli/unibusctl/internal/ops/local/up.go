@@ -115,7 +115,7 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	// On any later failure, remove an untried edit of nats.conf from the generated files.
 	defer func() {
 		if err != nil {
-			err = cmp.Or(c.withdrawConfEdit(), err)
+			err = cmp.Or(c.withdrawConfEdit(ctx), err)
 		}
 	}()
 
@@ -135,7 +135,7 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	}
 
 	// Running servers keep their last working settings for now. An edit is tried on them later, one at a time.
-	if err := c.holdBackConfEditOnRunning(repaired); err != nil {
+	if err := c.holdBackConfEditOnRunning(ctx, repaired); err != nil {
 		return nil, err
 	}
 	c.postponeLocalConfEdits(ctx)
@@ -254,7 +254,7 @@ func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) erro
 		}
 	}
 
-	if err := c.configure(); err != nil {
+	if err := c.configure(ctx); err != nil {
 		return err
 	}
 	return c.auditLater(pending)
