@@ -321,7 +321,7 @@ func (s *backupSite) checkMergeWarns(t *testing.T) {
 	for _, command := range regexp.MustCompile(`(?m): unibusctl (.*)$`).FindAllStringSubmatch(r.Stderr, -1) {
 		s.Want(t, 0, "", append(strings.Fields(command[1]), "--yes")...)
 	}
-	if r := s.Want(t, 0, "", merge...); strings.Contains(r.Stderr, "WARNING") {
+	if r := s.Want(t, 0, "WARNING: this is not a complete backup", merge...); strings.Count(r.Stderr, "WARNING") != 1 {
 		t.Errorf("after these commands: %s", r.Stderr)
 	}
 	s.Want(t, 0, "disabled", "--direct", "backup", "state", "--disable")

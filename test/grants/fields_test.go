@@ -178,13 +178,13 @@ func (r *roundTrips) backup(t *testing.T, name string) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return []string{"--direct", "restore", file, "--age-identity", key, "--signer", signer, "--revoked", "none", "--yes"}
+	return []string{"--direct", "restore", file, "--age-identity", key, "--signer", signer, "--yes"}
 }
 
 func keptByRestore(f accesstest.Field) bool { return f.Restore == accesstest.Kept }
 
 func (r *roundTrips) restore(t *testing.T) {
-	r.standby.MustRun(t, r.backup(t, "whole.backup")...)
+	r.standby.MustRun(t, append(r.backup(t, "whole.backup"), "--revoked", "none")...)
 	if all := r.source.All(); compareFields(t, r.standby, all, keptByRestore) != len(all) {
 		t.Error("a record is missing")
 	}
@@ -196,7 +196,7 @@ func (r *roundTrips) restoreParts(t *testing.T) {
 	r.MustRun(t, "room", "pub", "later-ops", "something to restore")
 	restore := slices.Clip(r.backup(t, "later.backup"))
 	records := later.All()[1:] // without the provider, which the standby has already
-	r.standby.MustRun(t, append(restore, "--merge")...)
+	r.standby.MustRun(t, append(restore, "--merge", "--revoked", "none")...)
 	if compareFields(t, r.standby, records, func(f accesstest.Field) bool {
 		return keptByRestore(f) &&
 			!strings.HasPrefix(f.Name, "SSO.")
