@@ -32,7 +32,8 @@ func TestTerminalOutput(t *testing.T) {
 			return fmt.Errorf("%s: exit code %d, want %d and %s:\n%s", line, got, code, pattern, screen)
 		}
 		for row := range strings.SplitSeq(screen, "\n") {
-			if utf8.RuneCountInString(row) > 80 && !strings.Contains(row, "https://") && screen[0] != '{' { // JSON and lines to copy stay whole
+			isToCopy := strings.Contains(row, "https://") || strings.Contains(row, " && unibusctl ")
+			if utf8.RuneCountInString(row) > 80 && !isToCopy && screen[0] != '{' { // JSON and lines to copy stay whole
 				return errors.New(line + ": too wide: " + row)
 			}
 		}

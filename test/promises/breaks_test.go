@@ -46,6 +46,47 @@ var deliberateBreaks = []deliberateBreak{
 	{"`--budget` with `--quota`", []string{"unibusctl: gone: unibusctl user set --budget"}},
 	{"`--no-account` with `--no-sso`", []string{"unibusctl: gone: unibusctl user set --no-account"}},
 	{"drop `--kv-replicas`", []string{`stdout of unibusctl env: gone: "kv-replicas  N  default"`}},
+	{"no longer have the field `implied`", []string{
+		"unibus.internal/bus: AccessPreview.Implied: removed",
+		"unibus.internal/bus: ImpliedAccess: removed",
+		"unibus.internal/bus: ImpliedKind: removed",
+		"unibus.internal/bus: ImpliedOutlastsGroup: removed",
+		"unibus.internal/bus: ImpliedPermanent: removed",
+		"unibus.internal/bus: ImpliedPermissions: removed",
+		"unibus.internal/bus: ImpliedRole: removed",
+		`unibus.internal/bus: gone: AccessPreview.Implied is "implied" in JSON`,
+		"unibus.internal/bus: gone: AccessPreview.Implied is always in JSON",
+		`unibus.internal/bus: gone: ImpliedAccess.Kind is "kind" in JSON`,
+		"unibus.internal/bus: gone: ImpliedAccess.Kind is always in JSON",
+		`unibus.internal/bus: gone: ImpliedAccess.Text is "text" in JSON`,
+		"unibus.internal/bus: gone: ImpliedAccess.Text is always in JSON",
+	}},
+	{"delete `RoomOptions.RestrictQueues`, and set `OpenQueues`", []string{
+		"unibus.internal/bus: NewRoom.RestrictQueues: removed",
+		"unibus.internal/bus: RoomOptions.RestrictQueues: removed",
+	}},
+	{"check the lists of that type yourself", []string{"unibus.internal/bus: AppAccountLeftovers.HasOnlyEnded: removed"}},
+	{"`--hooks` is gone", []string{"unibusctl: gone: unibusctl user revoke --hooks"}},
+	{"Add `--from now` to the first run", []string{"unibusctl: gone: unibusctl room forward --from is now by default"}},
+	{"Pass `--from now` on its first run", []string{"unibusctl: gone: unibusctl room pager --from is now by default"}},
+	{"Don't rely on a column being the last", []string{
+		`stdout of unibusctl conn list --user cat: ["USER  SERVER  CID  SINCE  ADDRESS  CLIENT  IN  OUT  SUBS"] became ` +
+			`["USER  SERVER  CID  SINCE  ADDRESS  CLIENT  IN  OUT  SUBS  TOKEN"]`,
+		`stdout of unibusctl user secrets: ["KNOWN TO  STATUS  KIND  SECRET"] became ["KNOWN TO  STATUS  KIND  SECRET  DECISION"]`,
+	}},
+
+	// No comparison notices these breaks.
+	{"add `--full` to a command that has only a limit", nil},
+	{"Add `--role writer` to promote a reader", nil},
+	{"add `--allow-subscribe '_INBOX.>'` to the grant", nil},
+	{"For a worker, add `--allow-subscribe '> >'`", nil},
+	{"Add `--secrets-out FILE`", nil},
+	{"`unibusctl account add NAME --keep-access`", nil},
+	{"Add `--rename` or `--merge ACCOUNT` to `migrate plan`", nil},
+	{"`unibusctl migrate copy --final` needs `--linked`", nil},
+	{"Add `--revoked USER` for each such user, or `--revoked none`", nil},
+	{"add `max_alerts: 300`", nil},
+	{"put `head -c N |` in front of your command", nil},
 
 	// The baseline's manual calls all piped output stable. The scripts in testdata mark the commands that print sentences.
 	{"switch to `--json`", nil},
