@@ -47,6 +47,11 @@ var deliberateBreaks = []deliberateBreak{
 	{"`--no-account` with `--no-sso`", []string{"unibusctl: gone: unibusctl user set --no-account"}},
 	{"drop `--kv-replicas`", []string{`stdout of unibusctl env: gone: "kv-replicas  N  default"`}},
 	{"no longer have the field `implied`", []string{
+		"json-output.md: gone: Changes prints implied",
+		"json-output.md: gone: Changes prints kind",
+		"json-output.md: gone: Changes prints text",
+		"openapi.json: gone: POST /v1/rooms/{room}/members/{user}/preview answers 200 with application/json.implied",
+		"openapi.json: gone: POST /v1/users/{user}/grants/{account}/preview answers 200 with application/json.implied",
 		"unibus.internal/bus: AccessPreview.Implied: removed",
 		"unibus.internal/bus: ImpliedAccess: removed",
 		"unibus.internal/bus: ImpliedKind: removed",
