@@ -125,7 +125,7 @@ func checkRandomGrants(w team.GrantWorld, owner jetstream.JetStream) {
 		return users.add(w, "shop", flags, isDefinite, func(p *team.Person) map[string]bool { return probeUser(w, "shop", owner, nil /* site */, p) })
 	}
 
-	try([]string{"--full"}, true)
+	try(nil, true)
 	try([]string{"--read-only"}, true)
 	try([]string{"--read-only", "--preset", "read-bucket:carts"}, true)
 	try([]string{"--read-only", "--allow-subscribe", "chat.>", "--deny-publish", "$JS.API.STREAM.MSG.GET.JOBS"}, true)
@@ -189,7 +189,7 @@ func addImporters(w team.GrantWorld, owner jetstream.JetStream, users candidates
 		w.T.Cleanup(witness.Close)
 		probe := func(p *team.Person) map[string]bool { return probeImporter(w, owner, witness, account, p) }
 
-		unrestricted := users.add(w, account, []string{"--full"}, true, probe)
+		unrestricted := users.add(w, account, nil, true, probe)
 		for _, question := range questions {
 			unrestricted.wantWorks(w, question)
 		}

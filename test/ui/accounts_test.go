@@ -137,7 +137,7 @@ func TestUIAccounts(t *testing.T) {
 	member.wantTexts("#tabs a", "Overview", "Access", "Tokens", "Connections")
 	member.wantTexts("#grants tbody th, main button:not(.sort)", "bob")
 	member.visit("accounts/shop//tokens", "Login tokens")
-	member.wantTexts("main button:not(.sort)", "Create a token", "Revoke")
+	member.wantTexts("main button:not(.sort)", "Create a token", "Rotate", "Revoke")
 	member.visit("accounts/ci", "This account is not available.")
 }
 
