@@ -234,19 +234,29 @@ func (c *Console) ConfirmPlan(lines []string, prompt string) error {
 
 // ask prints a yes/no prompt and reads one line. It returns nil for "y" or "yes", and an error for anything else.
 func (c *Console) ask(prompt string) error {
-	if err := c.Err.print(OneLine(prompt) + " [y/N] "); err != nil {
+	answer, err := c.readAnswer(OneLine(prompt) + " [y/N] ")
+	if err != nil {
 		return err
 	}
-
-	line, err := bufio.NewReader(io.LimitReader(interruptibleReader{c}, 1<<10)).ReadString('\n')
-	switch {
-	case errors.Is(err, errInterrupted):
-		c.printStderr("") // end the prompt's line
-		return err
-	case strings.EqualFold(strings.TrimSpace(line), "y"), strings.EqualFold(strings.TrimSpace(line), "yes"):
+	if strings.EqualFold(answer, "y") || strings.EqualFold(answer, "yes") {
 		return nil
 	}
 	return bus.E(bus.Forbidden, "not confirmed, nothing was changed")
+}
+
+// readAnswer prints prompt, and returns the line that the user types, without surrounding spaces. The end of the input
+// isn't an error: it ends the line.
+func (c *Console) readAnswer(prompt string) (string, error) {
+	if err := c.Err.print(prompt); err != nil {
+		return "", err
+	}
+
+	line, err := bufio.NewReader(io.LimitReader(interruptibleReader{c}, 1<<10)).ReadString('\n')
+	if errors.Is(err, errInterrupted) {
+		c.printStderr("") // end the prompt's line
+		return "", err
+	}
+	return strings.TrimSpace(line), nil
 }
 
 // CanConfirm reports whether [Console.Confirm] can get an answer, either from --yes or by asking.
