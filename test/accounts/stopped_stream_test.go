@@ -172,7 +172,7 @@ func (l localCluster) waitForStream(name string, check func(bus.AppStreamInfo) b
 // The stream has one replica, so that a bug in the proxy couldn't stop it.
 func (w loginWorld) proxyRejectsLastMsgID() {
 	t := w.t
-	p := team.StartProxy(t, "--account", "shop", "--credential", w.addShopMachine("conditional"), "--reject-last-msg-id")
+	p := team.StartProxy(t, "--account", "shop", "--credential", w.addShopMachine("conditional"))
 	for _, options := range [][]nats.Option{nil, {nats.UseOldRequestStyle()}} {
 		js, err := jetstream.New(p.Connect(options...), jetstream.WithDefaultTimeout(patience))
 		noError(t, err)

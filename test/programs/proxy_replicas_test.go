@@ -129,25 +129,43 @@ func (a *account) extendStreams(js jetstream.JetStream, next uint64) {
 	}
 }
 
-// What works without --replicas 3 works with it, also where three replicas are refused.
-func TestProxyFallsBackToOneReplica(t *testing.T) {
+// Where three replicas are refused, the proxy neither creates a stream with one nor shrinks one. Streams that already have one
+// replica, and consumers that ask for one, keep working.
+func TestProxyNeverFallsBackToOneReplica(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
 	cluster.NatsCLI(t)
 	a := startAccountWith(t, cluster.Options{Long: true}, "disk=1GB")
 	p := a.startProxy("--replicas", "3")
+	_, direct := a.bothAPIs(a.startProxy().Connect())
 	ctx := t.Context()
 	for _, style := range []nats.Option{nats.Name("one inbox"), nats.UseOldRequestStyle()} {
 		older, js := a.bothAPIs(p.Connect(style))
-		for _, config := range []jetstream.StreamConfig{
-			{Name: "LARGE", MaxBytes: 500 << 20},
-			{Name: "ALL", Subjects: []string{">"}, NoAck: true},
-			{Name: "ASYNC", PersistMode: jetstream.AsyncPersistMode},
-		} {
-			a.must(dropResult(js.CreateStream(ctx, config)))
+		for _, config := range []jetstream.StreamConfig{{Name: "LARGE", MaxBytes: 500 << 20}, {Name: "ALL", Subjects: []string{">"}, NoAck: true}} {
+			if _, err := js.CreateOrUpdateStream(ctx, config); err == nil {
+				t.Fatalf("%s was created, although three replicas are impossible", config.Name)
+			}
+			a.must(dropResult(direct.CreateStream(ctx, config)))
+			config.MaxMsgs = 7
+			a.must(dropResult(js.CreateOrUpdateStream(ctx, config)))
+			if config.Name == "LARGE" { // the server rejects the other's settings before it looks for the stream
+				a.must(dropResult(js.CreateStream(ctx, config)))
+			}
 			a.wantReplicas(js, config.Name, 1)
 			a.must(js.DeleteStream(ctx, config.Name))
 		}
+
+		a.must(dropResult(js.CreateStream(ctx, jetstream.StreamConfig{Name: "GROWN"})))
+		_, err := js.UpdateStream(ctx, jetstream.StreamConfig{Name: "GROWN", MaxBytes: 500 << 20})
+		if refusal, ok := errors.AsType[*jetstream.APIError](err); !ok || refusal.ErrorCode != 10047 {
+			t.Errorf("a limit that fits only one replica: %v", err)
+		}
+		a.wantReplicas(js, "GROWN", 3)
+
+		a.must(dropResult(js.CreateStream(ctx, jetstream.StreamConfig{Name: "ASYNC", PersistMode: jetstream.AsyncPersistMode})))
+		a.wantReplicas(js, "ASYNC", 1)
+		a.must(errors.Join(js.DeleteStream(ctx, "GROWN"), js.DeleteStream(ctx, "ASYNC")))
+
 		a.must(dropResult(js.CreateStream(ctx, jetstream.StreamConfig{Name: "EVENTS", Retention: jetstream.InterestPolicy})))
 		a.must(dropResult(older.SubscribeSync("EVENTS", nats.OrderedConsumer())))
 		a.must(dropResult(js.OrderedConsumer(ctx, "EVENTS", jetstream.OrderedConsumerConfig{MaxResetAttempts: 1})))
@@ -159,7 +177,7 @@ func TestProxyFallsBackToOneReplica(t *testing.T) {
 		}
 		a.must(errors.Join(js.DeleteStream(ctx, "EVENTS"), js.DeleteStream(ctx, "JOBS")))
 	}
-	p.WaitForLog(`stream "LARGE" has one replica, because three were refused`)
+	p.WaitForLog(`the server rejected stream "LARGE" with three replicas`)
 	p.WaitForLog(`a consumer of stream "JOBS" has the replicas of its stream`)
 
 	_, js := a.bothAPIs(p.Connect())

@@ -43,6 +43,7 @@ var deliberateBreaks = []deliberateBreak{
 		"json-output.md: gone: local prints subject",
 		"json-output.md: gone: local prints to",
 	}},
+	{"remove `--reject-last-msg-id`", []string{"unibusctl: gone: unibusctl proxy --reject-last-msg-id"}},
 	{"`--budget` with `--quota`", []string{"unibusctl: gone: unibusctl user set --budget"}},
 	{"`--no-account` with `--no-sso`", []string{"unibusctl: gone: unibusctl user set --no-account"}},
 	{"drop `--kv-replicas`", []string{`stdout of unibusctl env: gone: "kv-replicas  N  default"`}},

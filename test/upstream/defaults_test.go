@@ -20,9 +20,10 @@ func TestCodesOfRefusedDeclarations(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, missing := js.UpdateStream(t.Context(), jetstream.StreamConfig{Name: "missing", Replicas: 3})
+	_, taken := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "jobs", Replicas: 3})
 	_, alone := jobs.CreateConsumer(t.Context(), jetstream.ConsumerConfig{Durable: "alone", Replicas: 1})
 	_, changed := jobs.CreateConsumer(t.Context(), jetstream.ConsumerConfig{Durable: "worker", Replicas: 3})
-	for want, err := range map[jetstream.ErrorCode]error{10059: missing, 10134: alone, 10148: changed} {
+	for want, err := range map[jetstream.ErrorCode]error{10058: taken, 10059: missing, 10134: alone, 10148: changed} {
 		if refusal, ok := errors.AsType[*jetstream.APIError](err); !ok || refusal.ErrorCode != want {
 			t.Errorf("got %v, want the code %d", err, want)
 		}

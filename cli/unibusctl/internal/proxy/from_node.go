@@ -48,9 +48,8 @@ func (r *linkReader) filterLine(line []byte) (forward []byte, payloadSize int, e
 }
 
 // filterResponse handles the response to a JetStream request that the proxy has taken charge of, to adjust its replica
-// count. For example, the proxy asked for three replicas where the client asked for one. If that failed, the client
-// must not see the error. The proxy discards it, and sends the original request instead. Any other response is
-// forwarded.
+// count. For example, the proxy asked for three replicas where the client asked for one. If the proxy
+// retries the request in another form, the client must not see the first error. Any other response is forwarded.
 //
 // line is the response's MSG line, and size its payload size. The results are the line to forward (nil for none), and
 // the size of the payload still to be forwarded.

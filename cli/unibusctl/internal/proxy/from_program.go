@@ -15,8 +15,8 @@ const consumerDelay = 3 * time.Second
 
 // filterFromClient handles one protocol line that a client sends through the proxy. It returns what to forward to the
 // node (nil for nothing), and the size of the payload that follows. Most lines pass unchanged. JetStream requests that
-// create or update streams or consumers are intercepted, so that the proxy can adjust or delay them. Some options also
-// make it check each message's header.
+// create or update streams or consumers are intercepted, so that the proxy can adjust or delay them. It also checks each
+// message's header.
 func (s *session) filterFromClient(line []byte) (forward []byte, payloadSize int, err error) {
 	forward, payloadSize, err = validateClientLine(line)
 	if err != nil || natswire.HasVerb(line, "PONG") { // a PONG is for the proxy, which is the only one to ping the client
@@ -26,10 +26,7 @@ func (s *session) filterFromClient(line []byte) (forward []byte, payloadSize int
 	// Count the operation, and whether it is a PING. The node's PONG then shows how many operations it has processed.
 	s.link.countOperation(natswire.HasVerb(line, "PING") /* isPing */)
 
-	options := s.proxy.options
-	if options.RejectsLastMsgID {
-		s.subscriptions.track(line)
-	}
+	s.subscriptions.track(line)
 
 	switch {
 	case payloadSize > 0: // a PUB or HPUB, which may be a JetStream request
@@ -41,7 +38,7 @@ func (s *session) filterFromClient(line []byte) (forward []byte, payloadSize int
 			forward, err = s.interceptRequest(req, payloadSize)
 			return forward, 0, err // the payload has been read
 		}
-		if (options.RaisesReplicas || options.RejectsLastMsgID) && natswire.HasVerb(line, "HPUB") {
+		if natswire.HasVerb(line, "HPUB") {
 			return s.filterLastMsgID(line, payloadSize)
 		}
 	case natswire.HasVerb(line, "SUB"):
@@ -54,20 +51,20 @@ func (s *session) filterFromClient(line []byte) (forward []byte, payloadSize int
 	return forward, payloadSize, nil
 }
 
-// shouldIntercept reports whether the proxy reads a request in full before forwarding it. Any update could change the
-// replica count of an interest stream, so a proxy that raises replicas reads all updates.
+// shouldIntercept reports whether the proxy reads a request in full before forwarding it. A proxy that raises
+// replicas reads every request for a stream, because any of them could leave it with one replica.
 func (s *session) shouldIntercept(req request, payloadSize int) bool {
-	return (req.isUpdate && s.replicaRaiser != nil) || (req.reply != "" && payloadSize <= maxRequestSize)
+	return (!req.isForConsumer && s.replicaRaiser != nil) || (req.reply != "" && payloadSize <= maxRequestSize)
 }
 
 // interceptRequest reads the payload of a client's JetStream request to create or update a stream or consumer. It
 // returns the complete PUB operation to forward to the node. If the proxy is set to raise replica counts, the request
 // is rewritten accordingly. The result is nil if the operation has been scheduled for later instead.
 func (s *session) interceptRequest(req request, payloadSize int) (operation []byte, err error) {
-	// The whole payload is held in memory, so limit its size. Only stream updates can reach this limit, because other
+	// The whole payload is held in memory, so limit its size. Only stream settings can reach this limit, because other
 	// large requests aren't intercepted.
-	if payloadSize > maxUpdateSize {
-		return nil, errLargeUpdate
+	if payloadSize > maxStreamRequestSize {
+		return nil, errLargeStream
 	}
 
 	req.payload = make([]byte, payloadSize)

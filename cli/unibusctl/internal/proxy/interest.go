@@ -2,7 +2,6 @@ package proxy
 
 import (
 	"encoding/json"
-	"maps"
 	"strconv"
 )
 
@@ -67,10 +66,14 @@ func (u *interestUpdate) probe() []byte {
 
 // formatWith returns the update with the guessed replica count and the given fields.
 func (u *interestUpdate) formatWith(fields jsonObject) []byte {
-	config := parseObject(u.req.body())
-	config["num_replicas"] = []byte(strconv.Itoa(u.guesses[0].replicas))
-	maps.Copy(config, fields)
-	return u.req.formatWith(config.format())
+	fields["num_replicas"] = []byte(strconv.Itoa(u.guesses[0].replicas))
+	return u.req.formatWithFields(fields)
+}
+
+// isGuessConfirmed reports whether the server objects only to a probe's move, so that the probe's replica count and
+// retention are the stream's.
+func isGuessConfirmed(probeErr *apiError) bool {
+	return probeErr.Code == codeNoPeers || probeErr.Code == codeMoving || probeErr.Code == codeReconfiguring
 }
 
 // next decides what the proxy sends after each response while it updates an interest stream. The update must keep the
@@ -92,10 +95,9 @@ func (u *interestUpdate) next(apiErr *apiError) []byte {
 	case apiErr.Code == codeGuessDiffers && len(u.guesses) > 1:
 		u.guesses = u.guesses[1:]
 		return u.probe()
-	// The server objects only to the move, so the guess matches the stream. Send the real update with that count.
-	case apiErr.Code == codeNoPeers, apiErr.Code == codeMoving, apiErr.Code == codeReconfiguring:
+	case isGuessConfirmed(apiErr): // send the real update with that count
 		u.isRealUpdateSent = true
-		return u.formatWith(nil /* without the probe's extra fields */)
+		return u.formatWith(jsonObject{})
 	}
 	return nil
 }

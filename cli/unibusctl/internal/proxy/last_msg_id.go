@@ -13,7 +13,7 @@ import (
 )
 
 // This file handles publishes that depend on the ID of a stream's last message. If that condition fails, nats-server
-// 2.15 permanently stops every replica of a replicated stream. The proxy warns about such a publish, or rejects it. It
+// 2.15 permanently stops every replica of a replicated stream. The proxy rejects such a publish. It
 // never removes the header, because the message would then be stored without the condition that it asked for.
 
 const (
@@ -33,6 +33,13 @@ const (
 // filterLastMsgID handles an HPUB line from the client, which payloadSize bytes follow. It reads the message's header,
 // and returns what to forward to the node, and how much of the payload is still to be forwarded.
 func (s *session) filterLastMsgID(line []byte, payloadSize int) (forward []byte, remaining int, err error) {
+	// Most messages are already buffered, and can be cleared without parsing or copying.
+	if payloadSize <= s.in.Buffered() {
+		if payload, _ := s.in.Peek(payloadSize); !hasLastMsgID(payload) { // Peek can't fail for buffered bytes
+			return line, payloadSize, nil
+		}
+	}
+
 	// The form is "HPUB subject [reply] header-size size". The node rejects any other.
 	fields := splitFields(line)
 	if len(fields) != 4 && len(fields) != 5 {
@@ -51,16 +58,11 @@ func (s *session) filterLastMsgID(line []byte, payloadSize int) (forward []byte,
 	}
 	remaining = payloadSize - headerSize
 
-	subject := fields[1]
-	switch {
-	case !bytes.Contains(header, []byte("\r\n"+lastMsgIDHeader+":")): // the server matches the name exactly like this
-		return forward, remaining, nil
-	case !s.proxy.options.RejectsLastMsgID:
-		s.proxy.log.warn(headerErrors, "an application published to %.100q with the header %s: %s. To reject such messages, "+
-			"start the proxy with --reject-last-msg-id", subject, lastMsgIDHeader, lastMsgIDAdvice)
+	if !hasLastMsgID(header) {
 		return forward, remaining, nil
 	}
 
+	subject := fields[1]
 	s.proxy.log.warn(headerErrors, "rejected a message to %.100q because of its header %s: %s", subject, lastMsgIDHeader, lastMsgIDAdvice)
 	if _, err := s.in.Discard(remaining); err != nil {
 		return nil, 0, err
@@ -70,6 +72,11 @@ func (s *session) filterLastMsgID(line []byte, payloadSize int) (forward []byte,
 		reply = fields[2]
 	}
 	return s.rejectPublish(subject, reply), 0, nil
+}
+
+// hasLastMsgID matches the header's name exactly as the server does.
+func hasLastMsgID(header []byte) bool {
+	return bytes.Contains(header, []byte("\r\n"+lastMsgIDHeader+":"))
 }
 
 // rejectPublish tells the client that its message was rejected. It returns the operation to forward instead of the

@@ -14,7 +14,7 @@ func withHeader(subjects, header string) string {
 
 const lastIDCondition = "Nats-Expected-Last-Msg-Id: 7"
 
-func TestLastMsgIDIsForwardedWithAWarning(t *testing.T) {
+func TestOtherHeadersAreForwarded(t *testing.T) {
 	runScene(t, "with --replicas", func(s *scene) {
 		program, node := s.connectRaised()
 		for _, harmless := range []string{"Nats-Expected-Last-Sequence: 7", "Note: " + lastIDCondition, "Long: " + strings.Repeat("x", 20_000)} {
@@ -25,17 +25,14 @@ func TestLastMsgIDIsForwardedWithAWarning(t *testing.T) {
 			s.t.Errorf("the log has %q", s.lines.String())
 		}
 
-		program.send(withHeader("orders inbox", lastIDCondition))
-		node.want(withHeader("orders inbox", lastIDCondition))
-		if !strings.Contains(s.lines.String(), "--reject-last-msg-id") {
-			s.t.Errorf("the log has %q", s.lines.String())
-		}
+		inBody := message("HPUB orders inbox 12", "NATS/1.0\r\n\r\n\r\n"+lastIDCondition)
+		program.send(inBody)
+		node.want(inBody)
 	})
 }
 
 func TestLastMsgIDIsRejected(t *testing.T) {
-	runScene(t, "with the flag", func(s *scene) {
-		s.options.RejectsLastMsgID = true
+	runScene(t, "without any option", func(s *scene) {
 		subscriptions := []string{"SUB > 1", "SUB inbox.* 2", "SUB once 3", "UNSUB 3 1"}
 		program := s.connect(subscriptions...)
 		node := s.lastLink()

@@ -30,7 +30,7 @@ const (
 	errHTTP        protocolError = "the client sent an HTTP request instead of NATS, possibly from a web page"
 	errNotNATS     protocolError = "the peer sent a line that is not a NATS operation"
 	errLongLine    protocolError = "it has sent a line of more than 8 KiB"
-	errLargeUpdate protocolError = "it sent a stream update of more than 4 MiB, which is too large for --replicas"
+	errLargeStream protocolError = "it sent stream settings of more than 4 MiB, which is too large for --replicas"
 	errBadConnect  protocolError = "it has sent a CONNECT that cannot be read"
 	errBadGreeting protocolError = "it did not send a valid NATS server greeting"
 )

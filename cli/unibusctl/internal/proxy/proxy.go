@@ -26,10 +26,9 @@ const (
 
 // Options control how the proxy treats its clients.
 type Options struct {
-	RaisesReplicas   bool // ask for RaisedReplicas when a client declares a stream with one replica
-	RejectsLastMsgID bool // reject messages with the header Nats-Expected-Last-Msg-Id
-	NoAdvertise      bool // don't advertise any addresses to clients
-	PingMax          int  // how many pings a subscriber may leave without a response
+	RaisesReplicas bool // ask for RaisedReplicas when a client declares a stream with one replica
+	NoAdvertise    bool // don't advertise any addresses to clients
+	PingMax        int  // how many pings a subscriber may leave without a response
 }
 
 // Proxy accepts plain NATS connections on its ports, and forwards each to a unibus node.

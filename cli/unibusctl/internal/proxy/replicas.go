@@ -17,7 +17,7 @@ const (
 	// responseTimeout is how long the proxy remembers a request that hasn't had a response.
 	responseTimeout = time.Minute
 	// maxFallbacks and maxHeldBytes limit the requests that the proxy remembers for one client. Further requests are
-	// forwarded unchanged.
+	// sent only in their first form.
 	maxFallbacks = 1024
 	maxHeldBytes = 4 << 20
 	// maxOneShots is how many other requests a client may make between the UNSUB and the PUB of one request.
@@ -27,6 +27,7 @@ const (
 // JetStream API error codes.
 const (
 	codeUnavailable      = 10008
+	codeStreamNameInUse  = 10058 // a stream with that name has other settings
 	codeStreamNotFound   = 10059
 	codeConsumerReplicas = 10134 // a consumer of an interest stream or work queue must have the stream's replica count
 	codeConsumerExists   = 10148 // for example because "migrate copy" gave it the stream's replica count
@@ -66,44 +67,29 @@ type pendingRequest struct {
 	discardedOnSIDs []string // the subscriptions from which the latest response was hidden
 }
 
-// fallback is an exchange that sends a second form of a request if the server rejects the first.
-type fallback struct {
-	operation     []byte
-	stream        string
-	isForConsumer bool
-	log           *limitedLog
-	cause         *apiError // the first form's error; set once operation has been sent
+// consumerFallback is the exchange for a consumer that asks for one replica. If the server rejects that, the consumer gets
+// its stream's replica count.
+type consumerFallback struct {
+	operation []byte // the request without its replica count
+	stream    string
+	log       *limitedLog
+	isSent    bool
 }
 
-// next handles a response to the request, whose error is apiErr (nil for success). It returns the fallback operation if
-// the request's first form failed in a way that the fallback may fix. Otherwise it returns nil, which passes the
-// response on to the client.
-func (f *fallback) next(apiErr *apiError) []byte {
+func (f *consumerFallback) next(apiErr *apiError) []byte {
 	switch {
-	case f.cause == nil && f.mayFix(apiErr): // the first form has failed
-		f.cause = apiErr
+	case apiErr == nil && f.isSent:
+		f.log.warn(consumerErrors, "a consumer of stream %.100q has the replicas of its stream (the same replica count) instead of one "+
+			"replica, because the server rejected a single-replica consumer", f.stream)
+	case apiErr == nil, f.isSent: // the client gets the response
+	case apiErr.Code == codeConsumerReplicas, apiErr.Code == codeConsumerExists:
+		f.isSent = true
 		return f.operation
-	case f.cause != nil && apiErr == nil: // the fallback has succeeded, so warn that it was needed
-		f.report()
 	}
 	return nil
 }
 
-// mayFix reports whether the replica count can be the reason for an error, so that the fallback is worth trying.
-func (f *fallback) mayFix(apiErr *apiError) bool {
-	switch {
-	case apiErr == nil:
-		return false
-	case f.isForConsumer:
-		return apiErr.Code == codeConsumerReplicas || apiErr.Code == codeConsumerExists
-	}
-
-	// For a stream, any error is worth the fallback except these two, which may be gone a moment later. The fallback
-	// would then give the stream one replica for no reason.
-	return apiErr.Code != codeUnavailable && apiErr.Code != codeStreamNotFound
-}
-
-// replicaRaiser gives one client's streams three replicas, without breaking a request that would have worked. Requests
+// replicaRaiser gives one client's streams three replicas, and never creates or shrinks a stream to one. Requests
 // keep their subject and connection, so permissions and the audit log are unaffected. It is safe for concurrent use.
 type replicaRaiser struct {
 	log       *limitedLog
@@ -130,7 +116,7 @@ func (r *replicaRaiser) noteUnsubscribe(line []byte) {
 
 // rewrite adjusts the replica count in a client's request to create or update a stream or consumer. It returns the
 // operation to send first, and registers what to send if that fails:
-//   - A stream with one replica is requested with three. The fallback is the request as written.
+//   - A stream with one replica is requested with three. Only a stream that already has one can keep it.
 //   - A consumer with one replica is requested as written. The fallback inherits the stream's replica count.
 //   - An update of a stream with interest retention must keep the stream's current count. It starts with a probe, a
 //     request that always fails but reveals that count. The real update follows when the response arrives.
@@ -152,26 +138,34 @@ func (r *replicaRaiser) rewrite(req request) []byte {
 		return probe
 	}
 
-	// One of the two attempts is the request as written, and the other is adjusted. A nil body means that the request
-	// needs no adjusting.
-	firstBody, fallbackBody := req.body(), req.body()
 	if req.isForConsumer {
-		fallbackBody = inheritReplicas(fallbackBody)
-	} else {
-		firstBody = raiseReplicas(firstBody)
-	}
-
-	// A fallback also needs a reply subject, because it is triggered by the response.
-	if firstBody == nil || fallbackBody == nil || req.reply == "" {
+		if inherited := inheritReplicas(req.body()); inherited != nil {
+			r.prepareRetry(req, &consumerFallback{operation: req.formatWith(inherited), stream: req.stream, log: r.log})
+		}
 		return req.formatWith(req.body())
 	}
 
-	if !r.awaitResponse(req, &fallback{operation: req.formatWith(fallbackBody), stream: req.stream, isForConsumer: req.isForConsumer, log: r.log}) {
-		r.log.warn(replicaErrors, "the proxy did not adjust the replica count in a request for stream %.100q, "+
+	raised := raiseReplicas(req.body())
+	switch {
+	case raised == nil: // the request needs no adjusting
+		return req.formatWith(req.body())
+	case req.isUpdate:
+		r.prepareRetry(req, &raisedUpdate{req: req, log: r.log})
+	default:
+		r.prepareRetry(req, &raisedCreate{req: req, log: r.log})
+	}
+	return req.formatWith(raised)
+}
+
+// prepareRetry lets handler retry req in another form, if req has a reply subject and not too many requests are waiting.
+func (r *replicaRaiser) prepareRetry(req request, handler responseHandler) {
+	if req.reply == "" {
+		return
+	}
+	if !r.awaitResponse(req, handler) {
+		r.log.warn(replicaErrors, "the proxy won't retry a request for stream %.100q if the server rejects its replica count, "+
 			"because too many requests are waiting for a response", req.stream)
-		return req.formatWith(req.body())
 	}
-	return req.formatWith(firstBody)
 }
 
 // awaitResponse registers handler for the response to req. The handler will decide whether to retry the request in
@@ -268,16 +262,4 @@ func (r *replicaRaiser) handleResponse(line []byte, apiErr *apiError) (shouldDis
 		retryOps = append(retryOps, nextOp)
 	}
 	return true, retryOps
-}
-
-// report warns that the fallback was needed, so the replica count differs from what the proxy or the client asked for.
-func (f *fallback) report() {
-	if f.isForConsumer {
-		f.log.warn(consumerErrors, "a consumer of stream %.100q has the replicas of its stream (the same replica count) instead of one "+
-			"replica, because the server rejected a single-replica consumer", f.stream)
-		return
-	}
-	f.log.warn(replicaErrors, "stream %.100q has one replica, because three were refused by the server: %.200s (%d); "+
-		"see unibusctl help proxy",
-		f.stream, f.cause.Description, f.cause.Code)
 }

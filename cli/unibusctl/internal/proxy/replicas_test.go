@@ -35,14 +35,18 @@ func TestOnlyOneReplicaIsRaised(t *testing.T) {
 			message(createStream, `{"persist_mode": "async"}`),
 			message(createStream, "null"),
 			message(createStream, "{"),
-			message("PUB $JS.API.STREAM.CREATE.S", "{}"),
-			message("PUB $JS.API.STREAM.UPDATE.S", "{}"),
 			message("PUB copy.$JS.API.STREAM.CREATE.S inbox", "{}"),
 			message("HPUB $JS.API.STREAM.CREATE.S inbox 3", "{}"),
 		} {
 			program.send(unchanged)
 			node.want(unchanged)
 		}
+		for _, noReply := range []string{"PUB $JS.API.STREAM.CREATE.S", "PUB $JS.API.STREAM.UPDATE.S"} {
+			program.send(message(noReply, "{}"))
+			node.want(message(noReply, `{"num_replicas":3}`))
+		}
+		program.send(message(createStream, "{}"+strings.Repeat(" ", maxRequestSize)))
+		node.want(message(createStream, `{"num_replicas":3}`))
 	})
 	runScene(t, "without it", func(s *scene) {
 		s.connect("SUB inbox 1", message(createStream, "{}"))
@@ -50,6 +54,7 @@ func TestOnlyOneReplicaIsRaised(t *testing.T) {
 	})
 }
 
+// A request is sent with one replica only if its stream exists.
 func TestRefusedRequestFallsBackOnce(t *testing.T) {
 	original, raised := message(createStream, "{}"), message(createStream, `{"num_replicas":3}`)
 	success := message("MSG inbox 1", "{}")
@@ -66,9 +71,11 @@ func TestRefusedRequestFallsBackOnce(t *testing.T) {
 			}
 		})
 	}
-	runScene(t, "not for the replicas", func(s *scene) {
+	runScene(t, "the stream is new", func(s *scene) {
 		program, node := s.connectRaised()
-		for _, response := range []string{success, refusalFor(1, 10008), refusalFor(1, 10059), message("MSG inbox 1", strings.Repeat("x", 9000))} {
+		for _, response := range []string{
+			success, refusalFor(1, 10047), refusalFor(1, 10005), refusalFor(1, 10008), message("MSG inbox 1", strings.Repeat("x", 9000)),
+		} {
 			program.send(original)
 			node.send(response)
 			node.want(raised)
@@ -78,7 +85,7 @@ func TestRefusedRequestFallsBackOnce(t *testing.T) {
 	runScene(t, "inbox for one message", func(s *scene) {
 		program, node := s.connectRaised()
 		program.send("UNSUB 1 1", original)
-		node.send(refusalFor(1, 10047))
+		node.send(refusalFor(1, 10058))
 		node.want("UNSUB 1 1", raised, "UNSUB 1", "SUB inbox 1", "UNSUB 1 1", original)
 	})
 	runScene(t, "consumer", func(s *scene) {
@@ -92,6 +99,32 @@ func TestRefusedRequestFallsBackOnce(t *testing.T) {
 		program.want(refusalFor(1, 10026))
 		node.want(single, single, message(create, `{"config":{"name":"c"}}`))
 	})
+}
+
+// An update is sent with one replica only if a probe has confirmed that the stream has one.
+func TestRefusedUpdateNeverShrinksAStream(t *testing.T) {
+	const update = "PUB $JS.API.STREAM.UPDATE.S inbox"
+	original, raised := message(update, "{}"), message(update, `{"num_replicas":3}`)
+	probe := message(update, `{"placement":{"cluster":"unibus proxy probe"}}`)
+	for name, c := range map[string]struct {
+		codes []int
+		sent  []string
+	}{
+		"one replica":    {[]int{10047, 10005, 10052}, []string{raised, probe, original}},
+		"three replicas": {[]int{10047, 10123, 10047}, []string{raised, probe, raised}},
+		"unclear probe":  {[]int{10047, 10047, 10047}, []string{raised, probe, raised}},
+		"no stream":      {[]int{10059}, []string{raised}},
+	} {
+		runScene(t, name, func(s *scene) {
+			program, node := s.connectRaised()
+			program.send(original)
+			for _, code := range c.codes {
+				node.send(refusalFor(1, code))
+			}
+			node.want(c.sent...)
+			program.want(refusalFor(1, c.codes[len(c.codes)-1]))
+		})
+	}
 }
 
 // An interest stream is updated only with the replica count that a probe has confirmed, and never falls back to one replica.
@@ -121,7 +154,7 @@ func TestInterestUpdateKeepsReplicas(t *testing.T) {
 		node.want(message(update, `{"Retention":"interest",`+rejected))
 		program.send(message(update, `{"retention":"interest"}`+strings.Repeat(" ", maxRequestSize)))
 		node.want(probe(1, "interest"))
-		program.send(fmt.Sprint(update, " ", maxUpdateSize+1))
+		program.send(fmt.Sprint(update, " ", maxStreamRequestSize+1))
 		node.want("EOF")
 	})
 	runScene(t, "no subscription", func(s *scene) {
@@ -147,8 +180,11 @@ func TestFallbacksAreBounded(t *testing.T) {
 				call := request{reply: fmt.Sprint(i), payload: []byte(strings.Repeat(" ", size) + "{}\r\n")}
 				raised += strings.Count(string(r.rewrite(call)), "num_replicas")
 			}
-			if pass(time.Minute); raised != want || r.heldBytes.Load() != 0 {
-				s.t.Errorf("%d requests of %d bytes were raised, and %d bytes stay", raised, size, r.heldBytes.Load())
+			if raised != want+2 || len(r.pending) != want {
+				s.t.Errorf("of %d requests of %d bytes, %d were raised and %d remembered", want+2, size, raised, len(r.pending))
+			}
+			if pass(time.Minute); r.heldBytes.Load() != 0 {
+				s.t.Errorf("%d bytes stay", r.heldBytes.Load())
 			}
 		}
 	})

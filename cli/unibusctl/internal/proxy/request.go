@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"strconv"
 	"strings"
 
@@ -14,9 +15,9 @@ const (
 	// maxRequestSize is the largest request that the proxy intercepts. A larger one is forwarded like any other
 	// message.
 	maxRequestSize = 256 << 10
-	// maxUpdateSize is that limit for stream updates if the proxy raises replicas. A larger update closes the
-	// connection.
-	maxUpdateSize = 4 << 20
+	// maxStreamRequestSize is that limit for requests to create or update a stream if the proxy raises replicas. A
+	// larger one closes the connection.
+	maxStreamRequestSize = 4 << 20
 )
 
 // request is a JetStream API request that declares a stream or a consumer.
@@ -82,6 +83,13 @@ func (r request) body() []byte { return r.payload[r.headerSize : len(r.payload)-
 // formatWith returns the complete operation, with body in place of the request's own.
 func (r request) formatWith(body []byte) []byte {
 	return fmt.Appendf(nil, "%s %d\r\n%s%s\r\n", r.lineStart, r.headerSize+len(body), r.payload[:r.headerSize], body)
+}
+
+// formatWithFields returns the complete operation, with these fields set in the request's body, which must be a JSON object.
+func (r request) formatWithFields(fields jsonObject) []byte {
+	config := parseObject(r.body())
+	maps.Copy(config, fields)
+	return r.formatWith(config.format())
 }
 
 // jsonObject is a JSON object that can be edited without losing unknown fields, or numbers that don't fit a float.

@@ -49,10 +49,6 @@ func ProxyCommand(a *cmdutil.App) *cli.Command {
 				Name: "replicas", Usage: "use `3` replicas whenever an application asks for a stream with one",
 				Action: cmdutil.ParseInto(&options.RaisesReplicas, parseProxyReplicas),
 			},
-			&cli.BoolFlag{
-				Name: "reject-last-msg-id", Destination: &options.RejectsLastMsgID,
-				Usage: "reject messages with the header Nats-Expected-Last-Msg-Id, which can permanently stop a replicated stream",
-			},
 			&cmdutil.RepeatableFlag{
 				Name: "listen", Value: &listen, Usage: "listen on `ADDRESS:PORT`; may be repeated (default " + proxy.DefaultAddress + ")",
 			},
