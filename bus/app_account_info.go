@@ -32,6 +32,8 @@ type AppAccountInfo struct {
 	Shares []AppShareInfo `json:"shares,omitempty" doc:"The subjects, services and consumers that this account exports to other accounts, or imports from them."`
 	// Leaves is set if any server allows leaf nodes in this account.
 	Leaves *LeafSettings `json:"leaves,omitempty" doc:"The settings that a leaf node needs to connect. Only present if the account allows leaf nodes."`
+	// AcceptsSingleReplicas turns off the warnings about the account's streams that have only one replica.
+	AcceptsSingleReplicas bool `json:"accepts_single_replicas,omitempty" doc:"True if the account accepts the risk of streams with one replica, so that doctor and the alerts don't report them."`
 	// StrictWildcards is set if every running server is nats-server 2.15.4 or later. See [SubjectPermissions.DecideIn].
 	StrictWildcards bool `json:"strict_wildcards,omitempty" doc:"True if every running server checks wildcards strictly, so that permission for a.* doesn't allow subscribing to a.>."`
 }

@@ -35,7 +35,7 @@ const (
 
 // ListKeys returns the names of the account lists, which are both metadata keys and the sources of their mappings.
 func ListKeys() []string {
-	return []string{AppAccountsKey, AppSharesKey, LeafAccountsKey, leafAddressesKey}
+	return []string{AppAccountsKey, AppSharesKey, LeafAccountsKey, leafAddressesKey, singleReplicaAccountsKey}
 }
 
 // EncodeList converts the text of an account list to a subject with a single token.

@@ -54,6 +54,7 @@ func (s AppSurvey) Run(ctx context.Context) (bus.AppAccountList, error) {
 	accounts := s.mergeAccounts(accountsOf(servers))
 	addShares(accounts, sharesOf(servers))
 	addLeafSettings(accounts, servers, s.Conn.MaxPayload())
+	markAcceptedSingleReplicas(accounts, servers)
 
 	// Query the usage of all accounts in parallel.
 	responsive := slices.Sorted(maps.Keys(servers))

@@ -496,6 +496,28 @@ tests:
             exp_annotations:
               summary: "Statistics are missing for some streams or consumers in account shop, so their alerts may not fire"
               runbook_url: docs/operate/when-something-is-wrong.md#alerts
+  # shop and cache have streams with one replica, which cache accepts. bank has none.
+  - interval: 1m
+    input_series:
+      - series: 'unibus_app_account_single_replica_streams{cluster="c1",node="n1",app_account="shop"}'
+        values: '2x70'
+      - series: 'unibus_app_account_accepts_single_replicas{cluster="c1",node="n1",app_account="shop"}'
+        values: '0x70'
+      - series: 'unibus_app_account_single_replica_streams{cluster="c1",node="n1",app_account="cache"}'
+        values: '2x70'
+      - series: 'unibus_app_account_accepts_single_replicas{cluster="c1",node="n1",app_account="cache"}'
+        values: '1x70'
+      - series: 'unibus_app_account_single_replica_streams{cluster="c1",node="n1",app_account="bank"}'
+        values: '0x70'
+    alert_rule_test:
+      - {eval_time: 59m, alertname: UnibusAppSingleReplica, exp_alerts: []}
+      - eval_time: 62m
+        alertname: UnibusAppSingleReplica
+        exp_alerts:
+          - exp_labels: {cluster: c1, app_account: shop, severity: warning}
+            exp_annotations:
+              summary: "Account shop has streams with one replica, which one disk failure would lose"
+              runbook_url: docs/programs/stream-failures.md#a-stream-has-only-one-replica
   # Each condition of a stream or consumer begins after a minute. A consumer with series is named, and raises one alert.
   - interval: 1m
     input_series:

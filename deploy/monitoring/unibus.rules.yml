@@ -418,6 +418,18 @@ groups:
           summary: "The streams of account {{ $labels.app_account }} reserve more than 80 % of its {{ $labels.resource }}"
           runbook_url: docs/operate/when-something-is-wrong.md#alerts
 
+      # An hour, because a restore or migration gives some streams one replica while it fills them.
+      - alert: UnibusAppSingleReplica
+        expr: >-
+          max by (cluster, app_account) (unibus_app_account_single_replica_streams and present_over_time(unibus_app_account_single_replica_streams[65s])) > 0
+          unless max by (cluster, app_account) (unibus_app_account_accepts_single_replicas and present_over_time(unibus_app_account_accepts_single_replicas[65s])) == 1
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "Account {{ $labels.app_account }} has streams with one replica, which one disk failure would lose"
+          runbook_url: docs/programs/stream-failures.md#a-stream-has-only-one-replica
+
       - alert: UnibusAppAccountUnwatched
         expr: min by (cluster, app_account) (unibus_app_account_figures_incomplete and present_over_time(unibus_app_account_figures_incomplete[65s])) == 1
         for: 15m

@@ -78,6 +78,8 @@ func TestForeignStreamsDisturbNothing(t *testing.T) {
 
 	t.Run("healthy", func(t *testing.T) {
 		w := w.in(t)
+		w.waitForOutput(1, "doctor", "which have one replica: ROOM_ops", "SINGLE", "account set shop --single-replicas")
+		w.SetAccounts("shop single-replicas=on")
 		w.wantUndisturbed()
 		for _, i := range w.Nodes() {
 			var file struct{ Ledger struct{ Account string } }

@@ -84,6 +84,7 @@ func alertFaults() []alertFault {
 		{"a room without a leader", []string{"UnibusStreamUnavailable"}, nil, roomWithoutLeader},
 		{"a stream of an account without a leader", []string{"UnibusAppStreamLeaderless"}, nil, accountStreamWithoutLeader},
 		{"incidents in an account", accountIncidentAlerts, nil, accountIncidents},
+		{"a stream with one replica", []string{"UnibusAppSingleReplica"}, nil, streamWithOneReplica},
 		{"an account that is not watched", []string{"UnibusAppAccountUnwatched"}, nil, accountUnwatched},
 		{"a leaf node listener", []string{"UnibusForeignListener"}, nil, leafListener},
 		{"a store that is too small", []string{"UnibusStorageNearLimit"}, nil, smallStore},

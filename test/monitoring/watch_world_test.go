@@ -222,3 +222,15 @@ func accountUnwatched(_ *testing.T, m *monitored, _ *prometheus) func() {
 		m.WaitHealthy(time.Minute)
 	}
 }
+
+// streamWithOneReplica creates a stream with the libraries' defaults. The repair accepts that in the account.
+func streamWithOneReplica(t *testing.T, m *monitored, _ *prometheus) func() {
+	m.SetAccounts("shop")
+	p := m.startShopProgram(t, "careless")
+	cluster.WaitReady(t, time.Minute, "a stream in the account", func() error {
+		_, err := p.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "CACHE"})
+		return err
+	})
+	t.Cleanup(func() { p.deleteStreams("CACHE") })
+	return func() { m.SetAccounts("shop single-replicas=on") }
+}

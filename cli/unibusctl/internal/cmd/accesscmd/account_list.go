@@ -213,6 +213,9 @@ func showAccount(a *cmdutil.App, account accountDetail) (err error) {
 	if account.Leaves != nil {
 		a.Infof("Leaf nodes are allowed to connect to this account at these addresses: %s.", strings.Join(account.Leaves.Addresses, ", "))
 	}
+	if account.AcceptsSingleReplicas {
+		a.Infof("This account accepts streams with one replica, which a disk failure would lose.")
+	}
 	if account.Declared { // if no server has the account, runAccountShow has printed its leftovers
 		warnAboutAccount(a, account.AppAccountInfo)
 	}

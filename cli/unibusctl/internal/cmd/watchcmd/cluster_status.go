@@ -136,8 +136,8 @@ func printClusterNotes(a *cmdutil.App, health []nodes.Health, clusterReport *bus
 	}
 }
 
-// printSingleReplicas lists the streams of application accounts that have only one replica. That is their owner's
-// choice, so it doesn't count as a problem of the cluster.
+// printSingleReplicas lists the streams of application accounts that have only one replica. They aren't a problem of
+// the cluster, so doctor and an alert warn about them instead.
 func printSingleReplicas(a *cmdutil.App, clusterReport *bus.Cluster) {
 	for _, n := range clusterReport.Nodes {
 		names := nodes.NameFirst(n.SingleReplicas, n.SingleReplicaCount)

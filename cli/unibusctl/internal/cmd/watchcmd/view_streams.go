@@ -208,12 +208,13 @@ func scaleUpAdvice(natsContext, streamName, retention string) []string {
 
 	// BeforeScaleUp and AfterScaleUp are standard sentences of advice.
 	if retention != "interest" {
-		return []string{reason + "To scale up, " + appstream.BeforeScaleUp + ".", "Then: " + editCommand("--replicas=3")}
+		return []string{reason + "To scale up, " + appstream.BeforeScaleUp + ".", "Then: " + editCommand("--replicas=3"), appstream.ReplicaEffects + "."}
 	}
 	return []string{
 		reason + "To scale up without losing messages, switch to limits retention first: " + editCommand("--retention=limits --replicas=3"),
 		"Then: " + editCommand("--retention=interest"),
 		appstream.AfterScaleUp + ".",
+		appstream.ReplicaEffects + ".",
 	}
 }
 

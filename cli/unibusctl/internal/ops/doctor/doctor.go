@@ -79,6 +79,8 @@ func guaranteesByCheck() map[string]string {
 		"forwards":         "messages reach the programs outside that wait for them",
 		"backup.full":      "a recent backup has all messages",
 		"backup.state":     "a lost site undoes at most five minutes of access changes",
+		"backup.apart":     "a backup of the streams with one replica survives the loss of their node",
+		"replicas":         "the account's streams survive the loss of a disk, unless it accepts that risk",
 		"grants":           "nobody has access for longer than whoever granted it could give",
 		"write":            "a revoke can be stored",
 		"records":          "every record can be read",
@@ -300,6 +302,7 @@ func (c *checker) runChecks(ctx context.Context) {
 	usersOfLive.Go(func() { c.checkForwarders(ctx, live) })
 	usersOfLive.Go(func() { c.checkGrants(ctx, live) })
 	usersOfLive.Go(func() { c.checkBackups(ctx, live) })
+	usersOfLive.Go(func() { c.checkSingleReplicas(ctx, live) })
 	usersOfLive.Go(func() { c.checkGateways(ctx, live) })
 
 	// Group 3. The probes have their own connections, so they can go on after live is closed.

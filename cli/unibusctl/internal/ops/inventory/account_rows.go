@@ -28,8 +28,11 @@ func (r AccountRows) Has(name bus.AppAccount) bool { return slices.Contains(r.Na
 func (r *AccountRows) AddLoaded(metadata map[string]string) {
 	for name, limits := range sys.AppAccountsIn(metadata) {
 		if !r.Has(name) {
-			allowsLeaves := slices.Contains(sys.LeafAccountsIn(metadata), name)
-			r.Accounts = append(r.Accounts, Account{Name: name, Limits: limits, AllowsLeaves: allowsLeaves})
+			r.Accounts = append(r.Accounts, Account{
+				Name: name, Limits: limits,
+				AllowsLeaves:          slices.Contains(sys.LeafAccountsIn(metadata), name),
+				AcceptsSingleReplicas: sys.AcceptsSingleReplicas(metadata, name),
+			})
 		}
 	}
 	r.Shares = append(r.Shares, SharesNotIn(r.Shares, sys.AppSharesIn(metadata))...)

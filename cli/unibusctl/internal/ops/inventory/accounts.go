@@ -25,6 +25,8 @@ type Account struct {
 	AllowsLeaves bool
 	Installation string // the ID of the NATS installation that the account was migrated from, or ""
 	Line         int    // line of the account's row, for error messages
+
+	AcceptsSingleReplicas bool // doctor and the alerts don't report its streams with one replica
 }
 
 // The inventory's keys for the disk space and memory that each node reserves for all application accounts together. The
@@ -67,16 +69,28 @@ func AccountsSpace(accounts []Account) (diskGB, memoryMB int) {
 	return int((disk + 1<<30 - 1) >> 30), int(memory >> 20)
 }
 
-// Set parses value and stores it in the account setting named key. key is either a limit, such as "disk", or LeavesKey.
-// The value "0" removes an optional limit.
+// switches returns the account's settings that are either on or off, by key.
+func (a *Account) switches() map[string]*bool {
+	return map[string]*bool{LeavesKey: &a.AllowsLeaves, SingleReplicasKey: &a.AcceptsSingleReplicas}
+}
+
+// SwitchKeys returns the keys of the account settings that are either on or off, in the order of an account's row.
+func SwitchKeys() []string { return slices.Sorted(maps.Keys(new(Account).switches())) }
+
+// Set parses value and stores it in the account setting named key. key is either a limit, such as "disk", or one of
+// [SwitchKeys]. The value "0" removes an optional limit.
 func (a *Account) Set(key, value string) error {
-	if key == LeavesKey {
-		return a.setLeaves(value)
+	if isOn, isSwitch := a.switches()[key]; isSwitch {
+		if value != "on" && value != "off" {
+			return fmt.Errorf("%s must be on or off, not %q", key, value)
+		}
+		*isOn = value == "on"
+		return nil
 	}
 
 	limit, ok := applimit.ByKey(key)
 	if !ok {
-		return fmt.Errorf("unknown key %q: expected %s", key, wording.JoinWithOr(append(applimit.Keys(), LeavesKey)))
+		return fmt.Errorf("unknown key %q: expected %s", key, wording.JoinWithOr(append(applimit.Keys(), SwitchKeys()...)))
 	}
 	if limit.IsOptional() && value == "0" {
 		limit.Set(&a.Limits, 0)
@@ -124,8 +138,10 @@ func (a Account) Row() string {
 	for _, limit := range applimit.Of(a.Limits) {
 		words = append(words, limit.Key+"="+limit.Format(limit.Get(a.Limits)))
 	}
-	if a.AllowsLeaves {
-		words = append(words, LeavesKey+"=on")
+	for _, key := range SwitchKeys() {
+		if *a.switches()[key] {
+			words = append(words, key+"=on")
+		}
 	}
 	return strings.Join(words, " ")
 }

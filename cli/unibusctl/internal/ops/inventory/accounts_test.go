@@ -28,8 +28,8 @@ ACCOUNT_7=ci-2 ACCOUNTS_DISK_GB=4`)
 		t.Fatal(err)
 	}
 	want := []Account{
-		{"ci-2", bus.AppAccountLimits{Disk: 1 << 30, Memory: 32 << 20, Streams: 20, Consumers: 250, Connections: 500}, false, "", 2},
-		{"shop", bus.AppAccountLimits{Disk: 2560 << 20, Memory: 96 << 20, Streams: 3, Consumers: 4, Connections: 5}, false, "", 1},
+		{"ci-2", bus.AppAccountLimits{Disk: 1 << 30, Memory: 32 << 20, Streams: 20, Consumers: 250, Connections: 500}, false, "", 2, false},
+		{"shop", bus.AppAccountLimits{Disk: 2560 << 20, Memory: 96 << 20, Streams: 3, Consumers: 4, Connections: 5}, false, "", 1, false},
 	}
 	if !slices.Equal(inv.Accounts, want) {
 		t.Fatalf("got %+v", inv.Accounts)

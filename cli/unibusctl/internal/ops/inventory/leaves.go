@@ -2,7 +2,6 @@ package inventory
 
 import (
 	"cmp"
-	"fmt"
 	"net"
 	"slices"
 	"strconv"
@@ -56,14 +55,6 @@ func (inv *Inventory) PortsInUse(n Node) map[string]int {
 		delete(ports, leafPortName)
 	}
 	return ports
-}
-
-func (a *Account) setLeaves(value string) error {
-	if value != "on" && value != "off" {
-		return fmt.Errorf("%s must be on or off, not %q", LeavesKey, value)
-	}
-	a.AllowsLeaves = value == "on"
-	return nil
 }
 
 // CheckLeafShares returns an error if a share (an export from account From to account To) would give a leaf node more

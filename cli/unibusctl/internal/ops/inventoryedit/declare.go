@@ -271,11 +271,12 @@ func (d *Draft) checkSameInstallation(imported inventory.Account) error {
 			"share the account. For the same installation, use the earlier plan's directory as --out", imported.Name)
 }
 
-// withExistingSettings returns the imported account a, with the existing account's permission for leaf nodes and its
+// withExistingSettings returns the imported account a, with the existing account's switches, such as leaves=on, and its
 // installation, if it has them.
 func (d *Draft) withExistingSettings(a inventory.Account) inventory.Account {
 	existing, _ := d.Before.Account(a.Name)
 	a.AllowsLeaves = a.AllowsLeaves || existing.AllowsLeaves
+	a.AcceptsSingleReplicas = a.AcceptsSingleReplicas || existing.AcceptsSingleReplicas
 	a.Installation = cmp.Or(existing.Installation, a.Installation)
 	return a
 }

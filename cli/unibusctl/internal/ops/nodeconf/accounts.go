@@ -63,3 +63,17 @@ func limitSettings(block string, declared bus.AppAccountLimits) string {
 	}
 	return strings.Join(settings, ", ")
 }
+
+// SingleReplicaAccounts returns the account list with the accounts that accept streams with one replica.
+func (c nodeConfig) SingleReplicaAccounts() string {
+	return joinNames((&inventory.Inventory{Accounts: c.Accounts}).SingleReplicaAccounts())
+}
+
+// joinNames separates account names with spaces.
+func joinNames(accounts []bus.AppAccount) string {
+	var names []string
+	for _, name := range accounts {
+		names = append(names, string(name))
+	}
+	return strings.Join(names, " ")
+}

@@ -8,11 +8,7 @@ import (
 
 // LeafAccounts returns the space-separated names of the accounts that allow leaf nodes, for the server's metadata.
 func (c nodeConfig) LeafAccounts() string {
-	var names []string
-	for _, name := range (inventory.AccountRows{Accounts: c.Accounts}).LeafAccounts() {
-		names = append(names, string(name))
-	}
-	return strings.Join(names, " ")
+	return joinNames(inventory.AccountRows{Accounts: c.Accounts}.LeafAccounts())
 }
 
 func listLeafAddresses(inv *inventory.Inventory) string {

@@ -74,6 +74,12 @@ func (node Node) Files() ([]remote.File, error) {
 			WithHint("add the missing NODE_ rows to %s", inv.Path)
 	}
 
+	// Until the upgrade is finished, the previous release must be able to read the inventory.
+	if node.ShowsLists && len(inv.SingleReplicaAccounts()) > 0 {
+		return nil, bus.E(bus.Conflict, "an account can't have %s=on until the upgrade is finished", inventory.SingleReplicasKey).
+			WithHint("unibusctl cluster rollout finish")
+	}
+
 	for _, p := range []*string{&node.Etc, &node.State} {
 		if *p, err = ConfigPath(*p); err != nil {
 			return nil, err

@@ -24,7 +24,7 @@ func (p *planner) reportSingleReplicaCost(a *Account) {
 		What: "Libraries declare streams with one replica by default. In unibus such a stream syncs each message to disk alone, so it can be " +
 			"10 to 25 times slower than on plain NATS. If core publishes keep coming faster, it drops them without an error.",
 		Instead: "Let each program ask for three, or run it behind a proxy with --replicas 3, which asks for it. Its streams then need no " +
-			"--keep-replicas, and survive the loss of a node. They take three times the disk, and a publisher that waits for each " +
+			"--keep-replicas, and survive the loss of a node. They take three times the disk, key-value reads can be stale, and a publisher that waits for each " +
 			"acknowledgement is two to three times slower than with one replica: " + proxyGuide,
 	})
 }
