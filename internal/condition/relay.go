@@ -16,6 +16,10 @@ const RelayInterval = 5 * time.Second
 // has the form unibus.ask.*.*, which accounts.conf allows.
 func RelaySubject(node string) string { return "unibus.ask.conditions." + node }
 
+// WrongKeysSubject carries the name of a node whose auth service couldn't open a server's authorization request, because
+// the two have different callout keys. peerID is the sys.PeerID of that server, whose membership service subscribes.
+func WrongKeysSubject(peerID string) string { return "unibus.ask.wrong-keys." + peerID }
+
 // Relay keeps the last list received on RelaySubject until it expires. The zero value is ready, and safe for concurrent use.
 type Relay struct {
 	mu         sync.Mutex

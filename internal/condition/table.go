@@ -55,6 +55,7 @@ const (
 	RestartToRecover    bus.FaultCode = "restart_to_recover"
 
 	AuthCalloutMissing    bus.FaultCode = "auth_callout_missing"
+	AuthCalloutKeys       bus.FaultCode = "auth_callout_keys"
 	AuthServiceDown       bus.FaultCode = "auth_service_down"
 	LoginOverload         bus.FaultCode = "login_overload"
 	ServerSilent          bus.FaultCode = "server_silent"
@@ -125,6 +126,7 @@ var table = []Row{
 
 	// Access and the audit log
 	{AuthCalloutMissing, Critical, "UnibusNotReady", 0, "nats-server rejects every user without asking the auth service"},
+	{AuthCalloutKeys, Critical, "UnibusNotReady", 0, "logins time out because nats-server and the auth service have different keys"},
 	{AuthServiceDown, Warning, "UnibusCalloutWithoutLease", 0, "the node's auth service is not handling logins"},
 	{LoginOverload, Warning, "UnibusLoginOverload", Advisory, "too many clients are connecting at once"},
 	{ServerSilent, Warning, "UnibusServerSilent", Advisory, "the auth service cannot list the connections of a nats-server"},

@@ -326,7 +326,7 @@ func (s *Service) handleJob(ctx context.Context, job authJob) {
 		return
 	}
 
-	authReq, err := s.decoder.open(job.msg)
+	authReq, err := s.openRequest(job.msg)
 	if err != nil {
 		reason := "malformed"
 		if errors.Is(err, errLateRequest) {
@@ -398,7 +398,7 @@ func (s *Service) shed(job authJob) {
 	if s.cfg.Now().Sub(job.received) > maxRequestAge { // too old to close safely, because another instance may have admitted it meanwhile
 		return
 	}
-	if authReq, err := s.decoder.open(job.msg); err == nil {
+	if authReq, err := s.openRequest(job.msg); err == nil {
 		s.scheduleClose(job, authReq, "overloaded")
 		s.reportRejection(authReq, closeOutcome("overloaded", nil))
 	}
@@ -412,7 +412,7 @@ func (s *Service) observeJob(job authJob, now time.Time) {
 		return
 	}
 
-	switch authReq, err := s.decoder.open(job.msg); {
+	switch authReq, err := s.openRequest(job.msg); {
 	case err != nil: // an invalid or late request is ignored
 	case s.closer.finished.has(authReq.key()): // the login is already closed, and the server is asking again
 		s.unblockServer(job, authReq)

@@ -77,7 +77,7 @@ func newRequestDecoder(keys []Keys, now func() time.Time) *requestDecoder {
 func (d *requestDecoder) open(msg *nats.Msg) (*authRequest, error) {
 	serverKey := msg.Header.Get(serverKeyHeader)
 	if serverKey == "" {
-		return nil, errors.New("the request is not encrypted: auth_callout of the server has no xkey")
+		return nil, fmt.Errorf("%w: the request is not encrypted, so auth_callout of the server has no xkey", errWrongKeys)
 	}
 	token, shared, err := d.decrypt(msg.Data, serverKey)
 	if err != nil {
@@ -118,7 +118,7 @@ func (d *requestDecoder) open(msg *nats.Msg) (*authRequest, error) {
 		}
 	}
 	if keys == nil {
-		return nil, fmt.Errorf("unknown issuer %.60q", claims.Subject)
+		return nil, fmt.Errorf("%w: unknown issuer %.60q", errWrongKeys, claims.Subject)
 	}
 
 	client := &request.ClientInformation
@@ -150,7 +150,7 @@ func (d *requestDecoder) decrypt(data []byte, serverKey string) (token []byte, s
 			return token, shared, nil
 		}
 	}
-	return nil, nil, errors.New("the request cannot be decrypted: auth_callout of the server has another xkey, or the data is damaged")
+	return nil, nil, fmt.Errorf("%w: the request cannot be decrypted, so auth_callout of the server has another xkey", errWrongKeys)
 }
 
 // sharedKey returns the key for the encryption between our curve key in keys and a server's public curve key. It caches

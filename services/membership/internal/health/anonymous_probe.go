@@ -36,11 +36,11 @@ func (r anonymousRejection) isValidFor(current serverConfig, now time.Time) bool
 
 // rejectsAnonymous reports whether the local nats-server keeps out clients without credentials. It tries to connect as
 // such a client, unless the server has recently rejected one under its current configuration. The attempt also shows
-// whether the server consults the auth service, which is stored for the readiness checks.
+// whether the server consults the auth service, and with the right keys. That is stored for the readiness checks.
 func (c *Checker) rejectsAnonymous(ctx context.Context) bool {
 	// Read the configuration before the login, so that a reload in between causes another login at the next check.
 	config := c.readServerConfig(ctx)
-	if c.anonymousRejection.isValidFor(config, c.cfg.Now()) {
+	if c.anonymousRejection.isValidFor(config, c.cfg.Now()) && !c.areKeysInDoubt() {
 		return true
 	}
 
@@ -54,6 +54,12 @@ func (c *Checker) rejectsAnonymous(ctx context.Context) bool {
 	evidence := observeCallout(isRejected, func() (int64, error) { return c.countCalloutMessages(ctx) })
 	if c.recordCallout(serverID, evidence) {
 		c.anonymousRejection = anonymousRejection{config, c.cfg.Now()}
+	}
+
+	if errors.Is(loginErr, nats.ErrAuthorization) {
+		c.recordAnsweredLogin()
+	} else {
+		c.recordUnansweredLogin()
 	}
 
 	// A server that is too slow to respond admits nobody, so it passes. One that can't be reached at all wasn't tested,

@@ -87,6 +87,8 @@ func (c *Checker) faults(failed []readinessCheck) (out []bus.NodeFault) {
 			add(nodeCause, check.failure)
 		case calloutCheck:
 			add(condition.AuthCalloutMissing, check.failure)
+		case calloutKeysCheck:
+			add(condition.AuthCalloutKeys, check.failure)
 		default:
 			add(condition.NotReady, check.failure) // all other checks share a generic code
 		}

@@ -78,6 +78,9 @@ type Checker struct {
 	draining      bool
 	startupStep   string // what startup is waiting for; "" once started
 
+	wrongKeys        wrongKeysReport // the latest one, unless a test login was answered since
+	calloutKeysFault string          // why logins time out; "" unless the callout keys are to blame
+
 	serverWithoutCallout string // the ID of the local nats-server if it doesn't consult the auth service, or else ""
 	unreadableRecords    int    // at the last probe
 }

@@ -44,7 +44,7 @@ func (c *Checker) Run(ctx context.Context) {
 		// Skip the security checks during startup: the buckets may still be missing, so no auth service would respond
 		// and the probe would only wait. Afterwards, repeat them periodically, or in every round while they fail.
 		started, passedSecurityChecks := c.startupStatus()
-		isSecurityProbeDue := began.Sub(lastSecurityProbe) > securityProbeInterval || !passedSecurityChecks
+		isSecurityProbeDue := began.Sub(lastSecurityProbe) > securityProbeInterval || !passedSecurityChecks || c.areKeysInDoubt()
 		if started && isSecurityProbeDue {
 			lastSecurityProbe = began
 			c.probeSecurity(ctx)

@@ -65,6 +65,7 @@ func (c *Checker) checks() []readinessCheck {
 		{"probe", failureReasonIf(now.Sub(c.probedAt) > maxProbeAge, "the last measurement is too old")},
 		{"enforce", failureReasonIf(!c.posture.authEnforced, cmp.Or(c.listenerFault, "not proven that unauthenticated clients are refused"))},
 		{calloutCheck, failureReasonIf(c.serverWithoutCallout != "", calloutFault)},
+		{calloutKeysCheck, c.calloutKeysFault},
 		{"features", c.featureFault},
 		{"acl", failureReasonIf(!c.posture.acl, "not proven that permissions are enforced")},
 		{"tls", failureReasonIf(!c.posture.tls, "the connection to the own nats-server is not TLS")},
