@@ -31,12 +31,16 @@ func minimums() []minimum {
 		// A topic has up to 16 tokens. A subscription has three more before it, and may end in a wildcard.
 		{"max_sub_tokens", 20, "20", term.Critical, "subscriptions to rooms would be refused"},
 		{"max_control_line", 4 << 10, "4KB", term.Warning, "logins with a long token and messages with a long subject may be refused"},
+		{"max_connect_line", 4 << 10, "4KB", term.Warning, "logins with a long token may be refused"},
 	}
 }
 
 const (
 	// maxPayloadInBackups is the size of the largest message that a backup can hold.
 	maxPayloadInBackups = 64 << 20
+
+	// maxSafeControlLine is the longest control line whose subject fits the 16 bits in which a stream stores its length.
+	maxSafeControlLine = 64 << 10
 
 	// natsStopTimeout is the TimeoutStopSec of unibus-nats.service.
 	natsStopTimeout = 60 * time.Second
@@ -58,6 +62,13 @@ func (l *linter) checkLimits() {
 	if v := l.setting("max_payload"); l.maxPayload() > maxPayloadInBackups {
 		l.addCritical(v.pos, "max_payload: "+v.text+" is above 64MB: a stream with a larger message could not be backed up",
 			"write at most max_payload: 64MB")
+	}
+
+	controlLine := l.setting("max_control_line")
+	if size, _ := controlLine.number(); size > maxSafeControlLine {
+		l.addFinding(term.Warning, controlLine.pos,
+			"max_control_line: "+controlLine.text+" is above 64KB: a stream would acknowledge a message with a longer subject, and store it corrupted",
+			"remove it, or write at most max_control_line: 64KB")
 	}
 
 	// nats-server -t reports a duration that can't be parsed.

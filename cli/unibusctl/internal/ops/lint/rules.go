@@ -103,6 +103,8 @@ func forbiddenSettings() []forbiddenSetting {
 		{"no_header_support", "unibus needs message headers for every write"},
 		{"http_base_path", "the services would not find the monitor, and could not check their server"},
 		{"jetstream.meta_compact_sync", "a server that stops while it is catching up would permanently forget consumers"},
+		// The server switches to meta_compact_sync when its metadata log reaches ten times this size.
+		{"jetstream.meta_compact_size", "with a small size, a server that stops while it is catching up would permanently forget consumers"},
 		{"authorization.proxy_required", "no client could log in without a trusted proxy"},
 		{"no_system_account", "connections could neither be watched nor closed"},
 		{"authorization.users", "lets clients in past the auth callout"},
@@ -120,7 +122,7 @@ func forbiddenSettings() []forbiddenSetting {
 }
 
 // checkSettings checks the settings that don't depend on other settings: required and forbidden ones, the minimum TLS
-// version, OCSP, the server's metadata, and tracing.
+// version, OCSP, the server's metadata and tags, and tracing.
 func (l *linter) checkSettings() {
 	for _, required := range l.requiredSettings() {
 		v := l.setting(required.path)
@@ -148,6 +150,12 @@ func (l *linter) checkSettings() {
 	if v := l.setting("server_metadata"); v != nil && v.pos.file != l.path(nodeconf.NodeConf) {
 		l.addCritical(v.pos, "server_metadata replaces the generated block, from which unibus learns what the server has loaded",
 			"remove it; to label a server, use server_tags")
+	}
+	for _, tag := range l.setting("server_tags").list() {
+		if strings.EqualFold(strings.TrimSpace(tag.text), "!jetstream") {
+			l.addCritical(tag.pos, "the tag !jetstream keeps new streams off this server: no durable room or other stream with three "+
+				"replicas could be created", "remove it from server_tags")
+		}
 	}
 
 	for _, name := range []string{"trace", "trace_verbose"} {

@@ -47,6 +47,10 @@ func TestOperatorSettings(t *testing.T) {
 		{"Server_Metadata { region: eu }", "", term.Critical, "replaces the generated block"},
 		{"", "jetstream { store_dir: /x, sync: \"2m\"\nsync_interval: always, strict: true, max_file: 16GB }", term.Critical, "sync_interval sets the same as sync"},
 		{"", "jetstream { store_dir: /x, sync_interval: always, strict: true, Meta_Compact_Sync: true }", term.Critical, "forget consumers"},
+		{"", "jetstream { store_dir: /x, sync_interval: always, strict: true, meta_compact_size: 4KB }", term.Critical, "forget consumers"},
+		{`server_tags: ["region:eu", "jetstream"]`, "", term.OK, ""},
+		{"", `server_tags: ["region:eu", "!jetstream"]`, term.Critical, "keeps new streams off"},
+		{`Server_Tags: " !JetStream"`, "", term.Critical, "keeps new streams off"},
 		{"feature_flags { js_ack_fc_v2: false, JS_SNAPSHOT_SOURCES: true }", "", term.Warning, "add js_snapshot_sources: true"},
 
 		// Limits.
@@ -61,6 +65,10 @@ func TestOperatorSettings(t *testing.T) {
 		{"", "max_subscriptions: 100", term.Critical, "each durable room"},
 		{"max_subscription_tokens: 4", "", term.Critical, "subscriptions to rooms"},
 		{"max_control_line: 512", "", term.Warning, "long token"},
+		{"max_control_line: 64KB\nmax_connect_line: 4KB", "", term.OK, ""},
+		{"max_control_line: 128KB", "", term.Warning, "store it corrupted"},
+		{"", "max_connect_line: 1024", term.Warning, "at least max_connect_line: 4KB"},
+		{"max_connect_line: 0", "", term.OK, ""},
 		{`lame_duck_duration: "50s"`, "", term.OK, ""},
 		{`Lame_Duck_Duration: "2m"`, "", term.Critical, "systemd kills"},
 

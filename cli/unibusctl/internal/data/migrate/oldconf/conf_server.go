@@ -14,7 +14,7 @@ const (
 		ocsp ocsp_cache write_timeout lame_duck_duration lame_duck_grace_period resolver_tls no_system_account no_system no_sys_acc
 		no_header_support connect_error_reports reconnect_error_reports server_tags server_metadata feature_flags
 		no_fast_producer_stall max_closed_clients proxy_protocol proxies default_sentinel resolver_pinned_accounts
-		gateway mqtt`
+		max_connect_line allowed_algorithms gateway mqtt`
 	otherJetStreamSettings = `strict store store_dir storedir sync sync_interval prev_key prev_ek prev_encryption_key cipher extension_hint
 		limits unique_tag max_outstanding_catchup max_buffered_size max_buffered_msgs request_queue_limit info_queue_limit meta_compact
 		meta_compact_size meta_compact_sync max_concurrent_io domain`

@@ -122,6 +122,7 @@ func planCases() []planCase {
 		{"leaf for WebSocket's open user", user("") + "\nws {no_auth_user: u}", "let a leaf node serve WebSocket"},
 		{"leaf for a callout", "authorization {users: [{user: u}], auth_callout {auth_users: [u]}}", "keep its server as a leaf node"},
 		{"no leaf where a login or a proxy helps", user("") + "\nws {port: 1}\ngateway {name: g}", "!leaf node"},
+		{"settings of nats-server 2.15.4", "max_connect_line: 8KB\nallowed_algorithms: [ed25519]", `!" is no`},
 		{"server settings", "max_payload: 8MB\nping_interval: \"1m\"", "max_payload: 8388608|ping_max: 6"},
 		{
 			"old limits", "jetstream: on\naccounts {A {jetstream {max_file: 2GB, max_streams: 7}, limits {max_conn: 9, max_subs: 5}}}",
