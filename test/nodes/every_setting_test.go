@@ -3,7 +3,6 @@ package nodes
 import (
 	"encoding/json"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"net/http"
 	"os"
@@ -51,6 +50,7 @@ func plausibleSettings() map[string]plausibleSetting {
 		"ping_max":               {value: "3", isGenerated: true},
 		"write_deadline":         {value: `"5s"`, isGenerated: true},
 
+		"allowed_algorithms":      {value: `["ed25519"]`},
 		"connect_error_reports":   {value: "60"},
 		"debug":                   {value: "true"},
 		"disable_sublist_cache":   {value: "true"},
@@ -60,6 +60,7 @@ func plausibleSettings() map[string]plausibleSetting {
 		"logtime":                 {value: "true"},
 		"logtime_utc":             {value: "true"},
 		"max_closed_clients":      {value: "1000"},
+		"max_connect_line":        {value: "16KB"},
 		"max_pending":             {value: "10MB"},
 		"max_sub_tokens":          {value: "20"},
 		"max_traced_msg_len":      {value: "256"},
@@ -134,18 +135,28 @@ func topLevelSettings(t *testing.T) (settings [][]string) {
 	// The settings are the cases of the function's outermost switch.
 	_, function, _ := strings.Cut(string(source), "func (o *Options) processConfigFileLine(")
 	function, _, _ = strings.Cut(function, "\n}\n")
-	var firstNames []string
 	for _, match := range regexp.MustCompile(`(?m)^\tcase "([^:]+)":`).FindAllStringSubmatch(function, -1) {
-		names := regexp.MustCompile(`\w+`).FindAllString(match[1], -1)
-		settings = append(settings, names)
-		firstNames = append(firstNames, names[0])
-	}
-
-	slices.Sort(firstNames)
-	if known := slices.Sorted(maps.Keys(plausibleSettings())); !slices.Equal(firstNames, known) {
-		t.Fatalf("nats-server has the settings\n%v\nbut plausibleSettings has\n%v", firstNames, known)
+		settings = append(settings, regexp.MustCompile(`\w+`).FindAllString(match[1], -1))
 	}
 	return settings
+}
+
+// Somebody has decided about each top-level setting of the nats-server that we ship. For a new one, check whether
+// unibusctl must reject it, and add it to plausibleSettings and to otherServerSettings in package oldconf.
+func TestEveryServerSettingIsKnown(t *testing.T) {
+	tier.Quick(t)
+	t.Parallel()
+	unmatched := plausibleSettings()
+	for _, names := range topLevelSettings(t) {
+		if _, isKnown := unmatched[names[0]]; !isKnown {
+			t.Errorf("nats-server has the setting %s, which is missing from plausibleSettings", names[0])
+		}
+		delete(unmatched, names[0])
+	}
+
+	for name := range unmatched {
+		t.Errorf("plausibleSettings has %s, which is no setting of nats-server", name)
+	}
 }
 
 // mixCase returns name with its first letter and random others in upper case.
