@@ -28,6 +28,7 @@ want='/usr/bin/unibusctl 755
 /usr/lib/systemd/system/unibus-backup.service.d/zzzz-keys.conf 644
 /usr/lib/systemd/system/unibus-store.service 644
 /usr/lib/systemd/system/unibus-local.service 644
+/usr/lib/systemd/system/unibus-clock.service 644
 /usr/lib/systemd/system/unibus-halt.service 644
 /usr/lib/systemd/system/unibus-halt.path 644
 /usr/lib/systemd/system/unibus-pace.service 644

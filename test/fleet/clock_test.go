@@ -11,3 +11,8 @@ func TestFleetGuardsItsClocks(t *testing.T) {
 	tier.Long(t, tier.Fleet)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=clock", "FLEET_SKEWED="+cluster.BinariesWithClockSkew(t, ""))
 }
+
+func TestFleetWaitsForNetworkTime(t *testing.T) {
+	tier.Long(t, tier.Fleet)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=time-sync")
+}
