@@ -103,6 +103,7 @@ func forbiddenSettings() []forbiddenSetting {
 		{"no_header_support", "unibus needs message headers for every write"},
 		{"http_base_path", "the services would not find the monitor, and could not check their server"},
 		{"jetstream.meta_compact_sync", "a server that stops while it is catching up would permanently forget consumers"},
+		{"jetstream.meta_compact", "it delays the snapshots from which a server gets forgotten consumers back"},
 		// The server switches to meta_compact_sync when its metadata log reaches ten times this size.
 		{"jetstream.meta_compact_size", "with a small size, a server that stops while it is catching up would permanently forget consumers"},
 		{"authorization.proxy_required", "no client could log in without a trusted proxy"},

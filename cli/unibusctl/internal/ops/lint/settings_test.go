@@ -48,6 +48,7 @@ func TestOperatorSettings(t *testing.T) {
 		{"", "jetstream { store_dir: /x, sync: \"2m\"\nsync_interval: always, strict: true, max_file: 16GB }", term.Critical, "sync_interval sets the same as sync"},
 		{"", "jetstream { store_dir: /x, sync_interval: always, strict: true, Meta_Compact_Sync: true }", term.Critical, "forget consumers"},
 		{"", "jetstream { store_dir: /x, sync_interval: always, strict: true, meta_compact_size: 4KB }", term.Critical, "forget consumers"},
+		{"", "jetstream { store_dir: /x, sync_interval: always, strict: true, meta_compact: 1000 }", term.Critical, "delays the snapshots"},
 		{`server_tags: ["region:eu", "jetstream"]`, "", term.OK, ""},
 		{"", `server_tags: ["region:eu", "!jetstream"]`, term.Critical, "keeps new streams off"},
 		{`Server_Tags: " !JetStream"`, "", term.Critical, "keeps new streams off"},
