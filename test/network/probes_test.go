@@ -20,7 +20,7 @@ import (
 )
 
 // HAProxy's default probe sees healthy nodes as up, and a node without the auth callout as down. Neither a login storm,
-// frozen auth services nor a lost quorum is mistaken for a missing callout.
+// frozen auth services nor a lost quorum is mistaken for a missing callout or wrong keys.
 func TestLoadBalancerProbes(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -122,15 +122,16 @@ func checkProbeMethods(w *team.World, i, status int) {
 	}
 }
 
-// checkCalloutIsNotBlamed checks that n1 doesn't report a missing auth callout. It keeps reloading the server, because
-// the node repeats its test login only after a reload.
+// checkCalloutIsNotBlamed checks that n1 doesn't report a missing auth callout or wrong keys. It keeps reloading the
+// server, because the node repeats its test login only after a reload.
 func checkCalloutIsNotBlamed(w *team.World, situation string) {
 	w.T.Helper()
 	for range 2 {
 		w.Reload(1, cluster.NATS)
 		cluster.Hold(w.T, 12*time.Second, "n1 to trust its auth callout during "+situation, func() error {
 			// An overloaded node may not respond in time, which is not what this checks.
-			if health, _ := w.Healthz(w.T.Context(), 1); condition.Has(health.Conditions, condition.AuthCalloutMissing) {
+			health, _ := w.Healthz(w.T.Context(), 1)
+			if condition.Has(health.Conditions, condition.AuthCalloutMissing) || condition.Has(health.Conditions, condition.AuthCalloutKeys) {
 				return fmt.Errorf("%+v", health)
 			}
 			return nil

@@ -1,0 +1,107 @@
+package nodes
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nkeys"
+
+	"unibus.internal/internal/condition"
+	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
+	"unibus.internal/test/tier"
+)
+
+// A node fails /healthz while its server and auth service have different callout keys, and the other nodes don't. A
+// rotation of those keys never looks like that. The test logins appear neither as rejected logins nor in the audit log.
+func TestWrongCalloutKeysFailHealthz(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	w := team.Start(t, cluster.Options{})
+	w.WriteAdminSeed(w.Admin)
+	user := w.AddUser("ann")
+	rotateCalloutKeys(t, w)
+
+	issuer, err := nkeys.CreateAccount(nkeys.AlgEd25519)
+	team.NoError(t, err)
+	xkey, err := nkeys.CreateCurveKeys(nkeys.AlgX25519)
+	team.NoError(t, err)
+	issuerPublic, _ := issuer.PublicKey()
+	issuerSeed, _ := issuer.Seed()
+	xkeyPublic, _ := xkey.PublicKey()
+
+	const accountsConf = "nats/conf.d/accounts.conf"
+	for _, tt := range []struct {
+		name, file, pattern, replacement string
+		restarts                         cluster.Service
+	}{
+		{"the server's issuer", accountsConf, `issuer: +"A\w+"`, fmt.Sprintf("issuer: %q", issuerPublic), cluster.NATS},
+		{"the server's xkey", accountsConf, `xkey: +"X\w+"`, fmt.Sprintf("xkey: %q", xkeyPublic), cluster.NATS},
+		{"the auth service's issuer", "creds/issuer.nk", `SA\w+`, string(issuerSeed), cluster.Authcallout},
+	} {
+		path := filepath.Join(w.Etc(2), tt.file)
+		original, err := os.ReadFile(path)
+		team.NoError(t, err)
+		restartWith := func(text []byte) {
+			team.NoError(t, os.WriteFile(path, text, 0o600))
+			w.Term(2, tt.restarts)
+			w.StartNode(2, tt.restarts)
+		}
+
+		restartWith(regexp.MustCompile(tt.pattern).ReplaceAll(original, []byte(tt.replacement)))
+		began := time.Now()
+		cluster.WaitFor(t, time.Minute, "n2 to report "+tt.name, func() error { return wantKeysBlamed(w, 2) })
+		t.Logf("%s was reported after %s", tt.name, time.Since(began).Round(time.Second))
+		cluster.Hold(t, 15*time.Second, "only n2 to keep reporting "+tt.name, func() error { return wantKeysBlamed(w, 2) })
+
+		restartWith(original)
+		w.WaitHealthy(time.Minute)
+		w.WaitForLogin(user, 2)
+	}
+
+	for _, command := range []string{"conn problems --json", "audit list --json"} {
+		if r := w.CLI(strings.Fields(command)...); r.Code != 0 || strings.Contains(r.Stdout, "probe") || strings.Contains(r.Stdout, `"deny"`) {
+			t.Errorf("%s shows a test login: %+v", command, r)
+		}
+	}
+}
+
+// wantKeysBlamed returns an error unless the given node, and no other, fails /healthz because of its callout keys.
+func wantKeysBlamed(w *team.World, node int) error {
+	for _, i := range w.Nodes() {
+		health, err := w.Healthz(w.T.Context(), i)
+		isBlamed := health.Status == "unavailable" && condition.Has(health.Conditions, condition.AuthCalloutKeys)
+		if isBlamed != (i == node) {
+			return fmt.Errorf("n%d reports %+v (%w)", i, health, err)
+		}
+	}
+	return nil
+}
+
+// rotateCalloutKeys replaces the issuer key and the xkey one node at a time, and fails the test if any auth service
+// gets a request that it can't open.
+func rotateCalloutKeys(t *testing.T, w *team.World) {
+	t.Helper()
+	for _, stage := range []string{"trust", "issue", "retire"} {
+		wantRotated(t, w, stage, "issuer", "xkey")
+		team.NoError(t, w.Prepare(t.Context()))
+		for _, i := range w.Nodes() {
+			w.Term(i, cluster.Authcallout, cluster.NATS)
+			w.StartNode(i, cluster.NATS, cluster.Authcallout)
+			w.WaitHealthy(time.Minute)
+		}
+	}
+
+	for _, i := range w.Nodes() {
+		log, err := os.ReadFile(w.LogFile(i, cluster.Authcallout))
+		team.NoError(t, err)
+		if strings.Contains(string(log), "different callout keys") {
+			t.Errorf("during the rotation, the auth service of n%d has reported wrong keys", i)
+		}
+	}
+}
