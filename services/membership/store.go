@@ -64,7 +64,7 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 	dir := fs.String("dir", "/var/lib/unibus/jetstream", "store_dir of nats-server")
 	report := fs.String("report", storecheck.DefaultReportPath, "file for the report, beside which the service writes its orders")
 	thorough := fs.Duration("thorough", 10*time.Second, "check: how long to read files that have not changed")
-	server := fs.String("server", "/usr/lib/unibus/nats-server", "check, catch-up: the nats-server binary that starts next")
+	server := fs.String("server", "/usr/lib/unibus/nats-server", "check, watch, catch-up: the nats-server binary that starts next")
 	pid := fs.Int("pid", 0, "guard: the process of nats-server")
 	mountsStdin := fs.Bool("mounts-stdin", false, "admit: read mountinfo from the standard input, not that of this process")
 
@@ -102,6 +102,7 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 
 	store := storecheck.Open(*dir, *report, log, now)
 	store.ServerBinary = *server
+	store.ServerConfig = filepath.Join(configDirOf(*report), "nats", "nats-server.conf")
 
 	// modify is set for a command of the third group.
 	modify := map[string]func(context.Context, string) error{

@@ -141,7 +141,8 @@ fatal_edit() {
 rejected_edits() {
 	local before command
 	before=$(loads 1 2 3)
-	for command in "${reloading_commands[@]:0:3}" 'cluster rollout restart'; do
+	for command in "${reloading_commands[@]:0:3}" 'cluster rollout restart' 'cluster refill n1 --anyway' \
+		'cluster recover n1 --stream UNIBUS_users'; do
 		add_line 'authorization { timeout: 30 }'
 		run_command 1 "$command"
 		said "$local_conf:" 'on n1'

@@ -74,6 +74,7 @@ func TestLocalUpChecksEveryEdit(t *testing.T) {
 		write(natsConf, text)
 		r.Must(0, "render")
 		for _, node := range []string{"n1", "n2", "n3"} {
+			team.NoError(t, os.RemoveAll(filepath.Join(r.Dir, node, "loaded"))) // without that copy, the files on disk count as loaded
 			r.CLI(r.Home, 0, "", "local", "restart", node)
 			write(filepath.Join(r.Dir, node, "working-nats.conf"), text)
 			team.NoError(t, os.RemoveAll(filepath.Join(r.Dir, node, "loaded")))

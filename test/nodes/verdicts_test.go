@@ -167,13 +167,15 @@ func (w *verdictWorld) testLogFile() {
 	w.wantWithout(3, "logs --since 1s", "no permission violations")
 }
 
-// local restart checks no settings, and so lets a server encrypt its store as under an earlier release.
+// A new encryption key is rejected, but one that a server got under an earlier release is kept.
 func (w *verdictWorld) testEncryptionKey() {
 	store := filepath.Join(w.Dir, "n1/state/jetstream")
 	check := "config check --dir " + filepath.Join(w.Dir, "n1/etc")
 	w.writeFile("n1/etc/nats/conf.d/local.conf", fmt.Sprintf("jetstream {\nstore_dir: %q\nkey: hunter2\ninclude jetstream.conf\n}\n", store))
 	w.run(2, check, "encrypt the disk instead")
 	w.run(1, "local up", "nothing was started or stopped, because jetstream has an encryption key")
+	w.run(1, "local restart n1", "nothing was started or stopped, because jetstream has an encryption key")
+	team.NoError(w.T, os.RemoveAll(filepath.Join(w.Dir, "n1", "loaded"))) // without that copy, the files on disk count as loaded
 	w.run(0, "local restart n1", "")
 	w.run(0, "cluster wait", "")
 	w.run(1, check, "keep it while a store is encrypted")

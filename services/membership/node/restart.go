@@ -101,6 +101,21 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 	return nil
 }
 
+// postponeRestartsForConfigLocked drops the pending restarts and adds a warning, if the server couldn't start again with
+// the configuration on its disk. The next plan asks for them again.
+func (n *Node) postponeRestartsForConfigLocked() {
+	if !n.storeReport.IsConfigRejected || len(n.recovery.restartNeeds) == 0 {
+		return
+	}
+
+	n.recovery.restartNeeds = nil
+	n.recovery.warnings = append(n.recovery.warnings, bus.NodeFault{
+		Code: condition.RepairFailed,
+		What: "it cannot restart for a repair, because nats-server would reject its configuration",
+		Next: "unibusctl config check --dir /etc/unibus, on " + n.cfg.Node,
+	})
+}
+
 // restartRequest returns the fault that asks for the kind of repair restart given by code.
 func restartRequest(code bus.FaultCode) []fault {
 	what := map[bus.FaultCode]string{

@@ -88,6 +88,9 @@ type Report struct {
 	// HasFailedAtStart means that the last Check failed, so the next one may not carry out its orders either.
 	HasFailedAtStart bool `json:"failed_at_start,omitempty"`
 
+	// IsConfigRejected means that nats-server would reject the configuration on disk, and so couldn't start again.
+	IsConfigRejected bool `json:"config_rejected,omitempty"`
+
 	// Stalled lists the application streams whose replica has been missing the last messages of its Raft snapshot since
 	// before the server started. It maps each stream ID to the snapshot's last sequence number.
 	Stalled map[string]uint64 `json:"stalled,omitempty"`

@@ -27,6 +27,8 @@ const stateDirName = "_unibus"
 type Store struct {
 	// ServerBinary is the nats-server that starts after Check. It may be empty.
 	ServerBinary string
+	// ServerConfig is that server's configuration file, which Watch tests. It may be empty.
+	ServerConfig string
 
 	root       string // the directory "jetstream" in the server's store_dir
 	stateDir   string // ledgers and notices

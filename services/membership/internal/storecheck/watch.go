@@ -95,10 +95,13 @@ func newWatcher(s *Store) *watcher {
 func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	w := newWatcher(s)
 
+	config := configTest{server: s.ServerBinary, file: s.ServerConfig}
+
 	var lastWritten *Report
 	publish := func(report Report) {
 		report.Resync = s.readResyncState()
 		report.HasFailedAtStart = exists(s.failurePath())
+		report.IsConfigRejected = config.isRejected(ctx)
 		report = s.withDiskProblem(report)
 
 		// If nothing has changed, only touch the file to show that the check is alive.

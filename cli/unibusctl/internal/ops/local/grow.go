@@ -75,6 +75,9 @@ func (c *Cluster) Grow(ctx context.Context, o GrowOptions) (result GrowResult, e
 	if err := c.checkConverted(ctx); err != nil {
 		return result, err
 	}
+	if err := c.checkNoConfEdit(); err != nil {
+		return result, err
+	}
 	c.Heading = g.target.Heading()
 	if err := g.checkNoSingleReplicas(ctx); err != nil {
 		return result, err
@@ -454,6 +457,11 @@ func (c *Cluster) Retire(ctx context.Context, node, row string) error {
 		i := slices.IndexFunc(c.inventory.Nodes, func(n inventory.Node) bool { return n.Name == node })
 		if i < 0 || !strings.HasPrefix(row, node+" ssh=") {
 			return term.Usagef("%s is not a valid inventory row for the node that replaces %s", wording.Quote(row), wording.Quote(node))
+		}
+
+		// The remaining servers reload together below, so one bad setting could stop them all.
+		if err := c.checkNoConfEdit(); err != nil {
+			return err
 		}
 
 		// Update the inventory first, so that nothing starts the node again.

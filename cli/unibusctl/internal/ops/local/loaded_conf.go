@@ -57,27 +57,45 @@ func (c *Cluster) ensureLoadedConfs() {
 // reviewServerConfs returns an error if a local server must not load its generated configuration, and prints any
 // warnings about it. If the cluster doesn't work, it also returns the nodes on which the edit removes a critical finding.
 func (c *Cluster) reviewServerConfs(ctx context.Context) (repaired []string, err error) {
-	hasServer := c.findPrograms() == nil // without the binaries nothing can start, and local up reports that
 	isHealthy := sync.OnceValue(func() bool { return c.probeAll(ctx) == nil })
 	for _, n := range c.localNodes() {
-		etc := c.path(n.Name, "etc")
-		verdict := lint.Review(ctx, lint.Change{
-			Dir: etc, Inventory: c.inventory, Server: c.programs[natsServer], Now: c.Now(),
-			LoadedDir: c.loadedDir(n.Name), SkipsServer: !hasServer, NATSConf: c.path(nodeconf.CommonFile), Etc: etc,
-		})
-		if verdict.Rejection != nil {
-			return nil, bus.E(bus.Invalid, "nothing was started or stopped, because %w", verdict.Rejection).
-				WithHint("%s", bus.ShellLiteral(verdict.Rejection.Hint))
-		}
-
-		for _, warning := range verdict.Warnings {
-			c.WarnOnce(warning) // nats.conf is the same on all nodes
+		verdict, err := c.reviewServerConf(ctx, n.Name)
+		if err != nil {
+			return nil, err
 		}
 		if verdict.IsRepair && (verdict.WasBroken || !isHealthy()) {
 			repaired = append(repaired, n.Name)
 		}
 	}
 	return repaired, nil
+}
+
+// reviewServerConf returns an error if a node's server must not load the configuration on disk, and prints any warnings
+// about it.
+func (c *Cluster) reviewServerConf(ctx context.Context, node string) (lint.Verdict, error) {
+	hasServer := c.findPrograms() == nil // without the binaries nothing can start, and local up reports that
+	etc := c.path(node, "etc")
+	verdict := lint.Review(ctx, lint.Change{
+		Dir: etc, Inventory: c.inventory, Server: c.programs[natsServer], Now: c.Now(),
+		LoadedDir: c.loadedDir(node), SkipsServer: !hasServer, NATSConf: c.path(nodeconf.CommonFile), Etc: etc,
+	})
+	if verdict.Rejection != nil {
+		return verdict, bus.E(bus.Invalid, "nothing was started or stopped, because %w", verdict.Rejection).
+			WithHint("%s", bus.ShellLiteral(verdict.Rejection.Hint))
+	}
+
+	for _, warning := range verdict.Warnings {
+		c.WarnOnce(warning) // nats.conf is the same on all nodes
+	}
+	return verdict, nil
+}
+
+// checkServerConf returns an error if a node's server must not start with the configuration on disk. It is for the
+// starts that generate no files.
+func (c *Cluster) checkServerConf(ctx context.Context, node string) error {
+	c.ensureLoadedConfs()
+	_, err := c.reviewServerConf(ctx, node)
+	return err
 }
 
 func (c *Cluster) localConfFile(node string) string { return c.path(node, "etc", nodeconf.LocalConf) }
@@ -92,6 +110,21 @@ func (c *Cluster) serversWithEditedLocalConf() (names []string) {
 		}
 	}
 	return names
+}
+
+// hasEditedLocalConf reports whether a node's server is running, and hasn't loaded its current local.conf.
+func (c *Cluster) hasEditedLocalConf(node string) bool {
+	return slices.Contains(c.serversWithEditedLocalConf(), node)
+}
+
+// checkNoConfEdit returns an error if regenerating and reloading the configuration would load an edit of nats.conf or
+// local.conf that no server has tried.
+func (c *Cluster) checkNoConfEdit() error {
+	if len(c.lastGoodNATSConfsIfEdited()) > 0 {
+		return bus.E(bus.Conflict, "nothing was changed, because the servers have not loaded your edit of %s yet", c.path(nodeconf.CommonFile)).
+			WithHint("undo the edit, or first apply it with: %s", c.withDir("unibusctl local up"))
+	}
+	return c.checkNoLocalConfEdit()
 }
 
 // checkNoLocalConfEdit returns an error if a reload would load an edited local.conf. Commands that change the inventory

@@ -54,7 +54,7 @@ func (c *Cluster) ResumeServer(ctx context.Context, node string) error {
 		if err := probeDisk(c.path(node, "state")); err != nil {
 			return fmt.Errorf("process %s stays stopped because of a disk problem: its store takes no writes: %w", key, err)
 		}
-		return c.startHaltedServer(node)
+		return c.startHaltedServer(ctx, node)
 	})
 }
 

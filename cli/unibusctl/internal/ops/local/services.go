@@ -218,17 +218,6 @@ func (c *Cluster) withNode(ctx context.Context, node string, work func() error) 
 	})
 }
 
-// Restart stops the processes of one node, and starts them again. It does not wait until they are healthy.
-func (c *Cluster) Restart(ctx context.Context, node string) error {
-	return c.withNode(ctx, node, func() error {
-		if err := c.checkConverted(ctx); err != nil {
-			return err
-		}
-		c.warnOfEmptiedStreams(ctx, node)
-		return c.restartNode(ctx, node)
-	})
-}
-
 // restartNode stops a node's services and starts them again. It returns an error if the disk or clock check keeps the
 // server from starting.
 func (c *Cluster) restartNode(ctx context.Context, node string) error {

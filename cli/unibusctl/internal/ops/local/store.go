@@ -20,7 +20,7 @@ func watcherKey(node string) string { return strings.TrimPrefix(node, "n") }
 // binaries can't be found, it returns an error and the command is unusable.
 func (c *Cluster) storeCommand(node, verb string, args ...string) (command, error) {
 	err := c.findPrograms()
-	if verb == "check" || verb == "catch-up" { // only these verbs take the path of the nats-server binary
+	if verb == "check" || verb == "watch" || verb == "catch-up" { // only these verbs take the path of the nats-server binary
 		args = append(args, "--server", c.programs[natsServer])
 	}
 	return command{
@@ -88,7 +88,7 @@ func (c *Cluster) stopStoreWatch(node string) {
 // EmptyStore restarts a node with an empty JetStream store, and deletes the old one.
 func (c *Cluster) EmptyStore(ctx context.Context, node string) error {
 	return c.withNode(ctx, node, func() error {
-		if err := c.checkConverted(ctx); err != nil {
+		if err := c.checkMayRestart(ctx, node); err != nil {
 			return err
 		}
 		if err := c.stop(ctx, nodeProcessKeys(node)); err != nil {
@@ -115,7 +115,7 @@ func (c *Cluster) EmptyStore(ctx context.Context, node string) error {
 // the other nodes.
 func (c *Cluster) ReplaceReplica(ctx context.Context, node, stream string) error {
 	return c.withNode(ctx, node, func() error {
-		if err := c.checkConverted(ctx); err != nil {
+		if err := c.checkMayRestart(ctx, node); err != nil {
 			return err
 		}
 
@@ -137,5 +137,12 @@ func (c *Cluster) ClearDamage(ctx context.Context, node, stream string) error {
 
 // OverrideWait tells a node to stop waiting for a missing node, and to recover a stream without it.
 func (c *Cluster) OverrideWait(ctx context.Context, node, stream string) error {
-	return c.withNode(ctx, node, func() error { return c.runStoreCommand(node, "recover", stream) })
+	return c.withNode(ctx, node, func() error {
+		for _, n := range c.runningServers() { // the recovery may restart each of them
+			if err := c.checkServerConf(ctx, n.Name); err != nil {
+				return err
+			}
+		}
+		return c.runStoreCommand(node, "recover", stream)
+	})
 }

@@ -154,7 +154,7 @@ func (c *Cluster) keepRunning(ctx context.Context) {
 		reapChildren() // collect the exit status of child processes
 
 		err := c.withLockSkippingInventory(ctx, func() error {
-			err := errors.Join(c.loadInventory(), c.restartExited(backoffs)) // if the inventory is invalid, the previous one stays in use
+			err := errors.Join(c.loadInventory(), c.restartExited(ctx, backoffs)) // if the inventory is invalid, the previous one stays in use
 			if c.Now().Sub(renewedAt) > renewInterval {
 				renewedAt = c.Now()
 				err = errors.Join(err, c.renewCertificates())
@@ -175,7 +175,7 @@ func (c *Cluster) keepRunning(ctx context.Context) {
 // restartExited restarts the local services and store helper processes that have exited, subject to each one's backoff.
 // It doesn't restart a server that was stopped on purpose (halted). It also rotates the logs. It continues after
 // errors, and returns them all.
-func (c *Cluster) restartExited(backoffs map[string]*restartBackoff) (err error) {
+func (c *Cluster) restartExited(ctx context.Context, backoffs map[string]*restartBackoff) (err error) {
 	mayRestart := func(key string) bool {
 		if backoffs[key] == nil {
 			backoffs[key] = &restartBackoff{}
@@ -185,16 +185,11 @@ func (c *Cluster) restartExited(backoffs map[string]*restartBackoff) (err error)
 
 	for _, n := range c.localNodes() {
 		for _, s := range services() {
-			key := processKey(n.Name, s)
-			log := c.logFile(n.Name, s)
-			err = errors.Join(err, rotateLog(log))
-			if c.isRunning(n.Name, s) || c.isHaltedServer(n.Name, s) || !mayRestart(key) {
+			err = errors.Join(err, rotateLog(c.logFile(n.Name, s)))
+			if c.isRunning(n.Name, s) || c.isHaltedServer(n.Name, s) || !mayRestart(processKey(n.Name, s)) {
 				continue
 			}
-			c.Infof("%s has exited, and is being restarted. The last line of %s: %s", key, log, lastLines(log, 1))
-
-			// Also refresh cluster.json, and report it if a disk or clock check kept the server from starting.
-			err = errors.Join(err, c.start(n.Name, s), c.writeDescription(), c.startRefusals[n.Name])
+			err = errors.Join(err, c.restartService(ctx, n.Name, s))
 		}
 
 		// While its server runs, a node also needs two helper processes: one checks the store in the background, and
@@ -209,6 +204,20 @@ func (c *Cluster) restartExited(backoffs map[string]*restartBackoff) (err error)
 		}
 	}
 	return err
+}
+
+// restartService starts a service that has exited, and refreshes cluster.json. It returns an error if a server is kept
+// from starting by its configuration, disk or clock.
+func (c *Cluster) restartService(ctx context.Context, node string, s service) error {
+	if s == natsServer {
+		if err := c.checkServerConf(ctx, node); err != nil {
+			return bus.E(bus.Invalid, "nats-server of %s has exited, and starts again once its configuration is corrected: %w", node, err)
+		}
+	}
+
+	log := c.logFile(node, s)
+	c.Infof("%s has exited, and is being restarted. The last line of %s: %s", processKey(node, s), log, lastLines(log, 1))
+	return errors.Join(c.start(node, s), c.writeDescription(), c.startRefusals[node])
 }
 
 // lockSupervisor takes the file lock that a supervisor holds while it runs, or returns a bus.Conflict error if another

@@ -410,6 +410,7 @@ empty() {
 	lock
 	store=$(storedir)
 	[ -n "$store" ] || fault "nats/node.conf names no JETSTREAM_DIR"
+	digest
 	for unit in unibus-membership unibus-authcallout unibus-nats; do
 		systemctl stop "$unit.service" || fault "$unit did not stop"
 	done
@@ -435,6 +436,7 @@ store() {
 
 # replace STREAM: restarts the node, whose check then sets this replica aside.
 replace() {
+	digest # before the mark, for which the node would restart by itself
 	store mark "$1"
 	restart unibus-nats unibus-authcallout unibus-membership
 }

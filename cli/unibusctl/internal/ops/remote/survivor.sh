@@ -42,6 +42,7 @@ survivor_finish() { rm -f "$base/survivor"; }
 
 # survivor_stop: stops the services before the server, and prints the server's exit code or signal.
 survivor_stop() {
+	digest
 	for unit in unibus-halt.path unibus-membership unibus-authcallout unibus-nats unibus.target; do
 		systemctl stop "$unit" || fault "$unit did not stop"
 	done

@@ -42,8 +42,12 @@ func RecoverStream(ctx context.Context, c *term.Console, node, name string, o ro
 		// host returns during the prompt. A node is reachable if this run got its lock.
 		var reachableNodes []string
 		for _, h := range r.all {
-			if h.IsLocked(ctx) {
-				reachableNodes = append(reachableNodes, h.Name)
+			if !h.IsLocked(ctx) {
+				continue
+			}
+			reachableNodes = append(reachableNodes, h.Name)
+			if err := r.checkMayRestart(ctx, h); err != nil { // the recovery may restart each node
+				return operation.Plan{}, err
 			}
 		}
 

@@ -110,6 +110,10 @@ func (r *nodeRepair) planWipe(ctx context.Context, result *refillResult, busSeed
 		return operation.Plan{}, err
 	}
 
+	if err := r.checkMayRestart(ctx, r.host); err != nil {
+		return operation.Plan{}, err
+	}
+
 	lastCopyStreams, err := r.FindLastCopies(ctx, r.host)
 	if err != nil {
 		return operation.Plan{}, err

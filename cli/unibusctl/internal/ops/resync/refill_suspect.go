@@ -42,7 +42,7 @@ func (r *nodeRepair) planSuspectResync(ctx context.Context, name string) (operat
 	result := newRefillResult(node, name)
 	switch {
 	case health.Doubts != nil: // Doubts describes the node's suspect replicas
-		return r.planReplaceSuspects(ctx, result), nil
+		return r.planReplaceSuspects(ctx, result), r.checkMayRestart(ctx, r.host)
 	case name == interestStreams:
 		// A node suggests this name only for a resync, so the operator hasn't asked to clear the warnings.
 		return operation.Plan{Act: func(context.Context, remote.Lock) error {

@@ -52,4 +52,11 @@ func (r *nodeRepair) runOperation(ctx context.Context, action string, plan func(
 	return operation.Run(ctx, r.Console, operation.Operation{Action: action, Hosts: r.all, Log: r.Log, Plan: plan})
 }
 
+// checkMayRestart returns an error if a restart would make the server on h load a configuration that it must not. A
+// node of a single-machine cluster checks that itself, just before it stops.
+func (r *nodeRepair) checkMayRestart(ctx context.Context, h *remote.Host) error {
+	_, err := r.CheckServerConf(ctx, h)
+	return err
+}
+
 func (r *nodeRepair) elapsedMS() int64 { return r.Now().Sub(r.started).Milliseconds() }

@@ -156,7 +156,7 @@ func (d *certDeployer) planChange(
 	d.editsByNode = map[string][]string{}
 	for i, h := range d.hosts {
 		if d.planned.Nodes[i].Reload {
-			if d.editsByNode[h.Name], err = d.checkServerConf(ctx, h); err != nil {
+			if d.editsByNode[h.Name], err = d.CheckServerConf(ctx, h); err != nil {
 				return plan, err
 			}
 		}

@@ -53,9 +53,9 @@ func (g *HealthGate) newLoad(h *remote.Host, lock remote.Lock, edits []string) *
 	return &serverLoad{HealthGate: g, host: h, lock: lock, edits: edits, isRoutine: len(edits) == 0}
 }
 
-// checkServerConf returns an error if node h's server must not load the files on its disk. It also returns the
+// CheckServerConf returns an error if node h's server must not load the files on its disk. It also returns the
 // operator's files among them that the server hasn't loaded yet.
-func (g *HealthGate) checkServerConf(ctx context.Context, h *remote.Host) (edits []string, err error) {
+func (g *HealthGate) CheckServerConf(ctx context.Context, h *remote.Host) (edits []string, err error) {
 	if h.IsLocal() { // a directory has no node script
 		return nil, nil
 	}

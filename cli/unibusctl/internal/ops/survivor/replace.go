@@ -154,6 +154,9 @@ func (r *replacement) plan(ctx context.Context) (operation.Plan, error) {
 	if err != nil {
 		return operation.Plan{}, err
 	}
+	if _, err := r.gate.CheckServerConf(ctx, r.survivor); err != nil { // the survivor restarts
+		return operation.Plan{}, err
+	}
 	r.result.Warnings = f.warnings()
 	r.result.MemoryStreams = append([]string{}, f.memoryStreams...)
 
