@@ -6,11 +6,13 @@ import (
 	"strings"
 )
 
-// The actions of the audit entries about requests to delete or purge a stream of an application account. Their kind is
+// The actions of the audit entries about requests for a stream of an application account. Their kind is
 // AuditAttempt, and no outcome follows: the nodes see the request, but not the response.
 const (
-	AuditStreamDelete = "stream.delete"
-	AuditStreamPurge  = "stream.purge"
+	AuditStreamDelete         = "stream.delete"
+	AuditStreamPurge          = "stream.purge"
+	AuditStreamUpdate         = "stream.update"
+	AuditStreamConsumerDelete = "stream.consumer.delete" // of a durable consumer
 )
 
 var accountInDetailPattern = regexp.MustCompile(`\baccount ([a-z][a-z0-9_-]*)`)

@@ -6,7 +6,6 @@ import (
 	"crypto/rand"
 	"encoding/hex"
 	"errors"
-	"slices"
 	"sync"
 	"time"
 
@@ -191,13 +190,6 @@ func Open(ctx context.Context, opts OpenOptions) (live *Live, err error) {
 // Close flushes pending entries to the audit log, and disconnects. It does nothing if the Live comes from New.
 func (l *Live) Close() { l.close() }
 
-// accessRemovingActions lists the actions that only remove access. They proceed even if the audit log accepts no
-// entries. Otherwise an attacker who stops the audit log could prevent every revocation.
-var accessRemovingActions = []string{
-	UserRevoke, UserSuspend, RoomArchive, RoomHide, MemberRemove, MemberExpire,
-	InviteWithdraw, HookRevoke, HookEndOldSecret, AccountRevoke, AccountExpire, TokenRevoke, WorkloadRevoke, IssuerRemove,
-}
-
 // ErrUnrecorded is wrapped by the bus.Unavailable error that is returned when a change was not made because the audit log
 // could not be written.
 var ErrUnrecorded = errors.New("nothing was changed, because the audit log couldn't be written")
@@ -261,8 +253,11 @@ func (l *Live) recordAttempt(ctx context.Context, entry bus.AuditEntry) error {
 	if err == nil {
 		return nil
 	}
+	if _, isOverQuota := errors.AsType[*audit.OverQuotaError](err); isOverQuota {
+		return err // the log works, so there is nothing to report or to retry
+	}
 
-	proceeds := slices.Contains(accessRemovingActions, entry.Action)
+	proceeds := audit.RemovesAccess(entry.Action)
 	l.Unrecorded(entry, proceeds, err)
 	if l.Delayed != nil {
 		l.Delayed(entry, proceeds, result)
@@ -343,7 +338,7 @@ func (l *Live) Change(
 
 	// List the webhooks whose secret the user knows, and through which they could still post. Callers who change their
 	// own record get this list only if the change takes access away.
-	if userKey != l.caller.Key || slices.Contains(accessRemovingActions, action) {
+	if userKey != l.caller.Key || audit.RemovesAccess(action) {
 		result.Hooks = l.View.State().HooksWithKnownSecret(userKey, entry.Room)
 	}
 

@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/access"
+	"unibus.internal/bus/audit"
 	"unibus.internal/bus/change"
 )
 
@@ -81,7 +82,11 @@ func (a LiveAccounts) SignIn(
 	return a.Live.record(ctx, action, &entry, func() (bus.Change, error) {
 		// Note in the audit log any group grant that another of the user's groups newly overrules.
 		oldLosses := overruledGroupGrants(a.Live.View.State(), key)
+		oldGroups := groupsOf(a.Live.View.State(), key)
 		result, err := a.Live.toChange(change.SignIn(ctx, a.Live.Store, token, key, handle, replace))
+		if groups := groupsOf(a.Live.View.State(), key); action == UserRenew && !slices.Equal(groups, oldGroups) {
+			entry.Detail += audit.GroupsChanged + fmt.Sprint(groups)
+		}
 		for _, loss := range overruledGroupGrants(a.Live.View.State(), key) {
 			if !slices.Contains(oldLosses, loss) {
 				entry.Detail += "; " + loss
@@ -89,6 +94,15 @@ func (a LiveAccounts) SignIn(
 		}
 		return result, err
 	})
+}
+
+// groupsOf returns user k's single sign-on groups.
+func groupsOf(state access.State, k bus.UserKey) []string {
+	u, _, _ := state.User(k)
+	if u.Account == nil {
+		return nil
+	}
+	return u.Account.Groups
 }
 
 // overruledGroupGrants describes each application account grant of user k's single sign-on groups that the user doesn't

@@ -656,7 +656,7 @@ func TestEntryQuotaPerActor(t *testing.T) {
 		a.configErr, a.accessWriter.configErr = nil, nil
 		written := 0
 		for i := range 3 * int(mainStreamQuota.burst) {
-			a.RecordAsync(bus.AuditEntry{Kind: bus.AuditOutcome, Action: "room.member.set", Actor: actor, User: fmt.Sprint(i), Result: "ok"})
+			a.RecordAsync(bus.AuditEntry{Kind: bus.AuditOutcome, Action: "room.blob.put", Actor: actor, User: fmt.Sprint(i), Result: "ok"})
 			written += len(a.queue)
 			a.queue, a.queuedAsync = nil, 0
 			a.accessWriter.queue, a.accessWriter.queuedAsync = nil, 0
@@ -670,7 +670,7 @@ func TestEntryQuotaPerActor(t *testing.T) {
 	written := 0
 	for i := range 24 * 60 * 10 { // a day, ten changes a minute
 		now = now.Add(6 * time.Second)
-		a.RecordAsync(bus.AuditEntry{Kind: bus.AuditOutcome, Action: "room.member.set", Actor: "UMEMBER", User: fmt.Sprint(i), Result: "ok"})
+		a.RecordAsync(bus.AuditEntry{Kind: bus.AuditOutcome, Action: "room.hide", Actor: "UMEMBER", User: fmt.Sprint(i), Result: "ok"})
 		written += len(a.accessWriter.queue)
 		a.queue, a.queuedAsync, a.accessWriter.queue, a.accessWriter.queuedAsync = nil, 0, nil, 0
 	}
@@ -689,6 +689,8 @@ func TestEntryQuotaPerActor(t *testing.T) {
 		{bus.AuditEntry{Kind: bus.AuditAttempt, Action: "user.revoke"}, false},
 		{bus.AuditEntry{Kind: bus.AuditConnect, Action: "connect", Result: "allow"}, false},
 		{bus.AuditEntry{Kind: bus.AuditOutcome, Action: "room.set", Result: "ok"}, false},
+		{bus.AuditEntry{Kind: bus.AuditOutcome, Action: "user.renew", Result: "ok"}, false},
+		{bus.AuditEntry{Kind: bus.AuditOutcome, Action: "user.renew", Result: "ok", Detail: "account a" + GroupsChanged + "[ops]"}, true},
 	} {
 		if got := changesAccess(c.e); got != c.kept {
 			t.Errorf("%+v is kept: %v", c.e, got)

@@ -63,12 +63,13 @@ type block[E any] struct {
 	N        uint64 `json:"n"`    // counts from 1
 	Prev     string `json:"prev"` // hash of the previous block's stored bytes; empty in block 1
 	// PrevSeq is the stream sequence of the previous block. It fixes the order of blocks across the chains of all writers.
-	PrevSeq uint64              `json:"prev_seq,omitempty"`
-	At      time.Time           `json:"at"`
-	Dropped uint64              `json:"dropped,omitempty"` // entries lost since the previous block
-	Entries []E                 `json:"entries,omitempty"`
-	Heads   map[string]blockRef `json:"heads,omitempty"`
-	Signer  string              `json:"signer,omitempty"`
+	PrevSeq  uint64              `json:"prev_seq,omitempty"`
+	At       time.Time           `json:"at"`
+	Dropped  uint64              `json:"dropped,omitempty"` // entries lost since the previous block
+	Entries  []E                 `json:"entries,omitempty"`
+	Heads    map[string]blockRef `json:"heads,omitempty"`
+	Signer   string              `json:"signer,omitempty"`
+	Restored *restoredBlocks     `json:"restored,omitempty"` // only in RestoreChain
 }
 
 // blockRef identifies a stored block by its number, stream sequence and hash.

@@ -42,28 +42,65 @@ func entryLinePrefix(seq uint64, index int, instance string) []byte {
 // for the rest of the block. A message that can't be restored exactly from such lines is exported as a single line of
 // raw bytes.
 func ExportLines(m bus.AuditBlock) []byte {
+	instance, entries, rest := splitBlock(m)
+	if rest.Block == nil {
+		return rawLine(m)
+	}
+
+	// Each entry's line is its JSON object, with the entry's position inserted as the first fields.
+	var out []byte
+	for i, entry := range entries {
+		out = append(append(out, entryLinePrefix(m.Seq, i, instance)...), bytes.TrimPrefix(entry, []byte("{"))...)
+		out = append(out, '\n')
+	}
+	out = appendLine(out, rest)
+
+	// Use the lines only if they convert back to the same message.
+	if restored, err := parseLines(out); err != nil || restored.Subject != m.Subject || !bytes.Equal(restored.Data, m.Data) {
+		return rawLine(m)
+	}
+	return out
+}
+
+func rawLine(m bus.AuditBlock) []byte {
+	return appendLine(nil, blockLine{Seq: m.Seq, Subject: m.Subject, Raw: m.Data})
+}
+
+// isExportOf reports whether lines are what an export writes for m. rc.8 doesn't know restored blocks, and so exports
+// them as raw bytes.
+func isExportOf(lines []byte, m bus.AuditBlock) bool {
+	return bytes.Equal(ExportLines(m), lines) || (m.Subject == mainStream.prefix+RestoreChain && bytes.Equal(rawLine(m), lines))
+}
+
+// splitBlock separates a stored message into its entries and the rest. rest.Block is nil if the message isn't a block.
+func splitBlock(m bus.AuditBlock) (instance string, entries []json.RawMessage, rest blockLine) {
 	var b block[json.RawMessage]
 	jsonLine, signature, _ := bytes.Cut(m.Data, []byte("\n"))
-	if json.Unmarshal(jsonLine, &b) == nil {
-		// Each entry's line is its JSON object, with the entry's position inserted as the first fields.
-		var out []byte
-		for i, entry := range b.Entries {
-			out = append(append(out, entryLinePrefix(m.Seq, i, b.Instance)...), bytes.TrimPrefix(entry, []byte("{"))...)
-			out = append(out, '\n')
-		}
-
-		b.Entries = nil
-		blockJSON, err := json.Marshal(b)
-		if err == nil {
-			out = appendLine(out, blockLine{Seq: m.Seq, Block: blockJSON, Signature: string(signature)})
-		}
-
-		// Use the lines only if they convert back to the same message.
-		if restored, err := parseLines(out); err == nil && restored.Subject == m.Subject && bytes.Equal(restored.Data, m.Data) {
-			return out
-		}
+	if json.Unmarshal(jsonLine, &b) != nil {
+		return "", nil, blockLine{}
 	}
-	return appendLine(nil, blockLine{Seq: m.Seq, Subject: m.Subject, Raw: m.Data})
+
+	entries, b.Entries = b.Entries, nil
+	blockJSON, _ := json.Marshal(b) // nil after an error
+	return b.Instance, entries, blockLine{Seq: m.Seq, Block: blockJSON, Signature: string(signature)}
+}
+
+// joinBlock rebuilds a message of source from the results of splitBlock, or from raw bytes in rest.
+func joinBlock(source auditStream, entries []json.RawMessage, rest blockLine) (bus.AuditBlock, error) {
+	if rest.Block == nil {
+		return bus.AuditBlock{Seq: rest.Seq, Subject: rest.Subject, Data: rest.Raw}, nil
+	}
+
+	var b block[json.RawMessage]
+	if err := json.Unmarshal(rest.Block, &b); err != nil {
+		return bus.AuditBlock{}, err
+	}
+	b.Entries = append(b.Entries, entries...)
+	data, err := json.Marshal(b)
+	if rest.Signature != "" {
+		data = append(append(data, '\n'), rest.Signature...)
+	}
+	return bus.AuditBlock{Seq: rest.Seq, Subject: source.prefix + b.Instance, Data: data}, err
 }
 
 func appendLine(dst []byte, l blockLine) []byte {
@@ -95,27 +132,25 @@ func parseLines(text []byte) (m bus.AuditBlock, err error) {
 	}
 
 	if lastLine.Block == nil {
-		return bus.AuditBlock{Seq: lastLine.Seq, Subject: lastLine.Subject, Data: lastLine.Raw}, nil // the message was exported as raw bytes
+		return joinBlock(mainStream, nil, lastLine) // the message was exported as raw bytes
 	}
 
 	// Put the entries back into the block, without the position fields that the export added.
-	var b block[json.RawMessage]
-	if err := json.Unmarshal(lastLine.Block, &b); err != nil {
+	var header struct {
+		Instance string `json:"instance"`
+	}
+	if err := json.Unmarshal(lastLine.Block, &header); err != nil {
 		return m, err
 	}
+	var entries []json.RawMessage
 	for i, line := range lines[:len(lines)-1] {
-		entry, hasPrefix := bytes.CutPrefix(line, entryLinePrefix(lastLine.Seq, i, b.Instance))
+		entry, hasPrefix := bytes.CutPrefix(line, entryLinePrefix(lastLine.Seq, i, header.Instance))
 		if !hasPrefix {
 			return m, errLinesModified
 		}
-		b.Entries = append(b.Entries, append([]byte("{"), entry...)) // the line's prefix had replaced the opening brace
+		entries = append(entries, append([]byte("{"), entry...)) // the line's prefix had replaced the opening brace
 	}
-
-	data, err := json.Marshal(b)
-	if lastLine.Signature != "" {
-		data = append(append(data, '\n'), lastLine.Signature...)
-	}
-	return bus.AuditBlock{Seq: lastLine.Seq, Subject: mainStream.prefix + b.Instance, Data: data}, err
+	return joinBlock(mainStream, entries, lastLine)
 }
 
 // LastCompleteMessage finds where an interrupted export can resume. tail is the final bytes of an audit export file. In
@@ -225,7 +260,7 @@ func (f *FileVerifier) Read(name string, file io.Reader) error {
 
 		// Rebuild the stored message. Exporting it again must reproduce the lines exactly.
 		m, err := parseLines(f.pending)
-		if err == nil && !bytes.Equal(ExportLines(m), f.pending) {
+		if err == nil && !isExportOf(f.pending, m) {
 			err = errLinesModified
 		}
 		if err != nil {

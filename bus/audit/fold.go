@@ -19,10 +19,12 @@ const (
 	sweepInterval  = 5 * time.Second
 )
 
-// entryQuota is a token bucket limit on the audit entries that one instance writes for one actor. burst is the bucket
-// size, and rate is in entries per second. Entries over the limit are only counted, in one summary entry per
-// overQuotaWindow.
-type entryQuota struct{ burst, rate float64 }
+// entryQuota is a token bucket limit on the audit entries that one instance writes for one actor. rate is in entries
+// per second. Entries beyond burst are only counted, in one summary entry per overQuotaWindow. Changes that give access
+// may use the reserve too, so that other entries can't crowd them out, and are then rejected: see grants.go.
+type entryQuota struct{ burst, reserve, rate float64 }
+
+func (q entryQuota) size() float64 { return q.burst + q.reserve }
 
 // overQuotaWindow is the period covered by one summary of an actor's over-quota entries. It is long because the summaries
 // themselves are not rate limited.
@@ -30,26 +32,12 @@ const overQuotaWindow = time.Hour
 
 // The per-actor rate limits of the two audit streams. Per actor and day, three instances together write at most 65,000
 // entries to the main stream and 1,800 to the access stream, of up to 800 bytes each. One member thus needs a week to fill
-// the former (384 MiB), and three months to fill the latter (128 MiB).
+// the former (384 MiB), and three months to fill the latter (128 MiB). The owner of the largest room can add all its
+// members at once.
 var (
-	mainStreamQuota   = entryQuota{burst: 5000, rate: 0.25}
-	accessStreamQuota = entryQuota{burst: 500, rate: 0.0065}
+	mainStreamQuota   = entryQuota{burst: 5000, reserve: 2500, rate: 0.25}
+	accessStreamQuota = entryQuota{burst: 500, reserve: 2000, rate: 0.0065}
 )
-
-// nonAccessActions lists the actions that change nobody's access.
-var nonAccessActions = []string{
-	"room.set", "room.rekey", "room.grant", "room.blob.put", "room.blob.delete",
-	"user.encryption_key", "connection.kick", "user.renew",
-	"consumer.create", "consumer.update", "consumer.delete", "consumer.move", "queue.set", "queue.delete",
-}
-
-// changesAccess reports whether e records a change of access, and so must be copied to the access stream. That applies to
-// the outcome of a change that took effect or may have. Attempts and repetitions without effect are not copied, so no
-// member can fill that stream with requests.
-func changesAccess(e bus.AuditEntry) bool {
-	return e.Kind == bus.AuditOutcome && (e.Result == "ok" || e.Result == "unproven" || e.Result == "failed") &&
-		!slices.Contains(nonAccessActions, e.Action)
-}
 
 // repeatKey identifies a group of repeated audit entries that are counted and summarized together. It omits the name of
 // an unauthenticated caller, because anybody can invent names.
@@ -59,7 +47,7 @@ type repeatKey struct {
 	room                bus.RoomID
 	result              string
 	code                bus.Code
-	detail              string // set for attempts, accepted logins and changes of shares
+	detail              string // set for attempts and accepted logins
 	stream              string
 }
 
@@ -88,7 +76,7 @@ type tokenBucket struct {
 }
 
 func (t *tokenBucket) refill(quota entryQuota, now time.Time) {
-	t.tokens = min(quota.burst, t.tokens+quota.rate*now.Sub(t.updatedAt).Seconds())
+	t.tokens = min(quota.size(), t.tokens+quota.rate*now.Sub(t.updatedAt).Seconds())
 	t.updatedAt = now
 }
 
@@ -115,14 +103,7 @@ func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 		key.stream = e.Stream // Detail may have only the beginning of a long name
 		limitRepeats = true
 	case e.Kind == bus.AuditOutcome:
-		if e.Action == bus.AuditShareAdd || e.Action == bus.AuditShareRemove { // only the detail tells one share from another
-			key.detail = e.Detail
-		}
-
-		// The main log gets every change that took effect, so it limits only outcomes that changed nothing. Changes of
-		// access are also copied to a separate stream, which must be protected from filling up. Its Writer limits all
-		// outcomes.
-		limitRepeats = e.Result == "already" || e.Result == "refused" || w.accessWriter == nil // accessWriter is nil only in the separate stream's Writer
+		limitRepeats = !mayHaveTakenEffect(e)
 	case e.Kind == bus.AuditConnect && e.Result == "allow": // logins to one account must not hide those to another
 		key.detail = e.Detail
 		limitRepeats = true
@@ -156,7 +137,7 @@ func (w *Writer) suppressLocked(e bus.AuditEntry, now time.Time) bool {
 	}
 
 	// Step 3: apply the quota. All of an actor's entries over the quota share one counter.
-	if w.isQuotaExempt(key.actor) || w.takeQuotaLocked(key.actor, now) {
+	if w.takeQuotaLocked(key.actor, now) {
 		return false
 	}
 	overQuota := w.counterLocked(repeatKey{actor: key.actor}, now)
@@ -204,20 +185,32 @@ func (w *Writer) quota() entryQuota {
 // takeQuotaLocked charges one audit entry to an actor's token bucket, and reports whether the quota allows it. The
 // caller must hold w.mu.
 func (w *Writer) takeQuotaLocked(actor string, now time.Time) bool {
-	bucket := w.quotas[actor]
+	bucket := w.bucketLocked(actor, now)
 	if bucket == nil {
-		if len(w.quotas) >= maxCounters {
-			return true // don't track the actor: with so many at once, no single one can fill the stream
-		}
-		bucket = &tokenBucket{w.quota().burst, now}
-		w.quotas[actor] = bucket
+		return true
 	}
-
-	if bucket.refill(w.quota(), now); bucket.tokens < 1 {
+	if bucket.tokens < w.quota().reserve+1 {
 		return false
 	}
 	bucket.tokens--
 	return true
+}
+
+// bucketLocked returns actor's token bucket as of now, or nil if the actor has no quota. The caller must hold w.mu.
+func (w *Writer) bucketLocked(actor string, now time.Time) *tokenBucket {
+	if w.isQuotaExempt(actor) {
+		return nil
+	}
+	if bucket := w.quotas[actor]; bucket != nil {
+		bucket.refill(w.quota(), now)
+		return bucket
+	}
+
+	if len(w.quotas) >= maxCounters {
+		return nil // with so many actors at once, no single one can fill the stream
+	}
+	w.quotas[actor] = &tokenBucket{w.quota().size(), now}
+	return w.quotas[actor]
 }
 
 // flushCounterLocked removes a counter of repeated audit entries. If it has suppressed any entries, a summary entry
@@ -235,7 +228,7 @@ func (w *Writer) flushCounterLocked(key repeatKey, counter *repeatCounter, now t
 	}
 
 	// If the queue is full, record the suppressed entries as dropped instead.
-	if w.queuedAsync == maxQueued {
+	if w.queuedAsync >= maxQueued {
 		w.dropLocked(counter.suppressed, now)
 		return
 	}
@@ -247,7 +240,7 @@ func (w *Writer) flushCounterLocked(key repeatKey, counter *repeatCounter, now t
 func (w *Writer) sweepCountersLocked(now time.Time, flushAll bool) {
 	w.lastSweep = now
 	for actor, bucket := range w.quotas {
-		if bucket.refill(w.quota(), now); bucket.tokens == w.quota().burst { // a full bucket is the same as none
+		if bucket.refill(w.quota(), now); bucket.tokens == w.quota().size() { // a full bucket is the same as none
 			delete(w.quotas, actor)
 		}
 	}

@@ -70,6 +70,7 @@ func verifyStream(ctx context.Context, nc *nats.Conn, source auditStream, signer
 	}
 
 	v := newVerifier(source, info.State.FirstSeq, signers)
+	info.State.FirstTime = stream.OldestAuditTime(ctx, nc, info)
 	v.checkRetention(info)
 	if err := stream.Check(info.Config); err != nil {
 		v.addFinding(0, "", 0, "%s", err)
@@ -118,6 +119,9 @@ type verifier struct {
 	report          bus.AuditReport
 	omittedFindings int // findings beyond maxFindings
 
+	earlier   map[string]*verifier // one for each restored stretch of an earlier log
+	isEarlier bool                 // this is such a verifier
+
 	// The following fields are only used for an export file, which keeps blocks that the stream has long dropped.
 	isFile                bool
 	lastCheckpointAt      time.Time // time of the newest checkpoint
@@ -145,7 +149,7 @@ type missingBlocks struct{ from, to, beforeSeq uint64 }
 // newVerifier returns a verifier for an audit stream that begins at firstSeq. It trusts only checkpoints signed by one
 // of signers, or by any key if signers is empty.
 func newVerifier(source auditStream, firstSeq uint64, signers []string) *verifier {
-	v := &verifier{stream: source, firstSeq: firstSeq, chains: map[string]*chain{}}
+	v := &verifier{stream: source, firstSeq: firstSeq, chains: map[string]*chain{}, earlier: map[string]*verifier{}}
 	v.report = bus.AuditReport{
 		FirstSeq: firstSeq, Chains: []bus.AuditChain{}, Signers: []string{},
 		Findings: []bus.AuditFinding{}, Kept: []bus.AuditRetention{},
@@ -237,6 +241,20 @@ func (v *verifier) checkMessage(seq uint64, subject string, data []byte) {
 
 	if sig != nil {
 		v.checkCheckpoint(c, b, ref, data, sig)
+	}
+	if b.Restored != nil && !v.isEarlier {
+		v.checkRestored(seq, b.N, data)
+		v.noteOlderEntries(b.Entries)
+	}
+}
+
+// noteOlderEntries moves the time of the oldest entry in the report back to that of restored entries.
+func (v *verifier) noteOlderEntries(entries []bus.AuditEntry) {
+	if len(entries) == 0 || len(v.report.Kept) == 0 {
+		return
+	}
+	if oldest := v.report.Kept[0].Oldest; oldest != nil && entries[0].At.Before(*oldest) {
+		*oldest = entries[0].At
 	}
 }
 
@@ -403,6 +421,9 @@ func (v *verifier) checkCheckpoint(ownChain *chain, b block[bus.AuditEntry], che
 		if head.Seq < v.firstSeq {
 			continue // the stream has dropped that block
 		}
+		if v.isEarlier && name == RestoreChain {
+			continue // a second restore has unpacked those blocks
+		}
 		v.checkHead(name, head, checkpointRef.Seq)
 	}
 
@@ -471,6 +492,7 @@ func (v *verifier) finish() bus.AuditReport {
 		v.report.Chains = append(v.report.Chains, bus.AuditChain{Instance: name, First: c.blocks[0].N, Last: c.head.N, Head: c.head.Hash})
 	}
 
+	v.addEarlierReports()
 	if v.omittedFindings > 0 {
 		v.report.Findings = append(v.report.Findings, bus.AuditFinding{Problem: fmt.Sprintf("and %d more findings", v.omittedFindings)})
 	}

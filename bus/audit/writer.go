@@ -99,13 +99,14 @@ type waiter struct {
 // inflightBlock is the block that is being published. Its bytes are rebuilt only when it is certain that the stream does not
 // have them and never will.
 type inflightBlock struct {
-	entries []json.RawMessage
-	waiters []*waiter
-	dropped uint64
-	heads   map[string]blockRef // set in a checkpoint only
-	n       uint64
-	data    []byte // nil: build the block on the current head
-	hash    string
+	entries  []json.RawMessage
+	waiters  []*waiter
+	dropped  uint64
+	heads    map[string]blockRef // set in a checkpoint only
+	restored *restoredBlocks     // set by Restore only
+	n        uint64
+	data     []byte // nil: build the block on the current head
+	hash     string
 }
 
 // NewWriter returns a Writer for cfg. If cfg is invalid, Record always returns the configuration error, and RecordAsync
@@ -166,7 +167,8 @@ func (w *Writer) Signers() []string {
 }
 
 // Record writes an audit entry and waits until a quorum has stored it. If the entry is only counted, because it is a
-// repeat or its actor is over quota, Record returns nil immediately.
+// repeat or its actor is over quota, Record returns nil immediately. But if the actor of a change that may give
+// access is over quota, Record returns an error that wraps an *OverQuotaError.
 //
 // Record returns a bus.Unavailable error if ctx is canceled first, or after 2 s if ctx has no deadline. The entry may
 // still be stored later, unless the error says that nothing was recorded. While writes are failing, repeats return the
@@ -185,12 +187,17 @@ func (w *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 	now := w.cfg.Now()
 	e = sanitizeEntry(e, now)
 
-	// Queue the entry, unless it is a repeat or over quota, and so only needs to be counted. While writes are failing,
-	// queue those too, so that their callers get the error.
+	if isGrantAttempt(e) {
+		if err := w.checkRoomForOutcome(e, now); err != nil {
+			return err
+		}
+	}
+
 	w.mu.Lock()
-	if !w.failing && w.suppressLocked(e, now) {
+	mustWrite, err := w.admitLocked(e, now)
+	if !mustWrite {
 		w.mu.Unlock()
-		return nil
+		return err
 	}
 	if w.queuedSync == maxQueued {
 		w.mu.Unlock()
@@ -203,6 +210,9 @@ func (w *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 
 	select {
 	case <-pending.stored:
+		if isGrantAttempt(e) {
+			w.countStoredAttempt(e)
+		}
 		return nil
 	case <-ctx.Done():
 	}
@@ -228,7 +238,7 @@ func (w *Writer) Record(ctx context.Context, e bus.AuditEntry) error {
 
 // RecordAsync queues an audit entry without blocking. The entry is lost if the queue is full or the process dies. The next
 // block records how many entries were lost to a full queue. Repeated logins, denials and changes without effect are
-// summarized in one entry per minute.
+// summarized in one entry per minute. The outcome of a change that gives or removes access is always queued.
 func (w *Writer) RecordAsync(e bus.AuditEntry) {
 	// Access changes are also copied to a second stream with longer retention.
 	if w.accessWriter != nil && changesAccess(e) {
@@ -239,15 +249,18 @@ func (w *Writer) RecordAsync(e bus.AuditEntry) {
 	e = sanitizeEntry(e, now)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if !w.suppressLocked(e, now) {
-		w.queueAsyncLocked(e, now)
+	if isEssential(e) {
+		w.chargeLocked(e.Actor, now)
+	} else if w.suppressLocked(e, now) {
+		return
 	}
+	w.queueAsyncLocked(e, now)
 }
 
 // queueAsyncLocked queues an entry that no caller waits for. If the queue is full or the Writer is misconfigured, it counts
 // the entry as dropped. The caller must hold w.mu.
 func (w *Writer) queueAsyncLocked(e bus.AuditEntry, now time.Time) {
-	if w.configErr != nil || w.queuedAsync == maxQueued {
+	if w.configErr != nil || (w.queuedAsync >= maxQueued && !isEssential(e)) {
 		w.dropLocked(1, now)
 		return
 	}
@@ -572,7 +585,7 @@ func (w *Writer) buildBlock(inflight *inflightBlock) (err error) {
 	b := block[json.RawMessage]{
 		V: formatVersion, Instance: w.cfg.Instance, N: w.head.N + 1, Prev: w.head.Hash, PrevSeq: w.head.Seq,
 		At:      w.cfg.Now().UTC().Truncate(time.Millisecond),
-		Dropped: inflight.dropped, Entries: inflight.entries,
+		Dropped: inflight.dropped, Entries: inflight.entries, Restored: inflight.restored,
 	}
 
 	var signer Signer

@@ -47,6 +47,9 @@ func (e *Evidence) ReadLog(ctx context.Context, nc *nats.Conn, since, until time
 			return fmt.Errorf("cannot read the audit log, which may contain later revocations: %w", err)
 		}
 		for _, r := range page {
+			if r.Instance == audit.RestoreChain {
+				r.Revision = 0 // it is from an earlier users stream, so only its time can be compared
+			}
 			e.Log = append(e.Log, r.AuditEntry)
 		}
 		if next == "" {

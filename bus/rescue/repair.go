@@ -290,6 +290,11 @@ func RecreateStream(ctx context.Context, nc *nats.Conn, name string, from Copy) 
 		return extent, err
 	}
 
+	// Verification would take a later first sequence for tampering. Its other checks notice if old entries are missing.
+	if isAuditStream(name) {
+		finalConfig.FirstSeq = 0
+	}
+
 	// Switch to the real subjects, which makes the stream visible to the services.
 	if _, err := js.UpdateStream(ctx, finalConfig); err != nil {
 		return extent, bus.E(bus.Unavailable, "the records of stream %s were restored, but it can't be reopened for writes: %w", name,
@@ -302,6 +307,8 @@ func RecreateStream(ctx context.Context, nc *nats.Conn, name string, from Copy) 
 	return extent, verifyStream(ctx, nc, name, extent, digest)
 }
 
+func isAuditStream(name string) bool { return name == stream.Audit || name == stream.Access }
+
 // selectMessages decides which records of a copy to load into the recreated stream: all of them for an audit stream,
 // and the newest of each key for a bucket. It returns their stored sizes by old sequence, and the new stream's first
 // sequence. It fails if the copy is out of order or belongs to another stream.
@@ -310,7 +317,6 @@ func selectMessages(name string, from Copy) (sizesToKeep map[uint64]int64, first
 	lastSeq := uint64(0)
 	sizesToKeep = map[uint64]int64{}
 	prefix := strings.TrimSuffix(stream.Definition(name).Subjects[0], ">")
-	isAuditStream := name == stream.Audit || name == stream.Access // Access is a second copy of the audit entries about access changes
 
 	err = from(func(r stream.Record) error {
 		key, hasPrefix := strings.CutPrefix(r.Key, prefix)
@@ -323,7 +329,7 @@ func selectMessages(name string, from Copy) (sizesToKeep map[uint64]int64, first
 
 		size := int64(len(r.Key) + len(r.Value) + stream.MessageOverhead)
 		switch lastSeq = r.Revision; {
-		case isAuditStream:
+		case isAuditStream(name):
 			sizesToKeep[r.Revision] = size
 		case !strings.HasPrefix(key, stream.BarrierPrefix): // barriers are only synchronization markers
 			delete(sizesToKeep, newestByKey[key]) // drop the key's previous record
@@ -334,7 +340,7 @@ func selectMessages(name string, from Copy) (sizesToKeep map[uint64]int64, first
 	})
 
 	// A bucket's records get new revisions, above all the old ones.
-	if !isAuditStream {
+	if !isAuditStream(name) {
 		firstSeq = lastSeq + 1
 	}
 	return sizesToKeep, max(firstSeq, 1), err

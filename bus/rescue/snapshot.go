@@ -34,7 +34,7 @@ const (
 	PartMembers  = "members"
 	PartHandles  = "handles"
 	PartRoomKeys = "room_keys" // encrypted for the members; no server can open them
-	PartAudit    = "audit"     // the newest block of every chain, as evidence; never restored
+	PartAudit    = "audit"     // the newest block of every chain, as evidence; the log itself is no part of a snapshot
 )
 
 // bucketByPart maps a part to the bucket of its records.

@@ -126,7 +126,7 @@ func HealthFromMonitor(ctx context.Context, nc *nats.Conn, localStreams []json.R
 	var wg sync.WaitGroup
 	for i, name := range names {
 		if info := infoByName[name]; info != nil {
-			health[i] = healthFrom(info)
+			wg.Go(func() { health[i] = healthWithRetention(ctx, nc, info) })
 			continue
 		}
 		wg.Go(func() { health[i] = HealthOf(ctx, nc, name) })
@@ -149,7 +149,19 @@ func HealthOf(ctx context.Context, nc *nats.Conn, name string) Health {
 		h.Err = bus.E(bus.Unavailable, "stream %s: %w", name, err)
 		return h
 	}
-	return healthFrom(s.CachedInfo())
+	return healthWithRetention(ctx, nc, s.CachedInfo())
+}
+
+// healthWithRetention is like healthFrom, but makes a request before it reports that an audit stream has dropped entries
+// too early.
+func healthWithRetention(ctx context.Context, nc *nats.Conn, info *jetstream.StreamInfo) Health {
+	h := healthFrom(info)
+	if h.Missing > 0 {
+		state := info.State
+		state.FirstTime = OldestAuditTime(ctx, nc, info)
+		_, h.Missing = RetentionShortfall(h.Stream, state, info.TimeStamp)
+	}
+	return h
 }
 
 // healthFrom converts the info of a control-plane stream to a Health. Err is set if the stream's configuration is

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/audit"
 )
 
 var statusByCode = map[bus.Code]int{
@@ -48,6 +49,17 @@ func tooManyRequests(retry time.Duration, limitKind string, r Rate, setting stri
 			r.PerSecond, r.Burst).
 			WithHint("ask again in a second, and less often; %s in membership.env is the limit", setting), retry,
 	}
+}
+
+// rateLimitDelay reports whether err rejects a caller for doing too much, and how long they must wait.
+func rateLimitDelay(err error) (_ time.Duration, isLimited bool) {
+	if limited, ok := errors.AsType[*rateLimitedError](err); ok {
+		return limited.retry, true
+	}
+	if overQuota, ok := errors.AsType[*audit.OverQuotaError](err); ok {
+		return overQuota.RetryAfter, true
+	}
+	return 0, false
 }
 
 func (l *rateLimitedError) Error() string { return l.err.Error() }
@@ -96,10 +108,10 @@ func newProblem(err error, requestID string) (bus.Problem, http.Header) {
 
 	if code == bus.Unavailable {
 		retry := retryAfter
-		if limited := new(rateLimitedError); errors.As(err, &limited) {
+		if delay, isLimited := rateLimitDelay(err); isLimited {
 			p.Status = http.StatusTooManyRequests
 			p.Title = http.StatusText(http.StatusTooManyRequests)
-			retry = limited.retry
+			retry = delay
 		}
 		header.Set("Retry-After", strconv.Itoa(max(1, int((retry+time.Second-1)/time.Second)))) // whole seconds, rounded up
 	}

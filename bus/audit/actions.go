@@ -1,0 +1,67 @@
+package audit
+
+import (
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+)
+
+// This file classifies the actions. An action that it doesn't list counts as one that gives access.
+
+// removingActions lists the actions that only remove access.
+var removingActions = []string{
+	"user.revoke", "user.suspend", "user.expire", "room.archive", "room.hide", "room.member.remove", "room.member.shift_end",
+	"invite.withdraw", "hook.revoke", "hook.end_old_secret", "account.revoke", "account.expire", "token.revoke", "workload.revoke",
+	"issuer.remove",
+}
+
+// neutralPrefixes has the beginnings of the actions that change nobody's access.
+var neutralPrefixes = []string{"room.rekey", "room.blob.", "user.encryption_key", "connection.kick", "consumer.", "queue.", "stream."}
+
+// routineActions lists the actions that can give access, but mostly repeat or carry out an earlier decision. They are
+// too frequent for the access stream.
+var routineActions = []string{"room.set", "room.grant", "user.renew"}
+
+// GroupsChanged is in the detail of a single sign-on that has changed the user's groups, which is never routine.
+const GroupsChanged = "; groups changed to "
+
+// RemovesAccess reports whether action only removes access. Such a change must proceed even if the audit log accepts no
+// entries. Otherwise an attacker who stops the audit log could prevent every revocation.
+func RemovesAccess(action string) bool { return slices.Contains(removingActions, action) }
+
+func isNeutral(action string) bool {
+	return slices.ContainsFunc(neutralPrefixes, func(prefix string) bool { return strings.HasPrefix(action, prefix) })
+}
+
+// mayGiveAccess reports whether action can give somebody access. Asking for access, or refusing it, can't.
+func mayGiveAccess(action string) bool {
+	return !RemovesAccess(action) && !isNeutral(action) && action != "room.member.ask" && action != "room.member.refuse"
+}
+
+// mayHaveTakenEffect reports whether e is the outcome of a change that was stored, or may have been.
+func mayHaveTakenEffect(e bus.AuditEntry) bool {
+	return e.Kind == bus.AuditOutcome && (e.Result == "ok" || e.Result == "unproven" || e.Result == "failed")
+}
+
+// changesAccess reports whether e records a change of access, and so must be copied to the access stream. Attempts and
+// repetitions without effect are not copied, so no member can fill that stream with requests.
+func changesAccess(e bus.AuditEntry) bool {
+	isRoutine := slices.Contains(routineActions, e.Action) && !strings.Contains(e.Detail, GroupsChanged)
+	return mayHaveTakenEffect(e) && !isNeutral(e.Action) && !isRoutine
+}
+
+// isGrantAttempt reports whether e precedes a change that may give access.
+func isGrantAttempt(e bus.AuditEntry) bool {
+	return e.Kind == bus.AuditAttempt && mayGiveAccess(e.Action)
+}
+
+// isEssential reports whether e is an outcome that is never folded into a count or dropped from a full queue. These
+// can't flood the log: a grant needs quota for its attempt, and only what was granted can be removed. That isn't true of
+// a room's messages.
+func isEssential(e bus.AuditEntry) bool {
+	if RemovesAccess(e.Action) {
+		return e.Kind == bus.AuditOutcome && e.Result == "ok" && e.Action != "room.hide"
+	}
+	return mayGiveAccess(e.Action) && mayHaveTakenEffect(e)
+}
