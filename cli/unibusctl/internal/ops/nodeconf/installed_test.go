@@ -35,3 +35,18 @@ func TestAccountListsArePublicOnlyBeforeLevel13(t *testing.T) {
 		}
 	}
 }
+
+// The previous release can't read an inventory that accepts single replicas, so that must wait until there is no way back.
+func TestSingleReplicasWaitForLevel13(t *testing.T) {
+	accounts := []inventory.Account{{Name: "shop", AcceptsSingleReplicas: true}, {Name: "stats"}}
+	inv := &inventory.Inventory{Nodes: []inventory.Node{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}}, Accounts: accounts}
+	_, err := Node{Inventory: inv, Name: "n1", ShowsLists: MustShowLists(stream.Level12, nil)}.Files()
+	if err == nil || !strings.Contains(err.Error(), "until the upgrade is finished") {
+		t.Errorf("at level 12, the error is %v", err)
+	}
+
+	metadata := DeclaredMetadata(map[string][]byte{ListsConf: renderTemplate(ListsConf, nodeConfig{Accounts: accounts})})
+	if !sys.AcceptsSingleReplicas(metadata, "shop") || sys.AcceptsSingleReplicas(metadata, "stats") {
+		t.Errorf("the files declare %v", metadata)
+	}
+}
