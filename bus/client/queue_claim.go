@@ -356,7 +356,8 @@ func (c *claim) attemptReport(ctx context.Context) (canRetry bool, err error) {
 		c.resultSentAt = time.Now()
 	}
 	c.mu.Unlock()
-	if err := q.sendAck(ctx, c.newestDelivery().ackSubject, jobResult.body); err != nil {
+	subject := c.newestDelivery().ackSubject
+	if err := q.sendResult(ctx, subject, jobResult, func() error { return q.sendAck(ctx, subject, jobResult.body) }); err != nil {
 		return c.classifyFailure(ctx, err)
 	}
 	c.close(true /* isReported */)

@@ -141,13 +141,13 @@ func (j *Job) Ack(ctx context.Context) error {
 
 // Nak returns the job to the queue for immediate redelivery. This delivery still counts towards QueueConfig.MaxDeliver.
 //
-// A nil error means that the queue's leader has received the Nak. nats-server responds without waiting for the other
-// nodes, so if that leader fails, the job may be delivered again after QueueConfig.AckWait instead.
+// A nil error means that the queue's leader has received the Nak, and still had a quorum afterwards. If that leader fails
+// before a worker takes the job, the job is delivered again after QueueConfig.AckWait instead.
 func (j *Job) Nak(ctx context.Context) error {
 	return j.finish(ctx, result{kind: resultNak, body: "-NAK"})
 }
 
-// NakWithDelay hands the job back, to be delivered again after delay. As with Nak, only the queue's leader confirms it.
+// NakWithDelay hands the job back, to be delivered again after delay. Like Nak, it fails without a quorum.
 func (j *Job) NakWithDelay(ctx context.Context, delay time.Duration) error {
 	return j.finish(ctx, result{kind: resultNak, body: fmt.Sprintf(`-NAK {"delay":%d}`, max(delay, 0)), delay: delay})
 }
@@ -191,11 +191,13 @@ func (j *Job) finish(ctx context.Context, r result) error {
 		}
 	}
 
-	// In all other cases, send the result directly. Any reply confirms it.
+	// In all other cases, send the result directly.
 	acceptAnyReply := func(*nats.Msg) error { return nil }
-	_, _, err := j.queue.room.conn.requestUntilAnswered(ctx, j.delivery.ackSubject, []byte(r.body),
-		acceptAnyReply, j.queue.checkPermanentFailure)
-	return err
+	return j.queue.sendResult(ctx, j.delivery.ackSubject, r, func() error {
+		_, _, err := j.queue.room.conn.requestUntilAnswered(ctx, j.delivery.ackSubject, []byte(r.body),
+			acceptAnyReply, j.queue.checkPermanentFailure)
+		return err
+	})
 }
 
 // sendAck makes one attempt to send a JetStream ack of any kind (including a progress report), and waits for its
