@@ -41,6 +41,9 @@ type alertmanagerPayload struct {
 	Unread       string // an excerpt of the first part that could not be parsed; empty if all was parsed
 
 	hasGroupKey, hasReceiver, hasAlertList, hasNamedAlert bool
+
+	// onAlert, if set, gets every alert instead of Alerts, so that a document of any size takes little memory.
+	onAlert func(alertmanagerAlert)
 }
 
 type alertmanagerAlert struct {
@@ -187,6 +190,11 @@ func (a *alertmanagerPayload) addAlert(value json.RawMessage) {
 	if alert.Status != statusResolved {
 		alert.Status = statusFiring
 	}
+
+	if a.onAlert != nil {
+		a.onAlert(alert)
+		return
+	}
 	a.Alerts = append(a.Alerts, alert)
 }
 
@@ -273,15 +281,14 @@ func (a *alertmanagerPayload) alerts() (out []Alert) {
 // unparsable. So that these aren't overlooked, report adds a firing placeholder alert for each of the two cases, such
 // as "3 more alerts were left out".
 func (a *alertmanagerPayload) report() Report {
-	r := Report{Alerts: a.alerts(), Reminds: true}                              // Reminds is set because Alertmanager repeats an alert while it fires
-	placeholderID := "omitted " + bus.Truncate(a.GroupKey, maxDescriptionBytes) // the same for all notifications of this alert group
+	r := Report{Alerts: a.alerts(), Reminds: true} // Reminds is set because Alertmanager repeats an alert while it fires
 
 	switch {
 	case a.Omitted > 0:
 		// Add the placeholder even if the notification's status is "resolved". That status covers only the listed
 		// alerts.
 		placeholder := newOmittedAlert(fmt.Sprintf("%d more alerts were left out of the notification (max_alerts)", a.Omitted))
-		placeholder.ID = placeholderID
+		placeholder.ID = a.placeholderID()
 
 		// The omitted alerts may be different ones each time. So the placeholder counts as a new alert even if it is
 		// already firing (Restarts), except in a periodic reminder.
@@ -299,13 +306,18 @@ func (a *alertmanagerPayload) report() Report {
 		r.Alerts = append(r.Alerts, placeholder)
 	case a.Unread == "": // nothing was omitted or unparsable
 		// The notification is complete, so resolve the placeholder of an earlier one.
-		r.Ends = []string{placeholderID} // Ends lists the IDs of alerts to resolve
+		r.Ends = []string{a.placeholderID()} // Ends lists the IDs of alerts to resolve
 	}
 
 	if unparsed, ok := a.unparsedAlert(); ok {
 		r.Alerts = append(r.Alerts, unparsed)
 	}
 	return r
+}
+
+// placeholderID returns the ID of the alert that stands for the missing ones. All notifications of a group have the same.
+func (a *alertmanagerPayload) placeholderID() string {
+	return "omitted " + bus.Truncate(a.GroupKey, maxDescriptionBytes)
 }
 
 // unparsedAlert returns a placeholder alert for the unparsable part of the document, if that part may

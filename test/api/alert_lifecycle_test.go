@@ -123,8 +123,8 @@ func stormDocument(status string, n, size int) string {
 	return fmt.Sprintf(`{"receiver":"unibus","status":%q,"alerts":[%s],"groupKey":"g"}`, status, strings.Join(all, ","))
 }
 
-// Each alert of a large document counts. A document beyond the limit is rejected, and the same storm pages if the sender
-// limits it with max_alerts.
+// Each alert of a large document counts. A document beyond the limit is rejected, but raises an alert in its
+// place. With max_alerts, the same storm pages for its first alerts too.
 func (w *alertWorld) testStorms(t *testing.T) {
 	secret := w.create(t, "storm", 0).Secret
 	w.postUntilStored(t, 1, secret, "", stormDocument("firing", 3000, 10))
@@ -138,6 +138,10 @@ func (w *alertWorld) testStorms(t *testing.T) {
 		status, answer := w.post(t, 3, secret, "", stormDocument("firing", n, 900))
 		if status != http.StatusRequestEntityTooLarge || !strings.Contains(answer, "max_alerts") {
 			t.Errorf("%d alerts get %d %s", n, status, answer)
+		}
+		all := w.alerts(t, "resolve alerts --all")
+		if len(all) != 1 || all[0].Name != "AlertsOmitted" {
+			t.Errorf("%d rejected alerts page for: %.300s", n, summarizeAlerts(all))
 		}
 	}
 	w.postUntilStored(t, 3, secret, "", strings.Replace(stormDocument("firing", 300, 900), "{", `{"truncatedAlerts":2700,`, 1))

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/text/transform"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/hook"
 )
 
 // Webhook senders encode their text in many ways: compressed, in another character set, or as a form
@@ -30,6 +31,9 @@ type hookBody struct {
 	data     []byte
 	fromForm bool  // data is the message field of a multipart form
 	err      error // why there is no data; reported only once the sender is authenticated
+
+	// oversizedAlert is set if the body is a notification of alerts that exceeds maxHookBodySize.
+	oversizedAlert *hook.Message
 }
 
 // readHookBody reads a webhook's request body. It always reads to the end, because a signature covers the whole body.
@@ -43,17 +47,22 @@ func readHookBody(h http.Header, body io.Reader) (hookBody, error) {
 		b.data, b.err = readFormField(source, boundary)
 	} else {
 		b.data, b.err = readWithinLimit(source)
+		if errors.Is(b.err, errHookBodyTooLarge) {
+			b.oversizedAlert = hook.ReadOversized(io.MultiReader(bytes.NewReader(b.data), source))
+			b.data = nil
+		}
 	}
 
 	_, err := io.Copy(io.Discard, source)
 	return b, err
 }
 
-// readWithinLimit reads all of r. It returns errHookBodyTooLarge if r has more than maxHookBodySize bytes.
+// readWithinLimit reads all of r. If r has more than maxHookBodySize bytes, it returns errHookBodyTooLarge and the bytes
+// that it has read.
 func readWithinLimit(r io.Reader) ([]byte, error) {
 	data, err := io.ReadAll(io.LimitReader(r, maxHookBodySize+1))
 	if len(data) > maxHookBodySize {
-		return nil, errHookBodyTooLarge
+		return data, errHookBodyTooLarge
 	}
 	return data, err
 }

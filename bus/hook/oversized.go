@@ -1,0 +1,105 @@
+package hook
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+)
+
+// Alertmanager never makes a notification smaller after a rejection, so nobody would hear of a group of alerts that is too
+// large for a room. This file writes the alert that is raised in its place.
+
+const (
+	// maxValueBytes bounds the memory for reading an oversized document, which is decoded one alert or field at a time.
+	maxValueBytes = 1 << 20
+	// maxNameBytes limits the alert name that the notice quotes.
+	maxNameBytes = 100
+)
+
+// ReadOversized reads a webhook body that is too large to store. If it is a notification from Alertmanager or Grafana, the
+// result is a short message with the alert AlertsOmitted. For any other body it is nil.
+//
+// The alert starts again when a further alert of the group begins to fire. It ends when all of them are resolved, or when
+// a notification of the group fits.
+func ReadOversized(body io.Reader) *Message {
+	var tally alertTally
+	payload := alertmanagerPayload{onAlert: tally.add}
+
+	source := &valueLimiter{r: body}
+	source.decoder = json.NewDecoder(source)
+	if open, _ := source.decoder.Token(); open != json.Delim('{') {
+		return nil
+	}
+	isWhole := payload.readFields(source.decoder) == nil && payload.Unread == "" && payload.Omitted == 0
+	if !payload.hasAlertList || (!payload.hasGroupKey && !payload.hasNamedAlert && !payload.hasReceiver) {
+		return nil
+	}
+
+	alert := newOmittedAlert(tally.describe())
+	alert.ID = payload.placeholderID()
+	alert.Firing = tally.firing > 0 || !isWhole // the unread part may contain a firing alert
+	alert.Since = tally.newestStart
+	if strings.HasPrefix(payload.From, "http") {
+		alert.Links = []string{bus.Truncate(singleLine(payload.From), maxDescriptionBytes)}
+	}
+
+	text := "RESOLVED " + alert.Says
+	if alert.Firing {
+		text = "FIRING " + alert.Says
+	}
+	return &Message{
+		Text: text, ID: contentID(alert.ID, "oversized", []byte(text), fmt.Append(nil, alert.Since.Unix())), Alerts: true,
+		report: Report{Alerts: []Alert{alert}, Reminds: true},
+	}
+}
+
+// alertTally sums up the alerts of a notification.
+type alertTally struct {
+	all, firing int
+	newestStart time.Time // of the firing alerts
+	newestName  string
+}
+
+func (t *alertTally) add(a alertmanagerAlert) {
+	t.all++
+	if a.Status != statusFiring {
+		return
+	}
+
+	t.firing++
+	if t.firing == 1 || a.StartsAt.After(t.newestStart) {
+		t.newestStart = a.StartsAt
+		t.newestName = bus.Truncate(a.name(), maxNameBytes)
+	}
+}
+
+func (t *alertTally) describe() string {
+	text := fmt.Sprintf("a notification was too large to store, with %d of %d alerts firing", t.firing, t.all)
+	if t.firing > 0 {
+		text += ", most recently " + t.newestName
+	}
+	return text + ". Look them up in Alertmanager, and set max_alerts there"
+}
+
+// valueLimiter is the input of decoder. It fails once the decoder has buffered more than maxValueBytes.
+type valueLimiter struct {
+	r       io.Reader
+	decoder *json.Decoder
+	read    int64
+}
+
+func (l *valueLimiter) Read(p []byte) (int, error) {
+	if l.read-l.decoder.InputOffset() > maxValueBytes {
+		return 0, errors.New("a value of the document is too large")
+	}
+
+	// A small read keeps the decoder from buffering far beyond the value that it needs.
+	n, err := l.r.Read(p[:min(len(p), maxValueBytes/16)])
+	l.read += int64(n)
+	return n, err
+}
