@@ -13,6 +13,9 @@ const (
 	// ForwarderTimeout is how long a forwarder's record may go without an update before its worker is considered gone. The
 	// worker renews the record every 2 s, and a failover takes less than this.
 	ForwarderTimeout = 30 * time.Second
+	// StalledSubscriberName is the name under which `unibusctl sub --exec` appears among the forwarders while it is
+	// stalled. That command keeps its position elsewhere, so the record counts only while it has a worker.
+	StalledSubscriberName HookName = "stalled-sub-exec"
 )
 
 // Forward is the stored state of a forwarder, which delivers a durable room's messages to an external target. It records

@@ -166,7 +166,8 @@ func currentForwarders(state access.State, all []bus.ForwardInfo) []bus.ForwardI
 	return slices.DeleteFunc(slices.Clone(all), func(f bus.ForwardInfo) bool {
 		keys := keyHistory(state, state.NewestKey(f.User))
 		newerKeys := keys[:max(0, slices.Index(keys, f.User))]
-		return f.Ended || slices.ContainsFunc(newerKeys, func(key bus.UserKey) bool {
+		isOutdatedStall := f.Name == bus.StalledSubscriberName && f.Is == bus.ForwarderNoWorker
+		return f.Ended || isOutdatedStall || slices.ContainsFunc(newerKeys, func(key bus.UserKey) bool {
 			return isStored[forwardKey(bus.Forward{Room: f.Room, User: key, Name: f.Name})]
 		})
 	})

@@ -58,8 +58,26 @@ func (r *roomsWorld) testForwarderKeepsItsBacklog(t *testing.T) {
 		t.Errorf("room sub --from start: %+v", got)
 	}
 
+	// Both kinds of forwarder report their stall, which the alert counts.
+	stalledSub := c.start(t, seed, sub...)
 	stalled := c.start(t, seed, append(forward, "--from", "start")...)
 	waitForStatus(bus.ForwarderStalled, 2)
+	waitForListing := func(want string) {
+		cluster.WaitFor(t, time.Minute, "the list of forwarders", func() error {
+			all, err := api.Forwarders(t.Context(), id)
+			var got []string
+			for _, f := range all {
+				got = append(got, fmt.Sprint(f.Name, " ", f.Is, " ", f.Next))
+			}
+			if err == nil && strings.Join(got, ", ") != want {
+				err = fmt.Errorf("it is %q, want %s", got, want)
+			}
+			return err
+		})
+	}
+	waitForListing("forward stuck 2, stalled-sub-exec stuck 2")
+	stalledSub.stop()
+	waitForListing("forward stuck 2")
 	stalled.stop()
 	stopped := waitForStatus(bus.ForwarderNoWorker, 2)
 

@@ -35,16 +35,23 @@ func forwarderFlags(a *cmdutil.App, opts *messaging.ForwarderOptions, defaultNam
 }
 
 // initWorker gives opts a unique worker ID, and sets the timeout of its forwarder's command.
-func initWorker(a *cmdutil.App, opts *messaging.ForwarderOptions, defaultTimeout time.Duration) error {
+func initWorker(a *cmdutil.App, opts *messaging.ForwarderOptions, defaultTimeout time.Duration) (err error) {
+	if opts.WorkerID, err = newWorkerID(a); err != nil {
+		return err
+	}
+	return resolveExecTimeout(a, &opts.Forwarder.Timeout, defaultTimeout)
+}
+
+// newWorkerID returns a name for this process, as MACHINE/PROCESS.
+func newWorkerID(a *cmdutil.App) (string, error) {
 	var random [4]byte
 	if _, err := io.ReadFull(a.Rand, random[:]); err != nil {
-		return bus.E(bus.Internal, "cannot read random bytes: %w", err)
+		return "", bus.E(bus.Internal, "cannot read random bytes: %w", err)
 	}
 
 	const maxHostBytes = 80 // the API accepts 100 bytes of a worker ID
 	host, _ := os.Hostname()
-	opts.WorkerID = bus.Truncate(cmp.Or(host, "unknown"), maxHostBytes) + "/" + hex.EncodeToString(random[:])
-	return resolveExecTimeout(a, &opts.Forwarder.Timeout, defaultTimeout)
+	return bus.Truncate(cmp.Or(host, "unknown"), maxHostBytes) + "/" + hex.EncodeToString(random[:]), nil
 }
 
 func roomForwardCommand(a *cmdutil.App) *cli.Command {

@@ -142,7 +142,7 @@ func roomSubCommand(a *cmdutil.App) *cli.Command {
 			},
 		},
 		Before: cmdutil.ParseArgs(cmdutil.ParseInto(&opts.Room, bus.ParseRoomID)),
-		Action: func(c *cli.Context) error {
+		Action: func(c *cli.Context) (err error) {
 			switch {
 			case opts.Count < 0:
 				return term.Usagef("--count must be 0 or more")
@@ -150,6 +150,9 @@ func roomSubCommand(a *cmdutil.App) *cli.Command {
 				opts.Forwarder = &forwarder
 				if !c.IsSet("from") { // with --state, the default must not skip a backlog
 					opts.From = messaging.From{}
+				}
+				if opts.WorkerID, err = newWorkerID(a); err != nil {
+					return err
 				}
 				if err := resolveExecTimeout(a, &forwarder.Timeout, execTimeout); err != nil {
 					return err

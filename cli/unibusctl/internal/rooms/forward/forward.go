@@ -33,12 +33,13 @@ const (
 // Forwarder runs a command for each message. Deliver and the methods for the cursor are not safe for concurrent use.
 type Forwarder struct {
 	*term.Console
-	Command    string        // shell command, run with /bin/sh
-	Environ    []string      // the command's environment, without the per-message variables
-	Timeout    time.Duration // limit for one run, after which the command is killed and counts as failed
-	MayOverlap bool          // continue even if processes of an earlier run cannot be killed
-	CursorFile string        // path of the cursor file; empty: the cursor is not stored
-	Lease      *Lease        // stores the cursor on the bus instead; may be nil
+	Command    string         // shell command, run with /bin/sh
+	Environ    []string       // the command's environment, without the per-message variables
+	Timeout    time.Duration  // limit for one run, after which the command is killed and counts as failed
+	MayOverlap bool           // continue even if processes of an earlier run cannot be killed
+	CursorFile string         // path of the cursor file; empty: the cursor is not stored
+	Lease      *Lease         // stores the cursor on the bus instead; may be nil
+	Stalls     *StallReporter // tells the cluster about stalls if there is no Lease; may be nil
 	// IsDeleted reports whether a stored message has been deleted. It may be nil.
 	IsDeleted func(ctx context.Context, seq uint64) (bool, error)
 
@@ -111,6 +112,10 @@ func (f *Forwarder) SaveCursor(room bus.RoomID, next uint64, at time.Time) error
 func (f *Forwarder) Deliver(ctx context.Context, m client.Message, sender string) error {
 	text, _ := bus.SplitOriginal(m.Header.Get(bus.OriginalHeader), m.Data) // a webhook's message may have the original document after its text
 
+	if f.Stalls != nil {
+		f.Stalls.next.Store(m.Seq)
+	}
+
 	isRetry := false
 	start := time.Now()
 	err := f.retry(ctx, m, "forwarded", func() error {
@@ -130,14 +135,14 @@ func (f *Forwarder) Deliver(ctx context.Context, m client.Message, sender string
 
 		err := f.runCommand(ctx, m, sender, text)
 
-		// Record in the lease whether delivery is stalled, but ignore brief failures.
-		if f.Lease != nil && (err == nil || time.Since(start) > warnBackoff) {
-			f.Lease.SetStalled(err)
+		if err == nil || time.Since(start) > warnBackoff { // ignore brief failures
+			f.SetStalled(err)
 		}
 		return err
 	})
 	if errors.Is(err, errDeleted) {
 		f.Infof("message %d of room %s was deleted meanwhile, so it won't be forwarded", m.Seq, m.Room)
+		f.SetStalled(nil)
 		err = nil
 	}
 	if err != nil {
@@ -146,6 +151,16 @@ func (f *Forwarder) Deliver(ctx context.Context, m client.Message, sender string
 
 	// If saving fails, as on a full disk, retry only the save, so that the command doesn't get the message twice.
 	return f.retry(ctx, m, "stored as forwarded", func() error { return f.SaveCursor(m.Room, m.Next, m.Time) })
+}
+
+// SetStalled tells the cluster why delivery is stalled. A nil error means that it works.
+func (f *Forwarder) SetStalled(cause error) {
+	switch {
+	case f.Lease != nil:
+		f.Lease.SetStalled(cause)
+	case f.Stalls != nil:
+		f.Stalls.setStalled(cause)
+	}
 }
 
 var errDeleted = errors.New("the message was deleted")

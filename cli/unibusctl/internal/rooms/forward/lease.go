@@ -413,10 +413,15 @@ func (l *Lease) SetStalled(cause error) {
 		record.Why = ""
 		if cause != nil {
 			record.Stuck = cmp.Or(stalledSince, &now)
-			record.Why = bus.Truncate(strings.ToValidUTF8(cause.Error(), "\uFFFD"), maxReasonBytes)
+			record.Why = stallReason(cause)
 		}
 		return (stalledSince == nil) != (cause == nil) // write soon only if the stall began or ended
 	})
+}
+
+// stallReason returns the text of cause in a form that the API accepts.
+func stallReason(cause error) string {
+	return bus.Truncate(strings.ToValidUTF8(cause.Error(), "\uFFFD"), maxReasonBytes)
 }
 
 // updateRecord applies update to the local copy of the lease record. If update returns true, the record is written to

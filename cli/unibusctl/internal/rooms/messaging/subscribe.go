@@ -27,6 +27,7 @@ type SubscribeOptions struct {
 	Follow    bool               // continue with new messages
 	Count     int                // stop after this many messages; 0: never
 	Forwarder *forward.Forwarder // nil: print them
+	WorkerID  string             // identifies the Forwarder's process if it reports a stall
 }
 
 // Subscribe receives messages until it is interrupted. With a Forwarder it retries while no server answers, so
@@ -90,7 +91,15 @@ func (s *Session) subscribeOnce(ctx context.Context, opts SubscribeOptions) (sta
 			}
 		}
 
-		err = s.consume(ctx, r, client.SubscribeOptions{From: from.start, Topic: opts.Topic}, opts.Count, handle, func() {
+		subscription := client.SubscribeOptions{From: from.start, Topic: opts.Topic}
+		if forwarder != nil && r.Durable() { // only a durable room can have a forwarder's record
+			forwarder.Stalls = &forward.StallReporter{Console: s.Console, API: s.API, Room: opts.Room, WorkerID: opts.WorkerID}
+			subscription.OnStall = forwarder.SetStalled
+			stopReporting := forwarder.Stalls.Start(ctx)
+			defer stopReporting()
+		}
+
+		err = s.consume(ctx, r, subscription, opts.Count, handle, func() {
 			outages.subscribedRoom.Store(r) // so that an outage report can name the room
 			started = true
 			if s.IsStderrBrief() {
