@@ -60,10 +60,14 @@ func runEvery(ctx context.Context, interval time.Duration, do func()) {
 // after which the record would expire, so that the position also survives a long shutdown of the cluster.
 const forwarderRefreshAge = 24 * time.Hour
 
+// forwarderRefreshInterval is how often the forwarders' records are read to find those that are due.
+const forwarderRefreshInterval = 6 * time.Hour
+
 // runReconciler finishes interrupted rotations of user keys, and keeps the positions of stopped forwarders from expiring.
 // It runs at random intervals, until ctx is canceled. Only the primary node does the work, but it is harmless if two
 // nodes do so at once.
 func runReconciler(ctx context.Context, log *slog.Logger, svc components) {
+	var refreshedAt time.Time
 	for stream.Pause(ctx, reconcileInterval+rand.N(reconcileInterval)) == nil {
 		if !svc.mayPurge() { // true only on the primary node, and only if another node agrees with its clock
 			continue
@@ -72,8 +76,14 @@ func runReconciler(ctx context.Context, log *slog.Logger, svc components) {
 		if err := svc.store.Reconcile(opCtx); err != nil {
 			log.Warn("cannot finish interrupted changes", "err", err)
 		}
-		if err := change.RefreshForwarders(opCtx, svc.store, forwarderRefreshAge); err != nil {
-			log.Warn("cannot refresh the positions of stopped forwarders", "err", err)
+
+		// Below level 13 nothing is refreshed, so the interval mustn't delay the first pass after an upgrade.
+		if svc.view.Level() >= stream.Level13 && time.Since(refreshedAt) >= forwarderRefreshInterval {
+			if err := change.RefreshForwarders(opCtx, svc.store, forwarderRefreshAge); err != nil {
+				log.Warn("cannot refresh the positions of stopped forwarders", "err", err)
+			} else {
+				refreshedAt = time.Now()
+			}
 		}
 		cancel()
 	}
