@@ -25,3 +25,13 @@ func (r Retention) hasAgeOrCountLimit() bool {
 func (r Retention) IsSparse() bool { return r.State || r.Jobs }
 
 var errEncryptedJobRoom = E(Invalid, "a job room cannot be encrypted, because the nodes couldn't store failed jobs (dead letters) in it")
+
+// ConvertToJobRoomCommand returns the command that turns a durable room into a job room. It also clears the limits
+// that a job room can't have.
+func ConvertToJobRoomCommand(room Room) string {
+	command := Command("unibusctl room set %s --jobs", room.ID)
+	if room.Retention.hasAgeOrCountLimit() {
+		command += " --max-age 0 --max-messages 0 --min-age 0"
+	}
+	return command
+}

@@ -70,7 +70,7 @@
 //
 // # Work queues
 //
-// A [Queue] distributes a durable room's messages as jobs to workers, who need write access to the room. Each job is
+// A [Queue] distributes a job room's messages to workers, who need write access to the room. Each job is
 // retried until a worker acknowledges it, or until it is set aside as a failed job (a dead letter):
 //
 //	queue, err := room.CreateQueue(ctx, client.QueueConfig{Name: "resize"}) // an owner; workers call room.Queue

@@ -288,7 +288,7 @@ func ExampleQueue_Consume() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	newRoom := bus.NewRoom{Room: "images", Durable: true}
+	newRoom := bus.NewRoom{Room: "images", Durable: true, Retention: bus.Retention{Jobs: true}}
 	if _, err := cfg.API.CreateRoom(ctx, newRoom); err != nil {
 		log.Fatal(err)
 	}

@@ -213,6 +213,8 @@ func durableHint(ctx context.Context, a *cmdutil.App, room string) string {
 		return ""
 	case r.Encrypted:
 		return "an encrypted room cannot become durable, but its members can move to a new one: unibusctl room move --help"
+	case strings.HasPrefix(a.Command, term.Program+" queue "): // a queue needs a job room
+		return bus.Command("unibusctl room set %s --durable --jobs", room)
 	}
 	return bus.Command("unibusctl room set %s --durable", room)
 }

@@ -37,6 +37,7 @@ const (
 	ConsumerRewound         bus.FaultCode = "consumer_rewound"
 	MemoryStreamEmptied     bus.FaultCode = "memory_stream_emptied"
 	ExpiryBlocked           bus.FaultCode = "expiry_blocked"
+	QueueUnprotected        bus.FaultCode = "queue_unprotected"
 
 	Copying             bus.FaultCode = "copying"
 	ReplicaDamaged      bus.FaultCode = "replica_damaged"
@@ -106,6 +107,7 @@ var table = []Row{
 	{ConsumerRewound, Warning, RiskAlert, AboutReplica, "a single-replica consumer has lost its position"},
 	{MemoryStreamEmptied, Warning, RiskAlert, Advisory, "a restart has emptied a single-replica memory stream"},
 	{ExpiryBlocked, Warning, RiskAlert, ClusterWide, "a message dated in the future keeps later ones from expiring"},
+	{QueueUnprotected, Warning, RiskAlert, ClusterWide | Advisory, "a room's retention limits can delete the unfinished jobs of a queue"},
 
 	// Replicas and repairs
 	{Copying, Info, "", AboutReplica, "the node is copying replicas from the others"},

@@ -64,7 +64,7 @@ func newAuditedWorld(t *testing.T) *auditedWorld {
 	w.writeFile(t, "report", confidential)
 	for _, line := range []string{
 		"user suspend sue", "user set ann --machine", "account grant shop ann",
-		"room create vault --durable", "room create spare --durable", "room create sealed --durable --encrypted",
+		"room create vault --jobs", "room create spare --durable", "room create sealed --durable --encrypted",
 		"room add vault ann --role writer", "room add vault bob --role reader", "room put vault report", "room pub sealed " + confidential,
 	} {
 		w.mustAdmin(t, line)

@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"testing"
 
+	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
 )
 
@@ -17,7 +18,7 @@ func (a *apiWorld) testQueueRoutesAreDocumented(t *testing.T) {
 	}
 	const path = "/v1/rooms/builds/queues/resize"
 	owner := a.AdminClient
-	owner.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "builds", "durable": true})
+	owner.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "builds", "durable": true, "retention": bus.Retention{Jobs: true}})
 	room := a.OpenRoom(t, a.Admin, "builds")
 	queue, err := room.CreateQueue(t.Context(), sdk.QueueConfig{Name: "resize"})
 	check(queue, err)

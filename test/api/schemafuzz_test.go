@@ -153,10 +153,8 @@ func newSchemaFuzz(t *testing.T, seed uint64) *schemaFuzz {
 	for _, name := range []string{"renewed", "revoked"} {
 		f.AdminClient.Want(t, http.StatusCreated, "POST", "/v1/rooms/lab/hooks", jsonObject{"name": name})
 	}
-	for _, name := range []string{"work", "deleted"} {
-		if _, err := f.OpenRoom(t, f.Admin, "lab").CreateQueue(t.Context(), sdk.QueueConfig{Name: name}); err != nil {
-			t.Fatal(err)
-		}
+	for _, name := range []string{"work", "deleted"} { // a job room would reject most of the retention limits that are tried
+		team.AddUnprotectedQueue(t, f.Cluster, "lab", sdk.QueueConfig{Name: name})
 	}
 	for range 3 {
 		if _, err := team.PublishDurable(f.ConnectNATS(t, 1, f.Admin), "lab", f.Admin, "x", "", "hidden soon", nil); err != nil {

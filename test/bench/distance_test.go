@@ -111,7 +111,7 @@ func startWithRooms(b *testing.B, d distantData) *cluster.Cluster {
 	w, ctx := newWorld(b, cluster.Options{}), b.Context()
 	for n := range d.places {
 		id := bus.RoomID(fmt.Sprint("room-", n))
-		w.AddRoom(id, w.Admin, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 32 << 20}})
+		w.AddRoom(id, w.Admin, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 32 << 20, Jobs: true}})
 		conn := w.Connect(b, w.Admin, func(*sdk.DialConfig) {})
 		room, err := conn.Room(ctx, id)
 		must(b, err)

@@ -40,7 +40,7 @@ type gatewaySide struct {
 func BenchmarkGateway(b *testing.B) {
 	w := newWorld(b, cluster.Options{})
 	worker := w.AddUser("worker")
-	w.AddRoom(gatewayRoom, worker, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 256 << 20}})
+	w.AddRoom(gatewayRoom, worker, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 256 << 20, Jobs: true}})
 	member := w.memberSide(b, worker)
 	direct := w.directSide(b, worker)
 	w.fillForGateway(b, worker)

@@ -14,6 +14,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"unibus.internal/bus"
+	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"
@@ -111,6 +112,9 @@ func (w *world) startQueue(b *testing.B, senders int, keep bus.Retention) broker
 		r.publishers = append(r.publishers, r.member("sender-"+strconv.Itoa(c), c%3+1))
 	}
 	r.room(gatewayRoom, bus.RoomOptions{Durable: true, Retention: keep})
+	if !keep.Jobs {
+		team.AddUnprotectedQueue(b, w.Cluster, gatewayRoom, sdk.QueueConfig{Name: "jobs", Topics: []string{"jobs"}})
+	}
 	connect := func(node int) jetstream.JetStream {
 		js, err := jetstream.NewWithAPIPrefix(w.ConnectNATS(b, node, r.subscriber.Person), bus.JetStreamPrefix(r.subscriber.Key()))
 		must(b, err)

@@ -336,7 +336,7 @@ func TestStockExamples(t *testing.T) {
 	for _, c := range installedClients(t, tools) {
 		e := &exampleTeam{exampleClient: c, commands: map[string][]string{}, stop: map[string]func(){}}
 		for _, heading := range []string{"Publish", "Receive stored messages", "Process jobs", "Send a request", "Answer requests"} {
-			code := strings.NewReplacer(".ops.", "."+c.room+".", "ROOM_ops", "ROOM_"+c.room).Replace(c.snippet(t, heading))
+			code := strings.NewReplacer(".ops.", "."+c.room+".", "ROOM_ops", "ROOM_"+c.room, "ROOM_photos", "ROOM_"+c.room).Replace(c.snippet(t, heading))
 			if code != "" {
 				e.commands[heading] = c.command(t, tools, code)
 			} else if heading != "Publish" || c.lang != "sh" { // the CLI has no example under this heading
@@ -344,7 +344,7 @@ func TestStockExamples(t *testing.T) {
 			}
 		}
 		e.main, e.helper = addStockUser(t, w, c.room+"-main"), addStockUser(t, w, c.room+"-helper")
-		w.MustRun(t, "room", "create", c.room, "--durable")
+		w.MustRun(t, "room", "create", c.room, "--jobs")
 		w.MustRun(t, "queue", "create", c.room, "resize", "--topic", "jobs", "--ack-wait", "10s")
 		teams = append(teams, e)
 	}

@@ -14,13 +14,28 @@ var roomLossControls = []Control{
 	},
 	{
 		"webhook-size", "a webhook stores the beginning of a large body",
-		[]Edit{{"services/membership/api/webhook_body.go", "return nil, errHookBodyTooLarge", "return data[:maxHookBodySize], nil"}},
+		[]Edit{{"services/membership/api/webhook_body.go", "return data, errHookBodyTooLarge", "return data[:maxHookBodySize], nil"}},
 		[]Test{{Dir: "services/membership/api", Name: "TestLargeFormKeepsItsText"}},
 	},
 	{
 		"unconfirmed-term", "a Term that only a leader without a quorum has is reported as a success",
 		[]Edit{{"bus/client/queue_claim.go", "case owned == ownershipJobUnknown && jobResult.kind == resultAck:", "case owned.isOver() && isRetry:"}},
 		[]Test{{Dir: "bus/client", Name: "TestUnconfirmedResultIsNoSuccess"}},
+	},
+	{
+		"unconfirmed-nak", "a Nak that only a leader without a quorum has is reported as a success",
+		[]Edit{{"bus/client/queue_quorum.go", "if r.kind != resultNak {", "if r.kind != resultNone {"}},
+		[]Test{{Dir: "bus/client", Name: "TestNakNeedsQuorum"}},
+	},
+	{
+		"oversized-alerts", "a large group of alerts pages nobody",
+		[]Edit{{"bus/hook/oversized.go", "if !payload.hasAlertList ||", "if payload.hasAlertList ||"}},
+		[]Test{{Dir: "bus/hook", Name: "TestOversizedNotificationPages"}},
+	},
+	{
+		"queue-outside-job-room", "a new queue can lose unfinished jobs to its room's retention limits",
+		[]Edit{{"services/membership/internal/gateway/queue_config.go", "if room.Retention.Jobs {", "if room.Durable {"}},
+		[]Test{{Dir: "services/membership/internal/gateway", Name: "TestNewQueueNeedsJobRoom"}},
 	},
 	{
 		"queue-topic-change", "a running job gets no dead letter after its topic is removed",

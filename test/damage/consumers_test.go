@@ -68,7 +68,7 @@ func newConsumerWorld(t *testing.T, cases []*consumerCase) *consumerWorld {
 	t.Cleanup(w.gateway.Close)
 	for _, c := range cases {
 		c.room = c.kind + "-" + c.file
-		w.cli(0, "", "room", "create", c.room, "--durable", "--max-bytes", "16MiB")
+		w.cli(0, "", "room", "create", c.room, "--jobs", "--max-bytes", "16MiB")
 	}
 	js, _ := jetstream.NewWithAPIPrefix(user, bus.JetStreamPrefix(w.Admin.Key()))
 	if err := user.ForceReconnect(); err != nil { // for the rights in the new rooms

@@ -28,8 +28,8 @@ type neighbours struct {
 func (w *world) addNeighbours(t *testing.T, name string) *neighbours {
 	t.Helper()
 	n := &neighbours{own: bus.RoomID(name + "-own"), foreign: bus.RoomID(name + "-foreign"), plain: bus.RoomID(name + "-plain")}
-	w.addRoom(t, n.own)
-	w.addRoom(t, n.foreign)
+	w.addJobRoom(t, n.own)
+	w.addJobRoom(t, n.foreign)
 	other := w.addMember(name+"-other", n.foreign, bus.Owner)
 	w.AddRoom(n.plain, other, bus.RoomOptions{})
 	n.member = w.connect(t, 1, w.addMember(name+"-member", n.own, bus.Owner))

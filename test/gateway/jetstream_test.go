@@ -198,7 +198,7 @@ func testConsumers(t *testing.T, w *world) {
 // Writers share a consumer that only owners configure. Readers see it, and take nothing from it.
 func testSharedConsumer(t *testing.T, w *world) {
 	ctx := t.Context()
-	w.addRoom(t, "work")
+	w.addJobRoom(t, "work")
 	admin := w.connect(t, 1, w.Admin)
 	reader := w.connect(t, 1, w.addMember("work-reader", "work", bus.Reader))
 	ann := w.connect(t, 2, w.addMember("work-ann", "work", bus.Writer))

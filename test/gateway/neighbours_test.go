@@ -48,7 +48,7 @@ func testOddTimeZone(t *testing.T, w *world) {
 // Removing a member ends the waiting pulls of a queue. If that former member then leaves again and
 // again, no further pull ends.
 func testRepeatedLeave(t *testing.T, w *world) {
-	w.addRoom(t, "left")
+	w.addJobRoom(t, "left")
 	former, admin := w.addMember("former", "left", bus.Writer), w.connect(t, 1, w.Admin)
 	queue := admin.create(t, "left", queueConfig("left"))
 	waitingPull := func() (leaderSince time.Time) {
@@ -84,7 +84,7 @@ func testQuotaAfterLeaving(t *testing.T, w *world) {
 	p := w.AddUser("hoarder")
 	api := w.SDK(t, p)
 	for n, id := range []bus.RoomID{"first", "second"} {
-		must(api.CreateRoom(t.Context(), bus.NewRoom{Room: id, Durable: true}))(t)
+		must(api.CreateRoom(t.Context(), bus.NewRoom{Room: id, Durable: true, Retention: bus.Retention{Jobs: true}}))(t)
 		room := w.OpenRoom(t, p, id)
 		must(room.CreateQueue(t.Context(), sdk.QueueConfig{Name: "a"}))(t)
 		_, err := room.CreateQueue(t.Context(), sdk.QueueConfig{Name: "b"})

@@ -219,7 +219,7 @@ func TestOddMembersHarmNobody(t *testing.T) {
 		rounds = 40
 	}
 	w := startWorld(t, cluster.Options{Long: true})
-	w.AddRoom(sharedRoom, w.Admin, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 256 << 20}})
+	w.AddRoom(sharedRoom, w.Admin, bus.RoomOptions{Durable: true, Retention: bus.Retention{MaxBytes: 256 << 20, Jobs: true}})
 	admin := w.SDK(t, w.Admin)
 	reader := w.addMember("reader", sharedRoom, bus.Reader)
 	writer := w.addMember("writer", sharedRoom, bus.Writer)

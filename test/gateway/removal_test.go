@@ -139,7 +139,7 @@ func (l *listener) wantNothing(t *testing.T, prefix string) {
 // setUpListener makes a room, the admin's connection, and a writer who listens.
 func (w *world) setUpListener(t *testing.T, room bus.RoomID, node int) (*listener, *client) {
 	t.Helper()
-	w.addRoom(t, room)
+	w.addJobRoom(t, room)
 	admin := w.connect(t, 1, w.Admin)
 	return w.listen(t, node, w.addMember(string(room)+"-user", room, bus.Writer), room, admin), admin
 }
@@ -182,7 +182,7 @@ func testDemote(t *testing.T, w *world) {
 
 // A membership that was granted through another room ends with the one there, although no record of its room changes.
 func testRemoveFromGrantingRoom(t *testing.T, w *world) {
-	w.addRoom(t, "through")
+	w.addJobRoom(t, "through")
 	w.AddRoom("oncall", w.Admin, bus.RoomOptions{})
 	p, admin := w.addMember("through-user", "oncall", bus.Reader), w.connect(t, 1, w.Admin)
 	w.mustRun(t, "room", "set", "through", "--grant-to", "oncall", "--yes")
@@ -195,7 +195,7 @@ func testRemoveFromGrantingRoom(t *testing.T, w *world) {
 
 // Nothing that is published after a temporary membership has expired reaches the user, also before the expiry is recorded.
 func testExpire(t *testing.T, w *world) {
-	w.addRoom(t, "expire")
+	w.addJobRoom(t, "expire")
 	p, admin := w.AddUser("expire-user"), w.connect(t, 1, w.Admin)
 	grant := func(d time.Duration) (end time.Time) {
 		w.MustSetUp("a temporary membership", func(ctx context.Context) error {

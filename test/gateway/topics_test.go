@@ -579,7 +579,7 @@ func testLargestCredential(t *testing.T, w *world) {
 // Once a narrowing is confirmed, nothing of the lost topics reaches the user, and what is left keeps working.
 func testNarrowing(t *testing.T, w *world) {
 	const room = "narrow"
-	w.addRoom(t, room)
+	w.addJobRoom(t, room)
 	ctx, admin, p := t.Context(), w.connect(t, 1, w.Admin), w.addMember("bob", room, bus.Owner)
 	token := must(w.SDK(t, p).CreateHook(ctx, room, bus.NewHook{Name: "reader", Reads: true}))(t).Secret
 	read := func() int {

@@ -55,7 +55,18 @@ func (w *world) run(t *testing.T, name string, test func(t *testing.T, w *world)
 // addRoom creates a durable room, and waits until it stores messages. It has no message afterwards.
 func (w *world) addRoom(t *testing.T, id bus.RoomID) {
 	t.Helper()
-	w.AddRoom(id, w.Admin, bus.RoomOptions{Durable: true})
+	w.addDurableRoom(t, id, bus.Retention{})
+}
+
+// addJobRoom is like addRoom, for a room that can have queues.
+func (w *world) addJobRoom(t *testing.T, id bus.RoomID) {
+	t.Helper()
+	w.addDurableRoom(t, id, bus.Retention{Jobs: true})
+}
+
+func (w *world) addDurableRoom(t *testing.T, id bus.RoomID, keep bus.Retention) {
+	t.Helper()
+	w.AddRoom(id, w.Admin, bus.RoomOptions{Durable: true, Retention: keep})
 	cluster.WaitFor(t, patience, "the stream of "+string(id), func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()

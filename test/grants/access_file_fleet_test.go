@@ -27,6 +27,7 @@ users:
 rooms:
   builds:
     durable: true
+    retention: {jobs: true}
     members:
       ann: {role: owner}
     queues:
@@ -58,7 +59,7 @@ func TestAccessFileWithQueuesAndInvites(t *testing.T) {
 	w := fileCI{fileWorld: newFileWorld(t, cluster.Options{Accounts: []string{"shop"}})}
 	w.ci = w.RegisterViaAPI(t, "ci", bus.Admin)
 	w.ann = w.AddUser("ann")
-	w.run(t, 1, "access.yaml:19: the cluster has no account shpo, did you mean shop?", "--yes", "    uses: 5\n", "    uses: 5\n\n\n\n    accounts: {shpo: full}\n")
+	w.run(t, 1, "access.yaml:20: the cluster has no account shpo, did you mean shop?", "--yes", "    uses: 5\n", "    uses: 5\n\n\n\n    accounts: {shpo: full}\n")
 	w.want(t, 1, "", "room", "show", "builds")
 	first := w.run(t, 0, "+ create the reusable invite for web-*  [widens access]\n    up to 5 hosts\n    room builds: writer, subscribe cmd.{handle}.>", "--yes")
 	if output := first.Stdout + first.Stderr; strings.Contains(output, "ubi_") || !strings.Contains(output, "unibusctl invite renew") {

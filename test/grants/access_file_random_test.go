@@ -373,7 +373,7 @@ func (a *randomAdmin) populate(t *testing.T) {
 	for range 8 {
 		a.addUser(t)
 	}
-	for _, kind := range []string{"", "", "--encrypted", "--durable", "--durable --max-bytes 8MiB", "--jobs", "--state"} {
+	for _, kind := range []string{"", "", "--encrypted", "--durable", "--durable --max-bytes 8MiB", "--jobs", "--jobs --max-bytes 8MiB", "--state"} {
 		a.addRoom(t, kind)
 	}
 	a.addReusableInvite(t)
@@ -387,7 +387,7 @@ func (a *randomAdmin) populate(t *testing.T) {
 			a.changeForGood(t)
 		}
 	}
-	a.addRoom(t, "--durable")
+	a.addRoom(t, "--jobs")
 	a.try(t, "queue create", a.durable[len(a.durable)-1], "last")
 }
 

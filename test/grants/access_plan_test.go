@@ -166,7 +166,7 @@ func (w planWorld) checkCallers(t *testing.T) {
 }
 
 func (w planWorld) checkRenamedQueue(t *testing.T) {
-	const file = "rooms: {jobs: {durable: true, members: {admin: owner}, queues: {%s}}}"
+	const file = "rooms: {jobs: {durable: true, retention: {jobs: true}, members: {admin: owner}, queues: {%s}}}"
 	w.run(t, 0, "", fmt.Sprintf(file, "mail: {topics: [send]}"), "--yes")
 	room := w.OpenRoom(t, w.Admin, "jobs")
 	queue, err := room.CreateQueue(t.Context(), sdk.QueueConfig{Name: "mail", Topics: []string{"send"}})

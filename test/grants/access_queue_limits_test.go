@@ -17,10 +17,10 @@ func TestApplyChecksConsumerLimitsFirst(t *testing.T) {
 	t.Parallel()
 	w := newFileWorld(t, cluster.Options{Env: map[cluster.Service]map[string]string{cluster.Membership: {"UNIBUS_CONSUMER_LIMITS": "3:4:9:5"}}})
 	w.AddUser("ann")
-	w.apply(t, writeAccessFile(t, "version: 3\nrooms: {first: {durable: true, members: {admin: owner}, queues: {a: {}, b: {}}}}"), "--yes")
+	w.apply(t, writeAccessFile(t, "version: 3\nrooms: {first: {durable: true, retention: {jobs: true}, members: {admin: owner}, queues: {a: {}, b: {}}}}"), "--yes")
 
 	secondRoom := func(owner, queues string) string {
-		return writeAccessFile(t, fmt.Sprintf("version: 3\nrooms: {second: {durable: true, members: {%s: owner}, queues: {%s}}}", owner, queues))
+		return writeAccessFile(t, fmt.Sprintf("version: 3\nrooms: {second: {durable: true, retention: {jobs: true}, members: {%s: owner}, queues: {%s}}}", owner, queues))
 	}
 	wantBlocked := func(file, newRoom string) {
 		t.Helper()
@@ -39,7 +39,7 @@ func TestApplyChecksConsumerLimitsFirst(t *testing.T) {
 	wantBlocked(secondRoom("admin", "a: {}, b: {}, c: {}"), "second")
 	w.apply(t, secondRoom("ann", "a: {}, b: {}"), "--yes")
 
-	const thirdRoom = "version: 3\nrooms: {third: {durable: true, members: {ann: owner}, queues: {%s}}}"
+	const thirdRoom = "version: 3\nrooms: {third: {durable: true, retention: {jobs: true}, members: {ann: owner}, queues: {%s}}}"
 	wantBlocked(writeAccessFile(t, fmt.Sprintf(thirdRoom, "a: {}, b: {}")), "third")
 	w.apply(t, writeAccessFile(t, fmt.Sprintf(thirdRoom, "a: {}")), "--yes")
 }

@@ -141,7 +141,7 @@ func checkEndedMembership(w team.GrantWorld) {
 }
 
 func checkQueueQuota(w team.GrantWorld) {
-	file := "version: 3\nrooms:\n  busy:\n    durable: true\n    members: {admin: owner}\n    queues:\n"
+	file := "version: 3\nrooms:\n  busy:\n    durable: true\n    retention: {jobs: true}\n    members: {admin: owner}\n    queues:\n"
 	for n := range 21 {
 		file += fmt.Sprintf("      q%d: {}\n", n)
 	}

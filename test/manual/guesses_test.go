@@ -12,7 +12,7 @@ import (
 )
 
 const guessScene = `set -e
-unibusctl room create builds --durable
+unibusctl room create builds --jobs
 unibusctl room create alerts --durable
 unibusctl room create fleet --durable
 unibusctl room create old && unibusctl room archive old --yes

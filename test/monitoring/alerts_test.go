@@ -76,7 +76,7 @@ func alertFaults() []alertFault {
 		{"a provider of accounts that is away", []string{"UnibusAccountsNotProlonged"}, nil, providerDown},
 		{"a queue without workers", []string{"UnibusQueueBacklog", "UnibusQueueWithoutWorkers"}, nil, queueWithOldJob},
 		{"a job that has failed", []string{"UnibusQueueDeadLetters"}, nil, queueWithDeadLetter},
-		{"more jobs than a room keeps", nil, []string{"UnibusQueueJobsLost"}, queueOverflows},
+		{"more jobs than a room keeps", []string{"UnibusNodeAtRisk"}, []string{"UnibusQueueJobsLost"}, queueOverflows},
 		{"a state backup whose command fails", []string{"UnibusStateBackupLate"}, nil, stateBackupFails},
 		{"a timer of backups that has stopped", []string{"UnibusBackupLate"}, nil, backupTimerStops},
 		{"declared backups that fail", []string{"UnibusBackupFailed", "UnibusBackupNotCopied"}, nil, declaredBackupsFail},

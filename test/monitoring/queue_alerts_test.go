@@ -20,13 +20,13 @@ func queueWithOldJob(t *testing.T, m *monitored, _ *prometheus) func() {
 		}
 	}
 	ctx, extent := t.Context(), stream.Extent{Messages: 1, FirstSeq: 1, LastSeq: 1}
-	restore, err := history.BeginRestore(ctx, team.ConnectRoomsAccount(t, m.Cluster), "backlog", bus.Retention{}, extent, m.View.Level())
+	restore, err := history.BeginRestore(ctx, team.ConnectRoomsAccount(t, m.Cluster), "backlog", bus.Retention{Jobs: true}, extent, m.View.Level())
 	check(err)
 	check(restore.Write(ctx, stream.Record{
 		Key: bus.StoreSubject("backlog", m.Admin.Key(), "jobs"), Revision: 1, At: time.Now().Add(-time.Hour), Value: []byte("old"),
 	}))
 	check(restore.Finish(ctx))
-	m.AddRoom("backlog", m.Admin, bus.RoomOptions{Durable: true})
+	m.AddRoom("backlog", m.Admin, bus.RoomOptions{Durable: true, Retention: bus.Retention{Jobs: true}})
 	queue, err := m.OpenRoom(t, m.Admin, "backlog").CreateQueue(ctx, sdk.QueueConfig{Name: "jobs"})
 	check(err)
 	return func() {
@@ -36,18 +36,23 @@ func queueWithOldJob(t *testing.T, m *monitored, _ *prometheus) func() {
 	}
 }
 
-// queueOverflows publishes more jobs than their room keeps.
+// queueOverflows publishes more jobs than their ordinary room keeps, to a queue from an earlier release.
 func queueOverflows(t *testing.T, m *monitored, _ *prometheus) func() {
 	m.MustAdminRequest(t, "POST", "/v1/rooms", dict{"room": "overflow", "durable": true, "retention": bus.Retention{MaxMessages: 2}.WithDefaults()})
 	room := m.OpenRoom(t, m.Admin, "overflow")
-	_, err := room.CreateQueue(t.Context(), sdk.QueueConfig{Name: "jobs"})
+	team.AddUnprotectedQueue(t, m.Cluster, "overflow", sdk.QueueConfig{Name: "jobs"})
+	_, err := room.Queue(t.Context(), "jobs")
 	for n := 0; n < 20 && err == nil; n++ {
 		_, err = room.Publish(t.Context(), "jobs", []byte("x"))
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	return nil
+	return func() {
+		m.WriteAdminSeed(m.Admin)
+		team.MustSucceed(t, m.CLI("room", "set", "overflow", "--jobs", "--max-age", "0", "--max-messages", "0", "--min-age", "0"))
+		team.MustSucceed(t, m.CLI("queue", "purge", "overflow", "jobs", "--yes"))
+	}
 }
 
 func queueWithDeadLetter(t *testing.T, m *monitored, _ *prometheus) func() {
@@ -58,7 +63,7 @@ func queueWithDeadLetter(t *testing.T, m *monitored, _ *prometheus) func() {
 		}
 	}
 	ctx := t.Context()
-	m.AddRoom("failing", m.Admin, bus.RoomOptions{Durable: true})
+	m.AddRoom("failing", m.Admin, bus.RoomOptions{Durable: true, Retention: bus.Retention{Jobs: true}})
 	room := m.OpenRoom(t, m.Admin, "failing")
 	queue, err := room.CreateQueue(ctx, sdk.QueueConfig{Name: "jobs"})
 	check(queue, err)

@@ -73,7 +73,7 @@ func (d *deliveries) verify(who string, published map[uint64]message) error {
 func (w *world) newJobs() *jobs {
 	t := w.t
 	t.Helper()
-	j := &jobs{messages: w.newMessages("jobs", durable(bus.Retention{}))}
+	j := &jobs{messages: w.newMessages("jobs", durable(bus.Retention{Jobs: true, MaxBytes: 128 << 20}))} // too large to remove finished jobs
 	j.prompt, j.backlog = w.addQueue(j.room, "prompt"), w.addQueue(j.room, "backlog")
 	var worker sync.WaitGroup
 	t.Cleanup(worker.Wait)

@@ -82,7 +82,7 @@ func TestOldSnapshotsOfAllNodes(t *testing.T) {
 	tier.Long(t, tier.Disk)
 	t.Parallel()
 	w := newQuietWorld(t, cluster.Options{Long: true}, 1)
-	mallory, room := w.AddUser("mallory"), w.addRoom("ops", durable(bus.Retention{}))
+	mallory, room := w.AddUser("mallory"), w.addRoom("ops", durable(bus.Retention{Jobs: true}))
 	queue := w.addQueue(room, "work")
 	publish := func(texts ...string) {
 		for _, text := range texts {

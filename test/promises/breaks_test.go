@@ -91,7 +91,8 @@ var deliberateBreaks = []deliberateBreak{
 	{"Add `--rename` or `--merge ACCOUNT` to `migrate plan`", nil},
 	{"`unibusctl migrate copy --final` needs `--linked`", nil},
 	{"Add `--revoked USER` for each such user, or `--revoked none`", nil},
-	{"add `max_alerts: 300`", nil},
+	{"keep messages below about 1 MiB", nil},
+	{"Replace `--durable` with `--jobs` in `room create`", nil},
 	{"put `head -c N |` in front of your command", nil},
 
 	// The baseline's manual calls all piped output stable. The scripts in testdata mark the commands that print sentences.

@@ -62,7 +62,7 @@ func TestQueueBackup(t *testing.T) {
 }
 
 func (b *backupWorld) setUp(t *testing.T) {
-	room := b.addRoom("jobs", bus.Retention{})
+	room := b.addRoom("jobs", jobRoom)
 	publish(t, room, "work", numbered("job", 10)...)
 	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "work", MaxDeliver: 7, AckWait: time.Hour}))(t)
 	for range 6 {
@@ -70,7 +70,7 @@ func (b *backupWorld) setUp(t *testing.T) {
 	}
 	must(queue.Next(timeout(t)))(t) // job7 is in progress during the backup
 	must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "dropped"}))(t)
-	must(b.addRoom("empty", bus.Retention{}).CreateQueue(timeout(t), sdk.QueueConfig{Name: "work"}))(t)
+	b.addQueue(b.addRoom("empty", bus.Retention{}), "work") // as an earlier release has left it, outside a job room
 
 	listener := must(b.stock(b.reader).CreateOrUpdateConsumer(timeout(t), "ROOM_jobs", listenerConfig))(t)
 	for range 3 {
@@ -167,22 +167,15 @@ func (b *backupWorld) checkRefilledNode(t *testing.T) {
 }
 
 func (b *backupWorld) checkAllNodesLost(t *testing.T) {
-	for _, node := range b.Nodes() {
-		b.Kill(node)
-	}
-	for _, node := range b.Nodes() {
-		check(t, os.RemoveAll(filepath.Dir(b.StoreDir(node))))
-	}
-	for _, node := range b.Nodes() {
-		b.StartNode(node)
-	}
-	b.WaitHealthy(90 * time.Second)
+	b.loseAllNodes(t)
 	b.restore("room jobs: 4 consumers would be written", "--dry-run")
 	b.restore("room jobs: 3 consumers written", "--revoked", "leaver")
 	b.restore("room jobs: 2 forwarders there already", "--revoked", "leaver")
 	b.WaitForLogin(b.reader, b.Nodes()...)
 	b.wantPositions(t, 7, 4)
 	b.run(b.reader, 0, "work in room empty", "queue", "info", "empty", "work")
+	b.run(b.owner, 0, "unibusctl room set empty --jobs", "queue", "create", "empty", "work", "--ack-wait", "1h")
+	b.waitForUnprotected(t, 1)
 	for _, p := range []*team.Person{b.writer, b.rotated} {
 		if f, _, err := b.SDK(t, p).Forwarder(timeout(t), "jobs", "mail"); err != nil || f.Next != 5 || f.Holder != "" {
 			t.Errorf("the forwarder of %s is %+v: %v", p.Name, f, err)

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
@@ -23,7 +22,7 @@ func TestBatchWorkers(t *testing.T) {
 		"empty": (*pool).checkUntilEmpty, "counted": (*pool).checkMaxJobs, "drained": (*pool).checkExitZero,
 		"delayed": (*pool).checkRetryOfDelayedJob, "repeated": (*pool).checkRepeatedID, "prompt": (*pool).checkPrompt,
 	} {
-		t.Run(name, func(t *testing.T) { test(w.newPoolIn(t, name, bus.Retention{}, sdk.QueueConfig{}), t) })
+		t.Run(name, func(t *testing.T) { test(w.newPoolIn(t, name, jobRoom, sdk.QueueConfig{}), t) })
 	}
 }
 

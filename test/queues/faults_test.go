@@ -140,7 +140,7 @@ func TestQueueFaults(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
-	l := &workload{world: w, room: w.addRoom("jobs", bus.Retention{}), dir: t.TempDir(), done: map[string][]string{}}
+	l := &workload{world: w, room: w.addRoom("jobs", jobRoom), dir: t.TempDir(), done: map[string][]string{}}
 	// A failover can use up deliveries of a good job too.
 	l.queue = must(l.room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "work", AckWait: 2 * time.Second, MaxDeliver: 6}))(t)
 	l.startWorkers(t)
@@ -194,7 +194,7 @@ func TestQueuePrimaryRestarts(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true})
-	room := w.addRoom("jobs", bus.Retention{})
+	room := w.addRoom("jobs", jobRoom)
 	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "work", AckWait: time.Hour, MaxDeliver: 2}))(t)
 	publish(t, room, "work", "slow", "bad")
 	must(queue.Next(timeout(t)))(t)
@@ -222,7 +222,7 @@ func TestQueueMissedAdvisory(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
-	room := w.addRoom("jobs", bus.Retention{})
+	room := w.addRoom("jobs", jobRoom)
 	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "work", AckWait: time.Hour, MaxDeliver: 2}))(t)
 	jobs := slices.Concat(numbered("early", 3), []string{"bad1"}, numbered("between", 40), []string{"bad2", "late"})
 	publish(t, room, "work", jobs...)

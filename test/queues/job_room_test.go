@@ -10,12 +10,16 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
 )
+
+var jobRoom = bus.Retention{Jobs: true}
 
 // smallJobRoom takes 26 jobs of bigJob, and keeps 8 finished ones.
 var smallJobRoom = bus.Retention{Jobs: true, MaxBytes: 1 << 20}
@@ -83,7 +87,16 @@ func waitForSpace(t *testing.T, room *sdk.Room, topic, name string) {
 
 func (w *world) addQueue(room *sdk.Room, name string, topics ...string) *sdk.Queue {
 	w.T.Helper()
-	return must(room.CreateQueue(timeout(w.T), sdk.QueueConfig{Name: name, Topics: topics, AckWait: time.Hour}))(w.T)
+	return w.addConfiguredQueue(room, sdk.QueueConfig{Name: name, Topics: topics, AckWait: time.Hour})
+}
+
+// addConfiguredQueue creates a queue. In an ordinary room, that is one from an earlier release, which its owner declares again.
+func (w *world) addConfiguredQueue(room *sdk.Room, cfg sdk.QueueConfig) *sdk.Queue {
+	w.T.Helper()
+	if !room.IsJobRoom() {
+		team.AddUnprotectedQueue(w.T, w.Cluster, room.ID(), cfg)
+	}
+	return must(room.CreateQueue(timeout(w.T), cfg))(w.T)
 }
 
 // A job room never drops an unfinished job, and never refuses one because of finished ones.
@@ -91,6 +104,8 @@ func TestJobRooms(t *testing.T) {
 	tier.Quick(t)
 	t.Parallel()
 	w := newWorld(t, cluster.Options{})
+	unprotected := w.addRoom("converted", bus.Retention{MaxBytes: 1 << 20, MaxMessages: 10})
+	w.addQueue(unprotected, "work") // first, because the nodes take up to 20 s to report it
 	for _, s := range []struct {
 		name string
 		test func(*world, *testing.T)
@@ -99,7 +114,8 @@ func TestJobRooms(t *testing.T) {
 		{"finished in every queue", (*world).checkFinishedInEveryQueue},
 		{"stuck job", (*world).checkStuckJob},
 		{"dead letters in a full room", (*world).checkReservedSpace},
-		{"conversion", (*world).checkConversion},
+		{"ordinary room", (*world).checkOrdinaryRoom},
+		{"conversion", func(w *world, t *testing.T) { w.checkConversion(t, unprotected) }},
 	} {
 		t.Run(s.name, func(t *testing.T) { s.test(w.in(t), t) })
 	}
@@ -206,14 +222,58 @@ func (w *world) checkReservedSpace(t *testing.T) {
 	}
 }
 
-// The command that queue create recommends turns a room that is in use into a job room.
-func (w *world) checkConversion(t *testing.T) {
-	room := w.addRoom("converted", bus.Retention{MaxBytes: 1 << 20, MaxMessages: 10})
-	w.run(w.owner, 0, "unibusctl room set converted --jobs", "queue", "create", "converted", "work")
+// No interface creates a queue in an ordinary room, which a durable consumer can still read. The command in the error works.
+func (w *world) checkOrdinaryRoom(t *testing.T) {
+	const convert = "room set ordinary --jobs"
+	room, js := w.addRoom("ordinary", bus.Retention{}), w.stock(w.owner)
+	w.run(w.owner, 1, "`unibusctl "+convert+"`", "queue", "create", "ordinary", "work")
+	_, err := room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "work"})
+	wantCode(t, "the SDK's queue in an ordinary room", err, bus.Invalid, convert)
+	_, err = w.SDK(t, w.Admin).SetQueue(timeout(t), "ordinary", "work", bus.DefaultQueueSettings("work"), false /* fromNow */)
+	wantCode(t, "an admin's queue in an ordinary room", err, bus.Invalid, convert)
+	_, err = js.CreateOrUpdateConsumer(timeout(t), "ROOM_ordinary", jetstream.ConsumerConfig{
+		Durable: "shared-work", FilterSubject: bus.StoreTopic("ordinary", "work"),
+	})
+	if !strings.Contains(fmt.Sprint(err), convert) {
+		t.Errorf("the queue of nats.go in an ordinary room: %v", err)
+	}
+
+	publish(t, room, "work", "first")
+	listener := must(js.CreateOrUpdateConsumer(timeout(t), "ROOM_ordinary", listenerConfig))(t)
+	if m := nextStock(t, listener); string(m.Data()) != "first" {
+		t.Errorf("a durable consumer reads %q", m.Data())
+	}
+
+	w.run(w.owner, 0, "", strings.Fields(convert)...)
+	w.run(w.owner, 0, "with 1 waiting job", "queue", "create", "ordinary", "work")
+}
+
+// waitForUnprotected waits until the nodes report exactly this many rooms as unprotected.
+func (w *world) waitForUnprotected(t *testing.T, rooms int) {
+	t.Helper()
+	cluster.WaitFor(t, time.Minute, "the report of unprotected queues", func() error {
+		if r := w.CLI("status"); strings.Count(r.Stdout+r.Stderr, "its retention limits can delete unfinished jobs") != rooms {
+			return fmt.Errorf("%+v", r)
+		}
+		return nil
+	})
+}
+
+// A queue from an earlier release works in its ordinary room, and is reported until the command in the report has turned
+// that room into a job room.
+func (w *world) checkConversion(t *testing.T, room *sdk.Room) {
+	const convert = "room set converted --jobs --max-age 0 --max-messages 0 --min-age 0"
+	w.run(w.owner, 0, "", "queue", "set", "converted", "work", "--max-deliver", "9")
 	queue := must(room.Queue(timeout(t), "work"))(t)
 	publish(t, room, "work", "before")
+
+	w.waitForUnprotected(t, 1)
+	if r := w.CLI("doctor"); !strings.Contains(r.Stderr, "(queue_unprotected). Next: unibusctl "+convert) {
+		t.Errorf("doctor does not report the unprotected queue: %+v", r)
+	}
 	w.run(w.owner, 1, "--max-messages 0", "room", "set", "converted", "--jobs")
-	w.run(w.owner, 0, "", "room", "set", "converted", "--jobs", "--max-messages", "0")
+	w.run(w.owner, 0, "", strings.Fields(convert)...)
+	defer w.waitForUnprotected(t, 0)
 	cluster.WaitReady(t, time.Minute, "the recorders to know a job room", func() error {
 		if _, err := room.Publish(timeout(t), "other", make([]byte, 300_000)); bus.CodeOf(err) != bus.Invalid {
 			return fmt.Errorf("a large message: %w", err)

@@ -50,7 +50,7 @@ func (w *world) addWriter(name string, room bus.RoomID) *team.Person {
 }
 
 func (w *world) checkRetryAfterRotation(t *testing.T) {
-	queue := w.addQueue(w.addRoom("stolen", bus.Retention{}), "work")
+	queue := w.addQueue(w.addRoom("stolen", jobRoom), "work")
 	robbed, followed, careful := w.addWriter("robbed", "stolen"), w.addWriter("followed", "stolen"), w.addWriter("careful", "stolen")
 	for _, p := range []*team.Person{robbed, followed, careful} {
 		publish(t, w.OpenRoom(t, p, "stolen"), "work", p.Name)
@@ -133,8 +133,8 @@ func (w *world) checkRoomShare(t *testing.T) {
 }
 
 func (w *world) checkLimitedQueueList(t *testing.T) {
-	w.addQueue(w.addRoom("hidden", bus.Retention{}), "work")
-	w.addQueue(w.addRoom("open", bus.Retention{}), "visible")
+	w.addQueue(w.addRoom("hidden", jobRoom), "work")
+	w.addQueue(w.addRoom("open", jobRoom), "visible")
 	host := w.addWriter("host", "open")
 	w.run(w.Admin, 0, "", "room", "add", "hidden", "host", "--subscribe", "cmd.>")
 	if r := w.run(host, 1, "only for members who have all its topics", "queue", "list", "hidden"); strings.Contains(r.Stderr, "No queues") {
@@ -147,7 +147,7 @@ func (w *world) checkLimitedQueueList(t *testing.T) {
 
 // Each command that keeps running ends if it has lost all its topics, warns if it has lost some, and is silent if it has gained.
 func (w *world) checkLostTopics(t *testing.T) {
-	room := w.addRoom("fleet", bus.Retention{})
+	room := w.addRoom("fleet", jobRoom)
 	queue := w.addQueue(room, "jobs", "job")
 	bot, dir := w.addWriter("bot", "fleet"), t.TempDir()
 	start := func(args string) *cliWorker { return w.startCLI(w.environment(bot), dir, strings.Fields(args)...) }

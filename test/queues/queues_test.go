@@ -49,7 +49,7 @@ func TestQueues(t *testing.T) {
 
 // Only owners configure a queue, only writers work on it, and every member sees its backlog.
 func (w *world) checkRoles(t *testing.T) {
-	room := w.addRoom("roles", bus.Retention{})
+	room := w.addRoom("roles", jobRoom)
 	publish(t, room, "resize", "a", "b")
 	publish(t, room, "text", "no job")
 	w.run(w.reader, 0, "No queues", "queue", "list", "roles")
@@ -95,10 +95,10 @@ func (w *world) checkRoles(t *testing.T) {
 
 // Rooms and settings in which a queue would lose jobs, or feed itself, are refused.
 func (w *world) checkRefusals(t *testing.T) {
-	room := w.addRoom("refusals", bus.Retention{})
+	room := w.addRoom("refusals", jobRoom)
 	stock := w.stock(w.owner)
 	for name, want := range map[string]struct{ flags, words string }{
-		"plain": {"--description x", "stores no messages"}, "vault": {"--durable --encrypted", "is encrypted"}, "state": {"--state", "state room"},
+		"plain": {"--description x", "room set plain --durable --jobs"}, "vault": {"--durable --encrypted", "is encrypted"}, "state": {"--state", "state room"},
 	} {
 		w.run(w.owner, 0, "", append([]string{"room", "create", name}, strings.Fields(want.flags)...)...)
 		w.run(w.owner, 1, want.words, "queue", "create", name, "jobs")
@@ -127,7 +127,7 @@ func (w *world) checkRefusals(t *testing.T) {
 
 // Each way in which a stock worker can fail gives one dead letter, which does not become a job.
 func (w *world) checkDeadLetters(t *testing.T) {
-	room := w.addRoom("dead", bus.Retention{})
+	room := w.addRoom("dead", jobRoom)
 	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "jobs", MaxDeliver: 2, AckWait: 3 * time.Second}))(t)
 	triage := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "triage", Topics: []string{bus.DeadLetterTopics("jobs")}}))(t)
 	header := nats.Header{"Unibus-Tenant": {"7"}, bus.DeadLetterReasonHeader: {"forged"}}
@@ -185,11 +185,13 @@ func (w *world) checkDeadLetters(t *testing.T) {
 	check(t, must(triage.Next(timeout(t)))(t).Term(timeout(t), ""))
 	waitForDeadLetters(t, room, "triage")
 
-	// A job of the largest size leaves no space for the headers of its dead letter.
+	// In an ordinary room, a job of the largest size leaves no space for the headers of its dead letter.
+	room = w.addRoom("large", bus.Retention{})
+	queue = w.addQueue(room, "jobs")
 	publish(t, room, "jobs", strings.Repeat("x", 1<<20-300))
 	large := must(queue.Next(timeout(t)))(t)
 	check(t, large.Term(timeout(t), strings.Repeat("long ", 100)))
-	if m := waitForDeadLetters(t, room, "jobs", "term", "nak", "silent", "")[""]; m.Header.Get(bus.DeadLetterOmittedHeader) != "payload" {
+	if m := waitForDeadLetters(t, room, "jobs", "")[""]; m.Header.Get(bus.DeadLetterOmittedHeader) != "payload" {
 		t.Errorf("the dead letter of a large job has %v", m.Header)
 	}
 }
@@ -197,7 +199,7 @@ func (w *world) checkDeadLetters(t *testing.T) {
 // A writer cannot make the nodes publish a dead letter for a message that is not an unfinished job, or publish one twice.
 // Nor do terminations with the impossible sequence number 0 delay a real one.
 func (w *world) checkForgedTerminations(t *testing.T) {
-	room := w.addRoom("forged", bus.Retention{})
+	room := w.addRoom("forged", jobRoom)
 	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "jobs"}))(t)
 	done := publish(t, room, "jobs", "done")
 	check(t, must(queue.Next(timeout(t)))(t).Ack(timeout(t)))
@@ -250,7 +252,7 @@ func waitForLines(t *testing.T, dir, file string, n int) {
 
 // The exit code of the command decides about a job, whose text no shell interprets.
 func (w *world) checkExitCodes(t *testing.T) {
-	room, dir := w.addRoom("codes", bus.Retention{}), t.TempDir()
+	room, dir := w.addRoom("codes", jobRoom), t.TempDir()
 	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "jobs", MaxDeliver: 3}))(t)
 	const hostile = "$(touch pwned); `touch pwned`"
 	publish(t, room, "jobs", hostile, "bad", "fails", "flaky")
@@ -280,7 +282,7 @@ func (w *world) checkExitCodes(t *testing.T) {
 
 // A worker runs no more commands than its concurrency, keeps their jobs beyond the ack wait, and hands them back at SIGTERM.
 func (w *world) checkLongJobs(t *testing.T) {
-	room, dir := w.addRoom("long", bus.Retention{}), t.TempDir()
+	room, dir := w.addRoom("long", jobRoom), t.TempDir()
 	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "jobs", AckWait: 3 * time.Second}))(t)
 	publish(t, room, "jobs", "1", "2", "3")
 	worker := w.startCLIWorker(w.writer, dir, "long", "jobs", "--concurrency", "2", "--exec", `echo $(cat) >>started; exec sleep 300`)
@@ -307,7 +309,7 @@ func (w *world) checkLongJobs(t *testing.T) {
 
 // A worker waits through a suspension, and ends when its key is replaced or the room is archived. The queue keeps its position.
 func (w *world) checkEndOfAccess(t *testing.T) {
-	room, dir, user := w.addRoom("ending", bus.Retention{}), t.TempDir(), w.AddUser("machine")
+	room, dir, user := w.addRoom("ending", jobRoom), t.TempDir(), w.AddUser("machine")
 	w.Join("ending", user, bus.Writer)
 	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "jobs"}))(t)
 	work := func(p *team.Person) *cliWorker {
@@ -346,10 +348,10 @@ func (w *world) checkEndOfAccess(t *testing.T) {
 // the same room whose jobs are all kept, and one that has finished its jobs, report nothing.
 func (w *world) overflowRoom(t *testing.T) func(*testing.T) {
 	room := w.addRoom("small", bus.Retention{MaxMessages: 5})
-	finished := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "finished"}))(t)
+	finished := w.addQueue(room, "finished")
 	publish(t, room, "finished", "x")
 	check(t, must(finished.Next(timeout(t)))(t).Ack(timeout(t)))
-	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "jobs"}))(t)
+	queue := w.addQueue(room, "jobs")
 	// The count is exact only if no node samples the queue while the jobs arrive, so they come right after a sweep.
 	cluster.WaitFor(t, time.Minute, "every node to sample both queues", func() error {
 		if sampled := w.Metric(cluster.Membership, "unibus_queues"); sampled != 6 {

@@ -171,7 +171,7 @@ func (w *world) checkLimitedWorker(t *testing.T) {
 
 // A stock program finds the configuration that it has sent, can send it again, and gets a retry under the key of the nodes.
 func (w *world) checkStockRetries(t *testing.T) {
-	room, js := w.addRoom("stock", bus.Retention{}), w.stock(w.owner)
+	room, js := w.addRoom("stock", jobRoom), w.stock(w.owner)
 	config := jetstream.ConsumerConfig{Durable: "shared-work", FilterSubject: "store.stock.*.work", DeliverPolicy: jetstream.DeliverNewPolicy}
 	must(js.CreateConsumer(timeout(t), "ROOM_stock", config))(t)
 	publish(t, room, "work", "job")
@@ -195,7 +195,7 @@ func (w *world) checkStockRetries(t *testing.T) {
 
 // A stock worker terminates a job that another worker has finished meanwhile, behind a job that is still open.
 func (w *world) checkLateTermination(t *testing.T) {
-	room := w.addRoom("late", bus.Retention{})
+	room := w.addRoom("late", jobRoom)
 	queue := w.addQueue(room, "work")
 	publish(t, room, "work", "open", "finished", "bad")
 	must(queue.Next(timeout(t)))(t)
@@ -213,7 +213,7 @@ func (w *world) checkLateTermination(t *testing.T) {
 
 // Jobs that are handed back or abandoned wait, and have an age.
 func (w *world) checkJobStates(t *testing.T) {
-	room := w.addRoom("states", bus.Retention{})
+	room := w.addRoom("states", jobRoom)
 	queue := w.addQueue(room, "work")
 	publish(t, room, "work", "running", "delayed", "handed back", "new")
 	running := must(queue.Next(timeout(t)))(t)
@@ -271,7 +271,7 @@ func (w *world) checkPauseAndPurge(t *testing.T) {
 
 // The commands that a refused purge names drop the jobs, and leave a queue with the same settings that gets the next one.
 func (w *world) checkRefusedPurge(t *testing.T) {
-	room := w.addRoom("unpurged", bus.Retention{})
+	room := w.addRoom("unpurged", jobRoom)
 	must(w.stock(w.owner).CreateConsumer(timeout(t), "ROOM_unpurged", jetstream.ConsumerConfig{
 		Durable: "shared-sms", FilterSubjects: []string{"store.unpurged.*.eu", "store.unpurged.*.us"}, DeliverPolicy: jetstream.DeliverLastPolicy,
 		MaxDeliver: -1, AckWait: 90 * time.Second, MaxAckPending: 7,
@@ -291,7 +291,7 @@ func (w *world) checkRefusedPurge(t *testing.T) {
 }
 
 func (w *world) checkConsumers(t *testing.T) {
-	room := w.addRoom("lag", bus.Retention{})
+	room := w.addRoom("lag", jobRoom)
 	w.run(w.owner, 0, "has no consumers", "consumer", "list", "lag")
 	w.addQueue(room, "work")
 	publish(t, room, "work", "a", "b", "c")
@@ -321,7 +321,7 @@ func (w *world) checkConsumers(t *testing.T) {
 
 // Members who have the whole room read its queues, and only owners change them. The audit log has each change and each refusal.
 func (w *world) checkRepairAccess(t *testing.T) {
-	room, limited := w.addRoom("access", bus.Retention{}), w.AddUser("limited")
+	room, limited := w.addRoom("access", jobRoom), w.AddUser("limited")
 	queue := w.addQueue(room, "work")
 	publish(t, room, "work", "a", "b")
 	fail(t, queue, "")
@@ -375,7 +375,7 @@ func (w *world) wantAudited(t *testing.T, action string) {
 
 // Each list shows a change, and ends with Ctrl-C. A queue that does not exist ends it at once.
 func (w *world) checkWatch(t *testing.T) {
-	room := w.addRoom("watched", bus.Retention{})
+	room := w.addRoom("watched", jobRoom)
 	queue := w.addQueue(room, "work")
 	w.run(w.owner, 1, "has no queue typo", "queue", "dead", "watched", "typo", "--watch")
 	lists := map[string]string{

@@ -10,7 +10,7 @@ import (
 
 // A queue keeps the topic of a running job, which could otherwise not become a dead letter. It can gain topics at any time.
 func (w *world) checkTopicChanges(t *testing.T) {
-	room := w.addRoom("topics", bus.Retention{})
+	room := w.addRoom("topics", jobRoom)
 	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "jobs", Topics: []string{"old.a"}, AckWait: time.Hour}))(t)
 	publish(t, room, "old.a", "running")
 	job := must(queue.Next(timeout(t)))(t)

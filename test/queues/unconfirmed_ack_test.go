@@ -28,31 +28,62 @@ func TestTermWithoutQuorumIsNotConfirmed(t *testing.T) {
 	checkResultNeedsQuorum(t, func(job *sdk.Job, ctx context.Context) error { return job.Term(ctx, "not an image") })
 }
 
+// nats-server responds to a Nak without asking the other nodes.
+func TestNakWithoutQuorumIsNotConfirmed(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	w := newWorld(t, cluster.Options{Long: true})
+	room := w.addRoom("jobs", jobRoom)
+	queue := w.addQueue(room, "work")
+	publish(t, room, "work", "one", "two")
+	delayed, handedBack := must(queue.Next(timeout(t)))(t), holdJob(t, queue)
+
+	restoreQuorum := w.takeQuorumFromQueue(t)
+	attempt, cancel := context.WithTimeout(t.Context(), 12*time.Second)
+	defer cancel()
+	var naks sync.WaitGroup // together, because the leader steps down after a few seconds
+	for _, nak := range []func() error{
+		func() error { return handedBack.Nak(attempt) }, func() error { return delayed.NakWithDelay(attempt, time.Hour) },
+	} {
+		naks.Go(func() {
+			if nak() == nil {
+				t.Error("a Nak that only the leader has was confirmed")
+			}
+		})
+	}
+	naks.Wait()
+
+	restoreQuorum()
+	cluster.WaitFor(t, 2*time.Minute, "a confirmed Nak", func() error { return delayed.NakWithDelay(t.Context(), time.Hour) })
+}
+
+// takeQuorumFromQueue cuts one follower of the queue work in the room jobs off, and stops the other. The cluster itself
+// keeps its quorum. restore starts the stopped node.
+func (w *world) takeQuorumFromQueue(t *testing.T) (restore func()) {
+	group := must(w.roomsAccount().Consumer(timeout(t), "ROOM_jobs", "jobs~shared-work"))(t).CachedInfo().Cluster
+	followers := slices.DeleteFunc(w.Nodes(), func(i int) bool { return w.Node(i) == group.Leader })
+	fault.CutOffGroup(t, w.World, group.RaftGroup, followers[0])
+	w.Term(followers[1])
+	return func() { w.StartNode(followers[1]) }
+}
+
 // checkResultNeedsQuorum checks that finish fails while the job's queue has no quorum, and succeeds once it has one again.
 func checkResultNeedsQuorum(t *testing.T, finish func(*sdk.Job, context.Context) error) {
 	w := newWorld(t, cluster.Options{Long: true})
-	room := w.addRoom("jobs", bus.Retention{})
+	room := w.addRoom("jobs", jobRoom)
 	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "work", AckWait: time.Minute}))(t)
-	consumer := must(w.roomsAccount().Consumer(timeout(t), "ROOM_jobs", "jobs~shared-work"))(t)
-
 	publish(t, room, "work", "one")
 	job := holdJob(t, queue)
 
-	// Cut one of the queue's followers off, and stop the other. The cluster itself keeps its quorum.
-	group := consumer.CachedInfo().Cluster
-	followers := slices.DeleteFunc(w.Nodes(), func(i int) bool { return w.Node(i) == group.Leader })
-	heal := fault.CutOffGroup(t, w.World, group.RaftGroup, followers[0])
-	follower := followers[1]
-	w.Term(follower)
+	restoreQuorum := w.takeQuorumFromQueue(t)
 	attempt, cancel := context.WithTimeout(t.Context(), 12*time.Second)
 	defer cancel()
 	if err := finish(job, attempt); err == nil {
 		t.Error("a result that only the leader has was confirmed")
 	}
 
-	w.StartNode(follower)
+	restoreQuorum()
 	cluster.WaitFor(t, 2*time.Minute, "a confirmed result", func() error { return finish(job, t.Context()) })
-	heal()
 	waitForQueue(t, queue, "no jobs", isDrained)
 }
 
@@ -64,7 +95,7 @@ func TestTermOfARemovedJobIsConfirmed(t *testing.T) {
 	room := w.addRoom("jobs", bus.Retention{MaxMessages: 1})
 
 	// With a short ack wait, the progress reports are so frequent that the worker doesn't ask whether it still owns the job.
-	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "work", Topics: []string{"work"}, AckWait: 2 * time.Second}))(t)
+	queue := w.addConfiguredQueue(room, sdk.QueueConfig{Name: "work", Topics: []string{"work"}, AckWait: 2 * time.Second})
 	publish(t, room, "work", "one")
 	job := holdJob(t, queue)
 

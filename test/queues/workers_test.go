@@ -34,7 +34,7 @@ type pool struct {
 }
 
 func (w *world) newPool(t *testing.T, id string, cfg sdk.QueueConfig) *pool {
-	return w.newPoolIn(t, id, bus.Retention{}, cfg)
+	return w.newPoolIn(t, id, jobRoom, cfg)
 }
 
 func (w *world) newPoolIn(t *testing.T, id string, keep bus.Retention, cfg sdk.QueueConfig) *pool {

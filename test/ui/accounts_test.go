@@ -149,7 +149,7 @@ func TestUIAuditor(t *testing.T) {
 	f.runAs(t, f.bob, "token", "create", "--account", "shop", "--name", "laptop")
 	f.runAs(t, f.alice, "invite", "create", "--uses", "5", "--handles", "web-*")
 	f.connectToAccount(t, 1, f.bob, "checkout")
-	f.AddRoom("secrets", f.alice, bus.RoomOptions{Durable: true})
+	f.AddRoom("secrets", f.alice, bus.RoomOptions{Durable: true, Retention: bus.Retention{Jobs: true}})
 	room := f.OpenRoom(t, f.alice, "secrets")
 	createQueue(t, room, "jobs")
 	publishMany(t, room, "jobs", "hunter%d", 1)

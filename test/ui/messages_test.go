@@ -94,7 +94,7 @@ func TestUIMessagesByTopic(t *testing.T) {
 func TestUIRates(t *testing.T) {
 	tier.Long(t)
 	f := newUISuite(t, cluster.Options{Accounts: []string{"shop"}})
-	f.AddRoom("orders", f.alice, bus.RoomOptions{Durable: true})
+	f.AddRoom("orders", f.alice, bus.RoomOptions{Durable: true, Retention: bus.Retention{Jobs: true}})
 	f.AddRoom("live", f.alice, bus.RoomOptions{})
 	f.runAs(t, f.alice, "account", "grant", "shop", "bob")
 	orders := f.OpenRoom(t, f.alice, "orders")

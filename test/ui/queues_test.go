@@ -67,7 +67,7 @@ func TestUIFailedJob(t *testing.T) {
 	f := newUISuite(t, cluster.Options{})
 	f.createBackup(t)
 	f.inBothBrowsers(t, func(t *testing.T, c console, name string) {
-		f.AddRoom(bus.RoomID(name), f.alice, bus.RoomOptions{Durable: true})
+		f.AddRoom(bus.RoomID(name), f.alice, bus.RoomOptions{Durable: true, Retention: bus.Retention{Jobs: true}})
 		room := f.OpenRoom(t, f.alice, bus.RoomID(name))
 		var isRepaired atomic.Bool
 		var succeeded atomic.Int32
@@ -111,7 +111,7 @@ func TestUIQueues(t *testing.T) {
 	c.visit("queues", "Your rooms have no queues.")
 	f.checkLook(t, page, "queues-empty", 500)
 
-	f.AddRoom("builds", f.alice, bus.RoomOptions{Durable: true})
+	f.AddRoom("builds", f.alice, bus.RoomOptions{Durable: true, Retention: bus.Retention{Jobs: true}})
 	f.Join("builds", f.bob, bus.Writer)
 	room := f.OpenRoom(t, f.alice, "builds")
 	createQueue(t, room, "test")
@@ -210,7 +210,7 @@ func TestUIQueues(t *testing.T) {
 
 // screenshotBusyQueue takes the picture for the manual: a queue that works off bursts of jobs, of which three have failed.
 func (u *uiSuite) screenshotBusyQueue(t *testing.T, page *browser.Page) {
-	u.AddRoom("photos", u.alice, bus.RoomOptions{Durable: true})
+	u.AddRoom("photos", u.alice, bus.RoomOptions{Durable: true, Retention: bus.Retention{Jobs: true}})
 	u.Join("photos", u.bob, bus.Writer)
 	room := u.OpenRoom(t, u.bob, "photos")
 	queue := createQueue(t, u.OpenRoom(t, u.alice, "photos"), "resize")
@@ -242,7 +242,7 @@ func TestUILargeLists(t *testing.T) {
 	var jobs *sdk.Room
 	for r := range 10 {
 		id := bus.RoomID(fmt.Sprint("team", r))
-		f.AddRoom(id, f.alice, bus.RoomOptions{Durable: true})
+		f.AddRoom(id, f.alice, bus.RoomOptions{Durable: true, Retention: bus.Retention{Jobs: true}})
 		jobs = f.OpenRoom(t, f.alice, id)
 		for q := range 20 {
 			first = createQueue(t, jobs, fmt.Sprint("queue", 19-q))

@@ -553,7 +553,9 @@ func TestRenamesAreExplained(t *testing.T) {
 		s.room("jobs").Durable = true
 		s.Queues = map[bus.RoomID][]bus.ConfiguredQueue{"jobs": {{Name: "mail", QueueSettings: bus.DefaultQueueSettings("mail"), Deliveries: 5}}}
 	}
-	queues := func(entries string) string { return "rooms: {jobs: {durable: true, queues: {" + entries + "}}}" }
+	queues := func(entries string) string {
+		return "rooms: {jobs: {durable: true, retention: {jobs: true}, queues: {" + entries + "}}}"
+	}
 	for entries, isBlocked := range map[string]bool{
 		"post: {topics: [mail.*]}":              true,
 		"post: {topics: [mail.*], from: start}": false,

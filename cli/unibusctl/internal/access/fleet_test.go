@@ -120,9 +120,15 @@ func TestPlanQueues(t *testing.T) {
 			old: fleetFile, new: strings.Replace(fleetStart, "version: 3", "version: 2", 1), o: Options{Prune: true, PruneQueues: true, PruneInvites: true},
 		},
 		"in an older file": {old: "version: 3", new: "version: 2", want: "nothing was changed: a.yaml: queues and invites need version: 3 at the top of the file"},
+		"new, outside a job room": {
+			old: mailEntry, new: mailEntry + "      pdf: {}\n",
+			want: "nothing was changed: a.yaml:9: queue pdf is new, so room jobs must be a job room, which never deletes unfinished jobs: " +
+				"add `jobs: true` to its retention, or move the queue to a room that has it",
+		},
 		"new": {
 			old: mailEntry, new: mailEntry + "      pdf: {from: now}\n",
-			want: "+create queue pdf of room jobs\ntopics pdf pdf.>, max_deliver 5, ack_wait 30s, max_pending 1000",
+			state: func(s *State) { s.Rooms[0].Retention = &bus.Retention{Jobs: true} },
+			want:  "+create queue pdf of room jobs\ntopics pdf pdf.>, max_deliver 5, ack_wait 30s, max_pending 1000",
 		},
 		"a missing setting": {old: "max_deliver: unlimited, ", want: "+change queue mail of room jobs\nmax_deliver 5 instead of unlimited"},
 		"other topics": {
@@ -145,7 +151,7 @@ func TestPlanQueues(t *testing.T) {
 		"misspelt":  {old: "ack_wait", new: "ack-wait", want: refused + "field ack-wait not found, did you mean ack_wait?"},
 		"plain room": {
 			old: "invites:", new: "  chat: {members: {ann: owner}, queues: {a: {}}}\ninvites:",
-			want: "nothing was changed: a.yaml:10: room chat cannot have queues: it must be durable, and neither encrypted nor a state room",
+			want: "nothing was changed: a.yaml:10: room chat cannot have queues: it must be a job room, with `durable: true` and `retention: {jobs: true}`",
 		},
 		"a broken stream stops no revoke": {
 			old: fleetFile, new: strings.Replace(fleetStart, "bob: {}", "bob: {status: revoked}", 1) + "invites:\n" + webEntry,

@@ -23,7 +23,7 @@ func TestPlanCountsQueues(t *testing.T) {
 		s := newShop()
 		s.room("ops").Durable, s.MaxQueues = true, c.limit
 		s.Queues = map[bus.RoomID][]bus.ConfiguredQueue{"ops": {{Name: "a"}, {Name: "b"}}}
-		file := "users: {root: {role: admin}}\nrooms: {ops: {durable: true, members: {root: owner}, queues: {" + c.queues + "}}}"
+		file := "users: {root: {role: admin}}\nrooms: {ops: {durable: true, retention: {jobs: true}, members: {root: owner}, queues: {" + c.queues + "}}}"
 		if p, err := s.plan(file, Options{Prune: c.prunes}); err != nil || (p.Obstacle == nil) != c.fits {
 			t.Errorf("%+v: %v, %v", c, p.Obstacle, err)
 		}

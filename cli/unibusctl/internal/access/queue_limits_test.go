@@ -11,7 +11,7 @@ import (
 func TestPlanChecksConsumerLimits(t *testing.T) {
 	// The file adds two queues to ops, which has an old queue and two consumers of members. One of those is root's, who
 	// also owns the room other with two queues.
-	const file = "users: {root: {role: admin}, ann: {}}\nrooms: {ops: {durable: true, members: {ann: owner, root: ROLE}, queues: {a: {}, b: {}}}}"
+	const file = "users: {root: {role: admin}, ann: {}}\nrooms: {ops: {durable: true, retention: {jobs: true}, members: {ann: owner, root: ROLE}, queues: {a: {}, b: {}}}}"
 	for name, c := range map[string]struct {
 		perUser, perRoom, total int
 		role                    string

@@ -35,7 +35,8 @@ func (g *Gateway) attemptCreation(ctx context.Context, user bus.UserKey, call *a
 
 	// A state room keeps only the newest message per sender and topic.
 	if room, _, _ := g.cfg.View.State().Room(call.room); name.isShared() && room.Retention.State {
-		return nil, badRequest("a state room cannot have shared consumers, because a new message could replace one that is still being processed")
+		return nil, badRequest("a state room cannot have shared consumers, because a new message could replace one that is still being processed. " +
+			"Create a job room with `unibusctl room create NAME --jobs`")
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, apiTimeout)
@@ -103,7 +104,7 @@ func (g *Gateway) attemptCreation(ctx context.Context, user bus.UserKey, call *a
 // findOrAllowNew prepares a user's request to create a consumer. There are three outcomes:
 //   - The consumer exists: it returns its info.
 //   - It doesn't exist, and may be created: it returns nil, nil.
-//   - A quota or rate limit forbids a new one: it returns an error.
+//   - A quota, a rate limit or the kind of room forbids a new one: it returns an error.
 //
 // inFlight lists the other consumers that this node is creating in the room, which count toward the quotas.
 func (g *Gateway) findOrAllowNew(
@@ -133,6 +134,13 @@ func (g *Gateway) findOrAllowNew(
 		// treat it as new.
 		if info, err := g.consumerInfo(ctx, call.room, name); !isGone(err) {
 			return info, err
+		}
+	}
+
+	// Decide by the list of names, because a server that is starting reports a consumer as missing until it has loaded it.
+	if room, _, _ := g.cfg.View.State().Room(call.room); name.isShared() && !exists {
+		if err := checkNewQueue(room); err != nil {
+			return nil, err
 		}
 	}
 

@@ -62,6 +62,8 @@ type Service struct {
 	outbox       outbox
 	cleanups     cleanups
 
+	roomsWithQueues atomic.Pointer[[]bus.RoomID] // sorted, as of the last sweep; nil before the first
+
 	mu          sync.Mutex
 	terminating map[bus.RoomID]int // terminations that are not finished
 
@@ -290,6 +292,7 @@ func (s *Service) sweep(ctx context.Context, api serverAPI) {
 		}
 	}
 
+	s.noteRoomsWithQueues()
 	s.metrics.open.Set(float64(deadLetters))
 	s.metrics.unserved.Set(float64(unserved))
 	s.metrics.queues.Set(float64(len(s.queues)))

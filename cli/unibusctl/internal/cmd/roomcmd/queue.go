@@ -24,7 +24,7 @@ const jobTimeout = time.Hour
 func QueueCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "queue", Usage: "distribute jobs to workers with work queues",
-		Description: "A queue treats the messages stored in a durable room as jobs, and gives each job to one worker. Failed\n" +
+		Description: "A queue treats the messages stored in a job room as jobs, and gives each job to one worker. Failed\n" +
 			"jobs are retried. A job that keeps failing is set aside as a dead letter.\n\n" +
 			"Room owners create queues, and members with write access can run workers. For a guide, run `unibusctl\n" +
 			"help queues`.\n\n" +
@@ -124,9 +124,10 @@ func queueCreateCommand(a *cmdutil.App) *cli.Command {
 	var cfg client.QueueConfig
 	var from string
 	return &cli.Command{
-		Name: "create", ArgsUsage: "ROOM NAME", Usage: "create a queue in a durable room that you own",
+		Name: "create", ArgsUsage: "ROOM NAME", Usage: "create a queue in a job room that you own",
 		Description: "Creates a work queue that gives each matching message in the room to one worker. By default, it takes\n" +
 			"messages whose topic is NAME or matches NAME.>. It is safe to run the command again.\n\n" +
+			"The room must be a job room, which never deletes unfinished jobs: see `unibusctl room create --jobs`.\n\n" +
 			"Standard NATS clients can use the queue as the JetStream consumer shared-NAME.\n\n" +
 			"   unibusctl queue create builds resize\n" +
 			"   unibusctl queue create builds mail --topic 'mail.*' --max-deliver 10 --ack-wait 2m",

@@ -17,8 +17,8 @@ import (
 
 func countOf(n uint64, noun string) string { return wording.Pluralize(int(n), noun) }
 
-// printCreatedQueue confirms that a queue exists, and says how to use it. Unless the room was set up with --jobs, it
-// warns that retention can drop unfinished jobs.
+// printCreatedQueue confirms that a queue exists, and says how to use it. For a queue that an earlier release
+// created outside a job room, it warns that retention can drop unfinished jobs.
 func printCreatedQueue(a *cmdutil.App, q client.QueueInfo, isJobRoom bool) error {
 	err := a.PrintResult(q, "Queue %s of room %s is ready, with %s", q.Name, q.Room, countOf(q.Waiting, "waiting job"))
 	if err == nil && a.IsPretty() {
@@ -34,7 +34,7 @@ func printCreatedQueue(a *cmdutil.App, q client.QueueInfo, isJobRoom bool) error
 // printQueues prints a table of queues, followed by notes on those that are paused or have lost or failed jobs.
 func printQueues(a *cmdutil.App, queues []client.QueueInfo) error {
 	if len(queues) == 0 && !a.JSON {
-		a.Infof("No queues. A room owner can create one: unibusctl queue create ROOM NAME")
+		a.Infof("No queues. The owner of a job room can create one: unibusctl queue create ROOM NAME")
 		return nil
 	}
 

@@ -48,7 +48,8 @@ function draw(page, hasAccounts) {
   headline(summary(page), page.unread > 0 && soft(`${plural(page.unread, "room")} still to read`));
   showList({
     id: "queues", title: "Queues of rooms", rows: page.queues, words: q => `${q.room}/${q.name} ${q.finding.label}`,
-    empty: [el("p", {}, "A queue shares the jobs of a durable room among workers. A room owner can create one:"), cmd("unibusctl queue create ROOM NAME")],
+    empty: [el("p", {}, "A queue shares the jobs of a job room among workers. To create both:"),
+      cmd("unibusctl room create ROOM --jobs"), cmd("unibusctl queue create ROOM NAME")],
     beside: hasAccounts && el("a", { href: "#/accounts" }, "Work queues of accounts"),
     below: page.failed.slice(0, 5).map(why => el("p", { class: "soft" }, "Not listed: ", foreign(why))),
     columns: [
