@@ -13,8 +13,7 @@ type MetaHealth struct{ Status, Error string }
 // IsCurrent reports whether the server has applied the metadata leader's log.
 func (h MetaHealth) IsCurrent() bool { return h.Status == "ok" }
 
-// HasReplayed reports whether the server has finished replaying the metadata on its own disk. A server that is stopped
-// cleanly before then saves its metadata without some consumers, and never gets them back.
+// HasReplayed reports whether the server has finished replaying the metadata on its own disk.
 func (h MetaHealth) HasReplayed() bool {
 	// Only after its replay does the server complain that it has no meta leader, or isn't current with it.
 	return h.IsCurrent() || strings.Contains(h.Error, "meta leader")

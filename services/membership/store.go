@@ -32,6 +32,8 @@ These commands run as the user of nats-server.
   catch-up         run the server briefly to update its streams' settings; exit with 75 if it
                    did not stop cleanly, so that check and admit must be repeated
   guard --pid PID  kill this server if its store is exchanged, or the clock steps to a wrong time
+  stop --pid PID   put this server into lame duck mode, or kill it if it may be replaying its
+                   metadata
   show-clock       print why the server was stopped because of the clock
   show-disk        print why admit refuses the disk
   accept-disk      end that refusal: the server starts on the files that it finds
@@ -54,7 +56,7 @@ const (
 // runStore runs a "unibus-membership store" subcommand, and returns its exit code. These commands work directly on the
 // files of nats-server, so they need no credentials. There are four groups:
 //
-//   - admit, guard and similar commands decide whether the server may run at all.
+//   - admit, guard, stop and similar commands decide whether the server may run, and how it stops.
 //   - check and watch look for corruption in the whole store, with the server stopped or running.
 //   - mark, clear, put-back and recover change the repair state of one stream.
 //   - catch-up runs the server briefly before its real start.
@@ -65,7 +67,7 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 	report := fs.String("report", storecheck.DefaultReportPath, "file for the report, beside which the service writes its orders")
 	thorough := fs.Duration("thorough", 10*time.Second, "check: how long to read files that have not changed")
 	server := fs.String("server", "/usr/lib/unibus/nats-server", "check, watch, catch-up: the nats-server binary that starts next")
-	pid := fs.Int("pid", 0, "guard: the process of nats-server")
+	pid := fs.Int("pid", 0, "guard, stop: the process of nats-server")
 	mountsStdin := fs.Bool("mounts-stdin", false, "admit: read mountinfo from the standard input, not that of this process")
 
 	log := slog.New(slog.NewTextHandler(stderr, setting.LogOptions()))
@@ -84,7 +86,7 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 	// The first group doesn't open the store. lookup returns nil for any other command.
 	disk := diskCommands{
 		records: storecheck.DiskRecords(*report), storeDir: *dir, serverPID: *pid, mountsStdin: *mountsStdin, stdout: stdout, log: log,
-		clock: newClockGuard(*report),
+		clock: newClockGuard(*report), configDir: configDirOf(*report),
 	}
 	if run := disk.lookup(ctx, command); run != nil && fs.NArg() == 0 {
 		return run()
@@ -127,7 +129,7 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 		return 0
 	}
 	if command == "catch-up" {
-		return disk.catchUp(ctx, store, *server, configDirOf(*report), stderr)
+		return disk.catchUp(ctx, store, *server, stderr)
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)

@@ -22,13 +22,14 @@ const (
 
 // catchUp runs "unibus-membership store catch-up", and returns its exit code. That is 0 even if the start stays
 // unprotected. server is the nats-server binary, which writes its log to serverLog.
-func (d diskCommands) catchUp(ctx context.Context, store *storecheck.Store, server, configDir string, serverLog io.Writer) int {
-	// systemd stops unibus-nats.service with SIGUSR2.
-	ctx, stop := signal.NotifyContext(ctx, syscall.SIGUSR2)
+func (d diskCommands) catchUp(ctx context.Context, store *storecheck.Store, server string, serverLog io.Writer) int {
+	// systemd stops unibus-nats.service with SIGUSR1.
+	ctx, stop := signal.NotifyContext(ctx, syscall.SIGUSR1)
 	defer stop()
 
 	run := catchup.Run{
-		Server: server, ConfigDir: configDir, RecordsDir: string(d.records), Store: store, ServerLog: serverLog, Log: d.log,
+		Server: server, ConfigDir: d.configDir, RecordsDir: string(d.records), Store: store, ServerLog: serverLog, Log: d.log,
+		IsClusterServing: d.clock.IsPeerServing,
 		Guard: func(pid int) {
 			guarded := d
 			guarded.serverPID = pid

@@ -22,6 +22,7 @@ type diskCommands struct {
 	records     storedisk.Records
 	clock       clockguard.Guard
 	storeDir    string
+	configDir   string
 	serverPID   int
 	mountsStdin bool
 
@@ -34,6 +35,7 @@ func (d diskCommands) lookup(ctx context.Context, verb string) func() int {
 	return map[string]func() int{
 		"admit":     func() int { return d.admit(ctx) },
 		"guard":     func() int { return d.guard(ctx) },
+		"stop":      func() int { return d.stop(ctx) },
 		"show-disk": d.showDisk, "accept-disk": d.acceptDisk, "show-clock": d.showClock,
 	}[verb]
 }

@@ -1,6 +1,7 @@
 package accounts
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -8,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -36,7 +38,7 @@ var departures = []struct {
 
 // Limits are raised and interest consumers are added while a node is stopped, crashed or emptied. No replica comes back incomplete.
 func TestCatchUpRunKeepsReplicasComplete(t *testing.T) {
-	tier.Long(t, tier.Timed) // on a busy machine, the run's attempts may all time out
+	tier.Long(t, tier.Timed) // on a busy machine, any start may cause elections
 	t.Parallel()
 	s := startShortSite(t, cluster.Options{})
 
@@ -51,34 +53,88 @@ func TestCatchUpRunKeepsReplicasComplete(t *testing.T) {
 	}
 }
 
-// This logs the figures of docs/design/catch-up.md. At no size does the run cause an election, and a large store is reported as
-// unprotected.
+// This logs the figures of docs/design/catch-up.md. At each size, the run protects every start and causes no election. A size is a
+// number of replicated streams and consumers. To try others, list them in UNIBUS_SIZES, separated by spaces.
 func TestCatchUpRunAtEachSize(t *testing.T) {
 	tier.Long(t, tier.Alone, tier.Rotation)
-	for _, size := range []struct{ streams, rounds int }{{10, 10}, {100, 3}, {250, 3}, {1000, 2}} {
-		for _, mode := range []string{"on", "off"} {
-			t.Run(fmt.Sprint(size.streams, "/", mode), func(t *testing.T) {
-				s := startShortSite(t, cluster.Options{})
-				s.SetAccounts("shop streams=1100")
-				if mode == "off" {
-					s.TurnOffCatchUp()
-				}
-				for i := range size.streams - streamsPerRound {
-					createStream(t, s.js, jetstream.StreamConfig{Name: fmt.Sprint("IDLE", i), Replicas: 3}, 0)
-				}
+	for text := range strings.FieldsSeq(cmp.Or(os.Getenv("UNIBUS_SIZES"), "100 400 1000")) {
+		size, err := strconv.Atoi(text)
+		noError(t, err)
 
-				for round := range size.rounds {
-					r := s.changeDuringAbsence(round)
-					switch {
-					case mode == "off" && r.result != "turned_off",
-						mode == "on" && r.elections > 0,
-						mode == "on" && size.streams == 1000 && r.result != "too_large":
-						t.Errorf("round %d: %s", round, r)
-					}
+		t.Run(text+"/on", func(t *testing.T) {
+			s := startWithIdleGroups(t, size)
+			for round := range departures {
+				if r := s.changeDuringAbsence(round); r.result != "current" || r.incomplete > 0 || r.elections > 0 {
+					t.Errorf("round %d: %s", round, r)
 				}
-			})
-		}
+			}
+		})
+		t.Run(text+"/off", func(t *testing.T) {
+			s := startWithIdleGroups(t, size)
+			s.TurnOffCatchUp()
+			for round := range departures {
+				if r := s.changeDuringAbsence(round); r.result != "turned_off" {
+					t.Errorf("round %d: %s", round, r)
+				}
+			}
+		})
 	}
+}
+
+// startWithIdleGroups starts a cluster that has about size replicated streams and consumers during each round, half of each.
+func startWithIdleGroups(t *testing.T, size int) shortSite {
+	t.Helper()
+	s := startShortSite(t, cluster.Options{})
+	s.SetAccounts(fmt.Sprint("shop streams=", size))
+	for i := range size/2 - streamsPerRound {
+		name := fmt.Sprint("IDLE", i)
+		createStream(t, s.js, jetstream.StreamConfig{Name: name, Replicas: 3}, 0)
+		eventually(t, "the consumer of "+name, func(ctx context.Context) error {
+			_, err := s.js.CreateOrUpdateConsumer(ctx, name, jetstream.ConsumerConfig{Durable: "c"})
+			return err
+		})
+	}
+	return s
+}
+
+// A single-replica consumer is active during the run. If it gives up messages there, the manual's stream still records them.
+func TestCatchUpRunPassesOnGivenUpMessages(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	s := startShortSite(t, cluster.Options{})
+	createStream(t, s.js, jetstream.StreamConfig{
+		Name: "GIVEN_UP", Subjects: []string{"$JS.EVENT.ADVISORY.CONSUMER.MAX_DELIVERIES.>"}, Replicas: 3,
+	}, 0)
+	const messages, ackWait = 5, 20 * time.Second
+	node := nodeNumber(createStream(t, s.js, jetstream.StreamConfig{Name: "SINGLE"}, messages))
+	js := s.programAt(node%3 + 1)
+
+	consumer, err := js.CreateConsumer(t.Context(), "SINGLE", jetstream.ConsumerConfig{Durable: "c", MaxDeliver: 1, AckWait: ackWait})
+	noError(t, err)
+	began := time.Now()
+	for range messages {
+		_, err := consumer.Next()
+		noError(t, err)
+	}
+	expiry := time.Now().Add(ackWait)
+	s.Term(node)
+	if time.Since(began) >= ackWait {
+		tier.GiveUp(t, "the node took too long to stop")
+	}
+	s.waitForOtherLeaders(node, js)
+	cluster.Wait(t.Context(), time.Until(expiry))
+
+	s.StartNode(node)
+	if result := s.catchUpResult(node); result != "current" {
+		tier.GiveUp(t, "the catch-up run ended as %s", result)
+	}
+	retryBriefly(t, "the advisories", func(ctx context.Context) error {
+		record, err := js.Stream(ctx, "GIVEN_UP")
+		if err == nil && record.CachedInfo().State.Msgs != messages {
+			err = fmt.Errorf("%d of %d are stored", record.CachedInfo().State.Msgs, messages)
+		}
+		return err
+	})
 }
 
 // A run that uses up its time causes no election. It doesn't delete a consumer that is in use, or stall a mirror.
@@ -142,7 +198,7 @@ const streamsPerRound = 10
 type nodeReturn struct {
 	result       string        // of the catch-up run
 	startTook    time.Duration // until the real server was launched
-	elections    int64         // of streams in the account
+	elections    int64         // of streams and consumers in the account
 	longestWrite time.Duration // on another node
 	incomplete   int           // replicas of the changed streams
 }
@@ -188,10 +244,15 @@ func (s shortSite) changeDuringAbsence(round int) nodeReturn {
 
 // countRaftGroups returns how many of the account's replicated streams and consumers a node runs, or 0 if it doesn't respond.
 func (s shortSite) countRaftGroups(ctx context.Context, node int) int {
-	var groupsByAccount map[string]map[string]any
+	return len(s.readRaftGroups(ctx, node))
+}
+
+// readRaftGroups returns the account's Raft groups on a node by name, or none if the node doesn't respond.
+func (s shortSite) readRaftGroups(ctx context.Context, node int) map[string]struct{ State string } {
+	var groupsByAccount map[string]map[string]struct{ State string }
 	body, _ := s.Monitor(ctx, node, "/raftz?acc=APP_shop")
 	_ = json.Unmarshal(body, &groupsByAccount)
-	return len(groupsByAccount["APP_shop"])
+	return groupsByAccount["APP_shop"]
 }
 
 func (s shortSite) waitForRaftGroups(node, want int) {
@@ -212,7 +273,7 @@ func (s shortSite) watchReturn(node int, js jetstream.JetStream) (r nodeReturn) 
 	s.waitForOtherLeaders(node, js)
 
 	var elections atomic.Int64
-	advisories, err := js.Conn().Subscribe("$JS.EVENT.ADVISORY.STREAM.LEADER_ELECTED.>", func(m *nats.Msg) {
+	advisories, err := js.Conn().Subscribe("$JS.EVENT.ADVISORY.*.LEADER_ELECTED.>", func(m *nats.Msg) {
 		if strings.Contains(string(m.Data), `"replicas":[{`) { // a stream with one replica announces itself at each start
 			elections.Add(1)
 		}
@@ -245,6 +306,24 @@ func (s shortSite) waitForOtherLeaders(node int, js jetstream.JetStream) {
 	s.t.Helper()
 	s.waitForStreams(js, "new leaders", func(group *jetstream.ClusterInfo) bool {
 		return len(group.Replicas) == 0 || (group.Leader != "" && group.Leader != s.Node(node))
+	})
+
+	// The consumers have their own elections. Once those are over, the other two nodes lead all groups between them.
+	cluster.WaitReady(s.t, 3*time.Minute, "new leaders of the consumers", func() error {
+		leaders, groups := 0, 0
+		for _, other := range []int{node%3 + 1, (node+1)%3 + 1} {
+			own := s.readRaftGroups(s.t.Context(), other)
+			groups = max(groups, len(own))
+			for _, group := range own {
+				if group.State == "LEADER" {
+					leaders++
+				}
+			}
+		}
+		if groups == 0 || leaders != groups {
+			return fmt.Errorf("%d of %d groups have one", leaders, groups)
+		}
+		return nil
 	})
 }
 

@@ -126,6 +126,7 @@ var Table = slices.Concat(
 	appRepairControls,
 	doubtControls,
 	storeDiskControls,
+	startControls,
 	auditorControls,
 	diagnosisControls,
 	webUIControls,

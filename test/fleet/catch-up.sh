@@ -81,19 +81,17 @@ unhealthy_server() {
 	during_a_run 'true'
 	logged 'result=timed_out'
 	runs_the_real_server 'a run without the metadata times out'
-	as_root 2 'systemctl kill --kill-who=main -s KILL unibus-nats'
-	logged 'result=repeated'
+	as_root 2 "cp -p /var/tmp/catch-up.conf $config; systemctl kill --kill-who=main -s KILL unibus-nats"
+	logged 'result=current'
 	within 60 healthy 2
 
 	during_a_run 'kill -KILL $server'
 	logged 'the store must be checked again'
 	runs_the_real_server 'a crash of the first server is followed by the checks'
 
-	# Wait for the end of the server's replay, because until then the run kills it without sending SIGTERM.
-	during_a_run 'until journalctl -u unibus-nats --after-cursor "$(cat /var/tmp/cursor)" | grep "Healthcheck failed.*meta leader" >/dev/null; do :; done
-		kill -STOP $server'
+	during_a_run 'kill -STOP $server'
 	logged 'signal: killed' 25
-	runs_the_real_server 'a server that ignores SIGTERM is killed'
+	runs_the_real_server 'a server that does not respond is killed'
 
 	during_a_run 'kill -KILL $run'
 	runs_the_real_server 'the first server dies with its command'

@@ -55,3 +55,8 @@ func TestFleetSurvivesFailedCatchUpRuns(t *testing.T) {
 	tier.Long(t, tier.Fleet)
 	cluster.Make(t, "fleet", "FLEET_SCENARIO=catch-up")
 }
+
+func TestFleetStopsDuringTheReplayKeepConsumers(t *testing.T) {
+	tier.Long(t, tier.Fleet)
+	cluster.Make(t, "fleet", "FLEET_SCENARIO=replay")
+}

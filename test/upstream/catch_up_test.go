@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
 	"sync/atomic"
 	"testing"
@@ -16,8 +17,8 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// The catch-up run relies on two things. Its route permissions let the metadata through, but no stream's messages. And a server that
-// hears no stream leader for three seconds starts no election.
+// The catch-up run relies on two things. Its route permissions let the metadata through, but no stream's messages. And although the
+// streams then raise their Raft terms, that causes no election if their term files are put back.
 func TestRoutePermissionsPassOnlyMetadata(t *testing.T) {
 	tier.Long(t, tier.Timed)
 	t.Parallel()
@@ -40,7 +41,8 @@ func TestRoutePermissionsPassOnlyMetadata(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// Run s2 for three seconds with the permissions that unibus generates.
+	// Run s2 with the permissions that unibus generates, until all its streams have begun an election.
+	saved := c.readTerms(2)
 	generated, generatedErr := os.ReadFile("../../deploy/nats/catch-up.conf")
 	usual, usualErr := os.ReadFile(c.config(2))
 	if err := errors.Join(generatedErr, usualErr); err != nil {
@@ -51,7 +53,14 @@ func TestRoutePermissionsPassOnlyMetadata(t *testing.T) {
 		c.address(12), "nats://"+c.address(10), "nats://"+c.address(11), permissions))
 	c.restart(2)
 	c.js(2).Conn().Close()
-	cluster.Wait(t.Context(), 3*time.Second) // the length of the run is what is being tested
+	cluster.WaitFor(t, time.Minute, "raised terms", func() error {
+		for path, term := range c.readTerms(2) {
+			if term == saved[path] {
+				return fmt.Errorf("%s is unchanged", path)
+			}
+		}
+		return nil
+	})
 
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
@@ -60,6 +69,11 @@ func TestRoutePermissionsPassOnlyMetadata(t *testing.T) {
 	}
 	c.stop(2)
 
+	for path, term := range saved {
+		if err := os.WriteFile(path, []byte(term), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
 	c.configure(t, 2, string(usual))
 	c.restart(2)
 	for _, stream := range streams {
@@ -68,6 +82,25 @@ func TestRoutePermissionsPassOnlyMetadata(t *testing.T) {
 		}
 	}
 	if n := elections.Load(); n > 0 {
-		t.Errorf("the run has caused %d elections: lower routeTimeout in package catchup", n)
+		t.Errorf("the run has caused %d elections", n)
 	}
+}
+
+// readTerms returns the contents of the term files of a server's streams, by path.
+func (c reportCluster) readTerms(server int) map[string]string {
+	c.t.Helper()
+	paths, err := filepath.Glob(filepath.Join(c.store(server), "jetstream", "*", "_js_", "S-*", "tav.idx"))
+	if err != nil || len(paths) == 0 {
+		c.t.Fatalf("no term files: %v", err)
+	}
+
+	terms := map[string]string{}
+	for _, path := range paths {
+		term, err := os.ReadFile(path)
+		if err != nil {
+			c.t.Fatal(err)
+		}
+		terms[path] = string(term)
+	}
+	return terms
 }

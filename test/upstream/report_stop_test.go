@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -24,7 +25,7 @@ import (
 // Source: in jetstream_cluster.go, processConsumerAssignment does nothing during a shutdown. monitorCluster then ends the
 // replay with a snapshot of the assignments in memory, and compacts the log.
 //
-// Package catchup avoids such a stop. It relies on /healthz not mentioning the "meta leader" until the replay has ended.
+// monitoring.CanStopCleanly avoids such a stop. It relies on /healthz not mentioning the "meta leader" until the replay has ended.
 func TestStopDuringMetadataReplayLosesConsumers(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()
@@ -94,6 +95,45 @@ func TestStopWhileApplyingMissedMetadata(t *testing.T) {
 		if c.countRaftGroups(t.Context(), 2) == groups {
 			t.Error("s2 has kept its consumers")
 		}
+	})
+}
+
+// unibus decides by these answers of /healthz how to stop a server. The server's unit also relies on SIGUSR1 not stopping it.
+func TestHealthCheckRevealsTheReplay(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	c := startReportCluster(t)
+	c.putStream(jetstream.StreamConfig{Name: "S"})
+	waitForProblem := func(text string) {
+		t.Helper()
+		cluster.WaitFor(t, time.Minute, "/healthz to say: "+text, func() error {
+			if problem := c.metadataProblem(t.Context(), 0); !strings.Contains(problem, text) {
+				return errors.New(problem)
+			}
+			return nil
+		})
+	}
+
+	// After its replay, a server that has lost the others mentions the leader.
+	c.waitForCurrentMetadata(0)
+	c.signal(0, syscall.SIGUSR1)
+	c.kill(1)
+	c.kill(2)
+	waitForProblem("meta leader")
+
+	// A client keeps the server in lame duck mode for a while.
+	c.signal(0, syscall.SIGUSR2)
+	waitForProblem("failed to be ready for connections")
+	c.kill(0)
+
+	// Without a route, the replay doesn't begin.
+	c.restart(0)
+	waitForProblem("still recovering")
+	cluster.Hold(t, 3*time.Second, "the replay to wait", func() error {
+		if problem := c.metadataProblem(t.Context(), 0); !strings.Contains(problem, "still recovering") {
+			return errors.New(problem)
+		}
+		return nil
 	})
 }
 

@@ -6,6 +6,9 @@
 // then starts with the new settings. Clients and services see an ordinary stopped server, because the run listens on
 // random loopback ports.
 //
+// The streams hear no leader during the run, and begin elections that nobody else sees. Their Raft terms are put back
+// afterwards, so the run can last as long as the metadata takes.
+//
 // The run ends with a restart, not a reload. A reload doesn't update a route that is still in its handshake, which
 // would then stay blocked while every health check passes.
 //

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -18,13 +17,11 @@ type Result string
 const (
 	Current Result = "current"
 
-	// The run was skipped.
+	// The run was skipped, or had nobody to catch up with.
 	TurnedOff  Result = "turned_off"
 	NoConfig   Result = "no_config"
-	TooLarge   Result = "too_large"
 	Recovering Result = "recovering"
 	NoPeers    Result = "no_peers"
-	Repeated   Result = "repeated"
 
 	// The run ended early.
 	TimedOut    Result = "timed_out"
@@ -32,8 +29,8 @@ const (
 	Interrupted Result = "interrupted"
 	Failed      Result = "failed"
 
-	// behindLeader is a timeout after the server had found the metadata leader. It is recorded as TimedOut.
-	behindLeader Result = "behind_leader"
+	// noLeader means that the server found no metadata leader. It is recorded as TimedOut or NoPeers.
+	noLeader Result = "no_leader"
 )
 
 // Reason explains to an operator why a start with this result is unprotected.
@@ -41,14 +38,12 @@ func (r Result) Reason() string {
 	return map[Result]string{
 		TurnedOff:   "nodes.env sets CATCH_UP=off",
 		NoConfig:    "catch-up.conf or node.env cannot be read",
-		TooLarge:    "the node has too many replicated streams and consumers",
 		Recovering:  "a damaged replica is being recovered",
-		NoPeers:     "no other node accepts connections on its API port",
-		Repeated:    "another catch-up run failed less than a minute ago",
+		NoPeers:     "the other nodes are not serving either",
 		TimedOut:    "the server did not get the current metadata in time",
 		SlowLoad:    "the server took too long to load its store",
 		Interrupted: "the catch-up run was interrupted",
-		Failed:      "the server failed during the catch-up run",
+		Failed:      "the server of the catch-up run could not start, crashed or was killed by a guard",
 	}[r]
 }
 
@@ -57,8 +52,6 @@ const recordFile = "catch-up.json"
 // record describes the most recent start of nats-server.
 type record struct {
 	Result Result `json:"result"`
-	// FailedAt is when the last run failed, or zero if it succeeded. Skipped runs leave it unchanged.
-	FailedAt time.Time `json:"failed_at,omitzero"`
 }
 
 // readRecord returns the record in dir, or the zero value if it is missing or invalid.

@@ -12,13 +12,13 @@ import (
 	"time"
 )
 
-type storeFacts struct {
-	groups       int
-	isRecovering bool
-}
+type storeFacts struct{ isRecovering bool }
 
-func (s storeFacts) CountRaftGroups() int      { return s.groups }
 func (s storeFacts) IsRecoveringReplica() bool { return s.isRecovering }
+
+func (storeFacts) SaveTerms(context.Context) (func() error, func(), error) {
+	return func() error { return nil }, func() {}, nil
+}
 
 func write(t *testing.T, path, text string) {
 	t.Helper()
@@ -37,7 +37,7 @@ func newRun(t *testing.T) (r Run, peer net.Listener) {
 	t.Cleanup(func() { _ = peer.Close() })
 
 	r = Run{
-		Server: "false", ConfigDir: t.TempDir(), RecordsDir: t.TempDir(), Store: storeFacts{groups: 300},
+		Server: "false", ConfigDir: t.TempDir(), RecordsDir: t.TempDir(), Store: storeFacts{},
 		Guard: func(int) {}, ServerLog: io.Discard, Log: slog.New(slog.DiscardHandler),
 	}
 	write(t, r.configFile(), "")
@@ -49,7 +49,6 @@ func TestRunIsSkipped(t *testing.T) {
 	for want, change := range map[Result]func(r *Run, peer net.Listener){
 		TurnedOff:  func(r *Run, _ net.Listener) { write(t, filepath.Join(r.ConfigDir, "node.env"), "CATCH_UP=off\n") },
 		NoConfig:   func(r *Run, _ net.Listener) { _ = os.Remove(r.configFile()) },
-		TooLarge:   func(r *Run, _ net.Listener) { r.Store = storeFacts{groups: 301} },
 		Recovering: func(r *Run, _ net.Listener) { r.Store = storeFacts{isRecovering: true} },
 		NoPeers:    func(_ *Run, peer net.Listener) { _ = peer.Close() },
 	} {
@@ -63,23 +62,15 @@ func TestRunIsSkipped(t *testing.T) {
 	}
 }
 
-// A crash loop doesn't get slower, but a later start is protected again.
-func TestFailedRunIsRetriedAfterAMinute(t *testing.T) {
+// A run that has failed doesn't keep the next start from having one.
+func TestFailedRunIsRepeated(t *testing.T) {
 	r, _ := newRun(t)
-	want := func(result Result, wantErr error) {
-		t.Helper()
+	for range 2 {
 		err := r.Do(t.Context())
-		if got := readRecord(r.RecordsDir).Result; got != result || !errors.Is(err, wantErr) {
-			t.Fatalf("got %q and %v, want %q and %v", got, err, result, wantErr)
+		if got := readRecord(r.RecordsDir).Result; got != Failed || !errors.Is(err, ErrUncleanExit) {
+			t.Fatalf("got %q and %v, want %q and an unclean exit", got, err, Failed)
 		}
 	}
-
-	want(Failed, ErrUncleanExit)
-	want(Repeated, nil)
-	want(Repeated, nil)
-
-	r.save(record{Result: Repeated, FailedAt: time.Now().Add(-time.Minute)})
-	want(Failed, ErrUncleanExit)
 }
 
 func TestWaitForExitWaitsForTheLock(t *testing.T) {

@@ -2,7 +2,6 @@ package catchup
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -11,17 +10,18 @@ import (
 	"time"
 
 	"unibus.internal/bus/stream"
+	"unibus.internal/internal/monitoring"
 )
 
 const (
 	// loadTimeout is how long the server may take to load its store and open its listeners.
 	loadTimeout = time.Minute
-	// routeTimeout is how long the server may run after that, and replayTimeout how much longer if it is still replaying
-	// its metadata. Keep their sum below 4 seconds, nats-server's shortest election timeout. The server's streams hear no
-	// leader during the run, so they would then raise their Raft terms, and the healthy leaders would step down after the
-	// real start.
-	routeTimeout  = 3 * time.Second
-	replayTimeout = 700 * time.Millisecond
+	// leaderTimeout is how long the server may then be without a metadata leader. An idle leader is heard every two
+	// seconds. If there is none, the other nodes may need this one for their quorum, so the run must end soon.
+	leaderTimeout = 5 * time.Second
+	// applyTimeout is how long a server that has a leader may take to apply the metadata. It isn't enough to store it,
+	// because the real server would start its streams before it creates their new consumers.
+	applyTimeout = 2 * time.Minute
 	// stopTimeout is how long the server may take to exit after SIGTERM, before it is killed.
 	stopTimeout = 15 * time.Second
 	// guardTimeout is how long the guard may take to return after the server has exited. It may hang on a faulty disk.
@@ -31,9 +31,6 @@ const (
 	// healthInterval is longer, because the server logs a warning for each failed health check.
 	healthInterval = 150 * time.Millisecond
 )
-
-// errServerExited cancels the waiting for a server that has exited.
-var errServerExited = errors.New("the server has exited")
 
 // runServer starts nats-server with catch-up.conf, and stops it when its metadata is current or its time is up. It
 // returns only after the server has exited.
@@ -45,6 +42,13 @@ func (r Run) runServer(ctx context.Context) (Result, error) {
 		return Failed, fmt.Errorf("%w: cannot lock %s: %w", ErrUncleanExit, r.RecordsDir, err)
 	}
 	defer storeLock.Close() //nolint:errcheck // nothing was written
+
+	restoreTerms, release, err := r.Store.SaveTerms(lockCtx)
+	if err != nil {
+		r.Log.Error("cannot start the catch-up run", "err", err)
+		return Failed, nil
+	}
+	defer release()
 
 	portsDir, err := os.MkdirTemp("", "unibus-catch-up-")
 	if err != nil {
@@ -70,23 +74,28 @@ func (r Run) runServer(ctx context.Context) (Result, error) {
 	defer r.startGuard(server.Process.Pid)()
 
 	// Wait for the metadata, but no longer than the server runs.
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	exited := make(chan error, 1)
-	go func() {
-		exited <- server.Wait()
-		cancel(errServerExited)
-	}()
+	running, setExited := context.WithCancelCause(context.WithoutCancel(ctx))
+	go func() { setExited(server.Wait()) }()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	context.AfterFunc(running, cancel)
 	m := &monitor{portsDir: portsDir}
 	result := waitForMetadata(ctx, m)
 
-	r.stopServer(ctx, server.Process, m)
-	defer time.AfterFunc(stopTimeout, func() { _ = server.Process.Kill() }).Stop()
-	if err := <-exited; err != nil {
-		if result != Interrupted {
-			result = Failed
-		}
-		return result, fmt.Errorf("%w: %w", ErrUncleanExit, err)
+	if running.Err() != nil {
+		result = Failed
+	} else {
+		r.stopServer(running, server.Process, m)
+	}
+
+	// The streams hear no leader during the run, so after four seconds they raise their Raft terms. The healthy leaders
+	// would step down if they saw those terms.
+	if err := restoreTerms(); err != nil {
+		r.Log.Warn("cannot restore some Raft terms, so their streams will elect new leaders", "err", err)
+	}
+
+	if !server.ProcessState.Success() {
+		return result, fmt.Errorf("%w: %w", ErrUncleanExit, context.Cause(running))
 	}
 	return result, nil
 }
@@ -110,37 +119,49 @@ func (r Run) startGuard(pid int) (wait func()) {
 
 // waitForMetadata waits until the starting server has applied the cluster's current metadata.
 func waitForMetadata(ctx context.Context, m *monitor) Result {
-	hasLoaded := pollFor(ctx, loadTimeout, pollInterval, func(context.Context) bool { return m.isListening() })
-
-	switch {
-	case hasLoaded && pollFor(ctx, routeTimeout, healthInterval, m.isMetadataCurrent):
-		return Current
-	case errors.Is(context.Cause(ctx), errServerExited):
-		return Failed
-	case ctx.Err() != nil:
-		return Interrupted
-	case !hasLoaded:
-		return SlowLoad
-	case m.hasFoundLeader:
-		return behindLeader
+	result := SlowLoad
+	if pollFor(ctx, loadTimeout, pollInterval, func(context.Context) bool { return m.isListening() }) {
+		result = followLeader(ctx, m)
 	}
-	return TimedOut
+
+	if result != Current && ctx.Err() != nil {
+		return Interrupted
+	}
+	return result
 }
 
-// stopServer tells the server to exit. If it is still replaying its metadata after replayTimeout, it is killed, because
-// a clean stop would then save the metadata without some consumers, and the server would never get them back.
-func (r Run) stopServer(ctx context.Context, server *os.Process, m *monitor) {
-	if errors.Is(context.Cause(ctx), errServerExited) {
-		return
+// followLeader waits until the server's metadata is current, for as long as the server has a leader to get it from.
+func followLeader(ctx context.Context, m *monitor) Result {
+	ctx, cancel := context.WithTimeout(ctx, applyTimeout)
+	defer cancel()
+
+	for pollFor(ctx, leaderTimeout, healthInterval, m.hasLeader) {
+		if m.isMetadataCurrent(ctx) {
+			return Current
+		}
+		_ = stream.Pause(ctx, healthInterval) // if ctx has ended, so does the loop
 	}
 
-	// Signals fail only if the server has already exited.
-	if pollFor(context.WithoutCancel(ctx), replayTimeout, healthInterval, m.canStopCleanly) {
-		_ = server.Signal(syscall.SIGTERM)
-		return
+	if ctx.Err() != nil {
+		return TimedOut
 	}
-	r.Log.Warn("killing the server of the catch-up run, because it may still be replaying its metadata")
-	_ = server.Kill()
+	return noLeader
+}
+
+// stopServer stops the server, cleanly if that is safe, and waits until it has exited. running ends with the server.
+func (r Run) stopServer(running context.Context, server *os.Process, m *monitor) {
+	ctx, cancel := context.WithTimeout(running, stopTimeout)
+	defer cancel()
+
+	// Signals fail only if the server has already exited.
+	if m.isListening() && monitoring.CanStopCleanly(ctx, m.url, func() bool { return running.Err() == nil }) {
+		_ = server.Signal(syscall.SIGTERM)
+		defer time.AfterFunc(stopTimeout, func() { _ = server.Kill() }).Stop()
+	} else {
+		r.Log.Info("killing the server of the catch-up run, because it may still be replaying its metadata")
+		_ = server.Kill()
+	}
+	<-running.Done()
 }
 
 // pollFor calls isDone until it returns true, and reports whether it did within timeout. The timeout also cancels a

@@ -1,51 +1,73 @@
 package catchup
 
 import (
+	"context"
 	"fmt"
 	"io"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
-	"os/exec"
+	"os"
 	"path/filepath"
-	"syscall"
 	"testing"
 )
 
-// A real server's replay is too short to stop it there reliably, so these responses are copied from nats-server.
-// TestStopDuringMetadataReplayLosesConsumers shows the harm.
-func TestServerIsKilledOnlyDuringItsReplay(t *testing.T) {
-	const replaying = `{"status":"unavailable","error":"JetStream is still recovering meta layer"}`
-	for name, c := range map[string]struct {
-		health string
-		routes int
-		want   syscall.Signal
+// fakeServer makes r run a script in place of nats-server, with a monitoring port that gives these responses. The script
+// creates the returned file if it gets SIGTERM.
+func fakeServer(t *testing.T, r *Run, health, leader string) (cleanStop string) {
+	t.Helper()
+	responses := map[string]string{"/healthz": health, "/raftz": fmt.Sprintf(`{"SYS":{"_meta_":{"leader":%q}}}`, leader)}
+	endpoints := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.WriteString(w, responses[r.URL.Path])
+	}))
+	t.Cleanup(endpoints.Close)
+
+	dir := t.TempDir()
+	r.Server, r.ServerLog = filepath.Join(dir, "server"), nil
+	cleanStop = filepath.Join(dir, "stopped")
+
+	// The last argument names the directory for the ports file.
+	write(t, r.Server, fmt.Sprintf(`#!/bin/sh
+		trap 'touch %s; exit 0' TERM
+		for last; do :; done
+		echo '{"monitoring":[%q]}' >"${last#*=}/ports"
+		while :; do sleep 0.05; done`, cleanStop, endpoints.URL))
+	if err := os.Chmod(r.Server, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	return cleanStop
+}
+
+// A run that ends during its server's replay kills that server, and doesn't call that a failure.
+func TestResultAndStopOfARun(t *testing.T) {
+	const (
+		replaying = `{"status":"unavailable","error":"JetStream is still recovering meta layer"}`
+		alone     = `{"status":"unavailable","error":"JetStream has not established contact with a meta leader"}`
+	)
+	for name, test := range map[string]struct {
+		health, leader   string
+		isClusterServing bool
+		want             Result
+		wantCleanStop    bool
 	}{
-		"current":             {`{"status":"ok"}`, 2, syscall.SIGTERM},
-		"behind":              {`{"status":"unavailable","error":"JetStream is not current with the meta leader"}`, 2, syscall.SIGTERM},
-		"waiting for a route": {replaying, 0, syscall.SIGTERM},
-		"replaying":           {replaying, 2, syscall.SIGKILL},
-		"not responding":      {"", 2, syscall.SIGKILL},
+		"current":                     {`{"status":"ok"}`, "n2", true, Current, true},
+		"replaying":                   {replaying, "", true, TimedOut, false},
+		"no leader in the cluster":    {alone, "", false, NoPeers, true},
+		"the leader can't be reached": {alone, "", true, TimedOut, true},
 	} {
+		r, _ := newRun(t)
+		r.IsClusterServing = func(context.Context) bool { return test.isClusterServing }
+		cleanStop := fakeServer(t, &r, test.health, test.leader)
+
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			responses := map[string]string{"/healthz": c.health, "/routez": fmt.Sprintf(`{"num_routes":%d}`, c.routes)}
-			endpoints := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-				_, _ = io.WriteString(w, responses[r.URL.Path])
-			}))
-			defer endpoints.Close()
-			m := &monitor{portsDir: t.TempDir()}
-			write(t, filepath.Join(m.portsDir, "ports"), fmt.Sprintf(`{"monitoring":[%q]}`, endpoints.URL))
+			err := r.Do(t.Context())
 
-			server := exec.CommandContext(t.Context(), "sleep", "600")
-			if err := server.Start(); err != nil {
-				t.Fatal(err)
+			if got := readRecord(r.RecordsDir).Result; got != test.want {
+				t.Errorf("the result is %q, want %q", got, test.want)
 			}
-			Run{Log: slog.New(slog.DiscardHandler)}.stopServer(t.Context(), server.Process, m)
-			_ = server.Wait() // it reports the signal
-
-			if status, _ := server.ProcessState.Sys().(syscall.WaitStatus); status.Signal() != c.want {
-				t.Errorf("the server got %v, want %v", status.Signal(), c.want)
+			_, statErr := os.Stat(cleanStop)
+			if isClean := statErr == nil; isClean != test.wantCleanStop || isClean != (err == nil) {
+				t.Errorf("the server got SIGTERM: %t, want %t (%v)", isClean, test.wantCleanStop, err)
 			}
 		})
 	}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptrace"
+	"slices"
 	"time"
 
 	"unibus.internal/bus"
@@ -27,6 +28,11 @@ func (g Guard) readPeers() (urls []string, roots *x509.CertPool, err error) {
 
 	roots, err = loadUndatedRoots(settings["UNIBUS_CA"])
 	return settings.PeerURLs(), roots, err
+}
+
+// IsPeerServing reports whether another node answers /healthz with status 200.
+func (g Guard) IsPeerServing(ctx context.Context) bool {
+	return slices.ContainsFunc(g.queryPeers(ctx), func(p peerClock) bool { return p.isServing })
 }
 
 // queryPeers asks all other nodes for the time in parallel, and returns the responses that arrive in time. It stops

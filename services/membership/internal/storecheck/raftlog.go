@@ -153,7 +153,7 @@ func (in *inspection) loadSnapshot() error {
 // checkTermAndPeers checks the Raft term file (tav.idx) and peers file (peers.idx) for damage. Neither has a checksum,
 // but the server replaces them atomically, so a malformed one is not the result of a crash.
 func (in *inspection) checkTermAndPeers() error {
-	path := filepath.Join(in.raftDir, "tav.idx")
+	path := filepath.Join(in.raftDir, termFile)
 	term, err := in.term.load(path, func(data []byte) (uint64, error) {
 		if len(data) != 8 && len(data) != 16 { // without and with a vote
 			return 0, errUnknownFormat

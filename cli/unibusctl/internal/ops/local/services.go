@@ -14,7 +14,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/localfile"
 )
 
-// stopTimeout is how long a process may take to exit after SIGTERM, and again after SIGKILL.
+// stopTimeout is how long a process may take to exit after SIGTERM, and again after SIGKILL. Before that, a server has
+// as long to say whether it can stop cleanly.
 const stopTimeout = 15 * time.Second
 
 // start launches one service of a node, and records it in the state file. It also starts two helpers for the node's
@@ -162,7 +163,7 @@ func (c *Cluster) stop(ctx context.Context, keys []string) error {
 // terminate sends SIGTERM to the processes with the given keys, and SIGKILL if they outlast the grace period. A server
 // that may still be replaying its metadata gets only SIGKILL. Once all have exited, terminate removes them from the state.
 func (c *Cluster) terminate(ctx context.Context, keys []string, grace time.Duration) error {
-	if err := c.killReplayingServers(ctx, keys); err != nil {
+	if err := c.killReplayingServers(ctx, keys, grace); err != nil {
 		return err
 	}
 

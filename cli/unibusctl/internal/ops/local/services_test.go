@@ -13,7 +13,9 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -140,20 +142,23 @@ func TestOutdatedSyntaxInUseIsAccepted(t *testing.T) {
 	}
 }
 
-// A server gets SIGTERM only if it confirms that it has replayed its metadata.
+// A server gets SIGTERM only if it confirms that it has replayed its metadata, for which it may take its time.
 func TestReplayingServerIsKilled(t *testing.T) {
 	for name, test := range map[string]struct {
 		health string
+		delay  time.Duration
 		want   syscall.Signal
 	}{
-		"current":   {`{"status":"ok"}`, syscall.SIGTERM},
-		"alone":     {`{"status":"unavailable","error":"JetStream has not established contact with a meta leader"}`, syscall.SIGTERM},
-		"replaying": {`{"status":"unavailable","error":"JetStream is still recovering meta layer"}`, syscall.SIGKILL},
-		"silent":    {"", syscall.SIGKILL},
+		"current":   {`{"status":"ok"}`, 0, syscall.SIGTERM},
+		"slow":      {`{"status":"ok"}`, probeTimeout + time.Second/2, syscall.SIGTERM},
+		"replaying": {`{"status":"unavailable","error":"JetStream is still recovering meta layer"}`, 0, syscall.SIGKILL},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			monitor := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, test.health) }))
+			monitor := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				_ = stream.Pause(r.Context(), test.delay)
+				_, _ = io.WriteString(w, test.health)
+			}))
 			defer monitor.Close()
 			server := exec.Command("sleep", "1000")
 			must(t, server.Start())

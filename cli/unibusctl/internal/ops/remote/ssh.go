@@ -19,6 +19,10 @@ import (
 // sshTimeout limits one ssh command. Installing all files takes about a second.
 const sshTimeout = 2 * time.Minute
 
+// changeTimeout replaces sshTimeout for a command that may restart nats-server. It covers TimeoutStopSec and
+// TimeoutStartSec of the server's unit, because a large store takes minutes to check and to catch up.
+const changeTimeout = 8 * time.Minute
+
 // exitSSHFailed is the exit code with which ssh reports its own failure, rather than that of the remote command.
 const exitSSHFailed = 255
 
@@ -70,11 +74,16 @@ func (h *Host) Run(ctx context.Context, words ...string) (ScriptOutput, error) {
 // call runs a function of the node script over ssh, as root, and returns the lines that it printed. words holds the
 // function's name and arguments. Unlike Run, it also allows functions that modify the node.
 func (h *Host) call(ctx context.Context, words ...string) (ScriptOutput, error) {
+	return h.callWithin(ctx, sshTimeout, words...)
+}
+
+// callWithin runs a function of the node script, and gives up after timeout.
+func (h *Host) callWithin(ctx context.Context, timeout time.Duration, words ...string) (ScriptOutput, error) {
 	if h.IsLocal() {
 		return nil, bus.E(bus.Invalid, "node %s has no systemd units, because it is deployed to a local directory rather than a host", h.Name)
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, sshTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	stdout := limitedBuffer{limit: maxStdoutBytes}
 	stderr := limitedBuffer{limit: maxStderrBytes, discardOverflow: true}
