@@ -1562,6 +1562,24 @@ tests:
               summary: "a full backup of c1 has not been uploaded off-site. Run unibusctl status for the cause"
               runbook_url: docs/operate/backups.md#when-a-backup-is-missing
       - {eval_time: 10m, alertname: UnibusBackupNotCopied, exp_alerts: []}
+  - name: an unprotected start is reported for an hour, unless the whole cluster started
+    interval: 1m
+    input_series:
+      - {series: 'unibus_server_start_protected{cluster="c1",node="n1",result="current"}', values: 1x70}
+      - {series: 'unibus_server_start_protected{cluster="c1",node="n2",result="timed_out"}', values: 0x70}
+      - {series: 'unibus_server_start_protected{cluster="c1",node="n3",result="no_peers"}', values: 0x70}
+      - {series: 'unibus_nats_start_timestamp_seconds{cluster="c1",node="n1"}', values: 0x70}
+      - {series: 'unibus_nats_start_timestamp_seconds{cluster="c1",node="n2"}', values: 0x70}
+      - {series: 'unibus_nats_start_timestamp_seconds{cluster="c1",node="n3"}', values: 0x70}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: UnibusStartUnprotected
+        exp_alerts:
+          - exp_labels: {cluster: c1, node: n2, result: timed_out, severity: warning}
+            exp_annotations:
+              summary: "nats-server on n2 started without catching up (timed_out), so its replicas of recently changed streams may be missing messages"
+              runbook_url: docs/programs/stream-failures.md#check-whether-a-start-was-protected
+      - {eval_time: 65m, alertname: UnibusStartUnprotected, exp_alerts: []}
   # n2 runs with a leaf node listener for two minutes.
   - interval: 1m
     input_series:

@@ -168,6 +168,18 @@ groups:
           summary: "nats-server on {{ $labels.node }} is not responding on its monitoring port"
           runbook_url: docs/operate/when-something-is-wrong.md#a-node-is-down
 
+      # When the whole cluster starts, there is nobody to catch up with.
+      - alert: UnibusStartUnprotected
+        expr: >-
+          (unibus_server_start_protected{result!~"no_peers|turned_off"} and present_over_time(unibus_server_start_protected[65s])) == 0
+          and on (cluster, node, job) unibus_nats_start_timestamp_seconds > time() - 3600
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "nats-server on {{ $labels.node }} started without catching up ({{ $labels.result }}), so its replicas of recently changed streams may be missing messages"
+          runbook_url: docs/programs/stream-failures.md#check-whether-a-start-was-protected
+
       - alert: UnibusRouteMissing
         expr: >-
           (unibus_nats_routes and present_over_time(unibus_nats_routes[65s]))

@@ -50,6 +50,7 @@ func alertFaults() []alertFault {
 			[]string{"UnibusChangeUnproven"},
 			serverHangs,
 		},
+		{"a start without a catch-up run", []string{"UnibusStartUnprotected"}, nil, unprotectedStart},
 		{"two servers are dead", []string{"UnibusQuorumLost", "UnibusNoNodeReady"}, []string{"UnibusMessagesNotStored"}, quorumLost},
 		{"a bucket with one replica", []string{"UnibusUnderReplicated"}, nil, oneReplica},
 		{"rooms that reserve much", []string{"UnibusRoomsNearLimit"}, nil, roomsNearLimit},
@@ -238,6 +239,19 @@ func serverDead(_ *testing.T, m *monitored, _ *prometheus) func() {
 		m.StartNode(3, cluster.NATS)
 		m.WaitHealthy(time.Minute)
 	}
+}
+
+func unprotectedStart(t *testing.T, m *monitored, _ *prometheus) func() {
+	restartAfterRenaming := func(from, to string) {
+		team.NoError(t, os.Rename(from, to))
+		m.Term(3, cluster.NATS)
+		m.StartNode(3, cluster.NATS)
+		m.WaitHealthy(time.Minute)
+	}
+
+	config := filepath.Join(m.Etc(3), "nats", "catch-up.conf")
+	restartAfterRenaming(config, config+".away")
+	return func() { restartAfterRenaming(config+".away", config) }
 }
 
 func serverHangs(t *testing.T, m *monitored, _ *prometheus) func() {
