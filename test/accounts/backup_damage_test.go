@@ -233,7 +233,7 @@ func TestBackupBesideDamage(t *testing.T) {
 // nightlyBackups returns the files of runNightly, oldest first.
 func (s *backupSite) nightlyBackups(t *testing.T) []string {
 	t.Helper()
-	files, err := filepath.Glob(filepath.Join(s.dir, "nightly", "*"))
+	files, err := filepath.Glob(filepath.Join(s.dir, "nightly", "*.backup"))
 	noError(t, err)
 	for i, file := range files {
 		files[i] = filepath.Join("nightly", filepath.Base(file))

@@ -139,8 +139,18 @@ var backupControls = []Control{
 	},
 	{
 		"backup-keep", "incomplete backups displace the last complete one",
-		[]Edit{{"cli/unibusctl/internal/data/backup/prune.go", "slices.ContainsFunc(keptScopes, scope.isWithin)", "true"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/prune.go", "i >= keep && file.isSupersededBy(kept)", "i >= keep"}},
 		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestPruneKeepsTheNewestCompleteBackup"}},
+	},
+	{
+		"backup-gaps", "an incomplete backup with the newest copy of a stream is deleted",
+		[]Edit{{"cli/unibusctl/internal/data/backup/prune.go", " && f.gaps.containsAll(missingInAll)", ""}},
+		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestBackupSequences", WantMessage: "the newest copy of"}},
+	},
+	{
+		"backup-space", "a stream that stays unreadable fills the disk with backups",
+		[]Edit{{"cli/unibusctl/internal/data/backup/prune.go", "return len(f.gaps) > 0 &&", "return false &&"}},
+		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestBackupSequences", WantMessage: "wastes space"}},
 	},
 	{
 		"backup-pipe", "a backup into a pipe that pauses loses its snapshot",

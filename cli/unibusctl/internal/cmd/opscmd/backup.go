@@ -71,7 +71,7 @@ func backupCreateCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{Name: "dir", TakesFile: true, Usage: "`DIR` in which to write unibus-<time>.backup", Destination: &o.dir},
 			&cli.IntFlag{
 				Name:        "keep",
-				Usage:       "after backing up, delete all but the newest `N` backups in --dir; the newest complete backup is always kept",
+				Usage:       "after backing up, delete all but the newest `N` backups in --dir; the newest complete backup and the newest copy of each stream are always kept",
 				Destination: &o.keepCount,
 			},
 			&cli.StringFlag{

@@ -294,7 +294,7 @@ func (s *backupSource) openFromCatalog(ctx context.Context, a *cmdutil.App, cata
 
 	// A drill fails if the automatic choice had to fall back on an older or incomplete backup.
 	if s.isDrill && s.path == "" {
-		if err := checkDrillChoice(choice); err != nil {
+		if err := choice.CheckForDrill(); err != nil {
 			choice.Close()
 			return nil, err
 		}
@@ -312,23 +312,6 @@ func (s *backupSource) openFromCatalog(ctx context.Context, a *cmdutil.App, cata
 		a.Infof("To use an earlier backup, pass its name as an argument. To list them: %s", catalog.ListCommand())
 	}
 	return choice.Restorable, nil
-}
-
-// checkDrillChoice returns an error if a recovery would have to fall back on an older or incomplete backup. A recovery continues
-// in that case, but the purpose of a drill is to find such problems in time.
-func checkDrillChoice(choice recovery.Choice) error {
-	// PassedOver lists the newer backups that weren't chosen. Err is set for those that couldn't be used.
-	for _, r := range choice.PassedOver {
-		if r.Err != nil {
-			return bus.E(bus.Invalid, "the test restore failed: %w", r.Err).WithHint("unibusctl backup now; to test the previous "+
-				"backup: unibusctl backup drill %s", choice.Full.Name)
-		}
-	}
-	if choice.Full.Kind == recovery.Incomplete || choice.Lacks(backup.Wanted{}) != "" { // the empty Wanted asks about the whole backup
-		return bus.E(bus.NotFound, "there is no complete backup, so a recovery would use the incomplete backup %s", choice.Full).
-			WithHint("unibusctl backup now; to test the incomplete backup: unibusctl backup drill %s", choice.Full.Name)
-	}
-	return nil
 }
 
 func describeTime(at, now time.Time) string {

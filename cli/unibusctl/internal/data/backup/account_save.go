@@ -34,6 +34,8 @@ const (
 	maxConcurrentLists = 32
 
 	whyMemory = "it is stored in memory"
+	// allConsumers is the Omission.Consumer of a stream whose consumers couldn't be listed.
+	allConsumers = "*"
 )
 
 // accountSources returns a backup part for each application account that any server has, except those in skip. It also
@@ -264,7 +266,7 @@ func (s *streamSaver) saveStream(ctx context.Context) {
 
 	// Record the consumers that couldn't be listed, or had no leader.
 	if consumers.err != nil {
-		s.omit(Omission{Stream: name, Consumer: "*", Why: withHint(consumers.err), Failed: true})
+		s.omit(Omission{Stream: name, Consumer: allConsumers, Why: withHint(consumers.err), Failed: true})
 	}
 	for _, consumer := range unreadableConsumers {
 		s.omit(Omission{Stream: name, Consumer: consumer, Why: streamio.ErrNoLeader.Error(), Failed: true})

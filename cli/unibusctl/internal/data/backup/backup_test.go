@@ -241,7 +241,7 @@ func newBackupVector(t *testing.T, dir string) (v backupVector) {
 	v.Signer, _ = signer.PublicKey()
 	var file, lines bytes.Buffer
 	snap := vectorSnapshot()
-	if _, _, err := writeBackup(&file, snapshotInfo{snap.At, stream.FirstLevel}, vectorSources(),
+	if _, _, err := (Target{}).write(&file, snapshotInfo{snap.At, stream.FirstLevel}, vectorSources(),
 		[]age.Recipient{key.Recipient()}, signer); err != nil {
 		t.Fatal(err)
 	}
@@ -349,7 +349,7 @@ func TestBackupSignature(t *testing.T) {
 	// the signature shows that it is false.
 	forged := &bytes.Buffer{}
 	snap := vectorSnapshot()
-	if _, _, err := writeBackup(forged, snapshotInfo{snap.At, stream.FirstLevel}, snapshotSources(snap),
+	if _, _, err := (Target{}).write(forged, snapshotInfo{snap.At, stream.FirstLevel}, snapshotSources(snap),
 		[]age.Recipient{key.Recipient()}, other); err != nil {
 		t.Fatal(err)
 	}
@@ -421,7 +421,7 @@ func TestBackupWriteIsAtomic(t *testing.T) {
 		t.Errorf("the old backup was touched: %v", err)
 	}
 	for _, left := range []int{0, 10, 500, 700} {
-		if _, _, err := writeBackup(&fullDiskWriter{left}, snapshotInfo{snap.At, stream.FirstLevel},
+		if _, _, err := (Target{}).write(&fullDiskWriter{left}, snapshotInfo{snap.At, stream.FirstLevel},
 			snapshotSources(snap), []age.Recipient{key.Recipient()}, pair); err == nil {
 			t.Errorf("a disk with %d bytes takes a backup", left)
 		}

@@ -182,13 +182,6 @@ type Signer interface {
 	Sign([]byte) ([]byte, error)
 }
 
-// writeBackup writes a complete backup to w, with a default header.
-func writeBackup(
-	w io.Writer, info snapshotInfo, sources []partSource, recipients []age.Recipient, signer Signer,
-) ([]PartCount, Head, error) {
-	return Target{}.write(w, info, sources, recipients, signer)
-}
-
 // write writes a complete backup to w: the plaintext header, the parts from sources encrypted to recipients, and a
 // signature over both. It returns the number of records in each part, and the header.
 func (to Target) write(
@@ -263,7 +256,14 @@ func (to Target) saveToFile(
 		return nil, nil, fmt.Errorf("the new backup in directory %s cannot be read back: %w", dir, err)
 	}
 	defer written.Close()
-	return counts, written, commitFile(f, to.finalPath())
+	if err := commitFile(f, to.finalPath()); err != nil {
+		return nil, nil, err
+	}
+
+	if to.NameIfIncomplete {
+		_ = saveGaps(to.finalPath(), to.accounts, signer) // without the record, Prune merely keeps the backup for longer
+	}
+	return counts, written, nil
 }
 
 // writeToStdout writes a backup to to.Stdout. The returned File only describes the backup and cannot be read.
@@ -273,7 +273,7 @@ func (to Target) writeToStdout(
 	sum := sha256.New()
 	size := int64(0)
 
-	counts, head, err := writeBackup(writerFunc(func(p []byte) (int, error) {
+	counts, head, err := to.write(writerFunc(func(p []byte) (int, error) {
 		n, err := to.Stdout.Write(p)
 		size += int64(n)
 		sum.Write(p[:n])

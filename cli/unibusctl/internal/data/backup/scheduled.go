@@ -101,7 +101,7 @@ func (s Scheduler) Run(ctx context.Context) error {
 	case s.Declaration.Command == "" || newest.name == "" || isCopied:
 		state.Copy = attempt{} // nothing to upload
 	case s.IsForced || s.mayRetry(state.Copy, copyRetryInterval):
-		copyErr = s.runStep(&state, &state.Copy, func() error { return s.upload(ctx, &state, newest) })
+		copyErr = s.runStep(&state, &state.Copy, func() error { return s.uploadNewest(ctx, &state) })
 	}
 
 	// An empty cluster has nothing to back up, which is an error only if the backup was forced.
@@ -147,7 +147,10 @@ func (s Scheduler) saveProgress(p *progress) error {
 // makeBackup writes a new backup into s.Dir, and removes old ones. An incomplete backup is kept, but returns an error.
 func (s Scheduler) makeBackup(ctx context.Context) error {
 	// Free space first. It may be taken by a killed run's file, or by backups beyond a limit that has been lowered.
-	if err := s.prune(); err != nil {
+	if _, err := removeTempFiles(s.Dir, func(time.Time) bool { return true }); err != nil { // no other run writes here
+		return err
+	}
+	if _, err := Prune(s.Dir, s.Declaration.Keep, "" /* nothing written yet */, s.Now()); err != nil {
 		return err
 	}
 
@@ -160,23 +163,21 @@ func (s Scheduler) makeBackup(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return cmp.Or(s.prune(), summary.IncompleteError())
+	_, err = Prune(s.Dir, s.Declaration.Keep, summary.File, s.Now())
+	return cmp.Or(err, summary.IncompleteError())
 }
 
-// prune removes the backups beyond the configured number, and all temporary files.
-func (s Scheduler) prune() error {
-	keep := s.Declaration.Keep
-	newest, _ := s.findNewest()
-
-	// Prune keeps the backup named newest, and keep-1 others. If the clock is far behind, all backups seem to be in the
-	// future, and findNewest finds none. Then only the others are kept, so ask for one more.
-	if newest.name == "" {
-		keep++
+// uploadNewest uploads the newest backup. If that is incomplete, it first uploads the newest complete one, unless the
+// destination has it already, because a recovery needs that.
+func (s Scheduler) uploadNewest(ctx context.Context, state *progress) error {
+	newest, complete := s.findNewest()
+	isCompleteCopied := state.CopiedTo == s.Destination && state.Offsite != nil && state.Offsite.CreatedAt.Equal(complete.at)
+	if complete.name != "" && complete.name != newest.name && !isCompleteCopied {
+		if err := s.upload(ctx, state, complete); err != nil {
+			return err
+		}
 	}
-	// Prune removes a temporary file only once it is older than abandonedAfter. No other run writes here, so all of
-	// them are abandoned. Pass a time in the future, which makes them all look old enough.
-	_, err := Prune(s.Dir, keep, newest.name, s.Now().Add(2*abandonedAfter))
-	return err
+	return s.upload(ctx, state, newest)
 }
 
 // upload sends a stored backup to the off-site destination, and records that in state.
@@ -232,7 +233,7 @@ func (s Scheduler) findNewest() (newest, complete storedBackup) {
 		stamp, _, _ := strings.Cut(strings.TrimPrefix(e.Name(), "unibus-"), ".")
 		at, nameErr := time.Parse(timeInName, stamp)
 		info, err := e.Info()
-		if cmp.Or(nameErr, err) != nil || !backupNamePattern.MatchString(e.Name()) || at.Sub(s.Now()) > time.Minute {
+		if cmp.Or(nameErr, err) != nil || !backupNamePattern.MatchString(e.Name()) || isFutureDated(e.Name(), s.Now()) {
 			continue
 		}
 

@@ -25,6 +25,8 @@ func TestScheduler(t *testing.T) {
 	var now time.Time
 	var fault, reported string
 	var done []string
+	key, _ := age.GenerateX25519Identity()
+	signer, _ := nkeys.CreateUser(nkeys.AlgEd25519)
 	short := strings.NewReplacer("unibus-202605", "", "00Z", "", ".backup", "").Replace
 	day := func(b *bus.BackupInfo) string {
 		if b == nil {
@@ -45,7 +47,8 @@ func TestScheduler(t *testing.T) {
 			case "stream":
 				to.accounts = []*AccountContents{{Omitted: []Omission{{Failed: true}}}}
 			}
-			return Summary{Accounts: to.accounts}, os.WriteFile(to.finalPath(), []byte(magic+completeHead), 0o600)
+			to.LeavesTenthFree = false // the test's disk may be fuller
+			return to.save(snapshotInfo{now, stream.NewestLevel}, nil, Contents{Messages: true, Files: true}, nil, []age.Recipient{key.Recipient()}, signer)
 		},
 		Upload: func(_ context.Context, name string, _ io.Reader, _ int64) error {
 			done = append(done, short(name))
@@ -78,13 +81,16 @@ func TestScheduler(t *testing.T) {
 		{"03T0300", "", "create 03T0300-n1", "02T0200 03T0300", "03 03"},
 		{"04T0200", "stream", "create 04T0200-n1.incomplete", "03T0300 04T0200.incomplete", "03 03 failed"},
 		{"05T0200", "stream", "create 05T0200-n1.incomplete", "03T0300 04T0200.incomplete 05T0200.incomplete", "03 03 failed"},
-		{"30T0900", "", "create 30T0900-n1", "05T0200.incomplete 30T0900", "30 30"}, // the clock is wrong
-		{"06T0200", "", "create 06T0200-n1", "06T0200 30T0900", "06 06"},
+		{"05T0230", "new command", "03T0300-n1 05T0200-n1.incomplete", "03T0300 04T0200.incomplete 05T0200.incomplete", "03 03 failed"},
+		{"06T0200", "stream", "create 06T0200-n1.incomplete", "03T0300 05T0200.incomplete 06T0200.incomplete", "03 03 failed"},
+		{"30T0900", "", "create 30T0900-n1", "06T0200.incomplete 30T0900", "30 30"}, // the clock is wrong
+		{"07T0200", "", "create 07T0200-n1", "07T0200 30T0900", "07 07"},
+		{"08T0200", "stream", "create 08T0200-n1.incomplete", "07T0200 08T0200.incomplete 30T0900", "07 07 failed"},
 	} {
 		now, _ = time.Parse("20060102T1504", "202605"+step.at)
 		fault, done = step.fault, nil
 		if fault == "new command" {
-			s.Destination = "elsewhere"
+			s.Destination = "since " + step.at
 		}
 		mustFail := fault == "site" || fault == "disk" || fault == "stream"
 		if err := s.Run(t.Context()); (err != nil) != mustFail {
@@ -126,7 +132,7 @@ func TestCheckDecryptable(t *testing.T) {
 	signer, _ := nkeys.CreateUser(nkeys.AlgEd25519)
 	var file bytes.Buffer
 	sources := appliedSources(map[string][]byte{"large": make([]byte, 1<<20)}, time.Now())
-	if _, _, err := writeBackup(&file, snapshotInfo{time.Now(), stream.NewestLevel}, sources, []age.Recipient{key.Recipient()}, signer); err != nil {
+	if _, _, err := (Target{}).write(&file, snapshotInfo{time.Now(), stream.NewestLevel}, sources, []age.Recipient{key.Recipient()}, signer); err != nil {
 		t.Fatal(err)
 	}
 	head := file.Bytes()[:200<<10]

@@ -8,9 +8,10 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/access"
 )
 
-// scopeDomain separates the data that newScope signs from all other signed data in unibus.
+// scopeDomain separates the data that disguise signs from all other signed data in unibus.
 const scopeDomain = "unibus/v1/backup-scope\x00"
 
 // Scope says what a backup was asked to include besides the users and permissions.
@@ -49,43 +50,41 @@ func (s Summary) Omits() string {
 }
 
 // findScope returns what the backup was asked to include. Backups of rc.8 and earlier don't say, but one that has durable
-// rooms and no part for their messages must have left them out.
+// rooms or users of accounts, and no part for any of their messages, must have left them out.
 func (r *Restorable) findScope() Scope {
 	if r.Scope != nil {
 		return *r.Scope
 	}
-	hasMessages := slices.ContainsFunc(r.counts, func(p PartCount) bool { return strings.HasPrefix(p.Part, messagesPartPrefix) })
-	return Scope{Messages: hasMessages || len(r.durableRooms()) == 0, Files: true}
+	hasMessages := slices.ContainsFunc(r.counts, func(p PartCount) bool {
+		return strings.HasPrefix(p.Part, messagesPartPrefix) || IsAccountPart(p.Part)
+	})
+	hasAccounts := slices.ContainsFunc(r.snap.Users().Users(), func(u access.UserRevision) bool {
+		return slices.ContainsFunc(u.AccountGrants(), func(g bus.AccountGrant) bool { return g.IsValidAt(r.CreatedAt) })
+	})
+	return Scope{Messages: hasMessages || (len(r.durableRooms()) == 0 && !hasAccounts), Files: true}
 }
 
-func newScope(want Contents, skipped []bus.AppAccount, signer Signer) (Scope, error) {
-	scope := Scope{Messages: want.Messages, Files: want.Files}
-	if len(skipped) == 0 {
-		return scope, nil
+func newScope(want Contents, skipped []bus.AppAccount, signer Signer) (scope Scope, err error) {
+	scope = Scope{Messages: want.Messages, Files: want.Files}
+	if len(skipped) > 0 {
+		scope.Skipped, err = disguise(fmt.Sprint(slices.Sorted(slices.Values(skipped))), signer)
 	}
+	return scope, err
+}
 
-	// The header isn't encrypted, and a plain hash would let its readers guess the names. Signatures are deterministic.
-	signature, err := signer.Sign(fmt.Append([]byte(scopeDomain), slices.Sorted(slices.Values(skipped))))
+// disguise returns a digest that can stand for names outside a backup's encrypted part. A plain hash would let readers
+// guess the names. Signatures are deterministic, so the same signer always gets the same digest.
+func disguise(names string, signer Signer) (string, error) {
+	signature, err := signer.Sign([]byte(scopeDomain + names))
 	if err != nil {
-		return scope, fmt.Errorf("cannot sign the backup: %w", err)
+		return "", fmt.Errorf("cannot sign the backup: %w", err)
 	}
 	digest := sha256.Sum256(signature)
-	scope.Skipped = hex.EncodeToString(digest[:16])
-	return scope, nil
+	return hex.EncodeToString(digest[:16]), nil
 }
 
 // isWithin reports whether other includes everything that s does. The accounts' streams come with the messages.
 func (s Scope) isWithin(other Scope) bool {
 	hasMessages := other.Messages && (other.Skipped == "" || other.Skipped == s.Skipped)
 	return (hasMessages || !s.Messages) && (other.Files || !s.Files)
-}
-
-// scopeOf returns the most that a backup may contain, and whether its header and name prove that it contains all of
-// that. Backups of rc.8 and earlier don't say what they lack.
-func scopeOf(path string) (_ Scope, isProven bool) {
-	head, err := ReadHead(path)
-	if err != nil || head.Scope == nil {
-		return Scope{Messages: true, Files: true}, false
-	}
-	return *head.Scope, !head.Scope.Unnamed && !strings.HasSuffix(path, incompleteSuffix)
 }

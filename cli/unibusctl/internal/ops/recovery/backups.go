@@ -108,6 +108,22 @@ type Choice struct {
 	PassedOver []Rejection
 }
 
+// CheckForDrill returns an error if a recovery would have to fall back on an older or incomplete backup. A recovery continues
+// in that case, but the purpose of a drill is to find such problems in time.
+func (c Choice) CheckForDrill() error {
+	for _, r := range c.PassedOver {
+		if r.Err != nil {
+			return bus.E(bus.Invalid, "the test restore failed: %w", r.Err).WithHint("unibusctl backup now; to test the previous "+
+				"backup: unibusctl backup drill %s", c.Full.Name)
+		}
+	}
+	if c.Full.Kind == Incomplete || c.Lacks(backup.Wanted{}) != "" { // the empty Wanted asks about the whole backup
+		return bus.E(bus.NotFound, "there is no complete backup, so a recovery would use the incomplete backup %s", c.Full).
+			WithHint("unibusctl backup now; to test the incomplete backup: unibusctl backup drill %s", c.Full.Name)
+	}
+	return nil
+}
+
 // Rejection is a backup that was not chosen.
 type Rejection struct {
 	*Candidate
@@ -159,7 +175,7 @@ func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choi
 	}
 
 	similarCount := 0
-	for range maxSearched {
+	for !hasSearchedEnough(choice.PassedOver, wanted) {
 		b := c.fetchNewest(ctx, func(b *Candidate) bool { return isWorthTrying(b) && !c.IsInFuture(b) })
 		if b == nil {
 			b = c.fetchNewest(ctx, isWorthTrying)
@@ -197,6 +213,16 @@ func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choi
 		}
 	}
 	return choice, cmp.Or(ctx.Err(), c.noChoiceError(choice.PassedOver))
+}
+
+// hasSearchedEnough reports whether Choose should give up after these rejections. If everything is wanted, no name can be
+// mistyped, so only unusable files count. Backups of rc.8 must be opened to see what they lack, and any number of
+// partial ones can follow the newest complete one.
+func hasSearchedEnough(passedOver []Rejection, wanted backup.Wanted) bool {
+	if wanted == (backup.Wanted{}) {
+		passedOver = slices.DeleteFunc(slices.Clone(passedOver), isUsable)
+	}
+	return len(passedOver) >= maxSearched
 }
 
 // lacksSameAs reports whether c can be expected to lack what a rejected backup did. Frequent small backups, or a node
