@@ -45,6 +45,23 @@ func TestSharedCopiesAmidABackup(t *testing.T) {
 	s.wantEachOrderOnce(t, stats, "MERGED")
 }
 
+// A restored stream continues after a mirror in another account, even if the backup knows nothing of that share.
+func TestRestoreContinuesAfterALaterShare(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	s := startShareSite(t, allShares()...)
+	s.createStreams(t)
+	shop := s.enter(t, 1, "shop")
+	s.publishAcknowledged(t, shop)
+	s.want(t, 0, s.create("early.backup", "--skip-account", "stats")) // the importing account records the share
+	s.publishAcknowledged(t, shop)
+
+	noError(t, shop.DeleteStream(t.Context(), "ORDERS"))
+	s.want(t, 0, s.restore("early.backup", "--account", "shop", "--stream", "ORDERS"), "so it continues with 7")
+	s.publishOrders(t, shop, 1)
+	s.wantEachOrderOnce(t, s.enter(t, 2, "stats"), "COPY")
+}
+
 // publishAcknowledged stores three orders, and waits until the mirror and the source have acknowledged them.
 func (s *shareSite) publishAcknowledged(t *testing.T, shop jetstream.JetStream) {
 	t.Helper()

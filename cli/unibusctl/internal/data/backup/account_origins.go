@@ -14,18 +14,16 @@ import (
 // mirrors or sources another stream, and that other stream is its "origin".
 
 // originOf returns the account and name of the stream that o, a mirror or source in account, copies from. A stream in
-// another account is reached through a share, which its API prefix identifies. The account is "" if no share in the
-// backup matches.
+// another account is reached through a share, which its API prefix identifies. The account is "" if no share
+// matches.
 func (r *accountRestorer) originOf(account bus.AppAccount, o jsapi.Origin) (_ bus.AppAccount, name string) {
 	if o.External == nil {
 		return account, o.Name
 	}
 
-	for _, a := range r.backup.accounts {
-		for _, s := range sharesTo(account, a.Shares) {
-			if s.Kind == bus.ShareConsumer && s.APIPrefix() == o.External.APIPrefix {
-				return s.From, o.Name
-			}
+	for _, s := range sharesTo(account, r.knownShares()) {
+		if s.Kind == bus.ShareConsumer && s.APIPrefix() == o.External.APIPrefix {
+			return s.From, o.Name
 		}
 	}
 	return "", o.Name
@@ -76,6 +74,7 @@ func (r *accountRestorer) planOrigins(ctx context.Context) (err error) {
 	// Treat each restored stream as an origin, and account for the streams that copy from it, in the cluster and at
 	// remote sites (leaf nodes).
 	r.askSites(ctx)
+	r.loadCurrentShares(ctx)
 	for _, report := range r.reports {
 		if report.Action != ActionWrite {
 			continue
@@ -121,21 +120,18 @@ func (r *accountRestorer) warnOfDuplicates() {
 // It lists the streams of each account that imports a consumer of origin, and stores them in r.existing. If an account
 // can't be read, it adds a note about that risk to origin.
 func (r *accountRestorer) listImporterStreams(ctx context.Context, origin *StreamReport) {
-	sharesOrigin := func(s bus.AppShare) bool {
-		return s.Kind == bus.ShareConsumer && s.From == origin.Account && s.Stream == origin.Stream
-	}
-
-	for _, a := range r.backup.accounts {
-		_, isListed := r.existing[a.Account]
-		if isListed || slices.Contains(r.options.Skip, a.Account) || !slices.ContainsFunc(a.Shares, sharesOrigin) {
+	for _, s := range r.knownShares() {
+		sharesOrigin := s.Kind == bus.ShareConsumer && s.From == origin.Account && s.Stream == origin.Stream
+		_, isListed := r.existing[s.To]
+		if !sharesOrigin || isListed || slices.Contains(r.options.Skip, s.To) {
 			continue
 		}
 
 		// Store the list even after an error, so that the account isn't asked again.
-		list, err := r.client(a.Account).ListOnce(ctx, "STREAM.LIST")
-		if r.existing[a.Account] = list.Streams; err != nil {
+		list, err := r.client(s.To).ListOnce(ctx, "STREAM.LIST")
+		if r.existing[s.To] = list.Streams; err != nil {
 			origin.addNote("if account %s has a mirror that is ahead of it, that skips new messages; the account cannot be read: %v",
-				a.Account, err)
+				s.To, err)
 		}
 	}
 }

@@ -105,6 +105,8 @@ type accountRestorer struct {
 	existing map[bus.AppAccount][]jsapi.StreamInfo // the streams that the cluster already had, and that aren't replaced
 	reports  []*StreamReport
 
+	currentShares []bus.AppShare // see loadCurrentShares
+
 	knownSites []sites.Site
 	sites      []*askedSite // the sites of the accounts in which a stream is written
 

@@ -141,6 +141,31 @@ func sharesTo(account bus.AppAccount, shares []bus.AppShare) []bus.AppShare {
 	return slices.DeleteFunc(slices.Clone(shares), func(s bus.AppShare) bool { return s.To != account })
 }
 
+// loadCurrentShares asks the cluster for its shares, because another account may have begun to mirror a stream after the
+// backup. If that fails, it adds a note to each stream that is to be written.
+func (r *accountRestorer) loadCurrentShares(ctx context.Context) {
+	written := slices.DeleteFunc(slices.Clone(r.reports), func(report *StreamReport) bool { return report.Action != ActionWrite })
+	if len(written) == 0 || r.options.Login.Shares == nil { // Login.Shares is nil in a restore drill
+		return
+	}
+
+	var err error
+	if r.currentShares, err = r.options.Login.Shares(ctx); err == nil {
+		return
+	}
+	for _, report := range written {
+		report.addNote("if another account has begun to mirror it since the backup, that mirror may skip new messages: %v", err)
+	}
+}
+
+// knownShares returns the shares in the backup, followed by those of the cluster.
+func (r *accountRestorer) knownShares() (shares []bus.AppShare) {
+	for _, a := range r.backup.accounts {
+		shares = append(shares, a.Shares...)
+	}
+	return append(shares, r.currentShares...)
+}
+
 // findMissingShares returns the shares that these accounts imported in the backup, but that the cluster doesn't have. A
 // restore doesn't add them, because they are defined in the inventory, and may have been removed on purpose.
 func (r *accountRestorer) findMissingShares(ctx context.Context, accounts []*AccountContents) ([]bus.AppShare, error) {
