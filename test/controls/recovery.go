@@ -28,6 +28,11 @@ var recoveryControls = []Control{
 		[]Test{{Dir: "cli/unibusctl/internal/ops/recovery", Name: "TestRevocationsSurviveTheChoice"}},
 	},
 	{
+		"rehearsal-uploads", "a rehearsal uploads its backups to production's destination",
+		[]Edit{{"cli/unibusctl/internal/cmd/opscmd/recovery_restore_backups.go", `case r.isRehearsal():`, `case false:`}},
+		[]Test{{Dir: "cli/unibusctl/internal/cmd/opscmd", Name: "TestRehearsalUploadsNothing", WantMessage: "--old-cluster running"}},
+	},
+	{
 		"recovery-handle", "a mistyped handle revokes the key of a colleague",
 		[]Edit{{"cli/unibusctl/internal/ops/recovery/admin.go", `case !mayReplace:`, `case false:`}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/recovery", Name: "TestDecideAdmin"}},

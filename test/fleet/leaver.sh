@@ -147,7 +147,7 @@ recover() {
 	install_rclone 1 2 3
 	open_leaf_ports
 	ends 0 alice recovery restore "$safe/second.age" root@10.77.0.1 root@10.77.0.2 deploy@10.77.0.3 --handle alice --revive-tokens all \
-		--revoked none --passphrase-file "$safe/passphrase" --yes
+		--revoked none --old-cluster lost --passphrase-file "$safe/passphrase" --yes
 	said "couldn't be asked about their streams: shop/store7"
 	prints revoked alice user show bob
 	within 100 status_says 'Mirror KV_prices at site store7 misses new messages'

@@ -147,7 +147,7 @@ after_a_total_loss() {
 	for n in 1 2 3; do power_off "$n" && anew "$n"; done
 	for n in 1 2 3; do comes_up "$n" || fail "machine $n does not boot"; done
 	spares_occupied_machine bob "recovery restore $safe/first.age root@10.77.0.1 root@10.77.0.2 deploy@10.77.0.3 \
-		--backups $work/copies --handle bob --revoked none --passphrase-file $safe/passphrase"
+		--backups $work/copies --handle bob --revoked none --old-cluster lost --passphrase-file $safe/passphrase"
 }
 
 scenario() {

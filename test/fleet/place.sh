@@ -141,7 +141,7 @@ machines=(root@10.77.0.1 root@10.77.0.2 deploy@10.77.0.3)
 
 # recover FILE FLAG...
 recover() {
-	with_file alice restore "$safe/$1" "${machines[@]}" --handle alice --revoked none --revive-tokens all "${@:2}"
+	with_file alice restore "$safe/$1" "${machines[@]}" --handle alice --revoked none --old-cluster lost --revive-tokens all "${@:2}"
 }
 
 lost_with_bucket() {
@@ -206,7 +206,7 @@ lost_with_share() {
 	local n revive
 	lose_everything
 	for n in 1 2 3; do mount_share "$n" backups; done
-	with_file alice restore "$safe/share.age" "${machines[@]}" --handle alice --revoked none 2>&1 | tee "$work/restore.log"
+	with_file alice restore "$safe/share.age" "${machines[@]}" --handle alice --revoked none --old-cluster lost 2>&1 | tee "$work/restore.log"
 	read -ra revive < <(sed -n 's/.*To enable one that wasn.t revoked: unibusctl \(.*\) ID$/\1/p' "$work/restore.log")
 	prints 'is revived' alice "${revive[@]}" all --yes
 	within 30 prints 'order 20' program stream get ORDERS 40

@@ -59,7 +59,7 @@ restore_from_its_files() {
 	for n in 1 2 3; do comes_up "$n"; done
 	install_rclone 1 2 3
 	with_file alice restore "$safe/first.age" root@10.77.0.1 root@10.77.0.2 deploy@10.77.0.3 --backups "$work/released-backups" \
-		--handle alice --revoked none --revive-tokens all --units "$repo/deploy/systemd"
+		--handle alice --revoked none --old-cluster lost --revive-tokens all --units "$repo/deploy/systemd"
 	has_contents
 	alice cluster apply --check
 	step "restored from the release's recovery file and backups"

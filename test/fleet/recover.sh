@@ -78,7 +78,7 @@ last_changes() {
 	bob account add late --yes
 	# The first call may only wait for a run that the timer has begun.
 	on 1 'systemctl start unibus-backup@state.service && systemctl start unibus-backup@state.service'
-	refuses "have the cluster already" with_file bob restore "$safe/first.age" --backups "$work/offsite" --handle bob --revoked none
+	refuses "have the cluster already" with_file bob restore "$safe/first.age" --backups "$work/offsite" --handle bob --revoked none --old-cluster lost
 	step "after the last full backup, a user is revoked and an account is added"
 }
 
@@ -96,7 +96,31 @@ lose_everything() {
 }
 
 # Each node gets another address.
-restore=(restore "$safe/first.age" root@10.77.0.2 deploy@10.77.0.3 root@10.77.0.4 --backups "$work/offsite" --handle alice --revoked none)
+unstated=(restore "$safe/first.age" root@10.77.0.2 deploy@10.77.0.3 root@10.77.0.4 --backups "$work/offsite" --handle alice --revoked none)
+restore=("${unstated[@]}" --old-cluster lost)
+
+uploaded() { (cd "$work/offsite" && find . -type f | sort | xargs sha256sum); }
+
+# The new machines can't reach the old ones, as in an isolated rehearsal, but they can reach the backup destination.
+rehearse() {
+	local before n
+	before=$(uploaded)
+	refuses "old-cluster is missing" with_file rehearsal "${unstated[@]}"
+	prints "this is a rehearsal" with_file rehearsal "${unstated[@]}" --old-cluster running
+	prints "before the loss" as_user carol history ops
+	laptop rehearsal unibusctl account add rehearsed --yes
+	prints "it stays on the site" laptop rehearsal unibusctl backup now
+	for n in 2 3 4; do
+		on "$n" 'sudo systemctl start unibus-backup@state.service unibus-backup@full.service'
+		on "$n" '! sudo grep -q rclone /etc/unibus/backup.json /etc/unibus/creds/offsite.json' || fail "machine $n knows the destination"
+	done
+	[[ $(uploaded) == "$before" ]] || fail "the rehearsal has written to the backup destination"
+
+	for n in 2 3 4; do power_off "$n" && anew "$n"; done
+	for n in 2 3 4; do comes_up "$n"; done
+	install_rclone 2 3 4
+	step "a rehearsal has restored, changed and backed up the cluster, and has uploaded nothing"
+}
 
 # kill_at_step NUMBER: kills the restore when it begins that step.
 kill_at_step() {
@@ -136,7 +160,7 @@ bring_back() {
 
 go_on() {
 	alice account add after --yes
-	alice backup now
+	prints "your upload command succeeded" alice backup now
 	alice cluster apply --check
 	alice status
 	refuses "already registered to user alice" with_file alice use "$safe/first.age" --handle bob --replace-key
@@ -154,6 +178,7 @@ scenario() {
 	second_operator
 	last_changes
 	lose_everything
+	rehearse
 	bring_back
 	go_on
 }

@@ -28,6 +28,7 @@ type clusterRestore struct {
 	fullBackup   string
 	signers      []string
 	options      backup.Options
+	oldCluster   oldCluster
 	filesOnly    bool
 	ownInventory bool
 	skipsChecks  bool
@@ -56,9 +57,11 @@ func recoveryRestoreCommand(a *cmdutil.App) *cli.Command {
 			"kind.\n\n" +
 			"No backup can show who lost access after it was uploaded. Preview the restore with --dry-run to see that\n" +
 			"time, and then name those users with --revoked USER, or pass --revoked none.\n\n" +
+			"Pass --old-cluster lost to replace the old cluster, and continue its backup uploads. To rehearse a\n" +
+			"recovery on spare hosts, pass --old-cluster running. The restored cluster then uploads no backups.\n\n" +
 			"After you confirm the plan, the command installs the nodes, restores the data, makes you an admin, tests\n" +
 			"the cluster and takes a new backup. If it is interrupted, run it again.\n\n" +
-			"   unibusctl recovery restore recovery.age root@bus1 root@bus2 root@bus3 --handle alice --revoked none",
+			"   unibusctl recovery restore recovery.age root@bus1 root@bus2 root@bus3 --handle alice --revoked none --old-cluster lost",
 		Flags: slices.Concat(r.location.flags(), []cli.Flag{
 			&cli.StringFlag{
 				Name: "backup", TakesFile: true,
@@ -71,6 +74,7 @@ func recoveryRestoreCommand(a *cmdutil.App) *cli.Command {
 				Action: cmdutil.ParseIntoList(&r.signers, cmdutil.ParseString),
 			},
 			revokedFlag(&r.options.Statement),
+			oldClusterFlag(&r.oldCluster),
 			reviveTokensFlag(&r.options.ReviveTokens),
 			&cli.BoolFlag{
 				Name: "files-only", Usage: "only write the keys and nodes.env, so that you can edit nodes.env first", Destination: &r.filesOnly,
@@ -114,6 +118,9 @@ func (r *clusterRestore) run(ctx context.Context) error {
 		}
 	}
 	if err := r.loadProgress(); err != nil {
+		return err
+	}
+	if err := r.checkOldCluster(); err != nil {
 		return err
 	}
 	if err := r.checkNoConflictingKeys(); err != nil {
@@ -204,12 +211,9 @@ func (r *clusterRestore) chooseInventory() (err error) {
 		return err
 	}
 
-	// If an upload credential is still missing, turn the uploads off. Edit the backed-up inventory as well as the
-	// chosen one, so that this doesn't count as a difference below.
-	if !r.filesOnly {
-		backedUpInventory = r.withoutUnusableDestination(backedUpInventory)
-		r.inventoryText = r.withoutUnusableDestination(r.inventoryText)
-	}
+	// Edit the backed-up inventory as well as the chosen one, so that turning uploads off doesn't count as a difference below.
+	backedUpInventory = r.withAllowedUploads(backedUpInventory)
+	r.inventoryText = r.withAllowedUploads(r.inventoryText)
 
 	// Compare the chosen files with the backed-up ones.
 	changedLines := r.changesSince(backedUpInventory, backedUp[recovery.SettingsName])
@@ -357,7 +361,7 @@ func (r *clusterRestore) describePlan() (summary string, details []string) {
 	for _, line := range r.changesSince(r.file.Inventory, r.file.Settings) {
 		add("since the recovery file: %s", line)
 	}
-	add("the lost machines must stay off: they have the same keys")
+	add("%s", r.oldCluster.describe())
 	return fmt.Sprintf("restore the cluster %s on %d machines", inv.Cluster, len(inv.Nodes)), details
 }
 

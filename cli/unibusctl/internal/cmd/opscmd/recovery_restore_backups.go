@@ -138,6 +138,18 @@ func (r *clusterRestore) adoptUploadCredentials() error {
 	return err
 }
 
+// withAllowedUploads returns the inventory text with off-site uploads turned off if the restored cluster must not or
+// can't make them.
+func (r *clusterRestore) withAllowedUploads(text []byte) []byte {
+	switch {
+	case r.isRehearsal():
+		return recovery.WithoutOtherSite(text)
+	case r.filesOnly: // the operator can still add a missing credential
+		return text
+	}
+	return r.withoutUnusableDestination(text)
+}
+
 // withoutUnusableDestination returns the inventory text with off-site uploads turned off if one of their credentials is
 // missing, and remembers the removed settings. Only future backups need that credential, not the restore.
 func (r *clusterRestore) withoutUnusableDestination(text []byte) []byte {

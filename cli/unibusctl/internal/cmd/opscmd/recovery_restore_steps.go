@@ -17,6 +17,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/install"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 )
 
@@ -26,6 +27,8 @@ type restoreProgress struct {
 	// FutureDated lists the lost cluster's backups that a wrong clock has dated after LostBy.
 	FutureDated []string `json:"future_dated,omitempty"`
 	IsRestored  bool     `json:"restored"`
+
+	OldCluster oldCluster `json:"old_cluster,omitempty"`
 }
 
 // withoutOwnBackups returns list without the backups that the half-restored cluster has uploaded since the restore
@@ -138,6 +141,9 @@ func (r *clusterRestore) runSteps(ctx context.Context) error {
 	if warning := r.describeDroppedDestination(); warning != "" {
 		a.WarnAlways("%s", warning)
 	}
+	if r.isRehearsal() {
+		a.WarnAlways("%s", r.oldCluster.describe())
+	}
 	a.Infof("For the remaining steps, see: unibusctl help recover")
 	return err
 }
@@ -154,6 +160,7 @@ func (r *clusterRestore) prepareDirectory(context.Context) error {
 	if err := r.useProfile(r.cluster.Inventory); err != nil {
 		return err
 	}
+	r.progress.OldCluster = r.oldCluster
 	return r.saveProgress()
 }
 
@@ -218,7 +225,11 @@ func (r *clusterRestore) reviveCommand() string {
 	// this one came from somewhere else, add its location and the credentials for it.
 	if isCatalogBackupName(usersBackup.Name) && usersBackup.Where != string(r.cluster.Inventory.Backup.Place) {
 		command += bus.Command(" --backups %s", usersBackup.Where)
-		for _, file := range r.location.secrets.Value() {
+		secrets := r.location.secrets.Value()
+		if len(secrets) == 0 && r.isRehearsal() { // its inventory no longer names the credentials that this restore has used
+			secrets = nodeconf.OffsitePaths(r.files.Secrets, r.file.Backups().Secrets)
+		}
+		for _, file := range secrets {
 			command += bus.Command(" --backup-secret %s", file)
 		}
 	}
