@@ -127,7 +127,7 @@ type ReceivedMessage struct {
 	StoredMessage
 	Text     *string         `json:"text,omitempty" doc:"The payload as a string, if it is valid UTF-8. For a webhook message, this is only the readable text."`
 	Original json.RawMessage `json:"original,omitempty" doc:"The JSON document that was posted to the webhook."`
-	Next     uint64          `json:"next,omitempty" doc:"The position to resume reading from. Pass it together with the timestamp, as --from NEXT@TIME, so that it stays valid after a restore from backup."`
+	Next     uint64          `json:"next,omitempty" doc:"The position to resume reading from, as in --from NEXT."`
 }
 
 // ToReceived converts a stored message to the format in which applications receive it. by and hook identify the sender,

@@ -27,6 +27,7 @@ type fakeDurableRoom struct {
 	mu        sync.Mutex
 	messages  []bus.StoredMessage
 	lost      []seqRange
+	skipped   []seqRange
 	expiredTo uint64 // the last message, once all have expired
 	feed      func(bus.StoredMessage)
 }
@@ -76,7 +77,7 @@ func (d *fakeDurableRoom) serve(w http.ResponseWriter, r *http.Request) {
 	after, _ := strconv.ParseUint(q.Get("after"), 10, 64)
 	since, _ := time.Parse(time.RFC3339Nano, q.Get("since"))
 	limit, _ := strconv.Atoi(q.Get("limit"))
-	page := messagePage{Lost: d.lost}
+	page := messagePage{Lost: d.lost, Skipped: d.skipped}
 	for _, m := range d.messages {
 		if m.Seq > after && !m.Time.Before(since) && (limit == 0 || len(page.Messages) < limit) {
 			page.Messages = append(page.Messages, m)
@@ -301,6 +302,36 @@ func TestGapReasons(t *testing.T) {
 	want := []Gap{{"r", 2, 2, GapExpired}, {"r", 4, 5, GapExpired}, {"r", 6, 7, GapLost}, {"r", 9, 12, GapLost}}
 	if got := page.splitGaps("r", 1, 12); !slices.Equal(got, want) {
 		t.Errorf("%v, want %v", got, want)
+	}
+}
+
+// The numbers that a restore has skipped are no gap, even between messages that have expired. Only a reader who had got
+// further than the backup is told of the restore.
+func TestSkippedSequencesAreNoGap(t *testing.T) {
+	const resumeSeq = 1 << 50
+	reader := &testUser{Identity: newIdentity(t)}
+	for name, c := range map[string]struct {
+		from       uint64
+		events     []string
+		isNotified bool
+	}{
+		"behind the backup": {4, []string{"expired 4-5", "expired 1125899906842624-1125899906842624", "new"}, false},
+		"at its end":        {6, []string{"expired 1125899906842624-1125899906842624", "new"}, false},
+		"beyond it":         {9, []string{"expired 1125899906842624-1125899906842624", "new"}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			d := newFakeDurableRoom(t, reader)
+			d.set(func() { d.skipped, d.expiredTo = []seqRange{{6, resumeSeq - 1}}, resumeSeq })
+			d.store(reader.Key(), []byte("new"))
+			d.subscribe(SubscribeOptions{From: FromCursor(c.from, time.Now().Add(-time.Hour)), OnGap: d.onGap})
+			d.expect(c.events...)
+			if c.isNotified {
+				requireError(t, receive(t, d.missed, "the notice"), bus.Conflict, "was restored")
+			}
+			if len(d.missed) > 0 {
+				t.Errorf("the reader is also told: %v", <-d.missed)
+			}
+		})
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 type GapReason string
 
 // The possible values of Gap.Reason. A deleted message is not reported as a gap. Neither is a message that a newer one
-// has replaced in a state room, or a finished job that a job room has removed.
+// has replaced in a state room, a finished job that a job room has removed, or a number that a restore has skipped.
 const (
 	// GapExpired means that the room no longer stores the messages, usually because of its retention.
 	GapExpired GapReason = "expired"
@@ -54,9 +54,15 @@ func (g Gap) Err() error {
 type seqRange struct{ First, Last uint64 }
 
 // splitGaps explains why the sequence numbers from first to last (inclusive) are missing from p. It divides them into
-// ranges of expired and of lost messages, and leaves out deleted messages.
+// ranges of expired and of lost messages, and leaves out deleted messages and skipped numbers.
 func (p messagePage) splitGaps(room bus.RoomID, first, last uint64) (gaps []Gap) {
+	skipped := p.skippedSet()
 	for first <= last {
+		if skipped.Has(first) {
+			first = skipped.NextOutside(first)
+			continue
+		}
+
 		// Skip deleted messages, which p.Hidden lists.
 		nextDeleted, isDeleted := slices.BinarySearch(p.Hidden, first)
 		if isDeleted {
@@ -64,10 +70,15 @@ func (p messagePage) splitGaps(room bus.RoomID, first, last uint64) (gaps []Gap)
 			continue
 		}
 
-		// The gap ends before the next deleted message, or where the reason changes between expired and lost.
+		// The gap ends before the next deleted message or skipped number, or where the reason changes between expired and lost.
 		gap := Gap{room, first, last, GapExpired}
 		if nextDeleted < len(p.Hidden) {
 			gap.Last = min(last, p.Hidden[nextDeleted]-1)
+		}
+		for _, r := range p.Skipped {
+			if r.First > first {
+				gap.Last = min(gap.Last, r.First-1)
+			}
 		}
 		for _, lost := range p.Lost {
 			switch {

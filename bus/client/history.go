@@ -85,9 +85,17 @@ func (r *Room) Cursor(ctx context.Context, from StartPosition) (next uint64, at 
 	return page[0].Seq, page[0].Time.Add(-1), nil
 }
 
-// RewindCursor corrects a saved read position after a durable room has been restored from a backup, which can cause
-// sequence numbers to be reused. You only need it if you read with Messages or Room.History, because subscriptions do
-// this automatically.
+// Skipped returns the sequence numbers that a durable room has passed over. A room that is restored from a backup
+// continues at a much higher number, so that it never uses one twice. Use the result to count the messages between two
+// sequence numbers, with [bus.Sequences.CountOutside].
+func (r *Room) Skipped(ctx context.Context) (bus.Sequences, error) {
+	page, err := r.conn.cfg.API.fetchMessages(ctx, r.id, MessageQuery{Newest: true, Limit: 1})
+	return page.skippedSet(), err
+}
+
+// RewindCursor corrects a saved read position after a durable room has gone back to an older state and reused sequence
+// numbers. That happens if the disks of the nodes are rolled back, or if a backup is restored below storage format
+// version 13. You only need it if you read with Messages or Room.History, because subscriptions do this automatically.
 //
 // Pass the saved next and at, as for FromCursor, and continue from the returned sequence number. If new messages have
 // been stored below next since a restore, that is the first of them. Otherwise it is next. The result is also next on

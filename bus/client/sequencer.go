@@ -3,6 +3,7 @@ package client
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"time"
 
@@ -47,8 +48,8 @@ func (s *sequencer) now() time.Time { return time.Now().Add(-s.handlerTime) }
 // start. ctx limits this setup, and runCtx the delivery. It has to establish three things:
 //
 //   - nextSeq, the first sequence number to deliver.
-//   - lastStoredAt, a time by which all earlier messages had been stored. It serves to detect a restore from a backup,
-//     after which the room reuses sequence numbers for newer messages.
+//   - lastStoredAt, a time by which all earlier messages had been stored. It serves to detect that the room has gone
+//     back and reuses sequence numbers: see Client.RewindCursor.
 //   - Which message comes next from each sender. It learns that by reading the messages just before the start.
 func (r *RoomSubscription) newSequencer(ctx, runCtx context.Context) (*sequencer, error) {
 	s := &sequencer{sub: r, ctx: runCtx, pending: map[uint64]Message{}}
@@ -164,7 +165,7 @@ func endsBefore(page []bus.StoredMessage, seq uint64) bool {
 	return len(page) == 0 || page[len(page)-1].Seq < seq
 }
 
-// checkRestored reports whether the room was restored from a backup, which makes it reuse sequence numbers. If so, it
+// checkRestored reports whether the room has gone back to an older state, and reuses sequence numbers. If so, it
 // calls DialConfig.OnMissed and rewinds delivery to the first message since the restore. If not, it counts down
 // restoreChecksLeft.
 func (s *sequencer) checkRestored(ctx context.Context) (bool, error) {
@@ -459,6 +460,7 @@ func (s *sequencer) fetchMissing(toEnd bool, suspectedGap *uint64) (isCaughtUp b
 		}
 
 		startSeq := s.nextSeq
+		s.passSkipped(&page)
 
 		// Note the newest message that has arrived. Decryption uses that to tell whether it must ask for keys again.
 		if n := len(page.Messages); n > 0 {
@@ -522,6 +524,34 @@ func (s *sequencer) fetchMissing(toEnd bool, suspectedGap *uint64) (isCaughtUp b
 			return true, nil
 		}
 	}
+}
+
+// passSkipped advances the sequencer past the numbers that a restore has skipped, if it has reached them. If it had got
+// further than the backup, it tells the application that the room has lost messages that were already delivered.
+func (s *sequencer) passSkipped(page *messagePage) {
+	skipped := page.skippedSet()
+	resumeSeq := skipped.NextOutside(s.nextSeq)
+	if resumeSeq == s.nextSeq {
+		return
+	}
+
+	if room := s.sub.room; skipped.Has(s.nextSeq - 1) {
+		room.conn.reportMissed(room.id, bus.E(bus.Conflict,
+			"an older state of room %s was restored: newer messages are lost, and the next one has sequence number %d", room.id, resumeSeq))
+	}
+
+	// Messages that arrived early, before the restore, are gone from the room now. Deliver them while we have them.
+	for _, seq := range page.Hidden {
+		s.dropPending(seq)
+	}
+	for _, seq := range slices.Sorted(maps.Keys(s.pending)) {
+		if m := s.pending[seq]; seq >= s.nextSeq && seq < resumeSeq {
+			s.dropPending(seq)
+			s.deliver(m)
+		}
+	}
+	s.nextSeq = resumeSeq
+	page.Hidden = slices.DeleteFunc(page.Hidden, func(seq uint64) bool { return seq < resumeSeq })
 }
 
 // skipAbsent advances the sequencer to the sequence number target, past messages that the room doesn't have, and

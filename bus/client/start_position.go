@@ -28,14 +28,14 @@ func FromNow() StartPosition { return StartPosition{} }
 func FromStart() StartPosition { return StartPosition{kind: fromStart} }
 
 // FromSequence starts with message seq of a durable room. Room.Subscribe returns a bus.Conflict error if the room has
-// not reached seq-1, which can happen after the room was restored from a backup.
+// not reached seq-1. The position stays valid if the room is restored from a backup.
 func FromSequence(seq uint64) StartPosition {
 	return StartPosition{seq: max(seq, 1), kind: fromSequence}
 }
 
 // FromCursor continues in a durable room after a restart of the application. next and at are Message.Next and
-// Message.Time of the last message that the application has processed. Unlike FromSequence, it also works if an older
-// state of the room was restored meanwhile.
+// Message.Time of the last message that the application has processed. Unlike FromSequence, it also works if the room
+// has reused sequence numbers meanwhile: see Client.RewindCursor.
 func FromCursor(next uint64, at time.Time) StartPosition {
 	return StartPosition{seq: max(next, 1), at: at, kind: fromSequence}
 }

@@ -20,11 +20,13 @@ func streamMetadata(level stream.Level) map[string]string {
 	return m
 }
 
-// Created returns when a room's stream was created. Messages older than that were restored from a backup, and newer
-// ones may reuse the sequence numbers of lost messages. For a stream created before storage format level 8, Created
-// returns the zero time, because no node has recorded which readers have handled such a restore.
-func Created(info *jetstream.StreamInfo) time.Time {
-	if info.Config.Metadata[createdAtLevelKey] == "" {
+// MayReuseSince returns the time since which a room may have reused the sequence numbers of lost messages. That is when
+// its stream was created, because a restore below storage format level 13 continues at the end of the backup.
+//
+// It returns the zero time if the stream has skipped those numbers. It also does for a stream created before level 8,
+// because no node has recorded which readers have handled such a restore.
+func MayReuseSince(info *jetstream.StreamInfo) time.Time {
+	if info.Config.Metadata[createdAtLevelKey] == "" || stream.Skipped(info.Config) != "" {
 		return time.Time{}
 	}
 	return info.Created

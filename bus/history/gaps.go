@@ -1,11 +1,6 @@
 package history
 
-import (
-	"strconv"
-	"strings"
-
-	"unibus.internal/bus"
-)
+import "unibus.internal/bus"
 
 // Gap is an inclusive range of sequence numbers.
 type Gap struct {
@@ -18,15 +13,13 @@ type Gap struct {
 //
 // missing is a range in which no replica stores a message. oldest is the first sequence number of the room's stream.
 // Retention removes only the oldest messages, so it accounts for everything below that. deleted lists the messages that
-// were deleted on purpose, from bus.Room.Hidden. Read oldest and deleted after the messages, or a message that was
-// removed in between looks lost.
+// were deleted on purpose (bus.Room.Hidden), and the numbers that a restore skipped (stream.Skipped). Read oldest and
+// deleted after the messages, or a message that was removed in between looks lost.
 func Unexplained(missing Gap, oldest uint64, deleted bus.Sequences) []Gap {
 	var lost []Gap
 	nextUnexplained := max(missing.First, oldest, 1)
 
-	// deleted is an ascending list of numbers and ranges, such as "7 12-14".
-	for part := range strings.FieldsSeq(string(deleted)) {
-		deletedRange := parseGap(part)
+	for _, deletedRange := range GapsOf(deleted) {
 		if deletedRange.First > missing.Last {
 			break
 		}
@@ -42,18 +35,10 @@ func Unexplained(missing Gap, oldest uint64, deleted bus.Sequences) []Gap {
 	return lost
 }
 
-// parseGap parses a sequence number ("7") or a range ("12-14"). For any other input it returns the zero Gap, which
-// covers no message.
-func parseGap(s string) Gap {
-	low, high, isRange := strings.Cut(s, "-")
-	if !isRange {
-		high = low
+// GapsOf returns the ranges of a set of sequence numbers, in ascending order.
+func GapsOf(set bus.Sequences) (gaps []Gap) {
+	for first, last := range set.Ranges() {
+		gaps = append(gaps, Gap{first, last})
 	}
-
-	first, err1 := strconv.ParseUint(low, 10, 63)
-	last, err2 := strconv.ParseUint(high, 10, 63)
-	if err1 != nil || err2 != nil {
-		return Gap{}
-	}
-	return Gap{first, last}
+	return gaps
 }

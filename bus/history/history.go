@@ -113,8 +113,12 @@ const restoredRecordThreshold = 20 * time.Second
 // cluster. hasSeenStream reports whether the caller has seen the stream before.
 func mayCreateStream(room bus.Room, firstStoredAt, now time.Time, hasSeenStream bool) bool {
 	// Begun means that the stream existed before the room's record. That doesn't count if the record is from a backup.
-	hadStream := hasSeenStream || (room.Begun && firstStoredAt.Sub(room.CreatedAt) < restoredRecordThreshold)
+	hadStream := hasSeenStream || (room.Begun && !isRestoredRecord(room, firstStoredAt))
 	return !hadStream && now.Sub(firstStoredAt) < newRoomGracePeriod
+}
+
+func isRestoredRecord(room bus.Room, firstStoredAt time.Time) bool {
+	return firstStoredAt.Sub(room.CreatedAt) >= restoredRecordThreshold
 }
 
 // EnsureUnlessLost creates or updates the stream that stores a room's messages, so that it has the limits in retention
@@ -145,7 +149,8 @@ func Reconcile(
 // optionsForRoom decides from a room's record whether its stream may be created, and whether all nodes must confirm the
 // limits in retention.
 func optionsForRoom(state access.State, room bus.RoomID, retention bus.Retention, level stream.Level, hasSeenStream bool) ensureOptions {
-	record, _, _ := state.Room(room)
+	record, _, exists := state.Room(room)
+	firstStoredAt := access.OldestRecordTime(state, room)
 
 	// Find out whether retention has higher limits than the room's record. Stream only builds the two configurations to
 	// compare.
@@ -155,7 +160,9 @@ func optionsForRoom(state access.State, room bus.RoomID, retention bus.Retention
 		// A room that isn't durable yet has stored no messages, so it has no stream to lose. A durable room may get a
 		// stream only if there is no sign of an earlier one, and the room is new to this cluster, judging by the age of
 		// its oldest record.
-		mayCreate: !record.Durable || mayCreateStream(record, access.OldestRecordTime(state, room), state.Now, hasSeenStream),
+		mayCreate: !record.Durable || mayCreateStream(record, firstStoredAt, state.Now, hasSeenStream),
+		// Even a room that isn't durable in the backup may have stored messages since.
+		isRestored: exists && isRestoredRecord(record, firstStoredAt), now: state.Now,
 		// All nodes must confirm higher limits, even if the stream already has them. An earlier attempt may have set
 		// them while a node was offline.
 		mustConfirm: record.Durable && raisesLimits,
@@ -163,9 +170,8 @@ func optionsForRoom(state access.State, room bus.RoomID, retention bus.Retention
 }
 
 // RecreateEmpty creates an empty stream for a room whose stream was lost, after an operator has accepted the loss.
-// Readers skip sequence numbers that they have already seen, so the new stream starts at the current Unix time in
-// milliseconds, a number that the old stream cannot have reached. RecreateEmpty returns a bus.Conflict error if the
-// stream exists.
+// The new stream starts at a sequence number that the old one cannot have reached. now is the time by a server's clock.
+// RecreateEmpty returns a bus.Conflict error if the stream exists.
 func RecreateEmpty(ctx context.Context, nc *nats.Conn, room bus.Room, level stream.Level, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, ensureTimeout)
 	defer cancel()
@@ -178,9 +184,7 @@ func RecreateEmpty(ctx context.Context, nc *nats.Conn, room bus.Room, level stre
 	}
 
 	want := Stream(room.ID, room.Retention, level)
-
-	// Also start after the room's individually deleted messages (Hidden), whose numbers must not be reused.
-	want.FirstSeq = max(uint64(now.UnixMilli()), room.Hidden.Last()+1)
+	want.FirstSeq = unusedSequence(now, room.Hidden.Last())
 	if _, err := stream.JetStream(nc).CreateStream(ctx, want); err != nil {
 		return wrapStreamError(room.ID, err)
 	}
@@ -207,6 +211,9 @@ type ensureOptions struct {
 	// set them while a node was offline.
 	mustConfirm bool
 	mayLower    func(current jetstream.StreamConfig) bool // see Reconcile; nil: limits are always lowered
+
+	isRestored bool      // the room is from a backup, so it may have had another stream
+	now        time.Time // needed only with isRestored
 }
 
 // ensureStream finds or creates a room's stream, and brings it up to date with retention and the storage format level.
@@ -223,9 +230,7 @@ func ensureStream(
 
 	// Find or create the stream, and check that it is configured as a room's stream.
 	want := Stream(room, retention, level)
-	if deleted != "" {
-		want.FirstSeq = deleted.Last() + 1
-	}
+	want.FirstSeq = opts.firstSequence(deleted, level)
 	s, err := findOrCreateStream(requestCtx, nc, room, want, opts.mayCreate)
 	if err != nil {
 		return err
@@ -267,6 +272,9 @@ func ensureStream(
 	}
 
 	want.FirstSeq = current.FirstSeq // an update must not move the beginning of the stream
+	if skipped := current.Metadata[stream.SkippedKey]; skipped != "" {
+		want.Metadata[stream.SkippedKey] = skipped
+	}
 
 	// This metadata entry tells at which level the stream was created. An old stream has none, and an update must not
 	// give it one.

@@ -59,7 +59,7 @@ type Restore struct {
 }
 
 // BeginRestore starts restoring a room's stream on the server. extent is the count and sequence range of the messages,
-// as stated by the backup. No service may be storing the room's messages yet, because it would already have created the
+// from ExtentToRestore. No service may be storing the room's messages yet, because it would already have created the
 // stream.
 //
 // The messages are packed into an archive for the stream restore API of nats-server. Republishing them instead would
@@ -74,6 +74,9 @@ func BeginRestore(
 	}
 	if retention.State {
 		r.topicDigests = stateDigests{}
+	}
+	if extent.Skipped != "" && level >= stream.Level13 {
+		r.config.Metadata[stream.SkippedKey] = string(extent.Skipped)
 	}
 
 	// Ask the server to begin the restore. It replies with the subject for the archive's chunks.

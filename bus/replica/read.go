@@ -51,7 +51,7 @@ type Comparison struct {
 	Differences []Difference `json:"differences" doc:"Mismatches between the replicas, ignoring expired messages."`
 
 	// Gaps lists the sequence ranges after the first message for which no replica has a message, up to maxGaps of them.
-	// Only the caller can tell whether those messages were deleted on purpose.
+	// Only the caller can tell whether those messages were deleted on purpose. The list includes Skipped.
 	Gaps [][2]uint64 `json:"-"`
 	// Lost is set by the caller: a description of the unexplained gaps, or "".
 	Lost string `json:"lost,omitempty" doc:"Describes messages that have disappeared from a room without expiring or being deleted. The exit code is then 2."`
@@ -133,6 +133,7 @@ func (r *replicaReader) compare(ctx context.Context, within seqRange) (Compariso
 	// First pass. r collects statistics as it reads. Copy them before checking err, so that even a failed read reports
 	// how far it got.
 	result.LastSeq = r.lastSeq
+	result.Skipped = r.skippedSeqs
 	suspects, err := r.readAll(ctx, max(within.from, 1), within.to)
 	result.Messages = r.messages
 	result.FirstSeq = r.firstSeq
@@ -334,6 +335,7 @@ type replicaReader struct {
 	nodes          []string      // running nodes with a replica: the leader first, or without a leader the one with the newest message
 	offline        []string      // nodes with a replica that are offline
 	lastSeq        uint64        // the leader's newest sequence at the start
+	skippedSeqs    bus.Sequences // see stream.Skipped
 	startedAt      time.Time     // time of the start, by the leader's clock
 	localStartedAt time.Time     // the same, by the local clock
 	maxAge         time.Duration // of the stream's messages; 0: they do not expire
@@ -378,6 +380,7 @@ func (r *replicaReader) loadStreamInfo(ctx context.Context) error {
 			r.nodes = nil
 			r.offline = nil
 			r.lastSeq = info.State.LastSeq
+			r.skippedSeqs = stream.Skipped(info.Config)
 			r.startedAt = info.TimeStamp
 			r.localStartedAt = time.Now()
 			r.maxAge = info.Config.MaxAge

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
 )
 
 // Heartbeat is the interval at which a consumer without messages sends a heartbeat.
@@ -30,6 +32,8 @@ type Extent struct {
 	Messages uint64 `json:"messages"`
 	FirstSeq uint64 `json:"first_seq"`
 	LastSeq  uint64 `json:"last_seq"`
+
+	Skipped bus.Sequences `json:"-"` // see the function Skipped
 }
 
 // Message is one message as a Reader delivers it.

@@ -92,8 +92,9 @@ type (
 		Name    string `json:"name"`
 		Storage uint64 `json:"storage"` // of the replicas on all servers
 		Streams []struct {
-			Name  string `json:"name"`
-			State struct {
+			Name    string    `json:"name"`
+			Created time.Time `json:"created"`
+			State   struct {
 				ReplicaState
 				Bytes uint64 `json:"bytes"`
 			} `json:"state"`

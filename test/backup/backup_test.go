@@ -82,6 +82,7 @@ type backupSuite struct {
 	bus           *nats.Conn      // with the rights of the membership service
 	firstMessages []stream.Record // the first messages of room ops
 	files         bus.BlobList    // the files of room ops
+	lostSeq       uint64          // the number of a message in room ops that no backup has
 }
 
 func (b *backupSuite) run(t *testing.T, code int, words string, args ...string) cluster.Result {
@@ -165,6 +166,12 @@ func (b *backupSuite) storedMessages(t *testing.T, room bus.RoomID) (out []strin
 		t.Fatal(err)
 	}
 	return out, read.Extent
+}
+
+// isRestoredFrom reports whether a room has the messages that it had before, and has skipped all numbers that it may have used since.
+func isRestoredFrom(now, before stream.Extent) bool {
+	return now.Messages == before.Messages && now.FirstSeq == before.FirstSeq && now.LastSeq > before.LastSeq+1_000_000 &&
+		now.Skipped == before.Skipped.Union(bus.SequenceRange(before.LastSeq+1, now.LastSeq))
 }
 
 // checkUnreadableRoom checks that no backup is written if the messages of a room cannot be
@@ -257,7 +264,7 @@ func (b *backupSuite) checkLostRoomRestored(t *testing.T) {
 			b.run(t, 0, "has an empty stream", "--direct", "cluster", "repair", "ROOM_ops", "--empty", "--yes")
 		}
 		b.run(t, 0, "room ops: 12 messages written", "--direct", "restore", b.file, "--age-identity", b.key, "--merge", "--yes")
-		if _, at := b.storedMessages(t, "ops"); at != (stream.Extent{Messages: 12, FirstSeq: 1, LastSeq: 12}) {
+		if _, at := b.storedMessages(t, "ops"); !isRestoredFrom(at, stream.Extent{Messages: 12, FirstSeq: 1, LastSeq: 12}) {
 			t.Errorf("it holds %+v", at)
 		}
 	}
@@ -720,7 +727,7 @@ func (b *backupSuite) checkArchivedRoomRestore(t *testing.T) {
 		return change.SetReservedBytes(t.Context(), b.Store, "short", 64<<10)
 	})
 	b.run(t, 0, "room short: 5 messages written", "--direct", "restore", b.file, "--age-identity", b.key, "--merge", "--yes")
-	if _, at := b.storedMessages(t, "short"); at != (stream.Extent{Messages: 5, FirstSeq: 8, LastSeq: 12}) {
+	if _, at := b.storedMessages(t, "short"); !isRestoredFrom(at, stream.Extent{Messages: 5, FirstSeq: 8, LastSeq: 12}) {
 		t.Errorf("it holds %+v", at)
 	}
 }
@@ -815,7 +822,7 @@ func (b *backupSuite) checkAllNodesWiped(t *testing.T) {
 	r := b.run(t, 0, "read back as they must be", append(restore, "--yes")...)
 	t.Logf("restored in %s: %s", time.Since(started).Round(time.Millisecond), r.Stdout)
 	for room, want := range output {
-		if got, now := b.storedMessages(t, room); !slices.Equal(got, want) || now != at[room] {
+		if got, now := b.storedMessages(t, room); !slices.Equal(got, want) || !isRestoredFrom(now, at[room]) {
 			t.Errorf("room %s holds %v\n%s\nwant %v\n%s", room, now, strings.Join(got, "\n"), at[room], strings.Join(want, "\n"))
 		}
 	}
@@ -873,7 +880,7 @@ func (b *backupSuite) subscribeFrank(t *testing.T) <-chan string {
 	room := b.OpenRoom(t, b.frank, "ops")
 	_, err := room.Subscribe(t.Context(), sdk.SubscribeOptions{}, func(m sdk.Message) { received <- string(m.Data) })
 	if err == nil {
-		_, err = room.Publish(t.Context(), "t", []byte("to be lost"))
+		b.lostSeq, err = room.Publish(t.Context(), "t", []byte("to be lost"))
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -1039,10 +1046,11 @@ func (b *backupSuite) checkRoomContinues(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer subscription.Unsubscribe()
-	if seq, err := room.Publish(t.Context(), "t", []byte("on")); err != nil || seq != 13 {
-		t.Errorf("the first new message has sequence %d, %v", seq, err)
+	seq, err := room.Publish(t.Context(), "t", []byte("on"))
+	if err != nil || seq <= b.lostSeq {
+		t.Errorf("the first new message has sequence %d, and a lost one had %d: %v", seq, b.lostSeq, err)
 	}
-	for want := uint64(11); want <= 13; want++ {
+	for _, want := range []uint64{11, 12, seq} {
 		select {
 		case got := <-received:
 			if got != want {

@@ -33,6 +33,21 @@ var cursors = []Control{
 		[]Test{{Dir: "test/rooms", Name: "TestCursors/restore_is_reported_to_readers", WantMessage: "want status 409"}},
 	},
 	{
+		"restore-skips", "a restored room gives a new job the number of a finished one",
+		[]Edit{{"bus/history/skip.go", "out.LastSeq = unusedSequence(now, out.LastSeq) - 1", ""}},
+		[]Test{{Dir: "bus/history", Name: "TestExtentToRestore", WantMessage: "restored before"}},
+	},
+	{
+		"skipped-no-loss", "the deep check reports the numbers that a restore has skipped as lost messages",
+		[]Edit{{"cli/unibusctl/internal/ops/compare/losses.go", "room.Hidden.Union(comparison.Skipped)", "room.Hidden"}},
+		[]Test{{Dir: "cli/unibusctl/internal/ops/compare", Name: "TestSkippedSequencesAreNoLoss", WantMessage: "has lost"}},
+	},
+	{
+		"skipped-list", "a member's request for the deleted messages of a restored room crashes a server",
+		[]Edit{{"services/membership/internal/gateway/stream_info.go", "if request.DeletedDetails {", "if false {"}},
+		[]Test{{Dir: "test/rooms", Name: "TestRestoredRoomSkipsUsedSequences/readers_cross_the_gap", WantMessage: "listing the deleted messages"}},
+	},
+	{
 		"rewound-cursor", "a client skips what a restored room has stored under reused numbers",
 		[]Edit{{"bus/client/history.go", "return min(next, newer[0].Seq), nil", "return next, nil"}},
 		[]Test{{Dir: "bus/client", Name: "TestRewindCursor"}, {Dir: "bus/client", Name: "TestSubscriptionSurvivesRestore"}},

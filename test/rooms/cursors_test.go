@@ -82,8 +82,15 @@ func (o *readerOutput) waitForTexts(t *testing.T, texts ...string) {
 // start runs unibusctl with an identity until stop, or the end of the test.
 func (c *cursorWorld) start(t *testing.T, seed string, args ...string) *readerOutput {
 	t.Helper()
+	return c.startFrom(t, c.Bin, seed, args...)
+}
+
+// startFrom is like start, with the unibusctl in the directory bin.
+func (c *cursorWorld) startFrom(t *testing.T, bin, seed string, args ...string) *readerOutput {
+	t.Helper()
 	o := &readerOutput{name: "unibusctl " + strings.Join(args, " ")}
 	cmd := c.CLICommand(map[string]string{"UNIBUS_IDENTITY": seed}, args...)
+	cmd.Path = filepath.Join(bin, "unibusctl")
 	cmd.Stdout, cmd.Stderr, cmd.Cancel = &o.Buffer, &o.Buffer, nil
 	_, err := cmd.StdinPipe() // room pipe ends with its stdin
 	noError(t, err)
@@ -304,18 +311,21 @@ func (c *cursorWorld) testReadersSurviveKeyChanges(t *testing.T) {
 	readers[0].waitForTexts(t, append(texts, "wait for their key", "chmod 600")...)
 }
 
-// A room is restored from a backup that ends with message 3, and grows beyond the cursor 7.
+// A room goes back to message 3, as after a restore at level 12, and grows beyond the cursor 7.
 func (c *cursorWorld) testRestoreIsReportedToReaders(t *testing.T) {
 	const id, restored = "restored", "an older state of room restored was restored"
-	room, dir := c.durableRoom(t, id), t.TempDir()
+	room, service := c.durableRoom(t, id), c.serviceConn(t)
 	byNumber := c.createReadToken(t, id, "number")
 	byTime := c.createReadToken(t, id, "time")
 	behind := c.createReadToken(t, id, "behind")
 	seed, closedSeed := c.member(t, id, "reader"), c.member(t, id, "closed")
 	publish(t, room, "kept", 3)
-	key, backup := filepath.Join(dir, "key"), filepath.Join(dir, "backup")
-	c.run(t, "backup", "key", "--out", key)
-	c.run(t, "--direct", "backup", "create", "--out", backup, "--recipients-file", key+".pub")
+	var backup []stream.Record
+	saved, err := history.Read(t.Context(), service, id, func(m stream.Record) error {
+		backup = append(backup, m)
+		return nil
+	})
+	noError(t, err)
 	lost := publish(t, room, "lost", 3)
 	running := []*readerOutput{
 		c.start(t, seed, "room", "sub", id, "--from", "start", "--follow", "--quiet"),
@@ -335,17 +345,15 @@ func (c *cursorWorld) testRestoreIsReportedToReaders(t *testing.T) {
 		t.Fatalf("the cursors are %s and %+v", last, cursor)
 	}
 
-	noError(t, history.Drop(t.Context(), c.serviceConn(t), id))
-	c.run(t, "--direct", "restore", backup, "--age-identity", key, "--merge", "--yes")
+	noError(t, history.Drop(t.Context(), service, id))
+	restore, err := history.BeginRestore(t.Context(), service, id, bus.Retention{}, saved.Extent, stream.NewestLevel)
+	noError(t, err)
+	for _, m := range backup {
+		noError(t, restore.Write(t.Context(), m))
+	}
+	noError(t, restore.Finish(t.Context()))
 	c.read(t, 1, byNumber, "wait=0&from=7", http.StatusConflict, "from=4")
-	cluster.WaitFor(t, 2*time.Minute, "every node to open the room again", func() error {
-		for _, node := range c.Nodes() {
-			if h, err := c.Healthz(t.Context(), node); err != nil || strings.Contains(h.Error, "take no new ones") {
-				return fmt.Errorf("n%d: %q (%w)", node, h.Error, err)
-			}
-		}
-		return nil
-	})
+	c.waitUntilRoomsReopen(t)
 	fresh := publish(t, room, "new", 6)
 
 	at := "7@" + cursor.At
@@ -365,6 +373,18 @@ func (c *cursorWorld) testRestoreIsReportedToReaders(t *testing.T) {
 	c.read(t, 1, behind, "wait=0&from=2", http.StatusOK, fresh...) // it has missed nothing
 	c.read(t, 2, behind, "wait=0&from=10", http.StatusOK)
 	c.read(t, 3, c.createReadToken(t, id, "later"), "wait=0&from=7", http.StatusOK, "new-4;")
+}
+
+func (c *cursorWorld) waitUntilRoomsReopen(t *testing.T) {
+	t.Helper()
+	cluster.WaitFor(t, 2*time.Minute, "every node to open the room again", func() error {
+		for _, node := range c.Nodes() {
+			if h, err := c.Healthz(t.Context(), node); err != nil || strings.Contains(h.Error, "take no new ones") {
+				return fmt.Errorf("n%d: %q (%w)", node, h.Error, err)
+			}
+		}
+		return nil
+	})
 }
 
 // The messages before the start position fill several pages.

@@ -110,7 +110,7 @@ func readOpenAPI() jsonObject {
 				"name": "wait", "in": "query", "description": "How many seconds to wait for a new message.",
 				"schema": jsonObject{"type": "integer", "minimum": 0, "maximum": maxReadWait.Seconds(), "default": defaultReadWait.Seconds()},
 			},
-			stringParameter("query", "at", "Keeps your cursor valid if the cluster is restored from a backup. Send it empty "+
+			stringParameter("query", "at", "Keeps your cursor valid even if the nodes are rolled back to disk snapshots. Send it empty "+
 				"at first, and then send the `at` value from the last line of each response."),
 		},
 		"responses": jsonObject{

@@ -10,8 +10,9 @@ import (
 	"unibus.internal/services/membership/recorder"
 )
 
-// This file detects /read cursors that date from before a room was restored from a backup. A restored room gives the
-// sequence numbers of lost messages to new ones, which such a cursor would skip.
+// This file detects /read cursors that would skip new messages, because the room has gone back to an older state and
+// reuses sequence numbers. That happens if the nodes' disks are rolled back, or if a backup is restored below storage
+// format level 13. From that level on, a restore skips the used numbers, and cursors stay valid.
 
 // readResult is the result of reading a room's messages from a cursor for GET /read.
 type readResult struct {
@@ -110,7 +111,7 @@ func (wh *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r r
 // is valid, and otherwise the sequence at which the reader must resume. tokenUser is the user record of the read token,
 // which is stored like a webhook's.
 //
-// After a restore from backup, a room reuses sequence numbers. Suppose that the backup ends at 100. The cursor from=121
+// After a restore below level 13, a room reuses sequence numbers. Suppose that the backup ends at 100. The cursor from=121
 // may predate the restore, and would then skip the new messages 101 to 120. So every cursor above 101 is rejected
 // until the reader has rewound, by reading once from 101 or earlier. This function stores that fact in the cluster when
 // it happens.
@@ -120,7 +121,7 @@ func (wh *webhookHandler) checkSequenceCursor(ctx context.Context, tokenUser bus
 
 	// A restore creates the room's stream anew. So there has been none in the token's lifetime unless the stream is
 	// newer than the token. Also ignore a restore so old that the record of the reader's rewind may have expired.
-	streamCreated, lastSeq, err := wh.recorder.StreamCreated(ctx, room)
+	streamCreated, lastSeq, err := wh.recorder.MayReuseSince(ctx, room)
 	if err != nil || !streamCreated.After(tokenUser.CreatedAt) || wh.auth.cfg.Now().Sub(streamCreated) > change.RewindTTL {
 		return 0, err
 	}

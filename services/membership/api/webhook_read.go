@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"math"
 	"net/http"
 	"net/url"
 	"slices"
@@ -255,7 +254,7 @@ func (wh *webhookHandler) rejectReadToken(x *exchange) hookResponse {
 // false.
 func (wh *webhookHandler) roomEndsBefore(ctx context.Context, room bus.RoomID, cursorSeq uint64) (lastSeq uint64, endsBefore bool) {
 	for range 3 {
-		_, end, err := wh.recorder.StreamCreated(ctx, room)
+		_, end, err := wh.recorder.MayReuseSince(ctx, room)
 		if err != nil || end >= cursorSeq || stream.Pause(ctx, readPollInterval) != nil {
 			return 0, false
 		}
@@ -302,6 +301,9 @@ func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, result
 	encoder.SetEscapeHTML(false)
 	if result.restored {
 		_ = encoder.Encode(restoredLine{result.after + 1})
+	} else if !q.at.IsZero() && result.advances() && result.Skipped.CountOutside(result.after, result.after+1) == 0 {
+		// The reader had got further than the backup that was restored.
+		_ = encoder.Encode(restoredLine{result.Skipped.NextOutside(result.after)})
 	}
 
 	// Tell the reader how many messages it has missed. Lost counts those that the cluster has lost. Missing is the
@@ -316,9 +318,9 @@ func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, result
 	// (IsSparse), where a gap is only a replaced value or a finished job.
 	missing.Missing = missing.Lost
 	if q.hasCursor && !roomRecord.Retention.IsSparse() {
-		// Take all sequences that the cursor moves past, and subtract those that were returned or deleted. For example,
-		// it moves from after 10 to after 20. With 6 messages returned and 1 deleted, 3 are missing.
-		missing.Missing = nextSeq - 1 - result.after - uint64(len(messages)+len(roomRecord.Hidden.Between(result.after+1, nextSeq-1, math.MaxInt)))
+		// Take all sequences that the cursor moves past, and subtract those that were returned, deleted or skipped. For
+		// example, it moves from after 10 to after 20. With 6 messages returned and 1 deleted, 3 are missing.
+		missing.Missing = roomRecord.Hidden.Union(result.Skipped).CountOutside(result.after+1, nextSeq-1) - uint64(len(messages))
 	}
 	if missing.Missing > 0 {
 		_ = encoder.Encode(missing)

@@ -188,7 +188,7 @@ func roomStreams(jsz *sys.Jsz, server string) map[bus.RoomID]traffic.RoomStream 
 	for _, a := range jsz.Accounts {
 		for _, s := range a.Streams {
 			if id, isRoom := strings.CutPrefix(s.Name, bus.RoomStream("")); isRoom {
-				rooms[bus.RoomID(id)] = traffic.RoomStream{LastSeq: s.State.LastSeq, IsLeader: s.Cluster.Leader == server}
+				rooms[bus.RoomID(id)] = traffic.RoomStream{Created: s.Created, LastSeq: s.State.LastSeq, IsLeader: s.Cluster.Leader == server}
 			}
 		}
 	}

@@ -29,6 +29,13 @@ type Page struct {
 	Lost     []history.Gap       // gaps in that range that no replica has and retention does not explain
 	Last     uint64              // only from Latest: the newest sequence, even if that is no longer stored
 
+	// Skipped lists the numbers that restores have skipped. It may be empty if none of them is in the page's range,
+	// except in a page of the newest messages.
+	Skipped bus.Sequences
+	// OnlySkips is true if the page's range includes skipped numbers, and no messages that have expired or are lost.
+	// Only Messages sets it.
+	OnlySkips bool
+
 	// ExpiredTo is the sequence of the room's last message if all its messages are gone and some were in the page's
 	// range. Otherwise it is 0. Without it, a reader would notice the gap only when the next message arrived.
 	ExpiredTo uint64
@@ -43,27 +50,41 @@ type Page struct {
 // those stored since that time instead. It returns at most limit messages, and fewer if they are large. If there are no
 // more messages, the page is empty.
 //
-// A missing message that is listed in neither Page.Hidden nor Page.Lost has expired. Any replica may respond; if it
-// lacks messages that the leader has, Messages reads them from the other replicas. Errors have the code
+// A missing message that isn't listed in Page.Hidden, Page.Lost or Page.Skipped has expired. Any replica may respond; if
+// it lacks messages that the leader has, Messages reads them from the other replicas. Errors have the code
 // bus.Unavailable.
 func (r *Recorder) Messages(ctx context.Context, room bus.RoomID, after uint64, since time.Time, limit int) (Page, error) {
 	page, err := r.readPage(ctx, room, after, since, limit)
 	if err != nil {
 		return Page{}, err
 	}
+	if since.IsZero() {
+		record, _, _ := r.cfg.View.State().Room(room)
+		page.OnlySkips = onlySkips(page, after+1, record.Hidden)
+	}
 	return r.withoutHidden(room, page, after, since), nil
+}
+
+// onlySkips returns Page.OnlySkips for a page that begins at the sequence first.
+func onlySkips(page Page, first uint64, hidden bus.Sequences) bool {
+	if page.Skipped == "" || len(page.Messages) == 0 || len(page.Lost) > 0 {
+		return false
+	}
+	last := page.Messages[len(page.Messages)-1].Seq
+	return hasGap(page.Messages, first, last, hidden) && !hasGap(page.Messages, first, last, hidden.Union(page.Skipped))
 }
 
 // Latest returns up to limit of a room's newest messages, and fewer if they are large. Errors have the code
 // bus.Unavailable.
 func (r *Recorder) Latest(ctx context.Context, room bus.RoomID, limit int) (Page, error) {
-	lastSeq, err := r.lastSequence(ctx, room)
+	info, err := r.streamInfo(ctx, room)
 	if err != nil {
 		return Page{}, err
 	}
+	lastSeq, skipped := info.State.LastSeq, stream.Skipped(info.Config)
 
 	for {
-		after, err := r.startOfNewest(ctx, room, lastSeq, limit)
+		after, err := r.startOfNewest(ctx, room, lastSeq, skipped, limit)
 		if err != nil {
 			return Page{}, err
 		}
@@ -73,9 +94,10 @@ func (r *Recorder) Latest(ctx context.Context, room bus.RoomID, limit int) (Page
 		}
 
 		count := len(page.Messages)
-		hasNewest := count > 0 && page.Messages[count-1].Seq >= lastSeq
+		hasNewest := count > 0 && page.Messages[count-1].Seq >= skipped.StepBack(lastSeq, 0)
 		if hasNewest || !page.hasMore || limit == 1 {
 			page.Last = lastSeq
+			page.Skipped = skipped
 			return r.withoutHidden(room, page, after, time.Time{}), nil
 		}
 
@@ -84,17 +106,14 @@ func (r *Recorder) Latest(ctx context.Context, room bus.RoomID, limit int) (Page
 	}
 }
 
-// StreamCreated returns when a room's stream was created, and the stream's last sequence. Messages older than that time
-// were restored from a backup. The time is zero for a stream created before storage format level 8. Errors have the
-// code bus.Unavailable.
-func (r *Recorder) StreamCreated(ctx context.Context, room bus.RoomID) (created time.Time, last uint64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
-	defer cancel()
-	s, err := r.js.Stream(ctx, bus.RoomStream(room))
+// MayReuseSince returns the result of history.MayReuseSince for a room, and the last sequence of its stream. Errors have
+// the code bus.Unavailable.
+func (r *Recorder) MayReuseSince(ctx context.Context, room bus.RoomID) (since time.Time, last uint64, err error) {
+	info, err := r.streamInfo(ctx, room)
 	if err != nil {
-		return time.Time{}, 0, historyUnavailable(room, err)
+		return time.Time{}, 0, err
 	}
-	return history.Created(s.CachedInfo()), s.CachedInfo().State.LastSeq, nil
+	return history.MayReuseSince(info), info.State.LastSeq, nil
 }
 
 // withoutHidden removes deleted (hidden) messages from a page and lists them in Page.Hidden. It uses the room's current
@@ -170,34 +189,45 @@ func (r *Recorder) readPage(ctx context.Context, room bus.RoomID, after uint64, 
 // errPageFull stops the read once a page is full.
 var errPageFull = errors.New("the page is full")
 
-// hasGap reports whether any sequence number from next to last is missing from page without being in hidden, the set of
-// deleted messages. page must be in ascending order.
-func hasGap(page []bus.StoredMessage, next, last uint64, hidden bus.Sequences) bool {
+// hasGap reports whether any sequence number from next to last is missing from page without being in explained.
+// page must be in ascending order.
+func hasGap(page []bus.StoredMessage, next, last uint64, explained bus.Sequences) bool {
 	for _, m := range page {
-		for ; next < m.Seq && next <= last; next++ {
-			if !hidden.Has(next) {
-				return true
-			}
+		if next < m.Seq && explained.NextOutside(next) <= min(m.Seq-1, last) {
+			return true
 		}
 		next = max(next, m.Seq+1)
 	}
-	for ; next <= last; next++ {
-		if !hidden.Has(next) {
-			return true
-		}
+	return explained.NextOutside(next) <= last
+}
+
+// minSkip is less than the number of sequences that any restore skips: one for each microsecond since the room's last
+// message.
+const minSkip = 1 << 16
+
+// addSkipped sets Skipped in a page of a state room or job room that should begin at the sequence first. Gaps are normal
+// in such a room, so it asks the leader only if the page starts very late. Without a leader, the reader still gets its
+// messages, and only misses the notice of a restore.
+func (r *Recorder) addSkipped(ctx context.Context, room bus.RoomID, first uint64, page Page) Page {
+	if first <= 1 || len(page.Messages) == 0 || page.Messages[0].Seq < first+minSkip {
+		return page
 	}
-	return false
+	if info, err := r.streamInfo(ctx, room); err == nil {
+		page.Skipped = stream.Skipped(info.Config)
+	}
+	return page
 }
 
 // fillGaps makes sure that a page of a room's history lacks no messages. The page was read from a single replica, which
 // may be lagging or damaged. first is the sequence at which the page should begin, or 0 if unknown.
 //
 // A room drops only its oldest messages, apart from those deleted on purpose. So any other gap, as in 5, 6, 9, is
-// suspicious. The range is then read again from all replicas, and what none of them has is reported as lost.
+// suspicious, unless a restore has skipped those numbers. The range is then read again from all replicas, and what none
+// of them has is reported as lost.
 func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, limit int, page Page) (Page, error) {
 	record, _, _ := r.cfg.View.State().Room(room)
 	if record.Retention.IsSparse() { // nearly every gap is a replaced value or a finished job
-		return page, nil
+		return r.addSkipped(ctx, room, first, page), nil
 	}
 
 	messages := page.Messages
@@ -233,6 +263,7 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 
 	// Step 3: Narrow the range to what the stream should still contain. If the page covers that, it is fine.
 	state := s.CachedInfo().State
+	page.Skipped = stream.Skipped(s.CachedInfo().Config)
 	if count == 0 {
 		page.ExpiredTo = expiredTo(s.CachedInfo(), first) // if all the messages have expired, tell the reader how far they went
 	}
@@ -241,7 +272,7 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 		last = messages[count-1].Seq
 	}
 	first = max(first, state.FirstSeq)
-	if state.Msgs == 0 || !hasGap(messages, first, last, deleted) {
+	if state.Msgs == 0 || !hasGap(messages, first, last, deleted.Union(page.Skipped)) {
 		return page, nil
 	}
 
@@ -263,7 +294,7 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 	if err != nil && !errors.Is(err, errPageFull) {
 		return Page{}, historyUnavailable(room, err)
 	}
-	if !isContiguous && len(merged) > count {
+	if count > 0 && len(merged) > count && hasGap(messages, messages[0].Seq, messages[count-1].Seq, deleted.Union(page.Skipped)) {
 		r.cfg.Log.Warn("a node has lost messages of a room: unibusctl cluster check --deep", "room", room)
 	}
 	if err != nil { // errPageFull, the only error that gets here
@@ -271,25 +302,32 @@ func (r *Recorder) fillGaps(ctx context.Context, room bus.RoomID, first uint64, 
 		last = merged[len(merged)-1].Seq
 	}
 
-	lost, err := r.lostBetween(ctx, room, merged, first, last)
-	return Page{Messages: merged, Lost: lost, hasMore: hasMore}, err
+	lost, err := r.lostBetween(ctx, room, merged, first, last, page.Skipped)
+	return Page{Messages: merged, Lost: lost, Skipped: page.Skipped, hasMore: hasMore}, err
 }
 
-// expiredTo returns Page.ExpiredTo for an empty page that begins at the sequence first. A stream that was recreated
-// empty starts at a high sequence, but nothing has expired in it.
+// expiredTo returns Page.ExpiredTo for an empty page that begins at the sequence first.
 func expiredTo(info *jetstream.StreamInfo, first uint64) uint64 {
-	if info.State.Msgs > 0 || info.State.LastSeq < max(first, info.Config.FirstSeq) {
+	if info.State.Msgs > 0 {
 		return 0
 	}
-	return info.State.LastSeq
+	return lastUsed(stream.Skipped(info.Config), first, info.State.LastSeq)
 }
 
-// lostBetween returns the gaps in the sequence range [first, last] that neither retention nor deletion explains, and
-// that are therefore data loss. page must contain every message that any replica stores in that range.
+// lastUsed returns the highest sequence number from first to last that wasn't skipped, or 0 if there is none.
+func lastUsed(skipped bus.Sequences, first, last uint64) uint64 {
+	if used := skipped.StepBack(last, 0); used >= first {
+		return used
+	}
+	return 0
+}
+
+// lostBetween returns the gaps in the sequence range [first, last] that retention, deletion and skipped don't explain,
+// and that are therefore data loss. page must contain every message that any replica stores in that range.
 func (r *Recorder) lostBetween(
-	ctx context.Context, room bus.RoomID, page []bus.StoredMessage, first, last uint64,
+	ctx context.Context, room bus.RoomID, page []bus.StoredMessage, first, last uint64, skipped bus.Sequences,
 ) (lost []history.Gap, err error) {
-	if record, _, _ := r.cfg.View.State().Room(room); !hasGap(page, first, last, record.Hidden) {
+	if record, _, _ := r.cfg.View.State().Room(room); !hasGap(page, first, last, record.Hidden.Union(skipped)) {
 		return nil, nil
 	}
 
@@ -301,28 +339,28 @@ func (r *Recorder) lostBetween(
 	}
 	record, _, _ := r.cfg.View.State().Room(room)
 	oldest := s.CachedInfo().State.FirstSeq
+	explained := record.Hidden.Union(skipped)
 
 	// Examine the gap before each message, and finally the one after the last. Unexplained drops the sequences that
-	// have expired (below oldest) or were deleted (Hidden).
+	// have expired (below oldest), or were deleted or skipped.
 	for _, m := range page {
 		if m.Seq > first {
-			lost = append(lost, history.Unexplained(history.Gap{First: first, Last: m.Seq - 1}, oldest, record.Hidden)...)
+			lost = append(lost, history.Unexplained(history.Gap{First: first, Last: m.Seq - 1}, oldest, explained)...)
 		}
 		first = m.Seq + 1
 	}
-	return append(lost, history.Unexplained(history.Gap{First: first, Last: last}, oldest, record.Hidden)...), nil
+	return append(lost, history.Unexplained(history.Gap{First: first, Last: last}, oldest, explained)...), nil
 }
 
-// lastSequence asks the stream leader for the sequence of a room's newest message, even if that message is no longer
-// stored. It returns 0 if the room never had a message. Errors have the code bus.Unavailable.
-func (r *Recorder) lastSequence(ctx context.Context, room bus.RoomID) (uint64, error) {
+// streamInfo asks the leader of a room's stream for its settings and state. Errors have the code bus.Unavailable.
+func (r *Recorder) streamInfo(ctx context.Context, room bus.RoomID) (*jetstream.StreamInfo, error) {
 	ctx, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
 	s, err := r.js.Stream(ctx, bus.RoomStream(room))
 	if err != nil {
-		return 0, historyUnavailable(room, err)
+		return nil, historyUnavailable(room, err)
 	}
-	return s.CachedInfo().State.LastSeq, nil
+	return s.CachedInfo(), nil
 }
 
 func historyUnavailable(room bus.RoomID, err error) error {

@@ -84,10 +84,10 @@ func (r *Recorder) getFromLeader(ctx context.Context, room bus.RoomID, query map
 
 // startOfNewest returns the sequence number after which to read in order to get a room's newest limit messages. last is
 // the room's newest sequence number.
-func (r *Recorder) startOfNewest(ctx context.Context, room bus.RoomID, last uint64, limit int) (uint64, error) {
+func (r *Recorder) startOfNewest(ctx context.Context, room bus.RoomID, last uint64, skipped bus.Sequences, limit int) (uint64, error) {
 	want := uint64(limit)
 	low := uint64(0)
-	high := last - min(last, want) // the answer if every sequence number has a message
+	high := skipped.StepBack(last, want) // the answer if every number that wasn't skipped has a message
 
 	if rec, _, _ := r.cfg.View.State().Room(room); !rec.Retention.IsSparse() {
 		return high, nil

@@ -2,7 +2,6 @@ package recorder
 
 import (
 	"context"
-	"math"
 	"slices"
 	"strconv"
 	"time"
@@ -23,18 +22,16 @@ import (
 func (r *Recorder) Matching(
 	ctx context.Context, room bus.RoomID, filters []string, after uint64, since time.Time, limit int,
 ) (Page, error) {
-	infoCtx, cancel := context.WithTimeout(ctx, streamTimeout)
-	s, err := r.js.Stream(infoCtx, bus.RoomStream(room))
-	cancel()
+	info, err := r.streamInfo(ctx, room)
 	if err != nil {
-		return Page{}, historyUnavailable(room, err)
+		return Page{}, err
 	}
+	skipped := stream.Skipped(info.Config)
 
 	// Normally the leader selects the messages. If it has lost some, scan the history instead, which also reads the
 	// other replicas.
-	info := s.CachedInfo()
 	var page Page
-	if record, _, _ := r.cfg.View.State().Room(room); hasUnexplainedGaps(record, info.State) {
+	if record, _, _ := r.cfg.View.State().Room(room); hasUnexplainedGaps(record, info.State, skipped) {
 		page, err = r.scanMatching(ctx, room, filters, after, since, limit)
 	} else {
 		page, err = r.selectMatchingOnLeader(ctx, room, filters, after, since, limit, info.State.LastSeq)
@@ -44,19 +41,19 @@ func (r *Recorder) Matching(
 	}
 
 	page = r.withoutHidden(room, page, after, since)
+	page.Skipped = skipped
 
-	// Report messages that expired before the reader got them. A stream that was recreated empty starts at
-	// Config.FirstSeq, and nothing below that has expired in it.
-	if first := info.State.FirstSeq; since.IsZero() && first > max(after+1, info.Config.FirstSeq) {
-		page.ExpiredTo = first - 1
+	// Report messages that expired before the reader got them.
+	if oldest := info.State.FirstSeq; since.IsZero() && oldest > 0 {
+		page.ExpiredTo = lastUsed(skipped, after+1, oldest-1)
 	}
 	return page, nil
 }
 
 // hasUnexplainedGaps reports whether the leader lacks messages that nobody has deleted. Other replicas may have them.
-func hasUnexplainedGaps(room bus.Room, state jetstream.StreamState) bool {
+func hasUnexplainedGaps(room bus.Room, state jetstream.StreamState, skipped bus.Sequences) bool {
 	return !room.Retention.IsSparse() && state.NumDeleted > 0 &&
-		state.NumDeleted > len(room.Hidden.Between(state.FirstSeq, state.LastSeq, math.MaxInt))
+		state.Msgs < room.Hidden.Union(skipped).CountOutside(state.FirstSeq, state.LastSeq)
 }
 
 // selectMatchingOnLeader returns a page of the messages that match filters, starting after the sequence number after
@@ -165,17 +162,18 @@ func (r *Recorder) scanMatching(
 // A stream can only be read forwards. So it finds a point that is far enough back, reads from there to the end, and
 // keeps only the newest messages.
 func (r *Recorder) LatestMatching(ctx context.Context, room bus.RoomID, filters []string, limit int) (Page, error) {
-	last, err := r.lastSequence(ctx, room)
+	info, err := r.streamInfo(ctx, room)
 	if err != nil {
 		return Page{}, err
 	}
+	last := info.State.LastSeq
 	start, err := r.startOfNewestMatching(ctx, room, filters, last, limit)
 	if err != nil {
 		return Page{}, err
 	}
 
 	// Read forward from start, dropping the oldest messages whenever the result exceeds a page.
-	result := Page{Messages: []bus.StoredMessage{}, Last: last, Through: last}
+	result := Page{Messages: []bus.StoredMessage{}, Last: last, Through: last, Skipped: stream.Skipped(info.Config)}
 	for after, resultBytes := start, 0; after < last; {
 		page, err := r.Matching(ctx, room, filters, after, time.Time{}, MaxMessages)
 		if err != nil {

@@ -140,8 +140,8 @@ func (r *Recorder) wasRecreatedEmpty(ctx context.Context, room *room) bool {
 		return false
 	}
 
-	newest, err := r.lastSequence(ctx, room.id)
-	return err == nil && newest == 0
+	info, err := r.streamInfo(ctx, room.id)
+	return err == nil && info.State.LastSeq == 0
 }
 
 // detectMissingStreams reports whether a stream has disappeared since the last call, given the account's current number

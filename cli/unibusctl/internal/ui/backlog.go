@@ -21,6 +21,7 @@ const (
 type backlog struct {
 	first, last uint64 // sequence numbers; first is beyond last if there is nothing to read
 	readCursor  uint64 // sequence of the newest message that the user has read
+	isQuiet     bool   // the room has had at most maxQuietRoomMessages
 
 	unread         []uint64
 	newest         []client.Message // at most pageSize
@@ -62,7 +63,7 @@ func (rm *roomManager) loadBacklog(ctx context.Context, r *room) error {
 	// If the backlog doesn't reach back to the room's first message, older messages may have open alerts, which
 	// replayOlderAlerts looks for later. A short room is searched even without any sign of alerts.
 	if b.first > 1 && !r.IsState() {
-		r.replay = &alertReplay{isWorthReplaying: b.hasAlertTopics || b.last <= maxQuietRoomMessages}
+		r.replay = &alertReplay{isWorthReplaying: b.hasAlertTopics || b.isQuiet}
 	}
 
 	// Add the unread messages that the subscription has delivered in the meantime.
@@ -93,6 +94,12 @@ func (rm *roomManager) locateBacklog(ctx context.Context, r *room) (*backlog, er
 	if err != nil {
 		return nil, err
 	}
+	if newestSeq > maxQuietRoomMessages { // otherwise no restore has skipped numbers
+		if r.skipped, err = r.Skipped(ctx); err != nil {
+			return nil, err
+		}
+		lastRead = rm.passSkipped(id, lastRead, r.skipped)
+	}
 	r.readCursor = lastRead  // the newest message that the user has read
 	r.appliedSeq = newestSeq // the backlog supplies the alerts up to here, so the live subscription skips those messages
 
@@ -107,13 +114,13 @@ func (rm *roomManager) locateBacklog(ctx context.Context, r *room) (*backlog, er
 	}
 
 	// If the range is too long, keep its newest part, and just count the unread messages that are cut off. For example,
-	// if the user has read up to 10 and the range now starts at 101, that is 90 messages. The min makes it 0 if none is
-	// cut off.
-	if newestSeq >= firstToRead+maxBacklog {
-		firstToRead = newestSeq - maxBacklog + 1
-		r.untrackedUnread = int(firstToRead - min(firstToRead, lastRead+1))
+	// if the user has read up to 10 and the range now starts at 101, that is 90 messages.
+	if lastCutOff := r.skipped.StepBack(newestSeq, maxBacklog); lastCutOff >= firstToRead {
+		firstToRead = lastCutOff + 1
+		r.untrackedUnread = int(r.skipped.CountOutside(lastRead+1, lastCutOff))
 	}
-	return &backlog{first: firstToRead, last: newestSeq, readCursor: lastRead}, nil
+	isQuiet := r.skipped.CountOutside(1, newestSeq) <= maxQuietRoomMessages
+	return &backlog{first: firstToRead, last: newestSeq, readCursor: lastRead, isQuiet: isQuiet}, nil
 }
 
 // readBacklogPage reads one page of a room's stored messages, starting at sequence from. It records gaps in which the

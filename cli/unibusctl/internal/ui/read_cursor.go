@@ -20,8 +20,7 @@ func (rm *roomManager) recordMissed(id bus.RoomID, reason error) {
 }
 
 // resubscribe drops a room's subscription and cached state, so that syncRooms subscribes to it afresh. It is needed after the
-// room is restored from a backup: sequence numbers are then reused, so open tabs and the alert state would mistake new
-// messages for duplicates.
+// room has gone back to an older state, because open tabs and the alert state would keep messages that no longer exist.
 func (rm *roomManager) resubscribe(id bus.RoomID) {
 	rm.mu.Lock()
 	r := rm.rooms[id]
@@ -45,8 +44,8 @@ func (r *room) observeTimeLocked(at time.Time) {
 // readCursor returns the sequence number of the newest message that the user has read in a durable room. newestSeq and
 // newestAt describe the room's newest message.
 //
-// The saved position needs correcting if the room was restored from a backup. For example, the user has read up to 100,
-// and the room is restored to 80. New messages then get the numbers 81, 82 and so on. They are unread, so the position
+// The saved position needs correcting if the room reuses sequence numbers. For example, the user has read up to 100,
+// and the nodes' disks go back to 80. New messages then get the numbers 81, 82 and so on. They are unread, so the position
 // goes back to 80.
 func (rm *roomManager) readCursor(ctx context.Context, id bus.RoomID, newestSeq uint64, newestAt time.Time) (uint64, error) {
 	prefs := rm.server.prefs
@@ -67,7 +66,23 @@ func (rm *roomManager) readCursor(ctx context.Context, id bus.RoomID, newestSeq 
 	corrected := firstUnread - 1
 	if corrected < lastRead {
 		prefs.rewind(id, corrected)
-		rm.recordMissed(id, bus.E(bus.Conflict, "an older state of room %s was restored: newer messages are lost", id))
+		rm.recordRestored(id)
 	}
 	return corrected, nil
+}
+
+// passSkipped returns lastRead, the newest message that the user has read, unless a restore has skipped that number. It
+// then tells the user, and moves the position to the end of the skipped numbers, so that they are told only once.
+func (rm *roomManager) passSkipped(id bus.RoomID, lastRead uint64, skipped bus.Sequences) uint64 {
+	if skipped.CountOutside(lastRead, lastRead+1) > 0 {
+		return lastRead
+	}
+	lastSkipped := skipped.NextOutside(lastRead) - 1
+	rm.server.prefs.advance(id, lastSkipped, rm.server.prefs.lastReadTime(id))
+	rm.recordRestored(id)
+	return lastSkipped
+}
+
+func (rm *roomManager) recordRestored(id bus.RoomID) {
+	rm.recordMissed(id, bus.E(bus.Conflict, "an older state of room %s was restored: newer messages are lost", id))
 }

@@ -98,6 +98,7 @@ type room struct {
 	unreadPositions []uint64      // positions of the unread messages
 	untrackedUnread int           // number of older unread messages, whose positions are not tracked
 	readCursor      uint64        // read position
+	skipped         bus.Sequences // the numbers that restores had skipped at the time of the subscription
 	deleted         []uint64      // sequence numbers of the messages deleted since the subscription
 	notification    *notification // the latest notification; nil: none since the subscription
 
@@ -585,8 +586,13 @@ func (rm *roomManager) loadAround(ctx context.Context, r *room, targetSeq, lead 
 // readBefore reads up to pageSize stored messages that immediately precede sequence number before. more is true if
 // there may be older ones. Deleted and expired messages leave gaps, so it searches further back until it finds some.
 func readBefore(ctx context.Context, r *client.Room, before uint64) (messages []client.Message, more bool, err error) {
+	skipped, err := r.Skipped(ctx)
+	if err != nil {
+		return nil, false, err
+	}
+
 	for distance := uint64(pageSize); ; distance *= 4 {
-		after := max(before, distance+1) - distance - 1 // before-1-distance, but not below 0
+		after := skipped.StepBack(before-1, distance)
 		more = after > 0
 
 		// Read forwards up to before, keeping the last pageSize messages.
@@ -678,7 +684,7 @@ func (rm *roomManager) markRead(r *room, position uint64) {
 		// Reduce the count of older messages. Their positions are unknown, so assume that they directly follow the
 		// cursor: moving it from 10 to 14 reads 4 of them. If the user has reached a listed message, all the older ones
 		// are read.
-		r.untrackedUnread -= int(position - r.readCursor)
+		r.untrackedUnread -= int(r.skipped.CountOutside(r.readCursor+1, position))
 		reachesTracked := len(r.unreadPositions) > 0 && position >= slices.Min(r.unreadPositions)
 		if r.untrackedUnread < 0 || reachesTracked {
 			r.untrackedUnread = 0

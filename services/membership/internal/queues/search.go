@@ -119,9 +119,15 @@ func (s *Service) probeJobs(ctx context.Context, api serverAPI, q *queue) error 
 		search.roundStart = info.Delivered.Stream
 	}
 
+	streamInfo, err := api.streamInfo(ctx, q.room)
+	if err != nil {
+		return err
+	}
+	skipped := stream.Skipped(streamInfo.Config)
+
 	// Work backwards, one window of sequence numbers at a time.
 	for search.next > search.searchedThrough && canProbe() {
-		low := max(search.searchedThrough, subtract(search.next, searchWindow))
+		low := max(search.searchedThrough, skipped.StepBack(search.next, searchWindow))
 		jobs, err := listJobs(ctx, api, q.queueID, info, low+1, search.next)
 		if err != nil {
 			return err

@@ -117,9 +117,13 @@ func (a serverAPI) infoOf(ctx context.Context, target string) (*jetstream.Consum
 	return info, nil
 }
 
+func (a serverAPI) streamInfo(ctx context.Context, room bus.RoomID) (info jetstream.StreamInfo, err error) {
+	err = a.call(ctx, "STREAM.INFO."+bus.RoomStream(room), nil, &info)
+	return info, err
+}
+
 func (a serverAPI) streamState(ctx context.Context, room bus.RoomID) (jetstream.StreamState, error) {
-	var info jetstream.StreamInfo
-	err := a.call(ctx, "STREAM.INFO."+bus.RoomStream(room), nil, &info)
+	info, err := a.streamInfo(ctx, room)
 	return info.State, err
 }
 

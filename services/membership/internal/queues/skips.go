@@ -176,8 +176,8 @@ func (d *Damage) possiblySkipped(info *jetstream.ConsumerInfo) (skipped []storec
 func (s *Service) recoverSkipped(
 	ctx context.Context, api serverAPI, d *Damage, info *jetstream.ConsumerInfo, skipped []storecheck.SeqRange,
 ) (safeThrough uint64, err error) {
-	var streamInfo jetstream.StreamInfo
-	if err := api.call(ctx, "STREAM.INFO."+bus.RoomStream(d.Room), nil, &streamInfo); err != nil {
+	streamInfo, err := api.streamInfo(ctx, d.Room)
+	if err != nil {
 		return 0, err
 	}
 	hasLeader := streamInfo.Cluster != nil && streamInfo.Cluster.Leader != ""
@@ -214,7 +214,8 @@ func (s *Service) recoverSkipped(
 		// earlier.
 		safeThrough = min(safeThrough, firstSkipped-1)
 		if err = rewind(ctx, api, d.Room, info, safeThrough+1); err == nil {
-			log.Warn("a consumer goes back to a message that a damaged replica may have skipped", "repeats", info.Delivered.Stream-safeThrough)
+			repeats := stream.Skipped(streamInfo.Config).CountOutside(safeThrough+1, info.Delivered.Stream)
+			log.Warn("a consumer goes back to a message that a damaged replica may have skipped", "repeats", repeats)
 		}
 	case isQueue: // remedy 2, done above
 		log.Error("jobs that a damaged replica may have skipped have become dead letters")

@@ -95,7 +95,7 @@ type missingSample struct {
 	log          *logChanges
 	isOldest     bool  // no older message is left
 	newerBytes   int64 // total size of the blocks with newer messages
-	newerSeqs    int64 // number of later sequence numbers, on disk or in the snapshot
+	newerSeqs    int64 // number of later messages, on disk or in the snapshot
 }
 
 // isExplained reports whether the server may have removed the missing message on purpose, through a deletion, a purge

@@ -292,6 +292,19 @@ func (s *snapshot) isRemoved(seq uint64) bool {
 	return found || seq < s.firstSeq
 }
 
+// countAfter returns how many messages follow the sequence number after, up to last. It leaves out the ranges that the
+// snapshot lists as removed, which in a restored room include far more numbers than there ever were messages.
+func (s *snapshot) countAfter(after, last uint64) int64 {
+	after = max(after, max(s.firstSeq, 1)-1)
+	count := last - min(last, after)
+	for _, r := range s.deleted {
+		if from, to := max(r.First, after+1), min(r.Last, last); from <= to {
+			count -= to - from + 1
+		}
+	}
+	return int64(count)
+}
+
 // newestLiveSeq returns the highest sequence number that the snapshot doesn't list as removed, or 0 if there is none.
 func (s *snapshot) newestLiveSeq() uint64 {
 	seq := s.lastSeq

@@ -280,7 +280,7 @@ func (in *inspection) checkLastMessages(files *messageFiles) (err error) {
 		in.findings = append(in.findings, damage{
 			part: PartMessages, description: fmt.Sprintf("its messages end at %d, and had reached %d", files.highestSeq, expectedLastSeq),
 			lost:      in.unexplainedRange(files.highestSeq, expectedLastSeq),
-			lostBytes: int64(expectedLastSeq-files.highestSeq) * recordHeaderLen, // a lower bound
+			lostBytes: max(1, in.snapshot.countAfter(files.highestSeq, expectedLastSeq)) * recordHeaderLen, // a lower bound
 		})
 	}
 	return nil
@@ -468,7 +468,7 @@ func (in *inspection) describeMissing(sample sampleMessage, files *messageFiles)
 	missing = missingSample{
 		sampleMessage: sample, config: files.config, log: in.log, isOldest: true,
 		reconfigured: in.nextLedger.ReconfiguredIndex > in.snapshot.index,
-		newerSeqs:    int64(max(files.highestSeq, in.snapshot.lastSeq)) - int64(sample.Seq),
+		newerSeqs:    in.snapshot.countAfter(sample.Seq, max(files.highestSeq, in.snapshot.lastSeq)),
 	}
 
 	// Go through the blocks that are on disk now.

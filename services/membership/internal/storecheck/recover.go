@@ -272,7 +272,7 @@ func (s *Store) upgradeOldNotice(notice DamageNotice, result *inspection) (Damag
 
 		// Estimate the loss. For each message missing at the end, count the minimum size of a record. Then add each
 		// block's invalid bytes.
-		notice.LostBytes = int64(result.snapshot.lastSeq-min(highest, result.snapshot.lastSeq)) * recordHeaderLen
+		notice.LostBytes = result.snapshot.countAfter(highest, result.snapshot.lastSeq) * recordHeaderLen
 		for _, b := range blocks {
 			notice.LostBytes += b.File.Size - b.Valid
 		}

@@ -24,6 +24,7 @@ type Monitor interface {
 type RoomStream struct {
 	LastSeq  uint64
 	IsLeader bool // only the leader counts, so that the nodes' numbers add up
+	Created  time.Time
 }
 
 // maxReportedRooms limits the rooms in bus.NodeRates.
@@ -137,11 +138,11 @@ func receivedSince(before, current map[bus.AppAccount]int64) map[bus.AppAccount]
 }
 
 // storedSince returns how many messages were stored between two measurements in each room that this node leads. A new
-// stream counts from its second measurement, because a restore fills it with old messages.
+// stream counts from its second measurement, because a restore fills it with old messages, and skips sequence numbers.
 func storedSince(before, current map[bus.RoomID]RoomStream) map[bus.RoomID]int64 {
 	stored := map[bus.RoomID]int64{}
 	for id, r := range current {
-		if previous, isKnown := before[id]; isKnown && r.IsLeader && r.LastSeq > previous.LastSeq {
+		if previous, isKnown := before[id]; isKnown && r.Created.Equal(previous.Created) && r.IsLeader && r.LastSeq > previous.LastSeq {
 			stored[id] = int64(r.LastSeq - previous.LastSeq)
 		}
 	}

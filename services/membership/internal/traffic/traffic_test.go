@@ -88,8 +88,14 @@ func TestLedgerCountsOnlyPlainMessages(t *testing.T) {
 
 // A durable room counts on its leader alone, and a restored one not with its old messages.
 func TestRoomsCountOnTheirLeader(t *testing.T) {
-	before := map[bus.RoomID]RoomStream{"led": {10, false}, "followed": {10, true}, "idle": {10, true}, "rewound": {10, true}}
-	now := map[bus.RoomID]RoomStream{"led": {15, true}, "followed": {15, false}, "idle": {10, true}, "rewound": {2, true}, "restored": {999, true}}
+	old, recent := time.Unix(1, 0), time.Unix(2, 0)
+	before := map[bus.RoomID]RoomStream{
+		"led": {10, false, old}, "followed": {10, true, old}, "idle": {10, true, old}, "rewound": {10, true, old}, "replaced": {10, true, old},
+	}
+	now := map[bus.RoomID]RoomStream{
+		"led": {15, true, old}, "followed": {15, false, old}, "idle": {10, true, old}, "rewound": {2, true, old},
+		"replaced": {1 << 50, true, recent}, "restored": {999, true, recent},
+	}
 	if got := storedSince(before, now); !maps.Equal(got, map[bus.RoomID]int64{"led": 5}) {
 		t.Errorf("stored: %v", got)
 	}

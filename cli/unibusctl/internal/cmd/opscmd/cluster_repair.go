@@ -298,10 +298,15 @@ func repairRoomStream(
 		return err
 	}
 
+	now, err := stream.ServerTime(ctx, backend.Conn)
+	if err != nil {
+		return err
+	}
+
 	// Record runs the function, and writes the action to the audit log.
 	_, err = backend.Record(ctx, "cluster.repair",
 		bus.AuditEntry{Room: id, Detail: repair.Stream + " was lost; made again, empty"}, func() (bus.Change, error) {
-			return bus.Change{}, history.RecreateEmpty(ctx, nc, room, backend.View.Level(), a.Now())
+			return bus.Change{}, history.RecreateEmpty(ctx, nc, room, backend.View.Level(), now)
 		})
 	if err != nil {
 		return err

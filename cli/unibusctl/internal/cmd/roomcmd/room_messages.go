@@ -176,8 +176,7 @@ func roomPipeCommand(a *cmdutil.App) *cli.Command {
 			"that line's number. Incoming messages are printed to stdout, one per line. If you don't specify a ROOM,\n" +
 			"you receive from all your rooms.\n\n" +
 			"To start from an earlier message, add a sequence number, time or duration, as in ops@4711. To resume\n" +
-			"where you left off, use ROOM@NEXT@TIME with the \"next\" and \"time\" fields of the last message you\n" +
-			"received.\n\n" +
+			"where you left off, use ROOM@NEXT with the \"next\" field of the last message you received.\n\n" +
 			"For request-reply, see `unibusctl help requests`.\n\n" +
 			"   echo '{\"room\":\"ops\",\"text\":\"hi\"}' | unibusctl room pipe --json\n" +
 			"   unibusctl room pipe --json ops@4711 dev",

@@ -130,23 +130,6 @@ Nats-Rollup: all"]`},
 	}
 }
 
-// The next message of a restored room gets a sequence after the last deleted message.
-func TestExtendPastDeleted(t *testing.T) {
-	for _, x := range []struct {
-		was    stream.Extent
-		hidden bus.Sequences
-		want   stream.Extent
-	}{
-		{stream.Extent{Messages: 2, FirstSeq: 3, LastSeq: 5}, "1 7", stream.Extent{Messages: 2, FirstSeq: 3, LastSeq: 7}},
-		{stream.Extent{Messages: 2, FirstSeq: 3, LastSeq: 9}, "7", stream.Extent{Messages: 2, FirstSeq: 3, LastSeq: 9}},
-		{stream.Extent{FirstSeq: 6, LastSeq: 5}, "7", stream.Extent{FirstSeq: 8, LastSeq: 7}},
-	} {
-		if got := extendPastDeleted(x.was, x.hidden); got != x.want {
-			t.Errorf("%+v with %q hidden: %+v, want %+v", x.was, x.hidden, got, x.want)
-		}
-	}
-}
-
 // A restore needs account BUS even for a backup without messages and files, if it has an archived room with a stream.
 func TestHoldsRooms(t *testing.T) {
 	for more, want := range map[string]bool{

@@ -162,6 +162,9 @@ func (v *roomValidator) endPart(e stream.Extent) error {
 
 // matchesExtent reports whether the messages of the current part lie in e, the range stated on the part's last line.
 func (v *roomValidator) matchesExtent(e stream.Extent) bool {
+	if e.Skipped.Validate() != nil || e.Skipped.Last() > e.LastSeq {
+		return false
+	}
 	if e.Messages == 0 {
 		return e.LastSeq == 0 || e.FirstSeq == e.LastSeq+1
 	}
@@ -319,6 +322,7 @@ func (r *Rooms) saveMessages(
 	}
 
 	kept.LastSeq = read.LastSeq
+	kept.Skipped = read.Skipped
 	if kept.Messages == 0 {
 		kept.FirstSeq = kept.LastSeq + 1 // as JetStream reports an empty stream
 	}
@@ -450,6 +454,11 @@ func (r *contentRestorer) planRoom(ctx context.Context, c *RoomContents, want Co
 			return reports, nil
 		}
 
+		if c.Messages > 0 && c.Skipped.Last() > c.FirstSeq && r.live.View.Level() < stream.Level13 {
+			return nil, bus.E(bus.Conflict, "room %s can't be restored yet, because it has skipped sequence numbers, which needs "+
+				"storage format version %d", c.Room, stream.Level13).WithHint("unibusctl cluster rollout finish")
+		}
+
 		// Find out cheaply whether the room has a stream. Only the error matters: ErrLost means that it certainly has
 		// none. After any other error, reading the stream will try again.
 		lookupCtx, cancel := context.WithTimeout(ctx, stream.APITimeout)
@@ -473,6 +482,8 @@ type existingStream struct {
 	latestBySubject map[string]uint64 // in a state room, the sequence of each subject's message
 	remainingJobs   map[uint64]bool   // in a job room, the messages of the backup's range that it still has; otherwise nil
 	recreated       bool              // the stream was lost after the backup, and recreated at a later sequence
+	hasLater        bool              // the stream has messages after the backup's last sequence
+	skipsMessages   bool              // the stream was restored from an older backup, and has skipped the numbers of messages in this one
 	clusterDigest   string            // digest of the stream's messages up to the backup's last sequence
 	backupDigest    history.Digest    // digest of the same range in the backup
 }
@@ -480,7 +491,8 @@ type existingStream struct {
 // shouldHave reports whether the cluster's stream must still have m, a message in the backup, if it is the stream that
 // was backed up.
 func (e *existingStream) shouldHave(m stream.Record) bool {
-	isInRange := m.Revision >= e.clusterExtent.FirstSeq && m.Revision <= e.clusterExtent.LastSeq
+	isInRange := m.Revision >= e.clusterExtent.FirstSeq && m.Revision <= e.clusterExtent.LastSeq &&
+		!e.clusterExtent.Skipped.Has(m.Revision)
 	isReplaced := e.latestBySubject[m.Key] > m.Revision
 	isFinished := e.remainingJobs != nil && !e.remainingJobs[m.Revision]
 	return isInRange && !isReplaced && !isFinished
@@ -515,6 +527,7 @@ func (r *contentRestorer) readExistingStreams(ctx context.Context) (map[string]*
 func (r *contentRestorer) readExistingStream(ctx context.Context, report *RoomReport) (*existingStream, error) {
 	digest := history.NewDigest()
 	latestBySubject := map[string]uint64{}
+	hasLater := false
 	var remainingJobs map[uint64]bool
 	if report.room.Retention.Jobs {
 		remainingJobs = map[uint64]bool{}
@@ -523,6 +536,7 @@ func (r *contentRestorer) readExistingStream(ctx context.Context, report *RoomRe
 	progress := longwork.Counter{What: report.partName() + ": compared"}
 	read, err := history.ReadRoom(ctx, r.rooms.nc, report.room, func(m stream.Record) error {
 		progress.Add(ctx, recordBytes(m))
+		hasLater = m.Revision > report.LastSeq
 		if remainingJobs != nil && m.Revision <= report.LastSeq {
 			remainingJobs[m.Revision] = true
 		}
@@ -545,6 +559,7 @@ func (r *contentRestorer) readExistingStream(ctx context.Context, report *RoomRe
 		latestBySubject: latestBySubject,
 		remainingJobs:   remainingJobs,
 		recreated:       report.Count > 0 && initialSeq > report.extent.FirstSeq, // the stream began after the backup's first message, so it was lost and recreated
+		hasLater:        hasLater,
 		clusterDigest:   digest.Sum(),
 		backupDigest:    history.NewDigest(),
 	}, err
@@ -575,7 +590,12 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 				report.extent.Messages--
 				return nil
 			}
-			if e := streams[part]; e != nil && e.shouldHave(m) {
+			e := streams[part]
+			if e == nil {
+				return nil
+			}
+			e.skipsMessages = e.skipsMessages || e.clusterExtent.Skipped.Has(m.Revision)
+			if e.shouldHave(m) {
 				e.backupDigest.Add(m)
 			}
 			return nil
@@ -588,11 +608,13 @@ func (r *contentRestorer) compareExistingStreams(streams map[string]*existingStr
 	for _, e := range streams {
 		// identical means that the two agree, as far as the cluster's stream goes.
 		identical := e.clusterDigest == e.backupDigest.Sum() && !e.recreated
+		// An interrupted restore may have written all messages, without getting as far as skipping the numbers after them.
+		isComplete := e.clusterExtent.LastSeq >= max(e.LastSeq, e.clusterExtent.Skipped.Last()) && !e.skipsMessages
 		switch {
-		case identical && e.clusterExtent.LastSeq >= e.LastSeq: // it goes as far as the backup
+		case identical && isComplete:
 			e.Action = ActionSame
 			e.Verified = true
-		case identical && !e.hasRoomRecord, // an interrupted restore wrote only its beginning
+		case identical && !e.hasRoomRecord && !e.hasLater, // an interrupted restore wrote only its beginning
 			e.clusterExtent.Messages == 0 && e.room.Status == bus.RoomArchived: // an archived room's empty stream
 			// Delete the stream before the messages are written.
 			e.dropStream = history.Drop
@@ -714,12 +736,22 @@ func (r *contentRestorer) createMissingStreams(ctx context.Context) error {
 	}
 	_, err := mapConcurrently(r.backup.durableRooms(), admin.MaxConcurrentStreamChanges, func(room bus.Room) (none struct{}, err error) {
 		if _, known, _ := r.backup.snap.Restorable(r.live.View.State(), room.ID); !known { // known: the cluster already has the room
-			err = history.Ensure(ctx, r.rooms.nc, room.ID, r.retentionFor(room), room.Hidden, r.rooms.view.Level())
+			room.Retention = r.retentionFor(room)
+			err = r.ensureStream(ctx, room)
 			longwork.Advance(ctx)
 		}
 		return none, err
 	})
 	return err
+}
+
+// ensureStream gives a restored room an empty stream, unless it has one.
+func (r *contentRestorer) ensureStream(ctx context.Context, room bus.Room) error {
+	now, err := stream.ServerTime(ctx, r.live.Conn)
+	if err != nil {
+		return err
+	}
+	return history.EnsureRestored(ctx, r.rooms.nc, room, r.rooms.view.Level(), now)
 }
 
 // retentionFor returns the retention with which a room's stream is restored. A room that was archived in the backup
@@ -737,16 +769,6 @@ func (r *contentRestorer) retentionFor(room bus.Room) bus.Retention {
 	out := room.Retention
 	out.MaxBytes = cmp.Or(r.archivedMaxBytes[room.ID], out.MaxBytes)
 	return out
-}
-
-// extendPastDeleted raises e.LastSeq to the highest sequence number in hidden, the room's deleted messages. Otherwise a new
-// message would reuse a deleted sequence number, and be treated as deleted too.
-func extendPastDeleted(e stream.Extent, hidden bus.Sequences) stream.Extent {
-	e.LastSeq = max(e.LastSeq, hidden.Last())
-	if e.Messages == 0 {
-		e.FirstSeq = e.LastSeq + 1
-	}
-	return e
 }
 
 // SummarizeRooms describes the contents of rooms in one line. It returns "" if there are none.

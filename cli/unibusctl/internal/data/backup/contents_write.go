@@ -162,13 +162,17 @@ func (r *contentRestorer) writeMessages(ctx context.Context, report *RoomReport,
 		return err
 	}
 
-	// Create the stream, with limits that are high enough for all of the backup's messages. hidden holds the sequence
-	// numbers of deleted messages. A new message with such a number would count as deleted too, so the stream's range
-	// is extended past the highest.
-	hidden := report.room.Hidden
+	now, err := stream.ServerTime(ctx, r.live.Conn)
+	if err != nil {
+		return err
+	}
+
+	// Create the stream, with limits that are high enough for all of the backup's messages.
+	hidden := report.room.Hidden // the deleted messages
+	level := r.rooms.view.Level()
 	raisedRetention := r.backup.retentionToFit(report.Room, retention)
 	restore, err := history.BeginRestore(ctx, r.rooms.nc, report.Room, raisedRetention,
-		extendPastDeleted(report.extent, hidden), r.rooms.view.Level())
+		history.ExtentToRestore(report.extent, hidden, level, now), level)
 	if err != nil {
 		return err
 	}
@@ -193,7 +197,7 @@ func (r *contentRestorer) writeMessages(ctx context.Context, report *RoomReport,
 		return err
 	}
 	if raisedRetention != retention {
-		if err := history.Ensure(ctx, r.rooms.nc, report.Room, retention, hidden, r.rooms.view.Level()); err != nil {
+		if err := history.Ensure(ctx, r.rooms.nc, report.Room, retention, hidden, level); err != nil {
 			return err
 		}
 	}

@@ -79,6 +79,8 @@ type backupLine struct {
 	Header   nats.Header `json:"headers,omitempty"`   // headers of a room message
 	FirstSeq uint64      `json:"first_seq,omitempty"` // first sequence of a room's stream; set in the line that ends the room's part
 	LastSeq  uint64      `json:"last_seq,omitempty"`
+
+	Skipped bus.Sequences `json:"skipped,omitempty"` // see stream.Skipped; set in the same line
 }
 
 // snapshotInfo is the time of a snapshot and the cluster's storage format level. An older release rejects a level that
@@ -156,7 +158,9 @@ func writeLines(w io.Writer, info snapshotInfo, sources []partSource) ([]PartCou
 		})
 
 		if err == nil {
-			err = encoder.Encode(backupLine{End: source.name, Count: &records, FirstSeq: extent.FirstSeq, LastSeq: extent.LastSeq})
+			err = encoder.Encode(backupLine{
+				End: source.name, Count: &records, FirstSeq: extent.FirstSeq, LastSeq: extent.LastSeq, Skipped: extent.Skipped,
+			})
 		}
 		if err != nil {
 			return nil, err

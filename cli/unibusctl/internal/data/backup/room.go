@@ -19,7 +19,6 @@ import (
 	"unibus.internal/bus/admin"
 	"unibus.internal/bus/change"
 	"unibus.internal/bus/files"
-	"unibus.internal/bus/history"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
 )
@@ -98,7 +97,7 @@ func (r *Restorable) RestoreRoom(
 			err = r.restoreRoomKeys(ctx, live.Store, id)
 		}
 		if err == nil && room.Purged && room.Durable { // the backup may have no messages
-			err = history.Ensure(ctx, rooms.nc, id, room.Retention, room.Hidden, live.View.Level())
+			err = contents.ensureStream(ctx, room)
 		}
 
 		// Make it readable again.

@@ -35,10 +35,10 @@ func markMessagesLostEverywhere(ctx context.Context, opsConn, roomsConn *nats.Co
 
 	var errs []error
 	for _, room := range rooms {
-		// Skip the room if its deletions alone explain all the gaps. A first sequence of 0 leaves retention out of that
+		// Skip the room if its deletions and restores explain all the gaps. A first sequence of 0 leaves retention out of that
 		// check.
 		i := slices.IndexFunc(comparisons, func(c replica.Comparison) bool { return c.Stream == bus.RoomStream(room.ID) })
-		if i < 0 || describeLoss(room, comparisons[i].Gaps, 0) == "" {
+		if i < 0 || describeLoss(room, comparisons[i], 0) == "" {
 			continue
 		}
 
@@ -50,15 +50,15 @@ func markMessagesLostEverywhere(ctx context.Context, opsConn, roomsConn *nats.Co
 			errs = append(errs, bus.E(bus.Unavailable, "room %s has a gap, and its retention is not known: %w", room.ID, err))
 			continue
 		}
-		comparisons[i].Lost = describeLoss(room, comparisons[i].Gaps, roomStream.CachedInfo().State.FirstSeq)
+		comparisons[i].Lost = describeLoss(room, comparisons[i], roomStream.CachedInfo().State.FirstSeq)
 	}
 	return errors.Join(errs...)
 }
 
-// describeLoss returns a one-line description of the gaps in a room's stream that neither retention nor a deletion
-// explains, or "" if there are none. Each gap is an inclusive range of sequences. firstSeq is the stream's first
-// sequence; retention explains anything before it. room.Hidden lists the deleted messages.
-func describeLoss(room bus.Room, gaps [][2]uint64, firstSeq uint64) string {
+// describeLoss returns a one-line description of the gaps in a room's stream that retention, deletions and restores don't
+// explain, or "" if there are none. firstSeq is the stream's first sequence; retention explains anything before it.
+// room.Hidden lists the deleted messages.
+func describeLoss(room bus.Room, comparison replica.Comparison, firstSeq uint64) string {
 	if room.Retention.IsSparse() { // the room keeps only the latest values or unfinished jobs, so gaps are normal
 		return ""
 	}
@@ -66,8 +66,9 @@ func describeLoss(room bus.Room, gaps [][2]uint64, firstSeq uint64) string {
 	const maxListedRanges = 3
 	var ranges []string
 	lostCount := uint64(0)
-	for _, gap := range gaps {
-		for _, lost := range history.Unexplained(history.Gap{First: gap[0], Last: gap[1]}, firstSeq, room.Hidden) {
+	explained := room.Hidden.Union(comparison.Skipped)
+	for _, gap := range comparison.Gaps {
+		for _, lost := range history.Unexplained(history.Gap{First: gap[0], Last: gap[1]}, firstSeq, explained) {
 			lostCount += lost.Last - lost.First + 1
 			if lost.First == lost.Last {
 				ranges = append(ranges, fmt.Sprint(lost.First))

@@ -35,8 +35,14 @@ func ReplayAlerts(
 	// Skip the messages beyond the limit, and find out whether the room still has any of those.
 	state = &alerts.State{}
 	isComplete = true
-	after := last - min(last, MaxAlertHistory)
-	if after > 0 {
+	after := uint64(0)
+	if last > MaxAlertHistory {
+		skipped, err := r.Skipped(reqCtx)
+		if err != nil {
+			return nil, false, err
+		}
+		after = skipped.StepBack(last, MaxAlertHistory)
+
 		oldest, _, err := api.Messages(reqCtx, r.ID(), client.MessageQuery{Limit: 1})
 		if err != nil {
 			return nil, false, err

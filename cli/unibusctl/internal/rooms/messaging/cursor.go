@@ -30,7 +30,7 @@ func warnMissed(c *term.Console, why error) {
 
 // parseCursor parses a cursor of the form NEXT@TIME, built from the "next" and "time" fields of the last message that
 // an application processed. text is the whole cursor, and next and at are its two parts. The time reveals whether the
-// room has since been restored from a backup.
+// room has since reused sequence numbers: see client.Client.RewindCursor.
 func parseCursor(text, next, at string) (From, error) {
 	seq, seqErr := strconv.ParseUint(next, 10, 62)
 	stored, timeErr := time.Parse(time.RFC3339Nano, at)
@@ -45,8 +45,8 @@ func parseCursor(text, next, at string) (From, error) {
 	}, nil
 }
 
-// historyQuery returns the query for the first page of stored messages at position from. If the room was restored from a
-// backup after the cursor was taken, the query starts at the first message newer than the cursor, as a subscription does.
+// historyQuery returns the query for the first page of stored messages at position from. If the room has reused sequence
+// numbers after the cursor was taken, the query starts at the first message newer than the cursor, as a subscription does.
 func (s *Session) historyQuery(ctx context.Context, id bus.RoomID, from From) (client.MessageQuery, error) {
 	if from.at.IsZero() {
 		return from.query, nil // without the cursor's time, a restore can't be detected
