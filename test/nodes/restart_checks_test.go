@@ -48,9 +48,9 @@ func TestCommandsCheckLocalConfBeforeARestart(t *testing.T) {
 	for _, text := range []string{unparsableSetting, criticalSetting} {
 		path := writeLocalConf(r, "n1", text)
 		run(1, path, "local restart n1")
-		run(1, path, "cluster refill n1 --anyway --yes")
+		run(3, path, "cluster refill n1 --anyway --yes")
 		run(1, path, "local node replace n1 ROOM_ops")
-		run(1, path, "cluster recover n2 --stream ROOM_ops --yes")
+		run(3, path, "cluster recover n2 --stream ROOM_ops --yes")
 		run(1, path, "local grow --yes --inventory "+target)
 	}
 	writeLocalConf(r, "n1", "")
@@ -68,7 +68,7 @@ func TestCommandsCheckLocalConfBeforeARestart(t *testing.T) {
 	fatal := fmt.Sprintf("log_file: %q", filepath.Join(r.Dir, "absent", "nats.log"))
 	writeLocalConf(r, "n1", fatal)
 	writeLocalConf(r, "n2", fatal)
-	run(1, "nats-server of n1 exited (server log: error opening file", "local restart n1")
+	run(3, "nats-server of n1 exited (server log: error opening file", "local restart n1")
 	run(1, "while another server is down", "local restart n2")
 
 	writeLocalConf(r, "n1", "max_payload: 2MB")
@@ -90,7 +90,7 @@ func inventoryForGrowth(t *testing.T, r *cluster.LocalRunner) string {
 		}
 	}
 	for i := 1; i <= 3; i++ {
-		fmt.Fprintf(&target, "NODE_%[1]d=\"n%[1]d ssh=n%[1]d.invalid public=n%[1]d.invalid\"\n", i)
+		fmt.Fprintf(&target, "NODE_%[1]d=\"n%[1]d ssh=n%[1]d.invalid public=n%[1]d.invalid private=10.0.0.%[1]d\"\n", i)
 	}
 	return target.String()
 }
@@ -158,7 +158,7 @@ func TestAutomaticRestartsWaitForAValidLocalConf(t *testing.T) {
 
 	// Under a supervisor, too, local restart notices a server that exits.
 	writeLocalConf(r, "n3", fmt.Sprintf("log_file: %q", filepath.Join(r.Dir, "absent", "nats.log")))
-	r.CLI(r.Home, 1, "nats-server of n3 exited", "local", "restart", "n3")
+	r.CLI(r.Home, 3, "nats-server of n3 exited", "local", "restart", "n3")
 	writeLocalConf(r, "n3", "")
 	r.CLI(r.Home, 0, "Restarted n3", "local", "restart", "n3")
 }
