@@ -119,6 +119,7 @@ var Table = slices.Concat(
 	figuresControls,
 	leftoverControls,
 	separateAccountControls,
+	truthfulCheckControls,
 	singleReplicaControls,
 	shareControls,
 	connectionLimitControls,

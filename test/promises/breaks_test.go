@@ -95,6 +95,8 @@ var deliberateBreaks = []deliberateBreak{
 	{"keep messages below about 1 MiB", nil},
 	{"Replace `--durable` with `--jobs` in `room create`", nil},
 	{"put `head -c N |` in front of your command", nil},
+	{"Remove the tag `!jetstream` from `server_tags`", nil},
+	{"Correct a broken `local.conf` before you restart or resync a node", nil},
 
 	// The baseline's manual calls all piped output stable. The scripts in testdata mark the commands that print sentences.
 	{"switch to `--json`", nil},
