@@ -67,7 +67,7 @@ older_directory() {
 	grep -q streams=30 "$work/bob/cluster/nodes.env.before-fetch" || fail "the fetch has lost an edit"
 	ends 0 carol cluster fetch --from deploy@10.77.0.3
 	[[ -s $work/carol/cluster/.gitignore ]] || fail "a fetched directory has no .gitignore"
-	diff -r -x secrets -x pki -x .gitignore "$work/alice/cluster" "$work/carol/cluster" || fail "the fetched files differ"
+	diff -r -x secrets -x pki -x .gitignore -x nodes.env.formed "$work/alice/cluster" "$work/carol/cluster" || fail "the fetched files differ"
 	ends 0 alice audit list --access --json
 	said 'by alice (' 'add account chat' 'end the share from account shop' 'raise account shop: disk from 1GB to 2GB'
 	step "an older directory changes no node, and can fetch; the audit log names the operator"
@@ -78,7 +78,7 @@ git_as() { laptop "$1" git -c user.name="$1" -c user.email="$1@fleet.test" "${@:
 through_git() {
 	local who streams=20
 	git_as alice init -b main
-	git_as alice add nodes.env nats.conf nodes.env.seen
+	git_as alice add nodes.env nats.conf nodes.env.seen nodes.env.formed
 	git_as alice commit -m first
 	git_as alice clone --bare . "$work/origin"
 	rm -r "$work/bob"

@@ -101,7 +101,7 @@ fit_for_git() {
 	local files
 	laptop alice git init -q bus
 	files=$(laptop alice git -C bus ls-files --others --exclude-standard | xargs)
-	[[ $files == '.gitignore nodes.env nodes.env.seen' ]] || fail "Git would take: $files"
+	[[ $files == '.gitignore nodes.env nodes.env.formed nodes.env.seen' ]] || fail "Git would take: $files"
 	laptop alice unibusctl recovery verify bus/recovery.age --passphrase-file "$work/passphrase" >/dev/null
 	laptop alice unibusctl cluster apply --check >/dev/null
 	step "Git gets no key, the recovery file has them, and the nodes match the files"

@@ -129,7 +129,7 @@ check_cluster() {
 	said 'from before'
 	does pub ops 'from afterwards'
 	does cluster check --deep
-	does cluster apply --check # so the third routes are gone
+	does cluster apply --check # so the new nodes have their final configuration
 	declines 'has streams' "${replace[@]}" --yes
 	on "$survivor" 'sudo test -d /var/tmp/unibus-copy/jetstream/jetstream/CTRL && sudo rm -r /var/tmp/unibus-copy' || fail "there is no copy"
 }

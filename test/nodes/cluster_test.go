@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -240,37 +239,16 @@ func twoDisksLost(t *testing.T, c *cluster.Cluster, w *team.World, alice *team.P
 		if err := errors.Join(os.RemoveAll(storeDir(c, i)), os.RemoveAll(filepath.Join(c.NodeDir(i), "newest.json"))); err != nil {
 			t.Fatal(err)
 		}
-		defer addRouteToSelf(t, c, i)()
 	}
+
+	// These are the routes that any render gives the nodes of a cluster that has formed.
+	team.NoError(t, cluster.WriteFile(c.Inventory()+".formed", nil, 0o644))
+	team.NoError(t, c.Prepare(t.Context()))
+	c.ReloadServer(3)
 	c.StartNode(1)
 	c.StartNode(2)
 	c.WaitHealthy(10 * time.Minute)
 	w.WaitForLogin(alice, c.Nodes()...)
-}
-
-// addRouteToSelf gives node i a third route. An empty server takes the number of its routes as the size of the cluster, and becomes the
-// leader only if that many servers vote for it. With two routes, two empty servers can elect one of themselves.
-func addRouteToSelf(t *testing.T, c *cluster.Cluster, i int) (undo func()) {
-	t.Helper()
-	path := filepath.Join(c.Etc(i), "nats", "conf.d", "secrets.conf")
-	write := func(text []byte) {
-		if err := os.WriteFile(path, text, 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	original, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	firstRoute := regexp.MustCompile(`ROUTES: \[(\n[^@]*@)`)
-	if !firstRoute.Match(original) {
-		t.Fatalf("%s has no list of routes", path)
-	}
-	write(firstRoute.ReplaceAll(original, []byte("${0}"+cluster.Loopback(c.Ports[i-1].Route)+`"${1}`)))
-	return func() {
-		write(original)
-		c.ReloadServer(i)
-	}
 }
 
 // twoNodesFromSnapshots revokes alice, and brings two machines back to an older state. As a

@@ -24,6 +24,7 @@ func tryLevel13(w team.GrantWorld) (checkFinished func()) {
 	w.Want(4, "user revoke leaver --yes")
 	w.Want(1, "user secrets leaver --keep", "cluster rollout finish")
 	wantAccountList(w, true /* isShown */)
+	wantRoutes(w, 2) // the linter of rc.8 rejects a route to the node itself
 
 	return func() {
 		w.T.Helper()
@@ -37,6 +38,7 @@ func tryLevel13(w team.GrantWorld) (checkFinished func()) {
 		}
 		w.Want(0, "cluster reload --yes")
 		wantAccountList(w, false /* isShown */)
+		wantRoutes(w, 3)
 		w.Want(0, "account list", "shop", "stats")
 
 		cluster.WaitFor(w.T, time.Minute, "a login with the kept token", func() error {
@@ -46,6 +48,21 @@ func tryLevel13(w team.GrantWorld) (checkFinished func()) {
 			}
 			return err
 		})
+	}
+}
+
+// wantRoutes checks how many routes each server has loaded.
+func wantRoutes(w team.GrantWorld, want int) {
+	w.T.Helper()
+	for _, i := range w.Nodes() {
+		page, err := w.Monitor(w.T.Context(), i, "/varz")
+		team.NoError(w.T, err)
+		var varz struct{ Cluster struct{ URLs []string } }
+		team.NoError(w.T, json.Unmarshal(page, &varz))
+
+		if len(varz.Cluster.URLs) != want {
+			w.T.Errorf("%s has the routes %v, want %d", w.Node(i), varz.Cluster.URLs, want)
+		}
 	}
 }
 

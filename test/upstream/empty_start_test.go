@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -13,9 +14,8 @@ import (
 	"unibus.internal/test/tier"
 )
 
-// An empty server takes the number of its routes as the size of the cluster. In unibus, a node has routes only to the other two, so
-// two empty nodes can elect a leader that knows no streams. If this test fails, package survivor in unibusctl may no longer
-// need its temporary third route.
+// An empty server takes the number of its routes as the size of the cluster. With routes only to the other two, two empty
+// nodes can elect a leader that knows no streams. If this test fails, the nodes may no longer need their routes to themselves.
 func TestEmptyServersWithTwoRoutesElectALeader(t *testing.T) {
 	tier.Long(t)
 	r := loseTwoServers(t)
@@ -39,7 +39,7 @@ func TestEmptyServersWithTwoRoutesElectALeader(t *testing.T) {
 	})
 }
 
-// With a third route, two empty servers wait for the survivor. If this test fails, the steps for replacing two dead nodes can leave
+// With a third route, two empty servers wait for the survivor. If this test fails, two nodes that boot with empty disks can leave
 // the cluster without any streams.
 func TestEmptyServersWithThreeRoutesWaitForTheSurvivor(t *testing.T) {
 	tier.Long(t)
@@ -57,6 +57,42 @@ func TestEmptyServersWithThreeRoutesWaitForTheSurvivor(t *testing.T) {
 	if counts := r.waitMessages(); counts[0] != r.stored {
 		t.Errorf("the replicas have %v of %d messages", counts, r.stored)
 	}
+}
+
+// A route to itself costs a server nothing: it closes that connection, and doesn't try again. It also leaves a directory beside its
+// store alone, where a refill keeps the old store. An empty server with that route joins while both others run.
+func TestEmptyServerIgnoresItsOwnRouteAndItsOldStore(t *testing.T) {
+	tier.Long(t)
+	r := newEmptyRoom(t)
+	r.fill(0, 3)
+	r.waitMessages()
+	r.stop(0)
+	oldStore := filepath.Join(r.store(0), "before-refill", "old")
+	if err := errors.Join(os.Mkdir(filepath.Dir(oldStore), 0o700), os.Rename(filepath.Join(r.store(0), "jetstream"), oldStore)); err != nil {
+		t.Fatal(err)
+	}
+	oldFiles, _ := filepath.Glob(filepath.Join(oldStore, "*/streams/*/msgs/*"))
+
+	r.restart(0)
+	r.js(0) // waits until the server listens
+	if counts := r.waitMessages(); counts[0] != r.stored {
+		t.Errorf("the replicas have %v of %d messages", counts, r.stored)
+	}
+	if files, _ := filepath.Glob(filepath.Join(oldStore, "*/streams/*/msgs/*")); len(files) == 0 || !slices.Equal(files, oldFiles) {
+		t.Errorf("the old store had %v, and now has %v", oldFiles, files)
+	}
+
+	countRoutes := func() int {
+		log, _ := os.ReadFile(filepath.Join(r.dir, "log0"))
+		return strings.Count(string(log), "Route connection created")
+	}
+	created := countRoutes()
+	cluster.Hold(t, 10*time.Second, "no new routes", func() error {
+		if now := countRoutes(); now != created || now == 0 {
+			return fmt.Errorf("the server has created %d routes, and then %d", created, now)
+		}
+		return nil
+	})
 }
 
 // loseTwoServers stops three servers that hold a stream, and deletes the stores and logs of the first two.

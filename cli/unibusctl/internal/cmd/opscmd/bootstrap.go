@@ -6,6 +6,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -54,7 +55,11 @@ func BootstrapCommand(a *cmdutil.App) *cli.Command {
 				return err
 			}
 			return a.MakeChange(c.Context, func(ctx context.Context, b cmdutil.Backend) (bus.Change, error) {
-				return b.(*cmdutil.DirectBackend).Bootstrap(ctx, key, o.handle)
+				direct := b.(*cmdutil.DirectBackend)
+				if direct.View.Level() >= stream.Level13 {
+					recordFormed(a)
+				}
+				return direct.Bootstrap(ctx, key, o.handle)
 			})
 		},
 	}

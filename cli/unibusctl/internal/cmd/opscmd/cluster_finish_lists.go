@@ -14,7 +14,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
-	"unibus.internal/cli/unibusctl/internal/ops/target"
 )
 
 // hideAccountLists removes the account lists from the servers' metadata, where only the services of earlier releases
@@ -46,16 +45,9 @@ func hideAccountLists(ctx context.Context, a *cmdutil.App, control *nats.Conn, n
 // regenerateConfiguration renders the nodes' files for the cluster's current level, and reloads the servers. It applies
 // none of the operator's pending edits.
 func regenerateConfiguration(ctx context.Context, a *cmdutil.App) error {
-	files := clusterFiles{Inventory: a.Getenv("UNIBUS_INVENTORY")}
-	if err := files.resolve(a, target.AnyCluster); err != nil {
+	files, err := findOwnDirectory(a)
+	if err != nil {
 		return err
-	}
-
-	// The current directory may belong to another cluster than the profile does.
-	usedKey, usedErr := cmdutil.ReadKey(a.Settings.OpsSeed)
-	directoryKey, directoryErr := cmdutil.ReadKey(filepath.Join(files.Secrets, "ops.nk"))
-	if usedErr != nil || directoryErr != nil || usedKey != directoryKey {
-		return bus.E(bus.NotFound, "the cluster directory, with nodes.env and this cluster's keys, was not found")
 	}
 
 	if local.IsInventory(files.Inventory) {

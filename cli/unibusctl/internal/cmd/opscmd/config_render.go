@@ -42,6 +42,9 @@ func (o renderOptions) followEarlierFiles(ctx context.Context, a *cmdutil.App, n
 
 	node.Inventory = nodeconf.KeepSpace(node.Inventory, readEarlier(nodeconf.JetStreamConf)) // a reload can't lower the limits
 	node.ShowsLists = nodeconf.MustShowLists(o.level, readEarlier(nodeconf.NodeConf))
+	node.HasOwnRoute = nodeconf.NeedsOwnRoute(o.level, node.Inventory.Path, map[string][]byte{
+		nodeconf.NodeConf: readEarlier(nodeconf.NodeConf), nodeconf.SecretsConf: readEarlier(nodeconf.SecretsConf),
+	})
 
 	earlierAccounts := readEarlier(nodeconf.AccountsConf)
 	added := leftovers.Added(nodeconf.DeclaredAccounts(earlierAccounts), node.Inventory.AccountNames())

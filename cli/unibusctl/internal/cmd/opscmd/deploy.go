@@ -49,11 +49,12 @@ func DeployCommand(a *cmdutil.App) *cli.Command {
 					"waits up to a minute for the nodes to be ready.\n\n" +
 					"Services that are already running aren't restarted. To pick up new binaries or settings, restart them one\n" +
 					"node at a time.\n\n" +
-					"The command won't start two empty nodes if the third has data, because they could outvote it. Use\n" +
-					"`unibusctl cluster replace` for that.\n\n" +
+					"Once a new cluster has formed, the command updates the nodes' routes and reloads the servers, so that two\n" +
+					"nodes that lose their disks wait for the third. It won't start two such nodes, because the newest streams\n" +
+					"could still be lost. Use `unibusctl cluster replace` for that.\n\n" +
 					"   unibusctl deploy start --yes",
 			}),
-			deployNodesCommand(a, deploy.Status, cli.Command{
+			deployNodesCommand(a, showUnits, cli.Command{
 				Name: "status", Usage: "show which services are running or need a restart",
 				Description: "Shows the state of the unibus systemd units on each node. Exits with code 0 if all are running, and 3\n" +
 					"otherwise. To check whether the nodes are serving clients, use `unibusctl status`.\n\n" +
@@ -71,16 +72,22 @@ func onlyNodesFlag(f *clusterFiles) cli.Flag {
 	}
 }
 
+func showUnits(ctx context.Context, c *term.Console, o deploy.Options, _ deploy.Sources) error {
+	return deploy.Status(ctx, c, o)
+}
+
 // deployNodesCommand completes command with flags and an action that calls run. It is for deploy commands that act on files
 // already installed on the nodes.
-func deployNodesCommand(a *cmdutil.App, run func(context.Context, *term.Console, deploy.Options) error, command cli.Command) *cli.Command {
+func deployNodesCommand(
+	a *cmdutil.App, run func(context.Context, *term.Console, deploy.Options, deploy.Sources) error, command cli.Command,
+) *cli.Command {
 	var f clusterFiles
 	command.Flags = []cli.Flag{cmdutil.InventoryFlag(&f.Inventory), onlyNodesFlag(&f), f.sshFlag()}
 	command.Action = func(c *cli.Context) error {
 		if err := f.resolve(a, target.Deployed); err != nil {
 			return err
 		}
-		return run(c.Context, &a.Console, f.Options)
+		return run(c.Context, &a.Console, f.Options, f.Sources)
 	}
 	return &command
 }

@@ -72,14 +72,14 @@ func (d *deployment) checkConverted(ctx context.Context) error {
 // CheckConverted returns an error, after printing the steps that help, if the data on the hosts must be converted before
 // this release can run.
 func CheckConverted(ctx context.Context, c *term.Console, hosts []*remote.Host) error {
-	if NeedsConversion(storedLevel(ctx, hosts)) {
+	if NeedsConversion(StoredLevel(ctx, hosts)) {
 		return refuseOldData(c)
 	}
 	return nil
 }
 
-// storedLevel returns the highest storage format level on the disks of the hosts that respond, or 0 if they have no data.
-func storedLevel(ctx context.Context, hosts []*remote.Host) stream.Level {
+// StoredLevel returns the highest storage format level on the disks of the hosts that respond, or 0 if they have no data.
+func StoredLevel(ctx context.Context, hosts []*remote.Host) stream.Level {
 	levels, _ := nodes.MapConcurrently(hosts, func(h *remote.Host) (stream.Level, error) {
 		output, err := h.Run(ctx, "store_level")
 		return parseStoreLevel(output), err

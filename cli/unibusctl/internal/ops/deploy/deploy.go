@@ -35,6 +35,10 @@ type Options struct {
 	Successor string          // the node whose new host replaces a lost one, for Prepare
 	Log       *operation.Log  // may be nil
 
+	// AddsOwnRoute gives the selected nodes a route to themselves, whatever the cluster's state. Empty nodes then elect a
+	// leader only once all nodes run.
+	AddsOwnRoute bool
+
 	KeepsAccessOf []bus.AppAccount // added accounts that may get the access that is stored for their names
 }
 
@@ -250,7 +254,7 @@ func (d *deployment) buildFiles(ctx context.Context, h *host, sharedFiles []remo
 	files, err := nodeconf.Node{
 		Inventory: inv, Name: h.Name, Secrets: sources.Secrets, PKI: cmp.Or(d.pendingPKI, pki.Dir(sources.PKI)),
 		Etc: h.EtcDir, State: h.State, Common: h.previousNATSConf,
-		ShowsLists: nodeconf.MustShowLists(d.level, h.installedFiles[nodeconf.NodeConf]),
+		ShowsLists: nodeconf.MustShowLists(d.level, h.installedFiles[nodeconf.NodeConf]), HasOwnRoute: d.needsOwnRoute(h),
 	}.Files()
 	if err != nil {
 		return err

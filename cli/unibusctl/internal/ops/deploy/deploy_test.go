@@ -130,7 +130,8 @@ func setupThreeNodes(t *testing.T) (o Options, dir string) {
 for word; do host=$last; last=$word; done
 export NODE="`+dir+`/${host#*@}"
 [ ! -e "$NODE/off" ] || { echo "ssh: connect to host ${host#*@} port 22: No route to host" >&2; exit 255; }
-sed -e "s|^base=.*|base=$NODE|" -e "s|^self=.*|self=$NODE/node.env|" -e "s|^data_dir=.*|data_dir=$NODE/data|" | sh -s
+sed -e "s|^base=.*|base=$NODE|" -e "s|^self=.*|self=$NODE/node.env|" -e "s|^data_dir=.*|data_dir=$NODE/data|" \
+	-e "s|^data_copy=.*|data_copy=$NODE/copy|" | sh -s
 `, "bin", "ssh")
 	write(0o700, `#!/bin/sh
 [ ! -e "$NODE/full" ] || { echo "cp: No space left on device" >&2; exit 1; }

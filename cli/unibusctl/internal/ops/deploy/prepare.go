@@ -398,6 +398,7 @@ func (d *deployment) Install(ctx context.Context, lock remote.Lock, changes []ap
 		return err
 	}
 	d.saveSeen(applied.SeenOf(d.wantedItems)) // notes in the operator's directory what it has last seen on the nodes
+	d.recordFormed()
 
 	if err := d.installAll(ctx, lock); err != nil {
 		return err

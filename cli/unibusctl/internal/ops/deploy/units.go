@@ -19,8 +19,9 @@ import (
 )
 
 // Start starts the unibus systemd units on the selected nodes, enables them at boot, and prints their state. Without
-// --yes it is a dry run. It doesn't start two empty nodes that could outvote the third.
-func Start(ctx context.Context, c *term.Console, o Options) error {
+// --yes it is a dry run. It doesn't start two empty nodes that could outvote the third. Once a new cluster has formed,
+// it updates the nodes' routes, for which it needs the keys in sources.
+func Start(ctx context.Context, c *term.Console, o Options, sources Sources) error {
 	d, err := newDeployment(c, o)
 	if err != nil {
 		return err
@@ -47,13 +48,17 @@ func Start(ctx context.Context, c *term.Console, o Options) error {
 		return nil
 	}
 
-	if NeedsConversion(storedLevel(ctx, d.allHosts)) {
+	if NeedsConversion(StoredLevel(ctx, d.allHosts)) {
 		c.WarnAlways("nodes with this release accept no clients until their data is converted, which can't be undone. If you have no copy of " +
 			"the data yet, see unibusctl help older-releases. Next: unibusctl --direct cluster convert")
 		return d.reportUnits(ctx)
 	}
 
 	isReady := len(d.selected) == len(d.allNodes) && d.waitUntilServing(ctx) // a subset of the nodes may have no quorum
+	if err := d.protectOnceFormed(ctx, sources); err != nil {
+		c.WarnAlways("the nodes' routes could not be updated: %v. Until they are, two nodes that lose their disks can outvote the third. "+
+			"Once the cluster is ready, run: unibusctl cluster apply", err)
+	}
 	if err := d.reportUnits(ctx); err != nil {
 		return err
 	}

@@ -18,16 +18,17 @@ func TestStartRejectsTwoEmptyNodesBesideASurvivor(t *testing.T) {
 		name                         string
 		withData, withOwnRoute, only []string
 		withCheckpoint, unreachable  []string
-		isRejected                   bool
+		hasCopy, isRejected          bool
 	}{
 		{name: "a new cluster"},
 		{name: "two nodes of a new cluster", only: []string{"n1", "n2"}},
 		{name: "one empty node", withData: []string{"n2", "n3"}},
 		{name: "only the survivor", withData: []string{"n3"}, only: []string{"n3"}},
-		{name: "both have a third route", withData: []string{"n3"}, withOwnRoute: []string{"n1", "n2"}},
+		{name: "third routes and a copy", withData: []string{"n3"}, withOwnRoute: []string{"n1", "n2"}, hasCopy: true},
+		{name: "third routes, but no copy", withData: []string{"n3"}, withOwnRoute: []string{"n1", "n2"}, isRejected: true},
 		{name: "two empty nodes", withData: []string{"n3"}, isRejected: true},
 		{name: "one after the other", withData: []string{"n3"}, only: []string{"n1"}, isRejected: true},
-		{name: "one lacks its third route", withData: []string{"n3"}, withOwnRoute: []string{"n1"}, isRejected: true},
+		{name: "one lacks its third route", withData: []string{"n3"}, withOwnRoute: []string{"n1"}, hasCopy: true, isRejected: true},
 		{name: "a new cluster whose third host is off", unreachable: []string{"n3"}, only: []string{"n1", "n2"}},
 		{name: "two lost disks, and the survivor is off", unreachable: []string{"n3"}, withCheckpoint: []string{"n2"}, isRejected: true},
 	} {
@@ -56,6 +57,11 @@ func TestStartRejectsTwoEmptyNodesBesideASurvivor(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+			if tt.hasCopy {
+				if err := os.Mkdir(filepath.Join(dir, "n3", "copy"), 0o700); err != nil {
+					t.Fatal(err)
+				}
+			}
 			for _, node := range tt.unreachable {
 				if err := os.WriteFile(filepath.Join(dir, node, "off"), nil, 0o600); err != nil {
 					t.Fatal(err)
@@ -67,7 +73,7 @@ func TestStartRejectsTwoEmptyNodesBesideASurvivor(t *testing.T) {
 			console.Yes = false
 			var stderr strings.Builder
 			console.Err = term.NewScreen(&stderr)
-			err := Start(t.Context(), console, o)
+			err := Start(t.Context(), console, o, Sources{})
 
 			wantsWarning := len(tt.unreachable) > 0 && !tt.isRejected
 			if strings.Contains(stderr.String(), "can't be reached") != wantsWarning {

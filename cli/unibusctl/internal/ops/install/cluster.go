@@ -200,7 +200,10 @@ func (c *Cluster) Install(ctx context.Context) error {
 	if c.HasStarted() {
 		return nil
 	}
-	return deploy.Stage(ctx, Silent(c.Console), c.Options, c.Sources)
+
+	o := c.Options
+	o.AddsOwnRoute = true // Start needs all nodes anyway, so they can have their final routes from the beginning
+	return deploy.Stage(ctx, Silent(c.Console), o, c.Sources)
 }
 
 // Silent returns a copy of c for running one command as a step of another, whose plan the user has already confirmed.

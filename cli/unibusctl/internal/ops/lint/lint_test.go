@@ -303,7 +303,11 @@ func faultCases() []faultCase {
 		{"no client_advertise", edit(nodeconf.NodeConf, "client_advertise: ", "#"), critical, mainConf, "client_advertise is missing"},
 		{"another client_advertise", edit(nodeconf.NodeConf, `client_advertise: "`, `client_advertise: "172.17.0.1:4250" #`), critical, nodeconf.NodeConf, "clients would be sent elsewhere"},
 		{"another cluster's name", edit(clusterConf, `name: "unibus"`, `name: "other"`), critical, clusterConf, `cluster.name is "other"`},
-		{"route to itself", edit(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.1:6250"), critical, nodeconf.SecretsConf, "lists this node itself"},
+		{"route to itself instead of a peer", edit(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.1:6250"), critical, nodeconf.SecretsConf, "does not name n2"},
+		{"two routes to itself", func(l *fixture) {
+			l.replaceInFile(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.1:6250")
+			l.replaceInFile(nodeconf.SecretsConf, "@10.0.0.3:6250", "@127.0.0.1:6250")
+		}, critical, nodeconf.SecretsConf, "lists this node itself more than once"},
 		{"route missing", edit(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.3:6250"), critical, nodeconf.SecretsConf, "does not name n2"},
 		{"route to a stranger", edit(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.9:6250"), critical, nodeconf.SecretsConf, "which is not a node"},
 		{"wrong port", edit(nodeconf.NodeConf, "0.0.0.0:4250", "0.0.0.0:4222"), critical, nodeconf.NodeConf, "says port 4250"},
@@ -383,7 +387,7 @@ func TestWithoutInventory(t *testing.T) {
 		{"advertise", func(l *fixture) { l.appendToFile(nodeconf.LocalConf, "client_advertise: \"bus.acme.test:4250\"\n") }, term.Critical, nodeconf.LocalConf, "does not name"},
 		{"certificate", func(l *fixture) { l.replaceInFile(nodeconf.NodeConf, `server_name: "n1"`, `server_name: "n2"`) }, term.Critical, "tls/server.crt", "belongs to node n1"},
 		{"routes", func(l *fixture) { l.replaceInFile(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.3:6250") }, term.Critical, nodeconf.SecretsConf, "names 1 other nodes"},
-		{"itself", func(l *fixture) { l.replaceInFile(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.1:6250") }, term.Critical, nodeconf.SecretsConf, "lists this node itself"},
+		{"itself", func(l *fixture) { l.replaceInFile(nodeconf.SecretsConf, "@10.0.0.2:6250", "@10.0.0.1:6250") }, term.Critical, nodeconf.SecretsConf, "names 1 other nodes"},
 	} {
 		t.Run(p.name, func(t *testing.T) {
 			l := base.render(t)

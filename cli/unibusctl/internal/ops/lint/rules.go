@@ -554,6 +554,7 @@ func (l *linter) checkRoutes() {
 	at := l.settingPos("cluster.routes")
 	ownAddresses := l.ownRouteAddresses()
 	routedPeers := map[string]bool{}
+	hasOwnRoute := false
 
 	for _, v := range routes {
 		u, err := url.Parse(v.text)
@@ -562,7 +563,12 @@ func (l *linter) checkRoutes() {
 		}
 		address := normalizeRouteAddress(u.Host)
 		if slices.Contains(ownAddresses, address) {
-			l.addCritical(v.pos, "cluster.routes lists this node itself ("+u.Host+"): JetStream may fail to elect a leader", "name the other nodes only")
+			// An empty server needs one vote for each route: see nodeconf.NeedsOwnRoute.
+			if hasOwnRoute {
+				l.addCritical(v.pos, "cluster.routes lists this node itself more than once ("+u.Host+"), "+
+					"so a server with an empty store would wait for more votes than there are nodes", hintRenderAgain)
+			}
+			hasOwnRoute = true
 			continue
 		}
 		routedPeers[address] = true

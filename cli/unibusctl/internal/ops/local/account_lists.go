@@ -10,10 +10,10 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 )
 
-// renderedLists returns the generated files of a node that hold its account lists, by name.
+// renderedLists returns the generated files of a node that hold its lists of accounts and routes, by name.
 func (c *Cluster) renderedLists(n inventory.Node) map[string][]byte {
 	files := map[string][]byte{}
-	for _, name := range []string{nodeconf.NodeConf, nodeconf.ListsConf} {
+	for _, name := range []string{nodeconf.NodeConf, nodeconf.ListsConf, nodeconf.SecretsConf} {
 		files[name], _ = os.ReadFile(c.path(n.Name, "etc", name)) // missing before the first start
 	}
 	return files

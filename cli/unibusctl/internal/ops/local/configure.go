@@ -69,6 +69,7 @@ func (c *Cluster) configureKeepingLimits(ctx context.Context, installedLimits []
 		}
 
 		etc := c.path(n.Name, "etc")
+		installed := c.renderedLists(n)
 
 		// Generate the node's files. KeepSpace raises the inventory's storage totals to installedLimits. Common is
 		// normally nil, which selects the operator's nats.conf. While an edit of that file is held back from this node,
@@ -76,7 +77,8 @@ func (c *Cluster) configureKeepingLimits(ctx context.Context, installedLimits []
 		files, err := nodeconf.Node{
 			Inventory: nodeconf.KeepSpace(c.inventory, installedLimits), Name: n.Name, Secrets: c.path("secrets"), PKI: c.pki(),
 			Etc: etc, State: c.path(n.Name, "state"), ListenHost: saved.Listen, Common: c.natsConfEdit.lastGoodByNode[n.Name],
-			ShowsLists: nodeconf.MustShowLists(level, c.renderedLists(n)[nodeconf.NodeConf]),
+			ShowsLists:  nodeconf.MustShowLists(level, installed[nodeconf.NodeConf]),
+			HasOwnRoute: nodeconf.NeedsOwnRoute(level, c.inventory.Path, installed),
 		}.Files()
 		if err != nil {
 			return err

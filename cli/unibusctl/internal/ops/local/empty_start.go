@@ -1,22 +1,58 @@
 package local
 
 import (
+	"context"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/localfile"
+	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 )
 
-// checkEmptyStart returns an error if two of the three nodes have lost their stores, because they could then outvote
-// the one that has the data.
+// This file keeps two nodes that have lost their stores from outvoting the third: see nodeconf.NeedsOwnRoute.
+
+func (c *Cluster) lacksOwnRoute(n inventory.Node) bool {
+	return !nodeconf.HasOwnRoute(c.renderedLists(n)[nodeconf.SecretsConf])
+}
+
+// protectOnceFormed gives the servers of a cluster that has just formed their routes to themselves. The caller must
+// hold the cluster's lock.
+func (c *Cluster) protectOnceFormed(ctx context.Context) error {
+	if !slices.ContainsFunc(c.localNodes(), c.lacksOwnRoute) || c.readLevel(ctx) < stream.Level13 {
+		return nil
+	}
+
+	// A reload would also load an edit that hasn't been tried. The next start adds the routes instead.
+	if c.natsConfEdit.failure != nil || len(c.serversWithEditedLocalConf()) > 0 {
+		return nil
+	}
+
+	digestsBefore, err := c.digests()
+	if err != nil {
+		return err
+	}
+	if err := c.configure(ctx); err != nil {
+		return err
+	}
+	if err := c.reloadAccounts(ctx); err != nil { // which also waits until the servers have loaded the files
+		return err
+	}
+	return c.markStillUpToDate(digestsBefore)
+}
+
+// checkEmptyStart returns an error if two of the three nodes have lost their stores. Even with routes to themselves,
+// they could outvote the third in its newest streams, so the operator must save its store first.
 func (c *Cluster) checkEmptyStart() error {
 	if c.inventory == nil || len(c.inventory.Nodes) != stream.Replicas {
 		return nil
 	}
 
+	isProtected := true
 	var empty, withStreams []string
 	for _, n := range c.localNodes() {
 		dir := filepath.Join(c.storeDir(n.Name), "jetstream")
@@ -26,10 +62,17 @@ func (c *Cluster) checkEmptyStart() error {
 			withStreams = append(withStreams, n.Name)
 		case !localfile.Exists(dir):
 			empty = append(empty, n.Name)
+			isProtected = isProtected && !c.lacksOwnRoute(n)
 		}
 	}
 	if len(empty) != 2 || len(withStreams) != 1 {
 		return nil
+	}
+	if isProtected {
+		return bus.E(bus.Conflict, "nodes %s and %s have no data, so they were not started: the newest streams of %s could be lost",
+			empty[0], empty[1], withStreams[0]).
+			WithHint("put back %s or %s. If both are lost, make a copy of %s, and then run unibusctl local restart NODE for each node",
+				c.storeDir(empty[0]), c.storeDir(empty[1]), c.storeDir(withStreams[0]))
 	}
 	return bus.E(bus.Conflict, "nodes %s and %s have no data, so they were not started: they could outvote %s, and every stream would be lost",
 		empty[0], empty[1], withStreams[0]).

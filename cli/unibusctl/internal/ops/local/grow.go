@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/gitguard"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
@@ -386,7 +387,10 @@ func (g *growth) stage(ctx context.Context) error {
 	silent.Out = term.NewScreen(io.Discard)
 	silent.Quiet = true
 	silent.JSON = true
-	return deploy.Stage(ctx, &silent, deploy.Options{Inventory: g.Inventory, SSHConfig: g.SSHConfig},
+
+	// The empty hosts can't show that they join a cluster that has formed.
+	o := deploy.Options{Inventory: g.Inventory, SSHConfig: g.SSHConfig, AddsOwnRoute: g.readLevel(ctx) >= stream.Level13}
+	return deploy.Stage(ctx, &silent, o,
 		deploy.Sources{Secrets: g.targetPath("secrets"), PKI: string(g.targetPKI()), Bin: g.Bin, Units: g.Units})
 }
 

@@ -189,6 +189,9 @@ func (c *Cluster) finishUp(ctx context.Context, o UpOptions) (started Started, e
 		if started, err = c.finishStart(ctx, o); err != nil {
 			return err
 		}
+		if err := c.protectOnceFormed(ctx); err != nil {
+			return err
+		}
 		return c.flushPendingAudit(ctx)
 	})
 	return started, err

@@ -57,6 +57,8 @@ type Node struct {
 	Common *string
 	// ShowsLists copies the account lists into the server's metadata: see [MustShowLists].
 	ShowsLists bool
+	// HasOwnRoute gives the server a route to itself: see [NeedsOwnRoute].
+	HasOwnRoute bool
 }
 
 // Files generates everything that belongs in the node's configuration directory: rendered templates, certificates,
@@ -92,6 +94,9 @@ func (node Node) Files() ([]remote.File, error) {
 	}
 	config := newNodeConfig(inv, n, clusterSecrets, node.Etc, node.State)
 	config.ShowsLists = node.ShowsLists
+	if node.HasOwnRoute {
+		config.OwnRoute = ownRouteAddress(config.RouteListen)
+	}
 	if node.ListenHost != "" {
 		config.Listen = hostPort(node.ListenHost, n.Ports.NATS)
 		config.LeafListen = hostPort(node.ListenHost, n.Ports.LeafPort())
@@ -156,6 +161,7 @@ type nodeConfig struct {
 	Listen, RouteListen, APIListen string   // host:port
 	Advertise                      string   // host:port of the NATS server for clients
 	Routes                         []string // host:port of the other nodes
+	OwnRoute                       string   // host:port of this node; empty unless it has a route to itself
 	NATSURLs, APIURLs              string   // separated by commas, this node first
 	Authorities                    string   // names for which clients may sign requests to this node's API, separated by commas
 	Ports                          inventory.Ports

@@ -39,8 +39,9 @@ func (h *Host) StoreState(ctx context.Context) (StoreState, error) {
 }
 
 // CheckEmptyStart returns an error if starting the named nodes could let two empty nodes outvote the third, which has
-// the cluster's data. all holds every node. Two empty nodes may start if each has a route to itself (see
-// StoreState.HasOwnRoute), or if no node has data, as in a new cluster.
+// the cluster's data. all holds every node. A route to itself (see StoreState.HasOwnRoute) makes an empty node wait for
+// the third, but doesn't protect the newest streams. So two empty nodes may start only if they have those routes and
+// the third's store has been copied, or if no node has data, as in a new cluster.
 //
 // If the third node can't be asked, and neither of the others remembers a cluster, the cluster may well be new.
 // CheckEmptyStart then only prints a warning.
@@ -73,8 +74,14 @@ func CheckEmptyStart(ctx context.Context, c *term.Console, all []*Host, starting
 	}
 
 	startsEmptyNode := slices.ContainsFunc(empty, func(h *Host) bool { return slices.Contains(starting, h.Name) })
-	if len(empty) != 2 || isProtected || !startsEmptyNode {
+	if len(empty) != 2 || !startsEmptyNode {
 		return nil
+	}
+	if isProtected {
+		survivor, _ := third.SurvivorState(ctx) // a node that doesn't respond has no copy that we know of
+		if survivor.HasCopy() || mayBeNew {
+			return nil
+		}
 	}
 
 	if mayBeNew {

@@ -69,22 +69,10 @@ survivor_start() {
 		fault "a unit did not start: journalctl -u 'unibus-*'"
 }
 
-# own_route_add ADDRESS: gives an empty node a third route, to itself. It also deletes what the
-# membership service remembers of a lost disk, which may be ahead of the survivor.
-own_route_add() {
-	[ -z "$(stored)" ] || fault "the node has started meanwhile, without its third route"
-	conf=$etc/nats/conf.d/secrets.conf
-	# Repeat the first route, with another address.
-	grep -qF "@$1\"" "$conf" || sed -i "/^ROUTES/{n;p;s/@[^@]*\"\$/@$1\"/;}" "$conf"
-	grep -qF "@$1\"" "$conf" || fault "$conf has no list of routes"
+# forget_store: deletes what the membership service of an empty node remembers of a lost disk, which may
+# be ahead of the survivor.
+forget_store() {
+	[ -z "$(stored)" ] || fault "the node has started meanwhile"
 	rm -rf "$data_dir"-membership/*
 	sync
-}
-
-# own_route_remove ADDRESS: removes that route from the file. The server still has to reload it.
-own_route_remove() {
-	conf=$etc/nats/conf.d/secrets.conf
-	line=$(grep -nF "@$1\"" "$conf" | head -n 1 | cut -d: -f1)
-	[ -z "$line" ] || sed -i "${line}d" "$conf"
-	sync "$conf"
 }

@@ -40,42 +40,23 @@ func assertScratchFile(t *testing.T, path, want string) {
 	}
 }
 
-func TestOwnRouteIsAddedOnceAndRemoved(t *testing.T) {
-	route := func(address string) string { return `  "nats-route://unibus-route:secret@` + address + "\"\n" }
-	const begin, end = "ROUTE_USER: \"unibus-route\"\nROUTES: [\n", "]\n"
-	original := begin + route("10.0.0.11:6250") + route("10.0.0.3:6250") + end
-
-	for _, own := range []string{"10.0.0.1:6250", "[fd00::1]:6250"} {
-		dir := t.TempDir()
-		conf := filepath.Join(dir, "etc/nats/conf.d/secrets.conf")
-		writeScratchFile(t, conf, original)
-		remembered := filepath.Join(dir, "data-membership/newest.json")
-		writeScratchFile(t, remembered, "{}")
-
-		output, err := runOnScratchNode(t, dir, "own_route_add '"+own+"'; own_route_add '"+own+"'; store_state")
-		if err != nil || output.Get("routes") != "3" {
-			t.Fatalf("%v: %q", err, output)
-		}
-		assertScratchFile(t, conf, begin+route("10.0.0.11:6250")+route(own)+route("10.0.0.3:6250")+end)
-		if _, err := os.Stat(remembered); err == nil {
-			t.Error("the membership service still remembers the lost disk")
-		}
-
-		if output, err := runOnScratchNode(t, dir, "own_route_remove '"+own+"'; own_route_remove '"+own+"'"); err != nil {
-			t.Fatalf("%v: %q", err, output)
-		}
-		assertScratchFile(t, conf, original)
-	}
-}
-
-// The route protects only a server's first start.
-func TestOwnRouteIsRejectedAfterAStart(t *testing.T) {
+func TestOnlyAnEmptyNodeForgetsItsStore(t *testing.T) {
 	dir := t.TempDir()
-	writeScratchFile(t, filepath.Join(dir, "data/jetstream/jetstream/SYS/_js_/_meta_/peers.idx"), "")
+	remembered := filepath.Join(dir, "data-membership/newest.json")
+	writeScratchFile(t, remembered, "{}")
+	if output, err := runOnScratchNode(t, dir, "forget_store"); err != nil {
+		t.Fatalf("%v: %q", err, output)
+	}
+	if _, err := os.Stat(remembered); err == nil {
+		t.Error("the membership service still remembers the lost disk")
+	}
 
-	if output, err := runOnScratchNode(t, dir, "own_route_add 10.0.0.1:6250"); err == nil || !strings.Contains(output.Get("fault"), "has started") {
+	writeScratchFile(t, remembered, "{}")
+	writeScratchFile(t, filepath.Join(dir, "data/jetstream/jetstream/SYS/_js_/_meta_/peers.idx"), "")
+	if output, err := runOnScratchNode(t, dir, "forget_store"); err == nil || !strings.Contains(output.Get("fault"), "has started") {
 		t.Errorf("%v: %q", err, output)
 	}
+	assertScratchFile(t, remembered, "{}")
 }
 
 // After the survivor has been outvoted, the first copy is the only one with the data.

@@ -38,12 +38,13 @@ func CheckDeployed(ctx context.Context, reach nodes.Reach, access remote.Access,
 // checkNodeCurrent returns an error unless node h has the NATS configuration and credentials that want describes, and
 // is running with them.
 func checkNodeCurrent(ctx context.Context, reach nodes.Reach, h *remote.Host, want nodeconf.Node) error {
-	// Where the account lists are doesn't matter for the keys, so expect them where the node has them.
-	installed, err := h.Read(ctx, nodeconf.NodeConf)
+	// The account lists and the routes don't matter for the keys, so expect them as the node has them.
+	installed, err := h.Read(ctx, nodeconf.NodeConf, nodeconf.SecretsConf)
 	if err != nil {
 		return err
 	}
 	want.ShowsLists = nodeconf.MustShowLists(0 /* level */, installed[nodeconf.NodeConf])
+	want.HasOwnRoute = nodeconf.HasOwnRoute(installed[nodeconf.SecretsConf])
 
 	// The files on the node's disk must match.
 	files, err := want.Files()

@@ -1,10 +1,9 @@
 // Package survivor replaces two lost nodes of a three-node cluster, and fills them from the third, the survivor.
 //
-// The two empty nodes form a majority, and nats-server lets them outvote the survivor in three ways. [Replace] takes a
-// precaution against each:
+// The two empty nodes form a majority. Their routes to themselves make them wait for the survivor (see
+// nodeconf.NeedsOwnRoute), but nats-server still lets them outvote it in two ways. [Replace] takes a precaution against
+// each:
 //
-//   - An empty server takes its number of routes as the size of the cluster. So each new node gets a third route, to
-//     itself, for its first start.
 //   - A stream that isn't in a snapshot of the cluster's metadata keeps its preferred leader, which may count the votes
 //     of empty replicas. So the survivor is stopped cleanly, which makes it take a snapshot.
 //   - If the survivor runs without JetStream, as after a full disk, the new servers settle for a cluster of two. So

@@ -62,12 +62,13 @@ func (f facts) checkStores() error {
 	for _, n := range f.newNodes {
 		switch {
 		case !n.hasStarted():
-		case f.isResumed() && (n.HasOwnRoute || n.HasStreams): // the route is removed once the node has streams
+		case f.isResumed() && (n.HasOwnRoute || n.HasStreams):
 		case n.HasStreams:
 			return bus.E(bus.Conflict, "cannot replace node %s, because host %s has streams in %s, which this command does not delete", n.Name, n.SSH, n.State).
 				WithHint("if that is the node's data, start the node and replace only the other one. Otherwise: unibusctl help replace-a-node")
-		case n.HasStore: // the server has already stored the wrong size of the cluster
-			return bus.E(bus.Conflict, "node %s was started without data, so it could outvote %s", n.Name, f.survivor.Name).
+		case n.HasStore: // it would join the survivor before that has been saved, or has stored the wrong size of the cluster
+			return bus.E(bus.Conflict, "node %s was started without data, and must not join %s before that node's data has been saved",
+				n.Name, f.survivor.Name).
 				WithHint("on %s, immediately run: systemctl stop unibus.target && mv -T %s %s; then repeat the command",
 					n.Name, path.Join(n.State, "jetstream"), path.Join(n.State, "jetstream.old"))
 		default: // it may be waiting for its disk

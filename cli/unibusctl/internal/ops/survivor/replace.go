@@ -181,7 +181,8 @@ func (r *replacement) plan(ctx context.Context) (operation.Plan, error) {
 // stageOptions returns the options that install unibus on the given nodes only.
 func (r *replacement) stageOptions(selected []newNode) deploy.Options {
 	o := r.options.Files
-	o.Log = nil // the replacement has its own entry, and the audit log has no quorum yet
+	o.Log = nil           // the replacement has its own entry, and the audit log has no quorum yet
+	o.AddsOwnRoute = true // even if the cluster's storage format level doesn't call for it yet
 	o.Only = nil
 	for _, n := range selected {
 		o.Only = append(o.Only, n.Name)

@@ -191,14 +191,14 @@ func (r *replacement) waitForSurvivor(ctx context.Context, limit time.Duration) 
 	return store, nil
 }
 
-// startNewNodes starts both new nodes, each with a route to itself.
+// startNewNodes starts both new nodes.
 func (r *replacement) startNewNodes(ctx context.Context, lock remote.Lock, f facts) error {
 	// Check again that the old nodes are dead, because the copy may have taken hours.
 	if err := r.checkSilent(ctx, f.unstarted()); err != nil {
 		return err
 	}
 	for _, n := range f.unstarted() {
-		if _, err := lock.On(n.Host).Change(ctx, "own_route_add", r.inventory.RouteAddress(n.Node)); err != nil {
+		if _, err := lock.On(n.Host).Change(ctx, "forget_store"); err != nil {
 			return err
 		}
 	}
@@ -211,7 +211,7 @@ func (r *replacement) startNewNodes(ctx context.Context, lock remote.Lock, f fac
 // finish waits until the cluster is healthy, and compares its streams with the record. If they match, or the operator
 // accepts the losses, it marks the replacement as finished.
 func (r *replacement) finish(ctx context.Context, lock remote.Lock, recorded record) error {
-	if err := r.waitUntilHealthy(ctx, lock); err != nil {
+	if err := r.waitUntilHealthy(ctx); err != nil {
 		// A cluster whose survivor was outvoted never becomes healthy. The new nodes may merely be slow, so look only
 		// at the survivor.
 		store, readErr := readStore(ctx, r.reach, r.survivor.Node)
@@ -233,28 +233,34 @@ func (r *replacement) finish(ctx context.Context, lock remote.Lock, recorded rec
 	if _, err := lock.On(r.survivor).Change(ctx, "survivor_finish"); err != nil {
 		return err
 	}
+	r.suitEarlierRelease(ctx)
+
 	r.result.Compared = len(recorded)
 	r.result.Losses = losses
 	r.result.Done = true
 	return nil
 }
 
-// waitUntilHealthy waits until all nodes are ready, removes the new nodes' routes to themselves, and then waits until
-// they have copied the data. The readiness check wouldn't accept those routes.
-func (r *replacement) waitUntilHealthy(ctx context.Context, lock remote.Lock) error {
+// waitUntilHealthy waits until all nodes are ready, and the new ones have copied the data.
+func (r *replacement) waitUntilHealthy(ctx context.Context) error {
 	if err := r.poll(ctx, rollout.NewNodeTimeout, r.reach.AllReady); err != nil {
 		return err
 	}
-
-	for _, h := range r.newHosts {
-		if _, err := lock.On(h).Change(ctx, "own_route_remove", r.inventory.RouteAddress(h.Node)); err != nil {
-			return err
-		}
-		if _, err := lock.On(h).Change(ctx, "reload"); err != nil {
-			return err
-		}
-	}
 	return r.gate.WaitUntilHealthy(ctx, "" /* exceptNode */)
+}
+
+// suitEarlierRelease takes the new nodes' routes to themselves away again if the cluster can still be rolled back to
+// rc.8, whose linter rejects them.
+func (r *replacement) suitEarlierRelease(ctx context.Context) {
+	if deploy.StoredLevel(ctx, r.hosts) >= stream.Level13 {
+		return
+	}
+
+	o := r.options.Files
+	o.Only = r.result.Replaced
+	if err := deploy.UpdateRoutes(ctx, r.Console, o, r.options.Sources); err != nil {
+		r.WarnAlways("the new nodes' routes could not be updated: %v. Before you roll back to rc.8, run: unibusctl cluster apply", err)
+	}
 }
 
 // compare returns how the servers' replicas fall short of the record. A replica may still be catching up, so it reports
