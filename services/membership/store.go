@@ -23,6 +23,7 @@ These commands run as the user of nats-server.
 
   check            check the store of a stopped server, and set damaged replicas aside
   watch            check it beside the running server, and write a report for the service
+  verify [STREAM]  check the next part of all files beside the running server, and print the progress
   mark STREAM      have this replica set aside at the next start of the server
   clear STREAM     delete the notice of a repaired replica, and its files that were set aside
   recover STREAM   let the nodes recover a stream without one that does not respond
@@ -57,7 +58,7 @@ const (
 // files of nats-server, so they need no credentials. There are four groups:
 //
 //   - admit, guard, stop and similar commands decide whether the server may run, and how it stops.
-//   - check and watch look for corruption in the whole store, with the server stopped or running.
+//   - check, watch and verify look for corruption in the whole store, with the server stopped or running.
 //   - mark, clear, put-back and recover change the repair state of one stream.
 //   - catch-up runs the server briefly before its real start.
 func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int {
@@ -67,6 +68,7 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 	report := fs.String("report", storecheck.DefaultReportPath, "file for the report, beside which the service writes its orders")
 	thorough := fs.Duration("thorough", 10*time.Second, "check: how long to read files that have not changed")
 	server := fs.String("server", "/usr/lib/unibus/nats-server", "check, watch, catch-up: the nats-server binary that starts next")
+	since := fs.Int64("since", 0, "verify: the time that the first step has printed")
 	pid := fs.Int("pid", 0, "guard, stop: the process of nats-server")
 	mountsStdin := fs.Bool("mounts-stdin", false, "admit: read mountinfo from the standard input, not that of this process")
 
@@ -113,7 +115,8 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 	}[command]
 	isValidForStore := (command == "check" || command == "watch" || command == "catch-up") && fs.NArg() == 0
 	isValidForStream := modify != nil && fs.NArg() == 1
-	if !isValidForStore && !isValidForStream {
+	isValidVerify := command == "verify" && fs.NArg() <= 1
+	if !isValidForStore && !isValidForStream && !isValidVerify {
 		fs.Usage()
 		return exitUsage
 	}
@@ -137,6 +140,8 @@ func runStore(ctx context.Context, args []string, stdout, stderr io.Writer) int 
 	var err error
 	if modify != nil {
 		err = modify(ctx, fs.Arg(0))
+	} else if command == "verify" {
+		err = verifyStore(ctx, store, fs.Arg(0), *since, stdout)
 	} else if err = disk.waitForCatchUpExit(ctx); err == nil {
 		var notices []storecheck.DamageNotice
 		notices, err = store.Check(ctx, *thorough)

@@ -33,6 +33,21 @@ var appServerControls = []Control{
 		[]Test{{Dir: "cli/unibusctl/internal/ops/deploy", Name: "TestStartRejectsTwoEmptyNodesBesideASurvivor", WantMessage: "want a rejection: true"}},
 	},
 	{
+		"own-route", "two nodes that boot with empty disks outvote the one with data",
+		[]Edit{{ctlDir + "/internal/ops/nodeconf/own_route.go", "return level >= stream.Level13 || ", "return false && "}},
+		[]Test{{Dir: ctlDir + "/internal/ops/nodeconf", Name: "TestOwnRouteIsRenderedOnceTheClusterHasFormed", WantMessage: "a node has data"}},
+	},
+	{
+		"verify-source", "a repair trusts a source whose corruption the background check hasn't reached",
+		[]Edit{{"services/membership/internal/storecheck/verify.go", "return b.Read.Before(since) && ", "return false && "}},
+		[]Test{{Dir: "services/membership/internal/storecheck", Name: "TestVerifyFindsSilentCorruption", WantMessage: "is corrupt: true"}},
+	},
+	{
+		"resync-unverified", "an automatic resync doesn't wait until its sources are verified",
+		[]Edit{{"services/membership/node/resync_sources.go", "return p.IsTrusted && ", "return false && "}},
+		[]Test{{Dir: "services/membership/node", Name: "TestResyncWaitsForVerifiedSources", WantMessage: "one is still reading"}},
+	},
+	{
 		"replace-two-losses", "a replacement of two nodes reports success although a stream came back empty",
 		[]Edit{{"cli/unibusctl/internal/ops/survivor/streams.go", "case current.LastSeq < p.LastSeq:", "case false:"}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/survivor", Name: "TestFindLosses", WantMessage: "ends at message 0"}},

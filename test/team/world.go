@@ -55,7 +55,7 @@ func Start(t testing.TB, o cluster.Options) *World {
 	w := Open(t, cluster.Start(t, o))
 
 	w.Admin = NewPerson(t, "admin")
-	w.HasOldOrigin = o.Bin != "" && w.storedLevel() < stream.OldestRunnableLevel
+	w.HasOldOrigin = o.Bin != "" && w.StoredLevel() < stream.OldestRunnableLevel
 	w.bootstrap()
 
 	for _, i := range w.Nodes() {
@@ -65,8 +65,8 @@ func Start(t testing.TB, o cluster.Options) *World {
 	return w
 }
 
-// storedLevel returns the storage format level of the users stream.
-func (w *World) storedLevel() (level stream.Level) {
+// StoredLevel returns the storage format level of the users stream.
+func (w *World) StoredLevel() (level stream.Level) {
 	w.T.Helper()
 	cluster.WaitReady(w.T, cluster.Patience, "the stored level", func() error {
 		users, err := stream.JetStream(w.StoreConn).Stream(w.T.Context(), stream.Name(stream.Users))

@@ -61,6 +61,9 @@ type recoveryReport struct {
 	EmptyStart  emptyStartReport `json:"empty_start"`         // rc.7 and rc.8 suspend some repairs if it is absent
 	Doubted     []string         `json:"doubted,omitempty"`   // the streams whose replica is a suspect for a reason other than an empty start
 	IsRepairing bool             `json:"repairing,omitempty"` // the node expects to resync its suspects automatically
+
+	Verifies bool     `json:"verifies,omitempty"` // the node verifies the checksums of the streams that its peers doubt
+	Verified []string `json:"verified,omitempty"` // those of them that it has found intact
 }
 
 // wireReport is a health report as it is published.

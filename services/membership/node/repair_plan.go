@@ -102,13 +102,18 @@ func planRecovery(name string, replicas replicaSet) recoveryPlan {
 	// restart those first.
 	case haveAllReported && len(replicas.nodesIn(replicaFailed)) > 0:
 		plan.assign(storecheck.ActionRestart, replicas.nodesIn(replicaFailed)...)
-	// Choose a source once all three nodes have reported, or two if an operator allows going on without the third.
-	case haveAllReported, len(replicas) >= minServingPeers && replicas.isOverridden():
+	case replicas.canChooseSource():
 		plan.planElection(replicas)
 	default:
 		plan.isWaiting = true // a node that hasn't reported may have the only good replica
 	}
 	return plan
+}
+
+// canChooseSource reports whether all three nodes have reported, or two and an operator allows going on without the
+// third.
+func (s replicaSet) canChooseSource() bool {
+	return len(s) >= stream.Replicas || (len(s) >= minServingPeers && s.isOverridden())
 }
 
 // planElection adds the actions that let a stream without a leader elect its best replica, the source. The other
@@ -123,9 +128,8 @@ func (p *recoveryPlan) planElection(replicas replicaSet) {
 	case source == "": // no replica has all confirmed messages
 		p.isLost = !replicas.areAll(replicaEmpty) // if all are empty, the stream is new and will elect an empty replica
 	// The source is damaged or incomplete. Once the good replicas follow it, they delete the messages that it has lost,
-	// so back them up first. An operator can override this wait with `cluster recover`, in case the backup doesn't
-	// succeed.
-	case replicas[source].State != replicaGood && len(unpreserved) > 0 && !replicas.isOverridden():
+	// so back them up first. `cluster recover` only gives up on a missing node, and doesn't end this wait.
+	case replicas[source].State != replicaGood && len(unpreserved) > 0:
 		p.assign(storecheck.ActionPreserve, unpreserved...)
 		p.isWaiting = true
 	case replicas[source].State != replicaGood: // the same, but there is no backup to wait for

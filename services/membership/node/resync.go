@@ -277,9 +277,10 @@ func (n *Node) decideResync(monitor *suspectMonitor) {
 	// Complete the order. Status is nil only if the list of suspects is complete and empty.
 	result.order.HasNoSuspects = result.Status == nil
 
-	// When the resync finishes, its old files can go. Keep them if a peer is down or has lost its store, because they
-	// may be the last copy.
-	result.order.DeleteOldFiles = result.order.Finish && facts.PeersServing && !peerLostStore
+	// When the resync finishes, its old files can go. Keep them if a peer is down or has lost its store, or has more
+	// messages than a new copy, because they may be the last copy.
+	result.order.DeleteOldFiles = result.order.Finish && facts.PeersServing && !peerLostStore &&
+		!findings.mayLackMessages(monitor.storeState.SafeCopies)
 	if result.ShouldReplace {
 		result.order.Replace = toReplace
 		result.order.IssuedAt = now.UTC().Truncate(statsInterval) // rounded, because each changed order wakes up the store check
@@ -452,12 +453,18 @@ func (n *Node) judgeSuspectsLocked(
 			IsRequested: facts.IsRequested, ProtectConsumerPositions: !facts.IsEmptyStart,
 		}, now)
 
+		// The suspects of an empty start aren't reported by name, and have nothing that their sources didn't send.
+		isFromEmptyStart := facts.IsEmptyStart && s.HasInterestRetention()
+		if verdict == suspect.Replace && !isFromEmptyStart && n.awaitsVerificationLocked(id, comparisons[id]) {
+			verdict = suspect.Undecided
+		}
+
 		// If the replica also has a notice about corrupt files, the repair of that corruption replaces it anyway.
 		isLeftToDamageRepair := s.HasConfirmedLoss() && n.noticeLocked(id).IsBeingRepaired()
 
 		// After a start with an empty store, every interest stream becomes a suspect again when the server restarts.
 		// Remember the complete ones, so that the order can record that they need no replacement.
-		if verdict == suspect.Complete && facts.IsEmptyStart && s.HasInterestRetention() {
+		if verdict == suspect.Complete && isFromEmptyStart {
 			monitor.verifiedStreams = append(monitor.verifiedStreams, id)
 		}
 		if verdict == suspect.Complete || isLeftToDamageRepair {

@@ -22,6 +22,8 @@
 // service, which then transfers leadership, restarts the server to carry out orders, and rewinds consumers that may
 // have skipped a lost message.
 //
+// Before a repair copies from a replica, [Store.Verify] or an order makes the check read all of that replica's files.
+//
 // Each finding leaves a [DamageNotice], with the quarantined files, until an operator has compared the replicas and
 // calls [Store.Clear]. All state is in one directory inside the store, so it is copied or removed together with the
 // store.

@@ -97,6 +97,9 @@ type Report struct {
 
 	Resync *ResyncState `json:"empty_start,omitempty"`
 
+	// Verified lists the streams in Orders.Verify whose checksums have all been read since, and are correct.
+	Verified []string `json:"verified,omitempty"`
+
 	// AccountsInspectedAt is when the last complete search for damage in application streams began. Notices includes
 	// its findings. It is also set if the files are from an unknown nats-server version, and so can't be searched.
 	AccountsInspectedAt time.Time `json:"accounts_inspected,omitzero"`

@@ -50,6 +50,9 @@ type Orders struct {
 	Streams       map[string]Order `json:"streams,omitempty"` // by ID
 
 	Resync *ResyncOrder `json:"empty_start,omitempty"`
+
+	// Verify lists the streams that another node wants to copy again. See Report.Verified.
+	Verify []string `json:"verify,omitempty"`
 }
 
 // hasMarkEndOrder reports whether any stream has an ActionMarkEnd order.

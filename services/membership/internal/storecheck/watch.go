@@ -78,6 +78,9 @@ type watcher struct {
 	unsavedNotices map[string]DamageNotice // notices that could not be written to disk
 	createdNotices map[string]bool         // streams whose first notice was created by this process
 
+	verifications map[string]Verification // by stream, for those that the orders ask for
+	isVerifying   bool                    // the last check has left some of their files unread
+
 	accounts accountsWatcher
 }
 
@@ -86,7 +89,7 @@ func newWatcher(s *Store) *watcher {
 		Store: s, activeBudget: readBudget{rate: activeScrubRate}, scrubBudget: readBudget{rate: scrubRate},
 		consumedBudget: readBudget{rate: consumedScrubRate},
 		lastCheckAt:    s.now(), unsavedNotices: map[string]DamageNotice{}, createdNotices: map[string]bool{},
-		accounts: newAccountsWatcher(s.now()),
+		verifications: map[string]Verification{}, accounts: newAccountsWatcher(s.now()),
 	}
 }
 
@@ -137,6 +140,9 @@ func (s *Store) Watch(ctx context.Context, stop func() bool) {
 
 		// Pause for 100 times the CPU time used, within bounds, so that the checks take about 1/100 of a CPU.
 		pause := min(max(WatchInterval, cpuShareDivisor*(cpuTime()-w.accounts.cost-cpuBefore)), maxInterval)
+		if w.isVerifying { // a repair on another node is waiting
+			pause = wakeInterval
+		}
 
 		// Sleep in steps. After the first step, which is always taken, wake up early if another process has written
 		// orders or a notice.
@@ -225,6 +231,9 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 	errs = append(errs, w.checkAccounts(ctx, notices, began)...)
 	errs = append(errs, w.dropObsoleteNotices(notices)...)
 
+	verified, verifyErr := w.verifyOrdered(ctx, orders.Verify, notices)
+	errs = append(errs, verifyErr)
+
 	// Save the changed notices. One that can't be saved stays in memory, and is tried again in the next check.
 	for name, notice := range w.unsavedNotices {
 		if w.saveNotice(notice) == nil {
@@ -237,20 +246,22 @@ func (w *watcher) checkAll(ctx context.Context) Report {
 		errs = append(errs, fmt.Errorf("the check before the server's start has failed: %s", failure))
 	}
 	report := newReport(notices, errors.Join(errs...))
+	report.Verified = verified
 	report.Stalled = w.stalledStreams()
 	report.AccountsInspectedAt = w.accounts.inspectedAt
 	return report
 }
 
+// pauseToConfirm waits before a second look at a finding, because the server changes its files in several steps. It
+// returns false if the disk was swapped meanwhile, or the replicas can't be listed again.
+func (w *watcher) pauseToConfirm(ctx context.Context) bool {
+	return stream.Pause(ctx, confirmDelay) == nil && w.diskProblem() == nil && w.findReplicas() == nil
+}
+
 // confirmFindings waits, checks the replicas that looked damaged a second time, and records in notices the damage that
 // is still there. One look isn't enough, because the server changes its files in several steps. Errors are added to errs.
 func (w *watcher) confirmFindings(ctx context.Context, suspects []*inspection, notices map[string]DamageNotice, errs *[]error) {
-	if len(suspects) == 0 || stream.Pause(ctx, confirmDelay) != nil {
-		return
-	}
-
-	// Give up if the disk was swapped meanwhile, or the replicas can't be listed again.
-	if w.diskProblem() != nil || w.findReplicas() != nil {
+	if len(suspects) == 0 || !w.pauseToConfirm(ctx) {
 		return
 	}
 

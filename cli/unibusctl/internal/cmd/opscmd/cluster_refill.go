@@ -18,14 +18,16 @@ func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 	return &cli.Command{
 		Name: "refill", ArgsUsage: "NODE", Usage: "resync a corrupted node or replica from the other nodes",
 		Description: "Replaces a node's corrupted data with a copy from the other two nodes. The command first compares all " +
-			"replicas, and only continues if the other two are serving and have identical data. If NODE isn't corrupted, nothing " +
-			"changes. The node's clients move to the other nodes during the resync. If the command is interrupted, run it again.\n\n" +
+			"replicas, and only continues if the other two are serving and have identical data with correct checksums. If NODE isn't " +
+			"corrupted, nothing changes. The node's clients move to the other nodes during the resync. If the command is interrupted, run it again.\n\n" +
+			"The node keeps its old data until the new copy has been compared, so its disk needs room for both.\n\n" +
 			"To repair a single replica and clear the node's warning about it, use --stream. An application stream with fewer than " +
 			"three replicas can't be repaired, so only its warning is cleared.\n\n" +
 			"Some replicas may be missing messages, such as those of streams with interest retention after a node starts with an empty " +
 			"store. To resync all such replicas on NODE, pass the special value _in_doubt_ (or its alias _interest_) to --stream.\n\n" +
 			"If a stream can't be read for the comparison, the command stops with exit code 3. To resync the whole node anyway, " +
-			"add --discard-last-copies. Any message that exists only on that node is then lost.\n\n" +
+			"add --discard-last-copies. Any message that exists only on that node is then lost. That flag also accepts a corrupt " +
+			"source, and deletes the old data first if the disk is too small.\n\n" +
 			"   unibusctl cluster refill n3\n" +
 			"   unibusctl cluster refill n3 --stream ROOM_ops\n" +
 			"   unibusctl cluster refill n3 --stream shop/ORDERS",

@@ -3,11 +3,17 @@ package local
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
+
+	"unibus.internal/cli/unibusctl/internal/localfile"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/term"
 )
 
 func (c *Cluster) storeDir(node string) string { return c.path(node, "state", "jetstream") }
@@ -85,7 +91,7 @@ func (c *Cluster) stopStoreWatch(node string) {
 	_ = c.state.Watchers[watcherKey(node)].signal(syscall.SIGKILL)
 }
 
-// EmptyStore restarts a node with an empty JetStream store, and deletes the old one.
+// EmptyStore restarts a node with an empty JetStream store, and keeps the old one.
 func (c *Cluster) EmptyStore(ctx context.Context, node string) error {
 	return c.withNode(ctx, node, func() error {
 		if err := c.checkMayRestart(ctx, node); err != nil {
@@ -95,11 +101,11 @@ func (c *Cluster) EmptyStore(ctx context.Context, node string) error {
 			return err
 		}
 
-		// Move the old store away in one step before deleting it, so that the server can't start with a part of it.
-		oldStore := filepath.Join(c.storeDir(node), "damaged")
-		if err := os.RemoveAll(oldStore); err != nil {
+		// Move the old store away in one step, so that the server can't start with a part of it.
+		if err := c.keepOldStore(node); err != nil { // of an interrupted run
 			return err
 		}
+		oldStore := filepath.Join(c.storeDir(node), remote.RetiredStoreName)
 		if err := os.Rename(filepath.Join(c.storeDir(node), "jetstream"), oldStore); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -107,7 +113,47 @@ func (c *Cluster) EmptyStore(ctx context.Context, node string) error {
 		if err := c.startNode(node); err != nil {
 			return err
 		}
-		return os.RemoveAll(oldStore)
+		return c.keepOldStore(node)
+	})
+}
+
+// keepOldStore moves the store that EmptyStore has taken out of service to those of earlier refills.
+func (c *Cluster) keepOldStore(node string) error {
+	oldStore := filepath.Join(c.storeDir(node), remote.RetiredStoreName)
+	if !localfile.Exists(oldStore) {
+		return nil
+	}
+
+	dir := filepath.Join(c.storeDir(node), remote.OldStoresName)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	return os.Rename(oldStore, filepath.Join(dir, c.Now().UTC().Format("20060102T150405.000Z")))
+}
+
+// exitUnknownCommand is how the membership binary of rc.8 exits if it is asked to verify the store.
+const exitUnknownCommand = 64
+
+// VerifyStore takes one step in verifying a node's checksums, and prints the outcome. args are the arguments that
+// follow --since in "unibus-membership store verify".
+func (c *Cluster) VerifyStore(ctx context.Context, node string, args ...string) error {
+	return c.withNode(ctx, node, func() error {
+		cmd, err := c.storeCommand(node, "verify", append([]string{"--since"}, args...)...)
+		if err != nil {
+			return err
+		}
+
+		var problems strings.Builder
+		process := exec.CommandContext(ctx, cmd.path, cmd.args...)
+		process.Stderr = &problems
+		outcome, err := process.Output()
+		if process.ProcessState != nil && process.ProcessState.ExitCode() == exitUnknownCommand {
+			return c.PrintText("done true\nunchecked it runs an earlier release\n")
+		}
+		if err != nil {
+			return fmt.Errorf("cannot verify the store: %w: %s", err, term.OneLine(problems.String()))
+		}
+		return c.PrintText(string(outcome))
 	})
 }
 

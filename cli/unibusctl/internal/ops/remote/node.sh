@@ -403,25 +403,6 @@ restart() {
 	report
 }
 
-# empty: deletes the server's store and starts the server without one. It first
-# renames the whole store, so the server never starts with half of it.
-empty() {
-	mkdir -p "$base"
-	lock
-	store=$(storedir)
-	[ -n "$store" ] || fault "nats/node.conf names no JETSTREAM_DIR"
-	digest
-	for unit in unibus-membership unibus-authcallout unibus-nats; do
-		systemctl stop "$unit.service" || fault "$unit did not stop"
-	done
-	rm -rf "$store/damaged"
-	[ ! -e "$store/jetstream" ] || mv "$store/jetstream" "$store/damaged"
-	systemctl start unibus-nats.service unibus-authcallout.service unibus-membership.service ||
-		fault "a unit did not start: journalctl -u 'unibus-*'"
-	rm -rf "$store/damaged"
-	report
-}
-
 # stored: prints the directory of the server's store, if it holds anything.
 stored() {
 	[ -z "$(ls -A "$data_dir/jetstream/jetstream" 2>/dev/null)" ] || echo "store $data_dir"

@@ -29,6 +29,7 @@ func IsReadOnly(function string) bool {
 		"applied_record", "applied_state", "backup_files", "backup_newest", "backup_wait", "contents", "digest", "disk_show", "due",
 		"entries", "join_list", "join_state", "machine_facts", "machine_programs", "machine_reach", "machine_time", "probe", "program_marks",
 		"report", "server_errors", "server_process", "settings_files", "settings_previous", "settings_unwritable",
-		"machine_pacing", "statuses", "store_level", "store_state", "stored", "streams", "survivor_disks", "survivor_state", "trial", "violations",
+		"machine_pacing", "statuses", "store_level", "store_state", "store_usage", "store_verify", "stored", "streams",
+		"survivor_disks", "survivor_state", "trial", "violations",
 	}, function)
 }

@@ -50,17 +50,24 @@ func (h *Host) SurvivorDisks(ctx context.Context) (store, storeCopy Disk, err er
 		return store, storeCopy, err
 	}
 
-	for kind, disk := range map[string]*Disk{"store": &store, "copy": &storeCopy} {
-		if _, err := fmt.Sscan(output.Get(kind), &disk.SizeBytes, &disk.FreeBytes, &disk.UsedBytes, &disk.Device); err != nil {
-			return store, storeCopy, bus.E(bus.Internal, "%s: cannot parse the host's report of its disks: %w", h.Name, err)
-		}
-
-		// The host reports sizes in KiB.
-		disk.SizeBytes <<= 10
-		disk.FreeBytes <<= 10
-		disk.UsedBytes <<= 10
+	if store, err = h.parseDisk(output.Get("store")); err != nil {
+		return store, storeCopy, err
 	}
-	return store, storeCopy, nil
+	storeCopy, err = h.parseDisk(output.Get("copy"))
+	return store, storeCopy, err
+}
+
+// parseDisk parses what the node script's machine_disk prints.
+func (h *Host) parseDisk(line string) (disk Disk, err error) {
+	if _, err := fmt.Sscan(line, &disk.SizeBytes, &disk.FreeBytes, &disk.UsedBytes, &disk.Device); err != nil {
+		return disk, bus.E(bus.Internal, "%s: cannot parse the host's report of its disks: %w", h.Name, err)
+	}
+
+	// The host reports sizes in KiB.
+	disk.SizeBytes <<= 10
+	disk.FreeBytes <<= 10
+	disk.UsedBytes <<= 10
+	return disk, nil
 }
 
 // SaveSurvivorRecord stores record on the node, where it marks a replacement of the two other nodes as unfinished.

@@ -44,7 +44,7 @@ func newRefillResult(node, streamName string) refillResult {
 // differs reports whether any of the node's replicas differs from the others or is missing.
 func (r refillResult) differs() bool { return len(r.Differences)+len(r.Missing) > 0 }
 
-// Refill resyncs a node: it deletes the node's JetStream store, so that the other nodes replicate everything to it
+// Refill resyncs a node: it moves the node's JetStream store aside, so that the other nodes replicate everything to it
 // again. It prints one result, and done reports whether the store was rebuilt. busSeed is the seed file of the key for
 // reading room streams.
 //
@@ -52,6 +52,8 @@ func (r refillResult) differs() bool { return len(r.Differences)+len(r.Missing) 
 // nodes are ready and hold the same messages in every stream, including application streams. When the node's server
 // stops, another node takes over the streams that it led. Refill doesn't destroy the last copy of an application
 // stream, unless o.DiscardsLastCopies is set.
+//
+// The other nodes also verify their checksums, and the old store is deleted only once the new one has been compared.
 //
 // Refill leaves the node unchanged if it isn't running or has merely timed out. It also does so if the node has all
 // data, unless force is set. Repeating the command resumes after an interruption: Refill waits while the node is still
@@ -75,10 +77,10 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, force bo
 
 		// No difference was found, but that proves nothing for a stream that couldn't be read. So fail if there is one,
 		// unless the operator accepts losses.
-		if !o.DiscardsLastCopies {
-			err = requireAllRead(node, result.Unverified)
+		if err := requireAllRead(node, result.Unverified); err != nil && !o.DiscardsLastCopies {
+			return plan, err
 		}
-		return plan, err
+		return repair.planDeleteOldStores(ctx)
 	})
 
 	// If nothing was erased, still wait for the node, because an interrupted run may have left it copying.
@@ -105,6 +107,10 @@ func Refill(ctx context.Context, c *term.Console, node, busSeed string, force bo
 // far, and is completed when the plan runs.
 func (r *nodeRepair) planWipe(ctx context.Context, result *refillResult, busSeed string) (operation.Plan, error) {
 	node := r.host.Name
+	if err := r.verifySources(ctx, "" /* all streams */); err != nil {
+		return operation.Plan{}, err
+	}
+
 	// Check the other nodes again, because the comparison may have taken hours.
 	if err := cmp.Or(r.requirePeersReady(ctx, node), r.RequirePeersComplete(ctx, node)); err != nil {
 		return operation.Plan{}, err
@@ -120,6 +126,14 @@ func (r *nodeRepair) planWipe(ctx context.Context, result *refillResult, busSeed
 	}
 	warnings, refusal := r.checkLastCopies(node, lastCopyStreams)
 
+	usage, err := r.host.StoreUsage(ctx)
+	if err != nil {
+		return operation.Plan{}, err
+	}
+	if refusal == nil {
+		refusal = checkRoomForCopy(node, usage.Disk, r.DiscardsLastCopies)
+	}
+
 	// List the streams that will lose data. The operator agrees to this exact list (Terms), so the plan is rejected if
 	// it changes during the prompt.
 	streamsLosingData := result.streamsWithLosses()
@@ -134,13 +148,16 @@ func (r *nodeRepair) planWipe(ctx context.Context, result *refillResult, busSeed
 			r.printDamage(*result)
 			if refusal == nil {
 				r.warnOfWipe(ctx, *result, warnings)
+				r.Infof("%s", r.describeOldStore(usage))
 			}
 		},
 		Refusal:  refusal,
 		Question: change + "?",
 		Terms:    slices.Compact(streamsLosingData),
 		Changes:  []string{change},
-		Act:      func(ctx context.Context, lock remote.Lock) error { return r.wipe(ctx, lock, result, busSeed) },
+		Act: func(ctx context.Context, lock remote.Lock) error {
+			return r.wipe(ctx, lock, usage.Disk, result, busSeed)
+		},
 	}, nil
 }
 
@@ -166,14 +183,33 @@ func (r *nodeRepair) warnOfWipe(ctx context.Context, result refillResult, lastCo
 	}
 }
 
-// wipe erases the node's store, waits until the node has copied the other nodes' data, and verifies the result by
-// comparing the replicas again. It records the outcome in result.
-func (r *nodeRepair) wipe(ctx context.Context, lock remote.Lock, result *refillResult, busSeed string) error {
-	node := r.host.Name
-	if err := lock.On(r.host).WipeStore(ctx); err != nil {
+// wipe restarts the node with an empty store, and deletes the old one once the new one has been compared. store
+// describes the old one. wipe records the outcome in result.
+func (r *nodeRepair) wipe(ctx context.Context, lock remote.Lock, store remote.Disk, result *refillResult, busSeed string) error {
+	host := lock.On(r.host)
+	if err := host.WipeStore(ctx); err != nil {
 		return err
 	}
 
+	if !hasRoomForCopy(store) { // the operator has accepted that
+		if err := host.DeleteOldStores(ctx); err != nil {
+			return err
+		}
+		return r.compareNewStore(ctx, result, busSeed)
+	}
+
+	if err := r.compareNewStore(ctx, result, busSeed); err != nil {
+		r.WarnAlways("node %s keeps its old store in %s. Once its replicas match the others, run this to delete it: unibusctl cluster refill %[1]s",
+			r.host.Name, r.host.OldStoresDir())
+		return err
+	}
+	return host.DeleteOldStores(ctx)
+}
+
+// compareNewStore waits until the node has copied the other nodes' data, and verifies the result by comparing the
+// replicas again. It records the outcome in result.
+func (r *nodeRepair) compareNewStore(ctx context.Context, result *refillResult, busSeed string) error {
+	node := r.host.Name
 	r.Infof("The store of node %s is empty now. The node is starting, and will copy the data from the other nodes", node)
 	if err := r.WaitUntilHealthy(ctx, "" /* exceptNode */); err != nil {
 		return err

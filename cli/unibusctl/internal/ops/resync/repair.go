@@ -26,6 +26,8 @@ type nodeRepair struct {
 	host    *remote.Host
 	all     []*remote.Host
 	started time.Time
+
+	sourceCheck *rollout.SourceCheck // nil until verifySources is called
 }
 
 // newNodeRepair prepares the repair of the named node. It returns an error if the node isn't in the inventory.
@@ -57,6 +59,18 @@ func (r *nodeRepair) runOperation(ctx context.Context, action string, plan func(
 func (r *nodeRepair) checkMayRestart(ctx context.Context, h *remote.Host) error {
 	_, err := r.CheckServerConf(ctx, h)
 	return err
+}
+
+// verifySources returns an error if the nodes that the repair copies from have a corrupt replica of the named stream,
+// or of any stream if that is empty. Call it before a copy of the data is replaced or deleted.
+func (r *nodeRepair) verifySources(ctx context.Context, stream string) error {
+	if r.sourceCheck == nil {
+		r.sourceCheck = &rollout.SourceCheck{Console: r.Console, Stream: stream, AcceptsDamage: r.DiscardsLastCopies}
+	}
+	sources := slices.DeleteFunc(slices.Clone(r.all), func(h *remote.Host) bool {
+		return h == r.host || (r.Source != "" && h.Name != r.Source)
+	})
+	return r.sourceCheck.Run(ctx, sources)
 }
 
 func (r *nodeRepair) elapsedMS() int64 { return r.Now().Sub(r.started).Milliseconds() }

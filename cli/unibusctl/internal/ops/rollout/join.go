@@ -220,6 +220,11 @@ func (a *ApplyRun) prepareJoin(ctx context.Context, lock remote.Lock) error {
 		return a.staging.SaveFiles()
 	}
 
+	if j.lostNode != "" { // an added node copies nothing
+		if err := a.verifyJoinSources(ctx, j); err != nil {
+			return err
+		}
+	}
 	if err := a.staging.CopyPrograms(ctx, lock, j.programs, j.host); err != nil {
 		return err
 	}

@@ -1,0 +1,123 @@
+package rollout
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/stream"
+	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/cli/unibusctl/internal/wording"
+)
+
+const (
+	verifyStallTimeout   = 5 * time.Minute
+	verifyReportInterval = 30 * time.Second
+	// verifyStepPause lets the node's background check take the store's lock between two steps.
+	verifyStepPause = 100 * time.Millisecond
+)
+
+// SourceCheck verifies the checksums on the nodes that another node is about to copy from. Comparing the replicas
+// isn't enough, because work queue and interest streams can only be compared by their counts.
+type SourceCheck struct {
+	*term.Console
+	Stream        string // empty for all streams
+	AcceptsDamage bool   // --discard-last-copies was given
+
+	progress map[string]remote.Verification // by node
+}
+
+// Run has each source read all its files of the stream, and returns an error if any are corrupt. It only warns about
+// files that can't be verified, such as encrypted ones. A second call doesn't read the files again.
+func (s *SourceCheck) Run(ctx context.Context, sources []*remote.Host) error {
+	if s.progress == nil {
+		s.progress = map[string]remote.Verification{}
+		s.Infof("verifying the checksums on %s", strings.Join(hostNames(sources), " and "))
+	}
+	results, err := nodes.MapConcurrently(sources, func(h *remote.Host) (remote.Verification, error) { return s.verify(ctx, h) })
+	if err != nil {
+		return err
+	}
+
+	for i, h := range sources {
+		if results[i].Unchecked != "" && s.progress[h.Name].Unchecked == "" {
+			s.WarnAlways("the checksums on %s could not all be verified: %s", h.Name, results[i].Unchecked)
+		}
+		s.progress[h.Name] = results[i]
+
+		if err := s.checkIntact(h.Name, results[i].Damaged); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func hostNames(hosts []*remote.Host) (names []string) {
+	for _, h := range hosts {
+		names = append(names, h.Name)
+	}
+	return names
+}
+
+// checkIntact returns an error if the named source has damaged replicas, unless the operator accepts that.
+func (s *SourceCheck) checkIntact(source string, damaged []string) error {
+	if len(damaged) == 0 {
+		return nil
+	}
+	if s.AcceptsDamage {
+		s.WarnAlways("node %s has corrupt replicas, whose losses may be copied: %s", source, strings.Join(damaged, ", "))
+		return nil
+	}
+	return bus.E(bus.Conflict, "nothing was copied from node %s, because it has corrupt replicas, whose losses would spread: %s",
+		source, strings.Join(damaged, ", ")).
+		WithHint("repair that node first: unibusctl cluster refill %s --stream %s. To continue anyway and risk losing messages, "+
+			"add --discard-last-copies", source, damaged[0])
+}
+
+// verify repeats h's verification step until it is done, or has found damage that ends the command.
+func (s *SourceCheck) verify(ctx context.Context, h *remote.Host) (remote.Verification, error) {
+	previous := s.progress[h.Name]
+	advancedAt, reportedAt := s.Now(), s.Now()
+	for {
+		current, err := h.VerifyStore(ctx, s.Stream, previous)
+		if err != nil || current.IsDone || (len(current.Damaged) > 0 && !s.AcceptsDamage) {
+			return current, err
+		}
+
+		if current.ReadBytes != previous.ReadBytes {
+			advancedAt = s.Now()
+		}
+		if s.Now().Sub(advancedAt) > verifyStallTimeout {
+			return current, bus.E(bus.Unavailable, "node %s makes no progress in verifying its checksums", h.Name).
+				WithHint("unibusctl cluster status; then repeat the command")
+		}
+		if s.Now().Sub(reportedAt) >= verifyReportInterval {
+			s.Infof("%s: verified %s so far", h.Name, wording.FormatSize(current.ReadBytes))
+			reportedAt = s.Now()
+		}
+
+		previous = current
+		if err := stream.Pause(ctx, verifyStepPause); err != nil {
+			return current, err
+		}
+	}
+}
+
+// verifyJoinSources verifies the checksums on the nodes that the joining host is about to copy from.
+func (a *ApplyRun) verifyJoinSources(ctx context.Context, j *joinFacts) error {
+	if j.HasStore { // an interrupted run has done that
+		return nil
+	}
+
+	var sources []*remote.Host
+	for _, n := range a.staging.Nodes() {
+		if n.Host.Name != j.host.Name {
+			sources = append(sources, n.Host)
+		}
+	}
+	check := SourceCheck{Console: a.Console, AcceptsDamage: j.mayLoseData}
+	return check.Run(ctx, sources)
+}
