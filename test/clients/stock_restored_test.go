@@ -3,12 +3,10 @@ package clients
 import (
 	"context"
 	"fmt"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
-	"unibus.internal/bus/history"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -35,12 +33,8 @@ func TestStockClientsReadARestoredRoom(t *testing.T) {
 	w.MustRun(t, "room", "create", "ops", "--durable", "--owner", u.Name)
 	room := w.OpenRoom(t, u.Person, "ops")
 	orFatal(room.Publish(t.Context(), "events", []byte("old")))(t)
+	w.BackUpRoom(t, "ops")()
 
-	key, backup := filepath.Join(t.TempDir(), "key"), filepath.Join(t.TempDir(), "backup")
-	w.MustRun(t, "backup", "key", "--out", key)
-	w.MustRun(t, "--direct", "backup", "create", "--out", backup, "--recipients-file", key+".pub")
-	team.NoError(t, history.Drop(t.Context(), team.ConnectRoomsAccount(t, w.Cluster), "ops"))
-	w.MustRun(t, "--direct", "restore", backup, "--age-identity", key, "--room", "ops", "--yes")
 	var seq uint64
 	cluster.WaitFor(t, time.Minute, "the room to reopen", func() (err error) {
 		seq, err = room.Publish(t.Context(), "events", []byte("new"))

@@ -220,12 +220,25 @@ func TestQueuePrimaryRestarts(t *testing.T) {
 // around it get none.
 func TestQueueMissedAdvisory(t *testing.T) {
 	tier.Slow(t)
+	testMissedAdvisory(t, func(*world) {})
+}
+
+// The search for such jobs passes over the sequence numbers that a restore has skipped.
+func TestQueueMissedAdvisoryInRestoredRoom(t *testing.T) {
+	tier.Long(t)
+	testMissedAdvisory(t, func(w *world) { w.BackUpRoom(t, "jobs")() })
+}
+
+// testMissedAdvisory calls meanwhile after it has published the first of two failing jobs.
+func testMissedAdvisory(t *testing.T, meanwhile func(*world)) {
 	t.Parallel()
 	w := newWorld(t, cluster.Options{Long: true, Lease: cluster.ShortLease})
 	room := w.addRoom("jobs", jobRoom)
 	queue := must(room.CreateQueue(timeout(t), sdk.QueueConfig{Name: "work", AckWait: time.Hour, MaxDeliver: 2}))(t)
 	jobs := slices.Concat(numbered("early", 3), []string{"bad1"}, numbered("between", 40), []string{"bad2", "late"})
-	publish(t, room, "work", jobs...)
+	publish(t, room, "work", jobs[:10]...)
+	meanwhile(w)
+	publish(t, room, "work", jobs[10:]...)
 	for range len(jobs) + 2 {
 		switch job := must(queue.Next(timeout(t)))(t); {
 		case !strings.HasPrefix(string(job.Data), "bad"):

@@ -1,8 +1,12 @@
 package rooms
 
 import (
+	"bytes"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -15,6 +19,7 @@ import (
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/bus/history"
 	"unibus.internal/test/cluster"
+	"unibus.internal/test/external"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
 )
@@ -36,9 +41,11 @@ func TestRestoredRoomSkipsUsedSequences(t *testing.T) {
 		{"readers cross the gap", (*restoredWorld).testReadersCrossTheGap},
 		{"losses beside the gap are reported", (*restoredWorld).testLossesBesideTheGap},
 		{"a worker skips no job", (*restoredWorld).testWorkerSkipsNoJob},
+		{"a pager keeps paging", (*restoredWorld).testPager},
 		{"a state room keeps its values", (*restoredWorld).testStateRoom},
 		{"every new stream starts higher", (*restoredWorld).testEveryNewStreamStartsHigher},
 		{"all nodes are lost", (*restoredWorld).testAllNodesLost},
+		{"the store check finds only real damage", (*restoredWorld).testStoreCheck},
 	} {
 		t.Run(s.name, func(t *testing.T) {
 			in := *r
@@ -145,7 +152,9 @@ func (r *restoredWorld) testReadersCrossTheGap(t *testing.T) {
 	first := publishAbove(t, room, "first;", 6)
 	fresh := append(publish(t, room, "new", 2), "first;")
 	all := slices.Concat(kept, fresh)
-	for _, reader := range append(ahead, r.webUI(t, closedSeed, id), r.start(t, seed, "room", "pipe", "--json", id+"@7")) {
+	reopened := r.webUI(t, closedSeed, id)
+	reopened.waitForTexts(t, append(all, `"unread":3`)...)
+	for _, reader := range append(ahead, reopened, r.start(t, seed, "room", "pipe", "--json", id+"@7")) {
 		reader.waitForTexts(t, append(fresh, notice)...)
 		reader.wantNone(t, "no longer stored", "are lost: neither")
 	}
@@ -279,6 +288,35 @@ func (r *restoredWorld) testWorkerSkipsNoJob(t *testing.T) {
 	}
 }
 
+// The pager that ran during the restore pages for a new alert. So does its successor, which starts at the saved cursor.
+func (r *restoredWorld) testPager(t *testing.T) {
+	const id = "pages"
+	room, ntfy := r.durableRoom(t, id), external.StartNtfy(t)
+	env := map[string]string{"UNIBUS_IDENTITY": r.member(t, id, "pager")}
+	command := []string{"room", "pager", id, "--env-file", ntfy.WritePagerSettings(t)}
+	var link struct{ Page string }
+	noError(t, json.Unmarshal([]byte(r.CLIEnvironment(env, nil, append(command, "--link", "admin", "--json")...).Stdout), &link))
+	phone := ntfy.Subscribe(t, link.Page)
+	pager := external.StartPager(t, r.CLICommand(env, command...))
+	phone.AwaitSilent(t, time.Time{}, "Press Confirm").Press(t, "")
+
+	var used uint64
+	page := func(text string) {
+		start := time.Now()
+		used = publishAbove(t, room, text, used)
+		phone.AwaitRing(t, start, text).Press(t, "")
+		phone.AwaitSilent(t, start, "Acknowledged by admin: "+text)
+	}
+	page("in the backup")
+	restore := r.BackUpRoom(t, id)
+	page("after the backup")
+	restore()
+	page("after the restore")
+	pager.Stop()
+	external.StartPager(t, r.CLICommand(env, command...))
+	page("after a restart")
+}
+
 func (r *restoredWorld) testStateRoom(t *testing.T) {
 	const id = "values"
 	r.run(t, "room", "create", id, "--state")
@@ -357,9 +395,40 @@ func (r *restoredWorld) testAllNodesLost(t *testing.T) {
 		publishAbove(t, r.OpenRoom(t, r.Admin, id), "after the loss", seq)
 	}
 
-	// The store check reads the files when a server starts.
-	r.Kill(3)
-	r.StartNode(3)
-	r.WaitHealthy(3 * time.Minute)
+	r.wantDeepCheckPasses(t)
+}
+
+// The store check takes the gap for no damage. It finds real damage before the gap, and the node copies the room again.
+func (r *restoredWorld) testStoreCheck(t *testing.T) {
+	const id = "checked"
+	room := r.durableRoom(t, id)
+	publish(t, room, "kept", 3)
+	r.BackUpRoom(t, id)()
+	restartAfter := func(change func()) (notices []json.RawMessage) {
+		r.Term(3, cluster.NATS)
+		change()
+		r.StartNode(3)
+		var report struct{ Notices []json.RawMessage }
+		raw, err := os.ReadFile(r.StoreReport(3))
+		noError(t, errors.Join(err, json.Unmarshal(raw, &report)))
+		r.WaitHealthy(3 * time.Minute)
+		return report.Notices
+	}
+
+	if notices := restartAfter(func() {}); len(notices) > 0 {
+		t.Errorf("the store check reports %s", notices)
+	}
+	publishAbove(t, room, "new;", 3)
+	r.WaitForReplicas(t, id, 4)
+	notices := restartAfter(func() {
+		block := filepath.Join(r.StoreDir(3), "BUS/streams/ROOM_checked/msgs/1.blk")
+		data, err := os.ReadFile(block)
+		noError(t, err)
+		noError(t, os.WriteFile(block, bytes.Replace(data, []byte("kept-2"), []byte("wrong!"), 1), 0o600))
+	})
+	if len(notices) != 1 {
+		t.Errorf("the store check reports %s, want one damaged replica", notices)
+	}
+	r.WaitForReplicas(t, id, 4)
 	r.wantDeepCheckPasses(t)
 }

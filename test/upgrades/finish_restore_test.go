@@ -1,10 +1,8 @@
 package upgrades
 
 import (
-	"path/filepath"
 	"time"
 
-	"unibus.internal/bus/history"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 )
@@ -13,8 +11,7 @@ import (
 // them as lost. The returned function checks that restoring the same backup skips them once the upgrade is finished.
 func tryRoomRestore(w *team.World) (checkFinished func()) {
 	const id = "restored"
-	t, dir := w.T, w.T.TempDir()
-	key, backup := filepath.Join(dir, "key"), filepath.Join(dir, "backup")
+	t := w.T
 	mustRun(w, "room", "create", id, "--durable")
 	room := w.OpenRoom(t, w.Admin, id)
 	publish := func() (seq uint64) {
@@ -24,20 +21,16 @@ func tryRoomRestore(w *team.World) (checkFinished func()) {
 		})
 		return seq
 	}
-	restoreAndPublish := func() uint64 {
-		team.NoError(t, history.Drop(t.Context(), team.ConnectRoomsAccount(t, w.Cluster), id))
-		mustRun(w, "--direct", "restore", backup, "--age-identity", key, "--room", id, "--yes")
-		return publish()
-	}
 
 	saved := publish()
-	mustRun(w, "backup", "key", "--out", key)
-	mustRun(w, "--direct", "backup", "create", "--out", backup, "--recipients-file", key+".pub")
-	if seq := restoreAndPublish(); seq != saved+1 {
+	restore := w.BackUpRoom(t, id)
+	restore()
+	if seq := publish(); seq != saved+1 {
 		t.Errorf("at level 12, a room that was saved at message %d continues with %d", saved, seq)
 	}
 	return func() {
-		if seq := restoreAndPublish(); seq <= saved+1 {
+		restore()
+		if seq := publish(); seq <= saved+1 {
 			t.Errorf("at level 13, a restored room uses number %d again", seq)
 		}
 	}

@@ -25,9 +25,11 @@ func tryLevel13(w team.GrantWorld) (checkFinished func()) {
 	w.Want(1, "user secrets leaver --keep", "cluster rollout finish")
 	wantAccountList(w, true /* isShown */)
 	wantRoutes(w, 2) // the linter of rc.8 rejects a route to the node itself
+	checkRestoreSkips := tryRoomRestore(w.World)
 
 	return func() {
 		w.T.Helper()
+		checkRestoreSkips()
 		w.Want(0, "user secrets leaver --keep")
 		w.Want(0, "user revoke leaver --yes")
 
