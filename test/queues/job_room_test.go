@@ -283,3 +283,27 @@ func (w *world) checkConversion(t *testing.T, room *sdk.Room) {
 	take(t, queue, slices.Insert(fill(t, room, "work", "job"), 0, "before")...)
 	waitForSpace(t, room, "work", "last")
 }
+
+// An ordinary room that has been in use for long is at its size limit. Converting it keeps its unfinished jobs, and makes
+// space for new ones.
+func TestFullRoomIsConverted(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	w := newWorld(t, cluster.Options{})
+	room := w.addRoom("used", bus.Retention{MaxBytes: 1 << 20, MinAgeSeconds: 1})
+	queue := w.addQueue(room, "work")
+	finished, waiting, later := numbered("finished", 40), numbered("waiting", 5), numbered("later", 15)
+	for _, name := range finished {
+		waitForSpace(t, room, "work", name)
+		take(t, queue, name)
+	}
+	for _, name := range waiting {
+		waitForSpace(t, room, "work", name)
+	}
+
+	w.run(w.owner, 0, "", "room", "set", "used", "--jobs", "--max-age", "0", "--max-messages", "0", "--min-age", "0")
+	for _, name := range later {
+		waitForSpace(t, room, "work", name)
+	}
+	take(t, queue, slices.Concat(waiting, later)...)
+}
