@@ -3,6 +3,7 @@ package team
 import (
 	"cmp"
 	"context"
+	"slices"
 	"testing"
 	"time"
 
@@ -27,7 +28,10 @@ func AddUnprotectedQueue(t testing.TB, c *cluster.Cluster, room bus.RoomID, cfg 
 	for _, topic := range cfg.Topics {
 		consumer.FilterSubjects = append(consumer.FilterSubjects, bus.StoreTopic(room, topic))
 	}
-	consumer.FilterSubjects = append(consumer.FilterSubjects, bus.StoreSubject(room, bus.SystemKey(), bus.RetryTopics(cfg.Name)))
+	retries := bus.RetryTopics(cfg.Name)
+	if !slices.ContainsFunc(cfg.Topics, func(topic string) bool { return sdk.TopicMatches(topic, retries) }) { // filters must not overlap
+		consumer.FilterSubjects = append(consumer.FilterSubjects, bus.StoreSubject(room, bus.SystemKey(), retries))
+	}
 
 	nc := ConnectRoomsAccount(t, c)
 	defer nc.Close()
