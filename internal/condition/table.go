@@ -63,6 +63,7 @@ const (
 	DisconnectUnconfirmed bus.FaultCode = "disconnect_unconfirmed"
 	DisconnectLate        bus.FaultCode = "disconnect_late"
 	RecordsUnreadable     bus.FaultCode = "records_unreadable"
+	StateBackupUnsaved    bus.FaultCode = "state_backup_unsaved"
 	AuditIncomplete       bus.FaultCode = "audit_incomplete"
 	AuditTruncated        bus.FaultCode = "audit_truncated"
 
@@ -135,6 +136,7 @@ var table = []Row{
 	{DisconnectUnconfirmed, Critical, "UnibusClosingUnproven", Advisory, "connections that have lost access may still be open"},
 	{DisconnectLate, Critical, "UnibusSweepFindings", Advisory, "a connection stayed open after losing access"},
 	{RecordsUnreadable, Warning, "UnibusBrokenRecords", ClusterWide | Advisory, "some access records cannot be read"},
+	{StateBackupUnsaved, Warning, RiskAlert, Advisory, "the node cannot save its state backup"},
 	{AuditIncomplete, Critical, "UnibusAuditIncomplete", Advisory, "audit log entries could not be written"},
 	{AuditTruncated, Critical, "UnibusAuditPushedOut", ClusterWide | Advisory, "the audit log is dropping entries early"},
 

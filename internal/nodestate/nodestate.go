@@ -24,6 +24,12 @@ import (
 const (
 	// RequestSubject asks every membership service for its node's state backups.
 	RequestSubject = "unibus.ask.node-state.all"
+	// IgnoreSubject tells every membership service that restores must no longer use the state backup that the message
+	// names. Only the operator may publish to the services' inboxes.
+	IgnoreSubject = "_INBOX_membership.ignore-node-state"
+	// IgnoredSuffix is added to the name of a state backup for the file that marks it as ignored.
+	IgnoredSuffix = ".ignored"
+
 	// replyPrefix starts the subjects of the replies. The auth service may not publish there, so it can't forge records,
 	// and only the operator may subscribe.
 	replyPrefix = "unibus.state."
@@ -80,18 +86,23 @@ func Reply(nc *nats.Conn, request *nats.Msg, node string, files map[string][]byt
 	return nc.PublishMsg(&nats.Msg{Subject: request.Reply, Header: nats.Header{nodeHeader: {node}}})
 }
 
-// Fetch returns the state backups of the nodes that answer. nc needs the operator's credentials. warn is told about
-// corrupt files and missing nodes, neither of which is an error, because the other nodes have copies.
-func Fetch(ctx context.Context, nc *nats.Conn, warn func(format string, args ...any)) (states []rescue.NodeState, _ error) {
+// Fetch returns the state backups of the nodes that answer, and the names of those that any node has marked as ignored.
+// nc needs the operator's credentials. warn is told about corrupt files and missing nodes, neither of which is an error,
+// because the other nodes have copies.
+func Fetch(ctx context.Context, nc *nats.Conn, warn func(format string, args ...any)) (states []rescue.NodeState, ignored []string, _ error) {
 	files, answered, err := fetchFiles(ctx, nc)
 	if err != nil {
-		return nil, fmt.Errorf("cannot fetch the nodes' state backups: %w", err)
+		return nil, nil, fmt.Errorf("cannot fetch the nodes' state backups: %w", err)
 	}
 	if answered < stream.Replicas {
 		warn("only %d of %d nodes sent their state backups, so the newest users and permissions may be missed", answered, stream.Replicas)
 	}
 
 	for id, file := range files {
+		if name, isMark := strings.CutSuffix(id.name, IgnoredSuffix); isMark {
+			ignored = append(ignored, name)
+			continue
+		}
 		state, err := Decode(file)
 		if err != nil {
 			warn("skipping the state backup %s of node %s, which is corrupt: %v", id.name, id.node, err)
@@ -100,7 +111,30 @@ func Fetch(ctx context.Context, nc *nats.Conn, warn func(format string, args ...
 		state.Node = id.node
 		states = append(states, state)
 	}
-	return states, nil
+	slices.Sort(ignored)
+	return states, slices.Compact(ignored), nil
+}
+
+// Ignore makes the nodes mark the named state backups, so that later restores don't use them. It returns once [Fetch]
+// reports the marks, and fails if no node has stored one of them in time.
+func Ignore(ctx context.Context, nc *nats.Conn, names []string) error {
+	ctx, cancel := context.WithTimeout(ctx, 4*silenceTimeout)
+	defer cancel()
+
+	for _, name := range names {
+		if err := nc.Publish(IgnoreSubject, []byte(name)); err != nil {
+			return err
+		}
+	}
+	for len(names) > 0 {
+		_, marked, err := Fetch(ctx, nc, func(string, ...any) {})
+		if err != nil {
+			return fmt.Errorf("no node has marked the state backup %s as ignored: %w", names[0], err)
+		}
+		names = slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(marked, name) })
+		_ = stream.Pause(ctx, 100*time.Millisecond) // the next Fetch fails if ctx has ended
+	}
+	return nil
 }
 
 type fileID struct{ node, name string }

@@ -77,6 +77,74 @@ func TestRepeatedLossesKeepAccessRemoved(t *testing.T) {
 	w.wantAccessRemoved()
 }
 
+// A state backup that one restore was told to ignore, as after a break-in, isn't used by the next one either. A node that
+// can't save its state backup says so.
+func TestIgnoredStateBackupStaysIgnored(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	w := startRemovals(t)
+	w.AddUser("intruder")
+	file := team.NodeStateFiles(t, w.Cluster, 1)[0]
+
+	w.loseStores(func() {})
+	w.run(0, "", w.restore+" --revoked none --ignore-backup "+filepath.Base(file))
+	w.run(0, "an earlier restore was told to ignore", w.restore+" --merge --revive-tokens all")
+	w.loseStores(func() { team.NoError(t, os.Remove(file+".ignored")) }) // as if n1 had been down
+	w.run(1, "--revoked none", w.restore)
+	w.run(0, "", w.restore+" --revoked none")
+	if users := w.run(0, "stays", "--direct user list --json").Stdout; strings.Contains(users, "intruder") {
+		t.Errorf("a later restore has brought the intruder back: %s", users)
+	}
+
+	files := team.NodeStateFiles(t, w.Cluster, 1)
+	current := files[len(files)-1]
+	team.NoError(t, os.Remove(current))
+	team.NoError(t, os.MkdirAll(filepath.Join(current, "obstacle"), 0o700))
+	w.run(0, "", "--direct user suspend stays --yes")
+	w.waitForUnsavedState(true)
+	team.NoError(t, os.RemoveAll(current))
+	w.waitForUnsavedState(false)
+}
+
+func (w *removalsWorld) waitForUnsavedState(want bool) {
+	w.t.Helper()
+	cluster.WaitFor(w.t, time.Minute, fmt.Sprint("state_backup_unsaved to be reported: ", want), func() error {
+		if out := w.CLI("cluster", "check", "--json").Stdout; out == "" || strings.Contains(out, "state_backup_unsaved") != want {
+			return fmt.Errorf("cluster check prints %s", out)
+		}
+		return nil
+	})
+}
+
+// An encrypted room that was created after the backup comes back without a key, and rejects messages until the restore's
+// advice is followed. A webhook in current records needs no review.
+func TestRoomsCreatedAfterTheBackup(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	w := startRemovals(t)
+	w.run(0, "", "room create vault --durable --encrypted")
+	w.run(0, "", "pub vault before")
+	w.run(0, "", "hook create ops --name deploys")
+	if out := w.run(0, "", w.restore+" --merge --dry-run").Stderr; strings.Contains(out, "no key") {
+		t.Errorf("the cluster has the room's key, but the restore says: %s", out)
+	}
+
+	w.loseStores(func() {})
+	restored := w.run(0, "no key for the encrypted room vault", w.restore)
+	if !strings.Contains(restored.Stdout, "hook deploys of room ops works again\n") {
+		t.Errorf("the restore doubts the webhook: %s", restored.Stdout)
+	}
+	w.WaitForLogin(w.Admin, w.Nodes()...)
+	if r := w.CLI("pub", "vault", "without a key"); r.Code == 0 {
+		t.Errorf("the room accepts a message without its key: %s", r.Stdout)
+	}
+
+	w.run(0, "", "room verify vault --accept")
+	w.run(0, "", "room rekey vault")
+	w.run(0, "", "pub vault after")
+	w.run(0, "after", "history vault")
+}
+
 // removalsWorld is a cluster with a backup, and with a user for each way of losing access.
 type removalsWorld struct {
 	*team.World

@@ -16,18 +16,23 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
+	"unibus.internal/bus"
 	"unibus.internal/bus/lease"
 	"unibus.internal/bus/rescue"
 	"unibus.internal/bus/stream"
 	"unibus.internal/internal/atomicfile"
+	"unibus.internal/internal/condition"
 	"unibus.internal/internal/nodestate"
 )
 
 const (
+	filePattern = "users-*.nodestate"
+
 	// maxFiles limits the state backups on a node. There is one for each users stream that the cluster has had.
 	maxFiles = 5
 
@@ -48,6 +53,8 @@ type Keeper struct {
 	pending map[string]lease.Snapshot // the newest records of each users stream, by file name, until they are saved
 
 	diskMu sync.Mutex // held while the files are written or read
+
+	isFailing atomic.Bool // the last attempt to save has failed
 }
 
 // New returns a Keeper that stores its files in dir. If dir is empty, it stores none.
@@ -83,6 +90,9 @@ func (k *Keeper) Run(ctx context.Context, nc *nats.Conn) {
 	if _, err := nc.Subscribe(nodestate.RequestSubject, func(m *nats.Msg) { k.handleRequest(nc, m) }); err != nil {
 		k.log.Warn("a restore won't find this node's state backups", "err", err)
 	}
+	if _, err := nc.Subscribe(nodestate.IgnoreSubject, k.handleIgnore); err != nil {
+		k.log.Warn("a restore can't mark this node's state backups as ignored", "err", err)
+	}
 
 	for ctx.Err() == nil {
 		select {
@@ -106,10 +116,22 @@ func (k *Keeper) Run(ctx context.Context, nc *nats.Conn) {
 	}
 }
 
+// Conditions returns a problem for as long as the state backup can't be saved. Its message is public.
+func (k *Keeper) Conditions() []bus.NodeFault {
+	if !k.isFailing.Load() {
+		return nil
+	}
+	return []bus.NodeFault{{
+		Code: condition.StateBackupUnsaved, What: "it cannot save its state backup, so a restore may miss recent access changes",
+		Next: "journalctl -u unibus-membership",
+	}}
+}
+
 // save writes the pending records. Those that it can't write stay pending.
-func (k *Keeper) save() error {
+func (k *Keeper) save() (err error) {
 	k.diskMu.Lock()
 	defer k.diskMu.Unlock()
+	defer func() { k.isFailing.Store(err != nil) }()
 
 	for name, records := range k.copyPending() {
 		file, err := nodestate.Encode(rescue.NewNodeState(k.node, records))
@@ -138,33 +160,36 @@ func (k *Keeper) copyPending() map[string]lease.Snapshot {
 	return maps.Clone(k.pending)
 }
 
-// list returns the names of the state backups on disk, oldest first.
-func (k *Keeper) list() ([]string, error) {
+// list returns the names of the files on disk that match pattern, oldest first.
+func (k *Keeper) list(pattern string) ([]string, error) {
 	if k.dir == "" {
 		return nil, nil
 	}
-	return fs.Glob(os.DirFS(k.dir), "users-*.nodestate")
+	return fs.Glob(os.DirFS(k.dir), pattern)
 }
 
 // prune deletes the oldest state backups beyond maxFiles. It spares current, which looks old after a clock was set back.
 func (k *Keeper) prune(current string) error {
-	names, err := k.list()
+	names, err := k.list(filePattern)
 	others := slices.DeleteFunc(names, func(name string) bool { return name == current })
 	for _, name := range others[:max(0, len(others)-(maxFiles-1))] {
-		err = errors.Join(err, os.Remove(filepath.Join(k.dir, name)))
+		path := filepath.Join(k.dir, name)
+		err = errors.Join(err, os.Remove(path), os.RemoveAll(path+nodestate.IgnoredSuffix))
 	}
 	return err
 }
 
-// files returns the state backups by name. Pending records replace the file on disk, so that the result is current
+// files returns the state backups and their marks by name. Pending records replace the file on disk, so that the result is current
 // even if the disk is full. After an error, the result has the files that could be read.
 func (k *Keeper) files() (map[string][]byte, error) {
 	k.diskMu.Lock()
 	defer k.diskMu.Unlock()
 
 	files := map[string][]byte{}
-	names, err := k.list()
-	for _, name := range names {
+	names, err := k.list(filePattern)
+	marks, marksErr := k.list(filePattern + nodestate.IgnoredSuffix)
+	err = errors.Join(err, marksErr)
+	for _, name := range append(names, marks...) {
 		file, readErr := os.ReadFile(filepath.Join(k.dir, name))
 		files[name] = file
 		err = errors.Join(err, readErr)
@@ -182,4 +207,28 @@ func (k *Keeper) handleRequest(nc *nats.Conn, request *nats.Msg) {
 	if err := errors.Join(err, nodestate.Reply(nc, request, k.node, files)); err != nil {
 		k.log.Warn("cannot send all state backups to a restore", "err", err)
 	}
+}
+
+// handleIgnore marks the state backup that m names as ignored. The state backup stays, because it may be the last copy of
+// those records.
+func (k *Keeper) handleIgnore(m *nats.Msg) {
+	if m.Subject != nodestate.IgnoreSubject { // a consumer has delivered someone else's message here
+		return
+	}
+	if err := k.markIgnored(string(m.Data)); err != nil {
+		k.log.Warn("cannot mark a state backup as ignored", "err", err)
+	}
+}
+
+// markIgnored writes the mark for the named state backup, if this node has that backup.
+func (k *Keeper) markIgnored(name string) error {
+	k.diskMu.Lock()
+	defer k.diskMu.Unlock()
+
+	names, err := k.list(filePattern)
+	if !slices.Contains(names, name) {
+		return err
+	}
+	const text = "Restores ignore this state backup until you delete this file on every node.\n"
+	return atomicfile.Write(filepath.Join(k.dir, name+nodestate.IgnoredSuffix), []byte(text), 0o600, atomicfile.SyncFileAndDir)
 }

@@ -1,11 +1,16 @@
 package statekeeper
 
 import (
+	"errors"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
+
+	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus/access"
 	"unibus.internal/bus/access/accesstest"
@@ -58,14 +63,54 @@ func TestKeptFiles(t *testing.T) {
 	}
 }
 
-// A node that can't write its state backup still sends it to a restore.
+// A node that can't write its state backup reports that until it can, and still sends the backup to a restore.
 func TestUnwritableDisk(t *testing.T) {
-	k := New(filepath.Join(t.TempDir(), "missing"), "n1", slog.New(slog.DiscardHandler))
+	dir := filepath.Join(t.TempDir(), "missing")
+	k := New(dir, "n1", slog.New(slog.DiscardHandler))
 	note(t, k, 0, 1, true)
 	if k.save() == nil {
 		t.Fatal("saving reports no error")
 	}
 	if files, _ := k.files(); len(files) != 1 {
 		t.Errorf("a restore gets %d files, want 1", len(files))
+	}
+	if got := k.Conditions(); len(got) != 1 || got[0].Code != "state_backup_unsaved" {
+		t.Errorf("the failure raises %v", got)
+	}
+
+	if err := errors.Join(os.Mkdir(dir, 0o700), k.save()); err != nil || len(k.Conditions()) > 0 {
+		t.Errorf("after the repair, the node reports %v: %v", k.Conditions(), err)
+	}
+}
+
+// Only a state backup that the node has can be marked as ignored. The mark is sent to restores, and goes with its file.
+func TestIgnoredMarks(t *testing.T) {
+	k := New(t.TempDir(), "n1", slog.New(slog.DiscardHandler))
+	saveAndList := func(hour int) []string {
+		note(t, k, hour, 1, true)
+		saveErr := k.save()
+		files, err := k.files()
+		if err := errors.Join(saveErr, err); err != nil {
+			t.Fatal(err)
+		}
+		return slices.Sorted(maps.Keys(files))
+	}
+
+	name := saveAndList(0)[0]
+	k.handleIgnore(&nats.Msg{Subject: "$KV.UNIBUS_users._barrier.a.b", Data: []byte(name)})
+	k.handleIgnore(&nats.Msg{Subject: nodestate.IgnoreSubject, Data: []byte("users-other.nodestate")})
+	if files := saveAndList(0); len(files) != 1 {
+		t.Errorf("invalid requests have left %q", files)
+	}
+	k.handleIgnore(&nats.Msg{Subject: nodestate.IgnoreSubject, Data: []byte(name)})
+	if files := saveAndList(0); !slices.Equal(files, []string{name, name + ".ignored"}) {
+		t.Errorf("a restore gets %q", files)
+	}
+
+	for hour := range 5 {
+		saveAndList(hour + 1)
+	}
+	if files := saveAndList(5); len(files) != 5 {
+		t.Errorf("after pruning, the node has %q", files)
 	}
 }

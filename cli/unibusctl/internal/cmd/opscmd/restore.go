@@ -55,7 +55,7 @@ func RestoreCommand(a *cmdutil.App) *cli.Command {
 			mergeFlag(&o.Merge),
 			revokedFlag(&o.Statement),
 			&cli.StringSliceFlag{
-				Name: "ignore-backup", Usage: "don't use the nodes' state backup `NAME`; revocations recorded only there are lost (repeat)",
+				Name: "ignore-backup", Usage: "don't use the nodes' state backup `NAME`, now or in later restores; revocations recorded only there are lost (repeat)",
 				Action: cmdutil.ParseIntoList(&o.Ignored, cmdutil.ParseString),
 			},
 			reviveTokensFlag(&o.ReviveTokens),
@@ -181,12 +181,29 @@ func restoreInto(ctx context.Context, a *cmdutil.App, live *admin.Live, rooms *b
 		return slices.ContainsFunc(warnedOf, func(other rescue.RestoredToken) bool { return other.ID == t.ID })
 	}))
 
+	if err := backup.RememberIgnored(ctx, live.Conn, o); err != nil {
+		return backup.Report{}, err
+	}
+
 	o.Accounts.Login = accountLogin(ctx, a, live, a.Settings.OpsSeed)
 	report, err := r.Restore(ctx, live, rooms, o, a.Infof)
 	if err != nil {
 		return report, explainInterrupt(ctx, o, err)
 	}
+	warnOfKeylessRooms(ctx, a, live, r)
 	return report, nil
+}
+
+// warnOfKeylessRooms warns about the encrypted rooms that a restore brings back without a key.
+func warnOfKeylessRooms(ctx context.Context, a *cmdutil.App, live *admin.Live, r *backup.Restorable) {
+	rooms, err := r.FindKeylessRooms(ctx, live.Conn)
+	if err != nil {
+		a.WarnAlways("%v", err)
+	}
+	for _, room := range rooms {
+		a.WarnAlways("the backup has no key for the encrypted room %s, so nobody can send to it. To make a new key, its creator runs `%s` "+
+			"and then `%s`.", room, bus.Command("unibusctl room verify %s --accept", room), bus.Command("unibusctl room rekey %s", room))
+	}
 }
 
 // runRestoreRoom implements `restore --room`. It restores one room's messages and files, after asking for confirmation.
@@ -438,10 +455,13 @@ func printRestoreReport(a *cmdutil.App, report backup.Report) error {
 		a.Printf("archived room %s: the backup says so", r)
 	}
 	for _, hook := range report.Hooks {
-		if hook.KnownTo != "" { // a revoked user knows the webhook's secret
+		switch {
+		case hook.KnownTo != "": // a revoked user knows the webhook's secret
 			a.Printf("revoked hook %s of room %s, because %s knows its secret: %s makes another", hook.Name, hook.Room,
 				hook.KnownTo, bus.Command("unibusctl hook create %s --name %s", hook.Room, hook.Name))
-		} else {
+		case report.Current: // the records show that it wasn't revoked
+			a.Printf("hook %s of room %s works again", hook.Name, hook.Room)
+		default:
 			a.Printf("hook %s of room %s works again; if it was revoked since the backup: %s", hook.Name, hook.Room,
 				bus.Command("unibusctl hook revoke %s %s", hook.Room, hook.Name))
 		}

@@ -75,6 +75,18 @@ func (r *Restorable) UseEvidence(ctx context.Context, con *term.Console, live *a
 	return missingStatementError(r.StateAt())
 }
 
+// RememberIgnored makes the nodes remember which of their state backups the operator has chosen to ignore. Otherwise the next
+// restore would bring back their records, such as the users that an intruder has added. A dry run changes nothing.
+func RememberIgnored(ctx context.Context, nc *nats.Conn, o Options) error {
+	if o.DryRun {
+		return nil
+	}
+	if err := nodestate.Ignore(ctx, nc, o.Ignored); err != nil {
+		return bus.E(bus.Unavailable, "nothing was restored, because %w", err).WithHint("unibusctl status, and then repeat the command")
+	}
+	return nil
+}
+
 func (r *Restorable) applyEvidence(evidence rescue.Evidence) {
 	r.snap, r.update = r.snap.UpdatedBy(evidence)
 	if r.update.NodeState != "" {
@@ -90,7 +102,7 @@ func (r *Restorable) IsCurrent() bool { return r.update.Current }
 func gatherEvidence(
 	ctx context.Context, con *term.Console, nc *nats.Conn, since, present time.Time, ignored []string,
 ) (rescue.Evidence, error) {
-	states, err := nodestate.Fetch(ctx, nc, con.WarnAlways)
+	states, marked, err := nodestate.Fetch(ctx, nc, con.WarnAlways)
 	if err != nil {
 		return rescue.Evidence{}, err
 	}
@@ -102,8 +114,17 @@ func gatherEvidence(
 		}
 	}
 
-	evidence := rescue.Evidence{IsPartial: len(ignored) > 0, States: slices.DeleteFunc(states, func(s rescue.NodeState) bool {
-		return s.Created.Equal(present) || slices.Contains(ignored, s.Name())
+	// An earlier restore was told to ignore the marked files. That leaves a gap only if they are newer than the backup.
+	isPartial := len(ignored) > 0
+	for _, name := range marked {
+		if slices.ContainsFunc(states, func(s rescue.NodeState) bool { return s.Name() == name && s.At.After(since) }) {
+			con.Infof("Skipping the nodes' state backup %s, which an earlier restore was told to ignore.", name)
+			isPartial = true
+		}
+	}
+
+	evidence := rescue.Evidence{IsPartial: isPartial, States: slices.DeleteFunc(states, func(s rescue.NodeState) bool {
+		return s.Created.Equal(present) || slices.Contains(ignored, s.Name()) || slices.Contains(marked, s.Name())
 	})}
 	err = evidence.ReadLog(ctx, nc, since, present)
 	return evidence, err
