@@ -245,6 +245,10 @@ func verifyRoom(ctx context.Context, a *cmdutil.App, keys *client.Keys, id bus.R
 	if err != nil {
 		return err
 	}
+	if status.Epoch == 0 && accept { // the restored backup is older than the room
+		return a.PrintResult(status, "Accepted that room %s has no encryption key. To make one, its creator runs: %s",
+			id, bus.Command("unibusctl room rekey %s", id))
+	}
 	if status.Epoch == 0 {
 		return bus.E(bus.Conflict, "room %s has no encryption key yet", id).WithHint("ask the room's creator to run: unibusctl room rekey %s", id)
 	}
