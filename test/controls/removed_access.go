@@ -27,4 +27,9 @@ var removedAccessControls = []Control{
 		[]Edit{{"services/membership/internal/statekeeper/keeper.go", "|| !isCurrent ||", "|| (!isCurrent && false) ||"}},
 		[]Test{{Dir: "services/membership/internal/statekeeper", Name: "TestKeptFiles", WantMessage: "want 2"}},
 	},
+	{
+		"state-ignored", "a second restore brings back the intruder from a state backup that the first has ignored",
+		[]Edit{{"cli/unibusctl/internal/data/backup/evidence.go", " || slices.Contains(marked, s.Name())", ""}},
+		[]Test{{Dir: "test/backup", Name: "TestIgnoredStateBackupStaysIgnored", WantMessage: "--revive-tokens all: exit 1"}},
+	},
 }

@@ -92,6 +92,7 @@ var deliberateBreaks = []deliberateBreak{
 	{"Add `--rename` or `--merge ACCOUNT` to `migrate plan`", nil},
 	{"`unibusctl migrate copy --final` needs `--linked`", nil},
 	{"Add `--revoked USER` for each such user, or `--revoked none`", nil},
+	{"`unibusctl recovery restore` needs `--old-cluster`", nil},
 	{"keep messages below about 1 MiB", nil},
 	{"Replace `--durable` with `--jobs` in `room create`", nil},
 	{"add `--discard-last-copies` to delete the old store first", nil},

@@ -71,7 +71,7 @@ func backupCreateCommand(a *cmdutil.App) *cli.Command {
 			&cli.StringFlag{Name: "dir", TakesFile: true, Usage: "`DIR` in which to write unibus-<time>.backup", Destination: &o.dir},
 			&cli.IntFlag{
 				Name:        "keep",
-				Usage:       "after backing up, delete all but the newest `N` backups in --dir; the newest complete backup and the newest copy of each stream are always kept",
+				Usage:       "after backing up, delete all but the newest `N` backups in --dir, but never the newest complete one or the newest copy of a stream",
 				Destination: &o.keepCount,
 			},
 			&cli.StringFlag{
