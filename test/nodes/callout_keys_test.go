@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -32,8 +33,8 @@ func TestWrongCalloutKeysFailHealthz(t *testing.T) {
 	xkey, err := nkeys.CreateCurveKeys(nkeys.AlgX25519)
 	team.NoError(t, err)
 	issuerPublic, _ := issuer.PublicKey()
-	issuerSeed, _ := issuer.Seed()
 	xkeyPublic, _ := xkey.PublicKey()
+	xkeySeed, _ := xkey.Seed()
 
 	const accountsConf = "nats/conf.d/accounts.conf"
 	for _, tt := range []struct {
@@ -42,7 +43,7 @@ func TestWrongCalloutKeysFailHealthz(t *testing.T) {
 	}{
 		{"the server's issuer", accountsConf, `issuer: +"A\w+"`, fmt.Sprintf("issuer: %q", issuerPublic), cluster.NATS},
 		{"the server's xkey", accountsConf, `xkey: +"X\w+"`, fmt.Sprintf("xkey: %q", xkeyPublic), cluster.NATS},
-		{"the auth service's issuer", "creds/issuer.nk", `SA\w+`, string(issuerSeed), cluster.Authcallout},
+		{"the auth service's xkey", "creds/xkey.nk", `SX\w+`, string(xkeySeed), cluster.Authcallout}, // with a wrong issuer, it doesn't start
 	} {
 		path := filepath.Join(w.Etc(2), tt.file)
 		original, err := os.ReadFile(path)
@@ -64,6 +65,15 @@ func TestWrongCalloutKeysFailHealthz(t *testing.T) {
 		w.WaitForLogin(user, 2)
 	}
 
+	// Without its own auth service, the node learns of its server's wrong key from the other two.
+	path := filepath.Join(w.Etc(2), accountsConf)
+	original, err := os.ReadFile(path)
+	team.NoError(t, err)
+	team.NoError(t, os.WriteFile(path, regexp.MustCompile(`xkey: +"X\w+"`).ReplaceAll(original, fmt.Appendf(nil, "xkey: %q", xkeyPublic)), 0o600))
+	w.Term(2, cluster.Authcallout, cluster.NATS)
+	w.StartNode(2, cluster.NATS)
+	cluster.WaitFor(t, time.Minute, "n2 to report the key without its auth service", func() error { return wantKeysBlamed(w, 2) })
+
 	for _, command := range []string{"conn problems --json", "audit list --json"} {
 		if r := w.CLI(strings.Fields(command)...); r.Code != 0 || strings.Contains(r.Stdout, "probe") || strings.Contains(r.Stdout, `"deny"`) {
 			t.Errorf("%s shows a test login: %+v", command, r)
@@ -77,7 +87,7 @@ func wantKeysBlamed(w *team.World, node int) error {
 		health, err := w.Healthz(w.T.Context(), i)
 		isBlamed := health.Status == "unavailable" && condition.Has(health.Conditions, condition.AuthCalloutKeys)
 		if isBlamed != (i == node) {
-			return fmt.Errorf("n%d reports %+v (%w)", i, health, err)
+			return errors.Join(fmt.Errorf("n%d reports %+v", i, health), err)
 		}
 	}
 	return nil
