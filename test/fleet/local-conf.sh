@@ -15,6 +15,7 @@ scenario() {
 	edit_that_needs_a_restart
 	fatal_edit
 	rejected_edits
+	unparsable_edit
 	file_already_in_use
 	rolled_back_nats_conf
 }
@@ -153,6 +154,21 @@ rejected_edits() {
 	[[ $(loads 1 2 3) == "$before" ]] || fail "a rejected edit has reached a server"
 	restore 1 2 3
 	step "a critical finding and an unwritable path reach no server"
+}
+
+is_config_rejected() { as_root 1 'grep -q config_rejected /run/unibus-store/report.json'; }
+is_config_accepted() { ! is_config_rejected; }
+
+# The store check tells the node, which then postpones its repairs. That must work inside the check's sandbox.
+unparsable_edit() {
+	is_config_accepted || fail "a valid configuration is reported as rejected"
+	add_line 'max_payload: {'
+	within 30 is_config_rejected
+	run_command 1 'cluster refill n1 --anyway'
+	said "$local_conf:" 'on n1'
+	restore 1 2 3
+	within 30 is_config_accepted
+	step "a node knows when its server couldn't start again"
 }
 
 # A server that has loaded a bad file by other means must not block changes, least of all the file's removal.
