@@ -346,7 +346,7 @@ func TestStreamNamesStayTextOnANode(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir+string(os.PathListSeparator)+os.Getenv("PATH"))
-	h := hostWithFakeSSH(t, "exec sh -s")
+	h := hostWithFakeSSH(t, "sed 's|/usr/lib/unibus/nats-server|true|' | sh -s") // the node's configuration is valid
 	_, cleared := (LockedHost{h}).ClearDamage(t.Context(), oddName)
 	for verb, err := range map[string]error{
 		"clear": cleared, "mark": (LockedHost{h}).ReplaceReplica(t.Context(), oddName), "recover": (LockedHost{h}).OverrideWait(t.Context(), oddName),
