@@ -41,7 +41,7 @@ func (w *Writer) checkGrantQuotaLocked(actor string, now time.Time) error {
 
 	wait := time.Duration((1-bucket.tokens)/w.quota().rate+1) * time.Second
 	return bus.E(bus.Unavailable, "nothing was changed: %w, and each needs its own entry in the audit log", &OverQuotaError{wait}).
-		WithHint("try again in %s, or ask an admin to make the change. You can still remove access", wait.String())
+		WithHint("try again in %s, or ask an admin to raise your quota with `unibusctl user set USER --quota N`. You can still remove access", wait.String())
 }
 
 // admitLocked decides what Record does with e. It returns false for an entry that is only counted, and an error for a
@@ -95,7 +95,14 @@ func (w *Writer) countStoredAttempt(attempt bus.AuditEntry) {
 
 // chargeLocked takes one entry from actor's quota, even if that leaves a debt. The caller must hold w.mu.
 func (w *Writer) chargeLocked(actor string, now time.Time) {
-	if bucket := w.bucketLocked(actor, now); bucket != nil {
-		bucket.tokens--
+	bucket := w.bucketLocked(actor, now)
+	if bucket == nil {
+		return
 	}
+
+	factor := 1
+	if w.cfg.QuotaFactor != nil {
+		factor = max(factor, w.cfg.QuotaFactor(actor))
+	}
+	bucket.tokens -= 1 / float64(factor)
 }

@@ -106,6 +106,12 @@ func TestGrantsCannotFillTheAccessStream(t *testing.T) {
 	if atOnce, perDay := countGrants(5000, 0), countGrants(14_400, 6*time.Second); atOnce != 2500 || perDay != 561 {
 		t.Errorf("%d grants at once and %d in a day", atOnce, perDay)
 	}
+
+	w.cfg.QuotaFactor = func(string) int { return 4 }
+	w.accessWriter.cfg = w.cfg
+	if perDay := countGrants(14_400, 6*time.Second); perDay < 4*560 || perDay > 4*562 {
+		t.Errorf("%d grants in a day with four times the quota", perDay)
+	}
 }
 
 // A flood that fills the queue doesn't cost a grant its outcome. While the access stream takes nothing, grants stop.

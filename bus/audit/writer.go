@@ -39,6 +39,9 @@ type Config struct {
 	Every    time.Duration // interval between checkpoints; 0: a minute
 	// Admin reports whether an actor is an admin, whose entries have no quota. It must not block, and may be nil.
 	Admin func(nkey string) bool
+	// QuotaFactor returns how many times the usual number of access changes an actor may make. It must not block. If it is
+	// nil or returns 0, the factor is 1.
+	QuotaFactor func(nkey string) int
 }
 
 // Writer appends one service instance's entries to the audit stream, as a hash-linked chain of blocks: see
