@@ -12,7 +12,10 @@ import (
 )
 
 // streamRequests maps each audited request about an application account's stream to its verb.
-var streamRequests = map[string]string{bus.AuditStreamDelete: "delete", bus.AuditStreamPurge: "purge"}
+var streamRequests = map[string]string{
+	bus.AuditStreamDelete: "delete", bus.AuditStreamPurge: "purge", bus.AuditStreamUpdate: "change",
+	bus.AuditStreamConsumerDelete: "delete a consumer of",
+}
 
 // roomDeletions are the actions that delete data of a room.
 var roomDeletions = []string{admin.RoomPurge, admin.RoomHide, "room.blob.delete", "queue.delete", "queue.purge", "queue.discard"}
@@ -34,7 +37,7 @@ func (s *server) loadDeletionEvents(ctx context.Context, q bus.AuditQuery, loade
 	return toAuditEvents(records, names), nil
 }
 
-// describeStreamRequest makes e describe who asked to delete or purge a stream. It says "asked to", because the nodes
+// describeStreamRequest makes e describe who made a request about a stream. It says "asked to", because the nodes
 // see the request but not the response.
 func (e *auditEvent) describeStreamRequest(r bus.AuditRecord, who string) {
 	stream := string(r.Account) + "/" + term.Printable(r.Stream)
@@ -44,6 +47,9 @@ func (e *auditEvent) describeStreamRequest(r bus.AuditRecord, who string) {
 	// mergeKey are shown as one.
 	e.Detail = strings.TrimPrefix(strings.TrimPrefix(e.Detail, "account "+string(r.Account)+", stream "+term.Printable(r.Stream)), ", ")
 	e.mergeKey = strings.Join([]string{r.Action, r.Actor, stream}, " ")
+	if r.Action == bus.AuditStreamUpdate || r.Action == bus.AuditStreamConsumerDelete {
+		e.mergeKey += " " + e.Detail // it says which settings, or which consumer
+	}
 
 	// Words alternates between plain text and names, as in: alice asked to delete the stream shop/ORDERS.
 	e.Words = []string{"", cmp.Or(who, "Somebody"), " asked to " + streamRequests[r.Action] + " the stream ", stream}

@@ -155,3 +155,9 @@ func (w *Watcher) MostConsumers() map[bus.AppAccount]int {
 	}
 	return counts
 }
+
+// IsDurable reports whether the latest statistics have a durable consumer with that name.
+func (w *Watcher) IsDurable(account bus.AppAccount, stream, consumer string) bool {
+	record := w.currentStats().consumersByKey[consumerKey{streamKey{account, stream}, consumer}]
+	return record != nil && record.Durable
+}

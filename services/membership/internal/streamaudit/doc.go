@@ -1,7 +1,9 @@
-// Package streamaudit records in the audit log who asked to delete or purge a stream in an application account.
+// Package streamaudit records in the audit log who asked to delete, purge or change a stream in an application
+// account, or to delete a durable consumer.
 //
 // nats-server forwards every JetStream API call to the SYS account, with a header that identifies the caller. accounts.conf
-// exports copies of delete and purge calls to CTRL, the services' account.
+// exports copies of these calls to CTRL, the services' account. It also exports the calls that create streams and
+// consumers, from which the nodes know what a later call changes (known.go).
 //
 // A server only exports calls that reach it from another server. So the node that the client is connected to doesn't
 // see the request, but all other nodes do (feed.go, request.go). Of those nodes, the one whose name sorts first writes

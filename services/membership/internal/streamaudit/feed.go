@@ -25,18 +25,21 @@ import (
 // sent. A parser that stops at a blank line, or treats a bare line feed as a line ending, would see the client's header
 // instead of the server's.
 
-// The subjects under which CTRL imports the requests. The stream's name follows.
+// The subjects under which CTRL imports the requests. The stream's name follows the first two.
 const (
 	deletePrefix = "unibus.ask.stream-delete."
 	purgePrefix  = "unibus.ask.stream-purge."
+	// callPrefix is followed by the rest of any other call's subject. It is in the service's inbox, because no other
+	// permission of the service covers so many tokens, and the servers' configuration can be older than the service.
+	callPrefix = "_INBOX_membership.calls.$JS.API."
 )
 
 const (
 	loginTimeout = 5 * time.Second
 	// maxLineSize is far above the server's max_control_line, which bounds a subject, a reply subject and a client's name.
 	maxLineSize = 64 << 10
-	// maxBodySize is the longest body that is read. Purge options are never that long.
-	maxBodySize = 4 << 10
+	// maxBodySize is the longest body that is read. A longer configuration counts as changed.
+	maxBodySize = maxLineSize
 )
 
 // message holds the relevant parts of a request. Its slices are valid until the next message is read.
@@ -46,7 +49,7 @@ type message struct {
 	body       []byte // the first maxBodySize bytes
 }
 
-// watchRequests connects to the local server and calls handle for each stream delete or purge request, until the
+// watchRequests connects to the local server and calls handle for each request, until the
 // connection fails or ctx is canceled.
 func watchRequests(ctx context.Context, options sys.ConnectOptions, handle func(message)) error {
 	server, err := url.Parse(options.URL)
@@ -72,7 +75,7 @@ func watchRequests(ctx context.Context, options sys.ConnectOptions, handle func(
 }
 
 // logIn performs the NATS handshake on tcpConn: it reads INFO, starts TLS, and authenticates with the nkey in
-// options.SeedFile. It then subscribes to the stream delete and purge requests.
+// options.SeedFile. It then subscribes to the requests.
 func logIn(ctx context.Context, tcpConn net.Conn, host string, options sys.ConnectOptions) (*tls.Conn, error) {
 	line, err := bufio.NewReaderSize(tcpConn, maxLineSize).ReadSlice('\n') // the server sends nothing more before the TLS handshake
 	if err != nil {
@@ -108,7 +111,7 @@ func logIn(ctx context.Context, tcpConn net.Conn, host string, options sys.Conne
 		return nil, err
 	}
 
-	_, err = fmt.Fprintf(conn, "CONNECT %s\r\nSUB %s* 1\r\nSUB %s* 2\r\n", connect, deletePrefix, purgePrefix)
+	_, err = fmt.Fprintf(conn, "CONNECT %s\r\nSUB %s* 1\r\nSUB %s* 2\r\nSUB %s> 3\r\n", connect, deletePrefix, purgePrefix, callPrefix)
 	return conn, err
 }
 

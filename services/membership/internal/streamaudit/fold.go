@@ -33,15 +33,18 @@ type groupKey struct {
 	action            string
 	isPartial         bool
 	stream            string // empty if the user has used up their budget of named streams
+	consumer, changes string
 }
 
 func keyOf(r request) groupKey {
-	return groupKey{r.account, r.nkey, r.token, r.node, r.action, r.isPartial, r.stream}
+	return groupKey{r.account, r.nkey, r.token, r.node, r.action, r.isPartial, r.stream, r.consumer, r.changes}
 }
 
 // id names the group in the messages between the nodes.
 func (k groupKey) id() string {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q %q %q %t %q", k.account, k.nkey, k.token, k.node, k.action, k.isPartial, k.stream))
+	// The consumer and the changes are empty for deletes and purges, so those have the same ID as on a node of rc.8.
+	text := fmt.Appendf(nil, "%q %q %q %q %q %t %q", k.account, k.nkey, k.token, k.node, k.action, k.isPartial, k.stream)
+	sum := sha256.Sum256(append(text, k.consumer+k.changes...))
 	return hex.EncodeToString(sum[:12])
 }
 
@@ -70,7 +73,7 @@ func newRequestGrouper() *requestGrouper {
 	return &requestGrouper{groups: map[groupKey]*group{}, nameLimiters: map[groupKey]*rate.Limiter{}, claimedByPeerUntil: map[string]time.Time{}}
 }
 
-// add records a stream delete or purge request, either as the start of a new group or as a repeat within an open one.
+// add records a request, either as the start of a new group or as a repeat within an open one.
 func (rg *requestGrouper) add(r request, now time.Time) {
 	rg.mu.Lock()
 	defer rg.mu.Unlock()
@@ -80,6 +83,7 @@ func (rg *requestGrouper) add(r request, now time.Time) {
 		// The user has exceeded the rate at which the log names their streams, so group this request with their other
 		// ones without a stream name.
 		r.stream = ""
+		r.consumer, r.changes = "", ""
 		g = rg.openGroupLocked(keyOf(r), now)
 	}
 
@@ -110,7 +114,7 @@ func (rg *requestGrouper) openGroupLocked(key groupKey, now time.Time) *group {
 func (g *group) hasEnded(now time.Time) bool { return g.isClaimed && now.Sub(g.firstAt) >= foldWindow }
 
 // allowStreamNameLocked reports whether the audit log may name one more stream for r's user, and counts it against the
-// user's rate limit. Deletes and each kind of purge have separate limits, because an object store constantly purges
+// user's rate limit. Each action and each kind of purge has its own limit, because an object store constantly purges
 // with a filter, and that must not hide deletions.
 func (rg *requestGrouper) allowStreamNameLocked(r request, now time.Time) bool {
 	key := groupKey{account: r.account, nkey: r.nkey, action: r.action, isPartial: r.isPartial}
@@ -143,7 +147,7 @@ type firstEntry struct {
 	isPartial bool
 }
 
-// takeDue returns the audit entries that this node must write now, for requests to delete or purge a stream.
+// takeDue returns the audit entries that this node must write now.
 //
 // A request and its repeats within a minute (foldWindow) form a group. A group gets one entry for its first request
 // (firsts, oldest first) and, when it ends, one with the number of repeats (summaries). If isStopping is set, all

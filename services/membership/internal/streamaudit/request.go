@@ -30,12 +30,30 @@ type caller struct {
 	client  string // the name that the client gives itself
 }
 
-// request is one request to delete or purge a stream.
+// The actions of the requests that get no audit entry.
+const (
+	createStream   = "create stream"
+	restoreStream  = "restore stream"
+	createConsumer = "create consumer"
+)
+
+// actionByPrefix maps the beginning of a request's subject to its action. The stream's name follows, and then any
+// consumer's.
+var actionByPrefix = map[string]string{
+	deletePrefix: bus.AuditStreamDelete, purgePrefix: bus.AuditStreamPurge,
+	callPrefix + "STREAM.UPDATE.": bus.AuditStreamUpdate, callPrefix + "CONSUMER.DELETE.": bus.AuditStreamConsumerDelete,
+	callPrefix + "STREAM.CREATE.": createStream, callPrefix + "STREAM.RESTORE.": restoreStream,
+	callPrefix + "CONSUMER.CREATE.": createConsumer, callPrefix + "CONSUMER.DURABLE.CREATE.": createConsumer,
+}
+
+// request is one JetStream call about a stream or one of its consumers.
 type request struct {
 	caller
-	action    string // bus.AuditStreamDelete or bus.AuditStreamPurge
+	action    string // one of those in actionByPrefix
 	isPartial bool   // a purge with a filter or a limit
 	stream    string
+	consumer  string
+	changes   string // what an update changes; set by knownState.observe
 }
 
 // requestParser parses requests. It caches the last caller, because a flood repeats it. It isn't safe for concurrent
@@ -45,8 +63,7 @@ type requestParser struct {
 	lastCaller caller
 }
 
-// parse returns the stream delete or purge request in m. It returns false if the request wasn't made in an application
-// account.
+// parse returns the request in m. It returns false if the request wasn't made in an application account.
 func (p *requestParser) parse(m message) (request, bool) {
 	// Only the last header line comes from the server and can be trusted. Its JSON has no line feed, and the server
 	// ignores a call whose header ends differently.
@@ -62,15 +79,19 @@ func (p *requestParser) parse(m message) (request, bool) {
 		return request{}, false
 	}
 
-	r := request{caller: p.lastCaller, action: bus.AuditStreamDelete}
-	name, isDelete := bytes.CutPrefix(m.subject, []byte(deletePrefix))
-	if !isDelete {
-		name = bytes.TrimPrefix(m.subject, []byte(purgePrefix))
-		r.action = bus.AuditStreamPurge
-		r.isPartial = hasPurgeOptions(m.body)
+	for prefix, action := range actionByPrefix {
+		names, hasPrefix := bytes.CutPrefix(m.subject, []byte(prefix))
+		if !hasPrefix {
+			continue
+		}
+		stream, rest, _ := bytes.Cut(names, []byte("."))
+		consumer, _, _ := bytes.Cut(rest, []byte(".")) // a filter may follow
+		return request{
+			caller: p.lastCaller, action: action, isPartial: action == bus.AuditStreamPurge && hasPurgeOptions(m.body),
+			stream: string(stream[:min(len(stream), maxStreamName)]), consumer: string(consumer[:min(len(consumer), maxStreamName)]),
+		}, true
 	}
-	r.stream = string(name[:min(len(name), maxStreamName)])
-	return r, true
+	return request{}, false
 }
 
 // parseCaller decodes the Nats-Request-Info header line, in which the server identifies the client behind a JetStream
@@ -129,6 +150,12 @@ func (r request) entry(at time.Time, repetitions int) bus.AuditEntry {
 		details = append(details, "too many streams to name")
 	} else {
 		details = append(details, "stream "+r.stream)
+	}
+	if r.consumer != "" {
+		details = append(details, "consumer "+r.consumer)
+	}
+	if r.changes != "" {
+		details = append(details, r.changes)
 	}
 	if r.token != "" {
 		details = append(details, "token "+r.token)

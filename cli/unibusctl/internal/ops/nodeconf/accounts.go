@@ -77,3 +77,15 @@ func joinNames(accounts []bus.AppAccount) string {
 	}
 	return strings.Join(names, " ")
 }
+
+// CopiedCalls returns the JetStream calls from which the services audit stream edits and consumer deletions. There are
+// none below storage format level 13, because the linter of rc.8 would reject their exports.
+func (c nodeConfig) CopiedCalls() []string {
+	if isBelowLevel13 := c.ShowsLists; isBelowLevel13 {
+		return nil
+	}
+	return []string{
+		"$JS.API.STREAM.UPDATE.*", "$JS.API.CONSUMER.DELETE.*.*", "$JS.API.STREAM.CREATE.*", "$JS.API.STREAM.RESTORE.*",
+		"$JS.API.CONSUMER.CREATE.*.>", "$JS.API.CONSUMER.DURABLE.CREATE.*.*",
+	}
+}
