@@ -27,4 +27,24 @@ var diagnosisControls = []Control{
 		[]Edit{{streamAuditDir + "/fold.go", "case rg.claimedByPeerUntil[g.id].After(g.firstAt):", "case false:"}},
 		[]Test{{Dir: streamAuditDir, Name: "TestRequestIsWrittenOnce"}},
 	},
+	{
+		"edit-is-remembered", "an edit that is undone at once hides the second change",
+		[]Edit{{streamAuditDir + "/known.go", "\t\tk.streams[key] = knownStream{wanted, now}\n\t}\n\tk.doubtful", "\t}\n\tk.doubtful"}},
+		[]Test{{Dir: streamAuditDir, Name: "TestOnlyRealEditsAreAudited", WantMessage: "1 to unlimited"}},
+	},
+	{
+		"grant-has-own-entry", "a member's grants beyond their quota are only counted",
+		[]Edit{{"bus/audit/writer.go", "if isEssential(e) {", "if false {"}},
+		[]Test{{Dir: "bus/audit", Name: "TestGrantIsRecordedOrRejected", WantMessage: "grant 0 has"}},
+	},
+	{
+		"restored-log-is-verified", "a backup and a restore hide that somebody has changed the audit log",
+		[]Edit{{"bus/audit/verify.go", "v.checkRestored(seq, b.N, data)", ""}},
+		[]Test{{Dir: "bus/audit", Name: "TestRestoreKeepsEvidenceOfTampering", WantMessage: "no finding says"}},
+	},
+	{
+		"restored-log-fits", "a restore pushes newer entries out of the audit log",
+		[]Edit{{"bus/audit/restore.go", "if excessBytes > 0 {", "if false {"}},
+		[]Test{{Dir: "bus/audit", Name: "TestRestoreStaysWithinFreeSpace", WantMessage: "Omitted:0"}},
+	},
 }

@@ -238,7 +238,7 @@ func (d *damagedCluster) backup() map[string]any {
 	}
 	holds := map[string]any{"rooms": v.Contents}
 	for _, p := range v.Parts {
-		if p.Part != rescue.PartAudit {
+		if p.Part != rescue.PartAudit && !strings.HasSuffix(p.Part, "_log") {
 			holds[p.Part] = p.Records
 		}
 	}

@@ -48,6 +48,7 @@ func testRollingUpgrade(t *testing.T, release string) {
 		t.Errorf("gone: %q\nnew: %q", linesMissingFrom(before, after), linesMissingFrom(after, before))
 	}
 
+	wantReleaseRestoresNewBackup(team.GrantWorld{World: w, T: t}, old)
 	checkFinished := tryLevel13(team.GrantWorld{World: w, T: t})
 	mustRun(w, "cluster", "rollout", "finish", "--yes")
 	wantLevel(t, w, stream.NewestLevel)

@@ -274,8 +274,8 @@ func (e *Exporter) exportBatch(ctx context.Context, c *term.Console, fetch Sourc
 		case err != nil:
 			return false, err
 		case e.wasLogReplaced(overlap): // start over with the new log
-			c.WarnAlways("the cluster's audit log was replaced (such as after a restore). %s contains the old log up to sequence %d, and "+
-				"any later entries in that log are lost. The export starts again with the oldest entry of the new log", e.path, e.lastSeq)
+			c.WarnAlways("the cluster's audit log was replaced (such as after a restore). %s contains the old log up to sequence %d. "+
+				"The export starts again with the oldest entry of the new log, which repeats the entries that a restore brings back", e.path, e.lastSeq)
 			e.lastSeq = 0
 			e.lastFingerprint = ""
 			e.gapCheckFromSeq = 0

@@ -444,6 +444,9 @@ func printRestoreReport(a *cmdutil.App, report backup.Report) error {
 		})
 	printRestoredRooms(a, report)
 	printRestoredStreams(a, report)
+	for _, line := range report.DescribeLog() {
+		a.Printf("%s", line)
+	}
 
 	for _, s := range report.Skipped {
 		a.Printf("skipped %s %s: %s", s.Part, s.Key, s.Why)

@@ -88,6 +88,10 @@ func (r *Restorable) drillInto(
 	// Drop the warnings that don't apply, because no user or site can connect to the temporary servers.
 	report.EnabledKeys = nil
 	report.UncheckedSites = nil
+	if err != nil {
+		return report, err
+	}
+	err = verifyLog(ctx, nc, &report, logf)
 	return report, err
 }
 

@@ -480,6 +480,8 @@ type decodedBackup struct {
 
 	payload  *io.SectionReader
 	roomsEnd int64 // the offset in payload after the last part of a room
+
+	logSpans map[string]span // where in payload the records of each part of the audit log are
 }
 
 // decode decrypts the backup and loads its control-plane records into memory. It validates room contents without keeping them.
@@ -506,6 +508,7 @@ func (f *File) decode(ctx context.Context, identities []age.Identity) (*decodedB
 //
 //   - Control-plane records, cursors and configuration files are kept in memory.
 //   - Application accounts are validated and summarized by accounts.
+//   - The audit log is only located.
 //   - Rooms are validated and summarized by rooms, which ignores parts of any other kind.
 func readLines(r io.Reader) (*decodedBackup, error) {
 	isSnapshotPart := map[string]bool{
@@ -538,6 +541,10 @@ func readLines(r io.Reader) (*decodedBackup, error) {
 		onRecord: func(part string, r stream.Record) error {
 			if IsAccountPart(part) {
 				return accounts.addRecord(r, line)
+			}
+			if isLogPart(part) {
+				decoded.addLogLine(part, line)
+				return nil
 			}
 			if !isSnapshotPart[part] && !isCursorPart(part) && part != appliedPart {
 				return rooms.addRecord(r)

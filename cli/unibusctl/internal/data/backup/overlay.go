@@ -34,6 +34,9 @@ func (r *Restorable) Overlay(state *Restorable) error {
 		return err
 	}
 
+	if err := r.addAccessLogOf(state); err != nil {
+		return err
+	}
 	if state.applied != nil {
 		r.applied = state.applied // the configuration files from which the cluster was installed
 	}

@@ -51,7 +51,7 @@ func reportProgress(ctx context.Context, sources []partSource) {
 func (r *Restorable) allowForRecords(ctx context.Context) (done func()) {
 	records := 0
 	for _, p := range r.counts {
-		if !IsRoomPart(p.Part) && !IsAccountPart(p.Part) { // those parts hold messages, which aren't requested one by one
+		if !IsRoomPart(p.Part) && !IsAccountPart(p.Part) && !isLogPart(p.Part) { // those parts hold messages, which aren't requested one by one
 			records += p.Records
 		}
 	}

@@ -64,6 +64,10 @@ func (c *oneUserCluster) Snapshot(context.Context) (*rescue.Snapshot, error) {
 	return snap, nil
 }
 
+func (c *oneUserCluster) RecentAccessChanges(context.Context) ([]stream.Record, error) {
+	return nil, nil
+}
+
 func (c *oneUserCluster) Records(ctx context.Context) (lease.Snapshot, error) {
 	snap, err := c.Snapshot(ctx)
 	return lease.Snapshot{State: snap.Users(), LastSeq: c.userRevision}, err
