@@ -25,16 +25,20 @@ func TestGrantsBeyondAuditQuotaAreRejected(t *testing.T) {
 	owner.Want(t, http.StatusCreated, "POST", "/v1/rooms", jsonObject{"room": "ops"})
 	w.AdminClient.MustChange(t, "PUT", bob, jsonObject{"role": "reader"})
 
-	roles := []string{"writer", "reader"}
-	granted := 0
-	response := owner.Do(t, "PUT", bob, jsonObject{"role": roles[0]})
-	for ; response.Status == http.StatusOK && granted < 3000; response = owner.Do(t, "PUT", bob, jsonObject{"role": roles[granted%2]}) {
-		granted++
+	// Additions to rooms have lower limits of their own, so use up the quota by allowing and forbidding bob to add the owner to rooms.
+	consents := []jsonObject{{"users": []string{"bob"}, "rooms": []string{}}, {"users": []string{}, "rooms": []string{}}}
+	changes := 1 // the room
+	for ; changes < 3000; changes++ {
+		if response := owner.Do(t, "PUT", "/v1/me/consent", consents[(changes+1)%2]); response.Status != http.StatusOK {
+			t.Logf("after %d changes: %s", changes, response)
+			break
+		}
 	}
-	if response.Status != http.StatusTooManyRequests || response.Header.Get("Retry-After") == "" || granted < 2499 {
-		t.Fatalf("after %d changes: %s", granted, response)
+	response := owner.Do(t, "PUT", bob, jsonObject{"role": "writer"})
+	if response.Status != http.StatusTooManyRequests || response.Header.Get("Retry-After") == "" || changes < 2500 {
+		t.Fatalf("after %d changes: %s", changes, response)
 	}
-	if members := owner.Want(t, http.StatusOK, "GET", "/v1/rooms/ops/members", nil); strings.Contains(string(members.Body), `"`+roles[granted%2]+`"`) {
+	if members := owner.Want(t, http.StatusOK, "GET", "/v1/rooms/ops/members", nil); strings.Contains(string(members.Body), `"writer"`) {
 		t.Errorf("the rejected change was made: %s", members)
 	}
 
@@ -42,9 +46,9 @@ func TestGrantsBeyondAuditQuotaAreRejected(t *testing.T) {
 	w.AdminClient.MustChange(t, "PUT", bob, jsonObject{"role": "reader"})
 	log := &auditWorld{world: &world{w.World.World}}
 	cluster.WaitFor(t, time.Minute, "an entry for each change", func() error {
-		entries := log.queryAll(t, bus.AuditQuery{Access: true, Actor: w.Alice.Key().NKey(), Action: "room.member.*", Result: "ok"})
-		if len(entries) != granted+1 {
-			return fmt.Errorf("%d entries for %d changes", len(entries), granted+1)
+		entries := log.queryAll(t, bus.AuditQuery{Access: true, Actor: w.Alice.Key().NKey()})
+		if len(entries) != changes+1 {
+			return fmt.Errorf("%d entries for %d changes", len(entries), changes+1)
 		}
 		return nil
 	})

@@ -47,7 +47,6 @@ type knownState struct {
 	mu       sync.Mutex
 	streams  map[streamKey]knownStream
 	durables map[consumerKey]bool
-	isLoaded bool                    // the servers have reported all accounts at least once
 	doubtful map[bus.AppAccount]bool // accounts whose streams should be read again
 }
 
@@ -105,9 +104,10 @@ func (k *knownState) update(key streamKey, config []byte, now time.Time) (change
 
 	known, exists := k.streams[key]
 	switch {
-	case !exists && k.isLoaded:
-		// Libraries try an update before they create a stream. If it does exist, the third node has seen its creation.
-	case !exists || err != nil:
+	case !exists:
+		// Libraries try an update before they create a stream. If it does exist, this node has missed its creation or has
+		// just started, and the other node that sees the request knows it.
+	case err != nil:
 		changes = notCompared
 	default:
 		changes = known.settings.changesTo(wanted)
@@ -187,10 +187,9 @@ func (k *knownState) load(reported map[streamKey]settings, askedAt time.Time) {
 	}
 }
 
-// finishLoad notes that a survey has covered all accounts, and forgets the streams that have long been missing.
-func (k *knownState) finishLoad(now time.Time) {
+// forgetMissing forgets the streams that have long been missing. Call it after a survey of all accounts.
+func (k *knownState) forgetMissing(now time.Time) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.isLoaded = true
 	maps.DeleteFunc(k.streams, func(_ streamKey, s knownStream) bool { return now.Sub(s.at) > forgetAfter })
 }

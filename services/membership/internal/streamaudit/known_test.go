@@ -25,7 +25,6 @@ func newOneNode(t *testing.T) *oneNode {
 	isOld := func(_ bus.AppAccount, _, consumer string) bool { return consumer == "old" }
 	n := &oneNode{knownState: newKnownState(isOld), t: t, now: time.Unix(1_800_000_000, 0)}
 	n.report(reportedOrders)
-	n.finishLoad(n.now)
 	return n
 }
 

@@ -48,9 +48,9 @@ func (r *Recorder) keepSettingsCurrent(ctx context.Context) {
 		}
 
 		if now := r.cfg.Now(); now.After(nextFullSurvey) {
-			pause = surveyPause
 			if r.survey(ctx, `{"accounts":true,"streams":true,"config":true}`) == nil {
-				r.known.finishLoad(now)
+				r.known.forgetMissing(now)
+				pause = surveyPause
 				nextFullSurvey = now.Add(fullSurveyInterval)
 			}
 			continue
