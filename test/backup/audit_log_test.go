@@ -112,6 +112,26 @@ func TestRestoreKeepsAuditLog(t *testing.T) {
 	w.run(1, "--revoked none", "--direct restore --yes --merge --ignore-backup "+name+" "+second)
 }
 
+// A saved copy of the users can give any access, so a repair loads it only once the audit log has recorded the attempt.
+func TestRepairFromCopyNeedsAuditLog(t *testing.T) {
+	tier.Long(t)
+	t.Parallel()
+	w := startAuditLogWorld(t)
+	team.EditStream(t, w.Ops(), "KV_UNIBUS_users", team.SealStream)
+	w.run(0, "", "--direct cluster repair users --yes --save "+w.path("users"))
+	w.WaitHealthy(time.Minute)
+
+	team.EditStream(t, w.Ops(), stream.Audit, team.SealStream)
+	team.NoError(t, w.DeleteStream("KV_UNIBUS_users"))
+	fromCopy := "--direct cluster repair users --yes --revoked none --from " + w.path("users")
+	w.run(3, "cluster repair audit", fromCopy)
+	w.run(0, "", "--direct cluster repair audit --yes --save "+w.path("audit"))
+	w.run(0, "", fromCopy)
+	w.WaitForLogin(w.people["stays"], w.Nodes()...)
+	w.run(0, "from a saved copy", "--direct audit list --action cluster.repair --json")
+	w.run(0, "", "--direct audit verify")
+}
+
 func (w *auditLogWorld) signer() string {
 	key, err := audit.SeedSigner(filepath.Join(w.Secrets(), "membership-ctrl.nk")).PublicKey()
 	team.NoError(w.t, err)

@@ -146,7 +146,7 @@ func (r Report) DescribeLog() (lines []string) {
 
 		line := fmt.Sprintf("%s: missing entries %s: %d", name, verb, log.Written)
 		if log.Omitted > 0 {
-			line += fmt.Sprintf("; older entries that no longer fit: %d", log.Omitted)
+			line += fmt.Sprintf("; left out because they no longer fit: %d", log.Omitted)
 		}
 		lines = append(lines, line)
 	}

@@ -122,6 +122,9 @@ func (r *Repair) Recreate(
 		r.Stream, path)); err != nil {
 		return err
 	}
+	if err := r.auditAttempt(ctx, con, nc); err != nil {
+		return err
+	}
 	r.Copy = path
 	return r.recreateFrom(ctx, con, nc, records, started)
 }
@@ -151,6 +154,23 @@ func (r *Repair) recreateFrom(ctx context.Context, con *term.Console, nc *nats.C
 	r.Restored = &restored
 	r.ElapsedMS = con.Now().Sub(started).Milliseconds()
 	r.writeAuditEntry(ctx, con, nc)
+	return nil
+}
+
+// auditAttempt writes an audit entry before a file replaces a stream that gives access, because the file can give any.
+func (r *Repair) auditAttempt(ctx context.Context, con *term.Console, nc *nats.Conn) error {
+	const timeout = 15 * time.Second // covers a leader election
+	if r.Stream != stream.Name(stream.Users) && r.Stream != stream.Name(stream.Invites) {
+		return nil
+	}
+
+	err := RecordInChain(ctx, nc, "unibusctl-direct", bus.AuditEntry{
+		At: con.Now().UTC(), Kind: bus.AuditAttempt, Action: "cluster.repair", Actor: admin.Direct, Detail: r.Stream + " from a saved copy",
+	}, timeout)
+	if err != nil {
+		return bus.E(bus.Unavailable, "the audit log cannot be written, so stream %s was not recreated: %w", r.Stream, err).
+			WithHint("repair the audit log first: unibusctl --direct cluster repair audit --dry-run")
+	}
 	return nil
 }
 
