@@ -107,7 +107,8 @@ func (v *verifier) newEarlierVerifier(firstSeq uint64, backupSigner string) *ver
 	return earlier
 }
 
-// addEarlierReports adds the results for the restored stretches to v's report.
+// addEarlierReports adds the results for the restored stretches to v's report. It leaves out their checkpoints and
+// signers, which prove nothing about the present log.
 func (v *verifier) addEarlierReports() {
 	for _, run := range slices.Sorted(maps.Keys(v.earlier)) {
 		report := v.earlier[run].finish()
@@ -116,11 +117,6 @@ func (v *verifier) addEarlierReports() {
 		}
 		for _, signer := range report.UntrustedSigners {
 			addUntrustedSigner(&v.report, signer)
-		}
-		for _, signer := range report.Signers {
-			if !slices.Contains(v.report.Signers, signer) {
-				v.report.Signers = append(v.report.Signers, signer)
-			}
 		}
 		v.report.Dropped += report.Dropped
 	}

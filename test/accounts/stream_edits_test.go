@@ -97,7 +97,7 @@ func TestStreamEditsAreAudited(t *testing.T) {
 	}
 	cluster.Hold(t, 15*time.Second, "exactly these entries", func() error {
 		var got []string
-		for _, r := range w.waitForRemovals("app", 0) {
+		for _, r := range w.auditRecords("--actor", "app", "--action", "stream.*") {
 			got = append(got, r.Action+": "+strings.TrimSuffix(r.Detail, ", token "+id))
 		}
 		if slices.Sort(got); !slices.Equal(got, want) {

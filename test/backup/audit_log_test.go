@@ -98,7 +98,7 @@ func TestRestoreKeepsAuditLog(t *testing.T) {
 
 	w.run(0, "", "--direct user revoke suspended --yes")
 	second := w.backUp("second")
-	w.run(0, "the restored audit log is intact", "backup drill --nats-server "+filepath.Join(w.Bin, "nats-server")+" --signer "+w.signer()+" "+second)
+	w.run(0, "the restored audit log is intact", "backup drill --nats-server "+filepath.Join(w.Bin, "nats-server")+" "+second)
 
 	// The users are lost, and so are the nodes' state backups. Only the log from the backup is left.
 	w.loseCluster()
@@ -130,12 +130,6 @@ func TestRepairFromCopyNeedsAuditLog(t *testing.T) {
 	w.WaitForLogin(w.people["stays"], w.Nodes()...)
 	w.run(0, "from a saved copy", "--direct audit list --action cluster.repair --json")
 	w.run(0, "", "--direct audit verify")
-}
-
-func (w *auditLogWorld) signer() string {
-	key, err := audit.SeedSigner(filepath.Join(w.Secrets(), "membership-ctrl.nk")).PublicKey()
-	team.NoError(w.t, err)
-	return key
 }
 
 // fillLog writes logins that are eight days old, until the main audit stream has dropped its first entries.
@@ -209,9 +203,9 @@ func TestFullAuditLogIsRestored(t *testing.T) {
 	if out := w.measure(fmt.Sprintf("--direct restore --yes --revoked none %s --age-identity %s", w.path("full"), w.path("key"))); !strings.Contains(out, "no longer fit") {
 		t.Errorf("the restore doesn't mention the entries that it left out:\n%s", out)
 	}
-	var report bus.AuditReport
-	team.NoError(t, json.Unmarshal([]byte(w.measure("--direct --json --quiet audit verify")), &report))
-	if !report.OK || report.FirstSeq != 1 {
+	var verified struct{ Report bus.AuditReport }
+	team.NoError(t, json.Unmarshal([]byte(w.measure("--direct --json --quiet audit verify")), &verified))
+	if report := verified.Report; !report.OK || report.FirstSeq != 1 {
 		t.Errorf("the log begins at sequence %d, with the findings %+v", report.FirstSeq, report.Findings)
 	}
 	w.wantRevocations(1, "")
