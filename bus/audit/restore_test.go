@@ -211,3 +211,18 @@ func TestExportOfRestoredLog(t *testing.T) {
 		}
 	}
 }
+
+// BenchmarkRestoreOfSmallBlocks measures the CPU time for the costliest kind of log, in which each entry has a block of its own.
+func BenchmarkRestoreOfSmallBlocks(b *testing.B) {
+	old := newChainBuilder(b)
+	var size int64
+	for i := range 20_000 {
+		old.addBlock("membership-n1", fmt.Sprint("user.add.", i))
+		size += int64(len(old.stored[i].Data))
+	}
+
+	b.SetBytes(size)
+	for b.Loop() {
+		newChainBuilder(b).restore(ample, savedCopy(old.stored, old.public))
+	}
+}

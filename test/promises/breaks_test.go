@@ -85,6 +85,7 @@ var deliberateBreaks = []deliberateBreak{
 	// No comparison notices these breaks.
 	{"add `--full` to a command that has only a limit", nil},
 	{"Add `--role writer` to promote a reader", nil},
+	{"raise its user's quota with `unibusctl user set USER --quota N`", nil},
 	{"add `--allow-subscribe '_INBOX.>'` to the grant", nil},
 	{"For a worker, add `--allow-subscribe '> >'`", nil},
 	{"Add `--secrets-out FILE`", nil},

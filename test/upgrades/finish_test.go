@@ -24,6 +24,7 @@ func tryLevel13(w team.GrantWorld) (checkFinished func()) {
 	w.Want(4, "user revoke leaver --yes")
 	w.Want(1, "user secrets leaver --keep", "cluster rollout finish")
 	wantAccountList(w, true /* isShown */)
+	wantNoNewExports(w)
 	wantRoutes(w, 2) // the linter of rc.8 rejects a route to the node itself
 	checkRestoreSkips := tryRoomRestore(w.World)
 
@@ -50,6 +51,7 @@ func tryLevel13(w team.GrantWorld) (checkFinished func()) {
 			}
 			return err
 		})
+		wantEditAudited(w, token)
 	}
 }
 

@@ -31,9 +31,9 @@ func BackupCommand(a *cmdutil.App) *cli.Command {
 		Name: "backup", Usage: "schedule, create and test backups",
 		Description: "Manages the cluster's encrypted backups. To schedule daily backups, use `unibusctl backup declare`. To\n" +
 			"check that you can restore one, use `unibusctl backup drill`.\n\n" +
-			"A backup starts with a consistent snapshot of users, usernames, rooms, members, encrypted room keys and\n" +
-			"the latest audit log hashes. Application streams, and the messages and files stored in rooms, are copied\n" +
-			"after that snapshot.\n\n" +
+			"A backup starts with a consistent snapshot of users, usernames, rooms, members and encrypted room keys.\n" +
+			"Application streams, the messages and files stored in rooms, and the audit log are copied after that\n" +
+			"snapshot.\n\n" +
 			"Each backup is signed with the key that created it, and encrypted to the age public keys (recipients)\n" +
 			"that you choose. For the file format, see docs/design/backup-format.md.",
 		Subcommands: []*cli.Command{
