@@ -46,7 +46,7 @@ var proxyControls = []Control{
 	},
 	{
 		"proxy-unread-update", "a large update, or one without a reply subject, bypasses the rule for interest streams",
-		[]Edit{{proxyDirectory + "/from_program.go", "(req.isUpdate && s.replicaRaiser != nil) ||", ""}},
+		[]Edit{{proxyDirectory + "/from_program.go", "(!req.isForConsumer && s.replicaRaiser != nil) ||", ""}},
 		[]Test{{Dir: proxyDirectory, Name: "TestInterestUpdateKeepsReplicas/unusual_requests", WantMessage: "unibus proxy probe"}},
 	},
 	{
