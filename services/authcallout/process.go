@@ -34,6 +34,7 @@ import (
 	"unibus.internal/internal/probe"
 	"unibus.internal/services/authcallout/callout"
 	"unibus.internal/services/authcallout/internal/connlimit"
+	"unibus.internal/services/authcallout/internal/handover"
 	"unibus.internal/services/authcallout/internal/lastlease"
 	"unibus.internal/services/authcallout/internal/overload"
 )
@@ -213,6 +214,11 @@ func (p *process) createService() (err error) {
 		return err
 	}
 
+	mover, err := handover.Listen(handover.Config{Node: p.cfg.node, Control: p.ctrlConn, URL: p.cfg.natsURL, Roots: p.rootCAs, Log: p.log})
+	if err != nil {
+		return err
+	}
+
 	p.service, err = callout.New(callout.Config{
 		View: p.view, Node: p.cfg.node, Keys: p.keys, TTL: p.cfg.ttl, Log: p.log, Metrics: callout.NewMetrics(p.registry),
 		Audit: p.audit, Now: time.Now, MachineSessions: p.cfg.machineSessions, RateLimit: p.cfg.rateLimit,
@@ -226,7 +232,8 @@ func (p *process) createService() (err error) {
 		// After an outage, a server admits nobody until the Enforcer has checked its open connections.
 		IsSwept: func(node string) bool { return p.enforcer.IsSwept(node) },
 
-		BackupKeys: callout.BackupKeys{Snapshot: p.cfg.backupKeys, Restore: p.cfg.restoreKeys},
+		BackupKeys:  callout.BackupKeys{Snapshot: p.cfg.backupKeys, Restore: p.cfg.restoreKeys},
+		HandoverKey: mover.PublicKey(),
 	})
 	if err != nil {
 		return err

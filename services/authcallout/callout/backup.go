@@ -92,7 +92,11 @@ func (s *Service) replyToBackup(job authJob, authReq *authRequest, identity Requ
 		s.deny(job, authReq, result, nil /* userAccess: a backup key has no user */)
 		return
 	}
+	s.admitWithoutUser(job, authReq, identity, login, result)
+}
 
+// admitWithoutUser admits a client whose key belongs to no user, and records result unless that fails.
+func (s *Service) admitWithoutUser(job authJob, authReq *authRequest, identity Request, login backupLogin, result outcome) {
 	// Sign and send the approval. If either step fails, the client gets no answer, and the outcome names the failed
 	// step.
 	response, err := s.minter.admitBackup(authReq, identity, login)

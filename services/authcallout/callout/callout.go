@@ -95,6 +95,8 @@ type Config struct {
 	Reports   *connreport.Reporter // nil: nobody is told of rejections and closed connections
 	ProbeKeys []string             // nkeys whose proofs mark a login as a probe: see package probe
 
+	HandoverKey string // the nkey with which this process itself moves the metadata leader: see handover.go
+
 	BackupKeys BackupKeys
 	Places     *connlimit.Limiter // enforces the connection limits of application accounts; nil: only nats-server does
 
@@ -382,6 +384,10 @@ func (s *Service) handleLogin(ctx context.Context, job authJob, authReq *authReq
 		return
 	}
 
+	if s.isHandoverLogin(identity) {
+		s.replyToHandover(job, authReq, identity)
+		return
+	}
 	if identity.tokenID == "" && s.cfg.BackupKeys.has(authReq.nkey) { // the keys that make backups have no user record
 		s.replyToBackup(job, authReq, identity)
 		return

@@ -1,0 +1,35 @@
+package callout
+
+import (
+	"slices"
+	"testing"
+)
+
+func TestHandoverKeyMayOnlyMoveTheMetadataLeader(t *testing.T) {
+	g := newServiceFixture(t)
+	g.service.cfg.HandoverKey = g.client.pub
+
+	session := connectAsBackup(t, g, BackupKeys{}, "")
+	if session == nil || session.Audience != "SYS" {
+		t.Fatalf("the session is %v", session)
+	}
+	mayPublish, maySubscribe := []string{"$JS.API.META.LEADER.STEPDOWN"}, []string{"_INBOX_handover.>"}
+	if !slices.Equal(session.Pub.Allow, mayPublish) || !slices.Equal(session.Sub.Allow, maySubscribe) || session.Resp != nil {
+		t.Errorf("it may %+v", session.Permissions)
+	}
+}
+
+func TestHandoverKeyMustBeProven(t *testing.T) {
+	g := newServiceFixture(t)
+	g.service.cfg.HandoverKey = g.client.pub
+	request := g.requestParts(t)
+	request.natsClaim("connect_opts")["sig"] = g.sign(t, g.session, clientNonce)
+	g.handleAndWait(t, g.newJob(request.message(t)))
+	g.wantCounted(t, "deny", "signature")
+
+	g = newServiceFixture(t)
+	g.service.cfg.HandoverKey = g.session.pub
+	if session := connectAsBackup(t, g, BackupKeys{}, ""); session == nil || session.Audience != "BUS" {
+		t.Errorf("another key gets %v", session)
+	}
+}
