@@ -46,6 +46,7 @@ const (
 	ReplicaLags         bus.FaultCode = "replica_lags"
 	ReplicaFails        bus.FaultCode = "replica_fails"
 	LacksStreams        bus.FaultCode = "lacks_streams"
+	LacksAssignments    bus.FaultCode = "lacks_assignments"
 	StoreUnchecked      bus.FaultCode = "store_unchecked"
 	RepairFailed        bus.FaultCode = "repair_failed"
 	RestartNeeded       bus.FaultCode = "restart_needed"
@@ -54,6 +55,7 @@ const (
 	RestartForDamage    bus.FaultCode = "restart_for_damage"
 	RestartToCopy       bus.FaultCode = "restart_after_empty_start"
 	RestartToRecover    bus.FaultCode = "restart_to_recover"
+	RestartForMetadata  bus.FaultCode = "restart_for_metadata"
 
 	AuthCalloutMissing    bus.FaultCode = "auth_callout_missing"
 	AuthCalloutKeys       bus.FaultCode = "auth_callout_keys"
@@ -118,6 +120,7 @@ var table = []Row{
 	{ReplicaLags, Warning, RiskAlert, AboutReplica, "a replica lags behind or differs from the others"},
 	{ReplicaFails, Warning, RiskAlert, AboutReplica, "a replica does not work"},
 	{LacksStreams, Critical, FaultAlert, AboutReplica, "streams are missing from the node's store"},
+	{LacksAssignments, Critical, RiskAlert, AboutReplica, "nats-server has forgotten consumers or streams that another node has"},
 	{StoreUnchecked, Warning, RiskAlert, 0, "the store is not being checked for corruption"},
 	{RepairFailed, Critical, RiskAlert, AboutReplica, "the node cannot start a repair"},
 	{RestartNeeded, Warning, RiskAlert, AboutReplica, "a repair is waiting for you to restart nats-server"},
@@ -126,6 +129,7 @@ var table = []Row{
 	{RestartForDamage, Critical, FaultAlert, AboutReplica, "nats-server must restart to replace a corrupt replica"},
 	{RestartToCopy, Critical, FaultAlert, AboutReplica, "nats-server must restart to copy incomplete replicas again"},
 	{RestartToRecover, Critical, FaultAlert, AboutReplica, "nats-server must restart to recover a stream"},
+	{RestartForMetadata, Critical, FaultAlert, AboutReplica, "nats-server must restart to get forgotten consumers or streams back"},
 
 	// Access and the audit log
 	{AuthCalloutMissing, Critical, "UnibusNotReady", 0, "nats-server rejects every user without asking the auth service"},

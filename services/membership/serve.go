@@ -26,6 +26,7 @@ import (
 	"unibus.internal/services/membership/api"
 	"unibus.internal/services/membership/internal/apicert"
 	"unibus.internal/services/membership/internal/appwatch"
+	"unibus.internal/services/membership/internal/assignments"
 	"unibus.internal/services/membership/internal/backupwatch"
 	"unibus.internal/services/membership/internal/connevents"
 	"unibus.internal/services/membership/internal/gateway"
@@ -74,6 +75,7 @@ type components struct {
 	audit         *audit.Writer
 	health        *health.Checker
 	node          *node.Node
+	assignments   *assignments.Watcher
 	appStats      *appwatch.Watcher
 	certs         *apicert.Certificates
 	registry      *prometheus.Registry
@@ -111,6 +113,7 @@ func serve(ctx context.Context, cfg config, log *slog.Logger, svc components) in
 	background.Go(func() { svc.certs.Watch(workCtx, certReloadInterval, hup) })
 	background.Go(func() { svc.health.Run(workCtx) })
 	background.Go(func() { svc.node.Run(workCtx) })
+	background.Go(func() { svc.assignments.Run(workCtx) })
 	background.Go(func() {
 		partition.Watch(workCtx, partition.Config{
 			Node: cfg.node, Conn: svc.ctrlConn, Monitor: cfg.monitor, Lease: svc.view.Lease, PeersAreServing: svc.node.PeersAreServing,

@@ -126,6 +126,7 @@ var Table = slices.Concat(
 	leafControls,
 	appRepairControls,
 	doubtControls,
+	assignmentControls,
 	storeDiskControls,
 	startControls,
 	auditorControls,

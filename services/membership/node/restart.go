@@ -43,6 +43,8 @@ func (need restartNeed) code() bus.FaultCode {
 	switch {
 	case need.stream == storecheck.SuspectStreams: // not one stream, but all replicas that may be missing messages
 		return condition.RestartToCopy
+	case need.stream == metadataRestart:
+		return condition.RestartForMetadata
 	case need.needsPermit: // the peers must permit this restart
 		return condition.RestartForDamage
 	default:
@@ -87,9 +89,9 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 
 	n.recoveryRequestedAt = time.Time{}
 
-	// The normal kinds, which replace corrupt replicas and replicas with missing messages. Ask only while the peers are
+	// The normal kinds, which get consumers back, or replace corrupt or incomplete replicas. Ask only while the peers are
 	// healthy, or if the node has already left service for that restart.
-	for _, code := range []bus.FaultCode{condition.RestartForDamage, condition.RestartToCopy} {
+	for _, code := range []bus.FaultCode{condition.RestartForMetadata, condition.RestartForDamage, condition.RestartToCopy} {
 		if len(n.pendingRestarts(code)) == 0 {
 			continue
 		}
@@ -119,9 +121,10 @@ func (n *Node) postponeRestartsForConfigLocked() {
 // restartRequest returns the fault that asks for the kind of repair restart given by code.
 func restartRequest(code bus.FaultCode) []fault {
 	what := map[bus.FaultCode]string{
-		condition.RestartForDamage: "its nats-server must restart to set damaged files aside",
-		condition.RestartToCopy:    "its nats-server must restart to copy streams again",
-		condition.RestartToRecover: "its nats-server must restart to recover a stream",
+		condition.RestartForDamage:   "its nats-server must restart to set damaged files aside",
+		condition.RestartToCopy:      "its nats-server must restart to copy streams again",
+		condition.RestartToRecover:   "its nats-server must restart to recover a stream",
+		condition.RestartForMetadata: "its nats-server must restart to get forgotten consumers or streams back",
 	}[code]
 	return []fault{{Code: code, What: what, Next: "unibusctl cluster wait", mustStop: true}}
 }

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -88,6 +89,7 @@ type suspectMonitor struct {
 	differingSince map[string]time.Time      // by stream ID: since when its counts have differed
 	streams        map[string]suspect.Stream // by stream ID: the last poll of the accounts with suspects or differences
 	polledAt       time.Time
+	endangered     []string // see endangeredStreamsLocked
 
 	rejoin       suspect.RejoinCheck
 	skipDetector suspect.SkipDetector
@@ -160,7 +162,8 @@ func (n *Node) preparePoll(monitor *suspectMonitor, serverID string, now time.Ti
 		monitor.differingSince = n.differingStreamsLocked(monitor.differingSince, now)
 	}
 
-	needsFastPoll = len(monitor.Suspects) > 0 ||
+	monitor.endangered = n.endangeredStreamsLocked()
+	needsFastPoll = len(monitor.Suspects)+len(monitor.endangered) > 0 ||
 		monitor.storeState.IsResyncing() || // replicas are being copied again
 		n.needsRoundsLocked() // replicas are being compared
 
@@ -219,9 +222,9 @@ func (m *suspectMonitor) pollStreams(ctx context.Context, n *Node, now time.Time
 	return err
 }
 
-// watchedStreams returns the sorted IDs of the suspects, and of the streams whose replicas differ or have differed.
+// watchedStreams returns the sorted IDs of the suspects, and of the streams that are endangered, differ or have differed.
 func (m *suspectMonitor) watchedStreams() []string {
-	ids := slices.Collect(maps.Keys(m.differingSince))
+	ids := slices.AppendSeq(slices.Clone(m.endangered), maps.Keys(m.differingSince))
 	ids = slices.AppendSeq(ids, maps.Keys(m.Suspects))
 	ids = slices.AppendSeq(ids, maps.Keys(m.peerHadLoss))
 	slices.Sort(ids)
@@ -269,7 +272,9 @@ func (n *Node) decideResync(monitor *suspectMonitor) {
 
 	// If a suspect can't be compared at this moment, facts.Verdicts counts its previous verdict, but toReplace leaves
 	// it out. An old verdict isn't enough to discard files, so wait.
-	if len(toReplace) < facts.Verdicts[suspect.Replace] {
+	//
+	// Also wait while the server lacks consumers, because it would drop the same messages from a new copy.
+	if len(toReplace) < facts.Verdicts[suspect.Replace] || n.assignments().Lacks {
 		result.ShouldReplace = false
 		result.ShouldRestart = false
 	}
@@ -535,7 +540,8 @@ func (n *Node) listUnfitReplicasLocked(
 			result.suspectIDs = append(result.suspectIDs, id)
 		}
 
-		if nodes := n.chooseSuccessorsLocked(monitor.streams[id], comparisons[id], isSuspect); len(nodes) > 0 {
+		mustNotLead := isSuspect || (len(monitor.endangered) > 0 && monitor.streams[id].HasInterestRetention())
+		if nodes := n.chooseSuccessorsLocked(monitor.streams[id], comparisons[id], mustNotLead); len(nodes) > 0 {
 			result.successors[id] = nodes
 		}
 	}
@@ -569,7 +575,9 @@ func (n *Node) Doubts() (status *suspect.Status, isComparing bool) {
 	if status == nil && localStats != nil && localStats.IsRepairing && localStats.isFresh(n.cfg.Now()) {
 		status = suspect.FinishingStatus()
 	}
-	return status, n.resync.isComparing()
+
+	assigned := n.assignments()
+	return cmp.Or(doubtsAboutAssignments(assigned), status), n.resync.isComparing() || assigned.IsComparing
 }
 
 // addSuspectsLocked adds to a health report which of this node's replicas its peers must not trust.

@@ -48,10 +48,11 @@ func (n *Node) compareWithPeersLocked(key, streamID string, expiry suspect.Expir
 }
 
 // isReplicaTrustedLocked reports whether another node's replica of a stream has no known problem. A replica isn't
-// trusted if it is corrupt or reported as a suspect, or if its node started with an empty disk and may still be missing
-// messages. Room streams aren't affected by an empty disk.
+// trusted if it is corrupt or reported as a suspect, or if its node has forgotten consumers, or started with an empty
+// disk and may still be missing messages. Neither of the last two affects room streams.
 func (n *Node) isReplicaTrustedLocked(node, streamID string) bool {
-	mayBeIncomplete := n.recovery.peers[node].EmptyStart.HasDoubts && !suspect.IsRoomStream(streamID)
+	hasDoubts := n.recovery.peers[node].EmptyStart.HasDoubts || slices.Contains(n.assignments().LackingPeers, node)
+	mayBeIncomplete := hasDoubts && !suspect.IsRoomStream(streamID)
 	return !mayBeIncomplete && !slices.Contains(n.unfitToLeadLocked(node), streamID)
 }
 
@@ -68,6 +69,7 @@ func (n *Node) checkDifferencesLocked(monitor *suspectMonitor, now time.Time) (f
 		}
 
 		comparison := n.compareWithPeersLocked(s.Key(), id, s.Config.Expiry, now)
+		comparison.HadForgottenConsumers = n.assignments().HasLacked && s.HasInterestRetention()
 		findings.comparisons[id] = comparison
 		checked = append(checked, s)
 		findings.isUnsettled = findings.isUnsettled || comparison.IsUnsettled()

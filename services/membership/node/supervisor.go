@@ -98,7 +98,9 @@ func (s *supervisor) requestStopOrStart(d decision, health *serverHealth) string
 		}
 	case d.outOfService && d.stopFault().mustStop: // the node is leaving service, for a fault that requires a stop
 		f := d.stopFault()
-		s.recordStop(f.Code, "its nats-server was stopped: "+f.What, condition.IsRepairRestart(f.Code))
+		// To get forgotten consumers back, the server must stay down until the metadata leader has compacted its log.
+		restartsImmediately := condition.IsRepairRestart(f.Code) && f.Code != condition.RestartForMetadata
+		s.recordStop(f.Code, "its nats-server was stopped: "+f.What, restartsImmediately)
 		request("stop", stopRetryInterval)
 	case health.jetStreamDisabled && hasSpace(health.storeDir):
 		// A full disk disabled JetStream, and there is space again. Only a restart enables JetStream again. A restart

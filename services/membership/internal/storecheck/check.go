@@ -80,6 +80,7 @@ func (s *Store) checkAll(ctx context.Context, rereadTime time.Duration) (changed
 	// Carry out the order for replicas whose files are intact, but which may be missing messages: move their files
 	// aside, and save the warnings about consumers that may have skipped those messages.
 	errs := []error{s.replaceSuspectReplicas(orders.Resync, notices), s.saveSkipWarnings(orders.Resync)}
+	errs = append(errs, s.keepUnassignedConsumers(orders.LacksAssignments))
 
 	// Check unibus's own streams.
 	for _, r := range s.replicasByPriority() {

@@ -37,4 +37,5 @@
 // amount of their data. Files are never moved if the stream has fewer than three replicas.
 //
 // The package also resyncs replicas whose files are intact, but which may be missing messages. See [ResyncState].
+// And it lists the streams and consumers in the server's metadata for package assignments.
 package storecheck

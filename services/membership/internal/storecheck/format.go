@@ -266,7 +266,7 @@ type snapshot struct {
 	file  fileInfo
 	term  uint64 // of the last log entry that the snapshot replaces
 	index uint64 // of that entry
-	state []byte // the raw state, for a consumer's group
+	state []byte // the raw state, for a consumer's group or the meta group
 
 	firstSeq, lastSeq uint64
 	deleted           []SeqRange // ranges of removed messages, sorted
@@ -335,8 +335,8 @@ func parseSnapshot(group string, data []byte, isStream bool) (snapshot, error) {
 	d.take(d.u32()) // peers
 	if isStream {
 		s.parseStreamState(&d)
-	} else if group != MetaGroup {
-		s.state = d.data // a consumer's state is kept undecoded
+	} else {
+		s.state = d.data // the metadata, or a consumer's state, is kept undecoded
 	}
 	if d.failed {
 		return snapshot{}, errUnknownFormat

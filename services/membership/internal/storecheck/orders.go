@@ -53,6 +53,9 @@ type Orders struct {
 
 	// Verify lists the streams that another node wants to copy again. See Report.Verified.
 	Verify []string `json:"verify,omitempty"`
+
+	// LacksAssignments means that the server has forgotten consumers or streams, and may get them back at its next start.
+	LacksAssignments bool `json:"lacks_assignments,omitempty"`
 }
 
 // hasMarkEndOrder reports whether any stream has an ActionMarkEnd order.

@@ -9,6 +9,7 @@ import (
 	"os"
 	"reflect"
 	"slices"
+	"sync"
 	"syscall"
 	"time"
 
@@ -97,6 +98,12 @@ func newWatcher(s *Store) *watcher {
 // true. After each check it writes a Report to a file, or updates that file's modification time if nothing has changed.
 func (s *Store) Watch(ctx context.Context, stop func() bool) {
 	w := newWatcher(s)
+
+	var lister sync.WaitGroup
+	defer lister.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	lister.Go(func() { s.listAssignments(ctx) })
 
 	config := configTest{server: s.ServerBinary, file: s.ServerConfig}
 

@@ -19,6 +19,9 @@ type Comparison struct {
 	Peers []Peer // the peers that have recent readings, sorted by name
 	// BetweenPeers is the strongest evidence that either peer is missing messages that the other peer has.
 	BetweenPeers Evidence
+	// HadForgottenConsumers means that this is an interest stream on a node that recently lacked consumers. That explains
+	// a loss, so one fuller peer is enough to confirm and repair it, even if the third replica has the same loss.
+	HadForgottenConsumers bool
 
 	localNode string
 }
@@ -108,7 +111,7 @@ func (c Comparison) IsMissingMessages(replicaCount int) bool {
 	// wants.
 	trustedPeersStillHaveMore := c.anyPeer(func(p Peer) bool { return p.IsTrusted && p.HasMore == Lasting }) &&
 		c.allPeers(func(p Peer) bool { return p.HasMore == Lasting || !p.IsTrusted })
-	return bothPeersHaveMore || trustedPeersStillHaveMore
+	return bothPeersHaveMore || trustedPeersStillHaveMore || (c.HadForgottenConsumers && c.FullerPeer() != "")
 }
 
 // FullerPeer returns a peer that has all of the local replica's messages and more, and so should lead the stream

@@ -63,6 +63,11 @@ func TestStanding(t *testing.T) {
 	if !spread.IsMissingMessages(3) {
 		t.Error("a replica that is as short as a doubted one is not short")
 	}
+	forgotten := standingOf(20, least, least, whole)
+	forgotten.HadForgottenConsumers = true
+	if !forgotten.IsMissingMessages(3) {
+		t.Error("one fuller peer doesn't confirm the loss of a node that had forgotten consumers")
+	}
 	nodes := []string{"n1", "n2"}
 	if standingOf(6, least, less, whole).SortFullestFirst(nodes); !slices.Equal(nodes, []string{"n2", "n1"}) {
 		t.Errorf("the successors are %v", nodes)

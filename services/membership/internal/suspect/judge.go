@@ -94,6 +94,10 @@ func (c Comparison) hasSafeSource(leader string, isRequested bool) bool {
 		return false
 	}
 
+	if c.HadForgottenConsumers && c.FullerPeer() == leader {
+		return true
+	}
+
 	peersAgree := c.BetweenPeers == None || c.BetweenPeers == Faint // healthy replicas of a busy stream often differ faintly
 
 	// On request, a trusted leader is enough. If two replicas are missing messages, the peers disagree, and only the

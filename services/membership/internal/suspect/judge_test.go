@@ -19,6 +19,10 @@ func TestJudge(t *testing.T) {
 	equal := resting(2, holding(5, 6, 10))
 	short := func(in *input) { in.leader.HasMore, in.follower.HasMore = Certain, Certain }
 	secondIsShort := func(in *input) { in.BetweenPeers, in.follower.IsTrusted = Certain, false }
+	bothHadForgotten := func(in *input) {
+		secondIsShort(in)
+		in.HadForgottenConsumers, in.leader.HasMore = true, Lasting
+	}
 	behind := func(in *input) { in.Local = resting(2, Counts{IsBehind: true}) }
 	loneConsumer := func(in *input) {
 		in.Consumers = make([]Consumer, 1)
@@ -56,6 +60,9 @@ func TestJudge(t *testing.T) {
 		"the last copy":             {func(in *input) { in.leader.HasFewer = Likely }, NoSafeSource},
 		"a lone consumer":           {loneConsumer, WouldRewindConsumer},
 		"one without a position":    {func(in *input) { loneConsumer(in); in.ProtectConsumerPositions = false }, Replace},
+		"two had forgotten":         {bothHadForgotten, Replace},
+		"forgotten, the last copy":  {func(in *input) { bothHadForgotten(in); in.leader.HasFewer = Likely }, NoSafeSource},
+		"forgotten, short leader":   {func(in *input) { bothHadForgotten(in); in.Group.Leader = "n2" }, NoSafeSource},
 		"requested, lone consumer":  {func(in *input) { loneConsumer(in); in.IsRequested = true }, Replace},
 		"requested, the last copy":  {func(in *input) { in.IsRequested, in.leader.HasFewer = true, Likely }, NoSafeSource},
 		"requested, second short":   {func(in *input) { secondIsShort(in); in.IsRequested = true }, Replace},
