@@ -11,6 +11,7 @@ streams=30
 scenario() {
 	local n
 	install_cluster
+	ends 0 alice account set shop --streams 50 --yes
 	ends 0 alice token create worker --account shop --out ../worker.token
 	for ((n = 0; n < streams; n++)); do
 		within 30 shop stream add "S$n" --subjects "S$n" --retention interest --replicas 3 --max-bytes 1MB --defaults
@@ -35,7 +36,8 @@ has_logged() { as_root 2 'journalctl -u unibus-nats --after-cursor "$(cat /var/t
 is_current() { on "$1" 'curl -sf "http://127.0.0.1:8222/healthz?js-meta-only=true"'; }
 
 # The script starts the server's unit, and pauses the server of the catch-up run or the real one as soon as it runs a stream.
-# It prints that server's pid. It starts no programs while it watches, because the replay is short.
+# It prints that server's pid, or fails if the server exits first. It starts
+# no programs while it watches, because the replay is short.
 install_pause_script() {
 	on 2 'cat >/var/tmp/pause.sh' <<-'END'
 		systemctl start --no-block unibus-nats
@@ -54,7 +56,7 @@ install_pause_script() {
 			kill -STOP "$server"
 			read -r -t 0.01 -N 2000 -u 3 groups
 		done
-		echo "$server"
+		[[ $groups == *R3F* ]] && echo "$server"
 	END
 }
 
@@ -90,7 +92,8 @@ aim() {
 		as_root 2 'systemctl kill --kill-who=main -s KILL unibus-nats; systemctl stop unibus-nats'
 		mark_log
 
-		as_root 2 "server=\$(timeout 120 bash /var/tmp/pause.sh $2); echo \$server >/var/tmp/server; $3" || [[ $3 == *poweroff* ]]
+		as_root 2 "server=\$(timeout 120 bash /var/tmp/pause.sh $2) || true; echo \$server >/var/tmp/server; $3" || [[ $3 == *poweroff* ]] ||
+			fail "$1: the server was not paused and stopped"
 		if [[ $3 == *poweroff* ]]; then
 			wait "${pids[2]}" || true
 			boot 2
@@ -99,7 +102,7 @@ aim() {
 
 		# The replay ends with a snapshot.
 		server=$(on 2 'cat /var/tmp/server')
-		if has_logged "\[$server\] .*snapshot starting" || ! has_logged 'killing .* may still be replaying'; then
+		if [[ -z $server ]] || has_logged "\[$server\] .*snapshot starting" || ! has_logged 'killing .* may still be replaying'; then
 			misses=$((misses + 1))
 		else
 			hits=$((hits + 1))
