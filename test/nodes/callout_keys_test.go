@@ -36,40 +36,36 @@ func TestWrongCalloutKeysFailHealthz(t *testing.T) {
 	xkeyPublic, _ := xkey.PublicKey()
 	xkeySeed, _ := xkey.Seed()
 
-	const accountsConf = "nats/conf.d/accounts.conf"
+	accountsConf := []string{"nats/conf.d/accounts.conf"}
+	serverXkey := keyEdit{accountsConf, `xkey: +"X\w+"`, fmt.Sprintf("xkey: %q", xkeyPublic)}
 	for _, tt := range []struct {
-		name, file, pattern, replacement string
-		restarts                         cluster.Service
+		name     string
+		edit     keyEdit
+		restarts cluster.Service
 	}{
-		{"the server's issuer", accountsConf, `issuer: +"A\w+"`, fmt.Sprintf("issuer: %q", issuerPublic), cluster.NATS},
-		{"the server's xkey", accountsConf, `xkey: +"X\w+"`, fmt.Sprintf("xkey: %q", xkeyPublic), cluster.NATS},
-		{"the auth service's xkey", "creds/xkey.nk", `SX\w+`, string(xkeySeed), cluster.Authcallout}, // with a wrong issuer, it doesn't start
+		// An auth service has a second set of keys for rotations, and doesn't start with a wrong issuer.
+		{"the auth service's xkey", keyEdit{[]string{"creds/xkey.nk", "creds/xkey-next.nk"}, `SX\w+`, string(xkeySeed)}, cluster.Authcallout},
+		{"the server's issuer", keyEdit{accountsConf, `issuer: +"A\w+"`, fmt.Sprintf("issuer: %q", issuerPublic)}, cluster.NATS},
+		{"the server's xkey", serverXkey, cluster.NATS},
 	} {
-		path := filepath.Join(w.Etc(2), tt.file)
-		original, err := os.ReadFile(path)
-		team.NoError(t, err)
-		restartWith := func(text []byte) {
-			team.NoError(t, os.WriteFile(path, text, 0o600))
+		restart := func() {
 			w.Term(2, tt.restarts)
 			w.StartNode(2, tt.restarts)
 		}
 
-		restartWith(regexp.MustCompile(tt.pattern).ReplaceAll(original, []byte(tt.replacement)))
-		began := time.Now()
+		undo := tt.edit.apply(t, w.Etc(2))
+		restart()
 		cluster.WaitFor(t, time.Minute, "n2 to report "+tt.name, func() error { return wantKeysBlamed(w, 2) })
-		t.Logf("%s was reported after %s", tt.name, time.Since(began).Round(time.Second))
 		cluster.Hold(t, 15*time.Second, "only n2 to keep reporting "+tt.name, func() error { return wantKeysBlamed(w, 2) })
 
-		restartWith(original)
+		undo()
+		restart()
 		w.WaitHealthy(time.Minute)
 		w.WaitForLogin(user, 2)
 	}
 
 	// Without its own auth service, the node learns of its server's wrong key from the other two.
-	path := filepath.Join(w.Etc(2), accountsConf)
-	original, err := os.ReadFile(path)
-	team.NoError(t, err)
-	team.NoError(t, os.WriteFile(path, regexp.MustCompile(`xkey: +"X\w+"`).ReplaceAll(original, fmt.Appendf(nil, "xkey: %q", xkeyPublic)), 0o600))
+	serverXkey.apply(t, w.Etc(2))
 	w.Term(2, cluster.Authcallout, cluster.NATS)
 	w.StartNode(2, cluster.NATS)
 	cluster.WaitFor(t, time.Minute, "n2 to report the key without its auth service", func() error { return wantKeysBlamed(w, 2) })
@@ -77,6 +73,31 @@ func TestWrongCalloutKeysFailHealthz(t *testing.T) {
 	for _, command := range []string{"conn problems --json", "audit list --json"} {
 		if r := w.CLI(strings.Fields(command)...); r.Code != 0 || strings.Contains(r.Stdout, "probe") || strings.Contains(r.Stdout, `"deny"`) {
 			t.Errorf("%s shows a test login: %+v", command, r)
+		}
+	}
+}
+
+// keyEdit replaces a key in some of a node's files.
+type keyEdit struct {
+	files                []string
+	pattern, replacement string
+}
+
+// apply makes the edit in the configuration directory etc, and returns a function that restores the files.
+func (e keyEdit) apply(t *testing.T, etc string) (undo func()) {
+	t.Helper()
+	originals := map[string][]byte{}
+	for _, file := range e.files {
+		path := filepath.Join(etc, file)
+		text, err := os.ReadFile(path)
+		team.NoError(t, err)
+		originals[path] = text
+		team.NoError(t, os.WriteFile(path, regexp.MustCompile(e.pattern).ReplaceAll(text, []byte(e.replacement)), 0o600))
+	}
+
+	return func() {
+		for path, text := range originals {
+			team.NoError(t, os.WriteFile(path, text, 0o600))
 		}
 	}
 }

@@ -76,6 +76,9 @@ func (c *Cluster) Grow(ctx context.Context, o GrowOptions) (result GrowResult, e
 	if err := c.checkConverted(ctx); err != nil {
 		return result, err
 	}
+	if err := c.loadState(); err != nil {
+		return result, err
+	}
 	if err := c.checkNoConfEdit(); err != nil {
 		return result, err
 	}
