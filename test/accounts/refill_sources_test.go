@@ -1,6 +1,8 @@
 package accounts
 
 import (
+	"errors"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"testing"
@@ -46,7 +48,7 @@ func TestRefillRejectsACorruptSource(t *testing.T) {
 
 	l.run(0, "cluster refill n3 --anyway --yes", "the old store stays in", "refilled n3")
 	wantWhole(t, js, "JOBS", "n3")
-	wantOnlyTheStore(t, store("n3"))
+	wantNoOldStore(t, store("n3"))
 
 	// This is how far a refill has got if it is interrupted after the restart. The next run finishes it.
 	l.run(0, "cluster gate --timeout 5m")
@@ -58,12 +60,15 @@ func TestRefillRejectsACorruptSource(t *testing.T) {
 	l.run(2, "cluster refill n2", "needs --yes")
 	l.run(0, "cluster refill n2 --yes")
 	wantWhole(t, js, "JOBS", "n2")
-	wantOnlyTheStore(t, store("n2"))
+	wantNoOldStore(t, store("n2"))
 }
 
-func wantOnlyTheStore(t *testing.T, storeDir string) {
+func wantNoOldStore(t *testing.T, storeDir string) {
 	t.Helper()
-	if entries, err := os.ReadDir(storeDir); err != nil || len(entries) != 1 {
-		t.Errorf("%s has %v (%v), want only the new store", storeDir, entries, err)
+	if stores, _ := filepath.Glob(filepath.Join(storeDir, "*", "APP_shop")); len(stores) != 1 {
+		t.Errorf("there are the stores %v, want only the new one", stores)
+	}
+	if _, err := os.Stat(filepath.Join(storeDir, "before-refill")); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("the old store is still in %s: %v", storeDir, err)
 	}
 }

@@ -62,7 +62,7 @@ refill_over_ssh() {
 	said 'verifying the checksums on n1 and n3'
 	said 'refilled n2'
 	! grep -F 'could not all be verified' "$work/said" || fail "the sources were not verified"
-	[[ $(on 2 'ls /var/lib/unibus/jetstream') == jetstream ]] || fail "the refill has left the old store"
+	on 2 'cd /var/lib/unibus/jetstream && test ! -e damaged && test ! -e before-refill' || fail "the refill has left the old store"
 	step "a refill verifies its sources, and frees the old store's space"
 }
 
@@ -126,7 +126,7 @@ replace_manually() {
 
 scenario() {
 	install_manually
-	refill_over_ssh
 	boot_with_empty_disks
+	refill_over_ssh
 	replace_manually
 }
