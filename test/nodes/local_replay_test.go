@@ -112,7 +112,8 @@ func startReplayingCluster(t *testing.T) *replayingCluster {
 		c.monitors = append(c.monitors, node.MonitorURL)
 	}
 	nc, err := nats.Connect(described.NATSURLs[0], nats.RootCAs(described.CA), nats.Token(strings.TrimSpace(string(token))),
-		nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(), nats.RetryOnFailedConnect(true))
+		nats.MaxReconnects(-1), nats.IgnoreAuthErrorAbort(), nats.RetryOnFailedConnect(true),
+		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})) // the stops break the connection
 	team.NoError(t, err)
 	t.Cleanup(nc.Close)
 	c.js, err = jetstream.New(nc)
