@@ -124,14 +124,15 @@ func TestRoomsCreatedAfterTheBackup(t *testing.T) {
 	w := startRemovals(t)
 	w.run(0, "", "room create vault --durable --encrypted")
 	w.run(0, "", "pub vault before")
-	w.run(0, "", "hook create ops --name deploys")
+	w.run(0, "", "room create builds --durable")
+	w.run(0, "", "hook create builds --name deploys")
 	if out := w.run(0, "", w.restore+" --merge --dry-run").Stderr; strings.Contains(out, "no key") {
 		t.Errorf("the cluster has the room's key, but the restore says: %s", out)
 	}
 
 	w.loseStores(func() {})
 	restored := w.run(0, "no key for the encrypted room vault", w.restore)
-	if !strings.Contains(restored.Stdout, "hook deploys of room ops works again\n") {
+	if !strings.Contains(restored.Stdout, "hook deploys of room builds works again\n") {
 		t.Errorf("the restore doubts the webhook: %s", restored.Stdout)
 	}
 	w.WaitForLogin(w.Admin, w.Nodes()...)
