@@ -421,10 +421,11 @@ func (r *restoredWorld) testStoreCheck(t *testing.T) {
 	publishAbove(t, room, "new;", 3)
 	r.WaitForReplicas(t, id, 4)
 	notices := restartAfter(func() {
-		block := filepath.Join(r.StoreDir(3), "BUS/streams/ROOM_checked/msgs/1.blk")
-		data, err := os.ReadFile(block)
+		blocks, err := filepath.Glob(filepath.Join(r.StoreDir(3), "jetstream/BUS/streams/ROOM_checked/msgs/*.blk"))
 		noError(t, err)
-		noError(t, os.WriteFile(block, bytes.Replace(data, []byte("kept-2"), []byte("wrong!"), 1), 0o600))
+		data, err := os.ReadFile(blocks[0])
+		noError(t, err)
+		noError(t, os.WriteFile(blocks[0], bytes.Replace(data, []byte("kept-2"), []byte("wrong!"), 1), 0o600))
 	})
 	if len(notices) != 1 {
 		t.Errorf("the store check reports %s, want one damaged replica", notices)

@@ -301,32 +301,30 @@ func TestCopiesAcrossSkippedSequences(t *testing.T) {
 	}
 }
 
-// A running server that finds the first record of a block corrupt lists every number from 1 to the end of the block as lost.
-// With a restored room's numbers, it runs out of memory. Its unit limits that memory and restarts it, and the store check
-// then repairs the replica.
+// A server that finds the first record of a block corrupt lists every number from 1 to the end of the block as lost. With a
+// restored room's numbers, it runs out of memory. The store check finds such a block before a start, and the server's unit
+// limits its memory and restarts it.
 func TestCorruptBlockWithHighSequencesCrashesTheServer(t *testing.T) {
 	tier.Long(t)
 	r := startSkippingRoom(t, "")
 	r.publishOne()
 	r.publishOne()
 	r.wantStored("new messages")
-	r.electForStream(1, skippingStream)
-	leader := r.connect(t, 1, "bus", nats.NoReconnect())
+	r.restartAfter(func(server int) {
+		r.stop(server)
+		blocks, err := filepath.Glob(filepath.Join(r.store(server), "jetstream/BUS/streams/ROOM_ops/msgs/*.blk"))
+		r.must(err)
+		block, err := os.OpenFile(blocks[len(blocks)-1], os.O_WRONLY, 0)
+		r.must(err)
+		_, err = block.Write(make([]byte, 8))
+		r.must(errors.Join(err, block.Close()))
+	}, 1)
 
-	block, err := os.OpenFile(filepath.Join(r.store(1), "jetstream/BUS/streams/ROOM_ops/msgs/2.blk"), os.O_WRONLY, 0)
-	r.must(err)
-	_, err = block.Write(make([]byte, 8))
-	r.must(errors.Join(err, block.Close()))
-
-	// The server reads the file again only after the block has gone unused for ten seconds.
-	reads := time.NewTicker(25 * time.Second)
-	defer reads.Stop()
-	cluster.WaitFor(t, 5*time.Minute, "the server to crash", func() error {
-		select {
-		case <-reads.C:
-			_ = leader.PublishRequest("$JS.API.STREAM.MSG.GET."+skippingStream, nats.NewInbox(), fmt.Appendf(nil, `{"seq":%d}`, r.lastSeq))
-		default:
-		}
-		return hasCrashed(leader)
-	})
+	giveUp := time.AfterFunc(2*time.Minute, func() { _ = r.cmds[1].Process.Kill() })
+	defer giveUp.Stop()
+	_ = r.cmds[1].Wait()
+	if state := r.cmds[1].ProcessState; state.ExitCode() != 2 { // the Go runtime's code for a fatal error
+		log, _ := os.ReadFile(filepath.Join(r.dir, "log1"))
+		t.Errorf("the server hasn't crashed: %s\n%s", state, log)
+	}
 }
