@@ -3,7 +3,6 @@ package rooms
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -404,32 +403,28 @@ func (r *restoredWorld) testStoreCheck(t *testing.T) {
 	room := r.durableRoom(t, id)
 	publish(t, room, "kept", 3)
 	r.BackUpRoom(t, id)()
-	restartAfter := func(change func()) (notices []json.RawMessage) {
-		r.Term(3, cluster.NATS)
-		change()
-		r.StartNode(3)
-		var report struct{ Notices []json.RawMessage }
-		raw, err := os.ReadFile(r.StoreReport(3))
-		noError(t, errors.Join(err, json.Unmarshal(raw, &report)))
-		r.WaitHealthy(3 * time.Minute)
-		return report.Notices
-	}
+	r.Kill(3)
+	r.StartNode(3)
+	r.WaitHealthy(3 * time.Minute)
+	r.wantDeepCheckPasses(t)
 
-	if notices := restartAfter(func() {}); len(notices) > 0 {
-		t.Errorf("the store check reports %s", notices)
-	}
 	publishAbove(t, room, "new;", 3)
 	r.WaitForReplicas(t, id, 4)
-	notices := restartAfter(func() {
-		blocks, err := filepath.Glob(filepath.Join(r.StoreDir(3), "jetstream/BUS/streams/ROOM_checked/msgs/*.blk"))
-		noError(t, err)
-		data, err := os.ReadFile(blocks[0])
-		noError(t, err)
-		noError(t, os.WriteFile(blocks[0], bytes.Replace(data, []byte("kept-2"), []byte("wrong!"), 1), 0o600))
-	})
-	if len(notices) != 1 {
-		t.Errorf("the store check reports %s, want one damaged replica", notices)
-	}
+	r.Term(3, cluster.NATS)
+	blocks, err := filepath.Glob(filepath.Join(r.StoreDir(3), "jetstream/BUS/streams/ROOM_checked/msgs/*.blk"))
+	noError(t, err)
+	data, err := os.ReadFile(blocks[0])
+	noError(t, err)
+	noError(t, os.WriteFile(blocks[0], bytes.Replace(data, []byte("kept-2"), []byte("wrong!"), 1), 0o600))
+	r.StartNode(3)
+	r.WaitHealthy(3 * time.Minute)
 	r.WaitForReplicas(t, id, 4)
-	r.wantDeepCheckPasses(t)
+
+	// The warning stays until an operator clears it. A replica that still differed would make the check critical.
+	cluster.WaitFor(t, 2*time.Minute, "the repair to be reported", func() error {
+		if check := r.CLI("--direct", "cluster", "check", "--deep"); check.Code != 1 || !strings.Contains(check.Stdout, "n3: damage was found in 1") {
+			return fmt.Errorf("%+v", check)
+		}
+		return nil
+	})
 }
