@@ -71,7 +71,8 @@ func (c *Cluster) checkEmptyStart() error {
 	if isProtected {
 		return bus.E(bus.Conflict, "nodes %s and %s have no data, so they were not started: the newest streams of %s could be lost",
 			empty[0], empty[1], withStreams[0]).
-			WithHint("put back %s or %s. If both are lost, make a copy of %s, and then run unibusctl local restart NODE for each node",
+			WithHint("put back %s or %s. If both are lost, make a copy of %s, and then run unibusctl local restart NODE for each node, "+
+				"without waiting in between",
 				c.storeDir(empty[0]), c.storeDir(empty[1]), c.storeDir(withStreams[0]))
 	}
 	return bus.E(bus.Conflict, "nodes %s and %s have no data, so they were not started: they could outvote %s, and every stream would be lost",
