@@ -11,7 +11,9 @@ import (
 
 // isHandoverLogin reports whether the client has proved that it has this process's handover key.
 func (s *Service) isHandoverLogin(identity Request) bool {
-	return s.cfg.HandoverKey != "" && identity.tokenID == "" && identity.User.NKey() == s.cfg.HandoverKey
+	// A token proves nothing about a key, because an admin can register any public key and give that user a token.
+	hasSigned := identity.tokenID == "" && identity.workload.ID == ""
+	return s.cfg.HandoverKey != "" && hasSigned && identity.User.NKey() == s.cfg.HandoverKey
 }
 
 // replyToHandover admits the handover key, with permission only to make the metadata leader step down.

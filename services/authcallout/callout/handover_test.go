@@ -3,6 +3,9 @@ package callout
 import (
 	"slices"
 	"testing"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/access"
 )
 
 func TestHandoverKeyMayOnlyMoveTheMetadataLeader(t *testing.T) {
@@ -31,5 +34,25 @@ func TestHandoverKeyMustBeProven(t *testing.T) {
 	g.service.cfg.HandoverKey = g.session.pub
 	if session := connectAsBackup(t, g, BackupKeys{}, ""); session == nil || session.Audience != "BUS" {
 		t.Errorf("another key gets %v", session)
+	}
+}
+
+func TestTokenOfAUserWithTheHandoverKeyIsNoHandover(t *testing.T) {
+	g := newServiceFixture(t)
+	g.service.cfg.HandoverKey = g.client.pub
+	key, err := bus.ParseUserKey(g.client.pub)
+	must(t, err)
+
+	for name, tt := range map[string]struct {
+		identity Request
+		want     bool
+	}{
+		"signature":      {Request{User: key}, true},
+		"login token":    {Request{User: key, tokenID: "token"}, false},
+		"workload login": {Request{User: key, workload: access.WorkloadSession{ID: "workload"}}, false},
+	} {
+		if got := g.service.isHandoverLogin(tt.identity); got != tt.want {
+			t.Errorf("%s: isHandoverLogin is %t, want %t", name, got, tt.want)
+		}
 	}
 }
