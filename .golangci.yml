@@ -139,7 +139,7 @@ linters:
             "!**/services/membership/internal/shareaudit/bucket.go",
             "!**/internal/backups/record.go",
             # These manage the consumers of users, and define no stream.
-            "!**/services/membership/internal/queues/*.go", "!**/cli/unibusctl/internal/data/backup/*cursors.go", "!**/bus/client/{queue,jetstream_api,last_value}.go"]
+            "!**/services/membership/internal/queues/*.go", "!**/cli/unibusctl/internal/data/backup/*cursors.go", "!**/bus/client/{queue,queue_quorum,jetstream_api,last_value}.go"]
           deny:
             - pkg: github.com/nats-io/nats.go/jetstream
               desc: use bus/stream, or a package that builds on it
