@@ -29,7 +29,7 @@ func TestSingleReplicasAreReportedUntilAccepted(t *testing.T) {
 	l.run(0, "account set shop --single-replicas")
 	l.run(0, "account set shop --streams 30", "single-replicas=on")
 	l.run(0, "account show shop", "accepts streams with one replica")
-	l.run(0, "doctor")
+	l.run(0, "doctor", "there is no complete backup yet")
 
 	l.run(0, "account set shop --single-replicas=false")
 	l.run(1, "doctor", "which have one replica: CACHE")

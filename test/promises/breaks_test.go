@@ -96,7 +96,7 @@ var deliberateBreaks = []deliberateBreak{
 	{"`unibusctl recovery restore` needs `--old-cluster`", nil},
 	{"keep messages below about 1 MiB", nil},
 	{"Replace `--durable` with `--jobs` in `room create`", nil},
-	{"add `--discard-last-copies` to delete the old store first", nil},
+	{"add `--discard-old-store` to delete the old store first", nil},
 	{"put `head -c N |` in front of your command", nil},
 	{"Remove the tag `!jetstream` from `server_tags`", nil},
 	{"Correct a broken `local.conf` before you restart or resync a node", nil},

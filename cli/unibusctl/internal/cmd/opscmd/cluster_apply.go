@@ -35,12 +35,13 @@ type applyOptions struct {
 	// is rejected.
 	IsChangeAllowed func(applied.Change) bool
 
-	Question           string         // replaces the default confirmation question
-	Lost               inventory.Node // the node that Successor replaces
-	DiscardsLastCopies bool
-	IgnoresIncomplete  bool
-	MovesRunningNode   bool
-	SkipsChecks        bool
+	Question              string         // replaces the default confirmation question
+	Lost                  inventory.Node // the node that Successor replaces
+	DiscardsLastCopies    bool
+	AcceptsCorruptSources bool
+	IgnoresIncomplete     bool
+	MovesRunningNode      bool
+	SkipsChecks           bool
 }
 
 func clusterApplyCommand(a *cmdutil.App) *cli.Command {
@@ -108,6 +109,7 @@ func (o applyOptions) rolloutOptions(a *cmdutil.App) (options rollout.ApplyOptio
 
 	// Pass on the flags that override safety checks or force a restart.
 	options.DiscardsLastCopies = o.DiscardsLastCopies
+	options.AcceptsCorruptSources = o.AcceptsCorruptSources
 	options.IgnoresIncomplete = o.IgnoresIncomplete
 	options.RestartsForSettings = o.RestartsForSettings
 

@@ -26,8 +26,7 @@ func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 			"Some replicas may be missing messages, such as those of streams with interest retention after a node starts with an empty " +
 			"store. To resync all such replicas on NODE, pass the special value _in_doubt_ (or its alias _interest_) to --stream.\n\n" +
 			"If a stream can't be read for the comparison, the command stops with exit code 3. To resync the whole node anyway, " +
-			"add --discard-last-copies. Any message that exists only on that node is then lost. That flag also accepts a corrupt " +
-			"source, and deletes the old data first if the disk is too small.\n\n" +
+			"add --discard-last-copies. Any message that exists only on that node is then lost.\n\n" +
 			"   unibusctl cluster refill n3\n" +
 			"   unibusctl cluster refill n3 --stream ROOM_ops\n" +
 			"   unibusctl cluster refill n3 --stream shop/ORDERS",
@@ -47,6 +46,11 @@ func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 				Name:  "discard-last-copies",
 				Usage: "resync even if that destroys application data that exists only on this node", Destination: &o.DiscardsLastCopies,
 			},
+			&cli.BoolFlag{
+				Name:  "discard-old-store",
+				Usage: "if the disk has no room for both copies, delete the node's data before it is copied again", Destination: &o.DiscardsOldStore,
+			},
+			acceptCorruptSourcesFlag(&o.AcceptsCorruptSources),
 		),
 		Before: cmdutil.ParseArgs(cmdutil.StringArg(&node)),
 		Action: func(c *cli.Context) error {
@@ -85,5 +89,11 @@ func clusterRefillCommand(a *cmdutil.App) *cli.Command {
 			defer backend.Close()
 			return backend.Store.MarkRefilled(c.Context, node)
 		},
+	}
+}
+
+func acceptCorruptSourcesFlag(accepts *bool) cli.Flag {
+	return &cli.BoolFlag{
+		Name: "accept-corrupt-sources", Usage: "copy from a node with corrupt replicas, although that spreads its losses", Destination: accepts,
 	}
 }

@@ -43,6 +43,7 @@ func clusterReplaceCommand(a *cmdutil.App) *cli.Command {
 			Usage:       "with --yes or --move: continue even though the streams listed in the plan will be lost or emptied",
 			Destination: &o.DiscardsLastCopies,
 		},
+		acceptCorruptSourcesFlag(&o.AcceptsCorruptSources),
 		&cli.BoolFlag{
 			Name:        "accept-losses",
 			Usage:       "with two nodes: finish even though the final check finds that streams have lost messages",

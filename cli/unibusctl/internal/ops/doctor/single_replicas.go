@@ -37,9 +37,15 @@ func (c *checker) checkSingleReplicas(ctx context.Context, live *admin.Live) {
 	if len(onDisk) == 0 || c.Backups == nil {
 		return
 	}
-	// Without a schedule or a first backup, there is nothing to confirm. The check backup.full reports overdue backups.
 	status := c.Backups(ctx)
-	if status == nil || !status.Declared || status.Newest == nil {
+	switch {
+	case status == nil: // only admins and auditors get it
+		return
+	case status.Newest == nil:
+		c.addRecommendation("take a backup, because some streams have only one replica and there is no complete backup yet: unibusctl help backups")
+		return
+	case !status.Declared: // only the operator knows where a manual backup is kept
+		c.addRecommendation("keep your backups on another machine, because some streams have only one replica")
 		return
 	}
 	record, err := backups.Load(ctx, live.Conn)

@@ -131,7 +131,7 @@ func (r *nodeRepair) planWipe(ctx context.Context, result *refillResult, busSeed
 		return operation.Plan{}, err
 	}
 	if refusal == nil {
-		refusal = checkRoomForCopy(node, usage.Disk, r.DiscardsLastCopies)
+		refusal = checkRoomForCopy(node, usage.Disk, r.DiscardsOldStore)
 	}
 
 	// List the streams that will lose data. The operator agrees to this exact list (Terms), so the plan is rejected if

@@ -27,7 +27,7 @@ func checkRoomForCopy(node string, store remote.Disk, mayDiscard bool) error {
 	return bus.E(bus.Conflict, "cannot refill node %s, because it has %s free, and needs %s to keep its store until the new one has been compared",
 		node, wording.FormatSize(store.FreeBytes), wording.FormatSize(spaceForCopy(store))).
 		WithHint("enlarge its disk, or repair one replica at a time with --stream. To delete the store before it is copied again, " +
-			"take a backup and add --discard-last-copies")
+			"take a backup and add --discard-old-store")
 }
 
 // describeOldStore says what a refill does with the node's current store, and with those of earlier refills.

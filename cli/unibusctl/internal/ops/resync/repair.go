@@ -65,7 +65,7 @@ func (r *nodeRepair) checkMayRestart(ctx context.Context, h *remote.Host) error 
 // or of any stream if that is empty. Call it before a copy of the data is replaced or deleted.
 func (r *nodeRepair) verifySources(ctx context.Context, stream string) error {
 	if r.sourceCheck == nil {
-		r.sourceCheck = &rollout.SourceCheck{Console: r.Console, Stream: stream, AcceptsDamage: r.DiscardsLastCopies}
+		r.sourceCheck = &rollout.SourceCheck{Console: r.Console, Stream: stream, AcceptsDamage: r.AcceptsCorruptSources}
 	}
 	sources := slices.DeleteFunc(slices.Clone(r.all), func(h *remote.Host) bool {
 		return h == r.host || (r.Source != "" && h.Name != r.Source)

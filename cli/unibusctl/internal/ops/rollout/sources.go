@@ -25,7 +25,7 @@ const (
 type SourceCheck struct {
 	*term.Console
 	Stream        string // empty for all streams
-	AcceptsDamage bool   // --discard-last-copies was given
+	AcceptsDamage bool   // --accept-corrupt-sources was given
 
 	progress map[string]remote.Verification // by node
 }
@@ -74,7 +74,7 @@ func (s *SourceCheck) checkIntact(source string, damaged []string) error {
 	return bus.E(bus.Conflict, "nothing was copied from node %s, because it has corrupt replicas, whose losses would spread: %s",
 		source, strings.Join(damaged, ", ")).
 		WithHint("repair that node first: unibusctl cluster refill %s --stream %s. To continue anyway and risk losing messages, "+
-			"add --discard-last-copies", source, damaged[0])
+			"add --accept-corrupt-sources", source, damaged[0])
 }
 
 // verify repeats h's verification step until it is done, or has found damage that ends the command.
@@ -118,6 +118,6 @@ func (a *ApplyRun) verifyJoinSources(ctx context.Context, j *joinFacts) error {
 			sources = append(sources, n.Host)
 		}
 	}
-	check := SourceCheck{Console: a.Console, AcceptsDamage: j.mayLoseData}
+	check := SourceCheck{Console: a.Console, AcceptsDamage: a.AcceptsCorruptSources}
 	return check.Run(ctx, sources)
 }
