@@ -200,7 +200,7 @@ func (c *Catalog) Choose(ctx context.Context, wanted backup.Wanted) (choice Choi
 			return choice, b.fetchErr
 		}
 
-		c.Console.WarnAlways("an unusable backup was passed over: %s", rejection)
+		c.Console.WarnAlways("a backup was passed over: %s", rejection)
 		b.release()
 
 		// Similar is set if the backup lacks a wanted name but has one much like it. That suggests a typing error, so
