@@ -138,6 +138,8 @@ linters:
             # These keep records that no decision depends on.
             "!**/services/membership/internal/shareaudit/bucket.go",
             "!**/internal/backups/record.go",
+            # These only read the settings and state of streams.
+            "!**/services/membership/internal/gateway/stream_info.go", "!**/services/membership/internal/streamaudit/settings.go",
             # These manage the consumers of users, and define no stream.
             "!**/services/membership/internal/queues/*.go", "!**/cli/unibusctl/internal/data/backup/*cursors.go", "!**/bus/client/{queue,queue_quorum,jetstream_api,last_value}.go"]
           deny:

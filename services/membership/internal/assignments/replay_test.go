@@ -33,7 +33,7 @@ func snapshotWith(consumers ...string) []byte {
 		list = append(list, consumerEntry(assignConsumerOp, name, name, 1).data)
 	}
 	const format = `[{"client":{"acc":"A"},"stream":{"name":"S"},"group":{"name":"S-S"},"Consumers":[%s]}]`
-	return s2.Encode(nil, fmt.Appendf(nil, format, strings.Join(list, ",")))
+	return s2.Encode(nil, fmt.Appendf(nil, format, strings.Join(list, ","))) //nolint:staticcheck // nats-server writes S2
 }
 
 func replay(t testing.TB, index uint64, snapshot []byte, entries ...entry) Listing {
