@@ -56,7 +56,7 @@ func (l localCluster) checkLeaderless(i int) error {
 	if err != nil {
 		return err
 	}
-	defer response.Body.Close()
+	defer response.Body.Close() //nolint:errcheck // it is only read
 
 	var jsz struct {
 		Meta struct{ Leader string } `json:"meta_cluster"`
