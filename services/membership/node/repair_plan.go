@@ -112,8 +112,8 @@ func planRecovery(name string, replicas replicaSet) recoveryPlan {
 
 // canChooseSource reports whether all three nodes have reported, or two and an operator allows going on without the
 // third.
-func (s replicaSet) canChooseSource() bool {
-	return len(s) >= stream.Replicas || (len(s) >= minServingPeers && s.isOverridden())
+func (rs replicaSet) canChooseSource() bool {
+	return len(rs) >= stream.Replicas || (len(rs) >= minServingPeers && rs.isOverridden())
 }
 
 // planElection adds the actions that let a stream without a leader elect its best replica, the source. The other

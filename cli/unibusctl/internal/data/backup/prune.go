@@ -159,18 +159,18 @@ func chooseObsolete(files []prunable, keep int) (obsolete []string) {
 	return obsolete
 }
 
-// isSupersededBy reports whether the newer backups have everything that f may have. Several incomplete backups can
+// isSupersededBy reports whether the newer backups have everything that p may have. Several incomplete backups can
 // together replace another incomplete one, but never one without gaps, because a recovery reads a single file.
-func (f prunable) isSupersededBy(newer []prunable) bool {
+func (p prunable) isSupersededBy(newer []prunable) bool {
 	missingInAll := gaps{everything}
 	for _, n := range newer {
 		switch {
-		case !n.isKnown, !f.scope.isWithin(n.scope), n.isFutureDated && !f.isFutureDated:
+		case !n.isKnown, !p.scope.isWithin(n.scope), n.isFutureDated && !p.isFutureDated:
 		case len(n.gaps) == 0:
 			return true
-		case n.signer == f.signer:
+		case n.signer == p.signer:
 			missingInAll = missingInAll.intersect(n.gaps)
 		}
 	}
-	return len(f.gaps) > 0 && f.gaps.containsAll(missingInAll)
+	return len(p.gaps) > 0 && p.gaps.containsAll(missingInAll)
 }
