@@ -185,7 +185,8 @@ var supersededExceptions = []struct{ commands, files, why string }{
 		"cluster wait",
 		"bus/rescue/repair.go bus/stream/find.go backup/restore.go opscmd/cluster_convert.go opscmd/cluster_repair.go opscmd/config.go deploy/units.go opscmd/local.go " +
 			"bus/copy_progress.go nodes/verdict.go rollout/gate_suspect.go resync/refill_suspect.go " +
-			"bus/history/raise.go services/membership/internal/suspect/decide.go services/membership/node/restart.go",
+			"bus/history/raise.go services/membership/internal/suspect/decide.go services/membership/node/restart.go " +
+			"services/membership/internal/assignments/decide.go",
 		"the remedy is to wait, and status --watch never ends",
 	},
 	{"cluster reload", "services/membership/internal/loadedconf/accounts.go", "local up mends the file, but does not know of a reload by hand"},

@@ -20,7 +20,7 @@ const stopAnswerTimeout = 30 * time.Second
 // kills it if it may be replaying its metadata. It doesn't wait for the server to exit.
 func (d diskCommands) stop(ctx context.Context) int {
 	if d.serverPID <= 0 {
-		d.log.Error("cannot stop nats-server: --pid is missing")
+		d.log.Error("cannot stop nats-server: the process ID is missing from unibus-membership store stop --pid PID")
 		return exitUsage
 	}
 	server, err := os.FindProcess(d.serverPID)

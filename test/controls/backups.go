@@ -144,12 +144,12 @@ var backupControls = []Control{
 	},
 	{
 		"backup-gaps", "an incomplete backup with the newest copy of a stream is deleted",
-		[]Edit{{"cli/unibusctl/internal/data/backup/prune.go", " && f.gaps.containsAll(missingInAll)", ""}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/prune.go", " && p.gaps.containsAll(missingInAll)", ""}},
 		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestBackupSequences", WantMessage: "the newest copy of"}},
 	},
 	{
 		"backup-space", "a stream that stays unreadable fills the disk with backups",
-		[]Edit{{"cli/unibusctl/internal/data/backup/prune.go", "return len(f.gaps) > 0 &&", "return false &&"}},
+		[]Edit{{"cli/unibusctl/internal/data/backup/prune.go", "return len(p.gaps) > 0 &&", "return false &&"}},
 		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestBackupSequences", WantMessage: "wastes space"}},
 	},
 	{
