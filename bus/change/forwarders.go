@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"unibus.internal/bus"
@@ -195,7 +196,9 @@ func withoutReplaced(all []bus.ForwardInfo, isOrphan func(bus.ForwardInfo) bool)
 	})
 }
 
-// listAllForwarders returns every stored forwarder, including removed ones. It reads the keys one by one instead of
+const maxConcurrentForwarderReads = 16
+
+// listAllForwarders returns every stored forwarder, including removed ones. It reads each key instead of
 // using a consumer. Every node calls it periodically, and creating a consumer would be a write on all servers each
 // time.
 func listAllForwarders(ctx context.Context, s *Store) ([]bus.ForwardInfo, error) {
@@ -208,16 +211,29 @@ func listAllForwarders(ctx context.Context, s *Store) ([]bus.ForwardInfo, error)
 		return forwarders, bus.E(bus.Unavailable, "read the forwarders: %w", err)
 	}
 
-	for _, subject := range subjects {
-		key := strings.TrimPrefix(subject, stream.Subject(stream.Forwards, ""))
-		msg, err := s.Last(ctx, stream.Forwards, key)
-		if err != nil {
-			return forwarders, bus.E(bus.Unavailable, "read the forwarders: %w", err)
-		}
+	// One after the other, a few hundred reads would take too long on a busy or distant leader.
+	keys := make([]string, len(subjects))
+	msgs := make([]*stream.Message, len(subjects))
+	errs := make([]error, len(subjects))
+	slots := make(chan struct{}, maxConcurrentForwarderReads)
+	var reads sync.WaitGroup
+	for i, subject := range subjects {
+		keys[i] = strings.TrimPrefix(subject, stream.Subject(stream.Forwards, ""))
+		slots <- struct{}{}
+		reads.Go(func() {
+			defer func() { <-slots }()
+			msgs[i], errs[i] = s.Last(ctx, stream.Forwards, keys[i])
+		})
+	}
+	reads.Wait()
+	if err := cmp.Or(errs...); err != nil {
+		return forwarders, bus.E(bus.Unavailable, "read the forwarders: %w", err)
+	}
 
+	for i, msg := range msgs {
 		// Skip records that have disappeared, are invalid, or are stored under the wrong key.
 		var f forwarderRecord
-		if msg != nil && json.Unmarshal(msg.Data, &f) == nil && key == forwardKey(f.Forward) && f.Validate() == nil {
+		if msg != nil && json.Unmarshal(msg.Data, &f) == nil && keys[i] == forwardKey(f.Forward) && f.Validate() == nil {
 			forwarders = append(forwarders, forwardInfo(s, f, *msg))
 		}
 	}
