@@ -172,7 +172,8 @@ groups:
       - alert: UnibusStartUnprotected
         expr: >-
           (unibus_server_start_protected{result!~"no_peers|turned_off"} and present_over_time(unibus_server_start_protected[65s])) == 0
-          and on (cluster, node, job) unibus_nats_start_timestamp_seconds > time() - 3600
+          and on (cluster, node, job)
+          (unibus_nats_start_timestamp_seconds and present_over_time(unibus_nats_start_timestamp_seconds[65s])) > time() - 3600
         for: 1m
         labels:
           severity: warning

@@ -76,7 +76,7 @@ func TestMetricsAreDocumented(t *testing.T) {
 			b, err := os.ReadFile(path)
 			// A field, and keys of the servers' metadata.
 			noMetrics := strings.NewReplacer(`json:"`, "", `ConfigDigestKey = "`, "",
-				`AppSharesKey = "`, "", `LeafAccountsKey  = "`, "", `leafAddressesKey = "`, "")
+				`AppSharesKey = "`, "", `LeafAccountsKey  = "`, "", `leafAddressesKey = "`, "", `singleReplicaAccountsKey = "`, "")
 			for _, m := range literal.FindAllStringSubmatch(noMetrics.Replace(string(b)), -1) {
 				made = append(made, m[1])
 			}
