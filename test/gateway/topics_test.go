@@ -43,7 +43,7 @@ func TestTopicPermissions(t *testing.T) {
 	t.Parallel()
 	w := startWorld(t, cluster.Options{Long: true})
 	f := &fleet{host: w.AddUser("web-1"), other: w.AddUser("web-2")}
-	w.addRoom(t, "fleet")
+	w.addJobRoom(t, "fleet")
 	w.AddRoom("live", w.Admin, bus.RoomOptions{})
 	for _, room := range []bus.RoomID{"fleet", "live"} {
 		w.limit(t, room, f.host, hostTopics)

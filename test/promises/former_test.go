@@ -52,8 +52,11 @@ exits 1 unibusctl identity convert UABC`},
 	{File: scriptDir + "identity.txtar", Old: "unibusctl identity convert 0100", New: "unibusctl user add --handle john --sign-pub 0100"},
 	{File: scriptDir + "identity.txtar", Old: "unibusctl identity convert eeff", New: "unibusctl user add --handle john --sign-pub eeff"},
 
-	// A recovery needs the operator's statement.
-	{File: scriptDir + "recovery.txtar", Old: "second.age --age-identity safe.key --backups none", New: "second.age --age-identity safe.key --backups none --revoked none"},
+	// A recovery needs the operator's statements.
+	{
+		File: scriptDir + "recovery.txtar", Old: "second.age --age-identity safe.key --backups none",
+		New: "second.age --age-identity safe.key --backups none --revoked none --old-cluster lost",
+	},
 
 	// An empty flag is now a usage error.
 	{File: scriptDir + "empty_values.txtar", Old: "1 unibusctl invite create --expires-after ''", New: "2 unibusctl invite create --expires-after ''"},
