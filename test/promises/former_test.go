@@ -24,6 +24,9 @@ func TestFormerSDK(t *testing.T) {
 	overlay, err := controls.Overlay(baseline.tree(t), t.TempDir(), []controls.Edit{
 		{File: "test/rooms/room_conversion_test.go", Old: `"passer is writer"`, New: `"passer is now writer"`}, // a sentence isn't promised
 
+		// This follows the upgrade step for new queues.
+		{File: "bus/client/example_test.go", Old: `"images", Durable: true`, New: `"images", Durable: true, Retention: bus.Retention{Jobs: true}`},
+
 		// The test sets up its users with server code, which must accept today's storage format. The SDK never reads that format.
 		{File: "bus/stream/level.go", Old: "NewestLevel = Level12", New: "NewestLevel = Level12 + 1"},
 	})
@@ -31,9 +34,10 @@ func TestFormerSDK(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	cmd := exec.CommandContext(t.Context(), "go", "test", "-count=1", "-vet=off", "-timeout=60m", "-overlay", overlay, "-run", "^TestSDK$", "./rooms")
+	cmd := exec.CommandContext(t.Context(), "go", "test", "-count=1", "-vet=off", "-timeout=60m", "-run", "^TestSDK$", "./rooms")
 	cmd.Dir = filepath.Join(baseline.tree(t), "test")
-	cmd.Env = append(os.Environ(), cluster.ProgramsEnv+"="+today.bin(t), "GOWORK=off", "CGO_ENABLED=0", "UNIBUS_FULL=", tier.Env+"=")
+	cmd.Env = append(os.Environ(), cluster.ProgramsEnv+"="+today.bin(t), "GOWORK=off", "CGO_ENABLED=0", "UNIBUS_FULL=", tier.Env+"=",
+		"GOFLAGS="+os.Getenv("GOFLAGS")+" -overlay="+overlay) // which also reaches the go command that the test runs
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("TestSDK of %s fails with today's programs: %v\n%s", baseline, err, out)
 	}
