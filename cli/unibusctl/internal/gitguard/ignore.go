@@ -73,7 +73,7 @@ func Protect(inventory string, secrets Secrets) error {
 	lines := strings.Split(string(bus.NormalizeText(text)), "\n")
 
 	// Choose the patterns, and the comment line to put above them. Start with the deny list.
-	sharedFiles := []string{inventory, inventory + ".seen"} // the inventory, and the record of what it last saw on the nodes
+	sharedFiles := []string{inventory, inventory + ".seen", inventory + ".formed"} // the inventory, and its records of the nodes' state
 	header := denyListHeader
 	patterns := append(ignorePatterns(dir, "/", secrets.Made), tempFilePatterns...)
 	switch {

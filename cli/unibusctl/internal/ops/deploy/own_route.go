@@ -32,8 +32,7 @@ func (d *deployment) needsOwnRoute(h *host) bool {
 // recordFormed notes in the operator's directory that the cluster has formed, if the nodes show that. A failure is only
 // a warning, because a script may run from a read-only directory.
 func (d *deployment) recordFormed() {
-	isFirstInstallation := d.level == 0 && d.options.AddsOwnRoute // all nodes start next
-	if d.level < stream.Level13 && !isFirstInstallation {
+	if d.level < stream.Level13 {
 		return
 	}
 	if err := nodeconf.RecordFormed(d.inventory.Path); err != nil {

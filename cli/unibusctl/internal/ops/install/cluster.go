@@ -216,7 +216,7 @@ func Silent(c *term.Console) *term.Console {
 	return &silent
 }
 
-// Start starts the nodes that have never run, and waits until all are ready.
+// Start starts the nodes that have never run, waits until all are ready, and records that the cluster has formed.
 func (c *Cluster) Start(ctx context.Context) error {
 	// A host has a JetStream store once its node has run, unless it has lost its disk since.
 	neverStarted := slices.DeleteFunc(slices.Clone(c.Machines), hasStore)
@@ -238,7 +238,7 @@ func (c *Cluster) Start(ctx context.Context) error {
 	for {
 		err := c.Reach().AllReady(ctx)
 		if err == nil {
-			return nil
+			return nodeconf.RecordFormed(c.Inventory.Path)
 		}
 		if stream.Pause(waitCtx, startPollInterval) != nil {
 			return bus.E(bus.Unavailable, "the nodes did not become ready: %w", err).
