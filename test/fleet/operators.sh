@@ -23,7 +23,7 @@ append() { printf '%s\n' "${@:2}" >>"$work/$1/cluster/nodes.env"; }
 copy_directory() { rm -rf "${work:?}/$2" && mkdir "$work/$2" && cp -a "$work/$1/cluster" "$work/$2/"; }
 
 as_root() { on "$1" "$([[ $1 != 3 ]] || echo sudo) sh -es" <<<"$2"; }
-has_loaded() { on "$1" 'curl -s http://127.0.0.1:8222/varz' | grep -F -- "$2" >/dev/null; }
+has_loaded() { on "$1" 'curl -s http://127.0.0.1:8222/varz "http://127.0.0.1:8222/accountz?acc=AUTH"' | grep -F -- "$2" >/dev/null; }
 all_have_loaded() {
 	local n
 	for n in 1 2 3; do has_loaded "$n" "$1" || fail "n$n has not loaded $1"; done

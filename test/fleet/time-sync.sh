@@ -32,11 +32,13 @@ clock_log() { as_root 1 'journalctl -b -q -o cat -u unibus-clock'; }
 # The program must be able to read the clock's state inside the unit's sandbox.
 real_waiter() {
 	as_root 1 "mv $waiter $waiter.real
-		printf '#!/bin/sh\nSYSTEMD_LOG_TARGET=journal timeout 0.5 $waiter.real; exit 0\n' >$waiter
+		printf '#!/bin/sh\ntimeout 0.5 $waiter.real 2>&1 | systemd-cat -t waiter; exit 0\n' >$waiter
 		chmod 755 $waiter"
 	reboot_n1
 	within 60 healthy 1
-	[[ $(clock_log) == *'adjtime state'* ]] || fail "the program cannot read the clock: $(clock_log)"
+	local output
+	output=$(as_root 1 'journalctl -b -q -o cat -t waiter')
+	[[ $output == *'adjtime state'* ]] || fail "the program cannot read the clock: $output"
 	step "systemd's program works in the sandbox"
 }
 
