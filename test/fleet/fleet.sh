@@ -305,8 +305,10 @@ boot() {
 		for group in $(cgroups); do
 			{ mkdir -p "$group/$id/n$1" && echo "$BASHPID" >"$group/$id/n$1/cgroup.procs"; } || true
 		done
+		# Without CAP_SYS_TIME, these two calls can only read the state of the clock.
 		exec systemd-nspawn -q -D "$work/n$1/root" --machine="$id-n$1" --register=no --keep-unit \
-			--network-namespace-path="/run/netns/$id-n$1" --capability=CAP_NET_ADMIN --boot
+			--network-namespace-path="/run/netns/$id-n$1" --capability=CAP_NET_ADMIN \
+			--system-call-filter='adjtimex clock_adjtime' --boot
 	) </dev/null >"$work/n$1.console" 2>&1 &
 	pids[$1]=$!
 }
