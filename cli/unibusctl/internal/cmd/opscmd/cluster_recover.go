@@ -37,6 +37,9 @@ func clusterRecoverCommand(a *cmdutil.App) *cli.Command {
 			if err := o.resolve(a, target.AnyCluster); err != nil {
 				return err
 			}
+
+			// The keys are optional. They let the command ask the servers for their memory streams and loaded settings.
+			o.Endpoints, _ = cmdutil.EndpointsWithSysSeed(a, "" /* next to the ops seed */)
 			return resync.RecoverStream(c.Context, &a.Console, node, name, o.Options)
 		},
 	}
