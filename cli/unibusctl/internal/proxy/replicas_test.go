@@ -180,8 +180,11 @@ func TestFallbacksAreBounded(t *testing.T) {
 				call := request{reply: fmt.Sprint(i), payload: []byte(strings.Repeat(" ", size) + "{}\r\n")}
 				raised += strings.Count(string(r.rewrite(call)), "num_replicas")
 			}
-			if raised != want+2 || len(r.pending) != want {
-				s.t.Errorf("of %d requests of %d bytes, %d were raised and %d remembered", want+2, size, raised, len(r.pending))
+			r.mu.Lock()
+			remembered := len(r.pending)
+			r.mu.Unlock()
+			if raised != want+2 || remembered != want {
+				s.t.Errorf("of %d requests of %d bytes, %d were raised and %d remembered", want+2, size, raised, remembered)
 			}
 			if pass(time.Minute); r.heldBytes.Load() != 0 {
 				s.t.Errorf("%d bytes stay", r.heldBytes.Load())
