@@ -231,6 +231,6 @@ func streamWithOneReplica(t *testing.T, m *monitored, _ *prometheus) func() {
 		_, err := p.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "CACHE"})
 		return err
 	})
-	t.Cleanup(func() { p.deleteStreams("CACHE") })
+	t.Cleanup(func() { team.NoError(t, p.js.DeleteStream(context.WithoutCancel(t.Context()), "CACHE")) })
 	return func() { m.SetAccounts("shop single-replicas=on") }
 }
