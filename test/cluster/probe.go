@@ -151,7 +151,7 @@ func httpGet(ctx context.Context, client *http.Client, url string) (int, []byte,
 	}
 	defer func() { _ = resp.Body.Close() }()
 
-	body, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
+	body, err := io.ReadAll(io.LimitReader(resp.Body, 16<<20))
 	return resp.StatusCode, body, err
 }
 
