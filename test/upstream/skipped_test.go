@@ -2,7 +2,6 @@ package upstream
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -194,25 +193,6 @@ func TestServersPassOverSkippedSequences(t *testing.T) {
 	r.wantStored("the last message")
 }
 
-// hasCrashed returns nil once the server of nc has ended. nc must not reconnect.
-func hasCrashed(nc *nats.Conn) error {
-	if nc.IsConnected() {
-		return errors.New("it still runs")
-	}
-	return nil
-}
-
-// A server that is asked for the deleted messages of a stream lists every number in the gap, and crashes. So the gateway
-// never passes on that request for a restored room. Applications talk to the servers directly, so their streams don't skip.
-func TestListingSkippedSequencesCrashesTheLeader(t *testing.T) {
-	tier.Long(t)
-	r := startSkippingRoom(t, "")
-	r.electForStream(1, skippingStream)
-	leader := r.connect(t, 1, "bus", nats.NoReconnect())
-	r.must(leader.PublishRequest("$JS.API.STREAM.INFO."+skippingStream, nats.NewInbox(), []byte(`{"deleted_details":true}`)))
-	cluster.WaitFor(t, time.Minute, "the server to crash", func() error { return hasCrashed(leader) })
-}
-
 // checkBucket copies the stream, which must have six messages, into a bucket with the same gap, and uses that.
 func (r *skippingRoom) checkBucket() {
 	ctx := r.t.Context()
@@ -241,8 +221,7 @@ func (r *skippingRoom) checkBucket() {
 	})
 }
 
-// Most copies of a stream follow it across a gap, but a mirror in memory tries to note each number in the gap, and its
-// server never recovers. So the restored streams of applications don't skip sequence numbers.
+// Mirrors, sources and buckets on disk follow a stream across a gap, also at a site.
 func TestCopiesAcrossSkippedSequences(t *testing.T) {
 	tier.Long(t)
 	hub := cluster.Loopback(cluster.FreePort(t))
@@ -284,47 +263,4 @@ func TestCopiesAcrossSkippedSequences(t *testing.T) {
 	}
 
 	r.checkBucket()
-
-	_, err = siteClient.CreateStream(t.Context(), jetstream.StreamConfig{Name: "MEMORY", Mirror: remoteOrigin, Storage: jetstream.MemoryStorage})
-	r.must(err)
-	hasHung := func() error {
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		defer cancel()
-		if s, err := siteClient.Stream(ctx, "MEMORY"); err == nil {
-			return fmt.Errorf("it answers with %+v", s.CachedInfo().State)
-		}
-		return nil
-	}
-	cluster.WaitFor(t, time.Minute, "the mirror in memory to hang", hasHung)
-	if err := hasHung(); err != nil {
-		t.Errorf("the mirror in memory has recovered: %v", err)
-	}
-}
-
-// A server that finds the first record of a block corrupt lists every number from 1 to the end of the block as lost. With a
-// restored room's numbers, it runs out of memory. The store check finds such a block before a start, and the server's unit
-// limits its memory and restarts it.
-func TestCorruptBlockWithHighSequencesCrashesTheServer(t *testing.T) {
-	tier.Long(t)
-	r := startSkippingRoom(t, "")
-	r.publishOne()
-	r.publishOne()
-	r.wantStored("new messages")
-	r.restartAfter(func(server int) {
-		r.stop(server)
-		blocks, err := filepath.Glob(filepath.Join(r.store(server), "jetstream/BUS/streams/ROOM_ops/msgs/*.blk"))
-		r.must(err)
-		block, err := os.OpenFile(blocks[len(blocks)-1], os.O_WRONLY, 0)
-		r.must(err)
-		_, err = block.Write(make([]byte, 8))
-		r.must(errors.Join(err, block.Close()))
-	}, 1)
-
-	giveUp := time.AfterFunc(2*time.Minute, func() { _ = r.cmds[1].Process.Kill() })
-	defer giveUp.Stop()
-	_ = r.cmds[1].Wait()
-	if state := r.cmds[1].ProcessState; state.ExitCode() != 2 { // the Go runtime's code for a fatal error
-		log, _ := os.ReadFile(filepath.Join(r.dir, "log1"))
-		t.Errorf("the server hasn't crashed: %s\n%s", state, log)
-	}
 }
