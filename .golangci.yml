@@ -74,7 +74,7 @@ linters:
             - unibus.internal/bus/internal/nkey/nkeytest
           deny:
             - pkg: unibus.internal/bus/
-              desc: bus/sys imports only the root package bus
+              desc: internal/natsd/sys imports only the root package bus
         http:
           files: ["!**/services/membership/**"]
           deny:
@@ -87,50 +87,50 @@ linters:
           deny:
             - pkg: github.com/urfave/cli
               desc: only the commands and term parse command lines; the other packages take options
-        # Access, audit and files build on bus/stream. If it imported them,
+        # Access, audit and files build on internal/natsd/stream. If it imported them,
         # each would depend on all the others.
         stream:
           files: ["**/bus/stream/*.go"]
           deny:
             - pkg: unibus.internal/bus/
-              desc: bus/stream imports only the root package bus; pass in what it needs
-        # bus/change builds on bus/lease, and bus/lease on bus/access.
+              desc: internal/natsd/stream imports only the root package bus; pass in what it needs
+        # internal/control/change builds on internal/control/lease, and internal/control/lease on internal/control/access.
         access:
           files: ["**/bus/access/*.go"]
           list-mode: lax
           allow:
-            - unibus.internal/bus/stream
-            - unibus.internal/bus/internal/probes
-            - unibus.internal/bus/internal/transition
-            - unibus.internal/bus/access/accesstest
-            - unibus.internal/bus/access$
+            - unibus.internal/internal/natsd/stream
+            - unibus.internal/internal/control/probes
+            - unibus.internal/internal/control/transition
+            - unibus.internal/internal/control/access/accesstest
+            - unibus.internal/internal/control/access$
           deny:
             - pkg: unibus.internal/bus/
-              desc: bus/access decides from the records that it is given
+              desc: internal/control/access decides from the records that it is given
             - pkg: github.com/nats-io/nats.go
-              desc: bus/access makes no requests
+              desc: internal/control/access makes no requests
             - pkg: sync
-              desc: bus/access has no locks; a Table that others read never changes
+              desc: internal/control/access has no locks; a Table that others read never changes
         lease:
           files: ["**/bus/lease/*.go"]
           list-mode: lax
           allow:
-            - unibus.internal/bus/access
-            - unibus.internal/bus/internal/quorum
-            - unibus.internal/bus/stream
-            - unibus.internal/bus/sys
+            - unibus.internal/internal/control/access
+            - unibus.internal/internal/control/quorum
+            - unibus.internal/internal/natsd/stream
+            - unibus.internal/internal/natsd/sys
           deny:
             - pkg: unibus.internal/bus/
-              desc: bus/lease imports only access, quorum, stream and sys, and nothing that changes records
+              desc: internal/control/lease imports only access, quorum, stream and sys, and nothing that changes records
         change:
           files: ["**/bus/change/*.go", "**/bus/roomkeys/*.go"]
           deny:
-            - pkg: unibus.internal/bus/files
-              desc: files of rooms build on bus/change, not the other way round
-            - pkg: unibus.internal/bus/history
+            - pkg: unibus.internal/internal/room/files
+              desc: files of rooms build on internal/control/change, not the other way round
+            - pkg: unibus.internal/internal/room/history
               desc: access never depends on the messages of a room
-            - pkg: unibus.internal/bus/rescue
-              desc: bus/rescue builds on bus/change, not the other way round
+            - pkg: unibus.internal/internal/control/rescue
+              desc: internal/control/rescue builds on internal/control/change, not the other way round
         # A wrong setting, sequence or timeout of JetStream gives stale results,
         # so only few packages use it directly.
         jetstream:
@@ -144,19 +144,19 @@ linters:
             "!**/services/membership/internal/queues/*.go", "!**/cli/unibusctl/internal/data/backup/*cursors.go", "!**/bus/client/{queue,queue_quorum,jetstream_api,last_value}.go"]
           deny:
             - pkg: github.com/nats-io/nats.go/jetstream
-              desc: use bus/stream, or a package that builds on it
-        # bus/rescue, which only those two use, reads the actions that bus/admin logs.
+              desc: use internal/natsd/stream, or a package that builds on it
+        # internal/control/rescue, which only those two use, reads the actions that internal/control/admin logs.
         admin:
           files: ["!**/bus/{admin,rescue}/**", "!**/services/membership/**", "!**/cli/unibusctl/**", "!**/test/**"]
           deny:
-            - pkg: unibus.internal/bus/admin
-              desc: only the membership service and unibusctl use bus/admin
+            - pkg: unibus.internal/internal/control/admin
+              desc: only the membership service and unibusctl use internal/control/admin
         client:
           files: ["**/bus/client/**"]
           deny:
-            - pkg: unibus.internal/bus/access
+            - pkg: unibus.internal/internal/control/access
               desc: the SDK uses the API and rooms, and never reads the records
-            - pkg: unibus.internal/bus/lease
+            - pkg: unibus.internal/internal/control/lease
               desc: the SDK uses the API and rooms, and never reads the records
         # The audit log records what the other packages do, so it must not call them
         # or wait for them.
@@ -164,12 +164,12 @@ linters:
           files: ["**/bus/audit/*.go"]
           list-mode: lax
           allow:
-            - unibus.internal/bus/stream
-            - unibus.internal/bus/replica
+            - unibus.internal/internal/natsd/stream
+            - unibus.internal/internal/natsd/replica
             - unibus.internal/bus/internal/nkey # for the keys of its tests
           deny:
             - pkg: unibus.internal/bus/
-              desc: bus/audit imports only bus, bus/stream and bus/replica
+              desc: internal/control/audit imports only bus, internal/natsd/stream and internal/natsd/replica
         # The folders of unibusctl are layers: cmd, then ops and data, then the rest.
         commands:
           files: ["**/cli/unibusctl/internal/**", "!**/cli/unibusctl/internal/cmd/**"]
@@ -201,11 +201,11 @@ linters:
             - unibus.internal/cli/unibusctl/internal/ops/nodes # the web UI shows their health
             - unibus.internal/cli/unibusctl/internal/ops/inventory # for addresses
             - unibus.internal/cli/unibusctl/internal/ops/pki # join checks the CA
-            - unibus.internal/internal/applimit
-            - unibus.internal/internal/condition # only a table of codes
-            - unibus.internal/internal/healthz # only the types of a public response
-            - unibus.internal/internal/jsapi
-            - unibus.internal/internal/wildcard
+            - unibus.internal/internal/account/applimit
+            - unibus.internal/internal/health/condition # only a table of codes
+            - unibus.internal/internal/health/healthz # only the types of a public response
+            - unibus.internal/internal/natsd/jsapi
+            - unibus.internal/bus/wire/wildcard
           deny:
             - pkg: unibus.internal/cli/unibusctl/internal/ops
               desc: these packages act as a user, through the API and the SDK
@@ -213,7 +213,7 @@ linters:
               desc: these packages act as a user, through the API and the SDK
             - pkg: unibus.internal/internal
               desc: these packages never ask nats-server with the keys of a node
-            - pkg: unibus.internal/bus/lease
+            - pkg: unibus.internal/internal/control/lease
               desc: these packages never read the records
         offline:
           files: ["**/cli/unibusctl/internal/ops/{inventory,pki,nodeconf,deploy}/*.go", "**/cli/unibusctl/internal/data/migrate/{oldconf,plan}/*.go"]

@@ -5,8 +5,7 @@ SHELL         := bash
 .SHELLFLAGS   := -euo pipefail -c
 .DEFAULT_GOAL := help
 
-MODULES := bus cli/unibusctl deploy/monitoring deploy/systemd docs internal services/authcallout services/membership test
-UNITS   := $(filter-out test,$(MODULES))
+MODULES := bus . test
 BIN     := $(CURDIR)/bin
 TOOLS   := $(CURDIR)/bin/tools
 VERSION := $(shell git describe --tags --match 'v[0-9]*' --always --dirty 2>/dev/null || echo unversioned)
@@ -76,9 +75,9 @@ BUILD_NATS = tmp=$$(mktemp -d); trap 'rm -rf $$tmp' EXIT; cd $$tmp; \
 
 ours:
 	@mkdir -p $(BIN)
-	cd cli/unibusctl && $(GO_BUILD) -o $(BIN)/unibusctl .
-	cd services/membership && $(GO_BUILD) -o $(BIN)/unibus-membership .
-	cd services/authcallout && $(GO_BUILD) -o $(BIN)/unibus-authcallout .
+	$(GO_BUILD) -o $(BIN)/unibusctl ./cli/unibusctl
+	$(GO_BUILD) -o $(BIN)/unibus-membership ./services/membership
+	$(GO_BUILD) -o $(BIN)/unibus-authcallout ./services/authcallout
 	cd test && $(GO_BUILD) -o $(BIN)/ ./cmd/unibus-local ./cmd/unibus-load
 
 .PHONY: up down status demo
@@ -183,7 +182,7 @@ check-tools: check-needs
 	$(call install,$(TOOLS),golangci-lint,github.com/golangci/golangci-lint/v2/cmd/golangci-lint,github.com/golangci/golangci-lint/v2,$(GOLANGCI_LINT_VERSION))
 
 check-format: check-tools
-	@bad=$$($(TOOLS)/gofumpt -l $(MODULES) deploy/package/image test/programs/testdata/go); [[ -z $$bad ]] || { echo "not formatted (bin/tools/gofumpt -w .):"; echo "$$bad"; exit 1; }
+	@bad=$$($(TOOLS)/gofumpt -l bus cli deploy docs internal services test test/programs/testdata/go); [[ -z $$bad ]] || { echo "not formatted (bin/tools/gofumpt -w .):"; echo "$$bad"; exit 1; }
 
 check-style:
 	@cd test && $(LESS_GC) go test -count=1 -vet=off $(UNHURRIED) ./style ./cmd/...
@@ -197,7 +196,7 @@ check-modules: SDK_NKEYS = $(shell git show HEAD:bus/go.mod | grep -o 'github.co
 check-modules: RESET_NKEYS = GOWORK=off go -C bus get $(or $(SDK_NKEYS),github.com/nats-io/nkeys@v0)
 check-modules:
 	@for m in $(MODULES); do echo "build $$m"; (cd $$m && go build ./... && go mod tidy -diff) || exit; done
-	@grep -q 'nats-io/nats-server/v2 $(NATS_SERVER_VERSION)' cli/unibusctl/go.mod || { echo "cli/unibusctl/go.mod: nats-server is not at $(NATS_SERVER_VERSION) (tools.mk)"; exit 1; }
+	@grep -q 'nats-io/nats-server/v2 $(NATS_SERVER_VERSION)' go.mod || { echo "go.mod: nats-server is not at $(NATS_SERVER_VERSION) (tools.mk)"; exit 1; }
 	@grep -q 'nats-io/nkeys v0\.' bus/go.mod || { echo "bus/go.mod: keep nkeys at v0 (see bus/internal/nkey): $(RESET_NKEYS)"; exit 1; }
 	@tmp=$$(mktemp -d); trap 'rm -rf $$tmp' EXIT; \
 		git ls-files -z '*go.mod' '*go.sum' go.work '*.go' | xargs -0 cp --parents -t $$tmp; cd $$tmp; \

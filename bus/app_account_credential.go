@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // This file converts the permissions stored in a grant into the NATS permissions that a connection gets at login.

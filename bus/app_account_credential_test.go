@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 func subscribing(allow, deny string) AccountRights {

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // rightsOf reads terms such as "preset serve:a", "pub a.>", "nosub a q", "responses 1/2m" and "inbox", for the user bob.

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // Intersect returns permissions that allow only what both r and other allow. If two allow patterns overlap and neither

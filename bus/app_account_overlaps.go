@@ -3,7 +3,7 @@ package bus
 import (
 	"slices"
 
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // maxOverlaps bounds the patterns that WithOverlaps adds in one direction.

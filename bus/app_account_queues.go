@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // This file handles queue groups in subscribe patterns, as in "orders.> workers". nats-server doesn't treat them simply

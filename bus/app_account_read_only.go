@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // This file defines read-only access. It isn't a stored mode, but a combination of a preset, a private inbox and a deny rule.

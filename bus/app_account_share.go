@@ -5,7 +5,7 @@ import (
 	"regexp"
 	"strings"
 
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // ShareKind is the form of an [AppShare].

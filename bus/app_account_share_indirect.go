@@ -3,7 +3,7 @@ package bus
 import (
 	"fmt"
 
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // IndirectShare is an unintended effect of two shares from the same exporter. A request to the shared service is a

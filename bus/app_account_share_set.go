@@ -3,7 +3,7 @@ package bus
 import (
 	"slices"
 
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // MaxShares limits the shares of a cluster, because each server repeats their list in every connection event.

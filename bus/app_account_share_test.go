@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 func TestParseShare(t *testing.T) {

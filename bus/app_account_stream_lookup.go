@@ -3,7 +3,7 @@ package bus
 import (
 	"slices"
 
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // This file handles the one subject that a preset allows in addition to Preset.Subjects. Those subjects decide which

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // This file describes the permissions of a grant in words.

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/bus/internal/secrets"
+	"unibus.internal/bus/wire/secrets"
 )
 
 // HookName is the name of a hook in its room. It can be used again after the hook is

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"unibus.internal/bus/internal/secrets"
+	"unibus.internal/bus/wire/secrets"
 )
 
 // The limits of login tokens.

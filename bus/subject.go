@@ -5,7 +5,7 @@ import (
 	"strings"
 	"sync"
 
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // This file defines the subjects of users in account BUS. No other file may build one.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // This file predicts how nats-server applies a connection's permissions. Tests compare it with the real server.

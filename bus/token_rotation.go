@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"unibus.internal/bus/internal/secrets"
+	"unibus.internal/bus/wire/secrets"
 )
 
 // A rotated token and its successor are linked by their IDs alone: the successor's ID begins with a hash of the old

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // TopicPermissions limits a membership to some topics of its room.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // QueueSettings are the settings of a work queue that an admin can configure.

@@ -21,8 +21,8 @@ require (
 	golang.org/x/mod v0.44.0
 	golang.org/x/sys v0.51.0
 	golang.org/x/tools v0.54.0
+	unibus.internal v0.0.0
 	unibus.internal/bus v0.0.0
-	unibus.internal/internal v0.0.0
 )
 
 require (
@@ -39,4 +39,4 @@ require (
 
 replace unibus.internal/bus => ../bus
 
-replace unibus.internal/internal => ../internal
+replace unibus.internal => ..

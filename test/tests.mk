@@ -27,10 +27,10 @@ report:
 REPORTED = 2>&1 | tee $(BIN)/$@.json | $(REPORT) $(LOGGED)
 LOGGED = | tee $(BIN)/$@.log || { sed -n '/^	running tests:/,/^$$/p' $(BIN)/$@.log; exit 1; }
 
-# $(call units,GO_TEST): many unit tests wait, so more packages run than there are processors. Three modules run at
-# a time, so that the small ones don't have to wait for bus and cli/unibusctl.
-units = @printf '%s\n' $(UNITS) | xargs -P 3 -I {} $(IN_MODULE) {} $(CLEAN_ENV) $(1) -json -p 3 -timeout 30m ./... $(LOGGED)
-IN_MODULE = bash -o pipefail -c 'cd $$0 && "$$@" 2>&1 | tee $(BIN)/$@.$${0\#\#*/}.json | $(REPORT)'
+# $(call units,GO_TEST): many unit tests wait, so more packages run than there are processors.
+# The product's module requires the SDK, so one command can test both.
+UNITS ?= ./... unibus.internal/bus/...
+units = @$(CLEAN_ENV) $(1) -json -p 8 -timeout 30m $(UNITS) $(REPORTED)
 
 # $(call clusters,GO_TEST,ARGUMENTS): each test declares its tier in its source, see test/tier.
 # These tests wait: for a new cluster that is too young to confirm a change, for elections,
@@ -70,7 +70,7 @@ test-race: race-units race-clusters ## [commit] The race detector: in the unit t
 # Only compiles, so that .ci/run can do that while other tests wait.
 .PHONY: race-compile
 race-compile:
-	@for m in $(UNITS); do (cd $$m && $(RACE_ENV) $(LESS_GC) go list $(RACE_FLAGS) -export -test ./... >/dev/null) || exit; done
+	@$(RACE_ENV) $(LESS_GC) go list $(RACE_FLAGS) -export -test $(UNITS) >/dev/null
 	@cd test && $(RACE_ENV) $(LESS_GC) go list $(RACE_FLAGS) -export -test $(RACING) >/dev/null
 
 # The exhaustive tests run in one goroutine, so the race detector could find nothing in them.
@@ -204,7 +204,7 @@ grow: package fleet-base ## [long] A cluster on one booted system grows to three
 
 FUZZTIME ?= 20s
 fuzz: ## [long] Fuzz every fuzz target for FUZZTIME, then a cluster by its own OpenAPI document
-	@for m in $(UNITS); do (cd $$m && for p in $$(go list ./...); do \
+	@for p in $$(go list $(UNITS)); do \
 		for f in $$(go test -list '^Fuzz' $$p | grep '^Fuzz' || true); do \
-			go test -run '^$$' -fuzz "^$$f\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 10x $$p; done; done) || exit; done
+			go test -run '^$$' -fuzz "^$$f\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 10x $$p; done; done
 	$(IN_TEST) UNIBUS_SEED=$(or $(SEED),$$(date +%s)) $(RACE) -count=1 -v -timeout 30m -run 'SchemaFuzz' ./api

@@ -14,8 +14,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/internal/nkey"
-	"unibus.internal/bus/internal/secrets"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/secrets"
 )
 
 // A credential is bus.CredentialPrefix, followed by these parts in lower-case base32:

@@ -15,7 +15,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/internal/secrets"
+	"unibus.internal/bus/wire/secrets"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus/line"
+	"unibus.internal/bus/wire/line"
 )
 
 // This file gets messages to a durable room past a frozen node. Such a node keeps its connections open and never

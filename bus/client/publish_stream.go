@@ -17,8 +17,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/line"
 	"unibus.internal/bus/sig"
+	"unibus.internal/bus/wire/line"
 )
 
 const (

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	lines "unibus.internal/bus/line"
+	lines "unibus.internal/bus/wire/line"
 )
 
 // Bursts of messages use a publish stream to the leader's node. Whatever happens to the stream, each

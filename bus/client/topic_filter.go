@@ -4,7 +4,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // validateTopicFilter checks the syntax of SubscribeOptions.Topic.

@@ -172,7 +172,7 @@ var supersededExceptions = []struct{ commands, files, why string }{
 		"opscmd/config.go opscmd/config_rotate.go opscmd/pki.go deploy/plan.go rollout/rollout.go rollout/reload.go opscmd/cluster_convert.go",
 		"a building block names its own input or next step",
 	},
-	{"deploy stage", "operation/log.go rollout/apply_facts.go bus/stream/bootstrap.go", "cluster apply needs a cluster that answers and takes writes"},
+	{"deploy stage", "operation/log.go rollout/apply_facts.go internal/natsd/stream/bootstrap.go", "cluster apply needs a cluster that answers and takes writes"},
 	{"deploy stage", "pki/state.go", "a node with a damaged certificate may be down, and cluster apply restarts nothing then"},
 	{"deploy stage, deploy start", "opscmd/cluster_init.go", "it continues an installation that was begun by hand"},
 	{"deploy stage, deploy start, cluster wait", "deploy/conversion.go local/conversion.go", "a conversion needs a stopped cluster, and takes a while"},
@@ -180,19 +180,19 @@ var supersededExceptions = []struct{ commands, files, why string }{
 	{"deploy status", "install/cluster.go", "status needs a profile, which cluster init has not made yet"},
 	{"pki init, pki issue", "pki/hints.go pki/node.go", "pki renew needs running nodes and existing CAs"},
 	{"pki init", "pki/rotate.go", "it names the cause, not the remedy"},
-	{"cluster check", "bus/rescue/repair.go", "with --direct it writes to every stream, and names the frozen one"},
+	{"cluster check", "internal/control/rescue/repair.go", "with --direct it writes to every stream, and names the frozen one"},
 	{
 		"cluster wait",
-		"bus/rescue/repair.go bus/stream/find.go backup/restore.go opscmd/cluster_convert.go opscmd/cluster_repair.go opscmd/config.go deploy/units.go opscmd/local.go " +
+		"internal/control/rescue/repair.go internal/natsd/stream/find.go backup/restore.go opscmd/cluster_convert.go opscmd/cluster_repair.go opscmd/config.go deploy/units.go opscmd/local.go " +
 			"bus/copy_progress.go nodes/verdict.go rollout/gate_suspect.go resync/refill_suspect.go " +
-			"bus/history/raise.go services/membership/internal/suspect/decide.go services/membership/node/restart.go " +
-			"services/membership/internal/assignments/decide.go",
+			"internal/room/history/raise.go services/membership/internal/node/suspect/decide.go services/membership/internal/node/restart.go " +
+			"services/membership/internal/node/assignments/decide.go",
 		"the remedy is to wait, and status --watch never ends",
 	},
-	{"cluster reload", "services/membership/internal/loadedconf/accounts.go", "local up mends the file, but does not know of a reload by hand"},
+	{"cluster reload", "services/membership/internal/node/loadedconf/accounts.go", "local up mends the file, but does not know of a reload by hand"},
 	{
 		"cluster gate, config init, deploy plan, deploy stage, rollout upgrade, rollout reload",
-		"opscmd/cluster_finish.go doctor/gateway.go lint/files.go lint/rules.go nodeconf/secrets.go services/membership/internal/gateway/gateway.go",
+		"opscmd/cluster_finish.go doctor/gateway.go lint/files.go lint/rules.go nodeconf/secrets.go services/membership/internal/rooms/gateway/gateway.go",
 		"they name the step that made a file, or that a node on its own needs",
 	},
 	{"cluster reload", "opscmd/cluster_finish_lists.go", "cluster apply needs ssh"},

@@ -10,8 +10,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"unibus.internal/bus/setting"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/setting"
 )
 
 // Each of these secrets repeats canary, so that any part of it is found in the output, in either case.

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
-	"unibus.internal/internal/condition"
+	"unibus.internal/internal/health/condition"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // closingGrace is how long connections may wait to be closed before that is reported. It matches the alert UnibusClosingUnproven.

@@ -27,11 +27,11 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/lease"
-	"unibus.internal/bus/setting"
-	"unibus.internal/bus/sys"
-	"unibus.internal/internal/pacing"
-	"unibus.internal/services/authcallout/callout"
+	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/health/pacing"
+	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/setting"
+	"unibus.internal/services/authcallout/internal/callout"
 )
 
 var version = "devel" // set by the linker

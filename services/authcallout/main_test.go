@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/bus/setting"
+	"unibus.internal/internal/setting"
 )
 
 func TestMisspeltVariableIsLogged(t *testing.T) {

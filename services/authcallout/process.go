@@ -25,14 +25,15 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/audit"
-	"unibus.internal/bus/lease"
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
-	"unibus.internal/internal/connreport"
-	"unibus.internal/internal/probe"
-	"unibus.internal/services/authcallout/callout"
+	"unibus.internal/bus/wire/natsinfo"
+	"unibus.internal/internal/account/connreport"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/health/probe"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/services/authcallout/internal/callout"
 	"unibus.internal/services/authcallout/internal/connlimit"
 	"unibus.internal/services/authcallout/internal/handover"
 	"unibus.internal/services/authcallout/internal/lastlease"
@@ -122,7 +123,7 @@ func (p *process) inspectServer(ctx context.Context) error {
 }
 
 // checkServerInfo returns an error if a server setting could admit unauthenticated clients.
-func checkServerInfo(info sys.Info, serverURL string) error {
+func checkServerInfo(info natsinfo.Info, serverURL string) error {
 	switch {
 	case !info.AuthRequired:
 		return fmt.Errorf("%s lets clients in without authentication: see authorization in conf.d/accounts.conf", serverURL)
@@ -138,14 +139,14 @@ func checkServerInfo(info sys.Info, serverURL string) error {
 }
 
 // readInfo fetches the INFO with which the local nats-server greets a new connection.
-func (p *process) readInfo(ctx context.Context) (sys.Info, error) {
+func (p *process) readInfo(ctx context.Context) (natsinfo.Info, error) {
 	u, err := url.Parse(p.cfg.natsURL)
 	if err != nil {
-		return sys.Info{}, err
+		return natsinfo.Info{}, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	return sys.ReadInfo(ctx, u.Host)
+	return natsinfo.ReadInfo(ctx, u.Host)
 }
 
 // connect opens the service's NATS connections, creates its components, and subscribes to authorization requests. serve

@@ -16,7 +16,7 @@ import (
 
 	"github.com/nats-io/nkeys"
 
-	"unibus.internal/services/authcallout/callout"
+	"unibus.internal/services/authcallout/internal/callout"
 )
 
 // A slow server may deny a client without a key and time out on an unknown key. That does not prove that it lacks the

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"unibus.internal/services/membership/internal/appmetrics"
+	"unibus.internal/services/membership/internal/accounts/appmetrics"
 )
 
 const appMetricsInterval = 10 * time.Second

@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"unibus.internal/internal/backups"
+	"unibus.internal/internal/backup/backups"
 )
 
 // backupCheckInterval is how often a node reads the record of backups, and looks for changes that no backup of the

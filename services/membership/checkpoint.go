@@ -10,8 +10,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"unibus.internal/bus/lease"
 	"unibus.internal/internal/atomicfile"
+	"unibus.internal/internal/control/lease"
 )
 
 // This file checkpoints the position of the users stream on the node's disk, outside JetStream. A node

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"unibus.internal/bus/lease"
+	"unibus.internal/internal/control/lease"
 )
 
 // A node loads its checkpoint after a restart. If the file is unreadable, it logs a warning and starts

@@ -15,11 +15,11 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/lease"
-	"unibus.internal/bus/setting"
-	"unibus.internal/bus/sys"
-	"unibus.internal/services/membership/api"
-	"unibus.internal/services/membership/internal/gateway"
+	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/setting"
+	"unibus.internal/services/membership/internal/api"
+	"unibus.internal/services/membership/internal/rooms/gateway"
 )
 
 // config holds the operator's settings. Each has a flag and an environment variable.

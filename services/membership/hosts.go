@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/admin"
-	"unibus.internal/bus/change"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/change"
 )
 
 const (

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/admin"
-	"unibus.internal/bus/change"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/change"
 )
 
 // Few hosts are ever between their check and their expiry. A changed host stops nothing, and a failed check loses no earlier work.

@@ -6,11 +6,11 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus/admin"
-	"unibus.internal/bus/audit"
-	"unibus.internal/bus/change"
-	"unibus.internal/bus/lease"
-	"unibus.internal/services/membership/internal/issuerkeys"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/lease"
+	"unibus.internal/services/membership/internal/accounts/issuerkeys"
 )
 
 // newIssuerKeys returns the fetcher of the signing keys with which workload tokens are verified.

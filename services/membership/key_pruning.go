@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/history"
-	"unibus.internal/bus/roomkeys"
 	"unibus.internal/bus/seal"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/room/history"
+	"unibus.internal/internal/room/roomkeys"
 )
 
 const (

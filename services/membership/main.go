@@ -29,10 +29,10 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/setting"
-	"unibus.internal/bus/sys"
-	"unibus.internal/services/membership/internal/apicert"
-	"unibus.internal/services/membership/internal/health"
+	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/setting"
+	"unibus.internal/services/membership/internal/api/apicert"
+	"unibus.internal/services/membership/internal/node/health"
 )
 
 var version = "devel" // set by the linker

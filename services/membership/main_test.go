@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/setting"
-	"unibus.internal/services/membership/api"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/setting"
+	"unibus.internal/services/membership/internal/api"
 )
 
 // Settings are parsed as documented, and an ambiguous value is refused at the start.

@@ -4,11 +4,11 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/internal/sites"
-	"unibus.internal/services/membership/internal/appwatch"
-	"unibus.internal/services/membership/internal/connevents"
-	"unibus.internal/services/membership/internal/presence"
+	"unibus.internal/internal/account/sites"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/services/membership/internal/accounts/appwatch"
+	"unibus.internal/services/membership/internal/accounts/connevents"
+	"unibus.internal/services/membership/internal/rooms/presence"
 )
 
 // listSites returns the remote sites, which connect as leaf nodes, with when each was last seen and whether its link

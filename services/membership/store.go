@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"time"
 
-	"unibus.internal/bus/setting"
-	"unibus.internal/services/membership/internal/storecheck"
+	"unibus.internal/internal/setting"
+	"unibus.internal/services/membership/internal/guard/storecheck"
 )
 
 const storeUsage = `usage: unibus-membership store COMMAND [--dir DIR] [STREAM]

@@ -7,8 +7,8 @@ import (
 	"syscall"
 	"time"
 
-	"unibus.internal/services/membership/internal/catchup"
-	"unibus.internal/services/membership/internal/storecheck"
+	"unibus.internal/services/membership/internal/guard/catchup"
+	"unibus.internal/services/membership/internal/guard/storecheck"
 )
 
 const (

@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"unibus.internal/services/membership/internal/clockguard"
-	"unibus.internal/services/membership/internal/storecheck"
+	"unibus.internal/services/membership/internal/guard/clockguard"
+	"unibus.internal/services/membership/internal/guard/storecheck"
 )
 
 // newClockGuard returns the guard that keeps nats-server from running with a wrong clock. It derives the guard's paths

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"unibus.internal/services/membership/internal/clockguard"
-	"unibus.internal/services/membership/internal/storedisk"
+	"unibus.internal/services/membership/internal/guard/clockguard"
+	"unibus.internal/services/membership/internal/guard/storedisk"
 )
 
 // acceptDiskHint is the command that the log suggests. It has a placeholder, because the node's name isn't known here.

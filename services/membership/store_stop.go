@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"time"
 
-	"unibus.internal/internal/monitoring"
-	"unibus.internal/services/membership/internal/nodeenv"
+	"unibus.internal/internal/natsd/monitoring"
+	"unibus.internal/services/membership/internal/guard/nodeenv"
 )
 
 // stopAnswerTimeout is how long "store stop" waits for a server to say whether it can stop cleanly. Keep it below

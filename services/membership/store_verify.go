@@ -6,7 +6,7 @@ import (
 	"io"
 	"time"
 
-	"unibus.internal/services/membership/internal/storecheck"
+	"unibus.internal/services/membership/internal/guard/storecheck"
 )
 
 // verifyStore implements "store verify". It takes one step in verifying the named stream, or all streams, and prints

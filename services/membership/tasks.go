@@ -10,13 +10,13 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/admin"
-	"unibus.internal/bus/change"
-	"unibus.internal/bus/lease"
-	"unibus.internal/bus/stream"
-	"unibus.internal/services/membership/internal/health"
-	"unibus.internal/services/membership/recorder"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/services/membership/internal/node/health"
+	"unibus.internal/services/membership/internal/rooms/recorder"
 )
 
 // taskTimeout limits one step of a background task.

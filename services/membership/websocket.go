@@ -10,7 +10,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"unibus.internal/services/membership/internal/bridge"
+	"unibus.internal/services/membership/internal/api/bridge"
 )
 
 // newBridge returns the bridge from WebSocket to the local nats-server, or nil if the operator has turned it off.

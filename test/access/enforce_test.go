@@ -15,9 +15,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/change"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/change"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"

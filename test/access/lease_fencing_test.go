@@ -13,9 +13,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/change"
-	"unibus.internal/bus/lease"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"

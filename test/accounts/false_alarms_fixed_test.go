@@ -13,7 +13,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/condition"
+	"unibus.internal/internal/health/condition"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )

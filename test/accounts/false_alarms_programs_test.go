@@ -13,7 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
 )
 

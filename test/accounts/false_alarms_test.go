@@ -23,8 +23,8 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
-	"unibus.internal/bus/sys"
-	"unibus.internal/internal/condition"
+	"unibus.internal/internal/health/condition"
+	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )

@@ -10,7 +10,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/patterns"

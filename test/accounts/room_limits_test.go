@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
-	"unibus.internal/bus/history"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/room/history"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"

@@ -24,7 +24,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/sig"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"

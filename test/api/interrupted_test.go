@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/audit"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"

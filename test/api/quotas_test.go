@@ -19,7 +19,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/seal"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 )

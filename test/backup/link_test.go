@@ -15,8 +15,8 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
-	"unibus.internal/bus/history"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/room/history"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"

@@ -13,9 +13,9 @@ import (
 	"filippo.io/age"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/change"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 )

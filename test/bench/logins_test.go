@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/change"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/wire"

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/change"
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/bus/seal"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 )

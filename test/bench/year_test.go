@@ -16,10 +16,10 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/audit"
 	sdk "unibus.internal/bus/client"
-	"unibus.internal/bus/roomkeys"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/room/roomkeys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"

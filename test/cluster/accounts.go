@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // SetAccounts replaces the application accounts of the inventory, renders the configuration, and makes each server reload it.

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/internal/condition"
+	"unibus.internal/internal/health/condition"
 	"unibus.internal/test/tier"
 )
 

@@ -44,7 +44,7 @@ var appRepairControls = []Control{
 	},
 	{
 		"app-gate-progress", "a replica that does not advance counts as being copied",
-		[]Edit{{"internal/copyprogress/progress.go", "return lastSeq > previous.lastSeq", "return true"}},
+		[]Edit{{"internal/natsd/copyprogress/progress.go", "return lastSeq > previous.lastSeq", "return true"}},
 		[]Test{{Dir: ctlDir + "/internal/ops/rollout", Name: "TestGateWaitsForAccounts"}},
 	},
 	{

@@ -39,13 +39,13 @@ var appServerControls = []Control{
 	},
 	{
 		"verify-source", "a repair trusts a source whose corruption the background check hasn't reached",
-		[]Edit{{"services/membership/internal/storecheck/verify.go", "return b.Read.Before(since) && ", "return false && "}},
-		[]Test{{Dir: "services/membership/internal/storecheck", Name: "TestVerifyFindsSilentCorruption", WantMessage: "is corrupt: true"}},
+		[]Edit{{"services/membership/internal/guard/storecheck/verify.go", "return b.Read.Before(since) && ", "return false && "}},
+		[]Test{{Dir: "services/membership/internal/guard/storecheck", Name: "TestVerifyFindsSilentCorruption", WantMessage: "is corrupt: true"}},
 	},
 	{
 		"resync-unverified", "an automatic resync doesn't wait until its sources are verified",
-		[]Edit{{"services/membership/node/resync_sources.go", "return p.IsTrusted && ", "return false && "}},
-		[]Test{{Dir: "services/membership/node", Name: "TestResyncWaitsForVerifiedSources", WantMessage: "one is still reading"}},
+		[]Edit{{"services/membership/internal/node/resync_sources.go", "return p.IsTrusted && ", "return false && "}},
+		[]Test{{Dir: "services/membership/internal/node", Name: "TestResyncWaitsForVerifiedSources", WantMessage: "one is still reading"}},
 	},
 	{
 		"replace-two-losses", "a replacement of two nodes reports success although a stream came back empty",
@@ -64,25 +64,25 @@ var appServerControls = []Control{
 	},
 	{
 		"app-store-check", "a stream of an account takes the place of ours in the store check",
-		[]Edit{{"services/membership/internal/storecheck/store.go", `id := streamID(meta.Metadata.Account, meta.Metadata.Stream)`, "id := meta.Metadata.Stream"}},
-		[]Test{{Dir: "services/membership/internal/storecheck", Name: "TestAccountStreamDoesNotReplaceOurs"}},
+		[]Edit{{"services/membership/internal/guard/storecheck/store.go", `id := streamID(meta.Metadata.Account, meta.Metadata.Stream)`, "id := meta.Metadata.Stream"}},
+		[]Test{{Dir: "services/membership/internal/guard/storecheck", Name: "TestAccountStreamDoesNotReplaceOurs"}},
 	},
 	{
 		"app-replicas", "a stream with one replica marks all nodes as damaged",
 		[]Edit{
-			{"bus/sys/monitor.go", "isApp := bus.AppAccountOf(a.Name); isApp {", "isApp := bus.AppAccountOf(a.Name); isApp && false {"},
-			{"bus/sys/monitor.go", `m.get(ctx, path+UserAccount, &j)`, `m.get(ctx, path, &j)`},
-			{"bus/sys/monitor.go", "j.Accounts = append(j.Accounts, control.Accounts...)", ""},
+			{"internal/natsd/sys/monitor.go", "isApp := bus.AppAccountOf(a.Name); isApp {", "isApp := bus.AppAccountOf(a.Name); isApp && false {"},
+			{"internal/natsd/sys/monitor.go", `m.get(ctx, path+UserAccount, &j)`, `m.get(ctx, path, &j)`},
+			{"internal/natsd/sys/monitor.go", "j.Accounts = append(j.Accounts, control.Accounts...)", ""},
 		},
 		[]Test{
-			{Dir: "bus/sys", Name: "TestAppAccountsAreKeptApart"},
+			{Dir: "internal/natsd/sys", Name: "TestAppAccountsAreKeptApart"},
 			{Dir: accountsDir, Name: "TestForeignStreamsDisturbNothing/healthy", WantMessage: "is disturbed"},
 		},
 	},
 	{
 		"app-faults", "a broken stream of an account stops every rollout",
-		[]Edit{{"bus/sys/health.go", " || e.isOfApp() {", " {"}},
-		[]Test{{Dir: "bus/sys", Name: "TestAppAccountsAreKeptApart"}},
+		[]Edit{{"internal/natsd/sys/health.go", " || e.isOfApp() {", " {"}},
+		[]Test{{Dir: "internal/natsd/sys", Name: "TestAppAccountsAreKeptApart"}},
 	},
 	{
 		"app-removal", "an account is removed with its streams, which nobody can then read or delete",
@@ -107,7 +107,7 @@ var appServerControls = []Control{
 	},
 	{
 		"app-grant-declared", "a grant names an account that a server lacks",
-		[]Edit{{"bus/admin/app_accounts.go", "return checkServersHave(account, servers)", "_ = servers\n\treturn nil"}},
+		[]Edit{{"internal/control/admin/app_accounts.go", "return checkServersHave(account, servers)", "_ = servers\n\treturn nil"}},
 		[]Test{{Dir: accountsDir, Name: "TestAddingAnAccountDisconnectsNobody", WantMessage: "there is no account shop"}},
 	},
 	{

@@ -1,6 +1,6 @@
 package controls
 
-const assignmentsDir = "services/membership/internal/assignments"
+const assignmentsDir = "services/membership/internal/node/assignments"
 
 // assignmentControls has the controls for a node that has forgotten consumers.
 var assignmentControls = []Control{
@@ -21,7 +21,7 @@ var assignmentControls = []Control{
 	},
 	{
 		"handover-key", "the auth service admits any key to the system account",
-		[]Edit{{"services/authcallout/callout/handover.go", " && identity.User.NKey() == s.cfg.HandoverKey", ""}},
-		[]Test{{Dir: "services/authcallout/callout", Name: "TestHandoverKeyMustBeProven"}},
+		[]Edit{{"services/authcallout/internal/callout/handover.go", " && identity.User.NKey() == s.cfg.HandoverKey", ""}},
+		[]Test{{Dir: "services/authcallout/internal/callout", Name: "TestHandoverKeyMustBeProven"}},
 	},
 }

@@ -19,18 +19,18 @@ var backupControls = []Control{
 	},
 	{
 		"state-older", "an older state backup brings back a user whom the backup has revoked",
-		[]Edit{{"bus/rescue/combine.go", "if isOlder(state, full) {", "if false {"}},
-		[]Test{{Dir: "bus/rescue", Name: "TestCombineRefusesOlderState"}},
+		[]Edit{{"internal/control/rescue/combine.go", "if isOlder(state, full) {", "if false {"}},
+		[]Test{{Dir: "internal/control/rescue", Name: "TestCombineRefusesOlderState"}},
 	},
 	{
 		"state-cluster", "the users of another cluster get this one's messages",
-		[]Edit{{"bus/rescue/combine.go", "if !sameCluster(full, state) {", "if false {"}},
-		[]Test{{Dir: "bus/rescue", Name: "TestCombineRefusesAnotherCluster"}},
+		[]Edit{{"internal/control/rescue/combine.go", "if !sameCluster(full, state) {", "if false {"}},
+		[]Test{{Dir: "internal/control/rescue", Name: "TestCombineRefusesAnotherCluster"}},
 	},
 	{
 		"state-expiry", "an expiry that an admin has shortened passes for a routine write, and is not copied",
-		[]Edit{{"bus/access/digest.go", "if u.ExpiresAt != nil && u.ExpiresAt.Equal(identity.Expiry(sso)) {", "if u.ExpiresAt != nil {"}},
-		[]Test{{Dir: "bus/access", Name: "TestDigestIgnoresOnlyRoutineWrites"}},
+		[]Edit{{"internal/control/access/digest.go", "if u.ExpiresAt != nil && u.ExpiresAt.Equal(identity.Expiry(sso)) {", "if u.ExpiresAt != nil {"}},
+		[]Test{{Dir: "internal/control/access", Name: "TestDigestIgnoresOnlyRoutineWrites"}},
 	},
 	{
 		"state-newest", "a slow node's file buries a newer one with a revoke",
@@ -69,13 +69,13 @@ var backupControls = []Control{
 	},
 	{
 		"merge-warns", "a merge of a newer backup leaves a suspended user active without a word",
-		[]Edit{{"bus/rescue/restore.go", "plan.widerAccess = findWiderAccess(snap, live, plan)", ""}},
-		[]Test{{Dir: "bus/rescue", Name: "TestMergeReportsWiderAccess"}},
+		[]Edit{{"internal/control/rescue/restore.go", "plan.widerAccess = findWiderAccess(snap, live, plan)", ""}},
+		[]Test{{Dir: "internal/control/rescue", Name: "TestMergeReportsWiderAccess"}},
 	},
 	{
 		"backup-account", "a backup key that names no application account is not refused",
-		[]Edit{{"services/authcallout/callout/backup.go", `return backupLogin{}, denyOutcome("backup_without_account")`, ""}},
-		[]Test{{Dir: "services/authcallout/callout", Name: "TestBackupKeyEntersOnlyApplicationAccounts"}},
+		[]Edit{{"services/authcallout/internal/callout/backup.go", `return backupLogin{}, denyOutcome("backup_without_account")`, ""}},
+		[]Test{{Dir: "services/authcallout/internal/callout", Name: "TestBackupKeyEntersOnlyApplicationAccounts"}},
 	},
 	{
 		"restore-stranded", "a failed upload deletes a stream that may have taken messages, and has lost its leader",
@@ -114,8 +114,8 @@ var backupControls = []Control{
 	},
 	{
 		"backup-reads", "the key of the nightly backup, which is on every node, can delete the streams of accounts",
-		[]Edit{{"services/authcallout/callout/backup.go", "if slices.Contains(keys.Restore, identity.User.NKey()) {", "if true {"}},
-		[]Test{{Dir: "services/authcallout/callout", Name: "TestBackupKeyHasOnlyItsRights"}},
+		[]Edit{{"services/authcallout/internal/callout/backup.go", "if slices.Contains(keys.Restore, identity.User.NKey()) {", "if true {"}},
+		[]Test{{Dir: "services/authcallout/internal/callout", Name: "TestBackupKeyHasOnlyItsRights"}},
 	},
 	{
 		"backup-replaced", "a key that is written during a backup has no value after the restore",
@@ -164,8 +164,8 @@ var backupControls = []Control{
 	},
 	{
 		"restore-tokens", "a restore lets a login token work again that has leaked and was revoked",
-		[]Edit{{"bus/rescue/tokens.go", `if token.Ended == "" && !entry.Revived {`, "if false {"}},
-		[]Test{{Dir: "bus/rescue", Name: "TestRestoreRevivesTokensOnlyOnRequest"}},
+		[]Edit{{"internal/control/rescue/tokens.go", `if token.Ended == "" && !entry.Revived {`, "if false {"}},
+		[]Test{{Dir: "internal/control/rescue", Name: "TestRestoreRevivesTokensOnlyOnRequest"}},
 	},
 	{
 		"repair-tokens", "a repair from an old copy decides about login tokens without the operator",
@@ -179,8 +179,8 @@ var backupControls = []Control{
 	},
 	{
 		"export-restart", "a forged line hides that the end of an exported audit log was cut off",
-		[]Edit{{"bus/audit/file.go", "report.OK = false\n\t\treport.Findings = slices.Concat(earlier.Findings, report.Findings)", ""}},
-		[]Test{{Dir: "bus/audit", Name: "TestFileWithARestart"}},
+		[]Edit{{"internal/control/audit/file.go", "report.OK = false\n\t\treport.Findings = slices.Concat(earlier.Findings, report.Findings)", ""}},
+		[]Test{{Dir: "internal/control/audit", Name: "TestFileWithARestart"}},
 	},
 	{
 		"export-neighbours", "an export cuts a file beside its own",

@@ -1,6 +1,6 @@
 package controls
 
-const calloutDir = "services/authcallout/callout"
+const calloutDir = "services/authcallout/internal/callout"
 
 // closedLoginControls has the controls for logins that cannot be decided, and for the ends of sessions.
 var closedLoginControls = []Control{
@@ -54,7 +54,7 @@ var closedLoginControls = []Control{
 	},
 	{
 		"restore-notice", "a restore that has written some users refuses the programs of the others",
-		[]Edit{{"bus/rescue/restore.go", "if len(plan.writes[PartUsers]) > 0 {", "if false {"}},
+		[]Edit{{"internal/control/rescue/restore.go", "if len(plan.writes[PartUsers]) > 0 {", "if false {"}},
 		[]Test{{Dir: "test/accounts", Name: "TestProgramsOutlastARestore", WantMessage: "valid logins are refused"}},
 	},
 	{

@@ -2,19 +2,19 @@ package controls
 
 const (
 	connLimitDir = "services/authcallout/internal/connlimit"
-	grantRules   = "bus/change/app_account_grant_rules.go"
+	grantRules   = "internal/control/change/app_account_grant_rules.go"
 )
 
 // connectionLimitControls has the controls for the limits of connections to application accounts.
 var connectionLimitControls = []Control{
 	{
 		"limit-backstop", "nats-server counts a dead node's connections, and locks their programs out",
-		[]Edit{{"internal/applimit/connection_backstop.go", "return (1+toleratedCrashes)*declared + internalLogins", "return declared"}},
+		[]Edit{{"internal/account/applimit/connection_backstop.go", "return (1+toleratedCrashes)*declared + internalLogins", "return declared"}},
 		[]Test{{Dir: "test/accounts", Name: "TestFullAccountSurvivesThreeCrashes", WantMessage: "clients are locked out"}},
 	},
 	{
 		"limit-held", "an account takes four times its connections",
-		[]Edit{{"services/authcallout/callout/limits.go", "if !needsSlot ||", "if true || !needsSlot ||"}},
+		[]Edit{{"services/authcallout/internal/callout/limits.go", "if !needsSlot ||", "if true || !needsSlot ||"}},
 		[]Test{{Dir: "test/accounts", Name: "TestAccountConnectionLimit/a_full_account_admits_no_more", WantMessage: "admits a login beyond the limit"}},
 	},
 	{
@@ -39,17 +39,17 @@ var connectionLimitControls = []Control{
 	},
 	{
 		"limit-of-grant", "one user takes all connections of an account",
-		[]Edit{{"services/authcallout/callout/limits.go", "int(grant.MaxConnections)", "0 * int(grant.MaxConnections)"}},
+		[]Edit{{"services/authcallout/internal/callout/limits.go", "int(grant.MaxConnections)", "0 * int(grant.MaxConnections)"}},
 		[]Test{{Dir: "test/accounts", Name: "TestGrantConnectionLimit", WantMessage: "admits a login beyond the limit"}},
 	},
 	{
 		"limit-stays", "a command that does not name a grant's limit lifts it",
 		[]Edit{{grantTransitions, " MaxConnections: base.MaxConnections,", ""}},
-		[]Test{{Dir: "bus/change", Name: "TestConnectionLimitStaysUnlessNamed"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestConnectionLimitStaysUnlessNamed"}},
 	},
 	{
 		"limit-delegation", "an admin with an expiry lifts the limit of a permanent grant",
-		[]Edit{{"bus/internal/transition/grant_widening.go", "!allowsAllOf(before, after)", "!before.Includes(after.AccountRights)"}},
-		[]Test{{Dir: "bus/change", Name: "TestHigherConnectionLimitIsWider"}},
+		[]Edit{{"internal/control/transition/grant_widening.go", "!allowsAllOf(before, after)", "!before.Includes(after.AccountRights)"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestHigherConnectionLimitIsWider"}},
 	},
 }

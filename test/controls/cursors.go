@@ -24,18 +24,18 @@ var cursors = []Control{
 	},
 	{
 		"no-store", "a proxy gives the messages of a room to callers without a secret",
-		[]Edit{{"services/membership/api/api.go", `w.Header().Set("Cache-Control", "no-store")`, ""}},
-		[]Test{{Dir: "services/membership/api", Name: "TestNoRouteIsCacheable"}},
+		[]Edit{{"services/membership/internal/api/api.go", `w.Header().Set("Cache-Control", "no-store")`, ""}},
+		[]Test{{Dir: "services/membership/internal/api", Name: "TestNoRouteIsCacheable"}},
 	},
 	{
 		"restored-cursor", "a read hook skips what a restored room has stored under reused numbers",
-		[]Edit{{"services/membership/api/read_cursor.go", "if q.after >= resume && !q.newest {", "if false {"}},
+		[]Edit{{"services/membership/internal/api/read_cursor.go", "if q.after >= resume && !q.newest {", "if false {"}},
 		[]Test{{Dir: "test/rooms", Name: "TestCursors/restore_is_reported_to_readers", WantMessage: "want status 409"}},
 	},
 	{
 		"restore-skips", "a restored room gives a new job the number of a finished one",
-		[]Edit{{"bus/history/skip.go", "out.LastSeq = unusedSequence(now, out.LastSeq) - 1", ""}},
-		[]Test{{Dir: "bus/history", Name: "TestExtentToRestore", WantMessage: "restored before"}},
+		[]Edit{{"internal/room/history/skip.go", "out.LastSeq = unusedSequence(now, out.LastSeq) - 1", ""}},
+		[]Test{{Dir: "internal/room/history", Name: "TestExtentToRestore", WantMessage: "restored before"}},
 	},
 	{
 		"skipped-no-loss", "the deep check reports the numbers that a restore has skipped as lost messages",
@@ -44,7 +44,7 @@ var cursors = []Control{
 	},
 	{
 		"skipped-list", "a member's request for the deleted messages of a restored room crashes a server",
-		[]Edit{{"services/membership/internal/gateway/stream_info.go", "if request.DeletedDetails {", "if false {"}},
+		[]Edit{{"services/membership/internal/rooms/gateway/stream_info.go", "if request.DeletedDetails {", "if false {"}},
 		[]Test{{Dir: "test/rooms", Name: "TestRestoredRoomSkipsUsedSequences/readers_cross_the_gap", WantMessage: "listing the deleted messages"}},
 	},
 	{
@@ -54,7 +54,7 @@ var cursors = []Control{
 	},
 	{
 		"shared-buckets", "invites stop forwarders, and new users stop logins and revokes",
-		[]Edit{{"bus/change/shared_buckets.go", "if isUpdate || usedFraction < limit {", "if isUpdate || usedFraction < 9*limit {"}},
-		[]Test{{Dir: "bus/change", Name: "TestOneKindCannotFillASharedBucket"}},
+		[]Edit{{"internal/control/change/shared_buckets.go", "if isUpdate || usedFraction < limit {", "if isUpdate || usedFraction < 9*limit {"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestOneKindCannotFillASharedBucket"}},
 	},
 }

@@ -1,8 +1,8 @@
 package controls
 
 const (
-	storeCheck = "services/membership/internal/storecheck"
-	nodeHealth = "services/membership/node"
+	storeCheck = "services/membership/internal/guard/storecheck"
+	nodeHealth = "services/membership/internal/node"
 )
 
 // damageControls keep the damage of one disk from reaching the other nodes, and a wrong verdict from doing harm.

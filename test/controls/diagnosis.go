@@ -1,13 +1,13 @@
 package controls
 
-const streamAuditDir = "services/membership/internal/streamaudit"
+const streamAuditDir = "services/membership/internal/accounts/streamaudit"
 
 // diagnosisControls has the controls for probes, and for the record of who removes a stream.
 var diagnosisControls = []Control{
 	{
 		"probe-needs-proof", "a client that calls itself a probe is refused without a trace",
-		[]Edit{{"internal/probe/name.go", "err == nil && key.Verify([]byte(signingDomain+timestamp), signature) == nil", "err == nil && key != nil && signature != nil"}},
-		[]Test{{Dir: "internal/probe", Name: "TestOnlyTrustedKeysMarkProbes"}},
+		[]Edit{{"internal/health/probe/name.go", "err == nil && key.Verify([]byte(signingDomain+timestamp), signature) == nil", "err == nil && key != nil && signature != nil"}},
+		[]Test{{Dir: "internal/health/probe", Name: "TestOnlyTrustedKeysMarkProbes"}},
 	},
 	{
 		"remover-is-the-servers", "a program deletes a stream in another user's name",
@@ -34,17 +34,17 @@ var diagnosisControls = []Control{
 	},
 	{
 		"grant-has-own-entry", "a member's grants beyond their quota are only counted",
-		[]Edit{{"bus/audit/writer.go", "if isEssential(e) {", "if false {"}},
-		[]Test{{Dir: "bus/audit", Name: "TestGrantIsRecordedOrRejected", WantMessage: "grant 0 has"}},
+		[]Edit{{"internal/control/audit/writer.go", "if isEssential(e) {", "if false {"}},
+		[]Test{{Dir: "internal/control/audit", Name: "TestGrantIsRecordedOrRejected", WantMessage: "grant 0 has"}},
 	},
 	{
 		"restored-log-is-verified", "a backup and a restore hide that somebody has changed the audit log",
-		[]Edit{{"bus/audit/verify.go", "v.checkRestored(seq, b.N, data)", ""}},
-		[]Test{{Dir: "bus/audit", Name: "TestRestoreKeepsEvidenceOfTampering", WantMessage: "no finding says"}},
+		[]Edit{{"internal/control/audit/verify.go", "v.checkRestored(seq, b.N, data)", ""}},
+		[]Test{{Dir: "internal/control/audit", Name: "TestRestoreKeepsEvidenceOfTampering", WantMessage: "no finding says"}},
 	},
 	{
 		"restored-log-fits", "a restore pushes newer entries out of the audit log",
-		[]Edit{{"bus/audit/restore.go", "if excessBytes > 0 {", "if false {"}},
-		[]Test{{Dir: "bus/audit", Name: "TestRestoreStaysWithinFreeSpace", WantMessage: "Omitted:0"}},
+		[]Edit{{"internal/control/audit/restore.go", "if excessBytes > 0 {", "if false {"}},
+		[]Test{{Dir: "internal/control/audit", Name: "TestRestoreStaysWithinFreeSpace", WantMessage: "Omitted:0"}},
 	},
 }

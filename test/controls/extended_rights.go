@@ -20,10 +20,10 @@ var extendedRightsControls = []Control{
 	{
 		"responses-not-suspended", "a suspended responder keeps the right to respond",
 		[]Edit{{
-			"services/authcallout/callout/account.go", `Subscribe: bus.SubjectPatterns{Deny: []string{"notice.>"}},`,
+			"services/authcallout/internal/callout/account.go", `Subscribe: bus.SubjectPatterns{Deny: []string{"notice.>"}},`,
 			`Subscribe: bus.SubjectPatterns{Deny: []string{"notice.>"}}, Responses: bus.NewResponses(0, 0),`,
 		}},
-		[]Test{{Dir: "services/authcallout/callout", Name: "TestResponsesInCredentials"}},
+		[]Test{{Dir: "services/authcallout/internal/callout", Name: "TestResponsesInCredentials"}},
 	},
 	{
 		"private-inbox", "a grant shows a private inbox, and reads all others",
@@ -32,8 +32,8 @@ var extendedRightsControls = []Control{
 	},
 	{
 		"queue-in-digest", "a connection keeps the subjects a and q after its grant has become a in the queue group q",
-		[]Edit{{"bus/access/rights_digest.go", `strings.Contains(word, " ")`, "false"}},
-		[]Test{{Dir: "bus/access", Name: "TestRightsDigestIsFrozen"}},
+		[]Edit{{"internal/control/access/rights_digest.go", `strings.Contains(word, " ")`, "false"}},
+		[]Test{{Dir: "internal/control/access", Name: "TestRightsDigestIsFrozen"}},
 	},
 	{
 		"lookup-within-limits", "a preset lets a limited member list the streams, although the group or the limits do not",
@@ -42,8 +42,8 @@ var extendedRightsControls = []Control{
 	},
 	{
 		"lookup-not-in-digest", "the services of two releases close each other's sessions of a limited member",
-		[]Edit{{"bus/access/logins.go", "digestedRights(a.User, &grant, now)", "scoped.accountRights"}},
-		[]Test{{Dir: "bus/access", Name: "TestRightsDigestIsFrozen"}},
+		[]Edit{{"internal/control/access/logins.go", "digestedRights(a.User, &grant, now)", "scoped.accountRights"}},
+		[]Test{{Dir: "internal/control/access", Name: "TestRightsDigestIsFrozen"}},
 	},
 	{
 		"intersection-leaks", "a limited member of a group receives subjects that the group does not",
@@ -52,12 +52,12 @@ var extendedRightsControls = []Control{
 	},
 	{
 		"extended-rights-masked", "an older unibusctl exports a grant without its presets",
-		[]Edit{{"services/membership/api/extended_rights.go", "rights.Mode = bus.AccountExtended", ""}},
-		[]Test{{Dir: "services/membership/api", Name: "TestMaskExtendedRights"}},
+		[]Edit{{"services/membership/internal/api/extended_rights.go", "rights.Mode = bus.AccountExtended", ""}},
+		[]Test{{Dir: "services/membership/internal/api", Name: "TestMaskExtendedRights"}},
 	},
 	{
 		"extended-rights-kept", "an older unibusctl replaces presets that it cannot show",
-		[]Edit{{"services/membership/api/extended_rights.go", "c.canRead(current)", "true"}},
-		[]Test{{Dir: "services/membership/api", Name: "TestOlderClientKeepsExtendedRights"}},
+		[]Edit{{"services/membership/internal/api/extended_rights.go", "c.canRead(current)", "true"}},
+		[]Test{{Dir: "services/membership/internal/api", Name: "TestOlderClientKeepsExtendedRights"}},
 	},
 }

@@ -1,13 +1,13 @@
 package controls
 
-const appwatchDir = "services/membership/internal/appwatch"
+const appwatchDir = "services/membership/internal/accounts/appwatch"
 
 // figuresControls has the controls for the figures of the streams and consumers of application accounts.
 var figuresControls = []Control{
 	{
 		"figures-need-full-rights", "a user who is limited to some subjects learns the names of all streams and consumers",
-		[]Edit{{"services/membership/api/app_figures.go", "(isGranted && grant.MayInspectStreams())", `(isGranted && grant.Mode != "")`}},
-		[]Test{{Dir: "services/membership/api", Name: "TestMaySeeFigures"}},
+		[]Edit{{"services/membership/internal/api/app_figures.go", "(isGranted && grant.MayInspectStreams())", `(isGranted && grant.Mode != "")`}},
+		[]Test{{Dir: "services/membership/internal/api", Name: "TestMaySeeFigures"}},
 	},
 	{
 		"figures-of-other-accounts", "any user gets the figures of every account",

@@ -1,6 +1,6 @@
 package controls
 
-const gatewayDir = "services/membership/internal/gateway"
+const gatewayDir = "services/membership/internal/rooms/gateway"
 
 func inGateway(file, old, replacement string) Edit {
 	return Edit{gatewayDir + "/" + file, old, replacement}
@@ -116,13 +116,13 @@ var gateway = []Control{
 	},
 	{
 		"gateway-failed-fence", "a removal whose fence has failed counts as confirmed",
-		[]Edit{{"bus/change/disconnect.go", "len(unfenced) > 0 {", "len(unfenced) < 0 {"}},
+		[]Edit{{"internal/control/change/disconnect.go", "len(unfenced) > 0 {", "len(unfenced) < 0 {"}},
 		gatewayLiveTest("TestGatewayFence/failing", "a removal whose fence fails counts as confirmed"),
 	},
 	{
 		"gateway-second-fence", "a gateway that has died may have forwarded a pull after the fences of the others",
-		[]Edit{{"bus/change/fence.go", "if !slices.ContainsFunc(didNotAck, isGateway) && !", "if !"}},
-		[]Test{{Dir: "bus/change", Name: "TestGatewaysToRequest"}},
+		[]Edit{{"internal/control/change/fence.go", "if !slices.ContainsFunc(didNotAck, isGateway) && !", "if !"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestGatewaysToRequest"}},
 	},
 	{
 		"gateway-standby", "every gateway serves every node, and pulls overtake their subscriptions",
@@ -136,7 +136,7 @@ var gateway = []Control{
 	},
 	{
 		"state-room-share", "one sender keeps the others from changing their values",
-		[]Edit{{"services/membership/recorder/state_space.go", "case !c.grows:", "case !c.isNewTopic:"}},
+		[]Edit{{"services/membership/internal/rooms/recorder/state_space.go", "case !c.grows:", "case !c.isNewTopic:"}},
 		[]Test{{Dir: "test/rooms", Name: "TestLastValue/state_room_with_a_greedy_sender", WantMessage: "the other sender's topic"}},
 	},
 }

@@ -1,14 +1,14 @@
 package controls
 
 const (
-	grantTransitions = "bus/internal/transition/grants.go"
-	grantGuard       = "bus/internal/transition/grant_guard.go"
-	grantRecord      = "bus/internal/transition/grant_record.go"
+	grantTransitions = "internal/control/transition/grants.go"
+	grantGuard       = "internal/control/transition/grant_guard.go"
+	grantRecord      = "internal/control/transition/grant_record.go"
 )
 
 var (
-	grantModel  = Test{Dir: "bus/change", Name: "TestGrantModel"}
-	accessCases = Test{Dir: "bus/change", Name: "TestAccessCases"}
+	grantModel  = Test{Dir: "internal/control/change", Name: "TestGrantModel"}
+	accessCases = Test{Dir: "internal/control/change", Name: "TestAccessCases"}
 
 	grantSequences = Test{Dir: ctlDir + "/internal/access", Name: "TestGrantSequences", WantMessage: "gives unnamed"}
 )
@@ -32,18 +32,18 @@ var grantControls = []Control{
 	},
 	{
 		"grant-credential-revives", "a replaced credential undoes a revoke",
-		[]Edit{{"bus/change/machine_check.go", "hadGrant && !hasGrant {", "hadGrant && !hasGrant && false {"}},
+		[]Edit{{"internal/control/change/machine_check.go", "hadGrant && !hasGrant {", "hadGrant && !hasGrant && false {"}},
 		[]Test{{Dir: grantSequences.Dir, Name: grantSequences.Name, WantMessage: "revives the grant"}},
 	},
 	{
 		"grant-guard-rename", "a rename lifts the limit of a group's member",
-		[]Edit{{"bus/internal/transition/grant_rename.go", "if !renamed.Kind().UsesSSO() {", "if renamed.Kind().UsesSSO() {"}},
+		[]Edit{{"internal/control/transition/grant_rename.go", "if !renamed.Kind().UsesSSO() {", "if renamed.Kind().UsesSSO() {"}},
 		[]Test{grantSequences},
 	},
 	{
 		"grant-former-rights", "the rights of an exception come back for good",
 		[]Edit{{grantTransitions, "next = c.preserveBaseline(s, next)", "_ = next"}},
-		[]Test{{Dir: "bus/internal/transition", Name: "TestFormerRightsAreThoseThatLast"}},
+		[]Test{{Dir: "internal/control/transition", Name: "TestFormerRightsAreThoseThatLast"}},
 	},
 	{
 		"grant-keeps-revoke", "a grant of five seconds undoes a revoke for good",

@@ -54,12 +54,12 @@ var inputs = []Control{
 	},
 	{
 		"clone", "a clone joins as its original, and runs the commands that are meant for it",
-		[]Edit{{"bus/change/enroll_rules.go", `if isRepeat && handle != "" &&`, `if false && handle != "" &&`}},
-		[]Test{{Dir: "bus/change", Name: "TestCloneDoesNotJoinAsTheOriginal"}},
+		[]Edit{{"internal/control/change/enroll_rules.go", `if isRepeat && handle != "" &&`, `if false && handle != "" &&`}},
+		[]Test{{Dir: "internal/control/change", Name: "TestCloneDoesNotJoinAsTheOriginal"}},
 	},
 	{
 		"renewed-token", "a reclaim that was begun with a leaked token takes the handle after the renewal",
-		[]Edit{{"bus/change/enroll.go", "isEnrolledBy(user, invite.ID) && !hasUnfinishedReclaim(state, user)", "isEnrolledBy(user, invite.ID)"}},
-		[]Test{{Dir: "bus/change", Name: "TestRenewalStopsJoinsWithTheOldToken"}},
+		[]Edit{{"internal/control/change/enroll.go", "isEnrolledBy(user, invite.ID) && !hasUnfinishedReclaim(state, user)", "isEnrolledBy(user, invite.ID)"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestRenewalStopsJoinsWithTheOldToken"}},
 	},
 }

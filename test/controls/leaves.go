@@ -9,7 +9,7 @@ const (
 var leafControls = []Control{
 	{
 		"leaf-gone", "a kick right after the login is taken as confirmed, and the link stays",
-		[]Edit{{"bus/sys/leaf_links.go", "outcome != Gone || l.IsGone(ctx, nc)", "true"}},
+		[]Edit{{"internal/natsd/sys/leaf_links.go", "outcome != Gone || l.IsGone(ctx, nc)", "true"}},
 		[]Test{{Dir: leavesDir, Name: "TestKickOfANewLink", WantMessage: "a link remains"}},
 	},
 	{
@@ -19,7 +19,7 @@ var leafControls = []Control{
 	},
 	{
 		"leaf-reload-by-hand", "after a reload by hand, a site keeps an ended share",
-		[]Edit{{"services/membership/internal/leafguard/reloads.go", "len(toClose.MustReconnect) > 0 ||", ""}},
+		[]Edit{{"services/membership/internal/accounts/leafguard/reloads.go", "len(toClose.MustReconnect) > 0 ||", ""}},
 		[]Test{{Dir: leavesDir, Name: "TestReloadByHandEndsLinks", WantMessage: "a link remains"}},
 	},
 	{
@@ -29,12 +29,12 @@ var leafControls = []Control{
 	},
 	{
 		"leaf-listener", "a node serves although its leaf listener has a password of its own",
-		[]Edit{{"services/membership/internal/health/listeners.go", "bypassesAuth: err != nil", "bypassesAuth: false"}},
+		[]Edit{{"services/membership/internal/node/health/listeners.go", "bypassesAuth: err != nil", "bypassesAuth: false"}},
 		[]Test{{Dir: leavesDir, Name: "TestLeafListenerWithItsOwnLogins", WantMessage: "n1 to leave service"}},
 	},
 	{
 		"leaf-token", "any program's token makes a leaf node",
-		[]Edit{{"services/authcallout/callout/leaves.go", "case isLeaf && !token.Leaf:", "case false:"}},
+		[]Edit{{"services/authcallout/internal/callout/leaves.go", "case isLeaf && !token.Leaf:", "case false:"}},
 		[]Test{{Dir: leavesDir, Name: "TestLeafAccess/other_credentials", WantMessage: "a program's token is admitted"}},
 	},
 	{

@@ -10,27 +10,27 @@ var leftoverControls = []Control{
 	},
 	{
 		"retry-of-stolen-key", "the job of a thief runs again without a question once their victim has a new key",
-		[]Edit{{"bus/access/continuity.go", "bus.User { return s.currentKey(k) }", "bus.User { return s.Person(k).User }"}},
+		[]Edit{{"internal/control/access/continuity.go", "bus.User { return s.currentKey(k) }", "bus.User { return s.Person(k).User }"}},
 		[]Test{{Dir: "test/queues", Name: "TestNewKeysAndLostTopics/job_of_a_stolen_key", WantMessage: "runs without a question"}},
 	},
 	{
 		"forwarders-of-a-person", "one member takes all forwarders of the cluster by replacing their key",
-		[]Edit{{"bus/change/forwarder_quota.go", "if otherID.person == id.person {", "if other.User == forwarder.User {"}},
-		[]Test{{Dir: "bus/change", Name: "TestForwarderQuotaFollowsThePerson"}},
+		[]Edit{{"internal/control/change/forwarder_quota.go", "if otherID.person == id.person {", "if other.User == forwarder.User {"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestForwarderQuotaFollowsThePerson"}},
 	},
 	{
 		"share-of-a-person", "one member fills a room by replacing their key",
-		[]Edit{{"services/membership/recorder/space.go", "first := firstKey(sender)", "first := sender"}},
-		[]Test{{Dir: "services/membership/recorder", Name: "TestShareFollowsThePerson"}},
+		[]Edit{{"services/membership/internal/rooms/recorder/space.go", "first := firstKey(sender)", "first := sender"}},
+		[]Test{{Dir: "services/membership/internal/rooms/recorder", Name: "TestShareFollowsThePerson"}},
 	},
 	{
 		"leftover-invites", "the invite of a removed account enrols hosts into a new one",
-		[]Edit{{"bus/admin/app_account_leftovers.go", "leftovers.addInvite(state, invite)", "_ = invite"}},
+		[]Edit{{"internal/control/admin/app_account_leftovers.go", "leftovers.addInvite(state, invite)", "_ = invite"}},
 		[]Test{{Dir: accountsDir, Name: "TestNothingOutlivesItsReason/removed_account", WantMessage: "does not name the leftovers"}},
 	},
 	{
 		"expiring-grant", "a machine loses its account without an alert",
-		[]Edit{{"services/membership/internal/expiry/users.go", "l.addGrants(u, use)", "_ = l.addGrants"}},
-		[]Test{{Dir: "services/membership/internal/expiry", Name: "TestExpiringMachines"}},
+		[]Edit{{"services/membership/internal/watch/expiry/users.go", "l.addGrants(u, use)", "_ = l.addGrants"}},
+		[]Test{{Dir: "services/membership/internal/watch/expiry", Name: "TestExpiringMachines"}},
 	},
 }

@@ -9,33 +9,33 @@ var loginControls = []Control{
 	},
 	{
 		"account-grant", "every user gets into every account that they name",
-		[]Edit{{"bus/access/logins.go", "if !ok {\n\t\t\treturn nil, \"no_grant\"", "if grant.Mode = bus.AccountFull; !ok && false {\n\t\t\treturn nil, \"no_grant\""}},
-		[]Test{accessModel, {Dir: "bus/access", Name: "TestForLogin"}},
+		[]Edit{{"internal/control/access/logins.go", "if !ok {\n\t\t\treturn nil, \"no_grant\"", "if grant.Mode = bus.AccountFull; !ok && false {\n\t\t\treturn nil, \"no_grant\""}},
+		[]Test{accessModel, {Dir: "internal/control/access", Name: "TestForLogin"}},
 	},
 	{
 		"account-rights-change", "a connection keeps its rights when its grant is narrowed",
-		[]Edit{{"bus/access/session.go", " || scoped.rightsDigest() != session.rightsDigest", ""}},
+		[]Edit{{"internal/control/access/session.go", " || scoped.rightsDigest() != session.rightsDigest", ""}},
 		[]Test{accessModel},
 	},
 	{
 		"account-session-ends", "a connection stays when its grant or token has ended",
-		[]Edit{{"bus/access/session.go", "case scoped == nil: // for example, the token has ended or the account grant is gone\n\t\treturn true", "case scoped == nil:\n\t\treturn !mayConnect"}},
+		[]Edit{{"internal/control/access/session.go", "case scoped == nil: // for example, the token has ended or the account grant is gone\n\t\treturn true", "case scoped == nil:\n\t\treturn !mayConnect"}},
 		[]Test{accessModel},
 	},
 	{
 		"account-lists", "a revoke with --direct counts as confirmed, and connections to accounts stay",
-		[]Edit{{"bus/sys/connection.go", "return isApp || ", "return isApp && false || "}},
+		[]Edit{{"internal/natsd/sys/connection.go", "return isApp || ", "return isApp && false || "}},
 		[]Test{{Dir: "test/accounts", Name: "TestLoginsEndWithDirect", WantMessage: "gets a message after the change is confirmed"}},
 	},
 	{
 		"account-events", "the auth services learn of connections to accounts only at their next sweep",
-		[]Edit{before("services/authcallout/callout/account.go", "if e.cfg.View == nil ||", "return")},
+		[]Edit{before("services/authcallout/internal/callout/account.go", "if e.cfg.View == nil ||", "return")},
 		[]Test{{Dir: "test/accounts", Name: "TestLogins/connections_are_known_at_once", WantMessage: "the auth services to know"}},
 	},
 	{
 		"account-delegation", "an admin with an expiry grants an account for longer",
-		[]Edit{{"bus/change/app_account_grant_rules.go", "; widening.Widens {", "; widening.Widens && false {"}},
-		[]Test{{Dir: "bus/change", Name: "TestAccessCases"}},
+		[]Edit{{"internal/control/change/app_account_grant_rules.go", "; widening.Widens {", "; widening.Widens && false {"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestAccessCases"}},
 	},
 	{
 		"account-keeps-limits", "a grant that names no rights lifts the former limits",
@@ -49,57 +49,57 @@ var loginControls = []Control{
 	},
 	{
 		"account-rebuilt-host", "a rebuilt host gets back the account that an admin has narrowed or revoked",
-		[]Edit{{"bus/internal/transition/grant_automatic.go", "; hasPrevious {", "; hasPrevious && false {"}},
-		[]Test{{Dir: "bus/change", Name: "TestRebuiltHostKeepsLimitsOfGrants"}},
+		[]Edit{{"internal/control/transition/grant_automatic.go", "; hasPrevious {", "; hasPrevious && false {"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestRebuiltHostKeepsLimitsOfGrants"}},
 	},
 	{
 		"account-default-or-rooms", "a program for rooms lands in an account with its messages",
-		[]Edit{{"bus/change/rooms.go", `userAccess.User.DefaultAccount != "" {`, "false {"}},
+		[]Edit{{"internal/control/change/rooms.go", `userAccess.User.DefaultAccount != "" {`, "false {"}},
 		[]Test{accessModel},
 	},
 	{
 		"account-default-and-rooms", "the same, after two simultaneous changes",
-		[]Edit{{"bus/access/logins.go", " && len(a.Rooms) > 0 {", " && false {"}},
-		[]Test{{Dir: "bus/access", Name: "TestRoomsAndDefaultAccountFailClosed"}},
+		[]Edit{{"internal/control/access/logins.go", " && len(a.Rooms) > 0 {", " && false {"}},
+		[]Test{{Dir: "internal/control/access", Name: "TestRoomsAndDefaultAccountFailClosed"}},
 	},
 	{
 		"token-secret", "the public ID of a token is enough to log in",
-		[]Edit{{"services/authcallout/callout/login.go", " || !token.Matches(claimed.Token)", ""}},
+		[]Edit{{"services/authcallout/internal/callout/login.go", " || !token.Matches(claimed.Token)", ""}},
 		[]Test{{Dir: "test/accounts", Name: "TestLogins/credential_chooses_the_account", WantMessage: "a wrong secret is admitted"}},
 	},
 	{
 		"token-one-target", "a token for the rooms opens an account, and the other way round",
-		[]Edit{{"bus/access/logins.go", " || token.Account != login.Account", ""}},
+		[]Edit{{"internal/control/access/logins.go", " || token.Account != login.Account", ""}},
 		[]Test{accessModel},
 	},
 	{
 		"token-encrypted", "a token opens encrypted rooms",
-		[]Edit{{"bus/access/logins.go", "{ return g.Encrypted }", "{ return false }"}},
-		[]Test{{Dir: "bus/access", Name: "TestForLogin"}},
+		[]Edit{{"internal/control/access/logins.go", "{ return g.Encrypted }", "{ return false }"}},
+		[]Test{{Dir: "internal/control/access", Name: "TestForLogin"}},
 	},
 	{
 		"token-stays-ended", "a token works again when its user gets the account back",
-		[]Edit{{"bus/change/login_tokens.go", "; existed {\n\t\t\ttokens[i].Ended", "; existed && false {\n\t\t\ttokens[i].Ended"}},
+		[]Edit{{"internal/control/change/login_tokens.go", "; existed {\n\t\t\ttokens[i].Ended", "; existed && false {\n\t\t\ttokens[i].Ended"}},
 		[]Test{accessModel},
 	},
 	{
 		"token-rotation", "the tokens of a machine outlast the rotation of its stolen key",
-		[]Edit{{"bus/change/rotate.go", "next.Tokens = nil", "//"}},
-		[]Test{{Dir: "bus/change", Name: "TestRotationKeepsFields"}},
+		[]Edit{{"internal/control/change/rotate.go", "next.Tokens = nil", "//"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestRotationKeepsFields"}},
 	},
 	{
 		"token-for-machines", "an admin gets a secret with which they act as another person",
-		[]Edit{{"bus/change/login_tokens.go", "case creator != user.Key.NKey() && !user.Kind().IsMachine():", "case false:"}},
+		[]Edit{{"internal/control/change/login_tokens.go", "case creator != user.Key.NKey() && !user.Kind().IsMachine():", "case false:"}},
 		[]Test{accessModel},
 	},
 	{
 		"token-delegation", "an admin with an expiry keeps access through a machine's token",
-		[]Edit{{"bus/change/login_tokens.go", "Until: token.ExpiresAt}); err != nil {", "Until: token.ExpiresAt}); err != nil && false {"}},
-		[]Test{{Dir: "bus/change", Name: "TestAccessCases"}},
+		[]Edit{{"internal/control/change/login_tokens.go", "Until: token.ExpiresAt}); err != nil {", "Until: token.ExpiresAt}); err != nil && false {"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestAccessCases"}},
 	},
 	{
 		"token-own-rate", "a program with a revoked token locks its user's other programs out",
-		[]Edit{{"services/authcallout/callout/ratelimit.go", "if id == \"\" {", "if true {"}},
+		[]Edit{{"services/authcallout/internal/callout/ratelimit.go", "if id == \"\" {", "if true {"}},
 		[]Test{{Dir: "test/accounts", Name: "TestWrongTokensThrottleNobody", WantMessage: "have used up the rate of a valid one"}},
 	},
 	{
@@ -109,4 +109,4 @@ var loginControls = []Control{
 	},
 }
 
-var accessModel = Test{Dir: "bus/change", Name: "TestAccessModel"}
+var accessModel = Test{Dir: "internal/control/change", Name: "TestAccessModel"}

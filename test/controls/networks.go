@@ -1,6 +1,6 @@
 package controls
 
-const bridgeDir = "services/membership/internal/bridge"
+const bridgeDir = "services/membership/internal/api/bridge"
 
 // networks has the controls for WebSocket on the API port, and for what clients believe about addresses.
 var networks = []Control{
@@ -21,7 +21,7 @@ var networks = []Control{
 	},
 	{
 		"websocket-origin", "any website uses its visitors' browsers to reach the cluster",
-		[]Edit{{"services/membership/api/websocket.go", "slices.Contains(allowed, origins[0])", "!slices.Contains(allowed, \"\")"}},
+		[]Edit{{"services/membership/internal/api/websocket.go", "slices.Contains(allowed, origins[0])", "!slices.Contains(allowed, \"\")"}},
 		[]Test{{Dir: "test/network", Name: "TestWebSocket/origins", WantMessage: "a WebSocket from a page of"}},
 	},
 	{
@@ -61,7 +61,7 @@ var networks = []Control{
 	},
 	{
 		"delay-is-no-clock", "a full link is taken for a wrong clock, and a healthy node stops its server",
-		[]Edit{{"services/membership/node/clock.go", "min(max(0, lowest), highest)", "(lowest + highest) / 2"}},
-		[]Test{{Dir: "services/membership/node", Name: "TestNoDelayIsAWrongClock"}},
+		[]Edit{{"services/membership/internal/node/clock.go", "min(max(0, lowest), highest)", "(lowest + highest) / 2"}},
+		[]Test{{Dir: "services/membership/internal/node", Name: "TestNoDelayIsAWrongClock"}},
 	},
 }

@@ -12,10 +12,10 @@ var patternControls = []Control{
 	{
 		"pattern-length-minted", "the same, although acl can-i says that it does not",
 		[]Edit{{
-			"services/authcallout/callout/account.go", "granted.CredentialPermissions()",
+			"services/authcallout/internal/callout/account.go", "granted.CredentialPermissions()",
 			"bus.SubjectPermissions{Publish: granted.Publish, Subscribe: granted.Subscribe}",
 		}},
-		[]Test{{Dir: "services/authcallout/callout", Name: "TestAdmitToApp"}},
+		[]Test{{Dir: "services/authcallout/internal/callout", Name: "TestAdmitToApp"}},
 	},
 	{
 		"pattern-deny-is-harmless", "a program loses the messages of one allowed pattern because another ends in *",

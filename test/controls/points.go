@@ -9,20 +9,20 @@ import (
 // environment: UNIBUS_DELAY_REPLY=2s, UNIBUS_CLOCK_SKEW=-5s. One build has them all.
 var Points = slices.Concat(
 	[]Edit{
-		environment("bus/lease/view.go"),
-		{"bus/lease/view.go", "cfg.Now = time.Now", `skew, _ := time.ParseDuration(env.Getenv("UNIBUS_CLOCK_SKEW"))
+		environment("internal/control/lease/view.go"),
+		{"internal/control/lease/view.go", "cfg.Now = time.Now", `skew, _ := time.ParseDuration(env.Getenv("UNIBUS_CLOCK_SKEW"))
 		cfg.Now = func() time.Time { return time.Now().Add(skew) }`},
-		environment("services/membership/node/node.go"),
-		{"services/membership/node/node.go", "return now().Round(0)", `skew, _ := time.ParseDuration(env.Getenv("UNIBUS_CLOCK_SKEW"))
+		environment("services/membership/internal/node/node.go"),
+		{"services/membership/internal/node/node.go", "return now().Round(0)", `skew, _ := time.ParseDuration(env.Getenv("UNIBUS_CLOCK_SKEW"))
 	return now().Round(0).Add(skew)`},
 	},
-	pause("services/authcallout/callout/callout.go", "// The decision is valid only under the lease on the cached access records.", "REPLY", "true"),
-	pause("services/membership/recorder/store.go", "r.storeMessage(room, message, func", "RECORD", "true"),
-	pause("bus/admin/live.go", "result, err := do()", "MUTATE", "true"),
-	pause("services/membership/api/blobs.go", "stored, err = upload.Commit(", "BLOB", "true"),
+	pause("services/authcallout/internal/callout/callout.go", "// The decision is valid only under the lease on the cached access records.", "REPLY", "true"),
+	pause("services/membership/internal/rooms/recorder/store.go", "r.storeMessage(room, message, func", "RECORD", "true"),
+	pause("internal/control/admin/live.go", "result, err := do()", "MUTATE", "true"),
+	pause("services/membership/internal/api/blobs.go", "stored, err = upload.Commit(", "BLOB", "true"),
 	// A View pauses before each record that it applies. Pausing at barriers too would keep
 	// the feed from ever catching up.
-	pause("bus/lease/feed_apply.go", "v.mu.Lock()\n\tv.data.advance(r)", "APPLY", "!strings.HasPrefix(r.Key, stream.BarrierPrefix)"),
+	pause("internal/control/lease/feed_apply.go", "v.mu.Lock()\n\tv.data.advance(r)", "APPLY", "!strings.HasPrefix(r.Key, stream.BarrierPrefix)"),
 )
 
 // environment imports package os under a name that no source file uses.

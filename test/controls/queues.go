@@ -1,6 +1,6 @@
 package controls
 
-const queuesDir = "services/membership/internal/queues"
+const queuesDir = "services/membership/internal/rooms/queues"
 
 // queueControls has the protections of work queues against lost, repeated and forged dead letters, and those of restored
 // consumers.

@@ -9,23 +9,23 @@ var removedAccessControls = []Control{
 	},
 	{
 		"restore-node-state", "a restore ignores the nodes' newer records",
-		[]Edit{{"bus/rescue/evidence.go", "hasChanged = records.overwriteWith(state) || hasChanged", ""}},
-		[]Test{{Dir: "bus/rescue", Name: "TestEvidence", WantMessage: "two nodes: bob"}},
+		[]Edit{{"internal/control/rescue/evidence.go", "hasChanged = records.overwriteWith(state) || hasChanged", ""}},
+		[]Test{{Dir: "internal/control/rescue", Name: "TestEvidence", WantMessage: "two nodes: bob"}},
 	},
 	{
 		"restore-one-node", "a node that was away vouches for outdated records",
-		[]Edit{{"bus/rescue/evidence.go", "newest.Created) > stream.Replicas/2", "newest.Created) > 0"}},
-		[]Test{{Dir: "bus/rescue", Name: "TestEvidence", WantMessage: "one node: bob"}},
+		[]Edit{{"internal/control/rescue/evidence.go", "newest.Created) > stream.Replicas/2", "newest.Created) > 0"}},
+		[]Test{{Dir: "internal/control/rescue", Name: "TestEvidence", WantMessage: "one node: bob"}},
 	},
 	{
 		"restore-audit-log", "a restore ignores a revocation in the audit log",
-		[]Edit{{"bus/rescue/evidence_log.go", `if (isCurrent && entry.Result == "failed") ||`, `if entry.Result != "" ||`}},
-		[]Test{{Dir: "bus/rescue", Name: "TestEvidence", WantMessage: "a logged revocation: bob"}},
+		[]Edit{{"internal/control/rescue/evidence_log.go", `if (isCurrent && entry.Result == "failed") ||`, `if entry.Result != "" ||`}},
+		[]Test{{Dir: "internal/control/rescue", Name: "TestEvidence", WantMessage: "a logged revocation: bob"}},
 	},
 	{
 		"node-state-lease", "the records of a cluster that was rolled back replace a node's newer state backup",
-		[]Edit{{"services/membership/internal/statekeeper/keeper.go", "|| !isCurrent ||", "|| (!isCurrent && false) ||"}},
-		[]Test{{Dir: "services/membership/internal/statekeeper", Name: "TestKeptFiles", WantMessage: "want 2"}},
+		[]Edit{{"services/membership/internal/watch/statekeeper/keeper.go", "|| !isCurrent ||", "|| (!isCurrent && false) ||"}},
+		[]Test{{Dir: "services/membership/internal/watch/statekeeper", Name: "TestKeptFiles", WantMessage: "want 2"}},
 	},
 	{
 		"state-ignored", "a second restore brings back the intruder from a state backup that the first has ignored",

@@ -1,6 +1,6 @@
 package controls
 
-const askFile = "services/membership/internal/gateway/ask.go"
+const askFile = "services/membership/internal/rooms/gateway/ask.go"
 
 // liveTest names a subtest of TestLiveRequests.
 func liveTest(part, message string) []Test {
@@ -23,7 +23,7 @@ var requests = []Control{
 	},
 	{
 		"request-subscribers", "readers receive requests, and take them from queue groups",
-		[]Edit{{"bus/access/rights.go", "if g.Role.MayPublish() && !g.Encrypted &&", "if !g.Encrypted &&"}},
+		[]Edit{{"internal/control/access/rights.go", "if g.Role.MayPublish() && !g.Encrypted &&", "if !g.Encrypted &&"}},
 		liveTest("outsiders_subscribe", "an outsider subscribes to ask.private.>"),
 	},
 	{
@@ -43,35 +43,35 @@ var requests = []Control{
 	},
 	{
 		"request-headers", "a responder forges the name of another, or gives orders to the server",
-		[]Edit{{"services/membership/internal/gateway/ask_headers.go", "if !isRelayedHeader(name) {", "if false {"}},
+		[]Edit{{"services/membership/internal/rooms/gateway/ask_headers.go", "if !isRelayedHeader(name) {", "if false {"}},
 		liveTest("reserved_headers", "reserved headers arrive"),
 	},
 	{
 		"request-rate", "one member keeps the gateway and all responders busy",
 		[]Edit{{askFile, "if !g.live.requestLimit.allow(t.requester, m.Size(), now) {", "if false {"}},
-		[]Test{{Dir: "services/membership/internal/gateway", Name: "TestLiveRequestsAreRateLimited"}},
+		[]Test{{Dir: "services/membership/internal/rooms/gateway", Name: "TestLiveRequestsAreRateLimited"}},
 	},
 	{
 		"response-one-each", "one host buries the responses of the others under its own",
 		[]Edit{{askFile, "if t.oneEach && !l.answered.add(origin, t.id) {", "if false {"}},
-		[]Test{{Dir: "services/membership/internal/gateway", Name: "TestResponderCannotCrowdOutOthers"}},
+		[]Test{{Dir: "services/membership/internal/rooms/gateway", Name: "TestResponderCannotCrowdOutOthers"}},
 	},
 	{
 		"presence-owners", "every member sees when the others are connected",
 		[]Edit{{
-			"services/membership/api/may.go", `forbidUnless(t.callerRole == bus.Owner, "only an owner of the room may see who is connected")`, "nil",
+			"services/membership/internal/api/may.go", `forbidUnless(t.callerRole == bus.Owner, "only an owner of the room may see who is connected")`, "nil",
 		}},
-		[]Test{{Dir: "services/membership/api", Name: "TestMay"}},
+		[]Test{{Dir: "services/membership/internal/api", Name: "TestMay"}},
 	},
 	{
 		"absence-observed", "an outage makes every host absent, so that its handle can be taken",
-		[]Edit{{"services/membership/internal/presence/survey.go", `next.continuityID != "" && next.continuityID == previous.continuityID &&`, ""}},
-		[]Test{{Dir: "services/membership/internal/presence", Name: "TestAbsenceCountsOnlyObservedTime"}},
+		[]Edit{{"services/membership/internal/rooms/presence/survey.go", `next.continuityID != "" && next.continuityID == previous.continuityID &&`, ""}},
+		[]Test{{Dir: "services/membership/internal/rooms/presence", Name: "TestAbsenceCountsOnlyObservedTime"}},
 	},
 	{
 		"ticket-expiry", "a reply subject works for as long as the gateway runs",
-		[]Edit{{"services/membership/internal/gateway/ask_ticket.go", "return t, now.Before(t.expires)", "return t, true"}},
-		[]Test{{Dir: "services/membership/internal/gateway", Name: "TestTicketsCannotBeForgedOrKept"}},
+		[]Edit{{"services/membership/internal/rooms/gateway/ask_ticket.go", "return t, now.Before(t.expires)", "return t, true"}},
+		[]Test{{Dir: "services/membership/internal/rooms/gateway", Name: "TestTicketsCannotBeForgedOrKept"}},
 	},
 	{
 		"response-subject", "the SDK sends the response to a request of one room into another",

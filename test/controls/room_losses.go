@@ -9,13 +9,13 @@ var roomLossControls = []Control{
 	},
 	{
 		"forwarder-refresh", "the position of a stopped forwarder expires",
-		[]Edit{{"bus/change/forwarder_refresh.go", "s.State().Now.Sub(msg.At) < minAge", "minAge > 0"}},
-		[]Test{{Dir: "bus/change", Name: "TestStoppedForwarderKeepsItsPosition"}},
+		[]Edit{{"internal/control/change/forwarder_refresh.go", "s.State().Now.Sub(msg.At) < minAge", "minAge > 0"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestStoppedForwarderKeepsItsPosition"}},
 	},
 	{
 		"webhook-size", "a webhook stores the beginning of a large body",
-		[]Edit{{"services/membership/api/webhook_body.go", "return data, errHookBodyTooLarge", "return data[:maxHookBodySize], nil"}},
-		[]Test{{Dir: "services/membership/api", Name: "TestLargeFormKeepsItsText"}},
+		[]Edit{{"services/membership/internal/api/webhook_body.go", "return data, errHookBodyTooLarge", "return data[:maxHookBodySize], nil"}},
+		[]Test{{Dir: "services/membership/internal/api", Name: "TestLargeFormKeepsItsText"}},
 	},
 	{
 		"unconfirmed-term", "a Term that only a leader without a quorum has is reported as a success",
@@ -29,17 +29,17 @@ var roomLossControls = []Control{
 	},
 	{
 		"oversized-alerts", "a large group of alerts pages nobody",
-		[]Edit{{"bus/hook/oversized.go", "if !payload.hasAlertList ||", "if payload.hasAlertList ||"}},
-		[]Test{{Dir: "bus/hook", Name: "TestOversizedNotificationPages"}},
+		[]Edit{{"internal/hook/oversized.go", "if !payload.hasAlertList ||", "if payload.hasAlertList ||"}},
+		[]Test{{Dir: "internal/hook", Name: "TestOversizedNotificationPages"}},
 	},
 	{
 		"queue-outside-job-room", "a new queue can lose unfinished jobs to its room's retention limits",
-		[]Edit{{"services/membership/internal/gateway/queue_config.go", "if room.Retention.Jobs {", "if room.Durable {"}},
-		[]Test{{Dir: "services/membership/internal/gateway", Name: "TestNewQueueNeedsJobRoom"}},
+		[]Edit{{"services/membership/internal/rooms/gateway/queue_config.go", "if room.Retention.Jobs {", "if room.Durable {"}},
+		[]Test{{Dir: "services/membership/internal/rooms/gateway", Name: "TestNewQueueNeedsJobRoom"}},
 	},
 	{
 		"queue-topic-change", "a running job gets no dead letter after its topic is removed",
-		[]Edit{{"services/membership/internal/gateway/queue_config.go", "if inProgress == 0 ||", "if inProgress >= 0 ||"}},
+		[]Edit{{"services/membership/internal/rooms/gateway/queue_config.go", "if inProgress == 0 ||", "if inProgress >= 0 ||"}},
 		[]Test{{Dir: "test/queues", Name: "TestQueues/topic_changes", WantMessage: "removing the topic of a running job"}},
 	},
 }

@@ -9,12 +9,12 @@ var secretControls = []Control{
 	},
 	{
 		"kept-secrets-lapse", "secrets that were kept during a suspension count as kept after a later expiry",
-		[]Edit{{"bus/change/known_secrets.go", "(since != nil && u.SecretsKeptAt.Before(*since))", "(since != nil && false)"}},
-		[]Test{{Dir: "bus/change", Name: "TestSecretsAreReportedUntilKept", WantMessage: "after a later expiry"}},
+		[]Edit{{"internal/control/change/known_secrets.go", "(since != nil && u.SecretsKeptAt.Before(*since))", "(since != nil && false)"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestSecretsAreReportedUntilKept", WantMessage: "after a later expiry"}},
 	},
 	{
 		"one-successor", "a repeated rotation creates a second successor",
-		[]Edit{{"bus/change/token_rotation.go", `state.Now); existing != "" {`, "state.Now); false {"}},
-		[]Test{{Dir: "bus/change", Name: "TestRotationHasOneSuccessor", WantMessage: "a second successor"}},
+		[]Edit{{"internal/control/change/token_rotation.go", `state.Now); existing != "" {`, "state.Now); false {"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestRotationHasOneSuccessor", WantMessage: "a second successor"}},
 	},
 }

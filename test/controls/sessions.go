@@ -2,7 +2,7 @@ package controls
 
 const (
 	lastLeaseDir = "services/authcallout/internal/lastlease"
-	cutoffDir    = "services/membership/internal/partition"
+	cutoffDir    = "services/membership/internal/node/partition"
 )
 
 // sessionControls has the controls for open-ended sessions, and for the connections of a node that is cut off.

@@ -34,8 +34,8 @@ var shareControls = []Control{
 	},
 	{
 		"share-ended-on-all", "the audit log calls a share ended while a silent server still has it",
-		[]Edit{{"services/membership/internal/shareaudit/auditor.go", "if isComplete && !slices", "if (isComplete || true) && !slices"}},
-		[]Test{{Dir: "services/membership/internal/shareaudit", Name: "TestEachChangeIsAuditedOnce"}},
+		[]Edit{{"services/membership/internal/accounts/shareaudit/auditor.go", "if isComplete && !slices", "if (isComplete || true) && !slices"}},
+		[]Test{{Dir: "services/membership/internal/accounts/shareaudit", Name: "TestEachChangeIsAuditedOnce"}},
 	},
 	{
 		"share-indirect", "a third account reads the requests to a shared service, and nothing warns",

@@ -1,12 +1,12 @@
 package controls
 
-const catchUpDir = "services/membership/internal/catchup"
+const catchUpDir = "services/membership/internal/guard/catchup"
 
 // startControls has the controls for the catch-up run, and for stopping a server that is starting.
 var startControls = []Control{
 	{
 		"stop-during-replay", "a server is stopped cleanly while it replays its metadata, and forgets consumers",
-		[]Edit{{"internal/monitoring/clean_stop.go", "return health.HasReplayed()", "return true"}},
+		[]Edit{{"internal/natsd/monitoring/clean_stop.go", "return health.HasReplayed()", "return true"}},
 		[]Test{
 			{Dir: "cli/unibusctl/internal/ops/local", Name: "TestReplayingServerIsKilled"},
 			{Dir: catchUpDir, Name: "TestResultAndStopOfARun"},

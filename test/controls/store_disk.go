@@ -1,6 +1,6 @@
 package controls
 
-const storeDiskDir = "services/membership/internal/storedisk"
+const storeDiskDir = "services/membership/internal/guard/storedisk"
 
 // storeDiskControls has the controls for a store whose disk is missing or exchanged.
 var storeDiskControls = []Control{

@@ -34,7 +34,7 @@ var streamCopyControls = []Control{
 	},
 	{
 		"copy-session", "any person gets a session of 7 days by the name of their connection",
-		[]Edit{{"services/authcallout/callout/open_ended.go", " && user.Role == bus.Admin", ""}},
-		[]Test{{Dir: "services/authcallout/callout", Name: "TestOnlyMachinesInAccountsAreOpenEnded"}},
+		[]Edit{{"services/authcallout/internal/callout/open_ended.go", " && user.Role == bus.Admin", ""}},
+		[]Test{{Dir: "services/authcallout/internal/callout", Name: "TestOnlyMachinesInAccountsAreOpenEnded"}},
 	},
 }

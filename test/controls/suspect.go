@@ -1,6 +1,6 @@
 package controls
 
-const doubtDir = "services/membership/internal/suspect"
+const doubtDir = "services/membership/internal/node/suspect"
 
 // doubtControls has the controls for short replicas, and for a node that begins with an empty store.
 var doubtControls = []Control{
@@ -92,18 +92,18 @@ var doubtControls = []Control{
 	},
 	{
 		"short-room", "a room's limit rises while a node goes on dropping messages by the former one",
-		[]Edit{{"bus/history/raise.go", "if got.Discard != jetstream.DiscardOld {", "if true {"}},
+		[]Edit{{"internal/room/history/raise.go", "if got.Discard != jetstream.DiscardOld {", "if true {"}},
 		[]Test{{Dir: accountsDir, Name: "TestRoomKeepsItsLimitsWhileANodeIsAway", WantMessage: "the limit was raised"}},
 	},
 	{
 		"room-limit-returns", "a service that has read outdated limits sets them again, which deletes messages on every node",
-		[]Edit{before("bus/history/raise.go", "return limitsWaitError(room, behind)",
+		[]Edit{before("internal/room/history/raise.go", "return limitsWaitError(room, behind)",
 			"_, _ = js.UpdateStream(context.WithoutCancel(ctx), s.CachedInfo().Config)")},
 		[]Test{{Dir: accountsDir, Name: "TestUnconfirmedRaiseDeletesNoMessage", WantMessage: "the old limit has deleted"}},
 	},
 	{
 		"room-limit-repeated", "a second request raises a room's limit although a node has missed it",
-		[]Edit{{"bus/history/history.go", "isRaised || opts.mustConfirm", "isRaised"}},
+		[]Edit{{"internal/room/history/history.go", "isRaised || opts.mustConfirm", "isRaised"}},
 		[]Test{{Dir: accountsDir, Name: "TestUnconfirmedRaiseDeletesNoMessage", WantMessage: "the second attempt succeeded"}},
 	},
 	{

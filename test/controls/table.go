@@ -80,7 +80,7 @@ func (t Test) SharedPattern() string {
 	return "^" + top + "$/^(" + strings.Join(parts, "|") + ")$"
 }
 
-// Table has all controls. Package bus/lease explains the terms of the first ones, and
+// Table has all controls. Package internal/control/lease explains the terms of the first ones, and
 // docs/design/encryption.md those of encrypted rooms.
 var Table = slices.Concat(
 	core,
@@ -144,15 +144,15 @@ var core = []Control{
 	{
 		"fresh-reads", "a stale replica decides, even without a quorum",
 		[]Edit{
-			before("services/authcallout/callout/callout.go", "leaseExpiry, held := s.view.Lease()\n\tif !held {\n\t\treturn decision{",
+			before("services/authcallout/internal/callout/callout.go", "leaseExpiry, held := s.view.Lease()\n\tif !held {\n\t\treturn decision{",
 				`plain, err := s.view.(*lease.View).PlainAccess(identity.User)
 	return decision{plain, s.cfg.Now().Add(responseTTL), decide(plain, err, s.cfg.Now())}`),
-			{"services/authcallout/callout/callout.go", "if _, held := s.view.Lease(); !held {", "if false {"},
+			{"services/authcallout/internal/callout/callout.go", "if _, held := s.view.Lease(); !held {", "if false {"},
 			{"services/authcallout/process.go", "p.service.Leave()", ""},
-			{"services/authcallout/callout/dispatch.go", "return held && s.Joined()", "return held || s.Joined()"},
-			{"bus/stream/definitions.go", "AllowDirect: false", "AllowDirect: true"},
+			{"services/authcallout/internal/callout/dispatch.go", "return held && s.Joined()", "return held || s.Joined()"},
+			{"internal/natsd/stream/definitions.go", "AllowDirect: false", "AllowDirect: true"},
 			before("cli/unibusctl/internal/ops/nodeconf/templates/nats/conf.d/accounts.conf", `"unibus.audit.authcallout-{{.}}"`, `"$JS.API.DIRECT.GET.>"`),
-			before("bus/lease/renew.go", "// handleBarrierAck handles", `func (v *View) PlainAccess(k bus.UserKey) (*access.Access, error) {
+			before("internal/control/lease/renew.go", "// handleBarrierAck handles", `func (v *View) PlainAccess(k bus.UserKey) (*access.Access, error) {
 	m, err := v.cfg.Conn.Request("$JS.API.DIRECT.GET."+usersStream+"."+stream.Subject(stream.Users, k.Hex()), nil, time.Second)
 	if err != nil || m.Header.Get("Status") != "" {
 		return nil, err
@@ -166,60 +166,60 @@ var core = []Control{
 	},
 	{
 		"response-expiry", "a server accepts an answer that is older than the lease",
-		[]Edit{{"services/authcallout/callout/mint.go", `"exp":%d,"jti":%q,"iat":%d,"iss":%q,"sub"`, `"unused":%d,"jti":%q,"iat":%d,"iss":%q,"sub"`}},
+		[]Edit{{"services/authcallout/internal/callout/mint.go", `"exp":%d,"jti":%q,"iat":%d,"iss":%q,"sub"`, `"unused":%d,"jti":%q,"iat":%d,"iss":%q,"sub"`}},
 		[]Test{{Dir: "test/access", Name: "TestLeaseFencingRejectsLateResponse", WantMessage: "an answer that came late opened a connection"}},
 	},
 	{
 		"ack-wait", "a revoke returns while a service still admits the user",
-		[]Edit{before("bus/lease/holders.go", "holders := hs.filter(func(h *holderState) bool {", "return nil")},
+		[]Edit{before("internal/control/lease/holders.go", "holders := hs.filter(func(h *holderState) bool {", "return nil")},
 		[]Test{{Dir: "test/access", Name: "TestLeaseFencingWaitsForSlowView", WantMessage: "after the revoke had returned"}},
 	},
 	{
 		"own-barrier", "a service trusts old data after somebody deleted and recreated a stream",
-		[]Edit{before("bus/lease/barriers.go", "if start, ok := b.inflight[token]; ok && b.confirmedAt", "b.confirmedAt = b.inflight[token].at")},
-		[]Test{{Dir: "bus/lease", Name: "TestPublishAckGrantsNoLease"}},
+		[]Edit{before("internal/control/lease/barriers.go", "if start, ok := b.inflight[token]; ok && b.confirmedAt", "b.confirmedAt = b.inflight[token].at")},
+		[]Test{{Dir: "internal/control/lease", Name: "TestPublishAckGrantsNoLease"}},
 	},
 	{
 		"carry-holders", "a change does not wait for a service that has just lost its network",
-		[]Edit{before("bus/lease/barriers.go", `claim.Token = ""`, "continue")},
-		[]Test{{Dir: "bus/lease", Name: "TestBarrierIncludesPreviousHolders"}},
+		[]Edit{before("internal/control/lease/barriers.go", `claim.Token = ""`, "continue")},
+		[]Test{{Dir: "internal/control/lease", Name: "TestBarrierIncludesPreviousHolders"}},
 	},
 	{
 		"release-waits", "a revoke returns while a sick node still admits the user",
-		[]Edit{{"bus/lease/validity.go", `v.holds.pendingFor([]access.Change{{}}, time.Time{}, "")`, "[]*pendingAck{{change: access.Change{}, remaining: 1}}"}},
-		[]Test{{Dir: "bus/lease", Name: "TestOutOfServiceNodeReleasesLease"}},
+		[]Edit{{"internal/control/lease/validity.go", `v.holds.pendingFor([]access.Change{{}}, time.Time{}, "")`, "[]*pendingAck{{change: access.Change{}, remaining: 1}}"}},
+		[]Test{{Dir: "internal/control/lease", Name: "TestOutOfServiceNodeReleasesLease"}},
 	},
 	{
 		"stale-load", "a service reloads older data and admits a revoked user",
-		[]Edit{{"bus/lease/feed_apply.go", "data.lastSeq < v.data.lastSeq", "false"}},
-		[]Test{{Dir: "bus/lease", Name: "TestLaggingReplicaIsNotInstalled"}},
+		[]Edit{{"internal/control/lease/feed_apply.go", "data.lastSeq < v.data.lastSeq", "false"}},
+		[]Test{{Dir: "internal/control/lease", Name: "TestLaggingReplicaIsNotInstalled"}},
 	},
 	{
 		"setback", "two nodes come back from old snapshots, and a revoked user is in again",
-		[]Edit{{"bus/lease/barriers.go", "ok && seq <= s.minSeq", "ok && seq < s.minSeq && false"}},
-		[]Test{{Dir: "bus/lease", Name: "TestRollbackEndsLease"}},
+		[]Edit{{"internal/control/lease/barriers.go", "ok && seq <= s.minSeq", "ok && seq < s.minSeq && false"}},
+		[]Test{{Dir: "internal/control/lease", Name: "TestRollbackEndsLease"}},
 	},
 	{
 		"setback-record", "the node that remembers a revoke returns late, and the revoked user stays in",
-		[]Edit{{"bus/lease/rollback.go", "r.Created.Equal(d.created) && !d.HasRevision", "false && !d.HasRevision"}},
-		[]Test{{Dir: "bus/lease", Name: "TestRollbackDetectedFromNewestRecord"}},
+		[]Edit{{"internal/control/lease/rollback.go", "r.Created.Equal(d.created) && !d.HasRevision", "false && !d.HasRevision"}},
+		[]Test{{Dir: "internal/control/lease", Name: "TestRollbackDetectedFromNewestRecord"}},
 	},
 	{
 		"silent-feed", "one broken disk takes the lease from healthy services",
-		[]Edit{{"bus/lease/feed_watch.go", "len(unread) == 0 || feed.reader.Buffered() > 0", "true"}},
-		[]Test{{Dir: "bus/lease", Name: "TestStalledFeedIsDetected"}},
+		[]Edit{{"internal/control/lease/feed_watch.go", "len(unread) == 0 || feed.reader.Buffered() > 0", "true"}},
+		[]Test{{Dir: "internal/control/lease", Name: "TestStalledFeedIsDetected"}},
 	},
 	{
 		"lease", "a service decides without a quorum, or after a pause",
 		[]Edit{
-			{"bus/lease/validity.go", "return !isReleased &&", "return true || !isReleased &&"},
-			{"bus/lease/validity.go", "return start.Add(v.cfg.Lease), held", "return now.Add(v.cfg.Lease), held || true"},
+			{"internal/control/lease/validity.go", "return !isReleased &&", "return true || !isReleased &&"},
+			{"internal/control/lease/validity.go", "return start.Add(v.cfg.Lease), held", "return now.Add(v.cfg.Lease), held || true"},
 		},
 		[]Test{{Dir: "test/access", Name: "TestLeaseFencingWithoutQuorum", WantMessage: "after the quorum was lost"}, {Dir: "test/access", Name: "TestPartition", WantMessage: "after it was cut off, with a lease of"}},
 	},
 	{
 		"caller-recheck", "a revoked user's waiting request still takes effect",
-		[]Edit{{"bus/change/store.go", "if c.Check == nil {", "if true {"}},
+		[]Edit{{"internal/control/change/store.go", "if c.Check == nil {", "if true {"}},
 		[]Test{
 			{Dir: "test/access", Name: "TestLifecycle/revoked_caller_writes_nothing", WantMessage: "written without asking about the caller again"},
 			{Dir: "test/api", Name: "TestInterrupted/revoke_stops_delayed_requests", WantMessage: "by a revoked admin: 201"},
@@ -229,71 +229,71 @@ var core = []Control{
 	},
 	{
 		"sso-key", "whoever gets hold of somebody's ID token is in with a key of their own",
-		[]Edit{{"services/membership/sso/sso.go", `nonce != "" && token.Nonce != nonce`, "false"}},
-		[]Test{{Dir: "services/membership/sso", Name: "TestVerifyIDToken"}},
+		[]Edit{{"services/membership/internal/api/sso/sso.go", `nonce != "" && token.Nonce != nonce`, "false"}},
+		[]Test{{Dir: "services/membership/internal/api/sso", Name: "TestVerifyIDToken"}},
 	},
 	{
 		"sso-fresh", "an old token, which a provider repeats for disabled accounts, counts as a sign-in",
-		[]Edit{{"services/membership/sso/sso.go", "now.Sub(issuedAt) > challengeTTL ||", ""}},
-		[]Test{{Dir: "services/membership/sso", Name: "TestVerifyIDToken"}},
+		[]Edit{{"services/membership/internal/api/sso/sso.go", "now.Sub(issuedAt) > challengeTTL ||", ""}},
+		[]Test{{Dir: "services/membership/internal/api/sso", Name: "TestVerifyIDToken"}},
 	},
 	{
 		"sso-revoked", "a revoked person signs in again",
-		[]Edit{{"bus/access/sso.go", `case u.Status == bus.Revoked:
+		[]Edit{{"internal/control/access/sso.go", `case u.Status == bus.Revoked:
 		return bus.E(bus.Forbidden, "%s is revoked", u.Handle)`, `case false:
 		return bus.E(bus.Forbidden, "%s is revoked", u.Handle)`}},
-		[]Test{{Dir: "bus/access", Name: "TestAdmitEvaluatesIDTokens"}},
+		[]Test{{Dir: "internal/control/access", Name: "TestAdmitEvaluatesIDTokens"}},
 	},
 
 	// Open connections
 	{
 		"kick", "a revoked user stays connected",
-		[]Edit{before("services/authcallout/callout/enforce.go", "e.notifyOtherUsers(change)", "e.afterUnlock = append(e.afterUnlock, func() { done(lease.EnforcementResult{}) })\nreturn")},
+		[]Edit{before("services/authcallout/internal/callout/enforce.go", "e.notifyOtherUsers(change)", "e.afterUnlock = append(e.afterUnlock, func() { done(lease.EnforcementResult{}) })\nreturn")},
 		[]Test{{Dir: "test/access", Name: "TestEnforce/suspend_closes_connections", WantMessage: "is alive 1s after the change returned"}},
 	},
 	{
 		"wait-in-silence", "suspended users can send messages to each other",
-		[]Edit{before("services/authcallout/callout/mint.go", "return m.admitToAccount(authReq, identity, userAccess, sys.SuspendedAccount, perms, m.limitedSessionLength(authReq), expires)",
+		[]Edit{before("services/authcallout/internal/callout/mint.go", "return m.admitToAccount(authReq, identity, userAccess, sys.SuspendedAccount, perms, m.limitedSessionLength(authReq), expires)",
 			"perms = []byte(`\"pub\":{},\"sub\":{},\"subs\":-1,\"data\":-1,\"payload\":-1`)")},
 		[]Test{{Dir: "test/access", Name: "TestEnforce/suspend_closes_connections", WantMessage: "who waits publishes to"}},
 	},
 	{
 		"connect-recheck", "a user stays connected who logged in during the revoke",
-		[]Edit{{"services/authcallout/callout/enforce.go", `e.checkSelectedConns(conn.owner, []*connection{conn}, reason)`, ""}},
+		[]Edit{{"services/authcallout/internal/callout/enforce.go", `e.checkSelectedConns(conn.owner, []*connection{conn}, reason)`, ""}},
 		// The sweep would close the connection too.
 		[]Test{{Dir: "test/access", Name: "TestEnforceRace", WantMessage: "connections live 1s after the revoke returned", AlsoWithout: "writer-sweep"}},
 	},
 	{
 		"untagged-session", "a session whose rights nobody can read keeps what its user has lost",
-		[]Edit{{"bus/access/session.go", "|| s.mayHaveLostRightDuring(session, current)", ""}},
-		[]Test{{Dir: "bus/access", Name: "TestUnreadableTagsGrantNothing"}},
+		[]Edit{{"internal/control/access/session.go", "|| s.mayHaveLostRightDuring(session, current)", ""}},
+		[]Test{{Dir: "internal/control/access", Name: "TestUnreadableTagsGrantNothing"}},
 	},
 	{
 		"sweep", "connections survive a revoke that happened while no auth service ran",
 		[]Edit{
-			before("services/authcallout/callout/sweep.go", "var lists sys.ConnectionLists", "return true"),
+			before("services/authcallout/internal/callout/sweep.go", "var lists sys.ConnectionLists", "return true"),
 		},
 		[]Test{{Dir: "test/access", Name: "TestEnforceAcrossRestarts", WantMessage: "is alive"}},
 	},
 	{
 		"sweep-first", "a server that returns from a network failure admits users before its old connections are checked",
 		[]Edit{
-			before("services/authcallout/callout/sweep.go", "isSwept := hadLeaseBefore &&", "return true"),
-			before("services/authcallout/callout/sweep.go", "_, isUnswept := e.unsweptNodes.Load(node)", "return true"),
+			before("services/authcallout/internal/callout/sweep.go", "isSwept := hadLeaseBefore &&", "return true"),
+			before("services/authcallout/internal/callout/sweep.go", "_, isUnswept := e.unsweptNodes.Load(node)", "return true"),
 		},
 		[]Test{
-			{Dir: "services/authcallout/callout", Name: "TestSweepLocalServerFailsWithoutList"},
-			{Dir: "services/authcallout/callout", Name: "TestSingleUserListDoesNotMarkServerSwept"},
+			{Dir: "services/authcallout/internal/callout", Name: "TestSweepLocalServerFailsWithoutList"},
+			{Dir: "services/authcallout/internal/callout", Name: "TestSingleUserListDoesNotMarkServerSwept"},
 		},
 	},
 	{
 		"writer-sweep", "a revoke counts as proven although a silent server may keep connections open",
-		[]Edit{before("bus/change/disconnect.go", "a.releaseCaller()\n\tdefer a.holdCaller()\n\n\t// Close the connections.\n\tlists", "return res, err")},
+		[]Edit{before("internal/control/change/disconnect.go", "a.releaseCaller()\n\tdefer a.holdCaller()\n\n\t// Close the connections.\n\tlists", "return res, err")},
 		[]Test{{Dir: "test/access", Name: "TestRevokeConfirmation/paused_server_is_named", WantMessage: "exit 0: already_revoked paused"}},
 	},
 	{
 		"cap", "one member takes all connections",
-		[]Edit{{"services/authcallout/callout/enforce.go", "if user.limitCheckQueued ||", "if true || user.limitCheckQueued ||"}},
+		[]Edit{{"services/authcallout/internal/callout/enforce.go", "if user.limitCheckQueued ||", "if true || user.limitCheckQueued ||"}},
 		[]Test{{Dir: "test/access", Name: "TestEnforce/connection_limit_closes_oldest", WantMessage: "60 are open"}},
 	},
 
@@ -310,40 +310,40 @@ var core = []Control{
 	},
 	{
 		"client-signature", "anyone can log in with somebody's public key",
-		[]Edit{{"services/authcallout/callout/login.go", "if !verifyNonceSignature(key, r.nonce, r.sig) {", "if false {"}},
-		[]Test{{Dir: "services/authcallout/callout", Name: "TestVerifyClientRejectsInvalidProof"}},
+		[]Edit{{"services/authcallout/internal/callout/login.go", "if !verifyNonceSignature(key, r.nonce, r.sig) {", "if false {"}},
+		[]Test{{Dir: "services/authcallout/internal/callout", Name: "TestVerifyClientRejectsInvalidProof"}},
 	},
 	{
 		"nonce", "an attacker can replay one signature forever",
-		[]Edit{{"services/authcallout/callout/login.go", "if !bus.IsServerNonce([]byte(r.nonce)) {", "if false {"}},
-		[]Test{{Dir: "services/authcallout/callout", Name: "TestVerifyClientRejectsInvalidProof"}},
+		[]Edit{{"services/authcallout/internal/callout/login.go", "if !bus.IsServerNonce([]byte(r.nonce)) {", "if false {"}},
+		[]Test{{Dir: "services/authcallout/internal/callout", Name: "TestVerifyClientRejectsInvalidProof"}},
 	},
 	{
 		"empty-permissions", "a user without rights may do everything, because NATS reads an empty list so",
 		[]Edit{
-			{"services/authcallout/callout/mint.go", "perms.Pub.Deny = []string{\">\"}\n\t}", "}\n\tif len(userAccess.Rooms) == 0 {\n\t\tperms = jwt.Permissions{}\n\t}"},
-			{"services/authcallout/callout/mint.go", "if direction.Empty() {", "if false && direction.Empty() {"},
+			{"services/authcallout/internal/callout/mint.go", "perms.Pub.Deny = []string{\">\"}\n\t}", "}\n\tif len(userAccess.Rooms) == 0 {\n\t\tperms = jwt.Permissions{}\n\t}"},
+			{"services/authcallout/internal/callout/mint.go", "if direction.Empty() {", "if false && direction.Empty() {"},
 		},
 		[]Test{{Dir: "test/access", Name: "TestAccessMatrix", WantMessage: `nobody subscribes to ">": denied=false`}},
 	},
 	{
 		"no-reply-permissions", "members may publish outside their rooms",
 		[]Edit{
-			before("services/authcallout/callout/mint.go", "if len(perms.Pub.Allow) == 0 {\n\t\tperms.Pub.Deny", "perms.Resp = &jwt.ResponsePermission{MaxMsgs: 1, Expires: 2 * time.Minute}"),
-			{"services/authcallout/callout/mint.go", "if perms.Resp != nil {", "if false {"},
+			before("services/authcallout/internal/callout/mint.go", "if len(perms.Pub.Allow) == 0 {\n\t\tperms.Pub.Deny", "perms.Resp = &jwt.ResponsePermission{MaxMsgs: 1, Expires: 2 * time.Minute}"),
+			{"services/authcallout/internal/callout/mint.go", "if perms.Resp != nil {", "if false {"},
 		},
 		[]Test{{Dir: "test/access", Name: "TestAccessMatrix", WantMessage: `answering "room.secret.x.y": <nil>, want a denial`}},
 	},
 	{
 		"connection-caps", "one member fills the servers with subscriptions",
-		[]Edit{{"services/authcallout/callout/mint.go", "return baseSubscriptions + subscriptionsPerRoom*len(a.Rooms), payload", "return jwt.NoLimit, jwt.NoLimit"}},
-		[]Test{{Dir: "services/authcallout/callout", Name: "TestMintedAdmissions"}},
+		[]Edit{{"services/authcallout/internal/callout/mint.go", "return baseSubscriptions + subscriptionsPerRoom*len(a.Rooms), payload", "return jwt.NoLimit, jwt.NoLimit"}},
+		[]Test{{Dir: "services/authcallout/internal/callout", Name: "TestMintedAdmissions"}},
 	},
 	{
 		"connect-pace", "one looping program delays all other logins",
-		[]Edit{before("services/authcallout/callout/ratelimit.go", "costPerConnect := time.Second / time.Duration(c.limit.PerSecond)", "return true")},
+		[]Edit{before("services/authcallout/internal/callout/ratelimit.go", "costPerConnect := time.Second / time.Duration(c.limit.PerSecond)", "return true")},
 		[]Test{
-			{Dir: "services/authcallout/callout", Name: "TestConnectRateLimit"},
+			{Dir: "services/authcallout/internal/callout", Name: "TestConnectRateLimit"},
 			{Dir: "test/api", Name: "TestThreats/reconnect_loop_is_rate_limited", WantMessage: "connects of a loop were answered"},
 		},
 	},
@@ -353,7 +353,7 @@ var core = []Control{
 		"shift-end", "a colleague for one night keeps the role for ever",
 		[]Edit{{"bus/room.go", "if m.ExpiresAt == nil || now.Before(*m.ExpiresAt) {", "if true {"}},
 		[]Test{
-			{Dir: "bus/access", Name: "TestTemporaryMembershipExpiresWithoutWrite"},
+			{Dir: "internal/control/access", Name: "TestTemporaryMembershipExpiresWithoutWrite"},
 			{Dir: "test/access", Name: "TestEnforce/temporary_membership_expires", WantMessage: "is alive"},
 		},
 	},
@@ -372,20 +372,20 @@ var core = []Control{
 	},
 	{
 		"shift-credential", "a connection outlives the shift while no service of unibus runs",
-		[]Edit{{"bus/access/session.go", "if a.ShiftEnd.IsZero() ||", "if true || a.ShiftEnd.IsZero() ||"}},
+		[]Edit{{"internal/control/access/session.go", "if a.ShiftEnd.IsZero() ||", "if true || a.ShiftEnd.IsZero() ||"}},
 		[]Test{
-			{Dir: "services/authcallout/callout", Name: "TestCredentialExpiresWithTemporaryMembership"},
+			{Dir: "services/authcallout/internal/callout", Name: "TestCredentialExpiresWithTemporaryMembership"},
 			{Dir: "test/access", Name: "TestEnforceAcrossRestarts", WantMessage: "is alive"},
 		},
 	},
 	{
 		"authorize", "members can make themselves admins or owners",
-		[]Edit{before("services/membership/api/may.go", "switch act {\n\tcase meShow", "return nil")},
-		[]Test{{Dir: "services/membership/api", Name: "TestMay"}},
+		[]Edit{before("services/membership/internal/api/may.go", "switch act {\n\tcase meShow", "return nil")},
+		[]Test{{Dir: "services/membership/internal/api", Name: "TestMay"}},
 	},
 	{
 		"own-run", "an attacker can resend a captured request to another node",
-		[]Edit{{"services/membership/api/auth.go", `if verified.Run != "" &&`, `if false && verified.Run != "" &&`}},
+		[]Edit{{"services/membership/internal/api/auth.go", `if verified.Run != "" &&`, `if false && verified.Run != "" &&`}},
 		[]Test{{Dir: "test/api", Name: "TestThreats/T29_process_bound_replay_takes_effect_once", WantMessage: "to n2"}},
 	},
 	{
@@ -399,116 +399,116 @@ var core = []Control{
 	{
 		"nonce-once", "an attacker can resend a captured request",
 		[]Edit{
-			before("bus/change/nonces.go", "id := sha256.Sum256(", "return nil"),
-			before("services/membership/api/nonces.go", "sum := sha256.Sum256(", "return nil"),
+			before("internal/control/change/nonces.go", "id := sha256.Sum256(", "return nil"),
+			before("services/membership/internal/api/nonces.go", "sum := sha256.Sum256(", "return nil"),
 		},
 		[]Test{
 			{Dir: "test/access", Name: "TestLifecycle/nonce_is_single_use", WantMessage: `q: <nil>, want "unauthenticated"`},
 			{Dir: "test/api", Name: "TestThreats/T29_replay_takes_effect_once", WantMessage: "times, with"},
-			{Dir: "services/membership/api", Name: "TestNonceCacheRejectsReplays"},
+			{Dir: "services/membership/internal/api", Name: "TestNonceCacheRejectsReplays"},
 		},
 	},
 	{
 		"revoke-person", "a thief who replaced the stolen key survives the revoke",
-		[]Edit{before("bus/access/persons.go", "covered := true", "return lineage, nil")},
+		[]Edit{before("internal/control/access/persons.go", "covered := true", "return lineage, nil")},
 		[]Test{
-			{Dir: "bus/access", Name: "TestLineageSelectsKeysToRevoke"},
+			{Dir: "internal/control/access", Name: "TestLineageSelectsKeysToRevoke"},
 			{Dir: "test/api", Name: "TestInsiders/T52_revoke_follows_rotated_key", WantMessage: "thief is admitted"},
 		},
 	},
 	{
 		"self-rotations", "a thief outruns every revoke by replacing the key again",
-		[]Edit{{"bus/change/revoke.go", "if rotations < maxSelfRotations {", "if true {"}},
-		[]Test{{Dir: "bus/change", Name: "TestSelfRotationIsRateLimited"}},
+		[]Edit{{"internal/control/change/revoke.go", "if rotations < maxSelfRotations {", "if true {"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestSelfRotationIsRateLimited"}},
 	},
 	{
 		"names-stay", "a newcomer takes the name of somebody else, and with it the roles that an access file gives to that name",
-		[]Edit{before("bus/change/handles.go", "for _, owner := range c.owners {", "return nil")},
-		[]Test{{Dir: "bus/change", Name: "TestHandleIsNeverReassigned"}},
+		[]Edit{before("internal/control/change/handles.go", "for _, owner := range c.owners {", "return nil")},
+		[]Test{{Dir: "internal/control/change", Name: "TestHandleIsNeverReassigned"}},
 	},
 	{
 		"dead-invites", "the old invites of a former admin let people in when they become an admin again",
-		[]Edit{{"bus/change/users.go", "cannotInviteReason(newUser, state.Now) == \"\"", "false"}},
+		[]Edit{{"internal/control/change/users.go", "cannotInviteReason(newUser, state.Now) == \"\"", "false"}},
 		[]Test{{Dir: "test/access", Name: "TestLifecycle/invalidated_invite_stays_invalid", WantMessage: "and back: the invite is open"}},
 	},
 	{
 		"own-end", "an admin whose access ends makes it last for ever",
-		[]Edit{{"bus/access/delegation.go", "case expiresAfter(earlierExpiry(", "case false && expiresAfter(earlierExpiry("}},
-		[]Test{{Dir: "bus/change", Name: "TestExpiringAdminCannotGrantLongerAccess"}},
+		[]Edit{{"internal/control/access/delegation.go", "case expiresAfter(earlierExpiry(", "case false && expiresAfter(earlierExpiry("}},
+		[]Test{{Dir: "internal/control/change", Name: "TestExpiringAdminCannotGrantLongerAccess"}},
 	},
 	{
 		"consent", "a member forces a colleague into rooms and so closes their connections",
-		[]Edit{{"bus/change/member_rules.go", ":= needsConsent && !state.Person(callerKey)", ":= false && !state.Person(callerKey)"}},
+		[]Edit{{"internal/control/change/member_rules.go", ":= needsConsent && !state.Person(callerKey)", ":= false && !state.Person(callerKey)"}},
 		[]Test{{Dir: "test/api", Name: "TestInsiders/T54_invitations_cannot_disconnect", WantMessage: "hears of no invitation"}},
 	},
 	{
 		"own-request", "a user who asks for access to a room lets themselves in",
-		[]Edit{{"bus/access/access_requests.go", "case !p.selfApproval:", "case true:"}},
-		[]Test{{Dir: "bus/access", Name: "TestAccessRequestGrant"}},
+		[]Edit{{"internal/control/access/access_requests.go", "case !p.selfApproval:", "case true:"}},
+		[]Test{{Dir: "internal/control/access", Name: "TestAccessRequestGrant"}},
 	},
 	{
 		"trusted-room", "a user who was removed from the room that let them into another one stays there",
-		[]Edit{{"bus/access/access_requests.go", "if m.Through == \"\" ||", "if true ||"}},
-		[]Test{{Dir: "bus/access", Name: "TestGrantToAccessEndsWithSourceMembership"}},
+		[]Edit{{"internal/control/access/access_requests.go", "if m.Through == \"\" ||", "if true ||"}},
+		[]Test{{Dir: "internal/control/access", Name: "TestGrantToAccessEndsWithSourceMembership"}},
 	},
 	{
 		"add-limit", "a member does the same to a user who accepts rooms in advance",
-		[]Edit{{"bus/change/consent.go", "if len(addTimes) < maxAddsPerCaller {", "if true {"}},
+		[]Edit{{"internal/control/change/consent.go", "if len(addTimes) < maxAddsPerCaller {", "if true {"}},
 		[]Test{{Dir: "test/api", Name: "TestInsiders/T54_auto_accept_is_rate_limited", WantMessage: "far too often"}},
 	},
 
 	// Limits
 	{
 		"audit-folds", "a member pushes old entries out of the audit by repeating requests",
-		[]Edit{before("bus/audit/fold.go", "key := repeatKey{", "return false")},
-		[]Test{{Dir: "bus/audit", Name: "TestRepeatedEntriesAreFolded"}},
+		[]Edit{before("internal/control/audit/fold.go", "key := repeatKey{", "return false")},
+		[]Test{{Dir: "internal/control/audit", Name: "TestRepeatedEntriesAreFolded"}},
 	},
 	{
 		"access-kept", "a member pushes out the entries about changes of access",
-		[]Edit{{"bus/audit/writer.go", "if w.accessWriter != nil && changesAccess(e) {", "if false {"}},
+		[]Edit{{"internal/control/audit/writer.go", "if w.accessWriter != nil && changesAccess(e) {", "if false {"}},
 		[]Test{{Dir: "test/api", Name: "TestInsiders/T64_full_audit_log_keeps_access_changes", WantMessage: "1 and 0 entries"}},
 	},
 	{
 		"places", "one user's slow requests block all others",
 		[]Edit{
-			{"services/membership/api/limits.go", "case s.perUser[user] >= s.maxPerUser:", "case false:"},
-			{"services/membership/api/operation.go", "err = a.authorize(x.caller, act, x.caller.roomTarget(room, bus.UserKey{}))", "_ = room"},
+			{"services/membership/internal/api/limits.go", "case s.perUser[user] >= s.maxPerUser:", "case false:"},
+			{"services/membership/internal/api/operation.go", "err = a.authorize(x.caller, act, x.caller.roomTarget(room, bus.UserKey{}))", "_ = room"},
 		},
 		[]Test{{Dir: "test/api", Name: "TestThreats/stalled_requests_block_nobody", WantMessage: "answered were"}},
 	},
 	{
 		"door", "strangers use up the API's connections",
 		[]Edit{
-			{"services/membership/api/conn_limiter.go", "if l.anonPerAddress[tracked.network] >= maxAnonConnsPerAddress &&", "if false &&"},
-			{"services/membership/api/conn_limiter.go", "if len(l.conns) >= l.maxConns &&", "if false &&"},
+			{"services/membership/internal/api/conn_limiter.go", "if l.anonPerAddress[tracked.network] >= maxAnonConnsPerAddress &&", "if false &&"},
+			{"services/membership/internal/api/conn_limiter.go", "if len(l.conns) >= l.maxConns &&", "if false &&"},
 		},
-		[]Test{{Dir: "services/membership/api", Name: "TestConnLimiterEvictsAnonymousFirst"}},
+		[]Test{{Dir: "services/membership/internal/api", Name: "TestConnLimiterEvictsAnonymousFirst"}},
 	},
 	{
 		"sender-share", "one member fills a room, and nobody else can write there",
-		[]Edit{{"services/membership/recorder/space.go", "stillRecent+s.current+size > retention.MaxBytes/senderShareDivisor", "false && stillRecent > 0"}},
-		[]Test{{Dir: "services/membership/recorder", Name: "TestSenderShareLimit"}},
+		[]Edit{{"services/membership/internal/rooms/recorder/space.go", "stillRecent+s.current+size > retention.MaxBytes/senderShareDivisor", "false && stillRecent > 0"}},
+		[]Test{{Dir: "services/membership/internal/rooms/recorder", Name: "TestSenderShareLimit"}},
 	},
 	{
 		"sender-rate", "one sender uses the full speed of the disks",
-		[]Edit{{"services/membership/recorder/space.go", "if !isUncontended && !r.limiterFor(m.RateKey).allows(int(size), m.rateLimitCost(), now) {", "if false && isUncontended {"}},
-		[]Test{{Dir: "services/membership/recorder", Name: "TestSenderRateLimit"}},
+		[]Edit{{"services/membership/internal/rooms/recorder/space.go", "if !isUncontended && !r.limiterFor(m.RateKey).allows(int(size), m.rateLimitCost(), now) {", "if false && isUncontended {"}},
+		[]Test{{Dir: "services/membership/internal/rooms/recorder", Name: "TestSenderRateLimit"}},
 	},
 	{
 		"reserve", "members fill a bucket, and then nobody can log in or be revoked",
 		[]Edit{
-			{"bus/change/quota.go", "case role == bus.Admin || exempt:", "case true:"},
-			{"services/membership/api/quota.go", "reserved+clusterBytes > capacity*8/10", "false"},
+			{"internal/control/change/quota.go", "case role == bus.Admin || exempt:", "case true:"},
+			{"services/membership/internal/api/quota.go", "reserved+clusterBytes > capacity*8/10", "false"},
 		},
 		[]Test{
-			{Dir: "bus/change", Name: "TestBucketQuotaReservesSpaceForAdmins"},
+			{Dir: "internal/control/change", Name: "TestBucketQuotaReservesSpaceForAdmins"},
 			{Dir: "test/api", Name: "TestThreats/revoke_works_with_full_buckets", WantMessage: "maximum bytes exceeded"},
 		},
 	},
 
 	{
 		"budgets", "one member takes the space of all rooms",
-		[]Edit{{"services/membership/api/quota.go", "if person.Role == bus.Admin {", "if true {"}},
+		[]Edit{{"services/membership/internal/api/quota.go", "if person.Role == bus.Admin {", "if true {"}},
 		[]Test{{Dir: "test/api", Name: "TestThreats/quota_is_per_user", WantMessage: "beyond the budget"}},
 	},
 
@@ -556,56 +556,56 @@ var core = []Control{
 	},
 	{
 		"blob-barrier", "a stale replica decides which files exist",
-		[]Edit{before("bus/files/store.go", "ack, err := s.publish(ctx, barrier,", "return s.getLastMessages(ctx, filters)")},
+		[]Edit{before("internal/room/files/store.go", "ack, err := s.publish(ctx, barrier,", "return s.getLastMessages(ctx, filters)")},
 		[]Test{{Dir: "test/rooms", Name: "TestBlobs/transfers_survive_node_kill", WantMessage: "without a quorum"}},
 	},
 	{
 		"blob-limits", "one room takes the space for all files",
-		[]Edit{before("bus/files/upload.go", "case len(blobs) > min(limits.Count, bus.MaxBlobCount):", "case true:")},
+		[]Edit{before("internal/room/files/upload.go", "case len(blobs) > min(limits.Count, bus.MaxBlobCount):", "case true:")},
 		[]Test{{Dir: "test/rooms", Name: "TestBlobs/room_file_limits_hold", WantMessage: "files of"}},
 	},
 	{
 		"blob-reserve", "no file can be deleted from a full store",
-		[]Edit{{"bus/files/reservation.go", "int64(info.State.Bytes) + size + headroomBytes", "int64(0)"}},
+		[]Edit{{"internal/room/files/reservation.go", "int64(info.State.Bytes) + size + headroomBytes", "int64(0)"}},
 		[]Test{{Dir: "test/rooms", Name: "TestBlobs/full_store_allows_deletes", WantMessage: "nobody was refused"}},
 	},
 	{
 		"clean-headers", "a member's message header stops or truncates the room's stream",
 		[]Edit{
-			{"services/membership/recorder/headers.go", "if strings.HasPrefix(name, bus.HeaderPrefix) {", "if true {"},
-			{"services/membership/recorder/headers.go", "err := bus.CheckHeaders(out)", "err := error(nil)"},
+			{"services/membership/internal/rooms/recorder/headers.go", "if strings.HasPrefix(name, bus.HeaderPrefix) {", "if true {"},
+			{"services/membership/internal/rooms/recorder/headers.go", "err := bus.CheckHeaders(out)", "err := error(nil)"},
 		},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/foreign_headers_are_dropped", WantMessage: "has the header"}},
 	},
 	{
 		"own-inbox", "a member makes the recorder publish to foreign rooms or to JetStream",
-		[]Edit{{"services/membership/recorder/store.go", "|| !bus.IsOwnInbox(sender, reply)", ""}},
+		[]Edit{{"services/membership/internal/rooms/recorder/store.go", "|| !bus.IsOwnInbox(sender, reply)", ""}},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/recorder_replies_only_to_own_inbox", WantMessage: "alice heard"}},
 	},
 	{
 		"minimum-age", "one member pushes out everybody's messages",
-		[]Edit{{"services/membership/recorder/space.go", "if usage.measuredAt.IsZero() {", "if true {"}},
+		[]Edit{{"services/membership/internal/rooms/recorder/space.go", "if usage.measuredAt.IsZero() {", "if true {"}},
 		[]Test{
-			{Dir: "services/membership/recorder", Name: "TestFullRoomKeepsRetainedMessages"},
+			{Dir: "services/membership/internal/rooms/recorder", Name: "TestFullRoomKeepsRetainedMessages"},
 			{Dir: "test/api", Name: "TestThreats/flood_cannot_evict_history", WantMessage: "what alice has said is gone"},
 		},
 	},
 	{
 		"hidden-messages", "a hidden password stays readable",
 		[]Edit{
-			{"services/membership/recorder/history.go", "return record.Hidden.Has(m.Seq)", "return false"},
-			{"bus/history/history.go", "err = s.SecureDeleteMsg(ctx, seq)", ""},
+			{"services/membership/internal/rooms/recorder/history.go", "return record.Hidden.Has(m.Seq)", "return false"},
+			{"internal/room/history/history.go", "err = s.SecureDeleteMsg(ctx, seq)", ""},
 		},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/deleted_message_is_not_delivered", WantMessage: "messages, and calls"}},
 	},
 	{
 		"blob-digest", "the cluster stores a file that differs from the signed one",
-		[]Edit{{"services/membership/api/blobs.go", "; got != x.digest {", "; false && got != x.digest {"}},
+		[]Edit{{"services/membership/internal/api/blobs.go", "; got != x.digest {", "; false && got != x.digest {"}},
 		[]Test{{Dir: "test/rooms", Name: "TestBlobs/tampered_upload_is_rejected", WantMessage: "stored all the same"}},
 	},
 	{
 		"record-recheck", "the recorder stores messages of a member who was removed meanwhile",
-		[]Edit{{"services/membership/recorder/store.go", "&& a.MayPublishTopic(id, m.Topic, state.Now)", ""}},
+		[]Edit{{"services/membership/internal/rooms/recorder/store.go", "&& a.MayPublishTopic(id, m.Topic, state.Now)", ""}},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/removed_member_is_not_recorded", WantMessage: "nothing more of who was removed"}},
 	},
 	{
@@ -615,47 +615,47 @@ var core = []Control{
 	},
 	{
 		"line-recheck", "a removal returns, and messages that come over lines are stored all the same",
-		[]Edit{{"services/membership/recorder/store.go", "a, err := view.Access(m.Sender)\n", "a, err := view.Access(m.Sender)\n\tif m.viaStream {\n\t\treturn err == nil\n\t}\n"}},
+		[]Edit{{"services/membership/internal/rooms/recorder/store.go", "a, err := view.Access(m.Sender)\n", "a, err := view.Access(m.Sender)\n\tif m.viaStream {\n\t\treturn err == nil\n\t}\n"}},
 		[]Test{{Dir: "test/rooms", Name: "TestRooms/publish_streams_keep_order_and_access", WantMessage: "nothing more of who was removed, also over lines", AlsoWithout: "line-ends"}},
 	},
 	{
 		"line-binding", "a load balancer that ends TLS stores messages in the name of all who pass",
-		[]Edit{{"services/membership/api/publish_stream.go", "return err == nil && subtle.ConstantTimeCompare([]byte(expected), []byte(binding)) == 1", "return err == nil && subtle.ConstantTimeCompare([]byte(expected), []byte(expected)) == 1"}},
-		[]Test{{Dir: "services/membership/api", Name: "TestPublishStreamIsBoundToTLSConnection"}},
+		[]Edit{{"services/membership/internal/api/publish_stream.go", "return err == nil && subtle.ConstantTimeCompare([]byte(expected), []byte(binding)) == 1", "return err == nil && subtle.ConstantTimeCompare([]byte(expected), []byte(expected)) == 1"}},
+		[]Test{{Dir: "services/membership/internal/api", Name: "TestPublishStreamIsBoundToTLSConnection"}},
 	},
 	{
 		"hook-speaks-only", "a hook connects, signs requests and joins rooms like a user",
 		[]Edit{
-			{"bus/access/rights.go", "case !a.User.Kind().MayConnect():", "case false:"},
-			{"bus/change/rooms.go", "if !user.Kind().MayJoinRooms() {", "if false {"},
-			{"bus/change/users.go", "case !u.Kind().MayBeChanged():", "case false:"},
-			{"bus/access/rights.go", "hook := e.user.Hook; hook != nil", "hook := e.user.Hook; false"},
+			{"internal/control/access/rights.go", "case !a.User.Kind().MayConnect():", "case false:"},
+			{"internal/control/change/rooms.go", "if !user.Kind().MayJoinRooms() {", "if false {"},
+			{"internal/control/change/users.go", "case !u.Kind().MayBeChanged():", "case false:"},
+			{"internal/control/access/rights.go", "hook := e.user.Hook; hook != nil", "hook := e.user.Hook; false"},
 		},
 		[]Test{
-			{Dir: "bus/change", Name: "TestHookCanOnlyWriteToItsRoom"},
+			{Dir: "internal/control/change", Name: "TestHookCanOnlyWriteToItsRoom"},
 			{Dir: "test/api", Name: "TestHooks/hook_key_grants_no_access", WantMessage: "a hook connects"},
 		},
 	},
 	{
 		"hook-standing", "a revoked or expired secret still publishes",
-		[]Edit{before("bus/access/hooks.go", "valid := slices.ContainsFunc(", "return true")},
+		[]Edit{before("internal/control/access/hooks.go", "valid := slices.ContainsFunc(", "return true")},
 		[]Test{
-			{Dir: "bus/change", Name: "TestHookSecretValidity"},
+			{Dir: "internal/control/change", Name: "TestHookSecretValidity"},
 			{Dir: "test/api", Name: "TestHooks/revoked_secret_is_rejected", WantMessage: ", revoked", AlsoWithout: "record-recheck"},
 		},
 	},
 	{
 		"hook-reader", "a program goes on reading a room that whoever set it up has lost",
-		[]Edit{{"bus/access/hooks.go", "&& creatorStayedMember(s, hookAccess.User.Hook.Room, secret)", ""}},
+		[]Edit{{"internal/control/access/hooks.go", "&& creatorStayedMember(s, hookAccess.User.Hook.Room, secret)", ""}},
 		[]Test{
-			{Dir: "bus/change", Name: "TestReadTokenRequiresContinuousMembership"},
+			{Dir: "internal/control/change", Name: "TestReadTokenRequiresContinuousMembership"},
 			{Dir: "test/api", Name: "TestHooks/read_token_only_reads", WantMessage: "reads after"},
 		},
 	},
 	{
 		"audit-file", "lines that nobody has written are taken for a part of an exported audit",
-		[]Edit{{"bus/audit/file.go", "if uncovered.Seq < v.mustBeCoveredBelowSeq && !c.contradicted {", "if false {"}},
-		[]Test{{Dir: "bus/audit", Name: "TestFileDetectsForgedBlock"}},
+		[]Edit{{"internal/control/audit/file.go", "if uncovered.Seq < v.mustBeCoveredBelowSeq && !c.contradicted {", "if false {"}},
+		[]Test{{Dir: "internal/control/audit", Name: "TestFileDetectsForgedBlock"}},
 	},
 
 	// Operation
@@ -750,15 +750,15 @@ var core = []Control{
 	{
 		"two-serve", "a fault that all nodes share, such as full disks, takes all of them out of service",
 		[]Edit{
-			before("services/membership/node/decision.go", "serving := 0", `return ""`),
-			{"services/membership/node/supervisor.go", "case !hasTriedStop && health.peersServing:", "case !hasTriedStop:"},
+			before("services/membership/internal/node/decision.go", "serving := 0", `return ""`),
+			{"services/membership/internal/node/supervisor.go", "case !hasTriedStop && health.peersServing:", "case !hasTriedStop:"},
 		},
-		[]Test{{Dir: "services/membership/node", Name: "TestLeavingServiceNeedsPeerAgreement"}, {Dir: "services/membership/node", Name: "TestSupervisorStopsAndStartsServer"}},
+		[]Test{{Dir: "services/membership/internal/node", Name: "TestLeavingServiceNeedsPeerAgreement"}, {Dir: "services/membership/internal/node", Name: "TestSupervisorStopsAndStartsServer"}},
 	},
 	{
 		"one-node-leaves", "two faulty nodes leave service at the same moment",
-		[]Edit{{"services/membership/node/decision.go", "case p.Grant != in.node:", "case false:"}},
-		[]Test{{Dir: "services/membership/node", Name: "TestAtMostOneNodeLeavesService"}},
+		[]Edit{{"services/membership/internal/node/decision.go", "case p.Grant != in.node:", "case false:"}},
+		[]Test{{Dir: "services/membership/internal/node", Name: "TestAtMostOneNodeLeavesService"}},
 	},
 
 	// Backup, repair, import
@@ -772,18 +772,18 @@ var core = []Control{
 	},
 	{
 		"backup-whole", "a restore brings back a damaged file",
-		[]Edit{{"bus/files/copy.go", "case blob.Size != c.size || blob.SHA256 != hex.EncodeToString(c.digest.Sum(nil)):", `case hex.EncodeToString(nil) != "":`}},
+		[]Edit{{"internal/room/files/copy.go", "case blob.Size != c.size || blob.SHA256 != hex.EncodeToString(c.digest.Sum(nil)):", `case hex.EncodeToString(nil) != "":`}},
 		[]Test{{Dir: "cli/unibusctl/internal/data/backup", Name: "TestBackupContents"}},
 	},
 	{
 		"payload-of-one-replica", "a backup takes a room's message from the one replica that differs",
-		[]Edit{{"bus/replica/payloads.go", "if !sameMessage(src.head, expected) {", "if false && !sameMessage(src.head, expected) {"}},
-		[]Test{{Dir: "bus/replica", Name: "TestPayloadIsSharedOnlyIfHeadersAgree"}},
+		[]Edit{{"internal/natsd/replica/payloads.go", "if !sameMessage(src.head, expected) {", "if false && !sameMessage(src.head, expected) {"}},
+		[]Test{{Dir: "internal/natsd/replica", Name: "TestPayloadIsSharedOnlyIfHeadersAgree"}},
 	},
 	{
 		"replicas-differ", "nobody notices a damaged disk, and a refill spreads the damage",
-		[]Edit{{"bus/replica/read.go", "if len(findings[f]) < maxSequences {", "if false {"}},
-		[]Test{{Dir: "bus/replica", Name: "TestMergeFindsDamagedReplica"}},
+		[]Edit{{"internal/natsd/replica/read.go", "if len(findings[f]) < maxSequences {", "if false {"}},
+		[]Test{{Dir: "internal/natsd/replica", Name: "TestMergeFindsDamagedReplica"}},
 	},
 	{
 		"refill-from-equal", "a refill copies a loss to the last intact node",
@@ -797,13 +797,13 @@ var core = []Control{
 	},
 	{
 		"lost-room", "a deleted room comes back empty, and nobody hears of it",
-		[]Edit{{"bus/history/history.go", "return !hadStream && now.Sub(firstStoredAt) < newRoomGracePeriod", "return !hadStream || true"}},
-		[]Test{{Dir: "bus/history", Name: "TestMayCreateStream"}},
+		[]Edit{{"internal/room/history/history.go", "return !hadStream && now.Sub(firstStoredAt) < newRoomGracePeriod", "return !hadStream || true"}},
+		[]Test{{Dir: "internal/room/history", Name: "TestMayCreateStream"}},
 	},
 	{
 		"restart-first", "a repair deletes a stream that the restart of a server cures",
-		[]Edit{{"bus/rescue/repair.go", "&& uptimes[node] >= minUptime", "&& uptimes[node] < 0"}},
-		[]Test{{Dir: "bus/rescue", Name: "TestRestartFirst"}},
+		[]Edit{{"internal/control/rescue/repair.go", "&& uptimes[node] >= minUptime", "&& uptimes[node] < 0"}},
+		[]Test{{Dir: "internal/control/rescue", Name: "TestRestartFirst"}},
 	},
 	{
 		"import-tombstone", "an import brings back revoked users and removed members",
@@ -822,13 +822,13 @@ var core = []Control{
 	},
 	{
 		"tombstones", "a restore gives a revoked user access again",
-		[]Edit{before("bus/rescue/restore.go", "case liveErr != nil:\n\t\t\tp.skip(PartUsers, savedRecord.Key,", "case true:\np.writes[PartUsers][savedRecord.Key] = savedRecord")},
-		[]Test{{Dir: "bus/rescue", Name: "TestRestoreTombstonesWin"}},
+		[]Edit{before("internal/control/rescue/restore.go", "case liveErr != nil:\n\t\t\tp.skip(PartUsers, savedRecord.Key,", "case true:\np.writes[PartUsers][savedRecord.Key] = savedRecord")},
+		[]Test{{Dir: "internal/control/rescue", Name: "TestRestoreTombstonesWin"}},
 	},
 	{
 		"only-frozen", "a repair loses a revoke that was written during the copy",
-		[]Edit{{"bus/rescue/repair.go", "case StreamFrozen:", "case StreamFrozen, StreamWritable:"}},
-		[]Test{{Dir: "bus/rescue", Name: "TestRepairable"}},
+		[]Edit{{"internal/control/rescue/repair.go", "case StreamFrozen:", "case StreamFrozen, StreamWritable:"}},
+		[]Test{{Dir: "internal/control/rescue", Name: "TestRepairable"}},
 	},
 
 	// Encrypted rooms
@@ -866,8 +866,8 @@ var core = []Control{
 	},
 	{
 		"keys-in-use", "keys are removed that a stored message or file still needs",
-		[]Edit{{"bus/roomkeys/forget.go", "if !oldest.At.IsZero() && oldest.At.Before(neededSince) {", "if false {"}},
-		[]Test{{Dir: "bus/roomkeys", Name: "TestFirstNeededEpoch"}},
+		[]Edit{{"internal/room/roomkeys/forget.go", "if !oldest.At.IsZero() && oldest.At.Before(neededSince) {", "if false {"}},
+		[]Test{{Dir: "internal/room/roomkeys", Name: "TestFirstNeededEpoch"}},
 	},
 	{
 		"skipped-history", "the servers hide an appointment from a newcomer, whose number of the room is still right",

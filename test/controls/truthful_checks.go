@@ -9,12 +9,12 @@ var truthfulCheckControls = []Control{
 	},
 	{
 		"keys-blamed-for-overload", "every test login that times out takes the node out of service",
-		[]Edit{{"services/membership/internal/health/callout_keys.go", "if c.cfg.Now().Sub(c.wrongKeys.at) < maxWrongKeysAge {", "if true {"}},
-		[]Test{{Dir: "services/membership/internal/health", Name: "TestCalloutKeysNeedTwoObservations", WantMessage: "under overload"}},
+		[]Edit{{"services/membership/internal/node/health/callout_keys.go", "if c.cfg.Now().Sub(c.wrongKeys.at) < maxWrongKeysAge {", "if true {"}},
+		[]Test{{Dir: "services/membership/internal/node/health", Name: "TestCalloutKeysNeedTwoObservations", WantMessage: "under overload"}},
 	},
 	{
 		"repair-restart-into-rejected-config", "a repair stops a server that can't start again",
-		[]Edit{{"services/membership/node/restart.go", "if !n.storeReport.IsConfigRejected ||", "if true ||"}},
-		[]Test{{Dir: "services/membership/node", Name: "TestRepairRestartWaitsForAValidConfiguration", WantMessage: "1 restarts remain"}},
+		[]Edit{{"services/membership/internal/node/restart.go", "if !n.storeReport.IsConfigRejected ||", "if true ||"}},
+		[]Test{{Dir: "services/membership/internal/node", Name: "TestRepairRestartWaitsForAValidConfiguration", WantMessage: "1 restarts remain"}},
 	},
 }

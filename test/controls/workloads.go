@@ -1,19 +1,19 @@
 package controls
 
 const (
-	workloadDir    = "internal/workload"
-	issuerKeysDir  = "services/membership/internal/issuerkeys"
+	workloadDir    = "internal/control/workload"
+	issuerKeysDir  = "services/membership/internal/accounts/issuerkeys"
 	workloadDecide = workloadDir + "/decide.go"
-	workloadChange = "bus/change/workloads.go"
+	workloadChange = "internal/control/change/workloads.go"
 )
 
 var (
 	decidesTokens    = []Test{{Dir: workloadDir, Name: "TestDecide"}}
 	explainsTokens   = []Test{{Dir: workloadDir, Name: "TestExplain"}}
-	modelsWorkloads  = []Test{{Dir: "bus/change", Name: "TestWorkloadModel"}}
+	modelsWorkloads  = []Test{{Dir: "internal/control/change", Name: "TestWorkloadModel"}}
 	identifiesTokens = []Test{{Dir: calloutDir, Name: "TestIdentifyWorkload"}}
-	refusesOldTokens = []Test{{Dir: "bus/change", Name: "TestTokenFromBeforeStaysRefused"}}
-	keepsLogins      = []Test{{Dir: "bus/change", Name: "TestIssuerKeepsItsLogins"}}
+	refusesOldTokens = []Test{{Dir: "internal/control/change", Name: "TestTokenFromBeforeStaysRefused"}}
+	keepsLogins      = []Test{{Dir: "internal/control/change", Name: "TestIssuerKeepsItsLogins"}}
 	fetchesKeys      = []Test{{Dir: issuerKeysDir, Name: "TestFetchKeys"}}
 )
 
@@ -121,13 +121,13 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-withdrawn-key", "a connection that logged in with a leaked key stays open",
-		[]Edit{{"bus/access/workload_signers.go", "return !isKeyOnItsWay && ", "return false && !isKeyOnItsWay && "}},
-		[]Test{{Dir: "bus/change", Name: "TestSessionEndsWithItsKey"}},
+		[]Edit{{"internal/control/access/workload_signers.go", "return !isKeyOnItsWay && ", "return false && !isKeyOnItsWay && "}},
+		[]Test{{Dir: "internal/control/change", Name: "TestSessionEndsWithItsKey"}},
 	},
 	{
 		"workload-slow-fetch", "a slow download brings back a withdrawn key",
-		[]Edit{{"bus/change/issuer_keys.go", "fetched.Revision && !isAlready", "fetched.Revision && false"}},
-		[]Test{{Dir: "bus/change", Name: "TestSlowFetchRevivesNoKey"}},
+		[]Edit{{"internal/control/change/issuer_keys.go", "fetched.Revision && !isAlready", "fetched.Revision && false"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestSlowFetchRevivesNoKey"}},
 	},
 	{
 		"workload-key-during-login", "a login is approved after the withdrawal of its key was confirmed",
@@ -136,8 +136,8 @@ var workloadControls = []Control{
 	},
 	{
 		"sso-withdrawn-key", "a key that the identity provider has withdrawn signs people in for an hour",
-		[]Edit{{"services/membership/sso/provider.go", ".Abs() >= keyCacheTTL {", ".Abs() >= providerCacheTTL {"}},
-		[]Test{{Dir: "services/membership/sso", Name: "TestReplacedKey"}},
+		[]Edit{{"services/membership/internal/api/sso/provider.go", ".Abs() >= keyCacheTTL {", ".Abs() >= providerCacheTTL {"}},
+		[]Test{{Dir: "services/membership/internal/api/sso", Name: "TestReplacedKey"}},
 	},
 	{
 		"workload-fetch-tls", "somebody on the network chooses an issuer's keys",
@@ -156,7 +156,7 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-old-token", "a token from before a revoke or a suspension works again",
-		[]Edit{{"bus/access/workloads.go", ".Before(u.OldestWorkloadToken(workload)):", ".IsZero():"}},
+		[]Edit{{"internal/control/access/workloads.go", ".Before(u.OldestWorkloadToken(workload)):", ".IsZero():"}},
 		modelsWorkloads,
 	},
 	{
@@ -166,27 +166,27 @@ var workloadControls = []Control{
 	},
 	{
 		"workload-stays-ended", "a later grant revives a workload login that nobody has named",
-		[]Edit{{"bus/change/login_tokens.go", "markEndedWorkloads(oldUser, newUser.WithLoginTokens(tokens), now)", "newUser.WithLoginTokens(tokens)"}},
+		[]Edit{{"internal/control/change/login_tokens.go", "markEndedWorkloads(oldUser, newUser.WithLoginTokens(tokens), now)", "newUser.WithLoginTokens(tokens)"}},
 		modelsWorkloads,
 	},
 	{
 		"workload-rotation-copy", "the copy in an unfinished rotation outlives a revoke",
-		[]Edit{{"bus/access/workloads.go", "return s.handleRank(u) >= 2", "return s.handleRank(u) >= 1"}},
-		[]Test{{Dir: "bus/change", Name: "TestUnfinishedRotationKeepsNoWorkloadLogin"}},
+		[]Edit{{"internal/control/access/workloads.go", "return s.handleRank(u) >= 2", "return s.handleRank(u) >= 1"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestUnfinishedRotationKeepsNoWorkloadLogin"}},
 	},
 	{
 		"workload-issuer-in-use", "a new issuer inherits the logins of a removed one",
-		[]Edit{{"bus/change/issuers.go", "if len(names) == 0 {", "if true {"}},
+		[]Edit{{"internal/control/change/issuers.go", "if len(names) == 0 {", "if true {"}},
 		keepsLogins,
 	},
 	{
 		"workload-delegation", "an admin with an expiry pastes keys with which they log in afterwards",
-		[]Edit{{"bus/change/issuers.go", "access.MayDelegate(state, changedBy, access.Delegation{}); err != nil {", "error(nil); err != nil {"}},
-		[]Test{{Dir: "bus/change", Name: "TestTemporaryAdminSetsNoIssuer"}},
+		[]Edit{{"internal/control/change/issuers.go", "access.MayDelegate(state, changedBy, access.Delegation{}); err != nil {", "error(nil); err != nil {"}},
+		[]Test{{Dir: "internal/control/change", Name: "TestTemporaryAdminSetsNoIssuer"}},
 	},
 	{
 		"workload-restore", "a restore revives a workload login that was revoked after the backup",
-		[]Edit{{"bus/rescue/tokens.go", "r = endWorkloads(r)", ""}},
-		[]Test{{Dir: "bus/rescue", Name: "TestRestoreEndsWorkloadLogins"}},
+		[]Edit{{"internal/control/rescue/tokens.go", "r = endWorkloads(r)", ""}},
+		[]Test{{Dir: "internal/control/rescue", Name: "TestRestoreEndsWorkloadLogins"}},
 	},
 }

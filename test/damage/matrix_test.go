@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus/files"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/room/files"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/fault"
 	"unibus.internal/test/tier"

@@ -13,8 +13,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"unibus.internal/bus/files"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/room/files"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )

@@ -15,10 +15,10 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus/replica"
-	"unibus.internal/bus/rescue"
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/control/rescue"
+	"unibus.internal/internal/natsd/replica"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )

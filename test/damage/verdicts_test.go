@@ -15,7 +15,7 @@ import (
 
 	"github.com/minio/highwayhash"
 
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/fault"
 	"unibus.internal/test/team"

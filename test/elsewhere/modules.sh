@@ -54,7 +54,7 @@ try_modules() {
 
 	# The private module is published for unibusctl alone.
 	mkdir "$work/empty/foreign"
-	printf 'package main\nimport _ "unibus.internal/internal/wildcard"\nfunc main() {}\n' >"$work/empty/foreign/main.go"
+	printf 'package main\nimport _ "unibus.internal/bus/wire/wildcard"\nfunc main() {}\n' >"$work/empty/foreign/main.go"
 	there "cd foreign && go mod init foreign && go mod edit -require unibus.internal/internal@$version && go mod tidy"
 	there 'cd foreign && ! go build . 2>refusal && grep "use of internal package" refusal'
 

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/change"
+	"unibus.internal/internal/control/change"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/change"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/change"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
@@ -25,7 +25,7 @@ import (
 //   - apply makes all of a file, or refuses it and changes nothing;
 //   - the plan names each right that then begins, changes or ends, with its outcome, and exactly the secrets that end.
 //
-// The records and the rules of bus/access are the judge, and not bus.ConsequencesOf, which the plan asks.
+// The records and the rules of internal/control/access are the judge, and not bus.ConsequencesOf, which the plan asks.
 func TestPlansPredictRandomChanges(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/change"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/change"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"

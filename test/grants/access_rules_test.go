@@ -15,15 +15,15 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/change"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/change"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"
 )
 
 // Whatever happens between two runs of apply, it changes only what the file names, and widens access only for those whom the
-// file identifies. TestAccessModel in bus/change checks these two rules for single commands.
+// file identifies. TestAccessModel in internal/control/change checks these two rules for single commands.
 func TestApplyObeysAccessRules(t *testing.T) {
 	tier.Long(t)
 	w := newFleetWorld(t, cluster.Options{Long: true})

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/internal/control/access"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"

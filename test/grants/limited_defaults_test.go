@@ -12,8 +12,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
 	"unibus.internal/bus/client"
+	"unibus.internal/internal/control/access"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"

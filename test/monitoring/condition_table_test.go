@@ -14,7 +14,7 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/internal/condition"
+	"unibus.internal/internal/health/condition"
 	"unibus.internal/test/cluster"
 )
 
@@ -38,8 +38,8 @@ func TestEveryConditionHasARunbook(t *testing.T) {
 		}
 	}
 	for file, pattern := range map[string]string{
-		"internal/condition/table.go": `bus\.FaultCode = "(.*)"`,
-		condition.RunbookPage:         `(?m)^### (\S+)$`,
+		"internal/health/condition/table.go": `bus\.FaultCode = "(.*)"`,
+		condition.RunbookPage:                `(?m)^### (\S+)$`,
 	} {
 		var found []string
 		for _, m := range regexp.MustCompile(pattern).FindAllStringSubmatch(cluster.ReadRepositoryFile(t, file), -1) {
@@ -93,7 +93,7 @@ func TestEveryWarningHasACondition(t *testing.T) {
 			}
 			source, err := os.ReadFile(path)
 			for _, place := range findUncodedWarnings(t, path, string(source)) {
-				t.Errorf("%s: use a code from internal/condition/table.go", place)
+				t.Errorf("%s: use a code from internal/health/condition/table.go", place)
 			}
 			return err
 		})

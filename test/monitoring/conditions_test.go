@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/condition"
+	"unibus.internal/internal/health/condition"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/fault"
 	"unibus.internal/test/team"

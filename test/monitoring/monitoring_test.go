@@ -23,7 +23,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/condition"
+	"unibus.internal/internal/health/condition"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"

@@ -6,8 +6,8 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
-	"unibus.internal/bus/history"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/room/history"
 	"unibus.internal/test/team"
 )
 

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/internal/condition"
+	"unibus.internal/internal/health/condition"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/mod/semver"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // Comparison compares answers with one account of one server.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // maxTokens is the length of the longest pattern. Subjects are one longer, so that each pattern has subjects below it.

@@ -18,10 +18,10 @@ import (
 const shortExpiry = 5 * time.Second
 
 var shortExpiries = []controls.Edit{
-	{File: "bus/stream/definitions.go", Old: "= 5 * time.Minute", New: "= 5 * time.Second"},
-	{File: "bus/stream/definitions.go", Old: "invites := bucketConfig(Invites", New: "nonces.Duplicates = nonceTTL\ninvites := bucketConfig(Invites"},
+	{File: "internal/natsd/stream/definitions.go", Old: "= 5 * time.Minute", New: "= 5 * time.Second"},
+	{File: "internal/natsd/stream/definitions.go", Old: "invites := bucketConfig(Invites", New: "nonces.Duplicates = nonceTTL\ninvites := bucketConfig(Invites"},
 	{File: "bus/durable.go", Old: "= int64(DuplicateWindow / time.Second)", New: "= 5"},
-	{File: "bus/history/history.go", Old: "if retention.State {", New: "if config.MaxAge > 0 {\nconfig.Duplicates = config.MaxAge\n}\nif retention.State {"},
+	{File: "internal/room/history/history.go", Old: "if retention.State {", New: "if config.MaxAge > 0 {\nconfig.Duplicates = config.MaxAge\n}\nif retention.State {"},
 }
 
 // snapshotCause is what makes the servers replace their Raft logs by snapshots before a power cut.

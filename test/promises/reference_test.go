@@ -118,8 +118,8 @@ func TestFieldsAreDocumented(t *testing.T) {
 	for i := range others {
 		others[i] = "internal/" + others[i]
 	}
-	own := source(t, cluster.RepositoryFile("cli/unibusctl"), others...) + source(t, cluster.RepositoryFile("bus/replica"), "pull.go") + // a request
-		source(t, cluster.RepositoryFile("bus/rescue"), "cursor.go", "node_state.go") // stored records
+	own := source(t, cluster.RepositoryFile("cli/unibusctl"), others...) + source(t, cluster.RepositoryFile("internal/natsd/replica"), "pull.go") + // a request
+		source(t, cluster.RepositoryFile("internal/control/rescue"), "cursor.go", "node_state.go") // stored records
 	printed := matches(`json:"(\w+)`, own)
 	for _, literal := range matches(`(?:map\[string\]any|Print\(map\[string\]string){(.*)`, own) {
 		printed = append(printed, matches(`"([a-z_]+)":`, literal)...)

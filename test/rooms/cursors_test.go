@@ -19,9 +19,9 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
-	"unibus.internal/bus/history"
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/room/history"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"

@@ -20,10 +20,10 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/change"
 	sdk "unibus.internal/bus/client"
 	"unibus.internal/bus/seal"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/change"
+	"unibus.internal/internal/control/change"
 	"unibus.internal/test/cluster"
 )
 

@@ -10,8 +10,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/history"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/room/history"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"

@@ -17,8 +17,8 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
-	"unibus.internal/bus/files"
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/room/files"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )

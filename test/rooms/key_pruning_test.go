@@ -9,11 +9,11 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
-	"unibus.internal/bus/history"
-	"unibus.internal/bus/roomkeys"
 	"unibus.internal/bus/seal"
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/room/history"
+	"unibus.internal/internal/room/roomkeys"
 	"unibus.internal/test/team"
 )
 

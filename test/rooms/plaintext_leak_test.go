@@ -30,9 +30,9 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
-	"unibus.internal/bus/files"
 	"unibus.internal/bus/seal"
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/room/files"
 	"unibus.internal/test/cluster"
 )
 

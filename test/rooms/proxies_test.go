@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus/files"
+	"unibus.internal/internal/room/files"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"

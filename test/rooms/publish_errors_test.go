@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/line"
+	"unibus.internal/bus/wire/line"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 )

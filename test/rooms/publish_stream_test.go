@@ -17,8 +17,8 @@ import (
 
 	"unibus.internal/bus"
 	sdk "unibus.internal/bus/client"
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 )

@@ -14,9 +14,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
 	sdk "unibus.internal/bus/client"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"
 	"unibus.internal/test/tier"

@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus/admin"
 	sdk "unibus.internal/bus/client"
+	"unibus.internal/internal/control/admin"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/external"
 	"unibus.internal/test/team"

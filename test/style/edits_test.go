@@ -35,7 +35,7 @@ func TestEditsCompile(t *testing.T) {
 		}
 	}
 
-	const file = "bus/lease/view.go"
+	const file = "internal/control/lease/view.go"
 	for _, line := range []string{"former.Now = time.Now", "unused := time.Now"} {
 		broken := controls.Edit{File: file, Old: "cfg.Now = time.Now", New: line}
 		if err := checker.check([]controls.Edit{broken}); !errors.As(err, new(types.Error)) {

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // AddOldMachine adds a machine user with full access to account, and returns the secret of its login token. The token

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/history"
+	"unibus.internal/internal/room/history"
 	"unibus.internal/test/cluster"
 )
 

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/change"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/change"
 	"unibus.internal/test/cluster"
 )
 

@@ -10,8 +10,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/change"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/browser"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/team"

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/test/team"
 )
 

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
 )
 

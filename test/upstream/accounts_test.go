@@ -15,8 +15,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"unibus.internal/bus/sys"
-	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
 )
 
@@ -102,7 +102,7 @@ func TestReloadAddsAccountWithItsEvents(t *testing.T) {
 }
 
 // A server discards the subscriptions of an account that it does not have, and does not ask for them when a reload adds it. So a
-// grant waits for the last server, and a rollout warns of a late one (bus/admin/app_accounts.go, cli/unibusctl/internal/ops/rollout/accounts.go).
+// grant waits for the last server, and a rollout warns of a late one (internal/control/admin/app_accounts.go, cli/unibusctl/internal/ops/rollout/accounts.go).
 // If this fails, both can be relaxed.
 func TestLateAccountMissesEarlierSubscriptions(t *testing.T) {
 	t.Parallel()
@@ -140,7 +140,7 @@ func TestLateAccountMissesEarlierSubscriptions(t *testing.T) {
 
 // Without the configurations of streams, JSZ still tells which have one replica or are in memory. After a reload without their
 // account, the health check names that account. Otherwise a refill could destroy the only copy of a stream unasked, and a lost
-// account would go unnoticed (bus/sys/app_survey.go, health.go, internal/appstream).
+// account would go unnoticed (internal/natsd/sys/app_survey.go, health.go, internal/natsd/appstream).
 func TestServersDescribeStreamsOfAccounts(t *testing.T) {
 	t.Parallel()
 	s := startJoined(t)

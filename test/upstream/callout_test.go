@@ -11,7 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // calloutServer is one server that asks an auth callout about each user but bus and sys, and waits long for the response.
@@ -48,7 +48,7 @@ func (s calloutServer) answer(m *nats.Msg, refusal string) error {
 
 // Every queue group gets each auth callout request, whose reply subject names the server, and only
 // the first response counts. The auth services rely on this to take over from a frozen one
-// (services/authcallout/callout/dispatch.go). Otherwise a late response could close or change a
+// (services/authcallout/internal/callout/dispatch.go). Otherwise a late response could close or change a
 // connection, and logins would wait for another node.
 func TestFirstCalloutResponseWins(t *testing.T) {
 	t.Parallel()

@@ -16,7 +16,7 @@ import (
 
 // A server evicts its own clients when the clients of another server fill their account, and goes on counting these clients after that
 // other server has died. So the auth service enforces the declared limit, and max_connections is only a backstop
-// (services/authcallout/internal/connlimit, internal/applimit/connection_backstop.go). If this fails, the backstop can be lower.
+// (services/authcallout/internal/connlimit, internal/account/applimit/connection_backstop.go). If this fails, the backstop can be lower.
 func TestConnectionsOfADeadServerStillCount(t *testing.T) {
 	tier.Long(t)
 	t.Parallel()

@@ -12,7 +12,7 @@ import (
 )
 
 // Every leader of a stream reports the same time of creation, also after an update. Otherwise read
-// hooks would take an election for a restore (bus/history/created.go).
+// hooks would take an election for a restore (internal/room/history/created.go).
 func TestAStreamKeepsItsCreationTime(t *testing.T) {
 	t.Parallel()
 	js, err := jetstream.New(start(t, 3, "").connect(t, 0, "bus"))

@@ -7,7 +7,7 @@ import (
 )
 
 // An update can remove a stream's first_seq, and its messages keep their sequences. If this fails, a repair of a full audit stream
-// fails or looks like tampering (bus/rescue).
+// fails or looks like tampering (internal/control/rescue).
 func TestFirstSequenceCanBeCleared(t *testing.T) {
 	t.Parallel()
 	s := start(t, 3, "")

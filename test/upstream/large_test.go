@@ -12,10 +12,10 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/files"
-	"unibus.internal/bus/history"
-	"unibus.internal/bus/lease"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/room/files"
+	"unibus.internal/internal/room/history"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
 )
 
@@ -42,7 +42,7 @@ func logInAsLeaf(t *testing.T, address, user string) string {
 
 // An account with max_leafnodes: 0 admits no leaf node, and a listener with users of its own refuses the same login in other words.
 // Without the limit, the cluster's keys could log in as leaf nodes. With other words, each node that has a leaf listener would
-// leave service (services/membership/internal/leafguard/probe.go).
+// leave service (services/membership/internal/accounts/leafguard/probe.go).
 func TestRefusalsOfLeafNodes(t *testing.T) {
 	t.Parallel()
 	for settings, want := range map[string]string{
@@ -64,7 +64,7 @@ func TestRefusalsOfLeafNodes(t *testing.T) {
 }
 
 // The list of an account's connections has its links, and a kick ends one. Otherwise a revoke would be confirmed while its site
-// stays linked (bus/sys/leaf_links.go).
+// stays linked (internal/natsd/sys/leaf_links.go).
 func TestLinksAreListedAndKicked(t *testing.T) {
 	t.Parallel()
 	hub, address := startHub(t, "")

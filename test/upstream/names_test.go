@@ -24,8 +24,8 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/natsd/sys"
 
 	"unibus.internal/test/cluster"
 )
@@ -114,7 +114,7 @@ func TestFailoverChecksTheFirstName(t *testing.T) {
 
 // The servers show the tags of a user's JWT in the event of their login and in lists of
 // connections, byte for byte, and nobody else can set them. unibus reads there which rights a
-// session has (bus/access/session.go): without that, each change of a user's access closes
+// session has (internal/control/access/session.go): without that, each change of a user's access closes
 // connections that could stay, and their clients get no new rooms until they reconnect.
 func TestServersShowTags(t *testing.T) {
 	t.Parallel()

@@ -13,7 +13,7 @@ import (
 
 // A last revision replaces a record and then expires, although nobody may delete anything.
 // Without that, outdated keys of encrypted rooms stay until their bucket is full
-// (bus/change/tombstones.go).
+// (internal/control/change/tombstones.go).
 func TestALastRevisionExpires(t *testing.T) {
 	t.Parallel()
 	js, err := jetstream.New(start(t, 1, "").connect(t, 0, "bus"))

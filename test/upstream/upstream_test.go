@@ -17,13 +17,13 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
 )
 
 // Two writes that expect the same state exclude each other only if they name the same
-// filter. So every write of a user's record in unibus has one filter (bus/change/conditions.go):
+// filter. So every write of a user's record in unibus has one filter (internal/control/change/conditions.go):
 // with another one, a write could undo a revoke.
 func TestWritesExcludeEachOtherUnderOneFilter(t *testing.T) {
 	t.Parallel()
@@ -65,7 +65,7 @@ func TestWritesExcludeEachOtherUnderOneFilter(t *testing.T) {
 		}
 	}
 	if stored := both("users.alice", "users.*"); stored == 20 {
-		t.Log("writes under different filters exclude each other now: bus/change/conditions.go may choose the narrower one")
+		t.Log("writes under different filters exclude each other now: internal/control/change/conditions.go may choose the narrower one")
 	}
 
 	// Writes of memberships name the record that they follow as the id of their message. Of two
@@ -264,7 +264,7 @@ func TestALowerLimitClosesAClient(t *testing.T) {
 }
 
 // A push consumer of a deleted stream stops without an error. So a feed watches its own barriers
-// (bus/lease/feed_watch.go), and does not rely on heartbeats.
+// (internal/control/lease/feed_watch.go), and does not rely on heartbeats.
 func TestPushConsumerMissesStreamDeletion(t *testing.T) {
 	t.Parallel()
 	nc := start(t, 1, "").connect(t, 0, "bus")

@@ -15,12 +15,12 @@ import (
 	"github.com/nats-io/jwt/v2"
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
 	"unibus.internal/test/tier"
 )
 
-// These tests have what services/authcallout/callout/undecided.go relies on when it closes a login that it cannot decide.
+// These tests have what services/authcallout/internal/callout/undecided.go relies on when it closes a login that it cannot decide.
 
 // A login that waits hears nothing for two seconds, and then a PING. If that came sooner, it would come before the login is closed,
 // and the Java client would give up. If none comes any more, the auth service can wait longer.

@@ -19,7 +19,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // concurrentLogins keeps the first logins from overloading the cluster.

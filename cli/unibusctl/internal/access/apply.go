@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/wording"
 )
 
 const (

@@ -10,8 +10,8 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
-	"unibus.internal/internal/wildcard"
 )
 
 // This file has the section tests of an access file.

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	rules "unibus.internal/bus/access"
-	"unibus.internal/bus/stream"
+	rules "unibus.internal/internal/control/access"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // This file finds the steps that the cluster would not let the caller perform, so that apply does not stop halfway.

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	rules "unibus.internal/bus/access"
-	"unibus.internal/bus/admin"
-	"unibus.internal/bus/hook"
 	"unibus.internal/cli/unibusctl/internal/term"
+	rules "unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/hook"
 )
 
 // planHooks plans the webhooks of one room, from the room's entry want in the access file. It creates those that the

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	rules "unibus.internal/bus/access"
-	"unibus.internal/bus/admin"
+	rules "unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/admin"
 )
 
 // parseExpiresAfter returns how long an invited user's access lasts after joining, or 0 if u does not set expires_after.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
+	"unibus.internal/internal/control/admin"
 )
 
 // This file plans the steps that make a user's membership in a room match their entry in an access file.

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
+	"unibus.internal/internal/control/admin"
 )
 
 // The times in the entries of these tests.

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
+	"unibus.internal/internal/control/admin"
 )
 
 // planRoom plans the steps that make one room match its entry in the file: the room itself, and its settings, members,

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
 	"unibus.internal/cli/unibusctl/internal/selftest"
+	"unibus.internal/internal/control/admin"
 )
 
 // This file reads the state of a cluster.

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	rules "unibus.internal/bus/access"
+	rules "unibus.internal/internal/control/access"
 )
 
 // This file has the oracle of TestGrantSequences: what the auth service would mint, tried with sample subjects. It compares sets of

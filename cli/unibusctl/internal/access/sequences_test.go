@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	rules "unibus.internal/bus/access"
-	"unibus.internal/bus/access/accesstest"
-	"unibus.internal/bus/change"
-	"unibus.internal/bus/stream"
+	rules "unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // In every sequence of up to three steps, or four with UNIBUS_FULL, no step widens what it does not name, now or later, and what is

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
+	"unibus.internal/internal/control/admin"
 )
 
 // clusterWithSettings is testState plus every setting that version 1 exports left out.

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // PreviousProvider records an earlier OIDC issuer and client, and whether it is the same provider as the current one.
@@ -19,7 +19,7 @@ type PreviousProvider struct {
 
 // checkEffectOfProviderChange adds notes about the users affected by a change of the OIDC issuer or client. It rejects the plan
 // if the known state shows that the cluster would reject the change. The cluster's own check, MayChangeProvider in
-// package bus/access, also knows who was removed from a room.
+// package internal/control/access, also knows who was removed from a room.
 func (p *planner) checkEffectOfProviderChange(current, want bus.SSOSettings) {
 	if current.Issuer == want.Issuer && current.Client == want.Client && slices.Equal(current.Previous, want.Previous) {
 		return

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
+	"unibus.internal/internal/control/admin"
 )
 
 // ssoRecorder records the SSO settings that a plan applies.

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/change"
+	"unibus.internal/internal/control/change"
 )
 
 // This file finds the entries that the cluster would reject for giving access that they don't name, so that apply stops

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"time"
 
-	"unibus.internal/bus/audit"
+	"unibus.internal/internal/control/audit"
 )
 
 // This file stores an export's cursor (its position in the audit log), and recovers it after any interruption.

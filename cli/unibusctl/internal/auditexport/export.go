@@ -1,4 +1,4 @@
-// Package auditexport exports the audit log to a file that can be verified offline (see bus/audit).
+// Package auditexport exports the audit log to a file that can be verified offline (see internal/control/audit).
 //
 // An export saves its position in a cursor file, so the next run can resume even after a crash. That run truncates any
 // partly written message. If the output file was rotated, it starts a new file with the next message. Read in order,
@@ -19,10 +19,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/audit"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // Source fetches the audit log messages that follow the given sequence number. It is either audit.Blocks or a request to the

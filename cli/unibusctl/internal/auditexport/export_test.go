@@ -17,8 +17,8 @@ import (
 	"unicode/utf16"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/audit"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/audit"
 )
 
 // makeAuditLog returns one chain of blocks 1 to n, written at a time.

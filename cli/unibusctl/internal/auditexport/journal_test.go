@@ -11,8 +11,8 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/audit"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/audit"
 )
 
 // makeBlocks returns placeholder audit messages with the sequences from through to.

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/admin"
 	"unibus.internal/cli/unibusctl/internal/selftest"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/admin"
 )
 
 // DescribeDirect warns about the keys, tokens, invites and other credentials that operators created with --direct

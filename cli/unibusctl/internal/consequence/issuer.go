@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // DescribeWithdrawnKeys returns a sentence about the signing keys that an issuer of workload tokens loses if it gets

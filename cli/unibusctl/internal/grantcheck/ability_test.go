@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // patterns parses lists of subjects, in which ! marks a denied one.

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // anyToken stands for a subject token that no permission mentions. Permissions can't contain these braces.

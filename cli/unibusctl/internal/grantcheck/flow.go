@@ -7,8 +7,8 @@ import (
 	"strconv"
 	"strings"
 
-	"unibus.internal/internal/jsapi"
-	"unibus.internal/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file traces messages through an account: into streams, through mirrors, sources and transforms, and out by

@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // This file follows the messages in question through shares. A share is an export from the account share.From, which

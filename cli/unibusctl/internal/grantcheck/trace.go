@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // trace records where the messages in question are within one account.

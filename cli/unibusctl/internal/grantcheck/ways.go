@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // This file lists the ways to read, write and delete messages within one account, the most direct ones first.

@@ -25,11 +25,11 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/bus/sig"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // Session is one run of unibusctl join. All input is validated before the methods that take a context change anything.

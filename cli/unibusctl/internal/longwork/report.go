@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 const (

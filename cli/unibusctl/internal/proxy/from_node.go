@@ -3,7 +3,7 @@ package proxy
 import (
 	"slices"
 
-	"unibus.internal/internal/natswire"
+	"unibus.internal/internal/natsd/natswire"
 )
 
 // linkReader handles the protocol lines from a node that are meant for the proxy, and passes the rest to the session's

@@ -5,7 +5,7 @@ import (
 	"io"
 	"time"
 
-	"unibus.internal/internal/natswire"
+	"unibus.internal/internal/natsd/natswire"
 )
 
 // consumerDelay is how long after a node has crashed the cluster may still place a new consumer on it. nats.go

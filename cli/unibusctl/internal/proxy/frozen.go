@@ -6,7 +6,7 @@ import (
 	"net"
 	"time"
 
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
 )
 
 const (

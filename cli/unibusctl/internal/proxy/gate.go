@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sync/singleflight"
 
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
 )
 
 const (

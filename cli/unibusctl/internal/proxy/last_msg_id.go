@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strconv"
 
-	"unibus.internal/internal/natswire"
-	"unibus.internal/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
+	"unibus.internal/internal/natsd/natswire"
 )
 
 // This file handles publishes that depend on the ID of a stream's last message. If that condition fails, nats-server

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // Log receives the proxy's messages for its operator. It must be safe for concurrent use.

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
-	"unibus.internal/internal/natswire"
+	"unibus.internal/internal/natsd/natswire"
+	"unibus.internal/internal/natsd/sys"
 )
 
 const (

@@ -3,7 +3,7 @@ package proxy
 import (
 	"slices"
 
-	"unibus.internal/internal/natswire"
+	"unibus.internal/internal/natsd/natswire"
 )
 
 // nodeFilter decides which of a node's protocol lines a client gets.

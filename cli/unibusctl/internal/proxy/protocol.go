@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/natswire"
+	"unibus.internal/internal/natsd/natswire"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"unibus.internal/internal/natswire"
+	"unibus.internal/internal/natsd/natswire"
 )
 
 // source is the reading side of a connection.

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"unibus.internal/internal/natswire"
+	"unibus.internal/internal/natsd/natswire"
 )
 
 const (

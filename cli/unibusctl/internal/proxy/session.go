@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/sys"
 )
 
 const (

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/bus/stream"
-	"unibus.internal/internal/natswire"
+	"unibus.internal/internal/natsd/natswire"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // retryInterval is the pause before a login is repeated.

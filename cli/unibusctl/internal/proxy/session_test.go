@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
 )
 
 const order = "PUB orders 2\r\nhi"

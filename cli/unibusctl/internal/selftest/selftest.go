@@ -6,7 +6,7 @@ import (
 	"regexp"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
+	"unibus.internal/internal/control/admin"
 )
 
 // handlePattern matches the usernames of doctor's test users: the name of its room, followed by the user's purpose.

@@ -12,9 +12,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/jsapi"
-	"unibus.internal/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/wording"
 )
 
 const (

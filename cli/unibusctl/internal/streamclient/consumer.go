@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/jsapi"
-	"unibus.internal/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/wording"
 )
 
 const uncertainMessageNote = "The consumer may be waiting on a %s message, because %s. Check the sequence number in your application's log."

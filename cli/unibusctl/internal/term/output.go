@@ -15,7 +15,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // Print prints a command's result on stdout. With --json it prints v, and otherwise a table that it populates by calling fill.

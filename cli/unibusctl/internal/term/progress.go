@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // Progress is a progress line on stderr. It prints nothing if stderr is not a

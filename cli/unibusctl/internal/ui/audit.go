@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
 	"unibus.internal/cli/unibusctl/internal/selftest"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/admin"
 )
 
 const (

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/admin"
 )
 
 // streamRequests maps each audited request about an application account's stream to its verb.

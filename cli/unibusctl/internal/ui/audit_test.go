@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
+	"unibus.internal/internal/control/admin"
 )
 
 // newest returns each record of the last hours exactly once, however long the audit

@@ -11,8 +11,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/condition"
+	"unibus.internal/internal/health/condition"
+	"unibus.internal/internal/wording"
 )
 
 // States of a node.

@@ -7,7 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/internal/healthz"
+	"unibus.internal/internal/health/healthz"
 )
 
 // The page summarises the state of the cluster in one sentence. Each problem has the

@@ -11,8 +11,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
+	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/wildcard"
 )
 
 const (

@@ -12,9 +12,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/cli/unibusctl/internal/streamclient"
-	"unibus.internal/internal/jsapi"
-	"unibus.internal/internal/wildcard"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // readerOf returns a reader of a stream that has these subjects by sequence number, and counts its requests. Like nats-server,

@@ -7,7 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // This file finds out which servers are alive, and which limits they declare. It asks them only when somebody logs in to an account.

@@ -15,7 +15,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
 
-	"unibus.internal/internal/metaleader"
+	"unibus.internal/internal/health/metaleader"
 )
 
 const (

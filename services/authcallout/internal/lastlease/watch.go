@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/lease"
+	"unibus.internal/internal/control/lease"
 )
 
 const (

@@ -3,7 +3,7 @@ package overload
 import (
 	"time"
 
-	"unibus.internal/internal/pacing"
+	"unibus.internal/internal/health/pacing"
 )
 
 // The rate rises while test logins are fast and falls when they are slow, so that it settles before clients time out.

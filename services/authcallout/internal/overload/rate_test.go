@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/internal/pacing"
+	"unibus.internal/internal/health/pacing"
 )
 
 // The rate doubles while clients use it, pauses for a backlog, and then changes in small steps.

@@ -3,7 +3,7 @@ package overload
 import (
 	"time"
 
-	"unibus.internal/internal/pacing"
+	"unibus.internal/internal/health/pacing"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
+	"unibus.internal/internal/control/access"
 )
 
 type member struct {

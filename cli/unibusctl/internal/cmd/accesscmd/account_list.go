@@ -16,8 +16,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/ops/leftovers"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/applimit"
+	"unibus.internal/internal/account/applimit"
+	"unibus.internal/internal/wording"
 )
 
 const declareAccountsHint = "unibusctl help declare-accounts"

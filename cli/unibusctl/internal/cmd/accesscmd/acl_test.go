@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
-	"unibus.internal/internal/wildcard"
 )
 
 func grantOfPatterns(handle bus.Handle, subscribe ...string) bus.GrantInfo {

@@ -11,13 +11,13 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/access"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/grantcheck"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/admin"
 )
 
 // ApplyCommand returns the "apply" command, which makes the cluster match one or more access files.

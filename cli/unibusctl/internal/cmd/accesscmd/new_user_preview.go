@@ -6,9 +6,9 @@ import (
 	"fmt"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/change"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/wording"
 )
 
 // This file previews the access that invite create, credential create and token create give.

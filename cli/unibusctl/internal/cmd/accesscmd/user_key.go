@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/consequence"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // This file has the preview of user set --no-key.

@@ -5,7 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // parseClaimFlags parses the values of --claim, each of which may hold several claims separated by commas. It warns

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
 	"unibus.internal/cli/unibusctl/internal/offboard"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/admin"
 )
 
 // Backend executes the commands for users, rooms and the audit log. It is either a client of the membership API or,

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // parseTimeOrDuration parses s as an absolute time or as a duration relative to now. A duration lies in the future if sign is

@@ -2,7 +2,7 @@ package cmdutil
 
 import (
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // BearerHeaderPrefix is the start of the HTTP header that carries a webhook's secret.

@@ -9,7 +9,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/join"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // FormatJoinCommand returns the `unibusctl join` command line for an invited user. token is the invite, and pin is the

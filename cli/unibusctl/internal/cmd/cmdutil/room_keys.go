@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus/seal"
 	"unibus.internal/bus/sig"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // TrustSuffix is appended to the identity path to name the file with its pinned keys. That file is next to the seed,

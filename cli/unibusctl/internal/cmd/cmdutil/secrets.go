@@ -8,8 +8,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/bus/setting"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/setting"
 )
 
 // This file keeps commands from seeing a secret that was given by mistake as a path, name or address. They would print

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/wording"
 )
 
 // The view_*.go files format output for terminals. The stable formats for pipes and --json are defined next to each

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // maxListedMachines is the most machine users that a terminal lists together with people. If there are more, it only

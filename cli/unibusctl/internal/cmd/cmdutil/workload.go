@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/workload"
+	"unibus.internal/internal/control/workload"
 )
 
 // workloadBackend executes the commands for issuers and workload logins.

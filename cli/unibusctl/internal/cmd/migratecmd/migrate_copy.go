@@ -19,8 +19,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/backuplogin"
+	"unibus.internal/internal/backup/backuplogin"
+	"unibus.internal/internal/wording"
 )
 
 const (

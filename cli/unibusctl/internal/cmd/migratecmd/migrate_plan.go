@@ -12,7 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/plan"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 type migratePlanOptions struct {

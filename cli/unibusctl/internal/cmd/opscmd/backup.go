@@ -16,14 +16,14 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
-	"unibus.internal/bus/audit"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/backups"
+	"unibus.internal/internal/backup/backups"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 )
 
 func BackupCommand(a *cmdutil.App) *cli.Command {

@@ -12,7 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // ClusterCommand returns `unibusctl cluster`. The read-only subcommands status, check and wait are defined in another

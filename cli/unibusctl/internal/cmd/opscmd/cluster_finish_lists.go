@@ -8,12 +8,12 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/local"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // hideAccountLists removes the account lists from the servers' metadata, where only the services of earlier releases

@@ -12,7 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
-	"unibus.internal/internal/condition"
+	"unibus.internal/internal/health/condition"
 )
 
 func clusterGateCommand(a *cmdutil.App) *cli.Command {

@@ -8,7 +8,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
-	"unibus.internal/internal/condition"
+	"unibus.internal/internal/health/condition"
 )
 
 // A gate that opens with a warning calls no replica current, in a terminal or in a pipe.

@@ -8,9 +8,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/rescue"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
+	"unibus.internal/internal/control/rescue"
 )
 
 // If a room's stream can't be looked up, its state is unknown, so the command must not print one.

@@ -15,7 +15,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/survivor"
 	"unibus.internal/cli/unibusctl/internal/ops/target"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 func clusterReplaceCommand(a *cmdutil.App) *cli.Command {

@@ -3,7 +3,7 @@ package opscmd
 import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // changeKeys calls change, which may add, overwrite or delete keys in dir. It keeps copies of the replaced keys, and

@@ -7,10 +7,10 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/rescue"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/rescue"
 )
 
 // reviveTokensFlag returns the --revive-tokens flag, which selects the restored login tokens that work again.

@@ -7,11 +7,11 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/setting"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/rooms/pager"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/setting"
+	"unibus.internal/internal/wording"
 )
 
 // This file reads the pager's --env-file. A questionable line gets only a warning, because a pager that does not start

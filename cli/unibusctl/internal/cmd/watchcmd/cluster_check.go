@@ -8,7 +8,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/condition"
+	"unibus.internal/internal/health/condition"
 )
 
 // fetchStreamHealth returns the health of the streams. If the ops seed is not set, the error

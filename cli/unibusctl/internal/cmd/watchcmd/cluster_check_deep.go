@@ -4,12 +4,12 @@ import (
 	"context"
 	"time"
 
-	"unibus.internal/bus/replica"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsd/replica"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // checkDeep compares the contents of all streams' replicas, and returns the result of that check. It prints the

@@ -11,9 +11,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // fetchHealth requests the health of each configured API address, and adapts the suggested commands to the cluster in

@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 func connProblemsCommand(a *cmdutil.App) *cli.Command {

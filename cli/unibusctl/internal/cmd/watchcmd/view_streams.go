@@ -13,8 +13,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdutil"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/wording"
 )
 
 // staleStatsAge is the age from which a command says how old its statistics are.

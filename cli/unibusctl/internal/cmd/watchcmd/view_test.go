@@ -14,7 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/condition"
+	"unibus.internal/internal/health/condition"
 )
 
 func fixtureDoctorReport(down int) (r doctor.Report) {

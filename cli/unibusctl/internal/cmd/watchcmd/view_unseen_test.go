@@ -7,7 +7,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/cmd/cmdtest"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/internal/condition"
+	"unibus.internal/internal/health/condition"
 )
 
 // A repair by the nodes is called that, and its next step is to wait. One that needs an operator, or whose node has died, is not.

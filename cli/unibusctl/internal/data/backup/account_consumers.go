@@ -5,9 +5,9 @@ import (
 	"encoding/json"
 	"slices"
 
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // MissingConsumer is a consumer that is in the backup, but not on the existing stream. A restore doesn't create it,

@@ -4,7 +4,7 @@ import (
 	"strings"
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file adapts a stream that is restored under another name.

@@ -8,10 +8,10 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/applimit"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/account/applimit"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // This file checks that an account can hold the streams of a backup.

@@ -8,10 +8,10 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/lease"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // AccountLogin provides access to a cluster's application accounts.

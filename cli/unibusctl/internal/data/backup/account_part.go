@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/replica"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/replica"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // This file defines the format of the backup part account:<name>, which holds the streams of one application account.

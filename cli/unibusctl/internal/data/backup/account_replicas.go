@@ -10,12 +10,12 @@ import (
 	"strings"
 	"time"
 
-	"unibus.internal/bus/replica"
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/appstream"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/replica"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // This file checks whether the backup's copy of a stream is missing messages that some replica still has.

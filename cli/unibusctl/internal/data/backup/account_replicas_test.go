@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/bus/sys"
-	"unibus.internal/internal/appstream"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // Each case has a copy of the messages 1 to 100 without 41 to 50, from n1, and what the three nodes report after it.

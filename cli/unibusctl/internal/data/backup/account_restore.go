@@ -11,13 +11,13 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/applimit"
-	"unibus.internal/internal/jsapi"
-	"unibus.internal/internal/sites"
+	"unibus.internal/internal/account/applimit"
+	"unibus.internal/internal/account/sites"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // This file decides which streams of application accounts a restore writes.

@@ -16,10 +16,10 @@ import (
 	"github.com/klauspost/compress/s2"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/appstream"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // This file copies the streams of application accounts into a backup. Unlike a room, a stream that can't be read

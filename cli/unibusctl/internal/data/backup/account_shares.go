@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/lease"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // This file handles shares, through which one account uses subjects or consumers of another, in backups and restores.

@@ -7,11 +7,11 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
+	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/jsapi"
-	"unibus.internal/internal/sites"
-	"unibus.internal/internal/wildcard"
+	"unibus.internal/internal/account/sites"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file does for streams at remote sites (leaf nodes) what account_origins.go does for streams in the cluster.

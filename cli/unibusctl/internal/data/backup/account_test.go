@@ -12,12 +12,12 @@ import (
 	"github.com/klauspost/compress/s2"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/rescue"
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/applimit"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/account/applimit"
+	"unibus.internal/internal/control/rescue"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
 )
 
 func FuzzReadBatch(f *testing.F) {

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file reads several streams of an account at once. The backup stores them one after the other, so each stream

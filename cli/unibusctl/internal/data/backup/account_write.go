@@ -10,10 +10,10 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/cli/unibusctl/internal/longwork"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/applimit"
-	"unibus.internal/internal/appstream"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/account/applimit"
+	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/wording"
 )
 
 // This file writes the streams of application accounts that the plan selected.

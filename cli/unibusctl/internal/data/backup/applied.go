@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // appliedPart is the backup part with the configuration files from which the cluster was installed. They allow it to be

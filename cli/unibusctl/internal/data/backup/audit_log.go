@@ -10,10 +10,10 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/audit"
-	"unibus.internal/bus/rescue"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/longwork"
+	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/control/rescue"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // This file backs up and restores the audit log. A backup with messages has both of its streams. Other backups must stay

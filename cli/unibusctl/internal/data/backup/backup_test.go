@@ -18,9 +18,9 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/rescue"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/localfile"
+	"unibus.internal/internal/control/rescue"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // backupVector is testdata/vector.json. Together with v1.backup it lets the

@@ -3,7 +3,7 @@ package backup
 import (
 	"strconv"
 
-	"unibus.internal/bus/admin"
+	"unibus.internal/internal/control/admin"
 )
 
 // maxConcurrentRequests is the number of rooms or consumers that are queried at once when only small responses are

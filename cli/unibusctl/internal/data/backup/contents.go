@@ -13,14 +13,14 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
-	"unibus.internal/bus/files"
-	"unibus.internal/bus/history"
-	"unibus.internal/bus/lease"
-	"unibus.internal/bus/replica"
-	"unibus.internal/bus/rescue"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/longwork"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/rescue"
+	"unibus.internal/internal/natsd/replica"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/room/files"
+	"unibus.internal/internal/room/history"
 )
 
 // This file backs up and restores the contents of rooms: the messages of durable

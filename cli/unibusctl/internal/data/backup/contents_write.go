@@ -6,13 +6,13 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/change"
-	"unibus.internal/bus/history"
-	"unibus.internal/bus/rescue"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/cli/unibusctl/internal/longwork"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/rescue"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/room/history"
+	"unibus.internal/internal/wording"
 )
 
 // maxConcurrentRestores is the number of rooms that a restore works on at once. It uploads one room while the earlier

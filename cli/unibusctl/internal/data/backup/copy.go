@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/rescue"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/localfile"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/control/rescue"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/wording"
 )
 
 // SaveCopy writes the messages of the named stream to a new file at path, which must not exist. at is the time to

@@ -16,10 +16,10 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // drillStartTimeout limits the time for the three servers to elect a leader. It is generous, for busy hosts.

@@ -8,12 +8,12 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
-	"unibus.internal/bus/rescue"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/nodestate"
+	"unibus.internal/internal/backup/nodestate"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/rescue"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/wording"
 )
 
 // This file keeps old records from bringing back access that was removed later. It uses what the cluster still knows,

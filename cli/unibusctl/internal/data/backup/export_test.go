@@ -11,9 +11,9 @@ import (
 	"filippo.io/age"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access/accesstest"
-	"unibus.internal/bus/rescue"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/rescue"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // Reading stands for what Create has read from a cluster.

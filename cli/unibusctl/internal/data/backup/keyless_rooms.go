@@ -8,8 +8,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/rescue"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/control/rescue"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // FindKeylessRooms returns the active encrypted rooms for which neither the backup nor the cluster has a key. That

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/rescue"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/rescue"
 )
 
 // This file finds the login tokens that a restore would revive although someone who has left may know them. They may

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access/accesstest"
-	"unibus.internal/bus/rescue"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/rescue"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // Both a restore and a repair from a saved copy point out the revived tokens that a departed admin created.

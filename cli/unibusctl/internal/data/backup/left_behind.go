@@ -4,8 +4,8 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
 	"unibus.internal/cli/unibusctl/internal/consequence"
+	"unibus.internal/internal/control/access"
 )
 
 // KnownMachine is a machine user in the backup whose key was created by a user in Options.Revoked. Like `user revoke`,

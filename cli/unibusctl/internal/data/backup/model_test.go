@@ -17,10 +17,10 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access/accesstest"
 	"unibus.internal/cli/unibusctl/internal/data/backup"
 	"unibus.internal/cli/unibusctl/internal/ops/recovery"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/access/accesstest"
 )
 
 // Random sequences of complete, partial, incomplete and failed backups, some by rc.8, are written into one directory and

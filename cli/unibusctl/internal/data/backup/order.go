@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"time"
 
-	"unibus.internal/bus/rescue"
+	"unibus.internal/internal/control/rescue"
 )
 
 // This file orders backups by their contents, for callers that can't trust the clock that dated them.

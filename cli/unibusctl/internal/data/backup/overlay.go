@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/rescue"
+	"unibus.internal/internal/control/rescue"
 )
 
 // This file restores the messages and files of a backup with the records of a newer state backup.

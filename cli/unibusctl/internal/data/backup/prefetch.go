@@ -4,7 +4,7 @@ import (
 	"errors"
 	"sync"
 
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // Reading rooms concurrently gives the same bytes as reading them sequentially. A room that cannot be read fails the

@@ -5,9 +5,9 @@ import (
 	"io"
 	"time"
 
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/cli/unibusctl/internal/longwork"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // This file reports progress to package longwork, for the steps that don't go through package streamio.

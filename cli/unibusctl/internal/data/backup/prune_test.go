@@ -10,7 +10,7 @@ import (
 	"filippo.io/age"
 	"github.com/nats-io/nkeys"
 
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
 )
 
 const completeHead = `{"scope":{"messages":true,"files":true}}`

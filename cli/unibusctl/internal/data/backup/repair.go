@@ -8,12 +8,12 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
-	"unibus.internal/bus/audit"
-	"unibus.internal/bus/rescue"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/control/rescue"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/wording"
 )
 
 // Repair describes the repair of one stream. It is also the JSON output of `cluster repair`.

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/rescue"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/rescue"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // withChosenTokens filters a saved copy of the users stream so that only the chosen login tokens work. It also lists

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/rescue"
+	"unibus.internal/internal/control/rescue"
 )
 
 // The plan of a recovery names the admins whose keys will work, and nobody else.

@@ -16,11 +16,11 @@ import (
 	"unicode/utf8"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
-	"unibus.internal/bus/change"
-	"unibus.internal/bus/files"
-	"unibus.internal/bus/rescue"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/rescue"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/room/files"
 )
 
 // This file restores a single room from a backup, into the cluster or into a directory.

@@ -15,7 +15,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/backups"
+	"unibus.internal/internal/backup/backups"
 )
 
 // This file makes a node's scheduled full backups. A timer runs it every minute, and it does whatever is due.

@@ -16,8 +16,8 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
-	"unibus.internal/internal/backups"
+	"unibus.internal/internal/backup/backups"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // The nights of one node, with what can go wrong in them.

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
+	"unibus.internal/internal/control/access"
 )
 
 // scopeDomain separates the data that disguise signs from all other signed data in unibus.

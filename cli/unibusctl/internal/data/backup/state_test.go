@@ -16,10 +16,10 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access/accesstest"
-	"unibus.internal/bus/lease"
-	"unibus.internal/bus/rescue"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/control/access/accesstest"
+	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/control/rescue"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // oneUserCluster holds one user and the cursor in memory, so that a test decides how the runs of

@@ -12,9 +12,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/history"
-	"unibus.internal/bus/stream"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/room/history"
+	"unibus.internal/internal/wording"
 )
 
 // This file converts data from stream.PreReleaseLevel to stream.FirstLevel. At the former, rooms and members had their

@@ -18,8 +18,8 @@ import (
 	"golang.org/x/text/transform"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/change"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/wording"
 )
 
 // Limits on an import file. A file that exceeds one is rejected, never truncated.

@@ -25,10 +25,10 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
-	"unibus.internal/bus/change"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/wording"
 )
 
 // Options control what is imported, and whether it is written.

@@ -14,8 +14,8 @@ import (
 	"unicode/utf16"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/access/accesstest"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/access/accesstest"
 )
 
 // testKey returns the key that belongs to a letter.

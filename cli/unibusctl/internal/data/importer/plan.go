@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/change"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/wording"
 )
 
 // Kind is the type of object that a line of an import file describes: a user, a room or a membership.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file removes the streams that failed uploads leave behind, because applications would mistake them for their

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file decides the delivery state with which each consumer of a stream is restored.

@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"time"
 
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/longwork"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/wording"
 )
 
 // This file waits for the servers to replicate a stream, for as long as they make progress.

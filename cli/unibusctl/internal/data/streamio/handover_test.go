@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // Many messages go to a closed pair of replicas. If they cannot, and that makes them slow, the operator is told.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file edits the message headers that the servers set or act on.

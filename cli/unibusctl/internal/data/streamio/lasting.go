@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/internal/backuplogin"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/backup/backuplogin"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file decides which uploaded messages a stream must still have after its handover. A missing message is excused

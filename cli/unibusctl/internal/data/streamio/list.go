@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file lists streams and consumers.

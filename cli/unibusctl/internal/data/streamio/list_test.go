@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // When lists are combined, only an item that no list has had counts as missing.

@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/internal/appstream"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 func TestRestoreWaitsForEachReplicaThatAnswers(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file handles sources whose origin (the stream that they copy from) is at a remote site.

@@ -13,7 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/cli/unibusctl/internal/longwork"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file receives the snapshot of a stream.

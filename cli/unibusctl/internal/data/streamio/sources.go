@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // This file makes a stream with sources resume each of them where it left off. A source's origin is the stream that it

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 func TestWithPosition(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/internal/jsapi"
-	"unibus.internal/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file decides where the consumers of a restored stream resume.

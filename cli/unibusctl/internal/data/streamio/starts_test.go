@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // The stream has the messages 1 to 10, on the subjects a, b, a, c, c, a, b, c, a, b, stored at the seconds 1 to 10. Each consumer was made

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file keeps consumers with an inactive_threshold from expiring, and taking their messages with them, before their

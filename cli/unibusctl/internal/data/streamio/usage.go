@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // maxFollowerSilence is how long a follower may be silent before it counts as down. Its leader only reports it as down

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // testWriter has a stream with three replicas that ends with message 10.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // Window is the time over which the rates are measured. Applications send in batches, which a shorter window would

@@ -14,9 +14,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/access"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // serverTimeout limits the login to a server, and the request for each page of its connection list.

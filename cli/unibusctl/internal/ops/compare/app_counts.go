@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/replica"
-	"unibus.internal/bus/stream"
-	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/natsd/replica"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // This file compares the replicas of a stream by what their servers count, without reading a message.

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/internal/appstream"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // counts returns a replica's messages, first and last sequence number at sample n.

@@ -8,7 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/natsd/appstream"
 )
 
 // This file reports streams with a split identity: their replicas have different creation times, because an earlier

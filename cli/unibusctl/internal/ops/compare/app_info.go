@@ -7,8 +7,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"unibus.internal/bus/stream"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // The retention policies with which a consumer's acknowledgement removes a message.

@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus/replica"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/replica"
 )
 
 const oddName = "shop/a'b\"$(id)`id`;|&\a"

@@ -4,7 +4,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/replica"
+	"unibus.internal/internal/natsd/replica"
 )
 
 // DescribeRescue returns instructions for saving the messages of an application stream that only the node d.Holder has.

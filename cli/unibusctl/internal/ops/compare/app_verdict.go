@@ -6,10 +6,10 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/replica"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsd/replica"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // WithAppReplicas combines verdict, which covers unibus's own streams, with the results for application streams, and

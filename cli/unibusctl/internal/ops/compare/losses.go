@@ -10,11 +10,11 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/history"
-	"unibus.internal/bus/replica"
-	"unibus.internal/bus/rescue"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/internal/control/rescue"
+	"unibus.internal/internal/natsd/replica"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/room/history"
 )
 
 // markMessagesLostEverywhere looks for room messages that are lost on all nodes, and describes them in the Lost field

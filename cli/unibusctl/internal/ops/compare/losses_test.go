@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/replica"
+	"unibus.internal/internal/natsd/replica"
 )
 
 // The numbers that a restore has skipped aren't lost messages, even if some were deleted before it. Those beside them are.

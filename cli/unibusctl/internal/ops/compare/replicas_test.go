@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/replica"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsd/replica"
 )
 
 // An error of the comparison is critical only if it proves a loss. It does not hide a

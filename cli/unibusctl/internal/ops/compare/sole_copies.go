@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/replica"
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
-	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/natsd/replica"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // soleCopyTimeout limits how long SoleCopies waits for enough answers from the servers.

@@ -5,8 +5,8 @@ import (
 	"math"
 	"testing"
 
-	"unibus.internal/bus/sys"
-	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // Only a replica with wanted messages that both others have dropped is a sole copy. Lag and leftovers are not.

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/bus/replica"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsd/replica"
 )
 
 // This file finds the streams that a comparison of replicas should have read, but didn't.

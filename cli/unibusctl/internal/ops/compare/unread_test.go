@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/replica"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsd/replica"
 )
 
 var allNodes = []string{"n1", "n2", "n3"}

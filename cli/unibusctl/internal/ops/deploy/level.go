@@ -10,9 +10,9 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/internal/natsversion"
+	"unibus.internal/internal/natsd/natsversion"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // levelMarkers maps each storage format level to the struct tag of a field that was added at that level. A binary that

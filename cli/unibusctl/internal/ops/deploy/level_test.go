@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // A new level needs a mark, and no field that serves as one may lose its tag.

@@ -5,12 +5,12 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // This file gives the nodes of a cluster that has formed their routes to themselves: see nodeconf.NeedsOwnRoute.

@@ -12,13 +12,13 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // ServerConf is the nats-server configuration on a node's disk, compared with what its server has loaded. Every command

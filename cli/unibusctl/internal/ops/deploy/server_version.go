@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/internal/natsversion"
+	"unibus.internal/internal/natsd/natsversion"
 )
 
 // readServerVersion returns the version of the nats-server binary among programs, or "" if there is none or its version

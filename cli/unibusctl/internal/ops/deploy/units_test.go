@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsd/stream"
 )
 
 func TestStartRejectsTwoEmptyNodesBesideASurvivor(t *testing.T) {

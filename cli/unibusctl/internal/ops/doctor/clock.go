@@ -7,11 +7,11 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/condition"
-	"unibus.internal/internal/healthz"
+	"unibus.internal/internal/health/condition"
+	"unibus.internal/internal/health/healthz"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // The "clock" check warns, or fails, if a node's clock is at least this far from the local one.

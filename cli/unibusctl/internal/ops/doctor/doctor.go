@@ -15,14 +15,15 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
+	"unibus.internal/bus/wire/natsinfo"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/probe"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/health/probe"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
 )
 
 const (
@@ -180,7 +181,7 @@ type checker struct {
 type targetNode struct {
 	name, natsURL, apiURL string
 	inventoryEntry        *inventory.Node // its entry in the inventory; nil without an inventory
-	info                  sys.Info        // zero until the server has responded
+	info                  natsinfo.Info   // zero until the server has responded
 	offersWebSocket       chan bool       // gets one value, from checkAPI
 }
 

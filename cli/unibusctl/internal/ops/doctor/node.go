@@ -20,14 +20,15 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
+	"unibus.internal/bus/wire/natsinfo"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/wording"
 )
 
 // checkServer reads a server's INFO into n.info, and checks that the server belongs to this cluster, requires TLS and
@@ -37,7 +38,7 @@ func (c *checker) checkServer(ctx context.Context, n *targetNode) {
 	defer cancel()
 
 	began := time.Now()
-	info, err := sys.ReadInfo(ctx, nodes.HostPort(n.natsURL))
+	info, err := natsinfo.ReadInfo(ctx, nodes.HostPort(n.natsURL))
 	if err != nil {
 		c.addError(term.Critical, n.name, "nats.tls", "systemctl status unibus-nats, on the node", fmt.Errorf("%w: %w", errNoResponse, err))
 		return
@@ -86,7 +87,7 @@ func (c *checker) tryHandshake(ctx context.Context, address string) error {
 	}
 	tlsConfig.ServerName, _, _ = net.SplitHostPort(address)
 
-	tlsConn := tls.Client(sys.NewTLSConn(conn), tlsConfig)
+	tlsConn := tls.Client(natsinfo.NewTLSConn(conn), tlsConfig)
 	switch err := tlsConn.HandshakeContext(ctx); {
 	case err == nil:
 		return nil

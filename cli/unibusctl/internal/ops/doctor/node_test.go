@@ -5,8 +5,8 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/internal/condition"
-	"unibus.internal/internal/healthz"
+	"unibus.internal/internal/health/condition"
+	"unibus.internal/internal/health/healthz"
 )
 
 func TestWrongClockIsKnownByItsCode(t *testing.T) {

@@ -15,13 +15,13 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
-	"unibus.internal/bus/change"
-	"unibus.internal/bus/lease"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/selftest"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/lease"
+	"unibus.internal/internal/natsd/stream"
 )
 
 const (

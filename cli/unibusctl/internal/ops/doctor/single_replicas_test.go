@@ -6,7 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/backups"
+	"unibus.internal/internal/backup/backups"
 )
 
 func TestSingleReplicasAreAWarning(t *testing.T) {

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"time"
 
-	"unibus.internal/bus/admin"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/control/admin"
 )
 
 // ApplyTimeLimit returns a context for the checks that is canceled after [Timeout], or after o.Reach.Timeout if that is

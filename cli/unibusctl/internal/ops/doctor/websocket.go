@@ -10,8 +10,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // checkWebSocket repeats the login and permission checks of the NATS port on the node's WebSocket endpoint.

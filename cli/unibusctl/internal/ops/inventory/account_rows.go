@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // AccountRows is the part of an inventory that lists application accounts and their shares (exports and imports).

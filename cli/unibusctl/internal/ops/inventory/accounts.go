@@ -12,8 +12,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/bytesize"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/applimit"
+	"unibus.internal/internal/account/applimit"
+	"unibus.internal/internal/wording"
 )
 
 // Account is an application account of the inventory:

@@ -16,7 +16,7 @@ import (
 	"filippo.io/age"
 
 	"unibus.internal/cli/unibusctl/internal/ops/offsite"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // BackupSettings describes the scheduled backups that the inventory configures:

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/applimit"
+	"unibus.internal/internal/account/applimit"
 )
 
 const handWritten = `# Zürich

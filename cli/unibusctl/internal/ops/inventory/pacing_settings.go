@@ -3,7 +3,7 @@ package inventory
 import (
 	"fmt"
 
-	"unibus.internal/internal/pacing"
+	"unibus.internal/internal/health/pacing"
 )
 
 // PacingKey is the inventory's key for Inventory.ConnectionPacing.

@@ -14,7 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/applimit"
+	"unibus.internal/internal/account/applimit"
 )
 
 // Cluster is a cluster whose inventory a command can change.

@@ -10,9 +10,9 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/admin"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/wording"
 )
 
 // maxNamed is how many users, tokens, invites or groups a description names of each kind.

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // accountList is one of the lists from which the services learn about the application accounts: see [sys.ListKeys].

@@ -3,8 +3,8 @@ package lint
 import (
 	"strings"
 
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsd/sys"
 )
 
 const (

@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // leafAccounts returns the accounts that allow leaf nodes according to the account lists.

@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // serverTimeout limits one run of nats-server, which normally takes milliseconds.

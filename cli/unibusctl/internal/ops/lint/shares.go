@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // listedShares returns the shares in the account lists.

@@ -10,7 +10,7 @@ import (
 	"github.com/nats-io/nats-server/v2/conf"
 
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // globalAccount is nats-server's name for the account that owns the mappings outside of any account block.

@@ -11,13 +11,13 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // reloadTimeout limits the wait for the servers to load changed accounts.

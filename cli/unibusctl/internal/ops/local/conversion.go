@@ -10,10 +10,10 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/internal/monitoring"
+	"unibus.internal/internal/natsd/monitoring"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // This file handles data that this release can't serve until `cluster convert` has run. A running cluster is left alone.

@@ -8,10 +8,10 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // This file keeps two nodes that have lost their stores from outvoting the third: see nodeconf.NeedsOwnRoute.

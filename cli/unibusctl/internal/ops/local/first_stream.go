@@ -7,10 +7,10 @@ import (
 	"os"
 	"time"
 
-	"unibus.internal/bus/files"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/room/files"
 )
 
 // This file spares a brand-new cluster the wait for old leases.

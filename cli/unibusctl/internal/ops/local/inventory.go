@@ -12,10 +12,10 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/wording"
 )
 
 const (

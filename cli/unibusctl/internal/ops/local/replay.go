@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/internal/monitoring"
+	"unibus.internal/internal/natsd/monitoring"
 )
 
 // killReplayingServers kills each nats-server among keys that can't be stopped cleanly, because it may be replaying its

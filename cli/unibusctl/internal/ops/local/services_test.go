@@ -15,9 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // useScript makes a shell script the program of every service.

@@ -10,9 +10,9 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/setting"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/internal/setting"
 )
 
 // This file reads and checks the operator's settings of the two services.

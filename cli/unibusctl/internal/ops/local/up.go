@@ -11,10 +11,10 @@ import (
 	"syscall"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/internal/natsversion"
+	"unibus.internal/internal/natsd/natsversion"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // UpOptions are remembered in the cluster's directory, except NoAdmin. An empty value keeps the earlier one.

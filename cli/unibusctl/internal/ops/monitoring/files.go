@@ -15,9 +15,9 @@ import (
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/wording"
 	shipped "unibus.internal/deploy/monitoring"
-	"unibus.internal/internal/scrape"
+	"unibus.internal/internal/health/scrape"
+	"unibus.internal/internal/wording"
 )
 
 // Dir is the directory for the generated files. It may belong to an existing Prometheus installation, so only files

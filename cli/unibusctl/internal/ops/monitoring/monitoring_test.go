@@ -13,7 +13,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/internal/scrape"
+	"unibus.internal/internal/health/scrape"
 )
 
 func must(t *testing.T, err error) {

@@ -16,7 +16,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
-	"unibus.internal/internal/scrape"
+	"unibus.internal/internal/health/scrape"
 )
 
 // SecretChange says what to do with the cluster's existing scrape secrets.

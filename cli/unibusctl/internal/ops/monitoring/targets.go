@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/internal/scrape"
+	"unibus.internal/internal/health/scrape"
 )
 
 const scrapeTimeout = 10 * time.Second

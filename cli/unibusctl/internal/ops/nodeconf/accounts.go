@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/internal/applimit"
+	"unibus.internal/internal/account/applimit"
 )
 
 // AccountsConf is the file with the accounts of nats-server.

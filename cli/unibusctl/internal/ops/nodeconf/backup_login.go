@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"slices"
 
-	"unibus.internal/internal/backuplogin"
+	"unibus.internal/internal/backup/backuplogin"
 )
 
 // deriveBackupLogins fills in s.backupLogins with the public keys that unibus uses to log in to application accounts

@@ -11,7 +11,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/offsite"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/internal/backups"
+	"unibus.internal/internal/backup/backups"
 )
 
 // These names are relative to the secrets directory.

@@ -6,9 +6,9 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // The server's metadata names accounts only while earlier releases need that. The files declare them either way.

@@ -5,7 +5,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/internal/scrape"
+	"unibus.internal/internal/health/scrape"
 )
 
 // metricsAccessFile says who may scrape a node. The membership service reads it at each scrape, so a change needs no reload.

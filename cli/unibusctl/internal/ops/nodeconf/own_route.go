@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"net"
 
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/localfile"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // This file decides whether a node gets a route to itself. A server with an empty store takes its number of routes as

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // A node gets a route to itself once anything shows that its cluster has formed, unless its files must suit rc.8.

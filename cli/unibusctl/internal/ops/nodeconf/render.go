@@ -18,12 +18,12 @@ import (
 	"text/template"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/wording"
 )
 
 // templates holds the templates of a node's configuration files. They are embedded because unibusctl also checks the files

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/internal/natsd/stream"
 )
 
 var update = flag.Bool("update", false, "rewrite deploy/nats from the templates")

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // natsExport is one entry in an account's exports in the nats-server configuration.

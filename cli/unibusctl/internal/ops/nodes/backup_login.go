@@ -9,9 +9,9 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/backuplogin"
+	"unibus.internal/internal/backup/backuplogin"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // DialForBackup connects to an application account with the backup login that is derived from the seed in seedFile. It

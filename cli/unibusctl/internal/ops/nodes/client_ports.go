@@ -5,7 +5,8 @@ import (
 	"net/url"
 	"strings"
 
-	"unibus.internal/bus/sys"
+	"unibus.internal/bus/wire/natsinfo"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // ClosedPort is a NATS client port to which this host can't make a TLS connection.
@@ -31,7 +32,7 @@ func (r Reach) TryClientPorts(ctx context.Context) (closed []ClosedPort) {
 		if strings.HasPrefix(server, "wss://") {
 			return nil, nil
 		}
-		return sys.CheckTLS(ctx, "tls://"+HostPort(server), tlsConfig), nil
+		return natsinfo.CheckTLS(ctx, "tls://"+HostPort(server), tlsConfig), nil
 	})
 
 	for i, err := range failures {

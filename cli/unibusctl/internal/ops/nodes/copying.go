@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/healthz"
+	"unibus.internal/internal/health/healthz"
+	"unibus.internal/internal/wording"
 )
 
 // overviewOf returns the named node's entry in h.Overview, which is what the responding node knows about all nodes. It

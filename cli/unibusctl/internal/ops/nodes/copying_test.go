@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/healthz"
+	"unibus.internal/internal/health/healthz"
 )
 
 func healthWith(node string, n3 healthz.Node) Health {

@@ -16,9 +16,10 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
+	"unibus.internal/bus/wire/natsinfo"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsd/sys"
 )
 
 const (
@@ -215,7 +216,7 @@ func (r Reach) dialFirst(ctx context.Context, dial func(url string, timeout time
 
 	// No login succeeded. If no server even completes a TLS handshake, report that instead.
 	if tlsConfig, err := sys.TLSConfig(r.CA); err == nil && ctx.Err() == nil {
-		if err := sys.CheckServers(ctx, r.NATS, tlsConfig); err != nil {
+		if err := natsinfo.CheckServers(ctx, r.NATS, tlsConfig); err != nil {
 			return nil, err
 		}
 	}

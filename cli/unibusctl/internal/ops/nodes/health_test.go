@@ -21,7 +21,7 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // The code is that of the worst problem, and the line names it. A cluster is

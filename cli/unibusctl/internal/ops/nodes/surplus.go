@@ -3,7 +3,7 @@ package nodes
 import (
 	"fmt"
 
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // ExtraNodesNote returns a note for operators of a cluster with more than three nodes, or "".

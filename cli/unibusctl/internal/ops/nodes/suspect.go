@@ -1,6 +1,6 @@
 package nodes
 
-import "unibus.internal/internal/condition"
+import "unibus.internal/internal/health/condition"
 
 // Doubts explains why a node's replicas are suspect: either they are known to be missing messages, or the node started
 // with an empty store.

@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/condition"
-	"unibus.internal/internal/healthz"
+	"unibus.internal/internal/health/condition"
+	"unibus.internal/internal/health/healthz"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/wording"
 )
 
 const quorum = stream.Replicas/2 + 1

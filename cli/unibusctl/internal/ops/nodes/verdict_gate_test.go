@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/healthz"
+	"unibus.internal/internal/health/healthz"
 )
 
 // A warning must not stop the rollout that would end it.

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/condition"
-	"unibus.internal/internal/healthz"
+	"unibus.internal/internal/health/condition"
+	"unibus.internal/internal/health/healthz"
 )
 
 func TestProblemsWithTheSameCodeAreEachListedOnce(t *testing.T) {

@@ -7,9 +7,9 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/wording"
 )
 
 // maxProblemsInLine is how many problems a check's status line lists, unless it needs more to show each kind of

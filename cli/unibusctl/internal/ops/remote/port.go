@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
+	"unibus.internal/bus/wire/natsinfo"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 )
@@ -123,7 +123,7 @@ func (p Port) Probe(ctx context.Context) (*Handshake, error) {
 
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(p.Timeout, handshakeTimeout))
 	defer cancel()
-	natsConn := sys.NewTLSConn(conn) // skips the plaintext INFO line that a NATS server may send first
+	natsConn := natsinfo.NewTLSConn(conn) // skips the plaintext INFO line that a NATS server may send first
 	result := &Handshake{Port: p}
 	session := tls.Client(natsConn, &tls.Config{
 		ServerName: host,

@@ -3,9 +3,9 @@ package remote
 import (
 	"fmt"
 
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/wording"
 )
 
 // SpaceWarnings returns a warning if the application accounts' disk or memory limits add up to more than the host m

@@ -9,7 +9,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/storefault"
+	"unibus.internal/internal/health/storefault"
 )
 
 // recoverResult is what RecoverStream prints.

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/replica"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
+	"unibus.internal/internal/natsd/replica"
 )
 
 func comparedOn(replicas int, on []string, differences ...replica.Difference) compare.AppComparison {

@@ -7,11 +7,11 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/replica"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/natsd/replica"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // This file deals with data that the other nodes can't restore. A resync refuses to destroy it, or warns before it

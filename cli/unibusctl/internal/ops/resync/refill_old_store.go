@@ -7,7 +7,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // This file handles the store that Refill replaces. It may hold the last good copy of a stream, so it stays on the node

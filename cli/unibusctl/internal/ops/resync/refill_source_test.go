@@ -3,8 +3,8 @@ package resync
 import (
 	"testing"
 
-	"unibus.internal/bus/replica"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
+	"unibus.internal/internal/natsd/replica"
 )
 
 // With three different counts, only the complete replica may be the source of a refill.

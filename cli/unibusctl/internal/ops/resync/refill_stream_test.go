@@ -23,7 +23,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/rollout"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/storefault"
+	"unibus.internal/internal/health/storefault"
 )
 
 // newTestRefill returns a refill of n3's replica of ROOM_ops, and the buffer that receives its result.

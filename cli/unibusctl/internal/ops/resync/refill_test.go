@@ -4,8 +4,8 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/replica"
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/replica"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // TestRefillFromEqualNodesOnly: a new replica copies the stream's leader. So a

@@ -6,9 +6,9 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsd/sys"
 )
 
 func shopWith(streams ...bus.AppStream) bus.AppAccountList {

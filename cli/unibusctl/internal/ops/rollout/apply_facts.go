@@ -7,12 +7,12 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // gatherFacts collects everything that a plan needs to know from the nodes and their servers. It changes nothing.

@@ -9,11 +9,11 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // matchingCluster returns three nodes that run what the files say.

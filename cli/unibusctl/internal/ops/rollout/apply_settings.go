@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // This file rolls out an edit of nats.conf. A setting can pass nats-server -t and still stop the server, so each node gets the file

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"unibus.internal/internal/natsversion"
+	"unibus.internal/internal/natsd/natsversion"
 )
 
 // ServerVersions holds the versions of nats-server before and after a plan that changes the binaries.

@@ -13,15 +13,15 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/appstream"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/internal/wording"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/cli/unibusctl/internal/longwork"
-	"unibus.internal/internal/copyprogress"
+	"unibus.internal/internal/natsd/copyprogress"
 )
 
 // This file lets a wait last for as long as a node needs to copy replicas from its peers. Only the messages that

@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/internal/copyprogress"
+	"unibus.internal/internal/natsd/copyprogress"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // streamAt is a stream whose replica on n2 is late.

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
-	"unibus.internal/bus/sys"
-	"unibus.internal/internal/copyprogress"
+	"unibus.internal/internal/natsd/copyprogress"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // This file waits for one node to catch up with its peers, before a resync compares their replicas.

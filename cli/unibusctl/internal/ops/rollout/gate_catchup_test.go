@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // TestRefillOfAnUndamagedNode: a node that is stopped, or still being filled, lacks

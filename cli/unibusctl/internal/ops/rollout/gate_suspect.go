@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/internal/condition"
+	"unibus.internal/internal/health/condition"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // This file keeps a rollout from restarting the next node while another node has suspect replicas, which may be missing

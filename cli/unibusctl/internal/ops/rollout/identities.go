@@ -5,9 +5,9 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/compare"
-	"unibus.internal/internal/appstream"
+	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // WarnOfDuplicates warns about streams that would receive all messages of their source stream again after a restart,

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
+	"unibus.internal/internal/natsd/sys"
 )
 
 func hostNamed(name string) *remote.Host { return &remote.Host{Name: name} }

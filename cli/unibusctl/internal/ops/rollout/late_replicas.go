@@ -7,10 +7,10 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/internal/copyprogress"
+	"unibus.internal/internal/natsd/copyprogress"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // laggingReplica is a replica that its server reports as not current.

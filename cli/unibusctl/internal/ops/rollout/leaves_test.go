@@ -7,9 +7,9 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/sys"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/internal/natsd/sys"
 )
 
 func allowingLeaves() *clusterFacts {

@@ -11,11 +11,11 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // survivalPeriod is how long a node must keep serving with a new configuration before it counts as working. A server

@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"slices"
 
-	"unibus.internal/bus/access"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/sites"
+	"unibus.internal/internal/account/sites"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/wording"
 )
 
 // SiteNames returns the sorted names of the remote sites that may link to the cluster.

@@ -11,7 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/bus/hook"
+	"unibus.internal/internal/hook"
 )
 
 // Status says whether an open alert needs a response.

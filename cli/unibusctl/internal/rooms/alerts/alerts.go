@@ -12,7 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/bus/hook"
+	"unibus.internal/internal/hook"
 )
 
 // Topics of the messages about alerts. WHICH is the sequence number of the message that reported an alert, or

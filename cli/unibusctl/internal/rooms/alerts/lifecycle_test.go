@@ -13,7 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/bus/hook"
+	"unibus.internal/internal/hook"
 )
 
 var (

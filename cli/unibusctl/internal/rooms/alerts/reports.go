@@ -5,7 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/bus/hook"
+	"unibus.internal/internal/hook"
 )
 
 // incomingReport holds the report of one message while it is applied to a State.

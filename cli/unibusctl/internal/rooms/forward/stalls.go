@@ -8,8 +8,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // stallReportInterval is how often a StallReporter renews its record. It is well below bus.ForwarderTimeout.

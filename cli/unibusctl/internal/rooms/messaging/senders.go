@@ -8,8 +8,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/term"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // This file finds the usernames of senders, because messages carry only their keys.

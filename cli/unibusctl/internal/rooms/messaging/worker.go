@@ -15,9 +15,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/rooms/forward"
 	"unibus.internal/cli/unibusctl/internal/supervisor"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // Exit codes of a worker's command that are handled differently from an ordinary failure.

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/rooms/ntfy"
+	"unibus.internal/internal/natsd/stream"
 )
 
 const (

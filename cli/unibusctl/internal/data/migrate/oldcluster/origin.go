@@ -7,7 +7,7 @@ import (
 	"fmt"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // SharedConsumer returns the name of the consumer through which a stream in the importer account will mirror or source

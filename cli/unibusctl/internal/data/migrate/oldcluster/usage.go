@@ -14,7 +14,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file reads which streams and connections the old cluster really has. It sends only read-only requests.

@@ -5,7 +5,7 @@ import (
 	"math"
 	"strings"
 
-	"unibus.internal/internal/applimit"
+	"unibus.internal/internal/account/applimit"
 )
 
 const unmigratedJetStreamKeys = `max_bytes_required max_stream_bytes max_bytes mem_max_stream_bytes memory_max_stream_bytes

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/applimit"
-	"unibus.internal/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
+	"unibus.internal/internal/account/applimit"
 )
 
 // ignoredClaims lists the JWT fields that either don't affect clients, or are read elsewhere.

@@ -13,7 +13,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/lint"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // Read reads the description of a NATS installation. One of the paths may be a nats-server.conf. The others are JWTs,

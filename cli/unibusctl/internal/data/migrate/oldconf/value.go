@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // value is a node in a parsed configuration file or JWT, with its location. Its children are wrapped only on demand,

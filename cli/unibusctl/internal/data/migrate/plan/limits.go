@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/internal/applimit"
+	"unibus.internal/internal/account/applimit"
 )
 
 const (

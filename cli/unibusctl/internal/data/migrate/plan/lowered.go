@@ -7,8 +7,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/applimit"
+	"unibus.internal/internal/account/applimit"
+	"unibus.internal/internal/wording"
 )
 
 // This file reports each limit that is lower than before, including limits that the old servers didn't set at all.

@@ -7,9 +7,9 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldcluster"
-	"unibus.internal/internal/jsapi"
-	"unibus.internal/internal/wildcard"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // planOrigins handles the account's streams that mirror or source a stream in another account (their origin). In

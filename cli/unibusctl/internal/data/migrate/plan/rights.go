@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/wildcard"
+	"unibus.internal/bus/wire/wildcard"
 )
 
 // maxResponseTime is the longest expiry that a grant's response permission can have.

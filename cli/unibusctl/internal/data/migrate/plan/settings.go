@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // explanation is the text of the finding for an old server setting that unibus doesn't have.

@@ -8,8 +8,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/wildcard"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/internal/wildcard"
 )
 
 const sharingGuide = "unibusctl help sharing"

@@ -9,8 +9,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldcluster"
 	"unibus.internal/cli/unibusctl/internal/data/migrate/oldconf"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/applimit"
+	"unibus.internal/internal/account/applimit"
+	"unibus.internal/internal/wording"
 )
 
 // applyUsage assigns the streams and connections that were read from the old cluster to the planned accounts. It adds

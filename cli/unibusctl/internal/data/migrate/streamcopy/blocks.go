@@ -17,7 +17,7 @@ import (
 	"github.com/minio/highwayhash"
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file reads the snapshots of nats-server before 2.15, which are tar archives of a stream's directory.

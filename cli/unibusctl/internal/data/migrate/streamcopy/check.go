@@ -9,8 +9,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/wording"
 )
 
 // This file compares the streams in the old cluster with their copies in unibus. It changes nothing.

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file decides where the consumers of a copy resume.

@@ -9,10 +9,10 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/wording"
 )
 
 // This file copies one stream.

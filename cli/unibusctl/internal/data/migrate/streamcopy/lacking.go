@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // This file decides whether it is a problem that a copy no longer has some of the old stream's messages. A stream

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // The old stream has the messages 1 to 10, which are an hour old. A setting excuses only what it can have removed.

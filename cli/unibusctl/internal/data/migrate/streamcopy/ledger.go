@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/localfile"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // Ledger is a local file that records which streams of one account have been copied, and the state of both sides at

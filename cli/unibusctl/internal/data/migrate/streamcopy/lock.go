@@ -10,7 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/stream"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // This file keeps two runs from copying into one account at once, even from different hosts. Each would mistake the

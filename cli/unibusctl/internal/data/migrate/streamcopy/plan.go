@@ -8,9 +8,9 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/cli/unibusctl/internal/wording"
-	"unibus.internal/internal/applimit"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/account/applimit"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/wording"
 )
 
 // This file decides what a run does with each stream.

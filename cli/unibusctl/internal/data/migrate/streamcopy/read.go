@@ -10,7 +10,7 @@ import (
 	"sync"
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file reads the messages of a stream in the old cluster. It doesn't create a consumer there, because that would

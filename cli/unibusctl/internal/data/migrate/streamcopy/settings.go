@@ -5,10 +5,10 @@ import (
 	"math"
 	"strconv"
 
-	"unibus.internal/bus/stream"
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/applimit"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/account/applimit"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/stream"
 )
 
 // This file chooses the settings of a copy, both while it is inactive and after it has been activated.

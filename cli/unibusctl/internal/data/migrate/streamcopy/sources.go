@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file finds out how far the mirrors and sources on both sides have read their origin streams.

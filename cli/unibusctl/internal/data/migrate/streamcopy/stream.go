@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // This file reads what a cluster says about a stream and its consumers.

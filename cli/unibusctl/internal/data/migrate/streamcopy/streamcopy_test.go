@@ -17,8 +17,8 @@ import (
 	"github.com/minio/highwayhash"
 
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
-	"unibus.internal/internal/applimit"
-	"unibus.internal/internal/jsapi"
+	"unibus.internal/internal/account/applimit"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 var (

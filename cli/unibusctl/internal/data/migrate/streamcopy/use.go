@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/wording"
+	"unibus.internal/internal/wording"
 )
 
 // This file detects whether applications have used a stream between two points in time.

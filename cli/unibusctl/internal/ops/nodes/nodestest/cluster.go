@@ -17,8 +17,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/internal/condition"
-	"unibus.internal/internal/healthz"
+	"unibus.internal/internal/health/condition"
+	"unibus.internal/internal/health/healthz"
 )
 
 const size = 3

@@ -7,7 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/internal/condition"
+	"unibus.internal/internal/health/condition"
 )
 
 // Fault is a simulated failure, with the verdict that is expected for it.

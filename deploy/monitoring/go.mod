@@ -1,3 +1,0 @@
-module unibus.internal/deploy/monitoring
-
-go 1.27.0

@@ -1,3 +1,0 @@
-module unibus.internal/deploy/systemd
-
-go 1.27.0

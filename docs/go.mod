@@ -1,3 +1,0 @@
-module unibus.internal/docs
-
-go 1.27.0

@@ -1,0 +1,218 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/change"
+)
+
+// The actions that concern application accounts and login tokens.
+const (
+	AccountGrant  = "account.grant"
+	AccountRevoke = "account.revoke"
+	AccountExpire = "account.expire" // automatic
+	TokenCreate   = "token.create"
+	TokenRevoke   = "token.revoke"
+)
+
+// GrantAccount lets a user connect to an application account, or changes their grant. It rejects an account that the
+// servers do not have.
+func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user string, request bus.GrantChange) (bus.Change, error) {
+	request = l.withGrantDefaults(account, user, request)
+
+	// Describe the request for the audit log.
+	words := []string{fmt.Sprintf("account %.32s", account)} // AuditEntry.IsAboutAccount parses this text
+	if request.Amend {
+		words = append(words, "amend")
+	}
+	if request.Rights != nil {
+		words = append(words, fmt.Sprintf("%.400s", request.Rights))
+	}
+	if request.MaxConnections != nil {
+		words = append(words, request.MaxConnections.String())
+	}
+	if request.Expires {
+		words = append(words, describeExpiry(request.ExpiresAt))
+	}
+	if request.Default {
+		words = append(words, "default")
+	}
+	if request.Temporary {
+		words = append(words, "temporary")
+	}
+	if request.FollowGroups {
+		words = append(words, "follow groups")
+	}
+
+	return l.changeGrant(ctx, AccountGrant, user, account, strings.Join(words, ", "), func(k bus.UserKey) (change.Result, error) {
+		// FollowGroups only removes the user's individual grant, so it must also work for an account that no longer
+		// exists.
+		if err := l.checkAccountDeclared(ctx, account, k); err != nil && !request.FollowGroups {
+			return change.Result{}, err
+		}
+		return l.Store.GrantAccount(ctx, account, k, request)
+	})
+}
+
+func describeExpiry(t *time.Time) string {
+	if t == nil {
+		return "no expiry"
+	}
+	return "until " + t.UTC().Format(time.RFC3339)
+}
+
+// RevokeAccount removes a user's access to an application account. The user may still get in with a machine user's
+// login token whose secret they have seen, so the result's Tokens lists those tokens for the account.
+func (l *Live) RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error) {
+	var key bus.UserKey
+	detail := fmt.Sprintf("account %.32s", account) // AuditEntry.IsAboutAccount parses this text
+	result, err := l.changeGrant(ctx, AccountRevoke, user, account, detail, func(k bus.UserKey) (change.Result, error) {
+		key = k
+		return l.Store.RevokeAccount(ctx, account, k)
+	})
+	if err != nil {
+		return result, err
+	}
+
+	for _, t := range access.SeenBy(l.View.State(), key).Tokens {
+		if t.Account == account {
+			result.Tokens = append(result.Tokens, t)
+		}
+	}
+	return result, nil
+}
+
+// ExpireGrants records the expiry of user k's grants. accounts lists the accounts of those grants for the audit log:
+// see change.Store.ExpiredGrants.
+func (l *Live) ExpireGrants(ctx context.Context, k bus.UserKey, accounts []bus.AppAccount) (bus.Change, error) {
+	state := l.View.State()
+	u, _, _ := state.User(k)
+	detail := describeExpiredGrants(u, accounts, state.Now)
+	return l.changeLogins(ctx, AccountExpire, k.NKey(), detail, func(k bus.UserKey) (change.Result, error) {
+		return l.Store.ExpireGrants(ctx, k)
+	})
+}
+
+// changeLogins resolves user, a username or key, calls do with the user's key, and audits the change. Unlike
+// changeUser, it is for a change that affects no room.
+func (l *Live) changeLogins(
+	ctx context.Context, action, user, detail string, do func(bus.UserKey) (change.Result, error),
+) (bus.Change, error) {
+	return l.changeGrant(ctx, action, user, "", detail, do)
+}
+
+// changeGrant resolves user, a username or key, calls do with the user's key, and audits the change. account is the
+// application account whose grant changes, or empty if the change isn't about one account.
+func (l *Live) changeGrant(
+	ctx context.Context, action, user string, account bus.AppAccount, detail string, do func(bus.UserKey) (change.Result, error),
+) (bus.Change, error) {
+	u, _, err := l.View.State().Find(user)
+	if err != nil {
+		return bus.Change{}, err
+	}
+
+	entry := bus.AuditEntry{User: u.Key.NKey(), Detail: detail}
+	return l.recordChange(ctx, action, entry, account, func() (change.Result, error) { return do(u.Key) })
+}
+
+// Grants returns the grants for application accounts that q selects, sorted by the user's key and the account. Revoked
+// users and ended grants are included only if q.All is set.
+func (l *Live) Grants(_ context.Context, q bus.GrantQuery) ([]bus.GrantInfo, error) {
+	state := l.View.State()
+	users, err := usersWithLogins(state, q.User)
+
+	grants := []bus.GrantInfo{}
+	for _, u := range users {
+		if u.Status == bus.Revoked && !q.All {
+			continue
+		}
+		for _, g := range access.GrantInfos(u, state.Now, q.All) {
+			if q.Account == "" || g.Account == q.Account {
+				grants = append(grants, g)
+			}
+		}
+	}
+	return grants, err
+}
+
+// usersWithLogins returns the given user or, if user is empty, all users who may have grants or login tokens.
+func usersWithLogins(state access.State, user string) ([]bus.User, error) {
+	if user == "" {
+		return state.UsersWithLogins(), nil
+	}
+	u, _, err := state.Find(user)
+	if err != nil {
+		return nil, err
+	}
+	return []bus.User{u}, nil
+}
+
+// CreateLoginToken creates a login token for a user. Its secret is returned only once.
+func (l *Live) CreateLoginToken(ctx context.Context, user string, request bus.NewLoginToken) (created bus.LoginTokenCreated, err error) {
+	// Describe the token for the audit log.
+	detail := "for the rooms"
+	if request.Account != "" {
+		detail = fmt.Sprintf("for account %.32s", request.Account)
+	}
+	if request.Leaf {
+		detail += ", for a leaf node"
+	}
+	if request.Permanent {
+		detail += ", no expiry"
+	}
+
+	if err := request.Validate(); err != nil {
+		return created, err
+	}
+
+	secret, token := bus.GenerateLoginToken()
+	_, err = l.changeLogins(ctx, TokenCreate, user, "token "+token.ID+" "+detail, func(k bus.UserKey) (res change.Result, err error) {
+		created.LoginTokenInfo, res, err = l.Store.AddLoginToken(ctx, k, token, request)
+		return res, err
+	})
+	if err != nil {
+		return bus.LoginTokenCreated{}, err
+	}
+
+	// Return the secret even if the change is not confirmed: the token works on every node a moment later.
+	created.Token = secret
+	return created, nil
+}
+
+// RevokeLoginToken revokes a login token permanently, and closes its connections.
+func (l *Live) RevokeLoginToken(ctx context.Context, id string) (bus.Change, error) {
+	owner, ok := l.View.State().TokenHolder(id)
+	if !ok {
+		return bus.Change{}, change.TokenNotFoundError(id)
+	}
+
+	detail := "token " + id
+	if t, _ := owner.LoginToken(id); t.Account != "" {
+		detail += ", for account " + string(t.Account)
+	}
+
+	return l.changeLogins(ctx, TokenRevoke, owner.Key.NKey(), detail, func(k bus.UserKey) (change.Result, error) {
+		return l.Store.RevokeLoginToken(ctx, k, id)
+	})
+}
+
+// LoginTokens returns the login tokens of a user, or of all users if user is empty, including those that no longer
+// work. They are sorted by the user's key, and then by age. It doesn't report when a token was last used, which only
+// the membership services know.
+func (l *Live) LoginTokens(_ context.Context, user string) ([]bus.LoginTokenInfo, error) {
+	state := l.View.State()
+	users, err := usersWithLogins(state, user)
+
+	tokens := []bus.LoginTokenInfo{}
+	for _, u := range users {
+		for _, t := range u.LoginTokens() {
+			tokens = append(tokens, access.TokenInfo(u, t, state.Now))
+		}
+	}
+	return tokens, err
+}

@@ -1,0 +1,128 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/control/change"
+)
+
+// The actions that concern issuers and workload logins.
+const (
+	IssuerSet      = "issuer.set"
+	IssuerRemove   = "issuer.remove"
+	WorkloadSet    = "workload.set"
+	WorkloadRevoke = "workload.revoke"
+)
+
+// Issuers returns the registered issuers of workload tokens, sorted by name, each with its number of active workload
+// logins. It doesn't report how the last fetch of their keys went, which only the membership services know.
+func (l *Live) Issuers(context.Context) ([]bus.IssuerInfo, error) {
+	state := l.View.State()
+	loginCounts := map[bus.IssuerName]int{}
+	for _, w := range state.WorkloadLogins() {
+		if w.Ended == "" {
+			loginCounts[w.Issuer]++
+		}
+	}
+
+	issuers := []bus.IssuerInfo{}
+	for _, i := range state.Issuers() {
+		if !i.Removed {
+			issuers = append(issuers, bus.IssuerInfo{Issuer: i, Logins: loginCounts[i.Name]})
+		}
+	}
+	return issuers, nil
+}
+
+// SetIssuer registers an issuer, a platform that signs tokens for its pods or jobs. If the issuer exists with other
+// settings, they are changed only if replace is true.
+func (l *Live) SetIssuer(ctx context.Context, name bus.IssuerName, settings bus.IssuerSettings, replace bool) (bus.Change, error) {
+	if err := settings.Validate(); err != nil {
+		return bus.Change{}, err
+	}
+
+	// For the audit log, say whether the nodes fetch the issuer's public keys, or which keys were entered manually.
+	detail := fmt.Sprintf("issuer %.32s, %s, fetched keys", name, settings.URL)
+	if keys, err := bus.ParseIssuerKeys([]byte(settings.Keys)); err == nil {
+		detail = fmt.Sprintf("issuer %.32s, %s, pasted keys %s", name, settings.URL, strings.Join(bus.IssuerKeyIDs(keys), " "))
+	}
+	if settings.CA != "" {
+		detail += ", with its own CA"
+	}
+
+	return l.Change(ctx, IssuerSet, bus.AuditEntry{Detail: detail}, func() (change.Result, error) {
+		return l.Store.SetIssuer(ctx, name, settings, replace)
+	})
+}
+
+// RemoveIssuer removes an issuer whose workload logins have all ended.
+func (l *Live) RemoveIssuer(ctx context.Context, name bus.IssuerName) (bus.Change, error) {
+	return l.Change(ctx, IssuerRemove, bus.AuditEntry{Detail: fmt.Sprintf("issuer %.32s", name)}, func() (change.Result, error) {
+		return l.Store.RemoveIssuer(ctx, name)
+	})
+}
+
+// WorkloadLogins returns the workload logins of a machine user, or of all users if user is empty, including those that
+// have ended. They are sorted by the user's key, and then by name.
+func (l *Live) WorkloadLogins(_ context.Context, user string) ([]bus.WorkloadInfo, error) {
+	state := l.View.State()
+	logins := append([]bus.WorkloadInfo{}, state.WorkloadLogins()...)
+	if user == "" {
+		return logins, nil
+	}
+	u, _, err := state.Find(user)
+	return slices.DeleteFunc(logins, func(w bus.WorkloadInfo) bool { return w.NKey != u.Key.NKey() }), err
+}
+
+// SetWorkloadLogin gives a machine user a workload login, which lets pods or jobs connect as that user with their
+// platform's token. If the login exists with another rule, the rule is changed only if replace is true. The result's
+// Workload field describes the stored login.
+func (l *Live) SetWorkloadLogin(ctx context.Context, user, name string, rule bus.WorkloadRule, replace bool) (bus.Change, error) {
+	if err := rule.Validate(); err != nil {
+		return bus.Change{}, err
+	}
+
+	var storedUser bus.User
+	detail := fmt.Sprintf("workload login %.32s, %s", name, strings.Join(rule.Terms(), ", "))
+	result, err := l.changeLogins(ctx, WorkloadSet, user, detail, func(k bus.UserKey) (change.Result, error) {
+		res, err := l.Store.SetWorkloadLogin(ctx, k, name, rule, replace)
+		storedUser = res.NewUser
+		return res, err
+	})
+
+	for _, w := range storedUser.WorkloadLogins() {
+		if w.Name == name && err == nil {
+			result.Workload = new(storedUser.WorkloadInfo(w, l.Now()))
+		}
+	}
+	return result, err
+}
+
+// RevokeWorkloadLogin revokes a user's workload login, and closes its connections.
+func (l *Live) RevokeWorkloadLogin(ctx context.Context, user, name string) (bus.Change, error) {
+	for {
+		// Change the record of the user's newest key, because a key rotation copies the login to that record.
+		u, _, err := l.View.State().Find(user)
+		if err != nil {
+			return bus.Change{}, err
+		}
+		user = l.View.State().Person(u.Key).Key.NKey() // Person resolves any of the user's keys to the newest
+
+		var storedUser bus.User
+		result, err := l.changeLogins(ctx, WorkloadRevoke, user, fmt.Sprintf("workload login %.32s", name), func(k bus.UserKey) (change.Result, error) {
+			res, err := l.Store.RevokeWorkloadLogin(ctx, k, name)
+			storedUser = res.NewUser
+			return res, err
+		})
+		if err != nil || storedUser.RotatedTo == nil {
+			return result, err
+		}
+
+		// The key was rotated meanwhile, so revoke the copy too.
+		user = storedUser.RotatedTo.NKey()
+	}
+}

@@ -1,0 +1,87 @@
+package connevents
+
+import (
+	"encoding/json"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/control/access"
+)
+
+// This file finds clients that haven't set the inbox prefix of their user's private inbox. nats-server rejects their
+// subscription for replies, but reports that only in its log. What the nodes can see is a client that sends messages,
+// and never receives one.
+
+// minReplyWait is how long a publisher must have been connected to count as waiting for a reply. A command that
+// publishes without asking for an acknowledgement exits sooner.
+const minReplyWait = time.Second
+
+// traffic is what a client has done since it connected.
+type traffic struct {
+	sent, received int64
+	age            time.Duration
+}
+
+// readTraffic returns the traffic in a server's disconnect event.
+func readTraffic(disconnectEvent []byte, age time.Duration) traffic {
+	var counters struct{ Sent, Received struct{ Msgs int64 } }
+	_ = json.Unmarshal(disconnectEvent, &counters) // without counters, the client isn't reported
+	return traffic{sent: counters.Sent.Msgs, received: counters.Received.Msgs, age: age}
+}
+
+// lacksReplies reports whether a client with these permissions, which include a private inbox, seems to have waited for
+// replies in vain.
+func (t traffic) lacksReplies(rights bus.AccountRights) bool {
+	isPublisher := func(p bus.Preset) bool { return strings.HasPrefix(string(p), "publish:") }
+	sendsOnlyRequests := len(rights.Presets) > 0 && len(rights.Publish.Allow) == 0 && !slices.ContainsFunc(rights.Presets, isPublisher)
+	return t.sent > 0 && t.received == 0 && (sendsOnlyRequests || t.age >= minReplyWait)
+}
+
+// privateInboxRights returns a user's permissions in an account. ok is false unless they include a private inbox.
+func privateInboxRights(state access.State, key bus.UserKey, account bus.AppAccount) (_ bus.AccountRights, ok bool) {
+	u, _, _ := state.User(key)
+	grant, hasGrant := u.GrantFor(account, state.Now)
+	return grant.AccountRights, hasGrant && grant.Inbox != ""
+}
+
+// HasPrivateInboxes reports whether any user has a private inbox. If not, [Stalls] finds nothing.
+func HasPrivateInboxes(state access.State) bool {
+	return slices.ContainsFunc(state.UsersWithLogins(), func(u bus.User) bool {
+		return slices.ContainsFunc(u.ValidGrants(state.Now), func(g bus.AccountGrant) bool { return g.Inbox != "" })
+	})
+}
+
+// Stalls returns an event for each user, account and token with open connections that seem to lack their inbox prefix.
+func Stalls(state access.State, open []bus.ConnectionInfo) (stalls []bus.ConnectionEvent) {
+	type login struct {
+		user, token string
+		account     bus.AppAccount
+	}
+	indexByLogin := map[login]int{}
+
+	for _, c := range open {
+		// A client with the right prefix has a subscription for its replies.
+		rights, isPrivate := privateInboxRights(state, c.SignPub, c.Account)
+		seen := traffic{sent: c.InMsgs, received: c.OutMsgs, age: state.Now.Sub(c.Since)}
+		if !isPrivate || c.Subscriptions > 0 || !seen.lacksReplies(rights) {
+			continue
+		}
+
+		key := login{c.NKey, c.Token, c.Account}
+		if i, isListed := indexByLogin[key]; isListed {
+			stalls[i].Count++
+			continue
+		}
+
+		host, _, _ := net.SplitHostPort(c.Address) // the other events have no port either
+		indexByLogin[key] = len(stalls)
+		stalls = append(stalls, describe(state, event{
+			Kind: bus.Stall, User: c.NKey, Account: c.Account, Token: c.Token, Reason: bus.NoRepliesReason, Detail: rights.Inbox,
+			Node: c.Server, Address: host, Client: c.Name, Count: 1, First: c.Since, Last: state.Now,
+		}))
+	}
+	return stalls
+}

@@ -1,0 +1,401 @@
+package api
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/go-chi/chi/v5"
+	"github.com/nats-io/nats.go"
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/audit"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/lease"
+	"unibus.internal/services/membership/internal/node/health"
+	"unibus.internal/services/membership/internal/watch/forecast"
+)
+
+// newTestServer returns a complete server without a nats-server, so it never has
+// a lease. The tests on live clusters cover everything that needs one.
+func newTestServer(t *testing.T, edit func(*Config)) (*Server, *prometheus.Registry) {
+	t.Helper()
+	nc, err := nats.Connect("nats://127.0.0.1:1", nats.RetryOnFailedConnect(true), nats.MaxReconnects(-1),
+		nats.ReconnectBufSize(-1))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(nc.Close)
+	view, err := lease.New(lease.Config{
+		Conn: nc, Service: "membership", Node: "n1", Lease: lease.MaxLease,
+		Keep: access.Keep{EncryptionKeys: true},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	store, err := change.New(change.Config{View: view})
+	if err != nil {
+		t.Fatal(err)
+	}
+	log := slog.New(slog.DiscardHandler)
+	reg := prometheus.NewRegistry()
+	cfg := Config{
+		Health: health.New(health.Config{
+			Node: "n1", View: view, Conn: nc, Log: log, Now: time.Now,
+			OutOfServiceReason: func() string { return "" }, DegradedReason: func() string { return "" },
+			Notices: func() []bus.NodeFault { return nil }, CauseCode: func() bus.FaultCode { return "" },
+			AuditDropped: func() uint64 { return 0 }, OnMeasured: store.SetStreamHealth,
+		}),
+		Log:  log,
+		View: view, Store: store, Audit: audit.NewWriter(audit.Config{
+			Conn: nc, Instance: "membership-n1", Log: log,
+			Now: time.Now,
+		}),
+		Conn:  nc,
+		Lease: lease.MaxLease, Authorities: []string{"127.0.0.1:8470"},
+		KeyRate: Rate{50, 200}, AddressRate: Rate{200, 800}, MaxRequests: 4, Metrics: reg,
+	}
+	if edit != nil {
+		edit(&cfg)
+	}
+	return NewServer(cfg), reg
+}
+
+func (s *Server) recordResponse(r *http.Request) *httptest.ResponseRecorder {
+	w := httptest.NewRecorder()
+	s.serveHTTP(w, r)
+	return w
+}
+
+// The auth middleware checks every path except the probes and the documentation, even a path without a
+// route.
+func TestEveryRouteRequiresAuth(t *testing.T) {
+	s, _ := newTestServer(t, nil)
+	var public []string
+	routes := 0
+	if err := chi.Walk(s.routes, func(method, route string, _ http.Handler, _ ...func(http.Handler) http.Handler) error {
+		if !strings.HasPrefix(route, "/v1/") {
+			public = append(public, method+" "+route)
+			return nil
+		}
+		routes++
+		// The auth middleware answers before the operation: without a lease everybody gets 503.
+		path := strings.NewReplacer("{user}", "alice", "{room}", "ops", "{id}", "5f0c1f2e3d4c5b6a").Replace(route)
+		if w := s.recordResponse(httptest.NewRequest(method, path, nil)); w.Code != http.StatusServiceUnavailable ||
+			w.Header().Get("X-Request-Id") == "" {
+			t.Errorf("%s %s: %d %v", method, route, w.Code, w.Header())
+		}
+		return nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+	slices.Sort(public)
+	const want = "GET /healthz, GET /livez, GET /nats, GET /openapi.json, GET /readyz, GET /sso, " +
+		"HEAD /healthz, HEAD /livez, HEAD /readyz, OPTIONS /healthz, OPTIONS /livez, OPTIONS /readyz"
+	if got := strings.Join(public, ", "); got != want {
+		t.Errorf("public routes: %s, want %s", got, want)
+	}
+	if routes != len(operations())+1 { // the publish stream route is not in operations
+		t.Errorf("%d routes, %d operations", routes, len(operations()))
+	}
+	for _, path := range []string{"/", "/v1", "/v1/nothing", "/healthz/", "/metrics", "/debug/pprof/", "/v1/me/"} {
+		for _, method := range []string{"GET", "POST", "HEAD", "BREW"} {
+			w := s.recordResponse(httptest.NewRequest(method, path, nil))
+			if w.Code != http.StatusServiceUnavailable || w.Header().Get("Retry-After") == "" ||
+				w.Header().Get("Content-Type") != "application/problem+json" {
+				t.Errorf("%s %s: %d %v", method, path, w.Code, w.Header())
+			}
+		}
+	}
+	if w := s.recordResponse(httptest.NewRequest("POST", "/healthz", nil)); w.Code != http.StatusServiceUnavailable ||
+		w.Header().Get("X-Request-Id") == "" {
+		t.Errorf("POST /healthz went past the gate: %d", w.Code)
+	}
+}
+
+// Without a caller no handler runs, even if the auth middleware were missing.
+func TestNoHandlerWithoutACaller(t *testing.T) {
+	ungated := chi.NewRouter()
+	g := &authMiddleware{
+		cfg:     Config{Log: slog.New(slog.DiscardHandler), Now: time.Now},
+		metrics: newMetrics(prometheus.NewRegistry(), func() uint64 { return 0 }),
+	}
+	for _, o := range operations() {
+		ungated.MethodFunc(o.method, o.path, func(w http.ResponseWriter, r *http.Request) {
+			x := &exchange{auth: g, op: &o, w: w, r: r}
+			x.serve(&api{})
+		})
+		path := strings.NewReplacer("{user}", "alice", "{room}", "ops", "{id}", "5f0c1f2e3d4c5b6a").Replace(o.path)
+		w := httptest.NewRecorder()
+		ungated.ServeHTTP(w, httptest.NewRequest(o.method, path, strings.NewReader("{}")))
+		if w.Code != http.StatusUnauthorized {
+			t.Errorf("%s answered %d to nobody", o.id, w.Code)
+		}
+	}
+}
+
+// The rate of an address is checked first, and each address has its own.
+func TestAddressesAreLimitedFirst(t *testing.T) {
+	s, reg := newTestServer(t, func(c *Config) { c.AddressRate = Rate{1, 2} })
+	ask := func(from string) int {
+		r := httptest.NewRequest("GET", "/v1/me", nil)
+		r.RemoteAddr = from
+		return s.recordResponse(r).Code
+	}
+	for i, want := range []int{503, 503, 429, 429} {
+		if got := ask("198.18.0.1:1000"); got != want {
+			t.Errorf("request %d: %d, want %d", i, got, want)
+		}
+	}
+	if got := ask("198.18.0.2:1000"); got != 503 {
+		t.Errorf("another address: %d", got)
+	}
+	if got := counterSum(t, reg, "unibus_rate_limited_total"); got != 2 {
+		t.Errorf("counted %v", got)
+	}
+}
+
+func counterSum(t *testing.T, reg *prometheus.Registry, name string) (sum float64) {
+	t.Helper()
+	families, err := reg.Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, f := range families {
+		for _, m := range f.GetMetric() {
+			if f.GetName() == name {
+				sum += m.GetCounter().GetValue()
+			}
+		}
+	}
+	return sum
+}
+
+func TestMetricsAreWellNamed(t *testing.T) {
+	reg := prometheus.NewRegistry()
+	m := newMetrics(reg, func() uint64 { return 1 })
+	m.observeRequest("/v1/me", "GET", 200, time.Millisecond)
+	m.observeRequest(unmatchedRoute, "BREW", 401, time.Millisecond)
+	m.authRejected.WithLabelValues("skew").Inc()
+	m.noncesRejected.WithLabelValues("replay").Inc()
+	m.rateLimited.WithLabelValues("key").Inc()
+	m.registerTransferGauge(reg, func() int { return 1 })
+	forecast.New(forecast.Config{Metrics: reg})
+	families, err := reg.Gather()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(families) != 16 {
+		t.Errorf("%d metrics, want 16", len(families))
+	}
+	problems, err := promlint.NewWithMetricFamilies(families).Lint()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, p := range problems {
+		t.Errorf("%s: %s", p.Metric, p.Text)
+	}
+	for _, f := range families {
+		for _, series := range f.GetMetric() {
+			for _, l := range series.GetLabel() {
+				if !slices.Contains([]string{
+					"route", "method", "code", "reason", "by", "change", "why", "direction",
+					"result", "limit",
+				}, l.GetName()) || l.GetValue() == "BREW" {
+					t.Errorf("%s has the label %s=%s", f.GetName(), l.GetName(), l.GetValue())
+				}
+			}
+		}
+	}
+}
+
+// X-Forwarded-For counts only from a trusted proxy, and only the address that the
+// proxy itself has added.
+func TestClientAddress(t *testing.T) {
+	trusted := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8")}
+	for _, tt := range []struct {
+		peer      string
+		forwarded []string
+		want      string
+	}{
+		{"198.18.0.1:1", nil, "198.18.0.1"},
+		{"198.18.0.1:1", []string{"203.0.113.1"}, "198.18.0.1"},
+		{"10.0.0.1:1", nil, "10.0.0.1"},
+		{"10.0.0.1:1", []string{"203.0.113.1"}, "203.0.113.1"},
+		{"10.0.0.1:1", []string{"1.2.3.4, 203.0.113.1"}, "203.0.113.1"},
+		{"10.0.0.1:1", []string{"1.2.3.4", "203.0.113.1, 10.0.0.2"}, "203.0.113.1"},
+		{"10.0.0.1:1", []string{"203.0.113.1:4711"}, "203.0.113.1"},
+		{"10.0.0.1:1", []string{"10.0.0.3, 10.0.0.2"}, "10.0.0.1"},
+		{"10.0.0.1:1", []string{"203.0.113.1, unknown"}, "10.0.0.1"},
+		{"10.0.0.1:1", []string{"203.0.113.1, <script>"}, "10.0.0.1"},
+		{"[fd00::1]:1", []string{"2001:db8::5"}, "2001:db8::5"},
+		{"[::ffff:10.0.0.1]:1", []string{"203.0.113.1"}, "203.0.113.1"},
+	} {
+		r := httptest.NewRequest("GET", "/", nil)
+		r.RemoteAddr = tt.peer
+		for _, f := range tt.forwarded {
+			r.Header.Add("X-Forwarded-For", f)
+		}
+		if got := clientAddress(r, trusted); got.String() != tt.want {
+			t.Errorf("%s %q: %s, want %s", tt.peer, tt.forwarded, got, tt.want)
+		}
+	}
+	if rateLimitPrefix(netip.MustParseAddr("2001:db8::1")) != rateLimitPrefix(netip.MustParseAddr("2001:db8::2")) ||
+		rateLimitPrefix(netip.MustParseAddr("2001:db8::1")) == rateLimitPrefix(netip.MustParseAddr("2001:db8:0:1::1")) {
+		t.Error("budgets of IPv6 are not those of a /64")
+	}
+}
+
+// A client that sends a body slowly is cut off, and does not delay other clients.
+func TestSlowBodyTimesOut(t *testing.T) {
+	const patience = 300 * time.Millisecond
+	refusals := make(chan error, 1)
+	g := &authMiddleware{
+		cfg: Config{Log: slog.New(slog.DiscardHandler), Now: time.Now}, bodyTimeout: patience, bodyReaders: newSemaphore("", 1, 1),
+		metrics: newMetrics(prometheus.NewRegistry(), func() uint64 { return 0 }),
+	}
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		x := &exchange{auth: g, op: &operation{}, w: w, r: r}
+		if err := g.readBody(x); err != nil {
+			x.writeError(err)
+			refusals <- err
+			return
+		}
+		x.writeResponse(http.StatusOK, len(x.body))
+	}))
+	t.Cleanup(srv.Close)
+	conn, err := net.Dial("tcp", srv.Listener.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	if _, err := io.WriteString(conn, "POST /v1/users HTTP/1.1\r\nHost: x\r\nContent-Length: 10\r\n\r\n{"); err != nil {
+		t.Fatal(err)
+	}
+	started := time.Now()
+	select {
+	case err := <-refusals:
+		if bus.CodeOf(err) != bus.Unauthenticated {
+			t.Errorf("slow body: %v", err)
+		}
+	case <-time.After(time.Minute):
+		t.Fatalf("nothing happened in %s", time.Since(started))
+	}
+	for _, body := range []string{"", "{}"} {
+		resp, err := http.Post(srv.URL, "application/json", strings.NewReader(body))
+		if err != nil || resp.StatusCode != http.StatusOK {
+			t.Errorf("%q: %v %v", body, resp, err)
+			continue
+		}
+		_ = resp.Body.Close()
+	}
+}
+
+// Webhook messages do not use the in-flight slots of the hook's creator, who can therefore always revoke
+// the hook. The creator's requests do not use the hook's slots either.
+func TestHooksHaveSeparateConcurrencyLimit(t *testing.T) {
+	s, _ := newTestServer(t, nil) // with one slot for each member
+	creator := bus.RandomPublicKey()
+	speak := func(body io.Reader) hookResponse {
+		x := &exchange{auth: s.webhooks.auth, w: httptest.NewRecorder(), r: httptest.NewRequest(http.MethodPost, webhookPath, body)}
+		return s.webhooks.ingestMessage(x, &access.Access{User: bus.User{CreatedBy: creator.NKey(), Hook: &bus.Hook{}}}, "t")
+	}
+	slow, sender := io.Pipe()
+	ended := make(chan hookResponse, 1)
+	go func() { ended <- speak(slow) }()
+	if _, err := io.WriteString(sender, "x"); err != nil { // returns when it is read
+		t.Fatal(err)
+	}
+	release, err := s.webhooks.auth.memberInFlight.acquire(creator)
+	if err != nil {
+		t.Fatalf("while a hook sends slowly: %v", err)
+	}
+	defer release()
+	if got := speak(strings.NewReader("")); got.status != http.StatusBadRequest {
+		t.Errorf("while its maker asks, a hook gets %+v", got)
+	}
+	_ = sender.CloseWithError(io.ErrUnexpectedEOF)
+	if got := <-ended; got != unavailableResponse {
+		t.Errorf("half a message: %+v", got)
+	}
+}
+
+// A limiter has a limited size, and keeps the active clients.
+func TestLimiterIsBounded(t *testing.T) {
+	l := newRateLimiter[int](Rate{PerSecond: 0.001, Burst: 1})
+	now := time.Now()
+	for i := range 5 * maxBuckets {
+		l.allow(i, now)
+		l.allow(-1, now)
+	}
+	if n := len(l.current) + len(l.previous); n > 2*maxBuckets {
+		t.Errorf("%d buckets", n)
+	}
+	if _, ok := l.allow(-1, now); ok {
+		t.Error("an active key got a new budget")
+	}
+	for _, s := range []string{"", "50", "50:", ":5", "0:5", "-1:5", "5:0", "nan:5", "inf:5", "1:1:1"} {
+		if _, err := ParseRate(s); err == nil {
+			t.Errorf("rate %q was taken", s)
+		}
+	}
+}
+
+// The client never gets the text of an error without a code, and all unauthenticated clients get the same
+// response.
+func TestProblemDocuments(t *testing.T) {
+	p, _ := newProblem(errors.New("dial tcp 10.0.0.1: secret"), "id")
+	if p.Status != 500 || p.Detail != "" || p.Type != "urn:unibus:error:internal" {
+		t.Errorf("foreign: %+v", p)
+	}
+	if p, _ := newProblem(bus.E(bus.Internal, "record of secret"), "id"); p.Detail != "" {
+		t.Errorf("internal: %+v", p)
+	}
+	if p, _ := newProblem(bus.E("made_up", "x"), "id"); p.Status != 500 {
+		t.Errorf("unknown code: %+v", p)
+	}
+	x, hx := newProblem(bus.E(bus.Unauthenticated, "the nonce was used before").WithHint("x"), "id1")
+	y, hy := newProblem(errUnauthenticated, "id2")
+	if x != y || hx.Get("WWW-Authenticate") != hy.Get("WWW-Authenticate") {
+		t.Errorf("%+v and %+v differ", x, y)
+	}
+	p, h := newProblem(tooManyRequests(1500*time.Millisecond, "key", Rate{0.5, 3}, "UNIBUS_RATE_KEY"), "id")
+	if p.Status != 429 || p.Type != "urn:unibus:error:unavailable" || h.Get("Retry-After") != "2" {
+		t.Errorf("limited: %+v %v", p, h)
+	}
+	p, h = newProblem(bus.E(bus.Unavailable, "no quorum").WithHint("unibusctl cluster status"), "id")
+	if p.Status != 503 || h.Get("Retry-After") != "2" || p.Hint == "" || p.RequestID != "id" {
+		t.Errorf("unavailable: %+v %v", p, h)
+	}
+}
+
+// A panic gives a 500 for its own request, and affects no other.
+func TestPanicEndsOneRequest(t *testing.T) {
+	var logged bytes.Buffer
+	g := &authMiddleware{
+		cfg:     Config{Log: slog.New(slog.NewTextHandler(&logged, nil)), Now: time.Now},
+		metrics: newMetrics(prometheus.NewRegistry(), func() uint64 { return 0 }),
+	}
+	w := httptest.NewRecorder()
+	func() {
+		x := &exchange{auth: g, w: w, r: httptest.NewRequest("GET", "/v1/me", nil), requestID: "abc"}
+		defer x.logRequest()
+		panic("secret")
+	}()
+	if body, _ := io.ReadAll(w.Body); w.Code != 500 || bytes.Contains(body, []byte("secret")) ||
+		!strings.Contains(logged.String(), "secret") {
+		t.Errorf("%d %s\n%s", w.Code, body, logged.String())
+	}
+}

@@ -1,0 +1,40 @@
+package api
+
+import (
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/control/audit"
+)
+
+// denialAuditor records denied requests in the audit log; package admin records changes. An entry names
+// the caller, the action and the address. It never contains a token, a signature or a body.
+type denialAuditor struct {
+	writer  *audit.Writer
+	now     func() time.Time
+	metrics *metrics
+	denials *rateLimiter[bus.UserKey]
+}
+
+// denialRate limits the recorded rejections of one key. Otherwise a client that is rejected in a loop could push all
+// other entries out of the audit log.
+var denialRate = Rate{PerSecond: 0.2, Burst: 20}
+
+// recordDenial writes an audit log entry for a request by a known key that failed authentication or authorization.
+// Entries are rate limited per key.
+func (a *denialAuditor) recordDenial(c *caller, act action, affected target, code bus.Code, detail string) {
+	if _, ok := a.denials.allow(c.key, a.now()); !ok {
+		a.metrics.auditDropped.Inc()
+		return
+	}
+
+	entry := bus.AuditEntry{
+		At: a.now().UTC().Truncate(time.Millisecond), Kind: bus.AuditDenial, Result: "refused", Action: string(act),
+		Actor: c.key.NKey(),
+		Room:  affected.room, From: c.remoteAddr, Request: c.requestID, Code: code, Detail: detail,
+	}
+	if affected.user != (bus.UserKey{}) {
+		entry.User = affected.user.NKey()
+	}
+	a.writer.RecordAsync(entry)
+}

@@ -1,0 +1,125 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/control/admin"
+)
+
+type hooksAnswer struct {
+	Hooks []bus.HookInfo `json:"hooks"`
+}
+
+type listHooksQuery struct {
+	Room   bus.RoomID `query:"room" doc:"Only include this room."`
+	SeenBy userName   `query:"seen_by" doc:"Only list webhooks for which this user was shown a secret that is still valid. Requires the admin or auditor role."`
+}
+
+// listHooks returns the webhooks that match the query, from the rooms in which the caller may list them. Only admins
+// and auditors may filter by the user who has seen a hook's secret.
+func (a *api) listHooks(ctx context.Context, c *caller, in *listHooksQuery) (hooksAnswer, error) {
+	if in.Room != "" {
+		if err := a.authorize(c, hookList, c.roomTarget(in.Room, bus.UserKey{})); err != nil {
+			return hooksAnswer{}, err
+		}
+	}
+	if in.SeenBy != "" {
+		if err := a.authorize(c, userList, target{}); err != nil {
+			return hooksAnswer{}, err
+		}
+	}
+
+	all, err := c.admin.Hooks(ctx, bus.HookQuery{Room: in.Room, SeenBy: string(in.SeenBy)})
+
+	// Drop the hooks of rooms in which the caller may not list them. The copy makes an empty result [] rather than null
+	// in JSON.
+	return hooksAnswer{slices.DeleteFunc(append([]bus.HookInfo{}, all...), func(h bus.HookInfo) bool {
+		return checkPermission(c.principal(), hookList, c.roomTarget(h.Room, bus.UserKey{})) != nil
+	})}, err
+}
+
+type createHookRequest struct {
+	roomPath
+	Name             bus.HookName `json:"name"`
+	Topic            string       `json:"topic,omitempty" doc:"The topic that the webhook publishes to. The default is the webhook's name."`
+	Template         string       `json:"template,omitempty" maxLength:"8192" doc:"A Go text/template that converts each posted JSON document into the text of a message."`
+	ExpiresInSeconds int          `json:"expires_in_seconds,omitempty" minimum:"1" maximum:"316224000" doc:"How many seconds the secret is valid. If omitted, it never expires."`
+	Signed           bool         `json:"signed,omitempty" doc:"If true, senders can also authenticate by signing the request body, as GitHub and Gitea do."`
+	Reads            bool         `json:"reads,omitempty" doc:"If true, creates a read token, which can read the room through GET /read but can't publish. Only an owner of the room can create or renew one."`
+	ExpectSeconds    int          `json:"expect_seconds,omitempty" minimum:"10" maximum:"31622400" doc:"Raise an alert if the webhook receives nothing for this many seconds."`
+}
+
+// createHook creates a webhook and returns its secret. Like renewHook, it responds with the same HTTP status whether or
+// not all services have confirmed the change, because the client must read the secret in either case. The response body
+// says whether the change was confirmed.
+func (a *api) createHook(ctx context.Context, c *caller, in *createHookRequest) (bus.HookCreated, error) {
+	release, err := a.quotas.checkHookQuota(ctx, c)
+	if err != nil {
+		return bus.HookCreated{}, err
+	}
+	defer release()
+
+	return c.admin.CreateHook(ctx, in.Room, bus.NewHook{
+		Name: in.Name, Topic: in.Topic, Template: in.Template, TTL: time.Duration(in.ExpiresInSeconds) * time.Second,
+		Signed: in.Signed, Reads: in.Reads, Expect: time.Duration(in.ExpectSeconds) * time.Second,
+	})
+}
+
+type hookPath struct {
+	roomPath
+	Hook bus.HookName `path:"hook" json:"-"`
+}
+
+type renewHookRequest struct {
+	hookPath
+	ExpiresInSeconds *int `json:"expires_in_seconds,omitempty" minimum:"0" maximum:"316224000" doc:"How many seconds the new secret is valid, or 0 for no expiry. The default is the lifetime of the previous secret."`
+}
+
+// renewHook gives a webhook a new secret, and returns it.
+func (a *api) renewHook(ctx context.Context, c *caller, in *renewHookRequest) (bus.HookCreated, error) {
+	var ttl *time.Duration // nil keeps the lifetime of the previous secret
+	if s := in.ExpiresInSeconds; s != nil {
+		ttl = new(time.Duration(*s) * time.Second)
+	}
+	return c.admin.RenewHook(ctx, in.Room, in.Hook, ttl)
+}
+
+// hookOperations returns the routes that manage hooks. The messages of hooks arrive on another route: see
+// webhookHandler.
+func hookOperations() []operation {
+	return []operation{
+		readOperation(operationSpec{
+			id: "listHooks", method: http.MethodGet, path: "/v1/hooks", tag: "hooks", summary: "List webhooks and read tokens",
+			detail: "A webhook publishes to one room over HTTP, and a read token reads one. Admins and auditors see those " +
+				"of all rooms, and other users see those of their own rooms. Their secrets aren't included. " + roomFilterNote,
+			response: hooksAnswer{[]bus.HookInfo{exampleHook}}, errors: []int{http.StatusForbidden, http.StatusNotFound},
+		}, meShow, (*api).listHooks), // meShow needs no special role; listHooks checks each room itself
+		writeOperation(operationSpec{
+			id: "createHook", method: http.MethodPost, path: "/v1/rooms/{room}/hooks", tag: "hooks", summary: "Create a webhook or read token",
+			detail: "Available to the room's owners and to admins. The room must store messages, and must not be encrypted. " +
+				"Save the secret in the response, because you can't retrieve it later. Use it as a bearer token to publish " +
+				"with `POST /hooks` or, for a read token, to read the room with `GET /read`. " + notFoundNote,
+			body: createHookRequest{Name: "alertmanager", ExpiresInSeconds: 31536000}, response: exampleHookCreated,
+		}, http.StatusCreated, admin.HookCreate, (*api).createHook),
+		writeOperation(operationSpec{
+			id: "renewHook", method: http.MethodPost, path: "/v1/rooms/{room}/hooks/{hook}/renew", tag: "hooks",
+			summary: "Replace the secret of a webhook or read token",
+			detail: "Available to the room's owners and to admins. The secret is the bearer token for publishing to or " +
+				"reading the room over HTTP. The old one keeps working for one hour, so that you have time to update its " +
+				"clients. " + notFoundNote,
+			body: map[string]any{"expires_in_seconds": 31536000}, response: exampleHookCreated,
+		}, http.StatusOK, admin.HookRenew, (*api).renewHook),
+		writeOperation(operationSpec{
+			id: "revokeHook", method: http.MethodDelete, path: "/v1/rooms/{room}/hooks/{hook}", tag: "hooks",
+			summary: "Revoke a webhook or read token",
+			detail: "Available to the room's owners and to admins. Its secret can no longer be used to publish to or read " +
+				"the room over HTTP, and its name can be reused. " + auditNote + " " + notFoundNote,
+		}, http.StatusOK, admin.HookRevoke, func(_ *api, ctx context.Context, c *caller, in *hookPath) (bus.Change, error) {
+			return c.admin.RevokeHook(ctx, in.Room, in.Hook)
+		}),
+	}
+}

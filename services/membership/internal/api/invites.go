@@ -1,0 +1,162 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/change"
+)
+
+type invitesAnswer struct {
+	Invites []bus.InviteInfo `json:"invites"`
+}
+
+type inviteCreatedAnswer struct {
+	Invite bus.InviteCreated `json:"invite"`
+}
+
+type inviteWithdrawnAnswer struct {
+	Invite  bus.InviteInfo `json:"invite"`
+	Already bool           `json:"already" doc:"True if the invite had already been withdrawn, so nothing changed."`
+}
+
+type createInviteRequest struct {
+	Role             bus.Role          `json:"role"`
+	Handle           bus.Handle        `json:"handle,omitempty" doc:"The new user's username. If omitted, they choose it when they join."`
+	Rooms            []bus.InvitedRoom `json:"rooms,omitempty" doc:"The rooms that the new user joins, with their role in each."`
+	ExpiresInSeconds int               `json:"expires_in_seconds,omitempty" minimum:"60" maximum:"31536000" doc:"How many seconds the invite is valid. The default is one day, and the maximum is 30 days unless the invite is reusable."`
+	AccessSeconds    int64             `json:"access_seconds,omitempty" minimum:"60" maximum:"3153600000" doc:"How many seconds the new user keeps access after joining. If omitted, their access doesn't expire."`
+	AccessUntil      *time.Time        `json:"access_until,omitempty" doc:"When the new user's access expires, as an alternative to access_seconds. The invite itself expires no later than this."`
+
+	Reusable *bus.InviteReuse `json:"reusable,omitempty" doc:"Makes the invite reusable, so that many hosts can join with it, using usernames that match a pattern such as web-*."`
+
+	Accounts       []bus.AccountAccess `json:"app_accounts,omitempty" doc:"The application accounts that each user who joins is given access to."`
+	DefaultAccount bus.AppAccount      `json:"default_app_account,omitempty" doc:"The account that the new user connects to when they log in with only their nkey. It must be one of app_accounts, and the invite must not include any rooms."`
+}
+
+func (a *api) createInvite(ctx context.Context, c *caller, in *createInviteRequest) (inviteCreatedAnswer, error) {
+	invite, err := c.admin.CreateInvite(ctx, bus.NewInvite{
+		Role: in.Role, Handle: in.Handle, Rooms: in.Rooms, TTL: time.Duration(in.ExpiresInSeconds) * time.Second,
+		Access: time.Duration(in.AccessSeconds) * time.Second, Until: in.AccessUntil, Reusable: in.Reusable,
+		Accounts: in.Accounts, DefaultAccount: in.DefaultAccount,
+	})
+	return inviteCreatedAnswer{invite}, err
+}
+
+func (a *api) listInvites(ctx context.Context, c *caller, _ *emptyRequest) (invitesAnswer, error) {
+	all, err := c.admin.Invites(ctx)
+	return invitesAnswer{c.visibleInvites(all)}, err
+}
+
+type invitePath struct {
+	ID inviteID `path:"id"`
+}
+
+func (a *api) withdrawInvite(ctx context.Context, c *caller, in *invitePath) (inviteWithdrawnAnswer, error) {
+	invite, already, err := c.admin.WithdrawInvite(ctx, string(in.ID))
+	return inviteWithdrawnAnswer{invite, already}, err
+}
+
+// enrollOperationID is the ID of the operation that registers a new user. It is the only operation that accepts a
+// signature by an unregistered key. Its body is parsed, by authenticateEnrollment, before the invite is verified.
+const enrollOperationID = "enroll"
+
+type enrollRequest struct {
+	Token  inviteToken `json:"token,omitempty" doc:"The invite's secret token. Omit it if you send id_token."`
+	Handle string      `json:"handle,omitempty" maxLength:"64" doc:"The username to register. Required for a single-use invite that doesn't specify one."`
+
+	IDToken   string `json:"id_token,omitempty" maxLength:"49152" doc:"An OIDC ID token from the identity provider, to join through single sign-on instead of with an invite."`
+	Challenge string `json:"challenge,omitempty" maxLength:"200" doc:"The challenge returned by GET /sso. Omit it when sending a refreshed ID token, which can only extend an existing user's access."`
+	Replace   bool   `json:"replace,omitempty" doc:"Set to true to revoke the key that this person registered earlier, for example on another computer, and use the new key instead."`
+
+	AccessToken string `json:"access_token,omitempty" maxLength:"32768" doc:"The OAuth access token that was issued with id_token. Only needed if GET /sso returns userinfo: true."`
+}
+
+// enrollOperation returns the operation that registers a new user's key, with a single sign-on ID token, a reusable
+// invite or a single-use invite. The auth middleware has already verified whichever the request contains.
+func enrollOperation(s operationSpec) operation {
+	o := baseOperation[enrollRequest, bus.Change](s, http.StatusOK, http.StatusCreated, http.StatusAccepted)
+	o.serve = func(a *api, x *exchange) error {
+		in := x.invite
+		if in == nil {
+			return errUnauthenticated
+		}
+
+		// The body is already decoded. Bind it again only to validate the rest of the request, such as its query
+		// string.
+		if err := o.shape.bind(x.r, x.body, new(enrollRequest)); err != nil {
+			return err
+		}
+		if in.Handle != "" {
+			if _, err := bus.ParseHandle(in.Handle); err != nil {
+				return invalidf("the username (handle) must be 1 to 32 characters from a-z 0-9 _ - and start with a letter")
+			}
+		}
+
+		// Finish the change even if the client disconnects. The caller isn't a user yet, so there are no permissions to
+		// check again.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(x.r.Context()), a.changeTimeout)
+		defer cancel()
+		live := a.adminAs(x.newCaller(), func(access.State) error { return nil })
+
+		if x.token != nil {
+			done, err := admin.LiveAccounts{Live: live}.SignIn(ctx, *x.token, x.key, bus.Handle(in.Handle), in.Replace)
+			if err == nil && done.Ended != nil { // the sign-in replaced the user's earlier key; admins have an alert for that
+				a.metrics.selfRotations.Inc()
+			}
+			return x.writeChangeResult(http.StatusCreated, done, err)
+		}
+
+		if x.enrollment != nil { // a reusable invite
+			done, err := live.Enroll(ctx, x.enrollment)
+			return x.writeChangeResult(http.StatusCreated, done, err)
+		}
+
+		done, err := live.Change(ctx, string(inviteRedeem), bus.AuditEntry{User: x.key.NKey()}, func() (change.Result, error) {
+			return live.Store.RedeemInvite(ctx, string(in.Token), x.key, bus.Handle(in.Handle))
+		})
+		return x.writeChangeResult(http.StatusCreated, done, err)
+	}
+	return o
+}
+
+// inviteOperations returns the routes for invites.
+func inviteOperations() []operation {
+	return append([]operation{
+		writeOperation(operationSpec{
+			id: "createInvite", method: http.MethodPost, path: "/v1/invites", tag: "invites", summary: "Create an invite for a new user",
+			detail: "Requires the admin role. Save the secret token in the response, because you can't retrieve it later. " +
+				"Anyone who has the token can use it to register. It works only once, unless you make the invite reusable.",
+			body: createInviteRequest{
+				Role: bus.Member, Handle: "bob",
+				Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}, ExpiresInSeconds: 3600,
+			},
+			response: inviteCreatedAnswer{exampleInviteCreated},
+		}, http.StatusCreated, admin.InviteCreate, (*api).createInvite),
+		queryOperation(operationSpec{
+			id: "listInvites", method: http.MethodGet, path: "/v1/invites", tag: "invites", summary: "List invites, newest first",
+			detail:   "Requires the admin or auditor role. The invites' secret tokens aren't included.",
+			response: invitesAnswer{[]bus.InviteInfo{exampleInvite}}, errors: []int{http.StatusForbidden},
+		}, inviteList, (*api).listInvites),
+		writeOperation(operationSpec{
+			id: "withdrawInvite", method: http.MethodDelete, path: "/v1/invites/{id}", tag: "invites",
+			summary:  "Withdraw an invite",
+			detail:   "Requires the admin role. The invite can no longer be used to register. " + auditNote,
+			response: inviteWithdrawnAnswer{exampleInvite, false},
+		}, http.StatusOK, admin.InviteWithdraw, (*api).withdrawInvite),
+		enrollOperation(operationSpec{
+			id: enrollOperationID, method: http.MethodPost, path: "/v1/enroll", tag: "invites",
+			summary: "Register as a user with an invite or single sign-on",
+			detail: "Sign this request with the key that you want to register. Include an invite token from an admin, or " +
+				"an OIDC ID token. If it isn't accepted, you get status 401, which doesn't reveal why. If the request is " +
+				"interrupted, send it again to finish registering. Access through single sign-on lasts a limited time. To " +
+				"extend it, even after it has expired, send this request with a newer `id_token`.",
+			body: enrollRequest{Token: exampleToken, Handle: "bob"}, response: exampleChange,
+			errors: []int{http.StatusForbidden, http.StatusConflict},
+		}),
+	}, reusableInviteOperations()...)
+}

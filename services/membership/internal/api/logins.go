@@ -1,0 +1,249 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/change"
+)
+
+// loginsPerPage is the number of grants or login tokens in a page. A page may have more, so that no user's entries are
+// split.
+const loginsPerPage = 500
+
+type grantPath struct {
+	userPath
+	Account bus.AppAccount `path:"account" json:"-"`
+}
+
+type grantRequest struct {
+	grantPath
+	Rights    *bus.AccountRights `json:"rights" doc:"The permissions to grant. To open a direction that has no other allow patterns, allow >. If omitted, the user keeps their permissions. A user without access then gets their most recent permissions or else full access, but only if the request sets no limit or expiry."`
+	ExpiresAt patchTime          `json:"expires_at" doc:"When the access expires, or null for no expiry. If omitted, an existing grant keeps its expiry, and a new one never expires."`
+	Default   bool               `json:"default,omitempty" doc:"Makes this the account that the user connects to when they log in with only their nkey. Rejected if the user is a member of any room."`
+	Amend     bool               `json:"amend,omitempty" doc:"Set to true to merge rights into the existing permissions: an allow list replaces the current one, and deny patterns are added."`
+	Replace   bool               `json:"replace,omitempty" doc:"Set to true to let read-only or subscribe-only rights lift the user's earlier restrictions, such as deny patterns."`
+
+	MaxConnections *int `json:"max_connections,omitempty" minimum:"0" maximum:"1000000" doc:"The most connections that the user may open to the account, or 0 for no limit. If omitted, the limit is unchanged."`
+
+	Temporary    bool `json:"temporary,omitempty" doc:"Set to true to apply rights and max_connections only until expires_at. If they exceed the user's existing grant, that grant applies again afterwards."`
+	FollowGroups bool `json:"follow_groups,omitempty" doc:"For a single sign-on user, removes any grant, restriction or revocation set for them individually, so that only their groups decide their access. Don't combine it with other fields."`
+}
+
+// grantAccount gives a user access to an application account, or changes that access. It rejects a request from an
+// older client that would drop permissions which the client can't read.
+func (a *api) grantAccount(ctx context.Context, c *caller, in *grantRequest) (bus.Change, error) {
+	if err := c.checkGrantNotDropped(in); err != nil {
+		return bus.Change{}, err
+	}
+	return c.admin.GrantAccount(ctx, in.Account, string(in.User), in.change())
+}
+
+func (r *grantRequest) change() bus.GrantChange {
+	return bus.GrantChange{
+		Rights: r.Rights, Expires: r.ExpiresAt.set, ExpiresAt: r.ExpiresAt.value, Default: r.Default, Amend: r.Amend, // Expires: whether the request sets the expiry at all
+		MaxConnections: (*bus.ConnectionLimit)(r.MaxConnections), Temporary: r.Temporary, FollowGroups: r.FollowGroups, Replace: r.Replace,
+	}
+}
+
+func (a *api) revokeAccount(ctx context.Context, c *caller, in *grantPath) (bus.Change, error) {
+	return c.admin.RevokeAccount(ctx, in.Account, string(in.User))
+}
+
+// loginsQuery selects a page of the grants or login tokens of one user, or of all.
+type loginsQuery struct {
+	User  userName       `query:"user" doc:"Only list this user's items. By default, admins and auditors get every user's, and other callers get their own."`
+	After publicKeyParam `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
+}
+
+func (q *loginsQuery) target(c *caller) target {
+	if q.User == "" {
+		return target{user: c.key}
+	}
+	return target{user: c.lookupUserKey(q.User, "")}
+}
+
+// user returns the user whose entries are listed, or "" for all users. Callers other than admins and auditors get only
+// their own.
+func (q *loginsQuery) user(c *caller) string {
+	if !c.isAdminOrAuditor() {
+		return c.key.NKey()
+	}
+	return string(q.User)
+}
+
+// pageByUser returns one page of a list that is sorted by user key, starting after the user whose key is after. A page
+// has at least loginsPerPage items unless it is the last, and never splits one user's items. next is the cursor for the
+// following page, or "" if there is none. nkeyOf returns the key of an item's user.
+func pageByUser[T any](sorted []T, after publicKeyParam, nkeyOf func(T) string) (page []T, next string, err error) {
+	if after != "" {
+		last, err := bus.ParseUserKey(string(after))
+		if err != nil {
+			return nil, "", err
+		}
+		sorted = slices.DeleteFunc(sorted, func(item T) bool {
+			k, _ := bus.ParseUserKey(nkeyOf(item))
+			return slices.Compare(k[:], last[:]) <= 0
+		})
+	}
+
+	// End the page at the first boundary between two users.
+	for end := loginsPerPage; end < len(sorted); end++ {
+		if nkeyOf(sorted[end]) != nkeyOf(sorted[end-1]) {
+			return sorted[:end], nkeyOf(sorted[end-1]), nil
+		}
+	}
+	return sorted, "", nil
+}
+
+type listGrantsQuery struct {
+	loginsQuery
+	Account bus.AppAccount `query:"app_account"`
+	All     bool           `query:"all" doc:"Also list the last grant of each user who no longer has access to an account."`
+}
+
+type grantsAnswer struct {
+	Grants []bus.GrantInfo `json:"grants"`
+	Next   string          `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. Empty on the last page."`
+}
+
+func (a *api) listGrants(ctx context.Context, c *caller, in *listGrantsQuery) (grantsAnswer, error) {
+	all, err := c.admin.Grants(ctx, bus.GrantQuery{Account: in.Account, User: in.user(c), All: in.All})
+	if err != nil {
+		return grantsAnswer{}, err
+	}
+	page, next, err := pageByUser(all, in.After, func(g bus.GrantInfo) string { return g.NKey })
+	return grantsAnswer{page, next}, err
+}
+
+type createTokenRequest struct {
+	userPath
+	Account          bus.AppAccount `json:"app_account,omitempty" doc:"The application account that the token logs in to."`
+	Rooms            bool           `json:"rooms,omitempty" doc:"Set to true, instead of setting app_account, to create a token for the user's rooms. It can't access encrypted rooms."`
+	Name             string         `json:"name,omitempty" maxLength:"32" doc:"A label that says what the token is for. It follows the same naming rules as a username."`
+	ExpiresInSeconds int64          `json:"expires_in_seconds,omitempty" minimum:"1" maximum:"316224000" doc:"How many seconds the token is valid. The default is 90 days."`
+	Permanent        bool           `json:"permanent,omitempty" doc:"Set to true to create a token that never expires."`
+	Leaf             bool           `json:"leaf_node,omitempty" doc:"Creates a token for a NATS leaf node, which ordinary clients can't use. The caller must be an admin, and the user a machine user with full access to the account."`
+}
+
+func (r *createTokenRequest) token() bus.NewLoginToken {
+	return bus.NewLoginToken{
+		Account: r.Account, Name: r.Name, TTL: time.Duration(r.ExpiresInSeconds) * time.Second, Permanent: r.Permanent, Leaf: r.Leaf,
+	}
+}
+
+func (r *createTokenRequest) check(*caller) error {
+	if r.Rooms == (r.Account != "") {
+		return invalidf("a login token is either for an application account or for rooms: set exactly one of `app_account` and `rooms`")
+	}
+	return r.token().Validate()
+}
+
+type tokenCreatedAnswer struct {
+	Token bus.LoginTokenCreated `json:"token"`
+}
+
+func (a *api) createToken(ctx context.Context, c *caller, in *createTokenRequest) (tokenCreatedAnswer, error) {
+	created, err := c.admin.CreateLoginToken(ctx, string(in.User), in.token())
+	return tokenCreatedAnswer{created}, err
+}
+
+type tokensAnswer struct {
+	Tokens []bus.LoginTokenInfo `json:"tokens"`
+	Next   string               `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. Empty on the last page."`
+}
+
+// listTokens returns one page of the login tokens that the caller may see, with the time when each was last used.
+func (a *api) listTokens(ctx context.Context, c *caller, in *loginsQuery) (tokensAnswer, error) {
+	all, err := c.admin.LoginTokens(ctx, in.user(c))
+	if err != nil {
+		return tokensAnswer{}, err
+	}
+	page, next, err := pageByUser(all, in.After, func(t bus.LoginTokenInfo) string { return t.NKey })
+	a.presence.FillLastUse(ctx, page)
+	return tokensAnswer{page, next}, err
+}
+
+type tokenPath struct {
+	ID loginTokenID `path:"id"`
+}
+
+// target returns the user whose token the request names. If the caller may not see that token, it returns the caller
+// instead, so that the token is not found, as if it did not exist.
+func (p *tokenPath) target(c *caller) target {
+	if holder, ok := c.state.TokenHolder(string(p.ID)); ok && c.isAdminOrAuditor() {
+		return target{user: holder.Key}
+	}
+	return target{user: c.key}
+}
+
+// revokeToken revokes a login token. Another user's token is reported as not found, unless the caller may see it.
+func (a *api) revokeToken(ctx context.Context, c *caller, in *tokenPath) (bus.Change, error) {
+	if holder, _ := c.state.TokenHolder(string(in.ID)); holder.Key != in.target(c).user {
+		return bus.Change{}, change.TokenNotFoundError(string(in.ID))
+	}
+	return c.admin.RevokeLoginToken(ctx, string(in.ID))
+}
+
+// loginOperations returns the routes for the grants of application accounts, and for login tokens. The values at the
+// top are examples for the API documentation.
+func loginOperations() []operation {
+	rights := bus.AccountRights{Mode: bus.AccountPatterns, Publish: bus.SubjectPatterns{Allow: []string{"orders.>", "_INBOX.>"}}}
+	grant := bus.GrantInfo{
+		Account: "shop", AccountRights: rights,
+		NKey: exampleAlice.NKey(), Handle: "alice", Status: bus.Active, GrantedAt: exampleTime, GrantedBy: admin.Direct,
+	}
+	token := bus.LoginTokenInfo{
+		ID: "9f86d081884c7d65", Name: "minio", NKey: grant.NKey, Handle: grant.Handle, Account: grant.Account,
+		CreatedAt: exampleTime, CreatedBy: grant.NKey, ExpiresAt: new(exampleTime.Add(bus.DefaultLoginTokenTTL)),
+	}
+
+	notFound := []int{http.StatusForbidden, http.StatusNotFound}
+	return []operation{
+		writeOperation(operationSpec{
+			id: "grantAccount", method: http.MethodPut, path: "/v1/users/{user}/grants/{account}", tag: "users",
+			summary: "Give a user access to an application account",
+			detail: "Requires the admin role. Settings that you omit stay unchanged. If the user's permissions change, their " +
+				"connections to the account are closed. Lowering `max_connections` doesn't close existing connections. A request " +
+				"that would give access which it doesn't name is rejected with status 409 and the reason `unnamed_access`.",
+			body: map[string]any{"rights": rights, "expires_at": nil},
+		}, http.StatusOK, admin.AccountGrant, (*api).grantAccount),
+		grantPreviewOperation(),
+		writeOperation(operationSpec{
+			id: "revokeAccount", method: http.MethodDelete, path: "/v1/users/{user}/grants/{account}", tag: "users",
+			summary: "Revoke a user's access to an application account",
+			detail: "Requires the admin role. The user's login tokens for the account are revoked, and their connections " +
+				"to it are closed. The user loses access even if one of their single sign-on groups would give it to " +
+				"them. " + auditNote,
+		}, http.StatusOK, admin.AccountRevoke, (*api).revokeAccount),
+		readOperation(operationSpec{
+			id: "listGrants", method: http.MethodGet, path: "/v1/grants", tag: "users", summary: "List users' access to application accounts",
+			detail: "Each entry gives one user access to one NATS account. Admins and auditors see every user's entries, " +
+				"and other users see their own. The list is sorted by the user's public key. " + pagingNote,
+			response: grantsAnswer{[]bus.GrantInfo{grant}, ""}, errors: notFound,
+		}, loginList, (*api).listGrants),
+		writeOperation(operationSpec{
+			id: "createLoginToken", method: http.MethodPost, path: "/v1/users/{user}/tokens", tag: "users", summary: "Create a login token",
+			detail: "A login token is a secret that a NATS client logs in with instead of an nkey. Users can create tokens " +
+				"for themselves, and admins can create them for machine users (service accounts). Save the secret in the " +
+				"response, because you can't retrieve it later. The token only works for NATS connections, not for this API.",
+			body:     map[string]any{"app_account": token.Account, "name": token.Name},
+			response: tokenCreatedAnswer{bus.LoginTokenCreated{LoginTokenInfo: token, Token: "ubt_" + token.ID + "_..."}},
+		}, http.StatusCreated, admin.TokenCreate, (*api).createToken),
+		queryOperation(operationSpec{
+			id: "listLoginTokens", method: http.MethodGet, path: "/v1/tokens", tag: "users", summary: "List login tokens",
+			detail: "A login token is a secret that a NATS client logs in with instead of an nkey. Admins and auditors see " +
+				"every user's tokens, and other users see their own. Expired and revoked tokens are included, but secrets " +
+				"aren't. " + pagingNote,
+			response: tokensAnswer{[]bus.LoginTokenInfo{token}, ""}, errors: notFound,
+		}, loginList, (*api).listTokens),
+		writeOperation(operationSpec{
+			id: "revokeLoginToken", method: http.MethodDelete, path: "/v1/tokens/{id}", tag: "users", summary: "Revoke a login token",
+			detail: "Available to the token's user and to admins. Connections that logged in with the token are closed. " + auditNote,
+		}, http.StatusOK, admin.TokenRevoke, (*api).revokeToken),
+	}
+}

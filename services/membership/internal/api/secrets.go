@@ -1,0 +1,105 @@
+package api
+
+import (
+	"context"
+	"net/http"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/change"
+)
+
+type rotateTokenRequest struct {
+	tokenPath
+	OverlapSeconds   *int   `json:"overlap_seconds,omitempty" minimum:"0" maximum:"316224000" doc:"How many seconds the old token keeps working, unless it expires sooner. The default is one day."`
+	ExpiresInSeconds int64  `json:"expires_in_seconds,omitempty" minimum:"1" maximum:"316224000" doc:"How many seconds the successor is valid. The default is the lifetime of the old token."`
+	Permanent        bool   `json:"permanent,omitempty" doc:"Set to true to create a successor that never expires."`
+	Secret           string `json:"secret,omitempty" maxLength:"64" doc:"The successor's secret, if you want to generate it yourself so that you can repeat the request. It consists of ubt_, the first 8 hex digits of the SHA-256 of the old token's ID, 8 random hex digits, an underscore, and 32 random characters from a-z and 2-7."`
+}
+
+func (r *rotateTokenRequest) rotation() bus.TokenRotation {
+	rotation := bus.TokenRotation{TTL: time.Duration(r.ExpiresInSeconds) * time.Second, Permanent: r.Permanent, Secret: r.Secret}
+	if r.OverlapSeconds != nil {
+		rotation.Overlap = new(time.Duration(*r.OverlapSeconds) * time.Second)
+	}
+	return rotation
+}
+
+func (r *rotateTokenRequest) check(*caller) error { return r.rotation().Validate(string(r.ID)) }
+
+// rotateToken creates the successor of a login token. Another user's token is reported as not found, unless the caller
+// may see it.
+func (a *api) rotateToken(ctx context.Context, c *caller, in *rotateTokenRequest) (bus.RotatedToken, error) {
+	if holder, _ := c.state.TokenHolder(string(in.ID)); holder.Key != in.target(c).user {
+		return bus.RotatedToken{}, change.TokenNotFoundError(string(in.ID))
+	}
+	return c.admin.RotateLoginToken(ctx, string(in.ID), in.rotation())
+}
+
+type departedQuery struct {
+	User userName `query:"user" doc:"Only list this user, even if they know no working credential. The list is empty if the user has access."`
+}
+
+type departedAnswer struct {
+	Departed []bus.DepartedUser `json:"departed"`
+}
+
+func (a *api) listDepartedUsers(ctx context.Context, c *caller, in *departedQuery) (departedAnswer, error) {
+	departed, err := c.admin.DepartedUsers(ctx, string(in.User))
+	for i, d := range departed {
+		departed[i].User = c.visibleUser(d.User)
+	}
+	return departedAnswer{departed}, err
+}
+
+// secretOperations returns the routes that rotate tokens, and that list, end or keep the secrets of users who have left.
+func secretOperations() []operation {
+	old := bus.LoginTokenInfo{
+		ID: "9f86d081884c7d65", Name: "minio", NKey: exampleAlice.NKey(), Handle: "alice", Account: "shop",
+		CreatedAt: exampleTime, CreatedBy: admin.Direct, ExpiresAt: new(exampleTime.Add(bus.DefaultTokenOverlap)),
+	}
+	successor := old
+	successor.ID = "a228760b2c26b46b"
+	successor.ExpiresAt = nil
+	old.Successor = successor.ID
+	known := bus.Credentials{Hooks: []bus.HookInfo{exampleHook}}
+
+	return []operation{
+		writeOperation(operationSpec{
+			id: "rotateLoginToken", method: http.MethodPost, path: "/v1/tokens/{id}/rotate", tag: "users", summary: "Rotate a login token",
+			detail: "Creates a token with the same user, account, name and lifetime, and sets the time at which the old token " +
+				"expires and its connections are closed. Users can rotate their own tokens, and admins those of machine users. Save " +
+				"the secret in the response, because you can't retrieve it later. While a token has a working successor, another " +
+				"request gets status 409, unless it has the same `secret`.",
+			body: map[string]any{"overlap_seconds": 3600},
+			response: bus.RotatedToken{
+				Token: bus.LoginTokenCreated{LoginTokenInfo: successor, Token: "ubt_" + successor.ID + "_..."}, Old: old, Change: exampleChange,
+			},
+		}, http.StatusOK, admin.TokenRotate, (*api).rotateToken),
+		readOperation(operationSpec{
+			id: "listDepartedUsers", method: http.MethodGet, path: "/v1/departed-users", tag: "users",
+			summary: "List the working secrets known to people who have left",
+			detail: "Requires the admin or auditor role. Lists the revoked, suspended and expired users who created or saw a " +
+				"credential that still works. The secrets themselves aren't included.",
+			response: departedAnswer{[]bus.DepartedUser{{User: exampleUser, Left: known, Undecided: known}}},
+			errors:   []int{http.StatusForbidden, http.StatusNotFound},
+		}, userList, (*api).listDepartedUsers),
+		writeOperation(operationSpec{
+			id: "keepSecrets", method: http.MethodPost, path: "/v1/users/{user}/keep-secrets", tag: "users",
+			summary: "Keep the secrets known to someone who has left",
+			detail: "Requires the admin role. Records that the secrets which a revoked, suspended or expired user knows now stay in " +
+				"use, so that the cluster stops reporting them. The user can still use these secrets.",
+		}, http.StatusOK, admin.UserKeepSecrets, func(_ *api, ctx context.Context, c *caller, in *userPath) (bus.Change, error) {
+			return c.admin.KeepSecrets(ctx, string(in.User))
+		}),
+		writeOperation(operationSpec{
+			id: "endOldHookSecrets", method: http.MethodDelete, path: "/v1/rooms/{room}/hooks/{hook}/old-secrets", tag: "hooks",
+			summary: "End the old secrets of a renewed webhook or read token",
+			detail: "Available to the room's owners and to admins. The secrets that a renewal has replaced stop working now, " +
+				"instead of after an hour. The newest secret keeps working. " + auditNote + " " + notFoundNote,
+		}, http.StatusOK, admin.HookEndOldSecret, func(_ *api, ctx context.Context, c *caller, in *hookPath) (bus.Change, error) {
+			return c.admin.EndOldHookSecrets(ctx, in.Room, in.Hook)
+		}),
+	}
+}

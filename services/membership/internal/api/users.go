@@ -1,0 +1,449 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"strings"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/bus/seal"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/change"
+)
+
+type emptyRequest struct{}
+
+type userPath struct {
+	User userName `path:"user" json:"-"`
+}
+
+func (p *userPath) target(c *caller) target { return target{user: c.lookupUserKey(p.User, "")} }
+
+// resolve replaces the username in the path with that user's key.
+func (p *userPath) resolve(c *caller) error {
+	u, err := c.findUser(p.User, "")
+	p.User = userName(u.Key.NKey())
+	return err
+}
+
+type usersAnswer struct {
+	Users []bus.UserInfo `json:"users"`
+	Next  string         `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. Empty on the last page."`
+}
+
+type userAnswer struct {
+	User bus.UserDetail `json:"user"`
+}
+
+func (u userAnswer) revision() uint64 { return u.User.Revision }
+
+type accessAnswer struct {
+	Access bus.AccessInfo `json:"access"`
+}
+
+func userNotFound(name userName) error {
+	return bus.E(bus.NotFound, "no user %s", name).WithHint("unibusctl user list")
+}
+
+// findUser looks up a user by username or key, subject to what the caller may see. Admins and auditors find every user.
+// Other callers can find themselves, active users, and current or former members of room, which may be "". Any other
+// user is reported as not found, exactly like an unknown one.
+func (c *caller) findUser(name userName, room bus.RoomID) (bus.User, error) {
+	u, _, err := c.state.Find(string(name))
+	code := bus.CodeOf(err)
+	_, _, isInRoom := c.state.Membership(room, u.Key)
+	isVisible := c.isAdminOrAuditor() || u.Key == c.key || u.ActiveAt(c.state.Now) || isInRoom
+
+	switch {
+	case code == bus.Internal && c.isAdminOrAuditor(): // an unreadable record
+		return bus.User{}, err
+	case err == nil && isVisible:
+		return u, nil
+	}
+	return bus.User{}, userNotFound(name)
+}
+
+// lookupUserKey returns the named user's key, or the zero key if the user is unknown or not visible to the caller. This
+// allows an action to be authorized before the caller learns whether the user exists.
+func (c *caller) lookupUserKey(name userName, room bus.RoomID) bus.UserKey {
+	u, _ := c.findUser(name, room)
+	return u.Key
+}
+
+func (a *api) getMe(_ context.Context, c *caller, _ *emptyRequest) (userAnswer, error) {
+	detail, err := access.UserDetail(c.state, c.key)
+	detail.UserInfo = c.visibleUser(detail.UserInfo)
+	detail.Rooms = c.visibleGrants(detail.Rooms)
+	return userAnswer{detail}, err
+}
+
+type budgetAnswer struct {
+	Budget bus.Budget `json:"budget"`
+}
+
+func (a *api) getMyQuota(ctx context.Context, c *caller, _ *emptyRequest) (budgetAnswer, error) {
+	b, err := a.quotas.quotaWithFiles(ctx, c.state.Person(c.key))
+	return budgetAnswer{b}, err
+}
+
+type encryptionKeyRequest struct {
+	N         int64     `json:"n" minimum:"1" doc:"The key's version number, which must be higher than that of the caller's previous key."`
+	Public    []byte    `json:"public" doc:"The combined ML-KEM-768 and X25519 public key (1,216 bytes)."`
+	CreatedAt time.Time `json:"created_at"`
+	Signature []byte    `json:"signature" doc:"A signature made with the caller's identity key. docs/design/encryption.md defines what is signed."`
+}
+
+func (r *encryptionKeyRequest) key() bus.EncryptionKey {
+	return bus.EncryptionKey{N: uint64(r.N), Public: r.Public, CreatedAt: r.CreatedAt, Signature: r.Signature}
+}
+
+func (r *encryptionKeyRequest) check(c *caller) error { return r.key().Verify(c.key) }
+
+func (a *api) setEncryptionKey(ctx context.Context, c *caller, in *encryptionKeyRequest) (bus.Change, error) {
+	return c.admin.Change(ctx, string(meEncryptionKey), bus.AuditEntry{User: c.key.NKey()}, func() (change.Result, error) {
+		return c.admin.Store.SetEncryptionKey(ctx, c.key, in.key())
+	})
+}
+
+type consentRequest struct {
+	Users []userName   `json:"users" maxItems:"100" doc:"Users who can add the caller to rooms without sending an invitation."`
+	Rooms []bus.RoomID `json:"rooms" maxItems:"100" doc:"Rooms that the caller can be added to without an invitation."`
+
+	keys []bus.UserKey // keys of Users
+}
+
+// resolve sets r.keys to the keys of r.Users, the users who may add the caller to rooms without an invitation.
+func (r *consentRequest) resolve(c *caller) error {
+	r.keys = []bus.UserKey{}
+	for _, name := range r.Users {
+		u, err := c.findUser(name, "" /* no room */)
+		if err != nil {
+			return err
+		}
+		r.keys = append(r.keys, u.Key)
+	}
+	return nil
+}
+
+// setConsent stores who may add the caller to rooms without an invitation.
+func (a *api) setConsent(ctx context.Context, c *caller, in *consentRequest) (bus.Change, error) {
+	return c.admin.Change(ctx, string(meConsent), bus.AuditEntry{User: c.key.NKey()}, func() (change.Result, error) {
+		return c.admin.Store.SetConsent(ctx, c.key, bus.Consent{Users: in.keys, Rooms: in.Rooms})
+	})
+}
+
+type listUsersQuery struct {
+	Limit  int        `query:"limit" minimum:"1" maximum:"500" default:"100" doc:"The maximum number of items to return."`
+	After  string     `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
+	Status bus.Status `query:"status" doc:"Only list users with this status."`
+	Role   bus.Role   `query:"role" doc:"Only list users with this role."`
+}
+
+func (a *api) listUsers(ctx context.Context, c *caller, in *listUsersQuery) (usersAnswer, error) {
+	users, next, err := c.admin.Users(ctx, bus.UserQuery{Status: in.Status, Role: in.Role, After: in.After, Limit: in.Limit})
+	for i, u := range users {
+		users[i] = c.visibleUser(u)
+	}
+	return usersAnswer{users, next}, err
+}
+
+// getUser returns a user's details. Only admins, auditors and that user see the rooms, groups, grants and invitations.
+func (a *api) getUser(ctx context.Context, c *caller, in *userPath) (userAnswer, error) {
+	detail, err := c.admin.User(ctx, string(in.User))
+	detail.Rooms = c.visibleGrants(detail.Rooms)
+	detail.UserInfo = c.visibleUser(detail.UserInfo)
+
+	if !c.isAdminOrAuditor() && detail.SignPub != c.key {
+		detail.Rooms = []bus.RoomGrant{}
+		detail.Account = nil // the user's single sign-on account, not an application account
+		detail.RoleGroup = ""
+		detail.Grants = nil
+		detail.GroupLimits = nil
+		detail.DefaultAccount = ""
+		detail.Invitations = []bus.RoomInvitation{}
+		detail.Consent = (*bus.Consent)(nil).WithNonNilLists() // empty lists
+	}
+
+	if c.hidesHookName(detail.SignPub) {
+		// Hook is "room/name". The name may reveal a topic, so replace it with the hook's generated username.
+		room, _, _ := strings.Cut(detail.Hook, "/")
+		detail.Hook = room + "/" + string(detail.Handle)
+	}
+	return userAnswer{detail}, err
+}
+
+type formerNamesAnswer struct {
+	Names []bus.FormerName `json:"names"`
+}
+
+func (a *api) listFormerNames(ctx context.Context, c *caller, _ *emptyRequest) (formerNamesAnswer, error) {
+	names, err := c.admin.FormerNames(ctx)
+	return formerNamesAnswer{names}, err
+}
+
+type addUserRequest struct {
+	SignPub publicKeyParam `json:"sign_pub"`
+	Handle  bus.Handle     `json:"handle"`
+	Role    bus.Role       `json:"role"`
+}
+
+func (r *addUserRequest) check(*caller) error {
+	_, err := bus.ParseUserKey(string(r.SignPub))
+	return err
+}
+
+func (r *addUserRequest) target(*caller) target {
+	k, _ := bus.ParseUserKey(string(r.SignPub)) // check has parsed it
+	return target{user: k}
+}
+
+type patchUserRequest struct {
+	userPath
+	IfMatch   revisionTag `header:"If-Match" json:"-"`
+	Handle    *bus.Handle `json:"handle"`
+	Role      *bus.Role   `json:"role"`
+	ExpiresAt patchTime   `json:"expires_at" doc:"When the user's access expires, or null for no expiry."`
+	Budget    *int        `json:"budget" minimum:"1" maximum:"1000" doc:"The user's quota, as a multiple of the default limits for a member."`
+	Machine   *bool       `json:"machine" doc:"Marks the user as a machine user (a host or application). Machine users are listed separately, and are never paged about alerts."`
+	NoAccount bool        `json:"no_account,omitempty" doc:"Set to true to unlink the user from single sign-on, which then no longer extends or revokes their access."`
+
+	NoDefaultAccount bool `json:"no_default_app_account,omitempty" doc:"Set to true to clear the user's default account, so that logging in with only their nkey connects them to the rooms again."`
+	DisableKey       bool `json:"disable_key,omitempty" doc:"Set to true to permanently disable a machine user's key, and revoke the login tokens that it created with that key."`
+}
+
+// check rejects a request that changes nothing.
+func (r *patchUserRequest) check(*caller) error {
+	removesSomething := r.NoAccount || r.NoDefaultAccount || r.DisableKey
+	if r.Handle == nil && r.Role == nil && !r.ExpiresAt.set && r.Budget == nil && r.Machine == nil && !removesSomething {
+		return invalidf("nothing to change: set at least one of handle, role, expires_at, budget, machine or no_account")
+	}
+	return nil
+}
+
+func (a *api) patchUser(ctx context.Context, c *caller, in *patchUserRequest) (bus.Change, error) {
+	return c.admin.PatchUser(ctx, string(in.User), bus.UserPatch{
+		Handle: in.Handle, Role: in.Role, Expires: in.ExpiresAt.set, ExpiresAt: in.ExpiresAt.value, Budget: in.Budget,
+		Machine: in.Machine, NoAccount: in.NoAccount, NoDefaultAccount: in.NoDefaultAccount, DisableKey: in.DisableKey,
+		Revision: in.IfMatch.revision(),
+	})
+}
+
+type revokeRequest struct {
+	userPath
+	OnlyThisKey bool `query:"only_this_key" doc:"Revoke only this key, and leave any keys that replaced it valid. You must identify the user by key."`
+}
+
+// resolve checks that the user to be revoked exists. Unlike userPath.resolve, it does not replace the name with a key,
+// because revoking by username affects different keys than revoking by key.
+func (r *revokeRequest) resolve(c *caller) error {
+	_, err := c.findUser(r.User, "")
+	return err
+}
+
+type rotateRequest struct {
+	userPath
+	SignPub    publicKeyParam  `json:"sign_pub" doc:"The user's new public key, in hex or as an nkey."`
+	Admissions []roomAdmission `json:"admissions,omitempty" maxItems:"500" doc:"For each encrypted room, a statement signed with the old key that allows the new key to receive the room key. See docs/design/encryption.md."`
+}
+
+type roomAdmission struct {
+	Room      bus.RoomID `json:"room"`
+	Admission []byte     `json:"admission"`
+}
+
+func (r *rotateRequest) check(*caller) error {
+	_, err := bus.ParseUserKey(string(r.SignPub))
+	return err
+}
+
+// isApplied reports whether the caller's key has already been replaced by the new key in this request. Users who rotate
+// their own key lose access before the new key is active, and the rotation must still be allowed to finish.
+func (r *rotateRequest) isApplied(state access.State, caller bus.UserKey) bool {
+	newKey, err := bus.ParseUserKey(string(r.SignPub))
+	u, _, _ := state.User(caller)
+	return err == nil && u.RotatedTo != nil && *u.RotatedTo == newKey
+}
+
+// parseAdmissions verifies the admissions in a key rotation request and returns them by room. An admission is a signed
+// statement that a key may receive an encrypted room's key. Each must be signed by oldKey and name newKey.
+func parseAdmissions(in []roomAdmission, oldKey, newKey bus.UserKey) (map[bus.RoomID][]byte, error) {
+	out := map[bus.RoomID][]byte{}
+	for _, a := range in {
+		admission, err := seal.ParseAdmission(a.Admission)
+		if err != nil || admission.Owner != oldKey || admission.User != newKey || admission.Room != a.Room {
+			return nil, invalidf("an admission must be signed by the old key, and name the new key and its room")
+		}
+		out[a.Room] = a.Admission
+	}
+	return out, nil
+}
+
+// rotateUser replaces a user's key with a new one. The request may include admissions, which are the old key's signed
+// statements that the new key may receive the keys of encrypted rooms.
+func (a *api) rotateUser(ctx context.Context, c *caller, in *rotateRequest) (bus.Change, error) {
+	oldKey, err1 := bus.ParseUserKey(string(in.User))
+	newKey, err2 := bus.ParseUserKey(string(in.SignPub))
+	if err := cmp.Or(err1, err2); err != nil {
+		return bus.Change{}, err
+	}
+	admissions, err := parseAdmissions(in.Admissions, oldKey, newKey)
+	if err != nil {
+		return bus.Change{}, err
+	}
+
+	result, err := c.admin.Change(ctx, admin.UserRotate, bus.AuditEntry{User: oldKey.NKey(), Detail: "to " + newKey.NKey()},
+		func() (change.Result, error) {
+			return c.admin.Store.RotateUserWithAdmissions(ctx, oldKey, newKey, admissions)
+		})
+	if err == nil && !result.Already && oldKey == c.key { // count users who have really just replaced their own key
+		a.metrics.selfRotations.Inc()
+	}
+	return result, err
+}
+
+// explainAccess returns what a user may do on NATS.
+func (a *api) explainAccess(ctx context.Context, c *caller, in *userPath) (accessAnswer, error) {
+	info, err := c.admin.Access(ctx, string(in.User))
+	info.User = c.visibleUser(info.User)
+	info.Rooms = c.visibleGrants(info.Rooms)
+	return accessAnswer{info}, err
+}
+
+type credentialsAnswer struct {
+	Access bus.UserAccess `json:"access"`
+}
+
+// listCredentials returns what a user has access to. For admins and auditors, it also lists the credentials of other
+// users that this user has created or seen.
+func (a *api) listCredentials(ctx context.Context, c *caller, in *userPath) (credentialsAnswer, error) {
+	info, err := c.admin.UserAccess(ctx, string(in.User))
+
+	// Show roles in a form that the caller's client understands, if that client is old.
+	info.User = c.visibleUser(info.User)
+	info.Rooms = c.visibleGrants(info.Rooms)
+	if !c.isAdminOrAuditor() { // the list describes other users
+		info.Seen = bus.Credentials{}
+	}
+	return credentialsAnswer{info}, err
+}
+
+// userOperations returns the routes for users.
+func userOperations() []operation {
+	notFound := []int{http.StatusForbidden, http.StatusNotFound}
+	return []operation{
+		readOperation(operationSpec{
+			id: "showMe", method: http.MethodGet, path: "/v1/me", tag: "users", summary: "Show your own user",
+			detail: "Returns the user who signed the request, including their rooms, pending invitations and access to " +
+				"application accounts.",
+			response: userAnswer{exampleDetail},
+		}, meShow, (*api).getMe),
+		queryOperation(operationSpec{
+			id: "showBudget", method: http.MethodGet, path: "/v1/me/budget", tag: "users", summary: "Show your quota",
+			detail: "The quota limits your rooms, webhooks, storage and write requests per day. Returns the usage and " +
+				"limit of each. A limit of 0 means unlimited, which is the case for admins. Write requests (`changes`) are " +
+				"counted separately on each node, so that figure covers only the node that responds. An admin can raise your " +
+				"limits with `PATCH /v1/users/{user}`.",
+			response: budgetAnswer{exampleBudget},
+		}, meShow, (*api).getMyQuota),
+		writeOperation(operationSpec{
+			id: "setEncryptionKey", method: http.MethodPut, path: "/v1/me/encryption-key", tag: "users",
+			summary: "Publish your encryption key",
+			detail: "Owners of end-to-end encrypted rooms use this public key to send you the keys that decrypt their " +
+				"messages. It must be signed with the key that you log in with, and have a higher version number than your " +
+				"previous encryption key.",
+			body: exampleEncryptionKey, errors: []int{http.StatusForbidden, http.StatusConflict},
+		}, http.StatusOK, meEncryptionKey, (*api).setEncryptionKey),
+		writeOperation(operationSpec{
+			id: "setConsent", method: http.MethodPut, path: "/v1/me/consent", tag: "users",
+			summary: "Choose which room invitations you accept automatically",
+			detail: "Normally, a room's owner can only invite you, and you must accept to become a member. Send a list of " +
+				"users and a list of rooms: invitations from those users, or to those rooms, are accepted automatically. The " +
+				"lists replace your previous ones. Admins can always add you without asking.",
+			body:   consentRequest{Users: []userName{"alice"}, Rooms: []bus.RoomID{"ops"}},
+			errors: []int{http.StatusNotFound, http.StatusConflict},
+		}, http.StatusOK, meConsent, (*api).setConsent),
+		writeOperation(operationSpec{
+			id: "addUser", method: http.MethodPost, path: "/v1/users", tag: "users", summary: "Register a public key as a new user",
+			detail: "Requires the admin role. You get status 409 if the key has ever been registered, even if it was later " +
+				"revoked.",
+			body: addUserRequest{exampleHex, "alice", bus.Member}, errors: []int{http.StatusForbidden, http.StatusConflict},
+		}, http.StatusCreated, admin.UserAdd, func(_ *api, ctx context.Context, c *caller, in *addUserRequest) (bus.Change, error) {
+			return c.admin.AddUser(ctx, in.target(c).user, in.Handle, in.Role)
+		}),
+		readOperation(operationSpec{
+			id: "listUsers", method: http.MethodGet, path: "/v1/users", tag: "users", summary: "List users",
+			detail:   "Requires the admin or auditor role. Users are sorted by public key. " + pagingNote,
+			response: usersAnswer{[]bus.UserInfo{exampleUser}, ""}, errors: []int{http.StatusForbidden},
+		}, userList, (*api).listUsers),
+		queryOperation(operationSpec{
+			id: "listFormerNames", method: http.MethodGet, path: "/v1/names", tag: "users",
+			summary:  "List the previous usernames of renamed users",
+			detail:   "Requires the admin or auditor role. A previous username stays reserved for the person who had it.",
+			response: formerNamesAnswer{[]bus.FormerName{{Handle: "alicia", User: exampleAlice, Now: "alice"}}},
+			errors:   []int{http.StatusForbidden},
+		}, userList, (*api).listFormerNames),
+		readOperation(operationSpec{
+			id: "showUser", method: http.MethodGet, path: "/v1/users/{user}", tag: "users", summary: "Show a user",
+			detail: "Admins and auditors can see any user. Ordinary users can see their own details. They can also look up " +
+				"any active user, but don't see which rooms that user is in. Looking up an inactive user gives them status " +
+				"404.",
+			response: userAnswer{exampleDetail}, errors: []int{http.StatusNotFound},
+		}, userShow, (*api).getUser),
+		writeOperation(operationSpec{
+			id: "changeUser", method: http.MethodPatch, path: "/v1/users/{user}", tag: "users",
+			summary: "Change a user's name, role, expiry or other settings",
+			detail: "Requires the admin role. If you send `If-Match` and the user has changed since that revision, you get " +
+				"status 409.",
+			body: map[string]any{"role": bus.Admin, "expires_at": nil},
+		}, http.StatusOK, admin.UserSet, (*api).patchUser),
+		writeOperation(operationSpec{
+			id: "revokeUser", method: http.MethodPost, path: "/v1/users/{user}/revoke", tag: "users",
+			summary: "Revoke a user permanently",
+			detail: "Requires the admin role. Identify the user by username, which revokes their newest key, or by public " +
+				"key. If the user has replaced that key themselves, the replacements are revoked too, because a thief could " +
+				"have made them. If an admin replaced it, the new key stays valid, and the response lists it in " +
+				"`kept`. The revocation isn't complete while the response's `known_secrets` lists anything: replace or end those " +
+				"secrets, or keep them with `POST /v1/users/{user}/keep-secrets`. " + auditNote,
+		}, http.StatusOK, admin.UserRevoke, func(_ *api, ctx context.Context, c *caller, in *revokeRequest) (bus.Change, error) {
+			return c.admin.RevokeUser(ctx, string(in.User), in.OnlyThisKey)
+		}),
+		writeOperation(operationSpec{
+			id: "suspendUser", method: http.MethodPost, path: "/v1/users/{user}/suspend", tag: "users", summary: "Suspend a user",
+			detail: "Requires the admin role. The user loses access until you resume them. " + auditNote,
+		}, http.StatusOK, admin.UserSuspend, func(_ *api, ctx context.Context, c *caller, in *userPath) (bus.Change, error) {
+			return c.admin.SuspendUser(ctx, string(in.User))
+		}),
+		writeOperation(operationSpec{
+			id: "resumeUser", method: http.MethodPost, path: "/v1/users/{user}/resume", tag: "users", summary: "Resume a suspended user",
+			detail: "Requires the admin role. The user gets back the access that they had before the suspension.",
+		}, http.StatusOK, admin.UserResume, func(_ *api, ctx context.Context, c *caller, in *userPath) (bus.Change, error) {
+			return c.admin.ResumeUser(ctx, string(in.User))
+		}),
+		writeOperation(operationSpec{
+			id: "rotateUser", method: http.MethodPost, path: "/v1/users/{user}/rotate", tag: "users",
+			summary: "Replace a user's key",
+			detail: "Admins can replace any user's key, and users can replace their own up to three times a day. The new key " +
+				"inherits the username, role and rooms, and the old key is revoked. If the request is interrupted, send it " +
+				"again.",
+			body: rotateRequest{SignPub: exampleHex},
+		}, http.StatusOK, admin.UserRotate, (*api).rotateUser),
+		readOperation(operationSpec{
+			id: "explainAccess", method: http.MethodGet, path: "/v1/users/{user}/access", tag: "users",
+			summary: "Show a user's NATS permissions",
+			detail: "Available to admins, auditors and the user concerned. Returns exactly the subjects that the user would be " +
+				"allowed to use if they connected now.",
+			response: accessAnswer{exampleAccess}, errors: notFound,
+		}, userAccess, (*api).explainAccess),
+		queryOperation(operationSpec{
+			id: "listCredentials", method: http.MethodGet, path: "/v1/users/{user}/credentials", tag: "users",
+			summary: "List a user's access and the credentials that they may know",
+			detail: "Available to admins, auditors and the user concerned. Use it to find out what to replace when someone " +
+				"leaves. The `seen` field lists other users' keys and tokens that this user created or was shown, and is " +
+				"only filled in for admins and auditors. The secrets themselves aren't included.",
+			response: credentialsAnswer{bus.UserAccess{User: exampleUser, Rooms: []bus.RoomGrant{exampleGrant}}}, errors: notFound,
+		}, userAccess, (*api).listCredentials),
+	}
+}

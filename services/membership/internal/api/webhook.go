@@ -1,0 +1,520 @@
+package api
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nuid"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/hook"
+	"unibus.internal/services/membership/internal/rooms/recorder"
+)
+
+const (
+	webhookPath = "/hooks"
+	// maxHookBodySize is the size limit for a webhook body, both before and after decompression. A body larger than
+	// largeHookBodySize must acquire the largeBodies semaphore before it is read.
+	maxHookBodySize   = 2 << 20
+	largeHookBodySize = 64 << 10
+	// maxConcurrentParses bounds the memory for parsing bodies.
+	maxConcurrentParses = 2
+	// parseWaitTimeout is how long a body may wait for a free parser slot.
+	parseWaitTimeout = time.Second
+	// expiryWarningPeriod is how long before a hook expires its messages carry a warning. A short-lived
+	// hook warns during the last tenth of its lifetime.
+	expiryWarningPeriod = 14 * 24 * time.Hour
+)
+
+// unknownHookText is the response to every invalid secret.
+const unknownHookText = "no such hook, or it has expired or was revoked: see unibusctl hook list"
+
+// webhookHandler serves webhooks, for applications that know nothing of unibus and cannot sign requests. The hook's
+// secret authenticates them. Such applications interpret HTTP status codes loosely: 503 is the only status that all of
+// them retry. So every failure that may be temporary gets a 503 without a body. A 4xx response has a text body, because
+// some applications log it.
+type webhookHandler struct {
+	auth        *authMiddleware
+	recorder    *recorder.Recorder
+	inFlight    *semaphore // separate from the members' limit, so that the owner of a busy hook can still revoke it
+	largeBodies *semaphore
+	parseSem    chan struct{} // held while a document is parsed, because that takes many times its size in memory
+	longPolls   *semaphore    // readers that wait for messages, per hook: see handleRead
+	shortPolls  *semaphore    // all other readers, per hook creator
+	stopping    chan struct{} // closed when the server stops, so that nobody waits any longer
+
+	warned map[string]bool // expiry warnings already handled; only WarnExpiringHooks uses it
+}
+
+// hookResponse is the response to a webhook request: a text, a publish ack, NDJSON lines, or no body.
+type hookResponse struct {
+	status int
+	text   string
+	ack    *publishAck
+	lines  *bytes.Buffer // for GET /read
+}
+
+type publishAck struct {
+	Room      bus.RoomID `json:"room" doc:"The ID of the room in which the message was stored."`
+	Seq       uint64     `json:"seq" doc:"The message's sequence number in the room."`
+	Duplicate bool       `json:"duplicate,omitempty" doc:"True if the same alert notification was already stored, so this one was dropped."`
+}
+
+var unavailableResponse = hookResponse{status: http.StatusServiceUnavailable}
+
+func isWebhookPath(path string) bool {
+	return path == webhookPath || strings.HasPrefix(path, webhookPath+"/") || path == readPath
+}
+
+// ServeHTTP serves POST /hooks, which stores a message in a room, and GET /read, which reads a room's messages.
+func (wh *webhookHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	// x.route appears in the log and in metrics, so it omits the secret that the path may contain.
+	x := &exchange{
+		auth: wh.auth, w: w, r: r, requestID: newRequestID(), start: wh.auth.cfg.Now(),
+		remoteAddr: clientAddress(r, wh.auth.cfg.Proxies), route: webhookPath,
+	}
+	defer x.logRequest()
+	w.Header().Set("X-Request-Id", x.requestID)
+
+	handle := wh.handlePost
+	if r.URL.Path == readPath {
+		x.route = readPath
+		handle = wh.handleRead
+	}
+	resp := handle(x)
+
+	x.discardBody()
+	x.status = resp.status
+	switch {
+	case resp.lines != nil:
+		w.Header().Set("Content-Type", "application/x-ndjson")
+		w.Header().Set("Content-Length", strconv.Itoa(resp.lines.Len())) // lets the client detect truncation
+		w.WriteHeader(resp.status)
+		_, _ = w.Write(resp.lines.Bytes())
+	case resp.ack != nil:
+		writeJSON(w, resp.status, resp.ack)
+	case resp.text != "":
+		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+		w.Header().Set("X-Content-Type-Options", "nosniff")
+		w.WriteHeader(resp.status)
+		_, _ = io.WriteString(w, resp.text)
+	default:
+		w.Header().Set("Content-Length", "0")
+		w.WriteHeader(resp.status)
+	}
+}
+
+// handlePost serves a webhook POST, which stores the body as a message in the hook's room. It checks the secret before
+// buffering any of the body, so that unauthenticated clients use no memory. Every invalid secret gets the same response
+// and costs one map lookup. The string passed to wh.unavailable is the reason for its 503 response.
+func (wh *webhookHandler) handlePost(x *exchange) hookResponse {
+	auth := wh.auth
+	if x.r.Method != http.MethodPost {
+		x.w.Header().Set("Allow", http.MethodPost)
+		return hookResponse{status: http.StatusMethodNotAllowed, text: "a hook takes POST"}
+	}
+	if _, ok := auth.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), auth.cfg.Now()); !ok {
+		return wh.unavailable(x, "rate_address")
+	}
+
+	// Look up the hook. Recheck fails if this node's copy of the access data may be stale.
+	var hookAccess *access.Access
+	var signature *signedBody
+	if err := auth.cfg.View.Recheck(func(state access.State) error {
+		hookAccess, signature = authenticateHook(state, x.r)
+		return nil
+	}); err != nil {
+		return wh.unavailable(x, "no_lease")
+	}
+	if hookAccess == nil {
+		return wh.rejectSecret(x)
+	}
+
+	topic := hookAccess.User.Hook.Topic
+	if t := x.r.URL.Query().Get("topic"); t != "" {
+		var err error
+		if topic, err = bus.ParseTopic(t); err != nil {
+			return hookResponse{status: http.StatusBadRequest, text: err.Error()}
+		}
+	}
+
+	// A signed request is authenticated only once its whole body has been read. signature wraps the body, and hashes it
+	// while ingestMessage reads it.
+	if signature != nil {
+		x.r.Body = signature
+	} else {
+		wh.markAuthenticated(x, hookAccess)
+	}
+	return wh.ingestMessage(x, hookAccess, topic)
+}
+
+// authenticateHook returns the access of the webhook that the request identifies, or nil if it has no valid
+// credentials. A request carries either the hook's secret, or only the hook's public username and a signature of the
+// body. In the second case, the returned signedBody must be verified before the message is accepted.
+func authenticateHook(state access.State, r *http.Request) (*access.Access, *signedBody) {
+	secret := requestSecret(r)
+	hash := bus.HashHookSecret(secret)
+	if bySecret := state.HookBySecret(hash); bySecret.MayPostWithSecret(hash, state.Now) { // false if bySecret is nil
+		return bySecret, nil
+	}
+
+	// It isn't a secret, so try it as the username of a hook that accepts signatures.
+	byName := state.SignedHook(bus.Handle(secret))
+	if byName == nil || !byName.MayPublish(byName.User.Hook.Room, state.Now) {
+		return nil, nil
+	}
+	if body := newSignedBody(r, byName.User.Hook, state.Now); body != nil {
+		return byName, body
+	}
+	return nil, nil
+}
+
+// markAuthenticated records that the request comes from this hook. If the hook has too many connections, this one is
+// closed.
+func (wh *webhookHandler) markAuthenticated(x *exchange, hookAccess *access.Access) {
+	x.key = hookAccess.User.Key
+	x.authenticated = true
+	if !wh.auth.conns.markAuthenticated(x.r.Context(), x.key) {
+		x.w.Header().Set("Connection", "close")
+	}
+}
+
+func (wh *webhookHandler) rejectSecret(x *exchange) hookResponse {
+	wh.auth.metrics.authRejected.WithLabelValues("hook").Inc()
+	x.reason = "hook"
+	return hookResponse{status: http.StatusNotFound, text: unknownHookText}
+}
+
+// unavailable returns a 503 response without a body, and explains reason in a header.
+func (wh *webhookHandler) unavailable(x *exchange, reason string) hookResponse {
+	x.reason = reason
+	x.w.Header().Set(reasonHeader, cmp.Or(reasonTexts[reason], reason))
+	return unavailableResponse
+}
+
+// reasonHeader is the response header that gives the cause of a webhook's 503. The response has no body, because curl
+// --retry does not always retry a response with one.
+const reasonHeader = "Unibus-Reason"
+
+var reasonTexts = map[string]string{
+	"rate_address": "too many requests from this address",
+	"no_lease":     "this node has no quorum",
+	"concurrency":  "too many requests at once",
+	"body":         "the request body was incomplete or arrived too slowly",
+}
+
+// requestSecret returns the secret in the path or in a header; "" if there is none.
+func requestSecret(r *http.Request) string {
+	return cmp.Or(strings.Trim(strings.TrimPrefix(r.URL.Path, webhookPath), "/\r\n"), headerSecret(r))
+}
+
+// headerSecret returns the hook secret from the request headers, or "". It accepts a bearer token. For applications
+// that cannot send one, it also accepts a basic auth password or X-Gitlab-Token.
+func headerSecret(r *http.Request) string {
+	if secret := r.Header.Get("X-Gitlab-Token"); secret != "" {
+		return secret
+	}
+	if _, secret, ok := r.BasicAuth(); ok {
+		return strings.TrimSpace(secret) // a password from a file keeps its final line feed inside the base64
+	}
+	kind, secret, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	if !strings.EqualFold(kind, "bearer") {
+		return ""
+	}
+	return strings.TrimSpace(secret)
+}
+
+// ingestMessage reads a webhook's body and stores it as a message in the hook's room.
+//
+// It needs up to four kinds of slot, and answers "unavailable" if it doesn't get one: one for a large body, one while
+// it reads the body, one (in flight) for the rest of the work, and one while it parses. The first and the third are
+// charged to the hook's creator, or to the hook itself if the request is signed or the creator has no user key.
+func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, topic string) hookResponse {
+	signature, _ := x.r.Body.(*signedBody) // nil if a secret has authenticated the request
+	auth := wh.auth
+	hookConfig := hookAccess.User.Hook
+
+	// Charge the creator's current key, so that hooks created under an earlier key share the same slots. A signed
+	// request isn't verified yet, and must not use the creator's slots.
+	rateKey := hookAccess.User.Key
+	if creator, err := bus.ParseUserKey(hookAccess.User.CreatedBy); err == nil && signature == nil {
+		rateKey = auth.cfg.View.State().Person(creator).Key
+	}
+
+	// Read the body.
+	if n := x.r.ContentLength; n < 0 || n > largeHookBodySize {
+		release, err := wh.largeBodies.acquire(rateKey)
+		if err != nil {
+			return wh.unavailable(x, "concurrency")
+		}
+		defer release()
+	}
+	releaseReader, err := auth.acquireBodyReader(x)
+	if err != nil {
+		return wh.unavailable(x, "concurrency")
+	}
+	received, err := readHookBody(x.r.Header, x.r.Body)
+	releaseReader()
+	if err != nil {
+		return wh.unavailable(x, "body")
+	}
+
+	// A signature can be verified only now that the whole body has been read. If there is none, a secret has already
+	// authenticated the request, and isValid returns true.
+	if !signature.isValid() {
+		return wh.rejectSecret(x)
+	}
+	if signature != nil {
+		wh.markAuthenticated(x, hookAccess)
+	}
+
+	releaseInFlight, err := wh.inFlight.acquire(rateKey)
+	if err != nil {
+		return wh.unavailable(x, "concurrency")
+	}
+	defer releaseInFlight()
+
+	// Turn the body into a message.
+	envelope := recorder.Message{Sender: hookAccess.User.Key, RateKey: rateKey, Topic: topic}
+	body, err := received.text(x.r.Header)
+	if errors.Is(err, errHookBodyTooLarge) {
+		return wh.rejectOversized(x, hookAccess.User, envelope, received.oversizedAlert, err.Error())
+	}
+	if err != nil {
+		return hookResponse{status: http.StatusBadRequest, text: err.Error()}
+	}
+	if len(body) == 0 {
+		return hookResponse{status: http.StatusBadRequest, text: "the message is empty"}
+	}
+	parsed, ok := wh.parseMessage(x.r.Context(), topic, body, hookConfig.Template)
+	if !ok {
+		return wh.unavailable(x, "concurrency")
+	}
+
+	response := wh.storeMessage(x, hookAccess.User, envelope, parsed)
+	if response.status == http.StatusRequestEntityTooLarge {
+		return wh.rejectOversized(x, hookAccess.User, envelope, hook.ReadOversized(bytes.NewReader(body)), response.text)
+	}
+	return response
+}
+
+// storeMessage stores parsed in the room of the webhook hookUser, with the sender and topic of toStore. If the message is
+// too large, the response has status 413, and its text is only the cause.
+func (wh *webhookHandler) storeMessage(x *exchange, hookUser bus.User, toStore recorder.Message, parsed hook.Message) hookResponse {
+	auth := wh.auth
+	hookConfig := hookUser.Hook
+
+	// Complete the message, and encode it.
+	parsed.Text += expiryWarning(hookUser, auth.cfg.Now())
+	room, _, _ := auth.cfg.View.State().Room(hookConfig.Room)
+	if !parsed.Alerts { // a hook can't tell a retry from a repeated event, so only alerts keep the ID that deduplicates them
+		parsed.ID = nuid.Next()
+	}
+	if hookConfig.ExpectSeconds > 0 { // the hook is expected to send regularly
+		parsed = asHeartbeat(parsed, hookConfig.ExpectSeconds, auth.cfg.Now())
+	}
+	data, header := encodeHookMessage(parsed)
+	if limit := wh.recorder.MaxPayload(room.Retention); len(data) > limit {
+		return tooLargeResponse(fmt.Sprintf("the message takes %d bytes, and room %s accepts at most %d", len(data), hookConfig.Room, limit))
+	}
+
+	// Many applications send an event only once, so store it even if the sender has disconnected.
+	ctx := context.WithoutCancel(x.r.Context())
+	toStore.Header = header
+	toStore.Data = data
+	result := wh.recorder.PublishWithRetry(ctx, hookConfig.Room, toStore)
+
+	// An alert that fires, is resolved and fires again has the same content as the first time, and so is rejected as a
+	// duplicate. Store it under a new ID.
+	if result.Duplicate {
+		if seq, ok := wh.hasAlertReturned(ctx, hookConfig.Room, toStore, parsed); ok {
+			// Build the new ID from the start of the old one and the newest sequence number, so that every sender of
+			// this alert derives the same ID. header is the map in toStore, so this changes that message.
+			header[bus.MessageIDHeader] = []string{fmt.Sprintf("%s-%d", parsed.ID[:40], seq)}
+			result = wh.recorder.PublishWithRetry(ctx, hookConfig.Room, toStore)
+		}
+	}
+
+	x.code = result.Code
+	switch {
+	case result.Seq != 0:
+		return hookResponse{status: http.StatusOK, ack: &publishAck{hookConfig.Room, result.Seq, result.Duplicate}}
+	case result.Code == bus.Forbidden: // the hook was revoked a moment ago
+		return hookResponse{status: http.StatusNotFound, text: unknownHookText}
+	case result.TooLarge:
+		return tooLargeResponse(result.Detail)
+	case result.Code == bus.Invalid:
+		return hookResponse{status: http.StatusBadRequest, text: result.Detail}
+	}
+	response := wh.unavailable(x, "not_stored")
+	x.w.Header().Set(reasonHeader, result.Detail)
+	return response
+}
+
+func tooLargeResponse(text string) hookResponse {
+	return hookResponse{status: http.StatusRequestEntityTooLarge, text: text}
+}
+
+// rejectOversized rejects a message that the room could never store whole. cause gives the limit that it exceeds. If the
+// message was a notification of alerts, alert is not nil, and is stored in its place so that somebody is paged.
+func (wh *webhookHandler) rejectOversized(
+	x *exchange, hookUser bus.User, envelope recorder.Message, alert *hook.Message, cause string,
+) hookResponse {
+	if alert == nil {
+		return tooLargeResponse("nothing was stored: " + cause + ". Send smaller messages")
+	}
+
+	// After a temporary failure, the sender must get the status that makes it retry.
+	if response := wh.storeMessage(x, hookUser, envelope, *alert); response.status != http.StatusOK {
+		return response
+	}
+	return tooLargeResponse("the notification was not stored: " + cause +
+		". The alert AlertsOmitted stands for it. In Alertmanager, set max_alerts: 300")
+}
+
+// hasAlertReturned reports whether the alert m, which the stream rejected as a duplicate, is really a return to an
+// earlier state, such as firing again after being resolved. The alert must then be stored again. sent is m in its
+// published form, and supplies the sender and topic. seq is the sequence number of the hook's newest message on that
+// topic.
+func (wh *webhookHandler) hasAlertReturned(ctx context.Context, room bus.RoomID, sent recorder.Message, m hook.Message) (seq uint64, ok bool) {
+	last, err := wh.recorder.LastMessage(ctx, room, sent.Sender, sent.Topic)
+	if err != nil {
+		return 0, false
+	}
+
+	// A stored message also contains the JSON document that the sender posted. Compare the newest with m's.
+	_, lastDocument := bus.SplitOriginal(last.Header.Get(bus.OriginalHeader), last.Data)
+	return last.Sequence, hook.Returned(lastDocument, m.Original)
+}
+
+// asHeartbeat adapts a message for a hook that raises an alert after expectSeconds of silence. Only a stored message
+// shows that the sender is alive, so the message ID is changed to deduplicate repeats only within a quarter of that
+// interval. Watchdog alerts, which always fire, are left out of the message's alert report.
+func asHeartbeat(m hook.Message, expectSeconds int64, now time.Time) hook.Message {
+	if quarter := max(1, expectSeconds/4); m.Alerts && quarter < int64(bus.DuplicateWindow/time.Second) {
+		m.ID = fmt.Sprintf("%s.%d", m.ID[:48], now.Unix()/quarter)
+	}
+	return m.WithoutWatchdog()
+}
+
+// encodeHookMessage returns the payload and the headers with which a webhook's message is stored. The headers also
+// summarize the message's alerts.
+func encodeHookMessage(m hook.Message) (data []byte, header nats.Header) {
+	// originalOffset is where the sender's original document starts in data, or 0 if there is none.
+	data, originalOffset, alerts := m.Encode()
+
+	header = nats.Header{bus.MessageIDHeader: {m.ID}}
+	if originalOffset > 0 {
+		header[bus.OriginalHeader] = []string{strconv.Itoa(originalOffset)}
+	}
+	if alerts != "" {
+		header[hook.AlertsHeader] = []string{alerts}
+	}
+	return data, header
+}
+
+// parseMessage converts a webhook's body to a message, using the hook's text template if it has one. To bound memory
+// use, only a few bodies are parsed at a time. It returns false if no parser slot becomes free in time.
+func (wh *webhookHandler) parseMessage(ctx context.Context, topic string, body []byte, template string) (hook.Message, bool) {
+	ctx, cancel := context.WithTimeout(ctx, parseWaitTimeout)
+	defer cancel()
+	select {
+	case wh.parseSem <- struct{}{}:
+		defer func() { <-wh.parseSem }()
+	case <-ctx.Done():
+		return hook.Message{}, false
+	}
+
+	t, err := hook.Parse(template)
+	if err != nil {
+		t = nil // the template was saved by another release; without it, the message gets the default format
+	}
+	return hook.Read(topic, body, t), true
+}
+
+// expiryWarningStart returns the time from which the webhook user u warns of its expiry: the last tenth of its secret's
+// lifetime, but at most expiryWarningPeriod. It returns the zero time if the hook never expires.
+func expiryWarningStart(u bus.User) time.Time {
+	if u.ExpiresAt == nil || len(u.Hook.Secrets) == 0 {
+		return time.Time{}
+	}
+	lifetime := u.ExpiresAt.Sub(u.Hook.Secrets[0].MadeAt)
+	return u.ExpiresAt.Add(-min(lifetime/10, expiryWarningPeriod))
+}
+
+// expiryWarning returns a line to append to the messages of the webhook user u if it expires soon, and otherwise "".
+// Without the warning, the room's members would mistake the expiry for an outage.
+func expiryWarning(u bus.User, now time.Time) string {
+	if from := expiryWarningStart(u); from.IsZero() || now.Before(from) {
+		return ""
+	}
+	// Package hook recognises the line in stored messages by its first words.
+	return "\n[this hook expires at " + u.ExpiresAt.UTC().Format(time.RFC3339) + ": " + bus.Command("unibusctl hook renew %s %s",
+		u.Hook.Room, u.Hook.Name) + "]"
+}
+
+// WarnExpiringHooks warns the rooms of quiet webhooks that are about to expire.
+//
+// During a period before its expiry, a warning is appended to each of a hook's messages. A hook that sends nothing
+// could still expire unnoticed, and then lose an alert. So if it has been quiet for the first half of that period, the
+// warning is published as a message of its own.
+func (s *Server) WarnExpiringHooks(ctx context.Context) {
+	state := s.webhooks.auth.cfg.View.State()
+	hooks, _ := state.Hooks(bus.HookQuery{}) // only an unknown user causes an error
+	for _, h := range hooks {
+		hookAccess, err := state.Access(h.SignPub)
+		// Skip hooks that expect regular messages. The warning would count as one, and their silence raises an alert
+		// anyway.
+		if err != nil || hookAccess == nil || !hookAccess.MayPublish(h.Room, state.Now) || h.ExpectSeconds > 0 {
+			continue
+		}
+
+		warningStart := expiryWarningStart(hookAccess.User)
+		text := expiryWarning(hookAccess.User, state.Now) // "" if the hook never expires, or the period hasn't begun
+
+		// Wait until the time that is left is at most half of the whole period.
+		if text == "" || hookAccess.User.ExpiresAt.Sub(state.Now) > hookAccess.User.ExpiresAt.Sub(warningStart)/2 {
+			continue
+		}
+
+		// The text is made for appending, so drop its leading newline. The callback decides whether the warning is
+		// needed: it is if the hook's last message is from before the period.
+		s.webhooks.publishWarning(ctx, h, fmt.Sprintf("expires-%d", hookAccess.User.ExpiresAt.Unix()), text[1:], func() (bool, error) {
+			last, err := s.webhooks.recorder.LastMessage(ctx, h.Room, h.SignPub, h.Topic)
+			return err == nil && last.Time.Before(warningStart), err
+		})
+	}
+}
+
+// publishWarning publishes text to a hook's room with the hook as sender, provided that isNeeded returns true.
+//
+// wh.warned remembers the warnings that are settled, so that later calls with the same id do nothing. The id is also
+// the message ID, which deduplicates the warning if another node publishes it concurrently.
+func (wh *webhookHandler) publishWarning(ctx context.Context, h bus.HookInfo, id, text string, isNeeded func() (bool, error)) {
+	warningKey := h.SignPub.Hex() + id
+	if wh.warned[warningKey] {
+		return
+	}
+
+	isOutstanding, err := isNeeded()
+	if err == nil && isOutstanding {
+		m := recorder.Message{
+			Sender: h.SignPub, RateKey: h.SignPub, Topic: h.Topic,
+			Header: nats.Header{bus.MessageIDHeader: {id}}, Data: []byte(text),
+		}
+		isOutstanding = wh.recorder.Publish(ctx, h.Room, m).Seq == 0 // it stays outstanding if it wasn't stored, which sequence 0 shows
+	}
+
+	// The warning is settled if it was unnecessary or has been stored. After any failure, the next call tries again.
+	wh.warned[warningKey] = err == nil && !isOutstanding
+}

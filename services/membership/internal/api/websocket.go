@@ -1,0 +1,162 @@
+package api
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/workload"
+	"unibus.internal/services/membership/internal/api/bridge"
+	"unibus.internal/services/membership/internal/node/health"
+)
+
+// handleWebSocket serves GET /nats, which relays the NATS protocol between a WebSocket client and the local
+// nats-server. The request is not signed, because browsers and standard NATS clients can't do that. The connection
+// counts as unauthenticated until its NATS login has succeeded.
+func (m *authMiddleware) handleWebSocket(w http.ResponseWriter, r *http.Request) {
+	x := &exchange{
+		auth: m, w: w, r: r, requestID: newRequestID(), start: m.cfg.Now(),
+		remoteAddr: clientAddress(r, m.cfg.Proxies), route: bus.WebSocketPath,
+	}
+	defer x.logRequest()
+	w.Header().Set("X-Request-Id", x.requestID)
+
+	if err := m.checkUpgrade(x); err != nil {
+		x.writeError(x.markNoEffect(err))
+		return
+	}
+
+	conn, _ := r.Context().Value(connContextKey{}).(net.Conn)
+	ctx := context.WithoutCancel(r.Context())
+	upgraded, err := m.cfg.Bridge.Open(w, r, bridge.Peer{
+		Address: x.remoteAddr, Network: rateLimitPrefix(x.remoteAddr),
+		// Admit runs once nats-server has accepted the login. It admits only users, not services or operators, and only
+		// within the user's connection limit.
+		Admit: func(c access.Credential) (bus.UserKey, bool) {
+			key, isUser := m.findUser(ctx, c)
+			return key, isUser && m.conns.markAuthenticated(ctx, key)
+		},
+		OnClose: func() { m.conns.onConnState(conn, http.StateClosed) }, // net/http doesn't report the closing of an upgraded connection
+	})
+
+	switch {
+	case err != nil:
+		x.writeError(x.markNoEffect(err))
+	case upgraded:
+		x.status = http.StatusSwitchingProtocols
+	default:
+		x.status = http.StatusBadRequest // the handshake failed, and Open has already responded
+	}
+}
+
+// checkUpgrade checks a WebSocket handshake before connecting to the NATS server. It checks the rate limit, the Origin
+// and Upgrade headers, and that this node is ready and has WebSocket enabled.
+func (m *authMiddleware) checkUpgrade(x *exchange) error {
+	if wait, ok := m.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), m.cfg.Now()); !ok {
+		return x.rateLimitError("address", wait, m.addressLimiter.rate, "UNIBUS_RATE_ADDRESS")
+	}
+
+	switch origins := x.r.Header.Values("Origin"); {
+	case m.cfg.Bridge == nil:
+		return bus.E(bus.NotFound, "WebSocket is turned off on this node").WithHint("an admin can set UNIBUS_MAX_WEBSOCKETS")
+	case len(origins) > 0 && !isAllowedOrigin(m.cfg.BrowserOrigins, origins): // clients other than browsers send no Origin
+		x.reason = "origin"
+		return errOrigin
+	case !strings.EqualFold(x.r.Header.Get("Upgrade"), "websocket"):
+		return bus.E(bus.Invalid, "this request is not a WebSocket handshake").
+			WithHint("if you use a load balancer, it must use HTTP/1.1 and forward the Upgrade and Connection headers")
+	}
+
+	if ready, _ := m.cfg.Health.Ready(); !ready {
+		return bus.E(bus.Unavailable, "this node is not ready")
+	}
+	return nil
+}
+
+// findUser returns the key of the user who owns a credential that nats-server has accepted. ok is false for the
+// credential of a service or an operator.
+func (m *authMiddleware) findUser(ctx context.Context, c access.Credential) (key bus.UserKey, ok bool) {
+	find := func() (bus.UserKey, bool) {
+		state := m.cfg.View.State()
+		if id, isToken := bus.LoginTokenID(c.Token); isToken {
+			u, known := state.TokenHolder(id)
+			return u.Key, known
+		}
+		if c.WorkloadToken != "" {
+			verdict := workload.Decide(state, c.WorkloadToken)
+			return verdict.Machine.Key, verdict.IsFromOwner // IsFromOwner: signed for the repository or project that the login names
+		}
+		key, _ := bus.ParseUserKey(c.NKey) // no user has the zero key
+		_, _, known := state.User(key)
+		return key, known
+	}
+
+	if key, ok = find(); ok {
+		return key, true
+	}
+
+	// The auth service may know a new user or login token before this service does, so catch up with the stream and try
+	// again.
+	ctx, cancel := context.WithTimeout(ctx, authTimeout)
+	defer cancel()
+	if m.cfg.View.Barrier(ctx) != nil {
+		return key, false
+	}
+	return find()
+}
+
+var errOrigin = bus.E(bus.Forbidden, "web pages from this origin are not allowed to use unibus").
+	WithHint("an admin can add it to UNIBUS_BROWSER_ORIGINS")
+
+// isAllowedOrigin reports whether origins, a request's Origin headers, consists of exactly one allowed origin. Browsers
+// send one such header; other clients send none.
+func isAllowedOrigin(allowed, origins []string) bool {
+	return len(origins) == 1 && slices.Contains(allowed, origins[0])
+}
+
+// allowCrossOrigin sets the CORS headers that let a web page read the response, if the page's origin is allowed. It
+// reports whether it is.
+func (m *authMiddleware) allowCrossOrigin(x *exchange) bool {
+	origins := x.r.Header.Values("Origin")
+	if !isAllowedOrigin(m.cfg.BrowserOrigins, origins) {
+		return false
+	}
+	x.w.Header().Set("Access-Control-Allow-Origin", origins[0])
+	x.w.Header().Set("Access-Control-Expose-Headers", "Retry-After, "+warningHeader)
+	x.w.Header().Set("Vary", "Origin")
+	return true
+}
+
+// handleReadPreflight responds to the CORS preflight for GET /read, in which a browser asks whether a page may send a
+// read token.
+func handleReadPreflight(x *exchange, allowed bool) hookResponse {
+	if !allowed {
+		x.reason = "origin"
+		return hookResponse{status: http.StatusForbidden, text: health.ErrorWithHint(errOrigin)}
+	}
+	x.w.Header().Set("Access-Control-Allow-Methods", http.MethodGet)
+	x.w.Header().Set("Access-Control-Allow-Headers", "Authorization")
+	x.w.Header().Set("Access-Control-Max-Age", "600")
+	return hookResponse{status: http.StatusNoContent}
+}
+
+// webSocketOpenAPI returns the OpenAPI description of the WebSocket route.
+func webSocketOpenAPI() jsonObject {
+	responses := jsonObject{"101": jsonObject{"description": "The connection now carries the NATS protocol."}}
+	for _, status := range []string{"400", "403", "404", "429", "503"} {
+		responses[status] = jsonObject{"$ref": "#/components/responses/" + status}
+	}
+	return jsonObject{"get": jsonObject{
+		"operationId": "openWebSocket", "tags": []string{"cluster"}, "summary": "Connect to NATS over WebSocket",
+		"security": []jsonObject{}, "responses": responses,
+		"description": "Upgrades an HTTP/1.1 connection to a WebSocket that carries the NATS protocol. Unlike most API " +
+			"requests, this one needs no signature. Instead, the client must log in to NATS within 5 seconds, with an " +
+			"nkey, a token that unibus issued, or a token from a trusted platform such as Kubernetes. You get status 403 " +
+			"if the Origin header isn't listed in the node's UNIBUS_BROWSER_ORIGINS setting, and 404 if WebSocket is " +
+			"disabled.",
+	}}
+}

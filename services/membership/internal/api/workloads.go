@@ -1,0 +1,173 @@
+package api
+
+import (
+	"context"
+	"net/http"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/workload"
+)
+
+// workloadName is the name of a workload login.
+type workloadName string
+
+type issuerPath struct {
+	Issuer bus.IssuerName `path:"issuer" json:"-"`
+}
+
+type setIssuerRequest struct {
+	issuerPath
+	URL     string `json:"url" doc:"The issuer's URL, which must match the iss claim of its tokens."`
+	CA      string `json:"ca,omitempty" maxLength:"16384" doc:"The CA certificates (PEM) to trust when downloading the signing keys. Not used if you supply keys."`
+	Keys    string `json:"keys,omitempty" maxLength:"60000" doc:"The issuer's signing keys, as the text of a JSON Web Key Set. If omitted, the nodes download them from the issuer."`
+	Replace bool   `json:"replace,omitempty" doc:"Set to true to overwrite an existing issuer that has the same name but different settings."`
+}
+
+func (a *api) setIssuer(ctx context.Context, c *caller, in *setIssuerRequest) (bus.Change, error) {
+	return c.admin.SetIssuer(ctx, in.Issuer, bus.IssuerSettings{URL: in.URL, CA: in.CA, Keys: in.Keys}, in.Replace)
+}
+
+func (a *api) fetchIssuerKeys(ctx context.Context, c *caller, in *issuerPath) (bus.Change, error) {
+	if a.issuerKeys == nil {
+		return bus.Change{}, bus.E(bus.Unavailable, "this node doesn't fetch the keys of issuers")
+	}
+	return a.issuerKeys.FetchNow(ctx, c.admin, in.Issuer)
+}
+
+func (a *api) removeIssuer(ctx context.Context, c *caller, in *issuerPath) (bus.Change, error) {
+	return c.admin.RemoveIssuer(ctx, in.Issuer)
+}
+
+type issuersAnswer struct {
+	Issuers []bus.IssuerInfo `json:"issuers"`
+}
+
+// listIssuers returns the trusted issuers of workload tokens, with the status of fetching their signing keys.
+func (a *api) listIssuers(ctx context.Context, c *caller, _ *struct{}) (issuersAnswer, error) {
+	all, err := c.admin.Issuers(ctx)
+	a.issuerKeys.FillStatus(all)
+	return issuersAnswer{all}, err
+}
+
+type workloadPath struct {
+	userPath
+	Name workloadName `path:"name" json:"-"`
+}
+
+type setWorkloadRequest struct {
+	workloadPath
+	bus.WorkloadRule
+	Replace bool `json:"replace,omitempty" doc:"Set to true to overwrite an existing workload login that has the same name but a different rule."`
+}
+
+func (a *api) setWorkloadLogin(ctx context.Context, c *caller, in *setWorkloadRequest) (bus.Change, error) {
+	return c.admin.SetWorkloadLogin(ctx, string(in.User), string(in.Name), in.WorkloadRule, in.Replace)
+}
+
+func (a *api) revokeWorkloadLogin(ctx context.Context, c *caller, in *workloadPath) (bus.Change, error) {
+	return c.admin.RevokeWorkloadLogin(ctx, string(in.User), string(in.Name))
+}
+
+type workloadsAnswer struct {
+	Logins []bus.WorkloadInfo `json:"workload_logins"`
+	Next   string             `json:"next" doc:"The cursor for the next page. Pass it as the after parameter. Empty on the last page."`
+}
+
+// listWorkloadLogins returns one page of the workload logins that the caller may see. A workload login lets a pod or CI
+// job log in with a token from its platform.
+func (a *api) listWorkloadLogins(ctx context.Context, c *caller, in *loginsQuery) (workloadsAnswer, error) {
+	all, err := c.admin.WorkloadLogins(ctx, in.user(c))
+	if err != nil {
+		return workloadsAnswer{}, err
+	}
+	page, next, err := pageByUser(all, in.After, func(w bus.WorkloadInfo) string { return w.NKey })
+	return workloadsAnswer{page, next}, err
+}
+
+type testWorkloadRequest struct {
+	Token string `json:"token" maxLength:"60000" doc:"The token to test, as issued by a platform such as Kubernetes or GitHub Actions."`
+}
+
+func (a *api) testWorkloadToken(_ context.Context, c *caller, in *testWorkloadRequest) (bus.WorkloadTest, error) {
+	return workload.Explain(c.state, in.Token), nil
+}
+
+// workloadOperations returns the routes for workload logins, with which pods and CI jobs log in as a machine user, and
+// for the issuers of their tokens.
+func workloadOperations() []operation {
+	issuer := bus.Issuer{
+		V: bus.IssuerVersion, Name: "prod", URL: "https://kubernetes.example.org", Cluster: "5e884898da280471",
+		ChangedAt: exampleTime, ChangedBy: admin.Direct,
+	}
+	rule := bus.WorkloadRule{Issuer: issuer.Name, Account: "shop", Claims: []bus.Claim{{Name: "sub", Value: "system:serviceaccount:shop:billing"}}}
+	login := bus.WorkloadInfo{
+		NKey: exampleAlice.NKey(), Handle: "billing",
+		ID: "9f86d081884c7d65", Name: "k8s", WorkloadRule: rule, Audience: issuer.Audience("billing", "k8s"),
+		NotBefore: exampleTime, CreatedAt: exampleTime, CreatedBy: admin.Direct,
+	}
+
+	forbidden := []int{http.StatusForbidden}
+	return []operation{
+		readOperation(operationSpec{
+			id: "listIssuers", method: http.MethodGet, path: "/v1/issuers", tag: "users", summary: "List the trusted token issuers",
+			detail: "Requires the admin or auditor role. An issuer is a platform, such as Kubernetes or GitHub Actions, " +
+				"whose tokens its pods or CI jobs can use to log in to NATS.",
+			response: issuersAnswer{[]bus.IssuerInfo{{Issuer: issuer, Logins: 1}}}, errors: forbidden,
+		}, issuerList, (*api).listIssuers),
+		writeOperation(operationSpec{
+			id: "setIssuer", method: http.MethodPut, path: "/v1/issuers/{issuer}", tag: "users", summary: "Add or update a token issuer",
+			detail: "Requires an admin whose access has no expiry date. An issuer is a platform, such as Kubernetes, whose " +
+				"tokens pods or CI jobs can log in with. You can't change its URL while any login rule (workload login) " +
+				"refers to it. If you leave a key out of `keys`, the connections that logged in with it are closed.",
+			body: map[string]any{"url": issuer.URL},
+		}, http.StatusOK, admin.IssuerSet, (*api).setIssuer),
+		writeOperation(operationSpec{
+			id: "fetchIssuerKeys", method: http.MethodPost, path: "/v1/issuers/{issuer}/fetch", tag: "users",
+			summary: "Fetch a token issuer's signing keys now",
+			detail: "Requires the admin role. Use it after an issuer, such as Kubernetes, has withdrawn a signing key. The " +
+				"node downloads the current keys, every node stops accepting any others, and the connections that logged in " +
+				"with those are closed. If the download fails, you get status 409 and the previous keys stay in use.",
+		}, http.StatusOK, admin.IssuerSet, (*api).fetchIssuerKeys),
+		writeOperation(operationSpec{
+			id: "removeIssuer", method: http.MethodDelete, path: "/v1/issuers/{issuer}", tag: "users", summary: "Remove a token issuer",
+			detail: "Requires the admin role. An issuer is a trusted platform, such as Kubernetes. You must first revoke " +
+				"all its workload logins, which are the rules that let pods or CI jobs log in with its tokens.",
+		}, http.StatusOK, admin.IssuerRemove, (*api).removeIssuer),
+		readOperation(operationSpec{
+			id: "listWorkloadLogins", method: http.MethodGet, path: "/v1/workloads", tag: "users", summary: "List workload logins",
+			detail: "A workload login is a rule that lets pods or CI jobs log in as a given user with a token from their " +
+				"platform. Admins and auditors see every user's rules, and other users see their own. Rules that no longer " +
+				"work, such as revoked ones, are included. " + pagingNote,
+			response: workloadsAnswer{[]bus.WorkloadInfo{login}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
+		}, loginList, (*api).listWorkloadLogins),
+		writeOperation(operationSpec{
+			id: "setWorkloadLogin", method: http.MethodPut, path: "/v1/users/{user}/workloads/{name}", tag: "users",
+			summary: "Create or update a workload login",
+			detail: "Requires the admin role. A workload login is a rule that lets pods or CI jobs connect as a machine " +
+				"user (service account) with a token from their platform. It lists the claims that the token must have. To " +
+				"identify the workload, these must include `sub`, or the platform's ID for the project: `repository_id`, " +
+				"`project_id`, `oidc.circleci.com/project-id` or `pipeline_id`. If you change the rule, connections that " +
+				"logged in under the old rule are closed.",
+			body: map[string]any{"issuer": rule.Issuer, "app_account": rule.Account, "claims": rule.Claims},
+		}, http.StatusOK, admin.WorkloadSet, (*api).setWorkloadLogin),
+		writeOperation(operationSpec{
+			id: "revokeWorkloadLogin", method: http.MethodDelete, path: "/v1/users/{user}/workloads/{name}", tag: "users",
+			summary: "Revoke a workload login",
+			detail: "Requires the admin role. A workload login is a rule that lets pods or CI jobs log in with a token " +
+				"from their platform. Connections that logged in under this rule are closed. " + auditNote,
+		}, http.StatusOK, admin.WorkloadRevoke, (*api).revokeWorkloadLogin),
+		readOperation(operationSpec{
+			id: "testWorkloadToken", method: http.MethodPost, path: "/v1/workloads/test", tag: "users",
+			summary: "Test whether a platform's token would be accepted",
+			detail: "Requires the admin role. Use it to find out why a pod or CI job can't log in with the token from its " +
+				"platform, such as Kubernetes. Reports which checks the token passes, and the first one that it fails. No " +
+				"connection is made, and the token is neither stored nor logged.",
+			body: map[string]any{"token": "eyJ..."}, errors: forbidden,
+			response: bus.WorkloadTest{
+				Passed: []string{"form"}, Failed: "audience", Reason: workload.NoLogin, Detail: "the token has 2 audiences, and must have one",
+			},
+		}, workloadTest, (*api).testWorkloadToken),
+		machineCheckOperation(),
+	}
+}

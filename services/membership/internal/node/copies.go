@@ -1,0 +1,207 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"net/url"
+	"time"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/internal/natsd/monitoring"
+	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/services/membership/internal/guard/storecheck"
+)
+
+// This file describes this node's replica of a stream to the other nodes, while any of them has trouble with that
+// stream.
+
+// overrideTTL is how long "cluster recover" lets the nodes continue without an unresponsive one.
+const overrideTTL = 10 * time.Minute
+
+// replicaState is the condition of a node's replica of a stream.
+type replicaState string
+
+const (
+	replicaGood      replicaState = "good"      // complete, and either undamaged or chosen as the source
+	replicaDamaged   replicaState = "suspected" // the server is running on files that were found corrupt
+	replicaUntrusted replicaState = "doubted"   // like replicaDamaged, but only an operator or a resync may replace the files
+	replicaSetAside  replicaState = "set_aside" // its messages are set aside; it votes, but can't be elected
+	replicaHeld      replicaState = "held"      // its Raft log is set aside too, and it doesn't run
+	replicaStalled   replicaState = "stalled"   // not damaged, but waiting for messages from a leader
+	replicaEmpty     replicaState = "empty"     // it has no Raft log
+	replicaFailed    replicaState = "failed"    // the server has stopped it after an error
+)
+
+// replicaStatus is what a node tells its peers about its replica of a stream, so that they can plan a recovery.
+type replicaStatus struct {
+	State    replicaState        `json:"state"`
+	Position storecheck.Position `json:"position"` // where its Raft log ends
+	LastSeq  uint64              `json:"last_seq,omitempty"`
+	Leads    bool                `json:"leads,omitempty"`
+
+	LostBytes  int64 `json:"lost_bytes,omitempty"` // an estimate of the damage
+	Marked     bool  `json:"marked,omitempty"`     // an operator wants it replaced, whatever its state
+	Preserved  bool  `json:"preserved,omitempty"`  // its files were recently backed up
+	Overridden bool  `json:"overridden,omitempty"` // an operator allows a recovery without the third node
+
+	// The remaining fields are set only for streams in application accounts.
+	Replicas    int    `json:"replicas,omitempty"` // the stream's configured number of replicas
+	Messages    uint64 `json:"messages,omitempty"`
+	FirstSeq    uint64 `json:"first_seq,omitempty"`
+	WaitsForSeq uint64 `json:"waits_for_seq,omitempty"` // see storecheck.Report.Stalled
+}
+
+// recoveryReport is the part of a health report that is about the recovery of streams.
+type recoveryReport struct {
+	Recovers bool                     `json:"recovers,omitempty"` // the node takes part in recovery, because it runs a store check
+	Troubled []string                 `json:"troubled,omitempty"` // the streams whose replicas this node asks its peers to describe
+	Copies   map[string]replicaStatus `json:"copies,omitempty"`   // by stream
+
+	EmptyStart  emptyStartReport `json:"empty_start"`         // rc.7 and rc.8 suspend some repairs if it is absent
+	Doubted     []string         `json:"doubted,omitempty"`   // the streams whose replica is a suspect for a reason other than an empty start
+	IsRepairing bool             `json:"repairing,omitempty"` // the node expects to resync its suspects automatically
+
+	Verifies bool     `json:"verifies,omitempty"` // the node verifies the checksums of the streams that its peers doubt
+	Verified []string `json:"verified,omitempty"` // those of them that it has found intact
+}
+
+// wireReport is a health report as it is published.
+type wireReport struct {
+	bus.NodeReport
+	recoveryReport
+	// Unrepaired describes, by stream, the losses in application streams that can't be repaired. Backups read it.
+	Unrepaired map[string]string `json:"unrepaired,omitempty"`
+	// IsUninspected means that Unrepaired may be incomplete, because the store check hasn't looked at all streams yet.
+	IsUninspected bool `json:"uninspected,omitempty"`
+}
+
+// liveReplica is what the local server reports about a running replica.
+type liveReplica struct {
+	State   string `json:"state"`  // of its Raft group
+	Paused  bool   `json:"paused"` // it is waiting for messages from a leader
+	Term    uint64 `json:"pterm"`
+	Index   uint64 `json:"pindex"`
+	Applied uint64 `json:"applied"`
+	Log     struct {
+		Entries uint64 `json:"messages"`
+		First   uint64 `json:"first_seq"`
+	} `json:"wal"`
+	lastSeq  uint64
+	leader   string // name of the node
+	isFailed bool
+	account  appstream.Replica // the zero value for unibus's own streams
+}
+
+// describeReplica returns what this node tells its peers about a local replica, so that they can plan a recovery. It
+// combines two sources:
+//
+//   - notice records any damage to the replica's files, and how far the repair has come. It is zero if there is no
+//     damage.
+//   - live is the server's view of the running replica, or nil if the server isn't running it.
+//
+// The bool result is false if the status is unknown, because the replica isn't running and notice doesn't explain why.
+// The server may then still be starting, and may have the best copy.
+func describeReplica(notice storecheck.DamageNotice, live *liveReplica, now time.Time) (replicaStatus, bool) {
+	isRecent := func(at time.Time) bool { return now.Sub(at) < overrideTTL }
+
+	status := replicaStatus{
+		LostBytes:  notice.LostBytes,
+		Marked:     notice.Forced,                                // an operator wants the replica replaced
+		Preserved:  notice.Preserved && isRecent(notice.FoundAt), // its files were recently backed up
+		Overridden: isRecent(notice.OverriddenAt),                // an operator has recently allowed a recovery without the third node
+	}
+
+	// First, the replicas that aren't running.
+	switch {
+	case notice.Held: // its messages and Raft log were moved aside, and it is kept stopped
+		status.State = replicaHeld
+		status.Position = notice.Copy.Position // where that log ends
+		return status, true
+	case live == nil && notice.Forced: // report it anyway, so that the nodes can order the replacement that the operator wants
+		status.State = replicaFailed
+		return status, true
+	case live == nil:
+		return status, false
+	}
+
+	status.Position = storecheck.Position{Term: live.Term, Index: live.Index}
+	status.LastSeq = live.lastSeq
+
+	// live.account has the details of an application stream, and is zero for unibus's own streams.
+	status.Replicas = live.account.Replicas
+	status.Messages = live.account.State.Messages
+	status.FirstSeq = live.account.State.FirstSeq
+
+	// Classify the running replica. The first matching problem wins.
+	switch {
+	case live.isFailed: // the server has stopped using it after an error
+		status.State = replicaFailed
+	case notice.AwaitsReplacement(): // its messages were moved aside, but it still has its Raft log
+		status.State = replicaSetAside
+	case notice.State == storecheck.StateInUse: // it runs on corrupt files, which the next restart moves aside
+		status.State = replicaDamaged
+	case notice.UsesDamagedFiles(): // it runs on corrupt files that were put back, and that a restart leaves in place
+		status.State = replicaUntrusted
+	case live.Index == 0: // it has no Raft log
+		status.State = replicaEmpty
+	case live.Paused: // it is waiting for messages from a leader
+		status.State = replicaStalled
+	default:
+		status.State = replicaGood
+	}
+	status.Leads = live.State == "LEADER" && !live.isFailed
+	return status, true
+}
+
+// readLiveReplicas returns the Raft state of the local server's replicas of unibus's own streams and of JetStream's
+// meta group, by stream name. "Live" means that the state comes from the running server rather than from its files.
+func readLiveReplicas(ctx context.Context, monitor *sys.Monitor) (map[string]*liveReplica, error) {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+
+	groups, err := readRaftGroups(ctx, monitor, "SYS", "" /* all groups */)
+	if err != nil {
+		return nil, err
+	}
+	byStream := map[string]*liveReplica{storecheck.MetaGroup: groups[storecheck.MetaGroup]}
+
+	for _, account := range []string{monitoredAccount, sys.UserAccount} { // the accounts with the control streams and with the rooms' streams
+		if groups, err = readRaftGroups(ctx, monitor, account, "" /* all groups */); err != nil {
+			return nil, err
+		}
+		streams, err := monitor.Streams(ctx, account)
+		if err != nil {
+			return nil, err
+		}
+
+		// Match each stream with its Raft group.
+		for _, data := range streams {
+			var s struct {
+				Name    string
+				State   sys.ReplicaState
+				Cluster struct {
+					Group  string `json:"raft_group"`
+					Leader string
+				}
+			}
+			if json.Unmarshal(data, &s) != nil {
+				continue
+			}
+			if live := groups[s.Cluster.Group]; live != nil {
+				live.lastSeq = s.State.LastSeq
+				live.leader = s.Cluster.Leader
+				byStream[s.Name] = live
+			}
+		}
+	}
+	return byStream, nil
+}
+
+// readRaftGroups reads an account's Raft groups from /raftz: the named one, or all of them if group is empty.
+func readRaftGroups(ctx context.Context, monitor *sys.Monitor, account, group string) (map[string]*liveReplica, error) {
+	query := url.Values{"acc": {account}, "group": {group}}
+	var accounts map[string]map[string]*liveReplica
+	err := monitoring.Get(ctx, monitor, "/raftz?"+query.Encode(), &accounts)
+	return accounts[account], err
+}

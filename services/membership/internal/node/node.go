@@ -1,0 +1,629 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"maps"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/natsd/replica"
+	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/services/membership/internal/guard/clockguard"
+	"unibus.internal/services/membership/internal/guard/storecheck"
+	"unibus.internal/services/membership/internal/node/assignments"
+	"unibus.internal/services/membership/internal/node/links"
+	"unibus.internal/services/membership/internal/node/suspect"
+	"unibus.internal/services/membership/internal/rooms/queues"
+	"unibus.internal/services/membership/internal/rooms/traffic"
+)
+
+// silenceTimeout is how long a node can go without reporting before it counts as unresponsive. A restart of its
+// membership service takes less.
+const silenceTimeout = 12 * time.Second
+
+// Config configures a Node.
+type Config struct {
+	Node    string
+	Conn    *nats.Conn // connection to account CTRL
+	Rooms   *nats.Conn // connection to account BUS
+	Monitor *sys.Monitor
+	// ServerCommand is the command that controls the local nats-server; "stop" or "start" is appended as the last
+	// argument. If it is nil, the node never stops or starts the server.
+	ServerCommand []string
+	APIAddress    string                         // host:port at which the other nodes reach this node's API
+	NATSAddress   string                         // host:port at which clients reach this node's nats-server
+	Roots         func() (*x509.CertPool, error) // CAs of the other nodes' APIs
+	IsOperational func() bool                    // reports whether this node's services are running and connected
+	Ready         func() (bool, string)          // reports whether the node may serve, or else the reason
+	Notices       func() []bus.NodeFault         // returns the problems that the other parts of this node have found
+	CertExpiry    func() time.Time               // returns the expiry of the API certificate
+	// IsArchived reports whether a stream belongs to an archived room. Such a stream always looks full, because its
+	// size limit is set to its size.
+	IsArchived      func(stream string) bool
+	Audit           func(e bus.AuditEntry) // writes to the audit log; must not block
+	OnServiceChange func(away string)      // called when OutOfServiceReason changes
+
+	// StoreReport is the path of the report file written by the background check for damaged JetStream files. It is
+	// empty if no such check runs.
+	StoreReport string
+	// Clock gives access to the records of the clock guard, which runs beside the server.
+	Clock clockguard.Guard
+
+	// DialAccount connects to an application account, with permission to make a stream's leader step down.
+	DialAccount func(bus.AppAccount) (*nats.Conn, error)
+
+	// CheckSkips moves the leadership of a room's consumers away from a damaged replica, and rewinds those that may
+	// have skipped messages there. It reports whether it has finished.
+	CheckSkips func(context.Context, *queues.Damage) (done bool)
+	// UnprotectedQueues returns the warnings about queues outside job rooms.
+	UnprotectedQueues func() []bus.NodeFault
+
+	// Assignments says whether this node or a peer has forgotten consumers or streams. It must not block, and may be nil.
+	Assignments func() assignments.Status
+
+	// WaitReleased waits until no service of this node has a lease. Only then is the server
+	// stopped, because the services could not release their leases without it.
+	WaitReleased func(context.Context) error
+
+	Log *slog.Logger
+	Now func() time.Time
+}
+
+// Node evaluates the health of this node while Run runs. It is safe for concurrent use.
+type Node struct {
+	cfg       Config
+	meter     *traffic.Meter
+	reportDue chan struct{} // makes Run evaluate and report at once
+	statsDue  chan struct{} // makes publishStats measure early
+	roundDue  chan struct{} // wakes publishRounds
+
+	// Only Run uses the following fields.
+	health              serverHealth
+	peers               map[string]*peer
+	decision            decision
+	lastReport          bus.NodeReport
+	lastReportAt        time.Time
+	auditedStatus       map[string]bus.NodeStatus // the status of each peer that was last written to the audit log
+	pendingStopReason   string                    // why this node stopped its server, until that is in the audit log
+	lastServingServerID string                    // the ID of the server that this node last served with
+	disconnectedAt      time.Time                 // when this node last couldn't hear its peers
+	supervisor          *supervisor
+	blockedSince        time.Time                   // since when this node has been faulty but not allowed to leave service
+	restartedFor        map[restartReason]time.Time // when the server last restarted for each repair order
+
+	recoveryRequestedAt time.Time // since when this node has wanted to restart without a permit
+
+	mu                 sync.Mutex
+	outOfServiceReason string        // why the node has left service; "" while it serves
+	degradedReason     string        // the node's fault, and why it is serving despite it
+	causeCode          bus.FaultCode // the code of outOfServiceReason or degradedReason
+	addresses          string        // see Addresses
+	allNodes           []peer        // all nodes, this one included
+	links              links.Watcher
+	stats              map[string]*peerStats
+	members            []string // names of the cluster's nodes, fetched while one is unresponsive; nil if unknown
+
+	// bucketDiffersSince records, by stream name, since when a KV bucket's replicas have differed in a way that leftover
+	// barriers could explain: see excludeBarriers.
+	bucketDiffersSince map[string]time.Time
+
+	differences  []replica.Difference // differences between the replicas of all nodes, at the last measurement
+	storeReport  storecheck.Report
+	recordCounts []replica.Report // the newest record counts of the local users bucket
+	recovery     recovery
+	accounts     accountsState
+	counts       suspect.Histories
+	rounds       rounds
+	resync       resyncState
+	copying      copyWatch
+}
+
+// peerStats holds the newest measurements of a node.
+type peerStats struct {
+	nodeStats
+	lastSeen time.Time
+	reports  []replica.Report
+	// steadyReports counts the newest reports that arrived in a row without a server restart, a gap or a replica being
+	// copied.
+	steadyReports int
+}
+
+// isFresh reports whether the stats are recent enough to be used. It tolerates one late message.
+func (s *peerStats) isFresh(now time.Time) bool { return now.Sub(s.lastSeen) < 2*statsInterval }
+
+// New returns a Node that does nothing until Run is called.
+func New(cfg Config) *Node {
+	return &Node{
+		meter: traffic.NewMeter(cfg.Node, cfg.Monitor),
+		cfg:   cfg, health: serverHealth{node: cfg.Node}, peers: map[string]*peer{},
+		auditedStatus: map[string]bus.NodeStatus{}, stats: map[string]*peerStats{},
+		supervisor: newSupervisor(cfg), restartedFor: map[restartReason]time.Time{},
+		recovery: newRecovery(cfg), reportDue: make(chan struct{}, 1),
+		statsDue: make(chan struct{}, 1), roundDue: make(chan struct{}, 1),
+		rounds:  rounds{sentAt: map[uint64]time.Time{}, lastReceived: map[string]receivedRound{}},
+		resync:  resyncState{replicas: map[string]suspect.Replica{}, rejoinedAt: cfg.Now()},
+		copying: copyWatch{byNode: map[string]progressReport{}},
+	}
+}
+
+// OutOfServiceReason returns the reason why this node has left service, or "".
+func (n *Node) OutOfServiceReason() string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.outOfServiceReason
+}
+
+// DegradedReason returns the fault of this node and the reason why it still serves. It returns
+// "" if the node is healthy or has left service.
+func (n *Node) DegradedReason() string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.degradedReason
+}
+
+// CauseCode returns the condition behind OutOfServiceReason or DegradedReason, or "" if both are empty.
+func (n *Node) CauseCode() bus.FaultCode {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.causeCode
+}
+
+// PeersAreServing reports whether two other nodes confirm over HTTPS that they are serving. It asks only those that
+// have reported since Run began.
+func (n *Node) PeersAreServing(ctx context.Context) bool { return n.supervisor.peersAreServing(ctx) }
+
+// checkResult is the result of one check of the local server.
+type checkResult struct {
+	at           time.Time // time of the request
+	faults       []sys.StoreFault
+	err          error
+	peersServing bool // two other nodes serve: see serverHealth.peersServing
+}
+
+// Run monitors the local nats-server and exchanges health reports with the other nodes, until ctx is canceled. It
+// starts the background loops for statistics and replica repair. Its own loop re-evaluates whether this node should
+// stay in service whenever something changes.
+func (n *Node) Run(ctx context.Context) {
+	// Subscribe to the health reports and statistics of all nodes.
+	reports := make(chan *nats.Msg, 256)
+	statsMsgs := make(chan *nats.Msg, 64)
+	for subject, ch := range map[string]chan *nats.Msg{
+		bus.NodeSubjects: reports,
+		bus.NodeSubject("*") + statsSubjectSuffix: statsMsgs,
+	} {
+		sub, err := n.cfg.Conn.ChanSubscribe(subject, ch)
+		if err != nil {
+			n.cfg.Log.Error("this node does not check its own health", "err", err)
+			return
+		}
+		defer func() { _ = sub.Unsubscribe() }()
+	}
+
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	checks := make(chan checkResult)
+	skewTimer := time.NewTimer(clockSkewGrace)
+	defer skewTimer.Stop()
+
+	wg.Go(func() { n.runChecks(ctx, checks) })  // checks the local server's health
+	wg.Go(func() { n.publishStats(ctx) })       // publishes its statistics and warnings
+	wg.Go(func() { n.watchCopy(ctx) })          // tracks its progress in copying replicas
+	wg.Go(func() { n.supervisor.run(ctx) })     // stops and starts it on request
+	wg.Go(func() { n.watchStore(ctx) })         // drives the repair of corrupt replicas
+	wg.Go(func() { n.stepDownInAccounts(ctx) }) // gives up leadership of damaged application streams
+	wg.Go(func() { n.monitorSuspects(ctx) })    // drives the repair of replicas with missing messages
+	wg.Go(func() { n.publishRounds(ctx) })      // sends message counts to the peers during a comparison
+	wg.Go(func() { n.protectConsumers(ctx) })   // keeps room consumers from skipping lost messages
+	wg.Go(func() { n.countRecords(ctx) })       // counts the records in the users bucket
+
+	for {
+		// If the peers disagree with the local clock, that becomes a fault after clockSkewGrace, so wake up then. While
+		// the clocks agree, skewSince is zero, which makes elapsed huge and leaves the timer alone.
+		if elapsed := n.cfg.Now().Sub(n.decision.skewSince); elapsed < clockSkewGrace {
+			skewTimer.Reset(clockSkewGrace - elapsed)
+		}
+
+		select {
+		case <-ctx.Done():
+			return
+		case check := <-checks:
+			n.health.observe(check.at, check.faults, check.err)
+			n.health.peersServing = check.peersServing
+
+			// Note the control-plane streams that the server can't bring up by itself, for the recovery code.
+			n.recordStalled(monitoredAccount, check.faults)
+
+			// After a failed check, the server may have been frozen or partitioned and have to catch up. Measure its
+			// progress.
+			if check.err != nil || len(check.faults) > 0 {
+				n.expectCopy()
+			}
+			n.evaluateAndReport(true /* forceReport */)
+		case msg := <-reports:
+			if changed, reportNow := n.handleReport(msg.Data); changed || reportNow {
+				n.evaluateAndReport(reportNow)
+			}
+		case <-n.reportDue: // another goroutine has news for the peers
+			n.evaluateAndReport(true /* forceReport */)
+		case <-skewTimer.C:
+			n.evaluateAndReport(false /* forceReport */)
+		case msg := <-statsMsgs:
+			// Four kinds of message share the stats subject. Each handler returns false for the other kinds.
+			if !n.recordRound(msg.Data) && !n.recordAccountCounts(msg.Data) && !n.recordCopyProgress(msg.Data) {
+				n.health.unknownStreams = n.recordAndCompareStats(msg.Data) // streams that the peers have but this server lacks
+			}
+		}
+	}
+}
+
+// runChecks checks the local server's health every checkInterval and sends the results, until ctx is canceled. It has
+// its own goroutine, because a server with a hung disk responds slowly.
+func (n *Node) runChecks(ctx context.Context, results chan<- checkResult) {
+	for {
+		began := time.Now()
+		check := checkResult{at: n.cfg.Now()}
+		check.faults, check.err = checkServer(ctx, n.cfg.Monitor)
+
+		// A frozen server delivers no reports from the peers, so ask the peers over HTTPS whether they are serving.
+		check.peersServing = errors.Is(check.err, context.DeadlineExceeded) && !n.cfg.Conn.IsConnected() &&
+			n.supervisor.peersAreServing(ctx)
+
+		select {
+		case <-ctx.Done():
+			return
+		case results <- check:
+		}
+
+		select {
+		case <-ctx.Done():
+			return
+		case <-bus.NextTick(began, checkInterval):
+		}
+	}
+}
+
+// wallClock returns the wall clock time, which peers compare with their own.
+func wallClock(now func() time.Time) time.Time { return now().Round(0) }
+
+// handleReport records a peer's health report.
+//
+// changed means that this node must re-evaluate its health, because the report differs from the previous one or the two
+// clocks appear to differ. reportNow means that this node must also publish its own report at once, because detecting a
+// wrong clock needs fresh reports from both sides.
+func (n *Node) handleReport(data []byte) (changed, reportNow bool) {
+	var wire wireReport
+	if json.Unmarshal(data, &wire) != nil || wire.V != 1 || wire.Node == "" || wire.Node == n.cfg.Node {
+		return false, false
+	}
+
+	report := wire.NodeReport
+	p := n.peers[report.Node]
+	if p == nil {
+		p = &peer{}
+		n.peers[report.Node] = p
+	}
+
+	// Away means out of service, Able means healthy, and Grant names the node that the peer permits to leave service.
+	changed = report.Away != p.Away || report.Able != p.Able || report.Grant != p.Grant || len(report.Faults) != len(p.Faults)
+	n.setPeerRecoveryReport(report.Node, wire.recoveryReport)
+
+	// Note when the peer came back from an outage. A restart of this node for a recovery then waits a little, so that
+	// the peer's server can load its streams.
+	now := n.cfg.Now()
+	wasSilent := now.Sub(p.lastSeen) >= reportTTL // its previous report had expired
+	isBackInService := p.Away && !report.Away
+	if wasSilent || isBackInService {
+		p.returnedAt = now
+	}
+
+	// Even a shorter gap means that one of the two nodes may have missed messages, so start a comparison of the
+	// replicas.
+	if now.Sub(p.lastSeen) >= outageThreshold {
+		n.recordRejoin()
+	}
+
+	p.NodeReport = report
+	p.lastSeen = n.cfg.Now()
+
+	isSkewed, hasJumped := p.updateClockOffset(n.cfg.Node, wallClock(n.cfg.Now))
+
+	// While the clocks appear to differ, answer with a fresh report of our own if our last one is out of date: either
+	// the offset has just jumped, or that report is older than half the grace period for a wrong clock.
+	reportNow = isSkewed && (hasJumped || p.lastSeen.Sub(n.lastReportAt) > clockSkewGrace/2)
+
+	n.supervisor.setAPI(report.Node, report.API)
+	return changed || isSkewed, reportNow
+}
+
+// dropRemovedPeers forgets the unresponsive nodes that the operator has removed from the cluster. Otherwise a fault in
+// such a node's last report would keep an alert firing forever.
+func (n *Node) dropRemovedPeers(now time.Time) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	for name, p := range n.peers {
+		if n.members != nil && now.Sub(p.lastSeen) >= silenceTimeout && !slices.Contains(n.members, name) { // members is nil while the cluster's nodes are unknown
+			delete(n.peers, name)
+			delete(n.auditedStatus, name)
+			delete(n.stats, name)
+			n.counts.Forget(name)
+		}
+	}
+}
+
+// evaluateAndReport decides whether this node stays in service, and applies the decision.
+//
+// If the node's health report has changed, or forceReport is true, it then publishes the report, updates its view of
+// the cluster, and writes any outages and restarts to the audit log.
+func (n *Node) evaluateAndReport(forceReport bool) {
+	now := n.cfg.Now()
+	n.dropRemovedPeers(now)
+
+	input := healthInput{
+		now: now, node: n.cfg.Node, operational: n.cfg.IsOperational(), faults: n.health.faults(now),
+		permit:         n.decision.permit,          // the peer, if any, that we have permitted to leave service
+		skewSince:      n.decision.skewSince,       // since when the peers have disagreed with our clock
+		isClockTrusted: n.cfg.Clock.IsOverridden(), // the operator has turned the clock check off
+	}
+	for _, name := range slices.Sorted(maps.Keys(n.peers)) {
+		input.peers = append(input.peers, *n.peers[name])
+	}
+
+	// A node asks to restart its server for a repair by reporting a fault. The call also notes in input if that restart
+	// may begin without the peers' permission.
+	restartFaults := n.restartFaults(&input)
+	input.faults = append(input.faults, restartFaults...)
+
+	decided := evaluate(input)
+	n.applyDecision(now, decided)
+
+	report := n.newReport(input, decided)
+	if !forceReport && reflect.DeepEqual(report, n.lastReport) {
+		return
+	}
+	n.lastReport = report
+	n.lastReportAt = now
+
+	// Add the time and the clock offsets (Ahead) only now, because they differ in every report.
+	report.Time = wallClock(n.cfg.Now)
+	report.Ahead = map[string]int64{}
+	for name, p := range n.peers {
+		if input.isFresh(*p) {
+			report.Ahead[name] = p.rawClockOffset.Milliseconds()
+		}
+	}
+	isUninspected := n.isStoreUninspected() // before the losses are read, so that they can't be older than this
+	if data, err := json.Marshal(wireReport{
+		report,
+		n.localRecoveryReport(), n.unrepairedStreams(), isUninspected,
+	}); err == nil {
+		_ = n.cfg.Conn.Publish(bus.NodeSubject(n.cfg.Node), data) // without a connection the report is lost
+	}
+
+	n.updateClusterView(input, report)
+	n.auditPeerChanges(input)
+	n.auditRestart(report, n.cfg.Conn.ConnectedServerId)
+}
+
+// newReport returns this node's health report, without the times, so that it can be compared with the previous one.
+func (n *Node) newReport(input healthInput, d decision) bus.NodeReport {
+	ready, why := n.cfg.Ready()
+	report := bus.NodeReport{
+		V: 1, Node: n.cfg.Node, API: n.cfg.APIAddress, NATS: n.cfg.NATSAddress,
+		Able:  input.operational && len(d.faults) == 0, // healthy, with its services running
+		Away:  n.OutOfServiceReason() != "",            // out of service
+		Grant: d.permit.holderIfValid(input.now),       // the peer that this node permits to leave service
+
+		Features: []string{bus.ReplaceMemberFeature},
+	}
+
+	if !ready {
+		report.Why = why
+	}
+	for _, fault := range d.faults {
+		report.Faults = append(report.Faults, fault.NodeFault)
+	}
+	return report
+}
+
+// serviceState says why a node is out of service, or why it serves despite a fault. At most one reason is set, and the
+// zero value means that there is nothing to report.
+type serviceState struct {
+	outOfServiceReason string
+	degradedReason     string
+	code               bus.FaultCode // the condition behind the reason
+}
+
+// applyDecision takes this node out of service, or back into it, as decided. It has the local nats-server stopped or
+// started if necessary. It then records one of three states: out of service, degraded (serving despite a fault), or
+// healthy.
+func (n *Node) applyDecision(now time.Time, decided decision) {
+	n.decision = decided
+
+	// stopReason is empty unless this node has stopped its server. supervisor.stopCode is the fault code that goes with
+	// it.
+	stopReason := n.supervisor.requestStopOrStart(decided, &n.health)
+
+	var state serviceState
+	if decided.outOfService {
+		state = serviceState{outOfServiceReason: decided.faults[0].What, code: decided.faults[0].Code}
+	} else {
+		// The node wants to serve, but stays out of service for as long as its server is stopped. If this node hasn't
+		// stopped it, both fields are empty, which means healthy.
+		state = serviceState{outOfServiceReason: stopReason, code: n.supervisor.stopCode}
+	}
+
+	// A faulty node needs its peers' permission to leave service, and stayReason says why it has none. If that lasts
+	// longer than the peers need to agree, the node is degraded.
+	isBlocked := decided.stayReason != "" && state.outOfServiceReason == ""
+	if isOverdue := n.trackBlockedTime(now, isBlocked); isOverdue {
+		fault := decided.faults[0]
+		state = serviceState{degradedReason: fault.What + "; it stays in service: " + decided.stayReason, code: fault.Code}
+	}
+
+	n.setServiceState(state, decided)
+}
+
+// trackBlockedTime records whether this node is faulty but not allowed to leave service. It reports whether that has
+// lasted longer than the peers need to agree that it may leave.
+func (n *Node) trackBlockedTime(now time.Time, isBlocked bool) (isOverdue bool) {
+	if !isBlocked {
+		n.blockedSince = time.Time{}
+		return false
+	}
+	if n.blockedSince.IsZero() {
+		n.blockedSince = now
+	}
+	return now.Sub(n.blockedSince) >= reportTTL
+}
+
+// setServiceState stores the state that resulted from decided, and logs how it has changed. If the node has left or
+// rejoined service, it also calls OnServiceChange.
+func (n *Node) setServiceState(state serviceState, decided decision) {
+	n.mu.Lock()
+	wasOutOfService := n.outOfServiceReason != ""
+	wasDegraded := n.degradedReason != ""
+	n.outOfServiceReason = state.outOfServiceReason
+	n.degradedReason = state.degradedReason
+	n.causeCode = state.code
+	n.mu.Unlock()
+
+	if state.degradedReason != "" && !wasDegraded {
+		n.cfg.Log.Error("this node is faulty but stays in service", "fault", decided.faults[0].What, "because", decided.stayReason)
+	}
+
+	isOutOfService := state.outOfServiceReason != ""
+	if isOutOfService == wasOutOfService {
+		return
+	}
+	if isOutOfService {
+		n.cfg.Log.Error("this node leaves service", "fault", state.outOfServiceReason)
+	} else {
+		n.cfg.Log.Info("this node may serve again")
+	}
+	n.cfg.OnServiceChange(state.outOfServiceReason)
+}
+
+// updateClusterView stores the latest reports of all nodes, including the local one, for Cluster and Addresses. It also
+// updates the state of the links between the nodes.
+func (n *Node) updateClusterView(input healthInput, local bus.NodeReport) {
+	all := append(slices.Clone(input.peers), peer{NodeReport: local, lastSeen: input.now, hasClockOffset: true})
+	slices.SortFunc(all, func(a, b peer) int { return cmp.Compare(a.Node, b.Node) })
+
+	var reports []links.Report
+	for _, p := range all {
+		reports = append(reports, links.Report{Node: p.Node, Ahead: p.Ahead, IsFresh: input.isFresh(p)})
+	}
+
+	n.mu.Lock()
+	n.links.Observe(reports, input.now)
+	n.allNodes = all
+	n.addresses = formatAddresses(all)
+	n.mu.Unlock()
+}
+
+// auditPeerChanges writes the failures and recoveries of peers to the audit log. Every node tracks them, but only the
+// first working node in name order writes the entry, to avoid duplicates.
+func (n *Node) auditPeerChanges(input healthInput) {
+	if !input.operational {
+		n.disconnectedAt = input.now
+	}
+
+	for _, p := range input.peers {
+		status := peerStatus(p, input.now)
+		if status == bus.NodeUnavailable { // it may just be starting
+			continue
+		}
+
+		wasFailed := n.auditedStatus[p.Node] != ""
+		isFailed := status != bus.NodeServing
+		if isFailed == wasFailed {
+			continue
+		}
+
+		entry := bus.AuditEntry{Kind: bus.AuditNode, Action: "node.back", Result: "ok", Detail: p.Node + " serves again"}
+		if isFailed {
+			n.auditedStatus[p.Node] = status
+			entry.Action = "node.failed"
+			entry.Result = "failed"
+			entry.Detail = p.Node + ": " + statusReason(p, status)
+		} else {
+			delete(n.auditedStatus, p.Node)
+		}
+
+		// Leave the entry to a healthy (Able) peer whose name sorts earlier. The peer that the entry is about doesn't
+		// count, because a node doesn't track itself.
+		isEarlierWriter := func(other peer) bool {
+			return other.Node != p.Node && other.Node < n.cfg.Node && other.Able && input.isFresh(other)
+		}
+		wasLocalOutage := !isFailed && input.now.Sub(n.disconnectedAt) < silenceTimeout // the peer only seemed to be down
+		if input.operational && !wasLocalOutage && !slices.ContainsFunc(input.peers, isEarlierWriter) {
+			n.cfg.Audit(entry)
+		}
+	}
+}
+
+// auditRestart writes to the audit log why this node restarted its server. Its peers can't do that, because all they
+// know about a frozen server is that its reports stopped.
+//
+// It is called with every health report of this node (local), and works across calls. While the server is stopped, it
+// saves the reason. Once the node is serving again with a new server, it writes the entry. currentServerID is a
+// function because the call blocks while a connection is being made, so it is made only when the node is serving.
+func (n *Node) auditRestart(local bus.NodeReport, currentServerID func() string) {
+	// The supervisor forgets the reason once the server responds again, so keep a copy until it has been logged.
+	n.pendingStopReason = cmp.Or(n.supervisor.stopReason, n.pendingStopReason)
+
+	// Able means healthy, Away means out of service, and Why is the reason why the node isn't ready.
+	if isServing := local.Able && !local.Away && local.Why == ""; !isServing {
+		return
+	}
+
+	serverID := currentServerID()
+	if serverID == "" {
+		return
+	}
+
+	// Each start gives the server a new ID. Use that to detect the restart, because a quick one can fall between two
+	// health checks.
+	if n.pendingStopReason != "" && serverID != n.lastServingServerID {
+		n.cfg.Audit(bus.AuditEntry{Kind: bus.AuditNode, Action: "node.restarted", Result: "ok", Detail: n.cfg.Node + ": " + n.pendingStopReason})
+	}
+	n.pendingStopReason = ""
+	n.lastServingServerID = serverID
+}
+
+// peerStatus derives a node's status from its last health report and that report's age.
+func peerStatus(p peer, now time.Time) bus.NodeStatus {
+	switch {
+	case now.Sub(p.lastSeen) >= silenceTimeout:
+		return bus.NodeUnresponsive
+	case p.Away: // the node has taken itself out of service
+		return bus.NodeOutOfService
+	case p.Why != "": // the reason why the node isn't ready
+		return bus.NodeUnavailable
+	}
+	return bus.NodeServing
+}
+
+// statusReason explains to an operator why a node with the given status isn't serving.
+func statusReason(p peer, status bus.NodeStatus) string {
+	switch {
+	case status == bus.NodeUnresponsive && len(p.Faults) > 0:
+		return "it no longer reports; its last report says: " + p.Faults[0].What
+	case status == bus.NodeUnresponsive:
+		return "it does not report"
+	case len(p.Faults) > 0:
+		return p.Faults[0].What
+	}
+	return p.Why
+}

@@ -1,0 +1,100 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+
+	"unibus.internal/bus"
+	"unibus.internal/services/membership/internal/node/suspect"
+)
+
+// This file gives up leadership of application streams, and their consumers, if the local replica is a suspect or a
+// peer has more messages. The server can't decline an election, so this only shortens the time in which a consumer can
+// skip messages. For rooms, see stepDownDamaged and protectConsumers.
+
+// stepDownSuspects hands over leadership of the application streams and consumers that this node leads with a replica
+// that may be missing messages. It tries every account, and returns the last error.
+func (n *Node) stepDownSuspects(ctx context.Context, monitor *suspectMonitor) (lastErr error) {
+	for account, handovers := range n.planHandovers(monitor) {
+		if err := n.handOver(ctx, account, handovers); err != nil {
+			n.cfg.Log.Error("this node leads what may lack messages, and cannot step down", "account", account, "err", err)
+			lastErr = err
+			continue
+		}
+		n.cfg.Log.Warn("this node steps down as the leader of what may lack messages", "account", account, "groups", len(handovers))
+	}
+	return lastErr
+}
+
+// chooseSuccessorsLocked returns the nodes that should lead stream s instead of this one, best first. isSuspect means
+// that the local replica may be missing messages. There are three cases:
+//
+//   - It isn't a suspect, but a peer has more messages. The result is that peer.
+//   - It isn't a suspect, and no peer has more. The result is empty, so this node keeps leading.
+//   - It is a suspect. The result is every peer whose replica has no known problem.
+func (n *Node) chooseSuccessorsLocked(s suspect.Stream, comparison suspect.Comparison, isSuspect bool) []string {
+	if fuller := comparison.FullerPeer(); !isSuspect && fuller != "" {
+		return []string{fuller}
+	}
+	if !isSuspect {
+		return nil
+	}
+
+	nodes := slices.DeleteFunc(s.Group.PeerNames(), func(node string) bool {
+		// Skip a peer that is still copying messages. Raft may call it current, but it can't win the election, and each
+		// attempt would interrupt its copy.
+		isCopying := !n.canPeerLeadLocked(node, s.ID()) || comparison.IsCatchingUp(node)
+		return node == n.cfg.Node || isCopying || !n.isReplicaTrustedLocked(node, s.ID())
+	})
+	comparison.SortFullestFirst(nodes)
+	return nodes
+}
+
+// planHandovers returns, by account, the step-down requests for the application streams and consumers that this node
+// leads but shouldn't, because its replica may be missing messages. Each request names the best successor that has
+// caught up in that Raft group. A group without such a successor is left out.
+func (n *Node) planHandovers(monitor *suspectMonitor) map[bus.AppAccount][]handover {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+
+	byAccount := map[bus.AppAccount][]handover{}
+	for id, successors := range n.resync.successors { // each list is sorted best first
+		s := monitor.streams[id]
+		addIfLeading := func(subject string, group suspect.Group) {
+			i := slices.IndexFunc(successors, group.IsCurrent)
+			if s.Account != "" && group.Leader == n.cfg.Node && i >= 0 { // Account is empty for unibus's own streams
+				byAccount[s.Account] = append(byAccount[s.Account], handover{subject, successors[i]})
+			}
+		}
+
+		for _, c := range s.Consumers {
+			addIfLeading("$JS.API.CONSUMER.LEADER.STEPDOWN."+s.Name+"."+c.Name, c.Group)
+		}
+		addIfLeading(streamStepDownPrefix+s.Name, s.Group)
+	}
+	return byAccount
+}
+
+// handOver logs in to an application account and sends the step-down requests, returning the first error. It sends them
+// concurrently, because the loss of another node can make this one the leader of many groups at the same moment.
+func (n *Node) handOver(ctx context.Context, account bus.AppAccount, handovers []handover) error {
+	nc, err := n.cfg.DialAccount(account)
+	if err != nil {
+		return fmt.Errorf("log in to the account: %w", err)
+	}
+	defer nc.Close()
+
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+
+	errs := make([]error, len(handovers))
+	var wg sync.WaitGroup
+	for i, h := range handovers {
+		wg.Go(func() { errs[i] = h.request(ctx, nc) })
+	}
+	wg.Wait()
+	return cmp.Or(errs...)
+}

@@ -1,0 +1,146 @@
+package forecast
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"unibus.internal/bus"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/natsd/stream"
+)
+
+// minListedUsageRatio is the fraction of a per-room or per-user limit that must be in use for the capacity forecast to
+// list it, because there may be thousands. maxListedLimits is the most such limits that are listed.
+const (
+	minListedUsageRatio = 0.25
+	maxListedLimits     = 20
+)
+
+// The kinds of limits. The name of a limit begins with one.
+const (
+	limitRooms   = bus.LimitRooms
+	limitFiles   = "files"
+	limitRecords = "records"
+	limitMemory  = "memory"
+	limitHidden  = "hidden"
+	limitBudget  = "budget"
+	limitMember  = "member"
+)
+
+var limitKinds = []string{limitRooms, limitFiles, limitRecords, limitMemory, limitHidden, limitBudget, limitMember}
+
+// measureLimits returns every capacity limit with its current usage. It leaves the forecast date (Limit.Full) unset.
+func (f *Forecaster) measureLimits(ctx context.Context) (out []bus.Limit) {
+	if reserved, capacity := f.cfg.Rooms.Space(ctx); capacity > 0 {
+		out = append(out, bus.Limit{ // non-admins may use only part of the space
+			Name: limitRooms, What: "the space for durable rooms and files", Used: reserved,
+			Limit: int64(bus.MemberStorageFraction * float64(capacity)),
+			Next:  "unibusctl room list",
+		})
+	}
+
+	if stored, limit, err := f.cfg.Blobs.Usage(ctx); err == nil {
+		out = append(out, bus.Limit{
+			Name: limitFiles, What: "the space for files", Used: stored, Limit: limit,
+			Next: "unibusctl room list",
+		})
+	}
+
+	// Add the size limits of the key-value buckets in which unibus keeps its own records.
+	for _, health := range change.LastStreamHealth(f.cfg.Store) {
+		description := map[string]string{
+			stream.Users: "the records of users and rooms", stream.RoomKeys: "the keys of encrypted rooms",
+			stream.Handles: "the names of users", stream.Invites: "the invites",
+		}[strings.TrimPrefix(health.Stream, "KV_")]
+		if description != "" && health.LimitBytes > 0 { // skip the streams that aren't listed above
+			out = append(out, bus.Limit{
+				Name: limitRecords + " " + health.Stream, What: description, Used: int64(health.Bytes), Limit: int64(bus.MemberStorageFraction * float64(health.LimitBytes)),
+				Next: fmt.Sprintf("nats --context unibus-ops stream edit %s --max-bytes SIZE", health.Stream),
+			})
+		}
+	}
+
+	for _, n := range f.cfg.Cluster().Nodes {
+		if n.Memory.Limit > 0 {
+			out = append(out, bus.Limit{
+				Name: limitMemory + " " + n.Node, What: "the memory of nats-server on " + n.Node, Used: n.Memory.Used,
+				Limit: n.Memory.Limit,
+				Next:  "unibusctl room list",
+			})
+		}
+	}
+
+	out = append(out, f.roomAndUserLimits()...)
+	slices.SortFunc(out, func(a, b bus.Limit) int { return cmp.Compare(a.Name, b.Name) })
+	return out
+}
+
+// roomAndUserLimits returns the per-room and per-user limits that are closest to being reached, the fullest first. It
+// omits limits below minListedUsageRatio, and returns at most maxListedLimits.
+func (f *Forecaster) roomAndUserLimits() (out []bus.Limit) {
+	addIfHigh := func(l bus.Limit) {
+		if l.Limit > 0 && float64(l.Used) >= minListedUsageRatio*float64(l.Limit) {
+			out = append(out, l)
+		}
+	}
+	state := f.cfg.View.State()
+
+	// Each room has a size-limited list of its deleted ("hidden") messages. Ordinary members may fill only half of it, so
+	// report that limit. The rest is for owners.
+	const hiddenLimit = bus.MaxDeletedSetBytes / 2
+
+	// Count the rooms that each user has created, and the space that is charged to each user's quota (the room's
+	// payer). Users can rotate their keys, so both maps are keyed by the newest one.
+	roomsCreated := map[bus.UserKey]int64{}
+	bytesReserved := map[bus.UserKey]int64{}
+	for _, r := range state.Rooms() {
+		addIfHigh(bus.Limit{
+			Name: limitHidden + " " + string(r.ID), What: fmt.Sprintf("the list of hidden messages of room %s", r.ID),
+			Used: int64(len(r.Hidden)), Limit: int64(hiddenLimit),
+			Next: bus.Command("unibusctl room show %s", r.ID),
+		})
+		if r.Exists() {
+			roomsCreated[state.NewestKey(r.Creator)]++
+		}
+		if bytes := r.ReservedBytes(); bytes > 0 {
+			bytesReserved[state.Payer(r.ID)] += bytes
+		}
+	}
+
+	for _, u := range state.Users() {
+		if !u.Kind().MayJoinRooms() || !u.ActiveAt(state.Now) {
+			continue
+		}
+		if userAccess, err := state.Access(u.Key); err == nil && userAccess != nil {
+			addIfHigh(bus.Limit{
+				Name: limitMember + " " + u.Key.NKey(), What: fmt.Sprintf("the rooms in which %s may be", u.Handle),
+				Used: int64(len(userAccess.Rooms)), Limit: bus.MaxRoomsPerUser,
+				Next: bus.Command("unibusctl user show %s", u.Handle),
+			})
+		}
+
+		if u.Role == bus.Admin { // admins have no quota
+			continue
+		}
+		limits := f.cfg.MemberLimits.Times(u.Budget) // Budget is the user's multiple of the default quota; 0 means 1
+		raiseCommand := bus.Command("unibusctl user set %s --quota %d", u.Handle, 2*max(u.Budget, 1))
+		addIfHigh(bus.Limit{
+			Name: limitBudget + " rooms " + u.Key.NKey(),
+			What: fmt.Sprintf("the rooms that %s may make", u.Handle),
+			Used: roomsCreated[u.Key], Limit: limits.Rooms, Next: raiseCommand,
+		})
+		addIfHigh(bus.Limit{
+			Name: limitBudget + " space " + u.Key.NKey(),
+			What: fmt.Sprintf("the space of the rooms of %s", u.Handle),
+			Used: bytesReserved[u.Key], Limit: limits.Reserved, Next: raiseCommand,
+		})
+	}
+
+	slices.SortFunc(out, func(a, b bus.Limit) int {
+		return cmp.Compare(float64(b.Used)/float64(b.Limit), float64(a.Used)/float64(a.Limit))
+	})
+	return out[:min(len(out), maxListedLimits)]
+}
