@@ -83,36 +83,3 @@ type Admin interface {
 }
 
 var _ Admin = (*Live)(nil)
-
-// The action names, as used in the audit log and for authorization in the API.
-const (
-	UserBootstrap       = "user.bootstrap"
-	UserAdd             = "user.add"
-	UserSet             = "user.set"
-	UserRevoke          = "user.revoke"
-	UserSuspend         = "user.suspend"
-	UserResume          = "user.resume"
-	UserRotate          = "user.rotate"
-	ConnectionKick      = "connection.kick"
-	InviteCreate        = "invite.create"
-	InviteWithdraw      = "invite.withdraw"
-	RoomCreate          = "room.create"
-	RoomImport          = "room.import"
-	RoomSet             = "room.set"
-	RoomArchive         = "room.archive"
-	RoomPurge           = "room.purge" // automatic, after the retention period that the owners set
-	RoomHide            = "room.hide"
-	MemberSet           = "room.member.set"
-	MemberRemove        = "room.member.remove"
-	MemberAccept        = "room.member.accept"
-	AccessRequestCreate = "room.member.ask"
-	AccessRequestDeny   = "room.member.refuse"
-	MemberExpire        = "room.member.shift_end"
-	HookCreate          = "hook.create"
-	HookRenew           = "hook.renew"
-	HookRevoke          = "hook.revoke"
-	SSOSet              = "sso.set"
-	UserSignIn          = "user.sign_in"
-	UserRenew           = "user.renew"
-	BackupCreate        = "backup.create"
-)

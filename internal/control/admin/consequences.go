@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 )
 
@@ -29,7 +30,7 @@ func (l *Live) UserAccess(ctx context.Context, user string) (bus.UserAccess, err
 }
 
 // actionsWithConsequences lists the actions whose result has bus.Change.Consequences.
-var actionsWithConsequences = []string{UserSet, UserSuspend, UserRevoke, UserRotate, AccountGrant, AccountRevoke, TokenRevoke}
+var actionsWithConsequences = []string{audit.UserSet, audit.UserSuspend, audit.UserRevoke, audit.UserRotate, audit.AccountGrant, audit.AccountRevoke, audit.TokenRevoke}
 
 // recordChange calls do to make a change, and writes audit entries before and after it. account is empty unless the
 // change concerns one application account.
@@ -72,7 +73,7 @@ func (l *Live) recordChange(
 		}
 
 		result.Consequences = new(bus.ConsequencesOf(before, after, stateBefore.Now))
-		if action == AccountGrant {
+		if action == audit.AccountGrant {
 			entry.Detail = describeGrant(after, account, *result.Consequences, stateBefore.Now)
 		}
 		entry.Detail = withEndedLogins(entry.Detail, result.Consequences.Ended)
@@ -106,17 +107,17 @@ func (l *Live) shouldListSeenCredentials(action string, oldUser, newUser bus.Use
 	switch action {
 	// An edit matters only if it changed the role or the expiry. For a repeated edit, the two records are equal and
 	// don't show what it changed the first time, so assume that it mattered.
-	case UserSet:
+	case audit.UserSet:
 		oldExpiry, newExpiry := access.FixedExpiry(oldUser), access.FixedExpiry(newUser)
 		return isRepeated || oldUser.Role != newUser.Role || describeExpiry(oldExpiry) != describeExpiry(newExpiry)
 	// The list describes other users, so an ordinary member who replaces their own key doesn't get it.
-	case UserRotate:
+	case audit.UserRotate:
 		return oldUser.Key != l.caller.Key || oldUser.Role.MayInspect()
 	}
 
 	// The other possible actions are UserSuspend, UserRevoke and AccountRevoke, which get the list, and these two,
 	// which don't.
-	return action != AccountGrant && action != TokenRevoke
+	return action != audit.AccountGrant && action != audit.TokenRevoke
 }
 
 // credentialsSeenBy returns the credentials whose secrets user k may know, because they created or saw them. If account

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/hook"
 )
@@ -27,7 +28,7 @@ func (l *Live) CreateHook(ctx context.Context, id bus.RoomID, h bus.NewHook) (bu
 		return bus.HookCreated{}, err
 	}
 	key := bus.RandomPublicKey()
-	return l.recordSecretChange(ctx, HookCreate, id, key, hookAuditDetail(h.Name, h.Reads), func() (bus.HookCreated, error) {
+	return l.recordSecretChange(ctx, audit.HookCreate, id, key, hookAuditDetail(h.Name, h.Reads), func() (bus.HookCreated, error) {
 		return l.Store.CreateHook(ctx, id, key, h)
 	})
 }
@@ -38,7 +39,7 @@ func (l *Live) RenewHook(ctx context.Context, id bus.RoomID, name bus.HookName, 
 	if err != nil {
 		return bus.HookCreated{}, err
 	}
-	return l.recordSecretChange(ctx, HookRenew, id, hookUser.Key, hookAuditDetail(name, hookUser.Hook.Reads),
+	return l.recordSecretChange(ctx, audit.HookRenew, id, hookUser.Key, hookAuditDetail(name, hookUser.Hook.Reads),
 		func() (bus.HookCreated, error) { return l.Store.RenewHook(ctx, id, name, ttl) })
 }
 
@@ -70,7 +71,7 @@ func (l *Live) RevokeHook(ctx context.Context, id bus.RoomID, name bus.HookName)
 		return bus.Change{}, err
 	}
 
-	return l.Change(ctx, HookRevoke, bus.AuditEntry{
+	return l.Change(ctx, audit.HookRevoke, bus.AuditEntry{
 		User: hookUser.Key.NKey(), Room: id,
 		Detail: hookAuditDetail(name, hookUser.Hook.Reads),
 	}, func() (change.Result, error) {

@@ -353,7 +353,7 @@ func (l *Live) Change(
 		result.Tokens = result.Consequences.Left.Tokens
 	}
 
-	if action == UserRevoke || action == UserSuspend {
+	if action == audit.UserRevoke || action == audit.UserSuspend {
 		departed, _ := change.Departed(l.View.State(), userKey) // empty if the person has access with a newer key
 		result.KnownSecrets = &departed.Undecided
 	}

@@ -8,16 +8,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
-)
-
-// The actions that concern application accounts and login tokens.
-const (
-	AccountGrant  = "account.grant"
-	AccountRevoke = "account.revoke"
-	AccountExpire = "account.expire" // automatic
-	TokenCreate   = "token.create"
-	TokenRevoke   = "token.revoke"
 )
 
 // GrantAccount lets a user connect to an application account, or changes their grant. It rejects an account that the
@@ -49,7 +41,7 @@ func (l *Live) GrantAccount(ctx context.Context, account bus.AppAccount, user st
 		words = append(words, "follow groups")
 	}
 
-	return l.changeGrant(ctx, AccountGrant, user, account, strings.Join(words, ", "), func(k bus.UserKey) (change.Result, error) {
+	return l.changeGrant(ctx, audit.AccountGrant, user, account, strings.Join(words, ", "), func(k bus.UserKey) (change.Result, error) {
 		// FollowGroups only removes the user's individual grant, so it must also work for an account that no longer
 		// exists.
 		if err := l.checkAccountDeclared(ctx, account, k); err != nil && !request.FollowGroups {
@@ -71,7 +63,7 @@ func describeExpiry(t *time.Time) string {
 func (l *Live) RevokeAccount(ctx context.Context, account bus.AppAccount, user string) (bus.Change, error) {
 	var key bus.UserKey
 	detail := fmt.Sprintf("account %.32s", account) // AuditEntry.IsAboutAccount parses this text
-	result, err := l.changeGrant(ctx, AccountRevoke, user, account, detail, func(k bus.UserKey) (change.Result, error) {
+	result, err := l.changeGrant(ctx, audit.AccountRevoke, user, account, detail, func(k bus.UserKey) (change.Result, error) {
 		key = k
 		return l.Store.RevokeAccount(ctx, account, k)
 	})
@@ -93,7 +85,7 @@ func (l *Live) ExpireGrants(ctx context.Context, k bus.UserKey, accounts []bus.A
 	state := l.View.State()
 	u, _, _ := state.User(k)
 	detail := describeExpiredGrants(u, accounts, state.Now)
-	return l.changeLogins(ctx, AccountExpire, k.NKey(), detail, func(k bus.UserKey) (change.Result, error) {
+	return l.changeLogins(ctx, audit.AccountExpire, k.NKey(), detail, func(k bus.UserKey) (change.Result, error) {
 		return l.Store.ExpireGrants(ctx, k)
 	})
 }
@@ -171,7 +163,7 @@ func (l *Live) CreateLoginToken(ctx context.Context, user string, request bus.Ne
 	}
 
 	secret, token := bus.GenerateLoginToken()
-	_, err = l.changeLogins(ctx, TokenCreate, user, "token "+token.ID+" "+detail, func(k bus.UserKey) (res change.Result, err error) {
+	_, err = l.changeLogins(ctx, audit.TokenCreate, user, "token "+token.ID+" "+detail, func(k bus.UserKey) (res change.Result, err error) {
 		created.LoginTokenInfo, res, err = l.Store.AddLoginToken(ctx, k, token, request)
 		return res, err
 	})
@@ -196,7 +188,7 @@ func (l *Live) RevokeLoginToken(ctx context.Context, id string) (bus.Change, err
 		detail += ", for account " + string(t.Account)
 	}
 
-	return l.changeLogins(ctx, TokenRevoke, owner.Key.NKey(), detail, func(k bus.UserKey) (change.Result, error) {
+	return l.changeLogins(ctx, audit.TokenRevoke, owner.Key.NKey(), detail, func(k bus.UserKey) (change.Result, error) {
 		return l.Store.RevokeLoginToken(ctx, k, id)
 	})
 }

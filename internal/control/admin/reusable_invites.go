@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 )
 
@@ -23,15 +24,6 @@ type ReusableInvites interface {
 }
 
 var _ ReusableInvites = (*Live)(nil)
-
-// The actions that concern reusable invites.
-const (
-	InviteRedeem   = "invite.redeem" // also used for single-use invites
-	InviteReclaim  = "invite.reclaim"
-	InviteTakeOver = "invite.take_over"
-	InviteRenew    = "invite.renew"
-	UserExpire     = "user.expire" // automatic, after the absence that an invite sets
-)
 
 // describeReuse returns the settings of a reusable invite for the audit log.
 func describeReuse(invite bus.NewInvite) string {
@@ -49,7 +41,7 @@ func describeReuse(invite bus.NewInvite) string {
 // TakeOverInvite makes the caller the admin on whose permissions a reusable invite depends, and audits that. The result
 // already is true if the caller was that admin before.
 func (l *Live) TakeOverInvite(ctx context.Context, id string) (info bus.InviteInfo, already bool, err error) {
-	_, err = l.Record(ctx, InviteTakeOver, bus.AuditEntry{Detail: "invite " + id}, func() (bus.Change, error) {
+	_, err = l.Record(ctx, audit.InviteTakeOver, bus.AuditEntry{Detail: "invite " + id}, func() (bus.Change, error) {
 		var err error
 		info, already, err = l.Store.TakeOverInvite(ctx, id)
 		return bus.Change{Revision: info.Revision, Already: already, Verified: true}, err
@@ -64,7 +56,7 @@ func (l *Live) RenewInvite(ctx context.Context, id string, renewal bus.InviteRen
 		detail += fmt.Sprintf(" uses %d", renewal.MaxUses)
 	}
 
-	_, err = l.Record(ctx, InviteRenew, bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
+	_, err = l.Record(ctx, audit.InviteRenew, bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
 		var err error
 		created, err = l.Store.RenewInvite(ctx, id, renewal)
 		return bus.Change{Revision: created.Revision, Verified: true}, err
@@ -75,7 +67,7 @@ func (l *Live) RenewInvite(ctx context.Context, id string, renewal bus.InviteRen
 // RevokeInviteUsers withdraws a reusable invite and revokes its users. The audit log gets an outcome entry for each of
 // them, so that the history of a host shows why it was revoked.
 func (l *Live) RevokeInviteUsers(ctx context.Context, id string) (bus.Change, error) {
-	return l.Record(ctx, InviteWithdraw, bus.AuditEntry{Detail: "invite " + id + " with its users"}, func() (bus.Change, error) {
+	return l.Record(ctx, audit.InviteWithdraw, bus.AuditEntry{Detail: "invite " + id + " with its users"}, func() (bus.Change, error) {
 		res, revoked, err := l.Store.RevokeInviteUsers(ctx, id)
 		result, err := l.toChange(res, err)
 
@@ -89,7 +81,7 @@ func (l *Live) RevokeInviteUsers(ctx context.Context, id string) (bus.Change, er
 		for _, k := range revoked {
 			_, revision, _ := state.User(k)
 			l.Config.Audit.RecordAsync(bus.AuditEntry{
-				At: l.timestamp(), Kind: bus.AuditOutcome, Action: UserRevoke, Actor: l.caller.Name, User: k.NKey(), From: l.caller.From,
+				At: l.timestamp(), Kind: bus.AuditOutcome, Action: audit.UserRevoke, Actor: l.caller.Name, User: k.NKey(), From: l.caller.From,
 				Request: l.caller.Request, Result: outcome, Revision: revision, Detail: "with invite " + id,
 			})
 		}
@@ -102,11 +94,11 @@ func (l *Live) RevokeInviteUsers(ctx context.Context, id string) (bus.Change, er
 // actor and the old key as the user.
 func (l *Live) Enroll(ctx context.Context, plan *change.EnrollmentPlan) (bus.Change, error) {
 	inviteID, handle, replacedKey := plan.Describe()
-	action := InviteRedeem
+	action := audit.InviteRedeem
 	entry := bus.AuditEntry{User: l.caller.Name, Detail: fmt.Sprintf("invite %s handle %s", inviteID, handle)}
 
 	if replacedKey != (bus.UserKey{}) {
-		action = InviteReclaim
+		action = audit.InviteReclaim
 		entry.User = replacedKey.NKey()
 		entry.Detail += ", the key of the absent host is revoked"
 
@@ -127,5 +119,5 @@ func (l *Live) Enroll(ctx context.Context, plan *change.EnrollmentPlan) (bus.Cha
 // absent.
 func (l *Live) ExpireAbsentHost(ctx context.Context, host access.UserRevision) (bus.Change, error) {
 	entry := bus.AuditEntry{User: host.Key.NKey(), Detail: "absent for longer than invite " + host.Enrollment.Invite + " allows"}
-	return l.Record(ctx, UserExpire, entry, func() (bus.Change, error) { return l.toChange(l.Store.ExpireAbsentHost(ctx, host)) })
+	return l.Record(ctx, audit.UserExpire, entry, func() (bus.Change, error) { return l.toChange(l.Store.ExpireAbsentHost(ctx, host)) })
 }

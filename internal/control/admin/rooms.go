@@ -11,6 +11,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 )
 
@@ -143,7 +144,7 @@ func (l *Live) CreateRoom(ctx context.Context, room bus.NewRoom) (bus.Change, er
 		owner = u.Key
 	}
 
-	return l.Change(ctx, RoomCreate, bus.AuditEntry{User: owner.NKey(), Room: room.Room}, func() (change.Result, error) {
+	return l.Change(ctx, audit.RoomCreate, bus.AuditEntry{User: owner.NKey(), Room: room.Room}, func() (change.Result, error) {
 		if err := room.Validate(); err != nil {
 			return change.Result{}, err
 		}
@@ -157,7 +158,7 @@ func (l *Live) CreateRoom(ctx context.Context, room bus.NewRoom) (bus.Change, er
 
 // ImportRoom creates a room imported from another system, without members.
 func (l *Live) ImportRoom(ctx context.Context, room change.ImportedRoom) (bus.Change, error) {
-	return l.Change(ctx, RoomImport, bus.AuditEntry{User: room.Creator.NKey(), Room: room.ID}, func() (change.Result, error) {
+	return l.Change(ctx, audit.RoomImport, bus.AuditEntry{User: room.Creator.NKey(), Room: room.ID}, func() (change.Result, error) {
 		if !room.Archived {
 			checkCreatorExists := func() error { _, _, err := l.View.State().Find(room.Creator.Hex()); return err }
 			if err := l.createStream(ctx, room.ID, &room.RoomOptions, checkCreatorExists); err != nil {
@@ -174,7 +175,7 @@ func (l *Live) ImportRoom(ctx context.Context, room change.ImportedRoom) (bus.Ch
 // hold. So a change of retention takes three steps: raise the stream's limits, write the record, and then set the
 // stream's final limits, which may be lower.
 func (l *Live) PatchRoom(ctx context.Context, id bus.RoomID, patch bus.RoomPatch) (bus.Change, error) {
-	return l.Record(ctx, RoomSet, bus.AuditEntry{Room: id}, func() (bus.Change, error) {
+	return l.Record(ctx, audit.RoomSet, bus.AuditEntry{Room: id}, func() (bus.Change, error) {
 		// Work out what the room would look like after the patch.
 		current, _, _ := l.View.State().Room(id)
 		target, err := patch.Apply(current)
@@ -257,7 +258,7 @@ func (l *Live) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (bus.
 		detail = "messages purge"
 	}
 
-	return l.Record(ctx, RoomArchive, bus.AuditEntry{Room: id, Detail: detail}, func() (bus.Change, error) {
+	return l.Record(ctx, audit.RoomArchive, bus.AuditEntry{Room: id, Detail: detail}, func() (bus.Change, error) {
 		c, err := l.toChange(l.Store.ArchiveRoom(ctx, id, purge))
 		if err == nil && purge && l.Contents != nil {
 			err = l.Contents.Purge(ctx, id)
@@ -271,7 +272,7 @@ func (l *Live) ArchiveRoom(ctx context.Context, id bus.RoomID, purge bool) (bus.
 func (l *Live) PurgeDue(ctx context.Context, r bus.Room) (bus.Change, error) {
 	retention := time.Duration(r.Retention.ArchivedSeconds) * time.Second
 	entry := bus.AuditEntry{Room: r.ID, Detail: fmt.Sprintf("messages purge, as the room says: %s after it was archived", retention)}
-	return l.Record(ctx, RoomPurge, entry, func() (bus.Change, error) { return l.toChange(change.PurgeDue(ctx, l.Store, r.ID)) })
+	return l.Record(ctx, audit.RoomPurge, entry, func() (bus.Change, error) { return l.toChange(change.PurgeDue(ctx, l.Store, r.ID)) })
 }
 
 // maxEraseDelay is how long the servers' Raft logs can still contain an erased message. The servers compact these logs
@@ -281,7 +282,7 @@ const maxEraseDelay = 5 * time.Minute
 // DeleteMessage deletes message seq from a durable room. It first marks the message as deleted in the room's record, so that no
 // node returns it any more, and then erases its bytes. If this call does not erase them, the membership services do so later.
 func (l *Live) DeleteMessage(ctx context.Context, id bus.RoomID, seq uint64) (bus.Change, error) {
-	return l.Record(ctx, RoomHide, bus.AuditEntry{Room: id, Detail: fmt.Sprintf("message %d", seq)},
+	return l.Record(ctx, audit.RoomHide, bus.AuditEntry{Room: id, Detail: fmt.Sprintf("message %d", seq)},
 		func() (bus.Change, error) {
 			result, err := l.toChange(l.Store.HideMessage(ctx, id, seq, 0 /* keep all deletion marks */))
 
@@ -328,21 +329,21 @@ func (l *Live) AdmitMember(ctx context.Context, id bus.RoomID, user string, gran
 		detail += ", replacing all earlier roles"
 	}
 
-	return l.changeMember(ctx, MemberSet, id, user, detail, func(k bus.UserKey) (change.Result, error) {
+	return l.changeMember(ctx, audit.MemberSet, id, user, detail, func(k bus.UserKey) (change.Result, error) {
 		return l.Store.AdmitMember(ctx, id, k, grant)
 	})
 }
 
 // AcceptRoom accepts the caller's invitation to a room.
 func (l *Live) AcceptRoom(ctx context.Context, id bus.RoomID) (bus.Change, error) {
-	return l.Change(ctx, MemberAccept, bus.AuditEntry{User: l.caller.Key.NKey(), Room: id}, func() (change.Result, error) {
+	return l.Change(ctx, audit.MemberAccept, bus.AuditEntry{User: l.caller.Key.NKey(), Room: id}, func() (change.Result, error) {
 		return l.Store.AcceptRoom(ctx, id, l.caller.Key)
 	})
 }
 
 // RemoveMember removes a user from a room.
 func (l *Live) RemoveMember(ctx context.Context, id bus.RoomID, user string) (bus.Change, error) {
-	return l.changeMember(ctx, MemberRemove, id, user, "", func(k bus.UserKey) (change.Result, error) {
+	return l.changeMember(ctx, audit.MemberRemove, id, user, "", func(k bus.UserKey) (change.Result, error) {
 		return l.Store.RemoveMember(ctx, id, k)
 	})
 }
@@ -350,7 +351,7 @@ func (l *Live) RemoveMember(ctx context.Context, id bus.RoomID, user string) (bu
 // ExpireMembership records that a temporary membership has expired, and confirms that no service uses it any more.
 func (l *Live) ExpireMembership(ctx context.Context, e access.ExpiredMembership) (bus.Change, error) {
 	entry := bus.AuditEntry{User: e.User.NKey(), Room: e.Room, Detail: "at " + e.At.UTC().Format(time.RFC3339)}
-	return l.Change(ctx, MemberExpire, entry, func() (change.Result, error) { return l.Store.ExpireMembership(ctx, e) })
+	return l.Change(ctx, audit.MemberExpire, entry, func() (change.Result, error) { return l.Store.ExpireMembership(ctx, e) })
 }
 
 // changeMember resolves user, a username or key, calls do with the user's key, and audits the change to their

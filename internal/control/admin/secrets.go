@@ -6,14 +6,8 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
-)
-
-// The actions that replace, end or keep secrets.
-const (
-	TokenRotate      = "token.rotate"
-	HookEndOldSecret = "hook.end_old_secret"
-	UserKeepSecrets  = "user.keep_secrets"
 )
 
 // DepartedUsers returns the revoked, suspended and expired users who may know a working credential, sorted by username.
@@ -36,7 +30,7 @@ func (l *Live) DepartedUsers(_ context.Context, user string) ([]bus.DepartedUser
 
 // KeepSecrets stores the decision to leave in use the secrets that a user without access knows.
 func (l *Live) KeepSecrets(ctx context.Context, user string) (bus.Change, error) {
-	return l.changeLogins(ctx, UserKeepSecrets, user, "", func(k bus.UserKey) (change.Result, error) {
+	return l.changeLogins(ctx, audit.UserKeepSecrets, user, "", func(k bus.UserKey) (change.Result, error) {
 		return l.Store.KeepSecrets(ctx, l.View.State().Person(k).Key)
 	})
 }
@@ -49,7 +43,7 @@ func (l *Live) EndOldHookSecrets(ctx context.Context, id bus.RoomID, name bus.Ho
 	}
 
 	entry := bus.AuditEntry{User: hookUser.Key.NKey(), Room: id, Detail: hookAuditDetail(name, hookUser.Hook.Reads)}
-	return l.Change(ctx, HookEndOldSecret, entry, func() (change.Result, error) { return l.Store.EndOldHookSecrets(ctx, id, name) })
+	return l.Change(ctx, audit.HookEndOldSecret, entry, func() (change.Result, error) { return l.Store.EndOldHookSecrets(ctx, id, name) })
 }
 
 // RotateLoginToken creates the successor of a login token, and sets the time at which the old token expires.
@@ -73,7 +67,7 @@ func (l *Live) RotateLoginToken(ctx context.Context, id string, request bus.Toke
 	}
 
 	var written bus.User
-	result, err := l.changeLogins(ctx, TokenRotate, owner.Key.NKey(), detail, func(k bus.UserKey) (change.Result, error) {
+	result, err := l.changeLogins(ctx, audit.TokenRotate, owner.Key.NKey(), detail, func(k bus.UserKey) (change.Result, error) {
 		res, err := l.Store.RotateLoginToken(ctx, k, id, request)
 		written = res.NewUser
 		return res, err

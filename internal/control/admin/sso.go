@@ -11,9 +11,6 @@ import (
 	"unibus.internal/internal/control/change"
 )
 
-// SignInReplacesKey is in the audit detail of a sign-in that was asked to replace the user's earlier key.
-const SignInReplacesKey = ", in place of the key on another machine"
-
 // Accounts administers single sign-on (OIDC). [LiveAccounts] and client.Client implement it.
 type Accounts interface {
 	// SSO returns the single sign-on settings. Issuer is empty if SSO is off.
@@ -59,7 +56,7 @@ func (a LiveAccounts) SetSSO(ctx context.Context, settings bus.SSOSettings) (bus
 		detail = "nobody signs in any more"
 	}
 
-	return a.Live.Change(ctx, SSOSet, bus.AuditEntry{Detail: detail}, func() (change.Result, error) {
+	return a.Live.Change(ctx, audit.SSOSet, bus.AuditEntry{Detail: detail}, func() (change.Result, error) {
 		return change.SetSSO(ctx, a.Live.Store, settings)
 	})
 }
@@ -69,13 +66,13 @@ func (a LiveAccounts) SetSSO(ctx context.Context, settings bus.SSOSettings) (bus
 func (a LiveAccounts) SignIn(
 	ctx context.Context, token access.Token, key bus.UserKey, handle bus.Handle, replace bool,
 ) (bus.Change, error) {
-	action := UserSignIn
+	action := audit.UserSignIn
 	detail := "account " + token.Subject
 	if token.SignedIn.IsZero() { // a refreshed token, rather than an interactive sign-in
-		action = UserRenew
+		action = audit.UserRenew
 	}
 	if replace {
-		detail += SignInReplacesKey
+		detail += audit.SignInReplacesKey
 	}
 
 	entry := bus.AuditEntry{User: key.NKey(), Detail: detail}
@@ -84,7 +81,7 @@ func (a LiveAccounts) SignIn(
 		oldLosses := overruledGroupGrants(a.Live.View.State(), key)
 		oldGroups := groupsOf(a.Live.View.State(), key)
 		result, err := a.Live.toChange(change.SignIn(ctx, a.Live.Store, token, key, handle, replace))
-		if groups := groupsOf(a.Live.View.State(), key); action == UserRenew && !slices.Equal(groups, oldGroups) {
+		if groups := groupsOf(a.Live.View.State(), key); action == audit.UserRenew && !slices.Equal(groups, oldGroups) {
 			entry.Detail += audit.GroupsChanged + fmt.Sprint(groups)
 		}
 		for _, loss := range overruledGroupGrants(a.Live.View.State(), key) {

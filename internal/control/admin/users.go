@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 )
 
@@ -92,7 +93,7 @@ func (l *Live) Access(_ context.Context, user string) (bus.AccessInfo, error) {
 
 // Bootstrap creates the first admin. Without it nobody could use the API.
 func (l *Live) Bootstrap(ctx context.Context, key bus.UserKey, handle bus.Handle) (bus.Change, error) {
-	return l.Change(ctx, UserBootstrap, bus.AuditEntry{User: key.NKey(), Detail: "handle " + string(handle)},
+	return l.Change(ctx, audit.UserBootstrap, bus.AuditEntry{User: key.NKey(), Detail: "handle " + string(handle)},
 		func() (change.Result, error) {
 			return l.Store.Bootstrap(ctx, key, handle)
 		})
@@ -100,7 +101,7 @@ func (l *Live) Bootstrap(ctx context.Context, key bus.UserKey, handle bus.Handle
 
 // AddUser registers key as a new user with the given handle and role.
 func (l *Live) AddUser(ctx context.Context, key bus.UserKey, handle bus.Handle, role bus.Role) (bus.Change, error) {
-	return l.Change(ctx, UserAdd, bus.AuditEntry{
+	return l.Change(ctx, audit.UserAdd, bus.AuditEntry{
 		User:   key.NKey(),
 		Detail: fmt.Sprintf("handle %s role %s", handle, role),
 	}, func() (change.Result, error) {
@@ -150,7 +151,7 @@ func (l *Live) PatchUser(ctx context.Context, user string, patch bus.UserPatch) 
 		words = append(words, "key disabled")
 	}
 
-	return l.changeUser(ctx, UserSet, user, strings.Join(words, " "), func(k bus.UserKey) (change.Result, error) {
+	return l.changeUser(ctx, audit.UserSet, user, strings.Join(words, " "), func(k bus.UserKey) (change.Result, error) {
 		return l.Store.PatchUser(ctx, k, patch)
 	})
 }
@@ -169,26 +170,26 @@ func (l *Live) RevokeUser(ctx context.Context, user string, onlyThisKey bool) (b
 		revoke = func(k bus.UserKey) (change.Result, error) { return l.Store.RevokeUser(ctx, k) }
 	}
 
-	return l.changeUser(ctx, UserRevoke, user, detail, revoke)
+	return l.changeUser(ctx, audit.UserRevoke, user, detail, revoke)
 }
 
 // SuspendUser takes a user's access away until ResumeUser.
 func (l *Live) SuspendUser(ctx context.Context, user string) (bus.Change, error) {
-	return l.changeUser(ctx, UserSuspend, user, "", func(k bus.UserKey) (change.Result, error) {
+	return l.changeUser(ctx, audit.UserSuspend, user, "", func(k bus.UserKey) (change.Result, error) {
 		return l.Store.SuspendUser(ctx, k)
 	})
 }
 
 // ResumeUser ends a suspension.
 func (l *Live) ResumeUser(ctx context.Context, user string) (bus.Change, error) {
-	return l.changeUser(ctx, UserResume, user, "",
+	return l.changeUser(ctx, audit.UserResume, user, "",
 		func(k bus.UserKey) (change.Result, error) { return l.Store.ResumeUser(ctx, k) })
 }
 
 // RotateUser gives a user's username, role and rooms to a new key, and revokes the old one. After an interruption, a
 // repeated call continues.
 func (l *Live) RotateUser(ctx context.Context, user string, to bus.UserKey) (bus.Change, error) {
-	return l.changeUser(ctx, UserRotate, user, "to "+to.NKey(), func(k bus.UserKey) (change.Result, error) {
+	return l.changeUser(ctx, audit.UserRotate, user, "to "+to.NKey(), func(k bus.UserKey) (change.Result, error) {
 		return l.Store.RotateUser(ctx, k, to)
 	})
 }
@@ -210,7 +211,7 @@ func (l *Live) Kick(ctx context.Context, user, server string, cid uint64) (bus.C
 	if cid != 0 {
 		detail += "/" + strconv.FormatUint(cid, 10)
 	}
-	return l.changeUser(ctx, ConnectionKick, user, detail, func(k bus.UserKey) (change.Result, error) {
+	return l.changeUser(ctx, audit.ConnectionKick, user, detail, func(k bus.UserKey) (change.Result, error) {
 		return l.Store.Kick(ctx, k, server, cid)
 	})
 }
@@ -234,7 +235,7 @@ func (l *Live) CreateInvite(ctx context.Context, invite bus.NewInvite) (created 
 		}
 	}
 
-	_, err = l.Record(ctx, InviteCreate, bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
+	_, err = l.Record(ctx, audit.InviteCreate, bus.AuditEntry{Detail: detail}, func() (bus.Change, error) {
 		err := l.checkInvitedAccounts(ctx, invite)
 		if err == nil {
 			created, err = l.Store.CreateInvite(ctx, invite)
@@ -249,7 +250,7 @@ func (l *Live) Invites(ctx context.Context) ([]bus.InviteInfo, error) { return l
 
 // WithdrawInvite invalidates an open invite. already reports that it was withdrawn before.
 func (l *Live) WithdrawInvite(ctx context.Context, id string) (info bus.InviteInfo, already bool, err error) {
-	c, err := l.Record(ctx, InviteWithdraw, bus.AuditEntry{Detail: "invite " + id}, func() (bus.Change, error) {
+	c, err := l.Record(ctx, audit.InviteWithdraw, bus.AuditEntry{Detail: "invite " + id}, func() (bus.Change, error) {
 		var already bool
 		var err error
 		info, already, err = l.Store.WithdrawInvite(ctx, id)

@@ -7,15 +7,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
-)
-
-// The actions that concern issuers and workload logins.
-const (
-	IssuerSet      = "issuer.set"
-	IssuerRemove   = "issuer.remove"
-	WorkloadSet    = "workload.set"
-	WorkloadRevoke = "workload.revoke"
 )
 
 // Issuers returns the registered issuers of workload tokens, sorted by name, each with its number of active workload
@@ -54,14 +47,14 @@ func (l *Live) SetIssuer(ctx context.Context, name bus.IssuerName, settings bus.
 		detail += ", with its own CA"
 	}
 
-	return l.Change(ctx, IssuerSet, bus.AuditEntry{Detail: detail}, func() (change.Result, error) {
+	return l.Change(ctx, audit.IssuerSet, bus.AuditEntry{Detail: detail}, func() (change.Result, error) {
 		return l.Store.SetIssuer(ctx, name, settings, replace)
 	})
 }
 
 // RemoveIssuer removes an issuer whose workload logins have all ended.
 func (l *Live) RemoveIssuer(ctx context.Context, name bus.IssuerName) (bus.Change, error) {
-	return l.Change(ctx, IssuerRemove, bus.AuditEntry{Detail: fmt.Sprintf("issuer %.32s", name)}, func() (change.Result, error) {
+	return l.Change(ctx, audit.IssuerRemove, bus.AuditEntry{Detail: fmt.Sprintf("issuer %.32s", name)}, func() (change.Result, error) {
 		return l.Store.RemoveIssuer(ctx, name)
 	})
 }
@@ -88,7 +81,7 @@ func (l *Live) SetWorkloadLogin(ctx context.Context, user, name string, rule bus
 
 	var storedUser bus.User
 	detail := fmt.Sprintf("workload login %.32s, %s", name, strings.Join(rule.Terms(), ", "))
-	result, err := l.changeLogins(ctx, WorkloadSet, user, detail, func(k bus.UserKey) (change.Result, error) {
+	result, err := l.changeLogins(ctx, audit.WorkloadSet, user, detail, func(k bus.UserKey) (change.Result, error) {
 		res, err := l.Store.SetWorkloadLogin(ctx, k, name, rule, replace)
 		storedUser = res.NewUser
 		return res, err
@@ -113,7 +106,7 @@ func (l *Live) RevokeWorkloadLogin(ctx context.Context, user, name string) (bus.
 		user = l.View.State().Person(u.Key).Key.NKey() // Person resolves any of the user's keys to the newest
 
 		var storedUser bus.User
-		result, err := l.changeLogins(ctx, WorkloadRevoke, user, fmt.Sprintf("workload login %.32s", name), func(k bus.UserKey) (change.Result, error) {
+		result, err := l.changeLogins(ctx, audit.WorkloadRevoke, user, fmt.Sprintf("workload login %.32s", name), func(k bus.UserKey) (change.Result, error) {
 			res, err := l.Store.RevokeWorkloadLogin(ctx, k, name)
 			storedUser = res.NewUser
 			return res, err

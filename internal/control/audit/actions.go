@@ -11,17 +11,17 @@ import (
 
 // removingActions lists the actions that only remove access.
 var removingActions = []string{
-	"user.revoke", "user.suspend", "user.expire", "room.archive", "room.hide", "room.member.remove", "room.member.shift_end",
-	"invite.withdraw", "hook.revoke", "hook.end_old_secret", "account.revoke", "account.expire", "token.revoke", "workload.revoke",
-	"issuer.remove",
+	UserRevoke, UserSuspend, UserExpire, RoomArchive, RoomHide, MemberRemove, MemberExpire,
+	InviteWithdraw, HookRevoke, HookEndOldSecret, AccountRevoke, AccountExpire, TokenRevoke, WorkloadRevoke,
+	IssuerRemove,
 }
 
 // neutralPrefixes has the beginnings of the actions that change nobody's access.
-var neutralPrefixes = []string{"room.rekey", "room.blob.", "user.encryption_key", "connection.kick", "consumer.", "queue.", "stream."}
+var neutralPrefixes = []string{"room.rekey", "room.blob.", "user.encryption_key", ConnectionKick, "consumer.", "queue.", "stream."}
 
 // routineActions lists the actions that can give access, but mostly repeat or carry out an earlier decision. They are
 // too frequent for the access stream.
-var routineActions = []string{"room.set", "room.grant", "user.renew"}
+var routineActions = []string{RoomSet, "room.grant", UserRenew}
 
 // GroupsChanged is in the detail of a single sign-on that has changed the user's groups, which is never routine.
 const GroupsChanged = "; groups changed to "
@@ -36,7 +36,7 @@ func isNeutral(action string) bool {
 
 // mayGiveAccess reports whether action can give somebody access. Asking for access, or refusing it, can't.
 func mayGiveAccess(action string) bool {
-	return !RemovesAccess(action) && !isNeutral(action) && action != "room.member.ask" && action != "room.member.refuse"
+	return !RemovesAccess(action) && !isNeutral(action) && action != AccessRequestCreate && action != AccessRequestDeny
 }
 
 // mayHaveTakenEffect reports whether e is the outcome of a change that was stored, or may have been.
@@ -61,7 +61,7 @@ func isGrantAttempt(e bus.AuditEntry) bool {
 // a room's messages.
 func isEssential(e bus.AuditEntry) bool {
 	if RemovesAccess(e.Action) {
-		return e.Kind == bus.AuditOutcome && e.Result == "ok" && e.Action != "room.hide"
+		return e.Kind == bus.AuditOutcome && e.Result == "ok" && e.Action != RoomHide
 	}
 	return mayGiveAccess(e.Action) && mayHaveTakenEffect(e)
 }

@@ -14,7 +14,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
-	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/probes"
 	"unibus.internal/internal/natsd/stream"
@@ -96,32 +95,32 @@ func (records accessRecords) applyLog(e Evidence, known logPosition, isCurrent b
 func (records accessRecords) applyEntry(entry bus.AuditEntry) string {
 	user, _ := bus.ParseUserKey(entry.User) // the zero key has no records
 	switch entry.Action {
-	case admin.UserRevoke, admin.UserRotate, admin.InviteReclaim, admin.HookRevoke:
+	case audit.UserRevoke, audit.UserRotate, audit.InviteReclaim, audit.HookRevoke:
 		return records.revoke(user.Hex(), entry.At)
-	case admin.UserSignIn:
-		if entry.User != entry.Actor && strings.Contains(entry.Detail, admin.SignInReplacesKey) {
+	case audit.UserSignIn:
+		if entry.User != entry.Actor && strings.Contains(entry.Detail, audit.SignInReplacesKey) {
 			return records.revoke(user.Hex(), entry.At)
 		}
 		return records.suspend(user, entry.At)
-	case admin.UserSuspend, admin.UserSet, admin.UserExpire, admin.AccountRevoke, admin.HookRenew, admin.HookEndOldSecret:
+	case audit.UserSuspend, audit.UserSet, audit.UserExpire, audit.AccountRevoke, audit.HookRenew, audit.HookEndOldSecret:
 		return records.suspend(user, entry.At)
-	case admin.AccountGrant:
+	case audit.AccountGrant:
 		if strings.Contains(entry.Detail, "; narrower") {
 			return records.suspend(user, entry.At)
 		}
-	case admin.TokenRevoke, admin.TokenRotate:
+	case audit.TokenRevoke, audit.TokenRotate:
 		return records.revokeToken(user, subjectOf(entry))
-	case admin.MemberSet, admin.MemberRemove:
+	case audit.MemberSet, audit.MemberRemove:
 		if u, isUser := userIn(records[user.Hex()]); isUser {
 			return records.leaveOut(access.MemberKey(entry.Room, user), fmt.Sprintf("the membership of %s in room %s", u.Handle, entry.Room))
 		}
-	case admin.RoomArchive:
+	case audit.RoomArchive:
 		return records.archive(entry.Room, entry.At)
-	case admin.InviteWithdraw, admin.InviteRenew:
+	case audit.InviteWithdraw, audit.InviteRenew:
 		return records.closeInvite(subjectOf(entry))
-	case admin.IssuerSet, admin.IssuerRemove:
+	case audit.IssuerSet, audit.IssuerRemove:
 		return records.leaveOut(access.IssuerRecordKey(bus.IssuerName(subjectOf(entry))), "issuer "+subjectOf(entry))
-	case admin.SSOSet:
+	case audit.SSOSet:
 		return records.leaveOut(access.SSOKey, "single sign-on")
 	}
 	return ""

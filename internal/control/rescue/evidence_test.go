@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access/accesstest"
-	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -43,10 +43,10 @@ func TestEvidence(t *testing.T) {
 		return []bus.AuditEntry{{At: backup.At.Add(after), Action: action, User: bob.NKey(), Room: "ops", Revision: revision, Result: "ok"}}
 	}
 
-	failed := logged(admin.UserRevoke, 0, 2*time.Hour)
+	failed := logged(audit.UserRevoke, 0, 2*time.Hour)
 	failed[0].Result = "failed"
-	newMachine := logged(admin.UserSignIn, 9, time.Hour)
-	newMachine[0].Detail = "account bob" + admin.SignInReplacesKey
+	newMachine := logged(audit.UserSignIn, 9, time.Hour)
+	newMachine[0].Detail = "account bob" + audit.SignInReplacesKey
 	current := state(0, 9, bus.Active, "n1", "n2")
 
 	for name, c := range map[string]struct {
@@ -68,20 +68,20 @@ func TestEvidence(t *testing.T) {
 		},
 		"a standby":                      {Evidence{States: state(1, 9, bus.Suspended, "n1", "n2")}, "active member unproven"},
 		"a revocation on a standby":      {Evidence{States: state(1, 9, bus.Revoked, "n1", "n2")}, "revoked member unproven"},
-		"a logged revocation":            {Evidence{Log: logged(admin.UserRevoke, 9, time.Hour)}, "revoked member unproven"},
-		"a logged new key":               {Evidence{Log: logged(admin.UserRotate, 9, time.Hour)}, "revoked member unproven"},
-		"a logged demotion":              {Evidence{Log: logged(admin.UserSet, 9, time.Hour)}, "suspended member unproven"},
-		"a logged removal":               {Evidence{Log: logged(admin.MemberRemove, 9, time.Hour)}, "active outside unproven"},
-		"a log whose clock is behind":    {Evidence{Log: logged(admin.UserSuspend, 9, -time.Second)}, "suspended member unproven"},
-		"a change that the backup has":   {Evidence{Log: logged(admin.UserSet, 2, time.Second)}, "active member unproven"},
-		"the log of a rebuilt cluster":   {Evidence{Log: logged(admin.UserSet, 2, 2*time.Second), LogCreated: backup.At.Add(1)}, "suspended member unproven"},
-		"a change that the nodes have":   {Evidence{States: current, Log: logged(admin.UserSet, 9, time.Hour)}, "active member current"},
-		"a change that the nodes lack":   {Evidence{States: current, Log: logged(admin.UserRevoke, 10, time.Hour)}, "revoked member unproven"},
+		"a logged revocation":            {Evidence{Log: logged(audit.UserRevoke, 9, time.Hour)}, "revoked member unproven"},
+		"a logged new key":               {Evidence{Log: logged(audit.UserRotate, 9, time.Hour)}, "revoked member unproven"},
+		"a logged demotion":              {Evidence{Log: logged(audit.UserSet, 9, time.Hour)}, "suspended member unproven"},
+		"a logged removal":               {Evidence{Log: logged(audit.MemberRemove, 9, time.Hour)}, "active outside unproven"},
+		"a log whose clock is behind":    {Evidence{Log: logged(audit.UserSuspend, 9, -time.Second)}, "suspended member unproven"},
+		"a change that the backup has":   {Evidence{Log: logged(audit.UserSet, 2, time.Second)}, "active member unproven"},
+		"the log of a rebuilt cluster":   {Evidence{Log: logged(audit.UserSet, 2, 2*time.Second), LogCreated: backup.At.Add(1)}, "suspended member unproven"},
+		"a change that the nodes have":   {Evidence{States: current, Log: logged(audit.UserSet, 9, time.Hour)}, "active member current"},
+		"a change that the nodes lack":   {Evidence{States: current, Log: logged(audit.UserRevoke, 10, time.Hour)}, "revoked member unproven"},
 		"an ignored state backup":        {Evidence{States: current, IsPartial: true}, "active member unproven"},
 		"a revocation that timed out":    {Evidence{Log: failed}, "revoked member unproven"},
 		"a failure that the nodes show":  {Evidence{States: current, Log: failed}, "active member current"},
 		"a sign-in with a new key":       {Evidence{Log: newMachine}, "revoked member unproven"},
-		"a change that only adds access": {Evidence{Log: logged(admin.TokenCreate, 9, time.Hour)}, "active member unproven"},
+		"a change that only adds access": {Evidence{Log: logged(audit.TokenCreate, 9, time.Hour)}, "active member unproven"},
 	} {
 		updated, update := backup.UpdatedBy(c.Evidence)
 		if _, err := updated.Check(); err != nil {

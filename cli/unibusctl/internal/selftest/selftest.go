@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 )
 
 // handlePattern matches the usernames of doctor's test users: the name of its room, followed by the user's purpose.
@@ -52,13 +53,13 @@ func IsRoutine(e bus.AuditEntry, handle string) bool {
 	// A test user's name consists of the test room's name and the user's purpose in the test.
 	room, purpose := match[1], match[2]
 	switch e.Action {
-	case admin.UserAdd:
+	case audit.UserAdd:
 		return e.Detail == AddDetail
-	case admin.UserSet:
+	case audit.UserSet:
 		return e.Detail == ExpiryDetail
-	case admin.UserRevoke: // doctor revokes only the user whose name ends in "-gone"
+	case audit.UserRevoke: // doctor revokes only the user whose name ends in "-gone"
 		return purpose == "gone"
-	case admin.RoomCreate:
+	case audit.RoomCreate:
 		return string(e.Room) == room
 	}
 	return false

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/selftest"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 )
 
 const (
@@ -47,50 +48,50 @@ type auditEvent struct {
 // made, and one for a change that was refused or failed. In them, %a is the actor, %u
 // the user who was changed, and %r the room.
 var auditPhrases = map[string][2]string{
-	admin.UserBootstrap:  {"%u is the first admin", "make %u the first admin"},
-	admin.UserAdd:        {"%a registered %u", "register %u"},
-	admin.UserSet:        {"%a changed %u", "change %u"},
-	admin.UserRevoke:     {"%a revoked %u", "revoke %u"},
-	admin.UserSuspend:    {"%a suspended %u", "suspend %u"},
-	admin.UserResume:     {"%a resumed %u", "resume %u"},
-	admin.UserRotate:     {"%a rotated the key of %u", "rotate the key of %u"},
-	admin.ConnectionKick: {"%a closed connections of %u", "close connections of %u"},
-	admin.InviteCreate:   {"%a created an invite", "create an invite"},
-	admin.InviteWithdraw: {"%a withdrew an invite", "withdraw an invite"},
-	admin.InviteRenew:    {"%a gave an invite a new token", "renew an invite"},
-	admin.InviteTakeOver: {"%a took over an invite", "take over an invite"},
-	admin.InviteReclaim:  {"A rebuilt host has reclaimed the username of %u", "reclaim the username of %u"},
-	admin.UserExpire:     {"%u expired after a long absence", "expire %u"},
-	admin.RoomCreate:     {"%a created the room %r", "create the room %r"},
-	admin.RoomSet:        {"%a changed the room %r", "change the room %r"},
-	admin.RoomArchive:    {"%a archived the room %r", "archive the room %r"},
-	admin.RoomPurge: {
+	audit.UserBootstrap:  {"%u is the first admin", "make %u the first admin"},
+	audit.UserAdd:        {"%a registered %u", "register %u"},
+	audit.UserSet:        {"%a changed %u", "change %u"},
+	audit.UserRevoke:     {"%a revoked %u", "revoke %u"},
+	audit.UserSuspend:    {"%a suspended %u", "suspend %u"},
+	audit.UserResume:     {"%a resumed %u", "resume %u"},
+	audit.UserRotate:     {"%a rotated the key of %u", "rotate the key of %u"},
+	audit.ConnectionKick: {"%a closed connections of %u", "close connections of %u"},
+	audit.InviteCreate:   {"%a created an invite", "create an invite"},
+	audit.InviteWithdraw: {"%a withdrew an invite", "withdraw an invite"},
+	audit.InviteRenew:    {"%a gave an invite a new token", "renew an invite"},
+	audit.InviteTakeOver: {"%a took over an invite", "take over an invite"},
+	audit.InviteReclaim:  {"A rebuilt host has reclaimed the username of %u", "reclaim the username of %u"},
+	audit.UserExpire:     {"%u expired after a long absence", "expire %u"},
+	audit.RoomCreate:     {"%a created the room %r", "create the room %r"},
+	audit.RoomSet:        {"%a changed the room %r", "change the room %r"},
+	audit.RoomArchive:    {"%a archived the room %r", "archive the room %r"},
+	audit.RoomPurge: {
 		"The archived room %r was purged, as its owners configured",
 		"purge the archived room %r",
 	},
-	admin.RoomHide:      {"%a deleted a message in %r", "delete a message in %r"},
-	admin.MemberSet:     {"%a added %u to %r", "add %u to %r"},
-	admin.MemberRemove:  {"%a removed %u from %r", "remove %u from %r"},
-	admin.MemberAccept:  {"%u has joined %r", "join %r"},
-	admin.MemberExpire:  {"The temporary membership of %u in %r expired", "end the membership of %u in %r"},
-	admin.HookCreate:    {"%a created %u", "create a hook in %r"},
-	admin.HookRenew:     {"%a renewed the secret of %u", "renew a hook of %r"},
-	admin.HookRevoke:    {"%a revoked %u", "revoke a hook of %r"},
-	admin.AccountGrant:  {"%a granted %u an application account", "grant %u an application account"},
-	admin.AccountRevoke: {"%a revoked the access of %u to an application account", "end the access of %u to an application account"},
-	admin.AccountExpire: {"A grant of %u for an application account expired", "end a grant of %u"},
-	admin.TokenCreate:   {"%a created a login token for %u", "create a login token for %u"},
-	admin.TokenRevoke:   {"%a revoked a login token of %u", "revoke a login token of %u"},
+	audit.RoomHide:      {"%a deleted a message in %r", "delete a message in %r"},
+	audit.MemberSet:     {"%a added %u to %r", "add %u to %r"},
+	audit.MemberRemove:  {"%a removed %u from %r", "remove %u from %r"},
+	audit.MemberAccept:  {"%u has joined %r", "join %r"},
+	audit.MemberExpire:  {"The temporary membership of %u in %r expired", "end the membership of %u in %r"},
+	audit.HookCreate:    {"%a created %u", "create a hook in %r"},
+	audit.HookRenew:     {"%a renewed the secret of %u", "renew a hook of %r"},
+	audit.HookRevoke:    {"%a revoked %u", "revoke a hook of %r"},
+	audit.AccountGrant:  {"%a granted %u an application account", "grant %u an application account"},
+	audit.AccountRevoke: {"%a revoked the access of %u to an application account", "end the access of %u to an application account"},
+	audit.AccountExpire: {"A grant of %u for an application account expired", "end a grant of %u"},
+	audit.TokenCreate:   {"%a created a login token for %u", "create a login token for %u"},
+	audit.TokenRevoke:   {"%a revoked a login token of %u", "revoke a login token of %u"},
 
-	admin.TokenRotate:      {"%a rotated a login token of %u", "rotate a login token of %u"},
-	admin.HookEndOldSecret: {"%a ended the old secret of %u", "end the old secret of a hook of %r"},
-	admin.UserKeepSecrets:  {"%a kept the secrets that %u knows", "keep the secrets that %u knows"},
+	audit.TokenRotate:      {"%a rotated a login token of %u", "rotate a login token of %u"},
+	audit.HookEndOldSecret: {"%a ended the old secret of %u", "end the old secret of a hook of %r"},
+	audit.UserKeepSecrets:  {"%a kept the secrets that %u knows", "keep the secrets that %u knows"},
 
-	admin.IssuerSet:      {"%a set an issuer of workload logins", "set an issuer"},
-	admin.IssuerRemove:   {"%a removed an issuer of workload logins", "remove an issuer"},
+	audit.IssuerSet:      {"%a set an issuer of workload logins", "set an issuer"},
+	audit.IssuerRemove:   {"%a removed an issuer of workload logins", "remove an issuer"},
 	"issuer.keys":        {"An issuer of workload logins has new keys", "fetch the keys of an issuer"},
-	admin.WorkloadSet:    {"%a gave %u a workload login", "give %u a workload login"},
-	admin.WorkloadRevoke: {"%a revoked a workload login of %u", "revoke a workload login of %u"},
+	audit.WorkloadSet:    {"%a gave %u a workload login", "give %u a workload login"},
+	audit.WorkloadRevoke: {"%a revoked a workload login of %u", "revoke a workload login of %u"},
 	bus.AuditShareAdd:    {"A share between accounts was added", "add a share"},
 	bus.AuditShareRemove: {"A share between accounts was removed", "remove a share"},
 	"cluster.apply":      {"An operator changed the cluster", "change the cluster"},
@@ -104,7 +105,7 @@ var auditPhrases = map[string][2]string{
 	"cluster.forget":     {"An operator removed a dead node", "remove a dead node"},
 	"cluster.grow":       {"An operator moved a node to its own machine", "move a node to its own machine"},
 	"cluster.pki":        {"An operator replaced certificates", "replace certificates"},
-	admin.BackupCreate:   {"A backup was created", "make a backup"},
+	audit.BackupCreate:   {"A backup was created", "make a backup"},
 	"invite.redeem":      {"%u has joined the bus", "join the bus"},
 	"room.blob.put":      {"%a uploaded a file to %r", "upload a file to %r"},
 	"room.blob.delete":   {"%a deleted a file from %r", "delete a file from %r"},
@@ -505,12 +506,12 @@ func newAuditEvent(r bus.AuditRecord, names map[string]string) (auditEvent, bool
 	default:
 		setPhrase(successAndFailure[0])
 		switch r.Action {
-		case "room.rekey", admin.HookCreate, admin.HookRenew, admin.HookRevoke:
+		case "room.rekey", audit.HookCreate, audit.HookRenew, audit.HookRevoke:
 			e.Detail = "" // Detail is a hash, or repeats the sentence
-		case admin.MemberSet, admin.UserAdd, admin.UserSet, admin.InviteCreate:
+		case audit.MemberSet, audit.UserAdd, audit.UserSet, audit.InviteCreate:
 			e.Detail = strings.NewReplacer("role ", "as ", " handle ", ", called ").Replace(e.Detail) // "role admin" becomes "as admin", and "handle bob" becomes "called bob"
 		}
-		if r.Action == admin.MemberRemove && r.Actor == r.User {
+		if r.Action == audit.MemberRemove && r.Actor == r.User {
 			setPhrase("%u left %r")
 		}
 		if r.Result == "unproven" {

@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 )
 
 // streamRequests maps each audited request about an application account's stream to its verb.
@@ -18,7 +18,7 @@ var streamRequests = map[string]string{
 }
 
 // roomDeletions are the actions that delete data of a room.
-var roomDeletions = []string{admin.RoomPurge, admin.RoomHide, "room.blob.delete", "queue.delete", "queue.purge", "queue.discard"}
+var roomDeletions = []string{audit.RoomPurge, audit.RoomHide, "room.blob.delete", "queue.delete", "queue.purge", "queue.discard"}
 
 // loadDeletionEvents returns the events about deletions and purges for the audit log page. Deletions in rooms are picked
 // from loaded, the records already read. Deletions of application streams need a query of their own over q's whole

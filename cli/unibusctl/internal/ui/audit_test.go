@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 )
 
 // newest returns each record of the last hours exactly once, however long the audit
@@ -122,9 +122,9 @@ func TestAuditRecordsBecomeEvents(t *testing.T) {
 		Kind: bus.AuditConnect, Action: "connect", User: "U" + strings.Repeat("X", 55), Result: "deny", Detail: "unknown",
 	}
 	events := toAuditEvents([]bus.AuditRecord{
-		record(0, bus.AuditEntry{Kind: bus.AuditAttempt, Action: admin.UserRevoke, Actor: alice, User: ci}),
+		record(0, bus.AuditEntry{Kind: bus.AuditAttempt, Action: audit.UserRevoke, Actor: alice, User: ci}),
 		record(1, bus.AuditEntry{
-			Kind: bus.AuditOutcome, Action: admin.MemberSet, Actor: alice, User: ci, Room: "ops",
+			Kind: bus.AuditOutcome, Action: audit.MemberSet, Actor: alice, User: ci, Room: "ops",
 			Result: "ok", Detail: "role writer",
 		}),
 		record(2, refused), record(3, refused), record(4, folded),

@@ -9,7 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
-	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 )
 
@@ -28,7 +28,7 @@ type createAccessRequest struct {
 func (a *api) requestAccess(ctx context.Context, c *caller, in *createAccessRequest) (bus.Change, error) {
 	request := bus.AccessRequest{Room: in.Room, Role: in.Role, Seconds: in.Seconds, Why: in.Why}
 	entry := bus.AuditEntry{User: c.key.NKey(), Room: in.Room, Detail: fmt.Sprintf("%s for %s", request.Role, bus.BriefDuration(request.Duration()))}
-	requestResult, err := c.admin.Change(ctx, admin.AccessRequestCreate, entry, func() (change.Result, error) {
+	requestResult, err := c.admin.Change(ctx, audit.AccessRequestCreate, entry, func() (change.Result, error) {
 		return change.RequestAccess(ctx, c.admin.Store, c.key, request)
 	})
 	if err != nil {
@@ -80,7 +80,7 @@ func (r *denyAccessRequest) resolve(c *caller) error {
 
 func (a *api) denyAccess(ctx context.Context, c *caller, in *denyAccessRequest) (bus.Change, error) {
 	requester := in.target(c).user
-	return c.admin.Change(ctx, admin.AccessRequestDeny, bus.AuditEntry{User: requester.NKey(), Room: in.Room}, func() (change.Result, error) {
+	return c.admin.Change(ctx, audit.AccessRequestDeny, bus.AuditEntry{User: requester.NKey(), Room: in.Room}, func() (change.Result, error) {
 		return change.DenyAccess(ctx, c.admin.Store, in.Room, requester)
 	})
 }
@@ -103,7 +103,7 @@ func accessRequestOperations() []operation {
 				"which it names in its `grant_to` setting. If you are one of them, your request is approved immediately. The " +
 				"response doesn't reveal whether the room exists. You can make five requests in 12 hours.",
 			body: createAccessRequest{"ops", bus.Writer, 7200, "restore db1"}, errors: []int{http.StatusConflict},
-		}, http.StatusOK, admin.AccessRequestCreate, (*api).requestAccess),
+		}, http.StatusOK, audit.AccessRequestCreate, (*api).requestAccess),
 		readOperation(operationSpec{
 			id: "listRequests", method: http.MethodGet, path: "/v1/requests", tag: "rooms", summary: "List requests for access to rooms",
 			detail: "Admins and auditors see the requests for all rooms, and other users see those for their own rooms. A " +
@@ -116,6 +116,6 @@ func accessRequestOperations() []operation {
 			summary: "Deny or withdraw an access request",
 			detail: "The room's owners and admins can deny a request, and users can withdraw their own. The requester isn't " +
 				"notified of a denial. " + notFoundNote,
-		}, http.StatusOK, admin.AccessRequestDeny, (*api).denyAccess),
+		}, http.StatusOK, audit.AccessRequestDeny, (*api).denyAccess),
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"net/http"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 )
 
 type connectionQuery struct {
@@ -71,7 +71,7 @@ func connectionOperations() []operation {
 				"parameter to close only those to one node, and add `cid` to close a single connection. " +
 				"The user keeps their access, so their clients can reconnect.",
 			response: exampleKick, errors: []int{http.StatusForbidden, http.StatusNotFound},
-		}, http.StatusOK, admin.ConnectionKick, func(_ *api, ctx context.Context, c *caller, in *kickRequest) (bus.Change, error) {
+		}, http.StatusOK, audit.ConnectionKick, func(_ *api, ctx context.Context, c *caller, in *kickRequest) (bus.Change, error) {
 			return c.admin.Kick(ctx, string(in.User), string(in.Server), in.CID)
 		}),
 	}

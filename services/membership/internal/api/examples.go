@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/health/condition"
 )
 
@@ -117,7 +117,7 @@ var (
 		N: 1, Public: make([]byte, bus.EncryptionKeySize), CreatedAt: exampleTime, Signature: make([]byte, 64),
 	}
 	exampleRecord = bus.AuditRecord{
-		At: exampleTime, Kind: bus.AuditOutcome, Action: admin.UserRevoke, Actor: exampleAlice.NKey(),
+		At: exampleTime, Kind: bus.AuditOutcome, Action: audit.UserRevoke, Actor: exampleAlice.NKey(),
 		User: exampleAlice.NKey(),
 		From: "198.18.0.9", Request: "5f0c1f2e3d4c5b6a", Result: "ok", Revision: 13,
 		Seq: 81, Instance: "membership-n1",

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 )
 
 type hooksAnswer struct {
@@ -104,7 +104,7 @@ func hookOperations() []operation {
 				"Save the secret in the response, because you can't retrieve it later. Use it as a bearer token to publish " +
 				"with `POST /hooks` or, for a read token, to read the room with `GET /read`. " + notFoundNote,
 			body: createHookRequest{Name: "alertmanager", ExpiresInSeconds: 31536000}, response: exampleHookCreated,
-		}, http.StatusCreated, admin.HookCreate, (*api).createHook),
+		}, http.StatusCreated, audit.HookCreate, (*api).createHook),
 		writeOperation(operationSpec{
 			id: "renewHook", method: http.MethodPost, path: "/v1/rooms/{room}/hooks/{hook}/renew", tag: "hooks",
 			summary: "Replace the secret of a webhook or read token",
@@ -112,13 +112,13 @@ func hookOperations() []operation {
 				"reading the room over HTTP. The old one keeps working for one hour, so that you have time to update its " +
 				"clients. " + notFoundNote,
 			body: map[string]any{"expires_in_seconds": 31536000}, response: exampleHookCreated,
-		}, http.StatusOK, admin.HookRenew, (*api).renewHook),
+		}, http.StatusOK, audit.HookRenew, (*api).renewHook),
 		writeOperation(operationSpec{
 			id: "revokeHook", method: http.MethodDelete, path: "/v1/rooms/{room}/hooks/{hook}", tag: "hooks",
 			summary: "Revoke a webhook or read token",
 			detail: "Available to the room's owners and to admins. Its secret can no longer be used to publish to or read " +
 				"the room over HTTP, and its name can be reused. " + auditNote + " " + notFoundNote,
-		}, http.StatusOK, admin.HookRevoke, func(_ *api, ctx context.Context, c *caller, in *hookPath) (bus.Change, error) {
+		}, http.StatusOK, audit.HookRevoke, func(_ *api, ctx context.Context, c *caller, in *hookPath) (bus.Change, error) {
 			return c.admin.RevokeHook(ctx, in.Room, in.Hook)
 		}),
 	}

@@ -8,6 +8,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 )
 
@@ -136,7 +137,7 @@ func inviteOperations() []operation {
 				Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}, ExpiresInSeconds: 3600,
 			},
 			response: inviteCreatedAnswer{exampleInviteCreated},
-		}, http.StatusCreated, admin.InviteCreate, (*api).createInvite),
+		}, http.StatusCreated, audit.InviteCreate, (*api).createInvite),
 		queryOperation(operationSpec{
 			id: "listInvites", method: http.MethodGet, path: "/v1/invites", tag: "invites", summary: "List invites, newest first",
 			detail:   "Requires the admin or auditor role. The invites' secret tokens aren't included.",
@@ -147,7 +148,7 @@ func inviteOperations() []operation {
 			summary:  "Withdraw an invite",
 			detail:   "Requires the admin role. The invite can no longer be used to register. " + auditNote,
 			response: inviteWithdrawnAnswer{exampleInvite, false},
-		}, http.StatusOK, admin.InviteWithdraw, (*api).withdrawInvite),
+		}, http.StatusOK, audit.InviteWithdraw, (*api).withdrawInvite),
 		enrollOperation(operationSpec{
 			id: enrollOperationID, method: http.MethodPost, path: "/v1/enroll", tag: "invites",
 			summary: "Register as a user with an invite or single sign-on",

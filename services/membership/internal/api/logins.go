@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 )
 
@@ -211,7 +212,7 @@ func loginOperations() []operation {
 				"connections to the account are closed. Lowering `max_connections` doesn't close existing connections. A request " +
 				"that would give access which it doesn't name is rejected with status 409 and the reason `unnamed_access`.",
 			body: map[string]any{"rights": rights, "expires_at": nil},
-		}, http.StatusOK, admin.AccountGrant, (*api).grantAccount),
+		}, http.StatusOK, audit.AccountGrant, (*api).grantAccount),
 		grantPreviewOperation(),
 		writeOperation(operationSpec{
 			id: "revokeAccount", method: http.MethodDelete, path: "/v1/users/{user}/grants/{account}", tag: "users",
@@ -219,7 +220,7 @@ func loginOperations() []operation {
 			detail: "Requires the admin role. The user's login tokens for the account are revoked, and their connections " +
 				"to it are closed. The user loses access even if one of their single sign-on groups would give it to " +
 				"them. " + auditNote,
-		}, http.StatusOK, admin.AccountRevoke, (*api).revokeAccount),
+		}, http.StatusOK, audit.AccountRevoke, (*api).revokeAccount),
 		readOperation(operationSpec{
 			id: "listGrants", method: http.MethodGet, path: "/v1/grants", tag: "users", summary: "List users' access to application accounts",
 			detail: "Each entry gives one user access to one NATS account. Admins and auditors see every user's entries, " +
@@ -233,7 +234,7 @@ func loginOperations() []operation {
 				"response, because you can't retrieve it later. The token only works for NATS connections, not for this API.",
 			body:     map[string]any{"app_account": token.Account, "name": token.Name},
 			response: tokenCreatedAnswer{bus.LoginTokenCreated{LoginTokenInfo: token, Token: "ubt_" + token.ID + "_..."}},
-		}, http.StatusCreated, admin.TokenCreate, (*api).createToken),
+		}, http.StatusCreated, audit.TokenCreate, (*api).createToken),
 		queryOperation(operationSpec{
 			id: "listLoginTokens", method: http.MethodGet, path: "/v1/tokens", tag: "users", summary: "List login tokens",
 			detail: "A login token is a secret that a NATS client logs in with instead of an nkey. Admins and auditors see " +
@@ -244,6 +245,6 @@ func loginOperations() []operation {
 		writeOperation(operationSpec{
 			id: "revokeLoginToken", method: http.MethodDelete, path: "/v1/tokens/{id}", tag: "users", summary: "Revoke a login token",
 			detail: "Available to the token's user and to admins. Connections that logged in with the token are closed. " + auditNote,
-		}, http.StatusOK, admin.TokenRevoke, (*api).revokeToken),
+		}, http.StatusOK, audit.TokenRevoke, (*api).revokeToken),
 	}
 }

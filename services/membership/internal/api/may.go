@@ -2,7 +2,7 @@ package api
 
 import (
 	"unibus.internal/bus"
-	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 )
 
 // action names the action of a request. The audit log uses the same names.
@@ -24,7 +24,7 @@ const (
 	memberPreview     action = "member.preview"
 	connectionList    action = "connection.list"
 	inviteList        action = "invite.list"
-	inviteRedeem      action = admin.InviteRedeem
+	inviteRedeem      action = audit.InviteRedeem
 	roomList          action = "room.list"
 	roomListAll       action = "room.list_all"
 	roomShow          action = "room.show"
@@ -129,21 +129,21 @@ func checkPermission(who principal, act action, t target) error {
 	}
 
 	switch act {
-	case meShow, meEncryptionKey, meConsent, userShow, roomList, publishStreamOpen, admin.AccessRequestCreate:
+	case meShow, meEncryptionKey, meConsent, userShow, roomList, publishStreamOpen, audit.AccessRequestCreate:
 		return nil // these concern the caller, or show only what the caller may see
-	case userList, admin.UserAdd, admin.UserSet, admin.UserRevoke, admin.UserSuspend, admin.UserResume, admin.UserKeepSecrets,
-		connectionList, admin.ConnectionKick, admin.InviteCreate, inviteList, admin.InviteWithdraw, admin.InviteTakeOver,
-		admin.InviteRenew, admin.AccountGrant, grantPreview, admin.AccountRevoke,
-		issuerList, admin.IssuerSet, admin.IssuerRemove, admin.WorkloadSet, admin.WorkloadRevoke, workloadTest, machineCheck,
-		roomListAll, auditList, auditVerify, clusterShow, ssoShow, ssoTest, admin.SSOSet:
+	case userList, audit.UserAdd, audit.UserSet, audit.UserRevoke, audit.UserSuspend, audit.UserResume, audit.UserKeepSecrets,
+		connectionList, audit.ConnectionKick, audit.InviteCreate, inviteList, audit.InviteWithdraw, audit.InviteTakeOver,
+		audit.InviteRenew, audit.AccountGrant, grantPreview, audit.AccountRevoke,
+		issuerList, audit.IssuerSet, audit.IssuerRemove, audit.WorkloadSet, audit.WorkloadRevoke, workloadTest, machineCheck,
+		roomListAll, auditList, auditVerify, clusterShow, ssoShow, ssoTest, audit.SSOSet:
 		return forbidUnless(who.role == bus.Admin, "only an admin may do this")
-	case admin.UserRotate, userAccess, loginList, admin.TokenCreate, admin.TokenRotate, admin.TokenRevoke:
+	case audit.UserRotate, userAccess, loginList, audit.TokenCreate, audit.TokenRotate, audit.TokenRevoke:
 		// The Store checks that an admin creates tokens only for machines.
 		return forbidUnless(who.role == bus.Admin || who.key == t.user, "only an admin may do this for another user")
 	case appStatsList:
 		return forbidUnless(!t.statsForbidden,
 			"only admins, auditors and users with full or read-only access to an account may view its streams and consumers")
-	case admin.RoomCreate:
+	case audit.RoomCreate:
 		return forbidUnless(who.role == bus.Admin || who.key == t.user, "only an admin may create a room for another user")
 	case roomShow, memberList, forwardList, roomKeys:
 		return authorizeRoomManagement(who, t, t.callerRole.Rank() > 0)
@@ -180,22 +180,22 @@ func checkPermission(who principal, act action, t target) error {
 			return nil
 		}
 		return forbidUnless(t.callerRole == bus.Owner, "only an owner of the room may do this")
-	case roomAudit, admin.RoomSet, admin.RoomArchive, admin.MemberSet, memberPreview, admin.HookCreate, admin.HookRenew, admin.HookRevoke,
-		admin.HookEndOldSecret:
+	case roomAudit, audit.RoomSet, audit.RoomArchive, audit.MemberSet, memberPreview, audit.HookCreate, audit.HookRenew, audit.HookRevoke,
+		audit.HookEndOldSecret:
 		return authorizeRoomManagement(who, t, t.callerRole == bus.Owner)
-	case admin.RoomHide: // users may delete their own messages, even without permission to write
+	case audit.RoomHide: // users may delete their own messages, even without permission to write
 		return authorizeRoomManagement(who, t, t.callerRole == bus.Owner || who.key == t.user)
-	case admin.MemberAccept: // the Store checks whether the caller is invited
+	case audit.MemberAccept: // the Store checks whether the caller is invited
 		if !t.wasEverMember {
 			return roomNotFound(t.room)
 		}
 		return nil
-	case admin.MemberRemove:
+	case audit.MemberRemove:
 		if who.key == t.user && t.wasEverMember { // a member leaves; a former member may repeat that
 			return nil
 		}
 		return authorizeRoomManagement(who, t, t.callerRole == bus.Owner)
-	case admin.AccessRequestDeny:
+	case audit.AccessRequestDeny:
 		if who.key == t.user { // requesters may withdraw, whether or not the room exists
 			return nil
 		}

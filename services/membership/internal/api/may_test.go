@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 )
 
 // The expected rights, written by hand from the design: y (yes), f (forbidden) or
@@ -21,48 +21,48 @@ var mayTable = map[action]string{
 	appStatsList:         "y     y     y      y      y      y        y", // see TestMaySeeFigures
 	roomList:             "y     y     y      y      y      y        y",
 	userList:             "y     f     f      f      f      f        f",
-	admin.UserAdd:        "y     f     f      f      f      f        f",
-	admin.UserSet:        "y     f     f      f      f      f        f",
-	admin.UserRevoke:     "y     f     f      f      f      f        f",
-	admin.UserSuspend:    "y     f     f      f      f      f        f",
-	admin.UserResume:     "y     f     f      f      f      f        f",
+	audit.UserAdd:        "y     f     f      f      f      f        f",
+	audit.UserSet:        "y     f     f      f      f      f        f",
+	audit.UserRevoke:     "y     f     f      f      f      f        f",
+	audit.UserSuspend:    "y     f     f      f      f      f        f",
+	audit.UserResume:     "y     f     f      f      f      f        f",
 	connectionList:       "y     f     f      f      f      f        f",
-	admin.ConnectionKick: "y     f     f      f      f      f        f",
-	admin.InviteCreate:   "y     f     f      f      f      f        f",
+	audit.ConnectionKick: "y     f     f      f      f      f        f",
+	audit.InviteCreate:   "y     f     f      f      f      f        f",
 	inviteList:           "y     f     f      f      f      f        f",
-	admin.InviteTakeOver: "y     f     f      f      f      f        f",
-	admin.AccountGrant:   "y     f     f      f      f      f        f",
-	admin.AccountRevoke:  "y     f     f      f      f      f        f",
+	audit.InviteTakeOver: "y     f     f      f      f      f        f",
+	audit.AccountGrant:   "y     f     f      f      f      f        f",
+	audit.AccountRevoke:  "y     f     f      f      f      f        f",
 	loginList:            "y     f     f      f      f      f        y",
-	admin.TokenCreate:    "y     f     f      f      f      f        y",
-	admin.TokenRevoke:    "y     f     f      f      f      f        y",
+	audit.TokenCreate:    "y     f     f      f      f      f        y",
+	audit.TokenRevoke:    "y     f     f      f      f      f        y",
 	issuerList:           "y     f     f      f      f      f        f",
-	admin.IssuerSet:      "y     f     f      f      f      f        f",
-	admin.IssuerRemove:   "y     f     f      f      f      f        f",
-	admin.WorkloadSet:    "y     f     f      f      f      f        f",
-	admin.WorkloadRevoke: "y     f     f      f      f      f        f",
+	audit.IssuerSet:      "y     f     f      f      f      f        f",
+	audit.IssuerRemove:   "y     f     f      f      f      f        f",
+	audit.WorkloadSet:    "y     f     f      f      f      f        f",
+	audit.WorkloadRevoke: "y     f     f      f      f      f        f",
 	grantPreview:         "y     f     f      f      f      f        f",
 	machineCheck:         "y     f     f      f      f      f        f",
 	workloadTest:         "y     f     f      f      f      f        f",
-	admin.InviteRenew:    "y     f     f      f      f      f        f",
-	admin.InviteWithdraw: "y     f     f      f      f      f        f",
+	audit.InviteRenew:    "y     f     f      f      f      f        f",
+	audit.InviteWithdraw: "y     f     f      f      f      f        f",
 	roomListAll:          "y     f     f      f      f      f        f",
 	auditList:            "y     f     f      f      f      f        f",
 	auditVerify:          "y     f     f      f      f      f        f",
 	clusterShow:          "y     f     f      f      f      f        f",
 	ssoShow:              "y     f     f      f      f      f        f",
 	ssoTest:              "y     f     f      f      f      f        f",
-	admin.SSOSet:         "y     f     f      f      f      f        f",
-	admin.UserSignIn:     "f     f     f      f      f      f        f", // as for inviteRedeem
-	admin.UserRotate:     "y     f     f      f      f      f        y",
+	audit.SSOSet:         "y     f     f      f      f      f        f",
+	audit.UserSignIn:     "f     f     f      f      f      f        f", // as for inviteRedeem
+	audit.UserRotate:     "y     f     f      f      f      f        y",
 	userAccess:           "y     f     f      f      f      f        y",
 
-	admin.UserKeepSecrets:  "y     f     f      f      f      f        f",
-	admin.TokenRotate:      "y     f     f      f      f      f        y",
-	admin.HookEndOldSecret: "y     y     f      f      n      n        f",
+	audit.UserKeepSecrets:  "y     f     f      f      f      f        f",
+	audit.TokenRotate:      "y     f     f      f      f      f        y",
+	audit.HookEndOldSecret: "y     y     f      f      n      n        f",
 
 	// this depends on the owner of the new room: see the targets
-	admin.RoomCreate:          "y     f     f      f      f      f        y",
+	audit.RoomCreate:          "y     f     f      f      f      f        y",
 	roomShow:                  "y     y     y      y      n      n        y",
 	memberList:                "y     y     y      y      n      n        y",
 	roomMessages:              "n     y     y      y      n      n        y",
@@ -79,23 +79,23 @@ var mayTable = map[action]string{
 	consumerDelete:            "n     y     f      f      n      n        f",
 	roomPresence:              "f     y     f      f      n      n        f",
 	roomAudit:                 "y     y     f      f      n      n        f",
-	admin.RoomSet:             "y     y     f      f      n      n        f",
-	admin.RoomArchive:         "y     y     f      f      n      n        f",
-	admin.RoomHide:            "y     y     f      f      n      n        y",
+	audit.RoomSet:             "y     y     f      f      n      n        f",
+	audit.RoomArchive:         "y     y     f      f      n      n        f",
+	audit.RoomHide:            "y     y     f      f      n      n        y",
 	blobList:                  "n     y     y      y      n      n        y",
 	blobGet:                   "n     y     y      y      n      n        y",
 	blobPut:                   "n     y     y      f      n      n        f",
 	blobDelete:                "n     y     y      f      n      n        f",
 	memberPreview:             "y     y     f      f      n      n        f",
-	admin.MemberSet:           "y     y     f      f      n      n        f",
-	admin.AccessRequestCreate: "y     y     y      y      y      y        y",
-	admin.AccessRequestDeny:   "y     y     f      f      n      n        y",
-	admin.MemberAccept:        "n     y     y      y      y      n        y", // the Store checks whether the caller is invited
-	admin.MemberRemove:        "y     y     f      f      n      n        y",
+	audit.MemberSet:           "y     y     f      f      n      n        f",
+	audit.AccessRequestCreate: "y     y     y      y      y      y        y",
+	audit.AccessRequestDeny:   "y     y     f      f      n      n        y",
+	audit.MemberAccept:        "n     y     y      y      y      n        y", // the Store checks whether the caller is invited
+	audit.MemberRemove:        "y     y     f      f      n      n        y",
 	hookList:                  "y     y     y      y      n      n        y",
-	admin.HookCreate:          "y     y     f      f      n      n        f",
-	admin.HookRenew:           "y     y     f      f      n      n        f",
-	admin.HookRevoke:          "y     y     f      f      n      n        f",
+	audit.HookCreate:          "y     y     f      f      n      n        f",
+	audit.HookRenew:           "y     y     f      f      n      n        f",
+	audit.HookRevoke:          "y     y     f      f      n      n        f",
 	forwardList:               "y     y     y      y      n      n        y",
 	forwardSave:               "n     y     y      y      n      n        y",
 	roomKeys:                  "y     y     y      y      n      n        y",
@@ -139,7 +139,7 @@ func TestMay(t *testing.T) {
 	}
 	// A former member may repeat the leaving. Others get the response for an unknown room.
 	for past, want := range map[bool]bus.Code{true: "", false: bus.NotFound} {
-		if err := checkPermission(principal{me, bus.Member}, admin.MemberRemove,
+		if err := checkPermission(principal{me, bus.Member}, audit.MemberRemove,
 			target{user: me, room: "ops", wasEverMember: past}); bus.CodeOf(err) != want {
 			t.Errorf("leaving, past %v: %v", past, err)
 		}
@@ -157,12 +157,12 @@ func TestMay(t *testing.T) {
 		if err := checkPermission(s, roomShow, target{room: "ops", callerRole: "god"}); bus.CodeOf(err) != bus.NotFound {
 			t.Errorf("%q: %v", s.role, err)
 		}
-		if err := checkPermission(s, admin.UserRevoke, target{user: other}); bus.CodeOf(err) != bus.Forbidden {
+		if err := checkPermission(s, audit.UserRevoke, target{user: other}); bus.CodeOf(err) != bus.Forbidden {
 			t.Errorf("%q: %v", s.role, err)
 		}
 	}
 	// The zero key means an unknown user, so it never equals a caller.
-	if err := checkPermission(principal{me, bus.Member}, admin.UserRotate, target{}); bus.CodeOf(err) != bus.Forbidden {
+	if err := checkPermission(principal{me, bus.Member}, audit.UserRotate, target{}); bus.CodeOf(err) != bus.Forbidden {
 		t.Errorf("rotate nobody: %v", err)
 	}
 }

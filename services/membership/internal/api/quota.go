@@ -8,7 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
-	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/room/files"
 	"unibus.internal/services/membership/internal/plural"
@@ -105,8 +105,8 @@ func reservedBytes(rooms []bus.Room) (bytes int64) {
 // quotaExemptActions lists the changes that do not count against a quota. They remove access or free
 // space, and must always be possible.
 var quotaExemptActions = map[action]bool{
-	admin.MemberRemove: true, admin.RoomArchive: true, blobDelete: true,
-	admin.RoomHide: true, admin.HookRevoke: true, admin.TokenRevoke: true,
+	audit.MemberRemove: true, audit.RoomArchive: true, blobDelete: true,
+	audit.RoomHide: true, audit.HookRevoke: true, audit.TokenRevoke: true,
 }
 
 // bodyBytesPerChange is the number of request body bytes that count as one additional change.
@@ -122,7 +122,7 @@ const deletedRecordsPerChange = 25
 // body. countDeleted returns the number of the caller's deleted rooms and hooks.
 func changeCost(act action, bodySize int, countDeleted func() int) float64 {
 	cost := 1 + bodySize/bodyBytesPerChange
-	if act == admin.RoomCreate || act == admin.HookCreate {
+	if act == audit.RoomCreate || act == audit.HookCreate {
 		cost += countDeleted() / deletedRecordsPerChange
 	}
 	return float64(cost)

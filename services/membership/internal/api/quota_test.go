@@ -7,7 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
-	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 )
 
 // A file that replaces another one needs only the space by which it is larger. During the upload, no other
@@ -71,22 +71,22 @@ func TestChangeCost(t *testing.T) {
 		act        action
 		body, left int
 		want       float64
-	}{{admin.RoomCreate, 100, 0, 1}, {admin.RoomCreate, 100, 24, 1}, {admin.HookCreate, 100, 250, 11}, {
-		admin.RoomSet,
+	}{{audit.RoomCreate, 100, 0, 1}, {audit.RoomCreate, 100, 24, 1}, {audit.HookCreate, 100, 250, 11}, {
+		audit.RoomSet,
 		100, 250, 1,
-	}, {admin.RoomSet, 40 << 10, 0, 3}} {
+	}, {audit.RoomSet, 40 << 10, 0, 3}} {
 		if got := changeCost(c.act, c.body, func() int { return c.left }); got != c.want {
 			t.Errorf("%+v costs %f", c, got)
 		}
 	}
 	year := 2 * 365
-	if cost := changeCost(admin.RoomCreate, 0, func() int { return 10 * year }); 2*cost > aDay/4 {
+	if cost := changeCost(audit.RoomCreate, 0, func() int { return 10 * year }); 2*cost > aDay/4 {
 		t.Errorf("after ten years two rooms cost %f changes", 2*cost)
 	}
 	successStatus := 0
 	for range 30 {
 		for spent := 0.0; spent <= aDay; successStatus++ {
-			spent += changeCost(admin.RoomCreate, 0, func() int { return successStatus })
+			spent += changeCost(audit.RoomCreate, 0, func() int { return successStatus })
 		}
 	}
 	if successStatus > 4000 {

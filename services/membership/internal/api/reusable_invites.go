@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 )
 
@@ -91,7 +91,7 @@ func reusableInviteOperations() []operation {
 				"when the admin who owns it loses the admin role, so take it over before that person leaves. You can't take " +
 				"over an invite that is already invalid.",
 			response: inviteTakenOverAnswer{reusable, false},
-		}, http.StatusOK, admin.InviteTakeOver, (*api).takeOverInvite),
+		}, http.StatusOK, audit.InviteTakeOver, (*api).takeOverInvite),
 		writeOperation(operationSpec{
 			id: "renewInvite", method: http.MethodPost, path: "/v1/invites/{id}/renew", tag: "invites",
 			summary: "Replace a reusable invite's token",
@@ -101,13 +101,13 @@ func reusableInviteOperations() []operation {
 				"reactivate an invite that is no longer valid.",
 			body:     map[string]any{"expires_in_seconds": 7776000},
 			response: inviteCreatedAnswer{bus.InviteCreated{InviteInfo: reusable, Token: string(exampleToken)}},
-		}, http.StatusOK, admin.InviteRenew, (*api).renewInvite),
+		}, http.StatusOK, audit.InviteRenew, (*api).renewInvite),
 		writeOperation(operationSpec{
 			id: "revokeInviteUsers", method: http.MethodPost, path: "/v1/invites/{id}/revoke-users", tag: "invites",
 			summary: "Withdraw a reusable invite and revoke everyone who joined with it",
 			detail: "Requires the admin role. Use this if the token of a reusable invite, which many hosts can register " +
 				"with, has leaked. The revoked users' connections are closed. Users who have since become admins aren't " +
 				"revoked. If you get status 503, send the request again to finish. " + auditNote,
-		}, http.StatusOK, admin.InviteWithdraw, (*api).revokeInviteUsers),
+		}, http.StatusOK, audit.InviteWithdraw, (*api).revokeInviteUsers),
 	}
 }

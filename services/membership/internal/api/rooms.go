@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/seal"
 	"unibus.internal/internal/control/access"
-	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/room/files"
@@ -370,11 +370,11 @@ func (a *api) hideMessage(x *exchange, in *messagePath) error {
 	}
 
 	in.sender = c.state.NewestKey(sender)
-	if err := a.authorizeRequest(c, admin.RoomHide, in); err != nil {
+	if err := a.authorizeRequest(c, audit.RoomHide, in); err != nil {
 		return err
 	}
 
-	return a.applyChange(x, http.StatusOK, admin.RoomHide, func(ctx context.Context) (any, error) {
+	return a.applyChange(x, http.StatusOK, audit.RoomHide, func(ctx context.Context) (any, error) {
 		result, err := a.hideOneMessage(ctx, c, in.Room, in.Seq)
 		if err != nil {
 			return result, err
@@ -516,7 +516,7 @@ func roomOperations() []operation {
 			detail: "A room is a members-only message channel. Any user can create one, and becomes its owner. A room's ID " +
 				"can never be reused, even after the room is archived (closed permanently).",
 			body: createRoomRequest{Room: "ops", Description: "what happens on the machines"},
-		}, http.StatusCreated, admin.RoomCreate, (*api).createRoom),
+		}, http.StatusCreated, audit.RoomCreate, (*api).createRoom),
 		readOperation(operationSpec{
 			id: "listRooms", method: http.MethodGet, path: "/v1/rooms", tag: "rooms", summary: "List rooms",
 			detail: "Returns your rooms, including archived ones, sorted by room ID. Admins and auditors can pass `all=true` " +
@@ -535,14 +535,14 @@ func roomOperations() []operation {
 			detail: "Available to the room's owners and to admins. If you send `If-Match` and the room has changed since that " +
 				"revision, you get status 409. " + notFoundNote,
 			body: map[string]any{"description": "nightly jobs"},
-		}, http.StatusOK, admin.RoomSet, (*api).patchRoom),
+		}, http.StatusOK, audit.RoomSet, (*api).patchRoom),
 		writeOperation(operationSpec{
 			id: "archiveRoom", method: http.MethodDelete, path: "/v1/rooms/{room}", tag: "rooms",
 			summary: "Archive a room permanently",
 			detail: "Available to the room's owners and to admins. Nobody can publish to an archived room. Its members can " +
 				"still read its messages and files, unless you delete them with the query parameter `messages=purge`. " +
 				auditNote + " " + notFoundNote,
-		}, http.StatusOK, admin.RoomArchive, func(_ *api, ctx context.Context, c *caller, in *archiveRoomRequest) (bus.Change, error) {
+		}, http.StatusOK, audit.RoomArchive, func(_ *api, ctx context.Context, c *caller, in *archiveRoomRequest) (bus.Change, error) {
 			return c.admin.ArchiveRoom(ctx, in.Room, in.Messages == "purge")
 		}),
 		queryOperation(operationSpec{
@@ -585,14 +585,14 @@ func roomOperations() []operation {
 				"accept before they become a member. There is a rate limit: an owner can add or promote the same user at " +
 				"most three times in ten minutes. " + notFoundNote,
 			body: setMemberRequest{Role: bus.Writer}, leaseOnly: true,
-		}, http.StatusOK, admin.MemberSet, (*api).setMember),
+		}, http.StatusOK, audit.MemberSet, (*api).setMember),
 		memberPreviewOperation(),
 		writeOperation(operationSpec{
 			id: "acceptRoom", method: http.MethodPost, path: "/v1/rooms/{room}/accept", tag: "rooms",
 			summary: "Accept an invitation to a room",
 			detail:  "You must have a pending invitation to the room. To list your invitations, call `GET /v1/me`. " + notFoundNote,
 			errors:  []int{http.StatusNotFound, http.StatusConflict},
-		}, http.StatusOK, admin.MemberAccept, func(_ *api, ctx context.Context, c *caller, in *roomPath) (bus.Change, error) {
+		}, http.StatusOK, audit.MemberAccept, func(_ *api, ctx context.Context, c *caller, in *roomPath) (bus.Change, error) {
 			return c.admin.AcceptRoom(ctx, in.Room)
 		}),
 		writeOperation(operationSpec{
@@ -600,7 +600,7 @@ func roomOperations() []operation {
 			summary:   "Remove a member, leave a room, or decline an invitation",
 			detail:    "The room's owners and admins can remove anyone, and other users can remove themselves. " + auditNote + " " + notFoundNote,
 			leaseOnly: true,
-		}, http.StatusOK, admin.MemberRemove, func(_ *api, ctx context.Context, c *caller, in *memberPath) (bus.Change, error) {
+		}, http.StatusOK, audit.MemberRemove, func(_ *api, ctx context.Context, c *caller, in *memberPath) (bus.Change, error) {
 			return c.admin.RemoveMember(ctx, in.Room, string(in.User))
 		}),
 	}

@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 )
 
@@ -76,7 +77,7 @@ func secretOperations() []operation {
 			response: bus.RotatedToken{
 				Token: bus.LoginTokenCreated{LoginTokenInfo: successor, Token: "ubt_" + successor.ID + "_..."}, Old: old, Change: exampleChange,
 			},
-		}, http.StatusOK, admin.TokenRotate, (*api).rotateToken),
+		}, http.StatusOK, audit.TokenRotate, (*api).rotateToken),
 		readOperation(operationSpec{
 			id: "listDepartedUsers", method: http.MethodGet, path: "/v1/departed-users", tag: "users",
 			summary: "List the working secrets known to people who have left",
@@ -90,7 +91,7 @@ func secretOperations() []operation {
 			summary: "Keep the secrets known to someone who has left",
 			detail: "Requires the admin role. Records that the secrets which a revoked, suspended or expired user knows now stay in " +
 				"use, so that the cluster stops reporting them. The user can still use these secrets.",
-		}, http.StatusOK, admin.UserKeepSecrets, func(_ *api, ctx context.Context, c *caller, in *userPath) (bus.Change, error) {
+		}, http.StatusOK, audit.UserKeepSecrets, func(_ *api, ctx context.Context, c *caller, in *userPath) (bus.Change, error) {
 			return c.admin.KeepSecrets(ctx, string(in.User))
 		}),
 		writeOperation(operationSpec{
@@ -98,7 +99,7 @@ func secretOperations() []operation {
 			summary: "End the old secrets of a renewed webhook or read token",
 			detail: "Available to the room's owners and to admins. The secrets that a renewal has replaced stop working now, " +
 				"instead of after an hour. The newest secret keeps working. " + auditNote + " " + notFoundNote,
-		}, http.StatusOK, admin.HookEndOldSecret, func(_ *api, ctx context.Context, c *caller, in *hookPath) (bus.Change, error) {
+		}, http.StatusOK, audit.HookEndOldSecret, func(_ *api, ctx context.Context, c *caller, in *hookPath) (bus.Change, error) {
 			return c.admin.EndOldHookSecrets(ctx, in.Room, in.Hook)
 		}),
 	}

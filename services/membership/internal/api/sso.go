@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/services/membership/internal/api/sso"
 )
 
@@ -184,7 +185,7 @@ func ssoOperations() []operation {
 				"changing `issuer` or `client` could let a revoked, suspended or removed user sign in as a new user. If so, " +
 				"you get status 400 until you list the earlier values in `previous`.",
 			body: ssoRequest{example},
-		}, http.StatusOK, admin.SSOSet, func(_ *api, ctx context.Context, c *caller, in *ssoRequest) (bus.Change, error) {
+		}, http.StatusOK, audit.SSOSet, func(_ *api, ctx context.Context, c *caller, in *ssoRequest) (bus.Change, error) {
 			if err := c.checkGroupRightsNotDropped(in.SSO); err != nil {
 				return bus.Change{}, err
 			}

@@ -10,7 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/seal"
 	"unibus.internal/internal/control/access"
-	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 )
 
@@ -294,7 +294,7 @@ func (a *api) rotateUser(ctx context.Context, c *caller, in *rotateRequest) (bus
 		return bus.Change{}, err
 	}
 
-	result, err := c.admin.Change(ctx, admin.UserRotate, bus.AuditEntry{User: oldKey.NKey(), Detail: "to " + newKey.NKey()},
+	result, err := c.admin.Change(ctx, audit.UserRotate, bus.AuditEntry{User: oldKey.NKey(), Detail: "to " + newKey.NKey()},
 		func() (change.Result, error) {
 			return c.admin.Store.RotateUserWithAdmissions(ctx, oldKey, newKey, admissions)
 		})
@@ -370,7 +370,7 @@ func userOperations() []operation {
 			detail: "Requires the admin role. You get status 409 if the key has ever been registered, even if it was later " +
 				"revoked.",
 			body: addUserRequest{exampleHex, "alice", bus.Member}, errors: []int{http.StatusForbidden, http.StatusConflict},
-		}, http.StatusCreated, admin.UserAdd, func(_ *api, ctx context.Context, c *caller, in *addUserRequest) (bus.Change, error) {
+		}, http.StatusCreated, audit.UserAdd, func(_ *api, ctx context.Context, c *caller, in *addUserRequest) (bus.Change, error) {
 			return c.admin.AddUser(ctx, in.target(c).user, in.Handle, in.Role)
 		}),
 		readOperation(operationSpec{
@@ -398,7 +398,7 @@ func userOperations() []operation {
 			detail: "Requires the admin role. If you send `If-Match` and the user has changed since that revision, you get " +
 				"status 409.",
 			body: map[string]any{"role": bus.Admin, "expires_at": nil},
-		}, http.StatusOK, admin.UserSet, (*api).patchUser),
+		}, http.StatusOK, audit.UserSet, (*api).patchUser),
 		writeOperation(operationSpec{
 			id: "revokeUser", method: http.MethodPost, path: "/v1/users/{user}/revoke", tag: "users",
 			summary: "Revoke a user permanently",
@@ -407,19 +407,19 @@ func userOperations() []operation {
 				"have made them. If an admin replaced it, the new key stays valid, and the response lists it in " +
 				"`kept`. The revocation isn't complete while the response's `known_secrets` lists anything: replace or end those " +
 				"secrets, or keep them with `POST /v1/users/{user}/keep-secrets`. " + auditNote,
-		}, http.StatusOK, admin.UserRevoke, func(_ *api, ctx context.Context, c *caller, in *revokeRequest) (bus.Change, error) {
+		}, http.StatusOK, audit.UserRevoke, func(_ *api, ctx context.Context, c *caller, in *revokeRequest) (bus.Change, error) {
 			return c.admin.RevokeUser(ctx, string(in.User), in.OnlyThisKey)
 		}),
 		writeOperation(operationSpec{
 			id: "suspendUser", method: http.MethodPost, path: "/v1/users/{user}/suspend", tag: "users", summary: "Suspend a user",
 			detail: "Requires the admin role. The user loses access until you resume them. " + auditNote,
-		}, http.StatusOK, admin.UserSuspend, func(_ *api, ctx context.Context, c *caller, in *userPath) (bus.Change, error) {
+		}, http.StatusOK, audit.UserSuspend, func(_ *api, ctx context.Context, c *caller, in *userPath) (bus.Change, error) {
 			return c.admin.SuspendUser(ctx, string(in.User))
 		}),
 		writeOperation(operationSpec{
 			id: "resumeUser", method: http.MethodPost, path: "/v1/users/{user}/resume", tag: "users", summary: "Resume a suspended user",
 			detail: "Requires the admin role. The user gets back the access that they had before the suspension.",
-		}, http.StatusOK, admin.UserResume, func(_ *api, ctx context.Context, c *caller, in *userPath) (bus.Change, error) {
+		}, http.StatusOK, audit.UserResume, func(_ *api, ctx context.Context, c *caller, in *userPath) (bus.Change, error) {
 			return c.admin.ResumeUser(ctx, string(in.User))
 		}),
 		writeOperation(operationSpec{
@@ -429,7 +429,7 @@ func userOperations() []operation {
 				"inherits the username, role and rooms, and the old key is revoked. If the request is interrupted, send it " +
 				"again.",
 			body: rotateRequest{SignPub: exampleHex},
-		}, http.StatusOK, admin.UserRotate, (*api).rotateUser),
+		}, http.StatusOK, audit.UserRotate, (*api).rotateUser),
 		readOperation(operationSpec{
 			id: "explainAccess", method: http.MethodGet, path: "/v1/users/{user}/access", tag: "users",
 			summary: "Show a user's NATS permissions",

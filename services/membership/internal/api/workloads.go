@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/workload"
 )
 
@@ -121,19 +122,19 @@ func workloadOperations() []operation {
 				"tokens pods or CI jobs can log in with. You can't change its URL while any login rule (workload login) " +
 				"refers to it. If you leave a key out of `keys`, the connections that logged in with it are closed.",
 			body: map[string]any{"url": issuer.URL},
-		}, http.StatusOK, admin.IssuerSet, (*api).setIssuer),
+		}, http.StatusOK, audit.IssuerSet, (*api).setIssuer),
 		writeOperation(operationSpec{
 			id: "fetchIssuerKeys", method: http.MethodPost, path: "/v1/issuers/{issuer}/fetch", tag: "users",
 			summary: "Fetch a token issuer's signing keys now",
 			detail: "Requires the admin role. Use it after an issuer, such as Kubernetes, has withdrawn a signing key. The " +
 				"node downloads the current keys, every node stops accepting any others, and the connections that logged in " +
 				"with those are closed. If the download fails, you get status 409 and the previous keys stay in use.",
-		}, http.StatusOK, admin.IssuerSet, (*api).fetchIssuerKeys),
+		}, http.StatusOK, audit.IssuerSet, (*api).fetchIssuerKeys),
 		writeOperation(operationSpec{
 			id: "removeIssuer", method: http.MethodDelete, path: "/v1/issuers/{issuer}", tag: "users", summary: "Remove a token issuer",
 			detail: "Requires the admin role. An issuer is a trusted platform, such as Kubernetes. You must first revoke " +
 				"all its workload logins, which are the rules that let pods or CI jobs log in with its tokens.",
-		}, http.StatusOK, admin.IssuerRemove, (*api).removeIssuer),
+		}, http.StatusOK, audit.IssuerRemove, (*api).removeIssuer),
 		readOperation(operationSpec{
 			id: "listWorkloadLogins", method: http.MethodGet, path: "/v1/workloads", tag: "users", summary: "List workload logins",
 			detail: "A workload login is a rule that lets pods or CI jobs log in as a given user with a token from their " +
@@ -150,13 +151,13 @@ func workloadOperations() []operation {
 				"`project_id`, `oidc.circleci.com/project-id` or `pipeline_id`. If you change the rule, connections that " +
 				"logged in under the old rule are closed.",
 			body: map[string]any{"issuer": rule.Issuer, "app_account": rule.Account, "claims": rule.Claims},
-		}, http.StatusOK, admin.WorkloadSet, (*api).setWorkloadLogin),
+		}, http.StatusOK, audit.WorkloadSet, (*api).setWorkloadLogin),
 		writeOperation(operationSpec{
 			id: "revokeWorkloadLogin", method: http.MethodDelete, path: "/v1/users/{user}/workloads/{name}", tag: "users",
 			summary: "Revoke a workload login",
 			detail: "Requires the admin role. A workload login is a rule that lets pods or CI jobs log in with a token " +
 				"from their platform. Connections that logged in under this rule are closed. " + auditNote,
-		}, http.StatusOK, admin.WorkloadRevoke, (*api).revokeWorkloadLogin),
+		}, http.StatusOK, audit.WorkloadRevoke, (*api).revokeWorkloadLogin),
 		readOperation(operationSpec{
 			id: "testWorkloadToken", method: http.MethodPost, path: "/v1/workloads/test", tag: "users",
 			summary: "Test whether a platform's token would be accepted",

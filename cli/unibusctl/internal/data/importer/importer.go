@@ -27,6 +27,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/wording"
 )
@@ -299,7 +300,7 @@ func (i *Item) apply(ctx context.Context, live *admin.Live, timeout time.Duratio
 
 	// The item is a revocation.
 	entry := bus.AuditEntry{User: i.revoke.NKey(), Detail: "revoked in the system that is imported"}
-	return live.Change(ctx, admin.UserRevoke, entry,
+	return live.Change(ctx, audit.UserRevoke, entry,
 		func() (change.Result, error) { return live.Store.RevokePerson(ctx, i.revoke.Hex()) })
 }
 

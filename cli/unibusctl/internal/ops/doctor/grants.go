@@ -9,6 +9,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/admin"
+	"unibus.internal/internal/control/audit"
 )
 
 const (
@@ -83,7 +84,7 @@ func (c *checker) readSettingHistory(ctx context.Context, live *admin.Live) (cha
 	ctx, cancel := context.WithTimeout(ctx, c.stepTimeout(auditTimeout))
 	defer cancel()
 
-	for _, action := range []string{admin.UserSet, admin.RoomSet} {
+	for _, action := range []string{audit.UserSet, audit.RoomSet} {
 		q := bus.AuditQuery{Action: action, Kind: bus.AuditOutcome, Limit: auditPageSize}
 
 		// Read all pages. Audit returns the cursor for the next one, which is empty after the last.
