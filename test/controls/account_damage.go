@@ -34,17 +34,17 @@ var accountDamageControls = []Control{
 	},
 	{
 		"account-restart", "a program restarts a server by uploading a damaged block",
-		[]Edit{{nodeHealth + "/account_recovery.go", "(notice.NotCausedByApp && isWorthTheLoss)", "isWorthTheLoss"}},
-		[]Test{{Dir: nodeHealth, Name: "TestProgramsCannotRestartAServer"}},
+		[]Edit{{nodeRepair + "/account_recovery.go", "(notice.NotCausedByApp && isWorthTheLoss)", "isWorthTheLoss"}},
+		[]Test{{Dir: nodeRepair, Name: "TestProgramsCannotRestartAServer"}},
 	},
 	{
 		"account-gate", "a program blocks rollouts by uploading a damaged block",
-		[]Edit{{nodeHealth + "/account_recovery.go", "(notice.NotCausedByApp && notice.State == storecheck.StateInUse)", "notice.State == storecheck.StateInUse"}},
-		[]Test{{Dir: nodeHealth, Name: "TestProgramsCannotCloseTheGate"}},
+		[]Edit{{nodeRepair + "/account_recovery.go", "(notice.NotCausedByApp && notice.State == storecheck.StateInUse)", "notice.State == storecheck.StateInUse"}},
+		[]Test{{Dir: nodeRepair, Name: "TestProgramsCannotCloseTheGate"}},
 	},
 	{
 		"account-end-order", "the nodes give up messages that one of them still has",
-		[]Edit{{nodeHealth + "/account_recovery.go", "!replicas.anyReplica(hasAwaitedMessages) {", "(true || !replicas.anyReplica(hasAwaitedMessages)) {"}},
-		[]Test{{Dir: nodeHealth, Name: "TestEndIsMarkedOnlyIfNoNodeHasIt"}},
+		[]Edit{{nodeRepair + "/account_recovery.go", "!replicas.anyReplica(hasAwaitedMessages) {", "(true || !replicas.anyReplica(hasAwaitedMessages)) {"}},
+		[]Test{{Dir: nodeRepair, Name: "TestEndIsMarkedOnlyIfNoNodeHasIt"}},
 	},
 }

@@ -44,8 +44,8 @@ var appServerControls = []Control{
 	},
 	{
 		"resync-unverified", "an automatic resync doesn't wait until its sources are verified",
-		[]Edit{{"services/membership/internal/node/resync_sources.go", "return p.IsTrusted && ", "return false && "}},
-		[]Test{{Dir: "services/membership/internal/node", Name: "TestResyncWaitsForVerifiedSources", WantMessage: "one is still reading"}},
+		[]Edit{{nodeRepair + "/resync_sources.go", "return p.IsTrusted && ", "return false && "}},
+		[]Test{{Dir: nodeRepair, Name: "TestResyncWaitsForVerifiedSources", WantMessage: "one is still reading"}},
 	},
 	{
 		"replace-two-losses", "a replacement of two nodes reports success although a stream came back empty",

@@ -3,6 +3,7 @@ package controls
 const (
 	storeCheck = "services/membership/internal/guard/storecheck"
 	nodeHealth = "services/membership/internal/node"
+	nodeRepair = nodeHealth + "/repair"
 )
 
 // damageControls keep the damage of one disk from reaching the other nodes, and a wrong verdict from doing harm.
@@ -54,8 +55,8 @@ var damageControls = []Control{
 	},
 	{
 		"current-source", "a stream is recovered from a copy that lacks confirmed messages",
-		[]Edit{{nodeHealth + "/repair_plan.go", "replicas[node].Position.Compare(confirmed) < 0", "confirmed.Index == 0"}},
-		[]Test{{Dir: nodeHealth, Name: "TestPlanNeverGivesUpTheNewestLog"}},
+		[]Edit{{nodeRepair + "/plan.go", "replicas[node].Position.Compare(confirmed) < 0", "confirmed.Index == 0"}},
+		[]Test{{Dir: nodeRepair, Name: "TestPlanNeverGivesUpTheNewestLog"}},
 	},
 	{
 		"consumer-state", "one flipped bit in the state of a queue skips its jobs",

@@ -14,7 +14,7 @@ var truthfulCheckControls = []Control{
 	},
 	{
 		"repair-restart-into-rejected-config", "a repair stops a server that can't start again",
-		[]Edit{{"services/membership/internal/node/restart.go", "if !n.storeReport.IsConfigRejected ||", "if true ||"}},
-		[]Test{{Dir: "services/membership/internal/node", Name: "TestRepairRestartWaitsForAValidConfiguration", WantMessage: "1 restarts remain"}},
+		[]Edit{{nodeRepair + "/restart.go", "if !m.storeReport.IsConfigRejected ||", "if true ||"}},
+		[]Test{{Dir: nodeRepair, Name: "TestRepairRestartWaitsForAValidConfiguration", WantMessage: "1 restarts remain"}},
 	},
 }

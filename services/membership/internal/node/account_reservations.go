@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 
 	"unibus.internal/bus"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 // Only a stream's configuration shows its max_bytes, and applications can make configurations so large that a response
@@ -25,7 +26,7 @@ func (c *appCollector) measureReservations(ctx context.Context) accountReservati
 		return nil
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	ctx, cancel := context.WithTimeout(ctx, reporting.CheckTimeout)
 	defer cancel()
 
 	// Fetch the streams of each account once.

@@ -3,25 +3,27 @@ package node
 import (
 	"cmp"
 	"context"
-	"fmt"
-	"maps"
 	"slices"
 	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/natsd/appstream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 // appFaultsInterval is how often a node that has no application replicas checks for faults in application accounts. It
 // is long because that check covers the streams of all rooms too.
 const appFaultsInterval = time.Minute
 
-const (
-	accountsHelpCommand = "unibusctl help account-streams"
-	deepCheckCommand    = "unibusctl cluster check --deep"
-)
+// accountsState is what a node knows about its replicas in application accounts. Node.mu guards it.
+type accountsState struct {
+	leaderless  map[bus.AppAccount]int // number of streams without a leader
+	writeErrors map[string]string      // the errors that have stopped local replicas, by ACCOUNT/STREAM
+}
 
 // appCollector collects statistics about the application accounts on the local server. Whatever it finds, including its
 // own failure, causes at most a warning, because applications must not be able to take a node out of service.
@@ -49,7 +51,7 @@ func (c *appCollector) addTo(stats *nodeStats) {
 			continue
 		}
 		stats.SingleReplicaCount++
-		if stats.SingleReplicaCount <= maxReportedStreams {
+		if stats.SingleReplicaCount <= reporting.MaxStreams {
 			stats.SingleReplicas = append(stats.SingleReplicas, replica.FullName())
 		}
 	}
@@ -58,7 +60,7 @@ func (c *appCollector) addTo(stats *nodeStats) {
 // refresh polls the local server for its application replicas and their faults. If the server doesn't answer in time,
 // the earlier values are kept and c.lastPollSucceeded becomes false.
 func (c *appCollector) refresh(ctx context.Context, now time.Time) {
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	ctx, cancel := context.WithTimeout(ctx, reporting.CheckTimeout)
 	defer cancel()
 
 	replicas, err := appstream.LocalReplicas(ctx, c.monitor)
@@ -129,7 +131,7 @@ func (c *appCollector) warnings(leaderless []bus.AppStream, now time.Time) (warn
 		if writeError := writeErrors[s.FullName()]; writeError != "" {
 			what += ": " + writeError
 		}
-		warnings = append(warnings, bus.NodeFault{Code: condition.AccountStreamLeaderless, What: what, Next: accountsHelpCommand})
+		warnings = append(warnings, bus.NodeFault{Code: condition.AccountStreamLeaderless, What: what, Next: reporting.AccountsHelpCommand})
 	}
 
 	since := map[string]time.Time{}
@@ -143,10 +145,10 @@ func (c *appCollector) warnings(leaderless []bus.AppStream, now time.Time) (warn
 		case f.Kind == sys.FaultUnknownAccount: // f.Stream holds the account's name
 			warnings = slices.Insert(warnings, 0, bus.NodeFault{ // first, so that the limit on warnings doesn't drop it
 				Code: condition.AccountMissing,
-				What: "its configuration lacks the account " + f.Stream + ", which has streams", Next: accountsHelpCommand,
+				What: "its configuration lacks the account " + f.Stream + ", which has streams", Next: reporting.AccountsHelpCommand,
 			})
 		case now.Sub(since[f.Stream]) >= missingStreamTimeout && !isLeaderless[f.Stream]:
-			warnings = append(warnings, replicaFailure(f.Stream, replicaError(f.Detail), accountsHelpCommand))
+			warnings = append(warnings, replicaFailure(f.Stream, replicaError(f.Detail), reporting.AccountsHelpCommand))
 		}
 	}
 
@@ -173,27 +175,6 @@ func (n *Node) AppWriteError(account bus.AppAccount, stream string) string {
 	return n.accounts.writeErrors[bus.AppStream{Account: account, Name: stream}.FullName()]
 }
 
-// limitWarnings returns the first maxReportedStreams warnings. It summarizes the rest in one more warning per code, so
-// that a frequent condition can't hide another.
-func limitWarnings(all []bus.NodeFault) []bus.NodeFault {
-	if len(all) <= maxReportedStreams {
-		return all
-	}
-
-	omitted := map[bus.FaultCode]int{}
-	for _, w := range all[maxReportedStreams:] {
-		omitted[w.Code]++
-	}
-
-	limited := all[:maxReportedStreams]
-	for _, code := range slices.Sorted(maps.Keys(omitted)) {
-		limited = append(limited, bus.NodeFault{
-			Code: code, What: fmt.Sprintf("it has %d more warnings about streams of accounts", omitted[code]), Next: deepCheckCommand,
-		})
-	}
-	return limited
-}
-
 // measureAccounts polls the local server's application accounts, and adds their usage and warnings to stats. It also
 // sends the replicas' message counts to the other nodes, and updates n.accounts.
 func (n *Node) measureAccounts(ctx context.Context, apps *appCollector, stats *nodeStats) {
@@ -201,12 +182,12 @@ func (n *Node) measureAccounts(ctx context.Context, apps *appCollector, stats *n
 	apps.refresh(ctx, now)
 	apps.addTo(stats)
 	if apps.lastPollSucceeded {
-		n.publishAccountCounts(apps.replicas, apps.faults, now)
+		n.repairs.PublishAccountCounts(apps.replicas, apps.faults, now)
 	}
 
 	stats.Reservations = apps.measureReservations(ctx)
-	leaderless := apps.leaderless(n.isLedElsewhere, now)
-	stats.Warnings = append(stats.Warnings, limitWarnings(apps.warnings(leaderless, now))...)
+	leaderless := apps.leaderless(n.repairs.IsLedElsewhere, now)
+	stats.Warnings = append(stats.Warnings, reporting.LimitWarnings(apps.warnings(leaderless, now))...)
 
 	// Count the leaderless streams for the metric, with a zero for each account that has none.
 	leaderlessCounts := map[bus.AppAccount]int{}
@@ -221,5 +202,17 @@ func (n *Node) measureAccounts(ctx context.Context, apps *appCollector, stats *n
 	defer n.mu.Unlock()
 	n.accounts.leaderless = leaderlessCounts
 	n.accounts.writeErrors = apps.writeErrors()
-	n.accounts.hasOnlyCopyInMemory = apps.hasOnlyCopyInMemory()
+	n.repairs.SetHasOnlyCopyInMemory(apps.hasOnlyCopyInMemory())
+}
+
+var leaderlessStreamsDesc = prometheus.NewDesc("unibus_app_account_leaderless_streams",
+	"Streams of an application account that have a replica on this node, and have had no leader for 30 s.", []string{"app_account"}, nil)
+
+func (n *Node) collectAccountMetrics(ch chan<- prometheus.Metric) {
+	n.mu.Lock()
+	leaderless := n.accounts.leaderless // safe without the lock: it is only ever replaced, never modified
+	n.mu.Unlock()
+	for account, count := range leaderless {
+		ch <- prometheus.MustNewConstMetric(leaderlessStreamsDesc, prometheus.GaugeValue, float64(count), string(account))
+	}
 }

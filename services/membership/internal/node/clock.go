@@ -10,6 +10,7 @@ import (
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/services/membership/internal/guard/clockguard"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 // updateClockOffset works out how far the peer's clock is ahead of ours, from the report that has just arrived at
@@ -63,7 +64,7 @@ func (in healthInput) clockFault() (bool, fault) {
 	}
 
 	// Judge only if there are enough peers, and their clocks agree with each other.
-	if len(offsets) < minServingPeers || slices.Max(offsets)-slices.Min(offsets) > stream.ClockTolerance {
+	if len(offsets) < reporting.MinServingPeers || slices.Max(offsets)-slices.Min(offsets) > stream.ClockTolerance {
 		return false, fault{}
 	}
 
@@ -109,7 +110,7 @@ func (n *Node) IsClockContradicted() bool {
 	}
 	n.mu.Unlock()
 
-	return contradicting >= minServingPeers && !n.cfg.Clock.IsOverridden()
+	return contradicting >= reporting.MinServingPeers && !n.cfg.Clock.IsOverridden()
 }
 
 // countRunningPeers returns the number of other nodes whose membership service has reported recently.

@@ -15,6 +15,7 @@ import (
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/services/membership/internal/guard/clockguard"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 const (
@@ -53,7 +54,7 @@ type expiringStream struct {
 // name. Those are the streams with a max_age, and application streams that allow per-message TTLs. The nonces bucket is
 // left out, because it holds nothing of lasting value.
 func listExpiringStreams(ctx context.Context, server *sys.Monitor) (streams []expiringStream, err error) {
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	ctx, cancel := context.WithTimeout(ctx, reporting.CheckTimeout)
 	defer cancel()
 
 	var jsz struct {
@@ -116,7 +117,7 @@ func (w *clockWarner) unguardedWarning(runningPeers int) []bus.NodeFault {
 
 	// The guard needs two answers to stop the server. A node that is down can't answer, and has its own alert.
 	reach := w.cfg.Clock.FailedReach()
-	missesRunningPeer := reach != nil && reach.Answered < min(runningPeers, minServingPeers)
+	missesRunningPeer := reach != nil && reach.Answered < min(runningPeers, reporting.MinServingPeers)
 	isUnreached := w.unreachedFor.Observe(missesRunningPeer, w.cfg.Now()) >= unreachedGracePeriod
 
 	warning := bus.NodeFault{Code: condition.ClockUnguarded}
@@ -193,5 +194,5 @@ func (w *clockWarner) blockedExpiryWarnings(now time.Time) (warnings []bus.NodeF
 			Next: "delete that message: unibusctl help clocks",
 		})
 	}
-	return warnings[:min(len(warnings), maxReportedStreams)]
+	return warnings[:min(len(warnings), reporting.MaxStreams)]
 }

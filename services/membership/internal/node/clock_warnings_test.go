@@ -25,7 +25,7 @@ func TestGuardThatCannotReachItsPeersIsReported(t *testing.T) {
 	} {
 		now := testStart
 		clock := func() time.Time { return now }
-		n := New(Config{Node: "n1", Now: clock, Clock: clockguard.Guard{Dir: t.TempDir(), Now: clock}})
+		n := newTestNode(Config{Node: "n1", Now: clock, Clock: clockguard.Guard{Dir: t.TempDir(), Now: clock}})
 		warner := clockWarner{cfg: n.cfg}
 
 		for minute := range 4 {

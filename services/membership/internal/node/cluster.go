@@ -19,10 +19,9 @@ import (
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/services/membership/internal/node/links"
 	"unibus.internal/services/membership/internal/node/loadedconf"
+	"unibus.internal/services/membership/internal/node/repair"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
-
-// statsSubjectSuffix is appended to bus.NodeSubject to form the subject on which a node publishes its stats.
-const statsSubjectSuffix = ".measures"
 
 // refreshMembers fetches the names of the cluster's nodes into n.members. The list tells a node that is down from one
 // that the operator has removed: an unresponsive node that isn't on it is later forgotten.
@@ -45,7 +44,7 @@ func (n *Node) refreshMembers(ctx context.Context) {
 	// Discard a list that is too short, or has an unnamed member. For a dead node that it has never seen, the server
 	// gives a description with spaces instead of a name.
 	isUnnamed := func(name string) bool { return strings.Contains(name, " ") }
-	if len(members) < minServingPeers || slices.ContainsFunc(members, isUnnamed) {
+	if len(members) < reporting.MinServingPeers || slices.ContainsFunc(members, isUnnamed) {
 		members = nil
 	}
 
@@ -55,7 +54,7 @@ func (n *Node) refreshMembers(ctx context.Context) {
 }
 
 // publishStats collects the local server's statistics and warnings, and publishes them to all nodes, until ctx is
-// canceled. It does so every statsInterval, or earlier when woken through n.statsDue.
+// canceled. It does so every reporting.StatsInterval, or earlier when a repair asks for it.
 func (n *Node) publishStats(ctx context.Context) {
 	// These collectors keep state from one pass to the next.
 	collector := statsCollector{
@@ -67,28 +66,25 @@ func (n *Node) publishStats(ctx context.Context) {
 	// The server copies only a few replicas at a time, so a waiting one isn't stalled while another makes progress.
 	collector.progress.isAnyAdvancing = n.isCopyAdvancing
 	apps.progress.isAnyAdvancing = n.isCopyAdvancing
-	clock := clockWarner{cfg: n.cfg}         // warns about the local clock
-	bucketCounts := map[string]recordCount{} // a cache of corrected message counts, by KV stream
+	clock := clockWarner{cfg: n.cfg} // warns about the local clock
 
 	for {
 		began := time.Now()
 
 		// Note whether a resync is running before the collection. It may finish meanwhile, and still leave its warnings
 		// in these stats.
-		n.mu.Lock()
-		wasResyncing := n.resyncResultLocked().warnsOfResync()
-		n.mu.Unlock()
+		wasResyncing := n.repairs.Summary().WarnsOfResync
 
 		n.refreshMembers(ctx)
 
 		// Skip this pass if the server doesn't respond. The health check reports that.
 		if stats, err := collector.collect(ctx, n.cfg.Now()); err == nil {
 			// Note the room streams that the server can't bring up by itself, for the recovery code.
-			n.recordStalled(sys.UserAccount, collector.faults)
+			n.repairs.RecordStalled(sys.UserAccount, collector.faults)
 
 			// Correct the message counts of KV buckets for barriers, which are short-lived synchronization writes that
 			// replicas may keep for different times.
-			n.excludeBarriers(ctx, stats.Replicas, bucketCounts)
+			n.repairs.ExcludeBarriers(ctx, stats.Replicas)
 
 			// Add the application accounts. That also adds their disk usage to stats.Space.Used, so save the earlier
 			// value.
@@ -116,26 +112,23 @@ func (n *Node) publishStats(ctx context.Context) {
 			}
 
 			// Add the state of any repairs.
-			n.mu.Lock()
-			stats.IsRepairing = wasResyncing || n.resyncResultLocked().warnsOfResync()
-			stats.RecordCounts = n.recordCounts
-			stats.Damage = sharedNotices(n.storeReport) // the corrupt local replicas
-			stats.Warnings = append(stats.Warnings, n.recovery.warnings...)
-			stats.Warnings = append(stats.Warnings, n.resyncWarningsLocked()...)
-			stats.Warnings = append(stats.Warnings, storeWarnings(n.cfg.Node, n.storeReport)...)
-			n.mu.Unlock()
+			repairs := n.repairs.Summary()
+			stats.IsRepairing = wasResyncing || repairs.WarnsOfResync
+			stats.RecordCounts = repairs.RecordCounts
+			stats.Damage = repairs.Damage
+			stats.Warnings = append(stats.Warnings, repairs.Warnings...)
 
 			if data, err := json.Marshal(stats); err == nil {
 				// This node receives the message too, through its server.
-				_ = n.cfg.Conn.Publish(bus.NodeSubject(n.cfg.Node)+statsSubjectSuffix, data)
+				_ = n.cfg.Conn.Publish(reporting.StatsSubject(n.cfg.Node), data)
 			}
 		}
 
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextTick(began, statsInterval):
-		case <-n.statsDue:
+		case <-bus.NextTick(began, reporting.StatsInterval):
+		case <-n.repairs.StatsDue():
 			_ = stream.Pause(ctx, time.Until(began.Add(time.Second))) // replica.Compare needs reports at least a second apart
 		}
 	}
@@ -166,41 +159,21 @@ func (n *Node) recordAndCompareStats(data []byte) (missing []string) {
 		n.stats[stats.Node] = stored
 	}
 
-	// Count the consecutive reports without a gap, a server restart or a replica being copied.
-	stored.steadyReports++
-	if !stored.isFresh(n.cfg.Now()) || stats.ServerID != stored.ServerID {
-		stored.steadyReports = 1
-	}
-	if n.copyProgressLocked(stats.Node, n.cfg.Now()) != nil {
-		stored.steadyReports = 0
-	}
-
-	// Store the stats. This node's own stats also say where its server keeps its files.
 	stored.nodeStats = stats
 	stored.lastSeen = n.cfg.Now()
+	stored.received++
+
+	// This node's own stats also say where its server keeps its files.
 	if stats.Node == n.cfg.Node && stats.Store != "" {
 		n.health.storeDir = stats.Store
 	}
 
-	// Add the replicas' message counts to the two histories that are used for comparisons: one for rooms, and one with
-	// the last few reports on all of unibus's own streams.
-	n.recordRoomCountsLocked(&stats)
-	stored.reports = append(stored.reports, stats.Replicas)
-	stored.reports = stored.reports[max(0, len(stored.reports)-replica.ReportsPerNode):]
-
-	// Compare, and pick out the streams of which this node has no replica at all.
-	differences := n.compareReplicasLocked()
-	n.trackBucketDifferencesLocked(differences)
-	n.differences = slices.DeleteFunc(differences, n.awaitsRecountLocked)
-	for _, d := range n.differences {
-		if d.Node != n.cfg.Node {
-			continue
-		}
-		if _, hasReplica := n.stats[d.Node].Replicas[d.Stream]; !hasReplica {
-			missing = append(missing, d.Stream)
-		}
-	}
-	return missing
+	return n.repairs.RecordStats(repair.Stats{
+		Node: stats.Node, ServerID: stats.ServerID, Servers: stats.Servers,
+		Replicas: stats.Replicas, RecordCounts: stats.RecordCounts, Damage: stats.Damage,
+		FreeBytes: stats.Space.Free, IsRepairing: stats.IsRepairing,
+		IsCopying: n.copyProgressLocked(stats.Node, n.cfg.Now()) != nil,
+	})
 }
 
 // ReplicasMatch reports whether all replicas of the named stream are known to hold the same messages. It requires at
@@ -224,40 +197,6 @@ func (n *Node) ReplicasMatch(name string) bool {
 	return len(nodesByState) == 1 && slices.Max(slices.Collect(maps.Values(nodesByState))) >= stream.Replicas
 }
 
-// differencesLocked returns the differences between replicas that need attention. The caller must hold mu.
-func (n *Node) differencesLocked() []replica.Difference {
-	return slices.DeleteFunc(n.compareReplicasLocked(), n.awaitsRecountLocked)
-}
-
-// compareReplicasLocked compares the stream replicas of all nodes that have published stats recently, and returns the
-// differences. The caller must hold mu.
-//
-// There are two comparisons, both on lists of replica.Report (message counts by stream). One uses the servers' own
-// counts. The other uses separate counts for the users bucket, which leave out its short-lived synchronization writes.
-func (n *Node) compareReplicasLocked() []replica.Difference {
-	now := n.cfg.Now()
-	serverCounts := map[string][]replica.Report{}     // by node, oldest first
-	userRecordCounts := map[string][]replica.Report{} // likewise
-	clusterSize := 0                                  // in a cluster with more servers than replicas, it is normal for a node to lack a stream
-	for node, stats := range n.stats {
-		if stats.isFresh(now) {
-			serverCounts[node] = stats.reports
-			clusterSize = max(clusterSize, stats.Servers)
-			userRecordCounts[node] = stats.RecordCounts
-		}
-	}
-
-	// Ignore two kinds of difference that will soon go away:
-	//
-	//   - Lag on a node that was recently down, restarted or copying. steadyReports counts its reports since then, and
-	//     the comparison looks back over ReportsPerNode reports.
-	//   - A difference that a resync is dealing with.
-	isTemporary := func(d replica.Difference) bool {
-		return (d.Lags && n.stats[d.Node].steadyReports < replica.ReportsPerNode) || n.isHandledByResyncLocked(d)
-	}
-	return append(slices.DeleteFunc(replica.Compare(serverCounts, clusterSize), isTemporary), replica.CompareRecords(userRecordCounts)...)
-}
-
 // Cluster returns the status, faults, warnings and statistics of all nodes, as far as this node knows them.
 func (n *Node) Cluster() bus.Cluster {
 	// Get the server's ID before locking, because the call blocks while a connection is being made.
@@ -277,7 +216,7 @@ func (n *Node) Cluster() bus.Cluster {
 
 	// Report the cluster's size only after several reporting intervals, by which time every running node has been
 	// heard.
-	if localStats := n.stats[n.cfg.Node]; localStats != nil && len(localStats.reports) == replica.ReportsPerNode {
+	if localStats := n.stats[n.cfg.Node]; localStats != nil && localStats.received >= replica.ReportsPerNode {
 		cluster.Size = localStats.Servers
 	}
 
@@ -305,12 +244,9 @@ func (n *Node) Cluster() bus.Cluster {
 	}
 
 	// Add a warning to each node whose replica differs from the others.
-	for _, d := range n.differencesLocked() {
-		for i := range cluster.Nodes {
-			if clusterNode := &cluster.Nodes[i]; affectsNode(d, clusterNode.Node) {
-				clusterNode.Warnings = append(clusterNode.Warnings, differenceWarning(d))
-			}
-		}
+	differences := n.repairs.Differences()
+	for i, c := range cluster.Nodes {
+		cluster.Nodes[i].Warnings = append(c.Warnings, differences.WarningsFor(c.Node)...)
 	}
 	return cluster
 }
@@ -421,11 +357,8 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 			warnings--
 		}
 
-		c.node.mu.Lock()
-		damaged := c.node.countAllDamagedLocked(p.Node)
-		c.node.mu.Unlock()
 		for desc, value := range map[*prometheus.Desc]float64{
-			damagedReplicasDesc: float64(damaged),
+			damagedReplicasDesc: float64(c.node.repairs.CountDamaged(p.Node)),
 			servingDesc:         isServing,
 			faultsDesc:          float64(len(p.Faults)),
 			warningsDesc:        float64(warnings),

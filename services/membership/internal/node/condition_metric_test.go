@@ -30,17 +30,10 @@ func TestConditionSeries(t *testing.T) {
 	}
 }
 
-func TestFrequentWarningHidesNoOther(t *testing.T) {
-	all := append(slices.Repeat([]bus.NodeFault{{Code: condition.AccountStreamLeaderless}}, 50), bus.NodeFault{Code: condition.ReplicaFails})
-	if got := limitWarnings(all); len(got) != 22 || got[21].Code != condition.ReplicaFails {
-		t.Errorf("got %v", got)
-	}
-}
-
 func TestDeadNodeStopsReportingClusterWideWarnings(t *testing.T) {
 	stats := nodeStats{Warnings: []bus.NodeFault{{Code: condition.DiskLow}, {Code: condition.StreamUnrecoverable}}}
 	for age, want := range map[time.Duration][]bus.NodeFault{0: stats.Warnings, time.Minute: stats.Warnings[:1]} {
-		n := &Node{cfg: Config{Node: "n1", Now: func() time.Time { return testStart.Add(age) }}}
+		n := newTestNode(Config{Node: "n1", Now: func() time.Time { return testStart.Add(age) }})
 		n.stats = map[string]*peerStats{"n2": {nodeStats: stats, lastSeen: testStart}}
 		var dead peer
 		dead.Node = "n2"

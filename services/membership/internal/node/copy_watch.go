@@ -10,6 +10,7 @@ import (
 	"unibus.internal/internal/natsd/copyprogress"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 // This file measures the local server's progress while it copies replicas from the other nodes, and publishes that
@@ -18,7 +19,7 @@ import (
 
 const (
 	// minCopyPause is the shortest pause between two measurements. An idle server isn't measured at all. During a
-	// copy the pause is at least checkInterval, because each measurement makes the server log a warning.
+	// copy the pause is at least reporting.CheckInterval, because each measurement makes the server log a warning.
 	minCopyPause = time.Second
 	// copyPauseFactor is the ratio of the pause to the time that the last measurement took. It limits the load on
 	// busy servers and links.
@@ -30,7 +31,7 @@ const (
 	briefCopyTime = 5 * time.Second
 	// copyStallTimeout is how long a stalled copy is still reported as in progress. After that, the node's warning
 	// about the failed replica takes over.
-	copyStallTimeout = missingStreamTimeout + 3*statsInterval
+	copyStallTimeout = missingStreamTimeout + 3*reporting.StatsInterval
 )
 
 // copyMessage tells the other nodes about a node's copy progress. It is published on the stats subject. It is told
@@ -108,11 +109,11 @@ func (n *Node) expectCopyIfReported(faults []sys.StoreFault) {
 	}
 }
 
-// isCopyAdvancing reports whether the local server has copied any messages within the last statsInterval.
+// isCopyAdvancing reports whether the local server has copied any messages within the last reporting.StatsInterval.
 func (n *Node) isCopyAdvancing() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.cfg.Now().Sub(n.copying.advancedAt) < statsInterval
+	return n.cfg.Now().Sub(n.copying.advancedAt) < reporting.StatsInterval
 }
 
 // watchCopy tracks the local nats-server's progress in copying replicas from its peers, until ctx is canceled. It
@@ -150,12 +151,12 @@ func (n *Node) watchCopy(ctx context.Context) {
 		}
 
 		// Pause for a multiple of the time that this pass took, to limit the load on a slow server. The time counts
-		// only up to checkTimeout, and the pause is at least minCopyPause.
-		pause = max(minCopyPause, copyPauseFactor*min(time.Since(began), checkTimeout))
+		// only up to reporting.CheckTimeout, and the pause is at least minCopyPause.
+		pause = max(minCopyPause, copyPauseFactor*min(time.Since(began), reporting.CheckTimeout))
 
 		// During a copy, each measurement makes the server log a warning, so measure less often.
 		if isCopying {
-			pause = max(pause, checkInterval)
+			pause = max(pause, reporting.CheckInterval)
 		}
 	}
 }
@@ -204,7 +205,7 @@ func (n *Node) republishCopyProgress() {
 func (n *Node) publishCopyProgress(progress *bus.CopyProgress) {
 	if data, err := json.Marshal(copyMessage{n.cfg.Node, progress}); err == nil {
 		// A lost message is harmless: another one follows, or the previous one expires.
-		_ = n.cfg.Conn.Publish(bus.NodeSubject(n.cfg.Node)+statsSubjectSuffix, data)
+		_ = n.cfg.Conn.Publish(reporting.StatsSubject(n.cfg.Node), data)
 	}
 }
 
@@ -265,7 +266,7 @@ func (n *Node) recordCopyProgress(data []byte) bool {
 // isn't copying, or if its last report has expired.
 func (n *Node) copyProgressLocked(node string, now time.Time) *bus.CopyProgress {
 	report := n.copying.byNode[node]
-	if report.progress == nil || now.Sub(report.lastSeen) >= 2*statsInterval {
+	if report.progress == nil || now.Sub(report.lastSeen) >= reporting.StatsTTL {
 		return nil
 	}
 	return new(*report.progress)

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/internal/natsd/copyprogress"
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 // A copy is reported for as long as it advances, and until the warning about a replica that does not work takes over.
@@ -51,7 +52,7 @@ func TestReplicaMayWaitItsTurn(t *testing.T) {
 // A replica lags only by three reports in a row of a server that has neither just started nor is copying.
 func TestLagOfStartingServerIsNoFact(t *testing.T) {
 	now := testStart
-	n := New(Config{Node: "n1", Now: func() time.Time { return now }})
+	n := newTestNode(Config{Node: "n1", Now: func() time.Time { return now }})
 	encode := func(v any) []byte {
 		data, err := json.Marshal(v)
 		if err != nil {
@@ -61,7 +62,7 @@ func TestLagOfStartingServerIsNoFact(t *testing.T) {
 	}
 	warningsAfter := func(reports int, serverID string, progress *bus.CopyProgress) string {
 		for range reports {
-			now = now.Add(statsInterval)
+			now = now.Add(reporting.StatsInterval)
 			n.recordCopyProgress(encode(copyMessage{"n3", progress}))
 			for node, last := range map[string]uint64{"n1": 9, "n2": 9, "n3": 5} {
 				state := sys.ReplicaState{Messages: last, FirstSeq: 1, LastSeq: last}
@@ -116,7 +117,7 @@ func TestCopyOutlastsFailedMeasurements(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n := New(Config{Node: "n3", Monitor: monitor, Now: func() time.Time { return now }})
+	n := newTestNode(Config{Node: "n3", Monitor: monitor, Now: func() time.Time { return now }})
 	tooLate, cancel := context.WithCancel(t.Context())
 	cancel()
 	measureForAMinute := func() *bus.CopyProgress {

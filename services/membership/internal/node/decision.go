@@ -6,14 +6,13 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/condition"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 const (
-	// reportTTL is how long a peer's report stays valid. It tolerates one lost report.
-	reportTTL = 5 * time.Second
 	// permitTTL is how long a node's permission to leave service stays valid after that node last reported a fault.
 	// permitCooldown is how long after that report a different node can be given permission. The difference exceeds
-	// reportTTL, so by then the first node knows that its permission has expired.
+	// reporting.TTL, so by then the first node knows that its permission has expired.
 	permitTTL      = 8 * time.Second
 	permitCooldown = 15 * time.Second
 	// clockSkewGrace is how long two peers must disagree with the local clock before that is a fault. It gives both
@@ -22,9 +21,6 @@ const (
 	// peerExpiry is how long a peer must be unresponsive before a faulty node may leave service without that peer's
 	// permission. It is longer than a restart takes.
 	peerExpiry = 2 * time.Minute
-	// minServingPeers is the number of other nodes that must serve before a node may leave:
-	// the quorum of three replicas.
-	minServingPeers = 2
 )
 
 const clockCommand = "chronyc tracking, on %s"
@@ -123,7 +119,7 @@ func evaluate(in healthInput) decision {
 	return result
 }
 
-func (in healthInput) isFresh(p peer) bool { return in.now.Sub(p.lastSeen) < reportTTL }
+func (in healthInput) isFresh(p peer) bool { return in.now.Sub(p.lastSeen) < reporting.TTL }
 
 // isExpired reports whether a peer has been unresponsive for so long that its permission is no longer needed.
 func (in healthInput) isExpired(p peer) bool { return in.now.Sub(p.lastSeen) > peerExpiry }
@@ -189,7 +185,7 @@ func (in healthInput) drainBlocker() string {
 		}
 	}
 
-	if serving < minServingPeers {
+	if serving < reporting.MinServingPeers {
 		return "fewer than two other nodes serve"
 	}
 	return ""

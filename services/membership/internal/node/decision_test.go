@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 var testStart = time.Date(2026, 12, 17, 12, 0, 0, 0, time.UTC)
@@ -39,7 +40,7 @@ func TestLeavingServiceNeedsPeerAgreement(t *testing.T) {
 		{"one lets another go", disk, time.Time{}, healthy("n1", func(p *peer) { p.Grant = "n2" }), healthy("n2", nil), false, "n1 has not agreed"},
 		{"one is away", disk, time.Time{}, healthy("n1", func(p *peer) { p.Away = true }), healthy("n2", nil), false, "n1 does not serve"},
 		{"one is starting", disk, time.Time{}, healthy("n1", nil), healthy("n2", func(p *peer) { p.Able = false }), false, "n2 does not serve"},
-		{"one is silent", disk, time.Time{}, healthy("n1", nil), healthy("n2", func(p *peer) { p.lastSeen = testStart.Add(-reportTTL) }), false, "n2 does not report"},
+		{"one is silent", disk, time.Time{}, healthy("n1", nil), healthy("n2", func(p *peer) { p.lastSeen = testStart.Add(-reporting.TTL) }), false, "n2 does not report"},
 		{"one is gone", disk, time.Time{}, healthy("n1", nil), healthy("n2", func(p *peer) { p.lastSeen = testStart.Add(-time.Hour) }), false, "fewer than two"},
 		{"two contradict the clock", nil, long, healthy("n1", off(5*time.Minute)), healthy("n2", off(5*time.Minute+time.Second)), true, "5m0s behind n1 and n2"},
 		{"it is ahead", nil, long, healthy("n1", off(-5*time.Minute)), healthy("n2", off(-5*time.Minute)), true, "5m0s ahead of n1 and n2"},

@@ -16,18 +16,6 @@
 // been frozen for 20 seconds while both other nodes are serving. It also applies when a full disk disabled JetStream
 // and space has since been freed.
 //
-// If one of a node's stream replicas is corrupt, the node immediately gives up leadership of that stream, and normally
-// goes on to replace the replica automatically. The node stays in service, except while its server restarts for the
-// repair. It shows a warning, and keeps the old files, until an operator clears them. The repair itself needs an
-// operator if the automatic restart didn't help. For an application stream, it also does if the application may have
-// caused the damage, if a restart would lose a memory stream, or if there are fewer than three replicas.
-//
-// Two automatic repairs restart the node's nats-server, so they also need the other nodes' agreement. One moves the
-// files of a corrupt replica aside, and the server then copies the stream from a peer. The other, a resync, does the
-// same for intact files, because replicas are missing messages or the node started with an empty store (see package
-// suspect).
-//
-// If fewer than two nodes have a good copy of a stream, all three compare their copies and choose one (see
-// planRecovery). It is possible that no node is serving at that point, so these restarts need no agreement. They happen
-// one at a time, and only while the other nodes are reporting.
+// Package repair deals with replicas that are corrupt or missing messages. This package tells it what the nodes report,
+// and restarts the server when a repair needs that and it is safe (see restartFaults).
 package node

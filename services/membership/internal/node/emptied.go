@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/natsd/appstream"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 // emptiedWarningTime is how long after a restart the node lists the streams that were emptied. The audit log keeps the record.
@@ -33,7 +34,7 @@ type emptiedWatch struct {
 func (w *emptiedWatch) check(ctx context.Context, serverID string, apps *appCollector) []bus.NodeFault {
 	// A new ID means that the server has restarted, so start over.
 	if serverID != "" && serverID != w.serverID {
-		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+		ctx, cancel := context.WithTimeout(ctx, reporting.CheckTimeout)
 		defer cancel()
 		varz, err := w.cfg.Monitor.Varz(ctx)
 		if err != nil { // the next measurement tries again
@@ -60,8 +61,8 @@ func (w *emptiedWatch) check(ctx context.Context, serverID string, apps *appColl
 		}
 	}
 
-	if more := len(warnings) - maxReportedStreams; more > 0 {
-		warnings = append(warnings[:maxReportedStreams], bus.NodeFault{
+	if more := len(warnings) - reporting.MaxStreams; more > 0 {
+		warnings = append(warnings[:reporting.MaxStreams], bus.NodeFault{
 			Code: condition.MemoryStreamEmptied,
 			What: fmt.Sprintf("%s emptied %d more of its memory streams", w.describeRestart(), more),
 			Next: bus.Command("journalctl -u unibus-membership | grep emptied, on %s", w.cfg.Node),

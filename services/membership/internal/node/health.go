@@ -11,14 +11,10 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 const (
-	// checkInterval is how often a node checks its nats-server and publishes a health report. It is a compromise,
-	// because checks and reports cost resources even on an idle bus. checkTimeout limits one check. It is shorter, so
-	// that a hung server does not delay a report.
-	checkInterval = 2 * time.Second
-	checkTimeout  = 1500 * time.Millisecond
 	// hangTimeout is how long health checks must hang, and missingStreamTimeout how long a stream must be missing,
 	// before that is treated as a fault. The delays allow for a busy host, and for a starting server, which loads its
 	// streams one at a time.
@@ -29,11 +25,6 @@ const (
 	// write fails.
 	recoveryTime = 5 * time.Second
 )
-
-// monitoredAccount is the NATS account whose streams are health-checked every two seconds. The services write to it
-// every second, so it is the first to show that the store rejects writes. Its number of streams does not grow with the
-// number of rooms. The account with the rooms' streams is checked by statsCollector.
-const monitoredAccount = "CTRL"
 
 // serverHealth derives the faults of the local server from its responses.
 type serverHealth struct {
@@ -51,11 +42,11 @@ type serverHealth struct {
 	storeDir          string // directory of the server's streams; "" until the first measurement
 }
 
-// checkServer runs one health check of the local server, and returns the faults in monitoredAccount.
+// checkServer runs one health check of the local server, and returns the faults in reporting.ControlAccount.
 func checkServer(ctx context.Context, monitor *sys.Monitor) ([]sys.StoreFault, error) {
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	ctx, cancel := context.WithTimeout(ctx, reporting.CheckTimeout)
 	defer cancel()
-	return monitor.StoreFaults(ctx, monitoredAccount)
+	return monitor.StoreFaults(ctx, reporting.ControlAccount)
 }
 
 // observe updates the server's health with the result (faults, err) of a check that began at now.
@@ -111,7 +102,7 @@ func shortCause(detail string) string {
 	if isJetStreamDisabled(detail) {
 		return jetStreamDisabledText
 	}
-	return strings.TrimSpace(detail[strings.LastIndex(detail, ": ")+1:])
+	return reporting.FinalCause(detail)
 }
 
 // faults returns the server's current faults: failed writes, a hang, or missing streams. Each says whether the server

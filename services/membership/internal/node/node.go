@@ -16,14 +16,11 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/services/membership/internal/guard/clockguard"
-	"unibus.internal/services/membership/internal/guard/storecheck"
-	"unibus.internal/services/membership/internal/node/assignments"
 	"unibus.internal/services/membership/internal/node/links"
-	"unibus.internal/services/membership/internal/node/suspect"
-	"unibus.internal/services/membership/internal/rooms/queues"
+	"unibus.internal/services/membership/internal/node/repair"
+	"unibus.internal/services/membership/internal/node/reporting"
 	"unibus.internal/services/membership/internal/rooms/traffic"
 )
 
@@ -31,11 +28,13 @@ import (
 // membership service takes less.
 const silenceTimeout = 12 * time.Second
 
+// outageThreshold is the gap between a peer's health reports that shows that either it or this node has been down.
+const outageThreshold = reporting.CheckInterval + 1500*time.Millisecond
+
 // Config configures a Node.
 type Config struct {
 	Node    string
 	Conn    *nats.Conn // connection to account CTRL
-	Rooms   *nats.Conn // connection to account BUS
 	Monitor *sys.Monitor
 	// ServerCommand is the command that controls the local nats-server; "stop" or "start" is appended as the last
 	// argument. If it is nil, the node never stops or starts the server.
@@ -59,17 +58,8 @@ type Config struct {
 	// Clock gives access to the records of the clock guard, which runs beside the server.
 	Clock clockguard.Guard
 
-	// DialAccount connects to an application account, with permission to make a stream's leader step down.
-	DialAccount func(bus.AppAccount) (*nats.Conn, error)
-
-	// CheckSkips moves the leadership of a room's consumers away from a damaged replica, and rewinds those that may
-	// have skipped messages there. It reports whether it has finished.
-	CheckSkips func(context.Context, *queues.Damage) (done bool)
 	// UnprotectedQueues returns the warnings about queues outside job rooms.
 	UnprotectedQueues func() []bus.NodeFault
-
-	// Assignments says whether this node or a peer has forgotten consumers or streams. It must not block, and may be nil.
-	Assignments func() assignments.Status
 
 	// WaitReleased waits until no service of this node has a lease. Only then is the server
 	// stopped, because the services could not release their leases without it.
@@ -81,11 +71,9 @@ type Config struct {
 
 // Node evaluates the health of this node while Run runs. It is safe for concurrent use.
 type Node struct {
-	cfg       Config
-	meter     *traffic.Meter
-	reportDue chan struct{} // makes Run evaluate and report at once
-	statsDue  chan struct{} // makes publishStats measure early
-	roundDue  chan struct{} // wakes publishRounds
+	cfg     Config
+	meter   *traffic.Meter
+	repairs *repair.Manager // may be called with mu held, because it never calls back
 
 	// Only Run uses the following fields.
 	health              serverHealth
@@ -98,8 +86,7 @@ type Node struct {
 	lastServingServerID string                    // the ID of the server that this node last served with
 	disconnectedAt      time.Time                 // when this node last couldn't hear its peers
 	supervisor          *supervisor
-	blockedSince        time.Time                   // since when this node has been faulty but not allowed to leave service
-	restartedFor        map[restartReason]time.Time // when the server last restarted for each repair order
+	blockedSince        time.Time // since when this node has been faulty but not allowed to leave service
 
 	recoveryRequestedAt time.Time // since when this node has wanted to restart without a permit
 
@@ -112,47 +99,33 @@ type Node struct {
 	links              links.Watcher
 	stats              map[string]*peerStats
 	members            []string // names of the cluster's nodes, fetched while one is unresponsive; nil if unknown
-
-	// bucketDiffersSince records, by stream name, since when a KV bucket's replicas have differed in a way that leftover
-	// barriers could explain: see excludeBarriers.
-	bucketDiffersSince map[string]time.Time
-
-	differences  []replica.Difference // differences between the replicas of all nodes, at the last measurement
-	storeReport  storecheck.Report
-	recordCounts []replica.Report // the newest record counts of the local users bucket
-	recovery     recovery
-	accounts     accountsState
-	counts       suspect.Histories
-	rounds       rounds
-	resync       resyncState
-	copying      copyWatch
+	accounts           accountsState
+	copying            copyWatch
 }
 
 // peerStats holds the newest measurements of a node.
 type peerStats struct {
 	nodeStats
 	lastSeen time.Time
-	reports  []replica.Report
-	// steadyReports counts the newest reports that arrived in a row without a server restart, a gap or a replica being
-	// copied.
-	steadyReports int
+	received int // number of stats messages from the node so far
 }
 
-// isFresh reports whether the stats are recent enough to be used. It tolerates one late message.
-func (s *peerStats) isFresh(now time.Time) bool { return now.Sub(s.lastSeen) < 2*statsInterval }
+// isFresh reports whether the stats are recent enough to be used.
+func (s *peerStats) isFresh(now time.Time) bool { return now.Sub(s.lastSeen) < reporting.StatsTTL }
 
-// New returns a Node that does nothing until Run is called.
-func New(cfg Config) *Node {
+// New returns a Node that does nothing until Run is called. The node runs repairs, and keeps it informed about the
+// cluster.
+func New(cfg Config, repairs *repair.Manager) *Node {
 	return &Node{
-		meter: traffic.NewMeter(cfg.Node, cfg.Monitor),
-		cfg:   cfg, health: serverHealth{node: cfg.Node}, peers: map[string]*peer{},
-		auditedStatus: map[string]bus.NodeStatus{}, stats: map[string]*peerStats{},
-		supervisor: newSupervisor(cfg), restartedFor: map[restartReason]time.Time{},
-		recovery: newRecovery(cfg), reportDue: make(chan struct{}, 1),
-		statsDue: make(chan struct{}, 1), roundDue: make(chan struct{}, 1),
-		rounds:  rounds{sentAt: map[uint64]time.Time{}, lastReceived: map[string]receivedRound{}},
-		resync:  resyncState{replicas: map[string]suspect.Replica{}, rejoinedAt: cfg.Now()},
-		copying: copyWatch{byNode: map[string]progressReport{}},
+		cfg:           cfg,
+		meter:         traffic.NewMeter(cfg.Node, cfg.Monitor),
+		repairs:       repairs,
+		health:        serverHealth{node: cfg.Node},
+		peers:         map[string]*peer{},
+		auditedStatus: map[string]bus.NodeStatus{},
+		supervisor:    newSupervisor(cfg),
+		stats:         map[string]*peerStats{},
+		copying:       copyWatch{byNode: map[string]progressReport{}},
 	}
 }
 
@@ -198,8 +171,8 @@ func (n *Node) Run(ctx context.Context) {
 	reports := make(chan *nats.Msg, 256)
 	statsMsgs := make(chan *nats.Msg, 64)
 	for subject, ch := range map[string]chan *nats.Msg{
-		bus.NodeSubjects: reports,
-		bus.NodeSubject("*") + statsSubjectSuffix: statsMsgs,
+		bus.NodeSubjects:            reports,
+		reporting.StatsSubject("*"): statsMsgs,
 	} {
 		sub, err := n.cfg.Conn.ChanSubscribe(subject, ch)
 		if err != nil {
@@ -215,16 +188,11 @@ func (n *Node) Run(ctx context.Context) {
 	skewTimer := time.NewTimer(clockSkewGrace)
 	defer skewTimer.Stop()
 
-	wg.Go(func() { n.runChecks(ctx, checks) })  // checks the local server's health
-	wg.Go(func() { n.publishStats(ctx) })       // publishes its statistics and warnings
-	wg.Go(func() { n.watchCopy(ctx) })          // tracks its progress in copying replicas
-	wg.Go(func() { n.supervisor.run(ctx) })     // stops and starts it on request
-	wg.Go(func() { n.watchStore(ctx) })         // drives the repair of corrupt replicas
-	wg.Go(func() { n.stepDownInAccounts(ctx) }) // gives up leadership of damaged application streams
-	wg.Go(func() { n.monitorSuspects(ctx) })    // drives the repair of replicas with missing messages
-	wg.Go(func() { n.publishRounds(ctx) })      // sends message counts to the peers during a comparison
-	wg.Go(func() { n.protectConsumers(ctx) })   // keeps room consumers from skipping lost messages
-	wg.Go(func() { n.countRecords(ctx) })       // counts the records in the users bucket
+	wg.Go(func() { n.runChecks(ctx, checks) }) // checks the local server's health
+	wg.Go(func() { n.publishStats(ctx) })      // publishes its statistics and warnings
+	wg.Go(func() { n.watchCopy(ctx) })         // tracks its progress in copying replicas
+	wg.Go(func() { n.supervisor.run(ctx) })    // stops and starts it on request
+	wg.Go(func() { n.repairs.Run(ctx) })       // repairs its replicas
 
 	for {
 		// If the peers disagree with the local clock, that becomes a fault after clockSkewGrace, so wake up then. While
@@ -241,7 +209,7 @@ func (n *Node) Run(ctx context.Context) {
 			n.health.peersServing = check.peersServing
 
 			// Note the control-plane streams that the server can't bring up by itself, for the recovery code.
-			n.recordStalled(monitoredAccount, check.faults)
+			n.repairs.RecordStalled(reporting.ControlAccount, check.faults)
 
 			// After a failed check, the server may have been frozen or partitioned and have to catch up. Measure its
 			// progress.
@@ -253,20 +221,20 @@ func (n *Node) Run(ctx context.Context) {
 			if changed, reportNow := n.handleReport(msg.Data); changed || reportNow {
 				n.evaluateAndReport(reportNow)
 			}
-		case <-n.reportDue: // another goroutine has news for the peers
+		case <-n.repairs.ReportDue(): // a repair has news for the peers
 			n.evaluateAndReport(true /* forceReport */)
 		case <-skewTimer.C:
 			n.evaluateAndReport(false /* forceReport */)
 		case msg := <-statsMsgs:
-			// Four kinds of message share the stats subject. Each handler returns false for the other kinds.
-			if !n.recordRound(msg.Data) && !n.recordAccountCounts(msg.Data) && !n.recordCopyProgress(msg.Data) {
+			// Several kinds of message share the stats subject. Each handler returns false for the other kinds.
+			if !n.repairs.RecordCounts(msg.Data) && !n.recordCopyProgress(msg.Data) {
 				n.health.unknownStreams = n.recordAndCompareStats(msg.Data) // streams that the peers have but this server lacks
 			}
 		}
 	}
 }
 
-// runChecks checks the local server's health every checkInterval and sends the results, until ctx is canceled. It has
+// runChecks checks the local server's health every reporting.CheckInterval and sends the results, until ctx is canceled. It has
 // its own goroutine, because a server with a hung disk responds slowly.
 func (n *Node) runChecks(ctx context.Context, results chan<- checkResult) {
 	for {
@@ -287,13 +255,23 @@ func (n *Node) runChecks(ctx context.Context, results chan<- checkResult) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextTick(began, checkInterval):
+		case <-bus.NextTick(began, reporting.CheckInterval):
 		}
 	}
 }
 
 // wallClock returns the wall clock time, which peers compare with their own.
 func wallClock(now func() time.Time) time.Time { return now().Round(0) }
+
+// wireReport is a health report as it is published.
+type wireReport struct {
+	bus.NodeReport
+	repair.Report
+	// Unrepaired describes, by stream, the losses in application streams that can't be repaired. Backups read it.
+	Unrepaired map[string]string `json:"unrepaired,omitempty"`
+	// IsUninspected means that Unrepaired may be incomplete, because the store check hasn't looked at all streams yet.
+	IsUninspected bool `json:"uninspected,omitempty"`
+}
 
 // handleReport records a peer's health report.
 //
@@ -315,12 +293,12 @@ func (n *Node) handleReport(data []byte) (changed, reportNow bool) {
 
 	// Away means out of service, Able means healthy, and Grant names the node that the peer permits to leave service.
 	changed = report.Away != p.Away || report.Able != p.Able || report.Grant != p.Grant || len(report.Faults) != len(p.Faults)
-	n.setPeerRecoveryReport(report.Node, wire.recoveryReport)
+	n.repairs.RecordPeerReport(report.Node, wire.Report)
 
 	// Note when the peer came back from an outage. A restart of this node for a recovery then waits a little, so that
 	// the peer's server can load its streams.
 	now := n.cfg.Now()
-	wasSilent := now.Sub(p.lastSeen) >= reportTTL // its previous report had expired
+	wasSilent := now.Sub(p.lastSeen) >= reporting.TTL // its previous report had expired
 	isBackInService := p.Away && !report.Away
 	if wasSilent || isBackInService {
 		p.returnedAt = now
@@ -329,7 +307,7 @@ func (n *Node) handleReport(data []byte) (changed, reportNow bool) {
 	// Even a shorter gap means that one of the two nodes may have missed messages, so start a comparison of the
 	// replicas.
 	if now.Sub(p.lastSeen) >= outageThreshold {
-		n.recordRejoin()
+		n.repairs.RecordRejoin()
 	}
 
 	p.NodeReport = report
@@ -356,7 +334,7 @@ func (n *Node) dropRemovedPeers(now time.Time) {
 			delete(n.peers, name)
 			delete(n.auditedStatus, name)
 			delete(n.stats, name)
-			n.counts.Forget(name)
+			n.repairs.ForgetNode(name)
 		}
 	}
 }
@@ -402,10 +380,12 @@ func (n *Node) evaluateAndReport(forceReport bool) {
 			report.Ahead[name] = p.rawClockOffset.Milliseconds()
 		}
 	}
-	isUninspected := n.isStoreUninspected() // before the losses are read, so that they can't be older than this
+
+	// Ask this before the losses are read, so that they can't be older than the answer.
+	isUninspected := n.repairs.IsStoreUninspected(n.health.metadataCurrentSince)
 	if data, err := json.Marshal(wireReport{
 		report,
-		n.localRecoveryReport(), n.unrepairedStreams(), isUninspected,
+		n.repairs.Report(), n.repairs.UnrepairedStreams(), isUninspected,
 	}); err == nil {
 		_ = n.cfg.Conn.Publish(bus.NodeSubject(n.cfg.Node), data) // without a connection the report is lost
 	}
@@ -442,6 +422,14 @@ type serviceState struct {
 	outOfServiceReason string
 	degradedReason     string
 	code               bus.FaultCode // the condition behind the reason
+}
+
+// outOfServiceCode returns the condition for which the node is out of service, or "" if it serves.
+func (s serviceState) outOfServiceCode() bus.FaultCode {
+	if s.outOfServiceReason == "" {
+		return ""
+	}
+	return s.code
 }
 
 // applyDecision takes this node out of service, or back into it, as decided. It has the local nats-server stopped or
@@ -484,7 +472,7 @@ func (n *Node) trackBlockedTime(now time.Time, isBlocked bool) (isOverdue bool) 
 	if n.blockedSince.IsZero() {
 		n.blockedSince = now
 	}
-	return now.Sub(n.blockedSince) >= reportTTL
+	return now.Sub(n.blockedSince) >= reporting.TTL
 }
 
 // setServiceState stores the state that resulted from decided, and logs how it has changed. If the node has left or
@@ -496,6 +484,7 @@ func (n *Node) setServiceState(state serviceState, decided decision) {
 	n.outOfServiceReason = state.outOfServiceReason
 	n.degradedReason = state.degradedReason
 	n.causeCode = state.code
+	n.repairs.SetOutOfServiceFor(state.outOfServiceCode())
 	n.mu.Unlock()
 
 	if state.degradedReason != "" && !wasDegraded {
@@ -514,22 +503,33 @@ func (n *Node) setServiceState(state serviceState, decided decision) {
 	n.cfg.OnServiceChange(state.outOfServiceReason)
 }
 
-// updateClusterView stores the latest reports of all nodes, including the local one, for Cluster and Addresses. It also
-// updates the state of the links between the nodes.
+// updateClusterView stores the latest reports of all nodes, including the local one, for Cluster, Addresses and the
+// repairs. It also updates the state of the links between the nodes.
 func (n *Node) updateClusterView(input healthInput, local bus.NodeReport) {
 	all := append(slices.Clone(input.peers), peer{NodeReport: local, lastSeen: input.now, hasClockOffset: true})
 	slices.SortFunc(all, func(a, b peer) int { return cmp.Compare(a.Node, b.Node) })
 
 	var reports []links.Report
+	var repairViews []repair.NodeStatus
 	for _, p := range all {
+		repairViews = append(repairViews, p.repairView(input.now))
 		reports = append(reports, links.Report{Node: p.Node, Ahead: p.Ahead, IsFresh: input.isFresh(p)})
 	}
 
 	n.mu.Lock()
 	n.links.Observe(reports, input.now)
 	n.allNodes = all
+	n.repairs.SetNodes(repairViews)
 	n.addresses = formatAddresses(all)
 	n.mu.Unlock()
+}
+
+// repairView returns what the repairs need to know from a node's last health report.
+func (p *peer) repairView(now time.Time) repair.NodeStatus {
+	return repair.NodeStatus{
+		Node: p.Node, LastSeen: p.lastSeen,
+		IsServing: p.Able && peerStatus(*p, now) == bus.NodeServing, // Able: its services and its server are healthy
+	}
 }
 
 // auditPeerChanges writes the failures and recoveries of peers to the audit log. Every node tracks them, but only the

@@ -8,12 +8,13 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/services/membership/internal/node/repair"
 )
 
 // Nodes whose clocks differ report at once, but not continuously. Then each knows the whole difference.
 func TestClockSkewIsReportedAtOnce(t *testing.T) {
 	now := testStart
-	n := New(Config{Node: "n3", Now: func() time.Time { return now }})
+	n := newTestNode(Config{Node: "n3", Now: func() time.Time { return now }})
 	var judged bool
 	receive := func(clock time.Time, seesUs time.Duration) (differ bool) {
 		data, err := json.Marshal(bus.NodeReport{
@@ -47,7 +48,7 @@ func TestClockSkewIsReportedAtOnce(t *testing.T) {
 // member stays.
 func TestRemovedPeersAreDropped(t *testing.T) {
 	now := testStart
-	n := New(Config{Node: "n1", Now: func() time.Time { return now }})
+	n := newTestNode(Config{Node: "n1", Now: func() time.Time { return now }})
 	for _, name := range []string{"n2", "n3", "n4"} {
 		n.peers[name], n.stats[name] = &peer{lastSeen: now}, &peerStats{}
 	}
@@ -65,4 +66,26 @@ func TestRemovedPeersAreDropped(t *testing.T) {
 	left("n2", "n3", "n4")
 	n.members = []string{"n1", "n2", "n3"}
 	left("n2", "n3")
+}
+
+// newTestNode returns a Node with a repair manager of its own. Neither of them runs.
+func newTestNode(cfg Config) *Node {
+	return New(cfg, repair.New(repair.Config{Node: cfg.Node, Log: cfg.Log, Now: cfg.Now}))
+}
+
+// The repairs see a peer as a source only while it is healthy, ready and in service.
+func TestOnlyAHealthyPeerServesRepairs(t *testing.T) {
+	for name, c := range map[string]struct {
+		peer peer
+		want bool
+	}{
+		"serving":        {peer{Able: true, lastSeen: testStart}, true},
+		"faulty":         {peer{lastSeen: testStart}, false},
+		"out of service": {peer{Able: true, Away: true, lastSeen: testStart}, false},
+		"not ready":      {peer{Able: true, Why: "no lease", lastSeen: testStart}, false},
+	} {
+		if got := c.peer.repairView(testStart); got.IsServing != c.want || !got.LastSeen.Equal(testStart) {
+			t.Errorf("%s: %+v", name, got)
+		}
+	}
 }

@@ -6,7 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/condition"
-	"unibus.internal/services/membership/internal/guard/storecheck"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 // This file decides when the local server restarts, so that the store check can carry out an order.
@@ -16,41 +16,7 @@ const (
 	announceTime = 2 * time.Second
 	// startTime is how long a restarted server gets to load its streams before the next one stops.
 	startTime = 3 * time.Second
-	// markGrace is how long the node waits for an operator who has marked a replica to restart the
-	// server, before it does so itself.
-	markGrace = time.Minute
-	// repeatRestartAfter is the time after which a restart without a permit may be repeated. A restart with a
-	// permit is never repeated, because a disk that fails again needs an operator.
-	repeatRestartAfter = 10 * time.Minute
 )
-
-// restartReason identifies the order that the server restarts for, so that a restart that hasn't helped isn't repeated.
-type restartReason struct {
-	stream string
-	action storecheck.Action
-	since  int64 // when the notice was created, in Unix nanoseconds; later findings don't change it
-}
-
-// restartNeed is an order that is waiting for a server restart.
-type restartNeed struct {
-	restartReason
-	needsPermit bool
-	overridden  bool // the operator allows the restart even if a node is unresponsive
-}
-
-// code returns the fault code with which a node requests this restart.
-func (need restartNeed) code() bus.FaultCode {
-	switch {
-	case need.stream == storecheck.SuspectStreams: // not one stream, but all replicas that may be missing messages
-		return condition.RestartToCopy
-	case need.stream == metadataRestart:
-		return condition.RestartForMetadata
-	case need.needsPermit: // the peers must permit this restart
-		return condition.RestartForDamage
-	default:
-		return condition.RestartToRecover
-	}
-}
 
 // isPermitRequest reports whether a fault is a request for a repair restart that needs the peers' permit. A recovery
 // needs none, because it's possible that no node can serve until it has happened.
@@ -70,17 +36,21 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 		return nil
 	}
 
+	// downFor is the fault for which this node has stopped its server, while that server is unreachable.
+	var downFor bus.FaultCode
+	if !n.health.unreachableSince.IsZero() {
+		downFor = n.supervisor.stopCode
+	}
+
 	// The urgent kind. Report the fault for announceTime, so that the peers see the restart coming. Then wait for this
 	// node's turn, because the nodes restart one at a time.
-	if needs := n.pendingRestarts(condition.RestartToRecover); len(needs) > 0 {
+	if restart := n.repairs.PendingRestart(condition.RestartToRecover, downFor); restart.IsPending {
 		if n.recoveryRequestedAt.IsZero() {
 			n.recoveryRequestedAt = in.now
 		}
 
-		// An operator can allow the restart even though a peer is unresponsive.
-		overridden := slices.ContainsFunc(needs, func(need restartNeed) bool { return need.overridden })
 		isAnnounced := in.now.Sub(n.recoveryRequestedAt) >= announceTime
-		mayStop := isAnnounced && in.isTurnToRecover(overridden)
+		mayStop := isAnnounced && in.isTurnToRecover(restart.IsOverridden)
 
 		// If the node has already left service for this restart, stick to that.
 		in.restartsToRecover = mayStop || n.isStoppingFor(condition.RestartToRecover)
@@ -92,7 +62,7 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 	// The normal kinds, which get consumers back, or replace corrupt or incomplete replicas. Ask only while the peers are
 	// healthy, or if the node has already left service for that restart.
 	for _, code := range []bus.FaultCode{condition.RestartForMetadata, condition.RestartForDamage, condition.RestartToCopy} {
-		if len(n.pendingRestarts(code)) == 0 {
+		if !n.repairs.PendingRestart(code, downFor).IsPending {
 			continue
 		}
 		isSafe := !n.isPeerCatchingUp() && in.mayRequestRestart()
@@ -101,21 +71,6 @@ func (n *Node) restartFaults(in *healthInput) []fault {
 		}
 	}
 	return nil
-}
-
-// postponeRestartsForConfigLocked drops the pending restarts and adds a warning, if the server couldn't start again with
-// the configuration on its disk. The next plan asks for them again.
-func (n *Node) postponeRestartsForConfigLocked() {
-	if !n.storeReport.IsConfigRejected || len(n.recovery.restartNeeds) == 0 {
-		return
-	}
-
-	n.recovery.restartNeeds = nil
-	n.recovery.warnings = append(n.recovery.warnings, bus.NodeFault{
-		Code: condition.RepairFailed,
-		What: "it cannot restart for a repair, because nats-server would reject its configuration",
-		Next: "unibusctl config check --dir /etc/unibus, on " + n.cfg.Node,
-	})
 }
 
 // restartRequest returns the fault that asks for the kind of repair restart given by code.
@@ -132,36 +87,6 @@ func restartRequest(code bus.FaultCode) []fault {
 // isStoppingFor reports whether this node has already left service for the restart with this code.
 func (n *Node) isStoppingFor(code bus.FaultCode) bool {
 	return n.decision.outOfService && slices.ContainsFunc(n.decision.faults, func(f fault) bool { return f.Code == code })
-}
-
-// pendingRestarts returns the repairs that are still waiting for a server restart of the kind given by code.
-//
-// It also keeps the record of past attempts, n.restartedFor, so that a restart that hasn't helped isn't repeated. If
-// the server is down for such a restart right now, every repair is recorded as attempted, because all are carried out
-// while it is stopped.
-func (n *Node) pendingRestarts(code bus.FaultCode) (needs []restartNeed) {
-	// The server is unreachable, and this node stopped it for this kind of restart.
-	isDownForRestart := !n.health.unreachableSince.IsZero() && n.supervisor.stopCode == code
-	now := n.cfg.Now()
-	n.mu.Lock()
-	defer n.mu.Unlock()
-
-	for _, need := range n.recovery.restartNeeds {
-		if isDownForRestart {
-			n.restartedFor[need.restartReason] = now
-		}
-
-		attemptedAt, wasAttempted := n.restartedFor[need.restartReason]
-
-		// A repair normally gets one attempt. An urgent one, whose restart needs no permit from the peers, gets another
-		// after a while.
-		mayRepeat := !need.needsPermit && now.Sub(attemptedAt) >= repeatRestartAfter
-		isUsedUp := wasAttempted && !mayRepeat
-		if need.code() == code && !isUsedUp {
-			needs = append(needs, need)
-		}
-	}
-	return needs
 }
 
 // isPeerCatchingUp reports whether any peer's latest stats, unless expired, say that it is copying a stream.
@@ -208,7 +133,7 @@ func (in healthInput) isTurnToRecover(overridden bool) bool {
 		}
 	}
 
-	return overridden || running >= minServingPeers
+	return overridden || running >= reporting.MinServingPeers
 }
 
 // mayRequestRestart reports whether this node may now ask its peers for permission to restart its server. It asks by
@@ -235,5 +160,5 @@ func (in healthInput) mayRequestRestart() bool {
 			return false
 		}
 	}
-	return serving >= minServingPeers
+	return serving >= reporting.MinServingPeers
 }

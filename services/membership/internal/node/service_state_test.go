@@ -8,13 +8,14 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/condition"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 // A faulty node is reported as degraded only after its peers have had time to let it leave. Once it has left, it stays
 // out of service for as long as its server is stopped.
 func TestApplyDecision(t *testing.T) {
 	var changes []string
-	n := New(Config{
+	n := newTestNode(Config{
 		Node: "n1", Now: time.Now, Log: slog.New(slog.DiscardHandler),
 		OnServiceChange: func(reason string) { changes = append(changes, reason) },
 	})
@@ -37,7 +38,7 @@ func TestApplyDecision(t *testing.T) {
 		{name: "server stopped", decided: blocked, stop: stopped, outOfService: "stopped", code: condition.ServerHangs},
 		{name: "blocked again", decided: blocked},
 	} {
-		now = now.Add(reportTTL)
+		now = now.Add(reporting.TTL)
 		n.supervisor.recordStop(step.stop.Code, step.stop.What, false /* restartsImmediately */)
 		n.applyDecision(now, step.decided)
 

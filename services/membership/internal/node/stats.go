@@ -17,17 +17,15 @@ import (
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/services/membership/internal/guard/storecheck"
 	"unibus.internal/services/membership/internal/node/loadedconf"
+	"unibus.internal/services/membership/internal/node/reporting"
 	"unibus.internal/services/membership/internal/rooms/traffic"
 	"unibus.internal/services/membership/internal/watch/expiry"
 )
 
 const (
-	statsInterval  = traffic.Interval
 	minutesPerHour = 60 // length of the message rate history
 	// lowSpaceRatio is the fraction of free disk space below which the node warns.
 	lowSpaceRatio = 0.1
-	// maxReportedStreams is the number of streams that a node reports, the fullest first.
-	maxReportedStreams = 20
 )
 
 // nodeStats holds the measurements that a node publishes every ten seconds. They supply the fields of bus.ClusterNode
@@ -93,7 +91,7 @@ type statsCollector struct {
 // collect gathers the local server's statistics and warnings, apart from those for application accounts. It fails only
 // if the server's basic state can't be read. Other errors just leave parts of the result empty.
 func (c *statsCollector) collect(ctx context.Context, now time.Time) (stats nodeStats, err error) {
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	ctx, cancel := context.WithTimeout(ctx, reporting.CheckTimeout)
 	defer cancel()
 
 	// Once a minute, read the server's general state (varz) and sample its message rate. recordMessageRate also sets
@@ -179,7 +177,7 @@ func (c *statsCollector) ledStreams(jsz *sys.Jsz) (count int, fullest []bus.Node
 
 	fillRatio := func(s bus.NodeStream) float64 { return float64(s.Bytes) / float64(s.MaxBytes) }
 	slices.SortFunc(fullest, func(a, b bus.NodeStream) int { return cmp.Compare(fillRatio(b), fillRatio(a)) })
-	return count, fullest[:min(len(fullest), maxReportedStreams)]
+	return count, fullest[:min(len(fullest), reporting.MaxStreams)]
 }
 
 // roomStreams returns the last sequence number of each durable room's local replica, and whether server leads it.
@@ -207,8 +205,8 @@ func (c *statsCollector) persistentFaults(faults []sys.StoreFault, now time.Time
 		}
 
 		since[f.Stream] = cmp.Or(c.faultySince[f.Stream], now)
-		if now.Sub(since[f.Stream]) >= missingStreamTimeout && len(warnings) < maxReportedStreams {
-			warnings = append(warnings, replicaFailure(f.Stream, replicaError(f.Detail), refillCommand(c.node, f.Stream)))
+		if now.Sub(since[f.Stream]) >= missingStreamTimeout && len(warnings) < reporting.MaxStreams {
+			warnings = append(warnings, replicaFailure(f.Stream, replicaError(f.Detail), reporting.RefillCommand(c.node, f.Stream)))
 		}
 	}
 

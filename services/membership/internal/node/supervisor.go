@@ -14,6 +14,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/services/membership/internal/guard/catchup"
+	"unibus.internal/services/membership/internal/node/repair"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 const (
@@ -27,11 +29,8 @@ const (
 	// frozenTimeout is how long a server must be completely unresponsive before this node stops it
 	// without the permission of its peers.
 	frozenTimeout = 20 * time.Second
-	// commandTimeout limits the stop command. It is longer than a stop takes, because
-	// the stop command kills the server after 2 s.
-	commandTimeout = 20 * time.Second
 	// startTimeout limits the start command. In a local cluster, that command includes the catch-up run.
-	startTimeout = commandTimeout + catchup.MaxDuration
+	startTimeout = repair.StopTimeout + catchup.MaxDuration
 	// releaseTimeout is how long to wait for this node's services to release their leases before its nats-server is
 	// stopped. If they take longer, the other nodes must wait for the leases to expire.
 	releaseTimeout = 2 * time.Second
@@ -92,7 +91,7 @@ func (s *supervisor) requestStopOrStart(d decision, health *serverHealth) string
 	case !health.unreachableSince.IsZero(): // the server is down
 		// If this node stopped the server only to restart it, start it again quickly. Otherwise wait for startDelay.
 		if s.isStoppedToRestart(now.Sub(health.unreachableSince)) {
-			request("start", checkInterval/2)
+			request("start", reporting.CheckInterval/2)
 		} else if now.Sub(health.unreachableSince) >= startDelay {
 			request("start", startRetryInterval)
 		}
@@ -203,7 +202,7 @@ func timeoutOf(action string) time.Duration {
 	if action == "start" {
 		return startTimeout
 	}
-	return commandTimeout
+	return repair.StopTimeout
 }
 
 // peersAreServing reports whether two other nodes are serving. It queries their HTTPS APIs, because this node receives
@@ -215,7 +214,7 @@ func (s *supervisor) peersAreServing(ctx context.Context) bool {
 	}
 
 	client := &http.Client{
-		Timeout: checkTimeout,
+		Timeout: reporting.CheckTimeout,
 		Transport: &http.Transport{
 			DisableKeepAlives: true,
 			TLSClientConfig:   &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12},
@@ -239,5 +238,5 @@ func (s *supervisor) peersAreServing(ctx context.Context) bool {
 			}
 		}
 	}
-	return serving >= minServingPeers
+	return serving >= reporting.MinServingPeers
 }

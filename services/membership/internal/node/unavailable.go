@@ -13,6 +13,7 @@ import (
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/services/membership/internal/guard/storecheck"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 // minIdleReplicas is the number of idle (failed or leaderless) replicas at which a stream has no quorum.
@@ -40,7 +41,7 @@ func (c *statsCollector) idleReplicas(jsz *sys.Jsz, faults []sys.StoreFault, now
 	c.idleSince = since
 
 	for _, name := range slices.Sorted(maps.Keys(since)) {
-		if now.Sub(since[name]) >= missingStreamTimeout && len(streams) < maxNotices {
+		if now.Sub(since[name]) >= missingStreamTimeout && len(streams) < reporting.MaxNotices {
 			streams = append(streams, name)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 // A replica is idle once it has failed or lacked a leader for a while. One that follows a leader slowly is not.
@@ -41,9 +42,9 @@ func TestIdleReplicas(t *testing.T) {
 // A stream is unavailable if two nodes say so now, and then no node suggests a refill.
 func TestUnavailableStreams(t *testing.T) {
 	now := time.Now()
-	n := &Node{cfg: Config{Node: "n1", Now: func() time.Time { return now }}, stats: map[string]*peerStats{}}
+	n := newTestNode(Config{Node: "n1", Now: func() time.Time { return now }})
 	report := func(node string, age time.Duration) {
-		warning := replicaFailure("ROOM_ops", "a cause", refillCommand(node, "ROOM_ops"))
+		warning := replicaFailure("ROOM_ops", "a cause", reporting.RefillCommand(node, "ROOM_ops"))
 		n.stats[node] = &peerStats{Idle: []string{"ROOM_ops"}, Warnings: []bus.NodeFault{warning}, lastSeen: now.Add(-age)}
 	}
 	n.allNodes = []peer{{Node: "n1", lastSeen: now}}

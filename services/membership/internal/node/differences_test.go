@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 // A bucket's replica is only blamed once the nodes have had time to count again without leftover barriers.
@@ -32,10 +33,10 @@ func TestLeftoverBarriersCauseNoWarning(t *testing.T) {
 		"one has lost its bucket": {[]round{missing, missing, missing, missing}, 3},
 	} {
 		now := testStart
-		n := New(Config{Node: "n1", Now: func() time.Time { return now }})
+		n := newTestNode(Config{Node: "n1", Now: func() time.Time { return now }})
 		firstWarning := 0
 		for i, reports := range c.rounds {
-			now = now.Add(statsInterval)
+			now = now.Add(reporting.StatsInterval)
 			for j, node := range []string{"n1", "n2", "n3"} {
 				data, err := json.Marshal(nodeStats{Node: node, Replicas: reports[j]})
 				if err != nil {
@@ -52,6 +53,27 @@ func TestLeftoverBarriersCauseNoWarning(t *testing.T) {
 
 		if firstWarning != c.wantWarning {
 			t.Errorf("%s: the first warning came in round %d, want %d", name, firstWarning, c.wantWarning)
+		}
+	}
+}
+
+// With two damaged nodes no single one is to blame, and the warning must not disappear.
+func TestAllNodesWarnOfTwoDamagedReplicas(t *testing.T) {
+	now := time.Now()
+	n := newTestNode(Config{Node: "n1", Now: func() time.Time { return now }})
+	for name, messages := range map[string]uint64{"n1": 10, "n2": 8, "n3": 5} {
+		data, err := json.Marshal(nodeStats{Node: name, Replicas: replica.Report{"ROOM_ops": {Messages: messages, FirstSeq: 1, LastSeq: 10}}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for range replica.ReportsPerNode {
+			n.recordAndCompareStats(data)
+		}
+		n.allNodes = append(n.allNodes, peer{Node: name, lastSeen: now})
+	}
+	for _, c := range n.Cluster().Nodes {
+		if len(c.Warnings) != 1 || c.Warnings[0].Next != "unibusctl cluster check --deep" || n.repairs.CountDamaged(c.Node) != 1 {
+			t.Errorf("%s: %+v", c.Node, c.Warnings)
 		}
 	}
 }

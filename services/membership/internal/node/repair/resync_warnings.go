@@ -1,4 +1,4 @@
-package node
+package repair
 
 import (
 	"fmt"
@@ -11,6 +11,7 @@ import (
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/services/membership/internal/guard/storecheck"
+	"unibus.internal/services/membership/internal/node/reporting"
 	"unibus.internal/services/membership/internal/node/suspect"
 )
 
@@ -19,8 +20,8 @@ import (
 
 // resyncWarningsLocked returns a warning with the state of the resync, followed by warnings about the affected streams
 // and consumers.
-func (n *Node) resyncWarningsLocked() (warnings []bus.NodeFault) {
-	result := n.resyncResultLocked()
+func (m *Manager) resyncWarningsLocked() (warnings []bus.NodeFault) {
+	result := m.resyncResultLocked()
 	if s := result.Status; s != nil && s.IsWarning {
 		warnings = append(warnings, bus.NodeFault{Code: condition.ReplicaIncomplete, What: s.What, Next: s.Next})
 	}
@@ -29,14 +30,14 @@ func (n *Node) resyncWarningsLocked() (warnings []bus.NodeFault) {
 
 // missingMessageWarningsLocked returns a warning for each local replica that its message counts prove to be missing
 // messages. comparisons holds those counts by stream ID. It skips a replica that the slower, periodic comparison
-// (n.differences) already warns about. status supplies the suggested command.
-func (n *Node) missingMessageWarningsLocked(
+// (m.differences) already warns about. status supplies the suggested command.
+func (m *Manager) missingMessageWarningsLocked(
 	monitor *suspectMonitor, comparisons map[string]suspect.Comparison, status *suspect.Status,
 ) (warnings []bus.NodeFault) {
 	for _, id := range slices.Sorted(maps.Keys(monitor.Suspects)) {
 		s := monitor.Suspects[id]
-		hasWarning := slices.ContainsFunc(n.differences, func(d replica.Difference) bool {
-			return d.Stream == id && d.Node == n.cfg.Node
+		hasWarning := slices.ContainsFunc(m.differences, func(d replica.Difference) bool {
+			return d.Stream == id && d.Node == m.cfg.Node
 		})
 		if !s.HasConfirmedLoss() || len(comparisons[id].Peers) == 0 || hasWarning {
 			continue
@@ -49,11 +50,11 @@ func (n *Node) missingMessageWarningsLocked(
 		}
 		if s.Config.Replicas < stream.Replicas { // there is only one peer, and no automatic repair
 			warning.What = "its replica of " + id + " differs from the other: " + comparisons[id].String()
-			warning.Next = accountsHelpCommand
+			warning.Next = reporting.AccountsHelpCommand
 		}
 		warnings = append(warnings, warning)
 	}
-	return limitWarnings(warnings) // summarizes all but the first few
+	return reporting.LimitWarnings(warnings) // summarizes all but the first few
 }
 
 // skipWarnings returns a warning for each consumer that may have skipped messages because node led it while its replica
@@ -64,7 +65,7 @@ func skipWarnings(node string, skips []storecheck.Skip) (warnings []bus.NodeFaul
 			Code: condition.ConsumerSkipped,
 			What: fmt.Sprintf("consumer %s of %s may have skipped messages from %d to %d, because a short replica led it",
 				s.Consumer, s.Stream, s.First, s.Last),
-			Next: "to get them again: " + accountsHelpCommand + "; then, to end this warning: " + suspect.RefillCommand(node),
+			Next: "to get them again: " + reporting.AccountsHelpCommand + "; then, to end this warning: " + suspect.RefillCommand(node),
 		})
 	}
 	return warnings
@@ -72,13 +73,13 @@ func skipWarnings(node string, skips []storecheck.Skip) (warnings []bus.NodeFaul
 
 // recordSkips logs and remembers the consumers that may have skipped messages because a local replica with missing
 // messages led them. It forgets those that an operator has cleared.
-func (n *Node) recordSkips(monitor *suspectMonitor, now time.Time) {
+func (m *Manager) recordSkips(monitor *suspectMonitor, now time.Time) {
 	isCleared := func(s storecheck.Skip) bool { return !s.FoundAt.After(monitor.storeState.SkipsClearedAt) }
 	monitor.skips = slices.DeleteFunc(slices.Clone(monitor.skips), isCleared)
 
 	for _, s := range monitor.Suspects {
 		for _, skip := range monitor.skipDetector.NewSkips(s, now) {
-			n.cfg.Log.Error("a consumer may have skipped messages, because a short replica led it",
+			m.cfg.Log.Error("a consumer may have skipped messages, because a short replica led it",
 				"stream", skip.Stream, "consumer", skip.Consumer, "first", skip.First, "last", skip.Last)
 			monitor.skips = storecheck.AddSkip(monitor.skips, skip)
 		}
@@ -87,31 +88,31 @@ func (n *Node) recordSkips(monitor *suspectMonitor, now time.Time) {
 
 // logResyncStatus logs when the warning about this node's suspect replicas appears, changes or clears. Either status
 // may be nil.
-func (n *Node) logResyncStatus(previous, current *suspect.Status) {
+func (m *Manager) logResyncStatus(previous, current *suspect.Status) {
 	wasWarning := previous != nil && previous.IsWarning
 	switch {
 	case current == nil && wasWarning:
-		n.cfg.Log.Info("this node's replicas are whole")
+		m.cfg.Log.Info("this node's replicas are whole")
 	case current != nil && current.IsWarning && (!wasWarning || *previous != *current):
-		n.cfg.Log.Warn("this node's replicas may lack messages", "state", current.What, "next", current.Next)
+		m.cfg.Log.Warn("this node's replicas may lack messages", "state", current.What, "next", current.Next)
 	}
 }
 
 // isHandledByResyncLocked reports whether a warning about a difference between replicas should be held back, because
 // the automatic repair of missing messages (resync) is dealing with it.
-func (n *Node) isHandledByResyncLocked(d replica.Difference) bool {
+func (m *Manager) isHandledByResyncLocked(d replica.Difference) bool {
 	// After a node has rejoined, a closer comparison of the rooms is running, which will start a resync if messages are
 	// missing. A replica that merely lags behind (Lags) isn't a case for a resync, so its warning isn't held back here.
-	if n.resync.isComparing() && suspect.IsRoomStream(d.Stream) && !d.Lags {
+	if m.resync.isComparing() && suspect.IsRoomStream(d.Stream) && !d.Lags {
 		return true
 	}
 
 	// Otherwise, the node that is missing messages (d.Node) must be resyncing this very stream.
-	if d.Node == n.cfg.Node {
-		return n.resync.isResyncing() && slices.Contains(n.resync.suspectIDs, d.Stream)
+	if d.Node == m.cfg.Node {
+		return m.resync.isResyncing() && slices.Contains(m.resync.suspectIDs, d.Stream)
 	}
 
 	// A peer sends the same two facts in its health report, as IsRepairing and Doubted.
-	report := n.recovery.peers[d.Node]
+	report := m.recovery.peers[d.Node]
 	return report.IsRepairing && slices.Contains(report.Doubted, d.Stream)
 }

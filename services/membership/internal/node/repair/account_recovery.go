@@ -1,4 +1,4 @@
-package node
+package repair
 
 import (
 	"context"
@@ -14,6 +14,7 @@ import (
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/services/membership/internal/guard/storecheck"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 // This file has the parts of stream recovery that are specific to application accounts. No application may be able to
@@ -104,26 +105,26 @@ func mayRestartForAccount(
 
 // warnOfManualRestartLocked adds a warning that application stream id won't work until an operator restarts the server,
 // because the node may not do so automatically. action is this node's part in plan, the stream's recovery.
-func (n *Node) warnOfManualRestartLocked(id string, action storecheck.Action, plan recoveryPlan) {
+func (m *Manager) warnOfManualRestartLocked(id string, action storecheck.Action, plan recoveryPlan) {
 	// No warning is needed if the stream keeps working (isRoutine), or if this node only backs up its intact files
 	// (ActionPreserve). The damage notice's own warning already has the command then.
 	if !plan.isRoutine && action != storecheck.ActionPreserve {
-		n.recovery.warnings = append(n.recovery.warnings, bus.NodeFault{
+		m.recovery.warnings = append(m.recovery.warnings, bus.NodeFault{
 			Code: condition.RestartNeeded,
-			What: id + " can be recovered from this node's damaged replica, which needs a restart" + n.describeRestartLossLocked(),
-			Next: "systemctl restart unibus-nats, on " + n.cfg.Node,
+			What: id + " can be recovered from this node's damaged replica, which needs a restart" + m.describeRestartLossLocked(),
+			Next: "systemctl restart unibus-nats, on " + m.cfg.Node,
 		})
 	}
 }
 
 // describeRestartLossLocked returns the text to append to a warning that asks for a restart, or "" if a restart loses
 // nothing.
-func (n *Node) describeRestartLossLocked() string {
-	if !n.accounts.hasOnlyCopyInMemory {
+func (m *Manager) describeRestartLossLocked() string {
+	if !m.hasOnlyCopyInMemory {
 		return ""
 	}
 	return "; a restart loses the memory streams that have their only replica here, so first give them three replicas, " +
-		"as described in " + accountsHelpCommand
+		"as described in " + reporting.AccountsHelpCommand
 }
 
 // maxRaftRequests limits the concurrent requests for the Raft state of application streams.
@@ -137,7 +138,7 @@ func addLiveAccountReplicas(ctx context.Context, monitor *sys.Monitor, ids []str
 		return
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	ctx, cancel := context.WithTimeout(ctx, reporting.CheckTimeout)
 	defer cancel()
 	replicas, _ := appstream.LocalReplicas(ctx, monitor)
 
@@ -170,16 +171,16 @@ func addLiveAccountReplicas(ctx context.Context, monitor *sys.Monitor, ids []str
 	requests.Wait()
 }
 
-// troubledAccountStreamsLocked returns up to maxNotices application streams whose local replica is corrupt, waiting for
+// troubledAccountStreamsLocked returns up to reporting.MaxNotices application streams whose local replica is corrupt, waiting for
 // a replacement, or stalled.
-func (n *Node) troubledAccountStreamsLocked() (ids []string) {
-	for _, notice := range n.storeReport.Notices {
+func (m *Manager) troubledAccountStreamsLocked() (ids []string) {
+	for _, notice := range m.storeReport.Notices {
 		if storecheck.IsAccountStream(notice.Stream) && (notice.AwaitsReplacement() || notice.UsesDamagedFiles()) {
 			ids = append(ids, notice.Stream)
 		}
 	}
-	ids = append(ids, slices.Sorted(maps.Keys(n.storeReport.Stalled))...)
-	return ids[:min(len(ids), maxNotices)]
+	ids = append(ids, slices.Sorted(maps.Keys(m.storeReport.Stalled))...)
+	return ids[:min(len(ids), reporting.MaxNotices)]
 }
 
 // stepDownInterval is the pause after a failed attempt to give up leadership of an application stream. Each attempt
@@ -189,17 +190,17 @@ const stepDownInterval = 5 * time.Second
 // stepDownInAccounts hands leadership to a healthy peer whenever this node leads an application stream with a damaged
 // replica, until ctx is canceled. It has its own goroutine, because logging in to the account depends on the auth
 // service and on the server accepting another connection.
-func (n *Node) stepDownInAccounts(ctx context.Context) {
+func (m *Manager) stepDownInAccounts(ctx context.Context) {
 	for pause := recoveryInterval; stream.Pause(ctx, pause) == nil; {
 		pause = recoveryInterval
-		for _, r := range n.damagedAccountLeaders(ctx) {
-			successor := n.accountSuccessor(r)
+		for _, r := range m.damagedAccountLeaders(ctx) {
+			successor := m.accountSuccessor(r)
 			if successor == "" {
 				continue
 			}
 
-			err := n.stepDownInAccount(ctx, r, successor)
-			n.logStepDown(r.FullName(), successor, err)
+			err := m.stepDownInAccount(ctx, r, successor)
+			m.logStepDown(r.FullName(), successor, err)
 			if err != nil {
 				pause = stepDownInterval // wait longer, because each attempt adds a login to the audit log
 			}
@@ -209,29 +210,29 @@ func (n *Node) stepDownInAccounts(ctx context.Context) {
 
 // damagedAccountLeaders returns the local application replicas that are damaged but currently lead their replicated
 // stream.
-func (n *Node) damagedAccountLeaders(ctx context.Context) []appstream.Replica {
-	n.mu.Lock()
-	damaged := slices.DeleteFunc(n.unfitToLeadLocked(n.cfg.Node), func(id string) bool {
+func (m *Manager) damagedAccountLeaders(ctx context.Context) []appstream.Replica {
+	m.mu.Lock()
+	damaged := slices.DeleteFunc(m.unfitToLeadLocked(m.cfg.Node), func(id string) bool {
 		return !storecheck.IsAccountStream(id)
 	})
-	n.mu.Unlock()
+	m.mu.Unlock()
 	if len(damaged) == 0 {
 		return nil
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	ctx, cancel := context.WithTimeout(ctx, reporting.CheckTimeout)
 	defer cancel()
-	replicas, _ := appstream.LocalReplicas(ctx, n.cfg.Monitor) // runChecks reports an unresponsive server
+	replicas, _ := appstream.LocalReplicas(ctx, m.cfg.Monitor) // the node's health check reports an unresponsive server
 	return slices.DeleteFunc(replicas, func(r appstream.Replica) bool {
-		return r.SingleReplica || r.Leader != n.cfg.Node || !slices.Contains(damaged, r.FullName())
+		return r.SingleReplica || r.Leader != m.cfg.Node || !slices.Contains(damaged, r.FullName())
 	})
 }
 
 // unfitToLeadLocked returns the streams that node shouldn't lead, because its replica is corrupt or may be missing
 // messages. That includes streams with too few replicas for a repair, if their messages are damaged.
-func (n *Node) unfitToLeadLocked(node string) []string {
-	ids := n.damagedStreamsLocked(node)
-	for _, notice := range n.noticesLocked(node) {
+func (m *Manager) unfitToLeadLocked(node string) []string {
+	ids := m.damagedStreamsLocked(node)
+	for _, notice := range m.noticesLocked(node) {
 		if notice.State == storecheck.StateUnrepaired && notice.Part == storecheck.PartMessages {
 			ids = append(ids, notice.Stream)
 		}
@@ -241,16 +242,16 @@ func (n *Node) unfitToLeadLocked(node string) []string {
 
 // accountSuccessor returns a peer that can take over leadership of r's stream, because its replica is current and has
 // no known damage. It returns "" if there is none.
-func (n *Node) accountSuccessor(r appstream.Replica) string {
+func (m *Manager) accountSuccessor(r appstream.Replica) string {
 	key := countsKey(r)
-	now := n.cfg.Now()
-	n.mu.Lock()
-	defer n.mu.Unlock()
+	now := m.cfg.Now()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
-	historyByNode := n.counts.Of(key, now) // each node's recent readings of its replica
+	historyByNode := m.counts.Of(key, now) // each node's recent readings of its replica
 	for _, node := range slices.Sorted(maps.Keys(historyByNode)) {
-		if node != n.cfg.Node && !historyByNode[node].Newest().IsBehind &&
-			!slices.Contains(n.unfitToLeadLocked(node), r.FullName()) {
+		if node != m.cfg.Node && !historyByNode[node].Newest().IsBehind &&
+			!slices.Contains(m.unfitToLeadLocked(node), r.FullName()) {
 			return node
 		}
 	}
@@ -258,14 +259,14 @@ func (n *Node) accountSuccessor(r appstream.Replica) string {
 }
 
 // stepDownInAccount logs in to r's application account, and asks the stream's leader to hand over to successor.
-func (n *Node) stepDownInAccount(ctx context.Context, r appstream.Replica, successor string) error {
-	nc, err := n.cfg.DialAccount(r.Account)
+func (m *Manager) stepDownInAccount(ctx context.Context, r appstream.Replica, successor string) error {
+	nc, err := m.cfg.DialAccount(r.Account)
 	if err != nil {
 		return fmt.Errorf("log in to the account: %w", err)
 	}
 	defer nc.Close()
 
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	ctx, cancel := context.WithTimeout(ctx, reporting.CheckTimeout)
 	defer cancel()
 	return requestStepDown(ctx, nc, r.Name, successor)
 }
@@ -282,7 +283,7 @@ func unrepairedWarning(node string, notice storecheck.DamageNotice) bus.NodeFaul
 
 	restoreAdvice := bus.Command("unibusctl --direct restore FILE --age-identity KEY --account %s --stream %s", account, name)
 	const adviceStart = "with a backup from before the loss: "
-	adviceEnd := "; then, or to accept the loss: " + refillCommand(node, notice.Stream)
+	adviceEnd := "; then, or to accept the loss: " + reporting.RefillCommand(node, notice.Stream)
 
 	problem := fmt.Sprintf("its replica of %s is damaged, and has too few others for a repair: %s", notice.Stream, notice.What)
 	if notice.Part == storecheck.PartEmptied {
@@ -290,21 +291,6 @@ func unrepairedWarning(node string, notice storecheck.DamageNotice) bus.NodeFaul
 		restoreAdvice += " --replace-empty, or if it has new messages"
 	}
 	return bus.NodeFault{Code: condition.ReplicaDamaged, What: problem, Next: adviceStart + restoreAdvice + " --as NAME" + adviceEnd}
-}
-
-// unrepairedStreams describes the damage in each local replica that can't be repaired, by stream ID. It returns at most
-// maxNotices entries.
-func (n *Node) unrepairedStreams() map[string]string {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-
-	damageByStream := map[string]string{}
-	for _, notice := range n.storeReport.Notices {
-		if notice.State == storecheck.StateUnrepaired && len(damageByStream) < maxNotices {
-			damageByStream[notice.Stream] = notice.What
-		}
-	}
-	return damageByStream
 }
 
 // blocksReadiness reports whether a damage notice counts in /healthz, which makes a rollout's readiness check fail. For

@@ -1,12 +1,11 @@
-package node
+package repair
 
 import (
 	"testing"
 	"time"
 
-	"unibus.internal/bus"
-	"unibus.internal/internal/health/condition"
 	"unibus.internal/services/membership/internal/guard/storecheck"
+	"unibus.internal/services/membership/internal/node/reporting"
 	"unibus.internal/services/membership/internal/node/suspect"
 )
 
@@ -23,18 +22,18 @@ func TestPeersOfAnEmptyStart(t *testing.T) {
 		"older store":    {report: emptyStartReport{At: now.Add(-time.Hour)}, want: facts{serve: true}},
 		"in doubt":       {report: emptyStartReport{HasDoubts: true}, want: facts{serve: true, isEmpty: true}},
 		"newer store":    {report: emptyStartReport{At: now.Add(time.Hour)}, want: facts{serve: true, isEmpty: true, isNewer: true}},
-		"silent":         {report: emptyStartReport{}, silence: reportTTL},
+		"silent":         {report: emptyStartReport{}, silence: reporting.TTL},
 		"out of service": {report: emptyStartReport{}, isAway: true},
 	} {
-		n := &Node{cfg: Config{Node: "n3"}, allNodes: []peer{
-			{Node: "n1", Able: true, Away: c.isAway, lastSeen: now.Add(-c.silence)},
-			{Node: "n2", Able: true, lastSeen: now},
-			{Node: "n3", Able: true, lastSeen: now},
+		m := &Manager{cfg: Config{Node: "n3"}, allNodes: []NodeStatus{
+			{Node: "n1", IsServing: !c.isAway, LastSeen: now.Add(-c.silence)},
+			{Node: "n2", IsServing: true, LastSeen: now},
+			{Node: "n3", IsServing: true, LastSeen: now},
 		}}
-		n.recovery.peers = map[string]peerReport{
-			"n1": {recoveryReport: recoveryReport{EmptyStart: c.report}}, "n2": {recoveryReport: recoveryReport{EmptyStart: emptyStartReport{}}},
+		m.recovery.peers = map[string]peerReport{
+			"n1": {Report: Report{EmptyStart: c.report}}, "n2": {Report: Report{EmptyStart: emptyStartReport{}}},
 		}
-		f, isNewer := n.describePeersLocked(&storecheck.ResyncState{At: now}, now)
+		f, isNewer := m.describePeersLocked(&storecheck.ResyncState{At: now}, now)
 		if got := (facts{f.PeersServing, f.PeerStartedEmpty, isNewer}); got != c.want {
 			t.Errorf("%s: %+v, want %+v", name, got, c.want)
 		}
@@ -71,40 +70,20 @@ func TestWhichSurplusIsExplained(t *testing.T) {
 	}
 }
 
-// A server that was stopped for an order starts again at once. A start that does not help is soon repeated less often.
-func TestRestartedServerStartsAtOnce(t *testing.T) {
-	for _, code := range []bus.FaultCode{condition.RestartForDamage, condition.RestartToCopy, condition.RestartToRecover} {
-		now := testStart
-		s := newSupervisor(Config{ServerCommand: []string{"true"}, Now: func() time.Time { return now }})
-		s.requestStopOrStart(decision{faults: restartRequest(code), outOfService: true}, &serverHealth{})
-		<-s.actions
-		down := &serverHealth{unreachableSince: now.Add(2 * time.Second)}
-		var starts []int
-		for second := 2; second <= 42; second += 2 {
-			now = testStart.Add(time.Duration(second) * time.Second)
-			if s.requestStopOrStart(decision{}, down); len(s.actions) > 0 && <-s.actions == "start" {
-				starts = append(starts, second)
-			}
-		}
-		if len(starts) < 2 || starts[0] != 2 || starts[len(starts)-1]-starts[len(starts)-2] != 10 {
-			t.Errorf("%s: starts after %v seconds", code, starts)
-		}
-	}
-}
-
 // The gate waits for stats from after a repair, but not for a node that publishes none.
 func TestRepairEndsWithTheNextStats(t *testing.T) {
+	now := time.Now()
 	for name, c := range map[string]struct {
 		stats    *peerStats
 		wantWait bool
 	}{
-		"during the repair": {&peerStats{IsRepairing: true, lastSeen: testStart}, true},
-		"after the repair":  {&peerStats{lastSeen: testStart}, false},
-		"outdated":          {&peerStats{IsRepairing: true, lastSeen: testStart.Add(-time.Hour)}, false},
+		"during the repair": {&peerStats{IsRepairing: true, lastSeen: now}, true},
+		"after the repair":  {&peerStats{lastSeen: now}, false},
+		"outdated":          {&peerStats{IsRepairing: true, lastSeen: now.Add(-time.Hour)}, false},
 		"none":              {nil, false},
 	} {
-		n := &Node{cfg: Config{Node: "n1", Now: func() time.Time { return testStart }}, stats: map[string]*peerStats{"n1": c.stats}}
-		status, _ := n.Doubts()
+		m := &Manager{cfg: Config{Node: "n1", Now: func() time.Time { return now }}, stats: map[string]*peerStats{"n1": c.stats}}
+		status, _ := m.Doubts()
 		if (status != nil) != c.wantWait {
 			t.Errorf("%s: the status is %+v", name, status)
 		}

@@ -1,4 +1,4 @@
-package node
+package repair
 
 import (
 	"cmp"
@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/services/membership/internal/node/reporting"
 	"unibus.internal/services/membership/internal/node/suspect"
 )
 
@@ -23,16 +24,16 @@ const replayTime = time.Minute
 //
 // A difference may only be due to message expiry. Ruling that out needs the stream's configuration, which is
 // too large to fetch for every stream, so the caller fetches it for the streams returned here.
-func (n *Node) differingStreamsLocked(previous map[string]time.Time, now time.Time) map[string]time.Time {
+func (m *Manager) differingStreamsLocked(previous map[string]time.Time, now time.Time) map[string]time.Time {
 	differing := map[string]time.Time{}
-	for key, replica := range n.resync.replicas {
-		comparison := n.compareWithPeersLocked(key, replica.ID, suspect.Expiry{}, now)
+	for key, replica := range m.resync.replicas {
+		comparison := m.compareWithPeersLocked(key, replica.ID, suspect.Expiry{}, now)
 		since, differedBefore := previous[replica.ID]
 
 		switch {
 		case len(comparison.Local) == 0:
 			// This node has no recent counts for the replica, so stop tracking it.
-			delete(n.resync.replicas, key)
+			delete(m.resync.replicas, key)
 		case comparison.Differs(), differedBefore && comparison.HasUnknownPeer():
 			// An earlier difference still counts while a peer can't be compared, as during an election.
 			differing[replica.ID] = cmp.Or(since, now)
@@ -42,24 +43,24 @@ func (n *Node) differingStreamsLocked(previous map[string]time.Time, now time.Ti
 }
 
 // compareWithPeersLocked compares the recent message counts of a local replica with those of its peers.
-func (n *Node) compareWithPeersLocked(key, streamID string, expiry suspect.Expiry, now time.Time) suspect.Comparison {
-	isTrusted := func(node string) bool { return n.isReplicaTrustedLocked(node, streamID) }
-	return suspect.Compare(n.cfg.Node, n.counts.Of(key, now), expiry, isTrusted)
+func (m *Manager) compareWithPeersLocked(key, streamID string, expiry suspect.Expiry, now time.Time) suspect.Comparison {
+	isTrusted := func(node string) bool { return m.isReplicaTrustedLocked(node, streamID) }
+	return suspect.Compare(m.cfg.Node, m.counts.Of(key, now), expiry, isTrusted)
 }
 
 // isReplicaTrustedLocked reports whether another node's replica of a stream has no known problem. A replica isn't
 // trusted if it is corrupt or reported as a suspect, or if its node has forgotten consumers, or started with an empty
 // disk and may still be missing messages. Neither of the last two affects room streams.
-func (n *Node) isReplicaTrustedLocked(node, streamID string) bool {
-	hasDoubts := n.recovery.peers[node].EmptyStart.HasDoubts || slices.Contains(n.assignments().LackingPeers, node)
+func (m *Manager) isReplicaTrustedLocked(node, streamID string) bool {
+	hasDoubts := m.recovery.peers[node].EmptyStart.HasDoubts || slices.Contains(m.assignments().LackingPeers, node)
 	mayBeIncomplete := hasDoubts && !suspect.IsRoomStream(streamID)
-	return !mayBeIncomplete && !slices.Contains(n.unfitToLeadLocked(node), streamID)
+	return !mayBeIncomplete && !slices.Contains(m.unfitToLeadLocked(node), streamID)
 }
 
 // checkDifferencesLocked compares the local replicas' message counts with the peers', for the streams that are suspect
 // (possibly missing messages), differ, or recently differed. It marks a local replica as a suspect if it is missing
 // messages, and returns a warning if it has unexplained extra messages. It doesn't decide on repairs.
-func (n *Node) checkDifferencesLocked(monitor *suspectMonitor, now time.Time) (findings comparisonFindings) {
+func (m *Manager) checkDifferencesLocked(monitor *suspectMonitor, now time.Time) (findings comparisonFindings) {
 	findings.comparisons = map[string]suspect.Comparison{}
 	var checked []suspect.Stream
 	for _, id := range monitor.watchedStreams() {
@@ -68,22 +69,22 @@ func (n *Node) checkDifferencesLocked(monitor *suspectMonitor, now time.Time) (f
 			continue
 		}
 
-		comparison := n.compareWithPeersLocked(s.Key(), id, s.Config.Expiry, now)
-		comparison.HadForgottenConsumers = n.assignments().HasLacked && s.HasInterestRetention()
+		comparison := m.compareWithPeersLocked(s.Key(), id, s.Config.Expiry, now)
+		comparison.HadForgottenConsumers = m.assignments().HasLacked && s.HasInterestRetention()
 		findings.comparisons[id] = comparison
 		checked = append(checked, s)
 		findings.isUnsettled = findings.isUnsettled || comparison.IsUnsettled()
 
 		switch {
-		case n.noticeLocked(id).IsBeingRepaired():
+		case m.noticeLocked(id).IsBeingRepaired():
 			// The replica is corrupt, and is already being repaired for that reason.
 		case comparison.IsMissingMessages(s.Config.Replicas):
-			n.markMissingMessages(monitor, s, comparison, now)
+			m.markMissingMessages(monitor, s, comparison, now)
 		case comparison.HasSurplus() && !monitor.explainsSurplus(s, comparison):
 			findings.warnings = append(findings.warnings, bus.NodeFault{
 				Code: condition.ReplicaSurplus,
 				What: "its replica of " + id + " has messages that both others lack: " + comparison.String(),
-				Next: deepCheckCommand,
+				Next: reporting.DeepCheckCommand,
 			})
 		}
 
@@ -102,14 +103,14 @@ func (n *Node) checkDifferencesLocked(monitor *suspectMonitor, now time.Time) (f
 	})
 
 	// Track consumer leaders, because a consumer led by an incomplete replica may skip messages.
-	monitor.skipDetector.Observe(n.cfg.Node, checked)
+	monitor.skipDetector.Observe(m.cfg.Node, checked)
 	return findings
 }
 
 // markMissingMessages records that the local replica of s is missing messages, and logs it the first time.
-func (n *Node) markMissingMessages(monitor *suspectMonitor, s suspect.Stream, comparison suspect.Comparison, now time.Time) {
+func (m *Manager) markMissingMessages(monitor *suspectMonitor, s suspect.Stream, comparison suspect.Comparison, now time.Time) {
 	if !monitor.Suspects[s.ID()].HasConfirmedLoss() {
-		n.cfg.Log.Warn("this node's replica of a stream is short", "stream", s.ID(), "found", comparison.String())
+		m.cfg.Log.Warn("this node's replica of a stream is short", "stream", s.ID(), "found", comparison.String())
 	}
 	monitor.MarkMissingMessages(s, comparison.MissingRange(), now)
 }
@@ -137,28 +138,28 @@ func (m *suspectMonitor) explainsSurplus(s suspect.Stream, comparison suspect.Co
 // messages during an outage. The check compares the message counts of every local replica with those of its peers, over
 // many calls. It finishes when each replica has a result, or when it times out.
 //
-// A check is identified by the time of its rejoin. n.resync.rejoinedAt is the latest rejoin, monitor.rejoin.At is the
-// one being checked, and n.resync.comparedRejoinAt is the last one whose check has finished.
-func (n *Node) updateRejoinCheckLocked(monitor *suspectMonitor, now time.Time) {
+// A check is identified by the time of its rejoin. m.resync.rejoinedAt is the latest rejoin, monitor.rejoin.At is the
+// one being checked, and m.resync.comparedRejoinAt is the last one whose check has finished.
+func (m *Manager) updateRejoinCheckLocked(monitor *suspectMonitor, now time.Time) {
 	// Start over if a node has rejoined since the last call.
-	if !monitor.rejoin.At.Equal(n.resync.rejoinedAt) {
-		monitor.rejoin = suspect.RejoinCheck{At: n.resync.rejoinedAt}
+	if !monitor.rejoin.At.Equal(m.resync.rejoinedAt) {
+		monitor.rejoin = suspect.RejoinCheck{At: m.resync.rejoinedAt}
 	}
-	if !n.resync.isComparing() { // the check for this rejoin has finished
+	if !m.resync.isComparing() { // the check for this rejoin has finished
 		return
 	}
 
 	livePeers := 0
-	for _, p := range n.allNodes {
-		if p.Node != n.cfg.Node && now.Sub(p.lastSeen) < reportTTL {
+	for _, p := range m.allNodes {
+		if p.Node != m.cfg.Node && now.Sub(p.LastSeen) < reporting.TTL {
 			livePeers++
 		}
 	}
 
 	// This node counts all its replicas in rounds, and the first round after the rejoin may be stale. So require two:
 	// completeAt[0], the start of the older of the last two rounds, must not be before the rejoin.
-	allCompared := !n.rounds.completeAt[0].Before(monitor.rejoin.At)
-	for key, replica := range n.resync.replicas {
+	allCompared := !m.rounds.completeAt[0].Before(monitor.rejoin.At)
+	for key, replica := range m.resync.replicas {
 		// Skip a replica that is already known to be in question, or that was created after the outage.
 		_, isSuspect := monitor.Suspects[replica.ID]
 		if isSuspect || replica.Created.After(monitor.rejoin.At) {
@@ -174,11 +175,11 @@ func (n *Node) updateRejoinCheckLocked(monitor *suspectMonitor, now time.Time) {
 		// IsCompared also records the replica's progress, so it comes first, to be called even if allCompared is
 		// already false.
 		allCompared = monitor.rejoin.IsCompared(
-			key, n.compareWithPeersLocked(key, replica.ID, expiry, now), peerReplicas, expiry,
+			key, m.compareWithPeersLocked(key, replica.ID, expiry, now), peerReplicas, expiry,
 		) && allCompared
 	}
 
 	if allCompared || monitor.rejoin.HasTimedOut(now) {
-		n.resync.comparedRejoinAt = monitor.rejoin.At // marks the check as finished
+		m.resync.comparedRejoinAt = monitor.rejoin.At // marks the check as finished
 	}
 }

@@ -1,4 +1,4 @@
-package node
+package repair
 
 import (
 	"cmp"
@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"unibus.internal/bus"
+	"unibus.internal/services/membership/internal/node/reporting"
 	"unibus.internal/services/membership/internal/node/suspect"
 )
 
@@ -17,14 +18,14 @@ import (
 
 // stepDownSuspects hands over leadership of the application streams and consumers that this node leads with a replica
 // that may be missing messages. It tries every account, and returns the last error.
-func (n *Node) stepDownSuspects(ctx context.Context, monitor *suspectMonitor) (lastErr error) {
-	for account, handovers := range n.planHandovers(monitor) {
-		if err := n.handOver(ctx, account, handovers); err != nil {
-			n.cfg.Log.Error("this node leads what may lack messages, and cannot step down", "account", account, "err", err)
+func (m *Manager) stepDownSuspects(ctx context.Context, monitor *suspectMonitor) (lastErr error) {
+	for account, handovers := range m.planHandovers(monitor) {
+		if err := m.handOver(ctx, account, handovers); err != nil {
+			m.cfg.Log.Error("this node leads what may lack messages, and cannot step down", "account", account, "err", err)
 			lastErr = err
 			continue
 		}
-		n.cfg.Log.Warn("this node steps down as the leader of what may lack messages", "account", account, "groups", len(handovers))
+		m.cfg.Log.Warn("this node steps down as the leader of what may lack messages", "account", account, "groups", len(handovers))
 	}
 	return lastErr
 }
@@ -35,7 +36,7 @@ func (n *Node) stepDownSuspects(ctx context.Context, monitor *suspectMonitor) (l
 //   - It isn't a suspect, but a peer has more messages. The result is that peer.
 //   - It isn't a suspect, and no peer has more. The result is empty, so this node keeps leading.
 //   - It is a suspect. The result is every peer whose replica has no known problem.
-func (n *Node) chooseSuccessorsLocked(s suspect.Stream, comparison suspect.Comparison, isSuspect bool) []string {
+func (m *Manager) chooseSuccessorsLocked(s suspect.Stream, comparison suspect.Comparison, isSuspect bool) []string {
 	if fuller := comparison.FullerPeer(); !isSuspect && fuller != "" {
 		return []string{fuller}
 	}
@@ -46,8 +47,8 @@ func (n *Node) chooseSuccessorsLocked(s suspect.Stream, comparison suspect.Compa
 	nodes := slices.DeleteFunc(s.Group.PeerNames(), func(node string) bool {
 		// Skip a peer that is still copying messages. Raft may call it current, but it can't win the election, and each
 		// attempt would interrupt its copy.
-		isCopying := !n.canPeerLeadLocked(node, s.ID()) || comparison.IsCatchingUp(node)
-		return node == n.cfg.Node || isCopying || !n.isReplicaTrustedLocked(node, s.ID())
+		isCopying := !m.canPeerLeadLocked(node, s.ID()) || comparison.IsCatchingUp(node)
+		return node == m.cfg.Node || isCopying || !m.isReplicaTrustedLocked(node, s.ID())
 	})
 	comparison.SortFullestFirst(nodes)
 	return nodes
@@ -56,16 +57,16 @@ func (n *Node) chooseSuccessorsLocked(s suspect.Stream, comparison suspect.Compa
 // planHandovers returns, by account, the step-down requests for the application streams and consumers that this node
 // leads but shouldn't, because its replica may be missing messages. Each request names the best successor that has
 // caught up in that Raft group. A group without such a successor is left out.
-func (n *Node) planHandovers(monitor *suspectMonitor) map[bus.AppAccount][]handover {
-	n.mu.Lock()
-	defer n.mu.Unlock()
+func (m *Manager) planHandovers(monitor *suspectMonitor) map[bus.AppAccount][]handover {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
 	byAccount := map[bus.AppAccount][]handover{}
-	for id, successors := range n.resync.successors { // each list is sorted best first
+	for id, successors := range m.resync.successors { // each list is sorted best first
 		s := monitor.streams[id]
 		addIfLeading := func(subject string, group suspect.Group) {
 			i := slices.IndexFunc(successors, group.IsCurrent)
-			if s.Account != "" && group.Leader == n.cfg.Node && i >= 0 { // Account is empty for unibus's own streams
+			if s.Account != "" && group.Leader == m.cfg.Node && i >= 0 { // Account is empty for unibus's own streams
 				byAccount[s.Account] = append(byAccount[s.Account], handover{subject, successors[i]})
 			}
 		}
@@ -80,14 +81,14 @@ func (n *Node) planHandovers(monitor *suspectMonitor) map[bus.AppAccount][]hando
 
 // handOver logs in to an application account and sends the step-down requests, returning the first error. It sends them
 // concurrently, because the loss of another node can make this one the leader of many groups at the same moment.
-func (n *Node) handOver(ctx context.Context, account bus.AppAccount, handovers []handover) error {
-	nc, err := n.cfg.DialAccount(account)
+func (m *Manager) handOver(ctx context.Context, account bus.AppAccount, handovers []handover) error {
+	nc, err := m.cfg.DialAccount(account)
 	if err != nil {
 		return fmt.Errorf("log in to the account: %w", err)
 	}
 	defer nc.Close()
 
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	ctx, cancel := context.WithTimeout(ctx, reporting.CheckTimeout)
 	defer cancel()
 
 	errs := make([]error, len(handovers))

@@ -1,4 +1,4 @@
-package node
+package repair
 
 import (
 	"unibus.internal/services/membership/internal/guard/storecheck"
@@ -8,22 +8,22 @@ import (
 
 // This file carries out what package assignments decides about a server that has forgotten consumers or streams.
 
-func (n *Node) assignments() assignments.Status {
-	if n.cfg.Assignments == nil {
+func (m *Manager) assignments() assignments.Status {
+	if m.cfg.Assignments == nil {
 		return assignments.Status{}
 	}
-	return n.cfg.Assignments()
+	return m.cfg.Assignments()
 }
 
 // RestartBlocker returns why the local server must not restart automatically to get its consumers back, or "" if it may.
-func (n *Node) RestartBlocker() string {
-	n.mu.Lock()
-	defer n.mu.Unlock()
+func (m *Manager) RestartBlocker() string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
 	switch {
-	case len(n.cfg.ServerCommand) == 0:
+	case !m.cfg.CanRestartServer:
 		return "it cannot restart its server by itself"
-	case n.accounts.hasOnlyCopyInMemory:
+	case m.hasOnlyCopyInMemory:
 		return "a restart would lose a memory stream with one replica"
 	}
 	return ""
@@ -32,14 +32,14 @@ func (n *Node) RestartBlocker() string {
 // metadataRestart stands for the restart that gets assignments back, in place of a stream's name. No stream has this name.
 const metadataRestart = "*"
 
-// planMetadataRestartLocked adds the restart that gets forgotten assignments back to n.recovery.restartNeeds, if it is
+// planMetadataRestartLocked adds the restart that gets forgotten assignments back to m.recovery.restartNeeds, if it is
 // due, and tells the store check about the loss.
-func (n *Node) planMetadataRestartLocked(orders *storecheck.Orders) {
-	status := n.assignments()
+func (m *Manager) planMetadataRestartLocked(orders *storecheck.Orders) {
+	status := m.assignments()
 	orders.LacksAssignments = status.Lacks
 	if status.RestartID != 0 {
 		reason := restartReason{metadataRestart, storecheck.ActionRestart, status.RestartID}
-		n.recovery.restartNeeds = append(n.recovery.restartNeeds, restartNeed{restartReason: reason, needsPermit: true})
+		m.recovery.restartNeeds = append(m.recovery.restartNeeds, restartNeed{restartReason: reason, needsPermit: true})
 	}
 }
 
@@ -54,11 +54,11 @@ func doubtsAboutAssignments(status assignments.Status) *suspect.Status {
 
 // endangeredStreamsLocked returns the IDs of the application streams to watch because the server lacks consumers. It
 // mustn't lead the interest streams among them: it would have all replicas delete messages that those consumers need.
-func (n *Node) endangeredStreamsLocked() (ids []string) {
-	if !n.assignments().Lacks {
+func (m *Manager) endangeredStreamsLocked() (ids []string) {
+	if !m.assignments().Lacks {
 		return nil
 	}
-	for _, replica := range n.resync.replicas {
+	for _, replica := range m.resync.replicas {
 		if !suspect.IsRoomStream(replica.ID) {
 			ids = append(ids, replica.ID)
 		}

@@ -1,4 +1,4 @@
-package node
+package repair
 
 import (
 	"cmp"
@@ -16,6 +16,7 @@ import (
 	"unibus.internal/internal/natsd/replica"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 // countInterval is how often a node counts the records in its replica of the users bucket. It is long because each
@@ -27,17 +28,17 @@ const countInterval = time.Minute
 //
 // The server's own message count is unsuitable: it includes barriers (short-lived synchronization writes), and a server
 // that was killed keeps old ones forever.
-func (n *Node) countRecords(ctx context.Context) {
+func (m *Manager) countRecords(ctx context.Context) {
 	users := stream.Name(stream.Users)
 	for {
 		// Count once a minute. While the replicas differ, count every ten seconds, so that the warning clears soon
 		// after the repair.
-		n.mu.Lock()
+		m.mu.Lock()
 		interval := countInterval
-		if slices.ContainsFunc(n.differences, func(d replica.Difference) bool { return d.Stream == users }) {
-			interval = statsInterval
+		if slices.ContainsFunc(m.differences, func(d replica.Difference) bool { return d.Stream == users }) {
+			interval = reporting.StatsInterval
 		}
-		n.mu.Unlock()
+		m.mu.Unlock()
 
 		if stream.Pause(ctx, interval+rand.N(time.Second)) != nil { // jitter, to avoid coinciding with the barriers
 			return
@@ -45,79 +46,79 @@ func (n *Node) countRecords(ctx context.Context) {
 
 		// A write during the count spoils it, so allow one more try. After any other failure, or a second one, wait for
 		// the next interval.
-		state, err := n.countLocalRecords(ctx, stream.Users)
+		state, err := m.countLocalRecords(ctx, stream.Users)
 		if errors.Is(err, errStreamChanged) {
-			state, err = n.countLocalRecords(ctx, stream.Users)
+			state, err = m.countLocalRecords(ctx, stream.Users)
 		}
 		if err != nil {
 			continue
 		}
 
-		n.mu.Lock()
+		m.mu.Lock()
 
 		// Keep the newest few counts, because the comparison reports only a difference that shows in several in a row.
 		// Build a new slice, because another goroutine may still be reading the old one.
-		counts := append(slices.Clone(n.recordCounts), replica.Report{replica.UserRecords: state})
-		n.recordCounts = counts[max(0, len(counts)-replica.ReportsPerNode):]
-		n.mu.Unlock()
+		counts := append(slices.Clone(m.recordCounts), replica.Report{replica.UserRecords: state})
+		m.recordCounts = counts[max(0, len(counts)-replica.ReportsPerNode):]
+		m.mu.Unlock()
 	}
 }
 
 // recountGracePeriod is how long a difference between the replicas of a KV bucket goes unreported, so that all nodes can
 // count again without barriers. It allows for two failed counts.
-const recountGracePeriod = 3 * statsInterval
+const recountGracePeriod = 3 * reporting.StatsInterval
 
 // mayComeFromBarriersLocked reports whether the difference d could be caused by barriers (short-lived synchronization
 // writes) that a killed server has kept. They can't explain lag or a missing replica, and only KV buckets have them. The
 // users bucket is always compared without them. The caller holds mu.
-func (n *Node) mayComeFromBarriersLocked(d replica.Difference) bool {
+func (m *Manager) mayComeFromBarriersLocked(d replica.Difference) bool {
 	if d.Lags || indicatesDamage(d) {
 		return false
 	}
 	if d.Node == "" {
 		return true
 	}
-	_, hasReplica := n.stats[d.Node].Replicas[d.Stream]
+	_, hasReplica := m.stats[d.Node].Replicas[d.Stream]
 	return hasReplica
 }
 
 // trackBucketDifferencesLocked records since when each of the differences that may come from barriers has existed, and
 // forgets those that have ended. The caller holds mu.
-func (n *Node) trackBucketDifferencesLocked(differences []replica.Difference) {
+func (m *Manager) trackBucketDifferencesLocked(differences []replica.Difference) {
 	since := map[string]time.Time{}
 	for _, d := range differences {
-		if n.mayComeFromBarriersLocked(d) {
-			since[d.Stream] = cmp.Or(n.bucketDiffersSince[d.Stream], n.cfg.Now())
+		if m.mayComeFromBarriersLocked(d) {
+			since[d.Stream] = cmp.Or(m.bucketDiffersSince[d.Stream], m.cfg.Now())
 		}
 	}
-	n.bucketDiffersSince = since
+	m.bucketDiffersSince = since
 }
 
 // awaitsRecountLocked reports whether d should go unreported for now, because leftover barriers could explain it and
 // recountGracePeriod hasn't passed. The caller holds mu.
-func (n *Node) awaitsRecountLocked(d replica.Difference) bool {
-	since, isTracked := n.bucketDiffersSince[d.Stream]
-	return n.mayComeFromBarriersLocked(d) && (!isTracked || n.cfg.Now().Sub(since) < recountGracePeriod)
+func (m *Manager) awaitsRecountLocked(d replica.Difference) bool {
+	since, isTracked := m.bucketDiffersSince[d.Stream]
+	return m.mayComeFromBarriersLocked(d) && (!isTracked || m.cfg.Now().Sub(since) < recountGracePeriod)
 }
 
 // recordCount holds the server's counts for a bucket (raw), and the counts derived from them without barriers
 // (withoutBarriers).
 type recordCount struct{ raw, withoutBarriers sys.ReplicaState }
 
-// excludeBarriers removes barriers from the message counts of KV buckets in replicas. Barriers are short-lived
+// ExcludeBarriers removes barriers from the message counts of KV buckets in replicas. Barriers are short-lived
 // synchronization writes, which a backup makes to these buckets too. A server that was killed keeps them forever, which
 // makes healthy replicas look different.
 //
-// Only buckets whose replicas have differed are corrected. cache lists them by stream name with their last counts, and
-// is updated.
-func (n *Node) excludeBarriers(ctx context.Context, replicas replica.Report, cache map[string]recordCount) {
-	n.mu.Lock()
-	for name := range n.bucketDiffersSince {
+// Only buckets whose replicas have differed are corrected. It is not safe for concurrent use.
+func (m *Manager) ExcludeBarriers(ctx context.Context, replicas replica.Report) {
+	cache := m.bucketCounts
+	m.mu.Lock()
+	for name := range m.bucketDiffersSince {
 		if _, isKnown := cache[name]; !isKnown {
 			cache[name] = recordCount{}
 		}
 	}
-	n.mu.Unlock()
+	m.mu.Unlock()
 
 	for name, cached := range cache {
 		fromServer, exists := replicas[name]
@@ -129,7 +130,7 @@ func (n *Node) excludeBarriers(ctx context.Context, replicas replica.Report, cac
 
 		// Counting is expensive, so repeat it only if the bucket has changed.
 		if fromServer != cached.raw {
-			records, err := n.countLocalRecords(ctx, strings.TrimPrefix(name, "KV_"))
+			records, err := m.countLocalRecords(ctx, strings.TrimPrefix(name, "KV_"))
 			if err != nil {
 				continue
 			}
@@ -145,17 +146,17 @@ var errStreamChanged = errors.New("the stream has changed during the count")
 // countLocalRecords returns the counts of the local replica of a KV bucket, leaving out barriers (short-lived
 // synchronization writes). It returns errStreamChanged if the bucket changed meanwhile, or the barriers were counted on
 // another node.
-func (n *Node) countLocalRecords(ctx context.Context, bucket string) (sys.ReplicaState, error) {
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+func (m *Manager) countLocalRecords(ctx context.Context, bucket string) (sys.ReplicaState, error) {
+	ctx, cancel := context.WithTimeout(ctx, reporting.CheckTimeout)
 	defer cancel()
 
-	before, err := n.bucketState(ctx, bucket)
+	before, err := m.bucketState(ctx, bucket)
 	if err != nil {
 		return before, err
 	}
 
 	// A consumer that is filtered to the barriers reports their number as pending.
-	barriers, err := stream.Open(ctx, n.cfg.Conn, stream.Name(bucket), n.cfg.Node, nats.ConsumerConfig{
+	barriers, err := stream.Open(ctx, m.cfg.Conn, stream.Name(bucket), m.cfg.Node, nats.ConsumerConfig{
 		DeliverPolicy: nats.DeliverAllPolicy, FilterSubject: stream.Subject(bucket, stream.BarrierPrefix+">"),
 		HeadersOnly: true,
 	})
@@ -163,14 +164,14 @@ func (n *Node) countLocalRecords(ctx context.Context, bucket string) (sys.Replic
 		return before, err
 	}
 
-	after, err := n.bucketState(ctx, bucket)
+	after, err := m.bucketState(ctx, bucket)
 	barriers.Close()
 	if err != nil {
 		return before, err
 	}
 
 	// The count is usable only if the bucket didn't change, and the consumer ran on this node's replica.
-	if after != before || barriers.Node != n.cfg.Node || barriers.Pending > after.Messages {
+	if after != before || barriers.Node != m.cfg.Node || barriers.Pending > after.Messages {
 		return before, errStreamChanged
 	}
 
@@ -180,8 +181,8 @@ func (n *Node) countLocalRecords(ctx context.Context, bucket string) (sys.Replic
 }
 
 // bucketState returns the local server's message counts for the named KV bucket.
-func (n *Node) bucketState(ctx context.Context, bucket string) (sys.ReplicaState, error) {
-	streams, err := n.cfg.Monitor.Streams(ctx, monitoredAccount)
+func (m *Manager) bucketState(ctx context.Context, bucket string) (sys.ReplicaState, error) {
+	streams, err := m.cfg.Monitor.Streams(ctx, reporting.ControlAccount)
 	for _, data := range streams {
 		var s struct {
 			Name  string

@@ -1,4 +1,4 @@
-package node
+package repair
 
 import (
 	"fmt"
@@ -7,10 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
-	"unibus.internal/bus"
-	"unibus.internal/internal/health/condition"
 	"unibus.internal/services/membership/internal/guard/storecheck"
 )
 
@@ -113,33 +110,6 @@ func TestPlanNeverGivesUpTheNewestLog(t *testing.T) {
 			if isBadSource || isBadDiscard {
 				t.Fatalf("%+v: %s", all, plan)
 			}
-		}
-	}
-}
-
-func TestNodesRestartToRecoverInTurn(t *testing.T) {
-	now := time.Now()
-	requests := []bus.NodeFault{{Code: condition.RestartToRecover}}
-	for name, c := range map[string]struct {
-		other      bus.NodeReport
-		heard      time.Duration
-		overridden bool
-		want       bool
-	}{
-		"it cannot serve either":        {other: bus.NodeReport{Node: "n1", Why: "no lease"}, want: true},
-		"it is silent":                  {other: bus.NodeReport{Node: "n1"}, heard: 10 * time.Second},
-		"it is silent, and overridden":  {other: bus.NodeReport{Node: "n1"}, heard: 10 * time.Second, overridden: true, want: true},
-		"it requests, and comes first":  {other: bus.NodeReport{Node: "n1", Faults: requests}},
-		"it requests, and comes second": {other: bus.NodeReport{Node: "n3", Faults: requests}, want: true},
-		"it leaves for its clock":       {other: bus.NodeReport{Node: "n3", Faults: []bus.NodeFault{{What: "its clock"}}, Away: true}},
-		"it lacks a stream":             {other: bus.NodeReport{Node: "n3", Faults: []bus.NodeFault{{Code: condition.LacksStreams}}, Away: true}, want: true},
-		"it restarts already":           {other: bus.NodeReport{Node: "n3", Faults: requests, Away: true}},
-	} {
-		f := healthInput{now: now, node: "n2", peers: []peer{
-			{NodeReport: c.other, lastSeen: now.Add(-c.heard)}, {Node: "n4", lastSeen: now},
-		}}
-		if got := f.isTurnToRecover(c.overridden); got != c.want {
-			t.Errorf("%s: n2 stops: %v", name, got)
 		}
 	}
 }

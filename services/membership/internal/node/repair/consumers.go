@@ -1,4 +1,4 @@
-package node
+package repair
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/services/membership/internal/guard/storecheck"
+	"unibus.internal/services/membership/internal/node/reporting"
 	"unibus.internal/services/membership/internal/rooms/queues"
 )
 
@@ -28,15 +29,15 @@ func (r *damagedRoom) hasProgressFor(notice storecheck.DamageNotice) bool {
 // the consumers that may already have skipped a message.
 //
 // It has its own goroutine, because a consumer without a leader delays it.
-func (n *Node) protectConsumers(ctx context.Context) {
-	if n.cfg.CheckSkips == nil {
+func (m *Manager) protectConsumers(ctx context.Context) {
+	if m.cfg.CheckSkips == nil {
 		return
 	}
 
 	rooms := map[string]*damagedRoom{}
 	for {
 		began := time.Now()
-		rooms = n.damagedRooms(rooms)
+		rooms = m.damagedRooms(rooms)
 		for name, room := range rooms {
 			// Despite its name, CheckSkips does the moving and rewinding. It keeps its progress in room.Damage, and
 			// returns true once it has finished.
@@ -44,19 +45,19 @@ func (n *Node) protectConsumers(ctx context.Context) {
 			// Exposure is set if the store check, the process that verifies the server's files, has reported which
 			// messages are lost. That process must then be told that the consumers have been dealt with. Messages to it
 			// are Orders, so save one for sending later. FoundAt identifies the finding that it answers.
-			if n.cfg.CheckSkips(ctx, &room.Damage) && room.Exposure != nil {
-				n.mu.Lock()
-				n.recovery.consumerChecks[name] = storecheck.Order{
+			if m.cfg.CheckSkips(ctx, &room.Damage) && room.Exposure != nil {
+				m.mu.Lock()
+				m.recovery.consumerChecks[name] = storecheck.Order{
 					FoundAt: room.noticeFoundAt, ConsumersChecked: true, Skipped: room.Skipped(),
 				}
-				n.mu.Unlock()
+				m.mu.Unlock()
 			}
 		}
 
 		select {
 		case <-ctx.Done():
 			return
-		case <-bus.NextTick(began, checkInterval):
+		case <-bus.NextTick(began, reporting.CheckInterval):
 		}
 	}
 }
@@ -67,13 +68,13 @@ func (n *Node) protectConsumers(ctx context.Context) {
 //   - Rooms whose bad replica is still in use, so their consumers must be led by another node.
 //   - Rooms with known lost messages, whose consumers may have to be rewound. That takes several attempts, so these
 //     rooms keep their progress from previous, the last result.
-func (n *Node) damagedRooms(previous map[string]*damagedRoom) map[string]*damagedRoom {
+func (m *Manager) damagedRooms(previous map[string]*damagedRoom) map[string]*damagedRoom {
 	// successors has an entry for each stream whose local replica is corrupt or missing messages. The value is the node
 	// that should lead it instead.
-	successors := n.successors()
+	successors := m.successors()
 	rooms := map[string]*damagedRoom{}
-	n.mu.Lock()
-	defer n.mu.Unlock()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
 	// The first group.
 	for name := range successors {
@@ -82,8 +83,8 @@ func (n *Node) damagedRooms(previous map[string]*damagedRoom) map[string]*damage
 
 	// The second group. A notice records one damaged replica, and FoundAt identifies its newest finding. Its Exposure,
 	// if set, lists the lost messages.
-	for _, notice := range n.storeReport.Notices {
-		checked := n.recovery.consumerChecks[notice.Stream]
+	for _, notice := range m.storeReport.Notices {
+		checked := m.recovery.consumerChecks[notice.Stream]
 
 		// Skip the notice if no lost messages are known, or if the consumers were already checked for this finding.
 		if notice.Exposure == nil || (checked.ConsumersChecked && checked.FoundAt.Equal(notice.FoundAt)) {
@@ -103,7 +104,7 @@ func (n *Node) damagedRooms(previous map[string]*damagedRoom) map[string]*damage
 	maps.DeleteFunc(rooms, func(name string, _ *damagedRoom) bool { return !strings.HasPrefix(name, bus.RoomStream("")) })
 	for name, room := range rooms {
 		room.Room = bus.RoomID(strings.TrimPrefix(name, bus.RoomStream("")))
-		room.Node = n.cfg.Node
+		room.Node = m.cfg.Node
 
 		// A room is in the first group exactly if it has an entry in successors.
 		room.Successor, room.IsInUse = successors[name]

@@ -1,4 +1,4 @@
-package node
+package repair
 
 import (
 	"cmp"
@@ -10,7 +10,9 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/services/membership/internal/guard/storecheck"
+	"unibus.internal/services/membership/internal/node/reporting"
 	"unibus.internal/services/membership/internal/node/suspect"
 )
 
@@ -40,7 +42,7 @@ type emptyStartReport struct {
 	HasDoubts bool      `json:"doubts,omitempty"` // replicas may still be missing messages because of that
 }
 
-// resyncState is what a node knows about its replicas that may be missing messages. Node.mu guards it.
+// resyncState is what a node knows about its replicas that may be missing messages. Manager.mu guards it.
 type resyncState struct {
 	replicas map[string]suspect.Replica // the local replicas that are being counted, by suspect.Key
 
@@ -85,7 +87,7 @@ type suspectMonitor struct {
 	storeState      storecheck.ResyncState // from the store check's last report
 	verifiedStreams []string               // interest streams that were found complete after an empty start
 
-	countsVersion  int                       // the version of Node.counts that differingSince was computed from
+	countsVersion  int                       // the version of Manager.counts that differingSince was computed from
 	differingSince map[string]time.Time      // by stream ID: since when its counts have differed
 	streams        map[string]suspect.Stream // by stream ID: the last poll of the accounts with suspects or differences
 	polledAt       time.Time
@@ -103,36 +105,36 @@ type suspectMonitor struct {
 
 // monitorSuspects finds and resyncs the local replicas that may be missing messages (suspects), until ctx is canceled.
 // In each pass it polls the server if necessary, decides what to do, and hands over leadership of the suspects.
-func (n *Node) monitorSuspects(ctx context.Context) {
+func (m *Manager) monitorSuspects(ctx context.Context) {
 	monitor := suspectMonitor{peerHadLoss: map[string]bool{}}
 	for pause := minSuspectPollPause; stream.Pause(ctx, pause) == nil; {
 		pause = recoveryInterval // one second, the normal pause
-		serverID := n.cfg.Conn.ConnectedServerId()
+		serverID := m.cfg.Conn.ConnectedServerId()
 		if serverID == "" { // the server is down
 			continue
 		}
 
-		began := n.cfg.Now()
-		needsFastPoll, isPollDue := n.preparePoll(&monitor, serverID, began)
+		began := m.cfg.Now()
+		needsFastPoll, isPollDue := m.preparePoll(&monitor, serverID, began)
 		var err error
 		if isPollDue {
-			err = monitor.pollStreams(ctx, n, began)
+			err = monitor.pollStreams(ctx, m.cfg.Monitor, began)
 		}
 
 		if needsFastPoll {
 			// While there are suspects or comparisons, pause for a multiple of the time that the poll took, because
 			// applications control how much there is to read. Keep the pause between a quarter of a second and two
 			// seconds.
-			pause = min(max(minSuspectPollPause, pollPauseFactor*n.cfg.Now().Sub(began)), checkInterval)
+			pause = min(max(minSuspectPollPause, pollPauseFactor*m.cfg.Now().Sub(began)), reporting.CheckInterval)
 		}
 
-		n.decideResync(&monitor)
+		m.decideResync(&monitor)
 
 		// Hand over leadership, but only right after a successful poll. If that fails, delay the next attempt, because
 		// each one adds a login to the audit log.
 		if isPollDue && err == nil && began.After(monitor.nextStepDownAt) &&
-			n.stepDownSuspects(ctx, &monitor) != nil { // makes the attempt, and returns its error
-			monitor.nextStepDownAt = n.cfg.Now().Add(checkInterval)
+			m.stepDownSuspects(ctx, &monitor) != nil { // makes the attempt, and returns its error
+			monitor.nextStepDownAt = m.cfg.Now().Add(reporting.CheckInterval)
 		}
 	}
 }
@@ -142,36 +144,36 @@ func (n *Node) monitorSuspects(ctx context.Context) {
 //
 // needsFastPoll means that something is going on, so the passes should be frequent. isPollDue means that this pass
 // should fetch the details of the streams from the server.
-func (n *Node) preparePoll(monitor *suspectMonitor, serverID string, now time.Time) (needsFastPoll, isPollDue bool) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
+func (m *Manager) preparePoll(monitor *suspectMonitor, serverID string, now time.Time) (needsFastPoll, isPollDue bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
 	// A new server ID means that the server has restarted and rejoined the cluster, so all its replicas must be
 	// compared with their peers.
 	if serverID != monitor.serverID {
-		n.counts.Forget(n.cfg.Node) // the counts may be those of replaced files
-		n.resync.rejoinedAt = now
-		wake(n.roundDue) // starts sending message counts to the peers
+		m.counts.Forget(m.cfg.Node) // the counts may be those of replaced files
+		m.resync.rejoinedAt = now
+		wake(m.roundDue) // starts sending message counts to the peers
 	}
 
-	monitor.resetIfChanged(serverID, n.storeReport.Resync.OrDefault(), now)
+	monitor.resetIfChanged(serverID, m.storeReport.Resync.OrDefault(), now)
 
-	// n.counts gets a new Version whenever counts arrive. In that case, work out again which streams' replicas differ.
-	if monitor.countsVersion != n.counts.Version {
-		monitor.countsVersion = n.counts.Version
-		monitor.differingSince = n.differingStreamsLocked(monitor.differingSince, now)
+	// m.counts gets a new Version whenever counts arrive. In that case, work out again which streams' replicas differ.
+	if monitor.countsVersion != m.counts.Version {
+		monitor.countsVersion = m.counts.Version
+		monitor.differingSince = m.differingStreamsLocked(monitor.differingSince, now)
 	}
 
-	monitor.endangered = n.endangeredStreamsLocked()
+	monitor.endangered = m.endangeredStreamsLocked()
 	needsFastPoll = len(monitor.Suspects)+len(monitor.endangered) > 0 ||
 		monitor.storeState.IsResyncing() || // replicas are being copied again
-		n.needsRoundsLocked() // replicas are being compared
+		m.needsRoundsLocked() // replicas are being compared
 
 	isUnpolled := func(id string) bool { _, wasPolled := monitor.streams[id]; return !wasPolled }
 
 	// A poll is due in any of three cases.
 	return needsFastPoll, needsFastPoll || // something is going on
-		now.Sub(monitor.polledAt) >= statsInterval || // the normal interval has passed
+		now.Sub(monitor.polledAt) >= reporting.StatsInterval || // the normal interval has passed
 		slices.ContainsFunc(monitor.watchedStreams(), isUnpolled) // a stream of interest hasn't been fetched yet
 }
 
@@ -210,13 +212,13 @@ func (m *suspectMonitor) resetIfChanged(serverID string, storeState storecheck.R
 // pollStreams fetches the details of the watched streams from the local server: those whose local replica may be
 // missing messages (suspects) or has differed from its peers. It also updates the list of suspects. On error it keeps
 // the previous details.
-func (m *suspectMonitor) pollStreams(ctx context.Context, n *Node, now time.Time) error {
+func (m *suspectMonitor) pollStreams(ctx context.Context, server *sys.Monitor, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
 
-	streams, err := m.Refresh(ctx, n.cfg.Monitor, m.storeState, m.watchedStreams(), now)
+	streams, err := m.Refresh(ctx, server, m.storeState, m.watchedStreams(), now)
 	m.polledAt = now
-	if err == nil { // the error isn't logged here, because runChecks reports an unresponsive server
+	if err == nil { // the error isn't logged here, because the node's health check reports an unresponsive server
 		m.streams = streams
 	}
 	return err
@@ -240,41 +242,41 @@ func (m *suspectMonitor) isGone(id string) bool {
 // a resync, is to restart the server. While it is stopped, a separate process (the store check) moves the suspects'
 // files aside. The server then copies those streams from a peer.
 //
-// The result goes into n.resync: the instructions for the store check (the order), whether to restart, which nodes
+// The result goes into m.resync: the instructions for the store check (the order), whether to restart, which nodes
 // should lead the streams instead, and the warnings.
-func (n *Node) decideResync(monitor *suspectMonitor) {
-	now := n.cfg.Now()
-	isKnownServer := storecheck.IsKnownServer(n.cfg.Conn.ConnectedServerVersion())
-	n.mu.Lock()
-	defer n.mu.Unlock()
+func (m *Manager) decideResync(monitor *suspectMonitor) {
+	now := m.cfg.Now()
+	isKnownServer := storecheck.IsKnownServer(m.cfg.Conn.ConnectedServerVersion())
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
 	// Compare the replicas with their peers, note the consumers that may have skipped messages, and collect the other
 	// inputs of the decision.
-	findings := n.checkDifferencesLocked(monitor, now)
-	n.recordSkips(monitor, now)
-	facts, peerLostStore := n.gatherFactsLocked(monitor, now)
+	findings := m.checkDifferencesLocked(monitor, now)
+	m.recordSkips(monitor, now)
+	facts, peerLostStore := m.gatherFactsLocked(monitor, now)
 	facts.CanRestart = facts.CanRestart && isKnownServer // the store check must support this server version
 
 	// The server is about to stop if an operator has asked for the resync, or if this node has left service for it.
-	isStopping := facts.IsRequested || (n.outOfServiceReason != "" && n.causeCode == condition.RestartToCopy)
+	isStopping := facts.IsRequested || m.outOfServiceFor == condition.RestartToCopy
 
 	// A stopping server closes its streams, which would change the order. So keep the previous decision, as long as it
 	// is still valid.
-	if n.resync.ShouldReplace && isStopping && // it was to replace replicas, and that is under way
+	if m.resync.ShouldReplace && isStopping && // it was to replace replicas, and that is under way
 		facts.PeersServing && // both peers are still there to copy from
-		monitor.IsListComplete && n.resync.order.AppliesTo(&monitor.storeState) { // the suspects are known, and the files haven't changed
+		monitor.IsListComplete && m.resync.order.AppliesTo(&monitor.storeState) { // the suspects are known, and the files haven't changed
 		return
 	}
 
 	// Judge each suspect, and then decide for the whole node.
-	toReplace := n.judgeSuspectsLocked(monitor, findings.comparisons, &facts, now)
+	toReplace := m.judgeSuspectsLocked(monitor, findings.comparisons, &facts, now)
 	result := resyncResult{Decision: suspect.Decide(facts), order: monitor.newOrder()}
 
 	// If a suspect can't be compared at this moment, facts.Verdicts counts its previous verdict, but toReplace leaves
 	// it out. An old verdict isn't enough to discard files, so wait.
 	//
 	// Also wait while the server lacks consumers, because it would drop the same messages from a new copy.
-	if len(toReplace) < facts.Verdicts[suspect.Replace] || n.assignments().Lacks {
+	if len(toReplace) < facts.Verdicts[suspect.Replace] || m.assignments().Lacks {
 		result.ShouldReplace = false
 		result.ShouldRestart = false
 	}
@@ -288,40 +290,40 @@ func (n *Node) decideResync(monitor *suspectMonitor) {
 		!findings.mayLackMessages(monitor.storeState.SafeCopies)
 	if result.ShouldReplace {
 		result.order.Replace = toReplace
-		result.order.IssuedAt = now.UTC().Truncate(statsInterval) // rounded, because each changed order wakes up the store check
+		result.order.IssuedAt = now.UTC().Truncate(reporting.StatsInterval) // rounded, because each changed order wakes up the store check
 		if facts.IsEmptyStart {
 			result.order.CompleteStreams = slices.Clone(monitor.verifiedStreams)
 		}
 	}
 
 	// Add the replicas that shouldn't lead or be copied from, and the warnings.
-	n.listUnfitReplicasLocked(&result, monitor, findings.comparisons)
+	m.listUnfitReplicasLocked(&result, monitor, findings.comparisons)
 	result.warnings = slices.Concat(
-		n.missingMessageWarningsLocked(monitor, findings.comparisons, result.Status),
-		limitWarnings(findings.warnings),
-		skipWarnings(n.cfg.Node, monitor.storeState.SkipsWith(monitor.skips)),
+		m.missingMessageWarningsLocked(monitor, findings.comparisons, result.Status),
+		reporting.LimitWarnings(findings.warnings),
+		skipWarnings(m.cfg.Node, monitor.storeState.SkipsWith(monitor.skips)),
 	)
 
-	n.setResyncResultLocked(result)
-	n.updateRejoinCheckLocked(monitor, now)
+	m.setResyncResultLocked(result)
+	m.updateRejoinCheckLocked(monitor, now)
 
 	// Keep exchanging message counts with the peers (in rounds) while a loss is unconfirmed, a resync is running, or an
 	// operator has asked for one and suspects remain.
-	n.rounds.isNeeded = findings.isUnsettled || result.isResyncing() || (facts.IsRequested && result.Status != nil)
-	if n.rounds.isNeeded {
-		wake(n.roundDue)
+	m.rounds.isNeeded = findings.isUnsettled || result.isResyncing() || (facts.IsRequested && result.Status != nil)
+	if m.rounds.isNeeded {
+		wake(m.roundDue)
 	}
 }
 
 // setResyncResultLocked stores the result of decideResync, and logs any change of its status.
-func (n *Node) setResyncResultLocked(result resyncResult) {
-	n.logResyncStatus(n.resync.Status, result.Status)
-	hadWarnings := len(n.resyncWarningsLocked()) > 0
-	n.resync.resyncResult = result
+func (m *Manager) setResyncResultLocked(result resyncResult) {
+	m.logResyncStatus(m.resync.Status, result.Status)
+	hadWarnings := len(m.resyncWarningsLocked()) > 0
+	m.resync.resyncResult = result
 
 	// The readiness check counts the warnings in the published stats, so publish a change early.
-	if hasWarnings := len(n.resyncWarningsLocked()) > 0; hasWarnings != hadWarnings {
-		wake(n.statsDue)
+	if hasWarnings := len(m.resyncWarningsLocked()) > 0; hasWarnings != hadWarnings {
+		wake(m.statsDue)
 	}
 }
 
@@ -335,9 +337,9 @@ func (n *Node) setResyncResultLocked(result resyncResult) {
 //   - peersServingSince runs while both peers are in service.
 //   - peersDownSince runs while they aren't.
 //   - listCompletedAt runs once all suspects have been identified.
-func (n *Node) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (facts suspect.Facts, peerLostStore bool) {
+func (m *Manager) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (facts suspect.Facts, peerLostStore bool) {
 	store := &monitor.storeState
-	facts, peerLostStore = n.describePeersLocked(store, now)
+	facts, peerLostStore = m.describePeersLocked(store, now)
 
 	// A new suspect resets the first and the third timer. If earlier suspects remain, allow that only once per
 	// minTimerResetInterval, so that a series of new suspects can't prolong the wait forever.
@@ -384,11 +386,11 @@ func (n *Node) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (facts 
 
 	// An automatic restart helps only if the store check, the process that replaces the files while the server is
 	// stopped, can do its job.
-	isCheckWorking := n.cfg.StoreReport != "" && // it is configured
-		n.storeReport.Exchange == nil && // the disk hasn't been swapped under the server
+	isCheckWorking := m.cfg.StoreReport != "" && // it is configured
+		m.storeReport.Exchange == nil && // the disk hasn't been swapped under the server
 		(!store.IsEmptyStart() || !store.At.IsZero()) // the time of any empty start is known
-	facts.CanRestart = len(n.cfg.ServerCommand) > 0 && isCheckWorking && !n.storeReport.HasFailedAtStart
-	facts.HasOnlyCopyInMemory = n.accounts.hasOnlyCopyInMemory
+	facts.CanRestart = m.cfg.CanRestartServer && isCheckWorking && !m.storeReport.HasFailedAtStart
+	facts.HasOnlyCopyInMemory = m.hasOnlyCopyInMemory
 	return facts, peerLostStore
 }
 
@@ -400,8 +402,8 @@ func (n *Node) gatherFactsLocked(monitor *suspectMonitor, now time.Time) (facts 
 //
 //   - peerLostStore: a peer started empty during this node's resync, even if it has recovered since.
 //   - facts.PeerStartedEmpty: the same, or a peer hasn't recovered yet from an empty start at any time.
-func (n *Node) describePeersLocked(store *storecheck.ResyncState, now time.Time) (facts suspect.Facts, peerLostStore bool) {
-	facts.Node = n.cfg.Node
+func (m *Manager) describePeersLocked(store *storecheck.ResyncState, now time.Time) (facts suspect.Facts, peerLostStore bool) {
+	facts.Node = m.cfg.Node
 
 	// This node's resync began when it first moved files aside (SetAsideAt), or when it started with an empty store
 	// (At).
@@ -413,15 +415,15 @@ func (n *Node) describePeersLocked(store *storecheck.ResyncState, now time.Time)
 	serving := 0
 
 	// Look only at peers that have reported recently.
-	for _, p := range n.allNodes {
-		if p.Node == n.cfg.Node || now.Sub(p.lastSeen) >= reportTTL {
+	for _, p := range m.allNodes {
+		if p.Node == m.cfg.Node || now.Sub(p.LastSeen) >= reporting.TTL {
 			continue
 		}
-		if p.Able && peerStatus(p, now) == bus.NodeServing { // Able: its services and its server are healthy
+		if p.IsServing {
 			serving++
 		}
 
-		emptyStart := n.recovery.peers[p.Node].EmptyStart
+		emptyStart := m.recovery.peers[p.Node].EmptyStart
 
 		// emptyStart.At is when the peer's store was last empty. HasDoubts means that the peer may still be missing
 		// messages because of that.
@@ -429,7 +431,7 @@ func (n *Node) describePeersLocked(store *storecheck.ResyncState, now time.Time)
 		facts.PeerStartedEmpty = facts.PeerStartedEmpty || emptyStart.HasDoubts || peerLostStore
 	}
 
-	facts.PeersServing = serving >= minServingPeers
+	facts.PeersServing = serving >= reporting.MinServingPeers
 	return facts, peerLostStore
 }
 
@@ -438,7 +440,7 @@ func (n *Node) describePeersLocked(store *storecheck.ResyncState, now time.Time)
 //
 // It also drops from monitor the suspects that need no resync, counts the verdicts on the others in facts.Verdicts, and
 // sets facts.HasSpace.
-func (n *Node) judgeSuspectsLocked(
+func (m *Manager) judgeSuspectsLocked(
 	monitor *suspectMonitor, comparisons map[string]suspect.Comparison, facts *suspect.Facts, now time.Time,
 ) map[string]string {
 	facts.Verdicts = map[suspect.Verdict]int{}
@@ -460,12 +462,12 @@ func (n *Node) judgeSuspectsLocked(
 
 		// The suspects of an empty start aren't reported by name, and have nothing that their sources didn't send.
 		isFromEmptyStart := facts.IsEmptyStart && s.HasInterestRetention()
-		if verdict == suspect.Replace && !isFromEmptyStart && n.awaitsVerificationLocked(id, comparisons[id]) {
+		if verdict == suspect.Replace && !isFromEmptyStart && m.awaitsVerificationLocked(id, comparisons[id]) {
 			verdict = suspect.Undecided
 		}
 
 		// If the replica also has a notice about corrupt files, the repair of that corruption replaces it anyway.
-		isLeftToDamageRepair := s.HasConfirmedLoss() && n.noticeLocked(id).IsBeingRepaired()
+		isLeftToDamageRepair := s.HasConfirmedLoss() && m.noticeLocked(id).IsBeingRepaired()
 
 		// After a start with an empty store, every interest stream becomes a suspect again when the server restarts.
 		// Remember the complete ones, so that the order can record that they need no replacement.
@@ -487,8 +489,8 @@ func (n *Node) judgeSuspectsLocked(
 		}
 	}
 
-	localStats := n.stats[n.cfg.Node]
-	facts.HasSpace = localStats != nil && localStats.Space.Free > 2*bytesToCopy // twice the size, because the other streams grow too
+	localStats := m.stats[m.cfg.Node]
+	facts.HasSpace = localStats != nil && localStats.FreeBytes > 2*bytesToCopy // twice the size, because the other streams grow too
 	return toReplace
 }
 
@@ -521,7 +523,7 @@ func (m *suspectMonitor) newOrder() *storecheck.ResyncOrder {
 //
 // Suspects are normally listed by ID. But a start with an empty store puts every interest stream in question at once,
 // so a single flag, hasEmptyStartSuspects, stands for those.
-func (n *Node) listUnfitReplicasLocked(
+func (m *Manager) listUnfitReplicasLocked(
 	result *resyncResult, monitor *suspectMonitor, comparisons map[string]suspect.Comparison,
 ) {
 	// Until the suspects of an empty start have all been identified, assume that there are some.
@@ -541,7 +543,7 @@ func (n *Node) listUnfitReplicasLocked(
 		}
 
 		mustNotLead := isSuspect || (len(monitor.endangered) > 0 && monitor.streams[id].HasInterestRetention())
-		if nodes := n.chooseSuccessorsLocked(monitor.streams[id], comparisons[id], mustNotLead); len(nodes) > 0 {
+		if nodes := m.chooseSuccessorsLocked(monitor.streams[id], comparisons[id], mustNotLead); len(nodes) > 0 {
 			result.successors[id] = nodes
 		}
 	}
@@ -549,12 +551,12 @@ func (n *Node) listUnfitReplicasLocked(
 
 // resyncResultLocked returns the latest result of monitorSuspects. If the store has started empty and no decision
 // covers that yet, it returns a result that treats the replicas as suspects.
-func (n *Node) resyncResultLocked() resyncResult {
-	store := n.storeReport.Resync
-	if store.IsEmptyStart() && !n.resync.order.AppliesTo(store) {
+func (m *Manager) resyncResultLocked() resyncResult {
+	store := m.storeReport.Resync
+	if store.IsEmptyStart() && !m.resync.order.AppliesTo(store) {
 		return resyncResult{Decision: suspect.Decide(suspect.Facts{IsEmptyStart: true}), hasEmptyStartSuspects: true}
 	}
-	return n.resync.resyncResult
+	return m.resync.resyncResult
 }
 
 // Doubts tells /healthz whether this node's replicas can be trusted to have all their messages.
@@ -562,36 +564,36 @@ func (n *Node) resyncResultLocked() resyncResult {
 // status describes the replicas that may be missing messages, and their repair. It is nil if there are none.
 // isComparing is true from when any node rejoins the cluster until this node has compared all its replicas with their
 // peers.
-func (n *Node) Doubts() (status *suspect.Status, isComparing bool) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
+func (m *Manager) Doubts() (status *suspect.Status, isComparing bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
-	status = n.resyncResultLocked().Status
+	status = m.resyncResultLocked().Status
 
 	// A rolling restart reads both this status and the warnings in the node's stats, which are published only every few
 	// seconds. Right after a repair, those stats still have its warnings. Report the repair as "finishing" until newer
 	// stats are out, so that the rolling restart waits for them.
-	localStats := n.stats[n.cfg.Node]
-	if status == nil && localStats != nil && localStats.IsRepairing && localStats.isFresh(n.cfg.Now()) {
+	localStats := m.stats[m.cfg.Node]
+	if status == nil && localStats != nil && localStats.IsRepairing && localStats.isFresh(m.cfg.Now()) {
 		status = suspect.FinishingStatus()
 	}
 
-	assigned := n.assignments()
-	return cmp.Or(doubtsAboutAssignments(assigned), status), n.resync.isComparing() || assigned.IsComparing
+	assigned := m.assignments()
+	return cmp.Or(doubtsAboutAssignments(assigned), status), m.resync.isComparing() || assigned.IsComparing
 }
 
 // addSuspectsLocked adds to a health report which of this node's replicas its peers must not trust.
-func (n *Node) addSuspectsLocked(report *recoveryReport) {
-	result := n.resyncResultLocked()
-	report.EmptyStart = emptyStartReport{At: n.storeReport.Resync.OrDefault().At, HasDoubts: result.hasEmptyStartSuspects}
+func (m *Manager) addSuspectsLocked(report *Report) {
+	result := m.resyncResultLocked()
+	report.EmptyStart = emptyStartReport{At: m.storeReport.Resync.OrDefault().At, HasDoubts: result.hasEmptyStartSuspects}
 	report.Doubted = result.suspectIDs[:min(len(result.suspectIDs), maxReportedSuspects)]
 	report.IsRepairing = result.isResyncing()
 }
 
 // planResyncLocked returns the order, possibly nil, that tells the store check which replicas to replace because they
-// may be missing messages. If that needs a server restart, it also adds the restart to n.recovery.restartNeeds.
-func (n *Node) planResyncLocked() *storecheck.ResyncOrder {
-	result := n.resyncResultLocked()
+// may be missing messages. If that needs a server restart, it also adds the restart to m.recovery.restartNeeds.
+func (m *Manager) planResyncLocked() *storecheck.ResyncOrder {
+	result := m.resyncResultLocked()
 	if result.ShouldRestart {
 		// The server restarts only once for each reason, so each resync needs a reason of its own. The last field
 		// provides that. It is an arbitrary ID: the time when the store was last empty, plus the number of replacements
@@ -603,7 +605,7 @@ func (n *Node) planResyncLocked() *storecheck.ResyncOrder {
 		}
 
 		// The peers must permit this restart, so that only one node is down at a time.
-		n.recovery.restartNeeds = append(n.recovery.restartNeeds, restartNeed{restartReason: reason, needsPermit: true})
+		m.recovery.restartNeeds = append(m.recovery.restartNeeds, restartNeed{restartReason: reason, needsPermit: true})
 	}
 	return result.order
 }

@@ -1,4 +1,4 @@
-package node
+package repair
 
 import (
 	"cmp"
@@ -7,6 +7,7 @@ import (
 
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/services/membership/internal/guard/storecheck"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 // replicaSet holds the status of one stream's replicas by node, for the nodes that have described theirs.
@@ -73,7 +74,7 @@ func planRecovery(name string, replicas replicaSet) recoveryPlan {
 	isWorkingMetaGroup := name == storecheck.MetaGroup && replicas.hasLeader() && len(good) > 0
 
 	switch {
-	case len(good) >= minServingPeers, hasGoodLeader, isWorkingMetaGroup: // minServingPeers is 2
+	case len(good) >= reporting.MinServingPeers, hasGoodLeader, isWorkingMetaGroup: // reporting.MinServingPeers is 2
 		// The stream keeps working from a good source. Held replicas are stopped already, so all of them can be
 		// replaced at once.
 		plan.isRoutine = true
@@ -82,7 +83,7 @@ func planRecovery(name string, replicas replicaSet) recoveryPlan {
 		// Replace a replica that an operator has marked for that, but only if two good replicas remain. A good leader
 		// alone isn't enough.
 		for node, c := range replicas {
-			if c.Marked && len(good) >= minServingPeers {
+			if c.Marked && len(good) >= reporting.MinServingPeers {
 				plan.assign(storecheck.ActionReplace, node)
 			}
 		}
@@ -113,7 +114,7 @@ func planRecovery(name string, replicas replicaSet) recoveryPlan {
 // canChooseSource reports whether all three nodes have reported, or two and an operator allows going on without the
 // third.
 func (rs replicaSet) canChooseSource() bool {
-	return len(rs) >= stream.Replicas || (len(rs) >= minServingPeers && rs.isOverridden())
+	return len(rs) >= stream.Replicas || (len(rs) >= reporting.MinServingPeers && rs.isOverridden())
 }
 
 // planElection adds the actions that let a stream without a leader elect its best replica, the source. The other

@@ -1,4 +1,4 @@
-package node
+package repair
 
 import (
 	"context"
@@ -6,11 +6,11 @@ import (
 	"net/url"
 	"time"
 
-	"unibus.internal/bus"
 	"unibus.internal/internal/natsd/appstream"
 	"unibus.internal/internal/natsd/monitoring"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/services/membership/internal/guard/storecheck"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 // This file describes this node's replica of a stream to the other nodes, while any of them has trouble with that
@@ -50,30 +50,6 @@ type replicaStatus struct {
 	Messages    uint64 `json:"messages,omitempty"`
 	FirstSeq    uint64 `json:"first_seq,omitempty"`
 	WaitsForSeq uint64 `json:"waits_for_seq,omitempty"` // see storecheck.Report.Stalled
-}
-
-// recoveryReport is the part of a health report that is about the recovery of streams.
-type recoveryReport struct {
-	Recovers bool                     `json:"recovers,omitempty"` // the node takes part in recovery, because it runs a store check
-	Troubled []string                 `json:"troubled,omitempty"` // the streams whose replicas this node asks its peers to describe
-	Copies   map[string]replicaStatus `json:"copies,omitempty"`   // by stream
-
-	EmptyStart  emptyStartReport `json:"empty_start"`         // rc.7 and rc.8 suspend some repairs if it is absent
-	Doubted     []string         `json:"doubted,omitempty"`   // the streams whose replica is a suspect for a reason other than an empty start
-	IsRepairing bool             `json:"repairing,omitempty"` // the node expects to resync its suspects automatically
-
-	Verifies bool     `json:"verifies,omitempty"` // the node verifies the checksums of the streams that its peers doubt
-	Verified []string `json:"verified,omitempty"` // those of them that it has found intact
-}
-
-// wireReport is a health report as it is published.
-type wireReport struct {
-	bus.NodeReport
-	recoveryReport
-	// Unrepaired describes, by stream, the losses in application streams that can't be repaired. Backups read it.
-	Unrepaired map[string]string `json:"unrepaired,omitempty"`
-	// IsUninspected means that Unrepaired may be incomplete, because the store check hasn't looked at all streams yet.
-	IsUninspected bool `json:"uninspected,omitempty"`
 }
 
 // liveReplica is what the local server reports about a running replica.
@@ -157,7 +133,7 @@ func describeReplica(notice storecheck.DamageNotice, live *liveReplica, now time
 // readLiveReplicas returns the Raft state of the local server's replicas of unibus's own streams and of JetStream's
 // meta group, by stream name. "Live" means that the state comes from the running server rather than from its files.
 func readLiveReplicas(ctx context.Context, monitor *sys.Monitor) (map[string]*liveReplica, error) {
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	ctx, cancel := context.WithTimeout(ctx, reporting.CheckTimeout)
 	defer cancel()
 
 	groups, err := readRaftGroups(ctx, monitor, "SYS", "" /* all groups */)
@@ -166,7 +142,7 @@ func readLiveReplicas(ctx context.Context, monitor *sys.Monitor) (map[string]*li
 	}
 	byStream := map[string]*liveReplica{storecheck.MetaGroup: groups[storecheck.MetaGroup]}
 
-	for _, account := range []string{monitoredAccount, sys.UserAccount} { // the accounts with the control streams and with the rooms' streams
+	for _, account := range []string{reporting.ControlAccount, sys.UserAccount} { // the accounts with the control streams and with the rooms' streams
 		if groups, err = readRaftGroups(ctx, monitor, account, "" /* all groups */); err != nil {
 			return nil, err
 		}

@@ -1,4 +1,4 @@
-package node
+package repair
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/services/membership/internal/guard/storecheck"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 // This file warns about an application replica that never finished starting.
@@ -54,19 +55,19 @@ func (w *stuckStartWatch) streams() []string { return slices.Sorted(maps.Keys(w.
 
 // checkStuckStarts looks at the replicas of application streams that had to wait for a leader when the server started.
 // Such a replica can get stuck in nats-server's startup recovery, and then makes no Raft snapshots. It logs each newly
-// stuck one. It does so at most once per statsInterval.
-func (n *Node) checkStuckStarts(ctx context.Context) {
-	watch := &n.recovery.stuckStarts
-	now := n.cfg.Now()
-	if len(watch.byStream) == 0 || now.Sub(watch.checkedAt) < statsInterval {
+// stuck one. It does so at most once per reporting.StatsInterval.
+func (m *Manager) checkStuckStarts(ctx context.Context) {
+	watch := &m.recovery.stuckStarts
+	now := m.cfg.Now()
+	if len(watch.byStream) == 0 || now.Sub(watch.checkedAt) < reporting.StatsInterval {
 		return
 	}
 	watch.checkedAt = now
 
 	live := map[string]*liveReplica{}
-	addLiveAccountReplicas(ctx, n.cfg.Monitor, watch.streams(), live)
+	addLiveAccountReplicas(ctx, m.cfg.Monitor, watch.streams(), live)
 	for _, id := range watch.findStuck(live, now) {
-		n.cfg.Log.Warn("a replica has started without a leader, and makes no snapshots", "stream", id)
+		m.cfg.Log.Warn("a replica has started without a leader, and makes no snapshots", "stream", id)
 	}
 }
 
@@ -99,15 +100,15 @@ func (w *stuckStartWatch) findStuck(live map[string]*liveReplica, now time.Time)
 
 // warnOfStuckStartLocked adds a warning to the node's status if a replica is stuck in nats-server's startup recovery,
 // and so makes no Raft snapshots. It mentions only the first such replica, because one restart fixes them all.
-func (n *Node) warnOfStuckStartLocked() {
-	r := &n.recovery
+func (m *Manager) warnOfStuckStartLocked() {
+	r := &m.recovery
 	for _, id := range r.stuckStarts.streams() {
 		if r.stuckStarts.byStream[id].isStuck {
 			r.warnings = append(r.warnings, bus.NodeFault{
 				Code: condition.RestartNeeded,
 				What: "its replica of " + id + " has started without a leader, and makes no snapshots until its server restarts" +
-					n.describeRestartLossLocked(), // says what a restart would lose, if anything
-				Next: "systemctl restart unibus-nats, on " + n.cfg.Node,
+					m.describeRestartLossLocked(), // says what a restart would lose, if anything
+				Next: "systemctl restart unibus-nats, on " + m.cfg.Node,
 			})
 			return
 		}

@@ -1,4 +1,4 @@
-package node
+package repair
 
 import (
 	"context"
@@ -14,13 +14,14 @@ import (
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/services/membership/internal/guard/storecheck"
+	"unibus.internal/services/membership/internal/node/reporting"
 )
 
 // This file collects the status of each troubled stream's replicas from all nodes, and turns this node's part of the
 // recovery plan into orders for its store check.
 
 const (
-	// recoveryInterval replaces checkInterval while a node has trouble with a stream.
+	// recoveryInterval replaces reporting.CheckInterval while a node has trouble with a stream.
 	recoveryInterval = time.Second
 	// settleTime is how long a plan must stay the same before it is carried out, so that all nodes have the same facts.
 	settleTime = time.Second
@@ -28,10 +29,10 @@ const (
 	electionTime = 12 * time.Second
 )
 
-// recovery is the state of the recovery of damaged or stalled streams. Node.mu guards all fields except the last four,
+// recovery is the state of the recovery of damaged or stalled streams. Manager.mu guards all fields except the last four,
 // which only watchStore uses.
 type recovery struct {
-	local          recoveryReport
+	local          Report
 	peers          map[string]peerReport
 	stalled        map[string][]sys.StoreFault // by account: streams that are waiting for messages or have failed
 	restartNeeds   []restartNeed
@@ -45,9 +46,9 @@ type recovery struct {
 	stoppingAt  time.Time // when the server was last seen stopping for an order
 }
 
-// peerReport is the last recoveryReport from a peer.
+// peerReport is the last Report from a peer.
 type peerReport struct {
-	recoveryReport
+	Report
 	receivedAt time.Time
 }
 
@@ -75,43 +76,12 @@ func newRecovery(cfg Config) recovery {
 	return r
 }
 
-// localRecoveryReport returns what this node tells its peers about its damaged and suspect replicas.
-func (n *Node) localRecoveryReport() recoveryReport {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	report := n.recovery.local
-	n.addSuspectsLocked(&report)
-	n.addVerifiedLocked(&report)
-	return report
-}
-
-func (n *Node) setPeerRecoveryReport(node string, r recoveryReport) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.recovery.peers[node] = peerReport{r, n.cfg.Now()}
-}
-
-// recordStalled saves those of an account's faults that show a stream which the local server can't bring up by itself,
-// because it is waiting for messages or a write has failed.
-func (n *Node) recordStalled(account string, faults []sys.StoreFault) {
-	faults = slices.DeleteFunc(slices.Clone(faults), func(f sys.StoreFault) bool {
-		// A failed write in monitoredAccount (the control plane) is handled elsewhere, as a fault of the whole node.
-		hasFailed := f.Kind == sys.FaultWriteFailed && account != monitoredAccount
-		isStalled := f.Kind == sys.FaultCopying || hasFailed
-		return f.Stream == "" || !isStalled
-	})
-
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.recovery.stalled[account] = faults
-}
-
 // Blocker returns the reason why no node can serve until another one returns or an operator steps in, with the command
 // to run. It returns the zero value if there is no such reason. The text mentions no room names.
-func (n *Node) Blocker() bus.NodeFault {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.recovery.blocker
+func (m *Manager) Blocker() bus.NodeFault {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.recovery.blocker
 }
 
 // recoverStreams advances the recovery of damaged or stalled ("troubled") streams by one step, and reports whether any
@@ -120,74 +90,61 @@ func (n *Node) Blocker() bus.NodeFault {
 //   - Tell the peers the status of this node's replicas of those streams.
 //   - Plan this node's part of the recovery.
 //   - Write the resulting orders for the store check, the process that repairs replicas while the server is stopped.
-func (n *Node) recoverStreams(ctx context.Context) (isTroubled bool) {
-	if n.cfg.StoreReport == "" { // no store check runs on this node
+func (m *Manager) recoverStreams(ctx context.Context) (isTroubled bool) {
+	if m.cfg.StoreReport == "" { // no store check runs on this node
 		return false
 	}
 
 	// Leave the orders alone while the server may be restarting to carry them out. Every report sets Recovers, which
 	// tells the peers that this node runs a store check.
-	if !n.cfg.Conn.IsConnected() {
-		n.setLocalRecoveryReport(recoveryReport{Recovers: true})
+	if !m.cfg.Conn.IsConnected() {
+		m.setLocalReport(Report{Recovers: true})
 		return false
 	}
 
-	version := n.cfg.Conn.ConnectedServerVersion()
+	version := m.cfg.Conn.ConnectedServerVersion()
 
 	// Watch for replicas that never finish starting, because nats-server doesn't report that.
-	n.recovery.stuckStarts.resetIfRestarted(n.cfg.Conn.ConnectedServerId())
-	n.checkStuckStarts(ctx)
+	m.recovery.stuckStarts.resetIfRestarted(m.cfg.Conn.ConnectedServerId())
+	m.checkStuckStarts(ctx)
 
 	// Find the troubled streams of all nodes, and ask the local server about its replicas of them.
-	localTroubled, allTroubled := n.troubledStreams(storecheck.IsKnownServer(version))
+	localTroubled, allTroubled := m.troubledStreams(storecheck.IsKnownServer(version))
 	var live map[string]*liveReplica
 	if len(allTroubled) > 0 {
 		var err error
-		if live, err = readLiveReplicas(ctx, n.cfg.Monitor); err != nil { // runChecks reports an unresponsive server
-			n.setLocalRecoveryReport(recoveryReport{Recovers: true, Troubled: localTroubled})
+		if live, err = readLiveReplicas(ctx, m.cfg.Monitor); err != nil { // the node's health check reports an unresponsive server
+			m.setLocalReport(Report{Recovers: true, Troubled: localTroubled})
 			return true
 		}
-		addLiveAccountReplicas(ctx, n.cfg.Monitor, allTroubled, live)
+		addLiveAccountReplicas(ctx, m.cfg.Monitor, allTroubled, live)
 	}
 
 	// Copies is the status of each of those replicas.
-	n.setLocalRecoveryReport(recoveryReport{Recovers: true, Troubled: localTroubled, Copies: n.describeLocalReplicas(allTroubled, live)})
+	m.setLocalReport(Report{Recovers: true, Troubled: localTroubled, Copies: m.describeLocalReplicas(allTroubled, live)})
 
 	// Plan, and write the orders if they have changed.
-	orders := n.planOrders(allTroubled, live)
+	orders := m.planOrders(allTroubled, live)
 	orders.ServerVersion = version
 
-	if !reflect.DeepEqual(orders, n.recovery.orders) {
-		if err := storecheck.WriteOrders(storecheck.OrdersPath(n.cfg.StoreReport), orders); err != nil {
-			n.cancelRestarts(err) // a restart is useless without its orders
+	if !reflect.DeepEqual(orders, m.recovery.orders) {
+		if err := storecheck.WriteOrders(storecheck.OrdersPath(m.cfg.StoreReport), orders); err != nil {
+			m.cancelRestarts(err) // a restart is useless without its orders
 			return len(allTroubled) > 0
 		}
-		n.recovery.orders = orders
+		m.recovery.orders = orders
 	}
 	return len(allTroubled) > 0
 }
 
-// cancelRestarts drops the pending restarts and adds a warning, because their orders couldn't be written.
-func (n *Node) cancelRestarts(err error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if len(n.recovery.restartNeeds) > 0 {
-		n.recovery.restartNeeds = nil
-		n.recovery.warnings = append(n.recovery.warnings, bus.NodeFault{
-			Code: condition.RepairFailed,
-			What: "it cannot repair its store: " + shortCause(err.Error()), Next: "df -h /run, on " + n.cfg.Node,
-		})
-	}
-}
-
-// setLocalRecoveryReport stores what this node tells its peers about its replicas. If that describes any replica, it
+// setLocalReport stores what this node tells its peers about its replicas. If that describes any replica, it
 // triggers an immediate health report.
-func (n *Node) setLocalRecoveryReport(report recoveryReport) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.recovery.local = report
+func (m *Manager) setLocalReport(report Report) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.recovery.local = report
 	if len(report.Copies) > 0 {
-		wake(n.reportDue)
+		wake(m.reportDue)
 	}
 }
 
@@ -196,19 +153,19 @@ func (n *Node) setLocalRecoveryReport(report recoveryReport) {
 //
 // isKnownServer says whether the repair code supports this nats-server version. If not, nothing can be repaired, and
 // both results are nil.
-func (n *Node) troubledStreams(isKnownServer bool) (local, all []string) {
-	now := n.cfg.Now()
-	n.mu.Lock()
-	defer n.mu.Unlock()
+func (m *Manager) troubledStreams(isKnownServer bool) (local, all []string) {
+	now := m.cfg.Now()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
 	// Collect unibus's own streams: the corrupt ones, and then the stalled ones of the control plane and of the rooms.
-	for _, notice := range n.storeReport.Notices {
+	for _, notice := range m.storeReport.Notices {
 		if !storecheck.IsAccountStream(notice.Stream) && (notice.AwaitsReplacement() || notice.UsesDamagedFiles()) {
 			local = append(local, notice.Stream)
 		}
 	}
-	for _, account := range []string{monitoredAccount, sys.UserAccount} {
-		for _, f := range n.recovery.stalled[account] {
+	for _, account := range []string{reporting.ControlAccount, sys.UserAccount} {
+		for _, f := range m.recovery.stalled[account] {
 			local = append(local, f.Stream)
 		}
 	}
@@ -222,13 +179,13 @@ func (n *Node) troubledStreams(isKnownServer bool) (local, all []string) {
 
 	// Limit the length of the list. The buckets with users and permissions survive the cut, because their names
 	// (KV_...) sort before those of rooms (ROOM_...) and the audit log (UNIBUS_...).
-	local = local[:min(len(local), maxNotices)]
-	local = append(local, n.troubledAccountStreamsLocked()...) // application streams have a limit of their own
+	local = local[:min(len(local), reporting.MaxNotices)]
+	local = append(local, m.troubledAccountStreamsLocked()...) // application streams have a limit of their own
 
 	// Add the streams that the peers have recently reported.
 	all = slices.Clone(local)
-	for _, p := range n.recovery.peers {
-		if now.Sub(p.receivedAt) < reportTTL {
+	for _, p := range m.recovery.peers {
+		if now.Sub(p.receivedAt) < reporting.TTL {
 			all = append(all, p.Troubled...)
 		}
 	}
@@ -237,21 +194,21 @@ func (n *Node) troubledStreams(isKnownServer bool) (local, all []string) {
 }
 
 // noticeLocked returns the local damage notice for the named stream, or the zero value.
-func (n *Node) noticeLocked(name string) storecheck.DamageNotice {
-	if i := slices.IndexFunc(n.storeReport.Notices, func(notice storecheck.DamageNotice) bool {
+func (m *Manager) noticeLocked(name string) storecheck.DamageNotice {
+	if i := slices.IndexFunc(m.storeReport.Notices, func(notice storecheck.DamageNotice) bool {
 		return notice.Stream == name
 	}); i >= 0 {
-		return n.storeReport.Notices[i]
+		return m.storeReport.Notices[i]
 	}
 	return storecheck.DamageNotice{}
 }
 
 // describeLocalReplicas returns the status of this node's replica of each of the given streams, for planning their
 // recovery. live is the server's view of the running replicas. A replica whose status isn't known yet is left out.
-func (n *Node) describeLocalReplicas(streams []string, live map[string]*liveReplica) map[string]replicaStatus {
+func (m *Manager) describeLocalReplicas(streams []string, live map[string]*liveReplica) map[string]replicaStatus {
 	statuses := map[string]replicaStatus{}
-	n.mu.Lock()
-	defer n.mu.Unlock()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 
 	for _, name := range streams {
 		replica := live[name]
@@ -259,11 +216,11 @@ func (n *Node) describeLocalReplicas(streams []string, live map[string]*liveRepl
 		// If the server has failed to write to a room's replica, ignore whatever else it says about that replica. Pass
 		// on a view that only says "failed".
 		isFailure := func(f sys.StoreFault) bool { return f.Stream == name && f.Kind == sys.FaultWriteFailed }
-		if slices.ContainsFunc(n.recovery.stalled[sys.UserAccount], isFailure) {
+		if slices.ContainsFunc(m.recovery.stalled[sys.UserAccount], isFailure) {
 			replica = &liveReplica{isFailed: true}
 		}
 
-		status, isKnown := describeReplica(n.noticeLocked(name), replica, n.cfg.Now())
+		status, isKnown := describeReplica(m.noticeLocked(name), replica, m.cfg.Now())
 
 		// Intact files aren't enough to make a replica a good source. It may still be missing messages in two cases:
 		//
@@ -271,12 +228,12 @@ func (n *Node) describeLocalReplicas(streams []string, live map[string]*liveRepl
 		//     from both peers'.
 		//   - suspectIDs lists it, because it is waiting to be copied again, or is a new copy that hasn't been verified
 		//     yet.
-		mayBeMissingMessages := slices.Contains(n.damagedStreamsLocked(n.cfg.Node), name) || slices.Contains(n.resync.suspectIDs, name)
+		mayBeMissingMessages := slices.Contains(m.damagedStreamsLocked(m.cfg.Node), name) || slices.Contains(m.resync.suspectIDs, name)
 		if status.State == replicaGood && mayBeMissingMessages {
 			status.State = replicaUntrusted
 		}
 
-		status.WaitsForSeq = n.storeReport.Stalled[name] // nonzero if the replica lacks the last messages of its Raft snapshot
+		status.WaitsForSeq = m.storeReport.Stalled[name] // nonzero if the replica lacks the last messages of its Raft snapshot
 		if isKnown {
 			statuses[name] = status
 		}
@@ -285,15 +242,15 @@ func (n *Node) describeLocalReplicas(streams []string, live map[string]*liveRepl
 }
 
 // replicaSetLocked returns the status of a stream's replicas on all nodes that have recently described theirs.
-func (n *Node) replicaSetLocked(name string) replicaSet {
-	now := n.cfg.Now()
+func (m *Manager) replicaSetLocked(name string) replicaSet {
+	now := m.cfg.Now()
 	replicas := replicaSet{}
-	if status, isKnown := n.recovery.local.Copies[name]; isKnown {
-		replicas[n.cfg.Node] = status
+	if status, isKnown := m.recovery.local.Copies[name]; isKnown {
+		replicas[m.cfg.Node] = status
 	}
 
-	for node, report := range n.recovery.peers {
-		if now.Sub(report.receivedAt) >= reportTTL {
+	for node, report := range m.recovery.peers {
+		if now.Sub(report.receivedAt) >= reporting.TTL {
 			continue
 		}
 		if status, isKnown := report.Copies[name]; isKnown {
@@ -307,10 +264,10 @@ func (n *Node) replicaSetLocked(name string) replicaSet {
 // stopped. streams lists the damaged or stalled streams of all nodes, and live is the server's view of the running
 // replicas.
 //
-// It also rebuilds the pending restarts, the warnings and the current step of each stream in n.recovery.
-func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storecheck.Orders {
-	now := n.cfg.Now()
-	recoveryState := &n.recovery
+// It also rebuilds the pending restarts, the warnings and the current step of each stream in m.recovery.
+func (m *Manager) planOrders(streams []string, live map[string]*liveReplica) storecheck.Orders {
+	now := m.cfg.Now()
+	recoveryState := &m.recovery
 	orders := storecheck.Orders{}
 	newSteps := map[string]recoveryStep{}
 	setOrder := func(name string, order storecheck.Order) {
@@ -321,8 +278,8 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 	}
 
 	// Start afresh. The planning below fills these in again.
-	n.mu.Lock()
-	defer n.mu.Unlock()
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	recoveryState.restartNeeds = nil
 	recoveryState.warnings = nil
 	recoveryState.blocker = bus.NodeFault{}
@@ -330,7 +287,7 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 	// A damage notice with an Exposure asks this service to check whether consumers have skipped the lost messages.
 	// Answer those that have been checked. A result counts only for the finding that it was made for, which FoundAt
 	// identifies.
-	for _, notice := range n.storeReport.Notices {
+	for _, notice := range m.storeReport.Notices {
 		if result := recoveryState.consumerChecks[notice.Stream]; notice.Exposure != nil &&
 			result.ConsumersChecked && result.FoundAt.Equal(notice.FoundAt) {
 			setOrder(notice.Stream, storecheck.Order{FoundAt: notice.FoundAt, ConsumersChecked: true, Skipped: result.Skipped})
@@ -344,7 +301,7 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 			leader = live[name].leader
 		}
 
-		step, order, hasOrder := n.planStreamLocked(name, leader, orders.Streams[name], now)
+		step, order, hasOrder := m.planStreamLocked(name, leader, orders.Streams[name], now)
 		newSteps[name] = step
 		if hasOrder {
 			setOrder(name, order)
@@ -352,17 +309,17 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 	}
 
 	recoveryState.steps = newSteps
-	n.warnOfStuckStartLocked() // about replicas that never finished starting
+	m.warnOfStuckStartLocked() // about replicas that never finished starting
 
 	// Add the order for replicas whose files are intact, but which may be missing messages.
-	orders.Resync = n.planResyncLocked()
-	orders.Verify = n.streamsToVerifyLocked()
-	n.planMetadataRestartLocked(&orders)
-	n.postponeRestartsForConfigLocked()
+	orders.Resync = m.planResyncLocked()
+	orders.Verify = m.streamsToVerifyLocked()
+	m.planMetadataRestartLocked(&orders)
+	m.postponeRestartsForConfigLocked()
 
 	// A stopping server closes its streams, which changes the plan. So while it stops for a repair, keep the previous
 	// orders that the new plan would withdraw.
-	for name, order := range n.ordersToKeepLocked(now) {
+	for name, order := range m.ordersToKeepLocked(now) {
 		if orders.Streams[name].Action == "" {
 			setOrder(name, order)
 		}
@@ -372,14 +329,14 @@ func (n *Node) planOrders(streams []string, live map[string]*liveReplica) storec
 
 // planStreamLocked plans the recovery of one troubled stream, and returns this node's step in that plan. leader is ""
 // if the stream has none. Once the step has been stable for long enough, it adds the warnings and any restart request
-// to n.recovery. If the step then has an action, hasOrder is true, and order is base with that action filled in.
-func (n *Node) planStreamLocked(
+// to m.recovery. If the step then has an action, hasOrder is true, and order is base with that action filled in.
+func (m *Manager) planStreamLocked(
 	name, leader string, base storecheck.Order, now time.Time,
 ) (step recoveryStep, order storecheck.Order, hasOrder bool) {
-	state := &n.recovery
-	replicas := n.replicaSetLocked(name)
-	notice := n.noticeLocked(name)
-	local := replicas[n.cfg.Node]
+	state := &m.recovery
+	replicas := m.replicaSetLocked(name)
+	notice := m.noticeLocked(name)
+	local := replicas[m.cfg.Node]
 	isAppStream := storecheck.IsAccountStream(name)
 
 	// Make the plan for all nodes.
@@ -391,14 +348,14 @@ func (n *Node) planStreamLocked(
 
 	// A routine plan is one during which the stream keeps working. Any other plan must wait while a peer runs no
 	// store check, because that peer's log position is unknown, and it wouldn't do its part.
-	if !plan.isRoutine && n.hasPeerWithoutStoreCheckLocked() {
+	if !plan.isRoutine && m.hasPeerWithoutStoreCheckLocked() {
 		plan = recoveryPlan{isWaiting: !replicas.hasLeader()}
 	}
 
 	// Act only once this node's step has been stable for a while. step starts with the previous step's time, so
 	// that comparing the two shows only real changes.
 	step = recoveryStep{
-		action: plan.actions[n.cfg.Node], isWaiting: plan.isWaiting, isLost: plan.isLost, since: state.steps[name].since,
+		action: plan.actions[m.cfg.Node], isWaiting: plan.isWaiting, isLost: plan.isLost, since: state.steps[name].since,
 	}
 	if step != state.steps[name] || step.since.IsZero() {
 		step.since = now
@@ -407,7 +364,7 @@ func (n *Node) planStreamLocked(
 		return step, base, false
 	}
 
-	n.warnOfStepLocked(name, step, replicas)
+	m.warnOfStepLocked(name, step, replicas)
 	if step.action == "" {
 		return step, base, false
 	}
@@ -421,13 +378,13 @@ func (n *Node) planStreamLocked(
 
 	isNewOrder := state.orders.Streams[name].Action != step.action
 	if isNewOrder && !plan.isRoutine {
-		n.cfg.Log.Warn("the nodes recover a stream that has fewer than two good copies",
+		m.cfg.Log.Warn("the nodes recover a stream that has fewer than two good copies",
 			"stream", name, "step", step.action, "copies", replicas)
 	}
 
 	// Request the restart that carries out the order, unless that is left to an operator.
-	if isAppStream && !mayRestartForAccount(notice, step.action, plan, replicas, n.accounts.hasOnlyCopyInMemory) {
-		n.warnOfManualRestartLocked(name, step.action, plan)
+	if isAppStream && !mayRestartForAccount(notice, step.action, plan, replicas, m.hasOnlyCopyInMemory) {
+		m.warnOfManualRestartLocked(name, step.action, plan)
 	} else if need, isDue := restartFor(name, notice, step.action, plan, replicas, now); isDue {
 		state.restartNeeds = append(state.restartNeeds, need)
 	}
@@ -436,15 +393,15 @@ func (n *Node) planStreamLocked(
 
 // ordersToKeepLocked returns the previous orders that must stay in force while the server is stopping for a repair. A
 // stopping server closes its streams while it still responds, which changes the plan and would withdraw the orders.
-func (n *Node) ordersToKeepLocked(now time.Time) map[string]storecheck.Order {
-	state := &n.recovery
+func (m *Manager) ordersToKeepLocked(now time.Time) map[string]storecheck.Order {
+	state := &m.recovery
 
 	// Remember when the node was last seen out of service for a repair restart. The orders are kept until
-	// commandTimeout after that.
-	if n.outOfServiceReason != "" && condition.IsRepairRestart(n.causeCode) {
+	// StopTimeout after that.
+	if condition.IsRepairRestart(m.outOfServiceFor) {
 		state.stoppingAt = now
 	}
-	if now.Sub(state.stoppingAt) > commandTimeout {
+	if now.Sub(state.stoppingAt) > StopTimeout {
 		return nil
 	}
 
@@ -461,10 +418,10 @@ func (n *Node) ordersToKeepLocked(now time.Time) map[string]storecheck.Order {
 }
 
 // hasPeerWithoutStoreCheckLocked reports whether a live peer runs no store check, and so takes no part in recovery.
-func (n *Node) hasPeerWithoutStoreCheckLocked() bool {
-	now := n.cfg.Now()
-	return slices.ContainsFunc(slices.Collect(maps.Values(n.recovery.peers)), func(p peerReport) bool {
-		return !p.Recovers && now.Sub(p.receivedAt) < reportTTL
+func (m *Manager) hasPeerWithoutStoreCheckLocked() bool {
+	now := m.cfg.Now()
+	return slices.ContainsFunc(slices.Collect(maps.Values(m.recovery.peers)), func(p peerReport) bool {
+		return !p.Recovers && now.Sub(p.receivedAt) < reporting.TTL
 	})
 }
 
@@ -486,33 +443,11 @@ func (s recoveryStep) delay(local replicaStatus, plan recoveryPlan) time.Duratio
 	return settleTime
 }
 
-// restartFor describes the server restart that carries out action on the named stream. notice is the record of the
-// local replica's damage. The bool result says whether this node should request that restart now.
-func restartFor(
-	name string, notice storecheck.DamageNotice, action storecheck.Action, plan recoveryPlan, replicas replicaSet, now time.Time,
-) (restartNeed, bool) {
-	// Normally a node restarts only with a permit from its peers. That is so for a routine plan, in which the stream
-	// keeps working. The restart needs no permit if the stream itself has to be recovered, because perhaps no node is
-	// serving and could give one. The same goes for a held replica, which is kept stopped until this restart.
-	need := restartNeed{
-		restartReason: restartReason{name, action, notice.Since.UnixNano()}, // identifies the repair, so that it isn't repeated
-		needsPermit:   plan.isRoutine && !notice.Held,
-		overridden:    len(replicas) < stream.Replicas && replicas.isOverridden(), // the operator allows going on without an unresponsive node
-	}
-
-	// An operator who marks a replica for replacement (Forced) is expected to restart the server, and gets markGrace to
-	// do so.
-	isLeftToOperator := notice.Forced && plan.isRoutine && now.Sub(notice.FoundAt) < markGrace
-
-	// ActionPreserve only backs up files, which needs no restart.
-	return need, action != storecheck.ActionPreserve && !isLeftToOperator
-}
-
 // warnOfStepLocked adds a warning if this node has set its replica of the named stream aside, and the recovery is
 // blocked or impossible. For a control-plane stream, the warning is also recorded as the reason why the node can't
 // serve.
-func (n *Node) warnOfStepLocked(name string, step recoveryStep, replicas replicaSet) {
-	state := replicas[n.cfg.Node].State
+func (m *Manager) warnOfStepLocked(name string, step recoveryStep, replicas replicaSet) {
+	state := replicas[m.cfg.Node].State
 	if state != replicaSetAside && state != replicaHeld { // held: the Raft log is set aside too
 		return
 	}
@@ -524,7 +459,7 @@ func (n *Node) warnOfStepLocked(name string, step recoveryStep, replicas replica
 			Code: condition.StreamUnrecoverable,
 			What: "no node has a copy from which " + name + " can be recovered", Next: "unibusctl help when-something-is-wrong",
 		}
-	case step.isWaiting && n.hasPeerWithoutStoreCheckLocked():
+	case step.isWaiting && m.hasPeerWithoutStoreCheckLocked():
 		warning = bus.NodeFault{
 			Code: condition.RecoveryBlocked, What: name + " waits until all nodes run the store check",
 			Next: "set UNIBUS_STORE_REPORT on every node",
@@ -540,30 +475,30 @@ func (n *Node) warnOfStepLocked(name string, step recoveryStep, replicas replica
 		warning = bus.NodeFault{
 			Code: condition.RecoveryBlocked,
 			What: fmt.Sprintf("%s waits for %s, which may have the only good copy; start it, or go on without it", name,
-				n.silentNodesLocked(replicas)),
-			Next: bus.Command("unibusctl cluster recover %s --stream %s", n.cfg.Node, name),
+				m.silentNodesLocked(replicas)),
+			Next: bus.Command("unibusctl cluster recover %s --stream %s", m.cfg.Node, name),
 		}
 	default:
 		return
 	}
 
-	n.recovery.warnings = append(n.recovery.warnings, warning)
+	m.recovery.warnings = append(m.recovery.warnings, warning)
 	if slices.Contains(stream.Names(), name) { // no node can serve without the control-plane state
-		n.recovery.blocker = warning
+		m.recovery.blocker = warning
 	}
 }
 
 // silentNodesLocked names the nodes that a recovery is waiting for, such as "n2 and n3", for use in a warning. Call it
 // only if at least one node's status is missing from replicas.
-func (n *Node) silentNodesLocked(replicas replicaSet) string {
+func (m *Manager) silentNodesLocked(replicas replicaSet) string {
 	var silent []string
-	for _, p := range n.allNodes {
+	for _, p := range m.allNodes {
 		if _, known := replicas[p.Node]; !known {
 			silent = append(silent, p.Node)
 		}
 	}
 
-	// n.allNodes has only the nodes that this service has heard from since it started. If all of those have answered,
+	// m.allNodes has only the nodes that this service has heard from since it started. If all of those have answered,
 	// the missing node has been down the whole time, and its name is unknown.
 	if len(silent) == 0 {
 		return "the third node"

@@ -1,4 +1,4 @@
-package node
+package repair
 
 import (
 	"slices"
@@ -11,9 +11,9 @@ import (
 // they list it in their own reports once they have found it intact.
 
 // streamsToVerifyLocked returns the sorted IDs of the streams that other nodes may want to copy from this one.
-func (n *Node) streamsToVerifyLocked() (ids []string) {
-	for node, report := range n.recovery.peers {
-		if node != n.cfg.Node {
+func (m *Manager) streamsToVerifyLocked() (ids []string) {
+	for node, report := range m.recovery.peers {
+		if node != m.cfg.Node {
 			ids = append(ids, report.Doubted...)
 		}
 	}
@@ -22,19 +22,19 @@ func (n *Node) streamsToVerifyLocked() (ids []string) {
 }
 
 // addVerifiedLocked adds to a health report which of those streams the store check has found intact.
-func (n *Node) addVerifiedLocked(report *recoveryReport) {
-	report.Verifies = report.Recovers && n.storeReport.Problem == ""
-	report.Verified = n.storeReport.Verified
+func (m *Manager) addVerifiedLocked(report *Report) {
+	report.Verifies = report.Recovers && m.storeReport.Problem == ""
+	report.Verified = m.storeReport.Verified
 }
 
 // awaitsVerificationLocked reports whether a peer has yet to verify its replica of the stream id, which is a suspect
 // here. It doesn't wait for a peer that can't do that, or whose replica is known to be unfit.
-func (n *Node) awaitsVerificationLocked(id string, comparison suspect.Comparison) bool {
-	if slices.Index(n.resync.suspectIDs, id) >= maxReportedSuspects { // the peers weren't told about it
+func (m *Manager) awaitsVerificationLocked(id string, comparison suspect.Comparison) bool {
+	if slices.Index(m.resync.suspectIDs, id) >= maxReportedSuspects { // the peers weren't told about it
 		return false
 	}
 	return slices.ContainsFunc(comparison.Peers, func(p suspect.Peer) bool {
-		report := n.recovery.peers[p.Node]
+		report := m.recovery.peers[p.Node]
 		return p.IsTrusted && report.Verifies && !slices.Contains(report.Verified, id)
 	})
 }

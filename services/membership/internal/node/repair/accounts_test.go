@@ -1,4 +1,4 @@
-package node
+package repair
 
 import (
 	"strings"
@@ -6,40 +6,8 @@ import (
 	"time"
 
 	"unibus.internal/internal/health/condition"
-	"unibus.internal/internal/natsd/appstream"
-	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/services/membership/internal/guard/storecheck"
 )
-
-func TestReplicaCopiesOnlyWhileItAdvances(t *testing.T) {
-	var p stallDetector
-	copying := []sys.StoreFault{{Kind: sys.FaultCopying, Stream: "shop/ORDERS"}}
-	for i, c := range []struct {
-		last      uint64
-		isCopying bool
-	}{{10, true}, {49, true}, {49, false}, {49, false}, {50, true}} {
-		got := p.markStalled(copying, func(string) uint64 { return c.last })
-		if (got[0].Kind == sys.FaultCopying) != c.isCopying {
-			t.Errorf("measurement %d: %+v", i, got)
-		}
-	}
-}
-
-func TestLeaderlessStreamWarnsAfterAnElectionWouldHaveEnded(t *testing.T) {
-	now := time.Now()
-	replica := func(name, leader string) appstream.Replica {
-		return appstream.Replica{Account: "shop", Name: name, Leader: leader}
-	}
-	c := appCollector{replicas: []appstream.Replica{replica("DEAD", ""), replica("ELSEWHERE", ""), replica("LED", "n2")}}
-	isLedElsewhere := func(r appstream.Replica) bool { return r.Name == "ELSEWHERE" }
-	if got := c.leaderless(isLedElsewhere, now); len(got) > 0 {
-		t.Errorf("at once: %v", got)
-	}
-	later := now.Add(missingStreamTimeout)
-	if got := c.warnings(c.leaderless(isLedElsewhere, later), later); len(got) != 1 || !strings.HasPrefix(got[0].What, "shop/DEAD has no leader") {
-		t.Errorf("later: %v", got)
-	}
-}
 
 // An end is marked only if that loses no message that any node has.
 func TestEndIsMarkedOnlyIfNoNodeHasIt(t *testing.T) {
@@ -104,18 +72,18 @@ func TestProgramsCannotRestartAServer(t *testing.T) {
 }
 
 func TestProgramsCannotCloseTheGate(t *testing.T) {
-	n := New(Config{Node: "n1", Now: time.Now})
-	n.storeReport.Notices = []storecheck.DamageNotice{
+	m := New(Config{Node: "n1", Now: time.Now})
+	m.storeReport.Notices = []storecheck.DamageNotice{
 		{Stream: "shop/UPLOADED", State: storecheck.StateInUse},
 		{Stream: "shop/SINGLE", State: storecheck.StateUnrepaired},
 		{Stream: "shop/REPLACED", State: storecheck.StateQuarantined, NotCausedByApp: true},
 	}
-	n.resync.suspectIDs = []string{"shop/ODD"}
-	if gate, metric := n.DamagedReplicas(), n.countAllDamagedLocked("n1"); gate != 0 || metric != 3 {
+	m.resync.suspectIDs = []string{"shop/ODD"}
+	if gate, metric := m.DamagedReplicas(), m.CountDamaged("n1"); gate != 0 || metric != 3 {
 		t.Errorf("%d replicas close the gate, and the metric is %d", gate, metric)
 	}
-	n.storeReport.Notices[0].NotCausedByApp = true
-	if gate := n.DamagedReplicas(); gate != 1 {
+	m.storeReport.Notices[0].NotCausedByApp = true
+	if gate := m.DamagedReplicas(); gate != 1 {
 		t.Errorf("%d replicas close the gate, want the one with proven damage", gate)
 	}
 }
@@ -123,10 +91,10 @@ func TestProgramsCannotCloseTheGate(t *testing.T) {
 // The chosen replica of a room stays chosen while its server stops. One is discarded only by a present plan.
 func TestChoiceOfARoomOutlastsTheStop(t *testing.T) {
 	for action, stays := range map[storecheck.Action]bool{storecheck.ActionRestore: true, storecheck.ActionReplace: false} {
-		n := New(Config{Node: "n1", Now: time.Now})
-		n.recovery.orders.Streams = map[string]storecheck.Order{"ROOM_ops": {Action: action}}
-		n.outOfServiceReason, n.causeCode = "in any words", condition.RestartToRecover
-		if orders := n.planOrders([]string{"ROOM_ops"}, nil); (len(orders.Streams) == 1) != stays {
+		m := New(Config{Node: "n1", Now: time.Now})
+		m.recovery.orders.Streams = map[string]storecheck.Order{"ROOM_ops": {Action: action}}
+		m.SetOutOfServiceFor(condition.RestartToRecover)
+		if orders := m.planOrders([]string{"ROOM_ops"}, nil); (len(orders.Streams) == 1) != stays {
 			t.Errorf("%s: %+v", action, orders)
 		}
 	}
@@ -136,17 +104,17 @@ func TestChoiceOfARoomOutlastsTheStop(t *testing.T) {
 func TestOrderAboutAnAccountOutlastsTheStop(t *testing.T) {
 	for name, isStopping := range map[string]bool{"it stops": true, "it serves": false} {
 		now := time.Now()
-		n := New(Config{Node: "n1", Now: func() time.Time { return now }})
-		n.recovery.orders.Streams = map[string]storecheck.Order{"shop/ORDERS": {Action: storecheck.ActionRestore}}
+		m := New(Config{Node: "n1", Now: func() time.Time { return now }})
+		m.recovery.orders.Streams = map[string]storecheck.Order{"shop/ORDERS": {Action: storecheck.ActionRestore}}
 		if isStopping {
-			n.outOfServiceReason, n.causeCode = "in any words", condition.RestartToRecover
+			m.SetOutOfServiceFor(condition.RestartToRecover)
 		}
-		if orders := n.planOrders([]string{"shop/ORDERS"}, nil); (len(orders.Streams) == 1) != isStopping {
+		if orders := m.planOrders([]string{"shop/ORDERS"}, nil); (len(orders.Streams) == 1) != isStopping {
 			t.Errorf("%s: %+v", name, orders)
 		}
-		n.outOfServiceReason = ""
+		m.SetOutOfServiceFor("")
 		now = now.Add(time.Minute)
-		if orders := n.planOrders([]string{"shop/ORDERS"}, nil); len(orders.Streams) > 0 {
+		if orders := m.planOrders([]string{"shop/ORDERS"}, nil); len(orders.Streams) > 0 {
 			t.Errorf("%s, a minute later: %+v", name, orders)
 		}
 	}
@@ -165,24 +133,24 @@ func TestWarningAfterAStartWithoutALeader(t *testing.T) {
 		"it copies": {100, true, 40, 0}, "a program has caused it": {0, false, 40, 0},
 	} {
 		now := time.Now()
-		n := New(Config{Node: "n1", Now: time.Now})
-		n.recovery.stuckStarts.observe(id, replicaStatus{State: replicaStalled, WaitsForSeq: c.waitsForSeq}, storecheck.DamageNotice{}, c.hasLeader)
+		m := New(Config{Node: "n1", Now: time.Now})
+		m.recovery.stuckStarts.observe(id, replicaStatus{State: replicaStalled, WaitsForSeq: c.waitsForSeq}, storecheck.DamageNotice{}, c.hasLeader)
 		live := &liveReplica{leader: "n2", Applied: 50}
 		live.Log.Entries, live.Log.First = 11, 40
 		for _, after := range []time.Duration{0, 3 * time.Minute} {
-			n.recovery.stuckStarts.findStuck(map[string]*liveReplica{id: live}, now.Add(after))
+			m.recovery.stuckStarts.findStuck(map[string]*liveReplica{id: live}, now.Add(after))
 		}
-		if n.planOrders(nil, nil); len(n.recovery.warnings) > 0 {
+		if m.planOrders(nil, nil); len(m.recovery.warnings) > 0 {
 			t.Errorf("%s: a warning before a snapshot is due", name)
 		}
 		live.Log.First = c.firstInLog
-		n.recovery.stuckStarts.findStuck(map[string]*liveReplica{id: live}, now.Add(4*time.Minute))
-		if n.planOrders(nil, nil); len(n.recovery.restartNeeds) > 0 || len(n.recovery.warnings) != c.want {
-			t.Errorf("%s: %+v, %v", name, n.recovery.restartNeeds, n.recovery.warnings)
+		m.recovery.stuckStarts.findStuck(map[string]*liveReplica{id: live}, now.Add(4*time.Minute))
+		if m.planOrders(nil, nil); len(m.recovery.restartNeeds) > 0 || len(m.recovery.warnings) != c.want {
+			t.Errorf("%s: %+v, %v", name, m.recovery.restartNeeds, m.recovery.warnings)
 		}
-		n.recovery.stuckStarts.resetIfRestarted("another")
-		if n.planOrders(nil, nil); len(n.recovery.warnings) > 0 {
-			t.Errorf("%s, after a restart: %+v", name, n.recovery.warnings)
+		m.recovery.stuckStarts.resetIfRestarted("another")
+		if m.planOrders(nil, nil); len(m.recovery.warnings) > 0 {
+			t.Errorf("%s, after a restart: %+v", name, m.recovery.warnings)
 		}
 	}
 }
@@ -190,15 +158,15 @@ func TestWarningAfterAStartWithoutALeader(t *testing.T) {
 // A node that leaves a restart to the operator says what it would lose.
 func TestAdvisedRestartNamesItsLoss(t *testing.T) {
 	for _, inMemory := range []bool{false, true} {
-		n := &Node{cfg: Config{Node: "n1"}}
-		n.accounts.hasOnlyCopyInMemory = inMemory
-		n.recovery.stuckStarts.byStream = map[string]waitingReplica{"shop/A": {isStuck: true}}
-		n.warnOfStuckStartLocked()
-		n.warnOfManualRestartLocked("shop/B", storecheck.ActionReplace, recoveryPlan{})
-		if len(n.recovery.warnings) != 2 {
-			t.Fatalf("the warnings are %+v", n.recovery.warnings)
+		m := &Manager{cfg: Config{Node: "n1"}}
+		m.hasOnlyCopyInMemory = inMemory
+		m.recovery.stuckStarts.byStream = map[string]waitingReplica{"shop/A": {isStuck: true}}
+		m.warnOfStuckStartLocked()
+		m.warnOfManualRestartLocked("shop/B", storecheck.ActionReplace, recoveryPlan{})
+		if len(m.recovery.warnings) != 2 {
+			t.Fatalf("the warnings are %+v", m.recovery.warnings)
 		}
-		for _, w := range n.recovery.warnings {
+		for _, w := range m.recovery.warnings {
 			if strings.Contains(w.What, "a restart loses the memory streams") != inMemory {
 				t.Errorf("with an only copy in memory %t: %s", inMemory, w.What)
 			}
