@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"unibus.internal/internal/natsd/monitoring"
+	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/services/membership/internal/guard/nodeenv"
 )
 
@@ -55,5 +55,5 @@ func (d diskCommands) canStopCleanly(ctx context.Context, server *os.Process) bo
 	ctx, cancel := context.WithTimeout(ctx, stopAnswerTimeout)
 	defer cancel()
 	isRunning := func() bool { return server.Signal(syscall.Signal(0)) == nil }
-	return monitoring.CanStopCleanly(ctx, settings["UNIBUS_MONITOR_URL"], isRunning)
+	return sys.CanStopCleanly(ctx, settings["UNIBUS_MONITOR_URL"], isRunning)
 }

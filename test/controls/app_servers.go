@@ -71,7 +71,7 @@ var appServerControls = []Control{
 		"app-replicas", "a stream with one replica marks all nodes as damaged",
 		[]Edit{
 			{"internal/natsd/sys/monitor.go", "isApp := bus.AppAccountOf(a.Name); isApp {", "isApp := bus.AppAccountOf(a.Name); isApp && false {"},
-			{"internal/natsd/sys/monitor.go", `m.get(ctx, path+UserAccount, &j)`, `m.get(ctx, path, &j)`},
+			{"internal/natsd/sys/monitor.go", `m.ReadAtMost(ctx, path+UserAccount, maxPolledBytes, &j)`, `m.ReadAtMost(ctx, path, maxPolledBytes, &j)`},
 			{"internal/natsd/sys/monitor.go", "j.Accounts = append(j.Accounts, control.Accounts...)", ""},
 		},
 		[]Test{

@@ -6,7 +6,7 @@ const catchUpDir = "services/membership/internal/guard/catchup"
 var startControls = []Control{
 	{
 		"stop-during-replay", "a server is stopped cleanly while it replays its metadata, and forgets consumers",
-		[]Edit{{"internal/natsd/monitoring/clean_stop.go", "return health.HasReplayed()", "return true"}},
+		[]Edit{{"internal/natsd/sys/clean_stop.go", "return health.HasReplayed()", "return true"}},
 		[]Test{
 			{Dir: "cli/unibusctl/internal/ops/local", Name: "TestReplayingServerIsKilled"},
 			{Dir: catchUpDir, Name: "TestResultAndStopOfARun"},

@@ -13,7 +13,6 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/natsd/monitoring"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/test/cluster"
@@ -166,7 +165,7 @@ func describeStreams(w *team.World) (string, error) {
 			Streams []struct{ Config jetstream.StreamConfig } `json:"stream_detail"`
 		} `json:"account_details"`
 	}
-	if err := monitoring.Get(w.T.Context(), monitor, "/jsz?streams=true&config=true", &jsz); err != nil {
+	if err := monitor.Read(w.T.Context(), "/jsz?streams=true&config=true", &jsz); err != nil {
 		return "", err
 	}
 

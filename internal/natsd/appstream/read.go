@@ -12,7 +12,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/natsd/monitoring"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -94,7 +93,7 @@ func LocalReplicas(ctx context.Context, server *sys.Monitor) (replicas []Replica
 			continue
 		}
 		var details jsz
-		err = errors.Join(err, monitoring.Get(ctx, server, "/jsz?streams=true&raft=true&acc="+a.Name, &details))
+		err = errors.Join(err, server.Read(ctx, "/jsz?streams=true&raft=true&acc="+a.Name, &details))
 		replicas = append(replicas, details.replicasOf(account)...)
 	}
 

@@ -171,7 +171,7 @@ func (m *Monitor) readListsInto(ctx context.Context, v *Varz) error {
 	var accountz struct {
 		Account accountInfo `json:"account_detail"`
 	}
-	if err := m.get(ctx, "/accountz?acc="+ListsAccount, &accountz); err != nil {
+	if err := m.ReadAtMost(ctx, "/accountz?acc="+ListsAccount, maxPolledBytes, &accountz); err != nil {
 		return err
 	}
 	v.Metadata = accountz.Account.addListsTo(v.Metadata)

@@ -253,7 +253,7 @@ func (m *Monitor) AppStreams(ctx context.Context) (streams []bus.AppStream, err 
 		}
 
 		var accountJsz appJsz
-		err = errors.Join(err, m.get(ctx, "/jsz?streams=true&raft=true&acc="+a.Name, &accountJsz))
+		err = errors.Join(err, m.ReadAtMost(ctx, "/jsz?streams=true&raft=true&acc="+a.Name, maxPolledBytes, &accountJsz))
 		for _, details := range accountJsz.Accounts {
 			for _, r := range details.Streams {
 				streams = append(streams, r.stream(account))

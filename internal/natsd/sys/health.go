@@ -2,7 +2,6 @@ package sys
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -112,17 +111,12 @@ func (m *Monitor) Healthz(ctx context.Context) error {
 // its problems in the response, so a status other than 200 is an error only if it lists none.
 func (m *Monitor) readHealth(ctx context.Context, account string) (health healthResponse, err error) {
 	const path = "/healthz"
-	resp, err := m.doRequest(ctx, path+"?details=true&account="+url.QueryEscape(account))
+	status, err := m.get(ctx, path+"?details=true&account="+url.QueryEscape(account), maxPolledBytes, &health)
 	if err != nil {
-		return health, err
+		return healthResponse{}, err
 	}
-	defer func() { _ = resp.Body.Close() }()
-
-	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, maxMonitorBody)).Decode(&health); err != nil {
-		return healthResponse{}, fmt.Errorf("%s: %w", path, err)
-	}
-	if len(health.Errors) == 0 && resp.StatusCode != http.StatusOK {
-		return health, fmt.Errorf("%s answered %d", path, resp.StatusCode)
+	if len(health.Errors) == 0 && status != http.StatusOK {
+		return health, fmt.Errorf("%s answered %d", path, status)
 	}
 	return health, nil
 }

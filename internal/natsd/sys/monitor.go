@@ -135,33 +135,39 @@ type (
 	}
 )
 
-// maxMonitorBody is the maximum size of a response from the monitoring port, in bytes. Each stream adds about 1 KiB to a
-// response.
-const maxMonitorBody = 16 << 20
+const (
+	// maxResponseBytes is far above any real response of the monitoring port, to which each stream or Raft group adds
+	// about 1 KiB.
+	maxResponseBytes = 256 << 20
+	// maxPolledBytes is the lower limit for the responses that the services poll.
+	maxPolledBytes = 16 << 20
+)
 
 // Monitor reads the monitoring port of a server, which answers without
 // authentication. It is safe for concurrent use.
 type Monitor struct {
-	base   string
-	client *http.Client
+	base      string
+	transport *http.Transport // used without a client, so that it neither uses a proxy nor follows redirects
 }
 
 // NewMonitor returns a Monitor for the URL base, of the form http://HOST:PORT. Responses are not authenticated, so the caller
 // must make sure that the address is on loopback.
 func NewMonitor(base string) (*Monitor, error) {
+	return newMonitor(base, &http.Transport{MaxIdleConnsPerHost: 1, IdleConnTimeout: 5 * time.Second})
+}
+
+// NewTransientMonitor returns a Monitor that leaves no connection open, which could delay the server's shutdown. base
+// must have the form http://HOST:PORT, with an address on loopback.
+func NewTransientMonitor(base string) (*Monitor, error) {
+	return newMonitor(base, &http.Transport{DisableKeepAlives: true})
+}
+
+func newMonitor(base string, transport *http.Transport) (*Monitor, error) {
 	u, err := url.Parse(base)
 	if err != nil || u.Scheme != "http" || u.Host == "" || strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.User != nil {
 		return nil, fmt.Errorf("monitor URL %q is not http://HOST:PORT", base)
 	}
-
-	return &Monitor{
-		base: "http://" + u.Host,
-		client: &http.Client{
-			// A new Transport ignores the proxy settings in the environment.
-			Transport:     &http.Transport{MaxIdleConnsPerHost: 1, IdleConnTimeout: 5 * time.Second},
-			CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-		},
-	}, nil
+	return &Monitor{base: "http://" + u.Host, transport: transport}, nil
 }
 
 // Address returns HOST:PORT.
@@ -169,7 +175,7 @@ func (m *Monitor) Address() string { return strings.TrimPrefix(m.base, "http://"
 
 // Varz reads /varz, and then the account lists. During a reload, those can be newer than the rest.
 func (m *Monitor) Varz(ctx context.Context) (v Varz, err error) {
-	if err := m.get(ctx, "/varz", &v); err != nil {
+	if err := m.ReadAtMost(ctx, "/varz", maxPolledBytes, &v); err != nil {
 		return v, err
 	}
 	err = m.readListsInto(ctx, &v)
@@ -178,7 +184,7 @@ func (m *Monitor) Varz(ctx context.Context) (v Varz, err error) {
 
 // Jsz reads /jsz with accounts, without streams.
 func (m *Monitor) Jsz(ctx context.Context) (j Jsz, err error) {
-	return j, m.get(ctx, "/jsz?accounts=true", &j)
+	return j, m.ReadAtMost(ctx, "/jsz?accounts=true", maxPolledBytes, &j)
 }
 
 // JszStreams reads /jsz for unibus's own accounts, BUS and CTRL, including their streams. It leaves out application
@@ -187,10 +193,10 @@ func (m *Monitor) Jsz(ctx context.Context) (j Jsz, err error) {
 func (m *Monitor) JszStreams(ctx context.Context) (j Jsz, err error) {
 	const path = "/jsz?streams=true&config=true&acc="
 	var control Jsz
-	if err := m.get(ctx, path+UserAccount, &j); err != nil {
+	if err := m.ReadAtMost(ctx, path+UserAccount, maxPolledBytes, &j); err != nil {
 		return j, err
 	}
-	if err := m.get(ctx, path+"CTRL", &control); err != nil {
+	if err := m.ReadAtMost(ctx, path+"CTRL", maxPolledBytes, &control); err != nil {
 		return j, err
 	}
 	j.Accounts = append(j.Accounts, control.Accounts...)
@@ -213,7 +219,7 @@ func (m *Monitor) Streams(ctx context.Context, account string) ([]json.RawMessag
 			Streams []json.RawMessage `json:"stream_detail"`
 		} `json:"account_details"`
 	}
-	if err := m.get(ctx, "/jsz?streams=true&config=true&acc="+url.QueryEscape(account), &j); err != nil || len(j.Accounts) != 1 {
+	if err := m.ReadAtMost(ctx, "/jsz?streams=true&config=true&acc="+url.QueryEscape(account), maxPolledBytes, &j); err != nil || len(j.Accounts) != 1 {
 		return nil, err
 	}
 	return j.Accounts[0].Streams, nil
@@ -289,37 +295,39 @@ func (j *Jsz) Replicas() map[string]ReplicaState {
 
 // Routez reads /routez.
 func (m *Monitor) Routez(ctx context.Context) (r Routez, err error) {
-	return r, m.get(ctx, "/routez", &r)
+	return r, m.ReadAtMost(ctx, "/routez", maxPolledBytes, &r)
 }
 
-// Read decodes the JSON response for a path of the monitoring port, such as /connz?limit=1.
+// Read decodes the JSON response for a path of the monitoring port, such as /connz?limit=1. A truncated response is an
+// error, and so is any status other than 200.
 func (m *Monitor) Read(ctx context.Context, path string, into any) error {
-	return m.get(ctx, path, into)
+	return m.ReadAtMost(ctx, path, maxResponseBytes, into)
 }
 
-// get requests path and decodes the JSON response into into. Any status other than 200 is an error.
-func (m *Monitor) get(ctx context.Context, path string, into any) error {
-	resp, err := m.doRequest(ctx, path)
+// ReadAtMost decodes the JSON response for a path of the monitoring port. It returns an [*http.MaxBytesError] if the
+// response is larger than maxBytes.
+func (m *Monitor) ReadAtMost(ctx context.Context, path string, maxBytes int64, into any) error {
+	status, err := m.get(ctx, path, maxBytes, into)
+	if status != 0 && status != http.StatusOK {
+		return fmt.Errorf("%s answered %d", path, status)
+	}
+	return err
+}
+
+// get requests path and decodes the JSON response, whatever its status. The status is 0 if there is no response.
+func (m *Monitor) get(ctx context.Context, path string, maxBytes int64, into any) (status int, err error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, m.base+path, nil)
 	if err != nil {
-		return err
+		return 0, err
+	}
+	resp, err := m.transport.RoundTrip(req)
+	if err != nil {
+		return 0, &url.Error{Op: "Get", URL: req.URL.String(), Err: err}
 	}
 	defer func() { _ = resp.Body.Close() }()
 
-	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s answered %d", path, resp.StatusCode)
+	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, maxBytes)).Decode(into); err != nil {
+		return resp.StatusCode, fmt.Errorf("%s: %w", path, err)
 	}
-
-	// A truncated response fails to decode, so it is an error too.
-	if err := json.NewDecoder(http.MaxBytesReader(nil, resp.Body, maxMonitorBody)).Decode(into); err != nil {
-		return fmt.Errorf("%s: %w", path, err)
-	}
-	return nil
-}
-
-func (m *Monitor) doRequest(ctx context.Context, path string) (*http.Response, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, m.base+path, nil)
-	if err != nil {
-		return nil, err
-	}
-	return m.client.Do(req)
+	return resp.StatusCode, nil
 }

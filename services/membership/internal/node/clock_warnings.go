@@ -11,7 +11,6 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/condition"
 	"unibus.internal/internal/natsd/jsapi"
-	"unibus.internal/internal/natsd/monitoring"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/services/membership/internal/guard/clockguard"
@@ -63,7 +62,7 @@ func listExpiringStreams(ctx context.Context, server *sys.Monitor) (streams []ex
 			Streams []expiringStream `json:"stream_detail"`
 		} `json:"account_details"`
 	}
-	err = monitoring.Get(ctx, server, "/jsz?accounts=true&streams=true&config=true", &jsz)
+	err = server.Read(ctx, "/jsz?accounts=true&streams=true&config=true", &jsz)
 
 	for _, a := range jsz.Accounts {
 		for _, s := range a.Streams {

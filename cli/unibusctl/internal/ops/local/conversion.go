@@ -12,8 +12,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
-	"unibus.internal/internal/natsd/monitoring"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // This file handles data that this release can't serve until `cluster convert` has run. A running cluster is left alone.
@@ -63,7 +63,7 @@ func (c *Cluster) readUsersStream(ctx context.Context, n inventory.Node) (users 
 		} `json:"account_details"`
 	}
 	monitor, err := monitorOf(n)
-	if err != nil || monitoring.Get(ctx, monitor, "/jsz?acc=CTRL&streams=true&config=true", &jsz) != nil {
+	if err != nil || monitor.Read(ctx, "/jsz?acc=CTRL&streams=true&config=true", &jsz) != nil {
 		return users
 	}
 	for _, account := range jsz.Accounts {
@@ -129,7 +129,7 @@ func (c *Cluster) waitForMetadata(ctx context.Context) error {
 	defer cancel()
 	return poll(ctx, func() error {
 		for _, n := range c.runningServers() {
-			health, err := monitoring.ReadMetaHealth(ctx, loopbackURL("http", n.Ports.Monitor))
+			health, err := sys.ReadMetaHealth(ctx, loopbackURL("http", n.Ports.Monitor))
 			if err != nil {
 				return bus.E(bus.Unavailable, "%s: %w", processKey(n.Name, natsServer), err)
 			}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
-	"unibus.internal/internal/natsd/monitoring"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // killReplayingServers kills each nats-server among keys that can't be stopped cleanly, because it may be replaying its
@@ -26,7 +26,7 @@ func (c *Cluster) killReplayingServers(ctx context.Context, keys []string, timeo
 		}
 
 		port, isKnown := monitorPorts[key]
-		if isKnown && monitoring.CanStopCleanly(ctx, loopbackURL("http", port), server.isAlive) {
+		if isKnown && sys.CanStopCleanly(ctx, loopbackURL("http", port), server.isAlive) {
 			return struct{}{}, nil
 		}
 		return struct{}{}, server.signal(syscall.SIGKILL)

@@ -18,7 +18,6 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/natsd/monitoring"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -115,7 +114,7 @@ func (tr *trio) startServers(clock fastClock) (nc *nats.Conn, stopJetStream func
 			must(t, server.Process.Signal(syscall.SIGHUP))
 			retry(t, func() error {
 				var jsz struct{ Disabled bool }
-				if err := monitoring.Get(t.Context(), monitor, "/jsz", &jsz); err != nil || jsz.Disabled {
+				if err := monitor.Read(t.Context(), "/jsz", &jsz); err != nil || jsz.Disabled {
 					return err
 				}
 				return fmt.Errorf("%s still runs JetStream", node)

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/natsd/monitoring"
 )
 
 // Messages wait in a queue on the stream's leader until it stores them. At either of these limits, nats-server drops
@@ -37,7 +36,7 @@ type serverQueue struct {
 }
 
 func (m monitorSource) queues(ctx context.Context) (queues map[string]serverQueue, err error) {
-	err = monitoring.Get(ctx, m.monitor, "/ipqueuesz?queues="+url.QueryEscape(queueNameSuffix), &queues)
+	err = m.monitor.Read(ctx, "/ipqueuesz?queues="+url.QueryEscape(queueNameSuffix), &queues)
 	return queues, err
 }
 

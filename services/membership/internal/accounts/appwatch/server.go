@@ -9,7 +9,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/natsd/jsapi"
-	"unibus.internal/internal/natsd/monitoring"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -165,7 +164,7 @@ func (m monitorSource) accounts(ctx context.Context) (sys.AppAccounts, map[bus.A
 			Connections int    `json:"conns"`
 		} `json:"account_statz"`
 	}
-	if err := monitoring.Get(ctx, m.monitor, "/accstatz", &statz); err != nil {
+	if err := m.monitor.Read(ctx, "/accstatz", &statz); err != nil {
 		return nil, nil, err
 	}
 
@@ -191,7 +190,7 @@ func (m monitorSource) account(ctx context.Context, name bus.AppAccount, withCon
 		Accounts   []serverAccount `json:"account_details"`
 		IsDisabled bool            `json:"disabled"`
 	}
-	err := monitoring.GetAtMost(ctx, m.monitor, path, maxResponseBytes, &jsz)
+	err := m.monitor.ReadAtMost(ctx, path, maxResponseBytes, &jsz)
 	if errors.As(err, new(*http.MaxBytesError)) {
 		return serverAccount{}, errTooLarge
 	}

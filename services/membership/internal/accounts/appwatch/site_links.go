@@ -9,7 +9,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/account/sites"
-	"unibus.internal/internal/natsd/monitoring"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -79,7 +78,7 @@ func (m *monitorLinks) links(ctx context.Context) (map[bus.AppAccount][]siteLink
 			Account string `json:"account"`
 		} `json:"leafs"`
 	}
-	if err := monitoring.Get(ctx, m.monitor, "/leafz", &leafz); err != nil {
+	if err := m.monitor.Read(ctx, "/leafz", &leafz); err != nil {
 		return nil, err
 	}
 
@@ -118,7 +117,7 @@ func (m *monitorLinks) cacheLink(ctx context.Context, id uint64) error {
 	var connz struct {
 		Connections []siteLink `json:"connections"`
 	}
-	if err := monitoring.Get(ctx, m.monitor, fmt.Sprintf("/connz?auth=true&cid=%d", id), &connz); err != nil {
+	if err := m.monitor.Read(ctx, fmt.Sprintf("/connz?auth=true&cid=%d", id), &connz); err != nil {
 		return err
 	}
 	for _, link := range connz.Connections { // there is none if the link has just closed

@@ -12,7 +12,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/account/leaflink"
-	"unibus.internal/internal/natsd/monitoring"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -113,7 +112,7 @@ func (w *reloadWatch) hasLinkOutside(ctx context.Context, allowed []bus.AppAccou
 	var leafz struct {
 		Links []link `json:"leafs"`
 	}
-	_ = monitoring.Get(ctx, w.Monitor, "/leafz", &leafz) // on error, the next check tries again
+	_ = w.Monitor.Read(ctx, "/leafz", &leafz) // on error, the next check tries again
 	return slices.ContainsFunc(leafz.Links, func(l link) bool {
 		account, isApp := bus.AppAccountOf(l.Account)
 		return isApp && !slices.Contains(allowed, account)

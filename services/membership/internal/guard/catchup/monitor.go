@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 
-	"unibus.internal/internal/natsd/monitoring"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -41,18 +40,18 @@ func (m *monitor) isMetadataCurrent(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, leaderTimeout)
 	defer cancel()
 
-	health, err := monitoring.ReadMetaHealth(ctx, m.url)
+	health, err := sys.ReadMetaHealth(ctx, m.url)
 	return err == nil && health.IsCurrent()
 }
 
 // hasLeader reports whether the server knows a metadata leader. The server can tell that even during its replay.
 func (m *monitor) hasLeader(ctx context.Context) bool {
-	server, err := sys.NewMonitor(m.url)
+	server, err := sys.NewTransientMonitor(m.url)
 	if err != nil {
 		return false
 	}
 
 	var groupsByAccount map[string]map[string]struct{ Leader string }
-	err = monitoring.Get(ctx, server, "/raftz?group=_meta_", &groupsByAccount)
+	err = server.Read(ctx, "/raftz?group=_meta_", &groupsByAccount)
 	return err == nil && groupsByAccount["SYS"]["_meta_"].Leader != ""
 }

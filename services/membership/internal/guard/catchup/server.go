@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"time"
 
-	"unibus.internal/internal/natsd/monitoring"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
 )
 
 const (
@@ -154,7 +154,7 @@ func (r Run) stopServer(running context.Context, server *os.Process, m *monitor)
 	defer cancel()
 
 	// Signals fail only if the server has already exited.
-	if m.isListening() && monitoring.CanStopCleanly(ctx, m.url, func() bool { return running.Err() == nil }) {
+	if m.isListening() && sys.CanStopCleanly(ctx, m.url, func() bool { return running.Err() == nil }) {
 		_ = server.Signal(syscall.SIGTERM)
 		defer time.AfterFunc(stopTimeout, func() { _ = server.Kill() }).Stop()
 	} else {

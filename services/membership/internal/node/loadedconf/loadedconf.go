@@ -17,7 +17,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/condition"
-	"unibus.internal/internal/natsd/monitoring"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -66,7 +65,7 @@ type Reader struct {
 func (r *Reader) Read(ctx context.Context, server *sys.Monitor, now time.Time) Config {
 	v, err := server.Varz(ctx)
 	var loaded accountz
-	if err != nil || monitoring.Get(ctx, server, "/accountz", &loaded) != nil {
+	if err != nil || server.Read(ctx, "/accountz", &loaded) != nil {
 		return r.last
 	}
 

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"unibus.internal/internal/natsd/appstream"
-	"unibus.internal/internal/natsd/monitoring"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/services/membership/internal/guard/storecheck"
 	"unibus.internal/services/membership/internal/node/reporting"
@@ -178,6 +177,6 @@ func readLiveReplicas(ctx context.Context, monitor *sys.Monitor) (map[string]*li
 func readRaftGroups(ctx context.Context, monitor *sys.Monitor, account, group string) (map[string]*liveReplica, error) {
 	query := url.Values{"acc": {account}, "group": {group}}
 	var accounts map[string]map[string]*liveReplica
-	err := monitoring.Get(ctx, monitor, "/raftz?"+query.Encode(), &accounts)
+	err := monitor.Read(ctx, "/raftz?"+query.Encode(), &accounts)
 	return accounts[account], err
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"time"
 
-	"unibus.internal/internal/natsd/monitoring"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -129,7 +128,7 @@ func (s countedStream) toCounts(node string, now time.Time) Counts {
 // from a Raft log index between the two.
 func countAccount(ctx context.Context, server *sys.Monitor, natsAccount string) (counted []countedStream, err error) {
 	var before, after map[string]map[string]raftState // by account, and then by Raft group
-	if err := monitoring.Get(ctx, server, "/raftz?acc="+natsAccount, &before); err != nil || len(before) == 0 {
+	if err := server.Read(ctx, "/raftz?acc="+natsAccount, &before); err != nil || len(before) == 0 {
 		return nil, err
 	}
 
@@ -138,7 +137,7 @@ func countAccount(ctx context.Context, server *sys.Monitor, natsAccount string) 
 		return nil, err
 	}
 
-	if err := monitoring.Get(ctx, server, "/raftz?acc="+natsAccount, &after); err != nil {
+	if err := server.Read(ctx, "/raftz?acc="+natsAccount, &after); err != nil {
 		return nil, fmt.Errorf("after the counts: %w", err)
 	}
 

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/natsd/monitoring"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -152,7 +151,7 @@ func readStreams(ctx context.Context, server *sys.Monitor, natsAccount, options 
 			Streams []Stream `json:"stream_detail"`
 		} `json:"account_details"`
 	}
-	if err := monitoring.Get(ctx, server, "/jsz?streams=true&acc="+natsAccount+options, &jsz); err != nil {
+	if err := server.Read(ctx, "/jsz?streams=true&acc="+natsAccount+options, &jsz); err != nil {
 		return nil, err
 	}
 	if len(jsz.Accounts) != 1 {
@@ -228,7 +227,7 @@ func (m metaState) hasAppliedLogOf(earlier metaState) bool {
 // readMeta fetches the state of the server's meta group, and whether its queue of committed entries is idle.
 func readMeta(ctx context.Context, server *sys.Monitor) (metaState, error) {
 	var groups map[string]map[string]metaState
-	if err := monitoring.Get(ctx, server, "/raftz?acc=SYS&group=_meta_", &groups); err != nil {
+	if err := server.Read(ctx, "/raftz?acc=SYS&group=_meta_", &groups); err != nil {
 		return metaState{}, err
 	}
 
@@ -236,7 +235,7 @@ func readMeta(ctx context.Context, server *sys.Monitor) (metaState, error) {
 		Pending    int `json:"pending"`
 		InProgress int `json:"in_progress"`
 	}
-	err := monitoring.Get(ctx, server, "/ipqueuesz?all=true&queues=_meta_", &queues)
+	err := server.Read(ctx, "/ipqueuesz?all=true&queues=_meta_", &queues)
 
 	meta := groups["SYS"]["_meta_"]
 	queue, isListed := queues["[ACC:SYS] RAFT '_meta_' committedEntry"]

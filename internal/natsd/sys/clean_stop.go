@@ -1,11 +1,9 @@
-package monitoring
+package sys
 
 import (
 	"context"
 	"strings"
 	"time"
-
-	"unibus.internal/internal/natsd/stream"
 )
 
 // stopPollInterval is the pause between two questions to a server, which logs a warning for each failed health check.
@@ -25,8 +23,10 @@ func CanStopCleanly(ctx context.Context, baseURL string, isRunning func() bool) 
 		if err == nil && !health.hasClosedListeners() {
 			return health.HasReplayed()
 		}
-		if stream.Pause(ctx, stopPollInterval) != nil {
+		select {
+		case <-ctx.Done():
 			return false
+		case <-time.After(stopPollInterval):
 		}
 	}
 	return false

@@ -1,4 +1,4 @@
-package monitoring
+package sys
 
 import (
 	"context"

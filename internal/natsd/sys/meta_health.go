@@ -1,9 +1,7 @@
-package monitoring
+package sys
 
 import (
 	"context"
-	"encoding/json"
-	"net/http"
 	"strings"
 )
 
@@ -21,18 +19,11 @@ func (h MetaHealth) HasReplayed() bool {
 
 // ReadMetaHealth asks the monitoring port at baseURL, such as "http://127.0.0.1:8222", about the server's metadata.
 func ReadMetaHealth(ctx context.Context, baseURL string) (health MetaHealth, err error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, baseURL+"/healthz?js-meta-only=true", nil)
+	m, err := NewTransientMonitor(baseURL)
 	if err != nil {
 		return health, err
 	}
-
-	// Use no proxy, and leave no connection open that could delay the server's shutdown.
-	resp, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(req)
-	if err != nil {
-		return health, err
-	}
-	defer func() { _ = resp.Body.Close() }()
-
-	err = json.NewDecoder(resp.Body).Decode(&health) // an unhealthy server responds with status 503 and the same fields
+	// An unhealthy server responds with status 503 and the same fields.
+	_, err = m.get(ctx, "/healthz?js-meta-only=true", maxPolledBytes, &health)
 	return health, err
 }
