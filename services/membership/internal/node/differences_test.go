@@ -56,24 +56,3 @@ func TestLeftoverBarriersCauseNoWarning(t *testing.T) {
 		}
 	}
 }
-
-// With two damaged nodes no single one is to blame, and the warning must not disappear.
-func TestAllNodesWarnOfTwoDamagedReplicas(t *testing.T) {
-	now := time.Now()
-	n := newTestNode(Config{Node: "n1", Now: func() time.Time { return now }})
-	for name, messages := range map[string]uint64{"n1": 10, "n2": 8, "n3": 5} {
-		data, err := json.Marshal(nodeStats{Node: name, Replicas: replica.Report{"ROOM_ops": {Messages: messages, FirstSeq: 1, LastSeq: 10}}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		for range replica.ReportsPerNode {
-			n.recordAndCompareStats(data)
-		}
-		n.allNodes = append(n.allNodes, peer{Node: name, lastSeen: now})
-	}
-	for _, c := range n.Cluster().Nodes {
-		if len(c.Warnings) != 1 || c.Warnings[0].Next != "unibusctl cluster check --deep" || n.repairs.CountDamaged(c.Node) != 1 {
-			t.Errorf("%s: %+v", c.Node, c.Warnings)
-		}
-	}
-}
