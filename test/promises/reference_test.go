@@ -112,7 +112,7 @@ func TestFieldsAreDocumented(t *testing.T) {
 		"ops/applied/items.go", "ops/applied/record.go", "ops/deploy/level.go", "cmd/opscmd/recovery_restore_steps.go", // stored on nodes, in programs, between runs
 		"ops/operation/unfinished.go", "data/migrate/streamcopy/shared.go", "data/migrate/streamcopy/downtime.go",
 		"data/migrate/oldcluster/", "data/migrate/streamcopy/stream.go",
-		"data/backup/cursors.go", "data/backup/restore_cursors.go", "join/sso_inspect.go", "ops/local/configure.go", "ops/local/describe.go", "ops/local/process.go", "ops/local/state.go",
+		"data/backup/cursors.go", "data/backup/restore_cursors.go", "join/sso_inspect.go", "ops/local/configure.go", "ops/local/describe.go", "ops/local/proc/process.go", "ops/local/state.go",
 		"data/backup/prune.go", "ops/local/conversion.go", // stored in a backup, and a response of a server
 	}
 	for i := range others {

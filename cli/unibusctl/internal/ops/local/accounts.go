@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
@@ -99,7 +100,7 @@ func (c *Cluster) reloadAccounts(ctx context.Context) error {
 		err = poll(ctx, func() error {
 			varz, err := monitor.Varz(ctx)
 			if err == nil && !maps.Equal(varz.Metadata, want) {
-				err = errors.New(reloadFailure(lastLines(c.logFile(n.Name, natsServer), reloadLogLines)))
+				err = errors.New(reloadFailure(proc.LastLines(c.logFile(n.Name, natsServer), reloadLogLines)))
 			}
 			return err
 		})

@@ -13,7 +13,7 @@ func (c *Cluster) checkClock(node string) error {
 	// "show-clock" prints why the clock check has failed, or nothing if it hasn't.
 	var reason []byte
 	if cmd, err := c.storeCommand(node, "show-clock"); err == nil {
-		reason, _ = exec.Command(cmd.path, cmd.args...).Output() // a failure leaves the reason empty
+		reason, _ = exec.Command(cmd.Path, cmd.Args...).Output() // a failure leaves the reason empty
 	}
 	if len(reason) == 0 {
 		return nil

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -100,7 +101,7 @@ func (c *Cluster) checkLevelBeforeUp(ctx context.Context) error {
 	if !c.awaitsConversion {
 		return nil
 	}
-	if slices.ContainsFunc(slices.Collect(maps.Values(c.state.Processes)), process.isAlive) || c.checkNotSupervised() != nil {
+	if slices.ContainsFunc(slices.Collect(maps.Values(c.state.Processes)), proc.Process.IsAlive) || c.checkNotSupervised() != nil {
 		return c.refuseOldData()
 	}
 	return nil

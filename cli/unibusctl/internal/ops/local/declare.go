@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
+	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -223,7 +224,7 @@ func (c *Cluster) saveAndRender(ctx context.Context, file *inventory.File) (err 
 func (c *Cluster) warnOfSpace(before *inventory.Inventory) {
 	earlierGB, _ := inventory.AccountsSpace(before.Accounts)
 	diskGB, _ := inventory.AccountsSpace(c.inventory.Accounts)
-	if freeGB, isKnown := freeDiskGB(c.Dir); isKnown && diskGB > max(earlierGB, freeGB) {
+	if freeGB, isKnown := proc.FreeDiskGB(c.Dir); isKnown && diskGB > max(earlierGB, freeGB) {
 		c.Infof("WARNING: the accounts may store %d GiB, but the disk that holds %s has only %d GiB free", diskGB, c.ShortDir(), freeGB)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 )
 
 // Any trace of an earlier cluster keeps the wait for old leases, and so does a planned restore.
@@ -18,7 +19,7 @@ func TestOnlyAnUnusedDirectoryIsBrandNew(t *testing.T) {
 		"an empty directory": {func(*Cluster, *UpOptions) {}, true},
 		"existing keys":      {func(c *Cluster, _ *UpOptions) { must(t, os.Mkdir(c.path("secrets"), 0o700)) }, false},
 		"replaced keys":      {func(c *Cluster, _ *UpOptions) { c.inventory = &inventory.Inventory{} }, false},
-		"a recorded process": {func(c *Cluster, _ *UpOptions) { c.state.Processes = map[string]process{"n1/membership": {}} }, false},
+		"a recorded process": {func(c *Cluster, _ *UpOptions) { c.state.Processes = map[string]proc.Process{"n1/membership": {}} }, false},
 		"a planned restore":  {func(_ *Cluster, o *UpOptions) { o.NoAdmin = true }, false},
 	} {
 		cluster := &Cluster{Dir: t.TempDir()}

@@ -21,6 +21,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/leftovers"
+	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
@@ -429,7 +430,7 @@ func (g *growth) retireAsOwner(successor inventory.Node) error {
 	cmd := exec.Command(self, "local", "node", "--quiet", "--dir", g.Dir, "retire", successor.Name, formatRow(successor))
 	cmd.Env = []string{"PATH=" + g.Getenv("PATH")}
 	cmd.Dir = g.Dir
-	detachAsOwner(cmd, dirInfo)
+	proc.DetachAsOwner(cmd, dirInfo)
 
 	if output, err := cmd.CombinedOutput(); err != nil {
 		problem, _, _ := strings.Cut(string(output), "\n")

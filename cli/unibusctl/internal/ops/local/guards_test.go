@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 )
 
 func TestOnlyARefusalProvesAStop(t *testing.T) {
@@ -55,11 +56,11 @@ func TestFailedForegroundStartLeavesOthersRunning(t *testing.T) {
 	sleep, err = filepath.EvalSymlinks(sleep)
 	must(t, err)
 	c.programs = map[service]string{natsServer: sleep, authcallout: sleep, membership: sleep}
-	p, err := command{path: sleep, args: []string{"1000"}, log: filepath.Join(t.TempDir(), "log")}.launch()
+	p, err := proc.Command{Path: sleep, Args: []string{"1000"}, Log: filepath.Join(t.TempDir(), "log")}.Launch()
 	must(t, err)
-	defer p.signal(syscall.SIGKILL)          //nolint:errcheck // it ends by itself too
+	defer p.Signal(syscall.SIGKILL)          //nolint:errcheck // it ends by itself too
 	must(t, poll(t.Context(), func() error { // the kernel renames a process at the end of its exec
-		if now, _, err := inspectProcess(p.PID); err != nil || now.Exe != filepath.Base(sleep) {
+		if now, _, err := proc.Inspect(p.PID); err != nil || now.Exe != filepath.Base(sleep) {
 			return os.ErrNotExist
 		}
 		return nil
@@ -74,7 +75,7 @@ func TestFailedForegroundStartLeavesOthersRunning(t *testing.T) {
 	ports := []inventory.Ports{c.inventory.Nodes[0].Ports, c.inventory.Nodes[1].Ports, c.inventory.Nodes[2].Ports}
 	ports[0].NATS = l.Addr().(*net.TCPAddr).Port
 	err = c.Supervise(t.Context(), UpOptions{Ports: ports}, nil)
-	if err == nil || !strings.Contains(err.Error(), "is taken") || !p.isAlive() {
-		t.Errorf("%v; the earlier process runs: %t", err, p.isAlive())
+	if err == nil || !strings.Contains(err.Error(), "is taken") || !p.IsAlive() {
+		t.Errorf("%v; the earlier process runs: %t", err, p.IsAlive())
 	}
 }

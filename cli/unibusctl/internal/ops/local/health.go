@@ -17,6 +17,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -82,7 +83,7 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 	}
 
 	switch {
-	case !status.Healthy && c.state.Supervisor.isAlive(): // the supervisor is running, so `local up` wouldn't help
+	case !status.Healthy && c.state.Supervisor.IsAlive(): // the supervisor is running, so `local up` wouldn't help
 		return status, bus.E(bus.Unavailable, "the cluster is not healthy").WithHint("read the logs in %s", c.path("*", "log"))
 	case !slices.ContainsFunc(status.Processes, func(p ProcessStatus) bool { return p.PID != 0 }) && !status.Healthy:
 		return status, bus.E(bus.Unavailable, "the cluster is stopped").WithHint("%s", c.withDir("unibusctl local up"))
@@ -135,7 +136,7 @@ func (c *Cluster) waitHealthy(ctx context.Context) error {
 // startServicesLeftToSupervisor starts the services that another command has stopped and removed from the cluster's
 // process list, so that the supervisor starts them again. It does nothing unless this process is the supervisor.
 func (c *Cluster) startServicesLeftToSupervisor() error {
-	if c.state.Supervisor.PID != os.Getpid() || !c.state.Supervisor.isAlive() {
+	if c.state.Supervisor.PID != os.Getpid() || !c.state.Supervisor.IsAlive() {
 		return nil
 	}
 
@@ -162,7 +163,7 @@ func (c *Cluster) checkNoneExited() error {
 	for _, s := range services() {
 		for _, n := range c.localNodes() {
 			if log := c.logFile(n.Name, s); !c.isRunning(n.Name, s) && !c.isHaltedServer(n.Name, s) {
-				return bus.E(bus.Internal, "%s (%s) has exited: %s", processKey(n.Name, s), c.programs[s], lastLines(log, 2)).
+				return bus.E(bus.Internal, "%s (%s) has exited: %s", processKey(n.Name, s), c.programs[s], proc.LastLines(log, 2)).
 					WithHint("read %s; to stop the other processes: %s", log, c.withDir("unibusctl local down"))
 			}
 		}

@@ -34,7 +34,7 @@ func (c *Cluster) InventoryFile() string { return c.path(inventory.FileName) }
 
 // StartCommand returns the command to suggest when a node is down.
 func (c *Cluster) StartCommand() string {
-	if c.state.Supervisor.isAlive() { // the supervisor restarts processes itself, and local up would be rejected
+	if c.state.Supervisor.IsAlive() { // the supervisor restarts processes itself, and local up would be rejected
 		return string(c.withDir("unibusctl local status"))
 	}
 	return string(c.withDir("unibusctl local up"))

@@ -17,6 +17,7 @@ import (
 
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
@@ -56,11 +57,11 @@ func TestStaleProcessesAreLeftAlone(t *testing.T) {
 	must(t, err)
 	sleep, err = filepath.EvalSymlinks(sleep)
 	must(t, err)
-	p, err := command{path: sleep, args: []string{"1000"}, log: filepath.Join(t.TempDir(), "log")}.launch()
+	p, err := proc.Command{Path: sleep, Args: []string{"1000"}, Log: filepath.Join(t.TempDir(), "log")}.Launch()
 	must(t, err)
-	defer p.signal(syscall.SIGKILL)          //nolint:errcheck // it ends by itself too
+	defer p.Signal(syscall.SIGKILL)          //nolint:errcheck // it ends by itself too
 	must(t, poll(t.Context(), func() error { // the kernel renames a process at the end of its exec
-		if now, _, err := inspectProcess(p.PID); err != nil || now.Exe != filepath.Base(sleep) {
+		if now, _, err := proc.Inspect(p.PID); err != nil || now.Exe != filepath.Base(sleep) {
 			return os.ErrNotExist
 		}
 		return nil
@@ -69,16 +70,16 @@ func TestStaleProcessesAreLeftAlone(t *testing.T) {
 	reused.Start--
 	otherProgram.Exe = "/usr/lib/unibus/nats-server"
 	for name, tt := range map[string]struct {
-		listed  process
+		listed  proc.Process
 		isAlive bool
 	}{
 		"the process itself":              {p, true},
 		"a reused pid":                    {reused, false},
 		"the same pid and time, rebooted": {otherProgram, false},
 	} {
-		s := state{Processes: map[string]process{"n1/nats": tt.listed}, Supervisor: tt.listed}
+		s := state{Processes: map[string]proc.Process{"n1/nats": tt.listed}, Supervisor: tt.listed}
 		s.forgetForeignProcesses()
-		if s.Processes["n1/nats"].isAlive() != tt.isAlive || s.Supervisor.isAlive() != tt.isAlive {
+		if s.Processes["n1/nats"].IsAlive() != tt.isAlive || s.Supervisor.IsAlive() != tt.isAlive {
 			t.Errorf("%s: alive is not %t", name, tt.isAlive)
 		}
 	}
@@ -117,9 +118,9 @@ func TestRenewalLoadsNoEditedLocalConf(t *testing.T) {
 	server := exec.CommandContext(t.Context(), "sleep", "600")
 	must(t, server.Start())
 	t.Cleanup(func() { _ = server.Wait() })
-	running, _, err := inspectProcess(server.Process.Pid)
+	running, _, err := proc.Inspect(server.Process.Pid)
 	must(t, err)
-	c.state.Processes = map[string]process{processKey("n2", natsServer): running}
+	c.state.Processes = map[string]proc.Process{processKey("n2", natsServer): running}
 	c.saveLoadedConf("n2")
 	must(t, os.WriteFile(c.localConfFile("n2"), []byte("allow_non_tls: true\n"), 0o600))
 	must(t, c.renewCertificates()) // nothing is due yet

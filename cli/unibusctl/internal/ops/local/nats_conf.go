@@ -12,6 +12,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/applied"
+	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
 )
@@ -197,7 +198,7 @@ func (c *Cluster) verifyConfOrRollBack(ctx context.Context, nodeNames ...string)
 func (c *Cluster) explainFailure(healthErr error, nodeNames ...string) error {
 	for _, node := range nodeNames {
 		findFailure := func(lines int) string {
-			return serverlog.FindFailure(strings.Split(lastLines(c.logFile(node, natsServer), lines), "\n"))
+			return serverlog.FindFailure(strings.Split(proc.LastLines(c.logFile(node, natsServer), lines), "\n"))
 		}
 		if c.isRunning(node, natsServer) {
 			if message := findFailure(50); message != "" { // a running server keeps logging after the error

@@ -6,16 +6,15 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"unicode"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 )
 
 // service is one kind of process of a node.
@@ -96,74 +95,58 @@ func findProgram(candidates []string) (path string, err error) {
 	return "", err
 }
 
-// command describes how to start one process of a node.
-type command struct {
-	path string
-	args []string
-	env  map[string]string // the whole environment apart from PATH and HOME, so the caller's UNIBUS_ variables have no effect
-	home string
-	log  string // stdout and stderr are appended to this file
-}
-
-func (c command) environ() (lines []string) {
-	for _, name := range slices.Sorted(maps.Keys(c.env)) {
-		lines = append(lines, name+"="+c.env[name])
-	}
-	return lines
-}
-
 // serviceCommand returns the command that starts a node's service, with the operator's settings added to its
 // environment.
-func (c *Cluster) serviceCommand(node string, s service) (command, error) {
+func (c *Cluster) serviceCommand(node string, s service) (proc.Command, error) {
 	cmd, err := c.defaultCommand(node, s)
 	if err != nil || s == natsServer {
 		return cmd, err
 	}
 	settings, err := c.readSettings(s)
-	applyAssignments(cmd.env, settings)
+	applyAssignments(cmd.Env, settings)
 	return cmd, err
 }
 
 // defaultCommand returns the command that starts a node's service, with arguments and an environment like those of its
 // systemd unit, but without the operator's settings.
-func (c *Cluster) defaultCommand(node string, s service) (command, error) {
+func (c *Cluster) defaultCommand(node string, s service) (proc.Command, error) {
 	if err := c.findPrograms(); err != nil {
-		return command{}, err
+		return proc.Command{}, err
 	}
 
 	etc := c.path(node, "etc")
-	cmd := command{path: c.programs[s], env: map[string]string{}, home: c.path(node), log: c.logFile(node, s)}
+	cmd := proc.Command{Path: c.programs[s], Env: map[string]string{}, Home: c.path(node), Log: c.logFile(node, s)}
 	if s == natsServer {
-		cmd.args = []string{"-c", filepath.Join(etc, "nats", "nats-server.conf")}
-		cmd.env["GOMEMLIMIT"] = serverMemoryLimit
+		cmd.Args = []string{"-c", filepath.Join(etc, "nats", "nats-server.conf")}
+		cmd.Env["GOMEMLIMIT"] = serverMemoryLimit
 		return cmd, nil
 	}
 
 	rendered, err := readEnvFile(filepath.Join(etc, string(s)+".env"))
 	if err != nil {
-		return command{}, err
+		return proc.Command{}, err
 	}
-	applyAssignments(cmd.env, rendered)
-	cmd.env["UNIBUS_CREDS_DIR"] = filepath.Join(etc, "creds")
-	cmd.env["UNIBUS_STATE_DIR"] = c.path(node)
-	cmd.env["UNIBUS_DRAIN_DELAY"] = "0s" // all nodes stop together, so a load balancer has no other node to switch to
-	cmd.env["GOMEMLIMIT"] = "128MiB"
+	applyAssignments(cmd.Env, rendered)
+	cmd.Env["UNIBUS_CREDS_DIR"] = filepath.Join(etc, "creds")
+	cmd.Env["UNIBUS_STATE_DIR"] = c.path(node)
+	cmd.Env["UNIBUS_DRAIN_DELAY"] = "0s" // all nodes stop together, so a load balancer has no other node to switch to
+	cmd.Env["GOMEMLIMIT"] = "128MiB"
 
 	if s == membership {
 		self, err := c.ownPathWithoutSpaces()
 		if err != nil {
-			return command{}, err
+			return proc.Command{}, err
 		}
 		for _, name := range networkVariables() {
 			if value := c.Getenv(name); value != "" {
-				cmd.env[name] = value
+				cmd.Env[name] = value
 			}
 		}
-		cmd.env["GOMEMLIMIT"] = "256MiB"
-		cmd.env["UNIBUS_STORE_REPORT"] = c.storeReportFile(node)
+		cmd.Env["GOMEMLIMIT"] = "256MiB"
+		cmd.Env["UNIBUS_STORE_REPORT"] = c.storeReportFile(node)
 
 		// The membership service runs this command to stop and resume its nats-server.
-		cmd.env["UNIBUS_STOP_SERVER"] = strings.Join([]string{self, "local", "node", "--dir", c.Dir, "server", node}, " ")
+		cmd.Env["UNIBUS_STOP_SERVER"] = strings.Join([]string{self, "local", "node", "--dir", c.Dir, "server", node}, " ")
 	}
 	return cmd, nil
 }
@@ -199,13 +182,13 @@ func (c *Cluster) digest(node string, s service) (string, error) {
 	}
 
 	h := sha256.New()
-	fmt.Fprintf(h, "%q %q\n", cmd.args, cmd.environ())
+	fmt.Fprintf(h, "%q %q\n", cmd.Args, cmd.Environ())
 
 	configDir := "creds"
 	if s == natsServer {
 		configDir = "nats"
 	}
-	for _, root := range []string{cmd.path, c.path(node, "etc", configDir), c.path(node, "etc", "tls")} {
+	for _, root := range []string{cmd.Path, c.path(node, "etc", configDir), c.path(node, "etc", "tls")} {
 		err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 			if err != nil || !d.Type().IsRegular() {
 				return err

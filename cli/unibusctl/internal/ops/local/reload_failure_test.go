@@ -1,6 +1,8 @@
 package local
 
-import "testing"
+import (
+	"testing"
+)
 
 func TestFailedReloadIsQuotedFromTheLog(t *testing.T) {
 	const (

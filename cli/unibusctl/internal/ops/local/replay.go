@@ -7,6 +7,7 @@ import (
 	"syscall"
 	"time"
 
+	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -21,15 +22,15 @@ func (c *Cluster) killReplayingServers(ctx context.Context, keys []string, timeo
 	servers := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return !isServerKey(key) })
 	_, err := nodes.MapConcurrently(servers, func(key string) (struct{}, error) {
 		server := c.state.Processes[key]
-		if err := server.signal(sigContinue); err != nil { // a paused server can't respond
+		if err := server.Signal(proc.SigContinue); err != nil { // a paused server can't respond
 			return struct{}{}, err
 		}
 
 		port, isKnown := monitorPorts[key]
-		if isKnown && sys.CanStopCleanly(ctx, loopbackURL("http", port), server.isAlive) {
+		if isKnown && sys.CanStopCleanly(ctx, loopbackURL("http", port), server.IsAlive) {
 			return struct{}{}, nil
 		}
-		return struct{}{}, server.signal(syscall.SIGKILL)
+		return struct{}{}, server.Signal(syscall.SIGKILL)
 	})
 	return err
 }

@@ -84,7 +84,7 @@ func (c *Cluster) checkStartNotFailed(node string) error {
 	}
 
 	server, wasStarted := c.state.Processes[processKey(node, natsServer)]
-	if !wasStarted || server.isAlive() {
+	if !wasStarted || server.IsAlive() {
 		return nil
 	}
 	return bus.E(bus.Unavailable, "%w", c.explainFailure(errors.New("nats-server of "+node+" exited"), node)).

@@ -12,6 +12,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/localfile"
+	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 )
 
 // stopTimeout is how long a process may take to exit after SIGTERM, and again after SIGKILL. Before that, a server has
@@ -30,7 +31,7 @@ func (c *Cluster) start(node string, svc service, extraEnv ...assignment) error 
 	if err != nil {
 		return err
 	}
-	applyAssignments(cmd.env, extraEnv)
+	applyAssignments(cmd.Env, extraEnv)
 	digest, err := c.digest(node, svc) // a fingerprint of the service's configuration
 	if err != nil {
 		return err
@@ -64,24 +65,24 @@ func (c *Cluster) start(node string, svc service, extraEnv ...assignment) error 
 
 // launchRecorded starts cmd as service s of a node, and records the process in the state file. Later commands can find
 // the process even if this one dies at any point.
-func (c *Cluster) launchRecorded(node string, s service, cmd command, digest string) (process, error) {
+func (c *Cluster) launchRecorded(node string, s service, cmd proc.Command, digest string) (proc.Process, error) {
 	// The pid isn't known before the process runs, so first save the intent to start it.
-	pending := pendingStart{Node: node, Service: s, Exe: cmd.path, Digest: digest}
+	pending := pendingStart{Node: node, Service: s, Exe: cmd.Path, Digest: digest}
 	c.state.Pending = pending
 	err := c.saveState()
 	c.state.Pending = pendingStart{}
 	if err != nil {
-		return process{}, err
+		return proc.Process{}, err
 	}
 
-	p, err := cmd.launch()
+	p, err := cmd.Launch()
 	if err != nil {
-		return process{}, errors.Join(err, c.saveState())
+		return proc.Process{}, errors.Join(err, c.saveState())
 	}
 
 	c.state.recordStart(pending, p)
 	if err := c.saveState(); err != nil { // don't leave a process that isn't recorded
-		return process{}, errors.Join(err, p.signal(syscall.SIGKILL))
+		return proc.Process{}, errors.Join(err, p.Signal(syscall.SIGKILL))
 	}
 	return p, nil
 }
@@ -89,7 +90,7 @@ func (c *Cluster) launchRecorded(node string, s service, cmd command, digest str
 // startNode starts the services of a stopped node. If a supervisor is running, it leaves the start to the supervisor,
 // so that the services are its children and inherit its limits.
 func (c *Cluster) startNode(node string) error {
-	if c.state.Supervisor.isAlive() {
+	if c.state.Supervisor.IsAlive() {
 		// The supervisor starts every server that isn't listed as halted.
 		c.state.Halted = slices.DeleteFunc(c.state.Halted, func(k string) bool { return k == processKey(node, natsServer) })
 		return c.saveState()
@@ -121,7 +122,7 @@ func (c *Cluster) Down(ctx context.Context) (wasRunning bool, err error) {
 
 	err = c.withLockSkippingInventory(ctx, func() error {
 		_ = c.loadInventory() // an invalid inventory must not prevent the stop; only cluster.json needs it
-		wasRunning = wasRunning || slices.ContainsFunc(slices.Collect(maps.Values(c.state.Processes)), process.isAlive)
+		wasRunning = wasRunning || slices.ContainsFunc(slices.Collect(maps.Values(c.state.Processes)), proc.Process.IsAlive)
 		return c.stopAll(ctx)
 	})
 	return wasRunning, err
@@ -131,7 +132,7 @@ func (c *Cluster) Down(ctx context.Context) (wasRunning bool, err error) {
 func (c *Cluster) stopAll(ctx context.Context) error {
 	// Kill the store checks here, because stop ends only those whose server is in the state file.
 	for _, watcher := range c.state.Watchers {
-		_ = watcher.signal(syscall.SIGKILL) // they may be killed at any time
+		_ = watcher.Signal(syscall.SIGKILL) // they may be killed at any time
 	}
 	return errors.Join(c.stop(ctx, slices.Sorted(maps.Keys(c.state.Processes))), c.writeDescription())
 }
@@ -167,7 +168,7 @@ func (c *Cluster) terminate(ctx context.Context, keys []string, grace time.Durat
 		return err
 	}
 
-	err := c.signalAndWait(ctx, keys, grace, syscall.SIGTERM, sigContinue) // a paused process must be continued to handle SIGTERM
+	err := c.signalAndWait(ctx, keys, grace, syscall.SIGTERM, proc.SigContinue) // a paused process must be continued to handle SIGTERM
 	if err != nil {
 		err = c.signalAndWait(ctx, keys, grace, syscall.SIGKILL)
 	}
@@ -186,7 +187,7 @@ func (c *Cluster) terminate(ctx context.Context, keys []string, grace time.Durat
 func (c *Cluster) signalAndWait(ctx context.Context, keys []string, timeout time.Duration, signals ...syscall.Signal) error {
 	for _, key := range keys {
 		for _, sig := range signals {
-			if err := c.state.Processes[key].signal(sig); err != nil {
+			if err := c.state.Processes[key].Signal(sig); err != nil {
 				return fmt.Errorf("cannot stop %s: %w", key, err)
 			}
 		}
@@ -196,7 +197,7 @@ func (c *Cluster) signalAndWait(ctx context.Context, keys []string, timeout time
 	defer cancel()
 	return poll(ctx, func() error {
 		for _, key := range keys {
-			if p := c.state.Processes[key]; p.isAlive() {
+			if p := c.state.Processes[key]; p.IsAlive() {
 				return fmt.Errorf("%s (pid %d) is still running", key, p.PID)
 			}
 		}
@@ -206,7 +207,7 @@ func (c *Cluster) signalAndWait(ctx context.Context, keys []string, timeout time
 
 func (c *Cluster) reloadServer(node string) error {
 	c.saveLoadedConf(node)
-	return c.state.Processes[processKey(node, natsServer)].signal(syscall.SIGHUP)
+	return c.state.Processes[processKey(node, natsServer)].Signal(syscall.SIGHUP)
 }
 
 // withNode runs work under the cluster's lock, after checking that node is a node on this host.
@@ -237,7 +238,7 @@ func (c *Cluster) restartNode(ctx context.Context, node string) error {
 // Kill sends SIGKILL to all processes of a node, to simulate a power cut.
 func (c *Cluster) Kill(ctx context.Context, node string) error {
 	return c.withNode(ctx, node, func() error {
-		keys := slices.DeleteFunc(nodeProcessKeys(node), func(key string) bool { return !c.state.Processes[key].isAlive() })
+		keys := slices.DeleteFunc(nodeProcessKeys(node), func(key string) bool { return !c.state.Processes[key].IsAlive() })
 		if len(keys) == 0 {
 			return bus.E(bus.Conflict, "node %s has no running processes", node).WithHint("%s", c.withDir("unibusctl local status"))
 		}

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -30,17 +31,17 @@ func useScript(t *testing.T, c *Cluster, script string) {
 }
 
 // launchIdle starts a process that does nothing until the test ends.
-func launchIdle(t *testing.T, log string) process {
+func launchIdle(t *testing.T, log string) proc.Process {
 	t.Helper()
 	sleep, err := exec.LookPath("sleep")
 	must(t, err)
 	sleep, err = filepath.EvalSymlinks(sleep)
 	must(t, err)
-	p, err := command{path: sleep, args: []string{"1000"}, log: log}.launch()
+	p, err := proc.Command{Path: sleep, Args: []string{"1000"}, Log: log}.Launch()
 	must(t, err)
-	t.Cleanup(func() { must(t, p.signal(syscall.SIGKILL)) })
+	t.Cleanup(func() { must(t, p.Signal(syscall.SIGKILL)) })
 	must(t, poll(t.Context(), func() error { // the kernel renames a process at the end of its exec
-		if now, _, err := inspectProcess(p.PID); err != nil || now.Exe != filepath.Base(sleep) {
+		if now, _, err := proc.Inspect(p.PID); err != nil || now.Exe != filepath.Base(sleep) {
 			return os.ErrNotExist
 		}
 		return nil
@@ -82,7 +83,7 @@ func TestDownFindsAPendingStart(t *testing.T) {
 		must(t, err)
 		c.state.Processes["own"] = own
 		must(t, c.signalAndWait(t.Context(), []string{"own"}, stopTimeout)) // no signal: it only waits
-		if !other.isAlive() {
+		if !other.IsAlive() {
 			t.Errorf("%s: the process of another cluster was stopped", s)
 		}
 	}
@@ -95,12 +96,12 @@ func TestBadSettingsStopNothing(t *testing.T) {
 	p := launchIdle(t, c.logFile("n1", membership))
 	c.state.Processes["n1/membership"] = p
 	must(t, c.writeFile("membership.env", []byte("SETTING=bad\n")))
-	if err := c.stopOutdated(t.Context()); err == nil || !strings.Contains(err.Error(), "SETTING is wrong") || !p.isAlive() {
-		t.Errorf("with a bad value: %v; the service runs: %t", err, p.isAlive())
+	if err := c.stopOutdated(t.Context()); err == nil || !strings.Contains(err.Error(), "SETTING is wrong") || !p.IsAlive() {
+		t.Errorf("with a bad value: %v; the service runs: %t", err, p.IsAlive())
 	}
 	must(t, c.writeFile("membership.env", []byte("SETTING=good\n")))
-	if err := c.stopOutdated(t.Context()); err != nil || p.isAlive() {
-		t.Errorf("with a good value: %v; the service runs: %t", err, p.isAlive())
+	if err := c.stopOutdated(t.Context()); err != nil || p.IsAlive() {
+		t.Errorf("with a good value: %v; the service runs: %t", err, p.IsAlive())
 	}
 }
 
@@ -118,8 +119,8 @@ func TestRefusedConfigurationStopsNoServer(t *testing.T) {
 	useScript(t, c, "exit 0")
 	_, err := c.reviewServerConfs(t.Context())
 	must(t, err)
-	if err := c.stopOutdated(t.Context()); err != nil || p.isAlive() {
-		t.Errorf("with a good configuration: %v; the server runs: %t", err, p.isAlive())
+	if err := c.stopOutdated(t.Context()); err != nil || p.IsAlive() {
+		t.Errorf("with a good configuration: %v; the server runs: %t", err, p.IsAlive())
 	}
 }
 
@@ -162,7 +163,7 @@ func TestReplayingServerIsKilled(t *testing.T) {
 			defer monitor.Close()
 			server := exec.Command("sleep", "1000")
 			must(t, server.Start())
-			p, _, err := inspectProcess(server.Process.Pid)
+			p, _, err := proc.Inspect(server.Process.Pid)
 			must(t, err)
 			p.Exe = "sleep"
 
@@ -171,7 +172,7 @@ func TestReplayingServerIsKilled(t *testing.T) {
 			c.state.Ports = []inventory.Ports{{Monitor: int(netip.MustParseAddrPort(monitor.Listener.Addr().String()).Port())}}
 			c.state.Processes["n1/nats"] = p
 			must(t, poll(t.Context(), func() error { // the kernel renames a process at the end of its exec
-				if !p.isAlive() {
+				if !p.IsAlive() {
 					return os.ErrNotExist
 				}
 				return nil

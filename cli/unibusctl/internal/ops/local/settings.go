@@ -174,13 +174,13 @@ func (c *Cluster) checkService(node string, s service) (line int, err error) {
 		return 0, err
 	}
 
-	cmd.args = append(cmd.args, "-check")
-	cmd.log = c.path(node, "log", "check.log") // the running service still writes to its own log
+	cmd.Args = append(cmd.Args, "-check")
+	cmd.Log = c.path(node, "log", "check.log") // the running service still writes to its own log
 	check := func(lines []assignment) error {
 		trial := cmd
-		trial.env = maps.Clone(cmd.env)
-		applyAssignments(trial.env, lines)
-		return trial.run()
+		trial.Env = maps.Clone(cmd.Env)
+		applyAssignments(trial.Env, lines)
+		return trial.Run()
 	}
 
 	err = check(settings)

@@ -87,8 +87,8 @@ func TestProxyIsPassedOn(t *testing.T) {
 	cmd, err := c.serviceCommand("n1", membership)
 	must(t, err)
 	for name, want := range map[string]string{"HTTPS_PROXY": "http://proxy:3128", "no_proxy": "n1", "SSL_CERT_FILE": "/own", "UNIBUS_RATE_KEY": ""} {
-		if cmd.env[name] != want {
-			t.Errorf("%s=%q, want %q", name, cmd.env[name], want)
+		if cmd.Env[name] != want {
+			t.Errorf("%s=%q, want %q", name, cmd.Env[name], want)
 		}
 	}
 }

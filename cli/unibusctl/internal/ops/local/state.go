@@ -19,6 +19,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
+	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 )
 
@@ -30,13 +31,13 @@ const (
 // state is the content of stateFile, and has everything needed to stop the cluster. It is written at every start and
 // stop, so that `local down` also finds the processes of a `local up` that was killed.
 type state struct {
-	Ports      []inventory.Ports  `json:"ports"`              // the ports with which the processes were started
-	Processes  map[string]process `json:"processes"`          // by processKey, such as "n1/nats"
-	Halted     []string           `json:"halted,omitempty"`   // servers that were stopped by their own node
-	Watchers   map[string]process `json:"watchers,omitempty"` // the background checks of the stores, by watcherKey ("1" for n1)
-	Guards     map[string]process `json:"guards,omitempty"`   // the store guards, by node; each exits with its server
-	Supervisor process            `json:"supervisor,omitzero"`
-	Pending    pendingStart       `json:"pending,omitzero"`
+	Ports      []inventory.Ports       `json:"ports"`              // the ports with which the processes were started
+	Processes  map[string]proc.Process `json:"processes"`          // by processKey, such as "n1/nats"
+	Halted     []string                `json:"halted,omitempty"`   // servers that were stopped by their own node
+	Watchers   map[string]proc.Process `json:"watchers,omitempty"` // the background checks of the stores, by watcherKey ("1" for n1)
+	Guards     map[string]proc.Process `json:"guards,omitempty"`   // the store guards, by node; each exits with its server
+	Supervisor proc.Process            `json:"supervisor,omitzero"`
+	Pending    pendingStart            `json:"pending,omitzero"`
 
 	Unaudited []string `json:"unaudited,omitempty"` // see auditLater
 }
@@ -51,7 +52,7 @@ type pendingStart struct {
 
 // recordStart adds the newly started process p to the state, in the list for its kind of service. It also removes p's
 // service from Halted, the list of servers that their own node has stopped.
-func (s *state) recordStart(start pendingStart, p process) {
+func (s *state) recordStart(start pendingStart, p proc.Process) {
 	p.Exe = start.Exe
 	p.Digest = start.Digest
 
@@ -74,7 +75,7 @@ func processKey(node string, s service) string { return node + "/" + string(s) }
 func isServerKey(key string) bool { return strings.HasSuffix(key, "/"+string(natsServer)) }
 
 func (c *Cluster) isRunning(node string, s service) bool {
-	return c.state.Processes[processKey(node, s)].isAlive()
+	return c.state.Processes[processKey(node, s)].IsAlive()
 }
 
 func (c *Cluster) isHalted(node string) bool {
@@ -129,7 +130,7 @@ func (c *Cluster) lock(ctx context.Context) error {
 	// try again. The outcome of the last attempt is kept in lockErr.
 	timeoutErr := poll(waitCtx, func() error {
 		var locked bool
-		if locked, lockErr = tryLock(f); !locked && lockErr == nil {
+		if locked, lockErr = proc.TryLock(f); !locked && lockErr == nil {
 			return errors.New("locked") // another command has the lock, so try again
 		}
 		return nil // we have the lock, or have failed for a reason that waiting won't fix
@@ -182,12 +183,12 @@ func (c *Cluster) checkOwner() error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return c.noClusterError()
 	}
-	if err != nil || isTrustedOwner(ownerOf(info), os.Geteuid()) {
+	if err != nil || isTrustedOwner(proc.OwnerOf(info), os.Geteuid()) {
 		return err
 	}
 
 	// sudo -u accepts "#UID" for a user without a name.
-	owner := "#" + strconv.Itoa(ownerOf(info))
+	owner := "#" + strconv.Itoa(proc.OwnerOf(info))
 	if u, err := user.LookupId(owner[1:]); err == nil {
 		owner = u.Username
 	}
@@ -201,7 +202,7 @@ func (c *Cluster) noClusterError() error {
 // loadState reads the state file into c.state, which is empty if there is no such file. It then corrects the list of
 // processes for reused pids and for an interrupted start.
 func (c *Cluster) loadState() error {
-	c.state = state{Processes: map[string]process{}, Watchers: map[string]process{}, Guards: map[string]process{}}
+	c.state = state{Processes: map[string]proc.Process{}, Watchers: map[string]proc.Process{}, Guards: map[string]proc.Process{}}
 	if err := c.readJSON(stateFile, &c.state); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return bus.E(bus.Invalid, "cannot read the list of started processes: %w", err).
 			WithHint("stop any processes still running from %s, then remove %s", c.Dir, c.path(stateFile))
@@ -219,7 +220,7 @@ func (c *Cluster) reconcilePendingStart() {
 		return
 	}
 	c.state.Pending = pendingStart{}
-	if p, found := findLaunched(pending.Exe, c.logFile(pending.Node, pending.Service)); found {
+	if p, found := proc.FindLaunched(pending.Exe, c.logFile(pending.Node, pending.Service)); found {
 		c.state.recordStart(pending, p)
 	}
 }
@@ -229,8 +230,8 @@ func (c *Cluster) reconcilePendingStart() {
 // can have the same pid and start time. The kernel's boot ID can't be used to detect a reboot, because in some
 // containers a sandboxed service sees a different ID than a shell.
 func (s *state) forgetForeignProcesses() {
-	isForeign := func(_ string, p process) bool {
-		current, _, err := inspectProcess(p.PID)
+	isForeign := func(_ string, p proc.Process) bool {
+		current, _, err := proc.Inspect(p.PID)
 		return err == nil && !strings.HasPrefix(filepath.Base(p.Exe), current.Exe) // current.Exe may be truncated
 	}
 
@@ -238,7 +239,7 @@ func (s *state) forgetForeignProcesses() {
 	maps.DeleteFunc(s.Watchers, isForeign)
 	maps.DeleteFunc(s.Guards, isForeign)
 	if isForeign("", s.Supervisor) {
-		s.Supervisor = process{}
+		s.Supervisor = proc.Process{}
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"syscall"
 
 	"unibus.internal/cli/unibusctl/internal/localfile"
+	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -24,14 +25,14 @@ func watcherKey(node string) string { return strings.TrimPrefix(node, "n") }
 
 // storeCommand returns the command "unibus-membership store VERB" for a node, as the systemd units would run it. If the
 // binaries can't be found, it returns an error and the command is unusable.
-func (c *Cluster) storeCommand(node, verb string, args ...string) (command, error) {
+func (c *Cluster) storeCommand(node, verb string, args ...string) (proc.Command, error) {
 	err := c.findPrograms()
 	if verb == "check" || verb == "watch" || verb == "catch-up" { // only these verbs take the path of the nats-server binary
 		args = append(args, "--server", c.programs[natsServer])
 	}
-	return command{
-		path: c.programs[membership], home: c.path(node), log: c.logFile(node, storeCheck),
-		args: append([]string{"store", verb, "--dir", c.storeDir(node), "--report", c.storeReportFile(node)}, args...),
+	return proc.Command{
+		Path: c.programs[membership], Home: c.path(node), Log: c.logFile(node, storeCheck),
+		Args: append([]string{"store", verb, "--dir", c.storeDir(node), "--report", c.storeReportFile(node)}, args...),
 	}, err
 }
 
@@ -40,7 +41,7 @@ func (c *Cluster) runStoreCommand(node, verb string, args ...string) error {
 	if err != nil {
 		return err
 	}
-	return cmd.run()
+	return cmd.Run()
 }
 
 // checkStore runs the store check for a stopped server, which quarantines corrupt replicas. As in the server's systemd
@@ -64,8 +65,8 @@ func (c *Cluster) prepareServerStart(node string) (mayStart bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	cmd.env = map[string]string{"GOMEMLIMIT": serverMemoryLimit}
-	if cmd.run() == nil {
+	cmd.Env = map[string]string{"GOMEMLIMIT": serverMemoryLimit}
+	if cmd.Run() == nil {
 		return true, nil
 	}
 
@@ -88,7 +89,7 @@ func (c *Cluster) restartStoreCheck(node string) {
 
 // stopStoreWatch kills the background check of a node's store, which is safe at any time.
 func (c *Cluster) stopStoreWatch(node string) {
-	_ = c.state.Watchers[watcherKey(node)].signal(syscall.SIGKILL)
+	_ = c.state.Watchers[watcherKey(node)].Signal(syscall.SIGKILL)
 }
 
 // EmptyStore restarts a node with an empty JetStream store, and keeps the old one.
@@ -144,10 +145,10 @@ func (c *Cluster) VerifyStore(ctx context.Context, node string, args ...string) 
 		}
 
 		var problems strings.Builder
-		process := exec.CommandContext(ctx, cmd.path, cmd.args...)
-		process.Stderr = &problems
-		outcome, err := process.Output()
-		if process.ProcessState != nil && process.ProcessState.ExitCode() == exitUnknownCommand {
+		verify := exec.CommandContext(ctx, cmd.Path, cmd.Args...)
+		verify.Stderr = &problems
+		outcome, err := verify.Output()
+		if verify.ProcessState != nil && verify.ProcessState.ExitCode() == exitUnknownCommand {
 			return c.PrintText("done true\nunchecked it runs an earlier release\n")
 		}
 		if err != nil {

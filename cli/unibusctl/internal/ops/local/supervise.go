@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/internal/natsd/stream"
 )
 
@@ -39,7 +40,7 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 	// Phase 1: become the supervisor, and start the services.
 	var supervisorLock *os.File
 	var startedKeys []string
-	var leaveRunning map[string]process // the processes that the cleanup must not stop
+	var leaveRunning map[string]proc.Process // the processes that the cleanup must not stop
 	err = c.withLock(ctx, func() error {
 		leaveRunning = maps.Clone(c.state.Processes) // the cluster may already be running in the background
 		if err := c.checkLevelBeforeUp(ctx); err != nil {
@@ -51,7 +52,7 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 		if c.inventory != nil && len(c.localNodes()) == 0 {
 			return nil // all nodes have moved away
 		}
-		if c.state.Supervisor, _, err = inspectProcess(os.Getpid()); err != nil {
+		if c.state.Supervisor, _, err = proc.Inspect(os.Getpid()); err != nil {
 			return err
 		}
 		startedKeys, err = c.startAll(ctx, o)
@@ -78,7 +79,7 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 	// Phase 3: supervise. The start has succeeded, so all processes are ours now, including those that ran before.
 	if err == nil {
 		leaveRunning = nil
-		notifyReady()
+		proc.NotifyReady()
 		if c.natsConfEdit.failure != nil { // an edit of nats.conf was rolled back
 			c.Warn(c.natsConfEdit.failure)
 		}
@@ -108,7 +109,7 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 }
 
 // startedSince returns the keys of the recorded processes that aren't in earlier.
-func (s *state) startedSince(earlier map[string]process) (keys []string) {
+func (s *state) startedSince(earlier map[string]proc.Process) (keys []string) {
 	for key, p := range s.Processes {
 		if old, known := earlier[key]; !known || old.PID != p.PID {
 			keys = append(keys, key)
@@ -151,7 +152,7 @@ func (c *Cluster) keepRunning(ctx context.Context) {
 		if stream.Pause(ctx, superviseInterval) != nil {
 			return
 		}
-		reapChildren() // collect the exit status of child processes
+		proc.ReapChildren() // collect the exit status of child processes
 
 		err := c.withLockSkippingInventory(ctx, func() error {
 			err := errors.Join(c.loadInventory(), c.restartExited(ctx, backoffs)) // if the inventory is invalid, the previous one stays in use
@@ -185,7 +186,7 @@ func (c *Cluster) restartExited(ctx context.Context, backoffs map[string]*restar
 
 	for _, n := range c.localNodes() {
 		for _, s := range services() {
-			err = errors.Join(err, rotateLog(c.logFile(n.Name, s)))
+			err = errors.Join(err, proc.RotateLog(c.logFile(n.Name, s)))
 			if c.isRunning(n.Name, s) || c.isHaltedServer(n.Name, s) || !mayRestart(processKey(n.Name, s)) {
 				continue
 			}
@@ -194,8 +195,8 @@ func (c *Cluster) restartExited(ctx context.Context, backoffs map[string]*restar
 
 		// While its server runs, a node also needs two helper processes: one checks the store in the background, and
 		// the guard kills the server if the disk under the store is swapped.
-		err = errors.Join(err, rotateLog(c.logFile(n.Name, storeCheck)))
-		if c.isRunning(n.Name, natsServer) && !c.state.Watchers[watcherKey(n.Name)].isAlive() &&
+		err = errors.Join(err, proc.RotateLog(c.logFile(n.Name, storeCheck)))
+		if c.isRunning(n.Name, natsServer) && !c.state.Watchers[watcherKey(n.Name)].IsAlive() &&
 			mayRestart(processKey(n.Name, storeCheck)) {
 			c.restartStoreCheck(n.Name)
 		}
@@ -216,7 +217,7 @@ func (c *Cluster) restartService(ctx context.Context, node string, s service) er
 	}
 
 	log := c.logFile(node, s)
-	c.Infof("%s has exited, and is being restarted. The last line of %s: %s", processKey(node, s), log, lastLines(log, 1))
+	c.Infof("%s has exited, and is being restarted. The last line of %s: %s", processKey(node, s), log, proc.LastLines(log, 1))
 	return errors.Join(c.start(node, s), c.writeDescription(), c.startRefusals[node])
 }
 
@@ -229,7 +230,7 @@ func (c *Cluster) lockSupervisor() (*os.File, error) {
 		return nil, err
 	}
 
-	locked, err := tryLock(f)
+	locked, err := proc.TryLock(f)
 	if locked {
 		return f, nil
 	}
@@ -259,18 +260,18 @@ func (c *Cluster) stopSupervisor(ctx context.Context) (wasRunning bool, err erro
 	}
 
 	supervisor := c.state.Supervisor
-	if !supervisor.isAlive() {
+	if !supervisor.IsAlive() {
 		return false, c.checkNotSupervised() // a supervisor in another container shows only by its lock
 	}
 
-	if err := supervisor.signal(syscall.SIGTERM); err != nil {
+	if err := supervisor.Signal(syscall.SIGTERM); err != nil {
 		return false, err
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, supervisorStopTimeout)
 	defer cancel()
 	return true, poll(ctx, func() error {
-		if supervisor.isAlive() {
+		if supervisor.IsAlive() {
 			return bus.E(bus.Unavailable, "the process that supervises the local cluster (pid %d) is still running", supervisor.PID)
 		}
 		return nil

@@ -308,7 +308,7 @@ func (c *Cluster) stopOutdated(ctx context.Context) error {
 
 	var outdated []string
 	for key, p := range c.state.Processes {
-		if p.isAlive() && p.Digest != digests[key] {
+		if p.IsAlive() && p.Digest != digests[key] {
 			outdated = append(outdated, key)
 		}
 	}

@@ -1,4 +1,4 @@
-package local
+package proc
 
 import (
 	"errors"
@@ -10,7 +10,8 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 )
 
-const sigContinue = syscall.SIGCONT
+// SigContinue resumes a paused process.
+const SigContinue = syscall.SIGCONT
 
 // detach gives cmd its own session, so that signals from the terminal don't reach it.
 func detach(cmd *exec.Cmd) { cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} }
@@ -21,18 +22,19 @@ func isDetached(pid int) bool {
 	return err == nil && group == pid
 }
 
-// detachAsOwner gives cmd its own session, like detach. If the caller is root, cmd also runs as the owner of file.
-func detachAsOwner(cmd *exec.Cmd, file fs.FileInfo) {
+// DetachAsOwner gives cmd its own session, like detach. If the caller is root, cmd also runs as the owner of file.
+func DetachAsOwner(cmd *exec.Cmd, file fs.FileInfo) {
 	detach(cmd)
 	if s, ok := file.Sys().(*syscall.Stat_t); ok && os.Geteuid() == 0 && s.Uid != 0 {
 		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: s.Uid, Gid: s.Gid}
 	}
 }
 
-func ownerOf(file fs.FileInfo) int { return int(file.Sys().(*syscall.Stat_t).Uid) }
+// OwnerOf returns the user ID of a file's owner.
+func OwnerOf(file fs.FileInfo) int { return int(file.Sys().(*syscall.Stat_t).Uid) }
 
-// tryLock takes the lock of f if it is free. Closing f releases it.
-func tryLock(f *os.File) (locked bool, err error) {
+// TryLock takes the lock of f if it is free. Closing f releases it.
+func TryLock(f *os.File) (locked bool, err error) {
 	err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
 		return false, nil
@@ -40,9 +42,9 @@ func tryLock(f *os.File) (locked bool, err error) {
 	return err == nil, err
 }
 
-// reapChildren reaps the child processes that have exited. If this process is PID 1, they include the orphans of the
+// ReapChildren reaps the child processes that have exited. If this process is PID 1, they include the orphans of the
 // whole container. No exec.Cmd may be waiting meanwhile.
-func reapChildren() {
+func ReapChildren() {
 	for {
 		if pid, _ := syscall.Wait4(-1, nil, syscall.WNOHANG, nil); pid <= 0 {
 			return
@@ -50,9 +52,11 @@ func reapChildren() {
 	}
 }
 
-func notifyReady() { _, _ = daemon.SdNotify(false, daemon.SdNotifyReady) }
+// NotifyReady tells systemd that this service has started, if it runs as one.
+func NotifyReady() { _, _ = daemon.SdNotify(false, daemon.SdNotifyReady) }
 
-func freeDiskGB(dir string) (free int, isKnown bool) {
+// FreeDiskGB returns the free space on the disk that holds dir, in GiB.
+func FreeDiskGB(dir string) (free int, isKnown bool) {
 	var disk syscall.Statfs_t
 	err := syscall.Statfs(dir, &disk)
 	return int(disk.Bavail * uint64(disk.Bsize) >> 30), err == nil
