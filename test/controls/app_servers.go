@@ -24,7 +24,7 @@ var appServerControls = []Control{
 	},
 	{
 		"join-beside-unhealthy", "an empty node starts beside a single one with data",
-		[]Edit{{"cli/unibusctl/internal/ops/rollout/join_plan.go", `case n.downReason != "":`, "case false:"}},
+		[]Edit{{"cli/unibusctl/internal/ops/rollout/join_plan.go", `case n.DownReason != "":`, "case false:"}},
 		[]Test{{Dir: "cli/unibusctl/internal/ops/rollout", Name: "TestNodeJoinsOnlyBesideServingOnes", WantMessage: "unhealthy"}},
 	},
 	{

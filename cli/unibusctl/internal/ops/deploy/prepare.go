@@ -34,7 +34,7 @@ const ConfigMark = "unibus-nats.config"
 type Staging struct {
 	*deployment
 	sources             Sources
-	recordBeforeInstall *applied.Record // the record from before Install; set by HoldBackNATSConf
+	recordBeforeInstall *applied.Record // the record from before Install; set if an edit of nats.conf is withheld
 }
 
 // Trial is the result of testing the new configuration with a node's own nats-server and local.conf.
@@ -133,13 +133,6 @@ func (s *Staging) Nodes() (all []NodeState) {
 		})
 	}
 	return all
-}
-
-// Withhold makes the next Install leave the given shares out of the nodes' files. The record of applied changes still
-// includes them.
-func (s *Staging) Withhold(ctx context.Context, shares []bus.AppShare) error {
-	s.postponedShares = shares
-	return s.buildAndCompareFiles(ctx, s.sources)
 }
 
 // Close removes the temporary files.

@@ -52,33 +52,18 @@ func (s *Staging) UndoesLastEdit(ctx context.Context, node string) bool {
 	return err == nil && len(previous) > 0 && applied.AreSameSettings(nodeconf.CommonText(previous), s.configTexts.NATSConf)
 }
 
-// HoldBackNATSConf splits a run in two, so that an edit of nats.conf can be tried separately, after all other changes.
-// The next Install gives each node its text from previousByNode instead of the edited file. The record of applied
-// changes still gets the edited text.
-//
-// It fails if the other changes don't work with the previous nats.conf.
-func (s *Staging) HoldBackNATSConf(ctx context.Context, previousByNode map[string]*string) error {
-	s.recordBeforeInstall = s.record // needed if the edit fails and has to be undone
+// Withhold makes the next Install leave the given shares out of the nodes' files, and give each node its text from
+// natsConfByNode, if it has one, instead of the edited nats.conf. The record of applied changes still includes both.
+func (s *Staging) Withhold(ctx context.Context, shares []bus.AppShare, natsConfByNode map[string]*string) error {
 	for _, h := range s.selected {
-		h.previousNATSConf = previousByNode[h.Name]
-		h.filesWithEdit = onlySettingsFiles(h.files) // to be installed in the second part
-	}
-
-	// Generate the files again, now with the previous text. This also lets each node's nats-server test them, and
-	// stores any objection in h.trial.Invalid.
-	if err := s.buildAndCompareFiles(ctx, s.sources); err != nil {
-		return err
-	}
-
-	for _, h := range s.reachableNodes() {
-		if h.trial.Invalid != "" {
-			return bus.E(bus.Invalid, "nothing was changed: your nats.conf edit is applied last, "+
-				"and your other changes don't work with the current nats.conf on node %s: %s",
-				h.Name, h.trial.Invalid).WithHint("apply the nats.conf edit on its own first, " +
-				"or install everything together with unibusctl deploy stage")
+		if h.previousNATSConf == nil && natsConfByNode[h.Name] != nil {
+			s.recordBeforeInstall = s.record             // needed if the edit fails and has to be undone
+			h.filesWithEdit = onlySettingsFiles(h.files) // to be installed after all other changes
 		}
+		h.previousNATSConf = natsConfByNode[h.Name]
 	}
-	return nil
+	s.postponedShares = shares
+	return s.buildAndCompareFiles(ctx, s.sources)
 }
 
 func onlySettingsFiles(files []remote.File) []remote.File {

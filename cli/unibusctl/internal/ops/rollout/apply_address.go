@@ -11,8 +11,8 @@ import (
 // isReaddressed reports whether a node's row in the inventory has changed, and its server can't be reached at the new
 // address. That is expected while it still presents a certificate for its old address, so the plan restarts the node
 // instead of skipping it.
-func (f clusterFacts) isReaddressed(n nodeFacts) bool {
-	return n.Err == nil && !n.Joins && n.runningDigest == "" && slices.ContainsFunc(f.changes, func(c applied.Change) bool {
+func (f clusterFacts) isReaddressed(n NodeFacts) bool {
+	return n.Err == nil && !n.Joins && !n.isAnswering() && slices.ContainsFunc(f.Changes, func(c applied.Change) bool {
 		return c.Item == applied.Node.Item(n.Host.Name) && c.Effect == applied.Alters
 	})
 }
@@ -21,7 +21,7 @@ func (f clusterFacts) isReaddressed(n nodeFacts) bool {
 // would look for the others at addresses on which they don't listen yet.
 func (f clusterFacts) checkAddresses() error {
 	var moving []string
-	for _, n := range f.nodes {
+	for _, n := range f.Nodes {
 		// A node is moving if this run issues certificates for new addresses, and restarts its server. There are two
 		// reasons for such a restart.
 		if n.HasNewAddresses &&

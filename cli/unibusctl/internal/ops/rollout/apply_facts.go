@@ -12,12 +12,15 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
-	"unibus.internal/internal/natsd/sys"
 )
 
-// gatherFacts collects everything that a plan needs to know from the nodes and their servers. It changes nothing.
-func (a *ApplyRun) gatherFacts(ctx context.Context) (facts clusterFacts, err error) {
-	facts = clusterFacts{inventory: a.inventory, installsPrograms: !a.options.Sources.KeepsPrograms, restartsForSettings: a.options.RestartsForSettings}
+// Facts compares the nodes with the operator's files.
+func (a *applyDriver) Facts(ctx context.Context) (Facts, error) {
+	facts := Facts{
+		Refusal: a.staging.Check(ctx), InstallsPrograms: !a.options.Sources.KeepsPrograms,
+		KeptAccess: a.options.Files.KeepsAccessOf, InstalledAccounts: a.staging.InstalledAccounts(),
+		restartsForSettings: a.options.RestartsForSettings, examineJoin: a.examineJoin,
+	}
 
 	states := a.staging.Nodes()
 	if !slices.ContainsFunc(states, func(n deploy.NodeState) bool { return n.IsDeployed }) {
@@ -27,49 +30,99 @@ func (a *ApplyRun) gatherFacts(ctx context.Context) (facts clusterFacts, err err
 		return facts, bus.E(bus.Conflict, "there is no cluster on these machines yet").WithHint("unibusctl cluster init --inventory %s", a.inventory.Path)
 	}
 
-	if facts.nodes, err = nodes.MapConcurrently(states,
-		func(n deploy.NodeState) (nodeFacts, error) { return a.examineNode(ctx, n) }); err != nil {
+	var err error
+	if facts.Nodes, err = nodes.MapConcurrently(states, func(n deploy.NodeState) (NodeFacts, error) { return a.examineNode(ctx, n) }); err != nil {
 		return facts, err
 	}
-
-	joining, err := findJoining(facts.nodes)
-	if joining != nil {
-		facts.join, err = a.gatherJoinFacts(ctx, joining)
-	}
-	if err != nil {
-		return facts, err
+	for _, n := range facts.Nodes {
+		if n.conf != nil && facts.Refusal == nil {
+			facts.Refusal = a.staging.CheckServerConf(ctx, n.conf)
+		}
 	}
 
-	// Work out what changes, including anything that an interrupted run began.
-	metadataByNode := map[string]map[string]string{}
-	for _, n := range facts.nodes {
-		metadataByNode[n.Host.Name] = n.runningMetadata
-	}
-	facts.changes = a.staging.Changes(metadataByNode)
-	if record := a.staging.Record(); a.staging.IsRecorded() {
-		facts.changes = withInterrupted(facts.changes, record.Last(), states)
-	}
-
-	// If an account is added or changed, check its limits against the hosts' resources.
-	if slices.ContainsFunc(facts.changes,
-		func(c applied.Change) bool { return c.Item.Kind() == applied.Account && c.Effect != applied.Ends }) { // Ends: the account is removed
-		a.inspectHosts(ctx, facts.nodes)
-	}
-
-	// If bad files have stopped so many servers that there is no quorum, plan from the nodes' disks alone.
-	responding := slices.DeleteFunc(slices.Clone(facts.nodes), func(n nodeFacts) bool { return n.runningDigest == "" }) // the servers that reported their configuration
-	if facts.isClusterDown = facts.hasBrokenServer() && 2*len(responding) <= len(facts.nodes); facts.isClusterDown {
-		facts.level = a.staging.Level()
-		return facts, nil
-	}
-
-	if err := a.askServers(ctx, &facts); err != nil {
-		return facts, bus.E(bus.CodeOf(err), "cannot read the cluster's running configuration: %w", err).
-			WithHint("unibusctl cluster status. If an edit of nats.conf, or of local.conf on the nodes, has stopped the servers, " +
-				"undo it and run this again. " +
-				"To install other files on a cluster that is down: unibusctl deploy stage")
+	facts.Changes = a.findChanges(facts.Nodes)
+	addsOrAltersAccount := func(c applied.Change) bool { return c.Item.Kind() == applied.Account && c.Effect != applied.Ends }
+	if slices.ContainsFunc(facts.Changes, addsOrAltersAccount) {
+		a.inspectHosts(ctx, facts.Nodes)
 	}
 	return facts, nil
+}
+
+// findChanges returns what the operator's files change, including anything that an interrupted run began.
+func (a *applyDriver) findChanges(all []NodeFacts) []applied.Change {
+	metadataByNode := map[string]map[string]string{}
+	for _, n := range all {
+		metadataByNode[n.Host.Name] = n.Running.Metadata
+	}
+	changes := a.staging.Changes(metadataByNode)
+	if !a.staging.IsRecorded() {
+		return changes
+	}
+	return withInterrupted(changes, a.staging.Record().Last(), a.staging.Nodes())
+}
+
+// examineNode finds out what a node is actually running, and returns that together with state, which describes its
+// disk. It asks two sources: the node's systemd units, over ssh, and its nats-server. A node that is down isn't an
+// error, and gets a DownReason instead.
+func (a *applyDriver) examineNode(ctx context.Context, state deploy.NodeState) (n NodeFacts, err error) {
+	n = NodeFacts{NodeState: state}
+	if state.Err != nil {
+		n.DownReason = state.Err.Error()
+		return n, nil // the plan decides whether it can do without the node
+	}
+
+	// Nothing runs on a host where unibus isn't installed, or on one that is about to join and has no data yet.
+	if !state.IsDeployed || (state.Joins && !state.Join.HasStore) {
+		n.DownReason = "it is an empty machine"
+		return n, nil
+	}
+
+	if err := a.readUnits(ctx, &n); err != nil {
+		return n, err
+	}
+
+	n.Running, err = a.endpoints.VarzOf(ctx, n.Host.Node)
+	if err != nil { // ask again, because one slow response doesn't mean that the node is down
+		n.Running, _ = a.endpoints.VarzOf(ctx, n.Host.Node)
+	}
+	if n.conf, err = deploy.ReadServerConf(ctx, n.Host, n.Running); err != nil {
+		return n, err
+	}
+	if n.isAnswering() {
+		n.OutdatedNATSConf = a.staging.OutdatedNATSConf(n.conf)
+		n.IsLocalConfEdited = n.conf.IsLocalConfEdited
+		return n, nil
+	}
+
+	n.DownReason = "its server does not answer"
+	log := recentServerErrors(ctx, n.Host)
+	if message := serverlog.FindFailure(log); message != "" && serverlog.BlamesSettings(log) {
+		n.DownReason += " (server log: " + message + ")"
+	}
+	n.IsBroken = a.isBrokenByFile(ctx, n, log)
+	return n, nil
+}
+
+// readUnits adds the state of a node's systemd units to n, and the restarts that they still need.
+func (a *applyDriver) readUnits(ctx context.Context, n *NodeFacts) error {
+	output, err := n.Host.Run(ctx, "due")
+	if err != nil {
+		return err
+	}
+	n.Units = output.Units()
+	n.pendingRestarts = output.All("due") // left by an earlier run
+	n.unitsWithNewBinary = output.All("replaced")
+	if a.options.Sources.KeepsPrograms { // this run leaves binaries and units alone
+		return nil
+	}
+
+	n.isPacingPending = output.IsPacingPending()
+	if output.Get("packaged") != "" { // an OS package has installed new units, so all need a restart
+		for _, u := range n.Units {
+			n.pendingRestarts = append(n.pendingRestarts, u.Name)
+		}
+	}
+	return nil
 }
 
 // withInterrupted adds the changes of an interrupted run to changes, so that the run that finishes them also reports
@@ -87,90 +140,10 @@ func withInterrupted(changes []applied.Change, last applied.Revision, states []d
 	return slices.Concat(last.Changes, newChanges)
 }
 
-// examineNode finds out what a node is actually running, and returns that together with state, which describes its
-// disk. It asks two sources: the node's systemd units, over ssh, and its nats-server. A node that is down isn't an
-// error, and gets a downReason instead.
-func (a *ApplyRun) examineNode(ctx context.Context, state deploy.NodeState) (nodeFacts, error) {
-	n := nodeFacts{NodeState: state}
-	h := state.Host
-
-	if state.Err != nil {
-		n.downReason = state.Err.Error()
-		return n, nil // the plan decides whether it can do without the node
-	}
-
-	// Nothing runs on a host where unibus isn't installed, or on one that is about to join and has no data yet.
-	if !state.IsDeployed || (state.Joins && !state.Join.HasStore) {
-		n.downReason = "it is an empty machine"
-		return n, nil
-	}
-
-	// Run the function "due" of the node's helper script. It prints the state of the units, and lines with these keys:
-	//
-	//   - "due": a restart that an earlier run left to do.
-	//   - "replaced": a unit whose binary on disk differs from the running one.
-	//   - "packaged": an OS package has installed new units, so all need a restart.
-	//
-	// KeepsPrograms means that this run leaves binaries and units alone.
-	output, err := h.Run(ctx, "due")
-	if err != nil {
-		return n, err
-	}
-	n.units = output.Units()
-	n.pendingRestarts = output.All("due")
-	n.unitsWithNewBinary = output.All("replaced")
-
-	// Pacing slows down new connections on an overloaded node. It is pending if it is installed, but not started yet.
-	n.isPacingPending = output.IsPacingPending() && !a.options.Sources.KeepsPrograms
-	if output.Get("packaged") != "" && !a.options.Sources.KeepsPrograms {
-		for _, u := range n.units {
-			n.pendingRestarts = append(n.pendingRestarts, u.Name)
-		}
-	}
-
-	// Ask the server which configuration it runs.
-	varz, err := a.endpoints.VarzOf(ctx, h.Node)
-	if err != nil {
-		varz, err = a.endpoints.VarzOf(ctx, h.Node) // retry, because one slow response doesn't mean that the node is down
-	}
-	isAnswering := err == nil
-
-	if n.conf, err = deploy.ReadServerConf(ctx, h, varz); err != nil {
-		return n, err
-	}
-	if !isAnswering {
-		n.downReason = "its server does not answer"
-		log := recentServerErrors(ctx, h)
-		if message := serverlog.FindFailure(log); message != "" && serverlog.BlamesSettings(log) {
-			n.downReason += " (server log: " + message + ")"
-		}
-		n.isBroken = a.isBrokenByFile(ctx, n, log)
-		return n, nil
-	}
-
-	n.runningDigest = configDigest(varz)
-	n.runningVersion = varz.Version
-	n.runningMetadata = varz.Metadata
-	n.runningPayload = varz.MaxPayload
-
-	// Ask whether the node is ready. If it isn't, ask a second time, because one slow response doesn't mean that it is
-	// down.
-	if n.downReason = a.whyNotReady(ctx, h); n.downReason != "" {
-		n.downReason = a.whyNotReady(ctx, h)
-	}
-
-	// Check whether the server is using outdated certificates, nats.conf or local.conf.
-	staleCerts, _ := a.describeStaleCerts(ctx, h) // the readiness check reports a port that doesn't respond
-	n.hasStaleCerts = staleCerts != ""
-	n.outdatedSettings = a.staging.OutdatedNATSConf(n.conf)
-	n.isLocalConfEdited = n.conf.IsLocalConfEdited
-	return n, nil
-}
-
 // isBrokenByFile reports whether an unresponsive server has failed, possibly because of a configuration file that this
 // run replaces. The node itself must confirm the failure, because the server may just be unreachable from here, or
 // stopped on purpose. log holds the server's recent errors.
-func (a *ApplyRun) isBrokenByFile(ctx context.Context, n nodeFacts, log []string) bool {
+func (a *applyDriver) isBrokenByFile(ctx context.Context, n NodeFacts, log []string) bool {
 	// Drifted lists the files that were changed by hand on the node.
 	wasEdited := func(name string) bool {
 		return strings.HasPrefix(name, "nats/") && slices.Contains(n.Drifted, remote.EtcDir+"/"+name)
@@ -182,15 +155,15 @@ func (a *ApplyRun) isBrokenByFile(ctx context.Context, n nodeFacts, log []string
 	// operator has reverted the last edit, or the server's log blames a setting.
 	hasSuspectFile := slices.ContainsFunc(n.Files, wasEdited) ||
 		(n.HasOtherSettings && (a.staging.UndoesLastEdit(ctx, n.Host.Name) || serverlog.BlamesSettings(log)))
-	natsIndex := slices.IndexFunc(n.units, func(u remote.Unit) bool { return u.Name == natsUnit })
+	natsIndex := slices.IndexFunc(n.Units, func(u remote.Unit) bool { return u.Name == ServerUnit })
 
 	// Only an existing node whose server is meant to run can count as broken. "inactive" means stopped on purpose.
-	if !hasSuspectFile || n.Joins || natsIndex < 0 || n.units[natsIndex].State == "inactive" {
+	if !hasSuspectFile || n.Joins || natsIndex < 0 || n.Units[natsIndex].State == "inactive" {
 		return false
 	}
 
 	// The failure is confirmed if systemd says so, or if the node responds that it isn't ready.
-	if n.units[natsIndex].State != "active" {
+	if n.Units[natsIndex].State != "active" {
 		return true
 	}
 	health, err := a.HealthOf(ctx, n.Host.Name)
@@ -216,24 +189,10 @@ func recentServerErrors(ctx context.Context, h *remote.Host) []string {
 	return output.All("log")
 }
 
-// whyNotReady returns the reason why the node's /healthz isn't ready, or "" if it is.
-func (g *HealthGate) whyNotReady(ctx context.Context, h *remote.Host) string {
-	reach := g.endpoints
-	reach.API = []string{h.APIURL()}
-	health, err := reach.Health(ctx)
-	switch {
-	case err != nil:
-		return err.Error()
-	case !health[0].Ready:
-		return "it is not ready: " + health[0].Error
-	}
-	return ""
-}
-
 // inspectHosts checks the accounts' limits against each host's disk and memory. It updates the elements of all with the
 // resulting warnings and with the ports that are in use. A host that can't be inspected doesn't fail the plan.
-func (a *ApplyRun) inspectHosts(ctx context.Context, all []nodeFacts) {
-	updated, _ := nodes.MapConcurrently(all, func(n nodeFacts) (nodeFacts, error) {
+func (a *applyDriver) inspectHosts(ctx context.Context, all []NodeFacts) {
+	updated, _ := nodes.MapConcurrently(all, func(n NodeFacts) (NodeFacts, error) {
 		if n.Err != nil {
 			return n, n.Err
 		}
@@ -248,34 +207,4 @@ func (a *ApplyRun) inspectHosts(ctx context.Context, all []nodeFacts) {
 		return n, nil
 	})
 	copy(all, updated)
-}
-
-// askServers fills in the facts that come from the running cluster: its storage format level, members, application
-// accounts, and each server's number of clients.
-func (a *ApplyRun) askServers(ctx context.Context, f *clusterFacts) error {
-	live, err := a.Live(ctx, a.endpoints)
-	if err != nil {
-		return err
-	}
-	defer live.Close()
-	f.level = live.View.Level()
-	f.sites = SiteNames(live.View.State())
-	f.members, _ = live.View.Nodes(ctx) // on error, members stays nil: the servers may not know a dead node's name
-
-	nc, err := a.endpoints.DialSys(ctx)
-	if err != nil {
-		return err
-	}
-	defer nc.Close()
-	if f.accounts, err = (sys.AppSurvey{Conn: nc, IsSystem: true, Nodes: a.nodeNames()}).Run(ctx); err != nil {
-		return err
-	}
-
-	servers, _ := sys.Servers(ctx, nc, len(f.nodes)-len(f.accounts.Missing)) // wait only for the servers that answered above; needed only for warnings, so ignore errors
-	for i, n := range f.nodes {
-		if j := slices.IndexFunc(servers, func(s sys.Server) bool { return s.Name == n.Host.Name }); j >= 0 {
-			f.nodes[i].clients = servers[j].Connections
-		}
-	}
-	return nil
 }

@@ -14,6 +14,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // matchingCluster returns three nodes that run what the files say.
@@ -27,26 +28,26 @@ func matchingCluster() *clusterFacts {
 	for _, name := range f.members {
 		h := &remote.Host{Name: name}
 		f.inventory.Nodes = append(f.inventory.Nodes, h.Node)
-		f.nodes = append(f.nodes, nodeFacts{
+		f.Nodes = append(f.Nodes, NodeFacts{
 			Host: h, IsDeployed: true, Trial: deploy.Trial{Digest: "old"},
-			runningDigest: "old",
-			units:         []remote.Unit{{Name: natsUnit, State: "active"}, {Name: "unibus-membership", State: "active"}},
+			Running: sys.Varz{ConfigDigest: "sha256:old"},
+			Units:   []remote.Unit{{Name: ServerUnit, State: "active"}, {Name: "unibus-membership", State: "active"}},
 		})
 	}
 	return f
 }
 
 func (f *clusterFacts) change(item applied.Item, effect applied.Effect, marks ...string) *clusterFacts {
-	f.changes = append(f.changes, applied.Change{Item: item, Effect: effect, Text: string(item)})
-	for i := range f.nodes {
-		f.nodes[i].Trial.Digest = "new"
-		f.nodes[i].Restarts = marks
+	f.Changes = append(f.Changes, applied.Change{Item: item, Effect: effect, Text: string(item)})
+	for i := range f.Nodes {
+		f.Nodes[i].Trial.Digest = "new"
+		f.Nodes[i].Restarts = marks
 	}
 	return f
 }
 
 func (f *clusterFacts) switchOff(i int) *clusterFacts {
-	f.nodes[i] = nodeFacts{Host: f.nodes[i].Host, Err: errors.New("off"), downReason: "off"}
+	f.Nodes[i] = NodeFacts{Host: f.Nodes[i].Host, Err: errors.New("off"), DownReason: "off"}
 	return f
 }
 
@@ -69,13 +70,13 @@ func summarizeSteps(p Plan) string {
 }
 
 func replaceProgram(f *clusterFacts) {
-	f.nodes[0].units[1].StaleReason = "program"
-	f.nodes[0].unitsWithNewBinary = []string{"unibus-membership"}
+	f.Nodes[0].Units[1].StaleReason = "program"
+	f.Nodes[0].unitsWithNewBinary = []string{"unibus-membership"}
 }
 
 func TestPlanChoosesTheMildestAction(t *testing.T) {
 	limit := func() *clusterFacts { return matchingCluster().change("account shop", applied.Raises) }
-	markDue := func(f *clusterFacts) { f.nodes[2].pendingRestarts = []string{deploy.ConfigMark} }
+	markDue := func(f *clusterFacts) { f.Nodes[2].pendingRestarts = []string{deploy.ConfigMark} }
 	for name, c := range map[string]struct {
 		facts *clusterFacts
 		want  string
@@ -87,10 +88,10 @@ func TestPlanChoosesTheMildestAction(t *testing.T) {
 		"an interrupted restart":   {limit().with(markDue), "n1:reload n2:reload n3:nats"},
 		"a setting taken back":     {matchingCluster().with(markDue), ""},
 		"a new package":            {matchingCluster().with(replaceProgram), ""},
-		"with --programs":          {matchingCluster().with(replaceProgram).with(func(f *clusterFacts) { f.installsPrograms = true }), "n1:membership"},
+		"with --programs":          {matchingCluster().with(replaceProgram).with(func(f *clusterFacts) { f.InstallsPrograms = true }), "n1:membership"},
 		"a stopped node goes first": {matchingCluster().change("nats.conf", applied.Alters, deploy.ConfigMark).with(func(f *clusterFacts) {
-			f.nodes[2].downReason = "stopped"
-			f.nodes[2].units[1].State = "failed"
+			f.Nodes[2].DownReason = "stopped"
+			f.Nodes[2].Units[1].State = "failed"
 		}), "n3:nats n3:membership n1:nats n2:nats"},
 		"a missed account": {matchingCluster().with(func(f *clusterFacts) {
 			f.accounts.Accounts[0].MissingOn = []string{"n2"}
@@ -107,10 +108,10 @@ func TestPlanChoosesTheMildestAction(t *testing.T) {
 // A node that doesn't answer at its new address is restarted first. That is refused for a dead host, and for two nodes at once.
 func TestPlanForNewAddresses(t *testing.T) {
 	move := func(f *clusterFacts, i int) *clusterFacts {
-		f.change(applied.Node.Item(f.nodes[i].Host.Name), applied.Alters)
-		f.nodes[i].HasNewAddresses = true
-		f.nodes[i].runningDigest = ""
-		f.nodes[i].downReason = "its server does not answer"
+		f.change(applied.Node.Item(f.Nodes[i].Host.Name), applied.Alters)
+		f.Nodes[i].HasNewAddresses = true
+		f.Nodes[i].Running = sys.Varz{}
+		f.Nodes[i].DownReason = "its server does not answer"
 		return f
 	}
 	if p, err := makePlan(*move(matchingCluster(), 1)); err != nil || summarizeSteps(p) != "n2:nats n1:reload n3:reload" {
@@ -131,7 +132,7 @@ func TestPlanForNewAddresses(t *testing.T) {
 func TestRestartFlagNeedsAnEdit(t *testing.T) {
 	f := matchingCluster().change("account shop", applied.Raises)
 	f.restartsForSettings = true
-	f.nodes[2].outdatedSettings = new("")
+	f.Nodes[2].OutdatedNATSConf = new("")
 	if p, err := makePlan(*f); err != nil || summarizeSteps(p) != "n1:reload n2:reload n3:nats" {
 		t.Errorf("%q, %v", summarizeSteps(p), err)
 	}
@@ -149,8 +150,8 @@ func TestPlanRefuses(t *testing.T) {
 		"too few nodes":                     matchingCluster().switchOff(0).switchOff(1),
 		"would then run different binaries": matchingCluster().change("setting X", applied.Alters, "unibus-membership").with(replaceProgram),
 		"n4 is a node of the cluster":       matchingCluster().with(func(f *clusterFacts) { f.members = append(f.members, "n4") }),
-		"n3 rejects the configuration":      matchingCluster().with(func(f *clusterFacts) { f.nodes[2].Trial.Invalid = "a typo" }),
-		"n2 has an earlier release":         matchingCluster().with(func(f *clusterFacts) { f.nodes[1].HasOlderPrograms = true }),
+		"n3 rejects the configuration":      matchingCluster().with(func(f *clusterFacts) { f.Nodes[2].Trial.Invalid = "a typo" }),
+		"n2 has an earlier release":         matchingCluster().with(func(f *clusterFacts) { f.Nodes[1].HasOlderPrograms = true }),
 		"while it has streams": matchingCluster().with(func(f *clusterFacts) {
 			f.inventory.Accounts = nil
 			f.accounts.Accounts[0].Streams = []bus.AppStream{{Account: "shop", Name: "CACHE", Memory: true}}
@@ -170,7 +171,7 @@ func TestEndOfAccessIsNotDoneWithANodeDown(t *testing.T) {
 		matchingCluster(),
 	} {
 		if p, err := makePlan(*f.switchOff(2)); err != nil || bus.CodeOf(p.CheckDone()) != bus.Unavailable {
-			t.Errorf("%v is reported as done: %v", f.changes, err)
+			t.Errorf("%v is reported as done: %v", f.Changes, err)
 		}
 	}
 }
@@ -188,7 +189,7 @@ func TestPlanLoadsAnAccountBeforeItsShare(t *testing.T) {
 
 func TestPlanNamesLosses(t *testing.T) {
 	f := matchingCluster().change("nats.conf", applied.Alters, deploy.ConfigMark)
-	f.nodes[0].clients = 12
+	f.Nodes[0].clients = 12
 	f.accounts.Accounts = []bus.AppAccountInfo{
 		{Name: "chat", Usage: bus.AppAccountLimits{Connections: 1}},
 		{
@@ -209,13 +210,13 @@ func TestPlanNamesLosses(t *testing.T) {
 // An edit of nats.conf could stop a server, so it waits for a node that is down, unless it repairs that node.
 func TestPlanOfAnEditWithANodeDown(t *testing.T) {
 	f := matchingCluster().change(applied.NATSConf.Item(""), applied.Alters)
-	f.nodes[0].outdatedSettings = new("")
-	f.nodes[2].runningDigest = ""
-	f.nodes[2].downReason = "its server does not answer"
+	f.Nodes[0].OutdatedNATSConf = new("")
+	f.Nodes[2].Running = sys.Varz{}
+	f.Nodes[2].DownReason = "its server does not answer"
 	if _, err := makePlan(*f); !strings.Contains(fmt.Sprint(err), "could stop a second server") {
 		t.Errorf("with n3 down: %v", err)
 	}
-	f.nodes[2].isBroken = true
+	f.Nodes[2].IsBroken = true
 	p, err := makePlan(*f)
 	if first := p.Steps[0]; err != nil || first.Node != "n3" || !first.restartsServer() || first.needsGate() || !p.Steps[1].TriesSettings {
 		t.Errorf("with n3 stopped by its file: %+v, %v", p.Steps, err)
@@ -225,12 +226,13 @@ func TestPlanOfAnEditWithANodeDown(t *testing.T) {
 func TestNodesThatKeepAFailedEdit(t *testing.T) {
 	p := Plan{Steps: []Step{{Node: "n1", TriesSettings: true}, {Node: "n2", TriesSettings: true}, {Node: "n3", TriesSettings: true}}}
 	for failed, want := range map[string]string{"n1": "", "n2": "n1", "n3": "n1 n2"} {
-		if got := strings.Join(p.nodesWithEdit(failed), " "); got != want {
+		r := Rollout{Plan: p, Survivors: strings.Fields(want)}
+		if got := strings.Join(r.nodesWithEdit(), " "); got != want {
 			t.Errorf("after a failure on %s: got %q, want %q", failed, got, want)
 		}
 	}
 	p.Steps[2].TriesSettings = false
-	if got := strings.Join(p.nodesWithEdit("n1"), " "); got != "n3" {
+	if got := strings.Join((&Rollout{Plan: p}).nodesWithEdit(), " "); got != "n3" {
 		t.Errorf("n3 had the edit from an earlier run: got %q", got)
 	}
 }
@@ -241,10 +243,10 @@ func TestPlanMentionsNewPacing(t *testing.T) {
 		want bool
 	}{
 		"it is already active":       {func(*clusterFacts) {}, false},
-		"apply copies the unit":      {func(f *clusterFacts) { f.nodes[1].Files = []string{"/usr/lib/systemd/system/unibus-pace.path"} }, true},
-		"a package brought the unit": {func(f *clusterFacts) { f.nodes[1].isPacingPending = true }, true},
+		"apply copies the unit":      {func(f *clusterFacts) { f.Nodes[1].Files = []string{"/usr/lib/systemd/system/unibus-pace.path"} }, true},
+		"a package brought the unit": {func(f *clusterFacts) { f.Nodes[1].isPacingPending = true }, true},
 		"it is turned off": {func(f *clusterFacts) {
-			f.nodes[1].isPacingPending = true
+			f.Nodes[1].isPacingPending = true
 			f.inventory.ConnectionPacing = "off"
 		}, false},
 	} {
@@ -260,15 +262,15 @@ func TestPlanOfALocalConfEdit(t *testing.T) {
 	edited := func(nodes ...int) *clusterFacts {
 		f := matchingCluster().change("account shop", applied.Raises)
 		for _, i := range nodes {
-			f.nodes[i].isLocalConfEdited = true
+			f.Nodes[i].IsLocalConfEdited = true
 		}
 		return f
 	}
-	makeN2Unready := func(f *clusterFacts) { f.nodes[1].downReason = "it is not ready" }
+	makeN2Unready := func(f *clusterFacts) { f.Nodes[1].DownReason = "it is not ready" }
 	breakN1 := func(f *clusterFacts) {
-		f.nodes[0].runningDigest = ""
-		f.nodes[0].downReason = "its server does not answer"
-		f.nodes[0].isBroken = true
+		f.Nodes[0].Running = sys.Varz{}
+		f.Nodes[0].DownReason = "its server does not answer"
+		f.Nodes[0].IsBroken = true
 	}
 
 	for name, c := range map[string]struct {

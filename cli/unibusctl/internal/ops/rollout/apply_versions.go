@@ -27,14 +27,14 @@ func (v ServerVersions) String() string {
 // an earlier command installed.
 func (f clusterFacts) serverVersions() *ServerVersions {
 	v := &ServerVersions{From: []string{}}
-	isRelevant := f.installsPrograms
+	isRelevant := f.InstallsPrograms
 
-	for _, n := range f.nodes {
-		from := cmp.Or(n.runningVersion, n.ServerVersion) // the installed version, if no server is running
+	for _, n := range f.Nodes {
+		from := cmp.Or(n.Running.Version, n.ServerVersion) // the installed version, if no server is running
 		if from != "" && !slices.Contains(v.From, from) {
 			v.From = append(v.From, from)
 		}
-		if switchesVersion := from != n.NextServerVersion && f.planNode(n).restartsServer(); switchesVersion || f.installsPrograms {
+		if switchesVersion := from != n.NextServerVersion && f.planNode(n).restartsServer(); switchesVersion || f.InstallsPrograms {
 			isRelevant = true
 			v.To = cmp.Or(n.NextServerVersion, v.To)
 		}

@@ -1,8 +1,6 @@
 package rollout
 
-import (
-	"slices"
-)
+import "slices"
 
 // ledStream is a stream with its current leader and its planned leader.
 type ledStream struct {

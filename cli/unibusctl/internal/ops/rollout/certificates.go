@@ -213,7 +213,7 @@ func (d *certDeployer) replaceExpired(ctx context.Context, lock remote.Lock, sta
 
 		// The server couldn't be asked whether it has loaded the operator's files, so the load doesn't count as routine.
 		// Its node can't become ready until another one has new certificates too.
-		load := &serverLoad{HealthGate: d.HealthGate, host: h, lock: lock, skipsReadiness: true}
+		load := &sshLoad{HealthGate: d.HealthGate, host: h, lock: lock, skipsReadiness: true}
 		if err := load.run(ctx); err != nil {
 			return stoppedRenewalAt(h.Name, load.failure(ctx, err))
 		}
@@ -515,7 +515,7 @@ func (d *certDeployer) updateNode(ctx context.Context, lock remote.Lock, h *remo
 // reload makes a node's server load its new certificates. It asks over NATS, which also works for nodes in a local
 // directory. If the server loads an edited file too, a failure names that file and quotes the server's log.
 func (d *certDeployer) reload(ctx context.Context, lock remote.Lock, h *remote.Host) (reloadResult, error) {
-	load := d.newLoad(h, lock, d.editsByNode[h.Name])
+	load := d.newSSHLoad(h, lock, d.editsByNode[h.Name])
 	if !load.isRoutine {
 		if err := load.noteStart(ctx); err != nil {
 			return reloadResult{}, err

@@ -12,6 +12,7 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/doctor"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
@@ -39,6 +40,20 @@ type HealthGate struct {
 	readdressed string // the node that may present a certificate for its old address until it restarts
 
 	hasNotedPacing bool // a rollout mentions connection pacing once, rather than for each node
+}
+
+// NewHealthGate reads the inventory, and returns a HealthGate for its nodes.
+func NewHealthGate(c *term.Console, o Options) (*HealthGate, error) {
+	inv, err := inventory.Read(o.Inventory)
+	if err != nil {
+		return nil, err
+	}
+	return NewGate(c, o, inv), nil
+}
+
+// NewGate returns a HealthGate for the nodes of inv.
+func NewGate(c *term.Console, o Options, inv *inventory.Inventory) *HealthGate {
+	return &HealthGate{Console: c, Options: o, inventory: inv, endpoints: o.Endpoints.ForInventory(inv)}
 }
 
 // readinessStatus is the result of one round of the readiness check.
@@ -309,4 +324,30 @@ func (g *HealthGate) HealthOf(ctx context.Context, node string) (nodes.Health, e
 		return nodes.Health{}, err
 	}
 	return health[slices.IndexFunc(g.inventory.Nodes, func(n inventory.Node) bool { return n.Name == node })], nil
+}
+
+// whyNotReady returns the reason why the node's /healthz isn't ready, or "" if it is.
+func (g *HealthGate) whyNotReady(ctx context.Context, h *remote.Host) string {
+	reach := g.endpoints
+	reach.API = []string{h.APIURL()}
+	health, err := reach.Health(ctx)
+	switch {
+	case err != nil:
+		return err.Error()
+	case !health[0].Ready:
+		return "it is not ready: " + health[0].Error
+	}
+	return ""
+}
+
+// waitUntilReady waits up to recoveryTimeout for the node to be ready. It returns "" on success, and otherwise the
+// reason why it isn't.
+func (g *HealthGate) waitUntilReady(ctx context.Context, h *remote.Host) string {
+	ctx, cancel := context.WithTimeout(ctx, recoveryTimeout)
+	defer cancel()
+	for {
+		if why := g.whyNotReady(ctx, h); why == "" || stream.Pause(ctx, gatePollInterval) != nil {
+			return why
+		}
+	}
 }

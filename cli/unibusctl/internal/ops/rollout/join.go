@@ -21,12 +21,21 @@ import (
 // deadNodeTimeout is how long a supposedly dead node gets to show that it is alive.
 const deadNodeTimeout = 5 * time.Second
 
+// examineJoin describes the host that joins the cluster, or returns nil if there is none.
+func (a *applyDriver) examineJoin(ctx context.Context, all []NodeFacts) (*joinFacts, error) {
+	joining, err := findJoining(all)
+	if joining == nil {
+		return nil, err
+	}
+	return a.gatherJoinFacts(ctx, joining)
+}
+
 // gatherJoinFacts examines the host n that joins the cluster, and the node that it replaces, if any. It returns an
 // error if the other nodes are incomplete or the host is unsuitable.
 //
 // Some obstacles are only recorded in the facts, and the plan rejects the join later. In those cases it returns early,
 // without an error.
-func (a *ApplyRun) gatherJoinFacts(ctx context.Context, n *nodeFacts) (*joinFacts, error) {
+func (a *applyDriver) gatherJoinFacts(ctx context.Context, n *NodeFacts) (*joinFacts, error) {
 	j := &joinFacts{JoinState: n.Join, host: n.Host, lostNode: a.options.Lost.Name, mayLoseData: a.DiscardsLastCopies}
 	var err error
 
@@ -81,7 +90,7 @@ func (g *HealthGate) without(node string) *HealthGate {
 
 // findSignOfLife checks whether the node that the joining host replaces is really dead. It returns the evidence that it
 // isn't, or "" if there is none. Silence proves nothing, so the operator must also confirm the replacement.
-func (a *ApplyRun) findSignOfLife(ctx context.Context, j *joinFacts) (string, error) {
+func (a *applyDriver) findSignOfLife(ctx context.Context, j *joinFacts) (string, error) {
 	if j.hasStarted() && !j.renames() { // the new node is already running under that name
 		return "", nil
 	}
@@ -158,7 +167,7 @@ func (g *HealthGate) checkPeersComplete(ctx context.Context, j *joinFacts) error
 
 // checkMachine checks a joining node's host and its network connections. It prints warnings, and returns an error if a
 // node wouldn't work there.
-func (a *ApplyRun) checkMachine(ctx context.Context, m *remote.Machine) error {
+func (a *applyDriver) checkMachine(ctx context.Context, m *remote.Machine) error {
 	if a.options.SkipsChecks {
 		return nil
 	}
@@ -211,15 +220,14 @@ func (g *HealthGate) findLostCopies(ctx context.Context, exceptNode string) (los
 // prepareJoin does the work that must precede installing the nodes' new files. If the set of nodes or their addresses
 // change, it saves the inventory and certificates in the operator's directory. If a host joins, it also copies the
 // binaries to that host, and stops or removes the node that is being replaced, where necessary.
-func (a *ApplyRun) prepareJoin(ctx context.Context, lock remote.Lock) error {
-	j := a.facts.join
-
+func (a *applyDriver) prepareJoin(ctx context.Context, lock remote.Lock, j *joinFacts) error {
 	// Without a join there may still be something to save: a removed node's row may have been dropped from the
 	// inventory.
 	if j == nil {
 		return a.staging.SaveFiles()
 	}
 
+	j.lock = lock
 	if j.lostNode != "" { // an added node copies nothing
 		if err := a.verifyJoinSources(ctx, j); err != nil {
 			return err
@@ -257,25 +265,26 @@ func (a *ApplyRun) prepareJoin(ctx context.Context, lock remote.Lock) error {
 }
 
 // join starts the new node, and waits until it has copied the other nodes' data and the cluster is healthy.
-func (a *ApplyRun) join(ctx context.Context, lock remote.Lock, h *remote.Host) error {
-	a.Infof("%s: starting and copying data from the other nodes. Don't restart any other node until this finishes", h.Name)
-	if _, err := lock.On(h).Change(ctx, "start"); err != nil {
+func (r *Rollout) join(ctx context.Context, _ Step) error {
+	j := r.facts.join
+	r.Infof("%s: starting and copying data from the other nodes. Don't restart any other node until this finishes", j.host.Name)
+	if _, err := j.lock.On(j.host).Change(ctx, "start"); err != nil {
 		return err
 	}
-	longWaitGate := *a.HealthGate
+	longWaitGate := *r.HealthGate
 	longWaitGate.StallTimeout = NewNodeTimeout
 	return longWaitGate.WaitUntilHealthy(ctx, "") // no node is exempt from the check
 }
 
 // finishJoin removes the new host's record of being in the middle of a join, and reminds the operator to update their
 // monitoring. It does nothing if no node joined.
-func (a *ApplyRun) finishJoin(ctx context.Context, lock remote.Lock) error {
-	j := a.facts.join
+func (r *Rollout) finishJoin(ctx context.Context) error {
+	j := r.facts.join
 	if j == nil {
 		return nil
 	}
-	if len(a.inventory.MetricsHashes) > 0 { // Prometheus has credentials for scraping this cluster
-		a.Infof("If node %s has a new address or name, update the Prometheus configuration: unibusctl monitoring config", j.host.Name)
+	if len(r.inventory.MetricsHashes) > 0 { // Prometheus has credentials for scraping this cluster
+		r.Infof("If node %s has a new address or name, update the Prometheus configuration: unibusctl monitoring config", j.host.Name)
 	}
-	return lock.On(j.host).EndJoin(ctx)
+	return j.lock.On(j.host).EndJoin(ctx)
 }

@@ -29,6 +29,8 @@ type joinFacts struct {
 	oldHost     *remote.Host // the replaced node's host, if this run stops the node there
 	mayLoseData bool         // --discard-last-copies was given
 	programs    deploy.ClusterPrograms
+
+	lock remote.Lock // on the hosts; set once the join has begun
 }
 
 // hasStarted reports whether an interrupted run has started the new node.
@@ -52,8 +54,8 @@ func (f clusterFacts) hasMember(node string) bool {
 
 // findJoining returns the node that joins the cluster, or nil. It returns an error unless all other nodes are serving,
 // because the new node copies from them, and two empty replicas could outvote the one that has the data.
-func findJoining(all []nodeFacts) (*nodeFacts, error) {
-	i := slices.IndexFunc(all, func(n nodeFacts) bool { return n.Joins })
+func findJoining(all []NodeFacts) (*NodeFacts, error) {
+	i := slices.IndexFunc(all, func(n NodeFacts) bool { return n.Joins })
 	if i < 0 {
 		return nil, nil
 	}
@@ -66,8 +68,8 @@ func findJoining(all []nodeFacts) (*nodeFacts, error) {
 			return nil, bus.E(bus.Conflict, "nodes %s and %s would start without data at the same time, which can lose all data in the cluster",
 				name, n.Host.Name).
 				WithHint("add one node to the inventory at a time. If both are lost: %s", remote.ReplaceBothCommand(all[i].Host, n.Host))
-		case n.downReason != "":
-			return nil, unhealthyError(name, n.Host.Name+": "+n.downReason)
+		case n.DownReason != "":
+			return nil, unhealthyError(name, n.Host.Name+": "+n.DownReason)
 		}
 	}
 	return &all[i], nil
@@ -119,7 +121,7 @@ func (f clusterFacts) checkJoin() error {
 	}
 
 	// A join can't be combined with a change of keys or CAs.
-	for _, c := range f.changes {
+	for _, c := range f.Changes {
 		if kind := c.Item.Kind(); kind == applied.Key || kind == applied.CA {
 			return bus.E(bus.Conflict, "node %s cannot join the cluster in the same run as this change: %s",
 				name, c.Text).WithHint("use the keys that are " +
@@ -166,11 +168,11 @@ func (j *joinFacts) describeLosses() string {
 
 // adjust returns step, the planned rollout step for node n, with the changes that are needed when a node joins the
 // cluster. j is nil if no node joins.
-func (j *joinFacts) adjust(n nodeFacts, step Step) Step {
+func (j *joinFacts) adjust(n NodeFacts, step Step) Step {
 	const authUnit = "unibus-authcallout"
 	switch {
 	case j == nil:
-	case n.Joins && n.runningDigest == "": // the new node isn't running yet, so it is simply started
+	case n.Joins && !n.isAnswering(): // the new node isn't running yet, so it is simply started
 		step = Step{Node: step.Node, Files: step.Files, Restart: []string{}, Joins: true}
 	case n.Joins:
 		step.Joins = true

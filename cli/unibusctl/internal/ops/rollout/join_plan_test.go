@@ -55,15 +55,15 @@ func TestWhoMayJoin(t *testing.T) {
 }
 
 func TestNodeJoinsOnlyBesideServingOnes(t *testing.T) {
-	node := func(name string, joins bool, whyDown string) nodeFacts {
-		return nodeFacts{Host: hostNamed(name), Joins: joins, downReason: whyDown}
+	node := func(name string, joins bool, whyDown string) NodeFacts {
+		return NodeFacts{Host: hostNamed(name), Joins: joins, DownReason: whyDown}
 	}
-	for want, second := range map[string]nodeFacts{
+	for want, second := range map[string]NodeFacts{
 		"<nil>":                         node("n2", false, ""),
 		"another node is unhealthy":     node("n2", false, "it is off"),
 		"without data at the same time": node("n2", true, "it is empty"),
 	} {
-		_, err := findJoining([]nodeFacts{node("n1", false, ""), second, node("n3", true, "it is empty")})
+		_, err := findJoining([]NodeFacts{node("n1", false, ""), second, node("n3", true, "it is empty")})
 		if !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("got %v, want %s", err, want)
 		}

@@ -15,7 +15,7 @@ import (
 func allowingLeaves() *clusterFacts {
 	f := matchingCluster().change("account shop", applied.Alters)
 	f.inventory.Accounts[0].AllowsLeaves = true
-	for _, n := range f.nodes {
+	for _, n := range f.Nodes {
 		n.Host.Ports = inventory.DefaultPorts()
 	}
 	return f
@@ -23,17 +23,17 @@ func allowingLeaves() *clusterFacts {
 
 func TestPlanForLeaves(t *testing.T) {
 	p, err := makePlan(*allowingLeaves().with(func(f *clusterFacts) {
-		f.nodes[2].runningMetadata = map[string]string{sys.LeafAccountsKey: "farm"}
-		f.nodes[2].listening = []int{7422}
+		f.Nodes[2].Running.Metadata = map[string]string{sys.LeafAccountsKey: "farm"}
+		f.Nodes[2].listening = []int{7422}
 	}))
 	if err != nil || summarizeSteps(p) != "n1:nats n2:nats n3:reload" || !strings.Contains(p.Steps[0].Why, "port 7422") {
 		t.Errorf("%+v, %v", p, err)
 	}
 	for want, f := range map[string]*clusterFacts{
-		"port 7422 of n2": allowingLeaves().with(func(f *clusterFacts) { f.nodes[1].listening = []int{7422} }),
+		"port 7422 of n2": allowingLeaves().with(func(f *clusterFacts) { f.Nodes[1].listening = []int{7422} }),
 		"needs all nodes": allowingLeaves().switchOff(2),
 		"cannot both allow": allowingLeaves().with(func(f *clusterFacts) {
-			f.nodes[0].runningMetadata = map[string]string{sys.AppSharesKey: "from=shop to=hq subjects=a"}
+			f.Nodes[0].Running.Metadata = map[string]string{sys.AppSharesKey: "from=shop to=hq subjects=a"}
 		}),
 	} {
 		if _, err := makePlan(*f); !strings.Contains(fmt.Sprint(err), want) {
@@ -52,7 +52,7 @@ func TestOutdatedLinks(t *testing.T) {
 	if !slices.Equal(got, []bus.AppAccount{"farm", "shop"}) {
 		t.Errorf("got %q", got)
 	}
-	if f := allowingLeaves(); OutdatedLinks(f.inventory, f.changes) != nil {
+	if f := allowingLeaves(); OutdatedLinks(f.inventory, f.Changes) != nil {
 		t.Error("a changed limit ends links")
 	}
 }

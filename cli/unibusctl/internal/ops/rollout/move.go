@@ -11,7 +11,7 @@ import (
 // This file stops a node that is moving to another host. From then on, it is replaced like a lost node.
 
 // formerCluster returns a HealthGate for the nodes as they were before the replacement, with the replaced node last.
-func (a *ApplyRun) formerCluster() *HealthGate {
+func (a *applyDriver) formerCluster() *HealthGate {
 	former := a.without(a.options.Files.Successor)
 	former.inventory.Nodes = append(former.inventory.Nodes, a.options.Lost)
 	former.endpoints = a.endpoints.ForInventory(former.inventory)
@@ -20,7 +20,7 @@ func (a *ApplyRun) formerCluster() *HealthGate {
 
 // formerHost returns the replaced node's host. It returns nil if that is unknown, or has the same address as the new
 // host.
-func (a *ApplyRun) formerHost() *remote.Host {
+func (a *applyDriver) formerHost() *remote.Host {
 	oldNode := a.options.Lost
 	newNode, _ := a.inventory.Node(a.options.Files.Successor) // the node that replaces it
 	hosts, err := remote.Hosts(a.formerCluster().inventory, a.Access)
@@ -33,7 +33,7 @@ func (a *ApplyRun) formerHost() *remote.Host {
 // gatherMoveFacts examines a node that is being replaced but is still alive, and records in j the streams that only
 // that node has. If the operator passed --move and its host is known, it sets j.oldHost so that this run stops the
 // node.
-func (a *ApplyRun) gatherMoveFacts(ctx context.Context, j *joinFacts) (err error) {
+func (a *applyDriver) gatherMoveFacts(ctx context.Context, j *joinFacts) (err error) {
 	h := a.formerHost()
 
 	// Without a host to stop, the replacement will be rejected because the node is still alive. The streams only add
@@ -92,7 +92,7 @@ func fullNames(streams []bus.AppStream) (names []string) {
 
 // stopOldNode stops and disables the replaced node on its old host. It first makes sure that the other nodes have all
 // data, except for the streams whose loss the operator has accepted.
-func (a *ApplyRun) stopOldNode(ctx context.Context, lock remote.Lock, j *joinFacts) error {
+func (a *applyDriver) stopOldNode(ctx context.Context, lock remote.Lock, j *joinFacts) error {
 	former := a.formerCluster()    // the nodes as they were before the replacement
 	former.WaitsForAccounts = true // a stream may only just have been given more replicas
 	if err := former.WaitUntilHealthy(ctx, j.lostNode); err != nil {

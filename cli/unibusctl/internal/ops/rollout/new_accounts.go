@@ -19,24 +19,6 @@ func accountNames(list bus.AppAccountList) (names []bus.AppAccount) {
 	return names
 }
 
-// checkNewAccounts returns an error if old credentials would open an account that the inventory adds.
-func (a *ApplyRun) checkNewAccounts(ctx context.Context) error {
-	existing := accountNames(a.facts.accounts)
-	if a.facts.isClusterDown {
-		existing = a.staging.InstalledAccounts()
-	}
-
-	check := leftovers.Check{Open: a.Live, Reach: a.endpoints, Kept: a.options.Files.KeepsAccessOf}
-	for _, n := range a.facts.nodes {
-		check.Stored = append(check.Stored, n.Streams...)
-	}
-	if err := check.Run(ctx, leftovers.Added(existing, a.inventory.AccountNames())); err != nil {
-		return err
-	}
-	a.checkedAccounts = a.inventory.AccountNames()
-	return nil
-}
-
 // checkNewAccountsOn returns an error if old credentials would open an account that the configuration on node h's disk
 // adds to the running ones.
 func (g *HealthGate) checkNewAccountsOn(ctx context.Context, h *remote.Host, running bus.AppAccountList) error {
@@ -76,4 +58,22 @@ func checkLoadedAccounts(ctx context.Context, open doctor.OpenLiveFunc, reach no
 	return bus.E(bus.Conflict, "the reload has added account %s, and access that was already stored for this name now applies to it (%s). "+
 		"Remove the account from the node's configuration and reload again, or repeat the command to keep that access",
 		found[0].Account, strings.Join(leftovers.Describe(found[0]), "; "))
+}
+
+// checkNewAccounts returns an error if old credentials would open an account that the inventory adds.
+func (r *Rollout) checkNewAccounts(ctx context.Context) error {
+	existing := accountNames(r.facts.accounts)
+	if r.facts.isClusterDown {
+		existing = r.facts.InstalledAccounts
+	}
+
+	check := leftovers.Check{Open: r.Live, Reach: r.endpoints, Kept: r.facts.KeptAccess}
+	for _, n := range r.facts.Nodes {
+		check.Stored = append(check.Stored, n.Streams...)
+	}
+	if err := check.Run(ctx, leftovers.Added(existing, r.inventory.AccountNames())); err != nil {
+		return err
+	}
+	r.checkedAccounts = r.inventory.AccountNames()
+	return nil
 }

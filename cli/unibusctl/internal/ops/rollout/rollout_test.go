@@ -82,7 +82,7 @@ func TestGateNeedsCompleteStores(t *testing.T) {
 // A terminal shows the state of each node in words, and a pipe the released columns.
 func TestRolloutTable(t *testing.T) {
 	rolled := []nodeRolloutResult{
-		{Node: "n1", Units: []string{natsUnit}, Done: true, ElapsedMS: 12500}, {Node: "n2", Units: []string{natsUnit}}, {Node: "n3"},
+		{Node: "n1", Units: []string{ServerUnit}, Done: true, ElapsedMS: 12500}, {Node: "n2", Units: []string{ServerUnit}}, {Node: "n3"},
 	}
 	var out strings.Builder
 	for want, screen := range map[string]term.Screen{

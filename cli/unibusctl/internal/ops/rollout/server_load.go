@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/ops/serverlog"
@@ -30,42 +29,113 @@ var (
 // localConfName is how messages refer to a node's local.conf.
 const localConfName = "local.conf"
 
-// serverLoad makes one nats-server load the files on its disk, and checks that it survives them. This package's
-// reloads and restarts over ssh all go through it.
+// rejectedReload is the error of a server that has rejected a reload, and still runs as before.
+type rejectedReload struct {
+	error
+	node string
+}
+
+// serverLoad makes one nats-server load the files on its disk, and checks that it survives them. Every reload and
+// restart of a rollout goes through it.
 type serverLoad struct {
-	*HealthGate
+	*Rollout
 	host    *remote.Host
-	lock    remote.Lock
 	restart []string // the units to restart; empty for a reload
 
 	edits          []string // the operator's files that the server loads for the first time
 	isRoutine      bool     // only generated files have changed, so there is no survivalPeriod
 	skipsReadiness bool     // check only the server, because its node was out of service, or the caller waits for it
 
-	beganAt   string        // Unix time by the node's clock; empty until the load has begun
-	processID string        // identifies the server process that must survive
-	digest    string        // of the configuration on disk
-	units     []remote.Unit // their states after a restart
+	hasBegun  bool
+	before    Process // the server when the load began
+	processID string  // of the server process that must survive
+	loading   Loading
 }
 
-// newLoad returns a reload of node h's server, which loads the given edited files.
-func (g *HealthGate) newLoad(h *remote.Host, lock remote.Lock, edits []string) *serverLoad {
-	return &serverLoad{HealthGate: g, host: h, lock: lock, edits: edits, isRoutine: len(edits) == 0}
+// newLoad returns the load for a step, which restarts the given units, or reloads the server if there are none.
+func (r *Rollout) newLoad(s Step, restart []string) *serverLoad {
+	return &serverLoad{Rollout: r, host: r.hostOf(s), restart: restart, edits: s.edits(), isRoutine: len(s.edits()) == 0}
 }
 
-// CheckServerConf returns an error if node h's server must not load the files on its disk. It also returns the
-// operator's files among them that the server hasn't loaded yet.
-func (g *HealthGate) CheckServerConf(ctx context.Context, h *remote.Host) (edits []string, err error) {
-	if h.IsLocal() { // a directory has no node script
-		return nil, nil
+// affectsServer reports whether the load reloads or restarts nats-server, and not only other services.
+func (l *serverLoad) affectsServer() bool {
+	return l.isReload() || slices.Contains(l.restart, ServerUnit)
+}
+
+// pollInterval returns the pause between two checks of confirm. A routine reload usually takes milliseconds.
+func (l *serverLoad) pollInterval() time.Duration {
+	if l.isRoutine {
+		return recoveryPollInterval
+	}
+	return gatePollInterval
+}
+
+// begin reloads or restarts the server without waiting for the outcome. It records the expected configuration digest
+// and the server's process, for confirm to check.
+func (l *serverLoad) begin(ctx context.Context) (err error) {
+	node := l.host.Name
+	if l.before, err = l.driver.Process(ctx, node); err != nil {
+		return err
+	}
+	l.hasBegun = true
+
+	if l.isReload() {
+		l.Infof("%s: reload", node)
+		l.processID = l.before.ID
+		l.loading, err = l.driver.Reload(ctx, node)
+		return err
 	}
 
-	varz, _ := g.endpoints.VarzOf(ctx, h.Node) // the server may be down, or its certificate may have expired
-	conf, err := deploy.ReadServerConf(ctx, h, varz)
-	if err != nil {
-		return nil, err
+	l.Infof("%s: restart %s", node, strings.Join(l.restart, " "))
+	if l.loading, err = l.driver.Restart(ctx, node, l.restart); err != nil {
+		return err
 	}
-	return conf.Edits(), conf.Check(ctx, g.Console, g.inventory)
+	restarted, err := l.driver.Process(ctx, node)
+	l.processID = restarted.ID
+	return err
+}
+
+// runRestart restarts the units, and returns the error for the operator unless all have started.
+func (l *serverLoad) runRestart(ctx context.Context) error {
+	if err := l.begin(ctx); err != nil {
+		return l.failure(ctx, err)
+	}
+
+	// Without an edit, the server's process isn't watched, because its node may restart it to repair the store.
+	if !l.isRoutine {
+		if err := l.confirm(ctx); err != nil {
+			return l.failure(ctx, err)
+		}
+	}
+
+	for _, u := range l.loading.Units {
+		if u.State != "active" {
+			return bus.E(bus.Unavailable, "a systemd unit did not start on node %s: %s is %s after the restart", l.host.Name, u.Name,
+				u.State).WithHint("on %s: journalctl -u %s", l.host.Name, u.Name)
+		}
+	}
+	return nil
+}
+
+// checkProcess returns errServerExited unless the server process that begin recorded is still running.
+func (l *serverLoad) checkProcess(ctx context.Context) error {
+	current, err := l.driver.Process(ctx, l.host.Name)
+	if err == nil && (l.processID == "" || current.ID != l.processID) {
+		return errServerExited
+	}
+	return err
+}
+
+// explain adds the error message from the server's log to a failure. It returns failure unchanged if the server was
+// never asked to load the files, or has logged no error since.
+func (l *serverLoad) explain(ctx context.Context, failure error) error {
+	if !l.hasBegun {
+		return failure
+	}
+	if message := serverlog.FindFailure(l.driver.ServerErrors(ctx, l.host.Name, l.before)); message != "" {
+		return fmt.Errorf("%w (server log: %s)", failure, message)
+	}
+	return failure
 }
 
 func (l *serverLoad) isReload() bool { return len(l.restart) == 0 }
@@ -76,38 +146,6 @@ func (l *serverLoad) run(ctx context.Context) error {
 		return err
 	}
 	return l.confirm(ctx)
-}
-
-// begin reloads or restarts the server without waiting for the outcome. It records the time, the expected configuration
-// digest and the server's process, for confirm to check.
-func (l *serverLoad) begin(ctx context.Context) error {
-	if err := l.noteStart(ctx); err != nil {
-		return err
-	}
-
-	scriptArgs := []string{"reload"}
-	if !l.isReload() {
-		scriptArgs = append([]string{"restart"}, l.restart...)
-	}
-	l.Infof("%s: %s", l.host.Name, strings.Join(scriptArgs, " "))
-	output, err := l.lock.On(l.host).Change(ctx, scriptArgs...)
-	l.digest = output.Get("config") // the digest of the configuration on disk
-	l.units = output.Units()
-
-	// After a restart, it is the new process that has to survive.
-	if err == nil && !l.isReload() {
-		output, err = l.host.Run(ctx, "server_process")
-		l.processID = output.Get("process")
-	}
-	return err
-}
-
-// noteStart records the node's time and its server's process.
-func (l *serverLoad) noteStart(ctx context.Context) error {
-	state, err := l.host.Run(ctx, "server_process")
-	l.beganAt = state.Get("now")
-	l.processID = state.Get("process")
-	return err
 }
 
 // confirm waits until the node serves with the new configuration, and unless the load is routine, until it has done so
@@ -128,7 +166,7 @@ func (l *serverLoad) confirm(ctx context.Context) error {
 		default:
 			return err
 		}
-		if err := stream.Pause(ctx, gatePollInterval); err != nil {
+		if err := stream.Pause(ctx, l.pollInterval()); err != nil {
 			return err
 		}
 	}
@@ -149,15 +187,6 @@ func (l *serverLoad) gracePeriod(problem error) time.Duration {
 	return cmp.Or(l.GateTimeout, 2*reloadTimeout) // the edit is the likely cause, so don't leave the node broken for long
 }
 
-// checkProcess returns errServerExited unless the server process that begin recorded is still running.
-func (l *serverLoad) checkProcess(ctx context.Context) error {
-	state, err := l.host.Run(ctx, "server_process")
-	if err == nil && (l.processID == "" || state.Get("process") != l.processID) {
-		return errServerExited
-	}
-	return err
-}
-
 // checkServing returns an error unless the server process is still running, accepts a login and has loaded the expected
 // configuration. The node must also be ready, unless skipsReadiness is set.
 func (l *serverLoad) checkServing(ctx context.Context) error {
@@ -169,7 +198,7 @@ func (l *serverLoad) checkServing(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("nats-server does not answer: %w", err)
 	}
-	if configDigest(varz) != l.digest {
+	if configDigest(varz) != l.loading.Digest {
 		return errNotLoaded
 	}
 
@@ -182,33 +211,20 @@ func (l *serverLoad) checkServing(ctx context.Context) error {
 	return nil
 }
 
-// explain adds the error message from the server's log to a failure. It returns failure unchanged if the server was
-// never asked to load the files, or has logged no error since.
-func (l *serverLoad) explain(ctx context.Context, failure error) error {
-	if l.beganAt == "" {
-		return failure
-	}
-	output, _ := l.host.Run(ctx, "server_errors", l.beganAt) // best effort: the failure is worth reporting without the log
-	if message := serverlog.FindFailure(output.All("log")); message != "" {
-		return fmt.Errorf("%w (server log: %s)", failure, message)
-	}
-	return failure
-}
-
 // wasRejected reports whether err means that the server has rejected a reload, and still runs as before.
 func (l *serverLoad) wasRejected(err error) bool { return l.isReload() && errors.Is(err, errNotLoaded) }
 
 // failure returns the error for the operator after a load that isn't rolled back, or nil if cause is nil. It names the
 // edited files, and quotes the server's log.
 func (l *serverLoad) failure(ctx context.Context, cause error) error {
-	if cause == nil || ctx.Err() != nil || l.beganAt == "" {
+	if cause == nil || ctx.Err() != nil || !l.hasBegun {
 		return cause
 	}
 
 	node := l.host.Name
 	cause = l.explain(ctx, cause)
 	if l.wasRejected(cause) {
-		return bus.E(bus.Conflict, "the reload was rejected on node %s: %w", node, cause).
+		return bus.E(bus.Conflict, "the reload was rejected on node %s: %w", node, &rejectedReload{cause, node}).
 			WithHint("undo the edit, or if the setting requires a restart, use unibusctl cluster apply")
 	}
 	if len(l.edits) == 0 {
@@ -228,7 +244,7 @@ func (l *serverLoad) failure(ctx context.Context, cause error) error {
 //
 // l.run reloads the server while l.restart is empty (isReload), and otherwise restarts the units in it.
 func (l *serverLoad) undo(ctx context.Context) error {
-	if l.beganAt == "" {
+	if !l.hasBegun {
 		return nil // the server was never asked to load the new files
 	}
 
@@ -243,6 +259,6 @@ func (l *serverLoad) undo(ctx context.Context) error {
 	}
 
 	// Restart the server.
-	l.restart = []string{natsUnit}
+	l.restart = []string{ServerUnit}
 	return l.run(ctx)
 }

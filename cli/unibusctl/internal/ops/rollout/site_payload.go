@@ -28,9 +28,9 @@ func SitePayloadWarning(names []string, maxPayload int) string {
 
 // siteWarnings warns about the remote sites if the plan changes the max_payload of any running server.
 func (f clusterFacts) siteWarnings() []string {
-	for _, n := range f.nodes {
-		isKnown := n.runningPayload > 0 && n.Trial.MaxPayload > 0
-		if isKnown && n.runningPayload != n.Trial.MaxPayload && len(f.sites) > 0 {
+	for _, n := range f.Nodes {
+		isKnown := n.Running.MaxPayload > 0 && n.Trial.MaxPayload > 0
+		if isKnown && n.Running.MaxPayload != n.Trial.MaxPayload && len(f.sites) > 0 {
 			return []string{SitePayloadWarning(f.sites, n.Trial.MaxPayload)}
 		}
 	}

@@ -19,9 +19,9 @@ func TestPlanNamesSitesIfMaxPayloadChanges(t *testing.T) {
 	} {
 		facts := matchingCluster()
 		facts.sites = c.sites
-		for i := range facts.nodes {
-			facts.nodes[i].runningPayload = 1 << 20
-			facts.nodes[i].Trial.MaxPayload = c.maxPayload
+		for i := range facts.Nodes {
+			facts.Nodes[i].Running.MaxPayload = 1 << 20
+			facts.Nodes[i].Trial.MaxPayload = c.maxPayload
 		}
 
 		plan, err := makePlan(*facts)

@@ -107,7 +107,7 @@ func (s *SourceCheck) verify(ctx context.Context, h *remote.Host) (remote.Verifi
 }
 
 // verifyJoinSources verifies the checksums on the nodes that the joining host is about to copy from.
-func (a *ApplyRun) verifyJoinSources(ctx context.Context, j *joinFacts) error {
+func (a *applyDriver) verifyJoinSources(ctx context.Context, j *joinFacts) error {
 	if j.HasStore { // an interrupted run has done that
 		return nil
 	}
