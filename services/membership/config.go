@@ -18,7 +18,7 @@ import (
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/internal/setting"
-	"unibus.internal/services/membership/internal/api"
+	"unibus.internal/services/membership/internal/api/throttle"
 	"unibus.internal/services/membership/internal/rooms/gateway"
 )
 
@@ -31,13 +31,13 @@ type config struct {
 	lease, drainDelay               time.Duration
 	authorities                     []string
 	proxies                         []netip.Prefix
-	keyRate, addressRate            api.Rate
-	roomRate                        api.Rate
+	keyRate, addressRate            throttle.Rate
+	roomRate                        throttle.Rate
 	maxRequests                     int
 	maxConnections                  int
 	maxWebSockets                   int
 	browserOrigins                  []string
-	senderRate                      api.Rate // rate limit of each sender, in KiB
+	senderRate                      throttle.Rate // rate limit of each sender, in KiB
 	memberLimits                    bus.MemberLimits
 	consumerLimits                  gateway.ConsumerLimits
 	blobLimits                      bus.BlobLimits
@@ -92,11 +92,11 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	parsedFlag("trusted-proxies", "UNIBUS_TRUSTED_PROXIES", "",
 		"comma-separated addresses or networks of proxies whose X-Forwarded-For header is trusted for rate limits and the audit log", parseInto(&c.proxies,
 			parseProxies))
-	parsedFlag("rate-key", "UNIBUS_RATE_KEY", "50:200", "API rate limit per admin or auditor, as PER_SECOND:BURST. Other users get a tenth of the rate", parseInto(&c.keyRate, api.ParseRate))
+	parsedFlag("rate-key", "UNIBUS_RATE_KEY", "50:200", "API rate limit per admin or auditor, as PER_SECOND:BURST. Other users get a tenth of the rate", parseInto(&c.keyRate, throttle.ParseRate))
 	parsedFlag("rate-address", "UNIBUS_RATE_ADDRESS", "200:800", "API rate limit per IP address, as PER_SECOND:BURST",
-		parseInto(&c.addressRate, api.ParseRate))
+		parseInto(&c.addressRate, throttle.ParseRate))
 	parsedFlag("rate-room", "UNIBUS_RATE_ROOM", "2000:4000",
-		"rate limit for messages stored in one durable room through this node, as PER_SECOND:BURST. A single sender may use half", parseInto(&c.roomRate, api.ParseRate))
+		"rate limit for messages stored in one durable room through this node, as PER_SECOND:BURST. A single sender may use half", parseInto(&c.roomRate, throttle.ParseRate))
 	parsedFlag("max-requests", "UNIBUS_MAX_REQUESTS", "256", "maximum number of signed API requests that this node handles at once",
 		parseInRange(&c.maxRequests, strconv.Atoi, 1, 1<<16, "max requests %q is not a number from 1 to 65536"))
 	parsedFlag("max-connections", "UNIBUS_MAX_CONNECTIONS", "0",
@@ -107,7 +107,7 @@ func parseConfig(args []string, getenv func(string) string, stderr io.Writer) (c
 	parsedFlag("browser-origins", "UNIBUS_BROWSER_ORIGINS", "",
 		"comma-separated origins, as https://HOST[:PORT], of web pages that may use WebSocket and /read. If unset, all web pages are rejected", parseInto(&c.browserOrigins, parseOrigins))
 	parsedFlag("rate-sender", "UNIBUS_RATE_SENDER", "2048:16384",
-		"rate limit in KiB for the data that one sender stores in durable rooms through this node, as PER_SECOND:BURST", parseInto(&c.senderRate, api.ParseRate))
+		"rate limit in KiB for the data that one sender stores in durable rooms through this node, as PER_SECOND:BURST", parseInto(&c.senderRate, throttle.ParseRate))
 	parsedFlag("member-limits", "UNIBUS_MEMBER_LIMITS", "500:5000:512MiB:2GiB",
 		"quota for each non-admin user, as ROOMS:CHANGES:RESERVE:STORED. These are the number of rooms (until purged), changes "+
 			"per day on each node, space reserved by the user's durable rooms, and total file size in the user's rooms. Use the same "+

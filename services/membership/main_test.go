@@ -17,7 +17,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/setting"
-	"unibus.internal/services/membership/internal/api"
+	"unibus.internal/services/membership/internal/api/throttle"
 )
 
 // Settings are parsed as documented, and an ambiguous value is refused at the start.
@@ -32,7 +32,7 @@ func TestConfig(t *testing.T) {
 	if want := []string{"127.0.0.1:9999", "localhost:9999", "[::1]:9999"}; !slices.Equal(c.authorities, want) {
 		t.Errorf("authorities %q, want %q", c.authorities, want)
 	}
-	if c.keyRate != (api.Rate{PerSecond: 50, Burst: 200}) || c.addressRate != (api.Rate{PerSecond: 200, Burst: 800}) ||
+	if c.keyRate != (throttle.Rate{PerSecond: 50, Burst: 200}) || c.addressRate != (throttle.Rate{PerSecond: 200, Burst: 800}) ||
 		c.maxRequests != 256 || c.proxies != nil {
 		t.Errorf("defaults %+v", c)
 	}

@@ -471,7 +471,7 @@ var core = []Control{
 	{
 		"places", "one user's slow requests block all others",
 		[]Edit{
-			{"services/membership/internal/api/limits.go", "case s.perUser[user] >= s.maxPerUser:", "case false:"},
+			{"services/membership/internal/api/throttle/semaphore.go", "case s.perUser[user] >= s.maxPerUser:", "case false:"},
 			{"services/membership/internal/api/operation.go", "err = a.authorize(x.caller, act, x.caller.roomTarget(room, bus.UserKey{}))", "_ = room"},
 		},
 		[]Test{{Dir: "test/api", Name: "TestThreats/stalled_requests_block_nobody", WantMessage: "answered were"}},
@@ -479,10 +479,10 @@ var core = []Control{
 	{
 		"door", "strangers use up the API's connections",
 		[]Edit{
-			{"services/membership/internal/api/conn_limiter.go", "if l.anonPerAddress[tracked.network] >= maxAnonConnsPerAddress &&", "if false &&"},
-			{"services/membership/internal/api/conn_limiter.go", "if len(l.conns) >= l.maxConns &&", "if false &&"},
+			{"services/membership/internal/api/throttle/conn_limiter.go", "if l.anonPerAddress[tracked.network] >= maxAnonConnsPerAddress &&", "if false &&"},
+			{"services/membership/internal/api/throttle/conn_limiter.go", "if len(l.conns) >= l.maxConns &&", "if false &&"},
 		},
-		[]Test{{Dir: "services/membership/internal/api", Name: "TestConnLimiterEvictsAnonymousFirst"}},
+		[]Test{{Dir: "services/membership/internal/api/throttle", Name: "TestConnLimiterEvictsAnonymousFirst"}},
 	},
 	{
 		"sender-share", "one member fills a room, and nobody else can write there",

@@ -50,7 +50,9 @@ import (
 	"unibus.internal/services/membership/internal/accounts/streamaudit"
 	"unibus.internal/services/membership/internal/api/bridge"
 	"unibus.internal/services/membership/internal/api/exposition"
+	"unibus.internal/services/membership/internal/api/problem"
 	"unibus.internal/services/membership/internal/api/sso"
+	"unibus.internal/services/membership/internal/api/throttle"
 	"unibus.internal/services/membership/internal/node/health"
 	"unibus.internal/services/membership/internal/rooms/gateway"
 	"unibus.internal/services/membership/internal/rooms/presence"
@@ -97,8 +99,8 @@ type Config struct {
 
 	Authorities  []string       // host:port for which clients may sign requests to this node; never empty
 	Proxies      []netip.Prefix // proxies whose X-Forwarded-For is trusted
-	KeyRate      Rate           // per admin; other users may send a tenth as many requests a second
-	AddressRate  Rate           // per IPv4 address or IPv6 /64
+	KeyRate      throttle.Rate  // per admin; other users may send a tenth as many requests a second
+	AddressRate  throttle.Rate  // per IPv4 address or IPv6 /64
 	MaxRequests  int            // requests in flight after the signature check
 	MemberLimits bus.MemberLimits
 	// MaxConnections limits the number of HTTP connections. If it is 0, the limit is derived from the open file limit.
@@ -125,10 +127,14 @@ type Server struct {
 // change.
 const ProofMargin = 5 * time.Second
 
+// adminRateFactor is how many times more requests a second an admin may send than another user. Otherwise one member
+// could keep two CPUs of each node busy, and a revocation would take ten times as long.
+const adminRateFactor = 10
+
 // NewServer returns a Server with all routes.
 //
 // Much of the setup is limits on concurrent work. Most are fractions of cfg.MaxRequests, so that no kind of caller can
-// take all request slots. The arguments of newSemaphore are a description for error messages, the total limit, and the
+// take all request slots. The arguments of throttle.NewSemaphore are a description for error messages, the total limit, and the
 // limit for each user.
 func NewServer(cfg Config) *Server {
 	if cfg.Now == nil {
@@ -138,26 +144,26 @@ func NewServer(cfg Config) *Server {
 	apiMetrics := newMetrics(cfg.Metrics, cfg.Audit.Dropped)
 
 	// denials writes rejected requests to the audit log, at a limited rate for each user.
-	denials := &denialAuditor{writer: cfg.Audit, now: cfg.Now, metrics: apiMetrics, denials: newRateLimiter[bus.UserKey](denialRate)}
+	denials := &denialAuditor{writer: cfg.Audit, now: cfg.Now, metrics: apiMetrics, denials: throttle.NewRateLimiter[bus.UserKey](denialRate)}
 
 	// The middleware authenticates requests, and limits them by source address, by user and in total.
 	auth := &authMiddleware{
 		cfg: cfg, audit: denials, metrics: apiMetrics, bodyTimeout: bodyTimeout,
-		addressLimiter: newRateLimiter[netip.Prefix](cfg.AddressRate), adminLimiter: newRateLimiter[bus.UserKey](cfg.KeyRate),
+		addressLimiter: throttle.NewRateLimiter[netip.Prefix](cfg.AddressRate), adminLimiter: throttle.NewRateLimiter[bus.UserKey](cfg.KeyRate),
 		// A member may send a tenth as many requests per second as an admin.
-		memberLimiter: newRateLimiter[bus.UserKey](Rate{cfg.KeyRate.PerSecond / adminRateFactor, cfg.KeyRate.Burst}),
+		memberLimiter: throttle.NewRateLimiter[bus.UserKey](throttle.Rate{PerSecond: cfg.KeyRate.PerSecond / adminRateFactor, Burst: cfg.KeyRate.Burst}),
 		// Bodies are read before a request gets its slot, so slow senders have a larger pool of their own.
-		bodyReaders: newSemaphore("requests in flight", readersPerSlot*cfg.MaxRequests,
+		bodyReaders: throttle.NewSemaphore("requests in flight", readersPerSlot*cfg.MaxRequests,
 			readersPerSlot*cfg.MaxRequests),
 		// All requests that are being handled.
-		inFlight: newSemaphore("requests in flight", cfg.MaxRequests, cfg.MaxRequests),
+		inFlight: throttle.NewSemaphore("requests in flight", cfg.MaxRequests, cfg.MaxRequests),
 		nonces:   &nonceCache{capacity: maxCachedNonces}, ssoVerifier: sso.New(cfg.Signer, cfg.Now),
 		// Members may use 7/8 of those slots, which leaves the rest to admins. One member may use a quarter.
-		memberInFlight: newSemaphore("requests of members in flight", max(1, cfg.MaxRequests*7/8),
+		memberInFlight: throttle.NewSemaphore("requests of members in flight", max(1, cfg.MaxRequests*7/8),
 			max(1, cfg.MaxRequests/4)),
 		// Hosts that are joining with a reusable invite may use a quarter.
-		enrollments: newSemaphore("joining hosts", max(1, cfg.MaxRequests/4), max(1, cfg.MaxRequests/4)),
-		conns:       newConnLimiter(cfg.MaxConnections, cfg.Proxies),
+		enrollments: throttle.NewSemaphore("joining hosts", max(1, cfg.MaxRequests/4), max(1, cfg.MaxRequests/4)),
+		conns:       throttle.NewConnLimiter(cfg.MaxConnections, cfg.Proxies),
 	}
 	auth.processID, _ = sig.NewNonce(rand.Reader) // processID stays empty, and so unusable, if the random source fails
 
@@ -196,10 +202,10 @@ func NewServer(cfg Config) *Server {
 			limits: cfg.MemberLimits, view: cfg.View, blobs: cfg.Blobs,
 			clusterSpace: cfg.Rooms.Space, now: cfg.Now, usage: map[bus.UserKey]*quotaUsage{},
 		},
-		largeBodies: newSemaphore("large requests", maxLargeBodies, maxLargeBodiesPerUser),
-		transfers:   newSemaphore("file transfers", maxTransfers, maxTransfersPerUser),
+		largeBodies: throttle.NewSemaphore("large requests", maxLargeBodies, maxLargeBodiesPerUser),
+		transfers:   throttle.NewSemaphore("file transfers", maxTransfers, maxTransfersPerUser),
 	}
-	apiMetrics.registerTransferGauge(cfg.Metrics, a.transfers.inUse)
+	apiMetrics.registerTransferGauge(cfg.Metrics, a.transfers.InUse)
 
 	s := &Server{
 		bridge:     cfg.Bridge,
@@ -210,13 +216,13 @@ func NewServer(cfg Config) *Server {
 		webhooks: &webhookHandler{
 			warned: map[string]bool{},
 			auth:   auth, recorder: cfg.Rooms, parseSem: make(chan struct{}, maxConcurrentParses),
-			largeBodies: newSemaphore("large messages of hooks", maxLargeBodies, maxLargeBodiesPerUser),
-			inFlight:    newSemaphore("messages of hooks in flight", max(1, cfg.MaxRequests/2), max(1, cfg.MaxRequests/4)),
+			largeBodies: throttle.NewSemaphore("large messages of hooks", maxLargeBodies, maxLargeBodiesPerUser),
+			inFlight:    throttle.NewSemaphore("messages of hooks in flight", max(1, cfg.MaxRequests/2), max(1, cfg.MaxRequests/4)),
 			// Readers that wait for new messages (longPolls) and all other readers (shortPolls) have separate limits.
-			longPolls: newSemaphore("waiting readers with a read token", max(1, cfg.MaxRequests/4),
+			longPolls: throttle.NewSemaphore("waiting readers with a read token", max(1, cfg.MaxRequests/4),
 				max(1, cfg.MaxRequests/16)),
 			stopping:   make(chan struct{}),
-			shortPolls: newSemaphore("reads with a read token in flight", max(1, cfg.MaxRequests/4), max(1, cfg.MaxRequests/16)),
+			shortPolls: throttle.NewSemaphore("reads with a read token in flight", max(1, cfg.MaxRequests/4), max(1, cfg.MaxRequests/16)),
 		},
 	}
 
@@ -224,7 +230,7 @@ func NewServer(cfg Config) *Server {
 		Handler: http.HandlerFunc(s.serveHTTP), TLSConfig: cfg.TLS,
 		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: bodyTimeout,
 		WriteTimeout: 2*lease.MaxLease + 2*ProofMargin, // twice the longest time that confirming a change may take
-		IdleTimeout:  60 * time.Second, MaxHeaderBytes: 16 << 10, ConnState: auth.conns.onConnState, ConnContext: auth.conns.connContext,
+		IdleTimeout:  60 * time.Second, MaxHeaderBytes: 16 << 10, ConnState: auth.conns.OnConnState, ConnContext: auth.conns.ConnContext,
 		ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug),
 	}
 
@@ -274,7 +280,7 @@ func newRouter(checker *health.Checker, openAPIDoc []byte, auth *authMiddleware,
 				x.w.Header().Add("Allow", method)
 			}
 		}
-		return errMethod
+		return problem.ErrMethod
 	})))
 	return r
 }

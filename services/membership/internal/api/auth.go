@@ -17,7 +17,9 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/services/membership/internal/api/problem"
 	"unibus.internal/services/membership/internal/api/sso"
+	"unibus.internal/services/membership/internal/api/throttle"
 	"unibus.internal/services/membership/internal/node/health"
 )
 
@@ -70,7 +72,7 @@ type exchange struct {
 	w    http.ResponseWriter
 	r    *http.Request
 	body []byte
-	// bodyTooLarge is set if the body exceeds sig.MaxBody. Only the signature of the headers is verified
+	// problem.BodyTooLarge is set if the body exceeds sig.MaxBody. Only the signature of the headers is verified
 	// then, and no operation runs.
 	bodyTooLarge bool
 	// digest is the signed body digest. If the operation reads the body itself, the handler must still
@@ -124,17 +126,17 @@ type authMiddleware struct {
 	ssoVerifier *sso.Verifier
 	overview    health.OverviewCache
 
-	addressLimiter *rateLimiter[netip.Prefix]
-	adminLimiter   *rateLimiter[bus.UserKey] // admins and auditors
-	memberLimiter  *rateLimiter[bus.UserKey] // non-admins and enrolling users
-	bodyReaders    *semaphore                // held while a body is read
-	inFlight       *semaphore                // the requests in flight
-	memberInFlight *semaphore                // in-flight requests of non-admins
-	enrollments    *semaphore                // in-flight requests with a reusable invite
-	conns          *connLimiter
+	addressLimiter *throttle.RateLimiter[netip.Prefix]
+	adminLimiter   *throttle.RateLimiter[bus.UserKey] // admins and auditors
+	memberLimiter  *throttle.RateLimiter[bus.UserKey] // non-admins and enrolling users
+	bodyReaders    *throttle.Semaphore                // held while a body is read
+	inFlight       *throttle.Semaphore                // the requests in flight
+	memberInFlight *throttle.Semaphore                // in-flight requests of non-admins
+	enrollments    *throttle.Semaphore                // in-flight requests with a reusable invite
+	conns          *throttle.ConnLimiter
 }
 
-// errUnauthenticated is returned for every failure before the caller is authenticated. newProblem turns it into a
+// errUnauthenticated is returned for every failure before the caller is authenticated. problem.New turns it into a
 // uniform 401.
 var errUnauthenticated = bus.E(bus.Unauthenticated, "refused")
 
@@ -144,7 +146,7 @@ func (m *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		x := &exchange{
 			auth: m, op: o, w: w, r: r, requestID: newRequestID(), start: m.cfg.Now(),
-			remoteAddr: clientAddress(r, m.cfg.Proxies), route: unmatchedRoute,
+			remoteAddr: throttle.ClientAddress(r, m.cfg.Proxies), route: unmatchedRoute,
 		}
 		w.Header().Set("X-Request-Id", x.requestID)
 		defer x.logRequest()
@@ -182,8 +184,8 @@ func (m *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
 func (m *authMiddleware) checkRequest(x *exchange) (release func(), err error) {
 	release = func() {}
 
-	if wait, ok := m.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), m.cfg.Now()); !ok {
-		return release, x.rateLimitError("address", wait, m.addressLimiter.rate, "UNIBUS_RATE_ADDRESS")
+	if wait, ok := m.addressLimiter.Allow(throttle.NetworkOf(x.remoteAddr), m.cfg.Now()); !ok {
+		return release, x.rateLimitError("address", wait, m.addressLimiter.Rate, "UNIBUS_RATE_ADDRESS")
 	}
 
 	// Fail closed if this node has no lease, that is, no recent confirmation from a quorum that its access data is
@@ -204,10 +206,10 @@ func (m *authMiddleware) checkRequest(x *exchange) (release func(), err error) {
 	}
 	if x.bodyTooLarge { // checked only after authentication, so that unknown callers always get the same response
 		x.reason = "body"
-		return releaseSlot, bodyTooLarge(sig.MaxBody)
+		return releaseSlot, problem.BodyTooLarge(sig.MaxBody)
 	}
 
-	if x.caller != nil && !m.conns.markAuthenticated(x.r.Context(), x.key) {
+	if x.caller != nil && !m.conns.MarkAuthenticated(x.r.Context(), x.key) {
 		x.w.Header().Set("Connection", "close") // the user has too many connections
 	}
 
@@ -224,15 +226,15 @@ func (m *authMiddleware) checkRequest(x *exchange) (release func(), err error) {
 }
 
 // acquireSlot acquires a slot of sem, and counts the request as rate limited if none is free.
-func (m *authMiddleware) acquireSlot(sem *semaphore, k bus.UserKey) (release func(), err error) {
-	if release, err = sem.acquire(k); err != nil {
+func (m *authMiddleware) acquireSlot(sem *throttle.Semaphore, k bus.UserKey) (release func(), err error) {
+	if release, err = sem.Acquire(k); err != nil {
 		m.metrics.rateLimited.WithLabelValues("concurrency").Inc()
 	}
 	return release, err
 }
 
 // readBody reads the whole body into x.body, so that the signature check, the decoder and the handler all use the same
-// bytes. If the body exceeds sig.MaxBody, it sets x.bodyTooLarge instead. It skips operations that read their body
+// bytes. If the body exceeds sig.MaxBody, it sets x.problem.BodyTooLarge instead. It skips operations that read their body
 // later, such as file uploads.
 func (m *authMiddleware) readBody(x *exchange) error {
 	if x.op.defersBodyRead() || x.r.ContentLength == 0 {
@@ -303,8 +305,8 @@ func (m *authMiddleware) authenticate(x *exchange) error {
 	if c.isAdminOrAuditor() { // they need a higher rate, because comparing an access file with the cluster reads every room
 		limiter = m.adminLimiter
 	}
-	if wait, ok := limiter.allow(verified.Key, m.cfg.Now()); !ok {
-		return x.rateLimitError("key", wait, limiter.rate, "UNIBUS_RATE_KEY")
+	if wait, ok := limiter.Allow(verified.Key, m.cfg.Now()); !ok {
+		return x.rateLimitError("key", wait, limiter.Rate, "UNIBUS_RATE_KEY")
 	}
 
 	if err := m.consumeNonce(ctx, x, verified); err != nil {
@@ -416,8 +418,8 @@ func (m *authMiddleware) consumeNonce(ctx context.Context, x *exchange, verified
 	case bus.Forbidden: // non-admins have used up their share of the nonce bucket
 		x.reason = "rate_nonces"
 		m.metrics.rateLimited.WithLabelValues("nonces").Inc()
-		return &rateLimitedError{bus.E(bus.Unavailable, "%w", err).
-			WithHint("try again in 30 seconds; each request counts against this limit for five minutes"), nonceRetryAfter}
+		return problem.RateLimited(bus.E(bus.Unavailable, "%w", err).
+			WithHint("try again in 30 seconds; each request counts against this limit for five minutes"), nonceRetryAfter)
 	case bus.Unavailable:
 		m.metrics.noncesRejected.WithLabelValues("unavailable").Inc()
 	}
@@ -449,8 +451,8 @@ func (m *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange
 	}
 	// A user can repeat the request with the invite that they have already used, so the rate limit per key applies here
 	// too.
-	if wait, ok := m.memberLimiter.allow(verified.Key, m.cfg.Now()); !ok {
-		return x.rateLimitError("key", wait, m.memberLimiter.rate, "UNIBUS_RATE_KEY")
+	if wait, ok := m.memberLimiter.Allow(verified.Key, m.cfg.Now()); !ok {
+		return x.rateLimitError("key", wait, m.memberLimiter.Rate, "UNIBUS_RATE_KEY")
 	}
 	if err := m.consumeNonce(ctx, x, verified); err != nil {
 		return err
@@ -494,10 +496,10 @@ func (e *exchange) rejectAuth(reason string, cause error) error {
 
 // rateLimitError counts a request that exceeded the rate limit per "address" or per "key", and returns the error for a
 // 429. setting names the environment variable that configures the limit.
-func (e *exchange) rateLimitError(limitKind string, wait time.Duration, limit Rate, setting string) error {
+func (e *exchange) rateLimitError(limitKind string, wait time.Duration, limit throttle.Rate, setting string) error {
 	e.auth.metrics.rateLimited.WithLabelValues(limitKind).Inc()
 	e.reason = "rate_" + limitKind
-	return tooManyRequests(wait, limitKind, limit, setting)
+	return throttle.TooManyRequests(wait, limitKind, limit, setting)
 }
 
 // serve runs the request's operation and writes any error as the response. It rejects the request unless the auth
@@ -541,28 +543,28 @@ func newRequestID() string {
 func (e *exchange) writeError(err error) {
 	e.discardBody()
 
-	problem, header := newProblem(err, e.requestID)
-	e.code = bus.Code(problem.Type[len(bus.ProblemType):]) // the type is a fixed prefix followed by the error code
+	doc, header := problem.New(err, e.requestID)
+	e.code = bus.Code(doc.Type[len(bus.ProblemType):]) // the type is a fixed prefix followed by the error code
 	if e.code == bus.Internal {
 		e.auth.cfg.Log.Error("internal error", "request", e.requestID, "route", e.route, "err", err)
 	}
-	if problem.Status == http.StatusServiceUnavailable {
-		e.addCongestionHint(&problem)
+	if doc.Status == http.StatusServiceUnavailable {
+		e.addCongestionHint(&doc)
 	}
 
 	for name := range header {
 		e.w.Header().Set(name, header.Get(name))
 	}
 	e.w.Header().Set("Content-Type", "application/problem+json")
-	e.status = problem.Status
-	writeBody(e.w, problem.Status, problem)
+	e.status = doc.Status
+	problem.WriteBody(e.w, doc.Status, doc)
 }
 
 // writeResponse sends a JSON document.
 func (e *exchange) writeResponse(status int, v any) {
 	e.discardBody()
 	e.status = status
-	writeJSON(e.w, status, rightsSupportOf(e.r.Header).maskUnknownRights(v))
+	problem.WriteJSON(e.w, status, rightsSupportOf(e.r.Header).maskUnknownRights(v))
 }
 
 // logRequest logs the finished request and updates the request metrics. It must be deferred, because it also recovers

@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -24,6 +23,8 @@ import (
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/control/lease"
+	"unibus.internal/services/membership/internal/api/problem"
+	"unibus.internal/services/membership/internal/api/throttle"
 	"unibus.internal/services/membership/internal/node/health"
 	"unibus.internal/services/membership/internal/watch/forecast"
 )
@@ -65,7 +66,7 @@ func newTestServer(t *testing.T, edit func(*Config)) (*Server, *prometheus.Regis
 		}),
 		Conn:  nc,
 		Lease: lease.MaxLease, Authorities: []string{"127.0.0.1:8470"},
-		KeyRate: Rate{50, 200}, AddressRate: Rate{200, 800}, MaxRequests: 4, Metrics: reg,
+		KeyRate: throttle.Rate{PerSecond: 50, Burst: 200}, AddressRate: throttle.Rate{PerSecond: 200, Burst: 800}, MaxRequests: 4, Metrics: reg,
 	}
 	if edit != nil {
 		edit(&cfg)
@@ -148,7 +149,7 @@ func TestNoHandlerWithoutACaller(t *testing.T) {
 
 // The rate of an address is checked first, and each address has its own.
 func TestAddressesAreLimitedFirst(t *testing.T) {
-	s, reg := newTestServer(t, func(c *Config) { c.AddressRate = Rate{1, 2} })
+	s, reg := newTestServer(t, func(c *Config) { c.AddressRate = throttle.Rate{PerSecond: 1, Burst: 2} })
 	ask := func(from string) int {
 		r := httptest.NewRequest("GET", "/v1/me", nil)
 		r.RemoteAddr = from
@@ -221,49 +222,12 @@ func TestMetricsAreWellNamed(t *testing.T) {
 	}
 }
 
-// X-Forwarded-For counts only from a trusted proxy, and only the address that the
-// proxy itself has added.
-func TestClientAddress(t *testing.T) {
-	trusted := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8")}
-	for _, tt := range []struct {
-		peer      string
-		forwarded []string
-		want      string
-	}{
-		{"198.18.0.1:1", nil, "198.18.0.1"},
-		{"198.18.0.1:1", []string{"203.0.113.1"}, "198.18.0.1"},
-		{"10.0.0.1:1", nil, "10.0.0.1"},
-		{"10.0.0.1:1", []string{"203.0.113.1"}, "203.0.113.1"},
-		{"10.0.0.1:1", []string{"1.2.3.4, 203.0.113.1"}, "203.0.113.1"},
-		{"10.0.0.1:1", []string{"1.2.3.4", "203.0.113.1, 10.0.0.2"}, "203.0.113.1"},
-		{"10.0.0.1:1", []string{"203.0.113.1:4711"}, "203.0.113.1"},
-		{"10.0.0.1:1", []string{"10.0.0.3, 10.0.0.2"}, "10.0.0.1"},
-		{"10.0.0.1:1", []string{"203.0.113.1, unknown"}, "10.0.0.1"},
-		{"10.0.0.1:1", []string{"203.0.113.1, <script>"}, "10.0.0.1"},
-		{"[fd00::1]:1", []string{"2001:db8::5"}, "2001:db8::5"},
-		{"[::ffff:10.0.0.1]:1", []string{"203.0.113.1"}, "203.0.113.1"},
-	} {
-		r := httptest.NewRequest("GET", "/", nil)
-		r.RemoteAddr = tt.peer
-		for _, f := range tt.forwarded {
-			r.Header.Add("X-Forwarded-For", f)
-		}
-		if got := clientAddress(r, trusted); got.String() != tt.want {
-			t.Errorf("%s %q: %s, want %s", tt.peer, tt.forwarded, got, tt.want)
-		}
-	}
-	if rateLimitPrefix(netip.MustParseAddr("2001:db8::1")) != rateLimitPrefix(netip.MustParseAddr("2001:db8::2")) ||
-		rateLimitPrefix(netip.MustParseAddr("2001:db8::1")) == rateLimitPrefix(netip.MustParseAddr("2001:db8:0:1::1")) {
-		t.Error("budgets of IPv6 are not those of a /64")
-	}
-}
-
 // A client that sends a body slowly is cut off, and does not delay other clients.
 func TestSlowBodyTimesOut(t *testing.T) {
 	const patience = 300 * time.Millisecond
 	refusals := make(chan error, 1)
 	g := &authMiddleware{
-		cfg: Config{Log: slog.New(slog.DiscardHandler), Now: time.Now}, bodyTimeout: patience, bodyReaders: newSemaphore("", 1, 1),
+		cfg: Config{Log: slog.New(slog.DiscardHandler), Now: time.Now}, bodyTimeout: patience, bodyReaders: throttle.NewSemaphore("", 1, 1),
 		metrics: newMetrics(prometheus.NewRegistry(), func() uint64 { return 0 }),
 	}
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -318,7 +282,7 @@ func TestHooksHaveSeparateConcurrencyLimit(t *testing.T) {
 	if _, err := io.WriteString(sender, "x"); err != nil { // returns when it is read
 		t.Fatal(err)
 	}
-	release, err := s.webhooks.auth.memberInFlight.acquire(creator)
+	release, err := s.webhooks.auth.memberInFlight.Acquire(creator)
 	if err != nil {
 		t.Fatalf("while a hook sends slowly: %v", err)
 	}
@@ -332,50 +296,29 @@ func TestHooksHaveSeparateConcurrencyLimit(t *testing.T) {
 	}
 }
 
-// A limiter has a limited size, and keeps the active clients.
-func TestLimiterIsBounded(t *testing.T) {
-	l := newRateLimiter[int](Rate{PerSecond: 0.001, Burst: 1})
-	now := time.Now()
-	for i := range 5 * maxBuckets {
-		l.allow(i, now)
-		l.allow(-1, now)
-	}
-	if n := len(l.current) + len(l.previous); n > 2*maxBuckets {
-		t.Errorf("%d buckets", n)
-	}
-	if _, ok := l.allow(-1, now); ok {
-		t.Error("an active key got a new budget")
-	}
-	for _, s := range []string{"", "50", "50:", ":5", "0:5", "-1:5", "5:0", "nan:5", "inf:5", "1:1:1"} {
-		if _, err := ParseRate(s); err == nil {
-			t.Errorf("rate %q was taken", s)
-		}
-	}
-}
-
 // The client never gets the text of an error without a code, and all unauthenticated clients get the same
 // response.
 func TestProblemDocuments(t *testing.T) {
-	p, _ := newProblem(errors.New("dial tcp 10.0.0.1: secret"), "id")
+	p, _ := problem.New(errors.New("dial tcp 10.0.0.1: secret"), "id")
 	if p.Status != 500 || p.Detail != "" || p.Type != "urn:unibus:error:internal" {
 		t.Errorf("foreign: %+v", p)
 	}
-	if p, _ := newProblem(bus.E(bus.Internal, "record of secret"), "id"); p.Detail != "" {
+	if p, _ := problem.New(bus.E(bus.Internal, "record of secret"), "id"); p.Detail != "" {
 		t.Errorf("internal: %+v", p)
 	}
-	if p, _ := newProblem(bus.E("made_up", "x"), "id"); p.Status != 500 {
+	if p, _ := problem.New(bus.E("made_up", "x"), "id"); p.Status != 500 {
 		t.Errorf("unknown code: %+v", p)
 	}
-	x, hx := newProblem(bus.E(bus.Unauthenticated, "the nonce was used before").WithHint("x"), "id1")
-	y, hy := newProblem(errUnauthenticated, "id2")
+	x, hx := problem.New(bus.E(bus.Unauthenticated, "the nonce was used before").WithHint("x"), "id1")
+	y, hy := problem.New(errUnauthenticated, "id2")
 	if x != y || hx.Get("WWW-Authenticate") != hy.Get("WWW-Authenticate") {
 		t.Errorf("%+v and %+v differ", x, y)
 	}
-	p, h := newProblem(tooManyRequests(1500*time.Millisecond, "key", Rate{0.5, 3}, "UNIBUS_RATE_KEY"), "id")
+	p, h := problem.New(throttle.TooManyRequests(1500*time.Millisecond, "key", throttle.Rate{PerSecond: 0.5, Burst: 3}, "UNIBUS_RATE_KEY"), "id")
 	if p.Status != 429 || p.Type != "urn:unibus:error:unavailable" || h.Get("Retry-After") != "2" {
 		t.Errorf("limited: %+v %v", p, h)
 	}
-	p, h = newProblem(bus.E(bus.Unavailable, "no quorum").WithHint("unibusctl cluster status"), "id")
+	p, h = problem.New(bus.E(bus.Unavailable, "no quorum").WithHint("unibusctl cluster status"), "id")
 	if p.Status != 503 || h.Get("Retry-After") != "2" || p.Hint == "" || p.RequestID != "id" {
 		t.Errorf("unavailable: %+v %v", p, h)
 	}

@@ -18,6 +18,7 @@ import (
 	"unibus.internal/bus/sig"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/room/files"
+	"unibus.internal/services/membership/internal/api/problem"
 )
 
 // This file serves the files of rooms. File contents are the only bodies that are neither JSON nor small, so they are
@@ -64,9 +65,6 @@ type blobTag string
 
 func blobETag(b bus.BlobInfo) string { return strconv.Quote(b.SHA256) }
 
-// errRange is the error for a byte range outside the file.
-var errRange = bus.E(bus.Invalid, "the requested byte range is not valid for this file")
-
 // putBlob handles the upload of a file to a room, storing the body as it arrives. The file becomes visible only once
 // all of it is stored and matches the signed digest.
 func (a *api) putBlob(x *exchange, in *putBlobRequest) error {
@@ -76,7 +74,7 @@ func (a *api) putBlob(x *exchange, in *putBlobRequest) error {
 		return invalidf("Content-Length is required for a file")
 	}
 
-	releaseTransfer, err := a.transfers.acquire(c.key)
+	releaseTransfer, err := a.transfers.Acquire(c.key)
 	if err != nil {
 		return x.markNoEffect(err) // tells the client that nothing was changed
 	}
@@ -233,7 +231,7 @@ func (c *caller) changeBlob(
 
 // getBlob handles the download of a room's file, or of one byte range of it.
 func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
-	release, err := a.transfers.acquire(x.caller.key)
+	release, err := a.transfers.Acquire(x.caller.key)
 	if err != nil {
 		return err
 	}
@@ -327,7 +325,7 @@ func (a *api) sendBlob(x *exchange, room bus.RoomID, blob bus.StoredBlob, offset
 
 // parseRange parses a Range header (RFC 9110, section 14.2) for a file of the given size, and returns the bytes to
 // send. Unless the header is exactly one well-formed range, it selects the whole file and partial is false. It returns
-// errRange if the range lies outside the file.
+// problem.ErrRange if the range lies outside the file.
 func parseRange(header string, size int64) (offset, length int64, partial bool, err error) {
 	spec, hasUnit := strings.CutPrefix(header, "bytes=")
 	from, to, hasDash := strings.Cut(spec, "-")
@@ -341,11 +339,11 @@ func parseRange(header string, size int64) (offset, length int64, partial bool, 
 	last, err2 := strconv.ParseInt("0"+to, 10, 64)
 	switch {
 	case err1 != nil || err2 != nil:
-		return 0, 0, false, errRange
+		return 0, 0, false, problem.ErrRange
 	case from == "": // "-N" means the last N bytes
 		last = min(last, size)
 		if last == 0 {
-			return 0, 0, false, errRange
+			return 0, 0, false, problem.ErrRange
 		}
 		return size - last, last, true, nil
 	case to == "": // "N-" means from N to the end
@@ -355,7 +353,7 @@ func parseRange(header string, size int64) (offset, length int64, partial bool, 
 	}
 
 	if first >= size {
-		return 0, 0, false, errRange
+		return 0, 0, false, problem.ErrRange
 	}
 	last = min(last, size-1)
 	return first, last - first + 1, true, nil

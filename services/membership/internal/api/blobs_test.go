@@ -11,8 +11,6 @@ import (
 	"time"
 
 	"github.com/go-chi/chi/v5"
-
-	"unibus.internal/bus"
 )
 
 // Every Range header gives either existing bytes or the whole file.
@@ -32,33 +30,6 @@ func FuzzParseRange(f *testing.F) {
 			t.Errorf("%q of %d: %d bytes from %d, partial %v", header, size, n, offset, partial)
 		}
 	})
-}
-
-// The transfers of one user are limited, and so are all transfers of a node.
-func TestTransferLimits(t *testing.T) {
-	tr := newSemaphore("files on their way", maxTransfers, maxTransfersPerUser)
-	var release []func()
-	for i := range maxTransfers {
-		l, err := tr.acquire(bus.UserKey{byte(i / maxTransfersPerUser)})
-		if err != nil {
-			t.Fatal(err)
-		}
-		release = append(release, l)
-		if (i+1)%maxTransfersPerUser == 0 && i+1 < maxTransfers {
-			if _, err := tr.acquire(bus.UserKey{byte(i / maxTransfersPerUser)}); err == nil {
-				t.Errorf("%d of one user", maxTransfersPerUser+1)
-			}
-		}
-	}
-	if _, err := tr.acquire(bus.UserKey{255}); bus.CodeOf(err) != bus.Unavailable {
-		t.Errorf("%d at once: %v", maxTransfers+1, err)
-	}
-	for _, l := range release {
-		l()
-	}
-	if tr.inUse() != 0 || len(tr.perUser) != 0 {
-		t.Errorf("%d are left, of %d users", tr.total, len(tr.perUser))
-	}
 }
 
 // The auth middleware leaves only the body of the upload route unread, however the path is escaped.

@@ -5,6 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/audit"
+	"unibus.internal/services/membership/internal/api/throttle"
 )
 
 // denialAuditor records denied requests in the audit log; package admin records changes. An entry names
@@ -13,17 +14,17 @@ type denialAuditor struct {
 	writer  *audit.Writer
 	now     func() time.Time
 	metrics *metrics
-	denials *rateLimiter[bus.UserKey]
+	denials *throttle.RateLimiter[bus.UserKey]
 }
 
 // denialRate limits the recorded rejections of one key. Otherwise a client that is rejected in a loop could push all
 // other entries out of the audit log.
-var denialRate = Rate{PerSecond: 0.2, Burst: 20}
+var denialRate = throttle.Rate{PerSecond: 0.2, Burst: 20}
 
 // recordDenial writes an audit log entry for a request by a known key that failed authentication or authorization.
 // Entries are rate limited per key.
 func (a *denialAuditor) recordDenial(c *caller, act action, affected target, code bus.Code, detail string) {
-	if _, ok := a.denials.allow(c.key, a.now()); !ok {
+	if _, ok := a.denials.Allow(c.key, a.now()); !ok {
 		a.metrics.auditDropped.Inc()
 		return
 	}

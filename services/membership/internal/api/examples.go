@@ -7,6 +7,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/health/condition"
+	"unibus.internal/services/membership/internal/api/problem"
+	"unibus.internal/services/membership/internal/api/throttle"
 )
 
 // These are the examples in the documentation. They have the types of real responses, so they always match
@@ -144,18 +146,18 @@ var (
 // exampleProblem returns an example problem document for an HTTP status, for the OpenAPI document. It is built by the
 // same code as real error responses.
 func exampleProblem(status int) bus.Problem {
-	for code, s := range statusByCode {
+	for code, s := range problem.StatusByCode {
 		if s == status {
-			p, _ := newProblem(bus.E(code, "in words for people"), "5f0c1f2e3d4c5b6a")
+			p, _ := problem.New(bus.E(code, "in words for people"), "5f0c1f2e3d4c5b6a")
 			return p
 		}
 	}
 
 	if status == http.StatusRequestEntityTooLarge {
-		p, _ := newProblem(bodyTooLarge(64<<10), "5f0c1f2e3d4c5b6a")
+		p, _ := problem.New(problem.BodyTooLarge(64<<10), "5f0c1f2e3d4c5b6a")
 		return p
 	}
 	// What remains is 429, which has no error code of its own.
-	p, _ := newProblem(tooManyRequests(time.Second, "key", Rate{50, 200}, "UNIBUS_RATE_KEY"), "5f0c1f2e3d4c5b6a") // 50 requests per second, in bursts of up to 200
+	p, _ := problem.New(throttle.TooManyRequests(time.Second, "key", throttle.Rate{PerSecond: 50, Burst: 200}, "UNIBUS_RATE_KEY"), "5f0c1f2e3d4c5b6a") // 50 requests per second, in bursts of up to 200
 	return p
 }

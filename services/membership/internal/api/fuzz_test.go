@@ -4,9 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"net/http"
 	"net/http/httptest"
-	"net/netip"
 	"reflect"
 	"strings"
 	"testing"
@@ -142,43 +140,4 @@ func timesIn(v reflect.Value) (all []time.Time) {
 		}
 	}
 	return all
-}
-
-// FuzzClientAddress: a client cannot choose the address whose rate limit its request uses. That is the
-// peer's own address, or the last one that a trusted proxy has added.
-func FuzzClientAddress(f *testing.F) {
-	trusted := []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8")}
-	for _, s := range []string{
-		"203.0.113.9", "10.1.1.1", "1.2.3.4, 10.0.0.1", "evil, 1.2.3.4", "::ffff:10.0.0.1",
-		"fe80::1%eth0", "[2001:db8::1]:443", ",,", "", "1.2.3.4:99, unknown", "203.0.113.9\n10.0.0.1",
-	} {
-		f.Add("198.51.100.7:1234", s)
-		f.Add("10.0.0.2:1234", s)
-		f.Add("[fd00::2]:1234", s)
-	}
-	f.Fuzz(func(t *testing.T, peer, forwarded string) {
-		r := httptest.NewRequest(http.MethodGet, "/", nil)
-		r.RemoteAddr = peer
-		plain := clientAddress(r, nil)
-		r.Header["X-Forwarded-For"] = []string{forwarded}
-		if got := clientAddress(r, nil); got != plain {
-			t.Errorf("%q without proxies is %s with the header, %s without", peer, got, plain)
-		}
-		got := clientAddress(r, trusted)
-		if !containsAddr(trusted, plain) && got != plain {
-			t.Errorf("%q is no proxy and passes for %s by %q", peer, got, forwarded)
-		}
-		if got.Zone() != "" || got.Is4In6() {
-			t.Errorf("%q, %q: %s has two spellings", peer, forwarded, got)
-		}
-		if containsAddr(trusted, plain) {
-			r.Header["X-Forwarded-For"] = []string{forwarded + ", 203.0.113.50"}
-			if got := clientAddress(r, trusted); got != netip.MustParseAddr("203.0.113.50") {
-				t.Errorf("the proxy saw 203.0.113.50, and by %q it is %s", forwarded, got)
-			}
-		}
-		if b := rateLimitPrefix(got); got.IsValid() && (!b.IsValid() || !b.Contains(got) || b.Bits() < 32) {
-			t.Errorf("%s has the budget %s", got, b)
-		}
-	})
 }

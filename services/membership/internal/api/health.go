@@ -2,6 +2,8 @@ package api
 
 import (
 	"net/http"
+
+	"unibus.internal/services/membership/internal/api/problem"
 )
 
 // probeMethods are the HTTP methods with which load balancers and monitors probe the health endpoints. HAProxy sends
@@ -10,7 +12,7 @@ var probeMethods = []string{http.MethodGet, http.MethodHead, http.MethodOptions}
 
 // serveLivez responds with 200 for as long as the process runs.
 func serveLivez(w http.ResponseWriter, _ *http.Request) {
-	writeJSON(w, http.StatusOK, map[string]string{"status": "ok"})
+	problem.WriteJSON(w, http.StatusOK, map[string]string{"status": "ok"})
 }
 
 // healthHandler returns the handler of /healthz or /readyz, which responds with the body that check returns. The status
@@ -22,6 +24,6 @@ func healthHandler[Body any](check func() (body Body, isReady bool)) http.Handle
 		if !isReady {
 			status = http.StatusServiceUnavailable
 		}
-		writeJSON(w, status, body)
+		problem.WriteJSON(w, status, body)
 	}
 }

@@ -97,7 +97,7 @@ type jsonObject map[string]any
 // buildOpenAPI returns the OpenAPI document as JSON. It is generated from the same table of operations as the router.
 func buildOpenAPI(version string) []byte {
 	schemas := &schemaBuilder{components: map[string]*schema{}}
-	problem := schemas.schemaFor(reflect.TypeFor[bus.Problem]())
+	problemSchema := schemas.schemaFor(reflect.TypeFor[bus.Problem]())
 
 	// The error responses are shared by all operations.
 	responses := jsonObject{}
@@ -123,7 +123,7 @@ func buildOpenAPI(version string) []byte {
 		}
 		responses[strconv.Itoa(status)] = jsonObject{
 			"description": text, "headers": headers,
-			"content": jsonObject{"application/problem+json": jsonObject{"schema": problem, "example": exampleProblem(status)}},
+			"content": jsonObject{"application/problem+json": jsonObject{"schema": problemSchema, "example": exampleProblem(status)}},
 		}
 	}
 

@@ -22,6 +22,8 @@ import (
 	"unibus.internal/services/membership/internal/accounts/connevents"
 	"unibus.internal/services/membership/internal/accounts/issuerkeys"
 	"unibus.internal/services/membership/internal/accounts/streamaudit"
+	"unibus.internal/services/membership/internal/api/problem"
+	"unibus.internal/services/membership/internal/api/throttle"
 	"unibus.internal/services/membership/internal/rooms/gateway"
 	"unibus.internal/services/membership/internal/rooms/presence"
 	"unibus.internal/services/membership/internal/rooms/queues"
@@ -91,9 +93,9 @@ type api struct {
 	routes     chi.Router
 	operations map[string]*operation // by method and path, such as "GET /v1/me"
 
-	auditVerifySem chan struct{} // held while a request reads the whole audit log
-	transfers      *semaphore    // current uploads and downloads
-	largeBodies    *semaphore    // held while a large body is read
+	auditVerifySem chan struct{}       // held while a request reads the whole audit log
+	transfers      *throttle.Semaphore // current uploads and downloads
+	largeBodies    *throttle.Semaphore // held while a large body is read
 	quotas         *quotaManager
 	metrics        *metrics
 }
@@ -176,7 +178,7 @@ func (a *api) readLargeBody(x *exchange, act action) error {
 	}
 
 	// Limit how many large bodies are read at once.
-	release, err := a.largeBodies.acquire(x.caller.key)
+	release, err := a.largeBodies.Acquire(x.caller.key)
 	if err != nil {
 		return x.markNoEffect(err)
 	}
@@ -189,7 +191,7 @@ func (a *api) readLargeBody(x *exchange, act action) error {
 	}
 
 	if int64(len(body)) > x.op.maxBodySize {
-		return bodyTooLarge(x.op.maxBodySize)
+		return problem.BodyTooLarge(x.op.maxBodySize)
 	}
 	if sig.DigestOf(body) != x.digest || len(x.r.Trailer) > 0 { // the protocol forbids HTTP trailers
 		return x.rejectAuth("signature", nil)

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/line"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/services/membership/internal/api/throttle"
 	"unibus.internal/services/membership/internal/rooms/recorder"
 )
 
@@ -33,7 +34,7 @@ type publishStreamQuery struct {
 // connection to this node's recorder, the component that stores the messages of durable rooms. The request must name
 // this node and be signed for this TLS connection, and the caller must have write access to a durable room.
 func publishStreamOperation() operation {
-	slots := newSemaphore("publish streams", maxPublishStreams, maxPublishStreamsPerUser)
+	slots := throttle.NewSemaphore("publish streams", maxPublishStreams, maxPublishStreamsPerUser)
 	spec := operationSpec{id: "openLine", method: http.MethodGet, path: publishStreamPath}
 
 	return newOperation[publishStreamQuery, emptyRequest](spec, publishStreamOpen, []int{http.StatusSwitchingProtocols},
@@ -49,7 +50,7 @@ func publishStreamOperation() operation {
 				return bus.E(bus.Forbidden, "you do not have write access to any durable room")
 			}
 
-			release, err := slots.acquire(x.caller.key)
+			release, err := slots.Acquire(x.caller.key)
 			if err != nil {
 				return err
 			}
@@ -67,7 +68,7 @@ func publishStreamOperation() operation {
 			sentTooEarly := buffered.Reader.Buffered() > 0 // a client must wait for the response before it sends anything
 			go func() {
 				defer release()
-				defer x.auth.conns.onConnState(conn, http.StateClosed) // net/http doesn't report the close of a hijacked connection
+				defer x.auth.conns.OnConnState(conn, http.StateClosed) // net/http doesn't report the close of a hijacked connection
 				if sentTooEarly {
 					line.ForceClose(conn)
 					return

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/room/files"
+	"unibus.internal/services/membership/internal/api/problem"
 	"unibus.internal/services/membership/internal/plural"
 )
 
@@ -143,8 +144,8 @@ func (m *quotaManager) chargeChange(c *caller, act action, bodySize int) error {
 	defer m.mu.Unlock()
 	if limits.Changes > 0 && usage.changes+cost > float64(limits.Changes) {
 		// The count drains steadily over a day, so the client may retry after the time that one change takes to drain.
-		return &rateLimitedError{quotaExceededError(bus.Unavailable, c.access.User,
-			fmt.Sprintf("%d changes in a day", limits.Changes)), day / time.Duration(limits.Changes)}
+		return problem.RateLimited(quotaExceededError(bus.Unavailable, c.access.User,
+			fmt.Sprintf("%d changes in a day", limits.Changes)), day/time.Duration(limits.Changes))
 	}
 	usage.changes += cost
 	return nil

@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/services/membership/internal/api/problem"
 )
 
 // reclaimRetryAfter is the Retry-After delay for a host whose username is still in use by another host.
@@ -60,7 +61,7 @@ func (m *authMiddleware) planEnrollment(ctx context.Context, x *exchange, in enr
 		// The token is "ubi_", the invite's public ID of 16 characters, and a secret. Log only the ID.
 		m.audit.recordDenial(x.newCaller(), inviteRedeem, target{}, bus.Unauthenticated, fmt.Sprintf("invite %.16s: %s", in.Token[4:], e.Msg))
 		if errors.Is(err, change.ErrNotAbsent) { // the host that has this username hasn't been gone for long enough
-			return &rateLimitedError{e, reclaimRetryAfter}
+			return problem.RateLimited(e, reclaimRetryAfter)
 		}
 	}
 	if plan == nil { // rejected, or (with a nil err) not a reusable invite
@@ -69,8 +70,8 @@ func (m *authMiddleware) planEnrollment(ctx context.Context, x *exchange, in enr
 	// Hosts enroll one at a time. Limit those that are waiting, so that they can't take the slots of other requests.
 	// The zero key makes all hosts share one limit.
 	if x.releaseEnrollment, err = m.acquireSlot(m.enrollments, bus.UserKey{}); err != nil {
-		return &rateLimitedError{bus.E(bus.Unavailable, "too many hosts are joining at the "+
-			"moment; try again").WithHint("repeat the command"), time.Second}
+		return problem.RateLimited(bus.E(bus.Unavailable, "too many hosts are joining at the "+
+			"moment; try again").WithHint("repeat the command"), time.Second)
 	}
 	x.enrollment = plan
 	return nil

@@ -11,6 +11,7 @@ import (
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/services/membership/internal/api/sso"
+	"unibus.internal/services/membership/internal/api/throttle"
 )
 
 // This file serves the single sign-on (OIDC) offer and the admin routes that configure the identity
@@ -30,7 +31,7 @@ const (
 func (m *authMiddleware) handleSSOOffer(w http.ResponseWriter, r *http.Request) {
 	x := &exchange{
 		auth: m, w: w, r: r, requestID: newRequestID(), start: m.cfg.Now(),
-		remoteAddr: clientAddress(r, m.cfg.Proxies), route: ssoPath,
+		remoteAddr: throttle.ClientAddress(r, m.cfg.Proxies), route: ssoPath,
 	}
 	defer x.logRequest()
 	w.Header().Set("X-Request-Id", x.requestID)
@@ -46,8 +47,8 @@ func (m *authMiddleware) handleSSOOffer(w http.ResponseWriter, r *http.Request) 
 // buildSSOOffer returns the identity provider's client settings and a new sign-in challenge. It fails if the client is
 // rate limited, this node's access data may be stale, or single sign-on is off.
 func (m *authMiddleware) buildSSOOffer(x *exchange) (bus.SSOOffer, error) {
-	if wait, ok := m.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), m.cfg.Now()); !ok {
-		return bus.SSOOffer{}, x.rateLimitError("address", wait, m.addressLimiter.rate, "UNIBUS_RATE_ADDRESS")
+	if wait, ok := m.addressLimiter.Allow(throttle.NetworkOf(x.remoteAddr), m.cfg.Now()); !ok {
+		return bus.SSOOffer{}, x.rateLimitError("address", wait, m.addressLimiter.Rate, "UNIBUS_RATE_ADDRESS")
 	}
 
 	var provider bus.SSO

@@ -18,6 +18,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/hook"
+	"unibus.internal/services/membership/internal/api/problem"
+	"unibus.internal/services/membership/internal/api/throttle"
 	"unibus.internal/services/membership/internal/rooms/recorder"
 )
 
@@ -46,12 +48,12 @@ const unknownHookText = "no such hook, or it has expired or was revoked: see uni
 type webhookHandler struct {
 	auth        *authMiddleware
 	recorder    *recorder.Recorder
-	inFlight    *semaphore // separate from the members' limit, so that the owner of a busy hook can still revoke it
-	largeBodies *semaphore
-	parseSem    chan struct{} // held while a document is parsed, because that takes many times its size in memory
-	longPolls   *semaphore    // readers that wait for messages, per hook: see handleRead
-	shortPolls  *semaphore    // all other readers, per hook creator
-	stopping    chan struct{} // closed when the server stops, so that nobody waits any longer
+	inFlight    *throttle.Semaphore // separate from the members' limit, so that the owner of a busy hook can still revoke it
+	largeBodies *throttle.Semaphore
+	parseSem    chan struct{}       // held while a document is parsed, because that takes many times its size in memory
+	longPolls   *throttle.Semaphore // readers that wait for messages, per hook: see handleRead
+	shortPolls  *throttle.Semaphore // all other readers, per hook creator
+	stopping    chan struct{}       // closed when the server stops, so that nobody waits any longer
 
 	warned map[string]bool // expiry warnings already handled; only WarnExpiringHooks uses it
 }
@@ -81,7 +83,7 @@ func (wh *webhookHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	// x.route appears in the log and in metrics, so it omits the secret that the path may contain.
 	x := &exchange{
 		auth: wh.auth, w: w, r: r, requestID: newRequestID(), start: wh.auth.cfg.Now(),
-		remoteAddr: clientAddress(r, wh.auth.cfg.Proxies), route: webhookPath,
+		remoteAddr: throttle.ClientAddress(r, wh.auth.cfg.Proxies), route: webhookPath,
 	}
 	defer x.logRequest()
 	w.Header().Set("X-Request-Id", x.requestID)
@@ -102,7 +104,7 @@ func (wh *webhookHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(resp.status)
 		_, _ = w.Write(resp.lines.Bytes())
 	case resp.ack != nil:
-		writeJSON(w, resp.status, resp.ack)
+		problem.WriteJSON(w, resp.status, resp.ack)
 	case resp.text != "":
 		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 		w.Header().Set("X-Content-Type-Options", "nosniff")
@@ -123,7 +125,7 @@ func (wh *webhookHandler) handlePost(x *exchange) hookResponse {
 		x.w.Header().Set("Allow", http.MethodPost)
 		return hookResponse{status: http.StatusMethodNotAllowed, text: "a hook takes POST"}
 	}
-	if _, ok := auth.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), auth.cfg.Now()); !ok {
+	if _, ok := auth.addressLimiter.Allow(throttle.NetworkOf(x.remoteAddr), auth.cfg.Now()); !ok {
 		return wh.unavailable(x, "rate_address")
 	}
 
@@ -179,12 +181,12 @@ func authenticateHook(state access.State, r *http.Request) (*access.Access, *sig
 	return nil, nil
 }
 
-// markAuthenticated records that the request comes from this hook. If the hook has too many connections, this one is
+// MarkAuthenticated records that the request comes from this hook. If the hook has too many connections, this one is
 // closed.
 func (wh *webhookHandler) markAuthenticated(x *exchange, hookAccess *access.Access) {
 	x.key = hookAccess.User.Key
 	x.authenticated = true
-	if !wh.auth.conns.markAuthenticated(x.r.Context(), x.key) {
+	if !wh.auth.conns.MarkAuthenticated(x.r.Context(), x.key) {
 		x.w.Header().Set("Connection", "close")
 	}
 }
@@ -253,7 +255,7 @@ func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, 
 
 	// Read the body.
 	if n := x.r.ContentLength; n < 0 || n > largeHookBodySize {
-		release, err := wh.largeBodies.acquire(rateKey)
+		release, err := wh.largeBodies.Acquire(rateKey)
 		if err != nil {
 			return wh.unavailable(x, "concurrency")
 		}
@@ -278,7 +280,7 @@ func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, 
 		wh.markAuthenticated(x, hookAccess)
 	}
 
-	releaseInFlight, err := wh.inFlight.acquire(rateKey)
+	releaseInFlight, err := wh.inFlight.Acquire(rateKey)
 	if err != nil {
 		return wh.unavailable(x, "concurrency")
 	}

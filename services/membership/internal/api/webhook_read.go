@@ -17,6 +17,8 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/services/membership/internal/api/problem"
+	"unibus.internal/services/membership/internal/api/throttle"
 )
 
 const (
@@ -115,7 +117,7 @@ func lettersOnly(name string) string {
 // body.
 func (wh *webhookHandler) retryLater(x *exchange, reason, text string) hookResponse {
 	x.reason = reason
-	x.w.Header().Set("Retry-After", strconv.Itoa(int(retryAfter/time.Second)))
+	x.w.Header().Set("Retry-After", strconv.Itoa(int(problem.RetryAfter/time.Second)))
 	return hookResponse{status: http.StatusServiceUnavailable, text: text + "; repeat the request, here or on another node"}
 }
 
@@ -141,7 +143,7 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 		}
 	}
 
-	if _, ok := auth.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), auth.cfg.Now()); !ok {
+	if _, ok := auth.addressLimiter.Allow(throttle.NetworkOf(x.remoteAddr), auth.cfg.Now()); !ok {
 		return wh.retryLater(x, "rate_address", "too many requests from this address")
 	}
 	secretHash := bus.HashHookSecret(headerSecret(x.r))
@@ -168,7 +170,7 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 	_ = control.SetWriteDeadline(time.Now().Add(q.wait + readResponseTimeout))
 
 	if q.wait > 0 && !q.newest {
-		release, err := wh.longPolls.acquire(tokenAccess.User.Key)
+		release, err := wh.longPolls.Acquire(tokenAccess.User.Key)
 		if err == nil {
 			defer release()
 			return wh.longPoll(x, secretHash, tokenAccess.User, q)
@@ -185,7 +187,7 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 	// Reads that don't wait have their own concurrency limit, per creator of the token. A creator is identified by
 	// their first key, which a key rotation doesn't change.
 	creator, _ := bus.ParseUserKey(tokenAccess.User.CreatedBy) // an owner of the room, so this is a key
-	release, err := wh.shortPolls.acquire(wh.auth.cfg.View.State().Person(creator).First)
+	release, err := wh.shortPolls.Acquire(wh.auth.cfg.View.State().Person(creator).First)
 	if err != nil {
 		return wh.retryLater(x, "concurrency", err.Error())
 	}

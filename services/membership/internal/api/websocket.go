@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"net"
 	"net/http"
 	"slices"
 	"strings"
@@ -11,6 +10,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/workload"
 	"unibus.internal/services/membership/internal/api/bridge"
+	"unibus.internal/services/membership/internal/api/throttle"
 	"unibus.internal/services/membership/internal/node/health"
 )
 
@@ -20,7 +20,7 @@ import (
 func (m *authMiddleware) handleWebSocket(w http.ResponseWriter, r *http.Request) {
 	x := &exchange{
 		auth: m, w: w, r: r, requestID: newRequestID(), start: m.cfg.Now(),
-		remoteAddr: clientAddress(r, m.cfg.Proxies), route: bus.WebSocketPath,
+		remoteAddr: throttle.ClientAddress(r, m.cfg.Proxies), route: bus.WebSocketPath,
 	}
 	defer x.logRequest()
 	w.Header().Set("X-Request-Id", x.requestID)
@@ -30,17 +30,17 @@ func (m *authMiddleware) handleWebSocket(w http.ResponseWriter, r *http.Request)
 		return
 	}
 
-	conn, _ := r.Context().Value(connContextKey{}).(net.Conn)
+	conn := throttle.ConnOf(r.Context())
 	ctx := context.WithoutCancel(r.Context())
 	upgraded, err := m.cfg.Bridge.Open(w, r, bridge.Peer{
-		Address: x.remoteAddr, Network: rateLimitPrefix(x.remoteAddr),
+		Address: x.remoteAddr, Network: throttle.NetworkOf(x.remoteAddr),
 		// Admit runs once nats-server has accepted the login. It admits only users, not services or operators, and only
 		// within the user's connection limit.
 		Admit: func(c access.Credential) (bus.UserKey, bool) {
 			key, isUser := m.findUser(ctx, c)
-			return key, isUser && m.conns.markAuthenticated(ctx, key)
+			return key, isUser && m.conns.MarkAuthenticated(ctx, key)
 		},
-		OnClose: func() { m.conns.onConnState(conn, http.StateClosed) }, // net/http doesn't report the closing of an upgraded connection
+		OnClose: func() { m.conns.OnConnState(conn, http.StateClosed) }, // net/http doesn't report the closing of an upgraded connection
 	})
 
 	switch {
@@ -56,8 +56,8 @@ func (m *authMiddleware) handleWebSocket(w http.ResponseWriter, r *http.Request)
 // checkUpgrade checks a WebSocket handshake before connecting to the NATS server. It checks the rate limit, the Origin
 // and Upgrade headers, and that this node is ready and has WebSocket enabled.
 func (m *authMiddleware) checkUpgrade(x *exchange) error {
-	if wait, ok := m.addressLimiter.allow(rateLimitPrefix(x.remoteAddr), m.cfg.Now()); !ok {
-		return x.rateLimitError("address", wait, m.addressLimiter.rate, "UNIBUS_RATE_ADDRESS")
+	if wait, ok := m.addressLimiter.Allow(throttle.NetworkOf(x.remoteAddr), m.cfg.Now()); !ok {
+		return x.rateLimitError("address", wait, m.addressLimiter.Rate, "UNIBUS_RATE_ADDRESS")
 	}
 
 	switch origins := x.r.Header.Values("Origin"); {

@@ -1,4 +1,4 @@
-package api
+package throttle
 
 import (
 	"container/list"
@@ -25,11 +25,11 @@ const (
 	anonIdleTimeout = 10 * time.Second
 )
 
-// connLimiter limits the number of open HTTP connections, so that the process never runs out of file descriptors.
+// ConnLimiter limits the number of open HTTP connections, so that the process never runs out of file descriptors.
 // Without free descriptors it could not even answer a load balancer. At the limit, it closes the oldest connection that
 // has not yet carried a signed request. An address that opens many connections thus loses mostly its own, and a user
 // has as long as possible to send a first request.
-type connLimiter struct {
+type ConnLimiter struct {
 	maxConns int
 	proxies  []netip.Prefix
 
@@ -45,27 +45,27 @@ type trackedConn struct {
 	conn        net.Conn
 	network     netip.Prefix
 	user        bus.UserKey   // the user who has signed a request on it; zero: none
-	anonElement *list.Element // its entry in connLimiter.anonymous; nil if it has a user
+	anonElement *list.Element // its entry in ConnLimiter.anonymous; nil if it has a user
 	idleTimer   *time.Timer
 }
 
-// newConnLimiter returns a connLimiter that allows limit connections. If limit is 0, it allows three quarters of the
+// NewConnLimiter returns a ConnLimiter that allows limit connections. If limit is 0, it allows three quarters of the
 // process's open file limit, but at most 16,384, because a connection needs 38 KB of memory.
-func newConnLimiter(limit int, proxies []netip.Prefix) *connLimiter {
+func NewConnLimiter(limit int, proxies []netip.Prefix) *ConnLimiter {
 	var fileLimit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &fileLimit); limit == 0 && err == nil {
 		limit = int(min(fileLimit.Cur*3/4, maxDefaultConns))
 	}
 
-	return &connLimiter{
+	return &ConnLimiter{
 		maxConns: limit, proxies: proxies, conns: map[net.Conn]*trackedConn{}, anonymous: list.New(),
 		anonPerAddress: map[netip.Prefix]int{}, perUser: map[bus.UserKey]int{},
 	}
 }
 
-// onConnState implements http.Server's ConnState. It tracks connections as they open and close, and closes an
+// OnConnState implements http.Server's ConnState. It tracks connections as they open and close, and closes an
 // unauthenticated connection that stays idle for anonIdleTimeout.
-func (l *connLimiter) onConnState(c net.Conn, state http.ConnState) {
+func (l *ConnLimiter) OnConnState(c net.Conn, state http.ConnState) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
@@ -86,9 +86,9 @@ func (l *connLimiter) onConnState(c net.Conn, state http.ConnState) {
 
 // addConn starts tracking a new connection as unauthenticated. If its address or the whole server is at its limit,
 // addConn first closes an older unauthenticated connection. The caller must hold mu.
-func (l *connLimiter) addConn(c net.Conn) {
+func (l *ConnLimiter) addConn(c net.Conn) {
 	from := parseAddress(c.RemoteAddr().String())
-	tracked := &trackedConn{conn: c, network: rateLimitPrefix(from)}
+	tracked := &trackedConn{conn: c, network: NetworkOf(from)}
 
 	// Trusted proxies carry many clients, so the limit per address doesn't apply to them.
 	if l.anonPerAddress[tracked.network] >= maxAnonConnsPerAddress && !containsAddr(l.proxies, from) {
@@ -105,7 +105,7 @@ func (l *connLimiter) addConn(c net.Conn) {
 
 // evictOldest closes the oldest unauthenticated connection that matches, and reports whether there was one. The caller
 // must hold mu.
-func (l *connLimiter) evictOldest(match func(*trackedConn) bool) bool {
+func (l *ConnLimiter) evictOldest(match func(*trackedConn) bool) bool {
 	for e := l.anonymous.Front(); e != nil; e = e.Next() {
 		if tracked := e.Value.(*trackedConn); match(tracked) {
 			l.removeConn(tracked)
@@ -117,7 +117,7 @@ func (l *connLimiter) evictOldest(match func(*trackedConn) bool) bool {
 }
 
 // removeConn stops tracking a connection, without closing it. The caller must hold mu.
-func (l *connLimiter) removeConn(tracked *trackedConn) {
+func (l *ConnLimiter) removeConn(tracked *trackedConn) {
 	delete(l.conns, tracked.conn)
 	l.removeAnonymous(tracked)
 	if tracked.user != (bus.UserKey{}) {
@@ -129,7 +129,7 @@ func (l *connLimiter) removeConn(tracked *trackedConn) {
 }
 
 // removeAnonymous removes a connection from the unauthenticated list. The caller must hold mu.
-func (l *connLimiter) removeAnonymous(tracked *trackedConn) {
+func (l *ConnLimiter) removeAnonymous(tracked *trackedConn) {
 	if tracked.anonElement != nil {
 		l.anonymous.Remove(tracked.anonElement)
 		addCount(l.anonPerAddress, tracked.network, -1)
@@ -155,15 +155,21 @@ func closeTCP(c net.Conn) {
 
 type connContextKey struct{}
 
-// connContext implements http.Server's ConnContext. It stores the connection for markAuthenticated.
-func (l *connLimiter) connContext(ctx context.Context, c net.Conn) context.Context {
+// ConnContext implements http.Server's ConnContext. It stores the connection for MarkAuthenticated.
+func (l *ConnLimiter) ConnContext(ctx context.Context, c net.Conn) context.Context {
 	return context.WithValue(ctx, connContextKey{}, c)
 }
 
-// markAuthenticated records that the user with this key has authenticated on the connection in ctx, which protects the
-// connection from eviction. It returns false if the user has too many connections, and this one should be closed.
-func (l *connLimiter) markAuthenticated(ctx context.Context, key bus.UserKey) bool {
+// ConnOf returns the connection that ConnContext has stored in a request's context, or nil.
+func ConnOf(ctx context.Context) net.Conn {
 	c, _ := ctx.Value(connContextKey{}).(net.Conn)
+	return c
+}
+
+// MarkAuthenticated records that the user with this key has authenticated on the connection in ctx, which protects the
+// connection from eviction. It returns false if the user has too many connections, and this one should be closed.
+func (l *ConnLimiter) MarkAuthenticated(ctx context.Context, key bus.UserKey) bool {
+	c := ConnOf(ctx)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 

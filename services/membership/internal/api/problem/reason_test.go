@@ -1,4 +1,4 @@
-package api
+package problem
 
 import (
 	"encoding/json"
@@ -16,7 +16,7 @@ func TestReasonReachesClient(t *testing.T) {
 		bus.Unauthenticated: {Reason: bus.ReasonKeyRefused},
 		bus.Internal:        {},
 	} {
-		p, _ := newProblem(bus.E(code, "other words").WithRoomReason(bus.ReasonNoRoom, "ops"), "1")
+		p, _ := New(bus.E(code, "other words").WithRoomReason(bus.ReasonNoRoom, "ops"), "1")
 		body, err := json.Marshal(p)
 		if err != nil {
 			t.Fatal(err)

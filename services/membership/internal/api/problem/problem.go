@@ -1,4 +1,5 @@
-package api
+// Package problem turns errors into the API's HTTP responses: a status, headers and a problem document (RFC 9457).
+package problem
 
 import (
 	"encoding/json"
@@ -11,14 +12,14 @@ import (
 	"unibus.internal/internal/control/audit"
 )
 
-var statusByCode = map[bus.Code]int{
+var StatusByCode = map[bus.Code]int{
 	bus.Invalid: http.StatusBadRequest, bus.Unauthenticated: http.StatusUnauthorized, bus.Forbidden: http.StatusForbidden,
 	bus.NotFound: http.StatusNotFound, bus.Conflict: http.StatusConflict, bus.Unavailable: http.StatusServiceUnavailable,
 	bus.Internal: http.StatusInternalServerError,
 }
 
-// errMethod is the error for a known path with a wrong method.
-var errMethod = bus.E(bus.Invalid, "this route does not support that HTTP method").WithHint("GET /openapi.json lists them")
+// ErrMethod is the error for a known path with a wrong method.
+var ErrMethod = bus.E(bus.Invalid, "this route does not support that HTTP method").WithHint("GET /openapi.json lists them")
 
 // tooLargeError is the error for a request body that exceeds its route's limit. It has the code bus.Invalid and the
 // HTTP status 413.
@@ -26,13 +27,13 @@ type tooLargeError struct{ error }
 
 func (e tooLargeError) Unwrap() error { return e.error }
 
-func bodyTooLarge(limit int64) error {
+func BodyTooLarge(limit int64) error {
 	return tooLargeError{bus.E(bus.Invalid, "the body is larger than %d KiB", limit>>10)}
 }
 
-// retryAfter is the Retry-After delay sent with every 503 response. A leader election takes a few seconds, and a brief
+// RetryAfter is the Retry-After delay sent with every 503 response. A leader election takes a few seconds, and a brief
 // overload less.
-const retryAfter = 2 * time.Second
+const RetryAfter = 2 * time.Second
 
 // rateLimitedError is the error for a caller who sends too many requests. It has the code bus.Unavailable, because a
 // retry can succeed, and the HTTP status 429, because the caller is the cause.
@@ -41,15 +42,8 @@ type rateLimitedError struct {
 	retry time.Duration
 }
 
-// tooManyRequests returns the error for a client that exceeds the rate r. limitKind is "address" or "key", and setting
-// is the name of the environment variable that configures the rate.
-func tooManyRequests(retry time.Duration, limitKind string, r Rate, setting string) error {
-	return &rateLimitedError{
-		bus.E(bus.Unavailable, "too many requests from this %s: the limit is %g a second, and %d at once", limitKind,
-			r.PerSecond, r.Burst).
-			WithHint("ask again in a second, and less often; %s in membership.env is the limit", setting), retry,
-	}
-}
+// RateLimited marks err, which has the code bus.Unavailable, as the caller's fault. They may try again after retry.
+func RateLimited(err *bus.Error, retry time.Duration) error { return &rateLimitedError{err, retry} }
 
 // rateLimitDelay reports whether err rejects a caller for doing too much, and how long they must wait.
 func rateLimitDelay(err error) (_ time.Duration, isLimited bool) {
@@ -66,13 +60,13 @@ func (l *rateLimitedError) Error() string { return l.err.Error() }
 
 func (l *rateLimitedError) Unwrap() error { return l.err }
 
-// newProblem converts an error to a JSON problem document and the headers to send with it. An error without a code
+// New converts an error to a JSON problem document and the headers to send with it. An error without a code
 // becomes an internal one, and the client does not get its text. An unauthenticated caller always gets the same
 // response, without a request ID.
-func newProblem(err error, requestID string) (bus.Problem, http.Header) {
+func New(err error, requestID string) (bus.Problem, http.Header) {
 	code := bus.CodeOf(err)
 	header := http.Header{}
-	status := statusByCode[code]
+	status := StatusByCode[code]
 	if status == 0 {
 		code = bus.Internal
 		status = http.StatusInternalServerError
@@ -93,11 +87,11 @@ func newProblem(err error, requestID string) (bus.Problem, http.Header) {
 	}
 
 	// A few errors have a more specific HTTP status than their code.
-	if errors.Is(err, errMethod) {
+	if errors.Is(err, ErrMethod) {
 		p.Status = http.StatusMethodNotAllowed
 		p.Title = http.StatusText(http.StatusMethodNotAllowed)
 	}
-	if errors.Is(err, errRange) {
+	if errors.Is(err, ErrRange) {
 		p.Status = http.StatusRequestedRangeNotSatisfiable
 		p.Title = http.StatusText(http.StatusRequestedRangeNotSatisfiable)
 	}
@@ -107,7 +101,7 @@ func newProblem(err error, requestID string) (bus.Problem, http.Header) {
 	}
 
 	if code == bus.Unavailable {
-		retry := retryAfter
+		retry := RetryAfter
 		if delay, isLimited := rateLimitDelay(err); isLimited {
 			p.Status = http.StatusTooManyRequests
 			p.Title = http.StatusText(http.StatusTooManyRequests)
@@ -120,14 +114,17 @@ func newProblem(err error, requestID string) (bus.Problem, http.Header) {
 	return p, header
 }
 
-func writeJSON(w http.ResponseWriter, status int, v any) {
+func WriteJSON(w http.ResponseWriter, status int, v any) {
 	w.Header().Set("Content-Type", "application/json")
-	writeBody(w, status, v)
+	WriteBody(w, status, v)
 }
 
-func writeBody(w http.ResponseWriter, status int, v any) {
+func WriteBody(w http.ResponseWriter, status int, v any) {
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.WriteHeader(status)
 	_ = json.NewEncoder(w).Encode(v)
 }
+
+// ErrRange is the error for a byte range outside the file.
+var ErrRange = bus.E(bus.Invalid, "the requested byte range is not valid for this file")

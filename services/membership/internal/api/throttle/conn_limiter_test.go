@@ -1,4 +1,4 @@
-package api
+package throttle
 
 import (
 	"log/slog"
@@ -14,16 +14,16 @@ import (
 
 // newConnLimitedServer returns a server with a connection limit. It serves every request; a request for
 // /me counts as authenticated.
-func newConnLimitedServer(t *testing.T, limit int, proxies ...netip.Prefix) (*httptest.Server, *connLimiter) {
+func newConnLimitedServer(t *testing.T, limit int, proxies ...netip.Prefix) (*httptest.Server, *ConnLimiter) {
 	t.Helper()
-	d := newConnLimiter(limit, proxies)
+	d := NewConnLimiter(limit, proxies)
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/me" && !d.markAuthenticated(r.Context(), bus.UserKey{1}) {
+		if r.URL.Path == "/me" && !d.MarkAuthenticated(r.Context(), bus.UserKey{1}) {
 			w.Header().Set("Connection", "close")
 		}
 	}))
 	s.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelDebug)
-	s.Config.ConnState, s.Config.ConnContext = d.onConnState, d.connContext
+	s.Config.ConnState, s.Config.ConnContext = d.OnConnState, d.ConnContext
 	s.StartTLS()
 	t.Cleanup(s.Close)
 	return s, d
@@ -74,17 +74,17 @@ func TestConnLimitPerAddress(t *testing.T) {
 		proxies []netip.Prefix
 		want    int
 	}{{nil, maxAnonConnsPerAddress}, {[]netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}, maxAnonConnsPerAddress + 10}} {
-		d := newConnLimiter(10*maxAnonConnsPerAddress, c.proxies)
+		d := NewConnLimiter(10*maxAnonConnsPerAddress, c.proxies)
 		for range maxAnonConnsPerAddress + 10 {
 			ours, theirs := net.Pipe()
 			t.Cleanup(func() { _, _ = ours.Close(), theirs.Close() })
-			d.onConnState(loopbackConn{ours}, http.StateNew)
+			d.OnConnState(loopbackConn{ours}, http.StateNew)
 		}
 		if len(d.conns) != c.want || d.anonymous.Len() != c.want {
 			t.Errorf("with the proxies %v %d connections are open", c.proxies, len(d.conns))
 		}
 		for conn := range d.conns {
-			d.onConnState(conn, http.StateClosed)
+			d.OnConnState(conn, http.StateClosed)
 		}
 		if len(d.conns)+d.anonymous.Len()+len(d.anonPerAddress)+len(d.perUser) != 0 {
 			t.Errorf("something is left: %+v", d)
