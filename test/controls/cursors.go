@@ -29,7 +29,7 @@ var cursors = []Control{
 	},
 	{
 		"restored-cursor", "a read hook skips what a restored room has stored under reused numbers",
-		[]Edit{{"services/membership/internal/api/read_cursor.go", "if q.after >= resume && !q.newest {", "if false {"}},
+		[]Edit{{"services/membership/internal/api/webhook/read_cursor.go", "if q.after >= resume && !q.newest {", "if false {"}},
 		[]Test{{Dir: "test/rooms", Name: "TestCursors/restore_is_reported_to_readers", WantMessage: "want status 409"}},
 	},
 	{

@@ -14,8 +14,8 @@ var roomLossControls = []Control{
 	},
 	{
 		"webhook-size", "a webhook stores the beginning of a large body",
-		[]Edit{{"services/membership/internal/api/webhook_body.go", "return data, errHookBodyTooLarge", "return data[:maxHookBodySize], nil"}},
-		[]Test{{Dir: "services/membership/internal/api", Name: "TestLargeFormKeepsItsText"}},
+		[]Edit{{"services/membership/internal/api/webhook/body.go", "return data, errHookBodyTooLarge", "return data[:maxHookBodySize], nil"}},
+		[]Test{{Dir: "services/membership/internal/api/webhook", Name: "TestLargeFormKeepsItsText"}},
 	},
 	{
 		"unconfirmed-term", "a Term that only a leader without a quorum has is reported as a success",

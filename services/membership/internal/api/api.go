@@ -14,7 +14,7 @@
 //  3. may.go checks the caller's permissions.
 //  4. For a change, package admin writes an audit entry. Before each write, operation.go repeats the checks that may be outdated.
 //
-// /hooks and /read use a token instead of a key (see webhookHandler). /metrics/… uses a separate secret for Prometheus (see
+// /hooks and /read use a token instead of a key (see webhook.Handler). /metrics/… uses a separate secret for Prometheus (see
 // package exposition).
 //
 // The route table in operations describes each route with its parameters, responses and errors. The
@@ -53,6 +53,7 @@ import (
 	"unibus.internal/services/membership/internal/api/problem"
 	"unibus.internal/services/membership/internal/api/sso"
 	"unibus.internal/services/membership/internal/api/throttle"
+	"unibus.internal/services/membership/internal/api/webhook"
 	"unibus.internal/services/membership/internal/node/health"
 	"unibus.internal/services/membership/internal/rooms/gateway"
 	"unibus.internal/services/membership/internal/rooms/presence"
@@ -116,7 +117,8 @@ type Config struct {
 type Server struct {
 	http     *http.Server
 	routes   chi.Router
-	webhooks *webhookHandler // serves /hooks and /read
+	auth     *authMiddleware
+	webhooks *webhook.Handler // serves /hooks and /read
 	scrapes  http.Handler
 
 	forecaster *forecast.Forecaster
@@ -208,22 +210,16 @@ func NewServer(cfg Config) *Server {
 	apiMetrics.registerTransferGauge(cfg.Metrics, a.transfers.InUse)
 
 	s := &Server{
+		auth:       auth,
 		bridge:     cfg.Bridge,
 		scrapes:    limitScrapes(cfg, apiMetrics),
 		forecaster: forecaster,
 		routes:     newRouter(cfg.Health, buildOpenAPI(cfg.Version), auth, a),
 		// Webhooks and read tokens authenticate with a secret, and have slots of their own.
-		webhooks: &webhookHandler{
-			warned: map[string]bool{},
-			auth:   auth, recorder: cfg.Rooms, parseSem: make(chan struct{}, maxConcurrentParses),
-			largeBodies: throttle.NewSemaphore("large messages of hooks", maxLargeBodies, maxLargeBodiesPerUser),
-			inFlight:    throttle.NewSemaphore("messages of hooks in flight", max(1, cfg.MaxRequests/2), max(1, cfg.MaxRequests/4)),
-			// Readers that wait for new messages (longPolls) and all other readers (shortPolls) have separate limits.
-			longPolls: throttle.NewSemaphore("waiting readers with a read token", max(1, cfg.MaxRequests/4),
-				max(1, cfg.MaxRequests/16)),
-			stopping:   make(chan struct{}),
-			shortPolls: throttle.NewSemaphore("reads with a read token in flight", max(1, cfg.MaxRequests/4), max(1, cfg.MaxRequests/16)),
-		},
+		webhooks: webhook.New(webhook.Config{
+			View: cfg.View, Store: cfg.Store, Recorder: cfg.Rooms, Now: cfg.Now, MaxRequests: cfg.MaxRequests,
+			LargeBodies: throttle.NewSemaphore("large messages of hooks", maxLargeBodies, maxLargeBodiesPerUser),
+		}),
 	}
 
 	s.http = &http.Server{
@@ -235,7 +231,7 @@ func NewServer(cfg Config) *Server {
 	}
 
 	// At shutdown, release the readers that are waiting for messages.
-	s.http.RegisterOnShutdown(sync.OnceFunc(func() { close(s.webhooks.stopping) }))
+	s.http.RegisterOnShutdown(sync.OnceFunc(s.webhooks.Stop))
 	return s
 }
 
@@ -303,8 +299,8 @@ func (s *Server) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	// serve one caller's response to the next.
 	w.Header().Set("Cache-Control", "no-store")
 
-	if isWebhookPath(r.URL.Path) {
-		s.webhooks.ServeHTTP(w, r)
+	if webhook.HandlesPath(r.URL.Path) {
+		s.serveWebhook(w, r)
 		return
 	}
 	if exposition.IsScrape(r) {

@@ -97,6 +97,16 @@ type exchange struct {
 	reason string // why the request was rejected, for metrics and the log
 }
 
+// newExchange gives a request its ID, and announces that in the response. routeName labels it in the log and in metrics.
+func (m *authMiddleware) newExchange(w http.ResponseWriter, r *http.Request, routeName string) *exchange {
+	x := &exchange{
+		auth: m, w: w, r: r, requestID: newRequestID(), start: m.cfg.Now(),
+		remoteAddr: throttle.ClientAddress(r, m.cfg.Proxies), route: routeName,
+	}
+	w.Header().Set("X-Request-Id", x.requestID)
+	return x
+}
+
 // newCaller returns a caller for the key that signed the request. The key is not necessarily that of a registered user.
 func (e *exchange) newCaller() *caller {
 	return &caller{
@@ -144,11 +154,8 @@ var errUnauthenticated = bus.E(bus.Unauthenticated, "refused")
 // and logs the result.
 func (m *authMiddleware) handler(a *api, o *operation) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		x := &exchange{
-			auth: m, op: o, w: w, r: r, requestID: newRequestID(), start: m.cfg.Now(),
-			remoteAddr: throttle.ClientAddress(r, m.cfg.Proxies), route: unmatchedRoute,
-		}
-		w.Header().Set("X-Request-Id", x.requestID)
+		x := m.newExchange(w, r, unmatchedRoute)
+		x.op = o
 		defer x.logRequest()
 		defer func() {
 			if x.releaseEnrollment != nil { // set while a host's enrollment holds a concurrency slot

@@ -25,6 +25,7 @@ import (
 	"unibus.internal/internal/control/lease"
 	"unibus.internal/services/membership/internal/api/problem"
 	"unibus.internal/services/membership/internal/api/throttle"
+	"unibus.internal/services/membership/internal/api/webhook"
 	"unibus.internal/services/membership/internal/node/health"
 	"unibus.internal/services/membership/internal/watch/forecast"
 )
@@ -272,28 +273,26 @@ func TestSlowBodyTimesOut(t *testing.T) {
 func TestHooksHaveSeparateConcurrencyLimit(t *testing.T) {
 	s, _ := newTestServer(t, nil) // with one slot for each member
 	creator := bus.RandomPublicKey()
-	speak := func(body io.Reader) hookResponse {
-		x := &exchange{auth: s.webhooks.auth, w: httptest.NewRecorder(), r: httptest.NewRequest(http.MethodPost, webhookPath, body)}
-		return s.webhooks.ingestMessage(x, &access.Access{User: bus.User{CreatedBy: creator.NKey(), Hook: &bus.Hook{}}}, "t")
+	startReading := func() (release func(), err error) {
+		x := s.auth.newExchange(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, webhook.PostPath, nil), webhook.PostPath)
+		return webhookGate{x}.AcquireBodyReader()
 	}
-	slow, sender := io.Pipe()
-	ended := make(chan hookResponse, 1)
-	go func() { ended <- speak(slow) }()
-	if _, err := io.WriteString(sender, "x"); err != nil { // returns when it is read
+
+	releaseSlow, err := startReading()
+	if err != nil {
 		t.Fatal(err)
 	}
-	release, err := s.webhooks.auth.memberInFlight.Acquire(creator)
+	defer releaseSlow()
+	releaseCreator, err := s.auth.memberInFlight.Acquire(creator)
 	if err != nil {
 		t.Fatalf("while a hook sends slowly: %v", err)
 	}
-	defer release()
-	if got := speak(strings.NewReader("")); got.status != http.StatusBadRequest {
-		t.Errorf("while its maker asks, a hook gets %+v", got)
+	defer releaseCreator()
+	releaseNext, err := startReading()
+	if err != nil {
+		t.Fatalf("while its maker asks, a hook gets %v", err)
 	}
-	_ = sender.CloseWithError(io.ErrUnexpectedEOF)
-	if got := <-ended; got != unavailableResponse {
-		t.Errorf("half a message: %+v", got)
-	}
+	releaseNext()
 }
 
 // The client never gets the text of an error without a code, and all unauthenticated clients get the same

@@ -27,7 +27,7 @@ func TestRefusalWaitsForTheBody(t *testing.T) {
 		}
 	}
 	if w := s.recordResponse(httptest.NewRequest(http.MethodPost, "/hooks", nil)); w.Body.Len() != 0 ||
-		w.Header().Get(reasonHeader) != "this node has no quorum" {
+		w.Header().Get("Unibus-Reason") != "this node has no quorum" {
 		t.Errorf("status %d, %v, body %q", w.Code, w.Header(), w.Body)
 	}
 }

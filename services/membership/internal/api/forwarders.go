@@ -133,10 +133,9 @@ func (a *api) saveForwarder(ctx context.Context, c *caller, in *saveForwarderReq
 
 // UpdateForwarderMetrics exports the number of forwarders in each state. A node that can't read them exports no series.
 func (s *Server) UpdateForwarderMetrics(ctx context.Context) {
-	auth := s.webhooks.auth
-	all, err := change.ListForwarders(ctx, auth.cfg.Store)
+	all, err := change.ListForwarders(ctx, s.auth.cfg.Store)
 	if err != nil {
-		auth.metrics.forwards.Reset()
+		s.auth.metrics.forwards.Reset()
 		return
 	}
 
@@ -147,7 +146,7 @@ func (s *Server) UpdateForwarderMetrics(ctx context.Context) {
 
 	// Set each gauge without a reset: a scrape in between must not see 0, which would clear an alert.
 	for state, n := range count {
-		auth.metrics.forwards.WithLabelValues(state).Set(float64(n))
+		s.auth.metrics.forwards.WithLabelValues(state).Set(float64(n))
 	}
 }
 

@@ -89,7 +89,7 @@ func (a *api) renewHook(ctx context.Context, c *caller, in *renewHookRequest) (b
 }
 
 // hookOperations returns the routes that manage hooks. The messages of hooks arrive on another route: see
-// webhookHandler.
+// webhook.Handler.
 func hookOperations() []operation {
 	return []operation{
 		readOperation(operationSpec{

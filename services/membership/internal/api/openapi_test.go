@@ -12,6 +12,7 @@ import (
 	"github.com/go-chi/chi/v5"
 
 	"unibus.internal/internal/health/scrape"
+	"unibus.internal/services/membership/internal/api/webhook"
 )
 
 // docs/reference/openapi.json is the document that the service returns. UNIBUS_UPDATE=1
@@ -75,7 +76,7 @@ func TestOpenAPIListsEveryRoute(t *testing.T) {
 	var documented []string
 	// Server.serveHTTP handles these routes before the router.
 	served := []string{
-		"POST " + webhookPath, "POST " + webhookPath + "/{secret}", "GET " + readPath,
+		"POST " + webhook.PostPath, "POST " + webhook.PostPath + "/{secret}", "GET " + webhook.ReadPath,
 		"GET " + scrape.MembershipPath, "GET " + scrape.AuthcalloutPath,
 	}
 	for path, methods := range doc.Paths {

@@ -5,6 +5,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/scrape"
+	"unibus.internal/services/membership/internal/api/webhook"
 )
 
 // unsignedRoutesOpenAPI returns, by path, the OpenAPI descriptions of the routes that need no signature. They aren't in
@@ -22,13 +23,13 @@ func unsignedRoutesOpenAPI(schemas *schemaBuilder) jsonObject {
 			"description": "Describes the API of the release that the responding node runs.",
 			"security":    []jsonObject{}, "responses": jsonObject{"200": objectResponse("The OpenAPI document.")},
 		}},
-		scrape.MembershipPath:     metricsOpenAPI("scrapeMembership", "unibus-membership"),
-		scrape.AuthcalloutPath:    metricsOpenAPI("scrapeAuthcallout", "unibus-authcallout"),
-		ssoPath:                   ssoOfferOpenAPI(schemas),
-		bus.WebSocketPath:         webSocketOpenAPI(),
-		webhookPath:               webhookOpenAPI(schemas, false /* hasSecretInPath */),
-		webhookPath + "/{secret}": webhookOpenAPI(schemas, true /* hasSecretInPath */),
-		readPath:                  readOpenAPI(),
+		scrape.MembershipPath:          metricsOpenAPI("scrapeMembership", "unibus-membership"),
+		scrape.AuthcalloutPath:         metricsOpenAPI("scrapeAuthcallout", "unibus-authcallout"),
+		ssoPath:                        ssoOfferOpenAPI(schemas),
+		bus.WebSocketPath:              webSocketOpenAPI(),
+		webhook.PostPath:               webhookOpenAPI(schemas, false /* hasSecretInPath */),
+		webhook.PostPath + "/{secret}": webhookOpenAPI(schemas, true /* hasSecretInPath */),
+		webhook.ReadPath:               readOpenAPI(),
 	}
 }
 
@@ -74,7 +75,7 @@ func webhookOpenAPI(schemas *schemaBuilder, hasSecretInPath bool) jsonObject {
 		}},
 		"responses": jsonObject{
 			"200": jsonObject{"description": "The message has been stored.", "content": jsonObject{"application/json": jsonObject{
-				"schema": schemas.schemaFor(reflect.TypeFor[publishAck]()), "example": publishAck{Room: "alerts", Seq: 1},
+				"schema": schemas.schemaFor(reflect.TypeFor[webhook.PublishAck]()), "example": webhook.PublishAck{Room: "alerts", Seq: 1},
 			}}},
 			"400": textResponse("The message is empty or can't be decoded, or the topic is invalid."),
 			"404": textResponse("The secret or signature is wrong, or the webhook has expired or been revoked."),
@@ -108,7 +109,7 @@ func readOpenAPI() jsonObject {
 				"the oldest message. Use `new` to get only a cursor for future messages."),
 			{
 				"name": "wait", "in": "query", "description": "How many seconds to wait for a new message.",
-				"schema": jsonObject{"type": "integer", "minimum": 0, "maximum": maxReadWait.Seconds(), "default": defaultReadWait.Seconds()},
+				"schema": jsonObject{"type": "integer", "minimum": 0, "maximum": webhook.MaxReadWait.Seconds(), "default": webhook.DefaultReadWait.Seconds()},
 			},
 			stringParameter("query", "at", "Keeps your cursor valid even if the nodes are rolled back to disk snapshots. Send it empty "+
 				"at first, and then send the `at` value from the last line of each response."),

@@ -15,7 +15,7 @@ import (
 func TestQuotaForReplacedFile(t *testing.T) {
 	s, _ := newTestServer(t, nil)
 	b := &quotaManager{
-		limits: bus.MemberLimits{Stored: 100}, view: s.webhooks.auth.cfg.View, now: time.Now,
+		limits: bus.MemberLimits{Stored: 100}, view: s.auth.cfg.View, now: time.Now,
 		usage: map[bus.UserKey]*quotaUsage{},
 	}
 	store := func(size, old int64, want bus.Code) func() {
@@ -42,7 +42,7 @@ func TestRoomGrowthIsChargedToCaller(t *testing.T) {
 	s, _ := newTestServer(t, nil)
 	const limit = 512 << 20
 	b := &quotaManager{
-		limits: bus.MemberLimits{Reserved: limit}, view: s.webhooks.auth.cfg.View, now: time.Now,
+		limits: bus.MemberLimits{Reserved: limit}, view: s.auth.cfg.View, now: time.Now,
 		usage:        map[bus.UserKey]*quotaUsage{},
 		clusterSpace: func(context.Context) (int64, int64) { return 0, 100 << 30 },
 	}

@@ -11,19 +11,14 @@ import (
 	"unibus.internal/internal/control/workload"
 	"unibus.internal/services/membership/internal/api/bridge"
 	"unibus.internal/services/membership/internal/api/throttle"
-	"unibus.internal/services/membership/internal/node/health"
 )
 
 // handleWebSocket serves GET /nats, which relays the NATS protocol between a WebSocket client and the local
 // nats-server. The request is not signed, because browsers and standard NATS clients can't do that. The connection
 // counts as unauthenticated until its NATS login has succeeded.
 func (m *authMiddleware) handleWebSocket(w http.ResponseWriter, r *http.Request) {
-	x := &exchange{
-		auth: m, w: w, r: r, requestID: newRequestID(), start: m.cfg.Now(),
-		remoteAddr: throttle.ClientAddress(r, m.cfg.Proxies), route: bus.WebSocketPath,
-	}
+	x := m.newExchange(w, r, bus.WebSocketPath)
 	defer x.logRequest()
-	w.Header().Set("X-Request-Id", x.requestID)
 
 	if err := m.checkUpgrade(x); err != nil {
 		x.writeError(x.markNoEffect(err))
@@ -116,32 +111,6 @@ var errOrigin = bus.E(bus.Forbidden, "web pages from this origin are not allowed
 // send one such header; other clients send none.
 func isAllowedOrigin(allowed, origins []string) bool {
 	return len(origins) == 1 && slices.Contains(allowed, origins[0])
-}
-
-// allowCrossOrigin sets the CORS headers that let a web page read the response, if the page's origin is allowed. It
-// reports whether it is.
-func (m *authMiddleware) allowCrossOrigin(x *exchange) bool {
-	origins := x.r.Header.Values("Origin")
-	if !isAllowedOrigin(m.cfg.BrowserOrigins, origins) {
-		return false
-	}
-	x.w.Header().Set("Access-Control-Allow-Origin", origins[0])
-	x.w.Header().Set("Access-Control-Expose-Headers", "Retry-After, "+warningHeader)
-	x.w.Header().Set("Vary", "Origin")
-	return true
-}
-
-// handleReadPreflight responds to the CORS preflight for GET /read, in which a browser asks whether a page may send a
-// read token.
-func handleReadPreflight(x *exchange, allowed bool) hookResponse {
-	if !allowed {
-		x.reason = "origin"
-		return hookResponse{status: http.StatusForbidden, text: health.ErrorWithHint(errOrigin)}
-	}
-	x.w.Header().Set("Access-Control-Allow-Methods", http.MethodGet)
-	x.w.Header().Set("Access-Control-Allow-Headers", "Authorization")
-	x.w.Header().Set("Access-Control-Max-Age", "600")
-	return hookResponse{status: http.StatusNoContent}
 }
 
 // webSocketOpenAPI returns the OpenAPI description of the WebSocket route.

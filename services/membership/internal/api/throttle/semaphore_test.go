@@ -8,7 +8,7 @@ import (
 
 // The transfers of one user are limited, and so are all transfers of a node.
 func TestTransferLimits(t *testing.T) {
-	const maxTransfers, maxTransfersPerUser = 16, 4
+	const maxTransfers, maxTransfersPerUser = 32, 4
 	tr := NewSemaphore("files on their way", maxTransfers, maxTransfersPerUser)
 	var release []func()
 	for i := range maxTransfers {

@@ -1,4 +1,4 @@
-package api
+package webhook
 
 import (
 	"context"
@@ -43,7 +43,7 @@ func (r readResult) conflictText(room bus.RoomID) string {
 // It then checks whether the room was restored from a backup, which can invalidate the cursor. Checking after the read
 // ensures that no restore is missed. isFinal means that the result will be sent even if it is empty. Without it, an
 // empty result makes the caller wait and try again.
-func (wh *webhookHandler) readPage(ctx context.Context, tokenUser bus.User, q readQuery, isFinal bool) (out readResult, err error) {
+func (wh *Handler) readPage(ctx context.Context, tokenUser bus.User, q readQuery, isFinal bool) (out readResult, err error) {
 	room := tokenUser.Hook.Room
 	out.after = q.after
 	out.at = q.at
@@ -54,7 +54,7 @@ func (wh *webhookHandler) readPage(ctx context.Context, tokenUser bus.User, q re
 			return out, err
 		}
 		out.after = newest.Last
-		out.at = wh.auth.cfg.Now()
+		out.at = wh.now()
 		if len(newest.Messages) > 0 {
 			out.at = newest.Messages[0].Time
 		}
@@ -88,7 +88,7 @@ func (wh *webhookHandler) readPage(ctx context.Context, tokenUser bus.User, q re
 // rewindByTime checks a cursor that has both a sequence (r.after) and a timestamp (r.at). If a message at or before
 // that sequence was stored after the timestamp, the room was restored from a backup and has reused sequence numbers.
 // rewindByTime then moves the cursor back to that message and reads the page again. Otherwise it returns r unchanged.
-func (wh *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r readResult) (readResult, error) {
+func (wh *Handler) rewindByTime(ctx context.Context, room bus.RoomID, r readResult) (readResult, error) {
 	// Find the first message that was stored after the cursor's timestamp.
 	newer, err := wh.recorder.Messages(ctx, room, 0 /* any sequence */, r.at.Add(1), 1 /* limit */)
 	switch {
@@ -115,14 +115,14 @@ func (wh *webhookHandler) rewindByTime(ctx context.Context, room bus.RoomID, r r
 // may predate the restore, and would then skip the new messages 101 to 120. So every cursor above 101 is rejected
 // until the reader has rewound, by reading once from 101 or earlier. This function stores that fact in the cluster when
 // it happens.
-func (wh *webhookHandler) checkSequenceCursor(ctx context.Context, tokenUser bus.User, q readQuery) (resume uint64, err error) {
+func (wh *Handler) checkSequenceCursor(ctx context.Context, tokenUser bus.User, q readQuery) (resume uint64, err error) {
 	room := tokenUser.Hook.Room
-	store := wh.auth.cfg.Store
+	store := wh.store
 
 	// A restore creates the room's stream anew. So there has been none in the token's lifetime unless the stream is
 	// newer than the token. Also ignore a restore so old that the record of the reader's rewind may have expired.
 	streamCreated, lastSeq, err := wh.recorder.MayReuseSince(ctx, room)
-	if err != nil || !streamCreated.After(tokenUser.CreatedAt) || wh.auth.cfg.Now().Sub(streamCreated) > change.RewindTTL {
+	if err != nil || !streamCreated.After(tokenUser.CreatedAt) || wh.now().Sub(streamCreated) > change.RewindTTL {
 		return 0, err
 	}
 	if hasRewound, err := change.HasRewound(ctx, store, tokenUser.Key, streamCreated); err != nil || hasRewound {

@@ -1,4 +1,4 @@
-package api
+package webhook
 
 import (
 	"bytes"
@@ -77,7 +77,7 @@ func TestRequestSecret(t *testing.T) {
 		func(r *http.Request) { r.URL.Path += "/" + secret + "\n" },
 		func(r *http.Request) { r.Header.Set("X-Gitlab-Token", secret) },
 	} {
-		r := httptest.NewRequest(http.MethodPost, webhookPath, nil)
+		r := httptest.NewRequest(http.MethodPost, PostPath, nil)
 		if set(r); requestSecret(r) != secret {
 			t.Errorf("%s %v: %q", r.URL, r.Header, requestSecret(r))
 		}

@@ -1,14 +1,10 @@
-package api
+package webhook
 
 import (
-	"net/http"
-	"net/http/httptest"
 	"net/url"
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/go-chi/chi/v5"
 )
 
 // Unknown parameters of /read are ignored with a warning, which has no digit: scripts take all
@@ -37,16 +33,5 @@ func TestReadQuery(t *testing.T) {
 		if err != nil || got != want {
 			t.Errorf("%s: %+v, %v, want %+v", raw, got, err, want)
 		}
-	}
-}
-
-// A route that says nothing about caching is not cached either.
-func TestNoRouteIsCacheable(t *testing.T) {
-	routes := chi.NewRouter()
-	routes.Get("/v1/new", func(http.ResponseWriter, *http.Request) {})
-	w := httptest.NewRecorder()
-	(&Server{routes: routes}).serveHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/v1/new", nil))
-	if got := w.Header().Get("Cache-Control"); got != "no-store" {
-		t.Errorf("Cache-Control is %q", got)
 	}
 }

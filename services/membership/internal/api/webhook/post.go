@@ -1,4 +1,4 @@
-package api
+package webhook
 
 import (
 	"bytes"
@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"strconv"
 	"strings"
@@ -17,14 +16,15 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/internal/control/change"
+	"unibus.internal/internal/control/lease"
 	"unibus.internal/internal/hook"
-	"unibus.internal/services/membership/internal/api/problem"
 	"unibus.internal/services/membership/internal/api/throttle"
 	"unibus.internal/services/membership/internal/rooms/recorder"
 )
 
 const (
-	webhookPath = "/hooks"
+	PostPath = "/hooks"
 	// maxHookBodySize is the size limit for a webhook body, both before and after decompression. A body larger than
 	// largeHookBodySize must acquire the largeBodies semaphore before it is read.
 	maxHookBodySize   = 2 << 20
@@ -41,12 +41,14 @@ const (
 // unknownHookText is the response to every invalid secret.
 const unknownHookText = "no such hook, or it has expired or was revoked: see unibusctl hook list"
 
-// webhookHandler serves webhooks, for applications that know nothing of unibus and cannot sign requests. The hook's
+// Handler serves webhooks, for applications that know nothing of unibus and cannot sign requests. The hook's
 // secret authenticates them. Such applications interpret HTTP status codes loosely: 503 is the only status that all of
 // them retry. So every failure that may be temporary gets a 503 without a body. A 4xx response has a text body, because
 // some applications log it.
-type webhookHandler struct {
-	auth        *authMiddleware
+type Handler struct {
+	view        *lease.View
+	store       *change.Store
+	now         func() time.Time
 	recorder    *recorder.Recorder
 	inFlight    *throttle.Semaphore // separate from the members' limit, so that the owner of a busy hook can still revoke it
 	largeBodies *throttle.Semaphore
@@ -58,82 +60,69 @@ type webhookHandler struct {
 	warned map[string]bool // expiry warnings already handled; only WarnExpiringHooks uses it
 }
 
-// hookResponse is the response to a webhook request: a text, a publish ack, NDJSON lines, or no body.
-type hookResponse struct {
-	status int
-	text   string
-	ack    *publishAck
-	lines  *bytes.Buffer // for GET /read
+var unavailableResponse = Response{Status: http.StatusServiceUnavailable}
+
+// HandlesPath reports whether a request for path belongs to a Handler.
+func HandlesPath(path string) bool {
+	return path == PostPath || strings.HasPrefix(path, PostPath+"/") || path == ReadPath
 }
 
-type publishAck struct {
-	Room      bus.RoomID `json:"room" doc:"The ID of the room in which the message was stored."`
-	Seq       uint64     `json:"seq" doc:"The message's sequence number in the room."`
-	Duplicate bool       `json:"duplicate,omitempty" doc:"True if the same alert notification was already stored, so this one was dropped."`
+// Config configures a Handler.
+type Config struct {
+	View     *lease.View
+	Store    *change.Store
+	Recorder *recorder.Recorder
+	Now      func() time.Time
+	// MaxRequests is the server's limit of requests in flight. Webhooks and readers get fractions of that number, as
+	// slots of their own.
+	MaxRequests int
+	LargeBodies *throttle.Semaphore // held while a large body is read
 }
 
-var unavailableResponse = hookResponse{status: http.StatusServiceUnavailable}
-
-func isWebhookPath(path string) bool {
-	return path == webhookPath || strings.HasPrefix(path, webhookPath+"/") || path == readPath
+// New returns a Handler. Call its Stop method when the server shuts down.
+func New(cfg Config) *Handler {
+	share := func(divisor int) int { return max(1, cfg.MaxRequests/divisor) }
+	return &Handler{
+		view: cfg.View, store: cfg.Store, recorder: cfg.Recorder, now: cfg.Now,
+		parseSem:    make(chan struct{}, maxConcurrentParses),
+		largeBodies: cfg.LargeBodies,
+		inFlight:    throttle.NewSemaphore("messages of hooks in flight", share(2), share(4)),
+		longPolls:   throttle.NewSemaphore("waiting readers with a read token", share(4), share(16)),
+		shortPolls:  throttle.NewSemaphore("reads with a read token in flight", share(4), share(16)),
+		stopping:    make(chan struct{}),
+		warned:      map[string]bool{},
+	}
 }
 
-// ServeHTTP serves POST /hooks, which stores a message in a room, and GET /read, which reads a room's messages.
-func (wh *webhookHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	// x.route appears in the log and in metrics, so it omits the secret that the path may contain.
-	x := &exchange{
-		auth: wh.auth, w: w, r: r, requestID: newRequestID(), start: wh.auth.cfg.Now(),
-		remoteAddr: throttle.ClientAddress(r, wh.auth.cfg.Proxies), route: webhookPath,
-	}
-	defer x.logRequest()
-	w.Header().Set("X-Request-Id", x.requestID)
+// Stop releases the readers that are waiting for messages. Call it only once.
+func (wh *Handler) Stop() { close(wh.stopping) }
 
-	handle := wh.handlePost
-	if r.URL.Path == readPath {
-		x.route = readPath
-		handle = wh.handleRead
+// Serve handles POST /hooks, which stores a message in a room, and GET /read, which reads a room's messages. It sets
+// response headers, but leaves sending the response to the caller.
+func (wh *Handler) Serve(x *Exchange) Response {
+	if x.Request.URL.Path == ReadPath {
+		return wh.handleRead(x)
 	}
-	resp := handle(x)
-
-	x.discardBody()
-	x.status = resp.status
-	switch {
-	case resp.lines != nil:
-		w.Header().Set("Content-Type", "application/x-ndjson")
-		w.Header().Set("Content-Length", strconv.Itoa(resp.lines.Len())) // lets the client detect truncation
-		w.WriteHeader(resp.status)
-		_, _ = w.Write(resp.lines.Bytes())
-	case resp.ack != nil:
-		problem.WriteJSON(w, resp.status, resp.ack)
-	case resp.text != "":
-		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-		w.Header().Set("X-Content-Type-Options", "nosniff")
-		w.WriteHeader(resp.status)
-		_, _ = io.WriteString(w, resp.text)
-	default:
-		w.Header().Set("Content-Length", "0")
-		w.WriteHeader(resp.status)
-	}
+	return wh.handlePost(x)
 }
 
 // handlePost serves a webhook POST, which stores the body as a message in the hook's room. It checks the secret before
 // buffering any of the body, so that unauthenticated clients use no memory. Every invalid secret gets the same response
 // and costs one map lookup. The string passed to wh.unavailable is the reason for its 503 response.
-func (wh *webhookHandler) handlePost(x *exchange) hookResponse {
-	auth := wh.auth
-	if x.r.Method != http.MethodPost {
-		x.w.Header().Set("Allow", http.MethodPost)
-		return hookResponse{status: http.StatusMethodNotAllowed, text: "a hook takes POST"}
+func (wh *Handler) handlePost(x *Exchange) Response {
+	if x.Request.Method != http.MethodPost {
+		x.Writer.Header().Set("Allow", http.MethodPost)
+		return Response{Status: http.StatusMethodNotAllowed, text: "a hook takes POST"}
 	}
-	if _, ok := auth.addressLimiter.Allow(throttle.NetworkOf(x.remoteAddr), auth.cfg.Now()); !ok {
+	if !x.Gate.AllowAddress() {
 		return wh.unavailable(x, "rate_address")
 	}
 
 	// Look up the hook. Recheck fails if this node's copy of the access data may be stale.
 	var hookAccess *access.Access
 	var signature *signedBody
-	if err := auth.cfg.View.Recheck(func(state access.State) error {
-		hookAccess, signature = authenticateHook(state, x.r)
+	if err := wh.view.Recheck(func(state access.State) error {
+		hookAccess, signature = authenticateHook(state, x.Request)
 		return nil
 	}); err != nil {
 		return wh.unavailable(x, "no_lease")
@@ -143,19 +132,19 @@ func (wh *webhookHandler) handlePost(x *exchange) hookResponse {
 	}
 
 	topic := hookAccess.User.Hook.Topic
-	if t := x.r.URL.Query().Get("topic"); t != "" {
+	if t := x.Request.URL.Query().Get("topic"); t != "" {
 		var err error
 		if topic, err = bus.ParseTopic(t); err != nil {
-			return hookResponse{status: http.StatusBadRequest, text: err.Error()}
+			return Response{Status: http.StatusBadRequest, text: err.Error()}
 		}
 	}
 
 	// A signed request is authenticated only once its whole body has been read. signature wraps the body, and hashes it
 	// while ingestMessage reads it.
 	if signature != nil {
-		x.r.Body = signature
+		x.Request.Body = signature
 	} else {
-		wh.markAuthenticated(x, hookAccess)
+		x.Gate.MarkAuthenticated(hookAccess.User.Key)
 	}
 	return wh.ingestMessage(x, hookAccess, topic)
 }
@@ -181,26 +170,16 @@ func authenticateHook(state access.State, r *http.Request) (*access.Access, *sig
 	return nil, nil
 }
 
-// MarkAuthenticated records that the request comes from this hook. If the hook has too many connections, this one is
-// closed.
-func (wh *webhookHandler) markAuthenticated(x *exchange, hookAccess *access.Access) {
-	x.key = hookAccess.User.Key
-	x.authenticated = true
-	if !wh.auth.conns.MarkAuthenticated(x.r.Context(), x.key) {
-		x.w.Header().Set("Connection", "close")
-	}
-}
-
-func (wh *webhookHandler) rejectSecret(x *exchange) hookResponse {
-	wh.auth.metrics.authRejected.WithLabelValues("hook").Inc()
-	x.reason = "hook"
-	return hookResponse{status: http.StatusNotFound, text: unknownHookText}
+func (wh *Handler) rejectSecret(x *Exchange) Response {
+	x.Gate.CountRejectedSecret()
+	x.Reason = "hook"
+	return Response{Status: http.StatusNotFound, text: unknownHookText}
 }
 
 // unavailable returns a 503 response without a body, and explains reason in a header.
-func (wh *webhookHandler) unavailable(x *exchange, reason string) hookResponse {
-	x.reason = reason
-	x.w.Header().Set(reasonHeader, cmp.Or(reasonTexts[reason], reason))
+func (wh *Handler) unavailable(x *Exchange, reason string) Response {
+	x.Reason = reason
+	x.Writer.Header().Set(reasonHeader, cmp.Or(reasonTexts[reason], reason))
 	return unavailableResponse
 }
 
@@ -217,7 +196,7 @@ var reasonTexts = map[string]string{
 
 // requestSecret returns the secret in the path or in a header; "" if there is none.
 func requestSecret(r *http.Request) string {
-	return cmp.Or(strings.Trim(strings.TrimPrefix(r.URL.Path, webhookPath), "/\r\n"), headerSecret(r))
+	return cmp.Or(strings.Trim(strings.TrimPrefix(r.URL.Path, PostPath), "/\r\n"), headerSecret(r))
 }
 
 // headerSecret returns the hook secret from the request headers, or "". It accepts a bearer token. For applications
@@ -241,31 +220,30 @@ func headerSecret(r *http.Request) string {
 // It needs up to four kinds of slot, and answers "unavailable" if it doesn't get one: one for a large body, one while
 // it reads the body, one (in flight) for the rest of the work, and one while it parses. The first and the third are
 // charged to the hook's creator, or to the hook itself if the request is signed or the creator has no user key.
-func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, topic string) hookResponse {
-	signature, _ := x.r.Body.(*signedBody) // nil if a secret has authenticated the request
-	auth := wh.auth
+func (wh *Handler) ingestMessage(x *Exchange, hookAccess *access.Access, topic string) Response {
+	signature, _ := x.Request.Body.(*signedBody) // nil if a secret has authenticated the request
 	hookConfig := hookAccess.User.Hook
 
 	// Charge the creator's current key, so that hooks created under an earlier key share the same slots. A signed
 	// request isn't verified yet, and must not use the creator's slots.
 	rateKey := hookAccess.User.Key
 	if creator, err := bus.ParseUserKey(hookAccess.User.CreatedBy); err == nil && signature == nil {
-		rateKey = auth.cfg.View.State().Person(creator).Key
+		rateKey = wh.view.State().Person(creator).Key
 	}
 
 	// Read the body.
-	if n := x.r.ContentLength; n < 0 || n > largeHookBodySize {
+	if n := x.Request.ContentLength; n < 0 || n > largeHookBodySize {
 		release, err := wh.largeBodies.Acquire(rateKey)
 		if err != nil {
 			return wh.unavailable(x, "concurrency")
 		}
 		defer release()
 	}
-	releaseReader, err := auth.acquireBodyReader(x)
+	releaseReader, err := x.Gate.AcquireBodyReader()
 	if err != nil {
 		return wh.unavailable(x, "concurrency")
 	}
-	received, err := readHookBody(x.r.Header, x.r.Body)
+	received, err := readHookBody(x.Request.Header, x.Request.Body)
 	releaseReader()
 	if err != nil {
 		return wh.unavailable(x, "body")
@@ -277,7 +255,7 @@ func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, 
 		return wh.rejectSecret(x)
 	}
 	if signature != nil {
-		wh.markAuthenticated(x, hookAccess)
+		x.Gate.MarkAuthenticated(hookAccess.User.Key)
 	}
 
 	releaseInFlight, err := wh.inFlight.Acquire(rateKey)
@@ -288,23 +266,23 @@ func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, 
 
 	// Turn the body into a message.
 	envelope := recorder.Message{Sender: hookAccess.User.Key, RateKey: rateKey, Topic: topic}
-	body, err := received.text(x.r.Header)
+	body, err := received.text(x.Request.Header)
 	if errors.Is(err, errHookBodyTooLarge) {
 		return wh.rejectOversized(x, hookAccess.User, envelope, received.oversizedAlert, err.Error())
 	}
 	if err != nil {
-		return hookResponse{status: http.StatusBadRequest, text: err.Error()}
+		return Response{Status: http.StatusBadRequest, text: err.Error()}
 	}
 	if len(body) == 0 {
-		return hookResponse{status: http.StatusBadRequest, text: "the message is empty"}
+		return Response{Status: http.StatusBadRequest, text: "the message is empty"}
 	}
-	parsed, ok := wh.parseMessage(x.r.Context(), topic, body, hookConfig.Template)
+	parsed, ok := wh.parseMessage(x.Request.Context(), topic, body, hookConfig.Template)
 	if !ok {
 		return wh.unavailable(x, "concurrency")
 	}
 
 	response := wh.storeMessage(x, hookAccess.User, envelope, parsed)
-	if response.status == http.StatusRequestEntityTooLarge {
+	if response.Status == http.StatusRequestEntityTooLarge {
 		return wh.rejectOversized(x, hookAccess.User, envelope, hook.ReadOversized(bytes.NewReader(body)), response.text)
 	}
 	return response
@@ -312,18 +290,17 @@ func (wh *webhookHandler) ingestMessage(x *exchange, hookAccess *access.Access, 
 
 // storeMessage stores parsed in the room of the webhook hookUser, with the sender and topic of toStore. If the message is
 // too large, the response has status 413, and its text is only the cause.
-func (wh *webhookHandler) storeMessage(x *exchange, hookUser bus.User, toStore recorder.Message, parsed hook.Message) hookResponse {
-	auth := wh.auth
+func (wh *Handler) storeMessage(x *Exchange, hookUser bus.User, toStore recorder.Message, parsed hook.Message) Response {
 	hookConfig := hookUser.Hook
 
 	// Complete the message, and encode it.
-	parsed.Text += expiryWarning(hookUser, auth.cfg.Now())
-	room, _, _ := auth.cfg.View.State().Room(hookConfig.Room)
+	parsed.Text += expiryWarning(hookUser, wh.now())
+	room, _, _ := wh.view.State().Room(hookConfig.Room)
 	if !parsed.Alerts { // a hook can't tell a retry from a repeated event, so only alerts keep the ID that deduplicates them
 		parsed.ID = nuid.Next()
 	}
 	if hookConfig.ExpectSeconds > 0 { // the hook is expected to send regularly
-		parsed = asHeartbeat(parsed, hookConfig.ExpectSeconds, auth.cfg.Now())
+		parsed = asHeartbeat(parsed, hookConfig.ExpectSeconds, wh.now())
 	}
 	data, header := encodeHookMessage(parsed)
 	if limit := wh.recorder.MaxPayload(room.Retention); len(data) > limit {
@@ -331,7 +308,7 @@ func (wh *webhookHandler) storeMessage(x *exchange, hookUser bus.User, toStore r
 	}
 
 	// Many applications send an event only once, so store it even if the sender has disconnected.
-	ctx := context.WithoutCancel(x.r.Context())
+	ctx := context.WithoutCancel(x.Request.Context())
 	toStore.Header = header
 	toStore.Data = data
 	result := wh.recorder.PublishWithRetry(ctx, hookConfig.Room, toStore)
@@ -347,37 +324,37 @@ func (wh *webhookHandler) storeMessage(x *exchange, hookUser bus.User, toStore r
 		}
 	}
 
-	x.code = result.Code
+	x.Code = result.Code
 	switch {
 	case result.Seq != 0:
-		return hookResponse{status: http.StatusOK, ack: &publishAck{hookConfig.Room, result.Seq, result.Duplicate}}
+		return Response{Status: http.StatusOK, ack: &PublishAck{hookConfig.Room, result.Seq, result.Duplicate}}
 	case result.Code == bus.Forbidden: // the hook was revoked a moment ago
-		return hookResponse{status: http.StatusNotFound, text: unknownHookText}
+		return Response{Status: http.StatusNotFound, text: unknownHookText}
 	case result.TooLarge:
 		return tooLargeResponse(result.Detail)
 	case result.Code == bus.Invalid:
-		return hookResponse{status: http.StatusBadRequest, text: result.Detail}
+		return Response{Status: http.StatusBadRequest, text: result.Detail}
 	}
 	response := wh.unavailable(x, "not_stored")
-	x.w.Header().Set(reasonHeader, result.Detail)
+	x.Writer.Header().Set(reasonHeader, result.Detail)
 	return response
 }
 
-func tooLargeResponse(text string) hookResponse {
-	return hookResponse{status: http.StatusRequestEntityTooLarge, text: text}
+func tooLargeResponse(text string) Response {
+	return Response{Status: http.StatusRequestEntityTooLarge, text: text}
 }
 
 // rejectOversized rejects a message that the room could never store whole. cause gives the limit that it exceeds. If the
 // message was a notification of alerts, alert is not nil, and is stored in its place so that somebody is paged.
-func (wh *webhookHandler) rejectOversized(
-	x *exchange, hookUser bus.User, envelope recorder.Message, alert *hook.Message, cause string,
-) hookResponse {
+func (wh *Handler) rejectOversized(
+	x *Exchange, hookUser bus.User, envelope recorder.Message, alert *hook.Message, cause string,
+) Response {
 	if alert == nil {
 		return tooLargeResponse("nothing was stored: " + cause + ". Send smaller messages")
 	}
 
 	// After a temporary failure, the sender must get the status that makes it retry.
-	if response := wh.storeMessage(x, hookUser, envelope, *alert); response.status != http.StatusOK {
+	if response := wh.storeMessage(x, hookUser, envelope, *alert); response.Status != http.StatusOK {
 		return response
 	}
 	return tooLargeResponse("the notification was not stored: " + cause +
@@ -388,7 +365,7 @@ func (wh *webhookHandler) rejectOversized(
 // earlier state, such as firing again after being resolved. The alert must then be stored again. sent is m in its
 // published form, and supplies the sender and topic. seq is the sequence number of the hook's newest message on that
 // topic.
-func (wh *webhookHandler) hasAlertReturned(ctx context.Context, room bus.RoomID, sent recorder.Message, m hook.Message) (seq uint64, ok bool) {
+func (wh *Handler) hasAlertReturned(ctx context.Context, room bus.RoomID, sent recorder.Message, m hook.Message) (seq uint64, ok bool) {
 	last, err := wh.recorder.LastMessage(ctx, room, sent.Sender, sent.Topic)
 	if err != nil {
 		return 0, false
@@ -427,7 +404,7 @@ func encodeHookMessage(m hook.Message) (data []byte, header nats.Header) {
 
 // parseMessage converts a webhook's body to a message, using the hook's text template if it has one. To bound memory
 // use, only a few bodies are parsed at a time. It returns false if no parser slot becomes free in time.
-func (wh *webhookHandler) parseMessage(ctx context.Context, topic string, body []byte, template string) (hook.Message, bool) {
+func (wh *Handler) parseMessage(ctx context.Context, topic string, body []byte, template string) (hook.Message, bool) {
 	ctx, cancel := context.WithTimeout(ctx, parseWaitTimeout)
 	defer cancel()
 	select {
@@ -470,8 +447,8 @@ func expiryWarning(u bus.User, now time.Time) string {
 // During a period before its expiry, a warning is appended to each of a hook's messages. A hook that sends nothing
 // could still expire unnoticed, and then lose an alert. So if it has been quiet for the first half of that period, the
 // warning is published as a message of its own.
-func (s *Server) WarnExpiringHooks(ctx context.Context) {
-	state := s.webhooks.auth.cfg.View.State()
+func (wh *Handler) WarnExpiringHooks(ctx context.Context) {
+	state := wh.view.State()
 	hooks, _ := state.Hooks(bus.HookQuery{}) // only an unknown user causes an error
 	for _, h := range hooks {
 		hookAccess, err := state.Access(h.SignPub)
@@ -491,8 +468,8 @@ func (s *Server) WarnExpiringHooks(ctx context.Context) {
 
 		// The text is made for appending, so drop its leading newline. The callback decides whether the warning is
 		// needed: it is if the hook's last message is from before the period.
-		s.webhooks.publishWarning(ctx, h, fmt.Sprintf("expires-%d", hookAccess.User.ExpiresAt.Unix()), text[1:], func() (bool, error) {
-			last, err := s.webhooks.recorder.LastMessage(ctx, h.Room, h.SignPub, h.Topic)
+		wh.publishWarning(ctx, h, fmt.Sprintf("expires-%d", hookAccess.User.ExpiresAt.Unix()), text[1:], func() (bool, error) {
+			last, err := wh.recorder.LastMessage(ctx, h.Room, h.SignPub, h.Topic)
 			return err == nil && last.Time.Before(warningStart), err
 		})
 	}
@@ -502,7 +479,7 @@ func (s *Server) WarnExpiringHooks(ctx context.Context) {
 //
 // wh.warned remembers the warnings that are settled, so that later calls with the same id do nothing. The id is also
 // the message ID, which deduplicates the warning if another node publishes it concurrently.
-func (wh *webhookHandler) publishWarning(ctx context.Context, h bus.HookInfo, id, text string, isNeeded func() (bool, error)) {
+func (wh *Handler) publishWarning(ctx context.Context, h bus.HookInfo, id, text string, isNeeded func() (bool, error)) {
 	warningKey := h.SignPub.Hex() + id
 	if wh.warned[warningKey] {
 		return

@@ -1,4 +1,4 @@
-package api
+package webhook
 
 import (
 	"bytes"
@@ -18,17 +18,17 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/services/membership/internal/api/problem"
-	"unibus.internal/services/membership/internal/api/throttle"
+	"unibus.internal/services/membership/internal/node/health"
 )
 
 const (
-	// readPath is the route on which applications read a room with a read token. It is separate from webhookPath
+	// ReadPath is the route on which applications read a room with a read token. It is separate from PostPath
 	// because webhook senders turn a redirected POST into a GET, and would mistake its 200 for a successful delivery.
-	readPath = "/read"
-	// defaultReadWait is how long a long poll waits for new messages by default. maxReadWait is below the
+	ReadPath = "/read"
+	// DefaultReadWait is how long a long poll waits for new messages by default. MaxReadWait is below the
 	// 60 s after which load balancers time out.
-	defaultReadWait  = 30 * time.Second
-	maxReadWait      = 50 * time.Second
+	DefaultReadWait  = 30 * time.Second
+	MaxReadWait      = 50 * time.Second
 	readPollInterval = time.Second
 	// readResponseTimeout is the time for sending a response.
 	readResponseTimeout = time.Minute
@@ -59,7 +59,7 @@ type readQuery struct {
 // (the cursor's timestamp). Unknown parameters and an invalid at produce a warning instead of an error, so that the
 // reader keeps receiving messages.
 func parseReadQuery(query url.Values) (q readQuery, err error) {
-	q.wait = defaultReadWait
+	q.wait = DefaultReadWait
 	if s := query.Get("from"); s == "new" {
 		q.newest = true
 	} else if s != "" {
@@ -74,8 +74,8 @@ func parseReadQuery(query url.Values) (q readQuery, err error) {
 	if s := query.Get("wait"); s != "" {
 		seconds, err := strconv.ParseUint(s, 10, 16)
 		q.wait = time.Duration(seconds) * time.Second
-		if err != nil || q.wait > maxReadWait {
-			return q, bus.E(bus.Invalid, "wait must be 0 to %d seconds", int(maxReadWait/time.Second))
+		if err != nil || q.wait > MaxReadWait {
+			return q, bus.E(bus.Invalid, "wait must be 0 to %d seconds", int(MaxReadWait/time.Second))
 		}
 	}
 
@@ -115,10 +115,10 @@ func lettersOnly(name string) string {
 
 // retryLater returns a 503 response with Retry-After for GET /read. Unlike the 503 for a webhook POST, it has a text
 // body.
-func (wh *webhookHandler) retryLater(x *exchange, reason, text string) hookResponse {
-	x.reason = reason
-	x.w.Header().Set("Retry-After", strconv.Itoa(int(problem.RetryAfter/time.Second)))
-	return hookResponse{status: http.StatusServiceUnavailable, text: text + "; repeat the request, here or on another node"}
+func (wh *Handler) retryLater(x *Exchange, reason, text string) Response {
+	x.Reason = reason
+	x.Writer.Header().Set("Retry-After", strconv.Itoa(int(problem.RetryAfter/time.Second)))
+	return Response{Status: http.StatusServiceUnavailable, text: text + "; repeat the request, here or on another node"}
 }
 
 const noLeaseText = "this node has no quorum"
@@ -129,24 +129,23 @@ const noLeaseText = "this node has no quorum"
 //
 // A waiting request must not block access changes. So each response is authorized when it is complete, against the
 // state at that moment.
-func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
-	auth := wh.auth
-	isOriginAllowed := auth.allowCrossOrigin(x)
-	if x.r.Method == http.MethodOptions && x.r.Header.Get("Access-Control-Request-Method") != "" {
-		return handleReadPreflight(x, isOriginAllowed)
+func (wh *Handler) handleRead(x *Exchange) Response {
+	originErr := allowCrossOrigin(x)
+	if x.Request.Method == http.MethodOptions && x.Request.Header.Get("Access-Control-Request-Method") != "" {
+		return handleReadPreflight(x, originErr)
 	}
-	if x.r.Method != http.MethodGet {
-		x.w.Header().Set("Allow", http.MethodGet)
-		return hookResponse{
-			status: http.StatusMethodNotAllowed,
-			text:   "use GET to read messages; to send a message, use POST " + webhookPath,
+	if x.Request.Method != http.MethodGet {
+		x.Writer.Header().Set("Allow", http.MethodGet)
+		return Response{
+			Status: http.StatusMethodNotAllowed,
+			text:   "use GET to read messages; to send a message, use POST " + PostPath,
 		}
 	}
 
-	if _, ok := auth.addressLimiter.Allow(throttle.NetworkOf(x.remoteAddr), auth.cfg.Now()); !ok {
+	if !x.Gate.AllowAddress() {
 		return wh.retryLater(x, "rate_address", "too many requests from this address")
 	}
-	secretHash := bus.HashHookSecret(headerSecret(x.r))
+	secretHash := bus.HashHookSecret(headerSecret(x.Request))
 	tokenAccess, err := wh.authorizeReader(secretHash, func(access.State) {})
 	if err != nil {
 		return wh.retryLater(x, "no_lease", noLeaseText)
@@ -154,18 +153,18 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 	if tokenAccess == nil {
 		return wh.rejectReadToken(x)
 	}
-	wh.markAuthenticated(x, tokenAccess)
+	x.Gate.MarkAuthenticated(tokenAccess.User.Key)
 
-	q, err := parseReadQuery(x.r.URL.Query())
+	q, err := parseReadQuery(x.Request.URL.Query())
 	if err != nil {
-		return hookResponse{status: http.StatusBadRequest, text: err.Error()}
+		return Response{Status: http.StatusBadRequest, text: err.Error()}
 	}
 	if q.warning != "" {
-		x.w.Header().Add(warningHeader, q.warning)
+		x.Writer.Header().Add(warningHeader, q.warning)
 	}
 
 	// Extend the server's deadlines, which would otherwise end the request while it waits.
-	control := http.NewResponseController(x.w)
+	control := http.NewResponseController(x.Writer)
 	_ = control.SetReadDeadline(time.Now().Add(q.wait + readResponseTimeout))
 	_ = control.SetWriteDeadline(time.Now().Add(q.wait + readResponseTimeout))
 
@@ -177,9 +176,9 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 		}
 		// The node or this token has used up its long poll slots, and waiting readers must not shut out others. Fall
 		// back to a single read. The pause limits how fast such a reader can poll.
-		x.w.Header().Add(warningHeader, "too many readers wait on this node, so this one has waited for a second only")
+		x.Writer.Header().Add(warningHeader, "too many readers wait on this node, so this one has waited for a second only")
 		q.wait = 0
-		if stream.Pause(x.r.Context(), readPollInterval) != nil {
+		if stream.Pause(x.Request.Context(), readPollInterval) != nil {
 			return wh.unavailable(x, "gone") // the client has disconnected
 		}
 	}
@@ -187,7 +186,7 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 	// Reads that don't wait have their own concurrency limit, per creator of the token. A creator is identified by
 	// their first key, which a key rotation doesn't change.
 	creator, _ := bus.ParseUserKey(tokenAccess.User.CreatedBy) // an owner of the room, so this is a key
-	release, err := wh.shortPolls.Acquire(wh.auth.cfg.View.State().Person(creator).First)
+	release, err := wh.shortPolls.Acquire(wh.view.State().Person(creator).First)
 	if err != nil {
 		return wh.retryLater(x, "concurrency", err.Error())
 	}
@@ -198,8 +197,8 @@ func (wh *webhookHandler) handleRead(x *exchange) hookResponse {
 // longPoll reads a room repeatedly, until there is something to return or q.wait has elapsed. hook is the user record
 // of the read token, which determines the room. longPoll checks the token again after each read, and returns early if
 // the server is shutting down.
-func (wh *webhookHandler) longPoll(x *exchange, secretHash string, hook bus.User, q readQuery) hookResponse {
-	ctx := x.r.Context()
+func (wh *Handler) longPoll(x *Exchange, secretHash string, hook bus.User, q readQuery) Response {
+	ctx := x.Request.Context()
 	room := hook.Hook.Room
 	for deadline := time.Now().Add(q.wait); ; {
 		isLastAttempt := q.newest || !time.Now().Add(readPollInterval).Before(deadline) // from=new asks only for the current cursor, so there is nothing to wait for
@@ -219,9 +218,9 @@ func (wh *webhookHandler) longPoll(x *exchange, secretHash string, hook bus.User
 		case tokenAccess == nil:
 			return wh.rejectReadToken(x)
 		case err == nil && result.resumeAt > 0: // the cursor is invalid, as after a restore
-			return hookResponse{status: http.StatusConflict, text: result.conflictText(room)}
+			return Response{Status: http.StatusConflict, text: result.conflictText(room)}
 		case err == nil && (isLastAttempt || result.advances()):
-			return hookResponse{status: http.StatusOK, lines: lines}
+			return Response{Status: http.StatusOK, lines: lines}
 		case isLastAttempt:
 			return wh.retryLater(x, "not_read", fmt.Sprintf("room %s cannot be read now", room))
 		}
@@ -235,8 +234,8 @@ func (wh *webhookHandler) longPoll(x *exchange, secretHash string, hook bus.User
 // authorizeReader looks up the read token whose secret has the given hash. If the token is valid, it calls fn with the
 // state used for the check and returns the token's access; otherwise it returns nil. An error means that this node has
 // lost contact with a quorum, so its state may be stale.
-func (wh *webhookHandler) authorizeReader(hash string, fn func(state access.State)) (a *access.Access, err error) {
-	err = wh.auth.cfg.View.Recheck(func(state access.State) error {
+func (wh *Handler) authorizeReader(hash string, fn func(state access.State)) (a *access.Access, err error) {
+	err = wh.view.Recheck(func(state access.State) error {
 		if a = access.LookupReadToken(state, hash); a != nil {
 			fn(state)
 		}
@@ -245,7 +244,7 @@ func (wh *webhookHandler) authorizeReader(hash string, fn func(state access.Stat
 	return a, err
 }
 
-func (wh *webhookHandler) rejectReadToken(x *exchange) hookResponse {
+func (wh *Handler) rejectReadToken(x *Exchange) Response {
 	resp := wh.rejectSecret(x)
 	resp.text = unknownReadTokenText
 	return resp
@@ -254,7 +253,7 @@ func (wh *webhookHandler) rejectReadToken(x *exchange) hookResponse {
 // roomEndsBefore reports whether a room's last sequence is lower than a reader's cursor, and if so returns that
 // sequence. It checks three times, because a new stream leader may briefly report an old sequence. An error counts as
 // false.
-func (wh *webhookHandler) roomEndsBefore(ctx context.Context, room bus.RoomID, cursorSeq uint64) (lastSeq uint64, endsBefore bool) {
+func (wh *Handler) roomEndsBefore(ctx context.Context, room bus.RoomID, cursorSeq uint64) (lastSeq uint64, endsBefore bool) {
 	for range 3 {
 		_, end, err := wh.recorder.MayReuseSince(ctx, room)
 		if err != nil || end >= cursorSeq || stream.Pause(ctx, readPollInterval) != nil {
@@ -354,4 +353,29 @@ func encodeReadResponse(state access.State, room bus.RoomID, q readQuery, result
 	}
 	_ = encoder.Encode(cursor)
 	return out
+}
+
+// handleReadPreflight responds to the CORS preflight for GET /read, in which a browser asks whether a page may send a
+// read token. originErr says why it may not, or is nil.
+func handleReadPreflight(x *Exchange, originErr error) Response {
+	if originErr != nil {
+		x.Reason = "origin"
+		return Response{Status: http.StatusForbidden, text: health.ErrorWithHint(originErr)}
+	}
+	x.Writer.Header().Set("Access-Control-Allow-Methods", http.MethodGet)
+	x.Writer.Header().Set("Access-Control-Allow-Headers", "Authorization")
+	x.Writer.Header().Set("Access-Control-Max-Age", "600")
+	return Response{Status: http.StatusNoContent}
+}
+
+// allowCrossOrigin sets the CORS headers that let a web page read the response. It returns an error instead if the
+// request doesn't come from a page whose origin is allowed.
+func allowCrossOrigin(x *Exchange) error {
+	if err := x.Gate.CheckOrigin(); err != nil {
+		return err
+	}
+	x.Writer.Header().Set("Access-Control-Allow-Origin", x.Request.Header.Get("Origin"))
+	x.Writer.Header().Set("Access-Control-Expose-Headers", "Retry-After, "+warningHeader)
+	x.Writer.Header().Set("Vary", "Origin")
+	return nil
 }

@@ -1,4 +1,4 @@
-package api
+package webhook
 
 import (
 	"crypto/hmac"
@@ -40,7 +40,7 @@ func TestSignedBody(t *testing.T) {
 		"half a hash":     {"X-Hub-Signature-256", "sha256=00", false, false},
 		"no hash of zero": {"X-Hub-Signature-256", "sha256=", false, false},
 	} {
-		r := httptest.NewRequest(http.MethodPost, webhookPath, strings.NewReader("hi"))
+		r := httptest.NewRequest(http.MethodPost, PostPath, strings.NewReader("hi"))
 		r.Header.Set(tt.name, tt.value)
 		s := newSignedBody(r, h, now)
 		if (s != nil) != tt.offered {
