@@ -11,6 +11,7 @@ import (
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/services/membership/internal/api/route"
 )
 
 type createAccessRequest struct {
@@ -95,26 +96,26 @@ func accessRequestOperations() []operation {
 	autoApproved.Through = "oncall"
 
 	return []operation{
-		writeOperation(operationSpec{
-			id: "askForAccess", method: http.MethodPost, path: "/v1/requests", tag: "rooms",
-			summary: "Request temporary access to a room",
-			detail: "The room's owners have 12 hours to approve the request, by calling `PUT " +
+		writeOperation(route.Spec{
+			ID: "askForAccess", Method: http.MethodPost, Path: "/v1/requests", Tag: "rooms",
+			Summary: "Request temporary access to a room",
+			Detail: "The room's owners have 12 hours to approve the request, by calling `PUT " +
 				"/v1/rooms/{room}/members/{user}` with `asked: true`. A room can also trust the members of another room, " +
 				"which it names in its `grant_to` setting. If you are one of them, your request is approved immediately. The " +
 				"response doesn't reveal whether the room exists. You can make five requests in 12 hours.",
-			body: createAccessRequest{"ops", bus.Writer, 7200, "restore db1"}, errors: []int{http.StatusConflict},
+			Body: createAccessRequest{"ops", bus.Writer, 7200, "restore db1"}, Errors: []int{http.StatusConflict},
 		}, http.StatusOK, audit.AccessRequestCreate, (*api).requestAccess),
-		readOperation(operationSpec{
-			id: "listRequests", method: http.MethodGet, path: "/v1/requests", tag: "rooms", summary: "List requests for access to rooms",
-			detail: "Admins and auditors see the requests for all rooms, and other users see those for their own rooms. A " +
+		readOperation(route.Spec{
+			ID: "listRequests", Method: http.MethodGet, Path: "/v1/requests", Tag: "rooms", Summary: "List requests for access to rooms",
+			Detail: "Admins and auditors see the requests for all rooms, and other users see those for their own rooms. A " +
 				"room can automatically approve requests from the members of another room. Such a request names that other " +
 				"room in `through`, and stays listed until the access expires. " + roomFilterNote,
-			response: askedAnswer{[]bus.AccessRequestInfo{example, autoApproved}}, errors: []int{http.StatusNotFound},
+			Response: askedAnswer{[]bus.AccessRequestInfo{example, autoApproved}}, Errors: []int{http.StatusNotFound},
 		}, meShow, (*api).listAccessRequests),
-		writeOperation(operationSpec{
-			id: "refuseRequest", method: http.MethodDelete, path: "/v1/rooms/{room}/requests/{user}", tag: "rooms",
-			summary: "Deny or withdraw an access request",
-			detail: "The room's owners and admins can deny a request, and users can withdraw their own. The requester isn't " +
+		writeOperation(route.Spec{
+			ID: "refuseRequest", Method: http.MethodDelete, Path: "/v1/rooms/{room}/requests/{user}", Tag: "rooms",
+			Summary: "Deny or withdraw an access request",
+			Detail: "The room's owners and admins can deny a request, and users can withdraw their own. The requester isn't " +
 				"notified of a denial. " + notFoundNote,
 		}, http.StatusOK, audit.AccessRequestDeny, (*api).denyAccess),
 	}

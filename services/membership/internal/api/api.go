@@ -51,6 +51,7 @@ import (
 	"unibus.internal/services/membership/internal/api/bridge"
 	"unibus.internal/services/membership/internal/api/exposition"
 	"unibus.internal/services/membership/internal/api/problem"
+	"unibus.internal/services/membership/internal/api/route"
 	"unibus.internal/services/membership/internal/api/sso"
 	"unibus.internal/services/membership/internal/api/throttle"
 	"unibus.internal/services/membership/internal/api/webhook"
@@ -214,7 +215,7 @@ func NewServer(cfg Config) *Server {
 		bridge:     cfg.Bridge,
 		scrapes:    limitScrapes(cfg, apiMetrics),
 		forecaster: forecaster,
-		routes:     newRouter(cfg.Health, buildOpenAPI(cfg.Version), auth, a),
+		routes:     newRouter(cfg.Health, openAPIDocument(cfg.Version), auth, a),
 		// Webhooks and read tokens authenticate with a secret, and have slots of their own.
 		webhooks: webhook.New(webhook.Config{
 			View: cfg.View, Store: cfg.Store, Recorder: cfg.Rooms, Now: cfg.Now, MaxRequests: cfg.MaxRequests,
@@ -249,7 +250,7 @@ func newRouter(checker *health.Checker, openAPIDoc []byte, auth *authMiddleware,
 	}
 
 	r.Get(bus.WebSocketPath, auth.handleWebSocket)
-	r.Get(ssoPath, auth.handleSSOOffer)
+	r.Get(route.SSOPath, auth.handleSSOOffer)
 	r.Get("/openapi.json", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		_, _ = w.Write(openAPIDoc)
@@ -258,13 +259,13 @@ func newRouter(checker *health.Checker, openAPIDoc []byte, auth *authMiddleware,
 	a.routes = r
 	a.operations = map[string]*operation{}
 	for _, o := range operations() {
-		a.operations[o.method+" "+o.path] = &o // batch requests look up their operations here
-		r.Method(o.method, o.path, auth.handler(a, &o))
+		a.operations[o.Method+" "+o.Path] = &o // batch requests look up their operations here
+		r.Method(o.Method, o.Path, auth.handler(a, &o))
 	}
 
 	// This route is kept out of operations(), because it upgrades the connection instead of returning JSON.
 	publishStream := publishStreamOperation()
-	r.Method(publishStream.method, publishStream.path, auth.handler(a, &publishStream))
+	r.Method(publishStream.Method, publishStream.Path, auth.handler(a, &publishStream))
 
 	// Unknown routes go through authentication too, so that outsiders can't discover which paths exist.
 	r.NotFound(auth.handler(a, fallbackOperation(func(*exchange) error {
@@ -288,7 +289,7 @@ var routedMethods = []string{http.MethodGet, http.MethodPost, http.MethodPut, ht
 // its response.
 func fallbackOperation(respond func(x *exchange) error) *operation {
 	return &operation{
-		path:  unmatchedRoute,
+		Path:  unmatchedRoute,
 		serve: func(_ *api, x *exchange) error { return respond(x) },
 	}
 }

@@ -5,11 +5,13 @@ import (
 	"net/http"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
+	"unibus.internal/services/membership/internal/api/route"
 )
 
 type appAccountsQuery struct {
-	Account bus.AppAccount `query:"app_account"`
-	User    userName       `query:"user" doc:"Only list the accounts that this user can access. Callers other than admins and auditors always get their own accounts."`
+	Account bus.AppAccount   `query:"app_account"`
+	User    apibody.UserName `query:"user" doc:"Only list the accounts that this user can access. Callers other than admins and auditors always get their own accounts."`
 }
 
 func (q *appAccountsQuery) target(c *caller) target { return (&loginsQuery{User: q.User}).target(c) }
@@ -74,14 +76,14 @@ func appAccountOperations() []operation {
 		Reservations: &bus.AppReservations{Disk: bus.AppReservation{Reserved: 300 << 20}},
 	}
 	return []operation{
-		queryOperation(operationSpec{
-			id: "listAppAccounts", method: http.MethodGet, path: "/v1/app-accounts", tag: "cluster", summary: "List the application accounts",
-			detail: "These are the NATS accounts that your applications use. Admins and auditors see every account. Other " +
+		queryOperation(route.Spec{
+			ID: "listAppAccounts", Method: http.MethodGet, Path: "/v1/app-accounts", Tag: "cluster", Summary: "List the application accounts",
+			Detail: "These are the NATS accounts that your applications use. Admins and auditors see every account. Other " +
 				"users see the accounts that they can access, but only see the streams of those in which they have " +
 				"unrestricted or read-only permissions. If a node doesn't respond, it is listed in `missing`, and the counts " +
 				"exclude its connections and any streams stored only on it.",
-			response: bus.AppAccountList{Accounts: []bus.AppAccountInfo{shop}, Missing: []string{}},
-			errors:   []int{http.StatusForbidden, http.StatusNotFound},
+			Response: bus.AppAccountList{Accounts: []bus.AppAccountInfo{shop}, Missing: []string{}},
+			Errors:   []int{http.StatusForbidden, http.StatusNotFound},
 		}, loginList, (*api).listAppAccounts),
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/services/membership/internal/accounts/appwatch"
+	"unibus.internal/services/membership/internal/api/route"
 	"unibus.internal/services/membership/internal/watch/departed"
 )
 
@@ -117,25 +118,25 @@ func appStatsOperations() []operation {
 
 	errorStatuses := []int{http.StatusForbidden, http.StatusNotFound}
 	return []operation{
-		queryOperation(operationSpec{
-			id: "listAppStreams", method: http.MethodGet, path: "/v1/app-streams", tag: "cluster",
-			summary:  "List JetStream streams and buckets in application accounts",
-			detail:   "Returns statistics for each stream, with the most serious problems first. " + visibilityNote,
-			response: bus.AppStreamList{Streams: []bus.AppStreamInfo{orders}, Total: 1, AppCoverage: coverage}, errors: errorStatuses,
+		queryOperation(route.Spec{
+			ID: "listAppStreams", Method: http.MethodGet, Path: "/v1/app-streams", Tag: "cluster",
+			Summary:  "List JetStream streams and buckets in application accounts",
+			Detail:   "Returns statistics for each stream, with the most serious problems first. " + visibilityNote,
+			Response: bus.AppStreamList{Streams: []bus.AppStreamInfo{orders}, Total: 1, AppCoverage: coverage}, Errors: errorStatuses,
 		}, appStatsList, (*api).listAppStreams),
-		queryOperation(operationSpec{
-			id: "listAppConsumers", method: http.MethodGet, path: "/v1/app-consumers", tag: "cluster",
-			summary:  "List JetStream consumers in application accounts",
-			detail:   "Returns statistics for each consumer, with the most serious problems first. " + visibilityNote,
-			response: bus.AppConsumerList{Consumers: []bus.AppConsumerInfo{billing}, Total: 1, AppCoverage: coverage}, errors: errorStatuses,
+		queryOperation(route.Spec{
+			ID: "listAppConsumers", Method: http.MethodGet, Path: "/v1/app-consumers", Tag: "cluster",
+			Summary:  "List JetStream consumers in application accounts",
+			Detail:   "Returns statistics for each consumer, with the most serious problems first. " + visibilityNote,
+			Response: bus.AppConsumerList{Consumers: []bus.AppConsumerInfo{billing}, Total: 1, AppCoverage: coverage}, Errors: errorStatuses,
 		}, appStatsList, (*api).listAppConsumers),
-		queryOperation(operationSpec{
-			id: "listAttention", method: http.MethodGet, path: "/v1/attention", tag: "cluster",
-			summary: "List application problems, upcoming expiries and remote sites",
-			detail: "Returns stream and consumer problems (most serious first), access and credentials that will expire, " +
+		queryOperation(route.Spec{
+			ID: "listAttention", Method: http.MethodGet, Path: "/v1/attention", Tag: "cluster",
+			Summary: "List application problems, upcoming expiries and remote sites",
+			Detail: "Returns stream and consumer problems (most serious first), access and credentials that will expire, " +
 				"and the status of leaf nodes. Admins and auditors see all expiries, while other users see only their " +
 				"own. " + visibilityNote,
-			response: bus.Attention{Items: []bus.AttentionItem{stalled}, Total: 1, AppCoverage: coverage},
+			Response: bus.Attention{Items: []bus.AttentionItem{stalled}, Total: 1, AppCoverage: coverage},
 		}, appStatsList, (*api).listAttention),
 	}
 }

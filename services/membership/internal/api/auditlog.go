@@ -7,7 +7,10 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/audit"
+	"unibus.internal/services/membership/internal/api/route"
+	"unibus.internal/services/membership/internal/api/schema"
 )
 
 type auditAnswer struct {
@@ -20,18 +23,18 @@ type auditReportAnswer struct {
 }
 
 type auditQuery struct {
-	User   userName           `query:"user" doc:"Only include entries that affect this user. A username matches every key that the user has had."`
-	Room   bus.RoomID         `query:"room" doc:"Only include this room."`
-	Action auditActionPattern `query:"action" doc:"Only include this action. Give its exact name, or a prefix followed by a star, such as user.*."`
-	Actor  auditActor         `query:"actor" doc:"Only include actions by this user. Use the word direct for changes made with the operator key (unibusctl --direct)."`
-	Kind   bus.AuditKind      `query:"kind" doc:"Only include this kind of entry. The value denial also selects rejected logins, although their kind is connect."`
-	Result auditResult        `query:"result" doc:"Only include entries with this result."`
-	Access bool               `query:"access" doc:"Only include entries that actually changed someone's access. These are kept for longer than other entries."`
-	Since  time.Time          `query:"since" doc:"Only include entries from this time on."`
-	Until  time.Time          `query:"until" doc:"Only include entries up to this time."`
-	After  string             `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
-	Limit  int                `query:"limit" minimum:"1" maximum:"500" default:"100" doc:"The maximum number of items to return."`
-	Newest bool               `query:"newest" doc:"Start with the most recent page of entries, and page backwards in time."`
+	User   apibody.UserName          `query:"user" doc:"Only include entries that affect this user. A username matches every key that the user has had."`
+	Room   bus.RoomID                `query:"room" doc:"Only include this room."`
+	Action schema.AuditActionPattern `query:"action" doc:"Only include this action. Give its exact name, or a prefix followed by a star, such as user.*."`
+	Actor  schema.AuditActor         `query:"actor" doc:"Only include actions by this user. Use the word direct for changes made with the operator key (unibusctl --direct)."`
+	Kind   bus.AuditKind             `query:"kind" doc:"Only include this kind of entry. The value denial also selects rejected logins, although their kind is connect."`
+	Result schema.AuditResult        `query:"result" doc:"Only include entries with this result."`
+	Access bool                      `query:"access" doc:"Only include entries that actually changed someone's access. These are kept for longer than other entries."`
+	Since  time.Time                 `query:"since" doc:"Only include entries from this time on."`
+	Until  time.Time                 `query:"until" doc:"Only include entries up to this time."`
+	After  string                    `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
+	Limit  int                       `query:"limit" minimum:"1" maximum:"500" default:"100" doc:"The maximum number of items to return."`
+	Newest bool                      `query:"newest" doc:"Start with the most recent page of entries, and page backwards in time."`
 
 	Account bus.AppAccount `query:"app_account" doc:"Only include entries about this application account's streams, grants, login tokens and logins."`
 }
@@ -70,7 +73,7 @@ func (a *api) listRoomAudit(ctx context.Context, c *caller, in *roomAuditQuery) 
 }
 
 type auditVerifyQuery struct {
-	Signers nkeyList `query:"signers" doc:"Additional public keys to accept as signers of the audit log, such as keys that the cluster used before a rotation. Separate them with commas."`
+	Signers schema.NKeyList `query:"signers" doc:"Additional public keys to accept as signers of the audit log, such as keys that the cluster used before a rotation. Separate them with commas."`
 }
 
 // verifyAudit checks the integrity of the whole audit log. Only one request at a time may read the whole log, so
@@ -100,38 +103,38 @@ type auditBlocksQuery struct {
 // auditOperations returns the routes for the audit log.
 func auditOperations() []operation {
 	return []operation{
-		queryOperation(operationSpec{
-			id: "listAudit", method: http.MethodGet, path: "/v1/audit", tag: "audit", summary: "Read the audit log",
-			detail: "Requires the admin or auditor role. Within a page, the oldest entry comes first. Pass `access=true` " +
+		queryOperation(route.Spec{
+			ID: "listAudit", Method: http.MethodGet, Path: "/v1/audit", Tag: "audit", Summary: "Read the audit log",
+			Detail: "Requires the admin or auditor role. Within a page, the oldest entry comes first. Pass `access=true` " +
 				"to list only the entries that changed someone's access, and keep it the same for every page. " + pagingNote,
-			response: auditAnswer{[]bus.AuditRecord{exampleRecord}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
+			Response: auditAnswer{[]bus.AuditRecord{exampleRecord}, ""}, Errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, auditList, (*api).listAudit),
-		queryOperation(operationSpec{
-			id: "exportAudit", method: http.MethodGet, path: "/v1/audit/blocks", tag: "audit",
-			summary: "Export the audit log's raw blocks",
-			detail: "Requires the admin or auditor role. Returns about 1 MiB of the stored blocks (batches of entries) that " +
+		queryOperation(route.Spec{
+			ID: "exportAudit", Method: http.MethodGet, Path: "/v1/audit/blocks", Tag: "audit",
+			Summary: "Export the audit log's raw blocks",
+			Detail: "Requires the admin or auditor role. Returns about 1 MiB of the stored blocks (batches of entries) that " +
 				"follow the sequence number `after`, oldest first. An empty list means that you have reached the end. " +
 				"docs/design/audit.md describes the format of `data`.",
-			response: bus.AuditBlocks{Blocks: []bus.AuditBlock{{Seq: 4711, Subject: "unibus.audit.membership-n1", Data: []byte(`{"v":1,"instance":"membership-n1","n":1,"prev":"","at":"2026-11-25T12:00:01Z"}`)}}, First: 1, Last: 4711},
-			errors:   []int{http.StatusForbidden},
+			Response: bus.AuditBlocks{Blocks: []bus.AuditBlock{{Seq: 4711, Subject: "unibus.audit.membership-n1", Data: []byte(`{"v":1,"instance":"membership-n1","n":1,"prev":"","at":"2026-11-25T12:00:01Z"}`)}}, First: 1, Last: 4711},
+			Errors:   []int{http.StatusForbidden},
 		}, auditList, func(_ *api, ctx context.Context, c *caller, in *auditBlocksQuery) (bus.AuditBlocks, error) {
 			return audit.Blocks(ctx, c.admin.Conn, in.After)
 		}),
-		queryOperation(operationSpec{
-			id: "listRoomAudit", method: http.MethodGet, path: "/v1/rooms/{room}/audit", tag: "audit",
-			summary: "Read the audit log entries for a room",
-			detail: "Available to the room's owners, admins and auditors. It lists the changes that were made to the room, " +
+		queryOperation(route.Spec{
+			ID: "listRoomAudit", Method: http.MethodGet, Path: "/v1/rooms/{room}/audit", Tag: "audit",
+			Summary: "Read the audit log entries for a room",
+			Detail: "Available to the room's owners, admins and auditors. It lists the changes that were made to the room, " +
 				"but not failed or denied attempts, or the network addresses that requests came from. Pagination works as in " +
 				"`GET /v1/audit`. " + notFoundNote,
-			response: auditAnswer{[]bus.AuditRecord{exampleRecord}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
+			Response: auditAnswer{[]bus.AuditRecord{exampleRecord}, ""}, Errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, roomAudit, (*api).listRoomAudit),
-		queryOperation(operationSpec{
-			id: "verifyAudit", method: http.MethodGet, path: "/v1/audit/verify", tag: "audit", summary: "Check the audit log for tampering",
-			detail: "Requires the admin or auditor role. The responding node verifies the whole log. If you don't trust " +
+		queryOperation(route.Spec{
+			ID: "verifyAudit", Method: http.MethodGet, Path: "/v1/audit/verify", Tag: "audit", Summary: "Check the audit log for tampering",
+			Detail: "Requires the admin or auditor role. The responding node verifies the whole log. If you don't trust " +
 				"that node, run `unibusctl audit verify --direct` instead, which reads the log from NATS and verifies it on " +
 				"your own machine. " +
 				"Add `--signer` with the key that you trust, because otherwise it accepts any signer.",
-			response: auditReportAnswer{exampleReport}, errors: []int{http.StatusForbidden}, timeout: bus.AuditVerifyTimeout,
+			Response: auditReportAnswer{exampleReport}, Errors: []int{http.StatusForbidden}, Timeout: bus.AuditVerifyTimeout,
 		}, auditVerify, (*api).verifyAudit),
 	}
 }

@@ -18,6 +18,8 @@ import (
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/services/membership/internal/api/problem"
+	"unibus.internal/services/membership/internal/api/route"
+	"unibus.internal/services/membership/internal/api/schema"
 	"unibus.internal/services/membership/internal/api/sso"
 	"unibus.internal/services/membership/internal/api/throttle"
 	"unibus.internal/services/membership/internal/node/health"
@@ -244,7 +246,7 @@ func (m *authMiddleware) acquireSlot(sem *throttle.Semaphore, k bus.UserKey) (re
 // bytes. If the body exceeds sig.MaxBody, it sets x.problem.BodyTooLarge instead. It skips operations that read their body
 // later, such as file uploads.
 func (m *authMiddleware) readBody(x *exchange) error {
-	if x.op.defersBodyRead() || x.r.ContentLength == 0 {
+	if x.op.DefersBodyRead() || x.r.ContentLength == 0 {
 		return nil
 	}
 
@@ -293,7 +295,7 @@ func (m *authMiddleware) authenticate(x *exchange) error {
 
 	ctx, cancel := context.WithTimeout(x.r.Context(), authTimeout)
 	defer cancel()
-	if x.op.id == enrollOperationID {
+	if x.op.ID == enrollOperationID {
 		return m.authenticateEnrollment(ctx, x, verified)
 	}
 
@@ -328,7 +330,7 @@ func (m *authMiddleware) authenticate(x *exchange) error {
 // verifySignature verifies the request's signature. If the body hasn't been read, it verifies only the headers, and
 // stores the signed body digest in x.digest for a later check.
 func (m *authMiddleware) verifySignature(x *exchange) (v sig.Verified, err error) {
-	if !x.op.defersBodyRead() && !x.bodyTooLarge {
+	if !x.op.DefersBodyRead() && !x.bodyTooLarge {
 		return sig.Verify(x.r, x.body, m.cfg.Authorities, m.cfg.Now())
 	}
 	v, x.digest, err = sig.VerifyStream(x.r, m.cfg.Authorities, m.cfg.Now())
@@ -400,14 +402,14 @@ func (m *authMiddleware) consumeNonce(ctx context.Context, x *exchange, verified
 	var err error
 	// A request that opens a publish stream is valid on one TLS connection only. Clients open such a stream to bypass a
 	// frozen node, so the request must not wait for the nonce bucket, which that node may lead.
-	isBoundToTLS := x.op.path == publishStreamPath && matchesTLSBinding(x.r.TLS, x.r.URL.Query().Get("binding"))
+	isBoundToTLS := x.op.Path == route.PublishStreamPath && matchesTLSBinding(x.r.TLS, x.r.URL.Query().Get("binding"))
 	isBoundToProcess := verified.Run != "" // Run is the ID of the process that the request was signed for
 	if isBoundToProcess || isBoundToTLS {
 		err = m.nonces.consume(verified.Key, verified.Nonce, m.cfg.Now())
 	}
 
-	// leaseOnly marks the operations that need no quorum.
-	skipsBucket := isBoundToTLS || (isBoundToProcess && x.op.leaseOnly)
+	// LeaseOnly marks the operations that need no quorum.
+	skipsBucket := isBoundToTLS || (isBoundToProcess && x.op.LeaseOnly)
 	if err == nil && !skipsBucket {
 		err = m.cfg.Store.ConsumeNonce(ctx, verified.Key, verified.Nonce)
 	}
@@ -442,10 +444,10 @@ func (m *authMiddleware) authenticateEnrollment(ctx context.Context, x *exchange
 	}
 
 	var in enrollRequest
-	if !isJSON(x.r.Header.Values("Content-Type")) {
+	if !schema.IsJSON(x.r.Header.Values("Content-Type")) {
 		return x.rejectAuth("enroll", nil)
 	}
-	if err := decodeJSON(x.body, x.op.shape.body, &in); err != nil {
+	if err := schema.DecodeJSON(x.body, x.op.Shape.Body, &in); err != nil {
 		return x.rejectAuth("enroll", err)
 	}
 
@@ -512,9 +514,9 @@ func (e *exchange) rateLimitError(limitKind string, wait time.Duration, limit th
 // serve runs the request's operation and writes any error as the response. It rejects the request unless the auth
 // middleware has set e.caller. The enrollment route accepts a verified invite instead.
 func (e *exchange) serve(a *api) {
-	e.route = e.op.path
+	e.route = e.op.Path
 	err := error(errUnauthenticated)
-	if e.caller != nil || (e.invite != nil && e.op.id == enrollOperationID) {
+	if e.caller != nil || (e.invite != nil && e.op.ID == enrollOperationID) {
 		err = e.op.serve(a, e)
 	}
 	if err != nil {

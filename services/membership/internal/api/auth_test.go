@@ -135,15 +135,15 @@ func TestNoHandlerWithoutACaller(t *testing.T) {
 		metrics: newMetrics(prometheus.NewRegistry(), func() uint64 { return 0 }),
 	}
 	for _, o := range operations() {
-		ungated.MethodFunc(o.method, o.path, func(w http.ResponseWriter, r *http.Request) {
+		ungated.MethodFunc(o.Method, o.Path, func(w http.ResponseWriter, r *http.Request) {
 			x := &exchange{auth: g, op: &o, w: w, r: r}
 			x.serve(&api{})
 		})
-		path := strings.NewReplacer("{user}", "alice", "{room}", "ops", "{id}", "5f0c1f2e3d4c5b6a").Replace(o.path)
+		path := strings.NewReplacer("{user}", "alice", "{room}", "ops", "{id}", "5f0c1f2e3d4c5b6a").Replace(o.Path)
 		w := httptest.NewRecorder()
-		ungated.ServeHTTP(w, httptest.NewRequest(o.method, path, strings.NewReader("{}")))
+		ungated.ServeHTTP(w, httptest.NewRequest(o.Method, path, strings.NewReader("{}")))
 		if w.Code != http.StatusUnauthorized {
-			t.Errorf("%s answered %d to nobody", o.id, w.Code)
+			t.Errorf("%s answered %d to nobody", o.ID, w.Code)
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/go-chi/chi/v5"
 
 	"unibus.internal/bus"
+	"unibus.internal/services/membership/internal/api/route"
 )
 
 // A batch carries many requests of one admin. Each is authorized, audited, executed and answered as if it
@@ -33,14 +34,14 @@ type batchRequest struct {
 // handler checks for an admin itself.
 func batchOperations() []operation {
 	slots := make(chan struct{}, maxConcurrentBatches)
-	return []operation{newOperation[batchRequest, bus.BatchResponses](operationSpec{
-		id: batchOperationID, method: http.MethodPost, path: "/v1/batch", tag: "cluster", summary: "Send several requests at once",
-		detail: "Requires the admin role. The requests run concurrently, in no particular order, and each gets its own " +
+	return []operation{newOperation[batchRequest, bus.BatchResponses](route.Spec{
+		ID: batchOperationID, Method: http.MethodPost, Path: "/v1/batch", Tag: "cluster", Summary: "Send several requests at once",
+		Detail: "Requires the admin role. The requests run concurrently, in no particular order, and each gets its own " +
 			"response. Encode each request's JSON body as base64, or leave it empty if the request has none. A batch " +
 			"can't contain file transfers, requests with large bodies or other batches.",
-		body:     batchRequest{Requests: []bus.BatchRequest{{Method: http.MethodPut, Path: "/v1/rooms/ops/members/alice", Body: []byte(`{"role":"writer"}`)}}},
-		response: bus.BatchResponses{Answers: []bus.BatchResponse{{Status: http.StatusOK, Body: []byte(`{"what":"alice is writer of room ops"}`)}}},
-		errors:   []int{http.StatusForbidden},
+		Body:     batchRequest{Requests: []bus.BatchRequest{{Method: http.MethodPut, Path: "/v1/rooms/ops/members/alice", Body: []byte(`{"role":"writer"}`)}}},
+		Response: bus.BatchResponses{Answers: []bus.BatchResponse{{Status: http.StatusOK, Body: []byte(`{"what":"alice is writer of room ops"}`)}}},
+		Errors:   []int{http.StatusForbidden},
 	}, meShow, []int{http.StatusOK}, func(a *api, x *exchange, in *batchRequest) error {
 		if !x.caller.isAdmin() { // a batch would bypass the per-request rate limit of non-admins
 			return bus.E(bus.Forbidden, "only an admin may send a batch of requests")
@@ -97,7 +98,7 @@ func (e *exchange) serveBatchItem(a *api, in bus.BatchRequest) bus.BatchResponse
 
 		// Find also stores the path parameters in routeCtx, where the operation reads them.
 		item.op = a.operations[in.Method+" "+a.routes.Find(routeCtx, in.Method, cmp.Or(r.URL.RawPath, r.URL.Path))]
-		if item.op == nil || item.op.defersBodyRead() || item.op.id == batchOperationID || item.op.id == enrollOperationID {
+		if item.op == nil || item.op.DefersBodyRead() || item.op.ID == batchOperationID || item.op.ID == enrollOperationID {
 			item.writeError(bus.E(bus.NotFound, "there is no such route for a batch").WithReason(bus.ReasonNoRoute))
 			return
 		}

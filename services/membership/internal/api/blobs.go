@@ -19,6 +19,8 @@ import (
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/room/files"
 	"unibus.internal/services/membership/internal/api/problem"
+	"unibus.internal/services/membership/internal/api/route"
+	"unibus.internal/services/membership/internal/api/schema"
 )
 
 // This file serves the files of rooms. File contents are the only bodies that are neither JSON nor small, so they are
@@ -37,8 +39,6 @@ const (
 	chunkIdleTimeout = 4 * chunkTimeout
 )
 
-const contentTypeBinary = "application/octet-stream"
-
 type blobPath struct {
 	roomPath
 	Name bus.BlobName `path:"name"`
@@ -46,22 +46,16 @@ type blobPath struct {
 
 type putBlobRequest struct {
 	blobPath
-	Fresh wildcardETag `header:"If-None-Match" doc:"Set to * to upload only if no file with this name exists."`
+	Fresh schema.WildcardETag `header:"If-None-Match" doc:"Set to * to upload only if no file with this name exists."`
 }
 
 type getBlobRequest struct {
 	blobPath
-	IfMatch blobTag `header:"If-Match" doc:"The file's ETag. Send it when resuming a download, so that the request fails if the file has been replaced."`
-	Range   string  `header:"Range" maxLength:"100" doc:"A single byte range to download. If the header has any other form, the whole file is returned."`
+	IfMatch schema.BlobTag `header:"If-Match" doc:"The file's ETag. Send it when resuming a download, so that the request fails if the file has been replaced."`
+	Range   string         `header:"Range" maxLength:"100" doc:"A single byte range to download. If the header has any other form, the whole file is returned."`
 
 	DigestCheck string `header:"Unibus-Digest-Check" maxLength:"16" doc:"Set to client if you will verify the file against Repr-Digest yourself. Otherwise the node verifies it, and aborts the response if the file is corrupt."`
 }
-
-// wildcardETag is the * of If-None-Match.
-type wildcardETag string
-
-// blobTag is the ETag of a file: its SHA-256 in hex, in quotes.
-type blobTag string
 
 func blobETag(b bus.BlobInfo) string { return strconv.Quote(b.SHA256) }
 
@@ -263,7 +257,7 @@ func (a *api) getBlob(x *exchange, in *getBlobRequest) error {
 	}
 
 	for name, value := range map[string]string{
-		"Content-Type": contentTypeBinary, "Content-Length": strconv.FormatInt(length, 10), "Accept-Ranges": "bytes",
+		"Content-Type": route.ContentTypeBinary, "Content-Length": strconv.FormatInt(length, 10), "Accept-Ranges": "bytes",
 		"ETag":        blobETag(blob.BlobInfo),
 		"Repr-Digest": sig.Digest(digest).Field(), "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff",
 		"Content-Disposition": "attachment", // a browser must not show a member's file as a page of this server
@@ -367,43 +361,43 @@ func blobOperations() []operation {
 	errs := []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
 	const membersOnlyNote = "Users who aren't members of the room get status 404, even if they are admins."
 
-	put := newOperation[putBlobRequest, bus.BlobChange](operationSpec{
-		id: "putBlob", method: http.MethodPut, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs", summary: "Upload a file",
-		detail: "Available to the room's writers and owners. The upload atomically replaces any file with the same name. " +
+	put := newOperation[putBlobRequest, bus.BlobChange](route.Spec{
+		ID: "putBlob", Method: http.MethodPut, Path: "/v1/rooms/{room}/blobs/{name}", Tag: "blobs", Summary: "Upload a file",
+		Detail: "Available to the room's writers and owners. The upload atomically replaces any file with the same name. " +
 			"Nothing is stored unless the body matches `Content-Length` and `Content-Digest`. If an identical file already " +
 			"exists, you get status 200 with `already: true`. Send `Expect: 100-continue` to find that out before you " +
 			"upload the body. " + membersOnlyNote,
-		response: exampleBlobChange, errors: errs,
+		Response: exampleBlobChange, Errors: errs,
 	}, blobPut, []int{http.StatusOK, http.StatusCreated}, (*api).putBlob)
-	put.streamsBody = true
+	put.StreamsBody = true
 
-	get := newOperation[getBlobRequest, bus.BlobInfo](operationSpec{
-		id: "getBlob", method: http.MethodGet, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs",
-		summary: "Download a file, or part of it",
-		detail: "Available to the room's members. The `Repr-Digest` and `ETag` headers contain the SHA-256 checksum of the " +
+	get := newOperation[getBlobRequest, bus.BlobInfo](route.Spec{
+		ID: "getBlob", Method: http.MethodGet, Path: "/v1/rooms/{room}/blobs/{name}", Tag: "blobs",
+		Summary: "Download a file, or part of it",
+		Detail: "Available to the room's members. The `Repr-Digest` and `ETag` headers contain the SHA-256 checksum of the " +
 			"whole file. When you resume a download, send `If-Match`, so that you get status 409 if the file has been " +
 			"replaced. " + membersOnlyNote,
-		response: "the bytes", errors: append([]int{http.StatusRequestedRangeNotSatisfiable}, errs...),
+		Response: "the bytes", Errors: append([]int{http.StatusRequestedRangeNotSatisfiable}, errs...),
 	}, blobGet, []int{http.StatusOK, http.StatusPartialContent}, (*api).getBlob)
-	get.contentType = contentTypeBinary
+	get.ContentType = route.ContentTypeBinary
 
 	return []operation{
-		queryOperation(operationSpec{
-			id: "listBlobs", method: http.MethodGet, path: "/v1/rooms/{room}/blobs", tag: "blobs",
-			summary:  "List a room's files",
-			detail:   "Available to the room's members. Files are sorted by name. " + membersOnlyNote,
-			response: exampleBlobList, errors: errs,
+		queryOperation(route.Spec{
+			ID: "listBlobs", Method: http.MethodGet, Path: "/v1/rooms/{room}/blobs", Tag: "blobs",
+			Summary:  "List a room's files",
+			Detail:   "Available to the room's members. Files are sorted by name. " + membersOnlyNote,
+			Response: exampleBlobList, Errors: errs,
 		}, blobList, func(a *api, ctx context.Context, _ *caller, in *roomPath) (bus.BlobList, error) {
 			return a.blobs.List(ctx, in.Room)
 		}),
 		put,
 		get,
-		writeOperation(operationSpec{
-			id: "deleteBlob", method: http.MethodDelete, path: "/v1/rooms/{room}/blobs/{name}", tag: "blobs",
-			summary: "Delete a file",
-			detail: "Any writer or owner of the room can delete any of its files, even after the room is archived. If the file " +
+		writeOperation(route.Spec{
+			ID: "deleteBlob", Method: http.MethodDelete, Path: "/v1/rooms/{room}/blobs/{name}", Tag: "blobs",
+			Summary: "Delete a file",
+			Detail: "Any writer or owner of the room can delete any of its files, even after the room is archived. If the file " +
 				"doesn't exist, the response has `already: true`. " + membersOnlyNote,
-			response: exampleBlobChange,
+			Response: exampleBlobChange,
 		}, http.StatusOK, blobDelete, (*api).deleteBlob),
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/go-chi/chi/v5"
+
+	"unibus.internal/services/membership/internal/api/route"
 )
 
 // Every Range header gives either existing bytes or the whole file.
@@ -39,7 +41,7 @@ func TestOnlyUploadBodyIsStreamed(t *testing.T) {
 	streams := func(r *http.Request) bool {
 		route := s.routes.Find(chi.NewRouteContext(), r.Method, cmp.Or(r.URL.RawPath, r.URL.Path))
 		return slices.ContainsFunc(operations(),
-			func(o operation) bool { return o.method == r.Method && o.path == route && o.defersBodyRead() })
+			func(o operation) bool { return o.Method == r.Method && o.Path == route && o.DefersBodyRead() })
 	}
 	for _, q := range []struct {
 		method, path string
@@ -66,7 +68,7 @@ func TestOnlyUploadBodyIsStreamed(t *testing.T) {
 	}
 	n := 0
 	for _, o := range operations() {
-		if o.streamsBody {
+		if o.StreamsBody {
 			n++
 		}
 	}
@@ -95,7 +97,7 @@ func TestChunkTimeoutExcludesStoreWait(t *testing.T) {
 	srv.EnableHTTP2 = true
 	srv.StartTLS()
 	defer srv.Close()
-	resp, err := srv.Client().Post(srv.URL, contentTypeBinary, body)
+	resp, err := srv.Client().Post(srv.URL, route.ContentTypeBinary, body)
 	if err != nil || resp.ProtoMajor != 2 {
 		t.Fatal(resp, err)
 	}

@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/natsd/stream"
+	"unibus.internal/services/membership/internal/api/route"
 )
 
 // getCluster returns the state of all nodes, along with the cluster's storage format level, the services that still run
@@ -24,12 +25,12 @@ func (a *api) getCluster(_ context.Context, _ *caller, _ *emptyRequest) (bus.Clu
 // clusterOperations returns the route about the nodes.
 func clusterOperations() []operation {
 	return []operation{
-		queryOperation(operationSpec{
-			id: "getCluster", method: http.MethodGet, path: "/v1/cluster", tag: "cluster", summary: "Show the status of all nodes",
-			detail: "Requires the admin or auditor role. Returns the responding node's own status, and the latest report that " +
+		queryOperation(route.Spec{
+			ID: "getCluster", Method: http.MethodGet, Path: "/v1/cluster", Tag: "cluster", Summary: "Show the status of all nodes",
+			Detail: "Requires the admin or auditor role. Returns the responding node's own status, and the latest report that " +
 				"it has received from each of the others. This request fails if the cluster has lost quorum. In that case, " +
 				"call `/healthz` on each node instead.",
-			response: exampleCluster, errors: []int{http.StatusForbidden},
+			Response: exampleCluster, Errors: []int{http.StatusForbidden},
 		}, clusterShow, (*api).getCluster),
 	}
 }

@@ -5,30 +5,33 @@ import (
 	"net/http"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/audit"
+	"unibus.internal/services/membership/internal/api/route"
+	"unibus.internal/services/membership/internal/api/schema"
 )
 
 type connectionQuery struct {
-	User   userName   `query:"user"`
-	Room   bus.RoomID `query:"room" doc:"Only list the connections of this room's current members."`
-	Server nodeName   `query:"server"`
-	After  string     `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
-	Limit  int        `query:"limit" minimum:"1" maximum:"500" default:"100" doc:"The maximum number of items to return."`
+	User   apibody.UserName `query:"user"`
+	Room   bus.RoomID       `query:"room" doc:"Only list the connections of this room's current members."`
+	Server schema.NodeName  `query:"server"`
+	After  string           `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
+	Limit  int              `query:"limit" minimum:"1" maximum:"500" default:"100" doc:"The maximum number of items to return."`
 
 	Account bus.AppAccount `query:"app_account" doc:"Only list connections to this application account."`
 	Subject string         `query:"subject" doc:"Only list connections that have a subscription matching this subject. Requires app_account."`
 }
 
 type userConnectionsQuery struct {
-	User  userName `path:"user"`
-	After string   `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
-	Limit int      `query:"limit" minimum:"1" maximum:"500" default:"100" doc:"The maximum number of items to return."`
+	User  apibody.UserName `path:"user"`
+	After string           `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
+	Limit int              `query:"limit" minimum:"1" maximum:"500" default:"100" doc:"The maximum number of items to return."`
 }
 
 type kickRequest struct {
 	userPath
-	Server nodeName `query:"server" doc:"Only close connections to this node."`
-	CID    uint64   `query:"cid" minimum:"1" doc:"Only close the connection with this connection ID. Requires server."`
+	Server schema.NodeName `query:"server" doc:"Only close connections to this node."`
+	CID    uint64          `query:"cid" minimum:"1" doc:"Only close the connection with this connection ID. Requires server."`
 }
 
 func (a *api) listConnections(ctx context.Context, c *caller, in *connectionQuery) (bus.ConnectionList, error) {
@@ -48,29 +51,29 @@ func connectionOperations() []operation {
 	example := bus.ConnectionList{Connections: []bus.ConnectionInfo{exampleConnection}, Servers: "3/3", Missing: []string{}}
 
 	return []operation{
-		queryOperation(operationSpec{
-			id: "listConnections", method: http.MethodGet, path: "/v1/connections", tag: "connections",
-			summary: "List open NATS connections",
-			detail: "Requires the admin or auditor role. Connections are sorted by server and connection ID. The first " +
+		queryOperation(route.Spec{
+			ID: "listConnections", Method: http.MethodGet, Path: "/v1/connections", Tag: "connections",
+			Summary: "List open NATS connections",
+			Detail: "Requires the admin or auditor role. Connections are sorted by server and connection ID. The first " +
 				"page is current, but later pages are cached, and can be 5 seconds old. Servers that don't respond are " +
 				"listed in `missing`, and their connections are omitted. " + pagingNote,
-			response: example, errors: errors,
+			Response: example, Errors: errors,
 		}, connectionList, (*api).listConnections),
-		queryOperation(operationSpec{
-			id: "listUserConnections", method: http.MethodGet, path: "/v1/users/{user}/connections", tag: "connections",
-			summary:  "List a user's connections",
-			detail:   "Requires the admin or auditor role. This works like `GET /v1/connections`, but for one user.",
-			response: example, errors: errors,
+		queryOperation(route.Spec{
+			ID: "listUserConnections", Method: http.MethodGet, Path: "/v1/users/{user}/connections", Tag: "connections",
+			Summary:  "List a user's connections",
+			Detail:   "Requires the admin or auditor role. This works like `GET /v1/connections`, but for one user.",
+			Response: example, Errors: errors,
 		}, connectionList, func(a *api, ctx context.Context, c *caller, in *userConnectionsQuery) (bus.ConnectionList, error) {
 			return a.listConnections(ctx, c, &connectionQuery{User: in.User, After: in.After, Limit: in.Limit})
 		}),
-		writeOperation(operationSpec{
-			id: "kickConnections", method: http.MethodDelete, path: "/v1/users/{user}/connections", tag: "connections",
-			summary: "Close a user's connections",
-			detail: "Requires the admin role. By default, all of the user's connections are closed. Pass the `server` query " +
+		writeOperation(route.Spec{
+			ID: "kickConnections", Method: http.MethodDelete, Path: "/v1/users/{user}/connections", Tag: "connections",
+			Summary: "Close a user's connections",
+			Detail: "Requires the admin role. By default, all of the user's connections are closed. Pass the `server` query " +
 				"parameter to close only those to one node, and add `cid` to close a single connection. " +
 				"The user keeps their access, so their clients can reconnect.",
-			response: exampleKick, errors: []int{http.StatusForbidden, http.StatusNotFound},
+			Response: exampleKick, Errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, http.StatusOK, audit.ConnectionKick, func(_ *api, ctx context.Context, c *caller, in *kickRequest) (bus.Change, error) {
 			return c.admin.Kick(ctx, string(in.User), string(in.Server), in.CID)
 		}),

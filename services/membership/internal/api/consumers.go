@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
+	"unibus.internal/services/membership/internal/api/route"
 )
 
 type consumersResponse struct {
@@ -20,8 +22,8 @@ func (a *api) listConsumers(ctx context.Context, _ *caller, in *roomPath) (consu
 
 type deleteConsumerRequest struct {
 	roomPath
-	Consumer string   `path:"consumer" json:"-"`
-	User     userName `query:"user" json:"-" doc:"The user who owns the consumer. Omit it to delete a queue."`
+	Consumer string           `path:"consumer" json:"-"`
+	User     apibody.UserName `query:"user" json:"-" doc:"The user who owns the consumer. Omit it to delete a queue."`
 
 	owner bus.UserKey
 }
@@ -71,21 +73,21 @@ func consumerOperations() []operation {
 	}
 
 	return []operation{
-		queryOperation(operationSpec{
-			id: "listConsumers", method: http.MethodGet, path: "/v1/rooms/{room}/consumers", tag: "queues",
-			summary: "List a room's consumers and their backlogs",
-			detail: "Available to the room's owners. These are the JetStream consumers that read the room's stored " +
+		queryOperation(route.Spec{
+			ID: "listConsumers", Method: http.MethodGet, Path: "/v1/rooms/{room}/consumers", Tag: "queues",
+			Summary: "List a room's consumers and their backlogs",
+			Detail: "Available to the room's owners. These are the JetStream consumers that read the room's stored " +
 				"messages: one for each shared work queue, plus the durable and ephemeral consumers that members have " +
 				"created for themselves.",
-			response: consumersResponse{"ops", []bus.ConsumerInfo{example}}, errors: queueErrors, timeout: queueTimeout,
+			Response: consumersResponse{"ops", []bus.ConsumerInfo{example}}, Errors: queueErrors, Timeout: queueTimeout,
 		}, consumerList, onDurableRoom((*api).listConsumers)),
-		writeOperation(operationSpec{
-			id: "deleteConsumer", method: http.MethodDelete, path: "/v1/rooms/{room}/consumers/{consumer}", tag: "queues",
-			summary: "Delete a queue or a member's consumer",
-			detail: "Available to the room's owners. This deletes the JetStream consumer behind a work queue or a member's " +
+		writeOperation(route.Spec{
+			ID: "deleteConsumer", Method: http.MethodDelete, Path: "/v1/rooms/{room}/consumers/{consumer}", Tag: "queues",
+			Summary: "Delete a queue or a member's consumer",
+			Detail: "Available to the room's owners. This deletes the JetStream consumer behind a work queue or a member's " +
 				"subscription, along with its record of which messages were processed. The room's messages are kept. A " +
 				"member can create their consumer again.",
-			response: deleteConsumerResponse{true},
+			Response: deleteConsumerResponse{true},
 		}, http.StatusOK, consumerDelete, onDurableRoom((*api).deleteConsumer)),
 	}
 }

@@ -8,7 +8,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/services/membership/internal/accounts/connevents"
+	"unibus.internal/services/membership/internal/api/route"
 )
 
 const (
@@ -85,10 +87,10 @@ func (c *caller) visibleKeysOf(u bus.UserInfo) []bus.UserKey {
 }
 
 type connectionEventsQuery struct {
-	User    userName       `query:"user" doc:"Only list this user's events. A username matches every key that the user has had."`
-	Account bus.AppAccount `query:"app_account"`
-	Since   time.Time      `query:"since" doc:"Only list events that last occurred at or after this time."`
-	All     bool           `query:"all" doc:"Also list routine events, such as a client closing its own connection."`
+	User    apibody.UserName `query:"user" doc:"Only list this user's events. A username matches every key that the user has had."`
+	Account bus.AppAccount   `query:"app_account"`
+	Since   time.Time        `query:"since" doc:"Only list events that last occurred at or after this time."`
+	All     bool             `query:"all" doc:"Also list routine events, such as a client closing its own connection."`
 }
 
 // listConnectionEvents returns the recent rejected logins and disconnects, and the stalled connections, that match the
@@ -126,25 +128,25 @@ func diagnosisOperations() []operation {
 
 	errors := []int{http.StatusForbidden, http.StatusNotFound}
 	return []operation{
-		queryOperation(operationSpec{
-			id: "diagnoseUser", method: http.MethodGet, path: "/v1/users/{user}/diagnosis", tag: "connections",
-			summary: "Diagnose a user's connection problems",
-			detail: "Available to admins, auditors and the user concerned. Returns the user's account access, login tokens and " +
+		queryOperation(route.Spec{
+			ID: "diagnoseUser", Method: http.MethodGet, Path: "/v1/users/{user}/diagnosis", Tag: "connections",
+			Summary: "Diagnose a user's connection problems",
+			Detail: "Available to admins, auditors and the user concerned. Returns the user's account access, login tokens and " +
 				"connections, along with recent rejected logins and disconnects and how to fix them. Permission " +
 				"violations aren't included, because they only appear in the nats-server logs.",
-			response: bus.UserDiagnosis{
+			Response: bus.UserDiagnosis{
 				User: exampleUser, Grants: []bus.GrantInfo{}, Tokens: []bus.LoginTokenInfo{}, Connections: []bus.ConnectionInfo{exampleConnection},
 				ConnectionCount: 1, Missing: []string{}, Refusals: []bus.ConnectionEvent{refusal}, Disconnects: []bus.ConnectionEvent{}, KnownSince: at,
 			},
-			errors: errors,
+			Errors: errors,
 		}, userAccess, (*api).diagnoseUser),
-		queryOperation(operationSpec{
-			id: "listConnectionEvents", method: http.MethodGet, path: "/v1/connection-events", tag: "connections",
-			summary: "List recent rejected logins and disconnects",
-			detail: "Requires the admin or auditor role. Events are listed newest first, and are kept in memory for up to " +
+		queryOperation(route.Spec{
+			ID: "listConnectionEvents", Method: http.MethodGet, Path: "/v1/connection-events", Tag: "connections",
+			Summary: "List recent rejected logins and disconnects",
+			Detail: "Requires the admin or auditor role. Events are listed newest first, and are kept in memory for up to " +
 				"a week. Repeats with the same user, reason, NATS account and login token are listed once, with a count. " +
 				"Open connections that receive no replies come last.",
-			response: bus.ConnectionEventList{Events: []bus.ConnectionEvent{refusal}, Total: 1, KnownSince: at}, errors: errors,
+			Response: bus.ConnectionEventList{Events: []bus.ConnectionEvent{refusal}, Total: 1, KnownSince: at}, Errors: errors,
 		}, connectionList, (*api).listConnectionEvents),
 	}
 }

@@ -1,14 +1,12 @@
 package api
 
 import (
-	"net/http"
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/health/condition"
-	"unibus.internal/services/membership/internal/api/problem"
-	"unibus.internal/services/membership/internal/api/throttle"
 )
 
 // These are the examples in the documentation. They have the types of real responses, so they always match
@@ -16,7 +14,7 @@ import (
 
 const (
 	exampleHex   = "0f6e7a3b9f0f2f0e4f7d8d3e6f1c5b2a4d3c2b1a09f8e7d6c5b4a39281706f5e"
-	exampleToken = inviteToken("ubi_5f0c1f2e3d4c5b6a_abcdefghijklmnopqrstuvwxyz234567")
+	exampleToken = apibody.InviteToken("ubi_5f0c1f2e3d4c5b6a_abcdefghijklmnopqrstuvwxyz234567")
 )
 
 var (
@@ -142,22 +140,3 @@ var (
 		MaxCount: 1000,
 	}
 )
-
-// exampleProblem returns an example problem document for an HTTP status, for the OpenAPI document. It is built by the
-// same code as real error responses.
-func exampleProblem(status int) bus.Problem {
-	for code, s := range problem.StatusByCode {
-		if s == status {
-			p, _ := problem.New(bus.E(code, "in words for people"), "5f0c1f2e3d4c5b6a")
-			return p
-		}
-	}
-
-	if status == http.StatusRequestEntityTooLarge {
-		p, _ := problem.New(problem.BodyTooLarge(64<<10), "5f0c1f2e3d4c5b6a")
-		return p
-	}
-	// What remains is 429, which has no error code of its own.
-	p, _ := problem.New(throttle.TooManyRequests(time.Second, "key", throttle.Rate{PerSecond: 50, Burst: 200}, "UNIBUS_RATE_KEY"), "5f0c1f2e3d4c5b6a") // 50 requests per second, in bursts of up to 200
-	return p
-}

@@ -204,8 +204,8 @@ func (c *caller) checkUserGrantNotDropped(u bus.User, in *grantRequest) error {
 	//     by accident. With a list of subject patterns, the client may only be sending back what it could read.
 	//
 	// ExpiresAt.set means that the request has the field, and a nil value means no expiry.
-	statesWholeResult := in.ExpiresAt.value == nil && in.Rights.Mode != bus.AccountPatterns
-	dropsFutureGrants := in.ExpiresAt.set && !in.Temporary && !statesWholeResult
+	statesWholeResult := in.ExpiresAt.Value == nil && in.Rights.Mode != bus.AccountPatterns
+	dropsFutureGrants := in.ExpiresAt.Set && !in.Temporary && !statesWholeResult
 	for _, period := range u.GrantPeriods(in.Account, c.state.Now) {
 		if dropsFutureGrants && period.From.After(c.state.Now) &&
 			!period.IsByGroup() && // it is the user's own grant, not one that comes from a single sign-on group

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 )
 
 // An older client sees the mode extended wherever a response has such rights, and the view that the response came from keeps its own.
@@ -92,7 +93,7 @@ func TestOlderClientKeepsLaterPresets(t *testing.T) {
 	lasting.Mode, lasting.Presets = bus.AccountPatterns, []bus.Preset{"read-bucket:carts"}
 	exception.Mode, exception.ExpiresAt, exception.Afterwards = bus.AccountFull, new(now.Add(time.Hour)), &lasting
 	u := bus.User{Handle: "web"}.WithAccountGrants([]bus.AccountGrant{exception})
-	full, later := &exception.AccountRights, patchTime{set: true, value: new(now.Add(2 * time.Hour))}
+	full, later := &exception.AccountRights, apibody.PatchTime{Set: true, Value: new(now.Add(2 * time.Hour))}
 	for name, c := range map[string]struct {
 		request                grantRequest
 		knowsRights, isRefused bool
@@ -101,7 +102,7 @@ func TestOlderClientKeepsLaterPresets(t *testing.T) {
 		"the same from a newer client": {grantRequest{Rights: full, ExpiresAt: later}, true, false},
 		"the same as an exception":     {grantRequest{Rights: full, ExpiresAt: later, Temporary: true}, false, false},
 		"only the expiry":              {grantRequest{ExpiresAt: later}, false, false},
-		"full for good":                {grantRequest{Rights: full, ExpiresAt: patchTime{set: true}}, false, false},
+		"full for good":                {grantRequest{Rights: full, ExpiresAt: apibody.PatchTime{Set: true}}, false, false},
 	} {
 		client := &caller{knowsRights: c.knowsRights}
 		client.state.Now, c.request.Account = now, "shop"

@@ -9,6 +9,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/services/membership/internal/api/route"
 )
 
 type forwardsAnswer struct {
@@ -162,30 +163,30 @@ func forwarderOperations() []operation {
 	const path = "/v1/rooms/{room}/forwards/{forward}"
 	errors := []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
 	return []operation{
-		queryOperation(operationSpec{
-			id: "listForwards", method: http.MethodGet, path: "/v1/forwards", tag: "forwards", summary: "List forwarders",
-			detail: "A forwarder is a client process that delivers a room's messages to another system. Admins and " +
+		queryOperation(route.Spec{
+			ID: "listForwards", Method: http.MethodGet, Path: "/v1/forwards", Tag: "forwards", Summary: "List forwarders",
+			Detail: "A forwarder is a client process that delivers a room's messages to another system. Admins and " +
 				"auditors see the forwarders of all rooms, and other users see those of their own rooms. " + roomFilterNote,
-			response: forwardsAnswer{[]bus.ForwardInfo{example}}, errors: errors,
+			Response: forwardsAnswer{[]bus.ForwardInfo{example}}, Errors: errors,
 		}, meShow, (*api).listForwarders),
-		queryOperation(operationSpec{
+		queryOperation(route.Spec{
 			// A stale response is harmless here, because the next change is a compare-and-set.
-			id: "showForward", method: http.MethodGet, path: path, tag: "forwards",
-			summary: "Show one of your forwarders", leaseOnly: true,
-			detail: "A forwarder is a client process that delivers a room's messages to another system. Returns the next " +
+			ID: "showForward", Method: http.MethodGet, Path: path, Tag: "forwards",
+			Summary: "Show one of your forwarders", LeaseOnly: true,
+			Detail: "A forwarder is a client process that delivers a room's messages to another system. Returns the next " +
 				"message that it has to deliver, and which process is running it. If it has never saved its state, you get " +
 				"an empty record with `revision` 0. " + notFoundNote,
-			response: forwardAnswer{example, exampleTime},
-			errors:   errors,
+			Response: forwardAnswer{example, exampleTime},
+			Errors:   errors,
 		}, forwardSave, (*api).getForwarder),
-		queryOperation(operationSpec{
-			id: "keepForward", method: http.MethodPut, path: path, tag: "forwards",
-			summary: "Save the state of one of your forwarders", leaseOnly: true,
-			detail: "A forwarder is a client process that delivers a room's messages to another system. This records how " +
+		queryOperation(route.Spec{
+			ID: "keepForward", Method: http.MethodPut, Path: path, Tag: "forwards",
+			Summary: "Save the state of one of your forwarders", LeaseOnly: true,
+			Detail: "A forwarder is a client process that delivers a room's messages to another system. This records how " +
 				"far it has got and which process is running it, so that another can take over. Send the `revision` that you " +
 				"last read. You get status 409 if another process has saved since. " + notFoundNote,
-			body:     saveForwarderRequest{Next: 4712, At: &exampleTime, Holder: "mon1/3f9c", Since: exampleTime},
-			response: forwardAnswer{example, exampleTime}, errors: errors,
+			Body:     saveForwarderRequest{Next: 4712, At: &exampleTime, Holder: "mon1/3f9c", Since: exampleTime},
+			Response: forwardAnswer{example, exampleTime}, Errors: errors,
 		}, forwardSave, (*api).saveForwarder),
 	}
 }

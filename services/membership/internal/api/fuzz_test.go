@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"net/http/httptest"
 	"reflect"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"github.com/go-chi/chi/v5"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 )
 
 // fuzzInputs returns the input structs of some operations, which together have
@@ -39,13 +41,13 @@ func FuzzBind(f *testing.F) {
 	var targets []target
 	inputs := fuzzInputs()
 	for _, o := range operations() {
-		if inputs[o.id] == nil {
+		if inputs[o.ID] == nil {
 			continue
 		}
 		var body []byte
-		if o.shape.body != nil {
+		if o.Shape.Body != nil {
 			var err error
-			if body, err = json.Marshal(o.body); err != nil {
+			if body, err = json.Marshal(o.Body); err != nil {
 				f.Fatal(err)
 			}
 		}
@@ -55,69 +57,69 @@ func FuzzBind(f *testing.F) {
 		} {
 			f.Add(len(targets), "alice", query, `"12"`, "application/json", body)
 		}
-		targets = append(targets, target{o, inputs[o.id]})
+		targets = append(targets, target{o, inputs[o.ID]})
 	}
 	if len(targets) != len(inputs) {
 		f.Fatalf("%d operations of %d", len(targets), len(inputs))
 	}
 	for i, o := range targets {
-		if o.id == "changeUser" {
+		if o.ID == "changeUser" {
 			f.Add(i, "alice", "", "*", "application/json; charset=utf-8", []byte(`{"expires_at":"9999-12-31T23:59:59-23:59"}`))
 		}
 	}
 	f.Fuzz(func(t *testing.T, which int, name, query, tag, kind string, body []byte) {
 		o := targets[uint(which)%uint(len(targets))]
-		r := httptest.NewRequest(o.method, "/", bytes.NewReader(body))
+		r := httptest.NewRequest(o.Method, "/", bytes.NewReader(body))
 		r.URL.RawQuery = query
 		r.Header["If-Match"], r.Header["Content-Type"] = []string{tag}, []string{kind}
 		rc := chi.NewRouteContext()
-		for _, p := range o.shape.params {
-			if p.location == "path" {
-				rc.URLParams.Add(p.name, name)
+		for _, p := range o.Shape.Params {
+			if p.Location == "path" {
+				rc.URLParams.Add(p.Name, name)
 			}
 		}
 		r = r.WithContext(context.WithValue(r.Context(), chi.RouteCtxKey, rc))
 		in := o.input()
-		if err := o.shape.bind(r, body, in); err != nil {
+		if err := o.Shape.Bind(r, body, in); err != nil {
 			if bus.CodeOf(err) != bus.Invalid {
-				t.Errorf("%s: %v", o.id, err)
+				t.Errorf("%s: %v", o.ID, err)
 			}
 			for _, sent := range []string{name, query, tag, kind} {
 				// A shorter text could be in the error by chance.
 				if len(sent) > 24 && strings.Contains(err.Error(), sent) {
-					t.Errorf("%s: repeats what was sent: %v", o.id, err)
+					t.Errorf("%s: repeats what was sent: %v", o.ID, err)
 				}
 			}
 			return
 		}
 		raw, err := json.Marshal(in)
 		if err != nil {
-			t.Fatalf("%s took what cannot be written: %v", o.id, err)
+			t.Fatalf("%s took what cannot be written: %v", o.ID, err)
 		}
 		for _, at := range timesIn(reflect.ValueOf(in)) {
 			if y := at.UTC().Year(); !at.IsZero() && (y < 1970 || y > 9999) {
-				t.Errorf("%s took the year %d: %s", o.id, y, raw)
+				t.Errorf("%s took the year %d: %s", o.ID, y, raw)
 			}
 		}
 		for given, values := range r.URL.Query() {
 			documented := false
-			for _, p := range o.shape.params {
-				documented = documented || (p.location == "query" && p.name == given)
+			for _, p := range o.Shape.Params {
+				documented = documented || (p.Location == "query" && p.Name == given)
 			}
 			if !documented || len(values) != 1 {
-				t.Errorf("%s took %q of %q", o.id, given, query)
+				t.Errorf("%s took %q of %q", o.ID, given, query)
 			}
 		}
-		for _, p := range o.shape.params {
+		for _, p := range o.Shape.Params {
 			text, given := name, true
-			switch p.location {
+			switch p.Location {
 			case "header":
 				text = tag
 			case "query":
-				text, given = r.URL.Query().Get(p.name), r.URL.Query().Has(p.name)
+				text, given = r.URL.Query().Get(p.Name), r.URL.Query().Has(p.Name)
 			}
-			if given && p.schema.pattern != nil && !p.schema.pattern.MatchString(text) {
-				t.Errorf("%s took %s = %q", o.id, p.name, text)
+			if given && p.Schema.Pattern != "" && !regexp.MustCompile(p.Schema.Pattern).MatchString(text) {
+				t.Errorf("%s took %s = %q", o.ID, p.Name, text)
 			}
 		}
 	})
@@ -132,8 +134,8 @@ func timesIn(v reflect.Value) (all []time.Time) {
 	case reflect.Pointer:
 		return timesIn(v.Elem())
 	case reflect.Struct:
-		if v.Type() == reflect.TypeFor[patchTime]() {
-			return timesIn(reflect.ValueOf(v.Addr().Interface().(*patchTime).value))
+		if v.Type() == reflect.TypeFor[apibody.PatchTime]() {
+			return timesIn(reflect.ValueOf(v.Addr().Interface().(*apibody.PatchTime).Value))
 		}
 		for _, field := range v.Fields() {
 			all = append(all, timesIn(field)...)

@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/audit"
+	"unibus.internal/services/membership/internal/api/route"
 )
 
 type hooksAnswer struct {
@@ -15,8 +17,8 @@ type hooksAnswer struct {
 }
 
 type listHooksQuery struct {
-	Room   bus.RoomID `query:"room" doc:"Only include this room."`
-	SeenBy userName   `query:"seen_by" doc:"Only list webhooks for which this user was shown a secret that is still valid. Requires the admin or auditor role."`
+	Room   bus.RoomID       `query:"room" doc:"Only include this room."`
+	SeenBy apibody.UserName `query:"seen_by" doc:"Only list webhooks for which this user was shown a secret that is still valid. Requires the admin or auditor role."`
 }
 
 // listHooks returns the webhooks that match the query, from the rooms in which the caller may list them. Only admins
@@ -92,31 +94,31 @@ func (a *api) renewHook(ctx context.Context, c *caller, in *renewHookRequest) (b
 // webhook.Handler.
 func hookOperations() []operation {
 	return []operation{
-		readOperation(operationSpec{
-			id: "listHooks", method: http.MethodGet, path: "/v1/hooks", tag: "hooks", summary: "List webhooks and read tokens",
-			detail: "A webhook publishes to one room over HTTP, and a read token reads one. Admins and auditors see those " +
+		readOperation(route.Spec{
+			ID: "listHooks", Method: http.MethodGet, Path: "/v1/hooks", Tag: "hooks", Summary: "List webhooks and read tokens",
+			Detail: "A webhook publishes to one room over HTTP, and a read token reads one. Admins and auditors see those " +
 				"of all rooms, and other users see those of their own rooms. Their secrets aren't included. " + roomFilterNote,
-			response: hooksAnswer{[]bus.HookInfo{exampleHook}}, errors: []int{http.StatusForbidden, http.StatusNotFound},
+			Response: hooksAnswer{[]bus.HookInfo{exampleHook}}, Errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, meShow, (*api).listHooks), // meShow needs no special role; listHooks checks each room itself
-		writeOperation(operationSpec{
-			id: "createHook", method: http.MethodPost, path: "/v1/rooms/{room}/hooks", tag: "hooks", summary: "Create a webhook or read token",
-			detail: "Available to the room's owners and to admins. The room must store messages, and must not be encrypted. " +
+		writeOperation(route.Spec{
+			ID: "createHook", Method: http.MethodPost, Path: "/v1/rooms/{room}/hooks", Tag: "hooks", Summary: "Create a webhook or read token",
+			Detail: "Available to the room's owners and to admins. The room must store messages, and must not be encrypted. " +
 				"Save the secret in the response, because you can't retrieve it later. Use it as a bearer token to publish " +
 				"with `POST /hooks` or, for a read token, to read the room with `GET /read`. " + notFoundNote,
-			body: createHookRequest{Name: "alertmanager", ExpiresInSeconds: 31536000}, response: exampleHookCreated,
+			Body: createHookRequest{Name: "alertmanager", ExpiresInSeconds: 31536000}, Response: exampleHookCreated,
 		}, http.StatusCreated, audit.HookCreate, (*api).createHook),
-		writeOperation(operationSpec{
-			id: "renewHook", method: http.MethodPost, path: "/v1/rooms/{room}/hooks/{hook}/renew", tag: "hooks",
-			summary: "Replace the secret of a webhook or read token",
-			detail: "Available to the room's owners and to admins. The secret is the bearer token for publishing to or " +
+		writeOperation(route.Spec{
+			ID: "renewHook", Method: http.MethodPost, Path: "/v1/rooms/{room}/hooks/{hook}/renew", Tag: "hooks",
+			Summary: "Replace the secret of a webhook or read token",
+			Detail: "Available to the room's owners and to admins. The secret is the bearer token for publishing to or " +
 				"reading the room over HTTP. The old one keeps working for one hour, so that you have time to update its " +
 				"clients. " + notFoundNote,
-			body: map[string]any{"expires_in_seconds": 31536000}, response: exampleHookCreated,
+			Body: map[string]any{"expires_in_seconds": 31536000}, Response: exampleHookCreated,
 		}, http.StatusOK, audit.HookRenew, (*api).renewHook),
-		writeOperation(operationSpec{
-			id: "revokeHook", method: http.MethodDelete, path: "/v1/rooms/{room}/hooks/{hook}", tag: "hooks",
-			summary: "Revoke a webhook or read token",
-			detail: "Available to the room's owners and to admins. Its secret can no longer be used to publish to or read " +
+		writeOperation(route.Spec{
+			ID: "revokeHook", Method: http.MethodDelete, Path: "/v1/rooms/{room}/hooks/{hook}", Tag: "hooks",
+			Summary: "Revoke a webhook or read token",
+			Detail: "Available to the room's owners and to admins. Its secret can no longer be used to publish to or read " +
 				"the room over HTTP, and its name can be reused. " + auditNote + " " + notFoundNote,
 		}, http.StatusOK, audit.HookRevoke, func(_ *api, ctx context.Context, c *caller, in *hookPath) (bus.Change, error) {
 			return c.admin.RevokeHook(ctx, in.Room, in.Hook)

@@ -6,10 +6,13 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/services/membership/internal/api/route"
+	"unibus.internal/services/membership/internal/api/schema"
 )
 
 type invitesAnswer struct {
@@ -54,7 +57,7 @@ func (a *api) listInvites(ctx context.Context, c *caller, _ *emptyRequest) (invi
 }
 
 type invitePath struct {
-	ID inviteID `path:"id"`
+	ID schema.InviteID `path:"id"`
 }
 
 func (a *api) withdrawInvite(ctx context.Context, c *caller, in *invitePath) (inviteWithdrawnAnswer, error) {
@@ -67,8 +70,8 @@ func (a *api) withdrawInvite(ctx context.Context, c *caller, in *invitePath) (in
 const enrollOperationID = "enroll"
 
 type enrollRequest struct {
-	Token  inviteToken `json:"token,omitempty" doc:"The invite's secret token. Omit it if you send id_token."`
-	Handle string      `json:"handle,omitempty" maxLength:"64" doc:"The username to register. Required for a single-use invite that doesn't specify one."`
+	Token  apibody.InviteToken `json:"token,omitempty" doc:"The invite's secret token. Omit it if you send id_token."`
+	Handle string              `json:"handle,omitempty" maxLength:"64" doc:"The username to register. Required for a single-use invite that doesn't specify one."`
 
 	IDToken   string `json:"id_token,omitempty" maxLength:"49152" doc:"An OIDC ID token from the identity provider, to join through single sign-on instead of with an invite."`
 	Challenge string `json:"challenge,omitempty" maxLength:"200" doc:"The challenge returned by GET /sso. Omit it when sending a refreshed ID token, which can only extend an existing user's access."`
@@ -79,7 +82,7 @@ type enrollRequest struct {
 
 // enrollOperation returns the operation that registers a new user's key, with a single sign-on ID token, a reusable
 // invite or a single-use invite. The auth middleware has already verified whichever the request contains.
-func enrollOperation(s operationSpec) operation {
+func enrollOperation(s route.Spec) operation {
 	o := baseOperation[enrollRequest, bus.Change](s, http.StatusOK, http.StatusCreated, http.StatusAccepted)
 	o.serve = func(a *api, x *exchange) error {
 		in := x.invite
@@ -89,7 +92,7 @@ func enrollOperation(s operationSpec) operation {
 
 		// The body is already decoded. Bind it again only to validate the rest of the request, such as its query
 		// string.
-		if err := o.shape.bind(x.r, x.body, new(enrollRequest)); err != nil {
+		if err := o.Shape.Bind(x.r, x.body, new(enrollRequest)); err != nil {
 			return err
 		}
 		if in.Handle != "" {
@@ -128,36 +131,36 @@ func enrollOperation(s operationSpec) operation {
 // inviteOperations returns the routes for invites.
 func inviteOperations() []operation {
 	return append([]operation{
-		writeOperation(operationSpec{
-			id: "createInvite", method: http.MethodPost, path: "/v1/invites", tag: "invites", summary: "Create an invite for a new user",
-			detail: "Requires the admin role. Save the secret token in the response, because you can't retrieve it later. " +
+		writeOperation(route.Spec{
+			ID: "createInvite", Method: http.MethodPost, Path: "/v1/invites", Tag: "invites", Summary: "Create an invite for a new user",
+			Detail: "Requires the admin role. Save the secret token in the response, because you can't retrieve it later. " +
 				"Anyone who has the token can use it to register. It works only once, unless you make the invite reusable.",
-			body: createInviteRequest{
+			Body: createInviteRequest{
 				Role: bus.Member, Handle: "bob",
 				Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}, ExpiresInSeconds: 3600,
 			},
-			response: inviteCreatedAnswer{exampleInviteCreated},
+			Response: inviteCreatedAnswer{exampleInviteCreated},
 		}, http.StatusCreated, audit.InviteCreate, (*api).createInvite),
-		queryOperation(operationSpec{
-			id: "listInvites", method: http.MethodGet, path: "/v1/invites", tag: "invites", summary: "List invites, newest first",
-			detail:   "Requires the admin or auditor role. The invites' secret tokens aren't included.",
-			response: invitesAnswer{[]bus.InviteInfo{exampleInvite}}, errors: []int{http.StatusForbidden},
+		queryOperation(route.Spec{
+			ID: "listInvites", Method: http.MethodGet, Path: "/v1/invites", Tag: "invites", Summary: "List invites, newest first",
+			Detail:   "Requires the admin or auditor role. The invites' secret tokens aren't included.",
+			Response: invitesAnswer{[]bus.InviteInfo{exampleInvite}}, Errors: []int{http.StatusForbidden},
 		}, inviteList, (*api).listInvites),
-		writeOperation(operationSpec{
-			id: "withdrawInvite", method: http.MethodDelete, path: "/v1/invites/{id}", tag: "invites",
-			summary:  "Withdraw an invite",
-			detail:   "Requires the admin role. The invite can no longer be used to register. " + auditNote,
-			response: inviteWithdrawnAnswer{exampleInvite, false},
+		writeOperation(route.Spec{
+			ID: "withdrawInvite", Method: http.MethodDelete, Path: "/v1/invites/{id}", Tag: "invites",
+			Summary:  "Withdraw an invite",
+			Detail:   "Requires the admin role. The invite can no longer be used to register. " + auditNote,
+			Response: inviteWithdrawnAnswer{exampleInvite, false},
 		}, http.StatusOK, audit.InviteWithdraw, (*api).withdrawInvite),
-		enrollOperation(operationSpec{
-			id: enrollOperationID, method: http.MethodPost, path: "/v1/enroll", tag: "invites",
-			summary: "Register as a user with an invite or single sign-on",
-			detail: "Sign this request with the key that you want to register. Include an invite token from an admin, or " +
+		enrollOperation(route.Spec{
+			ID: enrollOperationID, Method: http.MethodPost, Path: "/v1/enroll", Tag: "invites",
+			Summary: "Register as a user with an invite or single sign-on",
+			Detail: "Sign this request with the key that you want to register. Include an invite token from an admin, or " +
 				"an OIDC ID token. If it isn't accepted, you get status 401, which doesn't reveal why. If the request is " +
 				"interrupted, send it again to finish registering. Access through single sign-on lasts a limited time. To " +
 				"extend it, even after it has expired, send this request with a newer `id_token`.",
-			body: enrollRequest{Token: exampleToken, Handle: "bob"}, response: exampleChange,
-			errors: []int{http.StatusForbidden, http.StatusConflict},
+			Body: enrollRequest{Token: exampleToken, Handle: "bob"}, Response: exampleChange,
+			Errors: []int{http.StatusForbidden, http.StatusConflict},
 		}),
 	}, reusableInviteOperations()...)
 }

@@ -7,9 +7,11 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/seal"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/internal/room/roomkeys"
+	"unibus.internal/services/membership/internal/api/route"
 )
 
 // This file serves the keys of encrypted rooms. An epoch is one generation of a room's key, a roster is the signed
@@ -23,7 +25,7 @@ type roomKeysRequest struct {
 	After int `query:"after" minimum:"0" maximum:"1000000000" default:"0" doc:"Only return key versions (epochs) with a higher number than this."`
 	Limit int `query:"limit" minimum:"1" maximum:"32" default:"8" doc:"The maximum number of items to return."`
 
-	Former userName `query:"former" doc:"One of the caller's previous public keys. The response then contains the room keys that were encrypted for that key."`
+	Former apibody.UserName `query:"former" doc:"One of the caller's previous public keys. The response then contains the room keys that were encrypted for that key."`
 }
 
 type roomKeysAnswer struct {
@@ -122,53 +124,53 @@ const maxEpochBodySize = 4 << 20
 
 // keyOperations returns the routes for the keys of encrypted rooms.
 func keyOperations() []operation {
-	epoch := writeOperation(operationSpec{
-		id: "newEpoch", method: http.MethodPost, path: "/v1/rooms/{room}/epochs", tag: "keys",
-		summary: "Create a new key version (epoch) for an encrypted room",
-		detail: "Available to the room's owners. Use this to replace the key that encrypts the room's messages, for " +
+	epoch := writeOperation(route.Spec{
+		ID: "newEpoch", Method: http.MethodPost, Path: "/v1/rooms/{room}/epochs", Tag: "keys",
+		Summary: "Create a new key version (epoch) for an encrypted room",
+		Detail: "Available to the room's owners. Use this to replace the key that encrypts the room's messages, for " +
 			"example after a member leaves. In `roster`, send the list of members who receive the new key, signed with " +
 			"your current or an earlier login key. You get status 409 if someone else has already created this version, or " +
 			"if the list doesn't match the room's current members, roles and encryption keys. If the request is " +
 			"interrupted, send it again unchanged. The body can be up to 4 MiB. " + notFoundNote,
-		body: newEpochRequest{Roster: []byte("roster"), Envelopes: [][]byte{[]byte("envelope")}},
+		Body: newEpochRequest{Roster: []byte("roster"), Envelopes: [][]byte{[]byte("envelope")}},
 	}, http.StatusOK, roomRekey, (*api).createEpoch)
-	epoch.maxBodySize = maxEpochBodySize
+	epoch.MaxBodySize = maxEpochBodySize
 
 	return []operation{
-		queryOperation(operationSpec{
-			id: "roomKeys", method: http.MethodGet, path: "/v1/rooms/{room}/keys", tag: "keys",
-			summary: "Get an encrypted room's keys and signed member lists",
-			detail: "Available to the room's members and to admins. Returns each version (epoch) of the key that encrypts " +
+		queryOperation(route.Spec{
+			ID: "roomKeys", Method: http.MethodGet, Path: "/v1/rooms/{room}/keys", Tag: "keys",
+			Summary: "Get an encrypted room's keys and signed member lists",
+			Detail: "Available to the room's members and to admins. Returns each version (epoch) of the key that encrypts " +
 				"the room's messages, oldest first, with an owner's signed list of who received it. The keys are encrypted " +
 				"so that only you can read them. A compromised server could forge the response, so clients must verify it as " +
 				"described in docs/design/encryption.md. To get the next page, pass the response's `next` as `after`, until " +
 				"`next` is 0. " + notFoundNote,
-			response: roomKeysAnswer{bus.RoomKeys{
+			Response: roomKeysAnswer{bus.RoomKeys{
 				Room: "ops", Creator: exampleAlice, Epoch: 1, Begin: 1, RekeyRequired: true,
 				Why:     []bus.RekeyReason{{Why: bus.RekeyDeparted, User: new(exampleAlice)}},
 				Waiting: []bus.WaitingMember{{User: exampleAlice, Handle: "alice", Role: bus.Writer, Key: true}},
 				Epochs:  []bus.RoomEpoch{{Epoch: 1, Roster: []byte{}, Envelope: []byte{}, CreatedAt: exampleTime}},
 			}},
-			errors: []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},
+			Errors: []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},
 		}, roomKeys, (*api).getRoomKeys),
-		readOperation(operationSpec{
-			id: "memberKeys", method: http.MethodGet, path: "/v1/rooms/{room}/encryption-keys", tag: "keys",
-			summary: "List the public encryption keys of a room's active members",
-			detail:  "Available to the room's members and to admins. " + notFoundNote,
-			response: memberKeysAnswer{
+		readOperation(route.Spec{
+			ID: "memberKeys", Method: http.MethodGet, Path: "/v1/rooms/{room}/encryption-keys", Tag: "keys",
+			Summary: "List the public encryption keys of a room's active members",
+			Detail:  "Available to the room's members and to admins. " + notFoundNote,
+			Response: memberKeysAnswer{
 				"ops",
 				[]bus.MemberKey{{SignPub: exampleAlice, Handle: "alice", Role: bus.Owner}},
 			},
-			errors: []int{http.StatusForbidden, http.StatusNotFound},
+			Errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, roomKeys, (*api).listMemberKeys),
 		epoch,
-		writeOperation(operationSpec{
-			id: "grantKeys", method: http.MethodPut, path: "/v1/rooms/{room}/keys/{user}", tag: "keys",
-			summary: "Give a member earlier versions of a room's key",
-			detail: "An encrypted room's key is replaced from time to time, so a member needs the earlier versions to " +
+		writeOperation(route.Spec{
+			ID: "grantKeys", Method: http.MethodPut, Path: "/v1/rooms/{room}/keys/{user}", Tag: "keys",
+			Summary: "Give a member earlier versions of a room's key",
+			Detail: "An encrypted room's key is replaced from time to time, so a member needs the earlier versions to " +
 				"decrypt older messages. The room's owners can do this for any member, and other members only for " +
 				"themselves. " + notFoundNote,
-			body: grantKeysRequest{Envelopes: []grantedKey{{Epoch: 1, Envelope: []byte("envelope")}}},
+			Body: grantKeysRequest{Envelopes: []grantedKey{{Epoch: 1, Envelope: []byte("envelope")}}},
 		}, http.StatusOK, roomGrant, (*api).grantKeys),
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/services/membership/internal/api/route"
 )
 
 type lastMessageQuery struct {
@@ -47,14 +48,14 @@ func (a *api) lastMessage(ctx context.Context, c *caller, in *lastMessageQuery) 
 }
 
 func lastMessageOperation() operation {
-	return queryOperation(operationSpec{
-		id: "lastMessage", method: http.MethodGet, path: "/v1/rooms/{room}/last", tag: "rooms",
-		summary: "Read the newest message on a topic",
-		detail: "Available to the room's members. A topic is a label on a message, such as `deploy.web`. " +
+	return queryOperation(route.Spec{
+		ID: "lastMessage", Method: http.MethodGet, Path: "/v1/rooms/{room}/last", Tag: "rooms",
+		Summary: "Read the newest message on a topic",
+		Detail: "Available to the room's members. A topic is a label on a message, such as `deploy.web`. " +
 			"Pass it in the `topic` query parameter. Returns a list " +
 			"containing the newest stored message on the topic from any sender, or an empty list. The result is never " +
 			"older than a publish that was acknowledged before this request. " + notFoundNote,
-		response: lastMessageResponse{"ops", []bus.StoredMessage{exampleMessage}},
-		errors:   []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},
+		Response: lastMessageResponse{"ops", []bus.StoredMessage{exampleMessage}},
+		Errors:   []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},
 	}, roomMessages, (*api).lastMessage)
 }

@@ -7,9 +7,12 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/services/membership/internal/api/route"
+	"unibus.internal/services/membership/internal/api/schema"
 )
 
 // loginsPerPage is the number of grants or login tokens in a page. A page may have more, so that no user's entries are
@@ -24,7 +27,7 @@ type grantPath struct {
 type grantRequest struct {
 	grantPath
 	Rights    *bus.AccountRights `json:"rights" doc:"The permissions to grant. To open a direction that has no other allow patterns, allow >. If omitted, the user keeps their permissions. A user without access then gets their most recent permissions or else full access, but only if the request sets no limit or expiry."`
-	ExpiresAt patchTime          `json:"expires_at" doc:"When the access expires, or null for no expiry. If omitted, an existing grant keeps its expiry, and a new one never expires."`
+	ExpiresAt apibody.PatchTime  `json:"expires_at" doc:"When the access expires, or null for no expiry. If omitted, an existing grant keeps its expiry, and a new one never expires."`
 	Default   bool               `json:"default,omitempty" doc:"Makes this the account that the user connects to when they log in with only their nkey. Rejected if the user is a member of any room."`
 	Amend     bool               `json:"amend,omitempty" doc:"Set to true to merge rights into the existing permissions: an allow list replaces the current one, and deny patterns are added."`
 	Replace   bool               `json:"replace,omitempty" doc:"Set to true to let read-only or subscribe-only rights lift the user's earlier restrictions, such as deny patterns."`
@@ -46,7 +49,7 @@ func (a *api) grantAccount(ctx context.Context, c *caller, in *grantRequest) (bu
 
 func (r *grantRequest) change() bus.GrantChange {
 	return bus.GrantChange{
-		Rights: r.Rights, Expires: r.ExpiresAt.set, ExpiresAt: r.ExpiresAt.value, Default: r.Default, Amend: r.Amend, // Expires: whether the request sets the expiry at all
+		Rights: r.Rights, Expires: r.ExpiresAt.Set, ExpiresAt: r.ExpiresAt.Value, Default: r.Default, Amend: r.Amend, // Expires: whether the request sets the expiry at all
 		MaxConnections: (*bus.ConnectionLimit)(r.MaxConnections), Temporary: r.Temporary, FollowGroups: r.FollowGroups, Replace: r.Replace,
 	}
 }
@@ -57,8 +60,8 @@ func (a *api) revokeAccount(ctx context.Context, c *caller, in *grantPath) (bus.
 
 // loginsQuery selects a page of the grants or login tokens of one user, or of all.
 type loginsQuery struct {
-	User  userName       `query:"user" doc:"Only list this user's items. By default, admins and auditors get every user's, and other callers get their own."`
-	After publicKeyParam `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
+	User  apibody.UserName  `query:"user" doc:"Only list this user's items. By default, admins and auditors get every user's, and other callers get their own."`
+	After apibody.PublicKey `query:"after" doc:"The pagination cursor. To get the next page, pass the value of next from the previous response."`
 }
 
 func (q *loginsQuery) target(c *caller) target {
@@ -80,7 +83,7 @@ func (q *loginsQuery) user(c *caller) string {
 // pageByUser returns one page of a list that is sorted by user key, starting after the user whose key is after. A page
 // has at least loginsPerPage items unless it is the last, and never splits one user's items. next is the cursor for the
 // following page, or "" if there is none. nkeyOf returns the key of an item's user.
-func pageByUser[T any](sorted []T, after publicKeyParam, nkeyOf func(T) string) (page []T, next string, err error) {
+func pageByUser[T any](sorted []T, after apibody.PublicKey, nkeyOf func(T) string) (page []T, next string, err error) {
 	if after != "" {
 		last, err := bus.ParseUserKey(string(after))
 		if err != nil {
@@ -170,7 +173,7 @@ func (a *api) listTokens(ctx context.Context, c *caller, in *loginsQuery) (token
 }
 
 type tokenPath struct {
-	ID loginTokenID `path:"id"`
+	ID schema.LoginTokenID `path:"id"`
 }
 
 // target returns the user whose token the request names. If the caller may not see that token, it returns the caller
@@ -205,46 +208,46 @@ func loginOperations() []operation {
 
 	notFound := []int{http.StatusForbidden, http.StatusNotFound}
 	return []operation{
-		writeOperation(operationSpec{
-			id: "grantAccount", method: http.MethodPut, path: "/v1/users/{user}/grants/{account}", tag: "users",
-			summary: "Give a user access to an application account",
-			detail: "Requires the admin role. Settings that you omit stay unchanged. If the user's permissions change, their " +
+		writeOperation(route.Spec{
+			ID: "grantAccount", Method: http.MethodPut, Path: "/v1/users/{user}/grants/{account}", Tag: "users",
+			Summary: "Give a user access to an application account",
+			Detail: "Requires the admin role. Settings that you omit stay unchanged. If the user's permissions change, their " +
 				"connections to the account are closed. Lowering `max_connections` doesn't close existing connections. A request " +
 				"that would give access which it doesn't name is rejected with status 409 and the reason `unnamed_access`.",
-			body: map[string]any{"rights": rights, "expires_at": nil},
+			Body: map[string]any{"rights": rights, "expires_at": nil},
 		}, http.StatusOK, audit.AccountGrant, (*api).grantAccount),
 		grantPreviewOperation(),
-		writeOperation(operationSpec{
-			id: "revokeAccount", method: http.MethodDelete, path: "/v1/users/{user}/grants/{account}", tag: "users",
-			summary: "Revoke a user's access to an application account",
-			detail: "Requires the admin role. The user's login tokens for the account are revoked, and their connections " +
+		writeOperation(route.Spec{
+			ID: "revokeAccount", Method: http.MethodDelete, Path: "/v1/users/{user}/grants/{account}", Tag: "users",
+			Summary: "Revoke a user's access to an application account",
+			Detail: "Requires the admin role. The user's login tokens for the account are revoked, and their connections " +
 				"to it are closed. The user loses access even if one of their single sign-on groups would give it to " +
 				"them. " + auditNote,
 		}, http.StatusOK, audit.AccountRevoke, (*api).revokeAccount),
-		readOperation(operationSpec{
-			id: "listGrants", method: http.MethodGet, path: "/v1/grants", tag: "users", summary: "List users' access to application accounts",
-			detail: "Each entry gives one user access to one NATS account. Admins and auditors see every user's entries, " +
+		readOperation(route.Spec{
+			ID: "listGrants", Method: http.MethodGet, Path: "/v1/grants", Tag: "users", Summary: "List users' access to application accounts",
+			Detail: "Each entry gives one user access to one NATS account. Admins and auditors see every user's entries, " +
 				"and other users see their own. The list is sorted by the user's public key. " + pagingNote,
-			response: grantsAnswer{[]bus.GrantInfo{grant}, ""}, errors: notFound,
+			Response: grantsAnswer{[]bus.GrantInfo{grant}, ""}, Errors: notFound,
 		}, loginList, (*api).listGrants),
-		writeOperation(operationSpec{
-			id: "createLoginToken", method: http.MethodPost, path: "/v1/users/{user}/tokens", tag: "users", summary: "Create a login token",
-			detail: "A login token is a secret that a NATS client logs in with instead of an nkey. Users can create tokens " +
+		writeOperation(route.Spec{
+			ID: "createLoginToken", Method: http.MethodPost, Path: "/v1/users/{user}/tokens", Tag: "users", Summary: "Create a login token",
+			Detail: "A login token is a secret that a NATS client logs in with instead of an nkey. Users can create tokens " +
 				"for themselves, and admins can create them for machine users (service accounts). Save the secret in the " +
 				"response, because you can't retrieve it later. The token only works for NATS connections, not for this API.",
-			body:     map[string]any{"app_account": token.Account, "name": token.Name},
-			response: tokenCreatedAnswer{bus.LoginTokenCreated{LoginTokenInfo: token, Token: "ubt_" + token.ID + "_..."}},
+			Body:     map[string]any{"app_account": token.Account, "name": token.Name},
+			Response: tokenCreatedAnswer{bus.LoginTokenCreated{LoginTokenInfo: token, Token: "ubt_" + token.ID + "_..."}},
 		}, http.StatusCreated, audit.TokenCreate, (*api).createToken),
-		queryOperation(operationSpec{
-			id: "listLoginTokens", method: http.MethodGet, path: "/v1/tokens", tag: "users", summary: "List login tokens",
-			detail: "A login token is a secret that a NATS client logs in with instead of an nkey. Admins and auditors see " +
+		queryOperation(route.Spec{
+			ID: "listLoginTokens", Method: http.MethodGet, Path: "/v1/tokens", Tag: "users", Summary: "List login tokens",
+			Detail: "A login token is a secret that a NATS client logs in with instead of an nkey. Admins and auditors see " +
 				"every user's tokens, and other users see their own. Expired and revoked tokens are included, but secrets " +
 				"aren't. " + pagingNote,
-			response: tokensAnswer{[]bus.LoginTokenInfo{token}, ""}, errors: notFound,
+			Response: tokensAnswer{[]bus.LoginTokenInfo{token}, ""}, Errors: notFound,
 		}, loginList, (*api).listTokens),
-		writeOperation(operationSpec{
-			id: "revokeLoginToken", method: http.MethodDelete, path: "/v1/tokens/{id}", tag: "users", summary: "Revoke a login token",
-			detail: "Available to the token's user and to admins. Connections that logged in with the token are closed. " + auditNote,
+		writeOperation(route.Spec{
+			ID: "revokeLoginToken", Method: http.MethodDelete, Path: "/v1/tokens/{id}", Tag: "users", Summary: "Revoke a login token",
+			Detail: "Available to the token's user and to admins. Connections that logged in with the token are closed. " + auditNote,
 		}, http.StatusOK, audit.TokenRevoke, (*api).revokeToken),
 	}
 }

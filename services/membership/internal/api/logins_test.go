@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 )
 
 // Pages have every entry once, and split no user.
@@ -20,7 +21,7 @@ func TestPageByUser(t *testing.T) {
 	}
 	pages := 0
 	for after := ""; pages == 0 || after != ""; pages++ {
-		page, next, err := pageByUser(slices.Clone(all), publicKeyParam(after), func(nkey string) string { return nkey })
+		page, next, err := pageByUser(slices.Clone(all), apibody.PublicKey(after), func(nkey string) string { return nkey })
 		if err != nil {
 			t.Fatal(err)
 		}

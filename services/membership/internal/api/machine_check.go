@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/services/membership/internal/api/route"
 )
 
 type checkMachineRequest struct{ bus.MachineSetup }
@@ -22,15 +23,15 @@ func (a *api) checkMachineSetup(_ context.Context, c *caller, in *checkMachineRe
 }
 
 func machineCheckOperation() operation {
-	return queryOperation(operationSpec{
-		id: "checkMachineSetup", method: http.MethodPost, path: "/v1/machines/check", tag: "users",
-		summary: "Check whether a machine user could be set up",
-		detail: "Requires the admin role. A machine user is a service account for a host or application. This is a dry " +
+	return queryOperation(route.Spec{
+		ID: "checkMachineSetup", Method: http.MethodPost, Path: "/v1/machines/check", Tag: "users",
+		Summary: "Check whether a machine user could be set up",
+		Detail: "Requires the admin role. A machine user is a service account for a host or application. This is a dry " +
 			"run of the requests that set its role, expiry, rooms and account access. It changes nothing, and returns the " +
 			"error that the first failing request would get. It doesn't check whether the username is available or the " +
 			"accounts exist on the servers.",
-		body:     map[string]any{"handle": "billing", "app_accounts": []string{"shop"}},
-		response: checkMachineResponse{Accepted: true},
-		errors:   []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},
+		Body:     map[string]any{"handle": "billing", "app_accounts": []string{"shop"}},
+		Response: checkMachineResponse{Accepted: true},
+		Errors:   []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},
 	}, machineCheck, (*api).checkMachineSetup)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/go-chi/chi/v5"
 
 	"unibus.internal/internal/health/scrape"
+	"unibus.internal/services/membership/internal/api/schema"
 	"unibus.internal/services/membership/internal/api/webhook"
 )
 
@@ -19,7 +20,7 @@ import (
 // rewrites it.
 func TestOpenAPIIsDocumented(t *testing.T) {
 	const page = "../../../../docs/reference/openapi.json"
-	got := buildOpenAPI("v1")
+	got := openAPIDocument("v1")
 	if os.Getenv("UNIBUS_UPDATE") != "" {
 		if err := os.WriteFile(page, got, 0o644); err != nil {
 			t.Fatal(err)
@@ -27,7 +28,7 @@ func TestOpenAPIIsDocumented(t *testing.T) {
 	}
 	want, err := os.ReadFile(page)
 	if err != nil || !bytes.Equal(got, want) {
-		t.Errorf("docs/reference/openapi.json is not what is served (%v): UNIBUS_UPDATE=1 go test -run OpenAPI ./api", err)
+		t.Errorf("docs/reference/openapi.json is not what is served (%v): UNIBUS_UPDATE=1 go test -run OpenAPI ./services/membership/internal/api", err)
 	}
 }
 
@@ -36,29 +37,29 @@ func TestOpenAPIIsDocumented(t *testing.T) {
 func TestOperationsAreDescribed(t *testing.T) {
 	ids := map[string]bool{}
 	for _, o := range operations() {
-		if ids[o.id] || o.id == "" || o.summary == "" || o.tag == "" || o.response == nil {
-			t.Errorf("%s %s (%s) is not described, or twice", o.method, o.path, o.id)
+		if ids[o.ID] || o.ID == "" || o.Summary == "" || o.Tag == "" || o.Response == nil {
+			t.Errorf("%s %s (%s) is not described, or twice", o.Method, o.Path, o.ID)
 		}
-		ids[o.id] = true
-		if strings.Count(o.path, "{") != countPathParams(o) {
-			t.Errorf("%s: the parameters are not those of %s", o.id, o.path)
+		ids[o.ID] = true
+		if strings.Count(o.Path, "{") != countPathParams(o) {
+			t.Errorf("%s: the parameters are not those of %s", o.ID, o.Path)
 		}
-		if o.shape.body == nil {
+		if o.Shape.Body == nil {
 			continue
 		}
-		example, err := json.Marshal(o.body)
+		example, err := json.Marshal(o.Body)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := decodeJSON(example, o.shape.body, new(any)); err != nil {
-			t.Errorf("%s would refuse its own example: %v", o.id, err)
+		if err := schema.DecodeJSON(example, o.Shape.Body, new(any)); err != nil {
+			t.Errorf("%s would refuse its own example: %v", o.ID, err)
 		}
 	}
 }
 
 func countPathParams(o operation) (n int) {
-	for _, p := range o.shape.params {
-		if p.location == "path" && strings.Contains(o.path, "{"+p.name+"}") {
+	for _, p := range o.Shape.Params {
+		if p.Location == "path" && strings.Contains(o.Path, "{"+p.Name+"}") {
 			n++
 		}
 	}
@@ -70,7 +71,7 @@ func TestOpenAPIListsEveryRoute(t *testing.T) {
 	var doc struct {
 		Paths map[string]map[string]any
 	}
-	if err := json.Unmarshal(buildOpenAPI("v1"), &doc); err != nil {
+	if err := json.Unmarshal(openAPIDocument("v1"), &doc); err != nil {
 		t.Fatal(err)
 	}
 	var documented []string
@@ -117,7 +118,7 @@ func TestOpenAPIDescribesEverything(t *testing.T) {
 		}
 		Components struct{ Schemas, Responses map[string]item }
 	}
-	if err := json.Unmarshal(buildOpenAPI("v1"), &doc); err != nil {
+	if err := json.Unmarshal(openAPIDocument("v1"), &doc); err != nil {
 		t.Fatal(err)
 	}
 	wantText := func(what, text string) {
@@ -129,11 +130,6 @@ func TestOpenAPIDescribesEverything(t *testing.T) {
 
 	for name, s := range doc.Components.Schemas {
 		wantText("schema "+name, s.Description)
-	}
-	for name := range schemaDescriptions {
-		if _, ok := doc.Components.Schemas[name]; !ok {
-			t.Errorf("schemaDescriptions describes %s, which isn't a schema", name)
-		}
 	}
 	for status, response := range doc.Components.Responses {
 		wantText("response "+status, response.Description)

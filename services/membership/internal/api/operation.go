@@ -23,6 +23,7 @@ import (
 	"unibus.internal/services/membership/internal/accounts/issuerkeys"
 	"unibus.internal/services/membership/internal/accounts/streamaudit"
 	"unibus.internal/services/membership/internal/api/problem"
+	"unibus.internal/services/membership/internal/api/route"
 	"unibus.internal/services/membership/internal/api/throttle"
 	"unibus.internal/services/membership/internal/rooms/gateway"
 	"unibus.internal/services/membership/internal/rooms/presence"
@@ -31,36 +32,11 @@ import (
 	"unibus.internal/services/membership/internal/watch/forecast"
 )
 
-// operationSpec identifies and documents an API operation.
-type operationSpec struct {
-	id, method, path string
-	summary, detail  string
-	tag              string
-	body, response   any           // examples; response defaults to exampleChange
-	errors           []int         // besides commonErrorStatuses; writeOperation has a default
-	timeout          time.Duration // only for queryOperation; 0 means changeTimeout
-	// leaseOnly marks an operation that this node may serve on its lease alone, without checking for a quorum. Such an
-	// operation reads only the in-memory View, and any write is a compare-and-set against what it read. Other
-	// operations must fail without a quorum, because their data could be stale.
-	leaseOnly bool
-}
-
-// operation describes one route. The router, the checks of requests and the
-// OpenAPI document are made from it.
+// operation is a route with its handler.
 type operation struct {
-	operationSpec
-	shape        *requestShape
-	responseType reflect.Type
-	statuses     []int  // status codes of success
-	hasETag      bool   // the response has an ETag
-	streamsBody  bool   // the handler reads the body itself
-	contentType  string // media type of the response, if it is not JSON
-	maxBodySize  int64  // limit for a large body, which is read only after authorization; 0 for ordinary small bodies
-	serve        func(a *api, x *exchange) error
+	route.Route
+	serve func(a *api, x *exchange) error
 }
-
-// defersBodyRead reports whether the body is read only after the caller is authorized.
-func (o *operation) defersBodyRead() bool { return o.streamsBody || o.maxBodySize > 0 }
 
 // api is the state that all handlers share.
 type api struct {
@@ -126,7 +102,7 @@ func targetOf(c *caller, in any) target {
 // newOperation returns an operation that decodes the request into an In, validates it and checks that the caller may
 // perform act, before it calls serve. statuses lists the HTTP statuses of success.
 func newOperation[In, Out any](
-	s operationSpec, act action, statuses []int, serve func(a *api, x *exchange, in *In) error,
+	s route.Spec, act action, statuses []int, serve func(a *api, x *exchange, in *In) error,
 ) operation {
 	o := baseOperation[In, Out](s, statuses...)
 	o.serve = func(a *api, x *exchange) error {
@@ -134,14 +110,14 @@ func newOperation[In, Out any](
 		c := x.caller
 
 		// An operation with its own size limit takes a large body, which hasn't been read yet.
-		if x.op.maxBodySize > 0 {
+		if x.op.MaxBodySize > 0 {
 			if err := a.readLargeBody(x, act); err != nil {
 				return err
 			}
 		}
 
 		// Decode the request into in, and let it validate itself if it can.
-		if err := o.shape.bind(x.r, x.body, in); err != nil {
+		if err := o.Shape.Bind(x.r, x.body, in); err != nil {
 			return err
 		}
 		if r, ok := any(in).(validator); ok {
@@ -185,13 +161,13 @@ func (a *api) readLargeBody(x *exchange, act action) error {
 	defer release()
 
 	_ = http.NewResponseController(x.w).SetReadDeadline(time.Now().Add(bodyTimeout))
-	body, err := io.ReadAll(io.LimitReader(x.r.Body, x.op.maxBodySize+1))
+	body, err := io.ReadAll(io.LimitReader(x.r.Body, x.op.MaxBodySize+1))
 	if err != nil {
 		return invalidf("the request body was incomplete or arrived too slowly")
 	}
 
-	if int64(len(body)) > x.op.maxBodySize {
-		return problem.BodyTooLarge(x.op.maxBodySize)
+	if int64(len(body)) > x.op.MaxBodySize {
+		return problem.BodyTooLarge(x.op.MaxBodySize)
 	}
 	if sig.DigestOf(body) != x.digest || len(x.r.Trailer) > 0 { // the protocol forbids HTTP trailers
 		return x.rejectAuth("signature", nil)
@@ -232,8 +208,8 @@ func (a *api) authorize(c *caller, act action, t target) error {
 // readOperation returns an operation that is served from the View, this node's in-memory copy of the access records. It
 // authorizes and reads in one atomic step. Once a change to the caller's access has returned, no response is therefore
 // built from their earlier access.
-func readOperation[In, Out any](s operationSpec, act action, h handler[In, Out]) operation {
-	s.leaseOnly = true // this node's lease suffices, so no quorum check is needed
+func readOperation[In, Out any](s route.Spec, act action, h handler[In, Out]) operation {
+	s.LeaseOnly = true // this node's lease suffices, so no quorum check is needed
 	return newOperation[In, Out](s, act, []int{http.StatusOK}, func(a *api, x *exchange, in *In) error {
 		var out Out
 
@@ -254,10 +230,10 @@ func readOperation[In, Out any](s operationSpec, act action, h handler[In, Out])
 // queryOperation returns a read operation that needs data beyond the in-memory access records, and so may be slow.
 // Changes to the caller's access are not blocked while it runs. Instead, the caller is authorized again once the result
 // is ready.
-func queryOperation[In, Out any](s operationSpec, act action, h handler[In, Out]) operation {
+func queryOperation[In, Out any](s route.Spec, act action, h handler[In, Out]) operation {
 	return newOperation[In, Out](s, act, []int{http.StatusOK}, func(a *api, x *exchange, in *In) error {
-		timeout := cmp.Or(s.timeout, a.changeTimeout)
-		if s.timeout != 0 { // otherwise the HTTP server's write timeout could end the request earlier
+		timeout := cmp.Or(s.Timeout, a.changeTimeout)
+		if s.Timeout != 0 { // otherwise the HTTP server's write timeout could end the request earlier
 			_ = http.NewResponseController(x.w).SetWriteDeadline(time.Now().Add(timeout + ProofMargin))
 		}
 
@@ -277,9 +253,9 @@ func queryOperation[In, Out any](s operationSpec, act action, h handler[In, Out]
 }
 
 // writeOperation returns an operation that changes state. successStatus is sent if the request changed something.
-func writeOperation[In, Out any](s operationSpec, successStatus int, act action, h handler[In, Out]) operation {
-	if s.errors == nil {
-		s.errors = []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
+func writeOperation[In, Out any](s route.Spec, successStatus int, act action, h handler[In, Out]) operation {
+	if s.Errors == nil {
+		s.Errors = []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
 	}
 
 	statuses := []int{successStatus}
@@ -380,8 +356,8 @@ func (e *exchange) writeResult(out any, err error) error {
 	if err != nil {
 		return err
 	}
-	if record, ok := out.(revisioned); ok {
-		e.w.Header().Set("ETag", strconv.Quote(strconv.FormatUint(record.revision(), 10)))
+	if record, ok := out.(route.Revisioned); ok {
+		e.w.Header().Set("ETag", strconv.Quote(strconv.FormatUint(record.Revision(), 10)))
 	}
 	e.writeResponse(http.StatusOK, out)
 	return nil
@@ -394,17 +370,11 @@ func (e *exchange) markNoEffect(err error) error {
 }
 
 // baseOperation returns an operation without a handler, whose request and response schemas are derived from In and Out.
-func baseOperation[In, Out any](s operationSpec, statuses ...int) operation {
-	// any(*new(Out)) is a zero Out. A response that is one record with a revision gets an ETag.
-	_, hasETag := any(*new(Out)).(revisioned)
-	if s.response == nil { // the spec has no example response for the documentation
-		s.response = exampleChange
+func baseOperation[In, Out any](s route.Spec, statuses ...int) operation {
+	if s.Response == nil { // the spec has no example response for the documentation
+		s.Response = exampleChange
 	}
-	return operation{
-		operationSpec: s, shape: newRequestShape(reflect.TypeFor[In]()),
-		responseType: reflect.TypeFor[Out](), statuses: statuses, hasETag: hasETag,
-	}
+	return operation{Route: route.New[In, Out](s, statuses...)}
 }
 
-// revisioned is a response that describes one record. The revision of the record is its ETag.
-type revisioned interface{ revision() uint64 }
+func invalidf(format string, args ...any) error { return bus.E(bus.Invalid, format, args...) }

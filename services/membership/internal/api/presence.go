@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"unibus.internal/bus"
+	"unibus.internal/services/membership/internal/api/route"
 )
 
 func (a *api) showPresence(ctx context.Context, c *caller, in *roomPath) (bus.RoomPresence, error) {
@@ -20,13 +21,13 @@ func presenceOperations() []operation {
 	}
 
 	return []operation{
-		queryOperation(operationSpec{
-			id: "showPresence", method: http.MethodGet, path: "/v1/rooms/{room}/presence", tag: "rooms",
-			summary: "Show which of a room's members are online",
-			detail: "Available to the room's owners. For each member, it returns their state and when they were last seen. The " +
+		queryOperation(route.Spec{
+			ID: "showPresence", Method: http.MethodGet, Path: "/v1/rooms/{room}/presence", Tag: "rooms",
+			Summary: "Show which of a room's members are online",
+			Detail: "Available to the room's owners. For each member, it returns their state and when they were last seen. The " +
 				"state is `unknown` if the member may be connected to a node that didn't respond. Such nodes are listed " +
 				"in `silent`.",
-			response: example, errors: []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},
+			Response: example, Errors: []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},
 		}, roomPresence, (*api).showPresence),
 	}
 }

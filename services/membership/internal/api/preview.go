@@ -5,6 +5,7 @@ import (
 	"net/http"
 
 	"unibus.internal/bus"
+	"unibus.internal/services/membership/internal/api/route"
 )
 
 func (a *api) previewGrant(ctx context.Context, c *caller, in *grantRequest) (bus.AccessPreview, error) {
@@ -24,32 +25,32 @@ func previewErrors() []int {
 }
 
 func grantPreviewOperation() operation {
-	return queryOperation(operationSpec{
-		id: "previewGrant", method: http.MethodPost, path: "/v1/users/{user}/grants/{account}/preview", tag: "users",
-		summary: "Preview giving a user access to an application account",
-		detail: "Requires the admin role. This is a dry run of `PUT /v1/users/{user}/grants/{account}`, with the same " +
+	return queryOperation(route.Spec{
+		ID: "previewGrant", Method: http.MethodPost, Path: "/v1/users/{user}/grants/{account}/preview", Tag: "users",
+		Summary: "Preview giving a user access to an application account",
+		Detail: "Requires the admin role. This is a dry run of `PUT /v1/users/{user}/grants/{account}`, with the same " +
 			"body and errors. It returns two timelines of the user's access to the account: one without the change, and " +
 			"one with it.",
-		body: map[string]any{"rights": bus.AccountRights{Mode: bus.AccountFull}, "max_connections": 2},
-		response: bus.AccessPreview{
+		Body: map[string]any{"rights": bus.AccountRights{Mode: bus.AccountFull}, "max_connections": 2},
+		Response: bus.AccessPreview{
 			Handle: "alice", Account: "shop", Before: []bus.AccessPeriod{},
 			After: []bus.AccessPeriod{{Rights: &bus.AccountRights{Mode: bus.AccountFull}, MaxConnections: 2}},
 		},
-		errors: previewErrors(),
+		Errors: previewErrors(),
 	}, grantPreview, (*api).previewGrant)
 }
 
 func memberPreviewOperation() operation {
-	return queryOperation(operationSpec{
-		id: "previewMember", method: http.MethodPost, path: "/v1/rooms/{room}/members/{user}/preview", tag: "rooms",
-		summary: "Preview adding a member or changing their role",
-		detail: "Available to the room's owners and to admins. This is a dry run of `PUT " +
+	return queryOperation(route.Spec{
+		ID: "previewMember", Method: http.MethodPost, Path: "/v1/rooms/{room}/members/{user}/preview", Tag: "rooms",
+		Summary: "Preview adding a member or changing their role",
+		Detail: "Available to the room's owners and to admins. This is a dry run of `PUT " +
 			"/v1/rooms/{room}/members/{user}`, with the same body and errors. It returns two timelines of the user's " +
 			"access to the room: one without the change, and one with it. " + notFoundNote,
-		body: setMemberRequest{Role: bus.Writer},
-		response: bus.AccessPreview{
+		Body: setMemberRequest{Role: bus.Writer},
+		Response: bus.AccessPreview{
 			Handle: "alice", Room: "ops", Before: []bus.AccessPeriod{{Role: bus.Reader}}, After: []bus.AccessPeriod{{Role: bus.Writer}},
 		},
-		errors: previewErrors(), leaseOnly: true,
+		Errors: previewErrors(), LeaseOnly: true,
 	}, memberPreview, (*api).previewMember)
 }

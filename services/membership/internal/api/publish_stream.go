@@ -10,13 +10,11 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/wire/line"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/services/membership/internal/api/route"
+	"unibus.internal/services/membership/internal/api/schema"
 	"unibus.internal/services/membership/internal/api/throttle"
 	"unibus.internal/services/membership/internal/rooms/recorder"
 )
-
-// publishStreamPath is the route that opens a publish stream. docs/design/protocol.md specifies what the
-// connection carries after the upgrade.
-const publishStreamPath = "/v1/line"
 
 // Limits on open publish streams, per node and per user. A client needs one stream.
 const (
@@ -25,9 +23,9 @@ const (
 )
 
 type publishStreamQuery struct {
-	Binding string   `query:"binding"`
-	Node    nodeName `query:"node"`
-	Name    string   `query:"name" maxLength:"64"`
+	Binding string          `query:"binding"`
+	Node    schema.NodeName `query:"node"`
+	Name    string          `query:"name" maxLength:"64"`
 }
 
 // publishStreamOperation returns the operation that upgrades an HTTP connection to a publish stream: a direct
@@ -35,7 +33,7 @@ type publishStreamQuery struct {
 // this node and be signed for this TLS connection, and the caller must have write access to a durable room.
 func publishStreamOperation() operation {
 	slots := throttle.NewSemaphore("publish streams", maxPublishStreams, maxPublishStreamsPerUser)
-	spec := operationSpec{id: "openLine", method: http.MethodGet, path: publishStreamPath}
+	spec := route.Spec{ID: "openLine", Method: http.MethodGet, Path: route.PublishStreamPath}
 
 	return newOperation[publishStreamQuery, emptyRequest](spec, publishStreamOpen, []int{http.StatusSwitchingProtocols},
 		func(a *api, x *exchange, in *publishStreamQuery) error {
@@ -87,26 +85,4 @@ func matchesTLSBinding(c *tls.ConnectionState, binding string) bool {
 	}
 	expected, err := line.ChannelBinding(c)
 	return err == nil && subtle.ConstantTimeCompare([]byte(expected), []byte(binding)) == 1
-}
-
-// publishStreamOpenAPI returns the OpenAPI description of the route that opens a publish stream.
-func publishStreamOpenAPI() jsonObject {
-	responses := jsonObject{"101": jsonObject{"description": "The connection now carries the binary publishing protocol."}}
-	for _, status := range []string{"400", "401", "403", "409", "429", "503"} {
-		responses[status] = jsonObject{"$ref": "#/components/responses/" + status}
-	}
-	return jsonObject{"get": jsonObject{
-		"operationId": "openLine", "tags": []string{"rooms"}, "summary": "Open a dedicated connection for publishing to durable rooms",
-		"description": "Upgrades an HTTP/1.1 connection to a binary protocol that bypasses NATS, for faster publishing " +
-			"to rooms that store messages. You get status 403 if you can't publish to any such room. The request is signed " +
-			"for one node and one TLS connection, so you get 409 if it reaches another node or a proxy terminates TLS. In " +
-			"that case, publish over NATS instead. docs/design/protocol.md specifies the protocol.",
-		"parameters": []jsonObject{
-			stringParameter("query", "binding", "32 bytes of keying material exported from this TLS connection (RFC 5705) with "+
-				"the label `EXPERIMENTAL unibus line`, in unpadded base64url."),
-			stringParameter("query", "node", "The name of the node that you are connecting to, such as n1."),
-			stringParameter("query", "name", "A name for the connection, which is shown in the list of connections."),
-		},
-		"responses": responses,
-	}}
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"unibus.internal/bus"
+	"unibus.internal/services/membership/internal/api/route"
 	"unibus.internal/services/membership/internal/rooms/gateway"
 )
 
@@ -78,33 +79,33 @@ func queueSettingsOperations() []operation {
 	const path = "/v1/rooms/{room}/queue-settings"
 	example := bus.DefaultQueueSettings("resize")
 	return []operation{
-		queryOperation(operationSpec{
-			id: "listQueueSettings", method: http.MethodGet, path: path, tag: "queues", summary: "List a room's queues and their settings",
-			detail:   "Requires the admin or auditor role. Queues are sorted by name.",
-			response: queueSettingsResponse{"builds", []bus.ConfiguredQueue{{Name: "resize", QueueSettings: example, Unfinished: 5}}},
-			errors:   queueErrors, timeout: queueTimeout,
+		queryOperation(route.Spec{
+			ID: "listQueueSettings", Method: http.MethodGet, Path: path, Tag: "queues", Summary: "List a room's queues and their settings",
+			Detail:   "Requires the admin or auditor role. Queues are sorted by name.",
+			Response: queueSettingsResponse{"builds", []bus.ConfiguredQueue{{Name: "resize", QueueSettings: example, Unfinished: 5}}},
+			Errors:   queueErrors, Timeout: queueTimeout,
 		}, queueSettings, onDurableRoom((*api).listQueueSettings)),
-		queryOperation(operationSpec{
-			id: "getConsumerUsage", method: http.MethodGet, path: "/v1/consumer-usage", tag: "queues",
-			summary: "Show how many consumers the rooms have, and the limits",
-			detail: "Requires the admin or auditor role. Each work queue in a room uses a JetStream consumer, and the " +
+		queryOperation(route.Spec{
+			ID: "getConsumerUsage", Method: http.MethodGet, Path: "/v1/consumer-usage", Tag: "queues",
+			Summary: "Show how many consumers the rooms have, and the limits",
+			Detail: "Requires the admin or auditor role. Each work queue in a room uses a JetStream consumer, and the " +
 				"number of consumers is limited. Use this route to check that new queues will fit before you create them.",
-			response: bus.ConsumerUsage{MaxPerUser: 200, MaxPerRoom: 500, MaxTotal: 2000, Total: 3, Rooms: []bus.RoomConsumers{
+			Response: bus.ConsumerUsage{MaxPerUser: 200, MaxPerRoom: 500, MaxTotal: 2000, Total: 3, Rooms: []bus.RoomConsumers{
 				{Room: "builds", Consumers: 3, Queues: 2, Owned: true, Charged: true},
 			}},
-			errors: []int{http.StatusForbidden}, timeout: queueTimeout,
+			Errors: []int{http.StatusForbidden}, Timeout: queueTimeout,
 		}, queueSettings, (*api).getConsumerUsage),
-		writeOperation(operationSpec{
-			id: "setQueue", method: http.MethodPut, path: path + "/{queue}", tag: "queues", summary: "Create a queue, or change its settings",
-			detail: "Requires the admin role. A queue distributes a room's messages among workers. Changing its settings " +
+		writeOperation(route.Spec{
+			ID: "setQueue", Method: http.MethodPut, Path: path + "/{queue}", Tag: "queues", Summary: "Create a queue, or change its settings",
+			Detail: "Requires the admin role. A queue distributes a room's messages among workers. Changing its settings " +
 				"doesn't reset its record of which messages were processed.",
-			body: example, response: queueChangeResponse{},
+			Body: example, Response: queueChangeResponse{},
 		}, http.StatusOK, queueSet, onDurableRoom((*api).setQueue)),
-		writeOperation(operationSpec{
-			id: "deleteQueue", method: http.MethodDelete, path: path + "/{queue}", tag: "queues", summary: "Delete a queue",
-			detail: "Requires the admin role. A queue distributes a room's messages among workers. Its record of which " +
+		writeOperation(route.Spec{
+			ID: "deleteQueue", Method: http.MethodDelete, Path: path + "/{queue}", Tag: "queues", Summary: "Delete a queue",
+			Detail: "Requires the admin role. A queue distributes a room's messages among workers. Its record of which " +
 				"messages were processed is lost, but the messages themselves are kept.",
-			response: queueChangeResponse{},
+			Response: queueChangeResponse{},
 		}, http.StatusOK, queueDelete, onDurableRoom((*api).deleteQueue)),
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/services/membership/internal/api/route"
 	"unibus.internal/services/membership/internal/rooms/queues"
 )
 
@@ -203,15 +204,15 @@ func queueOperations() []operation {
 	job := bus.JobInfo{Job: 17, Topic: "resize", NKey: exampleMember.NKey, Handle: exampleMember.Handle, Size: 7, Time: at, Seq: 17}
 	result := bus.DeadLetterResult{Done: []uint64{17}, Unconfirmed: []bus.SkippedJob{}, Refused: []bus.SkippedJob{}, Through: 42}
 
-	readSpec := func(id, path, summary, detail string, response any) operationSpec {
-		return operationSpec{
-			id: id, method: http.MethodGet, path: path, tag: "queues", summary: summary, detail: membersNote + detail,
-			response: response, errors: queueErrors, timeout: queueTimeout,
+	readSpec := func(id, path, summary, detail string, response any) route.Spec {
+		return route.Spec{
+			ID: id, Method: http.MethodGet, Path: path, Tag: "queues", Summary: summary, Detail: membersNote + detail,
+			Response: response, Errors: queueErrors, Timeout: queueTimeout,
 		}
 	}
-	writeSpec := func(id, path, summary, detail string, body, response any) operationSpec {
-		return operationSpec{
-			id: id, method: http.MethodPost, path: path, tag: "queues", summary: summary, detail: ownersNote + detail, body: body, response: response,
+	writeSpec := func(id, path, summary, detail string, body, response any) route.Spec {
+		return route.Spec{
+			ID: id, Method: http.MethodPost, Path: path, Tag: "queues", Summary: summary, Detail: ownersNote + detail, Body: body, Response: response,
 		}
 	}
 

@@ -6,6 +6,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
+	"unibus.internal/services/membership/internal/api/route"
 )
 
 type respondersQuery struct {
@@ -51,15 +52,15 @@ func (*api) listResponders(_ context.Context, c *caller, in *respondersQuery) (r
 // responderOperations returns the route for the machines that may respond to a live request.
 func responderOperations() []operation {
 	return []operation{
-		readOperation(operationSpec{
-			id: "listResponders", method: http.MethodGet, path: "/v1/rooms/{room}/responders", tag: "rooms",
-			summary: "List the machine users that can answer a request on a topic",
-			detail: "Available to admins, auditors and room members who aren't restricted to some of the room's topics " +
+		readOperation(route.Spec{
+			ID: "listResponders", Method: http.MethodGet, Path: "/v1/rooms/{room}/responders", Tag: "rooms",
+			Summary: "List the machine users that can answer a request on a topic",
+			Detail: "Available to admins, auditors and room members who aren't restricted to some of the room's topics " +
 				"(message labels). Pass a topic in the `topic` query parameter. " +
 				"Returns the active machine users (service accounts) that are allowed both to receive " +
 				"requests on that topic and to publish replies in the room, whether or not they are connected.",
-			response: respondersAnswer{[]responder{{exampleMember.NKey, "web-1"}}},
-			errors:   []int{http.StatusForbidden, http.StatusNotFound},
+			Response: respondersAnswer{[]responder{{exampleMember.NKey, "web-1"}}},
+			Errors:   []int{http.StatusForbidden, http.StatusNotFound},
 		}, memberList, (*api).listResponders),
 	}
 }

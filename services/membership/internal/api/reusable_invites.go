@@ -11,6 +11,7 @@ import (
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
 	"unibus.internal/services/membership/internal/api/problem"
+	"unibus.internal/services/membership/internal/api/route"
 )
 
 // reclaimRetryAfter is the Retry-After delay for a host whose username is still in use by another host.
@@ -85,28 +86,28 @@ func reusableInviteOperations() []operation {
 	reusable.Uses = 12
 
 	return []operation{
-		writeOperation(operationSpec{
-			id: "takeOverInvite", method: http.MethodPost, path: "/v1/invites/{id}/take-over", tag: "invites",
-			summary: "Take ownership of a reusable invite",
-			detail: "Requires the admin role. A reusable invite lets many hosts register with one token. It stops working " +
+		writeOperation(route.Spec{
+			ID: "takeOverInvite", Method: http.MethodPost, Path: "/v1/invites/{id}/take-over", Tag: "invites",
+			Summary: "Take ownership of a reusable invite",
+			Detail: "Requires the admin role. A reusable invite lets many hosts register with one token. It stops working " +
 				"when the admin who owns it loses the admin role, so take it over before that person leaves. You can't take " +
 				"over an invite that is already invalid.",
-			response: inviteTakenOverAnswer{reusable, false},
+			Response: inviteTakenOverAnswer{reusable, false},
 		}, http.StatusOK, audit.InviteTakeOver, (*api).takeOverInvite),
-		writeOperation(operationSpec{
-			id: "renewInvite", method: http.MethodPost, path: "/v1/invites/{id}/renew", tag: "invites",
-			summary: "Replace a reusable invite's token",
-			detail: "Requires the admin role. A reusable invite lets many hosts register with one token. The old token " +
+		writeOperation(route.Spec{
+			ID: "renewInvite", Method: http.MethodPost, Path: "/v1/invites/{id}/renew", Tag: "invites",
+			Summary: "Replace a reusable invite's token",
+			Detail: "Requires the admin role. A reusable invite lets many hosts register with one token. The old token " +
 				"stops working, but hosts that already joined keep their access, and can register again with the new one. " +
 				"You become the invite's owner, so it stops working if you stop being an admin. You can also use this to " +
 				"reactivate an invite that is no longer valid.",
-			body:     map[string]any{"expires_in_seconds": 7776000},
-			response: inviteCreatedAnswer{bus.InviteCreated{InviteInfo: reusable, Token: string(exampleToken)}},
+			Body:     map[string]any{"expires_in_seconds": 7776000},
+			Response: inviteCreatedAnswer{bus.InviteCreated{InviteInfo: reusable, Token: string(exampleToken)}},
 		}, http.StatusOK, audit.InviteRenew, (*api).renewInvite),
-		writeOperation(operationSpec{
-			id: "revokeInviteUsers", method: http.MethodPost, path: "/v1/invites/{id}/revoke-users", tag: "invites",
-			summary: "Withdraw a reusable invite and revoke everyone who joined with it",
-			detail: "Requires the admin role. Use this if the token of a reusable invite, which many hosts can register " +
+		writeOperation(route.Spec{
+			ID: "revokeInviteUsers", Method: http.MethodPost, Path: "/v1/invites/{id}/revoke-users", Tag: "invites",
+			Summary: "Withdraw a reusable invite and revoke everyone who joined with it",
+			Detail: "Requires the admin role. Use this if the token of a reusable invite, which many hosts can register " +
 				"with, has leaked. The revoked users' connections are closed. Users who have since become admins aren't " +
 				"revoked. If you get status 503, send the request again to finish. " + auditNote,
 		}, http.StatusOK, audit.InviteWithdraw, (*api).revokeInviteUsers),

@@ -9,6 +9,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/seal"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
@@ -16,6 +17,8 @@ import (
 	"unibus.internal/internal/room/files"
 	"unibus.internal/internal/room/history"
 	"unibus.internal/internal/room/roomkeys"
+	"unibus.internal/services/membership/internal/api/route"
+	"unibus.internal/services/membership/internal/api/schema"
 	"unibus.internal/services/membership/internal/rooms/queues"
 	"unibus.internal/services/membership/internal/rooms/recorder"
 )
@@ -28,7 +31,7 @@ func (p *roomPath) target(c *caller) target { return c.roomTarget(p.Room, bus.Us
 
 type memberPath struct {
 	roomPath
-	User userName `path:"user" json:"-"`
+	User apibody.UserName `path:"user" json:"-"`
 }
 
 func (p *memberPath) target(c *caller) target {
@@ -41,7 +44,7 @@ func (p *memberPath) resolve(c *caller) error {
 		return roomNotFound(p.Room)
 	}
 	u, err := c.findUser(p.User, p.Room)
-	p.User = userName(u.Key.NKey())
+	p.User = apibody.UserName(u.Key.NKey())
 	return err
 }
 
@@ -57,7 +60,7 @@ type roomAnswer struct {
 	Topics *bus.TopicPermissions `json:"topics,omitempty" doc:"The topics that the caller is restricted to in this room, with any {handle} placeholder in the patterns replaced by their username."`
 }
 
-func (r roomAnswer) revision() uint64 { return r.Room.Revision }
+func (r roomAnswer) Revision() uint64 { return r.Room.Revision }
 
 type membersAnswer struct {
 	Room    bus.RoomID       `json:"room" doc:"The ID of the room whose members are listed."`
@@ -124,12 +127,12 @@ func (a *api) getRoom(ctx context.Context, c *caller, in *getRoomQuery) (roomAns
 }
 
 type createRoomRequest struct {
-	Room        bus.RoomID     `json:"room"`
-	Durable     bool           `json:"durable,omitempty" doc:"If true, the room stores its messages. You can turn storage on later, but you can't turn it off."`
-	Encrypted   bool           `json:"encrypted,omitempty" doc:"If true, the room is end-to-end encrypted. This can't be changed later."`
-	Description string         `json:"description,omitempty" maxLength:"200"`
-	Retention   *bus.Retention `json:"retention,omitempty" doc:"The storage limits for a durable room. You can change them later, except that state is fixed and jobs can't be turned off."`
-	Owner       userName       `json:"owner,omitempty" doc:"The room's first owner, if it isn't the caller. Only admins can set this."`
+	Room        bus.RoomID       `json:"room"`
+	Durable     bool             `json:"durable,omitempty" doc:"If true, the room stores its messages. You can turn storage on later, but you can't turn it off."`
+	Encrypted   bool             `json:"encrypted,omitempty" doc:"If true, the room is end-to-end encrypted. This can't be changed later."`
+	Description string           `json:"description,omitempty" maxLength:"200"`
+	Retention   *bus.Retention   `json:"retention,omitempty" doc:"The storage limits for a durable room. You can change them later, except that state is fixed and jobs can't be turned off."`
+	Owner       apibody.UserName `json:"owner,omitempty" doc:"The room's first owner, if it isn't the caller. Only admins can set this."`
 
 	RestrictQueues *bool `json:"restrict_queues,omitempty" doc:"By default, members with the reader role can only join NATS queue groups whose names start with their own nkey. Set to false to let them join the workers' group and take its messages."`
 }
@@ -148,7 +151,7 @@ func (r *createRoomRequest) resolve(c *caller) error {
 	if owner == (bus.UserKey{}) {
 		return userNotFound(r.Owner)
 	}
-	r.Owner = userName(owner.NKey())
+	r.Owner = apibody.UserName(owner.NKey())
 	return nil
 }
 
@@ -208,11 +211,11 @@ func (c roomContents) Purge(ctx context.Context, id bus.RoomID) (err error) {
 
 type patchRoomRequest struct {
 	roomPath
-	IfMatch     revisionTag    `header:"If-Match" json:"-"`
-	Description *string        `json:"description,omitempty" maxLength:"200"`
-	Durable     bool           `json:"durable,omitempty" doc:"Set to true to make the room store its messages from now on. This can't be undone. Applications that are already running continue to treat the room as non-durable."`
-	Retention   *bus.Retention `json:"retention,omitempty" doc:"New storage limits for a durable room. Lowering a limit immediately deletes the oldest messages."`
-	GrantTo     *string        `json:"grant_to,omitempty" doc:"Another room that the caller belongs to. Access requests from its members are approved automatically. Send an empty string to turn this off."`
+	IfMatch     schema.RevisionTag `header:"If-Match" json:"-"`
+	Description *string            `json:"description,omitempty" maxLength:"200"`
+	Durable     bool               `json:"durable,omitempty" doc:"Set to true to make the room store its messages from now on. This can't be undone. Applications that are already running continue to treat the room as non-durable."`
+	Retention   *bus.Retention     `json:"retention,omitempty" doc:"New storage limits for a durable room. Lowering a limit immediately deletes the oldest messages."`
+	GrantTo     *string            `json:"grant_to,omitempty" doc:"Another room that the caller belongs to. Access requests from its members are approved automatically. Send an empty string to turn this off."`
 
 	RestrictQueues *bool `json:"restrict_queues,omitempty" doc:"If true, members with the reader role can only join NATS queue groups whose names start with their own nkey. This stops them from joining the workers' group and taking its messages. Turning this on closes their connections."`
 }
@@ -235,7 +238,7 @@ func (r *patchRoomRequest) check(*caller) error {
 func (a *api) patchRoom(ctx context.Context, c *caller, in *patchRoomRequest) (bus.Change, error) {
 	patch := bus.RoomPatch{
 		Description: in.Description, Durable: in.Durable, Retention: in.Retention,
-		GrantTo: (*bus.RoomID)(in.GrantTo), Revision: in.IfMatch.revision(),
+		GrantTo: (*bus.RoomID)(in.GrantTo), Revision: in.IfMatch.Revision(),
 	}
 	patch.RestrictQueues = in.RestrictQueues
 
@@ -259,11 +262,11 @@ type archiveRoomRequest struct {
 
 type listMessagesQuery struct {
 	roomPath
-	After  uint64      `query:"after" doc:"Only return messages with a higher sequence number than this."`
-	Since  time.Time   `query:"since" doc:"Only return messages stored since this time. If set, after is ignored."`
-	Newest bool        `query:"newest" doc:"Return the most recent messages. If set, after and since are ignored."`
-	Limit  int         `query:"limit" minimum:"1" maximum:"1000" default:"100" doc:"The maximum number of items to return."`
-	Topic  topicFilter `query:"topic"`
+	After  uint64             `query:"after" doc:"Only return messages with a higher sequence number than this."`
+	Since  time.Time          `query:"since" doc:"Only return messages stored since this time. If set, after is ignored."`
+	Newest bool               `query:"newest" doc:"Return the most recent messages. If set, after and since are ignored."`
+	Limit  int                `query:"limit" minimum:"1" maximum:"1000" default:"100" doc:"The maximum number of items to return."`
+	Topic  schema.TopicFilter `query:"topic"`
 
 	readTopics []string // the topic filters that the page covers; empty until it is read
 }
@@ -447,8 +450,8 @@ type listMembersQuery struct {
 	roomPath
 	All bool `query:"all" doc:"Also list invited users and former members."`
 
-	User   userName `query:"user" doc:"Only list this user. If owners is true, the room's owners are listed too."`
-	Owners bool     `query:"owners" doc:"Only list the room's current owners, plus the user given in the user parameter."`
+	User   apibody.UserName `query:"user" doc:"Only list this user. If owners is true, the room's owners are listed too."`
+	Owners bool             `query:"owners" doc:"Only list the room's current owners, plus the user given in the user parameter."`
 }
 
 // listMembers returns a room's members, adapted to what the caller may see. in.User and in.Owners narrow the list.
@@ -506,100 +509,100 @@ func (r *setMemberRequest) grant() bus.MemberGrant {
 //   - writeOperation changes something.
 //   - newOperation leaves the response to the handler.
 //
-// leaseOnly in a spec means that the node may serve the request without first checking that it has a quorum.
+// LeaseOnly in a spec means that the node may serve the request without first checking that it has a quorum.
 func roomOperations() []operation {
 	notFoundErrors := []int{http.StatusNotFound}
 	writeErrors := []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict}
 	return []operation{
-		writeOperation(operationSpec{
-			id: "createRoom", method: http.MethodPost, path: "/v1/rooms", tag: "rooms", summary: "Create a room",
-			detail: "A room is a members-only message channel. Any user can create one, and becomes its owner. A room's ID " +
+		writeOperation(route.Spec{
+			ID: "createRoom", Method: http.MethodPost, Path: "/v1/rooms", Tag: "rooms", Summary: "Create a room",
+			Detail: "A room is a members-only message channel. Any user can create one, and becomes its owner. A room's ID " +
 				"can never be reused, even after the room is archived (closed permanently).",
-			body: createRoomRequest{Room: "ops", Description: "what happens on the machines"},
+			Body: createRoomRequest{Room: "ops", Description: "what happens on the machines"},
 		}, http.StatusCreated, audit.RoomCreate, (*api).createRoom),
-		readOperation(operationSpec{
-			id: "listRooms", method: http.MethodGet, path: "/v1/rooms", tag: "rooms", summary: "List rooms",
-			detail: "Returns your rooms, including archived ones, sorted by room ID. Admins and auditors can pass `all=true` " +
+		readOperation(route.Spec{
+			ID: "listRooms", Method: http.MethodGet, Path: "/v1/rooms", Tag: "rooms", Summary: "List rooms",
+			Detail: "Returns your rooms, including archived ones, sorted by room ID. Admins and auditors can pass `all=true` " +
 				"to list every room. " + pagingNote,
-			response: roomsAnswer{[]bus.RoomInfo{exampleRoom}, "" /* no next page */}, errors: []int{http.StatusForbidden},
+			Response: roomsAnswer{[]bus.RoomInfo{exampleRoom}, "" /* no next page */}, Errors: []int{http.StatusForbidden},
 		}, roomList, (*api).listRooms),
-		readOperation(operationSpec{
-			id: "showRoom", method: http.MethodGet, path: "/v1/rooms/{room}", tag: "rooms", summary: "Show a room and its members",
-			detail:   "Available to the room's members, admins and auditors. " + notFoundNote,
-			response: roomAnswer{exampleRoomDetail, 1 /* member count */, nil /* topic limits */},
-			errors:   []int{http.StatusForbidden, http.StatusNotFound},
+		readOperation(route.Spec{
+			ID: "showRoom", Method: http.MethodGet, Path: "/v1/rooms/{room}", Tag: "rooms", Summary: "Show a room and its members",
+			Detail:   "Available to the room's members, admins and auditors. " + notFoundNote,
+			Response: roomAnswer{exampleRoomDetail, 1 /* member count */, nil /* topic limits */},
+			Errors:   []int{http.StatusForbidden, http.StatusNotFound},
 		}, roomShow, (*api).getRoom),
-		writeOperation(operationSpec{
-			id: "changeRoom", method: http.MethodPatch, path: "/v1/rooms/{room}", tag: "rooms",
-			summary: "Change a room's settings",
-			detail: "Available to the room's owners and to admins. If you send `If-Match` and the room has changed since that " +
+		writeOperation(route.Spec{
+			ID: "changeRoom", Method: http.MethodPatch, Path: "/v1/rooms/{room}", Tag: "rooms",
+			Summary: "Change a room's settings",
+			Detail: "Available to the room's owners and to admins. If you send `If-Match` and the room has changed since that " +
 				"revision, you get status 409. " + notFoundNote,
-			body: map[string]any{"description": "nightly jobs"},
+			Body: map[string]any{"description": "nightly jobs"},
 		}, http.StatusOK, audit.RoomSet, (*api).patchRoom),
-		writeOperation(operationSpec{
-			id: "archiveRoom", method: http.MethodDelete, path: "/v1/rooms/{room}", tag: "rooms",
-			summary: "Archive a room permanently",
-			detail: "Available to the room's owners and to admins. Nobody can publish to an archived room. Its members can " +
+		writeOperation(route.Spec{
+			ID: "archiveRoom", Method: http.MethodDelete, Path: "/v1/rooms/{room}", Tag: "rooms",
+			Summary: "Archive a room permanently",
+			Detail: "Available to the room's owners and to admins. Nobody can publish to an archived room. Its members can " +
 				"still read its messages and files, unless you delete them with the query parameter `messages=purge`. " +
 				auditNote + " " + notFoundNote,
 		}, http.StatusOK, audit.RoomArchive, func(_ *api, ctx context.Context, c *caller, in *archiveRoomRequest) (bus.Change, error) {
 			return c.admin.ArchiveRoom(ctx, in.Room, in.Messages == "purge")
 		}),
-		queryOperation(operationSpec{
-			id: "listMessages", method: http.MethodGet, path: "/v1/rooms/{room}/messages", tag: "rooms",
-			summary: "Read a room's stored messages",
-			detail: "Available to the room's members, even after the room is archived. Admins must join the room first. " +
+		queryOperation(route.Spec{
+			ID: "listMessages", Method: http.MethodGet, Path: "/v1/rooms/{room}/messages", Tag: "rooms",
+			Summary: "Read a room's stored messages",
+			Detail: "Available to the room's members, even after the room is archived. Admins must join the room first. " +
 				"Messages are sorted by sequence number. To get the next page, pass the last sequence number as `after`, " +
 				"until a page is empty. A gap in the sequence numbers means that a message was deliberately deleted (listed " +
 				"in `hidden`), was lost by the cluster (listed in `lost`) or has expired. A new message can take a moment to " +
 				"appear. " + notFoundNote,
-			response: messagesAnswer{
+			Response: messagesAnswer{
 				Room: "ops", Messages: []bus.StoredMessage{exampleMessage}, Hidden: []uint64{}, Lost: []history.Gap{{First: 7, Last: 9}},
 			},
-			errors: []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},
+			Errors: []int{http.StatusForbidden, http.StatusNotFound, http.StatusConflict},
 		}, roomMessages, (*api).listMessages),
 		lastMessageOperation(),
 		// The permission to delete depends on the message's sender, so the handler checks it. The route itself only
 		// requires roomShow, which makes the room look unknown to outsiders.
-		newOperation[messagePath, bus.Change](operationSpec{
-			id: "hideMessage", method: http.MethodDelete, path: "/v1/rooms/{room}/messages/{seq}", tag: "rooms",
-			summary: "Delete a stored message",
-			detail: "Available to the message's sender, the room's owners and admins. Use it if someone has published a " +
+		newOperation[messagePath, bus.Change](route.Spec{
+			ID: "hideMessage", Method: http.MethodDelete, Path: "/v1/rooms/{room}/messages/{seq}", Tag: "rooms",
+			Summary: "Delete a stored message",
+			Detail: "Available to the message's sender, the room's owners and admins. Use it if someone has published a " +
 				"password by mistake, for example. If the message is a job in a work queue, the copies made when it failed " +
 				"or was retried are deleted too. The message immediately disappears from responses, subscriptions and new " +
 				"backups, and is erased from disk by the time in the response's `gone_by` field. Clients that already " +
 				"received it, and older backups, still have it. " + auditNote + " " + notFoundNote,
-			response: exampleChange, errors: writeErrors,
+			Response: exampleChange, Errors: writeErrors,
 		}, roomShow, []int{http.StatusOK, http.StatusAccepted}, (*api).hideMessage),
-		readOperation(operationSpec{
-			id: "listMembers", method: http.MethodGet, path: "/v1/rooms/{room}/members", tag: "rooms",
-			summary:  "List a room's members",
-			detail:   "Available to the room's members, admins and auditors. " + notFoundNote,
-			response: membersAnswer{"ops", []bus.MemberInfo{exampleMember}}, errors: notFoundErrors,
+		readOperation(route.Spec{
+			ID: "listMembers", Method: http.MethodGet, Path: "/v1/rooms/{room}/members", Tag: "rooms",
+			Summary:  "List a room's members",
+			Detail:   "Available to the room's members, admins and auditors. " + notFoundNote,
+			Response: membersAnswer{"ops", []bus.MemberInfo{exampleMember}}, Errors: notFoundErrors,
 		}, memberList, (*api).listMembers),
-		writeOperation(operationSpec{
-			id: "setMember", method: http.MethodPut, path: "/v1/rooms/{room}/members/{user}", tag: "rooms",
-			summary: "Add a member, or change their role",
-			detail: "Available to the room's owners and to admins. If an owner adds a user who doesn't accept the " +
+		writeOperation(route.Spec{
+			ID: "setMember", Method: http.MethodPut, Path: "/v1/rooms/{room}/members/{user}", Tag: "rooms",
+			Summary: "Add a member, or change their role",
+			Detail: "Available to the room's owners and to admins. If an owner adds a user who doesn't accept the " +
 				"invitation automatically (see `PUT /v1/me/consent`), the response has `invited: true`, and the user must " +
 				"accept before they become a member. There is a rate limit: an owner can add or promote the same user at " +
 				"most three times in ten minutes. " + notFoundNote,
-			body: setMemberRequest{Role: bus.Writer}, leaseOnly: true,
+			Body: setMemberRequest{Role: bus.Writer}, LeaseOnly: true,
 		}, http.StatusOK, audit.MemberSet, (*api).setMember),
 		memberPreviewOperation(),
-		writeOperation(operationSpec{
-			id: "acceptRoom", method: http.MethodPost, path: "/v1/rooms/{room}/accept", tag: "rooms",
-			summary: "Accept an invitation to a room",
-			detail:  "You must have a pending invitation to the room. To list your invitations, call `GET /v1/me`. " + notFoundNote,
-			errors:  []int{http.StatusNotFound, http.StatusConflict},
+		writeOperation(route.Spec{
+			ID: "acceptRoom", Method: http.MethodPost, Path: "/v1/rooms/{room}/accept", Tag: "rooms",
+			Summary: "Accept an invitation to a room",
+			Detail:  "You must have a pending invitation to the room. To list your invitations, call `GET /v1/me`. " + notFoundNote,
+			Errors:  []int{http.StatusNotFound, http.StatusConflict},
 		}, http.StatusOK, audit.MemberAccept, func(_ *api, ctx context.Context, c *caller, in *roomPath) (bus.Change, error) {
 			return c.admin.AcceptRoom(ctx, in.Room)
 		}),
-		writeOperation(operationSpec{
-			id: "removeMember", method: http.MethodDelete, path: "/v1/rooms/{room}/members/{user}", tag: "rooms",
-			summary:   "Remove a member, leave a room, or decline an invitation",
-			detail:    "The room's owners and admins can remove anyone, and other users can remove themselves. " + auditNote + " " + notFoundNote,
-			leaseOnly: true,
+		writeOperation(route.Spec{
+			ID: "removeMember", Method: http.MethodDelete, Path: "/v1/rooms/{room}/members/{user}", Tag: "rooms",
+			Summary:   "Remove a member, leave a room, or decline an invitation",
+			Detail:    "The room's owners and admins can remove anyone, and other users can remove themselves. " + auditNote + " " + notFoundNote,
+			LeaseOnly: true,
 		}, http.StatusOK, audit.MemberRemove, func(_ *api, ctx context.Context, c *caller, in *memberPath) (bus.Change, error) {
 			return c.admin.RemoveMember(ctx, in.Room, string(in.User))
 		}),

@@ -6,9 +6,11 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/services/membership/internal/api/route"
 )
 
 type rotateTokenRequest struct {
@@ -39,7 +41,7 @@ func (a *api) rotateToken(ctx context.Context, c *caller, in *rotateTokenRequest
 }
 
 type departedQuery struct {
-	User userName `query:"user" doc:"Only list this user, even if they know no working credential. The list is empty if the user has access."`
+	User apibody.UserName `query:"user" doc:"Only list this user, even if they know no working credential. The list is empty if the user has access."`
 }
 
 type departedAnswer struct {
@@ -67,37 +69,37 @@ func secretOperations() []operation {
 	known := bus.Credentials{Hooks: []bus.HookInfo{exampleHook}}
 
 	return []operation{
-		writeOperation(operationSpec{
-			id: "rotateLoginToken", method: http.MethodPost, path: "/v1/tokens/{id}/rotate", tag: "users", summary: "Rotate a login token",
-			detail: "Creates a token with the same user, account, name and lifetime, and sets the time at which the old token " +
+		writeOperation(route.Spec{
+			ID: "rotateLoginToken", Method: http.MethodPost, Path: "/v1/tokens/{id}/rotate", Tag: "users", Summary: "Rotate a login token",
+			Detail: "Creates a token with the same user, account, name and lifetime, and sets the time at which the old token " +
 				"expires and its connections are closed. Users can rotate their own tokens, and admins those of machine users. Save " +
 				"the secret in the response, because you can't retrieve it later. While a token has a working successor, another " +
 				"request gets status 409, unless it has the same `secret`.",
-			body: map[string]any{"overlap_seconds": 3600},
-			response: bus.RotatedToken{
+			Body: map[string]any{"overlap_seconds": 3600},
+			Response: bus.RotatedToken{
 				Token: bus.LoginTokenCreated{LoginTokenInfo: successor, Token: "ubt_" + successor.ID + "_..."}, Old: old, Change: exampleChange,
 			},
 		}, http.StatusOK, audit.TokenRotate, (*api).rotateToken),
-		readOperation(operationSpec{
-			id: "listDepartedUsers", method: http.MethodGet, path: "/v1/departed-users", tag: "users",
-			summary: "List the working secrets known to people who have left",
-			detail: "Requires the admin or auditor role. Lists the revoked, suspended and expired users who created or saw a " +
+		readOperation(route.Spec{
+			ID: "listDepartedUsers", Method: http.MethodGet, Path: "/v1/departed-users", Tag: "users",
+			Summary: "List the working secrets known to people who have left",
+			Detail: "Requires the admin or auditor role. Lists the revoked, suspended and expired users who created or saw a " +
 				"credential that still works. The secrets themselves aren't included.",
-			response: departedAnswer{[]bus.DepartedUser{{User: exampleUser, Left: known, Undecided: known}}},
-			errors:   []int{http.StatusForbidden, http.StatusNotFound},
+			Response: departedAnswer{[]bus.DepartedUser{{User: exampleUser, Left: known, Undecided: known}}},
+			Errors:   []int{http.StatusForbidden, http.StatusNotFound},
 		}, userList, (*api).listDepartedUsers),
-		writeOperation(operationSpec{
-			id: "keepSecrets", method: http.MethodPost, path: "/v1/users/{user}/keep-secrets", tag: "users",
-			summary: "Keep the secrets known to someone who has left",
-			detail: "Requires the admin role. Records that the secrets which a revoked, suspended or expired user knows now stay in " +
+		writeOperation(route.Spec{
+			ID: "keepSecrets", Method: http.MethodPost, Path: "/v1/users/{user}/keep-secrets", Tag: "users",
+			Summary: "Keep the secrets known to someone who has left",
+			Detail: "Requires the admin role. Records that the secrets which a revoked, suspended or expired user knows now stay in " +
 				"use, so that the cluster stops reporting them. The user can still use these secrets.",
 		}, http.StatusOK, audit.UserKeepSecrets, func(_ *api, ctx context.Context, c *caller, in *userPath) (bus.Change, error) {
 			return c.admin.KeepSecrets(ctx, string(in.User))
 		}),
-		writeOperation(operationSpec{
-			id: "endOldHookSecrets", method: http.MethodDelete, path: "/v1/rooms/{room}/hooks/{hook}/old-secrets", tag: "hooks",
-			summary: "End the old secrets of a renewed webhook or read token",
-			detail: "Available to the room's owners and to admins. The secrets that a renewal has replaced stop working now, " +
+		writeOperation(route.Spec{
+			ID: "endOldHookSecrets", Method: http.MethodDelete, Path: "/v1/rooms/{room}/hooks/{hook}/old-secrets", Tag: "hooks",
+			Summary: "End the old secrets of a renewed webhook or read token",
+			Detail: "Available to the room's owners and to admins. The secrets that a renewal has replaced stop working now, " +
 				"instead of after an hour. The newest secret keeps working. " + auditNote + " " + notFoundNote,
 		}, http.StatusOK, audit.HookEndOldSecret, func(_ *api, ctx context.Context, c *caller, in *hookPath) (bus.Change, error) {
 			return c.admin.EndOldHookSecrets(ctx, in.Room, in.Hook)

@@ -3,13 +3,13 @@ package api
 import (
 	"context"
 	"net/http"
-	"reflect"
 	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
+	"unibus.internal/services/membership/internal/api/route"
 	"unibus.internal/services/membership/internal/api/sso"
 	"unibus.internal/services/membership/internal/api/throttle"
 )
@@ -18,9 +18,6 @@ import (
 // provider. Enrollment is in invites.go.
 
 const (
-	// ssoPath is the route that tells a client how to sign in through the identity provider. It needs no
-	// authentication, because a user who signs in has no registered key yet.
-	ssoPath = "/sso"
 	// tokenVerifyTimeout limits the verification of an ID token, which may have to fetch the provider's
 	// keys and userinfo.
 	tokenVerifyTimeout = 8 * time.Second
@@ -29,12 +26,8 @@ const (
 // handleSSOOffer serves GET /sso, which needs no authentication. It tells a client which identity provider to sign in
 // with, and gives it a challenge for that sign-in.
 func (m *authMiddleware) handleSSOOffer(w http.ResponseWriter, r *http.Request) {
-	x := &exchange{
-		auth: m, w: w, r: r, requestID: newRequestID(), start: m.cfg.Now(),
-		remoteAddr: throttle.ClientAddress(r, m.cfg.Proxies), route: ssoPath,
-	}
+	x := m.newExchange(w, r, route.SSOPath)
 	defer x.logRequest()
-	w.Header().Set("X-Request-Id", x.requestID)
 
 	offer, err := m.buildSSOOffer(x)
 	if err != nil {
@@ -64,36 +57,6 @@ func (m *authMiddleware) buildSSOOffer(x *exchange) (bus.SSOOffer, error) {
 	var err error
 	offer.Challenge, err = m.ssoVerifier.Challenge()
 	return offer, err
-}
-
-// ssoOfferOpenAPI returns the OpenAPI description of the unauthenticated GET /sso route.
-func ssoOfferOpenAPI(schemas *schemaBuilder) jsonObject {
-	example := bus.SSOOffer{
-		Issuer: "https://id.example.org/realms/corp", ClientID: "unibus", Redirect: bus.SSORedirect,
-		Renews: true, Challenge: "1798093226.gmPh",
-	}
-
-	responses := jsonObject{
-		"200": jsonObject{
-			"description": "The identity provider's settings, and a new challenge.",
-			"content": jsonObject{"application/json": jsonObject{
-				"schema":  schemas.schemaFor(reflect.TypeFor[bus.SSOOffer]()),
-				"example": example,
-			}},
-		},
-	}
-	for _, status := range []string{"404", "429", "500", "503"} {
-		responses[status] = jsonObject{"$ref": "#/components/responses/" + status}
-	}
-
-	return jsonObject{"get": jsonObject{
-		"operationId": "offerSignIn", "tags": []string{"sso"}, "summary": "Get the settings for signing in with single sign-on",
-		"security": []jsonObject{}, "responses": responses,
-		"description": "Returns the identity provider's settings and a challenge string that is valid for an hour. You " +
-			"can call this without authenticating. When you sign in, tie the ID token to your key by setting the OIDC " +
-			"nonce to the base64url-encoded SHA-256 hash of three strings joined by zero bytes: `unibus/v1/sso`, your " +
-			"public key in hex, and the challenge. You get status 404 if single sign-on is off.",
-	}}
 }
 
 // verifyIDToken verifies the OIDC ID token in an enrollment request, and stores the result in x.token. Every invalid
@@ -167,40 +130,40 @@ func ssoOperations() []operation {
 		Groups: []bus.SSOGroup{{Group: "oncall", Rooms: []bus.InvitedRoom{{Room: "ops", Role: bus.Writer}}}},
 	}
 	return []operation{
-		readOperation(operationSpec{
-			id: "showSSO", method: http.MethodGet, path: "/v1/sso", tag: "sso", summary: "Show the single sign-on settings",
-			detail: "Requires the admin or auditor role. If `issuer` is empty, single sign-on is off.",
-			response: ssoAnswer{bus.SSO{
+		readOperation(route.Spec{
+			ID: "showSSO", Method: http.MethodGet, Path: "/v1/sso", Tag: "sso", Summary: "Show the single sign-on settings",
+			Detail: "Requires the admin or auditor role. If `issuer` is empty, single sign-on is off.",
+			Response: ssoAnswer{bus.SSO{
 				V: bus.SSOVersion, SSOSettings: example, ChangedAt: exampleTime,
 				ChangedBy: exampleAlice.NKey(),
 			}},
-			errors: []int{http.StatusForbidden},
+			Errors: []int{http.StatusForbidden},
 		}, ssoShow, func(_ *api, ctx context.Context, c *caller, _ *emptyRequest) (ssoAnswer, error) {
 			provider, err := admin.LiveAccounts{Live: c.admin}.SSO(ctx)
 			return ssoAnswer{provider}, err
 		}),
-		writeOperation(operationSpec{
-			id: "setSSO", method: http.MethodPut, path: "/v1/sso", tag: "sso", summary: "Change the single sign-on settings",
-			detail: "Requires the admin role. The response is sent once the change has been applied to all single sign-on " +
+		writeOperation(route.Spec{
+			ID: "setSSO", Method: http.MethodPut, Path: "/v1/sso", Tag: "sso", Summary: "Change the single sign-on settings",
+			Detail: "Requires the admin role. The response is sent once the change has been applied to all single sign-on " +
 				"users. If the request is interrupted, send it again. Users are recognised by OIDC issuer and client ID, so " +
 				"changing `issuer` or `client` could let a revoked, suspended or removed user sign in as a new user. If so, " +
 				"you get status 400 until you list the earlier values in `previous`.",
-			body: ssoRequest{example},
+			Body: ssoRequest{example},
 		}, http.StatusOK, audit.SSOSet, func(_ *api, ctx context.Context, c *caller, in *ssoRequest) (bus.Change, error) {
 			if err := c.checkGroupRightsNotDropped(in.SSO); err != nil {
 				return bus.Change{}, err
 			}
 			return admin.LiveAccounts{Live: c.admin}.SetSSO(ctx, in.SSO)
 		}),
-		queryOperation(operationSpec{
-			id: "testSSO", method: http.MethodPost, path: "/v1/sso/test", tag: "sso", summary: "Test single sign-on settings with an ID token",
-			detail: "Requires the admin role. The node verifies the ID token using the settings in the request, and returns " +
+		queryOperation(route.Spec{
+			ID: "testSSO", Method: http.MethodPost, Path: "/v1/sso/test", Tag: "sso", Summary: "Test single sign-on settings with an ID token",
+			Detail: "Requires the admin role. The node verifies the ID token using the settings in the request, and returns " +
 				"the username and groups that it found. Nothing is changed.",
-			body: ssoTestRequest{SSO: example, IDToken: "eyJh.eyJp.c2ln", Nonce: "MFRGGZDF"},
-			response: ssoTestResponse{sso.Inspection{
+			Body: ssoTestRequest{SSO: example, IDToken: "eyJh.eyJp.c2ln", Nonce: "MFRGGZDF"},
+			Response: ssoTestResponse{sso.Inspection{
 				Claims: `{"groups":["oncall"],"preferred_username":"ann","sub":"8f3a"}`, Handle: "ann", Groups: []string{"oncall"}, HasGroups: true,
 			}},
-			errors: []int{http.StatusForbidden},
+			Errors: []int{http.StatusForbidden},
 		}, ssoTest, (*api).testSSO), // not for auditors: the node contacts the address in the request
 	}
 }

@@ -9,15 +9,18 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/bus/seal"
+	"unibus.internal/bus/wire/apibody"
 	"unibus.internal/internal/control/access"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/change"
+	"unibus.internal/services/membership/internal/api/route"
+	"unibus.internal/services/membership/internal/api/schema"
 )
 
 type emptyRequest struct{}
 
 type userPath struct {
-	User userName `path:"user" json:"-"`
+	User apibody.UserName `path:"user" json:"-"`
 }
 
 func (p *userPath) target(c *caller) target { return target{user: c.lookupUserKey(p.User, "")} }
@@ -25,7 +28,7 @@ func (p *userPath) target(c *caller) target { return target{user: c.lookupUserKe
 // resolve replaces the username in the path with that user's key.
 func (p *userPath) resolve(c *caller) error {
 	u, err := c.findUser(p.User, "")
-	p.User = userName(u.Key.NKey())
+	p.User = apibody.UserName(u.Key.NKey())
 	return err
 }
 
@@ -38,20 +41,20 @@ type userAnswer struct {
 	User bus.UserDetail `json:"user"`
 }
 
-func (u userAnswer) revision() uint64 { return u.User.Revision }
+func (u userAnswer) Revision() uint64 { return u.User.Revision }
 
 type accessAnswer struct {
 	Access bus.AccessInfo `json:"access"`
 }
 
-func userNotFound(name userName) error {
+func userNotFound(name apibody.UserName) error {
 	return bus.E(bus.NotFound, "no user %s", name).WithHint("unibusctl user list")
 }
 
 // findUser looks up a user by username or key, subject to what the caller may see. Admins and auditors find every user.
 // Other callers can find themselves, active users, and current or former members of room, which may be "". Any other
 // user is reported as not found, exactly like an unknown one.
-func (c *caller) findUser(name userName, room bus.RoomID) (bus.User, error) {
+func (c *caller) findUser(name apibody.UserName, room bus.RoomID) (bus.User, error) {
 	u, _, err := c.state.Find(string(name))
 	code := bus.CodeOf(err)
 	_, _, isInRoom := c.state.Membership(room, u.Key)
@@ -68,7 +71,7 @@ func (c *caller) findUser(name userName, room bus.RoomID) (bus.User, error) {
 
 // lookupUserKey returns the named user's key, or the zero key if the user is unknown or not visible to the caller. This
 // allows an action to be authorized before the caller learns whether the user exists.
-func (c *caller) lookupUserKey(name userName, room bus.RoomID) bus.UserKey {
+func (c *caller) lookupUserKey(name apibody.UserName, room bus.RoomID) bus.UserKey {
 	u, _ := c.findUser(name, room)
 	return u.Key
 }
@@ -109,8 +112,8 @@ func (a *api) setEncryptionKey(ctx context.Context, c *caller, in *encryptionKey
 }
 
 type consentRequest struct {
-	Users []userName   `json:"users" maxItems:"100" doc:"Users who can add the caller to rooms without sending an invitation."`
-	Rooms []bus.RoomID `json:"rooms" maxItems:"100" doc:"Rooms that the caller can be added to without an invitation."`
+	Users []apibody.UserName `json:"users" maxItems:"100" doc:"Users who can add the caller to rooms without sending an invitation."`
+	Rooms []bus.RoomID       `json:"rooms" maxItems:"100" doc:"Rooms that the caller can be added to without an invitation."`
 
 	keys []bus.UserKey // keys of Users
 }
@@ -185,9 +188,9 @@ func (a *api) listFormerNames(ctx context.Context, c *caller, _ *emptyRequest) (
 }
 
 type addUserRequest struct {
-	SignPub publicKeyParam `json:"sign_pub"`
-	Handle  bus.Handle     `json:"handle"`
-	Role    bus.Role       `json:"role"`
+	SignPub apibody.PublicKey `json:"sign_pub"`
+	Handle  bus.Handle        `json:"handle"`
+	Role    bus.Role          `json:"role"`
 }
 
 func (r *addUserRequest) check(*caller) error {
@@ -202,13 +205,13 @@ func (r *addUserRequest) target(*caller) target {
 
 type patchUserRequest struct {
 	userPath
-	IfMatch   revisionTag `header:"If-Match" json:"-"`
-	Handle    *bus.Handle `json:"handle"`
-	Role      *bus.Role   `json:"role"`
-	ExpiresAt patchTime   `json:"expires_at" doc:"When the user's access expires, or null for no expiry."`
-	Budget    *int        `json:"budget" minimum:"1" maximum:"1000" doc:"The user's quota, as a multiple of the default limits for a member."`
-	Machine   *bool       `json:"machine" doc:"Marks the user as a machine user (a host or application). Machine users are listed separately, and are never paged about alerts."`
-	NoAccount bool        `json:"no_account,omitempty" doc:"Set to true to unlink the user from single sign-on, which then no longer extends or revokes their access."`
+	IfMatch   schema.RevisionTag `header:"If-Match" json:"-"`
+	Handle    *bus.Handle        `json:"handle"`
+	Role      *bus.Role          `json:"role"`
+	ExpiresAt apibody.PatchTime  `json:"expires_at" doc:"When the user's access expires, or null for no expiry."`
+	Budget    *int               `json:"budget" minimum:"1" maximum:"1000" doc:"The user's quota, as a multiple of the default limits for a member."`
+	Machine   *bool              `json:"machine" doc:"Marks the user as a machine user (a host or application). Machine users are listed separately, and are never paged about alerts."`
+	NoAccount bool               `json:"no_account,omitempty" doc:"Set to true to unlink the user from single sign-on, which then no longer extends or revokes their access."`
 
 	NoDefaultAccount bool `json:"no_default_app_account,omitempty" doc:"Set to true to clear the user's default account, so that logging in with only their nkey connects them to the rooms again."`
 	DisableKey       bool `json:"disable_key,omitempty" doc:"Set to true to permanently disable a machine user's key, and revoke the login tokens that it created with that key."`
@@ -217,7 +220,7 @@ type patchUserRequest struct {
 // check rejects a request that changes nothing.
 func (r *patchUserRequest) check(*caller) error {
 	removesSomething := r.NoAccount || r.NoDefaultAccount || r.DisableKey
-	if r.Handle == nil && r.Role == nil && !r.ExpiresAt.set && r.Budget == nil && r.Machine == nil && !removesSomething {
+	if r.Handle == nil && r.Role == nil && !r.ExpiresAt.Set && r.Budget == nil && r.Machine == nil && !removesSomething {
 		return invalidf("nothing to change: set at least one of handle, role, expires_at, budget, machine or no_account")
 	}
 	return nil
@@ -225,9 +228,9 @@ func (r *patchUserRequest) check(*caller) error {
 
 func (a *api) patchUser(ctx context.Context, c *caller, in *patchUserRequest) (bus.Change, error) {
 	return c.admin.PatchUser(ctx, string(in.User), bus.UserPatch{
-		Handle: in.Handle, Role: in.Role, Expires: in.ExpiresAt.set, ExpiresAt: in.ExpiresAt.value, Budget: in.Budget,
+		Handle: in.Handle, Role: in.Role, Expires: in.ExpiresAt.Set, ExpiresAt: in.ExpiresAt.Value, Budget: in.Budget,
 		Machine: in.Machine, NoAccount: in.NoAccount, NoDefaultAccount: in.NoDefaultAccount, DisableKey: in.DisableKey,
-		Revision: in.IfMatch.revision(),
+		Revision: in.IfMatch.Revision(),
 	})
 }
 
@@ -245,8 +248,8 @@ func (r *revokeRequest) resolve(c *caller) error {
 
 type rotateRequest struct {
 	userPath
-	SignPub    publicKeyParam  `json:"sign_pub" doc:"The user's new public key, in hex or as an nkey."`
-	Admissions []roomAdmission `json:"admissions,omitempty" maxItems:"500" doc:"For each encrypted room, a statement signed with the old key that allows the new key to receive the room key. See docs/design/encryption.md."`
+	SignPub    apibody.PublicKey `json:"sign_pub" doc:"The user's new public key, in hex or as an nkey."`
+	Admissions []roomAdmission   `json:"admissions,omitempty" maxItems:"500" doc:"For each encrypted room, a statement signed with the old key that allows the new key to receive the room key. See docs/design/encryption.md."`
 }
 
 type roomAdmission struct {
@@ -334,75 +337,75 @@ func (a *api) listCredentials(ctx context.Context, c *caller, in *userPath) (cre
 func userOperations() []operation {
 	notFound := []int{http.StatusForbidden, http.StatusNotFound}
 	return []operation{
-		readOperation(operationSpec{
-			id: "showMe", method: http.MethodGet, path: "/v1/me", tag: "users", summary: "Show your own user",
-			detail: "Returns the user who signed the request, including their rooms, pending invitations and access to " +
+		readOperation(route.Spec{
+			ID: "showMe", Method: http.MethodGet, Path: "/v1/me", Tag: "users", Summary: "Show your own user",
+			Detail: "Returns the user who signed the request, including their rooms, pending invitations and access to " +
 				"application accounts.",
-			response: userAnswer{exampleDetail},
+			Response: userAnswer{exampleDetail},
 		}, meShow, (*api).getMe),
-		queryOperation(operationSpec{
-			id: "showBudget", method: http.MethodGet, path: "/v1/me/budget", tag: "users", summary: "Show your quota",
-			detail: "The quota limits your rooms, webhooks, storage and write requests per day. Returns the usage and " +
+		queryOperation(route.Spec{
+			ID: "showBudget", Method: http.MethodGet, Path: "/v1/me/budget", Tag: "users", Summary: "Show your quota",
+			Detail: "The quota limits your rooms, webhooks, storage and write requests per day. Returns the usage and " +
 				"limit of each. A limit of 0 means unlimited, which is the case for admins. Write requests (`changes`) are " +
 				"counted separately on each node, so that figure covers only the node that responds. An admin can raise your " +
 				"limits with `PATCH /v1/users/{user}`.",
-			response: budgetAnswer{exampleBudget},
+			Response: budgetAnswer{exampleBudget},
 		}, meShow, (*api).getMyQuota),
-		writeOperation(operationSpec{
-			id: "setEncryptionKey", method: http.MethodPut, path: "/v1/me/encryption-key", tag: "users",
-			summary: "Publish your encryption key",
-			detail: "Owners of end-to-end encrypted rooms use this public key to send you the keys that decrypt their " +
+		writeOperation(route.Spec{
+			ID: "setEncryptionKey", Method: http.MethodPut, Path: "/v1/me/encryption-key", Tag: "users",
+			Summary: "Publish your encryption key",
+			Detail: "Owners of end-to-end encrypted rooms use this public key to send you the keys that decrypt their " +
 				"messages. It must be signed with the key that you log in with, and have a higher version number than your " +
 				"previous encryption key.",
-			body: exampleEncryptionKey, errors: []int{http.StatusForbidden, http.StatusConflict},
+			Body: exampleEncryptionKey, Errors: []int{http.StatusForbidden, http.StatusConflict},
 		}, http.StatusOK, meEncryptionKey, (*api).setEncryptionKey),
-		writeOperation(operationSpec{
-			id: "setConsent", method: http.MethodPut, path: "/v1/me/consent", tag: "users",
-			summary: "Choose which room invitations you accept automatically",
-			detail: "Normally, a room's owner can only invite you, and you must accept to become a member. Send a list of " +
+		writeOperation(route.Spec{
+			ID: "setConsent", Method: http.MethodPut, Path: "/v1/me/consent", Tag: "users",
+			Summary: "Choose which room invitations you accept automatically",
+			Detail: "Normally, a room's owner can only invite you, and you must accept to become a member. Send a list of " +
 				"users and a list of rooms: invitations from those users, or to those rooms, are accepted automatically. The " +
 				"lists replace your previous ones. Admins can always add you without asking.",
-			body:   consentRequest{Users: []userName{"alice"}, Rooms: []bus.RoomID{"ops"}},
-			errors: []int{http.StatusNotFound, http.StatusConflict},
+			Body:   consentRequest{Users: []apibody.UserName{"alice"}, Rooms: []bus.RoomID{"ops"}},
+			Errors: []int{http.StatusNotFound, http.StatusConflict},
 		}, http.StatusOK, meConsent, (*api).setConsent),
-		writeOperation(operationSpec{
-			id: "addUser", method: http.MethodPost, path: "/v1/users", tag: "users", summary: "Register a public key as a new user",
-			detail: "Requires the admin role. You get status 409 if the key has ever been registered, even if it was later " +
+		writeOperation(route.Spec{
+			ID: "addUser", Method: http.MethodPost, Path: "/v1/users", Tag: "users", Summary: "Register a public key as a new user",
+			Detail: "Requires the admin role. You get status 409 if the key has ever been registered, even if it was later " +
 				"revoked.",
-			body: addUserRequest{exampleHex, "alice", bus.Member}, errors: []int{http.StatusForbidden, http.StatusConflict},
+			Body: addUserRequest{exampleHex, "alice", bus.Member}, Errors: []int{http.StatusForbidden, http.StatusConflict},
 		}, http.StatusCreated, audit.UserAdd, func(_ *api, ctx context.Context, c *caller, in *addUserRequest) (bus.Change, error) {
 			return c.admin.AddUser(ctx, in.target(c).user, in.Handle, in.Role)
 		}),
-		readOperation(operationSpec{
-			id: "listUsers", method: http.MethodGet, path: "/v1/users", tag: "users", summary: "List users",
-			detail:   "Requires the admin or auditor role. Users are sorted by public key. " + pagingNote,
-			response: usersAnswer{[]bus.UserInfo{exampleUser}, ""}, errors: []int{http.StatusForbidden},
+		readOperation(route.Spec{
+			ID: "listUsers", Method: http.MethodGet, Path: "/v1/users", Tag: "users", Summary: "List users",
+			Detail:   "Requires the admin or auditor role. Users are sorted by public key. " + pagingNote,
+			Response: usersAnswer{[]bus.UserInfo{exampleUser}, ""}, Errors: []int{http.StatusForbidden},
 		}, userList, (*api).listUsers),
-		queryOperation(operationSpec{
-			id: "listFormerNames", method: http.MethodGet, path: "/v1/names", tag: "users",
-			summary:  "List the previous usernames of renamed users",
-			detail:   "Requires the admin or auditor role. A previous username stays reserved for the person who had it.",
-			response: formerNamesAnswer{[]bus.FormerName{{Handle: "alicia", User: exampleAlice, Now: "alice"}}},
-			errors:   []int{http.StatusForbidden},
+		queryOperation(route.Spec{
+			ID: "listFormerNames", Method: http.MethodGet, Path: "/v1/names", Tag: "users",
+			Summary:  "List the previous usernames of renamed users",
+			Detail:   "Requires the admin or auditor role. A previous username stays reserved for the person who had it.",
+			Response: formerNamesAnswer{[]bus.FormerName{{Handle: "alicia", User: exampleAlice, Now: "alice"}}},
+			Errors:   []int{http.StatusForbidden},
 		}, userList, (*api).listFormerNames),
-		readOperation(operationSpec{
-			id: "showUser", method: http.MethodGet, path: "/v1/users/{user}", tag: "users", summary: "Show a user",
-			detail: "Admins and auditors can see any user. Ordinary users can see their own details. They can also look up " +
+		readOperation(route.Spec{
+			ID: "showUser", Method: http.MethodGet, Path: "/v1/users/{user}", Tag: "users", Summary: "Show a user",
+			Detail: "Admins and auditors can see any user. Ordinary users can see their own details. They can also look up " +
 				"any active user, but don't see which rooms that user is in. Looking up an inactive user gives them status " +
 				"404.",
-			response: userAnswer{exampleDetail}, errors: []int{http.StatusNotFound},
+			Response: userAnswer{exampleDetail}, Errors: []int{http.StatusNotFound},
 		}, userShow, (*api).getUser),
-		writeOperation(operationSpec{
-			id: "changeUser", method: http.MethodPatch, path: "/v1/users/{user}", tag: "users",
-			summary: "Change a user's name, role, expiry or other settings",
-			detail: "Requires the admin role. If you send `If-Match` and the user has changed since that revision, you get " +
+		writeOperation(route.Spec{
+			ID: "changeUser", Method: http.MethodPatch, Path: "/v1/users/{user}", Tag: "users",
+			Summary: "Change a user's name, role, expiry or other settings",
+			Detail: "Requires the admin role. If you send `If-Match` and the user has changed since that revision, you get " +
 				"status 409.",
-			body: map[string]any{"role": bus.Admin, "expires_at": nil},
+			Body: map[string]any{"role": bus.Admin, "expires_at": nil},
 		}, http.StatusOK, audit.UserSet, (*api).patchUser),
-		writeOperation(operationSpec{
-			id: "revokeUser", method: http.MethodPost, path: "/v1/users/{user}/revoke", tag: "users",
-			summary: "Revoke a user permanently",
-			detail: "Requires the admin role. Identify the user by username, which revokes their newest key, or by public " +
+		writeOperation(route.Spec{
+			ID: "revokeUser", Method: http.MethodPost, Path: "/v1/users/{user}/revoke", Tag: "users",
+			Summary: "Revoke a user permanently",
+			Detail: "Requires the admin role. Identify the user by username, which revokes their newest key, or by public " +
 				"key. If the user has replaced that key themselves, the replacements are revoked too, because a thief could " +
 				"have made them. If an admin replaced it, the new key stays valid, and the response lists it in " +
 				"`kept`. The revocation isn't complete while the response's `known_secrets` lists anything: replace or end those " +
@@ -410,40 +413,40 @@ func userOperations() []operation {
 		}, http.StatusOK, audit.UserRevoke, func(_ *api, ctx context.Context, c *caller, in *revokeRequest) (bus.Change, error) {
 			return c.admin.RevokeUser(ctx, string(in.User), in.OnlyThisKey)
 		}),
-		writeOperation(operationSpec{
-			id: "suspendUser", method: http.MethodPost, path: "/v1/users/{user}/suspend", tag: "users", summary: "Suspend a user",
-			detail: "Requires the admin role. The user loses access until you resume them. " + auditNote,
+		writeOperation(route.Spec{
+			ID: "suspendUser", Method: http.MethodPost, Path: "/v1/users/{user}/suspend", Tag: "users", Summary: "Suspend a user",
+			Detail: "Requires the admin role. The user loses access until you resume them. " + auditNote,
 		}, http.StatusOK, audit.UserSuspend, func(_ *api, ctx context.Context, c *caller, in *userPath) (bus.Change, error) {
 			return c.admin.SuspendUser(ctx, string(in.User))
 		}),
-		writeOperation(operationSpec{
-			id: "resumeUser", method: http.MethodPost, path: "/v1/users/{user}/resume", tag: "users", summary: "Resume a suspended user",
-			detail: "Requires the admin role. The user gets back the access that they had before the suspension.",
+		writeOperation(route.Spec{
+			ID: "resumeUser", Method: http.MethodPost, Path: "/v1/users/{user}/resume", Tag: "users", Summary: "Resume a suspended user",
+			Detail: "Requires the admin role. The user gets back the access that they had before the suspension.",
 		}, http.StatusOK, audit.UserResume, func(_ *api, ctx context.Context, c *caller, in *userPath) (bus.Change, error) {
 			return c.admin.ResumeUser(ctx, string(in.User))
 		}),
-		writeOperation(operationSpec{
-			id: "rotateUser", method: http.MethodPost, path: "/v1/users/{user}/rotate", tag: "users",
-			summary: "Replace a user's key",
-			detail: "Admins can replace any user's key, and users can replace their own up to three times a day. The new key " +
+		writeOperation(route.Spec{
+			ID: "rotateUser", Method: http.MethodPost, Path: "/v1/users/{user}/rotate", Tag: "users",
+			Summary: "Replace a user's key",
+			Detail: "Admins can replace any user's key, and users can replace their own up to three times a day. The new key " +
 				"inherits the username, role and rooms, and the old key is revoked. If the request is interrupted, send it " +
 				"again.",
-			body: rotateRequest{SignPub: exampleHex},
+			Body: rotateRequest{SignPub: exampleHex},
 		}, http.StatusOK, audit.UserRotate, (*api).rotateUser),
-		readOperation(operationSpec{
-			id: "explainAccess", method: http.MethodGet, path: "/v1/users/{user}/access", tag: "users",
-			summary: "Show a user's NATS permissions",
-			detail: "Available to admins, auditors and the user concerned. Returns exactly the subjects that the user would be " +
+		readOperation(route.Spec{
+			ID: "explainAccess", Method: http.MethodGet, Path: "/v1/users/{user}/access", Tag: "users",
+			Summary: "Show a user's NATS permissions",
+			Detail: "Available to admins, auditors and the user concerned. Returns exactly the subjects that the user would be " +
 				"allowed to use if they connected now.",
-			response: accessAnswer{exampleAccess}, errors: notFound,
+			Response: accessAnswer{exampleAccess}, Errors: notFound,
 		}, userAccess, (*api).explainAccess),
-		queryOperation(operationSpec{
-			id: "listCredentials", method: http.MethodGet, path: "/v1/users/{user}/credentials", tag: "users",
-			summary: "List a user's access and the credentials that they may know",
-			detail: "Available to admins, auditors and the user concerned. Use it to find out what to replace when someone " +
+		queryOperation(route.Spec{
+			ID: "listCredentials", Method: http.MethodGet, Path: "/v1/users/{user}/credentials", Tag: "users",
+			Summary: "List a user's access and the credentials that they may know",
+			Detail: "Available to admins, auditors and the user concerned. Use it to find out what to replace when someone " +
 				"leaves. The `seen` field lists other users' keys and tokens that this user created or was shown, and is " +
 				"only filled in for admins and auditors. The secrets themselves aren't included.",
-			response: credentialsAnswer{bus.UserAccess{User: exampleUser, Rooms: []bus.RoomGrant{exampleGrant}}}, errors: notFound,
+			Response: credentialsAnswer{bus.UserAccess{User: exampleUser, Rooms: []bus.RoomGrant{exampleGrant}}}, Errors: notFound,
 		}, userAccess, (*api).listCredentials),
 	}
 }

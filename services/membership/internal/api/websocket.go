@@ -112,20 +112,3 @@ var errOrigin = bus.E(bus.Forbidden, "web pages from this origin are not allowed
 func isAllowedOrigin(allowed, origins []string) bool {
 	return len(origins) == 1 && slices.Contains(allowed, origins[0])
 }
-
-// webSocketOpenAPI returns the OpenAPI description of the WebSocket route.
-func webSocketOpenAPI() jsonObject {
-	responses := jsonObject{"101": jsonObject{"description": "The connection now carries the NATS protocol."}}
-	for _, status := range []string{"400", "403", "404", "429", "503"} {
-		responses[status] = jsonObject{"$ref": "#/components/responses/" + status}
-	}
-	return jsonObject{"get": jsonObject{
-		"operationId": "openWebSocket", "tags": []string{"cluster"}, "summary": "Connect to NATS over WebSocket",
-		"security": []jsonObject{}, "responses": responses,
-		"description": "Upgrades an HTTP/1.1 connection to a WebSocket that carries the NATS protocol. Unlike most API " +
-			"requests, this one needs no signature. Instead, the client must log in to NATS within 5 seconds, with an " +
-			"nkey, a token that unibus issued, or a token from a trusted platform such as Kubernetes. You get status 403 " +
-			"if the Origin header isn't listed in the node's UNIBUS_BROWSER_ORIGINS setting, and 404 if WebSocket is " +
-			"disabled.",
-	}}
-}

@@ -8,10 +8,9 @@ import (
 	"unibus.internal/internal/control/admin"
 	"unibus.internal/internal/control/audit"
 	"unibus.internal/internal/control/workload"
+	"unibus.internal/services/membership/internal/api/route"
+	"unibus.internal/services/membership/internal/api/schema"
 )
-
-// workloadName is the name of a workload login.
-type workloadName string
 
 type issuerPath struct {
 	Issuer bus.IssuerName `path:"issuer" json:"-"`
@@ -53,7 +52,7 @@ func (a *api) listIssuers(ctx context.Context, c *caller, _ *struct{}) (issuersA
 
 type workloadPath struct {
 	userPath
-	Name workloadName `path:"name" json:"-"`
+	Name schema.WorkloadName `path:"name" json:"-"`
 }
 
 type setWorkloadRequest struct {
@@ -110,62 +109,62 @@ func workloadOperations() []operation {
 
 	forbidden := []int{http.StatusForbidden}
 	return []operation{
-		readOperation(operationSpec{
-			id: "listIssuers", method: http.MethodGet, path: "/v1/issuers", tag: "users", summary: "List the trusted token issuers",
-			detail: "Requires the admin or auditor role. An issuer is a platform, such as Kubernetes or GitHub Actions, " +
+		readOperation(route.Spec{
+			ID: "listIssuers", Method: http.MethodGet, Path: "/v1/issuers", Tag: "users", Summary: "List the trusted token issuers",
+			Detail: "Requires the admin or auditor role. An issuer is a platform, such as Kubernetes or GitHub Actions, " +
 				"whose tokens its pods or CI jobs can use to log in to NATS.",
-			response: issuersAnswer{[]bus.IssuerInfo{{Issuer: issuer, Logins: 1}}}, errors: forbidden,
+			Response: issuersAnswer{[]bus.IssuerInfo{{Issuer: issuer, Logins: 1}}}, Errors: forbidden,
 		}, issuerList, (*api).listIssuers),
-		writeOperation(operationSpec{
-			id: "setIssuer", method: http.MethodPut, path: "/v1/issuers/{issuer}", tag: "users", summary: "Add or update a token issuer",
-			detail: "Requires an admin whose access has no expiry date. An issuer is a platform, such as Kubernetes, whose " +
+		writeOperation(route.Spec{
+			ID: "setIssuer", Method: http.MethodPut, Path: "/v1/issuers/{issuer}", Tag: "users", Summary: "Add or update a token issuer",
+			Detail: "Requires an admin whose access has no expiry date. An issuer is a platform, such as Kubernetes, whose " +
 				"tokens pods or CI jobs can log in with. You can't change its URL while any login rule (workload login) " +
 				"refers to it. If you leave a key out of `keys`, the connections that logged in with it are closed.",
-			body: map[string]any{"url": issuer.URL},
+			Body: map[string]any{"url": issuer.URL},
 		}, http.StatusOK, audit.IssuerSet, (*api).setIssuer),
-		writeOperation(operationSpec{
-			id: "fetchIssuerKeys", method: http.MethodPost, path: "/v1/issuers/{issuer}/fetch", tag: "users",
-			summary: "Fetch a token issuer's signing keys now",
-			detail: "Requires the admin role. Use it after an issuer, such as Kubernetes, has withdrawn a signing key. The " +
+		writeOperation(route.Spec{
+			ID: "fetchIssuerKeys", Method: http.MethodPost, Path: "/v1/issuers/{issuer}/fetch", Tag: "users",
+			Summary: "Fetch a token issuer's signing keys now",
+			Detail: "Requires the admin role. Use it after an issuer, such as Kubernetes, has withdrawn a signing key. The " +
 				"node downloads the current keys, every node stops accepting any others, and the connections that logged in " +
 				"with those are closed. If the download fails, you get status 409 and the previous keys stay in use.",
 		}, http.StatusOK, audit.IssuerSet, (*api).fetchIssuerKeys),
-		writeOperation(operationSpec{
-			id: "removeIssuer", method: http.MethodDelete, path: "/v1/issuers/{issuer}", tag: "users", summary: "Remove a token issuer",
-			detail: "Requires the admin role. An issuer is a trusted platform, such as Kubernetes. You must first revoke " +
+		writeOperation(route.Spec{
+			ID: "removeIssuer", Method: http.MethodDelete, Path: "/v1/issuers/{issuer}", Tag: "users", Summary: "Remove a token issuer",
+			Detail: "Requires the admin role. An issuer is a trusted platform, such as Kubernetes. You must first revoke " +
 				"all its workload logins, which are the rules that let pods or CI jobs log in with its tokens.",
 		}, http.StatusOK, audit.IssuerRemove, (*api).removeIssuer),
-		readOperation(operationSpec{
-			id: "listWorkloadLogins", method: http.MethodGet, path: "/v1/workloads", tag: "users", summary: "List workload logins",
-			detail: "A workload login is a rule that lets pods or CI jobs log in as a given user with a token from their " +
+		readOperation(route.Spec{
+			ID: "listWorkloadLogins", Method: http.MethodGet, Path: "/v1/workloads", Tag: "users", Summary: "List workload logins",
+			Detail: "A workload login is a rule that lets pods or CI jobs log in as a given user with a token from their " +
 				"platform. Admins and auditors see every user's rules, and other users see their own. Rules that no longer " +
 				"work, such as revoked ones, are included. " + pagingNote,
-			response: workloadsAnswer{[]bus.WorkloadInfo{login}, ""}, errors: []int{http.StatusForbidden, http.StatusNotFound},
+			Response: workloadsAnswer{[]bus.WorkloadInfo{login}, ""}, Errors: []int{http.StatusForbidden, http.StatusNotFound},
 		}, loginList, (*api).listWorkloadLogins),
-		writeOperation(operationSpec{
-			id: "setWorkloadLogin", method: http.MethodPut, path: "/v1/users/{user}/workloads/{name}", tag: "users",
-			summary: "Create or update a workload login",
-			detail: "Requires the admin role. A workload login is a rule that lets pods or CI jobs connect as a machine " +
+		writeOperation(route.Spec{
+			ID: "setWorkloadLogin", Method: http.MethodPut, Path: "/v1/users/{user}/workloads/{name}", Tag: "users",
+			Summary: "Create or update a workload login",
+			Detail: "Requires the admin role. A workload login is a rule that lets pods or CI jobs connect as a machine " +
 				"user (service account) with a token from their platform. It lists the claims that the token must have. To " +
 				"identify the workload, these must include `sub`, or the platform's ID for the project: `repository_id`, " +
 				"`project_id`, `oidc.circleci.com/project-id` or `pipeline_id`. If you change the rule, connections that " +
 				"logged in under the old rule are closed.",
-			body: map[string]any{"issuer": rule.Issuer, "app_account": rule.Account, "claims": rule.Claims},
+			Body: map[string]any{"issuer": rule.Issuer, "app_account": rule.Account, "claims": rule.Claims},
 		}, http.StatusOK, audit.WorkloadSet, (*api).setWorkloadLogin),
-		writeOperation(operationSpec{
-			id: "revokeWorkloadLogin", method: http.MethodDelete, path: "/v1/users/{user}/workloads/{name}", tag: "users",
-			summary: "Revoke a workload login",
-			detail: "Requires the admin role. A workload login is a rule that lets pods or CI jobs log in with a token " +
+		writeOperation(route.Spec{
+			ID: "revokeWorkloadLogin", Method: http.MethodDelete, Path: "/v1/users/{user}/workloads/{name}", Tag: "users",
+			Summary: "Revoke a workload login",
+			Detail: "Requires the admin role. A workload login is a rule that lets pods or CI jobs log in with a token " +
 				"from their platform. Connections that logged in under this rule are closed. " + auditNote,
 		}, http.StatusOK, audit.WorkloadRevoke, (*api).revokeWorkloadLogin),
-		readOperation(operationSpec{
-			id: "testWorkloadToken", method: http.MethodPost, path: "/v1/workloads/test", tag: "users",
-			summary: "Test whether a platform's token would be accepted",
-			detail: "Requires the admin role. Use it to find out why a pod or CI job can't log in with the token from its " +
+		readOperation(route.Spec{
+			ID: "testWorkloadToken", Method: http.MethodPost, Path: "/v1/workloads/test", Tag: "users",
+			Summary: "Test whether a platform's token would be accepted",
+			Detail: "Requires the admin role. Use it to find out why a pod or CI job can't log in with the token from its " +
 				"platform, such as Kubernetes. Reports which checks the token passes, and the first one that it fails. No " +
 				"connection is made, and the token is neither stored nor logged.",
-			body: map[string]any{"token": "eyJ..."}, errors: forbidden,
-			response: bus.WorkloadTest{
+			Body: map[string]any{"token": "eyJ..."}, Errors: forbidden,
+			Response: bus.WorkloadTest{
 				Passed: []string{"form"}, Failed: "audience", Reason: workload.NoLogin, Detail: "the token has 2 audiences, and must have one",
 			},
 		}, workloadTest, (*api).testWorkloadToken),

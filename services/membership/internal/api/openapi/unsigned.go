@@ -1,16 +1,18 @@
-package api
+package openapi
 
 import (
 	"reflect"
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/health/scrape"
+	"unibus.internal/services/membership/internal/api/route"
+	"unibus.internal/services/membership/internal/api/schema"
 	"unibus.internal/services/membership/internal/api/webhook"
 )
 
 // unsignedRoutesOpenAPI returns, by path, the OpenAPI descriptions of the routes that need no signature. They aren't in
 // the table of operations.
-func unsignedRoutesOpenAPI(schemas *schemaBuilder) jsonObject {
+func unsignedRoutesOpenAPI(schemas *schema.Builder) jsonObject {
 	return jsonObject{
 		"/healthz": probeOpenAPI("healthz", "Check whether this node can serve API requests",
 			"Use this check in load balancers. The body describes the node's health: see docs/reference/api.md.", true /* canFail */),
@@ -25,7 +27,7 @@ func unsignedRoutesOpenAPI(schemas *schemaBuilder) jsonObject {
 		}},
 		scrape.MembershipPath:          metricsOpenAPI("scrapeMembership", "unibus-membership"),
 		scrape.AuthcalloutPath:         metricsOpenAPI("scrapeAuthcallout", "unibus-authcallout"),
-		ssoPath:                        ssoOfferOpenAPI(schemas),
+		route.SSOPath:                  ssoOfferOpenAPI(schemas),
 		bus.WebSocketPath:              webSocketOpenAPI(),
 		webhook.PostPath:               webhookOpenAPI(schemas, false /* hasSecretInPath */),
 		webhook.PostPath + "/{secret}": webhookOpenAPI(schemas, true /* hasSecretInPath */),
@@ -59,7 +61,7 @@ func metricsOpenAPI(id, service string) jsonObject {
 }
 
 // webhookOpenAPI describes the route on which webhooks publish, in one of its two forms.
-func webhookOpenAPI(schemas *schemaBuilder, hasSecretInPath bool) jsonObject {
+func webhookOpenAPI(schemas *schema.Builder, hasSecretInPath bool) jsonObject {
 	topic := stringParameter("query", "topic", "The topic to publish to, instead of the webhook's default topic.")
 	post := jsonObject{
 		"operationId": "postToHook", "tags": []string{"hooks"}, "summary": "Publish a message through a webhook",
@@ -75,7 +77,7 @@ func webhookOpenAPI(schemas *schemaBuilder, hasSecretInPath bool) jsonObject {
 		}},
 		"responses": jsonObject{
 			"200": jsonObject{"description": "The message has been stored.", "content": jsonObject{"application/json": jsonObject{
-				"schema": schemas.schemaFor(reflect.TypeFor[webhook.PublishAck]()), "example": webhook.PublishAck{Room: "alerts", Seq: 1},
+				"schema": schemas.For(reflect.TypeFor[webhook.PublishAck]()), "example": webhook.PublishAck{Room: "alerts", Seq: 1},
 			}}},
 			"400": textResponse("The message is empty or can't be decoded, or the topic is invalid."),
 			"404": textResponse("The secret or signature is wrong, or the webhook has expired or been revoked."),
@@ -138,4 +140,51 @@ func objectResponse(description string) jsonObject {
 
 func textResponse(description string) jsonObject {
 	return jsonObject{"description": description, "content": jsonObject{"text/plain": jsonObject{"schema": jsonObject{"type": "string"}}}}
+}
+
+// ssoOfferOpenAPI returns the OpenAPI description of the unauthenticated GET /sso route.
+func ssoOfferOpenAPI(schemas *schema.Builder) jsonObject {
+	example := bus.SSOOffer{
+		Issuer: "https://id.example.org/realms/corp", ClientID: "unibus", Redirect: bus.SSORedirect,
+		Renews: true, Challenge: "1798093226.gmPh",
+	}
+
+	responses := jsonObject{
+		"200": jsonObject{
+			"description": "The identity provider's settings, and a new challenge.",
+			"content": jsonObject{"application/json": jsonObject{
+				"schema":  schemas.For(reflect.TypeFor[bus.SSOOffer]()),
+				"example": example,
+			}},
+		},
+	}
+	for _, status := range []string{"404", "429", "500", "503"} {
+		responses[status] = jsonObject{"$ref": "#/components/responses/" + status}
+	}
+
+	return jsonObject{"get": jsonObject{
+		"operationId": "offerSignIn", "tags": []string{"sso"}, "summary": "Get the settings for signing in with single sign-on",
+		"security": []jsonObject{}, "responses": responses,
+		"description": "Returns the identity provider's settings and a challenge string that is valid for an hour. You " +
+			"can call this without authenticating. When you sign in, tie the ID token to your key by setting the OIDC " +
+			"nonce to the base64url-encoded SHA-256 hash of three strings joined by zero bytes: `unibus/v1/sso`, your " +
+			"public key in hex, and the challenge. You get status 404 if single sign-on is off.",
+	}}
+}
+
+// webSocketOpenAPI returns the OpenAPI description of the WebSocket route.
+func webSocketOpenAPI() jsonObject {
+	responses := jsonObject{"101": jsonObject{"description": "The connection now carries the NATS protocol."}}
+	for _, status := range []string{"400", "403", "404", "429", "503"} {
+		responses[status] = jsonObject{"$ref": "#/components/responses/" + status}
+	}
+	return jsonObject{"get": jsonObject{
+		"operationId": "openWebSocket", "tags": []string{"cluster"}, "summary": "Connect to NATS over WebSocket",
+		"security": []jsonObject{}, "responses": responses,
+		"description": "Upgrades an HTTP/1.1 connection to a WebSocket that carries the NATS protocol. Unlike most API " +
+			"requests, this one needs no signature. Instead, the client must log in to NATS within 5 seconds, with an " +
+			"nkey, a token that unibus issued, or a token from a trusted platform such as Kubernetes. You get status 403 " +
+			"if the Origin header isn't listed in the node's UNIBUS_BROWSER_ORIGINS setting, and 404 if WebSocket is " +
+			"disabled.",
+	}}
 }

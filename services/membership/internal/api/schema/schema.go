@@ -1,4 +1,4 @@
-package api
+package schema
 
 import (
 	"cmp"
@@ -12,11 +12,12 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/bus/wire/apibody"
 )
 
-// schema is one JSON Schema (2020-12) of the OpenAPI document. Request validation uses the same values, so it always
+// Schema is one JSON Schema (2020-12) of the OpenAPI document. Request validation uses the same values, so it always
 // matches the documentation.
-type schema struct {
+type Schema struct {
 	Ref         string             `json:"$ref,omitempty"`
 	Type        any                `json:"type,omitempty"` // a string, or a list with "null"
 	Format      string             `json:"format,omitempty"`
@@ -29,9 +30,9 @@ type schema struct {
 	Encoding    string             `json:"contentEncoding,omitempty"`
 	Default     any                `json:"default,omitempty"`
 	Description string             `json:"description,omitempty"`
-	Items       *schema            `json:"items,omitempty"`
-	AnyOf       []*schema          `json:"anyOf,omitempty"`
-	Properties  map[string]*schema `json:"properties,omitempty"`
+	Items       *Schema            `json:"items,omitempty"`
+	AnyOf       []*Schema          `json:"anyOf,omitempty"`
+	Properties  map[string]*Schema `json:"properties,omitempty"`
 	Required    []string           `json:"required,omitempty"`
 	Additional  *bool              `json:"additionalProperties,omitempty"`
 
@@ -40,7 +41,7 @@ type schema struct {
 }
 
 // kind returns the schema's JSON type, ignoring the "null" alternative of a nullable type.
-func (s *schema) kind() string {
+func (s *Schema) kind() string {
 	switch t := s.Type.(type) {
 	case string:
 		return t
@@ -50,154 +51,109 @@ func (s *schema) kind() string {
 	return ""
 }
 
-func stringSchema(pattern, description string) schema {
-	return schema{Type: "string", Pattern: pattern, Description: description}
+func stringSchema(pattern, description string) Schema {
+	return Schema{Type: "string", Pattern: pattern, Description: description}
 }
 
-func enumSchema[T ~string](description string, values ...T) schema {
-	s := schema{Type: "string", Description: description}
+func Enum[T ~string](description string, values ...T) Schema {
+	s := Schema{Type: "string", Description: description}
 	for _, v := range values {
 		s.Enum = append(s.Enum, string(v))
 	}
 	return s
 }
 
-// userName names a user in a request: a username, or a key as hex or nkey.
-type userName string
-
-// topicFilter is a topic in which a token may be *, and the last one may be >.
-type topicFilter string
-
-// publicKeyParam is a key in a request, as hex or nkey. It may belong to no user.
-type publicKeyParam string
-
-// nkeyList is one or more public nkeys, separated by commas.
-type nkeyList string
-
-// patchTime is a time field in a PATCH request. It distinguishes an absent field from an explicit null.
-type patchTime struct {
-	set   bool
-	value *time.Time
-}
-
-func (p *patchTime) UnmarshalJSON(b []byte) error {
-	p.set = true
-	return json.Unmarshal(b, &p.value)
-}
-
-// revisionTag is the value of If-Match.
-type revisionTag string
-
-// inviteToken is the secret of an invite. Only the response that creates the invite contains it.
-type inviteToken string
-
-// inviteID is the public id of an invite.
-type inviteID string
-
-// loginTokenID is the public id of a login token.
-type loginTokenID string
-
 // rfc3339Pattern checks rules of RFC 3339 (section 5.6) that package time does not: an offset has at most 23 hours, and
 // the fraction follows a period.
 var rfc3339Pattern = regexp.MustCompile(`^[0-9]{4}-[0-9]{2}-[0-9]{2}T([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](\.[0-9]+)?(Z|[+-]([01][0-9]|2[0-3]):[0-5][0-9])$`)
 
-// nodeName is the name of a node.
-type nodeName string
-
-// auditActionPattern is the name of an action, or a prefix with a star.
-type auditActionPattern string
-
-// auditActor selects who made an audited request: a user's handle or key, or "direct" for changes made with unibusctl
-// --direct.
-type auditActor string
-
-// auditResult is the result in an audit entry.
-type auditResult string
-
 const maxTextLength = 1024 // limit of a free text; the handler may have a stricter one
 
 // scalarSchemas has the schemas of types without fields or items.
-var scalarSchemas = map[reflect.Type]schema{
+var scalarSchemas = map[reflect.Type]Schema{
 	reflect.TypeFor[bus.UserKey]():          stringSchema(`^[0-9a-f]{64}$`, "The Ed25519 public key that identifies a user, in hex."),
 	reflect.TypeFor[bus.Handle]():           stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "A username."),
 	reflect.TypeFor[bus.RoomID]():           stringSchema(`^[a-z0-9][a-z0-9-]{0,31}$`, "The ID of a room (a members-only message channel)."),
 	reflect.TypeFor[bus.HookName]():         stringSchema(`^[a-z0-9][a-z0-9_-]{0,31}$`, "The name of a webhook (which publishes to a room) or a forwarder (which relays a room's messages). It is unique within the room."),
-	reflect.TypeFor[userName]():             stringSchema(`^([a-z][a-z0-9_-]{0,31}|[0-9a-f]{64}|U[A-Z2-7]{55})$`, "A user, identified by username, hex public key or nkey."),
-	reflect.TypeFor[topicFilter]():          stringSchema(`^(([A-Za-z0-9_-]{1,64}|\*)\.){0,15}([A-Za-z0-9_-]{1,64}|\*|>)$`, "Only include this topic. You can use the wildcards * and >."),
-	reflect.TypeFor[publicKeyParam]():       stringSchema(`^([0-9a-f]{64}|U[A-Z2-7]{55})$`, "An Ed25519 public key, in hex or as an nkey."),
-	reflect.TypeFor[nkeyList]():             stringSchema(`^[A-Z2-7]{56}(,[A-Z2-7]{56})*$`, "A comma-separated list of public nkeys."),
-	reflect.TypeFor[bus.Role]():             enumSchema("A user's role in the cluster.", bus.Member, bus.Admin, bus.Auditor),
-	reflect.TypeFor[bus.Status]():           enumSchema("", bus.Active, bus.Suspended, bus.Revoked),
-	reflect.TypeFor[bus.RoomRole]():         enumSchema("A member's role in a room.", bus.Reader, bus.Writer, bus.Owner),
-	reflect.TypeFor[bus.RoomStatus]():       enumSchema("", bus.RoomActive, bus.RoomArchived),
-	reflect.TypeFor[bus.MembershipStatus](): enumSchema("", bus.Present, bus.Removed, bus.Invited, bus.Declined),
-	reflect.TypeFor[bus.InviteStatus]():     enumSchema("", bus.InviteOpen, bus.InviteUsed, bus.InviteWithdrawn),
-	reflect.TypeFor[bus.RekeyCause](): enumSchema("", bus.RekeyFirst, bus.RekeyIncomplete, bus.RekeyDeparted,
+	reflect.TypeFor[apibody.UserName]():     stringSchema(`^([a-z][a-z0-9_-]{0,31}|[0-9a-f]{64}|U[A-Z2-7]{55})$`, "A user, identified by username, hex public key or nkey."),
+	reflect.TypeFor[TopicFilter]():          stringSchema(`^(([A-Za-z0-9_-]{1,64}|\*)\.){0,15}([A-Za-z0-9_-]{1,64}|\*|>)$`, "Only include this topic. You can use the wildcards * and >."),
+	reflect.TypeFor[apibody.PublicKey]():    stringSchema(`^([0-9a-f]{64}|U[A-Z2-7]{55})$`, "An Ed25519 public key, in hex or as an nkey."),
+	reflect.TypeFor[NKeyList]():             stringSchema(`^[A-Z2-7]{56}(,[A-Z2-7]{56})*$`, "A comma-separated list of public nkeys."),
+	reflect.TypeFor[bus.Role]():             Enum("A user's role in the cluster.", bus.Member, bus.Admin, bus.Auditor),
+	reflect.TypeFor[bus.Status]():           Enum("", bus.Active, bus.Suspended, bus.Revoked),
+	reflect.TypeFor[bus.RoomRole]():         Enum("A member's role in a room.", bus.Reader, bus.Writer, bus.Owner),
+	reflect.TypeFor[bus.RoomStatus]():       Enum("", bus.RoomActive, bus.RoomArchived),
+	reflect.TypeFor[bus.MembershipStatus](): Enum("", bus.Present, bus.Removed, bus.Invited, bus.Declined),
+	reflect.TypeFor[bus.InviteStatus]():     Enum("", bus.InviteOpen, bus.InviteUsed, bus.InviteWithdrawn),
+	reflect.TypeFor[bus.RekeyCause](): Enum("", bus.RekeyFirst, bus.RekeyIncomplete, bus.RekeyDeparted,
 		bus.RekeyReturned, bus.RekeyDemoted, bus.RekeyNewKey, bus.RekeyOld),
-	reflect.TypeFor[bus.NodeStatus](): enumSchema("", bus.NodeServing, bus.NodeUnavailable, bus.NodeOutOfService, bus.NodeUnresponsive),
-	reflect.TypeFor[bus.AuditKind](): enumSchema("", bus.AuditAttempt, bus.AuditOutcome, bus.AuditDenial,
+	reflect.TypeFor[bus.NodeStatus](): Enum("", bus.NodeServing, bus.NodeUnavailable, bus.NodeOutOfService, bus.NodeUnresponsive),
+	reflect.TypeFor[bus.AuditKind](): Enum("", bus.AuditAttempt, bus.AuditOutcome, bus.AuditDenial,
 		bus.AuditConnect, bus.AuditNode),
-	reflect.TypeFor[bus.Code](): enumSchema("", bus.Invalid, bus.Unauthenticated, bus.Forbidden,
+	reflect.TypeFor[bus.Code](): Enum("", bus.Invalid, bus.Unauthenticated, bus.Forbidden,
 		bus.NotFound, bus.Conflict, bus.Unavailable, bus.Internal),
-	reflect.TypeFor[bus.BlobName]():       stringSchema(bus.BlobNamePattern, "A file name."),
-	reflect.TypeFor[wildcardETag]():       stringSchema(`^\*$`, ""),
-	reflect.TypeFor[blobTag]():            stringSchema(`^"[0-9a-f]{64}"$`, ""),
-	reflect.TypeFor[revisionTag]():        stringSchema(`^("[1-9][0-9]{0,17}"|\*)$`, "The ETag that you last read. The request fails if the record has changed since."),
-	reflect.TypeFor[inviteID]():           stringSchema(`^[0-9a-f]{16}$`, "The invite's ID."),
-	reflect.TypeFor[loginTokenID]():       stringSchema(`^[0-9a-f]{16}$`, "The login token's ID."),
-	reflect.TypeFor[bus.AppAccount]():     stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "The name of an application account (a NATS account for your applications)."),
-	reflect.TypeFor[bus.IssuerName]():     stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "The name of a token issuer: a trusted platform, such as Kubernetes, whose tokens can be used to log in."),
-	reflect.TypeFor[workloadName]():       stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "The name of a workload login, which is unique for its machine user."),
-	reflect.TypeFor[bus.ShareKind]():      enumSchema("", bus.ShareSubjects, bus.ShareService, bus.ShareConsumer),
-	reflect.TypeFor[bus.AccountMode]():    enumSchema("", bus.AccountFull, bus.AccountSubscribeOnly, bus.AccountPatterns),
-	reflect.TypeFor[nodeName]():           stringSchema(`^[a-z][a-z0-9-]{0,31}$`, "A node's name, such as n1."),
-	reflect.TypeFor[auditActionPattern](): stringSchema(`^[a-z][a-z._-]{0,62}\*?$`, "An audit log action, such as user.add."),
-	reflect.TypeFor[auditActor]():         stringSchema(`^([a-z][a-z0-9_-]{0,31}|[0-9a-f]{64}|U[A-Z2-7]{55})$`, ""),
-	reflect.TypeFor[auditResult]():        enumSchema("", bus.AuditResults()...),
-	reflect.TypeFor[inviteToken]():        stringSchema(`^[A-Za-z0-9_-]{1,256}$`, ""),
-	reflect.TypeFor[time.Time]():          {Type: "string", Format: "date-time"},
-	reflect.TypeFor[patchTime]():          {Type: []string{"string", "null"}, Format: "date-time", nullable: true},
-	reflect.TypeFor[[]byte]():             {Type: "string", Encoding: "base64"},
+	reflect.TypeFor[bus.BlobName]():        stringSchema(bus.BlobNamePattern, "A file name."),
+	reflect.TypeFor[WildcardETag]():        stringSchema(`^\*$`, ""),
+	reflect.TypeFor[BlobTag]():             stringSchema(`^"[0-9a-f]{64}"$`, ""),
+	reflect.TypeFor[RevisionTag]():         stringSchema(`^("[1-9][0-9]{0,17}"|\*)$`, "The ETag that you last read. The request fails if the record has changed since."),
+	reflect.TypeFor[InviteID]():            stringSchema(`^[0-9a-f]{16}$`, "The invite's ID."),
+	reflect.TypeFor[LoginTokenID]():        stringSchema(`^[0-9a-f]{16}$`, "The login token's ID."),
+	reflect.TypeFor[bus.AppAccount]():      stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "The name of an application account (a NATS account for your applications)."),
+	reflect.TypeFor[bus.IssuerName]():      stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "The name of a token issuer: a trusted platform, such as Kubernetes, whose tokens can be used to log in."),
+	reflect.TypeFor[WorkloadName]():        stringSchema(`^[a-z][a-z0-9_-]{0,31}$`, "The name of a workload login, which is unique for its machine user."),
+	reflect.TypeFor[bus.ShareKind]():       Enum("", bus.ShareSubjects, bus.ShareService, bus.ShareConsumer),
+	reflect.TypeFor[bus.AccountMode]():     Enum("", bus.AccountFull, bus.AccountSubscribeOnly, bus.AccountPatterns),
+	reflect.TypeFor[NodeName]():            stringSchema(`^[a-z][a-z0-9-]{0,31}$`, "A node's name, such as n1."),
+	reflect.TypeFor[AuditActionPattern]():  stringSchema(`^[a-z][a-z._-]{0,62}\*?$`, "An audit log action, such as user.add."),
+	reflect.TypeFor[AuditActor]():          stringSchema(`^([a-z][a-z0-9_-]{0,31}|[0-9a-f]{64}|U[A-Z2-7]{55})$`, ""),
+	reflect.TypeFor[AuditResult]():         Enum("", bus.AuditResults()...),
+	reflect.TypeFor[apibody.InviteToken](): stringSchema(`^[A-Za-z0-9_-]{1,256}$`, ""),
+	reflect.TypeFor[time.Time]():           {Type: "string", Format: "date-time"},
+	reflect.TypeFor[apibody.PatchTime]():   {Type: []string{"string", "null"}, Format: "date-time", nullable: true},
+	reflect.TypeFor[[]byte]():              {Type: "string", Encoding: "base64"},
 }
 
 // scalarSchema returns the schema of a type without fields or items. It returns false for any other type.
-func scalarSchema(t reflect.Type) (schema, bool) {
+func scalarSchema(t reflect.Type) (Schema, bool) {
 	if s, ok := scalarSchemas[t]; ok {
 		return s, true
 	}
 	switch t.Kind() {
 	case reflect.String:
-		return schema{Type: "string", MaxLength: new(int64(maxTextLength))}, true
+		return Schema{Type: "string", MaxLength: new(int64(maxTextLength))}, true
 	case reflect.Bool:
-		return schema{Type: "boolean"}, true
+		return Schema{Type: "boolean"}, true
 	case reflect.Int, reflect.Int64:
-		return schema{Type: "integer"}, true
+		return Schema{Type: "integer"}, true
 	case reflect.Uint64:
-		return schema{Type: "integer", Minimum: new(int64(0))}, true
+		return Schema{Type: "integer", Minimum: new(int64(0))}, true
 	case reflect.Float64: // only in responses
-		return schema{Type: "number"}, true
+		return Schema{Type: "number"}, true
 	}
-	return schema{}, false
+	return Schema{}, false
 }
 
-// schemaBuilder builds JSON schemas from Go types. With forRequest set, it builds request schemas: they have no
+// Builder builds JSON schemas from Go types. With forRequest set, it builds request schemas: they have no
 // references, allow no additional properties, and treat a pointer as an optional field. Otherwise it builds response
 // schemas, in which a pointer is a nullable field, and collects the schemas of named structs in components.
-type schemaBuilder struct {
+type Builder struct {
 	forRequest bool
-	components map[string]*schema
+	Components map[string]*Schema
 }
 
-// schemaFor returns the JSON schema of type t. In a response schema, a named struct is added to b.components and
-// returned as a reference. schemaFor panics if t is unsupported.
-func (b *schemaBuilder) schemaFor(t reflect.Type) *schema {
+// NewResponseBuilder returns a Builder for responses.
+func NewResponseBuilder() *Builder { return &Builder{Components: map[string]*Schema{}} }
+
+// For returns the JSON schema of type t. In a response schema, a named struct is added to b.components and
+// returned as a reference. For panics if t is unsupported.
+func (b *Builder) For(t reflect.Type) *Schema {
 	if t.Kind() == reflect.Pointer {
-		s := b.schemaFor(t.Elem())
+		s := b.For(t.Elem())
 		switch {
 		case b.forRequest: // in a request, a pointer makes the field optional instead of nullable
 			return s
 		case s.Ref != "":
-			return &schema{AnyOf: []*schema{s, {Type: "null"}}}
+			return &Schema{AnyOf: []*Schema{s, {Type: "null"}}}
 		}
 		s.Type = []string{s.kind(), "null"}
 		s.nullable = true
@@ -225,7 +181,7 @@ func (b *schemaBuilder) schemaFor(t reflect.Type) *schema {
 
 	switch t.Kind() {
 	case reflect.Slice:
-		s := &schema{Type: "array", Items: b.schemaFor(t.Elem())}
+		s := &Schema{Type: "array", Items: b.For(t.Elem())}
 		if b.forRequest {
 			s.MaxItems = new(int64(maxListItems))
 		}
@@ -234,15 +190,14 @@ func (b *schemaBuilder) schemaFor(t reflect.Type) *schema {
 		if b.forRequest || t.Name() == "" {
 			return b.objectSchema(t)
 		}
-		name := schemaName(t)
-		if _, ok := b.components[name]; !ok {
-			b.components[name] = &schema{} // stops the recursion for a type that contains itself
-			b.components[name] = b.objectSchema(t)
-			b.components[name].Description = schemaDescriptions[name]
+		name := Name(t)
+		if _, ok := b.Components[name]; !ok {
+			b.Components[name] = &Schema{} // stops the recursion for a type that contains itself
+			b.Components[name] = b.objectSchema(t)
 		}
-		return &schema{Ref: "#/components/schemas/" + name}
+		return &Schema{Ref: "#/components/schemas/" + name}
 	}
-	panic(fmt.Sprintf("api: no schema for %s", t)) // a mistake in the route table, found at startup
+	panic(fmt.Sprintf("no schema for %s", t)) // a mistake in the route table, found at startup
 }
 
 // releasedSchemaNames maps the names of renamed Go types to their original schema names. Schema names must not change,
@@ -251,8 +206,8 @@ var releasedSchemaNames = map[string]string{
 	"BatchResponse": "BatchAnswer", "BatchResponses": "BatchAnswers", "QuotaUsage": "Share",
 }
 
-// schemaName returns the name of struct type t in the OpenAPI document.
-func schemaName(t reflect.Type) string {
+// Name returns the name of struct type t in the OpenAPI document.
+func Name(t reflect.Type) string {
 	name := strings.ToUpper(t.Name()[:1]) + t.Name()[1:]
 	if released, ok := releasedSchemaNames[name]; ok {
 		return released
@@ -264,8 +219,8 @@ func schemaName(t reflect.Type) string {
 const maxListItems = bus.MaxRoomsPerUser
 
 // objectSchema returns the JSON schema of struct type t, with a property for each field that has a JSON name.
-func (b *schemaBuilder) objectSchema(t reflect.Type) *schema {
-	s := &schema{Type: "object", Properties: map[string]*schema{}}
+func (b *Builder) objectSchema(t reflect.Type) *Schema {
+	s := &Schema{Type: "object", Properties: map[string]*Schema{}}
 	if b.forRequest {
 		s.Additional = new(false) // additionalProperties: a request may have no unknown fields
 	}
@@ -276,12 +231,12 @@ func (b *schemaBuilder) objectSchema(t reflect.Type) *schema {
 			continue
 		}
 
-		property := b.schemaFor(f.Type)
+		property := b.For(f.Type)
 		property.Description = cmp.Or(commonFieldDescriptions[name], property.Description)
 		applyTags(property, f.Tag)
 		s.Properties[name] = property
 
-		mayBeAbsent := f.Type.Kind() == reflect.Pointer || f.Type == reflect.TypeFor[patchTime]()
+		mayBeAbsent := f.Type.Kind() == reflect.Pointer || f.Type == reflect.TypeFor[apibody.PatchTime]()
 		isOptional := strings.Contains(options, "omit") || (b.forRequest && mayBeAbsent)
 		if !isOptional {
 			s.Required = append(s.Required, name)
@@ -291,7 +246,7 @@ func (b *schemaBuilder) objectSchema(t reflect.Type) *schema {
 }
 
 // applyTags copies a struct field's doc, default, enum and limit tags into its schema.
-func applyTags(s *schema, tag reflect.StructTag) {
+func applyTags(s *Schema, tag reflect.StructTag) {
 	if description := tag.Get("doc"); description != "" {
 		s.Description = description
 	}
@@ -323,7 +278,7 @@ func applyTags(s *schema, tag reflect.StructTag) {
 
 // check validates a scalar JSON value against s. It returns why the value is invalid, or "" if it is valid. The text
 // never contains the value, because a secret key pasted into the wrong field must not appear in a response or a log.
-func (s *schema) check(v any) (why string) {
+func (s *Schema) check(v any) (why string) {
 	switch v := v.(type) {
 	case nil:
 		if !s.nullable {
@@ -374,4 +329,17 @@ func withArticle(kind string) string {
 		return "an " + kind
 	}
 	return "a " + kind
+}
+
+// commonFieldDescriptions describes the fields whose JSON name means the same in many types. A doc tag takes precedence.
+var commonFieldDescriptions = map[string]string{
+	"already": "True if nothing needed to change.",
+	"changed_by": "The public nkey of the admin who made the last change, or 'direct' if an operator bypassed this API " +
+		"with the cluster's emergency key.",
+	"created_by": "The creator's public nkey, or 'direct' if an operator bypassed this API with the cluster's " +
+		"emergency key.",
+	"machine":  "True if the user is a host or application rather than a person.",
+	"nkey":     "The user's public key, in NATS nkey format.",
+	"revision": "The version number of the stored record, which increases whenever the record changes.",
+	"v":        "The version of the format in which unibus stores this record. Clients can ignore it.",
 }

@@ -1,4 +1,5 @@
-package api
+// Package openapi writes the OpenAPI document that the service returns and docs/reference/openapi.json publishes.
+package openapi
 
 import (
 	"encoding/json"
@@ -9,29 +10,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"unibus.internal/bus"
-)
-
-// operations returns all routes below /v1, in the order of the documentation.
-func operations() []operation {
-	return slices.Concat(
-		userOperations(), loginOperations(), connectionOperations(), inviteOperations(), roomOperations(), presenceOperations(),
-		appAccountOperations(), appStatsOperations(), responderOperations(), queueOperations(), consumerOperations(), queueSettingsOperations(),
-		workloadOperations(), secretOperations(),
-		accessRequestOperations(), hookOperations(), forwarderOperations(), keyOperations(), blobOperations(), ssoOperations(),
-		auditOperations(), clusterOperations(), batchOperations(),
-		diagnosisOperations(),
-	)
-}
-
-// These sentences end the descriptions of several routes.
-const (
-	notFoundNote   = "If you aren't allowed to see the room in the path, you get status 404, as if it didn't exist."
-	roomFilterNote = "To list only one room's entries, pass its ID in the `room` query parameter. If you aren't allowed " +
-		"to see that room, you get status 404, as if it didn't exist."
-	auditNote  = "So that an audit log outage can't block it, this request succeeds even if it can't be logged."
-	pagingNote = "To get the next page, pass the response's `next` as the `after` parameter, until `next` is empty."
+	"unibus.internal/services/membership/internal/api/problem"
+	"unibus.internal/services/membership/internal/api/route"
+	"unibus.internal/services/membership/internal/api/schema"
+	"unibus.internal/services/membership/internal/api/throttle"
 )
 
 // openAPITags lists the groups of routes.
@@ -77,27 +62,28 @@ var statusDescriptions = map[int]string{
 }
 
 // describeSuccess returns the description of one of the statuses with which o reports success.
-func (o *operation) describeSuccess(status int) string {
+func describeSuccess(o route.Route, status int) string {
 	switch {
 	case status != http.StatusOK:
 		return statusDescriptions[status]
-	case o.contentType != "":
+	case o.ContentType != "":
 		return "The contents of the file."
-	case slices.Contains(o.statuses, http.StatusCreated):
+	case slices.Contains(o.Statuses, http.StatusCreated):
 		return "Nothing needed to change, for example because an earlier attempt already succeeded."
-	case o.responseType == reflect.TypeFor[bus.Change]():
+	case o.ResponseType == reflect.TypeFor[bus.Change]():
 		return "The change is in effect on every node. If nothing needed to change, `already` is true."
 	}
-	return schemaDescriptions[schemaName(o.responseType)]
+	return schemaDescriptions[schema.Name(o.ResponseType)]
 }
 
 // jsonObject is a JSON object. encoding/json sorts its keys.
 type jsonObject map[string]any
 
-// buildOpenAPI returns the OpenAPI document as JSON. It is generated from the same table of operations as the router.
-func buildOpenAPI(version string) []byte {
-	schemas := &schemaBuilder{components: map[string]*schema{}}
-	problemSchema := schemas.schemaFor(reflect.TypeFor[bus.Problem]())
+// Build returns the OpenAPI document as JSON. It describes the signed routes, and the fixed ones that
+// are not in their table.
+func Build(version string, routes []route.Route) []byte {
+	schemas := schema.NewResponseBuilder()
+	problemSchema := schemas.For(reflect.TypeFor[bus.Problem]())
 
 	// The error responses are shared by all operations.
 	responses := jsonObject{}
@@ -110,7 +96,7 @@ func buildOpenAPI(version string) []byte {
 		case http.StatusServiceUnavailable, http.StatusTooManyRequests:
 			headers[bus.EffectHeader] = jsonObject{
 				"description": "The value none means that nothing was changed, so it is safe to try another node.",
-				"schema":      enumSchema("", bus.EffectNone),
+				"schema":      schema.Enum("", bus.EffectNone),
 			}
 			headers["Retry-After"] = jsonObject{"description": "How many seconds to wait before retrying.", "schema": jsonObject{"type": "integer", "minimum": 1}}
 		case http.StatusUnauthorized:
@@ -118,7 +104,7 @@ func buildOpenAPI(version string) []byte {
 			headers[bus.HostStatusHeader] = jsonObject{
 				"description": "Sent if the Host header caused the failure. The value unknown means that the API doesn't serve that name, " +
 					"and changed means that it differs from " + bus.RequestedHostHeader + ", usually because a proxy rewrote it.",
-				"schema": enumSchema("", bus.HostUnknown, bus.HostChanged),
+				"schema": schema.Enum("", bus.HostUnknown, bus.HostChanged),
 			}
 		}
 		responses[strconv.Itoa(status)] = jsonObject{
@@ -128,15 +114,19 @@ func buildOpenAPI(version string) []byte {
 	}
 
 	paths := jsonObject{}
-	for _, o := range operations() {
-		if paths[o.path] == nil {
-			paths[o.path] = jsonObject{}
+	for _, o := range routes {
+		if paths[o.Path] == nil {
+			paths[o.Path] = jsonObject{}
 		}
-		paths[o.path].(jsonObject)[strings.ToLower(o.method)] = o.openAPIOperation(schemas)
+		paths[o.Path].(jsonObject)[strings.ToLower(o.Method)] = describeRoute(o, schemas)
 	}
 
 	maps.Copy(paths, unsignedRoutesOpenAPI(schemas))
-	paths[publishStreamPath] = publishStreamOpenAPI()
+	paths[route.PublishStreamPath] = publishStreamOpenAPI()
+
+	for name, s := range schemas.Components {
+		s.Description = schemaDescriptions[name]
+	}
 
 	doc := jsonObject{
 		"openapi": "3.1.0",
@@ -152,7 +142,7 @@ func buildOpenAPI(version string) []byte {
 		"tags":     openAPITags,
 		"paths":    paths,
 		"components": jsonObject{
-			"schemas": schemas.components, "responses": responses,
+			"schemas": schemas.Components, "responses": responses,
 			"headers": jsonObject{"RequestId": jsonObject{
 				"description": "An ID that you can search for in the node's log and the audit log.",
 				"schema":      jsonObject{"type": "string"},
@@ -186,19 +176,19 @@ func buildOpenAPI(version string) []byte {
 // binarySchema is the schema of a body that is not JSON.
 var binarySchema = jsonObject{"type": "string", "format": "binary"}
 
-// openAPIOperation returns the OpenAPI description of o. It adds the schemas of o's response types to schemas.
-func (o *operation) openAPIOperation(schemas *schemaBuilder) jsonObject {
-	doc := jsonObject{"operationId": o.id, "tags": []string{o.tag}, "summary": o.summary, "description": o.detail}
+// describeRoute returns the OpenAPI description of o. It adds the schemas of o's response types to schemas.
+func describeRoute(o route.Route, schemas *schema.Builder) jsonObject {
+	doc := jsonObject{"operationId": o.ID, "tags": []string{o.Tag}, "summary": o.Summary, "description": o.Detail}
 
 	var params []jsonObject
-	for _, p := range o.shape.params {
-		s := *p.schema // a copy, because the description moves from the schema to the parameter
-		param := jsonObject{"name": p.name, "in": p.location, "schema": &s}
+	for _, p := range o.Shape.Params {
+		s := *p.Schema // a copy, because the description moves from the schema to the parameter
+		param := jsonObject{"name": p.Name, "in": p.Location, "schema": &s}
 		if s.Description != "" {
 			param["description"] = s.Description
 			s.Description = ""
 		}
-		if p.location == "path" {
+		if p.Location == "path" {
 			param["required"] = true
 		}
 		params = append(params, param)
@@ -207,26 +197,26 @@ func (o *operation) openAPIOperation(schemas *schemaBuilder) jsonObject {
 		doc["parameters"] = params
 	}
 
-	if o.shape.body != nil {
-		content := jsonObject{"schema": o.shape.body}
-		if o.body != nil {
-			content["example"] = o.body
+	if o.Shape.Body != nil {
+		content := jsonObject{"schema": o.Shape.Body}
+		if o.Body != nil {
+			content["example"] = o.Body
 		}
 		doc["requestBody"] = jsonObject{"required": true, "content": jsonObject{"application/json": content}}
 	}
-	if o.streamsBody {
+	if o.StreamsBody {
 		doc["requestBody"] = jsonObject{
 			"required": true,
-			"content":  jsonObject{contentTypeBinary: jsonObject{"schema": binarySchema}},
+			"content":  jsonObject{route.ContentTypeBinary: jsonObject{"schema": binarySchema}},
 		}
 	}
 
 	responses := jsonObject{}
 	headers := jsonObject{"X-Request-Id": jsonObject{"$ref": "#/components/headers/RequestId"}}
-	content := jsonObject{"application/json": jsonObject{"schema": schemas.schemaFor(o.responseType), "example": o.response}}
+	content := jsonObject{"application/json": jsonObject{"schema": schemas.For(o.ResponseType), "example": o.Response}}
 	switch {
-	case o.contentType != "": // a file download
-		content = jsonObject{o.contentType: jsonObject{"schema": binarySchema}}
+	case o.ContentType != "": // a file download
+		content = jsonObject{o.ContentType: jsonObject{"schema": binarySchema}}
 		for name, description := range map[string]string{
 			"ETag":          "The file's SHA-256 checksum in hex. Send it in If-Match when you resume a download.",
 			"Repr-Digest":   "The checksum of the whole file, in the format of RFC 9530.",
@@ -235,22 +225,41 @@ func (o *operation) openAPIOperation(schemas *schemaBuilder) jsonObject {
 		} {
 			headers[name] = jsonObject{"description": description, "schema": jsonObject{"type": "string"}}
 		}
-	case o.hasETag:
+	case o.HasETag:
 		headers["ETag"] = jsonObject{
 			"description": "The record's revision. Send it in If-Match to update the record only if it hasn't changed.",
 			"schema":      jsonObject{"type": "string"},
 		}
 	}
 
-	for _, status := range o.statuses {
+	for _, status := range o.Statuses {
 		responses[strconv.Itoa(status)] = jsonObject{
-			"description": o.describeSuccess(status), "headers": headers,
+			"description": describeSuccess(o, status), "headers": headers,
 			"content": content,
 		}
 	}
-	for _, status := range append(slices.Clone(o.errors), commonErrorStatuses...) {
+	for _, status := range append(slices.Clone(o.Errors), commonErrorStatuses...) {
 		responses[strconv.Itoa(status)] = jsonObject{"$ref": fmt.Sprintf("#/components/responses/%d", status)}
 	}
 	doc["responses"] = responses
 	return doc
+}
+
+// exampleProblem returns an example problem document for an HTTP status, for the OpenAPI document. It is built by the
+// same code as real error responses.
+func exampleProblem(status int) bus.Problem {
+	for code, s := range problem.StatusByCode {
+		if s == status {
+			p, _ := problem.New(bus.E(code, "in words for people"), "5f0c1f2e3d4c5b6a")
+			return p
+		}
+	}
+
+	if status == http.StatusRequestEntityTooLarge {
+		p, _ := problem.New(problem.BodyTooLarge(64<<10), "5f0c1f2e3d4c5b6a")
+		return p
+	}
+	// What remains is 429, which has no error code of its own.
+	p, _ := problem.New(throttle.TooManyRequests(time.Second, "key", throttle.Rate{PerSecond: 50, Burst: 200}, "UNIBUS_RATE_KEY"), "5f0c1f2e3d4c5b6a") // 50 requests per second, in bursts of up to 200
+	return p
 }

@@ -1,20 +1,7 @@
-package api
+package openapi
 
-// This file describes the named schemas and common fields of the OpenAPI document. Other fields are described by their
-// doc tags, and routes by their operationSpec.
-
-// commonFieldDescriptions describes the fields whose JSON name means the same in many types. A doc tag takes precedence.
-var commonFieldDescriptions = map[string]string{
-	"already": "True if nothing needed to change.",
-	"changed_by": "The public nkey of the admin who made the last change, or 'direct' if an operator bypassed this API " +
-		"with the cluster's emergency key.",
-	"created_by": "The creator's public nkey, or 'direct' if an operator bypassed this API with the cluster's " +
-		"emergency key.",
-	"machine":  "True if the user is a host or application rather than a person.",
-	"nkey":     "The user's public key, in NATS nkey format.",
-	"revision": "The version number of the stored record, which increases whenever the record changes.",
-	"v":        "The version of the format in which unibus stores this record. Clients can ignore it.",
-}
+// This file describes the named schemas of the OpenAPI document. Fields are described by their doc tags, and routes
+// by their route.Spec.
 
 // schemaDescriptions describes each schema, by its name in the OpenAPI document.
 var schemaDescriptions = map[string]string{
