@@ -1,11 +1,11 @@
 package schema
 
 import (
-	"encoding/json"
 	"mime"
 	"net/http"
 	"net/url"
 	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -58,47 +58,16 @@ func (s *RequestShape) Bind(r *http.Request, body []byte, dest any) error {
 		return bus.E(bus.Invalid, "the URL's query string is malformed")
 	}
 
-	knownQueryParams := map[string]bool{}
 	for _, p := range s.Params {
-		var values []string
-		switch p.Location {
-		case "path":
-			value := chi.URLParam(r, p.Name)
-
-			// chi leaves a parameter escaped if the URL has a RawPath, which happens when the client's escaping differs
-			// from Go's. Only file names can contain such characters, so unescape only those.
-			if unescaped, err := url.PathUnescape(value); err == nil && r.URL.RawPath != "" &&
-				destStruct.FieldByIndex(p.fieldIndex).Type() == reflect.TypeFor[bus.BlobName]() {
-				value = unescaped
-			}
-			values = []string{value}
-		case "query":
-			knownQueryParams[p.Name] = true
-			values = query[p.Name]
-		case "header":
-			values = r.Header.Values(p.Name)
-		}
-
-		if len(values) > 1 {
-			return bus.E(bus.Invalid, "%s is given twice", p.Name)
-		}
-		if len(values) == 0 {
-			if defaultValue, ok := p.Schema.Default.(int64); ok { // only integer defaults are filled in
-				destStruct.FieldByIndex(p.fieldIndex).SetInt(defaultValue)
-			}
-			continue
-		}
-		// An unset variable in a script must not turn a filter off. Only the cursor is empty for the first page.
-		if p.Location == "query" && p.Name != "after" && values[0] == "" {
-			return bus.E(bus.Invalid, "%s has an empty value: give it one, or omit the parameter", p.Name)
-		}
-		if err := p.parseInto(destStruct.FieldByIndex(p.fieldIndex), values[0]); err != nil {
+		field := destStruct.FieldByIndex(p.fieldIndex)
+		if err := p.store(field, p.valuesIn(r, query, field.Type())); err != nil {
 			return err
 		}
 	}
 
 	for name := range query {
-		if !knownQueryParams[name] {
+		isKnown := slices.ContainsFunc(s.Params, func(p Parameter) bool { return p.Location == "query" && p.Name == name })
+		if !isKnown {
 			return bus.E(bus.Invalid, "the query has an unknown parameter")
 		}
 	}
@@ -128,21 +97,49 @@ func IsJSON(contentType []string) bool {
 	return len(params) == 0 || isUTF8
 }
 
+// valuesIn returns the values that request r, whose parsed query is query, has for the parameter.
+func (p Parameter) valuesIn(r *http.Request, query url.Values, fieldType reflect.Type) []string {
+	switch p.Location {
+	case "query":
+		return query[p.Name]
+	case "header":
+		return r.Header.Values(p.Name)
+	}
+
+	// chi leaves a path parameter escaped if the URL has a RawPath, which happens when the client's escaping differs
+	// from Go's. Only file names can contain such characters, so unescape only those.
+	value := chi.URLParam(r, p.Name)
+	if r.URL.RawPath != "" && fieldType == reflect.TypeFor[bus.BlobName]() {
+		if unescaped, err := url.PathUnescape(value); err == nil {
+			value = unescaped
+		}
+	}
+	return []string{value}
+}
+
+// store sets field to the one value in values, or to the parameter's default if there is none.
+func (p Parameter) store(field reflect.Value, values []string) error {
+	if len(values) > 1 {
+		return bus.E(bus.Invalid, "%s is given twice", p.Name)
+	}
+	if len(values) == 0 {
+		if defaultValue, ok := p.Schema.Default.(int64); ok { // only integer defaults are filled in
+			field.SetInt(defaultValue)
+		}
+		return nil
+	}
+
+	// An unset variable in a script must not turn a filter off. Only the cursor is empty for the first page.
+	if p.Location == "query" && p.Name != "after" && values[0] == "" {
+		return bus.E(bus.Invalid, "%s has an empty value: give it one, or omit the parameter", p.Name)
+	}
+	return p.parseInto(field, values[0])
+}
+
 // parseInto validates text against the parameter's schema, and stores the parsed value in field.
 func (p Parameter) parseInto(field reflect.Value, text string) error {
-	// The schema checks JSON values, so convert text to the equivalent one.
-	var jsonValue any = text
-	switch p.Schema.kind() {
-	case "integer":
-		jsonValue = json.Number(text)
-	case "boolean":
-		if text != "true" && text != "false" {
-			return bus.E(bus.Invalid, "%s must be true or false", p.Name)
-		}
-		jsonValue = text == "true"
-	}
-	if problem := p.Schema.check(jsonValue); problem != "" {
-		return bus.E(bus.Invalid, "%s %s", p.Name, problem)
+	if why := p.Schema.checkText(text); why != "" {
+		return bus.E(bus.Invalid, "%s %s", p.Name, why)
 	}
 
 	n, _ := strconv.ParseInt(text, 10, 64) // for integer fields, the schema check has already parsed it

@@ -11,7 +11,7 @@ import (
 func TestTimesMustBeRFC3339(t *testing.T) {
 	s, _ := scalarSchema(reflect.TypeFor[time.Time]())
 	for _, good := range []string{"2026-01-31T12:00:00Z", "2026-01-31T12:00:00.123456789+23:59", "2024-02-29T00:00:00-00:00"} {
-		if why := s.check(good); why != "" {
+		if why := s.checkString(good); why != "" {
 			t.Errorf("%s %s", good, why)
 		}
 	}
@@ -21,7 +21,7 @@ func TestTimesMustBeRFC3339(t *testing.T) {
 		"2030-02-30T00:00:00Z", "2030-01-01 00:00:00Z", "2030-01-01T00:00:00z", "2030-01-01",
 		"9999-12-31T23:59:59-23:59", "1969-12-31T23:59:59Z", "",
 	} {
-		if why := s.check(bad); why == "" {
+		if why := s.checkString(bad); why == "" {
 			t.Errorf("%q is taken for a time", bad)
 		}
 	}

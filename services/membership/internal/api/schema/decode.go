@@ -3,8 +3,7 @@ package schema
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
-	"io"
+	"encoding/json/jsontext"
 	"maps"
 	"slices"
 	"strings"
@@ -15,20 +14,16 @@ import (
 
 // DecodeJSON validates body against schema s and unmarshals it into dest. It accepts only documents that every parser
 // reads in the same way: valid UTF-8, one value, no duplicate names, and only the schema's names in their exact
-// spelling. (encoding/json alone would accept "ROLE" for "role".) It checks nested values only as deep as the schema
-// goes.
+// spelling. (json.Unmarshal alone would accept "ROLE" for "role".)
 func DecodeJSON(body []byte, s *Schema, dest any) error {
-	if !utf8.Valid(body) || !json.Valid(body) {
-		return bus.E(bus.Invalid, "the body is not one JSON document in UTF-8")
+	// jsontext's own check of UTF-8 would also reject an escaped lone surrogate such as \ud800, which the API accepts.
+	allowSurrogates := jsontext.AllowInvalidUTF8(true)
+	if !utf8.Valid(body) || !jsontext.Value(body).IsValid(allowSurrogates) {
+		return bus.E(bus.Invalid, "the body is not one JSON document in UTF-8, or has a field twice")
 	}
 
-	d := json.NewDecoder(bytes.NewReader(body))
-	d.UseNumber()
-	if err := validateValue(d, s, "the body"); err != nil {
+	if err := validateValue(jsontext.NewDecoder(bytes.NewBuffer(body), allowSurrogates), s, "the body"); err != nil {
 		return err
-	}
-	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return bus.E(bus.Invalid, "the body holds more than one JSON document")
 	}
 
 	if err := json.Unmarshal(body, dest); err != nil {
@@ -41,46 +36,40 @@ func DecodeJSON(body []byte, s *Schema, dest any) error {
 }
 
 // validateValue reads the next JSON value from d and checks it against schema s. label names the value in error
-// messages. The document must already have passed json.Valid.
-func validateValue(d *json.Decoder, s *Schema, label string) error {
-	token, err := d.Token()
+// messages. The document's syntax must already have been checked.
+func validateValue(d *jsontext.Decoder, s *Schema, label string) error {
+	token, err := d.ReadToken()
 	if err != nil {
 		return bus.E(bus.Invalid, "%s cannot be read", label)
 	}
 
-	delim, isContainer := token.(json.Delim)
 	switch {
-	case !isContainer:
-		if problem := s.check(token); problem != "" {
-			return bus.E(bus.Invalid, "%s %s", label, problem)
-		}
-		return nil
-	case delim == '{' && s.kind() == "object":
+	case token.Kind() == '{' && s.kind() == "object":
 		return validateObject(d, s, label)
-	case delim == '[' && s.kind() == "array":
+	case token.Kind() == '[' && s.kind() == "array":
 		return validateArray(d, s, label)
 	}
-	return bus.E(bus.Invalid, "%s must be %s", label, withArticle(s.kind()))
+	if why := s.checkToken(token); why != "" {
+		return bus.E(bus.Invalid, "%s %s", label, why)
+	}
+	return nil
 }
 
 // validateObject reads the rest of a JSON object from d, after its opening brace, and checks it against schema s. It
-// rejects unknown, duplicate and missing fields. label names the object in error messages.
-func validateObject(d *json.Decoder, s *Schema, label string) error {
+// rejects unknown and missing fields. label names the object in error messages.
+func validateObject(d *jsontext.Decoder, s *Schema, label string) error {
 	seen := map[string]bool{}
-	for d.More() {
-		token, err := d.Token()
-		name, ok := token.(string)
-		if err != nil || !ok {
+	for d.PeekKind() != '}' {
+		token, err := d.ReadToken()
+		if err != nil {
 			return bus.E(bus.Invalid, "%s cannot be read", label)
 		}
 
+		name := token.String()
 		fieldSchema := s.Properties[name]
-		switch {
-		case fieldSchema == nil:
+		if fieldSchema == nil {
 			return bus.E(bus.Invalid, "%s has an unknown field; known are %s", label,
 				strings.Join(slices.Sorted(maps.Keys(s.Properties)), ", ")).WithReason(bus.ReasonUnknownField)
-		case seen[name]:
-			return bus.E(bus.Invalid, "%s has the field %s twice", label, name)
 		}
 		seen[name] = true
 		if err := validateValue(d, fieldSchema, name); err != nil {
@@ -94,14 +83,14 @@ func validateObject(d *json.Decoder, s *Schema, label string) error {
 		}
 	}
 
-	_, err := d.Token() // the closing brace
+	_, err := d.ReadToken() // the closing brace
 	return err
 }
 
 // validateArray reads the rest of a JSON array from d, after its opening bracket, and checks its length and items
 // against schema s. label names the array in error messages.
-func validateArray(d *json.Decoder, s *Schema, label string) error {
-	for n := int64(1); d.More(); n++ {
+func validateArray(d *jsontext.Decoder, s *Schema, label string) error {
+	for n := int64(1); d.PeekKind() != ']'; n++ {
 		if s.MaxItems != nil && n > *s.MaxItems {
 			return bus.E(bus.Invalid, "%s has more than %d entries", label, *s.MaxItems)
 		}
@@ -109,6 +98,6 @@ func validateArray(d *json.Decoder, s *Schema, label string) error {
 			return err
 		}
 	}
-	_, err := d.Token() // the closing bracket
+	_, err := d.ReadToken() // the closing bracket
 	return err
 }

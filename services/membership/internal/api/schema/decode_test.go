@@ -70,3 +70,31 @@ func TestEmptyQueryParameters(t *testing.T) {
 		}
 	}
 }
+
+// JSON parsers differ on these documents. The API's verdict on each must not change with its parser.
+func TestDecodeEdgeCases(t *testing.T) {
+	type request struct {
+		Text  string `json:"text,omitempty" maxLength:"1"`
+		Bytes []byte `json:"bytes,omitempty"`
+		Count int    `json:"count,omitempty"`
+	}
+	s := NewRequestShape(reflect.TypeFor[request]()).Body
+	for body, isValid := range map[string]bool{
+		`{"text":"\ud800"}`:            true,
+		`{"text":"\ud83d\ude00"}`:      true,
+		`{"text":"\ud800\ud800"}`:      false, // two characters
+		"{\"text\":\"\xff\"}":          false,
+		`{"text":"a","t\u0065xt":"b"}`: false,
+		`{"Text":"a"}`:                 false,
+		`{"bytes":"YWJj\nYWJj"}`:       true,
+		`{"bytes":"YQ"}`:               false,
+		`{"count":-0}`:                 true,
+		`{"count":1.0}`:                false,
+		`{"count":{}}`:                 false,
+	} {
+		err := DecodeJSON([]byte(body), s, new(request))
+		if (err == nil) != isValid || (err != nil && bus.CodeOf(err) != bus.Invalid) {
+			t.Errorf("%q: %v, want it taken: %v", body, err, isValid)
+		}
+	}
+}

@@ -2,7 +2,6 @@ package schema
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"reflect"
 	"regexp"
@@ -62,10 +61,6 @@ func Enum[T ~string](description string, values ...T) Schema {
 	}
 	return s
 }
-
-// rfc3339Pattern checks rules of RFC 3339 (section 5.6) that package time does not: an offset has at most 23 hours, and
-// the fraction follows a period.
-var rfc3339Pattern = regexp.MustCompile(`^[0-9]{4}-[0-9]{2}-[0-9]{2}T([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](\.[0-9]+)?(Z|[+-]([01][0-9]|2[0-3]):[0-5][0-9])$`)
 
 const maxTextLength = 1024 // limit of a free text; the handler may have a stricter one
 
@@ -274,61 +269,6 @@ func applyTags(s *Schema, tag reflect.StructTag) {
 			s.Enum = append(s.Enum, v)
 		}
 	}
-}
-
-// check validates a scalar JSON value against s. It returns why the value is invalid, or "" if it is valid. The text
-// never contains the value, because a secret key pasted into the wrong field must not appear in a response or a log.
-func (s *Schema) check(v any) (why string) {
-	switch v := v.(type) {
-	case nil:
-		if !s.nullable {
-			return "must not be null"
-		}
-	case string:
-		switch {
-		case s.kind() != "string":
-			return "must be " + withArticle(s.kind())
-		case s.pattern != nil && !s.pattern.MatchString(v):
-			return "must match " + s.Pattern
-		case len(s.Enum) > 0 && !slices.Contains(s.Enum, any(v)):
-			return "must be one of " + strings.Trim(fmt.Sprint(s.Enum), "[]")
-		case s.MaxLength != nil && int64(len([]rune(v))) > *s.MaxLength:
-			return fmt.Sprintf("must not be longer than %d characters", *s.MaxLength)
-		case s.Format == "date-time":
-			// Times are stored in UTC, where the year 9999 with an offset can become 10000, which can't be encoded.
-			if t, err := time.Parse(time.RFC3339, v); err != nil || !rfc3339Pattern.MatchString(v) ||
-				t.UTC().Year() < 1970 || t.UTC().Year() > 9999 {
-				return "must be a time such as 2026-01-31T12:00:00Z"
-			}
-		}
-	case bool:
-		if s.kind() != "boolean" {
-			return "must be " + withArticle(s.kind())
-		}
-	case json.Number:
-		n, err := strconv.ParseInt(v.String(), 10, 64)
-		switch {
-		case s.kind() != "integer":
-			return "must be " + withArticle(s.kind())
-		case err != nil:
-			return "must be a whole number"
-		case s.Minimum != nil && n < *s.Minimum:
-			return fmt.Sprintf("must be at least %d", *s.Minimum)
-		case s.Maximum != nil && n > *s.Maximum:
-			return fmt.Sprintf("must be at most %d", *s.Maximum)
-		}
-	default:
-		return "must be " + withArticle(s.kind())
-	}
-	return ""
-}
-
-func withArticle(kind string) string {
-	switch kind {
-	case "array", "integer", "object":
-		return "an " + kind
-	}
-	return "a " + kind
 }
 
 // commonFieldDescriptions describes the fields whose JSON name means the same in many types. A doc tag takes precedence.
