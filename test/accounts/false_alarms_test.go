@@ -246,7 +246,7 @@ func (s *churnSite) replicasInShop(ctx context.Context, name string) (replicas [
 		for _, account := range jsz.Accounts {
 			for _, stream := range account.Streams {
 				if stream.Name == name {
-					replicas = append(replicas, stream.State.ReplicaState)
+					replicas = append(replicas, stream.Counts())
 				}
 			}
 		}

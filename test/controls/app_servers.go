@@ -70,9 +70,9 @@ var appServerControls = []Control{
 	{
 		"app-replicas", "a stream with one replica marks all nodes as damaged",
 		[]Edit{
-			{"internal/natsd/sys/monitor.go", "isApp := bus.AppAccountOf(a.Name); isApp {", "isApp := bus.AppAccountOf(a.Name); isApp && false {"},
-			{"internal/natsd/sys/monitor.go", `m.ReadAtMost(ctx, path+UserAccount, maxPolledBytes, &j)`, `m.ReadAtMost(ctx, path, maxPolledBytes, &j)`},
-			{"internal/natsd/sys/monitor.go", "j.Accounts = append(j.Accounts, control.Accounts...)", ""},
+			{"internal/natsd/sys/jsz.go", "_, isApp := bus.AppAccountOf(a.Name); isApp {", "_, isApp := bus.AppAccountOf(a.Name); isApp && false {"},
+			{"internal/natsd/sys/jsz.go", "JszRequest{Account: UserAccount, ", "JszRequest{"},
+			{"internal/natsd/sys/jsz.go", "j.Accounts = append(j.Accounts, control.Accounts...)", "_ = control"},
 		},
 		[]Test{
 			{Dir: "internal/natsd/sys", Name: "TestAppAccountsAreKeptApart"},

@@ -2,7 +2,6 @@ package appstream
 
 import (
 	"context"
-	"fmt"
 	"slices"
 
 	"unibus.internal/bus"
@@ -16,8 +15,7 @@ import (
 //
 // The response can be very large, so call it only from commands and not from services (see [Retentions]).
 func LoneConsumers(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount, node string) (map[string][]string, error) {
-	request := fmt.Sprintf(`{"account":%q,"streams":true,"consumer":true,"config":true}`, account.NATSAccount())
-	byNode, err := requestStreams[Holding](ctx, servers, request)
+	byNode, err := requestStreams(ctx, servers, account, sys.JszRequest{Consumers: true, Configs: true})
 
 	lone := map[string][]string{}
 	for _, s := range byNode[node] {

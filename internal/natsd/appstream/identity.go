@@ -3,12 +3,10 @@ package appstream
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -32,38 +30,29 @@ type EndangeredSource struct {
 // that respond within 2 s. The responses can be very large, so call it only from commands and not from services (see
 // [Retentions]).
 func SplitIdentities(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount) ([]SplitIdentity, error) {
-	first, err := requestIdentities(ctx, servers, account, false /* withConfig */)
+	first, err := requestIdentities(ctx, servers, account, sys.JszRequest{RaftGroups: true})
 	suspects := findSplitIdentities(account, first)
 	if err != nil || len(suspects) == 0 {
 		return nil, err
 	}
 	// A new replica briefly has a creation time of its own, so ask again and keep only the streams that were split both
 	// times.
-	second, err := requestIdentities(ctx, servers, account, true /* withConfig */)
+	second, err := requestIdentities(ctx, servers, account, sys.JszRequest{RaftGroups: true, Configs: true})
 	return slices.DeleteFunc(findSplitIdentities(account, second), func(s SplitIdentity) bool {
 		return !slices.ContainsFunc(suspects, func(suspect SplitIdentity) bool { return suspect.Stream == s.Stream })
 	}), err
 }
 
-// identifiedReplica is one server's JSZ entry for its replica of a stream.
-type identifiedReplica struct {
-	jsapi.StreamInfo
-	Name  string `json:"name"`
-	Group string `json:"stream_raft_group"` // changes when the stream is recreated
-}
-
-// requestIdentities returns all servers' replicas of the account's streams in one list. Their configurations are
-// included only if withConfig is set.
-func requestIdentities(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount, withConfig bool) (all []identifiedReplica, err error) {
-	request := fmt.Sprintf(`{"account":%q,"streams":true,"raft":true,"config":%t}`, account.NATSAccount(), withConfig)
-	byNode, err := requestStreams[identifiedReplica](ctx, servers, request)
+// requestIdentities returns all servers' replicas of the account's streams in one list.
+func requestIdentities(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount, request sys.JszRequest) ([]sys.JszStream, error) {
+	byNode, err := requestStreams(ctx, servers, account, request)
 	return slices.Concat(slices.Collect(maps.Values(byNode))...), err
 }
 
 // findSplitIdentities returns the streams whose replicas have different creation times, sorted by name. Each result
 // lists the streams that source it, and so could receive its messages twice.
-func findSplitIdentities(account bus.AppAccount, replicas []identifiedReplica) (splits []SplitIdentity) {
-	byName := map[string][]identifiedReplica{}
+func findSplitIdentities(account bus.AppAccount, replicas []sys.JszStream) (splits []SplitIdentity) {
+	byName := map[string][]sys.JszStream{}
 	for _, r := range replicas {
 		byName[r.Name] = append(byName[r.Name], r)
 	}
@@ -72,9 +61,11 @@ func findSplitIdentities(account bus.AppAccount, replicas []identifiedReplica) (
 	for _, name := range names {
 		// Compare with the replica that has the highest sequence. Replicas in another Raft group are ignored, because
 		// the group changes when a stream is recreated.
-		furthest := slices.MaxFunc(byName[name], func(a, b identifiedReplica) int { return cmp.Compare(a.State.LastSeq, b.State.LastSeq) })
+		furthest := slices.MaxFunc(byName[name], func(a, b sys.JszStream) int { return cmp.Compare(a.State.LastSeq, b.State.LastSeq) })
 		if !slices.ContainsFunc(byName[name],
-			func(r identifiedReplica) bool { return r.Group == furthest.Group && !r.Created.Equal(furthest.Created) }) {
+			func(r sys.JszStream) bool {
+				return r.RaftGroup == furthest.RaftGroup && !r.Created.Equal(furthest.Created)
+			}) {
 			continue
 		}
 
@@ -90,7 +81,7 @@ func findSplitIdentities(account bus.AppAccount, replicas []identifiedReplica) (
 // findEndangered reports where one stream would copy messages twice if the creation time of origin, another stream in
 // the same account, changed. replicas are all replicas of the first stream. The result has each of its sources that has
 // already read from origin.
-func findEndangered(replicas []identifiedReplica, origin string) (endangered []EndangeredSource) {
+func findEndangered(replicas []sys.JszStream, origin string) (endangered []EndangeredSource) {
 	for _, source := range replicas[0].Config.Sources {
 		// Only the leader is certain to report its position in the source, so take the highest of all replicas.
 		var nextSeq uint64

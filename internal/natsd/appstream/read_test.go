@@ -49,9 +49,9 @@ func TestLocalReplicas(t *testing.T) {
 // A server describes a replica whose group does not run like the only one of its stream, which it is not.
 func TestIdleReplicaIsNotTheOnlyOne(t *testing.T) {
 	for group, isSingle := range map[string]bool{"S-R1F-a": true, "S-R1M-a": true, "S-R3F-a": false, "S-R3M-a": false, "": false} {
-		d := streamDetail{Group: group}
+		d := sys.JszStream{RaftGroup: group}
 		d.Cluster.Leader = "n3"
-		if r := d.replica("shop"); r.SingleReplica != isSingle || r.IsRaftStopped == isSingle || (r.Leader == "n3") != isSingle {
+		if r := newReplica(d, "shop"); r.SingleReplica != isSingle || r.IsRaftStopped == isSingle || (r.Leader == "n3") != isSingle {
 			t.Errorf("group %q: %+v", group, r)
 		}
 	}

@@ -2,7 +2,6 @@ package appstream
 
 import (
 	"context"
-	"fmt"
 	"math"
 	"time"
 
@@ -25,15 +24,7 @@ type Removal struct {
 // It uses the servers that respond within 2 s. The responses can be very large, so call it only from commands and not
 // from services (see [Retentions]).
 func RemovalRules(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount) (map[string]Removal, error) {
-	// Ask each server for the account's streams (JSZ). The struct is the part of each stream that we decode.
-	byNode, err := requestStreams[struct {
-		Holding // the stream's name, state and consumers
-		Config  struct {
-			Retention string        `json:"retention"`
-			MaxAge    time.Duration `json:"max_age"`
-			AllowsTTL bool          `json:"allow_msg_ttl"`
-		} `json:"config"`
-	}](ctx, servers, fmt.Sprintf(`{"account":%q,"streams":true,"consumer":true,"config":true}`, account.NATSAccount()))
+	byNode, err := requestStreams(ctx, servers, account, sys.JszRequest{Consumers: true, Configs: true})
 
 	// Merge the servers' reports. AckFloor is the sequence up to which every consumer on every server has acknowledged.
 	// It is a minimum, so it starts at the highest value, and stays there if the stream has no consumers.
@@ -42,7 +33,7 @@ func RemovalRules(ctx context.Context, servers sys.AppSurvey, account bus.AppAcc
 		for _, s := range streams {
 			rule, isKnown := rules[s.Name]
 			if !isKnown {
-				rule = Removal{Retention: s.Config.Retention, AllowsTTL: s.Config.AllowsTTL, AckFloor: math.MaxUint64}
+				rule = Removal{Retention: s.Config.Retention, AllowsTTL: s.Config.AllowTTL, AckFloor: math.MaxUint64}
 			}
 			if s.Config.MaxAge > 0 {
 				// Messages older than MaxAge may have expired. Move that cutoff a little later, in case the server's

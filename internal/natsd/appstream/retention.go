@@ -14,13 +14,11 @@ import (
 // It requests the stream configurations, which can be large enough to cost the caller its connection. Call it only from
 // commands, and not from services.
 func Retentions(ctx context.Context, servers sys.AppSurvey, account bus.AppAccount) (map[string]string, error) {
-	byNode, err := requestJsz(ctx, servers, fmt.Sprintf(`{"account":%q,"streams":true,"config":true}`, account.NATSAccount()))
+	byNode, err := requestStreams(ctx, servers, account, sys.JszRequest{Configs: true})
 	retentions := map[string]string{}
-	for _, response := range byNode {
-		for _, details := range response.Accounts {
-			for _, d := range details.Streams {
-				retentions[d.Name] = d.Config.Retention
-			}
+	for _, streams := range byNode {
+		for _, s := range streams {
+			retentions[s.Name] = s.Config.Retention
 		}
 	}
 	return retentions, err

@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/natsd/appstream"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -33,64 +32,29 @@ type Server struct {
 // Positions holds the reports of the servers that responded, by node.
 type Positions map[string]Server
 
-// jsz is the part of a server's JSZ response that this package needs.
-type jsz struct {
-	ServerID string `json:"server_id"`
-	Accounts []struct {
-		Name    string         `json:"name"`
-		Streams []streamDetail `json:"stream_detail"`
-	} `json:"account_details"`
-}
-
-type streamDetail struct {
-	Name  string `json:"name"`
-	State struct {
-		LastSeq uint64 `json:"last_seq"`
-		Bytes   uint64 `json:"bytes"`
-	} `json:"state"`
-	Cluster struct {
-		Group  string `json:"raft_group"` // empty with one replica, and while the group does not run
-		Leader string `json:"leader"`
-		Peers  []struct {
-			Node string `json:"name"`
-		} `json:"replicas"`
-	} `json:"cluster"`
-}
-
 // Read asks the servers how much they have of each stream. Nodes that don't respond within 2 s are omitted.
 func Read(ctx context.Context, servers sys.AppSurvey) (Positions, error) {
-	responses, err := appstream.AskServers[jsz](ctx, servers, `{"accounts":true,"streams":true}`)
+	responses, err := servers.Jsz(ctx, sys.JszRequest{AllAccounts: true, Streams: true})
 	positions := Positions{}
 	for node, j := range responses {
-		positions[node] = j.toServer(node)
+		positions[node] = newServer(j, node)
 	}
 	return positions, err
 }
 
-// toServer converts node's JSZ response to a Server. Streams in application accounts are keyed by ACCOUNT/STREAM, and
+// newServer converts node's JSZ response to a Server. Streams in application accounts are keyed by ACCOUNT/STREAM, and
 // other streams by their plain name.
-func (j *jsz) toServer(node string) Server {
+func newServer(j *sys.Jsz, node string) Server {
 	server := Server{ID: j.ServerID, Replicas: map[string]Position{}}
-	for _, details := range j.Accounts {
-		for _, stream := range details.Streams {
-			name := stream.Name
-			if account, isApp := bus.AppAccountOf(details.Name); isApp {
-				name = bus.AppStream{Account: account, Name: stream.Name}.FullName()
+	for _, account := range j.Accounts {
+		for _, s := range account.Streams {
+			server.Replicas[account.FullName(s.Name)] = Position{
+				Group: s.Cluster.Group, LastSeq: s.State.LastSeq, Bytes: s.Bytes(), Peers: s.Cluster.PeerNames(),
+				IsLeader: s.Cluster.Group != "" && s.Cluster.Leader == node,
 			}
-			server.Replicas[name] = stream.position(node)
 		}
 	}
 	return server
-}
-
-// position converts the JSZ entry from node's server to a Position.
-func (d streamDetail) position(node string) Position {
-	p := Position{Group: d.Cluster.Group, LastSeq: d.State.LastSeq, Bytes: d.State.Bytes}
-	p.IsLeader = p.Group != "" && d.Cluster.Leader == node
-	for _, peer := range d.Cluster.Peers {
-		p.Peers = append(p.Peers, peer.Node)
-	}
-	return p
 }
 
 // Goals returns the positions that node must reach to be up to date, by stream. For each stream that should have a

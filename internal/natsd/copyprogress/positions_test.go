@@ -51,12 +51,12 @@ func TestIsLeaderless(t *testing.T) {
 		`{"raft_group":"S-R3F-a","leader":"n2"}`: true,
 		`{"leader":"n1"}`:                        true,
 	} {
-		var j jsz
+		var j sys.Jsz
 		response := `{"account_details":[{"name":"APP_shop","stream_detail":[{"name":"A","cluster":` + cluster + `}]}]}`
 		if err := json.Unmarshal([]byte(response), &j); err != nil {
 			t.Fatal(err)
 		}
-		p := Positions{"n1": j.toServer("n1")}
+		p := Positions{"n1": newServer(&j, "n1")}
 		if got := p.IsLeaderless("shop/A"); got != want || p.IsLeaderless("shop/GONE") {
 			t.Errorf("%s: %v, want %v", cluster, got, want)
 		}

@@ -14,7 +14,7 @@ type StreamConfig struct {
 	Storage           string            `json:"storage"`
 	PersistMode       string            `json:"persist_mode"`
 	Replicas          int               `json:"num_replicas"`
-	Placement         *json.RawMessage  `json:"placement"`
+	Placement         *Placement        `json:"placement"`
 	Mirror            *Origin           `json:"mirror"`
 	Sources           []Origin          `json:"sources"`
 	AllowSchedules    bool              `json:"allow_msg_schedules"`
@@ -27,6 +27,12 @@ type StreamConfig struct {
 
 	// Raw has all settings exactly as the server sent them. Send Raw back to the server, so that no setting is lost.
 	Raw json.RawMessage `json:"-"`
+}
+
+// Placement ties a stream to some servers.
+type Placement struct {
+	Cluster string   `json:"cluster"`
+	Tags    []string `json:"tags"`
 }
 
 // ConsumerLimits are both the limits and the defaults of a stream's consumers.
@@ -113,9 +119,18 @@ type StreamInfo struct {
 
 // Cluster describes the replicas of a stream or consumer. A server without a cluster may leave it empty.
 type Cluster struct {
+	Group    string    `json:"raft_group,omitempty"` // empty with one replica, and while the group does not run
 	Leader   string    `json:"leader"`
 	Replicas []Peer    `json:"replicas"`
 	Desired  *struct{} `json:"desired"` // set while it is being scaled or moved, or its retention changes
+}
+
+// PeerNames returns the nodes of the replicas that c lists.
+func (c Cluster) PeerNames() (nodes []string) {
+	for _, peer := range c.Replicas {
+		nodes = append(nodes, peer.Node)
+	}
+	return nodes
 }
 
 // Peer is a leader's report about another replica.

@@ -109,7 +109,7 @@ func SettledHealthOf(ctx context.Context, nc *nats.Conn, name string) Health {
 
 // HealthFromMonitor returns the health of every control-plane stream, like HealthOfAll, but uses monitoring data and
 // costs a tenth as much. localStreams is the local server's monitoring response about its streams
-// (sys.Monitor.Streams). If that server lacks a stream or knows no leader for it, HealthFromMonitor queries the stream
+// (sys.Monitor.RawStreams). If that server lacks a stream or knows no leader for it, HealthFromMonitor queries the stream
 // itself. Only the leader's node knows the state of the followers.
 func HealthFromMonitor(ctx context.Context, nc *nats.Conn, localStreams []json.RawMessage) []Health {
 	infoByName := map[string]*jetstream.StreamInfo{} // may include streams that an operator created

@@ -91,14 +91,14 @@ type ServerMetadata struct {
 //
 // Callers send both requests, because a configuration from before level 13 may not import ListsSubject.
 func ParseServerMetadata(data []byte) (server ServerMetadata, ok bool) {
-	var resp serverResponse[accountInfo]
+	var resp Response[accountInfo]
 	if json.Unmarshal(data, &resp) != nil || resp.Server.ID == "" {
 		return server, false
 	}
 	return metadataOf(resp), true
 }
 
-func metadataOf(resp serverResponse[accountInfo]) ServerMetadata {
+func metadataOf(resp Response[accountInfo]) ServerMetadata {
 	server := ServerMetadata{
 		ID: resp.Server.ID, Name: resp.Server.Name, Metadata: resp.Server.Metadata,
 		IsComplete: !needsLists(resp.Server.Metadata), ShowsLists: HasLists(resp.Server.Metadata),
@@ -114,14 +114,18 @@ func metadataOf(resp serverResponse[accountInfo]) ServerMetadata {
 // respond within 2 s, by node name.
 func requestServers(ctx context.Context, nc *nats.Conn, subjects appSubjects, nodes []string) (map[string]ServerMetadata, error) {
 	servers := map[string]ServerMetadata{}
-	requests := map[string]string{subjects.statsz: "", subjects.lists: ""}
-	err := requestAll(ctx, nc, requests, func(resp serverResponse[accountInfo]) (enough bool) {
+	for resp, err := range askAll[accountInfo](ctx, nc, Request{Subject: subjects.statsz}, Request{Subject: subjects.lists}) {
+		if err != nil {
+			return servers, err
+		}
 		if server := metadataOf(resp); server.IsComplete && slices.Contains(nodes, server.Name) {
 			servers[server.Name] = server
 		}
-		return len(servers) == len(nodes)
-	})
-	return servers, err
+		if len(servers) == len(nodes) {
+			break
+		}
+	}
+	return servers, nil
 }
 
 // requestMetadata returns the metadata, including the account lists, of each of the named nodes that responds.
@@ -146,7 +150,8 @@ func NodesShowingLists(ctx context.Context, nc *nats.Conn, nodes []string) ([]st
 
 // requestListsInto adds the account lists of the server that v describes to v.Metadata. nc must be in the system account.
 func requestListsInto(ctx context.Context, nc *nats.Conn, v *Varz) error {
-	if v.ShowsLists = HasLists(v.Metadata); !needsLists(v.Metadata) {
+	v.ShowsLists = HasLists(v.Metadata)
+	if !needsLists(v.Metadata) {
 		return nil
 	}
 
@@ -154,7 +159,7 @@ func requestListsInto(ctx context.Context, nc *nats.Conn, v *Varz) error {
 	if err != nil {
 		return err
 	}
-	var resp serverResponse[accountInfo]
+	var resp Response[accountInfo]
 	if err := json.Unmarshal(m.Data, &resp); err != nil || resp.Data == nil {
 		return fmt.Errorf("no account lists in %.80q", m.Data)
 	}
@@ -164,7 +169,8 @@ func requestListsInto(ctx context.Context, nc *nats.Conn, v *Varz) error {
 
 // readListsInto adds the server's account lists to v.Metadata.
 func (m *Monitor) readListsInto(ctx context.Context, v *Varz) error {
-	if v.ShowsLists = HasLists(v.Metadata); !needsLists(v.Metadata) {
+	v.ShowsLists = HasLists(v.Metadata)
+	if !needsLists(v.Metadata) {
 		return nil
 	}
 

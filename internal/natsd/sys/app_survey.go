@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"sync"
 
@@ -37,8 +36,7 @@ func controlSubjects() appSubjects {
 // subjects returns the monitoring subjects for s.Conn.
 func (s AppSurvey) subjects() appSubjects {
 	if s.IsSystem {
-		const ping = "$SYS.REQ.SERVER.PING."
-		return appSubjects{ping + "STATSZ", systemListsSubject, ping + "JSZ", ping + "CONNZ"}
+		return appSubjects{pingPrefix + "STATSZ", systemListsSubject, pingPrefix + "JSZ", pingPrefix + "CONNZ"}
 	}
 	return controlSubjects()
 }
@@ -106,42 +104,11 @@ func (s AppSurvey) mergeAccounts(servers map[string]AppAccounts) []bus.AppAccoun
 	return accounts
 }
 
-// appJsz is a server's JSZ about one application account. The request never asks for the configurations of streams, which
-// the account's programs can make as large as they like.
-type appJsz struct {
-	Accounts []struct {
-		Name    string       `json:"name"`
-		Disk    int64        `json:"storage"` // on all servers, as far as this one has heard
-		Memory  int64        `json:"memory"`
-		Streams []appReplica `json:"stream_detail"`
-	} `json:"account_details"`
-}
-
-type appReplica struct {
-	Name  string `json:"name"`
-	Group string `json:"stream_raft_group"` // set even for a stream with one replica
-	State struct {
-		Messages uint64 `json:"messages"`
-		Bytes    uint64 `json:"bytes"`
-	} `json:"state"`
-	Cluster struct {
-		Leader string `json:"leader"`
-		Group  string `json:"raft_group"` // empty with one replica
-	} `json:"cluster"`
-	Consumers []struct {
-		Name string `json:"name"`
-	} `json:"consumer_detail"`
-}
-
-// memoryGroupPattern matches the group of a memory stream (nats-server jetstream_cluster.go, groupName). A stream cannot change
-// its kind of storage.
-var memoryGroupPattern = regexp.MustCompile(`^S-R[0-9]+M-`)
-
-// stream converts r, a replica of a stream in account, to its API representation.
-func (r appReplica) stream(account bus.AppAccount) bus.AppStream {
+// appStream converts s, a replica of a stream in account, to its API representation.
+func (s JszStream) appStream(account bus.AppAccount) bus.AppStream {
 	return bus.AppStream{
-		Account: account, Name: r.Name, Memory: memoryGroupPattern.MatchString(r.Group), SingleReplica: r.Cluster.Group == "",
-		Leader: r.Cluster.Leader, Messages: r.State.Messages, Bytes: r.State.Bytes,
+		Account: account, Name: s.Name, Memory: s.IsInMemory(), SingleReplica: s.Cluster.Group == "",
+		Leader: s.Cluster.Leader, Messages: s.State.Messages, Bytes: s.Bytes(),
 	}
 }
 
@@ -150,30 +117,34 @@ func (r appReplica) stream(account bus.AppAccount) bus.AppStream {
 func (s AppSurvey) fetchUsage(ctx context.Context, info *bus.AppAccountInfo, nodes []string) (answered []string, err error) {
 	// Both kinds of response are decoded into this type. Only CONNZ has num_connections.
 	type response struct {
-		appJsz
+		Jsz
 		IsConnz *int `json:"num_connections"`
 		Total   int  `json:"total"`
 	}
 
+	// Never ask for the configurations of streams, which the account's programs can make as large as they like.
 	account := info.Name.NATSAccount()
-	jszByNode := map[string]appJsz{}
+	jsz := JszRequest{Account: account, Streams: true, Consumers: !s.SkipsConsumers, RaftGroups: true}.To(s.subjects().jsz)
+	connz := Request{s.subjects().connz, fmt.Sprintf(`{"auth":true,"acc":%q,"limit":1}`, account)}
+
+	jszByNode := map[string]Jsz{}
 	connections := map[string]int{}
 	versions := map[string]string{}
-
-	err = requestAll(ctx, s.Conn, map[string]string{
-		s.subjects().jsz:   fmt.Sprintf(`{"account":%q,"streams":true,"consumer":%t,"raft":true}`, account, !s.SkipsConsumers),
-		s.subjects().connz: fmt.Sprintf(`{"auth":true,"acc":%q,"limit":1}`, account),
-	}, func(r serverResponse[response]) (enough bool) {
+	for r, askErr := range askAll[response](ctx, s.Conn, jsz, connz) {
 		switch {
+		case askErr != nil:
+			err = askErr // the responses so far still count
 		case r.Data == nil || !slices.Contains(nodes, r.Server.Name): // an error, or a server that wasn't asked about
 		case r.Data.IsConnz != nil:
 			connections[r.Server.Name] = r.Data.Total
 			versions[r.Server.Name] = r.Server.Version
 		default:
-			jszByNode[r.Server.Name] = r.Data.appJsz
+			jszByNode[r.Server.Name] = r.Data.Jsz
 		}
-		return len(jszByNode) == len(nodes) && len(connections) == len(nodes)
-	})
+		if len(jszByNode) == len(nodes) && len(connections) == len(nodes) {
+			break
+		}
+	}
 
 	for node, count := range connections {
 		info.Usage.Connections += count
@@ -188,9 +159,8 @@ func (s AppSurvey) fetchUsage(ctx context.Context, info *bus.AppAccountInfo, nod
 
 // mergeJsz fills in the streams and storage usage of an application account in info. Each server's JSZ response
 // describes only the replicas on that server, so it merges them into one description per stream.
-func mergeJsz(info *bus.AppAccountInfo, jszByNode map[string]appJsz) {
-	streams := map[string]bus.AppStream{}
-	seenConsumers := map[[2]string]bool{} // a consumer may have fewer replicas than its stream, so no server knows them all
+func mergeJsz(info *bus.AppAccountInfo, jszByNode map[string]Jsz) {
+	replicasByStream := map[string][]placedReplica{}
 	for _, node := range slices.Sorted(maps.Keys(jszByNode)) {
 		for _, account := range jszByNode[node].Accounts {
 			if account.Name != info.Name.NATSAccount() {
@@ -198,44 +168,52 @@ func mergeJsz(info *bus.AppAccountInfo, jszByNode map[string]appJsz) {
 			}
 
 			// Each server reports the whole cluster's usage, as far as it has heard, so take the highest figure.
-			info.Usage.Disk = max(info.Usage.Disk, account.Disk)
-			info.Usage.Memory = max(info.Usage.Memory, account.Memory)
-			for _, replica := range account.Streams {
-				soFar, isKnown := streams[replica.Name]
-				merged := soFar
-				// A server that is starting or stopping has no Raft group, and wrongly calls its replica the only one
-				// (SingleReplica) and itself the leader.
-				isInGroup := replica.Cluster.Group != ""
-
-				// Use this replica's description of the stream if it is the first, or better than the one so far.
-				if !isKnown ||
-					(isInGroup && (replica.Cluster.Leader == node || // it comes from the real leader
-						soFar.SingleReplica)) { // the one so far came from a server without a group
-					merged = replica.stream(info.Name)
-					merged.Consumers = soFar.Consumers
-				}
-
-				// Whichever description is used, the nodes and the distinct consumers accumulate over all replicas.
-				merged.Nodes = append(soFar.Nodes, node)
-				for _, c := range replica.Consumers {
-					if key := [2]string{replica.Name, c.Name}; !seenConsumers[key] {
-						seenConsumers[key] = true
-						merged.Consumers++
-					}
-				}
-				streams[replica.Name] = merged
+			info.Usage.Disk = max(info.Usage.Disk, int64(account.Storage))
+			info.Usage.Memory = max(info.Usage.Memory, int64(account.Memory))
+			for i, s := range account.Streams {
+				replicasByStream[s.Name] = append(replicasByStream[s.Name], placedReplica{&account.Streams[i], node})
 			}
 		}
 	}
 
 	// nats-server limits consumers per stream, so the usage to compare with that limit is the highest count, not the
 	// sum.
-	for _, s := range streams {
+	for _, replicas := range replicasByStream {
+		s := mergeReplicas(info.Name, replicas)
 		info.Streams = append(info.Streams, s)
 		info.Usage.Consumers = max(info.Usage.Consumers, s.Consumers)
 	}
 	slices.SortFunc(info.Streams, func(x, y bus.AppStream) int { return cmp.Compare(x.Name, y.Name) })
 	info.Usage.Streams = len(info.Streams)
+}
+
+// placedReplica is a replica together with the node that reported it.
+type placedReplica struct {
+	*JszStream
+	node string
+}
+
+// mergeReplicas describes a stream from the reports about its replicas, of which there must be at least one.
+func mergeReplicas(account bus.AppAccount, replicas []placedReplica) bus.AppStream {
+	// Prefer the leader's report, and then any from a running Raft group. A server that is starting or stopping has no
+	// group, and wrongly calls its replica the only one and itself the leader.
+	best := replicas[0]
+	for _, r := range replicas {
+		if r.Cluster.Group != "" && (r.Cluster.Leader == r.node || best.Cluster.Group == "") {
+			best = r
+		}
+	}
+	stream := best.appStream(account)
+
+	consumers := map[string]bool{} // a consumer may have fewer replicas than its stream, so no server knows them all
+	for _, r := range replicas {
+		stream.Nodes = append(stream.Nodes, r.node)
+		for _, c := range r.Consumers {
+			consumers[c.Name] = true
+		}
+	}
+	stream.Consumers = len(consumers)
+	return stream
 }
 
 // AppStreams returns the local server's replicas of the streams in application accounts, sorted by full name. Their
@@ -252,12 +230,10 @@ func (m *Monitor) AppStreams(ctx context.Context) (streams []bus.AppStream, err 
 			continue
 		}
 
-		var accountJsz appJsz
-		err = errors.Join(err, m.ReadAtMost(ctx, "/jsz?streams=true&raft=true&acc="+a.Name, maxPolledBytes, &accountJsz))
-		for _, details := range accountJsz.Accounts {
-			for _, r := range details.Streams {
-				streams = append(streams, r.stream(account))
-			}
+		details, readErr := m.pollJsz(ctx, JszRequest{Account: a.Name, Streams: true, RaftGroups: true})
+		err = errors.Join(err, readErr)
+		for _, s := range details.StreamsOf(a.Name) {
+			streams = append(streams, s.appStream(account))
 		}
 	}
 

@@ -46,11 +46,7 @@ func OutcomeOf(m *nats.Msg) Outcome {
 		return Unreachable // no responders
 	}
 
-	var response struct {
-		Error *struct {
-			Description string `json:"description"`
-		} `json:"error"`
-	}
+	var response Response[struct{}]
 	switch err := json.Unmarshal(m.Data, &response); {
 	case err != nil:
 		return Refused

@@ -3,6 +3,7 @@ package sys
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"slices"
 	"strconv"
 	"time"
@@ -37,18 +38,18 @@ type listRequest struct {
 	Exact      bool   `json:"exact_match,omitempty"`
 }
 
-// responseBufferSize is the capacity of the channels that receive server responses. Using SubscribeSync instead would allocate
-// 512 KiB on every change of access.
-const responseBufferSize = 256
-
-// sendListRequest sends a connection list (CONNZ) request, whose responses arrive on inbox.
-func sendListRequest(nc *nats.Conn, inbox string, r listRequest) error {
+// encode returns r as a connection list (CONNZ) request in account CTRL.
+func (r listRequest) encode() Request {
 	r.Auth = true
-	body, err := json.Marshal(r)
-	if err != nil {
-		return err
-	}
-	return nc.PublishRequest(listSubject, inbox, body)
+	body, _ := json.Marshal(r) // it has only strings, numbers and booleans
+	return Request{listSubject, string(body)}
+}
+
+// page returns the request for one page of the connections that r selects. It asks every server if node is empty.
+func (r listRequest) page(node string, offset int) Request {
+	r.ServerName, r.Exact = node, node != ""
+	r.Offset, r.Limit = offset, pageLimit
+	return r.encode()
 }
 
 // ConnectionLists holds the connection list of each server, as collected by one call to List.
@@ -88,31 +89,19 @@ func listConnections(ctx context.Context, nc *nats.Conn, nodes []string, filter 
 	waiting := slices.Clone(nodes)
 	slices.Sort(waiting)
 
-	inbox := nc.NewInbox()
-	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, responseBufferSize))
+	replies, err := Ask(nc, filter.page(filter.ServerName, 0))
 	if err != nil {
 		result.Missing = waiting
 		return result
 	}
-	defer func() { _ = sub.Unsubscribe() }()
-
-	requestPage := func(node string, offset int) error {
-		return sendListRequest(nc, inbox, listRequest{
-			User: filter.User, Account: filter.Account, Subject: filter.Subject, CID: filter.CID,
-			Limit: pageLimit, Offset: offset, ServerName: node, Exact: node != "",
-		})
-	}
-	if requestPage(filter.ServerName, 0) != nil {
-		result.Missing = waiting
-		return result
-	}
+	defer replies.Close()
 
 	for len(waiting) > 0 || len(partial) > 0 {
-		m, err := sub.NextMsgWithContext(ctx)
-		if err != nil || len(m.Data) == 0 { // the time is up, or there are no responders
+		data, err := replies.Next(ctx)
+		if err != nil || len(data) == 0 { // the time is up, or there are no responders
 			break
 		}
-		page, ok := parsePage(m.Data)
+		page, ok := parsePage(data)
 		if !ok || page.errText != "" {
 			continue
 		}
@@ -125,7 +114,7 @@ func listConnections(ctx context.Context, nc *nats.Conn, nodes []string, filter 
 		}
 		offset := listing.addPage(page)
 		if !listing.done {
-			if requestPage(listing.Node, offset) != nil {
+			if replies.followUp(filter.page(listing.Node, offset)) != nil {
 				break
 			}
 			continue
@@ -155,29 +144,26 @@ const pingInterval = 500 * time.Millisecond
 // AnyResponds reports whether the server of any of the nodes responds to a cheap monitoring request before ctx is
 // canceled.
 func AnyResponds(ctx context.Context, nc *nats.Conn, nodes []string) bool {
-	inbox := nc.NewInbox()
-	responses := make(chan *nats.Msg, responseBufferSize)
-	sub, err := nc.ChanSubscribe(inbox, responses)
+	replies, err := Ask(nc)
 	if err != nil {
 		return false
 	}
-	defer func() { _ = sub.Unsubscribe() }()
+	defer replies.Close()
 
 	for {
 		// Ask for a single connection by ID. With a limit instead, the server would describe and sort all its
 		// connections.
 		for _, n := range nodes {
-			if sendListRequest(nc, inbox, listRequest{CID: 1, ServerName: n, Exact: true}) != nil {
+			if replies.followUp(listRequest{CID: 1, ServerName: n, Exact: true}.encode()) != nil {
 				return false
 			}
 		}
 
-		select {
-		case m := <-responses:
-			return len(m.Data) > 0 // an empty message means "no responders"
-		case <-ctx.Done():
-			return false
-		case <-time.After(pingInterval):
+		waitCtx, cancel := context.WithTimeout(ctx, pingInterval)
+		data, err := replies.Next(waitCtx)
+		cancel()
+		if isRepeatDue := errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil; !isRepeatDue {
+			return len(data) > 0
 		}
 	}
 }

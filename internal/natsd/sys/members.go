@@ -29,21 +29,17 @@ type Members struct {
 // expectedSize is the number of servers that the caller already knows. If another server first reports that size, the
 // caller is missing none, so RequestMembers returns immediately, without names.
 func RequestMembers(ctx context.Context, nc *nats.Conn, expectedSize int) (Members, error) {
-	inbox := nc.NewInbox()
-	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, responseBufferSize))
+	replies, err := Ask(nc, Request{Subject: membersSubject})
 	if err != nil {
 		return Members{}, err
 	}
-	defer func() { _ = sub.Unsubscribe() }()
-	if err := nc.PublishRequest(membersSubject, inbox, nil); err != nil {
-		return Members{}, err
-	}
+	defer replies.Close()
 
 	ctx, cancel := context.WithTimeout(ctx, membersTimeout)
 	defer cancel()
 	var largest Members
 	for {
-		m, err := sub.NextMsgWithContext(ctx)
+		data, err := replies.Next(ctx)
 		switch {
 		case err != nil && largest.Size > 0: // no leader answered, as during an election, so return only the size
 			return largest, nil
@@ -51,7 +47,7 @@ func RequestMembers(ctx context.Context, nc *nats.Conn, expectedSize int) (Membe
 			return Members{}, err
 		}
 
-		members := parseMembers(m.Data)
+		members := parseMembers(data)
 		if members.Names != nil || members.Size == expectedSize {
 			return members, nil
 		}

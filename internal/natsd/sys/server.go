@@ -13,26 +13,13 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/natsd/jsapi"
 )
 
 // The functions in this file need a connection to the system account, made with the sys key.
 
-// responseTimeout is the longest wait for the answers of all servers.
-const responseTimeout = 2 * time.Second
-
-// serverResponse is the envelope of a server's responses in the system account.
-type serverResponse[T any] struct {
-	Server struct {
-		Name     string            `json:"name"`
-		ID       string            `json:"id"`
-		Version  string            `json:"ver"`
-		Metadata map[string]string `json:"metadata"`
-	} `json:"server"`
-	Data  *T `json:"data"`
-	Error *struct {
-		Description string `json:"description"`
-	} `json:"error"`
-}
+// pingPrefix starts the subjects of the requests that all servers answer.
+const pingPrefix = "$SYS.REQ.SERVER.PING."
 
 // RequestVarz asks the server with the given ID for its VARZ and account lists. It waits until ctx is canceled.
 func RequestVarz(ctx context.Context, nc *nats.Conn, id string) (Varz, error) {
@@ -40,7 +27,7 @@ func RequestVarz(ctx context.Context, nc *nats.Conn, id string) (Varz, error) {
 	if err != nil {
 		return Varz{}, err
 	}
-	var resp serverResponse[Varz]
+	var resp Response[Varz]
 	if err := json.Unmarshal(m.Data, &resp); err != nil || resp.Data == nil {
 		return Varz{}, fmt.Errorf("no VARZ in %.80q", m.Data)
 	}
@@ -57,7 +44,7 @@ func Reload(ctx context.Context, nc *nats.Conn, id string) error {
 		return bus.E(bus.Unavailable, "the server does not answer: %w", err)
 	}
 
-	var resp serverResponse[struct{}]
+	var resp Response[struct{}]
 	if err := json.Unmarshal(m.Data, &resp); err != nil {
 		return bus.E(bus.Internal, "the server gave an unreadable answer: %.80q", m.Data)
 	}
@@ -70,15 +57,19 @@ func Reload(ctx context.Context, nc *nats.Conn, id string) error {
 // Uptimes returns each server's uptime, measured by its own clock, keyed by server name. It waits until the expected
 // number of servers have responded, or for at most 2 s, so the result may have fewer entries.
 func Uptimes(ctx context.Context, nc *nats.Conn, expected int) (map[string]time.Duration, error) {
-	type data struct{ Start, Now time.Time }
 	uptimes := map[string]time.Duration{}
-	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.VARZ": ""}, func(resp serverResponse[data]) (enough bool) {
+	for resp, err := range askAll[Varz](ctx, nc, Request{Subject: pingPrefix + "VARZ"}) {
+		if err != nil {
+			return uptimes, err
+		}
 		if resp.Data != nil && !resp.Data.Start.IsZero() {
 			uptimes[resp.Server.Name] = resp.Data.Now.Sub(resp.Data.Start)
 		}
-		return len(uptimes) == expected
-	})
-	return uptimes, err
+		if len(uptimes) == expected {
+			break
+		}
+	}
+	return uptimes, nil
 }
 
 // Server describes a running nats-server, as reported by [Servers].
@@ -94,66 +85,76 @@ type Server struct {
 // number of servers have responded, or for 2 s if expected is 0. It returns a bus.Unavailable error if fewer respond,
 // or if a server sends only one of the two responses.
 func Servers(ctx context.Context, nc *nats.Conn, expected int) ([]Server, error) {
-	// Both kinds of response are decoded into this type.
-	type response struct {
-		ConfigLoadTime *time.Time `json:"config_load_time"` // VARZ, with the next two
-		MaxPayload     int        `json:"max_payload"`
-		Cluster        struct {
-			Name string `json:"name"`
-		} `json:"cluster"`
-		Accounts []struct { // STATZ
-			Name        string `json:"acc"`
-			Connections int    `json:"conns"`
-		} `json:"account_statz"`
-	}
-
-	byID := map[string]*Server{}
-	complete := 0 // the number of servers that have sent both responses
-	err := requestAll(ctx, nc, map[string]string{
-		"$SYS.REQ.SERVER.PING.VARZ":   "",
-		"$SYS.REQ.ACCOUNT.PING.STATZ": `{"include_unused":true}`,
-	}, func(resp serverResponse[response]) (enough bool) {
-		if resp.Server.ID == "" || resp.Data == nil {
-			return false
-		}
-		s := byID[resp.Server.ID]
-		if s == nil {
-			s = &Server{Name: resp.Server.Name, ID: resp.Server.ID, Connections: -1} // -1 until STATZ arrives
-			byID[s.ID] = s
-		}
-
-		if resp.Data.ConfigLoadTime != nil { // a VARZ response
-			s.ConfigLoadTime = *resp.Data.ConfigLoadTime
-			s.Cluster = resp.Data.Cluster.Name
-			s.MaxPayload = resp.Data.MaxPayload
-		} else if resp.Data.Accounts != nil { // a STATZ response; count only the accounts of users and applications
-			s.Connections = 0
-			for _, account := range resp.Data.Accounts {
-				if _, isApp := bus.AppAccountOf(account.Name); isApp || account.Name == UserAccount {
-					s.Connections += account.Connections
-				}
-			}
-		}
-
-		if !s.ConfigLoadTime.IsZero() && s.Connections >= 0 {
-			complete++
-		}
-		return expected > 0 && complete == expected
-	})
+	reports, err := collectServerReports(ctx, nc, expected)
 	if err != nil {
 		return nil, err
 	}
-	if complete < max(expected, 1) || complete < len(byID) {
-		return nil, bus.E(bus.Unavailable, "only %d of %d servers answered", complete,
-			max(expected, len(byID), 1)).WithHint("unibusctl cluster status")
-	}
 
-	var servers []Server
-	for _, s := range byID {
-		servers = append(servers, *s)
+	servers := reports.complete()
+	if required := max(expected, len(reports), 1); len(servers) < required {
+		return nil, bus.E(bus.Unavailable, "only %d of %d servers answered", len(servers), required).
+			WithHint("unibusctl cluster status")
 	}
 	slices.SortFunc(servers, func(a, b Server) int { return cmp.Compare(a.Name, b.Name) })
 	return servers, nil
+}
+
+// serverReport is what has arrived of one server's VARZ and STATZ responses.
+type serverReport struct {
+	Server
+	hasVarz, hasStatz bool
+}
+
+// serverReports holds the reports by server ID.
+type serverReports map[string]serverReport
+
+// complete returns the servers that have sent both responses.
+func (r serverReports) complete() (servers []Server) {
+	for _, report := range r {
+		if report.hasVarz && report.hasStatz {
+			servers = append(servers, report.Server)
+		}
+	}
+	return servers
+}
+
+// collectServerReports asks all servers for VARZ and STATZ, until the expected number have sent both or 2 s have passed.
+func collectServerReports(ctx context.Context, nc *nats.Conn, expected int) (serverReports, error) {
+	type varzOrStatz struct {
+		Varz
+		AccountStatz
+	}
+	varz := Request{Subject: pingPrefix + "VARZ"}
+	statz := Request{"$SYS.REQ.ACCOUNT.PING.STATZ", `{"include_unused":true}`}
+
+	reports := serverReports{}
+	for resp, err := range askAll[varzOrStatz](ctx, nc, varz, statz) {
+		if err != nil {
+			return nil, err
+		}
+		if resp.Server.ID == "" || resp.Data == nil {
+			continue
+		}
+
+		report := reports[resp.Server.ID]
+		report.Name, report.ID = resp.Server.Name, resp.Server.ID
+		switch data := resp.Data; {
+		case !data.ConfigLoadTime.IsZero():
+			report.hasVarz = true
+			report.ConfigLoadTime = data.ConfigLoadTime
+			report.Cluster = data.Cluster.Name
+			report.MaxPayload = data.MaxPayload
+		case data.Accounts != nil:
+			report.hasStatz = true
+			report.Connections = data.userConnections()
+		}
+		reports[resp.Server.ID] = report
+
+		if expected > 0 && len(reports.complete()) == expected {
+			break
+		}
+	}
+	return reports, nil
 }
 
 // Route is a cluster connection between the servers with the IDs Server and Remote. A new connection between the same servers
@@ -168,60 +169,59 @@ type Route struct {
 func Routes(ctx context.Context, nc *nats.Conn, expected int) (map[Route]bool, error) {
 	answered := map[string]bool{}
 	routes := map[Route]bool{}
-	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.ROUTEZ": ""}, func(resp serverResponse[Routez]) (enough bool) {
+	for resp, err := range askAll[Routez](ctx, nc, Request{Subject: pingPrefix + "ROUTEZ"}) {
+		if err != nil {
+			return routes, err
+		}
 		if resp.Server.ID == "" || resp.Data == nil {
-			return false
+			continue
 		}
 		answered[resp.Server.ID] = true
 		for _, r := range resp.Data.Routes {
 			routes[Route{resp.Server.ID, r.RemoteID, r.Number}] = true
 		}
-		return len(answered) == expected
-	})
+		if len(answered) == expected {
+			break
+		}
+	}
 
-	if err == nil && len(answered) < expected {
-		err = bus.E(bus.Unavailable, "only %d of %d servers listed their routes", len(answered),
+	if len(answered) < expected {
+		return routes, bus.E(bus.Unavailable, "only %d of %d servers listed their routes", len(answered),
 			expected).WithHint("unibusctl cluster status")
 	}
-	return routes, err
+	return routes, nil
 }
 
 // Replicas returns the state of each server's own replica of a stream, keyed by server name. It waits until the
 // expected number of replicas have been reported, or for at most 2 s, so the result may have fewer entries.
 func Replicas(ctx context.Context, nc *nats.Conn, account, stream string, expected int) (map[string]ReplicaState, error) {
 	replicas := map[string]ReplicaState{}
-	err := requestAll(ctx, nc, map[string]string{
-		"$SYS.REQ.SERVER.PING.JSZ": `{"account":"` + account + `","streams":true}`,
-	}, func(resp serverResponse[Jsz]) (enough bool) {
-		if resp.Data == nil {
-			return false
+	request := JszRequest{Account: account, Streams: true}
+	for resp, err := range askAll[Jsz](ctx, nc, request.To(pingPrefix+"JSZ")) {
+		if err != nil {
+			return replicas, err
 		}
-		for _, details := range resp.Data.Accounts {
-			for _, s := range details.Streams {
-				if details.Name == account && s.Name == stream {
-					replicas[resp.Server.Name] = s.State.ReplicaState
-				}
+		if resp.Data == nil {
+			continue
+		}
+		for _, s := range resp.Data.StreamsOf(account) {
+			if s.Name == stream {
+				replicas[resp.Server.Name] = s.Counts()
 			}
 		}
-		return len(replicas) == expected
-	})
-	return replicas, err
+		if len(replicas) == expected {
+			break
+		}
+	}
+	return replicas, nil
 }
 
 // ReplicasByServer returns the state of every stream replica of unibus, keyed by server name and then by stream name.
 // It waits until the expected number of servers have responded, or for at most 2 s, so the result may have fewer
 // entries.
 func ReplicasByServer(ctx context.Context, nc *nats.Conn, expected int) (map[string]map[string]ReplicaState, error) {
-	replicas := map[string]map[string]ReplicaState{}
-	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.JSZ": `{"accounts":true,"streams":true}`},
-		func(resp serverResponse[Jsz]) (enough bool) {
-			if resp.Data == nil {
-				return false
-			}
-			replicas[resp.Server.Name] = resp.Data.Replicas()
-			return len(replicas) == expected
-		})
-	return replicas, err
+	request := JszRequest{AllAccounts: true, Streams: true}
+	return askEach(ctx, nc, request.To(pingPrefix+"JSZ"), expected, (*Jsz).Replicas)
 }
 
 // StoreFaults returns the storage faults that each server's health check reports, keyed by server name. A replica that
@@ -241,54 +241,11 @@ func AppFaults(ctx context.Context, nc *nats.Conn, expected int) (map[string][]S
 // requestFaults asks all servers for their detailed health, and returns the faults that selectFaults picks from each
 // response, by server name. It waits until the expected number of servers have responded, or for at most 2 s.
 func requestFaults(ctx context.Context, nc *nats.Conn, expected int, selectFaults func(healthResponse) []StoreFault) (map[string][]StoreFault, error) {
-	faults := map[string][]StoreFault{}
-	err := requestAll(ctx, nc, map[string]string{"$SYS.REQ.SERVER.PING.HEALTHZ": `{"details":true}`},
-		func(resp serverResponse[healthResponse]) (enough bool) {
-			if resp.Data == nil {
-				return false
-			}
-			// Ignore errors about consumers. Clients create and delete them all the time, so a missing one is no fault.
-			resp.Data.Errors = slices.DeleteFunc(resp.Data.Errors, func(e healthError) bool { return e.Type == "CONSUMER" })
-			faults[resp.Server.Name] = selectFaults(*resp.Data)
-			return len(faults) == expected
-		})
-	return faults, err
-}
-
-// requestAll sends requests, a map from subject to body, to all servers. It calls onResponse with every readable
-// response, until that returns true or responseTimeout passes. The timeout isn't an error.
-func requestAll[T any](ctx context.Context, nc *nats.Conn, requests map[string]string, onResponse func(serverResponse[T]) (enough bool)) error {
-	inbox := nc.NewInbox()
-	sub, err := nc.ChanSubscribe(inbox, make(chan *nats.Msg, responseBufferSize))
-	if err == nil {
-		defer func() { _ = sub.Unsubscribe() }()
-	}
-	for subject, body := range requests {
-		if err == nil {
-			err = nc.PublishRequest(subject, inbox, []byte(body))
-		}
-	}
-	if err != nil {
-		return bus.E(bus.Unavailable, "no request can be sent to the servers: %w", err)
-	}
-
-	waitCtx, cancel := context.WithTimeout(ctx, responseTimeout)
-	defer cancel()
-	openRequests := len(requests)
-	for {
-		m, err := sub.NextMsgWithContext(waitCtx)
-		if errors.Is(err, nats.ErrNoResponders) && openRequests > 1 { // the other requests may still be answered
-			openRequests--
-			continue
-		}
-		if err != nil {
-			return ctx.Err() // nil if only our own timeout has passed
-		}
-		var resp serverResponse[T]
-		if json.Unmarshal(m.Data, &resp) == nil && onResponse(resp) {
-			return nil
-		}
-	}
+	return askEach(ctx, nc, Request{pingPrefix + "HEALTHZ", `{"details":true}`}, expected, func(health *healthResponse) []StoreFault {
+		// Ignore errors about consumers. Clients create and delete them all the time, so a missing one is no fault.
+		health.Errors = slices.DeleteFunc(health.Errors, func(e healthError) bool { return e.Type == "CONSUMER" })
+		return selectFaults(*health)
+	})
 }
 
 // PeerID returns the JetStream peer ID of the server with the given name (nats-server events.go, getHash). Servers may know a
@@ -338,16 +295,13 @@ func RemovePeer(ctx context.Context, nc *nats.Conn, name string) error {
 // success.
 func parseRemoveResponse(name string, data []byte) error {
 	var response struct {
-		Success bool `json:"success"`
-		Error   *struct {
-			Code        int    `json:"err_code"`
-			Description string `json:"description"`
-		} `json:"error"`
+		Success bool         `json:"success"`
+		Error   *jsapi.Error `json:"error"`
 	}
 	switch err := json.Unmarshal(data, &response); {
 	case err != nil:
 		return bus.E(bus.Internal, "the servers gave an unreadable answer: %.80q", data)
-	case response.Error != nil && response.Error.Code == errCodeNotMember:
+	case response.Error != nil && response.Error.ErrCode == errCodeNotMember:
 		return bus.E(bus.NotFound, "node %s is not a member of the cluster: it never was, or it was removed",
 			name).WithHint("unibusctl cluster status --direct")
 	case response.Error != nil:

@@ -2,9 +2,9 @@ package node
 
 import (
 	"context"
-	"encoding/json"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/services/membership/internal/node/reporting"
 )
 
@@ -43,26 +43,11 @@ func (c *appCollector) measureReservations(ctx context.Context) accountReservati
 	return byAccount
 }
 
-// sumReplicas adds up the storage of replicas, given as JetStream stream info. A stream with max_bytes counts with that
-// limit, and any other with its current size. It returns nil if any replica can't be parsed.
-func sumReplicas(replicas []json.RawMessage) *bus.AppReservations {
+// sumReplicas adds up the storage of replicas. A stream with max_bytes counts with that limit, and any other with its
+// current size.
+func sumReplicas(replicas []sys.JszStream) *bus.AppReservations {
 	var sum bus.AppReservations
-	for _, raw := range replicas {
-		var r struct {
-			Config struct {
-				Storage   string `json:"storage"`
-				Retention string `json:"retention"`
-				Discard   string `json:"discard"`
-				MaxBytes  int64  `json:"max_bytes"`
-			} `json:"config"`
-			State struct {
-				Bytes int64 `json:"bytes"`
-			} `json:"state"`
-		}
-		if json.Unmarshal(raw, &r) != nil {
-			return nil
-		}
-
+	for _, r := range replicas {
 		total := &sum.Disk
 		if r.Config.Storage == "memory" {
 			total = &sum.Memory

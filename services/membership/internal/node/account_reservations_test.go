@@ -2,41 +2,41 @@ package node
 
 import (
 	"encoding/json"
-	"fmt"
 	"testing"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // A stream reserves its max_bytes, and is filling only if it is not meant to be full.
 func TestSumReplicas(t *testing.T) {
-	replica := func(storage, retention, discard string, maxBytes, bytes int) json.RawMessage {
-		return fmt.Appendf(nil, `{"config":{"storage":%q,"retention":%q,"discard":%q,"max_bytes":%d},"state":{"bytes":%d}}`,
-			storage, retention, discard, maxBytes, bytes)
+	replica := func(storage, retention, discard string, maxBytes, bytes int64) sys.JszStream {
+		var s sys.JszStream
+		s.Config = jsapi.StreamConfig{Storage: storage, Retention: retention, Discard: discard, MaxBytes: maxBytes}
+		s.State.Bytes = bytes
+		return s
 	}
 	for what, c := range map[string]struct {
-		replicas []json.RawMessage
+		replicas []sys.JszStream
 		want     bus.AppReservations
 	}{
 		"full logs, and a stream without a limit": {
-			[]json.RawMessage{replica("file", "limits", "old", 100, 100), replica("file", "limits", "old", 50, 0), replica("file", "limits", "new", -1, 7)},
+			[]sys.JszStream{replica("file", "limits", "old", 100, 100), replica("file", "limits", "old", 50, 0), replica("file", "limits", "new", -1, 7)},
 			bus.AppReservations{Disk: bus.AppReservation{Reserved: 150, Unreserved: 7}},
 		},
 		"buckets": {
-			[]json.RawMessage{replica("file", "limits", "new", 100, 80), replica("memory", "limits", "new", 10, 9)},
+			[]sys.JszStream{replica("file", "limits", "new", 100, 80), replica("memory", "limits", "new", 10, 9)},
 			bus.AppReservations{Disk: bus.AppReservation{Reserved: 100}, Memory: bus.AppReservation{Reserved: 10, Filling: true}},
 		},
 		"a work queue": {
-			[]json.RawMessage{replica("file", "workqueue", "old", 100, 81)},
+			[]sys.JszStream{replica("file", "workqueue", "old", 100, 81)},
 			bus.AppReservations{Disk: bus.AppReservation{Reserved: 100, Filling: true}},
 		},
 	} {
 		if got := sumReplicas(c.replicas); got == nil || *got != c.want {
 			t.Errorf("%s: %+v", what, got)
 		}
-	}
-	if got := sumReplicas([]json.RawMessage{[]byte(`{"config":[]}`)}); got != nil {
-		t.Errorf("an unreadable replica: %+v", got)
 	}
 }
 

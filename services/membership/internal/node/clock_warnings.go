@@ -43,10 +43,10 @@ func (n *Node) ClockFault() bus.NodeFault {
 
 // expiringStream is a local replica of a stream that has a max_age or allows per-message TTLs.
 type expiringStream struct {
-	Name    string            `json:"name"`
-	Config  jsapi.Removal     `json:"config"`
-	State   jsapi.StreamState `json:"state"`
-	Cluster jsapi.Cluster     `json:"cluster"`
+	Name    string // ACCOUNT/STREAM in an application account
+	Config  jsapi.Removal
+	State   jsapi.StreamState
+	Cluster jsapi.Cluster
 }
 
 // listExpiringStreams returns the local replicas in which a wrong clock could expire messages too early, sorted by
@@ -56,23 +56,14 @@ func listExpiringStreams(ctx context.Context, server *sys.Monitor) (streams []ex
 	ctx, cancel := context.WithTimeout(ctx, reporting.CheckTimeout)
 	defer cancel()
 
-	var jsz struct {
-		Accounts []struct {
-			Name    string           `json:"name"`
-			Streams []expiringStream `json:"stream_detail"`
-		} `json:"account_details"`
-	}
-	err = server.Read(ctx, "/jsz?accounts=true&streams=true&config=true", &jsz)
-
+	jsz, err := server.ReadJsz(ctx, sys.JszRequest{AllAccounts: true, Streams: true, Configs: true})
 	for _, a := range jsz.Accounts {
+		_, isApp := bus.AppAccountOf(a.Name)
 		for _, s := range a.Streams {
-			hasExpiry := s.Config.MaxAge > 0
-			if account, isApp := bus.AppAccountOf(a.Name); isApp {
-				s.Name = bus.AppStream{Account: account, Name: s.Name}.FullName()
-				hasExpiry = hasExpiry || s.Config.AllowTTL
-			}
-			if hasExpiry && s.Name != stream.Name(stream.Nonces) {
-				streams = append(streams, s)
+			name := a.FullName(s.Name)
+			hasExpiry := s.Config.MaxAge > 0 || (isApp && s.Config.AllowTTL)
+			if hasExpiry && name != stream.Name(stream.Nonces) {
+				streams = append(streams, expiringStream{Name: name, Config: s.Config.Removal, State: s.State, Cluster: s.Cluster})
 			}
 		}
 	}

@@ -170,7 +170,7 @@ func (c *statsCollector) ledStreams(jsz *sys.Jsz) (count int, fullest []bus.Node
 			}
 			count++
 			if s.Config.MaxBytes > 0 && !c.isArchived(s.Name) {
-				fullest = append(fullest, bus.NodeStream{Stream: s.Name, Bytes: s.State.Bytes, MaxBytes: uint64(s.Config.MaxBytes)})
+				fullest = append(fullest, bus.NodeStream{Stream: s.Name, Bytes: s.Bytes(), MaxBytes: uint64(s.Config.MaxBytes)})
 			}
 		}
 	}

@@ -35,7 +35,7 @@ func accountLogin(ctx context.Context, a *cmdutil.App, live *admin.Live, seed st
 		Replicas: func(ctx context.Context, account bus.AppAccount) (map[string][]appstream.Replica, error) { // each node's replicas of the account's streams
 			return backup.AccountReplicas(ctx, live.View, account)
 		},
-		Holdings: func(ctx context.Context, account bus.AppAccount) (map[string]map[string]appstream.Holding, error) { // like Replicas, but with the consumers
+		Holdings: func(ctx context.Context, account bus.AppAccount) (map[string]map[string]sys.JszStream, error) { // like Replicas, but with the consumers
 			return backup.AccountHoldings(ctx, live.View, account)
 		},
 		DescribeLoss: newLossDescriber(ctx, live.Conn),

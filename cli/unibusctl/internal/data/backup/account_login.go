@@ -24,7 +24,7 @@ type AccountLogin struct {
 	// Replicas returns each responding server's replicas of an account's streams, by node. It is nil in a drill.
 	Replicas func(context.Context, bus.AppAccount) (map[string][]appstream.Replica, error)
 	// Holdings is like Replicas, but includes the consumers. Only a restore needs it.
-	Holdings func(context.Context, bus.AppAccount) (map[string]map[string]appstream.Holding, error)
+	Holdings func(context.Context, bus.AppAccount) (map[string]map[string]sys.JszStream, error)
 	// DescribeLoss says why a stream whose only replica is on the given node may have lost messages, or returns "" if
 	// that node has inspected its store and found no loss. Only a backup needs it.
 	DescribeLoss func(stream bus.AppStream, node string) string
@@ -36,8 +36,8 @@ func (l AccountLogin) client(account bus.AppAccount) *streamio.Client {
 
 // AccountHoldings returns each server's own state of an account's streams and consumers, by node and stream name. It
 // retries until at least one server responds.
-func AccountHoldings(ctx context.Context, view *lease.View, account bus.AppAccount) (byNode map[string]map[string]appstream.Holding, err error) {
-	byNode, err = askUntilOneResponds(ctx, view, func(nodes []string) (map[string]map[string]appstream.Holding, error) {
+func AccountHoldings(ctx context.Context, view *lease.View, account bus.AppAccount) (byNode map[string]map[string]sys.JszStream, err error) {
+	byNode, err = askUntilOneResponds(ctx, view, func(nodes []string) (map[string]map[string]sys.JszStream, error) {
 		return appstream.Holdings(ctx, sys.AppSurvey{Conn: view.Config().Conn, Nodes: nodes}, account)
 	})
 	if err != nil {

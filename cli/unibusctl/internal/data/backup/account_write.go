@@ -11,8 +11,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/data/streamio"
 	"unibus.internal/cli/unibusctl/internal/longwork"
 	"unibus.internal/internal/account/applimit"
-	"unibus.internal/internal/natsd/appstream"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/sys"
 	"unibus.internal/internal/wording"
 )
 
@@ -292,7 +292,7 @@ func (r *accountRestorer) compareReplicas(ctx context.Context, jobs []*streamJob
 // sumRestored returns how many bytes of the jobs' streams all servers store together, as a measure of progress. byNode
 // has each node's replicas by stream name. A replica counts for at most its size in the backup, because a stream with
 // sources may have grown since.
-func sumRestored(jobs []*streamJob, byNode map[string]map[string]appstream.Holding) (bytes int64) {
+func sumRestored(jobs []*streamJob, byNode map[string]map[string]sys.JszStream) (bytes int64) {
 	for _, streams := range byNode {
 		for _, j := range jobs {
 			bytes += min(streams[j.name()].State.Bytes, j.Bytes)

@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/internal/natsd/appstream"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/sys"
 )
 
 func TestRestoreWaitsForEachReplicaThatAnswers(t *testing.T) {
@@ -29,23 +29,23 @@ func TestRestoreWaitsForEachReplicaThatAnswers(t *testing.T) {
 
 func TestEachReplicaMustBeWhole(t *testing.T) {
 	for name, c := range map[string]struct {
-		edit    func(*appstream.Holding)
+		edit    func(*sys.JszStream)
 		isWhole bool
 	}{
-		"equal":             {func(*appstream.Holding) {}, true},
-		"ahead by a source": {func(h *appstream.Holding) { h.State = jsapi.StreamState{Messages: 12, LastSeq: 12} }, true},
-		"copying":           {func(h *appstream.Holding) { h.State = jsapi.StreamState{Messages: 9, LastSeq: 9} }, false},
-		"emptied":           {func(h *appstream.Holding) { h.State.Messages = 0 }, false},
-		"another identity":  {func(h *appstream.Holding) { h.Created = time.Unix(1, 0) }, false},
-		"a lost position":   {func(h *appstream.Holding) { h.Consumers = []jsapi.ConsumerInfo{{Name: "c"}} }, false},
+		"equal":             {func(*sys.JszStream) {}, true},
+		"ahead by a source": {func(h *sys.JszStream) { h.State = jsapi.StreamState{Messages: 12, LastSeq: 12} }, true},
+		"copying":           {func(h *sys.JszStream) { h.State = jsapi.StreamState{Messages: 9, LastSeq: 9} }, false},
+		"emptied":           {func(h *sys.JszStream) { h.State.Messages = 0 }, false},
+		"another identity":  {func(h *sys.JszStream) { h.Created = time.Unix(1, 0) }, false},
+		"a lost position":   {func(h *sys.JszStream) { h.Consumers = []jsapi.ConsumerInfo{{Name: "c"}} }, false},
 	} {
 		w := testWriter(t, "")
 		at := jsapi.Position{Delivered: pair(3, 3)}
 		w.plannedStates = map[string]jsapi.ConsumerState{"c": {Position: at}}
-		good := appstream.Holding{State: jsapi.StreamState{Messages: 10, LastSeq: 10}, Consumers: []jsapi.ConsumerInfo{{Name: "c", Position: at}}}
+		good := sys.JszStream{State: jsapi.StreamState{Messages: 10, LastSeq: 10}, Consumers: []jsapi.ConsumerInfo{{Name: "c", Position: at}}}
 		third := good
 		c.edit(&third)
-		if err := w.CompareReplicas(map[string]map[string]appstream.Holding{"n1": {"S": good}, "n2": {"S": good}, "n3": {"S": third}}); (err == nil) != c.isWhole {
+		if err := w.CompareReplicas(map[string]map[string]sys.JszStream{"n1": {"S": good}, "n2": {"S": good}, "n3": {"S": third}}); (err == nil) != c.isWhole {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -13,18 +13,13 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/deploy"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
+	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 )
 
 // This file handles data that this release can't serve until `cluster convert` has run. A running cluster is left alone.
 // A stopped one is started, because the conversion needs its servers, and its services then wait.
-
-// streamConfig has the fields of a stream's configuration that show its storage format level.
-type streamConfig struct {
-	Name     string
-	Metadata map[string]string
-}
 
 // needsConversion reports whether the local nodes have data at a storage format level that must be converted.
 func (c *Cluster) needsConversion(ctx context.Context) bool {
@@ -48,7 +43,7 @@ func (c *Cluster) readLevel(ctx context.Context) (highest stream.Level) {
 }
 
 // readUsersStream returns the configuration of a node's users stream, or the zero value if it is unknown.
-func (c *Cluster) readUsersStream(ctx context.Context, n inventory.Node) (users streamConfig) {
+func (c *Cluster) readUsersStream(ctx context.Context, n inventory.Node) (users jsapi.StreamConfig) {
 	name := stream.Name(stream.Users)
 	data, err := os.ReadFile(c.usersStreamFile(n.Name))
 	if err != nil || json.Unmarshal(data, &users) == nil || !c.isRunning(n.Name, natsServer) {
@@ -58,20 +53,14 @@ func (c *Cluster) readUsersStream(ctx context.Context, n inventory.Node) (users 
 	// The store is encrypted, so only its server can read it.
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	var jsz struct {
-		Accounts []struct {
-			Streams []struct{ Config streamConfig } `json:"stream_detail"`
-		} `json:"account_details"`
-	}
 	monitor, err := monitorOf(n)
-	if err != nil || monitor.Read(ctx, "/jsz?acc=CTRL&streams=true&config=true", &jsz) != nil {
+	if err != nil {
 		return users
 	}
-	for _, account := range jsz.Accounts {
-		for _, s := range account.Streams {
-			if s.Config.Name == name {
-				return s.Config
-			}
+	streams, _ := monitor.Streams(ctx, "CTRL") // on error, the configuration stays unknown
+	for _, s := range streams {
+		if s.Config.Name == name {
+			return s.Config
 		}
 	}
 	return users

@@ -17,7 +17,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/natsd/appstream"
 	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
@@ -110,16 +109,6 @@ func Balance(ctx context.Context, c *term.Console, reach nodes.Reach, busSeed st
 	return result, moveErr
 }
 
-// leadersJsz is the part of a server's JSZ response that says who leads each stream.
-type leadersJsz struct {
-	Accounts []struct {
-		Streams []struct {
-			Name  string        `json:"name"`
-			Group jsapi.Cluster `json:"cluster"`
-		} `json:"stream_detail"`
-	} `json:"account_details"`
-}
-
 // listLeaders returns every stream that has a leader, in unibus's own accounts and the application accounts, sorted by
 // account. It fails if any server doesn't respond.
 func listLeaders(ctx context.Context, servers sys.AppSurvey) (streams []*ledStream, err error) {
@@ -136,7 +125,7 @@ func listLeaders(ctx context.Context, servers sys.AppSurvey) (streams []*ledStre
 	}
 
 	for _, account := range slices.Sorted(maps.Keys(accounts)) {
-		byNode, err := appstream.AskServers[leadersJsz](ctx, servers, fmt.Sprintf(`{"account":%q,"streams":true}`, account))
+		byNode, err := servers.Jsz(ctx, sys.JszRequest{Account: account, Streams: true})
 		if err != nil {
 			return nil, err
 		}
@@ -147,7 +136,7 @@ func listLeaders(ctx context.Context, servers sys.AppSurvey) (streams []*ledStre
 				return nil, bus.E(bus.Unavailable, "node %s does not answer, and stream leaders can only be moved while all nodes are running",
 					node).WithHint("unibusctl cluster status")
 			}
-			streams = append(streams, jsz.ledBy(node, account)...)
+			streams = append(streams, ledBy(node, account, jsz)...)
 		}
 	}
 	return streams, nil
@@ -155,21 +144,19 @@ func listLeaders(ctx context.Context, servers sys.AppSurvey) (streams []*ledStre
 
 // ledBy returns the streams that node leads according to j, its own JSZ response, sorted by name. Each stream's
 // candidates for leadership are the node and its current followers.
-func (j leadersJsz) ledBy(node, account string) (streams []*ledStream) {
-	for _, a := range j.Accounts {
-		for _, s := range a.Streams {
-			if s.Group.Leader != node {
-				continue
-			}
-
-			led := &ledStream{account: account, name: s.Name, leader: node, candidates: []string{node}}
-			for _, f := range s.Group.Replicas {
-				if f.Current {
-					led.candidates = append(led.candidates, f.Node)
-				}
-			}
-			streams = append(streams, led)
+func ledBy(node, account string, j *sys.Jsz) (streams []*ledStream) {
+	for _, s := range j.StreamsOf(account) {
+		if s.Cluster.Leader != node {
+			continue
 		}
+
+		led := &ledStream{account: account, name: s.Name, leader: node, candidates: []string{node}}
+		for _, f := range s.Cluster.Replicas {
+			if f.Current {
+				led.candidates = append(led.candidates, f.Node)
+			}
+		}
+		streams = append(streams, led)
 	}
 
 	slices.SortFunc(streams, func(a, b *ledStream) int { return cmp.Compare(a.name, b.name) })

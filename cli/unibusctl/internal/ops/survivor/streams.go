@@ -5,21 +5,18 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"time"
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
+	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // requestTimeout limits one request for a server's streams.
 const requestTimeout = 20 * time.Second
-
-// memoryGroupPattern matches the name of a memory stream's Raft group. Asking for the streams' configurations instead
-// would let applications make the response as large as they like.
-var memoryGroupPattern = regexp.MustCompile(`^S-R[0-9]+M-`)
 
 // serverStore describes one server's replicas, in all accounts.
 type serverStore struct {
@@ -30,11 +27,7 @@ type serverStore struct {
 
 // replica is one server's copy of a stream.
 type replica struct {
-	Messages  uint64    `json:"messages"`
-	FirstSeq  uint64    `json:"first_seq"`
-	FirstTime time.Time `json:"first_ts"`
-	LastSeq   uint64    `json:"last_seq"`
-	LastTime  time.Time `json:"last_ts"`
+	jsapi.StreamState
 
 	isInMemory bool
 	isApp      bool     // it belongs to an application account
@@ -53,8 +46,10 @@ func readStore(ctx context.Context, reach nodes.Reach, n inventory.Node) (server
 	}
 	defer nc.Close()
 
-	const request = `{"accounts":true,"streams":true,"raft":true,"limit":1000000}` // the limit is for accounts
-	response, err := nc.RequestWithContext(ctx, "$SYS.REQ.SERVER."+nc.ConnectedServerId()+".JSZ", []byte(request))
+	// Asking for the streams' configurations would let applications make the response as large as they like.
+	request := sys.JszRequest{AllAccounts: true, MaxAccounts: 1_000_000, Streams: true, RaftGroups: true}.
+		To("$SYS.REQ.SERVER." + nc.ConnectedServerId() + ".JSZ")
+	response, err := nc.RequestWithContext(ctx, request.Subject, []byte(request.Body))
 	if err != nil {
 		return serverStore{}, bus.E(bus.Unavailable, "the server of %s did not list its streams: %w", n.Name, err)
 	}
@@ -63,44 +58,18 @@ func readStore(ctx context.Context, reach nodes.Reach, n inventory.Node) (server
 
 // parseStore decodes a server's response to a JSZ request.
 func parseStore(data []byte) (serverStore, error) {
-	var response struct {
-		Data *struct {
-			Now      time.Time `json:"now"`
-			Disabled bool      `json:"disabled"`
-			Accounts []struct {
-				Name    string `json:"name"`
-				Streams []struct {
-					Name    string  `json:"name"`
-					Group   string  `json:"stream_raft_group"`
-					State   replica `json:"state"`
-					Cluster struct {
-						Replicas []struct {
-							Name string `json:"name"`
-						} `json:"replicas"`
-					} `json:"cluster"`
-				} `json:"stream_detail"`
-			} `json:"account_details"`
-		} `json:"data"`
-	}
+	var response sys.Response[sys.Jsz]
 	if err := json.Unmarshal(data, &response); err != nil || response.Data == nil {
 		return serverStore{}, bus.E(bus.Unavailable, "a server sent no readable list of its streams: %.80q", data)
 	}
 
-	store := serverStore{isDisabled: response.Data.Disabled, readAt: response.Data.Now, replicas: map[string]replica{}}
+	store := serverStore{isDisabled: response.Data.IsDisabled, readAt: response.Data.Now, replicas: map[string]replica{}}
 	for _, account := range response.Data.Accounts {
-		appAccount, isApp := bus.AppAccountOf(account.Name)
+		_, isApp := bus.AppAccountOf(account.Name)
 		for _, s := range account.Streams {
-			name := s.Name
-			if isApp {
-				name = bus.AppStream{Account: appAccount, Name: s.Name}.FullName()
+			store.replicas[account.FullName(s.Name)] = replica{
+				StreamState: s.State, isApp: isApp, isInMemory: s.IsInMemory(), peers: s.Cluster.PeerNames(),
 			}
-
-			s.State.isApp = isApp
-			s.State.isInMemory = memoryGroupPattern.MatchString(s.Group)
-			for _, peer := range s.Cluster.Replicas {
-				s.State.peers = append(s.State.peers, peer.Name)
-			}
-			store.replicas[name] = s.State
 		}
 	}
 	return store, nil

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // Messages wait in a queue on the stream's leader until it stores them. At either of these limits, nats-server drops
@@ -28,21 +29,14 @@ const queueNameSuffix = "' messages"
 
 var queueNamePattern = regexp.MustCompile(`^\[ACC:(\S+)\] stream '([^ ]+)` + queueNameSuffix + `$`)
 
-// serverQueue is one of a server's internal queues. A stream takes all pending messages at once, and they count as in
-// progress until it has stored the last one. InProgress is therefore the queue's length at that moment.
-type serverQueue struct {
-	Pending    int `json:"pending"`
-	InProgress int `json:"in_progress"`
-}
-
-func (m monitorSource) queues(ctx context.Context) (queues map[string]serverQueue, err error) {
+func (m monitorSource) queues(ctx context.Context) (queues map[string]sys.Queue, err error) {
 	err = m.monitor.Read(ctx, "/ipqueuesz?queues="+url.QueryEscape(queueNameSuffix), &queues)
 	return queues, err
 }
 
 // recordQueueLengths passes the lengths of the server's stream queues to the pollers of the streams' accounts. A large
 // account isn't polled in every round, so its poller keeps the maximum.
-func (w *Watcher) recordQueueLengths(queues map[string]serverQueue) {
+func (w *Watcher) recordQueueLengths(queues map[string]sys.Queue) {
 	for name, q := range queues {
 		match := queueNamePattern.FindStringSubmatch(name)
 		if match == nil {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/natsd/sys"
 )
 
 const ordersQueue = "[ACC:APP_shop] stream 'ORDERS' messages"
@@ -25,28 +26,28 @@ func TestOverload(t *testing.T) {
 	const dropped = "has dropped messages"
 	for _, c := range []struct {
 		name   string
-		queue  serverQueue
+		queue  sys.Queue
 		size   int64
 		losses string
 		want   string
 	}{
-		{ordersQueue, serverQueue{9999, 9999}, 100, "", ""},
-		{ordersQueue, serverQueue{10_000, 0}, 100, "", "up to 10000 messages"},
-		{ordersQueue, serverQueue{60_000, 70_000}, 100, "", "up to 70000 messages"},
-		{ordersQueue, serverQueue{100_000, 5}, 100, "", dropped},
-		{ordersQueue, serverQueue{0, 100_000}, 100, "", dropped},
-		{ordersQueue, serverQueue{63, 0}, 1 << 20, "", ""},
-		{ordersQueue, serverQueue{64, 0}, 1 << 20, "", "up to 64 messages"},
-		{ordersQueue, serverQueue{100_000, 0}, 100, "intended", ""},
-		{"[ACC:APP_stats] stream 'ORDERS' messages", serverQueue{100_000, 0}, 100, "", ""},
-		{"[ACC:APP_shop] stream 'ORDERS' acks", serverQueue{100_000, 0}, 100, "", ""},
+		{ordersQueue, sys.Queue{9999, 9999}, 100, "", ""},
+		{ordersQueue, sys.Queue{10_000, 0}, 100, "", "up to 10000 messages"},
+		{ordersQueue, sys.Queue{60_000, 70_000}, 100, "", "up to 70000 messages"},
+		{ordersQueue, sys.Queue{100_000, 5}, 100, "", dropped},
+		{ordersQueue, sys.Queue{0, 100_000}, 100, "", dropped},
+		{ordersQueue, sys.Queue{63, 0}, 1 << 20, "", ""},
+		{ordersQueue, sys.Queue{64, 0}, 1 << 20, "", "up to 64 messages"},
+		{ordersQueue, sys.Queue{100_000, 0}, 100, "intended", ""},
+		{"[ACC:APP_stats] stream 'ORDERS' messages", sys.Queue{100_000, 0}, 100, "", ""},
+		{"[ACC:APP_shop] stream 'ORDERS' acks", sys.Queue{100_000, 0}, 100, "", ""},
 	} {
 		tr := newTrio(t)
 		tr.replicate("n1")
 		leader := tr.servers["n1"]
 		leader.held.Streams[0].State.Bytes = 5 * c.size
 		leader.held.Streams[0].Config.Metadata.Losses = c.losses
-		leader.queued = map[string]serverQueue{c.name: c.queue}
+		leader.queued = map[string]sys.Queue{c.name: c.queue}
 		tr.run(1, trioNodes...)
 		item := overloadItem(tr.watchers["n2"])
 		if (item.What == "") != (c.want == "") || !strings.Contains(item.What, c.want) || item.Urgent != (c.want == dropped) {
@@ -59,7 +60,7 @@ func TestOverload(t *testing.T) {
 func TestOverloadIsRemembered(t *testing.T) {
 	tr := newTrio(t)
 	tr.replicate("n1")
-	tr.servers["n1"].queued = map[string]serverQueue{ordersQueue: {Pending: 100_000}}
+	tr.servers["n1"].queued = map[string]sys.Queue{ordersQueue: {Pending: 100_000}}
 	tr.run(1, trioNodes...)
 	if sent := tr.watchers["n1"].pollers["shop"].lastPoll.Streams[0].Condition; sent != bus.AppOK {
 		t.Errorf("the reading has the condition %s", sent)

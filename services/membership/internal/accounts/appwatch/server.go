@@ -135,7 +135,7 @@ type statsSource interface {
 	// account reads one account. It returns errTooLarge if the response exceeds maxResponseBytes, or errNoJetStream.
 	account(ctx context.Context, name bus.AppAccount, withConsumers bool) (serverAccount, error)
 	// queues returns the non-empty stream queues, keyed by the server's names for them.
-	queues(ctx context.Context) (map[string]serverQueue, error)
+	queues(ctx context.Context) (map[string]sys.Queue, error)
 }
 
 var (
@@ -158,12 +158,7 @@ func (m monitorSource) accounts(ctx context.Context) (sys.AppAccounts, map[bus.A
 		return nil, nil, nil
 	}
 
-	var statz struct {
-		Accounts []struct {
-			Name        string `json:"acc"`
-			Connections int    `json:"conns"`
-		} `json:"account_statz"`
-	}
+	var statz sys.AccountStatz
 	if err := m.monitor.Read(ctx, "/accstatz", &statz); err != nil {
 		return nil, nil, err
 	}

@@ -71,20 +71,14 @@ func (m *monitorLinks) links(ctx context.Context) (map[bus.AppAccount][]siteLink
 		byAccount[account] = nil
 	}
 
-	var leafz struct {
-		Server string `json:"server_id"`
-		Links  []struct {
-			ID      uint64 `json:"id"`
-			Account string `json:"account"`
-		} `json:"leafs"`
-	}
-	if err := m.monitor.Read(ctx, "/leafz", &leafz); err != nil {
+	leafz, err := m.monitor.Leafz(ctx)
+	if err != nil {
 		return nil, err
 	}
 
 	// Connection IDs are valid for only one run of the server.
-	if leafz.Server != m.serverID {
-		m.serverID = leafz.Server
+	if leafz.ServerID != m.serverID {
+		m.serverID = leafz.ServerID
 		m.cache = map[uint64]siteLink{}
 	}
 

@@ -23,7 +23,7 @@ type heldServer struct {
 	held       serverAccount
 	isTooLarge bool // with consumers
 	fullReads  int
-	queued     map[string]serverQueue
+	queued     map[string]sys.Queue
 	linked     []siteLink
 }
 
@@ -41,7 +41,7 @@ func (h *heldServer) account(_ context.Context, _ bus.AppAccount, withConsumers 
 	return h.held, nil
 }
 
-func (h *heldServer) queues(context.Context) (map[string]serverQueue, error) { return h.queued, nil }
+func (h *heldServer) queues(context.Context) (map[string]sys.Queue, error) { return h.queued, nil }
 
 // trio has the watchers of three nodes.
 type trio struct {

@@ -106,15 +106,11 @@ func (w *reloadWatch) check(ctx context.Context, serverID string) error {
 // hasLinkOutside reports whether the server has a leaf node connection to an application account that isn't in allowed.
 // That can happen if its login overlapped the reload.
 func (w *reloadWatch) hasLinkOutside(ctx context.Context, allowed []bus.AppAccount) bool {
-	type link struct {
-		Account string `json:"account"`
+	leafz, _ := w.Monitor.Leafz(ctx) // on error, the next check tries again
+	for _, link := range leafz.Links {
+		if account, isApp := bus.AppAccountOf(link.Account); isApp && !slices.Contains(allowed, account) {
+			return true
+		}
 	}
-	var leafz struct {
-		Links []link `json:"leafs"`
-	}
-	_ = w.Monitor.Read(ctx, "/leafz", &leafz) // on error, the next check tries again
-	return slices.ContainsFunc(leafz.Links, func(l link) bool {
-		account, isApp := bus.AppAccountOf(l.Account)
-		return isApp && !slices.Contains(allowed, account)
-	})
+	return false
 }

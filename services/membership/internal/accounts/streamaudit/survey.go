@@ -2,13 +2,10 @@ package streamaudit
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/internal/natsd/appstream"
 	"unibus.internal/internal/natsd/stream"
 	"unibus.internal/internal/natsd/sys"
 )
@@ -24,20 +21,6 @@ const (
 	fullSurveyInterval = 5 * time.Minute
 )
 
-// serverStreams is the relevant part of a server's JSZ response.
-type serverStreams struct {
-	Accounts []struct {
-		Name    string `json:"name"`
-		Streams []struct {
-			Name    string          `json:"name"`
-			Config  json.RawMessage `json:"config"`
-			Cluster struct {
-				Leader string `json:"leader"`
-			} `json:"cluster"`
-		} `json:"stream_detail"`
-	} `json:"account_details"`
-}
-
 // keepSettingsCurrent surveys the servers until ctx is canceled.
 func (r *Recorder) keepSettingsCurrent(ctx context.Context) {
 	var nextFullSurvey time.Time
@@ -48,7 +31,7 @@ func (r *Recorder) keepSettingsCurrent(ctx context.Context) {
 		}
 
 		if now := r.cfg.Now(); now.After(nextFullSurvey) {
-			if r.survey(ctx, `{"accounts":true,"streams":true,"config":true}`) == nil {
+			if r.survey(ctx, sys.JszRequest{AllAccounts: true, Streams: true, Configs: true}) == nil {
 				r.known.forgetMissing(now)
 				pause = surveyPause
 				nextFullSurvey = now.Add(fullSurveyInterval)
@@ -58,7 +41,7 @@ func (r *Recorder) keepSettingsCurrent(ctx context.Context) {
 
 		for account := range r.known.takeDoubtful() {
 			pause = surveyPause
-			if r.survey(ctx, fmt.Sprintf(`{"account":%q,"streams":true,"config":true}`, account.NATSAccount())) != nil {
+			if r.survey(ctx, sys.JszRequest{Account: account.NATSAccount(), Streams: true, Configs: true}) != nil {
 				r.known.doubt(account)
 			}
 		}
@@ -66,9 +49,9 @@ func (r *Recorder) keepSettingsCurrent(ctx context.Context) {
 }
 
 // survey sends a JSZ request to all servers, and stores the settings of the application streams in their responses.
-func (r *Recorder) survey(ctx context.Context, request string) error {
+func (r *Recorder) survey(ctx context.Context, request sys.JszRequest) error {
 	askedAt := r.cfg.Now()
-	responses, err := appstream.AskServers[serverStreams](ctx, sys.AppSurvey{Conn: r.cfg.Conn, Nodes: r.cfg.Nodes()}, request)
+	responses, err := sys.AppSurvey{Conn: r.cfg.Conn, Nodes: r.cfg.Nodes()}.Jsz(ctx, request)
 	if err != nil {
 		return err
 	}
@@ -78,15 +61,15 @@ func (r *Recorder) survey(ctx context.Context, request string) error {
 
 	reported := map[streamKey]settings{}
 	for node, response := range responses {
-		response.addTo(reported, node)
+		addSettings(reported, response, node)
 	}
 	r.known.load(reported, askedAt)
 	return nil
 }
 
-// addTo adds the application streams of the given node's server to reported. A stream's leader outranks its followers.
-func (s *serverStreams) addTo(reported map[streamKey]settings, node string) {
-	for _, a := range s.Accounts {
+// addSettings adds the application streams of the given node's server to reported. A stream's leader outranks its followers.
+func addSettings(reported map[streamKey]settings, response *sys.Jsz, node string) {
+	for _, a := range response.Accounts {
 		account, isApp := bus.AppAccountOf(a.Name)
 		if !isApp {
 			continue
@@ -96,7 +79,7 @@ func (s *serverStreams) addTo(reported map[streamKey]settings, node string) {
 			if reported[key] != nil && detail.Cluster.Leader != node {
 				continue
 			}
-			if current, err := parseSettings(detail.Config); err == nil {
+			if current, err := parseSettings(detail.Config.Raw); err == nil {
 				reported[key] = current
 			}
 		}

@@ -51,7 +51,6 @@ func (m *monitor) hasLeader(ctx context.Context) bool {
 		return false
 	}
 
-	var groupsByAccount map[string]map[string]struct{ Leader string }
-	err = server.Read(ctx, "/raftz?group=_meta_", &groupsByAccount)
-	return err == nil && groupsByAccount["SYS"]["_meta_"].Leader != ""
+	meta, err := server.MetaGroup(ctx)
+	return err == nil && meta.Leader != ""
 }

@@ -22,32 +22,23 @@ func readServer(ctx context.Context, monitor *sys.Monitor, node string) (serverS
 	ctx, cancel := context.WithTimeout(ctx, monitorTimeout)
 	defer cancel()
 
-	var routez struct {
-		Routes []struct {
-			Name string `json:"remote_name"`
-		} `json:"routes"`
-	}
-	if err := monitor.Read(ctx, "/routez", &routez); err != nil {
+	routez, err := monitor.Routez(ctx)
+	if err != nil {
 		return serverState{}, err
 	}
 
 	// Read the term after the routes, so that any later term is known to have begun after a route was lost.
-	var raftz map[string]map[string]struct {
-		ID, Leader string
-		Term       uint64
-		Peers      map[string]struct{ Name string }
-	}
-	if err := monitor.Read(ctx, "/raftz?group=_meta_", &raftz); err != nil {
+	group, err := monitor.MetaGroup(ctx)
+	if err != nil {
 		return serverState{}, err
 	}
 
-	group := raftz["SYS"]["_meta_"]
 	state := serverState{leader: group.Peers[group.Leader].Name, term: group.Term}
 	if group.Leader != "" && group.Leader == group.ID {
 		state.leader = node
 	}
 	for _, route := range routez.Routes {
-		state.connected = append(state.connected, route.Name)
+		state.connected = append(state.connected, route.RemoteName)
 	}
 	slices.Sort(state.connected)
 	state.connected = slices.Compact(state.connected) // there are several routes to each server

@@ -3,6 +3,8 @@ package health
 import (
 	"context"
 	"errors"
+
+	"unibus.internal/internal/natsd/sys"
 )
 
 // calloutCheck is the readiness check that fails while the local nats-server doesn't consult the auth service.
@@ -57,26 +59,14 @@ func (c *Checker) countCalloutMessages(ctx context.Context) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 
-	type traffic struct {
-		Messages int64 `json:"msgs"` // includes those of Routes
-		Routes   *struct {
-			Messages int64 `json:"msgs"`
-		} `json:"routes"`
-	}
-	var response struct {
-		Accounts []struct {
-			Name     string  `json:"acc"`
-			Sent     traffic `json:"sent"`
-			Received traffic `json:"received"`
-		} `json:"account_statz"`
-	}
+	var response sys.AccountStatz
 	if err := c.cfg.Monitor.Read(ctx, "/accstatz?unused=true", &response); err != nil {
 		return 0, err
 	}
 
 	for _, a := range response.Accounts {
 		if a.Name == authAccount && a.Sent.Routes != nil && a.Received.Routes != nil {
-			return a.Sent.Routes.Messages + a.Received.Messages - a.Received.Routes.Messages, nil
+			return a.Sent.Routes.Messages + a.Received.WithoutRoutes(), nil
 		}
 	}
 	return 0, errors.New("/accstatz has no route statistics for account " + authAccount)

@@ -132,7 +132,7 @@ func (c *Checker) probeStreams(ctx context.Context) {
 
 	// Ask the local monitoring endpoint first. If that fails, every stream is queried through NATS instead.
 	monitorCtx, stop := context.WithTimeout(probeCtx, probeTimeout/3)
-	monitorStreams, _ := c.cfg.Monitor.Streams(monitorCtx, "CTRL")
+	monitorStreams, _ := c.cfg.Monitor.RawStreams(monitorCtx, "CTRL")
 	stop()
 	reports := stream.HealthFromMonitor(probeCtx, c.cfg.Conn, monitorStreams)
 	cancel()

@@ -2,7 +2,6 @@ package loadedconf
 
 import (
 	"context"
-	"encoding/json"
 	"time"
 
 	"unibus.internal/internal/natsd/stream"
@@ -28,14 +27,8 @@ func (r *Reader) trackPublicLists(isNeedless bool, now time.Time) {
 func readLevel(ctx context.Context, server *sys.Monitor) stream.Level {
 	replicas, _ := server.Streams(ctx, "CTRL") // the next poll tries again
 	for _, replica := range replicas {
-		var info struct {
-			Config struct {
-				Name     string            `json:"name"`
-				Metadata map[string]string `json:"metadata"`
-			} `json:"config"`
-		}
-		if json.Unmarshal(replica, &info) == nil && info.Config.Name == stream.Name(stream.Users) {
-			level, _ := stream.ClusterLevelIn(info.Config.Metadata) // 0 for the level of a later release
+		if replica.Config.Name == stream.Name(stream.Users) {
+			level, _ := stream.ClusterLevelIn(replica.Config.Metadata) // 0 for the level of a later release
 			return level
 		}
 	}

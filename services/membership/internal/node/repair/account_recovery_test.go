@@ -35,7 +35,7 @@ func TestSlowRaftGroupDoesNotHideOtherStreams(t *testing.T) {
 	for round := 0; round < 5 && len(live) == 0; round++ {
 		addLiveAccountReplicas(t.Context(), monitor, []string{"shop/A", "shop/B"}, live)
 	}
-	if replica := live["shop/B"]; len(live) != 1 || replica == nil || replica.Index != 7 {
+	if replica := live["shop/B"]; len(live) != 1 || replica == nil || replica.LastIndex != 7 {
 		t.Errorf("got %v, want only shop/B, with index 7", live)
 	}
 }

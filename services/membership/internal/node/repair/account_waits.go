@@ -83,7 +83,7 @@ func (w *stuckStartWatch) findStuck(live map[string]*liveReplica, now time.Time)
 		case r == nil && !waiting.since.IsZero(): // its stream was deleted
 			delete(w.byStream, id)
 			continue
-		case r == nil || r.leader == "" || r.Paused: // it is still waiting for a leader or for messages
+		case r == nil || r.leader == "" || r.IsPaused: // it is still waiting for a leader or for messages
 		case waiting.since.IsZero(): // it has just caught up
 			waiting = waitingReplica{since: now, applied: r.Applied}
 		case r.Log.Entries == 0 || r.Log.First > waiting.applied: // its log was compacted, so it is healthy

@@ -2,8 +2,6 @@ package repair
 
 import (
 	"context"
-	"encoding/json"
-	"net/url"
 	"time"
 
 	"unibus.internal/internal/natsd/appstream"
@@ -53,15 +51,7 @@ type replicaStatus struct {
 
 // liveReplica is what the local server reports about a running replica.
 type liveReplica struct {
-	State   string `json:"state"`  // of its Raft group
-	Paused  bool   `json:"paused"` // it is waiting for messages from a leader
-	Term    uint64 `json:"pterm"`
-	Index   uint64 `json:"pindex"`
-	Applied uint64 `json:"applied"`
-	Log     struct {
-		Entries uint64 `json:"messages"`
-		First   uint64 `json:"first_seq"`
-	} `json:"wal"`
+	sys.RaftGroup
 	lastSeq  uint64
 	leader   string // name of the node
 	isFailed bool
@@ -100,7 +90,7 @@ func describeReplica(notice storecheck.DamageNotice, live *liveReplica, now time
 		return status, false
 	}
 
-	status.Position = storecheck.Position{Term: live.Term, Index: live.Index}
+	status.Position = storecheck.Position{Term: live.LastTerm, Index: live.LastIndex}
 	status.LastSeq = live.lastSeq
 
 	// live.account has the details of an application stream, and is zero for unibus's own streams.
@@ -118,9 +108,9 @@ func describeReplica(notice storecheck.DamageNotice, live *liveReplica, now time
 		status.State = replicaDamaged
 	case notice.UsesDamagedFiles(): // it runs on corrupt files that were put back, and that a restart leaves in place
 		status.State = replicaUntrusted
-	case live.Index == 0: // it has no Raft log
+	case live.LastIndex == 0: // it has no Raft log
 		status.State = replicaEmpty
-	case live.Paused: // it is waiting for messages from a leader
+	case live.IsPaused: // it is waiting for messages from a leader
 		status.State = replicaStalled
 	default:
 		status.State = replicaGood
@@ -151,18 +141,7 @@ func readLiveReplicas(ctx context.Context, monitor *sys.Monitor) (map[string]*li
 		}
 
 		// Match each stream with its Raft group.
-		for _, data := range streams {
-			var s struct {
-				Name    string
-				State   sys.ReplicaState
-				Cluster struct {
-					Group  string `json:"raft_group"`
-					Leader string
-				}
-			}
-			if json.Unmarshal(data, &s) != nil {
-				continue
-			}
+		for _, s := range streams {
 			if live := groups[s.Cluster.Group]; live != nil {
 				live.lastSeq = s.State.LastSeq
 				live.leader = s.Cluster.Leader
@@ -175,8 +154,10 @@ func readLiveReplicas(ctx context.Context, monitor *sys.Monitor) (map[string]*li
 
 // readRaftGroups reads an account's Raft groups from /raftz: the named one, or all of them if group is empty.
 func readRaftGroups(ctx context.Context, monitor *sys.Monitor, account, group string) (map[string]*liveReplica, error) {
-	query := url.Values{"acc": {account}, "group": {group}}
-	var accounts map[string]map[string]*liveReplica
-	err := monitor.Read(ctx, "/raftz?"+query.Encode(), &accounts)
-	return accounts[account], err
+	groups, err := monitor.RaftGroups(ctx, account, group)
+	replicas := map[string]*liveReplica{}
+	for name, g := range groups {
+		replicas[name] = &liveReplica{RaftGroup: g}
+	}
+	return replicas, err
 }

@@ -3,7 +3,6 @@ package repair
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -183,13 +182,9 @@ func (m *Manager) countLocalRecords(ctx context.Context, bucket string) (sys.Rep
 // bucketState returns the local server's message counts for the named KV bucket.
 func (m *Manager) bucketState(ctx context.Context, bucket string) (sys.ReplicaState, error) {
 	streams, err := m.cfg.Monitor.Streams(ctx, reporting.ControlAccount)
-	for _, data := range streams {
-		var s struct {
-			Name  string
-			State sys.ReplicaState
-		}
-		if json.Unmarshal(data, &s) == nil && s.Name == stream.Name(bucket) {
-			return s.State, nil
+	for _, s := range streams {
+		if s.Name == stream.Name(bucket) {
+			return s.Counts(), nil
 		}
 	}
 

@@ -485,7 +485,7 @@ func (m *Manager) judgeSuspectsLocked(
 		// Discarding files needs the current verdict.
 		if verdict == suspect.Replace {
 			toReplace[id] = s.Group.Name
-			bytesToCopy += s.State.Bytes
+			bytesToCopy += uint64(s.State.Bytes)
 		}
 	}
 

@@ -91,18 +91,10 @@ func (c *Counter) Count(
 	return counts, replicas, isComplete, nil
 }
 
-// raftState is a Raft group in /raftz.
-type raftState struct {
-	Applied      uint64 `json:"applied"`
-	Committed    uint64 `json:"committed"`
-	IsPaused     bool   `json:"paused"` // the replica copies messages from the leader's store
-	IsCatchingUp bool   `json:"catching_up"`
-}
-
 // countedStream is a stream between two readings of its Raft group.
 type countedStream struct {
 	Stream
-	before, after raftState
+	before, after sys.RaftGroup
 }
 
 // toCounts converts the stream's state on the given node to Counts. They are marked IsBehind if the replica has no
@@ -118,7 +110,7 @@ func (s countedStream) toCounts(node string, now time.Time) Counts {
 		IsBehind: s.Group.Leader == "" || isCopying || s.isMoving() || s.before.Applied == 0,
 	}
 	if s.State.Messages > 0 {
-		counts.OldestAge = int64(now.Sub(s.State.OldestAt).Seconds())
+		counts.OldestAge = int64(now.Sub(s.State.FirstTime).Seconds())
 	}
 	return counts
 }
@@ -127,23 +119,24 @@ func (s countedStream) toCounts(node string, now time.Time) Counts {
 // message counts with other nodes. It reads the Raft state before and after the streams, so each count is known to be
 // from a Raft log index between the two.
 func countAccount(ctx context.Context, server *sys.Monitor, natsAccount string) (counted []countedStream, err error) {
-	var before, after map[string]map[string]raftState // by account, and then by Raft group
-	if err := server.Read(ctx, "/raftz?acc="+natsAccount, &before); err != nil || len(before) == 0 {
+	before, err := server.RaftGroups(ctx, natsAccount, "" /* all groups */)
+	if err != nil || len(before) == 0 {
 		return nil, err
 	}
 
-	streams, err := readStreams(ctx, server, natsAccount, "" /* options */)
+	streams, err := readStreams(ctx, server, sys.JszRequest{Account: natsAccount})
 	if err != nil {
 		return nil, err
 	}
 
-	if err := server.Read(ctx, "/raftz?acc="+natsAccount, &after); err != nil {
+	after, err := server.RaftGroups(ctx, natsAccount, "" /* all groups */)
+	if err != nil {
 		return nil, fmt.Errorf("after the counts: %w", err)
 	}
 
 	for _, s := range streams {
 		if s.shouldCompare() {
-			counted = append(counted, countedStream{s, before[natsAccount][s.Group.Name], after[natsAccount][s.Group.Name]})
+			counted = append(counted, countedStream{s, before[s.Group.Name], after[s.Group.Name]})
 		}
 	}
 	return counted, nil

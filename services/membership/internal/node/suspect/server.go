@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/natsd/jsapi"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -15,15 +16,15 @@ import (
 
 // Group is a Raft group, as the local server sees it.
 type Group struct {
-	Name    string      `json:"raft_group"` // empty with one replica, and while the group does not run
-	Leader  string      `json:"leader"`
-	Peers   []groupPeer `json:"replicas"`
-	Desired *struct{}   `json:"desired"` // set while the group gains or loses a node
+	Name    string // empty with one replica, and while the group does not run
+	Leader  string
+	Peers   []groupPeer
+	Desired *struct{} // set while the group gains or loses a node
 }
 
 type groupPeer struct {
-	Name      string `json:"name"`
-	IsCurrent bool   `json:"current"` // only the leader knows
+	Name      string
+	IsCurrent bool // only the leader knows
 }
 
 // IsCurrent reports whether the local server, as the leader, knows another node to be current.
@@ -39,38 +40,32 @@ func (g Group) PeerNames() (names []string) {
 
 // Stream is the local replica of a stream.
 type Stream struct {
-	Account bus.AppAccount `json:"-"` // empty for unibus's own streams
-	Name    string         `json:"name"`
-	Created time.Time      `json:"created"`
-	Group   Group          `json:"cluster"`
+	Account bus.AppAccount // empty for unibus's own streams
+	Name    string
+	Created time.Time
+	Group   Group
 	Config  struct {
 		Expiry
-		Retention string `json:"retention"`
-		Storage   string `json:"storage"`
-		Replicas  int    `json:"num_replicas"`
-	} `json:"config"`
-	State struct {
-		Messages uint64    `json:"messages"`
-		FirstSeq uint64    `json:"first_seq"`
-		LastSeq  uint64    `json:"last_seq"`
-		Bytes    uint64    `json:"bytes"`
-		OldestAt time.Time `json:"first_ts"`
-	} `json:"state"`
-	Consumers []Consumer `json:"consumer_detail"`
+		Retention string
+		Storage   string
+		Replicas  int
+	}
+	State     jsapi.StreamState
+	Consumers []Consumer
 }
 
 // Consumer is the local replica of a consumer.
 type Consumer struct {
-	Name   string `json:"name"`
-	Group  Group  `json:"cluster"`
+	Name   string
+	Group  Group
 	Config struct {
-		Durable  string `json:"durable_name"`
-		Replicas int    `json:"num_replicas"` // 0 means the same as its stream
-	} `json:"config"`
+		Durable  string
+		Replicas int // 0 means the same as its stream
+	}
 	Delivered struct {
-		Count uint64 `json:"consumer_seq"`
-		Seq   uint64 `json:"stream_seq"`
-	} `json:"delivered"`
+		Count uint64
+		Seq   uint64
+	}
 }
 
 // isLedBy reports whether the local server, which runs on node, delivers the consumer's messages. The group name is
@@ -140,38 +135,57 @@ func readAccounts(ctx context.Context, server *sys.Monitor) (accounts []string, 
 	return append(accounts, sys.UserAccount), err
 }
 
-// withDetails makes readStreams fetch stream settings and consumers too. Applications control how large those are.
-const withDetails = "&consumers=true&config=true"
-
-// readStreams fetches the local replicas of one account's streams from the server's /jsz endpoint. options is appended
-// to the query, and is either empty or withDetails.
-func readStreams(ctx context.Context, server *sys.Monitor, natsAccount, options string) ([]Stream, error) {
-	var jsz struct {
-		Accounts []struct {
-			Streams []Stream `json:"stream_detail"`
-		} `json:"account_details"`
-	}
-	if err := server.Read(ctx, "/jsz?streams=true&acc="+natsAccount+options, &jsz); err != nil {
+// readStreams fetches the local replicas of the streams in request.Account from the server's /jsz endpoint.
+func readStreams(ctx context.Context, server *sys.Monitor, request sys.JszRequest) (streams []Stream, err error) {
+	request.Streams = true
+	jsz, err := server.ReadJsz(ctx, request)
+	if err != nil {
 		return nil, err
 	}
 	if len(jsz.Accounts) != 1 {
-		return nil, fmt.Errorf("the server does not list the account %s", natsAccount)
+		return nil, fmt.Errorf("the server does not list the account %s", request.Account)
 	}
 
-	streams := jsz.Accounts[0].Streams
-	if account, isApp := bus.AppAccountOf(natsAccount); isApp {
-		for i := range streams {
-			streams[i].Account = account
-		}
+	for _, reported := range jsz.Accounts[0].Streams {
+		streams = append(streams, newStream(request.Account, reported))
 	}
 	return streams, nil
+}
+
+// newStream keeps the needed parts of a server's report about a stream, because applications control the size of the rest.
+func newStream(natsAccount string, reported sys.JszStream) Stream {
+	s := Stream{Name: reported.Name, Created: reported.Created, Group: newGroup(reported.Cluster), State: reported.State}
+	if account, isApp := bus.AppAccountOf(natsAccount); isApp {
+		s.Account = account
+	}
+	s.Config.Expiry = Expiry{MaxAge: reported.Config.MaxAge, AllowTTL: reported.Config.AllowTTL}
+	s.Config.Retention = reported.Config.Retention
+	s.Config.Storage = reported.Config.Storage
+	s.Config.Replicas = reported.Config.Replicas
+
+	for _, info := range reported.Consumers {
+		config := jsapi.ConsumerConfigOf(info.Config)
+		c := Consumer{Name: info.Name, Group: newGroup(info.Cluster)}
+		c.Config.Durable, c.Config.Replicas = config.Durable, config.Replicas
+		c.Delivered.Count, c.Delivered.Seq = info.Delivered.Consumer, info.Delivered.Stream
+		s.Consumers = append(s.Consumers, c)
+	}
+	return s
+}
+
+func newGroup(cluster jsapi.Cluster) Group {
+	g := Group{Name: cluster.Group, Leader: cluster.Leader, Desired: cluster.Desired}
+	for _, peer := range cluster.Replicas {
+		g.Peers = append(g.Peers, groupPeer{Name: peer.Node, IsCurrent: peer.Current})
+	}
+	return g
 }
 
 // readDetails returns the replicated streams in the given accounts by ID, including their settings and consumers.
 func readDetails(ctx context.Context, server *sys.Monitor, natsAccounts []string) (map[string]Stream, error) {
 	byID := map[string]Stream{}
 	for _, account := range natsAccounts {
-		streams, err := readStreams(ctx, server, account, withDetails)
+		streams, err := readStreams(ctx, server, sys.JszRequest{Account: account, Consumers: true, Configs: true})
 		if err != nil {
 			return nil, err
 		}
@@ -188,25 +202,20 @@ func readDetails(ctx context.Context, server *sys.Monitor, natsAccounts []string
 // been assigned its share of the streams. A node that replaces a removed one has no replicas for up to five minutes.
 // All are then assigned in one step, and no move finishes before that step.
 func hasControlReplica(ctx context.Context, server *sys.Monitor) bool {
-	streams, _ := readStreams(ctx, server, "CTRL", "") // on error, the next poll tries again
+	streams, _ := readStreams(ctx, server, sys.JszRequest{Account: "CTRL"}) // on error, the next poll tries again
 	return slices.ContainsFunc(streams, func(s Stream) bool { return !s.isMoving() })
 }
 
 // metaState is the server's progress in the meta group, the Raft group that lists all streams and consumers.
 type metaState struct {
-	Leader       string `json:"leader"`
-	IsCatchingUp bool   `json:"catching_up"`
-	IsObserver   bool   `json:"observer"` // the server is shutting down
-	Size         int    `json:"size"`
-	Last         uint64 `json:"pindex"` // index of the last entry in the log
-	Applied      uint64 `json:"applied"`
-	isIdle       bool   // no entry is being applied or waiting to be
+	sys.RaftGroup
+	isIdle bool // no entry is being applied or waiting to be
 }
 
 // isActive reports whether the server is a working member of the meta group: it has a leader and a log, and is neither
 // catching up nor shutting down.
 func (m metaState) isActive() bool {
-	return m.Leader != "" && m.Last > 0 && !m.IsCatchingUp && !m.IsObserver
+	return m.Leader != "" && m.LastIndex > 0 && !m.IsCatchingUp && !m.IsObserver
 }
 
 // hasAppliedLogOf reports whether the server, now in state m, has created all the streams and consumers that its meta
@@ -215,29 +224,26 @@ func (m metaState) isActive() bool {
 //
 // Neither the Applied index alone nor /healthz can tell. During a catch-up, the server counts entries as applied when
 // it has only collected them, and creates everything in one step at the end. Suppose that the earlier log ended at
-// index 100 (earlier.Last). That final step is over in either of two cases:
+// index 100 (earlier.LastIndex). That final step is over in either of two cases:
 //
 //   - Applied is 100 or more, and no entry is being applied or waiting to be (isIdle).
 //   - Applied is 101 or more, so the server has moved on to a later entry.
 func (m metaState) hasAppliedLogOf(earlier metaState) bool {
-	isDoneAndIdle := m.isIdle && m.Applied >= earlier.Last
-	return earlier.isActive() && m.isActive() && (isDoneAndIdle || m.Applied > earlier.Last)
+	isDoneAndIdle := m.isIdle && m.Applied >= earlier.LastIndex
+	return earlier.isActive() && m.isActive() && (isDoneAndIdle || m.Applied > earlier.LastIndex)
 }
 
 // readMeta fetches the state of the server's meta group, and whether its queue of committed entries is idle.
 func readMeta(ctx context.Context, server *sys.Monitor) (metaState, error) {
-	var groups map[string]map[string]metaState
-	if err := server.Read(ctx, "/raftz?acc=SYS&group=_meta_", &groups); err != nil {
+	group, err := server.MetaGroup(ctx)
+	if err != nil {
 		return metaState{}, err
 	}
 
-	var queues map[string]struct {
-		Pending    int `json:"pending"`
-		InProgress int `json:"in_progress"`
-	}
-	err := server.Read(ctx, "/ipqueuesz?all=true&queues=_meta_", &queues)
+	var queues map[string]sys.Queue
+	err = server.Read(ctx, "/ipqueuesz?all=true&queues=_meta_", &queues)
 
-	meta := groups["SYS"]["_meta_"]
+	meta := metaState{RaftGroup: group}
 	queue, isListed := queues["[ACC:SYS] RAFT '_meta_' committedEntry"]
 	meta.isIdle = isListed && queue.Pending+queue.InProgress == 0
 	return meta, err

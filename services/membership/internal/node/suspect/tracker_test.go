@@ -12,18 +12,21 @@ import (
 
 // A catch-up is not over while the server makes what it has collected, and constant changes do not hide its end.
 func TestHasMadeAll(t *testing.T) {
-	earlier := metaState{Leader: "a", Last: 9}
-	for m, want := range map[metaState]bool{
-		{Leader: "a", Last: 9, Applied: 9, isIdle: true}:                   true,
-		{Leader: "a", Last: 20, Applied: 10}:                               true,
-		{Leader: "a", Last: 9, Applied: 9}:                                 false,
-		{Leader: "a", Last: 9, Applied: 8, isIdle: true}:                   false,
-		{Leader: "a", Last: 20, Applied: 20, IsCatchingUp: true}:           false,
-		{Leader: "a", Last: 9, Applied: 9, isIdle: true, IsObserver: true}: false,
-		{Last: 9, Applied: 9, isIdle: true}:                                false,
+	earlier := metaState{Leader: "a", LastIndex: 9}
+	for _, c := range []struct {
+		state metaState
+		want  bool
+	}{
+		{metaState{Leader: "a", LastIndex: 9, Applied: 9, isIdle: true}, true},
+		{metaState{Leader: "a", LastIndex: 20, Applied: 10}, true},
+		{metaState{Leader: "a", LastIndex: 9, Applied: 9}, false},
+		{metaState{Leader: "a", LastIndex: 9, Applied: 8, isIdle: true}, false},
+		{metaState{Leader: "a", LastIndex: 20, Applied: 20, IsCatchingUp: true}, false},
+		{metaState{Leader: "a", LastIndex: 9, Applied: 9, isIdle: true, IsObserver: true}, false},
+		{metaState{LastIndex: 9, Applied: 9, isIdle: true}, false},
 	} {
-		if m.hasAppliedLogOf(earlier) != want || m.hasAppliedLogOf(metaState{}) {
-			t.Errorf("%+v: want %v, and false without an earlier reading", m, want)
+		if c.state.hasAppliedLogOf(earlier) != c.want || c.state.hasAppliedLogOf(metaState{}) {
+			t.Errorf("%+v: want %v, and false without an earlier reading", c.state, c.want)
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"unibus.internal/bus"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // Monitor reads a path of the local server's monitoring port.
@@ -163,23 +164,12 @@ func perSecond[Name ~string](messages map[Name]int64, seconds float64) []bus.Mes
 
 // readAccounts returns how many messages the server has received from its own clients in each application account.
 func readAccounts(ctx context.Context, monitor Monitor) (map[bus.AppAccount]int64, error) {
-	var stats struct {
-		Accounts []struct {
-			Name     string `json:"acc"`
-			Received struct {
-				Messages int64 `json:"msgs"` // includes those from other servers
-				Routes   struct {
-					Messages int64 `json:"msgs"`
-				} `json:"routes"`
-			} `json:"received"`
-		} `json:"account_statz"`
-	}
-
+	var stats sys.AccountStatz
 	err := monitor.Read(ctx, "/accstatz?unused=true", &stats)
 	received := map[bus.AppAccount]int64{}
 	for _, a := range stats.Accounts {
 		if name, isApp := bus.AppAccountOf(a.Name); isApp {
-			received[name] = a.Received.Messages - a.Received.Routes.Messages
+			received[name] = a.Received.WithoutRoutes()
 		}
 	}
 	return received, err

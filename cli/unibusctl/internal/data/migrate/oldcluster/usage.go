@@ -15,6 +15,7 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/internal/natsd/jsapi"
+	"unibus.internal/internal/natsd/sys"
 )
 
 // This file reads which streams and connections the old cluster really has. It sends only read-only requests.
@@ -54,25 +55,7 @@ type Usage struct {
 // Stream is a stream, bucket or object store.
 type Stream struct {
 	Account string `json:"-"` // set for a login of the system account
-	Config  struct {
-		Name         string          `json:"name"`
-		Subjects     []string        `json:"subjects"`
-		Storage      string          `json:"storage"`
-		Replicas     int             `json:"num_replicas"`
-		MaxBytes     int64           `json:"max_bytes"`
-		MaxConsumers int             `json:"max_consumers"`
-		Persist      string          `json:"persist_mode"`
-		Placement    *Placement      `json:"placement"`
-		Mirror       *jsapi.Origin   `json:"mirror"`
-		Sources      []*jsapi.Origin `json:"sources"`
-	} `json:"config"`
-	State jsapi.StreamState `json:"state"`
-}
-
-// Placement ties a stream to some servers.
-type Placement struct {
-	Cluster string   `json:"cluster"`
-	Tags    []string `json:"tags"`
+	jsapi.StreamInfo
 }
 
 // Connection is a client or leaf node connection to the old cluster.
@@ -98,8 +81,10 @@ func (l Login) ReadUsage(ctx context.Context) (Usage, error) {
 
 	// Only the system account can list the streams of all accounts. If that fails, query just the login's own account.
 	usage := Usage{Version: nc.ConnectedServerVersion(), User: l.user()}
+	systemErr := usage.readAllStreams(ctx, nc)
+	usage.IsSystem = systemErr == nil
 	connzSubject := "$SYS.REQ.SERVER.PING.CONNZ"
-	if usage.IsSystem = usage.readAllStreams(ctx, nc) == nil; !usage.IsSystem {
+	if !usage.IsSystem {
 		connzSubject = "$SYS.REQ.ACCOUNT.PING.CONNZ"
 		usage.StreamsErr = usage.readAccountStreams(ctx, nc)
 	}
@@ -150,21 +135,15 @@ func (l Login) AccountName(ctx context.Context) string {
 
 // readAllStreams adds the streams of every account to u.Streams. It fails unless nc is logged in to the system account.
 func (u *Usage) readAllStreams(ctx context.Context, nc *nats.Conn) error {
-	type jsz struct {
-		Accounts []struct {
-			ID      string   `json:"id"`
-			Streams []Stream `json:"stream_detail"`
-		} `json:"account_details"`
-	}
-	responses, err := requestAllServers[jsz](ctx, nc, "$SYS.REQ.SERVER.PING.JSZ", `{"accounts":true,"streams":true,"config":true}`)
+	request := sys.JszRequest{AllAccounts: true, Streams: true, Configs: true}
+	responses, err := requestAllServers[sys.Jsz](ctx, nc, request.To("$SYS.REQ.SERVER.PING.JSZ"))
 
 	// Each server reports its own replica of a stream. Merge the replicas, and keep the highest counts.
 	streamIndex := map[[2]string]int{} // account and stream name -> index in u.Streams
 	for _, response := range responses {
 		for _, account := range response.Accounts {
 			for _, s := range account.Streams {
-				s.Account = account.ID
-				key := [2]string{s.Account, s.Config.Name}
+				key := [2]string{account.ID, s.Config.Name}
 				if i, isDuplicate := streamIndex[key]; isDuplicate {
 					state := &u.Streams[i].State
 					state.Bytes = max(state.Bytes, s.State.Bytes)
@@ -172,7 +151,7 @@ func (u *Usage) readAllStreams(ctx context.Context, nc *nats.Conn) error {
 					continue
 				}
 				streamIndex[key] = len(u.Streams)
-				u.Streams = append(u.Streams, s)
+				u.Streams = append(u.Streams, Stream{Account: account.ID, StreamInfo: s.StreamInfo})
 			}
 		}
 	}
@@ -221,7 +200,8 @@ func (u *Usage) readConnections(ctx context.Context, nc *nats.Conn, subject stri
 	type connz struct {
 		Connections []Connection `json:"connections"`
 	}
-	responses, err := requestAllServers[connz](ctx, nc, subject, fmt.Sprintf(`{"auth":true,"subscriptions":true,"limit":%d}`, maxConnections))
+	body := fmt.Sprintf(`{"auth":true,"subscriptions":true,"limit":%d}`, maxConnections)
+	responses, err := requestAllServers[connz](ctx, nc, sys.Request{Subject: subject, Body: body})
 	u.Servers = len(responses)
 
 	for _, response := range responses {
@@ -238,15 +218,10 @@ func (u *Usage) readConnections(ctx context.Context, nc *nats.Conn, subject stri
 }
 
 // requestAllServers sends a system request, and returns the "data" field of the response from each server.
-func requestAllServers[T any](ctx context.Context, nc *nats.Conn, subject, body string) (results []T, err error) {
+func requestAllServers[T any](ctx context.Context, nc *nats.Conn, r sys.Request) (results []T, err error) {
 	var seenServerIDs []string
-	err = request(ctx, nc, subject, body, func(data []byte) (isValid, isLast bool) {
-		var response struct {
-			Server struct {
-				ID string `json:"id"`
-			} `json:"server"`
-			Data *T `json:"data"`
-		}
+	err = request(ctx, nc, r.Subject, r.Body, func(data []byte) (isValid, isLast bool) {
+		var response sys.Response[T]
 		isValid = json.Unmarshal(data, &response) == nil && response.Data != nil && response.Server.ID != ""
 		if isValid && !slices.Contains(seenServerIDs, response.Server.ID) {
 			seenServerIDs = append(seenServerIDs, response.Server.ID)
@@ -262,14 +237,13 @@ func requestAllServers[T any](ctx context.Context, nc *nats.Conn, subject, body 
 // valid. request returns an error if there is no valid response.
 func request(ctx context.Context, nc *nats.Conn, subject, body string, handle func(data []byte) (isValid, isLast bool)) error {
 	previousErr := nc.LastError()
-	inbox := nc.NewInbox()
-	sub, err := nc.SubscribeSync(inbox)
+	replies, err := sys.Ask(nc, sys.Request{Subject: subject, Body: body})
 	if err != nil {
 		return err
 	}
-	defer sub.Unsubscribe() //nolint:errcheck // it ends with the connection at the latest
+	defer replies.Close()
 
-	if err := errors.Join(nc.PublishRequest(subject, inbox, []byte(body)), nc.FlushTimeout(requestTimeout)); err != nil {
+	if err := nc.FlushTimeout(requestTimeout); err != nil {
 		return err
 	}
 
@@ -282,7 +256,7 @@ func request(ctx context.Context, nc *nats.Conn, subject, body string, handle fu
 	hasValidResponse := false
 	for {
 		waitCtx, cancel := context.WithDeadline(ctx, deadline)
-		msg, err := sub.NextMsgWithContext(waitCtx)
+		data, err := replies.Next(waitCtx)
 		cancel()
 		switch {
 		case err != nil && hasValidResponse:
@@ -291,7 +265,7 @@ func request(ctx context.Context, nc *nats.Conn, subject, body string, handle fu
 			return fmt.Errorf("no response to %s: %w", subject, err)
 		}
 
-		isValid, isLast := handle(msg.Data)
+		isValid, isLast := handle(data)
 		if isValid && isLast {
 			return nil
 		}

@@ -17,13 +17,13 @@ import (
 // that isn't possible. The stream copy creates the consumers later.
 func (p *planner) planOrigins(a *Account) {
 	for _, s := range a.streams {
-		for _, origin := range append([]*jsapi.Origin{s.Config.Mirror}, s.Config.Sources...) {
-			if origin == nil || origin.External == nil {
+		for _, origin := range s.Config.Origins() {
+			if origin.External == nil {
 				continue
 			}
 
 			finding := Finding{Kind: Change, Who: []string{a.streamLabel(s)}}
-			if share, err := p.shareForOrigin(a, s, *origin); err != nil {
+			if share, err := p.shareForOrigin(a, s, origin); err != nil {
 				finding.Kind = CannotMove
 				finding.What = fmt.Sprintf("A mirror or source of a stream in another account or domain gets no new messages: %v.", err)
 				finding.Instead = "Keep the old cluster for it, or run a relay that is a client of both."

@@ -172,7 +172,7 @@ func (p *planner) reportStreamChanges(a *Account) {
 			})
 		}
 
-		if s.Config.Persist == "async" {
+		if s.Config.PersistMode == "async" {
 			p.addFinding(Finding{
 				Kind: Change, Who: who, What: "A stream with three replicas cannot have persist_mode async, and so stores more slowly.",
 				Instead: "The copy drops it, except with --keep-replicas. If a program creates or updates the stream, remove it there too.",

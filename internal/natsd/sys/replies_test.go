@@ -13,7 +13,7 @@ type failingDialer struct{}
 
 func (failingDialer) Dial(string, string) (net.Conn, error) { return nil, errors.New("no server") }
 
-func TestRequestAllUnsubscribesIfSendingFails(t *testing.T) {
+func TestAskUnsubscribesIfSendingFails(t *testing.T) {
 	// Without a reconnect buffer, subscribing succeeds and publishing fails.
 	nc, err := nats.Connect("nats://127.0.0.1", nats.SetCustomDialer(failingDialer{}), nats.RetryOnFailedConnect(true),
 		nats.ReconnectBufSize(-1))
@@ -22,7 +22,7 @@ func TestRequestAllUnsubscribesIfSendingFails(t *testing.T) {
 	}
 	defer nc.Close()
 
-	err = requestAll(t.Context(), nc, map[string]string{"ping": ""}, func(serverResponse[struct{}]) bool { return true })
+	_, err = Ask(nc, Request{Subject: "ping"})
 	if !errors.Is(err, nats.ErrReconnectBufExceeded) {
 		t.Fatalf("got %v, want a failure to publish", err)
 	}
