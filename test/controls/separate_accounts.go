@@ -10,7 +10,7 @@ var separateAccountControls = []Control{
 	},
 	{
 		"recreated-account-at-start", "an account that was added to a stopped cluster's inventory is never checked",
-		[]Edit{{ctlDir + "/internal/ops/local/inventory.go", "c.withholdNewAccounts()", "_ = c.withholdNewAccounts"}},
+		[]Edit{{ctlDir + "/internal/ops/local/inventory.go", "d.withholdNewAccounts()", "_ = d.withholdNewAccounts"}},
 		[]Test{{Dir: accountsDir, Name: "TestLeftoversOnOneMachine", WantMessage: "unibusctl local up"}},
 	},
 	{

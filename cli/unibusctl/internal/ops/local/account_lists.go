@@ -11,10 +11,10 @@ import (
 )
 
 // renderedLists returns the generated files of a node that hold its lists of accounts and routes, by name.
-func (c *Cluster) renderedLists(n inventory.Node) map[string][]byte {
+func (d *Directory) renderedLists(n inventory.Node) map[string][]byte {
 	files := map[string][]byte{}
 	for _, name := range []string{nodeconf.NodeConf, nodeconf.ListsConf, nodeconf.SecretsConf} {
-		files[name], _ = os.ReadFile(c.path(n.Name, "etc", name)) // missing before the first start
+		files[name], _ = os.ReadFile(d.Path(n.Name, "etc", name)) // missing before the first start
 	}
 	return files
 }
@@ -26,7 +26,7 @@ func (c *Cluster) Regenerate(ctx context.Context) error {
 		if err := c.checkAllNodesLocal(); err != nil {
 			return err
 		}
-		changes, err := c.changesNotYetGenerated(c.inventory)
+		changes, err := c.changesNotYetGenerated(c.Inventory)
 		if err != nil {
 			return err
 		}
@@ -34,7 +34,7 @@ func (c *Cluster) Regenerate(ctx context.Context) error {
 			return bus.E(bus.Conflict, "the cluster's files in %s have changes that were never applied", c.ShortDir())
 		}
 
-		file, err := inventory.Open(c.inventory.Path)
+		file, err := inventory.Open(c.Inventory.Path)
 		if err != nil {
 			return err
 		}

@@ -14,10 +14,8 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/remote"
 	"unibus.internal/cli/unibusctl/internal/term"
-	"unibus.internal/internal/natsd/appstream"
 	"unibus.internal/internal/natsd/sys"
 )
 
@@ -27,15 +25,15 @@ const reloadTimeout = 20 * time.Second
 // checkAccountsKept guards against removing an application account that still has data. kept lists the accounts that
 // will remain. It returns an error if any other account still has streams on a local node.
 func (c *Cluster) checkAccountsKept(ctx context.Context, kept []bus.AppAccount) error {
-	for _, n := range c.localNodes() {
+	for _, n := range c.LocalNodes() {
 		streams, err := remote.StoredAppStreams(c.storeDir(n.Name))
 		if err != nil {
 			return err
 		}
 
 		// The store on disk doesn't show memory streams, so also ask a running server.
-		if c.isRunning(n.Name, natsServer) && c.losesAccount(n, kept) {
-			running, err := c.runningAppStreams(ctx, n)
+		if c.isRunning(n.Name, NATSServer) && c.losesAccount(n, kept) {
+			running, err := c.RunningAppStreams(ctx, n)
 			if err != nil {
 				return err
 			}
@@ -51,7 +49,7 @@ func (c *Cluster) checkAccountsKept(ctx context.Context, kept []bus.AppAccount) 
 
 // losesAccount reports whether a node's generated configuration has an account that isn't in kept.
 func (c *Cluster) losesAccount(n inventory.Node, kept []bus.AppAccount) bool {
-	text, _ := os.ReadFile(c.path(n.Name, "etc", nodeconf.AccountsConf)) // missing before the first start
+	text, _ := os.ReadFile(c.Path(n.Name, "etc", nodeconf.AccountsConf)) // missing before the first start
 	return slices.ContainsFunc(nodeconf.DeclaredAccounts(text), func(a bus.AppAccount) bool { return !slices.Contains(kept, a) })
 }
 
@@ -59,8 +57,8 @@ func monitorOf(n inventory.Node) (*sys.Monitor, error) {
 	return sys.NewMonitor(loopbackURL("http", n.Ports.Monitor))
 }
 
-// runningAppStreams asks node n's running nats-server for the streams in its application accounts.
-func (c *Cluster) runningAppStreams(ctx context.Context, n inventory.Node) ([]bus.AppStream, error) {
+// RunningAppStreams asks node n's running nats-server for the streams in its application accounts.
+func (c *Cluster) RunningAppStreams(ctx context.Context, n inventory.Node) ([]bus.AppStream, error) {
 	monitor, err := monitorOf(n)
 	if err != nil {
 		return nil, err
@@ -71,7 +69,7 @@ func (c *Cluster) runningAppStreams(ctx context.Context, n inventory.Node) ([]bu
 	streams, err := monitor.AppStreams(ctx)
 	if err != nil {
 		return nil, bus.E(bus.Unavailable, "cannot list the application streams on node %s: %w", n.Name, err).
-			WithHint("%s", c.withDir("unibusctl local status"))
+			WithHint("%s", c.WithDir("unibusctl local status"))
 	}
 	return streams, nil
 }
@@ -100,14 +98,14 @@ func (c *Cluster) reloadAccounts(ctx context.Context) error {
 		err = poll(ctx, func() error {
 			varz, err := monitor.Varz(ctx)
 			if err == nil && !maps.Equal(varz.Metadata, want) {
-				err = errors.New(reloadFailure(proc.LastLines(c.logFile(n.Name, natsServer), reloadLogLines)))
+				err = errors.New(reloadFailure(proc.LastLines(c.logFile(n.Name, NATSServer), reloadLogLines)))
 			}
 			return err
 		})
 		if err != nil {
 			return &term.OutcomeError{Err: bus.E(bus.Unavailable, "the inventory was changed, but nats-server on node %s has not loaded "+
 				"the new configuration: %w", n.Name, err).
-				WithHint("%s, which restarts what has changed", c.withDir("unibusctl local up"))}
+				WithHint("%s, which restarts what has changed", c.WithDir("unibusctl local up"))}
 		}
 	}
 	return nil
@@ -129,44 +127,4 @@ func reloadFailure(log string) string {
 		}
 	}
 	return lines[len(lines)-1]
-}
-
-// checkTargetHasAccounts checks that a local cluster can move to the separate hosts in the inventory target. That
-// inventory must have all the accounts of current, the same leaf node settings and the same shares.
-func checkTargetHasAccounts(current, target *inventory.Inventory) error {
-	for _, a := range current.Accounts {
-		if _, ok := target.Account(a.Name); !ok {
-			return bus.E(bus.Invalid, "the inventory %s lacks the account %s, which exists in the local cluster", target.Path, a.Name).
-				WithHint("copy the lines that begin with ACCOUNT from %s", current.Path)
-		}
-	}
-	if !slices.Equal(current.LeafAccounts(), target.LeafAccounts()) {
-		return bus.E(bus.Invalid, "the inventory %s and the local cluster differ in which accounts allow leaf nodes", target.Path).
-			WithHint("copy the lines that begin with ACCOUNT from %s", current.Path)
-	}
-	return checkTargetHasSameShares(current, target)
-}
-
-// checkNoSingleReplicas returns an error if a node that is still on this host has the only replica of a stream. The
-// node that replaces it starts empty, and can copy only what the other nodes have.
-func (g *growth) checkNoSingleReplicas(ctx context.Context) error {
-	if len(g.inventory.Accounts) == 0 {
-		return nil
-	}
-
-	var single []bus.AppStream
-	for _, n := range g.localNodes() {
-		streams, err := g.runningAppStreams(ctx, n)
-		if err != nil {
-			return err
-		}
-		single = append(single, slices.DeleteFunc(streams, func(s bus.AppStream) bool { return !s.SingleReplica })...)
-	}
-
-	if len(single) == 0 {
-		return nil
-	}
-	return bus.E(bus.Conflict, "cannot move the nodes, because a stream with one replica would not move with its node: %s",
-		nodes.NameStreams(single)).
-		WithHint(appstream.ScaleUpAdvice)
 }

@@ -33,13 +33,13 @@ func TestLowerLimitKeepsTheSpace(t *testing.T) {
 // A row that a command writes gets more memory than a row that names no limit, and the nodes get the space for it.
 func TestNewAccountGetsMoreMemory(t *testing.T) {
 	c := configuredCluster(t)
-	text, err := os.ReadFile(c.path(inventory.FileName))
+	text, err := os.ReadFile(c.Path(inventory.FileName))
 	must(t, err)
-	must(t, os.WriteFile(c.path(inventory.FileName), append(text, "ACCOUNT_1=ci ACCOUNTS_DISK_GB=1\n"...), 0o600))
+	must(t, os.WriteFile(c.Path(inventory.FileName), append(text, "ACCOUNT_1=ci ACCOUNTS_DISK_GB=1\n"...), 0o600))
 	old := putAccount(t, c, "ci", map[string]string{"streams": "3"})
 	added := putAccount(t, c, "shop", nil)
-	if old.Limits.Memory != 32<<20 || added.Limits.Memory != 128<<20 || c.inventory.AccountsMemoryMB != 160 {
-		t.Errorf("%s, %s, and %d MB for both", old.Row(), added.Row(), c.inventory.AccountsMemoryMB)
+	if old.Limits.Memory != 32<<20 || added.Limits.Memory != 128<<20 || c.Inventory.AccountsMemoryMB != 160 {
+		t.Errorf("%s, %s, and %d MB for both", old.Row(), added.Row(), c.Inventory.AccountsMemoryMB)
 	}
 }
 

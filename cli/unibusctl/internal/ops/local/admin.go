@@ -2,20 +2,13 @@ package local
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
-	"slices"
 	"time"
 
 	"github.com/nats-io/nkeys"
 
 	"unibus.internal/bus"
-	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/localfile"
-	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 	"unibus.internal/internal/natsd/stream"
 )
@@ -29,7 +22,7 @@ func (c *Cluster) bootstrap(ctx context.Context, noAdmin bool) (wasEmpty bool, l
 	defer cancel()
 
 	attempt := func() error {
-		live, err := c.Live(ctx, c.operatorEndpoints())
+		live, err := c.Live(ctx, c.OperatorEndpoints())
 		if err != nil {
 			return err
 		}
@@ -92,74 +85,4 @@ func (c *Cluster) loadOrCreateAdminKey() (bus.UserKey, error) {
 		return bus.UserKey{}, fmt.Errorf("%s: %w", c.adminSeedFile(), err)
 	}
 	return bus.ParseUserKey(public)
-}
-
-// saveProfile creates the admin's unibusctl profile in the cluster's directory. If the profile exists, only its
-// addresses are updated, because the admin may have replaced their key.
-func (c *Cluster) saveProfile() error {
-	p, err := client.OpenProfile(c.Getenv, c.Dir)
-	if bus.CodeOf(err) == bus.NotFound {
-		p = client.Profile{Name: profileName, Dir: c.Dir, CA: c.caFile(), Identity: c.adminSeedFile(), OpsSeed: c.seedFile("ops")}
-		err = nil
-	}
-
-	endpoints := nodes.Reach{}.ForInventory(c.inventory)
-	isCurrent := slices.Equal(p.APIURLs, endpoints.API) && slices.Equal(p.NATSURLs, endpoints.NATS)
-	if err != nil || p.FixedAddresses || isCurrent {
-		return err
-	}
-
-	p.APIURLs = endpoints.API
-	p.NATSURLs = endpoints.NATS
-	p.Nodes = nil // forget the addresses that the nodes have announced
-	return p.Save()
-}
-
-// linkProfile registers the cluster's directory as a unibusctl profile, and returns its name: "local" or, if that is
-// taken, "local-2" and so on. It selects the profile unless another one is selected. The name is a symbolic link, so
-// the profile disappears with the directory.
-func (c *Cluster) linkProfile() (name string, err error) {
-	for n := 1; ; n++ {
-		name = numberedName(profileName, n)
-		link, err := client.ProfileDir(c.Getenv, name)
-		if err == nil {
-			err = os.MkdirAll(filepath.Dir(link), 0o700)
-		}
-		if err != nil {
-			return "", err
-		}
-
-		if _, err := os.Stat(link); errors.Is(err, fs.ErrNotExist) { // the name is free, or its cluster was removed
-			_ = os.Remove(link) // remove a dangling link
-			if err := os.Symlink(c.Dir, link); err != nil && !errors.Is(err, fs.ErrExist) {
-				return "", err
-			}
-		} else if err != nil {
-			return "", err
-		}
-		if localfile.IsSameFile(link, c.Dir) {
-			break
-		}
-	}
-
-	if client.SelectedProfile(c.Getenv) == "" {
-		return name, client.SelectProfile(c.Getenv, name)
-	}
-	return name, nil
-}
-
-func numberedName(base string, n int) string {
-	if n == 1 {
-		return base
-	}
-	return fmt.Sprintf("%s-%d", base, n)
-}
-
-// operatorEndpoints returns the addresses and credentials with which the operator connects to the local nodes.
-func (c *Cluster) operatorEndpoints() nodes.Reach {
-	reach := nodes.Reach{CA: c.caFile(), OpsSeed: c.seedFile("ops")}
-	for _, n := range c.localNodes() {
-		reach.NATS = append(reach.NATS, loopbackURL("tls", n.Ports.NATS))
-	}
-	return reach
 }

@@ -19,8 +19,8 @@ const applyAction = "cluster.apply"
 // changesNotYetGenerated returns the changes in inv's accounts and shares, and in nats.conf, that aren't yet in the nodes'
 // generated configuration. It returns none for a cluster that has never run.
 func (c *Cluster) changesNotYetGenerated(inv *inventory.Inventory) ([]applied.Change, error) {
-	hasNeverRun := !localfile.Exists(c.path(stateFile))
-	if hasNeverRun || len(c.localNodes()) == 0 {
+	hasNeverRun := !localfile.Exists(c.Path(stateFile))
+	if hasNeverRun || len(c.LocalNodes()) == 0 {
 		return nil, nil
 	}
 
@@ -31,14 +31,14 @@ func (c *Cluster) changesNotYetGenerated(inv *inventory.Inventory) ([]applied.Ch
 
 	// The nodes share these settings, so the first node stands for all.
 	readNodeFile := func(name string) []byte {
-		text, _ := os.ReadFile(c.path(c.localNodes()[0].Name, "etc", name)) // a missing file declares nothing
+		text, _ := os.ReadFile(c.Path(c.LocalNodes()[0].Name, "etc", name)) // a missing file declares nothing
 		return text
 	}
 
 	// Reconstruct what the nodes have: the wanted configuration, but with the accounts, shares and nats.conf from the
 	// generated files.
 	wanted := files.Items(inv)
-	rendered := wanted.WithMetadata(nodeconf.DeclaredMetadata(c.renderedLists(c.localNodes()[0]))).WithNATSConf(string(readNodeFile(nodeconf.CommonConf)))
+	rendered := wanted.WithMetadata(nodeconf.DeclaredMetadata(c.renderedLists(c.LocalNodes()[0]))).WithNATSConf(string(readNodeFile(nodeconf.CommonConf)))
 	return applied.Diff(rendered, wanted), nil
 }
 
@@ -62,7 +62,7 @@ func (c *Cluster) reviewDraft(ctx context.Context, draft *inventoryedit.Draft) (
 		return nil, err
 	}
 	if len(c.lastGoodNATSConfsIfEdited()) > 0 {
-		c.WarnAlways("this command does not apply your edit of nats.conf. To apply it: %s", c.withDir("unibusctl local up"))
+		c.WarnAlways("this command does not apply your edit of nats.conf. To apply it: %s", c.WithDir("unibusctl local up"))
 	}
 	changes = c.withoutNATSConfEdit(changes)
 
@@ -119,8 +119,8 @@ func (c *Cluster) confirmChanges(ctx context.Context, inv *inventory.Inventory, 
 // applyAndAudit calls apply, and writes changes to the audit log. If the cluster has no quorum, it saves them for the
 // next Up to write.
 func (c *Cluster) applyAndAudit(ctx context.Context, changes []applied.Change, apply func() error) error {
-	if hasQuorum := len(c.runningServers()) > len(c.inventory.Nodes)/2; hasQuorum {
-		return c.Log.At(c.operatorEndpoints()).Record(ctx, applyAction, operation.Plan{Changes: applied.Texts(changes)}, apply)
+	if hasQuorum := len(c.runningServers()) > len(c.Inventory.Nodes)/2; hasQuorum {
+		return c.Log.At(c.OperatorEndpoints()).Record(ctx, applyAction, operation.Plan{Changes: applied.Texts(changes)}, apply)
 	}
 	if err := apply(); err != nil {
 		return err
@@ -131,7 +131,7 @@ func (c *Cluster) applyAndAudit(ctx context.Context, changes []applied.Change, a
 // auditLater saves changes in the state file, so that they can be written to the audit log once the cluster has started
 // with them.
 func (c *Cluster) auditLater(changes []applied.Change) error {
-	if len(changes) == 0 || !localfile.Exists(c.path(stateFile)) {
+	if len(changes) == 0 || !localfile.Exists(c.Path(stateFile)) {
 		return nil
 	}
 	c.state.Unaudited = append(c.state.Unaudited, applied.Texts(changes)...)
@@ -148,7 +148,7 @@ func (c *Cluster) flushPendingAudit(ctx context.Context) error {
 	// Record calls the function only once the audit log has the attempt. So if Unaudited is still set afterwards, that
 	// has failed.
 	plan := operation.Plan{Changes: c.state.Unaudited, NeedsAudit: true}
-	err := c.Log.At(c.operatorEndpoints()).Record(ctx, applyAction, plan, func() error {
+	err := c.Log.At(c.OperatorEndpoints()).Record(ctx, applyAction, plan, func() error {
 		c.state.Unaudited = nil
 		return c.saveState()
 	})

@@ -23,12 +23,12 @@ import (
 
 // needsConversion reports whether the local nodes have data at a storage format level that must be converted.
 func (c *Cluster) needsConversion(ctx context.Context) bool {
-	return deploy.NeedsConversion(c.readLevel(ctx))
+	return deploy.NeedsConversion(c.ReadLevel(ctx))
 }
 
-// readLevel returns the storage format level of the local nodes' data, or 0 if it is unknown.
-func (c *Cluster) readLevel(ctx context.Context) (highest stream.Level) {
-	for _, n := range c.localNodes() {
+// ReadLevel returns the storage format level of the local nodes' data, or 0 if it is unknown.
+func (c *Cluster) ReadLevel(ctx context.Context) (highest stream.Level) {
+	for _, n := range c.LocalNodes() {
 		users := c.readUsersStream(ctx, n)
 		if users.Name == "" {
 			continue
@@ -46,7 +46,7 @@ func (c *Cluster) readLevel(ctx context.Context) (highest stream.Level) {
 func (c *Cluster) readUsersStream(ctx context.Context, n inventory.Node) (users jsapi.StreamConfig) {
 	name := stream.Name(stream.Users)
 	data, err := os.ReadFile(c.usersStreamFile(n.Name))
-	if err != nil || json.Unmarshal(data, &users) == nil || !c.isRunning(n.Name, natsServer) {
+	if err != nil || json.Unmarshal(data, &users) == nil || !c.isRunning(n.Name, NATSServer) {
 		return users
 	}
 
@@ -75,8 +75,8 @@ func (c *Cluster) hasEncryptedStore(n inventory.Node) bool {
 	return err == nil && !json.Valid(data)
 }
 
-// checkConverted returns an error, after printing the steps that help, if the cluster's data must be converted.
-func (c *Cluster) checkConverted(ctx context.Context) error {
+// CheckConverted returns an error, after printing the steps that help, if the cluster's data must be converted.
+func (c *Cluster) CheckConverted(ctx context.Context) error {
 	if !c.needsConversion(ctx) {
 		return nil
 	}
@@ -99,7 +99,7 @@ func (c *Cluster) checkLevelBeforeUp(ctx context.Context) error {
 // checkLevelAfterStart sets c.awaitsConversion for an encrypted store, whose level is unknown until its server runs. If
 // the data must be converted, it returns once the servers and the admin's profile are ready for that.
 func (c *Cluster) checkLevelAfterStart(ctx context.Context) error {
-	if !c.awaitsConversion && !slices.ContainsFunc(c.localNodes(), c.hasEncryptedStore) {
+	if !c.awaitsConversion && !slices.ContainsFunc(c.LocalNodes(), c.hasEncryptedStore) {
 		return nil
 	}
 	if err := c.waitForMetadata(ctx); err != nil {
@@ -110,7 +110,7 @@ func (c *Cluster) checkLevelAfterStart(ctx context.Context) error {
 	if !c.awaitsConversion {
 		return nil
 	}
-	return c.saveProfile()
+	return c.SaveProfile()
 }
 
 // waitForMetadata waits until every running server knows the cluster's streams.
@@ -121,10 +121,10 @@ func (c *Cluster) waitForMetadata(ctx context.Context) error {
 		for _, n := range c.runningServers() {
 			health, err := sys.ReadMetaHealth(ctx, loopbackURL("http", n.Ports.Monitor))
 			if err != nil {
-				return bus.E(bus.Unavailable, "%s: %w", processKey(n.Name, natsServer), err)
+				return bus.E(bus.Unavailable, "%s: %w", processKey(n.Name, NATSServer), err)
 			}
 			if !health.IsCurrent() {
-				return bus.E(bus.Unavailable, "%s: %s", processKey(n.Name, natsServer), health.Error)
+				return bus.E(bus.Unavailable, "%s: %s", processKey(n.Name, NATSServer), health.Error)
 			}
 		}
 		return nil
@@ -144,8 +144,8 @@ func (c *Cluster) waitingError() error {
 }
 
 func (c *Cluster) conversionSteps() []string {
-	stop := string(c.withDir("unibusctl local down"))
-	start := "Start this release, which exits with code 1 while its nodes wait: " + string(c.withDir("unibusctl local up"))
+	stop := string(c.WithDir("unibusctl local down"))
+	start := "Start this release, which exits with code 1 while its nodes wait: " + string(c.WithDir("unibusctl local up"))
 	if c.checkNotSupervised() != nil {
 		stop = "systemctl stop unibus-local, or stop the container or foreground command"
 		start = "Start it in the same way with this release, whose nodes then wait"

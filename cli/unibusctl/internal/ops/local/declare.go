@@ -21,18 +21,18 @@ func (c *Cluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) er
 		if err := c.checkAllNodesLocal(); err != nil {
 			return err
 		}
-		if err := c.checkConverted(ctx); err != nil {
+		if err := c.CheckConverted(ctx); err != nil {
 			return err
 		}
 
-		c.Heading = c.inventory.Heading()
+		c.Heading = c.Inventory.Heading()
 
 		// Release the cluster's lock while waiting for the operator to answer a question.
 		c.AroundQuestion = func(ask func() error) error { return c.askUnlocked(ctx, ask) }
 		defer func() { c.AroundQuestion = nil }()
 
 		c.warnOfEditedShares()
-		draft, err := inventoryedit.Edit(c.Console, c, c.inventory.Path, edit)
+		draft, err := inventoryedit.Edit(c.Console, c, c.Inventory.Path, edit)
 		if err != nil {
 			return err
 		}
@@ -65,10 +65,10 @@ func (c *Cluster) Change(ctx context.Context, edit func(*inventoryedit.Draft) er
 
 // checkAllNodesLocal returns an error unless the cluster exists, and none of its nodes has moved to another host.
 func (c *Cluster) checkAllNodesLocal() error {
-	if c.inventory == nil {
+	if c.Inventory == nil {
 		return c.noClusterError()
 	}
-	if len(c.localNodes()) < len(c.inventory.Nodes) {
+	if len(c.LocalNodes()) < len(c.Inventory.Nodes) {
 		return bus.E(bus.Conflict, "nodes of the local cluster in %s have moved to separate hosts, "+
 			"which this command cannot configure", c.Dir).
 			WithHint("make the change in the inventory of the three-host cluster instead. See unibusctl help declare-accounts")
@@ -105,11 +105,11 @@ func (c *Cluster) confirmRemovals(ctx context.Context, d *inventoryedit.Draft) e
 
 	// Go through the accounts that d no longer has.
 	for _, name := range slices.DeleteFunc(d.Before.AccountNames(), d.Has) {
-		for _, n := range c.localNodes() {
-			if !c.isRunning(n.Name, natsServer) { // only a running server knows its memory streams
+		for _, n := range c.LocalNodes() {
+			if !c.isRunning(n.Name, NATSServer) { // only a running server knows its memory streams
 				return bus.E(bus.Unavailable, "account %s cannot be removed while %s is stopped, because the account may have streams on that node",
 					name, n.Name).
-					WithHint("%s", c.withDir("unibusctl local up"))
+					WithHint("%s", c.WithDir("unibusctl local up"))
 			}
 		}
 		if err := c.checkAccountsKept(ctx, d.Names()); err != nil {
@@ -189,31 +189,31 @@ func (c *Cluster) checkAccountChanges(ctx context.Context, inv *inventory.Invent
 // or the configuration is invalid, it puts both back as they were.
 func (c *Cluster) saveAndRender(ctx context.Context, file *inventory.File) (err error) {
 	c.ensureLoadedConfs()
-	previous := c.inventory
+	previous := c.Inventory
 	previousLimits := c.installedJetStreamConf()
 
 	// Validate and save the inventory.
-	if c.inventory, err = file.Parse(); err == nil {
-		err = c.checkAccountChanges(ctx, c.inventory)
+	if c.Inventory, err = file.Parse(); err == nil {
+		err = c.checkAccountChanges(ctx, c.Inventory)
 	}
 	if err == nil {
 		err = file.Save()
 	}
 	if err != nil {
-		c.inventory = previous
+		c.Inventory = previous
 		return err
 	}
 
 	// Generate the configuration and validate it. That includes any edit of nats.conf, which this command must not
 	// apply. So the last call regenerates the files with the last nats.conf that worked.
-	if err = c.configure(ctx); err == nil {
+	if err = c.Configure(ctx); err == nil {
 		_, err = c.reviewServerConfs(ctx)
 		err = cmp.Or(err, c.checkNoLocalConfEdit(), c.revertUntriedNATSConf(ctx))
 	}
 	if err != nil {
 		// Undo everything. Pass the earlier JetStream limits, because configure would keep the higher ones that it has
 		// just written.
-		c.inventory = previous
+		c.Inventory = previous
 		return errors.Join(err, file.Restore(), c.configureKeepingLimits(ctx, previousLimits))
 	}
 	return nil
@@ -223,7 +223,7 @@ func (c *Cluster) saveAndRender(ctx context.Context, file *inventory.File) (err 
 // which stores all replicas.
 func (c *Cluster) warnOfSpace(before *inventory.Inventory) {
 	earlierGB, _ := inventory.AccountsSpace(before.Accounts)
-	diskGB, _ := inventory.AccountsSpace(c.inventory.Accounts)
+	diskGB, _ := inventory.AccountsSpace(c.Inventory.Accounts)
 	if freeGB, isKnown := proc.FreeDiskGB(c.Dir); isKnown && diskGB > max(earlierGB, freeGB) {
 		c.Infof("WARNING: the accounts may store %d GiB, but the disk that holds %s has only %d GiB free", diskGB, c.ShortDir(), freeGB)
 	}

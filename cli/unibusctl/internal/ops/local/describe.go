@@ -30,7 +30,7 @@ type nodeDescription struct {
 	MonitorURL          string          `json:"monitor_url"`
 	MembershipAdminURL  string          `json:"membership_admin_url"`
 	AuthcalloutAdminURL string          `json:"authcallout_admin_url"`
-	PIDs                map[service]int `json:"pids"` // 0: not running
+	PIDs                map[Service]int `json:"pids"` // 0: not running
 }
 
 func loopbackURL(scheme string, port int) string {
@@ -39,14 +39,14 @@ func loopbackURL(scheme string, port int) string {
 
 // describe returns the cluster's addresses and key files, and the details of each local node.
 func (c *Cluster) describe() Description {
-	endpoints := nodes.Reach{}.ForInventory(c.inventory)
+	endpoints := nodes.Reach{}.ForInventory(c.Inventory)
 	d := Description{
-		Name: c.inventory.Cluster, NATSURLs: endpoints.NATS, APIURLs: endpoints.API,
+		Name: c.Inventory.Cluster, NATSURLs: endpoints.NATS, APIURLs: endpoints.API,
 		CA: c.caFile(), AdminIdentity: c.adminSeedFile(), OpsSeed: c.seedFile("ops"), SysSeed: c.seedFile("sys"),
 	}
 
-	for _, n := range c.localNodes() {
-		pids := map[service]int{}
+	for _, n := range c.LocalNodes() {
+		pids := map[Service]int{}
 		for _, s := range services() {
 			pids[s] = 0
 			if c.isRunning(n.Name, s) {
@@ -55,7 +55,7 @@ func (c *Cluster) describe() Description {
 		}
 
 		d.Nodes = append(d.Nodes, nodeDescription{
-			Name: n.Name, Dir: c.path(n.Name), NATSURL: n.NATSURL(), APIURL: n.APIURL(), PIDs: pids,
+			Name: n.Name, Dir: c.Path(n.Name), NATSURL: n.NATSURL(), APIURL: n.APIURL(), PIDs: pids,
 			MonitorURL:          loopbackURL("http", n.Ports.Monitor),
 			MembershipAdminURL:  loopbackURL("http", n.Ports.MembershipAdmin),
 			AuthcalloutAdminURL: loopbackURL("http", n.Ports.AuthcalloutAdmin),
@@ -67,7 +67,7 @@ func (c *Cluster) describe() Description {
 // writeDescription writes the cluster's addresses and paths to cluster.json, and to the file env, which a shell can
 // source.
 func (c *Cluster) writeDescription() error {
-	if c.inventory == nil {
+	if c.Inventory == nil {
 		return nil
 	}
 
@@ -81,7 +81,7 @@ func (c *Cluster) writeDescription() error {
 		{"UNIBUS_API_URL", strings.Join(d.APIURLs, ",")},
 		{"UNIBUS_CA", d.CA},
 		{"UNIBUS_IDENTITY", d.AdminIdentity},
-		{"UNIBUS_INVENTORY", c.inventory.Path},
+		{"UNIBUS_INVENTORY", c.Inventory.Path},
 		{"UNIBUS_LOCAL", c.Dir},
 		{"UNIBUS_NATS_URL", strings.Join(d.NATSURLs, ",")},
 		{"UNIBUS_OPS_SEED", d.OpsSeed},

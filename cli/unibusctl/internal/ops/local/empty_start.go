@@ -23,7 +23,7 @@ func (c *Cluster) lacksOwnRoute(n inventory.Node) bool {
 // protectOnceFormed gives the servers of a cluster that has just formed their routes to themselves. The caller must
 // hold the cluster's lock.
 func (c *Cluster) protectOnceFormed(ctx context.Context) error {
-	if !slices.ContainsFunc(c.localNodes(), c.lacksOwnRoute) || c.readLevel(ctx) < stream.Level13 {
+	if !slices.ContainsFunc(c.LocalNodes(), c.lacksOwnRoute) || c.ReadLevel(ctx) < stream.Level13 {
 		return nil
 	}
 
@@ -36,7 +36,7 @@ func (c *Cluster) protectOnceFormed(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := c.configure(ctx); err != nil {
+	if err := c.Configure(ctx); err != nil {
 		return err
 	}
 	if err := c.reloadAccounts(ctx); err != nil { // which also waits until the servers have loaded the files
@@ -48,13 +48,13 @@ func (c *Cluster) protectOnceFormed(ctx context.Context) error {
 // checkEmptyStart returns an error if two of the three nodes have lost their stores. Even with routes to themselves,
 // they could outvote the third in its newest streams, so the operator must save its store first.
 func (c *Cluster) checkEmptyStart() error {
-	if c.inventory == nil || len(c.inventory.Nodes) != stream.Replicas {
+	if c.Inventory == nil || len(c.Inventory.Nodes) != stream.Replicas {
 		return nil
 	}
 
 	isProtected := true
 	var empty, withStreams []string
-	for _, n := range c.localNodes() {
+	for _, n := range c.LocalNodes() {
 		dir := filepath.Join(c.storeDir(n.Name), "jetstream")
 		streams, _ := fs.Glob(os.DirFS(dir), "*/streams/*") // it fails only for an invalid pattern
 		switch {

@@ -20,7 +20,7 @@ import (
 // service. It holds the cluster's lock throughout, so no other command can start one either.
 //
 // The command identifies that stream to the membership services by its creation time. Nothing is stored, so a restarted
-// service and any recreated stream wait as usual.
+// Service and any recreated stream wait as usual.
 
 const (
 	// firstStreamTimeout limits the creation of a new cluster's streams. A longer wait would cost more time than it saves.
@@ -32,7 +32,7 @@ const (
 // isBrandNew reports whether the cluster has no keys yet, and has never had a configuration or a process. A cluster that
 // is created for a restore doesn't count. The caller must hold the cluster's lock.
 func (c *Cluster) isBrandNew(o UpOptions) bool {
-	return !o.NoAdmin && c.inventory == nil && len(c.state.Processes) == 0 && !localfile.Exists(c.path("secrets"))
+	return !o.NoAdmin && c.Inventory == nil && len(c.state.Processes) == 0 && !localfile.Exists(c.Path("secrets"))
 }
 
 // prepareFirstStream creates the streams of a brand-new cluster, in which only the servers run so far. It sets
@@ -60,7 +60,7 @@ func (c *Cluster) createStreams(ctx context.Context) (created time.Time, err err
 	if err := c.waitForServers(ctx); err != nil {
 		return time.Time{}, err
 	}
-	nc, err := c.operatorEndpoints().DialOps(ctx)
+	nc, err := c.OperatorEndpoints().DialOps(ctx)
 	if err != nil {
 		return time.Time{}, err
 	}
@@ -84,7 +84,7 @@ func (c *Cluster) createStreams(ctx context.Context) (created time.Time, err err
 // checkServicesReadNewestLevel returns an error if a service's binary couldn't read the streams that this command
 // creates. That can happen if unibusctl has been updated, but uses the services of an installed older release.
 func (c *Cluster) checkServicesReadNewestLevel() error {
-	for _, s := range []service{authcallout, membership} {
+	for _, s := range []Service{AuthCallout, Membership} {
 		program, err := os.ReadFile(c.programs[s])
 		if err != nil {
 			return err
@@ -98,9 +98,9 @@ func (c *Cluster) checkServicesReadNewestLevel() error {
 
 // waitForServers waits until every nats-server is healthy. It fails immediately if one isn't running.
 func (c *Cluster) waitForServers(ctx context.Context) error {
-	for _, n := range c.localNodes() {
+	for _, n := range c.LocalNodes() {
 		err := poll(ctx, func() error {
-			if !c.isRunning(n.Name, natsServer) {
+			if !c.isRunning(n.Name, NATSServer) {
 				return nil // stop polling
 			}
 			return probeServer(ctx, n)
@@ -108,7 +108,7 @@ func (c *Cluster) waitForServers(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if !c.isRunning(n.Name, natsServer) {
+		if !c.isRunning(n.Name, NATSServer) {
 			return errors.New("the server of " + n.Name + " is not running")
 		}
 	}
@@ -121,7 +121,7 @@ func (c *Cluster) waitForFileStore(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, fileStoreTimeout)
 	defer cancel()
 
-	nc, err := c.operatorEndpoints().Dial(ctx, c.seedFile("membership-bus"), "_INBOX_membership")
+	nc, err := c.OperatorEndpoints().Dial(ctx, c.seedFile("membership-bus"), "_INBOX_membership")
 	if err != nil {
 		return err
 	}

@@ -17,8 +17,8 @@ func TestOnlyAnUnusedDirectoryIsBrandNew(t *testing.T) {
 		want    bool
 	}{
 		"an empty directory": {func(*Cluster, *UpOptions) {}, true},
-		"existing keys":      {func(c *Cluster, _ *UpOptions) { must(t, os.Mkdir(c.path("secrets"), 0o700)) }, false},
-		"replaced keys":      {func(c *Cluster, _ *UpOptions) { c.inventory = &inventory.Inventory{} }, false},
+		"existing keys":      {func(c *Cluster, _ *UpOptions) { must(t, os.Mkdir(c.Path("secrets"), 0o700)) }, false},
+		"replaced keys":      {func(c *Cluster, _ *UpOptions) { c.Inventory = &inventory.Inventory{} }, false},
 		"a recorded process": {func(c *Cluster, _ *UpOptions) { c.state.Processes = map[string]proc.Process{"n1/membership": {}} }, false},
 		"a planned restore":  {func(_ *Cluster, o *UpOptions) { o.NoAdmin = true }, false},
 	} {
@@ -38,11 +38,11 @@ func TestOlderServicesCreateTheirOwnStreams(t *testing.T) {
 	older := filepath.Join(t.TempDir(), "older")
 	must(t, os.WriteFile(older, []byte(`json:"leaf_node,omitempty"`), 0o600)) // the marker of level 11
 
-	cluster := &Cluster{programs: map[service]string{authcallout: current, membership: current}}
+	cluster := &Cluster{programs: map[Service]string{AuthCallout: current, Membership: current}}
 	must(t, cluster.checkServicesReadNewestLevel())
 
-	for _, s := range []service{authcallout, membership} {
-		cluster.programs = map[service]string{authcallout: current, membership: current}
+	for _, s := range []Service{AuthCallout, Membership} {
+		cluster.programs = map[Service]string{AuthCallout: current, Membership: current}
 		cluster.programs[s] = older
 		if _, err := cluster.createStreams(t.Context()); err == nil || !strings.Contains(err.Error(), "older storage format") {
 			t.Errorf("with an older %s service, creating the streams returned %v", s, err)

@@ -15,32 +15,6 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 )
 
-func TestOnlyARefusalProvesAStop(t *testing.T) {
-	refused := &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}
-	for _, x := range []struct {
-		err        error
-		dead, want bool
-	}{
-		{nil, false, false},
-		{nil, true, false},
-		{refused, false, true},
-		{os.ErrDeadlineExceeded, false, false},
-		{syscall.EHOSTUNREACH, false, false},
-		{os.ErrDeadlineExceeded, true, true},
-	} {
-		if err := checkStopped(inventory.Node{Name: "n3"}, x.err, x.dead); (err == nil) != x.want {
-			t.Errorf("%v, declared dead %t: %v", x.err, x.dead, err)
-		}
-	}
-}
-
-func TestOnlyOneNodeStartsEmpty(t *testing.T) {
-	must(t, checkAtMostOneEmpty([]string{"n3"}))
-	if checkAtMostOneEmpty([]string{"n3", "n2"}) == nil {
-		t.Error("two nodes may start without data")
-	}
-}
-
 func TestTrustedOwners(t *testing.T) {
 	for ids, want := range map[[2]int]bool{{1000, 1000}: true, {0, 65532}: true, {0, 0}: true, {1001, 1000}: false, {1000, 0}: false} {
 		if isTrustedOwner(ids[0], ids[1]) != want {
@@ -55,7 +29,7 @@ func TestFailedForegroundStartLeavesOthersRunning(t *testing.T) {
 	must(t, err)
 	sleep, err = filepath.EvalSymlinks(sleep)
 	must(t, err)
-	c.programs = map[service]string{natsServer: sleep, authcallout: sleep, membership: sleep}
+	c.programs = map[Service]string{NATSServer: sleep, AuthCallout: sleep, Membership: sleep}
 	p, err := proc.Command{Path: sleep, Args: []string{"1000"}, Log: filepath.Join(t.TempDir(), "log")}.Launch()
 	must(t, err)
 	defer p.Signal(syscall.SIGKILL)          //nolint:errcheck // it ends by itself too
@@ -65,14 +39,14 @@ func TestFailedForegroundStartLeavesOthersRunning(t *testing.T) {
 		}
 		return nil
 	}))
-	must(t, c.loadState())
-	c.state.Processes[processKey("n1", membership)] = p
+	must(t, c.LoadState())
+	c.state.Processes[processKey("n1", Membership)] = p
 	must(t, c.saveState())
 
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	defer l.Close() //nolint:errcheck // nothing was accepted
-	ports := []inventory.Ports{c.inventory.Nodes[0].Ports, c.inventory.Nodes[1].Ports, c.inventory.Nodes[2].Ports}
+	ports := []inventory.Ports{c.Inventory.Nodes[0].Ports, c.Inventory.Nodes[1].Ports, c.Inventory.Nodes[2].Ports}
 	ports[0].NATS = l.Addr().(*net.TCPAddr).Port
 	err = c.Supervise(t.Context(), UpOptions{Ports: ports}, nil)
 	if err == nil || !strings.Contains(err.Error(), "is taken") || !p.IsAlive() {

@@ -53,19 +53,19 @@ type ProcessStatus struct {
 // with the status.
 func (c *Cluster) Status(ctx context.Context) (Status, error) {
 	status := Status{Dir: c.Dir}
-	if err := cmp.Or(c.loadState(), c.loadInventory()); err != nil {
+	if err := cmp.Or(c.LoadState(), c.LoadInventory()); err != nil {
 		return status, err
 	}
-	if c.inventory == nil {
+	if c.Inventory == nil {
 		return status, c.noClusterError()
 	}
-	if len(c.localNodes()) == 0 {
+	if len(c.LocalNodes()) == 0 {
 		return status, c.allMovedError()
 	}
 
 	status.Healthy = true
-	for _, n := range c.localNodes() {
-		rows, _ := nodes.MapConcurrently(services(), func(s service) (ProcessStatus, error) {
+	for _, n := range c.LocalNodes() {
+		rows, _ := nodes.MapConcurrently(services(), func(s Service) (ProcessStatus, error) {
 			row := ProcessStatus{Node: n.Name, Service: string(s), Port: s.ports(n.Ports)[0], State: stateNotRunning}
 			if c.isRunning(n.Name, s) {
 				row.PID = c.state.Processes[processKey(n.Name, s)].PID
@@ -84,14 +84,14 @@ func (c *Cluster) Status(ctx context.Context) (Status, error) {
 
 	switch {
 	case !status.Healthy && c.state.Supervisor.IsAlive(): // the supervisor is running, so `local up` wouldn't help
-		return status, bus.E(bus.Unavailable, "the cluster is not healthy").WithHint("read the logs in %s", c.path("*", "log"))
+		return status, bus.E(bus.Unavailable, "the cluster is not healthy").WithHint("read the logs in %s", c.Path("*", "log"))
 	case !slices.ContainsFunc(status.Processes, func(p ProcessStatus) bool { return p.PID != 0 }) && !status.Healthy:
-		return status, bus.E(bus.Unavailable, "the cluster is stopped").WithHint("%s", c.withDir("unibusctl local up"))
+		return status, bus.E(bus.Unavailable, "the cluster is stopped").WithHint("%s", c.WithDir("unibusctl local up"))
 	case !status.Healthy:
-		return status, bus.E(bus.Unavailable, "the cluster is not healthy").WithHint("%s", c.withDir("unibusctl local up"))
-	case !localfile.Exists(c.path("profile.json")): // scripts wait for this command to succeed, and then need the admin's profile
+		return status, bus.E(bus.Unavailable, "the cluster is not healthy").WithHint("%s", c.WithDir("unibusctl local up"))
+	case !localfile.Exists(c.Path("profile.json")): // scripts wait for this command to succeed, and then need the admin's profile
 		status.Healthy = false
-		return status, bus.E(bus.Unavailable, "the cluster has not finished its first start").WithHint("%s", c.withDir("unibusctl local up"))
+		return status, bus.E(bus.Unavailable, "the cluster has not finished its first start").WithHint("%s", c.WithDir("unibusctl local up"))
 	}
 	return status, nil
 }
@@ -128,7 +128,7 @@ func (c *Cluster) waitHealthy(ctx context.Context) error {
 		return err
 	})
 	if err != nil {
-		return bus.E(bus.Unavailable, "%w", err).WithHint("%s", c.withDir("unibusctl local status"))
+		return bus.E(bus.Unavailable, "%w", err).WithHint("%s", c.WithDir("unibusctl local status"))
 	}
 	return exitErr
 }
@@ -141,7 +141,7 @@ func (c *Cluster) startServicesLeftToSupervisor() error {
 	}
 
 	for _, s := range services() {
-		for _, n := range c.localNodes() {
+		for _, n := range c.LocalNodes() {
 			if _, listed := c.state.Processes[processKey(n.Name, s)]; listed || c.isHaltedServer(n.Name, s) {
 				continue
 			}
@@ -161,10 +161,10 @@ func (c *Cluster) checkNoneExited() error {
 	}
 
 	for _, s := range services() {
-		for _, n := range c.localNodes() {
+		for _, n := range c.LocalNodes() {
 			if log := c.logFile(n.Name, s); !c.isRunning(n.Name, s) && !c.isHaltedServer(n.Name, s) {
 				return bus.E(bus.Internal, "%s (%s) has exited: %s", processKey(n.Name, s), c.programs[s], proc.LastLines(log, 2)).
-					WithHint("read %s; to stop the other processes: %s", log, c.withDir("unibusctl local down"))
+					WithHint("read %s; to stop the other processes: %s", log, c.WithDir("unibusctl local down"))
 			}
 		}
 	}
@@ -174,7 +174,7 @@ func (c *Cluster) checkNoneExited() error {
 // probeAll returns an error for the first local service that isn't healthy. It skips nodes whose server was kept from
 // starting by the disk or clock check.
 func (c *Cluster) probeAll(ctx context.Context) error {
-	for _, n := range c.localNodes() {
+	for _, n := range c.LocalNodes() {
 		if c.wasStartRefused(n.Name) {
 			continue
 		}
@@ -189,11 +189,11 @@ func (c *Cluster) probeAll(ctx context.Context) error {
 
 // probe returns nil if service s of node n is healthy. It connects over loopback, because the node's public name may
 // not resolve to this host.
-func (c *Cluster) probe(ctx context.Context, n inventory.Node, s service) error {
+func (c *Cluster) probe(ctx context.Context, n inventory.Node, s Service) error {
 	switch s {
-	case natsServer:
+	case NATSServer:
 		return probeServer(ctx, n)
-	case authcallout:
+	case AuthCallout:
 		return c.getHealth(ctx, loopbackURL("http", n.Ports.AuthcalloutAdmin)+"/readyz")
 	}
 
@@ -253,4 +253,13 @@ func (c *Cluster) getHealth(ctx context.Context, url string) error {
 		return errors.New(health.Error)
 	}
 	return fmt.Errorf("%d %.200s", resp.StatusCode, bytes.TrimSpace(body))
+}
+
+// TryConnect opens and closes a TCP connection to address.
+func TryConnect(ctx context.Context, address string) error {
+	conn, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", address)
+	if err == nil {
+		_ = conn.Close() // nothing was written
+	}
+	return err
 }

@@ -7,7 +7,6 @@ import (
 
 	"unibus.internal/bus"
 	"unibus.internal/cli/unibusctl/internal/localfile"
-	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/term"
 )
@@ -23,21 +22,18 @@ func Find(console *term.Console, dir string) *Cluster {
 	}
 
 	c, err := Open(console, Options{Dir: dir})
-	if err != nil || c.loadState() != nil || c.loadInventory() != nil || c.inventory == nil || len(c.localNodes()) < len(c.inventory.Nodes) {
+	if err != nil || c.LoadState() != nil || c.LoadInventory() != nil || c.Inventory == nil || len(c.LocalNodes()) < len(c.Inventory.Nodes) {
 		return nil
 	}
 	return c
 }
 
-// InventoryFile returns the path of the cluster's inventory.
-func (c *Cluster) InventoryFile() string { return c.path(inventory.FileName) }
-
 // StartCommand returns the command to suggest when a node is down.
 func (c *Cluster) StartCommand() string {
 	if c.state.Supervisor.IsAlive() { // the supervisor restarts processes itself, and local up would be rejected
-		return string(c.withDir("unibusctl local status"))
+		return string(c.WithDir("unibusctl local status"))
 	}
-	return string(c.withDir("unibusctl local up"))
+	return string(c.WithDir("unibusctl local up"))
 }
 
 var (
@@ -83,7 +79,7 @@ func (c *Cluster) RewriteHint(node, text string) string {
 		// cluster, including any supervisor that would restart services. So the start must become "local up", whatever
 		// is running now.
 		if suggestsStop && strings.HasPrefix(command, "systemctl start ") {
-			return string(c.withDir("unibusctl local up"))
+			return string(c.WithDir("unibusctl local up"))
 		}
 		return c.rewriteCommand(node, command)
 	})
@@ -98,16 +94,16 @@ func (c *Cluster) rewriteCommand(node, match string) string {
 	startsWith := func(prefix string) bool { return strings.HasPrefix(match, prefix) }
 	targetNode := node
 	if node == "" {
-		targetNode = c.localNodes()[0].Name
+		targetNode = c.LocalNodes()[0].Name
 	}
 
 	switch {
 	case startsWith("systemctl status"):
-		return string(c.withDir("unibusctl local status"))
+		return string(c.WithDir("unibusctl local status"))
 	case startsWith("systemctl stop"):
-		return string(c.withDir("unibusctl local down"))
+		return string(c.WithDir("unibusctl local down"))
 	case startsWith("systemctl restart"):
-		return string(c.withDir(bus.Command("unibusctl local restart %s", targetNode)))
+		return string(c.WithDir(bus.Command("unibusctl local restart %s", targetNode)))
 	case startsWith("systemctl start"), startsWith("unibusctl"):
 		// The unibusctl commands that match are those that roll out certificates, binaries or configuration. Locally,
 		// starting the cluster does all of that.
@@ -118,7 +114,7 @@ func (c *Cluster) rewriteCommand(node, match string) string {
 		return ""
 	case startsWith("nats"): // "nats --context unibus-sys", where "sys" names the key
 		key := strings.TrimPrefix(match, "nats --context unibus-")
-		return bus.Command("nats --server %s --tlsca %s --nkey %s", strings.Join(nodes.Reach{}.ForInventory(c.inventory).NATS, ","),
+		return bus.Command("nats --server %s --tlsca %s --nkey %s", strings.Join(nodes.Reach{}.ForInventory(c.Inventory).NATS, ","),
 			c.caFile(), c.seedFile(key))
 	case startsWith("--dir pki"): // the flags of a pki command
 		return bus.Command("--dir %s --inventory %s", string(c.pki()), c.InventoryFile())
@@ -129,13 +125,13 @@ func (c *Cluster) rewriteCommand(node, match string) string {
 	case startsWith(" /"): // a path such as " /etc/unibus/nats", possibly followed by punctuation
 		path := strings.TrimRight(match, " ,;:")
 		localPath := strings.NewReplacer(" /var/lib/unibus", "state", " /etc/unibus", "etc").Replace(path)
-		return " " + bus.ShellQuote(c.path(targetNode, localPath)) + match[len(path):]
+		return " " + bus.ShellQuote(c.Path(targetNode, localPath)) + match[len(path):]
 	}
 
 	// The only other match is "unibus-membership store VERB".
 	program := "unibus-membership"
 	if c.findPrograms() == nil {
-		program = c.programs[membership]
+		program = c.programs[Membership]
 	}
 	verb := match[strings.LastIndex(match, " ")+1:]
 	return bus.Command("%s store %s %s", program, verb, []string{"--dir", c.storeDir(targetNode)})
@@ -146,9 +142,9 @@ func (c *Cluster) rewriteCommand(node, match string) string {
 func (c *Cluster) logCommand(node, journalctl string) string {
 	var files []string
 	for _, unit := range unitPattern.FindAllStringSubmatch(journalctl, -1) {
-		for _, n := range c.localNodes() {
+		for _, n := range c.LocalNodes() {
 			if node == "" || n.Name == node {
-				files = append(files, c.logFile(n.Name, service(unit[1])))
+				files = append(files, c.logFile(n.Name, Service(unit[1])))
 			}
 		}
 	}

@@ -9,7 +9,7 @@ import (
 // second pass changes nothing.
 func TestRewriteHint(t *testing.T) {
 	c := configuredCluster(t)
-	c.programs = map[service]string{membership: "/opt/unibus-membership"}
+	c.programs = map[Service]string{Membership: "/opt/unibus-membership"}
 	for _, tt := range []struct{ node, hint, want string }{
 		{"n1", "unibusctl cluster refill n1 --stream ROOM_ops", "unibusctl cluster refill n1 --stream ROOM_ops"},
 		{"n1", "df -h /var/lib/unibus; dmesg | tail, on n2", "df -h DIR/n2/state; dmesg | tail"},

@@ -63,25 +63,26 @@ func ParsePortOffset(s string) (offset int, ok bool) {
 	return offset, err == nil && offset >= 0 && offset <= maxPortOffset && offset%portOffsetStep == 0
 }
 
-// isLocal reports whether a node still runs on this host.
-func isLocal(n inventory.Node) bool { return n.SSH == "" }
+// IsLocal reports whether a node still runs on this host.
+func IsLocal(n inventory.Node) bool { return n.SSH == "" }
 
-func (c *Cluster) localNodes() []inventory.Node {
-	if c.inventory == nil {
+// LocalNodes returns the nodes that run on this host.
+func (d *Directory) LocalNodes() []inventory.Node {
+	if d.Inventory == nil {
 		return nil
 	}
-	return slices.DeleteFunc(slices.Clone(c.inventory.Nodes), func(n inventory.Node) bool { return !isLocal(n) })
+	return slices.DeleteFunc(slices.Clone(d.Inventory.Nodes), func(n inventory.Node) bool { return !IsLocal(n) })
 }
 
 // localNode finds a node on this host by name.
-func (c *Cluster) localNode(name string) (inventory.Node, error) {
-	for _, n := range c.localNodes() {
+func (d *Directory) localNode(name string) (inventory.Node, error) {
+	for _, n := range d.LocalNodes() {
 		if n.Name == name {
 			return n, nil
 		}
 	}
 	return inventory.Node{}, bus.E(bus.NotFound, "the local cluster in %s has no node %s",
-		c.Dir, wording.Quote(name)).WithHint("%s", c.withDir("unibusctl local status"))
+		d.Dir, wording.Quote(name)).WithHint("%s", d.WithDir("unibusctl local status"))
 }
 
 // IsInventory reports whether path is the inventory of a local cluster, and not a copy of one.
@@ -94,12 +95,12 @@ func IsInventory(path string) bool {
 	return bytes.HasPrefix(text, []byte(inventoryMark))
 }
 
-// loadInventory reads the inventory into c.inventory, which is set to nil if there is none. It returns an error if the
+// LoadInventory reads the inventory into d.Inventory, which is set to nil if there is none. It returns an error if the
 // file doesn't describe a three-node local cluster.
-func (c *Cluster) loadInventory() error {
-	text, err := bus.ReadText(c.path(inventory.FileName))
+func (d *Directory) LoadInventory() error {
+	text, err := bus.ReadText(d.Path(inventory.FileName))
 	if errors.Is(err, fs.ErrNotExist) {
-		c.inventory = nil
+		d.Inventory = nil
 		return nil
 	}
 	if err != nil {
@@ -108,10 +109,10 @@ func (c *Cluster) loadInventory() error {
 
 	// Only a local cluster's inventory begins with this mark. That of a deployed cluster must never be rewritten.
 	if !bytes.HasPrefix(text, []byte(inventoryMark)) {
-		return c.foreignFileError(inventory.FileName)
+		return d.foreignFileError(inventory.FileName)
 	}
 
-	inv, err := inventory.Read(c.path(inventory.FileName))
+	inv, err := inventory.Read(d.Path(inventory.FileName))
 	if err != nil {
 		return err
 	}
@@ -119,26 +120,26 @@ func (c *Cluster) loadInventory() error {
 		return bus.E(bus.Invalid, "the inventory %s lists %d nodes, but a local cluster must have %d", inv.Path, len(inv.Nodes), stream.Replicas)
 	}
 
-	c.inventory = inv
-	c.withholdNewAccounts()
+	d.Inventory = inv
+	d.withholdNewAccounts()
 	return nil
 }
 
 // checkDirUnused returns an error if a new cluster would overwrite or adopt someone else's files. Files count as a
 // local cluster's own if its state file exists too. A node's state/ directory isn't checked, because a disk may already
 // be mounted there.
-func (c *Cluster) checkDirUnused() error {
+func (d *Directory) checkDirUnused() error {
 	for _, name := range []string{"profile.json", "admin.nk", "secrets", "pki", "env", "cluster.json", "n1/etc", "n2/etc", "n3/etc"} {
-		if localfile.Exists(c.path(name)) && !localfile.Exists(c.path(stateFile)) {
-			return c.foreignFileError(name)
+		if localfile.Exists(d.Path(name)) && !localfile.Exists(d.Path(stateFile)) {
+			return d.foreignFileError(name)
 		}
 	}
 	return nil
 }
 
-func (c *Cluster) foreignFileError(name string) error {
+func (d *Directory) foreignFileError(name string) error {
 	return bus.E(bus.Conflict, "cannot use this directory: %s already exists and does not belong to a local cluster, so it is left alone",
-		c.path(name)).
+		d.Path(name)).
 		WithHint("choose an empty directory with --dir")
 }
 
@@ -157,7 +158,7 @@ func plannedNodes(current *inventory.Inventory, host string, ports []inventory.P
 
 	for i := range planned {
 		n := &planned[i]
-		if !isLocal(*n) {
+		if !IsLocal(*n) {
 			continue
 		}
 		if ports != nil {
@@ -182,8 +183,8 @@ func plannedNodes(current *inventory.Inventory, host string, ports []inventory.P
 	return planned
 }
 
-// formatRow formats a node, with all its ports, as the value of a NODE_<number> line.
-func formatRow(n inventory.Node) string {
+// FormatRow formats a node, with all its ports, as the value of a NODE_<number> line.
+func FormatRow(n inventory.Node) string {
 	p := n.Ports
 	row := fmt.Sprintf("%s nats=%d route=%d monitor=%d api=%d membership_admin=%d authcallout_admin=%d",
 		n.Row(), p.NATS, p.Route, p.Monitor, p.API, p.MembershipAdmin, p.AuthcalloutAdmin)
@@ -195,21 +196,21 @@ func formatRow(n inventory.Node) string {
 
 func formatRows(all []inventory.Node) (rows []string) {
 	for _, n := range all {
-		rows = append(rows, formatRow(n))
+		rows = append(rows, FormatRow(n))
 	}
 	return rows
 }
 
 // writeNodeRows replaces the NODE_ lines of the inventory file with rows, and keeps its other lines. It creates the
 // file if there is none. If a row is invalid, nothing changes.
-func (c *Cluster) writeNodeRows(rows []string) error {
+func (d *Directory) writeNodeRows(rows []string) error {
 	text := []byte(emptyInventory)
-	if c.inventory != nil {
-		if slices.Equal(rows, formatRows(c.inventory.Nodes)) {
+	if d.Inventory != nil {
+		if slices.Equal(rows, formatRows(d.Inventory.Nodes)) {
 			return nil
 		}
 		var err error
-		if text, err = bus.ReadText(c.inventory.Path); err != nil {
+		if text, err = bus.ReadText(d.Inventory.Path); err != nil {
 			return err
 		}
 	}
@@ -217,19 +218,19 @@ func (c *Cluster) writeNodeRows(rows []string) error {
 	// Copy all lines except the old NODE_ lines, and append the new ones.
 	var newText bytes.Buffer
 	for i, line := range strings.Split(strings.TrimRight(string(text), "\n"), "\n") {
-		if c.inventory == nil || !slices.ContainsFunc(c.inventory.Nodes, func(n inventory.Node) bool { return n.Line == i+1 }) {
+		if d.Inventory == nil || !slices.ContainsFunc(d.Inventory.Nodes, func(n inventory.Node) bool { return n.Line == i+1 }) {
 			newText.WriteString(line + "\n")
 		}
 	}
 	for i, row := range rows {
 		fmt.Fprintf(&newText, "NODE_%d=\"%s\"\n", i+1, row)
 	}
-	return c.replaceInventory(newText.Bytes())
+	return d.replaceInventory(newText.Bytes())
 }
 
 // replaceInventory atomically replaces the inventory file with text, and loads it. If text is invalid, nothing changes.
-func (c *Cluster) replaceInventory(text []byte) error {
-	tempPath := c.path(inventory.FileName + ".new")
+func (d *Directory) replaceInventory(text []byte) error {
+	tempPath := d.Path(inventory.FileName + ".new")
 	defer os.Remove(tempPath) //nolint:errcheck // it is gone after the rename
 	if err := localfile.Replace(tempPath, text, 0o600); err != nil {
 		return err
@@ -238,10 +239,10 @@ func (c *Cluster) replaceInventory(text []byte) error {
 		return err
 	}
 
-	if err := os.Rename(tempPath, c.path(inventory.FileName)); err != nil {
+	if err := os.Rename(tempPath, d.Path(inventory.FileName)); err != nil {
 		return err
 	}
-	return c.loadInventory()
+	return d.LoadInventory()
 }
 
 // nextPortOffset suggests a port offset that differs from the one that p uses.

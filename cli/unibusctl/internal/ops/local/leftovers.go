@@ -14,62 +14,63 @@ import (
 )
 
 // Whether old credentials would open a new account can be checked only while the cluster runs. So an account that was
-// added to the inventory by hand is withheld: it is left out of c.inventory, and therefore out of the generated files,
+// added to the inventory by hand is withheld: it is left out of c.Inventory, and therefore out of the generated files,
 // until it has passed the check.
 
 // newAccounts returns the accounts in inv that the generated configuration lacks. It returns none for a cluster that
 // has never run, or whose generated files are lost, because that is being installed or recovered.
-func (c *Cluster) newAccounts(inv *inventory.Inventory) []bus.AppAccount {
-	i := slices.IndexFunc(inv.Nodes, isLocal)
-	if i < 0 || !localfile.Exists(c.path(stateFile)) {
+func (d *Directory) newAccounts(inv *inventory.Inventory) []bus.AppAccount {
+	i := slices.IndexFunc(inv.Nodes, IsLocal)
+	if i < 0 || !localfile.Exists(d.Path(stateFile)) {
 		return nil
 	}
-	rendered, err := os.ReadFile(c.path(inv.Nodes[i].Name, "etc", nodeconf.AccountsConf))
+	rendered, err := os.ReadFile(d.Path(inv.Nodes[i].Name, "etc", nodeconf.AccountsConf))
 	if err != nil {
 		return nil
 	}
 	return leftovers.Added(nodeconf.DeclaredAccounts(rendered), inv.AccountNames())
 }
 
-func (c *Cluster) leftoversCheck() leftovers.Check {
-	check := leftovers.Check{Open: c.Live, Reach: c.operatorEndpoints(), Kept: c.acceptedAccounts}
-	for _, n := range c.localNodes() {
-		stored, _ := remote.StoredAppStreams(c.storeDir(n.Name)) // an unreadable store exempts no account
+// LeftoversCheck returns the check of whether old credentials would open a new account.
+func (d *Directory) LeftoversCheck() leftovers.Check {
+	check := leftovers.Check{Open: d.Live, Reach: d.OperatorEndpoints(), Kept: d.acceptedAccounts}
+	for _, n := range d.LocalNodes() {
+		stored, _ := remote.StoredAppStreams(d.storeDir(n.Name)) // an unreadable store exempts no account
 		check.Stored = append(check.Stored, stored...)
 	}
 	return check
 }
 
 // checkNewAccounts returns an error if old credentials would open an account that inv adds, or if the cluster can't say.
-func (c *Cluster) checkNewAccounts(ctx context.Context, inv *inventory.Inventory) error {
-	return c.leftoversCheck().Run(ctx, c.newAccounts(inv))
+func (d *Directory) checkNewAccounts(ctx context.Context, inv *inventory.Inventory) error {
+	return d.LeftoversCheck().Run(ctx, d.newAccounts(inv))
 }
 
-// withholdNewAccounts removes the unchecked new accounts and their shares from c.inventory, and lists them in
-// c.withheldAccounts. The file is unchanged.
-func (c *Cluster) withholdNewAccounts() {
-	c.withheldAccounts = c.newAccounts(c.inventory)
-	if len(c.withheldAccounts) == 0 {
+// withholdNewAccounts removes the unchecked new accounts and their shares from d.Inventory, and lists them in
+// d.withheldAccounts. The file is unchanged.
+func (d *Directory) withholdNewAccounts() {
+	d.withheldAccounts = d.newAccounts(d.Inventory)
+	if len(d.withheldAccounts) == 0 {
 		return
 	}
 
-	c.withheldAccounts = c.leftoversCheck().Unchecked(c.withheldAccounts)
-	c.inventory.Accounts = slices.DeleteFunc(c.inventory.Accounts, func(a inventory.Account) bool {
-		return slices.Contains(c.withheldAccounts, a.Name)
+	d.withheldAccounts = d.LeftoversCheck().Unchecked(d.withheldAccounts)
+	d.Inventory.Accounts = slices.DeleteFunc(d.Inventory.Accounts, func(a inventory.Account) bool {
+		return slices.Contains(d.withheldAccounts, a.Name)
 	})
-	c.inventory.Shares = slices.DeleteFunc(c.inventory.Shares, func(s bus.AppShare) bool {
-		return slices.ContainsFunc(c.withheldAccounts, s.Involves)
+	d.Inventory.Shares = slices.DeleteFunc(d.Inventory.Shares, func(s bus.AppShare) bool {
+		return slices.ContainsFunc(d.withheldAccounts, s.Involves)
 	})
 }
 
-// acceptWithheldAccounts checks the withheld accounts, and puts them back into c.inventory if all of them pass. The
+// acceptWithheldAccounts checks the withheld accounts, and puts them back into d.Inventory if all of them pass. The
 // cluster must be running.
-func (c *Cluster) acceptWithheldAccounts(ctx context.Context) error {
-	if err := c.leftoversCheck().Run(ctx, c.withheldAccounts); err != nil {
+func (d *Directory) acceptWithheldAccounts(ctx context.Context) error {
+	if err := d.LeftoversCheck().Run(ctx, d.withheldAccounts); err != nil {
 		return err
 	}
-	c.acceptedAccounts = append(c.acceptedAccounts, c.withheldAccounts...)
-	return c.loadInventory()
+	d.acceptedAccounts = append(d.acceptedAccounts, d.withheldAccounts...)
+	return d.LoadInventory()
 }
 
 // addWithheldAccounts restarts the healthy cluster's servers with the accounts that its start has withheld. If those

@@ -19,13 +19,13 @@ import (
 // This file checks a node's nats-server configuration against the one that its server last loaded.
 
 // loadedDir returns the directory with a copy of the configuration that a node's server last loaded.
-func (c *Cluster) loadedDir(node string) string { return c.path(node, "loaded") }
+func (c *Cluster) loadedDir(node string) string { return c.Path(node, "loaded") }
 
 // saveLoadedConf copies a node's nats-server configuration to loadedDir. A failure is only logged, because a full disk
 // must not keep the server from starting.
 func (c *Cluster) saveLoadedConf(node string) {
 	var files []remote.File
-	etc := os.DirFS(c.path(node, "etc"))
+	etc := os.DirFS(c.Path(node, "etc"))
 	err := fs.WalkDir(etc, "nats", func(name string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
 			return err
@@ -47,8 +47,8 @@ func (c *Cluster) saveLoadedConf(node string) {
 // their servers loaded the files on disk, so call it before regenerating those. It skips a cluster without
 // profile.json, which hasn't finished its first start.
 func (c *Cluster) ensureLoadedConfs() {
-	for _, n := range c.localNodes() {
-		if !localfile.Exists(c.loadedDir(n.Name)) && localfile.Exists(c.path("profile.json")) {
+	for _, n := range c.LocalNodes() {
+		if !localfile.Exists(c.loadedDir(n.Name)) && localfile.Exists(c.Path("profile.json")) {
 			c.saveLoadedConf(n.Name)
 		}
 	}
@@ -58,7 +58,7 @@ func (c *Cluster) ensureLoadedConfs() {
 // warnings about it. If the cluster doesn't work, it also returns the nodes on which the edit removes a critical finding.
 func (c *Cluster) reviewServerConfs(ctx context.Context) (repaired []string, err error) {
 	isHealthy := sync.OnceValue(func() bool { return c.probeAll(ctx) == nil })
-	for _, n := range c.localNodes() {
+	for _, n := range c.LocalNodes() {
 		verdict, err := c.reviewServerConf(ctx, n.Name)
 		if err != nil {
 			return nil, err
@@ -74,10 +74,10 @@ func (c *Cluster) reviewServerConfs(ctx context.Context) (repaired []string, err
 // about it.
 func (c *Cluster) reviewServerConf(ctx context.Context, node string) (lint.Verdict, error) {
 	hasServer := c.findPrograms() == nil // without the binaries nothing can start, and local up reports that
-	etc := c.path(node, "etc")
+	etc := c.Path(node, "etc")
 	verdict := lint.Review(ctx, lint.Change{
-		Dir: etc, Inventory: c.inventory, Server: c.programs[natsServer], Now: c.Now(),
-		LoadedDir: c.loadedDir(node), SkipsServer: !hasServer, NATSConf: c.path(nodeconf.CommonFile), Etc: etc,
+		Dir: etc, Inventory: c.Inventory, Server: c.programs[NATSServer], Now: c.Now(),
+		LoadedDir: c.loadedDir(node), SkipsServer: !hasServer, NATSConf: c.Path(nodeconf.CommonFile), Etc: etc,
 	})
 	if verdict.Rejection != nil {
 		return verdict, bus.E(bus.Invalid, "nothing was started or stopped, because %w", verdict.Rejection).
@@ -98,13 +98,13 @@ func (c *Cluster) checkServerConf(ctx context.Context, node string) error {
 	return err
 }
 
-func (c *Cluster) localConfFile(node string) string { return c.path(node, "etc", nodeconf.LocalConf) }
+func (c *Cluster) localConfFile(node string) string { return c.Path(node, "etc", nodeconf.LocalConf) }
 
 // serversWithEditedLocalConf returns the nodes whose running server hasn't loaded their current local.conf.
 func (c *Cluster) serversWithEditedLocalConf() (names []string) {
 	for _, n := range c.runningServers() {
 		current, _ := os.ReadFile(c.localConfFile(n.Name)) // configure recreates a missing file without settings
-		loaded, err := os.ReadFile(c.path(n.Name, "loaded", nodeconf.LocalConf))
+		loaded, err := os.ReadFile(c.Path(n.Name, "loaded", nodeconf.LocalConf))
 		if err == nil && !applied.AreSameSettings(string(current), string(loaded)) {
 			names = append(names, n.Name)
 		}
@@ -117,12 +117,12 @@ func (c *Cluster) hasEditedLocalConf(node string) bool {
 	return slices.Contains(c.serversWithEditedLocalConf(), node)
 }
 
-// checkNoConfEdit returns an error if regenerating and reloading the configuration would load an edit of nats.conf or
+// CheckNoConfEdit returns an error if regenerating and reloading the configuration would load an edit of nats.conf or
 // local.conf that no server has tried.
-func (c *Cluster) checkNoConfEdit() error {
+func (c *Cluster) CheckNoConfEdit() error {
 	if len(c.lastGoodNATSConfsIfEdited()) > 0 {
-		return bus.E(bus.Conflict, "nothing was changed, because the servers have not loaded your edit of %s yet", c.path(nodeconf.CommonFile)).
-			WithHint("undo the edit, or first apply it with: %s", c.withDir("unibusctl local up"))
+		return bus.E(bus.Conflict, "nothing was changed, because the servers have not loaded your edit of %s yet", c.Path(nodeconf.CommonFile)).
+			WithHint("undo the edit, or first apply it with: %s", c.WithDir("unibusctl local up"))
 	}
 	return c.checkNoLocalConfEdit()
 }
@@ -135,19 +135,19 @@ func (c *Cluster) checkNoLocalConfEdit() error {
 		return nil
 	}
 	return bus.E(bus.Conflict, "nothing was changed, because the server of %s has not loaded your edit of %s yet", edited[0], c.localConfFile(edited[0])).
-		WithHint("undo the edit, or first apply it with: %s", c.withDir("unibusctl local up"))
+		WithHint("undo the edit, or first apply it with: %s", c.WithDir("unibusctl local up"))
 }
 
 // postponeLocalConfEdits selects the running servers that are restarted later, one at a time, for an edited local.conf.
 // If all servers run, it leaves out unhealthy nodes, because the edit may be what repairs them.
 func (c *Cluster) postponeLocalConfEdits(ctx context.Context) {
 	c.natsConfEdit.localConfNodes = c.serversWithEditedLocalConf()
-	if len(c.runningServers()) < len(c.localNodes()) {
+	if len(c.runningServers()) < len(c.LocalNodes()) {
 		return
 	}
 
-	for _, n := range c.localNodes() {
-		if i := slices.Index(c.natsConfEdit.localConfNodes, n.Name); i >= 0 && c.probe(ctx, n, membership) != nil {
+	for _, n := range c.LocalNodes() {
+		if i := slices.Index(c.natsConfEdit.localConfNodes, n.Name); i >= 0 && c.probe(ctx, n, Membership) != nil {
 			c.natsConfEdit.localConfNodes = slices.Delete(c.natsConfEdit.localConfNodes, i, i+1)
 		}
 	}

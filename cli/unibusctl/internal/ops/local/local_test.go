@@ -15,7 +15,6 @@ import (
 	"testing"
 	"time"
 
-	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/term"
@@ -89,7 +88,7 @@ func TestStaleProcessesAreLeftAlone(t *testing.T) {
 func TestCertificatesAreRenewed(t *testing.T) {
 	c := configuredCluster(t)
 	read := func() []byte {
-		data, err := os.ReadFile(c.path("n2", "etc", "tls", "server.crt"))
+		data, err := os.ReadFile(c.Path("n2", "etc", "tls", "server.crt"))
 		must(t, err)
 		return data
 	}
@@ -106,7 +105,7 @@ func TestCertificatesAreRenewed(t *testing.T) {
 	}
 	second := read()
 	c.Now = func() time.Time { return time.Now().AddDate(3, 0, 0) }
-	must(t, c.configure(t.Context()))
+	must(t, c.Configure(t.Context()))
 	if bytes.Equal(read(), second) {
 		t.Error("up keeps an expired certificate")
 	}
@@ -120,7 +119,7 @@ func TestRenewalLoadsNoEditedLocalConf(t *testing.T) {
 	t.Cleanup(func() { _ = server.Wait() })
 	running, _, err := proc.Inspect(server.Process.Pid)
 	must(t, err)
-	c.state.Processes = map[string]proc.Process{processKey("n2", natsServer): running}
+	c.state.Processes = map[string]proc.Process{processKey("n2", NATSServer): running}
 	c.saveLoadedConf("n2")
 	must(t, os.WriteFile(c.localConfFile("n2"), []byte("allow_non_tls: true\n"), 0o600))
 	must(t, c.renewCertificates()) // nothing is due yet
@@ -139,8 +138,8 @@ func TestRenewalLoadsNoEditedLocalConf(t *testing.T) {
 func TestForeignDirectoriesAreRefused(t *testing.T) {
 	for _, name := range []string{"nodes.env", "profile.json", "admin.nk", "secrets"} {
 		c := configuredCluster(t)
-		c.Dir, c.programs = t.TempDir(), map[service]string{}
-		must(t, os.WriteFile(c.path(name), []byte("UNIBUS_CLUSTER=production\n"), 0o600))
+		c.Dir, c.programs = t.TempDir(), map[Service]string{}
+		must(t, os.WriteFile(c.Path(name), []byte("UNIBUS_CLUSTER=production\n"), 0o600))
 		_, err := c.Up(t.Context(), UpOptions{})
 		if entries, _ := os.ReadDir(c.Dir); err == nil || !strings.Contains(err.Error(), "is left alone") || len(entries) != 1 {
 			t.Errorf("%s: %v, and %d files", name, err, len(entries))
@@ -148,56 +147,15 @@ func TestForeignDirectoriesAreRefused(t *testing.T) {
 	}
 }
 
-func TestGrowRefusesAnUnfitInventory(t *testing.T) {
-	const fit = "UNIBUS_CLUSTER=unibus\nROUTE_NETWORK=public\nNODE_1=\"n1 ssh=a public=a.lan\"\n" +
-		"NODE_2=\"n2 ssh=b public=b.lan\"\nNODE_3=\"n3 ssh=c public=c.lan\"\n"
-	c := configuredCluster(t)
-	must(t, c.saveProfile())
-	for _, tt := range []struct{ old, new, file, want string }{
-		{"", "", "", ""},
-		{"=unibus", "=other", "", "UNIBUS_CLUSTER=unibus"},
-		{"n3 ", "bus3 ", "", "cannot be renamed"},
-		{"b.lan", "127.0.0.1", "", "loopback"},
-		{"ssh=b ", "", "", "ssh=USER@HOST is missing"},
-		{"ssh=b ", "ssh=a ", "", "the same machine"},
-		{"", "", "secrets", "is left alone"},
-		{"", "", "pki", "is left alone"},
-	} {
-		dir := t.TempDir()
-		inventory := filepath.Join(dir, "nodes.env")
-		must(t, os.WriteFile(inventory, []byte(strings.Replace(fit, tt.old, tt.new, 1)), 0o600))
-		if tt.file != "" {
-			must(t, os.Mkdir(filepath.Join(dir, tt.file), 0o700))
-		}
-		_, err := c.newGrowth(GrowOptions{Inventory: inventory})
-		if (err == nil) != (tt.want == "") || (err != nil && !strings.Contains(err.Error(), tt.want)) {
-			t.Errorf("%+v: %v", tt, err)
-		}
-	}
-}
-
-// Root copies the keys of the service, whose user must not get root's own files copied to the nodes.
-func TestGrowFollowsNoLinkOutOfTheDirectory(t *testing.T) {
-	c := configuredCluster(t)
-	must(t, c.saveProfile())
-	outside := filepath.Join(t.TempDir(), "private")
-	must(t, os.WriteFile(outside, []byte("private"), 0o600))
-	must(t, os.Symlink(outside, c.path("nats.conf")))
-	g := &growth{Cluster: c, targetDir: t.TempDir()}
-	if err := g.copyKeys(); err == nil || localfile.Exists(g.targetPath("nats.conf")) {
-		t.Errorf("the link was followed: %v", err)
-	}
-}
-
 func TestProfileKeepsAReplacedIdentity(t *testing.T) {
 	c := configuredCluster(t)
-	must(t, c.saveProfile())
-	text, err := os.ReadFile(c.path("profile.json"))
+	must(t, c.SaveProfile())
+	text, err := os.ReadFile(c.Path("profile.json"))
 	must(t, err)
 	must(t, c.writeFile("profile.json", bytes.Replace(text, []byte("admin.nk"), []byte("rotated.nk"), 1)))
 	must(t, c.saveOptionsAndConfigure(t.Context(), UpOptions{Host: "bus.lan"}))
-	must(t, c.saveProfile())
-	if text, _ = os.ReadFile(c.path("profile.json")); !bytes.Contains(text, []byte("rotated.nk")) || !bytes.Contains(text, []byte("bus.lan")) {
+	must(t, c.SaveProfile())
+	if text, _ = os.ReadFile(c.Path("profile.json")); !bytes.Contains(text, []byte("rotated.nk")) || !bytes.Contains(text, []byte("bus.lan")) {
 		t.Errorf("the profile: %s", text)
 	}
 }

@@ -10,16 +10,16 @@ import (
 // warnOfEmptiedStreams names the applications' memory streams that lose their messages if the servers of the given
 // nodes are stopped together. Those are the ones with no replica on another running server.
 func (c *Cluster) warnOfEmptiedStreams(ctx context.Context, stopping ...string) {
-	if len(stopping) == 0 || len(c.inventory.Accounts) == 0 {
+	if len(stopping) == 0 || len(c.Inventory.Accounts) == 0 {
 		return
 	}
 
 	holders := map[string][]string{}
 	for _, n := range c.runningServers() {
-		streams, _ := c.runningAppStreams(ctx, n) // a server that doesn't respond may be what the restart repairs
+		streams, _ := c.RunningAppStreams(ctx, n) // a server that doesn't respond may be what the restart repairs
 		for _, s := range streams {
 			// Once a cluster has grown to other hosts, they have the remaining replicas.
-			if s.Memory && (s.SingleReplica || len(c.localNodes()) == len(c.inventory.Nodes)) {
+			if s.Memory && (s.SingleReplica || len(c.LocalNodes()) == len(c.Inventory.Nodes)) {
 				holders[s.FullName()] = append(holders[s.FullName()], n.Name)
 			}
 		}

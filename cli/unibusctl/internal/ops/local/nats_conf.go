@@ -37,10 +37,10 @@ func isConfChange(c applied.Change) bool { return c.Item.Kind() == applied.NATSC
 // lastGoodNATSConfsIfEdited returns, by node name, the last nats.conf with which a node was healthy, for each node where
 // that differs from the operator's current nats.conf.
 func (c *Cluster) lastGoodNATSConfsIfEdited() map[string]*string {
-	wanted, _ := bus.ReadText(c.path(nodeconf.CommonFile)) // the file is optional, and configure reports other errors
+	wanted, _ := bus.ReadText(c.Path(nodeconf.CommonFile)) // the file is optional, and configure reports other errors
 	outdated := map[string]*string{}
-	for _, n := range c.localNodes() {
-		if working, err := os.ReadFile(c.path(n.Name, workingConfFile)); err == nil && !applied.AreSameSettings(string(working), string(wanted)) {
+	for _, n := range c.LocalNodes() {
+		if working, err := os.ReadFile(c.Path(n.Name, workingConfFile)); err == nil && !applied.AreSameSettings(string(working), string(wanted)) {
 			outdated[n.Name] = new(string(working))
 		}
 	}
@@ -50,16 +50,16 @@ func (c *Cluster) lastGoodNATSConfsIfEdited() map[string]*string {
 // saveWorkingConf records the nats.conf in a node's generated configuration as the last one with which the node was
 // healthy.
 func (c *Cluster) saveWorkingConf(node string) error {
-	rendered, err := os.ReadFile(c.path(node, "etc", nodeconf.CommonConf))
+	rendered, err := os.ReadFile(c.Path(node, "etc", nodeconf.CommonConf))
 	if err != nil {
 		return err
 	}
 
 	text := nodeconf.CommonText(rendered)
-	if saved, err := os.ReadFile(c.path(node, workingConfFile)); err == nil && string(saved) == text {
+	if saved, err := os.ReadFile(c.Path(node, workingConfFile)); err == nil && string(saved) == text {
 		return nil
 	}
-	return localfile.Replace(c.path(node, workingConfFile), []byte(text), 0o600)
+	return localfile.Replace(c.Path(node, workingConfFile), []byte(text), 0o600)
 }
 
 // ensureLastGoodNATSConfs records the current nats.conf as working for each running server that has no such record,
@@ -67,7 +67,7 @@ func (c *Cluster) saveWorkingConf(node string) error {
 // profile.json yet.
 func (c *Cluster) ensureLastGoodNATSConfs() (err error) {
 	for _, n := range c.runningServers() {
-		if !localfile.Exists(c.path(n.Name, workingConfFile)) && localfile.Exists(c.path("profile.json")) {
+		if !localfile.Exists(c.Path(n.Name, workingConfFile)) && localfile.Exists(c.Path("profile.json")) {
 			err = errors.Join(err, c.saveWorkingConf(n.Name))
 		}
 	}
@@ -80,7 +80,7 @@ func (c *Cluster) revertUntriedNATSConf(ctx context.Context) error {
 	if c.natsConfEdit.lastGoodByNode = c.lastGoodNATSConfsIfEdited(); len(c.natsConfEdit.lastGoodByNode) == 0 {
 		return nil
 	}
-	return c.configure(ctx)
+	return c.Configure(ctx)
 }
 
 // holdBackConfEditOnRunning makes the running servers keep their last working nats.conf, so that an edit can be tried
@@ -96,11 +96,11 @@ func (c *Cluster) holdBackConfEditOnRunning(ctx context.Context, repaired []stri
 	}
 
 	c.natsConfEdit.lastGoodByNode = c.lastGoodNATSConfsIfEdited() // configure uses these texts instead of the edited nats.conf
-	maps.DeleteFunc(c.natsConfEdit.lastGoodByNode, func(node string, _ *string) bool { return !c.isRunning(node, natsServer) })
+	maps.DeleteFunc(c.natsConfEdit.lastGoodByNode, func(node string, _ *string) bool { return !c.isRunning(node, NATSServer) })
 	if len(c.natsConfEdit.lastGoodByNode) == 0 {
 		return nil
 	}
-	return c.configure(ctx)
+	return c.Configure(ctx)
 }
 
 // withdrawConfEdit cleans up after an edit of nats.conf has failed. Nodes that already ran well with the edit keep it.
@@ -114,7 +114,7 @@ func (c *Cluster) withdrawConfEdit(ctx context.Context) error {
 
 	// If all nodes were reverted, the edit never took effect. Remove it from the changes that are waiting to be written
 	// to the audit log.
-	if len(c.natsConfEdit.lastGoodByNode) == len(c.localNodes()) {
+	if len(c.natsConfEdit.lastGoodByNode) == len(c.LocalNodes()) {
 		c.state.Unaudited = slices.DeleteFunc(c.state.Unaudited, func(text string) bool { return slices.Contains(c.natsConfEdit.auditEntries, text) })
 	}
 	return c.saveState()
@@ -125,7 +125,7 @@ func (c *Cluster) withdrawConfEdit(ctx context.Context) error {
 // c.natsConfEdit.failure and returns nil. The caller must not hold the cluster's lock.
 func (c *Cluster) waitHealthyAndRollOutConf(ctx context.Context) error {
 	var upToDate, heldBack []string
-	for _, n := range c.localNodes() {
+	for _, n := range c.LocalNodes() {
 		if c.natsConfEdit.lastGoodByNode[n.Name] == nil && !slices.Contains(c.natsConfEdit.localConfNodes, n.Name) {
 			upToDate = append(upToDate, n.Name)
 		} else {
@@ -142,7 +142,7 @@ func (c *Cluster) waitHealthyAndRollOutConf(ctx context.Context) error {
 		// The health check skips a node that its disk or clock check has kept from starting. Don't risk losing a second
 		// node to an edited local.conf, which can't be rolled back.
 		hasLocalConfEdit := slices.Contains(c.natsConfEdit.localConfNodes, node)
-		if hasLocalConfEdit && len(c.runningServers()) < len(c.localNodes()) {
+		if hasLocalConfEdit && len(c.runningServers()) < len(c.LocalNodes()) {
 			c.WarnAlways("the server of %s keeps its previous local.conf while another server is stopped", node)
 			continue
 		}
@@ -151,7 +151,7 @@ func (c *Cluster) waitHealthyAndRollOutConf(ctx context.Context) error {
 		c.Infof("Restarting the server of %s with the edited settings.", node)
 		c.natsConfEdit.hasRestarted = true
 		delete(c.natsConfEdit.lastGoodByNode, node)
-		if err = c.restartServersAfter(ctx, func() error { return c.configure(ctx) }, node); err == nil {
+		if err = c.restartServersAfter(ctx, func() error { return c.Configure(ctx) }, node); err == nil {
 			err = c.verifyConfOrRollBack(ctx, node)
 		}
 		if err != nil && hasLocalConfEdit {
@@ -190,7 +190,7 @@ func (c *Cluster) verifyConfOrRollBack(ctx context.Context, nodeNames ...string)
 	}
 
 	c.natsConfEdit.failure = bus.E(bus.Invalid, "the edited nats.conf failed: %w. The previous one was restored, and the cluster is healthy", healthErr).
-		WithHint("correct %s, and run the command again", c.path(nodeconf.CommonFile))
+		WithHint("correct %s, and run the command again", c.Path(nodeconf.CommonFile))
 	return nil
 }
 
@@ -198,9 +198,9 @@ func (c *Cluster) verifyConfOrRollBack(ctx context.Context, nodeNames ...string)
 func (c *Cluster) explainFailure(healthErr error, nodeNames ...string) error {
 	for _, node := range nodeNames {
 		findFailure := func(lines int) string {
-			return serverlog.FindFailure(strings.Split(proc.LastLines(c.logFile(node, natsServer), lines), "\n"))
+			return serverlog.FindFailure(strings.Split(proc.LastLines(c.logFile(node, NATSServer), lines), "\n"))
 		}
-		if c.isRunning(node, natsServer) {
+		if c.isRunning(node, NATSServer) {
 			if message := findFailure(50); message != "" { // a running server keeps logging after the error
 				healthErr = fmt.Errorf("%w (server log of %s: %s)", healthErr, node, message)
 			}
@@ -220,10 +220,10 @@ func (c *Cluster) restartServersAfter(ctx context.Context, render func() error, 
 		}
 
 		for _, node := range names {
-			if err := c.stop(ctx, []string{processKey(node, natsServer)}); err != nil {
+			if err := c.stop(ctx, []string{processKey(node, NATSServer)}); err != nil {
 				return err
 			}
-			if err := c.start(node, natsServer); err != nil {
+			if err := c.start(node, NATSServer); err != nil {
 				return err
 			}
 		}

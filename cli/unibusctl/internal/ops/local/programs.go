@@ -17,37 +17,37 @@ import (
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 )
 
-// service is one kind of process of a node.
-type service string
+// Service is one kind of process of a node.
+type Service string
 
 const (
-	natsServer  service = "nats"
-	authcallout service = "authcallout"
-	membership  service = "membership"
-	storeCheck  service = "store" // checks the store; starts and stops with nats-server
-	storeGuard  service = "guard" // watches for a swapped disk; starts and stops with nats-server
+	NATSServer  Service = "nats"
+	AuthCallout Service = "authcallout"
+	Membership  Service = "membership"
+	storeCheck  Service = "store" // checks the store; starts and stops with nats-server
+	storeGuard  Service = "guard" // watches for a swapped disk; starts and stops with nats-server
 )
 
 // serverMemoryLimit is the GOMEMLIMIT of each nats-server.
 const serverMemoryLimit = "512MiB"
 
 // services returns the services in the order in which a node starts them.
-func services() []service { return []service{natsServer, authcallout, membership} }
+func services() []Service { return []Service{NATSServer, AuthCallout, Membership} }
 
 // ports returns the ports in p on which the service listens, with its main port first.
-func (s service) ports(p inventory.Ports) []int {
+func (s Service) ports(p inventory.Ports) []int {
 	switch s {
-	case natsServer:
+	case NATSServer:
 		return []int{p.NATS, p.Route, p.Monitor}
-	case membership:
+	case Membership:
 		return []int{p.API, p.MembershipAdmin}
 	}
 	return []int{p.AuthcalloutAdmin}
 }
 
 // packagePath returns the path at which the unibus package installs the service's binary.
-func (s service) packagePath() string {
-	if s == natsServer {
+func (s Service) packagePath() string {
+	if s == NATSServer {
 		return "/usr/lib/unibus/nats-server"
 	}
 	return "/usr/sbin/unibus-" + string(s)
@@ -64,7 +64,7 @@ func (c *Cluster) findPrograms() error {
 		return fmt.Errorf("cannot find the unibus binaries: %w", err)
 	}
 
-	found := map[service]string{}
+	found := map[Service]string{}
 	for _, s := range services() {
 		if found[s], err = findProgram(programCandidates(filepath.Dir(self), s)); err != nil {
 			return bus.E(bus.NotFound, "the binary %s is missing: it wasn't found in %s, %s or PATH",
@@ -78,7 +78,7 @@ func (c *Cluster) findPrograms() error {
 
 // programCandidates lists the paths at which to look for a service's binary, best first. ownDir is the directory of the
 // running unibusctl. The last candidate is a bare name, to be looked up in PATH.
-func programCandidates(ownDir string, s service) []string {
+func programCandidates(ownDir string, s Service) []string {
 	name := filepath.Base(s.packagePath())
 	if ownDir == "/usr/bin" { // the distribution's nats-server may be there, and is too old
 		return []string{s.packagePath(), filepath.Join(ownDir, name), name}
@@ -97,9 +97,9 @@ func findProgram(candidates []string) (path string, err error) {
 
 // serviceCommand returns the command that starts a node's service, with the operator's settings added to its
 // environment.
-func (c *Cluster) serviceCommand(node string, s service) (proc.Command, error) {
+func (c *Cluster) serviceCommand(node string, s Service) (proc.Command, error) {
 	cmd, err := c.defaultCommand(node, s)
-	if err != nil || s == natsServer {
+	if err != nil || s == NATSServer {
 		return cmd, err
 	}
 	settings, err := c.readSettings(s)
@@ -109,14 +109,14 @@ func (c *Cluster) serviceCommand(node string, s service) (proc.Command, error) {
 
 // defaultCommand returns the command that starts a node's service, with arguments and an environment like those of its
 // systemd unit, but without the operator's settings.
-func (c *Cluster) defaultCommand(node string, s service) (proc.Command, error) {
+func (c *Cluster) defaultCommand(node string, s Service) (proc.Command, error) {
 	if err := c.findPrograms(); err != nil {
 		return proc.Command{}, err
 	}
 
-	etc := c.path(node, "etc")
-	cmd := proc.Command{Path: c.programs[s], Env: map[string]string{}, Home: c.path(node), Log: c.logFile(node, s)}
-	if s == natsServer {
+	etc := c.Path(node, "etc")
+	cmd := proc.Command{Path: c.programs[s], Env: map[string]string{}, Home: c.Path(node), Log: c.logFile(node, s)}
+	if s == NATSServer {
 		cmd.Args = []string{"-c", filepath.Join(etc, "nats", "nats-server.conf")}
 		cmd.Env["GOMEMLIMIT"] = serverMemoryLimit
 		return cmd, nil
@@ -128,11 +128,11 @@ func (c *Cluster) defaultCommand(node string, s service) (proc.Command, error) {
 	}
 	applyAssignments(cmd.Env, rendered)
 	cmd.Env["UNIBUS_CREDS_DIR"] = filepath.Join(etc, "creds")
-	cmd.Env["UNIBUS_STATE_DIR"] = c.path(node)
+	cmd.Env["UNIBUS_STATE_DIR"] = c.Path(node)
 	cmd.Env["UNIBUS_DRAIN_DELAY"] = "0s" // all nodes stop together, so a load balancer has no other node to switch to
 	cmd.Env["GOMEMLIMIT"] = "128MiB"
 
-	if s == membership {
+	if s == Membership {
 		self, err := c.ownPathWithoutSpaces()
 		if err != nil {
 			return proc.Command{}, err
@@ -165,7 +165,7 @@ func (c *Cluster) ownPathWithoutSpaces() (string, error) {
 		return self, err
 	}
 
-	link := c.path(".unibusctl")
+	link := c.Path(".unibusctl")
 	if target, _ := os.Readlink(link); target == self {
 		return link, nil
 	}
@@ -175,7 +175,7 @@ func (c *Cluster) ownPathWithoutSpaces() (string, error) {
 
 // digest returns a hash of everything that determines how a node's service runs: its command line, environment, binary
 // and configuration files. A changed digest means that the service is out of date.
-func (c *Cluster) digest(node string, s service) (string, error) {
+func (c *Cluster) digest(node string, s Service) (string, error) {
 	cmd, err := c.serviceCommand(node, s)
 	if err != nil {
 		return "", err
@@ -185,10 +185,10 @@ func (c *Cluster) digest(node string, s service) (string, error) {
 	fmt.Fprintf(h, "%q %q\n", cmd.Args, cmd.Environ())
 
 	configDir := "creds"
-	if s == natsServer {
+	if s == NATSServer {
 		configDir = "nats"
 	}
-	for _, root := range []string{cmd.Path, c.path(node, "etc", configDir), c.path(node, "etc", "tls")} {
+	for _, root := range []string{cmd.Path, c.Path(node, "etc", configDir), c.Path(node, "etc", "tls")} {
 		err := filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 			if err != nil || !d.Type().IsRegular() {
 				return err
@@ -205,7 +205,7 @@ func (c *Cluster) digest(node string, s service) (string, error) {
 // digests returns the digest of each local service, keyed by processKey.
 func (c *Cluster) digests() (all map[string]string, err error) {
 	all = map[string]string{}
-	for _, n := range c.localNodes() {
+	for _, n := range c.LocalNodes() {
 		for _, s := range services() {
 			if all[processKey(n.Name, s)], err = c.digest(n.Name, s); err != nil {
 				return nil, err

@@ -27,7 +27,7 @@ func (c *Cluster) Restart(ctx context.Context, node string) error {
 
 // checkMayRestart returns an error if a node must not be stopped, because it might not start again.
 func (c *Cluster) checkMayRestart(ctx context.Context, node string) error {
-	if err := c.checkConverted(ctx); err != nil {
+	if err := c.CheckConverted(ctx); err != nil {
 		return err
 	}
 	if err := c.checkServerConf(ctx, node); err != nil {
@@ -35,7 +35,7 @@ func (c *Cluster) checkMayRestart(ctx context.Context, node string) error {
 	}
 
 	// Some settings pass every check and still stop a server, so don't try an edit on one of the last two.
-	if c.hasEditedLocalConf(node) && len(c.runningServers()) < len(c.localNodes()) {
+	if c.hasEditedLocalConf(node) && len(c.runningServers()) < len(c.LocalNodes()) {
 		return bus.E(bus.Conflict, "nothing was stopped, because %s would load your edit of %s while another server is down", node, c.localConfFile(node)).
 			WithHint("undo the edit, or first start the other server: %s", bus.ShellLiteral(c.StartCommand()))
 	}
@@ -69,25 +69,25 @@ func (c *Cluster) waitForServerStart(ctx context.Context, node string) error {
 		return monitor.Read(probeCtx, "/healthz?js-enabled-only=true", new(struct{})) // needs no quorum
 	})
 	if err != nil {
-		return bus.E(bus.Unavailable, "%w", err).WithHint("read %s", c.logFile(node, natsServer))
+		return bus.E(bus.Unavailable, "%w", err).WithHint("read %s", c.logFile(node, NATSServer))
 	}
 	return startErr
 }
 
 // checkStartNotFailed returns an error if a node's nats-server has exited, or is kept stopped because of its disk or clock.
 func (c *Cluster) checkStartNotFailed(node string) error {
-	if err := c.loadState(); err != nil {
+	if err := c.LoadState(); err != nil {
 		return err
 	}
 	if c.isHalted(node) { // a node that has stopped its server for a repair starts it again
-		return cmp.Or(c.checkDisk(node), c.checkClock(node))
+		return cmp.Or(c.Store(node).checkDisk(), c.Store(node).checkClock())
 	}
 
-	server, wasStarted := c.state.Processes[processKey(node, natsServer)]
+	server, wasStarted := c.state.Processes[processKey(node, NATSServer)]
 	if !wasStarted || server.IsAlive() {
 		return nil
 	}
 	return bus.E(bus.Unavailable, "%w", c.explainFailure(errors.New("nats-server of "+node+" exited"), node)).
 		WithHint("read %s. If a setting has stopped the server, correct %s, and run the command again",
-			c.logFile(node, natsServer), c.localConfFile(node))
+			c.logFile(node, NATSServer), c.localConfFile(node))
 }

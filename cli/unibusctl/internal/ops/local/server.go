@@ -14,47 +14,47 @@ const (
 	diskProbeBytes    = 8 << 20
 )
 
-// HaltServer stops a node's nats-server, and marks it as halted so that it isn't restarted automatically. The node's
-// membership service requests this while the disk or the clock is faulty.
-func (c *Cluster) HaltServer(ctx context.Context, node string) error {
-	return c.withNode(ctx, node, func() error {
-		if !c.isRunning(node, natsServer) {
+// HaltServer stops the node's nats-server, and marks it as halted so that it isn't restarted automatically. The node's
+// Membership service requests this while the disk or the clock is faulty.
+func (s Store) HaltServer(ctx context.Context) error {
+	return s.cluster.withNode(ctx, s.node, func() error {
+		if !s.cluster.isRunning(s.node, NATSServer) {
 			return nil
 		}
 
-		key := processKey(node, natsServer)
-		c.state.Halted = append(c.state.Halted, key)
+		key := processKey(s.node, NATSServer)
+		s.cluster.state.Halted = append(s.cluster.state.Halted, key)
 
 		// A timeout is ignored: a server that is blocked on a frozen disk exits once the disk responds.
-		_ = c.terminate(ctx, []string{key}, serverStopTimeout)
-		c.stopStoreWatch(node)
-		c.Infof("stop %s", key)
-		return errors.Join(c.saveState(), c.writeDescription())
+		_ = s.cluster.terminate(ctx, []string{key}, serverStopTimeout)
+		s.stopWatch()
+		s.cluster.Infof("stop %s", key)
+		return errors.Join(s.cluster.saveState(), s.cluster.writeDescription())
 	})
 }
 
-// ResumeServer restarts a node's nats-server after HaltServer or the clock check has stopped it, provided that its disk
+// ResumeServer restarts the node's nats-server after HaltServer or the clock check has stopped it, provided that its disk
 // passes the checks and accepts writes.
-func (c *Cluster) ResumeServer(ctx context.Context, node string) error {
+func (s Store) ResumeServer(ctx context.Context) error {
 	// Check without the lock first. The membership service calls this every few seconds while its server is down, and
 	// must not delay other commands.
-	if err := c.loadState(); err != nil || !c.isAwaitingResume(node) {
+	if err := s.cluster.LoadState(); err != nil || !s.isAwaitingResume() {
 		return err
 	}
 
-	return c.withNode(ctx, node, func() error {
-		if !c.isAwaitingResume(node) || c.isRunning(node, natsServer) {
+	return s.cluster.withNode(ctx, s.node, func() error {
+		if !s.isAwaitingResume() || s.cluster.isRunning(s.node, NATSServer) {
 			return nil
 		}
 
-		key := processKey(node, natsServer)
-		if err := c.checkDisk(node); err != nil {
+		key := processKey(s.node, NATSServer)
+		if err := s.checkDisk(); err != nil {
 			return err
 		}
-		if err := probeDisk(c.path(node, "state")); err != nil {
+		if err := probeDisk(s.cluster.Path(s.node, "state")); err != nil {
 			return fmt.Errorf("process %s stays stopped because of a disk problem: its store takes no writes: %w", key, err)
 		}
-		return c.startHaltedServer(ctx, node)
+		return s.startHaltedServer(ctx)
 	})
 }
 

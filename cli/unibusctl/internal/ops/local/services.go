@@ -26,7 +26,7 @@ const stopTimeout = 15 * time.Second
 // c.startRefusals, and start returns nil.
 //
 // extraEnv applies to this launch only, and doesn't count as part of the service's configuration.
-func (c *Cluster) start(node string, svc service, extraEnv ...assignment) error {
+func (c *Cluster) start(node string, svc Service, extraEnv ...assignment) error {
 	cmd, err := c.serviceCommand(node, svc)
 	if err != nil {
 		return err
@@ -37,8 +37,8 @@ func (c *Cluster) start(node string, svc service, extraEnv ...assignment) error 
 		return err
 	}
 
-	if svc == natsServer {
-		if mayStart, err := c.prepareServerStart(node); !mayStart {
+	if svc == NATSServer {
+		if mayStart, err := c.Store(node).prepareServerStart(); !mayStart {
 			return err // nil if a check has refused the start
 		}
 		delete(c.state.Guards, node) // the previous server's guard may still be exiting
@@ -53,19 +53,19 @@ func (c *Cluster) start(node string, svc service, extraEnv ...assignment) error 
 	// Print only after the process is recorded, because writing to a closed pipe kills this command.
 	c.detailf("start %-14s pid %d", processKey(node, svc), p.PID)
 
-	c.startStoreGuard(node)
+	c.Store(node).startGuard()
 
 	// The check reads the server's store, and runs from the membership service's binary. So it is restarted with either
 	// of those.
-	if svc != authcallout {
-		c.restartStoreCheck(node)
+	if svc != AuthCallout {
+		c.Store(node).restartWatch()
 	}
 	return nil
 }
 
 // launchRecorded starts cmd as service s of a node, and records the process in the state file. Later commands can find
 // the process even if this one dies at any point.
-func (c *Cluster) launchRecorded(node string, s service, cmd proc.Command, digest string) (proc.Process, error) {
+func (c *Cluster) launchRecorded(node string, s Service, cmd proc.Command, digest string) (proc.Process, error) {
 	// The pid isn't known before the process runs, so first save the intent to start it.
 	pending := pendingStart{Node: node, Service: s, Exe: cmd.Path, Digest: digest}
 	c.state.Pending = pending
@@ -92,7 +92,7 @@ func (c *Cluster) launchRecorded(node string, s service, cmd proc.Command, diges
 func (c *Cluster) startNode(node string) error {
 	if c.state.Supervisor.IsAlive() {
 		// The supervisor starts every server that isn't listed as halted.
-		c.state.Halted = slices.DeleteFunc(c.state.Halted, func(k string) bool { return k == processKey(node, natsServer) })
+		c.state.Halted = slices.DeleteFunc(c.state.Halted, func(k string) bool { return k == processKey(node, NATSServer) })
 		return c.saveState()
 	}
 
@@ -113,7 +113,7 @@ func nodeProcessKeys(node string) (keys []string) {
 
 // Down stops every process of the cluster, including a supervisor. It reports whether anything was running.
 func (c *Cluster) Down(ctx context.Context) (wasRunning bool, err error) {
-	if !localfile.Exists(c.path(stateFile)) {
+	if !localfile.Exists(c.Path(stateFile)) {
 		return false, nil
 	}
 	if wasRunning, err = c.stopSupervisor(ctx); err != nil {
@@ -121,7 +121,7 @@ func (c *Cluster) Down(ctx context.Context) (wasRunning bool, err error) {
 	}
 
 	err = c.withLockSkippingInventory(ctx, func() error {
-		_ = c.loadInventory() // an invalid inventory must not prevent the stop; only cluster.json needs it
+		_ = c.LoadInventory() // an invalid inventory must not prevent the stop; only cluster.json needs it
 		wasRunning = wasRunning || slices.ContainsFunc(slices.Collect(maps.Values(c.state.Processes)), proc.Process.IsAlive)
 		return c.stopAll(ctx)
 	})
@@ -153,9 +153,9 @@ func (c *Cluster) stop(ctx context.Context, keys []string) error {
 	err := errors.Join(c.terminate(ctx, serviceKeys, stopTimeout), c.terminate(ctx, serverKeys, stopTimeout))
 
 	for _, key := range serverKeys {
-		if node, _, _ := strings.Cut(key, "/"); !c.isRunning(node, natsServer) {
-			c.waitForStoreGuardExit(ctx, node)
-			c.checkStore(node, "--thorough=0") // records what the store holds, for the check before the next start
+		if node, _, _ := strings.Cut(key, "/"); !c.isRunning(node, NATSServer) {
+			c.Store(node).waitForGuardExit(ctx)
+			c.Store(node).check("--thorough=0") // records what the store holds, for the check before the next start
 		}
 	}
 	return errors.Join(err, c.saveState())
@@ -207,7 +207,7 @@ func (c *Cluster) signalAndWait(ctx context.Context, keys []string, timeout time
 
 func (c *Cluster) reloadServer(node string) error {
 	c.saveLoadedConf(node)
-	return c.state.Processes[processKey(node, natsServer)].Signal(syscall.SIGHUP)
+	return c.state.Processes[processKey(node, NATSServer)].Signal(syscall.SIGHUP)
 }
 
 // withNode runs work under the cluster's lock, after checking that node is a node on this host.
@@ -240,15 +240,15 @@ func (c *Cluster) Kill(ctx context.Context, node string) error {
 	return c.withNode(ctx, node, func() error {
 		keys := slices.DeleteFunc(nodeProcessKeys(node), func(key string) bool { return !c.state.Processes[key].IsAlive() })
 		if len(keys) == 0 {
-			return bus.E(bus.Conflict, "node %s has no running processes", node).WithHint("%s", c.withDir("unibusctl local status"))
+			return bus.E(bus.Conflict, "node %s has no running processes", node).WithHint("%s", c.WithDir("unibusctl local status"))
 		}
 
 		for _, key := range keys {
 			c.Infof("kill -9 %-14s pid %d", key, c.state.Processes[key].PID)
 		}
-		c.stopStoreWatch(node)
+		c.Store(node).stopWatch()
 		err := c.signalAndWait(ctx, keys, stopTimeout, syscall.SIGKILL)
-		c.waitForStoreGuardExit(ctx, node)
+		c.Store(node).waitForGuardExit(ctx)
 		return errors.Join(err, c.writeDescription())
 	})
 }

@@ -26,8 +26,8 @@ func useScript(t *testing.T, c *Cluster, script string) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "service")
 	must(t, os.WriteFile(path, []byte("#!/bin/sh\n"+script+"\n"), 0o700))
-	c.programs = map[service]string{natsServer: path, authcallout: path, membership: path}
-	must(t, c.loadState())
+	c.programs = map[Service]string{NATSServer: path, AuthCallout: path, Membership: path}
+	must(t, c.LoadState())
 }
 
 // launchIdle starts a process that does nothing until the test ends.
@@ -65,7 +65,7 @@ func TestStartIsSavedBeforeOutput(t *testing.T) {
 			t.Errorf("at %q the process is not saved: %v", line, err)
 		}
 	}))
-	must(t, c.start("n1", membership))
+	must(t, c.start("n1", Membership))
 	if lines == 0 {
 		t.Error("nothing was printed")
 	}
@@ -73,7 +73,7 @@ func TestStartIsSavedBeforeOutput(t *testing.T) {
 
 // Down stops a process whose pid a killed command has not saved, and leaves the same program of another cluster alone.
 func TestDownFindsAPendingStart(t *testing.T) {
-	for _, s := range []service{membership, storeCheck} {
+	for _, s := range []Service{Membership, storeCheck} {
 		c := configuredCluster(t)
 		useScript(t, c, "exit 0")
 		own, other := launchIdle(t, c.logFile("n1", s)), launchIdle(t, filepath.Join(t.TempDir(), "log"))
@@ -93,7 +93,7 @@ func TestDownFindsAPendingStart(t *testing.T) {
 func TestBadSettingsStopNothing(t *testing.T) {
 	c := configuredCluster(t)
 	useScript(t, c, `[ "$1 $SETTING" != "-check bad" ] || { echo SETTING is wrong; exit 78; }`)
-	p := launchIdle(t, c.logFile("n1", membership))
+	p := launchIdle(t, c.logFile("n1", Membership))
 	c.state.Processes["n1/membership"] = p
 	must(t, c.writeFile("membership.env", []byte("SETTING=bad\n")))
 	if err := c.stopOutdated(t.Context()); err == nil || !strings.Contains(err.Error(), "SETTING is wrong") || !p.IsAlive() {
@@ -109,8 +109,8 @@ func TestBadSettingsStopNothing(t *testing.T) {
 func TestRefusedConfigurationStopsNoServer(t *testing.T) {
 	c := configuredCluster(t)
 	useScript(t, c, `case "$1 $3" in "-t "*/n2/*) echo unknown field; exit 1; esac`)
-	p := launchIdle(t, c.logFile("n2", natsServer))
-	c.state.Processes[processKey("n2", natsServer)] = p
+	p := launchIdle(t, c.logFile("n2", NATSServer))
+	c.state.Processes[processKey("n2", NATSServer)] = p
 	must(t, c.saveState())
 	if _, err := c.reviewServerConfs(t.Context()); err == nil || !strings.Contains(err.Error(), "unknown field") {
 		t.Errorf("with a refused configuration: %v", err)
@@ -133,11 +133,11 @@ func TestOutdatedSyntaxInUseIsAccepted(t *testing.T) {
 		isAccepted bool
 	}{{"ping_interval: 30", false}, {"ping_interval: 30", true}, {"ping_interval: 40", false}} {
 		must(t, c.writeFile("nats.conf", []byte(step.text)))
-		must(t, c.configure(t.Context()))
+		must(t, c.Configure(t.Context()))
 		if _, err := c.reviewServerConfs(t.Context()); (err == nil) != step.isAccepted {
 			t.Errorf("%+v: %v", step, err)
 		}
-		for _, n := range c.localNodes() {
+		for _, n := range c.LocalNodes() {
 			c.saveLoadedConf(n.Name)
 		}
 	}
@@ -168,7 +168,7 @@ func TestReplayingServerIsKilled(t *testing.T) {
 			p.Exe = "sleep"
 
 			c := configuredCluster(t)
-			must(t, c.loadState())
+			must(t, c.LoadState())
 			c.state.Ports = []inventory.Ports{{Monitor: int(netip.MustParseAddrPort(monitor.Listener.Addr().String()).Port())}}
 			c.state.Processes["n1/nats"] = p
 			must(t, poll(t.Context(), func() error { // the kernel renames a process at the end of its exec

@@ -17,9 +17,9 @@ import (
 
 // This file reads and checks the operator's settings of the two services.
 
-// settingsFile returns the path of the optional file with the operator's settings for a service. It applies to all
+// SettingsFile returns the path of the optional file with the operator's settings for a service. It applies to all
 // nodes.
-func (c *Cluster) settingsFile(s service) string { return c.path(string(s) + ".env") }
+func (c *Cluster) SettingsFile(s Service) string { return c.Path(string(s) + ".env") }
 
 // assignment is one KEY=VALUE line.
 type assignment struct {
@@ -94,8 +94,8 @@ func applyAssignments(env map[string]string, all []assignment) {
 }
 
 // readSettings returns the assignments in a service's settings file, or nil if there is no such file.
-func (c *Cluster) readSettings(s service) ([]assignment, error) {
-	all, err := readEnvFile(c.settingsFile(s))
+func (c *Cluster) readSettings(s Service) ([]assignment, error) {
+	all, err := readEnvFile(c.SettingsFile(s))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
@@ -105,7 +105,7 @@ func (c *Cluster) readSettings(s service) ([]assignment, error) {
 // warnAboutSettings warns about each line in the services' settings files that has no effect, or probably not the
 // intended one.
 func (c *Cluster) warnAboutSettings() error {
-	for _, s := range []service{authcallout, membership} {
+	for _, s := range []Service{AuthCallout, Membership} {
 		settings, err := c.readSettings(s)
 		if err != nil {
 			return err
@@ -113,7 +113,7 @@ func (c *Cluster) warnAboutSettings() error {
 
 		lineOfKey := map[string]int{}
 		for _, a := range settings {
-			position := fmt.Sprintf("%s:%d", c.settingsFile(s), a.line)
+			position := fmt.Sprintf("%s:%d", c.SettingsFile(s), a.line)
 			if mistake := setting.Check("unibus-"+string(s), a.key); mistake != nil {
 				c.WarnAlways("%s: %s", position, mistake.Problem)
 			}
@@ -132,8 +132,8 @@ func (c *Cluster) warnAboutSettings() error {
 // checkSettings has the auth and membership services among the given process keys validate their new settings, so that
 // a typo is found before any running service is stopped.
 func (c *Cluster) checkSettings(keys []string) error {
-	for _, n := range c.localNodes() {
-		for _, s := range []service{authcallout, membership} {
+	for _, n := range c.LocalNodes() {
+		for _, s := range []Service{AuthCallout, Membership} {
 			if !slices.Contains(keys, processKey(n.Name, s)) {
 				continue
 			}
@@ -148,13 +148,13 @@ func (c *Cluster) checkSettings(keys []string) error {
 // checkSettingsOfStopped returns an error if a line in a settings file would make a stopped service exit as soon as it
 // starts. It ignores all other failures, because a problem on one node must not keep the other nodes from starting.
 func (c *Cluster) checkSettingsOfStopped() error {
-	for _, s := range []service{authcallout, membership} {
-		i := slices.IndexFunc(c.localNodes(), func(n inventory.Node) bool { return !c.isRunning(n.Name, s) })
-		if i < 0 || !localfile.Exists(c.settingsFile(s)) {
+	for _, s := range []Service{AuthCallout, Membership} {
+		i := slices.IndexFunc(c.LocalNodes(), func(n inventory.Node) bool { return !c.isRunning(n.Name, s) })
+		if i < 0 || !localfile.Exists(c.SettingsFile(s)) {
 			continue
 		}
 
-		node := c.localNodes()[i].Name
+		node := c.LocalNodes()[i].Name
 		if line, err := c.checkService(node, s); line > 0 {
 			return c.badSettingsError("started", node, s, line, err)
 		}
@@ -164,7 +164,7 @@ func (c *Cluster) checkSettingsOfStopped() error {
 
 // checkService runs a service with -check to validate its settings. If the service rejects them, it returns the error
 // and the number of the line in the settings file that causes it, or 0 if no line does.
-func (c *Cluster) checkService(node string, s service) (line int, err error) {
+func (c *Cluster) checkService(node string, s Service) (line int, err error) {
 	cmd, err := c.defaultCommand(node, s)
 	if err != nil {
 		return 0, err
@@ -175,7 +175,7 @@ func (c *Cluster) checkService(node string, s service) (line int, err error) {
 	}
 
 	cmd.Args = append(cmd.Args, "-check")
-	cmd.Log = c.path(node, "log", "check.log") // the running service still writes to its own log
+	cmd.Log = c.Path(node, "log", "check.log") // the running service still writes to its own log
 	check := func(lines []assignment) error {
 		trial := cmd
 		trial.Env = maps.Clone(cmd.Env)
@@ -197,8 +197,8 @@ func (c *Cluster) checkService(node string, s service) (line int, err error) {
 	return 0, err
 }
 
-func (c *Cluster) badSettingsError(verb, node string, s service, line int, err error) error {
-	at := c.settingsFile(s)
+func (c *Cluster) badSettingsError(verb, node string, s Service, line int, err error) error {
+	at := c.SettingsFile(s)
 	if line > 0 {
 		at = fmt.Sprintf("%s:%d", at, line)
 	}

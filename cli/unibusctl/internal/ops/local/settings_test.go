@@ -29,12 +29,12 @@ func TestLinesOfSettings(t *testing.T) {
 		"HTTPS_PROXY=http://a:b#c@proxy:3128 # hq": "http://a:b#c@proxy:3128",
 	} {
 		must(t, c.writeFile("membership.env", []byte(line+"\n")))
-		if got, err := c.readSettings(membership); err != nil || len(got) != 1 || got[0].value != want {
+		if got, err := c.readSettings(Membership); err != nil || len(got) != 1 || got[0].value != want {
 			t.Errorf("%q: %+v, %v; want %q", line, got, err, want)
 		}
 	}
 	must(t, c.writeFile("membership.env", []byte("\nUNIBUS_LEASE: 5s\n")))
-	if _, err := c.readSettings(membership); err == nil || !strings.HasSuffix(err.Error(), "membership.env:2: expected KEY=VALUE") {
+	if _, err := c.readSettings(Membership); err == nil || !strings.HasSuffix(err.Error(), "membership.env:2: expected KEY=VALUE") {
 		t.Errorf("a line without an equals sign: %v", err)
 	}
 }
@@ -57,7 +57,7 @@ UNIBUS_LOG_FORMAT=text
 :4: a second setting is part of the value of UNIBUS_LOG_FORMAT: give it a line of its own
 :5: UNIBUS_LOG_FORMAT is set again, so line 4 has no effect
 `
-	if got := strings.ReplaceAll(stderr.String(), "WARNING: "+c.settingsFile(membership), ""); got != want {
+	if got := strings.ReplaceAll(stderr.String(), "WARNING: "+c.SettingsFile(Membership), ""); got != want {
 		t.Errorf("got\n%swant\n%s", got, want)
 	}
 }
@@ -84,7 +84,7 @@ func TestProxyIsPassedOn(t *testing.T) {
 	caller := map[string]string{"HTTPS_PROXY": "http://proxy:3128", "no_proxy": "n1", "SSL_CERT_FILE": "/ca", "UNIBUS_RATE_KEY": "1:1"}
 	c.Getenv = func(name string) string { return caller[name] }
 	must(t, c.writeFile("membership.env", []byte("SSL_CERT_FILE=/own\n")))
-	cmd, err := c.serviceCommand("n1", membership)
+	cmd, err := c.serviceCommand("n1", Membership)
 	must(t, err)
 	for name, want := range map[string]string{"HTTPS_PROXY": "http://proxy:3128", "no_proxy": "n1", "SSL_CERT_FILE": "/own", "UNIBUS_RATE_KEY": ""} {
 		if cmd.Env[name] != want {

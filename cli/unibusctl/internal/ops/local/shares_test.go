@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/inventoryedit"
 )
 
@@ -30,29 +29,12 @@ func TestStoppedClusterGetsSharesOnceConverted(t *testing.T) {
 
 	for _, level := range []string{"", "2", "11"} {
 		must(t, os.WriteFile(users, fmt.Appendf(nil, `{"name":"KV_UNIBUS_users","metadata":{"unibus-layout":%q}}`, level), 0o600))
-		if err := c.Change(t.Context(), add); !strings.Contains(fmt.Sprint(err), "must be converted") || len(c.inventory.Shares) > 0 {
-			t.Errorf("at level %q: %v, and the shares %v", level, err, c.inventory.Shares)
+		if err := c.Change(t.Context(), add); !strings.Contains(fmt.Sprint(err), "must be converted") || len(c.Inventory.Shares) > 0 {
+			t.Errorf("at level %q: %v, and the shares %v", level, err, c.Inventory.Shares)
 		}
 	}
 	must(t, os.WriteFile(users, []byte(`{"name":"KV_UNIBUS_users","metadata":{"unibus-layout":"12"}}`), 0o600))
-	if err := c.Change(t.Context(), add); err != nil || len(c.inventory.Shares) != 1 {
-		t.Errorf("at level 12: %v, and the shares %v", err, c.inventory.Shares)
-	}
-}
-
-func TestSharesMoveToThreeMachines(t *testing.T) {
-	with := &inventory.Inventory{Shares: []bus.AppShare{ordersShare}}
-	without := &inventory.Inventory{}
-	for _, c := range []struct {
-		current, target *inventory.Inventory
-		want            string
-	}{
-		{with, with, "<nil>"},
-		{with, without, "lacks the share"},
-		{without, with, "which doesn't exist in the local cluster"},
-	} {
-		if err := checkTargetHasAccounts(c.current, c.target); !strings.Contains(fmt.Sprint(err), c.want) {
-			t.Errorf("%v, want %q", err, c.want)
-		}
+	if err := c.Change(t.Context(), add); err != nil || len(c.Inventory.Shares) != 1 {
+		t.Errorf("at level 12: %v, and the shares %v", err, c.Inventory.Shares)
 	}
 }

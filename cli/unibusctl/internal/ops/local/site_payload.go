@@ -15,8 +15,8 @@ func (c *Cluster) maxPayload(ctx context.Context) int {
 			return varz.MaxPayload
 		}
 	}
-	if local := c.localNodes(); len(local) > 0 {
-		return lint.MaxPayload(c.path(local[0].Name, "etc"))
+	if local := c.LocalNodes(); len(local) > 0 {
+		return lint.MaxPayload(c.Path(local[0].Name, "etc"))
 	}
 	return 0
 }
@@ -24,7 +24,7 @@ func (c *Cluster) maxPayload(ctx context.Context) int {
 // warnOfSitePayload names the remote sites that the operator must update, if this command has changed max_payload. The
 // cluster must be running.
 func (c *Cluster) warnOfSitePayload(ctx context.Context) {
-	if c.maxPayloadAtStart == 0 || !c.inventory.HasLeafListener() {
+	if c.maxPayloadAtStart == 0 || !c.Inventory.HasLeafListener() {
 		return
 	}
 	maxPayload := c.maxPayload(ctx)
@@ -32,7 +32,7 @@ func (c *Cluster) warnOfSitePayload(ctx context.Context) {
 		return
 	}
 
-	live, err := c.Live(ctx, c.operatorEndpoints())
+	live, err := c.Live(ctx, c.OperatorEndpoints())
 	if err != nil {
 		c.WarnAlways("set max_payload: %d in the link.conf of each linked site. The sites could not be listed: %v", maxPayload, err)
 		return

@@ -1,23 +1,18 @@
 package local
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
 	"os"
-	"os/user"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"unibus.internal/bus"
-	"unibus.internal/cli/unibusctl/internal/localfile"
 	"unibus.internal/cli/unibusctl/internal/ops/inventory"
 	"unibus.internal/cli/unibusctl/internal/ops/local/proc"
 	"unibus.internal/cli/unibusctl/internal/ops/operation"
@@ -45,13 +40,13 @@ type state struct {
 // pendingStart describes a process that may already run, although its pid is not saved yet.
 type pendingStart struct {
 	Node    string  `json:"node"`
-	Service service `json:"service"`
+	Service Service `json:"service"`
 	Exe     string  `json:"exe"`
 	Digest  string  `json:"digest,omitempty"`
 }
 
 // recordStart adds the newly started process p to the state, in the list for its kind of service. It also removes p's
-// service from Halted, the list of servers that their own node has stopped.
+// Service from Halted, the list of servers that their own node has stopped.
 func (s *state) recordStart(start pendingStart, p proc.Process) {
 	p.Exe = start.Exe
 	p.Digest = start.Digest
@@ -70,27 +65,27 @@ func (s *state) recordStart(start pendingStart, p proc.Process) {
 	s.Halted = slices.DeleteFunc(s.Halted, func(k string) bool { return k == key })
 }
 
-func processKey(node string, s service) string { return node + "/" + string(s) }
+func processKey(node string, s Service) string { return node + "/" + string(s) }
 
-func isServerKey(key string) bool { return strings.HasSuffix(key, "/"+string(natsServer)) }
+func isServerKey(key string) bool { return strings.HasSuffix(key, "/"+string(NATSServer)) }
 
-func (c *Cluster) isRunning(node string, s service) bool {
+func (c *Cluster) isRunning(node string, s Service) bool {
 	return c.state.Processes[processKey(node, s)].IsAlive()
 }
 
 func (c *Cluster) isHalted(node string) bool {
-	return slices.Contains(c.state.Halted, processKey(node, natsServer))
+	return slices.Contains(c.state.Halted, processKey(node, NATSServer))
 }
 
-func (c *Cluster) isHaltedServer(node string, s service) bool {
-	return s == natsServer && c.isHalted(node)
+func (c *Cluster) isHaltedServer(node string, s Service) bool {
+	return s == NATSServer && c.isHalted(node)
 }
 
 // withLock takes the cluster's lock, reloads the state and the inventory, and runs work. No other command can change
 // the cluster meanwhile.
 func (c *Cluster) withLock(ctx context.Context, work func() error) error {
 	return c.withLockSkippingInventory(ctx, func() error {
-		if err := c.loadInventory(); err != nil {
+		if err := c.LoadInventory(); err != nil {
 			return err
 		}
 		return work()
@@ -108,7 +103,7 @@ func (c *Cluster) withLockSkippingInventory(ctx context.Context, work func() err
 	if err := c.lock(ctx); err != nil {
 		return err
 	}
-	if err := c.loadState(); err != nil {
+	if err := c.LoadState(); err != nil {
 		return err
 	}
 	return work()
@@ -117,7 +112,7 @@ func (c *Cluster) withLockSkippingInventory(ctx context.Context, work func() err
 // lock takes the cluster's lock file, so that only one command works on the cluster at a time. If another command has
 // it, lock waits up to lockTimeout. The caller must call unlock even if lock fails.
 func (c *Cluster) lock(ctx context.Context) error {
-	f, lockErr := os.OpenFile(c.path("lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	f, lockErr := os.OpenFile(c.Path("lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if lockErr != nil {
 		return lockErr
 	}
@@ -151,8 +146,8 @@ func (c *Cluster) unlock() { _ = c.lockFile.Close() } // nothing was written
 // because the answer may then be outdated.
 func (c *Cluster) askUnlocked(ctx context.Context, ask func() error) error {
 	snapshot := func() string {
-		state, _ := os.ReadFile(c.path(stateFile)) // a missing file shows up as a change too
-		inventoryText, _ := bus.ReadFile(c.path(inventory.FileName), bus.MaxFileSize)
+		state, _ := os.ReadFile(c.Path(stateFile)) // a missing file shows up as a change too
+		inventoryText, _ := bus.ReadFile(c.Path(inventory.FileName), bus.MaxFileSize)
 		return fmt.Sprint(string(state), string(inventoryText), len(c.runningServers()))
 	}
 
@@ -171,41 +166,13 @@ func (c *Cluster) askUnlocked(ctx context.Context, ask func() error) error {
 	return nil
 }
 
-// isTrustedOwner reports whether the user caller may change a cluster whose directory belongs to the user owner.
-// Another user could have prepared the directory so that the caller runs their settings or overwrites other files. Root
-// is trusted because it owns the volumes of containers.
-func isTrustedOwner(owner, caller int) bool { return owner == caller || owner == 0 }
-
-// checkOwner returns an error if the cluster's directory doesn't exist, or belongs to a user other than the caller or
-// root.
-func (c *Cluster) checkOwner() error {
-	info, err := os.Stat(c.Dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return c.noClusterError()
-	}
-	if err != nil || isTrustedOwner(proc.OwnerOf(info), os.Geteuid()) {
-		return err
-	}
-
-	// sudo -u accepts "#UID" for a user without a name.
-	owner := "#" + strconv.Itoa(proc.OwnerOf(info))
-	if u, err := user.LookupId(owner[1:]); err == nil {
-		owner = u.Username
-	}
-	return bus.E(bus.Forbidden, "the cluster directory %s belongs to the user %s", c.Dir, owner).WithHint("repeat the command with sudo -u %s", owner)
-}
-
-func (c *Cluster) noClusterError() error {
-	return bus.E(bus.Unavailable, "there is no cluster in %s", c.Dir).WithHint("%s", c.withDir("unibusctl local up"))
-}
-
-// loadState reads the state file into c.state, which is empty if there is no such file. It then corrects the list of
+// LoadState reads the state file into c.state, which is empty if there is no such file. It then corrects the list of
 // processes for reused pids and for an interrupted start.
-func (c *Cluster) loadState() error {
+func (c *Cluster) LoadState() error {
 	c.state = state{Processes: map[string]proc.Process{}, Watchers: map[string]proc.Process{}, Guards: map[string]proc.Process{}}
 	if err := c.readJSON(stateFile, &c.state); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return bus.E(bus.Invalid, "cannot read the list of started processes: %w", err).
-			WithHint("stop any processes still running from %s, then remove %s", c.Dir, c.path(stateFile))
+			WithHint("stop any processes still running from %s, then remove %s", c.Dir, c.Path(stateFile))
 	}
 	c.state.forgetForeignProcesses()
 	c.reconcilePendingStart()
@@ -244,32 +211,3 @@ func (s *state) forgetForeignProcesses() {
 }
 
 func (c *Cluster) saveState() error { return c.writeJSON(stateFile, c.state) }
-
-// readJSON decodes a JSON file in the cluster's directory into v. It leaves v unchanged if the file is empty or holds
-// only zero bytes, as can happen after a power cut.
-func (c *Cluster) readJSON(name string, v any) error {
-	data, err := os.ReadFile(c.path(name))
-	if err != nil || len(bytes.Trim(data, "\x00\n")) == 0 {
-		return err
-	}
-	if err := json.Unmarshal(data, v); err != nil {
-		return fmt.Errorf("%s: %w", c.path(name), err)
-	}
-	return nil
-}
-
-func (c *Cluster) writeJSON(name string, v any) error {
-	data, err := json.MarshalIndent(v, "", "  ")
-	if err != nil {
-		return err
-	}
-	return c.writeFile(name, append(data, '\n'))
-}
-
-// writeFile writes a file in the cluster's directory, unless it already has that content.
-func (c *Cluster) writeFile(name string, data []byte) error {
-	if old, err := os.ReadFile(c.path(name)); err == nil && bytes.Equal(old, data) {
-		return nil
-	}
-	return localfile.Replace(c.path(name), data, 0o600)
-}

@@ -17,51 +17,56 @@ import (
 	"unibus.internal/cli/unibusctl/internal/term"
 )
 
-func (c *Cluster) storeDir(node string) string { return c.path(node, "state", "jetstream") }
+// Store is the JetStream store of one node, together with the checks that decide whether its server may run.
+type Store struct {
+	cluster *Cluster
+	node    string
+}
 
-func (c *Cluster) storeReportFile(node string) string { return c.path(node, "store-report.json") }
+// Store returns the store of the named node. Its exported methods fail if there is no such node on this host.
+func (c *Cluster) Store(node string) Store { return Store{cluster: c, node: node} }
 
 func watcherKey(node string) string { return strings.TrimPrefix(node, "n") }
 
-// storeCommand returns the command "unibus-membership store VERB" for a node, as the systemd units would run it. If the
+// command returns the command "unibus-membership store VERB" for a node, as the systemd units would run it. If the
 // binaries can't be found, it returns an error and the command is unusable.
-func (c *Cluster) storeCommand(node, verb string, args ...string) (proc.Command, error) {
-	err := c.findPrograms()
+func (s Store) command(verb string, args ...string) (proc.Command, error) {
+	err := s.cluster.findPrograms()
 	if verb == "check" || verb == "watch" || verb == "catch-up" { // only these verbs take the path of the nats-server binary
-		args = append(args, "--server", c.programs[natsServer])
+		args = append(args, "--server", s.cluster.programs[NATSServer])
 	}
 	return proc.Command{
-		Path: c.programs[membership], Home: c.path(node), Log: c.logFile(node, storeCheck),
-		Args: append([]string{"store", verb, "--dir", c.storeDir(node), "--report", c.storeReportFile(node)}, args...),
+		Path: s.cluster.programs[Membership], Home: s.cluster.Path(s.node), Log: s.cluster.logFile(s.node, storeCheck),
+		Args: append([]string{"store", verb, "--dir", s.cluster.storeDir(s.node), "--report", s.cluster.storeReportFile(s.node)}, args...),
 	}, err
 }
 
-func (c *Cluster) runStoreCommand(node, verb string, args ...string) error {
-	cmd, err := c.storeCommand(node, verb, args...)
+func (s Store) run(verb string, args ...string) error {
+	cmd, err := s.command(verb, args...)
 	if err != nil {
 		return err
 	}
 	return cmd.Run()
 }
 
-// checkStore runs the store check for a stopped server, which quarantines corrupt replicas. As in the server's systemd
+// check runs the store check for a stopped server, which quarantines corrupt replicas. As in the server's systemd
 // unit, a failure is only a warning.
-func (c *Cluster) checkStore(node string, args ...string) {
-	c.stopStoreWatch(node)
-	if err := c.runStoreCommand(node, "check", args...); err != nil {
-		c.Infof("WARNING: cannot check the JetStream store of node %s: %v", node, err)
+func (s Store) check(args ...string) {
+	s.stopWatch()
+	if err := s.run("check", args...); err != nil {
+		s.cluster.Infof("WARNING: cannot check the JetStream store of node %s: %v", s.node, err)
 	}
 }
 
-// prepareServerStart runs the steps that precede the start of a node's nats-server, like its systemd unit: the store
+// prepareServerStart runs the steps that precede the start of the node's nats-server, like its systemd unit: the store
 // check, the disk and clock checks, and the catch-up run. It reports whether the server may start.
-func (c *Cluster) prepareServerStart(node string) (mayStart bool, err error) {
-	c.checkStore(node)
-	if mayStart, err := c.checkServerMayStart(node); !mayStart {
+func (s Store) prepareServerStart() (mayStart bool, err error) {
+	s.check()
+	if mayStart, err := s.checkServerMayStart(); !mayStart {
 		return false, err
 	}
 
-	cmd, err := c.storeCommand(node, "catch-up")
+	cmd, err := s.command("catch-up")
 	if err != nil {
 		return false, err
 	}
@@ -71,75 +76,75 @@ func (c *Cluster) prepareServerStart(node string) (mayStart bool, err error) {
 	}
 
 	// The run's server may have crashed, or a guard may have killed it.
-	c.checkStore(node, "--thorough=0")
-	return c.checkServerMayStart(node)
+	s.check("--thorough=0")
+	return s.checkServerMayStart()
 }
 
-// restartStoreCheck starts or restarts the background check of a node's store. A failure is only a warning.
-func (c *Cluster) restartStoreCheck(node string) {
-	c.stopStoreWatch(node) // the running check may be from an older binary
-	cmd, err := c.storeCommand(node, "watch")
+// restartWatch starts or restarts the background check of the node's store. A failure is only a warning.
+func (s Store) restartWatch() {
+	s.stopWatch() // the running check may be from an older binary
+	cmd, err := s.command("watch")
 	if err == nil {
-		_, err = c.launchRecorded(node, storeCheck, cmd, "" /* digest */)
+		_, err = s.cluster.launchRecorded(s.node, storeCheck, cmd, "" /* digest */)
 	}
 	if err != nil {
-		c.Infof("WARNING: cannot start the background check of the JetStream store on node %s: %v", node, err)
+		s.cluster.Infof("WARNING: cannot start the background check of the JetStream store on node %s: %v", s.node, err)
 	}
 }
 
-// stopStoreWatch kills the background check of a node's store, which is safe at any time.
-func (c *Cluster) stopStoreWatch(node string) {
-	_ = c.state.Watchers[watcherKey(node)].Signal(syscall.SIGKILL)
+// stopWatch kills the background check of the node's store, which is safe at any time.
+func (s Store) stopWatch() {
+	_ = s.cluster.state.Watchers[watcherKey(s.node)].Signal(syscall.SIGKILL)
 }
 
-// EmptyStore restarts a node with an empty JetStream store, and keeps the old one.
-func (c *Cluster) EmptyStore(ctx context.Context, node string) error {
-	return c.withNode(ctx, node, func() error {
-		if err := c.checkMayRestart(ctx, node); err != nil {
+// Empty restarts a node with an empty JetStream store, and keeps the old one.
+func (s Store) Empty(ctx context.Context) error {
+	return s.cluster.withNode(ctx, s.node, func() error {
+		if err := s.cluster.checkMayRestart(ctx, s.node); err != nil {
 			return err
 		}
-		if err := c.stop(ctx, nodeProcessKeys(node)); err != nil {
+		if err := s.cluster.stop(ctx, nodeProcessKeys(s.node)); err != nil {
 			return err
 		}
 
 		// Move the old store away in one step, so that the server can't start with a part of it.
-		if err := c.keepOldStore(node); err != nil { // of an interrupted run
+		if err := s.keepOld(); err != nil { // of an interrupted run
 			return err
 		}
-		oldStore := filepath.Join(c.storeDir(node), remote.RetiredStoreName)
-		if err := os.Rename(filepath.Join(c.storeDir(node), "jetstream"), oldStore); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		oldStore := filepath.Join(s.cluster.storeDir(s.node), remote.RetiredStoreName)
+		if err := os.Rename(filepath.Join(s.cluster.storeDir(s.node), "jetstream"), oldStore); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 
-		if err := c.startNode(node); err != nil {
+		if err := s.cluster.startNode(s.node); err != nil {
 			return err
 		}
-		return c.keepOldStore(node)
+		return s.keepOld()
 	})
 }
 
-// keepOldStore moves the store that EmptyStore has taken out of service to those of earlier refills.
-func (c *Cluster) keepOldStore(node string) error {
-	oldStore := filepath.Join(c.storeDir(node), remote.RetiredStoreName)
+// keepOld moves the store that Empty has taken out of service to those of earlier refills.
+func (s Store) keepOld() error {
+	oldStore := filepath.Join(s.cluster.storeDir(s.node), remote.RetiredStoreName)
 	if !localfile.Exists(oldStore) {
 		return nil
 	}
 
-	dir := filepath.Join(c.storeDir(node), remote.OldStoresName)
+	dir := filepath.Join(s.cluster.storeDir(s.node), remote.OldStoresName)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	return os.Rename(oldStore, filepath.Join(dir, c.Now().UTC().Format("20060102T150405.000Z")))
+	return os.Rename(oldStore, filepath.Join(dir, s.cluster.Now().UTC().Format("20060102T150405.000Z")))
 }
 
 // exitUnknownCommand is how the membership binary of rc.8 exits if it is asked to verify the store.
 const exitUnknownCommand = 64
 
-// VerifyStore takes one step in verifying a node's checksums, and prints the outcome. args are the arguments that
+// Verify takes one step in verifying the node's checksums, and prints the outcome. args are the arguments that
 // follow --since in "unibus-membership store verify".
-func (c *Cluster) VerifyStore(ctx context.Context, node string, args ...string) error {
-	return c.withNode(ctx, node, func() error {
-		cmd, err := c.storeCommand(node, "verify", append([]string{"--since"}, args...)...)
+func (s Store) Verify(ctx context.Context, args ...string) error {
+	return s.cluster.withNode(ctx, s.node, func() error {
+		cmd, err := s.command("verify", append([]string{"--since"}, args...)...)
 		if err != nil {
 			return err
 		}
@@ -149,47 +154,47 @@ func (c *Cluster) VerifyStore(ctx context.Context, node string, args ...string) 
 		verify.Stderr = &problems
 		outcome, err := verify.Output()
 		if verify.ProcessState != nil && verify.ProcessState.ExitCode() == exitUnknownCommand {
-			return c.PrintText("done true\nunchecked it runs an earlier release\n")
+			return s.cluster.PrintText("done true\nunchecked it runs an earlier release\n")
 		}
 		if err != nil {
 			return fmt.Errorf("cannot verify the store: %w: %s", err, term.OneLine(problems.String()))
 		}
-		return c.PrintText(string(outcome))
+		return s.cluster.PrintText(string(outcome))
 	})
 }
 
 // ReplaceReplica restarts a node, and makes it quarantine its replica of the given stream, which is then rebuilt from
 // the other nodes.
-func (c *Cluster) ReplaceReplica(ctx context.Context, node, stream string) error {
-	return c.withNode(ctx, node, func() error {
-		if err := c.checkMayRestart(ctx, node); err != nil {
+func (s Store) ReplaceReplica(ctx context.Context, stream string) error {
+	return s.cluster.withNode(ctx, s.node, func() error {
+		if err := s.cluster.checkMayRestart(ctx, s.node); err != nil {
 			return err
 		}
 
 		// Mark the replica, so that the store check quarantines it when the node starts again.
-		if err := c.runStoreCommand(node, "mark", stream); err != nil {
+		if err := s.run("mark", stream); err != nil {
 			return err
 		}
-		if err := c.stop(ctx, nodeProcessKeys(node)); err != nil {
+		if err := s.cluster.stop(ctx, nodeProcessKeys(s.node)); err != nil {
 			return err
 		}
-		return c.startNode(node)
+		return s.cluster.startNode(s.node)
 	})
 }
 
 // ClearDamage deletes the files that a node keeps about a repaired replica.
-func (c *Cluster) ClearDamage(ctx context.Context, node, stream string) error {
-	return c.withNode(ctx, node, func() error { return c.runStoreCommand(node, "clear", stream) })
+func (s Store) ClearDamage(ctx context.Context, stream string) error {
+	return s.cluster.withNode(ctx, s.node, func() error { return s.run("clear", stream) })
 }
 
 // OverrideWait tells a node to stop waiting for a missing node, and to recover a stream without it.
-func (c *Cluster) OverrideWait(ctx context.Context, node, stream string) error {
-	return c.withNode(ctx, node, func() error {
-		for _, n := range c.runningServers() { // the recovery may restart each of them
-			if err := c.checkServerConf(ctx, n.Name); err != nil {
+func (s Store) OverrideWait(ctx context.Context, stream string) error {
+	return s.cluster.withNode(ctx, s.node, func() error {
+		for _, n := range s.cluster.runningServers() { // the recovery may restart each of them
+			if err := s.cluster.checkServerConf(ctx, n.Name); err != nil {
 				return err
 			}
 		}
-		return c.runStoreCommand(node, "recover", stream)
+		return s.run("recover", stream)
 	})
 }

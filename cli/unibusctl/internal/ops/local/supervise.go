@@ -49,7 +49,7 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 		if supervisorLock, err = c.lockSupervisor(); err != nil {
 			return err
 		}
-		if c.inventory != nil && len(c.localNodes()) == 0 {
+		if c.Inventory != nil && len(c.LocalNodes()) == 0 {
 			return nil // all nodes have moved away
 		}
 		if c.state.Supervisor, _, err = proc.Inspect(os.Getpid()); err != nil {
@@ -66,7 +66,7 @@ func (c *Cluster) Supervise(ctx context.Context, o UpOptions, ready func(Started
 	defer supervisorLock.Close() //nolint:errcheck // nothing was written
 
 	// Phase 2: wait until the cluster is healthy. If phase 1 failed, finishOrAbortUp passes its error on.
-	if len(c.localNodes()) > 0 {
+	if len(c.LocalNodes()) > 0 {
 		var started Started
 		started, err = c.finishOrAbortUp(ctx, o, startedKeys, err)
 		if err == nil && c.awaitsConversion { // keep running, because the conversion needs the servers
@@ -148,14 +148,14 @@ func (c *Cluster) keepRunning(ctx context.Context) {
 	renewedAt := c.Now()
 	lastReported := ""
 
-	for len(c.localNodes()) > 0 || c.inventory == nil { // a nil inventory hasn't been loaded yet
+	for len(c.LocalNodes()) > 0 || c.Inventory == nil { // a nil inventory hasn't been loaded yet
 		if stream.Pause(ctx, superviseInterval) != nil {
 			return
 		}
 		proc.ReapChildren() // collect the exit status of child processes
 
 		err := c.withLockSkippingInventory(ctx, func() error {
-			err := errors.Join(c.loadInventory(), c.restartExited(ctx, backoffs)) // if the inventory is invalid, the previous one stays in use
+			err := errors.Join(c.LoadInventory(), c.restartExited(ctx, backoffs)) // if the inventory is invalid, the previous one stays in use
 			if c.Now().Sub(renewedAt) > renewInterval {
 				renewedAt = c.Now()
 				err = errors.Join(err, c.renewCertificates())
@@ -184,7 +184,7 @@ func (c *Cluster) restartExited(ctx context.Context, backoffs map[string]*restar
 		return backoffs[key].allowRestart(c.Now())
 	}
 
-	for _, n := range c.localNodes() {
+	for _, n := range c.LocalNodes() {
 		for _, s := range services() {
 			err = errors.Join(err, proc.RotateLog(c.logFile(n.Name, s)))
 			if c.isRunning(n.Name, s) || c.isHaltedServer(n.Name, s) || !mayRestart(processKey(n.Name, s)) {
@@ -196,12 +196,12 @@ func (c *Cluster) restartExited(ctx context.Context, backoffs map[string]*restar
 		// While its server runs, a node also needs two helper processes: one checks the store in the background, and
 		// the guard kills the server if the disk under the store is swapped.
 		err = errors.Join(err, proc.RotateLog(c.logFile(n.Name, storeCheck)))
-		if c.isRunning(n.Name, natsServer) && !c.state.Watchers[watcherKey(n.Name)].IsAlive() &&
+		if c.isRunning(n.Name, NATSServer) && !c.state.Watchers[watcherKey(n.Name)].IsAlive() &&
 			mayRestart(processKey(n.Name, storeCheck)) {
-			c.restartStoreCheck(n.Name)
+			c.Store(n.Name).restartWatch()
 		}
-		if c.needsStoreGuard(n.Name) && mayRestart(processKey(n.Name, storeGuard)) {
-			c.startStoreGuard(n.Name)
+		if c.Store(n.Name).needsGuard() && mayRestart(processKey(n.Name, storeGuard)) {
+			c.Store(n.Name).startGuard()
 		}
 	}
 	return err
@@ -209,8 +209,8 @@ func (c *Cluster) restartExited(ctx context.Context, backoffs map[string]*restar
 
 // restartService starts a service that has exited, and refreshes cluster.json. It returns an error if a server is kept
 // from starting by its configuration, disk or clock.
-func (c *Cluster) restartService(ctx context.Context, node string, s service) error {
-	if s == natsServer {
+func (c *Cluster) restartService(ctx context.Context, node string, s Service) error {
+	if s == NATSServer {
 		if err := c.checkServerConf(ctx, node); err != nil {
 			return bus.E(bus.Invalid, "nats-server of %s has exited, and starts again once its configuration is corrected: %w", node, err)
 		}
@@ -225,7 +225,7 @@ func (c *Cluster) restartService(ctx context.Context, node string, s service) er
 // supervisor has it. Closing the result releases the lock. Unlike a pid, the lock also reveals a supervisor in another
 // container, whose stores must not be opened twice.
 func (c *Cluster) lockSupervisor() (*os.File, error) {
-	f, err := os.OpenFile(c.path(supervisorLockFile), os.O_CREATE|os.O_RDWR, 0o600)
+	f, err := os.OpenFile(c.Path(supervisorLockFile), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err
 	}
@@ -241,7 +241,7 @@ func (c *Cluster) lockSupervisor() (*os.File, error) {
 	}
 	return nil, bus.E(bus.Conflict, "another process is in charge of the cluster in %s: it already runs in the foreground, "+
 		"as a service or in a container", c.Dir).
-		WithHint("to apply a change, restart that service or container. To see its processes: %s", c.withDir("unibusctl local status"))
+		WithHint("to apply a change, restart that service or container. To see its processes: %s", c.WithDir("unibusctl local status"))
 }
 
 func (c *Cluster) checkNotSupervised() error {
@@ -255,7 +255,7 @@ func (c *Cluster) checkNotSupervised() error {
 // stopSupervisor terminates the supervisor process, if there is one, and waits for it to exit. Otherwise it would
 // restart the services that Down stops.
 func (c *Cluster) stopSupervisor(ctx context.Context) (wasRunning bool, err error) {
-	if err := cmp.Or(c.checkOwner(), c.loadState()); err != nil {
+	if err := cmp.Or(c.checkOwner(), c.LoadState()); err != nil {
 		return false, err
 	}
 

@@ -17,12 +17,9 @@ import (
 	"unibus.internal/internal/natsd/stream"
 )
 
-// UpOptions are remembered in the cluster's directory, except NoAdmin. An empty value keeps the earlier one.
+// UpOptions says how to start a cluster.
 type UpOptions struct {
-	Host   string // name or IP address by which clients reach this host
-	Listen string // address of the client ports; defaults to loopback if Host is loopback, or else to all addresses
-	Ports  []inventory.Ports
-
+	Addresses
 	NoAdmin bool // leave a new cluster without users, so that a backup can be restored into it
 }
 
@@ -79,10 +76,10 @@ func (c *Cluster) prepareDir() error {
 		return err
 	}
 
-	if err := c.loadInventory(); err != nil {
+	if err := c.LoadInventory(); err != nil {
 		return err
 	}
-	if c.inventory == nil {
+	if c.Inventory == nil {
 		if err := c.checkDirUnused(); err != nil {
 			return err
 		}
@@ -98,10 +95,10 @@ func (c *Cluster) prepareDir() error {
 // starts all that aren't running. It returns the keys of the processes that it started. The caller must hold the
 // cluster's lock.
 func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err error) {
-	if c.inventory != nil && len(c.localNodes()) == 0 {
+	if c.Inventory != nil && len(c.LocalNodes()) == 0 {
 		return nil, c.allMovedError()
 	}
-	if err := c.checkPortsFree(plannedNodes(c.inventory, o.Host, o.Ports)); err != nil {
+	if err := c.checkPortsFree(plannedNodes(c.Inventory, o.Host, o.Ports)); err != nil {
 		return nil, err
 	}
 	if err := c.checkEmptyStart(); err != nil {
@@ -127,7 +124,7 @@ func (c *Cluster) startAll(ctx context.Context, o UpOptions) (keys []string, err
 	if err := c.warnAboutSettings(); err != nil {
 		return nil, err
 	}
-	for _, warning := range natsversion.Warnings(natsversion.OfBinary(ctx, c.programs[natsServer])) {
+	for _, warning := range natsversion.Warnings(natsversion.OfBinary(ctx, c.programs[NATSServer])) {
 		c.WarnAlways("%s", warning)
 	}
 	if err := c.checkSettingsOfStopped(); err != nil {
@@ -210,17 +207,17 @@ func (c *Cluster) Render(ctx context.Context, o UpOptions) error {
 // the cluster runs.
 func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) error {
 	// An existing cluster's inventory may have been edited by hand, so validate it first.
-	if c.inventory != nil {
+	if c.Inventory != nil {
 		// A running cluster can check its new accounts now, which saves a second restart.
-		if len(c.withheldAccounts) > 0 && len(c.runningServers()) > len(c.inventory.Nodes)/2 {
+		if len(c.withheldAccounts) > 0 && len(c.runningServers()) > len(c.Inventory.Nodes)/2 {
 			_ = c.acceptWithheldAccounts(ctx) // addWithheldAccounts tries again, and reports the error
 		}
 
 		// Reject edits that remove an account with streams, or add leaf nodes on a port that is taken.
-		if err := c.checkAccountsKept(ctx, c.inventory.AccountNames()); err != nil {
+		if err := c.checkAccountsKept(ctx, c.Inventory.AccountNames()); err != nil {
 			return err
 		}
-		if err := c.checkNewLeafListener(c.inventory); err != nil {
+		if err := c.checkNewLeafListener(c.Inventory); err != nil {
 			return err
 		}
 		c.warnOfEditedShares()
@@ -234,19 +231,13 @@ func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) erro
 		}
 	}
 
-	// Save the options.
-	if err := c.writeNodeRows(formatRows(plannedNodes(c.inventory, o.Host, o.Ports))); err != nil {
+	if err := c.SaveOptions(o.Addresses); err != nil {
 		return err
-	}
-	if o.Listen != "" {
-		if err := c.writeJSON(optionsFile, savedOptions{Listen: o.Listen}); err != nil {
-			return err
-		}
 	}
 
 	// Find what differs from the generated configuration, before that is overwritten. An unreadable file is reported by
 	// configure below.
-	pending, _ := c.changesNotYetGenerated(c.inventory)
+	pending, _ := c.changesNotYetGenerated(c.Inventory)
 
 	// An edit of nats.conf is tried later, when the servers run. Remember its audit entries, so that they can be
 	// dropped if it is rolled back.
@@ -257,7 +248,7 @@ func (c *Cluster) saveOptionsAndConfigure(ctx context.Context, o UpOptions) erro
 		}
 	}
 
-	if err := c.configure(ctx); err != nil {
+	if err := c.Configure(ctx); err != nil {
 		return err
 	}
 	return c.auditLater(pending)
@@ -279,7 +270,7 @@ func (c *Cluster) checkPortsFree(planned []inventory.Node) error {
 	for _, n := range planned {
 		for _, s := range services() {
 			for _, port := range s.ports(n.Ports) {
-				if !isLocal(n) || slices.Contains(ownPorts, port) {
+				if !IsLocal(n) || slices.Contains(ownPorts, port) {
 					continue
 				}
 				listener, err := net.Listen("tcp", ":"+strconv.Itoa(port))
@@ -313,7 +304,7 @@ func (c *Cluster) stopOutdated(ctx context.Context) error {
 		}
 	}
 	for _, node := range c.natsConfEdit.localConfNodes {
-		outdated = slices.DeleteFunc(outdated, func(key string) bool { return key == processKey(node, natsServer) })
+		outdated = slices.DeleteFunc(outdated, func(key string) bool { return key == processKey(node, NATSServer) })
 	}
 	if len(outdated) == 0 {
 		return nil
@@ -324,8 +315,8 @@ func (c *Cluster) stopOutdated(ctx context.Context) error {
 	}
 
 	var stoppingServers []string
-	for _, n := range c.localNodes() {
-		if slices.Contains(outdated, processKey(n.Name, natsServer)) {
+	for _, n := range c.LocalNodes() {
+		if slices.Contains(outdated, processKey(n.Name, NATSServer)) {
 			stoppingServers = append(stoppingServers, n.Name)
 		}
 	}
@@ -340,13 +331,13 @@ func (c *Cluster) stopOutdated(ctx context.Context) error {
 func (c *Cluster) startMissing(ctx context.Context, isBrandNew bool) (keys []string, err error) {
 	// Record the ports with which the processes are started, so that a later run knows that they are this cluster's.
 	c.state.Ports = nil
-	for _, n := range c.inventory.Nodes {
+	for _, n := range c.Inventory.Nodes {
 		c.state.Ports = append(c.state.Ports, n.Ports)
 	}
 
-	var extraEnv map[service][]assignment
+	var extraEnv map[Service][]assignment
 	for _, s := range services() {
-		for _, n := range c.localNodes() {
+		for _, n := range c.LocalNodes() {
 			if ctx.Err() != nil {
 				return keys, ctx.Err()
 			}
@@ -363,8 +354,8 @@ func (c *Cluster) startMissing(ctx context.Context, isBrandNew bool) (keys []str
 			}
 		}
 
-		if isBrandNew && s == natsServer {
-			extraEnv = map[service][]assignment{membership: c.prepareFirstStream(ctx)}
+		if isBrandNew && s == NATSServer {
+			extraEnv = map[Service][]assignment{Membership: c.prepareFirstStream(ctx)}
 		}
 	}
 	return keys, c.saveState()
@@ -374,7 +365,7 @@ func (c *Cluster) startMissing(ctx context.Context, isBrandNew bool) (keys []str
 // has no users, saves the admin's unibusctl profile, and returns a summary to show to the user.
 func (c *Cluster) finishStart(ctx context.Context, o UpOptions) (started Started, err error) {
 	// While we waited without the lock, `local grow` may have moved all nodes to other hosts.
-	if len(c.localNodes()) == 0 {
+	if len(c.LocalNodes()) == 0 {
 		return started, c.allMovedError()
 	}
 
@@ -387,13 +378,13 @@ func (c *Cluster) finishStart(ctx context.Context, o UpOptions) (started Started
 			c.detailf("the store for files is not ready yet: %v", err)
 		}
 	}
-	if err := c.saveProfile(); err != nil {
+	if err := c.SaveProfile(); err != nil {
 		return started, err
 	}
 
 	// IsOldLevel means that the data is still in an earlier release's storage format.
 	started = Started{Description: c.describe(), Dir: c.Dir, IsOldLevel: storageLevel < stream.NewestLevel}
-	started.DeclaresBackups = c.inventory.Backup.IsDeclared()
+	started.DeclaresBackups = c.Inventory.Backup.IsDeclared()
 	started.IsNew = wasEmpty && !o.NoAdmin
 	started.IsEmpty = wasEmpty && o.NoAdmin
 
@@ -405,15 +396,10 @@ func (c *Cluster) finishStart(ctx context.Context, o UpOptions) (started Started
 	}
 
 	// Check that clients can reach the cluster under its public name.
-	if n := c.localNodes()[0]; n.Public != loopback {
+	if n := c.LocalNodes()[0]; n.Public != loopback {
 		started.HostErr = c.getHealth(ctx, n.APIURL()+"/healthz")
 	}
 
 	c.warnOfSitePayload(ctx)
 	return started, nil
-}
-
-func (c *Cluster) allMovedError() error {
-	return bus.E(bus.Conflict, "all nodes of the local cluster in %s have moved to their own hosts, and this directory is no longer needed", c.Dir).
-		WithHint("unibusctl cluster status")
 }

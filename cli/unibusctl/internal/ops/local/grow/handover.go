@@ -1,4 +1,4 @@
-package local
+package grow
 
 import (
 	"bytes"
@@ -10,6 +10,7 @@ import (
 	"unibus.internal/bus"
 	"unibus.internal/bus/client"
 	"unibus.internal/cli/unibusctl/internal/localfile"
+	"unibus.internal/cli/unibusctl/internal/ops/local"
 	"unibus.internal/cli/unibusctl/internal/ops/nodeconf"
 	"unibus.internal/cli/unibusctl/internal/ops/nodes"
 	"unibus.internal/cli/unibusctl/internal/ops/pki"
@@ -100,7 +101,7 @@ func (g *growth) copyKeys() error {
 	defer dir.Close() //nolint:errcheck // nothing was written
 
 	for _, name := range []string{"secrets", "pki"} {
-		if err := createDirOnce(g.targetPath(name), func(to string) error { return copyFiles(dir, name, to) }); err != nil {
+		if err := local.CreateDirOnce(g.targetPath(name), func(to string) error { return copyFiles(dir, name, to) }); err != nil {
 			return err
 		}
 	}
@@ -173,7 +174,7 @@ func (g *growth) saveOperatorProfile() (name string, err error) {
 
 	// Try the names "admin", "admin-2" and so on, until one has this profile already, or is free to save it under.
 	for n := 1; ; n++ {
-		p.Name = numberedName("admin", n)
+		p.Name = local.NumberedName("admin", n)
 		if p.Dir, err = client.ProfileDir(g.Getenv, p.Name); err != nil {
 			return "", err
 		}
